@@ -10,7 +10,6 @@ use std::process::Command;
 const TARGET: &str = "x86_64-unknown-linux-gnu";
 const STATIC: &[&str] = &["init", "pause", "test-web"];
 
-/// Where they are.
 #[derive(Debug, Clone)]
 pub struct Binaries {
     pub corten: PathBuf,
@@ -19,17 +18,17 @@ pub struct Binaries {
     pub test_web: PathBuf,
 }
 
-/// Builds them, or takes the given corten.
+/// Builds the programs of an image, and `cortenctl` to manage it. A given `corten` is used instead of a built one.
 pub fn build(corten: Option<&Path>) -> Result<Binaries> {
     let corten = match corten {
         Some(path) => path.to_owned(),
         None => {
-            say("building corten");
-            host_binaries()?.join("corten")
+            say("building corten and cortenctl");
+            host_binaries(&["corten", "cortenctl"])?.join("corten")
         }
     };
     say("building init, pause and test-web");
-    // A folder of its own: with other flags in the same one, cargo would build everything again each time.
+    // A separate target directory: different flags in a shared one would make cargo rebuild everything each time.
     let target = target_dir()?.join("static");
     let mut command = cargo();
     command.args(["build", "--target", TARGET]).arg("--target-dir").arg(&target);
@@ -47,7 +46,7 @@ pub fn build(corten: Option<&Path>) -> Result<Binaries> {
 }
 
 impl Binaries {
-    /// Copies without symbols.
+    /// Writes copies without symbols into `work`.
     pub fn stripped(&self, work: &Path) -> Result<Binaries> {
         let strip = |from: &Path, name: &str| -> Result<PathBuf> {
             let to = work.join(name);

@@ -74,9 +74,14 @@ pub fn build(request: &Request) -> Result<Built> {
     let root = workspace_root()?;
     let out = root.join(".corten/image").join(&board.name);
     std::fs::create_dir_all(&out).with_context(|| format!("make {}", out.display()))?;
-    let packages =
-        packages::fetch(&root.join(".corten/cache/packages"), packages::SUITE, &packages_of(&board), request.refresh)?;
-    let ours = binaries::build(request.corten.as_deref())?;
+    let cache = root.join(".corten/cache/packages");
+    // One waits for the network, the other for the compiler.
+    let (packages, ours) = std::thread::scope(|scope| {
+        let fetch = scope.spawn(|| packages::fetch(&cache, packages::SUITE, &packages_of(&board), request.refresh));
+        let ours = binaries::build(request.corten.as_deref());
+        (fetch.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic)), ours)
+    });
+    let (packages, ours) = (packages?, ours?);
     let work = out.join("work");
     tree::remove(&work)?;
     std::fs::create_dir_all(&work)?;

@@ -1,4 +1,4 @@
-//! Where things are: the workspace, its target folder, cargo; and the one time every file of an image has.
+//! Access to the cargo workspace, and the fixed timestamp of an image's files.
 
 use anyhow::{Context, Result, ensure};
 use std::path::PathBuf;
@@ -10,10 +10,10 @@ pub fn root() -> Result<PathBuf> {
     here.parent().map(PathBuf::from).context("the image crate lies in the workspace's root")
 }
 
-/// cargo, the one that runs us when one does.
+/// Returns a command for the cargo that started this program, or else the one in `PATH`.
 pub fn cargo() -> Command {
     let mut command = Command::new(std::env::var_os("CARGO").unwrap_or_else(|| "cargo".into()));
-    // What cargo tells the program it runs must not reach the cargo that program runs.
+    // These variables describe this package. In a nested cargo they would trigger rebuilds.
     for (name, _) in std::env::vars_os() {
         if name.to_str().is_some_and(|name| name.starts_with("CARGO_PKG_") || name.starts_with("CARGO_MANIFEST_")) {
             command.env_remove(name);
@@ -27,13 +27,15 @@ pub fn target_dir() -> Result<PathBuf> {
     Ok(PathBuf::from(metadata(true)?["target_directory"].as_str().context("cargo metadata names no target folder")?))
 }
 
-/// Builds all programs for the host in the common profile and returns the folder they are in.
+/// Builds the named programs for the host, or all if none is named, and returns their directory.
 ///
-/// Always the whole workspace: cargo gives a dependency the features that the chosen packages ask for, so another choice would
-/// compile the same dependency once more.
-pub fn host_binaries() -> Result<PathBuf> {
+/// Always selects the whole workspace: cargo resolves features for the selected packages, so a smaller selection would
+/// compile dependencies a second time.
+pub fn host_binaries(names: &[&str]) -> Result<PathBuf> {
     crate::ensure_tools(crate::COMPILERS)?;
-    let status = cargo().args(["build", "--workspace", "--bins"]).current_dir(root()?).status().context("run cargo")?;
+    let mut command = cargo();
+    command.args(["build", "--workspace"]).args(names.iter().flat_map(|name| ["--bin", name]));
+    let status = command.current_dir(root()?).status().context("run cargo")?;
     ensure!(status.success(), "cargo build of the programs failed");
     Ok(target_dir()?.join("debug"))
 }
@@ -48,7 +50,7 @@ pub fn metadata(no_deps: bool) -> Result<serde_json::Value> {
     Ok(serde_json::from_slice(&crate::run(&mut command)?)?)
 }
 
-/// The time of every file and document of an image, in seconds since 1970 (reproducible-builds.org has the convention).
+/// Timestamp of every file in an image, in seconds since 1970: `SOURCE_DATE_EPOCH`, or 0.
 pub fn source_date_epoch() -> i64 {
     std::env::var("SOURCE_DATE_EPOCH").ok().and_then(|text| text.parse().ok()).unwrap_or(0)
 }

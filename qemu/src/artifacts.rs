@@ -1,4 +1,4 @@
-//! What a test cluster is made from: the image, and the programs that this host runs.
+//! Build outputs that a test cluster needs: the image and the host's programs.
 
 use std::path::PathBuf;
 use std::process::Command;
@@ -6,7 +6,7 @@ use std::process::Command;
 use anyhow::{Context, Result, bail};
 use image::Tool;
 
-/// What the host needs to run clusters, besides what building an image needs.
+/// Host tools required to run clusters, in addition to those for building an image.
 const TOOLS: &[Tool] = &[
     // QEMU 7.2 corrupts its guests under emulation with two processors.
     Tool::at_least("qemu-system-x86_64", "qemu-system-x86", 9),
@@ -16,9 +16,8 @@ const TOOLS: &[Tool] = &[
 /// An image and the host's programs.
 #[derive(Clone, Debug)]
 pub struct Artifacts {
-    /// The image.
     pub image: image::Built,
-    /// What nodes of the namespace driver have instead of files of the image: paths in it, and files of this host.
+    /// Files that the namespace driver substitutes: path in the image, and replacement on this host.
     pub replaced: Vec<(String, PathBuf)>,
     /// The folder of the host's programs.
     programs: PathBuf,
@@ -30,16 +29,14 @@ impl Artifacts {
     /// # Errors
     /// A tool is missing and cannot be installed, or a build failed.
     pub fn build() -> Result<Artifacts> {
-        // All at once: whoever has to install them by hand should be asked once.
+        // Checked together, so that a user without root gets a single install command.
         image::ensure_tools(&[TOOLS, image::COMPILERS, image::TOOLS].concat())?;
         ensure_kubectl()?;
-        let programs = image::host_binaries()?;
-        let corten = Some(programs.join("corten"));
-        let image = image::build(&image::Request { board: "qemu-x86_64".to_owned(), corten, refresh: false })?;
+        let image = image::build(&image::Request { board: "qemu-x86_64".to_owned(), corten: None, refresh: false })?;
+        let programs = image::host_binaries(&["cortenctl", "qemu"])?;
         Ok(Artifacts { image, replaced: Vec::new(), programs })
     }
 
-    /// The administrator's tool.
     pub fn cortenctl(&self) -> PathBuf {
         self.programs.join("cortenctl")
     }
@@ -50,7 +47,8 @@ impl Artifacts {
     }
 }
 
-/// The oldest kubectl that speaks the protocols of this Kubernetes level (WebSocket exec is on by default from 1.31 on).
+/// The oldest kubectl that speaks the protocols of this Kubernetes level (WebSocket exec is on by default from 1.31
+/// on).
 const KUBECTL_MINOR: u32 = 31;
 
 /// Debian's own kubectl may be older than the servers it has to talk to; a later suite's runs on any Debian.

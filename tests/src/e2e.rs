@@ -17,6 +17,7 @@ const CLUSTER: &str = "e2e";
 /// An unknown name, or the first scenario that fails.
 pub fn run(driver: DriverName, keep: bool, names: &[String]) -> Result<()> {
     let chosen = choose(names)?;
+    image::host_binaries(&[])?;
     let artifacts = Artifacts::build()?;
     down::down(CLUSTER)?;
     let started = Instant::now();
@@ -68,7 +69,7 @@ fn run_all(context: &Context, scenarios: &[&Scenario], driver: DriverName) -> Re
     Ok(())
 }
 
-/// What helps to understand a failure, as far as the cluster still answers.
+/// Prints diagnostics after a failure, as far as the cluster still responds.
 fn explain(context: &Context) {
     for words in [
         "get nodes,pods,deployments,replicasets,services,endpointslices -A -o wide",
@@ -94,7 +95,7 @@ fn explain(context: &Context) {
 /// Keeps the signature of scenarios in one place.
 pub type Run = fn(&Context) -> Result<()>;
 
-/// The cluster of scenarios, for those that start it again.
+/// Powers the node on again and waits until it is Ready.
 pub fn boot_again(context: &Context) -> Result<()> {
     let cluster: &Cluster = &context.cluster;
     context.driver().power_on(cluster, context.node(), &context.artifacts)?;

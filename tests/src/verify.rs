@@ -9,9 +9,8 @@ use anyhow::{Context, Result, bail};
 use image::Tool;
 use qemu::{Artifacts, DriverName};
 
-/// What the checks themselves need: the list of files comes from git, the store is compared with etcd and exchanged for it, its
-/// clocks jump, disks lose what was not flushed, and pip brings the official Python client. The packages have the same names
-/// in Debian 12 (etcd 3.4) and 13 (etcd 3.5).
+/// Host tools for the checks: git lists the files, etcd is the store's peer, faketime moves clocks, nbdkit drops
+/// unflushed writes, and pip installs the official Python client. The package names are the same in Debian 12 and 13.
 const TOOLS: &[Tool] = &[
     Tool::new("git", "git"),
     Tool::new("etcd", "etcd-server"),
@@ -43,6 +42,7 @@ pub fn run() -> Result<()> {
     step(start, "unit tests");
     unit_tests()?;
     step(start, "the same image twice");
+    image::host_binaries(&[])?;
     same_bytes()?;
     step(start, "the API server alone, beside it controllers and scheduler alone");
     // Each has its own processes, and both mostly wait: for timeouts, leases and clients.
@@ -67,7 +67,7 @@ pub fn run() -> Result<()> {
     Ok(())
 }
 
-/// Unit tests; one of them reads and writes what upstream wrote, in JSON, YAML and protobuf. No text of documentation is a test.
+/// Runs the unit tests, including the one that round-trips upstream's wire fixtures. There are no doctests.
 fn unit_tests() -> Result<()> {
     let folder = image::package_folder("golang-k8s-api-dev", "usr/share/gocode/src/k8s.io/api/testdata/HEAD")?;
     let status = image::cargo()
@@ -97,7 +97,7 @@ fn same_bytes() -> Result<()> {
     };
     let first = build()?;
     for (file, _) in &first {
-        // What is there already might not be made again.
+        // An existing file might be reused instead of rebuilt.
         fs::remove_file(file).with_context(|| file.display().to_string())?;
     }
     let second = build()?;

@@ -39,15 +39,13 @@ mod taken;
 mod verdicts;
 mod workload;
 
-/// One scenario.
 pub struct Scenario {
     /// Its name on the command line.
     pub name: &'static str,
-    /// Where it means something.
+    /// Drivers on which it can run.
     pub drivers: &'static [DriverName],
-    /// Why not elsewhere.
+    /// Reason printed when another driver skips it.
     pub why_not: &'static str,
-    /// What it does.
     pub run: Run,
 }
 
@@ -60,7 +58,6 @@ const fn everywhere(name: &'static str, run: Run) -> Scenario {
     Scenario { name, drivers: EVERYWHERE, why_not: "", run }
 }
 
-/// All scenarios.
 pub const SCENARIOS: &[Scenario] = &[
     everywhere("machine", machine::run),
     everywhere("commands", commands::run),
@@ -143,7 +140,6 @@ pub const SCENARIOS: &[Scenario] = &[
     Scenario { name: "reset", drivers: QEMU, why_not: "scenario pair resets a worker there", run: reset::run },
 ];
 
-/// What continuous integration does in QEMU: a machine boots, keeps to a pod's resources, ends in order, without power or with a full disk, and
-/// returns. Scenarios for both drivers pass in namespaces in a tenth of the time; `pressure` needs QEMU but would take a tenth of the whole run.
-/// Before a release `cargo e2e --driver qemu` runs everything.
+/// Scenarios that `cargo verify` runs in QEMU. Those for both drivers take a tenth of the time in namespaces;
+/// `pressure` needs QEMU but is too slow. Before a release, `cargo e2e --driver qemu` runs them all.
 pub const PROVED_IN_QEMU: &[&str] = &["machine", "resize", "orderly", "power", "full_disk", "reset"];
