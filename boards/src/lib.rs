@@ -1,29 +1,27 @@
-//! Boards: what differs from one kind of machine to another, as data.
+//! Board definitions: the differences between machine types, as data.
 //!
-//! Owns: the board type, its files (`<board>/board.toml`) and inheritance. Must never: read anything at run time or decide what an image
-//! contains (crate `image` does). Adding a board is adding a folder and its line in [`BOARDS`]. Start reading at [`Board`].
+//! Owns the board type, its files (`<board>/board.toml`) and inheritance. Must never read files at run time or decide
+//! what an image contains (crate `image` does). To add a board, add a directory and a line in [`BOARDS`]. Start reading
+//! at [`Board`].
 
 use serde::Deserialize;
 
-/// Every board: its name and the text of its file.
+/// The name and `board.toml` contents of every board.
 pub const BOARDS: &[(&str, &str)] = &[
     ("generic-x86_64", include_str!("../generic-x86_64/board.toml")),
     ("qemu-x86_64", include_str!("../qemu-x86_64/board.toml")),
 ];
 
-/// How deep boards may inherit: more is a loop.
+/// Maximum inheritance depth. A longer chain is treated as a cycle.
 const DEEPEST: usize = 8;
 
-/// Why there is no such board.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
-    /// The name is not in the table.
     #[error("there is no board {0:?}; there are: {1}")]
     Unknown(String, String),
-    /// The file is wrong.
     #[error("board {0}: {1}")]
     Malformed(String, toml::de::Error),
-    /// A field that somebody in the line must set is set by nobody.
+    /// Neither the board nor its ancestors set a required field.
     #[error("board {0}: nothing sets {1}")]
     Missing(String, &'static str),
     /// A board inherits itself.
@@ -31,30 +29,28 @@ pub enum Error {
     Loop(String),
 }
 
-/// A machine kind with everything inherited filled in.
+/// A machine type with inheritance resolved.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Board {
-    /// Its name.
     pub name: String,
-    /// For people.
     pub description: String,
-    /// Processor architecture, in the kernel's words.
+    /// CPU architecture as the kernel names it, such as `x86_64`.
     pub arch: String,
-    /// The Debian package that brings the kernel.
+    /// The Debian package that provides the kernel.
     pub kernel_package: String,
     /// Kernel arguments, the inherited ones first.
     pub kernel_arguments: Vec<String>,
-    /// Modules without which the root file system cannot be reached.
+    /// Modules needed to mount the root file system.
     pub initramfs_modules: Vec<String>,
-    /// Modules of the machine's devices: loaded before anything looks for a disk or a network.
+    /// Device drivers, loaded before disks and network interfaces are probed.
     pub driver_modules: Vec<String>,
-    /// Modules that pods and services need: loaded while the node boots on.
+    /// Modules for pods and services, loaded in the background during boot.
     pub node_modules: Vec<String>,
     /// Modules that are loaded when the kernel asks for them.
     pub requested_modules: Vec<String>,
 }
 
-/// A file.
+/// One `board.toml`, before inheritance.
 #[derive(Debug, Default, Deserialize)]
 #[serde(deny_unknown_fields)]
 struct Raw {
@@ -88,7 +84,7 @@ struct RawModules {
     requested: Vec<String>,
 }
 
-/// The board of this name.
+/// Looks up a board and resolves its inheritance.
 pub fn board(name: &str) -> Result<Board, Error> {
     resolve(BOARDS, name)
 }

@@ -1,21 +1,18 @@
-//! The boot as a list of named steps. Each prints one console line with the milliseconds since the kernel started, and ends up
-//! in the boot report.
+//! The boot sequence as a list of named steps. Each step prints one timestamped console line and is recorded in the
+//! boot report.
 //!
-//! In the initramfs a failed step is the end (there is no root to run from): the kernel panics and restarts. On the node a failed step is
-//! reported and the boot goes on, because a node that can still be asked what is wrong is worth more than one that is silent.
+//! A failed step is fatal in the initramfs, since there is no root to run from: the kernel panics and reboots. After
+//! that, failures are reported and the boot continues, so that the node can still be diagnosed.
 
 use crate::cmdline::Cmdline;
 use crate::console::Console;
 use crate::{disks, hostfiles, modules, mounts, now_ms, root};
 use init_api::Stage;
 
-/// Why a step failed.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
-    /// The kernel refused something.
     #[error(transparent)]
     Linux(#[from] linux::Error),
-    /// Anything else, in words.
     #[error("{0}")]
     Other(String),
 }
@@ -25,7 +22,7 @@ pub type Outcome = Result<String, Error>;
 
 struct Step {
     name: &'static str,
-    /// Also where the node is a set of namespaces on a host, which gives kernel, modules and disks.
+    /// True if the step also runs under the namespace driver, where the host provides kernel, modules and disks.
     in_namespace: bool,
     run: fn(&mut Booted) -> Outcome,
 }
@@ -38,11 +35,11 @@ const fn machine_only(name: &'static str, run: fn(&mut Booted) -> Outcome) -> St
     Step { name, in_namespace: false, run }
 }
 
-/// From the kernel's start to the root file system.
+/// Steps up to mounting the root file system.
 const INITRAMFS: &[Step] =
     &[machine_only("drivers", |_| modules::load("drivers")), machine_only("root file system", |_| root::mount_image())];
 
-/// From the root file system to supervision.
+/// Steps between entering the root file system and starting supervision.
 const NODE: &[Step] = &[
     everywhere("file systems", |booted| mounts::node(booted.cmdline.in_namespace)),
     machine_only("drivers", |_| modules::load("drivers")),
@@ -54,24 +51,21 @@ const NODE: &[Step] = &[
     everywhere("host files", |_| hostfiles::write()),
 ];
 
-/// Where the initramfs leaves its part of the report for the node's init: both are the same program, one executes the other.
+/// Carries the initramfs's part of the boot report across the exec into the root file system.
 const HANDED_OVER: &str = "/run/init.stages";
 
-/// The state of a boot, and what is known when it is done.
+/// State that the boot steps build up and hand to the event loop.
 pub struct Booted {
-    /// The console.
     pub console: Console,
-    /// The kernel's arguments.
     pub cmdline: Cmdline,
-    /// The boot report.
     pub stages: Vec<Stage>,
-    /// Why there is no data disk, when there is none.
+    /// The reason why no data disk is mounted, if none is.
     pub data_error: Option<String>,
-    /// The modules that are loaded while the boot goes on; `None` once they are all there.
+    /// The background module loader; `None` once it has finished.
     pub loading: Option<modules::Loading>,
 }
 
-/// The initramfs part; ends by executing the node's init from the root file system.
+/// Runs the initramfs steps, then executes init from the root file system.
 pub fn from_initramfs() -> ! {
     let interfaces = mounts::kernel_interfaces();
     let mut booted = Booted {
@@ -89,11 +83,11 @@ pub fn from_initramfs() -> ! {
     let error =
         if failed { "a step above failed".to_owned() } else { root::enter(|| hand_over(&booted.stages)).to_string() };
     booted.console.line(&format!("there is no root file system to run from: {error}"));
-    // PID 1 ends: the kernel panics and, as its arguments say, restarts the machine.
+    // The kernel panics when PID 1 exits, and its `panic=` argument makes it reboot.
     std::process::exit(1);
 }
 
-/// The node part.
+/// Runs the steps that follow the switch to the root file system.
 pub fn node() -> Booted {
     let cmdline = Cmdline::read();
     let mut booted = Booted {
@@ -117,7 +111,7 @@ impl Booted {
         self.record(step.name, outcome);
     }
 
-    /// Prints and keeps what a step answered.
+    /// Prints the result of a step and adds it to the boot report.
     pub fn record(&mut self, name: &str, outcome: Outcome) {
         let (ok, detail) = match outcome {
             Ok(detail) => (true, detail),
@@ -131,7 +125,7 @@ impl Booted {
 fn hand_over(stages: &[Stage]) {
     let line =
         |s: &Stage| format!("{}\t{}\t{}\t{}\n", s.name, s.done_ms, u8::from(s.ok), s.detail.replace(['\t', '\n'], " "));
-    // Without it the report is shorter, that is all.
+    // A failure only makes the boot report incomplete.
     let _ = std::fs::write(HANDED_OVER, stages.iter().map(line).collect::<String>());
 }
 

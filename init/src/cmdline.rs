@@ -1,18 +1,17 @@
-//! The kernel's arguments, as far as PID 1 reads them.
+//! The kernel command line options that PID 1 reads.
 
-/// Where this init runs and what it was told.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Cmdline {
-    /// Inside namespaces of a host instead of on a machine: no modules, no disks, no power.
+    /// True under the namespace driver, which has no modules, disks or power control.
     pub in_namespace: bool,
-    /// `corten.console=all`: every line of every service on the console, for whoever looks for a fault.
+    /// `corten.console=all`: copy all service output to the console, for debugging.
     pub echo_all: bool,
     /// `corten.log=`: the log filter handed to our own services (RUST_LOG).
     pub log: Option<String>,
 }
 
 impl Cmdline {
-    /// Reads /proc/cmdline, or in a namespace what the driver put into the environment.
+    /// Reads /proc/cmdline, or `CORTEN_CMDLINE` under the namespace driver.
     pub fn read() -> Cmdline {
         let in_namespace = std::env::var("CORTEN_DRIVER").is_ok_and(|driver| driver == "namespace");
         let text = if in_namespace {

@@ -1,4 +1,4 @@
-//! The control socket. Nothing here blocks: a client that sends half a request or does not read its reply hurts only itself.
+//! The control socket. All I/O is non-blocking, so a stalled client cannot stall PID 1.
 
 use init_api::{MAX_FRAME, Reply, Request, decode_request, encode_reply};
 use std::collections::BTreeMap;
@@ -8,7 +8,7 @@ use std::os::unix::fs::PermissionsExt;
 use std::os::unix::net::{UnixListener, UnixStream};
 use std::path::Path;
 
-/// machined holds one connection at a time; more than this many are somebody's mistake.
+/// A generous limit: machined holds one connection at a time.
 const MAX_CLIENTS: usize = 16;
 
 /// The listening socket and its clients.
@@ -24,7 +24,7 @@ struct Client {
 }
 
 impl Control {
-    /// Listens; only root may connect.
+    /// Binds the socket, accessible to root only.
     pub fn listen(path: &str) -> std::io::Result<Control> {
         let _ = std::fs::remove_file(path);
         let listener = UnixListener::bind(Path::new(path))?;
@@ -33,12 +33,11 @@ impl Control {
         Ok(Control { listener, clients: BTreeMap::new(), next_id: 0 })
     }
 
-    /// Every client and its descriptor.
     pub fn clients(&self) -> impl Iterator<Item = (usize, BorrowedFd<'_>)> {
         self.clients.iter().map(|(id, client)| (*id, client.stream.as_fd()))
     }
 
-    /// Takes a waiting connection.
+    /// Accepts one pending connection.
     pub fn accept(&mut self) {
         let Ok((stream, _)) = self.listener.accept() else { return };
         if self.clients.len() < MAX_CLIENTS && stream.set_nonblocking(true).is_ok() {
@@ -47,7 +46,7 @@ impl Control {
         }
     }
 
-    /// The client's next complete request; reads what has come. A client that ends or talks nonsense is dropped.
+    /// Reads available data and returns the next complete request. Drops the client on EOF or a malformed frame.
     pub fn next_request(&mut self, id: usize) -> Option<Request> {
         let client = self.clients.get_mut(&id)?;
         let open = client.receive();
@@ -64,7 +63,8 @@ impl Control {
         }
     }
 
-    /// Answers. A reply fits a socket's buffer many times over, so one that cannot be written has a client that never reads.
+    /// Sends a reply. Replies are much smaller than the socket buffer, so a failed write means that the client is not
+    /// reading, and it is dropped.
     pub fn reply(&mut self, id: usize, reply: &Reply) {
         let Some(client) = self.clients.get_mut(&id) else { return };
         if client.stream.write_all(&encode_reply(reply)).is_err() {
@@ -80,7 +80,7 @@ impl AsFd for Control {
 }
 
 impl Client {
-    /// False when the client has closed.
+    /// Buffers available data. Returns false if the connection is closed.
     fn receive(&mut self) -> bool {
         let mut chunk = [0; 4096];
         while self.received.len() <= MAX_FRAME {

@@ -1,7 +1,10 @@
-//! The data disk: find it, or make it out of a blank disk, check it and mount it on /var.
+//! Finds the data disk or formats a blank one, checks it, and mounts it on /var.
 //!
-//! A disk that holds anything is never formatted. When there is no usable data disk, /var becomes a tmpfs so that machined can run and
-//! tell, and only the Maintenance target is accepted: a store or containers in memory would be lost without a word at the next boot.
+//! A disk with foreign data is never formatted. Without a usable data disk, /var is a tmpfs so that machined can report
+//! the problem, and only the Maintenance target is accepted: a store or containers in memory would be silently lost on
+//! reboot.
+//!
+//! A reset relabels the data disk with a single sector write after all processes have exited. The next boot formats it.
 
 use crate::boot::{Booted, Error, Outcome};
 use linux::mount::{self, MsFlags};
@@ -12,26 +15,26 @@ use std::os::unix::fs::FileExt;
 use std::path::Path;
 
 const LABEL: &str = "CORTEN-DATA";
-/// The label of a disk whose data the administrator gave up: the next boot formats it.
+/// Label that marks the disk for formatting at the next boot.
 const CONDEMNED: &str = "CORTEN-RESET";
 const TARGET: &str = "/var";
-/// How much is looked at, at each end of a disk, before it is called blank: partition tables, file system and RAID signatures live there.
+/// Bytes at each end of a disk that must be zero for it to count as blank. This covers partition tables and file system
+/// and RAID signatures.
 const LOOK: u64 = 1024 * 1024;
-/// No smaller disk is formatted: it would hold no container image.
+/// Smaller disks are not formatted, as they have no room for container images.
 const SMALLEST: u64 = 1 << 30;
-/// Where an ext4 file system has its label.
+/// Byte offset of the volume label in an ext4 file system.
 const NAME_AT: u64 = 1024 + 120;
 
-/// What a block device holds.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Content {
     /// Our data file system.
     Data,
-    /// What was our data file system before the machine was reset.
+    /// Our data file system, marked for formatting by a reset.
     Condemned,
-    /// Nothing but zeroes where anything would be.
+    /// All zeroes in the probed ranges.
     Blank,
-    /// Something of somebody's.
+    /// Foreign data, or a device that is busy or unreadable.
     Other,
 }
 
@@ -52,7 +55,7 @@ enum Choice {
     None(String),
 }
 
-/// The step: mounts the data disk, or remembers why there is none and mounts a tmpfs.
+/// Mounts the data disk. On failure, stores the reason in `data_error` and mounts a tmpfs instead.
 pub fn mount_data(booted: &mut Booted) -> Outcome {
     let outcome = find_and_mount(booted);
     if let Err(error) = &outcome {
@@ -91,7 +94,7 @@ fn find_and_mount(booted: &mut Booted) -> Outcome {
     Ok(format!("{device}{checked}"))
 }
 
-/// Which disk to use. Pure.
+/// Selects the labelled disk, else a reset one, else a blank one. Pure.
 fn choose(disks: &[Disk]) -> Choice {
     let writable: Vec<&Disk> = disks.iter().filter(|disk| !disk.read_only).collect();
     let ours: Vec<&str> = writable.iter().filter(|d| d.content == Content::Data).map(|d| d.name.as_str()).collect();
@@ -160,14 +163,14 @@ fn content(device: &str, size: u64) -> std::io::Result<Content> {
     Ok(if tail.iter().all(|byte| *byte == 0) { Content::Blank } else { Content::Other })
 }
 
-/// The data disk's device.
+/// Returns the device path of the mounted data disk.
 pub fn mounted() -> Option<String> {
     let mounts = mount::mounted().ok()?;
     mounts.into_iter().find(|m| m.target == Path::new(TARGET) && m.fstype == "ext4").map(|m| m.source)
 }
 
-/// Gives up what is on a disk that is not mounted any more. One sector is written, so it happens or it does not, whatever
-/// happens to the power; the data themselves go when the next boot formats the disk.
+/// Marks an unmounted disk for formatting at the next boot. The write touches one sector, so it is atomic on power
+/// loss.
 pub fn condemn(device: &str) -> std::io::Result<()> {
     let mut name = [0; 16];
     name[..CONDEMNED.len()].copy_from_slice(CONDEMNED.as_bytes());
@@ -176,7 +179,7 @@ pub fn condemn(device: &str) -> std::io::Result<()> {
     file.sync_all()
 }
 
-/// The label in an ext4 superblock, which stands at byte 1024: its magic at 56, its 16-byte volume name at 120.
+/// Reads the label of the ext4 superblock at byte 1024. The magic is at offset 56, the 16-byte volume name at 120.
 fn label(head: &[u8]) -> Option<&str> {
     let superblock = head.get(1024..2048)?;
     if superblock[56..58] != [0x53, 0xEF] {
@@ -187,8 +190,8 @@ fn label(head: &[u8]) -> Option<&str> {
     std::str::from_utf8(&name[..end]).ok()
 }
 
-/// True when the file system was unmounted in order: its state is "valid" and no journal waits to be replayed. Then e2fsck would only start,
-/// look at the same two fields and end.
+/// Returns true if the file system was cleanly unmounted. This saves running e2fsck, which would check the same two
+/// fields and exit.
 fn is_clean(device: &str) -> bool {
     let mut head = Vec::new();
     let read = File::open(device).and_then(|file| file.take(2048).read_to_end(&mut head));
@@ -201,13 +204,13 @@ fn clean_superblock(head: &[u8]) -> bool {
     head.get(1024..2048).is_some_and(|superblock| superblock[58..60] == [1, 0] && superblock[96] & RECOVER == 0)
 }
 
-/// sysfs writes a slash of a device's name as an exclamation mark.
+/// Converts a sysfs name, in which `!` stands for `/`, to a device path.
 fn device_of(name: &str) -> String {
     format!("/dev/{}", name.replace('!', "/"))
 }
 
 fn format(device: &str) -> Result<(), Error> {
-    // Inode tables and journal are zeroed later, in the background: the disk was blank, and a first boot should be quick.
+    // Lazy initialization of the inode tables and the journal keeps the first boot fast.
     let argv = [
         "/usr/sbin/mke2fs",
         "-q",
@@ -229,7 +232,7 @@ fn format(device: &str) -> Result<(), Error> {
 }
 
 fn check(device: &str) -> Result<(), Error> {
-    // Exit codes: 0 clean, 1 repaired, 2 repaired and the machine should restart (only for a mounted root, which this is not).
+    // Exit codes: 0 clean, 1 repaired, 2 repaired and reboot advised (which only matters for a mounted root).
     match run_tool(&["/usr/sbin/e2fsck", "-p", device])? {
         (Exit::Code(0..=2), _) => Ok(()),
         (exit, output) => Err(Error::Other(format!("e2fsck {device} could not repair it: {exit}: {}", output.trim()))),

@@ -1,13 +1,13 @@
-//! Small things a node needs before its first service: kernel parameters, the files /etc links to, the machine id.
+//! Host setup before the first service starts: sysctls, the targets of the links in /etc, and the machine ID.
 
 use crate::boot::{Error, Outcome};
 use std::path::Path;
 
-/// Kernel parameters. What the kubelet's `protectKernelDefaults` checks is here as well.
+/// Includes the values that the kubelet's `protectKernelDefaults` checks.
 const PARAMETERS: &[(&str, &str)] = &[
-    // Modules are loaded from a list; without this the kernel would try to execute a modprobe that is not there.
+    // An empty path keeps the kernel from running modprobe.
     ("kernel.modprobe", ""),
-    // Warnings of the kernel reach the console, its chatter only the log.
+    // Only the kernel's more severe messages reach the console.
     ("kernel.printk", "4 4 1 4"),
     ("kernel.panic", "10"),
     ("kernel.panic_on_oops", "1"),
@@ -31,7 +31,7 @@ const PARAMETERS: &[(&str, &str)] = &[
 
 const MACHINE_ID: &str = "/var/lib/corten/machine-id";
 
-/// Sets the parameters; a kernel (or a namespace) may lack one, which is said and is no reason to stop.
+/// Sets the sysctls and returns a summary. Those that the kernel or namespace lacks are reported but not fatal.
 pub fn kernel_parameters() -> String {
     let refused: Vec<&str> = PARAMETERS
         .iter()
@@ -45,7 +45,7 @@ pub fn kernel_parameters() -> String {
     }
 }
 
-/// Writes what the links in /etc point to. machined replaces hosts and resolv.conf when it knows better.
+/// Creates the targets of the links in /etc. machined replaces hosts and resolv.conf once the network is up.
 pub fn write() -> Outcome {
     write_if_missing("/run/hosts", "127.0.0.1 localhost\n::1 localhost\n")?;
     write_if_missing("/run/resolv.conf", "")?;
@@ -54,7 +54,7 @@ pub fn write() -> Outcome {
     Ok(format!("machine id {id}"))
 }
 
-/// The id made at the first boot, kept on the data disk. Without one it lasts until the next boot.
+/// Returns the ID stored on the data disk, generating it on first boot. Without a data disk it changes on every boot.
 fn machine_id() -> Result<String, Error> {
     if let Ok(text) = std::fs::read_to_string(MACHINE_ID)
         && is_machine_id(text.trim())

@@ -1,4 +1,4 @@
-//! Service output: every service writes into a pipe that PID 1 reads into `/var/log/services/<name>.log`; two files of at
+//! Service logs. Each service writes to a pipe that PID 1 copies to `/var/log/services/<name>.log`. Two files of at
 //! most [`ROTATE_AT`] bytes are kept per service.
 
 use linux::process;
@@ -9,33 +9,33 @@ use std::path::{Path, PathBuf};
 
 /// A log file is moved to `.log.1` at this size.
 const ROTATE_AT: u64 = 4 * 1024 * 1024;
-/// What is read at one turn of the event loop, so that one talkative service cannot keep PID 1 from the others.
+/// Bytes read per event loop iteration, so that a noisy service cannot starve the others.
 const CHUNK: usize = 64 * 1024;
-/// A longer line is cut for the console.
+/// Console lines are truncated to this many bytes.
 const LONGEST_LINE: usize = 400;
 
-/// The output of one service. One pipe serves all its processes in turn, so nothing is lost between two of them.
+/// The output of one service. The pipe is reused across restarts, so no output is lost between them.
 pub struct Log {
     read: OwnedFd,
     write: OwnedFd,
     file: RotatingFile,
-    /// The last line's beginning, not yet ended.
+    /// The unterminated last line.
     partial: Vec<u8>,
 }
 
 impl Log {
-    /// Makes the pipe; the file is made with the first output.
+    /// Creates the pipe. The file is created on first output.
     pub fn new(folder: &Path, service: &str) -> linux::Result<Log> {
         let (read, write) = process::output_pipe()?;
         Ok(Log { read, write, file: RotatingFile::new(folder.join(format!("{service}.log"))), partial: Vec::new() })
     }
 
-    /// The end a service writes to.
+    /// Duplicates the write end of the pipe.
     pub fn writer(&self) -> std::io::Result<OwnedFd> {
         self.write.try_clone()
     }
 
-    /// Takes what has come, writes it to the file and returns the lines the console wants.
+    /// Copies available output to the file and returns the complete lines that match `wanted`.
     pub fn pump(&mut self, wanted: impl Fn(&str) -> bool) -> Vec<String> {
         let mut chunk = vec![0; CHUNK];
         let Ok(Some(length)) = process::read_available(&self.read, &mut chunk) else { return Vec::new() };
@@ -51,7 +51,7 @@ impl AsFd for Log {
     }
 }
 
-/// What of machined's output is for the console: warnings, errors, and what it addresses to the console itself.
+/// Selects the lines of machined that go to the console: warnings, errors, panics and lines tagged `console:`.
 pub fn is_important(line: &str) -> bool {
     [" WARN ", " ERROR ", " console: ", "panicked at"].iter().any(|mark| line.contains(mark))
 }
@@ -78,7 +78,7 @@ impl RotatingFile {
         RotatingFile { path, open: None }
     }
 
-    /// A log that cannot be written (a full disk) is lost: a service must not stand still for it.
+    /// Drops the output if it cannot be written: a full disk must not block a service.
     fn append(&mut self, bytes: &[u8]) {
         if self.open.as_ref().is_some_and(|(_, size)| size + bytes.len() as u64 > ROTATE_AT) {
             self.open = None;

@@ -1,8 +1,9 @@
-//! PID 1. It boots the node, starts and restarts its services, reaps orphans, and ends everything in order.
+//! PID 1. Boots the node, supervises its services, reaps orphans, and shuts down in order.
 //!
-//! Owns: the boot list, supervision, service logs, the control socket, the end of the machine. Must never: fail (the kernel panics
-//! with it), block on a service, link an async runtime, TLS or a serialisation framework, or parse what a user wrote.
-//! Start reading at [`boot`] (what happens in order) and [`supervisor`] (what runs when); this file is the event loop.
+//! Owns the boot sequence, supervision, service logs, the control socket and shutdown. Must never exit (the kernel
+//! would panic), block on a service, link an async runtime, TLS or a serialization framework, or parse user input.
+//! Start reading at [`boot`] and [`supervisor`]; this file is the event loop. The services are listed in
+//! [`node_services`].
 
 mod boot;
 mod cmdline;
@@ -45,14 +46,14 @@ fn main() {
     if root::in_initramfs() {
         boot::from_initramfs();
     }
-    // Before any thread exists: threads inherit the blocked signals, so the kernel has only our descriptor to deliver them to.
+    // Must precede any thread: threads inherit the signal mask, which leaves the signalfd as the only way of delivery.
     let signals = reaper::Signals::open();
     let booted = boot::node();
     match Init::new(booted, signals) {
         Ok(mut init) => init.run(),
         Err((mut console, error)) => console.line(&format!("cannot supervise: {error}")),
     }
-    // Only reached when supervision is impossible; as PID 1 this panics the kernel, which then restarts the machine.
+    // Supervision is impossible. Exiting PID 1 panics the kernel, which then reboots.
     std::process::exit(1);
 }
 
@@ -64,12 +65,12 @@ struct Init {
     control: Control,
     signals: reaper::Signals,
     ending: Option<Ending>,
-    /// The target that was asked for. It is taken up after the reply, because starting ten processes takes a while, and after
-    /// modules are loaded, because services would start into a kernel that lacks what they need.
+    /// The requested target. It is applied after the reply, because starting services takes a while, and after the
+    /// kernel modules that they need are loaded.
     pending: Option<Target>,
 }
 
-/// What a descriptor in the poll set is.
+/// Identifies a descriptor in the poll set.
 #[derive(Clone, Copy)]
 enum Source {
     Signals,
@@ -137,7 +138,7 @@ impl Init {
         }
     }
 
-    /// Waits for anything to happen or the next deadline.
+    /// Polls until a source is ready or the supervisor's next deadline passes.
     fn wait(&self) -> Vec<Source> {
         let mut sources = vec![(Source::Signals, self.signals.as_fd()), (Source::Listener, self.control.as_fd())];
         sources.extend(self.booted.loading.iter().map(|loading| (Source::Modules, loading.as_fd())));
@@ -173,7 +174,7 @@ impl Init {
         for signal in self.signals.take() {
             match signal {
                 Signal::SIGTERM | Signal::SIGPWR => drop(self.end(Ending::PowerOff)),
-                // The kernel turns ctrl-alt-delete into this once it was told to leave it to us.
+                // Sent by the kernel on ctrl-alt-delete.
                 Signal::SIGINT => drop(self.end(Ending::Reboot)),
                 _ => {}
             }
@@ -197,19 +198,19 @@ impl Init {
         let how = match child.try_wait() {
             Ok(None) => return,
             Ok(Some(exit)) => exit.to_string(),
-            // It has ended (its descriptor says so) but its status is lost; not to notice would be worse.
+            // The pidfd is readable, so the process has exited even though its status is lost.
             Err(error) => error.to_string(),
         };
         self.children.remove(&row);
         self.on_log(row);
         self.handle(Event::Exited(row, how));
-        // Orphans may have stood in the queue behind this child.
+        // This child may have hidden exited orphans from waitid.
         self.reap();
     }
 
     fn on_log(&mut self, row: usize) {
         let (all, spec) = (self.booted.cmdline.echo_all, &SERVICES[row]);
-        // machined speaks for the node; the others have their files.
+        // machined reports on the whole node, so its important lines also go to the console.
         let speaker = row == 0;
         let lines = self.logs[row].pump(|line| all || (speaker && logs::is_important(line)));
         for line in lines {
@@ -267,7 +268,7 @@ impl Init {
         Reply::Done
     }
 
-    /// Gives the supervisor an event and does what it says, including what follows from that.
+    /// Feeds an event to the supervisor and performs the resulting actions, including those of follow-up events.
     fn handle(&mut self, event: Event) {
         let mut events = vec![event];
         while let Some(event) = events.pop() {

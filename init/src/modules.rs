@@ -1,8 +1,9 @@
-//! Kernel modules: the image lists the files in an order that satisfies every dependency, so loading is reading a list.
+//! Kernel module loading. The image lists the module files in dependency order.
 //!
-//! Drivers come first, because the next steps look for disks and networks. What only pods and services need (packet filter, overlay)
-//! is loaded by a thread meanwhile: checking the signatures of thirty modules takes a second of an emulated processor. What few nodes
-//! need (file systems of servers) is loaded when the kernel asks for it.
+//! Drivers are loaded first, because the next steps look for disks and network interfaces. Modules that only pods and
+//! services need (netfilter, overlay) are loaded by a background thread: verifying thirty signatures takes a second on
+//! an emulated CPU. Rarely needed modules (a board's `requested` list) are loaded on demand: `/sbin/modprobe` is this
+//! program under another name.
 
 use crate::boot::{Booted, Error, Outcome};
 use std::io::Read;
@@ -13,7 +14,7 @@ use std::thread::JoinHandle;
 
 const FOLDER: &str = "/usr/lib/modules/corten";
 
-/// Loads what a list of this file system says: one file name per line.
+/// Loads the modules of the named list, which has one file name per line.
 pub fn load(list: &str) -> Outcome {
     let text = read(list)?;
     load_all(text.lines().filter(|line| !line.is_empty()))
@@ -26,7 +27,7 @@ fn read(list: &str) -> Result<String, Error> {
 
 fn load_all<'a>(names: impl Iterator<Item = &'a str>) -> Outcome {
     let names: Vec<&str> = names.collect();
-    // One module that fails (its hardware may be absent) must not keep the others away.
+    // Continue after a failure, since a module's hardware may simply be absent.
     let failures: Vec<String> = names
         .iter()
         .filter_map(|name| linux::module::load(&Path::new(FOLDER).join(name)).err())
@@ -39,7 +40,7 @@ fn load_all<'a>(names: impl Iterator<Item = &'a str>) -> Outcome {
     }
 }
 
-/// Loads what the kernel asks for, if this process was started for that: as `/sbin/modprobe -q -- NAME`.
+/// Loads the requested module if this process was started as `/sbin/modprobe -q -- NAME`; returns `None` otherwise.
 pub fn requested() -> Option<Outcome> {
     let mut arguments = std::env::args();
     arguments.next().filter(|program| program.ends_with("modprobe"))?;
@@ -50,19 +51,18 @@ pub fn requested() -> Option<Outcome> {
     }))
 }
 
-/// The files that a list of requests has for a name.
+/// Looks up an alias in the `requested` list, whose lines are `ALIAS FILE...`.
 fn files<'a>(list: &'a str, name: &str) -> Option<impl Iterator<Item = &'a str>> {
     list.lines().map(|line| line.split(' ')).find_map(|mut words| (words.next() == Some(name)).then_some(words))
 }
 
-/// The thread that loads the rest.
+/// The background thread that loads the `node` list.
 pub struct Loading {
     thread: JoinHandle<Outcome>,
-    /// Readable (at its end) when the thread is done.
+    /// Reaches EOF when the thread has finished.
     done: UnixStream,
 }
 
-/// The step that starts the thread.
 pub fn start_loading_the_rest(booted: &mut Booted) -> Outcome {
     let failed = |e: std::io::Error| Error::Other(format!("loader thread: {e}"));
     let (done, held) = UnixStream::pair().map_err(failed)?;
@@ -77,7 +77,7 @@ pub fn start_loading_the_rest(booted: &mut Booted) -> Outcome {
 }
 
 impl Loading {
-    /// What came of it; waits for the thread.
+    /// Joins the thread and returns its result.
     pub fn finish(mut self) -> Outcome {
         let _ = self.done.read(&mut [0]);
         self.thread.join().unwrap_or_else(|_| Err(Error::Other("the loader thread panicked".to_owned())))

@@ -1,4 +1,4 @@
-//! What is mounted where, as tables.
+//! Tables of the node's mounts and directories.
 
 use crate::boot::Outcome;
 use linux::cgroup::Cgroup;
@@ -6,7 +6,6 @@ use linux::mount::{self, MsFlags};
 use std::os::unix::fs::{DirBuilderExt, PermissionsExt};
 use std::path::Path;
 
-/// Service logs.
 pub const SERVICE_LOGS: &str = "/var/log/services";
 
 struct Mount {
@@ -15,7 +14,7 @@ struct Mount {
     fstype: &'static str,
     flags: MsFlags,
     data: &'static str,
-    /// Some kernels and containers do without it; its absence is not worth a failed step.
+    /// Ignore mount errors, since some kernels and containers lack this file system.
     optional: bool,
 }
 
@@ -30,7 +29,7 @@ const fn optional(fstype: &'static str, target: &'static str, flags: MsFlags, da
     Mount { optional: true, ..required(fstype, target, flags, data) }
 }
 
-/// In the initramfs; they move along to the root file system. A namespace finds them mounted by its driver.
+/// Mounted in the initramfs and moved to the root file system. The namespace driver mounts them itself.
 const KERNEL: &[Mount] = &[
     required("devtmpfs", "/dev", MsFlags::MS_NOSUID, "mode=0755"),
     required("proc", "/proc", SAFE, ""),
@@ -38,7 +37,7 @@ const KERNEL: &[Mount] = &[
     required("tmpfs", "/run", NO_DEVICES, "mode=0755"),
 ];
 
-/// On the node.
+/// Mounted after entering the root file system.
 const NODE: &[Mount] = &[
     required("devpts", "/dev/pts", MsFlags::MS_NOSUID.union(MsFlags::MS_NOEXEC), "mode=0620,ptmxmode=0666,gid=5"),
     required("tmpfs", "/dev/shm", NO_DEVICES, "mode=1777"),
@@ -54,7 +53,7 @@ const NODE: &[Mount] = &[
 const LINKS: &[(&str, &str)] =
     &[("/proc/self/fd", "/dev/fd"), ("fd/0", "/dev/stdin"), ("fd/1", "/dev/stdout"), ("fd/2", "/dev/stderr")];
 
-/// Folders of the data disk.
+/// Directories on the data disk, with their modes.
 const DATA_FOLDERS: &[(&str, u32)] = &[
     ("/var/lib/corten", 0o700),
     ("/var/lib/store", 0o700),
@@ -67,14 +66,14 @@ const DATA_FOLDERS: &[(&str, u32)] = &[
     ("/var/tmp", 0o1777),
 ];
 
-/// The kernel's own file systems.
+/// Mounts /dev, /proc, /sys and /run.
 pub fn kernel_interfaces() -> Outcome {
     mount_all(KERNEL)
 }
 
-/// Everything else but the data disk.
+/// Mounts the remaining file systems, except for the data disk.
 pub fn node(in_namespace: bool) -> Outcome {
-    // Volumes and containers must see mounts that are made later, also those made in a container (CSI drivers).
+    // Later mounts must propagate to volumes and containers, including mounts made inside a container (CSI drivers).
     mount::propagation(Path::new("/"), MsFlags::MS_SHARED)?;
     for (points_to, link) in LINKS {
         let _ = std::os::unix::fs::symlink(points_to, link);
@@ -92,7 +91,7 @@ pub fn node(in_namespace: bool) -> Outcome {
     Ok(format!("{count} mounted, the rest is the driver's"))
 }
 
-/// Every service gets a group below /system; the controllers reach down to it.
+/// Creates the /system cgroup, the parent of all service cgroups, and enables controllers for its children.
 pub fn control_groups(in_namespace: bool) -> Outcome {
     const CONTROLLERS: [&str; 6] = ["cpu", "cpuset", "io", "memory", "pids", "hugetlb"];
     let root = Cgroup::new("");
@@ -106,7 +105,7 @@ pub fn control_groups(in_namespace: bool) -> Outcome {
     Ok(root.read("cgroup.subtree_control")?)
 }
 
-/// The folders services expect on /var, wherever that is.
+/// Creates the directories that services expect under /var.
 pub fn data_folders() -> Outcome {
     for (path, mode) in DATA_FOLDERS {
         make_dir(path, *mode)?;
@@ -131,7 +130,7 @@ fn mount_one(m: &Mount) -> linux::Result<()> {
 
 fn make_dir(path: &str, mode: u32) -> linux::Result<()> {
     let made = std::fs::DirBuilder::new().recursive(true).mode(mode).create(path);
-    // The umask, and a folder that was there, may have other ideas about the mode.
+    // Set the mode explicitly: the umask applies, and the directory may already exist.
     let set = made.and_then(|()| std::fs::set_permissions(path, std::fs::Permissions::from_mode(mode)));
     set.map_err(|e| linux::Error::new("mkdir", path, e))
 }

@@ -1,23 +1,22 @@
-//! Signals as a descriptor. A child's end comes twice: on its pidfd when it is a service, and as SIGCHLD, which only says that
-//! orphans may be waiting as well.
+//! Signal delivery through a signalfd. Service exits are detected by pidfd; SIGCHLD only triggers reaping of orphans.
 
 use nix::errno::Errno;
 use nix::sys::signal::{SigSet, Signal};
 use nix::sys::signalfd::{SfdFlags, SignalFd};
 use std::os::fd::{AsFd, BorrowedFd};
 
-/// The signals PID 1 acts on, blocked and readable.
+/// A signalfd for the signals that PID 1 handles.
 pub struct Signals(SignalFd);
 
 impl Signals {
-    /// Blocks them for this (the only) thread; children start with none blocked.
+    /// Blocks the signals in the calling thread. Child processes start with an empty mask.
     pub fn open() -> Result<Signals, Errno> {
         let set: SigSet = [Signal::SIGCHLD, Signal::SIGTERM, Signal::SIGINT, Signal::SIGPWR].into_iter().collect();
         set.thread_block()?;
         SignalFd::with_flags(&set, SfdFlags::SFD_CLOEXEC | SfdFlags::SFD_NONBLOCK).map(Signals)
     }
 
-    /// What has come.
+    /// Drains the pending signals.
     pub fn take(&self) -> Vec<Signal> {
         let mut signals = Vec::new();
         while let Ok(Some(info)) = self.0.read_signal() {

@@ -1,6 +1,6 @@
 //! The root file system: an image file inside the initramfs, mounted read-only through a loop device and entered.
 //!
-//! The initramfs itself cannot be the root: runc's pivot_root is refused on it, and it could be written to.
+//! The initramfs cannot serve as the root: runc's pivot_root fails on it, and it is writable.
 
 use crate::boot::{Error, Outcome};
 use linux::mount::{self, MsFlags};
@@ -19,24 +19,24 @@ pub fn in_initramfs() -> bool {
     Path::new(IMAGE).exists()
 }
 
-/// Mounts the image.
+/// Mounts the image read-only at [`NEW_ROOT`].
 pub fn mount_image() -> Outcome {
     let fstype = file_system(Path::new(IMAGE))?;
-    // Direct IO is impossible here: the initramfs keeps its files in the page cache and nowhere else.
+    // No direct I/O: initramfs files exist only in the page cache.
     let device = linux::loopdev::attach_read_only(Path::new(IMAGE), false)?;
     let path = device.path.display().to_string();
     mount::mount_dir(&path, Path::new(NEW_ROOT), fstype, MsFlags::MS_RDONLY | MsFlags::MS_NODEV, None)?;
     Ok(format!("{fstype} on {path}"))
 }
 
-/// Takes the kernel's file systems along, frees what the initramfs holds besides the image, and executes the node's init. `last`
-/// runs when nothing can fail any more but the execution. Returns only with an error.
+/// Moves the kernel file systems to the new root, frees the initramfs, and executes the node's init. `last` runs just
+/// before the exec. Returns only on error.
 pub fn enter(last: impl FnOnce()) -> Error {
     let go = || -> Result<(), Error> {
         for dir in ["dev", "proc", "sys", "run"] {
             mount::move_mount(&Path::new("/").join(dir), &Path::new(NEW_ROOT).join(dir))?;
         }
-        // The loop device keeps the image alive without its name; modules are in the kernel now.
+        // The loop device keeps the unlinked image alive, and the modules are already loaded.
         let _ = std::fs::remove_dir_all("/usr");
         let _ = std::fs::remove_file(IMAGE);
         mount::switch_root(Path::new(NEW_ROOT))?;
@@ -49,7 +49,7 @@ pub fn enter(last: impl FnOnce()) -> Error {
     go().err().unwrap_or_else(|| Error::Other("execution returned".to_owned()))
 }
 
-/// Which file system an image holds, by its magic number.
+/// Detects the file system type of an image by its magic number.
 fn file_system(path: &Path) -> Result<&'static str, Error> {
     let mut head = Vec::new();
     let read = File::open(path).and_then(|file| file.take(2048).read_to_end(&mut head));

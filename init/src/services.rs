@@ -21,8 +21,8 @@ pub struct Spec {
     pub argv: &'static [&'static str],
     /// The smallest target that runs it.
     pub target: Target,
-    /// Started after these run; stopped, when everything stops, before them. Only an optimisation for the start: every service
-    /// tolerates that its peers are away.
+    /// Started after these run; stopped, when everything stops, before them. Only an optimisation for the start: every
+    /// service tolerates that its peers are away.
     pub after: &'static [&'static str],
     /// Stopped, when everything stops, after these, though it does not need them: they still have something to tell it.
     pub outlives: &'static [&'static str],

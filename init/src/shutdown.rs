@@ -1,4 +1,5 @@
-//! The end, after the services have stopped: the processes of containers, the file systems, the power.
+//! The last phase of shutdown, after all services have stopped: kills container processes, unmounts file systems, and
+//! powers off or reboots.
 
 use crate::boot::Booted;
 use crate::{disks, now_ms, reaper};
@@ -11,14 +12,11 @@ use nix::unistd::Pid;
 use std::os::fd::AsFd;
 use std::path::Path;
 
-/// How the machine ends.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Ending {
-    /// It starts again.
     Reboot,
-    /// It switches itself off.
     PowerOff,
-    /// It starts again and has forgotten everything.
+    /// Reboot with an empty data disk.
     Reset,
 }
 
@@ -32,13 +30,13 @@ impl std::fmt::Display for Ending {
     }
 }
 
-/// How long containers' processes have after SIGTERM, and after SIGKILL.
+/// Time to wait for the remaining processes after SIGTERM and after SIGKILL, respectively.
 const GRACE_MS: u64 = 5_000;
 const KILLED_MS: u64 = 2_000;
 
-/// Ends everything. Does not return.
+/// Completes the shutdown. Under the namespace driver, exits instead of calling reboot(2).
 pub fn finish(ending: Ending, booted: &mut Booted) -> ! {
-    // Signalling "everybody" from anything but PID 1 would mean everybody on the host.
+    // Unless this is PID 1, kill(-1) would signal every process on the host.
     if nix::unistd::getpid() == Pid::from_raw(1) {
         end_processes(booted);
     }
@@ -80,8 +78,8 @@ fn end_processes(booted: &mut Booted) {
     }
 }
 
-/// Waits until no process is left; false when the time is over. Every process descends from PID 1, so none is left when it has no child
-/// (signal 0 to everybody would also find kernel threads).
+/// Waits for all processes to exit; returns false on timeout. All processes descend from PID 1, so checking for
+/// children is enough. kill(-1, 0) would also find kernel threads.
 fn wait_for_all(deadline: u64) -> bool {
     let Ok(signals) = reaper::Signals::open() else { return false };
     loop {
@@ -99,8 +97,8 @@ fn wait_for_all(deadline: u64) -> bool {
     }
 }
 
-/// Unmounts the data disk and whatever keeps it busy, youngest first, so that its journal is clean: below /run are the root file systems of
-/// containers, whose layers lie on it.
+/// Unmounts the data disk and the mounts that keep it busy, newest first, to leave its journal clean. The container
+/// root file systems under /run have their layers on it.
 fn unmount_all(booted: &mut Booted) {
     let mounted = mount::mounted().unwrap_or_default();
     let is_data = |path: &Path| path.starts_with("/var") || (path.starts_with("/run") && path != Path::new("/run"));

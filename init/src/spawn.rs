@@ -1,4 +1,4 @@
-//! From a row of the table to a process: command line, environment, cgroup, output.
+//! Starts a service's process with its command line, environment, cgroup and output pipe.
 
 use crate::cmdline::Cmdline;
 use crate::services::{Privileges, Spec};
@@ -10,22 +10,20 @@ use std::os::fd::OwnedFd;
 
 /// Where machined puts the arguments that depend on the machine, one per line.
 const ARGS: &str = "/run/corten/args";
-/// Services open sockets and files by the thousand; programs that use select(2) are not among them.
+/// Soft and hard RLIMIT_NOFILE. Services open thousands of descriptors, and none of them uses select(2).
 const OPEN_FILES: (u64, u64) = (65_536, 1_048_576);
 
-/// Why a service could not be started.
 #[derive(Debug, thiserror::Error)]
 #[error("{0}")]
 pub struct Failure(#[from] linux::Error);
 
 impl Failure {
-    /// True when another try cannot help: the root file system is read-only, so a program that is not there will not come.
+    /// Returns true if a retry cannot succeed: the root file system is read-only, so a missing program stays missing.
     pub fn is_permanent(&self) -> bool {
         self.0.is(Errno::ENOENT) || self.0.is(Errno::EACCES) || self.0.is(Errno::ENOEXEC)
     }
 }
 
-/// Starts a service.
 pub fn start(spec: &Spec, cmdline: &Cmdline, output: OwnedFd) -> Result<Child, Failure> {
     let extra = std::fs::read_to_string(format!("{ARGS}/{}", spec.name)).unwrap_or_default();
     let spawn = Spawn {
@@ -57,7 +55,7 @@ fn environment(cmdline: &Cmdline) -> Vec<(OsString, OsString)> {
     if let Some(log) = &cmdline.log {
         env.push(("RUST_LOG".into(), log.into()));
     }
-    // What the namespace driver says to PID 1 is for machined as well.
+    // machined needs the namespace driver's settings too.
     for name in ["CORTEN_DRIVER", "CORTEN_CMDLINE"] {
         if let Some(value) = std::env::var_os(name) {
             env.push((name.into(), value));
@@ -66,7 +64,7 @@ fn environment(cmdline: &Cmdline) -> Vec<(OsString, OsString)> {
     env
 }
 
-/// A service without its cgroup is better than no service (a host that has no cgroup v2 to give away, say).
+/// Creates the service's cgroup. On failure, as on a host without cgroup v2, the service runs without one.
 fn cgroup(spec: &Spec) -> Option<std::path::PathBuf> {
     let group = Cgroup::new(&format!("system/{}", spec.name));
     group.create().ok().map(|()| group.procs_file()).filter(|path| path.exists())

@@ -1,53 +1,52 @@
-//! The supervisor as a pure state machine: events and a time go in, actions come out. No clock, no process, no file.
+//! The supervisor, a pure state machine that turns events and the current time into actions.
 //!
-//! Every transition is in [`Supervisor::step`] and [`Supervisor::settle`]: the first records what happened, the second
-//! compares what is with what should be and orders the difference.
+//! [`Supervisor::step`] records an event, and [`Supervisor::reconcile`] moves each service toward its desired state.
 
 use crate::services::{Spec, position};
 use init_api::{Service, State as Public, Target};
 
 /// Back-off after a first failure; it doubles up to [`LONGEST_BACKOFF_MS`].
 pub const FIRST_BACKOFF_MS: u64 = 1_000;
-/// The longest wait between two starts.
+/// Upper bound of the restart back-off.
 pub const LONGEST_BACKOFF_MS: u64 = 30_000;
-/// A service that ran this long is healthy: its next failure starts again with the shortest back-off.
+/// Uptime after which a service's back-off is reset.
 pub const HEALTHY_AFTER_MS: u64 = 60_000;
 
-/// What happened. Services are meant by their row in the table.
+/// An input of the state machine. Services are identified by their row in the table.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Event {
-    /// The node is to be this.
+    /// machined selected a new target.
     Target(Target),
-    /// An administrator's request.
+    /// An administrator started the service, which also clears its failure and back-off.
     Start(usize),
-    /// An administrator's request.
+    /// An administrator stopped the service. It stays down until `Start` or `Restart`.
     Stop(usize),
-    /// An administrator's request.
+    /// An administrator restarted the service. Its dependents keep running.
     Restart(usize),
-    /// It needs this many milliseconds to end.
+    /// The service asked for a new termination grace period, in milliseconds.
     Grace(usize, u64),
-    /// A spawn that was ordered gave this process.
+    /// [`Action::Spawn`] succeeded with this PID.
     Started(usize, i32),
-    /// A spawn that was ordered failed; `permanent` when trying again cannot help.
+    /// [`Action::Spawn`] failed; `permanent` if a retry cannot succeed.
     NotStarted { row: usize, why: String, permanent: bool },
-    /// A process ended, in words.
+    /// The process exited with this status.
     Exited(usize, String),
-    /// A deadline passed.
+    /// Time has advanced, possibly past a deadline.
     Tick,
-    /// Everything is to stop.
+    /// The machine is shutting down.
     StopAll,
 }
 
-/// What the shell must do.
+/// A side effect for the event loop to perform.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Action {
-    /// Start it and answer with `Started` or `NotStarted`.
+    /// Start the process and report back with `Started` or `NotStarted`.
     Spawn(usize),
-    /// Send SIGTERM.
+    /// Send SIGTERM to the process.
     Terminate(usize),
-    /// Send SIGKILL.
+    /// Send SIGKILL to the process.
     Kill(usize),
-    /// Tell the administrator.
+    /// Print a console message about the service.
     Say(usize, String),
 }
 
@@ -78,11 +77,11 @@ struct Entry {
     restarts: u32,
     last_exit: String,
     delay: u64,
-    /// From SIGTERM to SIGKILL.
+    /// Milliseconds from SIGTERM to SIGKILL.
     grace: u64,
 }
 
-/// All services and what should be.
+/// The actual and desired state of all services.
 #[derive(Debug)]
 pub struct Supervisor {
     specs: &'static [Spec],
@@ -92,7 +91,7 @@ pub struct Supervisor {
 }
 
 impl Supervisor {
-    /// Nothing runs; the target is Maintenance.
+    /// Starts with no running services and the Maintenance target.
     pub fn new(specs: &'static [Spec]) -> Supervisor {
         let entry = |spec: &Spec| Entry {
             state: State::Waiting,
@@ -105,7 +104,7 @@ impl Supervisor {
         Supervisor { specs, entries: specs.iter().map(entry).collect(), target: Target::Maintenance, stop_all: false }
     }
 
-    /// Records an event and says what to do now.
+    /// Applies an event at `now`, in milliseconds since boot, and returns the resulting actions.
     pub fn step(&mut self, event: Event, now: u64) -> Vec<Action> {
         let mut actions = Vec::new();
         match event {
@@ -130,7 +129,7 @@ impl Supervisor {
         actions
     }
 
-    /// When the next deadline passes.
+    /// Returns the time at which the next [`Event::Tick`] is due.
     pub fn deadline(&self) -> Option<u64> {
         let of = |entry: &Entry| match entry.state {
             State::Backoff { until } => Some(until),
@@ -145,7 +144,7 @@ impl Supervisor {
         !self.entries.iter().any(|entry| entry.state.is_live())
     }
 
-    /// The list an administrator sees.
+    /// Returns the status of all services for the control API.
     pub fn list(&self) -> Vec<Service> {
         let public = |(spec, entry): (&Spec, &Entry)| Service {
             name: spec.name.to_owned(),
@@ -164,7 +163,7 @@ impl Supervisor {
         self.specs.iter().zip(&self.entries).map(public).collect()
     }
 
-    /// Brings every service nearer to what should be.
+    /// Moves each service one step toward its desired state.
     fn settle(&mut self, now: u64, actions: &mut Vec<Action>) {
         for row in 0..self.entries.len() {
             let wanted = self.wanted(row);
@@ -172,7 +171,7 @@ impl Supervisor {
                 State::Waiting if wanted && self.ready(row) => self.spawn(row, actions),
                 State::Backoff { until } if wanted && until <= now => {
                     self.entries[row].restarts += 1;
-                    // When what it needs has gone meanwhile it waits for that instead.
+                    // If a dependency has stopped in the meantime, wait for it.
                     self.entries[row].state = State::Waiting;
                     if self.ready(row) {
                         self.spawn(row, actions);
@@ -202,8 +201,7 @@ impl Supervisor {
             .all(|other| matches!(self.entries[other].state, State::Running { .. }))
     }
 
-    /// A service that ends because of the target or the end of everything ends after those that need it, and after those
-    /// that it outlives.
+    /// Returns true if a service that must stop first is still running: a dependent, or one that this service outlives.
     fn has_live_dependents(&self, row: usize) -> bool {
         let own = &self.specs[row];
         let depends = |spec: &Spec| spec.after.contains(&own.name) || own.outlives.contains(&spec.name);
@@ -215,7 +213,7 @@ impl Supervisor {
         actions.push(Action::Spawn(row));
     }
 
-    /// Forgets whatever kept a service from running.
+    /// Clears an administrator's stop, a failure and the back-off.
     fn release(&mut self, row: usize) {
         let entry = &mut self.entries[row];
         entry.held = false;
@@ -240,7 +238,7 @@ impl Supervisor {
 
     fn started(&mut self, row: usize, pid: i32, now: u64, actions: &mut Vec<Action>) {
         self.entries[row].state = State::Running { pid, since: now };
-        // A stop that came while it was being started; `settle` looks after targets.
+        // A stop request arrived during the start. `reconcile` handles target changes.
         if self.entries[row].held {
             self.stop(row, now, actions);
         }

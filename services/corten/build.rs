@@ -1,8 +1,8 @@
-//! How the program is linked.
+//! Linker options for the multi-call binary.
 
 fn main() {
-    // A hundred thousand pointers into the program itself (tables of functions and texts) are corrected at every start: as a
-    // bitmap their places take 60 KB of each process's memory, as a list 3 MB (DT_RELR; glibc knows it from 2.36 on).
+    // About 100,000 relative relocations are applied at each start. Packed (DT_RELR, glibc 2.36 and later) they take 60
+    // KB per process instead of 3 MB.
     println!("cargo::rustc-link-arg-bins=-Wl,-z,pack-relative-relocs");
     println!("cargo::rerun-if-changed=build.rs");
 }

@@ -1,4 +1,4 @@
-//! The client: connect, one request, one reply, with a deadline.
+//! The blocking client: one request and one reply per connection, with a timeout.
 
 use crate::{Malformed, Reply, Request, SOCKET, decode_reply, encode_request};
 use std::io::{ErrorKind, Read, Write};
@@ -6,34 +6,25 @@ use std::os::unix::net::UnixStream;
 use std::path::Path;
 use std::time::Duration;
 
-/// Why a call failed.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
-    /// The socket did not work.
     #[error("init socket {path}: {source}")]
-    Io {
-        /// The socket.
-        path: String,
-        /// What the kernel said.
-        source: std::io::Error,
-    },
-    /// The answer made no sense.
+    Io { path: String, source: std::io::Error },
     #[error(transparent)]
     Malformed(#[from] Malformed),
-    /// PID 1 said no.
     #[error("init refused: {0}")]
     Refused(String),
 }
 
-/// PID 1 never does anything slow before it answers; one that is silent for so long is stuck.
+/// PID 1 does no slow work before it replies, so a longer silence means that it is stuck.
 const PATIENCE: Duration = Duration::from_secs(10);
 
-/// Asks PID 1. A refusal is an error. Blocks: call it from a thread that may.
+/// Sends a request to PID 1 and blocks until the reply arrives. A rejection is returned as an error.
 pub fn call(request: &Request) -> Result<Reply, Error> {
     call_at(Path::new(SOCKET), request)
 }
 
-/// Asks at another socket (tests).
+/// Like [`call`], for a socket at another path.
 pub fn call_at(socket: &Path, request: &Request) -> Result<Reply, Error> {
     let failed = |source| Error::Io { path: socket.display().to_string(), source };
     let mut stream = UnixStream::connect(socket).map_err(failed)?;

@@ -1,17 +1,17 @@
-//! The wire form: a frame is a little-endian u32 length and that many bytes: a tag byte, then the fields in order.
-//! Numbers are little-endian, text is a u32 length and UTF-8, a list is a u32 count and its items.
+//! The wire format. A frame is a little-endian u32 length followed by a tag byte and the fields in order. Numbers are
+//! little-endian, a string is a u32 length plus UTF-8, and a list is a u32 count plus its items.
 
 use crate::{Reply, Request, Service, Stage, State, Target};
 
-/// No frame is longer. The largest real one, a boot report, is a few kilobytes.
+/// Maximum frame size in bytes. The largest real frame, a boot report, takes a few kilobytes.
 pub const MAX_FRAME: usize = 256 * 1024;
 
-/// The other side does not speak this protocol.
+/// A protocol violation by the peer.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error("malformed message on the init socket: {0}")]
 pub struct Malformed(&'static str);
 
-/// The bytes of a request.
+/// Encodes a request as one frame.
 pub fn encode_request(request: &Request) -> Vec<u8> {
     let mut w = Writer::new();
     match request {
@@ -35,7 +35,7 @@ pub fn encode_request(request: &Request) -> Vec<u8> {
     w.frame()
 }
 
-/// The first request in `bytes` and how long its frame was; `None` when the frame is not complete yet.
+/// Decodes the first request and returns it with its frame length, or `None` if the frame is incomplete.
 pub fn decode_request(bytes: &[u8]) -> Result<Option<(Request, usize)>, Malformed> {
     let Some((mut r, length)) = Reader::frame(bytes)? else { return Ok(None) };
     let request = match r.u8()? {
@@ -60,7 +60,7 @@ pub fn decode_request(bytes: &[u8]) -> Result<Option<(Request, usize)>, Malforme
     Ok(Some((request, length)))
 }
 
-/// The bytes of a reply.
+/// Encodes a reply as one frame.
 pub fn encode_reply(reply: &Reply) -> Vec<u8> {
     let mut w = Writer::new();
     match reply {
@@ -85,7 +85,7 @@ pub fn encode_reply(reply: &Reply) -> Vec<u8> {
     w.frame()
 }
 
-/// The first reply in `bytes` and how long its frame was; `None` when the frame is not complete yet.
+/// Decodes the first reply and returns it with its frame length, or `None` if the frame is incomplete.
 pub fn decode_reply(bytes: &[u8]) -> Result<Option<(Reply, usize)>, Malformed> {
     let Some((mut r, length)) = Reader::frame(bytes)? else { return Ok(None) };
     let reply = match r.u8()? {
@@ -206,7 +206,7 @@ impl<'a> Reader<'a> {
 
     fn list<T>(&mut self, item: impl Fn(&mut Self) -> Result<T, Malformed>) -> Result<Vec<T>, Malformed> {
         let count = self.count()?;
-        // Not `with_capacity(count)`: the count is the sender's word, the bytes behind it are the proof.
+        // No `with_capacity(count)`: the count is untrusted.
         let mut items = Vec::new();
         for _ in 0..count {
             items.push(item(self)?);

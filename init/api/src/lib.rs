@@ -1,7 +1,7 @@
-//! How a process on the node asks PID 1 for something: request and reply types and their codec, blocking, on a Unix socket.
+//! The control API of PID 1: request and reply types, their codec, and a blocking Unix socket client.
 //!
-//! Owns: the wire form. Must never: use a serialisation framework or an async runtime (PID 1 links neither), or grow a
-//! request whose meaning needs a parser. Start reading at [`Request`]; [`call`] is the client.
+//! Owns the wire format. Must never use a serialization framework or an async runtime (PID 1 links neither), or gain a
+//! request that needs a parser. Start reading at [`Request`]; [`call`] is the client.
 
 mod client;
 mod codec;
@@ -9,109 +9,101 @@ mod codec;
 pub use client::{Error, call, call_at};
 pub use codec::{MAX_FRAME, Malformed, decode_reply, decode_request, encode_reply, encode_request};
 
-/// Where PID 1 listens.
+/// Path of PID 1's control socket.
 pub const SOCKET: &str = "/run/init.sock";
 
-/// This file is there once the machine is going down: a service that is told to stop learns from it that everything ends.
+/// Marker file that exists once the machine is shutting down. Lets a service tell a shutdown from its own restart.
 pub const ENDING: &str = "/run/corten/ending";
 
-/// On a node in namespaces, whose data disk is a folder of its host: its next boot is to find that folder empty.
+/// Marker file that asks the namespace driver to empty the node's data directory before the next boot.
 pub const RESET: &str = "/var/.reset";
 
-/// What the node is to be. It decides which services run.
+/// A run level, which selects the services to run. Each target includes the previous ones.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Target {
     /// Only the machine API.
     Maintenance,
-    /// The node services.
+    /// The services that run pods.
     Worker,
-    /// The node services and the control plane.
+    /// The worker's services plus the control plane.
     ControlPlane,
 }
 
-/// One request; each gets one [`Reply`].
+/// A request to PID 1, which gets exactly one [`Reply`].
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Request {
     /// Run the services of this target and stop the others.
     SetTarget(Target),
-    /// Every service and its state.
+    /// List all services with their states.
     ServiceList,
     /// Start a stopped or failed service.
     ServiceStart(String),
     /// Stop a service until it is started again.
     ServiceStop(String),
-    /// Stop it if it runs, and start it.
+    /// Stop a service if it is running, then start it.
     ServiceRestart(String),
-    /// From now on a service has this many milliseconds to end, however many its table gives it: it knows what it has to end.
+    /// Override a service's termination grace period, in milliseconds.
     ServiceGrace(String, u64),
     /// Stop everything in order and restart the machine.
     Reboot,
-    /// Stop everything in order and switch the machine off.
+    /// Stop everything in order and power off.
     Shutdown,
-    /// Stop everything in order and start again with an empty data disk.
+    /// Stop everything in order and reboot with an empty data disk.
     Reset,
-    /// The steps of this boot with their times.
+    /// List the stages of this boot with their completion times.
     BootReport,
 }
 
-/// The answer.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Reply {
     /// Done, or accepted: a service that was asked to stop may still be stopping.
     Done,
-    /// Refused; a sentence for the administrator.
+    /// Rejected, with a message for the administrator.
     Refused(String),
-    /// To [`Request::ServiceList`].
+    /// The reply to [`Request::ServiceList`].
     Services(Vec<Service>),
-    /// To [`Request::BootReport`].
+    /// The reply to [`Request::BootReport`].
     Boot(Vec<Stage>),
 }
 
-/// One service.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Service {
-    /// Its name in the table.
     pub name: String,
-    /// What it does now.
     pub state: State,
-    /// How often it was started again by itself.
+    /// Number of automatic restarts.
     pub restarts: u32,
-    /// How it last ended, in words: `exit code 1`, `SIGKILL`. Empty when it never has.
+    /// The last exit status, such as `exit code 1` or `SIGKILL`. Empty if it has never exited.
     pub last_exit: String,
 }
 
-/// What a service does now.
+/// The lifecycle state of a service.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum State {
-    /// The target does not want it, or something it needs does not run yet.
+    /// Not part of the current target, or waiting for a dependency.
     Waiting,
-    /// Being started.
     Starting,
-    /// It runs.
     Running {
-        /// Process id.
         pid: u32,
-        /// Milliseconds after the kernel's start at which it was started.
+        /// Start time in milliseconds since boot.
         since_ms: u64,
     },
-    /// It was told to stop and has not ended yet.
+    /// Signalled to stop, but still running.
     Stopping {
-        /// Process id.
         pid: u32,
     },
-    /// It ended by itself and is started again at this time.
+    /// Exited unexpectedly and waiting to be restarted.
     Backoff {
-        /// Milliseconds after the kernel's start.
+        /// Restart time in milliseconds since boot.
         until_ms: u64,
     },
-    /// Stopped by request.
+    /// Stopped by an administrator.
     Stopped,
-    /// It cannot be started; why. Only a request starts it again.
+    /// Failed permanently for the given reason. Only an explicit request starts it again.
     Failed(String),
 }
 
 impl State {
-    /// One word for tables.
+    /// Returns the name of the variant, for display.
     pub fn word(&self) -> &'static str {
         match self {
             State::Waiting => "Waiting",
@@ -128,11 +120,10 @@ impl State {
 /// One step of the boot.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Stage {
-    /// The step's name.
     pub name: String,
-    /// When it was finished, in milliseconds after the kernel's start.
+    /// Completion time in milliseconds since boot.
     pub done_ms: u64,
-    /// What was found or done, or why it failed.
+    /// A summary of the result, or the error message.
     pub detail: String,
     /// False when the step failed.
     pub ok: bool,

@@ -1,4 +1,4 @@
-//! Histories of a table of three services: `a` always runs, `b` (after a) for workers, `c` (after b) for control planes.
+//! Event sequences for three services: `a` always runs, `b` (after a) on workers, `c` (after b) on control planes.
 
 use super::Action::{Kill, Spawn, Terminate};
 use super::*;
@@ -23,7 +23,7 @@ const A: usize = 0;
 const B: usize = 1;
 const C: usize = 2;
 
-/// Runs a history: at each time one event, and exactly these actions (without the words) come out.
+/// Applies each event at its time and asserts the exact actions, ignoring log messages.
 fn history(steps: &[(u64, Event, &[Action])]) -> Supervisor {
     let mut supervisor = Supervisor::new(TABLE);
     for (number, (now, event, want)) in steps.iter().enumerate() {

@@ -1,5 +1,5 @@
-//! From a question to an answer: pure. Names and records follow the Kubernetes DNS specification 1.1.0, and CoreDNS
-//! where it is silent.
+//! Resolves queries against the zone. Pure. Follows the Kubernetes DNS specification 1.1.0, and CoreDNS where that is
+//! silent.
 
 use std::collections::{BTreeSet, HashSet};
 use std::net::IpAddr;
@@ -10,24 +10,25 @@ use hickory_proto::rr::{DNSClass, Name, RData, Record, RecordType};
 
 use crate::zone::{Port, Service, Slice, Zone};
 
-/// Seconds that resolvers may keep an answer; upstream's default for cluster names.
+/// Upstream's default TTL for cluster names.
 const TTL_SECONDS: u32 = 5;
-/// How many Services of type ExternalName are followed one after the other; CoreDNS's limit.
+/// Maximum length of a chain of ExternalName Services, as in CoreDNS.
 const ALIASES_MAX: usize = 8;
 
-/// What is known about a question.
+/// The result of a lookup in the zone.
 #[derive(Debug, PartialEq)]
 pub enum Answer {
-    /// The zone has the last word.
     Authoritative(Sections),
-    /// Somebody else's name.
+    /// The name is outside the zone.
     Forward,
-    /// The name is an alias, perhaps by way of others, of a name outside the zone.
-    Alias { aliases: Vec<Record>, target: Name },
+    /// A CNAME chain that ends outside the zone.
+    Alias {
+        aliases: Vec<Record>,
+        target: Name,
+    },
 }
 
-/// What a response says after the question. Without answers, `NoError` means that the name exists and has no such
-/// records.
+/// The response code and record sections. `NoError` without answers is NODATA: the name exists but has no such records.
 #[derive(Debug, Default, PartialEq)]
 pub struct Sections {
     pub code: ResponseCode,
@@ -37,16 +38,16 @@ pub struct Sections {
 }
 
 impl Sections {
-    /// Nothing but a code.
+    /// Creates a response without records.
     pub fn failure(code: ResponseCode) -> Self {
         Sections { code, ..Sections::default() }
     }
 }
 
-/// What stands at a name of the zone.
+/// The data at one name in the zone.
 enum Node {
     Missing,
-    /// Empty if the name has no records of the wanted type, or only names below it.
+    /// Empty if the name has no records of the queried type or is an empty non-terminal.
     Records {
         answers: Vec<RData>,
         additionals: Vec<Record>,
@@ -54,7 +55,7 @@ enum Node {
     Alias(Name),
 }
 
-/// Answers one question from the zone.
+/// Resolves one query, following CNAMEs within the zone.
 pub fn answer(zone: &Zone, query: &Query) -> Answer {
     if query.query_class() != DNSClass::IN {
         return Answer::Forward;
@@ -75,7 +76,7 @@ pub fn answer(zone: &Zone, query: &Query) -> Answer {
                 if matches!(query.query_type(), RecordType::CNAME | RecordType::ANY) {
                     return positive(aliases, Vec::new());
                 }
-                // A loop, or as good as one.
+                // Treat an overlong chain as a loop.
                 if aliases.len() > ALIASES_MAX {
                     return negative(zone, ResponseCode::NoError, Vec::new());
                 }
@@ -94,7 +95,7 @@ pub fn answer(zone: &Zone, query: &Query) -> Answer {
     }
 }
 
-/// The labels before the zone's own name, the nearest to it first; `None` for a name outside the zone.
+/// Returns the labels below the zone apex, right to left; `None` for a name outside the zone.
 fn labels_below<'a>(domain: &str, name: &'a str) -> Option<Vec<&'a str>> {
     let rest = name.trim_end_matches('.').strip_suffix(domain)?;
     if rest.is_empty() {
@@ -122,7 +123,7 @@ impl Node {
         Node::Records { answers: answers.into_iter().collect(), additionals: Vec::new() }
     }
 
-    /// A name that exists only because it has records.
+    /// Returns `Missing` if there are no answers.
     fn if_any(answers: Vec<RData>, additionals: Vec<Record>) -> Self {
         if answers.is_empty() { Node::Missing } else { Node::Records { answers, additionals } }
     }
@@ -140,7 +141,7 @@ fn apex(zone: &Zone, kind: RecordType) -> Node {
     }
 }
 
-/// `10-1-2-3` and the like, whether or not there is such a pod.
+/// Resolves a dashed address such as `10-1-2-3`, without checking that the pod exists.
 fn pod(dashed: &str, kind: RecordType) -> Node {
     let address = dashed.replace('-', ".").parse().ok().map(IpAddr::V4);
     match address.or_else(|| dashed.replace('-', ":").parse().ok().map(IpAddr::V6)) {
@@ -149,7 +150,7 @@ fn pod(dashed: &str, kind: RecordType) -> Node {
     }
 }
 
-/// `below` are the labels before the Service's name, the nearest to it first.
+/// Resolves a name at or under a Service. `below` holds the labels under it, right to left.
 fn below_service(zone: &Zone, key: (&str, &str), below: &[&str], kind: RecordType) -> Node {
     let Some(service) = zone.service(key.0, key.1) else { return Node::Missing };
     match (service, below) {
@@ -158,14 +159,14 @@ fn below_service(zone: &Zone, key: (&str, &str), below: &[&str], kind: RecordTyp
         (Service::ClusterIp { addresses, .. }, []) if kind != RecordType::SRV => {
             Node::of(addresses.iter().filter_map(|address| address_record(*address, kind)))
         }
-        // A headless Service without ready endpoints has no name: clients must not take it for one without addresses.
+        // A headless Service without ready endpoints is NXDOMAIN, not NODATA.
         (Service::Headless, []) if kind != RecordType::SRV => endpoints(zone, key, None, kind),
         (_, []) => match srv(zone, key, service, |_| true) {
             Node::Missing => endpoints(zone, key, None, kind),
             node => node,
         },
         (_, [label]) => match label.strip_prefix('_') {
-            // Nothing stands here itself, but names of ports are below it.
+            // An empty non-terminal above the port names.
             Some(protocol) => {
                 match srv(zone, key, service, |port| !port.name.is_empty() && port.protocol == protocol) {
                     Node::Missing => Node::Missing,
@@ -187,7 +188,7 @@ fn below_service(zone: &Zone, key: (&str, &str), below: &[&str], kind: RecordTyp
     }
 }
 
-/// An address of version 4 is valid as `externalName` and no name.
+/// Resolves an ExternalName. An IPv4 address passes API validation but is not a valid CNAME target.
 fn external(target: &str) -> Node {
     let target = target.trim_end_matches('.');
     match Name::from_ascii(format!("{target}.")) {
@@ -196,11 +197,11 @@ fn external(target: &str) -> Node {
     }
 }
 
-/// The addresses of a Service's endpoints, or of those with this label.
+/// Resolves the addresses of a Service's endpoints, optionally only those with `label`.
 fn endpoints(zone: &Zone, key: (&str, &str), label: Option<&str>, kind: RecordType) -> Node {
     let all = zone.slices(key.0, key.1).flat_map(|slice| &slice.endpoints);
     let wanted = all.filter(|endpoint| label.is_none_or(|label| endpoint.label == label));
-    // An endpoint that moves from one slice to another may stand in both.
+    // An endpoint that moves between slices may appear in both.
     let found: BTreeSet<IpAddr> = wanted.map(|endpoint| endpoint.address).collect();
     if found.is_empty() {
         return Node::Missing;
@@ -208,7 +209,7 @@ fn endpoints(zone: &Zone, key: (&str, &str), label: Option<&str>, kind: RecordTy
     Node::of(found.into_iter().filter_map(|address| address_record(address, kind)))
 }
 
-/// The ports that fit: of a Service with a cluster IP its own, of a headless one those of its endpoints.
+/// Builds SRV records for the matching ports of the Service or, if it is headless, of its endpoints.
 fn srv(zone: &Zone, key: (&str, &str), service: &Service, fits: impl Fn(&Port) -> bool) -> Node {
     let record = |port: &Port, target: &Name| RData::SRV(SRV::new(0, 100, port.number, target.clone()));
     if let Service::ClusterIp { addresses, ports } = service {
@@ -220,7 +221,7 @@ fn srv(zone: &Zone, key: (&str, &str), service: &Service, fits: impl Fn(&Port) -
     for Slice { endpoints, ports } in zone.slices(key.0, key.1) {
         for endpoint in endpoints {
             let target = zone_name(zone, &[&endpoint.label, key.1, key.0, "svc"]);
-            // An endpoint with addresses of both families stands in two slices.
+            // A dual-stack endpoint appears in two slices.
             let new = ports.iter().filter(|port| fits(port) && seen.insert((&endpoint.label, port.number)));
             answers.extend(new.map(|port| record(port, &target)));
             additionals.push(host(target, endpoint.address));
@@ -245,13 +246,14 @@ fn host(name: Name, address: IpAddr) -> Record {
     Record::from_rdata(name, TTL_SECONDS, data)
 }
 
-/// The address behind a complete reverse name.
+/// Parses a complete in-addr.arpa or ip6.arpa name.
 fn reverse(name: &Name) -> Option<IpAddr> {
     let net = name.parse_arpa_name().ok()?;
     (net.prefix_len() == net.max_prefix_len()).then(|| net.addr())
 }
 
-/// The Service with this cluster IP, else one name for every Service that the address is an endpoint of.
+/// Resolves a reverse query to the Service with this cluster IP, else to one name per Service that has it as an
+/// endpoint.
 fn pointer(zone: &Zone, query: &Query, address: IpAddr) -> Answer {
     let names: Vec<Name> = match zone.service_at(address) {
         Some((namespace, service)) => vec![zone_name(zone, &[service, namespace, "svc"])],
@@ -266,7 +268,7 @@ fn pointer(zone: &Zone, query: &Query, address: IpAddr) -> Answer {
     }
     let owned = |data| Record::from_rdata(query.name().clone(), TTL_SECONDS, data);
     if !matches!(query.query_type(), RecordType::PTR | RecordType::ANY) {
-        // The zone's own name does not enclose this one, so it is a zone of its own.
+        // The name is outside the cluster domain, so it is the owner of its own SOA.
         return Answer::Authoritative(Sections { authorities: vec![owned(soa(zone))], ..Sections::default() });
     }
     positive(names.into_iter().map(|name| owned(RData::PTR(PTR(name)))).collect(), Vec::new())
@@ -276,7 +278,7 @@ fn positive(answers: Vec<Record>, additionals: Vec<Record>) -> Answer {
     Answer::Authoritative(Sections { answers, additionals, ..Sections::default() })
 }
 
-/// Negative answers carry the SOA so that resolvers know how long to believe them (RFC 2308).
+/// Builds a negative answer with the SOA that resolvers need to cache it (RFC 2308).
 fn negative(zone: &Zone, code: ResponseCode, aliases: Vec<Record>) -> Answer {
     let authorities = vec![Record::from_rdata(zone_name(zone, &[]), TTL_SECONDS, soa(zone))];
     Answer::Authoritative(Sections { code, answers: aliases, authorities, additionals: Vec::new() })
@@ -287,7 +289,7 @@ fn soa(zone: &Zone) -> RData {
     RData::SOA(SOA::new(server, contact, 1, 7200, 1800, 86400, TTL_SECONDS))
 }
 
-/// A name inside the zone. Labels come from API names, which are DNS labels; one that is not gives the zone itself.
+/// Builds a name in the zone. API names are valid DNS labels; an invalid one yields the apex.
 fn zone_name(zone: &Zone, labels: &[&str]) -> Name {
     let domain = Name::from_ascii(format!("{}.", zone.domain())).unwrap_or_else(|_| Name::root());
     let relative = Name::from_labels(labels.iter().map(|label| label.as_bytes())).unwrap_or_default();

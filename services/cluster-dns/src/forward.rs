@@ -1,4 +1,4 @@
-//! Questions about other zones, passed on to the servers of resolv.conf.
+//! Forwards queries for other zones to the upstream servers in resolv.conf.
 
 use std::net::{IpAddr, SocketAddr};
 use std::path::PathBuf;
@@ -12,34 +12,32 @@ use tokio::sync::Semaphore;
 
 use crate::server::{EDNS_UDP_BYTES, Transport};
 
-/// Two servers are asked within the five seconds that most resolvers wait.
+/// Allows trying two servers within the five seconds that most resolvers wait.
 const SERVER_LIMIT: Duration = Duration::from_secs(2);
-/// Questions that may wait for an answer at once; others are dropped, and their resolvers ask again.
+/// Maximum number of in-flight queries. Further ones are dropped, and their clients retry.
 const QUESTIONS_MAX: usize = 1024;
 const HEADER_BYTES: usize = 12;
 const TRUNCATED_FLAG: u8 = 0x02;
 
-/// The way to the servers outside.
 #[derive(Debug)]
 pub struct Forwarder {
     resolv_conf: PathBuf,
-    /// Never asked: that would be a loop.
+    /// This server's own address, which is skipped to avoid a forwarding loop.
     ours: IpAddr,
     port: u16,
     room: Semaphore,
 }
 
-/// What became of a question.
 #[derive(Debug, PartialEq)]
 pub enum Forwarded<T> {
     Answer(T),
-    /// No server has answered, or each has refused or failed.
+    /// Every server timed out, refused or failed.
     Failed,
-    /// Too many questions are waiting.
+    /// Too many queries are in flight.
     Busy,
 }
 
-/// The servers that a resolv.conf(5) names.
+/// Parses the nameservers of a resolv.conf(5).
 fn servers(text: &str) -> Vec<IpAddr> {
     let lines = text.lines().filter_map(|line| line.trim().strip_prefix("nameserver"));
     lines.filter_map(|rest| rest.trim().parse().ok()).collect()
@@ -50,8 +48,8 @@ impl Forwarder {
         Forwarder { resolv_conf, ours, port, room: Semaphore::new(QUESTIONS_MAX) }
     }
 
-    /// Asks one server after the other. A server that refuses or fails does not end the search, as in the C library:
-    /// the next one may know the name. `transport` is the client's: over UDP it gets a truncated answer as it is.
+    /// Tries the servers in order, moving on if one refuses or fails, as the C library does. `transport` is the
+    /// client's: a truncated response is retried over TCP only for TCP clients.
     pub async fn ask(&self, question: &[u8], transport: Transport) -> Forwarded<Vec<u8>> {
         let Ok(_permit) = self.room.try_acquire() else { return Forwarded::Busy };
         // Read each time: it is one small file, and DHCP may change it.
@@ -75,7 +73,7 @@ impl Forwarder {
         Forwarded::Failed
     }
 
-    /// Looks a name up, whatever the size of its answer.
+    /// Resolves a name upstream, falling back to TCP for a large response.
     pub async fn look_up(&self, name: Name, kind: RecordType) -> Forwarded<Message> {
         let mut question = Message::query();
         question.metadata.recursion_desired = true;
@@ -92,7 +90,7 @@ impl Forwarder {
     }
 }
 
-/// Codes that say something about the server, not about the name.
+/// Returns true for codes that indicate a server problem rather than a result.
 fn is_failure(code: ResponseCode) -> bool {
     matches!(code, ResponseCode::ServFail | ResponseCode::NotImp | ResponseCode::Refused)
 }

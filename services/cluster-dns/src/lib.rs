@@ -1,9 +1,12 @@
-//! Cluster DNS on every node: names of Services and pods, everything else forwarded.
+//! Cluster DNS, which runs on every node. Resolves Service and pod names and forwards all others.
 //!
-//! Owns the cluster's zone as the Kubernetes DNS specification (version 1.1.0) describes it. It must never answer for
-//! names outside the zone by itself and never keeps state of its own: the API is the source. Start reading at [`zone`]
-//! (from API objects to names) and [`answer`] (from a question to an answer), both pure; [`server`] has the sockets,
-//! [`forward`] the upstream servers.
+//! Owns the cluster zone of the Kubernetes DNS specification 1.1.0. Must never be authoritative for other names or keep
+//! state that does not come from the API. Start reading at [`zone`] and [`answer`], both pure; [`server`] has the
+//! sockets and [`forward`] the upstream client.
+//!
+//! The cluster DNS address is on every node's loopback interface, so queries for cluster names never leave the node.
+//! The Service `kube-system/kube-dns` reserves that address and is labelled so that kube-proxy ignores it.
+//! Administrators who run their own DNS servers give that Service a selector.
 
 mod answer;
 mod forward;
@@ -24,20 +27,20 @@ use zone::Zone;
 
 const DNS_PORT: u16 = 53;
 
-/// Answers DNS questions of this node's pods.
+/// Serves cluster DNS to the pods on this node.
 #[derive(Debug, Parser)]
 #[command(name = "cluster-dns")]
 struct Config {
-    /// How to reach and authenticate to the API server.
+    /// Path to the kubeconfig file for connecting to the API server.
     #[arg(long)]
     kubeconfig: PathBuf,
-    /// The zone of the cluster.
+    /// DNS domain of the cluster.
     #[arg(long, default_value = "cluster.local")]
     cluster_domain: String,
-    /// The address that pods ask; it is added to this node's loopback interface.
+    /// IP address to serve on. It is added to the node's loopback interface.
     #[arg(long)]
     cluster_ip: IpAddr,
-    /// Where the servers for all other names stand.
+    /// Path to the resolver configuration that lists the upstream nameservers.
     #[arg(long, default_value = "/etc/resolv.conf")]
     resolv_conf: PathBuf,
 }
@@ -45,7 +48,7 @@ struct Config {
 /// Runs until `shutdown`.
 ///
 /// # Errors
-/// Wrong arguments, an unusable kubeconfig, or an address that cannot be served.
+/// Invalid flags, an unusable kubeconfig, or an address that cannot be bound.
 pub fn run(args: Vec<String>, shutdown: Shutdown) -> Running {
     Box::pin(run_process(args, shutdown))
 }
@@ -66,7 +69,7 @@ async fn run_process(args: Vec<String>, shutdown: Shutdown) -> Outcome {
     server::serve(address, resolver, shutdown).await
 }
 
-/// Pods reach the address through their default route; being local, it never leaves the node.
+/// Makes the address local. Pods reach it through their default route.
 async fn add_to_loopback(address: IpAddr) -> Outcome {
     let handle = netlink::Handle::new()?;
     let loopback = handle.link_by_name("lo").await?.ok_or("this network namespace has no loopback interface")?;
@@ -74,7 +77,7 @@ async fn add_to_loopback(address: IpAddr) -> Outcome {
     Ok(())
 }
 
-/// Keeps the zone equal to the API's Namespaces, Services and EndpointSlices.
+/// Keeps the zone in sync with Namespaces, Services and EndpointSlices.
 async fn feed([mut namespaces, mut services, mut slices]: [Changes; 3], zone: Arc<RwLock<Zone>>) {
     loop {
         tokio::select! {
@@ -89,7 +92,7 @@ async fn feed([mut namespaces, mut services, mut slices]: [Changes; 3], zone: Ar
             Some(change) = slices.recv() => match change {
                 Change::Applied { old, new } => {
                     let mut zone = zone.write();
-                    // It may have been another Service's before.
+                    // The slice may have belonged to another Service.
                     old.iter().for_each(|old| zone.remove_slice(old));
                     zone.apply_slice(&new);
                 }

@@ -1,4 +1,4 @@
-//! The sockets: UDP and TCP on the cluster's DNS address.
+//! The UDP and TCP listeners on the cluster DNS address.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -20,18 +20,17 @@ use crate::zone::Zone;
 /// What a UDP answer may have without EDNS (RFC 1035) and what we accept with it.
 const PLAIN_UDP_BYTES: u16 = 512;
 pub const EDNS_UDP_BYTES: u16 = 1232;
-/// TCP connections at once, each for as long as its client goes on asking. They take nothing from those who ask by UDP.
+/// Maximum number of concurrent TCP connections. UDP clients are unaffected by it.
 const CONNECTIONS_MAX: usize = 256;
 const IDLE_LIMIT: Duration = Duration::from_secs(10);
 
-/// How a client asks.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Transport {
     Udp,
     Tcp,
 }
 
-/// Answers whole messages.
+/// Handles DNS messages in wire format.
 pub struct Resolver {
     zone: Arc<RwLock<Zone>>,
     forwarder: Forwarder,
@@ -39,8 +38,7 @@ pub struct Resolver {
 }
 
 impl Resolver {
-    /// `synced` says whether the zone is complete; before that, cluster names are answered by SERVFAIL, because
-    /// NXDOMAIN would be believed.
+    /// Cluster names get SERVFAIL until `synced` returns true, because clients would trust a premature NXDOMAIN.
     pub fn new(
         zone: Arc<RwLock<Zone>>,
         forwarder: Forwarder,
@@ -49,7 +47,7 @@ impl Resolver {
         Resolver { zone, forwarder, synced: Box::new(synced) }
     }
 
-    /// The answer to a message in wire format, or `None` where none must be sent.
+    /// Returns the encoded response, or `None` if the message is dropped.
     async fn respond(&self, question: &[u8], transport: Transport) -> Option<Vec<u8>> {
         let request = Message::from_vec(question).ok()?;
         if request.metadata.message_type != MessageType::Query {
@@ -96,8 +94,7 @@ impl Resolver {
         fit(response, usize::from(room))
     }
 
-    /// Completes aliases with what the servers outside say about their target: programs in pods have stub resolvers,
-    /// which follow no alias themselves.
+    /// Resolves the external target of a CNAME chain, because the stub resolvers in pods do not follow CNAMEs.
     async fn outside(&self, aliases: Vec<Record>, target: Name, query: &Query) -> Option<Sections> {
         match self.forwarder.look_up(target, query.query_type()).await {
             Forwarded::Answer(found) => Some(Sections {
@@ -112,8 +109,7 @@ impl Resolver {
     }
 }
 
-/// Lets the addresses begin at a random one: most programs take the first, and some never see more than the first
-/// dozens.
+/// Rotates the address records for load balancing. Most clients use the first, and some only see the first few dozen.
 fn spread(mut answers: Vec<Record>, random: usize) -> Vec<Record> {
     let is_address = |record: &Record| matches!(record.record_type(), RecordType::A | RecordType::AAAA);
     let aliases = answers.iter().take_while(|record| !is_address(record)).count();
@@ -124,8 +120,8 @@ fn spread(mut answers: Vec<Record>, random: usize) -> Vec<Record> {
     answers
 }
 
-/// Encodes a response into so many bytes. Additional records may be missing without a word (RFC 2181); when answers do
-/// not fit, as many as possible stay and the client is told to ask by TCP. Some clients never do.
+/// Encodes a response in at most `room` bytes. Additional records are dropped silently (RFC 2181). If the answers do
+/// not fit, sets TC and keeps as many as possible, since some clients never retry over TCP.
 fn fit(mut response: Message, room: usize) -> Option<Vec<u8>> {
     let whole = response.to_vec().ok()?;
     if whole.len() <= room && whole[2] & 0x02 == 0 {
@@ -149,7 +145,6 @@ fn fit(mut response: Message, room: usize) -> Option<Vec<u8>> {
     encode(fits)
 }
 
-/// Serves until `shutdown`.
 pub async fn serve(address: SocketAddr, resolver: Arc<Resolver>, shutdown: Shutdown) -> Outcome {
     let udp = Arc::new(UdpSocket::bind(address).await.map_err(|e| format!("UDP {address}: {e}"))?);
     let tcp = TcpListener::bind(address).await.map_err(|e| format!("TCP {address}: {e}"))?;
@@ -159,7 +154,7 @@ pub async fn serve(address: SocketAddr, resolver: Arc<Resolver>, shutdown: Shutd
         tokio::select! {
             () = shutdown.wait() => return Ok(()),
             received = udp.recv_from(&mut buffer) => {
-                // ICMP errors about earlier answers arrive here; they are no reason to stop.
+                // Ignore ICMP errors caused by earlier responses.
                 let Ok((length, peer)) = received else { continue };
                 let (question, udp, resolver) = (buffer[..length].to_vec(), Arc::clone(&udp), Arc::clone(&resolver));
                 tokio::spawn(async move {

@@ -1,4 +1,4 @@
-//! The cluster's names, kept from Namespaces, Services and EndpointSlices: pure.
+//! The zone data, indexed from Namespaces, Services and EndpointSlices. Pure.
 
 use std::collections::hash_map::Entry;
 use std::collections::{BTreeMap, HashMap, HashSet};
@@ -7,16 +7,15 @@ use std::sync::Arc;
 
 use serde_json::Value;
 
-/// Everything that the zone's names are made from.
 #[derive(Debug)]
 pub struct Zone {
     /// Lower-case labels of the zone, without the root.
     domain: String,
-    /// Where this zone is served.
+    /// The address of the zone's name server.
     server: IpAddr,
     namespaces: HashSet<String>,
     services: HashMap<Key, Service>,
-    /// By their Service, then by their own name.
+    /// Keyed by Service, then by slice name.
     slices: HashMap<Key, BTreeMap<String, Slice>>,
     /// Services by their cluster IPs.
     by_cluster_ip: HashMap<IpAddr, Key>,
@@ -24,17 +23,13 @@ pub struct Zone {
     by_endpoint: HashMap<IpAddr, Vec<Arc<SliceId>>>,
 }
 
-/// Namespace and name.
+/// The namespace and name of an object.
 pub type Key = (String, String);
 
-/// A Service as DNS sees it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Service {
-    /// Has addresses of its own.
     ClusterIp { addresses: Vec<IpAddr>, ports: Vec<Port> },
-    /// Stands for its endpoints.
     Headless,
-    /// Stands for another name.
     ExternalName(String),
 }
 
@@ -42,12 +37,12 @@ pub enum Service {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Port {
     pub name: String,
-    /// In lower case.
+    /// Lower case, as in SRV names.
     pub protocol: String,
     pub number: u16,
 }
 
-/// The ready endpoints of an EndpointSlice and the ports that all of them have.
+/// The ready endpoints and the ports of an EndpointSlice.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Slice {
     pub endpoints: Vec<Endpoint>,
@@ -112,7 +107,7 @@ impl Zone {
         let key = key(object);
         let Some(Service::ClusterIp { addresses, .. }) = self.services.remove(&key) else { return };
         for address in addresses {
-            // Another Service may have the address by now.
+            // The address may have been reallocated to another Service.
             if self.by_cluster_ip.get(&address) == Some(&key) {
                 self.by_cluster_ip.remove(&address);
             }
@@ -158,7 +153,6 @@ impl Zone {
         self.slices.get(&(namespace.to_owned(), service.to_owned())).into_iter().flat_map(BTreeMap::values)
     }
 
-    /// The Service that has this cluster IP.
     pub fn service_at(&self, address: IpAddr) -> Option<&Key> {
         self.by_cluster_ip.get(&address)
     }
@@ -204,7 +198,7 @@ fn service(spec: &Value) -> Option<Service> {
         listed.chain(spec["clusterIP"].as_str()).filter_map(|ip| ip.parse().ok()).collect();
     addresses.sort_unstable();
     addresses.dedup();
-    // An address that is not allocated yet comes with the next event.
+    // If no cluster IP is allocated yet, a later event brings it.
     (!addresses.is_empty()).then(|| Service::ClusterIp { addresses, ports: ports(&spec["ports"]) })
 }
 

@@ -1,7 +1,10 @@
-//! The one binary behind all of a node's Rust processes but PID 1.
+//! The multi-call binary for all of a node's Rust processes except PID 1.
 //!
-//! Owns the table of applets and the dispatch by the name it was started with (or by its first argument), nothing else.
-//! It must never hold behaviour of its own.
+//! Owns the applet table and dispatches on the program name or the first argument. Must never contain behaviour of its
+//! own.
+//!
+//! jemalloc is selected here rather than in the libraries, because it deadlocks with libfaketime, which tests use to
+//! shift the clocks of store members.
 
 use std::path::Path;
 use std::process::ExitCode;
@@ -9,9 +12,9 @@ use std::process::ExitCode;
 use daemon::{Running, Shutdown};
 use tikv_jemallocator::Jemalloc;
 
-/// The allocator of all these processes, of the C++ code in them too. The C library's own costs a server with many threads
-/// and short-lived buffers a third of its processor time. How it is set up stands in `.cargo/config.toml` (jemalloc(3),
-/// "TUNING"): few arenas, and freed pages go back to the kernel after a second, since ten processes share a node.
+/// Also used by the linked C++ code. With glibc's malloc, a multi-threaded server with short-lived buffers spends a
+/// third of its CPU time allocating. `.cargo/config.toml` tunes it for ten processes per node (jemalloc(3), "TUNING"):
+/// few arenas, and freed pages are returned to the kernel after a second.
 #[global_allocator]
 static ALLOCATOR: Jemalloc = Jemalloc;
 

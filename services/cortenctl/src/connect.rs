@@ -17,7 +17,7 @@ pub(crate) fn install_provider() {
     let _ = rustls::crypto::aws_lc_rs::default_provider().install_default();
 }
 
-/// Proves who the context is, and recognises machines of its cluster.
+/// A context's client certificate and its settings for verifying machines.
 #[derive(Debug, Clone)]
 pub(crate) struct Credentials {
     pub(crate) tls: ClientConfig,
@@ -31,8 +31,8 @@ impl Credentials {
     }
 }
 
-/// A connection to a control-plane machine, for what concerns the whole cluster: the one that `-n` names, else the
-/// first endpoint that answers.
+/// Connects to a control-plane machine for a cluster-wide operation: the one given with `-n`, else the first reachable
+/// endpoint.
 pub(crate) async fn control_plane(global: &Global) -> anyhow::Result<Client> {
     let context = context::load(global)?;
     let credentials = credentials(&context)?;
@@ -44,13 +44,13 @@ pub(crate) async fn control_plane(global: &Global) -> anyhow::Result<Client> {
     }
 }
 
-/// A connection that checks nobody's certificate, for a machine in maintenance mode.
+/// Connects without certificate verification, for a machine in maintenance mode.
 pub(crate) async fn insecure(global: &Global) -> anyhow::Result<Client> {
     let [node] = global.nodes.as_slice() else { bail!("--insecure needs the machine's address: give one with -n") };
     Ok(machine_client::open(node, pki::unverified_client()).await?)
 }
 
-/// The first endpoint that answers.
+/// Connects to the first reachable endpoint.
 pub(crate) async fn first(endpoints: &[String], credentials: &Credentials) -> anyhow::Result<(String, Client)> {
     let mut last = anyhow!("no machine is named: give one with -n, or endpoints in the context");
     for endpoint in endpoints {

@@ -1,4 +1,4 @@
-//! cortenctl.yaml: where machines are and how to prove who one is.
+//! cortenctl.yaml: contexts with machine addresses and credentials.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -14,7 +14,7 @@ use crate::Global;
 #[derive(Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
 struct File {
-    /// The current context.
+    /// Name of the current context.
     context: String,
     contexts: BTreeMap<String, Entry>,
 }
@@ -38,14 +38,14 @@ struct Entry {
 pub(crate) struct Context {
     pub(crate) endpoints: Vec<String>,
     pub(crate) nodes: Vec<String>,
-    /// By address: the name in the certificate of a machine that is reached through a tunnel.
+    /// TLS server names by address, for machines behind a tunnel.
     pub(crate) server_names: BTreeMap<String, String>,
     pub(crate) ca: String,
     pub(crate) crt: String,
     pub(crate) key: String,
 }
 
-/// The context the flags choose.
+/// Loads the context selected by `--config` and `--context`.
 pub(crate) fn load(global: &Global) -> anyhow::Result<Context> {
     let path = path(global)?;
     let text = std::fs::read_to_string(&path).with_context(|| path.display().to_string())?;
@@ -85,7 +85,7 @@ fn parse(text: &str, name: Option<&str>) -> anyhow::Result<Context> {
     })
 }
 
-/// The text of a file with one context.
+/// Renders a cortenctl.yaml with one context.
 pub(crate) fn render(name: &str, endpoint: &str, ca: &str, identity: &pki::Issued) -> String {
     format!(
         "context: {name:?}\ncontexts:\n  {name:?}:\n    endpoints: [{endpoint:?}]\n    ca: {}\n    crt: {}\n    key: {}\n",

@@ -1,4 +1,4 @@
-//! Which machines a command is for: those of `-n`, else those of the context, else all of the cluster.
+//! Selects a command's target machines: those given with `-n`, else the context's nodes, else the whole cluster.
 
 use anyhow::{anyhow, bail};
 use machine_api::v1::MachinesRequest;
@@ -8,33 +8,31 @@ use crate::connect::{self, Client, Credentials};
 use crate::context::{self, Context};
 use crate::output::one_line;
 
-/// The machines that a command is for.
 #[derive(Debug)]
 pub(crate) struct Machines {
     list: Vec<Machine>,
-    /// By `-n`: nobody is surprised that the command acts on all of them.
+    /// True if the user listed them explicitly, so acting on all of them is intended.
     are_named: bool,
-    /// Why the cluster may have others.
+    /// The discovery error, if the list may be incomplete.
     incomplete: Option<String>,
 }
 
 #[derive(Debug)]
 struct Machine {
-    /// As `-n` takes it.
+    /// `host` or `host:port`, as for `-n`.
     address: String,
-    /// Its Node's name, if that is known.
+    /// The Node name; empty if unknown.
     name: String,
     credentials: Credentials,
-    /// There is a connection already.
+    /// The connection left open by discovery.
     client: Option<Client>,
 }
 
-/// Where the list of machines comes from.
 #[derive(Debug, PartialEq)]
 enum Source<'a> {
     Named(&'a [String]),
     Context(&'a [String]),
-    /// The first of these endpoints that answers.
+    /// Discover the machines through the first reachable one of these endpoints.
     Cluster(&'a [String]),
 }
 
@@ -51,8 +49,8 @@ fn source<'a>(global: &'a Global, context: &'a Context) -> Source<'a> {
 }
 
 impl Machines {
-    /// Finds out which machines the flags and the context mean. Whoever looks into a cluster whose API server is down
-    /// gets the machine that answers, and is told that there may be others.
+    /// Resolves the targets from flags and context. If the API server is down, falls back to the reachable endpoint and
+    /// prints a warning.
     pub(crate) async fn find(global: &Global) -> anyhow::Result<Self> {
         let context = context::load(global)?;
         let credentials = connect::credentials(&context)?;
@@ -63,7 +61,7 @@ impl Machines {
         }
     }
 
-    /// The machines that have a member of the store: those of `-n`, else all endpoints.
+    /// Selects the machines that run the store: those given with `-n`, else all endpoints.
     pub(crate) fn of_control_plane(global: &Global) -> anyhow::Result<Self> {
         let context = context::load(global)?;
         let credentials = connect::credentials(&context)?;
@@ -88,7 +86,7 @@ impl Machines {
         match answer {
             Ok(answer) => {
                 found.list.extend(answer.into_inner().machines.into_iter().map(|machine| Machine {
-                    // The way by which it answered is known to work.
+                    // Keep the address that is known to work.
                     address: if machine.answering { endpoint.clone() } else { machine.address },
                     client: machine.answering.then(|| client.clone()),
                     name: machine.name,
@@ -101,7 +99,7 @@ impl Machines {
                 found.incomplete = Some(why);
             }
         }
-        // Its Node is not registered yet.
+        // The endpoint's own Node may not be registered yet.
         if found.list.iter().all(|machine| machine.client.is_none()) {
             let (address, credentials) = (endpoint, credentials.clone());
             found.list.insert(0, Machine { address, name: String::new(), credentials, client: Some(client) });
@@ -109,7 +107,7 @@ impl Machines {
         Ok(found)
     }
 
-    /// For a command that must not reach a machine by accident: the only machine there is, or those that are named.
+    /// Guards disruptive commands: fails unless the targets are explicit or there is only one machine.
     pub(crate) fn chosen(self) -> anyhow::Result<Self> {
         if self.are_named {
             return Ok(self);
@@ -118,7 +116,7 @@ impl Machines {
         if self.list.len() == 1 { Ok(self) } else { Err(self.ambiguous()) }
     }
 
-    /// For a command that must reach all machines of the cluster.
+    /// Fails if discovery may have missed machines.
     pub(crate) fn complete(&self) -> anyhow::Result<()> {
         match &self.incomplete {
             Some(why) => bail!("{why}: name all of them with -n"),
@@ -126,7 +124,7 @@ impl Machines {
         }
     }
 
-    /// The connection to exactly one machine.
+    /// Connects to the target, failing unless there is exactly one.
     pub(crate) async fn one(mut self) -> anyhow::Result<Client> {
         match (self.list.pop(), self.list.len()) {
             (Some(machine), 0) => machine.connect().await,
@@ -147,9 +145,9 @@ impl Machines {
         anyhow!("this is for one machine, and there are {}: name it with -n: {}", list.len(), list.join(", "))
     }
 
-    /// Does the same on each machine, whether or not it went well on the others.
+    /// Runs `work` on each machine in turn, continuing after failures.
     ///
-    /// Returns what came back with the machines' addresses, and an error that names those where it failed.
+    /// Returns the results by address, and an error that lists the machines that failed.
     pub(crate) async fn each<T>(
         self,
         work: impl AsyncFn(&str, Client) -> anyhow::Result<T>,

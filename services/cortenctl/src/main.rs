@@ -1,7 +1,7 @@
 //! The administrator's command line for machines that run Corten.
 //!
-//! Owns what people type and read. Must never decide anything a machine should decide, and must build and run on any
-//! host: nothing here depends on Linux. Start at [`Command`]; each verb has a file in `commands/`.
+//! Owns the user interface. Must never make decisions that belong to a machine, and must build and run on any host, not
+//! only Linux. Start reading at [`Command`]; each subcommand has a file in `commands/`.
 
 mod commands;
 mod connect;
@@ -24,58 +24,58 @@ struct Cli {
     command: Command,
 }
 
-/// Flags of every verb that talks to a machine.
+/// Flags shared by all subcommands.
 #[derive(Debug, Clone, Args)]
 struct Global {
-    /// File with addresses and credentials [default: $CORTENCONFIG, else ~/.corten/config]
+    /// Path to the client configuration file [default: $CORTENCONFIG, else ~/.corten/config]
     #[arg(long, global = true, value_name = "FILE")]
     config: Option<PathBuf>,
-    /// Context of that file to use, instead of its current one
+    /// Context to use instead of the current one
     #[arg(long, global = true, value_name = "NAME")]
     context: Option<String>,
-    /// Machines to talk to, host or host:port [default: the context's nodes, else all of the cluster]
+    /// Target machines, as host or host:port [default: the context's nodes, else all machines]
     #[arg(short, long, global = true, value_delimiter = ',', value_name = "ADDR")]
     nodes: Vec<String>,
-    /// Control-plane machines, of which the first that answers tells about the cluster
+    /// Control-plane machines to discover the cluster from; the first reachable one is used
     #[arg(short, long, global = true, value_delimiter = ',', value_name = "ADDR")]
     endpoints: Vec<String>,
 }
 
 #[derive(Debug, Subcommand)]
 enum Command {
-    /// Write new files
+    /// Generate configuration files and secrets
     #[command(subcommand)]
     Gen(commands::gen_config::Gen),
-    /// Show what this program and the machines run
+    /// Show the client and machine versions
     Version(commands::version::Version),
-    /// List the machines' services, or start, stop, restart one
+    /// List, start, stop or restart services
     #[command(alias = "service")]
     Services(commands::services::Services),
-    /// Show a service's output
+    /// Print the logs of a service
     Logs(commands::logs::Logs),
-    /// Show the kernel's log
+    /// Print the kernel log
     Dmesg(commands::dmesg::Dmesg),
-    /// Restart the machine
+    /// Stop all services and reboot a machine
     Reboot(commands::power::Reboot),
-    /// Switch the machine off
+    /// Stop all services and power off a machine
     Shutdown(commands::power::Shutdown),
-    /// Erase the machine's data and configuration, and restart it
+    /// Erase a machine's data and configuration, then reboot it
     Reset(commands::power::Reset),
-    /// Write an administrator's kubeconfig
+    /// Download an admin kubeconfig
     Kubeconfig(commands::kubeconfig::Kubeconfig),
-    /// Put container images into the machines
+    /// Manage container images on machines
     #[command(subcommand)]
     Image(commands::image::Image),
-    /// Give a machine its configuration
+    /// Apply a configuration to a machine
     ApplyConfig(commands::apply_config::ApplyConfig),
-    /// Show processes with their resident memory
+    /// List processes and their memory usage
     Processes(commands::processes::Processes),
-    /// Show when each stage of the boot was done
+    /// Show the timing of each boot stage
     BootReport(commands::boot_report::BootReport),
-    /// Make, list or delete the tokens by which machines join
+    /// Manage bootstrap tokens for joining machines
     #[command(subcommand)]
     Token(commands::token::Token),
-    /// Look after the cluster store
+    /// Manage the cluster's etcd-compatible store
     #[command(subcommand)]
     Store(commands::store::Store),
 }
@@ -88,7 +88,7 @@ fn main() -> ExitCode {
             return ExitCode::from(2);
         }
         Err(error) if error.use_stderr() => {
-            // The first line says what is wrong; the usage that follows only hides it.
+            // Print only the error itself; the usage text would bury it.
             let text = error.to_string();
             let line = text.lines().next().unwrap_or_default().trim_start_matches("error: ");
             let missing: Vec<&str> = text.lines().skip(1).take_while(|l| l.starts_with("  ")).map(str::trim).collect();

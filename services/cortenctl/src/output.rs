@@ -1,8 +1,8 @@
-//! What people read: one-line errors and tables.
+//! Output formatting: one-line errors, tables and JSON.
 
 use std::io::Write as _;
 
-/// An error and its causes on one line. Causes that only repeat what was said are left out.
+/// Formats an error chain on one line, omitting repeated causes.
 pub(crate) fn one_line(error: &anyhow::Error) -> String {
     let mut text = String::new();
     for cause in error.chain() {
@@ -31,14 +31,14 @@ pub(crate) fn one_line(error: &anyhow::Error) -> String {
     text
 }
 
-/// TLS alerts by which a server turns down a client's certificate.
+/// Detects the TLS alerts with which a server rejects a client certificate.
 fn is_refused_certificate(text: &str) -> bool {
     ["UnknownCA", "DecryptError", "BadCertificate", "CertificateExpired", "CertificateUnknown"]
         .iter()
         .any(|alert| text.contains(&format!("alert: {alert}")))
 }
 
-/// A machine's message is a sentence already; a broken connection shows in the status's causes.
+/// Formats a status as its message followed by its causes, which describe transport failures.
 fn status_text(status: &tonic::Status) -> String {
     let mut text = status.message().to_owned();
     let mut source = std::error::Error::source(status);
@@ -52,24 +52,23 @@ fn status_text(status: &tonic::Status) -> String {
     if text.is_empty() { status.code().to_string() } else { text }
 }
 
-/// How a table is printed.
 #[derive(Debug, Clone, Copy, Default, clap::Args)]
 pub(crate) struct Output {
-    /// How to print
+    /// Format of the output
     #[arg(short = 'o', long = "output", value_enum, default_value_t)]
     format: Format,
 }
 
 #[derive(Debug, Clone, Copy, Default, clap::ValueEnum)]
 enum Format {
-    /// Columns for people
+    /// Aligned columns with headings
     #[default]
     Table,
-    /// A list of objects for programs
+    /// An array with one object per row
     Json,
 }
 
-/// Prints rows in the chosen form.
+/// Prints rows in the selected format.
 pub(crate) fn print(output: Output, heading: &[&str], rows: &[Vec<String>]) {
     match output.format {
         Format::Table => table(heading, rows),
@@ -77,7 +76,7 @@ pub(crate) fn print(output: Output, heading: &[&str], rows: &[Vec<String>]) {
     }
 }
 
-/// Each row as an object: `RSS BYTES` becomes the field `rssBytes`, whole numbers become numbers.
+/// Converts rows to objects. The heading `RSS BYTES` becomes the key `rssBytes`, and integer cells become numbers.
 fn objects(heading: &[&str], rows: &[Vec<String>]) -> serde_json::Value {
     let field = |name: &str| -> String {
         let words = name.to_lowercase();
@@ -95,7 +94,7 @@ fn objects(heading: &[&str], rows: &[Vec<String>]) -> serde_json::Value {
 
 /// Prints rows under headings, each column as wide as its widest cell.
 pub(crate) fn table(heading: &[&str], rows: &[Vec<String>]) {
-    // A closed pipe is the reader's wish.
+    // The reader may close the pipe early.
     let _ = std::io::stdout().write_all(render(heading, rows).as_bytes());
 }
 
@@ -116,7 +115,7 @@ fn render(heading: &[&str], rows: &[Vec<String>]) -> String {
     text
 }
 
-/// Copies a stream of bytes to standard output until it ends or nobody reads any more.
+/// Copies a byte stream to standard output until either is closed.
 pub(crate) async fn copy(mut stream: tonic::Streaming<machine_api::v1::Data>) -> anyhow::Result<()> {
     let mut out = std::io::stdout();
     while let Some(data) = stream.message().await? {

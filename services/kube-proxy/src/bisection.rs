@@ -1,6 +1,6 @@
-//! Finds the few among many that somebody refuses, who only judges them together: pure.
+//! Isolates the bad items of a batch that can only be accepted or rejected as a whole. Pure.
 
-/// Halves what is refused until single ones are left.
+/// Splits rejected batches until only single items remain.
 #[derive(Debug)]
 pub struct Bisection<T> {
     accepted: Vec<T>,
@@ -9,17 +9,16 @@ pub struct Bisection<T> {
 }
 
 impl<T> Bisection<T> {
-    /// Nothing is judged yet.
     pub fn new(all: Vec<T>) -> Self {
         Bisection { accepted: Vec::new(), refused: Vec::new(), open: vec![all] }
     }
 
-    /// What has to be judged next; `None` once all are.
+    /// Returns the next batch to test; `None` when finished.
     pub fn next(&self) -> Option<&[T]> {
         self.open.last().map(Vec::as_slice)
     }
 
-    /// Takes the judgement of [`Self::next`].
+    /// Records the result for the batch from [`Self::next`].
     pub fn judge(&mut self, is_accepted: bool) {
         let Some(mut part) = self.open.pop() else { return };
         if is_accepted {
@@ -32,7 +31,7 @@ impl<T> Bisection<T> {
         }
     }
 
-    /// The accepted and the refused ones, in their order.
+    /// Returns the accepted and the rejected items, in their original order.
     pub fn finish(self) -> (Vec<T>, Vec<T>) {
         (self.accepted, self.refused)
     }

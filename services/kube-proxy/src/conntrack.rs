@@ -1,5 +1,7 @@
-//! Connection tracking: its parameters, and which remembered flows lead where no rule would send them any more. Pure
-//! but for [`tune`].
+//! Conntrack sysctls and detection of stale entries. Pure except for [`tune`].
+//!
+//! Conntrack keeps the first translation of a UDP or SCTP flow for as long as packets arrive, so stale entries must be
+//! deleted after the rules have changed.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{Ipv4Addr, SocketAddrV4};
@@ -9,15 +11,15 @@ use netlink::{Flow, Protocol};
 use crate::frontends::frontends;
 use crate::services::ServicePort;
 
-/// Minimum of tracked flows per machine and per CPU; the larger result counts.
+/// Minimum conntrack table size per machine and per CPU; the larger result applies.
 const FLOWS_MIN: usize = 131_072;
 const FLOWS_PER_CPU: usize = 32_768;
 /// Timeouts of idle TCP connections in seconds. By default Linux forgets a half-closed one after a minute, and its next
 /// packet is not translated any more.
 const TIMEOUTS: [(&str, &str); 2] = [("established", "86400"), ("close_wait", "3600")];
 
-/// Sets the parameters that upstream's proxy sets by default. Some can be written in the initial network namespace
-/// only; elsewhere they stay as they are.
+/// Sets upstream's default sysctls. Errors are only logged, since some are read-only outside the initial network
+/// namespace.
 pub fn tune() {
     let cpus = std::thread::available_parallelism().map_or(1, usize::from);
     let (most, wanted) = ("net.netfilter.nf_conntrack_max", FLOWS_MIN.max(FLOWS_PER_CPU * cpus));
@@ -31,7 +33,7 @@ pub fn tune() {
     }
 }
 
-/// For each frontend of UDP and SCTP, by protocol number, address and port, the endpoints whose flows go on.
+/// The serving endpoints of each UDP and SCTP frontend, keyed by protocol number and address.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Serving(BTreeMap<(u8, SocketAddrV4), Endpoints>);
 
@@ -39,7 +41,7 @@ pub struct Serving(BTreeMap<(u8, SocketAddrV4), Endpoints>);
 type Endpoints = Option<BTreeSet<SocketAddrV4>>;
 
 impl Serving {
-    /// What these service ports say. Policies and hints are left out: they are for new flows.
+    /// Collects the serving endpoints, ignoring traffic policies and topology hints, which only affect new flows.
     pub fn new(ports: &[ServicePort], node_address: Option<Ipv4Addr>) -> Self {
         let all = frontends(ports, node_address).into_iter();
         let of_packets = all.filter(|((_, protocol, _), _)| *protocol != Protocol::Tcp);
@@ -49,7 +51,7 @@ impl Serving {
         Serving(of_packets.map(one).collect())
     }
 
-    /// With the frontends that were there `before` and are gone: nobody serves them.
+    /// Adds tombstones for the frontends that were removed since `before`.
     pub fn after(mut self, before: &Serving) -> Self {
         for frontend in before.0.keys() {
             self.0.entry(*frontend).or_insert(None);
@@ -57,9 +59,9 @@ impl Serving {
         self
     }
 
-    /// Whether a flow goes to a frontend and is answered by somebody else than its endpoints. One that was let through
-    /// before there was an endpoint is not translated: then the frontend itself would have to answer. While a frontend has
-    /// no endpoint there is nowhere better to go, and the old one may come back.
+    /// Returns true if a flow targets a frontend but is not translated to one of its endpoints. This includes
+    /// untranslated flows from before the first endpoint. Flows are kept while a frontend has no endpoints, since the
+    /// old one may come back.
     pub fn is_stale(&self, flow: &Flow) -> bool {
         match self.0.get(&(flow.protocol, flow.destination)) {
             Some(Some(endpoints)) => !endpoints.is_empty() && !endpoints.contains(&flow.reply_source),
@@ -85,7 +87,7 @@ mod tests {
             protocol: Protocol::Udp,
             node_port: Some(30053),
             load_balancer_ips: vec![[192, 0, 2, 8].into()],
-            // The second one terminates.
+            // The second endpoint is terminating.
             serving_endpoints: endpoints(&[2, 3]).into_iter().collect(),
             ..port(&[2])
         };

@@ -1,4 +1,4 @@
-//! The addresses on which Services are reached, and who has them: pure.
+//! Assigns each frontend (address, protocol and port) to one service port. Pure.
 
 use std::collections::BTreeMap;
 use std::net::Ipv4Addr;
@@ -10,7 +10,7 @@ use crate::services::ServicePort;
 /// An address, a protocol and a port that packets are sent to.
 pub type Frontend = (Ipv4Addr, Protocol, u16);
 
-/// What packets to a frontend are to the Service's traffic policies.
+/// The kind of frontend, which determines the traffic policy that applies.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Traffic {
     /// To the cluster IP.
@@ -21,8 +21,8 @@ pub enum Traffic {
     LoadBalancer,
 }
 
-/// Each frontend with the position of its service port. A map of the kernel takes every key once, so of two Services
-/// that claim an address one has it: the cluster IP before all others, else the older Service.
+/// Maps each frontend to the index of its service port. nftables map keys must be unique, so conflicts are resolved
+/// here: cluster IPs win, and otherwise the older Service does.
 pub fn frontends(ports: &[ServicePort], node_address: Option<Ipv4Addr>) -> BTreeMap<Frontend, (usize, Traffic)> {
     let mut found = BTreeMap::new();
     let mut claim = |frontend, owner| {

@@ -1,5 +1,5 @@
-//! What a load balancer asks a node before it sends it traffic of a Service with externalTrafficPolicy Local: whether
-//! the node has ready endpoints of it. One small HTTP server for each spec.healthCheckNodePort.
+//! Health check node ports, which tell load balancers whether this node has ready endpoints for a Service with
+//! externalTrafficPolicy Local. Runs one HTTP server per spec.healthCheckNodePort.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
@@ -14,16 +14,16 @@ use crate::node::Node;
 use crate::server::{Answer, answer, serve};
 use crate::status::Status;
 
-/// What one port says.
+/// The state reported on one health check node port.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Health {
     namespace: String,
     name: String,
-    /// Ready ones on this node.
+    /// Number of ready local endpoints.
     endpoints: usize,
 }
 
-/// The addresses to serve, all of them the node's own, and what they say. Pure.
+/// Computes the listen addresses and the state to report on each. Pure.
 pub fn wanted(services: &[Arc<Value>], slices: &[Arc<Value>], node: &Node) -> BTreeMap<SocketAddr, Health> {
     let one = |service: &Arc<Value>| {
         let (metadata, spec) = (&service["metadata"], &service["spec"]);
@@ -37,7 +37,7 @@ pub fn wanted(services: &[Arc<Value>], slices: &[Arc<Value>], node: &Node) -> BT
     services.iter().filter_map(one).collect()
 }
 
-/// Ready endpoints of a Service on a node: those that are ending may still serve, but nothing new should come to them.
+/// Counts a Service's ready endpoints on a node. Terminating ones may still serve, but should attract no new traffic.
 fn ready(service: &Value, slices: &[Arc<Value>], node: &str) -> usize {
     let metadata = &service["metadata"];
     let of_service = slices.iter().filter(|slice| {
@@ -61,7 +61,7 @@ impl Health {
     }
 }
 
-/// The servers that run; they end with it.
+/// The running health check servers, which stop on drop.
 #[derive(Debug)]
 pub struct Servers {
     status: Arc<Status>,
@@ -69,12 +69,11 @@ pub struct Servers {
 }
 
 impl Servers {
-    /// No servers yet.
     pub fn new(status: Arc<Status>) -> Self {
         Servers { status, running: BTreeMap::new() }
     }
 
-    /// Serves exactly these.
+    /// Starts, updates and stops servers to match `wanted`.
     pub fn set(&mut self, wanted: BTreeMap<SocketAddr, Health>) {
         self.running.retain(|address, (_, task)| {
             let stays = wanted.contains_key(address);

@@ -1,10 +1,9 @@
-//! Services on a node: cluster IPs, node ports, external IPs and the addresses of load balancers by nftables, as
-//! upstream's nftables mode does it.
+//! The service proxy: implements cluster IPs, node ports, external IPs and load balancer IPs like upstream's nftables
+//! mode.
 //!
-//! Owns the table `ip kube-proxy` and the remembered flows to Services, and nothing else; it must never touch pod
-//! interfaces or routes. Start reading at [`services`] (from API objects to service ports), then [`frontends`] and
-//! [`rules`] (from service ports to a rule set) and [`conntrack`]: all pure. This file watches and applies; [`health`]
-//! and [`status`] answer load balancers.
+//! Owns the table `ip kube-proxy` and the conntrack entries of Services. Must never touch pod interfaces, routes or
+//! host ports (pod-network does). Start reading at [`services`], then [`frontends`], [`rules`] and [`conntrack`], which
+//! are all pure. This file is the sync loop; [`health`] and [`status`] serve health checks.
 
 mod bisection;
 mod conntrack;
@@ -35,28 +34,27 @@ use rules::{Clients, Network};
 use services::ServicePort;
 use status::Status;
 
-/// How long a failed application waits for its next attempt if no event comes first. Upstream's proxy retries every 30
-/// seconds at the latest.
+/// Back-off after a failed sync. The limit matches upstream's retry period.
 const RETRY: Backoff = Backoff::new(Duration::from_secs(1), Duration::from_secs(30));
 const SERVICECIDRS: Resource<'static> = Resource::new("networking.k8s.io", "v1", "servicecidrs", "ServiceCIDR", false);
 
-/// Keeps the node's service rules equal to the cluster's Services and EndpointSlices.
+/// Programs nftables on this node from the cluster's Services and EndpointSlices.
 #[derive(Debug, Parser)]
 #[command(name = "kube-proxy")]
 struct Config {
-    /// How to reach and authenticate to the API server.
+    /// Path to the kubeconfig file for connecting to the API server.
     #[arg(long)]
     kubeconfig: PathBuf,
-    /// All pods' addresses; traffic to a Service from elsewhere is masqueraded.
+    /// CIDR range of the cluster's pods. Service traffic from outside this range is masqueraded.
     #[arg(long)]
     cluster_cidr: Ipv4Net,
-    /// The Node object of this machine.
+    /// Name of this machine's Node.
     #[arg(long)]
     hostname_override: String,
-    /// Address and port of /healthz and /livez.
+    /// IP address and port on which to serve /healthz and /livez.
     #[arg(long, default_value = "0.0.0.0:10256")]
     healthz_bind_address: SocketAddr,
-    /// Address and port of /metrics and /proxyMode.
+    /// IP address and port on which to serve /metrics and /proxyMode.
     #[arg(long, default_value = "127.0.0.1:10249")]
     metrics_bind_address: SocketAddr,
 }
@@ -64,7 +62,7 @@ struct Config {
 /// Runs until `shutdown`. The rules stay in place afterwards, so that Services survive a restart.
 ///
 /// # Errors
-/// Wrong arguments or an unusable kubeconfig.
+/// Invalid flags or an unusable kubeconfig.
 pub fn run(args: Vec<String>, shutdown: Shutdown) -> Running {
     Box::pin(run_process(args, shutdown))
 }
@@ -104,11 +102,10 @@ async fn run_process(args: Vec<String>, shutdown: Shutdown) -> Outcome {
     }
 }
 
-/// What the rules are made of.
 struct Informers {
     services: Informer,
     slices: Informer,
-    /// This machine's Node alone.
+    /// Watches only this machine's Node.
     node: Informer,
     service_cidrs: Informer,
 }
@@ -129,7 +126,7 @@ impl Informers {
         [&self.services, &self.slices, &self.node, &self.service_cidrs].map(Informer::subscribe)
     }
 
-    /// Waits for everything without which connections would fail that the rules before let through.
+    /// Waits for the caches without which the first sync would break traffic that the existing rules allow.
     async fn synced(&self) {
         self.services.synced().await;
         self.slices.synced().await;
@@ -141,7 +138,7 @@ impl Informers {
     }
 }
 
-/// Waits for a change and takes all that are there with it, so that a burst is applied once.
+/// Waits for a change and drains the rest, coalescing a burst into one sync.
 async fn next(changes: &mut [Changes; 4]) -> bool {
     let [services, slices, node, service_cidrs] = changes;
     let first = tokio::select! {
@@ -158,14 +155,14 @@ async fn next(changes: &mut [Changes; 4]) -> bool {
 
 struct Proxy {
     status: Arc<Status>,
-    /// What the rules in the kernel were made of.
+    /// The inputs of the rules that are currently in the kernel.
     applied: Option<(Vec<ServicePort>, Network)>,
-    /// By which flows were last looked through.
+    /// The endpoints as of the last conntrack cleanup.
     serving: Serving,
 }
 
 impl Proxy {
-    /// Makes rules and remembered flows as these service ports want them; returns whether that is done.
+    /// Syncs the rules and deletes stale conntrack entries. Returns true on success.
     async fn reconcile(&mut self, ports: Vec<ServicePort>, network: Network) -> bool {
         let wanted = (ports, network);
         if self.applied.as_ref() != Some(&wanted) {
@@ -178,13 +175,13 @@ impl Proxy {
             }
             info!(ports = wanted.0.len(), "service rules applied");
             if self.applied.is_none() {
-                // The first rules have loaded the kernel's module.
+                // The first sync has loaded the conntrack module.
                 conntrack::tune();
             }
             self.status.updated(start.elapsed());
             self.applied = Some(wanted);
         }
-        // After the rules: what is deleted before comes back by the old ones.
+        // Must follow the sync, or the old rules would recreate the deleted entries.
         self.delete_stale_flows().await
     }
 
@@ -209,9 +206,8 @@ impl Proxy {
     }
 }
 
-/// Replaces the table in one kernel transaction. If the kernel refuses it because of some service ports, those are left
-/// out and all others served. Clients that come to a Service with session affinity for the first time between the look
-/// at the old table and the new one may change their endpoint once.
+/// Replaces the table in one transaction. If the kernel rejects some service ports, applies the others. With session
+/// affinity, a new client that arrives between reading the old table and writing the new one may switch endpoints once.
 async fn apply(ports: &[ServicePort], network: &Network) -> Outcome {
     let clients = if ports.iter().any(|port| port.affinity_seconds.is_some()) {
         rules::known_clients(&netlink::nft("list sets ip").await?)

@@ -1,22 +1,20 @@
-//! What this machine's Node object says to its Services: pure.
+//! The fields of this machine's Node that affect Services. Pure.
 
 use std::net::Ipv4Addr;
 
 use serde_json::Value;
 
-/// A taint of nodes that go soon (Cluster Autoscaler): load balancers should send them nothing new.
+/// Cluster Autoscaler's taint for nodes about to be removed, which load balancers should drain.
 const TO_BE_DELETED: &str = "ToBeDeletedByClusterAutoscaler";
 
-/// This machine as the cluster knows it.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Node {
-    /// The Node object's name.
     pub name: String,
-    /// The primary address, which takes traffic to node ports; none before the kubelet has told it.
+    /// The primary address, on which node ports are served; `None` until the kubelet reports it.
     pub address: Option<Ipv4Addr>,
-    /// The label `topology.kubernetes.io/zone`, or nothing.
+    /// The label `topology.kubernetes.io/zone`; empty if unset.
     pub zone: String,
-    /// Whether load balancers should use this node: it is there and stays.
+    /// True if the Node exists and is not being deleted, so load balancers may use it.
     pub eligible: bool,
 }
 

@@ -1,7 +1,7 @@
-//! From service ports to one nftables rule set: pure.
+//! Renders service ports as an nftables rule set. Pure.
 //!
-//! Chains and maps have the names of upstream's nftables mode. Lookups go through verdict maps, so a packet costs the
-//! same however many Services there are:
+//! Chains and maps are named as in upstream's nftables mode. Verdict maps keep the cost per packet independent of the
+//! number of Services:
 //!
 //! ```text
 //! before translation   firewall-check ──@firewall-ips──▶ firewall-N: drop
@@ -12,7 +12,8 @@
 //! postrouting          mark ──▶ masquerade
 //! ```
 //!
-//! With session affinity each endpoint has a set of its recent clients, which is asked before the choice by numgen.
+//! With session affinity, each endpoint has a set of recent clients that is consulted before numgen. Each sync replaces
+//! the whole table, so these sets are read from the old table and carried over.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::{Display, Write};
@@ -23,27 +24,25 @@ use ipnet::Ipv4Net;
 use crate::frontends::{Traffic, frontends};
 use crate::services::ServicePort;
 
-/// The same bit as upstream's, so that both agree when they meet on a node during a migration.
+/// The same bit as upstream's, so that both can coexist on a node during a migration.
 const MASQUERADE_MARK: &str = "0x4000";
-/// Bytes that the kernel takes as a comment.
+/// Maximum length of an nftables comment in bytes.
 const COMMENT_MAX: usize = 128;
 
-/// Clients of Services with session affinity by the names of their sets, in nftables' own words.
+/// Elements of the session affinity sets in nft syntax, by set name.
 pub type Clients = BTreeMap<String, String>;
 
-/// What the rules depend on besides Services.
+/// The inputs of the rules other than Services.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Network {
-    /// All pods' addresses.
     pub cluster_cidr: Ipv4Net,
-    /// Where cluster IPs come from. Disjoint.
+    /// Non-overlapping ranges of cluster IPs.
     pub service_cidrs: Vec<Ipv4Net>,
     /// The node's address for node ports, once it is known.
     pub node_address: Option<Ipv4Addr>,
 }
 
-/// The whole table as text for `nft -f`: it replaces what was there in one transaction. What is known of `clients` goes
-/// on.
+/// Renders an `nft -f` script that atomically replaces the table, preserving the affinity of `clients`.
 pub fn rule_set(ports: &[ServicePort], network: &Network, clients: &Clients) -> String {
     let mut out = String::from("table ip kube-proxy\ndelete table ip kube-proxy\ntable ip kube-proxy {\n");
     for (index, port) in ports.iter().enumerate() {
@@ -54,7 +53,7 @@ pub fn rule_set(ports: &[ServicePort], network: &Network, clients: &Clients) -> 
         }
         firewall_chain(&mut out, index, port, network.node_address);
     }
-    // Chains must stand before the maps that name them.
+    // Chains must precede the maps that refer to them.
     out.push_str(REJECT_CHAIN);
     maps(&mut out, ports, network);
     out.push_str(BASE_CHAINS);
@@ -62,17 +61,16 @@ pub fn rule_set(ports: &[ServicePort], network: &Network, clients: &Clients) -> 
     out
 }
 
-/// A local TCP client would wait a second for another answer than a reset: the ICMP message comes while connect() holds
-/// the socket.
+/// Rejects TCP with a reset. An ICMP error would arrive while connect() holds the socket lock, which delays a local
+/// client by a second.
 const REJECT_CHAIN: &str = "\tchain reject-chain {
 \t\tmeta l4proto tcp reject with tcp reset
 \t\treject
 \t}
 ";
 
-/// Packets that connection tracking calls invalid would reach a client, in a pod or on the node, without translation,
-/// and the client would answer with a reset. An address of the service range that is one of the node's own is served
-/// there: so is the cluster's DNS.
+/// Drops packets in conntrack state invalid: they would reach the client untranslated and trigger a reset. Local
+/// addresses in the service CIDR, such as that of cluster DNS, are exempt from the cluster IP check.
 const BASE_CHAINS: &str = "\tchain firewall-check {
 \t\tip daddr . meta l4proto . th dport vmap @firewall-ips
 \t}
@@ -131,8 +129,8 @@ fn line(out: &mut String, text: std::fmt::Arguments<'_>) {
     out.push('\n');
 }
 
-/// The set of an endpoint's recent clients, if the Service keeps any. Its name outlives other Services' changes, unlike
-/// the numbers of chains, but not another timeout: the kernel takes no client that would stay longer than its set
+/// Names an endpoint's affinity set, if the Service has session affinity. Unlike chain numbers, the name is stable when
+/// other Services change. It includes the timeout, because the kernel rejects elements that expire later than their set
 /// allows.
 fn client_set(port: &ServicePort, endpoint: &SocketAddrV4) -> Option<String> {
     let (seconds, address, number) = (port.affinity_seconds?, endpoint.ip(), endpoint.port());
@@ -151,7 +149,7 @@ fn client_sets(out: &mut String, port: &ServicePort, clients: &Clients) {
     }
 }
 
-/// The clients in what `nft list sets` prints.
+/// Parses the output of `nft list sets`.
 pub fn known_clients(listing: &str) -> Clients {
     let sets = listing.split("\tset ").skip(1);
     let one = |set: &str| {
@@ -163,7 +161,7 @@ pub fn known_clients(listing: &str) -> Clients {
     sets.filter_map(one).collect()
 }
 
-/// Every endpoint that any kind of traffic may go to.
+/// Returns the union of cluster and local endpoints.
 fn reachable(port: &ServicePort) -> Vec<SocketAddrV4> {
     let all = port.cluster_endpoints.iter().chain(&port.local_endpoints);
     all.copied().collect::<BTreeSet<_>>().into_iter().collect()
@@ -172,8 +170,7 @@ fn reachable(port: &ServicePort) -> Vec<SocketAddrV4> {
 fn endpoint_chains(out: &mut String, index: usize, port: &ServicePort) {
     for (number, endpoint) in reachable(port).iter().enumerate() {
         line(out, format_args!("\tchain endpoint-{index}-{number} {{"));
-        // A pod that reaches itself through the Service must see an answer from the Service, so its own address must
-        // not be the source.
+        // Masquerade hairpin traffic, so that the reply appears to come from the Service.
         line(out, format_args!("\t\tip saddr {} meta mark set meta mark | {MASQUERADE_MARK}", endpoint.ip()));
         if let Some(clients) = client_set(port, endpoint) {
             line(out, format_args!("\t\tupdate @{clients} {{ ip saddr }}"));
@@ -183,7 +180,7 @@ fn endpoint_chains(out: &mut String, index: usize, port: &ServicePort) {
     }
 }
 
-/// The chains for both traffic policies, and the one through which traffic from outside comes to them.
+/// Writes the chains for both traffic policies and the entry chain for external traffic.
 fn service_chains(out: &mut String, index: usize, port: &ServicePort, cluster_cidr: Ipv4Net) {
     policy_chain(out, index, port, cluster_cidr, ("service", &port.cluster_endpoints));
     if !port.local_endpoints.is_empty() {
@@ -191,7 +188,7 @@ fn service_chains(out: &mut String, index: usize, port: &ServicePort, cluster_ci
     }
     line(out, format_args!("\tchain external-{index} {{"));
     if port.external_policy_local {
-        // What comes from the cluster is not from outside, whatever address it asks for.
+        // externalTrafficPolicy does not apply to traffic that originates in the cluster.
         line(out, format_args!("\t\tip saddr {cluster_cidr} goto service-{index}"));
         line(
             out,
@@ -201,7 +198,7 @@ fn service_chains(out: &mut String, index: usize, port: &ServicePort, cluster_ci
             line(out, format_args!("\t\tgoto local-{index}"));
         }
     } else {
-        // The endpoint may be on another node, and the answer must come back through this one.
+        // The endpoint may be on another node, and replies must return through this one.
         line(out, format_args!("\t\tmeta mark set meta mark | {MASQUERADE_MARK}"));
         line(out, format_args!("\t\tgoto service-{index}"));
     }
@@ -219,7 +216,7 @@ fn policy_chain(
     line(out, format_args!("\tchain {name}-{index} {{"));
     // Names are ASCII.
     line(out, format_args!("\t\tcomment \"{}\"", port.name.get(..COMMENT_MAX).unwrap_or(&port.name)));
-    // From outside the pod network the answer must come back through this node.
+    // Replies to clients outside the pod network must return through this node.
     let to_service = format!("ip daddr {} ip saddr != {cluster_cidr}", port.cluster_ip);
     line(out, format_args!("\t\t{to_service} meta mark set meta mark | {MASQUERADE_MARK}"));
     let reachable = reachable(port);
@@ -235,14 +232,14 @@ fn policy_chain(
     line(out, format_args!("\t}}"));
 }
 
-/// Keeps everybody outside of the source ranges from the load balancer's addresses.
+/// Writes the chain that enforces loadBalancerSourceRanges.
 fn firewall_chain(out: &mut String, index: usize, port: &ServicePort, node_address: Option<Ipv4Addr>) {
     let ranges = &port.load_balancer_source_ranges;
     if ranges.is_empty() {
         return;
     }
     let mut sources = ranges.clone();
-    // Where the load balancer's address is one of the node's, the node's own connections to it come from there.
+    // If the load balancer IP is local, the node's own connections use it as their source.
     if node_address.is_some_and(|node| ranges.iter().any(|range| range.contains(&node))) {
         sources.extend(port.load_balancer_ips.iter().copied().map(Ipv4Net::from));
     }
@@ -251,7 +248,7 @@ fn firewall_chain(out: &mut String, index: usize, port: &ServicePort, node_addre
     line(out, format_args!("\t}}"));
 }
 
-/// What the rules before, at and after translation do with packets to one frontend.
+/// A frontend's entries in the three verdict maps.
 struct Verdicts {
     service: Option<String>,
     firewall: Option<String>,
@@ -267,11 +264,11 @@ fn verdicts(index: usize, port: &ServicePort, traffic: Traffic) -> Verdicts {
         (false, _) => "external",
     };
     let has_endpoints = !port.cluster_endpoints.is_empty();
-    // Endpoints that are only elsewhere are no reason to say that there is no service.
+    // With only remote endpoints, drop rather than reject: the Service itself is up.
     let is_far = is_local && port.local_endpoints.is_empty();
     let is_guarded = traffic == Traffic::LoadBalancer && !port.load_balancer_source_ranges.is_empty();
     Verdicts {
-        // Traffic from the cluster itself reaches the others through an external address.
+        // In-cluster traffic to an external address can still reach remote endpoints.
         service: (has_endpoints && !(is_internal && is_far)).then(|| format!("goto {chain}-{index}")),
         firewall: is_guarded.then(|| format!("goto firewall-{index}")),
         no_endpoint: match (has_endpoints, is_far) {
@@ -318,7 +315,7 @@ pub mod tests {
     use super::*;
     use netlink::Protocol;
 
-    /// Endpoints with these last bytes of their addresses.
+    /// Builds endpoints from the last octets of their addresses.
     pub fn endpoints(last: &[u8]) -> Vec<SocketAddrV4> {
         last.iter().map(|last| SocketAddrV4::new([10, 244, 0, *last].into(), 8080)).collect()
     }

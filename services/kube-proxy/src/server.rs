@@ -13,13 +13,11 @@ use hyper_util::rt::{TokioIo, TokioTimer};
 use tokio::net::{TcpListener, TcpStream};
 use tracing::{info, warn};
 
-/// A client that says nothing for so long is not a load balancer.
+/// Time allowed for a client to send its request headers.
 const SILENCE_MAX: Duration = Duration::from_secs(10);
 
-/// An answer with its whole body.
 pub type Answer = Response<Full<Bytes>>;
 
-/// An answer of this content type.
 pub fn answer(status: StatusCode, content_type: &'static str, body: String) -> Answer {
     let mut answer = Response::new(Full::new(Bytes::from(body)));
     *answer.status_mut() = status;
@@ -28,7 +26,7 @@ pub fn answer(status: StatusCode, content_type: &'static str, body: String) -> A
     answer
 }
 
-/// Answers requests by their paths, until the future is dropped. An address that cannot be had yet is tried again.
+/// Serves requests by path until the future is dropped. Retries if the address cannot be bound.
 pub async fn serve(address: SocketAddr, answer: impl Fn(&str) -> Answer + Clone + Send + Sync + 'static) {
     let mut backoff = daemon::backoff::Backoff::default();
     let listener = loop {
@@ -60,6 +58,6 @@ async fn converse(stream: TcpStream, answer: impl Fn(&str) -> Answer) {
     });
     let mut server = hyper::server::conn::http1::Builder::new();
     let server = server.timer(TokioTimer::new()).header_read_timeout(SILENCE_MAX);
-    // A client that leaves early has its answer or does not want it.
+    // Client disconnects are not worth logging.
     let _ = server.serve_connection(TokioIo::new(stream), service).await;
 }

@@ -1,4 +1,4 @@
-//! From Services and EndpointSlices to service ports with their endpoints: pure.
+//! Computes service ports and their endpoints from Services and EndpointSlices. Pure.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{Ipv4Addr, SocketAddrV4};
@@ -11,15 +11,15 @@ use serde_json::Value;
 
 use crate::node::Node;
 
-/// Three hours, which the API server writes into a Service that does not say it.
+/// The API's default session affinity timeout, three hours.
 const AFFINITY_SECONDS_DEFAULT: u64 = 10_800;
 
 /// One port of one Service.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ServicePort {
-    /// `namespace/name:port-name`, for people who read the rules.
+    /// `namespace/name:port-name`, used in rule comments.
     pub name: String,
-    /// The Service's creationTimestamp: of two Services that claim an external address, the older one has it.
+    /// The Service's creationTimestamp. The older Service wins a conflict over an external address.
     pub created: String,
     pub cluster_ip: Ipv4Addr,
     pub protocol: Protocol,
@@ -27,25 +27,22 @@ pub struct ServicePort {
     pub node_port: Option<u16>,
     pub external_ips: Vec<Ipv4Addr>,
     pub load_balancer_ips: Vec<Ipv4Addr>,
-    /// Who may use the load balancer's addresses; everybody if empty.
+    /// Sources allowed to reach the load balancer IPs; empty allows all.
     pub load_balancer_source_ranges: Vec<Ipv4Net>,
-    /// Whether internalTrafficPolicy is Local.
     pub internal_policy_local: bool,
-    /// Whether externalTrafficPolicy is Local.
     pub external_policy_local: bool,
-    /// For traffic that may go to any node. Like the others sorted, so that equal states give equal rules.
+    /// Endpoints for policy Cluster. Sorted like the other lists, so that the rules are deterministic.
     pub cluster_endpoints: Vec<SocketAddrV4>,
-    /// For traffic that has to stay on this node.
+    /// Endpoints for policy Local.
     pub local_endpoints: Vec<SocketAddrV4>,
-    /// Where flows that exist may go on: also to endpoints that terminate and still serve. Empty for TCP, whose
-    /// connections end by themselves.
+    /// Endpoints whose conntrack entries are kept, including serving terminating ones. Empty for TCP, which needs no
+    /// cleanup.
     pub serving_endpoints: BTreeSet<SocketAddrV4>,
-    /// With sessionAffinity ClientIP: for so many seconds after its last connection a client comes to the same
-    /// endpoint.
+    /// The timeout of sessionAffinity ClientIP, counted from a client's last connection.
     pub affinity_seconds: Option<u64>,
 }
 
-/// All IPv4 service ports that this node should know, the oldest first.
+/// Returns all IPv4 service ports to proxy, oldest first.
 pub fn ports(services: &[Arc<Value>], slices: &[Arc<Value>], node: &Node) -> Vec<ServicePort> {
     let mut by_service: BTreeMap<(&str, &str), Vec<&Value>> = BTreeMap::new();
     for slice in slices {
@@ -93,7 +90,7 @@ fn service_ports(service: &Value, slices: &[&Value], node: &Node) -> Vec<Service
             name => Protocol::deserialize(name).ok()?,
         };
         let endpoints = endpoints(slices, port_name, node);
-        // A Service that publishes pods before they are ready calls them ready, not serving.
+        // With publishNotReadyAddresses, an endpoint can be ready without being serving.
         let serves = |endpoint: &&Endpoint| protocol != Protocol::Tcp && (endpoint.ready || endpoint.serving);
         let serving = endpoints.iter().filter(serves);
         Some(ServicePort {
@@ -105,7 +102,7 @@ fn service_ports(service: &Value, slices: &[&Value], node: &Node) -> Vec<Service
             node_port: number(&port["nodePort"]).filter(|port| *port > 0),
             external_ips: sorted(spec["externalIPs"].as_array().into_iter().flatten()),
             load_balancer_ips: load_balancer_ips.clone(),
-            // The kernel takes no ranges that overlap.
+            // nftables rejects overlapping intervals.
             load_balancer_source_ranges: Ipv4Net::aggregate(&ranges),
             internal_policy_local: spec["internalTrafficPolicy"] == "Local",
             external_policy_local: spec["externalTrafficPolicy"] == "Local",
@@ -123,17 +120,17 @@ fn sorted<'a>(addresses: impl Iterator<Item = &'a Value>) -> Vec<Ipv4Addr> {
     addresses.into_iter().collect()
 }
 
-/// An endpoint with its conditions, as discovery/v1 reads those that are not set.
+/// An endpoint, with unset conditions defaulted as discovery/v1 specifies.
 struct Endpoint {
     address: SocketAddrV4,
     ready: bool,
     serving: bool,
     terminating: bool,
-    /// Whether it is on this node.
+    /// True if it is on this node.
     local: bool,
-    /// Whether a hint names this node; `None` without a hint.
+    /// True if `hints.forNodes` includes this node; `None` without that hint.
     for_node: Option<bool>,
-    /// Whether a hint names this node's zone; `None` without a hint.
+    /// True if `hints.forZones` includes this node's zone; `None` without that hint.
     for_zone: Option<bool>,
 }
 
@@ -166,7 +163,7 @@ fn endpoints(slices: &[&Value], port_name: &str, node: &Node) -> Vec<Endpoint> {
     found
 }
 
-/// The ready endpoints near this node if all of them have hints and some are for it, else all.
+/// Applies topology hints if all ready endpoints have them and some match this node. Otherwise uses all endpoints.
 fn cluster_endpoints(all: &[Endpoint]) -> Vec<SocketAddrV4> {
     let hinted = |hint: fn(&Endpoint) -> Option<bool>| {
         let mut ready = all.iter().filter(|endpoint| endpoint.ready);
@@ -177,7 +174,7 @@ fn cluster_endpoints(all: &[Endpoint]) -> Vec<SocketAddrV4> {
     near.unwrap_or_else(|| chosen(all.iter()))
 }
 
-/// Those that are ready; if there are none, those that terminate and still serve (KEP-1669).
+/// Selects the ready endpoints, falling back to serving terminating ones (KEP-1669).
 fn chosen<'a>(endpoints: impl Iterator<Item = &'a Endpoint> + Clone) -> Vec<SocketAddrV4> {
     let addresses = |take: fn(&Endpoint) -> bool| -> BTreeSet<SocketAddrV4> {
         endpoints.clone().filter(|endpoint| take(endpoint)).map(|endpoint| endpoint.address).collect()
@@ -187,10 +184,10 @@ fn chosen<'a>(endpoints: impl Iterator<Item = &'a Endpoint> + Clone) -> Vec<Sock
     chosen.into_iter().collect()
 }
 
-/// The IPv4 ranges that cluster IPs come from.
+/// Collects the IPv4 ranges of ServiceCIDR objects.
 pub fn service_cidrs(objects: &[Arc<Value>]) -> Vec<Ipv4Net> {
     let ranges = objects.iter().flat_map(|object| object["spec"]["cidrs"].as_array().into_iter().flatten());
-    // The kernel takes no ranges that overlap.
+    // nftables rejects overlapping intervals.
     Ipv4Net::aggregate(&ranges.filter_map(|range| range.as_str()?.parse().ok()).collect())
 }
 
@@ -230,7 +227,7 @@ mod tests {
         }))
     }
 
-    /// An endpoint with this last byte of its address, on a node, in a state, with hints.
+    /// Builds an endpoint from the last octet of its address.
     fn endpoint(last: u8, node: &str, state: &str, hints: &Value) -> Value {
         let conditions = match state {
             "ready" => json!({"ready": true, "serving": true, "terminating": false}),

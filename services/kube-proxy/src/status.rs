@@ -1,5 +1,4 @@
-//! Whether the rules keep up with the API: for load balancers (`/healthz`), for whoever restarts a proxy that hangs
-//! (`/livez`), and in figures (`/metrics`).
+//! The proxy's sync status, served as `/healthz` for load balancers, `/livez` for liveness probes, and `/metrics`.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
@@ -12,23 +11,22 @@ use serde_json::{Value, json};
 
 use crate::server::{Answer, answer};
 
-/// Rules that are behind for longer are a fault: two of upstream's sync periods.
+/// The proxy is unhealthy if a change stays pending this long: twice upstream's sync period.
 const LATE: Duration = Duration::from_secs(60);
 const TEXT: &str = "text/plain; charset=utf-8";
 /// Label of all metrics that upstream keeps per IP family.
 const IPV4: &[(&str, &str)] = &[("ip_family", "IPv4")];
 
-/// What the proxy tells of itself.
 #[derive(Debug)]
 pub struct Status(Mutex<State>);
 
 #[derive(Debug)]
 struct State {
-    /// When rules were last applied; at first, when the proxy started.
+    /// Time of the last successful sync; initially the start time.
     updated: Timestamp,
-    /// When a change last had to be applied.
+    /// Time at which a sync was last requested.
     queued: Timestamp,
-    /// Since when changes wait to be applied.
+    /// Time of the oldest change that is not applied yet.
     pending: Option<Instant>,
     node_eligible: bool,
     /// Durations of syncs in seconds.
@@ -40,7 +38,7 @@ struct State {
 }
 
 impl Status {
-    /// A proxy that starts: healthy, on a node that is not known yet.
+    /// Starts out healthy, with the node not yet eligible.
     pub fn new() -> Self {
         let now = Timestamp::now();
         Status(Mutex::new(State {
@@ -55,19 +53,18 @@ impl Status {
         }))
     }
 
-    /// Whether load balancers should use this node.
     pub fn set_node_eligible(&self, eligible: bool) {
         self.0.lock().node_eligible = eligible;
     }
 
-    /// A change has to be applied.
+    /// Records that a sync is needed.
     pub fn queued(&self) {
         let mut state = self.0.lock();
         state.queued = Timestamp::now();
         state.pending.get_or_insert_with(Instant::now);
     }
 
-    /// The rules are as the API wants them, which took so long.
+    /// Records a successful sync and its duration.
     pub fn updated(&self, took: Duration) {
         let mut state = self.0.lock();
         (state.updated, state.pending) = (Timestamp::now(), None);
@@ -84,12 +81,12 @@ impl Status {
         self.0.lock().deleted_flows += flows as u64;
     }
 
-    /// Whether no change waits for too long.
+    /// Returns false if a change has been pending for [`LATE`].
     pub fn is_healthy(&self) -> bool {
         self.0.lock().pending.is_none_or(|since| since.elapsed() < LATE)
     }
 
-    /// Answers on the port for health checks, as upstream's proxy does.
+    /// Handles a request on the health port, in upstream's format.
     pub fn health_answer(&self, path: &str) -> Answer {
         let is_healthy = self.is_healthy();
         let (mut health, is_well, probe) = match path {
@@ -105,13 +102,13 @@ impl Status {
         let (updated, now) = (self.0.lock().updated.to_string(), Timestamp::now().to_string());
         health["healthy"] = is_healthy.into();
         health["status"] = json!({"IPv4": {"lastUpdated": updated, "healthy": is_healthy}});
-        // Clients take an old time for a proxy that hangs, and there may have been nothing to do.
+        // Report the current time while healthy, or clients would mistake an idle proxy for a hung one.
         health["lastUpdated"] = Value::String(if is_well { now.clone() } else { updated });
         health["currentTime"] = now.into();
         answer(status, "application/json", health.to_string())
     }
 
-    /// Answers on the port for metrics, which only this node reaches.
+    /// Handles a request on the metrics port.
     pub fn metrics_answer(&self, path: &str) -> Answer {
         let text = match path {
             "/healthz" => "ok".to_owned(),

@@ -1,7 +1,8 @@
-//! The node's way to the API server: 127.0.0.1:7445, forwarded to a control-plane member that works. TLS passes through.
+//! The node-local API server load balancer: forwards TCP from 127.0.0.1:7445 to a healthy control-plane member, without
+//! terminating TLS.
 //!
-//! A member's health is what its last connection showed; a failed one is tried again only after the others, so a dead
-//! member costs one refused connection and a silent one [`CONNECT_LIMIT`].
+//! Health checking is passive: a member whose last connection failed is tried last. A dead member therefore costs one
+//! refused connection, and an unresponsive one [`CONNECT_LIMIT`].
 
 use std::net::{IpAddr, Ipv4Addr};
 use std::sync::{Arc, Mutex, PoisonError};
@@ -13,15 +14,14 @@ use socket2::{SockRef, TcpKeepalive};
 use tokio::io::copy_bidirectional;
 use tokio::net::{TcpListener, TcpStream};
 
-/// Where clients on this node connect.
 pub(crate) const ADDRESS: (IpAddr, u16) = (IpAddr::V4(Ipv4Addr::LOCALHOST), 7445);
 
 const CONNECT_LIMIT: Duration = Duration::from_secs(2);
 
-/// A silent peer is given up after this; clients watch for ever and would not notice.
+/// Timeout for an unresponsive peer. Clients with open watches would never notice one themselves.
 const SILENCE_LIMIT: Duration = Duration::from_secs(30);
 
-/// Which members there are, and in which order to try them. Pure.
+/// The API servers and their failover order. Pure.
 #[derive(Debug)]
 pub(crate) struct Members {
     list: Vec<Member>,
@@ -32,19 +32,19 @@ pub(crate) struct Members {
 struct Member {
     host: String,
     port: u16,
-    /// When it last failed, on a clock that counts failures; 0 is healthy.
+    /// Logical time of the last failure; 0 if healthy.
     failed: u64,
 }
 
 impl Members {
-    /// A control-plane machine prefers its own API server; every node knows the cluster's endpoint.
+    /// Uses the cluster endpoint, preceded by the local API server on control-plane machines.
     pub(crate) fn of(config: &Config) -> Self {
         let endpoint = (config.cluster.endpoint.host.clone(), config.cluster.endpoint.port);
         let mut hosts = vec![endpoint];
         if matches!(config.role, Role::ControlPlane(_)) {
             hosts.insert(0, ("127.0.0.1".to_owned(), 6443));
         }
-        // An endpoint may be this very proxy, on a cluster that is only used from its machines.
+        // The endpoint may be this proxy itself, in a cluster that is only accessed from its own machines.
         hosts.retain(|(host, port)| *port != ADDRESS.1 || (host != "localhost" && host != "127.0.0.1"));
         Self::new(hosts)
     }
@@ -53,7 +53,7 @@ impl Members {
         Self { list: hosts.into_iter().map(|(host, port)| Member { host, port, failed: 0 }).collect(), clock: 0 }
     }
 
-    /// Healthy members in their order, then failed ones, the longest failed first.
+    /// Returns the healthy members in order, then the failed ones, oldest failure first.
     fn order(&self) -> Vec<(usize, String, u16)> {
         let mut order: Vec<usize> = (0..self.list.len()).collect();
         order.sort_by_key(|i| self.list[*i].failed);
@@ -66,7 +66,6 @@ impl Members {
     }
 }
 
-/// Serves until `shutdown`.
 pub(crate) async fn run(listener: TcpListener, members: Members, shutdown: Shutdown) {
     let members = Arc::new(Mutex::new(members));
     loop {

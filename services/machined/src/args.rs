@@ -1,4 +1,4 @@
-//! The other services' command lines and configuration files. Pure.
+//! Command lines and configuration files of the other services. Pure.
 
 use std::collections::BTreeMap;
 
@@ -8,11 +8,11 @@ use serde_json::{Value, json};
 use crate::credentials::Node;
 use crate::files::Entry;
 
-/// Fields of the kubelet's configuration that hold unless the administrator says otherwise.
+/// KubeletConfiguration defaults, which `extraConfig` can override.
 const KUBELET_DEFAULTS: &[(&str, &str)] = &[
-    // Upstream has no limit by default; then a pod that forks without end takes the whole machine with it.
+    // Upstream has no default limit, which lets a fork bomb in a pod take down the machine.
     ("podPidsLimit", "4096"),
-    // Without it a container may make every system call that the kernel has.
+    // Without a seccomp profile, a container can use every system call.
     ("seccompDefault", "true"),
 ];
 const PKI: &str = "/etc/kubernetes/pki";
@@ -20,9 +20,9 @@ const AUDIT_POLICY: &str = "/etc/kubernetes/audit-policy.yaml";
 const ADMISSION: &str = "/etc/kubernetes/admission.yaml";
 const ENCRYPTION: &str = "/etc/kubernetes/encryption.yaml";
 
-/// The files with each service's arguments, one per line, and the configuration files that these name.
+/// Renders each service's argument file, one argument per line, and the configuration files that they refer to.
 ///
-/// `cgroup_v2` says whether the kernel offers version 2 alone, as machines do; nodes of the namespace driver may have version 1.
+/// `cgroup_v2` is true on real machines. Nodes of the namespace driver may have cgroup v1.
 pub(crate) fn files(config: &Config, node: &Node, cgroup_v2: bool) -> Vec<Entry> {
     let mut files = vec![
         arguments("kubelet", kubelet(config, node)),
@@ -42,7 +42,7 @@ pub(crate) fn files(config: &Config, node: &Node, cgroup_v2: bool) -> Vec<Entry>
     files
 }
 
-/// Puts the administrator's flags in the place of ours: a flag that is given twice is an error.
+/// Applies `extraArgs`. They replace our flags of the same name, because a repeated flag is an error.
 fn with_extra(mut args: Vec<String>, extra: &BTreeMap<String, String>) -> Vec<String> {
     for (name, value) in extra {
         let flag = format!("--{name}=");
@@ -98,7 +98,7 @@ fn kube_apiserver(config: &Config, own: &ControlPlane, node: &Node) -> Vec<Strin
         format!("--kubelet-client-key={PKI}/apiserver-kubelet-client.key"),
         format!("--kubelet-certificate-authority={PKI}/ca.crt"),
         "--authorization-mode=Node,RBAC".to_owned(),
-        // By which machined judges the tokens of joining machines.
+        // machined relies on this to validate the tokens of joining machines.
         "--enable-bootstrap-token-auth".to_owned(),
         "--enable-admission-plugins=NodeRestriction".to_owned(),
         // At most 1.1 GB. `cortenctl logs audit` reads it.
@@ -117,7 +117,7 @@ fn kube_apiserver(config: &Config, own: &ControlPlane, node: &Node) -> Vec<Strin
     with_extra(args, &own.api_server.extra_args)
 }
 
-/// The configuration files that [`kube_apiserver`] names.
+/// Renders the configuration files that the flags of [`kube_apiserver`] refer to.
 fn api_server_files(settings: &ApiServer) -> Vec<Entry> {
     const CONFIG: &str = "apiserver.config.k8s.io/v1";
     let audit_policy = match &settings.audit_policy {
@@ -135,13 +135,13 @@ fn api_server_files(settings: &ApiServer) -> Vec<Entry> {
     files
 }
 
-/// The text of a configuration file, whose type the administrator may have left out.
+/// Renders a configuration file, defaulting `apiVersion` and `kind`.
 fn typed(api_version: &str, kind: &str, fields: &Value) -> String {
     let mut document = json!({"apiVersion": api_version, "kind": kind});
     for (name, value) in fields.as_object().into_iter().flatten() {
         document[name] = value.clone();
     }
-    // JSON is YAML.
+    // JSON is valid YAML.
     format!("{document:#}\n")
 }
 
@@ -224,7 +224,7 @@ fn cluster_dns(config: &Config) -> Vec<String> {
 
 fn kubelet_configuration(config: &Config, cgroup_v2: bool) -> String {
     let cgroups = if cgroup_v2 { "" } else { "failCgroupV1: false\nenforceNodeAllocatable: []\n" };
-    // JSON is YAML, and one line for each field.
+    // Each value is written as one line of JSON, which is valid YAML.
     let own = &config.machine.kubelet.extra_config;
     let defaults = KUBELET_DEFAULTS.iter().filter(|(name, _)| !own.contains_key(*name));
     let extra = own.iter().map(|(name, value)| format!("{name}: {value}\n"));

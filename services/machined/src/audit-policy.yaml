@@ -1,6 +1,6 @@
-# What the API server writes to its audit log: who changed something, read a Secret or went into a pod; when, from where and
-# what came of it. Not what was sent or answered, which may be secret. Other reads are left out: programs that watch a cluster
-# would fill the log within hours, and so could whoever wants to push out what it says of him.
+# The default audit policy: logs the metadata of writes, Secret reads and access to pods. Bodies may be secret and are
+# omitted. So are other reads: monitoring tools would fill the log within hours, and an attacker could use them to
+# rotate evidence away.
 apiVersion: audit.k8s.io/v1
 kind: Policy
 omitStages: [RequestReceived]
@@ -11,11 +11,11 @@ rules:
         resources: [secrets, pods/exec, pods/attach, pods/portforward, pods/proxy, services/proxy, nodes/proxy]
   - level: None
     verbs: [get, list, watch]
-  # Heartbeats and leader election of those whose task they are.
+  # Heartbeats and leader election of the system components.
   - level: None
     users: [system:kube-controller-manager, system:kube-scheduler, system:metal-controller-manager, system:machined]
     resources: [{group: coordination.k8s.io, resources: [leases]}]
-  # Kubelets also ask who their own clients are and what these may do.
+  # Kubelets also delegate authentication and authorization of their clients.
   - level: None
     userGroups: [system:nodes]
     resources:

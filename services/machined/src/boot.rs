@@ -1,5 +1,5 @@
-//! What happens, in order: find the configuration (or wait for one), network, certificates, arguments, the machine API and
-//! the API proxy, the target for PID 1, the images.
+//! The startup sequence: load the configuration (or wait for one), bring up the network, write certificates and
+//! arguments, start the machine API and the API proxy, set PID 1's target, and import images.
 
 use std::net::{IpAddr, Ipv6Addr, SocketAddr};
 use std::sync::Arc;
@@ -19,10 +19,9 @@ use crate::network::{Network, Wanted};
 use crate::server::{self, Api, Running};
 use crate::{api_proxy, args, config, files, images, join, remains, tokens};
 
-/// Exists where cgroup version 2 is all there is (cgroups(7)).
+/// Exists only with the unified cgroup v2 hierarchy (cgroups(7)).
 const CGROUP_V2: &str = "/sys/fs/cgroup/cgroup.controllers";
 
-/// Runs the machine until `shutdown`.
 pub(crate) async fn run(machine: Arc<Machine>, shutdown: Shutdown) -> daemon::Outcome {
     let id = machine_id(&machine)?;
     let config = match config::load(&machine.paths, &config::command_line()) {
@@ -44,7 +43,7 @@ pub(crate) async fn run(machine: Arc<Machine>, shutdown: Shutdown) -> daemon::Ou
     }
 }
 
-/// Offers the machine API, without any certificate that could be checked, until somebody applies a configuration.
+/// Serves the machine API with a self-signed certificate until a configuration is applied.
 async fn maintenance(
     machine: &Arc<Machine>,
     id: &str,
@@ -70,7 +69,7 @@ async fn maintenance(
         never = invite(machine, network.as_mut()) => match never {},
     };
     trigger.trigger();
-    // The answer to the caller is still on its way; the port must be free before the next server takes it.
+    // Let the response reach the caller, and release the port for the next server.
     let _ = tokio::time::timeout(Duration::from_secs(5), serving).await;
     if let Some(network) = network {
         network.take_down().await;
@@ -78,7 +77,7 @@ async fn maintenance(
     Ok(config)
 }
 
-/// Says on the console where a configuration can be sent to, once that is known.
+/// Prints the apply-config command on the console once the machine has an address.
 async fn invite(machine: &Machine, network: Option<&mut Network>) -> std::convert::Infallible {
     if let Some(network) = network {
         let node = network.settled().await;
@@ -106,7 +105,7 @@ async fn configured(machine: Arc<Machine>, config: Config, id: &str, shutdown: S
     serve(machine, config, node, shutdown).await
 }
 
-/// With everything in place: both servers, the target, the images.
+/// Starts both servers, sets the target, and runs the background tasks until shutdown.
 async fn serve(machine: Arc<Machine>, config: Config, node: Node, shutdown: Shutdown) -> daemon::Outcome {
     let wanted = if matches!(config.role, Role::Worker) { Target::Worker } else { Target::ControlPlane };
     let proxy = TcpListener::bind(api_proxy::ADDRESS).await?;
@@ -145,7 +144,7 @@ async fn bring_up(machine: &Machine, wanted: Wanted, id: &str) -> Network {
     }
 }
 
-/// Asks PID 1 for a target until it agrees: it may still be busy with its own start.
+/// Sets PID 1's target, retrying because it may still be starting.
 async fn target(machine: &Machine, target: Target) {
     let mut backoff = Backoff::default();
     while let Err(error) = machine.init.call(Request::SetTarget(target)).await {
@@ -154,7 +153,7 @@ async fn target(machine: &Machine, target: Target) {
     }
 }
 
-/// Both families on one socket; the kernel takes IPv4 as mapped addresses.
+/// Binds a dual-stack socket, on which IPv4 peers appear as mapped addresses.
 async fn listen(port: u16) -> std::io::Result<TcpListener> {
     match TcpListener::bind(SocketAddr::new(IpAddr::V6(Ipv6Addr::UNSPECIFIED), port)).await {
         Ok(listener) => Ok(listener),
@@ -163,7 +162,7 @@ async fn listen(port: u16) -> std::io::Result<TcpListener> {
     }
 }
 
-/// The machine's id (machine-id(5)), made once and kept with the machine's state.
+/// Returns the machine ID (machine-id(5)), generating and storing it if necessary.
 fn machine_id(machine: &Machine) -> Result<String, files::FileError> {
     let (stored, current) = ("/var/lib/corten/machine-id", "/run/machine-id");
     let read = |path: &str| {
@@ -174,7 +173,7 @@ fn machine_id(machine: &Machine) -> Result<String, files::FileError> {
     if read(stored).as_ref() != Some(&id)
         && let Err(error) = files::replace(&machine.paths.at(stored), line.as_bytes(), false, true)
     {
-        // No disk: the machine gets another id at its next boot.
+        // Without a disk, the ID changes at the next boot.
         tracing::warn!("machine id not kept: {error}");
     }
     files::write_all(&machine.paths, &[Entry::public(current, line)])?;

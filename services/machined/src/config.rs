@@ -1,4 +1,4 @@
-//! Where the configuration comes from, and which one wins.
+//! Sources of the machine configuration and their precedence.
 
 use std::path::{Path, PathBuf};
 
@@ -10,7 +10,6 @@ use crate::machine::Paths;
 
 const ARGUMENT: &str = "corten.config=";
 
-/// Why there is no configuration: one clear line.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum ConfigError {
     #[error("{ARGUMENT}{path}: {source}")]
@@ -25,11 +24,11 @@ pub(crate) enum ConfigError {
     Authority { file: String, path: &'static str, source: pki::Error },
 }
 
-/// Finds and checks the configuration: what was applied during this boot, else the kernel argument's file, else the
-/// stored one. A file that the argument names but that is missing or wrong is not replaced by the stored one: the
-/// administrator asked for that file.
+/// Loads and validates the configuration: the one applied during this boot, else the file named on the kernel command
+/// line, else the stored one. If the named file is missing or invalid there is no fallback, since the administrator
+/// asked for it explicitly.
 pub(crate) fn load(paths: &Paths, command_line: &str) -> Result<Config, ConfigError> {
-    // Without this, a restart of this daemon alone would undo what got the machine out of maintenance mode.
+    // Otherwise a restart of machined would put the machine back into maintenance mode.
     let applied = paths.applied_config();
     if let Ok(text) = std::fs::read_to_string(&applied) {
         return check(&applied.display().to_string(), &text);
@@ -47,7 +46,7 @@ pub(crate) fn load(paths: &Paths, command_line: &str) -> Result<Config, ConfigEr
     }
 }
 
-/// Checks a document, and that its keys belong to its certificates.
+/// Validates a document, including that its keys match its certificates.
 pub(crate) fn check(file: &str, text: &str) -> Result<Config, ConfigError> {
     let config = machine_config::parse(file, text)?;
     let wrong = |path| move |source| ConfigError::Authority { file: file.to_owned(), path, source };
@@ -63,7 +62,7 @@ pub(crate) fn check(file: &str, text: &str) -> Result<Config, ConfigError> {
     Ok(config)
 }
 
-/// Stores a configuration that was checked.
+/// Durably stores a validated configuration.
 pub(crate) fn store(paths: &Paths, text: &str) -> Result<(), FileError> {
     files::replace(&paths.stored_config(), text.as_bytes(), true, true)
 }
@@ -73,7 +72,7 @@ pub(crate) fn keep_applied(paths: &Paths, text: &str) -> Result<(), FileError> {
     files::replace(&paths.applied_config(), text.as_bytes(), true, false)
 }
 
-/// The file the kernel argument names. The last one counts, as everywhere on a kernel's command line.
+/// Returns the path in `corten.config=`. The last occurrence wins, as usual for kernel arguments.
 pub(crate) fn argument(command_line: &str) -> Option<&str> {
     command_line
         .split_ascii_whitespace()
@@ -82,7 +81,7 @@ pub(crate) fn argument(command_line: &str) -> Option<&str> {
         .filter(|p| !p.is_empty())
 }
 
-/// The kernel's command line, or what stands for it where there is no kernel of our own.
+/// Reads the kernel command line, or the namespace driver's substitute.
 pub(crate) fn command_line() -> String {
     if std::env::var("CORTEN_DRIVER").is_ok_and(|d| d == "namespace") {
         return std::env::var("CORTEN_CMDLINE").unwrap_or_default();

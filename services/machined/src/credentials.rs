@@ -1,7 +1,10 @@
-//! Certificates, keys and kubeconfigs: who gets which identity, and in which file the services find it.
+//! Certificates, keys and kubeconfigs: the identity of each service and the files that hold it.
 //!
-//! Everything here is made anew at each boot from the authorities in the configuration, so nothing of it can expire on a
-//! machine that is restarted once a year, and nothing needs to be stored.
+//! A control-plane machine reissues all of them at each boot from the CAs in its configuration, so they need no storage
+//! and do not expire if it reboots at least once a year.
+//!
+//! A worker's serving certificate from the cluster CA must never be valid for a loopback address, because every node
+//! reaches the API server there.
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
@@ -14,41 +17,41 @@ use crate::kubeconfig;
 const DAYS: u32 = 365;
 const PKI: &str = "/etc/kubernetes/pki";
 
-/// Where the machine API's own files are.
+/// TLS files of the machine API.
 pub(crate) const MACHINE_CA: &str = "/run/corten/pki/ca.crt";
 pub(crate) const MACHINE_CRT: &str = "/run/corten/pki/machine.crt";
 pub(crate) const MACHINE_KEY: &str = "/run/corten/pki/machine.key";
 
-/// The identity by which a machine proves who it is.
+/// Name of the identity that authenticates the machine itself.
 pub(crate) const MACHINE: &str = "machine";
 
-/// Where a node's clients reach the API server: the proxy in this daemon.
+/// The API server URL for clients on the node, which is machined's proxy.
 pub(crate) const LOCAL_API: &str = "https://127.0.0.1:7445";
 
 /// This machine's name and addresses.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Node {
     pub(crate) hostname: String,
-    /// The address it is known by.
+    /// The primary address, used as the node IP.
     pub(crate) ip: IpAddr,
-    /// All of them.
+    /// All addresses, including `ip`.
     pub(crate) addresses: Vec<IpAddr>,
 }
 
 /// An identity that every node has, with a key of its own.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Identity {
-    /// What it is called in files and in requests to join.
+    /// Used in file names and as the key in join requests.
     pub(crate) name: &'static str,
     kind: Kind,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Kind {
-    /// The machine itself: serves the machine API, and proves who it is when it renews its certificates. Signed by the
-    /// machine authority, all others by the cluster's.
+    /// Serves the machine API and authenticates certificate renewals. Signed by the machine CA; all other kinds are
+    /// signed by the cluster CA.
     Machine,
-    /// The kubelet's server.
+    /// The kubelet's serving certificate.
     KubeletServing,
     /// The kubelet as a client of the API server: `system:node:NODE`.
     Kubelet,
@@ -68,11 +71,10 @@ const IDENTITIES: &[Identity] = &[
     Identity { name: "announcer", kind: Kind::Service },
 ];
 
-/// One thing for each of a node's identities: a request, a key, a certificate.
+/// One value, such as a key or certificate, for each of a node's identities.
 pub(crate) type PerIdentity<T> = Vec<(Identity, T)>;
 
-/// What the certificates of a node of this name and these addresses say. The signer of a joining node uses this as well, so
-/// a node cannot ask for more.
+/// Builds the certificate templates of a node. Joining uses the same templates, so a node cannot request more.
 pub(crate) fn node_requests(hostname: &str, addresses: &[IpAddr], extra_names: &[String]) -> PerIdentity<IssueRequest> {
     IDENTITIES.iter().map(|one| (*one, one.request(hostname, addresses, extra_names))).collect()
 }
@@ -104,7 +106,7 @@ impl Identity {
     }
 }
 
-/// Both authorities that sign a node's certificates.
+/// The two CAs that sign a node's certificates.
 pub(crate) struct Authorities {
     machine: Ca,
     cluster: Ca,
@@ -118,13 +120,13 @@ impl Authorities {
         })
     }
 
-    /// The one that signs this identity's certificate.
+    /// Returns the CA that signs this identity's certificate.
     pub(crate) fn of(&self, identity: Identity) -> &Ca {
         if identity.kind == Kind::Machine { &self.machine } else { &self.cluster }
     }
 }
 
-/// The files every node has.
+/// Renders the credential files that every node has.
 pub(crate) fn node_files(config: &Config, issued: &PerIdentity<Issued>) -> Vec<Entry> {
     let mut files = vec![
         Entry::public(MACHINE_CA, &config.machine.ca_cert),
@@ -143,7 +145,7 @@ pub(crate) fn node_files(config: &Config, issued: &PerIdentity<Issued>) -> Vec<E
     files
 }
 
-/// The certificates a control-plane machine issues to itself as a node.
+/// Issues a control-plane machine's own node certificates.
 pub(crate) fn issue_own(config: &Config, keys: &ControlPlane, node: &Node) -> Result<PerIdentity<Issued>, Error> {
     let authorities = Authorities::new(config, keys)?;
     let mut names = config.machine.cert_sans.clone();
@@ -155,7 +157,7 @@ pub(crate) fn issue_own(config: &Config, keys: &ControlPlane, node: &Node) -> Re
         .collect()
 }
 
-/// The files only control-plane machines have.
+/// Issues the credentials that only control-plane machines have.
 pub(crate) fn control_plane_files(config: &Config, keys: &ControlPlane, node: &Node) -> Result<Vec<Entry>, Error> {
     let cluster = &config.cluster;
     let ca = Ca::from_pem(&cluster.ca_cert, &keys.cluster_ca_key)?;
@@ -188,7 +190,7 @@ pub(crate) fn control_plane_files(config: &Config, keys: &ControlPlane, node: &N
     Ok(files)
 }
 
-/// A kubeconfig that may do everything, for people.
+/// Issues a kubeconfig in the group `system:masters`.
 pub(crate) fn admin_kubeconfig(config: &Config, keys: &ControlPlane) -> Result<String, Error> {
     let ca = Ca::from_pem(&config.cluster.ca_cert, &keys.cluster_ca_key)?;
     let identity = ca.issue(IssueRequest {
@@ -206,7 +208,7 @@ pub(crate) fn admin_kubeconfig(config: &Config, keys: &ControlPlane) -> Result<S
     ))
 }
 
-/// What the API server's certificate says.
+/// Builds the template of the API server's serving certificate.
 pub(crate) fn api_server(config: &Config, node: &Node) -> IssueRequest {
     let domain = &config.cluster.dns_domain;
     let mut wanted = config.machine.cert_sans.clone();

@@ -1,17 +1,16 @@
-//! Writing files so that a reader, or a power cut, meets the old content or the new, never a part.
+//! Atomic file replacement: readers and crash recovery see either the old or the new content.
 
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, Write as _};
 use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::{Path, PathBuf};
 
-/// A file to write.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Entry {
     /// Absolute path on the machine.
     pub(crate) path: String,
     pub(crate) content: String,
-    /// Readable by root only?
+    /// Selects mode 0600 instead of 0644.
     pub(crate) secret: bool,
 }
 
@@ -25,7 +24,7 @@ impl Entry {
     }
 }
 
-/// An operation on a file that failed, with the file's name.
+/// An I/O error with the path of the file.
 #[derive(Debug, thiserror::Error)]
 #[error("{path}: {source}")]
 pub(crate) struct FileError {
@@ -39,12 +38,12 @@ impl FileError {
     }
 }
 
-/// Writes files that need not survive a power cut (they are on tmpfs).
+/// Writes files without syncing them, for use on tmpfs.
 pub(crate) fn write_all(paths: &crate::machine::Paths, entries: &[Entry]) -> Result<(), FileError> {
     entries.iter().try_for_each(|e| replace(&paths.at(&e.path), e.content.as_bytes(), e.secret, false))
 }
 
-/// Replaces a file's content. A `durable` one is on the disk when this returns.
+/// Atomically replaces a file. With `durable`, syncs the file and its directory.
 pub(crate) fn replace(path: &Path, content: &[u8], secret: bool, durable: bool) -> Result<(), FileError> {
     let failed = |source| FileError::new(path, source);
     let folder = path.parent().unwrap_or(Path::new("/"));

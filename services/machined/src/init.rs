@@ -1,10 +1,10 @@
-//! Asking PID 1, without blocking the runtime.
+//! An async client for PID 1's control socket.
 
 use std::path::PathBuf;
 
 use init_api::{Error, Reply, Request};
 
-/// A way to PID 1. Each call is its own connection, so a restarted daemon needs no state.
+/// Opens a new connection for each call, so it holds no state.
 #[derive(Debug, Clone)]
 pub(crate) struct Init {
     socket: PathBuf,

@@ -1,9 +1,10 @@
-//! How a worker gets its certificates: it sends signing requests to a control-plane machine, whose machine API it recognises
-//! by the machine authority. The first time it shows the token of its configuration, later its machine certificate. Keys
-//! never leave the worker.
+//! The worker's side of joining. It sends CSRs to a control-plane machine, which it verifies against the machine CA. It
+//! authenticates with the bootstrap token at first, and with its machine certificate later. Private keys never leave
+//! the worker.
 //!
-//! What it got is kept in /var/lib/corten/pki, so a worker restarts without the control plane while its certificates last.
-//! The machine's own key stays the same until a reset: by it the control plane knows to whom it gave the name.
+//! Certificates are stored in /var/lib/corten/pki, so a worker can reboot without the control plane while they are
+//! valid. The machine key is kept until a reset, because the control plane ties the node name to it: with another key
+//! it is another machine.
 
 use std::collections::HashMap;
 use std::path::PathBuf;
@@ -22,7 +23,7 @@ use crate::machine::{Machine, Paths};
 
 const FOLDER: &str = "/var/lib/corten/pki";
 
-/// How long a machine that still has certificates waits for newer ones before it goes on with the old.
+/// Time to wait for renewal before continuing with the old, still valid certificates.
 const RENEWAL_PATIENCE: Duration = Duration::from_secs(10);
 const CALL_LIMIT: Duration = Duration::from_secs(10);
 
@@ -44,7 +45,7 @@ pub(crate) enum JoinError {
     Clock { now: String, from: String },
 }
 
-/// Gets this worker's certificates: stored ones that are good, else new ones. Tries until it has some.
+/// Returns the stored certificates if they are valid, or requests new ones, retrying indefinitely.
 pub(crate) async fn certificates(machine: &Machine, config: &Config, node: &Node) -> PerIdentity<Issued> {
     let stored = load(&machine.paths, config, node);
     let now = pki::now();
@@ -69,7 +70,7 @@ async fn ask_until_granted(machine: &Machine, config: &Config, node: &Node) -> P
             Ok(issued) => return issued,
             Err(error) => {
                 let text = error.to_string();
-                // Said once, not at every attempt.
+                // Don't repeat the same message on every retry.
                 if text != last {
                     machine.announce(&format!("joining {}: {text}", config.cluster.endpoint));
                     last = text;
@@ -111,7 +112,7 @@ async fn ask(paths: &Paths, config: &Config, node: &Node) -> Result<PerIdentity<
     Ok(issued)
 }
 
-/// Takes this machine's Node out of the cluster, as long as the machine can prove who it is.
+/// Deletes this machine's Node. Must precede a reset, which destroys the credentials for it.
 pub(crate) async fn leave(paths: &Paths, config: &Config) -> Result<(), JoinError> {
     let machine_csr = pki::csr(&machine_key(paths)?, "")?;
     let mut request = tonic::Request::new(LeaveRequest { machine_csr });
@@ -124,7 +125,7 @@ fn time(seconds: i64) -> String {
     rfc3339(Timestamp::from_second(seconds).unwrap_or_default())
 }
 
-/// Shows the machine certificate, if there is one that the control plane still takes.
+/// Connects with the machine certificate, falling back to none if it is missing or rejected.
 async fn connect(paths: &Paths, config: &Config) -> Result<machine_client::Client, JoinError> {
     files::write_all(paths, &[Entry::public(MACHINE_CA, &config.machine.ca_cert)])?;
     let authority = paths.at(MACHINE_CA);
@@ -139,7 +140,8 @@ async fn connect(paths: &Paths, config: &Config) -> Result<machine_client::Clien
     Ok(machine_client::open(host, (*tls).clone()).await?)
 }
 
-/// Made before the first request and kept: if an answer is lost, the next request comes from the same machine.
+/// Loads or creates the machine key. It is stored before the first request, so that a retry after a lost response has
+/// the same identity.
 fn machine_key(paths: &Paths) -> Result<KeyPair, JoinError> {
     let path = file(paths, MACHINE, "key");
     if let Some(key) = std::fs::read_to_string(&path).ok().and_then(|pem| KeyPair::from_pem(&pem).ok()) {
@@ -154,7 +156,7 @@ fn every(all: &PerIdentity<Issued>, test: impl Fn(&CertInfo) -> bool) -> bool {
     all.iter().all(|(_, one)| CertInfo::from_pem(&one.cert_pem).is_ok_and(|info| test(&info)))
 }
 
-/// The authorities of the cluster that the certificates are for.
+/// Concatenates both CA certificates, which identify the cluster that stored certificates belong to.
 fn authorities(config: &Config) -> String {
     format!("{}{}", config.machine.ca_cert, config.cluster.ca_cert)
 }
@@ -167,7 +169,7 @@ fn save(paths: &Paths, config: &Config, issued: &PerIdentity<Issued>) -> Result<
     files::replace(&file(paths, "ca", "crt"), authorities(config).as_bytes(), false, true)
 }
 
-/// The stored certificates, if all are there and are of this cluster, for this name and these addresses.
+/// Loads the stored certificates if they are complete and match the cluster, host name and addresses.
 fn load(paths: &Paths, config: &Config, node: &Node) -> Option<PerIdentity<Issued>> {
     let stored = |name: &str, wanted: &IssueRequest| {
         let read = |kind: &str| std::fs::read_to_string(file(paths, name, kind)).ok();

@@ -1,10 +1,10 @@
-//! kubeconfig files with everything inside.
+//! Self-contained kubeconfig files.
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use pki::Issued;
 
-/// A kubeconfig for one user of one cluster.
+/// Renders a kubeconfig with one context and embedded credentials.
 pub(crate) fn render(cluster: &str, user: &str, server: &str, ca_pem: &str, identity: &Issued) -> String {
     let context = format!("{user}@{cluster}");
     format!(

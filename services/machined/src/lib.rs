@@ -1,12 +1,12 @@
-//! The machine daemon: reads the machine configuration and makes the machine what it says: network, certificates, the
-//! other services' arguments, joining, and the machine API on port 50000.
+//! The machine daemon. Applies the machine configuration: network, certificates, service arguments and joining. Serves
+//! the machine API on port 50000.
 //!
-//! Owns /var/lib/corten, /etc/kubernetes and /run/corten. Must never supervise processes (PID 1 does, asked through its
-//! socket), never talk to the Kubernetes API but for an administrator or a joining machine, and never lose a configuration that works: a bad new one
-//! leads to maintenance mode and leaves the stored one alone.
+//! Owns /var/lib/corten, /etc/kubernetes and /run/corten. Must never supervise processes (it asks PID 1), use the
+//! Kubernetes API except for an administrator or a joining machine, or lose a working configuration: an invalid new one
+//! leads to maintenance mode and leaves the stored one intact.
 //!
-//! Start at `boot.rs`, the order in which things happen; `credentials.rs` and `args.rs` say which files the other
-//! services find; `server/` has one file per call of the machine API.
+//! Start reading at `boot.rs`. `credentials.rs` and `args.rs` produce the files that other services read, and `server/`
+//! has one file per RPC.
 
 mod api_proxy;
 mod args;
@@ -34,16 +34,16 @@ use std::sync::Arc;
 
 use clap::Parser;
 
-/// The daemon's flags; on a machine there are none.
+/// Applies the machine configuration and serves the machine API.
 #[derive(Debug, Parser)]
 #[command(name = "machined", disable_version_flag = true)]
 struct Options {
-    /// Folder that is taken for the root of the file system
+    /// Directory to use as the file system root
     #[arg(long, default_value = "/")]
     root: PathBuf,
 }
 
-/// Runs until `shutdown`.
+/// Runs machined with the command line `args` until `shutdown`.
 pub fn run(args: Vec<String>, shutdown: daemon::Shutdown) -> daemon::Running {
     Box::pin(run_process(args, shutdown))
 }

@@ -1,4 +1,4 @@
-//! Reading logs: a service's file with its rotation, and the kernel's ring buffer.
+//! Streams service logs, across rotation, and the kernel ring buffer.
 
 use std::fs::File;
 use std::io::{self, Read as _, Seek as _, SeekFrom};
@@ -12,11 +12,11 @@ use crate::wake::Wake;
 
 const PIECE: usize = 64 * 1024;
 
-/// Where logs go: to a caller, piece by piece. An error ends the stream.
+/// A sink for log chunks. An error ends the stream.
 pub(crate) type Out = Sender<io::Result<Vec<u8>>>;
 
-/// Sends a log, or its last lines: what was rotated away, the file, then, if asked to follow, what is added to it. Follows the name, so a rotated file's successor is
-/// read as well.
+/// Sends the last `tail_lines` of a log, or all of it including rotated files if that is 0. With `follow`, keeps
+/// sending new output across rotation, like `tail -F`.
 pub(crate) async fn send_file(path: PathBuf, tail_lines: usize, follow: bool, out: Out) {
     if let Err(error) = file(&path, tail_lines, follow, &out).await {
         let _ = out.send(Err(error)).await;
@@ -26,7 +26,7 @@ pub(crate) async fn send_file(path: PathBuf, tail_lines: usize, follow: bool, ou
 async fn file(path: &Path, tail_lines: usize, follow: bool, out: &Out) -> io::Result<()> {
     if tail_lines == 0 {
         for old in rotated(path)? {
-            // The oldest may go at any time.
+            // Rotation may delete the oldest file at any time.
             if let Ok(mut old) = File::open(old)
                 && !drain(&mut old, out).await?
             {
@@ -40,7 +40,7 @@ async fn file(path: &Path, tail_lines: usize, follow: bool, out: &Out) -> io::Re
         current.seek(SeekFrom::Start(start))?;
     }
     loop {
-        // Set before reading, so that nothing that is written meanwhile goes unnoticed.
+        // Watch before reading, so that no write is missed.
         let wake = if follow { Some(Wake::on(path)?) } else { None };
         if !drain(&mut current, out).await? {
             return Ok(());
@@ -48,7 +48,7 @@ async fn file(path: &Path, tail_lines: usize, follow: bool, out: &Out) -> io::Re
         let Some(wake) = wake else { return Ok(()) };
         let next = File::open(path)?;
         if !same(&current, &next)? {
-            // Rotated away: its end is read above, its successor is read from the start.
+            // The file was rotated and has been drained above. Continue with the new one.
             current = next;
             continue;
         }
@@ -56,12 +56,12 @@ async fn file(path: &Path, tail_lines: usize, follow: bool, out: &Out) -> io::Re
             woken = wake.wait() => woken?,
             () = out.closed() => return Ok(()),
         }
-        // Rotation takes the name away for a moment.
+        // The path is briefly missing during rotation.
         crate::wake::appears(path).await?;
     }
 }
 
-/// Older files of a log, the oldest first: `x.log.1` of services, `x-2026-01-02T03-04-05.006.log` of the audit log.
+/// Lists rotated files, oldest first: `x.log.1` for services, `x-2026-01-02T03-04-05.006.log` for the audit log.
 fn rotated(path: &Path) -> io::Result<Vec<PathBuf>> {
     let stem = path.file_stem().unwrap_or_default().to_string_lossy();
     let is_older = |name: &str| {
@@ -85,7 +85,7 @@ fn same(a: &File, b: &File) -> io::Result<bool> {
     Ok(a.ino() == b.ino() && a.dev() == b.dev())
 }
 
-/// Sends what is left of a file; false when nobody listens any more.
+/// Sends the rest of a file. Returns false if the receiver is gone.
 async fn drain(file: &mut File, out: &Out) -> io::Result<bool> {
     loop {
         let mut piece = vec![0; PIECE];
@@ -100,7 +100,7 @@ async fn drain(file: &mut File, out: &Out) -> io::Result<bool> {
     }
 }
 
-/// The offset at which the last `lines` lines start, found from the end.
+/// Scans backwards for the offset of the last `lines` lines.
 fn tail_start(file: &mut File, lines: usize) -> io::Result<u64> {
     let mut end = file.metadata()?.len();
     // A line break at the very end closes the last line rather than opening another.
@@ -136,7 +136,7 @@ pub(crate) async fn send_kernel(follow: bool, out: Out) {
 async fn kernel(follow: bool, out: &Out) -> io::Result<()> {
     let device = std::fs::OpenOptions::new().read(true).custom_flags(nix::libc::O_NONBLOCK).open("/dev/kmsg")?;
     let device = crate::wake::readable(OwnedFd::from(device))?;
-    // The kernel gives one record per read, and none is longer.
+    // Each read returns one record of at most this size.
     let mut record = [0u8; 8192];
     loop {
         match nix::unistd::read(device.get_ref(), &mut record) {
@@ -147,7 +147,7 @@ async fn kernel(follow: bool, out: &Out) -> io::Result<()> {
                     return Ok(());
                 }
             }
-            // Records were overwritten before we read them: go on with the oldest that is left.
+            // Unread records were overwritten. Continue with the oldest remaining one.
             Err(nix::errno::Errno::EPIPE) => {}
             Err(nix::errno::Errno::EAGAIN) if follow => {
                 tokio::select! {

@@ -1,11 +1,10 @@
-//! The machine as every part sees it: where its files are, how to ask PID 1, what has happened so far.
+//! State shared by all of machined: file paths, the init client and the boot stages.
 
 use std::path::{Path, PathBuf};
 
 use crate::init::Init;
 use crate::stages::Stages;
 
-/// Shared by all parts.
 #[derive(Debug)]
 pub(crate) struct Machine {
     pub(crate) paths: Paths,
@@ -20,20 +19,20 @@ impl Machine {
         Self { paths, init, stages: Stages::default() }
     }
 
-    /// Tells the administrator of something wrong. PID 1 shows this daemon's warnings on the console, line by line.
+    /// Logs each line as a warning, which PID 1 copies to the console.
     pub(crate) fn announce(&self, text: &str) {
         for line in text.lines() {
             tracing::warn!("{line}");
         }
     }
 
-    /// Tells the administrator how things are. PID 1 shows lines with this mark on the console.
+    /// Logs a message with the tag that makes PID 1 copy it to the console.
     pub(crate) fn tell(&self, text: &str) {
         tracing::info!("console: {text}");
     }
 }
 
-/// Where files are. Tests move the root.
+/// Resolves paths against a root directory, which tests override.
 #[derive(Debug, Clone)]
 pub(crate) struct Paths {
     root: PathBuf,
@@ -49,7 +48,7 @@ impl Paths {
         self.at("/var/lib/corten/config.yaml")
     }
 
-    /// What was applied in maintenance mode of this boot, gone with the next.
+    /// Path of the configuration applied in maintenance mode, which lasts until reboot.
     pub(crate) fn applied_config(&self) -> PathBuf {
         self.at("/run/corten/config.yaml")
     }

@@ -1,20 +1,19 @@
-//! When each stage of the boot was done, in milliseconds since the kernel's start.
+//! machined's part of the boot report, with times in milliseconds since boot.
 
 use std::sync::{Mutex, PoisonError};
 
 use machine_api::v1::Stage;
 
-/// The record.
 #[derive(Debug, Default)]
 pub(crate) struct Stages(Mutex<Vec<Stage>>);
 
 impl Stages {
-    /// Notes that a stage is done.
+    /// Records a completed stage.
     pub(crate) fn done(&self, name: &str, detail: impl Into<String>) {
         self.add(name, detail.into(), true);
     }
 
-    /// Notes that a stage failed; the boot goes on.
+    /// Records a failed stage. The boot continues.
     pub(crate) fn failed(&self, name: &str, detail: impl Into<String>) {
         self.add(name, detail.into(), false);
     }

@@ -1,4 +1,4 @@
-//! The machine API over TLS on the loopback interface, with a PID 1 that is only a socket.
+//! Tests of the generated files, and of the machine API over loopback TLS with a fake PID 1.
 
 use std::collections::{BTreeMap, HashMap};
 use std::io::{Read as _, Write as _};
@@ -219,7 +219,7 @@ fn the_kernel_argument_wins_and_a_bad_file_never_falls_back() {
     assert_eq!(mixed, "c: machine.ca: the key does not belong to the certificate \"corten\"");
 }
 
-/// Answers as PID 1 would, for ever.
+/// Serves a fake of PID 1's control socket on a background thread.
 fn fake_init(socket: &Path) {
     std::fs::create_dir_all(socket.parent().unwrap()).unwrap();
     let listener = UnixListener::bind(socket).unwrap();

@@ -1,5 +1,5 @@
-//! Bootstrap tokens: Secrets of type `bootstrap.kubernetes.io/token` in kube-system, as kubeadm makes them. The API server
-//! judges them, kube-controller-manager deletes those that have ended.
+//! Bootstrap tokens: kubeadm-compatible Secrets of type `bootstrap.kubernetes.io/token` in kube-system. The API server
+//! authenticates them, and kube-controller-manager deletes expired ones.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -16,16 +16,15 @@ use serde_json::{Value, json};
 use crate::files;
 use crate::machine::Machine;
 
-/// Exists once the token of the first configuration was made, so that it is not made again when it has ended.
+/// Marker file that keeps the initial token from being recreated after it expires.
 pub(crate) const MADE: &str = "/var/lib/corten/bootstrap-token";
 
 const KUBECONFIG: &str = "/etc/kubernetes/machined.conf";
 const NAMESPACE: &str = "kube-system";
 const KIND: &str = "bootstrap.kubernetes.io/token";
-/// How long the first token is good.
 const FIRST_DAY: Duration = Duration::from_secs(24 * 3600);
 
-/// Makes the token of the first configuration good for a day, once in the life of a cluster.
+/// Creates the Secret for the configuration's token, once in the life of a cluster.
 pub(crate) async fn bootstrap(machine: Arc<Machine>, token: String) {
     let made = machine.paths.at(MADE);
     let mut backoff = Backoff::default();
@@ -49,7 +48,7 @@ async fn make_first(machine: &Machine, token: &str) -> Result<(), client::Error>
     }
 }
 
-/// Makes a token good, for ever without a `ttl`.
+/// Creates a token's Secret. Without a `ttl` it never expires.
 pub(crate) async fn create(
     client: &Client,
     token: &str,
@@ -80,7 +79,6 @@ fn name(id: &str) -> String {
     format!("bootstrap-token-{id}")
 }
 
-/// All tokens.
 pub(crate) async fn list(client: &Client) -> Result<Vec<Token>, client::Error> {
     let tokens = ListParams { field_selector: format!("type={KIND}"), ..ListParams::default() };
     let secrets = client.list(SECRETS, Some(NAMESPACE), &tokens).await?.items;
@@ -99,7 +97,6 @@ fn token(secret: &Value) -> Token {
     }
 }
 
-/// Deletes the token with this id.
 pub(crate) async fn delete(client: &Client, id: &str) -> Result<(), client::Error> {
     client.delete(SECRETS, Some(NAMESPACE), &name(id), &DeleteParams::default()).await.map(drop)
 }

@@ -1,4 +1,4 @@
-//! Waiting for files to appear or change, by inotify.
+//! Waits for files to appear or change, using inotify.
 
 use std::io;
 use std::os::fd::OwnedFd;
@@ -7,12 +7,12 @@ use std::path::Path;
 use nix::sys::inotify::{AddWatchFlags, InitFlags, Inotify};
 use tokio::io::unix::AsyncFd;
 
-/// Wakes when something happens in the watched folders or files.
+/// An inotify watch on one file or directory.
 #[derive(Debug)]
 pub(crate) struct Wake(AsyncFd<OwnedFd>);
 
 impl Wake {
-    /// Watches a folder for entries that come and go, or a file for writes and for being moved away.
+    /// Watches a directory for added and removed entries, or a file for writes, renames and deletion.
     pub(crate) fn on(path: &Path) -> io::Result<Self> {
         let inotify = Inotify::init(InitFlags::IN_NONBLOCK | InitFlags::IN_CLOEXEC)?;
         let events = AddWatchFlags::IN_CREATE
@@ -25,7 +25,7 @@ impl Wake {
         Ok(Self(readable(inotify.into())?))
     }
 
-    /// Returns after at least one event since the last call. What happened is not told: look.
+    /// Waits for at least one event since the last call. Events are discarded, so callers must recheck the state.
     pub(crate) async fn wait(&self) -> io::Result<()> {
         let mut guard = self.0.readable().await?;
         let mut buffer = [0u8; 4096];
@@ -35,7 +35,7 @@ impl Wake {
     }
 }
 
-/// A descriptor that can be waited for.
+/// Registers a descriptor with the async runtime.
 #[expect(
     deprecated,
     reason = "the successor is unsafe for types whose descriptor may change or close; an OwnedFd's cannot"
@@ -44,12 +44,12 @@ pub(crate) fn readable(descriptor: OwnedFd) -> io::Result<AsyncFd<OwnedFd>> {
     AsyncFd::new(descriptor)
 }
 
-/// Waits until a path exists. Watches the nearest folder above it that exists, so the folders may be missing at first.
+/// Waits until a path exists. Watches its nearest existing ancestor, so parent directories may be missing at first.
 pub(crate) async fn appears(path: &Path) -> io::Result<()> {
     loop {
         let folder = path.ancestors().skip(1).find(|p| p.is_dir()).unwrap_or(Path::new("/"));
         let wake = Wake::on(folder)?;
-        // Looked at after the watch is set, so that nothing can slip between the two.
+        // Check after adding the watch, to avoid a race.
         if path.exists() {
             return Ok(());
         }

@@ -1,6 +1,7 @@
-//! The sandbox image's only process: it holds a pod's namespaces open, and is PID 1 where a pod shares its process namespace.
+//! The sandbox image's only process: it holds a pod's namespaces open, and is PID 1 where a pod shares its process
+//! namespace.
 //!
-//! Owns: nothing. Must never: depend on anything, allocate, or end before it is told to. It reaps whatever it inherits.
+//! Reaps orphans and owns nothing else. Must never have dependencies, allocate, or exit before it is signalled.
 #![allow(unsafe_code)]
 
 use std::ffi::c_int;

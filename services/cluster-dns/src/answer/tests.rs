@@ -70,9 +70,9 @@ fn ask(zone: &Zone, name: &str, kind: RecordType) -> String {
     }
 }
 
-/// Names, types and what is said of them.
+/// Query names and types with their expected answers.
 const NAMES: &[(&str, RecordType, &str)] = &[
-    // Services; the owner keeps the letters of the question.
+    // Services. The owner name keeps the case of the query.
     ("web.n.svc.cluster.local.", A, "web.n.svc.cluster.local. 5 A 10.96.0.9"),
     ("WEB.n.svc.Cluster.Local.", A, "WEB.n.svc.Cluster.Local. 5 A 10.96.0.9"),
     ("web.n.svc.cluster.local.", AAAA, "no data"),
@@ -97,8 +97,7 @@ const NAMES: &[(&str, RecordType, &str)] = &[
     ),
     ("empty.n.svc.cluster.local.", A, "no name"),
     ("portless.n.svc.cluster.local.", SRV, "no data"),
-    // Names that only have names below them. For musl a namespace so hides hosts of later search domains, as with
-    // CoreDNS.
+    // Empty non-terminals. With musl, a namespace thus shadows hosts in later search domains, as it does with CoreDNS.
     ("cluster.local.", A, "no data"),
     ("svc.cluster.local.", A, "no data"),
     ("pod.cluster.local.", A, "no data"),
@@ -132,7 +131,7 @@ const NAMES: &[(&str, RecordType, &str)] = &[
     ("3.0.244.10.in-addr.arpa.", PTR, "somebody else's"),
     ("9.0.244.10.in-addr.arpa.", PTR, "somebody else's"),
     ("0.244.10.in-addr.arpa.", PTR, "somebody else's"),
-    // Aliases, with what they stand for.
+    // CNAMEs and their targets.
     ("out.n.svc.cluster.local.", CNAME, "out.n.svc.cluster.local. 5 CNAME example.org."),
     (
         "to-web.n.svc.cluster.local.",
@@ -160,7 +159,7 @@ const NAMES: &[(&str, RecordType, &str)] = &[
     ("loop.n.svc.cluster.local.", A, "no data"),
     ("number.n.svc.cluster.local.", A, "no name"),
     ("x.out.n.svc.cluster.local.", A, "no name"),
-    // Others' names.
+    // Names outside the zone.
     ("example.org.", A, "somebody else's"),
     ("notcluster.local.", A, "somebody else's"),
     ("local.", A, "somebody else's"),

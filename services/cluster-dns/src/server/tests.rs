@@ -10,7 +10,7 @@ use super::*;
 const FIRST: Ipv4Addr = Ipv4Addr::new(127, 0, 0, 1);
 const SECOND: Ipv4Addr = Ipv4Addr::new(127, 0, 0, 2);
 
-/// A resolver of a zone with an alias of a name outside, and a headless Service of so many endpoints.
+/// Builds a resolver with an ExternalName Service and a headless Service.
 fn resolver(resolv_conf: &Path, port: u16, endpoints: u8, synced: bool) -> Resolver {
     let server = IpAddr::from([10, 96, 0, 10]);
     let mut zone = Zone::new("cluster.local", server);
@@ -75,7 +75,7 @@ async fn an_incomplete_zone_denies_nothing() {
     assert_eq!(answer.metadata.response_code, ResponseCode::ServFail);
 }
 
-/// A server that answers every question by this code, or by an address.
+/// Starts a fake upstream server that always responds with `code`.
 async fn outside(ip: Ipv4Addr, port: u16, code: ResponseCode) -> u16 {
     let socket = UdpSocket::bind((ip, port)).await.unwrap();
     let port = socket.local_addr().unwrap().port();

@@ -1,4 +1,4 @@
-//! apply-config: checked here first, so that mistakes show with their lines even when no machine answers.
+//! apply-config: validates locally first, so that errors are reported even if no machine is reachable.
 
 use std::path::PathBuf;
 
@@ -13,13 +13,13 @@ use crate::machines::Machines;
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct ApplyConfig {
-    /// The machine configuration
+    /// Path to the machine configuration file
     #[arg(short, long)]
     file: PathBuf,
-    /// Send it to a machine in maintenance mode, whoever it is
+    /// Connect without verifying the certificate, for a machine in maintenance mode
     #[arg(short, long)]
     insecure: bool,
-    /// The token by which the machine joins, instead of the file's
+    /// Bootstrap token to join with, overriding machine.token in the file
     #[arg(long)]
     token: Option<String>,
 }
@@ -41,7 +41,7 @@ pub(crate) async fn run(args: ApplyConfig, global: &Global) -> anyhow::Result<()
     Ok(())
 }
 
-/// The configuration with another `machine.token`. JSON is YAML.
+/// Replaces `machine.token`. The result is JSON, which is valid YAML.
 fn with_token(text: &str, token: String) -> anyhow::Result<String> {
     let mut config: Value = config_file::parse_lenient(text).map_err(Error::msg)?;
     config["machine"]["token"] = token.into();

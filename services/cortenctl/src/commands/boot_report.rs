@@ -1,4 +1,4 @@
-//! boot-report: when each stage of the boot was done.
+//! boot-report: the timing of the boot stages.
 
 use machine_api::v1::BootReportRequest;
 

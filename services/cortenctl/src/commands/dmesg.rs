@@ -7,7 +7,7 @@ use crate::{Global, output};
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct Dmesg {
-    /// Go on with what is written from now on
+    /// Keep streaming new messages
     #[arg(short, long)]
     follow: bool,
 }

@@ -11,28 +11,28 @@ use crate::context;
 
 #[derive(Debug, clap::Subcommand)]
 pub(crate) enum Gen {
-    /// Write controlplane.yaml, worker.yaml and cortenctl.yaml of a new cluster
+    /// Generate controlplane.yaml, worker.yaml and cortenctl.yaml for a new cluster
     Config(Config),
 }
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct Config {
-    /// The cluster's name
+    /// Name of the cluster
     name: String,
-    /// Where clients will reach its API server, https://host:6443
+    /// URL of the API server, as https://host:6443
     endpoint: String,
-    /// Folder for the files
+    /// Directory to write the files to
     #[arg(short, long, default_value = ".", value_name = "DIR")]
     output: PathBuf,
-    /// Further names and addresses for the machines' and the API server's certificates
+    /// Extra subject alternative names for the machine API and API server certificates
     #[arg(long, value_delimiter = ',', value_name = "NAME")]
     additional_sans: Vec<String>,
-    /// Overwrite existing files
+    /// Overwrite files that already exist
     #[arg(long)]
     force: bool,
 }
 
-/// The administrator's certificate: a year, as upstream's.
+/// Lifetime of the admin certificate, the same as upstream's.
 const ADMIN_DAYS: u32 = 365;
 
 pub(crate) fn run(Gen::Config(args): Gen) -> anyhow::Result<()> {
@@ -58,7 +58,7 @@ pub(crate) fn run(Gen::Config(args): Gen) -> anyhow::Result<()> {
         ("cortenctl.yaml", credentials),
     ];
     std::fs::create_dir_all(&args.output).with_context(|| args.output.display().to_string())?;
-    // All or none: half of one cluster's files beside half of another's would fit nothing.
+    // Check all files first, to avoid mixing the files of two clusters.
     if let Some((name, _)) = files.iter().find(|(name, _)| !args.force && args.output.join(name).exists()) {
         bail!("{} exists already (--force overwrites it)", args.output.join(name).display());
     }

@@ -16,14 +16,14 @@ use crate::machines::Machines;
 pub(crate) enum Image {
     /// Import the images of an archive (OCI layout or docker-save)
     Import {
-        /// The archive, a tar file
+        /// Path to the tar archive
         file: PathBuf,
     },
 }
 
 pub(crate) async fn run(Image::Import { file }: Image, global: &Global) -> anyhow::Result<()> {
     let open = async || tokio::fs::File::open(&file).await.with_context(|| file.display().to_string());
-    // A missing file is not the machines' fault.
+    // Report a missing file once, not as a failure of each machine.
     open().await?;
     let machines = Machines::find(global).await?;
     machines.complete()?;
@@ -43,7 +43,7 @@ async fn send(mut client: Client, mut archive: tokio::fs::File) -> anyhow::Resul
             let mut bytes = vec![0; machine_api::CHUNK];
             let n = archive.read(&mut bytes).await?;
             bytes.truncate(n);
-            // Nobody receives when the call has failed, and its error says why.
+            // A closed channel means that the RPC has failed; its error has the reason.
             if n == 0 || sender.send(Data { bytes }).await.is_err() {
                 return Ok::<(), std::io::Error>(());
             }

@@ -1,4 +1,4 @@
-//! kubeconfig: the cluster administrator's, freshly signed.
+//! kubeconfig: fetches a newly issued admin kubeconfig.
 
 use std::io::Write as _;
 use std::path::{Path, PathBuf};
@@ -11,7 +11,7 @@ use crate::connect;
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct Kubeconfig {
-    /// Where to write it; `-` is standard output
+    /// Path to write to, or `-` for standard output
     #[arg(default_value = "kubeconfig")]
     file: PathBuf,
     /// Overwrite an existing file

@@ -7,12 +7,12 @@ use crate::{Global, output};
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct Logs {
-    /// The service
+    /// Name of the service
     service: String,
-    /// Go on with what is written from now on
+    /// Keep streaming new lines
     #[arg(short, long)]
     follow: bool,
-    /// Only the last lines
+    /// Number of most recent lines to show [default: all]
     #[arg(long, default_value_t = 0, hide_default_value = true, value_name = "LINES")]
     tail: u32,
 }

@@ -1,4 +1,4 @@
-//! One file per verb.
+//! One module per subcommand.
 
 pub(crate) mod apply_config;
 pub(crate) mod boot_report;
@@ -20,7 +20,7 @@ use std::path::Path;
 
 use anyhow::{Context as _, bail};
 
-/// Writes a file with secrets in it; an existing one only by force.
+/// Writes a file with mode 0600. Overwrites an existing one only with `force`.
 fn write_secret(path: &Path, content: &[u8], force: bool) -> anyhow::Result<()> {
     if path.exists() && !force {
         bail!("{} exists already (--force overwrites it)", path.display());
@@ -28,7 +28,7 @@ fn write_secret(path: &Path, content: &[u8], force: bool) -> anyhow::Result<()> 
     create_secret(path).and_then(|mut file| file.write_all(content)).with_context(|| path.display().to_string())
 }
 
-/// Makes a file that only its owner can read.
+/// Creates a file that only its owner can read.
 fn create_secret(path: &Path) -> io::Result<File> {
     // An existing file would keep its mode.
     match std::fs::remove_file(path) {

@@ -15,7 +15,7 @@ pub(crate) struct Shutdown {}
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct Reset {
-    /// Needed for a control-plane machine: the cluster's store goes with it
+    /// Confirm erasing the cluster's store; required for a control-plane machine
     #[arg(long)]
     destroy_cluster: bool,
 }

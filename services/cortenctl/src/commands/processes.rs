@@ -1,4 +1,4 @@
-//! processes: what runs and how much memory it holds.
+//! processes: running processes and their memory usage.
 
 use machine_api::v1::ProcessesRequest;
 

@@ -16,7 +16,7 @@ pub(crate) struct Services {
 enum Action {
     /// List all services (the default)
     List,
-    /// Start a service
+    /// Start a stopped or failed service
     Start { name: String },
     /// Stop a service until it is started again
     Stop { name: String },

@@ -16,36 +16,36 @@ use crate::output::{self, Output};
 
 #[derive(Debug, clap::Subcommand)]
 pub(crate) enum Store {
-    /// List the members
+    /// List the members of the store
     Members {
         #[command(flatten)]
         output: Output,
     },
-    /// Show each machine's member
+    /// Show the status of each member
     Status {
         #[command(flatten)]
         output: Output,
     },
-    /// Write the whole store into a file
+    /// Save a snapshot of the store to a file
     Snapshot {
-        /// The file; must not exist
+        /// Path to write to; must not exist
         file: PathBuf,
     },
-    /// Start the store anew from a snapshot, with this machine as its only member
+    /// Restore the store from a snapshot, with this machine as its only member
     Restore {
-        /// The snapshot
+        /// Path to the snapshot file
         file: PathBuf,
     },
-    /// Give space of removed records back to the disk
+    /// Defragment the store to reclaim disk space
     Defrag,
-    /// List active alarms, or clear them
+    /// List or disarm active alarms
     Alarm {
         #[arg(value_enum, default_value = "list")]
         action: Alarm,
     },
-    /// Hand the leadership to another member; ask the machine that leads
+    /// Transfer leadership to another member; must be sent to the current leader
     MoveLeader {
-        /// The member's id, as `members` shows it
+        /// ID of the new leader, as shown by `members`
         #[arg(value_parser = id)]
         to: u64,
     },
@@ -128,7 +128,7 @@ async fn status(output: Output, global: &Global) -> anyhow::Result<()> {
 async fn snapshot(file: &Path, global: &Global) -> anyhow::Result<()> {
     let name = || file.display().to_string();
     let mut pieces = connect::control_plane(global).await?.store_snapshot(StoreRequest {}).await?.into_inner();
-    // Under another name until it is complete.
+    // Use a temporary name until the download is complete.
     let mut part = file.as_os_str().to_owned();
     part.push(".part");
     let part = PathBuf::from(part);
@@ -157,7 +157,7 @@ async fn send(mut client: Client, mut source: tokio::fs::File) -> anyhow::Result
             let mut bytes = vec![0; machine_api::CHUNK];
             let n = source.read(&mut bytes).await?;
             bytes.truncate(n);
-            // Nobody receives when the call has failed, and its error says why.
+            // A closed channel means that the RPC has failed; its error has the reason.
             if n == 0 || sender.send(Data { bytes }).await.is_err() {
                 return Ok::<(), std::io::Error>(());
             }

@@ -1,4 +1,4 @@
-//! token: bootstrap tokens, by which machines join. The verbs are kubeadm's.
+//! token: manages bootstrap tokens, with the same subcommands as kubeadm.
 
 use std::time::Duration;
 
@@ -11,23 +11,23 @@ use crate::output::{self, Output};
 
 #[derive(Debug, clap::Subcommand)]
 pub(crate) enum Token {
-    /// Make a token and print it
+    /// Create a bootstrap token and print it
     Create {
-        /// How long machines can join by it, as 2h30m; 0 is for ever
+        /// Time until the token expires, such as 2h30m; 0 means never
         #[arg(long, default_value = "24h", value_parser = ttl)]
         ttl: Duration,
-        /// What it is for
+        /// Description of the token's purpose
         #[arg(long, default_value = "", hide_default_value = true)]
         description: String,
     },
-    /// List the tokens
+    /// List all bootstrap tokens
     List {
         #[command(flatten)]
         output: Output,
     },
-    /// Delete tokens: nobody joins by them any more
+    /// Delete bootstrap tokens, so that machines can no longer join with them
     Delete {
-        /// The tokens, or the parts before their dots
+        /// Tokens or token IDs (the part before the dot)
         #[arg(required = true)]
         tokens: Vec<String>,
     },
@@ -41,7 +41,7 @@ pub(crate) async fn run(args: Token, global: &Global) -> anyhow::Result<()> {
     let mut client = connect::control_plane(global).await?;
     match args {
         Token::Create { ttl, description } => {
-            // Less than a second must not become for ever.
+            // Round up, since 0 means that the token never expires.
             let ttl_seconds = ttl.as_secs() + u64::from(ttl.subsec_nanos() > 0);
             let answer = client.token_create(TokenCreateRequest { ttl_seconds, description }).await?;
             println!("{}", answer.into_inner().token);

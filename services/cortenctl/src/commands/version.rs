@@ -1,4 +1,4 @@
-//! version: of this program and of machines.
+//! version: client and machine versions.
 
 use machine_api::v1::{Mode, VersionRequest, VersionResponse};
 
@@ -8,10 +8,10 @@ use crate::{Global, output};
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct Version {
-    /// Only this program's version; asks no machine
+    /// Show only the client version, without contacting a machine
     #[arg(long)]
     client: bool,
-    /// Ask a machine in maintenance mode, whoever it is
+    /// Connect without verifying the certificate, for a machine in maintenance mode
     #[arg(short, long)]
     insecure: bool,
 }

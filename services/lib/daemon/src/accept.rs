@@ -18,7 +18,7 @@ pub type Connection = TlsStream<Socket>;
 /// A peer that has not finished its handshake by then is dropped, so that idle sockets cannot pile up.
 const HANDSHAKE_LIMIT: Duration = Duration::from_secs(10);
 
-/// Accepts until `shutdown`, hands each handshaken stream to `serve` in a task of its own.
+/// Accepts connections until `shutdown`, and runs the handshake and `serve` in one task per connection.
 pub async fn tls<S, F>(listener: TcpListener, config: Arc<rustls::ServerConfig>, shutdown: Shutdown, serve: S)
 where
     S: Fn(Connection, SocketAddr) -> F + Clone + Send + 'static,
@@ -96,7 +96,7 @@ mod tests {
         files
     }
 
-    /// Issues a client certificate that is valid for so many seconds.
+    /// Issues a client certificate that expires after `seconds`.
     fn short_lived(ca: &Ca, seconds: i64) -> Issued {
         let key = pki::KeyPair::generate().unwrap();
         let requested = Requested::from_pem(&pki::csr(&key, "jane").unwrap()).unwrap();

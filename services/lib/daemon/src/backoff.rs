@@ -1,12 +1,12 @@
-//! Delays between attempts. Whoever tries something again waits by these, so that machines that lost the same thing at
-//! the same moment, as after a power cut, do not all ask for it again at once.
+//! Exponential back-off with jitter. All retries use it, to avoid a thundering herd when many machines fail at once, as
+//! after a power cut.
 
 use std::time::Duration;
 
-/// The part of a delay that is added to it at random at most, unless its owner says otherwise.
+/// The default maximum jitter, as a fraction of the delay.
 const JITTER: f64 = 0.5;
 
-/// Delays that double with each failure in a row, each with a random part of itself added.
+/// A delay that doubles with each consecutive failure, plus random jitter.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub struct Backoff {
     first: Duration,
@@ -16,32 +16,32 @@ pub struct Backoff {
 }
 
 impl Backoff {
-    /// Doubles from `first` to `limit`, jitter aside.
+    /// Doubles from `first` up to `limit`, before jitter.
     ///
     /// # Panics
-    /// If `first` is zero or beyond `limit`; in a constant that does not compile.
+    /// If `first` is zero or exceeds `limit`. In a constant this is a compile error.
     pub const fn new(first: Duration, limit: Duration) -> Self {
         assert!(!first.is_zero(), "without a delay, retries are a busy loop");
         assert!(first.as_nanos() <= limit.as_nanos(), "the first delay is beyond the limit");
         Backoff { first, limit, jitter: JITTER, failures: 0 }
     }
 
-    /// Adds at most this part of a delay to it; 0 for delays that nobody else waits by.
+    /// Sets the maximum jitter as a fraction of the delay; 0 disables it.
     ///
     /// # Panics
-    /// If it is negative or not a number; in a constant that does not compile.
+    /// If `factor` is negative or NaN. In a constant this is a compile error.
     pub const fn jitter(self, factor: f64) -> Self {
         assert!(factor >= 0.0, "a delay cannot become shorter");
         Backoff { jitter: factor, ..self }
     }
 
-    /// The delay before the coming attempt, after another failure.
+    /// Records a failure and returns the delay before the next attempt.
     pub fn next_delay(&mut self) -> Duration {
         self.failures = self.failures.saturating_add(1);
         jitter(self.after(self.failures), self.jitter)
     }
 
-    /// The delay after so many failures in a row, without jitter.
+    /// Returns the delay after this many consecutive failures, without jitter.
     pub fn after(&self, failures: u32) -> Duration {
         self.first.saturating_mul(2_u32.saturating_pow(failures.saturating_sub(1))).min(self.limit)
     }
@@ -57,20 +57,20 @@ impl Backoff {
         }
     }
 
-    /// Starts again after a success.
+    /// Returns to the initial delay, after a success.
     pub fn reset(&mut self) {
         self.failures = 0;
     }
 }
 
 impl Default for Backoff {
-    /// 100 ms to 5 s: quick when a neighbour restarts, quiet when it stays away.
+    /// 100 ms to 5 s: recovers quickly from a peer's restart without hammering one that stays down.
     fn default() -> Self {
         const { Backoff::new(Duration::from_millis(100), Duration::from_secs(5)) }
     }
 }
 
-/// A delay or a period with a random part of it added, at most `factor` of it.
+/// Adds a random duration of at most `factor * delay`.
 pub fn jitter(delay: Duration, factor: f64) -> Duration {
     lengthen(delay, factor * rand::random::<f64>())
 }

@@ -1,9 +1,10 @@
-//! What every long-running process shares: start-up, logging, signals and orderly shutdown, retries, metrics, TLS
-//! configuration.
+//! Shared infrastructure of long-running processes: startup, logging, graceful shutdown, retries, metrics and TLS.
 //!
-//! Owns the life of a process from `main` to exit code. It must never know what a process does: no Kubernetes, no store,
-//! no machine types. Start reading at [`main`], then [`Shutdown`]; TLS configurations are in [`tls`], the accept loop
-//! that servers share in [`accept`], the delays of every retry in [`backoff`].
+//! Owns the process lifecycle from `main` to the exit code. Must never know about Kubernetes, the store or machines.
+//! Start reading at [`main`] and [`Shutdown`], then [`tls`], [`accept`] and [`backoff`].
+//!
+//! Every process drops the code and constant pages of its binary and libraries 30 seconds after it starts. Ten
+//! processes run the same binary, and most of the code they touch is only needed at startup.
 
 pub mod accept;
 pub mod backoff;
@@ -18,20 +19,21 @@ use std::process::ExitCode;
 
 pub use shutdown::{Shutdown, ShutdownTrigger};
 
-/// The error of a whole process: printed as one line before it exits with code 1.
+/// A fatal error, printed as one line before the process exits with code 1.
 pub type Failure = Box<dyn std::error::Error + Send + Sync>;
 
-/// How a process ends.
+/// The result of a whole process.
 pub type Outcome = Result<(), Failure>;
 
-/// What a process's `run` returns. The compiler translates a future where it is first boxed or polled: boxed by its own crate, it is
-/// optimised as that crate's profile says, and a change in one process does not translate all others again.
+/// The future that a process's `run` returns. A future is compiled in the crate that first boxes or polls it. Boxing it
+/// in its own crate applies that crate's optimization profile and keeps a change in one process from recompiling the
+/// others.
 pub type Running = Pin<Box<dyn Future<Output = Outcome> + Send>>;
 
-/// Runs `process` on a runtime with `threads` workers, or one for each core if those are fewer, until it ends or a
-/// termination signal arrives.
+/// Runs `process` on a runtime with `threads` workers, at most one per core. SIGTERM and SIGINT trigger its
+/// [`Shutdown`].
 ///
-/// The exit code is 0 for a clean end and for `--help`, 2 for wrong arguments and 1 for every other error.
+/// The exit code is 0 on success and for `--help`, 2 for invalid arguments, and 1 for other errors.
 pub fn main<F, P>(name: &'static str, threads: usize, process: P) -> ExitCode
 where
     P: FnOnce(Shutdown) -> F,
@@ -58,7 +60,7 @@ where
         let shutdown = Shutdown::on_signals()?;
         process(shutdown).await
     });
-    // Tasks that still run must not delay the end: what has to be finished was awaited by `process`.
+    // Don't wait for remaining tasks: `process` has awaited everything that must finish.
     runtime.shutdown_background();
     match outcome {
         Ok(()) => ExitCode::SUCCESS,
@@ -66,10 +68,10 @@ where
     }
 }
 
-/// How long a start takes at most, as far as code is concerned that never runs again.
+/// Time after which startup is assumed to be complete.
 const STARTED: std::time::Duration = std::time::Duration::from_secs(30);
 
-/// A start runs much code that is never needed again; a node's processes need not keep it in memory.
+/// Unmaps code pages after startup, since most of them are never needed again.
 async fn settle() {
     tokio::time::sleep(STARTED).await;
     if let Err(error) = linux::memory::forget_code() {
@@ -77,7 +79,7 @@ async fn settle() {
     }
 }
 
-/// Logs to standard error without colours or timestamps' fractions; `RUST_LOG` overrides the level (default `info`, consensus internals only from `warn` on).
+/// Logs to standard error without colours. `RUST_LOG` overrides the default filter, `info,openraft=warn`.
 pub fn start_logging() {
     let filter = tracing_subscriber::EnvFilter::try_from_default_env()
         .unwrap_or_else(|_| tracing_subscriber::EnvFilter::new("info,openraft=warn"));
@@ -95,7 +97,7 @@ fn report(name: &str, failure: Failure) -> ExitCode {
     ExitCode::FAILURE
 }
 
-/// An error and its causes on one line, each cause once.
+/// Formats an error chain on one line, omitting repeated causes.
 pub fn chain(error: &dyn std::error::Error) -> String {
     let mut text = error.to_string();
     let mut source = error.source();

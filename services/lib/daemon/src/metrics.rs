@@ -1,44 +1,40 @@
-//! Metrics in Prometheus's text format, version 0.0.4, as the processes serve them.
+//! The Prometheus text exposition format, version 0.0.4. All processes render their metrics with this module.
 
 use std::fmt::{Display, Write};
 
-/// The media type of a page.
+/// The Content-Type of a metrics response.
 pub const CONTENT_TYPE: &str = "text/plain; version=0.0.4; charset=utf-8";
-/// Ticks of the clock that `/proc/self/stat` counts in, per second: the same on every Linux (`USER_HZ`).
+/// Clock ticks per second in `/proc/self/stat` (`USER_HZ`, a fixed part of the Linux ABI).
 const TICKS: f64 = 100.0;
 
-/// What a family's values do.
+/// The type of a metric family.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Kind {
-    /// They only grow.
     Counter,
-    /// They go up and down.
     Gauge,
-    /// They are counts of values up to a bound each.
     Histogram,
 }
 
-/// Counts of values by size, and their sum.
+/// A Prometheus histogram with fixed buckets.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Histogram {
-    /// Upper bounds, ascending, and how many values lie between each and the one before.
+    /// Ascending upper bounds with their non-cumulative counts.
     buckets: Vec<(f64, u64)>,
     count: u64,
     sum: f64,
 }
 
 impl Histogram {
-    /// Without values. The bounds ascend.
+    /// Creates an empty histogram. The bounds must be ascending.
     pub fn new(bounds: impl IntoIterator<Item = f64>) -> Self {
         Histogram { buckets: bounds.into_iter().map(|bound| (bound, 0)).collect(), count: 0, sum: 0.0 }
     }
 
-    /// `buckets` bounds, each `factor` times the one before.
+    /// Creates `buckets` buckets, each bound `factor` times the previous one.
     pub fn exponential(first: f64, factor: f64, buckets: usize) -> Self {
         Histogram::new(std::iter::successors(Some(first), |bound| Some(bound * factor)).take(buckets))
     }
 
-    /// Counts a value.
     pub fn observe(&mut self, value: f64) {
         if let Some((_, count)) = self.buckets.iter_mut().find(|(bound, _)| value <= *bound) {
             *count += 1;
@@ -47,18 +43,18 @@ impl Histogram {
         self.sum += value;
     }
 
-    /// How many values were counted.
+    /// Returns the number of observations.
     pub fn count(&self) -> u64 {
         self.count
     }
 }
 
-/// A page of metrics.
+/// A builder for the body of a metrics response.
 #[derive(Debug, Default)]
 pub struct Page(String);
 
 impl Page {
-    /// Begins a family; its samples follow.
+    /// Writes the HELP and TYPE lines of a family. Its samples must follow.
     pub fn family(&mut self, name: &str, kind: Kind, help: &str) {
         let kind = match kind {
             Kind::Counter => "counter",
@@ -68,7 +64,7 @@ impl Page {
         let _ = writeln!(self.0, "# HELP {name} {help}\n# TYPE {name} {kind}");
     }
 
-    /// Adds a sample.
+    /// Adds a sample, escaping the label values.
     pub fn sample(&mut self, name: &str, labels: &[(&str, &str)], value: impl Display) {
         self.0.push_str(name);
         for (at, (label, text)) in labels.iter().enumerate() {
@@ -98,8 +94,7 @@ impl Page {
         self.sample(&format!("{name}_count"), labels, histogram.count);
     }
 
-    /// Adds what Linux accounts of this process, as `proc_pid_stat(5)` and its neighbours describe it; what cannot be
-    /// read is left out.
+    /// Adds the standard `process_*` metrics from /proc, omitting those that cannot be read.
     pub fn process(&mut self) {
         let read = |path: &str| std::fs::read_to_string(path).unwrap_or_default();
         let (stat, status, limits) = (read("/proc/self/stat"), read("/proc/self/status"), read("/proc/self/limits"));
@@ -123,14 +118,13 @@ impl Page {
         }
     }
 
-    /// The page's text.
     pub fn into_text(self) -> String {
         self.0
     }
 }
 
-/// A bound as Go's clients of Prometheus write it, since queries compare its text: with an exponent below 0.0001 and
-/// from a million on.
+/// Formats a bucket bound like the Go client, since queries match `le` as a string: with an exponent below 0.0001 and
+/// from a million up.
 pub fn number(value: f64) -> String {
     let scientific = format!("{value:e}");
     let Some((digits, exponent)) = scientific.split_once('e') else { return scientific };
@@ -142,12 +136,12 @@ pub fn number(value: f64) -> String {
     }
 }
 
-/// What follows a word at the beginning of a line.
+/// Returns the rest of the first line that starts with `key`.
 fn field<'a>(text: &'a str, key: &str) -> Option<&'a str> {
     text.lines().find_map(|line| line.strip_prefix(key)).map(str::trim)
 }
 
-/// A field of `stat` by its number in the manual, in seconds. The second, the name, may contain anything.
+/// Reads a field, numbered as in `proc_pid_stat(5)`, in seconds. Field 2, the name, may contain any character.
 fn ticks(stat: &str, number: usize) -> Option<f64> {
     let (_, rest) = stat.rsplit_once(')')?;
     Some(rest.split_whitespace().nth(number - 3)?.parse::<f64>().ok()? / TICKS)

@@ -1,4 +1,4 @@
-//! Other processes of the machine.
+//! Waits asynchronously for other processes.
 
 use std::io;
 use std::os::fd::AsFd as _;
@@ -6,10 +6,10 @@ use std::os::fd::AsFd as _;
 use linux::process::PidFd;
 use tokio::io::unix::AsyncFd;
 
-/// Waits until a process has ended, whoever's child it is.
+/// Waits for a process to exit. It need not be a child.
 ///
 /// # Errors
-/// The runtime cannot watch its descriptor.
+/// The pidfd cannot be registered with the async runtime.
 pub async fn ended(process: &PidFd) -> io::Result<()> {
     let descriptor = process.as_fd().try_clone_to_owned()?;
     #[expect(deprecated, reason = "its successor is unsafe to call; an OwnedFd keeps the promise that one asks for")]

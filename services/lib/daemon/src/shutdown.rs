@@ -1,34 +1,33 @@
-//! One signal that tells every task of a process to end.
+//! A shutdown signal that is broadcast to all tasks of a process.
 
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::watch;
 
-/// A cloneable handle that resolves when the process should end.
+/// A cloneable handle for awaiting shutdown.
 #[derive(Clone, Debug)]
 pub struct Shutdown(watch::Receiver<bool>);
 
-/// Ends everything that holds the paired [`Shutdown`]; dropping it does the same.
+/// Triggers the paired [`Shutdown`], explicitly or on drop.
 #[derive(Debug)]
 pub struct ShutdownTrigger(watch::Sender<bool>);
 
 impl ShutdownTrigger {
-    /// Asks for the end.
     pub fn trigger(&self) {
         self.0.send_replace(true);
     }
 }
 
 impl Shutdown {
-    /// A shutdown that the holder of the trigger decides, for tests and nested servers.
+    /// Creates a manually triggered shutdown, for tests and nested servers.
     pub fn pair() -> (ShutdownTrigger, Shutdown) {
         let (sender, receiver) = watch::channel(false);
         (ShutdownTrigger(sender), Shutdown(receiver))
     }
 
-    /// A shutdown that SIGTERM or SIGINT triggers.
+    /// Creates a shutdown that SIGTERM or SIGINT triggers.
     ///
     /// # Errors
-    /// The operating system refused to install the handlers.
+    /// The signal handlers cannot be installed.
     pub fn on_signals() -> std::io::Result<Shutdown> {
         let (trigger, shutdown) = Shutdown::pair();
         let mut terminate = signal(SignalKind::terminate())?;
@@ -45,14 +44,14 @@ impl Shutdown {
         Ok(shutdown)
     }
 
-    /// Waits until the end is asked for.
+    /// Waits until shutdown is triggered.
     pub async fn wait(&self) {
         let mut receiver = self.0.clone();
-        // An error means the trigger was dropped, which asks for the end as well.
+        // An error means that the trigger was dropped, which also counts.
         let _ = receiver.wait_for(|ended| *ended).await;
     }
 
-    /// Whether the end was asked for.
+    /// Returns true if the trigger has fired or was dropped.
     pub fn triggered(&self) -> bool {
         *self.0.borrow() || self.0.has_changed().is_err()
     }

@@ -34,7 +34,6 @@ impl AbortHandle {
         self.0.waker.wake();
     }
 
-    /// Whether the stream was aborted.
     pub fn is_aborted(&self) -> bool {
         self.0.aborted.load(Ordering::Acquire)
     }
@@ -60,7 +59,7 @@ impl WeakAbortHandle {
         self.0.upgrade().map(AbortHandle)
     }
 
-    /// Whether the stream still exists.
+    /// Returns true if the stream still exists.
     pub fn is_alive(&self) -> bool {
         self.0.strong_count() > 0
     }

@@ -10,45 +10,38 @@ use rustls::sign::CertifiedKey;
 use rustls_pki_types::pem::PemObject;
 use rustls_pki_types::{CertificateDer, PrivateKeyDer, UnixTime};
 
-/// Whether a server asks its clients for a certificate.
+/// A server's policy for client certificates.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ClientAuth {
-    /// Never asks.
     None,
-    /// Verifies a certificate if one is sent; a wrong one ends the handshake.
+    /// Verifies a certificate if one is presented; an invalid one fails the handshake.
     Optional,
-    /// Refuses clients without a certificate.
+    /// Rejects clients without a certificate.
     Required,
 }
 
-/// Why a TLS configuration could not be made.
 #[derive(Debug, thiserror::Error)]
 pub enum TlsError {
-    /// The file cannot be read or holds no such PEM block.
+    /// The file is unreadable or lacks the expected PEM block.
     #[error("{path}: {reason}")]
-    File {
-        /// The file that was read.
-        path: PathBuf,
-        /// What was wrong with it.
-        reason: String,
-    },
-    /// Client authentication was asked for without certificate authorities.
+    File { path: PathBuf, reason: String },
+    /// Client authentication was requested without a CA.
     #[error("client certificates cannot be verified without a certificate authority file")]
     NoClientCa,
-    /// The certificate and key do not work together or the authorities are unusable.
+    /// The certificate and key do not match, or the CAs are unusable.
     #[error("TLS configuration: {0}")]
     Config(String),
 }
 
-/// Makes aws-lc-rs the process's cryptography provider; later calls change nothing.
+/// Installs aws-lc-rs as the process's crypto provider. Idempotent.
 pub fn install_provider() {
     let _ = rustls::crypto::aws_lc_rs::default_provider().install_default();
 }
 
-/// A server configuration.
+/// Builds a server configuration from PEM files.
 ///
 /// # Errors
-/// A file that cannot be read or parsed, by name; or an unusable combination.
+/// A file cannot be read or parsed, the key does not match, or `auth` needs a CA that is missing.
 pub fn server_config(
     cert: &Path,
     key: &Path,
@@ -59,10 +52,7 @@ pub fn server_config(
     server_config_of(cert, key, client_ca.as_slice(), auth, alpn)
 }
 
-/// A server configuration whose clients' certificates may come from any of several authorities' files.
-///
-/// # Errors
-/// As for [`server_config`].
+/// Like [`server_config`], with several client CA files.
 pub fn server_config_of(
     cert: &Path,
     key: &Path,
@@ -77,10 +67,7 @@ pub fn server_config_of(
     Ok(Arc::new(config))
 }
 
-/// A server configuration whose certificate may change while it serves.
-///
-/// # Errors
-/// As for [`server_config`].
+/// Like [`server_config`], with a resolver that allows certificate rotation.
 pub fn server_config_with(
     resolver: Arc<dyn ResolvesServerCert>,
     client_ca: Option<&Path>,
@@ -108,10 +95,10 @@ fn builder_of(
     })
 }
 
-/// A certificate with its key, from one PEM text, for a resolver.
+/// Parses a certificate chain and its key from one PEM string.
 ///
 /// # Errors
-/// The text does not hold both, or they do not belong together.
+/// The certificate or key is missing, or they do not match.
 pub fn certified_key(pem: &str) -> Result<CertifiedKey, TlsError> {
     install_provider();
     let wrong = |e: &dyn std::fmt::Display| TlsError::Config(e.to_string());
@@ -121,10 +108,7 @@ pub fn certified_key(pem: &str) -> Result<CertifiedKey, TlsError> {
     CertifiedKey::from_der(chain.map_err(|e| wrong(&e))?, key, &provider).map_err(|e| wrong(&e))
 }
 
-/// A client configuration that trusts only `ca`, with an optional certificate and key.
-///
-/// # Errors
-/// As for [`server_config`].
+/// Builds a client configuration that trusts only `ca`, with an optional client certificate and key.
 pub fn client_config(ca: &Path, identity: Option<(&Path, &Path)>) -> Result<Arc<rustls::ClientConfig>, TlsError> {
     install_provider();
     let builder = rustls::ClientConfig::builder().with_root_certificates(roots(ca)?);
@@ -151,17 +135,14 @@ fn private_key(path: &Path) -> Result<PrivateKeyDer<'static>, TlsError> {
     PrivateKeyDer::from_pem_file(path).map_err(|e| file_error(path, e))
 }
 
-/// Judges chains that must lead to an authority of the file; for telling clients of one listener apart.
-///
-/// # Errors
-/// As for [`server_config`].
+/// Builds a verifier for one CA file, to distinguish the clients of a listener that trusts several.
 pub fn client_verifier(ca: &Path) -> Result<Arc<dyn ClientCertVerifier>, TlsError> {
     install_provider();
     let verifier = WebPkiClientVerifier::builder(Arc::new(roots(ca)?)).build();
     verifier.map_err(|e| TlsError::Config(e.to_string()))
 }
 
-/// Whether a chain, the client's own certificate first, is good now.
+/// Verifies a client's chain, leaf first, at the current time.
 pub fn is_good(verifier: &dyn ClientCertVerifier, chain: &[CertificateDer<'_>]) -> bool {
     let Some((own, rest)) = chain.split_first() else { return false };
     verifier.verify_client_cert(own, rest, UnixTime::now()).is_ok()

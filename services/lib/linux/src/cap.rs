@@ -62,7 +62,7 @@ pub fn restrict_to(mask: u64) -> std::io::Result<()> {
     Ok(())
 }
 
-/// Prevents that exec grants privileges (set-uid files, file capabilities).
+/// Prevents exec from granting privileges (set-uid files, file capabilities).
 pub fn no_new_privileges() -> std::io::Result<()> {
     // SAFETY: prctl with PR_SET_NO_NEW_PRIVS takes plain numbers.
     if unsafe { libc::prctl(libc::PR_SET_NO_NEW_PRIVS, 1, 0, 0, 0) } != 0 {

@@ -21,7 +21,7 @@ impl Cgroup {
         Cgroup(root.join(name.trim_matches('/')))
     }
 
-    /// Returns the group's folder.
+    /// Returns the group's directory.
     pub fn path(&self) -> &Path {
         &self.0
     }

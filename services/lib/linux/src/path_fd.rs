@@ -1,4 +1,4 @@
-//! Race-free access to files below a folder that somebody else may change at the same time.
+//! Race-free access to files under a directory that another process may modify concurrently.
 
 use crate::{Error, Result};
 use nix::errno::Errno;
@@ -11,8 +11,8 @@ use std::os::fd::{AsFd, AsRawFd, BorrowedFd};
 use std::os::unix::fs::{OpenOptionsExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 
-/// A descriptor for a file, folder or link (O_PATH, open(2)), which refers to the same one even after its name was
-/// given to another. Opening it has no effect on devices or pipes.
+/// An O_PATH descriptor (open(2)), which keeps referring to the same file, directory or link after a rename. Opening it
+/// has no side effects on devices or pipes.
 #[derive(Debug)]
 pub struct PathFd(File);
 
@@ -29,14 +29,14 @@ impl PathFd {
         file.map(PathFd).map_err(|e| Error::at("open", path, e))
     }
 
-    /// Opens a path below this folder. Links are followed as long as they stay below it; one that leads out of it fails
-    /// with EXDEV (openat2(2), RESOLVE_BENEATH).
+    /// Opens a path below this directory. Links are followed as long as they stay below it; one that leads out of it
+    /// fails with EXDEV (openat2(2), RESOLVE_BENEATH).
     pub fn beneath(&self, path: &Path) -> Result<PathFd> {
         self.resolve(path, OFlag::empty(), ResolveFlag::RESOLVE_BENEATH | ResolveFlag::RESOLVE_NO_MAGICLINKS)
     }
 
-    /// Opens a path below this folder without following links: the last part may be a link and is opened as such, any
-    /// other link fails with ELOOP.
+    /// Opens a path below this directory without following links: the last part may be a link and is opened as such,
+    /// any other link fails with ELOOP.
     pub fn entry(&self, path: &Path) -> Result<PathFd> {
         self.resolve(path, OFlag::O_NOFOLLOW, ResolveFlag::RESOLVE_BENEATH | ResolveFlag::RESOLVE_NO_SYMLINKS)
     }
@@ -46,14 +46,14 @@ impl PathFd {
         openat2(&self.0, path, how).map(|fd| PathFd(fd.into())).map_err(|e| Error::at("open", path, e))
     }
 
-    /// Creates a folder with exactly these permission bits, or opens the one that exists, which keeps its own.
+    /// Creates a directory with exactly this mode, or opens the existing one without changing its mode.
     pub fn make_folder(&self, name: &Path, mode: u32) -> Result<PathFd> {
         match mkdirat(&self.0, name, Mode::from_bits_truncate(mode)) {
             Err(Errno::EEXIST) => self.entry(name),
             made => {
                 made.map_err(|e| Error::at("mkdir", name, e))?;
                 let folder = self.entry(name)?;
-                // The umask took bits away. The name may lead to another folder by now, but not out of this one.
+                // Undo the umask. The name may refer to another directory by now, but not to one outside this one.
                 if folder.metadata()?.is_dir() {
                     folder.set_mode(mode)?;
                 }
@@ -62,14 +62,14 @@ impl PathFd {
         }
     }
 
-    /// Reads kind, size, owner and permissions.
+    /// Reads type, size, owner and permissions.
     pub fn metadata(&self) -> Result<Metadata> {
         self.0.metadata().map_err(|e| self.failed("stat", e))
     }
 
     /// Sets the permission bits. Links have none.
     pub fn set_mode(&self, mode: u32) -> Result<()> {
-        // fchmod(2) takes no descriptor of this kind.
+        // fchmod(2) does not accept O_PATH descriptors.
         std::fs::set_permissions(self.path(), Permissions::from_mode(mode)).map_err(|e| self.failed("chmod", e))
     }
 
@@ -79,7 +79,7 @@ impl PathFd {
         changed.map_err(|e| self.failed("chown", e))
     }
 
-    /// Lists the entries of a folder.
+    /// Lists the entries of a directory.
     pub fn read_dir(&self) -> Result<ReadDir> {
         std::fs::read_dir(self.path()).map_err(|e| self.failed("read", e))
     }

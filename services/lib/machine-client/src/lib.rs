@@ -1,7 +1,7 @@
 //! Connections to the machine API.
 //!
-//! Owns how a machine is reached and recognised. Must never know what is asked, and must build on any host: cortenctl uses
-//! it. Start reading at [`open`].
+//! Owns dialing and verifying a machine. Must never know about individual RPCs, and must build on any host, because
+//! cortenctl uses it. Start reading at [`open`].
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -19,54 +19,40 @@ use tonic::transport::{Channel, Endpoint};
 pub type Client = MachineServiceClient<Channel>;
 
 const CONNECT_LIMIT: Duration = Duration::from_secs(10);
-/// Lists of processes and boot reports are longer than gRPC's usual 4 MiB on no machine that was seen, but may be.
+/// Leaves headroom above gRPC's default of 4 MiB for process lists and boot reports.
 const MAX_ANSWER: usize = 16 * 1024 * 1024;
 
-/// Why there is no connection.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
-    /// The text before the port.
     #[error("{0:?} is neither a name nor an address")]
     Host(String),
-    /// The text after the last colon.
     #[error("{0:?} does not end in a port")]
     Port(String),
-    /// Nothing came back in time.
     #[error("{0} does not answer")]
     Silent(String),
-    /// The machine, or its network, refused.
+    /// The TCP connection or the TLS handshake failed.
     #[error("cannot connect to {address}")]
-    Refused {
-        /// Where to.
-        address: String,
-        /// Why.
-        source: tonic::transport::Error,
-    },
-    /// The machine's certificate has ended or not begun.
+    Refused { address: String, source: tonic::transport::Error },
+    /// The machine's certificate has expired or is not yet valid.
     #[error(
         "the certificate of {address} is not good at {now}: its time is over, or this clock or that machine's is wrong"
     )]
     Clock {
-        /// Where to.
         address: String,
-        /// This machine's time, RFC 3339.
+        /// The client's time in RFC 3339 format.
         now: String,
     },
 }
 
-/// Connects to `host`, `host:port`, `v6` or `[v6]:port`; `tls` says by what the machine is recognised.
+/// Connects to `host`, `host:port`, `v6` or `[v6]:port`.
 ///
 /// # Errors
-/// An address that is none, or a machine that does not answer or does not want to talk to this client.
+/// The address is invalid, the connection times out, or either side rejects the other's certificate.
 pub async fn open(address: &str, tls: ClientConfig) -> Result<Client, Error> {
     open_as(address, None, tls).await
 }
 
-/// As [`open`], for a machine that has another name or address in its certificate than the one by which it is reached, as
-/// at the end of a tunnel.
-///
-/// # Errors
-/// As for [`open`].
+/// Like [`open`], but verifies the certificate against `server_name`, for a machine behind a tunnel.
 pub async fn open_as(address: &str, server_name: Option<&str>, mut tls: ClientConfig) -> Result<Client, Error> {
     let (host, port) = split(address)?;
     let name = server_name.unwrap_or(&host).to_owned();
@@ -79,8 +65,8 @@ pub async fn open_as(address: &str, server_name: Option<&str>, mut tls: ClientCo
             let stream = TcpStream::connect((host.as_str(), port)).await?;
             stream.set_nodelay(true)?;
             let mut stream = connector.connect(name, stream).await?;
-            // In TLS 1.3 the server judges our certificate after our side of the handshake is done. An HTTP/2 server speaks
-            // first, so waiting for that turns a refusal into an error of connecting, with its reason.
+            // In TLS 1.3 the server verifies the client certificate after the client's handshake completes. Waiting for
+            // its first HTTP/2 frame turns a rejection into a connection error with the reason.
             stream.fill_buf().await?;
             Ok::<_, std::io::Error>(TokioIo::new(stream))
         }
@@ -105,7 +91,7 @@ fn refused(address: String, source: tonic::transport::Error) -> Error {
     }
 }
 
-/// What TLS found wrong, if that is the cause.
+/// Finds a TLS error in the chain of causes.
 fn tls_error<'a>(error: &'a (dyn std::error::Error + 'static)) -> Option<&'a rustls::Error> {
     let of_io = |error: &'a std::io::Error| error.get_ref()?.downcast_ref::<rustls::Error>();
     let own = error.downcast_ref::<rustls::Error>();

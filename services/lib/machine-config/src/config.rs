@@ -1,4 +1,4 @@
-//! What a valid configuration says.
+//! The types of a validated configuration.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -7,18 +7,14 @@ use std::net::IpAddr;
 use ipnet::IpNet;
 use serde_json::Value;
 
-/// A checked machine configuration.
+/// A validated machine configuration.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Config {
-    /// This machine.
     pub machine: Machine,
-    /// The cluster it belongs to.
     pub cluster: Cluster,
-    /// What it does there, with the secrets that takes.
     pub role: Role,
 }
 
-/// What the machine does in its cluster.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Role {
     /// Runs the control plane (and pods, when the cluster allows it).
@@ -27,134 +23,123 @@ pub enum Role {
     Worker,
 }
 
-/// What only control-plane machines are told; the keys are PEM.
+/// Settings that only control-plane machines have. Keys are PEM-encoded.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ControlPlane {
     /// Signs machine API certificates.
     pub machine_ca_key: String,
-    /// Signs Kubernetes certificates.
+    /// Signs certificates for the Kubernetes API.
     pub cluster_ca_key: String,
-    /// Signs store certificates.
+    /// Signs the store's server, peer and client certificates.
     pub etcd_ca: Authority,
     /// Signs service account tokens.
     pub service_account_key: String,
-    /// Settings of the API server.
     pub api_server: ApiServer,
 }
 
-/// Settings of the API server. It checks them itself when it starts.
+/// API server settings, which the API server validates at startup.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct ApiServer {
-    /// Flags, without dashes.
+    /// Flags by name, without the leading dashes.
     pub extra_args: BTreeMap<String, String>,
     /// Plugins of an AdmissionConfiguration (`apiserver.config.k8s.io/v1`).
     pub admission_control: Vec<Value>,
-    /// Fields of a Policy (`audit.k8s.io/v1`) that takes the place of the machine's own.
+    /// Fields of a Policy (`audit.k8s.io/v1`) that replaces the default one.
     pub audit_policy: Option<Value>,
-    /// Fields of an EncryptionConfiguration (`apiserver.config.k8s.io/v1`); without it everything is stored in plain text.
+    /// Fields of an EncryptionConfiguration (`apiserver.config.k8s.io/v1`); without it everything is stored in plain
+    /// text.
     pub encryption_configuration: Option<Value>,
 }
 
-/// A certificate authority, PEM.
+/// A PEM-encoded CA certificate and key.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Authority {
-    /// Its certificate.
     pub cert: String,
-    /// Its private key.
     pub key: String,
 }
 
-/// This machine.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Machine {
-    /// The bootstrap token by which a worker joins. A control plane makes that of its own configuration good for a day
-    /// when the cluster starts.
+    /// The bootstrap token that a worker joins with. A control-plane machine registers its token for one day when the
+    /// cluster first starts.
     pub token: Option<String>,
-    /// The machine API's authority, PEM.
+    /// The machine API's CA certificate, PEM-encoded.
     pub ca_cert: String,
-    /// Further names and addresses the machine API and the API server are reached by.
+    /// Extra subject alternative names for the machine API and the API server.
     pub cert_sans: Vec<String>,
-    /// Host name; without one DHCP's, else one made from the machine id.
+    /// Defaults to the name from DHCP, else to one derived from the machine ID.
     pub hostname: Option<String>,
-    /// DNS servers; without any DHCP's.
+    /// If empty, the servers from DHCP are used.
     pub nameservers: Vec<IpAddr>,
-    /// Network interfaces; without any, every Ethernet link uses DHCP.
+    /// If empty, every Ethernet link uses DHCP.
     pub interfaces: Vec<Interface>,
-    /// The kubelet's share.
     pub kubelet: Kubelet,
 }
 
-/// A network interface.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Interface {
-    /// Link name.
+    /// The kernel's name for the link, such as `eth0`.
     pub name: String,
-    /// Ask DHCP for address, routes and DNS servers?
+    /// Enables DHCP for the address, routes and DNS servers.
     pub dhcp: bool,
-    /// Static addresses.
     pub addresses: Vec<IpNet>,
-    /// Static routes.
     pub routes: Vec<Route>,
-    /// Link MTU, if not the driver's.
+    /// Overrides the driver's default MTU.
     pub mtu: Option<u32>,
 }
 
-/// A static route.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Route {
-    /// Destination.
     pub network: IpNet,
-    /// Next hop; none means on the link.
+    /// The next hop; `None` for an on-link route.
     pub gateway: Option<IpAddr>,
 }
 
-/// What the kubelet is told beyond the defaults.
+/// Overrides of the kubelet's defaults.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Kubelet {
-    /// Flags, without dashes.
+    /// Flags by name, without the leading dashes.
     pub extra_args: BTreeMap<String, String>,
-    /// Fields of its KubeletConfiguration (`kubelet.config.k8s.io/v1beta1`) beside those that the machine sets.
+    /// Additional KubeletConfiguration fields (`kubelet.config.k8s.io/v1beta1`).
     pub extra_config: BTreeMap<String, Value>,
-    /// The node's address, when the first one found is wrong.
+    /// Overrides the detected node IP.
     pub node_ip: Option<IpAddr>,
 }
 
-/// The cluster.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Cluster {
-    /// Name in kubeconfigs.
+    /// The cluster name used in kubeconfigs.
     pub name: String,
-    /// Where clients reach the API server.
+    /// The API server URL for clients.
     pub endpoint: Endpoint,
-    /// The cluster's authority, PEM.
+    /// The cluster CA certificate, PEM-encoded.
     pub ca_cert: String,
-    /// Pod addresses; each node gets a part.
+    /// The cluster CIDR, from which each node gets its pod CIDR.
     pub pod_subnet: IpNet,
-    /// Service addresses.
+    /// The range of Service cluster IPs.
     pub service_subnet: IpNet,
     /// DNS suffix of services.
     pub dns_domain: String,
-    /// Do control-plane machines run ordinary pods?
+    /// Allows ordinary pods on control-plane machines.
     pub schedule_on_control_planes: bool,
-    /// Addresses of the machines' network that Services of type LoadBalancer may have.
+    /// Address pools on the machines' network for Services of type LoadBalancer.
     pub load_balancer_pools: Vec<Pool>,
 }
 
 /// A named set of addresses.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Pool {
-    /// Its name, by which Services ask for it.
+    /// The name with which a Service selects this pool.
     pub name: String,
-    /// Each a network, a range `first-last` or one address.
+    /// CIDRs, `first-last` ranges or single addresses.
     pub addresses: Vec<String>,
 }
 
-/// `https://host:port`.
+/// A URL of the form `https://host:port`.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Endpoint {
     /// Name or address, without brackets.
     pub host: String,
-    /// Port.
     pub port: u16,
 }
 

@@ -1,4 +1,4 @@
-//! A new cluster's documents, from its secrets and names. Pure: the secrets are made by the caller.
+//! Generates the configuration of a new cluster. Pure: the caller creates the secrets.
 
 use std::fmt::Write as _;
 
@@ -10,46 +10,38 @@ use crate::problem::{Problem, Problems};
 use crate::read::{self, DOMAIN, PODS, SERVICES};
 use crate::values;
 
-/// Everything secret in a new cluster; certificates and keys are PEM.
+/// The secrets of a new cluster. Certificates and keys are PEM-encoded.
 #[derive(Debug, Clone)]
 pub struct Secrets {
-    /// The machine API's authority.
     pub machine_ca: Authority,
-    /// The Kubernetes authority.
     pub cluster_ca: Authority,
-    /// The store's authority.
     pub etcd_ca: Authority,
     /// The key that signs service account tokens.
     pub service_account_key: String,
     /// Encrypts Secrets in the store.
     pub encryption_key: [u8; 32],
-    /// The bootstrap token by which machines join on the first day.
+    /// The initial bootstrap token, valid for a day.
     pub token: String,
 }
 
-/// What the administrator says about a new cluster.
 #[derive(Debug, Clone)]
 pub struct Cluster {
-    /// Its name.
     pub name: String,
-    /// `https://host:port`.
+    /// The API server URL, `https://host:port`.
     pub endpoint: String,
-    /// Further names and addresses for certificates.
+    /// Extra subject alternative names.
     pub cert_sans: Vec<String>,
 }
 
-/// The generated documents.
 #[derive(Debug, Clone)]
 pub struct Documents {
-    /// For control-plane machines.
     pub controlplane: String,
-    /// For the others.
     pub worker: String,
 }
 
-/// Writes the documents of a new cluster. They are read back before they are returned, so what this gives out is valid.
+/// Renders the YAML documents of a new cluster and validates them by parsing them again.
 pub fn generate(cluster: &Cluster, secrets: &Secrets) -> Result<Documents, Problems> {
-    // The arguments are checked by their own names first: they are the administrator's, the documents are ours.
+    // Validate the arguments first, so that errors refer to the user's input rather than to generated lines.
     argument("name", &cluster.name, |v| values::dns_name(v).map(drop))?;
     argument("endpoint", &cluster.endpoint, |v| values::endpoint(v).map(drop))?;
     for san in &cluster.cert_sans {
@@ -69,8 +61,8 @@ fn argument(what: &str, value: &str, check: impl Fn(&str) -> Result<(), String>)
     })
 }
 
-/// Settings of a new cluster's API server. They stand in the document and are no defaults of the machine, so that they
-/// change nothing in a cluster that was made without them.
+/// API server settings for new clusters. They are written into the document rather than defaulted, so that existing
+/// clusters are unaffected.
 const API_SERVER: &str = "  apiServer:
     # Whoever creates a pod that could take over its machine is warned. With `enforce: baseline`, such pods are refused
     # but where a namespace has the label pod-security.kubernetes.io/enforce=privileged.

@@ -1,10 +1,10 @@
-//! The machine configuration: one YAML document that says what a machine is and which cluster it belongs to.
+//! The machine configuration: one YAML document that describes a machine and its cluster.
 //!
-//! Owns the document's shape, its checks and the generation of a new cluster's documents. A [`Config`] that exists is
-//! valid: every check happens in [`parse`], which reports each problem with its line and path. Must never do IO, look at
-//! the machine it runs on, or take a field it does not know.
+//! Owns the schema, its validation, and generating a new cluster's documents. Every [`Config`] is valid: [`parse`] does
+//! all checks and reports each problem with its line and path. Must never do I/O, inspect the host, or accept an
+//! unknown field.
 //!
-//! Start at [`Config`] (what there is), then `read.rs` (what is checked) and [`generate`] (what a new cluster gets).
+//! Start reading at [`Config`], then `read.rs` (validation) and [`generate`].
 
 mod config;
 mod generate;

@@ -1,24 +1,23 @@
-//! What is wrong with a document, and where.
+//! Validation errors with their locations.
 
 use std::fmt;
 
-/// One problem.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Problem {
-    /// Line, from 1; 0 when the document has none for it.
+    /// The 1-based line number; 0 if unknown.
     pub line: u32,
     /// Path of the field, as in `machine.network.interfaces[0].dhcp`; empty for the whole document.
     pub path: String,
-    /// What is wrong, with the value.
+    /// The error message, usually quoting the value.
     pub message: String,
 }
 
-/// Everything that is wrong with a document: never empty.
+/// All validation errors of a document; never empty.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Problems {
     /// The file's name, for messages.
     pub file: String,
-    /// In the order of the document's lines.
+    /// Sorted by line number.
     pub list: Vec<Problem>,
 }
 

@@ -1,4 +1,4 @@
-//! From document to [`Config`]: which fields there are and what each must be.
+//! Parses and validates a document into a [`Config`].
 
 use std::collections::BTreeMap;
 
@@ -12,7 +12,7 @@ use crate::problem::{Problem, Problems};
 use crate::reader::{Field, Map, Report};
 use crate::values;
 
-/// Reads and checks a document; `file` is only for messages.
+/// Parses and validates a document. `file` is only used in error messages.
 pub fn parse(file: &str, text: &str) -> Result<Config, Problems> {
     let problems = |list| Problems { file: file.to_owned(), list };
     let invalid = |line: Option<usize>, why: &str| {
@@ -32,7 +32,7 @@ pub fn parse(file: &str, text: &str) -> Result<Config, Problems> {
     }
 }
 
-/// What only a control-plane machine needs.
+/// The fields that only control-plane machines require.
 struct Keys {
     machine_ca: Option<String>,
     cluster_ca: Option<String>,
@@ -135,7 +135,7 @@ fn route(field: &Field<'_>) -> Option<Route> {
     Some(Route { network, gateway })
 }
 
-/// Fields of KubeletConfiguration without which the machine's parts would not fit together.
+/// KubeletConfiguration fields that other components depend on and that cannot be overridden.
 const SET_BY_THE_MACHINE: &[&str] = &[
     "apiVersion",
     "kind",
@@ -171,7 +171,7 @@ fn kubelet(map: Map<'_>) -> Kubelet {
     Kubelet { extra_args, extra_config, node_ip }
 }
 
-/// Flags by their names.
+/// Reads the `extraArgs` mapping of a section.
 fn extra_args(map: &Map<'_>) -> BTreeMap<String, String> {
     let mut flags = BTreeMap::new();
     let Some(field) = map.optional("extraArgs") else { return flags };
@@ -276,7 +276,7 @@ fn default_net(text: &str) -> Option<IpNet> {
 
 fn subnets(field: &Field<'_>) -> (Option<IpNet>, Option<IpNet>, String) {
     let map = field.map();
-    // A node gets a /24 of the pods' network; services have at most 20 bits, the allocator's bound.
+    // Each node gets a /24 of the pod subnet. The cluster IP allocator supports at most 20 host bits.
     let pods = one_subnet(&map, "podSubnets", PODS, 8..=24);
     let services = one_subnet(&map, "serviceSubnets", SERVICES, 12..=24);
     let domain = map.optional("dnsDomain").and_then(|f| f.parse(values::dns_name)).unwrap_or_else(|| DOMAIN.to_owned());

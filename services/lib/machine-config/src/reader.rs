@@ -1,5 +1,4 @@
-//! Typed reading of a document: each wrong value becomes a problem with its line and path, and reading goes on, so that
-//! one run reports everything.
+//! Typed access to a YAML document. Errors are collected with their line and path, so that one run reports all of them.
 
 use std::cell::RefCell;
 
@@ -8,7 +7,7 @@ use serde_json::{Map as Object, Value};
 
 use crate::problem::Problem;
 
-/// Collects what is wrong.
+/// Collects the validation errors of one document.
 pub(crate) struct Report {
     lines: Lines,
     problems: RefCell<Vec<Problem>>,
@@ -19,7 +18,7 @@ impl Report {
         Self { lines, problems: RefCell::default() }
     }
 
-    /// Adds a problem of a field, which may be missing: then the line is that of what it belongs to.
+    /// Records an error. A missing field is reported at the line of its parent.
     fn add(&self, path: &str, message: impl Into<String>) {
         let line = self.lines.line(path).or_else(|| self.lines.line("")).and_then(|line| u32::try_from(line).ok());
         let problem = Problem { line: line.unwrap_or(0), path: path.to_owned(), message: message.into() };
@@ -33,7 +32,7 @@ impl Report {
     }
 }
 
-/// A value with its place.
+/// A value with its path in the document.
 #[derive(Clone)]
 pub(crate) struct Field<'a> {
     report: &'a Report,
@@ -57,7 +56,7 @@ impl<'a> Field<'a> {
         Self { report, path: String::new(), value }
     }
 
-    /// Reports that this value is wrong.
+    /// Records a validation error for this field.
     pub(crate) fn wrong(&self, message: impl Into<String>) {
         self.report.add(&self.path, message);
     }
@@ -77,7 +76,7 @@ impl<'a> Field<'a> {
                 self.wrong(format!("expected text, found the number {n} (put it in quotes)"));
                 None
             }
-            // Also `on`, `no` and their like are that.
+            // YAML 1.1 also reads `on`, `no` and the like as booleans.
             Value::Bool(value) => {
                 self.wrong(format!("expected text, found {value} (put it in quotes)"));
                 None
@@ -111,7 +110,7 @@ impl<'a> Field<'a> {
         number
     }
 
-    /// Reads text and checks it; the check's error is a phrase that follows the quoted value ("is not an address").
+    /// Parses a string with `check`, whose error is a phrase that follows the quoted value ("is not an address").
     pub(crate) fn parse<T>(&self, check: impl Fn(&str) -> Result<T, String>) -> Option<T> {
         let text = self.text()?;
         check(text).map_err(|phrase| self.wrong(format!("{text:?} {phrase}"))).ok()
@@ -122,7 +121,7 @@ impl<'a> Field<'a> {
         check(self.text()?).map_err(|phrase| self.wrong(phrase)).ok()
     }
 
-    /// The value as it is, for another program that checks it.
+    /// Returns the raw value, for another program to validate.
     pub(crate) fn json(&self) -> Value {
         self.value.clone()
     }
@@ -153,7 +152,7 @@ impl<'a> Field<'a> {
     }
 }
 
-/// A mapping whose fields are asked for by name. [`Map::finish`] reports those nobody asked for.
+/// A mapping that tracks which fields were read. [`Map::finish`] reports the others as unknown.
 pub(crate) struct Map<'a> {
     field: Field<'a>,
     entries: Option<&'a Object<String, Value>>,
@@ -161,14 +160,14 @@ pub(crate) struct Map<'a> {
 }
 
 impl<'a> Map<'a> {
-    /// A field that may be missing or null.
+    /// Returns a field unless it is missing or null.
     pub(crate) fn optional(&self, name: &'static str) -> Option<Field<'a>> {
         self.asked.borrow_mut().push(name);
         let value = self.entries?.get(name).filter(|value| !value.is_null())?;
         Some(self.child(name, value))
     }
 
-    /// A field that must be there.
+    /// Returns a field, recording an error if it is missing or null.
     pub(crate) fn required(&self, name: &'static str) -> Option<Field<'a>> {
         let field = self.optional(name);
         if field.is_none() {
@@ -177,12 +176,12 @@ impl<'a> Map<'a> {
         field
     }
 
-    /// A list's items; a missing list is empty.
+    /// Returns the items of a list, treating a missing list as empty.
     pub(crate) fn items(&self, name: &'static str) -> Vec<Field<'a>> {
         self.optional(name).map(|f| f.list()).unwrap_or_default()
     }
 
-    /// All fields, whatever their names.
+    /// Iterates over a mapping with free-form keys.
     pub(crate) fn all(&self) -> impl Iterator<Item = (&'a str, Field<'a>)> {
         self.entries.into_iter().flatten().map(|(key, value)| (key.as_str(), self.child(key, value)))
     }

@@ -1,10 +1,10 @@
-//! The reference of the machine configuration, `docs/configuration.md`: one row for each field that is read.
+//! Generates `docs/configuration.md` from a table with one row per field.
 //!
-//! Tests hold the table against `read.rs`, which knows what fields there are, and read every example.
+//! Tests check that the table covers the fields of `read.rs` and that the examples parse.
 
 use std::fmt::Write as _;
 
-/// The whole page, in Markdown.
+/// Renders the reference page as Markdown.
 #[must_use]
 pub fn reference() -> String {
     let mut page = INTRODUCTION.to_owned();
@@ -23,7 +23,7 @@ pub fn reference() -> String {
     page
 }
 
-/// A document in which each of these fields has its example. Fields of one mapping must stand together.
+/// Renders the examples of these rows as one YAML document. Fields of the same mapping must be adjacent.
 fn example<'a>(rows: impl Iterator<Item = &'a Row> + Clone) -> String {
     let mut text = String::new();
     let mut before: Vec<&str> = Vec::new();
@@ -48,17 +48,16 @@ fn example<'a>(rows: impl Iterator<Item = &'a Row> + Clone) -> String {
     text
 }
 
-/// A field of the document.
 struct Row {
-    /// Names from the root on, with dots; `[]` stands behind a list whose items have fields.
+    /// Dotted path from the root; `[]` follows a list of mappings.
     path: &'static str,
-    /// What the value is.
+    /// The type of the value, in prose.
     value: &'static str,
-    /// What counts without it; `None` if it is required.
+    /// The default; `None` for a required field.
     default: Option<&'static str>,
-    /// What it is for, in Markdown.
+    /// The description, in Markdown.
     about: &'static str,
-    /// A value, as YAML in one line.
+    /// An example value as one line of YAML.
     example: &'static str,
 }
 
@@ -323,7 +322,7 @@ mod tests {
         parse("examples", &everything()).unwrap();
     }
 
-    /// The reader itself names the fields that it knows, where it finds one that it doesn't.
+    /// Learns the parser's fields from its "unknown field" errors, which list the known ones.
     #[test]
     fn every_field_that_is_read_has_a_row() {
         let mut text = "unknown: 1\n".to_owned();

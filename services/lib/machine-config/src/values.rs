@@ -1,4 +1,4 @@
-//! Checks of single values. An error is a phrase that follows the quoted value.
+//! Validators for single values. An error is a phrase that follows the quoted value.
 
 use std::net::IpAddr;
 
@@ -24,7 +24,7 @@ pub(crate) fn network(text: &str) -> Result<IpNet, String> {
     Ok(net)
 }
 
-/// A network, `first-last` or one address; kept as text, since it is read again by whom it concerns.
+/// Validates a CIDR, a `first-last` range or an address. Returns the string, since its consumer parses it again.
 pub(crate) fn address_range(text: &str) -> Result<String, String> {
     let fine = if text.contains('/') {
         network(text)?;
@@ -38,7 +38,7 @@ pub(crate) fn address_range(text: &str) -> Result<String, String> {
     if fine { Ok(text.to_owned()) } else { Err("is not a network, a range first-last or an address".to_owned()) }
 }
 
-/// RFC 1123, lower case, as Kubernetes wants node names.
+/// Validates a lower-case RFC 1123 label, for use as a node name.
 pub(crate) fn host_name(text: &str) -> Result<String, String> {
     if text.len() > 63 || text.contains('.') || !is_dns_name(text) {
         return Err("is not a host name (lower-case letters, digits and dashes, at most 63)".to_owned());
@@ -69,7 +69,7 @@ fn is_dns_name(text: &str) -> bool {
     text.len() <= 253 && text.split('.').all(label)
 }
 
-/// A bootstrap token of Kubernetes: the id, a dot, the secret.
+/// Validates a bootstrap token, `ID.SECRET`.
 pub(crate) fn token(text: &str) -> Result<String, String> {
     if is_token(text) {
         return Ok(text.to_owned());
@@ -77,7 +77,7 @@ pub(crate) fn token(text: &str) -> Result<String, String> {
     Err("must be a bootstrap token, as `cortenctl token create` makes them (abcdef.0123456789abcdef)".to_owned())
 }
 
-/// Whether a text has the form of a bootstrap token.
+/// Checks for the bootstrap token format, `[a-z0-9]{6}.[a-z0-9]{16}`.
 #[must_use]
 pub fn is_token(text: &str) -> bool {
     let plain = |part: &str| part.bytes().all(|b| b.is_ascii_lowercase() || b.is_ascii_digit());
@@ -115,7 +115,8 @@ pub(crate) fn private_key(text: &str) -> Result<String, String> {
     pem(text, "PRIVATE KEY")
 }
 
-/// Base64 of a PEM text that contains a block whose label ends in `label` ("EC PRIVATE KEY" is a private key).
+/// Decodes base64-encoded PEM that has a block whose label ends in `label`, so "EC PRIVATE KEY" counts as a private
+/// key.
 fn pem(text: &str, label: &str) -> Result<String, String> {
     let compact: String = text.split_whitespace().collect();
     let bytes = STANDARD.decode(compact).map_err(|_| "is not base64".to_owned())?;

@@ -108,7 +108,7 @@ async fn request(
 /// The messages that are sent and received here.
 #[derive(Debug)]
 enum Message {
-    /// An operation with everything behind netlink's own header.
+    /// A message type and the payload after the netlink header.
     Request(u16, Vec<u8>),
     Flow(Flow),
     /// A connection of another protocol or family.
@@ -190,7 +190,7 @@ impl Direction {
 struct Attribute<'a> {
     kind: u16,
     value: &'a [u8],
-    /// With header and padding, as the kernel takes it back.
+    /// The raw attribute with header and padding, for sending back to the kernel.
     whole: &'a [u8],
 }
 

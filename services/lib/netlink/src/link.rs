@@ -49,7 +49,7 @@ impl From<LinkMessage> for Link {
 }
 
 impl Handle {
-    /// Lists all interfaces.
+    /// Lists all interfaces in the network namespace.
     ///
     /// # Errors
     /// The kernel rejected the request; the same applies to all operations below.

@@ -1,4 +1,4 @@
-//! Certificate authorities and what they issue.
+//! Certificate authorities and certificate issuance.
 
 use std::net::IpAddr;
 
@@ -15,49 +15,44 @@ use crate::{Error, key};
 const DAY: i64 = 24 * 3600;
 const CA_DAYS: i64 = 3650;
 
-/// What a certificate is for.
+/// The extended key usage of a certificate.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub enum Usage {
-    /// Presented by whoever opens a connection.
     #[default]
     Client,
-    /// Presented by whoever accepts one.
     Server,
-    /// Both, as between store members.
+    /// Client and server authentication, as between store members.
     Both,
 }
 
-/// What to put into a certificate.
+/// A template for a leaf certificate.
 #[derive(Debug, Clone, Default)]
 pub struct IssueRequest {
     /// Subject CN: the user name in Kubernetes.
     pub common_name: String,
     /// Subject O: the group in Kubernetes. At most one.
     pub organizations: Vec<String>,
-    /// Subject alternative names, DNS.
+    /// DNS subject alternative names.
     pub dns_names: Vec<String>,
-    /// Subject alternative names, addresses.
+    /// IP subject alternative names.
     pub ips: Vec<IpAddr>,
-    /// What it is for.
     pub usage: Usage,
-    /// Lifetime from now.
+    /// Lifetime, counted from the time of issuance.
     pub valid_for_days: u32,
 }
 
 /// A certificate and its private key, as PEM.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Issued {
-    /// The certificate.
     pub cert_pem: String,
-    /// Its private key.
     pub key_pem: String,
 }
 
 impl Issued {
-    /// Reads the certificate and checks that the key is its own.
+    /// Parses the certificate and checks that the key matches it.
     ///
     /// # Errors
-    /// Text that is not a certificate or a key, or two halves of different pairs.
+    /// The certificate or key is malformed, or they do not match.
     pub fn checked(&self) -> Result<CertInfo, Error> {
         let info = CertInfo::from_pem(&self.cert_pem)?;
         match key::parse(&self.key_pem)?.subject_public_key_info() == info.public_key_info {
@@ -75,7 +70,7 @@ pub struct Ca {
 }
 
 impl Ca {
-    /// A new authority, valid for ten years.
+    /// Generates a self-signed CA that is valid for ten years.
     pub fn generate(common_name: &str) -> Result<Self, Error> {
         let key = rcgen::KeyPair::generate()?;
         let mut params = CertificateParams::default();
@@ -84,13 +79,13 @@ impl Ca {
         params.key_usages =
             vec![KeyUsagePurpose::DigitalSignature, KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
         params.serial_number = Some(serial());
-        // A day back: the machine that made the authority may run ahead of the machines that check it.
+        // Backdated by a day to tolerate clock skew.
         set_validity(&mut params, crate::now() - DAY, crate::now() + CA_DAYS * DAY)?;
         let cert = params.self_signed(&key)?;
         Self::from_pem(&cert.pem(), &key.serialize_pem())
     }
 
-    /// Reads an authority and checks that the two halves belong together.
+    /// Loads a CA and checks that the key matches the certificate.
     pub fn from_pem(cert_pem: &str, key_pem: &str) -> Result<Self, Error> {
         let info = CertInfo::from_pem(cert_pem)?;
         if !info.is_ca {
@@ -104,13 +99,11 @@ impl Ca {
         Ok(Self { cert_pem: cert_pem.to_owned(), key_pem: key_pem.to_owned(), issuer })
     }
 
-    /// The authority's certificate.
     #[must_use]
     pub fn cert_pem(&self) -> &str {
         &self.cert_pem
     }
 
-    /// The authority's private key.
     #[must_use]
     pub fn key_pem(&self) -> &str {
         &self.key_pem
@@ -120,31 +113,30 @@ impl Ca {
         &self.issuer
     }
 
-    /// Makes a key and a certificate for it.
+    /// Generates a key and issues a certificate for it.
     pub fn issue(&self, request: IssueRequest) -> Result<Issued, Error> {
         let key = rcgen::KeyPair::generate()?;
         let cert = leaf(&request)?.signed_by(&key, &self.issuer)?;
         Ok(Issued { cert_pem: cert.pem(), key_pem: key.serialize_pem() })
     }
 
-    /// Signs somebody else's key. Only the key is taken from the signing request, never a name or an extension: what the
-    /// certificate says is `request`, the caller's decision.
+    /// Signs the public key of a CSR. All names and extensions come from `request`, never from the CSR.
     pub fn sign_csr(&self, csr_pem: &str, request: &IssueRequest) -> Result<String, Error> {
         let csr = CertificateSigningRequestParams::from_pem(csr_pem).map_err(|e| Error::Request(e.to_string()))?;
         Ok(leaf(request)?.signed_by(&csr.public_key, &self.issuer)?.pem())
     }
 }
 
-/// SHA-256 of the key for which a signing request asks a certificate, in hexadecimal. The request was signed by that key.
+/// Returns the hex SHA-256 of a CSR's public key, after verifying the CSR's signature.
 ///
 /// # Errors
-/// Not a request, or one that another key signed.
+/// The CSR is malformed or its signature is invalid.
 pub fn csr_key_fingerprint(csr_pem: &str) -> Result<String, Error> {
     let csr = CertificateSigningRequestParams::from_pem(csr_pem).map_err(|e| Error::Request(e.to_string()))?;
     Ok(crate::fingerprint(&csr.public_key.subject_public_key_info()))
 }
 
-/// A certificate that only vouches for itself: the machine API before the machine has a configuration.
+/// Generates a key and a self-signed certificate.
 pub fn self_signed(request: &IssueRequest) -> Result<Issued, Error> {
     let key = rcgen::KeyPair::generate()?;
     let cert = leaf(request)?.self_signed(&key)?;
@@ -168,7 +160,7 @@ fn leaf(request: &IssueRequest) -> Result<CertificateParams, Error> {
     params.is_ca = IsCa::ExplicitNoCa;
     params.use_authority_key_identifier_extension = true;
     params.serial_number = Some(serial());
-    // An hour back, for peers whose clocks run behind.
+    // Backdated by an hour to tolerate clock skew.
     set_validity(&mut params, crate::now() - 3600, crate::now() + i64::from(request.valid_for_days) * DAY)?;
     Ok(params)
 }
@@ -196,7 +188,7 @@ pub(crate) fn set_validity(params: &mut CertificateParams, from: i64, until: i64
 pub(crate) fn serial() -> SerialNumber {
     let mut bytes = [0u8; 16];
     rand::rng().fill_bytes(&mut bytes);
-    // A serial number is a positive integer of stable length.
+    // Keep the serial number positive and of fixed length.
     bytes[0] = (bytes[0] & 0x7f) | 0x40;
     SerialNumber::from_slice(&bytes)
 }

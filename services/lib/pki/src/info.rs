@@ -1,4 +1,4 @@
-//! Reading certificates.
+//! Certificate parsing.
 
 use std::fmt::Write as _;
 use std::net::IpAddr;
@@ -10,46 +10,43 @@ use x509_parser::prelude::{FromDer as _, GeneralName, X509Certificate};
 
 use crate::Error;
 
-/// Who a verified peer says it is: user and groups in Kubernetes terms.
+/// The subject of a verified peer certificate.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct PeerIdentity {
-    /// Subject CN.
+    /// Subject CN, the Kubernetes user name.
     pub common_name: String,
-    /// Subject O, in order.
+    /// Subject O values in order, the Kubernetes groups.
     pub organizations: Vec<String>,
 }
 
-/// The parts of a certificate that callers look at.
+/// Selected fields of a parsed certificate.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct CertInfo {
     /// Subject CN, empty if there is none.
     pub common_name: String,
-    /// Subject O.
     pub organizations: Vec<String>,
-    /// Issuer CN.
     pub issuer_common_name: String,
-    /// DNS names it is valid for.
+    /// DNS subject alternative names.
     pub dns_names: Vec<String>,
-    /// Addresses it is valid for.
+    /// IP subject alternative names.
     pub ips: Vec<IpAddr>,
-    /// Seconds since 1970.
+    /// Unix time in seconds.
     pub not_before: i64,
-    /// Seconds since 1970.
+    /// Unix time in seconds.
     pub not_after: i64,
-    /// May it sign others?
+    /// The CA flag of the basic constraints.
     pub is_ca: bool,
-    /// The key with its algorithm, DER.
+    /// The SubjectPublicKeyInfo in DER.
     pub public_key_info: Vec<u8>,
 }
 
 impl CertInfo {
-    /// Reads the first certificate of a PEM text.
+    /// Parses the first certificate of a PEM bundle.
     pub fn from_pem(pem: &str) -> Result<Self, Error> {
         let der = CertificateDer::from_pem_slice(pem.as_bytes()).map_err(|e| Error::Certificate(e.to_string()))?;
         Self::from_der(&der)
     }
 
-    /// Reads a certificate.
     pub fn from_der(der: &[u8]) -> Result<Self, Error> {
         let cert = parse(der)?;
         let identity = identity_of(&cert);
@@ -67,19 +64,19 @@ impl CertInfo {
         })
     }
 
-    /// Is less than a third of its lifetime left (or is it not valid yet)?
+    /// Returns true if less than a third of the lifetime remains, or the certificate is not yet valid.
     #[must_use]
     pub fn needs_renewal(&self, now: i64) -> bool {
         now < self.not_before || self.not_after - now < (self.not_after - self.not_before) / 3
     }
 }
 
-/// The identity in a certificate that TLS has already verified.
+/// Extracts the subject of a certificate that TLS has already verified.
 pub fn peer_identity(der: &[u8]) -> Result<PeerIdentity, Error> {
     Ok(identity_of(&parse(der)?))
 }
 
-/// All certificates of a PEM text, as DER.
+/// Converts a PEM bundle to DER certificates. Fails if it contains none.
 pub fn certificates_from_pem(pem: &str) -> Result<Vec<Vec<u8>>, Error> {
     let all: Result<Vec<_>, _> =
         CertificateDer::pem_slice_iter(pem.as_bytes()).map(|c| c.map(|c| c.to_vec())).collect();
@@ -109,7 +106,7 @@ fn identity_of(cert: &X509Certificate<'_>) -> PeerIdentity {
     PeerIdentity { common_name: last_text(cert.subject().iter_common_name()), organizations }
 }
 
-/// Of several names the last counts, as in Go.
+/// Returns the last of several values, as Go does.
 fn last_text<'a>(names: impl Iterator<Item = &'a x509_parser::x509::AttributeTypeAndValue<'a>>) -> String {
     names.last().and_then(|n| n.as_str().ok()).unwrap_or_default().to_owned()
 }

@@ -1,17 +1,17 @@
-//! Private keys in PKCS#8 PEM and the requests they sign.
+//! Private keys in PKCS#8 PEM, and CSR generation.
 
 use rcgen::{CertificateParams, DnType, SanType};
 
 use crate::{Error, IssueRequest};
 
-/// A private key and its public half, both as PEM.
+/// A PEM-encoded private and public key.
 pub struct KeyPair {
     private_pem: String,
     public_pem: String,
 }
 
 impl KeyPair {
-    /// A new ECDSA P-256 key.
+    /// Generates an ECDSA P-256 key.
     pub fn generate() -> Result<Self, Error> {
         Ok(Self::wrap(&rcgen::KeyPair::generate()?))
     }
@@ -25,26 +25,26 @@ impl KeyPair {
         Self { private_pem: key.serialize_pem(), public_pem: key.public_key_pem() }
     }
 
-    /// The private key, "PRIVATE KEY".
+    /// Returns a "PRIVATE KEY" PEM block.
     #[must_use]
     pub fn private_pem(&self) -> &str {
         &self.private_pem
     }
 
-    /// The public key, "PUBLIC KEY".
+    /// Returns a "PUBLIC KEY" PEM block.
     #[must_use]
     pub fn public_pem(&self) -> &str {
         &self.public_pem
     }
 }
 
-/// The key that signs service account tokens: RSA 2048, since checking a token happens far more often than signing one and
-/// RSA checks fastest.
+/// Generates a signing key for service account tokens. It is RSA 2048, because tokens are verified far more often than
+/// signed and RSA verifies fastest.
 pub fn service_account_key() -> Result<KeyPair, Error> {
     Ok(KeyPair::wrap(&rcgen::KeyPair::generate_for(&rcgen::PKCS_RSA_SHA256)?))
 }
 
-/// A signing request for `key`. Its subject is only a hint: the signer sets the real one.
+/// Creates a CSR whose subject is only a hint: the signer sets the real one.
 pub fn csr(key: &KeyPair, common_name: &str) -> Result<String, Error> {
     let mut params = CertificateParams::default();
     params.distinguished_name = rcgen::DistinguishedName::new();
@@ -52,8 +52,7 @@ pub fn csr(key: &KeyPair, common_name: &str) -> Result<String, Error> {
     Ok(params.serialize_request(&parse(key.private_pem())?)?.pem()?)
 }
 
-/// A signing request for `key` by a client or server that asks for these names itself; lifetime and uses are the
-/// signer's to decide.
+/// Creates a CSR with the subject and SANs of `wanted`. The signer decides lifetime and usages.
 pub fn csr_for(key: &KeyPair, wanted: &IssueRequest) -> Result<String, Error> {
     let mut params = CertificateParams::default();
     params.distinguished_name = rcgen::DistinguishedName::new();

@@ -1,10 +1,9 @@
-//! Certificates and keys: creating authorities, issuing and signing below them, reading what a peer presented.
+//! Certificates and keys: creates CAs, issues certificates, and parses those of peers.
 //!
-//! Owns the choice of algorithms (ECDSA P-256 for certificates, RSA 2048 for service account tokens), lifetimes' arithmetic
-//! and the PEM forms. Must never do IO other than reading the clock and the random source, and must never decide who may do
-//! what: an identity is reported, authorization is the caller's.
+//! Owns the choice of algorithms (ECDSA P-256 for certificates, RSA 2048 for service account tokens), validity periods
+//! and PEM encoding. Must never do I/O beyond the clock and the random source, or make authorization decisions.
 //!
-//! Start at [`Ca`] (issuing) and [`CertInfo`] (reading); [`unverified_client`] is for who cannot show a certificate.
+//! Start reading at [`Ca`] and [`CertInfo`]. [`unverified_client`] is for servers that cannot be verified.
 
 mod authority;
 mod info;
@@ -23,36 +22,29 @@ pub use request::{Requested, Uses};
 pub use token::bootstrap_token;
 pub use unverified::unverified_client;
 
-/// What can go wrong with certificates and keys.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
-    /// A certificate could not be read.
     #[error("not a certificate: {0}")]
     Certificate(String),
-    /// A private key could not be read.
     #[error("not a private key: {0}")]
     Key(String),
-    /// A signing request could not be read, or its signature does not fit its key.
+    /// The CSR is malformed or its signature is invalid.
     #[error("not a certificate signing request: {0}")]
     Request(String),
-    /// The key does not belong to the certificate it came with.
     #[error("the key does not belong to the certificate {0:?}")]
     Mismatch(String),
-    /// The certificate may not sign others.
     #[error("the certificate {0:?} is not a certificate authority")]
     NotAnAuthority(String),
-    /// A name cannot stand in a certificate.
     #[error("{0:?} cannot stand in a certificate")]
     Name(String),
-    /// Subjects hold one organization here, as every Kubernetes identity in use does.
+    /// An [`IssueRequest`] supports at most one organization.
     #[error("a subject holds at most one organization, not {0}")]
     Organizations(usize),
-    /// The cryptographic library refused.
     #[error("certificate could not be made: {0}")]
     Crypto(#[from] rcgen::Error),
 }
 
-/// Seconds since 1970 by the machine's clock.
+/// Returns the current Unix time in seconds.
 #[must_use]
 pub fn now() -> i64 {
     std::time::SystemTime::now()

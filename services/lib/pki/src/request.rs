@@ -1,7 +1,7 @@
-//! Certificate signing requests of others: parsing and granting them.
+//! Parses and signs untrusted certificate signing requests.
 //!
-//! A certificate is built from [`Requested`], never copied from the request, so it contains nothing that the caller
-//! could not check.
+//! [`Requested`] is the only CSR parser for validation, admission, approval and signing. Certificates are built from
+//! it, never copied from the CSR, so they contain nothing that the caller could not check.
 
 use std::net::IpAddr;
 
@@ -24,38 +24,29 @@ use crate::{CertInfo, Error, subject};
 pub struct Requested {
     /// Subject CN, the last if there are several; empty if there is none.
     pub common_name: String,
-    /// Subject O.
     pub organizations: Vec<String>,
-    /// DNS names.
     pub dns_names: Vec<String>,
-    /// Addresses.
     pub ips: Vec<IpAddr>,
-    /// Mail addresses.
     pub emails: Vec<String>,
-    /// URIs.
     pub uris: Vec<String>,
-    /// The key with its algorithm, DER.
+    /// The SubjectPublicKeyInfo in DER.
     pub public_key_info: Vec<u8>,
 }
 
-/// What a certificate may be used for.
+/// Key usages and extended key usages.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct Uses {
-    /// Signing, as in a TLS handshake.
     pub digital_signature: bool,
-    /// Encrypting keys, as in old TLS handshakes.
     pub key_encipherment: bool,
-    /// Opening connections.
     pub client_auth: bool,
-    /// Accepting connections.
     pub server_auth: bool,
 }
 
 impl Requested {
-    /// Reads a request and checks that it was signed by the key in it.
+    /// Parses a CSR and verifies its signature.
     ///
     /// # Errors
-    /// Not a request, a signature of another key, an extension asked for twice, or a name that is no text.
+    /// The CSR is malformed, or has an invalid signature, a duplicate extension or a name in an unsupported encoding.
     pub fn from_pem(pem: &str) -> Result<Self, Error> {
         let bad = |e: &dyn std::fmt::Display| Error::Request(e.to_string());
         let (_, block) = x509_parser::pem::parse_x509_pem(pem.as_bytes()).map_err(|e| bad(&e))?;
@@ -127,7 +118,7 @@ impl Ca {
     /// but not later than the authority.
     ///
     /// # Errors
-    /// Names that cannot stand in a certificate, or a key of an unknown kind.
+    /// A name cannot be encoded, or the key type is unsupported.
     pub fn grant(&self, requested: &Requested, uses: Uses, until: i64) -> Result<String, Error> {
         let mut params = CertificateParams::default();
         params.distinguished_name = DistinguishedName::new();
@@ -147,7 +138,7 @@ impl Ca {
         params.use_authority_key_identifier_extension = true;
         params.serial_number = Some(authority::serial());
         let until = until.min(CertInfo::from_pem(self.cert_pem())?.not_after);
-        // Five minutes back, for peers whose clocks run behind.
+        // Backdated by five minutes to tolerate clock skew.
         authority::set_validity(&mut params, crate::now() - 300, until)?;
         let key = SubjectPublicKeyInfo::from_der(&requested.public_key_info)?;
         let draft = params.signed_by(&key, self.issuer())?;
@@ -167,7 +158,7 @@ mod tests {
 
     const CLIENT: Uses =
         Uses { digital_signature: true, key_encipherment: false, client_auth: true, server_auth: false };
-    /// The number of a second common name: rcgen writes each kind of name once.
+    /// The OID of CN, used to add a second one: rcgen writes each attribute type once.
     const ANOTHER_COMMON_NAME: [u64; 4] = [2, 5, 4, 3];
 
     fn request(change: impl FnOnce(&mut CertificateParams)) -> String {

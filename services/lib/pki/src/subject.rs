@@ -8,12 +8,12 @@ use x509_parser::x509::AlgorithmIdentifier;
 
 use crate::Error;
 
-/// DER tags.
+/// Tags of the DER types used here.
 const BIT_STRING: u8 = 0x03;
 const UTF8_STRING: u8 = 0x0c;
 const SEQUENCE: u8 = 0x30;
 const SET: u8 = 0x31;
-/// Object identifiers, DER.
+/// DER-encoded OIDs of the subject attributes.
 const COMMON_NAME: [u8; 5] = [6, 3, 0x55, 4, 3];
 const ORGANIZATION: [u8; 5] = [6, 3, 0x55, 4, 10];
 

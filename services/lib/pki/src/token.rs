@@ -1,12 +1,12 @@
-//! Bootstrap tokens, by which machines join.
+//! Bootstrap token generation.
 
 use rand::Rng as _;
 
 const CHARACTERS: &[u8] = b"abcdefghijklmnopqrstuvwxyz0123456789";
 const LETTERS: usize = 26;
 
-/// A new token of the form `abcdef.0123456789abcdef`: an id that is no secret, and 82 random bits. It begins with a letter,
-/// since YAML takes some that begin with a digit for numbers.
+/// Generates a token like `abcdef.0123456789abcdef`: a public ID and an 82-bit secret. It starts with a letter, so that
+/// YAML never parses it as a number.
 #[must_use]
 pub fn bootstrap_token() -> String {
     let mut random = rand::rng();

@@ -1,4 +1,4 @@
-//! TLS with servers that need not prove who they are: pods, and machines that have no certificate yet.
+//! TLS without server verification, for pods and for machines in maintenance mode.
 
 use std::sync::Arc;
 
@@ -7,13 +7,14 @@ use rustls::crypto::aws_lc_rs::default_provider;
 use rustls::{ClientConfig, DigitallySignedStruct, SignatureScheme};
 use rustls_pki_types::{CertificateDer, ServerName, UnixTime};
 
-/// A client that takes every certificate and shows none. Nothing secret may be sent, and nothing that comes back is proven.
+/// Builds a client that accepts any server certificate and presents none. The connection is open to interception, so
+/// send no secrets and don't trust responses.
 pub fn unverified_client() -> ClientConfig {
     ClientConfig::builder().dangerous().with_custom_certificate_verifier(Arc::new(Anyone)).with_no_client_auth()
 }
 
-/// Checks no signature either: whoever stands between could sign with a certificate of his own, and a pod's certificate may be
-/// older than what the library reads.
+/// Also skips handshake signatures: an interceptor could sign with its own certificate anyway, and a pod's certificate
+/// may have a format too old for the library.
 #[derive(Debug)]
 struct Anyone;
 

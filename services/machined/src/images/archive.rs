@@ -1,4 +1,4 @@
-//! A tar file with its table of contents, so that entries can be read in any order and without unpacking.
+//! An indexed tar file, whose entries can be read in any order without unpacking.
 
 use std::collections::HashMap;
 use std::fs::File;
@@ -7,10 +7,9 @@ use std::path::{Path, PathBuf};
 
 use super::ImportError;
 
-/// No index or manifest is larger; a larger one is not read into memory.
+/// Size limit in bytes for an index or manifest, which is read into memory.
 const MAX_DOCUMENT: u64 = 4 * 1024 * 1024;
 
-/// An open archive.
 #[derive(Debug)]
 pub(crate) struct Archive {
     path: PathBuf,
@@ -30,7 +29,7 @@ impl Archive {
                 entries.insert(name, (entry.raw_file_position(), entry.size()));
             }
         }
-        // The header says one size and the file may hold less: checked here, once, rather than at each read.
+        // Detect a truncated archive once, rather than on each read.
         let length = std::fs::metadata(path).map_err(failed)?.len();
         if let Some((name, _)) = entries.iter().find(|(_, (offset, size))| offset + size > length) {
             return Err(ImportError::Format(format!("cut short inside {name}")));
@@ -42,7 +41,7 @@ impl Archive {
         self.entries.get(name).map(|(_, size)| *size)
     }
 
-    /// A small file, whole.
+    /// Reads a whole entry of at most [`MAX_DOCUMENT`] bytes; `None` if it does not exist.
     pub(super) fn document(&self, name: &str) -> Result<Option<Vec<u8>>, ImportError> {
         let Some(size) = self.size(name) else { return Ok(None) };
         if size > MAX_DOCUMENT {
@@ -57,7 +56,7 @@ impl Archive {
             .map_err(|source| ImportError::Read { path: self.path.clone(), source })
     }
 
-    /// A file's content as a stream.
+    /// Opens an entry for streaming.
     pub(super) fn reader(&self, name: &str) -> io::Result<io::Take<File>> {
         let (offset, size) =
             *self.entries.get(name).ok_or_else(|| io::Error::new(io::ErrorKind::NotFound, name.to_owned()))?;

@@ -1,6 +1,6 @@
-//! Container images without a registry: archives in, the runtime's content and image stores out.
+//! Imports image archives into containerd, without a registry.
 //!
-//! `archive.rs` reads a tar file's table of contents, `plan.rs` decides what to store (pure), `store.rs` stores it.
+//! `archive.rs` indexes the tar file, `plan.rs` decides what to store (pure), and `store.rs` stores it.
 
 mod archive;
 mod plan;
@@ -17,7 +17,6 @@ use crate::machine::Machine;
 /// Archives in the OS image.
 const SHIPPED: &str = "/usr/share/corten/images";
 
-/// Why an archive was not imported.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum ImportError {
     #[error("{path}: {source}")]
@@ -29,13 +28,13 @@ pub(crate) enum ImportError {
 }
 
 impl ImportError {
-    /// Would it go well if the runtime were up?
+    /// Returns true if the error suggests that the runtime is not ready yet.
     fn is_transient(&self) -> bool {
         matches!(self, Self::Runtime { status, .. } if matches!(status.code(), tonic::Code::Unavailable | tonic::Code::Unimplemented | tonic::Code::Unknown))
     }
 }
 
-/// Imports an archive and says which names it has. What is there already is not written again.
+/// Imports an archive and returns its image names. Idempotent.
 pub(crate) async fn import(containerd: &Path, archive: PathBuf, pinned: bool) -> Result<Vec<String>, ImportError> {
     let (archive, plan) = match tokio::task::spawn_blocking(move || read(&archive)).await {
         Ok(result) => result?,
@@ -77,7 +76,7 @@ pub(crate) async fn import_shipped(machine: Arc<Machine>) {
     machine.stages.done("images", names.join(" "));
 }
 
-/// The socket is there before the runtime has loaded its plugins, and there is no event for that.
+/// Retries transient errors: containerd creates its socket before loading its plugins and sends no readiness event.
 async fn import_patiently(socket: &Path, archive: &Path) -> Result<Vec<String>, ImportError> {
     let mut backoff = Backoff::new(Duration::from_millis(50), Duration::from_secs(2));
     for _ in 0..60 {

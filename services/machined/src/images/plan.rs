@@ -1,7 +1,6 @@
-//! What an archive's images consist of: the blobs to store, each with the labels by which the runtime's garbage collector
-//! finds what it refers to, and the names that point at them.
+//! Plans an import: the blobs to store, their garbage collection reference labels, and the image names.
 //!
-//! Understands OCI image layouts and the older docker-save form, whose manifests are made here.
+//! Supports OCI image layouts and the legacy docker-save format, for which manifests are generated.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write as _;
@@ -13,7 +12,6 @@ use sha2::{Digest as _, Sha256};
 use super::ImportError;
 use super::archive::Archive;
 
-/// What to store.
 #[derive(Debug, Default)]
 pub(crate) struct Plan {
     /// Children before the blobs that refer to them.
@@ -33,7 +31,7 @@ pub(crate) struct Blob {
 pub(crate) enum Source {
     /// A file of the archive.
     Entry(String),
-    /// Made here.
+    /// A manifest generated during the import.
     Bytes(Vec<u8>),
 }
 
@@ -43,7 +41,7 @@ pub(crate) struct Image {
     pub(crate) target: Descriptor,
 }
 
-/// A reference to a blob.
+/// An OCI content descriptor.
 #[derive(Debug, Clone, PartialEq, Eq, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub(crate) struct Descriptor {
@@ -105,7 +103,7 @@ fn parse<'a, T: Deserialize<'a>>(name: &str, bytes: &'a [u8]) -> Result<T, Impor
 
 fn layout(archive: &Archive, index: &[u8], saved: Option<&[u8]>) -> Result<Plan, ImportError> {
     let index: Document = parse("index.json", index)?;
-    // Docker writes both forms and full names only into its own.
+    // Docker writes both formats, but full image names only to manifest.json.
     let saved: Vec<Saved> = saved.map(|s| parse("manifest.json", s)).transpose()?.unwrap_or_default();
     let mut plan = Plan::default();
     let mut seen = BTreeSet::new();
@@ -122,7 +120,7 @@ fn layout(archive: &Archive, index: &[u8], saved: Option<&[u8]>) -> Result<Plan,
     Ok(plan)
 }
 
-/// containerd's annotation holds the full name; the standard's often holds only the tag, which names nothing.
+/// Prefers containerd's annotation, which holds the full name. The OCI annotation is often just a tag.
 fn names_of(target: &Descriptor) -> Option<String> {
     let name = target
         .annotations
@@ -131,7 +129,7 @@ fn names_of(target: &Descriptor) -> Option<String> {
     (name.contains('/') || name.contains(':')).then(|| full_name(name))
 }
 
-/// Adds a blob and all it refers to; returns the hexadecimal digest of the configuration if it is a manifest.
+/// Adds a blob and everything it references. For a manifest, returns the hex digest of its config.
 fn collect(
     archive: &Archive,
     target: &Descriptor,
@@ -238,7 +236,7 @@ fn docker_save(archive: &Archive, saved: &[u8]) -> Result<Plan, ImportError> {
     Ok(plan)
 }
 
-/// Adds a file whose digest nobody told us.
+/// Adds a file as a blob, computing its digest.
 fn add_file(archive: &Archive, name: &str, media_type: &str, plan: &mut Plan) -> Result<Descriptor, ImportError> {
     let failed = |e: std::io::Error| format_error(format!("{name}: {e}"));
     let mut reader = archive.reader(name).map_err(failed)?;
@@ -280,7 +278,7 @@ fn hex(hash: Sha256) -> String {
     text
 }
 
-/// The name as the runtime looks it up: with a registry, a folder for Docker's own images, and a tag.
+/// Normalizes a reference as the runtime does, defaulting the registry, `library/` and the tag.
 fn full_name(name: &str) -> String {
     let (first, rest) = name.split_once('/').unwrap_or(("", name));
     let has_registry = !first.is_empty() && (first.contains(['.', ':']) || first == "localhost");

@@ -1,4 +1,4 @@
-//! Storing a plan in containerd, under a lease that keeps its garbage collector away until the images' names are set.
+//! Writes a plan to containerd, under a lease that prevents garbage collection until the images are created.
 
 use std::io::Read as _;
 use std::path::Path;
@@ -27,7 +27,7 @@ const PIECE: usize = 1024 * 1024;
 /// Keeps the runtime and the kubelet from removing an image that comes with the OS.
 const PINNED: (&str, &str) = ("io.cri-containerd.pinned", "pinned");
 
-/// A lease that nobody deletes ends by itself.
+/// Label that makes a leaked lease expire.
 const EXPIRES: &str = "containerd.io/gc.expire";
 
 pub(super) struct Store {
@@ -55,12 +55,12 @@ impl Store {
         let request = CreateRequest { id: lease.clone(), labels: [(EXPIRES.to_owned(), end)].into() };
         self.leases.create(in_namespace(request)).await.map_err(|s| failed("gave no lease", s))?;
         let result = self.write(archive, plan, pinned, &lease).await;
-        // The names hold the content now; after a failure nothing should.
+        // The images now reference the content. After a failure it should be collected.
         let _ = self.leases.delete(in_namespace(DeleteRequest { id: lease, sync: false })).await;
         result
     }
 
-    /// Do all names point at the right targets already, with their content there? The names are set last, so then all is.
+    /// Returns true if all images already point at their targets and all blobs exist.
     async fn is_complete(&mut self, plan: &Plan) -> Result<bool, ImportError> {
         for image in &plan.images {
             let found = match self.images.get(in_namespace(GetImageRequest { name: image.name.clone() })).await {
@@ -110,7 +110,7 @@ impl Store {
         let reference = format!("{lease}-{digest}");
         let feeding = tokio::task::spawn_blocking(move || feed(reader, &blob, &reference, &sender));
         let result = self.send(receiver, lease).await;
-        // The stream's end tells the truth; the feeder's only tells why it stopped early.
+        // The RPC's result decides; the feeder's error only explains why the stream ended early.
         let fed = feeding.await.map_err(|e| ImportError::Format(e.to_string()))?;
         match result {
             Ok(()) => fed,
@@ -157,7 +157,7 @@ impl Store {
     }
 }
 
-/// Turns a blob into messages. The last one commits, so that a blob cut short is never taken for a whole one.
+/// Streams a blob as write requests. Only the last one commits, so a truncated blob is never stored.
 fn feed(
     mut reader: Box<dyn std::io::Read + Send>,
     blob: &Blob,
@@ -184,7 +184,7 @@ fn feed(
             labels: if last { blob.labels.clone().into_iter().collect() } else { Default::default() },
         };
         offset += length;
-        // Nobody receives any more: the call has ended and its status says why.
+        // A closed channel means that the RPC has ended; its status has the reason.
         if sender.blocking_send(message).is_err() || last {
             return Ok(());
         }

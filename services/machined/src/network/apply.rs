@@ -1,4 +1,4 @@
-//! Doing it: links, addresses and routes by rtnetlink.
+//! Configures links, addresses and routes over rtnetlink.
 
 use std::net::{IpAddr, Ipv4Addr};
 use std::path::Path;
@@ -14,13 +14,13 @@ use super::Observed;
 use super::dhcp::Lease;
 use super::dhcp::socket::{self, Change};
 
-/// How long a link may take to appear: drivers are loaded while we start.
+/// Time to wait for a link, since drivers may still be loading.
 const LINK_PATIENCE: Duration = Duration::from_secs(10);
 
-/// Above zero, the metric of configured routes, so that those win.
+/// Higher than the metric 0 of static routes, so that those take precedence.
 const DHCP_METRIC: u32 = 1024;
 
-/// What was set up, and the leases that hold.
+/// The configured static addresses and active leases, by interface index.
 pub(super) struct Applied {
     handle: Handle,
     fixed: Vec<(u32, IpNet)>,
@@ -75,7 +75,7 @@ impl Applied {
         Ok(())
     }
 
-    /// A lease began, went on or ended.
+    /// Applies a lease that was acquired, renewed or lost.
     pub(super) async fn lease(&mut self, change: &Change) -> Result<(), Error> {
         let (index, lease) = (change.interface, &change.lease);
         let address = IpNet::V4(lease.address);
@@ -119,7 +119,7 @@ impl Applied {
         self.eventually(|links| links.into_iter().filter(is_ethernet).collect()).await
     }
 
-    /// Asks again until something is found or patience ends: the kernel has no event for "all drivers are loaded".
+    /// Polls until `pick` finds a link or the timeout expires. The kernel has no event for "all drivers are loaded".
     async fn eventually(&self, pick: impl Fn(Vec<Link>) -> Vec<Link>) -> Result<Vec<Link>, Error> {
         let end = Instant::now() + LINK_PATIENCE;
         loop {
@@ -140,7 +140,7 @@ fn start_dhcp(link: &Link, changes: &UnboundedSender<Change>) {
     tokio::spawn(socket::run(link.name.clone(), link.index, mac, changes.clone()));
 }
 
-/// A network card: it has a device behind it, unlike the virtual links of pods.
+/// Recognizes a NIC by its backing device, which the virtual links of pods lack.
 fn is_ethernet(link: &Link) -> bool {
     !link.loopback
         && link.address.len() == 6
@@ -152,7 +152,7 @@ fn route(network: ipnet::Ipv4Net, gateway: Ipv4Addr, interface: u32) -> Route {
     Route { metric: DHCP_METRIC, ..Route::new(IpNet::V4(network), gateway, Some(interface)) }
 }
 
-/// The part before the first dot, if it can be a host name.
+/// Returns the first label of `name` if it is a valid host name.
 fn usable_name(name: &str) -> Option<String> {
     let name = name.split('.').next()?.to_ascii_lowercase();
     let fine = !name.is_empty()

@@ -1,6 +1,6 @@
 //! The machine's network: links, addresses, routes, host name, resolver files.
 //!
-//! A task owns what was set up and follows DHCP; [`Network::settled`] tells when the machine has an address.
+//! A background task owns the applied state and tracks DHCP leases. [`Network::settled`] waits for an address.
 
 mod apply;
 pub(crate) mod dhcp;
@@ -19,7 +19,7 @@ use crate::machine::Paths;
 use apply::Applied;
 use dhcp::socket::Change;
 
-/// What the configuration says about the network, or nothing yet.
+/// The desired network configuration; empty in maintenance mode.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Wanted {
     pub(crate) hostname: Option<String>,
@@ -39,16 +39,16 @@ impl Wanted {
     }
 }
 
-/// What the machine has: the inputs of host name and resolver files.
+/// The current network state, from which the host name and resolver files are derived.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(crate) struct Observed {
-    /// Addresses with the interface they are on, static ones first.
+    /// Addresses with their interface indexes, static ones first.
     addresses: Vec<(u32, IpNet)>,
     nameservers: Vec<IpAddr>,
     hostname: Option<String>,
 }
 
-/// The network while it is up. Dropping it stops the DHCP clients and leaves addresses as they are.
+/// The running network. Dropping it stops the DHCP clients but keeps the addresses.
 #[derive(Debug)]
 pub(crate) struct Network {
     wanted: Wanted,
@@ -65,8 +65,8 @@ impl Drop for Network {
 }
 
 impl Network {
-    /// Sets up what can be set up at once and starts DHCP where it is wanted. `machine_id` names a machine that nobody
-    /// else names.
+    /// Applies the static configuration and starts the DHCP clients. The fallback host name is derived from
+    /// `machine_id`.
     pub(crate) async fn bring_up(paths: &Paths, wanted: Wanted, machine_id: &str) -> Result<Self, netlink::Error> {
         let fallback_name = format!("corten-{}", machine_id.get(..8).unwrap_or("node"));
         let handle = netlink::Handle::new()?;
@@ -87,7 +87,7 @@ impl Network {
         Ok(Self { wanted, fallback_name, observed, handle, task })
     }
 
-    /// Takes the addresses away again, for another configuration to start from nothing.
+    /// Removes the addresses, so that another configuration starts from a clean state.
     pub(crate) async fn take_down(self) {
         self.task.abort();
         let addresses = self.observed.borrow().addresses.clone();
@@ -98,7 +98,7 @@ impl Network {
         }
     }
 
-    /// Waits until the machine has an address, and says what it is called.
+    /// Waits for an address, then returns the machine's name and addresses.
     pub(crate) async fn settled(&mut self) -> Node {
         loop {
             if let Some(node) = node(&self.wanted, &self.observed.borrow_and_update(), &self.fallback_name) {
@@ -106,7 +106,7 @@ impl Network {
             }
             match tokio::time::timeout(Duration::from_secs(30), self.observed.changed()).await {
                 Ok(Ok(())) => {}
-                // The following task never ends by itself; if it did, waiting for ever shows in the boot report.
+                // The background task never exits. If it did, the boot report would show the missing stage.
                 Ok(Err(_)) => std::future::pending().await,
                 Err(_) => tracing::warn!(
                     "the machine still has no address: no interface has a static one and no DHCP server has answered"
@@ -116,7 +116,7 @@ impl Network {
     }
 }
 
-/// The machine's name and addresses; none while it has no address. Pure.
+/// Selects the machine's name and addresses; `None` while it has no address. Pure.
 fn node(wanted: &Wanted, observed: &Observed, fallback_name: &str) -> Option<Node> {
     let addresses: Vec<IpAddr> = observed.addresses.iter().map(|(_, net)| net.addr()).collect();
     let ip = wanted
@@ -134,7 +134,7 @@ fn hostname(wanted: &Wanted, observed: &Observed, fallback_name: &str) -> String
     wanted.hostname.clone().or_else(|| observed.hostname.clone()).unwrap_or_else(|| fallback_name.to_owned())
 }
 
-/// Follows DHCP and keeps the files current.
+/// The task that applies DHCP leases and keeps the host name and resolver files up to date.
 struct Follow {
     paths: Paths,
     wanted: Wanted,
@@ -152,7 +152,7 @@ impl Follow {
             }
             self.publish();
         }
-        // No client: the addresses are static. The handle lives on with this task.
+        // No DHCP client is running. Keep the task, and with it the netlink handle, alive.
         std::future::pending::<()>().await;
     }
 

@@ -1,11 +1,11 @@
-//! Removes what the container runtime leaves behind.
+//! Garbage collection of resources that the container runtime leaks.
 //!
-//! One that was killed leaves leases of the calls it was in, which hold their snapshots for a day (and then until
-//! something else makes it look), and network namespaces of pods that it had not written down yet: looked at whenever
-//! the runtime has begun to listen. Shims that it does not know any more, and sockets of shims that have ended, are
-//! also left while it runs: looked at when containers have come or gone.
+//! A killed runtime leaks the leases of in-flight calls, which pin their snapshots for at least a day, and the network
+//! namespaces of pods that it had not recorded yet. These are collected whenever a new runtime starts listening. A
+//! running one can also leak shims without a bundle and sockets without a shim, which are collected after containers
+//! are created or deleted.
 //!
-//! `plan.rs` decides (pure).
+//! The decisions are in `plan.rs` (pure).
 
 mod plan;
 
@@ -28,23 +28,23 @@ use crate::machine::Machine;
 use crate::wake::{self, Wake};
 use plan::{Lease, Process};
 
-/// Where the runtime keeps a folder per task.
+/// The runtime's bundle directories, one per task.
 const BUNDLES: &str = "/run/containerd/io.containerd.runtime.v2.task";
-/// Where each shim has its socket.
+/// Directory of the shims' sockets.
 const SOCKETS: &str = "/run/containerd/s";
-/// The sockets that processes have, with the paths that they were bound to (proc(5)).
+/// Open Unix sockets and their paths (proc(5)).
 const BOUND: &str = "/proc/self/net/unix";
-/// Where the runtime mounts the network namespaces of pods, each on a file of its own.
+/// Directory in which the runtime bind-mounts pod network namespaces.
 const NAMESPACES: &str = "/run/netns";
-/// A shim that was being started when the runtime was killed may come after the next runtime has looked. By then the
-/// kubelet has also ended the pods whose processes died with it.
+/// Delay of the second pass after a runtime start. A shim that was starting when the runtime was killed may appear
+/// late. By then the kubelet has also stopped the pods whose processes died with the runtime.
 const AGAIN: Duration = Duration::from_mins(1);
-/// How long after containers have come or gone their remains are looked at: time enough for shims to end by themselves.
+/// Delay after a container change, which lets shims exit on their own.
 const SETTLED: Duration = Duration::from_secs(20);
-/// A socket is a file for a moment before it is known as one.
+/// Minimum age of a socket file: it exists briefly before it is listed in [`BOUND`].
 const BINDING: Duration = Duration::from_secs(1);
 
-/// Clears up after each start of the runtime and after its containers, for ever.
+/// Collects garbage after each runtime start and after container changes.
 pub(crate) async fn run(machine: Arc<Machine>) {
     let (socket, bundles) = (machine.paths.containerd(), machine.paths.at(BUNDLES).join(cri_api::NAMESPACE));
     let starts = async {
@@ -66,7 +66,7 @@ async fn follow_tasks(machine: &Machine, bundles: &Path) -> std::io::Result<()> 
         let news = Wake::on(bundles)?;
         while bundles.exists() {
             news.wait().await?;
-            // What happens meanwhile wakes us once more.
+            // Changes during the sleep trigger another pass.
             tokio::time::sleep(SETTLED).await;
             lost_shims(machine);
             dead_sockets(machine);
@@ -86,7 +86,7 @@ async fn follow(machine: &Machine, socket: &Path) -> std::io::Result<()> {
             let started = started.unwrap_or_default();
             clear(machine, socket, started).await;
             let other = async { while listening_since(socket) == seen && news.wait().await.is_ok() {} };
-            // A start meanwhile is seen at the next turn, and looked at from the beginning.
+            // If the runtime restarts in the meantime, the next iteration starts over.
             if tokio::time::timeout(AGAIN, other).await.is_err() {
                 lost_shims(machine);
                 lost_namespaces(machine, started, Some(&inhabited()));
@@ -97,10 +97,10 @@ async fn follow(machine: &Machine, socket: &Path) -> std::io::Result<()> {
     }
 }
 
-/// Seconds since 1970 and the nanoseconds beyond, as files have them.
+/// A file timestamp: Unix seconds and nanoseconds.
 type Moment = (i64, i64);
 
-/// When the runtime made its socket.
+/// Returns the time at which the runtime created its socket.
 fn listening_since(socket: &Path) -> Option<Moment> {
     let found = std::fs::metadata(socket).ok()?;
     Some((found.mtime(), found.mtime_nsec()))
@@ -108,7 +108,7 @@ fn listening_since(socket: &Path) -> Option<Moment> {
 
 async fn clear(machine: &Machine, socket: &Path, started: Moment) {
     lost_namespaces(machine, started, None);
-    // It listens before it has loaded everything, and there is no event for that.
+    // The runtime listens before it is ready and sends no readiness event.
     let mut backoff = Backoff::new(Duration::from_millis(50), Duration::from_secs(2));
     for _ in 0..60 {
         match dead_leases(&mut LeasesClient::new(cri_api::connect_unix(socket)), started.0).await {
@@ -121,7 +121,7 @@ async fn clear(machine: &Machine, socket: &Path, started: Moment) {
     dead_sockets(machine);
 }
 
-/// Deletes what calls of earlier runtimes hold; the last deletion makes the runtime collect at once.
+/// Deletes the leases of previous runtimes. The last deletion is synchronous, which triggers containerd's GC.
 async fn dead_leases(runtime: &mut LeasesClient<Channel>, started: i64) -> Result<(), Status> {
     let listed = runtime.list(in_namespace(ListRequest::default())).await?.into_inner().leases;
     let leases: Vec<Lease> = listed
@@ -149,19 +149,18 @@ fn lost_namespaces(machine: &Machine, started: Moment, inhabited: Option<&BTreeS
     }
 }
 
-/// Removes what earlier runtimes made: files that no namespace is mounted on, and if it is known which ones processes
-/// are in (by inode), the others with their files.
+/// Removes namespace files that predate the runtime's start: those with nothing mounted and, if the inodes in use are
+/// given, also unused namespaces.
 fn remove_namespaces(folder: &Path, started: Moment, inhabited: Option<&BTreeSet<u64>>) -> std::io::Result<()> {
     let own = std::fs::metadata(folder)?.dev();
     for entry in std::fs::read_dir(folder)? {
         let path = entry?.path();
-        // The runtime may be faster.
+        // The runtime may have removed it already.
         let Ok(file) = std::fs::metadata(&path) else { continue };
         if (file.mtime(), file.mtime_nsec()) >= started {
             continue;
         }
-        // What is mounted on a file is of another device. Were it mounted this very moment, the file could not be
-        // removed.
+        // A mounted namespace has another device number. If a mount races with this check, the removal fails.
         let removed = if file.dev() == own {
             std::fs::remove_file(&path).map_err(|e| e.to_string())
         } else if inhabited.is_some_and(|inhabited| !inhabited.contains(&file.ino())) {
@@ -177,7 +176,7 @@ fn remove_namespaces(folder: &Path, started: Moment, inhabited: Option<&BTreeSet
     Ok(())
 }
 
-/// The network namespaces that processes are in, by inode.
+/// Returns the inodes of the network namespaces that contain a process.
 fn inhabited() -> BTreeSet<u64> {
     let entries = std::fs::read_dir("/proc").into_iter().flatten().flatten();
     entries.filter_map(|entry| Some(std::fs::metadata(entry.path().join("ns/net")).ok()?.ino())).collect()
@@ -192,7 +191,7 @@ fn lost_shims(machine: &Machine) {
         Err(error) => return tracing::warn!("{}: {error}", folder.display()),
     };
     for shim in plan::lost_shims(&processes, cri_api::NAMESPACE, &bundles) {
-        // Opened first and then looked at again: it is this process that gets the signal, or none.
+        // Recheck after opening the pidfd, so that a reused PID is never signalled.
         let Ok(handle) = PidFd::open(shim.pid) else { continue };
         if process(shim.pid).is_none_or(|now| now.arguments != shim.arguments || now.has_children) {
             continue;
@@ -208,7 +207,7 @@ fn lost_shims(machine: &Machine) {
     }
 }
 
-/// Removes the sockets that no process has.
+/// Removes socket files that no process has open.
 fn dead_sockets(machine: &Machine) {
     let folder = machine.paths.at(SOCKETS);
     let old = |entry: &std::fs::DirEntry| {
@@ -234,7 +233,7 @@ fn processes() -> Vec<Process> {
     entries.filter_map(|entry| process(entry.file_name().to_str()?.parse().ok()?)).collect()
 }
 
-/// A process may end while we look: then there is none.
+/// Reads a process from /proc; `None` if it has exited.
 fn process(pid: i32) -> Option<Process> {
     let read = |file: &str| std::fs::read_to_string(format!("/proc/{pid}/{file}")).ok();
     let name = read("comm")?.trim().to_owned();
@@ -282,7 +281,7 @@ mod tests {
     fn a_process_is_seen_with_its_arguments_and_children() {
         let mut child = std::process::Command::new("/bin/sleep").arg("1000").spawn().unwrap();
         let own = super::process(std::process::id().cast_signed()).unwrap();
-        // Its arguments are there a moment after spawn() has returned.
+        // The command line appears shortly after spawn() returns.
         let deadline = std::time::Instant::now() + Duration::from_secs(10);
         let other = loop {
             let other = super::process(child.id().cast_signed()).unwrap();

@@ -1,22 +1,21 @@
-//! What of all that is there nobody owns any more. Pure.
+//! Identifies orphaned leases, shims and sockets. Pure.
 
 use std::collections::BTreeSet;
 
-/// The label of a lease that ends by itself: containerd gives one to each of its own calls, and so does an import.
+/// Label of expiring leases, which containerd's own calls and image imports use.
 const EXPIRES: &str = "containerd.io/gc.expire";
-/// The name of a shim's process, as proc(5) cuts it.
+/// A shim's process name, truncated as in /proc/PID/comm.
 const SHIM: &str = "containerd-shim";
 
 /// A lease as the runtime lists it.
 #[derive(Debug, Clone, Default)]
 pub(super) struct Lease {
     pub(super) id: String,
-    /// Seconds since 1970.
+    /// Unix time in seconds.
     pub(super) created: i64,
     pub(super) labels: Vec<String>,
 }
 
-/// A process of the machine.
 #[derive(Debug, Clone, Default)]
 pub(super) struct Process {
     pub(super) pid: i32,
@@ -25,14 +24,14 @@ pub(super) struct Process {
     pub(super) has_children: bool,
 }
 
-/// Leases of calls that ended with an earlier runtime. A lease without an end is somebody's who will give it back.
+/// Selects expiring leases that predate the runtime. A lease without expiry has an owner that will release it.
 pub(super) fn dead_leases(leases: &[Lease], runtime_started: i64) -> Vec<&str> {
     let dead = |lease: &&Lease| lease.created < runtime_started && lease.labels.iter().any(|label| label == EXPIRES);
     leases.iter().filter(dead).map(|lease| lease.id.as_str()).collect()
 }
 
-/// Shims of this namespace that the runtime has no bundle for and that hold no process. A bundle is made before its
-/// shim is started and removed after it was told to end, so the processes have to be listed before the bundles.
+/// Selects the shims of `namespace` that have neither a bundle nor children. A bundle is created before its shim starts
+/// and removed after it is told to exit, so callers must list processes before bundles.
 pub(super) fn lost_shims<'a>(
     processes: &'a [Process],
     namespace: &str,
@@ -47,8 +46,8 @@ pub(super) fn lost_shims<'a>(
     processes.iter().filter(lost).collect()
 }
 
-/// Files of sockets that no process has, by the kernel's list of those that processes have: the path is the last of
-/// eight fields. The files have to be listed first.
+/// Selects the socket files missing from `bound`, the text of /proc/net/unix, whose eighth field is the path. Callers
+/// must list the files first.
 pub(super) fn dead_sockets<'a>(files: &'a [String], bound: &str) -> Vec<&'a str> {
     let paths = bound.lines().filter_map(|line| line.split_whitespace().nth(7));
     let names: BTreeSet<&str> = paths.filter_map(|path| path.rsplit('/').next()).collect();

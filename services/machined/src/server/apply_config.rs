@@ -1,4 +1,4 @@
-//! ApplyConfig: check, store, and in maintenance mode go on with it.
+//! ApplyConfig: validates and stores a configuration. In maintenance mode it takes effect immediately.
 
 use machine_api::v1::{ApplyConfigRequest, ApplyConfigResponse};
 use tonic::Status;
@@ -15,7 +15,7 @@ pub(super) async fn call(api: &Api, request: ApplyConfigRequest) -> Result<Apply
     let message = match &api.state {
         State::Maintenance { apply, .. } => {
             config::keep_applied(paths, &text).map_err(|e| Status::internal(format!("not kept: {e}")))?;
-            // Full means that somebody else's came first, and it is being taken up.
+            // The channel is full if a concurrent request won the race.
             apply.try_send(checked).map_err(|_| Status::aborted("another configuration is being applied"))?;
             "stored; the machine goes on with it now".to_owned()
         }

@@ -1,4 +1,4 @@
-//! BootReport: PID 1's stages and ours, in the order of time.
+//! BootReport: the stages of PID 1 and machined in chronological order.
 
 use init_api::{Reply, Request};
 use machine_api::v1::{BootReportResponse, Stage};

@@ -1,4 +1,4 @@
-//! A TLS connection that tells the calls on it who the peer is.
+//! A TLS connection that exposes the peer's identity to RPC handlers.
 
 use std::io;
 use std::net::SocketAddr;
@@ -9,11 +9,10 @@ use pki::PeerIdentity;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tonic::transport::server::Connected;
 
-/// Who is at the other end.
 #[derive(Debug, Clone)]
 pub(super) struct Peer {
     pub(super) address: SocketAddr,
-    /// From its certificate, which TLS has verified; none if it sent none.
+    /// The subject of the verified client certificate, if one was presented.
     pub(super) identity: Option<PeerIdentity>,
 }
 

@@ -1,4 +1,4 @@
-//! ImageImport: the archive is first written to the disk, since its table of contents is only known at its end.
+//! ImageImport: spools the archive to disk first, because importing needs random access.
 
 use std::path::PathBuf;
 
@@ -9,7 +9,7 @@ use tonic::{Status, Streaming};
 use crate::images;
 use crate::machine::Machine;
 
-/// Removes the file however the call ends.
+/// A file that is removed on drop.
 struct Temporary(PathBuf);
 
 impl Drop for Temporary {

@@ -37,7 +37,7 @@ fn stream(mut pieces: mpsc::Receiver<std::io::Result<Vec<u8>>>) -> DataStream {
         loop {
             let piece = tokio::select! {
                 piece = pieces.recv() => piece,
-                // Nobody reads any more; dropping the receiver tells the reader of the log.
+                // The client is gone. Dropping the receiver stops the log reader.
                 () = sender.closed() => return,
             };
             let Some(piece) = piece else { return };

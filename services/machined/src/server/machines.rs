@@ -1,4 +1,4 @@
-//! Machines: who belongs to the cluster, as its Nodes say.
+//! Machines: lists the cluster's machines from its Nodes.
 
 use std::time::Duration;
 
@@ -10,7 +10,7 @@ use tonic::Status;
 use super::{Running, api_client, api_status};
 use crate::machine::Machine;
 
-/// An API server that takes longer is as good as none for somebody who waits at a terminal.
+/// Kept short, because a user is waiting at a terminal.
 const LIMIT: Duration = Duration::from_secs(5);
 
 pub(super) async fn call(machine: &Machine, running: &Running) -> Result<MachinesResponse, Status> {
@@ -21,7 +21,7 @@ pub(super) async fn call(machine: &Machine, running: &Running) -> Result<Machine
     Ok(MachinesResponse { machines: machines(&nodes.items, &running.node.hostname) })
 }
 
-/// Those of the Nodes that have an address; `own` is this machine's name.
+/// Converts the Nodes that have an address. `own` is this machine's name.
 fn machines(nodes: &[Value], own: &str) -> Vec<ClusterMachine> {
     let machine = |node: &Value| {
         let name = node["metadata"]["name"].as_str()?;

@@ -1,4 +1,4 @@
-//! The machine API: one file per call, each with a function `call`. This file says who may call and binds them together.
+//! The machine API server. This file authorizes RPCs and dispatches them to one module each.
 
 mod apply_config;
 mod boot_report;
@@ -33,14 +33,13 @@ use crate::credentials::Node;
 use crate::machine::Machine;
 use connection::{Connection, Peer};
 
-/// The service.
 pub(crate) struct Api {
     machine: Arc<Machine>,
     state: State,
 }
 
 enum State {
-    /// Waiting for a configuration; anybody may send one.
+    /// Waiting for a configuration, which needs no authentication.
     Maintenance {
         why: ConfigError,
         apply: mpsc::Sender<Config>,
@@ -48,14 +47,13 @@ enum State {
     Running(Box<Running>),
 }
 
-/// What a configured machine is.
 pub(crate) struct Running {
     pub(crate) config: Config,
     pub(crate) node: Node,
 }
 
 impl Api {
-    /// For a machine without a configuration; applied ones come out of the receiver.
+    /// Creates the API for maintenance mode, and a receiver for the applied configuration.
     pub(crate) fn maintenance(machine: Arc<Machine>, why: ConfigError) -> (Self, mpsc::Receiver<Config>) {
         let (apply, applied) = mpsc::channel(1);
         (Self { machine, state: State::Maintenance { why, apply } }, applied)
@@ -65,7 +63,7 @@ impl Api {
         Self { machine, state: State::Running(Box::new(running)) }
     }
 
-    /// The configured machine, whoever calls.
+    /// Requires that the machine is configured. Does not authenticate the caller.
     fn configured(&self) -> Result<&Running, Status> {
         match &self.state {
             State::Running(running) => Ok(running),
@@ -75,7 +73,7 @@ impl Api {
         }
     }
 
-    /// The configured machine, for an administrator.
+    /// Requires that the machine is configured and the caller is an administrator.
     fn admin<T>(&self, request: &Request<T>) -> Result<&Running, Status> {
         let running = self.configured()?;
         let identity = request.extensions().get::<Peer>().and_then(|p| p.identity.as_ref());
@@ -89,7 +87,6 @@ impl Api {
     }
 }
 
-/// Serves until `shutdown`.
 pub(crate) async fn serve(listener: TcpListener, tls: Arc<rustls::ServerConfig>, api: Api, shutdown: Shutdown) {
     let (sender, receiver) = mpsc::channel(16);
     let accepting = daemon::accept::tls(listener, tls, shutdown.clone(), move |stream, peer| {
@@ -288,7 +285,7 @@ impl MachineService for Api {
     }
 }
 
-/// A client of the API server, for what concerns the whole cluster.
+/// Creates a Kubernetes client with machined's identity. Fails on workers.
 fn api_client(machine: &Machine, running: &Running) -> Result<client::Client, Status> {
     if matches!(running.config.role, Role::Worker) {
         return Err(Status::failed_precondition("a worker knows nothing of the cluster: ask a control-plane machine"));
@@ -300,7 +297,7 @@ fn api_status(error: client::Error) -> Status {
     Status::unavailable(format!("the API server: {}", daemon::chain(&error)))
 }
 
-/// PID 1's refusals are the caller's mistakes, the rest is ours.
+/// Maps a rejection by PID 1 to a client error, and anything else to Unavailable.
 fn init_status(error: init_api::Error) -> Status {
     match error {
         init_api::Error::Refused(why) => Status::failed_precondition(why),

@@ -1,4 +1,4 @@
-//! Reboot, Shutdown and Reset: PID 1 accepts and does it in order, which ends this daemon too.
+//! Reboot, Shutdown and Reset: forwarded to PID 1, which also stops machined.
 
 use init_api::Request;
 use tonic::Status;

@@ -1,4 +1,4 @@
-//! Processes: what runs, with its resident memory. Kernel threads have none and are left out.
+//! Processes: lists user processes with their resident memory.
 
 use machine_api::v1::{Process, ProcessesResponse};
 
@@ -13,7 +13,7 @@ pub(super) fn call() -> ProcessesResponse {
     ProcessesResponse { processes }
 }
 
-/// A process may end while we look: then it is not listed.
+/// Reads a process from /proc; `None` for kernel threads and processes that have exited.
 fn process(pid: i32) -> Option<Process> {
     let memory = linux::memory::resident(pid).ok().filter(|memory| memory.rss > 0)?;
     let read = |file: &str| std::fs::read_to_string(format!("/proc/{pid}/{file}")).ok();

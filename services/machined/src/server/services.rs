@@ -11,7 +11,7 @@ use tonic::{Response, Status};
 use super::init_status;
 use crate::machine::Machine;
 
-/// How long a service may take to end; init kills it before that.
+/// Time to wait for a service to exit. init sends SIGKILL sooner.
 const STOP_LIMIT: Duration = Duration::from_secs(60);
 
 pub(super) async fn list(machine: &Machine) -> Result<ServiceListResponse, Status> {
@@ -26,14 +26,14 @@ pub(super) async fn change(machine: &Machine, request: Request) -> Result<Respon
     Ok(Response::new(ServiceResponse {}))
 }
 
-/// Stops a service and waits until its process has ended.
+/// Stops a service and waits for its process to exit.
 ///
 /// # Errors
-/// init refuses, or the service does not end in time; then it is started again.
+/// Fails if init rejects the request, or on timeout, in which case the service is started again.
 pub(super) async fn stop(machine: &Machine, name: &str) -> Result<(), Status> {
     machine.init.call(Request::ServiceStop(name.to_owned())).await.map_err(init_status)?;
     let Some(pid) = process(machine, name).await? else { return Ok(()) };
-    // A number without a process means that it has ended, and so does one that is another process's by now.
+    // The service has exited if its PID is gone or has been reused.
     let Ok(running) = PidFd::open(pid) else { return Ok(()) };
     if process(machine, name).await? != Some(pid) {
         return Ok(());
@@ -51,7 +51,7 @@ async fn process(machine: &Machine, name: &str) -> Result<Option<i32>, Status> {
     Ok(process_of(&machine.init.call(Request::ServiceList).await.map_err(init_status)?, name))
 }
 
-/// The process that a service still has.
+/// Returns the PID of a running or stopping service.
 fn process_of(reply: &Reply, name: &str) -> Option<i32> {
     let Reply::Services(services) = reply else { return None };
     match services.iter().find(|service| service.name == name)?.state {

@@ -1,5 +1,4 @@
-//! StoreMembers, StoreStatus, StoreSnapshot, StoreRestore, StoreDefragment, StoreAlarms, StoreMoveLeader: asked of this
-//! machine's store as any client would, with the API server's certificate.
+//! The Store* RPCs, forwarded to the local store member with the API server's client certificate.
 
 use std::path::Path;
 use std::process::Stdio;
@@ -29,14 +28,14 @@ const PKI: &str = "/etc/kubernetes/pki";
 const ADDRESS: (&str, u16) = ("127.0.0.1", 2379);
 const DATA: &str = "/var/lib/store";
 const SERVICE: &str = "store";
-/// Revisions of the restored store begin this far above: no client of the old one has seen any of them.
+/// Moves the restored revision past any that clients of the old store have seen.
 const BUMP: &str = "--bump-revision=1000000000";
 
 fn unavailable(error: impl std::fmt::Display) -> Status {
     Status::unavailable(format!("the store: {error}"))
 }
 
-/// A connection to this machine's member.
+/// Connects to the local store member.
 async fn connect(machine: &Machine, running: &Running) -> Result<Channel, Status> {
     if !matches!(running.config.role, Role::ControlPlane(_)) {
         return Err(Status::failed_precondition("a worker has no store: ask a control-plane machine"));
@@ -53,7 +52,7 @@ async fn connect(machine: &Machine, running: &Running) -> Result<Channel, Status
             Ok::<_, std::io::Error>(TokioIo::new(connector.connect(name, tcp).await?))
         }
     });
-    // The connector decides where to go.
+    // The connector ignores this URL.
     Endpoint::from_static("http://store")
         .connect_with_connector(service)
         .await
@@ -119,7 +118,7 @@ pub(super) async fn defragment(machine: &Machine, running: &Running) -> Result<S
 
 pub(super) async fn alarms(machine: &Machine, running: &Running, clear: bool) -> Result<StoreAlarmsResponse, Status> {
     let mut client = MaintenanceClient::new(connect(machine, running).await?);
-    // No member and no kind mean all.
+    // Leaving member and alarm type unset selects all alarms.
     let action = if clear { AlarmAction::Deactivate } else { AlarmAction::Get };
     let answer = client.alarm(pb::AlarmRequest { action: action.into(), ..Default::default() }).await?.into_inner();
     let line = |a: &pb::AlarmMember| format!("{:x} {}", a.member_id, a.alarm().as_str_name());
@@ -136,7 +135,7 @@ pub(super) async fn move_leader(
     Ok(StoreMoveLeaderResponse {})
 }
 
-/// What of the store's own arguments a restoration needs: one member, this one.
+/// Extracts the store's flags that are needed to restore it as a single-member cluster.
 fn restore_arguments(store: &str) -> Vec<String> {
     const NEEDED: [&str; 2] = ["--name=", "--initial-advertise-peer-urls="];
     let needed = |line: &&str| NEEDED.iter().any(|flag| line.starts_with(flag));
@@ -151,7 +150,7 @@ pub(super) async fn restore(
     if !matches!(running.config.role, Role::ControlPlane(_)) {
         return Err(Status::failed_precondition("a worker has no store: ask a control-plane machine"));
     }
-    // Beside the data: renaming works only within one file system.
+    // Next to the data directory, because rename cannot cross file systems.
     let data = machine.paths.at(DATA);
     let (file, fresh) = (data.with_extension("snapshot"), data.with_extension("restored"));
     let failed = |path: &Path, e: std::io::Error| Status::internal(format!("{}: {e}", path.display()));
@@ -165,27 +164,27 @@ pub(super) async fn restore(
     let _ = tokio::fs::remove_file(&file).await;
     restored?;
 
-    // A store that still runs would work on the new folder by the old one's name.
+    // Stop the store first, or it would write into the restored directory.
     services::stop(machine, SERVICE).await?;
     let old = data.with_extension(format!("before-{}", jiff::Timestamp::now().as_second()));
     let exchanged = exchange(&fresh, &data).map_err(|e| failed(&data, e));
-    // Started again in any case: with the new data, or with the old where the exchange failed.
+    // Always restart it, with the old data if the exchange failed.
     machine.init.call(InitRequest::ServiceStart(SERVICE.to_owned())).await.map_err(init_status)?;
     exchanged?;
     tokio::fs::rename(&fresh, &old).await.map_err(|e| failed(&old, e))?;
     Ok(StoreRestoreResponse { message: format!("restored; the data before is kept in {}", old.display()) })
 }
 
-/// Two neighbouring folders change their places at once, for good: a store that found none would begin an empty cluster, and
-/// one that a power cut put back would deny what was said to be restored.
+/// Swaps two sibling directories atomically and durably. With a missing directory the store would bootstrap an empty
+/// cluster, and without the sync a power loss could undo an acknowledged restore.
 fn exchange(one: &Path, other: &Path) -> std::io::Result<()> {
     renameat2(AT_FDCWD, one, AT_FDCWD, other, RenameFlags::RENAME_EXCHANGE)?;
     other.parent().map_or(Ok(()), |folder| std::fs::File::open(folder)?.sync_all())
 }
 
-/// Lets the store's own program verify the snapshot and make a data directory of it, while the store still runs.
+/// Runs `store snapshot restore` to verify the snapshot and build a data directory, while the store keeps running.
 async fn run_restore(machine: &Machine, file: &Path, fresh: &Path) -> Result<(), Status> {
-    // Left by a restoration that did not end.
+    // May be left over from an interrupted restore.
     let _ = tokio::fs::remove_dir_all(fresh).await;
     let arguments = machine.paths.at("/run/corten/args/store");
     let text = tokio::fs::read_to_string(&arguments)

@@ -1,4 +1,4 @@
-//! The server's TLS: with the machine authority once there is a configuration, self-signed before.
+//! TLS for the machine API: self-signed in maintenance mode, otherwise under the machine CA.
 
 use std::sync::Arc;
 
@@ -13,8 +13,8 @@ const ALPN: &[&[u8]] = &[b"h2"];
 const MAINTENANCE_CRT: &str = "/run/corten/pki/maintenance.crt";
 const MAINTENANCE_KEY: &str = "/run/corten/pki/maintenance.key";
 
-/// A client's certificate is optional for the handshake, since a joining machine has none yet; a wrong one ends it. Who
-/// may call what is decided per call.
+/// Client certificates are optional, since a joining machine has none yet, but an invalid one fails the handshake. Each
+/// RPC is authorized separately.
 pub(crate) fn configured(paths: &Paths) -> Result<Arc<rustls::ServerConfig>, daemon::Failure> {
     Ok(server_config(
         &paths.at(MACHINE_CRT),
@@ -25,7 +25,7 @@ pub(crate) fn configured(paths: &Paths) -> Result<Arc<rustls::ServerConfig>, dae
     )?)
 }
 
-/// Encrypted, but the client cannot know with whom it speaks.
+/// Uses a self-signed certificate, which clients cannot verify.
 pub(crate) fn maintenance(paths: &Paths) -> Result<Arc<rustls::ServerConfig>, daemon::Failure> {
     let request = IssueRequest {
         common_name: "corten maintenance".to_owned(),

@@ -1,4 +1,4 @@
-//! TokenCreate, TokenList, TokenDelete: the tokens by which machines join, for administrators.
+//! TokenCreate, TokenList, TokenDelete: bootstrap token management.
 
 use std::time::Duration;
 

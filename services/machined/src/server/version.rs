@@ -1,11 +1,11 @@
-//! Version: what runs here. Anybody may ask; nothing in it is secret.
+//! Version: needs no authentication, since the response holds no secrets.
 
 use machine_api::v1::{Mode, VersionResponse};
 use machine_config::Role;
 
 use super::{Api, State};
 
-/// The Kubernetes level this system implements.
+/// The Kubernetes version that this system implements.
 const KUBERNETES: &str = "v1.35.0";
 
 pub(super) fn call(api: &Api) -> VersionResponse {

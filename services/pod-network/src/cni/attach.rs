@@ -1,4 +1,4 @@
-//! Attaching a pod's network namespace to the node, and taking it off again.
+//! Attaches a pod's network namespace to the node and detaches it.
 
 use std::fs::File;
 use std::hash::{DefaultHasher, Hash, Hasher};
@@ -18,7 +18,7 @@ use super::ipam::Addresses;
 use super::{Error, code, host_ports};
 use crate::{GATEWAY, INTERFACE_PREFIX};
 
-/// Addresses in use on this node.
+/// State directory of the IP allocator.
 const ADDRESSES: &str = "/run/cni/corten";
 const DEFAULT_MTU: u32 = 1500;
 
@@ -26,12 +26,12 @@ fn network(error: impl ToString) -> Error {
     Error::new(code::NETWORK, error)
 }
 
-/// The owner of an address and the seed of the interface's name.
+/// Returns the attachment's key, which owns its address and determines the host interface name.
 fn owner(request: &Request) -> String {
     format!("{} {}", request.container, request.interface)
 }
 
-/// The node-side interface's name: at most 15 bytes (IFNAMSIZ), the same for every call about one attachment.
+/// Derives a stable name for the host side of the veth pair, of at most 15 bytes (IFNAMSIZ).
 fn host_interface(owner: &str) -> String {
     let mut hasher = DefaultHasher::new();
     owner.hash(&mut hasher);
@@ -52,7 +52,7 @@ pub async fn add(request: &Request) -> Result<Value, Error> {
     let take = || addresses.take(subnet, &owner).map_err(|e| Error::new(code::IO, e));
     let mut free = take()?;
     if free.is_none() {
-        // Whatever else goes wrong says nothing of the owner.
+        // Only ENODEV proves that the owner is gone.
         let lives = |owner: &str| if_nametoindex(host_interface(owner).as_str()) != Err(Errno::ENODEV);
         addresses.reclaim(lives).map_err(|e| Error::new(code::IO, e))?;
         free = take()?;
@@ -65,7 +65,7 @@ pub async fn add(request: &Request) -> Result<Value, Error> {
     };
     let attached = attached.await;
     if attached.is_err() {
-        // The runtime calls DEL as well, but not after every failure; an address must not leak.
+        // The runtime does not call DEL after every failure, so release the address here.
         let _ = release(&addresses, &owner, &request.network).await;
     }
     let (host, pod) = attached?;
@@ -81,7 +81,7 @@ pub async fn add(request: &Request) -> Result<Value, Error> {
     }))
 }
 
-/// Makes the pair, moves one end into the pod and routes both ways.
+/// Creates the veth pair, moves one end into the pod, and adds routes in both directions.
 async fn connect(request: &Request, host_name: &str, address: Ipv4Addr) -> Result<(Link, Link), Error> {
     let namespace = File::open(&request.namespace)
         .map_err(|e| Error::new(code::INVALID_ENVIRONMENT, format!("{}: {e}", request.namespace.display())))?;
@@ -141,7 +141,7 @@ fn pod_route(pod: Ipv4Addr, host: &Link, node_address: Option<Ipv4Addr>) -> Rout
 /// The kernel refused a route, or the addresses in use cannot be read.
 pub async fn restore_routes(node: &Handle, node_address: Option<Ipv4Addr>) -> io::Result<()> {
     for (pod, owner) in Addresses::open(Path::new(ADDRESSES))?.all()? {
-        // A pod that is starting or ending may have an address but no interface.
+        // A pod that is starting or terminating may have an address but no interface.
         if let Some(host) = node.link_by_name(&host_interface(&owner)).await.map_err(io::Error::other)?.filter(|l| l.up)
         {
             node.replace_route(&pod_route(pod, &host, node_address)).await.map_err(io::Error::other)?;
@@ -194,7 +194,7 @@ pub async fn delete(request: &Request) -> Result<(), Error> {
     release(&addresses, &owner, &request.network).await
 }
 
-/// Gives back addresses, after the ports that lead to them: another pod may have them at once.
+/// Releases the owner's addresses. Removes their host ports first, since another pod may reuse an address immediately.
 async fn release(addresses: &Addresses, owner: &str, config: &Network) -> Result<(), Error> {
     for address in addresses.of(owner).map_err(|e| Error::new(code::IO, e))? {
         host_ports::unset(address, config).await.map_err(network)?;
@@ -228,7 +228,8 @@ pub async fn loopback(request: &Request) -> Result<Value, Error> {
     }))
 }
 
-/// Runs a task on a thread of its own inside the network namespace: sockets belong to the namespace they were made in.
+/// Runs a future on a dedicated thread in the network namespace, because sockets belong to the namespace they are
+/// created in.
 async fn in_namespace<T, F, M>(path: PathBuf, make: M) -> Result<T, Error>
 where
     T: Send + 'static,

@@ -1,4 +1,4 @@
-//! What the runtime asks of the plugin: environment variables and the network configuration on standard input.
+//! Parses a CNI request from environment variables and the network configuration on standard input.
 
 use std::net::Ipv4Addr;
 use std::path::PathBuf;
@@ -9,9 +9,9 @@ use serde::{Deserialize, Serialize};
 
 use super::{Error, code};
 
-/// The version of results.
+/// The CNI version of results.
 pub const VERSION: &str = "1.0.0";
-/// Versions of configurations that are understood.
+/// Supported CNI versions of the configuration.
 pub const SUPPORTED: [&str; 4] = ["0.3.1", "0.4.0", "1.0.0", "1.1.0"];
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -29,26 +29,26 @@ pub enum Command {
 #[serde(rename_all = "camelCase", default)]
 pub struct Network {
     pub cni_version: String,
-    /// The node's pod addresses.
+    /// The node's pod CIDR.
     pub subnet: Option<Ipv4Net>,
-    /// The node's own address: the source of its connections to pods.
+    /// The source address for connections from the node to pods.
     pub node_address: Option<Ipv4Addr>,
-    /// All cluster IPs, of which some may be addresses of this node.
+    /// The service CIDR. Some of its addresses may be local to this node.
     pub service_range: Option<Ipv4Net>,
     pub mtu: Option<u32>,
-    /// What the runtime adds for one pod.
+    /// Per-pod settings injected by the runtime.
     pub runtime_config: RuntimeConfig,
 }
 
-/// The capabilities that the node process declares in the configuration.
+/// Arguments for the capabilities that the configuration declares.
 #[derive(Clone, Debug, Default, Deserialize, PartialEq, Eq)]
 #[serde(rename_all = "camelCase", default)]
 pub struct RuntimeConfig {
     pub port_mappings: Vec<PortMapping>,
 }
 
-/// A port of the node that leads to one of the pod's (CNI conventions, `portMappings`). containerd writes the names as
-/// Go's fields are called, which Go's decoder takes for the same.
+/// A host port (CNI conventions, `portMappings`). containerd writes the Go field names, which Go's case-insensitive
+/// decoder accepts; hence the aliases.
 #[derive(Clone, Debug, Deserialize, Serialize, PartialEq, Eq)]
 #[serde(rename_all = "camelCase")]
 pub struct PortMapping {
@@ -58,7 +58,7 @@ pub struct PortMapping {
     pub container_port: u16,
     #[serde(alias = "Protocol")]
     pub protocol: Protocol,
-    /// Only at this address; nothing or 0.0.0.0 for all of the node's.
+    /// Empty or 0.0.0.0 selects all of the node's addresses.
     #[serde(rename = "hostIP", alias = "HostIP", default)]
     pub host_ip: String,
 }

@@ -1,5 +1,5 @@
-//! Ports of the node that lead to pods (`hostPort`): a file for each pod that has some, and one nftables table made of
-//! all files.
+//! Implements `hostPort`. Each pod's mappings are stored in a file, and one nftables table is built from all files.
+//! After a change, stale UDP and SCTP conntrack entries are deleted.
 
 use std::collections::BTreeMap;
 use std::fs::{self, File};
@@ -13,18 +13,17 @@ use netlink::{Flow, Protocol};
 
 use super::config::{Network, PortMapping};
 
-/// Files with the mappings of pods, named by the pods' addresses.
+/// Holds one file of port mappings per pod, named after the pod IP.
 const FOLDER: &str = "/run/cni/corten-host-ports";
 
-/// Leads the ports that the runtime asks for, and no others, to the pod with this address, which the node reaches by
-/// `interface`.
+/// Replaces the host port mappings of a pod. `interface` is the host side of its veth pair.
 pub async fn set(pod: Ipv4Addr, interface: &str, network: &Network) -> io::Result<()> {
     let mappings = &network.runtime_config.port_mappings;
     if mappings.is_empty() {
-        // The address may have been that of a pod whose end nobody told.
+        // A previous pod with this address may never have received a DEL.
         return unset(pod, network).await;
     }
-    // So that the node's own programs come there from 127.0.0.1.
+    // Lets processes on the node reach the port through 127.0.0.1.
     let local = format!("net.ipv4.conf.{interface}.route_localnet");
     linux::sysctl::set(&local, "1").map_err(io::Error::other)?;
     let folder = Path::new(FOLDER);
@@ -32,13 +31,13 @@ pub async fn set(pod: Ipv4Addr, interface: &str, network: &Network) -> io::Resul
     fs::write(folder.join(pod.to_string()), serde_json::to_vec(mappings)?)?;
     apply(folder, network.service_range).await?;
     if mappings.iter().any(|mapping| mapping.protocol != Protocol::Tcp) {
-        // New clients come to the pod in any case, so this is no reason to refuse it.
+        // Best effort: new flows reach the pod regardless.
         let _ = redirect_flows(pod, mappings).await;
     }
     Ok(())
 }
 
-/// Leads no port to the pod any more.
+/// Removes all host port mappings of a pod.
 pub async fn unset(pod: Ipv4Addr, network: &Network) -> io::Result<()> {
     let folder = Path::new(FOLDER);
     match fs::remove_file(folder.join(pod.to_string())) {
@@ -46,22 +45,21 @@ pub async fn unset(pod: Ipv4Addr, network: &Network) -> io::Result<()> {
         removed => removed?,
     }
     apply(folder, network.service_range).await?;
-    // Clients that keep their port would go on talking to an address without a pod, or to the next pod that gets it.
-    // The pod has to go in any case.
+    // Existing flows would keep going to the old address, or to the next pod that gets it. Best effort: a failure must
+    // not block pod deletion.
     let is_translated = |flow: &Flow| *flow.reply_source.ip() == pod && *flow.destination.ip() != pod;
     let _ = netlink::delete_flows(is_translated).await;
     Ok(())
 }
 
-/// Lets clients that have talked to these ports of the node before begin anew: they were led to an earlier pod, or to
-/// none.
+/// Deletes conntrack entries for these host ports that point to a previous pod or to none.
 async fn redirect_flows(pod: Ipv4Addr, mappings: &[PortMapping]) -> Result<usize, netlink::Error> {
     let addresses = netlink::Handle::new()?.all_addresses().await?;
     let own: Vec<IpAddr> = addresses.iter().map(|address| address.addr()).collect();
     netlink::delete_flows(|flow| mappings.iter().any(|mapping| is_stale(flow, pod, mapping, &own))).await
 }
 
-/// Whether a flow came to a host port, at one of the node's `own` addresses, and goes elsewhere than to the pod.
+/// Returns true if a flow targets the host port on one of the node's `own` addresses but is not translated to the pod.
 fn is_stale(flow: &Flow, pod: Ipv4Addr, mapping: &PortMapping, own: &[IpAddr]) -> bool {
     let address = IpAddr::V4(*flow.destination.ip());
     let is_here = match mapping.host_ip.parse::<IpAddr>() {
@@ -73,7 +71,7 @@ fn is_stale(flow: &Flow, pod: Ipv4Addr, mapping: &PortMapping, own: &[IpAddr]) -
         && flow.reply_source != SocketAddrV4::new(pod, mapping.container_port)
 }
 
-/// Replaces the table. Plugins run side by side: the one that does it last has seen all files.
+/// Rebuilds the table. The lock serializes concurrent plugin runs, so the last one sees all files.
 async fn apply(folder: &Path, service_range: Option<Ipv4Net>) -> io::Result<()> {
     let lock = File::open(folder)?;
     lock.lock()?;
@@ -81,7 +79,7 @@ async fn apply(folder: &Path, service_range: Option<Ipv4Net>) -> io::Result<()> 
     for entry in fs::read_dir(folder)? {
         let entry = entry?;
         let Some(pod) = entry.file_name().to_str().and_then(|name| name.parse().ok()) else { continue };
-        // It may be gone by now. One that is cut off belongs to an attempt that failed.
+        // The file may be gone by now, or truncated by a failed attempt.
         let (Ok(file), Ok(text)) = (entry.metadata(), fs::read(entry.path())) else { continue };
         let Ok(mappings) = serde_json::from_slice(&text) else { continue };
         pods.push(Pod { since: file.modified()?, address: pod, mappings });
@@ -96,12 +94,11 @@ struct Pod {
     mappings: Vec<PortMapping>,
 }
 
-/// The whole table. Of pods that want the same port the youngest gets it: the others have ended and only wait for their
-/// removal.
+/// Renders the table. If several pods claim a port, the newest wins: the others have terminated and await removal.
 ///
-/// A host port without an address is one of all the node's own addresses but those of Services: the cluster's DNS
-/// server has one on every node. Services come first also where a load balancer's or an external address is the node's,
-/// so these chains stand behind kube-proxy's, whichever table was made last.
+/// A host port without a host IP applies to all local addresses except cluster IPs, since cluster DNS has one on every
+/// node. Services also take precedence when a load balancer IP or external IP is local, so these chains have a later
+/// priority than kube-proxy's.
 fn rules(pods: &[Pod], service_range: Option<Ipv4Net>) -> String {
     let mut leads = BTreeMap::new();
     for (pod, mapping) in pods.iter().flat_map(|pod| pod.mappings.iter().map(move |mapping| (pod, mapping))) {
@@ -116,7 +113,7 @@ fn rules(pods: &[Pod], service_range: Option<Ipv4Net>) -> String {
     let (mut chains, mut own, mut any) = (String::new(), Vec::new(), Vec::new());
     for (number, ((host, protocol, port), (pod, target))) in leads.into_iter().enumerate() {
         let protocol = protocol.name();
-        // A pod that reaches itself this way must not see its own address as the source.
+        // Hairpin traffic needs masquerading, or the pod would see its own address as the source.
         chains.push_str(&format!(
             "\tchain port-{number} {{\n\
              \t\tip saddr {pod} meta mark set meta mark | {HAIRPIN}\n\
@@ -161,7 +158,7 @@ fn rules(pods: &[Pod], service_range: Option<Ipv4Net>) -> String {
     )
 }
 
-/// The same bit as that of the CNI project's plugin `portmap`.
+/// The same mark bit as the CNI `portmap` plugin uses.
 const HAIRPIN: &str = "0x2000";
 
 #[cfg(test)]

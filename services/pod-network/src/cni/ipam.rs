@@ -1,6 +1,7 @@
-//! Pod addresses of this node: one file per address in use, named by the address, holding the container that has it.
+//! Node-local IP address management: one file per allocated address, containing its owner. When the subnet is full,
+//! addresses whose pod has no interface are reclaimed.
 //!
-//! The files live below /run: after a reboot no pod interface exists, and no address may stay taken.
+//! The files are under /run, since neither pod interfaces nor their allocations should survive a reboot.
 
 use std::fs::{self, OpenOptions};
 use std::io::{self, Write};
@@ -10,20 +11,20 @@ use std::time::Duration;
 
 use ipnet::Ipv4Net;
 
-/// An address that was taken longer ago has its interface, or never will.
+/// Age after which an allocation without an interface is considered leaked.
 const SETTLED: Duration = Duration::from_mins(2);
 
-/// Addresses that pods may have: neither the network's nor the broadcast address, nor the first host, which is kept
-/// free because other implementations give it to a bridge.
+/// Iterates over allocatable addresses. Skips the network and broadcast addresses, and the first host, which other
+/// implementations assign to a bridge.
 fn candidates(subnet: Ipv4Net, after: Option<Ipv4Addr>) -> impl Iterator<Item = Ipv4Addr> {
     let first = u32::from(subnet.network()) + 2;
     let end = u32::from(subnet.broadcast());
     let start = after.map(u32::from).filter(|last| (first..end).contains(last)).map_or(first, |last| last + 1);
-    // Round robin, so that an address rests before it is used again: peers may still have connections to it.
+    // Round robin delays the reuse of an address, to which peers may still have connections.
     (start..end).chain(first..start).map(Ipv4Addr::from)
 }
 
-/// The addresses in use, kept in a folder.
+/// The allocated addresses, stored in a directory.
 #[derive(Debug)]
 pub struct Addresses {
     folder: PathBuf,
@@ -35,7 +36,7 @@ impl Addresses {
         Ok(Addresses { folder: folder.to_owned() })
     }
 
-    /// The address of `owner`: the one it has already, or a free one. `None` when the subnet is full.
+    /// Allocates an address, or returns the one that `owner` already has. `None` if the subnet is full.
     pub fn take(&self, subnet: Ipv4Net, owner: &str) -> io::Result<Option<Ipv4Addr>> {
         if let Some(address) = self.of(owner)?.first() {
             return Ok(Some(*address));
@@ -43,7 +44,7 @@ impl Addresses {
         let last = fs::read_to_string(self.folder.join("last")).ok().and_then(|text| text.parse().ok());
         for address in candidates(subnet, last) {
             let path = self.folder.join(address.to_string());
-            // create_new is the lock: two plugins at once cannot both make the file.
+            // create_new is atomic, so concurrent plugins cannot allocate the same address.
             match OpenOptions::new().write(true).create_new(true).open(&path) {
                 Ok(mut file) => {
                     file.write_all(owner.as_bytes())?;
@@ -66,13 +67,12 @@ impl Addresses {
         Ok(addresses)
     }
 
-    /// Frees the addresses that nobody has any more and that were taken some time ago: their owner may have been killed
-    /// between taking and making an interface, and nobody knows of it.
+    /// Frees old allocations whose owner is gone, such as those of a plugin killed before it created the interface.
     pub fn reclaim(&self, lives: impl Fn(&str) -> bool) -> io::Result<()> {
         for entry in fs::read_dir(&self.folder)? {
             let entry = entry?;
             let is_address = entry.file_name().to_str().is_some_and(|name| name.parse::<Ipv4Addr>().is_ok());
-            // Another plugin may have given it back meanwhile.
+            // Another plugin may have released it meanwhile.
             let (Ok(file), Ok(owner)) = (entry.metadata(), fs::read_to_string(entry.path())) else { continue };
             let is_old = file.modified()?.elapsed().is_ok_and(|age| age > SETTLED);
             if is_address && is_old && !lives(&owner) {
@@ -82,7 +82,7 @@ impl Addresses {
         Ok(())
     }
 
-    /// The addresses of `owner`.
+    /// Lists the addresses allocated to `owner`.
     pub fn of(&self, owner: &str) -> io::Result<Vec<Ipv4Addr>> {
         Ok(self.all()?.into_iter().filter(|(_, found)| found == owner).map(|(address, _)| address).collect())
     }
@@ -125,7 +125,7 @@ mod tests {
         // The freed address comes last.
         assert_eq!((take("c"), take("d"), take("e"), take("f"), take("g")), (Some(4), Some(5), Some(6), Some(2), None));
         assert!(addresses.release("unknown").unwrap().is_empty());
-        // Of those who are gone, only what was taken long ago comes back.
+        // Only old allocations of dead owners are reclaimed.
         let old = std::time::SystemTime::now() - 2 * SETTLED;
         for last in [4, 5] {
             fs::File::options()

@@ -1,8 +1,8 @@
 //! The CNI plugin (specification 1.0.0): `corten-cni` attaches pods, `loopback` brings up `lo` as containerd asks it
 //! to.
 //!
-//! Pure parts: [`config`] (what is asked), [`ipam`] (which address); the shell is [`attach`], with [`host_ports`] for
-//! pods that ask for some.
+//! [`config`] parses the request, [`ipam`] allocates the address, [`attach`] sets up the interfaces, and [`host_ports`]
+//! maps host ports.
 
 mod attach;
 mod config;
@@ -16,7 +16,7 @@ pub use attach::restore_routes;
 use config::Command;
 use serde_json::{Value, json};
 
-/// An error as the CNI specification wants it on standard output.
+/// A CNI error result, written to standard output.
 #[derive(Debug, thiserror::Error)]
 #[error("{message}")]
 struct Error {
@@ -24,7 +24,7 @@ struct Error {
     message: String,
 }
 
-/// Error codes of the CNI specification; plugins' own start at 100.
+/// Error codes of the CNI specification. Plugin-specific codes start at 100.
 mod code {
     pub const INVALID_ENVIRONMENT: u32 = 4;
     pub const IO: u32 = 5;
@@ -40,7 +40,7 @@ impl Error {
     }
 }
 
-/// Runs the plugin of this name (`corten-cni` or `loopback`) once, as its environment and standard input ask.
+/// Handles one invocation of `corten-cni` or `loopback`.
 pub fn main(plugin: &str) -> ExitCode {
     let mut stdin = Vec::new();
     let outcome = std::io::stdin()

@@ -1,7 +1,8 @@
-//! The node's part of the cluster network: the CNI configuration, routes to all pods, rules for what pods send.
+//! The pod-network daemon: maintains the CNI configuration, routes to all pods, and rules for pod traffic.
 //!
-//! [`plan`] is pure: from Node objects to what should be; so is [`routes`], which knows what is still to be tried. This
-//! file makes it so whenever a Node or the node's own addresses change.
+//! [`plan`] computes the desired state from Nodes and [`routes`] tracks retries; both are pure. This file reconciles
+//! whenever a Node changes. The kernel silently deletes routes along with the address or link that they need, so they
+//! are also reinstalled when either comes back.
 
 mod plan;
 mod routes;
@@ -21,25 +22,25 @@ use tracing::{info, warn};
 
 use crate::cni;
 
-/// Where containerd looks for network configurations.
+/// Path in containerd's CNI configuration directory.
 const CONFIGURATION: &str = "/run/cni/net.d/10-corten.conflist";
-/// How long to wait before a failed application is tried again, as no event may come.
+/// Back-off after a failed reconciliation, since no further event may arrive.
 const RETRY: Backoff = Backoff::new(Duration::from_secs(1), Duration::from_secs(30));
 
-/// Keeps this node's part of the pod network in place.
+/// Maintains this node's CNI configuration and its routes to pods.
 #[derive(Debug, Parser)]
 #[command(name = "pod-network")]
 struct Config {
-    /// How to reach and authenticate to the API server.
+    /// Path to the kubeconfig file for connecting to the API server.
     #[arg(long)]
     kubeconfig: PathBuf,
-    /// The Node object of this machine.
+    /// Name of this machine's Node.
     #[arg(long)]
     node_name: String,
-    /// All pods' addresses: traffic to anywhere else leaves with the node's address.
+    /// CIDR range of the cluster's pods. Pod traffic to other destinations is masqueraded.
     #[arg(long)]
     cluster_cidr: Ipv4Net,
-    /// All cluster IPs: host ports take none of them.
+    /// CIDR range of Service cluster IPs. Host ports do not apply to these addresses.
     #[arg(long)]
     service_cluster_ip_range: Ipv4Net,
 }
@@ -47,7 +48,7 @@ struct Config {
 /// Runs until `shutdown`.
 ///
 /// # Errors
-/// Wrong arguments, an unusable kubeconfig or no netlink socket.
+/// Invalid flags, an unusable kubeconfig, or failure to open a netlink socket.
 pub fn run(args: Vec<String>, shutdown: Shutdown) -> daemon::Running {
     Box::pin(run_process(args, shutdown))
 }
@@ -91,7 +92,7 @@ struct Network {
     events: EventQueue,
     recorder: EventRecorder,
     routes: Routes,
-    /// The plan whose stale routes are gone and whose configuration is written.
+    /// The last plan for which `configure` succeeded.
     configured: Option<Plan>,
 }
 
@@ -103,7 +104,7 @@ impl Network {
         self.configured = None;
     }
 
-    /// Makes this node's network as planned; returns whether everything but routes that are due later is done.
+    /// Applies the plan. Returns true on success, not counting routes that are in back-off.
     async fn reconcile(&mut self, plan: Plan, nodes: &Informer) -> bool {
         self.routes.want(&plan.routes, Instant::now());
         self.install_routes(nodes).await;
@@ -123,8 +124,7 @@ impl Network {
         }
     }
 
-    /// Tries the routes that are due. One that is refused leaves its node's pods out of reach from here and nothing
-    /// else.
+    /// Installs the routes that are due. A failure only affects the pods of that route's node.
     async fn install_routes(&mut self, nodes: &Informer) {
         for route in self.routes.due(Instant::now()) {
             let outcome = self.handle.replace_route(&route.route).await;
@@ -149,7 +149,7 @@ impl Network {
         }
         cni::restore_routes(&self.handle, plan.node_address).await?;
         netlink::nft(&plan::rules(cluster)).await?;
-        // Last, because containerd calls the node's network ready as soon as the file is there.
+        // Written last, because containerd reports the network as ready once the file exists.
         match plan.cni_configuration(self.config.service_cluster_ip_range) {
             Some(text) => write_atomically(Path::new(CONFIGURATION), &text)?,
             None => info!("this node has no pod addresses yet"),

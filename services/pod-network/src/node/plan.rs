@@ -1,4 +1,4 @@
-//! From Node objects to this node's network: pure.
+//! Computes this node's desired network state from the Node objects. Pure.
 
 use std::collections::HashSet;
 use std::net::{IpAddr, Ipv4Addr};
@@ -11,14 +11,13 @@ use serde_json::{Value, json};
 use super::routes::NodeRoute;
 use crate::INTERFACE_PREFIX;
 
-/// What this node's part of the pod network should be.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Plan {
-    /// The addresses of this node's pods, once the node has been given some.
+    /// This node's pod CIDR, once allocated.
     pub subnet: Option<Ipv4Net>,
-    /// The node's own address.
+    /// The node's InternalIP address.
     pub node_address: Option<Ipv4Addr>,
-    /// Routes to the other nodes' pods, by way of those nodes.
+    /// Routes to the pod CIDRs of other nodes, via those nodes.
     pub routes: Vec<NodeRoute>,
 }
 
@@ -45,7 +44,7 @@ pub fn plan(nodes: &[Arc<Value>], node_name: &str, cluster: Ipv4Net) -> Plan {
 }
 
 impl Plan {
-    /// The configuration list for containerd. Host ports are none of the addresses in `service_range`.
+    /// Renders the CNI conflist; `None` until the node has a pod CIDR.
     pub fn cni_configuration(&self, service_range: Ipv4Net) -> Option<String> {
         let subnet = self.subnet?;
         let list = json!({
@@ -58,8 +57,8 @@ impl Plan {
     }
 }
 
-/// Routes that an earlier plan left: inside the cluster's range, by a gateway, and no longer wanted. The way to a node
-/// that has moved is among them for as long as the kernel refuses the new one.
+/// Selects gateway routes inside the cluster CIDR that the plan does not contain. This includes the old route to a node
+/// that changed its address, if the kernel rejects the new one.
 pub fn stale_routes(present: &[RouteEntry], plan: &Plan, cluster: Ipv4Net) -> Vec<Route> {
     let wanted: HashSet<_> = plan.routes.iter().map(|route| (route.route.destination, route.route.gateway)).collect();
     let ours = |entry: &&RouteEntry| match entry.destination {

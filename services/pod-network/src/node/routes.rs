@@ -1,5 +1,4 @@
-//! Which routes to other nodes' pods have to be installed now: pure. Each stands on its own, and one that the kernel
-//! refuses is tried again with growing delays.
+//! Tracks which routes to other nodes need installing, with a separate back-off for each. Pure.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
@@ -8,11 +7,11 @@ use daemon::backoff::Backoff;
 use ipnet::IpNet;
 use netlink::Route;
 
-/// Delays between attempts at a route that the kernel refuses.
+/// Bounds of the back-off for a route that the kernel rejects.
 const FIRST_DELAY: Duration = Duration::from_secs(1);
 const LONGEST_DELAY: Duration = Duration::from_secs(60);
 
-/// The way to another node's pods.
+/// The route to another node's pod CIDR.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct NodeRoute {
     /// The other node's name.
@@ -20,7 +19,7 @@ pub struct NodeRoute {
     pub route: Route,
 }
 
-/// What became of each wanted route, by destination.
+/// The installation state of each desired route, by destination.
 #[derive(Debug, Default)]
 pub struct Routes(BTreeMap<IpNet, Attempts>);
 
@@ -28,12 +27,12 @@ pub struct Routes(BTreeMap<IpNet, Attempts>);
 struct Attempts {
     wanted: NodeRoute,
     backoff: Backoff,
-    /// When the route has to be installed; none once it is.
+    /// Time of the next attempt; `None` once installed.
     due: Option<Instant>,
 }
 
 impl Routes {
-    /// Wants these and no others. What is installed already and has not changed stays as it is.
+    /// Replaces the desired routes. Unchanged routes keep their state.
     pub fn want(&mut self, routes: &[NodeRoute], now: Instant) {
         self.0.retain(|_, attempts| routes.contains(&attempts.wanted));
         for wanted in routes {
@@ -52,20 +51,20 @@ impl Routes {
         }
     }
 
-    /// The routes to install now.
+    /// Returns the routes to install now.
     pub fn due(&self, now: Instant) -> Vec<NodeRoute> {
         let due = self.0.values().filter(|attempts| attempts.due.is_some_and(|due| due <= now));
         due.map(|attempts| attempts.wanted.clone()).collect()
     }
 
-    /// Notes whether a route could be installed.
+    /// Records the result of an installation attempt.
     pub fn tried(&mut self, route: &NodeRoute, installed: bool, now: Instant) {
         if let Some(attempts) = self.0.get_mut(&route.route.destination) {
             attempts.due = if installed { None } else { Some(now + attempts.backoff.next_delay()) };
         }
     }
 
-    /// When the next route is due.
+    /// Returns the time of the earliest pending attempt.
     pub fn next_due(&self) -> Option<Instant> {
         self.0.values().filter_map(|attempts| attempts.due).min()
     }
@@ -93,7 +92,7 @@ mod tests {
         assert!(routes.due(start).is_empty());
         assert!(routes.next_due().is_some_and(|due| due > start && due <= after(2)));
         assert_eq!(routes.due(after(2)), std::slice::from_ref(&bad));
-        // The same wish again changes nothing; another way is tried at once.
+        // An unchanged route stays in back-off; a changed one is tried immediately.
         routes.want(&[good.clone(), bad], start);
         assert!(routes.due(start).is_empty());
         routes.want(&[good.clone(), route(2, 3)], start);

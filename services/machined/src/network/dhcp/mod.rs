@@ -1,5 +1,4 @@
-//! The DHCPv4 client (RFC 2131) as a pure state machine: events and the time in, actions out. `wire.rs` turns its messages
-//! into packets, `socket.rs` runs it.
+//! A DHCPv4 client (RFC 2131) as a pure state machine. `wire.rs` encodes its messages and `socket.rs` drives it.
 
 use std::net::Ipv4Addr;
 
@@ -10,42 +9,40 @@ pub(crate) mod socket;
 mod tests;
 mod wire;
 
-/// Milliseconds on a clock that never goes back.
+/// Milliseconds on a monotonic clock.
 pub(crate) type Millis = u64;
 
-/// What a server lends.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Lease {
     pub(crate) address: Ipv4Net,
     pub(crate) server: Ipv4Addr,
-    /// Destination and gateway; gateway 0.0.0.0 means on the link.
+    /// Destination and gateway; gateway 0.0.0.0 means on-link.
     pub(crate) routes: Vec<(Ipv4Net, Ipv4Addr)>,
     pub(crate) nameservers: Vec<Ipv4Addr>,
     pub(crate) hostname: Option<String>,
     pub(crate) mtu: Option<u16>,
-    /// Seconds. Renewal at `t1` from the same server, at `t2` from any, the end at `lifetime`.
+    /// Seconds until renewal (`t1`), rebinding (`t2`) and expiry (`lifetime`).
     pub(crate) t1: u32,
     pub(crate) t2: u32,
     pub(crate) lifetime: u32,
 }
 
-/// What the client sends.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum Outgoing {
     Discover,
-    /// Takes an offer.
+    /// A DHCPREQUEST that accepts an offer.
     Select {
         address: Ipv4Addr,
         server: Ipv4Addr,
     },
-    /// Asks for more time; to `server`, or to everybody when it is gone.
+    /// A DHCPREQUEST that renews with `server`, or rebinds by broadcast if that is `None`.
     Extend {
         address: Ipv4Addr,
         server: Option<Ipv4Addr>,
     },
 }
 
-/// What the client receives; other messages and other clients' are dropped before.
+/// A reply to this client. The decoder drops all other messages.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum Incoming {
     Offer(Lease),
@@ -53,7 +50,6 @@ pub(crate) enum Incoming {
     Nak,
 }
 
-/// What happens to the client.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum Event {
     Received(Incoming),
@@ -61,12 +57,11 @@ pub(crate) enum Event {
     Timer,
 }
 
-/// What the client wants done.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum Action {
     Send(Outgoing),
     Configure(Box<Lease>),
-    /// Takes the address away.
+    /// Remove the lease's address from the interface.
     Deconfigure(Box<Lease>),
 }
 
@@ -83,7 +78,7 @@ enum State {
         lease: Lease,
         since: Millis,
     },
-    /// Asked for more time: the lender until `t2`, then everybody.
+    /// RENEWING until `t2`, then REBINDING.
     Extending {
         lease: Lease,
         since: Millis,
@@ -97,7 +92,7 @@ pub(crate) struct Client {
     deadline: Millis,
 }
 
-/// Four tries for an offer, then look for another.
+/// Requests per offer before discovery starts over.
 const REQUEST_TRIES: u32 = 4;
 
 impl Client {
@@ -108,12 +103,11 @@ impl Client {
         (client, actions)
     }
 
-    /// When the next [`Event::Timer`] is due.
+    /// Returns the time at which the next [`Event::Timer`] is due.
     pub(crate) fn deadline(&self) -> Millis {
         self.deadline
     }
 
-    /// Takes one event.
     pub(crate) fn step(&mut self, event: Event, now: Millis) -> Vec<Action> {
         let state = std::mem::replace(&mut self.state, State::Selecting { tries: 0 });
         match (state, event) {
@@ -134,7 +128,7 @@ impl Client {
             }
             (State::Extending { lease, .. }, Event::Received(Incoming::Ack(new))) => self.bind(new, Some(lease), now),
             (State::Extending { lease, .. }, Event::Received(Incoming::Nak)) => self.lost(lease, now),
-            // Everything else is late or not for this state.
+            // Ignore late and unexpected messages.
             (state, Event::Received(_)) => {
                 self.state = state;
                 Vec::new()
@@ -166,7 +160,7 @@ impl Client {
         actions
     }
 
-    /// Between `t1` and the lease's end: asks again after half of what is left of the phase, a minute at least (RFC 2131,
+    /// Renews or rebinds. Retransmits after half of the phase's remaining time, but at least a minute (RFC 2131,
     /// 4.4.5).
     fn extend(&mut self, lease: Lease, since: Millis, now: Millis) -> Vec<Action> {
         let (rebind, end) = (since + seconds(lease.t2), since + seconds(lease.lifetime));
@@ -187,7 +181,7 @@ impl Client {
     }
 }
 
-/// 1, 2, 4, 8, 16 and then every 16 seconds: quicker than the RFC's four at first, since a boot waits for it.
+/// Doubles from 1 to 16 seconds. The RFC starts at 4, but the boot is waiting.
 fn pause(tries: u32) -> Millis {
     1000 << tries.min(4)
 }

@@ -1,7 +1,7 @@
 //! Runs the DHCP client on a UDP socket that is bound to its interface.
 //!
-//! The broadcast flag makes servers answer to 255.255.255.255, which Linux delivers to a bound UDP socket even while the
-//! interface has no address, so no packet socket is needed.
+//! The broadcast flag makes servers answer to 255.255.255.255, which Linux delivers to a bound UDP socket even while
+//! the interface has no address, so no packet socket is needed.
 
 use std::io;
 use std::net::{Ipv4Addr, SocketAddr, SocketAddrV4};
@@ -15,12 +15,12 @@ use tokio::time::Instant;
 use super::wire::{self, Identity};
 use super::{Action, Client, Event, Lease, Outgoing};
 
-/// What the client tells the network.
+/// A lease update for the network task.
 #[derive(Debug)]
 pub(crate) struct Change {
     pub(crate) interface: u32,
     pub(crate) lease: Box<Lease>,
-    /// Did the lease begin (or go on), or is it over?
+    /// True if the lease was acquired or renewed, false if it was lost.
     pub(crate) active: bool,
 }
 
@@ -68,7 +68,7 @@ async fn serve(name: &str, interface: u32, mac: [u8; 6], changes: &UnboundedSend
 
 fn open(name: &str) -> io::Result<UdpSocket> {
     let socket = Socket::new(Domain::IPV4, Type::DGRAM.nonblocking().cloexec(), Some(Protocol::UDP))?;
-    // Several interfaces have a client each, all on port 68.
+    // Each interface has its own client on port 68.
     socket.set_reuse_address(true)?;
     socket.set_broadcast(true)?;
     socket.bind_device(Some(name.as_bytes()))?;
@@ -76,7 +76,7 @@ fn open(name: &str) -> io::Result<UdpSocket> {
     UdpSocket::from_std(socket.into())
 }
 
-/// A packet that cannot be sent (the link is down) is as one that was lost: the timer repeats it.
+/// Treats send errors, such as a link that is down, like packet loss: the timer retransmits.
 async fn send(socket: &UdpSocket, message: &Outgoing, who: Identity) {
     let Some(packet) = wire::encode(message, who) else { return };
     let to = match message {

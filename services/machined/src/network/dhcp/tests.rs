@@ -75,7 +75,7 @@ fn a_lease_is_renewed_from_its_server_then_from_anybody_then_lost() {
     assert_eq!(seen[lost], Action::Deconfigure(Box::new(lease("10.0.2.15/24"))));
     let turn = seen.iter().position(|a| *a == rebind).unwrap();
     assert!(seen[..turn].iter().all(|a| *a == renew) && seen[turn..lost].iter().all(|a| *a == rebind), "{seen:?}");
-    // Deconfigured exactly at the end of the lease, and looking again a second later.
+    // Deconfigured exactly at expiry; discovery is retransmitted a second later.
     assert_eq!(client.deadline(), 20 + 1_000_000 + 1000);
 }
 

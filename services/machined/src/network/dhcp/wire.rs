@@ -1,4 +1,4 @@
-//! DHCP messages as packets.
+//! Encodes and decodes DHCP packets.
 
 use std::net::Ipv4Addr;
 
@@ -7,14 +7,14 @@ use ipnet::Ipv4Net;
 
 use super::{Incoming, Lease, Outgoing};
 
-/// What a client is to a server.
+/// The fields that match a reply to this client.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Identity {
     pub(super) mac: [u8; 6],
     pub(super) xid: u32,
 }
 
-/// A lease that lasts for ever, in the protocol's terms, is treated as one of a year: renewal then costs nothing.
+/// Upper bound for lease times in seconds, including infinite ones.
 const YEAR: u32 = 365 * 24 * 3600;
 
 pub(super) fn encode(message: &Outgoing, who: Identity) -> Option<Vec<u8>> {
@@ -43,7 +43,7 @@ pub(super) fn encode(message: &Outgoing, who: Identity) -> Option<Vec<u8>> {
         Outgoing::Extend { address, .. } => {
             packet.set_ciaddr(*address);
         }
-        // Without an address, an answer can only be heard when it is broadcast.
+        // A client without an address can only receive broadcast replies.
         Outgoing::Discover => {
             packet.set_flags(Flags::default().set_broadcast());
         }

@@ -1,9 +1,10 @@
-//! Join: a machine gets certificates for its own name and addresses. A new one shows a bootstrap token, one that renews its
-//! old machine certificate. `plan` decides; what a certificate says comes from the name and addresses alone, by the same
-//! table that a control-plane machine uses for itself.
+//! Join and Leave. A machine obtains certificates for its own name and addresses, authenticating with a bootstrap token
+//! or, for renewal, its machine certificate. `plan` authorizes the request. Certificate contents derive only from the
+//! name and addresses, using the same templates as on control-plane machines.
 //!
-//! To whom a name was given stands in a Lease `machine-NAME` in kube-system, which belongs to the machine's Node once that
-//! is registered: whoever deletes the Node frees the name. A machine that is reset does so itself.
+//! The Lease `kube-system/machine-NAME` records which machine key holds a name. The Node owns the Lease once it
+//! registers, so deleting the Node frees the name. A machine does that itself before a reset, while it can still
+//! authenticate.
 
 mod plan;
 
@@ -30,7 +31,7 @@ const NAMESPACE: &str = "kube-system";
 const CONTROL_PLANE: &str = "node-role.kubernetes.io/control-plane";
 const SELF_REVIEWS: Resource =
     Resource::new("authentication.k8s.io", "v1", "selfsubjectreviews", "SelfSubjectReview", false);
-/// A machine that joins a new cluster comes before the API server is up. Shorter than what the machine waits for an answer.
+/// Time to wait for a new cluster's API server. Shorter than the joining machine's RPC timeout.
 const START_PATIENCE: Duration = Duration::from_secs(8);
 
 fn lease_name(machine: &str) -> String {
@@ -78,7 +79,7 @@ pub(super) async fn call(
     Ok(JoinResponse { certificates })
 }
 
-/// Removes the Node of a machine that is about to be reset, and with it the record of its name.
+/// Deletes the Node of a machine that is about to be reset, which also frees its name.
 pub(super) async fn leave(
     machine: &Machine,
     running: &Running,
@@ -109,7 +110,7 @@ pub(super) async fn leave(
     Ok(LeaveResponse {})
 }
 
-/// What no other machine may be called.
+/// Returns the names, addresses and networks that no joining machine may claim.
 fn reserved(running: &Running) -> Taken {
     let api_server = credentials::api_server(&running.config, &running.node);
     let cluster = &running.config.cluster;
@@ -122,7 +123,7 @@ fn reserved(running: &Running) -> Taken {
 
 fn applicant(peer: &Peer, request: &JoinRequest, token: Token) -> Result<Applicant, Status> {
     let address = |text: &String| {
-        // An IPv4 address in IPv6's clothes would pass for another one.
+        // Canonicalize, or an IPv4-mapped IPv6 address would bypass the checks.
         let parsed = text.parse::<IpAddr>().map(|ip| ip.to_canonical());
         parsed.map_err(|_| Status::invalid_argument(format!("{text:?} is not an IP address")))
     };
@@ -140,7 +141,7 @@ fn applicant(peer: &Peer, request: &JoinRequest, token: Token) -> Result<Applica
     })
 }
 
-/// Signs the requests of a machine that may have this name and these addresses.
+/// Signs a machine's CSRs. The caller must have authorized the name and addresses.
 pub(crate) fn sign(
     config: &Config,
     keys: &ControlPlane,
@@ -158,12 +159,12 @@ pub(crate) fn sign(
     signed.collect()
 }
 
-/// Asks the API server who bears the token.
+/// Validates a bootstrap token with a SelfSubjectReview.
 async fn token(api: &Client, token: &str) -> Result<Token, client::Error> {
     if token.is_empty() {
         return Ok(Token::Missing);
     }
-    // Tokens of other kinds are good for other things.
+    // Other kinds of bearer tokens do not permit joining.
     if !machine_config::is_token(token) {
         return Ok(Token::Refused);
     }
@@ -207,7 +208,7 @@ fn holder(lease: &Value) -> Option<Holder> {
     })
 }
 
-/// Writes down who has the name now. Of two machines that ask for it at once, one fails here.
+/// Records the name's holder in its Lease. If two machines race for a name, one gets a conflict.
 async fn record(api: &Client, name: &str, key: &str, old: Option<Value>) -> Result<Value, client::Error> {
     let spec = json!({
         "holderIdentity": key,
@@ -229,7 +230,7 @@ async fn record(api: &Client, name: &str, key: &str, old: Option<Value>) -> Resu
     }
 }
 
-/// Makes the record go with the machine's Node, as soon as there is one.
+/// Waits for the Node to register and makes it the owner of the Lease.
 async fn bind(api: Client, name: String, lease: Value) {
     let this_one = InformerParams { field_selector: format!("metadata.name={name}"), ..InformerParams::default() };
     let nodes = Informer::start(api.clone(), NODES, this_one);

@@ -1,4 +1,4 @@
-//! Who gets certificates, and for which name and addresses. Pure.
+//! Authorizes join requests. Pure.
 
 use std::net::IpAddr;
 use std::time::Duration;
@@ -7,42 +7,42 @@ use ipnet::IpNet;
 use jiff::Timestamp;
 use tonic::{Code, Status};
 
-/// How long a name is kept for a machine that was given certificates and has not registered its Node yet.
+/// Time for which a name stays reserved between issuing certificates and Node registration.
 pub(super) const REGISTRATION: Duration = Duration::from_secs(3600);
 
 /// A machine that asks for certificates.
 #[derive(Debug, Clone)]
 pub(super) struct Applicant {
     pub(super) name: String,
-    /// The addresses that it says are its own.
+    /// The addresses that the machine claims.
     pub(super) addresses: Vec<IpAddr>,
-    /// Where the call comes from.
+    /// Source address of the request.
     pub(super) peer: IpAddr,
     /// Fingerprint of the machine's key, which it has proven to hold.
     pub(super) key: String,
-    /// It called with a machine certificate for this name.
+    /// True if it presented a machine certificate for this name.
     pub(super) is_certified: bool,
     pub(super) token: Token,
 }
 
-/// What the API server says about the applicant's token.
+/// The result of validating the bootstrap token.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Token {
     Missing,
     Good,
-    /// Unknown, ended or deleted.
+    /// Unknown, expired or deleted.
     Refused,
 }
 
-/// What is taken already.
+/// Names and addresses that are already in use.
 #[derive(Debug, Clone, Default)]
 pub(super) struct Taken {
-    /// What the API server's certificate is good for.
+    /// The SANs of the API server's certificate.
     pub(super) control_plane: (Vec<String>, Vec<IpAddr>),
     /// The networks of pods and services.
     pub(super) networks: Vec<IpNet>,
     pub(super) nodes: Vec<Node>,
-    /// To whom the applicant's name was given last.
+    /// The latest holder of the requested name.
     pub(super) holder: Option<Holder>,
 }
 
@@ -51,9 +51,9 @@ pub(super) struct Taken {
 pub(super) struct Node {
     pub(super) name: String,
     pub(super) uid: String,
-    /// It has the label `node-role.kubernetes.io/control-plane`.
+    /// True if it has the label `node-role.kubernetes.io/control-plane`.
     pub(super) is_control_plane: bool,
-    /// Addresses and names of its status.
+    /// The values of `status.addresses`, including host names.
     pub(super) addresses: Vec<String>,
 }
 
@@ -62,11 +62,10 @@ pub(super) struct Node {
 pub(super) struct Holder {
     pub(super) key: String,
     pub(super) since: Timestamp,
-    /// The uid of the Node that it has registered.
+    /// The UID of its Node, once registered.
     pub(super) node: Option<String>,
 }
 
-/// Why a machine gets no certificates.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub(super) enum Refusal {
     #[error("{0:?} is not a host name (lower-case letters, digits and dashes, at most 63)")]
@@ -107,16 +106,15 @@ impl From<Refusal> for Status {
     }
 }
 
-/// The ways to certificates.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Grant {
-    /// To the machine that has the name already.
+    /// The machine already holds the name.
     Renewal,
-    /// To a machine that gets the name now.
+    /// The machine acquires the name.
     Joining,
 }
 
-/// Whether the applicant gets certificates for its name and addresses.
+/// Decides whether the applicant may have certificates for its name and addresses.
 pub(super) fn decide(applicant: &Applicant, taken: &Taken, now: Timestamp) -> Result<Grant, Refusal> {
     check_name(&applicant.name, taken)?;
     check_addresses(applicant, taken)?;
@@ -132,7 +130,7 @@ pub(super) fn decide(applicant: &Applicant, taken: &Taken, now: Timestamp) -> Re
         Token::Good => {}
     }
     match (is_holder, node, holder) {
-        // Its first certificates were lost on their way, or have ended.
+        // The first response was lost, or the certificates have expired.
         (true, ..) => Ok(Grant::Renewal),
         (false, Some(_), _) => Err(Refusal::NodeExists(applicant.name.clone())),
         (false, None, Some(_)) => Err(Refusal::NameGiven(applicant.name.clone())),
@@ -141,7 +139,7 @@ pub(super) fn decide(applicant: &Applicant, taken: &Taken, now: Timestamp) -> Re
 }
 
 impl Holder {
-    /// Deleting the Node takes the name away from its machine, also if somebody makes a Node of that name again.
+    /// Checks that the claim is still valid. Deleting the Node revokes it, even if the Node is recreated.
     fn holds(&self, node: Option<&Node>, now: Timestamp) -> bool {
         match (&self.node, node) {
             (Some(uid), node) => node.is_some_and(|node| node.uid == *uid),
@@ -151,7 +149,7 @@ impl Holder {
     }
 }
 
-/// Refuses what is no host name. Before that the name must not be part of any path.
+/// Validates a host name. Must be called before the name is used in a path.
 pub(super) fn check_host_name(name: &str) -> Result<(), Refusal> {
     let is_host_name = (1..=63).contains(&name.len())
         && !name.starts_with('-')
@@ -166,7 +164,7 @@ fn check_name(name: &str, taken: &Taken) -> Result<(), Refusal> {
     if taken.control_plane.0.iter().any(|other| other == name) || taken.nodes.iter().any(is_control_plane) {
         return Err(Refusal::ControlPlaneName(name.to_owned()));
     }
-    // Some other Node may be known by this name too.
+    // Another Node may list this name among its addresses.
     free_of_nodes(name, name, taken)
 }
 
@@ -193,7 +191,7 @@ fn check_addresses(applicant: &Applicant, taken: &Taken) -> Result<(), Refusal> 
     Ok(())
 }
 
-/// Whether no other Node than the one called `own` has the name or address.
+/// Checks that no Node other than `own` lists the name or address.
 fn free_of_nodes(address: &str, own: &str, taken: &Taken) -> Result<(), Refusal> {
     let has_it = |node: &&Node| node.name != own && node.addresses.iter().any(|one| one == address);
     match taken.nodes.iter().find(has_it) {
@@ -230,7 +228,7 @@ mod tests {
         }
     }
 
-    /// Somebody with a good token who asks for a name nobody has.
+    /// An applicant with a valid token and a new key.
     fn applicant(name: &str) -> Applicant {
         let own = if name == "w1" { ip("10.0.0.11") } else { ip("10.0.0.13") };
         Applicant {
@@ -258,7 +256,7 @@ mod tests {
             ("w2-alias", Refusal::NodesAddress { address: "w2-alias".into(), node: "w2".into() }),
         ] {
             assert_eq!(decide(&applicant(name), &nobody, now()), Err(refusal), "{name}");
-            // Not even to somebody who shows a certificate for it.
+            // Rejected even with a certificate for that name.
             let certified = Applicant { is_certified: true, key: "old".into(), ..applicant(name) };
             assert!(decide(&certified, &taken(), now()).is_err(), "{name}");
         }
@@ -295,14 +293,14 @@ mod tests {
         };
         let exists = Err(Refusal::NodeExists("w1".into()));
         for (key, is_certified, token, answer) in [
-            // Who has key and certificate needs no token.
+            // With both key and certificate, no token is needed.
             ("old", true, Token::Missing, Ok(Grant::Renewal)),
             ("old", true, Token::Refused, Ok(Grant::Renewal)),
-            // The key alone is enough with a token: the certificate has ended.
+            // Key and token suffice after the certificate has expired.
             ("old", false, Token::Good, Ok(Grant::Renewal)),
             ("old", false, Token::Refused, Err(Refusal::TokenRefused)),
             ("old", false, Token::Missing, Err(Refusal::TokenMissing)),
-            // A certificate of an earlier machine of that name is worth nothing.
+            // The certificate of a previous machine with this name does not count.
             ("new", true, Token::Missing, Err(Refusal::TokenMissing)),
             ("new", true, Token::Good, exists.clone()),
             ("new", false, Token::Good, exists.clone()),
@@ -314,7 +312,7 @@ mod tests {
         deleted.nodes.retain(|node| node.name != "w1");
         assert_eq!(ask("new", false, Token::Good, &deleted), Ok(Grant::Joining));
         assert_eq!(ask("old", true, Token::Refused, &deleted), Err(Refusal::TokenRefused));
-        // Nor if it has made a Node again by itself.
+        // Recreating the Node does not restore the claim.
         let mut made_again = taken;
         made_again.nodes[1].uid = "another".into();
         assert_eq!(ask("old", true, Token::Refused, &made_again), Err(Refusal::TokenRefused));
