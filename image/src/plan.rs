@@ -28,20 +28,6 @@ const PROGRAMS: &[(&str, &str)] = &[
     ("usr/sbin/e2fsck", "usr/sbin/e2fsck"),
 ];
 
-/// Applets of the multi-call binary.
-const APPLETS: &[&str] = &[
-    "machined",
-    "store",
-    "kube-apiserver",
-    "kube-controller-manager",
-    "kube-scheduler",
-    "metal-controller-manager",
-    "kubelet",
-    "pod-network",
-    "kube-proxy",
-    "cluster-dns",
-];
-
 /// Empty folders: mount points, mostly.
 const FOLDERS: &[(&str, u32)] = &[
     ("dev", 0o755),
@@ -117,8 +103,8 @@ pub fn root(parts: &Parts) -> Result<Tree> {
     }
     tree.file("usr/sbin/init", 0o755, &parts.ours.init);
     tree.file("usr/bin/corten", 0o755, &parts.ours.corten);
-    for applet in APPLETS {
-        tree.link(&format!("usr/bin/{applet}"), "corten");
+    for applet in node_services::SERVICES.iter().filter(|spec| spec.is_applet) {
+        tree.link(&format!("usr/bin/{}", applet.name), "corten");
     }
     let mut programs = vec![parts.ours.corten.clone()];
     for (path, from) in PROGRAMS {

@@ -6,19 +6,9 @@
 
 use crate::cmdline::Cmdline;
 use crate::console::Console;
+use crate::step::Outcome;
 use crate::{disks, hostfiles, modules, mounts, now_ms, root};
 use init_api::Stage;
-
-#[derive(Debug, thiserror::Error)]
-pub enum Error {
-    #[error(transparent)]
-    Linux(#[from] linux::Error),
-    #[error("{0}")]
-    Other(String),
-}
-
-/// What a step answers: what it found or did, in words.
-pub type Outcome = Result<String, Error>;
 
 struct Step {
     name: &'static str,
@@ -43,10 +33,10 @@ const INITRAMFS: &[Step] =
 const NODE: &[Step] = &[
     everywhere("file systems", |booted| mounts::node(booted.cmdline.in_namespace)),
     machine_only("drivers", |_| modules::load("drivers")),
-    machine_only("module loader", modules::start_loading_the_rest),
+    machine_only("module loader", Booted::start_module_loader),
     everywhere("kernel parameters", |_| Ok(hostfiles::kernel_parameters())),
     everywhere("control groups", |booted| mounts::control_groups(booted.cmdline.in_namespace)),
-    machine_only("data disk", disks::mount_data),
+    machine_only("data disk", |booted| disks::mount_data(&mut booted.console, &mut booted.data_error)),
     everywhere("data folders", |_| mounts::data_folders()),
     everywhere("host files", |_| hostfiles::write()),
 ];
@@ -77,7 +67,7 @@ pub fn from_initramfs() -> ! {
     };
     booted.record("kernel interfaces", interfaces);
     for step in INITRAMFS {
-        booted.take(step);
+        booted.run_step(step);
     }
     let failed = booted.stages.iter().any(|stage| !stage.ok);
     let error =
@@ -99,14 +89,19 @@ pub fn node() -> Booted {
     };
     for step in NODE {
         if step.in_namespace || !booted.cmdline.in_namespace {
-            booted.take(step);
+            booted.run_step(step);
         }
     }
     booted
 }
 
 impl Booted {
-    fn take(&mut self, step: &Step) {
+    fn start_module_loader(&mut self) -> Outcome {
+        self.loading = Some(modules::load_in_background()?);
+        Ok("started".to_owned())
+    }
+
+    fn run_step(&mut self, step: &Step) {
         let outcome = (step.run)(self);
         self.record(step.name, outcome);
     }

@@ -6,7 +6,8 @@
 //!
 //! A reset relabels the data disk with a single sector write after all processes have exited. The next boot formats it.
 
-use crate::boot::{Booted, Error, Outcome};
+use crate::console::Console;
+use crate::step::{Error, Outcome};
 use linux::mount::{self, MsFlags};
 use linux::process::{Exit, run_tool};
 use std::fs::File;
@@ -56,10 +57,10 @@ enum Choice {
 }
 
 /// Mounts the data disk. On failure, stores the reason in `data_error` and mounts a tmpfs instead.
-pub fn mount_data(booted: &mut Booted) -> Outcome {
-    let outcome = find_and_mount(booted);
+pub fn mount_data(console: &mut Console, data_error: &mut Option<String>) -> Outcome {
+    let outcome = find_and_mount(console);
     if let Err(error) = &outcome {
-        booted.data_error = Some(error.to_string());
+        *data_error = Some(error.to_string());
         mount::mount(
             Some("tmpfs"),
             Path::new(TARGET),
@@ -71,11 +72,11 @@ pub fn mount_data(booted: &mut Booted) -> Outcome {
     outcome
 }
 
-fn find_and_mount(booted: &mut Booted) -> Outcome {
+fn find_and_mount(console: &mut Console) -> Outcome {
     let (name, made) = match choose(&scan()) {
         Choice::Use(name) => (name, false),
         Choice::Format(name) => {
-            booted.console.line(&format!("data disk: {name} is blank or was reset, formatting it"));
+            console.line(&format!("data disk: {name} is blank or was reset, formatting it"));
             (name, true)
         }
         Choice::None(why) => return Err(Error::Other(why)),

@@ -1,12 +1,10 @@
 //! Host setup before the first service starts: sysctls, the targets of the links in /etc, and the machine ID.
 
-use crate::boot::{Error, Outcome};
+use crate::step::{Error, Outcome};
 use std::path::Path;
 
 /// Includes the values that the kubelet's `protectKernelDefaults` checks.
 const PARAMETERS: &[(&str, &str)] = &[
-    // An empty path keeps the kernel from running modprobe.
-    ("kernel.modprobe", ""),
     // Only the kernel's more severe messages reach the console.
     ("kernel.printk", "4 4 1 4"),
     ("kernel.panic", "10"),

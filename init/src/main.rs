@@ -16,9 +16,9 @@ mod modules;
 mod mounts;
 mod reaper;
 mod root;
-mod services;
 mod shutdown;
 mod spawn;
+mod step;
 mod supervisor;
 
 use console::Console;
@@ -27,7 +27,7 @@ use init_api::{Reply, Request, Target};
 use linux::process::Child;
 use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
 use nix::sys::signal::Signal;
-use services::SERVICES;
+use node_services::SERVICES;
 use shutdown::Ending;
 use std::collections::BTreeMap;
 use std::os::fd::AsFd;
@@ -55,6 +55,17 @@ fn main() {
     }
     // Supervision is impossible. Exiting PID 1 panics the kernel, which then reboots.
     std::process::exit(1);
+}
+
+/// A failure to set up the event loop.
+#[derive(Debug, thiserror::Error)]
+enum SetupError {
+    #[error("signals: {0}")]
+    Signals(nix::errno::Errno),
+    #[error("control socket: {0}")]
+    Control(std::io::Error),
+    #[error(transparent)]
+    LogPipe(#[from] linux::Error),
 }
 
 struct Init {
@@ -85,13 +96,13 @@ impl Init {
     fn new(
         booted: boot::Booted,
         signals: Result<reaper::Signals, nix::errno::Errno>,
-    ) -> Result<Init, (Console, String)> {
-        let open = || -> Result<_, String> {
-            let signals = signals.map_err(|e| format!("signals: {e}"))?;
-            let control = Control::listen(init_api::SOCKET).map_err(|e| format!("control socket: {e}"))?;
+    ) -> Result<Init, (Console, SetupError)> {
+        let open = || -> Result<_, SetupError> {
+            let signals = signals.map_err(SetupError::Signals)?;
+            let control = Control::listen(init_api::SOCKET).map_err(SetupError::Control)?;
             let folder = std::path::Path::new(mounts::SERVICE_LOGS);
             let logs: linux::Result<Vec<_>> = SERVICES.iter().map(|spec| logs::Log::new(folder, spec.name)).collect();
-            Ok((signals, control, logs.map_err(|e| e.to_string())?))
+            Ok((signals, control, logs?))
         };
         match open() {
             Ok((signals, control, logs)) => {
@@ -211,8 +222,8 @@ impl Init {
     fn on_log(&mut self, row: usize) {
         let (all, spec) = (self.booted.cmdline.echo_all, &SERVICES[row]);
         // machined reports on the whole node, so its important lines also go to the console.
-        let speaker = row == 0;
-        let lines = self.logs[row].pump(|line| all || (speaker && logs::is_important(line)));
+        let is_machined = spec.name == "machined";
+        let lines = self.logs[row].pump(|line| all || (is_machined && logs::is_important(line)));
         for line in lines {
             self.booted.console.echo(spec.name, &line);
         }
@@ -252,7 +263,7 @@ impl Init {
                 self.handle(event);
                 Reply::Done
             }
-            Err(why) => Reply::Refused(why),
+            Err(rejection) => rejection,
         }
     }
 
@@ -308,6 +319,6 @@ impl Init {
     }
 }
 
-fn row_of(name: &str) -> Result<usize, String> {
-    services::position(SERVICES, name).ok_or_else(|| format!("there is no service {name:?}"))
+fn row_of(name: &str) -> Result<usize, Reply> {
+    node_services::position(SERVICES, name).ok_or_else(|| Reply::Refused(format!("there is no service {name:?}")))
 }

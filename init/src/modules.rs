@@ -5,7 +5,7 @@
 //! an emulated CPU. Rarely needed modules (a board's `requested` list) are loaded on demand: `/sbin/modprobe` is this
 //! program under another name.
 
-use crate::boot::{Booted, Error, Outcome};
+use crate::step::{Error, Outcome};
 use std::io::Read;
 use std::os::fd::{AsFd, BorrowedFd};
 use std::os::unix::net::UnixStream;
@@ -63,7 +63,7 @@ pub struct Loading {
     done: UnixStream,
 }
 
-pub fn start_loading_the_rest(booted: &mut Booted) -> Outcome {
+pub fn load_in_background() -> Result<Loading, Error> {
     let failed = |e: std::io::Error| Error::Other(format!("loader thread: {e}"));
     let (done, held) = UnixStream::pair().map_err(failed)?;
     let work = move || {
@@ -72,8 +72,7 @@ pub fn start_loading_the_rest(booted: &mut Booted) -> Outcome {
         outcome
     };
     let thread = std::thread::Builder::new().name("modules".to_owned()).spawn(work).map_err(failed)?;
-    booted.loading = Some(Loading { thread, done });
-    Ok("started".to_owned())
+    Ok(Loading { thread, done })
 }
 
 impl Loading {

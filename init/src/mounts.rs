@@ -1,6 +1,6 @@
 //! Tables of the node's mounts and directories.
 
-use crate::boot::Outcome;
+use crate::step::Outcome;
 use linux::cgroup::Cgroup;
 use linux::mount::{self, MsFlags};
 use std::os::unix::fs::{DirBuilderExt, PermissionsExt};

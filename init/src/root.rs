@@ -2,7 +2,7 @@
 //!
 //! The initramfs cannot serve as the root: runc's pivot_root fails on it, and it is writable.
 
-use crate::boot::{Error, Outcome};
+use crate::step::{Error, Outcome};
 use linux::mount::{self, MsFlags};
 use std::ffi::CString;
 use std::fs::File;

@@ -1,15 +1,13 @@
 //! Starts a service's process with its command line, environment, cgroup and output pipe.
 
 use crate::cmdline::Cmdline;
-use crate::services::{Privileges, Spec};
 use linux::cgroup::Cgroup;
 use linux::process::{Child, Spawn};
 use nix::errno::Errno;
+use node_services::Spec;
 use std::ffi::OsString;
 use std::os::fd::OwnedFd;
 
-/// Where machined puts the arguments that depend on the machine, one per line.
-const ARGS: &str = "/run/corten/args";
 /// Soft and hard RLIMIT_NOFILE. Services open thousands of descriptors, and none of them uses select(2).
 const OPEN_FILES: (u64, u64) = (65_536, 1_048_576);
 
@@ -25,25 +23,22 @@ impl Failure {
 }
 
 pub fn start(spec: &Spec, cmdline: &Cmdline, output: OwnedFd) -> Result<Child, Failure> {
-    let extra = std::fs::read_to_string(format!("{ARGS}/{}", spec.name)).unwrap_or_default();
+    let args = std::fs::read_to_string(spec.args_file()).unwrap_or_default();
     let spawn = Spawn {
-        argv: argv(spec, &extra),
+        argv: argv(spec, &args),
         env: environment(cmdline),
         cgroup_procs: cgroup(spec),
         output: Some(output),
-        capabilities: match spec.privileges {
-            Privileges::All => None,
-            Privileges::Only(list) => Some(linux::cap::mask(list)),
-        },
+        capabilities: spec.privileges.mask(),
         oom_score_adj: spec.oom_score_adj,
         open_files: Some(OPEN_FILES),
     };
     Ok(spawn.start()?)
 }
 
-fn argv(spec: &Spec, extra: &str) -> Vec<OsString> {
-    let constant = spec.argv.iter().copied();
-    constant.chain(extra.lines().filter(|line| !line.is_empty())).map(OsString::from).collect()
+fn argv(spec: &Spec, args: &str) -> Vec<OsString> {
+    let args = args.lines().filter(|line| !line.is_empty()).map(OsString::from);
+    std::iter::once(spec.program().into()).chain(args).collect()
 }
 
 fn environment(cmdline: &Cmdline) -> Vec<(OsString, OsString)> {
@@ -73,10 +68,10 @@ fn cgroup(spec: &Spec) -> Option<std::path::PathBuf> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::services::SERVICES;
+    use node_services::SERVICES;
 
     #[test]
-    fn extra_arguments_follow_the_constant_ones() {
+    fn arguments_follow_the_program() {
         let got = argv(&SERVICES[0], "--flag=a b\n\n--other\n");
         assert_eq!(got, ["/usr/bin/machined", "--flag=a b", "--other"]);
     }

@@ -2,8 +2,8 @@
 //!
 //! [`Supervisor::step`] records an event, and [`Supervisor::reconcile`] moves each service toward its desired state.
 
-use crate::services::{Spec, position};
 use init_api::{Service, State as Public, Target};
+use node_services::{Spec, position};
 
 /// Back-off after a first failure; it doubles up to [`LONGEST_BACKOFF_MS`].
 pub const FIRST_BACKOFF_MS: u64 = 1_000;

@@ -2,19 +2,9 @@
 
 use super::Action::{Kill, Spawn, Terminate};
 use super::*;
-use crate::services::Privileges;
 
 const fn spec(name: &'static str, target: Target, after: &'static [&'static str]) -> Spec {
-    Spec {
-        name,
-        argv: &["/x"],
-        target,
-        after,
-        outlives: &[],
-        grace_ms: 5_000,
-        privileges: Privileges::All,
-        oom_score_adj: 0,
-    }
+    Spec { target, after, grace_ms: 5_000, ..Spec::new(name) }
 }
 
 const TABLE: &[Spec] =

@@ -10,7 +10,7 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpStream, UdpSocket};
 use tokio::sync::Semaphore;
 
-use crate::server::{EDNS_UDP_BYTES, Transport};
+use crate::transport::{EDNS_UDP_BYTES, Transport};
 
 /// Allows trying two servers within the five seconds that most resolvers wait.
 const SERVER_LIMIT: Duration = Duration::from_secs(2);

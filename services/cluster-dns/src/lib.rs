@@ -11,6 +11,7 @@
 mod answer;
 mod forward;
 mod server;
+mod transport;
 mod zone;
 
 use std::net::{IpAddr, SocketAddr};

@@ -15,20 +15,12 @@ use tracing::debug;
 
 use crate::answer::{Answer, Sections, answer};
 use crate::forward::{Forwarded, Forwarder};
+use crate::transport::{EDNS_UDP_BYTES, PLAIN_UDP_BYTES, Transport};
 use crate::zone::Zone;
 
-/// What a UDP answer may have without EDNS (RFC 1035) and what we accept with it.
-const PLAIN_UDP_BYTES: u16 = 512;
-pub const EDNS_UDP_BYTES: u16 = 1232;
 /// Maximum number of concurrent TCP connections. UDP clients are unaffected by it.
 const CONNECTIONS_MAX: usize = 256;
 const IDLE_LIMIT: Duration = Duration::from_secs(10);
-
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Transport {
-    Udp,
-    Tcp,
-}
 
 /// Handles DNS messages in wire format.
 pub struct Resolver {

@@ -18,29 +18,29 @@ use tikv_jemallocator::Jemalloc;
 #[global_allocator]
 static ALLOCATOR: Jemalloc = Jemalloc;
 
-/// How an applet is run.
-enum Applet {
-    /// A long-running process on a runtime with this many worker threads.
-    Process(usize, fn(Vec<String>, Shutdown) -> Running),
-    /// A short-lived program with its own conventions for input, output and exit codes.
-    Program(fn(&str) -> ExitCode),
-}
+/// A service's number of worker threads and its entry point.
+struct Service(usize, fn(Vec<String>, Shutdown) -> Running);
 
-/// Every applet by the name that starts it.
-const APPLETS: [(&str, Applet); 12] = [
-    ("machined", Applet::Process(2, machined::run)),
-    ("store", Applet::Process(4, store::run)),
-    ("kube-apiserver", Applet::Process(4, kube_apiserver::run)),
-    ("kube-controller-manager", Applet::Process(2, kube_controller_manager::run)),
-    ("kube-scheduler", Applet::Process(1, kube_scheduler::run)),
-    ("metal-controller-manager", Applet::Process(1, metal_controller_manager::run)),
-    ("kubelet", Applet::Process(2, kubelet::run)),
-    ("pod-network", Applet::Process(1, pod_network::run)),
-    ("kube-proxy", Applet::Process(1, kube_proxy::run)),
-    ("cluster-dns", Applet::Process(1, cluster_dns::run)),
-    ("corten-cni", Applet::Program(pod_network::cni::main)),
-    ("loopback", Applet::Program(pod_network::cni::main)),
+const SERVICES: &[(&str, Service)] = &[
+    ("machined", Service(2, machined::run)),
+    ("store", Service(4, store::run)),
+    ("kube-apiserver", Service(4, kube_apiserver::run)),
+    ("kube-controller-manager", Service(2, kube_controller_manager::run)),
+    ("kube-scheduler", Service(1, kube_scheduler::run)),
+    ("metal-controller-manager", Service(1, metal_controller_manager::run)),
+    ("kubelet", Service(2, kubelet::run)),
+    ("pod-network", Service(1, pod_network::run)),
+    ("kube-proxy", Service(1, kube_proxy::run)),
+    ("cluster-dns", Service(1, cluster_dns::run)),
 ];
+
+const _: () = assert!(
+    node_services::matches_applets(SERVICES),
+    "SERVICES must list the applets of services/lib/node-services/src/table.rs, in the same order"
+);
+
+/// Short-lived applets, which follow the CNI conventions for input, output and exit codes.
+const CNI_PLUGINS: [&str; 2] = ["corten-cni", "loopback"];
 
 fn main() -> ExitCode {
     let mut args: Vec<String> = std::env::args().collect();
@@ -48,11 +48,11 @@ fn main() -> ExitCode {
         args.remove(0);
     }
     let name = file_name(args.first());
-    match APPLETS.iter().find(|(applet, _)| *applet == name) {
-        Some((name, Applet::Process(threads, run))) => daemon::main(name, *threads, |shutdown| run(args, shutdown)),
-        Some((name, Applet::Program(run))) => run(name),
+    match SERVICES.iter().find(|(applet, _)| *applet == name) {
+        Some((name, Service(threads, run))) => daemon::main(name, *threads, |shutdown| run(args, shutdown)),
+        None if CNI_PLUGINS.contains(&name.as_str()) => pod_network::cni::main(&name),
         None => {
-            let names: Vec<&str> = APPLETS.iter().map(|(name, _)| *name).collect();
+            let names: Vec<&str> = SERVICES.iter().map(|(name, _)| *name).chain(CNI_PLUGINS).collect();
             eprintln!("corten: no applet {name:?}; there are: {}", names.join(", "));
             ExitCode::from(2)
         }

@@ -2,7 +2,9 @@
 
 use std::collections::BTreeMap;
 
+use init_api::Target;
 use machine_config::{ApiServer, Config, ControlPlane, Role};
+use node_services::{Arg, Args, SERVICES, Spec};
 use serde_json::{Value, json};
 
 use crate::credentials::Node;
@@ -24,22 +26,51 @@ const ENCRYPTION: &str = "/etc/kubernetes/encryption.yaml";
 ///
 /// `cgroup_v2` is true on real machines. Nodes of the namespace driver may have cgroup v1.
 pub(crate) fn files(config: &Config, node: &Node, cgroup_v2: bool) -> Vec<Entry> {
-    let mut files = vec![
-        arguments("kubelet", kubelet(config, node)),
-        arguments("kube-proxy", kube_proxy(config, node)),
-        arguments("pod-network", pod_network(config, node)),
-        arguments("cluster-dns", cluster_dns(config)),
-        arguments("metal-controller-manager", metal_controller_manager(config, node)),
-        Entry::secret("/etc/kubernetes/kubelet.yaml", kubelet_configuration(config, cgroup_v2)),
-    ];
+    let services = SERVICES.iter().filter(|spec| spec.target <= target(config));
+    let mut files: Vec<Entry> = services.filter_map(|spec| args_file(spec, config, node)).collect();
+    files.push(Entry::secret("/etc/kubernetes/kubelet.yaml", kubelet_configuration(config, cgroup_v2)));
     if let Role::ControlPlane(own) = &config.role {
-        files.push(arguments("store", store(node)));
-        files.push(arguments("kube-apiserver", kube_apiserver(config, own, node)));
         files.extend(api_server_files(&own.api_server));
-        files.push(arguments("kube-controller-manager", kube_controller_manager(config)));
-        files.push(arguments("kube-scheduler", kube_scheduler()));
     }
     files
+}
+
+/// Returns the init target for the machine's role.
+pub(crate) fn target(config: &Config) -> Target {
+    if matches!(config.role, Role::Worker) { Target::Worker } else { Target::ControlPlane }
+}
+
+fn args_file(spec: &Spec, config: &Config, node: &Node) -> Option<Entry> {
+    let args = match spec.args {
+        Args::None => return None,
+        Args::List(args) => args.iter().map(|arg| render(*arg, spec.name, config, node)).collect(),
+        Args::Computed => computed(spec.name, config, node)?,
+    };
+    Some(Entry::secret(spec.args_file(), args.join("\n") + "\n"))
+}
+
+fn render(arg: Arg, service: &str, config: &Config, node: &Node) -> String {
+    match arg {
+        Arg::Literal(text) => text.to_owned(),
+        Arg::Kubeconfig => format!("--kubeconfig=/etc/kubernetes/{service}.conf"),
+        Arg::NodeName(flag) => format!("{flag}={}", node.hostname),
+        Arg::PodSubnet(flag) => format!("{flag}={}", config.cluster.pod_subnet),
+        Arg::ServiceSubnet(flag) => format!("{flag}={}", config.cluster.service_subnet),
+        Arg::DnsDomain(flag) => format!("{flag}={}", config.cluster.dns_domain),
+        Arg::DnsServiceIp(flag) => format!("{flag}={}", config.cluster.dns_service_ip()),
+    }
+}
+
+/// Builds the arguments of a service with [`Args::Computed`]. A test checks that none is missing here.
+fn computed(service: &str, config: &Config, node: &Node) -> Option<Vec<String>> {
+    Some(match (service, &config.role) {
+        ("store", _) => store(node),
+        ("kube-apiserver", Role::ControlPlane(own)) => kube_apiserver(config, own, node),
+        ("kube-controller-manager", _) => kube_controller_manager(config),
+        ("metal-controller-manager", _) => metal_controller_manager(config, node),
+        ("kubelet", _) => kubelet(config, node),
+        _ => return None,
+    })
 }
 
 /// Applies `extraArgs`. They replace our flags of the same name, because a repeated flag is an error.
@@ -50,11 +81,6 @@ fn with_extra(mut args: Vec<String>, extra: &BTreeMap<String, String>) -> Vec<St
         args.push(flag + value);
     }
     args
-}
-
-fn arguments(service: &str, mut lines: Vec<String>) -> Entry {
-    lines.push(String::new());
-    Entry::secret(format!("/run/corten/args/{service}"), lines.join("\n"))
 }
 
 fn store(node: &Node) -> Vec<String> {
@@ -145,14 +171,6 @@ fn typed(api_version: &str, kind: &str, fields: &Value) -> String {
     format!("{document:#}\n")
 }
 
-fn kube_scheduler() -> Vec<String> {
-    vec![
-        "--kubeconfig=/etc/kubernetes/kube-scheduler.conf".to_owned(),
-        "--bind-address=127.0.0.1".to_owned(),
-        "--leader-elect".to_owned(),
-    ]
-}
-
 fn kube_controller_manager(config: &Config) -> Vec<String> {
     vec![
         "--kubeconfig=/etc/kubernetes/kube-controller-manager.conf".to_owned(),
@@ -194,32 +212,6 @@ fn kubelet(config: &Config, node: &Node) -> Vec<String> {
         args.push("--register-with-taints=node-role.kubernetes.io/control-plane=:NoSchedule".to_owned());
     }
     with_extra(args, &config.machine.kubelet.extra_args)
-}
-
-fn kube_proxy(config: &Config, node: &Node) -> Vec<String> {
-    vec![
-        "--kubeconfig=/etc/kubernetes/kube-proxy.conf".to_owned(),
-        format!("--cluster-cidr={}", config.cluster.pod_subnet),
-        format!("--hostname-override={}", node.hostname),
-    ]
-}
-
-fn pod_network(config: &Config, node: &Node) -> Vec<String> {
-    vec![
-        "--kubeconfig=/etc/kubernetes/pod-network.conf".to_owned(),
-        format!("--node-name={}", node.hostname),
-        format!("--cluster-cidr={}", config.cluster.pod_subnet),
-        format!("--service-cluster-ip-range={}", config.cluster.service_subnet),
-    ]
-}
-
-fn cluster_dns(config: &Config) -> Vec<String> {
-    vec![
-        "--kubeconfig=/etc/kubernetes/cluster-dns.conf".to_owned(),
-        format!("--cluster-domain={}", config.cluster.dns_domain),
-        format!("--cluster-ip={}", config.cluster.dns_service_ip()),
-        "--resolv-conf=/run/resolv.conf".to_owned(),
-    ]
 }
 
 fn kubelet_configuration(config: &Config, cgroup_v2: bool) -> String {

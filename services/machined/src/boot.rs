@@ -107,7 +107,7 @@ async fn configured(machine: Arc<Machine>, config: Config, id: &str, shutdown: S
 
 /// Starts both servers, sets the target, and runs the background tasks until shutdown.
 async fn serve(machine: Arc<Machine>, config: Config, node: Node, shutdown: Shutdown) -> daemon::Outcome {
-    let wanted = if matches!(config.role, Role::Worker) { Target::Worker } else { Target::ControlPlane };
+    let wanted = args::target(&config);
     let proxy = TcpListener::bind(api_proxy::ADDRESS).await?;
     let proxy = tokio::spawn(api_proxy::run(proxy, api_proxy::Members::of(&config), shutdown.clone()));
     let tls = server::tls::configured(&machine.paths)?;

@@ -9,6 +9,7 @@
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
 use machine_config::{Cluster, Config, ControlPlane};
+use node_services::{SERVICES, node_clients};
 use pki::{Ca, Error, IssueRequest, Issued, Usage};
 
 use crate::files::Entry;
@@ -59,24 +60,22 @@ enum Kind {
     Service,
 }
 
-/// A new service of nodes needs a row here, and rights for its group.
-const IDENTITIES: &[Identity] = &[
-    Identity { name: MACHINE, kind: Kind::Machine },
-    Identity { name: "kubelet", kind: Kind::Kubelet },
-    Identity { name: "kubelet-serving", kind: Kind::KubeletServing },
-    Identity { name: "kube-proxy", kind: Kind::Service },
-    Identity { name: "pod-network", kind: Kind::Service },
-    Identity { name: "cluster-dns", kind: Kind::Service },
-    // metal-controller-manager where it only announces.
-    Identity { name: "announcer", kind: Kind::Service },
-];
+/// Lists a node's identities: those of the machine and the kubelet, then those of the service table.
+fn identities() -> impl Iterator<Item = Identity> {
+    let builtin = [
+        Identity { name: MACHINE, kind: Kind::Machine },
+        Identity { name: "kubelet", kind: Kind::Kubelet },
+        Identity { name: "kubelet-serving", kind: Kind::KubeletServing },
+    ];
+    builtin.into_iter().chain(node_clients().map(|client| Identity { name: client.name(), kind: Kind::Service }))
+}
 
 /// One value, such as a key or certificate, for each of a node's identities.
 pub(crate) type PerIdentity<T> = Vec<(Identity, T)>;
 
 /// Builds the certificate templates of a node. Joining uses the same templates, so a node cannot request more.
 pub(crate) fn node_requests(hostname: &str, addresses: &[IpAddr], extra_names: &[String]) -> PerIdentity<IssueRequest> {
-    IDENTITIES.iter().map(|one| (*one, one.request(hostname, addresses, extra_names))).collect()
+    identities().map(|one| (one, one.request(hostname, addresses, extra_names))).collect()
 }
 
 impl Identity {
@@ -184,7 +183,7 @@ pub(crate) fn control_plane_files(config: &Config, keys: &ControlPlane, node: &N
     };
     files.extend(pair("etcd/server", &etcd.issue(member.clone())?));
     files.extend(pair("etcd/peer", &etcd.issue(member)?));
-    for name in ["kube-controller-manager", "kube-scheduler", "metal-controller-manager", "machined"] {
+    for name in SERVICES.iter().filter(|spec| spec.control_plane_client).map(|spec| spec.name) {
         files.push(client_file(cluster, name, &ca.issue(client(&format!("system:{name}")))?));
     }
     Ok(files)

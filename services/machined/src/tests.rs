@@ -11,7 +11,7 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use daemon::{Shutdown, ShutdownTrigger};
 use hyper_util::rt::TokioIo;
-use init_api::{Reply, Request, Service, State};
+use init_api::{Reply, Request, Service, State, Target};
 use machine_api::v1::machine_service_client::MachineServiceClient;
 use machine_api::v1::*;
 use machine_config::{Authority, Config, NewCluster, Role, Secrets};
@@ -155,6 +155,34 @@ fn arguments_follow_the_configuration() {
     let announcer = files.iter().find(|entry| entry.path.ends_with("args/metal-controller-manager")).unwrap();
     let expected = "--kubeconfig=/etc/kubernetes/announcer.conf\n--node-name=n1\n--announce-only\n";
     assert_eq!(announcer.content, expected, "a worker needs no pools");
+}
+
+#[test]
+fn every_service_of_the_role_gets_its_arguments() {
+    let control_plane = configuration();
+    let worker = Config { role: Role::Worker, ..control_plane.clone() };
+    for (config, target) in [(control_plane, Target::ControlPlane), (worker, Target::Worker)] {
+        let files = args::files(&config, &node(), true);
+        for spec in node_services::SERVICES {
+            let expected = spec.target <= target && !matches!(spec.args, node_services::Args::None);
+            let found = files.iter().any(|file| file.path == spec.args_file());
+            assert_eq!(found, expected, "{} on {target:?}", spec.name);
+        }
+    }
+}
+
+#[test]
+fn arguments_of_the_service_table_are_rendered() {
+    let files = all_files(&configuration());
+    for (service, rest) in [
+        ("kube-scheduler", "--bind-address=127.0.0.1\n--leader-elect"),
+        ("kube-proxy", "--cluster-cidr=10.244.0.0/16\n--hostname-override=n1"),
+        ("pod-network", "--node-name=n1\n--cluster-cidr=10.244.0.0/16\n--service-cluster-ip-range=10.96.0.0/12"),
+        ("cluster-dns", "--cluster-domain=cluster.local\n--cluster-ip=10.96.0.10\n--resolv-conf=/run/resolv.conf"),
+    ] {
+        let expected = format!("--kubeconfig=/etc/kubernetes/{service}.conf\n{rest}\n");
+        assert_eq!(files[&format!("/run/corten/args/{service}")], expected);
+    }
 }
 
 #[test]

@@ -1,23 +1,8 @@
 //! Which node a user belongs to, by its name and group. Pure.
 
+use node_services::{NodeClient, node_clients};
+
 use crate::authn::UserInfo;
-
-/// A service that runs on every node beside the kubelet. Its user is `system:SERVICE:NODE`, its group `system:SERVICE`.
-#[derive(Debug, PartialEq, Eq)]
-pub struct NodeService {
-    /// The group of the service on all nodes. RBAC gives it what has nothing to do with a certain node.
-    pub group: &'static str,
-    /// Whether it reads the Node that it runs on.
-    pub reads_node: bool,
-}
-
-/// All services that run on every node beside the kubelet.
-pub const NODE_SERVICES: &[NodeService] = &[
-    NodeService { group: "system:announcer", reads_node: true },
-    NodeService { group: "system:cluster-dns", reads_node: false },
-    NodeService { group: "system:kube-proxy", reads_node: true },
-    NodeService { group: "system:pod-network", reads_node: false },
-];
 
 /// The kubelet or another service of a node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -25,7 +10,7 @@ pub struct NodeIdentity<'a> {
     /// The Node's name. Empty for a user such as `system:node:`, who gets nothing of any node.
     pub node: &'a str,
     /// Which service it is; none for the kubelet.
-    pub service: Option<&'static NodeService>,
+    pub service: Option<&'static NodeClient>,
 }
 
 impl<'a> NodeIdentity<'a> {
@@ -37,7 +22,7 @@ impl<'a> NodeIdentity<'a> {
             return Some(Self { node, service: None });
         }
         let (group, node) = user.name.rsplit_once(':')?;
-        let service = NODE_SERVICES.iter().find(|service| service.group == group)?;
+        let service = node_clients().find(|service| service.group == group)?;
         user.in_group(group).then_some(Self { node, service: Some(service) })
     }
 }

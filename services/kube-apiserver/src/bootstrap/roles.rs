@@ -227,7 +227,7 @@ mod tests {
         earlier["rules"] = json!([{"verbs": ["patch"], "apiGroups": [""], "resources": ["nodes"]}]);
         replace_rules(&mut earlier, wanted);
         assert_eq!(&earlier, wanted);
-        for service in crate::authz::node_identity::NODE_SERVICES {
+        for service in node_services::node_clients() {
             let binding = service_role_bindings().into_iter().find(|b| b["metadata"]["name"] == service.group);
             let subjects = binding.expect("a binding")["subjects"].clone();
             assert_eq!(subjects, json!([subject("Group", service.group)]), "the group alone, for each node's own user");

@@ -1,16 +1,6 @@
 //! Capabilities of child processes.
 #![allow(unsafe_code)]
 
-/// The capabilities that services need (numbers of linux/capability.h).
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Capability {
-    NetBindService = 10,
-    NetAdmin = 12,
-    NetRaw = 13,
-    SysModule = 16,
-    SysAdmin = 21,
-}
-
 const LAST_POSSIBLE: u64 = 63;
 
 #[repr(C)]
@@ -28,11 +18,6 @@ struct Data {
 }
 
 const VERSION_3: u32 = 0x2008_0522;
-
-/// Combines capabilities to a bit mask.
-pub fn mask(keep: &[Capability]) -> u64 {
-    keep.iter().fold(0, |mask, cap| mask | 1 << *cap as u64)
-}
 
 /// Permanently restricts this process to the capabilities in `mask`: in the bounding, permitted, effective and
 /// inheritable sets. Clears the ambient set. Async-signal-safe, because it is called between fork and exec.
@@ -69,15 +54,4 @@ pub fn no_new_privileges() -> std::io::Result<()> {
         return Err(std::io::Error::last_os_error());
     }
     Ok(())
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn masks() {
-        assert_eq!(mask(&[]), 0);
-        assert_eq!(mask(&[Capability::NetBindService, Capability::NetAdmin]), 0x1400);
-    }
 }

@@ -1,23 +1,23 @@
-//! cgroup v2 through its files: creates groups, sets values, lists processes and kills them.
+//! cgroup v2 through its files: creates groups and enables controllers.
 
 use crate::{Error, Result};
 use std::path::{Path, PathBuf};
 
 /// Mount point of the unified hierarchy on a node.
-pub const ROOT: &str = "/sys/fs/cgroup";
+const ROOT: &str = "/sys/fs/cgroup";
 
 /// A cgroup by path; it may not exist yet.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Cgroup(PathBuf);
 
 impl Cgroup {
-    /// Returns the group with a name such as `system/kubelet` below [`ROOT`].
+    /// Returns the group with a name such as `system/kubelet` below /sys/fs/cgroup.
     pub fn new(name: &str) -> Cgroup {
         Cgroup::under(Path::new(ROOT), name)
     }
 
     /// Returns the group with a name below another root.
-    pub fn under(root: &Path, name: &str) -> Cgroup {
+    fn under(root: &Path, name: &str) -> Cgroup {
         Cgroup(root.join(name.trim_matches('/')))
     }
 
@@ -47,7 +47,7 @@ impl Cgroup {
     }
 
     /// Writes a file such as `memory.max` or `cpu.weight`.
-    pub fn write(&self, file: &str, value: &str) -> Result<()> {
+    fn write(&self, file: &str, value: &str) -> Result<()> {
         let path = self.0.join(file);
         std::fs::write(&path, value).map_err(|e| Error::at("write", &path, e))
     }
@@ -56,21 +56,6 @@ impl Cgroup {
     pub fn read(&self, file: &str) -> Result<String> {
         let path = self.0.join(file);
         std::fs::read_to_string(&path).map(|v| v.trim_end().to_owned()).map_err(|e| Error::at("read", &path, e))
-    }
-
-    /// Lists the processes of this group, without those of child groups.
-    pub fn processes(&self) -> Result<Vec<i32>> {
-        Ok(self.read("cgroup.procs")?.lines().filter_map(|line| line.parse().ok()).collect())
-    }
-
-    /// Kills all processes in the group and in its child groups.
-    pub fn kill(&self) -> Result<()> {
-        self.write("cgroup.kill", "1")
-    }
-
-    /// Removes the group. Fails while it contains processes or groups.
-    pub fn remove(&self) -> Result<()> {
-        std::fs::remove_dir(&self.0).map_err(|e| Error::at("rmdir", &self.0, e))
     }
 }
 

@@ -5,9 +5,9 @@
 //! pods or clusters, open netlink sockets (crate `netlink`), or keep state between calls. Start reading at [`process`]
 //! (starting a child) and [`mount`].
 
+mod cap;
 mod error;
 
-pub mod cap;
 pub mod cgroup;
 pub mod clock;
 pub mod kmsg;

@@ -43,7 +43,7 @@ pub struct Spawn {
     pub cgroup_procs: Option<PathBuf>,
     /// Standard output and error; /dev/null if there is none.
     pub output: Option<OwnedFd>,
-    /// The capabilities to keep, as a mask of [`cap::mask`]; `None` keeps all. Implies no_new_privs.
+    /// The capabilities to keep, as the kernel's bit mask; `None` keeps all. Implies no_new_privs.
     pub capabilities: Option<u64>,
     /// The out-of-memory score adjustment. Ignored without CAP_SYS_RESOURCE.
     pub oom_score_adj: i32,
@@ -327,7 +327,7 @@ mod tests {
         let child = Spawn {
             argv: ["/bin/grep", "CapEff", "/proc/self/status"].iter().map(OsString::from).collect(),
             output: Some(write),
-            capabilities: Some(cap::mask(&[cap::Capability::NetBindService])),
+            capabilities: Some(1 << 10), // CAP_NET_BIND_SERVICE
             ..Spawn::default()
         };
         let child = child.start().unwrap();

@@ -20,8 +20,6 @@ pub struct Route {
     /// The index of the outgoing interface. Optional if the gateway determines it.
     pub interface: Option<u32>,
     pub source: Option<IpAddr>,
-    /// Assumes that the gateway is on the link even if no address of the interface says so.
-    pub on_link: bool,
     /// The metric. Lower ones have priority, 0 is the kernel's default.
     pub metric: u32,
 }
@@ -29,7 +27,7 @@ pub struct Route {
 impl Route {
     /// Creates a route without further options.
     pub fn new(destination: IpNet, gateway: Option<IpAddr>, interface: Option<u32>) -> Self {
-        Route { destination, gateway, interface, source: None, on_link: false, metric: 0 }
+        Route { destination, gateway, interface, source: None, metric: 0 }
     }
 }
 
@@ -97,9 +95,6 @@ fn message(route: &Route, what: &dyn Fn() -> String) -> Result<RouteMessage, Err
     }
     if let Some(interface) = route.interface {
         builder = builder.output_interface(interface);
-    }
-    if route.on_link {
-        builder = builder.onlink();
     }
     if route.metric > 0 {
         builder = builder.priority(route.metric);

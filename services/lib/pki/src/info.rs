@@ -1,6 +1,5 @@
 //! Certificate parsing.
 
-use std::fmt::Write as _;
 use std::net::IpAddr;
 
 use rustls_pki_types::CertificateDer;
@@ -90,11 +89,7 @@ pub fn certificates_from_pem(pem: &str) -> Result<Vec<Vec<u8>>, Error> {
 /// SHA-256 of the DER form, in hexadecimal.
 #[must_use]
 pub fn fingerprint(der: &[u8]) -> String {
-    let mut text = String::with_capacity(64);
-    for byte in Sha256::digest(der) {
-        let _ = write!(text, "{byte:02x}");
-    }
-    text
+    format!("{:x}", Sha256::digest(der))
 }
 
 fn parse(der: &[u8]) -> Result<X509Certificate<'_>, Error> {

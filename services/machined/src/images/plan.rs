@@ -3,7 +3,6 @@
 //! Supports OCI image layouts and the legacy docker-save format, for which manifests are generated.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::fmt::Write as _;
 use std::io::Read as _;
 
 use serde::Deserialize;
@@ -271,11 +270,7 @@ fn digest(bytes: &[u8]) -> String {
 }
 
 fn hex(hash: Sha256) -> String {
-    let mut text = "sha256:".to_owned();
-    for byte in hash.finalize() {
-        let _ = write!(text, "{byte:02x}");
-    }
-    text
+    format!("sha256:{:x}", hash.finalize())
 }
 
 /// Normalizes a reference as the runtime does, defaulting the registry, `library/` and the tag.

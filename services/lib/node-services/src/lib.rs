@@ -1,0 +1,168 @@
+//! The table of the services that run on a node.
+//!
+//! init supervises its rows, the image links their programs, machined issues their certificates and writes their
+//! arguments, and the API server's Node authorizer recognizes their identities. Must never do I/O or depend on a
+//! serialization framework or an async runtime, because PID 1 links it. Start reading at `table.rs`.
+//!
+//! To add a service, add a row to `table.rs`, its `run` function to `services/corten/src/main.rs` and, if it uses the
+//! Kubernetes API, its role to `services/kube-apiserver/src/bootstrap/rules.rs`.
+
+mod table;
+#[cfg(test)]
+mod tests;
+
+use init_api::Target;
+pub use table::SERVICES;
+
+/// A service that PID 1 supervises.
+#[derive(Debug)]
+pub struct Spec {
+    /// Also names its program in /usr/bin, its cgroup under /system, its log file and its argument file.
+    pub name: &'static str,
+    /// True if the program is a link to the multi-call binary, false if it comes from a package.
+    pub is_applet: bool,
+    /// The lowest target that runs it.
+    pub target: Target,
+    /// Services that start before it and stop after it. Every service must still tolerate unavailable peers.
+    pub after: &'static [&'static str],
+    /// Services that stop before it, without any effect on the start order.
+    pub outlives: &'static [&'static str],
+    /// Time from SIGTERM to SIGKILL. A service that needs longer sends [`init_api::Request::ServiceGrace`].
+    pub grace_ms: u64,
+    pub privileges: Privileges,
+    /// From -999, almost never killed, to 0 for a normal process (proc(5)).
+    pub oom_score_adj: i32,
+    /// The client identity that is issued on every node, to workers when they join.
+    pub node_client: Option<NodeClient>,
+    /// Issues `/etc/kubernetes/NAME.conf` for the user `system:NAME` on control-plane machines.
+    pub control_plane_client: bool,
+    pub args: Args,
+}
+
+impl Spec {
+    /// Returns the defaults for a row: an applet that runs on every node, without capabilities, API access or
+    /// arguments.
+    pub const fn new(name: &'static str) -> Spec {
+        Spec {
+            name,
+            is_applet: true,
+            target: Target::Worker,
+            after: &["machined"],
+            outlives: &[],
+            grace_ms: 5_000,
+            privileges: Privileges::Only(&[]),
+            oom_score_adj: -999,
+            node_client: None,
+            control_plane_client: false,
+            args: Args::None,
+        }
+    }
+
+    /// Returns the absolute path of the program.
+    pub fn program(&self) -> String {
+        format!("/usr/bin/{}", self.name)
+    }
+
+    /// Returns the path at which machined writes the arguments for init, one per line.
+    pub fn args_file(&self) -> String {
+        format!("/run/corten/args/{}", self.name)
+    }
+}
+
+/// The capabilities of root that a service keeps.
+#[derive(Debug, Clone, Copy)]
+pub enum Privileges {
+    All,
+    /// Only these, and it cannot regain others through exec.
+    Only(&'static [Capability]),
+}
+
+impl Privileges {
+    /// Returns the capabilities as the kernel's bit mask; `None` if they are unrestricted.
+    pub fn mask(self) -> Option<u64> {
+        match self {
+            Privileges::All => None,
+            Privileges::Only(keep) => Some(keep.iter().fold(0, |mask, cap| mask | 1 << *cap as u64)),
+        }
+    }
+}
+
+/// A capability with its number in linux/capability.h.
+#[derive(Debug, Clone, Copy)]
+pub enum Capability {
+    NetBindService = 10,
+    NetAdmin = 12,
+    NetRaw = 13,
+}
+
+/// A per-node identity for the Kubernetes API: the user `system:NAME:NODE` in the group `system:NAME`, with the
+/// kubeconfig `/etc/kubernetes/NAME.conf`.
+#[derive(Debug, PartialEq, Eq)]
+pub struct NodeClient {
+    /// `system:NAME`. RBAC grants this group the permissions that are the same on all nodes.
+    pub group: &'static str,
+    /// Makes the Node authorizer allow reading the Node that the service runs on.
+    pub reads_node: bool,
+}
+
+impl NodeClient {
+    /// Returns the group without its `system:` prefix.
+    pub fn name(&self) -> &'static str {
+        self.group.strip_prefix("system:").unwrap_or(self.group)
+    }
+}
+
+/// The source of a service's command line.
+#[derive(Debug)]
+pub enum Args {
+    None,
+    List(&'static [Arg]),
+    /// Built by a function in `machined/src/args.rs`, for arguments that [`Arg`] cannot express.
+    Computed,
+}
+
+/// One argument. Variants named after a setting hold a flag, which machined renders as `FLAG=VALUE`.
+#[derive(Debug, Clone, Copy)]
+pub enum Arg {
+    Literal(&'static str),
+    /// `--kubeconfig=/etc/kubernetes/NAME.conf`, with the name of the service.
+    Kubeconfig,
+    NodeName(&'static str),
+    PodSubnet(&'static str),
+    ServiceSubnet(&'static str),
+    DnsDomain(&'static str),
+    DnsServiceIp(&'static str),
+}
+
+/// Returns the row of the service with this name.
+pub fn position(specs: &[Spec], name: &str) -> Option<usize> {
+    specs.iter().position(|spec| spec.name == name)
+}
+
+/// Iterates over the per-node identities. The kubelet, which has upstream's `system:node:NODE`, is not among them.
+pub fn node_clients() -> impl Iterator<Item = &'static NodeClient> {
+    SERVICES.iter().filter_map(|spec| spec.node_client.as_ref())
+}
+
+/// Checks that `entries` are named exactly like the table's applets, in order. The multi-call binary asserts this at
+/// compile time.
+pub const fn matches_applets<T>(mut entries: &[(&str, T)]) -> bool {
+    let mut specs = SERVICES;
+    while let [spec, rest @ ..] = specs {
+        specs = rest;
+        match entries {
+            _ if !spec.is_applet => {}
+            [(name, _), rest @ ..] if equal(name.as_bytes(), spec.name.as_bytes()) => entries = rest,
+            _ => return false,
+        }
+    }
+    entries.is_empty()
+}
+
+/// Stands in for `==`, which is not const for slices.
+const fn equal(a: &[u8], b: &[u8]) -> bool {
+    match (a, b) {
+        ([x, a @ ..], [y, b @ ..]) => *x == *y && equal(a, b),
+        _ => a.is_empty() && b.is_empty(),
+    }
+}

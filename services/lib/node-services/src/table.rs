@@ -1,0 +1,86 @@
+//! One row per service. Fields that a row leaves out have the defaults of [`Spec::new`].
+//!
+//! On shutdown the API server outlives the kubelet, which still has to report the final status of its pods. A kubelet
+//! whose pods need more than its grace period asks init for an extension.
+
+use init_api::Target;
+
+use crate::{Arg, Args, Capability, NodeClient, Privileges, Spec};
+
+/// When memory runs out, the control plane is killed before the services that keep pods running.
+const CONTROL_PLANE_OOM_SCORE: i32 = -997;
+
+const fn control_plane(name: &'static str) -> Spec {
+    Spec { target: Target::ControlPlane, grace_ms: 10_000, oom_score_adj: CONTROL_PLANE_OOM_SCORE, ..Spec::new(name) }
+}
+
+/// All services, in start order.
+pub const SERVICES: &[Spec] = &[
+    Spec {
+        target: Target::Maintenance,
+        after: &[],
+        grace_ms: 10_000,
+        privileges: Privileges::All,
+        control_plane_client: true,
+        ..Spec::new("machined")
+    },
+    Spec { is_applet: false, grace_ms: 10_000, privileges: Privileges::All, ..Spec::new("containerd") },
+    Spec { args: Args::Computed, ..control_plane("store") },
+    Spec { after: &["store"], outlives: &["kubelet"], args: Args::Computed, ..control_plane("kube-apiserver") },
+    Spec {
+        after: &["kube-apiserver"],
+        control_plane_client: true,
+        args: Args::Computed,
+        ..control_plane("kube-controller-manager")
+    },
+    Spec {
+        after: &["kube-apiserver"],
+        control_plane_client: true,
+        args: Args::List(&[Arg::Kubeconfig, Arg::Literal("--bind-address=127.0.0.1"), Arg::Literal("--leader-elect")]),
+        ..control_plane("kube-scheduler")
+    },
+    Spec {
+        privileges: Privileges::Only(&[Capability::NetRaw]),
+        oom_score_adj: CONTROL_PLANE_OOM_SCORE,
+        // On workers it only announces load balancer addresses, with an identity that has fewer permissions.
+        node_client: Some(NodeClient { group: "system:announcer", reads_node: true }),
+        control_plane_client: true,
+        args: Args::Computed,
+        ..Spec::new("metal-controller-manager")
+    },
+    Spec {
+        after: &["containerd"],
+        grace_ms: 30_000,
+        privileges: Privileges::All,
+        args: Args::Computed,
+        ..Spec::new("kubelet")
+    },
+    Spec {
+        privileges: Privileges::All,
+        node_client: Some(NodeClient { group: "system:pod-network", reads_node: false }),
+        args: Args::List(&[
+            Arg::Kubeconfig,
+            Arg::NodeName("--node-name"),
+            Arg::PodSubnet("--cluster-cidr"),
+            Arg::ServiceSubnet("--service-cluster-ip-range"),
+        ]),
+        ..Spec::new("pod-network")
+    },
+    Spec {
+        privileges: Privileges::All,
+        node_client: Some(NodeClient { group: "system:kube-proxy", reads_node: true }),
+        args: Args::List(&[Arg::Kubeconfig, Arg::PodSubnet("--cluster-cidr"), Arg::NodeName("--hostname-override")]),
+        ..Spec::new("kube-proxy")
+    },
+    Spec {
+        privileges: Privileges::Only(&[Capability::NetBindService, Capability::NetAdmin]),
+        node_client: Some(NodeClient { group: "system:cluster-dns", reads_node: false }),
+        args: Args::List(&[
+            Arg::Kubeconfig,
+            Arg::DnsDomain("--cluster-domain"),
+            Arg::DnsServiceIp("--cluster-ip"),
+            Arg::Literal("--resolv-conf=/run/resolv.conf"),
+        ]),
+        ..Spec::new("cluster-dns")
+    },
+];

@@ -1,0 +1,44 @@
+use super::*;
+
+#[test]
+fn dependencies_are_earlier_rows_of_the_same_or_a_lower_target() {
+    for (index, spec) in SERVICES.iter().enumerate() {
+        assert_eq!(position(SERVICES, spec.name), Some(index), "{} is listed twice", spec.name);
+        assert!(spec.outlives.iter().all(|other| position(SERVICES, other).is_some()), "{}", spec.name);
+        for after in spec.after {
+            let other = position(SERVICES, after).unwrap();
+            assert!(other < index, "{} is listed before {after}", spec.name);
+            assert!(SERVICES[other].target <= spec.target, "{} would wait forever for {after}", spec.name);
+        }
+    }
+}
+
+#[test]
+fn each_kubeconfig_is_issued_once_and_wherever_its_service_runs() {
+    assert!(node_clients().all(|client| client.group.starts_with("system:")));
+    for spec in SERVICES {
+        let per_node = node_clients().filter(|client| client.name() == spec.name).count();
+        assert!(per_node + usize::from(spec.control_plane_client) <= 1, "two identities share {}.conf", spec.name);
+        let is_issued = per_node == 1 || (spec.control_plane_client && spec.target == Target::ControlPlane);
+        let is_used = matches!(spec.args, Args::List(args) if args.iter().any(|arg| matches!(arg, Arg::Kubeconfig)));
+        assert!(is_issued || !is_used, "{} has no identity for its kubeconfig", spec.name);
+    }
+}
+
+#[test]
+fn missing_extra_and_misnamed_applets_are_detected() {
+    let all: Vec<_> = SERVICES.iter().filter(|spec| spec.is_applet).map(|spec| (spec.name, ())).collect();
+    assert!(matches_applets(&all));
+    assert!(!matches_applets(&all[..all.len() - 1]));
+    assert!(!matches_applets(&[&all[..], &[("extra", ())]].concat()));
+    for name in ["machine", "machines", "machined2"] {
+        assert!(!matches_applets(&[&[(name, ())], &all[1..]].concat()), "{name}");
+    }
+}
+
+#[test]
+fn privileges_become_capability_masks() {
+    assert_eq!(Privileges::All.mask(), None);
+    assert_eq!(Privileges::Only(&[]).mask(), Some(0));
+    assert_eq!(Privileges::Only(&[Capability::NetBindService, Capability::NetAdmin]).mask(), Some(0x1400));
+}
