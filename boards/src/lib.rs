@@ -17,15 +17,15 @@ const DEEPEST: usize = 8;
 
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
-    #[error("there is no board {0:?}; there are: {1}")]
+    #[error("unknown board {0:?}; available: {1}")]
     Unknown(String, String),
     #[error("board {0}: {1}")]
     Malformed(String, toml::de::Error),
     /// Neither the board nor its ancestors set a required field.
-    #[error("board {0}: nothing sets {1}")]
+    #[error("board {0}: {1} is not set")]
     Missing(String, &'static str),
     /// A board inherits itself.
-    #[error("board {0}: its inheritance does not end")]
+    #[error("board {0}: inheritance cycle")]
     Loop(String),
 }
 
@@ -145,9 +145,9 @@ mod tests {
         for (name, words) in [
             ("typo", "descripton"),
             ("bare", "arch"),
-            ("loop", "does not end"),
+            ("loop", "inheritance cycle"),
             ("orphan", "nobody"),
-            ("none", "there are: typo"),
+            ("none", "available: typo"),
         ] {
             let error = resolve(&boards, name).unwrap_err().to_string();
             assert!(error.contains(words), "{name}: {error}");

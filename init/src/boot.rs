@@ -37,7 +37,7 @@ const NODE: &[Step] = &[
     everywhere("kernel parameters", |_| Ok(hostfiles::kernel_parameters())),
     everywhere("control groups", |booted| mounts::control_groups(booted.cmdline.in_namespace)),
     machine_only("data disk", |booted| disks::mount_data(&mut booted.console, &mut booted.data_error)),
-    everywhere("data folders", |_| mounts::data_folders()),
+    everywhere("data directories", |_| mounts::data_folders()),
     everywhere("host files", |_| hostfiles::write()),
 ];
 
@@ -72,7 +72,7 @@ pub fn from_initramfs() -> ! {
     let failed = booted.stages.iter().any(|stage| !stage.ok);
     let error =
         if failed { "a step above failed".to_owned() } else { root::enter(|| hand_over(&booted.stages)).to_string() };
-    booted.console.line(&format!("there is no root file system to run from: {error}"));
+    booted.console.line(&format!("cannot switch to the root file system: {error}"));
     // The kernel panics when PID 1 exits, and its `panic=` argument makes it reboot.
     std::process::exit(1);
 }

@@ -236,7 +236,7 @@ fn check(device: &str) -> Result<(), Error> {
     // Exit codes: 0 clean, 1 repaired, 2 repaired and reboot advised (which only matters for a mounted root).
     match run_tool(&["/usr/sbin/e2fsck", "-p", device])? {
         (Exit::Code(0..=2), _) => Ok(()),
-        (exit, output) => Err(Error::Other(format!("e2fsck {device} could not repair it: {exit}: {}", output.trim()))),
+        (exit, output) => Err(Error::Other(format!("e2fsck {device} failed to repair the file system: {exit}: {}", output.trim()))),
     }
 }
 

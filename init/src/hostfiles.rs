@@ -39,7 +39,7 @@ pub fn kernel_parameters() -> String {
     if refused.is_empty() {
         format!("{} set", PARAMETERS.len())
     } else {
-        format!("{} set, not here: {}", PARAMETERS.len() - refused.len(), refused.join(" "))
+        format!("{} set, unavailable: {}", PARAMETERS.len() - refused.len(), refused.join(" "))
     }
 }
 

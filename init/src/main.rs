@@ -51,7 +51,7 @@ fn main() {
     let booted = boot::node();
     match Init::new(booted, signals) {
         Ok(mut init) => init.run(),
-        Err((mut console, error)) => console.line(&format!("cannot supervise: {error}")),
+        Err((mut console, error)) => console.line(&format!("cannot start the supervisor: {error}")),
     }
     // Supervision is impossible. Exiting PID 1 panics the kernel, which then reboots.
     std::process::exit(1);
@@ -245,7 +245,7 @@ impl Init {
             Request::Reset => return self.end(Ending::Reset),
             Request::SetTarget(target) => match &self.booted.data_error {
                 Some(why) if target != Target::Maintenance => {
-                    return Reply::Refused(format!("only maintenance is possible without the data disk: {why}"));
+                    return Reply::Refused(format!("only maintenance mode is available without a data disk: {why}"));
                 }
                 _ => {
                     self.booted.console.line(&format!("target is {target:?}"));
@@ -320,5 +320,5 @@ impl Init {
 }
 
 fn row_of(name: &str) -> Result<usize, Reply> {
-    node_services::position(SERVICES, name).ok_or_else(|| Reply::Refused(format!("there is no service {name:?}")))
+    node_services::position(SERVICES, name).ok_or_else(|| Reply::Refused(format!("unknown service {name:?}")))
 }

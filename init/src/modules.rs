@@ -47,7 +47,7 @@ pub fn requested() -> Option<Outcome> {
     let name = arguments.next_back().unwrap_or_default();
     Some(read("requested").and_then(|list| match files(&list, &name) {
         Some(files) => load_all(files),
-        None => Err(Error::Other(format!("no module of this image is called {name}"))),
+        None => Err(Error::Other(format!("module {name} is not in this image"))),
     }))
 }
 

@@ -88,7 +88,7 @@ pub fn node(in_namespace: bool) -> Outcome {
         NODE.iter().filter(|m| !mount::is_mount_point(Path::new(m.target)).unwrap_or(false)).collect();
     let count = missing.len();
     missing.into_iter().try_for_each(mount_one)?;
-    Ok(format!("{count} mounted, the rest is the driver's"))
+    Ok(format!("{count} mounted, the rest provided by the driver"))
 }
 
 /// Creates the /system cgroup, the parent of all service cgroups, and enables controllers for its children.
@@ -112,7 +112,7 @@ pub fn data_folders() -> Outcome {
     }
     let _ = std::os::unix::fs::symlink("/run", "/var/run");
     let _ = std::os::unix::fs::symlink("/run/lock", "/var/lock");
-    Ok(format!("{} folders", DATA_FOLDERS.len()))
+    Ok(format!("{} directories", DATA_FOLDERS.len()))
 }
 
 fn mount_all(table: &'static [Mount]) -> Outcome {

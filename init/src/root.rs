@@ -46,7 +46,7 @@ pub fn enter(last: impl FnOnce()) -> Error {
         nix::unistd::execv(&program, &argv).map_err(|e| Error::Other(format!("execute {INIT}: {e}")))?;
         Ok(())
     };
-    go().err().unwrap_or_else(|| Error::Other("execution returned".to_owned()))
+    go().err().unwrap_or_else(|| Error::Other("exec returned unexpectedly".to_owned()))
 }
 
 /// Detects the file system type of an image by its magic number.

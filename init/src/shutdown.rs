@@ -56,7 +56,7 @@ pub fn finish(ending: Ending, booted: &mut Booted) -> ! {
         && let Some(disk) = disk
         && let Err(error) = disks::condemn(&disk)
     {
-        booted.console.line(&format!("{disk} keeps its data: {error}"));
+        booted.console.line(&format!("failed to mark {disk} for reset: {error}"));
     }
     booted.console.line(&format!("{ending} now"));
     let mode = match ending {
@@ -73,7 +73,7 @@ fn end_processes(booted: &mut Booted) {
         match kill(Pid::from_raw(-1), signal) {
             Err(Errno::ESRCH) => return,
             _ if wait_for_all(now_ms() + patience) => return,
-            _ => booted.console.line(&format!("processes are left {} s after {}", patience / 1000, signal.as_str())),
+            _ => booted.console.line(&format!("processes still running {} s after {}", patience / 1000, signal.as_str())),
         }
     }
 }

@@ -181,7 +181,7 @@ impl Supervisor {
                 State::Running { .. } if !wanted && !self.has_live_dependents(row) => self.stop(row, now, actions),
                 State::Stopping { pid, kill_at: Some(at) } if at <= now => {
                     self.entries[row].state = State::Stopping { pid, kill_at: None };
-                    actions.push(Action::Say(row, "does not end by itself: killed".to_owned()));
+                    actions.push(Action::Say(row, "did not exit within its grace period; killing it".to_owned()));
                     actions.push(Action::Kill(row));
                 }
                 _ => {}
@@ -248,7 +248,7 @@ impl Supervisor {
         let entry = &mut self.entries[row];
         entry.last_exit.clone_from(&why);
         if permanent {
-            actions.push(Action::Say(row, format!("cannot be started: {why}")));
+            actions.push(Action::Say(row, format!("failed to start: {why}")));
             entry.state = State::Failed(why);
         } else {
             self.back_off(row, &why, now, actions);
@@ -277,13 +277,13 @@ impl Supervisor {
         let entry = &mut self.entries[row];
         if !wanted {
             entry.state = State::Waiting;
-            actions.push(Action::Say(row, format!("ended ({how})")));
+            actions.push(Action::Say(row, format!("exited ({how})")));
             return;
         }
         let delay = entry.delay;
         entry.state = State::Backoff { until: now + delay };
         entry.delay = (delay * 2).min(LONGEST_BACKOFF_MS);
-        actions.push(Action::Say(row, format!("ended ({how}); starts again in {} s", delay / 1000)));
+        actions.push(Action::Say(row, format!("exited ({how}); restarting in {} s", delay / 1000)));
     }
 }
 

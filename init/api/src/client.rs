@@ -12,7 +12,7 @@ pub enum Error {
     Io { path: String, source: std::io::Error },
     #[error(transparent)]
     Malformed(#[from] Malformed),
-    #[error("init refused: {0}")]
+    #[error("init rejected the request: {0}")]
     Refused(String),
 }
 

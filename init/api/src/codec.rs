@@ -175,7 +175,7 @@ impl<'a> Reader<'a> {
     }
 
     fn take(&mut self, n: usize) -> Result<&'a [u8], Malformed> {
-        let (head, rest) = self.0.split_at_checked(n).ok_or(Malformed("cut short"))?;
+        let (head, rest) = self.0.split_at_checked(n).ok_or(Malformed("truncated"))?;
         self.0 = rest;
         Ok(head)
     }
@@ -185,7 +185,7 @@ impl<'a> Reader<'a> {
     }
 
     fn u64(&mut self) -> Result<u64, Malformed> {
-        let bytes = self.take(8)?.first_chunk::<8>().ok_or(Malformed("cut short"))?;
+        let bytes = self.take(8)?.first_chunk::<8>().ok_or(Malformed("truncated"))?;
         Ok(u64::from_le_bytes(*bytes))
     }
 
@@ -194,7 +194,7 @@ impl<'a> Reader<'a> {
     }
 
     fn count(&mut self) -> Result<usize, Malformed> {
-        let bytes = self.take(4)?.first_chunk::<4>().ok_or(Malformed("cut short"))?;
+        let bytes = self.take(4)?.first_chunk::<4>().ok_or(Malformed("truncated"))?;
         Ok(u32::from_le_bytes(*bytes) as usize)
     }
 
@@ -230,7 +230,7 @@ impl<'a> Reader<'a> {
     }
 
     fn end(&self) -> Result<(), Malformed> {
-        if self.0.is_empty() { Ok(()) } else { Err(Malformed("bytes after the end")) }
+        if self.0.is_empty() { Ok(()) } else { Err(Malformed("trailing bytes")) }
     }
 }
 

@@ -53,7 +53,7 @@ fn main() -> ExitCode {
         None if CNI_PLUGINS.contains(&name.as_str()) => pod_network::cni::main(&name),
         None => {
             let names: Vec<&str> = SERVICES.iter().map(|(name, _)| *name).chain(CNI_PLUGINS).collect();
-            eprintln!("corten: no applet {name:?}; there are: {}", names.join(", "));
+            eprintln!("corten: unknown applet {name:?}; available: {}", names.join(", "));
             ExitCode::from(2)
         }
     }

@@ -40,19 +40,19 @@ pub(crate) async fn control_plane(global: &Global) -> anyhow::Result<Client> {
         ([node], _) => Ok(credentials.open(node).await?),
         ([], []) => Ok(first(&context.endpoints, &credentials).await?.1),
         ([], endpoints) => Ok(first(endpoints, &credentials).await?.1),
-        _ => bail!("this concerns the cluster: give one control-plane machine with -n, or none"),
+        _ => bail!("this command is cluster-wide: specify at most one control-plane machine with -n"),
     }
 }
 
 /// Connects without certificate verification, for a machine in maintenance mode.
 pub(crate) async fn insecure(global: &Global) -> anyhow::Result<Client> {
-    let [node] = global.nodes.as_slice() else { bail!("--insecure needs the machine's address: give one with -n") };
+    let [node] = global.nodes.as_slice() else { bail!("--insecure requires exactly one machine address in -n") };
     Ok(machine_client::open(node, pki::unverified_client()).await?)
 }
 
 /// Connects to the first reachable endpoint.
 pub(crate) async fn first(endpoints: &[String], credentials: &Credentials) -> anyhow::Result<(String, Client)> {
-    let mut last = anyhow!("no machine is named: give one with -n, or endpoints in the context");
+    let mut last = anyhow!("no machine specified: use -n, or set endpoints in the context");
     for endpoint in endpoints {
         match credentials.open(endpoint).await {
             Ok(client) => return Ok((endpoint.clone(), client)),

@@ -59,10 +59,10 @@ fn path(global: &Global) -> anyhow::Result<PathBuf> {
     if let Some(path) = std::env::var_os("CORTENCONFIG").filter(|p| !p.is_empty()) {
         return Ok(path.into());
     }
-    let home = std::env::var_os("HOME").ok_or_else(|| anyhow!("no credentials: give --config or set CORTENCONFIG"))?;
+    let home = std::env::var_os("HOME").ok_or_else(|| anyhow!("no credentials: use --config or set CORTENCONFIG"))?;
     let path = Path::new(&home).join(".corten/config");
     if !path.exists() {
-        bail!("no credentials: give --config or set CORTENCONFIG ({} does not exist either)", path.display());
+        bail!("no credentials: use --config or set CORTENCONFIG ({} does not exist either)", path.display());
     }
     Ok(path)
 }
@@ -70,10 +70,10 @@ fn path(global: &Global) -> anyhow::Result<PathBuf> {
 fn parse(text: &str, name: Option<&str>) -> anyhow::Result<Context> {
     let (file, _): (File, _) = config_file::parse(text).map_err(Error::msg)?;
     let name = name.unwrap_or(&file.context);
-    let entry = file.contexts.get(name).ok_or_else(|| anyhow!("there is no context {name:?}"))?.clone();
+    let entry = file.contexts.get(name).ok_or_else(|| anyhow!("unknown context {name:?}"))?.clone();
     let pem = |field: &str, value: &str| {
         let bytes = STANDARD.decode(value.trim()).map_err(|_| anyhow!("contexts.{name}.{field} is not base64"))?;
-        String::from_utf8(bytes).map_err(|_| anyhow!("contexts.{name}.{field} is not base64 of a PEM text"))
+        String::from_utf8(bytes).map_err(|_| anyhow!("contexts.{name}.{field} is not base64-encoded PEM"))
     };
     Ok(Context {
         ca: pem("ca", &entry.ca)?,
@@ -108,7 +108,7 @@ mod tests {
             ("10.0.2.15", "CA", "C", "K")
         );
         let wrong = parse(&render("demo", "h", "CA", &identity), Some("other")).unwrap_err();
-        assert_eq!(wrong.to_string(), "there is no context \"other\"");
+        assert_eq!(wrong.to_string(), "unknown context \"other\"");
         assert!(parse("contexts: {}\n", None).is_err());
     }
 }

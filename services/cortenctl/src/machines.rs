@@ -94,7 +94,7 @@ impl Machines {
                 }));
             }
             Err(status) => {
-                let why = format!("{endpoint} does not know the cluster's machines: {}", one_line(&status.into()));
+                let why = format!("{endpoint} cannot list the cluster's machines: {}", one_line(&status.into()));
                 eprintln!("cortenctl: {why}");
                 found.incomplete = Some(why);
             }
@@ -119,7 +119,7 @@ impl Machines {
     /// Fails if discovery may have missed machines.
     pub(crate) fn complete(&self) -> anyhow::Result<()> {
         match &self.incomplete {
-            Some(why) => bail!("{why}: name all of them with -n"),
+            Some(why) => bail!("{why}: specify all of them with -n"),
             None => Ok(()),
         }
     }
@@ -132,7 +132,7 @@ impl Machines {
                 self.list.push(last);
                 Err(self.ambiguous())
             }
-            (None, _) => bail!("no machine is named: give one with -n"),
+            (None, _) => bail!("no machine specified: use -n"),
         }
     }
 
@@ -142,7 +142,7 @@ impl Machines {
             name => format!("{} ({name})", machine.address),
         };
         let list: Vec<String> = self.list.iter().map(one).collect();
-        anyhow!("this is for one machine, and there are {}: name it with -n: {}", list.len(), list.join(", "))
+        anyhow!("this command takes one machine, but found {}: select one with -n: {}", list.len(), list.join(", "))
     }
 
     /// Runs `work` on each machine in turn, continuing after failures.
@@ -260,7 +260,7 @@ mod tests {
             are_named,
             incomplete: None,
         };
-        let expected = "this is for one machine, and there are 2: name it with -n: a.example (a), b.example (b)";
+        let expected = "this command takes one machine, but found 2: select one with -n: a.example (a), b.example (b)";
         assert_eq!(machines(&["a", "b"], false).chosen().unwrap_err().to_string(), expected);
         assert_eq!(machines(&["a", "b"], true).one().await.unwrap_err().to_string(), expected);
         assert!(machines(&["a", "b"], true).chosen().is_ok() && machines(&["a"], false).chosen().is_ok());

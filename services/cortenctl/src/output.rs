@@ -19,13 +19,13 @@ pub(crate) fn one_line(error: &anyhow::Error) -> String {
         text.push_str(&part);
     }
     if is_refused_certificate(&text) {
-        return format!("the machine does not accept this client certificate (of another cluster, or expired): {text}");
+        return format!("the machine does not accept this client certificate (expired, or from another cluster): {text}");
     }
     if text.contains("invalid peer certificate: UnknownIssuer")
         || text.contains("invalid peer certificate: BadSignature")
     {
         return format!(
-            "the machine's certificate is not of this cluster (another machine, or one in maintenance mode): {text}"
+            "the machine's certificate is not from this cluster (wrong machine, or maintenance mode): {text}"
         );
     }
     text

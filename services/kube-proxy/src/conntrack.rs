@@ -29,7 +29,7 @@ pub fn tune() {
         linux::sysctl::set(&format!("net.netfilter.nf_conntrack_tcp_timeout_{state}"), seconds)
     });
     for error in more.into_iter().chain(timeouts).filter_map(Result::err) {
-        tracing::info!(%error, "connection tracking stays as it is");
+        tracing::info!(%error, "cannot set a conntrack sysctl");
     }
 }
 

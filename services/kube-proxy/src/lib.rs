@@ -169,7 +169,7 @@ impl Proxy {
             self.status.queued();
             let start = Instant::now();
             if let Err(error) = apply(&wanted.0, &wanted.1).await {
-                warn!(%error, "service rules not applied");
+                warn!(%error, "failed to apply service rules");
                 self.status.sync_failed();
                 return false;
             }
@@ -199,7 +199,7 @@ impl Proxy {
                 true
             }
             Err(error) => {
-                warn!(%error, "stale flows not deleted");
+                warn!(%error, "failed to delete stale conntrack entries");
                 false
             }
         }
@@ -227,7 +227,7 @@ async fn apply(ports: &[ServicePort], network: &Network) -> Outcome {
     let (accepted, left_out) = bisection.finish();
     netlink::nft(&rule_set(&accepted)).await?;
     for port in left_out {
-        error!(service = port.name, error = %refused, "the kernel refuses the rules of a Service; all others are served");
+        error!(service = port.name, error = %refused, "skipping a Service whose rules the kernel rejects");
     }
     Ok(())
 }

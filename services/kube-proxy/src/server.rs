@@ -32,7 +32,7 @@ pub async fn serve(address: SocketAddr, answer: impl Fn(&str) -> Answer + Clone 
     let listener = loop {
         match TcpListener::bind(address).await {
             Ok(listener) => break listener,
-            Err(error) => warn!(%address, %error, "not listening yet"),
+            Err(error) => warn!(%address, %error, "failed to listen; retrying"),
         }
         tokio::time::sleep(backoff.next_delay()).await;
     };
@@ -44,7 +44,7 @@ pub async fn serve(address: SocketAddr, answer: impl Fn(&str) -> Answer + Clone 
                 tokio::spawn(converse(stream, answer.clone()));
             }
             Err(error) => {
-                warn!(%address, %error, "no connection");
+                warn!(%address, %error, "accept failed");
                 tokio::time::sleep(backoff.next_delay()).await;
             }
         }

@@ -130,25 +130,25 @@ impl Status {
             (
                 "kubeproxy_sync_proxy_rules_last_timestamp_seconds",
                 Kind::Gauge,
-                "When service rules were last applied, since 1970.",
+                "Unix time of the last successful sync.",
                 state.updated.as_duration().as_secs_f64(),
             ),
             (
                 "kubeproxy_sync_proxy_rules_last_queued_timestamp_seconds",
                 Kind::Gauge,
-                "When a change last had to be applied, since 1970.",
+                "Unix time at which a sync was last requested.",
                 state.queued.as_duration().as_secs_f64(),
             ),
             (
                 "kubeproxy_sync_proxy_rules_nftables_sync_failures_total",
                 Kind::Counter,
-                "Rule sets that the kernel refused.",
+                "Number of failed nftables syncs.",
                 state.sync_failures as f64,
             ),
             (
                 "kubeproxy_conntrack_reconciler_deleted_entries_total",
                 Kind::Counter,
-                "Remembered flows that were deleted because their endpoint is gone.",
+                "Number of stale conntrack entries deleted.",
                 state.deleted_flows as f64,
             ),
         ] {
@@ -157,7 +157,7 @@ impl Status {
         }
         for probe in ["healthz", "livez"] {
             let name = format!("kubeproxy_proxy_{probe}_total");
-            page.family(&name, Kind::Counter, "Answers to health checks by status code.");
+            page.family(&name, Kind::Counter, "Health check responses by status code.");
             for ((_, code), count) in state.probes.iter().filter(|((of, _), _)| *of == probe) {
                 page.sample(&name, &[("code", &code.to_string())], count);
             }

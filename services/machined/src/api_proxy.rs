@@ -91,7 +91,7 @@ async fn forward(mut client: TcpStream, members: Arc<Mutex<Members>>) {
     for (index, host, port) in order {
         let connected = tokio::time::timeout(CONNECT_LIMIT, TcpStream::connect((host.as_str(), port))).await;
         let Ok(Ok(mut server)) = connected else {
-            tracing::debug!("API server at {host}:{port} does not answer");
+            tracing::debug!("API server at {host}:{port} is unreachable");
             lock(&members).report(index, false);
             continue;
         };

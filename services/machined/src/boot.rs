@@ -112,7 +112,7 @@ async fn serve(machine: Arc<Machine>, config: Config, node: Node, shutdown: Shut
     let proxy = tokio::spawn(api_proxy::run(proxy, api_proxy::Members::of(&config), shutdown.clone()));
     let tls = server::tls::configured(&machine.paths)?;
     let listener = listen(machine_api::PORT).await?;
-    let ready = format!("{} ({}) is a machine of cluster {}", node.hostname, node.ip, config.cluster.name);
+    let ready = format!("{} ({}) is a member of cluster {}", node.hostname, node.ip, config.cluster.name);
     let first_token = config.machine.token.clone().filter(|_| wanted == Target::ControlPlane);
     let api = Api::running(machine.clone(), Running { config, node });
     let serving = tokio::spawn(server::serve(listener, tls, api, shutdown.clone()));
@@ -174,7 +174,7 @@ fn machine_id(machine: &Machine) -> Result<String, files::FileError> {
         && let Err(error) = files::replace(&machine.paths.at(stored), line.as_bytes(), false, true)
     {
         // Without a disk, the ID changes at the next boot.
-        tracing::warn!("machine id not kept: {error}");
+        tracing::warn!("failed to store the machine ID: {error}");
     }
     files::write_all(&machine.paths, &[Entry::public(current, line)])?;
     Ok(id)

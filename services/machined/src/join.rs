@@ -37,11 +37,11 @@ pub(crate) enum JoinError {
     Tls(#[from] daemon::tls::TlsError),
     #[error("{}", daemon::chain(.0))]
     Connect(#[from] machine_client::Error),
-    #[error("the control plane says: {0}")]
+    #[error("control plane error: {0}")]
     Refused(String),
-    #[error("the control plane gave no certificate for {0}")]
+    #[error("the control plane returned no certificate for {0}")]
     Missing(&'static str),
-    #[error("the clocks differ: here it is {now}, and the new certificates are good from {from}")]
+    #[error("clock skew: the local time is {now}, but the new certificates are not valid until {from}")]
     Clock { now: String, from: String },
 }
 

@@ -428,7 +428,7 @@ fn a_workers_certificates_say_its_own_name_and_addresses() {
     }
     csrs.remove("pod-network");
     let refused = server::join::sign(&config, keys(&config), "w1", &[own], &csrs).unwrap_err();
-    assert_eq!(refused.message(), "there is no signing request for pod-network");
+    assert_eq!(refused.message(), "missing certificate signing request for pod-network");
 }
 
 #[tokio::test]

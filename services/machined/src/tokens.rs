@@ -30,7 +30,7 @@ pub(crate) async fn bootstrap(machine: Arc<Machine>, token: String) {
     let mut backoff = Backoff::default();
     while !made.exists() {
         if let Err(error) = make_first(&machine, &token).await {
-            tracing::debug!("the first token is not made yet: {error}");
+            tracing::debug!("failed to create the initial bootstrap token: {error}");
             tokio::time::sleep(backoff.next_delay()).await;
             continue;
         }
@@ -42,7 +42,7 @@ pub(crate) async fn bootstrap(machine: Arc<Machine>, token: String) {
 
 async fn make_first(machine: &Machine, token: &str) -> Result<(), client::Error> {
     let client = Client::from_kubeconfig(&machine.paths.at(KUBECONFIG))?;
-    match create(&client, token, Some(FIRST_DAY), "of the first machine configurations").await {
+    match create(&client, token, Some(FIRST_DAY), "initial token from the machine configuration").await {
         Err(error) if !error.is_already_exists() => Err(error),
         _ => Ok(()),
     }

@@ -76,18 +76,18 @@ impl Taken<'_> {
         let (its_address, own_address) = (control_plane.address.to_string(), self.worker.address.to_string());
         for (call, refusal) in [
             (Call { name: &self.worker.name, from_worker: true, ..new }, "kubectl delete node"),
-            (Call { name: &control_plane.name, ..new }, "a name of the control plane"),
-            (Call { name: "kubernetes", ..new }, "a name of the control plane"),
-            (Call { name: "localhost", ..new }, "a name of the control plane"),
+            (Call { name: &control_plane.name, ..new }, "reserved for the control plane"),
+            (Call { name: "kubernetes", ..new }, "reserved for the control plane"),
+            (Call { name: "localhost", ..new }, "reserved for the control plane"),
             (Call { further_address: &its_address, ..new }, "an address of the control plane"),
             (Call { further_address: &own_address, ..new }, "belongs to node"),
             (Call { further_address: "10.96.0.1", ..new }, "an address of the control plane"),
             (Call { further_address: "10.244.0.7", ..new }, "inside 10.244.0.0/16"),
-            (Call { further_address: "127.0.0.1", ..new }, "cannot be a machine's own address"),
-            (Call { certificate: true, own_key: true, token: "", ..new }, "a token is needed"),
+            (Call { further_address: "127.0.0.1", ..new }, "is not a valid machine address"),
+            (Call { certificate: true, own_key: true, token: "", ..new }, "token is required"),
             (
                 Call { certificate: true, token: "", name: &self.worker.name, from_worker: true, ..new },
-                "a token is needed",
+                "token is required",
             ),
         ] {
             self.refused(call, refusal)?;
@@ -101,7 +101,7 @@ impl Taken<'_> {
         self.pair.cortenctl(&["token", "delete", first])?;
         let short = create(self.pair, &["--ttl", "1s"])?;
         for (token, what) in [(first, "deleted"), (short.as_str(), "ended")] {
-            let refused = || self.refused(call(token), "has ended or was deleted");
+            let refused = || self.refused(call(token), "expired or deleted");
             self.pair.eventually(&format!("a token that is {what}"), refused)?;
         }
         Ok(())
@@ -119,7 +119,7 @@ impl Taken<'_> {
     fn newcomer(&self, token: &str) -> Result<()> {
         let new = Call { name: NEW, token, ..Call::default() };
         self.call(new)?;
-        self.refused(new, "was given to another machine")?;
+        self.refused(new, "assigned to another machine")?;
         // What the refusal says.
         self.pair.kubectl(&format!("delete lease -n kube-system machine-{NEW}"))?;
         self.call(new)?;

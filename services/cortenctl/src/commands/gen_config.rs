@@ -60,7 +60,7 @@ pub(crate) fn run(Gen::Config(args): Gen) -> anyhow::Result<()> {
     std::fs::create_dir_all(&args.output).with_context(|| args.output.display().to_string())?;
     // Check all files first, to avoid mixing the files of two clusters.
     if let Some((name, _)) = files.iter().find(|(name, _)| !args.force && args.output.join(name).exists()) {
-        bail!("{} exists already (--force overwrites it)", args.output.join(name).display());
+        bail!("{} already exists (use --force to overwrite it)", args.output.join(name).display());
     }
     for (name, content) in files {
         let path = args.output.join(name);
@@ -110,7 +110,7 @@ mod tests {
             use std::os::unix::fs::PermissionsExt as _;
             assert_eq!(entry.metadata().unwrap().permissions().mode() & 0o777, 0o600, "{:?}", entry.path());
         }
-        assert!(run(args("demo", false)).unwrap_err().to_string().contains("exists already"));
+        assert!(run(args("demo", false)).unwrap_err().to_string().contains("already exists"));
         run(args("demo", true)).unwrap();
         assert_eq!(run(args("De mo", true)).unwrap_err().to_string(), "name: \"De mo\" is not a DNS name");
     }

@@ -23,7 +23,7 @@ use anyhow::{Context as _, bail};
 /// Writes a file with mode 0600. Overwrites an existing one only with `force`.
 fn write_secret(path: &Path, content: &[u8], force: bool) -> anyhow::Result<()> {
     if path.exists() && !force {
-        bail!("{} exists already (--force overwrites it)", path.display());
+        bail!("{} already exists (use --force to overwrite it)", path.display());
     }
     create_secret(path).and_then(|mut file| file.write_all(content)).with_context(|| path.display().to_string())
 }

@@ -23,7 +23,7 @@ pub(crate) struct Reset {
 pub(crate) async fn reboot(global: &Global) -> anyhow::Result<()> {
     let work = async |node: &str, mut client: Client| {
         client.reboot(RebootRequest {}).await?;
-        println!("{node}: restarts");
+        println!("{node}: rebooting");
         Ok(())
     };
     Machines::find(global).await?.chosen()?.each(work).await.1
@@ -32,7 +32,7 @@ pub(crate) async fn reboot(global: &Global) -> anyhow::Result<()> {
 pub(crate) async fn shutdown(global: &Global) -> anyhow::Result<()> {
     let work = async |node: &str, mut client: Client| {
         client.shutdown(ShutdownRequest {}).await?;
-        println!("{node}: shuts down");
+        println!("{node}: shutting down");
         Ok(())
     };
     Machines::find(global).await?.chosen()?.each(work).await.1
@@ -40,11 +40,11 @@ pub(crate) async fn shutdown(global: &Global) -> anyhow::Result<()> {
 
 pub(crate) async fn reset(args: &Reset, global: &Global) -> anyhow::Result<()> {
     if global.nodes.is_empty() {
-        bail!("reset erases a machine: name it with -n");
+        bail!("reset erases a machine: specify it with -n");
     }
     let work = async |node: &str, mut client: Client| {
         client.reset(ResetRequest { destroy_cluster: args.destroy_cluster }).await?;
-        println!("{node}: restarts with an empty disk");
+        println!("{node}: rebooting with an empty disk");
         Ok(())
     };
     Machines::find(global).await?.each(work).await.1

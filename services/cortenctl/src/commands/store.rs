@@ -58,7 +58,7 @@ pub(crate) enum Alarm {
 }
 
 fn id(text: &str) -> Result<u64, String> {
-    u64::from_str_radix(text, 16).map_err(|_| format!("{text:?} is not a member's id (hexadecimal)"))
+    u64::from_str_radix(text, 16).map_err(|_| format!("{text:?} is not a hexadecimal member ID"))
 }
 
 pub(crate) async fn run(args: Store, global: &Global) -> anyhow::Result<()> {
@@ -84,7 +84,7 @@ pub(crate) async fn run(args: Store, global: &Global) -> anyhow::Result<()> {
         }
         Store::MoveLeader { to } => {
             connect::control_plane(global).await?.store_move_leader(StoreMoveLeaderRequest { to }).await?;
-            println!("{to:x} leads");
+            println!("leadership transferred to {to:x}");
             Ok(())
         }
     }
@@ -132,7 +132,7 @@ async fn snapshot(file: &Path, global: &Global) -> anyhow::Result<()> {
     let mut part = file.as_os_str().to_owned();
     part.push(".part");
     let part = PathBuf::from(part);
-    anyhow::ensure!(!file.exists(), "{} exists already", file.display());
+    anyhow::ensure!(!file.exists(), "{} already exists", file.display());
     let mut out = tokio::fs::File::from_std(create_secret(&part).with_context(name)?);
     while let Some(piece) = pieces.message().await? {
         out.write_all(&piece.bytes).await.with_context(name)?;

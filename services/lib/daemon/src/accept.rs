@@ -50,7 +50,7 @@ where
                     serve(stream, peer).await;
                 }
                 Ok(Err(error)) => tracing::warn!(%peer, %error, "TLS handshake refused"),
-                Err(_) => tracing::debug!(%peer, "TLS handshake took too long"),
+                Err(_) => tracing::debug!(%peer, "TLS handshake timed out"),
             }
         });
     }

@@ -31,7 +31,7 @@ impl Backoff {
     /// # Panics
     /// If `factor` is negative or NaN. In a constant this is a compile error.
     pub const fn jitter(self, factor: f64) -> Self {
-        assert!(factor >= 0.0, "a delay cannot become shorter");
+        assert!(factor >= 0.0, "jitter must not be negative");
         Backoff { jitter: factor, ..self }
     }
 

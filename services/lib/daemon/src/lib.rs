@@ -75,7 +75,7 @@ const STARTED: std::time::Duration = std::time::Duration::from_secs(30);
 async fn settle() {
     tokio::time::sleep(STARTED).await;
     if let Err(error) = linux::memory::forget_code() {
-        tracing::debug!(%error, "the start's code stays mapped");
+        tracing::debug!(%error, "failed to unmap startup code");
     }
 }
 

@@ -106,10 +106,10 @@ impl Page {
         let started = booted.zip(ticks(&stat, 22)).map(|(booted, since)| booted + since);
         for (name, kind, help, value) in [
             ("process_cpu_seconds_total", Kind::Counter, "CPU time in user and system mode.", cpu),
-            ("process_max_fds", Kind::Gauge, "How many file descriptors may be open.", most),
+            ("process_max_fds", Kind::Gauge, "Limit on open file descriptors.", most),
             ("process_open_fds", Kind::Gauge, "Open file descriptors.", files),
             ("process_resident_memory_bytes", Kind::Gauge, "Resident memory.", kib("VmRSS:")),
-            ("process_start_time_seconds", Kind::Gauge, "When the process started, since 1970.", started),
+            ("process_start_time_seconds", Kind::Gauge, "Unix time at which the process started.", started),
             ("process_virtual_memory_bytes", Kind::Gauge, "Virtual memory.", kib("VmSize:")),
         ] {
             if let Some(value) = value {

@@ -12,7 +12,7 @@ use tokio::io::unix::AsyncFd;
 /// The pidfd cannot be registered with the async runtime.
 pub async fn ended(process: &PidFd) -> io::Result<()> {
     let descriptor = process.as_fd().try_clone_to_owned()?;
-    #[expect(deprecated, reason = "its successor is unsafe to call; an OwnedFd keeps the promise that one asks for")]
+    #[expect(deprecated, reason = "its successor is unsafe to call; an OwnedFd meets its safety requirement")]
     let descriptor = AsyncFd::new(descriptor)?;
     descriptor.readable().await.map(drop)
 }

@@ -24,18 +24,18 @@ const MAX_ANSWER: usize = 16 * 1024 * 1024;
 
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
-    #[error("{0:?} is neither a name nor an address")]
+    #[error("{0:?} is not a valid host name or IP address")]
     Host(String),
-    #[error("{0:?} does not end in a port")]
+    #[error("{0:?} has an invalid port")]
     Port(String),
-    #[error("{0} does not answer")]
+    #[error("timed out connecting to {0}")]
     Silent(String),
     /// The TCP connection or the TLS handshake failed.
     #[error("cannot connect to {address}")]
     Refused { address: String, source: tonic::transport::Error },
     /// The machine's certificate has expired or is not yet valid.
     #[error(
-        "the certificate of {address} is not good at {now}: its time is over, or this clock or that machine's is wrong"
+        "the certificate of {address} is not valid at {now}: it has expired, or one of the two clocks is wrong"
     )]
     Clock {
         address: String,

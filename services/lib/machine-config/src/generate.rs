@@ -64,8 +64,8 @@ fn argument(what: &str, value: &str, check: impl Fn(&str) -> Result<(), String>)
 /// API server settings for new clusters. They are written into the document rather than defaulted, so that existing
 /// clusters are unaffected.
 const API_SERVER: &str = "  apiServer:
-    # Whoever creates a pod that could take over its machine is warned. With `enforce: baseline`, such pods are refused
-    # but where a namespace has the label pod-security.kubernetes.io/enforce=privileged.
+    # Creating a pod that could take over its machine causes a warning. `enforce: baseline` rejects such pods,
+    # except in namespaces with the label pod-security.kubernetes.io/enforce=privileged.
     admissionControl:
       - name: PodSecurity
         configuration:
@@ -73,7 +73,7 @@ const API_SERVER: &str = "  apiServer:
           kind: PodSecurityConfiguration
           defaults: {enforce: privileged, warn: baseline, audit: baseline}
           exemptions: {namespaces: [kube-system]}
-    # Secrets are encrypted in the store with the first key. Whoever loses the keys loses the Secrets.
+    # Secrets are encrypted in the store with the first key. Without the keys they cannot be recovered.
     encryptionConfiguration:
       resources:
         - resources: [secrets]
@@ -89,10 +89,10 @@ fn document(cluster: &Cluster, secrets: &Secrets, control_plane: bool) -> String
     // Writing to a String cannot fail, hence the dropped results below.
     let _ = writeln!(
         out,
-        "version: v1\nmachine:\n  type: {kind}\n  # Lets machines join within a day after the cluster's start. For later ones: cortenctl token create.\n  token: {}",
+        "version: v1\nmachine:\n  type: {kind}\n  # Bootstrap token, valid for a day after the cluster first starts. For a new one: cortenctl token create.\n  token: {}",
         secrets.token
     );
-    out.push_str("  # Authority of the machine API.\n  ca:\n");
+    out.push_str("  # Certificate authority of the machine API.\n  ca:\n");
     authority(&mut out, 4, &secrets.machine_ca, control_plane);
     if cluster.cert_sans.is_empty() {
         out.push_str("  certSANs: []\n");
@@ -110,7 +110,7 @@ fn document(cluster: &Cluster, secrets: &Secrets, control_plane: bool) -> String
         "cluster:\n  name: {:?}\n  # Where clients and nodes reach the API server.\n  endpoint: {}",
         cluster.name, cluster.endpoint
     );
-    out.push_str("  # Authority of the Kubernetes API.\n  ca:\n");
+    out.push_str("  # Certificate authority of the Kubernetes API.\n  ca:\n");
     authority(&mut out, 4, &secrets.cluster_ca, control_plane);
     if control_plane {
         out.push_str("  etcd:\n    ca:\n");
@@ -126,7 +126,7 @@ fn document(cluster: &Cluster, secrets: &Secrets, control_plane: bool) -> String
         out,
         "  network:\n    podSubnets: [{PODS}]\n    serviceSubnets: [{SERVICES}]\n    dnsDomain: {DOMAIN}"
     );
-    out.push_str("  # A cluster of one machine runs its pods there. Set it to false once there are workers.\n  allowSchedulingOnControlPlanes: true\n");
+    out.push_str("  # Needed for a single-machine cluster. Set it to false once there are workers.\n  allowSchedulingOnControlPlanes: true\n");
     out.push_str("  # Addresses of the machines' network for Services of type LoadBalancer.\n  # loadBalancerPools:\n  #  - name: lan\n  #    addresses: [192.0.2.240-192.0.2.250]\n");
     out
 }

@@ -43,7 +43,7 @@ struct Keys {
 
 fn document(root: Map<'_>) -> Option<Config> {
     let version = root.required("version").and_then(|f| {
-        f.parse(|v| if v == "v1" { Ok(()) } else { Err("is not a version this system knows (v1)".to_owned()) })
+        f.parse(|v| if v == "v1" { Ok(()) } else { Err("is not a supported version (v1)".to_owned()) })
     });
     let machine_field = root.required("machine");
     let cluster_field = root.required("cluster");
@@ -130,7 +130,7 @@ fn route(field: &Field<'_>) -> Option<Route> {
     if let (Some(gateway), Some(field)) = (gateway, gateway_field)
         && gateway.is_ipv4() != network.addr().is_ipv4()
     {
-        field.wrong(format!("{gateway} and {network} are of different address families"));
+        field.wrong(format!("{gateway} and {network} have different address families"));
     }
     Some(Route { network, gateway })
 }
@@ -161,7 +161,7 @@ fn kubelet(map: Map<'_>) -> Kubelet {
     if let Some(field) = map.optional("extraConfig") {
         for (name, value) in field.map().all() {
             if SET_BY_THE_MACHINE.contains(&name) {
-                value.wrong("is set by the machine itself");
+                value.wrong("is managed by the system and cannot be set");
             } else {
                 extra_config.insert(name.to_owned(), value.json());
             }
@@ -177,9 +177,9 @@ fn extra_args(map: &Map<'_>) -> BTreeMap<String, String> {
     let Some(field) = map.optional("extraArgs") else { return flags };
     for (name, value) in field.map().all() {
         if name.is_empty() || name.starts_with('-') || name.contains(['=', '\n']) {
-            value.wrong("is not a flag's name (written without dashes)");
+            value.wrong("is not a valid flag name (omit the leading dashes)");
         } else if let Some(text) =
-            value.parse(|v| if v.contains('\n') { Err("must stand on one line".to_owned()) } else { Ok(v.to_owned()) })
+            value.parse(|v| if v.contains('\n') { Err("must be a single line".to_owned()) } else { Ok(v.to_owned()) })
         {
             flags.insert(name.to_owned(), text);
         }

@@ -45,7 +45,7 @@ fn describe(value: &Value) -> &'static str {
         Value::Null => "nothing",
         Value::Bool(_) => "true or false",
         Value::Number(_) => "a number",
-        Value::String(_) => "text",
+        Value::String(_) => "a string",
         Value::Array(_) => "a list",
         Value::Object(_) => "a mapping",
     }
@@ -73,16 +73,16 @@ impl<'a> Field<'a> {
             }
             Value::String(text) => Some(text),
             Value::Number(n) => {
-                self.wrong(format!("expected text, found the number {n} (put it in quotes)"));
+                self.wrong(format!("expected a string, found the number {n} (put it in quotes)"));
                 None
             }
             // YAML 1.1 also reads `on`, `no` and the like as booleans.
             Value::Bool(value) => {
-                self.wrong(format!("expected text, found {value} (put it in quotes)"));
+                self.wrong(format!("expected a string, found {value} (put it in quotes)"));
                 None
             }
             _ => {
-                self.unexpected("text");
+                self.unexpected("a string");
                 None
             }
         }
@@ -190,7 +190,7 @@ impl<'a> Map<'a> {
         let asked = self.asked.borrow();
         for key in self.entries.into_iter().flat_map(Object::keys).filter(|key| !asked.contains(&key.as_str())) {
             let known = asked.join(", ");
-            self.field.report.add(&self.path_of(key), format!("unknown field (known here: {known})"));
+            self.field.report.add(&self.path_of(key), format!("unknown field (known fields: {known})"));
         }
     }
 

@@ -74,21 +74,21 @@ const fn row(
 const INTRODUCTION: &str = "\
 # Machine configuration
 
-One YAML document says what a machine is and which cluster it belongs to. `cortenctl gen config` writes
-`controlplane.yaml` and `worker.yaml` for a new cluster; add to them what your machines need. Whoever has
-`controlplane.yaml` owns the cluster: keep it like a password.
+One YAML document describes a machine and the cluster it belongs to. `cortenctl gen config` writes
+`controlplane.yaml` and `worker.yaml` for a new cluster; edit them to suit your machines. Anyone with
+`controlplane.yaml` controls the cluster, so protect it like a password.
 
-A machine that boots without a configuration waits for one (`cortenctl apply-config --insecure`). A configuration
-that is wrong is refused with the line and the path of each fault; unknown fields are faults. A machine that runs
-takes a new one with `cortenctl -n ADDRESS apply-config -f FILE`, and follows it after its next start.
+A machine that boots without a configuration waits for one (`cortenctl apply-config --insecure`). An invalid
+configuration is rejected with the line and path of each error; unknown fields are errors. To update a running
+machine, use `cortenctl -n ADDRESS apply-config -f FILE`. The change takes effect at the next boot.
 ";
 
 const SECTIONS: &[(&str, &str, &[Row])] = &[
     ("The machine", "", MACHINE),
-    ("The machine's network", "A machine without this section asks DHCP on every Ethernet interface.", NETWORK),
+    ("The machine's network", "Without this section, the machine uses DHCP on every Ethernet interface.", NETWORK),
     (
         "The kubelet",
-        "`extraArgs` and `extraConfig` take what upstream's kubelet takes, but for what the machine sets itself.",
+        "`extraArgs` and `extraConfig` accept upstream's kubelet settings, except those that Corten manages.",
         KUBELET,
     ),
     ("The cluster", "These fields are the same on all machines of a cluster.", CLUSTER),
@@ -100,13 +100,13 @@ const KEY: &str = "LS0tLS1CRUdJTiBQUklWQVRFIEtFWS0tLS0tCg==";
 
 const MACHINE: &[Row] = &[
     row("version", "`v1`", None, "Version of this format.", "v1"),
-    row("machine.type", "`controlplane` or `worker`", None, "What the machine does in its cluster.", "worker"),
+    row("machine.type", "`controlplane` or `worker`", None, "The machine's role in the cluster.", "worker"),
     row(
         "machine.token",
         "bootstrap token",
         Some("none: the machine can't join a cluster"),
-        "Lets a new machine join. The one that `cortenctl gen config` writes is good for a day after the cluster's first\n\
-         start; `cortenctl token create` makes others. A machine that has joined needs it no more.",
+        "Lets a new machine join. The token from `cortenctl gen config` is valid for a day after the cluster's first\n\
+         start; `cortenctl token create` creates new ones. It is not needed after joining.",
         "abcdef.0123456789abcdef",
     ),
     row("machine.ca.crt", "PEM in base64", None, "Certificate authority of the machine API.", PEM),
@@ -121,8 +121,8 @@ const MACHINE: &[Row] = &[
         "machine.certSANs",
         "list of DNS names and addresses",
         Some("none"),
-        "Further names by which clients reach the machine API and, on control-plane machines, the API server: those of a\n\
-         load balancer or of a router that forwards a port.",
+        "Extra certificate names for the machine API and, on control-plane machines, the API server, for example for a\n\
+         load balancer or a port-forwarding router.",
         "[k8s.example.com, 203.0.113.7]",
     ),
 ];
@@ -131,24 +131,24 @@ const NETWORK: &[Row] = &[
     row(
         "machine.network.hostname",
         "lower-case letters, digits and dashes, at most 63",
-        Some("what DHCP says, else a name made from the machine's id"),
+        Some("from DHCP, else derived from the machine ID"),
         "Name of the machine and of its Node.",
         "worker-1",
     ),
-    row("machine.network.nameservers", "list of addresses", Some("those of DHCP"), "DNS servers.", "[192.0.2.53]"),
+    row("machine.network.nameservers", "list of addresses", Some("from DHCP"), "DNS servers.", "[192.0.2.53]"),
     row(
         "machine.network.interfaces",
         "list",
         Some("DHCP on every Ethernet interface"),
-        "Interfaces that the machine sets up. With a list, others are left alone.",
+        "Interfaces to configure. Unlisted ones are left alone.",
         "[{interface: eth0, dhcp: true}]",
     ),
-    row("machine.network.interfaces[].interface", "name", None, "The kernel's name of the interface.", "eth0"),
+    row("machine.network.interfaces[].interface", "name", None, "The kernel's name for the interface.", "eth0"),
     row(
         "machine.network.interfaces[].dhcp",
         "boolean",
         Some("`false`"),
-        "Ask DHCP for address, routes and DNS servers.",
+        "Use DHCP for the address, routes and DNS servers.",
         "true",
     ),
     row(
@@ -158,7 +158,7 @@ const NETWORK: &[Row] = &[
         "Static addresses.",
         "[192.0.2.10/24]",
     ),
-    row("machine.network.interfaces[].mtu", "576 to 65535", Some("the driver's"), "Largest packet, in bytes.", "9000"),
+    row("machine.network.interfaces[].mtu", "576 to 65535", Some("the driver's"), "MTU in bytes.", "9000"),
     row(
         "machine.network.interfaces[].routes",
         "list",
@@ -176,7 +176,7 @@ const NETWORK: &[Row] = &[
     row(
         "machine.network.interfaces[].routes[].gateway",
         "address",
-        Some("none: the destination is on the interface's own segment"),
+        Some("none: the destination is directly connected"),
         "Next hop.",
         "192.0.2.1",
     ),
@@ -186,15 +186,15 @@ const KUBELET: &[Row] = &[
     row(
         "machine.kubelet.nodeIP",
         "address",
-        Some("the address of the interface with the default route"),
-        "Address by which others reach this Node, on a machine with several.",
+        Some("the first IPv4 address, preferring static ones"),
+        "The Node's IP address, for a machine that has several.",
         "192.0.2.10",
     ),
     row(
         "machine.kubelet.extraArgs",
-        "flags without their dashes",
+        "flags without leading dashes",
         Some("none"),
-        "Flags of the kubelet.",
+        "Extra kubelet flags.",
         "{node-labels: 'example.com/rack=r7'}",
     ),
     row(
@@ -207,7 +207,7 @@ const KUBELET: &[Row] = &[
 ];
 
 const CLUSTER: &[Row] = &[
-    row("cluster.name", "DNS name", None, "Name in the files for kubectl and cortenctl.", "production"),
+    row("cluster.name", "DNS name", None, "Cluster name in kubectl and cortenctl contexts.", "production"),
     row(
         "cluster.endpoint",
         "`https://host:port`",
@@ -228,21 +228,21 @@ const CLUSTER: &[Row] = &[
         "cluster.network.podSubnets",
         "list of one IPv4 network, /8 to /24",
         Some("`[10.244.0.0/16]`"),
-        "Addresses of pods. Each node gets a /24 of it, so a /16 is enough for 256 nodes. It can't change later.",
+        "Pod IP range. Each node gets a /24 of it, so a /16 is enough for 256 nodes. It can't change later.",
         "[10.64.0.0/12]",
     ),
     row(
         "cluster.network.serviceSubnets",
         "list of one IPv4 network, /12 to /24",
         Some("`[10.96.0.0/12]`"),
-        "Addresses of Services. The first is the API server's, the tenth the DNS server's.",
+        "Service IP range. The API server uses the first address, cluster DNS the tenth.",
         "[10.32.0.0/16]",
     ),
     row(
         "cluster.network.dnsDomain",
         "DNS name",
         Some("`cluster.local`"),
-        "Domain of Services' and pods' names.",
+        "DNS domain for Services and pods.",
         "k8s.example.com",
     ),
     row(
@@ -256,16 +256,16 @@ const CLUSTER: &[Row] = &[
         "cluster.loadBalancerPools",
         "list",
         Some("none: Services of type LoadBalancer wait for an address"),
-        "Addresses of the machines' own network that Services of type LoadBalancer get. Only control-plane machines look\n\
+        "Address pools on the machines' network for Services of type LoadBalancer. Only control-plane machines look\n\
          at it.",
         "[{name: lan, addresses: [192.0.2.240-192.0.2.250]}]",
     ),
-    row("cluster.loadBalancerPools[].name", "DNS name", None, "Name by which a Service asks for the pool.", "lan"),
+    row("cluster.loadBalancerPools[].name", "DNS name", None, "Name that a Service uses to select the pool.", "lan"),
     row(
         "cluster.loadBalancerPools[].addresses",
         "list of networks, ranges and addresses",
         None,
-        "What the pool holds.",
+        "The addresses in the pool.",
         "[192.0.2.240-192.0.2.250, 192.0.2.64/28, 192.0.2.9]",
     ),
 ];
@@ -273,12 +273,12 @@ const CLUSTER: &[Row] = &[
 const CONTROL_PLANE: &[Row] = &[
     row("cluster.etcd.ca.crt", "PEM in base64", None, "Certificate authority of the store.", PEM),
     row("cluster.etcd.ca.key", "PEM in base64", None, "Its private key.", KEY),
-    row("cluster.serviceAccount.key", "PEM in base64", None, "Private key that signs tokens of service accounts.", KEY),
+    row("cluster.serviceAccount.key", "PEM in base64", None, "Private key that signs service account tokens.", KEY),
     row(
         "cluster.apiServer.extraArgs",
-        "flags without their dashes",
+        "flags without leading dashes",
         Some("none"),
-        "Flags of the API server.",
+        "Extra API server flags.",
         "{oidc-issuer-url: 'https://login.example.com', oidc-client-id: kubernetes}",
     ),
     row(
@@ -291,7 +291,7 @@ const CONTROL_PLANE: &[Row] = &[
     row(
         "cluster.apiServer.auditPolicy",
         "mapping",
-        Some("changes, reads of Secrets, and who went into pods"),
+        Some("log writes, Secret reads and access to pods"),
         "Fields of a Policy (`audit.k8s.io/v1`). See [security](security.md#audit-log).",
         "{rules: [{level: Metadata}]}",
     ),
@@ -341,7 +341,7 @@ mod tests {
         let mut known = BTreeSet::new();
         for problem in parse("x", &text).unwrap_err().list {
             let mapping = problem.path.strip_suffix("unknown").expect(&problem.path).replace("[0]", "[]");
-            let names = problem.message.split_once("known here: ").expect(&problem.message).1;
+            let names = problem.message.split_once("known fields: ").expect(&problem.message).1;
             known.extend(names.trim_end_matches(')').split(", ").map(|name| format!("{mapping}{name}")));
         }
         let documented: BTreeSet<String> =

@@ -56,7 +56,7 @@ fn problems_name_line_and_path() {
         (
             "  kubelet: {extraConfig: {maxPods: 50, resolvConf: /x}}\n",
             "",
-            "config.yaml:9: machine.kubelet.extraConfig.resolvConf: is set by the machine itself",
+            "config.yaml:9: machine.kubelet.extraConfig.resolvConf: is managed by the system and cannot be set",
         ),
         (
             "    interfaces:\n      - interface: eth0\n        addresses: [\"10.0.0/24\"]\n",
@@ -66,12 +66,12 @@ fn problems_name_line_and_path() {
         (
             "    interfaces:\n      - interface: eth0\n        dhpc: true\n",
             "",
-            "config.yaml:11: machine.network.interfaces[0].dhpc: unknown field (known here: interface, dhcp, addresses, routes, mtu)",
+            "config.yaml:11: machine.network.interfaces[0].dhpc: unknown field (known fields: interface, dhcp, addresses, routes, mtu)",
         ),
         (
             "    interfaces:\n      - interface: eth0\n        dhcp: \"yes\"\n",
             "",
-            "config.yaml:11: machine.network.interfaces[0].dhcp: expected true or false, found text",
+            "config.yaml:11: machine.network.interfaces[0].dhcp: expected true or false, found a string",
         ),
         (
             "    interfaces:\n      - dhcp: true\n",
@@ -81,7 +81,7 @@ fn problems_name_line_and_path() {
         (
             "    interfaces:\n      - interface: eth0\n        routes:\n          - {network: 0.0.0.0/0, gateway: \"fd00::1\"}\n",
             "",
-            "config.yaml:12: machine.network.interfaces[0].routes[0].gateway: fd00::1 and 0.0.0.0/0 are of different address families",
+            "config.yaml:12: machine.network.interfaces[0].routes[0].gateway: fd00::1 and 0.0.0.0/0 have different address families",
         ),
         (
             "",
@@ -93,16 +93,16 @@ fn problems_name_line_and_path() {
             "  loadBalancerPools: [{name: lan, addresses: [10.0.0.9]}, {name: lan, addresses: []}]\n",
             "config.yaml:13: cluster.loadBalancerPools[1]: pool \"lan\" is listed twice",
         ),
-        ("    nameservers: 1.1.1.1\n", "", "config.yaml:9: machine.network.nameservers: expected a list, found text"),
+        ("    nameservers: 1.1.1.1\n", "", "config.yaml:9: machine.network.nameservers: expected a list, found a string"),
         (
             "    nameservers:\n    - 53\n",
             "",
-            "config.yaml:10: machine.network.nameservers[0]: expected text, found the number 53 (put it in quotes)",
+            "config.yaml:10: machine.network.nameservers[0]: expected a string, found the number 53 (put it in quotes)",
         ),
         (
             "",
             "  network:\n    podSubnets: [10.244.1.0/16]\n",
-            "config.yaml:14: cluster.network.podSubnets[0]: \"10.244.1.0/16\" has bits set behind its prefix (did you mean 10.244.0.0/16?)",
+            "config.yaml:14: cluster.network.podSubnets[0]: \"10.244.1.0/16\" has host bits set (did you mean 10.244.0.0/16?)",
         ),
         (
             "",
@@ -112,7 +112,7 @@ fn problems_name_line_and_path() {
         (
             "",
             "  frobnicate: 1\n",
-            "config.yaml:13: cluster.frobnicate: unknown field (known here: name, endpoint, ca, etcd, serviceAccount, apiServer, network, allowSchedulingOnControlPlanes, loadBalancerPools)",
+            "config.yaml:13: cluster.frobnicate: unknown field (known fields: name, endpoint, ca, etcd, serviceAccount, apiServer, network, allowSchedulingOnControlPlanes, loadBalancerPools)",
         ),
     ];
     parse("config.yaml", &worker("", "")).unwrap();
@@ -127,7 +127,7 @@ fn settings_of_the_api_server_are_passed_on_but_for_their_form() {
     for (settings, expected) in [
         ("auditPolicy: [Metadata]", "auditPolicy: expected a mapping, found a list"),
         ("admissionControl: {}", "admissionControl: expected a list, found a mapping"),
-        ("extraArgs: {--v: \"2\"}", "extraArgs.--v: is not a flag's name (written without dashes)"),
+        ("extraArgs: {--v: \"2\"}", "extraArgs.--v: is not a valid flag name (omit the leading dashes)"),
     ] {
         let found = parse("c", &worker("", &format!("  apiServer: {{{settings}}}\n"))).unwrap_err().to_string();
         assert_eq!(found, format!("c:13: cluster.apiServer.{expected}"));
@@ -147,7 +147,7 @@ fn numbers_and_booleans_are_those_of_go_readers() {
     let wrong = parse("c", &worker("  kubelet: {extraArgs: {v: 4, quiet: on}}\n", "")).unwrap_err();
     let messages: Vec<&str> = wrong.list.iter().map(|p| p.message.as_str()).collect();
     let wanted =
-        ["expected text, found true (put it in quotes)", "expected text, found the number 4 (put it in quotes)"];
+        ["expected a string, found true (put it in quotes)", "expected a string, found the number 4 (put it in quotes)"];
     assert_eq!(messages, wanted);
 }
 
@@ -155,7 +155,7 @@ fn numbers_and_booleans_are_those_of_go_readers() {
 fn single_values() {
     let good = worker("", "");
     for (from, to, expected) in [
-        ("version: v1", "version: v2", "c:1: version: \"v2\" is not a version this system knows (v1)"),
+        ("version: v1", "version: v2", "c:1: version: \"v2\" is not a supported version (v1)"),
         (
             "type: worker",
             "type: controller",
@@ -175,7 +175,7 @@ fn single_values() {
         (
             "abcdef.0123456789abcdef",
             "short",
-            "c:4: machine.token: must be a bootstrap token, as `cortenctl token create` makes them (abcdef.0123456789abcdef)",
+            "c:4: machine.token: must be a bootstrap token from `cortenctl token create` (abcdef.0123456789abcdef)",
         ),
         ("ca: {crt: ", "ca: {crt: A", "c:12: cluster.ca.crt: is not base64"),
     ] {

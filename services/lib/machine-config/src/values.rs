@@ -19,7 +19,7 @@ pub(crate) fn address_with_prefix(text: &str) -> Result<IpNet, String> {
 pub(crate) fn network(text: &str) -> Result<IpNet, String> {
     let net: IpNet = text.parse().map_err(|_| "is not a network with prefix".to_owned())?;
     if net.addr() != net.network() {
-        return Err(format!("has bits set behind its prefix (did you mean {}?)", net.trunc()));
+        return Err(format!("has host bits set (did you mean {}?)", net.trunc()));
     }
     Ok(net)
 }
@@ -74,7 +74,7 @@ pub(crate) fn token(text: &str) -> Result<String, String> {
     if is_token(text) {
         return Ok(text.to_owned());
     }
-    Err("must be a bootstrap token, as `cortenctl token create` makes them (abcdef.0123456789abcdef)".to_owned())
+    Err("must be a bootstrap token from `cortenctl token create` (abcdef.0123456789abcdef)".to_owned())
 }
 
 /// Checks for the bootstrap token format, `[a-z0-9]{6}.[a-z0-9]{16}`.
@@ -120,9 +120,9 @@ pub(crate) fn private_key(text: &str) -> Result<String, String> {
 fn pem(text: &str, label: &str) -> Result<String, String> {
     let compact: String = text.split_whitespace().collect();
     let bytes = STANDARD.decode(compact).map_err(|_| "is not base64".to_owned())?;
-    let pem = String::from_utf8(bytes).map_err(|_| "is not base64 of a PEM text".to_owned())?;
+    let pem = String::from_utf8(bytes).map_err(|_| "is not base64-encoded PEM".to_owned())?;
     let found = pem.lines().any(|l| {
         l.strip_prefix("-----BEGIN ").and_then(|l| l.strip_suffix("-----")).is_some_and(|l| l.ends_with(label))
     });
-    if found { Ok(pem) } else { Err(format!("is not base64 of a PEM text with a {}", label.to_lowercase())) }
+    if found { Ok(pem) } else { Err(format!("is not base64-encoded PEM with a {}", label.to_lowercase())) }
 }

@@ -35,12 +35,12 @@ pub enum Error {
     Mismatch(String),
     #[error("the certificate {0:?} is not a certificate authority")]
     NotAnAuthority(String),
-    #[error("{0:?} cannot stand in a certificate")]
+    #[error("{0:?} is not a valid name for a certificate")]
     Name(String),
     /// An [`IssueRequest`] supports at most one organization.
     #[error("a subject holds at most one organization, not {0}")]
     Organizations(usize),
-    #[error("certificate could not be made: {0}")]
+    #[error("failed to create the certificate: {0}")]
     Crypto(#[from] rcgen::Error),
 }
 

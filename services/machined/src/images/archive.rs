@@ -32,7 +32,7 @@ impl Archive {
         // Detect a truncated archive once, rather than on each read.
         let length = std::fs::metadata(path).map_err(failed)?.len();
         if let Some((name, _)) = entries.iter().find(|(_, (offset, size))| offset + size > length) {
-            return Err(ImportError::Format(format!("cut short inside {name}")));
+            return Err(ImportError::Format(format!("truncated in {name}")));
         }
         Ok(Self { path: path.to_owned(), entries })
     }

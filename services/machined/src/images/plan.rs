@@ -83,11 +83,11 @@ pub(super) fn plan(archive: &Archive) -> Result<Plan, ImportError> {
         (Some(index), saved) => layout(archive, &index, saved.as_deref())?,
         (None, Some(saved)) => docker_save(archive, &saved)?,
         (None, None) => {
-            return Err(format_error("neither index.json (OCI layout) nor manifest.json (docker-save) is in it"));
+            return Err(format_error("found neither index.json (OCI layout) nor manifest.json (docker-save)"));
         }
     };
     if plan.images.is_empty() {
-        return Err(format_error("no image in it has a name"));
+        return Err(format_error("it contains no named image"));
     }
     Ok(plan)
 }

@@ -53,7 +53,7 @@ impl Store {
         let lease = format!("corten-import-{:016x}", rand::random::<u64>());
         let end = (jiff::Timestamp::now() + jiff::SignedDuration::from_hours(1)).to_string();
         let request = CreateRequest { id: lease.clone(), labels: [(EXPIRES.to_owned(), end)].into() };
-        self.leases.create(in_namespace(request)).await.map_err(|s| failed("gave no lease", s))?;
+        self.leases.create(in_namespace(request)).await.map_err(|s| failed("failed to create a lease", s))?;
         let result = self.write(archive, plan, pinned, &lease).await;
         // The images now reference the content. After a failure it should be collected.
         let _ = self.leases.delete(in_namespace(DeleteRequest { id: lease, sync: false })).await;
@@ -66,7 +66,7 @@ impl Store {
             let found = match self.images.get(in_namespace(GetImageRequest { name: image.name.clone() })).await {
                 Ok(found) => found.into_inner().image.and_then(|i| i.target),
                 Err(status) if status.code() == Code::NotFound => return Ok(false),
-                Err(status) => return Err(failed("did not look up an image", status)),
+                Err(status) => return Err(failed("failed to look up an image", status)),
             };
             if found.is_none_or(|t| t.digest != image.target.digest) {
                 return Ok(false);
@@ -84,7 +84,7 @@ impl Store {
         match self.content.info(in_namespace(InfoRequest { digest: digest.to_owned() })).await {
             Ok(_) => Ok(true),
             Err(status) if status.code() == Code::NotFound => Ok(false),
-            Err(status) => Err(failed("did not look up content", status)),
+            Err(status) => Err(failed("failed to look up content", status)),
         }
     }
 
@@ -117,7 +117,7 @@ impl Store {
             Err(status) if status.code() == Code::AlreadyExists => Ok(()),
             Err(status) => {
                 fed?;
-                Err(failed(&format!("did not take {digest}"), status))
+                Err(failed(&format!("failed to store {digest}"), status))
             }
         }
     }
@@ -150,9 +150,9 @@ impl Store {
                     .update(in_namespace(request))
                     .await
                     .map(drop)
-                    .map_err(|s| failed(&format!("did not update {}", image.name), s))
+                    .map_err(|s| failed(&format!("failed to update {}", image.name), s))
             }
-            Err(status) => Err(failed(&format!("did not create {}", image.name), status)),
+            Err(status) => Err(failed(&format!("failed to create {}", image.name), status)),
         }
     }
 }

@@ -45,7 +45,7 @@ impl Applied {
             match applied.find(&interface.name).await? {
                 Some(link) => applied.interface(interface, &link, &changes).await?,
                 None => {
-                    tracing::error!("machine.network.interfaces: there is no link {:?} on this machine", interface.name)
+                    tracing::error!("machine.network.interfaces: link {:?} not found", interface.name)
                 }
             }
         }
@@ -81,7 +81,7 @@ impl Applied {
         let address = IpNet::V4(lease.address);
         self.leases.retain(|(i, l)| *i != index || l.address != lease.address);
         if !change.active {
-            tracing::warn!("DHCP lease of {} is over", lease.address);
+            tracing::warn!("lost the DHCP lease of {}", lease.address);
             return self.handle.delete_address(index, address).await;
         }
         tracing::info!("DHCP lease of {} from {} for {} s", lease.address, lease.server, lease.lifetime);
@@ -134,7 +134,7 @@ impl Applied {
 
 fn start_dhcp(link: &Link, changes: &UnboundedSender<Change>) {
     let Ok(mac) = <[u8; 6]>::try_from(link.address.as_slice()) else {
-        tracing::error!("DHCP needs an Ethernet address, which {} has not", link.name);
+        tracing::error!("cannot use DHCP on {}: it has no Ethernet address", link.name);
         return;
     };
     tokio::spawn(socket::run(link.name.clone(), link.index, mac, changes.clone()));

@@ -49,12 +49,12 @@ pub(crate) async fn run(machine: Arc<Machine>) {
     let (socket, bundles) = (machine.paths.containerd(), machine.paths.at(BUNDLES).join(cri_api::NAMESPACE));
     let starts = async {
         if let Err(error) = follow(&machine, &socket).await {
-            tracing::warn!("what a killed runtime leaves stays: {}: {error}", socket.display());
+            tracing::warn!("cleanup after runtime restarts has stopped: {}: {error}", socket.display());
         }
     };
     let tasks = async {
         if let Err(error) = follow_tasks(&machine, &bundles).await {
-            tracing::warn!("what shims leave stays: {}: {error}", bundles.display());
+            tracing::warn!("cleanup of orphaned shims has stopped: {}: {error}", bundles.display());
         }
     };
     tokio::join!(starts, tasks);
@@ -134,7 +134,7 @@ async fn dead_leases(runtime: &mut LeasesClient<Channel>, started: i64) -> Resul
         .collect();
     let dead = plan::dead_leases(&leases, started);
     for (place, id) in dead.iter().enumerate() {
-        tracing::info!("lease {id} was of a runtime that is gone");
+        tracing::info!("deleting orphaned lease {id}");
         let sync = place + 1 == dead.len();
         runtime.delete(in_namespace(DeleteRequest { id: (*id).to_owned(), sync })).await?;
     }
@@ -169,7 +169,7 @@ fn remove_namespaces(folder: &Path, started: Moment, inhabited: Option<&BTreeSet
             continue;
         };
         match removed {
-            Ok(()) => tracing::info!("{} was of a runtime that is gone", path.display()),
+            Ok(()) => tracing::info!("removed orphaned network namespace {}", path.display()),
             Err(error) => tracing::warn!("{}: {error}", path.display()),
         }
     }
@@ -197,7 +197,7 @@ fn lost_shims(machine: &Machine) {
             continue;
         }
         tracing::info!(
-            "shim {} holds nothing and the runtime does not know it: {}",
+            "killing orphaned shim {}: {}",
             shim.pid,
             shim.arguments.join(" ")
         );
@@ -222,7 +222,7 @@ fn dead_sockets(machine: &Machine) {
     };
     for name in plan::dead_sockets(&files, &bound) {
         match std::fs::remove_file(folder.join(name)) {
-            Ok(()) => tracing::info!("socket {name} was of a shim that has ended"),
+            Ok(()) => tracing::info!("removed orphaned shim socket {name}"),
             Err(error) => tracing::warn!("socket {name}: {error}"),
         }
     }

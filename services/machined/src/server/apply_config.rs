@@ -11,17 +11,17 @@ pub(super) async fn call(api: &Api, request: ApplyConfigRequest) -> Result<Apply
         String::from_utf8(request.config).map_err(|_| Status::invalid_argument("the configuration is not UTF-8"))?;
     let checked = config::check("config", &text).map_err(|e| Status::invalid_argument(e.to_string()))?;
     let paths = &api.machine.paths;
-    config::store(paths, &text).map_err(|e| Status::internal(format!("not stored: {e}")))?;
+    config::store(paths, &text).map_err(|e| Status::internal(format!("failed to store the configuration: {e}")))?;
     let message = match &api.state {
         State::Maintenance { apply, .. } => {
-            config::keep_applied(paths, &text).map_err(|e| Status::internal(format!("not kept: {e}")))?;
+            config::keep_applied(paths, &text).map_err(|e| Status::internal(format!("failed to apply the configuration: {e}")))?;
             // The channel is full if a concurrent request won the race.
             apply.try_send(checked).map_err(|_| Status::aborted("another configuration is being applied"))?;
-            "stored; the machine goes on with it now".to_owned()
+            "configuration stored; applying it now".to_owned()
         }
         State::Running(_) => match config::argument(&config::command_line()) {
-            None => "stored; it takes effect with the next boot".to_owned(),
-            Some(file) => format!("stored, but without effect while the kernel is started with corten.config={file}"),
+            None => "configuration stored; it takes effect at the next boot".to_owned(),
+            Some(file) => format!("configuration stored, but overridden by the kernel argument corten.config={file}"),
         },
     };
     Ok(ApplyConfigResponse { message })

@@ -13,11 +13,11 @@ pub(super) fn service(machine: &Machine, request: LogsRequest) -> Result<DataStr
     let name = request.service;
     // The name becomes part of a path.
     if name.is_empty() || !name.bytes().all(|b| b.is_ascii_alphanumeric() || b == b'-') {
-        return Err(Status::invalid_argument(format!("{name:?} is not a service's name")));
+        return Err(Status::invalid_argument(format!("{name:?} is not a valid service name")));
     }
     let path = machine.paths.at(format!("/var/log/services/{name}.log"));
     if !path.exists() {
-        return Err(Status::not_found(format!("no service {name:?} has written anything on this machine")));
+        return Err(Status::not_found(format!("no logs found for service {name:?}")));
     }
     let tail = usize::try_from(request.tail_lines).unwrap_or(usize::MAX);
     let (sender, receiver) = mpsc::channel(4);

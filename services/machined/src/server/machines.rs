@@ -17,7 +17,7 @@ pub(super) async fn call(machine: &Machine, running: &Running) -> Result<Machine
     let client = api_client(machine, running)?;
     let every = ListParams::default();
     let nodes = tokio::time::timeout(LIMIT, client.list(resource::NODES, None, &every)).await;
-    let nodes = nodes.map_err(|_| Status::unavailable("the API server does not answer"))?.map_err(api_status)?;
+    let nodes = nodes.map_err(|_| Status::unavailable("timed out waiting for the API server"))?.map_err(api_status)?;
     Ok(MachinesResponse { machines: machines(&nodes.items, &running.node.hostname) })
 }
 

@@ -68,7 +68,7 @@ impl Api {
         match &self.state {
             State::Running(running) => Ok(running),
             State::Maintenance { why, .. } => Err(Status::failed_precondition(format!(
-                "the machine is in maintenance mode ({why}): it only takes apply-config --insecure and version --insecure"
+                "the machine is in maintenance mode ({why}): it only accepts apply-config --insecure and version --insecure"
             ))),
         }
     }
@@ -78,7 +78,7 @@ impl Api {
         let running = self.configured()?;
         let identity = request.extensions().get::<Peer>().and_then(|p| p.identity.as_ref());
         let Some(identity) = identity else {
-            return Err(Status::unauthenticated("a client certificate of the machine authority is required"));
+            return Err(Status::unauthenticated("a client certificate signed by the machine CA is required"));
         };
         if identity.organizations.iter().any(|o| o == machine_api::ADMIN) {
             return Ok(running);
@@ -164,13 +164,13 @@ impl MachineService for Api {
         let running = self.admin(&request)?;
         if !matches!(running.config.role, Role::Worker) && !request.get_ref().destroy_cluster {
             return Err(Status::failed_precondition(
-                "this machine holds the cluster's store: a reset ends the cluster and has to say so (destroy_cluster)",
+                "this machine holds the cluster's store: a reset destroys the cluster and requires --destroy-cluster",
             ));
         }
         if matches!(running.config.role, Role::Worker)
             && let Err(error) = crate::join::leave(&self.machine.paths, &running.config).await
         {
-            self.machine.announce(&format!("the Node {} stays in the cluster: {error}", running.node.hostname));
+            self.machine.announce(&format!("failed to delete Node {}: {error}", running.node.hostname));
         }
         power::call(&self.machine, init_api::Request::Reset).await.map(|()| Response::new(ResetResponse {}))
     }
@@ -288,7 +288,7 @@ impl MachineService for Api {
 /// Creates a Kubernetes client with machined's identity. Fails on workers.
 fn api_client(machine: &Machine, running: &Running) -> Result<client::Client, Status> {
     if matches!(running.config.role, Role::Worker) {
-        return Err(Status::failed_precondition("a worker knows nothing of the cluster: ask a control-plane machine"));
+        return Err(Status::failed_precondition("a worker cannot serve cluster-wide requests: ask a control-plane machine"));
     }
     client::Client::from_kubeconfig(&machine.paths.at("/etc/kubernetes/machined.conf")).map_err(api_status)
 }

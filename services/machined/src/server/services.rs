@@ -17,7 +17,7 @@ const STOP_LIMIT: Duration = Duration::from_secs(60);
 pub(super) async fn list(machine: &Machine) -> Result<ServiceListResponse, Status> {
     match machine.init.call(Request::ServiceList).await.map_err(init_status)? {
         Reply::Services(services) => Ok(ServiceListResponse { services: services.into_iter().map(service).collect() }),
-        other => Err(Status::internal(format!("init answered {other:?} to a service list"))),
+        other => Err(Status::internal(format!("unexpected reply from init to ServiceList: {other:?}"))),
     }
 }
 
@@ -42,7 +42,7 @@ pub(super) async fn stop(machine: &Machine, name: &str) -> Result<(), Status> {
         Ok(ended) => ended.map_err(|e| Status::internal(format!("process {pid} of service {name}: {e}"))),
         Err(_) => {
             machine.init.call(Request::ServiceStart(name.to_owned())).await.map_err(init_status)?;
-            Err(Status::deadline_exceeded(format!("service {name} does not end")))
+            Err(Status::deadline_exceeded(format!("timed out waiting for service {name} to stop")))
         }
     }
 }

@@ -172,7 +172,7 @@ pub(super) async fn restore(
     machine.init.call(InitRequest::ServiceStart(SERVICE.to_owned())).await.map_err(init_status)?;
     exchanged?;
     tokio::fs::rename(&fresh, &old).await.map_err(|e| failed(&old, e))?;
-    Ok(StoreRestoreResponse { message: format!("restored; the data before is kept in {}", old.display()) })
+    Ok(StoreRestoreResponse { message: format!("restored; the previous data is kept in {}", old.display()) })
 }
 
 /// Swaps two sibling directories atomically and durably. With a missing directory the store would bootstrap an empty

@@ -28,11 +28,11 @@ pub(super) async fn list(machine: &Machine, running: &Running) -> Result<TokenLi
 
 pub(super) async fn delete(machine: &Machine, running: &Running, id: &str) -> Result<TokenDeleteResponse, Status> {
     if id.is_empty() || !id.bytes().all(|b| b.is_ascii_lowercase() || b.is_ascii_digit()) {
-        return Err(Status::invalid_argument(format!("{id:?} is not the id of a token")));
+        return Err(Status::invalid_argument(format!("{id:?} is not a valid token ID")));
     }
     match tokens::delete(&api_client(machine, running)?, id).await {
         Ok(()) => Ok(TokenDeleteResponse {}),
-        Err(error) if error.is_not_found() => Err(Status::not_found(format!("there is no token {id}"))),
+        Err(error) if error.is_not_found() => Err(Status::not_found(format!("token {id} not found"))),
         Err(error) => Err(api_status(error)),
     }
 }

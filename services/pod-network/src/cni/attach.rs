@@ -152,7 +152,7 @@ pub async fn restore_routes(node: &Handle, node_address: Option<Ipv4Addr>) -> io
 
 async fn existing(handle: &Handle, name: &str) -> Result<Link, Error> {
     let link = handle.link_by_name(name).await.map_err(network)?;
-    link.ok_or_else(|| network(format!("interface {name} has vanished")))
+    link.ok_or_else(|| network(format!("interface {name} not found")))
 }
 
 /// The pod's end of the pair.

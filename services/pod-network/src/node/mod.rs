@@ -118,7 +118,7 @@ impl Network {
                 true
             }
             Err(error) => {
-                warn!(error = %daemon::chain(error.as_ref()), "pod network not configured");
+                warn!(error = %daemon::chain(error.as_ref()), "failed to configure the pod network");
                 false
             }
         }
@@ -132,7 +132,7 @@ impl Network {
             let Err(error) = outcome else { continue };
             let (subnet, gateway) = (route.route.destination, route.route.gateway);
             let reason = daemon::chain(&error);
-            warn!(node = route.node, %subnet, ?gateway, error = %reason, "no route to the pods of a node");
+            warn!(node = route.node, %subnet, ?gateway, error = %reason, "failed to add the route to a node's pods");
             if let Some(node) = nodes.get("", &route.node) {
                 let message =
                     format!("{} has no route to the pods of this node ({subnet}): {reason}", self.config.node_name);
@@ -152,7 +152,7 @@ impl Network {
         // Written last, because containerd reports the network as ready once the file exists.
         match plan.cni_configuration(self.config.service_cluster_ip_range) {
             Some(text) => write_atomically(Path::new(CONFIGURATION), &text)?,
-            None => info!("this node has no pod addresses yet"),
+            None => info!("waiting for this node's pod CIDR"),
         }
         refused.map_or(Ok(()), |error| Err(error.into()))
     }

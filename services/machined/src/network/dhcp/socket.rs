@@ -84,6 +84,6 @@ async fn send(socket: &UdpSocket, message: &Outgoing, who: Identity) {
         _ => Ipv4Addr::BROADCAST,
     };
     if let Err(error) = socket.send_to(&packet, (to, 67)).await {
-        tracing::debug!("DHCP packet to {to} not sent: {error}");
+        tracing::debug!("failed to send a DHCP packet to {to}: {error}");
     }
 }

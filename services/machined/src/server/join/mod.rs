@@ -46,10 +46,10 @@ pub(super) async fn call(
 ) -> Result<JoinResponse, Status> {
     let Role::ControlPlane(keys) = &running.config.role else {
         return Err(Status::failed_precondition(
-            "a worker cannot sign certificates: join by way of a control-plane machine",
+            "a worker cannot sign certificates: join through a control-plane machine",
         ));
     };
-    let peer = peer.ok_or_else(|| Status::internal("a call from nowhere"))?;
+    let peer = peer.ok_or_else(|| Status::internal("the request has no peer address"))?;
     plan::check_host_name(&request.hostname)?;
     if running.config.machine.token.is_some() {
         let made = machine.paths.at(tokens::MADE);
@@ -68,14 +68,14 @@ pub(super) async fn call(
         ..reserved(running)
     };
     let grant = plan::decide(&applicant, &taken, Timestamp::now()).inspect_err(|refusal| {
-        tracing::warn!(name, peer = %applicant.peer, "refused to join: {refusal}");
+        tracing::warn!(name, peer = %applicant.peer, "join request rejected: {refusal}");
     })?;
     let certificates = sign(&running.config, keys, name, &applicant.addresses, &request.csrs)?;
     if grant == Grant::Joining {
         let lease = record(&api, name, &applicant.key, lease).await.map_err(api_status)?;
         tokio::spawn(bind(api, name.clone(), lease));
     }
-    tracing::info!(name, peer = %applicant.peer, ?grant, "certificates given");
+    tracing::info!(name, peer = %applicant.peer, ?grant, "certificates issued");
     Ok(JoinResponse { certificates })
 }
 
@@ -100,7 +100,7 @@ pub(super) async fn leave(
     let api = api_client(machine, running)?;
     let holder = lease(&api, name).await.map_err(api_status)?.as_ref().and_then(holder);
     let Some(uid) = holder.filter(|holder| holder.key == key).and_then(|holder| holder.node) else {
-        return Err(Status::permission_denied(format!("the Node {name} is not this machine's")));
+        return Err(Status::permission_denied(format!("Node {name} does not belong to this machine")));
     };
     let this_one = DeleteParams { uid: Some(uid), ..DeleteParams::default() };
     match api.delete(NODES, None, name, &this_one).await {
@@ -152,7 +152,7 @@ pub(crate) fn sign(
     let authorities = Authorities::new(config, keys).map_err(|error| Status::internal(error.to_string()))?;
     let signed = node_requests(name, addresses, &[]).into_iter().map(|(identity, wanted)| {
         let name = identity.name;
-        let missing = || Status::invalid_argument(format!("there is no signing request for {name}"));
+        let missing = || Status::invalid_argument(format!("missing certificate signing request for {name}"));
         let signed = authorities.of(identity).sign_csr(csrs.get(name).ok_or_else(missing)?, &wanted);
         Ok((name.to_owned(), signed.map_err(|error| Status::invalid_argument(format!("{name}: {error}")))?))
     });
@@ -249,6 +249,6 @@ async fn bind(api: Client, name: String, lease: Value) {
     let metadata = json!({"resourceVersion": lease["metadata"]["resourceVersion"], "ownerReferences": [owner]});
     let patch = Patch::Merge(json!({"metadata": metadata}));
     if let Err(error) = api.patch(LEASES, Some(NAMESPACE), &lease_name(&name), None, &patch).await {
-        tracing::warn!(name, "the machine's lease is not bound to its node: {error}");
+        tracing::warn!(name, "failed to make the Node the owner of the machine's Lease: {error}");
     }
 }

@@ -70,30 +70,30 @@ pub(super) struct Holder {
 pub(super) enum Refusal {
     #[error("{0:?} is not a host name (lower-case letters, digits and dashes, at most 63)")]
     HostName(String),
-    #[error("{0:?} is a name of the control plane: give the machine another one (machine.network.hostname)")]
+    #[error("{0:?} is reserved for the control plane: choose another host name (machine.network.hostname)")]
     ControlPlaneName(String),
-    #[error("the call comes from {0}, which is not one of the addresses that the machine names")]
+    #[error("the request's source address {0} is not one of the machine's addresses")]
     Peer(IpAddr),
-    #[error("{0} cannot be a machine's own address")]
+    #[error("{0} is not a valid machine address")]
     NobodysAddress(IpAddr),
     #[error("{0} is an address of the control plane")]
     ControlPlaneAddress(IpAddr),
-    #[error("{0} is inside {1}, a network of pods or services")]
+    #[error("{0} is inside the pod or service subnet {1}")]
     ClusterNetwork(IpAddr, IpNet),
     #[error("{address} belongs to node {node}; if its machine is gone: kubectl delete node {node}")]
     NodesAddress { address: String, node: String },
-    #[error("a token is needed: `cortenctl token create` makes one, for machine.token in the configuration")]
+    #[error("a bootstrap token is required: run `cortenctl token create` and set machine.token")]
     TokenMissing,
     #[error(
-        "machine.token is unknown, has ended or was deleted: `cortenctl token create` makes a new one for the configuration"
+        "machine.token is unknown, expired or deleted: create a new one with `cortenctl token create`"
     )]
     TokenRefused,
     #[error(
-        "there is a node {0} already, of a machine with another key; if that machine is gone: kubectl delete node {0}"
+        "node {0} already exists with another machine key; if that machine is gone: kubectl delete node {0}"
     )]
     NodeExists(String),
     #[error(
-        "the name {0} was given to another machine a moment ago; if that machine is gone: \
+        "the name {0} was recently assigned to another machine; if that machine is gone: \
          kubectl delete lease -n kube-system {lease}", lease = super::lease_name(.0)
     )]
     NameGiven(String),
