@@ -13,7 +13,7 @@ pub const BOARDS: &[(&str, &str)] = &[
 ];
 
 /// Maximum inheritance depth. A longer chain is treated as a cycle.
-const DEEPEST: usize = 8;
+const MAX_DEPTH: usize = 8;
 
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
@@ -26,7 +26,7 @@ pub enum Error {
     Missing(String, &'static str),
     /// A board inherits itself.
     #[error("board {0}: inheritance cycle")]
-    Loop(String),
+    Cycle(String),
 }
 
 /// A machine type with inheritance resolved.
@@ -90,16 +90,16 @@ pub fn board(name: &str) -> Result<Board, Error> {
 }
 
 fn resolve(boards: &[(&str, &str)], name: &str) -> Result<Board, Error> {
-    let mut line = vec![raw(boards, name)?];
-    while let Some(parent) = line.last().and_then(|board| board.inherit.clone()) {
-        if line.len() >= DEEPEST {
-            return Err(Error::Loop(name.to_owned()));
+    let mut chain = vec![raw(boards, name)?];
+    while let Some(parent) = chain.last().and_then(|board| board.inherit.clone()) {
+        if chain.len() >= MAX_DEPTH {
+            return Err(Error::Cycle(name.to_owned()));
         }
-        line.push(raw(boards, &parent)?);
+        chain.push(raw(boards, &parent)?);
     }
     let missing = |field| Error::Missing(name.to_owned(), field);
-    let own_first = |get: fn(&Raw) -> &Option<String>| line.iter().find_map(|raw| get(raw).clone());
-    let oldest_first = |get: fn(&Raw) -> &Vec<String>| line.iter().rev().flat_map(get).cloned().collect();
+    let own_first = |get: fn(&Raw) -> &Option<String>| chain.iter().find_map(|raw| get(raw).clone());
+    let oldest_first = |get: fn(&Raw) -> &Vec<String>| chain.iter().rev().flat_map(get).cloned().collect();
     Ok(Board {
         name: name.to_owned(),
         description: own_first(|raw| &raw.description).ok_or_else(|| missing("description"))?,

@@ -14,14 +14,14 @@ struct Step {
     name: &'static str,
     /// True if the step also runs under the namespace driver, where the host provides kernel, modules and disks.
     in_namespace: bool,
-    run: fn(&mut Booted) -> Outcome,
+    run: fn(&mut BootState) -> Outcome,
 }
 
-const fn everywhere(name: &'static str, run: fn(&mut Booted) -> Outcome) -> Step {
+const fn everywhere(name: &'static str, run: fn(&mut BootState) -> Outcome) -> Step {
     Step { name, in_namespace: true, run }
 }
 
-const fn machine_only(name: &'static str, run: fn(&mut Booted) -> Outcome) -> Step {
+const fn machine_only(name: &'static str, run: fn(&mut BootState) -> Outcome) -> Step {
     Step { name, in_namespace: false, run }
 }
 
@@ -31,73 +31,73 @@ const INITRAMFS: &[Step] =
 
 /// Steps between entering the root file system and starting supervision.
 const NODE: &[Step] = &[
-    everywhere("file systems", |booted| mounts::node(booted.cmdline.in_namespace)),
+    everywhere("file systems", |state| mounts::node(state.cmdline.in_namespace)),
     machine_only("drivers", |_| modules::load("drivers")),
-    machine_only("module loader", Booted::start_module_loader),
+    machine_only("module loader", BootState::start_module_loader),
     everywhere("kernel parameters", |_| Ok(hostfiles::kernel_parameters())),
-    everywhere("control groups", |booted| mounts::control_groups(booted.cmdline.in_namespace)),
-    machine_only("data disk", |booted| disks::mount_data(&mut booted.console, &mut booted.data_error)),
-    everywhere("data directories", |_| mounts::data_folders()),
+    everywhere("control groups", |state| mounts::cgroups(state.cmdline.in_namespace)),
+    machine_only("data disk", |state| disks::mount_data(&mut state.console, &mut state.data_error)),
+    everywhere("data directories", |_| mounts::data_dirs()),
     everywhere("host files", |_| hostfiles::write()),
 ];
 
 /// Carries the initramfs's part of the boot report across the exec into the root file system.
-const HANDED_OVER: &str = "/run/init.stages";
+const SAVED_STAGES: &str = "/run/init.stages";
 
 /// State that the boot steps build up and hand to the event loop.
-pub struct Booted {
+pub struct BootState {
     pub console: Console,
     pub cmdline: Cmdline,
     pub stages: Vec<Stage>,
     /// The reason why no data disk is mounted, if none is.
     pub data_error: Option<String>,
     /// The background module loader; `None` once it has finished.
-    pub loading: Option<modules::Loading>,
+    pub loader: Option<modules::Loader>,
 }
 
 /// Runs the initramfs steps, then executes init from the root file system.
 pub fn from_initramfs() -> ! {
     let interfaces = mounts::kernel_interfaces();
-    let mut booted = Booted {
+    let mut state = BootState {
         console: Console::open(false),
         cmdline: Cmdline::read(),
         stages: Vec::new(),
         data_error: None,
-        loading: None,
+        loader: None,
     };
-    booted.record("kernel interfaces", interfaces);
+    state.record("kernel interfaces", interfaces);
     for step in INITRAMFS {
-        booted.run_step(step);
+        state.run_step(step);
     }
-    let failed = booted.stages.iter().any(|stage| !stage.ok);
+    let failed = state.stages.iter().any(|stage| !stage.ok);
     let error =
-        if failed { "a step above failed".to_owned() } else { root::enter(|| hand_over(&booted.stages)).to_string() };
-    booted.console.line(&format!("cannot switch to the root file system: {error}"));
+        if failed { "a step above failed".to_owned() } else { root::enter(|| save_stages(&state.stages)).to_string() };
+    state.console.line(&format!("cannot switch to the root file system: {error}"));
     // The kernel panics when PID 1 exits, and its `panic=` argument makes it reboot.
     std::process::exit(1);
 }
 
 /// Runs the steps that follow the switch to the root file system.
-pub fn node() -> Booted {
+pub fn node() -> BootState {
     let cmdline = Cmdline::read();
-    let mut booted = Booted {
+    let mut state = BootState {
         console: Console::open(cmdline.in_namespace),
         cmdline,
-        stages: taken_over(),
+        stages: load_saved_stages(),
         data_error: None,
-        loading: None,
+        loader: None,
     };
     for step in NODE {
-        if step.in_namespace || !booted.cmdline.in_namespace {
-            booted.run_step(step);
+        if step.in_namespace || !state.cmdline.in_namespace {
+            state.run_step(step);
         }
     }
-    booted
+    state
 }
 
-impl Booted {
+impl BootState {
     fn start_module_loader(&mut self) -> Outcome {
-        self.loading = Some(modules::load_in_background()?);
+        self.loader = Some(modules::load_in_background()?);
         Ok("started".to_owned())
     }
 
@@ -117,16 +117,16 @@ impl Booted {
     }
 }
 
-fn hand_over(stages: &[Stage]) {
+fn save_stages(stages: &[Stage]) {
     let line =
         |s: &Stage| format!("{}\t{}\t{}\t{}\n", s.name, s.done_ms, u8::from(s.ok), s.detail.replace(['\t', '\n'], " "));
     // A failure only makes the boot report incomplete.
-    let _ = std::fs::write(HANDED_OVER, stages.iter().map(line).collect::<String>());
+    let _ = std::fs::write(SAVED_STAGES, stages.iter().map(line).collect::<String>());
 }
 
-fn taken_over() -> Vec<Stage> {
-    let text = std::fs::read_to_string(HANDED_OVER).unwrap_or_default();
-    let _ = std::fs::remove_file(HANDED_OVER);
+fn load_saved_stages() -> Vec<Stage> {
+    let text = std::fs::read_to_string(SAVED_STAGES).unwrap_or_default();
+    let _ = std::fs::remove_file(SAVED_STAGES);
     text.lines().filter_map(stage_from_line).collect()
 }
 

@@ -100,7 +100,7 @@ mod tests {
     use init_api::encode_request;
 
     #[test]
-    fn pieces_make_a_request_and_nonsense_ends_the_connection() {
+    fn partial_frames_are_buffered_and_malformed_ones_disconnect() {
         let path = std::env::temp_dir().join(format!("corten-control-{}", std::process::id()));
         let mut control = Control::listen(path.to_str().unwrap()).unwrap();
         let mut peer = UnixStream::connect(&path).unwrap();

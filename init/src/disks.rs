@@ -17,22 +17,22 @@ use std::path::Path;
 
 const LABEL: &str = "CORTEN-DATA";
 /// Label that marks the disk for formatting at the next boot.
-const CONDEMNED: &str = "CORTEN-RESET";
+const RESET_LABEL: &str = "CORTEN-RESET";
 const TARGET: &str = "/var";
 /// Bytes at each end of a disk that must be zero for it to count as blank. This covers partition tables and file system
 /// and RAID signatures.
-const LOOK: u64 = 1024 * 1024;
+const PROBE_BYTES: u64 = 1024 * 1024;
 /// Smaller disks are not formatted, as they have no room for container images.
-const SMALLEST: u64 = 1 << 30;
+const MIN_DISK_BYTES: u64 = 1 << 30;
 /// Byte offset of the volume label in an ext4 file system.
-const NAME_AT: u64 = 1024 + 120;
+const LABEL_OFFSET: u64 = 1024 + 120;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Content {
     /// Our data file system.
     Data,
     /// Our data file system, marked for formatting by a reset.
-    Condemned,
+    Reset,
     /// All zeroes in the probed ranges.
     Blank,
     /// Foreign data, or a device that is busy or unreadable.
@@ -79,7 +79,7 @@ fn find_and_mount(console: &mut Console) -> Outcome {
             console.line(&format!("data disk: {name} is blank or was reset, formatting it"));
             (name, true)
         }
-        Choice::None(why) => return Err(Error::Other(why)),
+        Choice::None(reason) => return Err(Error::Other(reason)),
     };
     let device = device_of(&name);
     let checked = if made {
@@ -104,9 +104,10 @@ fn choose(disks: &[Disk]) -> Choice {
         [] => {}
         _ => return Choice::None(format!("{} are all labelled {LABEL}; remove all but one", ours.join(", "))),
     }
-    let condemned = |d: &&&Disk| d.content == Content::Condemned;
-    let blank = |d: &&&Disk| d.content == Content::Blank && !d.is_partition && !d.has_partitions && d.size >= SMALLEST;
-    match writable.iter().find(condemned).or_else(|| writable.iter().find(blank)) {
+    let reset = |d: &&&Disk| d.content == Content::Reset;
+    let blank =
+        |d: &&&Disk| d.content == Content::Blank && !d.is_partition && !d.has_partitions && d.size >= MIN_DISK_BYTES;
+    match writable.iter().find(reset).or_else(|| writable.iter().find(blank)) {
         Some(disk) => Choice::Format(disk.name.clone()),
         None => Choice::None(format!(
             "no disk is labelled {LABEL} and none of {} is blank and at least {} MiB",
@@ -115,7 +116,7 @@ fn choose(disks: &[Disk]) -> Choice {
             } else {
                 disks.iter().map(|d| d.name.as_str()).collect::<Vec<_>>().join(", ")
             },
-            SMALLEST >> 20
+            MIN_DISK_BYTES >> 20
         )),
     }
 }
@@ -129,18 +130,18 @@ fn scan() -> Vec<Disk> {
 }
 
 fn examine(name: &str) -> Option<Disk> {
-    let folder = Path::new("/sys/class/block").join(name);
-    let number = |file: &str| std::fs::read_to_string(folder.join(file)).ok()?.trim().parse::<u64>().ok();
+    let dir = Path::new("/sys/class/block").join(name);
+    let number = |file: &str| std::fs::read_to_string(dir.join(file)).ok()?.trim().parse::<u64>().ok();
     let size = number("size")?.checked_mul(512).filter(|size| *size > 0)?;
-    let children = std::fs::read_dir(&folder).ok()?.flatten();
+    let children = std::fs::read_dir(&dir).ok()?.flatten();
     let has_partitions = children.map(|e| e.path()).any(|path| path.join("partition").exists());
-    let in_use = std::fs::read_dir(folder.join("holders")).is_ok_and(|mut holders| holders.next().is_some());
+    let in_use = std::fs::read_dir(dir.join("holders")).is_ok_and(|mut holders| holders.next().is_some());
     let content = if in_use { Content::Other } else { content(&device_of(name), size).unwrap_or(Content::Other) };
     Some(Disk {
         name: name.to_owned(),
         size,
         read_only: number("ro") == Some(1),
-        is_partition: folder.join("partition").exists(),
+        is_partition: dir.join("partition").exists(),
         has_partitions,
         content,
     })
@@ -149,18 +150,18 @@ fn examine(name: &str) -> Option<Disk> {
 fn content(device: &str, size: u64) -> std::io::Result<Content> {
     let mut file = File::open(device)?;
     let mut head = Vec::new();
-    (&mut file).take(LOOK).read_to_end(&mut head)?;
+    (&mut file).take(PROBE_BYTES).read_to_end(&mut head)?;
     match label(&head) {
         Some(LABEL) => return Ok(Content::Data),
-        Some(CONDEMNED) => return Ok(Content::Condemned),
+        Some(RESET_LABEL) => return Ok(Content::Reset),
         _ => {}
     }
     if head.iter().any(|byte| *byte != 0) {
         return Ok(Content::Other);
     }
     let mut tail = Vec::new();
-    file.seek(SeekFrom::Start(size.saturating_sub(LOOK)))?;
-    file.take(LOOK).read_to_end(&mut tail)?;
+    file.seek(SeekFrom::Start(size.saturating_sub(PROBE_BYTES)))?;
+    file.take(PROBE_BYTES).read_to_end(&mut tail)?;
     Ok(if tail.iter().all(|byte| *byte == 0) { Content::Blank } else { Content::Other })
 }
 
@@ -172,11 +173,11 @@ pub fn mounted() -> Option<String> {
 
 /// Marks an unmounted disk for formatting at the next boot. The write touches one sector, so it is atomic on power
 /// loss.
-pub fn condemn(device: &str) -> std::io::Result<()> {
+pub fn mark_for_reset(device: &str) -> std::io::Result<()> {
     let mut name = [0; 16];
-    name[..CONDEMNED.len()].copy_from_slice(CONDEMNED.as_bytes());
+    name[..RESET_LABEL.len()].copy_from_slice(RESET_LABEL.as_bytes());
     let file = File::options().write(true).open(device)?;
-    file.write_all_at(&name, NAME_AT)?;
+    file.write_all_at(&name, LABEL_OFFSET)?;
     file.sync_all()
 }
 
@@ -236,7 +237,9 @@ fn check(device: &str) -> Result<(), Error> {
     // Exit codes: 0 clean, 1 repaired, 2 repaired and reboot advised (which only matters for a mounted root).
     match run_tool(&["/usr/sbin/e2fsck", "-p", device])? {
         (Exit::Code(0..=2), _) => Ok(()),
-        (exit, output) => Err(Error::Other(format!("e2fsck {device} failed to repair the file system: {exit}: {}", output.trim()))),
+        (exit, output) => {
+            Err(Error::Other(format!("e2fsck {device} failed to repair the file system: {exit}: {}", output.trim())))
+        }
     }
 }
 
@@ -250,15 +253,15 @@ mod tests {
 
     #[test]
     fn the_labelled_disk_wins_and_data_is_never_formatted() {
-        use Content::{Blank, Condemned, Data, Other};
+        use Content::{Blank, Data, Other, Reset};
         let use_ = |name: &str| Choice::Use(name.into());
         let partition = |name, content| Disk { is_partition: true, ..disk(name, content) };
         let cases = [
             (vec![disk("vda", Blank), disk("vdb", Data)], use_("vdb")),
             (vec![disk("vda", Other), partition("vda2", Data)], use_("vda2")),
             (vec![disk("vda", Other), disk("vdb", Blank), disk("vdc", Blank)], Choice::Format("vdb".into())),
-            (vec![disk("vda", Blank), partition("vdb1", Condemned)], Choice::Format("vdb1".into())),
-            (vec![disk("vda", Condemned), disk("vdb", Data)], use_("vdb")),
+            (vec![disk("vda", Blank), partition("vdb1", Reset)], Choice::Format("vdb1".into())),
+            (vec![disk("vda", Reset), disk("vdb", Data)], use_("vdb")),
         ];
         for (disks, want) in cases {
             assert_eq!(choose(&disks), want, "{disks:?}");
@@ -268,7 +271,7 @@ mod tests {
             vec![disk("vda", Other)],
             vec![partition("vda1", Blank)],
             vec![Disk { has_partitions: true, ..disk("vda", Blank) }],
-            vec![Disk { size: SMALLEST - 1, ..disk("vda", Blank) }],
+            vec![Disk { size: MIN_DISK_BYTES - 1, ..disk("vda", Blank) }],
             vec![Disk { read_only: true, ..disk("vda", Data) }],
             vec![disk("vda", Data), disk("vdb", Data)],
         ];
@@ -296,7 +299,7 @@ mod tests {
     fn only_a_disk_with_zero_ends_is_blank() {
         let path = std::env::temp_dir().join(format!("corten-disk-{}", std::process::id()));
         let name = path.to_str().unwrap();
-        let size = 8 * LOOK;
+        let size = 8 * PROBE_BYTES;
         let write = |at: u64, bytes: &[u8]| {
             let file = File::options().write(true).create(true).truncate(true).open(&path).unwrap();
             file.set_len(size).unwrap();
@@ -304,13 +307,13 @@ mod tests {
         };
         write(0, &[]);
         assert_eq!(content(name, size).unwrap(), Content::Blank);
-        for at in [0, 510, LOOK - 1, size - 1, size - 512] {
+        for at in [0, 510, PROBE_BYTES - 1, size - 1, size - 512] {
             write(at, &[0x55]);
             assert_eq!(content(name, size).unwrap(), Content::Other, "{at}");
         }
         write(1024 + 56, &[0x53, 0xEF]);
-        condemn(name).unwrap();
-        assert_eq!(content(name, size).unwrap(), Content::Condemned);
+        mark_for_reset(name).unwrap();
+        assert_eq!(content(name, size).unwrap(), Content::Reset);
         std::fs::remove_file(&path).unwrap();
     }
 }

@@ -12,7 +12,7 @@ const ROTATE_AT: u64 = 4 * 1024 * 1024;
 /// Bytes read per event loop iteration, so that a noisy service cannot starve the others.
 const CHUNK: usize = 64 * 1024;
 /// Console lines are truncated to this many bytes.
-const LONGEST_LINE: usize = 400;
+const MAX_LINE_BYTES: usize = 400;
 
 /// The output of one service. The pipe is reused across restarts, so no output is lost between them.
 pub struct Log {
@@ -25,9 +25,9 @@ pub struct Log {
 
 impl Log {
     /// Creates the pipe. The file is created on first output.
-    pub fn new(folder: &Path, service: &str) -> linux::Result<Log> {
+    pub fn new(dir: &Path, service: &str) -> linux::Result<Log> {
         let (read, write) = process::output_pipe()?;
-        Ok(Log { read, write, file: RotatingFile::new(folder.join(format!("{service}.log"))), partial: Vec::new() })
+        Ok(Log { read, write, file: RotatingFile::new(dir.join(format!("{service}.log"))), partial: Vec::new() })
     }
 
     /// Duplicates the write end of the pipe.
@@ -61,7 +61,7 @@ fn complete_lines(partial: &mut Vec<u8>, bytes: &[u8]) -> Vec<String> {
     for &byte in bytes {
         match byte {
             b'\n' => lines.push(String::from_utf8_lossy(&std::mem::take(partial)).into_owned()),
-            _ if partial.len() < LONGEST_LINE => partial.push(byte),
+            _ if partial.len() < MAX_LINE_BYTES => partial.push(byte),
             _ => {}
         }
     }
@@ -109,21 +109,21 @@ mod tests {
         assert_eq!(complete_lines(&mut partial, b"one\ntw"), ["one"]);
         assert_eq!(complete_lines(&mut partial, b"o\n\nthree"), ["two", ""]);
         assert_eq!(complete_lines(&mut partial, &[b'x'; 1000]), Vec::<String>::new());
-        assert_eq!(complete_lines(&mut partial, b"\n")[0].len(), LONGEST_LINE);
+        assert_eq!(complete_lines(&mut partial, b"\n")[0].len(), MAX_LINE_BYTES);
     }
 
     #[test]
     fn output_is_kept_and_rotated() {
-        let folder = std::env::temp_dir().join(format!("corten-logs-{}", std::process::id()));
-        std::fs::create_dir_all(&folder).unwrap();
-        let mut log = Log::new(&folder, "x").unwrap();
+        let dir = std::env::temp_dir().join(format!("corten-logs-{}", std::process::id()));
+        std::fs::create_dir_all(&dir).unwrap();
+        let mut log = Log::new(&dir, "x").unwrap();
         File::from(log.writer().unwrap()).write_all(b"a WARN b\nquiet\n").unwrap();
         assert_eq!(log.pump(is_important), ["a WARN b"]);
         assert!(log.pump(is_important).is_empty(), "an empty pipe does not block");
         log.file.append(&vec![b'y'; usize::try_from(ROTATE_AT).unwrap()]);
         log.file.append(b"z");
-        assert_eq!(std::fs::read(folder.join("x.log")).unwrap(), b"z");
-        assert!(folder.join("x.log.1").exists());
-        std::fs::remove_dir_all(folder).unwrap();
+        assert_eq!(std::fs::read(dir.join("x.log")).unwrap(), b"z");
+        assert!(dir.join("x.log.1").exists());
+        std::fs::remove_dir_all(dir).unwrap();
     }
 }

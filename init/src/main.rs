@@ -14,9 +14,9 @@ mod hostfiles;
 mod logs;
 mod modules;
 mod mounts;
-mod reaper;
 mod root;
 mod shutdown;
+mod signals;
 mod spawn;
 mod step;
 mod supervisor;
@@ -28,7 +28,7 @@ use linux::process::Child;
 use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
 use nix::sys::signal::Signal;
 use node_services::SERVICES;
-use shutdown::Ending;
+use shutdown::PowerAction;
 use std::collections::BTreeMap;
 use std::os::fd::AsFd;
 use supervisor::{Action, Event, Supervisor};
@@ -47,9 +47,9 @@ fn main() {
         boot::from_initramfs();
     }
     // Must precede any thread: threads inherit the signal mask, which leaves the signalfd as the only way of delivery.
-    let signals = reaper::Signals::open();
-    let booted = boot::node();
-    match Init::new(booted, signals) {
+    let signals = signals::Signals::open();
+    let state = boot::node();
+    match Init::new(state, signals) {
         Ok(mut init) => init.run(),
         Err((mut console, error)) => console.line(&format!("cannot start the supervisor: {error}")),
     }
@@ -69,13 +69,13 @@ enum SetupError {
 }
 
 struct Init {
-    booted: boot::Booted,
+    state: boot::BootState,
     supervisor: Supervisor,
     children: BTreeMap<usize, Child>,
     logs: Vec<logs::Log>,
     control: Control,
-    signals: reaper::Signals,
-    ending: Option<Ending>,
+    signals: signals::Signals,
+    power_action: Option<PowerAction>,
     /// The requested target. It is applied after the reply, because starting services takes a while, and after the
     /// kernel modules that they need are loaded.
     pending: Option<Target>,
@@ -94,37 +94,37 @@ enum Source {
 
 impl Init {
     fn new(
-        booted: boot::Booted,
-        signals: Result<reaper::Signals, nix::errno::Errno>,
+        state: boot::BootState,
+        signals: Result<signals::Signals, nix::errno::Errno>,
     ) -> Result<Init, (Console, SetupError)> {
         let open = || -> Result<_, SetupError> {
             let signals = signals.map_err(SetupError::Signals)?;
             let control = Control::listen(init_api::SOCKET).map_err(SetupError::Control)?;
-            let folder = std::path::Path::new(mounts::SERVICE_LOGS);
-            let logs: linux::Result<Vec<_>> = SERVICES.iter().map(|spec| logs::Log::new(folder, spec.name)).collect();
+            let dir = std::path::Path::new(mounts::SERVICE_LOGS);
+            let logs: linux::Result<Vec<_>> = SERVICES.iter().map(|spec| logs::Log::new(dir, spec.name)).collect();
             Ok((signals, control, logs?))
         };
         match open() {
             Ok((signals, control, logs)) => {
                 let supervisor = Supervisor::new(SERVICES);
                 Ok(Init {
-                    booted,
+                    state,
                     supervisor,
                     children: BTreeMap::new(),
                     logs,
                     control,
                     signals,
-                    ending: None,
+                    power_action: None,
                     pending: None,
                 })
             }
-            Err(error) => Err((booted.console, error)),
+            Err(error) => Err((state.console, error)),
         }
     }
 
     fn run(&mut self) {
-        self.booted.console.line("boot done, supervising");
-        if !self.booted.cmdline.in_namespace {
+        self.state.console.line("boot done, supervising");
+        if !self.state.cmdline.in_namespace {
             // Ctrl-alt-delete becomes SIGINT to us instead of an immediate reset.
             let _ = nix::sys::reboot::set_cad_enabled(false);
         }
@@ -133,18 +133,18 @@ impl Init {
             for source in self.wait() {
                 self.serve(source);
             }
-            if self.booted.loading.is_none()
+            if self.state.loader.is_none()
                 && let Some(target) = self.pending.take()
             {
                 self.handle(Event::Target(target));
             }
             self.handle(Event::Tick);
-            if let Some(ending) = self.ending
-                && self.supervisor.is_quiet()
+            if let Some(power_action) = self.power_action
+                && self.supervisor.all_stopped()
             {
                 // Open log files would keep the data disk busy.
                 self.logs.clear();
-                shutdown::finish(ending, &mut self.booted);
+                shutdown::finish(power_action, &mut self.state);
             }
         }
     }
@@ -152,7 +152,7 @@ impl Init {
     /// Polls until a source is ready or the supervisor's next deadline passes.
     fn wait(&self) -> Vec<Source> {
         let mut sources = vec![(Source::Signals, self.signals.as_fd()), (Source::Listener, self.control.as_fd())];
-        sources.extend(self.booted.loading.iter().map(|loading| (Source::Modules, loading.as_fd())));
+        sources.extend(self.state.loader.iter().map(|loader| (Source::Modules, loader.as_fd())));
         sources.extend(self.control.clients().map(|(id, fd)| (Source::Client(id), fd)));
         sources.extend(self.children.iter().map(|(row, child)| (Source::Child(*row), child.as_fd())));
         sources.extend(self.logs.iter().enumerate().map(|(row, log)| (Source::Log(row), log.as_fd())));
@@ -184,9 +184,9 @@ impl Init {
     fn on_signals(&mut self) {
         for signal in self.signals.take() {
             match signal {
-                Signal::SIGTERM | Signal::SIGPWR => drop(self.end(Ending::PowerOff)),
+                Signal::SIGTERM | Signal::SIGPWR => drop(self.begin_shutdown(PowerAction::PowerOff)),
                 // Sent by the kernel on ctrl-alt-delete.
-                Signal::SIGINT => drop(self.end(Ending::Reboot)),
+                Signal::SIGINT => drop(self.begin_shutdown(PowerAction::Reboot)),
                 _ => {}
             }
         }
@@ -194,9 +194,9 @@ impl Init {
     }
 
     fn on_modules(&mut self) {
-        let Some(loading) = self.booted.loading.take() else { return };
-        let outcome = loading.finish();
-        self.booted.record("modules", outcome);
+        let Some(loader) = self.state.loader.take() else { return };
+        let outcome = loader.finish();
+        self.state.record("modules", outcome);
     }
 
     fn reap(&self) {
@@ -206,7 +206,7 @@ impl Init {
 
     fn on_child(&mut self, row: usize) {
         let Some(child) = self.children.get(&row) else { return };
-        let how = match child.try_wait() {
+        let status = match child.try_wait() {
             Ok(None) => return,
             Ok(Some(exit)) => exit.to_string(),
             // The pidfd is readable, so the process has exited even though its status is lost.
@@ -214,41 +214,43 @@ impl Init {
         };
         self.children.remove(&row);
         self.on_log(row);
-        self.handle(Event::Exited(row, how));
+        self.handle(Event::Exited(row, status));
         // This child may have hidden exited orphans from waitid.
         self.reap();
     }
 
     fn on_log(&mut self, row: usize) {
-        let (all, spec) = (self.booted.cmdline.echo_all, &SERVICES[row]);
+        let (all, spec) = (self.state.cmdline.echo_all, &SERVICES[row]);
         // machined reports on the whole node, so its important lines also go to the console.
         let is_machined = spec.name == "machined";
         let lines = self.logs[row].pump(|line| all || (is_machined && logs::is_important(line)));
         for line in lines {
-            self.booted.console.echo(spec.name, &line);
+            self.state.console.echo(spec.name, &line);
         }
     }
 
     fn on_client(&mut self, id: usize) {
         while let Some(request) = self.control.next_request(id) {
-            let reply = self.answer(request);
+            let reply = self.handle_request(request);
             self.control.reply(id, &reply);
         }
     }
 
-    fn answer(&mut self, request: Request) -> Reply {
+    fn handle_request(&mut self, request: Request) -> Reply {
         let event = match request {
             Request::ServiceList => return Reply::Services(self.supervisor.list()),
-            Request::BootReport => return Reply::Boot(self.booted.stages.clone()),
-            Request::Reboot => return self.end(Ending::Reboot),
-            Request::Shutdown => return self.end(Ending::PowerOff),
-            Request::Reset => return self.end(Ending::Reset),
-            Request::SetTarget(target) => match &self.booted.data_error {
-                Some(why) if target != Target::Maintenance => {
-                    return Reply::Refused(format!("only maintenance mode is available without a data disk: {why}"));
+            Request::BootReport => return Reply::Boot(self.state.stages.clone()),
+            Request::Reboot => return self.begin_shutdown(PowerAction::Reboot),
+            Request::Shutdown => return self.begin_shutdown(PowerAction::PowerOff),
+            Request::Reset => return self.begin_shutdown(PowerAction::Reset),
+            Request::SetTarget(target) => match &self.state.data_error {
+                Some(reason) if target != Target::Maintenance => {
+                    return Reply::Rejected(format!(
+                        "only maintenance mode is available without a data disk: {reason}"
+                    ));
                 }
                 _ => {
-                    self.booted.console.line(&format!("target is {target:?}"));
+                    self.state.console.line(&format!("target is {target:?}"));
                     self.pending = Some(target);
                     return Reply::Done;
                 }
@@ -267,12 +269,12 @@ impl Init {
         }
     }
 
-    fn end(&mut self, ending: Ending) -> Reply {
-        if self.ending.is_none() {
-            self.booted.console.line(&format!("{ending}: stopping services"));
-            self.ending = Some(ending);
-            if let Err(error) = std::fs::write(init_api::ENDING, format!("{ending}\n")) {
-                self.booted.console.line(&format!("{}: {error}", init_api::ENDING));
+    fn begin_shutdown(&mut self, power_action: PowerAction) -> Reply {
+        if self.power_action.is_none() {
+            self.state.console.line(&format!("{power_action}: stopping services"));
+            self.power_action = Some(power_action);
+            if let Err(error) = std::fs::write(init_api::ENDING, format!("{power_action}\n")) {
+                self.state.console.line(&format!("{}: {error}", init_api::ENDING));
             }
             self.handle(Event::StopAll);
         }
@@ -288,7 +290,7 @@ impl Init {
                     Action::Spawn(row) => events.push(self.spawn(row)),
                     Action::Terminate(row) => self.signal(row, Signal::SIGTERM),
                     Action::Kill(row) => self.signal(row, Signal::SIGKILL),
-                    Action::Say(row, text) => self.booted.console.line(&format!("{} {text}", SERVICES[row].name)),
+                    Action::Log(row, text) => self.state.console.line(&format!("{} {text}", SERVICES[row].name)),
                 }
             }
         }
@@ -298,27 +300,27 @@ impl Init {
         let spec = &SERVICES[row];
         let output = match self.logs[row].writer() {
             Ok(output) => output,
-            Err(e) => return Event::NotStarted { row, why: format!("output pipe: {e}"), permanent: false },
+            Err(e) => return Event::NotStarted { row, reason: format!("output pipe: {e}"), permanent: false },
         };
-        match spawn::start(spec, &self.booted.cmdline, output) {
+        match spawn::start(spec, &self.state.cmdline, output) {
             Ok(child) => {
                 let pid = child.pid;
-                self.booted.console.line(&format!("{} started as process {pid}", spec.name));
+                self.state.console.line(&format!("{} started as process {pid}", spec.name));
                 self.children.insert(row, child);
                 Event::Started(row, pid)
             }
-            Err(failure) => Event::NotStarted { row, permanent: failure.is_permanent(), why: failure.to_string() },
+            Err(failure) => Event::NotStarted { row, permanent: failure.is_permanent(), reason: failure.to_string() },
         }
     }
 
     fn signal(&mut self, row: usize, signal: Signal) {
         let Some(child) = self.children.get(&row) else { return };
         if let Err(e) = child.signal(signal) {
-            self.booted.console.line(&format!("{}: {e}", SERVICES[row].name));
+            self.state.console.line(&format!("{}: {e}", SERVICES[row].name));
         }
     }
 }
 
 fn row_of(name: &str) -> Result<usize, Reply> {
-    node_services::position(SERVICES, name).ok_or_else(|| Reply::Refused(format!("unknown service {name:?}")))
+    node_services::position(SERVICES, name).ok_or_else(|| Reply::Rejected(format!("unknown service {name:?}")))
 }

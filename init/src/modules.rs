@@ -12,7 +12,7 @@ use std::os::unix::net::UnixStream;
 use std::path::Path;
 use std::thread::JoinHandle;
 
-const FOLDER: &str = "/usr/lib/modules/corten";
+const MODULES_DIR: &str = "/usr/lib/modules/corten";
 
 /// Loads the modules of the named list, which has one file name per line.
 pub fn load(list: &str) -> Outcome {
@@ -21,7 +21,7 @@ pub fn load(list: &str) -> Outcome {
 }
 
 fn read(list: &str) -> Result<String, Error> {
-    let list = Path::new(FOLDER).join(list);
+    let list = Path::new(MODULES_DIR).join(list);
     std::fs::read_to_string(&list).map_err(|e| Error::Other(format!("{}: {e}", list.display())))
 }
 
@@ -30,7 +30,7 @@ fn load_all<'a>(names: impl Iterator<Item = &'a str>) -> Outcome {
     // Continue after a failure, since a module's hardware may simply be absent.
     let failures: Vec<String> = names
         .iter()
-        .filter_map(|name| linux::module::load(&Path::new(FOLDER).join(name)).err())
+        .filter_map(|name| linux::module::load(&Path::new(MODULES_DIR).join(name)).err())
         .map(|e| e.to_string())
         .collect();
     if failures.is_empty() {
@@ -57,13 +57,13 @@ fn files<'a>(list: &'a str, name: &str) -> Option<impl Iterator<Item = &'a str>>
 }
 
 /// The background thread that loads the `node` list.
-pub struct Loading {
+pub struct Loader {
     thread: JoinHandle<Outcome>,
     /// Reaches EOF when the thread has finished.
     done: UnixStream,
 }
 
-pub fn load_in_background() -> Result<Loading, Error> {
+pub fn load_in_background() -> Result<Loader, Error> {
     let failed = |e: std::io::Error| Error::Other(format!("loader thread: {e}"));
     let (done, held) = UnixStream::pair().map_err(failed)?;
     let work = move || {
@@ -72,10 +72,10 @@ pub fn load_in_background() -> Result<Loading, Error> {
         outcome
     };
     let thread = std::thread::Builder::new().name("modules".to_owned()).spawn(work).map_err(failed)?;
-    Ok(Loading { thread, done })
+    Ok(Loader { thread, done })
 }
 
-impl Loading {
+impl Loader {
     /// Joins the thread and returns its result.
     pub fn finish(mut self) -> Outcome {
         let _ = self.done.read(&mut [0]);
@@ -83,7 +83,7 @@ impl Loading {
     }
 }
 
-impl AsFd for Loading {
+impl AsFd for Loader {
     fn as_fd(&self) -> BorrowedFd<'_> {
         self.done.as_fd()
     }

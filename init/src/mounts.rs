@@ -54,7 +54,7 @@ const LINKS: &[(&str, &str)] =
     &[("/proc/self/fd", "/dev/fd"), ("fd/0", "/dev/stdin"), ("fd/1", "/dev/stdout"), ("fd/2", "/dev/stderr")];
 
 /// Directories on the data disk, with their modes.
-const DATA_FOLDERS: &[(&str, u32)] = &[
+const DATA_DIRS: &[(&str, u32)] = &[
     ("/var/lib/corten", 0o700),
     ("/var/lib/store", 0o700),
     ("/var/lib/containerd", 0o711),
@@ -92,7 +92,7 @@ pub fn node(in_namespace: bool) -> Outcome {
 }
 
 /// Creates the /system cgroup, the parent of all service cgroups, and enables controllers for its children.
-pub fn control_groups(in_namespace: bool) -> Outcome {
+pub fn cgroups(in_namespace: bool) -> Outcome {
     const CONTROLLERS: [&str; 6] = ["cpu", "cpuset", "io", "memory", "pids", "hugetlb"];
     let root = Cgroup::new("");
     if in_namespace && !root.path().join("cgroup.controllers").exists() {
@@ -106,13 +106,13 @@ pub fn control_groups(in_namespace: bool) -> Outcome {
 }
 
 /// Creates the directories that services expect under /var.
-pub fn data_folders() -> Outcome {
-    for (path, mode) in DATA_FOLDERS {
+pub fn data_dirs() -> Outcome {
+    for (path, mode) in DATA_DIRS {
         make_dir(path, *mode)?;
     }
     let _ = std::os::unix::fs::symlink("/run", "/var/run");
     let _ = std::os::unix::fs::symlink("/run/lock", "/var/lock");
-    Ok(format!("{} directories", DATA_FOLDERS.len()))
+    Ok(format!("{} directories", DATA_DIRS.len()))
 }
 
 fn mount_all(table: &'static [Mount]) -> Outcome {

@@ -1,8 +1,8 @@
 //! The last phase of shutdown, after all services have stopped: kills container processes, unmounts file systems, and
 //! powers off or reboots.
 
-use crate::boot::Booted;
-use crate::{disks, now_ms, reaper};
+use crate::boot::BootState;
+use crate::{disks, now_ms, signals};
 use linux::mount;
 use nix::errno::Errno;
 use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
@@ -13,67 +13,71 @@ use std::os::fd::AsFd;
 use std::path::Path;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Ending {
+pub enum PowerAction {
     Reboot,
     PowerOff,
     /// Reboot with an empty data disk.
     Reset,
 }
 
-impl std::fmt::Display for Ending {
+impl std::fmt::Display for PowerAction {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.write_str(match self {
-            Ending::Reboot => "reboot",
-            Ending::PowerOff => "power off",
-            Ending::Reset => "reset",
+            PowerAction::Reboot => "reboot",
+            PowerAction::PowerOff => "power off",
+            PowerAction::Reset => "reset",
         })
     }
 }
 
 /// Time to wait for the remaining processes after SIGTERM and after SIGKILL, respectively.
 const GRACE_MS: u64 = 5_000;
-const KILLED_MS: u64 = 2_000;
+const KILL_TIMEOUT_MS: u64 = 2_000;
 
 /// Completes the shutdown. Under the namespace driver, exits instead of calling reboot(2).
-pub fn finish(ending: Ending, booted: &mut Booted) -> ! {
+pub fn finish(power_action: PowerAction, state: &mut BootState) -> ! {
     // Unless this is PID 1, kill(-1) would signal every process on the host.
     if nix::unistd::getpid() == Pid::from_raw(1) {
-        end_processes(booted);
+        kill_processes(state);
     }
     nix::unistd::sync();
-    if booted.cmdline.in_namespace {
-        if ending == Ending::Reset
+    if state.cmdline.in_namespace {
+        if power_action == PowerAction::Reset
             && let Err(error) = std::fs::write(init_api::RESET, "")
         {
-            booted.console.line(&format!("{}: {error}", init_api::RESET));
+            state.console.line(&format!("{}: {error}", init_api::RESET));
         }
-        booted.console.line(&format!("{ending} now"));
+        state.console.line(&format!("{power_action} now"));
         std::process::exit(0);
     }
     let disk = disks::mounted();
-    unmount_all(booted);
-    if ending == Ending::Reset
+    unmount_all(state);
+    if power_action == PowerAction::Reset
         && let Some(disk) = disk
-        && let Err(error) = disks::condemn(&disk)
+        && let Err(error) = disks::mark_for_reset(&disk)
     {
-        booted.console.line(&format!("failed to mark {disk} for reset: {error}"));
+        state.console.line(&format!("failed to mark {disk} for reset: {error}"));
     }
-    booted.console.line(&format!("{ending} now"));
-    let mode = match ending {
-        Ending::Reboot | Ending::Reset => RebootMode::RB_AUTOBOOT,
-        Ending::PowerOff => RebootMode::RB_POWER_OFF,
+    state.console.line(&format!("{power_action} now"));
+    let mode = match power_action {
+        PowerAction::Reboot | PowerAction::Reset => RebootMode::RB_AUTOBOOT,
+        PowerAction::PowerOff => RebootMode::RB_POWER_OFF,
     };
     let Err(errno) = reboot(mode);
-    booted.console.line(&format!("{ending}: {errno}"));
+    state.console.line(&format!("{power_action}: {errno}"));
     std::process::exit(1);
 }
 
-fn end_processes(booted: &mut Booted) {
-    for (signal, patience) in [(Signal::SIGTERM, GRACE_MS), (Signal::SIGKILL, KILLED_MS)] {
+fn kill_processes(state: &mut BootState) {
+    for (signal, timeout_ms) in [(Signal::SIGTERM, GRACE_MS), (Signal::SIGKILL, KILL_TIMEOUT_MS)] {
         match kill(Pid::from_raw(-1), signal) {
             Err(Errno::ESRCH) => return,
-            _ if wait_for_all(now_ms() + patience) => return,
-            _ => booted.console.line(&format!("processes still running {} s after {}", patience / 1000, signal.as_str())),
+            _ if wait_for_all(now_ms() + timeout_ms) => return,
+            _ => state.console.line(&format!(
+                "processes still running {} s after {}",
+                timeout_ms / 1000,
+                signal.as_str()
+            )),
         }
     }
 }
@@ -81,7 +85,7 @@ fn end_processes(booted: &mut Booted) {
 /// Waits for all processes to exit; returns false on timeout. All processes descend from PID 1, so checking for
 /// children is enough. kill(-1, 0) would also find kernel threads.
 fn wait_for_all(deadline: u64) -> bool {
-    let Ok(signals) = reaper::Signals::open() else { return false };
+    let Ok(signals) = signals::Signals::open() else { return false };
     loop {
         linux::process::reap_orphans(|_| false);
         if !linux::process::has_children() {
@@ -99,12 +103,12 @@ fn wait_for_all(deadline: u64) -> bool {
 
 /// Unmounts the data disk and the mounts that keep it busy, newest first, to leave its journal clean. The container
 /// root file systems under /run have their layers on it.
-fn unmount_all(booted: &mut Booted) {
+fn unmount_all(state: &mut BootState) {
     let mounted = mount::mounted().unwrap_or_default();
     let is_data = |path: &Path| path.starts_with("/var") || (path.starts_with("/run") && path != Path::new("/run"));
     for entry in mounted.iter().rev().filter(|m| is_data(&m.target)) {
         if let Err(error) = mount::unmount(&entry.target, false) {
-            booted.console.line(&error.to_string());
+            state.console.line(&error.to_string());
             let _ = mount::remount_read_only(&entry.target);
         }
     }

@@ -5,10 +5,10 @@
 use init_api::{Service, State as Public, Target};
 use node_services::{Spec, position};
 
-/// Back-off after a first failure; it doubles up to [`LONGEST_BACKOFF_MS`].
-pub const FIRST_BACKOFF_MS: u64 = 1_000;
+/// Back-off after a first failure; it doubles up to [`MAX_BACKOFF_MS`].
+pub const INITIAL_BACKOFF_MS: u64 = 1_000;
 /// Upper bound of the restart back-off.
-pub const LONGEST_BACKOFF_MS: u64 = 30_000;
+pub const MAX_BACKOFF_MS: u64 = 30_000;
 /// Uptime after which a service's back-off is reset.
 pub const HEALTHY_AFTER_MS: u64 = 60_000;
 
@@ -28,7 +28,7 @@ pub enum Event {
     /// [`Action::Spawn`] succeeded with this PID.
     Started(usize, i32),
     /// [`Action::Spawn`] failed; `permanent` if a retry cannot succeed.
-    NotStarted { row: usize, why: String, permanent: bool },
+    NotStarted { row: usize, reason: String, permanent: bool },
     /// The process exited with this status.
     Exited(usize, String),
     /// Time has advanced, possibly past a deadline.
@@ -47,7 +47,7 @@ pub enum Action {
     /// Send SIGKILL to the process.
     Kill(usize),
     /// Print a console message about the service.
-    Say(usize, String),
+    Log(usize, String),
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -98,7 +98,7 @@ impl Supervisor {
             held: false,
             restarts: 0,
             last_exit: String::new(),
-            delay: FIRST_BACKOFF_MS,
+            delay: INITIAL_BACKOFF_MS,
             grace: spec.grace_ms,
         };
         Supervisor { specs, entries: specs.iter().map(entry).collect(), target: Target::Maintenance, stop_all: false }
@@ -122,10 +122,10 @@ impl Supervisor {
             }
             Event::Grace(row, ms) => self.entries[row].grace = ms,
             Event::Started(row, pid) => self.started(row, pid, now, &mut actions),
-            Event::NotStarted { row, why, permanent } => self.not_started(row, why, permanent, now, &mut actions),
-            Event::Exited(row, how) => self.exited(row, how, now, &mut actions),
+            Event::NotStarted { row, reason, permanent } => self.not_started(row, reason, permanent, now, &mut actions),
+            Event::Exited(row, status) => self.exited(row, status, now, &mut actions),
         }
-        self.settle(now, &mut actions);
+        self.reconcile(now, &mut actions);
         actions
     }
 
@@ -140,7 +140,7 @@ impl Supervisor {
     }
 
     /// True when no service has a process.
-    pub fn is_quiet(&self) -> bool {
+    pub fn all_stopped(&self) -> bool {
         !self.entries.iter().any(|entry| entry.state.is_live())
     }
 
@@ -155,7 +155,7 @@ impl Supervisor {
                 State::Running { pid, since } => Public::Running { pid: pid.cast_unsigned(), since_ms: *since },
                 State::Stopping { pid, .. } => Public::Stopping { pid: pid.cast_unsigned() },
                 State::Backoff { until } => Public::Backoff { until_ms: *until },
-                State::Failed(why) => Public::Failed(why.clone()),
+                State::Failed(reason) => Public::Failed(reason.clone()),
             },
             restarts: entry.restarts,
             last_exit: entry.last_exit.clone(),
@@ -164,7 +164,7 @@ impl Supervisor {
     }
 
     /// Moves each service one step toward its desired state.
-    fn settle(&mut self, now: u64, actions: &mut Vec<Action>) {
+    fn reconcile(&mut self, now: u64, actions: &mut Vec<Action>) {
         for row in 0..self.entries.len() {
             let wanted = self.wanted(row);
             match self.entries[row].state {
@@ -181,7 +181,7 @@ impl Supervisor {
                 State::Running { .. } if !wanted && !self.has_live_dependents(row) => self.stop(row, now, actions),
                 State::Stopping { pid, kill_at: Some(at) } if at <= now => {
                     self.entries[row].state = State::Stopping { pid, kill_at: None };
-                    actions.push(Action::Say(row, "did not exit within its grace period; killing it".to_owned()));
+                    actions.push(Action::Log(row, "did not exit within its grace period; killing it".to_owned()));
                     actions.push(Action::Kill(row));
                 }
                 _ => {}
@@ -217,7 +217,7 @@ impl Supervisor {
     fn release(&mut self, row: usize) {
         let entry = &mut self.entries[row];
         entry.held = false;
-        entry.delay = FIRST_BACKOFF_MS;
+        entry.delay = INITIAL_BACKOFF_MS;
         if matches!(entry.state, State::Failed(_) | State::Backoff { .. }) {
             entry.state = State::Waiting;
         }
@@ -244,46 +244,46 @@ impl Supervisor {
         }
     }
 
-    fn not_started(&mut self, row: usize, why: String, permanent: bool, now: u64, actions: &mut Vec<Action>) {
+    fn not_started(&mut self, row: usize, reason: String, permanent: bool, now: u64, actions: &mut Vec<Action>) {
         let entry = &mut self.entries[row];
-        entry.last_exit.clone_from(&why);
+        entry.last_exit.clone_from(&reason);
         if permanent {
-            actions.push(Action::Say(row, format!("failed to start: {why}")));
-            entry.state = State::Failed(why);
+            actions.push(Action::Log(row, format!("failed to start: {reason}")));
+            entry.state = State::Failed(reason);
         } else {
-            self.back_off(row, &why, now, actions);
+            self.back_off(row, &reason, now, actions);
         }
     }
 
-    fn exited(&mut self, row: usize, how: String, now: u64, actions: &mut Vec<Action>) {
-        self.entries[row].last_exit.clone_from(&how);
+    fn exited(&mut self, row: usize, status: String, now: u64, actions: &mut Vec<Action>) {
+        self.entries[row].last_exit.clone_from(&status);
         match self.entries[row].state {
             State::Stopping { .. } => {
                 self.entries[row].state = State::Waiting;
-                actions.push(Action::Say(row, format!("stopped ({how})")));
+                actions.push(Action::Log(row, format!("stopped ({status})")));
             }
             State::Running { since, .. } => {
                 if now.saturating_sub(since) >= HEALTHY_AFTER_MS {
-                    self.entries[row].delay = FIRST_BACKOFF_MS;
+                    self.entries[row].delay = INITIAL_BACKOFF_MS;
                 }
-                self.back_off(row, &how, now, actions);
+                self.back_off(row, &status, now, actions);
             }
             State::Waiting | State::Starting | State::Backoff { .. } | State::Failed(_) => {}
         }
     }
 
-    fn back_off(&mut self, row: usize, how: &str, now: u64, actions: &mut Vec<Action>) {
+    fn back_off(&mut self, row: usize, status: &str, now: u64, actions: &mut Vec<Action>) {
         let wanted = self.wanted(row);
         let entry = &mut self.entries[row];
         if !wanted {
             entry.state = State::Waiting;
-            actions.push(Action::Say(row, format!("exited ({how})")));
+            actions.push(Action::Log(row, format!("exited ({status})")));
             return;
         }
         let delay = entry.delay;
         entry.state = State::Backoff { until: now + delay };
-        entry.delay = (delay * 2).min(LONGEST_BACKOFF_MS);
-        actions.push(Action::Say(row, format!("exited ({how}); restarting in {} s", delay / 1000)));
+        entry.delay = (delay * 2).min(MAX_BACKOFF_MS);
+        actions.push(Action::Log(row, format!("exited ({status}); restarting in {} s", delay / 1000)));
     }
 }
 

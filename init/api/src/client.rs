@@ -13,11 +13,11 @@ pub enum Error {
     #[error(transparent)]
     Malformed(#[from] Malformed),
     #[error("init rejected the request: {0}")]
-    Refused(String),
+    Rejected(String),
 }
 
 /// PID 1 does no slow work before it replies, so a longer silence means that it is stuck.
-const PATIENCE: Duration = Duration::from_secs(10);
+const TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Sends a request to PID 1 and blocks until the reply arrives. A rejection is returned as an error.
 pub fn call(request: &Request) -> Result<Reply, Error> {
@@ -28,15 +28,15 @@ pub fn call(request: &Request) -> Result<Reply, Error> {
 pub fn call_at(socket: &Path, request: &Request) -> Result<Reply, Error> {
     let failed = |source| Error::Io { path: socket.display().to_string(), source };
     let mut stream = UnixStream::connect(socket).map_err(failed)?;
-    stream.set_read_timeout(Some(PATIENCE)).map_err(failed)?;
-    stream.set_write_timeout(Some(PATIENCE)).map_err(failed)?;
+    stream.set_read_timeout(Some(TIMEOUT)).map_err(failed)?;
+    stream.set_write_timeout(Some(TIMEOUT)).map_err(failed)?;
     stream.write_all(&encode_request(request)).map_err(failed)?;
     let mut bytes = Vec::new();
     let mut chunk = [0; 4096];
     loop {
         if let Some((reply, _)) = decode_reply(&bytes)? {
             return match reply {
-                Reply::Refused(why) => Err(Error::Refused(why)),
+                Reply::Rejected(reason) => Err(Error::Rejected(reason)),
                 reply => Ok(reply),
             };
         }
@@ -54,11 +54,11 @@ mod tests {
     use std::os::unix::net::UnixListener;
 
     #[test]
-    fn a_refusal_is_an_error() {
+    fn a_rejection_is_an_error() {
         let path = std::env::temp_dir().join(format!("corten-init-api-{}", std::process::id()));
         let listener = UnixListener::bind(&path).unwrap();
         let server = std::thread::spawn(move || {
-            for reply in [Reply::Done, Reply::Refused("not today".into())] {
+            for reply in [Reply::Done, Reply::Rejected("not today".into())] {
                 let (mut stream, _) = listener.accept().unwrap();
                 let mut bytes = [0; 64];
                 let n = stream.read(&mut bytes).unwrap();
@@ -67,7 +67,7 @@ mod tests {
             }
         });
         assert_eq!(call_at(&path, &Request::Reboot).unwrap(), Reply::Done);
-        assert!(matches!(call_at(&path, &Request::Reboot), Err(Error::Refused(why)) if why == "not today"));
+        assert!(matches!(call_at(&path, &Request::Reboot), Err(Error::Rejected(reason)) if reason == "not today"));
         server.join().unwrap();
         std::fs::remove_file(path).unwrap();
     }

@@ -65,7 +65,7 @@ pub fn encode_reply(reply: &Reply) -> Vec<u8> {
     let mut w = Writer::new();
     match reply {
         Reply::Done => w.u8(1),
-        Reply::Refused(why) => w.tagged(2, why),
+        Reply::Rejected(reason) => w.tagged(2, reason),
         Reply::Services(services) => {
             w.u8(3);
             w.count(services.len());
@@ -90,7 +90,7 @@ pub fn decode_reply(bytes: &[u8]) -> Result<Option<(Reply, usize)>, Malformed> {
     let Some((mut r, length)) = Reader::frame(bytes)? else { return Ok(None) };
     let reply = match r.u8()? {
         1 => Reply::Done,
-        2 => Reply::Refused(r.text()?),
+        2 => Reply::Rejected(r.text()?),
         3 => Reply::Services(r.list(Reader::service)?),
         4 => Reply::Boot(
             r.list(|r| Ok(Stage { name: r.text()?, done_ms: r.u64()?, detail: r.text()?, ok: r.u8()? != 0 }))?,
@@ -149,7 +149,7 @@ impl Writer {
                 self.u64(*until_ms);
             }
             State::Stopped => self.u8(5),
-            State::Failed(why) => self.tagged(6, why),
+            State::Failed(reason) => self.tagged(6, reason),
         }
         self.u64(u64::from(service.restarts));
         self.text(&service.last_exit);
@@ -268,7 +268,7 @@ mod tests {
         let service = |state| Service { name: "store".into(), state, restarts: 3, last_exit: "SIGKILL".into() };
         let replies = [
             Reply::Done,
-            Reply::Refused("no such service".into()),
+            Reply::Rejected("no such service".into()),
             Reply::Services(vec![
                 service(State::Running { pid: 17, since_ms: 1 << 40 }),
                 service(State::Failed("gone".into())),
@@ -284,7 +284,7 @@ mod tests {
     }
 
     #[test]
-    fn nonsense_is_refused_and_never_allocates_much() {
+    fn malformed_frames_are_rejected() {
         for bytes in [
             &[1, 0, 0, 0, 99][..],                // unknown tag
             &[2, 0, 0, 0, 1, 7],                  // unknown target

@@ -59,7 +59,7 @@ pub enum Reply {
     /// Done, or accepted: a service that was asked to stop may still be stopping.
     Done,
     /// Rejected, with a message for the administrator.
-    Refused(String),
+    Rejected(String),
     /// The reply to [`Request::ServiceList`].
     Services(Vec<Service>),
     /// The reply to [`Request::BootReport`].
@@ -104,7 +104,7 @@ pub enum State {
 
 impl State {
     /// Returns the name of the variant, for display.
-    pub fn word(&self) -> &'static str {
+    pub fn name(&self) -> &'static str {
         match self {
             State::Waiting => "Waiting",
             State::Starting => "Starting",

@@ -18,7 +18,7 @@ fn history(steps: &[(u64, Event, &[Action])]) -> Supervisor {
     let mut supervisor = Supervisor::new(TABLE);
     for (number, (now, event, want)) in steps.iter().enumerate() {
         let mut got = supervisor.step(event.clone(), *now);
-        got.retain(|action| !matches!(action, Action::Say(..)));
+        got.retain(|action| !matches!(action, Action::Log(..)));
         assert_eq!(&got, want, "step {number}: {event:?} at {now}");
     }
     supervisor
@@ -29,7 +29,7 @@ fn exited(row: usize) -> Event {
 }
 
 fn words(supervisor: &Supervisor) -> Vec<&'static str> {
-    supervisor.list().iter().map(|service| service.state.word()).collect()
+    supervisor.list().iter().map(|service| service.state.name()).collect()
 }
 
 #[test]
@@ -49,7 +49,7 @@ fn a_target_starts_in_order_and_a_smaller_one_stops_in_reverse() {
 }
 
 #[test]
-fn failures_back_off_and_health_forgives() {
+fn back_off_grows_and_resets_after_a_healthy_run() {
     let supervisor = history(&[
         (0, Event::Tick, &[Spawn(A)]),
         (0, Event::Started(A, 1), &[]),
@@ -72,17 +72,17 @@ fn the_longest_back_off_is_bounded() {
     let mut supervisor = history(&[(0, Event::Tick, &[Spawn(A)])]);
     let mut now = 0;
     for _ in 0..20 {
-        let failed = Event::NotStarted { row: A, why: "no memory".into(), permanent: false };
+        let failed = Event::NotStarted { row: A, reason: "no memory".into(), permanent: false };
         supervisor.step(failed, now);
         let at = supervisor.deadline().unwrap();
-        assert!(at - now <= LONGEST_BACKOFF_MS);
+        assert!(at - now <= MAX_BACKOFF_MS);
         now = at;
         assert_eq!(supervisor.step(Event::Tick, now), [Spawn(A)]);
     }
 }
 
 #[test]
-fn a_stop_holds_and_a_deaf_service_is_killed() {
+fn a_stop_persists_and_escalates_to_sigkill() {
     let supervisor = history(&[
         (0, Event::Tick, &[Spawn(A)]),
         (0, Event::Started(A, 1), &[]),
@@ -124,7 +124,7 @@ fn a_stop_during_the_start_is_not_lost() {
 
 #[test]
 fn a_missing_program_fails_until_somebody_asks() {
-    let missing = Event::NotStarted { row: A, why: "no such file".into(), permanent: true };
+    let missing = Event::NotStarted { row: A, reason: "no such file".into(), permanent: true };
     let supervisor = history(&[
         (0, Event::Tick, &[Spawn(A)]),
         (1, missing, &[]),
@@ -135,7 +135,7 @@ fn a_missing_program_fails_until_somebody_asks() {
 }
 
 #[test]
-fn the_end_of_everything_goes_in_reverse_and_stays() {
+fn shutdown_stops_in_reverse_order_and_is_final() {
     let mut supervisor = history(&[
         (0, Event::Target(Target::Worker), &[Spawn(A)]),
         (1, Event::Started(A, 1), &[Spawn(B)]),
@@ -144,14 +144,14 @@ fn the_end_of_everything_goes_in_reverse_and_stays() {
         (4, Event::Target(Target::ControlPlane), &[]),
         (5, exited(B), &[Terminate(A)]),
     ]);
-    assert!(!supervisor.is_quiet());
+    assert!(!supervisor.all_stopped());
     supervisor.step(exited(A), 6);
-    assert!(supervisor.is_quiet());
+    assert!(supervisor.all_stopped());
     assert_eq!(supervisor.step(Event::Start(A), 7), []);
 }
 
 #[test]
-fn a_need_that_went_away_is_waited_for() {
+fn a_restart_waits_for_a_stopped_dependency() {
     history(&[
         (0, Event::Target(Target::Worker), &[Spawn(A)]),
         (1, Event::Started(A, 1), &[Spawn(B)]),

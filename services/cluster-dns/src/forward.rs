@@ -13,9 +13,9 @@ use tokio::sync::Semaphore;
 use crate::transport::{EDNS_UDP_BYTES, Transport};
 
 /// Allows trying two servers within the five seconds that most resolvers wait.
-const SERVER_LIMIT: Duration = Duration::from_secs(2);
+const UPSTREAM_TIMEOUT: Duration = Duration::from_secs(2);
 /// Maximum number of in-flight queries. Further ones are dropped, and their clients retry.
-const QUESTIONS_MAX: usize = 1024;
+const IN_FLIGHT_MAX: usize = 1024;
 const HEADER_BYTES: usize = 12;
 const TRUNCATED_FLAG: u8 = 0x02;
 
@@ -23,9 +23,9 @@ const TRUNCATED_FLAG: u8 = 0x02;
 pub struct Forwarder {
     resolv_conf: PathBuf,
     /// This server's own address, which is skipped to avoid a forwarding loop.
-    ours: IpAddr,
+    own_address: IpAddr,
     port: u16,
-    room: Semaphore,
+    in_flight: Semaphore,
 }
 
 #[derive(Debug, PartialEq)]
@@ -44,25 +44,25 @@ fn servers(text: &str) -> Vec<IpAddr> {
 }
 
 impl Forwarder {
-    pub fn new(resolv_conf: PathBuf, ours: IpAddr, port: u16) -> Self {
-        Forwarder { resolv_conf, ours, port, room: Semaphore::new(QUESTIONS_MAX) }
+    pub fn new(resolv_conf: PathBuf, own_address: IpAddr, port: u16) -> Self {
+        Forwarder { resolv_conf, own_address, port, in_flight: Semaphore::new(IN_FLIGHT_MAX) }
     }
 
     /// Tries the servers in order, moving on if one refuses or fails, as the C library does. `transport` is the
     /// client's: a truncated response is retried over TCP only for TCP clients.
-    pub async fn ask(&self, question: &[u8], transport: Transport) -> Forwarded<Vec<u8>> {
-        let Ok(_permit) = self.room.try_acquire() else { return Forwarded::Busy };
+    pub async fn forward(&self, question: &[u8], transport: Transport) -> Forwarded<Vec<u8>> {
+        let Ok(_permit) = self.in_flight.try_acquire() else { return Forwarded::Busy };
         // Read each time: it is one small file, and DHCP may change it.
         let Ok(text) = tokio::fs::read_to_string(&self.resolv_conf).await else { return Forwarded::Failed };
-        for server in servers(&text).into_iter().filter(|server| *server != self.ours) {
+        for server in servers(&text).into_iter().filter(|server| *server != self.own_address) {
             let address = SocketAddr::new(server, self.port);
-            let Ok(Ok(mut answer)) = tokio::time::timeout(SERVER_LIMIT, over_udp(address, question)).await else {
+            let Ok(Ok(mut answer)) = tokio::time::timeout(UPSTREAM_TIMEOUT, over_udp(address, question)).await else {
                 continue;
             };
             let truncated = answer[2] & TRUNCATED_FLAG != 0;
             if truncated
                 && transport == Transport::Tcp
-                && let Ok(Ok(whole)) = tokio::time::timeout(SERVER_LIMIT, over_tcp(address, question)).await
+                && let Ok(Ok(whole)) = tokio::time::timeout(UPSTREAM_TIMEOUT, over_tcp(address, question)).await
             {
                 answer = whole;
             }
@@ -82,7 +82,7 @@ impl Forwarder {
         edns.set_max_payload(EDNS_UDP_BYTES);
         question.set_edns(edns);
         let Ok(question) = question.to_vec() else { return Forwarded::Failed };
-        match self.ask(&question, Transport::Tcp).await {
+        match self.forward(&question, Transport::Tcp).await {
             Forwarded::Answer(answer) => Message::from_vec(&answer).map_or(Forwarded::Failed, Forwarded::Answer),
             Forwarded::Failed => Forwarded::Failed,
             Forwarded::Busy => Forwarded::Busy,

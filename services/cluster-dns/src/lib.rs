@@ -60,7 +60,7 @@ async fn run_process(args: Vec<String>, shutdown: Shutdown) -> Outcome {
     let watched = [resource::NAMESPACES, resource::SERVICES, resource::ENDPOINTSLICES];
     let informers = watched.map(|resource| Informer::start(client.clone(), resource, InformerParams::default()));
     let zone = Arc::new(RwLock::new(Zone::new(&config.cluster_domain, config.cluster_ip)));
-    tokio::spawn(feed(informers.each_ref().map(Informer::subscribe), Arc::clone(&zone)));
+    tokio::spawn(sync_zone(informers.each_ref().map(Informer::subscribe), Arc::clone(&zone)));
     add_to_loopback(config.cluster_ip).await?;
     let synced = move || informers.iter().all(Informer::is_synced);
     let forwarder = forward::Forwarder::new(config.resolv_conf, config.cluster_ip, DNS_PORT);
@@ -79,7 +79,7 @@ async fn add_to_loopback(address: IpAddr) -> Outcome {
 }
 
 /// Keeps the zone in sync with Namespaces, Services and EndpointSlices.
-async fn feed([mut namespaces, mut services, mut slices]: [Changes; 3], zone: Arc<RwLock<Zone>>) {
+async fn sync_zone([mut namespaces, mut services, mut slices]: [Changes; 3], zone: Arc<RwLock<Zone>>) {
     loop {
         tokio::select! {
             Some(change) = namespaces.recv() => match change {

@@ -20,7 +20,7 @@ use crate::zone::Zone;
 
 /// Maximum number of concurrent TCP connections. UDP clients are unaffected by it.
 const CONNECTIONS_MAX: usize = 256;
-const IDLE_LIMIT: Duration = Duration::from_secs(10);
+const IDLE_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Handles DNS messages in wire format.
 pub struct Resolver {
@@ -58,7 +58,7 @@ impl Resolver {
             (OpCode::Query, [query]) => {
                 let found = answer(&self.zone.read(), query);
                 match found {
-                    Answer::Forward => match self.forwarder.ask(question, transport).await {
+                    Answer::Forward => match self.forwarder.forward(question, transport).await {
                         Forwarded::Answer(answer) => return Some(answer),
                         Forwarded::Failed => Sections::failure(ResponseCode::ServFail),
                         Forwarded::Busy => return None,
@@ -68,26 +68,26 @@ impl Resolver {
                         response.metadata.authoritative = true;
                         sections
                     }
-                    Answer::Alias { aliases, target } => self.outside(aliases, target, query).await?,
+                    Answer::Alias { aliases, target } => self.resolve_external(aliases, target, query).await?,
                 }
             }
             (OpCode::Query, _) => Sections::failure(ResponseCode::FormErr),
             _ => Sections::failure(ResponseCode::NotImp),
         };
         response.metadata.response_code = sections.code;
-        response.insert_answers(spread(sections.answers, rand::random_range(0..=usize::MAX)));
+        response.insert_answers(rotate_addresses(sections.answers, rand::random_range(0..=usize::MAX)));
         response.insert_authorities(sections.authorities);
         response.insert_additionals(sections.additionals);
-        let room = match (transport, &request.edns) {
+        let limit = match (transport, &request.edns) {
             (Transport::Tcp, _) => u16::MAX,
             (Transport::Udp, None) => PLAIN_UDP_BYTES,
             (Transport::Udp, Some(edns)) => edns.max_payload().clamp(PLAIN_UDP_BYTES, EDNS_UDP_BYTES),
         };
-        fit(response, usize::from(room))
+        encode_truncated(response, usize::from(limit))
     }
 
     /// Resolves the external target of a CNAME chain, because the stub resolvers in pods do not follow CNAMEs.
-    async fn outside(&self, aliases: Vec<Record>, target: Name, query: &Query) -> Option<Sections> {
+    async fn resolve_external(&self, aliases: Vec<Record>, target: Name, query: &Query) -> Option<Sections> {
         match self.forwarder.look_up(target, query.query_type()).await {
             Forwarded::Answer(found) => Some(Sections {
                 code: found.metadata.response_code,
@@ -102,7 +102,7 @@ impl Resolver {
 }
 
 /// Rotates the address records for load balancing. Most clients use the first, and some only see the first few dozen.
-fn spread(mut answers: Vec<Record>, random: usize) -> Vec<Record> {
+fn rotate_addresses(mut answers: Vec<Record>, random: usize) -> Vec<Record> {
     let is_address = |record: &Record| matches!(record.record_type(), RecordType::A | RecordType::AAAA);
     let aliases = answers.iter().take_while(|record| !is_address(record)).count();
     let addresses = &mut answers[aliases..];
@@ -112,11 +112,11 @@ fn spread(mut answers: Vec<Record>, random: usize) -> Vec<Record> {
     answers
 }
 
-/// Encodes a response in at most `room` bytes. Additional records are dropped silently (RFC 2181). If the answers do
+/// Encodes a response in at most `limit` bytes. Additional records are dropped silently (RFC 2181). If the answers do
 /// not fit, sets TC and keeps as many as possible, since some clients never retry over TCP.
-fn fit(mut response: Message, room: usize) -> Option<Vec<u8>> {
+fn encode_truncated(mut response: Message, limit: usize) -> Option<Vec<u8>> {
     let whole = response.to_vec().ok()?;
-    if whole.len() <= room && whole[2] & 0x02 == 0 {
+    if whole.len() <= limit && whole[2] & 0x02 == 0 {
         return Some(whole);
     }
     response.additionals.clear();
@@ -124,7 +124,7 @@ fn fit(mut response: Message, room: usize) -> Option<Vec<u8>> {
     let mut encode = |count: usize| {
         response.answers = answers[..count].to_vec();
         response.metadata.truncation = count < answers.len();
-        response.to_vec().ok().filter(|bytes| bytes.len() <= room)
+        response.to_vec().ok().filter(|bytes| bytes.len() <= limit)
     };
     if let Some(bytes) = encode(answers.len()) {
         return Some(bytes);
@@ -140,7 +140,7 @@ fn fit(mut response: Message, room: usize) -> Option<Vec<u8>> {
 pub async fn serve(address: SocketAddr, resolver: Arc<Resolver>, shutdown: Shutdown) -> Outcome {
     let udp = Arc::new(UdpSocket::bind(address).await.map_err(|e| format!("UDP {address}: {e}"))?);
     let tcp = TcpListener::bind(address).await.map_err(|e| format!("TCP {address}: {e}"))?;
-    let room = Arc::new(Semaphore::new(CONNECTIONS_MAX));
+    let limit = Arc::new(Semaphore::new(CONNECTIONS_MAX));
     let mut buffer = vec![0; usize::from(u16::MAX)];
     loop {
         tokio::select! {
@@ -157,7 +157,7 @@ pub async fn serve(address: SocketAddr, resolver: Arc<Resolver>, shutdown: Shutd
             }
             accepted = tcp.accept() => {
                 let Ok((stream, _)) = accepted else { continue };
-                let Ok(permit) = Arc::clone(&room).try_acquire_owned() else { continue };
+                let Ok(permit) = Arc::clone(&limit).try_acquire_owned() else { continue };
                 let resolver = Arc::clone(&resolver);
                 tokio::spawn(async move {
                     if let Err(error) = serve_stream(stream, &resolver).await {
@@ -172,11 +172,11 @@ pub async fn serve(address: SocketAddr, resolver: Arc<Resolver>, shutdown: Shutd
 
 async fn serve_stream(mut stream: TcpStream, resolver: &Resolver) -> std::io::Result<()> {
     loop {
-        let Ok(question) = tokio::time::timeout(IDLE_LIMIT, read(&mut stream)).await else { return Ok(()) };
+        let Ok(question) = tokio::time::timeout(IDLE_TIMEOUT, read(&mut stream)).await else { return Ok(()) };
         let Some(answer) = resolver.respond(&question?, Transport::Tcp).await else { return Ok(()) };
         let length = u16::try_from(answer.len()).map_err(std::io::Error::other)?;
         let message = [&length.to_be_bytes(), answer.as_slice()].concat();
-        match tokio::time::timeout(IDLE_LIMIT, stream.write_all(&message)).await {
+        match tokio::time::timeout(IDLE_TIMEOUT, stream.write_all(&message)).await {
             Ok(written) => written?,
             Err(_) => return Ok(()),
         }

@@ -12,7 +12,7 @@ use crate::output::one_line;
 pub(crate) struct Machines {
     list: Vec<Machine>,
     /// True if the user listed them explicitly, so acting on all of them is intended.
-    are_named: bool,
+    is_explicit: bool,
     /// The discovery error, if the list may be incomplete.
     incomplete: Option<String>,
 }
@@ -69,23 +69,23 @@ impl Machines {
         Ok(Self::known(given.unwrap_or(&context.endpoints), &credentials, true))
     }
 
-    fn known(addresses: &[String], credentials: &Credentials, are_named: bool) -> Self {
+    fn known(addresses: &[String], credentials: &Credentials, is_explicit: bool) -> Self {
         let machine = |address: &String| Machine {
             address: address.clone(),
             name: String::new(),
             credentials: credentials.clone(),
             client: None,
         };
-        Self { list: addresses.iter().map(machine).collect(), are_named, incomplete: None }
+        Self { list: addresses.iter().map(machine).collect(), is_explicit, incomplete: None }
     }
 
     async fn of_cluster(endpoints: &[String], credentials: &Credentials) -> anyhow::Result<Self> {
         let (endpoint, mut client) = connect::first(endpoints, credentials).await?;
-        let answer = client.machines(MachinesRequest {}).await;
-        let mut found = Self { list: Vec::new(), are_named: false, incomplete: None };
-        match answer {
-            Ok(answer) => {
-                found.list.extend(answer.into_inner().machines.into_iter().map(|machine| Machine {
+        let response = client.machines(MachinesRequest {}).await;
+        let mut found = Self { list: Vec::new(), is_explicit: false, incomplete: None };
+        match response {
+            Ok(response) => {
+                found.list.extend(response.into_inner().machines.into_iter().map(|machine| Machine {
                     // Keep the address that is known to work.
                     address: if machine.answering { endpoint.clone() } else { machine.address },
                     client: machine.answering.then(|| client.clone()),
@@ -94,9 +94,9 @@ impl Machines {
                 }));
             }
             Err(status) => {
-                let why = format!("{endpoint} cannot list the cluster's machines: {}", one_line(&status.into()));
-                eprintln!("cortenctl: {why}");
-                found.incomplete = Some(why);
+                let reason = format!("{endpoint} cannot list the cluster's machines: {}", one_line(&status.into()));
+                eprintln!("cortenctl: {reason}");
+                found.incomplete = Some(reason);
             }
         }
         // The endpoint's own Node may not be registered yet.
@@ -108,18 +108,18 @@ impl Machines {
     }
 
     /// Guards disruptive commands: fails unless the targets are explicit or there is only one machine.
-    pub(crate) fn chosen(self) -> anyhow::Result<Self> {
-        if self.are_named {
+    pub(crate) fn require_explicit(self) -> anyhow::Result<Self> {
+        if self.is_explicit {
             return Ok(self);
         }
-        self.complete()?;
+        self.require_complete()?;
         if self.list.len() == 1 { Ok(self) } else { Err(self.ambiguous()) }
     }
 
     /// Fails if discovery may have missed machines.
-    pub(crate) fn complete(&self) -> anyhow::Result<()> {
+    pub(crate) fn require_complete(&self) -> anyhow::Result<()> {
         match &self.incomplete {
-            Some(why) => bail!("{why}: specify all of them with -n"),
+            Some(reason) => bail!("{reason}: specify all of them with -n"),
             None => Ok(()),
         }
     }
@@ -182,8 +182,8 @@ fn failure(failed: &[(String, String)], all: usize) -> anyhow::Result<()> {
     if failed.is_empty() {
         return Ok(());
     }
-    let one = |(address, why): &(String, String)| {
-        if why.contains(address.as_str()) { why.clone() } else { format!("{address}: {why}") }
+    let one = |(address, reason): &(String, String)| {
+        if reason.contains(address.as_str()) { reason.clone() } else { format!("{address}: {reason}") }
     };
     let text = failed.iter().map(one).collect::<Vec<_>>().join("; ");
     if all == 1 {
@@ -247,7 +247,7 @@ mod tests {
     #[tokio::test]
     async fn what_is_for_one_machine_says_which_there_are() {
         connect::install_provider();
-        let machines = |names: &[&str], are_named| Machines {
+        let machines = |names: &[&str], is_explicit| Machines {
             list: names
                 .iter()
                 .map(|name| Machine {
@@ -257,12 +257,15 @@ mod tests {
                     client: None,
                 })
                 .collect(),
-            are_named,
+            is_explicit,
             incomplete: None,
         };
         let expected = "this command takes one machine, but found 2: select one with -n: a.example (a), b.example (b)";
-        assert_eq!(machines(&["a", "b"], false).chosen().unwrap_err().to_string(), expected);
+        assert_eq!(machines(&["a", "b"], false).require_explicit().unwrap_err().to_string(), expected);
         assert_eq!(machines(&["a", "b"], true).one().await.unwrap_err().to_string(), expected);
-        assert!(machines(&["a", "b"], true).chosen().is_ok() && machines(&["a"], false).chosen().is_ok());
+        assert!(
+            machines(&["a", "b"], true).require_explicit().is_ok()
+                && machines(&["a"], false).require_explicit().is_ok()
+        );
     }
 }

@@ -19,7 +19,9 @@ pub(crate) fn one_line(error: &anyhow::Error) -> String {
         text.push_str(&part);
     }
     if is_refused_certificate(&text) {
-        return format!("the machine does not accept this client certificate (expired, or from another cluster): {text}");
+        return format!(
+            "the machine does not accept this client certificate (expired, or from another cluster): {text}"
+        );
     }
     if text.contains("invalid peer certificate: UnknownIssuer")
         || text.contains("invalid peer certificate: BadSignature")

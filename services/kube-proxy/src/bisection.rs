@@ -4,13 +4,13 @@
 #[derive(Debug)]
 pub struct Bisection<T> {
     accepted: Vec<T>,
-    refused: Vec<T>,
+    rejected: Vec<T>,
     open: Vec<Vec<T>>,
 }
 
 impl<T> Bisection<T> {
     pub fn new(all: Vec<T>) -> Self {
-        Bisection { accepted: Vec::new(), refused: Vec::new(), open: vec![all] }
+        Bisection { accepted: Vec::new(), rejected: Vec::new(), open: vec![all] }
     }
 
     /// Returns the next batch to test; `None` when finished.
@@ -19,12 +19,12 @@ impl<T> Bisection<T> {
     }
 
     /// Records the result for the batch from [`Self::next`].
-    pub fn judge(&mut self, is_accepted: bool) {
+    pub fn record(&mut self, is_accepted: bool) {
         let Some(mut part) = self.open.pop() else { return };
         if is_accepted {
             self.accepted.append(&mut part);
         } else if part.len() < 2 {
-            self.refused.append(&mut part);
+            self.rejected.append(&mut part);
         } else {
             let second = part.split_off(part.len() / 2);
             self.open.extend([second, part]);
@@ -33,7 +33,7 @@ impl<T> Bisection<T> {
 
     /// Returns the accepted and the rejected items, in their original order.
     pub fn finish(self) -> (Vec<T>, Vec<T>) {
-        (self.accepted, self.refused)
+        (self.accepted, self.rejected)
     }
 }
 
@@ -48,7 +48,7 @@ mod tests {
             let mut bisection = Bisection::new(all.collect());
             while let Some(part) = bisection.next() {
                 let is_accepted = !part.iter().any(|one| bad.contains(one));
-                bisection.judge(is_accepted);
+                bisection.record(is_accepted);
             }
             assert_eq!(bisection.finish(), (good, bad));
         }

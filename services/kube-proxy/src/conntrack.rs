@@ -44,11 +44,11 @@ impl Serving {
     /// Collects the serving endpoints, ignoring traffic policies and topology hints, which only affect new flows.
     pub fn new(ports: &[ServicePort], node_address: Option<Ipv4Addr>) -> Self {
         let all = frontends(ports, node_address).into_iter();
-        let of_packets = all.filter(|((_, protocol, _), _)| *protocol != Protocol::Tcp);
+        let non_tcp = all.filter(|((_, protocol, _), _)| *protocol != Protocol::Tcp);
         let one = |((address, protocol, port), (index, _)): ((Ipv4Addr, Protocol, u16), (usize, _))| {
             ((protocol.number(), SocketAddrV4::new(address, port)), Some(ports[index].serving_endpoints.clone()))
         };
-        Serving(of_packets.map(one).collect())
+        Serving(non_tcp.map(one).collect())
     }
 
     /// Adds tombstones for the frontends that were removed since `before`.

@@ -11,7 +11,7 @@ use tokio::sync::watch;
 use tokio::task::AbortHandle;
 
 use crate::node::Node;
-use crate::server::{Answer, answer, serve};
+use crate::server::{HttpResponse, response, serve};
 use crate::status::Status;
 
 /// The state reported on one health check node port.
@@ -50,14 +50,14 @@ fn ready(service: &Value, slices: &[Arc<Value>], node: &str) -> usize {
 }
 
 impl Health {
-    fn answer(&self, is_proxy_healthy: bool) -> Answer {
+    fn response(&self, is_proxy_healthy: bool) -> HttpResponse {
         let body = json!({"service": {"namespace": self.namespace, "name": self.name},
                           "localEndpoints": self.endpoints, "serviceProxyHealthy": is_proxy_healthy});
-        let is_well = self.endpoints > 0 && is_proxy_healthy;
-        let status = if is_well { StatusCode::OK } else { StatusCode::SERVICE_UNAVAILABLE };
-        let mut answer = answer(status, "application/json", body.to_string());
-        answer.headers_mut().insert("x-load-balancing-endpoint-weight", HeaderValue::from(self.endpoints));
-        answer
+        let is_ok = self.endpoints > 0 && is_proxy_healthy;
+        let status = if is_ok { StatusCode::OK } else { StatusCode::SERVICE_UNAVAILABLE };
+        let mut response = response(status, "application/json", body.to_string());
+        response.headers_mut().insert("x-load-balancing-endpoint-weight", HeaderValue::from(self.endpoints));
+        response
     }
 }
 
@@ -84,12 +84,12 @@ impl Servers {
         });
         for (address, health) in wanted {
             match self.running.get(&address) {
-                Some((said, _)) => drop(said.send_replace(health)),
+                Some((sender, _)) => drop(sender.send_replace(health)),
                 None => {
-                    let (said, says) = watch::channel(health);
+                    let (sender, receiver) = watch::channel(health);
                     let status = Arc::clone(&self.status);
-                    let answer = move |_: &str| says.borrow().answer(status.is_healthy());
-                    self.running.insert(address, (said, tokio::spawn(serve(address, answer)).abort_handle()));
+                    let handler = move |_: &str| receiver.borrow().response(status.is_healthy());
+                    self.running.insert(address, (sender, tokio::spawn(serve(address, handler)).abort_handle()));
                 }
             }
         }
@@ -123,11 +123,11 @@ mod tests {
             [("Local", "here", Some((1, 200))), ("Local", "nowhere", Some((0, 503))), ("Cluster", "here", None)]
         {
             let node = Node { name: node.to_owned(), address, ..Node::default() };
-            let said = wanted(&[service(policy)], &[Arc::clone(&slice)], &node);
-            let said = said.get(&"192.0.2.1:32000".parse().unwrap());
-            let got = said.map(|health| (health.endpoints, health.answer(true).status().as_u16()));
+            let checks = wanted(&[service(policy)], &[Arc::clone(&slice)], &node);
+            let checks = checks.get(&"192.0.2.1:32000".parse().unwrap());
+            let got = checks.map(|health| (health.endpoints, health.response(true).status().as_u16()));
             assert_eq!(got, expected, "{policy} {node:?}");
-            assert!(said.is_none_or(|health| health.answer(false).status() == StatusCode::SERVICE_UNAVAILABLE));
+            assert!(checks.is_none_or(|health| health.response(false).status() == StatusCode::SERVICE_UNAVAILABLE));
         }
     }
 }

@@ -30,7 +30,7 @@ use tracing::{error, info, warn};
 use bisection::Bisection;
 use conntrack::Serving;
 use node::Node;
-use rules::{Clients, Network};
+use rules::{AffinitySets, Network};
 use services::ServicePort;
 use status::Status;
 
@@ -72,8 +72,8 @@ async fn run_process(args: Vec<String>, shutdown: Shutdown) -> Outcome {
     let client = Client::from_kubeconfig(&config.kubeconfig)?;
     let status = Arc::new(Status::new());
     let (health, metrics) = (Arc::clone(&status), Arc::clone(&status));
-    tokio::spawn(server::serve(config.healthz_bind_address, move |path| health.health_answer(path)));
-    tokio::spawn(server::serve(config.metrics_bind_address, move |path| metrics.metrics_answer(path)));
+    tokio::spawn(server::serve(config.healthz_bind_address, move |path| health.handle_health(path)));
+    tokio::spawn(server::serve(config.metrics_bind_address, move |path| metrics.handle_metrics(path)));
     let informers = Informers::start(&client, &config.hostname_override);
     let mut changes = informers.subscribe();
     tokio::select! {
@@ -210,24 +210,24 @@ impl Proxy {
 /// affinity, a new client that arrives between reading the old table and writing the new one may switch endpoints once.
 async fn apply(ports: &[ServicePort], network: &Network) -> Outcome {
     let clients = if ports.iter().any(|port| port.affinity_seconds.is_some()) {
-        rules::known_clients(&netlink::nft("list sets ip").await?)
+        rules::parse_affinity_sets(&netlink::nft("list sets ip").await?)
     } else {
-        Clients::new()
+        AffinitySets::new()
     };
     let rule_set = |ports: &[ServicePort]| rules::rule_set(ports, network, &clients);
-    let Err(refused) = netlink::nft(&rule_set(ports)).await else { return Ok(()) };
+    let Err(rejected) = netlink::nft(&rule_set(ports)).await else { return Ok(()) };
     if netlink::check_nft(&rule_set(&[])).await.is_err() {
-        return Err(refused.into());
+        return Err(rejected.into());
     }
     let mut bisection = Bisection::new(ports.to_vec());
     while let Some(part) = bisection.next() {
-        let judgement = netlink::check_nft(&rule_set(part)).await;
-        bisection.judge(judgement.is_ok());
+        let result = netlink::check_nft(&rule_set(part)).await;
+        bisection.record(result.is_ok());
     }
     let (accepted, left_out) = bisection.finish();
     netlink::nft(&rule_set(&accepted)).await?;
     for port in left_out {
-        error!(service = port.name, error = %refused, "skipping a Service whose rules the kernel rejects");
+        error!(service = port.name, error = %rejected, "skipping a Service whose rules the kernel rejects");
     }
     Ok(())
 }

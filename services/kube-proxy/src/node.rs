@@ -45,7 +45,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_node_has_an_address_a_zone_and_a_future() {
+    fn address_zone_and_eligibility_are_read() {
         let addresses = json!([{"type": "Hostname", "address": "a"}, {"type": "ExternalIP", "address": "203.0.113.1"},
                                {"type": "InternalIP", "address": "fd00::1"}, {"type": "InternalIP", "address": "192.0.2.1"}]);
         let object = |metadata: Value, taint: &str| json!({"metadata": metadata, "spec": {"taints": [{"key": taint}]}, "status": {"addresses": addresses}});

@@ -30,7 +30,7 @@ const MASQUERADE_MARK: &str = "0x4000";
 const COMMENT_MAX: usize = 128;
 
 /// Elements of the session affinity sets in nft syntax, by set name.
-pub type Clients = BTreeMap<String, String>;
+pub type AffinitySets = BTreeMap<String, String>;
 
 /// The inputs of the rules other than Services.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -43,11 +43,11 @@ pub struct Network {
 }
 
 /// Renders an `nft -f` script that atomically replaces the table, preserving the affinity of `clients`.
-pub fn rule_set(ports: &[ServicePort], network: &Network, clients: &Clients) -> String {
+pub fn rule_set(ports: &[ServicePort], network: &Network, clients: &AffinitySets) -> String {
     let mut out = String::from("table ip kube-proxy\ndelete table ip kube-proxy\ntable ip kube-proxy {\n");
     for (index, port) in ports.iter().enumerate() {
         if !port.cluster_endpoints.is_empty() {
-            client_sets(&mut out, port, clients);
+            affinity_sets(&mut out, port, clients);
             endpoint_chains(&mut out, index, port);
             service_chains(&mut out, index, port, network.cluster_cidr);
         }
@@ -132,14 +132,14 @@ fn line(out: &mut String, text: std::fmt::Arguments<'_>) {
 /// Names an endpoint's affinity set, if the Service has session affinity. Unlike chain numbers, the name is stable when
 /// other Services change. It includes the timeout, because the kernel rejects elements that expire later than their set
 /// allows.
-fn client_set(port: &ServicePort, endpoint: &SocketAddrV4) -> Option<String> {
+fn affinity_set(port: &ServicePort, endpoint: &SocketAddrV4) -> Option<String> {
     let (seconds, address, number) = (port.affinity_seconds?, endpoint.ip(), endpoint.port());
     Some(format!("clients-{seconds}s-{}/{}/{}-{address}/{number}", port.cluster_ip, port.protocol.name(), port.port))
 }
 
-fn client_sets(out: &mut String, port: &ServicePort, clients: &Clients) {
+fn affinity_sets(out: &mut String, port: &ServicePort, clients: &AffinitySets) {
     let Some(seconds) = port.affinity_seconds else { return };
-    for name in reachable(port).iter().filter_map(|endpoint| client_set(port, endpoint)) {
+    for name in reachable(port).iter().filter_map(|endpoint| affinity_set(port, endpoint)) {
         line(out, format_args!("\tset {name} {{"));
         line(out, format_args!("\t\ttype ipv4_addr; flags dynamic,timeout; timeout {seconds}s;"));
         if let Some(known) = clients.get(&name) {
@@ -150,7 +150,7 @@ fn client_sets(out: &mut String, port: &ServicePort, clients: &Clients) {
 }
 
 /// Parses the output of `nft list sets`.
-pub fn known_clients(listing: &str) -> Clients {
+pub fn parse_affinity_sets(listing: &str) -> AffinitySets {
     let sets = listing.split("\tset ").skip(1);
     let one = |set: &str| {
         let (name, rest) = set.split_once(" {")?;
@@ -172,7 +172,7 @@ fn endpoint_chains(out: &mut String, index: usize, port: &ServicePort) {
         line(out, format_args!("\tchain endpoint-{index}-{number} {{"));
         // Masquerade hairpin traffic, so that the reply appears to come from the Service.
         line(out, format_args!("\t\tip saddr {} meta mark set meta mark | {MASQUERADE_MARK}", endpoint.ip()));
-        if let Some(clients) = client_set(port, endpoint) {
+        if let Some(clients) = affinity_set(port, endpoint) {
             line(out, format_args!("\t\tupdate @{clients} {{ ip saddr }}"));
         }
         line(out, format_args!("\t\tmeta l4proto {} dnat to {endpoint}", port.protocol.name()));
@@ -223,7 +223,7 @@ fn policy_chain(
     let numbered = reachable.iter().enumerate().filter(|(_, endpoint)| endpoints.contains(endpoint));
     let mut choices = Vec::new();
     for (choice, (number, endpoint)) in numbered.enumerate() {
-        if let Some(clients) = client_set(port, endpoint) {
+        if let Some(clients) = affinity_set(port, endpoint) {
             line(out, format_args!("\t\tip saddr @{clients} goto endpoint-{index}-{number}"));
         }
         choices.push(format!("{choice} : goto endpoint-{index}-{number}"));
@@ -265,13 +265,13 @@ fn verdicts(index: usize, port: &ServicePort, traffic: Traffic) -> Verdicts {
     };
     let has_endpoints = !port.cluster_endpoints.is_empty();
     // With only remote endpoints, drop rather than reject: the Service itself is up.
-    let is_far = is_local && port.local_endpoints.is_empty();
+    let is_remote_only = is_local && port.local_endpoints.is_empty();
     let is_guarded = traffic == Traffic::LoadBalancer && !port.load_balancer_source_ranges.is_empty();
     Verdicts {
         // In-cluster traffic to an external address can still reach remote endpoints.
-        service: (has_endpoints && !(is_internal && is_far)).then(|| format!("goto {chain}-{index}")),
+        service: (has_endpoints && !(is_internal && is_remote_only)).then(|| format!("goto {chain}-{index}")),
         firewall: is_guarded.then(|| format!("goto firewall-{index}")),
-        no_endpoint: match (has_endpoints, is_far) {
+        no_endpoint: match (has_endpoints, is_remote_only) {
             (false, _) => Some("goto reject-chain"),
             (true, true) => Some("drop"),
             (true, false) => None,
@@ -350,7 +350,7 @@ pub mod tests {
     }
 
     fn rules(port: ServicePort) -> String {
-        rule_set(&[port], &network(), &Clients::new())
+        rule_set(&[port], &network(), &AffinitySets::new())
     }
 
     /// The lines of one chain, set or map.
@@ -448,9 +448,9 @@ pub mod tests {
         let listing = format!(
             "table ip kube-proxy {{\n\tset {first} {{\n\t\ttype ipv4_addr\n\t\telements = {{ 10.244.0.7 expires 9s,\n\t\t\t     10.244.0.8 expires 5s }}\n\t}}\n\tset other {{\n\t\ttype ipv4_addr\n\t}}\n}}\n"
         );
-        let clients = known_clients(&listing);
+        let clients = parse_affinity_sets(&listing);
         let known = "10.244.0.7 expires 9s, 10.244.0.8 expires 5s";
-        assert_eq!(clients, Clients::from([(first.to_owned(), known.to_owned())]));
+        assert_eq!(clients, AffinitySets::from([(first.to_owned(), known.to_owned())]));
         let with = |port| rule_set(&[port], &network(), &clients);
         let shorter = with(ServicePort { affinity_seconds: Some(9), ..sticky.clone() });
         assert!(!shorter.contains(known), "longer than they may stay");

@@ -14,20 +14,20 @@ use tokio::net::{TcpListener, TcpStream};
 use tracing::{info, warn};
 
 /// Time allowed for a client to send its request headers.
-const SILENCE_MAX: Duration = Duration::from_secs(10);
+const HEADER_TIMEOUT: Duration = Duration::from_secs(10);
 
-pub type Answer = Response<Full<Bytes>>;
+pub type HttpResponse = Response<Full<Bytes>>;
 
-pub fn answer(status: StatusCode, content_type: &'static str, body: String) -> Answer {
-    let mut answer = Response::new(Full::new(Bytes::from(body)));
-    *answer.status_mut() = status;
-    answer.headers_mut().insert(header::CONTENT_TYPE, HeaderValue::from_static(content_type));
-    answer.headers_mut().insert(header::X_CONTENT_TYPE_OPTIONS, HeaderValue::from_static("nosniff"));
-    answer
+pub fn response(status: StatusCode, content_type: &'static str, body: String) -> HttpResponse {
+    let mut response = Response::new(Full::new(Bytes::from(body)));
+    *response.status_mut() = status;
+    response.headers_mut().insert(header::CONTENT_TYPE, HeaderValue::from_static(content_type));
+    response.headers_mut().insert(header::X_CONTENT_TYPE_OPTIONS, HeaderValue::from_static("nosniff"));
+    response
 }
 
 /// Serves requests by path until the future is dropped. Retries if the address cannot be bound.
-pub async fn serve(address: SocketAddr, answer: impl Fn(&str) -> Answer + Clone + Send + Sync + 'static) {
+pub async fn serve(address: SocketAddr, handler: impl Fn(&str) -> HttpResponse + Clone + Send + Sync + 'static) {
     let mut backoff = daemon::backoff::Backoff::default();
     let listener = loop {
         match TcpListener::bind(address).await {
@@ -41,7 +41,7 @@ pub async fn serve(address: SocketAddr, answer: impl Fn(&str) -> Answer + Clone 
         match listener.accept().await {
             Ok((stream, _)) => {
                 backoff.reset();
-                tokio::spawn(converse(stream, answer.clone()));
+                tokio::spawn(serve_connection(stream, handler.clone()));
             }
             Err(error) => {
                 warn!(%address, %error, "accept failed");
@@ -51,13 +51,13 @@ pub async fn serve(address: SocketAddr, answer: impl Fn(&str) -> Answer + Clone 
     }
 }
 
-async fn converse(stream: TcpStream, answer: impl Fn(&str) -> Answer) {
+async fn serve_connection(stream: TcpStream, handler: impl Fn(&str) -> HttpResponse) {
     let service = service_fn(|request: Request<Incoming>| {
-        let answer = answer(request.uri().path());
-        async move { Ok::<_, Infallible>(answer) }
+        let response = handler(request.uri().path());
+        async move { Ok::<_, Infallible>(response) }
     });
     let mut server = hyper::server::conn::http1::Builder::new();
-    let server = server.timer(TokioTimer::new()).header_read_timeout(SILENCE_MAX);
+    let server = server.timer(TokioTimer::new()).header_read_timeout(HEADER_TIMEOUT);
     // Client disconnects are not worth logging.
     let _ = server.serve_connection(TokioIo::new(stream), service).await;
 }

@@ -107,7 +107,7 @@ fn service_ports(service: &Value, slices: &[&Value], node: &Node) -> Vec<Service
             internal_policy_local: spec["internalTrafficPolicy"] == "Local",
             external_policy_local: spec["externalTrafficPolicy"] == "Local",
             cluster_endpoints: cluster_endpoints(&endpoints),
-            local_endpoints: chosen(endpoints.iter().filter(|endpoint| endpoint.local)),
+            local_endpoints: usable(endpoints.iter().filter(|endpoint| endpoint.local)),
             serving_endpoints: serving.map(|endpoint| endpoint.address).collect(),
             affinity_seconds,
         })
@@ -168,20 +168,20 @@ fn cluster_endpoints(all: &[Endpoint]) -> Vec<SocketAddrV4> {
     let hinted = |hint: fn(&Endpoint) -> Option<bool>| {
         let mut ready = all.iter().filter(|endpoint| endpoint.ready);
         let near = ready.clone().filter(|endpoint| hint(endpoint) == Some(true));
-        ready.all(|endpoint| hint(endpoint).is_some()).then(|| chosen(near)).filter(|near| !near.is_empty())
+        ready.all(|endpoint| hint(endpoint).is_some()).then(|| usable(near)).filter(|near| !near.is_empty())
     };
     let near = hinted(|endpoint| endpoint.for_node).or_else(|| hinted(|endpoint| endpoint.for_zone));
-    near.unwrap_or_else(|| chosen(all.iter()))
+    near.unwrap_or_else(|| usable(all.iter()))
 }
 
 /// Selects the ready endpoints, falling back to serving terminating ones (KEP-1669).
-fn chosen<'a>(endpoints: impl Iterator<Item = &'a Endpoint> + Clone) -> Vec<SocketAddrV4> {
+fn usable<'a>(endpoints: impl Iterator<Item = &'a Endpoint> + Clone) -> Vec<SocketAddrV4> {
     let addresses = |take: fn(&Endpoint) -> bool| -> BTreeSet<SocketAddrV4> {
         endpoints.clone().filter(|endpoint| take(endpoint)).map(|endpoint| endpoint.address).collect()
     };
     let ready = addresses(|endpoint| endpoint.ready);
-    let chosen = if ready.is_empty() { addresses(|endpoint| endpoint.serving && endpoint.terminating) } else { ready };
-    chosen.into_iter().collect()
+    let usable = if ready.is_empty() { addresses(|endpoint| endpoint.serving && endpoint.terminating) } else { ready };
+    usable.into_iter().collect()
 }
 
 /// Collects the IPv4 ranges of ServiceCIDR objects.

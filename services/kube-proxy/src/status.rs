@@ -9,10 +9,10 @@ use jiff::Timestamp;
 use parking_lot::Mutex;
 use serde_json::{Value, json};
 
-use crate::server::{Answer, answer};
+use crate::server::{HttpResponse, response};
 
 /// The proxy is unhealthy if a change stays pending this long: twice upstream's sync period.
-const LATE: Duration = Duration::from_secs(60);
+const SYNC_TIMEOUT: Duration = Duration::from_secs(60);
 const TEXT: &str = "text/plain; charset=utf-8";
 /// Label of all metrics that upstream keeps per IP family.
 const IPV4: &[(&str, &str)] = &[("ip_family", "IPv4")];
@@ -81,15 +81,15 @@ impl Status {
         self.0.lock().deleted_flows += flows as u64;
     }
 
-    /// Returns false if a change has been pending for [`LATE`].
+    /// Returns false if a change has been pending for [`SYNC_TIMEOUT`].
     pub fn is_healthy(&self) -> bool {
-        self.0.lock().pending.is_none_or(|since| since.elapsed() < LATE)
+        self.0.lock().pending.is_none_or(|since| since.elapsed() < SYNC_TIMEOUT)
     }
 
     /// Handles a request on the health port, in upstream's format.
-    pub fn health_answer(&self, path: &str) -> Answer {
+    pub fn handle_health(&self, path: &str) -> HttpResponse {
         let is_healthy = self.is_healthy();
-        let (mut health, is_well, probe) = match path {
+        let (mut health, is_ok, probe) = match path {
             "/healthz" => {
                 let node_eligible = self.0.lock().node_eligible;
                 (json!({"nodeEligible": node_eligible}), is_healthy && node_eligible, "healthz")
@@ -97,26 +97,26 @@ impl Status {
             "/livez" => (json!({}), is_healthy, "livez"),
             _ => return not_found(),
         };
-        let status = if is_well { StatusCode::OK } else { StatusCode::SERVICE_UNAVAILABLE };
+        let status = if is_ok { StatusCode::OK } else { StatusCode::SERVICE_UNAVAILABLE };
         *self.0.lock().probes.entry((probe, status.as_u16())).or_default() += 1;
         let (updated, now) = (self.0.lock().updated.to_string(), Timestamp::now().to_string());
         health["healthy"] = is_healthy.into();
         health["status"] = json!({"IPv4": {"lastUpdated": updated, "healthy": is_healthy}});
         // Report the current time while healthy, or clients would mistake an idle proxy for a hung one.
-        health["lastUpdated"] = Value::String(if is_well { now.clone() } else { updated });
+        health["lastUpdated"] = Value::String(if is_ok { now.clone() } else { updated });
         health["currentTime"] = now.into();
-        answer(status, "application/json", health.to_string())
+        response(status, "application/json", health.to_string())
     }
 
     /// Handles a request on the metrics port.
-    pub fn metrics_answer(&self, path: &str) -> Answer {
+    pub fn handle_metrics(&self, path: &str) -> HttpResponse {
         let text = match path {
             "/healthz" => "ok".to_owned(),
             "/proxyMode" => "nftables".to_owned(),
-            "/metrics" => return answer(StatusCode::OK, CONTENT_TYPE, self.metrics()),
+            "/metrics" => return response(StatusCode::OK, CONTENT_TYPE, self.metrics()),
             _ => return not_found(),
         };
-        answer(StatusCode::OK, TEXT, text)
+        response(StatusCode::OK, TEXT, text)
     }
 
     /// Renders the metrics, with upstream's names.
@@ -167,8 +167,8 @@ impl Status {
     }
 }
 
-fn not_found() -> Answer {
-    answer(StatusCode::NOT_FOUND, TEXT, "404 page not found\n".to_owned())
+fn not_found() -> HttpResponse {
+    response(StatusCode::NOT_FOUND, TEXT, "404 page not found\n".to_owned())
 }
 
 #[cfg(test)]
@@ -177,7 +177,7 @@ mod tests {
 
     #[test]
     fn health_depends_on_late_rules_and_on_the_node() {
-        let late = Instant::now().checked_sub(LATE).unwrap();
+        let late = Instant::now().checked_sub(SYNC_TIMEOUT).unwrap();
         for (name, pending, node_eligible, healthz, livez) in [
             ("up to date", None, true, 200, 200),
             ("a change has just come", Some(Instant::now()), true, 200, 200),
@@ -187,7 +187,7 @@ mod tests {
             let status = Status::new();
             status.set_node_eligible(node_eligible);
             status.0.lock().pending = pending;
-            let code = |path| status.health_answer(path).status().as_u16();
+            let code = |path| status.handle_health(path).status().as_u16();
             assert_eq!((code("/healthz"), code("/livez"), code("/")), (healthz, livez, 404), "{name}");
             let counted = format!("kubeproxy_proxy_healthz_total{{code=\"{healthz}\"}} 1\n");
             assert!(status.metrics().contains(&counted), "{name}: {}", status.metrics());

@@ -2,7 +2,7 @@
 //! terminating TLS.
 //!
 //! Health checking is passive: a member whose last connection failed is tried last. A dead member therefore costs one
-//! refused connection, and an unresponsive one [`CONNECT_LIMIT`].
+//! refused connection, and an unresponsive one [`CONNECT_TIMEOUT`].
 
 use std::net::{IpAddr, Ipv4Addr};
 use std::sync::{Arc, Mutex, PoisonError};
@@ -16,10 +16,10 @@ use tokio::net::{TcpListener, TcpStream};
 
 pub(crate) const ADDRESS: (IpAddr, u16) = (IpAddr::V4(Ipv4Addr::LOCALHOST), 7445);
 
-const CONNECT_LIMIT: Duration = Duration::from_secs(2);
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Timeout for an unresponsive peer. Clients with open watches would never notice one themselves.
-const SILENCE_LIMIT: Duration = Duration::from_secs(30);
+const DEAD_PEER_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// The API servers and their failover order. Pure.
 #[derive(Debug)]
@@ -89,7 +89,7 @@ pub(crate) async fn run(listener: TcpListener, members: Members, shutdown: Shutd
 async fn forward(mut client: TcpStream, members: Arc<Mutex<Members>>) {
     let order = lock(&members).order();
     for (index, host, port) in order {
-        let connected = tokio::time::timeout(CONNECT_LIMIT, TcpStream::connect((host.as_str(), port))).await;
+        let connected = tokio::time::timeout(CONNECT_TIMEOUT, TcpStream::connect((host.as_str(), port))).await;
         let Ok(Ok(mut server)) = connected else {
             tracing::debug!("API server at {host}:{port} is unreachable");
             lock(&members).report(index, false);
@@ -98,17 +98,17 @@ async fn forward(mut client: TcpStream, members: Arc<Mutex<Members>>) {
         lock(&members).report(index, true);
         let _ = client.set_nodelay(true);
         let _ = server.set_nodelay(true);
-        watch_silence(&server);
+        enable_keepalive(&server);
         let _ = copy_bidirectional(&mut client, &mut server).await;
         return;
     }
 }
 
-fn watch_silence(stream: &TcpStream) {
+fn enable_keepalive(stream: &TcpStream) {
     let socket = SockRef::from(stream);
-    let keepalive = TcpKeepalive::new().with_time(SILENCE_LIMIT / 3).with_interval(SILENCE_LIMIT / 3);
+    let keepalive = TcpKeepalive::new().with_time(DEAD_PEER_TIMEOUT / 3).with_interval(DEAD_PEER_TIMEOUT / 3);
     let _ = socket.set_tcp_keepalive(&keepalive);
-    let _ = socket.set_tcp_user_timeout(Some(SILENCE_LIMIT));
+    let _ = socket.set_tcp_user_timeout(Some(DEAD_PEER_TIMEOUT));
 }
 
 fn lock(members: &Mutex<Members>) -> std::sync::MutexGuard<'_, Members> {
@@ -155,8 +155,8 @@ mod tests {
         });
         let mut client = TcpStream::connect(address).await.unwrap();
         client.write_all(b"ping").await.unwrap();
-        let mut answer = [0; 4];
-        client.read_exact(&mut answer).await.unwrap();
-        assert_eq!(&answer, b"ping");
+        let mut response = [0; 4];
+        client.read_exact(&mut response).await.unwrap();
+        assert_eq!(&response, b"ping");
     }
 }

@@ -15,9 +15,9 @@ use crate::config::ConfigError;
 use crate::credentials::{self, Node};
 use crate::files::Entry;
 use crate::machine::Machine;
-use crate::network::{Network, Wanted};
+use crate::network::{Desired, Network};
 use crate::server::{self, Api, Running};
-use crate::{api_proxy, args, config, files, images, join, remains, tokens};
+use crate::{api_proxy, args, config, files, images, join, runtime_gc, tokens};
 
 /// Exists only with the unified cgroup v2 hierarchy (cgroups(7)).
 const CGROUP_V2: &str = "/sys/fs/cgroup/cgroup.controllers";
@@ -28,7 +28,7 @@ pub(crate) async fn run(machine: Arc<Machine>, shutdown: Shutdown) -> daemon::Ou
         Ok(config) => config,
         Err(error) => {
             machine.stages.failed("config", error.to_string());
-            machine.announce(&format!("maintenance mode: {error}"));
+            machine.console_warn(&format!("maintenance mode: {error}"));
             match maintenance(&machine, &id, error, &shutdown).await? {
                 Some(config) => config,
                 None => return Ok(()),
@@ -47,26 +47,26 @@ pub(crate) async fn run(machine: Arc<Machine>, shutdown: Shutdown) -> daemon::Ou
 async fn maintenance(
     machine: &Arc<Machine>,
     id: &str,
-    why: ConfigError,
+    reason: ConfigError,
     shutdown: &Shutdown,
 ) -> Result<Option<Config>, daemon::Failure> {
-    let mut network = match Network::bring_up(&machine.paths, Wanted::default(), id).await {
+    let mut network = match Network::bring_up(&machine.paths, Desired::default(), id).await {
         Ok(network) => Some(network),
         Err(error) => {
-            machine.announce(&format!("network: {error}"));
+            machine.console_warn(&format!("network: {error}"));
             None
         }
     };
     target(machine, Target::Maintenance).await;
     let tls = server::tls::maintenance(&machine.paths)?;
-    let (api, mut applied) = Api::maintenance(machine.clone(), why);
+    let (api, mut applied) = Api::maintenance(machine.clone(), reason);
     let listener = listen(machine_api::PORT).await?;
     let (trigger, stop) = Shutdown::pair();
     let serving = tokio::spawn(server::serve(listener, tls, api, stop));
     let config = tokio::select! {
         () = shutdown.wait() => None,
         config = applied.recv() => config,
-        never = invite(machine, network.as_mut()) => match never {},
+        never = print_apply_hint(machine, network.as_mut()) => match never {},
     };
     trigger.trigger();
     // Let the response reach the caller, and release the port for the next server.
@@ -78,17 +78,17 @@ async fn maintenance(
 }
 
 /// Prints the apply-config command on the console once the machine has an address.
-async fn invite(machine: &Machine, network: Option<&mut Network>) -> std::convert::Infallible {
+async fn print_apply_hint(machine: &Machine, network: Option<&mut Network>) -> std::convert::Infallible {
     if let Some(network) = network {
-        let node = network.settled().await;
-        machine.tell(&format!("waiting for: cortenctl apply-config --insecure -n {} -f FILE", node.ip));
+        let node = network.wait_for_address().await;
+        machine.console_info(&format!("waiting for: cortenctl apply-config --insecure -n {} -f FILE", node.ip));
     }
     std::future::pending().await
 }
 
 async fn configured(machine: Arc<Machine>, config: Config, id: &str, shutdown: Shutdown) -> daemon::Outcome {
-    let mut network = bring_up(&machine, Wanted::from_config(&config.machine), id).await;
-    let node = network.settled().await;
+    let mut network = bring_up(&machine, Desired::from_config(&config.machine), id).await;
+    let node = network.wait_for_address().await;
     machine.stages.done("network", format!("{} {}", node.hostname, node.ip));
     let mut entries = match &config.role {
         Role::ControlPlane(keys) => {
@@ -119,26 +119,26 @@ async fn serve(machine: Arc<Machine>, config: Config, node: Node, shutdown: Shut
     machine.stages.done("machine-api", format!("port {}", machine_api::PORT));
     target(&machine, wanted).await;
     machine.stages.done("target", format!("{wanted:?}"));
-    machine.tell(&ready);
+    machine.console_info(&ready);
     let import = tokio::spawn(images::import_shipped(machine.clone()));
-    let clearing = tokio::spawn(remains::run(machine.clone()));
+    let gc = tokio::spawn(runtime_gc::run(machine.clone()));
     let bootstrap = first_token.map(|token| tokio::spawn(tokens::bootstrap(machine, token)));
     shutdown.wait().await;
     if let Some(bootstrap) = bootstrap {
         bootstrap.abort();
     }
     import.abort();
-    clearing.abort();
+    gc.abort();
     let _ = tokio::join!(serving, proxy);
     Ok(())
 }
 
-async fn bring_up(machine: &Machine, wanted: Wanted, id: &str) -> Network {
+async fn bring_up(machine: &Machine, wanted: Desired, id: &str) -> Network {
     let mut backoff = Backoff::default();
     loop {
         match Network::bring_up(&machine.paths, wanted.clone(), id).await {
             Ok(network) => return network,
-            Err(error) => machine.announce(&format!("network: {error}")),
+            Err(error) => machine.console_warn(&format!("network: {error}")),
         }
         tokio::time::sleep(backoff.next_delay()).await;
     }

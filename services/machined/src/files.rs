@@ -46,11 +46,11 @@ pub(crate) fn write_all(paths: &crate::machine::Paths, entries: &[Entry]) -> Res
 /// Atomically replaces a file. With `durable`, syncs the file and its directory.
 pub(crate) fn replace(path: &Path, content: &[u8], secret: bool, durable: bool) -> Result<(), FileError> {
     let failed = |source| FileError::new(path, source);
-    let folder = path.parent().unwrap_or(Path::new("/"));
-    fs::create_dir_all(folder).map_err(failed)?;
+    let dir = path.parent().unwrap_or(Path::new("/"));
+    fs::create_dir_all(dir).map_err(failed)?;
     let mut name = path.file_name().unwrap_or_default().to_owned();
     name.push(".new");
-    let temporary = folder.join(name);
+    let temporary = dir.join(name);
     // Removed first: an existing file would keep its mode.
     let _ = fs::remove_file(&temporary);
     let mode = if secret { 0o600 } else { 0o644 };
@@ -61,7 +61,7 @@ pub(crate) fn replace(path: &Path, content: &[u8], secret: bool, durable: bool) 
     }
     fs::rename(&temporary, path).map_err(failed)?;
     if durable {
-        File::open(folder).and_then(|f| f.sync_all()).map_err(failed)?;
+        File::open(dir).and_then(|f| f.sync_all()).map_err(failed)?;
     }
     Ok(())
 }

@@ -21,11 +21,11 @@ use crate::credentials::{MACHINE, MACHINE_CA, Node, PerIdentity, node_requests};
 use crate::files::{self, Entry};
 use crate::machine::{Machine, Paths};
 
-const FOLDER: &str = "/var/lib/corten/pki";
+const PKI_DIR: &str = "/var/lib/corten/pki";
 
 /// Time to wait for renewal before continuing with the old, still valid certificates.
-const RENEWAL_PATIENCE: Duration = Duration::from_secs(10);
-const CALL_LIMIT: Duration = Duration::from_secs(10);
+const RENEWAL_TIMEOUT: Duration = Duration::from_secs(10);
+const RPC_TIMEOUT: Duration = Duration::from_secs(10);
 
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum JoinError {
@@ -38,7 +38,7 @@ pub(crate) enum JoinError {
     #[error("{}", daemon::chain(.0))]
     Connect(#[from] machine_client::Error),
     #[error("control plane error: {0}")]
-    Refused(String),
+    Rejected(String),
     #[error("the control plane returned no certificate for {0}")]
     Missing(&'static str),
     #[error("clock skew: the local time is {now}, but the new certificates are not valid until {from}")]
@@ -54,25 +54,25 @@ pub(crate) async fn certificates(machine: &Machine, config: &Config, node: &Node
         if every(&all, |info| !info.needs_renewal(now)) {
             return all;
         }
-        return match tokio::time::timeout(RENEWAL_PATIENCE, ask_until_granted(machine, config, node)).await {
+        return match tokio::time::timeout(RENEWAL_TIMEOUT, request_with_retry(machine, config, node)).await {
             Ok(new) => new,
             Err(_) => all,
         };
     }
-    ask_until_granted(machine, config, node).await
+    request_with_retry(machine, config, node).await
 }
 
-async fn ask_until_granted(machine: &Machine, config: &Config, node: &Node) -> PerIdentity<Issued> {
+async fn request_with_retry(machine: &Machine, config: &Config, node: &Node) -> PerIdentity<Issued> {
     let mut backoff = Backoff::default();
     let mut last = String::new();
     loop {
-        match ask(&machine.paths, config, node).await {
+        match request_certificates(&machine.paths, config, node).await {
             Ok(issued) => return issued,
             Err(error) => {
                 let text = error.to_string();
                 // Don't repeat the same message on every retry.
                 if text != last {
-                    machine.announce(&format!("joining {}: {text}", config.cluster.endpoint));
+                    machine.console_warn(&format!("joining {}: {text}", config.cluster.endpoint));
                     last = text;
                 }
             }
@@ -81,7 +81,7 @@ async fn ask_until_granted(machine: &Machine, config: &Config, node: &Node) -> P
     }
 }
 
-async fn ask(paths: &Paths, config: &Config, node: &Node) -> Result<PerIdentity<Issued>, JoinError> {
+async fn request_certificates(paths: &Paths, config: &Config, node: &Node) -> Result<PerIdentity<Issued>, JoinError> {
     let mut keys = PerIdentity::new();
     let mut csrs = HashMap::new();
     for (identity, wanted) in node_requests(&node.hostname, &node.addresses, &[]) {
@@ -95,9 +95,9 @@ async fn ask(paths: &Paths, config: &Config, node: &Node) -> Result<PerIdentity<
         addresses: node.addresses.iter().map(ToString::to_string).collect(),
         csrs,
     });
-    request.set_timeout(CALL_LIMIT);
-    let answer = connect(paths, config).await?.join(request).await;
-    let mut granted = answer.map_err(|s| JoinError::Refused(s.message().to_owned()))?.into_inner().certificates;
+    request.set_timeout(RPC_TIMEOUT);
+    let response = connect(paths, config).await?.join(request).await;
+    let mut granted = response.map_err(|s| JoinError::Rejected(s.message().to_owned()))?.into_inner().certificates;
     let mut issued = PerIdentity::new();
     for (identity, key) in keys {
         let cert_pem = granted.remove(identity.name).ok_or(JoinError::Missing(identity.name))?;
@@ -116,9 +116,9 @@ async fn ask(paths: &Paths, config: &Config, node: &Node) -> Result<PerIdentity<
 pub(crate) async fn leave(paths: &Paths, config: &Config) -> Result<(), JoinError> {
     let machine_csr = pki::csr(&machine_key(paths)?, "")?;
     let mut request = tonic::Request::new(LeaveRequest { machine_csr });
-    request.set_timeout(CALL_LIMIT);
-    let answer = connect(paths, config).await?.leave(request).await;
-    answer.map(drop).map_err(|status| JoinError::Refused(status.message().to_owned()))
+    request.set_timeout(RPC_TIMEOUT);
+    let response = connect(paths, config).await?.leave(request).await;
+    response.map(drop).map_err(|status| JoinError::Rejected(status.message().to_owned()))
 }
 
 fn time(seconds: i64) -> String {
@@ -187,7 +187,7 @@ fn load(paths: &Paths, config: &Config, node: &Node) -> Option<PerIdentity<Issue
 }
 
 fn file(paths: &Paths, name: &str, kind: &str) -> PathBuf {
-    paths.at(format!("{FOLDER}/{name}.{kind}"))
+    paths.at(format!("{PKI_DIR}/{name}.{kind}"))
 }
 
 #[cfg(test)]
@@ -197,8 +197,8 @@ mod tests {
 
     #[test]
     fn certificates_are_stored_for_one_cluster_and_one_name() {
-        let folder = tempfile::tempdir().unwrap();
-        let machine = Machine::new(folder.path().to_owned());
+        let dir = tempfile::tempdir().unwrap();
+        let machine = Machine::new(dir.path().to_owned());
         let (paths, config, node) = (&machine.paths, crate::tests::configuration(), crate::tests::node());
         let key = machine_key(paths).unwrap();
         assert_eq!(machine_key(paths).unwrap().private_pem(), key.private_pem(), "it is kept");

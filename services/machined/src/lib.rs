@@ -16,18 +16,18 @@ mod credentials;
 mod files;
 mod images;
 mod init;
+mod inotify;
 mod join;
 mod kubeconfig;
 mod logs;
 mod machine;
 mod network;
-mod remains;
+mod runtime_gc;
 mod server;
 mod stages;
 #[cfg(test)]
 mod tests;
 mod tokens;
-mod wake;
 
 use std::path::PathBuf;
 use std::sync::Arc;

@@ -8,9 +8,9 @@ use std::path::{Path, PathBuf};
 
 use tokio::sync::mpsc::Sender;
 
-use crate::wake::Wake;
+use crate::inotify::Watcher;
 
-const PIECE: usize = 64 * 1024;
+const CHUNK: usize = 64 * 1024;
 
 /// A sink for log chunks. An error ends the stream.
 pub(crate) type Out = Sender<io::Result<Vec<u8>>>;
@@ -41,11 +41,11 @@ async fn file(path: &Path, tail_lines: usize, follow: bool, out: &Out) -> io::Re
     }
     loop {
         // Watch before reading, so that no write is missed.
-        let wake = if follow { Some(Wake::on(path)?) } else { None };
+        let watcher = if follow { Some(Watcher::on(path)?) } else { None };
         if !drain(&mut current, out).await? {
             return Ok(());
         }
-        let Some(wake) = wake else { return Ok(()) };
+        let Some(watcher) = watcher else { return Ok(()) };
         let next = File::open(path)?;
         if !same(&current, &next)? {
             // The file was rotated and has been drained above. Continue with the new one.
@@ -53,11 +53,11 @@ async fn file(path: &Path, tail_lines: usize, follow: bool, out: &Out) -> io::Re
             continue;
         }
         tokio::select! {
-            woken = wake.wait() => woken?,
+            woken = watcher.wait() => woken?,
             () = out.closed() => return Ok(()),
         }
         // The path is briefly missing during rotation.
-        crate::wake::appears(path).await?;
+        crate::inotify::wait_until_exists(path).await?;
     }
 }
 
@@ -88,13 +88,13 @@ fn same(a: &File, b: &File) -> io::Result<bool> {
 /// Sends the rest of a file. Returns false if the receiver is gone.
 async fn drain(file: &mut File, out: &Out) -> io::Result<bool> {
     loop {
-        let mut piece = vec![0; PIECE];
-        let n = file.read(&mut piece)?;
+        let mut chunk = vec![0; CHUNK];
+        let n = file.read(&mut chunk)?;
         if n == 0 {
             return Ok(true);
         }
-        piece.truncate(n);
-        if out.send(Ok(piece)).await.is_err() {
+        chunk.truncate(n);
+        if out.send(Ok(chunk)).await.is_err() {
             return Ok(false);
         }
     }
@@ -107,15 +107,15 @@ fn tail_start(file: &mut File, lines: usize) -> io::Result<u64> {
     let mut wanted = lines + 1;
     let mut last = true;
     while end > 0 {
-        let start = end.saturating_sub(PIECE as u64);
-        let mut piece = vec![0; usize::try_from(end - start).unwrap_or(PIECE)];
+        let start = end.saturating_sub(CHUNK as u64);
+        let mut chunk = vec![0; usize::try_from(end - start).unwrap_or(CHUNK)];
         file.seek(SeekFrom::Start(start))?;
-        file.read_exact(&mut piece)?;
-        if last && piece.last() != Some(&b'\n') {
+        file.read_exact(&mut chunk)?;
+        if last && chunk.last() != Some(&b'\n') {
             wanted -= 1;
         }
         last = false;
-        for (i, _) in piece.iter().enumerate().rev().filter(|(_, b)| **b == b'\n') {
+        for (i, _) in chunk.iter().enumerate().rev().filter(|(_, b)| **b == b'\n') {
             wanted -= 1;
             if wanted == 0 {
                 return Ok(start + i as u64 + 1);
@@ -135,7 +135,7 @@ pub(crate) async fn send_kernel(follow: bool, out: Out) {
 
 async fn kernel(follow: bool, out: &Out) -> io::Result<()> {
     let device = std::fs::OpenOptions::new().read(true).custom_flags(nix::libc::O_NONBLOCK).open("/dev/kmsg")?;
-    let device = crate::wake::readable(OwnedFd::from(device))?;
+    let device = crate::inotify::readable(OwnedFd::from(device))?;
     // Each read returns one record of at most this size.
     let mut record = [0u8; 8192];
     loop {
@@ -183,7 +183,7 @@ mod tests {
 
     #[test]
     fn the_tail_is_found_from_the_end() {
-        let long = "x".repeat(PIECE);
+        let long = "x".repeat(CHUNK);
         let long_case = format!("a\n{long}\nb\n");
         for (text, lines, expected) in [
             ("a\nb\nc\n", 2, "b\nc\n"),
@@ -201,7 +201,7 @@ mod tests {
 
     #[tokio::test]
     async fn older_files_come_first() {
-        let folder = tempfile::tempdir().unwrap();
+        let dir = tempfile::tempdir().unwrap();
         for (name, text) in [
             ("audit.log", "4"),
             ("audit-2026-01-02T03-04-05.006.log", "3"),
@@ -209,14 +209,14 @@ mod tests {
             ("audit-notes.log", "x"),
             ("auditor.log", "x"),
         ] {
-            std::fs::write(folder.path().join(name), text).unwrap();
+            std::fs::write(dir.path().join(name), text).unwrap();
         }
         for (tail_lines, expected) in [(0, "234"), (1, "4")] {
             let (sender, mut receiver) = tokio::sync::mpsc::channel(4);
-            send_file(folder.path().join("audit.log"), tail_lines, false, sender).await;
+            send_file(dir.path().join("audit.log"), tail_lines, false, sender).await;
             let mut text = Vec::new();
-            while let Some(piece) = receiver.recv().await {
-                text.extend(piece.unwrap());
+            while let Some(chunk) = receiver.recv().await {
+                text.extend(chunk.unwrap());
             }
             assert_eq!(String::from_utf8(text).unwrap(), expected);
         }
@@ -224,8 +224,8 @@ mod tests {
 
     #[tokio::test]
     async fn following_goes_on_after_a_rotation() {
-        let folder = tempfile::tempdir().unwrap();
-        let path = folder.path().join("x.log");
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("x.log");
         std::fs::write(&path, "one\n").unwrap();
         let (sender, mut receiver) = tokio::sync::mpsc::channel(4);
         tokio::spawn(send_file(path.clone(), 0, true, sender));
@@ -233,9 +233,9 @@ mod tests {
         assert_eq!(next().await, "one\n");
         File::options().append(true).open(&path).unwrap().write_all(b"two\n").unwrap();
         assert_eq!(next().await, "two\n");
-        std::fs::rename(&path, folder.path().join("x.log.1")).unwrap();
-        std::fs::write(folder.path().join("new"), "three\n").unwrap();
-        std::fs::rename(folder.path().join("new"), &path).unwrap();
+        std::fs::rename(&path, dir.path().join("x.log.1")).unwrap();
+        std::fs::write(dir.path().join("new"), "three\n").unwrap();
+        std::fs::rename(dir.path().join("new"), &path).unwrap();
         assert_eq!(next().await, "three\n");
     }
 }

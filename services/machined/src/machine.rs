@@ -20,14 +20,14 @@ impl Machine {
     }
 
     /// Logs each line as a warning, which PID 1 copies to the console.
-    pub(crate) fn announce(&self, text: &str) {
+    pub(crate) fn console_warn(&self, text: &str) {
         for line in text.lines() {
             tracing::warn!("{line}");
         }
     }
 
     /// Logs a message with the tag that makes PID 1 copy it to the console.
-    pub(crate) fn tell(&self, text: &str) {
+    pub(crate) fn console_info(&self, text: &str) {
         tracing::info!("console: {text}");
     }
 }

@@ -222,15 +222,15 @@ fn the_api_server_is_configured_by_files() {
 
 #[test]
 fn the_kernel_argument_wins_and_a_bad_file_never_falls_back() {
-    let folder = tempfile::tempdir().unwrap();
-    let machine = Machine::new(folder.path().to_owned());
+    let dir = tempfile::tempdir().unwrap();
+    let machine = Machine::new(dir.path().to_owned());
     assert_eq!(config::load(&machine.paths, "").unwrap_err().to_string(), "no machine configuration yet");
     let (text, _) = document();
     config::store(&machine.paths, &text).unwrap();
     config::load(&machine.paths, "quiet console=ttyS0").unwrap();
     let gone = config::load(&machine.paths, "corten.config=/nowhere/config").unwrap_err().to_string();
     assert_eq!(gone, "corten.config=/nowhere/config: No such file or directory (os error 2)");
-    let bad = folder.path().join("bad.yaml");
+    let bad = dir.path().join("bad.yaml");
     std::fs::write(&bad, text.replace("type: controlplane", "type: king")).unwrap();
     let wrong = config::load(&machine.paths, &format!("corten.config=/x corten.config={}", bad.display()))
         .unwrap_err()
@@ -258,9 +258,9 @@ fn fake_init(socket: &Path) {
                 if let Some((request, _)) = init_api::decode_request(&bytes).unwrap() {
                     break request;
                 }
-                let mut piece = [0; 1024];
-                let n = stream.read(&mut piece).unwrap();
-                bytes.extend_from_slice(&piece[..n]);
+                let mut chunk = [0; 1024];
+                let n = stream.read(&mut chunk).unwrap();
+                bytes.extend_from_slice(&chunk[..n]);
             };
             let reply = match request {
                 Request::ServiceList => Reply::Services(vec![Service {
@@ -271,7 +271,7 @@ fn fake_init(socket: &Path) {
                 }]),
                 Request::ServiceRestart(name) if name == "store" => Reply::Done,
                 Request::BootReport => Reply::Boot(vec![]),
-                other => Reply::Refused(format!("not {other:?}")),
+                other => Reply::Rejected(format!("not {other:?}")),
             };
             stream.write_all(&init_api::encode_reply(&reply)).unwrap();
         }
@@ -280,7 +280,7 @@ fn fake_init(socket: &Path) {
 
 struct Served {
     address: SocketAddr,
-    folder: tempfile::TempDir,
+    dir: tempfile::TempDir,
     machine: Arc<Machine>,
     ca: Ca,
     _stop: ShutdownTrigger,
@@ -288,8 +288,8 @@ struct Served {
 
 async fn serve() -> Served {
     daemon::tls::install_provider();
-    let folder = tempfile::tempdir().unwrap();
-    let machine = Arc::new(Machine::new(folder.path().to_owned()));
+    let dir = tempfile::tempdir().unwrap();
+    let machine = Arc::new(Machine::new(dir.path().to_owned()));
     fake_init(&machine.paths.at(init_api::SOCKET));
     let (text, ca) = document();
     let config = config::check("c", &text).unwrap();
@@ -301,12 +301,12 @@ async fn serve() -> Served {
     let (stop, shutdown) = Shutdown::pair();
     let api = Api::running(machine.clone(), Running { config, node: node() });
     tokio::spawn(server::serve(listener, tls, api, shutdown));
-    Served { address, folder, machine, ca, _stop: stop }
+    Served { address, dir, machine, ca, _stop: stop }
 }
 
 impl Served {
     async fn connect(&self, identity: Option<Issued>) -> MachineServiceClient<Channel> {
-        let at = |name: &str| self.folder.path().join(name);
+        let at = |name: &str| self.dir.path().join(name);
         let identity = identity.map(|issued| {
             std::fs::write(at("client.crt"), issued.cert_pem).unwrap();
             std::fs::write(at("client.key"), issued.key_pem).unwrap();
@@ -444,8 +444,8 @@ async fn a_machines_certificate_opens_no_other_call() {
 #[tokio::test]
 async fn maintenance_takes_a_configuration_and_nothing_else() {
     daemon::tls::install_provider();
-    let folder = tempfile::tempdir().unwrap();
-    let machine = Arc::new(Machine::new(folder.path().to_owned()));
+    let dir = tempfile::tempdir().unwrap();
+    let machine = Arc::new(Machine::new(dir.path().to_owned()));
     let (api, mut applied) = Api::maintenance(machine.clone(), config::ConfigError::None);
     use machine_api::v1::machine_service_server::MachineService as _;
     let refused = api.service_list(tonic::Request::new(ServiceListRequest {})).await.unwrap_err();

@@ -17,32 +17,32 @@ use crate::files;
 use crate::machine::Machine;
 
 /// Marker file that keeps the initial token from being recreated after it expires.
-pub(crate) const MADE: &str = "/var/lib/corten/bootstrap-token";
+pub(crate) const INITIAL_TOKEN_MARKER: &str = "/var/lib/corten/bootstrap-token";
 
 const KUBECONFIG: &str = "/etc/kubernetes/machined.conf";
 const NAMESPACE: &str = "kube-system";
 const KIND: &str = "bootstrap.kubernetes.io/token";
-const FIRST_DAY: Duration = Duration::from_secs(24 * 3600);
+const INITIAL_TOKEN_TTL: Duration = Duration::from_secs(24 * 3600);
 
 /// Creates the Secret for the configuration's token, once in the life of a cluster.
 pub(crate) async fn bootstrap(machine: Arc<Machine>, token: String) {
-    let made = machine.paths.at(MADE);
+    let made = machine.paths.at(INITIAL_TOKEN_MARKER);
     let mut backoff = Backoff::default();
     while !made.exists() {
-        if let Err(error) = make_first(&machine, &token).await {
+        if let Err(error) = create_initial(&machine, &token).await {
             tracing::debug!("failed to create the initial bootstrap token: {error}");
             tokio::time::sleep(backoff.next_delay()).await;
             continue;
         }
         if let Err(error) = files::replace(&made, b"", false, true) {
-            return machine.announce(&format!("machines cannot join: {error}"));
+            return machine.console_warn(&format!("machines cannot join: {error}"));
         }
     }
 }
 
-async fn make_first(machine: &Machine, token: &str) -> Result<(), client::Error> {
+async fn create_initial(machine: &Machine, token: &str) -> Result<(), client::Error> {
     let client = Client::from_kubeconfig(&machine.paths.at(KUBECONFIG))?;
-    match create(&client, token, Some(FIRST_DAY), "initial token from the machine configuration").await {
+    match create(&client, token, Some(INITIAL_TOKEN_TTL), "initial token from the machine configuration").await {
         Err(error) if !error.is_already_exists() => Err(error),
         _ => Ok(()),
     }

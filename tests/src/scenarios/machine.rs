@@ -55,7 +55,7 @@ fn store(context: &Context) -> Result<()> {
         (&["store", "status"], "leader"),
         (&["store", "alarm", "disarm"], ""),
         (&["store", "defrag"], "defragmented"),
-        (&["store", "move-leader", &id], "leads"),
+        (&["store", "move-leader", &id], "leadership transferred"),
         (&["store", "snapshot", &file], &file),
     ];
     for (arguments, expected) in asked {

@@ -64,19 +64,19 @@ fn addresses_begin_anywhere_and_stay_behind_their_alias() {
     let address = |last| record(RData::A(A::new(10, 0, 0, last)));
     let alias = record(RData::CNAME(hickory_proto::rr::rdata::CNAME(Name::root())));
     let all = vec![alias.clone(), address(1), address(2), address(3)];
-    assert_eq!(spread(all.clone(), 4), [alias.clone(), address(2), address(3), address(1)]);
-    assert_eq!(spread(vec![alias.clone()], 4), [alias]);
+    assert_eq!(rotate_addresses(all.clone(), 4), [alias.clone(), address(2), address(3), address(1)]);
+    assert_eq!(rotate_addresses(vec![alias.clone()], 4), [alias]);
 }
 
 #[tokio::test]
-async fn an_incomplete_zone_denies_nothing() {
+async fn an_unsynced_zone_returns_servfail() {
     let resolver = resolver(Path::new("/nonexistent"), 0, 1, false);
     let (answer, _) = ask(&resolver, &question("web.n.svc.cluster.local.", None), Transport::Udp).await;
     assert_eq!(answer.metadata.response_code, ResponseCode::ServFail);
 }
 
 /// Starts a fake upstream server that always responds with `code`.
-async fn outside(ip: Ipv4Addr, port: u16, code: ResponseCode) -> u16 {
+async fn upstream(ip: Ipv4Addr, port: u16, code: ResponseCode) -> u16 {
     let socket = UdpSocket::bind((ip, port)).await.unwrap();
     let port = socket.local_addr().unwrap().port();
     tokio::spawn(async move {
@@ -99,10 +99,10 @@ async fn outside(ip: Ipv4Addr, port: u16, code: ResponseCode) -> u16 {
 /// glibc ends its search at REFUSED, and musl waits for seconds after SERVFAIL: neither reaches a client while another
 /// server knows the name.
 #[tokio::test]
-async fn a_server_that_refuses_is_not_the_last_word() {
+async fn a_failing_upstream_falls_through_to_the_next() {
     use ResponseCode::{NXDomain, NoError, Refused, ServFail};
-    let folder = tempfile::tempdir().unwrap();
-    let file = folder.path().join("resolv.conf");
+    let dir = tempfile::tempdir().unwrap();
+    let file = dir.path().join("resolv.conf");
     std::fs::write(&file, format!("nameserver {FIRST}\nnameserver {SECOND}\n")).unwrap();
     for (first, second, code) in [
         (Refused, NoError, NoError),
@@ -110,8 +110,8 @@ async fn a_server_that_refuses_is_not_the_last_word() {
         (NXDomain, NoError, NXDomain),
         (Refused, Refused, ServFail),
     ] {
-        let port = outside(FIRST, 0, first).await;
-        outside(SECOND, port, second).await;
+        let port = upstream(FIRST, 0, first).await;
+        upstream(SECOND, port, second).await;
         let resolver = resolver(&file, port, 1, true);
         for (name, aliases) in [("example.org.", 0), ("out.n.svc.cluster.local.", usize::from(code != ServFail))] {
             let (answer, _) = ask(&resolver, &question(name, None), Transport::Udp).await;

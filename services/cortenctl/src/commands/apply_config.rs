@@ -34,10 +34,10 @@ pub(crate) async fn run(args: ApplyConfig, global: &Global) -> anyhow::Result<()
     let mut client = if args.insecure {
         connect::insecure(global).await?
     } else {
-        Machines::find(global).await?.chosen()?.one().await?
+        Machines::find(global).await?.require_explicit()?.one().await?
     };
-    let answer = client.apply_config(ApplyConfigRequest { config: text.into_bytes() }).await?.into_inner();
-    println!("{}", answer.message);
+    let response = client.apply_config(ApplyConfigRequest { config: text.into_bytes() }).await?.into_inner();
+    println!("{}", response.message);
     Ok(())
 }
 

@@ -90,23 +90,23 @@ mod tests {
 
     #[test]
     fn a_new_cluster_has_three_files_once() {
-        let folder = tempfile::tempdir().unwrap();
+        let dir = tempfile::tempdir().unwrap();
         let args = |name: &str, force| {
             Gen::Config(Config {
                 name: name.into(),
                 endpoint: "https://10.0.2.15:6443".into(),
-                output: folder.path().into(),
+                output: dir.path().into(),
                 additional_sans: vec!["127.0.0.1".into()],
                 force,
             })
         };
         run(args("demo", false)).unwrap();
-        let text = std::fs::read_to_string(folder.path().join("controlplane.yaml")).unwrap();
+        let text = std::fs::read_to_string(dir.path().join("controlplane.yaml")).unwrap();
         let config = machine_config::parse("c", &text).unwrap();
         let machine_config::Role::ControlPlane(keys) = &config.role else { panic!("not a control plane") };
         Ca::from_pem(&config.machine.ca_cert, &keys.machine_ca_key).unwrap();
         #[cfg(unix)]
-        for entry in std::fs::read_dir(folder.path()).unwrap().flatten() {
+        for entry in std::fs::read_dir(dir.path()).unwrap().flatten() {
             use std::os::unix::fs::PermissionsExt as _;
             assert_eq!(entry.metadata().unwrap().permissions().mode() & 0o777, 0o600, "{:?}", entry.path());
         }

@@ -26,7 +26,7 @@ pub(crate) async fn run(Image::Import { file }: Image, global: &Global) -> anyho
     // Report a missing file once, not as a failure of each machine.
     open().await?;
     let machines = Machines::find(global).await?;
-    machines.complete()?;
+    machines.require_complete()?;
     let work = async |node: &str, client: Client| {
         for name in send(client, open().await?).await? {
             println!("{node}: {name}");
@@ -49,8 +49,8 @@ async fn send(mut client: Client, mut archive: tokio::fs::File) -> anyhow::Resul
             }
         }
     };
-    let (fed, answer) = tokio::join!(feeding, client.image_import(ReceiverStream::new(receiver)));
-    let names = answer?.into_inner().names;
+    let (fed, response) = tokio::join!(feeding, client.image_import(ReceiverStream::new(receiver)));
+    let names = response?.into_inner().names;
     fed?;
     Ok(names)
 }

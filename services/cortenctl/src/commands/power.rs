@@ -26,7 +26,7 @@ pub(crate) async fn reboot(global: &Global) -> anyhow::Result<()> {
         println!("{node}: rebooting");
         Ok(())
     };
-    Machines::find(global).await?.chosen()?.each(work).await.1
+    Machines::find(global).await?.require_explicit()?.each(work).await.1
 }
 
 pub(crate) async fn shutdown(global: &Global) -> anyhow::Result<()> {
@@ -35,7 +35,7 @@ pub(crate) async fn shutdown(global: &Global) -> anyhow::Result<()> {
         println!("{node}: shutting down");
         Ok(())
     };
-    Machines::find(global).await?.chosen()?.each(work).await.1
+    Machines::find(global).await?.require_explicit()?.each(work).await.1
 }
 
 pub(crate) async fn reset(args: &Reset, global: &Global) -> anyhow::Result<()> {

@@ -15,9 +15,9 @@ pub(crate) struct Processes {
 pub(crate) async fn run(args: Processes, global: &Global) -> anyhow::Result<()> {
     let mut rows = Vec::new();
     let work = async |_: &str, mut client: Client| Ok(client.processes(ProcessesRequest {}).await?.into_inner());
-    let (answers, outcome) = Machines::find(global).await?.each(work).await;
-    for (node, answer) in answers {
-        for p in answer.processes {
+    let (responses, outcome) = Machines::find(global).await?.each(work).await;
+    for (node, response) in responses {
+        for p in response.processes {
             rows.push(vec![
                 node.clone(),
                 p.pid.to_string(),

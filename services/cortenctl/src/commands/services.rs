@@ -36,7 +36,7 @@ pub(crate) async fn run(args: Services, global: &Global) -> anyhow::Result<()> {
         println!("{node}: {name} {action}");
         Ok(())
     };
-    Machines::find(global).await?.chosen()?.each(work).await.1
+    Machines::find(global).await?.require_explicit()?.each(work).await.1
 }
 
 fn chosen(action: Option<Action>) -> Option<(&'static str, String)> {
@@ -51,9 +51,9 @@ fn chosen(action: Option<Action>) -> Option<(&'static str, String)> {
 async fn list(global: &Global) -> anyhow::Result<()> {
     let mut rows = Vec::new();
     let work = async |_: &str, mut client: Client| Ok(client.service_list(ServiceListRequest {}).await?.into_inner());
-    let (answers, outcome) = Machines::find(global).await?.each(work).await;
-    for (node, answer) in answers {
-        for s in answer.services {
+    let (responses, outcome) = Machines::find(global).await?.each(work).await;
+    for (node, response) in responses {
+        for s in response.services {
             let pid = if s.pid == 0 { String::new() } else { s.pid.to_string() };
             rows.push(vec![node.clone(), s.name, s.state, pid, s.restarts.to_string(), s.detail]);
         }

@@ -127,15 +127,15 @@ async fn status(output: Output, global: &Global) -> anyhow::Result<()> {
 
 async fn snapshot(file: &Path, global: &Global) -> anyhow::Result<()> {
     let name = || file.display().to_string();
-    let mut pieces = connect::control_plane(global).await?.store_snapshot(StoreRequest {}).await?.into_inner();
+    let mut chunks = connect::control_plane(global).await?.store_snapshot(StoreRequest {}).await?.into_inner();
     // Use a temporary name until the download is complete.
     let mut part = file.as_os_str().to_owned();
     part.push(".part");
     let part = PathBuf::from(part);
     anyhow::ensure!(!file.exists(), "{} already exists", file.display());
     let mut out = tokio::fs::File::from_std(create_secret(&part).with_context(name)?);
-    while let Some(piece) = pieces.message().await? {
-        out.write_all(&piece.bytes).await.with_context(name)?;
+    while let Some(chunk) = chunks.message().await? {
+        out.write_all(&chunk.bytes).await.with_context(name)?;
     }
     out.sync_all().await.with_context(name)?;
     tokio::fs::rename(&part, file).await.with_context(name)?;
@@ -163,8 +163,8 @@ async fn send(mut client: Client, mut source: tokio::fs::File) -> anyhow::Result
             }
         }
     };
-    let (fed, answer) = tokio::join!(feeding, client.store_restore(ReceiverStream::new(receiver)));
-    let message = answer?.into_inner().message;
+    let (fed, response) = tokio::join!(feeding, client.store_restore(ReceiverStream::new(receiver)));
+    let message = response?.into_inner().message;
     fed?;
     Ok(message)
 }

@@ -43,8 +43,8 @@ pub(crate) async fn run(args: Token, global: &Global) -> anyhow::Result<()> {
         Token::Create { ttl, description } => {
             // Round up, since 0 means that the token never expires.
             let ttl_seconds = ttl.as_secs() + u64::from(ttl.subsec_nanos() > 0);
-            let answer = client.token_create(TokenCreateRequest { ttl_seconds, description }).await?;
-            println!("{}", answer.into_inner().token);
+            let response = client.token_create(TokenCreateRequest { ttl_seconds, description }).await?;
+            println!("{}", response.into_inner().token);
         }
         Token::List { output } => {
             let tokens = client.token_list(TokenListRequest {}).await?.into_inner().tokens;

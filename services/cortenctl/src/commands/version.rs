@@ -21,22 +21,22 @@ pub(crate) async fn run(args: Version, global: &Global) -> anyhow::Result<()> {
     if args.client {
         return Ok(());
     }
-    let (answers, outcome) = if args.insecure {
-        (vec![(global.nodes.join(","), ask(connect::insecure(global).await?).await?)], Ok(()))
+    let (responses, outcome) = if args.insecure {
+        (vec![(global.nodes.join(","), fetch(connect::insecure(global).await?).await?)], Ok(()))
     } else {
-        Machines::find(global).await?.each(async |_, client| ask(client).await).await
+        Machines::find(global).await?.each(async |_, client| fetch(client).await).await
     };
     let mut rows = Vec::new();
-    for (node, answer) in answers {
-        let mode = mode(answer.mode());
-        let note = if answer.reason.is_empty() { String::new() } else { answer.reason.replace('\n', "; ") };
+    for (node, response) in responses {
+        let mode = mode(response.mode());
+        let note = if response.reason.is_empty() { String::new() } else { response.reason.replace('\n', "; ") };
         rows.push(vec![
             node,
-            answer.hostname,
-            answer.version,
-            answer.kubernetes,
-            answer.kernel,
-            answer.arch,
+            response.hostname,
+            response.version,
+            response.kubernetes,
+            response.kernel,
+            response.arch,
             mode.to_owned(),
             note,
         ]);
@@ -45,7 +45,7 @@ pub(crate) async fn run(args: Version, global: &Global) -> anyhow::Result<()> {
     outcome
 }
 
-async fn ask(mut client: Client) -> anyhow::Result<VersionResponse> {
+async fn fetch(mut client: Client) -> anyhow::Result<VersionResponse> {
     Ok(client.version(VersionRequest {}).await?.into_inner())
 }
 

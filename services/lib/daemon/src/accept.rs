@@ -16,7 +16,7 @@ use crate::socket::Socket;
 pub type Connection = TlsStream<Socket>;
 
 /// A peer that has not finished its handshake by then is dropped, so that idle sockets cannot pile up.
-const HANDSHAKE_LIMIT: Duration = Duration::from_secs(10);
+const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Accepts connections until `shutdown`, and runs the handshake and `serve` in one task per connection.
 pub async fn tls<S, F>(listener: TcpListener, config: Arc<rustls::ServerConfig>, shutdown: Shutdown, serve: S)
@@ -41,7 +41,7 @@ where
         let _ = stream.set_nodelay(true);
         let (acceptor, serve) = (acceptor.clone(), serve.clone());
         tokio::spawn(async move {
-            match tokio::time::timeout(HANDSHAKE_LIMIT, acceptor.accept(Socket::new(stream))).await {
+            match tokio::time::timeout(HANDSHAKE_TIMEOUT, acceptor.accept(Socket::new(stream))).await {
                 Ok(Ok(mut stream)) => {
                     // rustls does not validate the certificate again when a session is resumed.
                     if let Some(expiry) = chain_expiry(stream.get_ref().1.peer_certificates().unwrap_or_default()) {
@@ -88,8 +88,8 @@ mod tests {
     use crate::tls::{ClientAuth, client_config, server_config};
 
     /// Writes a certificate with its key.
-    fn write(folder: &Path, name: &str, issued: &Issued) -> [PathBuf; 2] {
-        let files = ["crt", "key"].map(|end| folder.join(format!("{name}.{end}")));
+    fn write(dir: &Path, name: &str, issued: &Issued) -> [PathBuf; 2] {
+        let files = ["crt", "key"].map(|end| dir.join(format!("{name}.{end}")));
         for (file, text) in files.iter().zip([&issued.cert_pem, &issued.key_pem]) {
             std::fs::write(file, text).unwrap();
         }
@@ -113,8 +113,8 @@ mod tests {
 
     #[tokio::test]
     async fn connections_end_when_the_client_certificate_expires() {
-        let (folder, ca) = (tempfile::tempdir().unwrap(), Ca::generate("ca").unwrap());
-        let authority = folder.path().join("ca.crt");
+        let (dir, ca) = (tempfile::tempdir().unwrap(), Ca::generate("ca").unwrap());
+        let authority = dir.path().join("ca.crt");
         std::fs::write(&authority, ca.cert_pem()).unwrap();
         let own = pki::IssueRequest {
             ips: vec!["127.0.0.1".parse().unwrap()],
@@ -122,7 +122,7 @@ mod tests {
             valid_for_days: 1,
             ..Default::default()
         };
-        let [cert, key] = write(folder.path(), "server", &ca.issue(own).unwrap());
+        let [cert, key] = write(dir.path(), "server", &ca.issue(own).unwrap());
         let config = server_config(&cert, &key, Some(&authority), ClientAuth::Required, &[]).unwrap();
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let address = listener.local_addr().unwrap();
@@ -133,7 +133,7 @@ mod tests {
         }));
 
         let begun = Instant::now();
-        let [cert, key] = write(folder.path(), "client", &short_lived(&ca, 3));
+        let [cert, key] = write(dir.path(), "client", &short_lived(&ca, 3));
         let tls = client_config(&authority, Some((&cert, &key))).unwrap();
         let mut client = connect(address, &tls).await;
         client.write_all(b"a").await.unwrap();

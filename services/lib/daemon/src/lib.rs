@@ -55,7 +55,7 @@ where
             return ExitCode::FAILURE;
         }
     };
-    runtime.spawn(settle());
+    runtime.spawn(release_startup_code());
     let outcome = runtime.block_on(async {
         let shutdown = Shutdown::on_signals()?;
         process(shutdown).await
@@ -69,12 +69,12 @@ where
 }
 
 /// Time after which startup is assumed to be complete.
-const STARTED: std::time::Duration = std::time::Duration::from_secs(30);
+const STARTUP_TIME: std::time::Duration = std::time::Duration::from_secs(30);
 
 /// Unmaps code pages after startup, since most of them are never needed again.
-async fn settle() {
-    tokio::time::sleep(STARTED).await;
-    if let Err(error) = linux::memory::forget_code() {
+async fn release_startup_code() {
+    tokio::time::sleep(STARTUP_TIME).await;
+    if let Err(error) = linux::memory::release_code_pages() {
         tracing::debug!(%error, "failed to unmap startup code");
     }
 }

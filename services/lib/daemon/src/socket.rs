@@ -111,8 +111,8 @@ impl Socket {
     }
 }
 
-fn aborted(why: &'static str) -> io::Error {
-    io::Error::new(io::ErrorKind::ConnectionAborted, why)
+fn aborted(reason: &'static str) -> io::Error {
+    io::Error::new(io::ErrorKind::ConnectionAborted, reason)
 }
 
 impl AsyncRead for Socket {

@@ -42,7 +42,7 @@ fn parse_rollup(text: &str) -> Resident {
 ///
 /// # Errors
 /// The list of mappings cannot be read.
-pub fn forget_code() -> Result<()> {
+pub fn release_code_pages() -> Result<()> {
     let path = Path::new("/proc/self/maps");
     let maps = std::fs::read_to_string(path).map_err(|e| Error::at("read", path, e))?;
     for (start, end) in maps.lines().filter_map(unwritten) {
@@ -80,7 +80,7 @@ mod tests {
         assert_eq!(found, [(0x10, 0x20), (0x20, 0x40), (0xb0, 0xc0)]);
         let own = || super::resident(i32::try_from(std::process::id()).unwrap()).unwrap().rss;
         let before = own();
-        super::forget_code().unwrap();
+        super::release_code_pages().unwrap();
         assert!(own() < before, "{before}");
     }
 

@@ -53,7 +53,7 @@ pub fn open(interface: u32, hears: Hears) -> Result<OwnedFd> {
     let protocol = match hears {
         Hears::Arp => libc::ETH_P_ARP,
         Hears::NeighbourSolicitations => {
-            hear_all_groups(&socket, index).map_err(failed("PACKET_ADD_MEMBERSHIP"))?;
+            enable_allmulti(&socket, index).map_err(failed("PACKET_ADD_MEMBERSHIP"))?;
             attach(&socket, &SOLICITATIONS).map_err(failed("SO_ATTACH_FILTER"))?;
             libc::ETH_P_IPV6
         }
@@ -71,13 +71,13 @@ fn bind(socket: &OwnedFd, index: i32, protocol: i32) -> std::io::Result<()> {
     address.sll_ifindex = index;
     let length = size_of::<libc::sockaddr_ll>() as u32;
     // SAFETY: the pointer and the length describe `address`, which outlives the call.
-    let answer = unsafe { libc::bind(socket.as_raw_fd(), (&raw const address).cast(), length) };
-    if answer < 0 { Err(IoError::last_os_error()) } else { Ok(()) }
+    let result = unsafe { libc::bind(socket.as_raw_fd(), (&raw const address).cast(), length) };
+    if result < 0 { Err(IoError::last_os_error()) } else { Ok(()) }
 }
 
 /// Receives all multicast frames. Each address has its own group for solicitations, and the interface would drop those
 /// of other machines' addresses.
-fn hear_all_groups(socket: &OwnedFd, index: i32) -> std::io::Result<()> {
+fn enable_allmulti(socket: &OwnedFd, index: i32) -> std::io::Result<()> {
     // SAFETY: packet_mreq is plain numbers, for which zeros are valid.
     let mut request: libc::packet_mreq = unsafe { std::mem::zeroed() };
     request.mr_ifindex = index;
@@ -93,9 +93,9 @@ fn attach(socket: &OwnedFd, program: &[libc::sock_filter]) -> std::io::Result<()
 
 fn set<T>(socket: &OwnedFd, level: i32, name: i32, value: &T) -> std::io::Result<()> {
     // SAFETY: the pointer and the length describe `value`, which outlives the call, as does what it points to.
-    let answer =
+    let result =
         unsafe { libc::setsockopt(socket.as_raw_fd(), level, name, (&raw const *value).cast(), size_of::<T>() as u32) };
-    if answer < 0 { Err(IoError::last_os_error()) } else { Ok(()) }
+    if result < 0 { Err(IoError::last_os_error()) } else { Ok(()) }
 }
 
 #[cfg(test)]

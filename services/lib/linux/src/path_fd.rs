@@ -52,12 +52,12 @@ impl PathFd {
             Err(Errno::EEXIST) => self.entry(name),
             made => {
                 made.map_err(|e| Error::at("mkdir", name, e))?;
-                let folder = self.entry(name)?;
+                let dir = self.entry(name)?;
                 // Undo the umask. The name may refer to another directory by now, but not to one outside this one.
-                if folder.metadata()?.is_dir() {
-                    folder.set_mode(mode)?;
+                if dir.metadata()?.is_dir() {
+                    dir.set_mode(mode)?;
                 }
-                Ok(folder)
+                Ok(dir)
             }
         }
     }

@@ -184,7 +184,7 @@ impl PidFd {
     /// Does the same as [`PidFd::signal`] for real-time signals, which have no name (signal(7)).
     pub fn signal_number(&self, number: i32) -> Result<()> {
         // SAFETY: the descriptor is open, the siginfo pointer may be null.
-        let answer = unsafe {
+        let result = unsafe {
             libc::syscall(
                 libc::SYS_pidfd_send_signal,
                 self.0.as_raw_fd(),
@@ -194,7 +194,7 @@ impl PidFd {
             )
         };
         let error = std::io::Error::last_os_error();
-        if answer == 0 || error.raw_os_error() == Some(libc::ESRCH) {
+        if result == 0 || error.raw_os_error() == Some(libc::ESRCH) {
             return Ok(());
         }
         Err(Error::new("pidfd_send_signal", number.to_string(), error))

@@ -18,9 +18,9 @@ use tonic::transport::{Channel, Endpoint};
 /// The client of one machine.
 pub type Client = MachineServiceClient<Channel>;
 
-const CONNECT_LIMIT: Duration = Duration::from_secs(10);
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
 /// Leaves headroom above gRPC's default of 4 MiB for process lists and boot reports.
-const MAX_ANSWER: usize = 16 * 1024 * 1024;
+const MAX_RESPONSE_BYTES: usize = 16 * 1024 * 1024;
 
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
@@ -29,14 +29,12 @@ pub enum Error {
     #[error("{0:?} has an invalid port")]
     Port(String),
     #[error("timed out connecting to {0}")]
-    Silent(String),
+    Timeout(String),
     /// The TCP connection or the TLS handshake failed.
     #[error("cannot connect to {address}")]
     Refused { address: String, source: tonic::transport::Error },
     /// The machine's certificate has expired or is not yet valid.
-    #[error(
-        "the certificate of {address} is not valid at {now}: it has expired, or one of the two clocks is wrong"
-    )]
+    #[error("the certificate of {address} is not valid at {now}: it has expired, or one of the two clocks is wrong")]
     Clock {
         address: String,
         /// The client's time in RFC 3339 format.
@@ -72,13 +70,13 @@ pub async fn open_as(address: &str, server_name: Option<&str>, mut tls: ClientCo
         }
     });
     // The authority is never resolved: the connector above ignores it.
-    let endpoint = Endpoint::from_static("http://machine").connect_timeout(CONNECT_LIMIT);
-    let channel = tokio::time::timeout(CONNECT_LIMIT, endpoint.connect_with_connector(connect));
+    let endpoint = Endpoint::from_static("http://machine").connect_timeout(CONNECT_TIMEOUT);
+    let channel = tokio::time::timeout(CONNECT_TIMEOUT, endpoint.connect_with_connector(connect));
     let channel = channel
         .await
-        .map_err(|_| Error::Silent(address.to_owned()))?
+        .map_err(|_| Error::Timeout(address.to_owned()))?
         .map_err(|source| refused(address.to_owned(), source))?;
-    Ok(Client::new(channel).max_decoding_message_size(MAX_ANSWER))
+    Ok(Client::new(channel).max_decoding_message_size(MAX_RESPONSE_BYTES))
 }
 
 fn refused(address: String, source: tonic::transport::Error) -> Error {

@@ -15,9 +15,9 @@ use crate::values;
 /// Parses and validates a document. `file` is only used in error messages.
 pub fn parse(file: &str, text: &str) -> Result<Config, Problems> {
     let problems = |list| Problems { file: file.to_owned(), list };
-    let invalid = |line: Option<usize>, why: &str| {
+    let invalid = |line: Option<usize>, reason: &str| {
         let line = line.and_then(|line| u32::try_from(line).ok()).unwrap_or(0);
-        problems(vec![Problem { line, path: String::new(), message: format!("not valid YAML: {why}") }])
+        problems(vec![Problem { line, path: String::new(), message: format!("not valid YAML: {reason}") }])
     };
     let yaml = yaml::document(text).map_err(|error| invalid(error.line, &error.message))?;
     if let Some(twice) = yaml.duplicates.first() {
@@ -42,9 +42,9 @@ struct Keys {
 }
 
 fn document(root: Map<'_>) -> Option<Config> {
-    let version = root.required("version").and_then(|f| {
-        f.parse(|v| if v == "v1" { Ok(()) } else { Err("is not a supported version (v1)".to_owned()) })
-    });
+    let version = root
+        .required("version")
+        .and_then(|f| f.parse(|v| if v == "v1" { Ok(()) } else { Err("is not a supported version (v1)".to_owned()) }));
     let machine_field = root.required("machine");
     let cluster_field = root.required("cluster");
     let machine_map = machine_field.as_ref().map(Field::map);
@@ -100,7 +100,7 @@ fn network_section(map: Map<'_>) -> Network {
     for field in map.items("interfaces") {
         if let Some(one) = interface(&field) {
             if interfaces.iter().any(|i| i.name == one.name) {
-                field.wrong(format!("interface {:?} is listed twice", one.name));
+                field.reject(format!("interface {:?} is listed twice", one.name));
             }
             interfaces.push(one);
         }
@@ -130,13 +130,13 @@ fn route(field: &Field<'_>) -> Option<Route> {
     if let (Some(gateway), Some(field)) = (gateway, gateway_field)
         && gateway.is_ipv4() != network.addr().is_ipv4()
     {
-        field.wrong(format!("{gateway} and {network} have different address families"));
+        field.reject(format!("{gateway} and {network} have different address families"));
     }
     Some(Route { network, gateway })
 }
 
 /// KubeletConfiguration fields that other components depend on and that cannot be overridden.
-const SET_BY_THE_MACHINE: &[&str] = &[
+const MANAGED_KUBELET_FIELDS: &[&str] = &[
     "apiVersion",
     "kind",
     "authentication",
@@ -160,8 +160,8 @@ fn kubelet(map: Map<'_>) -> Kubelet {
     let mut extra_config = BTreeMap::new();
     if let Some(field) = map.optional("extraConfig") {
         for (name, value) in field.map().all() {
-            if SET_BY_THE_MACHINE.contains(&name) {
-                value.wrong("is managed by the system and cannot be set");
+            if MANAGED_KUBELET_FIELDS.contains(&name) {
+                value.reject("is managed by the system and cannot be set");
             } else {
                 extra_config.insert(name.to_owned(), value.json());
             }
@@ -177,7 +177,7 @@ fn extra_args(map: &Map<'_>) -> BTreeMap<String, String> {
     let Some(field) = map.optional("extraArgs") else { return flags };
     for (name, value) in field.map().all() {
         if name.is_empty() || name.starts_with('-') || name.contains(['=', '\n']) {
-            value.wrong("is not a valid flag name (omit the leading dashes)");
+            value.reject("is not a valid flag name (omit the leading dashes)");
         } else if let Some(text) =
             value.parse(|v| if v.contains('\n') { Err("must be a single line".to_owned()) } else { Ok(v.to_owned()) })
         {
@@ -247,7 +247,7 @@ fn pools(fields: &[Field<'_>]) -> Vec<Pool> {
         map.finish();
         let Some(name) = name else { continue };
         if pools.iter().any(|pool| pool.name == name) {
-            field.wrong(format!("pool {name:?} is listed twice"));
+            field.reject(format!("pool {name:?} is listed twice"));
         }
         pools.push(Pool { name, addresses });
     }
@@ -284,7 +284,7 @@ fn subnets(field: &Field<'_>) -> (Option<IpNet>, Option<IpNet>, String) {
     if let (Some(p), Some(s)) = (pods, services)
         && (p.contains(&s) || s.contains(&p))
     {
-        field.wrong(format!("the pod subnet {p} and the service subnet {s} overlap"));
+        field.reject(format!("the pod subnet {p} and the service subnet {s} overlap"));
     }
     (pods, services, domain)
 }
@@ -298,7 +298,7 @@ fn one_subnet(
     let Some(field) = map.optional(name) else { return default_net(default) };
     let items = field.list();
     let [item] = items.as_slice() else {
-        field.wrong("must hold exactly one network (dual stack is not supported yet)");
+        field.reject("must hold exactly one network (dual stack is not supported yet)");
         return None;
     };
     item.parse(|text| {

@@ -57,28 +57,28 @@ impl<'a> Field<'a> {
     }
 
     /// Records a validation error for this field.
-    pub(crate) fn wrong(&self, message: impl Into<String>) {
+    pub(crate) fn reject(&self, message: impl Into<String>) {
         self.report.add(&self.path, message);
     }
 
     fn unexpected(&self, expected: &str) {
-        self.wrong(format!("expected {expected}, found {}", describe(self.value)));
+        self.reject(format!("expected {expected}, found {}", describe(self.value)));
     }
 
     pub(crate) fn text(&self) -> Option<&'a str> {
         match self.value {
             Value::String(text) if text.is_empty() => {
-                self.wrong("must not be empty");
+                self.reject("must not be empty");
                 None
             }
             Value::String(text) => Some(text),
             Value::Number(n) => {
-                self.wrong(format!("expected a string, found the number {n} (put it in quotes)"));
+                self.reject(format!("expected a string, found the number {n} (put it in quotes)"));
                 None
             }
             // YAML 1.1 also reads `on`, `no` and the like as booleans.
             Value::Bool(value) => {
-                self.wrong(format!("expected a string, found {value} (put it in quotes)"));
+                self.reject(format!("expected a string, found {value} (put it in quotes)"));
                 None
             }
             _ => {
@@ -105,7 +105,7 @@ impl<'a> Field<'a> {
         };
         let number = given.as_u64().and_then(|n| u32::try_from(n).ok()).filter(|n| (smallest..=largest).contains(n));
         if number.is_none() {
-            self.wrong(format!("{given} is not a whole number from {smallest} to {largest}"));
+            self.reject(format!("{given} is not a whole number from {smallest} to {largest}"));
         }
         number
     }
@@ -113,12 +113,12 @@ impl<'a> Field<'a> {
     /// Parses a string with `check`, whose error is a phrase that follows the quoted value ("is not an address").
     pub(crate) fn parse<T>(&self, check: impl Fn(&str) -> Result<T, String>) -> Option<T> {
         let text = self.text()?;
-        check(text).map_err(|phrase| self.wrong(format!("{text:?} {phrase}"))).ok()
+        check(text).map_err(|phrase| self.reject(format!("{text:?} {phrase}"))).ok()
     }
 
     /// Like [`Field::parse`] for values that must not be repeated in a message.
     pub(crate) fn parse_secret<T>(&self, check: impl Fn(&str) -> Result<T, String>) -> Option<T> {
-        check(self.text()?).map_err(|phrase| self.wrong(phrase)).ok()
+        check(self.text()?).map_err(|phrase| self.reject(phrase)).ok()
     }
 
     /// Returns the raw value, for another program to validate.
@@ -148,7 +148,7 @@ impl<'a> Field<'a> {
         if entries.is_none() {
             self.unexpected("a mapping");
         }
-        Map { field: self.clone(), entries, asked: RefCell::default() }
+        Map { field: self.clone(), entries, visited: RefCell::default() }
     }
 }
 
@@ -156,13 +156,13 @@ impl<'a> Field<'a> {
 pub(crate) struct Map<'a> {
     field: Field<'a>,
     entries: Option<&'a Object<String, Value>>,
-    asked: RefCell<Vec<&'static str>>,
+    visited: RefCell<Vec<&'static str>>,
 }
 
 impl<'a> Map<'a> {
     /// Returns a field unless it is missing or null.
     pub(crate) fn optional(&self, name: &'static str) -> Option<Field<'a>> {
-        self.asked.borrow_mut().push(name);
+        self.visited.borrow_mut().push(name);
         let value = self.entries?.get(name).filter(|value| !value.is_null())?;
         Some(self.child(name, value))
     }
@@ -187,9 +187,9 @@ impl<'a> Map<'a> {
     }
 
     pub(crate) fn finish(self) {
-        let asked = self.asked.borrow();
-        for key in self.entries.into_iter().flat_map(Object::keys).filter(|key| !asked.contains(&key.as_str())) {
-            let known = asked.join(", ");
+        let visited = self.visited.borrow();
+        for key in self.entries.into_iter().flat_map(Object::keys).filter(|key| !visited.contains(&key.as_str())) {
+            let known = visited.join(", ");
             self.field.report.add(&self.path_of(key), format!("unknown field (known fields: {known})"));
         }
     }

@@ -93,7 +93,11 @@ fn problems_name_line_and_path() {
             "  loadBalancerPools: [{name: lan, addresses: [10.0.0.9]}, {name: lan, addresses: []}]\n",
             "config.yaml:13: cluster.loadBalancerPools[1]: pool \"lan\" is listed twice",
         ),
-        ("    nameservers: 1.1.1.1\n", "", "config.yaml:9: machine.network.nameservers: expected a list, found a string"),
+        (
+            "    nameservers: 1.1.1.1\n",
+            "",
+            "config.yaml:9: machine.network.nameservers: expected a list, found a string",
+        ),
         (
             "    nameservers:\n    - 53\n",
             "",
@@ -146,8 +150,10 @@ fn numbers_and_booleans_are_those_of_go_readers() {
     assert_eq!(extra, ["420", "420", "false"]);
     let wrong = parse("c", &worker("  kubelet: {extraArgs: {v: 4, quiet: on}}\n", "")).unwrap_err();
     let messages: Vec<&str> = wrong.list.iter().map(|p| p.message.as_str()).collect();
-    let wanted =
-        ["expected a string, found true (put it in quotes)", "expected a string, found the number 4 (put it in quotes)"];
+    let wanted = [
+        "expected a string, found true (put it in quotes)",
+        "expected a string, found the number 4 (put it in quotes)",
+    ];
     assert_eq!(messages, wanted);
 }
 

@@ -26,7 +26,7 @@ pub(crate) fn network(text: &str) -> Result<IpNet, String> {
 
 /// Validates a CIDR, a `first-last` range or an address. Returns the string, since its consumer parses it again.
 pub(crate) fn address_range(text: &str) -> Result<String, String> {
-    let fine = if text.contains('/') {
+    let is_valid = if text.contains('/') {
         network(text)?;
         true
     } else if let Some((first, last)) = text.split_once('-') {
@@ -35,7 +35,7 @@ pub(crate) fn address_range(text: &str) -> Result<String, String> {
     } else {
         text.parse::<IpAddr>().is_ok()
     };
-    if fine { Ok(text.to_owned()) } else { Err("is not a network, a range first-last or an address".to_owned()) }
+    if is_valid { Ok(text.to_owned()) } else { Err("is not a network, a range first-last or an address".to_owned()) }
 }
 
 /// Validates a lower-case RFC 1123 label, for use as a node name.
@@ -86,11 +86,11 @@ pub fn is_token(text: &str) -> bool {
 
 /// IFNAMSIZ leaves 15 bytes; the kernel refuses slashes and white space.
 pub(crate) fn interface(text: &str) -> Result<String, String> {
-    let fine = text.len() <= 15
+    let is_valid = text.len() <= 15
         && text != "."
         && text != ".."
         && text.bytes().all(|b| b.is_ascii_graphic() && b != b'/' && b != b':');
-    if fine { Ok(text.to_owned()) } else { Err("is not an interface name".to_owned()) }
+    if is_valid { Ok(text.to_owned()) } else { Err("is not an interface name".to_owned()) }
 }
 
 pub(crate) fn endpoint(text: &str) -> Result<Endpoint, String> {

@@ -7,7 +7,7 @@ use init_api::Target;
 
 use crate::{Arg, Args, Capability, NodeClient, Privileges, Spec};
 
-/// When memory runs out, the control plane is killed before the services that keep pods running.
+/// Makes the OOM killer pick the control plane before the services that keep pods running.
 const CONTROL_PLANE_OOM_SCORE: i32 = -997;
 
 const fn control_plane(name: &'static str) -> Spec {

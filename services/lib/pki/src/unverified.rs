@@ -10,15 +10,15 @@ use rustls_pki_types::{CertificateDer, ServerName, UnixTime};
 /// Builds a client that accepts any server certificate and presents none. The connection is open to interception, so
 /// send no secrets and don't trust responses.
 pub fn unverified_client() -> ClientConfig {
-    ClientConfig::builder().dangerous().with_custom_certificate_verifier(Arc::new(Anyone)).with_no_client_auth()
+    ClientConfig::builder().dangerous().with_custom_certificate_verifier(Arc::new(NoVerifier)).with_no_client_auth()
 }
 
 /// Also skips handshake signatures: an interceptor could sign with its own certificate anyway, and a pod's certificate
 /// may have a format too old for the library.
 #[derive(Debug)]
-struct Anyone;
+struct NoVerifier;
 
-impl ServerCertVerifier for Anyone {
+impl ServerCertVerifier for NoVerifier {
     fn verify_server_cert(
         &self,
         _: &CertificateDer<'_>,

@@ -53,22 +53,22 @@ fn read(path: &Path) -> Result<(archive::Archive, plan::Plan), ImportError> {
 
 /// Imports the archives of the OS image once the runtime is up.
 pub(crate) async fn import_shipped(machine: Arc<Machine>) {
-    let folder = machine.paths.at(SHIPPED);
+    let dir = machine.paths.at(SHIPPED);
     let mut archives: Vec<PathBuf> =
-        std::fs::read_dir(&folder).into_iter().flatten().flatten().map(|e| e.path()).collect();
+        std::fs::read_dir(&dir).into_iter().flatten().flatten().map(|e| e.path()).collect();
     archives.retain(|p| p.extension().is_some_and(|e| e == "tar"));
     archives.sort();
     if archives.is_empty() {
         return;
     }
     let socket = machine.paths.containerd();
-    if let Err(error) = crate::wake::appears(&socket).await {
+    if let Err(error) = crate::inotify::wait_until_exists(&socket).await {
         machine.stages.failed("images", error.to_string());
         return;
     }
     let mut names = Vec::new();
     for archive in archives {
-        match import_patiently(&socket, &archive).await {
+        match import_with_retry(&socket, &archive).await {
             Ok(new) => names.extend(new),
             Err(error) => machine.stages.failed("images", format!("{}: {error}", archive.display())),
         }
@@ -77,7 +77,7 @@ pub(crate) async fn import_shipped(machine: Arc<Machine>) {
 }
 
 /// Retries transient errors: containerd creates its socket before loading its plugins and sends no readiness event.
-async fn import_patiently(socket: &Path, archive: &Path) -> Result<Vec<String>, ImportError> {
+async fn import_with_retry(socket: &Path, archive: &Path) -> Result<Vec<String>, ImportError> {
     let mut backoff = Backoff::new(Duration::from_millis(50), Duration::from_secs(2));
     for _ in 0..60 {
         match import(socket, archive.to_owned(), true).await {

@@ -22,7 +22,7 @@ use super::ImportError;
 use super::archive::Archive;
 use super::plan::{Blob, Image, Plan, Source};
 
-const PIECE: usize = 1024 * 1024;
+const CHUNK: usize = 1024 * 1024;
 
 /// Keeps the runtime and the kubelet from removing an image that comes with the OS.
 const PINNED: (&str, &str) = ("io.cri-containerd.pinned", "pinned");
@@ -123,10 +123,10 @@ impl Store {
     }
 
     async fn send(&mut self, receiver: mpsc::Receiver<WriteContentRequest>, lease: &str) -> Result<(), Status> {
-        let mut answers = self.content.write(in_lease(ReceiverStream::new(receiver), lease)).await?.into_inner();
+        let mut responses = self.content.write(in_lease(ReceiverStream::new(receiver), lease)).await?.into_inner();
         let mut committed = false;
-        while let Some(answer) = answers.message().await? {
-            committed |= answer.action == i32::from(WriteAction::Commit);
+        while let Some(response) = responses.message().await? {
+            committed |= response.action == i32::from(WriteAction::Commit);
         }
         if committed { Ok(()) } else { Err(Status::aborted("the content was not committed")) }
     }
@@ -167,9 +167,9 @@ fn feed(
     let total = i64::try_from(blob.size).unwrap_or(i64::MAX);
     let mut offset = 0i64;
     loop {
-        let mut data = Vec::with_capacity(PIECE.min(usize::try_from(blob.size).unwrap_or(PIECE)));
+        let mut data = Vec::with_capacity(CHUNK.min(usize::try_from(blob.size).unwrap_or(CHUNK)));
         (&mut reader)
-            .take(PIECE as u64)
+            .take(CHUNK as u64)
             .read_to_end(&mut data)
             .map_err(|e| ImportError::Format(format!("{}: {e}", blob.digest)))?;
         let length = data.len() as i64;

@@ -15,7 +15,7 @@ use super::dhcp::Lease;
 use super::dhcp::socket::{self, Change};
 
 /// Time to wait for a link, since drivers may still be loading.
-const LINK_PATIENCE: Duration = Duration::from_secs(10);
+const LINK_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Higher than the metric 0 of static routes, so that those take precedence.
 const DHCP_METRIC: u32 = 1024;
@@ -121,7 +121,7 @@ impl Applied {
 
     /// Polls until `pick` finds a link or the timeout expires. The kernel has no event for "all drivers are loaded".
     async fn eventually(&self, pick: impl Fn(Vec<Link>) -> Vec<Link>) -> Result<Vec<Link>, Error> {
-        let end = Instant::now() + LINK_PATIENCE;
+        let end = Instant::now() + LINK_TIMEOUT;
         loop {
             let found = pick(self.handle.links().await?);
             if !found.is_empty() || Instant::now() >= end {

@@ -1,6 +1,6 @@
 //! The machine's network: links, addresses, routes, host name, resolver files.
 //!
-//! A background task owns the applied state and tracks DHCP leases. [`Network::settled`] waits for an address.
+//! A background task owns the applied state and tracks DHCP leases. [`Network::wait_for_address`] waits for an address.
 
 mod apply;
 pub(crate) mod dhcp;
@@ -21,14 +21,14 @@ use dhcp::socket::Change;
 
 /// The desired network configuration; empty in maintenance mode.
 #[derive(Debug, Clone, Default)]
-pub(crate) struct Wanted {
+pub(crate) struct Desired {
     pub(crate) hostname: Option<String>,
     pub(crate) nameservers: Vec<IpAddr>,
     pub(crate) interfaces: Vec<Interface>,
     pub(crate) node_ip: Option<IpAddr>,
 }
 
-impl Wanted {
+impl Desired {
     pub(crate) fn from_config(machine: &MachineConfig) -> Self {
         Self {
             hostname: machine.hostname.clone(),
@@ -51,7 +51,7 @@ pub(crate) struct Observed {
 /// The running network. Dropping it stops the DHCP clients but keeps the addresses.
 #[derive(Debug)]
 pub(crate) struct Network {
-    wanted: Wanted,
+    wanted: Desired,
     fallback_name: String,
     observed: watch::Receiver<Observed>,
     handle: netlink::Handle,
@@ -67,7 +67,7 @@ impl Drop for Network {
 impl Network {
     /// Applies the static configuration and starts the DHCP clients. The fallback host name is derived from
     /// `machine_id`.
-    pub(crate) async fn bring_up(paths: &Paths, wanted: Wanted, machine_id: &str) -> Result<Self, netlink::Error> {
+    pub(crate) async fn bring_up(paths: &Paths, wanted: Desired, machine_id: &str) -> Result<Self, netlink::Error> {
         let fallback_name = format!("corten-{}", machine_id.get(..8).unwrap_or("node"));
         let handle = netlink::Handle::new()?;
         if let Some(loopback) = handle.link_by_name("lo").await? {
@@ -76,7 +76,7 @@ impl Network {
         let (sender, observed) = watch::channel(Observed::default());
         let (changes, receiver) = mpsc::unbounded_channel();
         let applied = Applied::new(handle.clone(), &wanted.interfaces, changes).await?;
-        let follow = Follow {
+        let follow = LeaseTask {
             paths: paths.clone(),
             wanted: wanted.clone(),
             fallback_name: fallback_name.clone(),
@@ -99,7 +99,7 @@ impl Network {
     }
 
     /// Waits for an address, then returns the machine's name and addresses.
-    pub(crate) async fn settled(&mut self) -> Node {
+    pub(crate) async fn wait_for_address(&mut self) -> Node {
         loop {
             if let Some(node) = node(&self.wanted, &self.observed.borrow_and_update(), &self.fallback_name) {
                 return node;
@@ -117,7 +117,7 @@ impl Network {
 }
 
 /// Selects the machine's name and addresses; `None` while it has no address. Pure.
-fn node(wanted: &Wanted, observed: &Observed, fallback_name: &str) -> Option<Node> {
+fn node(wanted: &Desired, observed: &Observed, fallback_name: &str) -> Option<Node> {
     let addresses: Vec<IpAddr> = observed.addresses.iter().map(|(_, net)| net.addr()).collect();
     let ip = wanted
         .node_ip
@@ -130,20 +130,20 @@ fn node(wanted: &Wanted, observed: &Observed, fallback_name: &str) -> Option<Nod
     Some(Node { hostname: hostname(wanted, observed, fallback_name), ip, addresses })
 }
 
-fn hostname(wanted: &Wanted, observed: &Observed, fallback_name: &str) -> String {
+fn hostname(wanted: &Desired, observed: &Observed, fallback_name: &str) -> String {
     wanted.hostname.clone().or_else(|| observed.hostname.clone()).unwrap_or_else(|| fallback_name.to_owned())
 }
 
 /// The task that applies DHCP leases and keeps the host name and resolver files up to date.
-struct Follow {
+struct LeaseTask {
     paths: Paths,
-    wanted: Wanted,
+    wanted: Desired,
     fallback_name: String,
     applied: Applied,
     sender: watch::Sender<Observed>,
 }
 
-impl Follow {
+impl LeaseTask {
     async fn run(mut self, mut changes: mpsc::UnboundedReceiver<Change>) {
         self.publish();
         while let Some(change) = changes.recv().await {
@@ -179,7 +179,7 @@ impl Follow {
 
 #[cfg(test)]
 mod tests {
-    use super::{Observed, Wanted, node};
+    use super::{Desired, Observed, node};
 
     #[test]
     fn the_first_ipv4_address_is_the_nodes_unless_configured() {
@@ -187,18 +187,18 @@ mod tests {
             addresses: vec![(2, "fd00::5/64".parse().unwrap()), (3, "10.0.2.15/24".parse().unwrap())],
             ..Observed::default()
         };
-        let found = node(&Wanted::default(), &observed, "corten-1").unwrap();
+        let found = node(&Desired::default(), &observed, "corten-1").unwrap();
         assert_eq!(
             (found.ip.to_string().as_str(), found.hostname.as_str(), found.addresses.len()),
             ("10.0.2.15", "corten-1", 2)
         );
         let wanted =
-            Wanted { node_ip: Some("192.0.2.1".parse().unwrap()), hostname: Some("n1".into()), ..Wanted::default() };
+            Desired { node_ip: Some("192.0.2.1".parse().unwrap()), hostname: Some("n1".into()), ..Desired::default() };
         let found = node(&wanted, &observed, "corten-1").unwrap();
         assert_eq!(
             (found.ip.to_string().as_str(), found.hostname.as_str(), found.addresses.len()),
             ("192.0.2.1", "n1", 3)
         );
-        assert_eq!(node(&Wanted::default(), &Observed::default(), "x"), None);
+        assert_eq!(node(&Desired::default(), &Observed::default(), "x"), None);
     }
 }

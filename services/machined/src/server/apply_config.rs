@@ -14,7 +14,8 @@ pub(super) async fn call(api: &Api, request: ApplyConfigRequest) -> Result<Apply
     config::store(paths, &text).map_err(|e| Status::internal(format!("failed to store the configuration: {e}")))?;
     let message = match &api.state {
         State::Maintenance { apply, .. } => {
-            config::keep_applied(paths, &text).map_err(|e| Status::internal(format!("failed to apply the configuration: {e}")))?;
+            config::keep_applied(paths, &text)
+                .map_err(|e| Status::internal(format!("failed to apply the configuration: {e}")))?;
             // The channel is full if a concurrent request won the race.
             apply.try_send(checked).map_err(|_| Status::aborted("another configuration is being applied"))?;
             "configuration stored; applying it now".to_owned()

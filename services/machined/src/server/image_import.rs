@@ -18,14 +18,14 @@ impl Drop for Temporary {
     }
 }
 
-pub(super) async fn call(machine: &Machine, mut pieces: Streaming<Data>) -> Result<ImageImportResponse, Status> {
-    let folder = machine.paths.at("/var/lib/corten/tmp");
-    let file = Temporary(folder.join(format!("import-{:016x}.tar", rand::random::<u64>())));
+pub(super) async fn call(machine: &Machine, mut chunks: Streaming<Data>) -> Result<ImageImportResponse, Status> {
+    let dir = machine.paths.at("/var/lib/corten/tmp");
+    let file = Temporary(dir.join(format!("import-{:016x}.tar", rand::random::<u64>())));
     let failed = |e: std::io::Error| Status::internal(format!("{}: {e}", file.0.display()));
-    tokio::fs::create_dir_all(&folder).await.map_err(failed)?;
+    tokio::fs::create_dir_all(&dir).await.map_err(failed)?;
     let mut out = tokio::fs::File::create(&file.0).await.map_err(failed)?;
-    while let Some(piece) = pieces.message().await? {
-        out.write_all(&piece.bytes).await.map_err(failed)?;
+    while let Some(chunk) = chunks.message().await? {
+        out.write_all(&chunk.bytes).await.map_err(failed)?;
     }
     out.flush().await.map_err(failed)?;
     drop(out);

@@ -31,17 +31,17 @@ pub(super) fn kernel(request: &DmesgRequest) -> DataStream {
     stream(receiver)
 }
 
-fn stream(mut pieces: mpsc::Receiver<std::io::Result<Vec<u8>>>) -> DataStream {
+fn stream(mut chunks: mpsc::Receiver<std::io::Result<Vec<u8>>>) -> DataStream {
     let (sender, receiver) = mpsc::channel(1);
     tokio::spawn(async move {
         loop {
-            let piece = tokio::select! {
-                piece = pieces.recv() => piece,
+            let chunk = tokio::select! {
+                chunk = chunks.recv() => chunk,
                 // The client is gone. Dropping the receiver stops the log reader.
                 () = sender.closed() => return,
             };
-            let Some(piece) = piece else { return };
-            let message = piece.map(|bytes| Data { bytes }).map_err(|e| Status::internal(e.to_string()));
+            let Some(chunk) = chunk else { return };
+            let message = chunk.map(|bytes| Data { bytes }).map_err(|e| Status::internal(e.to_string()));
             if sender.send(message).await.is_err() {
                 return;
             }

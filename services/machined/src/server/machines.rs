@@ -11,12 +11,12 @@ use super::{Running, api_client, api_status};
 use crate::machine::Machine;
 
 /// Kept short, because a user is waiting at a terminal.
-const LIMIT: Duration = Duration::from_secs(5);
+const TIMEOUT: Duration = Duration::from_secs(5);
 
 pub(super) async fn call(machine: &Machine, running: &Running) -> Result<MachinesResponse, Status> {
     let client = api_client(machine, running)?;
     let every = ListParams::default();
-    let nodes = tokio::time::timeout(LIMIT, client.list(resource::NODES, None, &every)).await;
+    let nodes = tokio::time::timeout(TIMEOUT, client.list(resource::NODES, None, &every)).await;
     let nodes = nodes.map_err(|_| Status::unavailable("timed out waiting for the API server"))?.map_err(api_status)?;
     Ok(MachinesResponse { machines: machines(&nodes.items, &running.node.hostname) })
 }

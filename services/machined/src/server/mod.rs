@@ -41,7 +41,7 @@ pub(crate) struct Api {
 enum State {
     /// Waiting for a configuration, which needs no authentication.
     Maintenance {
-        why: ConfigError,
+        reason: ConfigError,
         apply: mpsc::Sender<Config>,
     },
     Running(Box<Running>),
@@ -54,9 +54,9 @@ pub(crate) struct Running {
 
 impl Api {
     /// Creates the API for maintenance mode, and a receiver for the applied configuration.
-    pub(crate) fn maintenance(machine: Arc<Machine>, why: ConfigError) -> (Self, mpsc::Receiver<Config>) {
+    pub(crate) fn maintenance(machine: Arc<Machine>, reason: ConfigError) -> (Self, mpsc::Receiver<Config>) {
         let (apply, applied) = mpsc::channel(1);
-        (Self { machine, state: State::Maintenance { why, apply } }, applied)
+        (Self { machine, state: State::Maintenance { reason, apply } }, applied)
     }
 
     pub(crate) fn running(machine: Arc<Machine>, running: Running) -> Self {
@@ -67,8 +67,8 @@ impl Api {
     fn configured(&self) -> Result<&Running, Status> {
         match &self.state {
             State::Running(running) => Ok(running),
-            State::Maintenance { why, .. } => Err(Status::failed_precondition(format!(
-                "the machine is in maintenance mode ({why}): it only accepts apply-config --insecure and version --insecure"
+            State::Maintenance { reason, .. } => Err(Status::failed_precondition(format!(
+                "the machine is in maintenance mode ({reason}): it only accepts apply-config --insecure and version --insecure"
             ))),
         }
     }
@@ -170,7 +170,7 @@ impl MachineService for Api {
         if matches!(running.config.role, Role::Worker)
             && let Err(error) = crate::join::leave(&self.machine.paths, &running.config).await
         {
-            self.machine.announce(&format!("failed to delete Node {}: {error}", running.node.hostname));
+            self.machine.console_warn(&format!("failed to delete Node {}: {error}", running.node.hostname));
         }
         power::call(&self.machine, init_api::Request::Reset).await.map(|()| Response::new(ResetResponse {}))
     }
@@ -288,7 +288,9 @@ impl MachineService for Api {
 /// Creates a Kubernetes client with machined's identity. Fails on workers.
 fn api_client(machine: &Machine, running: &Running) -> Result<client::Client, Status> {
     if matches!(running.config.role, Role::Worker) {
-        return Err(Status::failed_precondition("a worker cannot serve cluster-wide requests: ask a control-plane machine"));
+        return Err(Status::failed_precondition(
+            "a worker cannot serve cluster-wide requests: ask a control-plane machine",
+        ));
     }
     client::Client::from_kubeconfig(&machine.paths.at("/etc/kubernetes/machined.conf")).map_err(api_status)
 }
@@ -300,7 +302,7 @@ fn api_status(error: client::Error) -> Status {
 /// Maps a rejection by PID 1 to a client error, and anything else to Unavailable.
 fn init_status(error: init_api::Error) -> Status {
     match error {
-        init_api::Error::Refused(why) => Status::failed_precondition(why),
+        init_api::Error::Rejected(reason) => Status::failed_precondition(reason),
         other => Status::unavailable(other.to_string()),
     }
 }

@@ -12,7 +12,7 @@ use super::init_status;
 use crate::machine::Machine;
 
 /// Time to wait for a service to exit. init sends SIGKILL sooner.
-const STOP_LIMIT: Duration = Duration::from_secs(60);
+const STOP_TIMEOUT: Duration = Duration::from_secs(60);
 
 pub(super) async fn list(machine: &Machine) -> Result<ServiceListResponse, Status> {
     match machine.init.call(Request::ServiceList).await.map_err(init_status)? {
@@ -38,7 +38,7 @@ pub(super) async fn stop(machine: &Machine, name: &str) -> Result<(), Status> {
     if process(machine, name).await? != Some(pid) {
         return Ok(());
     }
-    match timeout(STOP_LIMIT, daemon::process::ended(&running)).await {
+    match timeout(STOP_TIMEOUT, daemon::process::ended(&running)).await {
         Ok(ended) => ended.map_err(|e| Status::internal(format!("process {pid} of service {name}: {e}"))),
         Err(_) => {
             machine.init.call(Request::ServiceStart(name.to_owned())).await.map_err(init_status)?;
@@ -61,10 +61,10 @@ fn process_of(reply: &Reply, name: &str) -> Option<i32> {
 }
 
 fn service(service: init_api::Service) -> Service {
-    let state = service.state.word().to_owned();
+    let state = service.state.name().to_owned();
     let (pid, since_ms, detail) = match service.state {
         State::Running { pid, since_ms } => (pid, since_ms, service.last_exit),
-        State::Failed(why) => (0, 0, why),
+        State::Failed(reason) => (0, 0, reason),
         _ => (0, 0, service.last_exit),
     };
     Service { name: service.name, state, pid, since_ms, restarts: service.restarts, detail }

@@ -92,17 +92,17 @@ pub(super) async fn status(machine: &Machine, running: &Running) -> Result<Store
 
 pub(super) async fn snapshot(machine: &Machine, running: &Running) -> Result<DataStream, Status> {
     let mut client = MaintenanceClient::new(connect(machine, running).await?);
-    let mut pieces = client.snapshot(pb::SnapshotRequest {}).await?.into_inner();
+    let mut chunks = client.snapshot(pb::SnapshotRequest {}).await?.into_inner();
     let (sender, receiver) = mpsc::channel(4);
     tokio::spawn(async move {
         loop {
-            let piece = match pieces.message().await {
-                Ok(Some(piece)) => Ok(Data { bytes: piece.blob.to_vec() }),
+            let chunk = match chunks.message().await {
+                Ok(Some(chunk)) => Ok(Data { bytes: chunk.blob.to_vec() }),
                 Ok(None) => return,
                 Err(status) => Err(status),
             };
-            let failed = piece.is_err();
-            if sender.send(piece).await.is_err() || failed {
+            let failed = chunk.is_err();
+            if sender.send(chunk).await.is_err() || failed {
                 return;
             }
         }
@@ -120,9 +120,9 @@ pub(super) async fn alarms(machine: &Machine, running: &Running, clear: bool) ->
     let mut client = MaintenanceClient::new(connect(machine, running).await?);
     // Leaving member and alarm type unset selects all alarms.
     let action = if clear { AlarmAction::Deactivate } else { AlarmAction::Get };
-    let answer = client.alarm(pb::AlarmRequest { action: action.into(), ..Default::default() }).await?.into_inner();
+    let response = client.alarm(pb::AlarmRequest { action: action.into(), ..Default::default() }).await?.into_inner();
     let line = |a: &pb::AlarmMember| format!("{:x} {}", a.member_id, a.alarm().as_str_name());
-    Ok(StoreAlarmsResponse { alarms: answer.alarms.iter().map(line).collect() })
+    Ok(StoreAlarmsResponse { alarms: response.alarms.iter().map(line).collect() })
 }
 
 pub(super) async fn move_leader(
@@ -145,7 +145,7 @@ fn restore_arguments(store: &str) -> Vec<String> {
 pub(super) async fn restore(
     machine: &Machine,
     running: &Running,
-    mut pieces: Streaming<Data>,
+    mut chunks: Streaming<Data>,
 ) -> Result<StoreRestoreResponse, Status> {
     if !matches!(running.config.role, Role::ControlPlane(_)) {
         return Err(Status::failed_precondition("a worker has no store: ask a control-plane machine"));
@@ -155,8 +155,8 @@ pub(super) async fn restore(
     let (file, fresh) = (data.with_extension("snapshot"), data.with_extension("restored"));
     let failed = |path: &Path, e: std::io::Error| Status::internal(format!("{}: {e}", path.display()));
     let mut out = tokio::fs::File::create(&file).await.map_err(|e| failed(&file, e))?;
-    while let Some(piece) = pieces.message().await? {
-        out.write_all(&piece.bytes).await.map_err(|e| failed(&file, e))?;
+    while let Some(chunk) = chunks.message().await? {
+        out.write_all(&chunk.bytes).await.map_err(|e| failed(&file, e))?;
     }
     out.sync_all().await.map_err(|e| failed(&file, e))?;
     drop(out);
@@ -179,7 +179,7 @@ pub(super) async fn restore(
 /// cluster, and without the sync a power loss could undo an acknowledged restore.
 fn exchange(one: &Path, other: &Path) -> std::io::Result<()> {
     renameat2(AT_FDCWD, one, AT_FDCWD, other, RenameFlags::RENAME_EXCHANGE)?;
-    other.parent().map_or(Ok(()), |folder| std::fs::File::open(folder)?.sync_all())
+    other.parent().map_or(Ok(()), |dir| std::fs::File::open(dir)?.sync_all())
 }
 
 /// Runs `store snapshot restore` to verify the snapshot and build a data directory, while the store keeps running.
@@ -212,8 +212,8 @@ mod tests {
 
     #[test]
     fn folders_change_their_places_or_stay_where_they_are() {
-        let folder = tempfile::tempdir().unwrap();
-        let (one, other) = (folder.path().join("one"), folder.path().join("other"));
+        let dir = tempfile::tempdir().unwrap();
+        let (one, other) = (dir.path().join("one"), dir.path().join("other"));
         for path in [&one, &other] {
             std::fs::create_dir(path).unwrap();
             std::fs::write(path.join("name"), path.file_name().unwrap().as_encoded_bytes()).unwrap();
@@ -221,7 +221,7 @@ mod tests {
         exchange(&one, &other).unwrap();
         let name = |path: &Path| std::fs::read_to_string(path.join("name")).unwrap();
         assert_eq!((name(&one), name(&other)), ("other".to_owned(), "one".to_owned()));
-        assert!(exchange(&folder.path().join("nothing"), &other).is_err());
+        assert!(exchange(&dir.path().join("nothing"), &other).is_err());
         assert_eq!(name(&other), "one");
     }
 

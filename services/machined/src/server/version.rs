@@ -9,8 +9,8 @@ use super::{Api, State};
 const KUBERNETES: &str = "v1.35.0";
 
 pub(super) fn call(api: &Api) -> VersionResponse {
-    let (mode, why) = match &api.state {
-        State::Maintenance { why, .. } => (Mode::Maintenance, Some(why)),
+    let (mode, reason) = match &api.state {
+        State::Maintenance { reason, .. } => (Mode::Maintenance, Some(reason)),
         State::Running(running) if running.config.role == Role::Worker => (Mode::Worker, None),
         State::Running(_) => (Mode::ControlPlane, None),
     };
@@ -21,6 +21,6 @@ pub(super) fn call(api: &Api) -> VersionResponse {
         arch: std::env::consts::ARCH.to_owned(),
         mode: mode.into(),
         hostname: nix::unistd::gethostname().map(|n| n.to_string_lossy().into_owned()).unwrap_or_default(),
-        reason: why.map(ToString::to_string).unwrap_or_default(),
+        reason: reason.map(ToString::to_string).unwrap_or_default(),
     }
 }

@@ -14,7 +14,7 @@ use nix::net::if_::if_nametoindex;
 use serde_json::{Value, json};
 
 use super::config::{self, Network, Request};
-use super::ipam::Addresses;
+use super::ipam::Allocator;
 use super::{Error, code, host_ports};
 use crate::{GATEWAY, INTERFACE_PREFIX};
 
@@ -48,14 +48,14 @@ pub async fn add(request: &Request) -> Result<Value, Error> {
         .subnet
         .ok_or_else(|| Error::new(code::INVALID_CONFIG, "subnet is missing from the network configuration"))?;
     let owner = owner(request);
-    let addresses = Addresses::open(Path::new(ADDRESSES)).map_err(|e| Error::new(code::IO, e))?;
-    let take = || addresses.take(subnet, &owner).map_err(|e| Error::new(code::IO, e));
-    let mut free = take()?;
+    let addresses = Allocator::open(Path::new(ADDRESSES)).map_err(|e| Error::new(code::IO, e))?;
+    let allocate = || addresses.allocate(subnet, &owner).map_err(|e| Error::new(code::IO, e));
+    let mut free = allocate()?;
     if free.is_none() {
         // Only ENODEV proves that the owner is gone.
-        let lives = |owner: &str| if_nametoindex(host_interface(owner).as_str()) != Err(Errno::ENODEV);
-        addresses.reclaim(lives).map_err(|e| Error::new(code::IO, e))?;
-        free = take()?;
+        let is_alive = |owner: &str| if_nametoindex(host_interface(owner).as_str()) != Err(Errno::ENODEV);
+        addresses.reclaim(is_alive).map_err(|e| Error::new(code::IO, e))?;
+        free = allocate()?;
     }
     let address = free.ok_or_else(|| Error::new(code::TRY_AGAIN, format!("no free address in {subnet}")))?;
     let attached = async {
@@ -140,7 +140,7 @@ fn pod_route(pod: Ipv4Addr, host: &Link, node_address: Option<Ipv4Addr>) -> Rout
 /// # Errors
 /// The kernel refused a route, or the addresses in use cannot be read.
 pub async fn restore_routes(node: &Handle, node_address: Option<Ipv4Addr>) -> io::Result<()> {
-    for (pod, owner) in Addresses::open(Path::new(ADDRESSES))?.all()? {
+    for (pod, owner) in Allocator::open(Path::new(ADDRESSES))?.all()? {
         // A pod that is starting or terminating may have an address but no interface.
         if let Some(host) = node.link_by_name(&host_interface(&owner)).await.map_err(io::Error::other)?.filter(|l| l.up)
         {
@@ -190,12 +190,12 @@ pub async fn delete(request: &Request) -> Result<(), Error> {
     if let Some(host) = node.link_by_name(&host_interface(&owner)).await.map_err(network)? {
         node.delete_link(host.index).await.map_err(network)?;
     }
-    let addresses = Addresses::open(Path::new(ADDRESSES)).map_err(|e| Error::new(code::IO, e))?;
+    let addresses = Allocator::open(Path::new(ADDRESSES)).map_err(|e| Error::new(code::IO, e))?;
     release(&addresses, &owner, &request.network).await
 }
 
 /// Releases the owner's addresses. Removes their host ports first, since another pod may reuse an address immediately.
-async fn release(addresses: &Addresses, owner: &str, config: &Network) -> Result<(), Error> {
+async fn release(addresses: &Allocator, owner: &str, config: &Network) -> Result<(), Error> {
     for address in addresses.of(owner).map_err(|e| Error::new(code::IO, e))? {
         host_ports::unset(address, config).await.map_err(network)?;
     }
@@ -204,7 +204,7 @@ async fn release(addresses: &Addresses, owner: &str, config: &Network) -> Result
 
 pub async fn check(request: &Request) -> Result<(), Error> {
     let owner = owner(request);
-    let addresses = Addresses::open(Path::new(ADDRESSES)).map_err(|e| Error::new(code::IO, e))?;
+    let addresses = Allocator::open(Path::new(ADDRESSES)).map_err(|e| Error::new(code::IO, e))?;
     let owned = addresses.of(&owner).map_err(|e| Error::new(code::IO, e))?;
     if owned.is_empty() {
         return Err(network(format!("container {} has no address", request.container)));

@@ -14,7 +14,7 @@ use netlink::{Flow, Protocol};
 use super::config::{Network, PortMapping};
 
 /// Holds one file of port mappings per pod, named after the pod IP.
-const FOLDER: &str = "/run/cni/corten-host-ports";
+const MAPPINGS_DIR: &str = "/run/cni/corten-host-ports";
 
 /// Replaces the host port mappings of a pod. `interface` is the host side of its veth pair.
 pub async fn set(pod: Ipv4Addr, interface: &str, network: &Network) -> io::Result<()> {
@@ -26,10 +26,10 @@ pub async fn set(pod: Ipv4Addr, interface: &str, network: &Network) -> io::Resul
     // Lets processes on the node reach the port through 127.0.0.1.
     let local = format!("net.ipv4.conf.{interface}.route_localnet");
     linux::sysctl::set(&local, "1").map_err(io::Error::other)?;
-    let folder = Path::new(FOLDER);
-    fs::create_dir_all(folder)?;
-    fs::write(folder.join(pod.to_string()), serde_json::to_vec(mappings)?)?;
-    apply(folder, network.service_range).await?;
+    let dir = Path::new(MAPPINGS_DIR);
+    fs::create_dir_all(dir)?;
+    fs::write(dir.join(pod.to_string()), serde_json::to_vec(mappings)?)?;
+    apply(dir, network.service_range).await?;
     if mappings.iter().any(|mapping| mapping.protocol != Protocol::Tcp) {
         // Best effort: new flows reach the pod regardless.
         let _ = redirect_flows(pod, mappings).await;
@@ -39,12 +39,12 @@ pub async fn set(pod: Ipv4Addr, interface: &str, network: &Network) -> io::Resul
 
 /// Removes all host port mappings of a pod.
 pub async fn unset(pod: Ipv4Addr, network: &Network) -> io::Result<()> {
-    let folder = Path::new(FOLDER);
-    match fs::remove_file(folder.join(pod.to_string())) {
+    let dir = Path::new(MAPPINGS_DIR);
+    match fs::remove_file(dir.join(pod.to_string())) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
         removed => removed?,
     }
-    apply(folder, network.service_range).await?;
+    apply(dir, network.service_range).await?;
     // Existing flows would keep going to the old address, or to the next pod that gets it. Best effort: a failure must
     // not block pod deletion.
     let is_translated = |flow: &Flow| *flow.reply_source.ip() == pod && *flow.destination.ip() != pod;
@@ -72,11 +72,11 @@ fn is_stale(flow: &Flow, pod: Ipv4Addr, mapping: &PortMapping, own: &[IpAddr]) -
 }
 
 /// Rebuilds the table. The lock serializes concurrent plugin runs, so the last one sees all files.
-async fn apply(folder: &Path, service_range: Option<Ipv4Net>) -> io::Result<()> {
-    let lock = File::open(folder)?;
+async fn apply(dir: &Path, service_range: Option<Ipv4Net>) -> io::Result<()> {
+    let lock = File::open(dir)?;
     lock.lock()?;
     let mut pods = Vec::new();
-    for entry in fs::read_dir(folder)? {
+    for entry in fs::read_dir(dir)? {
         let entry = entry?;
         let Some(pod) = entry.file_name().to_str().and_then(|name| name.parse().ok()) else { continue };
         // The file may be gone by now, or truncated by a failed attempt.
@@ -100,7 +100,7 @@ struct Pod {
 /// node. Services also take precedence when a load balancer IP or external IP is local, so these chains have a later
 /// priority than kube-proxy's.
 fn rules(pods: &[Pod], service_range: Option<Ipv4Net>) -> String {
-    let mut leads = BTreeMap::new();
+    let mut targets = BTreeMap::new();
     for (pod, mapping) in pods.iter().flat_map(|pod| pod.mappings.iter().map(move |mapping| (pod, mapping))) {
         let host = match mapping.host_ip.parse::<Ipv4Addr>() {
             Ok(host) => Some(host).filter(|host| !host.is_unspecified()),
@@ -108,10 +108,10 @@ fn rules(pods: &[Pod], service_range: Option<Ipv4Net>) -> String {
             // Pods have no IPv6 addresses.
             Err(_) => continue,
         };
-        leads.insert((host, mapping.protocol, mapping.host_port), (pod.address, mapping.container_port));
+        targets.insert((host, mapping.protocol, mapping.host_port), (pod.address, mapping.container_port));
     }
     let (mut chains, mut own, mut any) = (String::new(), Vec::new(), Vec::new());
-    for (number, ((host, protocol, port), (pod, target))) in leads.into_iter().enumerate() {
+    for (number, ((host, protocol, port), (pod, target))) in targets.into_iter().enumerate() {
         let protocol = protocol.name();
         // Hairpin traffic needs masquerading, or the pod would see its own address as the source.
         chains.push_str(&format!(

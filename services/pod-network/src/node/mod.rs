@@ -106,7 +106,7 @@ impl Network {
 
     /// Applies the plan. Returns true on success, not counting routes that are in back-off.
     async fn reconcile(&mut self, plan: Plan, nodes: &Informer) -> bool {
-        self.routes.want(&plan.routes, Instant::now());
+        self.routes.set_desired(&plan.routes, Instant::now());
         self.install_routes(nodes).await;
         if self.configured.as_ref() == Some(&plan) {
             return true;
@@ -128,7 +128,7 @@ impl Network {
     async fn install_routes(&mut self, nodes: &Informer) {
         for route in self.routes.due(Instant::now()) {
             let outcome = self.handle.replace_route(&route.route).await;
-            self.routes.tried(&route, outcome.is_ok(), Instant::now());
+            self.routes.record_attempt(&route, outcome.is_ok(), Instant::now());
             let Err(error) = outcome else { continue };
             let (subnet, gateway) = (route.route.destination, route.route.gateway);
             let reason = daemon::chain(&error);
@@ -160,8 +160,8 @@ impl Network {
 
 fn write_atomically(path: &Path, text: &str) -> std::io::Result<()> {
     let temporary = path.with_extension("tmp");
-    if let Some(folder) = path.parent() {
-        std::fs::create_dir_all(folder)?;
+    if let Some(dir) = path.parent() {
+        std::fs::create_dir_all(dir)?;
     }
     std::fs::write(&temporary, text)?;
     std::fs::rename(&temporary, path)

@@ -9,7 +9,7 @@ use netlink::Route;
 
 /// Bounds of the back-off for a route that the kernel rejects.
 const FIRST_DELAY: Duration = Duration::from_secs(1);
-const LONGEST_DELAY: Duration = Duration::from_secs(60);
+const MAX_DELAY: Duration = Duration::from_secs(60);
 
 /// The route to another node's pod CIDR.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -33,12 +33,12 @@ struct Attempts {
 
 impl Routes {
     /// Replaces the desired routes. Unchanged routes keep their state.
-    pub fn want(&mut self, routes: &[NodeRoute], now: Instant) {
+    pub fn set_desired(&mut self, routes: &[NodeRoute], now: Instant) {
         self.0.retain(|_, attempts| routes.contains(&attempts.wanted));
         for wanted in routes {
             self.0.entry(wanted.route.destination).or_insert_with(|| Attempts {
                 wanted: wanted.clone(),
-                backoff: Backoff::new(FIRST_DELAY, LONGEST_DELAY),
+                backoff: Backoff::new(FIRST_DELAY, MAX_DELAY),
                 due: Some(now),
             });
         }
@@ -58,7 +58,7 @@ impl Routes {
     }
 
     /// Records the result of an installation attempt.
-    pub fn tried(&mut self, route: &NodeRoute, installed: bool, now: Instant) {
+    pub fn record_attempt(&mut self, route: &NodeRoute, installed: bool, now: Instant) {
         if let Some(attempts) = self.0.get_mut(&route.route.destination) {
             attempts.due = if installed { None } else { Some(now + attempts.backoff.next_delay()) };
         }
@@ -85,19 +85,19 @@ mod tests {
         let (good, bad, start) = (route(1, 1), route(2, 2), Instant::now());
         let after = |seconds| start + Duration::from_secs(seconds);
         let mut routes = Routes::default();
-        routes.want(&[good.clone(), bad.clone()], start);
+        routes.set_desired(&[good.clone(), bad.clone()], start);
         assert_eq!(routes.due(start), [good.clone(), bad.clone()]);
-        routes.tried(&good, true, start);
-        routes.tried(&bad, false, start);
+        routes.record_attempt(&good, true, start);
+        routes.record_attempt(&bad, false, start);
         assert!(routes.due(start).is_empty());
         assert!(routes.next_due().is_some_and(|due| due > start && due <= after(2)));
         assert_eq!(routes.due(after(2)), std::slice::from_ref(&bad));
         // An unchanged route stays in back-off; a changed one is tried immediately.
-        routes.want(&[good.clone(), bad], start);
+        routes.set_desired(&[good.clone(), bad], start);
         assert!(routes.due(start).is_empty());
-        routes.want(&[good.clone(), route(2, 3)], start);
+        routes.set_desired(&[good.clone(), route(2, 3)], start);
         assert_eq!(routes.due(start), [route(2, 3)]);
-        routes.want(std::slice::from_ref(&good), start);
+        routes.set_desired(std::slice::from_ref(&good), start);
         assert_eq!(routes.next_due(), None);
         routes.reinstall(start);
         assert_eq!(routes.due(start), [good], "the node had no address for a while");

@@ -138,14 +138,14 @@ impl Client {
 
     fn discover(&mut self, tries: u32, now: Millis) -> Vec<Action> {
         self.state = State::Selecting { tries: tries.saturating_add(1) };
-        self.deadline = now + pause(tries);
+        self.deadline = now + retransmit_delay(tries);
         vec![Action::Send(Outgoing::Discover)]
     }
 
     fn request(&mut self, offer: Lease, tries: u32, now: Millis) -> Vec<Action> {
         let send = Outgoing::Select { address: offer.address.addr(), server: offer.server };
         self.state = State::Requesting { offer, tries: tries + 1 };
-        self.deadline = now + pause(tries);
+        self.deadline = now + retransmit_delay(tries);
         vec![Action::Send(send)]
     }
 
@@ -182,7 +182,7 @@ impl Client {
 }
 
 /// Doubles from 1 to 16 seconds. The RFC starts at 4, but the boot is waiting.
-fn pause(tries: u32) -> Millis {
+fn retransmit_delay(tries: u32) -> Millis {
     1000 << tries.min(4)
 }
 

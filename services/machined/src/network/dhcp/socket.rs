@@ -33,7 +33,7 @@ pub(crate) async fn run(name: String, interface: u32, mac: [u8; 6], changes: Unb
 
 async fn serve(name: &str, interface: u32, mac: [u8; 6], changes: &UnboundedSender<Change>) -> io::Result<()> {
     let socket = open(name)?;
-    let who = Identity { mac, xid: rand::random() };
+    let identity = Identity { mac, xid: rand::random() };
     let epoch = Instant::now();
     let now = || u64::try_from(epoch.elapsed().as_millis()).unwrap_or(u64::MAX);
     let (mut client, mut actions) = Client::start(now());
@@ -42,7 +42,7 @@ async fn serve(name: &str, interface: u32, mac: [u8; 6], changes: &UnboundedSend
         for action in actions.drain(..) {
             let change = match action {
                 Action::Send(message) => {
-                    send(&socket, &message, who).await;
+                    send(&socket, &message, identity).await;
                     continue;
                 }
                 Action::Configure(lease) => Change { interface, lease, active: true },
@@ -55,7 +55,7 @@ async fn serve(name: &str, interface: u32, mac: [u8; 6], changes: &UnboundedSend
         let deadline = epoch + Duration::from_millis(client.deadline());
         let event = tokio::select! {
             () = changes.closed() => return Ok(()),
-            received = socket.recv(&mut buffer) => match received.map(|n| wire::decode(&buffer[..n], who)) {
+            received = socket.recv(&mut buffer) => match received.map(|n| wire::decode(&buffer[..n], identity)) {
                 Ok(Some(message)) => Event::Received(message),
                 Ok(None) => continue,
                 Err(error) => return Err(error),
@@ -77,8 +77,8 @@ fn open(name: &str) -> io::Result<UdpSocket> {
 }
 
 /// Treats send errors, such as a link that is down, like packet loss: the timer retransmits.
-async fn send(socket: &UdpSocket, message: &Outgoing, who: Identity) {
-    let Some(packet) = wire::encode(message, who) else { return };
+async fn send(socket: &UdpSocket, message: &Outgoing, identity: Identity) {
+    let Some(packet) = wire::encode(message, identity) else { return };
     let to = match message {
         Outgoing::Extend { server: Some(server), .. } => *server,
         _ => Ipv4Addr::BROADCAST,

@@ -17,19 +17,19 @@ pub(super) struct Identity {
 /// Upper bound for lease times in seconds, including infinite ones.
 const YEAR: u32 = 365 * 24 * 3600;
 
-pub(super) fn encode(message: &Outgoing, who: Identity) -> Option<Vec<u8>> {
+pub(super) fn encode(message: &Outgoing, identity: Identity) -> Option<Vec<u8>> {
     let mut packet = Message::new_with_id(
-        who.xid,
+        identity.xid,
         Ipv4Addr::UNSPECIFIED,
         Ipv4Addr::UNSPECIFIED,
         Ipv4Addr::UNSPECIFIED,
         Ipv4Addr::UNSPECIFIED,
-        &who.mac,
+        &identity.mac,
     );
     let kind = if *message == Outgoing::Discover { MessageType::Discover } else { MessageType::Request };
     packet.opts_mut().insert(DhcpOption::MessageType(kind));
     // Type 1 is Ethernet.
-    let identifier = std::iter::once(1).chain(who.mac).collect();
+    let identifier = std::iter::once(1).chain(identity.mac).collect();
     packet.opts_mut().insert(DhcpOption::ClientIdentifier(identifier));
     packet.opts_mut().insert(DhcpOption::ParameterRequestList(vec![
         OptionCode::SubnetMask,
@@ -56,9 +56,9 @@ pub(super) fn encode(message: &Outgoing, who: Identity) -> Option<Vec<u8>> {
     packet.to_vec().ok()
 }
 
-pub(super) fn decode(packet: &[u8], who: Identity) -> Option<Incoming> {
+pub(super) fn decode(packet: &[u8], identity: Identity) -> Option<Incoming> {
     let message = Message::from_bytes(packet).ok()?;
-    if message.opcode() != Opcode::BootReply || message.xid() != who.xid || message.chaddr() != who.mac {
+    if message.opcode() != Opcode::BootReply || message.xid() != identity.xid || message.chaddr() != identity.mac {
         return None;
     }
     match message.opts().msg_type()? {

@@ -24,15 +24,15 @@ use super::connection::Peer;
 use super::{Running, api_client, api_status};
 use crate::credentials::{self, Authorities, node_requests};
 use crate::machine::Machine;
-use crate::{tokens, wake};
-use plan::{Applicant, Grant, Holder, Node, REGISTRATION, Taken, Token};
+use crate::{inotify, tokens};
+use plan::{Applicant, Grant, Holder, InUse, Node, REGISTRATION_TIMEOUT, Token};
 
 const NAMESPACE: &str = "kube-system";
 const CONTROL_PLANE: &str = "node-role.kubernetes.io/control-plane";
 const SELF_REVIEWS: Resource =
     Resource::new("authentication.k8s.io", "v1", "selfsubjectreviews", "SelfSubjectReview", false);
 /// Time to wait for a new cluster's API server. Shorter than the joining machine's RPC timeout.
-const START_PATIENCE: Duration = Duration::from_secs(8);
+const API_SERVER_TIMEOUT: Duration = Duration::from_secs(8);
 
 fn lease_name(machine: &str) -> String {
     format!("machine-{machine}")
@@ -52,23 +52,23 @@ pub(super) async fn call(
     let peer = peer.ok_or_else(|| Status::internal("the request has no peer address"))?;
     plan::check_host_name(&request.hostname)?;
     if running.config.machine.token.is_some() {
-        let made = machine.paths.at(tokens::MADE);
-        let made = tokio::time::timeout(START_PATIENCE, wake::appears(&made)).await;
+        let made = machine.paths.at(tokens::INITIAL_TOKEN_MARKER);
+        let made = tokio::time::timeout(API_SERVER_TIMEOUT, inotify::wait_until_exists(&made)).await;
         made.map_err(|_| Status::unavailable("the API server is not up yet"))?
-            .map_err(|error| Status::internal(format!("{}: {error}", tokens::MADE)))?;
+            .map_err(|error| Status::internal(format!("{}: {error}", tokens::INITIAL_TOKEN_MARKER)))?;
     }
     let api = api_client(machine, running)?;
     let name = &request.hostname;
     let lease = lease(&api, name).await.map_err(api_status)?;
     let token = token(&api, &request.token).await.map_err(api_status)?;
     let applicant = applicant(peer, &request, token)?;
-    let taken = Taken {
+    let in_use = InUse {
         nodes: nodes(&api).await.map_err(api_status)?,
         holder: lease.as_ref().and_then(holder),
         ..reserved(running)
     };
-    let grant = plan::decide(&applicant, &taken, Timestamp::now()).inspect_err(|refusal| {
-        tracing::warn!(name, peer = %applicant.peer, "join request rejected: {refusal}");
+    let grant = plan::decide(&applicant, &in_use, Timestamp::now()).inspect_err(|rejection| {
+        tracing::warn!(name, peer = %applicant.peer, "join request rejected: {rejection}");
     })?;
     let certificates = sign(&running.config, keys, name, &applicant.addresses, &request.csrs)?;
     if grant == Grant::Joining {
@@ -111,13 +111,13 @@ pub(super) async fn leave(
 }
 
 /// Returns the names, addresses and networks that no joining machine may claim.
-fn reserved(running: &Running) -> Taken {
+fn reserved(running: &Running) -> InUse {
     let api_server = credentials::api_server(&running.config, &running.node);
     let cluster = &running.config.cluster;
-    Taken {
+    InUse {
         control_plane: (api_server.dns_names, api_server.ips),
         networks: vec![cluster.service_subnet, cluster.pod_subnet],
-        ..Taken::default()
+        ..InUse::default()
     }
 }
 
@@ -134,7 +134,7 @@ fn applicant(peer: &Peer, request: &JoinRequest, token: Token) -> Result<Applica
         addresses: request.addresses.iter().map(address).collect::<Result<_, _>>()?,
         peer: peer.address.ip(),
         key: key.map_err(|error| Status::invalid_argument(format!("{}: {error}", credentials::MACHINE)))?,
-        is_certified: peer.identity.as_ref().is_some_and(|identity| {
+        has_certificate: peer.identity.as_ref().is_some_and(|identity| {
             identity.common_name == request.hostname && identity.organizations.iter().any(|o| o == machine_api::MACHINE)
         }),
         token,
@@ -166,16 +166,16 @@ async fn token(api: &Client, token: &str) -> Result<Token, client::Error> {
     }
     // Other kinds of bearer tokens do not permit joining.
     if !machine_config::is_token(token) {
-        return Ok(Token::Refused);
+        return Ok(Token::Rejected);
     }
     let question = json!({"apiVersion": SELF_REVIEWS.api_version(), "kind": SELF_REVIEWS.kind});
     match api.with_token(token)?.create(SELF_REVIEWS, None, &question).await {
-        Ok(answer) => {
-            let groups = answer["status"]["userInfo"]["groups"].as_array();
+        Ok(response) => {
+            let groups = response["status"]["userInfo"]["groups"].as_array();
             let may_join = groups.is_some_and(|groups| groups.iter().any(|group| group == "system:bootstrappers"));
-            Ok(if may_join { Token::Good } else { Token::Refused })
+            Ok(if may_join { Token::Valid } else { Token::Rejected })
         }
-        Err(error) if error.status().is_some_and(|status| status.code == 401) => Ok(Token::Refused),
+        Err(error) if error.status().is_some_and(|status| status.code == 401) => Ok(Token::Rejected),
         Err(error) => Err(error),
     }
 }
@@ -213,7 +213,7 @@ async fn record(api: &Client, name: &str, key: &str, old: Option<Value>) -> Resu
     let spec = json!({
         "holderIdentity": key,
         "acquireTime": apimachinery::time::now_rfc3339_micro(),
-        "leaseDurationSeconds": REGISTRATION.as_secs(),
+        "leaseDurationSeconds": REGISTRATION_TIMEOUT.as_secs(),
     });
     let metadata = json!({"name": lease_name(name), "namespace": NAMESPACE});
     match old {
@@ -243,7 +243,7 @@ async fn bind(api: Client, name: String, lease: Value) {
             }
         }
     };
-    let Ok(Some(node)) = tokio::time::timeout(REGISTRATION, registered).await else { return };
+    let Ok(Some(node)) = tokio::time::timeout(REGISTRATION_TIMEOUT, registered).await else { return };
     let owner =
         json!({"apiVersion": NODES.api_version(), "kind": NODES.kind, "name": name, "uid": node["metadata"]["uid"]});
     let metadata = json!({"resourceVersion": lease["metadata"]["resourceVersion"], "ownerReferences": [owner]});

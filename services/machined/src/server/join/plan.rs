@@ -8,7 +8,7 @@ use jiff::Timestamp;
 use tonic::{Code, Status};
 
 /// Time for which a name stays reserved between issuing certificates and Node registration.
-pub(super) const REGISTRATION: Duration = Duration::from_secs(3600);
+pub(super) const REGISTRATION_TIMEOUT: Duration = Duration::from_secs(3600);
 
 /// A machine that asks for certificates.
 #[derive(Debug, Clone)]
@@ -21,7 +21,7 @@ pub(super) struct Applicant {
     /// Fingerprint of the machine's key, which it has proven to hold.
     pub(super) key: String,
     /// True if it presented a machine certificate for this name.
-    pub(super) is_certified: bool,
+    pub(super) has_certificate: bool,
     pub(super) token: Token,
 }
 
@@ -29,14 +29,14 @@ pub(super) struct Applicant {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Token {
     Missing,
-    Good,
+    Valid,
     /// Unknown, expired or deleted.
-    Refused,
+    Rejected,
 }
 
 /// Names and addresses that are already in use.
 #[derive(Debug, Clone, Default)]
-pub(super) struct Taken {
+pub(super) struct InUse {
     /// The SANs of the API server's certificate.
     pub(super) control_plane: (Vec<String>, Vec<IpAddr>),
     /// The networks of pods and services.
@@ -67,7 +67,7 @@ pub(super) struct Holder {
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-pub(super) enum Refusal {
+pub(super) enum Rejection {
     #[error("{0:?} is not a host name (lower-case letters, digits and dashes, at most 63)")]
     HostName(String),
     #[error("{0:?} is reserved for the control plane: choose another host name (machine.network.hostname)")]
@@ -75,34 +75,31 @@ pub(super) enum Refusal {
     #[error("the request's source address {0} is not one of the machine's addresses")]
     Peer(IpAddr),
     #[error("{0} is not a valid machine address")]
-    NobodysAddress(IpAddr),
+    ReservedAddress(IpAddr),
     #[error("{0} is an address of the control plane")]
     ControlPlaneAddress(IpAddr),
-    #[error("{0} is inside the pod or service subnet {1}")]
+    #[error("{0} is inside {1}, the pod or service subnet")]
     ClusterNetwork(IpAddr, IpNet),
     #[error("{address} belongs to node {node}; if its machine is gone: kubectl delete node {node}")]
-    NodesAddress { address: String, node: String },
+    AddressInUse { address: String, node: String },
     #[error("a bootstrap token is required: run `cortenctl token create` and set machine.token")]
     TokenMissing,
-    #[error(
-        "machine.token is unknown, expired or deleted: create a new one with `cortenctl token create`"
-    )]
+    #[error("machine.token is unknown, expired or deleted: create a new one with `cortenctl token create`")]
     TokenRefused,
-    #[error(
-        "node {0} already exists with another machine key; if that machine is gone: kubectl delete node {0}"
-    )]
+    #[error("node {0} already exists with another machine key; if that machine is gone: kubectl delete node {0}")]
     NodeExists(String),
     #[error(
         "the name {0} was recently assigned to another machine; if that machine is gone: \
          kubectl delete lease -n kube-system {lease}", lease = super::lease_name(.0)
     )]
-    NameGiven(String),
+    NameReserved(String),
 }
 
-impl From<Refusal> for Status {
-    fn from(refusal: Refusal) -> Status {
-        let code = if matches!(refusal, Refusal::HostName(_)) { Code::InvalidArgument } else { Code::PermissionDenied };
-        Status::new(code, refusal.to_string())
+impl From<Rejection> for Status {
+    fn from(rejection: Rejection) -> Status {
+        let code =
+            if matches!(rejection, Rejection::HostName(_)) { Code::InvalidArgument } else { Code::PermissionDenied };
+        Status::new(code, rejection.to_string())
     }
 }
 
@@ -115,25 +112,25 @@ pub(super) enum Grant {
 }
 
 /// Decides whether the applicant may have certificates for its name and addresses.
-pub(super) fn decide(applicant: &Applicant, taken: &Taken, now: Timestamp) -> Result<Grant, Refusal> {
-    check_name(&applicant.name, taken)?;
-    check_addresses(applicant, taken)?;
-    let node = taken.nodes.iter().find(|node| node.name == applicant.name);
-    let holder = taken.holder.as_ref().filter(|holder| holder.holds(node, now));
+pub(super) fn decide(applicant: &Applicant, in_use: &InUse, now: Timestamp) -> Result<Grant, Rejection> {
+    check_name(&applicant.name, in_use)?;
+    check_addresses(applicant, in_use)?;
+    let node = in_use.nodes.iter().find(|node| node.name == applicant.name);
+    let holder = in_use.holder.as_ref().filter(|holder| holder.holds(node, now));
     let is_holder = holder.is_some_and(|holder| holder.key == applicant.key);
-    if is_holder && applicant.is_certified {
+    if is_holder && applicant.has_certificate {
         return Ok(Grant::Renewal);
     }
     match applicant.token {
-        Token::Missing => return Err(Refusal::TokenMissing),
-        Token::Refused => return Err(Refusal::TokenRefused),
-        Token::Good => {}
+        Token::Missing => return Err(Rejection::TokenMissing),
+        Token::Rejected => return Err(Rejection::TokenRefused),
+        Token::Valid => {}
     }
     match (is_holder, node, holder) {
         // The first response was lost, or the certificates have expired.
         (true, ..) => Ok(Grant::Renewal),
-        (false, Some(_), _) => Err(Refusal::NodeExists(applicant.name.clone())),
-        (false, None, Some(_)) => Err(Refusal::NameGiven(applicant.name.clone())),
+        (false, Some(_), _) => Err(Rejection::NodeExists(applicant.name.clone())),
+        (false, None, Some(_)) => Err(Rejection::NameReserved(applicant.name.clone())),
         (false, None, None) => Ok(Grant::Joining),
     }
 }
@@ -144,33 +141,33 @@ impl Holder {
         match (&self.node, node) {
             (Some(uid), node) => node.is_some_and(|node| node.uid == *uid),
             (None, Some(_)) => true,
-            (None, None) => now.duration_since(self.since).unsigned_abs() < REGISTRATION,
+            (None, None) => now.duration_since(self.since).unsigned_abs() < REGISTRATION_TIMEOUT,
         }
     }
 }
 
 /// Validates a host name. Must be called before the name is used in a path.
-pub(super) fn check_host_name(name: &str) -> Result<(), Refusal> {
+pub(super) fn check_host_name(name: &str) -> Result<(), Rejection> {
     let is_host_name = (1..=63).contains(&name.len())
         && !name.starts_with('-')
         && !name.ends_with('-')
         && name.bytes().all(|b| b.is_ascii_lowercase() || b.is_ascii_digit() || b == b'-');
-    if is_host_name { Ok(()) } else { Err(Refusal::HostName(name.to_owned())) }
+    if is_host_name { Ok(()) } else { Err(Rejection::HostName(name.to_owned())) }
 }
 
-fn check_name(name: &str, taken: &Taken) -> Result<(), Refusal> {
+fn check_name(name: &str, in_use: &InUse) -> Result<(), Rejection> {
     check_host_name(name)?;
     let is_control_plane = |node: &Node| node.is_control_plane && node.name == name;
-    if taken.control_plane.0.iter().any(|other| other == name) || taken.nodes.iter().any(is_control_plane) {
-        return Err(Refusal::ControlPlaneName(name.to_owned()));
+    if in_use.control_plane.0.iter().any(|other| other == name) || in_use.nodes.iter().any(is_control_plane) {
+        return Err(Rejection::ControlPlaneName(name.to_owned()));
     }
     // Another Node may list this name among its addresses.
-    free_of_nodes(name, name, taken)
+    check_unused(name, name, in_use)
 }
 
-fn check_addresses(applicant: &Applicant, taken: &Taken) -> Result<(), Refusal> {
+fn check_addresses(applicant: &Applicant, in_use: &InUse) -> Result<(), Rejection> {
     if !applicant.addresses.contains(&applicant.peer) {
-        return Err(Refusal::Peer(applicant.peer));
+        return Err(Rejection::Peer(applicant.peer));
     }
     for &ip in &applicant.addresses {
         let is_link_local = match ip {
@@ -178,24 +175,24 @@ fn check_addresses(applicant: &Applicant, taken: &Taken) -> Result<(), Refusal> 
             IpAddr::V6(ip) => ip.is_unicast_link_local(),
         };
         if ip.is_loopback() || ip.is_unspecified() || ip.is_multicast() || is_link_local {
-            return Err(Refusal::NobodysAddress(ip));
+            return Err(Rejection::ReservedAddress(ip));
         }
-        if taken.control_plane.1.contains(&ip) {
-            return Err(Refusal::ControlPlaneAddress(ip));
+        if in_use.control_plane.1.contains(&ip) {
+            return Err(Rejection::ControlPlaneAddress(ip));
         }
-        if let Some(network) = taken.networks.iter().find(|network| network.contains(&ip)) {
-            return Err(Refusal::ClusterNetwork(ip, *network));
+        if let Some(network) = in_use.networks.iter().find(|network| network.contains(&ip)) {
+            return Err(Rejection::ClusterNetwork(ip, *network));
         }
-        free_of_nodes(&ip.to_string(), &applicant.name, taken)?;
+        check_unused(&ip.to_string(), &applicant.name, in_use)?;
     }
     Ok(())
 }
 
 /// Checks that no Node other than `own` lists the name or address.
-fn free_of_nodes(address: &str, own: &str, taken: &Taken) -> Result<(), Refusal> {
+fn check_unused(address: &str, own: &str, in_use: &InUse) -> Result<(), Rejection> {
     let has_it = |node: &&Node| node.name != own && node.addresses.iter().any(|one| one == address);
-    match taken.nodes.iter().find(has_it) {
-        Some(node) => Err(Refusal::NodesAddress { address: address.to_owned(), node: node.name.clone() }),
+    match in_use.nodes.iter().find(has_it) {
+        Some(node) => Err(Rejection::AddressInUse { address: address.to_owned(), node: node.name.clone() }),
         None => Ok(()),
     }
 }
@@ -213,14 +210,14 @@ mod tests {
     }
 
     /// A cluster of a control plane and two workers, of which `w1` holds the key `old`.
-    fn taken() -> Taken {
+    fn in_use() -> InUse {
         let node = |name: &str, address: &str| Node {
             name: name.into(),
             uid: format!("{name}-uid"),
             is_control_plane: name == "c2",
             addresses: vec![address.into(), format!("{name}-alias")],
         };
-        Taken {
+        InUse {
             control_plane: (vec!["c1".into(), "kubernetes".into(), "localhost".into()], vec![ip("10.0.0.1")]),
             networks: vec!["10.96.0.0/12".parse().unwrap(), "10.244.0.0/16".parse().unwrap()],
             nodes: vec![node("c2", "10.0.0.2"), node("w1", "10.0.0.11"), node("w2", "10.0.0.12")],
@@ -236,100 +233,100 @@ mod tests {
             addresses: vec![own],
             peer: own,
             key: "new".into(),
-            is_certified: false,
-            token: Token::Good,
+            has_certificate: false,
+            token: Token::Valid,
         }
     }
 
     #[test]
     fn names_of_others_are_refused() {
-        let nobody = Taken { holder: None, ..taken() };
+        let nobody = InUse { holder: None, ..in_use() };
         assert_eq!(decide(&applicant("w3"), &nobody, now()), Ok(Grant::Joining));
-        for (name, refusal) in [
-            ("", Refusal::HostName(String::new())),
-            ("w_3", Refusal::HostName("w_3".into())),
-            ("kubernetes.default", Refusal::HostName("kubernetes.default".into())),
-            ("c1", Refusal::ControlPlaneName("c1".into())),
-            ("c2", Refusal::ControlPlaneName("c2".into())),
-            ("kubernetes", Refusal::ControlPlaneName("kubernetes".into())),
-            ("localhost", Refusal::ControlPlaneName("localhost".into())),
-            ("w2-alias", Refusal::NodesAddress { address: "w2-alias".into(), node: "w2".into() }),
+        for (name, rejection) in [
+            ("", Rejection::HostName(String::new())),
+            ("w_3", Rejection::HostName("w_3".into())),
+            ("kubernetes.default", Rejection::HostName("kubernetes.default".into())),
+            ("c1", Rejection::ControlPlaneName("c1".into())),
+            ("c2", Rejection::ControlPlaneName("c2".into())),
+            ("kubernetes", Rejection::ControlPlaneName("kubernetes".into())),
+            ("localhost", Rejection::ControlPlaneName("localhost".into())),
+            ("w2-alias", Rejection::AddressInUse { address: "w2-alias".into(), node: "w2".into() }),
         ] {
-            assert_eq!(decide(&applicant(name), &nobody, now()), Err(refusal), "{name}");
+            assert_eq!(decide(&applicant(name), &nobody, now()), Err(rejection), "{name}");
             // Rejected even with a certificate for that name.
-            let certified = Applicant { is_certified: true, key: "old".into(), ..applicant(name) };
-            assert!(decide(&certified, &taken(), now()).is_err(), "{name}");
+            let certified = Applicant { has_certificate: true, key: "old".into(), ..applicant(name) };
+            assert!(decide(&certified, &in_use(), now()).is_err(), "{name}");
         }
     }
 
     #[test]
     fn addresses_of_others_are_refused() {
         let network = |text: &str| text.parse().unwrap();
-        for (address, refusal) in [
-            ("127.0.0.1", Refusal::NobodysAddress(ip("127.0.0.1"))),
-            ("::1", Refusal::NobodysAddress(ip("::1"))),
-            ("0.0.0.0", Refusal::NobodysAddress(ip("0.0.0.0"))),
-            ("169.254.1.1", Refusal::NobodysAddress(ip("169.254.1.1"))),
-            ("224.0.0.1", Refusal::NobodysAddress(ip("224.0.0.1"))),
-            ("10.0.0.1", Refusal::ControlPlaneAddress(ip("10.0.0.1"))),
-            ("10.96.0.1", Refusal::ClusterNetwork(ip("10.96.0.1"), network("10.96.0.0/12"))),
-            ("10.244.1.7", Refusal::ClusterNetwork(ip("10.244.1.7"), network("10.244.0.0/16"))),
-            ("10.0.0.2", Refusal::NodesAddress { address: "10.0.0.2".into(), node: "c2".into() }),
-            ("10.0.0.12", Refusal::NodesAddress { address: "10.0.0.12".into(), node: "w2".into() }),
+        for (address, rejection) in [
+            ("127.0.0.1", Rejection::ReservedAddress(ip("127.0.0.1"))),
+            ("::1", Rejection::ReservedAddress(ip("::1"))),
+            ("0.0.0.0", Rejection::ReservedAddress(ip("0.0.0.0"))),
+            ("169.254.1.1", Rejection::ReservedAddress(ip("169.254.1.1"))),
+            ("224.0.0.1", Rejection::ReservedAddress(ip("224.0.0.1"))),
+            ("10.0.0.1", Rejection::ControlPlaneAddress(ip("10.0.0.1"))),
+            ("10.96.0.1", Rejection::ClusterNetwork(ip("10.96.0.1"), network("10.96.0.0/12"))),
+            ("10.244.1.7", Rejection::ClusterNetwork(ip("10.244.1.7"), network("10.244.0.0/16"))),
+            ("10.0.0.2", Rejection::AddressInUse { address: "10.0.0.2".into(), node: "c2".into() }),
+            ("10.0.0.12", Rejection::AddressInUse { address: "10.0.0.12".into(), node: "w2".into() }),
         ] {
             let mut greedy = applicant("w3");
             greedy.addresses.push(ip(address));
-            assert_eq!(decide(&greedy, &taken(), now()), Err(refusal), "{address}");
+            assert_eq!(decide(&greedy, &in_use(), now()), Err(rejection), "{address}");
         }
         let elsewhere = Applicant { peer: ip("10.0.0.14"), ..applicant("w3") };
-        assert_eq!(decide(&elsewhere, &taken(), now()), Err(Refusal::Peer(ip("10.0.0.14"))));
+        assert_eq!(decide(&elsewhere, &in_use(), now()), Err(Rejection::Peer(ip("10.0.0.14"))));
     }
 
     #[test]
     fn a_name_is_its_holders() {
-        let taken = taken();
-        let ask = |key: &str, is_certified, token, taken: &Taken| {
-            decide(&Applicant { key: key.into(), is_certified, token, ..applicant("w1") }, taken, now())
+        let in_use = in_use();
+        let ask = |key: &str, has_certificate, token, in_use: &InUse| {
+            decide(&Applicant { key: key.into(), has_certificate, token, ..applicant("w1") }, in_use, now())
         };
-        let exists = Err(Refusal::NodeExists("w1".into()));
-        for (key, is_certified, token, answer) in [
+        let exists = Err(Rejection::NodeExists("w1".into()));
+        for (key, has_certificate, token, response) in [
             // With both key and certificate, no token is needed.
             ("old", true, Token::Missing, Ok(Grant::Renewal)),
-            ("old", true, Token::Refused, Ok(Grant::Renewal)),
+            ("old", true, Token::Rejected, Ok(Grant::Renewal)),
             // Key and token suffice after the certificate has expired.
-            ("old", false, Token::Good, Ok(Grant::Renewal)),
-            ("old", false, Token::Refused, Err(Refusal::TokenRefused)),
-            ("old", false, Token::Missing, Err(Refusal::TokenMissing)),
+            ("old", false, Token::Valid, Ok(Grant::Renewal)),
+            ("old", false, Token::Rejected, Err(Rejection::TokenRefused)),
+            ("old", false, Token::Missing, Err(Rejection::TokenMissing)),
             // The certificate of a previous machine with this name does not count.
-            ("new", true, Token::Missing, Err(Refusal::TokenMissing)),
-            ("new", true, Token::Good, exists.clone()),
-            ("new", false, Token::Good, exists.clone()),
+            ("new", true, Token::Missing, Err(Rejection::TokenMissing)),
+            ("new", true, Token::Valid, exists.clone()),
+            ("new", false, Token::Valid, exists.clone()),
         ] {
-            assert_eq!(ask(key, is_certified, token, &taken), answer, "{key} {is_certified} {token:?}");
+            assert_eq!(ask(key, has_certificate, token, &in_use), response, "{key} {has_certificate} {token:?}");
         }
         // The administrator has deleted the Node: the name is free, and the old machine has no claim to it.
-        let mut deleted = taken.clone();
+        let mut deleted = in_use.clone();
         deleted.nodes.retain(|node| node.name != "w1");
-        assert_eq!(ask("new", false, Token::Good, &deleted), Ok(Grant::Joining));
-        assert_eq!(ask("old", true, Token::Refused, &deleted), Err(Refusal::TokenRefused));
+        assert_eq!(ask("new", false, Token::Valid, &deleted), Ok(Grant::Joining));
+        assert_eq!(ask("old", true, Token::Rejected, &deleted), Err(Rejection::TokenRefused));
         // Recreating the Node does not restore the claim.
-        let mut made_again = taken;
+        let mut made_again = in_use;
         made_again.nodes[1].uid = "another".into();
-        assert_eq!(ask("old", true, Token::Refused, &made_again), Err(Refusal::TokenRefused));
-        assert_eq!(ask("old", true, Token::Good, &made_again), exists);
+        assert_eq!(ask("old", true, Token::Rejected, &made_again), Err(Rejection::TokenRefused));
+        assert_eq!(ask("old", true, Token::Valid, &made_again), exists);
     }
 
     #[test]
     fn a_name_is_kept_until_its_machine_registers() {
-        let since = |ago: i64| Taken {
+        let since = |ago: i64| InUse {
             holder: Some(Holder {
                 key: "first".into(),
                 since: now() - jiff::SignedDuration::from_secs(ago),
                 node: None,
             }),
-            ..taken()
+            ..in_use()
         };
-        assert_eq!(decide(&applicant("w3"), &since(60), now()), Err(Refusal::NameGiven("w3".into())));
+        assert_eq!(decide(&applicant("w3"), &since(60), now()), Err(Rejection::NameReserved("w3".into())));
         assert_eq!(decide(&applicant("w3"), &since(3601), now()), Ok(Grant::Joining));
         let again = Applicant { key: "first".into(), ..applicant("w3") };
         assert_eq!(decide(&again, &since(60), now()), Ok(Grant::Renewal), "its first answer was lost");

@@ -9,9 +9,9 @@ use tokio::io::unix::AsyncFd;
 
 /// An inotify watch on one file or directory.
 #[derive(Debug)]
-pub(crate) struct Wake(AsyncFd<OwnedFd>);
+pub(crate) struct Watcher(AsyncFd<OwnedFd>);
 
-impl Wake {
+impl Watcher {
     /// Watches a directory for added and removed entries, or a file for writes, renames and deletion.
     pub(crate) fn on(path: &Path) -> io::Result<Self> {
         let inotify = Inotify::init(InitFlags::IN_NONBLOCK | InitFlags::IN_CLOEXEC)?;
@@ -45,16 +45,16 @@ pub(crate) fn readable(descriptor: OwnedFd) -> io::Result<AsyncFd<OwnedFd>> {
 }
 
 /// Waits until a path exists. Watches its nearest existing ancestor, so parent directories may be missing at first.
-pub(crate) async fn appears(path: &Path) -> io::Result<()> {
+pub(crate) async fn wait_until_exists(path: &Path) -> io::Result<()> {
     loop {
-        let folder = path.ancestors().skip(1).find(|p| p.is_dir()).unwrap_or(Path::new("/"));
-        let wake = Wake::on(folder)?;
+        let dir = path.ancestors().skip(1).find(|p| p.is_dir()).unwrap_or(Path::new("/"));
+        let watcher = Watcher::on(dir)?;
         // Check after adding the watch, to avoid a race.
         if path.exists() {
             return Ok(());
         }
-        if path.ancestors().skip(1).find(|p| p.is_dir()) == Some(folder) {
-            wake.wait().await?;
+        if path.ancestors().skip(1).find(|p| p.is_dir()) == Some(dir) {
+            watcher.wait().await?;
         }
     }
 }

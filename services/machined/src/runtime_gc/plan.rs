@@ -25,14 +25,14 @@ pub(super) struct Process {
 }
 
 /// Selects expiring leases that predate the runtime. A lease without expiry has an owner that will release it.
-pub(super) fn dead_leases(leases: &[Lease], runtime_started: i64) -> Vec<&str> {
+pub(super) fn orphaned_leases(leases: &[Lease], runtime_started: i64) -> Vec<&str> {
     let dead = |lease: &&Lease| lease.created < runtime_started && lease.labels.iter().any(|label| label == EXPIRES);
     leases.iter().filter(dead).map(|lease| lease.id.as_str()).collect()
 }
 
 /// Selects the shims of `namespace` that have neither a bundle nor children. A bundle is created before its shim starts
 /// and removed after it is told to exit, so callers must list processes before bundles.
-pub(super) fn lost_shims<'a>(
+pub(super) fn orphaned_shims<'a>(
     processes: &'a [Process],
     namespace: &str,
     bundles: &BTreeSet<String>,
@@ -48,15 +48,15 @@ pub(super) fn lost_shims<'a>(
 
 /// Selects the socket files missing from `bound`, the text of /proc/net/unix, whose eighth field is the path. Callers
 /// must list the files first.
-pub(super) fn dead_sockets<'a>(files: &'a [String], bound: &str) -> Vec<&'a str> {
+pub(super) fn orphaned_sockets<'a>(files: &'a [String], bound: &str) -> Vec<&'a str> {
     let paths = bound.lines().filter_map(|line| line.split_whitespace().nth(7));
     let names: BTreeSet<&str> = paths.filter_map(|path| path.rsplit('/').next()).collect();
     files.iter().map(String::as_str).filter(|name| !names.contains(name)).collect()
 }
 
 fn argument<'a>(arguments: &'a [String], flag: &str) -> Option<&'a str> {
-    let place = arguments.iter().position(|argument| argument == flag)?;
-    arguments.get(place + 1).map(String::as_str)
+    let index = arguments.iter().position(|argument| argument == flag)?;
+    arguments.get(index + 1).map(String::as_str)
 }
 
 #[cfg(test)]
@@ -64,7 +64,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_what_an_earlier_runtime_began_and_what_ends_by_itself_is_dead() {
+    fn only_expiring_leases_of_previous_runtimes_are_orphaned() {
         let lease = |id: &str, created, labels: &[&str]| Lease {
             id: id.to_owned(),
             created,
@@ -76,7 +76,7 @@ mod tests {
             lease("kept-by-somebody", 1, &["containerd.io/gc.flat"]),
             lease("sandbox", 1, &[]),
         ];
-        assert_eq!(dead_leases(&leases, 10), ["killed"]);
+        assert_eq!(orphaned_leases(&leases, 10), ["killed"]);
     }
 
     #[test]
@@ -85,7 +85,7 @@ mod tests {
             ffff888004a3b000: 00000002 00000000 00010000 0001 01 25261 /run/containerd/s/4f2a\n\
             ffff888004a3b400: 00000003 00000000 00000000 0001 03 25262\n";
         let files = ["4f2a", "77b0"].map(str::to_owned);
-        assert_eq!(dead_sockets(&files, bound), ["77b0"]);
+        assert_eq!(orphaned_sockets(&files, bound), ["77b0"]);
     }
 
     #[test]
@@ -107,6 +107,6 @@ mod tests {
             process(6, "sleep", &shim("lost"), false),
         ];
         let bundles = ["known".to_owned()].into();
-        assert_eq!(lost_shims(&processes, "k8s.io", &bundles).iter().map(|p| p.pid).collect::<Vec<_>>(), [1]);
+        assert_eq!(orphaned_shims(&processes, "k8s.io", &bundles).iter().map(|p| p.pid).collect::<Vec<_>>(), [1]);
     }
 }

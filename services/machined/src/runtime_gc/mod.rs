@@ -24,8 +24,8 @@ use nix::sys::signal::Signal;
 use tonic::Status;
 use tonic::transport::Channel;
 
+use crate::inotify::{self, Watcher};
 use crate::machine::Machine;
-use crate::wake::{self, Wake};
 use plan::{Lease, Process};
 
 /// The runtime's bundle directories, one per task.
@@ -38,91 +38,91 @@ const BOUND: &str = "/proc/self/net/unix";
 const NAMESPACES: &str = "/run/netns";
 /// Delay of the second pass after a runtime start. A shim that was starting when the runtime was killed may appear
 /// late. By then the kubelet has also stopped the pods whose processes died with the runtime.
-const AGAIN: Duration = Duration::from_mins(1);
+const SECOND_PASS_DELAY: Duration = Duration::from_mins(1);
 /// Delay after a container change, which lets shims exit on their own.
-const SETTLED: Duration = Duration::from_secs(20);
+const SHIM_EXIT_DELAY: Duration = Duration::from_secs(20);
 /// Minimum age of a socket file: it exists briefly before it is listed in [`BOUND`].
-const BINDING: Duration = Duration::from_secs(1);
+const MIN_SOCKET_AGE: Duration = Duration::from_secs(1);
 
 /// Collects garbage after each runtime start and after container changes.
 pub(crate) async fn run(machine: Arc<Machine>) {
     let (socket, bundles) = (machine.paths.containerd(), machine.paths.at(BUNDLES).join(cri_api::NAMESPACE));
     let starts = async {
-        if let Err(error) = follow(&machine, &socket).await {
+        if let Err(error) = watch_restarts(&machine, &socket).await {
             tracing::warn!("cleanup after runtime restarts has stopped: {}: {error}", socket.display());
         }
     };
     let tasks = async {
-        if let Err(error) = follow_tasks(&machine, &bundles).await {
+        if let Err(error) = watch_tasks(&machine, &bundles).await {
             tracing::warn!("cleanup of orphaned shims has stopped: {}: {error}", bundles.display());
         }
     };
     tokio::join!(starts, tasks);
 }
 
-async fn follow_tasks(machine: &Machine, bundles: &Path) -> std::io::Result<()> {
+async fn watch_tasks(machine: &Machine, bundles: &Path) -> std::io::Result<()> {
     loop {
-        wake::appears(bundles).await?;
-        let news = Wake::on(bundles)?;
+        inotify::wait_until_exists(bundles).await?;
+        let watcher = Watcher::on(bundles)?;
         while bundles.exists() {
-            news.wait().await?;
+            watcher.wait().await?;
             // Changes during the sleep trigger another pass.
-            tokio::time::sleep(SETTLED).await;
-            lost_shims(machine);
-            dead_sockets(machine);
+            tokio::time::sleep(SHIM_EXIT_DELAY).await;
+            collect_shims(machine);
+            collect_sockets(machine);
         }
     }
 }
 
-async fn follow(machine: &Machine, socket: &Path) -> std::io::Result<()> {
-    let folder = socket.parent().unwrap_or(socket);
+async fn watch_restarts(machine: &Machine, socket: &Path) -> std::io::Result<()> {
+    let dir = socket.parent().unwrap_or(socket);
     let mut seen = None;
     loop {
-        wake::appears(socket).await?;
-        let news = Wake::on(folder)?;
+        inotify::wait_until_exists(socket).await?;
+        let watcher = Watcher::on(dir)?;
         let started = listening_since(socket);
         if started.is_some() && started != seen {
             seen = started;
             let started = started.unwrap_or_default();
-            clear(machine, socket, started).await;
-            let other = async { while listening_since(socket) == seen && news.wait().await.is_ok() {} };
+            collect_garbage(machine, socket, started).await;
+            let other = async { while listening_since(socket) == seen && watcher.wait().await.is_ok() {} };
             // If the runtime restarts in the meantime, the next iteration starts over.
-            if tokio::time::timeout(AGAIN, other).await.is_err() {
-                lost_shims(machine);
-                lost_namespaces(machine, started, Some(&inhabited()));
+            if tokio::time::timeout(SECOND_PASS_DELAY, other).await.is_err() {
+                collect_shims(machine);
+                collect_namespaces(machine, started, Some(&namespaces_in_use()));
             }
             continue;
         }
-        news.wait().await?;
+        watcher.wait().await?;
     }
 }
 
 /// A file timestamp: Unix seconds and nanoseconds.
-type Moment = (i64, i64);
+type FileTime = (i64, i64);
 
 /// Returns the time at which the runtime created its socket.
-fn listening_since(socket: &Path) -> Option<Moment> {
+fn listening_since(socket: &Path) -> Option<FileTime> {
     let found = std::fs::metadata(socket).ok()?;
     Some((found.mtime(), found.mtime_nsec()))
 }
 
-async fn clear(machine: &Machine, socket: &Path, started: Moment) {
-    lost_namespaces(machine, started, None);
+async fn collect_garbage(machine: &Machine, socket: &Path, started: FileTime) {
+    collect_namespaces(machine, started, None);
     // The runtime listens before it is ready and sends no readiness event.
     let mut backoff = Backoff::new(Duration::from_millis(50), Duration::from_secs(2));
     for _ in 0..60 {
-        match dead_leases(&mut LeasesClient::new(cri_api::connect_unix(socket)), started.0).await {
+        match collect_leases(&mut LeasesClient::new(cri_api::connect_unix(socket)), started.0).await {
             Ok(()) => break,
             Err(status) => tracing::debug!("leases: {status}"),
         }
         tokio::time::sleep(backoff.next_delay()).await;
     }
-    lost_shims(machine);
-    dead_sockets(machine);
+    collect_shims(machine);
+    collect_sockets(machine);
 }
 
 /// Deletes the leases of previous runtimes. The last deletion is synchronous, which triggers containerd's GC.
-async fn dead_leases(runtime: &mut LeasesClient<Channel>, started: i64) -> Result<(), Status> {
+async fn collect_leases(runtime: &mut LeasesClient<Channel>, started: i64) -> Result<(), Status> {
     let listed = runtime.list(in_namespace(ListRequest::default())).await?.into_inner().leases;
     let leases: Vec<Lease> = listed
         .into_iter()
@@ -132,28 +132,28 @@ async fn dead_leases(runtime: &mut LeasesClient<Channel>, started: i64) -> Resul
             labels: lease.labels.into_keys().collect(),
         })
         .collect();
-    let dead = plan::dead_leases(&leases, started);
-    for (place, id) in dead.iter().enumerate() {
+    let dead = plan::orphaned_leases(&leases, started);
+    for (index, id) in dead.iter().enumerate() {
         tracing::info!("deleting orphaned lease {id}");
-        let sync = place + 1 == dead.len();
+        let sync = index + 1 == dead.len();
         runtime.delete(in_namespace(DeleteRequest { id: (*id).to_owned(), sync })).await?;
     }
     Ok(())
 }
 
-fn lost_namespaces(machine: &Machine, started: Moment, inhabited: Option<&BTreeSet<u64>>) {
-    let folder = machine.paths.at(NAMESPACES);
-    match remove_namespaces(&folder, started, inhabited) {
-        Err(error) if error.kind() != std::io::ErrorKind::NotFound => tracing::warn!("{}: {error}", folder.display()),
+fn collect_namespaces(machine: &Machine, started: FileTime, in_use: Option<&BTreeSet<u64>>) {
+    let dir = machine.paths.at(NAMESPACES);
+    match remove_namespaces(&dir, started, in_use) {
+        Err(error) if error.kind() != std::io::ErrorKind::NotFound => tracing::warn!("{}: {error}", dir.display()),
         _ => {}
     }
 }
 
 /// Removes namespace files that predate the runtime's start: those with nothing mounted and, if the inodes in use are
 /// given, also unused namespaces.
-fn remove_namespaces(folder: &Path, started: Moment, inhabited: Option<&BTreeSet<u64>>) -> std::io::Result<()> {
-    let own = std::fs::metadata(folder)?.dev();
-    for entry in std::fs::read_dir(folder)? {
+fn remove_namespaces(dir: &Path, started: FileTime, in_use: Option<&BTreeSet<u64>>) -> std::io::Result<()> {
+    let own = std::fs::metadata(dir)?.dev();
+    for entry in std::fs::read_dir(dir)? {
         let path = entry?.path();
         // The runtime may have removed it already.
         let Ok(file) = std::fs::metadata(&path) else { continue };
@@ -163,7 +163,7 @@ fn remove_namespaces(folder: &Path, started: Moment, inhabited: Option<&BTreeSet
         // A mounted namespace has another device number. If a mount races with this check, the removal fails.
         let removed = if file.dev() == own {
             std::fs::remove_file(&path).map_err(|e| e.to_string())
-        } else if inhabited.is_some_and(|inhabited| !inhabited.contains(&file.ino())) {
+        } else if in_use.is_some_and(|in_use| !in_use.contains(&file.ino())) {
             linux::netns::remove(&path).map_err(|e| e.to_string())
         } else {
             continue;
@@ -177,30 +177,26 @@ fn remove_namespaces(folder: &Path, started: Moment, inhabited: Option<&BTreeSet
 }
 
 /// Returns the inodes of the network namespaces that contain a process.
-fn inhabited() -> BTreeSet<u64> {
+fn namespaces_in_use() -> BTreeSet<u64> {
     let entries = std::fs::read_dir("/proc").into_iter().flatten().flatten();
     entries.filter_map(|entry| Some(std::fs::metadata(entry.path().join("ns/net")).ok()?.ino())).collect()
 }
 
-fn lost_shims(machine: &Machine) {
+fn collect_shims(machine: &Machine) {
     let processes = processes();
-    let folder = machine.paths.at(BUNDLES).join(cri_api::NAMESPACE);
-    let bundles: BTreeSet<String> = match std::fs::read_dir(&folder) {
+    let dir = machine.paths.at(BUNDLES).join(cri_api::NAMESPACE);
+    let bundles: BTreeSet<String> = match std::fs::read_dir(&dir) {
         Ok(entries) => entries.flatten().map(|e| e.file_name().to_string_lossy().into_owned()).collect(),
         Err(error) if error.kind() == std::io::ErrorKind::NotFound => BTreeSet::new(),
-        Err(error) => return tracing::warn!("{}: {error}", folder.display()),
+        Err(error) => return tracing::warn!("{}: {error}", dir.display()),
     };
-    for shim in plan::lost_shims(&processes, cri_api::NAMESPACE, &bundles) {
+    for shim in plan::orphaned_shims(&processes, cri_api::NAMESPACE, &bundles) {
         // Recheck after opening the pidfd, so that a reused PID is never signalled.
         let Ok(handle) = PidFd::open(shim.pid) else { continue };
         if process(shim.pid).is_none_or(|now| now.arguments != shim.arguments || now.has_children) {
             continue;
         }
-        tracing::info!(
-            "killing orphaned shim {}: {}",
-            shim.pid,
-            shim.arguments.join(" ")
-        );
+        tracing::info!("killing orphaned shim {}: {}", shim.pid, shim.arguments.join(" "));
         if let Err(error) = handle.signal(Signal::SIGKILL) {
             tracing::warn!("shim {}: {error}", shim.pid);
         }
@@ -208,20 +204,20 @@ fn lost_shims(machine: &Machine) {
 }
 
 /// Removes socket files that no process has open.
-fn dead_sockets(machine: &Machine) {
-    let folder = machine.paths.at(SOCKETS);
+fn collect_sockets(machine: &Machine) {
+    let dir = machine.paths.at(SOCKETS);
     let old = |entry: &std::fs::DirEntry| {
         let changed = entry.metadata().and_then(|file| file.modified()).ok();
-        changed.and_then(|time| time.elapsed().ok()).is_some_and(|age| age > BINDING)
+        changed.and_then(|time| time.elapsed().ok()).is_some_and(|age| age > MIN_SOCKET_AGE)
     };
-    let files = std::fs::read_dir(&folder).into_iter().flatten().flatten().filter(old);
+    let files = std::fs::read_dir(&dir).into_iter().flatten().flatten().filter(old);
     let files: Vec<String> = files.filter_map(|entry| entry.file_name().into_string().ok()).collect();
     let bound = match std::fs::read_to_string(BOUND) {
         Ok(bound) => bound,
         Err(error) => return tracing::warn!("{BOUND}: {error}"),
     };
-    for name in plan::dead_sockets(&files, &bound) {
-        match std::fs::remove_file(folder.join(name)) {
+    for name in plan::orphaned_sockets(&files, &bound) {
+        match std::fs::remove_file(dir.join(name)) {
             Ok(()) => tracing::info!("removed orphaned shim socket {name}"),
             Err(error) => tracing::warn!("socket {name}: {error}"),
         }
@@ -254,27 +250,27 @@ mod tests {
 
     #[test]
     fn only_namespaces_of_earlier_runtimes_that_nobody_is_in_are_removed() {
-        let folder = std::env::temp_dir().join(format!("namespaces-{}", std::process::id()));
-        fs::create_dir_all(&folder).unwrap();
-        let left = |started, inhabited: Option<&BTreeSet<u64>>| {
-            super::remove_namespaces(&folder, started, inhabited).unwrap();
-            let names = fs::read_dir(&folder).unwrap().map(|entry| entry.unwrap().file_name().into_string().unwrap());
+        let dir = std::env::temp_dir().join(format!("namespaces-{}", std::process::id()));
+        fs::create_dir_all(&dir).unwrap();
+        let left = |started, in_use: Option<&BTreeSet<u64>>| {
+            super::remove_namespaces(&dir, started, in_use).unwrap();
+            let names = fs::read_dir(&dir).unwrap().map(|entry| entry.unwrap().file_name().into_string().unwrap());
             names.collect::<BTreeSet<_>>().into_iter().collect::<Vec<_>>().join(" ")
         };
         for (name, second) in [("cni-old", 90), ("cni-new", 110)] {
-            let file = File::create(folder.join(name)).unwrap();
+            let file = File::create(dir.join(name)).unwrap();
             file.set_modified(SystemTime::UNIX_EPOCH + Duration::from_secs(second)).unwrap();
         }
         assert_eq!(left((100, 0), None), "cni-new");
         if nix::unistd::geteuid().is_root() {
-            linux::netns::create(&folder.join("cni-made")).unwrap();
-            let inode = fs::metadata(folder.join("cni-made")).unwrap().ino();
+            linux::netns::create(&dir.join("cni-made")).unwrap();
+            let inode = fs::metadata(dir.join("cni-made")).unwrap().ino();
             assert_eq!(left((100, 0), Some(&BTreeSet::new())), "cni-made cni-new", "it is newer");
             assert_eq!(left((i64::MAX, 0), Some(&BTreeSet::from([inode]))), "cni-made", "somebody is in it");
             assert_eq!(left((i64::MAX, 0), None), "cni-made", "it is not known whether somebody is in it");
-            assert_eq!(left((i64::MAX, 0), Some(&super::inhabited())), "");
+            assert_eq!(left((i64::MAX, 0), Some(&super::namespaces_in_use())), "");
         }
-        fs::remove_dir_all(&folder).unwrap();
+        fs::remove_dir_all(&dir).unwrap();
     }
 
     #[test]
