@@ -50,77 +50,75 @@ fn worker(network: &str, cluster: &str) -> String {
     )
 }
 
+/// Additions to the network and cluster sections, with the error that each causes.
+const PROBLEMS: &[(&str, &str, &str)] = &[
+    (
+        "  kubelet: {extraConfig: {maxPods: 50, resolvConf: /x}}\n",
+        "",
+        "config.yaml:9: machine.kubelet.extraConfig.resolvConf: is managed by the system and cannot be set",
+    ),
+    (
+        "    interfaces:\n      - interface: eth0\n        addresses: [\"10.0.0/24\"]\n",
+        "",
+        "config.yaml:11: machine.network.interfaces[0].addresses[0]: \"10.0.0/24\" is not an address with prefix",
+    ),
+    (
+        "    interfaces:\n      - interface: eth0\n        dhpc: true\n",
+        "",
+        "config.yaml:11: machine.network.interfaces[0].dhpc: unknown field (known fields: interface, dhcp, addresses, routes, mtu)",
+    ),
+    (
+        "    interfaces:\n      - interface: eth0\n        dhcp: \"yes\"\n",
+        "",
+        "config.yaml:11: machine.network.interfaces[0].dhcp: expected true or false, found a string",
+    ),
+    (
+        "    interfaces:\n      - dhcp: true\n",
+        "",
+        "config.yaml:10: machine.network.interfaces[0].interface: is required",
+    ),
+    (
+        "    interfaces:\n      - interface: eth0\n        routes:\n          - {network: 0.0.0.0/0, gateway: \"fd00::1\"}\n",
+        "",
+        "config.yaml:12: machine.network.interfaces[0].routes[0].gateway: fd00::1 and 0.0.0.0/0 have different address families",
+    ),
+    (
+        "",
+        "  loadBalancerPools: [{name: lan, addresses: [10.0.0.9-10.0.0.1]}]\n",
+        "config.yaml:13: cluster.loadBalancerPools[0].addresses[0]: \"10.0.0.9-10.0.0.1\" is not a network, a range first-last or an address",
+    ),
+    (
+        "",
+        "  loadBalancerPools: [{name: lan, addresses: [10.0.0.9]}, {name: lan, addresses: []}]\n",
+        "config.yaml:13: cluster.loadBalancerPools[1]: pool \"lan\" is listed twice",
+    ),
+    ("    nameservers: 1.1.1.1\n", "", "config.yaml:9: machine.network.nameservers: expected a list, found a string"),
+    (
+        "    nameservers:\n    - 53\n",
+        "",
+        "config.yaml:10: machine.network.nameservers[0]: expected a string, found the number 53 (put it in quotes)",
+    ),
+    (
+        "",
+        "  network:\n    podSubnets: [10.244.1.0/16]\n",
+        "config.yaml:14: cluster.network.podSubnets[0]: \"10.244.1.0/16\" has host bits set (did you mean 10.244.0.0/16?)",
+    ),
+    (
+        "",
+        "  network: {podSubnets: [10.96.0.0/16]}\n",
+        "config.yaml:13: cluster.network: the pod subnet 10.96.0.0/16 and the service subnet 10.96.0.0/12 overlap",
+    ),
+    (
+        "",
+        "  frobnicate: 1\n",
+        "config.yaml:13: cluster.frobnicate: unknown field (known fields: name, endpoint, ca, etcd, serviceAccount, apiServer, network, allowSchedulingOnControlPlanes, loadBalancerPools)",
+    ),
+];
+
 #[test]
 fn problems_name_line_and_path() {
-    let cases: &[(&str, &str, &str)] = &[
-        (
-            "  kubelet: {extraConfig: {maxPods: 50, resolvConf: /x}}\n",
-            "",
-            "config.yaml:9: machine.kubelet.extraConfig.resolvConf: is managed by the system and cannot be set",
-        ),
-        (
-            "    interfaces:\n      - interface: eth0\n        addresses: [\"10.0.0/24\"]\n",
-            "",
-            "config.yaml:11: machine.network.interfaces[0].addresses[0]: \"10.0.0/24\" is not an address with prefix",
-        ),
-        (
-            "    interfaces:\n      - interface: eth0\n        dhpc: true\n",
-            "",
-            "config.yaml:11: machine.network.interfaces[0].dhpc: unknown field (known fields: interface, dhcp, addresses, routes, mtu)",
-        ),
-        (
-            "    interfaces:\n      - interface: eth0\n        dhcp: \"yes\"\n",
-            "",
-            "config.yaml:11: machine.network.interfaces[0].dhcp: expected true or false, found a string",
-        ),
-        (
-            "    interfaces:\n      - dhcp: true\n",
-            "",
-            "config.yaml:10: machine.network.interfaces[0].interface: is required",
-        ),
-        (
-            "    interfaces:\n      - interface: eth0\n        routes:\n          - {network: 0.0.0.0/0, gateway: \"fd00::1\"}\n",
-            "",
-            "config.yaml:12: machine.network.interfaces[0].routes[0].gateway: fd00::1 and 0.0.0.0/0 have different address families",
-        ),
-        (
-            "",
-            "  loadBalancerPools: [{name: lan, addresses: [10.0.0.9-10.0.0.1]}]\n",
-            "config.yaml:13: cluster.loadBalancerPools[0].addresses[0]: \"10.0.0.9-10.0.0.1\" is not a network, a range first-last or an address",
-        ),
-        (
-            "",
-            "  loadBalancerPools: [{name: lan, addresses: [10.0.0.9]}, {name: lan, addresses: []}]\n",
-            "config.yaml:13: cluster.loadBalancerPools[1]: pool \"lan\" is listed twice",
-        ),
-        (
-            "    nameservers: 1.1.1.1\n",
-            "",
-            "config.yaml:9: machine.network.nameservers: expected a list, found a string",
-        ),
-        (
-            "    nameservers:\n    - 53\n",
-            "",
-            "config.yaml:10: machine.network.nameservers[0]: expected a string, found the number 53 (put it in quotes)",
-        ),
-        (
-            "",
-            "  network:\n    podSubnets: [10.244.1.0/16]\n",
-            "config.yaml:14: cluster.network.podSubnets[0]: \"10.244.1.0/16\" has host bits set (did you mean 10.244.0.0/16?)",
-        ),
-        (
-            "",
-            "  network: {podSubnets: [10.96.0.0/16]}\n",
-            "config.yaml:13: cluster.network: the pod subnet 10.96.0.0/16 and the service subnet 10.96.0.0/12 overlap",
-        ),
-        (
-            "",
-            "  frobnicate: 1\n",
-            "config.yaml:13: cluster.frobnicate: unknown field (known fields: name, endpoint, ca, etcd, serviceAccount, apiServer, network, allowSchedulingOnControlPlanes, loadBalancerPools)",
-        ),
-    ];
     parse("config.yaml", &worker("", "")).unwrap();
-    for (network, cluster, expected) in cases {
+    for (network, cluster, expected) in PROBLEMS {
         let found = parse("config.yaml", &worker(network, cluster)).unwrap_err().to_string();
         assert_eq!(&found, expected);
     }
