@@ -1,60 +1,56 @@
-//! Boards: what differs from one kind of machine to another, as data.
+//! Board definitions: the differences between machine types, as data.
 //!
-//! Owns: the board type, its files (`<board>/board.toml`) and inheritance. Must never: read anything at run time or decide what an image
-//! contains (crate `image` does). Adding a board is adding a folder and its line in [`BOARDS`]. Start reading at [`Board`].
+//! Owns the board type, its files (`<board>/board.toml`) and inheritance. Must never read files at run time or decide
+//! what an image contains (crate `image` does). To add a board, add a directory and a line in [`BOARDS`]. Start reading
+//! at [`Board`].
 
 use serde::Deserialize;
 
-/// Every board: its name and the text of its file.
+/// The name and `board.toml` contents of every board.
 pub const BOARDS: &[(&str, &str)] = &[
     ("generic-x86_64", include_str!("../generic-x86_64/board.toml")),
     ("qemu-x86_64", include_str!("../qemu-x86_64/board.toml")),
 ];
 
-/// How deep boards may inherit: more is a loop.
-const DEEPEST: usize = 8;
+/// Maximum inheritance depth. A longer chain is treated as a cycle.
+const MAX_DEPTH: usize = 8;
 
-/// Why there is no such board.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
-    /// The name is not in the table.
-    #[error("there is no board {0:?}; there are: {1}")]
+    #[error("unknown board {0:?}; available: {1}")]
     Unknown(String, String),
-    /// The file is wrong.
     #[error("board {0}: {1}")]
     Malformed(String, toml::de::Error),
-    /// A field that somebody in the line must set is set by nobody.
-    #[error("board {0}: nothing sets {1}")]
+    /// Neither the board nor its ancestors set a required field.
+    #[error("board {0}: {1} is not set")]
     Missing(String, &'static str),
     /// A board inherits itself.
-    #[error("board {0}: its inheritance does not end")]
-    Loop(String),
+    #[error("board {0}: inheritance cycle")]
+    Cycle(String),
 }
 
-/// A machine kind with everything inherited filled in.
+/// A machine type with inheritance resolved.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Board {
-    /// Its name.
     pub name: String,
-    /// For people.
     pub description: String,
-    /// Processor architecture, in the kernel's words.
+    /// CPU architecture as the kernel names it, such as `x86_64`.
     pub arch: String,
-    /// The Debian package that brings the kernel.
+    /// The Debian package that provides the kernel.
     pub kernel_package: String,
     /// Kernel arguments, the inherited ones first.
     pub kernel_arguments: Vec<String>,
-    /// Modules without which the root file system cannot be reached.
+    /// Modules needed to mount the root file system.
     pub initramfs_modules: Vec<String>,
-    /// Modules of the machine's devices: loaded before anything looks for a disk or a network.
+    /// Device drivers, loaded before disks and network interfaces are probed.
     pub driver_modules: Vec<String>,
-    /// Modules that pods and services need: loaded while the node boots on.
+    /// Modules for pods and services, loaded in the background during boot.
     pub node_modules: Vec<String>,
     /// Modules that are loaded when the kernel asks for them.
     pub requested_modules: Vec<String>,
 }
 
-/// A file.
+/// One `board.toml`, before inheritance.
 #[derive(Debug, Default, Deserialize)]
 #[serde(deny_unknown_fields)]
 struct Raw {
@@ -88,22 +84,22 @@ struct RawModules {
     requested: Vec<String>,
 }
 
-/// The board of this name.
+/// Looks up a board and resolves its inheritance.
 pub fn board(name: &str) -> Result<Board, Error> {
     resolve(BOARDS, name)
 }
 
 fn resolve(boards: &[(&str, &str)], name: &str) -> Result<Board, Error> {
-    let mut line = vec![raw(boards, name)?];
-    while let Some(parent) = line.last().and_then(|board| board.inherit.clone()) {
-        if line.len() >= DEEPEST {
-            return Err(Error::Loop(name.to_owned()));
+    let mut chain = vec![raw(boards, name)?];
+    while let Some(parent) = chain.last().and_then(|board| board.inherit.clone()) {
+        if chain.len() >= MAX_DEPTH {
+            return Err(Error::Cycle(name.to_owned()));
         }
-        line.push(raw(boards, &parent)?);
+        chain.push(raw(boards, &parent)?);
     }
     let missing = |field| Error::Missing(name.to_owned(), field);
-    let own_first = |get: fn(&Raw) -> &Option<String>| line.iter().find_map(|raw| get(raw).clone());
-    let oldest_first = |get: fn(&Raw) -> &Vec<String>| line.iter().rev().flat_map(get).cloned().collect();
+    let own_first = |get: fn(&Raw) -> &Option<String>| chain.iter().find_map(|raw| get(raw).clone());
+    let oldest_first = |get: fn(&Raw) -> &Vec<String>| chain.iter().rev().flat_map(get).cloned().collect();
     Ok(Board {
         name: name.to_owned(),
         description: own_first(|raw| &raw.description).ok_or_else(|| missing("description"))?,
@@ -149,9 +145,9 @@ mod tests {
         for (name, words) in [
             ("typo", "descripton"),
             ("bare", "arch"),
-            ("loop", "does not end"),
+            ("loop", "inheritance cycle"),
             ("orphan", "nobody"),
-            ("none", "there are: typo"),
+            ("none", "available: typo"),
         ] {
             let error = resolve(&boards, name).unwrap_err().to_string();
             assert!(error.contains(words), "{name}: {error}");

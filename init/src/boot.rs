@@ -1,123 +1,112 @@
-//! The boot as a list of named steps. Each prints one console line with the milliseconds since the kernel started, and ends up
-//! in the boot report.
+//! The boot sequence as a list of named steps. Each step prints one timestamped console line and is recorded in the
+//! boot report.
 //!
-//! In the initramfs a failed step is the end (there is no root to run from): the kernel panics and restarts. On the node a failed step is
-//! reported and the boot goes on, because a node that can still be asked what is wrong is worth more than one that is silent.
+//! A failed step is fatal in the initramfs, since there is no root to run from: the kernel panics and reboots. After
+//! that, failures are reported and the boot continues, so that the node can still be diagnosed.
 
 use crate::cmdline::Cmdline;
 use crate::console::Console;
+use crate::step::Outcome;
 use crate::{disks, hostfiles, modules, mounts, now_ms, root};
 use init_api::Stage;
 
-/// Why a step failed.
-#[derive(Debug, thiserror::Error)]
-pub enum Error {
-    /// The kernel refused something.
-    #[error(transparent)]
-    Linux(#[from] linux::Error),
-    /// Anything else, in words.
-    #[error("{0}")]
-    Other(String),
-}
-
-/// What a step answers: what it found or did, in words.
-pub type Outcome = Result<String, Error>;
-
 struct Step {
     name: &'static str,
-    /// Also where the node is a set of namespaces on a host, which gives kernel, modules and disks.
+    /// True if the step also runs under the namespace driver, where the host provides kernel, modules and disks.
     in_namespace: bool,
-    run: fn(&mut Booted) -> Outcome,
+    run: fn(&mut BootState) -> Outcome,
 }
 
-const fn everywhere(name: &'static str, run: fn(&mut Booted) -> Outcome) -> Step {
+const fn everywhere(name: &'static str, run: fn(&mut BootState) -> Outcome) -> Step {
     Step { name, in_namespace: true, run }
 }
 
-const fn machine_only(name: &'static str, run: fn(&mut Booted) -> Outcome) -> Step {
+const fn machine_only(name: &'static str, run: fn(&mut BootState) -> Outcome) -> Step {
     Step { name, in_namespace: false, run }
 }
 
-/// From the kernel's start to the root file system.
+/// Steps up to mounting the root file system.
 const INITRAMFS: &[Step] =
     &[machine_only("drivers", |_| modules::load("drivers")), machine_only("root file system", |_| root::mount_image())];
 
-/// From the root file system to supervision.
+/// Steps between entering the root file system and starting supervision.
 const NODE: &[Step] = &[
-    everywhere("file systems", |booted| mounts::node(booted.cmdline.in_namespace)),
+    everywhere("file systems", |state| mounts::node(state.cmdline.in_namespace)),
     machine_only("drivers", |_| modules::load("drivers")),
-    machine_only("module loader", modules::start_loading_the_rest),
+    machine_only("module loader", BootState::start_module_loader),
     everywhere("kernel parameters", |_| Ok(hostfiles::kernel_parameters())),
-    everywhere("control groups", |booted| mounts::control_groups(booted.cmdline.in_namespace)),
-    machine_only("data disk", disks::mount_data),
-    everywhere("data folders", |_| mounts::data_folders()),
+    everywhere("control groups", |state| mounts::cgroups(state.cmdline.in_namespace)),
+    machine_only("data disk", |state| disks::mount_data(&mut state.console, &mut state.data_error)),
+    everywhere("data directories", |_| mounts::data_dirs()),
     everywhere("host files", |_| hostfiles::write()),
 ];
 
-/// Where the initramfs leaves its part of the report for the node's init: both are the same program, one executes the other.
-const HANDED_OVER: &str = "/run/init.stages";
+/// Carries the initramfs's part of the boot report across the exec into the root file system.
+const SAVED_STAGES: &str = "/run/init.stages";
 
-/// The state of a boot, and what is known when it is done.
-pub struct Booted {
-    /// The console.
+/// State that the boot steps build up and hand to the event loop.
+pub struct BootState {
     pub console: Console,
-    /// The kernel's arguments.
     pub cmdline: Cmdline,
-    /// The boot report.
     pub stages: Vec<Stage>,
-    /// Why there is no data disk, when there is none.
+    /// The reason why no data disk is mounted, if none is.
     pub data_error: Option<String>,
-    /// The modules that are loaded while the boot goes on; `None` once they are all there.
-    pub loading: Option<modules::Loading>,
+    /// The background module loader; `None` once it has finished.
+    pub loader: Option<modules::Loader>,
 }
 
-/// The initramfs part; ends by executing the node's init from the root file system.
+/// Runs the initramfs steps, then executes init from the root file system.
 pub fn from_initramfs() -> ! {
     let interfaces = mounts::kernel_interfaces();
-    let mut booted = Booted {
+    let mut state = BootState {
         console: Console::open(false),
         cmdline: Cmdline::read(),
         stages: Vec::new(),
         data_error: None,
-        loading: None,
+        loader: None,
     };
-    booted.record("kernel interfaces", interfaces);
+    state.record("kernel interfaces", interfaces);
     for step in INITRAMFS {
-        booted.take(step);
+        state.run_step(step);
     }
-    let failed = booted.stages.iter().any(|stage| !stage.ok);
+    let failed = state.stages.iter().any(|stage| !stage.ok);
     let error =
-        if failed { "a step above failed".to_owned() } else { root::enter(|| hand_over(&booted.stages)).to_string() };
-    booted.console.line(&format!("there is no root file system to run from: {error}"));
-    // PID 1 ends: the kernel panics and, as its arguments say, restarts the machine.
+        if failed { "a step above failed".to_owned() } else { root::enter(|| save_stages(&state.stages)).to_string() };
+    state.console.line(&format!("cannot switch to the root file system: {error}"));
+    // The kernel panics when PID 1 exits, and its `panic=` argument makes it reboot.
     std::process::exit(1);
 }
 
-/// The node part.
-pub fn node() -> Booted {
+/// Runs the steps that follow the switch to the root file system.
+pub fn node() -> BootState {
     let cmdline = Cmdline::read();
-    let mut booted = Booted {
+    let mut state = BootState {
         console: Console::open(cmdline.in_namespace),
         cmdline,
-        stages: taken_over(),
+        stages: load_saved_stages(),
         data_error: None,
-        loading: None,
+        loader: None,
     };
     for step in NODE {
-        if step.in_namespace || !booted.cmdline.in_namespace {
-            booted.take(step);
+        if step.in_namespace || !state.cmdline.in_namespace {
+            state.run_step(step);
         }
     }
-    booted
+    state
 }
 
-impl Booted {
-    fn take(&mut self, step: &Step) {
+impl BootState {
+    fn start_module_loader(&mut self) -> Outcome {
+        self.loader = Some(modules::load_in_background()?);
+        Ok("started".to_owned())
+    }
+
+    fn run_step(&mut self, step: &Step) {
         let outcome = (step.run)(self);
         self.record(step.name, outcome);
     }
 
-    /// Prints and keeps what a step answered.
+    /// Prints the result of a step and adds it to the boot report.
     pub fn record(&mut self, name: &str, outcome: Outcome) {
         let (ok, detail) = match outcome {
             Ok(detail) => (true, detail),
@@ -128,16 +117,16 @@ impl Booted {
     }
 }
 
-fn hand_over(stages: &[Stage]) {
+fn save_stages(stages: &[Stage]) {
     let line =
         |s: &Stage| format!("{}\t{}\t{}\t{}\n", s.name, s.done_ms, u8::from(s.ok), s.detail.replace(['\t', '\n'], " "));
-    // Without it the report is shorter, that is all.
-    let _ = std::fs::write(HANDED_OVER, stages.iter().map(line).collect::<String>());
+    // A failure only makes the boot report incomplete.
+    let _ = std::fs::write(SAVED_STAGES, stages.iter().map(line).collect::<String>());
 }
 
-fn taken_over() -> Vec<Stage> {
-    let text = std::fs::read_to_string(HANDED_OVER).unwrap_or_default();
-    let _ = std::fs::remove_file(HANDED_OVER);
+fn load_saved_stages() -> Vec<Stage> {
+    let text = std::fs::read_to_string(SAVED_STAGES).unwrap_or_default();
+    let _ = std::fs::remove_file(SAVED_STAGES);
     text.lines().filter_map(stage_from_line).collect()
 }
 

@@ -1,9 +1,13 @@
-//! The data disk: find it, or make it out of a blank disk, check it and mount it on /var.
+//! Finds the data disk or formats a blank one, checks it, and mounts it on /var.
 //!
-//! A disk that holds anything is never formatted. When there is no usable data disk, /var becomes a tmpfs so that machined can run and
-//! tell, and only the Maintenance target is accepted: a store or containers in memory would be lost without a word at the next boot.
+//! A disk with foreign data is never formatted. Without a usable data disk, /var is a tmpfs so that machined can report
+//! the problem, and only the Maintenance target is accepted: a store or containers in memory would be silently lost on
+//! reboot.
+//!
+//! A reset relabels the data disk with a single sector write after all processes have exited. The next boot formats it.
 
-use crate::boot::{Booted, Error, Outcome};
+use crate::console::Console;
+use crate::step::{Error, Outcome};
 use linux::mount::{self, MsFlags};
 use linux::process::{Exit, run_tool};
 use std::fs::File;
@@ -12,26 +16,26 @@ use std::os::unix::fs::FileExt;
 use std::path::Path;
 
 const LABEL: &str = "CORTEN-DATA";
-/// The label of a disk whose data the administrator gave up: the next boot formats it.
-const CONDEMNED: &str = "CORTEN-RESET";
+/// Label that marks the disk for formatting at the next boot.
+const RESET_LABEL: &str = "CORTEN-RESET";
 const TARGET: &str = "/var";
-/// How much is looked at, at each end of a disk, before it is called blank: partition tables, file system and RAID signatures live there.
-const LOOK: u64 = 1024 * 1024;
-/// No smaller disk is formatted: it would hold no container image.
-const SMALLEST: u64 = 1 << 30;
-/// Where an ext4 file system has its label.
-const NAME_AT: u64 = 1024 + 120;
+/// Bytes at each end of a disk that must be zero for it to count as blank. This covers partition tables and file system
+/// and RAID signatures.
+const PROBE_BYTES: u64 = 1024 * 1024;
+/// Smaller disks are not formatted, as they have no room for container images.
+const MIN_DISK_BYTES: u64 = 1 << 30;
+/// Byte offset of the volume label in an ext4 file system.
+const LABEL_OFFSET: u64 = 1024 + 120;
 
-/// What a block device holds.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Content {
     /// Our data file system.
     Data,
-    /// What was our data file system before the machine was reset.
-    Condemned,
-    /// Nothing but zeroes where anything would be.
+    /// Our data file system, marked for formatting by a reset.
+    Reset,
+    /// All zeroes in the probed ranges.
     Blank,
-    /// Something of somebody's.
+    /// Foreign data, or a device that is busy or unreadable.
     Other,
 }
 
@@ -52,11 +56,11 @@ enum Choice {
     None(String),
 }
 
-/// The step: mounts the data disk, or remembers why there is none and mounts a tmpfs.
-pub fn mount_data(booted: &mut Booted) -> Outcome {
-    let outcome = find_and_mount(booted);
+/// Mounts the data disk. On failure, stores the reason in `data_error` and mounts a tmpfs instead.
+pub fn mount_data(console: &mut Console, data_error: &mut Option<String>) -> Outcome {
+    let outcome = find_and_mount(console);
     if let Err(error) = &outcome {
-        booted.data_error = Some(error.to_string());
+        *data_error = Some(error.to_string());
         mount::mount(
             Some("tmpfs"),
             Path::new(TARGET),
@@ -68,14 +72,14 @@ pub fn mount_data(booted: &mut Booted) -> Outcome {
     outcome
 }
 
-fn find_and_mount(booted: &mut Booted) -> Outcome {
+fn find_and_mount(console: &mut Console) -> Outcome {
     let (name, made) = match choose(&scan()) {
         Choice::Use(name) => (name, false),
         Choice::Format(name) => {
-            booted.console.line(&format!("data disk: {name} is blank or was reset, formatting it"));
+            console.line(&format!("data disk: {name} is blank or was reset, formatting it"));
             (name, true)
         }
-        Choice::None(why) => return Err(Error::Other(why)),
+        Choice::None(reason) => return Err(Error::Other(reason)),
     };
     let device = device_of(&name);
     let checked = if made {
@@ -91,7 +95,7 @@ fn find_and_mount(booted: &mut Booted) -> Outcome {
     Ok(format!("{device}{checked}"))
 }
 
-/// Which disk to use. Pure.
+/// Selects the labelled disk, else a reset one, else a blank one. Pure.
 fn choose(disks: &[Disk]) -> Choice {
     let writable: Vec<&Disk> = disks.iter().filter(|disk| !disk.read_only).collect();
     let ours: Vec<&str> = writable.iter().filter(|d| d.content == Content::Data).map(|d| d.name.as_str()).collect();
@@ -100,9 +104,10 @@ fn choose(disks: &[Disk]) -> Choice {
         [] => {}
         _ => return Choice::None(format!("{} are all labelled {LABEL}; remove all but one", ours.join(", "))),
     }
-    let condemned = |d: &&&Disk| d.content == Content::Condemned;
-    let blank = |d: &&&Disk| d.content == Content::Blank && !d.is_partition && !d.has_partitions && d.size >= SMALLEST;
-    match writable.iter().find(condemned).or_else(|| writable.iter().find(blank)) {
+    let reset = |d: &&&Disk| d.content == Content::Reset;
+    let blank =
+        |d: &&&Disk| d.content == Content::Blank && !d.is_partition && !d.has_partitions && d.size >= MIN_DISK_BYTES;
+    match writable.iter().find(reset).or_else(|| writable.iter().find(blank)) {
         Some(disk) => Choice::Format(disk.name.clone()),
         None => Choice::None(format!(
             "no disk is labelled {LABEL} and none of {} is blank and at least {} MiB",
@@ -111,7 +116,7 @@ fn choose(disks: &[Disk]) -> Choice {
             } else {
                 disks.iter().map(|d| d.name.as_str()).collect::<Vec<_>>().join(", ")
             },
-            SMALLEST >> 20
+            MIN_DISK_BYTES >> 20
         )),
     }
 }
@@ -125,18 +130,18 @@ fn scan() -> Vec<Disk> {
 }
 
 fn examine(name: &str) -> Option<Disk> {
-    let folder = Path::new("/sys/class/block").join(name);
-    let number = |file: &str| std::fs::read_to_string(folder.join(file)).ok()?.trim().parse::<u64>().ok();
+    let dir = Path::new("/sys/class/block").join(name);
+    let number = |file: &str| std::fs::read_to_string(dir.join(file)).ok()?.trim().parse::<u64>().ok();
     let size = number("size")?.checked_mul(512).filter(|size| *size > 0)?;
-    let children = std::fs::read_dir(&folder).ok()?.flatten();
+    let children = std::fs::read_dir(&dir).ok()?.flatten();
     let has_partitions = children.map(|e| e.path()).any(|path| path.join("partition").exists());
-    let in_use = std::fs::read_dir(folder.join("holders")).is_ok_and(|mut holders| holders.next().is_some());
+    let in_use = std::fs::read_dir(dir.join("holders")).is_ok_and(|mut holders| holders.next().is_some());
     let content = if in_use { Content::Other } else { content(&device_of(name), size).unwrap_or(Content::Other) };
     Some(Disk {
         name: name.to_owned(),
         size,
         read_only: number("ro") == Some(1),
-        is_partition: folder.join("partition").exists(),
+        is_partition: dir.join("partition").exists(),
         has_partitions,
         content,
     })
@@ -145,38 +150,38 @@ fn examine(name: &str) -> Option<Disk> {
 fn content(device: &str, size: u64) -> std::io::Result<Content> {
     let mut file = File::open(device)?;
     let mut head = Vec::new();
-    (&mut file).take(LOOK).read_to_end(&mut head)?;
+    (&mut file).take(PROBE_BYTES).read_to_end(&mut head)?;
     match label(&head) {
         Some(LABEL) => return Ok(Content::Data),
-        Some(CONDEMNED) => return Ok(Content::Condemned),
+        Some(RESET_LABEL) => return Ok(Content::Reset),
         _ => {}
     }
     if head.iter().any(|byte| *byte != 0) {
         return Ok(Content::Other);
     }
     let mut tail = Vec::new();
-    file.seek(SeekFrom::Start(size.saturating_sub(LOOK)))?;
-    file.take(LOOK).read_to_end(&mut tail)?;
+    file.seek(SeekFrom::Start(size.saturating_sub(PROBE_BYTES)))?;
+    file.take(PROBE_BYTES).read_to_end(&mut tail)?;
     Ok(if tail.iter().all(|byte| *byte == 0) { Content::Blank } else { Content::Other })
 }
 
-/// The data disk's device.
+/// Returns the device path of the mounted data disk.
 pub fn mounted() -> Option<String> {
     let mounts = mount::mounted().ok()?;
     mounts.into_iter().find(|m| m.target == Path::new(TARGET) && m.fstype == "ext4").map(|m| m.source)
 }
 
-/// Gives up what is on a disk that is not mounted any more. One sector is written, so it happens or it does not, whatever
-/// happens to the power; the data themselves go when the next boot formats the disk.
-pub fn condemn(device: &str) -> std::io::Result<()> {
+/// Marks an unmounted disk for formatting at the next boot. The write touches one sector, so it is atomic on power
+/// loss.
+pub fn mark_for_reset(device: &str) -> std::io::Result<()> {
     let mut name = [0; 16];
-    name[..CONDEMNED.len()].copy_from_slice(CONDEMNED.as_bytes());
+    name[..RESET_LABEL.len()].copy_from_slice(RESET_LABEL.as_bytes());
     let file = File::options().write(true).open(device)?;
-    file.write_all_at(&name, NAME_AT)?;
+    file.write_all_at(&name, LABEL_OFFSET)?;
     file.sync_all()
 }
 
-/// The label in an ext4 superblock, which stands at byte 1024: its magic at 56, its 16-byte volume name at 120.
+/// Reads the label of the ext4 superblock at byte 1024. The magic is at offset 56, the 16-byte volume name at 120.
 fn label(head: &[u8]) -> Option<&str> {
     let superblock = head.get(1024..2048)?;
     if superblock[56..58] != [0x53, 0xEF] {
@@ -187,8 +192,8 @@ fn label(head: &[u8]) -> Option<&str> {
     std::str::from_utf8(&name[..end]).ok()
 }
 
-/// True when the file system was unmounted in order: its state is "valid" and no journal waits to be replayed. Then e2fsck would only start,
-/// look at the same two fields and end.
+/// Returns true if the file system was cleanly unmounted. This saves running e2fsck, which would check the same two
+/// fields and exit.
 fn is_clean(device: &str) -> bool {
     let mut head = Vec::new();
     let read = File::open(device).and_then(|file| file.take(2048).read_to_end(&mut head));
@@ -201,13 +206,13 @@ fn clean_superblock(head: &[u8]) -> bool {
     head.get(1024..2048).is_some_and(|superblock| superblock[58..60] == [1, 0] && superblock[96] & RECOVER == 0)
 }
 
-/// sysfs writes a slash of a device's name as an exclamation mark.
+/// Converts a sysfs name, in which `!` stands for `/`, to a device path.
 fn device_of(name: &str) -> String {
     format!("/dev/{}", name.replace('!', "/"))
 }
 
 fn format(device: &str) -> Result<(), Error> {
-    // Inode tables and journal are zeroed later, in the background: the disk was blank, and a first boot should be quick.
+    // Lazy initialization of the inode tables and the journal keeps the first boot fast.
     let argv = [
         "/usr/sbin/mke2fs",
         "-q",
@@ -229,10 +234,12 @@ fn format(device: &str) -> Result<(), Error> {
 }
 
 fn check(device: &str) -> Result<(), Error> {
-    // Exit codes: 0 clean, 1 repaired, 2 repaired and the machine should restart (only for a mounted root, which this is not).
+    // Exit codes: 0 clean, 1 repaired, 2 repaired and reboot advised (which only matters for a mounted root).
     match run_tool(&["/usr/sbin/e2fsck", "-p", device])? {
         (Exit::Code(0..=2), _) => Ok(()),
-        (exit, output) => Err(Error::Other(format!("e2fsck {device} could not repair it: {exit}: {}", output.trim()))),
+        (exit, output) => {
+            Err(Error::Other(format!("e2fsck {device} failed to repair the file system: {exit}: {}", output.trim())))
+        }
     }
 }
 
@@ -246,15 +253,15 @@ mod tests {
 
     #[test]
     fn the_labelled_disk_wins_and_data_is_never_formatted() {
-        use Content::{Blank, Condemned, Data, Other};
+        use Content::{Blank, Data, Other, Reset};
         let use_ = |name: &str| Choice::Use(name.into());
         let partition = |name, content| Disk { is_partition: true, ..disk(name, content) };
         let cases = [
             (vec![disk("vda", Blank), disk("vdb", Data)], use_("vdb")),
             (vec![disk("vda", Other), partition("vda2", Data)], use_("vda2")),
             (vec![disk("vda", Other), disk("vdb", Blank), disk("vdc", Blank)], Choice::Format("vdb".into())),
-            (vec![disk("vda", Blank), partition("vdb1", Condemned)], Choice::Format("vdb1".into())),
-            (vec![disk("vda", Condemned), disk("vdb", Data)], use_("vdb")),
+            (vec![disk("vda", Blank), partition("vdb1", Reset)], Choice::Format("vdb1".into())),
+            (vec![disk("vda", Reset), disk("vdb", Data)], use_("vdb")),
         ];
         for (disks, want) in cases {
             assert_eq!(choose(&disks), want, "{disks:?}");
@@ -264,7 +271,7 @@ mod tests {
             vec![disk("vda", Other)],
             vec![partition("vda1", Blank)],
             vec![Disk { has_partitions: true, ..disk("vda", Blank) }],
-            vec![Disk { size: SMALLEST - 1, ..disk("vda", Blank) }],
+            vec![Disk { size: MIN_DISK_BYTES - 1, ..disk("vda", Blank) }],
             vec![Disk { read_only: true, ..disk("vda", Data) }],
             vec![disk("vda", Data), disk("vdb", Data)],
         ];
@@ -292,7 +299,7 @@ mod tests {
     fn only_a_disk_with_zero_ends_is_blank() {
         let path = std::env::temp_dir().join(format!("corten-disk-{}", std::process::id()));
         let name = path.to_str().unwrap();
-        let size = 8 * LOOK;
+        let size = 8 * PROBE_BYTES;
         let write = |at: u64, bytes: &[u8]| {
             let file = File::options().write(true).create(true).truncate(true).open(&path).unwrap();
             file.set_len(size).unwrap();
@@ -300,13 +307,13 @@ mod tests {
         };
         write(0, &[]);
         assert_eq!(content(name, size).unwrap(), Content::Blank);
-        for at in [0, 510, LOOK - 1, size - 1, size - 512] {
+        for at in [0, 510, PROBE_BYTES - 1, size - 1, size - 512] {
             write(at, &[0x55]);
             assert_eq!(content(name, size).unwrap(), Content::Other, "{at}");
         }
         write(1024 + 56, &[0x53, 0xEF]);
-        condemn(name).unwrap();
-        assert_eq!(content(name, size).unwrap(), Content::Condemned);
+        mark_for_reset(name).unwrap();
+        assert_eq!(content(name, size).unwrap(), Content::Reset);
         std::fs::remove_file(&path).unwrap();
     }
 }

@@ -1,8 +1,9 @@
-//! PID 1. It boots the node, starts and restarts its services, reaps orphans, and ends everything in order.
+//! PID 1. Boots the node, supervises its services, reaps orphans, and shuts down in order.
 //!
-//! Owns: the boot list, supervision, service logs, the control socket, the end of the machine. Must never: fail (the kernel panics
-//! with it), block on a service, link an async runtime, TLS or a serialisation framework, or parse what a user wrote.
-//! Start reading at [`boot`] (what happens in order) and [`supervisor`] (what runs when); this file is the event loop.
+//! Owns the boot sequence, supervision, service logs, the control socket and shutdown. Must never exit (the kernel
+//! would panic), block on a service, link an async runtime, TLS or a serialization framework, or parse user input.
+//! Start reading at [`boot`] and [`supervisor`]; this file is the event loop. The services are listed in
+//! [`node_services`].
 
 mod boot;
 mod cmdline;
@@ -13,11 +14,11 @@ mod hostfiles;
 mod logs;
 mod modules;
 mod mounts;
-mod reaper;
 mod root;
-mod services;
 mod shutdown;
+mod signals;
 mod spawn;
+mod step;
 mod supervisor;
 
 use console::Console;
@@ -26,8 +27,8 @@ use init_api::{Reply, Request, Target};
 use linux::process::Child;
 use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
 use nix::sys::signal::Signal;
-use services::SERVICES;
-use shutdown::Ending;
+use node_services::SERVICES;
+use shutdown::PowerAction;
 use std::collections::BTreeMap;
 use std::os::fd::AsFd;
 use supervisor::{Action, Event, Supervisor};
@@ -45,31 +46,42 @@ fn main() {
     if root::in_initramfs() {
         boot::from_initramfs();
     }
-    // Before any thread exists: threads inherit the blocked signals, so the kernel has only our descriptor to deliver them to.
-    let signals = reaper::Signals::open();
-    let booted = boot::node();
-    match Init::new(booted, signals) {
+    // Must precede any thread: threads inherit the signal mask, which leaves the signalfd as the only way of delivery.
+    let signals = signals::Signals::open();
+    let state = boot::node();
+    match Init::new(state, signals) {
         Ok(mut init) => init.run(),
-        Err((mut console, error)) => console.line(&format!("cannot supervise: {error}")),
+        Err((mut console, error)) => console.line(&format!("cannot start the supervisor: {error}")),
     }
-    // Only reached when supervision is impossible; as PID 1 this panics the kernel, which then restarts the machine.
+    // Supervision is impossible. Exiting PID 1 panics the kernel, which then reboots.
     std::process::exit(1);
 }
 
+/// A failure to set up the event loop.
+#[derive(Debug, thiserror::Error)]
+enum SetupError {
+    #[error("signals: {0}")]
+    Signals(nix::errno::Errno),
+    #[error("control socket: {0}")]
+    Control(std::io::Error),
+    #[error(transparent)]
+    LogPipe(#[from] linux::Error),
+}
+
 struct Init {
-    booted: boot::Booted,
+    state: boot::BootState,
     supervisor: Supervisor,
     children: BTreeMap<usize, Child>,
     logs: Vec<logs::Log>,
     control: Control,
-    signals: reaper::Signals,
-    ending: Option<Ending>,
-    /// The target that was asked for. It is taken up after the reply, because starting ten processes takes a while, and after
-    /// modules are loaded, because services would start into a kernel that lacks what they need.
+    signals: signals::Signals,
+    power_action: Option<PowerAction>,
+    /// The requested target. It is applied after the reply, because starting services takes a while, and after the
+    /// kernel modules that they need are loaded.
     pending: Option<Target>,
 }
 
-/// What a descriptor in the poll set is.
+/// Identifies a descriptor in the poll set.
 #[derive(Clone, Copy)]
 enum Source {
     Signals,
@@ -82,37 +94,37 @@ enum Source {
 
 impl Init {
     fn new(
-        booted: boot::Booted,
-        signals: Result<reaper::Signals, nix::errno::Errno>,
-    ) -> Result<Init, (Console, String)> {
-        let open = || -> Result<_, String> {
-            let signals = signals.map_err(|e| format!("signals: {e}"))?;
-            let control = Control::listen(init_api::SOCKET).map_err(|e| format!("control socket: {e}"))?;
-            let folder = std::path::Path::new(mounts::SERVICE_LOGS);
-            let logs: linux::Result<Vec<_>> = SERVICES.iter().map(|spec| logs::Log::new(folder, spec.name)).collect();
-            Ok((signals, control, logs.map_err(|e| e.to_string())?))
+        state: boot::BootState,
+        signals: Result<signals::Signals, nix::errno::Errno>,
+    ) -> Result<Init, (Console, SetupError)> {
+        let open = || -> Result<_, SetupError> {
+            let signals = signals.map_err(SetupError::Signals)?;
+            let control = Control::listen(init_api::SOCKET).map_err(SetupError::Control)?;
+            let dir = std::path::Path::new(mounts::SERVICE_LOGS);
+            let logs: linux::Result<Vec<_>> = SERVICES.iter().map(|spec| logs::Log::new(dir, spec.name)).collect();
+            Ok((signals, control, logs?))
         };
         match open() {
             Ok((signals, control, logs)) => {
                 let supervisor = Supervisor::new(SERVICES);
                 Ok(Init {
-                    booted,
+                    state,
                     supervisor,
                     children: BTreeMap::new(),
                     logs,
                     control,
                     signals,
-                    ending: None,
+                    power_action: None,
                     pending: None,
                 })
             }
-            Err(error) => Err((booted.console, error)),
+            Err(error) => Err((state.console, error)),
         }
     }
 
     fn run(&mut self) {
-        self.booted.console.line("boot done, supervising");
-        if !self.booted.cmdline.in_namespace {
+        self.state.console.line("boot done, supervising");
+        if !self.state.cmdline.in_namespace {
             // Ctrl-alt-delete becomes SIGINT to us instead of an immediate reset.
             let _ = nix::sys::reboot::set_cad_enabled(false);
         }
@@ -121,26 +133,26 @@ impl Init {
             for source in self.wait() {
                 self.serve(source);
             }
-            if self.booted.loading.is_none()
+            if self.state.loader.is_none()
                 && let Some(target) = self.pending.take()
             {
                 self.handle(Event::Target(target));
             }
             self.handle(Event::Tick);
-            if let Some(ending) = self.ending
-                && self.supervisor.is_quiet()
+            if let Some(power_action) = self.power_action
+                && self.supervisor.all_stopped()
             {
                 // Open log files would keep the data disk busy.
                 self.logs.clear();
-                shutdown::finish(ending, &mut self.booted);
+                shutdown::finish(power_action, &mut self.state);
             }
         }
     }
 
-    /// Waits for anything to happen or the next deadline.
+    /// Polls until a source is ready or the supervisor's next deadline passes.
     fn wait(&self) -> Vec<Source> {
         let mut sources = vec![(Source::Signals, self.signals.as_fd()), (Source::Listener, self.control.as_fd())];
-        sources.extend(self.booted.loading.iter().map(|loading| (Source::Modules, loading.as_fd())));
+        sources.extend(self.state.loader.iter().map(|loader| (Source::Modules, loader.as_fd())));
         sources.extend(self.control.clients().map(|(id, fd)| (Source::Client(id), fd)));
         sources.extend(self.children.iter().map(|(row, child)| (Source::Child(*row), child.as_fd())));
         sources.extend(self.logs.iter().enumerate().map(|(row, log)| (Source::Log(row), log.as_fd())));
@@ -172,9 +184,9 @@ impl Init {
     fn on_signals(&mut self) {
         for signal in self.signals.take() {
             match signal {
-                Signal::SIGTERM | Signal::SIGPWR => drop(self.end(Ending::PowerOff)),
-                // The kernel turns ctrl-alt-delete into this once it was told to leave it to us.
-                Signal::SIGINT => drop(self.end(Ending::Reboot)),
+                Signal::SIGTERM | Signal::SIGPWR => drop(self.begin_shutdown(PowerAction::PowerOff)),
+                // Sent by the kernel on ctrl-alt-delete.
+                Signal::SIGINT => drop(self.begin_shutdown(PowerAction::Reboot)),
                 _ => {}
             }
         }
@@ -182,9 +194,9 @@ impl Init {
     }
 
     fn on_modules(&mut self) {
-        let Some(loading) = self.booted.loading.take() else { return };
-        let outcome = loading.finish();
-        self.booted.record("modules", outcome);
+        let Some(loader) = self.state.loader.take() else { return };
+        let outcome = loader.finish();
+        self.state.record("modules", outcome);
     }
 
     fn reap(&self) {
@@ -194,49 +206,51 @@ impl Init {
 
     fn on_child(&mut self, row: usize) {
         let Some(child) = self.children.get(&row) else { return };
-        let how = match child.try_wait() {
+        let status = match child.try_wait() {
             Ok(None) => return,
             Ok(Some(exit)) => exit.to_string(),
-            // It has ended (its descriptor says so) but its status is lost; not to notice would be worse.
+            // The pidfd is readable, so the process has exited even though its status is lost.
             Err(error) => error.to_string(),
         };
         self.children.remove(&row);
         self.on_log(row);
-        self.handle(Event::Exited(row, how));
-        // Orphans may have stood in the queue behind this child.
+        self.handle(Event::Exited(row, status));
+        // This child may have hidden exited orphans from waitid.
         self.reap();
     }
 
     fn on_log(&mut self, row: usize) {
-        let (all, spec) = (self.booted.cmdline.echo_all, &SERVICES[row]);
-        // machined speaks for the node; the others have their files.
-        let speaker = row == 0;
-        let lines = self.logs[row].pump(|line| all || (speaker && logs::is_important(line)));
+        let (all, spec) = (self.state.cmdline.echo_all, &SERVICES[row]);
+        // machined reports on the whole node, so its important lines also go to the console.
+        let is_machined = spec.name == "machined";
+        let lines = self.logs[row].pump(|line| all || (is_machined && logs::is_important(line)));
         for line in lines {
-            self.booted.console.echo(spec.name, &line);
+            self.state.console.echo(spec.name, &line);
         }
     }
 
     fn on_client(&mut self, id: usize) {
         while let Some(request) = self.control.next_request(id) {
-            let reply = self.answer(request);
+            let reply = self.handle_request(request);
             self.control.reply(id, &reply);
         }
     }
 
-    fn answer(&mut self, request: Request) -> Reply {
+    fn handle_request(&mut self, request: Request) -> Reply {
         let event = match request {
             Request::ServiceList => return Reply::Services(self.supervisor.list()),
-            Request::BootReport => return Reply::Boot(self.booted.stages.clone()),
-            Request::Reboot => return self.end(Ending::Reboot),
-            Request::Shutdown => return self.end(Ending::PowerOff),
-            Request::Reset => return self.end(Ending::Reset),
-            Request::SetTarget(target) => match &self.booted.data_error {
-                Some(why) if target != Target::Maintenance => {
-                    return Reply::Refused(format!("only maintenance is possible without the data disk: {why}"));
+            Request::BootReport => return Reply::Boot(self.state.stages.clone()),
+            Request::Reboot => return self.begin_shutdown(PowerAction::Reboot),
+            Request::Shutdown => return self.begin_shutdown(PowerAction::PowerOff),
+            Request::Reset => return self.begin_shutdown(PowerAction::Reset),
+            Request::SetTarget(target) => match &self.state.data_error {
+                Some(reason) if target != Target::Maintenance => {
+                    return Reply::Rejected(format!(
+                        "only maintenance mode is available without a data disk: {reason}"
+                    ));
                 }
                 _ => {
-                    self.booted.console.line(&format!("target is {target:?}"));
+                    self.state.console.line(&format!("target is {target:?}"));
                     self.pending = Some(target);
                     return Reply::Done;
                 }
@@ -251,23 +265,23 @@ impl Init {
                 self.handle(event);
                 Reply::Done
             }
-            Err(why) => Reply::Refused(why),
+            Err(rejection) => rejection,
         }
     }
 
-    fn end(&mut self, ending: Ending) -> Reply {
-        if self.ending.is_none() {
-            self.booted.console.line(&format!("{ending}: stopping services"));
-            self.ending = Some(ending);
-            if let Err(error) = std::fs::write(init_api::ENDING, format!("{ending}\n")) {
-                self.booted.console.line(&format!("{}: {error}", init_api::ENDING));
+    fn begin_shutdown(&mut self, power_action: PowerAction) -> Reply {
+        if self.power_action.is_none() {
+            self.state.console.line(&format!("{power_action}: stopping services"));
+            self.power_action = Some(power_action);
+            if let Err(error) = std::fs::write(init_api::ENDING, format!("{power_action}\n")) {
+                self.state.console.line(&format!("{}: {error}", init_api::ENDING));
             }
             self.handle(Event::StopAll);
         }
         Reply::Done
     }
 
-    /// Gives the supervisor an event and does what it says, including what follows from that.
+    /// Feeds an event to the supervisor and performs the resulting actions, including those of follow-up events.
     fn handle(&mut self, event: Event) {
         let mut events = vec![event];
         while let Some(event) = events.pop() {
@@ -276,7 +290,7 @@ impl Init {
                     Action::Spawn(row) => events.push(self.spawn(row)),
                     Action::Terminate(row) => self.signal(row, Signal::SIGTERM),
                     Action::Kill(row) => self.signal(row, Signal::SIGKILL),
-                    Action::Say(row, text) => self.booted.console.line(&format!("{} {text}", SERVICES[row].name)),
+                    Action::Log(row, text) => self.state.console.line(&format!("{} {text}", SERVICES[row].name)),
                 }
             }
         }
@@ -286,27 +300,27 @@ impl Init {
         let spec = &SERVICES[row];
         let output = match self.logs[row].writer() {
             Ok(output) => output,
-            Err(e) => return Event::NotStarted { row, why: format!("output pipe: {e}"), permanent: false },
+            Err(e) => return Event::NotStarted { row, reason: format!("output pipe: {e}"), permanent: false },
         };
-        match spawn::start(spec, &self.booted.cmdline, output) {
+        match spawn::start(spec, &self.state.cmdline, output) {
             Ok(child) => {
                 let pid = child.pid;
-                self.booted.console.line(&format!("{} started as process {pid}", spec.name));
+                self.state.console.line(&format!("{} started as process {pid}", spec.name));
                 self.children.insert(row, child);
                 Event::Started(row, pid)
             }
-            Err(failure) => Event::NotStarted { row, permanent: failure.is_permanent(), why: failure.to_string() },
+            Err(failure) => Event::NotStarted { row, permanent: failure.is_permanent(), reason: failure.to_string() },
         }
     }
 
     fn signal(&mut self, row: usize, signal: Signal) {
         let Some(child) = self.children.get(&row) else { return };
         if let Err(e) = child.signal(signal) {
-            self.booted.console.line(&format!("{}: {e}", SERVICES[row].name));
+            self.state.console.line(&format!("{}: {e}", SERVICES[row].name));
         }
     }
 }
 
-fn row_of(name: &str) -> Result<usize, String> {
-    services::position(SERVICES, name).ok_or_else(|| format!("there is no service {name:?}"))
+fn row_of(name: &str) -> Result<usize, Reply> {
+    node_services::position(SERVICES, name).ok_or_else(|| Reply::Rejected(format!("unknown service {name:?}")))
 }

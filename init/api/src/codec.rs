@@ -1,17 +1,17 @@
-//! The wire form: a frame is a little-endian u32 length and that many bytes: a tag byte, then the fields in order.
-//! Numbers are little-endian, text is a u32 length and UTF-8, a list is a u32 count and its items.
+//! The wire format. A frame is a little-endian u32 length followed by a tag byte and the fields in order. Numbers are
+//! little-endian, a string is a u32 length plus UTF-8, and a list is a u32 count plus its items.
 
 use crate::{Reply, Request, Service, Stage, State, Target};
 
-/// No frame is longer. The largest real one, a boot report, is a few kilobytes.
+/// Maximum frame size in bytes. The largest real frame, a boot report, takes a few kilobytes.
 pub const MAX_FRAME: usize = 256 * 1024;
 
-/// The other side does not speak this protocol.
+/// A protocol violation by the peer.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error("malformed message on the init socket: {0}")]
 pub struct Malformed(&'static str);
 
-/// The bytes of a request.
+/// Encodes a request as one frame.
 pub fn encode_request(request: &Request) -> Vec<u8> {
     let mut w = Writer::new();
     match request {
@@ -35,7 +35,7 @@ pub fn encode_request(request: &Request) -> Vec<u8> {
     w.frame()
 }
 
-/// The first request in `bytes` and how long its frame was; `None` when the frame is not complete yet.
+/// Decodes the first request and returns it with its frame length, or `None` if the frame is incomplete.
 pub fn decode_request(bytes: &[u8]) -> Result<Option<(Request, usize)>, Malformed> {
     let Some((mut r, length)) = Reader::frame(bytes)? else { return Ok(None) };
     let request = match r.u8()? {
@@ -60,12 +60,12 @@ pub fn decode_request(bytes: &[u8]) -> Result<Option<(Request, usize)>, Malforme
     Ok(Some((request, length)))
 }
 
-/// The bytes of a reply.
+/// Encodes a reply as one frame.
 pub fn encode_reply(reply: &Reply) -> Vec<u8> {
     let mut w = Writer::new();
     match reply {
         Reply::Done => w.u8(1),
-        Reply::Refused(why) => w.tagged(2, why),
+        Reply::Rejected(reason) => w.tagged(2, reason),
         Reply::Services(services) => {
             w.u8(3);
             w.count(services.len());
@@ -85,12 +85,12 @@ pub fn encode_reply(reply: &Reply) -> Vec<u8> {
     w.frame()
 }
 
-/// The first reply in `bytes` and how long its frame was; `None` when the frame is not complete yet.
+/// Decodes the first reply and returns it with its frame length, or `None` if the frame is incomplete.
 pub fn decode_reply(bytes: &[u8]) -> Result<Option<(Reply, usize)>, Malformed> {
     let Some((mut r, length)) = Reader::frame(bytes)? else { return Ok(None) };
     let reply = match r.u8()? {
         1 => Reply::Done,
-        2 => Reply::Refused(r.text()?),
+        2 => Reply::Rejected(r.text()?),
         3 => Reply::Services(r.list(Reader::service)?),
         4 => Reply::Boot(
             r.list(|r| Ok(Stage { name: r.text()?, done_ms: r.u64()?, detail: r.text()?, ok: r.u8()? != 0 }))?,
@@ -149,7 +149,7 @@ impl Writer {
                 self.u64(*until_ms);
             }
             State::Stopped => self.u8(5),
-            State::Failed(why) => self.tagged(6, why),
+            State::Failed(reason) => self.tagged(6, reason),
         }
         self.u64(u64::from(service.restarts));
         self.text(&service.last_exit);
@@ -175,7 +175,7 @@ impl<'a> Reader<'a> {
     }
 
     fn take(&mut self, n: usize) -> Result<&'a [u8], Malformed> {
-        let (head, rest) = self.0.split_at_checked(n).ok_or(Malformed("cut short"))?;
+        let (head, rest) = self.0.split_at_checked(n).ok_or(Malformed("truncated"))?;
         self.0 = rest;
         Ok(head)
     }
@@ -185,7 +185,7 @@ impl<'a> Reader<'a> {
     }
 
     fn u64(&mut self) -> Result<u64, Malformed> {
-        let bytes = self.take(8)?.first_chunk::<8>().ok_or(Malformed("cut short"))?;
+        let bytes = self.take(8)?.first_chunk::<8>().ok_or(Malformed("truncated"))?;
         Ok(u64::from_le_bytes(*bytes))
     }
 
@@ -194,7 +194,7 @@ impl<'a> Reader<'a> {
     }
 
     fn count(&mut self) -> Result<usize, Malformed> {
-        let bytes = self.take(4)?.first_chunk::<4>().ok_or(Malformed("cut short"))?;
+        let bytes = self.take(4)?.first_chunk::<4>().ok_or(Malformed("truncated"))?;
         Ok(u32::from_le_bytes(*bytes) as usize)
     }
 
@@ -206,7 +206,7 @@ impl<'a> Reader<'a> {
 
     fn list<T>(&mut self, item: impl Fn(&mut Self) -> Result<T, Malformed>) -> Result<Vec<T>, Malformed> {
         let count = self.count()?;
-        // Not `with_capacity(count)`: the count is the sender's word, the bytes behind it are the proof.
+        // No `with_capacity(count)`: the count is untrusted.
         let mut items = Vec::new();
         for _ in 0..count {
             items.push(item(self)?);
@@ -230,7 +230,7 @@ impl<'a> Reader<'a> {
     }
 
     fn end(&self) -> Result<(), Malformed> {
-        if self.0.is_empty() { Ok(()) } else { Err(Malformed("bytes after the end")) }
+        if self.0.is_empty() { Ok(()) } else { Err(Malformed("trailing bytes")) }
     }
 }
 
@@ -268,7 +268,7 @@ mod tests {
         let service = |state| Service { name: "store".into(), state, restarts: 3, last_exit: "SIGKILL".into() };
         let replies = [
             Reply::Done,
-            Reply::Refused("no such service".into()),
+            Reply::Rejected("no such service".into()),
             Reply::Services(vec![
                 service(State::Running { pid: 17, since_ms: 1 << 40 }),
                 service(State::Failed("gone".into())),
@@ -284,7 +284,7 @@ mod tests {
     }
 
     #[test]
-    fn nonsense_is_refused_and_never_allocates_much() {
+    fn malformed_frames_are_rejected() {
         for bytes in [
             &[1, 0, 0, 0, 99][..],                // unknown tag
             &[2, 0, 0, 0, 1, 7],                  // unknown target

@@ -1,13 +1,17 @@
-//! Cluster DNS on every node: names of Services and pods, everything else forwarded.
+//! Cluster DNS, which runs on every node. Resolves Service and pod names and forwards all others.
 //!
-//! Owns the cluster's zone as the Kubernetes DNS specification (version 1.1.0) describes it. It must never answer for
-//! names outside the zone by itself and never keeps state of its own: the API is the source. Start reading at [`zone`]
-//! (from API objects to names) and [`answer`] (from a question to an answer), both pure; [`server`] has the sockets,
-//! [`forward`] the upstream servers.
+//! Owns the cluster zone of the Kubernetes DNS specification 1.1.0. Must never be authoritative for other names or keep
+//! state that does not come from the API. Start reading at [`zone`] and [`answer`], both pure; [`server`] has the
+//! sockets and [`forward`] the upstream client.
+//!
+//! The cluster DNS address is on every node's loopback interface, so queries for cluster names never leave the node.
+//! The Service `kube-system/kube-dns` reserves that address and is labelled so that kube-proxy ignores it.
+//! Administrators who run their own DNS servers give that Service a selector.
 
 mod answer;
 mod forward;
 mod server;
+mod transport;
 mod zone;
 
 use std::net::{IpAddr, SocketAddr};
@@ -24,20 +28,20 @@ use zone::Zone;
 
 const DNS_PORT: u16 = 53;
 
-/// Answers DNS questions of this node's pods.
+/// Serves cluster DNS to the pods on this node.
 #[derive(Debug, Parser)]
 #[command(name = "cluster-dns")]
 struct Config {
-    /// How to reach and authenticate to the API server.
+    /// Path to the kubeconfig file for connecting to the API server.
     #[arg(long)]
     kubeconfig: PathBuf,
-    /// The zone of the cluster.
+    /// DNS domain of the cluster.
     #[arg(long, default_value = "cluster.local")]
     cluster_domain: String,
-    /// The address that pods ask; it is added to this node's loopback interface.
+    /// IP address to serve on. It is added to the node's loopback interface.
     #[arg(long)]
     cluster_ip: IpAddr,
-    /// Where the servers for all other names stand.
+    /// Path to the resolver configuration that lists the upstream nameservers.
     #[arg(long, default_value = "/etc/resolv.conf")]
     resolv_conf: PathBuf,
 }
@@ -45,7 +49,7 @@ struct Config {
 /// Runs until `shutdown`.
 ///
 /// # Errors
-/// Wrong arguments, an unusable kubeconfig, or an address that cannot be served.
+/// Invalid flags, an unusable kubeconfig, or an address that cannot be bound.
 pub fn run(args: Vec<String>, shutdown: Shutdown) -> Running {
     Box::pin(run_process(args, shutdown))
 }
@@ -56,7 +60,7 @@ async fn run_process(args: Vec<String>, shutdown: Shutdown) -> Outcome {
     let watched = [resource::NAMESPACES, resource::SERVICES, resource::ENDPOINTSLICES];
     let informers = watched.map(|resource| Informer::start(client.clone(), resource, InformerParams::default()));
     let zone = Arc::new(RwLock::new(Zone::new(&config.cluster_domain, config.cluster_ip)));
-    tokio::spawn(feed(informers.each_ref().map(Informer::subscribe), Arc::clone(&zone)));
+    tokio::spawn(sync_zone(informers.each_ref().map(Informer::subscribe), Arc::clone(&zone)));
     add_to_loopback(config.cluster_ip).await?;
     let synced = move || informers.iter().all(Informer::is_synced);
     let forwarder = forward::Forwarder::new(config.resolv_conf, config.cluster_ip, DNS_PORT);
@@ -66,7 +70,7 @@ async fn run_process(args: Vec<String>, shutdown: Shutdown) -> Outcome {
     server::serve(address, resolver, shutdown).await
 }
 
-/// Pods reach the address through their default route; being local, it never leaves the node.
+/// Makes the address local. Pods reach it through their default route.
 async fn add_to_loopback(address: IpAddr) -> Outcome {
     let handle = netlink::Handle::new()?;
     let loopback = handle.link_by_name("lo").await?.ok_or("this network namespace has no loopback interface")?;
@@ -74,8 +78,8 @@ async fn add_to_loopback(address: IpAddr) -> Outcome {
     Ok(())
 }
 
-/// Keeps the zone equal to the API's Namespaces, Services and EndpointSlices.
-async fn feed([mut namespaces, mut services, mut slices]: [Changes; 3], zone: Arc<RwLock<Zone>>) {
+/// Keeps the zone in sync with Namespaces, Services and EndpointSlices.
+async fn sync_zone([mut namespaces, mut services, mut slices]: [Changes; 3], zone: Arc<RwLock<Zone>>) {
     loop {
         tokio::select! {
             Some(change) = namespaces.recv() => match change {
@@ -89,7 +93,7 @@ async fn feed([mut namespaces, mut services, mut slices]: [Changes; 3], zone: Ar
             Some(change) = slices.recv() => match change {
                 Change::Applied { old, new } => {
                     let mut zone = zone.write();
-                    // It may have been another Service's before.
+                    // The slice may have belonged to another Service.
                     old.iter().for_each(|old| zone.remove_slice(old));
                     zone.apply_slice(&new);
                 }

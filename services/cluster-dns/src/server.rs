@@ -1,4 +1,4 @@
-//! The sockets: UDP and TCP on the cluster's DNS address.
+//! The UDP and TCP listeners on the cluster DNS address.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -15,23 +15,14 @@ use tracing::debug;
 
 use crate::answer::{Answer, Sections, answer};
 use crate::forward::{Forwarded, Forwarder};
+use crate::transport::{EDNS_UDP_BYTES, PLAIN_UDP_BYTES, Transport};
 use crate::zone::Zone;
 
-/// What a UDP answer may have without EDNS (RFC 1035) and what we accept with it.
-const PLAIN_UDP_BYTES: u16 = 512;
-pub const EDNS_UDP_BYTES: u16 = 1232;
-/// TCP connections at once, each for as long as its client goes on asking. They take nothing from those who ask by UDP.
+/// Maximum number of concurrent TCP connections. UDP clients are unaffected by it.
 const CONNECTIONS_MAX: usize = 256;
-const IDLE_LIMIT: Duration = Duration::from_secs(10);
+const IDLE_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// How a client asks.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Transport {
-    Udp,
-    Tcp,
-}
-
-/// Answers whole messages.
+/// Handles DNS messages in wire format.
 pub struct Resolver {
     zone: Arc<RwLock<Zone>>,
     forwarder: Forwarder,
@@ -39,8 +30,7 @@ pub struct Resolver {
 }
 
 impl Resolver {
-    /// `synced` says whether the zone is complete; before that, cluster names are answered by SERVFAIL, because
-    /// NXDOMAIN would be believed.
+    /// Cluster names get SERVFAIL until `synced` returns true, because clients would trust a premature NXDOMAIN.
     pub fn new(
         zone: Arc<RwLock<Zone>>,
         forwarder: Forwarder,
@@ -49,7 +39,7 @@ impl Resolver {
         Resolver { zone, forwarder, synced: Box::new(synced) }
     }
 
-    /// The answer to a message in wire format, or `None` where none must be sent.
+    /// Returns the encoded response, or `None` if the message is dropped.
     async fn respond(&self, question: &[u8], transport: Transport) -> Option<Vec<u8>> {
         let request = Message::from_vec(question).ok()?;
         if request.metadata.message_type != MessageType::Query {
@@ -68,7 +58,7 @@ impl Resolver {
             (OpCode::Query, [query]) => {
                 let found = answer(&self.zone.read(), query);
                 match found {
-                    Answer::Forward => match self.forwarder.ask(question, transport).await {
+                    Answer::Forward => match self.forwarder.forward(question, transport).await {
                         Forwarded::Answer(answer) => return Some(answer),
                         Forwarded::Failed => Sections::failure(ResponseCode::ServFail),
                         Forwarded::Busy => return None,
@@ -78,27 +68,26 @@ impl Resolver {
                         response.metadata.authoritative = true;
                         sections
                     }
-                    Answer::Alias { aliases, target } => self.outside(aliases, target, query).await?,
+                    Answer::Alias { aliases, target } => self.resolve_external(aliases, target, query).await?,
                 }
             }
             (OpCode::Query, _) => Sections::failure(ResponseCode::FormErr),
             _ => Sections::failure(ResponseCode::NotImp),
         };
         response.metadata.response_code = sections.code;
-        response.insert_answers(spread(sections.answers, rand::random_range(0..=usize::MAX)));
+        response.insert_answers(rotate_addresses(sections.answers, rand::random_range(0..=usize::MAX)));
         response.insert_authorities(sections.authorities);
         response.insert_additionals(sections.additionals);
-        let room = match (transport, &request.edns) {
+        let limit = match (transport, &request.edns) {
             (Transport::Tcp, _) => u16::MAX,
             (Transport::Udp, None) => PLAIN_UDP_BYTES,
             (Transport::Udp, Some(edns)) => edns.max_payload().clamp(PLAIN_UDP_BYTES, EDNS_UDP_BYTES),
         };
-        fit(response, usize::from(room))
+        encode_truncated(response, usize::from(limit))
     }
 
-    /// Completes aliases with what the servers outside say about their target: programs in pods have stub resolvers,
-    /// which follow no alias themselves.
-    async fn outside(&self, aliases: Vec<Record>, target: Name, query: &Query) -> Option<Sections> {
+    /// Resolves the external target of a CNAME chain, because the stub resolvers in pods do not follow CNAMEs.
+    async fn resolve_external(&self, aliases: Vec<Record>, target: Name, query: &Query) -> Option<Sections> {
         match self.forwarder.look_up(target, query.query_type()).await {
             Forwarded::Answer(found) => Some(Sections {
                 code: found.metadata.response_code,
@@ -112,9 +101,8 @@ impl Resolver {
     }
 }
 
-/// Lets the addresses begin at a random one: most programs take the first, and some never see more than the first
-/// dozens.
-fn spread(mut answers: Vec<Record>, random: usize) -> Vec<Record> {
+/// Rotates the address records for load balancing. Most clients use the first, and some only see the first few dozen.
+fn rotate_addresses(mut answers: Vec<Record>, random: usize) -> Vec<Record> {
     let is_address = |record: &Record| matches!(record.record_type(), RecordType::A | RecordType::AAAA);
     let aliases = answers.iter().take_while(|record| !is_address(record)).count();
     let addresses = &mut answers[aliases..];
@@ -124,11 +112,11 @@ fn spread(mut answers: Vec<Record>, random: usize) -> Vec<Record> {
     answers
 }
 
-/// Encodes a response into so many bytes. Additional records may be missing without a word (RFC 2181); when answers do
-/// not fit, as many as possible stay and the client is told to ask by TCP. Some clients never do.
-fn fit(mut response: Message, room: usize) -> Option<Vec<u8>> {
+/// Encodes a response in at most `limit` bytes. Additional records are dropped silently (RFC 2181). If the answers do
+/// not fit, sets TC and keeps as many as possible, since some clients never retry over TCP.
+fn encode_truncated(mut response: Message, limit: usize) -> Option<Vec<u8>> {
     let whole = response.to_vec().ok()?;
-    if whole.len() <= room && whole[2] & 0x02 == 0 {
+    if whole.len() <= limit && whole[2] & 0x02 == 0 {
         return Some(whole);
     }
     response.additionals.clear();
@@ -136,7 +124,7 @@ fn fit(mut response: Message, room: usize) -> Option<Vec<u8>> {
     let mut encode = |count: usize| {
         response.answers = answers[..count].to_vec();
         response.metadata.truncation = count < answers.len();
-        response.to_vec().ok().filter(|bytes| bytes.len() <= room)
+        response.to_vec().ok().filter(|bytes| bytes.len() <= limit)
     };
     if let Some(bytes) = encode(answers.len()) {
         return Some(bytes);
@@ -149,17 +137,16 @@ fn fit(mut response: Message, room: usize) -> Option<Vec<u8>> {
     encode(fits)
 }
 
-/// Serves until `shutdown`.
 pub async fn serve(address: SocketAddr, resolver: Arc<Resolver>, shutdown: Shutdown) -> Outcome {
     let udp = Arc::new(UdpSocket::bind(address).await.map_err(|e| format!("UDP {address}: {e}"))?);
     let tcp = TcpListener::bind(address).await.map_err(|e| format!("TCP {address}: {e}"))?;
-    let room = Arc::new(Semaphore::new(CONNECTIONS_MAX));
+    let limit = Arc::new(Semaphore::new(CONNECTIONS_MAX));
     let mut buffer = vec![0; usize::from(u16::MAX)];
     loop {
         tokio::select! {
             () = shutdown.wait() => return Ok(()),
             received = udp.recv_from(&mut buffer) => {
-                // ICMP errors about earlier answers arrive here; they are no reason to stop.
+                // Ignore ICMP errors caused by earlier responses.
                 let Ok((length, peer)) = received else { continue };
                 let (question, udp, resolver) = (buffer[..length].to_vec(), Arc::clone(&udp), Arc::clone(&resolver));
                 tokio::spawn(async move {
@@ -170,7 +157,7 @@ pub async fn serve(address: SocketAddr, resolver: Arc<Resolver>, shutdown: Shutd
             }
             accepted = tcp.accept() => {
                 let Ok((stream, _)) = accepted else { continue };
-                let Ok(permit) = Arc::clone(&room).try_acquire_owned() else { continue };
+                let Ok(permit) = Arc::clone(&limit).try_acquire_owned() else { continue };
                 let resolver = Arc::clone(&resolver);
                 tokio::spawn(async move {
                     if let Err(error) = serve_stream(stream, &resolver).await {
@@ -185,11 +172,11 @@ pub async fn serve(address: SocketAddr, resolver: Arc<Resolver>, shutdown: Shutd
 
 async fn serve_stream(mut stream: TcpStream, resolver: &Resolver) -> std::io::Result<()> {
     loop {
-        let Ok(question) = tokio::time::timeout(IDLE_LIMIT, read(&mut stream)).await else { return Ok(()) };
+        let Ok(question) = tokio::time::timeout(IDLE_TIMEOUT, read(&mut stream)).await else { return Ok(()) };
         let Some(answer) = resolver.respond(&question?, Transport::Tcp).await else { return Ok(()) };
         let length = u16::try_from(answer.len()).map_err(std::io::Error::other)?;
         let message = [&length.to_be_bytes(), answer.as_slice()].concat();
-        match tokio::time::timeout(IDLE_LIMIT, stream.write_all(&message)).await {
+        match tokio::time::timeout(IDLE_TIMEOUT, stream.write_all(&message)).await {
             Ok(written) => written?,
             Err(_) => return Ok(()),
         }

@@ -1,7 +1,10 @@
-//! The one binary behind all of a node's Rust processes but PID 1.
+//! The multi-call binary for all of a node's Rust processes except PID 1.
 //!
-//! Owns the table of applets and the dispatch by the name it was started with (or by its first argument), nothing else.
-//! It must never hold behaviour of its own.
+//! Owns the applet table and dispatches on the program name or the first argument. Must never contain behaviour of its
+//! own.
+//!
+//! jemalloc is selected here rather than in the libraries, because it deadlocks with libfaketime, which tests use to
+//! shift the clocks of store members.
 
 use std::path::Path;
 use std::process::ExitCode;
@@ -9,35 +12,35 @@ use std::process::ExitCode;
 use daemon::{Running, Shutdown};
 use tikv_jemallocator::Jemalloc;
 
-/// The allocator of all these processes, of the C++ code in them too. The C library's own costs a server with many threads
-/// and short-lived buffers a third of its processor time. How it is set up stands in `.cargo/config.toml` (jemalloc(3),
-/// "TUNING"): few arenas, and freed pages go back to the kernel after a second, since ten processes share a node.
+/// Also used by the linked C++ code. With glibc's malloc, a multi-threaded server with short-lived buffers spends a
+/// third of its CPU time allocating. `.cargo/config.toml` tunes it for ten processes per node (jemalloc(3), "TUNING"):
+/// few arenas, and freed pages are returned to the kernel after a second.
 #[global_allocator]
 static ALLOCATOR: Jemalloc = Jemalloc;
 
-/// How an applet is run.
-enum Applet {
-    /// A long-running process on a runtime with this many worker threads.
-    Process(usize, fn(Vec<String>, Shutdown) -> Running),
-    /// A short-lived program with its own conventions for input, output and exit codes.
-    Program(fn(&str) -> ExitCode),
-}
+/// A service's number of worker threads and its entry point.
+struct Service(usize, fn(Vec<String>, Shutdown) -> Running);
 
-/// Every applet by the name that starts it.
-const APPLETS: [(&str, Applet); 12] = [
-    ("machined", Applet::Process(2, machined::run)),
-    ("store", Applet::Process(4, store::run)),
-    ("kube-apiserver", Applet::Process(4, kube_apiserver::run)),
-    ("kube-controller-manager", Applet::Process(2, kube_controller_manager::run)),
-    ("kube-scheduler", Applet::Process(1, kube_scheduler::run)),
-    ("metal-controller-manager", Applet::Process(1, metal_controller_manager::run)),
-    ("kubelet", Applet::Process(2, kubelet::run)),
-    ("pod-network", Applet::Process(1, pod_network::run)),
-    ("kube-proxy", Applet::Process(1, kube_proxy::run)),
-    ("cluster-dns", Applet::Process(1, cluster_dns::run)),
-    ("corten-cni", Applet::Program(pod_network::cni::main)),
-    ("loopback", Applet::Program(pod_network::cni::main)),
+const SERVICES: &[(&str, Service)] = &[
+    ("machined", Service(2, machined::run)),
+    ("store", Service(4, store::run)),
+    ("kube-apiserver", Service(4, kube_apiserver::run)),
+    ("kube-controller-manager", Service(2, kube_controller_manager::run)),
+    ("kube-scheduler", Service(1, kube_scheduler::run)),
+    ("metal-controller-manager", Service(1, metal_controller_manager::run)),
+    ("kubelet", Service(2, kubelet::run)),
+    ("pod-network", Service(1, pod_network::run)),
+    ("kube-proxy", Service(1, kube_proxy::run)),
+    ("cluster-dns", Service(1, cluster_dns::run)),
 ];
+
+const _: () = assert!(
+    node_services::matches_applets(SERVICES),
+    "SERVICES must list the applets of services/lib/node-services/src/table.rs, in the same order"
+);
+
+/// Short-lived applets, which follow the CNI conventions for input, output and exit codes.
+const CNI_PLUGINS: [&str; 2] = ["corten-cni", "loopback"];
 
 fn main() -> ExitCode {
     let mut args: Vec<String> = std::env::args().collect();
@@ -45,12 +48,12 @@ fn main() -> ExitCode {
         args.remove(0);
     }
     let name = file_name(args.first());
-    match APPLETS.iter().find(|(applet, _)| *applet == name) {
-        Some((name, Applet::Process(threads, run))) => daemon::main(name, *threads, |shutdown| run(args, shutdown)),
-        Some((name, Applet::Program(run))) => run(name),
+    match SERVICES.iter().find(|(applet, _)| *applet == name) {
+        Some((name, Service(threads, run))) => daemon::main(name, *threads, |shutdown| run(args, shutdown)),
+        None if CNI_PLUGINS.contains(&name.as_str()) => pod_network::cni::main(&name),
         None => {
-            let names: Vec<&str> = APPLETS.iter().map(|(name, _)| *name).collect();
-            eprintln!("corten: no applet {name:?}; there are: {}", names.join(", "));
+            let names: Vec<&str> = SERVICES.iter().map(|(name, _)| *name).chain(CNI_PLUGINS).collect();
+            eprintln!("corten: unknown applet {name:?}; available: {}", names.join(", "));
             ExitCode::from(2)
         }
     }

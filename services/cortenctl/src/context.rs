@@ -1,4 +1,4 @@
-//! cortenctl.yaml: where machines are and how to prove who one is.
+//! cortenctl.yaml: contexts with machine addresses and credentials.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -14,7 +14,7 @@ use crate::Global;
 #[derive(Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
 struct File {
-    /// The current context.
+    /// Name of the current context.
     context: String,
     contexts: BTreeMap<String, Entry>,
 }
@@ -38,14 +38,14 @@ struct Entry {
 pub(crate) struct Context {
     pub(crate) endpoints: Vec<String>,
     pub(crate) nodes: Vec<String>,
-    /// By address: the name in the certificate of a machine that is reached through a tunnel.
+    /// TLS server names by address, for machines behind a tunnel.
     pub(crate) server_names: BTreeMap<String, String>,
     pub(crate) ca: String,
     pub(crate) crt: String,
     pub(crate) key: String,
 }
 
-/// The context the flags choose.
+/// Loads the context selected by `--config` and `--context`.
 pub(crate) fn load(global: &Global) -> anyhow::Result<Context> {
     let path = path(global)?;
     let text = std::fs::read_to_string(&path).with_context(|| path.display().to_string())?;
@@ -59,10 +59,10 @@ fn path(global: &Global) -> anyhow::Result<PathBuf> {
     if let Some(path) = std::env::var_os("CORTENCONFIG").filter(|p| !p.is_empty()) {
         return Ok(path.into());
     }
-    let home = std::env::var_os("HOME").ok_or_else(|| anyhow!("no credentials: give --config or set CORTENCONFIG"))?;
+    let home = std::env::var_os("HOME").ok_or_else(|| anyhow!("no credentials: use --config or set CORTENCONFIG"))?;
     let path = Path::new(&home).join(".corten/config");
     if !path.exists() {
-        bail!("no credentials: give --config or set CORTENCONFIG ({} does not exist either)", path.display());
+        bail!("no credentials: use --config or set CORTENCONFIG ({} does not exist either)", path.display());
     }
     Ok(path)
 }
@@ -70,10 +70,10 @@ fn path(global: &Global) -> anyhow::Result<PathBuf> {
 fn parse(text: &str, name: Option<&str>) -> anyhow::Result<Context> {
     let (file, _): (File, _) = config_file::parse(text).map_err(Error::msg)?;
     let name = name.unwrap_or(&file.context);
-    let entry = file.contexts.get(name).ok_or_else(|| anyhow!("there is no context {name:?}"))?.clone();
+    let entry = file.contexts.get(name).ok_or_else(|| anyhow!("unknown context {name:?}"))?.clone();
     let pem = |field: &str, value: &str| {
         let bytes = STANDARD.decode(value.trim()).map_err(|_| anyhow!("contexts.{name}.{field} is not base64"))?;
-        String::from_utf8(bytes).map_err(|_| anyhow!("contexts.{name}.{field} is not base64 of a PEM text"))
+        String::from_utf8(bytes).map_err(|_| anyhow!("contexts.{name}.{field} is not base64-encoded PEM"))
     };
     Ok(Context {
         ca: pem("ca", &entry.ca)?,
@@ -85,7 +85,7 @@ fn parse(text: &str, name: Option<&str>) -> anyhow::Result<Context> {
     })
 }
 
-/// The text of a file with one context.
+/// Renders a cortenctl.yaml with one context.
 pub(crate) fn render(name: &str, endpoint: &str, ca: &str, identity: &pki::Issued) -> String {
     format!(
         "context: {name:?}\ncontexts:\n  {name:?}:\n    endpoints: [{endpoint:?}]\n    ca: {}\n    crt: {}\n    key: {}\n",
@@ -108,7 +108,7 @@ mod tests {
             ("10.0.2.15", "CA", "C", "K")
         );
         let wrong = parse(&render("demo", "h", "CA", &identity), Some("other")).unwrap_err();
-        assert_eq!(wrong.to_string(), "there is no context \"other\"");
+        assert_eq!(wrong.to_string(), "unknown context \"other\"");
         assert!(parse("contexts: {}\n", None).is_err());
     }
 }

@@ -1,4 +1,4 @@
-//! Which machines a command is for: those of `-n`, else those of the context, else all of the cluster.
+//! Selects a command's target machines: those given with `-n`, else the context's nodes, else the whole cluster.
 
 use anyhow::{anyhow, bail};
 use machine_api::v1::MachinesRequest;
@@ -8,33 +8,31 @@ use crate::connect::{self, Client, Credentials};
 use crate::context::{self, Context};
 use crate::output::one_line;
 
-/// The machines that a command is for.
 #[derive(Debug)]
 pub(crate) struct Machines {
     list: Vec<Machine>,
-    /// By `-n`: nobody is surprised that the command acts on all of them.
-    are_named: bool,
-    /// Why the cluster may have others.
+    /// True if the user listed them explicitly, so acting on all of them is intended.
+    is_explicit: bool,
+    /// The discovery error, if the list may be incomplete.
     incomplete: Option<String>,
 }
 
 #[derive(Debug)]
 struct Machine {
-    /// As `-n` takes it.
+    /// `host` or `host:port`, as for `-n`.
     address: String,
-    /// Its Node's name, if that is known.
+    /// The Node name; empty if unknown.
     name: String,
     credentials: Credentials,
-    /// There is a connection already.
+    /// The connection left open by discovery.
     client: Option<Client>,
 }
 
-/// Where the list of machines comes from.
 #[derive(Debug, PartialEq)]
 enum Source<'a> {
     Named(&'a [String]),
     Context(&'a [String]),
-    /// The first of these endpoints that answers.
+    /// Discover the machines through the first reachable one of these endpoints.
     Cluster(&'a [String]),
 }
 
@@ -51,8 +49,8 @@ fn source<'a>(global: &'a Global, context: &'a Context) -> Source<'a> {
 }
 
 impl Machines {
-    /// Finds out which machines the flags and the context mean. Whoever looks into a cluster whose API server is down
-    /// gets the machine that answers, and is told that there may be others.
+    /// Resolves the targets from flags and context. If the API server is down, falls back to the reachable endpoint and
+    /// prints a warning.
     pub(crate) async fn find(global: &Global) -> anyhow::Result<Self> {
         let context = context::load(global)?;
         let credentials = connect::credentials(&context)?;
@@ -63,7 +61,7 @@ impl Machines {
         }
     }
 
-    /// The machines that have a member of the store: those of `-n`, else all endpoints.
+    /// Selects the machines that run the store: those given with `-n`, else all endpoints.
     pub(crate) fn of_control_plane(global: &Global) -> anyhow::Result<Self> {
         let context = context::load(global)?;
         let credentials = connect::credentials(&context)?;
@@ -71,24 +69,24 @@ impl Machines {
         Ok(Self::known(given.unwrap_or(&context.endpoints), &credentials, true))
     }
 
-    fn known(addresses: &[String], credentials: &Credentials, are_named: bool) -> Self {
+    fn known(addresses: &[String], credentials: &Credentials, is_explicit: bool) -> Self {
         let machine = |address: &String| Machine {
             address: address.clone(),
             name: String::new(),
             credentials: credentials.clone(),
             client: None,
         };
-        Self { list: addresses.iter().map(machine).collect(), are_named, incomplete: None }
+        Self { list: addresses.iter().map(machine).collect(), is_explicit, incomplete: None }
     }
 
     async fn of_cluster(endpoints: &[String], credentials: &Credentials) -> anyhow::Result<Self> {
         let (endpoint, mut client) = connect::first(endpoints, credentials).await?;
-        let answer = client.machines(MachinesRequest {}).await;
-        let mut found = Self { list: Vec::new(), are_named: false, incomplete: None };
-        match answer {
-            Ok(answer) => {
-                found.list.extend(answer.into_inner().machines.into_iter().map(|machine| Machine {
-                    // The way by which it answered is known to work.
+        let response = client.machines(MachinesRequest {}).await;
+        let mut found = Self { list: Vec::new(), is_explicit: false, incomplete: None };
+        match response {
+            Ok(response) => {
+                found.list.extend(response.into_inner().machines.into_iter().map(|machine| Machine {
+                    // Keep the address that is known to work.
                     address: if machine.answering { endpoint.clone() } else { machine.address },
                     client: machine.answering.then(|| client.clone()),
                     name: machine.name,
@@ -96,12 +94,12 @@ impl Machines {
                 }));
             }
             Err(status) => {
-                let why = format!("{endpoint} does not know the cluster's machines: {}", one_line(&status.into()));
-                eprintln!("cortenctl: {why}");
-                found.incomplete = Some(why);
+                let reason = format!("{endpoint} cannot list the cluster's machines: {}", one_line(&status.into()));
+                eprintln!("cortenctl: {reason}");
+                found.incomplete = Some(reason);
             }
         }
-        // Its Node is not registered yet.
+        // The endpoint's own Node may not be registered yet.
         if found.list.iter().all(|machine| machine.client.is_none()) {
             let (address, credentials) = (endpoint, credentials.clone());
             found.list.insert(0, Machine { address, name: String::new(), credentials, client: Some(client) });
@@ -109,24 +107,24 @@ impl Machines {
         Ok(found)
     }
 
-    /// For a command that must not reach a machine by accident: the only machine there is, or those that are named.
-    pub(crate) fn chosen(self) -> anyhow::Result<Self> {
-        if self.are_named {
+    /// Guards disruptive commands: fails unless the targets are explicit or there is only one machine.
+    pub(crate) fn require_explicit(self) -> anyhow::Result<Self> {
+        if self.is_explicit {
             return Ok(self);
         }
-        self.complete()?;
+        self.require_complete()?;
         if self.list.len() == 1 { Ok(self) } else { Err(self.ambiguous()) }
     }
 
-    /// For a command that must reach all machines of the cluster.
-    pub(crate) fn complete(&self) -> anyhow::Result<()> {
+    /// Fails if discovery may have missed machines.
+    pub(crate) fn require_complete(&self) -> anyhow::Result<()> {
         match &self.incomplete {
-            Some(why) => bail!("{why}: name all of them with -n"),
+            Some(reason) => bail!("{reason}: specify all of them with -n"),
             None => Ok(()),
         }
     }
 
-    /// The connection to exactly one machine.
+    /// Connects to the target, failing unless there is exactly one.
     pub(crate) async fn one(mut self) -> anyhow::Result<Client> {
         match (self.list.pop(), self.list.len()) {
             (Some(machine), 0) => machine.connect().await,
@@ -134,7 +132,7 @@ impl Machines {
                 self.list.push(last);
                 Err(self.ambiguous())
             }
-            (None, _) => bail!("no machine is named: give one with -n"),
+            (None, _) => bail!("no machine specified: use -n"),
         }
     }
 
@@ -144,12 +142,12 @@ impl Machines {
             name => format!("{} ({name})", machine.address),
         };
         let list: Vec<String> = self.list.iter().map(one).collect();
-        anyhow!("this is for one machine, and there are {}: name it with -n: {}", list.len(), list.join(", "))
+        anyhow!("this command takes one machine, but found {}: select one with -n: {}", list.len(), list.join(", "))
     }
 
-    /// Does the same on each machine, whether or not it went well on the others.
+    /// Runs `work` on each machine in turn, continuing after failures.
     ///
-    /// Returns what came back with the machines' addresses, and an error that names those where it failed.
+    /// Returns the results by address, and an error that lists the machines that failed.
     pub(crate) async fn each<T>(
         self,
         work: impl AsyncFn(&str, Client) -> anyhow::Result<T>,
@@ -184,8 +182,8 @@ fn failure(failed: &[(String, String)], all: usize) -> anyhow::Result<()> {
     if failed.is_empty() {
         return Ok(());
     }
-    let one = |(address, why): &(String, String)| {
-        if why.contains(address.as_str()) { why.clone() } else { format!("{address}: {why}") }
+    let one = |(address, reason): &(String, String)| {
+        if reason.contains(address.as_str()) { reason.clone() } else { format!("{address}: {reason}") }
     };
     let text = failed.iter().map(one).collect::<Vec<_>>().join("; ");
     if all == 1 {
@@ -249,7 +247,7 @@ mod tests {
     #[tokio::test]
     async fn what_is_for_one_machine_says_which_there_are() {
         connect::install_provider();
-        let machines = |names: &[&str], are_named| Machines {
+        let machines = |names: &[&str], is_explicit| Machines {
             list: names
                 .iter()
                 .map(|name| Machine {
@@ -259,12 +257,15 @@ mod tests {
                     client: None,
                 })
                 .collect(),
-            are_named,
+            is_explicit,
             incomplete: None,
         };
-        let expected = "this is for one machine, and there are 2: name it with -n: a.example (a), b.example (b)";
-        assert_eq!(machines(&["a", "b"], false).chosen().unwrap_err().to_string(), expected);
+        let expected = "this command takes one machine, but found 2: select one with -n: a.example (a), b.example (b)";
+        assert_eq!(machines(&["a", "b"], false).require_explicit().unwrap_err().to_string(), expected);
         assert_eq!(machines(&["a", "b"], true).one().await.unwrap_err().to_string(), expected);
-        assert!(machines(&["a", "b"], true).chosen().is_ok() && machines(&["a"], false).chosen().is_ok());
+        assert!(
+            machines(&["a", "b"], true).require_explicit().is_ok()
+                && machines(&["a"], false).require_explicit().is_ok()
+        );
     }
 }

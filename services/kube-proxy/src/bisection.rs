@@ -1,40 +1,39 @@
-//! Finds the few among many that somebody refuses, who only judges them together: pure.
+//! Isolates the bad items of a batch that can only be accepted or rejected as a whole. Pure.
 
-/// Halves what is refused until single ones are left.
+/// Splits rejected batches until only single items remain.
 #[derive(Debug)]
 pub struct Bisection<T> {
     accepted: Vec<T>,
-    refused: Vec<T>,
+    rejected: Vec<T>,
     open: Vec<Vec<T>>,
 }
 
 impl<T> Bisection<T> {
-    /// Nothing is judged yet.
     pub fn new(all: Vec<T>) -> Self {
-        Bisection { accepted: Vec::new(), refused: Vec::new(), open: vec![all] }
+        Bisection { accepted: Vec::new(), rejected: Vec::new(), open: vec![all] }
     }
 
-    /// What has to be judged next; `None` once all are.
+    /// Returns the next batch to test; `None` when finished.
     pub fn next(&self) -> Option<&[T]> {
         self.open.last().map(Vec::as_slice)
     }
 
-    /// Takes the judgement of [`Self::next`].
-    pub fn judge(&mut self, is_accepted: bool) {
+    /// Records the result for the batch from [`Self::next`].
+    pub fn record(&mut self, is_accepted: bool) {
         let Some(mut part) = self.open.pop() else { return };
         if is_accepted {
             self.accepted.append(&mut part);
         } else if part.len() < 2 {
-            self.refused.append(&mut part);
+            self.rejected.append(&mut part);
         } else {
             let second = part.split_off(part.len() / 2);
             self.open.extend([second, part]);
         }
     }
 
-    /// The accepted and the refused ones, in their order.
+    /// Returns the accepted and the rejected items, in their original order.
     pub fn finish(self) -> (Vec<T>, Vec<T>) {
-        (self.accepted, self.refused)
+        (self.accepted, self.rejected)
     }
 }
 
@@ -49,7 +48,7 @@ mod tests {
             let mut bisection = Bisection::new(all.collect());
             while let Some(part) = bisection.next() {
                 let is_accepted = !part.iter().any(|one| bad.contains(one));
-                bisection.judge(is_accepted);
+                bisection.record(is_accepted);
             }
             assert_eq!(bisection.finish(), (good, bad));
         }

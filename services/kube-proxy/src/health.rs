@@ -1,5 +1,5 @@
-//! What a load balancer asks a node before it sends it traffic of a Service with externalTrafficPolicy Local: whether
-//! the node has ready endpoints of it. One small HTTP server for each spec.healthCheckNodePort.
+//! Health check node ports, which tell load balancers whether this node has ready endpoints for a Service with
+//! externalTrafficPolicy Local. Runs one HTTP server per spec.healthCheckNodePort.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
@@ -11,19 +11,19 @@ use tokio::sync::watch;
 use tokio::task::AbortHandle;
 
 use crate::node::Node;
-use crate::server::{Answer, answer, serve};
+use crate::server::{HttpResponse, response, serve};
 use crate::status::Status;
 
-/// What one port says.
+/// The state reported on one health check node port.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Health {
     namespace: String,
     name: String,
-    /// Ready ones on this node.
+    /// Number of ready local endpoints.
     endpoints: usize,
 }
 
-/// The addresses to serve, all of them the node's own, and what they say. Pure.
+/// Computes the listen addresses and the state to report on each. Pure.
 pub fn wanted(services: &[Arc<Value>], slices: &[Arc<Value>], node: &Node) -> BTreeMap<SocketAddr, Health> {
     let one = |service: &Arc<Value>| {
         let (metadata, spec) = (&service["metadata"], &service["spec"]);
@@ -37,7 +37,7 @@ pub fn wanted(services: &[Arc<Value>], slices: &[Arc<Value>], node: &Node) -> BT
     services.iter().filter_map(one).collect()
 }
 
-/// Ready endpoints of a Service on a node: those that are ending may still serve, but nothing new should come to them.
+/// Counts a Service's ready endpoints on a node. Terminating ones may still serve, but should attract no new traffic.
 fn ready(service: &Value, slices: &[Arc<Value>], node: &str) -> usize {
     let metadata = &service["metadata"];
     let of_service = slices.iter().filter(|slice| {
@@ -50,18 +50,18 @@ fn ready(service: &Value, slices: &[Arc<Value>], node: &str) -> usize {
 }
 
 impl Health {
-    fn answer(&self, is_proxy_healthy: bool) -> Answer {
+    fn response(&self, is_proxy_healthy: bool) -> HttpResponse {
         let body = json!({"service": {"namespace": self.namespace, "name": self.name},
                           "localEndpoints": self.endpoints, "serviceProxyHealthy": is_proxy_healthy});
-        let is_well = self.endpoints > 0 && is_proxy_healthy;
-        let status = if is_well { StatusCode::OK } else { StatusCode::SERVICE_UNAVAILABLE };
-        let mut answer = answer(status, "application/json", body.to_string());
-        answer.headers_mut().insert("x-load-balancing-endpoint-weight", HeaderValue::from(self.endpoints));
-        answer
+        let is_ok = self.endpoints > 0 && is_proxy_healthy;
+        let status = if is_ok { StatusCode::OK } else { StatusCode::SERVICE_UNAVAILABLE };
+        let mut response = response(status, "application/json", body.to_string());
+        response.headers_mut().insert("x-load-balancing-endpoint-weight", HeaderValue::from(self.endpoints));
+        response
     }
 }
 
-/// The servers that run; they end with it.
+/// The running health check servers, which stop on drop.
 #[derive(Debug)]
 pub struct Servers {
     status: Arc<Status>,
@@ -69,12 +69,11 @@ pub struct Servers {
 }
 
 impl Servers {
-    /// No servers yet.
     pub fn new(status: Arc<Status>) -> Self {
         Servers { status, running: BTreeMap::new() }
     }
 
-    /// Serves exactly these.
+    /// Starts, updates and stops servers to match `wanted`.
     pub fn set(&mut self, wanted: BTreeMap<SocketAddr, Health>) {
         self.running.retain(|address, (_, task)| {
             let stays = wanted.contains_key(address);
@@ -85,12 +84,12 @@ impl Servers {
         });
         for (address, health) in wanted {
             match self.running.get(&address) {
-                Some((said, _)) => drop(said.send_replace(health)),
+                Some((sender, _)) => drop(sender.send_replace(health)),
                 None => {
-                    let (said, says) = watch::channel(health);
+                    let (sender, receiver) = watch::channel(health);
                     let status = Arc::clone(&self.status);
-                    let answer = move |_: &str| says.borrow().answer(status.is_healthy());
-                    self.running.insert(address, (said, tokio::spawn(serve(address, answer)).abort_handle()));
+                    let handler = move |_: &str| receiver.borrow().response(status.is_healthy());
+                    self.running.insert(address, (sender, tokio::spawn(serve(address, handler)).abort_handle()));
                 }
             }
         }
@@ -124,11 +123,11 @@ mod tests {
             [("Local", "here", Some((1, 200))), ("Local", "nowhere", Some((0, 503))), ("Cluster", "here", None)]
         {
             let node = Node { name: node.to_owned(), address, ..Node::default() };
-            let said = wanted(&[service(policy)], &[Arc::clone(&slice)], &node);
-            let said = said.get(&"192.0.2.1:32000".parse().unwrap());
-            let got = said.map(|health| (health.endpoints, health.answer(true).status().as_u16()));
+            let checks = wanted(&[service(policy)], &[Arc::clone(&slice)], &node);
+            let checks = checks.get(&"192.0.2.1:32000".parse().unwrap());
+            let got = checks.map(|health| (health.endpoints, health.response(true).status().as_u16()));
             assert_eq!(got, expected, "{policy} {node:?}");
-            assert!(said.is_none_or(|health| health.answer(false).status() == StatusCode::SERVICE_UNAVAILABLE));
+            assert!(checks.is_none_or(|health| health.response(false).status() == StatusCode::SERVICE_UNAVAILABLE));
         }
     }
 }

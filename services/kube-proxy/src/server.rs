@@ -13,28 +13,26 @@ use hyper_util::rt::{TokioIo, TokioTimer};
 use tokio::net::{TcpListener, TcpStream};
 use tracing::{info, warn};
 
-/// A client that says nothing for so long is not a load balancer.
-const SILENCE_MAX: Duration = Duration::from_secs(10);
+/// Time allowed for a client to send its request headers.
+const HEADER_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// An answer with its whole body.
-pub type Answer = Response<Full<Bytes>>;
+pub type HttpResponse = Response<Full<Bytes>>;
 
-/// An answer of this content type.
-pub fn answer(status: StatusCode, content_type: &'static str, body: String) -> Answer {
-    let mut answer = Response::new(Full::new(Bytes::from(body)));
-    *answer.status_mut() = status;
-    answer.headers_mut().insert(header::CONTENT_TYPE, HeaderValue::from_static(content_type));
-    answer.headers_mut().insert(header::X_CONTENT_TYPE_OPTIONS, HeaderValue::from_static("nosniff"));
-    answer
+pub fn response(status: StatusCode, content_type: &'static str, body: String) -> HttpResponse {
+    let mut response = Response::new(Full::new(Bytes::from(body)));
+    *response.status_mut() = status;
+    response.headers_mut().insert(header::CONTENT_TYPE, HeaderValue::from_static(content_type));
+    response.headers_mut().insert(header::X_CONTENT_TYPE_OPTIONS, HeaderValue::from_static("nosniff"));
+    response
 }
 
-/// Answers requests by their paths, until the future is dropped. An address that cannot be had yet is tried again.
-pub async fn serve(address: SocketAddr, answer: impl Fn(&str) -> Answer + Clone + Send + Sync + 'static) {
+/// Serves requests by path until the future is dropped. Retries if the address cannot be bound.
+pub async fn serve(address: SocketAddr, handler: impl Fn(&str) -> HttpResponse + Clone + Send + Sync + 'static) {
     let mut backoff = daemon::backoff::Backoff::default();
     let listener = loop {
         match TcpListener::bind(address).await {
             Ok(listener) => break listener,
-            Err(error) => warn!(%address, %error, "not listening yet"),
+            Err(error) => warn!(%address, %error, "failed to listen; retrying"),
         }
         tokio::time::sleep(backoff.next_delay()).await;
     };
@@ -43,23 +41,23 @@ pub async fn serve(address: SocketAddr, answer: impl Fn(&str) -> Answer + Clone 
         match listener.accept().await {
             Ok((stream, _)) => {
                 backoff.reset();
-                tokio::spawn(converse(stream, answer.clone()));
+                tokio::spawn(serve_connection(stream, handler.clone()));
             }
             Err(error) => {
-                warn!(%address, %error, "no connection");
+                warn!(%address, %error, "accept failed");
                 tokio::time::sleep(backoff.next_delay()).await;
             }
         }
     }
 }
 
-async fn converse(stream: TcpStream, answer: impl Fn(&str) -> Answer) {
+async fn serve_connection(stream: TcpStream, handler: impl Fn(&str) -> HttpResponse) {
     let service = service_fn(|request: Request<Incoming>| {
-        let answer = answer(request.uri().path());
-        async move { Ok::<_, Infallible>(answer) }
+        let response = handler(request.uri().path());
+        async move { Ok::<_, Infallible>(response) }
     });
     let mut server = hyper::server::conn::http1::Builder::new();
-    let server = server.timer(TokioTimer::new()).header_read_timeout(SILENCE_MAX);
-    // A client that leaves early has its answer or does not want it.
+    let server = server.timer(TokioTimer::new()).header_read_timeout(HEADER_TIMEOUT);
+    // Client disconnects are not worth logging.
     let _ = server.serve_connection(TokioIo::new(stream), service).await;
 }

@@ -1,5 +1,4 @@
-//! Whether the rules keep up with the API: for load balancers (`/healthz`), for whoever restarts a proxy that hangs
-//! (`/livez`), and in figures (`/metrics`).
+//! The proxy's sync status, served as `/healthz` for load balancers, `/livez` for liveness probes, and `/metrics`.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
@@ -10,25 +9,24 @@ use jiff::Timestamp;
 use parking_lot::Mutex;
 use serde_json::{Value, json};
 
-use crate::server::{Answer, answer};
+use crate::server::{HttpResponse, response};
 
-/// Rules that are behind for longer are a fault: two of upstream's sync periods.
-const LATE: Duration = Duration::from_secs(60);
+/// The proxy is unhealthy if a change stays pending this long: twice upstream's sync period.
+const SYNC_TIMEOUT: Duration = Duration::from_secs(60);
 const TEXT: &str = "text/plain; charset=utf-8";
 /// Label of all metrics that upstream keeps per IP family.
 const IPV4: &[(&str, &str)] = &[("ip_family", "IPv4")];
 
-/// What the proxy tells of itself.
 #[derive(Debug)]
 pub struct Status(Mutex<State>);
 
 #[derive(Debug)]
 struct State {
-    /// When rules were last applied; at first, when the proxy started.
+    /// Time of the last successful sync; initially the start time.
     updated: Timestamp,
-    /// When a change last had to be applied.
+    /// Time at which a sync was last requested.
     queued: Timestamp,
-    /// Since when changes wait to be applied.
+    /// Time of the oldest change that is not applied yet.
     pending: Option<Instant>,
     node_eligible: bool,
     /// Durations of syncs in seconds.
@@ -40,7 +38,7 @@ struct State {
 }
 
 impl Status {
-    /// A proxy that starts: healthy, on a node that is not known yet.
+    /// Starts out healthy, with the node not yet eligible.
     pub fn new() -> Self {
         let now = Timestamp::now();
         Status(Mutex::new(State {
@@ -55,19 +53,18 @@ impl Status {
         }))
     }
 
-    /// Whether load balancers should use this node.
     pub fn set_node_eligible(&self, eligible: bool) {
         self.0.lock().node_eligible = eligible;
     }
 
-    /// A change has to be applied.
+    /// Records that a sync is needed.
     pub fn queued(&self) {
         let mut state = self.0.lock();
         state.queued = Timestamp::now();
         state.pending.get_or_insert_with(Instant::now);
     }
 
-    /// The rules are as the API wants them, which took so long.
+    /// Records a successful sync and its duration.
     pub fn updated(&self, took: Duration) {
         let mut state = self.0.lock();
         (state.updated, state.pending) = (Timestamp::now(), None);
@@ -84,15 +81,15 @@ impl Status {
         self.0.lock().deleted_flows += flows as u64;
     }
 
-    /// Whether no change waits for too long.
+    /// Returns false if a change has been pending for [`SYNC_TIMEOUT`].
     pub fn is_healthy(&self) -> bool {
-        self.0.lock().pending.is_none_or(|since| since.elapsed() < LATE)
+        self.0.lock().pending.is_none_or(|since| since.elapsed() < SYNC_TIMEOUT)
     }
 
-    /// Answers on the port for health checks, as upstream's proxy does.
-    pub fn health_answer(&self, path: &str) -> Answer {
+    /// Handles a request on the health port, in upstream's format.
+    pub fn handle_health(&self, path: &str) -> HttpResponse {
         let is_healthy = self.is_healthy();
-        let (mut health, is_well, probe) = match path {
+        let (mut health, is_ok, probe) = match path {
             "/healthz" => {
                 let node_eligible = self.0.lock().node_eligible;
                 (json!({"nodeEligible": node_eligible}), is_healthy && node_eligible, "healthz")
@@ -100,26 +97,26 @@ impl Status {
             "/livez" => (json!({}), is_healthy, "livez"),
             _ => return not_found(),
         };
-        let status = if is_well { StatusCode::OK } else { StatusCode::SERVICE_UNAVAILABLE };
+        let status = if is_ok { StatusCode::OK } else { StatusCode::SERVICE_UNAVAILABLE };
         *self.0.lock().probes.entry((probe, status.as_u16())).or_default() += 1;
         let (updated, now) = (self.0.lock().updated.to_string(), Timestamp::now().to_string());
         health["healthy"] = is_healthy.into();
         health["status"] = json!({"IPv4": {"lastUpdated": updated, "healthy": is_healthy}});
-        // Clients take an old time for a proxy that hangs, and there may have been nothing to do.
-        health["lastUpdated"] = Value::String(if is_well { now.clone() } else { updated });
+        // Report the current time while healthy, or clients would mistake an idle proxy for a hung one.
+        health["lastUpdated"] = Value::String(if is_ok { now.clone() } else { updated });
         health["currentTime"] = now.into();
-        answer(status, "application/json", health.to_string())
+        response(status, "application/json", health.to_string())
     }
 
-    /// Answers on the port for metrics, which only this node reaches.
-    pub fn metrics_answer(&self, path: &str) -> Answer {
+    /// Handles a request on the metrics port.
+    pub fn handle_metrics(&self, path: &str) -> HttpResponse {
         let text = match path {
             "/healthz" => "ok".to_owned(),
             "/proxyMode" => "nftables".to_owned(),
-            "/metrics" => return answer(StatusCode::OK, CONTENT_TYPE, self.metrics()),
+            "/metrics" => return response(StatusCode::OK, CONTENT_TYPE, self.metrics()),
             _ => return not_found(),
         };
-        answer(StatusCode::OK, TEXT, text)
+        response(StatusCode::OK, TEXT, text)
     }
 
     /// Renders the metrics, with upstream's names.
@@ -133,25 +130,25 @@ impl Status {
             (
                 "kubeproxy_sync_proxy_rules_last_timestamp_seconds",
                 Kind::Gauge,
-                "When service rules were last applied, since 1970.",
+                "Unix time of the last successful sync.",
                 state.updated.as_duration().as_secs_f64(),
             ),
             (
                 "kubeproxy_sync_proxy_rules_last_queued_timestamp_seconds",
                 Kind::Gauge,
-                "When a change last had to be applied, since 1970.",
+                "Unix time at which a sync was last requested.",
                 state.queued.as_duration().as_secs_f64(),
             ),
             (
                 "kubeproxy_sync_proxy_rules_nftables_sync_failures_total",
                 Kind::Counter,
-                "Rule sets that the kernel refused.",
+                "Number of failed nftables syncs.",
                 state.sync_failures as f64,
             ),
             (
                 "kubeproxy_conntrack_reconciler_deleted_entries_total",
                 Kind::Counter,
-                "Remembered flows that were deleted because their endpoint is gone.",
+                "Number of stale conntrack entries deleted.",
                 state.deleted_flows as f64,
             ),
         ] {
@@ -160,7 +157,7 @@ impl Status {
         }
         for probe in ["healthz", "livez"] {
             let name = format!("kubeproxy_proxy_{probe}_total");
-            page.family(&name, Kind::Counter, "Answers to health checks by status code.");
+            page.family(&name, Kind::Counter, "Health check responses by status code.");
             for ((_, code), count) in state.probes.iter().filter(|((of, _), _)| *of == probe) {
                 page.sample(&name, &[("code", &code.to_string())], count);
             }
@@ -170,8 +167,8 @@ impl Status {
     }
 }
 
-fn not_found() -> Answer {
-    answer(StatusCode::NOT_FOUND, TEXT, "404 page not found\n".to_owned())
+fn not_found() -> HttpResponse {
+    response(StatusCode::NOT_FOUND, TEXT, "404 page not found\n".to_owned())
 }
 
 #[cfg(test)]
@@ -180,7 +177,7 @@ mod tests {
 
     #[test]
     fn health_depends_on_late_rules_and_on_the_node() {
-        let late = Instant::now().checked_sub(LATE).unwrap();
+        let late = Instant::now().checked_sub(SYNC_TIMEOUT).unwrap();
         for (name, pending, node_eligible, healthz, livez) in [
             ("up to date", None, true, 200, 200),
             ("a change has just come", Some(Instant::now()), true, 200, 200),
@@ -190,7 +187,7 @@ mod tests {
             let status = Status::new();
             status.set_node_eligible(node_eligible);
             status.0.lock().pending = pending;
-            let code = |path| status.health_answer(path).status().as_u16();
+            let code = |path| status.handle_health(path).status().as_u16();
             assert_eq!((code("/healthz"), code("/livez"), code("/")), (healthz, livez, 404), "{name}");
             let counted = format!("kubeproxy_proxy_healthz_total{{code=\"{healthz}\"}} 1\n");
             assert!(status.metrics().contains(&counted), "{name}: {}", status.metrics());

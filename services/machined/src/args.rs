@@ -1,18 +1,20 @@
-//! The other services' command lines and configuration files. Pure.
+//! Command lines and configuration files of the other services. Pure.
 
 use std::collections::BTreeMap;
 
+use init_api::Target;
 use machine_config::{ApiServer, Config, ControlPlane, Role};
+use node_services::{Arg, Args, SERVICES, Spec};
 use serde_json::{Value, json};
 
 use crate::credentials::Node;
 use crate::files::Entry;
 
-/// Fields of the kubelet's configuration that hold unless the administrator says otherwise.
+/// KubeletConfiguration defaults, which `extraConfig` can override.
 const KUBELET_DEFAULTS: &[(&str, &str)] = &[
-    // Upstream has no limit by default; then a pod that forks without end takes the whole machine with it.
+    // Upstream has no default limit, which lets a fork bomb in a pod take down the machine.
     ("podPidsLimit", "4096"),
-    // Without it a container may make every system call that the kernel has.
+    // Without a seccomp profile, a container can use every system call.
     ("seccompDefault", "true"),
 ];
 const PKI: &str = "/etc/kubernetes/pki";
@@ -20,29 +22,58 @@ const AUDIT_POLICY: &str = "/etc/kubernetes/audit-policy.yaml";
 const ADMISSION: &str = "/etc/kubernetes/admission.yaml";
 const ENCRYPTION: &str = "/etc/kubernetes/encryption.yaml";
 
-/// The files with each service's arguments, one per line, and the configuration files that these name.
+/// Renders each service's argument file, one argument per line, and the configuration files that they refer to.
 ///
-/// `cgroup_v2` says whether the kernel offers version 2 alone, as machines do; nodes of the namespace driver may have version 1.
+/// `cgroup_v2` is true on real machines. Nodes of the namespace driver may have cgroup v1.
 pub(crate) fn files(config: &Config, node: &Node, cgroup_v2: bool) -> Vec<Entry> {
-    let mut files = vec![
-        arguments("kubelet", kubelet(config, node)),
-        arguments("kube-proxy", kube_proxy(config, node)),
-        arguments("pod-network", pod_network(config, node)),
-        arguments("cluster-dns", cluster_dns(config)),
-        arguments("metal-controller-manager", metal_controller_manager(config, node)),
-        Entry::secret("/etc/kubernetes/kubelet.yaml", kubelet_configuration(config, cgroup_v2)),
-    ];
+    let services = SERVICES.iter().filter(|spec| spec.target <= target(config));
+    let mut files: Vec<Entry> = services.filter_map(|spec| args_file(spec, config, node)).collect();
+    files.push(Entry::secret("/etc/kubernetes/kubelet.yaml", kubelet_configuration(config, cgroup_v2)));
     if let Role::ControlPlane(own) = &config.role {
-        files.push(arguments("store", store(node)));
-        files.push(arguments("kube-apiserver", kube_apiserver(config, own, node)));
         files.extend(api_server_files(&own.api_server));
-        files.push(arguments("kube-controller-manager", kube_controller_manager(config)));
-        files.push(arguments("kube-scheduler", kube_scheduler()));
     }
     files
 }
 
-/// Puts the administrator's flags in the place of ours: a flag that is given twice is an error.
+/// Returns the init target for the machine's role.
+pub(crate) fn target(config: &Config) -> Target {
+    if matches!(config.role, Role::Worker) { Target::Worker } else { Target::ControlPlane }
+}
+
+fn args_file(spec: &Spec, config: &Config, node: &Node) -> Option<Entry> {
+    let args = match spec.args {
+        Args::None => return None,
+        Args::List(args) => args.iter().map(|arg| render(*arg, spec.name, config, node)).collect(),
+        Args::Computed => computed(spec.name, config, node)?,
+    };
+    Some(Entry::secret(spec.args_file(), args.join("\n") + "\n"))
+}
+
+fn render(arg: Arg, service: &str, config: &Config, node: &Node) -> String {
+    match arg {
+        Arg::Literal(text) => text.to_owned(),
+        Arg::Kubeconfig => format!("--kubeconfig=/etc/kubernetes/{service}.conf"),
+        Arg::NodeName(flag) => format!("{flag}={}", node.hostname),
+        Arg::PodSubnet(flag) => format!("{flag}={}", config.cluster.pod_subnet),
+        Arg::ServiceSubnet(flag) => format!("{flag}={}", config.cluster.service_subnet),
+        Arg::DnsDomain(flag) => format!("{flag}={}", config.cluster.dns_domain),
+        Arg::DnsServiceIp(flag) => format!("{flag}={}", config.cluster.dns_service_ip()),
+    }
+}
+
+/// Builds the arguments of a service with [`Args::Computed`]. A test checks that none is missing here.
+fn computed(service: &str, config: &Config, node: &Node) -> Option<Vec<String>> {
+    Some(match (service, &config.role) {
+        ("store", _) => store(node),
+        ("kube-apiserver", Role::ControlPlane(own)) => kube_apiserver(config, own, node),
+        ("kube-controller-manager", _) => kube_controller_manager(config),
+        ("metal-controller-manager", _) => metal_controller_manager(config, node),
+        ("kubelet", _) => kubelet(config, node),
+        _ => return None,
+    })
+}
+
+/// Applies `extraArgs`. They replace our flags of the same name, because a repeated flag is an error.
 fn with_extra(mut args: Vec<String>, extra: &BTreeMap<String, String>) -> Vec<String> {
     for (name, value) in extra {
         let flag = format!("--{name}=");
@@ -50,11 +81,6 @@ fn with_extra(mut args: Vec<String>, extra: &BTreeMap<String, String>) -> Vec<St
         args.push(flag + value);
     }
     args
-}
-
-fn arguments(service: &str, mut lines: Vec<String>) -> Entry {
-    lines.push(String::new());
-    Entry::secret(format!("/run/corten/args/{service}"), lines.join("\n"))
 }
 
 fn store(node: &Node) -> Vec<String> {
@@ -98,7 +124,7 @@ fn kube_apiserver(config: &Config, own: &ControlPlane, node: &Node) -> Vec<Strin
         format!("--kubelet-client-key={PKI}/apiserver-kubelet-client.key"),
         format!("--kubelet-certificate-authority={PKI}/ca.crt"),
         "--authorization-mode=Node,RBAC".to_owned(),
-        // By which machined judges the tokens of joining machines.
+        // machined relies on this to validate the tokens of joining machines.
         "--enable-bootstrap-token-auth".to_owned(),
         "--enable-admission-plugins=NodeRestriction".to_owned(),
         // At most 1.1 GB. `cortenctl logs audit` reads it.
@@ -117,7 +143,7 @@ fn kube_apiserver(config: &Config, own: &ControlPlane, node: &Node) -> Vec<Strin
     with_extra(args, &own.api_server.extra_args)
 }
 
-/// The configuration files that [`kube_apiserver`] names.
+/// Renders the configuration files that the flags of [`kube_apiserver`] refer to.
 fn api_server_files(settings: &ApiServer) -> Vec<Entry> {
     const CONFIG: &str = "apiserver.config.k8s.io/v1";
     let audit_policy = match &settings.audit_policy {
@@ -135,22 +161,14 @@ fn api_server_files(settings: &ApiServer) -> Vec<Entry> {
     files
 }
 
-/// The text of a configuration file, whose type the administrator may have left out.
+/// Renders a configuration file, defaulting `apiVersion` and `kind`.
 fn typed(api_version: &str, kind: &str, fields: &Value) -> String {
     let mut document = json!({"apiVersion": api_version, "kind": kind});
     for (name, value) in fields.as_object().into_iter().flatten() {
         document[name] = value.clone();
     }
-    // JSON is YAML.
+    // JSON is valid YAML.
     format!("{document:#}\n")
-}
-
-fn kube_scheduler() -> Vec<String> {
-    vec![
-        "--kubeconfig=/etc/kubernetes/kube-scheduler.conf".to_owned(),
-        "--bind-address=127.0.0.1".to_owned(),
-        "--leader-elect".to_owned(),
-    ]
 }
 
 fn kube_controller_manager(config: &Config) -> Vec<String> {
@@ -196,35 +214,9 @@ fn kubelet(config: &Config, node: &Node) -> Vec<String> {
     with_extra(args, &config.machine.kubelet.extra_args)
 }
 
-fn kube_proxy(config: &Config, node: &Node) -> Vec<String> {
-    vec![
-        "--kubeconfig=/etc/kubernetes/kube-proxy.conf".to_owned(),
-        format!("--cluster-cidr={}", config.cluster.pod_subnet),
-        format!("--hostname-override={}", node.hostname),
-    ]
-}
-
-fn pod_network(config: &Config, node: &Node) -> Vec<String> {
-    vec![
-        "--kubeconfig=/etc/kubernetes/pod-network.conf".to_owned(),
-        format!("--node-name={}", node.hostname),
-        format!("--cluster-cidr={}", config.cluster.pod_subnet),
-        format!("--service-cluster-ip-range={}", config.cluster.service_subnet),
-    ]
-}
-
-fn cluster_dns(config: &Config) -> Vec<String> {
-    vec![
-        "--kubeconfig=/etc/kubernetes/cluster-dns.conf".to_owned(),
-        format!("--cluster-domain={}", config.cluster.dns_domain),
-        format!("--cluster-ip={}", config.cluster.dns_service_ip()),
-        "--resolv-conf=/run/resolv.conf".to_owned(),
-    ]
-}
-
 fn kubelet_configuration(config: &Config, cgroup_v2: bool) -> String {
     let cgroups = if cgroup_v2 { "" } else { "failCgroupV1: false\nenforceNodeAllocatable: []\n" };
-    // JSON is YAML, and one line for each field.
+    // Each value is written as one line of JSON, which is valid YAML.
     let own = &config.machine.kubelet.extra_config;
     let defaults = KUBELET_DEFAULTS.iter().filter(|(name, _)| !own.contains_key(*name));
     let extra = own.iter().map(|(name, value)| format!("{name}: {value}\n"));

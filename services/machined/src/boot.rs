@@ -1,5 +1,5 @@
-//! What happens, in order: find the configuration (or wait for one), network, certificates, arguments, the machine API and
-//! the API proxy, the target for PID 1, the images.
+//! The startup sequence: load the configuration (or wait for one), bring up the network, write certificates and
+//! arguments, start the machine API and the API proxy, set PID 1's target, and import images.
 
 use std::net::{IpAddr, Ipv6Addr, SocketAddr};
 use std::sync::Arc;
@@ -15,21 +15,20 @@ use crate::config::ConfigError;
 use crate::credentials::{self, Node};
 use crate::files::Entry;
 use crate::machine::Machine;
-use crate::network::{Network, Wanted};
+use crate::network::{Desired, Network};
 use crate::server::{self, Api, Running};
-use crate::{api_proxy, args, config, files, images, join, remains, tokens};
+use crate::{api_proxy, args, config, files, images, join, runtime_gc, tokens};
 
-/// Exists where cgroup version 2 is all there is (cgroups(7)).
+/// Exists only with the unified cgroup v2 hierarchy (cgroups(7)).
 const CGROUP_V2: &str = "/sys/fs/cgroup/cgroup.controllers";
 
-/// Runs the machine until `shutdown`.
 pub(crate) async fn run(machine: Arc<Machine>, shutdown: Shutdown) -> daemon::Outcome {
     let id = machine_id(&machine)?;
     let config = match config::load(&machine.paths, &config::command_line()) {
         Ok(config) => config,
         Err(error) => {
             machine.stages.failed("config", error.to_string());
-            machine.announce(&format!("maintenance mode: {error}"));
+            machine.console_warn(&format!("maintenance mode: {error}"));
             match maintenance(&machine, &id, error, &shutdown).await? {
                 Some(config) => config,
                 None => return Ok(()),
@@ -44,33 +43,33 @@ pub(crate) async fn run(machine: Arc<Machine>, shutdown: Shutdown) -> daemon::Ou
     }
 }
 
-/// Offers the machine API, without any certificate that could be checked, until somebody applies a configuration.
+/// Serves the machine API with a self-signed certificate until a configuration is applied.
 async fn maintenance(
     machine: &Arc<Machine>,
     id: &str,
-    why: ConfigError,
+    reason: ConfigError,
     shutdown: &Shutdown,
 ) -> Result<Option<Config>, daemon::Failure> {
-    let mut network = match Network::bring_up(&machine.paths, Wanted::default(), id).await {
+    let mut network = match Network::bring_up(&machine.paths, Desired::default(), id).await {
         Ok(network) => Some(network),
         Err(error) => {
-            machine.announce(&format!("network: {error}"));
+            machine.console_warn(&format!("network: {error}"));
             None
         }
     };
     target(machine, Target::Maintenance).await;
     let tls = server::tls::maintenance(&machine.paths)?;
-    let (api, mut applied) = Api::maintenance(machine.clone(), why);
+    let (api, mut applied) = Api::maintenance(machine.clone(), reason);
     let listener = listen(machine_api::PORT).await?;
     let (trigger, stop) = Shutdown::pair();
     let serving = tokio::spawn(server::serve(listener, tls, api, stop));
     let config = tokio::select! {
         () = shutdown.wait() => None,
         config = applied.recv() => config,
-        never = invite(machine, network.as_mut()) => match never {},
+        never = print_apply_hint(machine, network.as_mut()) => match never {},
     };
     trigger.trigger();
-    // The answer to the caller is still on its way; the port must be free before the next server takes it.
+    // Let the response reach the caller, and release the port for the next server.
     let _ = tokio::time::timeout(Duration::from_secs(5), serving).await;
     if let Some(network) = network {
         network.take_down().await;
@@ -78,18 +77,18 @@ async fn maintenance(
     Ok(config)
 }
 
-/// Says on the console where a configuration can be sent to, once that is known.
-async fn invite(machine: &Machine, network: Option<&mut Network>) -> std::convert::Infallible {
+/// Prints the apply-config command on the console once the machine has an address.
+async fn print_apply_hint(machine: &Machine, network: Option<&mut Network>) -> std::convert::Infallible {
     if let Some(network) = network {
-        let node = network.settled().await;
-        machine.tell(&format!("waiting for: cortenctl apply-config --insecure -n {} -f FILE", node.ip));
+        let node = network.wait_for_address().await;
+        machine.console_info(&format!("waiting for: cortenctl apply-config --insecure -n {} -f FILE", node.ip));
     }
     std::future::pending().await
 }
 
 async fn configured(machine: Arc<Machine>, config: Config, id: &str, shutdown: Shutdown) -> daemon::Outcome {
-    let mut network = bring_up(&machine, Wanted::from_config(&config.machine), id).await;
-    let node = network.settled().await;
+    let mut network = bring_up(&machine, Desired::from_config(&config.machine), id).await;
+    let node = network.wait_for_address().await;
     machine.stages.done("network", format!("{} {}", node.hostname, node.ip));
     let mut entries = match &config.role {
         Role::ControlPlane(keys) => {
@@ -106,46 +105,46 @@ async fn configured(machine: Arc<Machine>, config: Config, id: &str, shutdown: S
     serve(machine, config, node, shutdown).await
 }
 
-/// With everything in place: both servers, the target, the images.
+/// Starts both servers, sets the target, and runs the background tasks until shutdown.
 async fn serve(machine: Arc<Machine>, config: Config, node: Node, shutdown: Shutdown) -> daemon::Outcome {
-    let wanted = if matches!(config.role, Role::Worker) { Target::Worker } else { Target::ControlPlane };
+    let wanted = args::target(&config);
     let proxy = TcpListener::bind(api_proxy::ADDRESS).await?;
     let proxy = tokio::spawn(api_proxy::run(proxy, api_proxy::Members::of(&config), shutdown.clone()));
     let tls = server::tls::configured(&machine.paths)?;
     let listener = listen(machine_api::PORT).await?;
-    let ready = format!("{} ({}) is a machine of cluster {}", node.hostname, node.ip, config.cluster.name);
+    let ready = format!("{} ({}) is a member of cluster {}", node.hostname, node.ip, config.cluster.name);
     let first_token = config.machine.token.clone().filter(|_| wanted == Target::ControlPlane);
     let api = Api::running(machine.clone(), Running { config, node });
     let serving = tokio::spawn(server::serve(listener, tls, api, shutdown.clone()));
     machine.stages.done("machine-api", format!("port {}", machine_api::PORT));
     target(&machine, wanted).await;
     machine.stages.done("target", format!("{wanted:?}"));
-    machine.tell(&ready);
+    machine.console_info(&ready);
     let import = tokio::spawn(images::import_shipped(machine.clone()));
-    let clearing = tokio::spawn(remains::run(machine.clone()));
+    let gc = tokio::spawn(runtime_gc::run(machine.clone()));
     let bootstrap = first_token.map(|token| tokio::spawn(tokens::bootstrap(machine, token)));
     shutdown.wait().await;
     if let Some(bootstrap) = bootstrap {
         bootstrap.abort();
     }
     import.abort();
-    clearing.abort();
+    gc.abort();
     let _ = tokio::join!(serving, proxy);
     Ok(())
 }
 
-async fn bring_up(machine: &Machine, wanted: Wanted, id: &str) -> Network {
+async fn bring_up(machine: &Machine, wanted: Desired, id: &str) -> Network {
     let mut backoff = Backoff::default();
     loop {
         match Network::bring_up(&machine.paths, wanted.clone(), id).await {
             Ok(network) => return network,
-            Err(error) => machine.announce(&format!("network: {error}")),
+            Err(error) => machine.console_warn(&format!("network: {error}")),
         }
         tokio::time::sleep(backoff.next_delay()).await;
     }
 }
 
-/// Asks PID 1 for a target until it agrees: it may still be busy with its own start.
+/// Sets PID 1's target, retrying because it may still be starting.
 async fn target(machine: &Machine, target: Target) {
     let mut backoff = Backoff::default();
     while let Err(error) = machine.init.call(Request::SetTarget(target)).await {
@@ -154,7 +153,7 @@ async fn target(machine: &Machine, target: Target) {
     }
 }
 
-/// Both families on one socket; the kernel takes IPv4 as mapped addresses.
+/// Binds a dual-stack socket, on which IPv4 peers appear as mapped addresses.
 async fn listen(port: u16) -> std::io::Result<TcpListener> {
     match TcpListener::bind(SocketAddr::new(IpAddr::V6(Ipv6Addr::UNSPECIFIED), port)).await {
         Ok(listener) => Ok(listener),
@@ -163,7 +162,7 @@ async fn listen(port: u16) -> std::io::Result<TcpListener> {
     }
 }
 
-/// The machine's id (machine-id(5)), made once and kept with the machine's state.
+/// Returns the machine ID (machine-id(5)), generating and storing it if necessary.
 fn machine_id(machine: &Machine) -> Result<String, files::FileError> {
     let (stored, current) = ("/var/lib/corten/machine-id", "/run/machine-id");
     let read = |path: &str| {
@@ -174,8 +173,8 @@ fn machine_id(machine: &Machine) -> Result<String, files::FileError> {
     if read(stored).as_ref() != Some(&id)
         && let Err(error) = files::replace(&machine.paths.at(stored), line.as_bytes(), false, true)
     {
-        // No disk: the machine gets another id at its next boot.
-        tracing::warn!("machine id not kept: {error}");
+        // Without a disk, the ID changes at the next boot.
+        tracing::warn!("failed to store the machine ID: {error}");
     }
     files::write_all(&machine.paths, &[Entry::public(current, line)])?;
     Ok(id)

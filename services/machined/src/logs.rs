@@ -1,4 +1,4 @@
-//! Reading logs: a service's file with its rotation, and the kernel's ring buffer.
+//! Streams service logs, across rotation, and the kernel ring buffer.
 
 use std::fs::File;
 use std::io::{self, Read as _, Seek as _, SeekFrom};
@@ -8,15 +8,15 @@ use std::path::{Path, PathBuf};
 
 use tokio::sync::mpsc::Sender;
 
-use crate::wake::Wake;
+use crate::inotify::Watcher;
 
-const PIECE: usize = 64 * 1024;
+const CHUNK: usize = 64 * 1024;
 
-/// Where logs go: to a caller, piece by piece. An error ends the stream.
+/// A sink for log chunks. An error ends the stream.
 pub(crate) type Out = Sender<io::Result<Vec<u8>>>;
 
-/// Sends a log, or its last lines: what was rotated away, the file, then, if asked to follow, what is added to it. Follows the name, so a rotated file's successor is
-/// read as well.
+/// Sends the last `tail_lines` of a log, or all of it including rotated files if that is 0. With `follow`, keeps
+/// sending new output across rotation, like `tail -F`.
 pub(crate) async fn send_file(path: PathBuf, tail_lines: usize, follow: bool, out: Out) {
     if let Err(error) = file(&path, tail_lines, follow, &out).await {
         let _ = out.send(Err(error)).await;
@@ -26,7 +26,7 @@ pub(crate) async fn send_file(path: PathBuf, tail_lines: usize, follow: bool, ou
 async fn file(path: &Path, tail_lines: usize, follow: bool, out: &Out) -> io::Result<()> {
     if tail_lines == 0 {
         for old in rotated(path)? {
-            // The oldest may go at any time.
+            // Rotation may delete the oldest file at any time.
             if let Ok(mut old) = File::open(old)
                 && !drain(&mut old, out).await?
             {
@@ -40,28 +40,28 @@ async fn file(path: &Path, tail_lines: usize, follow: bool, out: &Out) -> io::Re
         current.seek(SeekFrom::Start(start))?;
     }
     loop {
-        // Set before reading, so that nothing that is written meanwhile goes unnoticed.
-        let wake = if follow { Some(Wake::on(path)?) } else { None };
+        // Watch before reading, so that no write is missed.
+        let watcher = if follow { Some(Watcher::on(path)?) } else { None };
         if !drain(&mut current, out).await? {
             return Ok(());
         }
-        let Some(wake) = wake else { return Ok(()) };
+        let Some(watcher) = watcher else { return Ok(()) };
         let next = File::open(path)?;
         if !same(&current, &next)? {
-            // Rotated away: its end is read above, its successor is read from the start.
+            // The file was rotated and has been drained above. Continue with the new one.
             current = next;
             continue;
         }
         tokio::select! {
-            woken = wake.wait() => woken?,
+            woken = watcher.wait() => woken?,
             () = out.closed() => return Ok(()),
         }
-        // Rotation takes the name away for a moment.
-        crate::wake::appears(path).await?;
+        // The path is briefly missing during rotation.
+        crate::inotify::wait_until_exists(path).await?;
     }
 }
 
-/// Older files of a log, the oldest first: `x.log.1` of services, `x-2026-01-02T03-04-05.006.log` of the audit log.
+/// Lists rotated files, oldest first: `x.log.1` for services, `x-2026-01-02T03-04-05.006.log` for the audit log.
 fn rotated(path: &Path) -> io::Result<Vec<PathBuf>> {
     let stem = path.file_stem().unwrap_or_default().to_string_lossy();
     let is_older = |name: &str| {
@@ -85,37 +85,37 @@ fn same(a: &File, b: &File) -> io::Result<bool> {
     Ok(a.ino() == b.ino() && a.dev() == b.dev())
 }
 
-/// Sends what is left of a file; false when nobody listens any more.
+/// Sends the rest of a file. Returns false if the receiver is gone.
 async fn drain(file: &mut File, out: &Out) -> io::Result<bool> {
     loop {
-        let mut piece = vec![0; PIECE];
-        let n = file.read(&mut piece)?;
+        let mut chunk = vec![0; CHUNK];
+        let n = file.read(&mut chunk)?;
         if n == 0 {
             return Ok(true);
         }
-        piece.truncate(n);
-        if out.send(Ok(piece)).await.is_err() {
+        chunk.truncate(n);
+        if out.send(Ok(chunk)).await.is_err() {
             return Ok(false);
         }
     }
 }
 
-/// The offset at which the last `lines` lines start, found from the end.
+/// Scans backwards for the offset of the last `lines` lines.
 fn tail_start(file: &mut File, lines: usize) -> io::Result<u64> {
     let mut end = file.metadata()?.len();
     // A line break at the very end closes the last line rather than opening another.
     let mut wanted = lines + 1;
     let mut last = true;
     while end > 0 {
-        let start = end.saturating_sub(PIECE as u64);
-        let mut piece = vec![0; usize::try_from(end - start).unwrap_or(PIECE)];
+        let start = end.saturating_sub(CHUNK as u64);
+        let mut chunk = vec![0; usize::try_from(end - start).unwrap_or(CHUNK)];
         file.seek(SeekFrom::Start(start))?;
-        file.read_exact(&mut piece)?;
-        if last && piece.last() != Some(&b'\n') {
+        file.read_exact(&mut chunk)?;
+        if last && chunk.last() != Some(&b'\n') {
             wanted -= 1;
         }
         last = false;
-        for (i, _) in piece.iter().enumerate().rev().filter(|(_, b)| **b == b'\n') {
+        for (i, _) in chunk.iter().enumerate().rev().filter(|(_, b)| **b == b'\n') {
             wanted -= 1;
             if wanted == 0 {
                 return Ok(start + i as u64 + 1);
@@ -135,8 +135,8 @@ pub(crate) async fn send_kernel(follow: bool, out: Out) {
 
 async fn kernel(follow: bool, out: &Out) -> io::Result<()> {
     let device = std::fs::OpenOptions::new().read(true).custom_flags(nix::libc::O_NONBLOCK).open("/dev/kmsg")?;
-    let device = crate::wake::readable(OwnedFd::from(device))?;
-    // The kernel gives one record per read, and none is longer.
+    let device = crate::inotify::readable(OwnedFd::from(device))?;
+    // Each read returns one record of at most this size.
     let mut record = [0u8; 8192];
     loop {
         match nix::unistd::read(device.get_ref(), &mut record) {
@@ -147,7 +147,7 @@ async fn kernel(follow: bool, out: &Out) -> io::Result<()> {
                     return Ok(());
                 }
             }
-            // Records were overwritten before we read them: go on with the oldest that is left.
+            // Unread records were overwritten. Continue with the oldest remaining one.
             Err(nix::errno::Errno::EPIPE) => {}
             Err(nix::errno::Errno::EAGAIN) if follow => {
                 tokio::select! {
@@ -183,7 +183,7 @@ mod tests {
 
     #[test]
     fn the_tail_is_found_from_the_end() {
-        let long = "x".repeat(PIECE);
+        let long = "x".repeat(CHUNK);
         let long_case = format!("a\n{long}\nb\n");
         for (text, lines, expected) in [
             ("a\nb\nc\n", 2, "b\nc\n"),
@@ -201,7 +201,7 @@ mod tests {
 
     #[tokio::test]
     async fn older_files_come_first() {
-        let folder = tempfile::tempdir().unwrap();
+        let dir = tempfile::tempdir().unwrap();
         for (name, text) in [
             ("audit.log", "4"),
             ("audit-2026-01-02T03-04-05.006.log", "3"),
@@ -209,14 +209,14 @@ mod tests {
             ("audit-notes.log", "x"),
             ("auditor.log", "x"),
         ] {
-            std::fs::write(folder.path().join(name), text).unwrap();
+            std::fs::write(dir.path().join(name), text).unwrap();
         }
         for (tail_lines, expected) in [(0, "234"), (1, "4")] {
             let (sender, mut receiver) = tokio::sync::mpsc::channel(4);
-            send_file(folder.path().join("audit.log"), tail_lines, false, sender).await;
+            send_file(dir.path().join("audit.log"), tail_lines, false, sender).await;
             let mut text = Vec::new();
-            while let Some(piece) = receiver.recv().await {
-                text.extend(piece.unwrap());
+            while let Some(chunk) = receiver.recv().await {
+                text.extend(chunk.unwrap());
             }
             assert_eq!(String::from_utf8(text).unwrap(), expected);
         }
@@ -224,8 +224,8 @@ mod tests {
 
     #[tokio::test]
     async fn following_goes_on_after_a_rotation() {
-        let folder = tempfile::tempdir().unwrap();
-        let path = folder.path().join("x.log");
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("x.log");
         std::fs::write(&path, "one\n").unwrap();
         let (sender, mut receiver) = tokio::sync::mpsc::channel(4);
         tokio::spawn(send_file(path.clone(), 0, true, sender));
@@ -233,9 +233,9 @@ mod tests {
         assert_eq!(next().await, "one\n");
         File::options().append(true).open(&path).unwrap().write_all(b"two\n").unwrap();
         assert_eq!(next().await, "two\n");
-        std::fs::rename(&path, folder.path().join("x.log.1")).unwrap();
-        std::fs::write(folder.path().join("new"), "three\n").unwrap();
-        std::fs::rename(folder.path().join("new"), &path).unwrap();
+        std::fs::rename(&path, dir.path().join("x.log.1")).unwrap();
+        std::fs::write(dir.path().join("new"), "three\n").unwrap();
+        std::fs::rename(dir.path().join("new"), &path).unwrap();
         assert_eq!(next().await, "three\n");
     }
 }

@@ -1,4 +1,4 @@
-//! The machine API over TLS on the loopback interface, with a PID 1 that is only a socket.
+//! Tests of the generated files, and of the machine API over loopback TLS with a fake PID 1.
 
 use std::collections::{BTreeMap, HashMap};
 use std::io::{Read as _, Write as _};
@@ -11,7 +11,7 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use daemon::{Shutdown, ShutdownTrigger};
 use hyper_util::rt::TokioIo;
-use init_api::{Reply, Request, Service, State};
+use init_api::{Reply, Request, Service, State, Target};
 use machine_api::v1::machine_service_client::MachineServiceClient;
 use machine_api::v1::*;
 use machine_config::{Authority, Config, NewCluster, Role, Secrets};
@@ -158,6 +158,34 @@ fn arguments_follow_the_configuration() {
 }
 
 #[test]
+fn every_service_of_the_role_gets_its_arguments() {
+    let control_plane = configuration();
+    let worker = Config { role: Role::Worker, ..control_plane.clone() };
+    for (config, target) in [(control_plane, Target::ControlPlane), (worker, Target::Worker)] {
+        let files = args::files(&config, &node(), true);
+        for spec in node_services::SERVICES {
+            let expected = spec.target <= target && !matches!(spec.args, node_services::Args::None);
+            let found = files.iter().any(|file| file.path == spec.args_file());
+            assert_eq!(found, expected, "{} on {target:?}", spec.name);
+        }
+    }
+}
+
+#[test]
+fn arguments_of_the_service_table_are_rendered() {
+    let files = all_files(&configuration());
+    for (service, rest) in [
+        ("kube-scheduler", "--bind-address=127.0.0.1\n--leader-elect"),
+        ("kube-proxy", "--cluster-cidr=10.244.0.0/16\n--hostname-override=n1"),
+        ("pod-network", "--node-name=n1\n--cluster-cidr=10.244.0.0/16\n--service-cluster-ip-range=10.96.0.0/12"),
+        ("cluster-dns", "--cluster-domain=cluster.local\n--cluster-ip=10.96.0.10\n--resolv-conf=/run/resolv.conf"),
+    ] {
+        let expected = format!("--kubeconfig=/etc/kubernetes/{service}.conf\n{rest}\n");
+        assert_eq!(files[&format!("/run/corten/args/{service}")], expected);
+    }
+}
+
+#[test]
 fn the_api_server_is_configured_by_files() {
     let text = document().0;
     let files = all_files(&config::check("c", &text).unwrap());
@@ -194,15 +222,15 @@ fn the_api_server_is_configured_by_files() {
 
 #[test]
 fn the_kernel_argument_wins_and_a_bad_file_never_falls_back() {
-    let folder = tempfile::tempdir().unwrap();
-    let machine = Machine::new(folder.path().to_owned());
+    let dir = tempfile::tempdir().unwrap();
+    let machine = Machine::new(dir.path().to_owned());
     assert_eq!(config::load(&machine.paths, "").unwrap_err().to_string(), "no machine configuration yet");
     let (text, _) = document();
     config::store(&machine.paths, &text).unwrap();
     config::load(&machine.paths, "quiet console=ttyS0").unwrap();
     let gone = config::load(&machine.paths, "corten.config=/nowhere/config").unwrap_err().to_string();
     assert_eq!(gone, "corten.config=/nowhere/config: No such file or directory (os error 2)");
-    let bad = folder.path().join("bad.yaml");
+    let bad = dir.path().join("bad.yaml");
     std::fs::write(&bad, text.replace("type: controlplane", "type: king")).unwrap();
     let wrong = config::load(&machine.paths, &format!("corten.config=/x corten.config={}", bad.display()))
         .unwrap_err()
@@ -219,7 +247,7 @@ fn the_kernel_argument_wins_and_a_bad_file_never_falls_back() {
     assert_eq!(mixed, "c: machine.ca: the key does not belong to the certificate \"corten\"");
 }
 
-/// Answers as PID 1 would, for ever.
+/// Serves a fake of PID 1's control socket on a background thread.
 fn fake_init(socket: &Path) {
     std::fs::create_dir_all(socket.parent().unwrap()).unwrap();
     let listener = UnixListener::bind(socket).unwrap();
@@ -230,9 +258,9 @@ fn fake_init(socket: &Path) {
                 if let Some((request, _)) = init_api::decode_request(&bytes).unwrap() {
                     break request;
                 }
-                let mut piece = [0; 1024];
-                let n = stream.read(&mut piece).unwrap();
-                bytes.extend_from_slice(&piece[..n]);
+                let mut chunk = [0; 1024];
+                let n = stream.read(&mut chunk).unwrap();
+                bytes.extend_from_slice(&chunk[..n]);
             };
             let reply = match request {
                 Request::ServiceList => Reply::Services(vec![Service {
@@ -243,7 +271,7 @@ fn fake_init(socket: &Path) {
                 }]),
                 Request::ServiceRestart(name) if name == "store" => Reply::Done,
                 Request::BootReport => Reply::Boot(vec![]),
-                other => Reply::Refused(format!("not {other:?}")),
+                other => Reply::Rejected(format!("not {other:?}")),
             };
             stream.write_all(&init_api::encode_reply(&reply)).unwrap();
         }
@@ -252,7 +280,7 @@ fn fake_init(socket: &Path) {
 
 struct Served {
     address: SocketAddr,
-    folder: tempfile::TempDir,
+    dir: tempfile::TempDir,
     machine: Arc<Machine>,
     ca: Ca,
     _stop: ShutdownTrigger,
@@ -260,8 +288,8 @@ struct Served {
 
 async fn serve() -> Served {
     daemon::tls::install_provider();
-    let folder = tempfile::tempdir().unwrap();
-    let machine = Arc::new(Machine::new(folder.path().to_owned()));
+    let dir = tempfile::tempdir().unwrap();
+    let machine = Arc::new(Machine::new(dir.path().to_owned()));
     fake_init(&machine.paths.at(init_api::SOCKET));
     let (text, ca) = document();
     let config = config::check("c", &text).unwrap();
@@ -273,12 +301,12 @@ async fn serve() -> Served {
     let (stop, shutdown) = Shutdown::pair();
     let api = Api::running(machine.clone(), Running { config, node: node() });
     tokio::spawn(server::serve(listener, tls, api, shutdown));
-    Served { address, folder, machine, ca, _stop: stop }
+    Served { address, dir, machine, ca, _stop: stop }
 }
 
 impl Served {
     async fn connect(&self, identity: Option<Issued>) -> MachineServiceClient<Channel> {
-        let at = |name: &str| self.folder.path().join(name);
+        let at = |name: &str| self.dir.path().join(name);
         let identity = identity.map(|issued| {
             std::fs::write(at("client.crt"), issued.cert_pem).unwrap();
             std::fs::write(at("client.key"), issued.key_pem).unwrap();
@@ -400,7 +428,7 @@ fn a_workers_certificates_say_its_own_name_and_addresses() {
     }
     csrs.remove("pod-network");
     let refused = server::join::sign(&config, keys(&config), "w1", &[own], &csrs).unwrap_err();
-    assert_eq!(refused.message(), "there is no signing request for pod-network");
+    assert_eq!(refused.message(), "missing certificate signing request for pod-network");
 }
 
 #[tokio::test]
@@ -416,8 +444,8 @@ async fn a_machines_certificate_opens_no_other_call() {
 #[tokio::test]
 async fn maintenance_takes_a_configuration_and_nothing_else() {
     daemon::tls::install_provider();
-    let folder = tempfile::tempdir().unwrap();
-    let machine = Arc::new(Machine::new(folder.path().to_owned()));
+    let dir = tempfile::tempdir().unwrap();
+    let machine = Arc::new(Machine::new(dir.path().to_owned()));
     let (api, mut applied) = Api::maintenance(machine.clone(), config::ConfigError::None);
     use machine_api::v1::machine_service_server::MachineService as _;
     let refused = api.service_list(tonic::Request::new(ServiceListRequest {})).await.unwrap_err();

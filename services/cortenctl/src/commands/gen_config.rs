@@ -11,28 +11,28 @@ use crate::context;
 
 #[derive(Debug, clap::Subcommand)]
 pub(crate) enum Gen {
-    /// Write controlplane.yaml, worker.yaml and cortenctl.yaml of a new cluster
+    /// Generate controlplane.yaml, worker.yaml and cortenctl.yaml for a new cluster
     Config(Config),
 }
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct Config {
-    /// The cluster's name
+    /// Name of the cluster
     name: String,
-    /// Where clients will reach its API server, https://host:6443
+    /// URL of the API server, as https://host:6443
     endpoint: String,
-    /// Folder for the files
+    /// Directory to write the files to
     #[arg(short, long, default_value = ".", value_name = "DIR")]
     output: PathBuf,
-    /// Further names and addresses for the machines' and the API server's certificates
+    /// Extra subject alternative names for the machine API and API server certificates
     #[arg(long, value_delimiter = ',', value_name = "NAME")]
     additional_sans: Vec<String>,
-    /// Overwrite existing files
+    /// Overwrite files that already exist
     #[arg(long)]
     force: bool,
 }
 
-/// The administrator's certificate: a year, as upstream's.
+/// Lifetime of the admin certificate, the same as upstream's.
 const ADMIN_DAYS: u32 = 365;
 
 pub(crate) fn run(Gen::Config(args): Gen) -> anyhow::Result<()> {
@@ -58,9 +58,9 @@ pub(crate) fn run(Gen::Config(args): Gen) -> anyhow::Result<()> {
         ("cortenctl.yaml", credentials),
     ];
     std::fs::create_dir_all(&args.output).with_context(|| args.output.display().to_string())?;
-    // All or none: half of one cluster's files beside half of another's would fit nothing.
+    // Check all files first, to avoid mixing the files of two clusters.
     if let Some((name, _)) = files.iter().find(|(name, _)| !args.force && args.output.join(name).exists()) {
-        bail!("{} exists already (--force overwrites it)", args.output.join(name).display());
+        bail!("{} already exists (use --force to overwrite it)", args.output.join(name).display());
     }
     for (name, content) in files {
         let path = args.output.join(name);
@@ -90,27 +90,27 @@ mod tests {
 
     #[test]
     fn a_new_cluster_has_three_files_once() {
-        let folder = tempfile::tempdir().unwrap();
+        let dir = tempfile::tempdir().unwrap();
         let args = |name: &str, force| {
             Gen::Config(Config {
                 name: name.into(),
                 endpoint: "https://10.0.2.15:6443".into(),
-                output: folder.path().into(),
+                output: dir.path().into(),
                 additional_sans: vec!["127.0.0.1".into()],
                 force,
             })
         };
         run(args("demo", false)).unwrap();
-        let text = std::fs::read_to_string(folder.path().join("controlplane.yaml")).unwrap();
+        let text = std::fs::read_to_string(dir.path().join("controlplane.yaml")).unwrap();
         let config = machine_config::parse("c", &text).unwrap();
         let machine_config::Role::ControlPlane(keys) = &config.role else { panic!("not a control plane") };
         Ca::from_pem(&config.machine.ca_cert, &keys.machine_ca_key).unwrap();
         #[cfg(unix)]
-        for entry in std::fs::read_dir(folder.path()).unwrap().flatten() {
+        for entry in std::fs::read_dir(dir.path()).unwrap().flatten() {
             use std::os::unix::fs::PermissionsExt as _;
             assert_eq!(entry.metadata().unwrap().permissions().mode() & 0o777, 0o600, "{:?}", entry.path());
         }
-        assert!(run(args("demo", false)).unwrap_err().to_string().contains("exists already"));
+        assert!(run(args("demo", false)).unwrap_err().to_string().contains("already exists"));
         run(args("demo", true)).unwrap();
         assert_eq!(run(args("De mo", true)).unwrap_err().to_string(), "name: \"De mo\" is not a DNS name");
     }

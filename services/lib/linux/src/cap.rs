@@ -1,16 +1,6 @@
 //! Capabilities of child processes.
 #![allow(unsafe_code)]
 
-/// The capabilities that services need (numbers of linux/capability.h).
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Capability {
-    NetBindService = 10,
-    NetAdmin = 12,
-    NetRaw = 13,
-    SysModule = 16,
-    SysAdmin = 21,
-}
-
 const LAST_POSSIBLE: u64 = 63;
 
 #[repr(C)]
@@ -28,11 +18,6 @@ struct Data {
 }
 
 const VERSION_3: u32 = 0x2008_0522;
-
-/// Combines capabilities to a bit mask.
-pub fn mask(keep: &[Capability]) -> u64 {
-    keep.iter().fold(0, |mask, cap| mask | 1 << *cap as u64)
-}
 
 /// Permanently restricts this process to the capabilities in `mask`: in the bounding, permitted, effective and
 /// inheritable sets. Clears the ambient set. Async-signal-safe, because it is called between fork and exec.
@@ -62,22 +47,11 @@ pub fn restrict_to(mask: u64) -> std::io::Result<()> {
     Ok(())
 }
 
-/// Prevents that exec grants privileges (set-uid files, file capabilities).
+/// Prevents exec from granting privileges (set-uid files, file capabilities).
 pub fn no_new_privileges() -> std::io::Result<()> {
     // SAFETY: prctl with PR_SET_NO_NEW_PRIVS takes plain numbers.
     if unsafe { libc::prctl(libc::PR_SET_NO_NEW_PRIVS, 1, 0, 0, 0) } != 0 {
         return Err(std::io::Error::last_os_error());
     }
     Ok(())
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn masks() {
-        assert_eq!(mask(&[]), 0);
-        assert_eq!(mask(&[Capability::NetBindService, Capability::NetAdmin]), 0x1400);
-    }
 }

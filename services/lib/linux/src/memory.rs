@@ -42,7 +42,7 @@ fn parse_rollup(text: &str) -> Resident {
 ///
 /// # Errors
 /// The list of mappings cannot be read.
-pub fn forget_code() -> Result<()> {
+pub fn release_code_pages() -> Result<()> {
     let path = Path::new("/proc/self/maps");
     let maps = std::fs::read_to_string(path).map_err(|e| Error::at("read", path, e))?;
     for (start, end) in maps.lines().filter_map(unwritten) {
@@ -69,15 +69,6 @@ fn unwritten(line: &str) -> Option<(usize, usize)> {
     Some((usize::from_str_radix(start, 16).ok()?, usize::from_str_radix(end, 16).ok()?))
 }
 
-/// Returns the size of a memory page in bytes.
-pub fn page_size() -> u64 {
-    nix::unistd::sysconf(nix::unistd::SysconfVar::PAGE_SIZE)
-        .ok()
-        .flatten()
-        .and_then(|v| u64::try_from(v).ok())
-        .unwrap_or(4096)
-}
-
 #[cfg(test)]
 mod tests {
     #[test]
@@ -89,7 +80,7 @@ mod tests {
         assert_eq!(found, [(0x10, 0x20), (0x20, 0x40), (0xb0, 0xc0)]);
         let own = || super::resident(i32::try_from(std::process::id()).unwrap()).unwrap().rss;
         let before = own();
-        super::forget_code().unwrap();
+        super::release_code_pages().unwrap();
         assert!(own() < before, "{before}");
     }
 

@@ -43,7 +43,7 @@ pub struct Spawn {
     pub cgroup_procs: Option<PathBuf>,
     /// Standard output and error; /dev/null if there is none.
     pub output: Option<OwnedFd>,
-    /// The capabilities to keep, as a mask of [`cap::mask`]; `None` keeps all. Implies no_new_privs.
+    /// The capabilities to keep, as the kernel's bit mask; `None` keeps all. Implies no_new_privs.
     pub capabilities: Option<u64>,
     /// The out-of-memory score adjustment. Ignored without CAP_SYS_RESOURCE.
     pub oom_score_adj: i32,
@@ -184,7 +184,7 @@ impl PidFd {
     /// Does the same as [`PidFd::signal`] for real-time signals, which have no name (signal(7)).
     pub fn signal_number(&self, number: i32) -> Result<()> {
         // SAFETY: the descriptor is open, the siginfo pointer may be null.
-        let answer = unsafe {
+        let result = unsafe {
             libc::syscall(
                 libc::SYS_pidfd_send_signal,
                 self.0.as_raw_fd(),
@@ -194,7 +194,7 @@ impl PidFd {
             )
         };
         let error = std::io::Error::last_os_error();
-        if answer == 0 || error.raw_os_error() == Some(libc::ESRCH) {
+        if result == 0 || error.raw_os_error() == Some(libc::ESRCH) {
             return Ok(());
         }
         Err(Error::new("pidfd_send_signal", number.to_string(), error))
@@ -327,7 +327,7 @@ mod tests {
         let child = Spawn {
             argv: ["/bin/grep", "CapEff", "/proc/self/status"].iter().map(OsString::from).collect(),
             output: Some(write),
-            capabilities: Some(cap::mask(&[cap::Capability::NetBindService])),
+            capabilities: Some(1 << 10), // CAP_NET_BIND_SERVICE
             ..Spawn::default()
         };
         let child = child.start().unwrap();

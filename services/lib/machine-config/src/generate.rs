@@ -1,4 +1,4 @@
-//! A new cluster's documents, from its secrets and names. Pure: the secrets are made by the caller.
+//! Generates the configuration of a new cluster. Pure: the caller creates the secrets.
 
 use std::fmt::Write as _;
 
@@ -10,46 +10,38 @@ use crate::problem::{Problem, Problems};
 use crate::read::{self, DOMAIN, PODS, SERVICES};
 use crate::values;
 
-/// Everything secret in a new cluster; certificates and keys are PEM.
+/// The secrets of a new cluster. Certificates and keys are PEM-encoded.
 #[derive(Debug, Clone)]
 pub struct Secrets {
-    /// The machine API's authority.
     pub machine_ca: Authority,
-    /// The Kubernetes authority.
     pub cluster_ca: Authority,
-    /// The store's authority.
     pub etcd_ca: Authority,
     /// The key that signs service account tokens.
     pub service_account_key: String,
     /// Encrypts Secrets in the store.
     pub encryption_key: [u8; 32],
-    /// The bootstrap token by which machines join on the first day.
+    /// The initial bootstrap token, valid for a day.
     pub token: String,
 }
 
-/// What the administrator says about a new cluster.
 #[derive(Debug, Clone)]
 pub struct Cluster {
-    /// Its name.
     pub name: String,
-    /// `https://host:port`.
+    /// The API server URL, `https://host:port`.
     pub endpoint: String,
-    /// Further names and addresses for certificates.
+    /// Extra subject alternative names.
     pub cert_sans: Vec<String>,
 }
 
-/// The generated documents.
 #[derive(Debug, Clone)]
 pub struct Documents {
-    /// For control-plane machines.
     pub controlplane: String,
-    /// For the others.
     pub worker: String,
 }
 
-/// Writes the documents of a new cluster. They are read back before they are returned, so what this gives out is valid.
+/// Renders the YAML documents of a new cluster and validates them by parsing them again.
 pub fn generate(cluster: &Cluster, secrets: &Secrets) -> Result<Documents, Problems> {
-    // The arguments are checked by their own names first: they are the administrator's, the documents are ours.
+    // Validate the arguments first, so that errors refer to the user's input rather than to generated lines.
     argument("name", &cluster.name, |v| values::dns_name(v).map(drop))?;
     argument("endpoint", &cluster.endpoint, |v| values::endpoint(v).map(drop))?;
     for san in &cluster.cert_sans {
@@ -69,11 +61,11 @@ fn argument(what: &str, value: &str, check: impl Fn(&str) -> Result<(), String>)
     })
 }
 
-/// Settings of a new cluster's API server. They stand in the document and are no defaults of the machine, so that they
-/// change nothing in a cluster that was made without them.
+/// API server settings for new clusters. They are written into the document rather than defaulted, so that existing
+/// clusters are unaffected.
 const API_SERVER: &str = "  apiServer:
-    # Whoever creates a pod that could take over its machine is warned. With `enforce: baseline`, such pods are refused
-    # but where a namespace has the label pod-security.kubernetes.io/enforce=privileged.
+    # Creating a pod that could take over its machine causes a warning. `enforce: baseline` rejects such pods,
+    # except in namespaces with the label pod-security.kubernetes.io/enforce=privileged.
     admissionControl:
       - name: PodSecurity
         configuration:
@@ -81,7 +73,7 @@ const API_SERVER: &str = "  apiServer:
           kind: PodSecurityConfiguration
           defaults: {enforce: privileged, warn: baseline, audit: baseline}
           exemptions: {namespaces: [kube-system]}
-    # Secrets are encrypted in the store with the first key. Whoever loses the keys loses the Secrets.
+    # Secrets are encrypted in the store with the first key. Without the keys they cannot be recovered.
     encryptionConfiguration:
       resources:
         - resources: [secrets]
@@ -97,10 +89,10 @@ fn document(cluster: &Cluster, secrets: &Secrets, control_plane: bool) -> String
     // Writing to a String cannot fail, hence the dropped results below.
     let _ = writeln!(
         out,
-        "version: v1\nmachine:\n  type: {kind}\n  # Lets machines join within a day after the cluster's start. For later ones: cortenctl token create.\n  token: {}",
+        "version: v1\nmachine:\n  type: {kind}\n  # Bootstrap token, valid for a day after the cluster first starts. For a new one: cortenctl token create.\n  token: {}",
         secrets.token
     );
-    out.push_str("  # Authority of the machine API.\n  ca:\n");
+    out.push_str("  # Certificate authority of the machine API.\n  ca:\n");
     authority(&mut out, 4, &secrets.machine_ca, control_plane);
     if cluster.cert_sans.is_empty() {
         out.push_str("  certSANs: []\n");
@@ -118,7 +110,7 @@ fn document(cluster: &Cluster, secrets: &Secrets, control_plane: bool) -> String
         "cluster:\n  name: {:?}\n  # Where clients and nodes reach the API server.\n  endpoint: {}",
         cluster.name, cluster.endpoint
     );
-    out.push_str("  # Authority of the Kubernetes API.\n  ca:\n");
+    out.push_str("  # Certificate authority of the Kubernetes API.\n  ca:\n");
     authority(&mut out, 4, &secrets.cluster_ca, control_plane);
     if control_plane {
         out.push_str("  etcd:\n    ca:\n");
@@ -134,7 +126,7 @@ fn document(cluster: &Cluster, secrets: &Secrets, control_plane: bool) -> String
         out,
         "  network:\n    podSubnets: [{PODS}]\n    serviceSubnets: [{SERVICES}]\n    dnsDomain: {DOMAIN}"
     );
-    out.push_str("  # A cluster of one machine runs its pods there. Set it to false once there are workers.\n  allowSchedulingOnControlPlanes: true\n");
+    out.push_str("  # Needed for a single-machine cluster. Set it to false once there are workers.\n  allowSchedulingOnControlPlanes: true\n");
     out.push_str("  # Addresses of the machines' network for Services of type LoadBalancer.\n  # loadBalancerPools:\n  #  - name: lan\n  #    addresses: [192.0.2.240-192.0.2.250]\n");
     out
 }

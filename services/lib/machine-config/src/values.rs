@@ -1,4 +1,4 @@
-//! Checks of single values. An error is a phrase that follows the quoted value.
+//! Validators for single values. An error is a phrase that follows the quoted value.
 
 use std::net::IpAddr;
 
@@ -19,14 +19,14 @@ pub(crate) fn address_with_prefix(text: &str) -> Result<IpNet, String> {
 pub(crate) fn network(text: &str) -> Result<IpNet, String> {
     let net: IpNet = text.parse().map_err(|_| "is not a network with prefix".to_owned())?;
     if net.addr() != net.network() {
-        return Err(format!("has bits set behind its prefix (did you mean {}?)", net.trunc()));
+        return Err(format!("has host bits set (did you mean {}?)", net.trunc()));
     }
     Ok(net)
 }
 
-/// A network, `first-last` or one address; kept as text, since it is read again by whom it concerns.
+/// Validates a CIDR, a `first-last` range or an address. Returns the string, since its consumer parses it again.
 pub(crate) fn address_range(text: &str) -> Result<String, String> {
-    let fine = if text.contains('/') {
+    let is_valid = if text.contains('/') {
         network(text)?;
         true
     } else if let Some((first, last)) = text.split_once('-') {
@@ -35,10 +35,10 @@ pub(crate) fn address_range(text: &str) -> Result<String, String> {
     } else {
         text.parse::<IpAddr>().is_ok()
     };
-    if fine { Ok(text.to_owned()) } else { Err("is not a network, a range first-last or an address".to_owned()) }
+    if is_valid { Ok(text.to_owned()) } else { Err("is not a network, a range first-last or an address".to_owned()) }
 }
 
-/// RFC 1123, lower case, as Kubernetes wants node names.
+/// Validates a lower-case RFC 1123 label, for use as a node name.
 pub(crate) fn host_name(text: &str) -> Result<String, String> {
     if text.len() > 63 || text.contains('.') || !is_dns_name(text) {
         return Err("is not a host name (lower-case letters, digits and dashes, at most 63)".to_owned());
@@ -69,15 +69,15 @@ fn is_dns_name(text: &str) -> bool {
     text.len() <= 253 && text.split('.').all(label)
 }
 
-/// A bootstrap token of Kubernetes: the id, a dot, the secret.
+/// Validates a bootstrap token, `ID.SECRET`.
 pub(crate) fn token(text: &str) -> Result<String, String> {
     if is_token(text) {
         return Ok(text.to_owned());
     }
-    Err("must be a bootstrap token, as `cortenctl token create` makes them (abcdef.0123456789abcdef)".to_owned())
+    Err("must be a bootstrap token from `cortenctl token create` (abcdef.0123456789abcdef)".to_owned())
 }
 
-/// Whether a text has the form of a bootstrap token.
+/// Checks for the bootstrap token format, `[a-z0-9]{6}.[a-z0-9]{16}`.
 #[must_use]
 pub fn is_token(text: &str) -> bool {
     let plain = |part: &str| part.bytes().all(|b| b.is_ascii_lowercase() || b.is_ascii_digit());
@@ -86,11 +86,11 @@ pub fn is_token(text: &str) -> bool {
 
 /// IFNAMSIZ leaves 15 bytes; the kernel refuses slashes and white space.
 pub(crate) fn interface(text: &str) -> Result<String, String> {
-    let fine = text.len() <= 15
+    let is_valid = text.len() <= 15
         && text != "."
         && text != ".."
         && text.bytes().all(|b| b.is_ascii_graphic() && b != b'/' && b != b':');
-    if fine { Ok(text.to_owned()) } else { Err("is not an interface name".to_owned()) }
+    if is_valid { Ok(text.to_owned()) } else { Err("is not an interface name".to_owned()) }
 }
 
 pub(crate) fn endpoint(text: &str) -> Result<Endpoint, String> {
@@ -115,13 +115,14 @@ pub(crate) fn private_key(text: &str) -> Result<String, String> {
     pem(text, "PRIVATE KEY")
 }
 
-/// Base64 of a PEM text that contains a block whose label ends in `label` ("EC PRIVATE KEY" is a private key).
+/// Decodes base64-encoded PEM that has a block whose label ends in `label`, so "EC PRIVATE KEY" counts as a private
+/// key.
 fn pem(text: &str, label: &str) -> Result<String, String> {
     let compact: String = text.split_whitespace().collect();
     let bytes = STANDARD.decode(compact).map_err(|_| "is not base64".to_owned())?;
-    let pem = String::from_utf8(bytes).map_err(|_| "is not base64 of a PEM text".to_owned())?;
+    let pem = String::from_utf8(bytes).map_err(|_| "is not base64-encoded PEM".to_owned())?;
     let found = pem.lines().any(|l| {
         l.strip_prefix("-----BEGIN ").and_then(|l| l.strip_suffix("-----")).is_some_and(|l| l.ends_with(label))
     });
-    if found { Ok(pem) } else { Err(format!("is not base64 of a PEM text with a {}", label.to_lowercase())) }
+    if found { Ok(pem) } else { Err(format!("is not base64-encoded PEM with a {}", label.to_lowercase())) }
 }

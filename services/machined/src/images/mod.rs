@@ -1,6 +1,6 @@
-//! Container images without a registry: archives in, the runtime's content and image stores out.
+//! Imports image archives into containerd, without a registry.
 //!
-//! `archive.rs` reads a tar file's table of contents, `plan.rs` decides what to store (pure), `store.rs` stores it.
+//! `archive.rs` indexes the tar file, `plan.rs` decides what to store (pure), and `store.rs` stores it.
 
 mod archive;
 mod plan;
@@ -17,7 +17,6 @@ use crate::machine::Machine;
 /// Archives in the OS image.
 const SHIPPED: &str = "/usr/share/corten/images";
 
-/// Why an archive was not imported.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum ImportError {
     #[error("{path}: {source}")]
@@ -29,13 +28,13 @@ pub(crate) enum ImportError {
 }
 
 impl ImportError {
-    /// Would it go well if the runtime were up?
+    /// Returns true if the error suggests that the runtime is not ready yet.
     fn is_transient(&self) -> bool {
         matches!(self, Self::Runtime { status, .. } if matches!(status.code(), tonic::Code::Unavailable | tonic::Code::Unimplemented | tonic::Code::Unknown))
     }
 }
 
-/// Imports an archive and says which names it has. What is there already is not written again.
+/// Imports an archive and returns its image names. Idempotent.
 pub(crate) async fn import(containerd: &Path, archive: PathBuf, pinned: bool) -> Result<Vec<String>, ImportError> {
     let (archive, plan) = match tokio::task::spawn_blocking(move || read(&archive)).await {
         Ok(result) => result?,
@@ -54,22 +53,22 @@ fn read(path: &Path) -> Result<(archive::Archive, plan::Plan), ImportError> {
 
 /// Imports the archives of the OS image once the runtime is up.
 pub(crate) async fn import_shipped(machine: Arc<Machine>) {
-    let folder = machine.paths.at(SHIPPED);
+    let dir = machine.paths.at(SHIPPED);
     let mut archives: Vec<PathBuf> =
-        std::fs::read_dir(&folder).into_iter().flatten().flatten().map(|e| e.path()).collect();
+        std::fs::read_dir(&dir).into_iter().flatten().flatten().map(|e| e.path()).collect();
     archives.retain(|p| p.extension().is_some_and(|e| e == "tar"));
     archives.sort();
     if archives.is_empty() {
         return;
     }
     let socket = machine.paths.containerd();
-    if let Err(error) = crate::wake::appears(&socket).await {
+    if let Err(error) = crate::inotify::wait_until_exists(&socket).await {
         machine.stages.failed("images", error.to_string());
         return;
     }
     let mut names = Vec::new();
     for archive in archives {
-        match import_patiently(&socket, &archive).await {
+        match import_with_retry(&socket, &archive).await {
             Ok(new) => names.extend(new),
             Err(error) => machine.stages.failed("images", format!("{}: {error}", archive.display())),
         }
@@ -77,8 +76,8 @@ pub(crate) async fn import_shipped(machine: Arc<Machine>) {
     machine.stages.done("images", names.join(" "));
 }
 
-/// The socket is there before the runtime has loaded its plugins, and there is no event for that.
-async fn import_patiently(socket: &Path, archive: &Path) -> Result<Vec<String>, ImportError> {
+/// Retries transient errors: containerd creates its socket before loading its plugins and sends no readiness event.
+async fn import_with_retry(socket: &Path, archive: &Path) -> Result<Vec<String>, ImportError> {
     let mut backoff = Backoff::new(Duration::from_millis(50), Duration::from_secs(2));
     for _ in 0..60 {
         match import(socket, archive.to_owned(), true).await {

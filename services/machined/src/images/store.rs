@@ -1,4 +1,4 @@
-//! Storing a plan in containerd, under a lease that keeps its garbage collector away until the images' names are set.
+//! Writes a plan to containerd, under a lease that prevents garbage collection until the images are created.
 
 use std::io::Read as _;
 use std::path::Path;
@@ -22,12 +22,12 @@ use super::ImportError;
 use super::archive::Archive;
 use super::plan::{Blob, Image, Plan, Source};
 
-const PIECE: usize = 1024 * 1024;
+const CHUNK: usize = 1024 * 1024;
 
 /// Keeps the runtime and the kubelet from removing an image that comes with the OS.
 const PINNED: (&str, &str) = ("io.cri-containerd.pinned", "pinned");
 
-/// A lease that nobody deletes ends by itself.
+/// Label that makes a leaked lease expire.
 const EXPIRES: &str = "containerd.io/gc.expire";
 
 pub(super) struct Store {
@@ -53,20 +53,20 @@ impl Store {
         let lease = format!("corten-import-{:016x}", rand::random::<u64>());
         let end = (jiff::Timestamp::now() + jiff::SignedDuration::from_hours(1)).to_string();
         let request = CreateRequest { id: lease.clone(), labels: [(EXPIRES.to_owned(), end)].into() };
-        self.leases.create(in_namespace(request)).await.map_err(|s| failed("gave no lease", s))?;
+        self.leases.create(in_namespace(request)).await.map_err(|s| failed("failed to create a lease", s))?;
         let result = self.write(archive, plan, pinned, &lease).await;
-        // The names hold the content now; after a failure nothing should.
+        // The images now reference the content. After a failure it should be collected.
         let _ = self.leases.delete(in_namespace(DeleteRequest { id: lease, sync: false })).await;
         result
     }
 
-    /// Do all names point at the right targets already, with their content there? The names are set last, so then all is.
+    /// Returns true if all images already point at their targets and all blobs exist.
     async fn is_complete(&mut self, plan: &Plan) -> Result<bool, ImportError> {
         for image in &plan.images {
             let found = match self.images.get(in_namespace(GetImageRequest { name: image.name.clone() })).await {
                 Ok(found) => found.into_inner().image.and_then(|i| i.target),
                 Err(status) if status.code() == Code::NotFound => return Ok(false),
-                Err(status) => return Err(failed("did not look up an image", status)),
+                Err(status) => return Err(failed("failed to look up an image", status)),
             };
             if found.is_none_or(|t| t.digest != image.target.digest) {
                 return Ok(false);
@@ -84,7 +84,7 @@ impl Store {
         match self.content.info(in_namespace(InfoRequest { digest: digest.to_owned() })).await {
             Ok(_) => Ok(true),
             Err(status) if status.code() == Code::NotFound => Ok(false),
-            Err(status) => Err(failed("did not look up content", status)),
+            Err(status) => Err(failed("failed to look up content", status)),
         }
     }
 
@@ -110,23 +110,23 @@ impl Store {
         let reference = format!("{lease}-{digest}");
         let feeding = tokio::task::spawn_blocking(move || feed(reader, &blob, &reference, &sender));
         let result = self.send(receiver, lease).await;
-        // The stream's end tells the truth; the feeder's only tells why it stopped early.
+        // The RPC's result decides; the feeder's error only explains why the stream ended early.
         let fed = feeding.await.map_err(|e| ImportError::Format(e.to_string()))?;
         match result {
             Ok(()) => fed,
             Err(status) if status.code() == Code::AlreadyExists => Ok(()),
             Err(status) => {
                 fed?;
-                Err(failed(&format!("did not take {digest}"), status))
+                Err(failed(&format!("failed to store {digest}"), status))
             }
         }
     }
 
     async fn send(&mut self, receiver: mpsc::Receiver<WriteContentRequest>, lease: &str) -> Result<(), Status> {
-        let mut answers = self.content.write(in_lease(ReceiverStream::new(receiver), lease)).await?.into_inner();
+        let mut responses = self.content.write(in_lease(ReceiverStream::new(receiver), lease)).await?.into_inner();
         let mut committed = false;
-        while let Some(answer) = answers.message().await? {
-            committed |= answer.action == i32::from(WriteAction::Commit);
+        while let Some(response) = responses.message().await? {
+            committed |= response.action == i32::from(WriteAction::Commit);
         }
         if committed { Ok(()) } else { Err(Status::aborted("the content was not committed")) }
     }
@@ -150,14 +150,14 @@ impl Store {
                     .update(in_namespace(request))
                     .await
                     .map(drop)
-                    .map_err(|s| failed(&format!("did not update {}", image.name), s))
+                    .map_err(|s| failed(&format!("failed to update {}", image.name), s))
             }
-            Err(status) => Err(failed(&format!("did not create {}", image.name), status)),
+            Err(status) => Err(failed(&format!("failed to create {}", image.name), status)),
         }
     }
 }
 
-/// Turns a blob into messages. The last one commits, so that a blob cut short is never taken for a whole one.
+/// Streams a blob as write requests. Only the last one commits, so a truncated blob is never stored.
 fn feed(
     mut reader: Box<dyn std::io::Read + Send>,
     blob: &Blob,
@@ -167,9 +167,9 @@ fn feed(
     let total = i64::try_from(blob.size).unwrap_or(i64::MAX);
     let mut offset = 0i64;
     loop {
-        let mut data = Vec::with_capacity(PIECE.min(usize::try_from(blob.size).unwrap_or(PIECE)));
+        let mut data = Vec::with_capacity(CHUNK.min(usize::try_from(blob.size).unwrap_or(CHUNK)));
         (&mut reader)
-            .take(PIECE as u64)
+            .take(CHUNK as u64)
             .read_to_end(&mut data)
             .map_err(|e| ImportError::Format(format!("{}: {e}", blob.digest)))?;
         let length = data.len() as i64;
@@ -184,7 +184,7 @@ fn feed(
             labels: if last { blob.labels.clone().into_iter().collect() } else { Default::default() },
         };
         offset += length;
-        // Nobody receives any more: the call has ended and its status says why.
+        // A closed channel means that the RPC has ended; its status has the reason.
         if sender.blocking_send(message).is_err() || last {
             return Ok(());
         }

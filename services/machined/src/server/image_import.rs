@@ -1,4 +1,4 @@
-//! ImageImport: the archive is first written to the disk, since its table of contents is only known at its end.
+//! ImageImport: spools the archive to disk first, because importing needs random access.
 
 use std::path::PathBuf;
 
@@ -9,7 +9,7 @@ use tonic::{Status, Streaming};
 use crate::images;
 use crate::machine::Machine;
 
-/// Removes the file however the call ends.
+/// A file that is removed on drop.
 struct Temporary(PathBuf);
 
 impl Drop for Temporary {
@@ -18,14 +18,14 @@ impl Drop for Temporary {
     }
 }
 
-pub(super) async fn call(machine: &Machine, mut pieces: Streaming<Data>) -> Result<ImageImportResponse, Status> {
-    let folder = machine.paths.at("/var/lib/corten/tmp");
-    let file = Temporary(folder.join(format!("import-{:016x}.tar", rand::random::<u64>())));
+pub(super) async fn call(machine: &Machine, mut chunks: Streaming<Data>) -> Result<ImageImportResponse, Status> {
+    let dir = machine.paths.at("/var/lib/corten/tmp");
+    let file = Temporary(dir.join(format!("import-{:016x}.tar", rand::random::<u64>())));
     let failed = |e: std::io::Error| Status::internal(format!("{}: {e}", file.0.display()));
-    tokio::fs::create_dir_all(&folder).await.map_err(failed)?;
+    tokio::fs::create_dir_all(&dir).await.map_err(failed)?;
     let mut out = tokio::fs::File::create(&file.0).await.map_err(failed)?;
-    while let Some(piece) = pieces.message().await? {
-        out.write_all(&piece.bytes).await.map_err(failed)?;
+    while let Some(chunk) = chunks.message().await? {
+        out.write_all(&chunk.bytes).await.map_err(failed)?;
     }
     out.flush().await.map_err(failed)?;
     drop(out);

@@ -13,11 +13,11 @@ pub(super) fn service(machine: &Machine, request: LogsRequest) -> Result<DataStr
     let name = request.service;
     // The name becomes part of a path.
     if name.is_empty() || !name.bytes().all(|b| b.is_ascii_alphanumeric() || b == b'-') {
-        return Err(Status::invalid_argument(format!("{name:?} is not a service's name")));
+        return Err(Status::invalid_argument(format!("{name:?} is not a valid service name")));
     }
     let path = machine.paths.at(format!("/var/log/services/{name}.log"));
     if !path.exists() {
-        return Err(Status::not_found(format!("no service {name:?} has written anything on this machine")));
+        return Err(Status::not_found(format!("no logs found for service {name:?}")));
     }
     let tail = usize::try_from(request.tail_lines).unwrap_or(usize::MAX);
     let (sender, receiver) = mpsc::channel(4);
@@ -31,17 +31,17 @@ pub(super) fn kernel(request: &DmesgRequest) -> DataStream {
     stream(receiver)
 }
 
-fn stream(mut pieces: mpsc::Receiver<std::io::Result<Vec<u8>>>) -> DataStream {
+fn stream(mut chunks: mpsc::Receiver<std::io::Result<Vec<u8>>>) -> DataStream {
     let (sender, receiver) = mpsc::channel(1);
     tokio::spawn(async move {
         loop {
-            let piece = tokio::select! {
-                piece = pieces.recv() => piece,
-                // Nobody reads any more; dropping the receiver tells the reader of the log.
+            let chunk = tokio::select! {
+                chunk = chunks.recv() => chunk,
+                // The client is gone. Dropping the receiver stops the log reader.
                 () = sender.closed() => return,
             };
-            let Some(piece) = piece else { return };
-            let message = piece.map(|bytes| Data { bytes }).map_err(|e| Status::internal(e.to_string()));
+            let Some(chunk) = chunk else { return };
+            let message = chunk.map(|bytes| Data { bytes }).map_err(|e| Status::internal(e.to_string()));
             if sender.send(message).await.is_err() {
                 return;
             }

@@ -1,4 +1,4 @@
-//! Machines: who belongs to the cluster, as its Nodes say.
+//! Machines: lists the cluster's machines from its Nodes.
 
 use std::time::Duration;
 
@@ -10,18 +10,18 @@ use tonic::Status;
 use super::{Running, api_client, api_status};
 use crate::machine::Machine;
 
-/// An API server that takes longer is as good as none for somebody who waits at a terminal.
-const LIMIT: Duration = Duration::from_secs(5);
+/// Kept short, because a user is waiting at a terminal.
+const TIMEOUT: Duration = Duration::from_secs(5);
 
 pub(super) async fn call(machine: &Machine, running: &Running) -> Result<MachinesResponse, Status> {
     let client = api_client(machine, running)?;
     let every = ListParams::default();
-    let nodes = tokio::time::timeout(LIMIT, client.list(resource::NODES, None, &every)).await;
-    let nodes = nodes.map_err(|_| Status::unavailable("the API server does not answer"))?.map_err(api_status)?;
+    let nodes = tokio::time::timeout(TIMEOUT, client.list(resource::NODES, None, &every)).await;
+    let nodes = nodes.map_err(|_| Status::unavailable("timed out waiting for the API server"))?.map_err(api_status)?;
     Ok(MachinesResponse { machines: machines(&nodes.items, &running.node.hostname) })
 }
 
-/// Those of the Nodes that have an address; `own` is this machine's name.
+/// Converts the Nodes that have an address. `own` is this machine's name.
 fn machines(nodes: &[Value], own: &str) -> Vec<ClusterMachine> {
     let machine = |node: &Value| {
         let name = node["metadata"]["name"].as_str()?;

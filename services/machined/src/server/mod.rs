@@ -1,4 +1,4 @@
-//! The machine API: one file per call, each with a function `call`. This file says who may call and binds them together.
+//! The machine API server. This file authorizes RPCs and dispatches them to one module each.
 
 mod apply_config;
 mod boot_report;
@@ -33,54 +33,52 @@ use crate::credentials::Node;
 use crate::machine::Machine;
 use connection::{Connection, Peer};
 
-/// The service.
 pub(crate) struct Api {
     machine: Arc<Machine>,
     state: State,
 }
 
 enum State {
-    /// Waiting for a configuration; anybody may send one.
+    /// Waiting for a configuration, which needs no authentication.
     Maintenance {
-        why: ConfigError,
+        reason: ConfigError,
         apply: mpsc::Sender<Config>,
     },
     Running(Box<Running>),
 }
 
-/// What a configured machine is.
 pub(crate) struct Running {
     pub(crate) config: Config,
     pub(crate) node: Node,
 }
 
 impl Api {
-    /// For a machine without a configuration; applied ones come out of the receiver.
-    pub(crate) fn maintenance(machine: Arc<Machine>, why: ConfigError) -> (Self, mpsc::Receiver<Config>) {
+    /// Creates the API for maintenance mode, and a receiver for the applied configuration.
+    pub(crate) fn maintenance(machine: Arc<Machine>, reason: ConfigError) -> (Self, mpsc::Receiver<Config>) {
         let (apply, applied) = mpsc::channel(1);
-        (Self { machine, state: State::Maintenance { why, apply } }, applied)
+        (Self { machine, state: State::Maintenance { reason, apply } }, applied)
     }
 
     pub(crate) fn running(machine: Arc<Machine>, running: Running) -> Self {
         Self { machine, state: State::Running(Box::new(running)) }
     }
 
-    /// The configured machine, whoever calls.
+    /// Requires that the machine is configured. Does not authenticate the caller.
     fn configured(&self) -> Result<&Running, Status> {
         match &self.state {
             State::Running(running) => Ok(running),
-            State::Maintenance { why, .. } => Err(Status::failed_precondition(format!(
-                "the machine is in maintenance mode ({why}): it only takes apply-config --insecure and version --insecure"
+            State::Maintenance { reason, .. } => Err(Status::failed_precondition(format!(
+                "the machine is in maintenance mode ({reason}): it only accepts apply-config --insecure and version --insecure"
             ))),
         }
     }
 
-    /// The configured machine, for an administrator.
+    /// Requires that the machine is configured and the caller is an administrator.
     fn admin<T>(&self, request: &Request<T>) -> Result<&Running, Status> {
         let running = self.configured()?;
         let identity = request.extensions().get::<Peer>().and_then(|p| p.identity.as_ref());
         let Some(identity) = identity else {
-            return Err(Status::unauthenticated("a client certificate of the machine authority is required"));
+            return Err(Status::unauthenticated("a client certificate signed by the machine CA is required"));
         };
         if identity.organizations.iter().any(|o| o == machine_api::ADMIN) {
             return Ok(running);
@@ -89,7 +87,6 @@ impl Api {
     }
 }
 
-/// Serves until `shutdown`.
 pub(crate) async fn serve(listener: TcpListener, tls: Arc<rustls::ServerConfig>, api: Api, shutdown: Shutdown) {
     let (sender, receiver) = mpsc::channel(16);
     let accepting = daemon::accept::tls(listener, tls, shutdown.clone(), move |stream, peer| {
@@ -167,13 +164,13 @@ impl MachineService for Api {
         let running = self.admin(&request)?;
         if !matches!(running.config.role, Role::Worker) && !request.get_ref().destroy_cluster {
             return Err(Status::failed_precondition(
-                "this machine holds the cluster's store: a reset ends the cluster and has to say so (destroy_cluster)",
+                "this machine holds the cluster's store: a reset destroys the cluster and requires --destroy-cluster",
             ));
         }
         if matches!(running.config.role, Role::Worker)
             && let Err(error) = crate::join::leave(&self.machine.paths, &running.config).await
         {
-            self.machine.announce(&format!("the Node {} stays in the cluster: {error}", running.node.hostname));
+            self.machine.console_warn(&format!("failed to delete Node {}: {error}", running.node.hostname));
         }
         power::call(&self.machine, init_api::Request::Reset).await.map(|()| Response::new(ResetResponse {}))
     }
@@ -288,10 +285,12 @@ impl MachineService for Api {
     }
 }
 
-/// A client of the API server, for what concerns the whole cluster.
+/// Creates a Kubernetes client with machined's identity. Fails on workers.
 fn api_client(machine: &Machine, running: &Running) -> Result<client::Client, Status> {
     if matches!(running.config.role, Role::Worker) {
-        return Err(Status::failed_precondition("a worker knows nothing of the cluster: ask a control-plane machine"));
+        return Err(Status::failed_precondition(
+            "a worker cannot serve cluster-wide requests: ask a control-plane machine",
+        ));
     }
     client::Client::from_kubeconfig(&machine.paths.at("/etc/kubernetes/machined.conf")).map_err(api_status)
 }
@@ -300,10 +299,10 @@ fn api_status(error: client::Error) -> Status {
     Status::unavailable(format!("the API server: {}", daemon::chain(&error)))
 }
 
-/// PID 1's refusals are the caller's mistakes, the rest is ours.
+/// Maps a rejection by PID 1 to a client error, and anything else to Unavailable.
 fn init_status(error: init_api::Error) -> Status {
     match error {
-        init_api::Error::Refused(why) => Status::failed_precondition(why),
+        init_api::Error::Rejected(reason) => Status::failed_precondition(reason),
         other => Status::unavailable(other.to_string()),
     }
 }

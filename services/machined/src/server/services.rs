@@ -11,13 +11,13 @@ use tonic::{Response, Status};
 use super::init_status;
 use crate::machine::Machine;
 
-/// How long a service may take to end; init kills it before that.
-const STOP_LIMIT: Duration = Duration::from_secs(60);
+/// Time to wait for a service to exit. init sends SIGKILL sooner.
+const STOP_TIMEOUT: Duration = Duration::from_secs(60);
 
 pub(super) async fn list(machine: &Machine) -> Result<ServiceListResponse, Status> {
     match machine.init.call(Request::ServiceList).await.map_err(init_status)? {
         Reply::Services(services) => Ok(ServiceListResponse { services: services.into_iter().map(service).collect() }),
-        other => Err(Status::internal(format!("init answered {other:?} to a service list"))),
+        other => Err(Status::internal(format!("unexpected reply from init to ServiceList: {other:?}"))),
     }
 }
 
@@ -26,23 +26,23 @@ pub(super) async fn change(machine: &Machine, request: Request) -> Result<Respon
     Ok(Response::new(ServiceResponse {}))
 }
 
-/// Stops a service and waits until its process has ended.
+/// Stops a service and waits for its process to exit.
 ///
 /// # Errors
-/// init refuses, or the service does not end in time; then it is started again.
+/// Fails if init rejects the request, or on timeout, in which case the service is started again.
 pub(super) async fn stop(machine: &Machine, name: &str) -> Result<(), Status> {
     machine.init.call(Request::ServiceStop(name.to_owned())).await.map_err(init_status)?;
     let Some(pid) = process(machine, name).await? else { return Ok(()) };
-    // A number without a process means that it has ended, and so does one that is another process's by now.
+    // The service has exited if its PID is gone or has been reused.
     let Ok(running) = PidFd::open(pid) else { return Ok(()) };
     if process(machine, name).await? != Some(pid) {
         return Ok(());
     }
-    match timeout(STOP_LIMIT, daemon::process::ended(&running)).await {
+    match timeout(STOP_TIMEOUT, daemon::process::ended(&running)).await {
         Ok(ended) => ended.map_err(|e| Status::internal(format!("process {pid} of service {name}: {e}"))),
         Err(_) => {
             machine.init.call(Request::ServiceStart(name.to_owned())).await.map_err(init_status)?;
-            Err(Status::deadline_exceeded(format!("service {name} does not end")))
+            Err(Status::deadline_exceeded(format!("timed out waiting for service {name} to stop")))
         }
     }
 }
@@ -51,7 +51,7 @@ async fn process(machine: &Machine, name: &str) -> Result<Option<i32>, Status> {
     Ok(process_of(&machine.init.call(Request::ServiceList).await.map_err(init_status)?, name))
 }
 
-/// The process that a service still has.
+/// Returns the PID of a running or stopping service.
 fn process_of(reply: &Reply, name: &str) -> Option<i32> {
     let Reply::Services(services) = reply else { return None };
     match services.iter().find(|service| service.name == name)?.state {
@@ -61,10 +61,10 @@ fn process_of(reply: &Reply, name: &str) -> Option<i32> {
 }
 
 fn service(service: init_api::Service) -> Service {
-    let state = service.state.word().to_owned();
+    let state = service.state.name().to_owned();
     let (pid, since_ms, detail) = match service.state {
         State::Running { pid, since_ms } => (pid, since_ms, service.last_exit),
-        State::Failed(why) => (0, 0, why),
+        State::Failed(reason) => (0, 0, reason),
         _ => (0, 0, service.last_exit),
     };
     Service { name: service.name, state, pid, since_ms, restarts: service.restarts, detail }

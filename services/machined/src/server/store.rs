@@ -1,5 +1,4 @@
-//! StoreMembers, StoreStatus, StoreSnapshot, StoreRestore, StoreDefragment, StoreAlarms, StoreMoveLeader: asked of this
-//! machine's store as any client would, with the API server's certificate.
+//! The Store* RPCs, forwarded to the local store member with the API server's client certificate.
 
 use std::path::Path;
 use std::process::Stdio;
@@ -29,14 +28,14 @@ const PKI: &str = "/etc/kubernetes/pki";
 const ADDRESS: (&str, u16) = ("127.0.0.1", 2379);
 const DATA: &str = "/var/lib/store";
 const SERVICE: &str = "store";
-/// Revisions of the restored store begin this far above: no client of the old one has seen any of them.
+/// Moves the restored revision past any that clients of the old store have seen.
 const BUMP: &str = "--bump-revision=1000000000";
 
 fn unavailable(error: impl std::fmt::Display) -> Status {
     Status::unavailable(format!("the store: {error}"))
 }
 
-/// A connection to this machine's member.
+/// Connects to the local store member.
 async fn connect(machine: &Machine, running: &Running) -> Result<Channel, Status> {
     if !matches!(running.config.role, Role::ControlPlane(_)) {
         return Err(Status::failed_precondition("a worker has no store: ask a control-plane machine"));
@@ -53,7 +52,7 @@ async fn connect(machine: &Machine, running: &Running) -> Result<Channel, Status
             Ok::<_, std::io::Error>(TokioIo::new(connector.connect(name, tcp).await?))
         }
     });
-    // The connector decides where to go.
+    // The connector ignores this URL.
     Endpoint::from_static("http://store")
         .connect_with_connector(service)
         .await
@@ -93,17 +92,17 @@ pub(super) async fn status(machine: &Machine, running: &Running) -> Result<Store
 
 pub(super) async fn snapshot(machine: &Machine, running: &Running) -> Result<DataStream, Status> {
     let mut client = MaintenanceClient::new(connect(machine, running).await?);
-    let mut pieces = client.snapshot(pb::SnapshotRequest {}).await?.into_inner();
+    let mut chunks = client.snapshot(pb::SnapshotRequest {}).await?.into_inner();
     let (sender, receiver) = mpsc::channel(4);
     tokio::spawn(async move {
         loop {
-            let piece = match pieces.message().await {
-                Ok(Some(piece)) => Ok(Data { bytes: piece.blob.to_vec() }),
+            let chunk = match chunks.message().await {
+                Ok(Some(chunk)) => Ok(Data { bytes: chunk.blob.to_vec() }),
                 Ok(None) => return,
                 Err(status) => Err(status),
             };
-            let failed = piece.is_err();
-            if sender.send(piece).await.is_err() || failed {
+            let failed = chunk.is_err();
+            if sender.send(chunk).await.is_err() || failed {
                 return;
             }
         }
@@ -119,11 +118,11 @@ pub(super) async fn defragment(machine: &Machine, running: &Running) -> Result<S
 
 pub(super) async fn alarms(machine: &Machine, running: &Running, clear: bool) -> Result<StoreAlarmsResponse, Status> {
     let mut client = MaintenanceClient::new(connect(machine, running).await?);
-    // No member and no kind mean all.
+    // Leaving member and alarm type unset selects all alarms.
     let action = if clear { AlarmAction::Deactivate } else { AlarmAction::Get };
-    let answer = client.alarm(pb::AlarmRequest { action: action.into(), ..Default::default() }).await?.into_inner();
+    let response = client.alarm(pb::AlarmRequest { action: action.into(), ..Default::default() }).await?.into_inner();
     let line = |a: &pb::AlarmMember| format!("{:x} {}", a.member_id, a.alarm().as_str_name());
-    Ok(StoreAlarmsResponse { alarms: answer.alarms.iter().map(line).collect() })
+    Ok(StoreAlarmsResponse { alarms: response.alarms.iter().map(line).collect() })
 }
 
 pub(super) async fn move_leader(
@@ -136,7 +135,7 @@ pub(super) async fn move_leader(
     Ok(StoreMoveLeaderResponse {})
 }
 
-/// What of the store's own arguments a restoration needs: one member, this one.
+/// Extracts the store's flags that are needed to restore it as a single-member cluster.
 fn restore_arguments(store: &str) -> Vec<String> {
     const NEEDED: [&str; 2] = ["--name=", "--initial-advertise-peer-urls="];
     let needed = |line: &&str| NEEDED.iter().any(|flag| line.starts_with(flag));
@@ -146,18 +145,18 @@ fn restore_arguments(store: &str) -> Vec<String> {
 pub(super) async fn restore(
     machine: &Machine,
     running: &Running,
-    mut pieces: Streaming<Data>,
+    mut chunks: Streaming<Data>,
 ) -> Result<StoreRestoreResponse, Status> {
     if !matches!(running.config.role, Role::ControlPlane(_)) {
         return Err(Status::failed_precondition("a worker has no store: ask a control-plane machine"));
     }
-    // Beside the data: renaming works only within one file system.
+    // Next to the data directory, because rename cannot cross file systems.
     let data = machine.paths.at(DATA);
     let (file, fresh) = (data.with_extension("snapshot"), data.with_extension("restored"));
     let failed = |path: &Path, e: std::io::Error| Status::internal(format!("{}: {e}", path.display()));
     let mut out = tokio::fs::File::create(&file).await.map_err(|e| failed(&file, e))?;
-    while let Some(piece) = pieces.message().await? {
-        out.write_all(&piece.bytes).await.map_err(|e| failed(&file, e))?;
+    while let Some(chunk) = chunks.message().await? {
+        out.write_all(&chunk.bytes).await.map_err(|e| failed(&file, e))?;
     }
     out.sync_all().await.map_err(|e| failed(&file, e))?;
     drop(out);
@@ -165,27 +164,27 @@ pub(super) async fn restore(
     let _ = tokio::fs::remove_file(&file).await;
     restored?;
 
-    // A store that still runs would work on the new folder by the old one's name.
+    // Stop the store first, or it would write into the restored directory.
     services::stop(machine, SERVICE).await?;
     let old = data.with_extension(format!("before-{}", jiff::Timestamp::now().as_second()));
     let exchanged = exchange(&fresh, &data).map_err(|e| failed(&data, e));
-    // Started again in any case: with the new data, or with the old where the exchange failed.
+    // Always restart it, with the old data if the exchange failed.
     machine.init.call(InitRequest::ServiceStart(SERVICE.to_owned())).await.map_err(init_status)?;
     exchanged?;
     tokio::fs::rename(&fresh, &old).await.map_err(|e| failed(&old, e))?;
-    Ok(StoreRestoreResponse { message: format!("restored; the data before is kept in {}", old.display()) })
+    Ok(StoreRestoreResponse { message: format!("restored; the previous data is kept in {}", old.display()) })
 }
 
-/// Two neighbouring folders change their places at once, for good: a store that found none would begin an empty cluster, and
-/// one that a power cut put back would deny what was said to be restored.
+/// Swaps two sibling directories atomically and durably. With a missing directory the store would bootstrap an empty
+/// cluster, and without the sync a power loss could undo an acknowledged restore.
 fn exchange(one: &Path, other: &Path) -> std::io::Result<()> {
     renameat2(AT_FDCWD, one, AT_FDCWD, other, RenameFlags::RENAME_EXCHANGE)?;
-    other.parent().map_or(Ok(()), |folder| std::fs::File::open(folder)?.sync_all())
+    other.parent().map_or(Ok(()), |dir| std::fs::File::open(dir)?.sync_all())
 }
 
-/// Lets the store's own program verify the snapshot and make a data directory of it, while the store still runs.
+/// Runs `store snapshot restore` to verify the snapshot and build a data directory, while the store keeps running.
 async fn run_restore(machine: &Machine, file: &Path, fresh: &Path) -> Result<(), Status> {
-    // Left by a restoration that did not end.
+    // May be left over from an interrupted restore.
     let _ = tokio::fs::remove_dir_all(fresh).await;
     let arguments = machine.paths.at("/run/corten/args/store");
     let text = tokio::fs::read_to_string(&arguments)
@@ -213,8 +212,8 @@ mod tests {
 
     #[test]
     fn folders_change_their_places_or_stay_where_they_are() {
-        let folder = tempfile::tempdir().unwrap();
-        let (one, other) = (folder.path().join("one"), folder.path().join("other"));
+        let dir = tempfile::tempdir().unwrap();
+        let (one, other) = (dir.path().join("one"), dir.path().join("other"));
         for path in [&one, &other] {
             std::fs::create_dir(path).unwrap();
             std::fs::write(path.join("name"), path.file_name().unwrap().as_encoded_bytes()).unwrap();
@@ -222,7 +221,7 @@ mod tests {
         exchange(&one, &other).unwrap();
         let name = |path: &Path| std::fs::read_to_string(path.join("name")).unwrap();
         assert_eq!((name(&one), name(&other)), ("other".to_owned(), "one".to_owned()));
-        assert!(exchange(&folder.path().join("nothing"), &other).is_err());
+        assert!(exchange(&dir.path().join("nothing"), &other).is_err());
         assert_eq!(name(&other), "one");
     }
 

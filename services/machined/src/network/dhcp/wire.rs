@@ -1,4 +1,4 @@
-//! DHCP messages as packets.
+//! Encodes and decodes DHCP packets.
 
 use std::net::Ipv4Addr;
 
@@ -7,29 +7,29 @@ use ipnet::Ipv4Net;
 
 use super::{Incoming, Lease, Outgoing};
 
-/// What a client is to a server.
+/// The fields that match a reply to this client.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Identity {
     pub(super) mac: [u8; 6],
     pub(super) xid: u32,
 }
 
-/// A lease that lasts for ever, in the protocol's terms, is treated as one of a year: renewal then costs nothing.
+/// Upper bound for lease times in seconds, including infinite ones.
 const YEAR: u32 = 365 * 24 * 3600;
 
-pub(super) fn encode(message: &Outgoing, who: Identity) -> Option<Vec<u8>> {
+pub(super) fn encode(message: &Outgoing, identity: Identity) -> Option<Vec<u8>> {
     let mut packet = Message::new_with_id(
-        who.xid,
+        identity.xid,
         Ipv4Addr::UNSPECIFIED,
         Ipv4Addr::UNSPECIFIED,
         Ipv4Addr::UNSPECIFIED,
         Ipv4Addr::UNSPECIFIED,
-        &who.mac,
+        &identity.mac,
     );
     let kind = if *message == Outgoing::Discover { MessageType::Discover } else { MessageType::Request };
     packet.opts_mut().insert(DhcpOption::MessageType(kind));
     // Type 1 is Ethernet.
-    let identifier = std::iter::once(1).chain(who.mac).collect();
+    let identifier = std::iter::once(1).chain(identity.mac).collect();
     packet.opts_mut().insert(DhcpOption::ClientIdentifier(identifier));
     packet.opts_mut().insert(DhcpOption::ParameterRequestList(vec![
         OptionCode::SubnetMask,
@@ -43,7 +43,7 @@ pub(super) fn encode(message: &Outgoing, who: Identity) -> Option<Vec<u8>> {
         Outgoing::Extend { address, .. } => {
             packet.set_ciaddr(*address);
         }
-        // Without an address, an answer can only be heard when it is broadcast.
+        // A client without an address can only receive broadcast replies.
         Outgoing::Discover => {
             packet.set_flags(Flags::default().set_broadcast());
         }
@@ -56,9 +56,9 @@ pub(super) fn encode(message: &Outgoing, who: Identity) -> Option<Vec<u8>> {
     packet.to_vec().ok()
 }
 
-pub(super) fn decode(packet: &[u8], who: Identity) -> Option<Incoming> {
+pub(super) fn decode(packet: &[u8], identity: Identity) -> Option<Incoming> {
     let message = Message::from_bytes(packet).ok()?;
-    if message.opcode() != Opcode::BootReply || message.xid() != who.xid || message.chaddr() != who.mac {
+    if message.opcode() != Opcode::BootReply || message.xid() != identity.xid || message.chaddr() != identity.mac {
         return None;
     }
     match message.opts().msg_type()? {

@@ -1,9 +1,10 @@
-//! Join: a machine gets certificates for its own name and addresses. A new one shows a bootstrap token, one that renews its
-//! old machine certificate. `plan` decides; what a certificate says comes from the name and addresses alone, by the same
-//! table that a control-plane machine uses for itself.
+//! Join and Leave. A machine obtains certificates for its own name and addresses, authenticating with a bootstrap token
+//! or, for renewal, its machine certificate. `plan` authorizes the request. Certificate contents derive only from the
+//! name and addresses, using the same templates as on control-plane machines.
 //!
-//! To whom a name was given stands in a Lease `machine-NAME` in kube-system, which belongs to the machine's Node once that
-//! is registered: whoever deletes the Node frees the name. A machine that is reset does so itself.
+//! The Lease `kube-system/machine-NAME` records which machine key holds a name. The Node owns the Lease once it
+//! registers, so deleting the Node frees the name. A machine does that itself before a reset, while it can still
+//! authenticate.
 
 mod plan;
 
@@ -23,15 +24,15 @@ use super::connection::Peer;
 use super::{Running, api_client, api_status};
 use crate::credentials::{self, Authorities, node_requests};
 use crate::machine::Machine;
-use crate::{tokens, wake};
-use plan::{Applicant, Grant, Holder, Node, REGISTRATION, Taken, Token};
+use crate::{inotify, tokens};
+use plan::{Applicant, Grant, Holder, InUse, Node, REGISTRATION_TIMEOUT, Token};
 
 const NAMESPACE: &str = "kube-system";
 const CONTROL_PLANE: &str = "node-role.kubernetes.io/control-plane";
 const SELF_REVIEWS: Resource =
     Resource::new("authentication.k8s.io", "v1", "selfsubjectreviews", "SelfSubjectReview", false);
-/// A machine that joins a new cluster comes before the API server is up. Shorter than what the machine waits for an answer.
-const START_PATIENCE: Duration = Duration::from_secs(8);
+/// Time to wait for a new cluster's API server. Shorter than the joining machine's RPC timeout.
+const API_SERVER_TIMEOUT: Duration = Duration::from_secs(8);
 
 fn lease_name(machine: &str) -> String {
     format!("machine-{machine}")
@@ -45,40 +46,40 @@ pub(super) async fn call(
 ) -> Result<JoinResponse, Status> {
     let Role::ControlPlane(keys) = &running.config.role else {
         return Err(Status::failed_precondition(
-            "a worker cannot sign certificates: join by way of a control-plane machine",
+            "a worker cannot sign certificates: join through a control-plane machine",
         ));
     };
-    let peer = peer.ok_or_else(|| Status::internal("a call from nowhere"))?;
+    let peer = peer.ok_or_else(|| Status::internal("the request has no peer address"))?;
     plan::check_host_name(&request.hostname)?;
     if running.config.machine.token.is_some() {
-        let made = machine.paths.at(tokens::MADE);
-        let made = tokio::time::timeout(START_PATIENCE, wake::appears(&made)).await;
+        let made = machine.paths.at(tokens::INITIAL_TOKEN_MARKER);
+        let made = tokio::time::timeout(API_SERVER_TIMEOUT, inotify::wait_until_exists(&made)).await;
         made.map_err(|_| Status::unavailable("the API server is not up yet"))?
-            .map_err(|error| Status::internal(format!("{}: {error}", tokens::MADE)))?;
+            .map_err(|error| Status::internal(format!("{}: {error}", tokens::INITIAL_TOKEN_MARKER)))?;
     }
     let api = api_client(machine, running)?;
     let name = &request.hostname;
     let lease = lease(&api, name).await.map_err(api_status)?;
     let token = token(&api, &request.token).await.map_err(api_status)?;
     let applicant = applicant(peer, &request, token)?;
-    let taken = Taken {
+    let in_use = InUse {
         nodes: nodes(&api).await.map_err(api_status)?,
         holder: lease.as_ref().and_then(holder),
         ..reserved(running)
     };
-    let grant = plan::decide(&applicant, &taken, Timestamp::now()).inspect_err(|refusal| {
-        tracing::warn!(name, peer = %applicant.peer, "refused to join: {refusal}");
+    let grant = plan::decide(&applicant, &in_use, Timestamp::now()).inspect_err(|rejection| {
+        tracing::warn!(name, peer = %applicant.peer, "join request rejected: {rejection}");
     })?;
     let certificates = sign(&running.config, keys, name, &applicant.addresses, &request.csrs)?;
     if grant == Grant::Joining {
         let lease = record(&api, name, &applicant.key, lease).await.map_err(api_status)?;
         tokio::spawn(bind(api, name.clone(), lease));
     }
-    tracing::info!(name, peer = %applicant.peer, ?grant, "certificates given");
+    tracing::info!(name, peer = %applicant.peer, ?grant, "certificates issued");
     Ok(JoinResponse { certificates })
 }
 
-/// Removes the Node of a machine that is about to be reset, and with it the record of its name.
+/// Deletes the Node of a machine that is about to be reset, which also frees its name.
 pub(super) async fn leave(
     machine: &Machine,
     running: &Running,
@@ -99,7 +100,7 @@ pub(super) async fn leave(
     let api = api_client(machine, running)?;
     let holder = lease(&api, name).await.map_err(api_status)?.as_ref().and_then(holder);
     let Some(uid) = holder.filter(|holder| holder.key == key).and_then(|holder| holder.node) else {
-        return Err(Status::permission_denied(format!("the Node {name} is not this machine's")));
+        return Err(Status::permission_denied(format!("Node {name} does not belong to this machine")));
     };
     let this_one = DeleteParams { uid: Some(uid), ..DeleteParams::default() };
     match api.delete(NODES, None, name, &this_one).await {
@@ -109,20 +110,20 @@ pub(super) async fn leave(
     Ok(LeaveResponse {})
 }
 
-/// What no other machine may be called.
-fn reserved(running: &Running) -> Taken {
+/// Returns the names, addresses and networks that no joining machine may claim.
+fn reserved(running: &Running) -> InUse {
     let api_server = credentials::api_server(&running.config, &running.node);
     let cluster = &running.config.cluster;
-    Taken {
+    InUse {
         control_plane: (api_server.dns_names, api_server.ips),
         networks: vec![cluster.service_subnet, cluster.pod_subnet],
-        ..Taken::default()
+        ..InUse::default()
     }
 }
 
 fn applicant(peer: &Peer, request: &JoinRequest, token: Token) -> Result<Applicant, Status> {
     let address = |text: &String| {
-        // An IPv4 address in IPv6's clothes would pass for another one.
+        // Canonicalize, or an IPv4-mapped IPv6 address would bypass the checks.
         let parsed = text.parse::<IpAddr>().map(|ip| ip.to_canonical());
         parsed.map_err(|_| Status::invalid_argument(format!("{text:?} is not an IP address")))
     };
@@ -133,14 +134,14 @@ fn applicant(peer: &Peer, request: &JoinRequest, token: Token) -> Result<Applica
         addresses: request.addresses.iter().map(address).collect::<Result<_, _>>()?,
         peer: peer.address.ip(),
         key: key.map_err(|error| Status::invalid_argument(format!("{}: {error}", credentials::MACHINE)))?,
-        is_certified: peer.identity.as_ref().is_some_and(|identity| {
+        has_certificate: peer.identity.as_ref().is_some_and(|identity| {
             identity.common_name == request.hostname && identity.organizations.iter().any(|o| o == machine_api::MACHINE)
         }),
         token,
     })
 }
 
-/// Signs the requests of a machine that may have this name and these addresses.
+/// Signs a machine's CSRs. The caller must have authorized the name and addresses.
 pub(crate) fn sign(
     config: &Config,
     keys: &ControlPlane,
@@ -151,30 +152,30 @@ pub(crate) fn sign(
     let authorities = Authorities::new(config, keys).map_err(|error| Status::internal(error.to_string()))?;
     let signed = node_requests(name, addresses, &[]).into_iter().map(|(identity, wanted)| {
         let name = identity.name;
-        let missing = || Status::invalid_argument(format!("there is no signing request for {name}"));
+        let missing = || Status::invalid_argument(format!("missing certificate signing request for {name}"));
         let signed = authorities.of(identity).sign_csr(csrs.get(name).ok_or_else(missing)?, &wanted);
         Ok((name.to_owned(), signed.map_err(|error| Status::invalid_argument(format!("{name}: {error}")))?))
     });
     signed.collect()
 }
 
-/// Asks the API server who bears the token.
+/// Validates a bootstrap token with a SelfSubjectReview.
 async fn token(api: &Client, token: &str) -> Result<Token, client::Error> {
     if token.is_empty() {
         return Ok(Token::Missing);
     }
-    // Tokens of other kinds are good for other things.
+    // Other kinds of bearer tokens do not permit joining.
     if !machine_config::is_token(token) {
-        return Ok(Token::Refused);
+        return Ok(Token::Rejected);
     }
     let question = json!({"apiVersion": SELF_REVIEWS.api_version(), "kind": SELF_REVIEWS.kind});
     match api.with_token(token)?.create(SELF_REVIEWS, None, &question).await {
-        Ok(answer) => {
-            let groups = answer["status"]["userInfo"]["groups"].as_array();
+        Ok(response) => {
+            let groups = response["status"]["userInfo"]["groups"].as_array();
             let may_join = groups.is_some_and(|groups| groups.iter().any(|group| group == "system:bootstrappers"));
-            Ok(if may_join { Token::Good } else { Token::Refused })
+            Ok(if may_join { Token::Valid } else { Token::Rejected })
         }
-        Err(error) if error.status().is_some_and(|status| status.code == 401) => Ok(Token::Refused),
+        Err(error) if error.status().is_some_and(|status| status.code == 401) => Ok(Token::Rejected),
         Err(error) => Err(error),
     }
 }
@@ -207,12 +208,12 @@ fn holder(lease: &Value) -> Option<Holder> {
     })
 }
 
-/// Writes down who has the name now. Of two machines that ask for it at once, one fails here.
+/// Records the name's holder in its Lease. If two machines race for a name, one gets a conflict.
 async fn record(api: &Client, name: &str, key: &str, old: Option<Value>) -> Result<Value, client::Error> {
     let spec = json!({
         "holderIdentity": key,
         "acquireTime": apimachinery::time::now_rfc3339_micro(),
-        "leaseDurationSeconds": REGISTRATION.as_secs(),
+        "leaseDurationSeconds": REGISTRATION_TIMEOUT.as_secs(),
     });
     let metadata = json!({"name": lease_name(name), "namespace": NAMESPACE});
     match old {
@@ -229,7 +230,7 @@ async fn record(api: &Client, name: &str, key: &str, old: Option<Value>) -> Resu
     }
 }
 
-/// Makes the record go with the machine's Node, as soon as there is one.
+/// Waits for the Node to register and makes it the owner of the Lease.
 async fn bind(api: Client, name: String, lease: Value) {
     let this_one = InformerParams { field_selector: format!("metadata.name={name}"), ..InformerParams::default() };
     let nodes = Informer::start(api.clone(), NODES, this_one);
@@ -242,12 +243,12 @@ async fn bind(api: Client, name: String, lease: Value) {
             }
         }
     };
-    let Ok(Some(node)) = tokio::time::timeout(REGISTRATION, registered).await else { return };
+    let Ok(Some(node)) = tokio::time::timeout(REGISTRATION_TIMEOUT, registered).await else { return };
     let owner =
         json!({"apiVersion": NODES.api_version(), "kind": NODES.kind, "name": name, "uid": node["metadata"]["uid"]});
     let metadata = json!({"resourceVersion": lease["metadata"]["resourceVersion"], "ownerReferences": [owner]});
     let patch = Patch::Merge(json!({"metadata": metadata}));
     if let Err(error) = api.patch(LEASES, Some(NAMESPACE), &lease_name(&name), None, &patch).await {
-        tracing::warn!(name, "the machine's lease is not bound to its node: {error}");
+        tracing::warn!(name, "failed to make the Node the owner of the machine's Lease: {error}");
     }
 }
