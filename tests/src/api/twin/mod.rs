@@ -34,8 +34,7 @@ pub async fn run(stack: Stack) -> Result<()> {
     let fixtures = tokio::task::block_in_place(|| {
         image::package_folder("golang-k8s-api-dev", "usr/share/gocode/src/k8s.io/api/testdata/HEAD")
     })?;
-    let [ours, upstream] = [server(&stack)?, server(&twin)?];
-    let mut both = Both { sessions: [side(&ours).await?, side(&upstream).await?], upstream };
+    let mut both = Both([side(&stack).await?, side(&twin).await?]);
     let mut found = Differences::default();
     fields(&mut both, &fixtures, &mut found).await?;
     refused::run(&mut both, &mut found).await?;
@@ -106,11 +105,8 @@ fn known() -> Result<Vec<&'static str>> {
         .collect()
 }
 
-fn server(stack: &Stack) -> Result<Server> {
-    Ok(Server { address: stack.api_address(), tls: stack.tls_of("root", &["system:masters"])? })
-}
-
-async fn side(server: &Server) -> Result<Session> {
+async fn side(stack: &Stack) -> Result<Session> {
+    let server = Server { address: stack.api_address(), tls: stack.tls_of("root", &["system:masters"])? };
     let mut session = server.open().await?;
     // No controller makes it here, and pods need it.
     session.create("/api/v1/namespaces/default/serviceaccounts", &json!({"metadata": {"name": "default"}})).await?;
@@ -118,22 +114,19 @@ async fn side(server: &Server) -> Result<Session> {
 }
 
 /// Ours and upstream's.
-struct Both {
-    sessions: [Session; 2],
-    upstream: Server,
-}
+struct Both([Session; 2]);
 
 impl Both {
     /// Makes an object on both; the answer is ours.
     async fn create(&mut self, at: &str, object: &Value) -> Result<Value> {
-        let [ours, theirs] = &mut self.sessions;
+        let [ours, theirs] = &mut self.0;
         theirs.create(at, object).await?;
         ours.create(at, object).await
     }
 
     /// Fails if a metric of the same name has another form.
     async fn metrics(&mut self) -> Result<()> {
-        let [ours, theirs] = &mut self.sessions;
+        let [ours, theirs] = &mut self.0;
         let pages = [ours.get("/metrics").await?, theirs.get("/metrics").await?];
         let [ours, theirs] = pages.each_ref().map(|page| String::from_utf8_lossy(&page.body));
         let differ = metrics::differences(&ours, &theirs);
@@ -142,23 +135,17 @@ impl Both {
     }
 
     fn ours(&mut self) -> &mut Session {
-        &mut self.sessions[0]
+        &mut self.0[0]
     }
 
     /// Sends both the same. Returns how their answers differ, if they do.
     async fn send(&mut self, method: Method, path: &str, media: &str, object: &Value) -> Result<Option<String>> {
-        let [ours, theirs] = &mut self.sessions;
+        let [ours, theirs] = &mut self.0;
         let body = object.to_string();
-        let (ours, answered) = tokio::join!(
+        let (ours, theirs) = tokio::try_join!(
             ours.ask(method.clone(), path, media, body.clone().into()),
             theirs.ask(method, path, media, body.into())
-        );
-        let ours = ours?;
-        let Ok(theirs) = answered else {
-            // It closes the connection when it panics.
-            *theirs = self.upstream.open().await?;
-            return Ok(Some(format!("{}, upstream gives no answer", ours.status)));
-        };
+        )?;
         let (a, b) = (ours.json(), theirs.json());
         Ok(match (ours.status < 400, theirs.status < 400) {
             (true, true) => difference(&comparable(a), &comparable(b), String::new())

@@ -26,7 +26,7 @@ pub async fn run(both: &mut Both, found: &mut Differences) -> Result<()> {
         let ask = async |session: &mut Session| {
             session.ask(method.clone(), path, media, body.clone()).await.map(|answer| told(&answer))
         };
-        let [ours, theirs] = &mut both.sessions;
+        let [ours, theirs] = &mut both.0;
         let (ours, theirs) = (ask(ours).await?, ask(theirs).await?);
         let differs = (ours != theirs)
             .then(|| format!("\n    {}\n  upstream\n    {}", ours.join("\n    "), theirs.join("\n    ")));

@@ -84,9 +84,7 @@ pub fn parse(text: &str) -> Result<Schedule, CronError> {
     let Some(zoned) = text.strip_prefix("CRON_TZ=").or_else(|| text.strip_prefix("TZ=")) else {
         return parse_in(text, TimeZone::UTC);
     };
-    let Some((name, rest)) = zoned.split_once(' ') else {
-        return Err(CronError("invalid schedule format".to_owned()));
-    };
+    let (name, rest) = zoned.split_once(' ').unwrap_or((zoned, ""));
     let zone = load_location(name).map_err(|error| CronError(format!("provided bad location {name}: {error}")))?;
     parse_in(rest.trim(), zone)
 }
