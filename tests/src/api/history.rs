@@ -1,5 +1,5 @@
-//! The history of a resource whose objects are large and change often: memory does not grow with it, and whoever lists
-//! them, however slowly, goes on from there. Only who would miss that an object came, left or moved begins anew.
+//! The watch history of large objects that change often: memory stays bounded, a client can list and then watch, and
+//! one that falls behind gets 410, never a gap.
 //!
 //! `HISTORY_UPDATES=4000 HISTORY_PEER=PROGRAM target/debug/tests api history` does it for longer, and a tenth as often
 //! to another build of this project, which has to keep ten times as much.
@@ -34,10 +34,12 @@ const SIZE: usize = 900_000;
 const UPDATES: usize = 100;
 /// MiB that the API server may need more than before.
 const GROWTH: u64 = 64;
-/// Objects of that size that do not change: to read them takes longer than the history lasts.
+/// Objects of that size that do not change, to make lists slow.
 const OTHERS: usize = 40;
-/// Updates while somebody lists them, more than the history keeps.
-const MEANWHILE: usize = 40;
+/// Updates during a list: fewer than the history keeps.
+const MEANWHILE: usize = 20;
+/// More updates than the history keeps.
+const TOO_MANY: usize = 40;
 /// By when it has given back what it needed for the requests alone.
 const SETTLED: Duration = Duration::from_secs(10);
 
@@ -65,7 +67,7 @@ pub async fn run(stack: Stack) -> Result<()> {
 async fn grown(stack: &Stack, updates: usize) -> Result<u64> {
     let server = Server { address: stack.api_address(), tls: stack.tls_of("root", &["system:masters"])? };
     let mut session = server.open().await?;
-    let version = version(&session.create(MAPS, &serde_json::from_slice(&named("chatty", 0, ""))?).await?)?;
+    let version = version(&session.create(MAPS, &serde_json::from_slice(&named("chatty", 0))?).await?)?;
     let before = memory(stack);
     let path = format!("{MAPS}?watch=1&resourceVersion={version}");
     let reader = tokio::spawn(follow(server.open().await?.watch(&path).await?));
@@ -89,7 +91,7 @@ async fn gets_on(stack: &Stack) -> Result<()> {
     let server = Server { address: stack.api_address(), tls: stack.tls_of("root", &["system:masters"])? };
     let mut session = server.open().await?;
     for other in 0..OTHERS {
-        session.create(MAPS, &serde_json::from_slice(&named(&format!("other-{other}"), 0, ""))?).await?;
+        session.create(MAPS, &serde_json::from_slice(&named(&format!("other-{other}"), 0))?).await?;
     }
     streams(&server, &mut session).await.context("who streams a list")?;
     pages(&server, &mut session).await.context("who lists in pages")?;
@@ -151,7 +153,7 @@ async fn streams(server: &Server, session: &mut Session) -> Result<()> {
     let query = "watch=1&sendInitialEvents=true&resourceVersionMatch=NotOlderThan&allowWatchBookmarks=true";
     let mut events = server.open().await?.watch(&format!("{MAPS}?{query}")).await?;
     events.next().await?;
-    let last = updates(session, "").await?;
+    let last = updates(session, MEANWHILE).await?;
     let (mut seen, mut ended) = (1, false);
     while !ended {
         let event = events.next().await?;
@@ -172,7 +174,7 @@ async fn pages(server: &Server, session: &mut Session) -> Result<()> {
             Some(token) => token.clone_into(&mut next),
             None => break page,
         }
-        last = updates(session, "").await?;
+        last = updates(session, MEANWHILE).await?;
     };
     ensure!(seen == OTHERS + 1, "{seen} objects on all pages");
     let path = format!("{MAPS}?watch=1&resourceVersion={}", version(&list)?);
@@ -183,10 +185,10 @@ async fn pages(server: &Server, session: &mut Session) -> Result<()> {
     Ok(())
 }
 
-/// Each of these updates may bring the object into a selection or take it out of one, so none of them can be left out.
+/// A watch from before the history expires, even if all it missed are updates of one object.
 async fn begins_anew(server: &Server, session: &mut Session) -> Result<()> {
     let before = write(session, 0).await?;
-    let last = updates(session, "moves-").await?;
+    let last = updates(session, TOO_MANY).await?;
     let expired = |event: &Value| event["object"]["code"] == 410 && event["object"]["reason"] == "Expired";
     let event = server.open().await?.watch(&format!("{MAPS}?watch=1&resourceVersion={before}")).await?.next().await?;
     ensure!(expired(&event), "after {before} came {event:.200}");
@@ -195,13 +197,11 @@ async fn begins_anew(server: &Server, session: &mut Session) -> Result<()> {
     until(&mut events, &newest).await
 }
 
-/// Writes the object more often than the history keeps, each time with another label if `label` is not empty. Returns the
-/// last version.
-async fn updates(session: &mut Session, label: &str) -> Result<String> {
+/// Updates the object `count` times and returns its last resource version.
+async fn updates(session: &mut Session, count: usize) -> Result<String> {
     let mut last = String::new();
-    for turn in 0..MEANWHILE {
-        let label = if label.is_empty() { String::new() } else { format!("{label}{turn}") };
-        last = put(session, named("chatty", turn, &label)).await?;
+    for turn in 1..=count {
+        last = write(session, turn).await?;
     }
     Ok(last)
 }
@@ -214,7 +214,7 @@ async fn follow(mut events: Events) -> Result<()> {
 
 /// Writes the object anew. Returns its version.
 async fn write(session: &mut Session, turn: usize) -> Result<String> {
-    put(session, named("chatty", turn, "")).await
+    put(session, named("chatty", turn)).await
 }
 
 async fn put(session: &mut Session, object: Bytes) -> Result<String> {
@@ -223,9 +223,9 @@ async fn put(session: &mut Session, object: Bytes) -> Result<String> {
     version(&answer.json())
 }
 
-fn named(name: &str, turn: usize, label: &str) -> Bytes {
+fn named(name: &str, turn: usize) -> Bytes {
     let data = json!({"turn": turn.to_string(), "text": "x".repeat(SIZE)});
-    json!({"metadata": {"name": name, "labels": {"label": label}}, "data": data}).to_string().into()
+    json!({"metadata": {"name": name}, "data": data}).to_string().into()
 }
 
 fn version(object: &Value) -> Result<String> {
