@@ -1,4 +1,5 @@
-//! The initramfs format of the kernel: cpio, "new ASCII" (070701). Not compressed: the image inside already is, and unpacking would cost boot time.
+//! Writes the kernel's initramfs format, cpio "newc" (070701). The archive is uncompressed: the image inside it is
+//! already compressed, and decompressing would cost boot time.
 
 use crate::tree::{Node, Source, Tree};
 use anyhow::{Context, Result};

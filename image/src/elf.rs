@@ -1,11 +1,9 @@
-//! As much of ELF as an image builder reads: the sections of a 64-bit little-endian file, the libraries it needs, the tags of a
-//! kernel module.
+//! Minimal reader for 64-bit little-endian ELF: sections, needed libraries and kernel module info.
 
 use anyhow::{Context, Result, ensure};
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 
-/// A parsed file.
 pub struct Elf<'a> {
     sections: BTreeMap<&'a str, &'a [u8]>,
 }
@@ -37,7 +35,7 @@ impl<'a> Elf<'a> {
         Ok(Elf { sections })
     }
 
-    /// The shared libraries it names, in order.
+    /// Returns the `DT_NEEDED` libraries in order.
     pub fn needed(&self) -> Result<Vec<&'a str>> {
         const DT_NEEDED: u64 = 1;
         let (Some(dynamic), Some(strings)) = (self.sections.get(".dynamic"), self.sections.get(".dynstr")) else {
@@ -57,7 +55,7 @@ impl<'a> Elf<'a> {
         self.sections.get(".interp").map(|section| text_at(section, 0)).transpose()
     }
 
-    /// What a kernel module says under a tag: `depends=a,b`, `alias=x`, `alias=y`.
+    /// Returns the values of a `.modinfo` tag, such as `depends=a,b` or `alias=x`.
     pub fn modinfo(&self, tag: &str) -> impl Iterator<Item = &'a str> {
         let section = self.sections.get(".modinfo").copied().unwrap_or_default();
         section
@@ -67,7 +65,7 @@ impl<'a> Elf<'a> {
     }
 }
 
-/// The libraries that `programs` need, and those that these need, by the path `find` gives for a library's name.
+/// Returns the transitive library dependencies of `programs`. `find` resolves a library name to its path.
 pub fn closure(programs: &[&Path], find: impl Fn(&str) -> Option<PathBuf>) -> Result<BTreeMap<String, PathBuf>> {
     let mut found = BTreeMap::new();
     let mut seen = BTreeSet::new();
@@ -89,7 +87,7 @@ pub fn closure(programs: &[&Path], find: impl Fn(&str) -> Option<PathBuf>) -> Re
 }
 
 fn array_at<const N: usize>(bytes: &[u8], at: usize) -> Result<[u8; N]> {
-    bytes.get(at..).and_then(|rest| rest.first_chunk::<N>()).copied().context("ELF file cut short")
+    bytes.get(at..).and_then(|rest| rest.first_chunk::<N>()).copied().context("truncated ELF file")
 }
 
 fn u16_at(bytes: &[u8], at: usize) -> Result<u16> {
@@ -106,7 +104,7 @@ fn u64_at(bytes: &[u8], at: usize) -> Result<u64> {
 
 fn text_at(table: &[u8], at: usize) -> Result<&str> {
     let rest = table.get(at..).context("an ELF name lies outside its table")?;
-    let end = rest.iter().position(|byte| *byte == 0).context("an ELF name does not end")?;
+    let end = rest.iter().position(|byte| *byte == 0).context("unterminated ELF string")?;
     Ok(std::str::from_utf8(&rest[..end])?)
 }
 

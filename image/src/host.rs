@@ -1,28 +1,28 @@
-//! What the building machine must have. Missing tools are installed by apt when we are root; otherwise the exact command is printed.
+//! Build host prerequisites. Installs missing tools with apt when run as root, and prints the command otherwise.
 //!
-//! A tool that Debian's own suite has too old comes from the backports suite of the mirror that apt already uses.
+//! If the host's Debian suite has too old a version, it comes from backports on the mirror that apt already uses.
 
 use crate::{run, say};
 use anyhow::{Context, Result, bail};
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-/// A program and the Debian package that brings it.
+/// A program and the Debian package that provides it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Tool {
     program: &'static str,
     package: &'static str,
-    /// The oldest major version that works, when not every version does.
+    /// Minimum major version, if any.
     at_least: Option<u32>,
 }
 
 impl Tool {
-    /// Any version will do.
+    /// Accepts any version of the program.
     pub const fn new(program: &'static str, package: &'static str) -> Tool {
         Tool { program, package, at_least: None }
     }
 
-    /// Only this major version (of `program --version` and of the package) or a later one will do.
+    /// Requires a minimum major version, both of `program --version` and of the package.
     pub const fn at_least(program: &'static str, package: &'static str, major: u32) -> Tool {
         Tool { program, package, at_least: Some(major) }
     }
@@ -35,7 +35,7 @@ impl Tool {
     }
 }
 
-/// Installs what is missing, or says how.
+/// Installs missing tools, or fails with the command that would install them.
 pub fn ensure_tools(tools: &[Tool]) -> Result<()> {
     let missing: Vec<Tool> = tools.iter().copied().filter(|tool| !tool.is_there()).collect();
     if missing.is_empty() {
@@ -84,7 +84,7 @@ impl Apt {
             |name: &str| release.lines().find_map(|line| Some(line.strip_prefix(name)?.trim_matches('"').to_owned()));
         if field("ID=").as_deref() != Some("debian") || on_path("apt-get").is_none() {
             bail!(
-                "only Debian's packages are known by name here; install the tools above with this system's package manager"
+                "automatic installation works only on Debian; install the tools above with this system's package manager"
             );
         }
         let codename = field("VERSION_CODENAME=").context("/etc/os-release names no VERSION_CODENAME")?;
@@ -142,13 +142,13 @@ fn apt_get(words: &[&str]) -> Result<()> {
     run(Command::new("apt-get").args(["-q"]).args(words).env("DEBIAN_FRONTEND", "noninteractive")).map(drop)
 }
 
-/// `1:10.0.2+ds-2` is 10: an epoch stands before a colon.
+/// Parses the major version after the epoch: `1:10.0.2+ds-2` is 10.
 fn package_major(version: &str) -> Option<u32> {
     let upstream = version.split_once(':').map_or(version, |(_, rest)| rest);
     upstream.split(|c: char| !c.is_ascii_digit()).next()?.parse().ok()
 }
 
-/// One place apt fetches from.
+/// A repository in apt's sources.
 #[derive(Debug, Clone, PartialEq, Eq)]
 struct AptSource {
     uri: String,

@@ -1,4 +1,4 @@
-//! The kernel: its image, and its modules in an order in which they can be loaded one after the other.
+//! Locates the kernel image and sorts its modules into load order.
 
 use crate::elf::Elf;
 use crate::packages::Packages;
@@ -15,7 +15,7 @@ pub struct Kernel {
     pub release: String,
     /// Compressed module files by module name.
     modules: BTreeMap<String, PathBuf>,
-    /// Names of what is compiled in.
+    /// Names of built-in modules.
     builtin: BTreeSet<String>,
 }
 
@@ -23,21 +23,21 @@ pub struct Kernel {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Module {
     pub name: String,
-    /// Decompressed, but as it came if it is loaded only on request.
+    /// Decompressed, unless the module is loaded only on demand.
     pub file: PathBuf,
 }
 
 /// An image's modules, each list in load order.
 pub struct Modules {
     pub initramfs: Vec<Module>,
-    /// Each without what the lists before it have loaded by then.
+    /// Excludes modules that the earlier lists have already loaded.
     pub drivers: Vec<Module>,
     pub node: Vec<Module>,
-    /// What the kernel may ask for, and everything that has to be loaded then.
+    /// On-demand modules: each name that the kernel may request, with the modules to load for it.
     pub requested: BTreeMap<String, Vec<Module>>,
 }
 
-/// Finds the one kernel of the packages.
+/// Finds the only kernel in the packages.
 pub fn find(packages: &Packages) -> Result<Kernel> {
     let images = packages.below("boot")?;
     let (path, image) =
@@ -59,7 +59,7 @@ fn module_name(path: &str) -> Option<String> {
 }
 
 impl Kernel {
-    /// Decompresses what the board wants and what that depends on, into `work`.
+    /// Decompresses the board's modules and their dependencies into `work`.
     pub fn modules(&self, work: &Path, board: &Board) -> Result<Modules> {
         std::fs::create_dir_all(work)?;
         let mut loaded = Vec::new();
@@ -127,7 +127,7 @@ impl Kernel {
     }
 }
 
-/// What the kernel may call a module: its name and its aliases, but not the patterns by which devices are found.
+/// Returns a module's name and aliases, excluding device match patterns.
 fn names(module: &Module) -> Result<Vec<String>> {
     let bytes = crate::read(&module.file)?;
     let elf = Elf::parse(&bytes).with_context(|| module.file.display().to_string())?;
@@ -135,7 +135,7 @@ fn names(module: &Module) -> Result<Vec<String>> {
     Ok(std::iter::once(module.name.as_str()).chain(aliases).map(str::to_owned).collect())
 }
 
-/// Every wanted module after everything it depends on, each once, without what is loaded or compiled in. Pure but for `depends`.
+/// Sorts the wanted modules and their dependencies topologically, omitting loaded and built-in ones.
 fn load_order(
     wanted: &[String],
     have: &BTreeSet<String>,

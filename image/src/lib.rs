@@ -1,7 +1,8 @@
-//! Images: from a board's name to a kernel, an initramfs with the whole OS in it, OCI archives and a bill of materials.
+//! Builds a board's image: a kernel, an initramfs containing the whole OS, OCI archives and an SBOM.
 //!
-//! Owns: what is in an image and how its bytes are laid out, reproducibly. Must never: need root, put a package manager or a shell on a
-//! node, or write a byte that depends on when or by whom it was built. Start reading at [`build`]; [`plan`] says what is in the root file system.
+//! Owns the content and the reproducible layout of an image. Must never need root, put a package manager or a shell on
+//! a node, or produce output that depends on when or by whom it was built. Start reading at [`build`]; [`plan`] lists
+//! the content of the root file system.
 
 mod binaries;
 mod cpio;
@@ -25,10 +26,8 @@ pub use workspace::{cargo, host_binaries, root as workspace_root, target_dir};
 use anyhow::{Context, Result};
 use std::path::{Path, PathBuf};
 
-/// What to build.
 #[derive(Debug, Clone)]
 pub struct Request {
-    /// The board's name.
     pub board: String,
     /// Use this multi-call binary instead of building one (a release build, a cross build).
     pub corten: Option<PathBuf>,
@@ -36,26 +35,23 @@ pub struct Request {
     pub refresh: bool,
 }
 
-/// What was built.
+/// Outputs of [`build`], below `.corten/image/<board>`.
 #[derive(Debug, Clone)]
 pub struct Built {
-    /// The board, resolved.
     pub board: boards::Board,
-    /// The kernel.
     pub kernel: PathBuf,
     /// The initramfs: init, the modules it needs, the root file system image.
     pub initramfs: PathBuf,
     /// The root file system image by itself.
     pub root_image: PathBuf,
-    /// The same as a folder (the namespace driver bind-mounts it).
+    /// The root file system, unpacked.
     pub root_folder: PathBuf,
     /// The test web server's OCI archive; it is not part of the OS.
     pub test_web: PathBuf,
-    /// The bill of materials.
     pub sbom: PathBuf,
 }
 
-/// What the host needs for [`build`].
+/// Host tools required by [`build`].
 pub const TOOLS: &[Tool] = &[
     Tool::new("mmdebstrap", "mmdebstrap"),
     Tool::new("dpkg-deb", "dpkg"),
@@ -64,10 +60,10 @@ pub const TOOLS: &[Tool] = &[
     Tool::new("mkfs.erofs", "erofs-utils"),
 ];
 
-/// What the host needs to compile the workspace, besides Rust: RocksDB is C++, and its bindings are made by libclang.
+/// Host tools required to compile the workspace, besides Rust. RocksDB is C++, and libclang generates its bindings.
 pub const COMPILERS: &[Tool] = &[Tool::new("g++", "g++"), Tool::new("clang", "clang"), Tool::new("make", "make")];
 
-/// Builds an image into `.corten/image/<board>`; says on standard error what it does.
+/// Builds an image into `.corten/image/<board>`, reporting progress on standard error.
 pub fn build(request: &Request) -> Result<Built> {
     let board = boards::board(&request.board)?;
     ensure_tools(TOOLS)?;
@@ -108,7 +104,7 @@ pub fn build(request: &Request) -> Result<Built> {
     Ok(Built { board, kernel: kernel_out, initramfs, root_image, root_folder, test_web, sbom })
 }
 
-/// The packages an image is made from; their dependencies come along and only needed files are taken.
+/// Lists the source packages of an image, without their dependencies.
 fn packages_of(board: &boards::Board) -> Vec<String> {
     let mut names: Vec<String> = plan::PACKAGES.iter().map(|name| (*name).to_owned()).collect();
     names.push(board.kernel_package.clone());
@@ -116,7 +112,7 @@ fn packages_of(board: &boards::Board) -> Vec<String> {
     names
 }
 
-/// One line about progress.
+/// Prints a progress line to standard error.
 pub(crate) fn say(text: &str) {
     eprintln!("image: {text}");
 }
@@ -134,7 +130,7 @@ pub(crate) fn run(command: &mut std::process::Command) -> Result<Vec<u8>> {
     Ok(output.stdout)
 }
 
-/// Reads a file, naming it when that fails.
+/// Reads a file; the error includes the path.
 pub(crate) fn read(path: &Path) -> Result<Vec<u8>> {
     std::fs::read(path).with_context(|| format!("read {}", path.display()))
 }

@@ -1,4 +1,4 @@
-//! `cargo image <board>`: builds an image and prints where its parts are. Everything is in the library.
+//! `cargo image <board>`: builds an image and prints the paths of its artifacts.
 
 use anyhow::Result;
 use clap::Parser;
@@ -9,7 +9,7 @@ use std::process::ExitCode;
 #[derive(Debug, Parser)]
 #[command(name = "cargo image")]
 struct Args {
-    /// The board: a folder name under boards/.
+    /// Board to build for: the name of a directory under boards/.
     #[arg(default_value = "qemu-x86_64")]
     board: String,
     /// Use this corten binary instead of building one.

@@ -1,5 +1,5 @@
-//! OCI image archives, made by hand: a layer with one static program, a configuration, a manifest, an index, in one tar file.
-//! Every byte follows from the input, so the image's digest is a fact about the program.
+//! Writes OCI image archives with a single layer that contains one static binary. The output is deterministic, so the
+//! image digest depends only on the input.
 
 use crate::packages::hex;
 use crate::workspace::source_date_epoch;
@@ -21,14 +21,13 @@ pub fn single_binary<'a>(name: &'a str, program_path: &'a str, program: &Path, a
     Image { name, program_path, program: program.to_owned(), arguments }
 }
 
-/// The archive's bytes.
 pub fn archive(image: &Image) -> Result<Vec<u8>> {
     let program = crate::read(&image.program)?;
     assemble(image, &program)
 }
 
 fn assemble(image: &Image, program: &[u8]) -> Result<Vec<u8>> {
-    // Not compressed: the root file system that carries it is, and unpacking costs a node time.
+    // Uncompressed: the enclosing root file system is compressed already, and decompressing costs time on the node.
     let layer = tar_of(&[(image.program_path.trim_start_matches('/').to_owned(), 0o755, program.to_vec())])?;
     let layer_digest = digest(&layer);
     let created = jiff::Timestamp::from_second(source_date_epoch()).context("SOURCE_DATE_EPOCH")?.to_string();

@@ -1,6 +1,6 @@
-//! Debian packages: mmdebstrap picks and downloads them once, they are unpacked side by side, and files are looked up by path.
+//! Downloads Debian packages with mmdebstrap, unpacks each into its own directory and looks up files by path.
 //!
-//! Whole packages are never installed: an image takes single files, and the package each came from is known for the bill of materials.
+//! Packages are never installed. An image takes individual files, and the SBOM records the package of each.
 
 use crate::{run, say, tree};
 use anyhow::{Context, Result, ensure};
@@ -9,9 +9,9 @@ use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-/// The suite everything comes from.
+/// Debian suite that images are built from.
 pub const SUITE: &str = "trixie";
-/// The one after it, for trying what nodes will have one day.
+/// The following suite, for testing future versions of the container runtime.
 pub const NEXT_SUITE: &str = "forky";
 
 /// One downloaded package, unpacked.
@@ -19,7 +19,7 @@ pub const NEXT_SUITE: &str = "forky";
 pub struct Package {
     pub name: String,
     pub version: String,
-    /// Of the .deb file.
+    /// Checksum of the .deb file.
     pub sha256: String,
     folder: PathBuf,
 }
@@ -44,13 +44,13 @@ pub fn fetch(cache: &Path, suite: &str, names: &[String], refresh: bool) -> Resu
 }
 
 fn download(folder: &Path, suite: &str, names: &[String]) -> Result<()> {
-    say(&format!("fetching {} packages of {suite} and what they need", names.len()));
+    say(&format!("fetching {} packages of {suite} and their dependencies", names.len()));
     let folder = std::path::absolute(folder)?;
-    // The hook runs when everything is downloaded; the file system that mmdebstrap would make of it is not wanted.
+    // The hook runs once everything is downloaded; mmdebstrap's own output is discarded.
     let hook = format!("cp \"$1\"/var/cache/apt/archives/*.deb '{}'", folder.display());
     let mut command = Command::new("mmdebstrap");
     command.args(["--variant=extract", "--format=tar"]).arg(format!("--include={}", names.join(",")));
-    // A suite that still moves is signed for a week, and mirrors may be behind. What an image is made of is another matter.
+    // A testing suite's signature expires after a week, and mirrors may lag. The image's own suite is always checked.
     if suite == NEXT_SUITE {
         command.arg("--aptopt=Acquire::Check-Valid-Until \"false\"");
     }
@@ -89,7 +89,7 @@ fn debs(folder: &Path) -> Result<Vec<PathBuf>> {
 }
 
 impl Packages {
-    /// The file at this path of an installed system (`usr/bin/containerd`), links followed inside its package.
+    /// Finds a file by its installed path (`usr/bin/containerd`), following symlinks within its package.
     pub fn file(&self, path: &str) -> Result<PathBuf> {
         self.find(path).with_context(|| format!("no package of the image has {path}"))
     }
@@ -106,7 +106,7 @@ impl Packages {
             .find_map(|folder| self.find(&format!("{folder}/{name}")))
     }
 
-    /// All files below a folder, by path.
+    /// All files below a directory, by path.
     pub fn below(&self, folder: &str) -> Result<BTreeMap<String, PathBuf>> {
         let mut files = BTreeMap::new();
         for package in &self.0 {
@@ -115,7 +115,7 @@ impl Packages {
         Ok(files)
     }
 
-    /// Which package a file lies in.
+    /// Returns the package that contains a file.
     pub fn owner(&self, file: &Path) -> Option<&Package> {
         self.0.iter().find(|package| file.starts_with(&package.folder))
     }
@@ -134,7 +134,6 @@ fn collect(base: &Path, folder: &Path, files: &mut BTreeMap<String, PathBuf>) ->
     Ok(())
 }
 
-/// Lower-case hexadecimal.
 pub fn hex(bytes: &[u8]) -> String {
     bytes.iter().map(|byte| format!("{byte:02x}")).collect()
 }

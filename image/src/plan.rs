@@ -1,4 +1,4 @@
-//! What is on a node, as tables: the root file system and the initramfs. Nothing here touches the disk but to follow libraries.
+//! Tables that define the root file system and the initramfs.
 
 use crate::binaries::Binaries;
 use crate::elf;
@@ -13,7 +13,7 @@ use std::path::{Path, PathBuf};
 pub const PACKAGES: &[&str] =
     &["ca-certificates", "containerd", "e2fsprogs", "libgcc-s1", "libstdc++6", "nftables", "runc"];
 
-/// The sandbox image; its name is the upstream one, so that every kubelet and containerd finds it under the name they expect.
+/// The sandbox image. It has upstream's name, which kubelet and containerd expect by default.
 pub const PAUSE_IMAGE: &str = "registry.k8s.io/pause:3.10.1";
 /// The image end-to-end tests run.
 pub const TEST_WEB_IMAGE: &str = "corten.local/test-web:v1";
@@ -42,7 +42,7 @@ const APPLETS: &[&str] = &[
     "cluster-dns",
 ];
 
-/// Empty folders: mount points, mostly.
+/// Empty directories: mount points, mostly.
 const FOLDERS: &[(&str, u32)] = &[
     ("dev", 0o755),
     ("proc", 0o555),
@@ -76,7 +76,7 @@ const LINKS: &[(&str, &str)] = &[
     ("opt/cni/bin/loopback", "../../../usr/bin/corten"),
 ];
 
-/// Files that are ours.
+/// Static files, as path and content.
 const FILES: &[(&str, &str)] = &[
     ("etc/containerd/config.toml", include_str!("../files/containerd.toml")),
     ("etc/nsswitch.conf", "passwd: files\ngroup: files\nhosts: files dns\n"),
@@ -85,14 +85,14 @@ const FILES: &[(&str, &str)] = &[
     ("etc/protocols", "ip 0 IP\nicmp 1 ICMP\ntcp 6 TCP\nudp 17 UDP\nipv6-icmp 58 IPv6-ICMP\nsctp 132 SCTP\n"),
 ];
 
-/// Files taken from packages as they are.
+/// Files copied unchanged from packages.
 const TAKEN: &[&str] = &["etc/mke2fs.conf"];
 
 const LIBRARIES: &str = "usr/lib/x86_64-linux-gnu";
 const MODULES: &str = "usr/lib/modules/corten";
 const CERTIFICATES: &str = "usr/share/ca-certificates/mozilla";
 
-/// What a root file system is made of.
+/// Inputs of the root file system.
 pub struct Parts<'a> {
     pub packages: &'a Packages,
     pub ours: &'a Binaries,
@@ -100,7 +100,6 @@ pub struct Parts<'a> {
     pub pause: &'a [u8],
 }
 
-/// The root file system.
 pub fn root(parts: &Parts) -> Result<Tree> {
     let mut tree = Tree::default();
     for (path, mode) in FOLDERS {
@@ -150,7 +149,7 @@ pub fn initramfs(init: &Path, early: &[Module], root_image: &Path) -> Tree {
     tree
 }
 
-/// Modules and a list that init loads them by; at the same path in both file systems.
+/// Adds modules and the list from which init loads them. The path is the same in both file systems.
 fn modules(tree: &mut Tree, list_name: &str, modules: &[Module]) {
     let mut list = String::new();
     for module in modules {
@@ -160,7 +159,7 @@ fn modules(tree: &mut Tree, list_name: &str, modules: &[Module]) {
     tree.bytes(&format!("{MODULES}/{list_name}"), 0o644, list);
 }
 
-/// Modules for which the kernel asks, and the list by which init answers: a name and what to load for it in a line.
+/// Adds on-demand modules and init's lookup table for them: one line per name, with the modules to load.
 fn requested_modules(tree: &mut Tree, requested: &BTreeMap<String, Vec<Module>>) {
     let mut list = String::new();
     for (name, modules) in requested {
@@ -174,14 +173,14 @@ fn requested_modules(tree: &mut Tree, requested: &BTreeMap<String, Vec<Module>>)
     tree.bytes(&format!("{MODULES}/requested"), 0o644, list);
 }
 
-/// The name of its file there.
+/// Adds a module and returns its file name in the image.
 fn add_module(tree: &mut Tree, module: &Module) -> String {
     let name = module.file.file_name().unwrap_or_default().to_string_lossy().into_owned();
     tree.file(&format!("{MODULES}/{name}"), 0o644, &module.file);
     name
 }
 
-/// Exactly the libraries the programs reach, and the dynamic linker they name.
+/// Adds the libraries that the programs need transitively, and their dynamic linker.
 fn libraries(tree: &mut Tree, packages: &Packages, programs: &[PathBuf]) -> Result<()> {
     let paths: Vec<&Path> = programs.iter().map(PathBuf::as_path).collect();
     let mut linker = None;
@@ -201,7 +200,7 @@ fn libraries(tree: &mut Tree, packages: &Packages, programs: &[PathBuf]) -> Resu
     Ok(())
 }
 
-/// The authorities of the Mozilla list in one file, where everything looks for them.
+/// Concatenates Mozilla's CA certificates into one bundle.
 fn certificates(packages: &Packages) -> Result<Vec<u8>> {
     let mut bundle = Vec::new();
     for file in packages.below(CERTIFICATES)?.values() {

@@ -1,6 +1,6 @@
-//! A single program, or a folder of data, out of a later Debian suite, for hosts whose own suite has it too old.
+//! Fetches a single program or data directory from a newer Debian suite than the host's.
 //!
-//! Only for programs that need nothing but the C library or not even that, such as those written in Go.
+//! Works only for programs that need at most the C library, such as those written in Go.
 
 use crate::{packages, say, workspace_root};
 use anyhow::{Context, Result, bail};
@@ -8,7 +8,7 @@ use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-/// Before /usr/bin on Debian's default path, and not the package manager's.
+/// Precedes /usr/bin in Debian's default PATH and is not managed by apt.
 const FOLDER: &str = "/usr/local/bin";
 
 /// Installs `usr/bin/<program>` of a Debian package of the image's suite for all users of this host.
@@ -26,14 +26,14 @@ pub fn install_program(program: &str, package: &str) -> Result<()> {
         );
     }
     say(&format!("installing {} from {package} of {}", target.display(), packages::SUITE));
-    // Over a link, the copy would change what the link points to.
+    // Copying onto a symlink would overwrite its target.
     let _ = std::fs::remove_file(&target);
     std::fs::copy(&source, &target).with_context(|| format!("install {}", target.display()))?;
     std::fs::set_permissions(&target, std::fs::Permissions::from_mode(0o755))?;
     Ok(())
 }
 
-/// A folder of a Debian package of the image's suite, which is fetched and unpacked but not installed.
+/// A directory of a Debian package of the image's suite, which is fetched and unpacked but not installed.
 pub fn package_folder(package: &str, folder: &str) -> Result<PathBuf> {
     crate::ensure_tools(crate::TOOLS)?;
     let fetched = fetch(packages::SUITE, &[package])?;
@@ -42,7 +42,7 @@ pub fn package_folder(package: &str, folder: &str) -> Result<PathBuf> {
     Ok(file.parent().map(Path::to_owned).unwrap_or_default())
 }
 
-/// Files of the suite after the image's, by their paths in an installed system. What they need from other packages has to be in the image already.
+/// Fetches files from the next Debian suite by their installed paths. Their dependencies must already be in the image.
 pub fn files_of_next(packages: &[&str], paths: &[&str]) -> Result<Vec<(String, PathBuf)>> {
     crate::ensure_tools(crate::TOOLS)?;
     let fetched = fetch(packages::NEXT_SUITE, packages)?;

@@ -1,4 +1,5 @@
-//! The bill of materials, SPDX 2.3 as JSON: every Debian package a file was taken from and every Rust crate linked into our programs.
+//! The bill of materials, SPDX 2.3 as JSON: every Debian package a file was taken from and every Rust crate linked into
+//! our programs.
 
 use crate::kernel::Kernel;
 use crate::packages::{Package, Packages};
@@ -12,7 +13,7 @@ use std::collections::{BTreeMap, BTreeSet};
 /// The programs whose crates are listed.
 const PROGRAMS: &[&str] = &["corten", "init", "pause"];
 
-/// The document's bytes.
+/// Renders the SBOM as JSON.
 pub fn document(board: &Board, packages: &Packages, root: &Tree, kernel: &Kernel) -> Result<Vec<u8>> {
     let created = jiff::Timestamp::from_second(source_date_epoch()).context("SOURCE_DATE_EPOCH")?.to_string();
     let mut parts: Vec<Value> = debian(packages, root, kernel).into_iter().map(debian_package).collect();
@@ -35,13 +36,13 @@ fn relationship(from: &str, to: &Value) -> Value {
     json!({ "spdxElementId": from, "relationshipType": "DESCRIBES", "relatedSpdxElement": to["SPDXID"] })
 }
 
-/// The packages that gave at least one file.
+/// Returns the packages that contribute at least one file.
 fn debian<'a>(packages: &'a Packages, root: &Tree, kernel: &Kernel) -> Vec<&'a Package> {
     let from_tree = root.entries().filter_map(|(_, node)| match node {
         Node::File { source: Source::Path(path), .. } => packages.owner(path),
         _ => None,
     });
-    // Two sources are not visible in the tree: the kernel lies beside it, and the certificates are joined into one file.
+    // Two sources are not visible in the tree: the kernel is outside it, and the certificates are concatenated.
     let hidden =
         packages.owner(&kernel.image).into_iter().chain(packages.0.iter().filter(|p| p.name == "ca-certificates"));
     let by_name: BTreeMap<&str, &Package> =
@@ -72,10 +73,10 @@ fn spdx_id(name: &str) -> String {
     name.chars().map(|c| if c.is_ascii_alphanumeric() || c == '.' || c == '-' { c } else { '-' }).collect()
 }
 
-/// Crates that only build, but of which something ends up in a program: the descriptions of the API.
+/// Build dependencies whose content (the API descriptions) is embedded in our binaries.
 const QUOTED: [&str; 1] = ["k8s-openapi"];
 
-/// The crates reachable from our programs by normal dependencies (not those that only build or test), and the quoted.
+/// Lists the transitive normal dependencies of our programs, plus [`QUOTED`].
 fn crates(metadata: &Value) -> Result<Vec<Value>> {
     let list = |value: &Value| value.as_array().cloned().unwrap_or_default();
     let packages = list(&metadata["packages"]);

@@ -1,10 +1,10 @@
-//! What an image weighs, by part: a promise is only kept when it is measured at every build.
+//! Reports the image size by component on every build, so that growth is noticed.
 
 use crate::tree::{Node, Tree};
 use anyhow::Result;
 use std::path::Path;
 
-/// A file of the root file system is listed by name from this size on.
+/// Files of at least this many bytes are listed individually.
 const WORTH_A_LINE: u64 = 4 << 20;
 
 /// Prints the parts of the root file system (before compression) and the finished files.
@@ -21,7 +21,7 @@ pub fn report(root: &Tree, files: &[(&str, &Path)]) -> Result<()> {
             small += size;
         }
     }
-    eprintln!("  {} everything else\n  {} together", mebibytes(small), mebibytes(total));
+    eprintln!("  {} everything else\n  {} total", mebibytes(small), mebibytes(total));
     eprintln!("image: size of the finished files");
     for (name, path) in files {
         eprintln!("  {} {name}", mebibytes(std::fs::metadata(path)?.len()));

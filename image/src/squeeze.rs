@@ -1,8 +1,8 @@
-//! The root file system as one compressed, read-only image.
+//! Compresses the root file system into a read-only image.
 //!
-//! EROFS with lz4hc, not squashfs with zstd: an image of containerd, its shim and runc came to 35.6 MB against 27.4 MB, but lz4
-//! decompresses several times faster, and every program of a node is read through it at every boot; under an emulated processor, where
-//! boot time is tested most, that difference is seconds. init tells the two apart by their magic number, so a board may choose again.
+//! Uses EROFS with lz4hc rather than squashfs with zstd. It is larger (35.6 MB against 27.4 MB for containerd, its shim
+//! and runc), but lz4 decompresses several times faster, which saves seconds per boot under emulation. init detects
+//! either format by its magic number, so a board could choose differently.
 
 use crate::tree::Tree;
 use crate::workspace::source_date_epoch;
@@ -11,12 +11,12 @@ use anyhow::Result;
 use std::path::Path;
 use std::process::Command;
 
-/// Larger clusters compress better and read more at once; 64 KiB is where the gain levels off. The identity is not drawn at random.
+/// Larger clusters compress better; the gain levels off at 64 KiB. The UUID is fixed for reproducibility.
 const ARGUMENTS: &[&str] =
     &["--quiet", "-zlz4hc,12", "-C65536", "--all-root", "-x-1", "-U00000000-0000-4000-8000-c0c0c0c0c0c0"];
 
-/// Makes an EROFS image of a folder that was written from `tree`. Same tree, same bytes; so an image that is there already from the same
-/// tree is kept, because compressing takes longest of all.
+/// Builds an EROFS image from a directory written from `tree`. Reuses an existing image of the same tree, because the
+/// output is deterministic and compression is the slowest step.
 pub fn erofs(tree: &Tree, folder: &Path, image: &Path) -> Result<()> {
     let epoch = source_date_epoch();
     let inputs = image.with_extension("inputs");
@@ -30,7 +30,7 @@ pub fn erofs(tree: &Tree, folder: &Path, image: &Path) -> Result<()> {
         }
     }
     say("compressing the root file system");
-    // One time for every file.
+    // All files get the same timestamp.
     run(Command::new("mkfs.erofs").args(ARGUMENTS).arg(format!("-T{epoch}")).arg(image).arg(folder))?;
     std::fs::write(&inputs, wanted)?;
     Ok(())

@@ -1,4 +1,4 @@
-//! A file tree in memory: what an image contains, before it is any particular file system.
+//! In-memory file tree, independent of the file system format.
 
 use anyhow::{Context, Result};
 use sha2::{Digest, Sha256};
@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 
-/// One entry. Everything belongs to root and has no time.
+/// A tree entry. All entries are owned by root and have no timestamps.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Node {
     Dir { mode: u32 },
@@ -15,7 +15,7 @@ pub enum Node {
     Char { mode: u32, major: u32, minor: u32 },
 }
 
-/// Where a file's bytes are.
+/// Location of a file's content.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Source {
     Bytes(Vec<u8>),
@@ -38,7 +38,7 @@ impl Source {
     }
 }
 
-/// Entries by path, without a leading slash. The order is the order of bytes, so parents come before children.
+/// Entries by path, without a leading slash. Sorted bytewise, so parents precede children.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Tree(BTreeMap<String, Node>);
 
@@ -67,7 +67,7 @@ impl Tree {
         self.0.iter().map(|(path, node)| (path.as_str(), node))
     }
 
-    /// Adds an entry and the folders above it.
+    /// Adds an entry and its parent directories.
     fn insert(&mut self, path: &str, node: Node) {
         let path = path.trim_matches('/');
         for (at, _) in path.match_indices('/') {
@@ -76,7 +76,7 @@ impl Tree {
         self.0.insert(path.to_owned(), node);
     }
 
-    /// A sum over everything that ends up in an image of it.
+    /// Hashes everything that affects an image of this tree.
     pub fn digest(&self) -> Result<String> {
         let mut sum = Sha256::new();
         for (path, node) in self.entries() {
@@ -92,7 +92,7 @@ impl Tree {
         Ok(crate::packages::hex(&sum.finalize()))
     }
 
-    /// Writes it as a folder. Device nodes are left out: they need root, and a running node has a devtmpfs.
+    /// Writes it as a directory. Device nodes are left out: they need root, and a running node has a devtmpfs.
     pub fn write_to(&self, folder: &Path) -> Result<()> {
         std::fs::create_dir_all(folder)?;
         for (path, node) in self.entries() {
@@ -118,7 +118,7 @@ fn set_mode(path: &Path, mode: u32) -> std::io::Result<()> {
     std::fs::set_permissions(path, std::fs::Permissions::from_mode(mode))
 }
 
-/// Removes a folder that may not be there.
+/// Removes a directory recursively, if it exists.
 pub fn remove(folder: &Path) -> Result<()> {
     match std::fs::remove_dir_all(folder) {
         Err(e) if e.kind() != std::io::ErrorKind::NotFound => {

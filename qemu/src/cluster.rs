@@ -1,4 +1,4 @@
-//! What is known about a test cluster, kept in its folder.
+//! Description of a test cluster, persisted in its directory.
 
 use std::fs::{self, OpenOptions, Permissions};
 use std::io::Write;
@@ -11,51 +11,45 @@ use serde::{Deserialize, Serialize};
 
 use crate::ports;
 
-/// How the nodes of a cluster run.
+/// Backend that runs the nodes of a cluster.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, clap::ValueEnum)]
 #[serde(rename_all = "lowercase")]
 pub enum DriverName {
-    /// Virtual machines under emulation.
+    /// Emulated virtual machines in QEMU.
     Qemu,
-    /// Namespaces of this host; needs root.
+    /// Linux namespaces on this host; requires root.
     Namespace,
 }
 
-/// What a node is for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Role {
     /// Runs the control plane, and pods.
     ControlPlane,
-    /// Runs pods.
+    /// Runs only workload pods.
     Worker,
 }
 
-/// One node.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct Node {
     /// Host name and name of the Node object.
     pub name: String,
-    /// What it is for.
     pub role: Role,
-    /// Its address in the cluster's network.
+    /// Address in the cluster's network.
     pub address: Ipv4Addr,
-    /// Loopback port that leads to its API server.
+    /// Loopback port forwarded to the API server.
     pub kubernetes_port: u16,
-    /// Loopback port that leads to its machine API.
+    /// Loopback port forwarded to the machine API.
     pub machine_port: u16,
 }
 
-/// A cluster.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct Cluster {
-    /// Its name.
     pub name: String,
-    /// How its nodes run.
     pub driver: DriverName,
-    /// Its nodes; the first is a control plane.
+    /// The first node runs the control plane.
     pub nodes: Vec<Node>,
-    /// What `corten.config=` says instead of where the driver puts the configuration.
+    /// Overrides the driver's value of `corten.config=`.
     #[serde(default)]
     pub config_argument: Option<String>,
     /// `.corten/<name>` below the workspace.
@@ -65,22 +59,19 @@ pub struct Cluster {
 
 const FILE: &str = "cluster.json";
 
-/// The workspace: where `Cargo.lock` of this source tree lies.
+/// Returns the root of the Cargo workspace.
 pub fn workspace() -> PathBuf {
     let crate_folder = Path::new(env!("CARGO_MANIFEST_DIR"));
     crate_folder.parent().unwrap_or(crate_folder).to_owned()
 }
 
-/// Where the cluster of this name has its files.
+/// Returns the state directory of the named cluster.
 pub fn folder(name: &str) -> PathBuf {
     workspace().join(".corten").join(name)
 }
 
 impl Cluster {
-    /// The cluster of this name, if there is one.
-    ///
-    /// # Errors
-    /// Its file cannot be read.
+    /// Loads the named cluster, if it exists.
     pub fn load(name: &str) -> Result<Option<Cluster>> {
         let folder = folder(name);
         let file = folder.join(FILE);
@@ -93,14 +84,11 @@ impl Cluster {
         Ok(Some(Cluster { folder, ..cluster }))
     }
 
-    /// A new cluster with free loopback ports; nothing is started yet.
-    ///
-    /// # Errors
-    /// The name is unusable, the folder cannot be made or no port is free.
+    /// Creates a cluster's directory and allocates its loopback ports, without starting anything.
     pub fn create(name: &str, driver: DriverName, nodes: u8) -> Result<Cluster> {
         check(name, driver, nodes)?;
         let folder = folder(name);
-        // Keys, disks and everything that the cluster stores: of no concern to other users of this host.
+        // Other users of this host must not read the cluster's keys and disks.
         let only_ours = Permissions::from_mode(0o700);
         fs::create_dir_all(&folder)
             .and_then(|()| fs::set_permissions(&folder, only_ours))
@@ -122,10 +110,6 @@ impl Cluster {
         Ok(cluster)
     }
 
-    /// Writes the cluster's file.
-    ///
-    /// # Errors
-    /// It cannot be written.
     pub fn save(&self) -> Result<()> {
         let file = self.folder.join(FILE);
         fs::write(&file, serde_json::to_vec_pretty(self)?).with_context(|| file.display().to_string())
@@ -136,7 +120,6 @@ impl Cluster {
         &self.nodes[0]
     }
 
-    /// The administrator's kubeconfig.
     pub fn kubeconfig(&self) -> PathBuf {
         self.folder.join("kubeconfig")
     }
@@ -146,7 +129,7 @@ impl Cluster {
         self.folder.join("cortenctl.yaml")
     }
 
-    /// Everything that a node's console has said.
+    /// Returns the path of the node's console log.
     pub fn console_log(&self, node: &Node) -> PathBuf {
         self.folder.join(format!("{}.console.log", node.name))
     }
@@ -157,20 +140,14 @@ impl Cluster {
     }
 }
 
-/// Writes a file with keys in it, which only its owner can read.
-///
-/// # Errors
-/// Names the file.
+/// Writes a file that only its owner can read.
 pub fn write_secret(path: &Path, content: &[u8]) -> Result<()> {
     let mut options = OpenOptions::new();
     let file = options.write(true).create(true).truncate(true).mode(0o600).open(path);
     file.and_then(|mut file| file.write_all(content)).with_context(|| path.display().to_string())
 }
 
-/// Whether a cluster of this kind can be made.
-///
-/// # Errors
-/// Names the option that is wrong.
+/// Validates the options of a new cluster; the error names the invalid one.
 pub fn check(name: &str, driver: DriverName, nodes: u8) -> Result<()> {
     let usable =
         !name.is_empty() && name.len() <= 20 && name.bytes().all(|b| b.is_ascii_lowercase() || b.is_ascii_digit());

@@ -1,4 +1,4 @@
-//! Removing a cluster with everything that belongs to it.
+//! Deletes a cluster and all its resources.
 
 use std::fs;
 
@@ -7,10 +7,7 @@ use anyhow::{Context, Result};
 use crate::cluster::Cluster;
 use crate::driver::driver;
 
-/// Switches the nodes off and removes the cluster. `false` if there is none of this name.
-///
-/// # Errors
-/// Something could not be removed; names it.
+/// Powers off the nodes and deletes the cluster. Returns `false` if it does not exist.
 pub fn down(name: &str) -> Result<bool> {
     let Some(cluster) = Cluster::load(name)? else { return Ok(false) };
     let driver = driver(cluster.driver);

@@ -1,4 +1,4 @@
-//! Loopback ports of this host that lead into a cluster's network namespace.
+//! Forwards loopback ports of this host into a cluster's network namespace.
 
 use std::net::{Ipv4Addr, Shutdown, SocketAddrV4, TcpListener, TcpStream};
 use std::path::Path;
@@ -6,10 +6,7 @@ use std::sync::Arc;
 
 use anyhow::{Context, Result};
 
-/// Listens on each port until the process is ended.
-///
-/// # Errors
-/// A port cannot be bound.
+/// Forwards connections on each port until the process is killed.
 pub fn run(namespace: &Path, map: &[(u16, SocketAddrV4)]) -> Result<()> {
     let namespace: Arc<Path> = Arc::from(namespace);
     let mut listeners = Vec::new();
@@ -20,7 +17,7 @@ pub fn run(namespace: &Path, map: &[(u16, SocketAddrV4)]) -> Result<()> {
             for client in listener.incoming().flatten() {
                 let namespace = Arc::clone(&namespace);
                 std::thread::spawn(move || {
-                    // A node that is off refuses the client by closing its connection.
+                    // If the node is off, the client's connection is closed.
                     if let Ok(Ok(server)) = linux::netns::run_in(&namespace, || TcpStream::connect(target)) {
                         join(client, server);
                     }

@@ -1,4 +1,4 @@
-//! The stock clients, pointed at a test cluster.
+//! Runs kubectl and cortenctl against a test cluster.
 
 use std::path::Path;
 use std::process::{Command, Output, Stdio};
@@ -7,10 +7,7 @@ use anyhow::{Context, Result, bail};
 
 use crate::cluster::Cluster;
 
-/// A finished program's standard output.
-///
-/// # Errors
-/// It could not be started or failed; holds its standard error.
+/// Runs a command and returns its standard output. On failure, the error includes its standard error.
 pub fn output(command: &mut Command) -> Result<String> {
     let Output { status, stdout, stderr } =
         command.stdin(Stdio::null()).output().with_context(|| format!("{command:?}"))?;
@@ -24,7 +21,7 @@ pub fn output(command: &mut Command) -> Result<String> {
 /// `kubectl` with the cluster's administrator as user.
 pub fn kubectl(cluster: &Cluster) -> Command {
     let mut command = Command::new("kubectl");
-    // A discovery cache of its own: clusters of the same address follow each other.
+    // Use a separate discovery cache, because successive clusters reuse addresses.
     command.arg("--kubeconfig").arg(cluster.kubeconfig()).arg("--cache-dir").arg(cluster.folder.join("kubectl-cache"));
     command
 }

@@ -1,8 +1,8 @@
-//! Test clusters: the same image as virtual machines (`qemu`) or as namespaces of this host (`namespace`).
+//! Test clusters that run the same image in virtual machines (`qemu`) or in namespaces of this host (`namespace`).
 //!
-//! Owns the folder `.corten/<name>/` of a cluster, the processes behind its nodes and the way from a command to a
-//! cluster whose nodes are Ready. It must never reach into a node other than through the node's own interfaces: the
-//! machine API, the Kubernetes API, the console, the power button. Start reading at [`up`], then [`driver`].
+//! Owns a cluster's directory `.corten/<name>/`, the processes of its nodes, and its startup until all nodes are Ready.
+//! Must never access a node except through the machine API, the Kubernetes API, the console and the power switch. Start
+//! reading at [`up`], then [`driver`].
 
 pub mod artifacts;
 pub mod cluster;

@@ -8,7 +8,7 @@ use clap::{Parser, Subcommand};
 use qemu::DriverName;
 use qemu::drivers::namespace::node;
 
-/// Test clusters on this machine.
+/// Manage local test clusters.
 #[derive(Parser)]
 #[command(name = "cargo", disable_help_subcommand = true)]
 struct Arguments {
@@ -18,37 +18,37 @@ struct Arguments {
 
 #[derive(Subcommand)]
 enum Command {
-    /// Builds everything, boots a cluster and prints its kubeconfig.
+    /// Build the image, boot a cluster and print the path of its kubeconfig.
     Up {
-        /// The cluster's name.
+        /// Name of the cluster.
         #[arg(long, default_value = "dev")]
         name: String,
-        /// How its nodes run.
+        /// Backend that runs the nodes.
         #[arg(long, value_enum, default_value = "qemu")]
         driver: DriverName,
-        /// How many nodes it has.
+        /// Number of nodes to start.
         #[arg(long, default_value_t = 1)]
         nodes: u8,
     },
-    /// Removes a cluster.
+    /// Stop a cluster and delete its data.
     Down {
-        /// The cluster's name.
+        /// Name of the cluster.
         #[arg(long, default_value = "dev")]
         name: String,
     },
-    /// A node of the namespace driver, seen from its host.
+    /// Run the host-side process of a namespace node.
     #[command(hide = true)]
     NamespaceNode(node::Arguments),
-    /// A node of the namespace driver, from inside its namespaces.
+    /// Mount the file systems of a namespace node and execute init.
     #[command(hide = true)]
     NamespaceInit(node::Arguments),
-    /// Loopback ports of the namespace driver.
+    /// Forward loopback ports into a network namespace.
     #[command(hide = true)]
     Forward {
         /// The network namespace of the targets.
         #[arg(long)]
         namespace: PathBuf,
-        /// `port=address:port`, more than once.
+        /// Mapping of the form `port=address:port`; may be repeated.
         #[arg(long, value_parser = parse_forward)]
         map: Vec<(u16, SocketAddrV4)>,
     },

@@ -5,16 +5,14 @@ use std::net::{Ipv4Addr, TcpListener};
 use std::process;
 use std::sync::atomic::{AtomicU32, Ordering};
 
-/// Below those that Linux gives to connections as their own end (ip(7), `ip_local_port_range`): a connection could have the port before its server does.
+/// Below the ephemeral range (ip(7), `ip_local_port_range`), where an outgoing connection could take the port before
+/// the server binds it.
 const FIRST: u32 = 10_000;
 const COUNT: u32 = 20_000;
-/// Between the first ones of two processes that were started one after the other.
+/// Distance between the first ports of processes with consecutive PIDs.
 const STEP: u32 = 61;
 
-/// A port that nobody has, and that this process was not given before.
-///
-/// # Errors
-/// All are taken.
+/// Returns an unused port that this process has not been given before.
 pub fn free() -> Result<u16, Error> {
     static GIVEN: AtomicU32 = AtomicU32::new(0);
     for _ in 0..COUNT {

@@ -1,4 +1,4 @@
-//! The machine configurations of a test cluster, made by the administrator's own tool and completed per node.
+//! Generates the machine configurations of a test cluster with cortenctl and customizes them per node.
 
 use std::fs;
 use std::path::Path;
@@ -11,14 +11,11 @@ use serde_json::{Value, json};
 use crate::cluster::{Cluster, DriverName, Node, Role, write_secret};
 use crate::drivers::namespace::BRIDGE_ADDRESS;
 
-/// Addresses of the segment that no node has, for Services of type LoadBalancer. Those of a virtual machine's own network are
-/// behind its user-mode gateway, where nobody asks for them.
+/// Unused addresses of the segment, for Services of type LoadBalancer. They are unreachable behind QEMU's user-mode
+/// gateway.
 const LOAD_BALANCERS: &str = "10.5.0.200-10.5.0.219";
 
 /// Writes cortenctl.yaml and one configuration per node.
-///
-/// # Errors
-/// The administrator's tool failed or a file could not be written.
 pub fn write_configs(cluster: &Cluster, cortenctl: &Path) -> Result<()> {
     let port = cluster.control_plane().kubernetes_port;
     let endpoint = match cluster.driver {
@@ -49,7 +46,7 @@ pub fn write_configs(cluster: &Cluster, cortenctl: &Path) -> Result<()> {
     point_to_loopback(cluster)
 }
 
-/// What differs from node to node.
+/// Adds the node-specific settings.
 fn complete(config: &mut Value, driver: DriverName, node: &Node) {
     let network = &mut config["machine"]["network"];
     network["hostname"] = node.name.as_str().into();
@@ -59,7 +56,7 @@ fn complete(config: &mut Value, driver: DriverName, node: &Node) {
             "addresses": [format!("{}/24", node.address)],
             "routes": [{"network": "0.0.0.0/0", "gateway": BRIDGE_ADDRESS}],
         }]);
-        // The disk is the whole host's: how full others have made it says nothing about the cluster.
+        // The disk is shared with the host, so its usage says nothing about the cluster.
         config["machine"]["kubelet"]["extraArgs"]["eviction-hard"] =
             "memory.available<100Mi,nodefs.available<1Gi".into();
     }

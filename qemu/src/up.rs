@@ -1,4 +1,4 @@
-//! From a command to a cluster whose nodes are Ready, with its progress on the terminal.
+//! Starts a cluster and waits until its nodes are Ready, printing progress.
 
 use std::time::{Duration, Instant};
 
@@ -16,12 +16,9 @@ use crate::wait::Deadline;
 const MACHINE_API_LIMIT: Duration = Duration::from_secs(240);
 const READY_LIMIT: Duration = Duration::from_secs(600);
 
-/// Starts a cluster, or says what runs already.
-///
-/// # Errors
-/// Anything on the way; names the step.
+/// Starts a cluster, or reports that it is already running.
 pub fn up(name: &str, driver_name: DriverName, nodes: u8) -> Result<Cluster> {
-    // Before the build, which takes minutes and replaces the image of clusters that run.
+    // Validate before the build, which takes minutes and replaces the image of running clusters.
     cluster::check(name, driver_name, nodes)?;
     if let Some(running) = already_running(name)? {
         return Ok(running);
@@ -33,10 +30,7 @@ pub fn up(name: &str, driver_name: DriverName, nodes: u8) -> Result<Cluster> {
     Ok(cluster)
 }
 
-/// Makes a new cluster and waits until its nodes are Ready.
-///
-/// # Errors
-/// Anything on the way; names the step.
+/// Creates a cluster and waits until its nodes are Ready.
 pub fn start(name: &str, driver: DriverName, nodes: u8, image: &Artifacts) -> Result<Cluster> {
     let start = Instant::now();
     let cluster = configure(name, driver, nodes, image)?;
@@ -44,39 +38,30 @@ pub fn start(name: &str, driver: DriverName, nodes: u8, image: &Artifacts) -> Re
     Ok(cluster)
 }
 
-/// Makes the folder of a cluster whose nodes are still off, with their configurations.
-///
-/// # Errors
-/// The cluster's folder cannot be written.
+/// Creates a cluster's directory and machine configurations without powering on its nodes.
 pub fn configure(name: &str, driver: DriverName, nodes: u8, image: &Artifacts) -> Result<Cluster> {
     let cluster = Cluster::create(name, driver, nodes)?;
     setup::write_configs(&cluster, &image.cortenctl())?;
     Ok(cluster)
 }
 
-/// Switches all nodes on and waits until they are Ready.
-///
-/// # Errors
-/// A node that does not start or does not get Ready in time.
+/// Powers on all nodes and waits until they are Ready.
 pub fn boot(cluster: &Cluster, image: &Artifacts, start: Instant) -> Result<()> {
     let driver = driver(cluster.driver);
     driver.prepare(cluster, image)?;
     for node in &cluster.nodes {
-        say(start, &format!("switching {} on; its console: {}", node.name, cluster.console_log(node).display()));
+        say(start, &format!("powering on {}; console log: {}", node.name, cluster.console_log(node).display()));
         driver.power_on(cluster, node, image)?;
     }
     wait_until_ready(cluster, image, start)
 }
 
 /// Waits for the machine API, fetches the kubeconfig, waits for the nodes.
-///
-/// # Errors
-/// A deadline passed.
 pub fn wait_until_ready(cluster: &Cluster, image: &Artifacts, start: Instant) -> Result<()> {
     let driver = driver(cluster.driver);
     let alive = || -> Result<()> {
         match cluster.nodes.iter().find(|node| !driver.is_on(cluster, node)) {
-            Some(node) => bail!("{} has switched itself off; see {}", node.name, cluster.console_log(node).display()),
+            Some(node) => bail!("{} powered off unexpectedly; see {}", node.name, cluster.console_log(node).display()),
             None => Ok(()),
         }
     };
@@ -94,7 +79,7 @@ pub fn wait_until_ready(cluster: &Cluster, image: &Artifacts, start: Instant) ->
     })?;
     say(start, "waiting for Ready nodes");
     let mut names: Vec<String> = cluster.nodes.iter().map(|node| format!("node/{}", node.name)).collect();
-    deadline.until("the nodes' registration", || {
+    deadline.until("the nodes to register", || {
         alive()?;
         Ok(output(kubectl(cluster).arg("get").args(&names)).ok())
     })?;
@@ -105,7 +90,7 @@ pub fn wait_until_ready(cluster: &Cluster, image: &Artifacts, start: Instant) ->
     Ok(())
 }
 
-/// The kubeconfig names the cluster's own endpoint; from here the way leads through the forwarded port.
+/// Rewrites the kubeconfig's server address to the forwarded port.
 fn on_loopback(kubeconfig: &str, cluster: &Cluster) -> Result<String> {
     let port = cluster.control_plane().kubernetes_port;
     let mut config: serde_json::Value =
@@ -114,7 +99,7 @@ fn on_loopback(kubeconfig: &str, cluster: &Cluster) -> Result<String> {
     Ok(serde_json::to_string_pretty(&config)?)
 }
 
-/// The cluster of this name if it runs; an error if only a part of it does.
+/// Returns the named cluster if it is running. Fails if only some of its nodes are.
 fn already_running(name: &str) -> Result<Option<Cluster>> {
     let Some(cluster) = Cluster::load(name)? else { return Ok(None) };
     let driver = driver(cluster.driver);
@@ -131,7 +116,7 @@ fn already_running(name: &str) -> Result<Option<Cluster>> {
     Ok(Some(cluster))
 }
 
-/// One line of progress with the seconds since the start.
+/// Prints a progress line with the seconds since `start`.
 pub fn say(start: Instant, text: &str) {
     println!("{:7.1} s  {text}", start.elapsed().as_secs_f64());
 }

@@ -1,20 +1,20 @@
-//! Waiting for another process's world: always with a deadline and a name for what is awaited.
+//! Polling with a deadline.
 
 use std::time::{Duration, Instant};
 
 use anyhow::{Result, bail};
 
-/// A killed process is gone within this time, or the host is in trouble.
+/// Timeout for a killed process to exit.
 pub const PROCESS_END: Duration = Duration::from_secs(20);
 
-/// A process that does not show within this time has ended at once.
+/// A process that does not appear within this time is assumed to have exited immediately.
 pub const PROCESS_START: Duration = Duration::from_secs(5);
 
-/// Other processes tell us nothing when their state changes, so it is looked at this often ...
+/// Minimum pause between polls.
 const LOOK_EVERY: Duration = Duration::from_millis(100);
 
-/// ... and no more rarely than this. Between them a pause is twice as long as the look took: on an emulated machine who looks
-/// takes the processor from who is looked at.
+/// Maximum pause between polls. Within the bounds a pause is twice as long as the last poll took, because polling takes
+/// CPU time from an emulated machine.
 const LOOK_AT_LEAST_EVERY: Duration = Duration::from_secs(1);
 
 /// A moment after which waiting is an error.
@@ -25,7 +25,6 @@ pub struct Deadline {
 }
 
 impl Deadline {
-    /// Now plus `limit`.
     pub fn after(limit: Duration) -> Self {
         Deadline { start: Instant::now(), limit }
     }
@@ -35,15 +34,11 @@ impl Deadline {
         self.start.elapsed()
     }
 
-    /// Whether it has passed.
     pub fn passed(&self) -> bool {
         self.start.elapsed() >= self.limit
     }
 
-    /// Looks until `look` finds something.
-    ///
-    /// # Errors
-    /// The deadline passed, naming `what`, or `look` failed.
+    /// Polls until `look` returns a value or fails. The timeout error includes `what`.
     pub fn until<T>(&self, what: &str, mut look: impl FnMut() -> Result<Option<T>>) -> Result<T> {
         loop {
             let before = Instant::now();
@@ -52,7 +47,7 @@ impl Deadline {
             }
             let pause = (before.elapsed() * 2).clamp(LOOK_EVERY, LOOK_AT_LEAST_EVERY);
             if self.passed() {
-                bail!("waited {} s for {what}", self.limit.as_secs());
+                bail!("timed out after {} s waiting for {what}", self.limit.as_secs());
             }
             std::thread::sleep(pause);
         }

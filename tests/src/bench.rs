@@ -1,4 +1,4 @@
-//! What is measured: the report on a booted cluster, printed beside what is aimed at and kept as JSON; and the benchmarks.
+//! Benchmarks, and the report that compares a booted cluster's measurements with their targets.
 
 mod api;
 pub mod command;

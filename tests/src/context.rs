@@ -1,4 +1,4 @@
-//! What scenarios work with: a running cluster and the clients pointed at it.
+//! The environment of a scenario: a running cluster and its clients.
 
 use std::io::Write;
 use std::process::Stdio;
@@ -11,15 +11,13 @@ use qemu::wait::Deadline;
 use qemu::{Artifacts, Cluster, Node};
 use serde_json::Value;
 
-/// Longer than anything on an emulated machine should take.
+/// Default timeout, generous enough for an emulated machine.
 pub const PATIENCE: Duration = Duration::from_secs(300);
 
 /// A running cluster with its clients.
 #[derive(Debug)]
 pub struct Context {
-    /// The cluster.
     pub cluster: Cluster,
-    /// What it runs.
     pub artifacts: Artifacts,
 }
 
@@ -29,12 +27,11 @@ impl Context {
         self.cluster.control_plane()
     }
 
-    /// The power button.
     pub fn driver(&self) -> &'static dyn Driver {
         driver(self.cluster.driver)
     }
 
-    /// Gives a new cluster what scenarios build on: the image of their pods, and a namespace `default` that takes any pod.
+    /// Imports the test image and lets the `default` namespace admit any pod.
     pub fn prepare(&self) -> Result<()> {
         let image = self.artifacts.image.test_web.display().to_string();
         self.cortenctl(&["image", "import", &image])?;
@@ -47,12 +44,11 @@ impl Context {
         self.kubectl_args(&words.split(' ').collect::<Vec<_>>())
     }
 
-    /// Runs kubectl.
     pub fn kubectl_args(&self, args: &[&str]) -> Result<String> {
         output(qemu::kubectl::kubectl(&self.cluster).args(args))
     }
 
-    /// Runs kubectl and wants it to fail; returns what it says.
+    /// Runs kubectl, expects it to fail and returns the error output.
     pub fn kubectl_fails(&self, words: &str) -> Result<String> {
         match self.kubectl(words) {
             Ok(answer) => bail!("kubectl {words} should have failed but said: {answer}"),
@@ -65,13 +61,13 @@ impl Context {
         self.feed(&["apply", "--validate=strict", "-f", "-"], manifest).context("kubectl apply")
     }
 
-    /// Posts a body to a path of the API. A machine without power does not refuse a connection, it says nothing: hence the limit.
+    /// Posts a body to an API path. Has a timeout, because a powered-off machine does not refuse connections.
     pub fn create_raw(&self, path: &str, body: &str) -> Result<String> {
         self.feed(&["create", "--request-timeout=20s", "--raw", path, "-f", "-"], body)
             .with_context(|| format!("POST {path}"))
     }
 
-    /// Runs kubectl with an input.
+    /// Runs kubectl with `input` on stdin.
     pub fn feed(&self, args: &[&str], input: &str) -> Result<String> {
         let mut command = qemu::kubectl::kubectl(&self.cluster);
         command.args(args).stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());
@@ -88,12 +84,11 @@ impl Context {
         serde_json::from_str(&text).with_context(|| format!("kubectl get {words}"))
     }
 
-    /// Runs cortenctl.
     pub fn cortenctl(&self, args: &[&str]) -> Result<String> {
         output(qemu::kubectl::cortenctl(&self.cluster, &self.artifacts.cortenctl()).args(args))
     }
 
-    /// Waits until `look` is content; its last complaint is part of the error.
+    /// Retries `look` until it succeeds. The timeout error includes its last failure.
     pub fn eventually(&self, what: &str, mut look: impl FnMut() -> Result<()>) -> Result<Duration> {
         let start = Instant::now();
         let mut complaint = None;

@@ -1,4 +1,4 @@
-//! From the OCI archive that the image build makes to the older form that `docker save` writes.
+//! Converts an OCI archive to the legacy format of `docker save`.
 
 use std::collections::HashMap;
 use std::fs::{self, File};

@@ -1,5 +1,5 @@
-//! A privileged pod that sees and harms the node it runs on: what an administrator with a debugging pod could do, and the
-//! only way in on either driver.
+//! A privileged pod for inspecting a node and injecting faults. Scenarios access a node through `kubectl exec` into
+//! this pod, so that they work with both drivers.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -35,15 +35,15 @@ pub fn with_inspector(context: &Context, look: impl FnOnce() -> Result<()>) -> R
     context.kubectl("delete pod/inspector -n kube-system --timeout=120s").map(drop)
 }
 
-/// What the node holds: one line per process, interface, mount, control group and nftables rule.
+/// Lists the node's processes, interfaces, mounts, cgroups and nftables rules.
 pub fn content(context: &Context) -> Result<BTreeSet<String>> {
     Ok(inspect(context, "content")?.lines().map(str::to_owned).collect())
 }
 
 /// Waits until the node holds nothing that it did not hold `before`.
 ///
-/// containerd forgets a deletion that comes while it still removes the layers of earlier ones, and sees to it with the next
-/// (its gc/scheduler). So there is a next one, a few times: what is nobody's any more has to go then.
+/// containerd's garbage collector (gc/scheduler) misses a deletion that arrives during a collection and handles it with
+/// the next one. This function therefore triggers a few more deletions.
 pub fn nothing_left(context: &Context, before: &BTreeSet<String>) -> Result<()> {
     let look = || {
         let now = content(context)?;
@@ -73,7 +73,7 @@ pub fn strike(context: &Context, victim: &str, delay_ms: usize, which: usize) ->
     inspect(context, &format!("strike {victim} {delay_ms} {which}"))
 }
 
-/// Fills the data disk to the last byte, for this long.
+/// Fills the data disk completely for `seconds`.
 pub fn fill(context: &Context, seconds: u32) -> Result<()> {
     inspect(context, &format!("fill /var {seconds}")).map(drop)
 }

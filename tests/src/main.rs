@@ -1,8 +1,8 @@
-//! `cargo e2e` and `cargo verify`: scenarios on a whole cluster, and everything that continuous integration runs.
+//! Runner for end-to-end scenarios, integration checks, benchmarks and `cargo verify`.
 //!
-//! Owns the list of scenarios and the order of checks. A scenario sees a cluster only as its users do: through kubectl,
-//! cortenctl, the console and the power button. It must never reach around those, and never sleeps: it waits for
-//! something with a deadline. Start reading at [`scenarios`].
+//! Owns the list of scenarios and the order of checks. A scenario must access a cluster only as users do: through
+//! kubectl, cortenctl, the console and the power switch. It never sleeps, but waits for a condition with a deadline.
+//! Start reading at [`scenarios`].
 
 mod api;
 mod bench;
@@ -25,7 +25,7 @@ use std::process::ExitCode;
 use clap::{Parser, Subcommand};
 use qemu::DriverName;
 
-/// Checks of the whole project.
+/// Run Corten's tests and benchmarks.
 #[derive(Parser)]
 #[command(name = "cargo", disable_help_subcommand = true)]
 struct Arguments {
@@ -35,37 +35,38 @@ struct Arguments {
 
 #[derive(Subcommand)]
 enum Command {
-    /// Runs scenarios on a cluster of their own.
+    /// Run end-to-end scenarios on a fresh cluster.
     E2e {
-        /// How the cluster's nodes run.
+        /// Backend that runs the nodes.
         #[arg(long, value_enum, default_value = "qemu")]
         driver: DriverName,
         /// Leave the cluster running after a failure.
         #[arg(long)]
         keep: bool,
-        /// Only these scenarios; all when none is named.
+        /// Scenarios to run; all by default.
         scenario: Vec<String>,
     },
-    /// Measures parts of the system.
+    /// Run a performance benchmark.
     #[command(subcommand)]
     Bench(bench::command::Bench),
-    /// Checks of the API server alone, on one of its own with a store: what a cluster would hide or not survive.
+    /// Run integration checks against a local API server and store.
     Api {
-        /// A folder with upstream's kube-apiserver, which is checked instead, on etcd: whether the checks expect what upstream does.
+        /// Directory with upstream's kube-apiserver. Runs the checks against it and etcd, to validate the checks
+        /// themselves.
         #[arg(long)]
         peer: Option<PathBuf>,
-        /// Only these checks; all when none is named.
+        /// Checks to run; all by default.
         check: Vec<String>,
     },
-    /// Checks of controllers and scheduler alone, with nodes that have no machines: killed, at rest, and with input that makes no sense.
+    /// Run integration checks of controller manager and scheduler with hollow nodes.
     Control {
-        /// Kill after so many writes, again and again; may be repeated.
+        /// Number of writes between kills in the faults check; may be repeated.
         #[arg(long)]
         every: Vec<usize>,
-        /// Only these checks; all when none is named.
+        /// Checks to run; all by default.
         check: Vec<String>,
     },
-    /// Runs everything that continuous integration runs.
+    /// Run everything that continuous integration runs.
     Verify,
 }
 

@@ -1,4 +1,4 @@
-//! A plugin of the kubelet beside a node in namespaces: `bin/node-plugin` in the node's mount namespace.
+//! Runs `bin/node-plugin` in the mount namespace of a namespace-driver node.
 
 use std::fs;
 use std::path::PathBuf;
@@ -8,10 +8,10 @@ use anyhow::{Context as _, Result};
 
 use crate::context::Context;
 
-/// The plugin's process; it ends with the scenario however that ends.
+/// The plugin's process, killed on drop.
 pub struct Plugin {
     process: Child,
-    /// The node's root folder as this host sees it.
+    /// The node's root directory as this host sees it.
     pub root: PathBuf,
 }
 
@@ -25,7 +25,7 @@ impl Plugin {
         let outer = fs::read_to_string(&file).with_context(|| file.display().to_string())?;
         let outer = outer.trim();
         let children = fs::read_to_string(format!("/proc/{outer}/task/{outer}/children"))?;
-        let init = children.split_whitespace().next().context("the node has no first process")?.to_owned();
+        let init = children.split_whitespace().next().context("the node has no init process")?.to_owned();
         let program = std::env::current_exe()?.with_file_name("node-plugin");
         let mut command = Command::new(&program);
         let process = command.args(["--enter", &init, name]).stdout(Stdio::null()).spawn();

@@ -1,11 +1,10 @@
-//! The same numbers every time: what a seed found once it finds again.
+//! Seeded pseudo-random numbers, for reproducible failures.
 
-/// SplitMix64.
+/// State of a SplitMix64 generator.
 #[derive(Debug)]
 pub struct Random(pub u64);
 
 impl Random {
-    /// The next number.
     pub fn next(&mut self) -> u64 {
         self.0 = self.0.wrapping_add(0x9e37_79b9_7f4a_7c15);
         let mut z = self.0;
@@ -14,12 +13,13 @@ impl Random {
         z ^ (z >> 31)
     }
 
-    /// One of the numbers below `n`, and zero if there is none.
+    /// Returns a number in `0..n`, or zero if `n` is zero.
     pub fn below(&mut self, n: usize) -> usize {
         usize::try_from(self.next() % n.max(1) as u64).unwrap_or_default()
     }
 
-    /// One to five changes: a bit, a byte, a piece taken out, doubled or put elsewhere, or something that parsers dislike. It never leaves nothing.
+    /// Applies one to five mutations: changes a bit or byte, deletes, duplicates or moves a slice, or inserts a token
+    /// that trips parsers. The result is never empty.
     pub fn mutate(&mut self, bytes: &mut Vec<u8>) {
         const DISLIKED: [&[u8]; 15] = [
             b"[[[[[[[[",

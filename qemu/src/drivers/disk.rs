@@ -1,7 +1,8 @@
-//! The disk of an emulated machine: it forgets what was not flushed when the plug is pulled, as real disks do.
+//! A virtual disk that loses unflushed writes on power failure, as real disks do.
 //!
-//! QEMU alone cannot show that: what it wrote stays in the host's page cache when it is killed. So nbdkit stands between, with
-//! its cache filter: writes stay in the cache until the guest asks for a flush (VIRTIO_BLK_T_FLUSH, NBD_CMD_FLUSH).
+//! QEMU alone cannot simulate that: its writes survive in the host's page cache when it is killed. The disk is
+//! therefore served by nbdkit, whose cache filter holds writes until the guest flushes (VIRTIO_BLK_T_FLUSH,
+//! NBD_CMD_FLUSH).
 
 use std::fs::{self, File};
 use std::path::{Path, PathBuf};
@@ -11,7 +12,7 @@ use anyhow::{Context, Result, bail};
 
 use super::Remembered;
 
-/// Sparse: it takes what is written.
+/// Size of the sparse image file.
 const BYTES: u64 = 20 << 30;
 
 /// A disk: an image file and the process that serves it to QEMU on a socket.
@@ -23,13 +24,12 @@ pub(crate) struct Disk {
 }
 
 impl Disk {
-    /// The disk of this name in a folder.
     pub fn new(folder: &Path, name: &str) -> Self {
         let file = |suffix: &str| folder.join(format!("{name}.{suffix}"));
         Disk { image: file("disk"), socket: file("nbd"), pid_file: file("nbd-pid") }
     }
 
-    /// QEMU's name for it.
+    /// Returns the options with which QEMU opens the disk.
     pub fn file_options(&self) -> String {
         format!("file.driver=nbd,file.server.type=unix,file.server.path={}", self.socket.display())
     }
@@ -38,10 +38,7 @@ impl Disk {
         Remembered::new(self.pid_file.clone(), self.pid_file.display().to_string())
     }
 
-    /// Serves it until the one who uses it is gone.
-    ///
-    /// # Errors
-    /// The image cannot be made, or nbdkit does not start.
+    /// Starts nbdkit, which serves the disk until its client disconnects.
     pub fn power_on(&self) -> Result<()> {
         if !self.image.exists() {
             let file = File::create(&self.image).with_context(|| self.image.display().to_string())?;
@@ -64,10 +61,7 @@ impl Disk {
         Ok(())
     }
 
-    /// Pulls the plug: what was not flushed is lost.
-    ///
-    /// # Errors
-    /// The process does not end.
+    /// Cuts the power; unflushed writes are lost.
     pub fn power_off(&self) -> Result<()> {
         self.process().kill()?;
         match fs::remove_file(&self.socket) {
@@ -90,7 +84,7 @@ mod tests {
     const WRITE: u16 = 1;
     const FLUSH: u16 = 3;
 
-    /// A client of the NBD protocol that just asks and gets no error back.
+    /// Minimal NBD client that expects every request to succeed.
     struct Client(UnixStream);
 
     impl Client {

@@ -1,4 +1,4 @@
-//! The ways to run nodes, one file each.
+//! Implementations of [`Driver`].
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -13,7 +13,7 @@ mod disk;
 pub mod namespace;
 pub mod qemu;
 
-/// A background process that a file remembers. The command line is compared, because process numbers are used again.
+/// A background process tracked by a PID file. PIDs are reused, so the command line is checked too.
 #[derive(Debug)]
 pub(crate) struct Remembered {
     file: PathBuf,
@@ -26,24 +26,24 @@ impl Remembered {
         Remembered { file, mark: mark.into() }
     }
 
-    /// Remembers a process just started, and waits until the kernel shows its command line: for a moment it is empty.
+    /// Records a new process and waits for its command line, which is briefly empty in /proc.
     pub fn store(&self, pid: u32) -> Result<()> {
         fs::write(&self.file, pid.to_string()).with_context(|| self.file.display().to_string())?;
-        Deadline::after(PROCESS_START).until("the process's start", || Ok(self.pid().map(drop)))
+        Deadline::after(PROCESS_START).until("the process to start", || Ok(self.pid().map(drop)))
     }
 
-    /// The process, if it runs.
+    /// Returns the PID if the process is running.
     pub fn pid(&self) -> Option<Pid> {
         let pid: i32 = fs::read_to_string(&self.file).ok()?.trim().parse().ok()?;
         let command = fs::read(Path::new("/proc").join(pid.to_string()).join("cmdline")).ok()?;
         String::from_utf8_lossy(&command).contains(&self.mark).then(|| Pid::from_raw(pid))
     }
 
-    /// Kills it and waits until it is gone.
+    /// Kills the process and waits for it to exit.
     pub fn kill(&self) -> Result<()> {
         if let Some(pid) = self.pid() {
             kill(pid, Signal::SIGKILL).with_context(|| format!("process {pid}"))?;
-            Deadline::after(PROCESS_END).until("the process's end", || Ok(self.pid().is_none().then_some(())))?;
+            Deadline::after(PROCESS_END).until("the process to exit", || Ok(self.pid().is_none().then_some(())))?;
         }
         let _ = fs::remove_file(&self.file);
         Ok(())

@@ -15,16 +15,15 @@ use crate::driver::Driver;
 /// Two sockets, as most servers have: each with a processor and memory of its own.
 const SOCKETS: u32 = 2;
 const SOCKET_MEMORY_MIB: u32 = 2048;
-/// Where the kernel shows a fw_cfg file.
+/// Path of the fw_cfg file in the guest's sysfs.
 const CONFIG_IN_GUEST: &str = "/sys/firmware/qemu_fw_cfg/by_name/opt/corten/config/raw";
 
-/// The driver.
 #[derive(Debug)]
 pub struct Qemu;
 
 fn process(cluster: &Cluster, node: &Node) -> Remembered {
     let file = cluster.folder.join(format!("{}.pid", node.name));
-    // The pid file's path stands in QEMU's own command line.
+    // The PID file's path appears in QEMU's command line.
     let mark = file.display().to_string();
     Remembered::new(file, mark)
 }
@@ -40,7 +39,7 @@ impl Driver for Qemu {
 
     fn power_on(&self, cluster: &Cluster, node: &Node, image: &Artifacts) -> Result<()> {
         disk(cluster, node).power_on()?;
-        // Keep what the console said before: a test compares boots.
+        // Keep earlier console output: a test compares boots.
         let console = cluster.console_log(node);
         let mut output = Command::new("qemu-system-x86_64");
         output.args(arguments(cluster, node, image)).stdin(Stdio::null());
@@ -53,7 +52,7 @@ impl Driver for Qemu {
     }
 
     fn power_off(&self, cluster: &Cluster, node: &Node) -> Result<()> {
-        // The disk first: it must not hear that its user is gone.
+        // Kill the disk first, so that it never sees its client disconnect.
         disk(cluster, node).power_off()?;
         process(cluster, node).kill()
     }
@@ -67,7 +66,7 @@ impl Driver for Qemu {
     }
 }
 
-/// The command line: pure, so that it can be read in one place.
+/// Builds QEMU's command line.
 fn arguments(cluster: &Cluster, node: &Node, image: &Artifacts) -> Vec<OsString> {
     let file = |suffix: &str| cluster.folder.join(format!("{}.{suffix}", node.name)).display().to_string();
     let forwards = format!(

@@ -170,7 +170,7 @@ impl Config {
                 return Err(Invalid(format!("{url} needs --cert-file and --key-file")));
             }
             if !url.tls && !address.ip().is_loopback() {
-                return Err(Invalid(format!("{url}: clear text is for loopback addresses only")));
+                return Err(Invalid(format!("{url}: plain HTTP is allowed on loopback addresses only")));
             }
         }
         self.retention()?;
@@ -306,9 +306,9 @@ mod tests {
             ("--auto-compaction-retention=soon", "--auto-compaction-retention"),
             ("--initial-cluster=a=http://1.1.1.1:2380,b=http://1.1.1.2:2380", "does not name this member"),
             ("--initial-cluster=other=http://1.1.1.1:2380", "does not name this member"),
-            ("--initial-cluster=default=http://1.1.1.1:2380", "are others"),
+            ("--initial-cluster=default=http://1.1.1.1:2380", "does not match"),
             ("--initial-cluster=default", "name=url"),
-            ("--initial-cluster=default=http://127.0.0.1:2380,x=http://127.0.0.1:2380", "twice"),
+            ("--initial-cluster=default=http://127.0.0.1:2380,x=http://127.0.0.1:2380", "duplicate URL"),
             ("--initial-cluster-state=existing", "needs --initial-cluster"),
             ("--initial-cluster-state=old", "invalid value"),
             ("--listen-peer-urls=http://10.0.0.1:2380", "loopback"),

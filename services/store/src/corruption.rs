@@ -46,7 +46,7 @@ pub(crate) async fn run(member: Arc<Member>, shutdown: daemon::Shutdown) {
             && !member.consensus.transport().alone()
             && let Err(error) = check(&member).await
         {
-            tracing::warn!(%error, "the members' contents were not compared");
+            tracing::warn!(%error, "corruption check failed");
         }
     }
 }
@@ -65,12 +65,12 @@ async fn check(member: &Arc<Member>) -> Result<(), Error> {
                 sums.insert(id, Checksum { hash: answer.hash, compacted: answer.compact_revision });
             }
             // The member is down or behind; a later check covers it.
-            Ok(Err(error)) => tracing::debug!(member = %format!("{id:x}"), %error, "no checksum"),
-            Err(_) => tracing::debug!(member = %format!("{id:x}"), "no checksum in time"),
+            Ok(Err(error)) => tracing::debug!(member = %format!("{id:x}"), %error, "failed to get the member's hash"),
+            Err(_) => tracing::debug!(member = %format!("{id:x}"), "timed out getting the member's hash"),
         }
     }
     for id in corrupt_members(member.identity.member, &sums) {
-        tracing::error!(member = %format!("{id:x}"), revision, ?sums, "contents differ: raising the CORRUPT alarm");
+        tracing::error!(member = %format!("{id:x}"), revision, ?sums, "hash mismatch between members: raising the CORRUPT alarm");
         let alarm = pb::AlarmRequest {
             action: pb::alarm_request::AlarmAction::Activate.into(),
             member_id: id,
@@ -78,7 +78,7 @@ async fn check(member: &Arc<Member>) -> Result<(), Error> {
         };
         member.consensus.propose(Proposal::by_store(Operation::Alarm(alarm))).await?;
     }
-    tracing::info!(revision, members = sums.len(), "compared the members' contents");
+    tracing::info!(revision, members = sums.len(), "corruption check finished");
     Ok(())
 }
 

@@ -91,7 +91,7 @@ const CLOSE_LIMIT: Duration = Duration::from_secs(15);
 
 async fn close(closing: Closing) {
     if tokio::time::timeout(CLOSE_LIMIT, closing.close()).await.is_err() {
-        tracing::error!("the member does not close");
+        tracing::error!("timed out closing the member; aborting");
         // A regular exit would wait for the same threads in RocksDB's exit handlers, without a limit.
         std::process::abort();
     }

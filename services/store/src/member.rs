@@ -149,7 +149,7 @@ impl Member {
             Ok(Some(answer)) if !answer.get_ref().not_leader => Ok(()),
             Ok(Some(_)) => Err(Rejection::NotLeader.into()),
             Err(status) => {
-                tracing::debug!(%status, "the leader did not take the announcement");
+                tracing::debug!(%status, "failed to publish the member's attributes to the leader");
                 tokio::time::sleep(RETRY_DELAY).await;
                 Err(Rejection::Timeout.into())
             }
@@ -279,7 +279,7 @@ impl Member {
         if self.state.alarms.lock().alarms.iter().any(raised) {
             return Err(Rejection::NoSpace.into());
         }
-        tracing::warn!(quota = self.config.quota(), "the space quota is used up: raising the NOSPACE alarm");
+        tracing::warn!(quota = self.config.quota(), "backend quota exceeded: raising the NOSPACE alarm");
         let alarm = pb::AlarmRequest {
             action: pb::alarm_request::AlarmAction::Activate.into(),
             member_id: self.identity.member,
@@ -331,7 +331,7 @@ impl Member {
                 if matches!(error, Error::Rejected(Rejection::Stopped)) {
                     return;
                 }
-                tracing::warn!(%error, "a change of the membership is not finished; trying again");
+                tracing::warn!(%error, "failed to complete a membership change; retrying");
                 tokio::time::sleep(RETRY_DELAY).await;
             }
         });
@@ -350,7 +350,7 @@ impl Member {
             match revoked {
                 Ok(()) | Err(Error::Rejected(Rejection::LeaseNotFound)) => tracing::debug!(id, "lease expired"),
                 Err(error) => {
-                    tracing::warn!(id, %error, "cannot revoke an expired lease; trying again");
+                    tracing::warn!(id, %error, "failed to revoke an expired lease; retrying");
                     tokio::time::sleep(RETRY_DELAY).await;
                     return;
                 }
@@ -434,7 +434,7 @@ impl Closing {
             tracing::warn!(%error, "cannot join the storage threads");
         }
         if tokio::time::timeout(CLOSE_LIMIT, closed.wait()).await.is_err() {
-            tracing::warn!("connections still use the database; it is closed without them");
+            tracing::warn!("timed out waiting for connections to release the database");
         }
     }
 }

@@ -105,9 +105,6 @@ fn file_error(path: &Path, reason: impl ToString) -> OfflineError {
 }
 
 /// Runs a command and prints its result.
-///
-/// # Errors
-/// Path to the snapshot file
 pub fn run(command: Offline) -> Result<(), OfflineError> {
     let Command::Snapshot(snapshot) = command.command;
     match snapshot {
@@ -222,7 +219,7 @@ fn restore_state(args: &Restore, folder: &Path, digest: [u8; 32]) -> Result<(), 
     let bad = |e: &dyn std::fmt::Display| Error::Layout(format!("{}: {e}", args.file.display()));
 
     let applied = engine.get(schema::STATE, state::APPLIED)?.and_then(|payload| Applied::decode(&payload));
-    let applied = applied.ok_or_else(|| bad(&"it does not say what it covers"))?;
+    let applied = applied.ok_or_else(|| bad(&"the applied index is missing"))?;
     let (term, index) = applied.log.unwrap_or((1, 1));
     let revision = applied.revision.saturating_add_unsigned(args.bump_revision);
     let voters = founders.keys().copied().collect();

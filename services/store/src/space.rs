@@ -53,7 +53,7 @@ impl Space {
         }
         let status = judge(used(), self.quota, self.available());
         if status == SpaceStatus::DiskFull && last.is_none_or(|(_, before)| before != SpaceStatus::DiskFull) {
-            tracing::warn!(folder = %self.folder.display(), "the file system is nearly full: puts are refused");
+            tracing::warn!(folder = %self.folder.display(), "the file system is nearly full: rejecting puts");
         }
         *last = Some((now, status));
         status
@@ -64,7 +64,7 @@ impl Space {
         match nix::sys::statvfs::statvfs(&self.folder) {
             Ok(found) => found.blocks_available() * found.fragment_size(),
             Err(error) => {
-                tracing::warn!(%error, folder = %self.folder.display(), "cannot see how full the file system is");
+                tracing::warn!(%error, folder = %self.folder.display(), "cannot get the free space of the file system");
                 u64::MAX
             }
         }

@@ -1,4 +1,4 @@
-//! One HTTP/1.1 connection over TLS that carries one request after the other.
+//! An HTTP/1.1 connection over TLS with one request in flight.
 
 use anyhow::{Context, Result, bail};
 use bytes::Bytes;
@@ -14,7 +14,7 @@ use std::time::Duration;
 use tokio::net::TcpStream;
 use tokio_rustls::TlsConnector;
 
-/// How to reach a server.
+/// Address and credentials of a server.
 pub struct Access {
     address: String,
     host: ServerName<'static>,
@@ -23,10 +23,10 @@ pub struct Access {
 }
 
 impl Access {
-    /// A server by its URL.
+    /// `identity` is a client certificate and its key.
     pub fn new(url: &str, ca: &Path, identity: Option<(&Path, &Path)>, token: &str) -> Result<Self> {
         let address =
-            url.strip_prefix("https://").context("the server is to be https://HOST:PORT")?.trim_end_matches('/');
+            url.strip_prefix("https://").context("--server must be https://HOST:PORT")?.trim_end_matches('/');
         let (host, _) = address.rsplit_once(':').context("the server's address lacks a port")?;
         let host = ServerName::try_from(host.trim_matches(['[', ']']).to_string())?;
         let tls = TlsConnector::from(daemon::tls::client_config(ca, identity)?);
@@ -34,7 +34,6 @@ impl Access {
     }
 }
 
-/// A connection.
 pub struct Connection {
     requests: SendRequest<Full<Bytes>>,
     authority: String,
@@ -42,7 +41,6 @@ pub struct Connection {
 }
 
 impl Connection {
-    /// Connects.
     pub async fn open(access: &Access) -> Result<Self> {
         let tcp = TcpStream::connect(&access.address).await.with_context(|| access.address.clone())?;
         tcp.set_nodelay(true)?;
@@ -53,7 +51,7 @@ impl Connection {
         Ok(Self { requests, authority: access.address.clone(), bearer })
     }
 
-    /// Sends a request; the answer's body is still to be read.
+    /// Sends a request without reading the response body.
     pub async fn send(&mut self, method: Method, path: &str, media: &str, body: String) -> Result<Response<Incoming>> {
         let mut request = Request::builder()
             .method(method)
@@ -69,7 +67,7 @@ impl Connection {
         Ok(self.requests.send_request(request.body(Full::new(body.into()))?).await?)
     }
 
-    /// Begins a watch. A server that has too much to do is asked again when it says so, as clients do.
+    /// Starts a watch, retrying as clients do if the server is overloaded.
     pub async fn watch(&mut self, path: &str) -> Result<Incoming> {
         loop {
             let response =
@@ -87,7 +85,7 @@ impl Connection {
         }
     }
 
-    /// Sends a request and reads the answer, which must be a success.
+    /// Sends a request and reads the response, which must be successful.
     pub async fn call(&mut self, method: Method, path: &str, media: &str, body: String) -> Result<Bytes> {
         let what = format!("{method} {path}");
         let response = self.send(method, path, media, body).await.with_context(|| what.clone())?;

@@ -1,4 +1,4 @@
-//! Loads: a job says what the n-th request is, connections take numbers until none is left.
+//! Load generation: a job defines the n-th request, and connections take indices until none is left.
 
 use super::connection::{Access, Connection};
 use anyhow::{Context, Result};
@@ -13,14 +13,13 @@ use tokio::task::JoinSet;
 
 /// A request: method, path, media type of the body, body.
 type Shot = (Method, String, &'static str, String);
-/// The n-th request.
+/// Builds the n-th request.
 pub type Job = Box<dyn Fn(usize) -> Shot + Send + Sync>;
 
 const JSON: &str = "application/json";
-/// How long watchers may take to see everything.
+/// Timeout for watchers to receive all events.
 const PATIENCE: Duration = Duration::from_secs(60);
 
-/// What came out.
 pub struct Figures {
     latencies: Vec<Duration>,
     took: Duration,
@@ -33,12 +32,11 @@ impl Figures {
         Self { latencies, took, bytes }
     }
 
-    /// Requests, or events, a second.
+    /// Returns requests or events per second.
     pub fn rate(&self) -> f64 {
         self.count() as f64 / self.took.as_secs_f64()
     }
 
-    /// How many there were.
     pub fn count(&self) -> usize {
         self.latencies.len()
     }
@@ -49,7 +47,7 @@ impl Figures {
         self.latencies.get(at).map_or(0.0, |latency| latency.as_secs_f64() * 1e3)
     }
 
-    /// Of response bodies.
+    /// Returns the throughput of response bodies.
     pub fn megabytes_per_second(&self) -> f64 {
         self.bytes as f64 / 1e6 / self.took.as_secs_f64()
     }
@@ -70,7 +68,7 @@ fn collection(namespace: &str) -> String {
     format!("/api/v1/namespaces/{namespace}/configmaps")
 }
 
-/// Makes the n-th object.
+/// Creates the n-th object.
 pub fn create(namespace: &str) -> Job {
     let namespace = namespace.to_string();
     Box::new(move |n| (Method::POST, collection(&namespace), JSON, object(&namespace, n, &filling("a"))))
@@ -99,25 +97,25 @@ pub fn read(namespace: &str) -> Job {
     Box::new(move |_| (Method::GET, path.clone(), JSON, String::new()))
 }
 
-/// Lists everything, from whatever the server has at hand.
+/// Lists all objects, allowing a cached result.
 pub fn list(namespace: &str) -> Job {
     let path = format!("{}?resourceVersion=0", collection(namespace));
     Box::new(move |_| (Method::GET, path.clone(), JSON, String::new()))
 }
 
-/// Lists the hundredth part that has a certain label.
+/// Lists one percent of the objects by label selector.
 pub fn by_label(namespace: &str) -> Job {
     let path = format!("{}?resourceVersion=0&labelSelector=shard%3Ds", collection(namespace));
     Box::new(move |n| (Method::GET, format!("{path}{}", n % 100), JSON, String::new()))
 }
 
-/// Lists the one object that has a certain name.
+/// Lists one object by field selector.
 pub fn by_field(namespace: &str) -> Job {
     let path = format!("{}?resourceVersion=0&fieldSelector=metadata.name%3Do", collection(namespace));
     Box::new(move |n| (Method::GET, format!("{path}{}", n % 100), JSON, String::new()))
 }
 
-/// What a busy cluster sends: of ten requests six read an object, two patch one, one replaces one and one lists by label.
+/// Mimics a busy cluster: 60% gets, 20% patches, 10% updates and 10% lists by label.
 pub fn mixed(namespace: &str, objects: usize) -> Job {
     let (replace, patch, list, path) =
         (replace(namespace), patch(namespace), by_label(namespace), collection(namespace));
@@ -129,13 +127,13 @@ pub fn mixed(namespace: &str, objects: usize) -> Job {
     })
 }
 
-/// Whether a list has nothing in it.
+/// Tells whether a JSON list has no items.
 pub fn is_empty(list: &[u8]) -> Result<bool> {
     let list: Value = serde_json::from_slice(list)?;
-    Ok(list["items"].as_array().context("no list")?.is_empty())
+    Ok(list["items"].as_array().context("the response is not a list")?.is_empty())
 }
 
-/// Runs `total` requests of a job over so many connections.
+/// Sends `total` requests of a job, spread over the connections.
 pub async fn run(access: &Arc<Access>, connections: usize, total: usize, job: Arc<Job>) -> Result<Figures> {
     let next = Arc::new(AtomicUsize::new(0));
     let mut open = Vec::new();
@@ -169,7 +167,7 @@ pub async fn run(access: &Arc<Access>, connections: usize, total: usize, job: Ar
     Ok(Figures::new(latencies, begun.elapsed(), bytes))
 }
 
-/// Watchers of one namespace while objects are made in it; latencies are from sending the request to a watcher's reading the event.
+/// Creates objects in a watched namespace. Measures the latency from sending a request until a watcher reads its event.
 pub async fn fan_out(access: &Arc<Access>, namespace: &str, watchers: usize, objects: usize) -> Result<Figures> {
     let begun = Instant::now();
     let (ready, mut all_ready) = mpsc::channel(watchers);
@@ -196,7 +194,7 @@ pub async fn fan_out(access: &Arc<Access>, namespace: &str, watchers: usize, obj
     Ok(Figures::new(latencies, writing.elapsed(), bytes))
 }
 
-/// Reads events until it has seen every object made.
+/// Reads events until every created object has been seen.
 async fn watch(
     access: &Access,
     path: &str,

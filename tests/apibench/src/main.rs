@@ -1,9 +1,11 @@
-//! Drives any Kubernetes API server, this one or upstream's, by its URL and a token or certificate, and prints rates and latencies.
+//! Drives any Kubernetes API server, this one or upstream's, by its URL and a token or certificate, and prints rates
+//! and latencies.
 //!
 //!     apibench --server https://127.0.0.1:6443 --ca ca.crt --token T --pid $(pidof kube-apiserver)
 //!     apibench … --objects 100000 --watchers 5000
 //!
-//! It makes namespaces of its own and removes what it put in them. Figures of two servers may be compared only if both were taken in the same hour on the same machine.
+//! It makes namespaces of its own and removes what it put in them. Figures of two servers may be compared only if both
+//! were taken in the same hour on the same machine.
 
 mod connection;
 mod load;
@@ -17,53 +19,53 @@ use serde_json::json;
 use std::path::PathBuf;
 use std::sync::Arc;
 
-/// What to drive and how hard.
+/// Benchmark a Kubernetes API server.
 #[derive(Parser)]
 struct Arguments {
-    /// The server: https://HOST:PORT.
+    /// URL of the API server: https://HOST:PORT.
     #[arg(long)]
     server: String,
-    /// The authority that signed its certificate.
+    /// Path to the CA certificate of the server.
     #[arg(long)]
     ca: PathBuf,
-    /// A bearer token.
+    /// Bearer token for authentication.
     #[arg(long, default_value = "")]
     token: String,
-    /// A client certificate, instead of a token.
+    /// Path to a client certificate, used instead of a token.
     #[arg(long, requires = "key")]
     cert: Option<PathBuf>,
-    /// Its key.
+    /// Path to the key of the client certificate.
     #[arg(long)]
     key: Option<PathBuf>,
-    /// The server's process, to print its resident memory and what processor time a request costs it.
+    /// PID of the server, to report its resident memory and CPU time per request.
     #[arg(long)]
     pid: Option<u32>,
-    /// Connections for everything but lists.
+    /// Number of connections for all requests except lists.
     #[arg(long, default_value_t = 32)]
     connections: usize,
-    /// Objects to create, then to replace and patch; lists are of this many, and of 100 and 10,000 if those are fewer.
+    /// Number of objects to create, update, patch and list. Lists of 100 and 10,000 are also measured if smaller.
     #[arg(long, default_value_t = 10_000)]
     objects: usize,
-    /// Reads of one object.
+    /// Number of GET requests for a single object.
     #[arg(long, default_value_t = 20_000)]
     reads: usize,
-    /// Lists of each size.
+    /// Number of LIST requests per list size.
     #[arg(long, default_value_t = 40)]
     lists: usize,
-    /// Watchers of one namespace; 0 leaves them out.
+    /// Number of watchers on one namespace; 0 skips the watch benchmark.
     #[arg(long, default_value_t = 200)]
     watchers: usize,
-    /// Objects created while they watch.
+    /// Number of objects to create in the watch benchmark.
     #[arg(long, default_value_t = 200)]
     watched: usize,
 }
 
 const LIST_CONNECTIONS: usize = 4;
-/// Of a second, in what Linux tells of processes.
+/// Clock ticks per second in /proc.
 const TICKS: f64 = 100.0;
-/// How many objects are removed by one request.
+/// Objects deleted per request.
 const PART: usize = 5_000;
-/// How many objects smaller lists have.
+/// Sizes of the smaller lists.
 const SMALLER: [usize; 2] = [100, 10_000];
 
 #[tokio::main]
@@ -85,13 +87,13 @@ async fn main() -> Result<()> {
     }
     println!("{:<28}{:>12}{:>12}{:>12}{:>12}{:>12}", "", "rate/s", "p50 ms", "p99 ms", "MB/s", "cpu us");
     let outcome = measure(&arguments, &access, &lists, &watched).await;
-    // What went wrong first counts.
+    // Report the first error.
     outcome.and(removed(&access, &names).await)
 }
 
-/// Removes the namespaces with what is in them, a part at a time: all of it may take longer than a request may.
+/// Deletes the namespaces and their objects in batches, since a single request could time out.
 async fn removed(access: &Access, names: &[&String]) -> Result<()> {
-    // The server has closed the connection that waited meanwhile.
+    // The server has closed the idle connection by now.
     let mut connection = Connection::open(access).await?;
     for name in names {
         let collection = format!("/api/v1/namespaces/{name}/configmaps");
@@ -148,7 +150,7 @@ async fn measure(arguments: &Arguments, access: &Arc<Access>, lists: &[(usize, S
 struct Server(Option<u32>);
 
 impl Server {
-    /// Lets a load run and prints its line.
+    /// Runs a load and prints its results.
     async fn show(&self, name: &str, load: impl Future<Output = Result<Figures>>) -> Result<()> {
         let before = self.processor();
         let figures = load.await?;
@@ -164,14 +166,14 @@ impl Server {
         Ok(())
     }
 
-    /// Seconds of processor time it has used: proc_pid_stat(5), fields 14 and 15.
+    /// Returns the CPU time used, in seconds: proc_pid_stat(5), fields 14 and 15.
     fn processor(&self) -> Option<f64> {
         let stat = std::fs::read_to_string(format!("/proc/{}/stat", self.0?)).ok()?;
         let ticks = stat.rsplit(')').next()?.split_whitespace().skip(11).take(2).map(str::parse::<f64>);
         Some(ticks.sum::<Result<f64, _>>().ok()? / TICKS)
     }
 
-    /// Resident memory, as Linux accounts it.
+    /// Prints the resident memory.
     fn memory(&self, when: &str) {
         let Some(pid) = self.0 else { return };
         let status = std::fs::read_to_string(format!("/proc/{pid}/status")).unwrap_or_default();

@@ -1,5 +1,5 @@
-//! Requests one by one with what upstream is known to answer: those that make little sense, and those whose answer clients look into. The table is
-//! `answers.txt`.
+//! Sends the requests in `answers.txt` and expects upstream's responses. Covers malformed requests and responses that
+//! clients parse.
 
 use anyhow::{Context as _, Result, ensure};
 use bytes::Bytes;
@@ -20,17 +20,17 @@ pub async fn run(stack: Stack) -> Result<()> {
             wrong.push(format!("{request}: {error:#}"));
         }
     }
-    ensure!(wrong.is_empty(), "{} are not as they should be:\n{}", wrong.len(), wrong.join("\n"));
+    ensure!(wrong.is_empty(), "{} cases failed:\n{}", wrong.len(), wrong.join("\n"));
     Ok(())
 }
 
 async fn one(session: &mut Session, request: &str, expected: &str) -> Result<()> {
     let mut words = request.splitn(4, ' ');
     let method: Method = words.next().unwrap_or_default().parse()?;
-    let path = words.next().context("a path")?;
+    let path = words.next().context("missing path")?;
     let (media, body) = (words.next().unwrap_or("application/json"), words.next().unwrap_or_default());
-    let (status, text) = expected.split_once(' ').context("a status and a text")?;
-    // Of a GET the media type is the one that is wanted.
+    let (status, text) = expected.split_once(' ').context("missing status or text")?;
+    // For a GET, the media type goes into Accept.
     let header = if method == Method::GET { "accept" } else { "content-type" };
     let body = Bytes::copy_from_slice(body.as_bytes());
     let answer = session.ask_with(method, path, &[(header, media)], body).await?;

@@ -1,4 +1,5 @@
-//! The audit log of a busy server: set aside when it has grown, under upstream's names, with no event lost; old files go by number and by age.
+//! Audit log rotation under load: backups have upstream's names, no event is lost, and old files are pruned by count
+//! and age.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -12,7 +13,7 @@ use tokio::task::JoinSet;
 use super::session::Session;
 use crate::bench::stack::Stack;
 
-/// What is written to one namespace, with what was sent.
+/// Logs writes to one namespace, including request bodies.
 pub const POLICY: &str = "apiVersion: audit.k8s.io/v1
 kind: Policy
 omitStages: [RequestReceived]
@@ -20,12 +21,12 @@ rules:
 - {level: Request, verbs: [create], namespaces: [default]}
 - {level: None}
 ";
-/// The server of this check.
+/// API server flags for this check.
 pub const ARGUMENTS: &[&str] =
     &["--audit-policy-file={folder}/audit.yaml", "--audit-log-path={folder}/log/audit.log", "--audit-log-maxsize=1"];
 const CLIENTS: usize = 4;
 const EACH: usize = 40;
-/// Bytes of one object: all of them fill several files of one megabyte.
+/// Object size in bytes, chosen to fill several one-megabyte files.
 const SIZE: usize = 40_000;
 const MEGABYTE: u64 = 1 << 20;
 const OLD: &str = "audit-2020-01-01T00-00-00.000.log";
@@ -35,7 +36,7 @@ const FOREIGN: &str = "audit-notes.log";
 pub async fn run(mut stack: Stack) -> Result<()> {
     let folder = stack.path("log");
     let sent = flood(&stack).await?;
-    // What is still on its way to the log is there when the server has ended.
+    // Buffered events are flushed on shutdown.
     stop(&mut stack)?;
     let names = backups(&folder)?;
     let mut found = BTreeSet::new();
@@ -45,29 +46,29 @@ pub async fn run(mut stack: Stack) -> Result<()> {
         for line in text.lines() {
             let event: Value = serde_json::from_str(line).with_context(|| format!("{name}: {line:.200}"))?;
             let new = found.insert(event["requestObject"]["metadata"]["name"].as_str().unwrap_or_default().to_owned());
-            ensure!(new, "{name}: an event is there twice");
+            ensure!(new, "{name}: duplicate event");
         }
     }
     ensure!(found == sent, "{} events of {} are in the log", found.len(), sent.len());
     println!("  {} events in {} files", found.len(), names.len() + 1);
     ensure!(names.len() >= CLIENTS * EACH * SIZE / MEGABYTE as usize, "only {names:?}");
 
-    // By number. The log goes on where it ended, and other people's files stay.
+    // Pruning by count. The log is appended to, and unrelated files are kept.
     let before = fs::read(folder.join("audit.log"))?;
     fs::write(folder.join(FOREIGN), "mine")?;
     start(&mut stack, &["--audit-log-maxbackup=2"]).await?;
-    ensure!(backups(&folder)? == names[names.len() - 2..], "two old files are kept: {:?}", backups(&folder)?);
-    ensure!(fs::read(folder.join("audit.log"))? == before, "the log goes on where it ended");
+    ensure!(backups(&folder)? == names[names.len() - 2..], "expected two backups: {:?}", backups(&folder)?);
+    ensure!(fs::read(folder.join("audit.log"))? == before, "the log was not appended to");
     flood(&stack).await?;
     let later = backups(&folder)?;
     ensure!(later.len() == 2 && later.iter().all(|name| *name > names[names.len() - 1]), "the two newest: {later:?}");
-    ensure!(folder.join(FOREIGN).exists(), "a file that is no log is gone");
+    ensure!(folder.join(FOREIGN).exists(), "an unrelated file was deleted");
 
-    // By age, and in the other format.
+    // Pruning by age, with the other log format.
     fs::write(folder.join(OLD), "")?;
     stop(&mut stack)?;
     start(&mut stack, &["--audit-log-maxage=1", "--audit-log-format=legacy"]).await?;
-    ensure!(backups(&folder)? == later, "what is older than a day goes, and nothing else: {:?}", backups(&folder)?);
+    ensure!(backups(&folder)? == later, "expected only backups older than a day to be deleted: {:?}", backups(&folder)?);
     let mut session = Session::open(stack.api_address(), &stack.tls_of("root", &["system:masters"])?).await?;
     session.create(MAPS, &json!({"metadata": {"name": "last"}})).await?;
     stop(&mut stack)?;
@@ -84,7 +85,7 @@ pub async fn run(mut stack: Stack) -> Result<()> {
     Ok(())
 }
 
-/// Several clients at once; the names of what they have sent.
+/// Writes objects from concurrent clients and returns their names.
 async fn flood(stack: &Stack) -> Result<BTreeSet<String>> {
     let tls = stack.tls_of("root", &["system:masters"])?;
     let mut clients = JoinSet::new();
@@ -107,7 +108,7 @@ async fn flood(stack: &Stack) -> Result<BTreeSet<String>> {
     Ok(names?.into_iter().flatten().collect())
 }
 
-/// The old files, oldest first; every name is one that upstream gives.
+/// Lists rotated files, oldest first, and checks that they are named as upstream names them.
 fn backups(folder: &Path) -> Result<Vec<String>> {
     let mut names = Vec::new();
     for entry in fs::read_dir(folder)? {
@@ -119,7 +120,7 @@ fn backups(folder: &Path) -> Result<Vec<String>> {
         let fits = |(p, c): (char, char)| if p == '0' { c.is_ascii_digit() } else { p == c };
         ensure!(
             name.len() == pattern.len() && pattern.chars().zip(name.chars()).all(fits),
-            "an old log is called {name}"
+            "unexpected backup name {name}"
         );
         names.push(name);
     }
@@ -129,7 +130,7 @@ fn backups(folder: &Path) -> Result<Vec<String>> {
 
 fn stop(stack: &mut Stack) -> Result<()> {
     let ended = tokio::task::block_in_place(|| stack.stop_api())?;
-    ensure!(ended.success(), "the API server did not end well: {ended}");
+    ensure!(ended.success(), "the API server did not exit cleanly: {ended}");
     Ok(())
 }
 

@@ -1,5 +1,5 @@
-//! Connections that say nothing, slow ones and ones that do not listen cost others nothing; those at rest stay for a while; at the end everything is
-//! drained.
+//! Silent, slow and stalled connections must not affect other clients. Also covers the idle timeout and draining on
+//! shutdown.
 
 use std::any::Any;
 use std::time::{Duration, Instant};
@@ -19,20 +19,20 @@ use tokio_rustls::client::TlsStream;
 use super::session::{Session, connect};
 use crate::bench::stack::Stack;
 
-/// How many connections, if this process and the server may have as many files open.
+/// Number of connections, if the open file limit permits.
 const CONNECTIONS: usize = 10_000;
-/// Files that the rest needs.
+/// File descriptors reserved for other uses.
 const RESERVE: usize = 500;
-/// One in so many finishes TLS and then says nothing, or one byte; the others never begin it.
+/// One in this many connections completes the TLS handshake and then sends at most a byte; the others never start it.
 const SLOW_SHARE: usize = 5;
-/// Watchers that never read.
+/// Number of watchers that never read.
 const DEAF: usize = 5;
-/// What they are told: more than the buffers of a socket on both ends, in bytes each and times.
+/// Event size in bytes. Over all rounds it exceeds the socket buffers at both ends.
 const LOUD: usize = 900 * 1024;
 const ROUNDS: usize = 24;
-/// The longest that a request beside them may take.
+/// Maximum latency of a concurrent normal request.
 const LONGEST: Duration = Duration::from_secs(2);
-/// How long a connection may rest, as with upstream's server.
+/// Idle timeout of a connection, as upstream.
 const REST: Duration = Duration::from_secs(90);
 
 pub async fn run(mut stack: Stack) -> Result<()> {
@@ -75,21 +75,21 @@ pub async fn run(mut stack: Stack) -> Result<()> {
     dropped(&mut admin, deaf).await?;
     for rest in resting {
         let stayed = rest.ended.await?;
-        ensure!(stayed >= REST - LONGEST && stayed < REST + 5 * LONGEST, "{} rested for {stayed:.1?}", rest.protocol);
+        ensure!(stayed >= REST - LONGEST && stayed < REST + 5 * LONGEST, "{} stayed idle for {stayed:.1?}", rest.protocol);
     }
     drained(&mut stack, &mut admin).await
 }
 
-/// A connection that has asked once.
+/// A connection that is idle after one request.
 struct Resting {
     protocol: &'static str,
-    /// How long the server left it open.
+    /// Time until the server closed the connection.
     ended: JoinHandle<Duration>,
-    /// Whoever could ask again.
+    /// Keeps the client side open.
     _asker: Box<dyn Any + Send>,
 }
 
-/// One of each protocol.
+/// Opens one idle connection per HTTP version.
 async fn resting(stack: &Stack) -> Result<[Resting; 2]> {
     let (address, tls) = (stack.api_address(), stack.tls_of("root", &["system:masters"])?);
     let request = |uri: String| Request::get(uri).header("host", address.to_string()).body(Empty::<Bytes>::new());
@@ -107,14 +107,14 @@ async fn resting(stack: &Stack) -> Result<[Resting; 2]> {
     ])
 }
 
-/// How long something takes, however it ends.
+/// Measures how long a future takes, ignoring its result.
 async fn timed(what: impl Future) -> Duration {
     let begun = Instant::now();
     what.await;
     begun.elapsed()
 }
 
-/// Watchers that ask and then never read, with more to be told than their sockets hold.
+/// Opens watches that are never read, and overflows their socket buffers.
 async fn deaf(stack: &Stack, admin: &mut Session) -> Result<Vec<TlsStream<TcpStream>>> {
     let tls = stack.tls_of("root", &["system:masters"])?;
     let before = watches(admin).await?;
@@ -134,28 +134,28 @@ async fn deaf(stack: &Stack, admin: &mut Session) -> Result<Vec<TlsStream<TcpStr
         object["data"]["round"] = json!(round.to_string());
         let body = Bytes::from(object.to_string());
         let answer = admin.ask(Method::PUT, &format!("{maps}/loud"), "application/json", body).await?;
-        ensure!(answer.status == 200, "a write beside deaf watchers: {}", answer.status);
+        ensure!(answer.status == 200, "a write with stalled watchers: {}", answer.status);
     }
     let grown = resident(stack).saturating_sub(resident_before);
-    println!("  {DEAF} deaf watchers and {ROUNDS} events of {} KiB: {grown} MiB more", LOUD / 1024);
+    println!("  {DEAF} stalled watchers and {ROUNDS} events of {} KiB: grew by {grown} MiB", LOUD / 1024);
     // The cache keeps every event once as an object and once as a frame; it must not keep them for every watcher.
     let once = ROUNDS * LOUD * 2 / (1 << 20);
     ensure!(grown < 2 * once as u64 + 50, "the server grew by {grown} MiB");
     Ok(deaf)
 }
 
-/// They are cut off, and what they have not read is not kept for them.
+/// Stalled watchers are disconnected and their backlog is freed.
 async fn dropped(admin: &mut Session, mut deaf: Vec<TlsStream<TcpStream>>) -> Result<()> {
     let begun = Instant::now();
-    until(admin, 0, Duration::from_secs(90)).await.context("deaf watchers are still served")?;
-    println!("  deaf watchers were dropped after another {:.1?}", begun.elapsed());
+    until(admin, 0, Duration::from_secs(90)).await.context("stalled watchers are still connected")?;
+    println!("  stalled watchers were dropped after another {:.1?}", begun.elapsed());
     for stream in &mut deaf {
-        closed(stream, Duration::from_secs(10)).await.context("a deaf watcher")?;
+        closed(stream, Duration::from_secs(10)).await.context("a stalled watcher")?;
     }
     Ok(())
 }
 
-/// Waits until no more and no fewer watches run than these. Only the server's metrics tell.
+/// Waits until the server's metrics report exactly `wanted` watches.
 async fn until(admin: &mut Session, wanted: usize, patience: Duration) -> Result<()> {
     let deadline = Instant::now() + patience;
     let mut tick = tokio::time::interval(Duration::from_millis(500));
@@ -177,7 +177,7 @@ async fn watches(admin: &mut Session) -> Result<usize> {
     numbers.map(|number| Ok(number.context("a number")?.parse::<usize>()?)).sum()
 }
 
-/// How many files a process of this user may have open (`getrlimit(2)`, the soft limit).
+/// Returns the soft limit on open files (`getrlimit(2)`).
 fn open_files() -> Result<usize> {
     let limits = std::fs::read_to_string("/proc/self/limits").context("/proc/self/limits")?;
     let line = limits.lines().find_map(|line| line.strip_prefix("Max open files")).context("no limit of open files")?;
@@ -190,7 +190,8 @@ async fn closed(stream: &mut (impl AsyncReadExt + Unpin), patience: Duration) ->
     tokio::time::timeout(patience, end).await.context("is still open")
 }
 
-/// The order to end: /readyz fails while requests are still served, watches end with their last chunk, the process ends well.
+/// After SIGTERM, /readyz fails while requests are still served, watches end with a final chunk, and the process exits
+/// cleanly.
 async fn drained(stack: &mut Stack, admin: &mut Session) -> Result<()> {
     let tls = stack.tls_of("root", &["system:masters"])?;
     let mut watcher = Session::open(stack.api_address(), &tls).await?;
@@ -201,7 +202,7 @@ async fn drained(stack: &mut Stack, admin: &mut Session) -> Result<()> {
     ensure!(first.data_ref().is_some_and(|d| d.starts_with(b"{\"type\":")), "an event");
     let begun = Instant::now();
     let ended = tokio::task::block_in_place(|| stack.stop_api());
-    ensure!(ended?.success(), "the API server did not end well");
+    ensure!(ended?.success(), "the API server did not exit cleanly");
     // A body that is cut off ends in an error instead.
     while let Some(frame) = events.frame().await {
         frame.context("the watch was cut off")?;

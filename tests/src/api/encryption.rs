@@ -1,4 +1,4 @@
-//! Encryption at rest: what the store's files hold, keys that change, and what happens when one is missing.
+//! Encryption at rest: content of the store's files, key rotation and missing keys.
 
 use std::fs;
 use std::path::Path;
@@ -11,7 +11,7 @@ use serde_json::json;
 use super::session::Session;
 use crate::bench::stack::Stack;
 
-/// Secrets by one key. The keys are 32 bytes of one letter.
+/// Encrypts Secrets with the first key. Each key is one letter repeated 32 times.
 pub const FIRST: &str = "apiVersion: apiserver.config.k8s.io/v1
 kind: EncryptionConfiguration
 resources:
@@ -20,7 +20,7 @@ resources:
   - secretbox: {keys: [{name: one, secret: YWFhYWFhYWFhYWFhYWFhYWFhYWFhYWFhYWFhYWFhYWE=}]}
   - identity: {}
 ";
-/// Everything by another; the old one still reads.
+/// Encrypts everything with a second key; the first still decrypts.
 const SECOND: &str = "apiVersion: apiserver.config.k8s.io/v1
 kind: EncryptionConfiguration
 resources:
@@ -30,7 +30,7 @@ resources:
   - secretbox: {keys: [{name: one, secret: YWFhYWFhYWFhYWFhYWFhYWFhYWFhYWFhYWFhYWFhYWE=}]}
   - identity: {}
 ";
-/// Secrets by a key that nothing was written with; everything else stays as it is.
+/// Has only an unused key for Secrets; other resources are unchanged.
 const THIRD: &str = "apiVersion: apiserver.config.k8s.io/v1
 kind: EncryptionConfiguration
 resources:
@@ -42,7 +42,7 @@ resources:
   - aesgcm: {keys: [{name: two, secret: YmJiYmJiYmJiYmJiYmJiYmJiYmJiYmJiYmJiYmJiYmI=}]}
   - identity: {}
 ";
-/// By when a changed file counts.
+/// Timeout for a changed configuration to take effect.
 const RELOAD: Duration = Duration::from_secs(60);
 const SECRETS: &str = "/api/v1/namespaces/default/secrets";
 const MAPS: &str = "/api/v1/namespaces/default/configmaps";
@@ -57,9 +57,9 @@ pub async fn run(mut stack: Stack) -> Result<()> {
     let files = stack.store_folder();
     ensure!(
         holds(&files, b"marker-of-a-map")?,
-        "the store's files do not show what is not encrypted: they prove nothing"
+        "the unencrypted control value was not found in the store's files"
     );
-    ensure!(!holds(&files, b"secret-in-the-clear")?, "the store's files show a secret");
+    ensure!(!holds(&files, b"secret-in-the-clear")?, "the store's files contain a secret in plain text");
     ensure!(holds(&files, b"k8s:enc:secretbox:v1:one:")?, "no value has the prefix");
 
     stack.write("encryption.yaml", SECOND)?;
@@ -67,10 +67,10 @@ pub async fn run(mut stack: Stack) -> Result<()> {
     let found = session.get(&one).await?;
     ensure!(found.status == 200 && found.json()["data"]["k"] == "dg==", "{} {}", found.status, found.json());
     let version = |v: &serde_json::Value| v["metadata"]["resourceVersion"].clone();
-    // The new file counts as soon as it is there: then an unchanged object of an old key is written anew.
+    // Once the file is reloaded, a no-op update rewrites an object that was encrypted with an old key.
     let (deadline, mut written) = (Instant::now() + RELOAD, session.get(&one).await?);
     while version(&written.json()) == version(&found.json()) {
-        ensure!(Instant::now() < deadline, "the file is not read again");
+        ensure!(Instant::now() < deadline, "the file was not reloaded");
         written = session.ask(Method::PUT, &one, "application/json", found.body.clone()).await?;
     }
     ensure!(holds(&files, b"k8s:enc:aesgcm:v1:two:")?, "no value has the new prefix");
@@ -94,7 +94,7 @@ pub async fn run(mut stack: Stack) -> Result<()> {
     listed_no_more(&mut session).await
 }
 
-/// One object that cannot be read is not passed over: a page says which, whatever needs the watch cache has to wait.
+/// An undecryptable object is not skipped: a paginated list names it, and requests that need the watch cache must wait.
 async fn listed_no_more(session: &mut Session) -> Result<()> {
     let page = session.get(&format!("{SECRETS}?limit=500")).await?;
     let key = r#"unable to transform key "/registry/secrets/default/s": no matching prefix found"#;
@@ -111,12 +111,12 @@ async fn listed_no_more(session: &mut Session) -> Result<()> {
 
 async fn again(stack: &mut Stack, configuration: &str) -> Result<()> {
     let ended = tokio::task::block_in_place(|| stack.stop_api())?;
-    ensure!(ended.success(), "the API server did not end well: {ended}");
+    ensure!(ended.success(), "the API server did not exit cleanly: {ended}");
     stack.write("encryption.yaml", configuration)?;
     stack.run_api().await
 }
 
-/// Whether a file below the folder holds these bytes.
+/// Tells whether any file below `folder` contains `marker`.
 pub fn holds(folder: &Path, marker: &[u8]) -> Result<bool> {
     for entry in fs::read_dir(folder).with_context(|| folder.display().to_string())? {
         let path = entry?.path();

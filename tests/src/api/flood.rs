@@ -1,4 +1,4 @@
-//! One user's flood does not starve another: both are of the same priority level, whose few seats the flood fills many times over.
+//! One user's request flood must not starve another user of the same, heavily oversubscribed priority level.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -14,11 +14,11 @@ use tokio_rustls::rustls;
 use super::session::Session;
 use crate::bench::stack::Stack;
 
-/// Requests of the flood that are under way at any time.
+/// Flood requests in flight.
 const CONNECTIONS: usize = 400;
 /// Requests of the other user.
 const POLITE: usize = 100;
-/// The longest that one of them may take: many turns on a slow machine, but not the whole flood, which never ends.
+/// Maximum latency for the other user. Generous for slow machines; a starved request would wait forever.
 const LONGEST: Duration = Duration::from_secs(5);
 const PATH: &str = "/api/v1/namespaces/default/configmaps";
 
@@ -31,13 +31,13 @@ pub async fn run(stack: Stack) -> Result<()> {
     admin.create("/apis/rbac.authorization.k8s.io/v1/namespaces/default/rolebindings", &binding).await?;
     let mut polite = Session::open(address, &stack.tls_of("polite", &[])?).await?;
     while polite.get(PATH).await?.status != 200 {
-        // The binding is on its way to the authorizer.
+        // The authorizer has not seen the binding yet.
         tokio::task::yield_now().await;
     }
     let alone = politely(&mut polite, "alone").await?;
     let counts = Arc::new(Counts::default());
     let flood = pour(address, stack.tls_of("flooder", &[])?, counts.clone()).await?;
-    // The flood is on when the first of it is refused.
+    // The first rejection shows that the priority level is saturated.
     let begun = Instant::now();
     while counts.refused.load(Ordering::Relaxed) == 0 {
         ensure!(begun.elapsed() < Duration::from_secs(60), "no request of the flood is refused");
@@ -55,7 +55,7 @@ pub async fn run(stack: Stack) -> Result<()> {
     let refusals = "apiserver_flowcontrol_rejected_requests_total{flow_schema=\"global-default\",priority_level=\"global-default\",reason=\"queue-full\"}";
     ensure!(text.contains(refusals), "the metrics do not show {refusals}");
     ensure!(counts.marked.load(Ordering::Relaxed), "a refusal lacks Retry-After or the uids of schema and level");
-    ensure!(beside < LONGEST, "a polite write took {beside:?}");
+    ensure!(beside < LONGEST, "the other user's write took {beside:?}");
     Ok(())
 }
 
@@ -67,7 +67,7 @@ struct Counts {
     marked: AtomicBool,
 }
 
-/// Writes one after the other; none may be refused. The 99th percentile of their times.
+/// Writes sequentially, expects no rejection, and returns the p99 latency.
 async fn politely(session: &mut Session, name: &str) -> Result<Duration> {
     let mut times = Vec::with_capacity(POLITE);
     for i in 0..POLITE {

@@ -28,11 +28,11 @@ use super::session::{Events, Server, Session};
 use crate::bench::stack::{Stack, Store};
 
 const MAPS: &str = "/api/v1/namespaces/default/configmaps";
-/// Bytes of the object, near the most that a store takes.
+/// Object size in bytes, close to the store's limit.
 const SIZE: usize = 900_000;
-/// Together more than a history may keep, and little enough for every run.
+/// Enough to overflow the history, yet quick enough for every run.
 const UPDATES: usize = 100;
-/// MiB that the API server may need more than before.
+/// Allowed growth of the API server's memory, in MiB.
 const GROWTH: u64 = 64;
 /// Objects of that size that do not change, to make lists slow.
 const OTHERS: usize = 40;
@@ -40,7 +40,7 @@ const OTHERS: usize = 40;
 const MEANWHILE: usize = 20;
 /// More updates than the history keeps.
 const TOO_MANY: usize = 40;
-/// By when it has given back what it needed for the requests alone.
+/// Time for the server to release transient request memory.
 const SETTLED: Duration = Duration::from_secs(10);
 
 pub async fn run(stack: Stack) -> Result<()> {
@@ -52,7 +52,7 @@ pub async fn run(stack: Stack) -> Result<()> {
     println!("  {grown} MiB more after {updates} updates of {SIZE} bytes");
     ensure!(grown <= GROWTH, "more than {GROWTH} MiB");
     gets_on(&stack).await?;
-    pauses(&stack).await.context("who has to begin anew each time")?;
+    pauses(&stack).await.context("relist back-off")?;
     if let Some(program) = std::env::var_os("HISTORY_PEER") {
         let program = Path::new(&program);
         let peer = Stack::start_api_on(Store::of(program), program, &[], &[]).await?;
@@ -63,7 +63,7 @@ pub async fn run(stack: Stack) -> Result<()> {
     Ok(())
 }
 
-/// MiB that the API server needs more after so many updates, with one watcher who reads and one who does not.
+/// Returns the API server's growth in MiB after `updates` updates, with one active and one stalled watcher.
 async fn grown(stack: &Stack, updates: usize) -> Result<u64> {
     let server = Server { address: stack.api_address(), tls: stack.tls_of("root", &["system:masters"])? };
     let mut session = server.open().await?;
@@ -81,24 +81,24 @@ async fn grown(stack: &Stack, updates: usize) -> Result<u64> {
     }
     let grown = memory(stack).saturating_sub(before);
     reader.abort();
-    // Who reads nothing costs no memory either.
+    // A stalled watcher must not cost memory either.
     drop(late);
     Ok(grown)
 }
 
-/// Whoever lists the objects while they change goes on from there.
+/// A list taken during updates can be followed by a watch.
 async fn gets_on(stack: &Stack) -> Result<()> {
     let server = Server { address: stack.api_address(), tls: stack.tls_of("root", &["system:masters"])? };
     let mut session = server.open().await?;
     for other in 0..OTHERS {
         session.create(MAPS, &serde_json::from_slice(&named(&format!("other-{other}"), 0))?).await?;
     }
-    streams(&server, &mut session).await.context("who streams a list")?;
-    pages(&server, &mut session).await.context("who lists in pages")?;
-    begins_anew(&server, &mut session).await.context("who misses too much")
+    streams(&server, &mut session).await.context("streaming list")?;
+    pages(&server, &mut session).await.context("paginated list")?;
+    begins_anew(&server, &mut session).await.context("expired watch")
 }
 
-/// Follows something on a server that forgets at once what it has told: the pause before each list is longer.
+/// An informer backs off between relists if its versions keep expiring.
 async fn pauses(stack: &Stack) -> Result<()> {
     const LISTS: usize = 4;
     /// 100, 200 and 400 ms, jitter aside.
@@ -138,7 +138,7 @@ async fn pauses(stack: &Stack) -> Result<()> {
     Ok(())
 }
 
-/// Reads until a version of the object that changes, as one who is never told to begin anew.
+/// Reads events up to the given version; fails if told to relist.
 async fn until(events: &mut Events, version_sought: &str) -> Result<()> {
     loop {
         let event = events.next().await?;
@@ -179,7 +179,7 @@ async fn pages(server: &Server, session: &mut Session) -> Result<()> {
     ensure!(seen == OTHERS + 1, "{seen} objects on all pages");
     let path = format!("{MAPS}?watch=1&resourceVersion={}", version(&list)?);
     until(&mut server.open().await?.watch(&path).await?, &last).await?;
-    // Informers ask for what the cache has in pages, and get all of it.
+    // With resourceVersion=0, as informers send it, the limit is ignored.
     let whole = server.open().await?.get(&format!("{MAPS}?limit=1&resourceVersion=0")).await?.json();
     ensure!(whole["items"].as_array().is_some_and(|items| items.len() == OTHERS + 1), "{:.200}", whole["metadata"]);
     Ok(())
@@ -212,7 +212,7 @@ async fn follow(mut events: Events) -> Result<()> {
     }
 }
 
-/// Writes the object anew. Returns its version.
+/// Updates the object and returns its version.
 async fn write(session: &mut Session, turn: usize) -> Result<String> {
     put(session, named("chatty", turn)).await
 }

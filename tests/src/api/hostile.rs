@@ -1,5 +1,5 @@
-//! Broken and hostile input is answered by a 4xx: bodies, patches and selectors, mutated at random from a fixed seed, and the classics by hand.
-//! The server may neither fail (5xx), nor end, nor grow.
+//! Malformed and hostile input must get a 4xx. Sends hand-written cases and seeded random mutations of bodies, patches
+//! and selectors. The server must not return 5xx, crash or grow.
 
 use std::time::{Duration, Instant};
 
@@ -12,13 +12,14 @@ use super::session::{Answer, Server, Session};
 use crate::bench::stack::Stack;
 use crate::random::Random;
 
-/// How many mutants are sent.
+/// Number of mutated requests.
 const MUTANTS: u64 = 500;
-/// By how much the server's memory may grow meanwhile.
+/// Allowed growth of the server's memory.
 const GROWTH_MIB: u64 = 150;
 const PATH: &str = "/api/v1/namespaces/default/configmaps";
 const ONE: &str = "/api/v1/namespaces/default/configmaps/seed";
-/// What upstream, too, answers with 500: an apply of fields that do not exist, a strategic patch that the schema has no meaning for.
+/// Errors for which upstream also returns 500: applying unknown fields, and strategic merge patches that do not fit the
+/// schema.
 const UPSTREAMS: &[&str] = &[
     "failed to create typed patch object",
     "unknown patch type: ",
@@ -43,7 +44,7 @@ pub async fn run(stack: Stack) -> Result<()> {
     println!(
         "  {MUTANTS} mutants, {refused} of them refused, the slowest answer after {slowest:.1?}; resident {before} MiB, then {after} MiB"
     );
-    ensure!(refused > MUTANTS / 4, "the mutants are too tame");
+    ensure!(refused > MUTANTS / 4, "too few mutated requests were rejected");
     ensure!(after < before + GROWTH_MIB, "the server grew from {before} to {after} MiB");
     Ok(())
 }
@@ -76,7 +77,7 @@ async fn by_hand(server: &Server) -> Result<()> {
         post("application/json", b"{\"metadata\":{\"name\":\"\xff\xfe\"}}".to_vec()),
         post("application/json", b"{\"metadata\":{\"name\":\"a\",\"generation\":1e999999}}".to_vec()),
         post("application/json", b"\0".to_vec()),
-        // Bodies are never unpacked: what is packed is not JSON.
+        // Request bodies are never decompressed, so this is invalid JSON.
         post("application/json", [b"\x1f\x8b\x08\0\0\0\0\0\0\x03".as_slice(), &[0; 2000]].concat()),
         post("application/json", Vec::new()),
         post("application/yaml", deep("[", 100_000)),
@@ -109,7 +110,7 @@ async fn by_hand(server: &Server) -> Result<()> {
     ];
     for (method, path, media, body) in cases {
         let what = format!("{method} {} {media} {}", shortened(path.as_bytes()), shortened(&body));
-        // Who has not sent all of a body that is refused unread finds the connection closed.
+        // The server closes the connection if it rejects a body without reading it.
         let mut session = server.open().await?;
         let answer = session.ask(method, &path, media, body.into()).await.with_context(|| what.clone())?;
         let refused = (400..500).contains(&answer.status) || is_upstreams(&answer);
@@ -124,7 +125,7 @@ fn is_upstreams(answer: &Answer) -> bool {
     answer.status == 500 && UPSTREAMS.iter().any(|text| said.contains(text))
 }
 
-/// Objects that name addresses only this machine can reach, or a cloud's metadata, do not make the server go there.
+/// SSRF: objects with loopback or cloud metadata addresses must not make the server connect to them.
 async fn inward(session: &mut Session) -> Result<()> {
     let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await?;
     let port = listener.local_addr()?.port();
@@ -144,10 +145,10 @@ async fn inward(session: &mut Session) -> Result<()> {
         session.create(&format!("{core}/pods"), &json!({"metadata": {"name": pod}, "spec": spec})).await?;
         let told = status(json!({"podIP": ip, "podIPs": [{"ip": ip}], "phase": "Running"}));
         let answer = session.ask(Method::PATCH, &format!("{core}/pods/{pod}/status"), merge, told).await?;
-        // Some addresses are refused already where they are told.
+        // Validation already rejects some addresses.
         ensure!(matches!(answer.status, 200 | 422), "a pod at {ip}: {}", answer.json());
         asked.push(format!("/api/v1/nodes/{node}:22/proxy/latest/meta-data"));
-        // With the certificate by which kubelets know this server.
+        // This request would carry the server's kubelet client certificate.
         asked.push(format!("/api/v1/nodes/{node}/proxy/latest/meta-data"));
         if answer.status == 200 {
             asked.push(format!("{core}/pods/{pod}:{port}/proxy/latest/meta-data"));
@@ -159,8 +160,8 @@ async fn inward(session: &mut Session) -> Result<()> {
         ensure!(refused, "{path}: {} {}", answer.status, shortened(&answer.body));
     }
     let visitor = tokio::time::timeout(Duration::from_millis(200), listener.accept()).await;
-    ensure!(visitor.is_err(), "the server came");
-    println!("  {} ways inward are closed", asked.len());
+    ensure!(visitor.is_err(), "the server connected to a forbidden address");
+    println!("  {} SSRF attempts were blocked", asked.len());
     Ok(())
 }
 
@@ -168,7 +169,7 @@ fn shortened(bytes: &[u8]) -> String {
     String::from_utf8_lossy(&bytes[..bytes.len().min(200)]).into_owned()
 }
 
-/// How many were refused, and how long the slowest answer took.
+/// Returns the number of rejected requests and the highest latency.
 async fn at_random(server: &Server) -> Result<(u64, Duration)> {
     let mut session = server.open().await?;
     let seeds = seeds(&mut session).await?;

@@ -1,4 +1,4 @@
-//! kubectl, verb by verb. No kubelet and no controller is there; what they would do is patched in.
+//! Tests each kubectl verb. No kubelet or controller runs; their writes are simulated with patches.
 
 use anyhow::Result;
 

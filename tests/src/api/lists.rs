@@ -1,5 +1,5 @@
-//! Lists and watches in the forms that clients rarely ask for: pages that outlive the store's history, objects that enter and leave a selection, events
-//! as messages of a WebSocket, and answers that come packed.
+//! Edge cases of lists and watches: expired continue tokens, objects entering and leaving a selector, WebSocket watches
+//! and compressed responses.
 
 use std::time::{Duration, Instant};
 
@@ -14,17 +14,17 @@ use tokio::io::AsyncReadExt;
 use super::session::{Answer, Server, Session};
 use crate::bench::stack::Stack;
 
-/// So that pages expire while one waits.
+/// Makes continue tokens expire quickly.
 pub const ARGUMENTS: &[&str] = &["--etcd-compaction-interval=1s"];
 
 const MAPS: &str = "/api/v1/namespaces/default/configmaps";
 const MERGE: &str = "application/merge-patch+json";
-/// By when a page's version is forgotten.
+/// Timeout for a page's version to be compacted.
 const FORGOTTEN: Duration = Duration::from_secs(30);
-/// Who write at the same time, and how often each.
+/// Number of concurrent writers.
 const WRITERS: usize = 8;
 const ROUNDS: usize = 100;
-/// More than a server sends as it is to those who can unpack it.
+/// A size above the server's compression threshold.
 const LARGE: usize = 200_000;
 
 pub async fn run(stack: Stack) -> Result<()> {
@@ -33,16 +33,16 @@ pub async fn run(stack: Stack) -> Result<()> {
     for name in ["a", "b", "c", "d"] {
         session.create(MAPS, &map(name)).await?;
     }
-    expired(&mut session).await.context("a page that came too late")?;
-    selected(&server, &mut session).await.context("a selection")?;
+    expired(&mut session).await.context("expired continue token")?;
+    selected(&server, &mut session).await.context("watch with a selector")?;
     by_socket(&server).await.context("a watch over a WebSocket")?;
-    packed(&mut session).await.context("a packed answer")?;
+    packed(&mut session).await.context("compressed response")?;
     let writers = (0..WRITERS).map(|writer| own_writes(&server, writer));
-    futures_util::future::try_join_all(writers).await.context("what was just written")?;
+    futures_util::future::try_join_all(writers).await.context("read-your-writes")?;
     Ok(())
 }
 
-/// Who has written finds it in the next list, whatever others write meanwhile.
+/// Lists are read-your-writes consistent under concurrent writes.
 async fn own_writes(server: &Server, writer: usize) -> Result<()> {
     let mut session = server.open().await?;
     let list = format!("{MAPS}?labelSelector=by%3D{writer}");
@@ -63,19 +63,19 @@ fn map(name: &str) -> Value {
     json!({"metadata": {"name": name, "labels": {"of": "lists"}}})
 }
 
-/// Who comes too late is told so, and may go on where it was, with what there is now.
+/// An expired continue token gets an error with a new token that resumes at the current version.
 async fn expired(session: &mut Session) -> Result<()> {
     let page = |token: &str| format!("{MAPS}?labelSelector=of%3Dlists&limit=1&continue={token}");
     let first = session.get(&page("")).await?.json();
     let deadline = Instant::now() + FORGOTTEN;
     let late = loop {
-        // History is what has been written over.
+        // Compaction needs newer revisions.
         label(session, "d", "turn", json!(format!("{}", deadline.duration_since(Instant::now()).as_nanos()))).await?;
         let next = session.get(&page(&token(&first)?)).await?;
         if next.status != 200 {
             break next;
         }
-        ensure!(Instant::now() < deadline, "the store forgets nothing");
+        ensure!(Instant::now() < deadline, "the continue token did not expire");
     };
     let status = late.json();
     ensure!(late.status == 410 && status["reason"] == "Expired", "{status}");
@@ -88,7 +88,7 @@ async fn expired(session: &mut Session) -> Result<()> {
     Ok(())
 }
 
-/// Leaving a selection is the end of an object for those who watch it, entering it the beginning.
+/// Watchers see leaving a selector as DELETED and entering it as ADDED.
 async fn selected(server: &Server, session: &mut Session) -> Result<()> {
     let now = version(&session.get(MAPS).await?.json())?;
     let path = format!("{MAPS}?watch=1&labelSelector=colour%3Dred&resourceVersion={now}");
@@ -114,14 +114,14 @@ async fn by_socket(server: &Server) -> Result<()> {
     let path = format!("{MAPS}?watch=1&fieldSelector=metadata.name%3Da");
     let answer = server.open().await?.send(Method::GET, &path, &headers, Bytes::new()).await?;
     ensure!(answer.status() == 101, "{}", answer.status());
-    // What RFC 6455 says is the answer to that key.
+    // The example key and response from RFC 6455.
     ensure!(answer.headers()["sec-websocket-accept"] == "s3pPLMBiTxaQ9kYGzzhZRbK+xOo=", "{:?}", answer.headers());
     let event: Value = serde_json::from_slice(&message(hyper::upgrade::on(answer).await?).await?)?;
     ensure!(event["type"] == "ADDED" && event["object"]["metadata"]["name"] == "a", "{event}");
     Ok(())
 }
 
-/// The first message, which is a text in one frame of middling length.
+/// Reads the first message, a single text frame with a 16-bit length.
 async fn message(socket: Upgraded) -> Result<Vec<u8>> {
     let mut socket = TokioIo::new(socket);
     let head = [socket.read_u8().await?, socket.read_u8().await?];
@@ -138,7 +138,7 @@ async fn packed(session: &mut Session) -> Result<()> {
     let plain = session.get(&path).await?;
     let small = session.ask_with(Method::GET, &path, &[("accept-encoding", "gzip")], Bytes::new()).await?;
     ensure!(small.headers["content-encoding"] == "gzip" && plain.headers.get("content-encoding").is_none());
-    // Such a file ends with the length of what is in it.
+    // A gzip stream ends with the uncompressed length.
     let length = small.body.last_chunk().map(|end| u32::from_le_bytes(*end));
     ensure!(
         length == u32::try_from(plain.body.len()).ok() && small.body.len() < LARGE / 10,

@@ -1,5 +1,5 @@
-//! Checks of the API server alone: a real one with a real store, as processes of this host, reached over TLS like any client reaches it.
-//! Floods, thousands of connections and broken input are no good company for a cluster that other scenarios use.
+//! API server integration tests against a real server and store, run as local processes and reached over TLS. They are
+//! separate from the scenarios because floods and malformed input would disturb a shared cluster.
 
 mod answers;
 mod audit;
@@ -37,9 +37,9 @@ use crate::bench::stack::{Stack, Store};
 struct Check {
     name: &'static str,
     store: Store,
-    /// `{folder}` stands for the folder of its files.
+    /// `{folder}` expands to the stack's directory.
     arguments: &'static [&'static str],
-    /// Files it reads: names and texts.
+    /// Files for the server, as name and content.
     files: &'static [(&'static str, &'static str)],
     run: fn(Stack) -> BoxFuture<'static, Result<()>>,
 }
@@ -147,20 +147,17 @@ const CHECKS: &[Check] = &[
     },
 ];
 
-/// One whose server is as it comes.
+/// Creates a check that needs no extra server flags.
 const fn plain(name: &'static str, store: Store, run: fn(Stack) -> BoxFuture<'static, Result<()>>) -> Check {
     Check { name, store, arguments: &[], files: &[], run }
 }
 
-/// Runs the named checks, or all; with `peer`, a folder of upstream's programs, on its API server and etcd, which shows whether they expect
-/// what upstream does.
-///
-/// # Errors
-/// An unknown name, or the first check that fails.
+/// Runs the named checks, or all, until one fails. `peer` is a directory of upstream binaries; running against its API
+/// server and etcd validates the checks themselves.
 pub fn run(names: &[String], peer: Option<&Path>) -> Result<()> {
     let known = || CHECKS.iter().map(|c| c.name).collect::<Vec<_>>().join(", ");
     if let Some(unknown) = names.iter().find(|name| CHECKS.iter().all(|c| c.name != **name)) {
-        bail!("there is no check {unknown}; there are: {}", known());
+        bail!("unknown check {unknown}; available: {}", known());
     }
     let corten = Stack::corten()?;
     let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build()?;

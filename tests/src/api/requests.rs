@@ -1,5 +1,5 @@
-//! What requests come to: quotas under contention, owners that speak different versions, YAML as people write it, health check by check, what is recorded
-//! of it all, and who may do without credentials.
+//! Request handling: quotas under contention, field managers with different API versions, hand-written YAML, individual
+//! health checks, auditing and anonymous access.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -14,14 +14,14 @@ use tokio_rustls::rustls;
 use super::session::{Answer, Session};
 use crate::bench::stack::Stack;
 
-/// Nobody needs credentials for /livez, and for nothing else.
+/// Allows anonymous access to /livez only.
 pub const AUTHENTICATION: &str = "apiVersion: apiserver.config.k8s.io/v1
 kind: AuthenticationConfiguration
 anonymous:
   enabled: true
   conditions: [{path: /livez}]
 ";
-/// All of what quotas are made of and become, that secrets were touched, who asked for figures, and nothing else.
+/// Logs quotas in full, and metadata of requests for Secrets and metrics.
 pub const AUDIT: &str = "apiVersion: audit.k8s.io/v1
 kind: Policy
 omitStages: [RequestReceived]
@@ -31,9 +31,9 @@ rules:
 - {level: Metadata, nonResourceURLs: [/metrics]}
 - {level: None}
 ";
-/// By when a changed file counts.
+/// Timeout for a changed file to take effect.
 const RELOAD: Duration = Duration::from_secs(60);
-/// What the quota allows, how many clients try, and how often each.
+/// Number of objects that the quota allows.
 const ALLOWED: usize = 40;
 const CLIENTS: usize = 8;
 const TRIES: usize = 15;
@@ -65,25 +65,25 @@ pub async fn run(stack: Stack) -> Result<()> {
     admitted(&stack, &mut nobody).await
 }
 
-/// A changed file counts as soon as it is there, and one that is wrong never.
+/// A changed authentication file is reloaded, and an invalid one is ignored.
 async fn admitted(stack: &Stack, nobody: &mut Session) -> Result<()> {
     for (file, path) in [(AUTHENTICATION.replace("/livez", "/version"), "/version"), ("kind: Pod".into(), "/version")] {
         stack.write("authentication.yaml", &file)?;
         let deadline = Instant::now() + RELOAD;
         while nobody.get(path).await?.status != 200 {
-            ensure!(Instant::now() < deadline, "the file is not read again");
+            ensure!(Instant::now() < deadline, "the file was not reloaded");
         }
     }
     stack.write("authentication.yaml", AUTHENTICATION)?;
     let deadline = Instant::now() + RELOAD;
     while nobody.get("/livez").await?.status != 200 {
-        ensure!(Instant::now() < deadline, "the file is not read after one that was wrong");
+        ensure!(Instant::now() < deadline, "the file was not reloaded after an invalid version");
     }
-    ensure!(nobody.get("/version").await?.status == 401, "what is no longer in the file");
+    ensure!(nobody.get("/version").await?.status == 401, "a path that was removed from the file");
     Ok(())
 }
 
-/// The log has what its policy says of what [`quota`] did, and no word more.
+/// The audit log records exactly what its policy demands for the requests of [`quota`].
 async fn audited(stack: &Stack, session: &mut Session) -> Result<()> {
     let mut nobody = Session::open(stack.api_address(), &stack.tls_of_nobody()?).await?;
     is(&nobody.get("/metrics").await?, 401, "figures for nobody")?;
@@ -115,7 +115,7 @@ async fn audited(stack: &Stack, session: &mut Session) -> Result<()> {
     Ok(())
 }
 
-/// Each name is tried by two clients: one of them is charged and refused, and gets back what it paid.
+/// Two clients race for each name. The loser is charged and rejected, and must be refunded.
 async fn quota(stack: &Stack, tls: &Arc<rustls::ClientConfig>, session: &mut Session) -> Result<()> {
     let quotas = format!("{DEFAULT}/resourcequotas");
     let hard = json!({"configmaps": ALLOWED.to_string(), "count/configmaps": "1000"});
@@ -152,7 +152,7 @@ async fn quota(stack: &Stack, tls: &Arc<rustls::ClientConfig>, session: &mut Ses
         let [m, t, r] = counts?;
         (made, twice, refused) = (made + m, twice + t, refused + r);
     }
-    println!("  within two quotas {made} made, {twice} there already, {refused} refused");
+    println!("  under two quotas: {made} created, {twice} already existed, {refused} rejected");
     ensure!(made <= ALLOWED && made > ALLOWED / 2, "{made} made of {ALLOWED} allowed");
     for name in ["one", "two"] {
         let found = session.get(&format!("{quotas}/{name}")).await?.json();

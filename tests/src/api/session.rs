@@ -1,4 +1,4 @@
-//! One HTTP/1.1 connection of a user that carries one request after the other.
+//! An authenticated HTTP/1.1 connection with one request in flight.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -17,7 +17,7 @@ use tokio::net::TcpStream;
 use tokio_rustls::client::TlsStream;
 use tokio_rustls::{TlsConnector, rustls};
 
-/// An answer that has been read.
+/// A response with its complete body.
 pub struct Answer {
     pub status: u16,
     pub headers: HeaderMap,
@@ -25,38 +25,35 @@ pub struct Answer {
 }
 
 impl Answer {
-    /// The body as JSON; null if it is none.
+    /// Parses the body as JSON; null if it is invalid.
     pub fn json(&self) -> Value {
         serde_json::from_slice(&self.body).unwrap_or(Value::Null)
     }
 }
 
-/// Where to connect as whom.
+/// Address of a server and the credentials to use.
 pub struct Server {
     pub address: SocketAddr,
     pub tls: Arc<rustls::ClientConfig>,
 }
 
 impl Server {
-    /// A new connection.
     pub async fn open(&self) -> Result<Session> {
         Session::open(self.address, &self.tls).await
     }
 }
 
-/// What a watch tells, one event after the other.
+/// The event stream of a watch.
 pub struct Events {
     body: Incoming,
     rest: Vec<u8>,
 }
 
 impl Events {
-    /// Of the body of an answer.
     pub fn of(body: Incoming) -> Self {
         Self { body, rest: Vec::new() }
     }
 
-    /// Waits for the next one.
     pub async fn next(&mut self) -> Result<Value> {
         let mut read = 0;
         loop {
@@ -70,14 +67,13 @@ impl Events {
     }
 }
 
-/// A connection.
 pub struct Session {
     sender: SendRequest<Full<Bytes>>,
     authority: String,
     requests: usize,
 }
 
-/// A TLS connection that has said nothing yet.
+/// Opens a TLS connection without sending a request.
 pub async fn connect(address: SocketAddr, tls: &Arc<rustls::ClientConfig>) -> Result<TlsStream<TcpStream>> {
     let tcp = TcpStream::connect(address).await.with_context(|| address.to_string())?;
     tcp.set_nodelay(true)?;
@@ -91,17 +87,16 @@ impl Session {
         Ok(Self { sender, authority: address.to_string(), requests: 0 })
     }
 
-    /// How many requests it has carried.
+    /// Returns the number of requests sent.
     pub fn requests(&self) -> usize {
         self.requests
     }
 
-    /// Whether the server has closed it.
     pub fn is_closed(&self) -> bool {
         self.sender.is_closed()
     }
 
-    /// Sends a request; the answer's body is still to be read.
+    /// Sends a request without reading the response body.
     pub async fn send(
         &mut self,
         method: Method,
@@ -118,7 +113,7 @@ impl Session {
         Ok(self.sender.send_request(request.body(Full::new(body))?).await?)
     }
 
-    /// Sends a request and reads the answer, whatever it is.
+    /// Sends a request and reads the response, whatever its status.
     pub async fn ask_with(
         &mut self,
         method: Method,
@@ -133,24 +128,23 @@ impl Session {
         Ok(Answer { status: head.status.as_u16(), headers: head.headers, body })
     }
 
-    /// The same with a body of a media type.
+    /// Sends a body of the given media type and reads the response.
     pub async fn ask(&mut self, method: Method, path: &str, media: &str, body: Bytes) -> Result<Answer> {
         self.ask_with(method, path, &[("content-type", media)], body).await
     }
 
-    /// Reads.
     pub async fn get(&mut self, path: &str) -> Result<Answer> {
         self.ask(Method::GET, path, "application/json", Bytes::new()).await
     }
 
-    /// Watches; the connection carries nothing else from then on.
+    /// Starts a watch, which occupies the connection.
     pub async fn watch(&mut self, path: &str) -> Result<Events> {
         let answer = self.send(Method::GET, path, &[], Bytes::new()).await?;
         ensure!(answer.status() == 200, "GET {path}: {}", answer.status());
         Ok(Events::of(answer.into_body()))
     }
 
-    /// Makes an object, which must succeed.
+    /// Creates an object and expects success.
     pub async fn create(&mut self, path: &str, object: &Value) -> Result<Value> {
         let answer = self.ask(Method::POST, path, "application/json", object.to_string().into()).await?;
         ensure!(answer.status == 201, "POST {path}: {}: {}", answer.status, String::from_utf8_lossy(&answer.body));

@@ -1,7 +1,7 @@
-//! Sessions in a shell, as people and their scripts would have them with a cluster.
+//! Runs scripted shell sessions against a cluster.
 //!
-//! Of a session's text: `$ COMMAND` is to succeed and `! COMMAND` to fail; lines that begin with two spaces continue it. `> TEXT` is a part of what it
-//! says on both of its streams, `- TEXT` is none. Everything else is a comment.
+//! In a script, `$ COMMAND` must succeed and `! COMMAND` must fail; lines indented by two spaces continue the command.
+//! `> TEXT` must appear in its stdout or stderr and `- TEXT` must not. All other lines are comments.
 
 use std::path::Path;
 use std::process::Command;
@@ -19,12 +19,10 @@ struct Step {
     says_not: Vec<String>,
 }
 
-/// Has the session as the cluster's administrator, in the folder of the stack's files. `more` is a folder of programs beside those of this host.
-///
-/// # Errors
-/// The first command that does not end or speak as it is to, with all that it said.
+/// Runs a script as the cluster administrator in the stack's directory. `more` is added to PATH. Fails with the output
+/// of the first command that does not behave as expected.
 pub fn run(stack: &Stack, session: &str, more: Option<&Path>) -> Result<()> {
-    // It writes the kubeconfig.
+    // This writes the kubeconfig.
     stack.client()?;
     let folder = stack.path("");
     let steps = parse(session);
@@ -39,7 +37,7 @@ fn one(step: &Step, folder: &Path, programs: &str) -> Result<()> {
         .arg("-c")
         .arg(format!("{{ {}\n}} 2>&1", step.command))
         .current_dir(folder)
-        // Its caches are kept there too.
+        // Clients keep their caches below HOME.
         .env("HOME", folder)
         .env("PATH", programs)
         .env("KUBECONFIG", folder.join("admin.conf"))
@@ -49,7 +47,7 @@ fn one(step: &Step, folder: &Path, programs: &str) -> Result<()> {
     let what = || format!("{}\n{}{}", step.command, said, String::from_utf8_lossy(&output.stderr));
     ensure!(output.status.success() != step.fails, "{}: {}", output.status, what());
     for part in &step.says {
-        ensure!(said.contains(part), "does not say {part:?}: {}", what());
+        ensure!(said.contains(part), "output lacks {part:?}: {}", what());
     }
     for part in &step.says_not {
         ensure!(!said.contains(part), "says {part:?}: {}", what());

@@ -1,5 +1,4 @@
-//! What discovery says of every resource, in one document and in many, and by which fields a list may be selected: compared with the table of upstream's
-//! surface.
+//! Compares aggregated and legacy discovery and the supported field selectors with a table of upstream's API.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -11,12 +10,12 @@ use serde_json::Value;
 use super::session::Session;
 use crate::bench::stack::Stack;
 
-/// What is on by default; its head says what the columns are.
+/// Resources enabled by default; the file's header describes the columns.
 const TABLE: &str = include_str!("../../../services/kube-apiserver/tests/surface.tsv");
 const COLUMNS: [&str; 7] = ["kind", "scope", "verbs", "short names", "categories", "subresources", "singular name"];
 const AGGREGATED: &str = "application/json;g=apidiscovery.k8s.io;v=v2;as=APIGroupDiscoveryList";
 
-/// By group and version and plural name, what [`COLUMNS`] name.
+/// The values of [`COLUMNS`], keyed by group-version and plural name.
 type Surface = BTreeMap<(String, String), [String; COLUMNS.len()]>;
 
 pub async fn run(stack: Stack) -> Result<()> {
@@ -39,7 +38,7 @@ pub async fn run(stack: Stack) -> Result<()> {
     Ok(())
 }
 
-/// Documents come as they are asked for.
+/// Checks content negotiation of the documents.
 async fn negotiated(session: &mut Session) -> Result<Vec<String>> {
     const PROTOBUF: &str = "application/vnd.kubernetes.protobuf";
     let table = [
@@ -66,7 +65,7 @@ async fn negotiated(session: &mut Session) -> Result<Vec<String>> {
     Ok(wrong)
 }
 
-/// Who has a document is not sent it again.
+/// A conditional request for an unchanged document returns no body.
 async fn kept(session: &mut Session) -> Result<()> {
     for path in ["/api", "/apis"] {
         let first = session.ask_with(Method::GET, path, &[("accept", AGGREGATED)], Bytes::new()).await?;
@@ -80,7 +79,7 @@ async fn kept(session: &mut Session) -> Result<()> {
     Ok(())
 }
 
-/// Who sends too much is told so, whenever they come to read it.
+/// A client that sends too large a body gets the error, however late it reads.
 async fn refused(session: &mut Session) -> Result<()> {
     let body = Bytes::from(vec![b' '; 5 << 20]);
     let headers = [("content-type", "application/json")];
@@ -95,7 +94,7 @@ async fn refused(session: &mut Session) -> Result<()> {
     Ok(())
 }
 
-/// What upstream's dashboards and alerts look at.
+/// Metrics used by upstream's dashboards and alerts.
 const METRICS: &[&str] = &[
     "apiserver_audit_event_total",
     "apiserver_current_inflight_requests",
@@ -165,7 +164,7 @@ fn differences(wanted: &Surface, said: &Surface) -> Vec<String> {
     found
 }
 
-/// What the two documents for all groups say.
+/// Reads both aggregated discovery documents.
 async fn aggregated(session: &mut Session) -> Result<Surface> {
     let mut surface = Surface::new();
     for path in ["/api", "/apis"] {
@@ -204,7 +203,7 @@ fn aggregated_row(resource: &Value, group: &str, version: &str) -> [String; COLU
     ]
 }
 
-/// What the document of each version says, which groups point to.
+/// Reads the legacy discovery document of each group-version.
 async fn legacy(session: &mut Session, wanted: &Surface) -> Result<Surface> {
     let mut surface = Surface::new();
     let mut versions = vec!["v1".to_owned()];
@@ -244,17 +243,17 @@ async fn legacy(session: &mut Session, wanted: &Surface) -> Result<Surface> {
             ];
             surface.insert((version.clone(), plural.to_owned()), row);
         }
-        ensure!(subs.is_empty(), "{version}: subresources of nothing: {subs:?}");
+        ensure!(subs.is_empty(), "{version}: subresources without a parent: {subs:?}");
     }
     Ok(surface)
 }
 
-/// Lists by every field that there is, and by one that there is not.
+/// Lists with each supported field selector and with an unsupported one.
 async fn selected(session: &mut Session) -> Result<Vec<String>> {
     let mut wrong = Vec::new();
     for [version, plural, _, scope, verbs, _, _, fields, _] in rows().filter(|row| row[4].contains('l')) {
         let own = ["metadata.name"].into_iter().chain((scope == "namespaced").then_some("metadata.namespace"));
-        // A list of component statuses is made up on the spot.
+        // ComponentStatus lists are synthesized on request.
         let wanted = own.chain(fields.split(',').filter(|f| !f.is_empty())).map(|field| (field, 200));
         let none = verbs.contains('w').then_some(("spec.nothing", 400));
         for (field, status) in wanted.chain(none) {
@@ -268,7 +267,7 @@ async fn selected(session: &mut Session) -> Result<Vec<String>> {
     Ok(wrong)
 }
 
-/// Something that the field's type has.
+/// Returns a valid value for the field's type.
 fn value(field: &str) -> &'static str {
     if field.ends_with("unschedulable") || field.ends_with("hostNetwork") { "true" } else { "0" }
 }
@@ -281,7 +280,7 @@ fn joined(group: &str, version: &str) -> String {
     if group.is_empty() { version.to_owned() } else { format!("{group}/{version}") }
 }
 
-/// A kind, with its group and version if they are not those of the resource.
+/// Formats a kind, qualified if its group or version differs from the resource's.
 fn kind_of(its: (&str, &str), own: (&str, &str), kind: &str) -> String {
     if its == own { kind.to_owned() } else { format!("{}.{kind}", joined(its.0, its.1)) }
 }

@@ -1,4 +1,4 @@
-//! `apibench` at an API server of its own, as a service account with a token, which is how most clients come.
+//! Runs `apibench` against a local API server with a service account token, as most clients authenticate.
 
 use std::path::Path;
 use std::process::{Command, Stdio};
@@ -13,8 +13,8 @@ const ACCOUNTS: Resource = Resource::new("", "v1", "serviceaccounts", "ServiceAc
 const BINDINGS: Resource =
     Resource::new("rbac.authorization.k8s.io", "v1", "clusterrolebindings", "ClusterRoleBinding", false);
 
-/// Starts a store and an API server and passes `arguments` on; then the same with the API server of `peer`, a folder of upstream's programs, on etcd;
-/// and so on for some rounds.
+/// Runs `apibench` with `arguments` for `rounds` rounds, alternating with upstream's API server on etcd if `peer` names
+/// its directory.
 pub async fn run(peer: Option<&Path>, rounds: usize, arguments: &[String]) -> Result<()> {
     let corten = Stack::corten()?;
     let apibench = corten.with_file_name("apibench");
@@ -39,14 +39,14 @@ pub async fn run(peer: Option<&Path>, rounds: usize, arguments: &[String]) -> Re
     Ok(())
 }
 
-/// The middle one of a column, the lower one of two.
+/// Returns the lower median of a column.
 fn median(rows: &[[f64; 2]], column: usize) -> f64 {
     let mut values: Vec<f64> = rows.iter().map(|row| row[column]).collect();
     values.sort_by(f64::total_cmp);
     values.get(values.len().saturating_sub(1) / 2).copied().unwrap_or(f64::NAN)
 }
 
-/// Prints what `apibench` says of the server, and gives each row's rate and cost of processor time.
+/// Prints the output of `apibench` and returns each row's rate and CPU cost.
 async fn measured(apibench: &Path, stack: Stack, arguments: &[String]) -> Result<Vec<(String, [f64; 2])>> {
     let client = stack.client()?;
     let account = json!({"metadata": {"name": "bench", "namespace": "default"}});
@@ -71,7 +71,7 @@ async fn measured(apibench: &Path, stack: Stack, arguments: &[String]) -> Result
     Ok(text.lines().filter_map(row).collect())
 }
 
-/// A name of up to 28 letters, then the rate, two latencies, megabytes and the cost.
+/// Parses a row: a name of up to 28 characters, rate, two latencies, megabytes and CPU cost.
 fn row(line: &str) -> Option<(String, [f64; 2])> {
     let (name, figures) = line.split_at_checked(28)?;
     let figures: Vec<f64> = figures.split_whitespace().map(str::parse).collect::<Result<_, _>>().ok()?;

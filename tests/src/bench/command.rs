@@ -1,4 +1,4 @@
-//! `bench`: the table of benchmarks.
+//! Command line of `cargo benchmark`.
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -12,101 +12,100 @@ use super::sizes::Sizes;
 use super::stack::Stack;
 use super::{api, controllers, decisions, endurance, hollow, pods, scheduling};
 
-/// What to measure.
 #[derive(Subcommand)]
 pub enum Bench {
-    /// Requests to an API server of this host's own.
+    /// Measure request throughput and latency of a local API server.
     Api {
-        /// A folder with upstream's kube-apiserver, which does the same on etcd afterwards: the ratios are printed.
+        /// Directory with upstream's kube-apiserver to compare with; it runs on etcd.
         #[arg(long)]
         peer: Option<PathBuf>,
-        /// How often both do it in turn; the ratios are medians. What else runs on the host changes a single one by a third.
+        /// Number of alternating rounds. Ratios are medians, since host noise can skew one round by a third.
         #[arg(long, default_value_t = 1, requires = "peer")]
         rounds: usize,
-        /// What `apibench` is to do, as its own help says.
+        /// Arguments for apibench; see `apibench --help`.
         #[arg(trailing_var_arg = true, allow_hyphen_values = true)]
         arguments: Vec<String>,
     },
-    /// The scheduler's decisions alone.
+    /// Measure the scheduling algorithm without an API server.
     Core {
         #[command(flatten)]
         sizes: Sizes,
-        /// Only these shapes; all when none is named.
+        /// Workload shapes to run; all by default.
         shape: Vec<String>,
     },
-    /// Pods through API server, store and scheduler, in processes of their own or in a cluster.
+    /// Measure scheduling throughput including API server and store.
     Scheduling {
         #[command(flatten)]
         sizes: Sizes,
-        /// The cluster; processes of this host by default.
+        /// Kubeconfig of an existing cluster; by default a local control plane is started.
         #[arg(long)]
         kubeconfig: Option<PathBuf>,
-        /// A folder with upstream's kube-apiserver and kube-scheduler, which do the same on etcd after each shape.
+        /// Directory with upstream's kube-apiserver and kube-scheduler to compare with; they run on etcd.
         #[arg(long, conflicts_with = "kubeconfig")]
         peer: Option<PathBuf>,
-        /// Only these shapes; all when none is named.
+        /// Workload shapes to run; all by default.
         shape: Vec<String>,
     },
-    /// Pods on the first node of a cluster, from their creation to Running, and what its kubelet costs at rest.
+    /// Measure pod startup latency and idle kubelet usage on the first node of a cluster.
     Pods {
-        /// The cluster; its node needs the scenarios' image.
+        /// Kubeconfig of the cluster; its node must have the test-web image.
         #[arg(long)]
         kubeconfig: PathBuf,
-        /// How many one after the other.
+        /// Number of pods to start sequentially.
         #[arg(long, default_value_t = 20)]
         sequential: usize,
-        /// How many at once.
+        /// Number of pods to start concurrently.
         #[arg(long, default_value_t = 30)]
         parallel: usize,
-        /// At how many pods the kubelet is looked at.
+        /// Pod counts at which to measure the idle kubelet.
         #[arg(long, value_delimiter = ',', default_value = "10,100")]
         counts: Vec<usize>,
     },
-    /// Deployments up and down again on nodes without machines, in processes of this host.
+    /// Measure scaling Deployments up and down on hollow nodes.
     Controllers {
-        /// Nodes.
+        /// Number of hollow nodes.
         #[arg(long, default_value_t = 1000)]
         nodes: usize,
-        /// Pods of all Deployments together.
+        /// Total number of pods across all Deployments.
         #[arg(long, default_value_t = 20_000)]
         pods: usize,
-        /// Deployments.
+        /// Number of Deployments to create.
         #[arg(long, default_value_t = 20)]
         deployments: usize,
     },
-    /// Pods that come and go at a steady pace, in processes of this host: how late they run, and whether memory stays flat.
+    /// Measure pod startup latency and memory growth under steady pod churn.
     Churn {
-        /// Nodes.
+        /// Number of hollow nodes.
         #[arg(long, default_value_t = 1000)]
         nodes: usize,
-        /// Pods made in a second; as many go.
+        /// Pods created and deleted per second.
         #[arg(long, default_value_t = 50)]
         rate: u32,
-        /// How long.
+        /// Duration of the run in seconds.
         #[arg(long, default_value_t = 600)]
         seconds: u64,
-        /// How long each pod lives.
+        /// Lifetime of each pod in seconds.
         #[arg(long, default_value_t = 30)]
         life_seconds: u64,
     },
-    /// Nodes that die together: how long until their pods run elsewhere, in processes of this host.
+    /// Measure the time to reschedule pods after many nodes fail at once.
     Loss {
-        /// Nodes.
+        /// Number of hollow nodes.
         #[arg(long, default_value_t = 1000)]
         nodes: usize,
-        /// Pods of one Deployment.
+        /// Number of replicas of the Deployment.
         #[arg(long, default_value_t = 5000)]
         pods: usize,
-        /// How many of the nodes die, percent.
+        /// Percentage of nodes that fail.
         #[arg(long, default_value_t = 10)]
         percent: usize,
     },
-    /// Nodes without machines, until interrupted.
+    /// Run hollow (simulated) nodes until interrupted.
     Hollow {
-        /// The cluster.
+        /// Kubeconfig of the cluster.
         #[arg(long)]
         kubeconfig: PathBuf,
-        /// How many.
+        /// Number of hollow nodes.
         #[arg(long, default_value_t = 1000)]
         nodes: usize,
         /// Milliseconds from binding to Running.
@@ -115,7 +114,6 @@ pub enum Bench {
     },
 }
 
-/// Runs benchmarks.
 pub fn run(bench: Bench) -> Result<()> {
     let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build()?;
     match bench {
@@ -166,7 +164,7 @@ fn named(names: &[String]) -> Result<Vec<&'static Shape>> {
     let known = || SHAPES.iter().map(|shape| shape.name).collect::<Vec<_>>().join(", ");
     let find = |name: &String| match SHAPES.iter().find(|shape| shape.name == *name) {
         Some(shape) => Ok(shape),
-        None => bail!("no shape {name:?}; there are: {}", known()),
+        None => bail!("unknown shape {name:?}; available: {}", known()),
     };
     names.iter().map(find).collect()
 }

@@ -1,4 +1,4 @@
-//! Workloads of many replicas up and down again, on nodes without machines: how long it takes and what the processes hold.
+//! Measures time and memory for scaling large Deployments up and down on hollow nodes.
 
 use std::path::Path;
 use std::time::{Duration, Instant};
@@ -11,7 +11,7 @@ use serde_json::json;
 use super::hollow;
 use super::stack::Stack;
 
-/// From binding to Running.
+/// Simulated delay from binding to Running.
 pub const START: Duration = Duration::from_millis(200);
 const LOOK: Duration = Duration::from_millis(250);
 const PATIENCE: Duration = Duration::from_secs(900);
@@ -19,7 +19,7 @@ pub const NAMESPACE: &str = "bench";
 /// The allocator gives freed pages back within a few seconds.
 const REST: Duration = Duration::from_secs(5);
 
-/// Runs `pods` pods of `deployments` Deployments on so many nodes, then none.
+/// Scales `deployments` Deployments to a total of `pods` pods, then to zero.
 pub async fn run(corten: &Path, nodes: usize, pods: usize, deployments: usize) -> Result<()> {
     let mut stack = Stack::start_api(corten, &[], &[]).await?;
     let living = hollow::inhabit(&mut stack, nodes, START).await?;
@@ -64,7 +64,7 @@ pub fn deployment(number: usize, replicas: usize) -> serde_json::Value {
     })
 }
 
-/// Waits until so many replicas are there and available.
+/// Waits until `wanted` replicas exist and are available.
 pub async fn until_available(client: &Client, wanted: usize, begun: Instant) -> Result<()> {
     let mut ticks = tokio::time::interval(LOOK);
     loop {
@@ -82,7 +82,7 @@ pub async fn until_available(client: &Client, wanted: usize, begun: Instant) -> 
 pub fn report(stack: &Stack, when: &str) {
     for ((name, [resident, own]), (_, seconds)) in stack.memory_in_detail().iter().zip(stack.processor()) {
         println!(
-            "  {when:<18} {name:<24} {resident:>5} MiB resident, its own {own:>5} MiB, {seconds:>7.2} s of processor"
+            "  {when:<18} {name:<24} {resident:>5} MiB resident, {own:>5} MiB anonymous, {seconds:>7.2} s CPU"
         );
     }
 }

@@ -8,7 +8,7 @@ use kube_scheduler::simulation::{SimulationError, Simulator};
 use super::shapes::{Shape, node, pod};
 use super::sizes::Sizes;
 
-/// Decides about all pods of a shape and prints how long that took.
+/// Schedules all pods of a shape and prints the elapsed time.
 pub fn run(shape: &Shape, sizes: &Sizes) -> Result<()> {
     let (nodes, before, measured) = sizes.of(shape);
     let mut simulator = Simulator::default();

@@ -1,4 +1,4 @@
-//! What lasts: pods that come and go for minutes, and nodes that die together.
+//! Endurance benchmarks: sustained pod churn and mass node failure.
 
 use std::collections::HashMap;
 use std::path::Path;
@@ -18,15 +18,15 @@ use super::controllers::{NAMESPACE, START, deployment, report, until_available};
 use super::hollow::{self, Bound};
 use super::stack::{Stack, System};
 
-/// Between two lines.
+/// Interval between progress lines.
 const LINE: Duration = Duration::from_secs(10);
-/// More than this means a memory that is not flat, MiB per minute, once everything has been used for a while.
+/// Maximum memory growth after warm-up, in MiB per minute.
 const SLOPE_MAX: f64 = 5.0;
-/// Seconds that a pod stays on a node that fell silent.
+/// Seconds that a pod tolerates an unreachable node.
 const TOLERATED: u64 = 5;
 const LOSS_PATIENCE: Duration = Duration::from_secs(1800);
 
-/// Of each process what is resident, and what of that is its own, MiB.
+/// Resident and anonymous memory per process, in MiB.
 type Memory = Vec<(&'static str, [u64; 2])>;
 
 async fn start(corten: &Path, nodes: usize) -> Result<(Stack, Client)> {
@@ -37,7 +37,7 @@ async fn start(corten: &Path, nodes: usize) -> Result<(Stack, Client)> {
     hollow::register(std::slice::from_ref(&client), nodes).await?;
     let namespace = json!({"apiVersion": "v1", "kind": "Namespace", "metadata": {"name": NAMESPACE}});
     client.create(NAMESPACES, None, &namespace).await?;
-    // Pods made before the controller's would be refused.
+    // Pods would be rejected until the controller has created the service account.
     let account = json!({"apiVersion": "v1", "kind": "ServiceAccount", "metadata": {"name": "default"}});
     match client.create(SERVICEACCOUNTS, Some(NAMESPACE), &account).await {
         Err(error) if !error.is_already_exists() => Err(error.into()),
@@ -45,7 +45,7 @@ async fn start(corten: &Path, nodes: usize) -> Result<(Stack, Client)> {
     }
 }
 
-/// Makes `rate` pods in a second and deletes each after its life, for so long.
+/// Creates `rate` pods per second for `length` and deletes each after `life`.
 pub async fn churn(corten: &Path, nodes: usize, rate: u32, length: Duration, life: Duration) -> Result<()> {
     let (stack, client) = start(corten, nodes).await?;
     let mut tasks = JoinSet::new();
@@ -121,7 +121,7 @@ fn line(at: Duration, made: usize, waiting: usize, ran: &mut Vec<Duration>, memo
     ran.clear();
 }
 
-/// The memory of each process does not grow in the second half.
+/// Checks that no process grows in the second half of the run.
 fn flat(samples: &[(f64, Memory)]) -> Result<()> {
     let half = &samples[samples.len() / 2..];
     let Some((_, processes)) = half.first() else { return Ok(()) };
@@ -129,7 +129,7 @@ fn flat(samples: &[(f64, Memory)]) -> Result<()> {
     for (i, (name, _)) in processes.iter().enumerate() {
         let points: Vec<(f64, f64)> = half.iter().map(|(at, all)| (*at, all[i].1[1] as f64)).collect();
         let slope = slope(&points);
-        println!("  {name}: {slope:+.1} MiB of its own in a minute");
+        println!("  {name}: {slope:+.1} MiB of anonymous memory per minute");
         if slope > SLOPE_MAX {
             wrong.push(format!("{name} grows by {slope:.1} MiB in a minute"));
         }
@@ -138,7 +138,7 @@ fn flat(samples: &[(f64, Memory)]) -> Result<()> {
     Ok(())
 }
 
-/// Least squares.
+/// Returns the slope of a least-squares fit.
 fn slope(points: &[(f64, f64)]) -> f64 {
     let count = points.len() as f64;
     let sum = |of: fn(&(f64, f64)) -> f64| points.iter().map(of).sum::<f64>();
@@ -147,7 +147,7 @@ fn slope(points: &[(f64, f64)]) -> f64 {
     if divisor == 0.0 { 0.0 } else { (count * xy - x * y) / divisor }
 }
 
-/// Lets a share of the nodes die under a Deployment and waits until all of it runs on the others.
+/// Fails a percentage of the nodes and waits until a Deployment has recovered on the rest.
 pub async fn loss(corten: &Path, nodes: usize, pods: usize, percent: usize) -> Result<()> {
     let (stack, client) = start(corten, nodes).await?;
     let lost = Arc::new(AtomicUsize::new(0));
@@ -177,7 +177,7 @@ pub async fn loss(corten: &Path, nodes: usize, pods: usize, percent: usize) -> R
     Ok(())
 }
 
-/// Prints how far it is, and tells when all dead nodes are tainted and the Deployment is whole on the others.
+/// Prints progress, and signals `done` once all failed nodes are tainted and the Deployment has recovered.
 async fn watch(client: Client, dead: usize, pods: usize, begun: Instant, done: oneshot::Sender<()>) {
     let mut ticks = tokio::time::interval(LINE);
     loop {
@@ -194,7 +194,7 @@ async fn watch(client: Client, dead: usize, pods: usize, begun: Instant, done: o
         let available = found["status"]["availableReplicas"].as_u64().unwrap_or(0);
         let (no_schedule, no_execute) = (tainted("NoSchedule"), tainted("NoExecute"));
         println!(
-            "  {:>4} s: {no_schedule} nodes take no pods, {no_execute} evict theirs, {available} pods are available",
+            "  {:>4} s: {no_schedule} nodes NoSchedule, {no_execute} NoExecute, {available} pods available",
             begun.elapsed().as_secs()
         );
         if no_execute >= dead && available >= pods as u64 {

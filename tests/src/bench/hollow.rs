@@ -1,5 +1,5 @@
-//! Nodes without machines: they register, renew their Lease, and report pods Running a moment after they were bound (or done,
-//! if they are not to be started again) and gone when they are deleted.
+//! Hollow nodes, as in kubemark. They register, renew their Lease, report bound pods as Running (or completed, if they
+//! do not restart) and finish pod deletions.
 
 use std::collections::HashSet;
 use std::sync::Arc;
@@ -19,13 +19,14 @@ use tokio::task::{JoinHandle, JoinSet};
 use super::shapes::node;
 use super::stack::{Stack, System};
 
-/// Requests under way at once.
+/// Maximum requests in flight.
 const CONCURRENCY: usize = 64;
 const LEASE_PERIOD: Duration = Duration::from_secs(10);
-/// Renewals under way at once.
+/// Maximum Lease renewals in flight.
 const RENEWALS_MAX: usize = 16;
 
-/// Starts controllers and scheduler and lets so many nodes live, with `delay` from binding to Running, until the task is aborted.
+/// Starts controller manager, scheduler and hollow nodes, which run until the task is aborted. `delay` is the time from
+/// binding to Running.
 pub async fn inhabit(stack: &mut Stack, nodes: usize, delay: Duration) -> Result<JoinHandle<()>> {
     stack.start_system(System::Scheduler)?;
     stack.start_system(System::ControllerManager)?;
@@ -33,7 +34,7 @@ pub async fn inhabit(stack: &mut Stack, nodes: usize, delay: Duration) -> Result
     Ok(tokio::spawn(live(stack.client()?, nodes, delay)))
 }
 
-/// What a hollow kubelet reads of a pod.
+/// The pod fields that a hollow kubelet needs.
 #[derive(Clone, Debug, Default, Deserialize)]
 #[serde(default)]
 pub struct Bound {
@@ -76,7 +77,7 @@ impl Part for Bound {
     }
 }
 
-/// Creates an object for each number, many at a time; what exists already is kept.
+/// Creates `count` objects concurrently, keeping existing ones.
 pub async fn create_all<F>(clients: &[Client], count: usize, create: F) -> Result<()>
 where
     F: Fn(usize) -> (client::Resource<'static>, Option<&'static str>, serde_json::Value) + Send + Sync + 'static,
@@ -111,7 +112,7 @@ pub async fn register(clients: &[Client], nodes: usize) -> Result<()> {
     let namespace = |name: &'static str| json!({"apiVersion": "v1", "kind": "Namespace", "metadata": {"name": name}});
     create_all(clients, 1, move |_| (NAMESPACES, None, namespace("kube-node-lease"))).await?;
     create_all(clients, nodes, |number| (NODES, None, node(number))).await?;
-    // New nodes are tainted until a controller has seen that they are ready; there need not be one.
+    // New nodes stay tainted until the node controller sees them ready, and it may not be running.
     let ready = stream::iter(0..nodes).map(|number| {
         let patch = Patch::Merge(json!({"spec": {"taints": null}}));
         let client = &clients[number % clients.len()];
@@ -127,12 +128,12 @@ pub async fn register(clients: &[Client], nodes: usize) -> Result<()> {
     .await
 }
 
-/// Lives as `nodes` kubelets until it is dropped: `delay` passes between binding and Running.
+/// Simulates `nodes` kubelets until dropped. `delay` is the time from binding to Running.
 pub async fn live(client: Client, nodes: usize, delay: Duration) {
     live_but(client, nodes, delay, Arc::default()).await;
 }
 
-/// The same, but the first `lost` of them are dead: they renew nothing, start nothing and end nothing.
+/// Like [`live`], but the first `lost` nodes have failed and do nothing.
 pub async fn live_but(client: Client, nodes: usize, delay: Duration, lost: Arc<AtomicUsize>) {
     let requests = Arc::new(Semaphore::new(CONCURRENCY));
     let (sender, mut news) = mpsc::channel(256);
@@ -156,12 +157,12 @@ pub async fn live_but(client: Client, nodes: usize, delay: Duration, lost: Arc<A
             News::Gone(id) => drop(started.remove(&id.uid)),
             News::Applied(_) | News::Synced => {}
         }
-        // The ends of finished tasks would pile up otherwise.
+        // Reap finished tasks, or their results would pile up.
         while tasks.try_join_next().is_some() {}
     }
 }
 
-/// Behind nothing else, as with real kubelets: one whose renewals wait for its pods, or for those of others, would be given up.
+/// Renews Leases independently of pod updates, as real kubelets do. Otherwise busy nodes would be considered failed.
 async fn renew(client: Client, nodes: usize, lost: Arc<AtomicUsize>) {
     if nodes == 0 {
         return std::future::pending().await;

@@ -1,8 +1,8 @@
-//! From a pod's creation to Running on a real node, with the image present: one after the other and many at once, split into
-//! the parts of API server, scheduler, kubelet and runtime; and what the kubelet costs at rest.
+//! Measures pod startup latency on a real node with the image present, sequentially and concurrently, broken down into
+//! API server, scheduler, kubelet and runtime. Also measures the idle kubelet.
 //!
-//! The first two parts are seen from outside (answers and watch events), the runtime's is what the kubelet says of its own
-//! calls (`kubelet_runtime_operations_duration_seconds`).
+//! The first two parts come from responses and watch events, the runtime's from
+//! `kubelet_runtime_operations_duration_seconds`.
 
 use std::collections::{HashMap, HashSet};
 use std::path::Path;
@@ -15,13 +15,13 @@ use futures_util::future::try_join_all;
 use serde_json::{Value, json};
 
 const PATIENCE: Duration = Duration::from_secs(300);
-/// What a node does to start a pod, as opposed to looking at what there is.
+/// CRI operations that start a pod, as opposed to status queries.
 const STARTING: [&str; 3] = ["run_podsandbox", "create_container", "start_container"];
-/// For how long the kubelet is watched at rest, and how long it gets to come to rest.
+/// Duration of the idle measurement.
 const REST: Duration = Duration::from_secs(20);
 const OWN_SHARE_MS: f64 = 50.0;
 
-/// When which pod got how far.
+/// Timestamps of a pod's startup stages.
 #[derive(Clone, Copy, Debug)]
 struct Times {
     asked: Instant,
@@ -37,7 +37,7 @@ struct Stage {
     changes: Changes,
     _informer: Informer,
     made: usize,
-    /// By uid.
+    /// UIDs of the existing pods.
     alive: HashSet<String>,
 }
 
@@ -57,7 +57,7 @@ pub async fn run(kubeconfig: &Path, sequential: usize, parallel: usize, counts: 
         "{:<20} {:>8} {:>8} {:>8} {:>8} {:>10} {:>8} {:>8} {:>8}   own share: target {OWN_SHARE_MS}",
         "milliseconds per pod", "total", "p99", "runtime", "API", "scheduler", "kubelet", "of it", "own"
     );
-    // The first pod pays for what is loaded on first use.
+    // Warm up: the first pod pays for lazy initialization.
     stage.wave("", 1).await?;
     let (mut rows, before) = (Vec::new(), stage.operations().await?);
     for _ in 0..sequential {
@@ -76,7 +76,7 @@ pub async fn run(kubeconfig: &Path, sequential: usize, parallel: usize, counts: 
 
 fn pod(number: usize) -> Value {
     let name = format!("bench-pods-{number}");
-    // It ends when it is told to.
+    // This command exits promptly on SIGTERM.
     let container = json!({"name": "main", "image": "corten.local/test-web:v1", "args": ["caught"]});
     let spec = json!({"terminationGracePeriodSeconds": 5, "containers": [container]});
     json!({"apiVersion": "v1", "kind": "Pod", "metadata": {"name": name, "labels": {"bench": "pods"}}, "spec": spec})
@@ -96,7 +96,7 @@ impl Stage {
                 anyhow::Ok((uid, Times { asked, answered: Instant::now(), bound: None, running: None }))
             }
         };
-        // News is read while requests are under way: its time is what counts.
+        // Read events while requests are in flight, because their arrival time is measured.
         let asked = try_join_all(numbers.into_iter().map(one));
         let mut seen: HashMap<String, (Option<Instant>, Option<Instant>)> = HashMap::new();
         tokio::pin!(asked);
@@ -126,7 +126,7 @@ impl Stage {
     async fn clear(&mut self) -> Result<()> {
         self.client.delete_collection(PODS, Some("default"), "bench=pods", &DeleteParams::default()).await?;
         let deadline = tokio::time::Instant::now() + PATIENCE;
-        // An object goes when the node has let go of the pod: what it still ended would count as work for the next ones.
+        // Wait until the node has torn down the pods, or that work would distort the next measurement.
         while !self.alive.is_empty() {
             tokio::select! {
                 change = self.changes.recv() => {
@@ -153,7 +153,7 @@ impl Stage {
         Ok(self.client.get_text(&format!("/api/v1/nodes/{}/proxy/metrics", self.node)).await?)
     }
 
-    /// Seconds that calls of the runtime took so far, by operation.
+    /// Returns the cumulative seconds spent in CRI calls, by operation.
     async fn operations(&self) -> Result<HashMap<String, f64>> {
         let text = self.metrics().await?;
         let sums = text.lines().filter_map(|line| {
@@ -164,7 +164,7 @@ impl Stage {
         Ok(sums.collect())
     }
 
-    /// What the kubelet costs while nothing happens.
+    /// Measures the kubelet's idle resource usage.
     async fn rest(&self, pods: usize) -> Result<()> {
         tokio::time::sleep(REST).await;
         let figure = |text: &str, name: &str| -> f64 {
@@ -196,8 +196,8 @@ fn note(seen: &mut HashMap<String, (Option<Instant>, Option<Instant>)>, pod: &Va
     }
 }
 
-/// One line. The kubelet's part is what is left of the time on the node without the runtime's work; of it, it waits some
-/// for the runtime to tell what there is. Calls of different pods overlap when many start at once.
+/// Prints one row. The kubelet's share is the time on the node minus the runtime's work, and includes waiting for
+/// status queries. Calls overlap when pods start concurrently.
 fn report(title: &str, rows: &[Times], before: &HashMap<String, f64>, after: &HashMap<String, f64>) {
     #[expect(clippy::cast_precision_loss, reason = "some hundreds of pods")]
     let pods = rows.len().max(1) as f64;
@@ -207,7 +207,7 @@ fn report(title: &str, rows: &[Times], before: &HashMap<String, f64>, after: &Ha
     let starting: HashSet<&str> = STARTING.into();
     let spent = |wanted: bool| {
         let mine = after.iter().filter(|(operation, _)| starting.contains(operation.as_str()) == wanted);
-        // What ends pods is not on the way to Running.
+        // Teardown calls are not part of startup.
         let mine = mine.filter(|(operation, _)| !operation.starts_with("stop_") && !operation.starts_with("remove_"));
         mine.map(|(operation, sum)| sum - before.get(operation).unwrap_or(&0.0)).sum::<f64>() * 1000.0 / pods
     };

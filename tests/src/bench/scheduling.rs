@@ -16,7 +16,7 @@ use super::shapes::{IMPORTANT, Shape, pod};
 use super::sizes::Sizes;
 use super::stack::Stack;
 
-/// Clients, each with a connection of its own, as many users have.
+/// Number of clients, each with its own connection.
 const CONNECTIONS: usize = 4;
 const PATIENCE: Duration = Duration::from_secs(600);
 const PRIORITYCLASSES: Resource<'static> =
@@ -72,7 +72,7 @@ pub async fn run(shape: &Shape, sizes: &Sizes, kubeconfig: Option<&Path>, progra
         (NAMESPACES, None, json!({"apiVersion": "v1", "kind": "Namespace", "metadata": {"name": "bench"}}))
     })
     .await?;
-    // What a controller manager would have made.
+    // Create what the controller manager normally would.
     create_all(&clients, 1, |_| {
         let account = json!({"apiVersion": "v1", "kind": "ServiceAccount", "metadata": {"name": "default"}});
         (SERVICEACCOUNTS, Some("bench"), account)
@@ -110,7 +110,7 @@ pub async fn run(shape: &Shape, sizes: &Sizes, kubeconfig: Option<&Path>, progra
     Ok(())
 }
 
-/// The server makes uids; the one in the template is for decisions without a server.
+/// Removes the template's UID, which only the benchmark without a server needs.
 fn without_uid(mut pod: serde_json::Value) -> serde_json::Value {
     if let Some(metadata) = pod["metadata"].as_object_mut() {
         metadata.remove("uid");
@@ -118,7 +118,7 @@ fn without_uid(mut pod: serde_json::Value) -> serde_json::Value {
     pod
 }
 
-/// Waits until so many pods of a kind have a node; returns when each got it.
+/// Waits until `count` pods of a kind are bound and returns the binding times.
 async fn until_bound(news: &mut mpsc::Receiver<News<Placed>>, kind: &str, count: usize) -> Result<Vec<Instant>> {
     let mut bound = std::collections::HashSet::new();
     let mut times = Vec::new();
@@ -165,7 +165,7 @@ fn report(
 
 async fn report_stack(stack: &Stack, before: &[(&'static str, f64)]) -> Result<()> {
     for ((name, memory), ((_, now), (_, then))) in stack.memory().iter().zip(stack.processor().iter().zip(before)) {
-        println!("  {name:<16} {memory:>6} MiB resident, {:>6.2} s of processor while measured", now - then);
+        println!("  {name:<16} {memory:>6} MiB resident, {:>6.2} s CPU during the measurement", now - then);
     }
     let metrics = stack.scheduler()?.get_text("/metrics").await.context("the scheduler's metrics")?;
     if let Some(bound) = quantile(&metrics, 0.99) {

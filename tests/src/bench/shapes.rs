@@ -1,29 +1,28 @@
-//! What is measured: the shapes of upstream's scheduler_perf at 5,000 nodes, as nodes and pods.
+//! Workload shapes: the nodes and pods of upstream's scheduler_perf cases at 5,000 nodes.
 
 use serde_json::{Value, json};
 
-/// A workload.
+/// A workload for the scheduler.
 pub struct Shape {
     /// Upstream's name of the test case.
     pub name: &'static str,
-    /// Nodes, unless given.
+    /// Default number of nodes.
     pub nodes: usize,
-    /// Pods that are there before, unless given.
+    /// Default number of pre-existing pods.
     pub before: usize,
-    /// Pods that are measured, unless given.
+    /// Default number of measured pods.
     pub measured: usize,
-    /// What upstream demands on average, in pods per second; 0 if nothing.
+    /// Upstream's threshold for average throughput in pods per second; 0 if it has none.
     pub floor: f64,
-    /// Changes the plain pod with this number.
+    /// Customizes the n-th measured pod.
     pub pod: fn(&mut Value, usize),
-    /// The same for the pods that are there before.
+    /// Customizes the n-th pre-existing pod.
     pub before_pod: fn(&mut Value, usize),
 }
 
 const HOSTNAME: &str = "kubernetes.io/hostname";
 const ZONE: &str = "topology.kubernetes.io/zone";
 
-/// All shapes.
 pub const SHAPES: [Shape; 10] = [
     shape("SchedulingBasic", 1000, 10_000, 270.0, plain, plain),
     shape("SchedulingPodAntiAffinity", 1000, 2000, 60.0, away, away),
@@ -82,10 +81,10 @@ fn too_large(pod: &mut Value, _: usize) {
     pod["spec"]["containers"][0]["resources"]["requests"]["cpu"] = "9".into();
 }
 
-/// The name of the only class of important pods.
+/// Name of the PriorityClass of preempting pods.
 pub const IMPORTANT: &str = "bench-important";
 
-/// Needs the room of three that fill.
+/// Makes a pod that must preempt three filler pods.
 fn important(pod: &mut Value, _: usize) {
     pod["spec"]["priorityClassName"] = IMPORTANT.into();
     pod["spec"]["containers"][0]["resources"]["requests"]["cpu"] = "3".into();

@@ -1,4 +1,4 @@
-//! How large a benchmark is, where it differs from the shape.
+//! Command-line overrides for the size of a shape.
 
 use clap::Args;
 
@@ -7,19 +7,19 @@ use super::shapes::Shape;
 /// Sizes from the command line.
 #[derive(Args, Clone, Debug, Default)]
 pub struct Sizes {
-    /// Nodes.
+    /// Number of nodes; the default depends on the shape.
     #[arg(long)]
     pub nodes: Option<usize>,
-    /// Pods that are there before.
+    /// Number of pods scheduled before the measurement.
     #[arg(long)]
     pub before: Option<usize>,
-    /// Pods that are measured.
+    /// Number of measured pods.
     #[arg(long)]
     pub pods: Option<usize>,
 }
 
 impl Sizes {
-    /// Nodes, pods before and measured pods.
+    /// Returns the numbers of nodes, pre-existing pods and measured pods.
     pub fn of(&self, shape: &Shape) -> (usize, usize, usize) {
         (self.nodes.unwrap_or(shape.nodes), self.before.unwrap_or(shape.before), self.pods.unwrap_or(shape.measured))
     }

@@ -1,5 +1,4 @@
-//! Store, API server and scheduler as processes of this host, with certificates of their own and nothing else: what a
-//! benchmark measures when it is not pointed at a cluster.
+//! A control plane made of local processes with its own PKI, for checks and benchmarks that need no real nodes.
 
 use std::fs::{self, File};
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
@@ -18,23 +17,22 @@ use tokio_rustls::rustls;
 const PATIENCE: Duration = Duration::from_secs(60);
 const LOOPBACK: IpAddr = IpAddr::V4(Ipv4Addr::LOCALHOST);
 
-/// What keeps the objects.
+/// Storage backend of the API server.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Store {
-    /// Ours.
     Corten,
-    /// The etcd of this machine, which takes the same flags.
+    /// The host's etcd, which takes the same flags.
     Etcd,
 }
 
 impl Store {
-    /// What these programs have upstream or here.
+    /// Chooses etcd for upstream's binaries and our store otherwise.
     pub fn of(programs: &Path) -> Store {
         if programs.is_dir() { Store::Etcd } else { Store::Corten }
     }
 }
 
-/// A process that moves the cluster.
+/// A control plane component that is a client of the API server.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum System {
     ControllerManager,
@@ -42,7 +40,7 @@ pub enum System {
 }
 
 impl System {
-    /// Its applet.
+    /// Returns the applet name.
     pub fn name(self) -> &'static str {
         match self {
             System::ControllerManager => "kube-controller-manager",
@@ -50,7 +48,7 @@ impl System {
         }
     }
 
-    /// Whom it acts as.
+    /// Returns the user it authenticates as.
     pub fn user(self) -> &'static str {
         match self {
             System::ControllerManager => "system:kube-controller-manager",
@@ -59,19 +57,19 @@ impl System {
     }
 }
 
-/// The running processes; they end with it.
+/// The running processes, killed on drop.
 pub struct Stack {
     folder: TempDir,
     ca: Ca,
-    /// Of proxies in front of the API server.
+    /// The front proxy CA.
     front: Ca,
     /// The binary and the arguments that the API server is started with.
     api: (PathBuf, Vec<String>),
-    /// The program, or the folder of them, that the processes which move the cluster come from.
+    /// Multi-call binary or directory that provides controller manager and scheduler.
     pub systems: PathBuf,
     children: Vec<(&'static str, Child)>,
     api_port: u16,
-    /// Where the scheduler serves its metrics.
+    /// Port of the scheduler's metrics.
     metrics_port: u16,
 }
 
@@ -81,7 +79,8 @@ impl Stack {
         Ok(std::env::current_exe()?.with_file_name("corten"))
     }
 
-    /// Starts everything and waits until it is ready. `programs` is the multi-call binary, or a folder of upstream's programs, which run on etcd.
+    /// Starts everything and waits until it is ready. `programs` is the multi-call binary, or a directory of upstream's
+    /// programs, which run on etcd.
     pub async fn start(programs: &Path) -> Result<Stack> {
         let mut stack = Self::start_api_on(Store::of(programs), programs, &[], &[]).await?;
         let file = |name: &str| stack.path(name).display().to_string();
@@ -95,7 +94,7 @@ impl Stack {
             format!("--client-ca-file={}", file("ca.crt")),
         ];
         if programs.is_dir() {
-            // By default upstream's sends 50 requests a second; its own benchmarks allow it this many.
+            // Upstream's scheduler defaults to 50 QPS; its own benchmarks use these limits.
             arguments.extend(["--kube-api-qps=5000", "--kube-api-burst=5000"].map(str::to_owned));
         }
         stack.spawn(programs, "kube-scheduler", &arguments)?;
@@ -103,14 +102,14 @@ impl Stack {
         Ok(stack)
     }
 
-    /// Starts one of the processes that move the cluster, as the stack's own.
+    /// Starts a component that the stack owns.
     pub fn start_system(&mut self, system: System) -> Result<()> {
         let child = self.spawn_system(system, self.api_port, &["--leader-elect=false"])?;
         self.children.push((system.name(), child));
         Ok(())
     }
 
-    /// Starts such a process for the caller, with an API server at that port of this host.
+    /// Starts a component that the caller owns, pointed at an API server on this local port.
     pub fn spawn_system(&self, system: System, port: u16, more: &[&str]) -> Result<Child> {
         let file = |name: &str| self.path(name).display().to_string();
         let user = system.user().replace(':', "-");
@@ -128,23 +127,23 @@ impl Stack {
         command.spawn().with_context(|| format!("{command:?}"))
     }
 
-    /// The last lines that such a process has logged.
+    /// Returns the last lines of a component's log.
     pub fn log_tail(&self, system: System) -> String {
         let log = fs::read_to_string(self.path(&format!("{}.log", system.name()))).unwrap_or_default();
         let lines: Vec<&str> = log.lines().collect();
         lines[lines.len().saturating_sub(20)..].join("\n")
     }
 
-    /// Starts the store and an API server with more arguments than it needs, and waits until it is ready. `files` are names and texts
-    /// in the folder that `{folder}` stands for in arguments.
+    /// Starts the store and an API server with extra flags, and waits until it is ready. `files` (name and content) are
+    /// written to the directory that `{folder}` expands to in flags.
     pub async fn start_api(corten: &Path, more: &[String], files: &[(&str, &str)]) -> Result<Stack> {
         Self::start_api_on(Store::Corten, corten, more, files).await
     }
 
-    /// The same on another store, or with the API server of a folder of upstream's programs.
+    /// Like [`Self::start_api`] with a choice of store. `corten` may be a directory of upstream binaries.
     pub async fn start_api_on(kind: Store, corten: &Path, more: &[String], files: &[(&str, &str)]) -> Result<Stack> {
         ensure!(corten.exists(), "{} is not built; run cargo build --workspace --bins", corten.display());
-        let folder = tempfile::tempdir().context("a folder for the processes")?;
+        let folder = tempfile::tempdir().context("creating a temporary directory")?;
         let ports = [ports::free()?, ports::free()?, ports::free()?, ports::free()?];
         let [store, peer, api_port, metrics_port] = ports;
         let ca = Ca::generate("bench")?;
@@ -188,7 +187,7 @@ impl Stack {
             format!("--service-account-signing-key-file={}", file("sa.key")),
         ];
         if corten.is_dir() {
-            // Upstream's has no default for it.
+            // Upstream has no default for this flag.
             arguments.push("--service-account-issuer=https://kubernetes.default.svc".to_owned());
         }
         let own = stack.folder.path().display().to_string();
@@ -201,34 +200,33 @@ impl Stack {
         Ok(stack)
     }
 
-    /// Starts the API server, again after [`Self::stop_api`].
+    /// Starts the API server, or restarts it after [`Self::stop_api`].
     pub async fn run_api(&mut self) -> Result<()> {
         let (corten, arguments) = self.api.clone();
         self.spawn(&corten, "kube-apiserver", &arguments)?;
         self.ready(&self.client()?).await
     }
 
-    /// What the API server is started with the next time.
+    /// Returns the flags for the API server's next start.
     pub fn api_arguments(&mut self) -> &mut Vec<String> {
         &mut self.api.1
     }
 
-    /// Puts a file into the processes' folder.
+    /// Puts a file into the processes' directory.
     pub fn write(&self, name: &str, text: &str) -> Result<()> {
         Ok(fs::write(self.path(name), text)?)
     }
 
-    /// The folder of the store's files.
+    /// The directory of the store's files.
     pub fn store_folder(&self) -> PathBuf {
         self.path("store")
     }
 
-    /// Where the API server listens.
     pub fn api_address(&self) -> SocketAddr {
         (LOOPBACK, self.api_port).into()
     }
 
-    /// TLS as a user of this name, who has a certificate.
+    /// Returns a TLS configuration with a client certificate for this user.
     pub fn tls_of(&self, user: &str, groups: &[&str]) -> Result<Arc<rustls::ClientConfig>> {
         let file = user.replace(':', "-");
         self.issue(&file, user, groups, Usage::Client)?;
@@ -236,7 +234,7 @@ impl Stack {
         Ok(daemon::tls::client_config(&self.path("ca.crt"), Some((&certificate, &key)))?)
     }
 
-    /// The same with a certificate that ends after so long.
+    /// Like [`Self::tls_of`], with a certificate that expires after `life`.
     pub fn tls_for(&self, user: &str, groups: &[&str], life: Duration) -> Result<Arc<rustls::ClientConfig>> {
         let key = pki::KeyPair::generate()?;
         let wanted = IssueRequest {
@@ -253,12 +251,12 @@ impl Stack {
         Ok(daemon::tls::client_config(&self.path("ca.crt"), Some((&certificate, &key)))?)
     }
 
-    /// TLS as a proxy of this name, who speaks for others.
+    /// Returns a TLS configuration with a front proxy certificate.
     pub fn tls_of_front(&self, name: &str) -> Result<Arc<rustls::ClientConfig>> {
         self.tls_by(&self.front, name, &[])
     }
 
-    /// TLS with a certificate that an authority of the same name has made.
+    /// Returns a TLS configuration with a certificate from an untrusted CA of the same name.
     pub fn tls_of_stranger(&self, user: &str, groups: &[&str]) -> Result<Arc<rustls::ClientConfig>> {
         self.tls_by(&Ca::generate("bench")?, user, groups)
     }
@@ -275,7 +273,7 @@ impl Stack {
         Ok(daemon::tls::client_config(&self.path("ca.crt"), None)?)
     }
 
-    /// Asks the API server to end; how it ended.
+    /// Stops the API server gracefully and returns its exit status.
     pub fn stop_api(&mut self) -> Result<std::process::ExitStatus> {
         let at = self.children.iter().position(|(name, _)| *name == "kube-apiserver");
         let (_, mut child) = self.children.remove(at.context("there is no API server")?);
@@ -294,7 +292,6 @@ impl Stack {
         self.client_of(self.metrics_port, "metrics.conf")
     }
 
-    /// The process of that name.
     pub fn pid(&self, name: &str) -> Result<u32> {
         let (_, child) = self.children.iter().find(|(own, _)| *own == name).with_context(|| format!("no {name}"))?;
         Ok(child.id())
@@ -305,25 +302,25 @@ impl Stack {
         self.children.iter().map(|(name, child)| (*name, resident_mib(child.id()))).collect()
     }
 
-    /// Of each process what is resident, and what of that is its own, in MiB.
+    /// Returns resident and anonymous memory per process, in MiB.
     pub fn memory_in_detail(&self) -> Vec<(&'static str, [u64; 2])> {
         let of = |child: &Child| [resident_mib(child.id()), anonymous_mib(child.id())];
         self.children.iter().map(|(name, child)| (*name, of(child))).collect()
     }
 
-    /// Processor seconds that each process has used.
+    /// Returns the CPU seconds used by each process.
     pub fn processor(&self) -> Vec<(&'static str, f64)> {
         self.children.iter().map(|(name, child)| (*name, processor_seconds(child.id()))).collect()
     }
 
-    /// The administrator's client of a server at that port of this host, with a kubeconfig of that name.
+    /// Writes the kubeconfig `name` for a local port and returns an admin client.
     pub fn client_of(&self, port: u16, name: &str) -> Result<Client> {
         let path = self.path(name);
         fs::write(&path, kubeconfig(port, "admin"))?;
         Client::from_kubeconfig(&path).with_context(|| path.display().to_string())
     }
 
-    /// A file of the processes; `ca.crt`, `admin.crt`, `admin.key` and `admin.conf` are the administrator's.
+    /// Returns a path in the stack's directory, such as `ca.crt`, `admin.crt`, `admin.key` or `admin.conf`.
     pub fn path(&self, name: &str) -> PathBuf {
         self.folder.path().join(name)
     }
@@ -375,7 +372,7 @@ impl Stack {
         Ok(())
     }
 
-    /// Waits for /readyz; the end of a log says why it never comes.
+    /// Waits for /readyz; the timeout error includes the ends of the logs.
     async fn ready(&self, client: &Client) -> Result<()> {
         let waiting = async {
             while client.get_text("/readyz").await.is_err() {
@@ -389,7 +386,7 @@ impl Stack {
             let log = fs::read_to_string(self.path(&format!("{name}.log"))).unwrap_or_default();
             format!("{name}: {}", log.lines().last().unwrap_or("its log is empty"))
         };
-        // What it waits for may be the one that has failed.
+        // Show all logs, since a dependency may be what failed.
         anyhow::bail!("not ready:\n{}", self.children.iter().map(last).collect::<Vec<_>>().join("\n"))
     }
 }
@@ -397,14 +394,14 @@ impl Stack {
 impl Drop for Stack {
     fn drop(&mut self) {
         for (_, child) in self.children.iter_mut().rev() {
-            // It may have ended by itself.
+            // The process may have exited already.
             let _ = child.kill();
             let _ = child.wait();
         }
     }
 }
 
-/// One of the multi-call binary's programs, or of a folder of upstream's.
+/// Builds the command for an applet of the multi-call binary, or for an upstream binary in a directory.
 fn applet(programs: &Path, name: &str) -> Command {
     if programs.is_dir() {
         return Command::new(programs.join(name));
@@ -427,7 +424,7 @@ pub fn resident_mib(pid: u32) -> u64 {
     memory_mib(pid, "VmRSS:")
 }
 
-/// The part of it that is the process's own, not of a file; see proc_pid_status(5).
+/// Returns the anonymous resident memory in MiB; see proc_pid_status(5).
 pub fn anonymous_mib(pid: u32) -> u64 {
     memory_mib(pid, "RssAnon:")
 }
@@ -438,7 +435,7 @@ fn memory_mib(pid: u32, field: &str) -> u64 {
     line.and_then(|line| line.split_whitespace().next()?.parse::<u64>().ok()).unwrap_or(0) / 1024
 }
 
-/// Processor seconds that a process has used; 0 if it is gone.
+/// Returns the CPU seconds used by a process; 0 if it is gone.
 fn processor_seconds(pid: u32) -> f64 {
     let stat = fs::read_to_string(format!("/proc/{pid}/stat")).unwrap_or_default();
     let fields: Vec<&str> = stat.rsplit(')').next().unwrap_or_default().split_whitespace().collect();

@@ -1,4 +1,4 @@
-//! Input that makes no sense: said so where users look for it, as upstream says it, and not tried again and again.
+//! Controllers report unusable input in conditions and events, with upstream's wording, and do not hot-loop on it.
 
 use std::time::{Duration, Instant};
 
@@ -10,10 +10,10 @@ use super::proxy::Proxy;
 use crate::bench::stack::{Stack, System};
 
 const PATIENCE: Duration = Duration::from_secs(60);
-/// Retries have slowed down by then.
+/// Time for retries to back off.
 const SETTLE: Duration = Duration::from_secs(10);
 const WINDOW: Duration = Duration::from_secs(20);
-/// Each of two autoscalers looks every 15 s: a scale, a metric and the counts of its events.
+/// Two autoscalers each sync every 15 s, reading a scale and a metric and updating event counts.
 const REQUESTS_MAX: usize = 60;
 
 const BUDGETS: Resource<'static> = Resource::new("policy", "v1", "poddisruptionbudgets", "PodDisruptionBudget", true);
@@ -23,7 +23,7 @@ const QUOTAS: Resource<'static> = Resource::new("", "v1", "resourcequotas", "Res
 const AUTOSCALERS: Resource<'static> =
     Resource::new("autoscaling", "v2", "horizontalpodautoscalers", "HorizontalPodAutoscaler", true);
 
-/// A condition that must come, with the start of its message.
+/// Expected conditions, with the prefix of their message.
 const CONDITIONS: &[(Resource<'static>, &str, [&str; 4])] = &[
     (BUDGETS, "nobody", ["DisruptionAllowed", "False", "InsufficientPods", ""]),
     (resource::DEPLOYMENTS, "refused", ["ReplicaFailure", "True", "FailedCreate", "pods \"refused-"]),
@@ -51,7 +51,7 @@ const CONDITIONS: &[(Resource<'static>, &str, [&str; 4])] = &[
     ),
 ];
 
-/// An event that must come: about what, its reason, and a part of its message.
+/// Expected events: object, reason and a substring of the message.
 const EVENTS: &[[&str; 3]] = &[
     ["nobody", "NoPods", "No matching pods found"],
     ["refused-", "FailedCreate", "exceeded quota: nothing, requested: pods=1, used: pods=0, limited: pods=0"],
@@ -65,14 +65,13 @@ const EVENTS: &[[&str; 3]] = &[
     ],
 ];
 
-/// The check.
 pub async fn run() -> Result<()> {
     let stack = Stack::start_api(&Stack::corten()?, &[], &[]).await?;
     let client = stack.client()?;
     let proxy = Proxy::start(&stack, System::ControllerManager.user()).await?;
     let mut child = stack.spawn_system(System::ControllerManager, proxy.port(), &["--leader-elect=false"])?;
     let outcome = told(&client, &proxy).await;
-    // It may have ended by itself.
+    // The process may have exited already.
     let _ = child.kill();
     child.wait()?;
     outcome
@@ -96,7 +95,7 @@ async fn told(client: &Client, proxy: &Proxy) -> Result<()> {
     }
     overlapping(client).await?;
     let never = client.list(JOBS, Some("odd"), &ListParams::default()).await?.items;
-    ensure!(never.is_empty(), "the thirtieth of February has come: {never:?}");
+    ensure!(never.is_empty(), "a CronJob for February 30 was scheduled: {never:?}");
     tokio::time::sleep(SETTLE).await;
     proxy.take_asked();
     tokio::time::sleep(WINDOW).await;
@@ -107,7 +106,7 @@ async fn told(client: &Client, proxy: &Proxy) -> Result<()> {
     Ok(())
 }
 
-/// What the API server does not let in.
+/// Checks input that the API server rejects.
 async fn refused(client: &Client) -> Result<()> {
     for (change, expected) in [
         (json!({"schedule": "61 * * * *"}), "spec.schedule: Invalid value: \"61 * * * *\""),
@@ -152,7 +151,7 @@ async fn create(client: &Client) -> Result<()> {
     ] {
         client.create(resource, Some(namespace), &object).await.with_context(|| object.to_string())?;
     }
-    // The quota counts only from when its status says so.
+    // A quota is enforced only once it has a status.
     eventually("the quota has been counted", async || {
         let quota = client.get(QUOTAS, Some("full"), "nothing").await?;
         ensure!(quota["status"]["used"]["pods"] == "0", "status: {}", quota["status"]);
@@ -170,7 +169,7 @@ fn cron(name: &str, schedule: &str) -> Value {
            "spec": {"schedule": schedule, "jobTemplate": {"spec": {"template": template}}}})
 }
 
-/// All of them select the same pods.
+/// Builds a Deployment; all have the same selector.
 fn deployment(name: &str) -> Value {
     json!({
         "apiVersion": "apps/v1", "kind": "Deployment", "metadata": {"name": name},
@@ -221,12 +220,12 @@ async fn has_event(client: &Client, [about, reason, message]: &[&str; 3]) -> Res
     Ok(())
 }
 
-/// Looks until the check succeeds, for as long as anybody would wait for it.
+/// Retries a check until it succeeds or the default timeout expires.
 pub(super) async fn eventually(what: &str, check: impl AsyncFn() -> Result<()>) -> Result<()> {
     within(PATIENCE, what, check).await
 }
 
-/// The same with a patience of its own, and with what the check has found.
+/// Retries a check until it succeeds, with an explicit timeout, and returns its value.
 pub(super) async fn within<T>(patience: Duration, what: &str, check: impl AsyncFn() -> Result<T>) -> Result<T> {
     let deadline = Instant::now() + patience;
     let mut ticks = tokio::time::interval(Duration::from_millis(200));

@@ -1,5 +1,5 @@
-//! A controller manager, or a scheduler, that is killed after every n-th of its writes reaches the state that one reaches which lives on.
-//! So do both on an API server whose store is etcd.
+//! Crash consistency: a controller manager or scheduler that is killed after every n-th write must converge to the same
+//! state as an undisturbed one. So must both with an API server on etcd.
 
 use std::process::Child;
 use std::time::{Duration, Instant};
@@ -16,21 +16,21 @@ use super::story::{self, NAMESPACES, PHASES};
 use crate::bench::hollow;
 use crate::bench::stack::{Stack, Store, System};
 
-/// After how many writes the process is killed, again and again, in each of the rounds, unless others are asked for.
+/// Default numbers of writes between kills, one per round.
 pub const EVERY: &[usize] = &[3];
-/// Nobody else wants to lead, and a killed leader would be waited for.
+/// There is only one candidate, and it would have to wait for its killed predecessor's Lease.
 const ALONE: &[&str] = &["--leader-elect=false"];
 pub const NODES: usize = 3;
-/// From binding to Running.
+/// Simulated delay from binding to Running.
 pub const START: Duration = Duration::from_millis(20);
 const LOOK: Duration = Duration::from_millis(100);
-/// A state that is the same in so many looks is there to stay, for as long as nobody is known to write.
+/// Number of identical consecutive polls after which a state counts as stable.
 const STILL: usize = 15;
-/// The same for a state that was expected.
+/// Like [`STILL`], for a state that matches the expectation.
 const STAYS: usize = 4;
 const PATIENCE: Duration = Duration::from_secs(120);
 
-/// What the story has, and what controllers make beside it.
+/// Resources that the story or the controllers create.
 pub const RESOURCES: &[Resource<'static>] = &[
     resource::NAMESPACES,
     resource::PODS,
@@ -49,13 +49,13 @@ pub const RESOURCES: &[Resource<'static>] = &[
     Resource::new("policy", "v1", "poddisruptionbudgets", "PodDisruptionBudget", true),
 ];
 
-/// What a run without faults left after each phase.
+/// State after each phase of a run without faults.
 struct Reference {
     snapshots: Vec<Snapshot>,
     writes: usize,
 }
 
-/// The check, for each of the two processes.
+/// Runs the check for both components.
 pub async fn run(every: &[usize]) -> Result<()> {
     for victim in [System::ControllerManager, System::Scheduler] {
         let reference = reference(victim).await.with_context(|| format!("{}, unharmed", victim.name()))?;
@@ -69,7 +69,7 @@ pub async fn run(every: &[usize]) -> Result<()> {
             let kills = kills.with_context(|| format!("{name}, killed after every {n} writes"))?;
             let took = begun.elapsed().as_secs_f64();
             println!("  {name}: killed {kills} times, after every {n} writes ... {took:.1} s");
-            ensure!(kills > 0, "nobody was killed");
+            ensure!(kills > 0, "the process was never killed");
         }
     }
     Ok(())
@@ -86,7 +86,7 @@ async fn reference(victim: System) -> Result<Reference> {
     Ok(Reference { snapshots, writes: round.proxy.writes() })
 }
 
-/// Plays the story again, while the process is killed if it shall be; returns how often.
+/// Replays the story, killing the victim after `every` writes. Returns the number of kills.
 async fn replayed(store: Store, victim: System, every: Option<usize>, reference: &Reference) -> Result<usize> {
     let mut round = Round::start(store, victim, every).await?;
     for (phase, expected) in PHASES.iter().zip(&reference.snapshots) {
@@ -96,7 +96,7 @@ async fn replayed(store: Store, victim: System, every: Option<usize>, reference:
     Ok(round.kills)
 }
 
-/// One cluster and the process that is to suffer.
+/// A cluster and the process to be killed.
 struct Round {
     child: Child,
     kills: usize,
@@ -129,7 +129,7 @@ impl Round {
         self.proxy.watch(self.child.id(), self.every)
     }
 
-    /// Waits for a state, and replaces the process whenever it has been ended.
+    /// Waits for a state, restarting the process whenever it is killed.
     async fn becomes(&mut self, expected: &Snapshot) -> Result<()> {
         let (deadline, mut ticks) = (Instant::now() + PATIENCE, ticks());
         let mut same = 0;
@@ -138,7 +138,7 @@ impl Round {
                 () = self.proxy.ended() => self.again().await?,
                 _ = ticks.tick() => {
                     if let Some(status) = self.child.try_wait()?.filter(|_| !self.proxy.has_cut()) {
-                        anyhow::bail!("the process ended by itself: {status}");
+                        anyhow::bail!("the process exited unexpectedly: {status}");
                     }
                     let now = look(&self.client).await?;
                     same = if now == *expected { same + 1 } else { 0 };
@@ -156,7 +156,7 @@ impl Round {
 impl Drop for Round {
     fn drop(&mut self) {
         self.hollow.abort();
-        // It may have ended by itself.
+        // The process may have exited already.
         let _ = self.child.kill();
         let _ = self.child.wait();
     }
@@ -166,7 +166,7 @@ async fn look(client: &Client) -> Result<Snapshot> {
     snapshot::take(client, RESOURCES, NAMESPACES, Extent::State).await
 }
 
-/// The state once nothing moves any more and all effects are there.
+/// Returns the state once it is stable and all effects hold.
 pub async fn settled(effects: &[Effect], look: impl AsyncFn() -> Result<Snapshot>) -> Result<Snapshot> {
     let (deadline, mut ticks) = (Instant::now() + PATIENCE, ticks());
     let (mut last, mut same) = (Snapshot::new(), 0);
@@ -180,7 +180,7 @@ pub async fn settled(effects: &[Effect], look: impl AsyncFn() -> Result<Snapshot
         }
         ensure!(
             Instant::now() < deadline,
-            "nothing settles: {}",
+            "the state does not settle: {}",
             unmet.map_or(snapshot::difference(&last, &now), |effect| effect.missing_in(&now))
         );
         last = now;
@@ -193,13 +193,13 @@ fn ticks() -> tokio::time::Interval {
     ticks
 }
 
-/// Something that must be true of one object after a phase, so that a broken reference is not what others are measured by.
+/// An assertion about one object after a phase. Guards against a broken reference run.
 pub struct Effect {
-    /// The start of the object's name in a snapshot.
+    /// Prefix of the object's name in a snapshot.
     pub of: &'static str,
-    /// Where to look, as a JSON pointer; the object itself if empty.
+    /// JSON pointer; empty for the whole object.
     pub at: &'static str,
-    /// What is to be there, as JSON; `null` for nothing.
+    /// Expected value as JSON; `null` if absent.
     pub is: &'static str,
 }
 

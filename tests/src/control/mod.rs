@@ -1,5 +1,5 @@
-//! Checks of the processes that move the cluster, alone: real ones with a real API server and store on this host, and nodes
-//! without machines. A cluster that other scenarios use could not be killed so often, nor be at rest.
+//! Integration tests of controller manager and scheduler, with a local API server, store and hollow nodes. They are
+//! separate from the scenarios because a shared cluster can neither be killed this often nor stay idle.
 
 mod bad_input;
 mod controllers;
@@ -17,7 +17,6 @@ use std::time::Instant;
 use anyhow::{Context as _, Result, bail};
 use futures_util::future::LocalBoxFuture;
 
-/// One check.
 struct Check {
     name: &'static str,
     run: fn(Vec<usize>) -> LocalBoxFuture<'static, Result<()>>,
@@ -32,22 +31,19 @@ const CHECKS: &[Check] = &[
     Check { name: QUIET, run: |_| Box::pin(rest::run()) },
 ];
 
-/// Counts what is asked while nothing happens, so nothing should happen beside it.
+/// The check that counts idle requests; nothing should run concurrently with it.
 pub const QUIET: &str = "rest";
 
-/// The names of all others.
+/// Returns the names of all checks except [`QUIET`].
 pub fn busy() -> Vec<String> {
     CHECKS.iter().filter(|check| check.name != QUIET).map(|check| check.name.to_owned()).collect()
 }
 
-/// Runs the named checks, or all. `every` are the numbers of writes after which faults kill; the usual ones if it is empty.
-///
-/// # Errors
-/// An unknown name, or the first check that fails.
+/// Runs the named checks, or all, until one fails. `every` overrides the numbers of writes between kills.
 pub fn run(names: &[String], every: &[usize]) -> Result<()> {
     let known = || CHECKS.iter().map(|c| c.name).collect::<Vec<_>>().join(", ");
     if let Some(unknown) = names.iter().find(|name| CHECKS.iter().all(|c| c.name != **name)) {
-        bail!("there is no check {unknown}; there are: {}", known());
+        bail!("unknown check {unknown}; available: {}", known());
     }
     let every = if every.is_empty() { faults::EVERY } else { every };
     let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build()?;

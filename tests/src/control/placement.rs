@@ -1,5 +1,4 @@
-//! Where pods go with a configuration of the scheduler that has two profiles and an extender, with a volume that waits for its
-//! first user, and when an important pod finds no room.
+//! Scheduling with two profiles, an extender, WaitForFirstConsumer volumes and preemption.
 
 use std::collections::BTreeSet;
 use std::convert::Infallible;
@@ -23,18 +22,17 @@ use crate::bench::stack::{Stack, System};
 
 const NAMESPACE: &str = "placed";
 const HOLLOW: usize = 3;
-/// From binding to Running.
+/// Simulated delay from binding to Running.
 const START: std::time::Duration = std::time::Duration::from_millis(20);
 const CLASSES: Resource<'static> = Resource::new("storage.k8s.io", "v1", "storageclasses", "StorageClass", false);
 const PRIORITIES: Resource<'static> =
     Resource::new("scheduling.k8s.io", "v1", "priorityclasses", "PriorityClass", false);
-/// What only the extender knows where to find.
+/// An extended resource that the extender manages.
 const LICENCE: &str = "example.com/licence";
 const BOUND_BY: &str = "example.com/bound-by";
 const REFUSED: &str = "bench-node-0";
 const PREFERRED: &str = "bench-node-2";
 
-/// The check.
 pub async fn run() -> Result<()> {
     let mut stack = Stack::start_api(&Stack::corten()?, &[], &[]).await?;
     stack.start_system(System::ControllerManager)?;
@@ -48,7 +46,7 @@ pub async fn run() -> Result<()> {
     let port = stack.api_address().port();
     let mut scheduler = stack.spawn_system(System::Scheduler, port, &["--leader-elect=false", &config])?;
     let outcome = placed(&client).await.with_context(|| stack.log_tail(System::Scheduler));
-    // It may have ended by itself.
+    // The process may have exited already.
     let _ = scheduler.kill();
     scheduler.wait()?;
     extender.abort();
@@ -79,7 +77,7 @@ extenders:
     )
 }
 
-/// An extender that has no licences for one node, likes another one most, and binds pods itself.
+/// Serves an extender that filters out one node, prefers another and binds pods itself.
 async fn extend(listener: TcpListener, client: Client) {
     while let Ok((stream, _)) = listener.accept().await {
         let client = client.clone();
@@ -110,7 +108,7 @@ async fn answer(client: Client, request: Request<Incoming>) -> Result<Response<F
     Ok(Response::new(Full::new(Bytes::from(answer.to_string()))))
 }
 
-/// What a Binding notes on the pod shows who has made it.
+/// Binds a pod, with an annotation that identifies the binder.
 async fn bind(client: &Client, asked: &Value) -> Result<()> {
     let name = asked["PodName"].as_str().context("PodName")?;
     let binding = json!({"apiVersion": "v1", "kind": "Binding",
@@ -170,7 +168,7 @@ async fn profiles(client: &Client) -> Result<()> {
     Ok(())
 }
 
-/// It is asked about pods with its resource only, and its words reach their users.
+/// The extender is called only for pods that request its resource, and users see its messages.
 async fn extender(client: &Client) -> Result<()> {
     let licensed = |name: &str| {
         let mut pod = pod(name, "10m");
@@ -201,7 +199,7 @@ async fn extender(client: &Client) -> Result<()> {
     .await
 }
 
-/// A claim waits for its first user, who goes where the volume is.
+/// A WaitForFirstConsumer claim draws its pod to the volume's node.
 async fn volume(client: &Client) -> Result<()> {
     let class = json!({"apiVersion": "storage.k8s.io/v1", "kind": "StorageClass", "metadata": {"name": "disks"},
         "provisioner": "kubernetes.io/no-provisioner", "volumeBindingMode": "WaitForFirstConsumer"});
@@ -229,7 +227,7 @@ async fn volume(client: &Client) -> Result<()> {
     .await
 }
 
-/// The least important pod goes, and only that one.
+/// Only the pod with the lowest priority is preempted.
 async fn preemption(client: &Client) -> Result<()> {
     for (name, value) in [("low", 10), ("middle", 20), ("high", 30), ("urgent", 1000)] {
         let class = json!({"apiVersion": "scheduling.k8s.io/v1", "kind": "PriorityClass",
@@ -251,7 +249,7 @@ async fn preemption(client: &Client) -> Result<()> {
     }
     let cleared = node_of(client, "low").await?;
     create(client, &important("urgent")).await?;
-    eventually("the place of the least important", async || {
+    eventually("preemption of the lowest-priority pod", async || {
         let node = node_of(client, "urgent").await?;
         ensure!(node == cleared, "on {node}, not {cleared}");
         Ok(())

@@ -1,5 +1,5 @@
-//! A proxy in front of the API server that sees every request of one process, and ends the process right after a given number
-//! of its writes: the server has carried the write out, the process never hears of it.
+//! A proxy between one process and the API server. It counts requests and can kill the process after a given number of
+//! writes, so that the last write is committed but never acknowledged.
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
@@ -27,7 +27,7 @@ use crate::bench::stack::Stack;
 
 const LOOPBACK: IpAddr = IpAddr::V4(Ipv4Addr::LOCALHOST);
 
-/// The proxy; it ends with it.
+/// A running proxy, stopped on drop.
 pub struct Proxy {
     port: u16,
     shared: Arc<Shared>,
@@ -36,9 +36,9 @@ pub struct Proxy {
 
 struct Shared {
     api: SocketAddr,
-    /// As the process itself.
+    /// Connection with the process's client certificate.
     certified: Upstream,
-    /// For requests with a token of their own: the server looks at a certificate first.
+    /// Connection for requests with a token, which a certificate would take precedence over.
     bare: Upstream,
     state: Mutex<State>,
     ended: Notify,
@@ -46,16 +46,16 @@ struct Shared {
 
 #[derive(Default)]
 struct State {
-    /// Whom to end, and after how many more writes.
+    /// Process to kill, and the number of writes until then.
     victim: Option<(Pid, usize)>,
-    /// The writes that it may still have under way: no write after its last one gets through.
+    /// Permits for the remaining writes, so that none passes after the last.
     allowed: Option<Arc<Semaphore>>,
-    /// The victim has been ended: whatever it still had on the way is lost.
+    /// Set once the victim is killed; its in-flight requests are dropped.
     cut: bool,
     writes: usize,
-    /// Where nothing is found, although the server has it.
+    /// Path that is reported as not found.
     hidden: Option<&'static str>,
-    /// How often each thing was asked, as `VERB path`.
+    /// Request counts, keyed by `VERB path`.
     asked: BTreeMap<String, usize>,
 }
 
@@ -75,12 +75,11 @@ impl Proxy {
         Ok(Proxy { port, shared, task })
     }
 
-    /// Where it listens.
     pub fn port(&self) -> u16 {
         self.port
     }
 
-    /// Ends the process `pid` after so many writes; lets it live without a number.
+    /// Kills `pid` after `writes` writes, or never if `None`.
     pub fn watch(&self, pid: u32, writes: Option<usize>) -> Result<()> {
         let pid = Pid::from_raw(i32::try_from(pid)?);
         let mut state = self.shared.state();
@@ -90,27 +89,26 @@ impl Proxy {
         Ok(())
     }
 
-    /// Lets nobody find what is at this path, and everything else again.
+    /// Sets or clears the path that is reported as not found.
     pub fn hide(&self, path: Option<&'static str>) {
         self.shared.state().hidden = path;
     }
 
-    /// Waits until the process has been ended.
+    /// Waits until the process has been killed.
     pub async fn ended(&self) {
         self.shared.ended.notified().await;
     }
 
-    /// Whether the process has been ended and not been replaced yet.
+    /// Tells whether the process was killed and not yet replaced.
     pub fn has_cut(&self) -> bool {
         self.shared.state().cut
     }
 
-    /// How many writes there were.
     pub fn writes(&self) -> usize {
         self.shared.state().writes
     }
 
-    /// What was asked since the last call, and how often.
+    /// Returns and resets the request counts.
     pub fn take_asked(&self) -> BTreeMap<String, usize> {
         std::mem::take(&mut self.shared.state().asked)
     }
@@ -122,8 +120,8 @@ impl Drop for Proxy {
     }
 }
 
-/// A connection to the API server, made again when it has ended: the server ends one on which many requests are given up at
-/// once, which happens when a process is.
+/// A reconnecting connection to the API server. The server closes a connection when many requests are cancelled at
+/// once, as happens on a kill.
 struct Upstream {
     api: SocketAddr,
     tls: TlsConnector,
@@ -156,7 +154,7 @@ async fn accept(listener: TcpListener, tls: TlsAcceptor, shared: Arc<Shared>) {
     while let Ok((tcp, _)) = listener.accept().await {
         let (tls, shared) = (tls.clone(), Arc::clone(&shared));
         tokio::spawn(async move {
-            // A process that was ended may leave a handshake behind.
+            // A killed process may leave a handshake incomplete.
             let Ok(stream) = tls.accept(tcp).await else { return };
             let service = service_fn(move |request| pass(Arc::clone(&shared), request));
             let _ = auto::Builder::new(TokioExecutor::new()).serve_connection(TokioIo::new(stream), service).await;
@@ -164,7 +162,7 @@ async fn accept(listener: TcpListener, tls: TlsAcceptor, shared: Arc<Shared>) {
     }
 }
 
-/// One request and its answer; an error closes the connection.
+/// Forwards one request; an error closes the connection.
 async fn pass(shared: Arc<Shared>, request: Request<Incoming>) -> Result<Response<Incoming>> {
     let (mut head, body) = request.into_parts();
     let body = body.collect().await?.to_bytes();
@@ -183,14 +181,14 @@ async fn pass(shared: Arc<Shared>, request: Request<Incoming>) -> Result<Respons
     let upstream = if head.headers.contains_key(AUTHORIZATION) { &shared.bare } else { &shared.certified };
     let answer = upstream.get().await?.send_request(Request::from_parts(head, Full::new(body))).await?;
     if is_write && answer.status().is_success() {
-        // One that was refused gives its turn back.
+        // Only successful writes consume a permit.
         permit.into_iter().for_each(|permit| permit.forget());
         shared.wrote()?;
     }
     Ok(answer)
 }
 
-/// What changes the cluster. Events only tell of it, Leases and reviews keep the process itself going.
+/// Tells whether a request changes cluster state. Events, Leases and reviews do not count.
 fn is_write(method: &Method, path: &str) -> bool {
     let aside = ["/events", "/leases", "/token", "reviews"];
     *method != Method::GET && !aside.iter().any(|part| path.contains(part))
@@ -204,7 +202,7 @@ impl Shared {
     fn asked(&self, method: &Method, path: &str) -> Result<()> {
         let mut state = self.state();
         if state.cut {
-            bail!("the process has been ended");
+            bail!("the process was killed");
         }
         let verb = if path.contains("watch=true") || path.contains("watch=1") { "WATCH" } else { method.as_str() };
         let path = path.split('?').next().unwrap_or_default();
@@ -225,7 +223,7 @@ impl Shared {
         state.allowed.take().into_iter().for_each(|allowed| allowed.close());
         state.cut = true;
         self.ended.notify_one();
-        bail!("the process has been ended");
+        bail!("the process was killed");
     }
 }
 

@@ -1,4 +1,4 @@
-//! A cluster at rest: how much the processes that move it ask the API server when nothing happens.
+//! Limits the request rate of controller manager and scheduler in an idle cluster.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -8,15 +8,15 @@ use anyhow::{Result, ensure};
 use super::proxy::Proxy;
 use crate::bench::stack::{Stack, System, anonymous_mib, resident_mib};
 
-/// What one process may ask in a minute at rest. A Lease is renewed every two seconds, as upstream does.
+/// Maximum idle requests per process and minute. A Lease is renewed every two seconds, as upstream.
 const PER_MINUTE_MAX: usize = 60;
-/// The part of a minute that is looked at.
+/// The measurement lasts a minute divided by this.
 const WINDOWS_A_MINUTE: usize = 2;
-/// For discovery, tokens, default objects and the first lists.
+/// Startup time for discovery, tokens, default objects and initial lists.
 const SETTLE: Duration = Duration::from_secs(15);
 const WINDOW: Duration = Duration::from_secs(30);
 
-/// The check: both processes at once, each through a proxy that counts.
+/// Runs both processes concurrently, each through a counting proxy.
 pub async fn run() -> Result<()> {
     let stack = Stack::start_api(&Stack::corten()?, &[], &[]).await?;
     let mut watched = Vec::new();
@@ -34,11 +34,11 @@ pub async fn run() -> Result<()> {
         let asked = proxy.take_asked();
         let sum = asked.values().sum::<usize>() * WINDOWS_A_MINUTE;
         let (mib, own) = (resident_mib(child.0.id()), anonymous_mib(child.0.id()));
-        println!("  {}: resident {mib} MiB, of that its own {own} MiB", system.name());
+        println!("  {}: {mib} MiB resident, {own} MiB anonymous", system.name());
         println!("  {}: {sum} requests a minute at rest; in half a minute:", system.name());
         most(&asked).into_iter().for_each(|(what, count)| println!("    {count:5}  {what}"));
         ensure!(sum > 0, "{} does not even renew its Lease", system.name());
-        ensure!(sum <= PER_MINUTE_MAX, "{} asks {sum} times a minute at rest, not {PER_MINUTE_MAX}", system.name());
+        ensure!(sum <= PER_MINUTE_MAX, "{} sends {sum} requests a minute when idle; the limit is {PER_MINUTE_MAX}", system.name());
     }
     Ok(())
 }
@@ -50,12 +50,12 @@ fn most(asked: &BTreeMap<String, usize>) -> Vec<(&String, &usize)> {
     all
 }
 
-/// A process that ends with the check.
+/// A child process that is killed on drop.
 struct Ending(std::process::Child);
 
 impl Drop for Ending {
     fn drop(&mut self) {
-        // It may have ended by itself.
+        // The process may have exited already.
         let _ = self.0.kill();
         let _ = self.0.wait();
     }

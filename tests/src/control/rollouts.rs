@@ -1,5 +1,5 @@
-//! What `kubectl rollout status` says of rollouts, which is what pipelines let a release pass by: it reads nothing but the
-//! counts that controllers write. Half of the new templates have pods that never start.
+//! Checks `kubectl rollout status`, which gates releases in pipelines and relies solely on the counts that controllers
+//! write. In half of the rollouts the new pods never start.
 
 use std::path::Path;
 use std::time::Duration;
@@ -15,11 +15,11 @@ use super::bad_input::within;
 const DEPLOYMENTS: Resource<'static> = resource::DEPLOYMENTS;
 const DAEMONSETS: Resource<'static> = Resource::new("apps", "v1", "daemonsets", "DaemonSet", true);
 const STATEFULSETS: Resource<'static> = Resource::new("apps", "v1", "statefulsets", "StatefulSet", true);
-/// Pods of each workload. A DaemonSet has one on each node that takes any.
+/// Pods per workload. A DaemonSet has one on each schedulable node.
 pub const PODS: usize = 3;
 const SOON: Duration = Duration::from_secs(60);
 
-/// What the new template's pods do.
+/// Behaviour of the new template's pods.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum New {
     Runs,
@@ -33,9 +33,9 @@ struct Rollout {
     /// The parameters of its rolling update, as JSON.
     parameters: &'static str,
     new: New,
-    /// How many old and new pods there are once it does not go on.
+    /// Numbers of old and new pods once the rollout stops progressing.
     pods: [usize; 2],
-    /// The beginning of the answer.
+    /// Prefix of kubectl's expected output.
     says: &'static str,
 }
 
@@ -55,7 +55,7 @@ const REPLACE: &str = r#"{"maxSurge": 0, "maxUnavailable": 1}"#;
 const REPLACE_ALL: &str = r#"{"maxSurge": 0, "maxUnavailable": "100%"}"#;
 const PARTITION: &str = r#"{"partition": 2}"#;
 
-/// A paused one is paused when its template changes.
+/// Name of the rollout that is paused when its template changes.
 const PAUSED: &str = "paused";
 
 const ROLLOUTS: &[Rollout] = &[
@@ -76,13 +76,13 @@ const ROLLOUTS: &[Rollout] = &[
     rollout((STATEFULSETS, "good"), "{}", New::Runs, [0, 3], "partitioned roll out complete: 3 new pods"),
 ];
 
-/// Waits for a new namespace's service account: no pod is taken before.
+/// Waits for a new namespace's service account, without which pods are rejected.
 pub async fn account(client: &Client, namespace: &str) -> Result<()> {
     let get = async || anyhow::Ok(client.get(resource::SERVICEACCOUNTS, Some(namespace), "default").await?);
     within(SOON, "the namespace's service account", get).await.map(drop)
 }
 
-/// Begins all of them, side by side, and asks when they stand still.
+/// Starts all rollouts concurrently and checks their status once they have settled.
 pub async fn told(client: &Client, kubeconfig: &Path, namespace: &str) -> Result<()> {
     let all = ROLLOUTS.iter().map(async |rollout| {
         let stage = Stage { client, kubeconfig, namespace, rollout };
@@ -131,7 +131,7 @@ impl Stage<'_> {
         }
         self.merge(json!({"template": template, "paused": (self.rollout.name == PAUSED).then_some(true)})).await?;
         within(SOON, "old and new pods", || self.check_pods()).await?;
-        // What does not matter makes the controller look again, now that all pods are there.
+        // An irrelevant change triggers another sync, now that all pods exist.
         let generation = self.merge(json!({"revisionHistoryLimit": 5})).await?["metadata"]["generation"].clone();
         within(SOON, "the controller has looked", async || {
             let status = self.get().await?["status"].clone();

@@ -1,4 +1,4 @@
-//! The state of namespaces in a form that two runs can be compared in: without times, uids, addresses and random names.
+//! Normalized namespace state for comparing runs, without timestamps, UIDs, addresses and random names.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -6,7 +6,7 @@ use anyhow::{Context as _, Result};
 use client::{Client, ListParams, Resource};
 use serde_json::Value;
 
-/// What differs between two runs and means nothing.
+/// Fields that vary between runs and are ignored.
 const PASSING: &[&str] = &[
     "uid",
     "resourceVersion",
@@ -37,28 +37,27 @@ const PASSING: &[&str] = &[
     "ca.crt",
 ];
 
-/// What says how many writes have led to a state.
+/// Fields that depend on the number of writes.
 const STEPS: &[&str] = &["generation", "observedGeneration"];
 
 /// Labels whose value is a hash, or ends in one. Upstream's controllers have other hashes than ours.
 const HASHES: [&str; 3] = ["pod-template-hash", "controller-revision-hash", "controller.kubernetes.io/hash"];
 
-/// How much of the objects counts.
+/// Level of detail of a snapshot.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Extent {
-    /// What has become of them.
+    /// Only the resulting state.
     State,
-    /// Also how they came there: generations, and which manager has which fields.
+    /// Also generations and managed fields.
     History,
 }
 
-/// The start of a random name that admission gives to a pod's volume.
+/// Name prefix of the token volume that admission adds to a pod.
 const TOKEN_VOLUME: &str = "kube-api-access-";
 
-/// Objects by `Kind namespace/name`; those that share a name but for its random part are numbered.
+/// Objects by `Kind namespace/name`. Names that differ only in their random suffix are numbered.
 pub type Snapshot = BTreeMap<String, Value>;
 
-/// Takes one.
 pub async fn take(
     client: &Client,
     resources: &[Resource<'static>],
@@ -136,7 +135,7 @@ fn clean(value: &mut Value, random: &[(String, String)]) {
         Value::Object(fields) => {
             fields.retain(|key, _| !PASSING.contains(&key.strip_prefix("f:").unwrap_or(key)));
             let all = std::mem::take(fields).into_iter().map(|(mut key, mut field)| {
-                // Managers name items of lists by what tells them apart.
+                // Managed fields identify list items by their keys.
                 if key.starts_with("k:{") {
                     clean_text(&mut key, random);
                 }
@@ -169,20 +168,20 @@ fn clean_text(text: &mut String, random: &[(String, String)]) {
     }
 }
 
-/// 8-4-4-4-12 hexadecimal digits.
+/// Matches the UUID format 8-4-4-4-12.
 fn is_uid(text: &str) -> bool {
     let parts: Vec<usize> = text.split('-').map(str::len).collect();
     parts == [8, 4, 4, 4, 12] && text.chars().all(|c| c == '-' || c.is_ascii_hexdigit())
 }
 
-/// What differs between what is expected and what is there, in few lines: the first thing of each object.
+/// Summarizes the first difference of each object.
 pub fn difference(expected: &Snapshot, found: &Snapshot) -> String {
     let mut all = differences(expected, found);
     all.dedup_by(|next, first| next.0 == first.0);
     all.into_iter().map(|(object, what)| format!("{object}{what}")).collect::<Vec<_>>().join("\n")
 }
 
-/// All that differs: the name of an object, and what of it.
+/// Lists all differences as object name and description.
 pub fn differences(expected: &Snapshot, found: &Snapshot) -> Vec<(String, String)> {
     let names: BTreeSet<&String> = expected.keys().chain(found.keys()).collect();
     let mut all = Vec::new();

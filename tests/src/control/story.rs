@@ -1,4 +1,4 @@
-//! What happens to the cluster while its processes are killed: most kinds of controllers have something to do in it.
+//! The user actions that are replayed under fault injection. They involve most controllers.
 
 use anyhow::{Context as _, Result};
 use client::{Client, DeleteParams, Patch, Resource, resource};
@@ -6,7 +6,7 @@ use serde_json::{Value, json};
 
 use super::faults::Effect;
 
-/// Where everything lives; the second one is deleted on the way.
+/// Namespaces of the story, which deletes the second one.
 pub const NAMESPACES: &[&str] = &["shop", "leaving"];
 
 const STATEFULSETS: Resource<'static> = Resource::new("apps", "v1", "statefulsets", "StatefulSet", true);
@@ -15,7 +15,7 @@ const JOBS: Resource<'static> = Resource::new("batch", "v1", "jobs", "Job", true
 const BUDGETS: Resource<'static> = Resource::new("policy", "v1", "poddisruptionbudgets", "PodDisruptionBudget", true);
 const QUOTAS: Resource<'static> = Resource::new("", "v1", "resourcequotas", "ResourceQuota", true);
 
-/// A part of the story, and what must have come of it.
+/// A step of the story and its expected effects.
 pub struct Phase {
     pub name: &'static str,
     steps: fn() -> Vec<Step>,

@@ -1,13 +1,11 @@
-//! Other ways to a pod than a plain Service: one that keeps its clients with one replica, one of datagrams, and ports
-//! of the node; and what the node says of its Services.
+//! Session affinity, UDP Services, host ports and kube-proxy's health endpoints.
 
 use anyhow::{Result, bail, ensure};
 
 use super::workload;
 use crate::context::Context;
 
-/// A pod behind ports of the node, one of them only for the node itself and one of the cluster's DNS server, and a pod
-/// that is as the node itself.
+/// A pod with host ports, including a node-local one and the DNS port, and a host-network pod.
 const DOORS: &str = r#"
 apiVersion: v1
 kind: Pod
@@ -45,10 +43,9 @@ spec:
     securityContext: {runAsUser: 0}
 "#;
 
-/// By chance all of them come from one of two replicas in one of a thousand runs.
+/// Without affinity, this many responses come from one of two replicas about once in a thousand runs.
 const ANSWERS: u32 = 10;
 
-/// The scenario.
 pub fn run(context: &Context) -> Result<()> {
     workload::bring_up(context)?;
     affinity(context)?;
@@ -57,7 +54,7 @@ pub fn run(context: &Context) -> Result<()> {
     workload::take_down(context)
 }
 
-/// A client stays with one replica, also while another Service's endpoints change the rules of all.
+/// Affinity holds even when another Service's endpoints cause the rules to be rewritten.
 fn affinity(context: &Context) -> Result<()> {
     let ask = |name: &str| context.kubectl(&format!("exec client -- /test-web get http://{name}/"));
     let expose = |name: &str, affinity: &str| -> Result<()> {
@@ -75,14 +72,14 @@ fn affinity(context: &Context) -> Result<()> {
         let answer = ask("sticky")?;
         ensure!(answer == first, "answer {number} came from {answer:?}, the first from {first:?}");
     }
-    // The kernel refuses clients that are to stay longer than a shorter time allows.
+    // The kernel rejects entries whose remaining time exceeds a shortened timeout.
     let shorter = r#"{"spec":{"sessionAffinityConfig":{"clientIP":{"timeoutSeconds":60}}}}"#;
     context.kubectl(&format!("patch service sticky --patch={shorter}"))?;
     expose("late", "None")?;
     context.kubectl("delete service sticky other late").map(drop)
 }
 
-/// A client that keeps its port reaches another replica when its own is gone.
+/// A UDP client with a fixed source port reaches another replica when its own is gone.
 fn datagrams(context: &Context) -> Result<()> {
     context.kubectl("expose deployment web --name=datagrams --protocol=UDP --port=80 --target-port=8080")?;
     let ask = || context.kubectl("exec client -- /test-web datagram 5353 datagrams");
@@ -100,11 +97,11 @@ fn datagrams(context: &Context) -> Result<()> {
     context.kubectl("delete service datagrams").map(drop)
 }
 
-/// Ports of the node lead to a pod, for whom they are meant, as long as it is there.
+/// Host ports reach the pod, only on the configured address and only while it exists.
 fn host_ports(context: &Context) -> Result<()> {
     let host = context.get("pod client")?["status"]["hostIP"].as_str().unwrap_or_default().to_owned();
     let name_service = format!("exec client -- /test-web datagram 5354 {host}:53");
-    // What is remembered of this must not hide the pod later.
+    // The conntrack entry of this attempt must not block access to the pod later.
     context.kubectl_fails(&name_service)?;
     context.apply(DOORS)?;
     context.kubectl("wait --for=condition=Ready pod/doors pod/host --timeout=120s")?;
@@ -114,7 +111,7 @@ fn host_ports(context: &Context) -> Result<()> {
     health(context, &host)?;
     forgeries(context, &host)?;
     let outer = format!("http://{host}:18080/");
-    // The pod itself, too, comes in by its own door.
+    // Includes hairpin traffic from the pod to its own host port.
     for (from, door) in
         [("client", outer.as_str()), ("host", &outer), ("doors", &outer), ("host", "http://127.0.0.1:18081/")]
     {
@@ -124,7 +121,7 @@ fn host_ports(context: &Context) -> Result<()> {
     context.kubectl_fails(&format!("exec client -- /test-web get http://{host}:18081/"))?;
     context.kubectl("delete pod doors --timeout=60s")?;
     let ask = format!("exec client -- /test-web get {outer}");
-    context.eventually("a closed door", || context.kubectl_fails(&ask).map(drop))?;
+    context.eventually("the host port to close", || context.kubectl_fails(&ask).map(drop))?;
     context.kubectl("delete pod host --timeout=60s").map(drop)
 }
 
@@ -145,12 +142,12 @@ fn forgeries(context: &Context, host: &str) -> Result<()> {
             }
             listening.join().unwrap_or_else(|_| bail!("the listener has ended"))
         })?;
-        ensure!(heard.is_empty(), "{victim} hears from a pod with a foreign address: {heard}");
+        ensure!(heard.is_empty(), "{victim} received a spoofed datagram: {heard}");
     }
     context.kubectl("delete pod forger --timeout=60s").map(drop)
 }
 
-/// The node says how its Services are served, and load balancers learn that it goes.
+/// The node reports kube-proxy's health, and load balancers learn when the node is being removed.
 fn health(context: &Context, host: &str) -> Result<()> {
     let mode = context.kubectl("exec host -- /test-web get http://127.0.0.1:10249/proxyMode")?;
     ensure!(mode == "nftables", "proxyMode: {mode:?}");
@@ -160,7 +157,7 @@ fn health(context: &Context, host: &str) -> Result<()> {
         context.kubectl(&format!("taint node {} ToBeDeletedByClusterAutoscaler{what}", context.node().name))
     };
     taint("=1:PreferNoSchedule")?;
-    context.eventually("a node that goes", || {
+    context.eventually("the health check of a node being removed", || {
         let answer = context.kubectl_fails(&get("healthz"))?;
         ensure!(answer.contains("status 503"), "{answer}");
         Ok(())

@@ -1,4 +1,4 @@
-//! `cargo up` and `cargo down` beside a cluster that runs.
+//! `cargo up` and `cargo down` while a cluster is running.
 
 use std::process::Command;
 
@@ -7,7 +7,6 @@ use qemu::kubectl::output;
 
 use crate::context::Context;
 
-/// The scenario.
 pub fn run(context: &Context) -> Result<()> {
     let before = context.kubectl("get nodes -o name")?;
     let said = run_program(context, &["up", "--name", &context.cluster.name])?;
@@ -16,7 +15,7 @@ pub fn run(context: &Context) -> Result<()> {
     }
     ensure!(context.kubectl("get nodes -o name")? == before, "a second cargo up changed the cluster");
     let said = run_program(context, &["down", "--name", "nosuchcluster"])?;
-    ensure!(said.contains("no cluster nosuchcluster"), "cargo down of nothing says: {said}");
+    ensure!(said.contains("no cluster nosuchcluster"), "unexpected output of cargo down without a cluster: {said}");
     let said = match run_program(context, &["up", "--name", "Not_A_Name"]) {
         Ok(said) => said,
         Err(error) => format!("{error:#}"),

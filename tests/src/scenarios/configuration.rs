@@ -1,4 +1,4 @@
-//! Machines with a wrong configuration: the console says in one line what is wrong, and the machine waits.
+//! With an invalid configuration, a machine prints a one-line error on the console and waits in maintenance mode.
 
 use std::fs;
 
@@ -9,10 +9,9 @@ use serde_json::Value;
 use crate::context::Context;
 
 const CLUSTER: &str = "e2ewrong";
-/// What the machine says when it waits for a better configuration.
+/// Console message of a machine that waits for a valid configuration.
 const WAITS: &str = "target is Maintenance";
 
-/// The scenario.
 pub fn run(context: &Context) -> Result<()> {
     let unknown_field = |cluster: &mut Cluster| -> Result<()> {
         let file = cluster.machine_config(cluster.control_plane());

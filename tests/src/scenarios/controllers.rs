@@ -1,4 +1,4 @@
-//! Workload controllers beyond Deployments: what each promises, seen from outside, and that nothing is asked at rest.
+//! Black-box tests of the workload controllers other than Deployment.
 
 use anyhow::{Context as _, Result, ensure};
 use serde_json::Value;
@@ -84,7 +84,6 @@ metadata: {name: db}
 spec: {maxUnavailable: 1, selector: {matchLabels: {app: db}}}
 "#;
 
-/// The scenario.
 pub fn run(context: &Context) -> Result<()> {
     // First, as its first Job takes up to a minute.
     context.apply(JOBS)?;
@@ -157,7 +156,7 @@ fn daemon_set(context: &Context) -> Result<()> {
     let revisions = context.get("controllerrevisions -l app=agent")?;
     ensure!(revisions["items"].as_array().is_some_and(|all| all.len() == 2), "revisions: {}", names(&revisions));
 
-    // While the old pods serve, a release whose own ones cannot start has not arrived.
+    // The rollout is incomplete while only old pods serve and the new ones cannot start.
     context.kubectl("set image daemonset/agent c=corten.local/missing:v1")?;
     context.eventually("the image is found missing", || {
         let pods = context.get("pods -l app=agent")?;

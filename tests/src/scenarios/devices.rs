@@ -1,5 +1,5 @@
-//! Devices as users see them: a plugin registers, pods get whole devices, who asks for more waits, and monitoring agents see
-//! who has what. And dynamic resources: a claim is prepared by its driver and given back.
+//! Device plugins: registration, exclusive allocation, pending pods and the PodResources API. Also DRA: preparing and
+//! unpreparing claims.
 
 use anyhow::{Context as _, Result, ensure};
 use cri_api::pod_resources::ListPodResourcesRequest;
@@ -64,7 +64,7 @@ spec:
     resources: {claims: [{name: own}]}
 "#;
 
-/// Two devices of which a class wants one kind and a claim one size; and a claim whose expression is none.
+/// Two devices, a class that selects by kind, a claim that selects by size, and an invalid expression.
 const SELECTED: &str = r#"
 apiVersion: resource.k8s.io/v1
 kind: ResourceSlice
@@ -116,7 +116,6 @@ spec:
 const WRONG: &str = r#"{"apiVersion": "resource.k8s.io/v1", "kind": "DeviceClass", "metadata": {"name": "wrong"},
   "spec": {"selectors": [{"cel": {"expression": "device.name == 1"}}]}}"#;
 
-/// The scenario.
 pub fn run(context: &Context) -> Result<()> {
     let plugin = Plugin::start(context, PLUGIN)?;
     amounts(context, "3", "2")?;
@@ -131,7 +130,7 @@ pub fn run(context: &Context) -> Result<()> {
         Ok(())
     })?;
     inspector::with_inspector(context, || another_kubelet(context, &plugin))?;
-    // A plugin registers anew with every kubelet.
+    // A plugin must register again after a kubelet restart.
     drop(plugin);
     let plugin = Plugin::start(context, PLUGIN)?;
     amounts(context, "3", "2")?;
@@ -144,13 +143,13 @@ pub fn run(context: &Context) -> Result<()> {
     claims(context)
 }
 
-/// An administrator may say what a node has: pods may use it until he takes it back.
+/// Pods can use an extended resource that an administrator advertises, until it is withdrawn.
 fn written_by_hand(context: &Context) -> Result<()> {
     let node = &context.node().name;
     for amount in [json!("3"), Value::Null] {
         let patch = format!(r#"{{"status":{{"capacity":{{"{BY_HAND}":{amount}}}}}}}"#);
         context.kubectl(&format!("patch node {node} --subresource=status --type=merge --patch={patch}"))?;
-        context.eventually("an allocatable resource that follows", || {
+        context.eventually("the allocatable resource to be updated", || {
             let status = &context.get(&format!("node {node}"))?["status"];
             ensure!(status["allocatable"][BY_HAND] == amount, "{status}");
             Ok(())
@@ -159,7 +158,7 @@ fn written_by_hand(context: &Context) -> Result<()> {
     Ok(())
 }
 
-/// Who allocates is played here, so that nothing but the node's part is looked at.
+/// Allocates the claim by hand, to test only the node's part.
 fn claims(context: &Context) -> Result<()> {
     let driver = Plugin::start(context, "claims")?;
     let node = &context.node().name;
@@ -186,12 +185,12 @@ fn claims(context: &Context) -> Result<()> {
     context.kubectl("delete pod/claimer --timeout=60s")?;
     let specifications = driver.root.join("run/cdi");
     let left = std::fs::read_dir(&specifications).with_context(|| specifications.display().to_string())?.count();
-    ensure!(left == 0, "{left} claims are not given back");
+    ensure!(left == 0, "{left} claims are still prepared");
     context.kubectl("delete resourceclaim/claimed deviceclass/test.corten.local --timeout=60s")?;
     selected(context)
 }
 
-/// The scheduler gives a claim the device that its expressions mean; the server refuses what is no expression.
+/// The scheduler allocates the device that the CEL selectors match; the API server rejects invalid ones.
 fn selected(context: &Context) -> Result<()> {
     context.apply(&SELECTED.replace("NODE", &context.node().name))?;
     context.kubectl("wait --for=condition=Ready pod/selector --timeout=120s")?;
@@ -199,13 +198,13 @@ fn selected(context: &Context) -> Result<()> {
     let device = &claim["status"]["allocation"]["devices"]["results"][0]["device"];
     ensure!(device == "large", "the claim has {device}");
     let refused = context.apply(WRONG).err().map(|e| format!("{e:#}"));
-    let why = refused.context("a class was made whose expression is none")?;
+    let why = refused.context("a class with an invalid expression was accepted")?;
     ensure!(why.contains("spec.selectors[0].cel.expression") && why.contains("undefined field 'name'"), "{why}");
     context.kubectl("delete pod/selector --timeout=60s")?;
     context.kubectl("delete resourceclaim/selected deviceclass/selected.corten.local resourceslice/selected").map(drop)
 }
 
-/// A kubelet that starts anew still knows whose the devices are.
+/// Device allocations survive a kubelet restart.
 fn another_kubelet(context: &Context, plugin: &Plugin) -> Result<()> {
     kills::kill(context, "kubelet")?;
     context.eventually("the devices of the pod in podresources", || {
@@ -227,7 +226,7 @@ fn amounts(context: &Context, capacity: &str, allocatable: &str) -> Result<()> {
     Ok(())
 }
 
-/// The devices of each pod, as the kubelet tells agents.
+/// Returns each pod's devices from the PodResources API.
 fn allocated(plugin: &Plugin) -> Result<Vec<(String, Vec<String>)>> {
     let socket = plugin.root.join("var/lib/kubelet/pod-resources/kubelet.sock");
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;

@@ -1,4 +1,4 @@
-//! The commands of the documents for users: every block marked `sh`, page by page, as a reader would type them.
+//! Runs every `sh` block of the user documentation, page by page.
 
 use std::fs;
 use std::process::Command;
@@ -8,11 +8,10 @@ use qemu::kubectl::output;
 
 use crate::context::Context;
 
-/// What the pages run, since it can be had anywhere, and what it is here, where nothing is fetched.
+/// The public image that the pages use, and its offline replacement.
 const IMAGE: (&str, &str) = ("image=nginx", "image=corten.local/test-web:v1");
 const IMAGE_FIELD: (&str, &str) = ("image: nginx", "image: corten.local/test-web:v1");
 
-/// The scenario.
 pub fn run(context: &Context) -> Result<()> {
     let root = qemu::cluster::workspace();
     let mut pages = vec![root.join("README.md")];
@@ -31,7 +30,7 @@ pub fn run(context: &Context) -> Result<()> {
     Ok(())
 }
 
-/// All blocks that begin with "```sh", one after the other.
+/// Concatenates the page's `sh` blocks.
 fn commands(page: &str) -> String {
     let mut script = String::new();
     let mut inside = false;
@@ -46,7 +45,7 @@ fn commands(page: &str) -> String {
     script
 }
 
-/// Runs a script in an empty folder, with the cluster's administrator as user; the first command that fails ends it.
+/// Runs a script as the cluster administrator in an empty directory, stopping at the first failure.
 fn shell(context: &Context, script: &str) -> Result<()> {
     let cluster = &context.cluster;
     let folder = cluster.folder.join("documents");

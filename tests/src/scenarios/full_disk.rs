@@ -1,5 +1,4 @@
-//! The data disk is full to the last byte: writes are refused with a line that says why, reads go on, and nothing that was
-//! acknowledged is lost.
+//! With a full data disk, writes fail with a clear message, reads continue, and no acknowledged write is lost.
 
 use anyhow::{Result, ensure};
 
@@ -9,10 +8,9 @@ use crate::inspector;
 
 /// Long enough to see what a full disk does on an emulated machine.
 const FULL_SECONDS: u32 = 45;
-/// What a refused write says, as etcd's clients know it.
+/// etcd's error message for a rejected write.
 const REFUSAL: &str = "database space exceeded";
 
-/// The scenario.
 pub fn run(context: &Context) -> Result<()> {
     inspector::with_inspector(context, || {
         workload::bring_up(context)?;
@@ -28,7 +26,7 @@ pub fn run(context: &Context) -> Result<()> {
         })?;
         let kept = context.get("configmap before-full")?;
         ensure!(kept["data"]["key"] == "value", "what was there before: {kept}");
-        ensure!(context.kubectl("get configmap while-full").is_err(), "what was refused is there");
+        ensure!(context.kubectl("get configmap while-full").is_err(), "a rejected write was persisted");
         context.kubectl("delete configmap before-full after-full")?;
         context.kubectl(&format!("wait --for=condition=Ready node/{} --timeout=300s", context.node().name))?;
         workload::take_down(context)

@@ -1,5 +1,4 @@
-//! Pods as their own programs see them: names, files, variables, rights and namespaces, read from inside; and what reaches
-//! them from outside while they run.
+//! The view from inside a pod: host names, files, environment, privileges and namespaces, and updates while it runs.
 
 use anyhow::{Context as _, Result, ensure};
 use serde_json::Value;
@@ -160,7 +159,7 @@ spec:
   - {name: attached, image: "corten.local/test-web:v1", args: [echo], stdin: true, stdinOnce: true}
 "#;
 
-/// A pod, files in its container `c`, and what stands in them.
+/// Pod, files in its container `c`, and their expected content.
 const FILES: &[(&str, &[&str], &[&str])] = &[
     (
         "box",
@@ -181,7 +180,7 @@ const FILES: &[(&str, &[&str], &[&str])] = &[
             "/facts/memory",
             "/proc/1/comm",
         ],
-        // The pod's limit stands in for the container's own, and its first process is the sandbox's.
+        // The container inherits the pod-level limit, and PID 1 is the sandbox's pause process.
         &["box.shelf.default.svc.cluster.local\n81\n64pause\n"],
     ),
     ("box", &["/facts/token"], &["."]),
@@ -197,7 +196,7 @@ const FILES: &[(&str, &[&str], &[&str])] = &[
         ],
     ),
     ("guest", &["/proc/1/comm"], &["init\n"]),
-    // The image has a user of its own, and the machine a seccomp profile for whoever asks for none.
+    // The user comes from the image, and the node applies a default seccomp profile.
     ("guest", &["/proc/self/status"], &["Uid:\t65535\t65535\t65535\t65535\nGid:\t7\t7\t7\t7\n", "\nSeccomp:\t2\n"]),
     (
         "guest",
@@ -207,20 +206,19 @@ const FILES: &[(&str, &[&str], &[&str])] = &[
     ("reader", &["/map/text", "/map/bytes", "/secret/text", "/labels/text"], &["old mapold bytesold secretold-label"]),
 ];
 
-/// A pod, and mode, owner and group of what its volumes show.
+/// Pod, and the expected mode, owner and group of files in its volumes.
 const MODES: &[(&str, &[&str])] = &[
     ("box", &["/facts 3777 0 2000", "/facts/token 640 1000 2000", "/part 2777 0 2000", "/memory 3777 0 2000"]),
     ("reader", &["/map 777 0 0", "/map/text 644 0 0", "/secret 1777 0 0", "/labels 1777 0 0", "/memory 1777 0 0"]),
 ];
 
-/// A place that must not be written to, and why.
+/// Paths that must not be writable, with the expected reason.
 const CLOSED: &[(&str, &str)] = &[
     ("/new", "Read-only file system"),
     ("/all/new", "Read-only file system"),
     ("/facts/new", "Read-only file system"),
 ];
 
-/// The scenario.
 pub fn run(context: &Context) -> Result<()> {
     context.apply(PODS)?;
     context.kubectl("wait --for=condition=Ready pod/box pod/guest pod/reader --timeout=120s")?;
@@ -252,7 +250,7 @@ fn cat(context: &Context, pod: &str, files: &[&str]) -> Result<String> {
     context.kubectl_args(&[&["exec", pod, "-c", "c", "--", "/test-web", "cat"][..], files].concat())
 }
 
-/// What DNS says to a pod, and to one that is on the network as the node is.
+/// Checks DNS from a regular pod and from a host-network pod.
 fn names(context: &Context) -> Result<()> {
     let text = |object: Value, path: &str| object.pointer(path).and_then(Value::as_str).unwrap_or_default().to_owned();
     let server = text(context.get("service kube-dns -n kube-system")?, "/spec/clusterIP");
@@ -265,7 +263,7 @@ fn names(context: &Context) -> Result<()> {
         (&address, "box.shelf.default.svc.cluster.local"),
     ] {
         for pod in ["reader", "guest"] {
-            // The pod's endpoint may be younger than the pod.
+            // The pod's endpoint may not exist yet.
             context.eventually(&format!("the answer to {pod}"), || {
                 let said = context.kubectl(&format!("exec {pod} -- /test-web resolve {question}"))?;
                 ensure!(said.trim() == answer, "{question} is {said:?}, not {answer}");
@@ -276,7 +274,7 @@ fn names(context: &Context) -> Result<()> {
     Ok(())
 }
 
-/// To whom volumes belong, and how large those in memory are.
+/// Checks volume ownership and the size of memory-backed volumes.
 fn volumes(context: &Context) -> Result<()> {
     for (pod, wanted) in MODES {
         let places: Vec<&str> = wanted.iter().filter_map(|line| line.split(' ').next()).collect();
@@ -286,7 +284,7 @@ fn volumes(context: &Context) -> Result<()> {
     let node = context.get(&format!("node {}", context.node().name))?;
     let all = node["status"]["allocatable"]["memory"].as_str().and_then(|text| text.strip_suffix("Ki"));
     let all: u64 = all.context("allocatable memory")?.parse()?;
-    // The kernel counts pages.
+    // The kernel rounds up to whole pages.
     for (pod, size) in [("box", 65536), ("reader", all.next_multiple_of(4))] {
         let mounts = cat(context, pod, &["/proc/mounts"])?;
         let volume = mounts.lines().find(|line| line.contains(" /memory ")).unwrap_or_default();
@@ -300,7 +298,7 @@ fn rights(context: &Context) -> Result<()> {
         let said = context.kubectl_fails(&format!("exec box -c c -- /test-web write {place} x"))?;
         ensure!(said.contains(why), "{place}: {said}");
     }
-    // By the group that the volume was given to.
+    // Writable through the volume's fsGroup.
     context.kubectl("exec box -c c -- /test-web write /part/more x")?;
     let greeting = context.kubectl("exec box -c c -- /test-web env GREETING")?;
     let wanted = format!("from {}, not $(WHERE) or $(NOWHERE)", context.node().name);
@@ -312,7 +310,7 @@ fn rights(context: &Context) -> Result<()> {
     Ok(())
 }
 
-/// What volumes are made from changes, and the files with it.
+/// Volume files follow changes to their sources.
 fn updates(context: &Context) -> Result<()> {
     context.kubectl_args(&["patch", "configmap", "news", "-p", r#"{"data":{"text":"new map"}}"#])?;
     context.kubectl_args(&["patch", "secret", "news", "-p", r#"{"stringData":{"text":"new secret"}}"#])?;
@@ -326,12 +324,12 @@ fn updates(context: &Context) -> Result<()> {
     Ok(())
 }
 
-/// A container that joins a running pod later, and the processes of one of its containers.
+/// An ephemeral container shares the process namespace of its target.
 fn beside(context: &Context) -> Result<()> {
     let container = r#"{"name":"later","image":"corten.local/test-web:v1","args":["cat","/proc/1/comm"],"targetContainerName":"c"}"#;
     let patch = format!(r#"{{"spec":{{"ephemeralContainers":[{container}]}}}}"#);
     context.kubectl_args(&["patch", "pod", "reader", "--subresource=ephemeralcontainers", "-p", &patch])?;
-    context.eventually("the container that came later has ended", || {
+    context.eventually("the ephemeral container to exit", || {
         let status = context.get("pod reader")?["status"].clone();
         let later = &status["ephemeralContainerStatuses"][0];
         ensure!(later["state"]["terminated"]["exitCode"] == 0, "{later}");
@@ -343,7 +341,8 @@ fn beside(context: &Context) -> Result<()> {
     Ok(())
 }
 
-/// Probes: by gRPC one service is well and one is not; by HTTP one is sent on within its host, one to nothing, one elsewhere.
+/// Probes: a healthy and an unhealthy gRPC service; HTTP redirects within the host, to a missing path and to another
+/// host.
 fn asked(context: &Context) -> Result<()> {
     context.eventually("three containers of five are ready", || {
         let status = context.get("pod asked")?["status"]["containerStatuses"].clone();
@@ -365,9 +364,9 @@ fn asked(context: &Context) -> Result<()> {
     Ok(())
 }
 
-/// Containers that end: who is attached to one is heard and hears it, and each leaves its last words.
+/// Short-lived containers: attach carries input and output, and each leaves a termination message.
 fn brief(context: &Context) -> Result<()> {
-    context.eventually("the container waits for words", || {
+    context.eventually("the container to wait for input", || {
         let status = container(context, "attached")?;
         ensure!(status["state"]["running"].is_object(), "{status}");
         Ok(())
@@ -375,7 +374,7 @@ fn brief(context: &Context) -> Result<()> {
     let heard = context.feed(&["attach", "-i", "brief", "-c", "attached"], "is anybody there?\n")?;
     ensure!(heard.contains("is anybody there?"), "attached: {heard:?}");
     for (name, code, words) in [("said", 0, "farewell"), ("logged", 1, "/none: No such file"), ("attached", 0, "")] {
-        context.eventually(&format!("the last words of {name}"), || {
+        context.eventually(&format!("the termination message of {name}"), || {
             let status = container(context, name)?;
             let end = &status["state"]["terminated"];
             let message = end["message"].as_str().unwrap_or_default();
@@ -400,10 +399,10 @@ fn log_links(context: &Context) -> Result<()> {
     Ok(())
 }
 
-/// The kubelet's configuration, and a folder for manifests, as the inspector sees them.
+/// The kubelet's configuration, and a directory for manifests, as the inspector sees them.
 const CONFIGURATION: &str = "/proc/1/root/etc/kubernetes/kubelet.yaml";
 const MANIFESTS: &str = "/var/lib/manifests";
-/// As people write it: with an octal number, and an amount that is a number.
+/// A hand-written manifest, with an octal number and a numeric quantity.
 const STATIC: &str = r#"
 apiVersion: v1
 kind: Pod
@@ -414,7 +413,7 @@ spec:
   containers: [{name: c, image: "corten.local/test-web:v1", args: [sleep], resources: {limits: {cpu: 1}}}]
 "#;
 
-/// A kubelet that has just started says so, and how its node is.
+/// A starting kubelet emits events about itself and the node's conditions.
 fn beginning(context: &Context) -> Result<()> {
     context.eventually("the events of a kubelet that started", || {
         let told = context.kubectl(&format!("describe node {}", context.node().name))?;
@@ -427,8 +426,8 @@ fn beginning(context: &Context) -> Result<()> {
     Ok(())
 }
 
-/// A pod that the node itself has: the API server shows it, and cannot take it away. A mirror of nothing goes at once, also
-/// while the node reads no manifests.
+/// A static pod has a mirror pod, and deleting the mirror does not stop it. An orphaned mirror pod is deleted at once,
+/// even without a manifest directory.
 fn static_pod(context: &Context) -> Result<()> {
     let spec = format!("spec: {{nodeName: {}, containers: [{{name: c, image: none}}]}}", context.node().name);
     let metadata = "metadata: {name: orphan, annotations: {kubernetes.io/config.mirror: none}}";

@@ -1,4 +1,4 @@
-//! What whoever has taken a worker gets by asking to join: nothing of other machines. And who may join does.
+//! Legitimate machines can join, and a compromised worker cannot obtain another machine's credentials by joining.
 
 use std::collections::HashMap;
 use std::fs;
@@ -12,23 +12,23 @@ use serde_json::Value;
 
 use crate::context::Context;
 
-/// The address of the bridge: from there calls a computer that is no machine of the cluster.
+/// The bridge's address, used to call from outside the cluster.
 const BESIDE: &str = "10.5.0.1";
 const NEW: &str = "newcomer";
 
-/// A worker, with what lies on its disk.
+/// A compromised worker and the credentials on its disk.
 struct Taken<'a> {
     pair: &'a Context,
     worker: &'a Node,
-    /// The folder with its certificates and keys.
+    /// The directory with its certificates and keys.
     pki: PathBuf,
 }
 
-/// How the call to join differs from a new machine's.
+/// Variations on the join request of a new machine.
 #[derive(Clone, Copy, Default)]
 struct Call<'a> {
     name: &'a str,
-    /// Beside the one that the call comes from.
+    /// An address claimed in addition to the source address.
     further_address: &'a str,
     token: &'a str,
     /// From the worker's own address.
@@ -53,19 +53,19 @@ pub fn run(pair: &Context) -> Result<()> {
     pair.cortenctl(&["token", "delete", &good]).map(drop)
 }
 
-/// Makes a token as an administrator does.
+/// Creates a join token as an administrator would.
 pub fn create(pair: &Context, options: &[&str]) -> Result<String> {
     let words: Vec<&str> = ["token", "create"].iter().chain(options).copied().collect();
     Ok(pair.cortenctl(&words)?.trim().to_owned())
 }
 
-/// The one in a node's configuration, which lives since the cluster began.
+/// Returns the initial join token from a node's configuration.
 pub fn first_token(context: &Context, node: &Node) -> Result<String> {
     let config: Value = serde_json::from_slice(&fs::read(context.cluster.machine_config(node))?)?;
     let token = config["machine"]["token"].as_str().context("machine.token")?.to_owned();
     let listed: Value = serde_json::from_str(&context.cortenctl(&["token", "list", "-o", "json"])?)?;
     let ends = listed.as_array().is_some_and(|all| all.iter().any(|t| t["token"] == *token && t["expires"] != ""));
-    ensure!(ends, "the token of the configuration has no end: {listed}");
+    ensure!(ends, "the configuration's token has no expiry: {listed}");
     Ok(token)
 }
 
@@ -95,7 +95,7 @@ impl Taken<'_> {
         Ok(())
     }
 
-    /// Asked for a name that is taken, so that nothing is given while the token is good.
+    /// Requests a name in use, so that nothing is issued while the token is still valid.
     fn ended_tokens(&self, first: &str) -> Result<()> {
         let call = |token| Call { name: &self.worker.name, token, from_worker: true, ..Call::default() };
         self.pair.cortenctl(&["token", "delete", first])?;
@@ -107,7 +107,7 @@ impl Taken<'_> {
         Ok(())
     }
 
-    /// Without any token, but with its old key.
+    /// A machine can renew with its existing key and no token.
     fn renews(&self) -> Result<()> {
         let own =
             Call { name: &self.worker.name, from_worker: true, certificate: true, own_key: true, ..Call::default() };
@@ -120,7 +120,7 @@ impl Taken<'_> {
         let new = Call { name: NEW, token, ..Call::default() };
         self.call(new)?;
         self.refused(new, "was given to another machine")?;
-        // What the refusal says.
+        // Do what the error message suggests.
         self.pair.kubectl(&format!("delete lease -n kube-system machine-{NEW}"))?;
         self.call(new)?;
         self.pair.kubectl(&format!("delete lease -n kube-system machine-{NEW}")).map(drop)
@@ -151,7 +151,7 @@ impl Taken<'_> {
         })?
     }
 
-    /// Signing requests for everything that the worker has certificates of.
+    /// Builds a CSR for each of the worker's certificates.
     fn requests(&self, own_key: bool) -> Result<HashMap<String, String>> {
         let mut requests = HashMap::new();
         for entry in fs::read_dir(&self.pki).with_context(|| self.pki.display().to_string())? {

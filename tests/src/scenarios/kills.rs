@@ -1,4 +1,4 @@
-//! Every supervised process is killed with SIGKILL, one after the other: it comes back, and containers survive.
+//! Kills each supervised process with SIGKILL in turn. It must restart, and containers must survive.
 
 use anyhow::{Result, ensure};
 
@@ -7,14 +7,13 @@ use super::{restarts, workload};
 use crate::context::Context;
 use crate::inspector;
 
-/// The scenario.
 pub fn run(context: &Context) -> Result<()> {
     inspector::with_inspector(context, || {
         workload::bring_up(context)?;
         let before = restarts::identities(context)?;
         for service in SERVICES.iter().chain(&["machined"]) {
             kill(context, service)?;
-            // The next victim is reached through this one.
+            // Killing the next victim needs a working exec.
             context.eventually(&format!("exec after {service}'s death"), || {
                 context.kubectl("exec client --request-timeout=20s -- /test-web env POD_NAME").map(drop)
             })?;
@@ -28,10 +27,10 @@ pub fn run(context: &Context) -> Result<()> {
     })
 }
 
-/// Kills a service and waits until it runs as another process and the API answers.
+/// Kills a service and waits until it has a new PID and the API responds.
 pub(super) fn kill(context: &Context, service: &str) -> Result<()> {
     let before = line(context, service)?;
-    // Whoever carries the answer may be the victim: what counts is the process number.
+    // The victim may be relaying this exec, so rely on the PID instead of the result.
     let said = inspector::kill(context, service);
     context.eventually(&format!("{service} after its death"), || {
         let now = line(context, service)?;
@@ -41,7 +40,7 @@ pub(super) fn kill(context: &Context, service: &str) -> Result<()> {
     Ok(())
 }
 
-/// What machined says of a service: its state and its process.
+/// Returns a service's state and PID as machined reports them.
 fn line(context: &Context, service: &str) -> Result<String> {
     let services = context.cortenctl(&["services"])?;
     let found = services.lines().find(|line| line.split_whitespace().any(|word| word == service));

@@ -1,4 +1,4 @@
-//! A pod's life on its node: order of containers, hooks, probes, variables from files.
+//! Pod lifecycle: container order, hooks, probes and environment variables from files.
 
 use std::time::Duration;
 
@@ -93,7 +93,6 @@ spec:
       failureThreshold: 1
 "#;
 
-/// The scenario.
 pub fn run(context: &Context) -> Result<()> {
     context.apply(PODS)?;
     context.kubectl("wait --for=condition=Ready pod/life --timeout=300s")?;
@@ -108,7 +107,7 @@ pub fn run(context: &Context) -> Result<()> {
             ensure!(status["restartCount"].as_u64() > Some(0), "{pod}: {status}");
             Ok(())
         })?;
-        // However long the children of a command hold its output open.
+        // Must hold even if the command's children keep its output open.
         ensure!(took < Duration::from_secs(100), "{pod} was restarted after {took:?}");
     }
     context.kubectl("delete pod/life pod/sick pod/hung --timeout=60s")?;
@@ -127,7 +126,7 @@ pub fn run(context: &Context) -> Result<()> {
     Ok(())
 }
 
-/// One container after the other, the sidecar before the main one and beside it.
+/// Containers start in order; the sidecar starts before the main container and keeps running.
 fn order(pod: &Value) -> Result<()> {
     let (inits, mains) = (&pod["status"]["initContainerStatuses"], &pod["status"]["containerStatuses"]);
     let first = inits[0]["state"]["terminated"]["finishedAt"].as_str().context("the init container has not ended")?;
@@ -138,7 +137,7 @@ fn order(pod: &Value) -> Result<()> {
     Ok(())
 }
 
-/// A container is asked to end with the signal of its specification; the finalizer keeps the object readable.
+/// A container receives its configured stop signal. The finalizer keeps the pod readable.
 fn own_signal(context: &Context) -> Result<()> {
     context.kubectl("wait --for=condition=Ready pod/polite --timeout=60s")?;
     let status = context.get("pod polite")?["status"]["containerStatuses"][0].clone();
@@ -154,8 +153,8 @@ fn own_signal(context: &Context) -> Result<()> {
     context.kubectl_args(&["patch", "pod", "polite", "--type=merge", "-p", free]).map(drop)
 }
 
-/// While a container still ends, its readiness is asked and told: what it answered with ends before it does. The sidecar
-/// lives on, but its hook has run.
+/// Readiness is still probed and reported while a container terminates. The sidecar keeps running, but its hook has
+/// run.
 fn leaving(context: &Context) -> Result<()> {
     context.kubectl("wait --for=condition=Ready pod/leaving --timeout=60s")?;
     context.kubectl("delete pod/leaving --wait=false")?;

@@ -1,7 +1,7 @@
-//! Pods that are deleted leave nothing behind on their node, at whatever moment of their start it happens: no process,
-//! interface, mount, control group, socket, folder or nftables rule.
+//! A pod deleted at any point of its startup leaks no process, interface, mount, cgroup, socket, directory or nftables
+//! rule.
 //!
-//! `LEFTOVERS` is the number of pods that are deleted while they start (a few by default).
+//! `LEFTOVERS=1000 cargo e2e --driver namespace leftovers` deletes that many starting pods instead of a few.
 
 use std::time::{Duration, Instant};
 
@@ -17,14 +17,13 @@ use crate::inspector;
 use crate::random::Random;
 
 const FEW: usize = 32;
-/// How many of them there are at a time.
+/// Number of concurrent pods.
 const AT_A_TIME: usize = 12;
-/// By then a pod runs on a node that has nothing else to do.
+/// Upper bound of a pod's startup time on an idle node.
 const LATEST_MS: usize = 1500;
 
-/// The scenario.
 pub fn run(context: &Context) -> Result<()> {
-    // Once before, so that what is made on first use and stays is not taken for a leftover.
+    // Warm up, so that state created on first use is not mistaken for a leak.
     workload::bring_up(context)?;
     workload::take_down(context)?;
     inspector::with_inspector(context, || compare(context))
@@ -60,7 +59,7 @@ fn compare(context: &Context) -> Result<()> {
     Ok(())
 }
 
-/// Makes pods and deletes each of them after a random fraction of its start.
+/// Creates pods and deletes each at a random point of its startup.
 async fn fleeting(context: &Context, pods: usize) -> Result<()> {
     let client = Client::from_kubeconfig(&context.cluster.kubeconfig())?;
     let selected = InformerParams { label_selector: "app=fleeting".into(), ..InformerParams::default() };
@@ -89,8 +88,7 @@ fn pod(name: &str, node: &str) -> Value {
     })
 }
 
-/// One pod's life until its object is gone. Whatever was under way when it was deleted, nothing may have been broken
-/// off.
+/// Creates and deletes one pod and waits until it is gone. The deletion must not abort an operation in progress.
 async fn live(client: &Client, seen: &Informer, pod: &Value, life: Duration) -> Result<()> {
     let mut changes = seen.subscribe();
     client.create(PODS, Some("default"), pod).await?;

@@ -1,7 +1,7 @@
-//! What a pod may be at most, and pods that want more than they may: fifty volumes, hundreds of updates, a full node, a log
-//! without end, a full scratch volume and tasks without end.
+//! Pods at and beyond their limits: fifty volumes, hundreds of updates, a full node, endless logs, a full emptyDir and
+//! PID exhaustion.
 //!
-//! `NODE_PODS` is the number of small pods that are started at once (few by default; a node takes 110).
+//! `NODE_PODS=110 cargo e2e --driver namespace limits` fills a node; by default only a few small pods are started.
 
 use anyhow::{Context as _, Result, ensure};
 use client::resource::PODS;
@@ -13,10 +13,10 @@ use crate::context::Context;
 const VOLUMES: usize = 50;
 const UPDATES: usize = 500;
 const FEW: usize = 20;
-/// Tasks of a pod (podPidsLimit), and how many of them a runtime may need for itself.
+/// Maximum tasks per pod (podPidsLimit).
 const TASKS: usize = 4096;
 const RUNTIMES_OWN: usize = 64;
-/// Whole files of a log before the oldest goes, and bytes of each (containerLogMaxFiles and containerLogMaxSize).
+/// Log files kept per container (containerLogMaxFiles).
 const LOG_FILES: usize = 5;
 
 const GREEDY: &str = r#"
@@ -47,9 +47,8 @@ spec:
   containers: [{name: main, image: "corten.local/test-web:v1", args: [crowd]}]
 "#;
 
-/// The scenario.
 pub fn run(context: &Context) -> Result<()> {
-    // First: it takes the kubelet's rounds to be noticed.
+    // First, because only the kubelet's periodic checks notice these pods.
     context.apply(GREEDY)?;
     crowd(context)?;
     volumes(context)?;
@@ -84,7 +83,7 @@ fn volumes(context: &Context) -> Result<()> {
     Ok(())
 }
 
-/// Changes of a specification that restart nothing.
+/// Applies spec updates that must not restart anything.
 fn updates(context: &Context) -> Result<()> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     runtime.block_on(async {
@@ -141,9 +140,9 @@ fn many(context: &Context) -> Result<()> {
     Ok(())
 }
 
-/// A pod's tasks come to an end, and those of the others do not.
+/// A pod hits its PID limit without affecting other pods.
 fn crowd(context: &Context) -> Result<()> {
-    context.eventually("the pod has all the tasks it may have", || {
+    context.eventually("the pod to reach its PID limit", || {
         let said = context.kubectl("logs crowd")?;
         let tasks: usize = said.trim().parse().with_context(|| format!("the pod says {said:?}"))?;
         ensure!(tasks < TASKS && tasks > TASKS - RUNTIMES_OWN, "{tasks} tasks");
@@ -165,18 +164,18 @@ fn full(context: &Context) -> Result<()> {
     Ok(())
 }
 
-/// The log is cut into files of which the oldest go, and is still read without a gap at its end.
+/// The log is rotated and pruned, and its tail has no gaps.
 fn loud(context: &Context) -> Result<()> {
     let folder = context.cluster.folder.join(format!("{}.var/log/pods", context.node().name));
     let uid = context.get("pod loud")?["metadata"]["uid"].as_str().unwrap_or_default().to_owned();
     let folder = folder.join(format!("default_loud_{uid}/main"));
-    context.eventually("a log that was cut", || {
+    context.eventually("log rotation", || {
         let files: Vec<_> =
             std::fs::read_dir(&folder).with_context(|| folder.display().to_string())?.flatten().collect();
         ensure!(files.len() > 2 && files.len() <= LOG_FILES, "{files:?}");
         Ok(())
     })?;
-    // Only the newest file is read, as upstream does it, and that one has just begun.
+    // Only the newest file is read, as upstream, and it may just have been created.
     context.eventually("the log's end", || {
         let tail = context.kubectl("logs loud --tail=3")?;
         ensure!(tail.lines().count() == 3, "the log's end: {tail:?}");

@@ -1,5 +1,5 @@
-//! Services of type LoadBalancer: they get addresses of the machine configuration's pool, the network learns which
-//! machine has them, and they answer from outside the nodes.
+//! LoadBalancer Services get addresses from the configured pool, are announced on the network and are reachable from
+//! outside.
 
 use std::io::{Read as _, Write as _};
 use std::net::{IpAddr, Ipv4Addr, SocketAddr, TcpStream, UdpSocket};
@@ -69,12 +69,11 @@ spec:
   ports: [{port: 80, targetPort: http}]
 "#;
 
-/// The segment's own address, of a machine that is no node.
+/// The bridge's address, which stands in for an external client.
 const OUTSIDE: Ipv4Addr = Ipv4Addr::new(10, 5, 0, 1);
-/// An answer takes no longer.
+/// Timeout for one response.
 pub(super) const PATIENCE: Duration = Duration::from_secs(3);
 
-/// The scenario.
 pub fn run(context: &Context) -> Result<()> {
     workload::bring_up(context)?;
     context.apply(SERVICES)?;
@@ -107,13 +106,13 @@ pub fn run(context: &Context) -> Result<()> {
         ensure!(answer.contains("200 OK"), "{answer}");
         Ok(())
     })?;
-    // Other load balancers ask the node itself whether it has endpoints.
+    // External load balancers use the health check node port.
     let near = context.get("service near")?;
     let port = near["spec"]["healthCheckNodePort"].as_u64().context("near has no healthCheckNodePort")?;
     let check = SocketAddr::new(ip, u16::try_from(port)?);
     let health = ask(context, check, PATIENCE)?;
     ensure!(health.contains("200 OK") && health.contains(r#""localEndpoints":2"#), "{check}: {health}");
-    // A node's identity is the machine's.
+    // The provider ID identifies the machine.
     let id = node["spec"]["providerID"].as_str().unwrap_or_default();
     ensure!(id.starts_with("metal://"), "providerID: {id:?}");
     context
@@ -131,14 +130,14 @@ fn forgeries(context: &Context) -> Result<()> {
     context.kubectl("wait --for=condition=Ready pod/forger --timeout=120s")?;
     context.kubectl(&format!("exec forger -- /test-web forge {OUTSIDE} 7007 {others} 198.51.100.9"))?;
     let mut text = [0; 64];
-    let length = outside.recv(&mut text).context("the honest datagram")?;
+    let length = outside.recv(&mut text).context("the genuine datagram")?;
     let first = String::from_utf8_lossy(&text[..length]);
     ensure!(first == "end", "a pod reaches a machine outside from the address {first}");
     context.kubectl("delete pod forger --timeout=60s").map(drop)
 }
 
-/// Removes the node's address for a moment, as happens when a DHCP server is silent for too long. The kernel then deletes
-/// all routes that need it. The default route is restored here, as a new lease would do.
+/// Removes the node's address for a moment, as happens when a DHCP server is silent for too long. The kernel then
+/// deletes all routes that need it. The default route is restored here, as a new lease would do.
 fn readdress(context: &Context) -> Result<()> {
     let node = context.cluster.folder.join(format!("{}.ns", context.node().name));
     linux::netns::run_in(&node, || {
@@ -159,7 +158,7 @@ fn readdress(context: &Context) -> Result<()> {
     })?
 }
 
-/// Source ranges keep others from the load balancer's address, and only from that.
+/// Source ranges restrict the load balancer's address but not the node port.
 fn guarded(context: &Context, node: IpAddr) -> Result<()> {
     let service = context.get("service guarded")?;
     let node_port =
@@ -179,7 +178,7 @@ pub(super) fn address(context: &Context, name: &str) -> Result<String> {
     Ok(service["status"]["loadBalancer"]["ingress"][0]["ip"].as_str().unwrap_or_default().to_owned())
 }
 
-/// Asks from the segment that the nodes are plugged into, as a machine beside them would.
+/// Sends a request from the nodes' network segment, as an external client would.
 pub(super) fn ask(context: &Context, address: SocketAddr, patience: Duration) -> Result<String> {
     let segment = context.cluster.folder.join("segment.ns");
     linux::netns::run_in(&segment, || {

@@ -19,7 +19,6 @@ pub const SERVICES: &[&str] = &[
     "cluster-dns",
 ];
 
-/// The scenario.
 pub fn run(context: &Context) -> Result<()> {
     let version = context.cortenctl(&["version"])?;
     ensure!(version.contains(env!("CARGO_PKG_VERSION")), "version: {version}");
@@ -46,7 +45,7 @@ pub fn run(context: &Context) -> Result<()> {
     docker_archive(context)
 }
 
-/// What an administrator asks of the store, all but what would change its content.
+/// Runs the store's admin commands that leave its content unchanged.
 fn store(context: &Context) -> Result<()> {
     let members = context.cortenctl(&["store", "members"])?;
     let id = members.lines().nth(1).and_then(|line| line.split_whitespace().next()).unwrap_or_default().to_owned();
@@ -67,7 +66,7 @@ fn store(context: &Context) -> Result<()> {
     Ok(std::fs::remove_file(&file)?)
 }
 
-/// An archive as `docker save` writes it is taken like an OCI archive, and its image runs.
+/// A `docker save` archive can be imported and run.
 fn docker_archive(context: &Context) -> Result<()> {
     const IMAGE: &str = "corten.local/saved:v1";
     let archive = context.cluster.folder.join("saved.tar");

@@ -1,4 +1,4 @@
-//! The containerd and runc of Debian's next release in the place of the image's: pods as before, and what only these can, pods with users of their own.
+//! Runs pods with containerd and runc from Debian's next release, including user namespaces, which only these support.
 
 use anyhow::{Result, ensure};
 use qemu::{down, up};
@@ -33,7 +33,7 @@ spec:
 "#;
 const APART: [&str; 2] = ["apart-1", "apart-2"];
 
-/// The scenario, on a cluster of its own.
+/// Runs on a separate cluster.
 pub fn run(context: &Context) -> Result<()> {
     down::down(CLUSTER)?;
     let mut artifacts = context.artifacts.clone();
@@ -61,8 +61,8 @@ fn on_it(next: &Context) -> Result<()> {
         let numbers: Vec<u32> = map.split_whitespace().map(str::parse).collect::<Result<_, _>>()?;
         ensure!(numbers.len() == 3 && numbers[0] == 0 && numbers[2] == 65_536, "{pod}: {map}");
         owners.push(numbers[1]);
-        // Only their owners may read these: root here, who is nobody on the node.
-        ensure!(read("/words/text")? == "hello" && read("/scratch/note")? == "mine", "{pod} reads other things");
+        // These are readable only by their owner: root in the pod, an unprivileged user on the node.
+        ensure!(read("/words/text")? == "hello" && read("/scratch/note")? == "mine", "{pod} read unexpected content");
     }
     owners.sort_unstable();
     ensure!(owners == [65_536, 131_072], "root of the pods is {owners:?} on the node");

@@ -1,7 +1,6 @@
-//! Pods come and go while the kubelet, the runtime and shims are killed: afterwards nothing is left on the node, and what was
-//! not touched has not been restarted.
+//! Kills the kubelet, the runtime and shims during pod churn. Nothing may leak, and unaffected pods must not restart.
 //!
-//! `NODE_FAULTS` is the number of pods (a short run by default), `NODE_FAULTS_SEED` repeats a run.
+//! `NODE_FAULTS` sets the number of pods (a short run by default); `NODE_FAULTS_SEED` reproduces a run.
 
 use std::thread;
 
@@ -14,9 +13,9 @@ use crate::random::Random;
 
 /// Pods of one round.
 const BATCH: usize = 8;
-/// Pods of a run that is part of every verification.
+/// Default number of pods.
 const SHORT: usize = 24;
-/// A blow falls at most this many milliseconds after the round began: while sandboxes and containers are made, or ended.
+/// Maximum delay of a kill, chosen to hit while sandboxes and containers are being created or removed.
 const LATEST_MS: usize = 1000;
 
 const PODS: &str = r#"
@@ -45,7 +44,6 @@ spec:
   containers: [{name: main, image: "corten.local/test-web:v1", args: [sleep]}]
 "#;
 
-/// The scenario.
 pub fn run(context: &Context) -> Result<()> {
     let number = |name: &str, default: usize| match std::env::var(name) {
         Ok(text) => text.parse().with_context(|| format!("{name}={text}")),
@@ -54,7 +52,7 @@ pub fn run(context: &Context) -> Result<()> {
     let (pods, seed) = (number("NODE_FAULTS", SHORT)?, number("NODE_FAULTS_SEED", 1)?);
     let mut random = Random(seed as u64);
     println!("  {pods} pods, seed {seed}");
-    // Once before, so that what is made on first use and stays is not taken for a leftover.
+    // Warm up, so that state created on first use is not mistaken for a leak.
     context.apply(&PODS.replace("NAME", "churn-first"))?;
     context.kubectl("wait --for=condition=Ready pod/churn-first --timeout=120s")?;
     context.kubectl("delete pod/churn-first --timeout=60s")?;
@@ -86,7 +84,7 @@ fn steady(context: &Context) -> Result<Vec<String>> {
     Ok(all.into_iter().chain([restarts]).collect())
 }
 
-/// One round: pods appear under one blow and go under another.
+/// Runs one round, with one kill during pod creation and one during deletion.
 fn blow(context: &Context, random: &mut Random, round: usize) -> Result<()> {
     let names: Vec<String> = (0..BATCH).map(|n| format!("churn-{round}-{n}")).collect();
     let manifest: String = names.iter().map(|name| PODS.replace("NAME", name)).collect();
@@ -109,17 +107,17 @@ fn during(context: &Context, random: &mut Random, work: impl FnOnce() -> Result<
     let victim = ["kubelet", "containerd", "shim"][random.below(3)];
     let (delay, which) = (random.below(LATEST_MS), random.below(BATCH));
     let done = thread::scope(|scope| {
-        // Who carries the answer may be the victim; what counts is that the node is whole again.
+        // The victim may be relaying this exec, so only the node's recovery is checked.
         let killer = scope.spawn(|| inspector::strike(context, victim, delay, which));
         let done = work();
         if let Ok(Ok(said)) = killer.join() {
             println!("  {victim} after {delay} ms: {}", said.trim());
         } else {
-            println!("  {victim} after {delay} ms, with who carried the answer");
+            println!("  {victim} after {delay} ms, which also broke the exec");
         }
         done
     });
-    context.eventually("exec after the blow", || {
+    context.eventually("exec after the kill", || {
         context.kubectl("exec steady --request-timeout=10s -- /test-web cat /proc/uptime").map(drop)
     })?;
     done

@@ -1,4 +1,4 @@
-//! The machine restarts and switches itself off when it is told to, and loses nothing by it.
+//! Graceful reboot and shutdown lose no data.
 
 use std::io::{BufRead, BufReader};
 use std::process::Stdio;
@@ -10,7 +10,6 @@ use super::workload;
 use crate::context::Context;
 use crate::e2e;
 
-/// The scenario.
 pub fn run(context: &Context) -> Result<()> {
     let kernel = context.cortenctl(&["dmesg"])?;
     ensure!(kernel.contains("Linux version"), "dmesg: {kernel}");
@@ -34,7 +33,7 @@ pub fn run(context: &Context) -> Result<()> {
     workload::take_down(context)
 }
 
-/// Lines appear while `logs -f` runs: a restarted service says so.
+/// `logs -f` shows the new lines of a restarted service.
 fn followed_log(context: &Context) -> Result<()> {
     let mut command = qemu::kubectl::cortenctl(&context.cluster, &context.artifacts.cortenctl());
     command.args(["logs", "kube-scheduler", "-f", "--tail", "0"]);
@@ -50,7 +49,7 @@ fn followed_log(context: &Context) -> Result<()> {
     Ok(())
 }
 
-/// The kernel's identity of its boot, as the kubelet reports it.
+/// Returns the kernel's boot ID as the kubelet reports it.
 fn boot_id(context: &Context) -> Result<String> {
     context.kubectl(&format!(
         "get node {} --request-timeout=10s -o jsonpath={{.status.nodeInfo.bootID}}",

@@ -1,6 +1,5 @@
-//! A second machine joins, and whoever takes it gets no other ([`joining`], [`taken`]). Pods run on both and reach each
-//! other, both answer for logs and exec, and load balancers' addresses are announced by a machine that can serve them, also
-//! when that machine dies. One that is reset leaves the cluster.
+//! A two-node cluster. Covers joining and isolation of a compromised worker ([`joining`], [`taken`]), pod traffic
+//! across nodes, logs and exec on both, load balancer failover, and removal of a machine that is reset.
 
 use std::collections::BTreeSet;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
@@ -18,13 +17,12 @@ use super::{taken, workload};
 use crate::context::Context;
 
 const CLUSTER: &str = "e2epair";
-/// Addresses whose endpoints are on both machines: which announces how many is left to chance, that one has all is one
-/// in 2,000.
+/// Addresses with endpoints on both machines. The chance that one machine announces all of them is one in 2,000.
 const SHARED: u8 = 12;
-/// From the death of their machine until they answer.
+/// Maximum failover time of an address.
 const MOVED_WITHIN: Duration = Duration::from_secs(2);
 
-/// A node on another network: the kernel takes no route by way of it, and every other node must get on without.
+/// A node on another network. The kernel rejects routes through it, which must not break the other nodes.
 const ELSEWHERE: &str = r#"
 apiVersion: v1
 kind: Node
@@ -33,7 +31,7 @@ spec: {podCIDR: 10.244.200.0/24, podCIDRs: [10.244.200.0/24]}
 "#;
 const ELSEWHERE_ADDRESS: &str = r#"{"status":{"addresses":[{"type":"InternalIP","address":"198.51.100.7"}]}}"#;
 
-/// The scenario, on a cluster of its own.
+/// Runs on a separate cluster.
 pub fn run(context: &Context) -> Result<()> {
     down::down(CLUSTER)?;
     let cluster = up::start(CLUSTER, context.cluster.driver, 2, &context.artifacts)?;
@@ -78,7 +76,7 @@ fn on_both(pair: &Context) -> Result<()> {
     pair.kubectl("delete node elsewhere").map(drop)
 }
 
-/// Told only where the control plane is, cortenctl finds every machine.
+/// cortenctl discovers all machines from the control plane's address.
 fn found(pair: &Context) -> Result<()> {
     let mut credentials: Value = serde_json::from_slice(&std::fs::read(pair.cluster.machine_credentials())?)?;
     let context = &mut credentials["contexts"][&pair.cluster.name];
@@ -94,8 +92,7 @@ fn found(pair: &Context) -> Result<()> {
     Ok(())
 }
 
-/// Addresses of Services that see their clients' addresses are announced by machines with endpoints, and move when one
-/// dies.
+/// With externalTrafficPolicy Local, only machines with endpoints announce an address, and it fails over.
 fn announced(pair: &Context) -> Result<()> {
     let worker = pair.cluster.nodes.last().context("a second machine")?;
     pair.apply(&manifest(&worker.name))?;
@@ -113,7 +110,7 @@ fn announced(pair: &Context) -> Result<()> {
     let begun = Instant::now();
     pair.driver().power_off(&pair.cluster, worker)?;
     let off = begun.elapsed();
-    // What is asked too early is lost, and asked again.
+    // Requests sent before the failover are lost, so retry.
     while moving.iter().any(|ip| answers(pair, *ip, Duration::from_millis(50)).is_err()) {
         ensure!(begun.elapsed() < PATIENCE * 10, "{moving:?} do not answer any more");
     }
@@ -129,18 +126,18 @@ fn announced(pair: &Context) -> Result<()> {
     pair.kubectl("delete pod/far --timeout=60s").map(drop)
 }
 
-/// A worker that is reset waits for a configuration, and its Node goes without anybody's help. Given its configuration
-/// it is a new machine of the cluster.
+/// A reset worker waits for a configuration and its Node is deleted automatically. Once configured, it joins as a new
+/// machine.
 fn reset(pair: &Context) -> Result<()> {
     let worker = pair.cluster.nodes.last().context("a second machine")?;
     let uid = || pair.kubectl(&format!("get node {} -o jsonpath={{.metadata.uid}}", worker.name));
     let (first, machine) = (uid()?, format!("127.0.0.1:{}", worker.machine_port));
     pair.cortenctl(&["-n", &machine, "reset"])?;
-    pair.eventually("a machine that has ended", || {
+    pair.eventually("the machine to power off", || {
         ensure!(!pair.driver().is_on(&pair.cluster, worker), "it is on");
         Ok(())
     })?;
-    // Its configuration came with the first boot; now there is none but what it keeps itself.
+    // Unlike on the first boot, pass no configuration: the machine has only what it has stored.
     let alone = Cluster { config_argument: Some(String::new()), ..pair.cluster.clone() };
     pair.driver().power_on(&alone, worker, &pair.artifacts)?;
     pair.eventually("a Node that is gone", || {
@@ -177,7 +174,7 @@ fn answers(pair: &Context, ip: IpAddr, patience: Duration) -> Result<()> {
     Ok(())
 }
 
-/// Who has an address, as a machine beside the nodes has learned. It asked before.
+/// Looks up an address in the segment's ARP table; it must have been contacted before.
 fn mac(pair: &Context, ip: IpAddr) -> Result<String> {
     let table = linux::netns::run_in(&pair.cluster.folder.join("segment.ns"), || {
         std::fs::read_to_string("/proc/thread-self/net/arp")

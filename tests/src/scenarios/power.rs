@@ -1,5 +1,4 @@
-//! The plug is pulled in the middle of writes: every acknowledged write is there afterwards, and pods return; a token that
-//! was deleted does not.
+//! Power failure during writes: acknowledged writes survive, pods return, and a deleted token stays deleted.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
@@ -11,10 +10,9 @@ use super::{joining, workload};
 use crate::context::Context;
 use crate::e2e;
 
-/// Writes that must have been acknowledged before the plug is pulled.
+/// Minimum acknowledged writes before the power is cut.
 const ACKNOWLEDGED_MIN: usize = 10;
 
-/// The scenario.
 pub fn run(context: &Context) -> Result<()> {
     workload::bring_up(context)?;
     let token = joining::first_token(context, context.node())?;
@@ -34,7 +32,7 @@ pub fn run(context: &Context) -> Result<()> {
     workload::take_down(context)
 }
 
-/// Writes in a thread of its own, pulls the plug meanwhile, and returns what was acknowledged.
+/// Cuts the power while a thread writes, and returns the acknowledged writes.
 fn write_until_power_loss(context: &Context) -> Result<Vec<String>> {
     let acknowledged = Arc::new(Mutex::new(Vec::new()));
     let stop = AtomicBool::new(false);

@@ -1,5 +1,5 @@
-//! What only a machine of its own shows: a processor for one pod alone, a container that wants more memory than it may have, a
-//! node that runs out of memory, swap for those that may use it, and pods that get their time when the machine restarts.
+//! Features that need a dedicated kernel: exclusive CPUs, OOM kills, memory pressure eviction, swap and graceful node
+//! shutdown.
 
 use std::time::Instant;
 
@@ -11,9 +11,9 @@ use crate::context::Context;
 use crate::inspector;
 
 const CLUSTER: &str = "e2epressure";
-/// Less than this free, and pods have to go: a third of the machine is left to them.
+/// Eviction threshold, which leaves a third of the memory to pods.
 const THRESHOLD: &str = "2500Mi";
-/// Of each socket's memory: together what pods may not have.
+/// Reserved memory per socket; the sum is what is not allocatable.
 const RESERVED: &str = "1250Mi";
 const SWAP_MIB: u32 = 256;
 
@@ -69,7 +69,7 @@ spec:
     lifecycle: {preStop: {sleep: {seconds: 3}}}
 "#;
 
-/// The scenario, on a cluster of its own: its kubelet is set up otherwise.
+/// Runs on a separate cluster with a different kubelet configuration.
 pub fn run(context: &Context) -> Result<()> {
     down::down(CLUSTER)?;
     let cluster = Cluster::create(CLUSTER, context.cluster.driver, 1)?;
@@ -113,8 +113,7 @@ fn on_node(node: &Context) -> Result<()> {
     restarted(node)
 }
 
-/// The processor that is not reserved belongs to the pod that asked for a whole one, with memory of its socket, and nobody takes time
-/// from it.
+/// A pod that requests a whole CPU gets the unreserved one exclusively, with memory from the same socket.
 fn pinned(node: &Context) -> Result<()> {
     let allowed = |pod: &str, what: &str| -> Result<String> {
         let status = node.kubectl(&format!("exec {pod} -- /test-web cat /proc/self/status"))?;
@@ -135,7 +134,7 @@ fn out_of_memory(node: &Context) -> Result<()> {
     node.kubectl("delete pod greedy --timeout=60s").map(drop)
 }
 
-/// Who uses most beyond what it asked for has to go, and the node says why until it has recovered.
+/// The pod that most exceeds its request is evicted, and the node reports pressure until it recovers.
 fn evicted(node: &Context) -> Result<()> {
     node.apply(HOARDER)?;
     node.kubectl("wait --for=jsonpath={.status.phase}=Failed pod/hoarder --timeout=300s")?;
@@ -147,7 +146,7 @@ fn evicted(node: &Context) -> Result<()> {
     let name = &node.node().name;
     node.kubectl(&format!("wait --for=condition=MemoryPressure=False node/{name} --timeout=120s"))?;
     let shared = node.get("pod shared")?;
-    ensure!(shared["status"]["phase"] == "Running", "the modest pod went too: {}", shared["status"]);
+    ensure!(shared["status"]["phase"] == "Running", "the pod within its request was evicted too: {}", shared["status"]);
     node.kubectl("delete pod hoarder --timeout=60s").map(drop)
 }
 
@@ -173,12 +172,12 @@ fn swap(node: &Context) -> Result<()> {
     Ok(())
 }
 
-/// The pod has the time that the configuration gives it, and the API server hears how it ended before it ends itself.
+/// On reboot a pod gets the configured grace period, and its final status is written before the API server stops.
 fn restarted(node: &Context) -> Result<()> {
     node.apply(SLOW)?;
     node.kubectl("wait --for=condition=Ready pod/slow --timeout=120s")?;
     node.cortenctl(&["reboot"])?;
-    node.eventually("what became of the pod", || {
+    node.eventually("the pod's final status", || {
         let status = &node.get("pod slow --request-timeout=10s")?["status"];
         ensure!(status["phase"] == "Failed", "{status}");
         ensure!(status["reason"] == "Terminated", "{status}");

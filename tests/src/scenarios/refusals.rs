@@ -1,4 +1,4 @@
-//! Wrong input: one clear line each, and nothing is lost.
+//! Invalid input produces a clear one-line error and no data loss.
 
 use std::fs;
 
@@ -8,7 +8,6 @@ use std::process::Command;
 
 use crate::context::Context;
 
-/// The scenario.
 pub fn run(context: &Context) -> Result<()> {
     unknown_flag(context)?;
     foreign_certificate(context)?;
@@ -29,7 +28,7 @@ fn unknown_flag(context: &Context) -> Result<()> {
     Ok(())
 }
 
-/// Another cluster's administrator is nobody here.
+/// Another cluster's admin certificate is rejected.
 fn foreign_certificate(context: &Context) -> Result<()> {
     let folder = context.cluster.folder.join("foreign");
     fs::create_dir_all(&folder)?;

@@ -1,5 +1,4 @@
-//! A control-plane machine that is reset starts again as if it had never run. It takes the cluster with it, so it wants to be
-//! told so.
+//! Resetting the control plane machine wipes it. That destroys the cluster, so it needs explicit confirmation.
 
 use anyhow::{Result, ensure};
 use qemu::up;
@@ -7,15 +6,14 @@ use std::time::Instant;
 
 use crate::context::Context;
 
-/// The scenario.
 pub fn run(context: &Context) -> Result<()> {
     context.kubectl("create configmap kept")?;
     let uid = || context.kubectl("get namespace kube-system --request-timeout=10s -o jsonpath={.metadata.uid}");
     let (before, machine) = (uid()?, format!("127.0.0.1:{}", context.node().machine_port));
     let refused = context.cortenctl(&["-n", &machine, "reset"]).err().map(|e| format!("{e:#}")).unwrap_or_default();
-    ensure!(refused.contains("the cluster's store"), "reset without a word about the cluster: {refused:?}");
+    ensure!(refused.contains("the cluster's store"), "reset without confirmation: {refused:?}");
     context.cortenctl(&["-n", &machine, "reset", "--destroy-cluster"])?;
-    // Its configuration comes with the kernel's arguments, so it makes a new cluster at once.
+    // The configuration is on the kernel command line, so the machine bootstraps a new cluster immediately.
     context.eventually("another cluster", || {
         let now = uid()?;
         ensure!(now != before, "still the old one");
@@ -25,6 +23,6 @@ pub fn run(context: &Context) -> Result<()> {
     let left = context.kubectl("get configmaps -n default -o name")?;
     ensure!(!left.contains("kept"), "{left}");
     let report = context.cortenctl(&["boot-report"])?;
-    ensure!(report.contains(", new"), "the disk was not made anew:\n{report}");
+    ensure!(report.contains(", new"), "the disk was not reformatted:\n{report}");
     Ok(())
 }

@@ -1,4 +1,4 @@
-//! Resizes of a running pod, as its control groups show them from inside.
+//! In-place pod resize, verified through the cgroup files inside the container.
 
 use anyhow::{Context as _, Result, ensure};
 
@@ -21,7 +21,6 @@ spec:
     resources: {limits: {cpu: 200m, memory: 64Mi}}
 "#;
 
-/// The scenario.
 pub fn run(context: &Context) -> Result<()> {
     context.apply(POD)?;
     context.kubectl("wait --for=condition=Ready pod/resized --timeout=300s")?;
@@ -34,7 +33,7 @@ pub fn run(context: &Context) -> Result<()> {
 fn limits(context: &Context, container: &str) -> Result<(u64, u64)> {
     let file =
         |name: &str| context.kubectl(&format!("exec resized -c {container} -- /test-web cat /sys/fs/cgroup/{name}"));
-    // A host that still has the first version of control groups lends it to nodes in namespaces.
+    // Namespace nodes inherit cgroup v1 from a host that uses it.
     let (cpu, memory) = match file("cpu.max") {
         Ok(quota) => (quota, file("memory.max")?),
         Err(_) => (file("cpu/cpu.cfs_quota_us")?, file("memory/memory.limit_in_bytes")?),
@@ -49,7 +48,7 @@ fn patch(context: &Context, list: &str, container: &str, cpu: &str, memory: &str
     context.kubectl_args(&["patch", "pod", "resized", "--subresource=resize", "-p", &body])
 }
 
-/// Limits that the container can live with, and one that the node never has.
+/// Tries a feasible and an infeasible resize.
 fn soft(context: &Context) -> Result<()> {
     let patch = |cpu: &str, memory: &str| patch(context, "containers", "main", cpu, memory);
     let limits = || limits(context, "main");
@@ -68,7 +67,7 @@ fn soft(context: &Context) -> Result<()> {
     let given = limits()?;
     ensure!(given == (30_000, 96 << 20), "limits after the resize: {given:?}");
     patch("1000", "96Mi")?;
-    context.eventually("a resize that never fits is called so", || {
+    context.eventually("the resize to be reported as infeasible", || {
         let pod = context.get("pod resized")?;
         let pending = condition(&pod, "PodResizePending").context("no condition PodResizePending")?;
         ensure!(pending["reason"] == "Infeasible", "condition: {pending}");
@@ -77,7 +76,7 @@ fn soft(context: &Context) -> Result<()> {
     let kept = limits()?;
     ensure!(kept == given, "limits after a resize that was refused: {kept:?}");
     patch("300m", "96Mi")?;
-    context.eventually("who asks for what there is waits no longer", || {
+    context.eventually("the pending resize to be cleared", || {
         let pod = context.get("pod resized")?;
         ensure!(condition(&pod, "PodResizePending").is_none(), "conditions: {}", pod["status"]["conditions"]);
         Ok(())
@@ -85,7 +84,7 @@ fn soft(context: &Context) -> Result<()> {
     Ok(())
 }
 
-/// Limits where there were none, and one that the container would not survive.
+/// Adds limits to a container without any, and tries a memory limit below its usage.
 fn hard(context: &Context) -> Result<()> {
     patch(context, "initContainers", "side", "100m", "64Mi")?;
     context.eventually("a container without limits has some", || {

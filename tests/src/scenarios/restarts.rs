@@ -1,4 +1,4 @@
-//! Services end and come back; what runs in containers does not notice.
+//! Restarting node services does not affect running containers.
 
 use anyhow::{Result, ensure};
 
@@ -6,7 +6,6 @@ use super::machine::SERVICES;
 use super::workload;
 use crate::context::Context;
 
-/// The scenario.
 pub fn run(context: &Context) -> Result<()> {
     workload::bring_up(context)?;
     let before = identities(context)?;
@@ -28,7 +27,7 @@ pub fn run(context: &Context) -> Result<()> {
     workload::take_down(context)
 }
 
-/// Every pod's uid with its containers' identities: the same before and after means that nothing was restarted.
+/// Returns pod UIDs with their container IDs, for detecting restarts.
 pub fn identities(context: &Context) -> Result<Vec<String>> {
     let pods = context.get("pods")?;
     let mut all = Vec::new();

@@ -1,4 +1,5 @@
-//! A snapshot of the store brings a running cluster back: what came later is gone, from the node too; what was deleted is there.
+//! Restoring a store snapshot rolls back a running cluster: later objects disappear, also from the node, and deleted
+//! ones return.
 
 use std::fs;
 
@@ -16,7 +17,6 @@ spec:
   containers: [{name: late, image: corten.local/test-web:v1, args: [sleep]}]
 "#;
 
-/// The scenario.
 pub fn run(context: &Context) -> Result<()> {
     workload::bring_up(context)?;
     context.kubectl("create configmap before --from-literal=state=kept")?;
@@ -42,7 +42,7 @@ pub fn run(context: &Context) -> Result<()> {
         ensure!(gone.contains("NotFound"), "configmap after: {gone}");
         Ok(())
     })?;
-    // Everyone who watches has to begin anew: controllers, scheduler, kubelet, proxy.
+    // All watchers must relist: controllers, scheduler, kubelet and kube-proxy.
     context.kubectl(&format!("wait --for=condition=Ready node/{} --timeout=300s", context.node().name))?;
     context.kubectl("scale deployment/web --replicas=3")?;
     context.kubectl("rollout status deployment/web --timeout=300s")?;
@@ -64,7 +64,7 @@ pub fn run(context: &Context) -> Result<()> {
     workload::take_down(context)
 }
 
-/// A file that is no snapshot any more is refused, and the store goes on with what it has.
+/// A corrupt snapshot is rejected, and the store keeps its data.
 fn damaged(context: &Context, snapshot: &[u8]) -> Result<()> {
     let file = context.cluster.folder.join("damaged.snapshot");
     let mut bytes = snapshot.to_vec();

@@ -1,4 +1,4 @@
-//! Volumes on an NFS server, which is a process of this host: what one pod writes another reads, and a silent server keeps no pod.
+//! NFS volumes served from this host: pods share data, and an unresponsive server does not block other pods.
 
 use std::fs::{self, Permissions};
 use std::os::unix::fs::PermissionsExt;
@@ -13,12 +13,12 @@ use crate::context::Context;
 use crate::inspector;
 
 const SERVER: Tool = Tool::new("ganesha.nfsd", "nfs-ganesha-vfs");
-/// This host, as QEMU's own network shows it to the machine.
+/// Address of this host in QEMU's user-mode network.
 const HOST: &str = "10.0.2.2";
-/// The protocol's own: a volume that a pod names itself has no options.
+/// The standard NFS port, since inline volumes have no mount options.
 const PORT: u16 = 2049;
 
-/// A pod with a claim of its own on the server's folder.
+/// A pod with a claim of its own on the server's directory.
 const BY_CLAIM: &str = r#"
 apiVersion: v1
 kind: PersistentVolume
@@ -50,7 +50,7 @@ spec:
   volumes: [{name: share, persistentVolumeClaim: {claimName: NAME, readOnly: READ_ONLY}}]
 "#;
 
-/// A pod that names the server itself, and whose containers need an answer of it to start.
+/// A pod with an inline NFS volume, whose containers cannot start unless the server responds.
 const INLINE: &str = r#"
 apiVersion: v1
 kind: Pod
@@ -69,7 +69,6 @@ spec:
 /// More than the kubelet has threads for its pods.
 const INLINE_PODS: usize = 3;
 
-/// The scenario.
 pub fn run(context: &Context) -> Result<()> {
     image::ensure_tools(&[SERVER])?;
     let server = Server::start(context)?;
@@ -90,7 +89,7 @@ pub fn run(context: &Context) -> Result<()> {
     context.kubectl("delete pvc/writer pvc/reader pv/writer pv/reader --timeout=60s").map(drop)
 }
 
-/// While the server says nothing, containers that need it wait, and others start.
+/// While the server is unresponsive, only the containers that need it wait.
 fn silence(context: &Context, server: &Server) -> Result<()> {
     let names = (0..INLINE_PODS).map(|n| format!("inline-{n}"));
     context.apply(&names.map(|name| INLINE.replace("NAME", &name).replace("HOST", HOST)).collect::<String>())?;
@@ -108,7 +107,7 @@ fn silence(context: &Context, server: &Server) -> Result<()> {
     context.kubectl("delete pod/other --timeout=60s").map(drop)
 }
 
-/// A server of a folder of this host; it ends with the scenario however that ends.
+/// An NFS server that exports a host directory, killed on drop.
 struct Server(Child);
 
 impl Server {

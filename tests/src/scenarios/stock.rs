@@ -1,5 +1,5 @@
-//! Upstream's control plane in the place of ours: store, kubelet, service proxy, pod network and DNS as they are, with
-//! the same arguments for all.
+//! Replaces our control plane with upstream's binaries, using the same flags. Store, kubelet, kube-proxy, pod network
+//! and DNS remain ours.
 
 use std::path::PathBuf;
 use std::time::Instant;
@@ -12,10 +12,10 @@ use super::workload;
 use crate::context::Context;
 
 const CLUSTER: &str = "e2estock";
-/// Names a folder with upstream's programs; which of them are there is up to whoever runs this.
+/// Environment variable that names a directory with any subset of upstream's binaries.
 const FOLDER: &str = "STOCK_KUBERNETES";
 const PROGRAMS: &[&str] = &["kube-apiserver", "kube-controller-manager", "kube-scheduler", "kube-proxy", "kubelet"];
-/// Roles of services that only Corten has, and of users that have other names with upstream, by name.
+/// Roles of services that only Corten has, or whose users upstream names differently.
 const OURS: &[&str] = &[
     "system:pod-network",
     "system:cluster-dns",
@@ -24,8 +24,7 @@ const OURS: &[&str] = &[
     "system:machined",
     "system:kubelet-api-admin",
 ];
-/// Upstream's Node authorizer knows no other service of nodes than the kubelet, so kube-proxy needs a role to read its
-/// Node.
+/// Upstream's Node authorizer covers only the kubelet, so kube-proxy needs a role to read its Node.
 const OWN_NODE: &str = r#"[
   {"apiVersion": "rbac.authorization.k8s.io/v1", "kind": "ClusterRole", "metadata": {"name": "own-node"},
    "rules": [{"apiGroups": [""], "resources": ["nodes"], "verbs": ["get", "list", "watch"]}]},
@@ -34,17 +33,17 @@ const OWN_NODE: &str = r#"[
    "subjects": [{"apiGroup": "rbac.authorization.k8s.io", "kind": "Group", "name": "system:kube-proxy"}]}
 ]"#;
 
-/// The scenario, on a cluster of its own.
+/// Runs on a separate cluster.
 pub fn run(context: &Context) -> Result<()> {
     let Some(folder) = std::env::var_os(FOLDER).map(PathBuf::from) else {
-        println!("  left out: {FOLDER} names no folder with upstream's programs");
+        println!("  skipped: {FOLDER} does not name a directory of upstream binaries");
         return Ok(());
     };
     let mut artifacts = context.artifacts.clone();
     let programs = PROGRAMS.iter().map(|name| (format!("usr/bin/{name}"), folder.join(name)));
     artifacts.replaced = programs.filter(|(_, program)| program.exists()).collect();
     ensure!(!artifacts.replaced.is_empty(), "{} has none of {PROGRAMS:?}", folder.display());
-    println!("  in the place of ours: {:?}", artifacts.replaced);
+    println!("  using upstream's {:?}", artifacts.replaced);
     let rights = rights(context)?;
     down::down(CLUSTER)?;
     let cluster = up::configure(CLUSTER, context.cluster.driver, 1, &artifacts)?;
@@ -61,7 +60,7 @@ pub fn run(context: &Context) -> Result<()> {
     outcome
 }
 
-/// What our API server grants at its start to users whom upstream does not know.
+/// Exports our bootstrap RBAC objects for users that upstream does not know.
 fn rights(context: &Context) -> Result<String> {
     let mut items: Vec<Value> = serde_json::from_str(OWN_NODE)?;
     for kind in ["clusterrole", "clusterrolebinding"] {

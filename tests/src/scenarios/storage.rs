@@ -1,5 +1,4 @@
-//! Persistent volumes as users see them: of a CSI driver (claimed and inline), and of a folder of the node. The driver is a
-//! process of this host in the node's mount namespace.
+//! Persistent, inline CSI and local volumes. The CSI driver is a host process in the node's mount namespace.
 
 use std::fs;
 
@@ -105,7 +104,7 @@ spec:
   - {name: folder, persistentVolumeClaim: {claimName: storage-folder}}
 "#;
 
-/// One volume more than the node takes, as its driver finds out when it is to attach it.
+/// A volume over the node's limit, which the driver reports only on attach.
 const SURPLUS: &str = r#"
 apiVersion: v1
 kind: PersistentVolume
@@ -130,7 +129,6 @@ spec:
   volumes: [{name: surplus, persistentVolumeClaim: {claimName: storage-surplus}}]
 "#;
 
-/// The scenario.
 pub fn run(context: &Context) -> Result<()> {
     let driver = Plugin::start(context, "storage")?;
     context.eventually("the driver in CSINode", || {
@@ -148,7 +146,7 @@ pub fn run(context: &Context) -> Result<()> {
     growth(context)?;
     surplus(context)?;
     inspector::with_inspector(context, || restart_and_removal(context))?;
-    // What a driver's pod does when it ends in peace.
+    // Simulate a graceful exit of the driver's pod.
     let socket = driver.root.join("var/lib/kubelet/plugins_registry").join(format!("{DRIVER}-reg.sock"));
     fs::remove_file(&socket).with_context(|| socket.display().to_string())?;
     context.eventually("a CSINode without the driver", || {
@@ -159,7 +157,7 @@ pub fn run(context: &Context) -> Result<()> {
     Ok(())
 }
 
-/// What the driver's controller does: it answers each VolumeAttachment. The kubelet waits for that.
+/// Acts as the external attacher: completes each VolumeAttachment, which the kubelet waits for.
 fn attach(context: &Context) -> Result<()> {
     let mut names = Vec::new();
     context.eventually("a VolumeAttachment for each claim of the driver", || {
@@ -216,7 +214,7 @@ fn figures(context: &Context) -> Result<()> {
     Ok(())
 }
 
-/// The driver's controller has made the volume larger: the node does the rest.
+/// The node completes a volume expansion after the controller's part.
 fn growth(context: &Context) -> Result<()> {
     context.kubectl_args(&["patch", "pv", "storage-csi", "-p", r#"{"spec":{"capacity":{"storage":"32Mi"}}}"#])?;
     let status = r#"{"status":{"conditions":[{"type":"FileSystemResizePending","status":"True"}]}}"#;
@@ -229,7 +227,7 @@ fn growth(context: &Context) -> Result<()> {
     Ok(())
 }
 
-/// A pod that the node has no room for ends, and the cluster learns how many volumes the driver takes now.
+/// A pod over the volume limit fails, and the CSINode's limit is updated.
 fn surplus(context: &Context) -> Result<()> {
     context.apply(SURPLUS)?;
     let status = r#"{"status":{"attached":false,"attachError":{"message":"the node is full","errorCode":8}}}"#;
@@ -247,12 +245,12 @@ fn surplus(context: &Context) -> Result<()> {
         Ok(())
     })?;
     let node = context.get(&format!("csinode {}", context.node().name))?;
-    ensure!(node["spec"]["drivers"][0]["allocatable"]["count"] == 5, "seven less two: {node}");
+    ensure!(node["spec"]["drivers"][0]["allocatable"]["count"] == 5, "expected a volume limit of five: {node}");
     context.kubectl("delete pod/storage-surplus pvc/storage-surplus --timeout=60s")?;
     context.kubectl("delete pv/storage-surplus --timeout=60s").map(drop)
 }
 
-/// A kubelet that starts anew gives back what its predecessor mounted.
+/// A restarted kubelet unmounts volumes that were mounted before the restart.
 fn restart_and_removal(context: &Context) -> Result<()> {
     let ours = |line: &String| line.contains("kubernetes.io~csi") || line.contains("kubernetes.io/csi");
     let before = inspector::content(context)?;

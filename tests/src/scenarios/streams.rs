@@ -1,5 +1,5 @@
-//! Connections that pass through the API server: exec and port-forward in every protocol that kubectl speaks, the proxy subresources, and
-//! what the kubelet tells about its pods.
+//! Connections proxied by the API server: exec and port-forward over WebSocket and SPDY, proxy subresources and kubelet
+//! endpoints.
 
 use std::io::{BufRead, BufReader, Read, Write};
 use std::net::TcpStream;
@@ -11,10 +11,9 @@ use qemu::kubectl::{kubectl, output};
 use crate::context::Context;
 use crate::scenarios::workload;
 
-/// By these kubectl is told to do without WebSocket.
+/// Environment variables that control kubectl's use of WebSockets.
 const WEBSOCKETS: [&str; 2] = ["KUBECTL_REMOTE_COMMAND_WEBSOCKETS", "KUBECTL_PORT_FORWARD_WEBSOCKETS"];
 
-/// The scenario.
 pub fn run(context: &Context) -> Result<()> {
     workload::bring_up(context)?;
     for websockets in ["true", "false"] {
@@ -47,7 +46,7 @@ fn forwarding(context: &Context, websockets: &str) -> Result<()> {
     let mut command = kubectl(&context.cluster);
     command.envs(WEBSOCKETS.map(|name| (name, websockets))).args(["port-forward", "deployment/web", ":8080", ":8080"]);
     let mut session = Session(command.stdout(Stdio::piped()).spawn().context("kubectl port-forward")?);
-    let mut lines = BufReader::new(session.0.stdout.take().context("its output")?).lines();
+    let mut lines = BufReader::new(session.0.stdout.take().context("no stdout")?).lines();
     let mut ports = Vec::new();
     while ports.len() < 2 {
         let line = lines.next().context("kubectl port-forward ended")??;
@@ -65,7 +64,7 @@ fn forwarding(context: &Context, websockets: &str) -> Result<()> {
     Ok(())
 }
 
-/// kubectl in the background; ends with its owner.
+/// A background kubectl, killed on drop.
 struct Session(Child);
 
 impl Drop for Session {

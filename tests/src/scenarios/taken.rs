@@ -1,5 +1,5 @@
-//! An attacker on a worker: the credentials on it give no access to other machines. And every credential on a machine
-//! belongs to an identity in the list of rights.
+//! The credentials on a compromised worker give no access to other machines, and every credential on a machine belongs
+//! to an identity in `rights.txt`.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -13,7 +13,7 @@ use serde_json::Value;
 use crate::api::rights::IDENTITIES;
 use crate::context::Context;
 
-/// Where a machine's services reach the API server.
+/// API server address used by a machine's services.
 const LOCAL_API: &str = "https://127.0.0.1:7445";
 
 /// Goes through the credentials of all machines, then tries those of the last one, a worker.
@@ -42,11 +42,11 @@ pub fn run(context: &Context) -> Result<()> {
     for (service, words, refusal) in &attempts {
         let file = taken.get(*service).with_context(|| format!("{service} has no credentials"))?;
         match kubectl(file, words) {
-            Ok(answer) => bail!("{service} of a taken worker may {words}: {answer}"),
+            Ok(answer) => bail!("{service} of a compromised worker may {words}: {answer}"),
             Err(error) => ensure!(format!("{error:#}").contains(refusal), "{service}: {words}: {error:#}"),
         }
     }
-    println!("  {} attempts of a taken worker are refused", attempts.len());
+    println!("  {} attempts of a compromised worker were rejected", attempts.len());
     Ok(())
 }
 
@@ -69,14 +69,14 @@ fn credentials(context: &Context, node: &Node) -> Result<BTreeMap<String, PathBu
     Ok(found)
 }
 
-/// Whether the list of rights knows the user and the groups of a credential.
+/// Checks that `rights.txt` covers the user and groups of a credential.
 fn is_listed(node: &Node, file: &Path) -> Result<()> {
     let user: Value = serde_json::from_str(&kubectl(file, "auth whoami -o json")?)?;
     let user = &user["status"]["userInfo"];
     let name = user["username"].as_str().unwrap_or_default().replace(&format!(":{}", node.name), ":n1");
     let groups = user["groups"].as_array().into_iter().flatten().filter_map(Value::as_str);
     let groups: Vec<&str> = groups.filter(|group| *group != "system:authenticated").collect();
-    ensure!(IDENTITIES.contains(&(name.as_str(), groups.as_slice())), "nobody has listed what {user} may do");
+    ensure!(IDENTITIES.contains(&(name.as_str(), groups.as_slice())), "{user} is not listed in rights.txt");
     Ok(())
 }
 

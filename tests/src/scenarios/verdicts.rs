@@ -1,15 +1,15 @@
-//! Pods that cannot run, each for a reason of its own: what the node says of them, in upstream's words.
+//! Pods that cannot run must be reported with upstream's reasons and messages.
 
 use anyhow::{Context as _, Result, ensure};
 use serde_json::json;
 
 use crate::context::Context;
 
-/// Where the node says it.
+/// The expected report of a failure.
 enum Said {
     /// A container waits: reason and message.
     Waits(&'static str, &'static str),
-    /// The pod has failed, or was never let in: reason and message.
+    /// The pod failed or was rejected: reason and message.
     Failed(&'static str, &'static str),
     /// The pod waits without saying why: reason and message of an event about it.
     Event(&'static str, &'static str),
@@ -18,7 +18,7 @@ enum Said {
 }
 use Said::{Ended, Event, Failed, Waits};
 
-/// Name, what is special about the pod, what is special about its container, and the verdict.
+/// Name, extra pod fields, extra container fields and the expected report.
 type Case = (&'static str, &'static str, &'static str, Said);
 
 const CASES: &[Case] = &[
@@ -148,7 +148,7 @@ const CASES: &[Case] = &[
     ),
 ];
 
-/// Holds the port of the node that another pod wants.
+/// Occupies the host port that another pod requests.
 const HOLDER: &str = r#"
 apiVersion: v1
 kind: Pod
@@ -158,19 +158,18 @@ spec:
   containers: [{name: c, image: "corten.local/test-web:v1", ports: [{containerPort: 2, hostPort: 7777}]}]
 "#;
 
-/// The scenario.
 pub fn run(context: &Context) -> Result<()> {
     context.apply(HOLDER)?;
     context.kubectl("wait --for=condition=Ready pod/holder --timeout=60s")?;
     let all: Vec<String> = CASES.iter().map(|case| manifest(case, &context.node().name)).collect();
     context.apply(&all.join("---\n"))?;
     for (name, _, _, said) in CASES {
-        context.eventually(&format!("a verdict about {name}"), || check(context, name, said))?;
+        context.eventually(&format!("the expected failure of {name}"), || check(context, name, said))?;
     }
     context.kubectl("delete pod -l app=verdict --timeout=60s").map(drop)
 }
 
-/// What a case says of its container stands before the defaults: of a key that comes twice, only one may stay.
+/// Builds a case's manifest. Its container fields replace the defaults, since duplicate keys are not allowed.
 fn manifest((name, pod, container, _): &Case, node: &str) -> String {
     let image = if container.contains("image:") { "" } else { r#", image: "corten.local/test-web:v1""# };
     let comma = if container.is_empty() { "" } else { ", " };

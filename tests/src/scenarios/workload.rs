@@ -7,7 +7,7 @@ use anyhow::{Result, ensure};
 
 use crate::context::Context;
 
-/// Two replicas of the test web server behind a Service, and a pod to ask from.
+/// Two replicas of the test web server behind a Service, and a client pod.
 pub const MANIFEST: &str = r#"
 apiVersion: apps/v1
 kind: Deployment
@@ -69,7 +69,7 @@ pub fn bring_up(context: &Context) -> Result<f64> {
     Ok(start.elapsed().as_secs_f64())
 }
 
-/// Takes it away again and waits until nothing is left.
+/// Deletes the workload and waits until it is gone.
 pub fn take_down(context: &Context) -> Result<()> {
     context.kubectl("delete deployment/web service/web configmap/greeting pod/client --timeout=120s")?;
     context.kubectl("wait --for=delete pod -l app=web --timeout=120s")?;
@@ -78,7 +78,7 @@ pub fn take_down(context: &Context) -> Result<()> {
     Ok(())
 }
 
-/// Waits until all of it is Ready and answers again, after a machine or its services were off.
+/// Waits until the workload is Ready and reachable again after an outage.
 pub fn comes_back(context: &Context) -> Result<()> {
     context.eventually("pods that are back", || {
         context.kubectl("wait --for=condition=Ready pod -l app=web --timeout=10s")?;
@@ -99,7 +99,6 @@ pub fn reachable(context: &Context) -> Result<()> {
     Ok(())
 }
 
-/// The scenario.
 pub fn run(context: &Context) -> Result<()> {
     let seconds = bring_up(context)?;
     println!("  from kubectl apply to Ready: {seconds:.1} s");

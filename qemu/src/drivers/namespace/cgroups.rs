@@ -1,4 +1,4 @@
-//! Control groups of a node: one per hierarchy of the host, below the group that this process is in.
+//! Cgroups of a node: one per hierarchy of the host, below the group that this process is in.
 //!
 //! Works with cgroup v1, v2 or both, as the host has them: the node sees its own group as the root of each hierarchy.
 
@@ -10,15 +10,15 @@ use linux::mount::{self, MsFlags};
 
 use crate::wait::{Deadline, PROCESS_END};
 
-/// A mounted hierarchy.
+/// A cgroup hierarchy mounted on the host.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Hierarchy {
-    /// The folder below /sys/fs/cgroup; empty where cgroup v2 is all there is.
+    /// Directory below /sys/fs/cgroup; empty on a pure cgroup v2 host.
     name: String,
     fstype: String,
-    /// Mount data that names the hierarchy again.
+    /// Mount options that select this hierarchy.
     data: String,
-    /// Our own group in it.
+    /// The cgroup of this process.
     group: String,
 }
 
@@ -82,7 +82,7 @@ pub fn enter(hierarchies: &[Hierarchy], name: &str) -> Result<()> {
     Ok(())
 }
 
-/// A new v1 cpuset has no processors and takes no process until it has. Other hierarchies have no such files.
+/// Copies the parent's cpuset: a new v1 cpuset is empty and rejects processes. A no-op in other hierarchies.
 fn inherit_cpuset(group: &Path) {
     let Some(parent) = group.parent() else { return };
     for file in ["cpuset.cpus", "cpuset.mems"] {

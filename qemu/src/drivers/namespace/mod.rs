@@ -1,8 +1,8 @@
-//! Nodes as namespaces of this host: the image's root file system and init at native speed. Needs root.
+//! Runs nodes in namespaces of this host, with the image's root file system and init at native speed. Requires root.
 //!
-//! A cluster has one network namespace with a bridge, its network segment; each node has a network namespace of its own
-//! whose `eth0` is a port of that bridge. Nothing leads from there to this host's network but forwarded loopback ports.
-//! What only a kernel of its own can show (boot, modules, disks, power) is not shown here; that is QEMU's part.
+//! Each cluster has a network namespace with a bridge (its segment). Each node has a network namespace whose `eth0` is
+//! attached to that bridge. Forwarded loopback ports are the only connection to the host's network. Testing boot,
+//! modules, disks and power failures needs a separate kernel, and thus the QEMU driver.
 
 mod cgroups;
 mod network;
@@ -21,12 +21,11 @@ use super::Remembered;
 use crate::cluster::{Cluster, Node};
 use crate::driver::Driver;
 
-/// The bridge's address: every node's default gateway, behind which there is nothing.
+/// Address of the bridge. It is every node's default gateway but routes nowhere.
 pub const BRIDGE_ADDRESS: Ipv4Addr = Ipv4Addr::new(10, 5, 0, 1);
 const KUBERNETES_PORT: u16 = 6443;
 const MACHINE_PORT: u16 = 50000;
 
-/// The driver.
 #[derive(Debug)]
 pub struct Namespace;
 
@@ -38,7 +37,7 @@ fn node_namespace(cluster: &Cluster, node: &Node) -> PathBuf {
     cluster.folder.join(format!("{}.ns", node.name))
 }
 
-/// The name of a node's control groups, unique on this host.
+/// The name of a node's cgroups, unique on this host.
 fn cgroup(cluster: &Cluster, node: &Node) -> String {
     format!("corten-{}-{}", cluster.name, node.name)
 }
@@ -117,7 +116,7 @@ impl Driver for Namespace {
     }
 }
 
-/// A folder with the files that nodes have instead of the image's.
+/// Prepares a directory of files that override those of the image.
 fn replaced(cluster: &Cluster, image: &Artifacts) -> Result<PathBuf> {
     let folder = cluster.folder.join("replaced");
     for (path, file) in &image.replaced {

@@ -1,4 +1,4 @@
-//! The network of a namespace cluster: a bridge, and a cable from it to each node.
+//! The network of a namespace cluster: a bridge with a veth pair for each node.
 
 use std::net::Ipv4Addr;
 use std::os::fd::AsFd;
@@ -10,7 +10,7 @@ use netlink::{Handle, Link};
 
 const BRIDGE: &str = "br0";
 
-/// Makes the cluster's segment.
+/// Creates the cluster's network namespace and bridge.
 pub fn create_segment(path: &Path, address: Ipv4Addr) -> Result<()> {
     linux::netns::create(path)?;
     inside(path, async move |handle| {
@@ -23,7 +23,7 @@ pub fn create_segment(path: &Path, address: Ipv4Addr) -> Result<()> {
     })
 }
 
-/// Makes a node's namespace with an `eth0` that is plugged into the segment.
+/// Creates a node's network namespace, with `eth0` attached to the bridge.
 pub fn attach_node(segment: &Path, node: &Path, address: Ipv4Addr) -> Result<()> {
     remove(node)?;
     linux::netns::create(node)?;
@@ -32,7 +32,7 @@ pub fn attach_node(segment: &Path, node: &Path, address: Ipv4Addr) -> Result<()>
     let namespace = std::fs::File::open(node).with_context(|| node.display().to_string())?;
     let plug_name = plug.clone();
     inside(segment, async move |handle| {
-        // The plug of an earlier boot went away with its namespace, but that may take the kernel a moment.
+        // The previous boot's veth is deleted with its namespace, but asynchronously.
         if let Some(old) = handle.link_by_name(&port).await? {
             handle.delete_link(old.index).await?;
         }
@@ -41,7 +41,7 @@ pub fn attach_node(segment: &Path, node: &Path, address: Ipv4Addr) -> Result<()>
             (link(&handle, BRIDGE).await?, link(&handle, &port).await?, link(&handle, &plug_name).await?);
         handle.set_bridge(port.index, bridge.index).await?;
         handle.set_up(port.index).await?;
-        // A machine has the same one at every boot, or its neighbours would talk to who it was before.
+        // Keep the MAC address stable across boots, or the neighbours' ARP entries would be stale.
         handle.set_hardware_address(plug.index, [2, 0, a, b, c, number]).await?;
         handle.move_to_namespace(plug.index, namespace.as_fd()).await?;
         Ok(())
@@ -53,7 +53,7 @@ pub fn attach_node(segment: &Path, node: &Path, address: Ipv4Addr) -> Result<()>
     })
 }
 
-/// Gives a machine that has no configuration its address: the segment has no DHCP server.
+/// Assigns an address to an unconfigured machine, since the segment has no DHCP server.
 pub fn lease(node: &Path, address: Ipv4Addr) -> Result<()> {
     inside(node, async move |handle| {
         let plug = link(&handle, "eth0").await?;
@@ -62,7 +62,7 @@ pub fn lease(node: &Path, address: Ipv4Addr) -> Result<()> {
     })
 }
 
-/// Removes a namespace; one that is not there is fine.
+/// Removes a network namespace, if it exists.
 pub fn remove(path: &Path) -> Result<()> {
     if !path.exists() {
         return Ok(());

@@ -13,44 +13,41 @@ use nix::sys::signal::Signal;
 use super::cgroups;
 use crate::cluster::write_secret;
 
-/// What both processes are told.
+/// Arguments shared by both processes.
 #[derive(Clone, Debug, clap::Args)]
 pub struct Arguments {
     /// The node's network namespace.
     #[arg(long)]
     namespace: PathBuf,
-    /// The root file system's image.
+    /// Image of the root file system.
     #[arg(long)]
     root_image: PathBuf,
-    /// An empty folder to mount it on.
+    /// Empty directory to mount the image on.
     #[arg(long)]
     root: PathBuf,
-    /// The folder that stands for the data disk.
+    /// Directory to use as the data disk.
     #[arg(long)]
     var: PathBuf,
-    /// The machine configuration.
+    /// Path to the machine configuration.
     #[arg(long)]
     config: PathBuf,
-    /// What `corten.config=` says.
+    /// Value of the `corten.config=` argument.
     #[arg(long)]
     config_argument: Option<String>,
-    /// A folder whose files take the place of the image's.
+    /// Directory whose files override those of the image.
     #[arg(long)]
     over: Option<PathBuf>,
-    /// The name of the node's control groups.
+    /// The name of the node's cgroups.
     #[arg(long)]
     cgroup: String,
 }
 
-/// Where a node finds its configuration.
+/// Path of the machine configuration inside the node.
 const CONFIG_INSIDE: &str = "run/corten-config/config.yaml";
-/// Devices that the node has in common with its host.
+/// Devices shared with the host.
 const DEVICES: [&str; 9] = ["null", "zero", "full", "random", "urandom", "tty", "kmsg", "fuse", "net/tun"];
 
-/// Enters new namespaces and waits for the node to end; its exit code is the node's.
-///
-/// # Errors
-/// A namespace could not be entered.
+/// Enters new namespaces, waits for the node's init and exits with its exit code.
 pub fn host_side(arguments: &Arguments) -> Result<()> {
     let hierarchies = cgroups::hierarchies()?;
     cgroups::enter(&hierarchies, &arguments.cgroup)?;
@@ -73,19 +70,16 @@ pub fn host_side(arguments: &Arguments) -> Result<()> {
     exit(status.code().unwrap_or(1));
 }
 
-/// Builds the node's file system tree, enters it and becomes init.
-///
-/// # Errors
-/// Something could not be mounted; init could not be executed.
+/// Mounts the node's file systems, enters them and executes init.
 pub fn inside(arguments: &Arguments) -> Result<()> {
-    // The power button: whoever ends the process on the host's side ends the node.
+    // Killing the host-side process powers off the node.
     nix::sys::prctl::set_pdeathsig(Signal::SIGKILL).context("parent-death signal")?;
     mount::propagation(Path::new("/"), MsFlags::MS_PRIVATE)?;
     let root = arguments.root.as_path();
     fs::create_dir_all(root).with_context(|| root.display().to_string())?;
     mount_image(&arguments.root_image, root)?;
     if let Some(over) = &arguments.over {
-        // Not by mounts on single files: runc looks for itself below them.
+        // Use an overlay instead of bind-mounting single files: runc looks for its own binary underneath such mounts.
         let layers = format!("lowerdir={}:{}", over.display(), root.display());
         mount::mount(Some("overlay"), root, Some("overlay"), MsFlags::MS_RDONLY, Some(&layers))?;
     }
@@ -93,7 +87,7 @@ pub fn inside(arguments: &Arguments) -> Result<()> {
     mount::mount(Some("proc"), &root.join("proc"), Some("proc"), safe, None)?;
     mount::mount(Some("sysfs"), &root.join("sys"), Some("sysfs"), safe, None)?;
     mount::mount(Some("tmpfs"), &root.join("run"), Some("tmpfs"), MsFlags::MS_NOSUID, Some("mode=0755"))?;
-    // As a device mount, because image layers may hold device files; volumes and containers live below.
+    // Allow devices, because image layers may contain device files. Volumes and containers are on this mount.
     mount::bind(&arguments.var, &root.join("var"))?;
     cgroups::mount_all(&cgroups::hierarchies()?, root)?;
     devices(root)?;
@@ -151,7 +145,7 @@ fn give_file(root: &Path, path: &str, content: &[u8]) -> Result<()> {
     write_secret(&target, content)
 }
 
-/// A host may deny negative OOM scores even to root; runc then fails with a message about something else.
+/// Works around hosts that deny negative OOM scores even to root, where runc fails with a misleading message.
 fn adapt_containerd(root: &Path) -> Result<()> {
     const TABLE: &str = "[plugins.\"io.containerd.grpc.v1.cri\"]";
     let path = root.join("etc/containerd/config.toml");

@@ -66,7 +66,7 @@ impl ClusterFlags {
                 .ok_or_else(|| Invalid::new(format!("--initial-cluster: {pair:?} is not of the form name=url")))?;
             let url: Url = url.parse().map_err(|e| Invalid::new(format!("--initial-cluster: {e}")))?;
             if !seen.insert(url.to_string()) {
-                return Err(Invalid::new(format!("--initial-cluster: {url} is there twice")));
+                return Err(Invalid::new(format!("--initial-cluster: duplicate URL {url}")));
             }
             members.entry(name.to_owned()).or_default().insert(url.to_string());
         }
@@ -91,7 +91,7 @@ impl ClusterFlags {
             Some(listed) if *listed != own => {
                 let listed = listed.iter().map(String::as_str).collect::<Vec<_>>().join(",");
                 return Err(Invalid::new(format!(
-                    "--initial-cluster has {name}={listed}, but --initial-advertise-peer-urls are others"
+                    "--initial-cluster has {name}={listed}, which does not match --initial-advertise-peer-urls"
                 )));
             }
             Some(_) => {}
@@ -102,7 +102,7 @@ impl ClusterFlags {
                 return Err(Invalid::new(format!("{url} needs --peer-cert-file and --peer-key-file")));
             }
             if !url.tls && !address.ip().is_loopback() {
-                return Err(Invalid::new(format!("{url}: clear text is for loopback addresses only")));
+                return Err(Invalid::new(format!("{url}: plain HTTP is allowed on loopback addresses only")));
             }
         }
         if self.peer_client_cert_auth && self.peer_trusted_ca_file.is_none() {

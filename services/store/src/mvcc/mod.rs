@@ -63,7 +63,7 @@ impl Mvcc {
         let applied = match engine.get(schema::STATE, schema::state::APPLIED)? {
             None => Applied { log: None, revision: 1 },
             Some(payload) => Applied::decode(&payload)
-                .ok_or_else(|| schema::Corruption::new(schema::STATE, schema::state::APPLIED, "not an applied mark"))?,
+                .ok_or_else(|| schema::Corruption::new(schema::STATE, schema::state::APPLIED, "invalid applied index record"))?,
         };
         let compacted = number(&engine, schema::state::COMPACT_WANTED)?;
         let mut index = Index::default();
@@ -71,7 +71,7 @@ impl Mvcc {
             let revision = Revision::from_key(key)?;
             let (tombstone, kv) = schema::decode_record(revision, value.into_vec())?;
             if revision.main > applied.revision {
-                return Err(schema::Corruption::new(schema::MVCC, key, "newer than the applied mark").into());
+                return Err(schema::Corruption::new(schema::MVCC, key, "newer than the applied revision").into());
             }
             index.restore(&kv.key, revision, tombstone, kv.create_revision, kv.version);
             leases.attach(&kv.key, kv.lease);

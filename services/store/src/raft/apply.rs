@@ -102,7 +102,7 @@ fn applied_state(engine: &Engine) -> Result<AppliedState, Error> {
         None => None,
         Some(payload) => {
             let applied = Applied::decode(&payload)
-                .ok_or_else(|| Corruption::new(schema::STATE, state::APPLIED, "not an applied mark"))?;
+                .ok_or_else(|| Corruption::new(schema::STATE, state::APPLIED, "invalid applied index record"))?;
             applied.log.map(|(term, index)| log_id(term, index))
         }
     };
@@ -306,7 +306,7 @@ impl Applier {
             Some(Operation::Auth(r)) => self.auth(round, r).map(Outcome::Auth),
             // A newer member proposed an operation that this version does not know. Skipping it would make the members
             // differ.
-            None => Err(Error::Consensus("an entry of an unknown kind: this member is too old for its cluster".into())),
+            None => Err(Error::Consensus("unknown entry type: this member is too old for its cluster".into())),
         }
     }
 
@@ -391,7 +391,7 @@ impl Applier {
     }
 
     fn auth(&mut self, round: &mut Round, request: &auth::Change) -> Result<pb::AuthEnableResponse, Error> {
-        let unknown = || Error::Consensus("a change of users of an unknown kind: this member is too old".into());
+        let unknown = || Error::Consensus("unknown auth change type: this member is too old".into());
         self.state.auth.apply(request.change.as_ref().ok_or_else(unknown)?)?;
         let auth_store = self.state.auth.store().encode_to_vec();
         self.engine.put(&mut round.batch, schema::STATE, state::AUTH, &auth_store);

@@ -253,7 +253,7 @@ impl Consensus {
                 match tokio::time::timeout_at(deadline, peer.read_index(request)).await {
                     Ok(Ok(answer)) if !answer.get_ref().not_leader => return Ok(answer.get_ref().index),
                     Ok(Err(status)) => {
-                        tracing::debug!(status = %self.transport.stop_if_removed(status), "no index to read at")
+                        tracing::debug!(status = %self.transport.stop_if_removed(status), "ReadIndex request failed")
                     }
                     Ok(Ok(_)) | Err(_) => {}
                 }

@@ -151,7 +151,7 @@ pub fn open(folder: &Path, applied: Option<LogId>) -> Result<(Wal, Tail), Error>
         Some((index, value)) => Some(decode(index, &value)?.log_id),
     };
     if let Some(applied) = applied.filter(|applied| Some(*applied) > last) {
-        tracing::info!(index = applied.index, "the log begins behind what is applied");
+        tracing::info!(index = applied.index, "the log starts after the applied index");
         let mark = serde_json::to_vec(&applied).map_err(|e| Error::Consensus(e.to_string()))?;
         wal.purge(applied.index, mark)?.sync()?;
         (purged, last) = (Some(applied), Some(applied));

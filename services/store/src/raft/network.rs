@@ -164,7 +164,7 @@ impl RaftNetworkV2<Types> for Peer {
     ) -> Result<TransferLeaderResponse<Types>, RPCError<Types>> {
         let refusal = self.call(option.soft_ttl(), self.send_transfer(req)).await?;
         if !refusal.is_empty() {
-            tracing::warn!(member = %format!("{:x}", self.id), refusal, "the leadership was not taken");
+            tracing::warn!(member = %format!("{:x}", self.id), refusal, "leadership transfer failed");
         }
         Ok(Ok(()))
     }

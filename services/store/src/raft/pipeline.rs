@@ -128,7 +128,7 @@ where
 
     fn settle(&mut self, answer: pb::AppendResponse) -> Outcome {
         let Some(oldest) = self.waiting.pop_front() else {
-            return Err(self.unreachable("an answer without its request"));
+            return Err(self.unreachable("received a response without a pending request"));
         };
         let answer = wire::to_append_response(answer).map_err(|error| self.unreachable(error))?;
         if answer.is_conflict() && oldest.previous.is_none() {

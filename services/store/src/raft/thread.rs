@@ -41,7 +41,7 @@ impl Thread {
     /// Blocks until the thread has ended.
     pub fn join(self) {
         if self.0.is_some_and(|thread| thread.join().is_err()) {
-            tracing::error!("a thread of consensus panicked");
+            tracing::error!("a Raft thread panicked");
         }
     }
 }

@@ -131,14 +131,14 @@ impl Receiver {
             if chunk.complete {
                 break;
             }
-            let family = families().find(|f| *f == chunk.family).ok_or_else(|| bad("an unknown family"))?;
+            let family = families().find(|f| *f == chunk.family).ok_or_else(|| bad("unknown column family"))?;
             if open.as_ref().is_none_or(|(current, _)| *current != family) {
                 if let Some((_, mut file)) = open.take() {
                     file.finish()?;
                 }
                 let path = self.folder.join(format!("{family}.sst"));
                 if path.exists() {
-                    return Err(bad("a family comes twice"));
+                    return Err(bad("duplicate column family"));
                 }
                 let file = SstFileWriter::create(&options);
                 file.open(&path)?;
@@ -154,7 +154,7 @@ impl Receiver {
             file.finish()?;
         }
         if !self.applied {
-            return Err(bad("it does not say what it covers"));
+            return Err(bad("the applied index is missing"));
         }
         // The table writer syncs the files, but not their directory entries.
         let folder = fs::File::open(&self.folder).and_then(|folder| folder.sync_all());
@@ -168,7 +168,7 @@ impl Receiver {
             return Err(bad("it holds the sender's own identity"));
         }
         if family == schema::STATE && pair.key == state::APPLIED {
-            let applied = Applied::decode(payload).ok_or_else(|| bad("not an applied mark"))?;
+            let applied = Applied::decode(payload).ok_or_else(|| bad("invalid applied index record"))?;
             self.meta.last_log_id = applied.log.map(|(term, index)| log_id(term, index));
             self.applied = true;
         }
@@ -246,17 +246,17 @@ fn replace(engine: &Engine, folder: &Path) -> Result<(), Error> {
 /// The disk failed, or the files of an interrupted installation are missing.
 pub fn resume(engine: &Engine, data_dir: &Path) -> Result<(), Error> {
     if let Some(folder) = engine.get(schema::STATE, state::INSTALLING)? {
-        let name = String::from_utf8(folder).map_err(|_| bad("its folder has no name"))?;
+        let name = String::from_utf8(folder).map_err(|_| bad("its directory has no name"))?;
         // The data directory may have been moved.
-        let name = Path::new(&name).file_name().ok_or_else(|| bad("its folder has no name"))?.to_owned();
+        let name = Path::new(&name).file_name().ok_or_else(|| bad("its directory has no name"))?.to_owned();
         let folder = data_dir.join(name);
         if !folder.is_dir() {
             return Err(Error::Layout(format!(
-                "{}: half of this snapshot is installed, but it is gone",
+                "{}: a partially installed snapshot is missing",
                 folder.display()
             )));
         }
-        tracing::warn!(folder = %folder.display(), "going on with a snapshot whose installation was interrupted");
+        tracing::warn!(folder = %folder.display(), "resuming an interrupted snapshot installation");
         replace(engine, &folder)?;
     }
     let entries = fs::read_dir(data_dir).map_err(|e| disk(data_dir, &e))?;

@@ -182,7 +182,7 @@ impl Transport {
     /// Sender or receiver does not match, or the sender was removed.
     pub fn check(&self, route: Option<pb::Route>) -> Result<pb::Route, Status> {
         let own = self.0.identity.get().copied().unwrap_or_default();
-        let Some(route) = route else { return Err(Status::invalid_argument("a message without its route")) };
+        let Some(route) = route else { return Err(Status::invalid_argument("peer message has no route")) };
         if route.cluster != own.cluster {
             return Err(Status::failed_precondition("cluster ID mismatch"));
         }

@@ -15,7 +15,7 @@ pub mod pb {
 
 /// Creates the error for a message that lacks a required field.
 fn missing(part: &str) -> Error {
-    Error::Consensus(format!("a message between members without its {part}"))
+    Error::Consensus(format!("peer message has no {part}"))
 }
 
 pub fn from_log_id(id: &LogId) -> pb::LogId {

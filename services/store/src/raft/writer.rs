@@ -82,7 +82,7 @@ impl Fatal {
 
     /// Reports a failure; only the first one counts.
     pub fn raise(&self, reason: &str) {
-        tracing::error!("{reason}; this member stops");
+        tracing::error!("{reason}; stopping this member");
         self.0.send_if_modified(|first| {
             let new = first.is_none();
             first.get_or_insert_with(|| reason.to_owned());
@@ -169,7 +169,7 @@ impl Faults {
 
     fn sync(&self, pending: &Pending) -> Result<(), Error> {
         if self.0.syncs.load(Ordering::Acquire) {
-            return Err(Error::Consensus("a sync failed because a test wants it".into()));
+            return Err(Error::Consensus("injected sync failure".into()));
         }
         Ok(pending.sync()?)
     }
@@ -359,7 +359,7 @@ impl Work {
         if let Some(spare) = self.wal.spare_wanted() {
             // Without a spare file the next one is created when it is needed.
             if let Err(error) = thread::spawn("store-spare", move || spare.make()) {
-                tracing::debug!(%error, "no thread to make a spare file for the log");
+                tracing::debug!(%error, "cannot start a thread to preallocate a WAL file");
             }
         }
         let mut idle = false;

@@ -127,7 +127,7 @@ impl Server {
                 (&config.cert_file, &config.key_file, &config.trusted_ca_file, config.client_cert_auth)
             }
             Audience::Members => {
-                tracing::info!(%url, "serving other members");
+                tracing::info!(%url, "serving peer traffic");
                 let flags = &config.cluster;
                 (&flags.peer_cert_file, &flags.peer_key_file, &flags.peer_trusted_ca_file, flags.peer_client_cert_auth)
             }

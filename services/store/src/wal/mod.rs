@@ -141,7 +141,7 @@ impl Stored {
         let frame = frame::decode(&bytes, self.number, offset).ok_or_else(|| corrupt("wrong checksum"))?;
         match frame.payload.split_first_chunk::<8>() {
             Some((index, value)) if u64::from_be_bytes(*index) == self.index => Ok(value.to_vec()),
-            _ => Err(corrupt("another entry is here")),
+            _ => Err(corrupt("unexpected entry index")),
         }
     }
 }

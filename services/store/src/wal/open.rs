@@ -132,7 +132,7 @@ impl Wal {
         tracing::warn!(
             file = %path.display(),
             offset,
-            "the log ends in a write that was interrupted and never acknowledged; it is cut off"
+            "truncating a torn, unacknowledged write at the end of the WAL"
         );
         file.write_all_at(&vec![0; end - offset], offset as u64).map_err(io_error(path))?;
         file.sync_data().map_err(io_error(path))

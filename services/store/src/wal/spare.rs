@@ -70,7 +70,7 @@ impl Making {
         match self.file() {
             Ok(file) => *self.spare.0.lock() = State::Ready(file),
             Err(error) => {
-                tracing::debug!(%error, "no spare file for the log");
+                tracing::debug!(%error, "cannot preallocate a WAL file");
                 // An incomplete file is useless and takes space that the log may need. It may not exist.
                 let _ = fs::remove_file(self.folder.join(NAME));
             }

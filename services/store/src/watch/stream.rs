@@ -281,7 +281,7 @@ impl Session {
             }
             Err(Error::Rejected(Rejection::Compacted)) => self.compacted(id).await,
             Err(error) => {
-                tracing::error!(%error, "watch ends: history cannot be read");
+                tracing::error!(%error, "cancelling a watch: cannot read the history");
                 let _ = self.out.send(Err(error.into())).await;
                 Err(Gone)
             }

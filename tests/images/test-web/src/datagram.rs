@@ -1,4 +1,4 @@
-//! A UDP server that says who it is, a client that keeps its port, and one that says to be somebody else.
+//! UDP tools: a server that replies with its identity, a client with a fixed source port, and a source address spoofer.
 
 use std::collections::BTreeSet;
 use std::io;
@@ -12,7 +12,7 @@ use nix::sys::socket::{AddressFamily, SockFlag, SockType, SockaddrIn, bind, sets
 
 use crate::{dns, http};
 
-/// An answer that takes longer is lost.
+/// A reply that takes longer counts as lost.
 const PATIENCE: Duration = Duration::from_secs(2);
 
 /// Answers every datagram on this port with `text`, in a thread of its own.
@@ -21,7 +21,7 @@ pub fn serve(port: u16, text: &str) -> Result<(), String> {
     let answer = format!("{text}\n");
     std::thread::spawn(move || {
         loop {
-            // A client that is gone makes an error of the next call.
+            // A client that has gone away makes the next call fail.
             if let Ok((_, client)) = socket.recv_from(&mut [0; 512]) {
                 let _ = socket.send_to(answer.as_bytes(), client);
             }
@@ -52,8 +52,8 @@ pub fn ask(from: u16, to: &str) -> Result<String, String> {
 /// Text of the datagrams that [`forge`] sends from its own address.
 const END: &[u8] = b"end";
 
-/// Sends datagrams to a port of `to`: one with each of `sources` as a forged source, one by IPv6 to all nodes of the link,
-/// and last an honest one. Needs CAP_NET_RAW.
+/// Sends datagrams to a port of `to`: one from each spoofed address in `sources`, one to the IPv6 all-nodes address,
+/// and finally a genuine one. Needs CAP_NET_RAW.
 pub fn forge(to: Ipv4Addr, port: u16, sources: &[&str]) -> Result<(), String> {
     for source in sources {
         let sent = forged(source).and_then(|socket| socket.send_to(source.as_bytes(), (to, port)));
@@ -76,7 +76,7 @@ fn forged(source: &str) -> io::Result<UdpSocket> {
     Ok(new.into())
 }
 
-/// Returns the texts that arrive at a port between two honest datagrams, so during one whole run of [`forge`].
+/// Returns the payloads received between two genuine datagrams, that is, during one complete run of [`forge`].
 pub fn hear(port: u16) -> Result<BTreeSet<String>, String> {
     let socket = listen(port)?;
     socket.set_read_timeout(Some(30 * PATIENCE)).map_err(|e| e.to_string())?;

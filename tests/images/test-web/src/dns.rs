@@ -5,7 +5,6 @@ use std::ops::Range;
 use std::time::Duration;
 
 const PATIENCE: Duration = Duration::from_secs(5);
-/// Types of records.
 const A: u16 = 1;
 const PTR: u16 = 12;
 
@@ -40,7 +39,7 @@ pub fn resolve(name: &str) -> Result<Vec<IpAddr>, String> {
     Err(last)
 }
 
-/// The names of an address of version 4.
+/// Looks up the PTR records of an IPv4 address.
 pub fn names(address: Ipv4Addr) -> Result<Vec<String>, String> {
     let text = std::fs::read_to_string("/etc/resolv.conf").map_err(|e| format!("/etc/resolv.conf: {e}"))?;
     let servers = parse_config(&text).servers;
@@ -96,7 +95,7 @@ fn address(data: &[u8]) -> Option<IpAddr> {
     <[u8; 4]>::try_from(data).ok().map(IpAddr::from)
 }
 
-/// The answer, and where in it the data of its records of this type is.
+/// Returns the response and the byte ranges of the data of its records of type `kind`.
 fn query(server: IpAddr, name: &str, kind: u16) -> Result<(Vec<u8>, Vec<Range<usize>>), String> {
     let bind = if server.is_ipv4() { "0.0.0.0:0" } else { "[::]:0" };
     let socket = UdpSocket::bind(bind).map_err(|e| e.to_string())?;
@@ -168,7 +167,7 @@ fn skip_name(message: &[u8], mut at: usize) -> Option<usize> {
     }
 }
 
-/// A name that may end in one that stands earlier in the message.
+/// Reads a domain name, following compression pointers.
 fn read_name(message: &[u8], mut at: usize) -> Option<String> {
     let mut labels = Vec::new();
     loop {

@@ -1,5 +1,4 @@
-//! What a node shows to whoever gets in: the arguments of its processes, the ports that these listen on, the modes of its
-//! files. One fact per line.
+//! Lists a node's attack surface, one fact per line: process arguments, listening ports and file modes.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -9,7 +8,7 @@ use std::path::Path;
 
 use crate::node::ROOT;
 
-/// States of sockets that take what anybody sends (include/net/tcp_states.h): listening for TCP, not connected for UDP.
+/// States of sockets that accept traffic from anyone (include/net/tcp_states.h): listening TCP and unconnected UDP.
 const OPEN: [(&str, &str); 4] = [("tcp", "0A"), ("tcp6", "0A"), ("udp", "07"), ("udp6", "07")];
 
 /// `argument PROGRAM ARGUMENT`, `listens PROGRAM PROTOCOL ADDRESS` and `file MODE UID GID PATH` (or
@@ -38,7 +37,7 @@ pub fn facts(folders: &[&str]) -> Result<Vec<String>, String> {
 struct Program {
     name: String,
     arguments: Vec<String>,
-    /// Their inodes.
+    /// Inodes of the open sockets.
     sockets: Vec<u64>,
 }
 
@@ -49,7 +48,7 @@ fn programs() -> Result<Vec<Program>, String> {
         .filter_map(|process| {
             let line = fs::read(process.path().join("cmdline")).ok()?;
             let mut words = line.split(|byte| *byte == 0).map(|word| String::from_utf8_lossy(word).into_owned());
-            // Kernel threads have none.
+            // Kernel threads have no command line.
             let program = words.next().filter(|word| !word.is_empty())?;
             let name = program.rsplit('/').next().unwrap_or_default().to_owned();
             let open = fs::read_dir(process.path().join("fd")).into_iter().flatten().flatten();
@@ -70,7 +69,7 @@ fn socket(line: &str, state: &str) -> Option<(SocketAddr, u64)> {
         return None;
     }
     let (address, port) = fields[1].split_once(':')?;
-    // Words of four bytes in the processor's order.
+    // 32-bit words in host byte order.
     let words: Option<Vec<u8>> = (0..address.len() / 8)
         .map(|n| Some(u32::from_str_radix(address.get(n * 8..n * 8 + 8)?, 16).ok()?.to_ne_bytes()))
         .collect::<Option<Vec<_>>>()
@@ -83,7 +82,7 @@ fn socket(line: &str, state: &str) -> Option<(SocketAddr, u64)> {
     Some((SocketAddr::new(ip, u16::from_str_radix(port, 16).ok()?), fields.get(9)?.parse().ok()?))
 }
 
-/// A file, or a folder with everything below it. What is not there has no line.
+/// Lists a file, or a directory recursively. Missing paths are skipped.
 fn files(path: &Path, lines: &mut Vec<String>) -> Result<(), String> {
     let Ok(facts) = fs::symlink_metadata(path) else { return Ok(()) };
     let shown = path.strip_prefix(ROOT).unwrap_or(path).display();

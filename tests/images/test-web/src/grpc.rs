@@ -1,17 +1,17 @@
-//! gRPC's health service (grpc.health.v1), with as little of HTTP/2 (RFC 9113) as one question after the other needs.
+//! The gRPC health service (grpc.health.v1) on a minimal HTTP/2 (RFC 9113) server that handles one request at a time.
 
 use std::io::{Read, Result, Write};
 use std::net::{Ipv4Addr, TcpListener, TcpStream};
 
-/// Bytes with which every client begins.
+/// Length of the client connection preface.
 const PREFACE: usize = 24;
 const DATA: u8 = 0;
 const HEADERS: u8 = 1;
 const SETTINGS: u8 = 4;
 const PING: u8 = 6;
-/// Of settings and pings.
+/// Flag of SETTINGS and PING frames.
 const ACK: u8 = 1;
-/// Of data and headers.
+/// Flag of DATA and HEADERS frames.
 const END_STREAM: u8 = 1;
 const END_HEADERS: u8 = 4;
 /// Status 200 from the static table, and `content-type` from there with a value (RFC 7541).
@@ -20,7 +20,7 @@ const TRAILERS: &[u8] = b"\x00\x0bgrpc-status\x010";
 const SERVING: u8 = 1;
 const NOT_SERVING: u8 = 2;
 
-/// Serves for ever.
+/// Serves until the process is killed.
 pub fn serve(port: u16) -> std::result::Result<(), String> {
     let listener =
         TcpListener::bind((Ipv4Addr::UNSPECIFIED, port)).map_err(|e| format!("listen on port {port}: {e}"))?;
@@ -47,7 +47,7 @@ fn answer(mut stream: &TcpStream) -> Result<()> {
                 question.extend(payload);
                 if flags & END_STREAM != 0 {
                     let id = u32::from_be_bytes(id);
-                    // A message has five bytes in front; its only field is the service's name.
+                    // A message has a five-byte prefix; its only field is the service name.
                     let status = if question.ends_with(b"\x03ill") { NOT_SERVING } else { SERVING };
                     send(stream, HEADERS, END_HEADERS, id, HEAD)?;
                     send(stream, DATA, 0, id, &[0, 0, 0, 0, 2, 8, status])?;

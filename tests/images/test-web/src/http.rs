@@ -1,4 +1,4 @@
-//! HTTP/1.1, as little of it as a test needs.
+//! Minimal HTTP/1.1 server and client.
 
 use crate::{datagram, dns};
 use std::io::{BufRead, BufReader, Read, Write};
@@ -7,9 +7,9 @@ use std::time::Duration;
 
 const PATIENCE: Duration = Duration::from_secs(10);
 
-/// Serves for ever: `/` answers the host name (or `text`), `/healthz` ok, `/client` the caller's address, `/echo/...` the rest;
-/// `/redirect?...` sends the client there.
-/// Datagrams to the same port are answered with the host name as well.
+/// Serves until killed. `/` returns the host name (or `text`), `/healthz` ok, `/client` the caller's address and
+/// `/echo/...` the rest of the path; `/redirect?...` redirects to the query. Also answers UDP datagrams on the same
+/// port with the host name.
 pub fn serve(port: u16, text: Option<&str>) -> Result<(), String> {
     // A kernel without IPv6 has no [::]; with it, [::] takes IPv4 as well.
     let any = [SocketAddr::from((Ipv6Addr::UNSPECIFIED, port)), SocketAddr::from((Ipv4Addr::UNSPECIFIED, port))];
@@ -64,7 +64,7 @@ fn answer(stream: &TcpStream, host: &str) -> std::io::Result<()> {
     )
 }
 
-/// Fetches `http://host[:port]/path`.
+/// Fetches `http://host[:port]/path` and returns status and body.
 pub fn get(url: &str) -> Result<(u16, Vec<u8>), String> {
     let (host, port, path) = split(url)?;
     let addresses = match host.parse::<IpAddr>() {
@@ -97,7 +97,7 @@ fn parse_response(bytes: &[u8]) -> Option<(u16, Vec<u8>)> {
     Some((status, bytes[end + 4..].to_vec()))
 }
 
-/// Host, port and path.
+/// Splits a URL into host, port and path.
 pub fn split(url: &str) -> Result<(&str, u16, &str), String> {
     let rest = url.strip_prefix("http://").unwrap_or(url);
     let (authority, path) = rest.find('/').map_or((rest, "/"), |at| rest.split_at(at));

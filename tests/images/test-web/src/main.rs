@@ -1,7 +1,8 @@
-//! The only program of the image that tests run in pods: a small web server, and the client tools a test needs inside a pod.
+//! The only program of the image that tests run in pods: a small web server, and the client tools a test needs inside a
+//! pod.
 //!
-//! Owns: nothing. Must never: need a file at run time, or become part of the OS image. It links statically
-//! and needs no file in its image; that is also why it resolves names itself ([`dns`]): glibc's resolver loads libraries.
+//! Owns: nothing. Must never: need a file at run time, or become part of the OS image. It links statically and needs no
+//! file in its image; that is also why it resolves names itself ([`dns`]): glibc's resolver loads libraries.
 
 mod datagram;
 mod dns;
@@ -53,8 +54,8 @@ fn main() -> ExitCode {
     }
 }
 
-/// The kernel keeps signals without a handler from the first process of a container, which would be killed at the end of its
-/// time instead.
+/// Exits on SIGTERM. PID 1 of a container does not receive unhandled signals, so it would otherwise run until the grace
+/// period ends.
 fn leave_when_asked() -> Result<(), String> {
     let asked = nix::sys::signal::SigSet::from(nix::sys::signal::Signal::SIGTERM);
     asked.thread_block().map_err(|e| e.to_string())?;
@@ -132,7 +133,7 @@ fn run(words: &[&str]) -> Result<ExitCode, String> {
     }
 }
 
-/// Variables, files and the input.
+/// Runs the commands that access environment variables, files and standard input.
 fn look(words: &[&str]) -> Result<(), String> {
     match words {
         ["env"] => {

@@ -1,6 +1,6 @@
-//! The node around a privileged container that shares its process and network namespaces: what it holds, and harm to it.
+//! Node inspection and fault injection from a privileged container in the node's PID and network namespaces.
 //!
-//! Tests compare [`content`] before and after, and break things with [`kill`] and [`fill`]; the node itself has no shell to do so.
+//! Nodes have no shell, so tests use [`content`] to detect leaks, and [`kill`] and [`fill`] to inject faults.
 
 use std::collections::BTreeSet;
 use std::fs::{self, File};
@@ -15,7 +15,7 @@ use nix::unistd::Pid;
 
 /// The node's root directory as PID 1 sees it.
 pub const ROOT: &str = "/proc/1/root";
-/// Folders in which each entry belongs to a pod or a container: what is left in them is lost disk space.
+/// Directories in which each entry belongs to a pod or container, so that leftovers are leaks.
 const STATE: &[&str] = &[
     "var/lib/kubelet/pods",
     "var/log/pods",
@@ -30,13 +30,13 @@ const STATE: &[&str] = &[
     "var/lib/containerd/io.containerd.grpc.v1.cri/sandboxes",
     "var/lib/containerd/io.containerd.snapshotter.v1.overlayfs/snapshots",
 ];
-/// A block that fills a disk quickly.
+/// Block size for filling a disk.
 const BLOCK: usize = 1 << 20;
-/// What the filler says once nothing more fits.
+/// Printed by the filler once the disk is full.
 const FULL: &str = "full";
 
-/// One line per process, interface, mount, control group and nftables rule of the node. Numbers that differ from one look
-/// to the next (process numbers, kernel handles) are left out; processes of one name are numbered.
+/// Returns one line per process, interface, mount, cgroup and nftables rule of the node. Omits unstable numbers (PIDs,
+/// kernel handles); processes with the same name are numbered.
 pub fn content() -> Result<BTreeSet<String>, String> {
     let mut all = BTreeSet::new();
     for (_, name) in processes()? {
@@ -68,11 +68,11 @@ pub fn kill(name: &str) -> Result<(), String> {
     Ok(())
 }
 
-/// How long [`strike`] waits for the first shim.
+/// Time that [`strike`] waits for the first shim.
 const NO_SHIM: Duration = Duration::from_secs(2);
 
-/// Kills the processes of a name after `delay` milliseconds; `shim` stands for one shim of a pod with a variable
-/// `CHURN`, the one at this place of those that there are then, or of the first that there are.
+/// Kills the processes named `victim` after `delay` milliseconds. The name `shim` means one shim, at index `which`, of
+/// the pods that have the variable `CHURN`; if there is none yet, waits for one.
 pub fn strike(victim: &str, delay: &str, which: &str) -> Result<(), String> {
     let number = |text: &str| text.parse::<u64>().map_err(|e| format!("{text}: {e}"));
     let which = usize::try_from(number(which)?).unwrap_or_default();
@@ -80,7 +80,7 @@ pub fn strike(victim: &str, delay: &str, which: &str) -> Result<(), String> {
     if victim != "shim" {
         return kill(victim);
     }
-    // The kernel tells of new processes only to who may listen on its connector, which a namespace has none of.
+    // Poll, because the kernel's process event connector is not available in a namespace.
     let start = Instant::now();
     let mut shims = shims()?;
     while shims.is_empty() && start.elapsed() < NO_SHIM {
@@ -111,18 +111,18 @@ fn shims() -> Result<BTreeSet<i32>, String> {
         .collect())
 }
 
-/// The second field after the name (proc(5)).
+/// Parses the parent PID, the second field after the name (proc(5)).
 fn parent(stat: &str) -> Option<i32> {
     stat.rsplit_once(") ")?.1.split(' ').nth(1)?.parse().ok()
 }
 
-/// Fills the file system of `folder` to the last byte, in a process of its own that empties it again after `seconds`:
-/// whoever asked may not be able to ask again while it is full.
+/// Fills the file system of `folder` completely. A background process frees the space after `seconds`, because exec may
+/// not work while the disk is full.
 pub fn fill(folder: &str, seconds: &str) -> Result<(), String> {
     seconds.parse::<u64>().map_err(|e| format!("{seconds}: {e}"))?;
     let mut filler = Command::new("/proc/self/exe");
     filler.args(["node", "filler", folder, seconds]).process_group(0);
-    // Nothing of ours is passed on to it: whoever runs us waits until the last holder of our output is gone.
+    // Do not inherit stdio: the caller waits until every process has closed our output.
     filler.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::null());
     let mut child = filler.spawn().map_err(|e| e.to_string())?;
     let output = child.stdout.take().ok_or("no output")?;
@@ -147,7 +147,7 @@ pub fn filler(folder: &str, seconds: &str) -> Result<(), String> {
 
 fn take_everything(path: &Path) -> std::io::Result<()> {
     let file = File::create(path)?;
-    // Whole extents first, without writing them; what is left after those, byte by byte.
+    // Allocate whole extents first, then fill the remainder by writing.
     let mut size: i64 = 0;
     let mut step: i64 = 1 << 30;
     while step >= BLOCK as i64 {
@@ -177,8 +177,8 @@ fn processes() -> Result<Vec<(i32, String)>, String> {
         .collect())
 }
 
-/// The name in a line of `/proc/<pid>/stat`; none for a thread of the kernel, which comes and goes as the kernel likes.
-/// The name stands in parentheses and may hold any byte; the flags are the seventh field after it (proc(5)).
+/// Parses the name in `/proc/<pid>/stat`; `None` for kernel threads, which come and go. The name is in parentheses and
+/// may contain any byte; the flags are the seventh field after it (proc(5)).
 fn name_of(stat: &str) -> Option<String> {
     const PF_KTHREAD: u64 = 0x0020_0000;
     let (name, rest) = stat.split_once(" (")?.1.rsplit_once(") ")?;
@@ -191,7 +191,7 @@ fn names(folder: &str) -> Result<Vec<String>, String> {
     Ok(entries.map(|entry| entry.file_name().to_string_lossy().into_owned()).collect())
 }
 
-/// Folders of the control group tree. A group that goes away meanwhile is as good as gone.
+/// Collects the directories of a cgroup tree, ignoring groups that are removed concurrently.
 fn groups(folder: &Path, all: &mut BTreeSet<String>) {
     for entry in fs::read_dir(folder).into_iter().flatten().flatten() {
         if entry.file_type().is_ok_and(|kind| kind.is_dir()) {
@@ -201,7 +201,7 @@ fn groups(folder: &Path, all: &mut BTreeSet<String>) {
     }
 }
 
-/// Listed by the node's own nft, from its root.
+/// Lists the nftables rules with the node's own nft.
 fn rules() -> Result<String, String> {
     std::os::unix::fs::chroot(ROOT).map_err(|e| format!("{ROOT}: {e}"))?;
     std::env::set_current_dir("/").map_err(|e| e.to_string())?;

@@ -1,4 +1,4 @@
-//! Who somebody is and what he may do: accounts, tokens, reviews, certificates.
+//! Authentication and authorization: service accounts, tokens, reviews and certificates.
 
 use anyhow::{Context as _, Result, ensure};
 use apimachinery::meta;
@@ -26,7 +26,7 @@ const LOCAL_REVIEWS: Resource =
 const REQUESTS: Resource =
     Resource::new("certificates.k8s.io", "v1", "certificatesigningrequests", "CertificateSigningRequest", false);
 
-/// The pod decides before its account does, and without a word a token is mounted.
+/// The pod's automount setting overrides the service account's; the default is to mount.
 async fn mounted(ground: Ground) -> Result<()> {
     let accounts = [("default", None), ("mount", Some(true)), ("nomount", Some(false))];
     for (name, mounts) in &accounts[1..] {
@@ -60,7 +60,7 @@ async fn reviewed(ground: Ground) -> Result<()> {
     Ok(())
 }
 
-/// The ConfigMap with the authority comes again, and is put right.
+/// The root CA ConfigMap is restored after deletion or modification.
 async fn authority(ground: Ground) -> Result<()> {
     let first = ground.get(CONFIGMAPS, AUTHORITY).await?;
     ground.delete(CONFIGMAPS, AUTHORITY).await?;
@@ -71,7 +71,7 @@ async fn authority(ground: Ground) -> Result<()> {
     ground.until(CONFIGMAPS, AUTHORITY, |map| map["data"] == first["data"]).await.map(drop)
 }
 
-/// What a review says is what happens.
+/// An access review agrees with the outcome of the actual request.
 async fn allowed(ground: Ground) -> Result<()> {
     let here = &ground.namespace;
     let account = ground.create(SERVICEACCOUNTS, &json!({"metadata": {"name": "e2e"}})).await?;
@@ -91,7 +91,7 @@ async fn allowed(ground: Ground) -> Result<()> {
     Ok(())
 }
 
-/// What certificates have that other resources do not: approval, and a selector for signers.
+/// Covers the approval subresource and the signer field selector of CSRs.
 async fn approved(ground: Ground) -> Result<()> {
     let (name, signer) = (&ground.namespace, format!("example.com/{}", ground.namespace));
     let mut request = life::object_of(REQUESTS.plural)?;
@@ -99,7 +99,7 @@ async fn approved(ground: Ground) -> Result<()> {
     request["spec"]["signerName"] = json!(signer);
     let made = ground.create(REQUESTS, &request).await?;
     let of_signer = ListParams { field_selector: format!("spec.signerName={signer}"), ..ListParams::default() };
-    ensure!(ground.client.list(REQUESTS, None, &of_signer).await?.items.len() == 1, "not one of its signer");
+    ensure!(ground.client.list(REQUESTS, None, &of_signer).await?.items.len() == 1, "unexpected result of listing by signer");
     let approval = REQUESTS.path(None, Some(name), Some("approval"));
     let read = ground.client.get_raw(&approval).await?;
     must_have(&read, &json!({"kind": REQUESTS.kind, "metadata": {"uid": meta::uid(&made)}}))?;
@@ -116,6 +116,6 @@ async fn approved(ground: Ground) -> Result<()> {
     let deleted =
         ground.server.open().await?.ask(Method::DELETE, &collection, "application/json", Bytes::new()).await?;
     ensure!(deleted.status == 200, "{}: {}", deleted.status, deleted.json());
-    ensure!(ground.client.list(REQUESTS, None, &of_signer).await?.items.is_empty(), "its signer has some left");
+    ensure!(ground.client.list(REQUESTS, None, &of_signer).await?.items.is_empty(), "CSRs of the signer remain");
     Ok(())
 }

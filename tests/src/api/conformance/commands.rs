@@ -1,4 +1,4 @@
-//! kubectl, where upstream's suite calls it.
+//! Conformance tests that use kubectl.
 
 use std::process::Stdio;
 use std::time::Duration;
@@ -27,7 +27,7 @@ const PATIENCE: Duration = Duration::from_secs(30);
 fn kubectl(ground: &Ground) -> Command {
     let mut command = Command::new("kubectl");
     let folder = ground.kubeconfig.parent().unwrap_or(&ground.kubeconfig);
-    // Its caches are kept there.
+    // kubectl keeps its caches below HOME.
     command.env("HOME", folder).env("KUBECONFIG", &ground.kubeconfig).current_dir(folder).kill_on_drop(true);
     command
 }
@@ -51,7 +51,7 @@ async fn differs(ground: Ground) -> Result<()> {
     ground.create(DEPLOYMENTS, &deployment("example.com/httpd:1")).await?;
     let mut diff = kubectl(&ground);
     let mut child = diff.args(["diff", "--filename=-"]).stdin(Stdio::piped()).stdout(Stdio::piped()).spawn()?;
-    let mut input = child.stdin.take().context("its input")?;
+    let mut input = child.stdin.take().context("no stdin")?;
     input.write_all(deployment("example.com/busybox:1").to_string().as_bytes()).await?;
     drop(input);
     let output = child.wait_with_output().await?;
@@ -67,12 +67,12 @@ async fn differs(ground: Ground) -> Result<()> {
 trait Stream: AsyncRead + AsyncWrite + Unpin + Send {}
 impl<T: AsyncRead + AsyncWrite + Unpin + Send> Stream for T {}
 
-/// Asks a proxy, where it says that it listens.
+/// Sends a request to the address that `kubectl proxy` prints.
 async fn proxied(ground: Ground, listen: &str) -> Result<()> {
     let mut child = kubectl(&ground).args(["proxy", listen]).stdout(Stdio::piped()).spawn().context("kubectl")?;
-    let mut lines = BufReader::new(child.stdout.take().context("its output")?).lines();
-    let line = tokio::time::timeout(PATIENCE, lines.next_line()).await.context("it says nothing")??;
-    let line = line.context("it has ended")?;
+    let mut lines = BufReader::new(child.stdout.take().context("no stdout")?).lines();
+    let line = tokio::time::timeout(PATIENCE, lines.next_line()).await.context("timed out waiting for output")??;
+    let line = line.context("the process exited")?;
     let at = line.strip_prefix("Starting to serve on ").with_context(|| line.clone())?;
     let mut stream: Box<dyn Stream> = match at.parse::<std::net::SocketAddr>() {
         Ok(address) => Box::new(TcpStream::connect(address).await?),

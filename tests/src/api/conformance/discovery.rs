@@ -1,4 +1,4 @@
-//! What the server says about itself, and what it says of fields that nobody knows.
+//! Discovery and field validation.
 
 use anyhow::{Context as _, Result, ensure};
 use bytes::Bytes;
@@ -123,7 +123,7 @@ async fn version(ground: Ground) -> Result<()> {
     Ok(())
 }
 
-/// A Deployment with something wrong in its metadata or its spec.
+/// Sends a Deployment with bad metadata or spec under strict field validation.
 async fn strict(ground: Ground, metadata: &str, spec: &str, says: &str) -> Result<()> {
     let body = format!(
         r#"{{"apiVersion": "apps/v1", "kind": "Deployment", "metadata": {{{metadata}, "labels": {{"app": "nginx"}}}},
@@ -139,7 +139,7 @@ async fn strict(ground: Ground, metadata: &str, spec: &str, says: &str) -> Resul
     Ok(())
 }
 
-/// Events are found by who reports them, under the name that each of the two versions has for it.
+/// Events can be selected by reporter, using the field name of each API version.
 async fn events(ground: Ground) -> Result<()> {
     let new = Resource::new("events.k8s.io", "v1", "events", "Event", true);
     let event = json!({"metadata": {"name": "event-test"}, "regarding": {"namespace": ground.namespace}, "action": "Do",

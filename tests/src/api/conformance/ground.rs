@@ -1,4 +1,4 @@
-//! What a test stands on: a server, a namespace of its own, and the verbs of the API on dynamic objects.
+//! Per-test fixture: a server, a dedicated namespace, and API verbs on untyped objects.
 
 use std::path::PathBuf;
 use std::pin::Pin;
@@ -12,16 +12,16 @@ use serde_json::Value;
 
 use super::super::session::Server;
 
-/// Upstream's tests wait for minutes, on clusters that others use.
+/// Shorter than upstream's timeouts, which allow for shared clusters.
 const PATIENCE: Duration = Duration::from_secs(30);
-/// So often somebody else may be faster in changing an object.
+/// Maximum attempts of an update that conflicts.
 const TRIES: usize = 20;
 
 pub struct Ground {
     pub client: Client,
     /// For requests that need headers of their own.
     pub server: Server,
-    /// The administrator's, for kubectl.
+    /// Admin kubeconfig, for kubectl.
     pub kubeconfig: PathBuf,
     pub namespace: String,
 }
@@ -51,7 +51,7 @@ impl Ground {
         patched.with_context(|| format!("patching {} {name} with {patch:?}", resource.kind))
     }
 
-    /// Replaces the newest version of an object, or of one of its subresources, by a changed one.
+    /// Reads, modifies and updates an object or subresource, retrying on conflict.
     pub async fn change(
         &self,
         resource: Resource<'_>,
@@ -71,14 +71,14 @@ impl Ground {
                 put => return put.with_context(|| format!("updating {object}")),
             }
         }
-        bail!("{} {name} is never at rest", resource.kind)
+        bail!("updates of {} {name} keep conflicting", resource.kind)
     }
 
     pub async fn delete(&self, resource: Resource<'_>, name: &str) -> Result<()> {
         self.delete_with(resource, name, &DeleteParams::default()).await
     }
 
-    /// Deletes an object at once, as nobody else would.
+    /// Deletes an object without a grace period.
     pub async fn kill(&self, resource: Resource<'_>, name: &str) -> Result<()> {
         let now = DeleteParams { grace_period_seconds: Some(0), ..DeleteParams::default() };
         self.delete_with(resource, name, &now).await
@@ -95,14 +95,14 @@ impl Ground {
         deleted.map(drop).with_context(|| format!("deleting every {} with {selector}", resource.kind))
     }
 
-    /// Waits until an object is as it should be; one that is not there is null.
+    /// Waits until an object satisfies `fits`. A missing object is passed as null.
     pub async fn until(&self, resource: Resource<'_>, name: &str, fits: impl Fn(&Value) -> bool) -> Result<Value> {
         let one = ListParams { field_selector: format!("metadata.name={name}"), ..ListParams::default() };
         let found = self.until_listed(resource, one, |found| fits(found.first().unwrap_or(&Value::Null))).await;
         Ok(found.with_context(|| name.to_owned())?.into_iter().next().unwrap_or_default())
     }
 
-    /// Waits until the objects that a selector matches are as they should be.
+    /// Waits until the objects that match a selector satisfy a predicate.
     pub async fn until_listed(
         &self,
         resource: Resource<'_>,
@@ -131,7 +131,7 @@ impl Ground {
         Ok(found)
     }
 
-    /// Watches what a label selector matches, in this namespace, from a version on.
+    /// Watches this namespace with a label selector, starting at `version`.
     pub async fn watch(&self, resource: Resource<'_>, selector: &str, version: &str) -> Result<Watch> {
         Watch::start(&self.client, resource, self.here(), selector, version).await
     }
@@ -156,10 +156,9 @@ impl Watch {
         Ok(Watch(Box::pin(client.watch(resource, namespace, &params).await.context("starting a watch")?)))
     }
 
-    /// What happens next.
     pub async fn next(&mut self) -> Result<WatchEvent> {
         loop {
-            let next = tokio::time::timeout(PATIENCE, self.0.next()).await.context("the watch says nothing")?;
+            let next = tokio::time::timeout(PATIENCE, self.0.next()).await.context("timed out waiting for a watch event")?;
             let event = next.context("the watch has ended")??;
             if event.kind != WatchKind::Bookmark {
                 return Ok(event);
@@ -167,29 +166,29 @@ impl Watch {
         }
     }
 
-    /// The next event is this one. So nothing else has happened before it.
+    /// Asserts that this is the very next event.
     pub async fn tells(&mut self, kind: WatchKind, object: &Value) -> Result<()> {
         let event = self.next().await?;
         ensure!(event.kind == kind && event.object == *object, "{event:?} instead of {kind:?} {object}");
         Ok(())
     }
 
-    /// The next event is the end of an object.
+    /// Asserts that the next event is the deletion of the named object.
     pub async fn tells_end(&mut self, name: &str) -> Result<()> {
         let event = self.next().await?;
         let it = event.kind == WatchKind::Deleted && meta::name(&event.object) == name;
-        ensure!(it, "{event:?} instead of the end of {name}");
+        ensure!(it, "{event:?} instead of the deletion of {name}");
         Ok(())
     }
 
-    /// Reads on until something has happened.
+    /// Skips events until one satisfies `fits`.
     pub async fn until(&mut self, fits: impl Fn(&WatchEvent) -> bool) -> Result<()> {
         while !fits(&self.next().await?) {}
         Ok(())
     }
 }
 
-/// A request that must fail with this status; what the server says.
+/// Asserts that a request failed with `code` and returns the server's message.
 pub fn refused(answer: Result<Value>, code: u16) -> Result<String> {
     let error = match answer {
         Ok(answer) => bail!("this was allowed: {answer}"),
@@ -200,7 +199,7 @@ pub fn refused(answer: Result<Value>, code: u16) -> Result<String> {
     Ok(status.message.clone())
 }
 
-/// Whether a value has all fields of another, with their values; lists have to be as long.
+/// Tells whether `part` is a subset of `whole`. Lists must have equal length.
 pub fn has(whole: &Value, part: &Value) -> bool {
     match (whole, part) {
         (Value::Object(whole), Value::Object(part)) => {
@@ -213,13 +212,13 @@ pub fn has(whole: &Value, part: &Value) -> bool {
     }
 }
 
-/// The same as a demand.
+/// Fails unless [`has`] holds.
 pub fn must_have(object: &Value, part: &Value) -> Result<()> {
     ensure!(has(object, part), "{object} lacks {part}");
     Ok(())
 }
 
-/// A version is a number, and a change makes it greater.
+/// Asserts that the resource version has increased numerically.
 pub fn newer(old: &Value, new: &Value) -> Result<()> {
     let version = |object: &Value| {
         let text = meta::resource_version(object);

@@ -1,4 +1,4 @@
-//! Tests that cannot be played yet, and why.
+//! Conformance tests that cannot run yet, with reasons.
 
 pub const LEFT_OUT: &[(&str, &[&str])] = &[
     (

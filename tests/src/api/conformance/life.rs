@@ -1,5 +1,5 @@
-//! The life that most resources have in upstream's tests, from discovery to the end of a collection. `lives.json` says which resources have it, and
-//! which tests ask for nothing else.
+//! The lifecycle that upstream tests for most resources, from discovery to deletecollection. `lives.json` lists the
+//! resources and the upstream tests that this covers.
 
 use std::collections::BTreeMap;
 
@@ -17,25 +17,25 @@ const VERBS: [&str; 8] = ["create", "delete", "deletecollection", "get", "list",
 #[derive(Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Row {
-    /// The tests that have passed if this life goes well.
+    /// Upstream tests covered by this lifecycle.
     pub tests: Vec<String>,
     /// Group and version, then the resource.
     resource: [String; 2],
     object: Value,
-    /// Of the three objects, where not every name will do.
+    /// Names of the three objects, if the resource restricts names.
     names: Option<[String; 3]>,
-    /// What a strategic patch changes, besides a label.
+    /// Changes made by a strategic merge patch, besides a label.
     #[serde(default)]
     patch: Value,
-    /// What an update changes, besides an annotation.
+    /// Changes made by an update, besides an annotation.
     #[serde(default)]
     update: Value,
-    /// What nobody may change.
+    /// A change to immutable fields.
     #[serde(default)]
     fixed: Value,
-    /// Of the status: what a patch changes, then what an update does.
+    /// Status changes: first by patch, then by update.
     status: Option<[Value; 2]>,
-    /// Whether others have to let go of a deleted object first.
+    /// Set if a deleted object remains until a controller releases it.
     #[serde(default)]
     lingers: bool,
 }
@@ -50,10 +50,10 @@ pub fn rows() -> Result<Vec<Row>> {
     serde_json::from_str(TABLE).context("lives.json")
 }
 
-/// The object that the life of a resource begins with.
+/// Returns the initial object of a resource's lifecycle.
 pub fn object_of(plural: &str) -> Result<Value> {
     let row = rows()?.into_iter().find(|row| row.plural() == plural);
-    Ok(row.with_context(|| format!("{plural} have no life"))?.object)
+    Ok(row.with_context(|| format!("no lifecycle is defined for {plural}"))?.object)
 }
 
 struct Life<'a> {
@@ -61,7 +61,7 @@ struct Life<'a> {
     row: &'a Row,
     resource: Resource<'a>,
     names: Vec<String>,
-    /// What writes have answered, by version.
+    /// Responses to writes, by resource version.
     answers: BTreeMap<String, Value>,
 }
 
@@ -75,11 +75,11 @@ pub async fn play(ground: &Ground, row: &Row) -> Result<()> {
     let before = ground.client.list(resource, ground.here(), &ListParams::default()).await?.resource_version;
     let mut watches = Vec::new();
     for namespace in [ground.here(), None] {
-        // What nobody reads yet holds up everything else on its connection.
+        // An unread watch would block other requests on its connection.
         let client = Client::from_kubeconfig(&ground.kubeconfig)?;
         watches.push(Watch::start(&client, resource, namespace, &life.all(), &before).await?);
     }
-    life.made().await.context("making it")?;
+    life.made().await.context("creating it")?;
     life.changed().await.context("changing it")?;
     if let Some(status) = &row.status {
         life.status(status).await.context("its status")?;
@@ -91,7 +91,7 @@ pub async fn play(ground: &Ground, row: &Row) -> Result<()> {
     Ok(())
 }
 
-/// The kind of a resource, and whether it lives in namespaces, as three documents of discovery agree.
+/// Returns a resource's kind and whether it is namespaced, checking that three discovery documents agree.
 async fn discovered(ground: &Ground, group: &str, version: &str, plural: &str, status: bool) -> Result<(String, bool)> {
     let mut path = format!("/api/{version}");
     if !group.is_empty() {
@@ -114,7 +114,7 @@ async fn discovered(ground: &Ground, group: &str, version: &str, plural: &str, s
 }
 
 impl Life<'_> {
-    /// Selects the objects of this life, in all namespaces.
+    /// Selects the objects of this lifecycle in all namespaces.
     fn all(&self) -> String {
         format!("life={}", self.ground.namespace)
     }
@@ -131,7 +131,7 @@ impl Life<'_> {
         Ok(patch::merge(patch::merge(object, &labels)?, &json!({"metadata": name}))?)
     }
 
-    /// Notes what a write has answered.
+    /// Records the response to a write.
     fn wrote(&mut self, answer: Value) {
         self.answers.insert(meta::resource_version(&answer).to_owned(), answer);
     }
@@ -148,7 +148,7 @@ impl Life<'_> {
         let said = refused(again, 409)?;
         ensure!(said.contains("already exists"), "{said}");
         let found = self.ground.get(self.resource, &self.names[0]).await?;
-        ensure!(self.answers.values().any(|made| meta::uid(made) == meta::uid(&found)), "another one: {found}");
+        ensure!(self.answers.values().any(|made| meta::uid(made) == meta::uid(&found)), "got a different object: {found}");
         let everywhere = ListParams { label_selector: self.all(), ..ListParams::default() };
         let everywhere = self.ground.client.list(self.resource, None, &everywhere).await?.items;
         ensure!(everywhere.len() == 3, "{} in all namespaces", everywhere.len());
@@ -214,7 +214,7 @@ impl Life<'_> {
         self.left(0).await
     }
 
-    /// So many objects are there.
+    /// Asserts that `count` objects remain.
     async fn left(&self, count: usize) -> Result<()> {
         if self.row.lingers {
             let all = ListParams { label_selector: self.all(), ..ListParams::default() };
@@ -225,7 +225,7 @@ impl Life<'_> {
         Ok(())
     }
 
-    /// A watch tells each change once, in order, and with the same object that the write was answered with.
+    /// A watch delivers each change once, in order, with the object that the write returned.
     async fn watched(&self, watch: &mut Watch) -> Result<()> {
         let (mut last, mut seen, mut ends) = (json!({"metadata": {"resourceVersion": "1"}}), BTreeMap::new(), 0);
         while ends < 3 {

@@ -1,4 +1,4 @@
-//! Lists in pages, also when their version is forgotten, and answers in forms that do not exist.
+//! Paginated lists, including expired continue tokens, and unsupported response formats.
 
 use anyhow::{Context as _, Result, ensure};
 use bytes::Bytes;
@@ -19,7 +19,7 @@ pub const TESTS: &[Test] = table! {
 
 const TEMPLATES: Resource = Resource::new("", "v1", "podtemplates", "PodTemplate", true);
 const COUNT: usize = 400;
-/// Requests under way at once.
+/// Maximum requests in flight.
 const CONCURRENCY: usize = 20;
 const LOOK: Duration = Duration::from_secs(1);
 
@@ -27,7 +27,7 @@ const LOOK: Duration = Duration::from_secs(1);
 struct Pages<'a> {
     ground: &'a Ground,
     limit: usize,
-    /// Names are expected in this order.
+    /// Number of items seen, which determines the next expected name.
     found: usize,
     version: Value,
     token: String,
@@ -44,7 +44,7 @@ impl<'a> Pages<'a> {
         format!("{path}?limit={}{token}", self.limit)
     }
 
-    /// Reads a page; whether another one follows.
+    /// Reads a page and returns whether another follows.
     async fn next(&mut self) -> Result<bool> {
         let page = self.ground.client.get_raw(&self.path()).await?;
         let (metadata, items) = (&page["metadata"], page["items"].as_array().context("no items")?);
@@ -88,7 +88,7 @@ async fn paged(ground: Ground) -> Result<()> {
     for _ in 0..3 {
         Pages::new(&ground, 17).read_all().await?;
     }
-    ensure!(!Pages::new(&ground, COUNT + 1).next().await?, "all at once are not all");
+    ensure!(!Pages::new(&ground, COUNT + 1).next().await?, "the unpaginated list is incomplete");
     Ok(())
 }
 
@@ -106,8 +106,8 @@ async fn expired(ground: Ground) -> Result<()> {
         }
     };
     ensure!(status["code"] == 410 && status["reason"] == "Expired", "{status}");
-    pages.token = status["metadata"]["continue"].as_str().context("no token to go on with")?.to_owned();
-    // What follows is of another version, the same for all pages.
+    pages.token = status["metadata"]["continue"].as_str().context("no continue token")?.to_owned();
+    // The remaining pages share a new resource version.
     let first = std::mem::take(&mut pages.version);
     pages.next().await?;
     ensure!(pages.version != first && pages.found == 2 * pages.limit, "{} at version {}", pages.found, pages.version);

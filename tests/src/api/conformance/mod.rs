@@ -1,5 +1,5 @@
-//! Upstream's conformance tests that start no container, against a real API server with its store, controllers and scheduler, and nodes without
-//! machines. Each has the name under which upstream's suite lists it; what is asserted is what upstream asserts there, or more.
+//! Upstream's conformance tests that start no container, run against a real control plane with hollow nodes. Each has
+//! upstream's name and asserts at least what upstream does.
 
 mod accounts;
 mod commands;
@@ -32,21 +32,21 @@ use crate::bench::stack::Stack;
 
 /// One test asks for two nodes.
 const NODES: usize = 2;
-/// From binding to Running.
+/// Simulated delay from binding to Running.
 const START: Duration = Duration::from_millis(100);
 const SIDE_BY_SIDE: usize = 16;
 const PATIENCE: Duration = Duration::from_secs(80);
-/// So that a list's token expires while a test waits for it, but not one that is used.
+/// Short enough that a test can wait for a continue token to expire, long enough for one in use to stay valid.
 pub const ARGUMENTS: &[&str] = &["--etcd-compaction-interval=10s"];
 
-/// A test that is like no other.
+/// A test with its own implementation, as opposed to a generic lifecycle.
 struct Test {
     /// Upstream's name, without `[Conformance]` at its end.
     name: &'static str,
     play: fn(Ground) -> BoxFuture<'static, Result<()>>,
 }
 
-/// A table of names and functions, which may have arguments besides the ground.
+/// Builds a table of names and test functions, which may take arguments after the fixture.
 macro_rules! table {
     ($($name:literal => $function:ident($($argument:expr),*)),* $(,)?) => {
         &[$($crate::api::conformance::Test {
@@ -57,7 +57,7 @@ macro_rules! table {
 }
 use table;
 
-/// Those that take longest come first.
+/// Ordered with the slowest first.
 const TESTS: &[&[Test]] = &[
     lists::TESTS,
     watches::TESTS,
@@ -70,7 +70,7 @@ const TESTS: &[&[Test]] = &[
     discovery::TESTS,
 ];
 
-/// Something to play, and the tests that need it to go well.
+/// A unit of execution that covers one or more upstream tests.
 enum Play {
     One(&'static Test),
     Life(Box<life::Row>),
@@ -109,7 +109,7 @@ pub async fn run(mut stack: Stack) -> Result<()> {
     report(&plays, &ended)
 }
 
-/// The number, and how it went.
+/// Runs one case and returns its index and result.
 async fn one(stack: &Stack, kubeconfig: &Path, number: usize, play: &Play) -> (usize, Result<()>) {
     (number, played(stack, kubeconfig, number, play).await)
 }
@@ -123,15 +123,15 @@ async fn played(stack: &Stack, kubeconfig: &Path, number: usize, play: &Play) ->
     };
     let playing = async {
         ground.create(NAMESPACES, &json!({"metadata": {"name": ground.namespace}})).await?;
-        // What a pod needs.
+        // Pods need the default service account.
         ground.until(SERVICEACCOUNTS, "default", Value::is_object).await?;
         ground.until(CONFIGMAPS, "kube-root-ca.crt", Value::is_object).await?;
         play.on(ground).await
     };
-    tokio::time::timeout(PATIENCE, playing).await.context("it does not end")?
+    tokio::time::timeout(PATIENCE, playing).await.context("timed out")?
 }
 
-/// A line for each of upstream's interest groups, what failed and what is missing, and the sum.
+/// Prints a line per SIG, the failed and skipped tests, and the total.
 fn report(plays: &[Play], ended: &[(usize, Result<()>)]) -> Result<()> {
     let mut wrong: BTreeMap<&str, Vec<String>> = BTreeMap::new();
     for (number, result) in ended {
@@ -148,7 +148,7 @@ fn report(plays: &[Play], ended: &[(usize, Result<()>)]) -> Result<()> {
         println!("  {family}: {passed} passed, {failed} failed");
     }
     for (reason, names) in LEFT_OUT {
-        println!("  left out, since {reason}:");
+        println!("  skipped, since {reason}:");
         names.iter().for_each(|name| println!("    {name}"));
     }
     for (name, wrong) in &wrong {
@@ -156,7 +156,7 @@ fn report(plays: &[Play], ended: &[(usize, Result<()>)]) -> Result<()> {
     }
     let [passed, failed] = families.values().fold([0, 0], |[p, f], [passed, failed]| [p + passed, f + failed]);
     let left_out: usize = LEFT_OUT.iter().map(|(_, names)| names.len()).sum();
-    println!("  {passed} passed, {failed} failed, {left_out} left out");
+    println!("  {passed} passed, {failed} failed, {left_out} skipped");
     ensure!(failed == 0, "{failed} of upstream's conformance tests fail");
     Ok(())
 }

@@ -1,4 +1,4 @@
-//! Namespaces: their parts that have paths of their own, and what goes with them.
+//! Namespace subresources and cascading deletion.
 
 use anyhow::{Result, ensure};
 use client::Patch;

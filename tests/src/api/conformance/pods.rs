@@ -1,4 +1,4 @@
-//! Pods as the API server admits them, what they are made from, and where they go.
+//! Pod admission, pod templates and scheduling.
 
 use anyhow::{Result, ensure};
 use client::resource::{CONFIGMAPS, NODES, PODS, SECRETS};
@@ -58,7 +58,7 @@ async fn sysctls(ground: Ground) -> Result<()> {
     Ok(())
 }
 
-/// A pod that wants the ground's runtime class.
+/// Builds a pod that uses the fixture's RuntimeClass.
 fn classy(ground: &Ground) -> Value {
     let mut pod = pod("pod", json!({}));
     pod["spec"]["runtimeClassName"] = json!(ground.namespace);
@@ -73,7 +73,7 @@ async fn deleted_class(ground: Ground) -> Result<()> {
     ground.create(CLASSES, &json!({"metadata": {"name": ground.namespace}, "handler": "runc"})).await?;
     ground.delete(CLASSES, &ground.namespace).await?;
     ground.until(CLASSES, &ground.namespace, Value::is_null).await?;
-    // The server learns of it a moment later than this test, as upstream's does.
+    // The server's cache may lag briefly, as upstream's does.
     no_class(ground).await
 }
 
@@ -111,7 +111,7 @@ async fn limits(ground: Ground) -> Result<()> {
     ensure!(resources(&plain) == json!({"requests": usual, "limits": most}), "{plain}");
     let partial = json!({"requests": amounts(["", "150Mi", "150Gi"]), "limits": amounts(["300m", "", ""])});
     let partial = ground.create(PODS, &pod("partial-resources", partial)).await?;
-    // Who limits and does not ask asks for the limit.
+    // A missing request defaults to the limit.
     let merged =
         json!({"requests": amounts(["300m", "150Mi", "150Gi"]), "limits": amounts(["300m", "500Mi", "500Gi"])});
     ensure!(resources(&partial) == merged, "{partial}");

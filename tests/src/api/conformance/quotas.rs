@@ -1,4 +1,4 @@
-//! Quotas: how much of them is used, by what, and who is told that it is too much.
+//! ResourceQuota usage, scopes and enforcement.
 
 use anyhow::{Context as _, Result, ensure};
 use client::resource::{CONFIGMAPS, PODS, REPLICASETS, SECRETS, SERVICES};
@@ -29,7 +29,7 @@ async fn quota(ground: &Ground, name: &str, spec: Value) -> Result<()> {
     ground.create(QUOTAS, &json!({"metadata": {"name": name}, "spec": spec})).await.map(drop)
 }
 
-/// The quota of most tests.
+/// Creates the quota that most tests use.
 async fn full_quota(ground: &Ground) -> Result<()> {
     let hard = json!({
         "pods": "5", "services": "10", "services.nodeports": "1", "services.loadbalancers": "1", "replicationcontrollers": "10",
@@ -46,7 +46,7 @@ async fn used(ground: &Ground, quota: &str, what: Value) -> Result<()> {
     found.map(drop).with_context(|| format!("{quota} should say {what}"))
 }
 
-/// An object that needs nothing else.
+/// Builds a minimal object without dependencies.
 fn plain(resource: Resource<'_>, name: &str) -> Value {
     let template = json!({"metadata": {"labels": {"name": name}}, "spec": {"containers": [{"name": "c", "image": "example.com/c:1"}]}});
     let spec = match resource.plural {
@@ -76,7 +76,7 @@ async fn services(ground: Ground) -> Result<()> {
     let service = |kind: &str| json!({"metadata": {"name": kind.to_lowercase()}, "spec": {"type": kind, "ports": [{"port": 80}]}});
     ground.create(SERVICES, &service("ClusterIP")).await?;
     ground.create(SERVICES, &service("NodePort")).await?;
-    // It would need a second port of the nodes.
+    // It would need a second node port.
     refused(ground.create(SERVICES, &service("LoadBalancer")).await, 403)?;
     used(&ground, "test-quota", json!({"services": "2", "services.nodeports": "1", "services.loadbalancers": "0"}))
         .await?;
@@ -140,7 +140,7 @@ fn terminating() -> Value {
 async fn scoped(ground: Ground, scopes: [&str; 2], pods: [fn() -> Value; 2]) -> Result<()> {
     let names = ["first", "second"];
     for (name, scope) in names.iter().zip(scopes) {
-        // Only pods can be best effort; what they ask for is counted besides where none is.
+        // The BestEffort scope can only limit the pod count; other scopes also track requests.
         let hard = match scopes[0] {
             "BestEffort" => json!({"pods": "5"}),
             _ => {
@@ -166,7 +166,7 @@ async fn scoped(ground: Ground, scopes: [&str; 2], pods: [fn() -> Value; 2]) -> 
     Ok(())
 }
 
-/// What anybody writes into the status is there, until the controller puts it right.
+/// A written status is visible until the controller reconciles it.
 async fn status(ground: Ground) -> Result<()> {
     let hard = |cpu: &str, memory: &str| json!({"hard": {"cpu": cpu, "memory": memory}});
     let mut watch = ground.watch(QUOTAS, "", "").await?;

@@ -1,4 +1,4 @@
-//! Services and what controllers make of them; addresses.
+//! Services, their endpoints, and IP addresses.
 
 use anyhow::{Context as _, Result, ensure};
 use apimachinery::meta;
@@ -66,7 +66,7 @@ async fn mirrored(ground: Ground) -> Result<()> {
     };
     ground.create(ENDPOINTS, &endpoints("10.1.2.3")).await?;
     ground.until_listed(ENDPOINTSLICES, of("own"), shows("10.1.2.3")).await?;
-    // Without a version, so whatever is there is replaced.
+    // No resource version, so the update is unconditional.
     ground.client.update(ENDPOINTS, ground.here(), "own", &endpoints("10.2.3.4")).await?;
     ground.until_listed(ENDPOINTSLICES, of("own"), shows("10.2.3.4")).await?;
     ground.delete(ENDPOINTS, "own").await?;

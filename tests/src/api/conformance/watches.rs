@@ -1,4 +1,4 @@
-//! Watches: what they tell, in which order, and from where on.
+//! Content, order and starting point of watches.
 
 use anyhow::{Context as _, Result, bail, ensure};
 use apimachinery::meta;
@@ -20,7 +20,7 @@ pub const TESTS: &[Test] = table! {
 };
 
 const WATCHES: usize = 100;
-/// Between two writes, as upstream has it.
+/// Delay between writes, as upstream.
 const PACE: Duration = Duration::from_millis(5);
 
 fn map(name: &str) -> Value {
@@ -28,7 +28,7 @@ fn map(name: &str) -> Value {
 }
 
 impl Ground {
-    /// Notes another number in a ConfigMap.
+    /// Writes a new number to a ConfigMap.
     async fn mutate(&self, name: &str, number: u32) -> Result<Value> {
         self.change(CONFIGMAPS, name, None, |map| map["data"] = json!({"mutation": number.to_string()})).await
     }
@@ -53,7 +53,7 @@ async fn selected(ground: Ground) -> Result<()> {
             watch.tells_end(name).await?;
         }
     }
-    // The first would have heard of the second one before this.
+    // Had the first watch seen the second object, that event would precede this one.
     let last = ground.create(CONFIGMAPS, &map("a")).await?;
     one.tells(Added, &last).await
 }
@@ -100,7 +100,7 @@ async fn unselected(ground: Ground) -> Result<()> {
     watch.tells_end("a").await
 }
 
-/// Each watch begins where the first one is, and all tell the same from there on.
+/// Watches started at each version of the first watch deliver the same subsequent events.
 async fn ordered(ground: Ground) -> Result<()> {
     let watching = async {
         let (mut watches, mut version) = (Vec::new(), "0".to_owned());
@@ -111,7 +111,7 @@ async fn ordered(ground: Ground) -> Result<()> {
                 let event = watch.next().await.with_context(|| format!("watch {number} of {version}"))?;
                 let at = meta::resource_version(&event.object).to_owned();
                 let first = told.get_or_insert_with(|| at.clone());
-                ensure!(*first == at, "watch {number} tells {at} where the first one tells {first}");
+                ensure!(*first == at, "watch {number} delivered {at}, the first watch {first}");
             }
             version = told.unwrap_or_default();
         }
@@ -123,7 +123,7 @@ async fn ordered(ground: Ground) -> Result<()> {
     }
 }
 
-/// Makes, changes and deletes ConfigMaps until it is dropped or something goes wrong.
+/// Creates, updates and deletes ConfigMaps until dropped or a request fails.
 async fn written(ground: &Ground) -> Error {
     let (mut pace, client) = (interval(PACE), &ground.client);
     for number in 0.. {

@@ -1,4 +1,4 @@
-//! What holds for every resource that is kept, from its making to its end.
+//! Checks that apply to every persisted resource, from creation to deletion.
 
 use std::time::{Duration, Instant};
 
@@ -13,7 +13,8 @@ use super::{JSON, Known, Row, expected, invalid, is, merge, refused, says, shown
 pub const MERGE: &str = "application/merge-patch+json";
 const APPLY: &str = "application/apply-patch+yaml";
 const PATIENCE: Duration = Duration::from_secs(10);
-/// Resources whose delete answers with the object that is gone, as upstream's OpenAPI document has it; the others answer with a Status.
+/// Resources whose delete answers with the object that is gone, as upstream's OpenAPI document has it; the others
+/// answer with a Status.
 const RETURNED: &[&str] = &[
     "csidrivers.storage.k8s.io",
     "csinodes.storage.k8s.io",
@@ -33,24 +34,24 @@ const RETURNED: &[&str] = &[
     "volumeattributesclasses.storage.k8s.io",
 ];
 
-/// One resource on its way.
+/// State of one resource's lifecycle test.
 pub struct Life<'a> {
     pub session: &'a mut Session,
     pub row: &'a Row,
     pub known: &'a Known,
-    /// `plural.group`.
+    /// Resource name as `plural.group`.
     pub resource: String,
     pub name: String,
     /// The path of the object.
     pub own: String,
-    /// Who owns a label that the manager `first` has put there.
+    /// Expected owner of a label set by the field manager `first`.
     pub labeller: &'static str,
-    /// A second one, made by apply, and its path.
+    /// A second object, created by apply.
     pub other: Value,
     pub other_own: String,
 }
 
-/// All of it.
+/// Runs the whole lifecycle.
 pub async fn whole(server: &Server, session: &mut Session, row: &Row, known: &Known) -> Result<()> {
     let name = row.object["metadata"]["name"].as_str().context("a name")?.to_owned();
     let plural = row.at.rsplit('/').next().unwrap_or_default();
@@ -65,7 +66,7 @@ pub async fn whole(server: &Server, session: &mut Session, row: &Row, known: &Kn
     let own = format!("{}/{name}", row.at);
     let before = session.get(&row.at).await?.json()["metadata"]["resourceVersion"].clone();
     let mut life = Life { session, row, known, resource, name, own, labeller: "first", other, other_own };
-    life.made().await.context("making it")?;
+    life.made().await.context("creating it")?;
     let at = life.own.clone();
     life.settled(&at).await?;
     refused(life.session, row, known, "wrong").await?;
@@ -107,7 +108,7 @@ impl Life<'_> {
         let managed = &metadata["managedFields"];
         ensure!(managed.is_null() || managed[0]["manager"] == "maker", "managed by {managed}");
         if managed.is_null() {
-            // Of what was made with nothing to own, ownership begins with the first apply.
+            // An object created without managed fields is tracked only from its first apply.
             self.labeller = "before-first-apply";
         }
         expected(&object, &self.row.expect)?;
@@ -117,12 +118,12 @@ impl Life<'_> {
         says(&missing, 404, &format!("{} \"missing\" not found", self.resource))
     }
 
-    /// Waits until the server's own controllers have seen it.
+    /// Waits until the API server's own controllers have processed the object.
     async fn settled(&mut self, own: &str) -> Result<()> {
         let Some(pointer) = &self.row.settled else { return Ok(()) };
         let deadline = Instant::now() + PATIENCE;
         while self.session.get(own).await?.json().pointer(pointer).is_none() {
-            ensure!(Instant::now() < deadline, "{pointer} does not come");
+            ensure!(Instant::now() < deadline, "timed out waiting for {pointer}");
             tokio::time::sleep(Duration::from_millis(20)).await;
         }
         Ok(())
@@ -183,7 +184,7 @@ impl Life<'_> {
         says(&strict, 422, "unknown field \"noSuchField\"")?;
         if let Some(fixed) = &self.row.fixed {
             let answer = self.patch(&own, MERGE, fixed).await?;
-            invalid(&answer, &self.known.group_kind(), &self.name, &self.row.fixed_says).context("what is fixed")?;
+            invalid(&answer, &self.known.group_kind(), &self.name, &self.row.fixed_says).context("changing an immutable field")?;
         }
         Ok(())
     }
@@ -224,7 +225,7 @@ impl Life<'_> {
         Ok(())
     }
 
-    /// Status is changed below only, and nothing else there.
+    /// Only the status subresource changes the status, and it changes nothing else.
     async fn status(&mut self) -> Result<()> {
         let Some(status) = &self.row.status else {
             ensure!(!self.known.subresources.contains("status"), "the corpus has none");
@@ -260,12 +261,12 @@ impl Life<'_> {
                 continue;
             }
             is(&again, 200, "a replacement by the same")?;
-            ensure!(version(&again) == version(&read), "the same made a new version");
+            ensure!(version(&again) == version(&read), "a no-op status update changed the version");
             return Ok(());
         }
     }
 
-    /// The other subresources.
+    /// Checks the remaining subresources.
     async fn below(&mut self) -> Result<()> {
         for step in &self.row.steps {
             let path = if step.sub.is_empty() { self.own.clone() } else { format!("{}/{}", self.own, step.sub) };
@@ -322,7 +323,7 @@ impl Life<'_> {
         says(&missing, 404, &format!("{} \"{}\" not found", self.resource, self.name))
     }
 
-    /// Whether a deleted object is gone; if not, what controllers would finish is finished.
+    /// Returns whether a deleted object is gone. If not, finalizes it as a controller would.
     async fn finished(&mut self, own: &str) -> Result<bool> {
         let found = self.session.get(own).await?;
         if found.status == 404 {
@@ -364,7 +365,7 @@ pub fn version(answer: &Answer) -> Value {
     answer.json()["metadata"]["resourceVersion"].clone()
 }
 
-/// Whether everything of `part` is there.
+/// Tells whether `part` is a subset of `whole`.
 fn contains(whole: &Value, part: &Value) -> bool {
     match (whole, part) {
         (Value::Object(whole), Value::Object(part)) => {
@@ -377,7 +378,7 @@ fn contains(whole: &Value, part: &Value) -> bool {
     }
 }
 
-/// A watch from before it was made tells its life in order.
+/// A watch started before the creation delivers all events in order.
 async fn watched(server: &Server, life: &Life<'_>, from: &str) -> Result<()> {
     let selector = format!("fieldSelector=metadata.name%3D{}", life.name);
     let path = format!("{}?watch=true&resourceVersion={from}&{selector}", life.row.at);

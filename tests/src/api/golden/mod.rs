@@ -1,6 +1,6 @@
-//! The golden corpus: for each resource a small object, what the server makes of it, a wrong one with what is said of it, a change that is refused and
-//! what lies below it, in one file per API group; beside them the rules that hold for all, in [`life`]. What is expected is what upstream documents, or
-//! what its OpenAPI document and its clients know, and never a recording of this server.
+//! The golden corpus, one file per API group. Each resource has a minimal object with its expected defaults, an invalid
+//! object with its error, a forbidden update, and its subresources. [`life`] has the checks common to all resources.
+//! Expectations come from upstream's documentation, OpenAPI document and clients, never from recording this server.
 
 mod life;
 mod shown;
@@ -41,44 +41,44 @@ const FILES: &[&str] = &[
     include_str!("storage.json"),
 ];
 
-/// A resource.
+/// Test data for one resource.
 #[derive(Clone, Deserialize)]
 #[serde(deny_unknown_fields)]
 struct Row {
-    /// The collection.
+    /// Path of the collection.
     at: String,
-    /// What is made; null if nobody may make one.
+    /// Object to create; null if the resource cannot be created.
     object: Value,
-    /// Values that the answer has, by JSON pointer.
+    /// Expected values in the response, by JSON pointer.
     expect: BTreeMap<String, Value>,
-    /// How a create that makes nothing is answered.
+    /// Status code of a create that persists nothing.
     #[serde(default = "created")]
     answer: u16,
-    /// What the server itself adds a moment later.
+    /// Field that the server fills in asynchronously.
     settled: Option<String>,
-    /// What makes the object wrong: a merge patch.
+    /// Merge patch that makes the object invalid.
     wrong: Option<Value>,
-    /// How that is answered.
+    /// Status code for the invalid object.
     #[serde(default = "refused_as_invalid")]
     refused: u16,
-    /// A part of what is said then.
+    /// Substring of the expected error message.
     #[serde(default)]
     says: String,
-    /// A merge patch of what may not change once it is there.
+    /// Merge patch of an immutable field.
     fixed: Option<Value>,
-    /// A part of what is said then.
+    /// Substring of the error expected for `fixed`.
     #[serde(default)]
     fixed_says: String,
-    /// What a controller would write there.
+    /// A status as a controller would write it.
     status: Option<Value>,
-    /// What is asked of the object's subresources, in this order.
+    /// Subresource requests, in order.
     #[serde(default)]
     steps: Vec<Step>,
-    /// What makes the object another: a merge patch; a name if there is none.
+    /// Merge patch that derives a second object; by default only the name changes.
     other: Option<Value>,
 }
 
-/// A request below the object.
+/// A request to a subresource.
 #[derive(Clone, Deserialize)]
 #[serde(deny_unknown_fields)]
 struct Step {
@@ -108,7 +108,7 @@ fn fine() -> u16 {
     200
 }
 
-/// What discovery says of a resource.
+/// A resource's entry in discovery.
 #[derive(Default)]
 struct Known {
     group: String,
@@ -123,7 +123,7 @@ impl Known {
         self.verbs.contains(verb)
     }
 
-    /// As errors name it.
+    /// Formats kind and group as in error messages.
     fn group_kind(&self) -> String {
         if self.group.is_empty() { self.kind.clone() } else { format!("{}.{}", self.kind, self.group) }
     }
@@ -134,7 +134,7 @@ fn rows() -> Result<Vec<Row>> {
     Ok(files.collect::<Result<Vec<_>>>()?.concat())
 }
 
-/// The objects that can be made and are kept, with their collections.
+/// Returns the corpus objects that are persisted, with their collection paths.
 pub fn kept() -> Result<Vec<(String, Value)>> {
     let kept = |row: &Row| row.answer == created() && row.object["metadata"]["name"].is_string();
     Ok(rows()?.into_iter().filter(kept).map(|row| (row.at, row.object)).collect())
@@ -143,7 +143,7 @@ pub fn kept() -> Result<Vec<(String, Value)>> {
 pub async fn run(stack: Stack) -> Result<()> {
     let server = Server { address: stack.api_address(), tls: stack.tls_of("root", &["system:masters"])? };
     let mut session = server.open().await?;
-    // No controller makes it here, and pods need it.
+    // Pods need the default service account, and no controller runs here.
     session.create("/api/v1/namespaces/default/serviceaccounts", &json!({"metadata": {"name": "default"}})).await?;
     let rows = rows()?;
     let mut surface = surface(&mut session).await?;
@@ -154,7 +154,7 @@ pub async fn run(stack: Stack) -> Result<()> {
             wrong.push(format!("{}: discovery does not know it", row.at));
             continue;
         };
-        // A failed request may leave a connection that is no good.
+        // A failed request may leave the connection unusable.
         let mut session = server.open().await?;
         if let Err(error) = one(&server, &mut session, row, &known).await {
             wrong.push(format!("{}: {error:#}", row.at));
@@ -163,7 +163,7 @@ pub async fn run(stack: Stack) -> Result<()> {
     }
     wrong.extend(surface.keys().map(|(path, plural)| format!("{path} {plural} is not in the corpus")));
     println!("  {} resources, {requests} requests", rows.len());
-    ensure!(wrong.is_empty(), "{} are not as they should be:\n{}", wrong.len(), wrong.join("\n"));
+    ensure!(wrong.is_empty(), "{} cases failed:\n{}", wrong.len(), wrong.join("\n"));
     Ok(())
 }
 
@@ -179,7 +179,7 @@ async fn one(server: &Server, session: &mut Session, row: &Row, known: &Known) -
     }
 }
 
-/// A review, or whatever is made without being kept.
+/// Checks a resource that is not persisted, such as a review.
 async fn asked(session: &mut Session, row: &Row, known: &Known) -> Result<()> {
     let answer = session.ask(Method::POST, &row.at, JSON, Bytes::from(row.object.to_string())).await?;
     is(&answer, row.answer, "creation")?;
@@ -191,7 +191,7 @@ async fn asked(session: &mut Session, row: &Row, known: &Known) -> Result<()> {
     refused(session, row, known, "").await
 }
 
-/// What is wrong is answered 422, with everything that tools read.
+/// An invalid object gets a 422 with all the details that tools read.
 async fn refused(session: &mut Session, row: &Row, known: &Known, name: &str) -> Result<()> {
     let Some(patch) = &row.wrong else { return Ok(()) };
     let mut object = row.object.clone();
@@ -205,12 +205,12 @@ async fn refused(session: &mut Session, row: &Row, known: &Known, name: &str) ->
     }
     let name = object["metadata"]["name"].as_str().unwrap_or_default();
     let group_kind = known.group_kind();
-    // Upstream does not say of what kind these are.
+    // Upstream omits the kind for these.
     let unnamed = group_kind.find("SubjectAccessReview.").and_then(|_| group_kind.find('.'));
-    invalid(&answer, &group_kind[unnamed.unwrap_or(0)..], name, &row.says).context("a wrong object")
+    invalid(&answer, &group_kind[unnamed.unwrap_or(0)..], name, &row.says).context("an invalid object")
 }
 
-/// A Status of reason Invalid whose causes and message say the same.
+/// Expects a Status with reason Invalid whose causes match its message.
 fn invalid(answer: &Answer, group_kind: &str, name: &str, part: &str) -> Result<()> {
     let status = answer.json();
     says(answer, 422, part)?;
@@ -228,14 +228,14 @@ fn invalid(answer: &Answer, group_kind: &str, name: &str, part: &str) -> Result<
     Ok(())
 }
 
-/// The path of the group and version, and the resource.
+/// Splits a collection path into group-version path and resource.
 fn place(at: &str) -> (&str, &str) {
     let parts = if at.starts_with("/api/") { 3 } else { 4 };
     let end = at.match_indices('/').nth(parts - 1).map_or(at.len(), |(i, _)| i);
     (&at[..end], at.rsplit('/').next().unwrap_or_default())
 }
 
-/// What discovery knows, by path and plural name.
+/// Reads discovery, keyed by path and plural name.
 async fn surface(session: &mut Session) -> Result<BTreeMap<(String, String), Known>> {
     let groups = session.get("/apis").await?.json();
     let mut paths = vec!["/api/v1".to_owned()];
@@ -296,7 +296,7 @@ fn text(answer: &Answer) -> String {
     String::from_utf8_lossy(&answer.body).chars().take(600).collect()
 }
 
-/// RFC 7396.
+/// Applies a JSON merge patch (RFC 7396).
 fn merge(target: &mut Value, patch: &Value) {
     let Value::Object(fields) = patch else {
         *target = patch.clone();

@@ -1,4 +1,4 @@
-//! The forms in which an object and its collection can be had: lists and their pages, tables, metadata alone, protobuf.
+//! Representations of objects and collections: lists, pages, tables, metadata only, and protobuf.
 
 use anyhow::{Result, ensure};
 use bytes::Bytes;
@@ -14,7 +14,7 @@ const METADATA: &str = "application/json;as=PartialObjectMetadata;v=v1;g=meta.k8
 const METADATA_LIST: &str = "application/json;as=PartialObjectMetadataList;v=v1;g=meta.k8s.io";
 const PROTOBUF: &str = "application/vnd.kubernetes.protobuf";
 
-/// The object and the other one that apply made carry the same label.
+/// Expects the object and the second, applied one to have the same label.
 pub async fn all(life: &mut Life<'_>) -> Result<()> {
     lists(life).await?;
     tables(life).await?;
@@ -44,7 +44,7 @@ async fn lists(life: &mut Life<'_>) -> Result<()> {
     let rest = life.session.get(&format!("{by_label}&limit=1&continue={token}")).await?.json();
     ensure!(names(&rest).len() == 1 && names(&rest) != names(&first), "the second page: {rest}");
     if let Some(token) = rest["metadata"]["continue"].as_str() {
-        // Objects that do not match follow; the server finds that out on the next page only.
+        // Only non-matching objects remain, which the server finds out on the next page.
         let last = life.session.get(&format!("{by_label}&limit=1&continue={token}")).await?.json();
         ensure!(names(&last).is_empty() && last["metadata"].get("continue").is_none(), "the third page: {last}");
     }
@@ -86,7 +86,7 @@ async fn tables(life: &mut Life<'_>) -> Result<()> {
     is(&accepting(life, &own, "text/html").await?, 406, "a form that there is not")
 }
 
-/// What is read as protobuf and written back changes nothing.
+/// A protobuf round trip changes nothing.
 async fn binary(life: &mut Life<'_>) -> Result<()> {
     let own = life.own.clone();
     let found = life.session.get(&own).await?;
@@ -97,7 +97,7 @@ async fn binary(life: &mut Life<'_>) -> Result<()> {
     is(&again, 200, "an update in protobuf")?;
     ensure!(
         version(&again) == version(&found),
-        "the way through protobuf changed {} to {}",
+        "a protobuf round trip changed {} to {}",
         text(&found),
         text(&again)
     );

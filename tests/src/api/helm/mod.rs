@@ -1,4 +1,5 @@
-//! Helm: `session.txt` installs, changes and removes the chart beside it. Controllers and scheduler are there, and nodes without machines.
+//! Helm compatibility: `session.txt` installs, upgrades and uninstalls the adjacent chart on a control plane with
+//! hollow nodes.
 
 use std::os::unix::fs::symlink;
 use std::time::Duration;
@@ -12,7 +13,7 @@ use crate::packages;
 
 const HELM: &str = "kubernetes-helm=4.2.0";
 const NODES: usize = 2;
-/// From binding to Running.
+/// Simulated delay from binding to Running.
 const START: Duration = Duration::from_millis(20);
 
 pub async fn run(mut stack: Stack) -> Result<()> {

@@ -1,4 +1,4 @@
-//! Tokens of service accounts: for whom, for how long, bound to what, and signed by which key.
+//! Service account tokens: audiences, expiry, bound objects and signing keys.
 
 use std::fs;
 
@@ -64,7 +64,7 @@ async fn refused(admin: &mut Client) -> Result<()> {
     Ok(())
 }
 
-/// The same claims with one of them changed, by the cluster's own key or another's.
+/// Tries tokens with one altered claim, signed with the cluster's key or a foreign one.
 async fn forged(stack: &Stack, nobody: &mut Client, good: &str) -> Result<()> {
     let own = fs::read_to_string(stack.path("sa.key"))?;
     let stranger = pki::service_account_key()?;
@@ -90,7 +90,7 @@ async fn forged(stack: &Stack, nobody: &mut Client, good: &str) -> Result<()> {
     nobody.no_bearer(&theirs, "was signed by somebody else").await
 }
 
-/// A token for somebody else is no token here; a review says for whom it is.
+/// A token for another audience is rejected; a TokenReview reports its audiences.
 async fn audiences(admin: &mut Client, nobody: &mut Client) -> Result<()> {
     let vault = token(admin, &json!({"audiences": ["vault"], "expirationSeconds": 600})).await?;
     nobody.no_bearer(&vault, "is for somebody else").await?;
@@ -112,7 +112,7 @@ async fn audiences(admin: &mut Client, nobody: &mut Client) -> Result<()> {
     Ok(())
 }
 
-/// A token dies with what it is bound to, and is not brought back by another thing of the same name.
+/// A token is invalid once its bound object is deleted, even if the name is reused.
 async fn bound(admin: &mut Client, nobody: &mut Client) -> Result<()> {
     let pod = json!({"metadata": {"name": "b"}, "spec": {"serviceAccountName": "robot", "containers": [{"name": "c", "image": "i"}]}});
     let plain = json!({"metadata": {"name": "b"}});
@@ -141,7 +141,7 @@ async fn bound(admin: &mut Client, nobody: &mut Client) -> Result<()> {
     Ok(())
 }
 
-/// A new key signs; tokens of the old one count as long as its public half is among the files.
+/// After key rotation, old tokens stay valid while the old public key is configured.
 pub async fn rotation(stack: &mut Stack) -> Result<()> {
     let (mut admin, _) = open(stack).await?;
     let old = token(&mut admin, &json!({})).await?;
@@ -185,12 +185,12 @@ async fn open(stack: &Stack) -> Result<(Client, Client)> {
 
 async fn again(stack: &mut Stack, change: impl FnOnce(&mut Vec<String>)) -> Result<()> {
     let ended = tokio::task::block_in_place(|| stack.stop_api())?;
-    ensure!(ended.success(), "the API server did not end well: {ended}");
+    ensure!(ended.success(), "the API server did not exit cleanly: {ended}");
     change(stack.api_arguments());
     stack.run_api().await
 }
 
-/// The keys by their names, that which signs first.
+/// Returns the published key IDs, the signing key first.
 async fn published(admin: &mut Client) -> Result<Vec<String>> {
     let keys = admin.0.get("/openid/v1/jwks").await?.json();
     let names = keys["keys"].as_array().into_iter().flatten().filter_map(|key| key["kid"].as_str());

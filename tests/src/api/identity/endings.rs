@@ -1,5 +1,4 @@
-//! A credential that is no longer valid ends what was begun with it: open watches, over HTTP and over a WebSocket, and
-//! idle connections.
+//! Expiry or revocation of a credential closes its HTTP and WebSocket watches and its idle connections.
 
 use std::time::Duration;
 
@@ -19,9 +18,9 @@ use crate::bench::stack::Stack;
 
 const DEFAULT: &str = "/api/v1/namespaces/default";
 const WATCH: &str = "/api/v1/namespaces/default/configmaps?watch=1";
-/// By when everything has ended.
+/// Timeout for all of them to be closed.
 const SOON: Duration = Duration::from_secs(5);
-/// Of the certificate: enough to begin with it on a slow machine.
+/// Certificate lifetime, long enough to connect on a slow machine.
 const LIFE: Duration = Duration::from_secs(6);
 const SECRET: &str = "bootstrap-token-endend";
 const BOOTSTRAP: &str = "endend.0123456789abcdef";
@@ -46,11 +45,11 @@ async fn certificate(stack: &Stack) -> Result<()> {
     ensure!(resting.get(DEFAULT).await.is_err(), "a connection outlives its certificate");
     // The session could be resumed without the certificate.
     let again = async { open().await?.get(DEFAULT).await };
-    ensure!(again.await.is_err(), "a new connection with a certificate that has ended");
+    ensure!(again.await.is_err(), "an expired certificate was accepted on a new connection");
     Ok(())
 }
 
-/// A pod that hangs in Terminating has a token for another minute. Runs only if `TERMINATING_POD` is set.
+/// The token of a pod stuck in Terminating stays valid for a minute. Runs only if `TERMINATING_POD` is set.
 pub async fn terminating(admin: &mut Client, nobody: &mut Client) -> Result<()> {
     if std::env::var_os("TERMINATING_POD").is_none() {
         return Ok(());
@@ -80,7 +79,7 @@ async fn ended(mut events: Events) {
     while events.next().await.is_ok() {}
 }
 
-/// Takes away, one by one, everything that a token can hang on.
+/// Deletes each kind of object that a token can be bound to.
 async fn tokens(stack: &Stack, admin: &mut Client) -> Result<()> {
     let group = "rbac.authorization.k8s.io";
     let subject = |name: &str| json!({"apiGroup": group, "kind": "Group", "name": name});
@@ -129,7 +128,7 @@ async fn tokens(stack: &Stack, admin: &mut Client) -> Result<()> {
 
 type Open = futures_util::future::BoxFuture<'static, ()>;
 
-/// An open watch; it is ready when that has ended.
+/// Opens a watch; the returned future resolves when it ends.
 async fn watch(stack: &Stack, token: &str) -> Result<Open> {
     let (session, answer) = begin(stack, token, &[], 200).await?;
     Ok(Box::pin(async move {
@@ -138,7 +137,7 @@ async fn watch(stack: &Stack, token: &str) -> Result<Open> {
     }))
 }
 
-/// The same on a connection that no longer speaks HTTP, as those of terminals and forwarded ports.
+/// Opens a watch on an upgraded connection, as used by exec and port-forward.
 async fn socket(stack: &Stack, token: &str) -> Result<Open> {
     let headers = [
         ("connection", "Upgrade"),
@@ -154,7 +153,7 @@ async fn socket(stack: &Stack, token: &str) -> Result<Open> {
     }))
 }
 
-/// Begins a watch, as soon as the binding counts that allows it.
+/// Starts a watch as soon as the role binding has taken effect.
 async fn begin(
     stack: &Stack,
     token: &str,

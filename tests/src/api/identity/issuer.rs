@@ -1,4 +1,4 @@
-//! An OpenID Connect provider on this host, whose keys change.
+//! A local OpenID Connect provider with key rotation.
 
 use std::convert::Infallible;
 use std::net::{IpAddr, Ipv4Addr};
@@ -20,7 +20,7 @@ use super::super::requests::AUTHENTICATION;
 use super::{Client, is, jwt};
 use crate::bench::stack::Stack;
 
-/// The provider; it ends with it.
+/// A running provider, stopped on drop.
 pub struct Issuer {
     url: String,
     keys: Mutex<Vec<KeyPair>>,
@@ -28,7 +28,7 @@ pub struct Issuer {
     task: tokio::task::JoinHandle<()>,
 }
 
-/// What the provider says now, and how often it was asked for its keys.
+/// The provider's current keys and the number of times they were fetched.
 #[derive(Default)]
 struct Published {
     keys: Vec<Value>,
@@ -46,7 +46,7 @@ fn lock<T>(of: &Mutex<T>) -> std::sync::MutexGuard<'_, T> {
 }
 
 impl Issuer {
-    /// Listens, with a certificate of the stack's authority and one key.
+    /// Starts with one signing key and a certificate from the stack's CA.
     pub async fn start(stack: &Stack) -> Result<Self> {
         let [certificate, key] = ["server.crt", "server.key"].map(|name| stack.path(name));
         let tls = daemon::tls::server_config(&certificate, &key, None, daemon::tls::ClientAuth::None, &[b"http/1.1"])?;
@@ -59,7 +59,7 @@ impl Issuer {
         Ok(issuer)
     }
 
-    /// From now on there is only this key.
+    /// Replaces the published keys with a new one.
     fn rotate(&self, kid: &str) -> Result<()> {
         let key = KeyPair::generate()?;
         lock(&self.published).keys = vec![jwt::published(&key, kid)?];
@@ -67,7 +67,7 @@ impl Issuer {
         Ok(())
     }
 
-    /// A token of Jane with some of its claims changed, by the key that was made `nth`.
+    /// Signs a token for Jane with the `nth` key, overriding claims with `changes`.
     fn token(&self, nth: usize, kid: &str, changes: &Value) -> Result<String> {
         let mut claims = json!({"iss": self.url, "aud": "corten", "sub": "jane", "groups": ["dev"],
             "iat": jwt::now(), "exp": jwt::now() + 600});
@@ -77,7 +77,7 @@ impl Issuer {
         jwt::sign(lock(&self.keys)[nth].private_pem(), kid, &claims)
     }
 
-    /// The server reads who the provider is, asks it for its keys, and believes nothing else.
+    /// The server discovers the provider, fetches its keys and trusts no others.
     pub async fn is_accepted(&self, stack: &Stack, nobody: &mut Client) -> Result<()> {
         let token = self.token(0, "one", &json!({}))?;
         nobody.no_bearer(&token, "is of a provider that is not known").await?;
@@ -104,7 +104,7 @@ impl Issuer {
         Ok(())
     }
 
-    /// A key that the server does not know makes it ask again, and one that is no longer published counts no more.
+    /// An unknown key ID triggers a refetch, and a withdrawn key is no longer trusted.
     pub async fn rotates(&self, nobody: &mut Client) -> Result<()> {
         self.rotate("two")?;
         let (old, new) = (self.token(0, "one", &json!({}))?, self.token(1, "two", &json!({}))?);

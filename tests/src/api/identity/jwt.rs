@@ -1,4 +1,4 @@
-//! Tokens as their issuers sign them, and as somebody else would like to.
+//! Signs and parses JWTs, both genuine and forged.
 
 use anyhow::{Context as _, Result};
 use jsonwebtoken::jwk::Jwk;
@@ -6,7 +6,7 @@ use jsonwebtoken::{Algorithm, DecodingKey, EncodingKey, Header};
 use pki::KeyPair;
 use serde_json::{Value, json};
 
-/// A token of these claims. The algorithm follows from the key.
+/// Signs claims with the algorithm that fits the key.
 pub fn sign(key: &str, kid: &str, claims: &Value) -> Result<String> {
     let (algorithm, key) = match EncodingKey::from_rsa_pem(key.as_bytes()) {
         Ok(key) => (Algorithm::RS256, key),
@@ -17,17 +17,17 @@ pub fn sign(key: &str, kid: &str, claims: &Value) -> Result<String> {
     Ok(jsonwebtoken::encode(&header, claims, &key)?)
 }
 
-/// What a token says.
+/// Decodes the claims without verifying them.
 pub fn claims(token: &str) -> Result<Value> {
     Ok(jsonwebtoken::dangerous::insecure_decode_claims(token)?)
 }
 
-/// The key that a token names.
+/// Returns the key ID in the token's header.
 pub fn kid(token: &str) -> Result<String> {
-    jsonwebtoken::decode_header(token)?.kid.context("a token names its key")
+    jsonwebtoken::decode_header(token)?.kid.context("the token has no key ID")
 }
 
-/// An ECDSA key as a provider publishes it.
+/// Formats an ECDSA key as a JWK.
 pub fn published(key: &KeyPair, kid: &str) -> Result<Value> {
     let public = DecodingKey::from_ec_pem(key.public_pem().as_bytes())?;
     let mut jwk = serde_json::to_value(Jwk::from_decoding_key(&public, Some(Algorithm::ES256))?)?;
@@ -35,7 +35,7 @@ pub fn published(key: &KeyPair, kid: &str) -> Result<Value> {
     Ok(jwk)
 }
 
-/// Seconds since 1970.
+/// Returns the Unix time in seconds.
 pub fn now() -> i64 {
     pki::now()
 }

@@ -1,5 +1,5 @@
-//! Who the server takes its clients for, by everything that can say so: certificates, tokens of service accounts, bootstrap tokens, tokens of an OpenID
-//! Connect provider, a proxy in front of the server, and those who act as others. Each of them is asked for, and each is refused when something is wrong with it.
+//! Authentication by client certificate, service account token, bootstrap token, OpenID Connect and front proxy, plus
+//! impersonation. Each method is tested with valid and invalid credentials.
 
 mod accounts;
 mod endings;
@@ -18,16 +18,15 @@ use super::session::{Answer, Session};
 use crate::bench::stack::Stack;
 use issuer::Issuer;
 
-/// The server of this check; `{folder}` stands for the folder of its files.
+/// API server flags; `{folder}` expands to the stack's directory.
 pub const ARGUMENTS: &[&str] = &[
     "--authentication-config={folder}/authentication.yaml",
     BOOTSTRAP,
     "--requestheader-client-ca-file={folder}/front-ca.crt",
     "--requestheader-allowed-names=front",
 ];
-/// The flag by which bootstrap tokens count.
 pub const BOOTSTRAP: &str = "--enable-bootstrap-token-auth";
-/// By when a change counts: of a file, of a role, of what a token is bound to.
+/// Timeout for a change to a file, role or bound object to take effect.
 const SOON: Duration = Duration::from_secs(60);
 const REVIEW: &str = "/apis/authentication.k8s.io/v1/selfsubjectreviews";
 const TOKEN: &str = "abcdef.0123456789abcdef";
@@ -38,22 +37,22 @@ pub async fn run(mut stack: Stack) -> Result<()> {
     let issuer = Issuer::start(&stack).await?;
     issuer.is_accepted(&stack, &mut nobody).await.context("OpenID Connect")?;
     certificates(&stack).await.context("certificates")?;
-    front(&stack, &mut nobody).await.context("a proxy in front")?;
-    impersonation(&stack, &mut admin).await.context("acting as others")?;
+    front(&stack, &mut nobody).await.context("front proxy")?;
+    impersonation(&stack, &mut admin).await.context("impersonation")?;
     bootstrap(&mut admin, &mut nobody).await.context("bootstrap tokens")?;
     accounts::run(&stack, &mut admin, &mut nobody).await.context("tokens of service accounts")?;
-    endings::run(&stack, &mut admin).await.context("what has been begun with a credential that ends")?;
+    endings::run(&stack, &mut admin).await.context("credential expiry on open connections")?;
     endings::terminating(&mut admin, &mut nobody).await.context("a pod that hangs in Terminating")?;
     signing(&stack, &mut admin).await.context("certificate signing requests")?;
-    issuer.rotates(&mut nobody).await.context("OpenID Connect, another key")?;
-    accounts::rotation(&mut stack).await.context("another key for tokens of service accounts")
+    issuer.rotates(&mut nobody).await.context("OpenID Connect key rotation")?;
+    accounts::rotation(&mut stack).await.context("service account key rotation")
 }
 
-/// Whom the server takes a client for.
+/// A session that asks the server for its authenticated identity.
 pub struct Client(Session);
 
 impl Client {
-    /// With a certificate.
+    /// Connects with a client certificate.
     async fn of(stack: &Stack, user: &str, groups: &[&str]) -> Result<Self> {
         Ok(Self(Session::open(stack.api_address(), &stack.tls_of(user, groups)?).await?))
     }
@@ -65,7 +64,7 @@ impl Client {
         self.0.ask_with(Method::POST, REVIEW, &all, body.to_string().into()).await
     }
 
-    /// Who asks with these headers.
+    /// Returns the user that these headers authenticate as.
     async fn who(&mut self, headers: &[(&str, &str)]) -> Result<Value> {
         let answer = self.asked(headers).await?;
         let text = || String::from_utf8_lossy(&answer.body).into_owned();
@@ -73,12 +72,12 @@ impl Client {
         Ok(answer.json()["status"]["userInfo"].clone())
     }
 
-    /// Who bears this token.
+    /// Returns the user that this token authenticates as.
     async fn bearer(&mut self, token: &str) -> Result<Value> {
         self.who(&[("authorization", &format!("Bearer {token}"))]).await
     }
 
-    /// The token is nobody's, perhaps after a moment.
+    /// Waits until the token is rejected.
     async fn no_bearer(&mut self, token: &str, why: &str) -> Result<()> {
         let header = format!("Bearer {token}");
         let deadline = Instant::now() + SOON;
@@ -91,7 +90,7 @@ impl Client {
         }
     }
 
-    /// Asks until the answer is good, at most until something must count.
+    /// Retries until the response has this status, for at most [`SOON`].
     async fn until(&mut self, status: u16, headers: &[(&str, &str)]) -> Result<()> {
         let deadline = Instant::now() + SOON;
         loop {
@@ -121,15 +120,15 @@ impl Client {
     }
 }
 
-/// Every group is there; the server may add its own.
+/// Asserts the user's name and groups, allowing for groups that the server adds.
 fn is(user: &Value, name: &str, groups: &[&str]) -> Result<()> {
     let found: Vec<&str> = user["groups"].as_array().into_iter().flatten().filter_map(Value::as_str).collect();
     let all = [groups, &["system:authenticated"]].concat();
-    ensure!(user["username"] == name && found == all, "{name} of {all:?} is taken for {user}");
+    ensure!(user["username"] == name && found == all, "{name} of {all:?} was authenticated as {user}");
     Ok(())
 }
 
-/// Common name and organizations, and the certificate itself as what the user's credential was.
+/// The common name becomes the user, organizations become groups, and the certificate is the credential ID.
 async fn certificates(stack: &Stack) -> Result<()> {
     let user = Client::of(stack, "jane", &["dev"]).await?.who(&[]).await?;
     is(&user, "jane", &["dev"])?;
@@ -137,7 +136,7 @@ async fn certificates(stack: &Stack) -> Result<()> {
     let der = pki::certificates_from_pem(&pem)?.into_iter().next().context("a certificate")?;
     let id = json!([format!("X509SHA256={}", pki::fingerprint(&der))]);
     ensure!(user["extra"]["authentication.kubernetes.io/credential-id"] == id, "{user}");
-    // Who has a certificate of another authority is nobody, whether TLS says so or the first answer.
+    // A certificate from another CA is rejected, either in the handshake or on the first request.
     let strange = stack.tls_of_stranger("root", &["system:masters"])?;
     let status = match Session::open(stack.api_address(), &strange).await {
         Ok(session) => Client(session).asked(&[]).await.map_or(401, |answer| answer.status),
@@ -147,7 +146,7 @@ async fn certificates(stack: &Stack) -> Result<()> {
     Ok(())
 }
 
-/// Nobody gets a certificate for a name that was not looked at, and a signer of everything there is no more.
+/// No certificate is issued for an unchecked name, and the legacy all-purpose signer is not available.
 async fn signing(stack: &Stack, admin: &mut Client) -> Result<()> {
     let path = "/apis/certificates.k8s.io/v1/certificatesigningrequests";
     let request = |subject: &str, signer: &str| -> Result<Bytes> {
@@ -187,7 +186,7 @@ async fn signing(stack: &Stack, admin: &mut Client) -> Result<()> {
     Ok(())
 }
 
-/// The proxy's word counts if it comes with the proxy's certificate, and only then.
+/// Front proxy headers are trusted only together with the proxy's certificate.
 async fn front(stack: &Stack, nobody: &mut Client) -> Result<()> {
     let word = [
         ("x-remote-user", "jane"),
@@ -200,7 +199,7 @@ async fn front(stack: &Stack, nobody: &mut Client) -> Result<()> {
     let user = front.who(&word).await?;
     is(&user, "jane", &["dev", "ops"])?;
     ensure!(user["uid"] == "7" && user["extra"] == json!({"example.org/team": ["blue"]}), "{user}");
-    ensure!(front.asked(&[]).await?.status == 401, "a proxy that speaks for nobody is nobody");
+    ensure!(front.asked(&[]).await?.status == 401, "a front proxy request without a user must be rejected");
     let mut other = Client(Session::open(stack.api_address(), &stack.tls_of_front("other")?).await?);
     ensure!(other.asked(&word).await?.status == 401, "a proxy of another name");
     ensure!(nobody.asked(&word).await?.status == 401, "headers without a certificate");
@@ -208,7 +207,7 @@ async fn front(stack: &Stack, nobody: &mut Client) -> Result<()> {
     is(&user, "jim", &[])
 }
 
-/// Each header needs a right of its own.
+/// Each impersonation header needs its own permission.
 async fn impersonation(stack: &Stack, admin: &mut Client) -> Result<()> {
     let headers = [
         ("impersonate-user", "jane"),
@@ -253,7 +252,7 @@ async fn impersonation(stack: &Stack, admin: &mut Client) -> Result<()> {
     on_every_path(&mut jim, admin).await
 }
 
-/// Also where anybody may look.
+/// Impersonation also applies to public paths.
 async fn on_every_path(jim: &mut Client, admin: &mut Client) -> Result<()> {
     let get = async |client: &mut Client, path: &str, user: &str| {
         let headers = [("impersonate-user", user)];
@@ -261,7 +260,7 @@ async fn on_every_path(jim: &mut Client, admin: &mut Client) -> Result<()> {
     };
     for path in ["/version", "/healthz", "/livez", "/readyz"] {
         let refused = get(jim, path, "root").await?;
-        ensure!(refused.status == 403, "{path} as somebody whom jim may not be: {}", refused.status);
+        ensure!(refused.status == 403, "{path} as a user that jim may not impersonate: {}", refused.status);
         let (own, others) = (get(admin, path, "").await?, get(admin, path, "jane").await?);
         let schema = |answer: &Answer| answer.headers.get("x-kubernetes-pf-flowschema-uid").cloned();
         ensure!((own.status, others.status) == (200, 200), "{path}: {}, as jane {}", own.status, others.status);
@@ -272,7 +271,7 @@ async fn on_every_path(jim: &mut Client, admin: &mut Client) -> Result<()> {
     Ok(())
 }
 
-/// A secret makes a token good, and every part of it can make it bad.
+/// A bootstrap token needs its Secret, and each field of the Secret can invalidate it.
 async fn bootstrap(admin: &mut Client, nobody: &mut Client) -> Result<()> {
     let secrets = "/api/v1/namespaces/kube-system/secrets";
     let good = json!({"token-id": "abcdef", "token-secret": "0123456789abcdef", "usage-bootstrap-authentication": "true",

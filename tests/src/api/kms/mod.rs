@@ -1,4 +1,4 @@
-//! Encryption at rest by a key service: what the store's files hold, the service's key that changes, a service that is gone, and a key that it has forgotten.
+//! Encryption at rest with a KMS plugin: content of the store's files, key rotation, an outage and a destroyed key.
 
 mod service;
 
@@ -13,7 +13,7 @@ use super::session::Session;
 use crate::bench::stack::Stack;
 use service::Service;
 
-/// Plain text, until the service runs.
+/// No encryption; used until the plugin is running.
 pub const PLAIN: &str = "apiVersion: apiserver.config.k8s.io/v1
 kind: EncryptionConfiguration
 resources:
@@ -21,7 +21,7 @@ resources:
   providers:
   - identity: {}
 ";
-/// By when a changed file counts, and by when a server that asks its key service now and then knows how that is.
+/// Timeout for the server to reload its configuration or notice a change of the plugin's status.
 const RELOAD: Duration = Duration::from_secs(60);
 const NOTICED: Duration = Duration::from_secs(90);
 const SECRETS: &str = "/api/v1/namespaces/default/secrets";
@@ -37,7 +37,7 @@ pub async fn run(mut stack: Stack) -> Result<()> {
         format!("  - kms: {{apiVersion: v2, name: vault, endpoint: 'unix://{}', timeout: 3s}}\n", socket.display());
     stack.write("encryption.yaml", &PLAIN.replace("  - identity", &format!("{provider}  - identity")))?;
     let files = stack.store_folder();
-    // One after the other, until the file has been read again.
+    // Keep writing until the configuration has been reloaded.
     let (deadline, mut made) = (Instant::now() + RELOAD, 0);
     while !holds(&files, b"k8s:enc:kms:v2:vault:")? {
         ensure!(Instant::now() < deadline, "no value has the prefix of the key service");
@@ -46,22 +46,22 @@ pub async fn run(mut stack: Stack) -> Result<()> {
     }
     session.create(SECRETS, &secret("s", "marker-of-a-secret")).await?;
     session.create(MAPS, &json!({"metadata": {"name": "m"}, "data": {"k": "marker-of-a-map"}})).await?;
-    ensure!(holds(&files, b"marker-of-a-map")?, "plain text in the files is not found: they prove nothing");
-    ensure!(!holds(&files, b"marker-of-a-secret")?, "the store's files show a secret");
+    ensure!(holds(&files, b"marker-of-a-map")?, "the unencrypted control value was not found in the store's files");
+    ensure!(!holds(&files, b"marker-of-a-secret")?, "the store's files contain a secret in plain text");
     ensure!(holds(&files, service.key_id().as_bytes())?, "no value names the service's key");
     ensure!(service.encrypted() == 1, "the service was asked to encrypt {} times", service.encrypted());
-    ensure!(session.get(HEALTH).await?.status == 200, "a service that is well");
+    ensure!(session.get(HEALTH).await?.status == 200, "health check of a running KMS plugin");
 
-    // Gone: known seeds still read and write, and who asks for it is told.
+    // Outage: cached seeds still serve reads and writes, and the health check fails.
     service.stop();
     let begun = Instant::now();
     until(&mut session, 500).await?;
-    println!("  a key service that is gone was noticed after {:.1?}", begun.elapsed());
+    println!("  the KMS outage was detected after {:.1?}", begun.elapsed());
     ensure!(session.get("/readyz").await?.status == 500, "ready without its key service");
     session.create(SECRETS, &secret("without", "marker-without")).await?;
-    ensure!(value(&mut session, "s").await? == "marker-of-a-secret", "read by a seed that is known");
+    ensure!(value(&mut session, "s").await? == "marker-of-a-secret", "read with a cached seed");
 
-    // Back, with another key: noticed, and what is written anew carries it.
+    // The plugin returns with a new key, which rewritten objects must use.
     let first = service.key_id();
     service.rotate();
     service.restart()?;
@@ -70,10 +70,10 @@ pub async fn run(mut stack: Stack) -> Result<()> {
     let found = session.get(&path).await?;
     let written = session.ask(Method::PUT, &path, "application/json", found.body.clone()).await?;
     let version = |v: &Value| v["metadata"]["resourceVersion"].clone();
-    ensure!(version(&written.json()) != version(&found.json()), "what the old key encrypted is not written anew");
+    ensure!(version(&written.json()) != version(&found.json()), "data under the old key was not rewritten");
     ensure!(holds(&files, service.key_id().as_bytes())?, "no value names the service's new key");
 
-    // A new server knows no seed. It asks, and what the service no longer tells cannot be read.
+    // A restarted server has no cached seeds, so data under a destroyed key is unreadable.
     again(&mut stack).await?;
     session = Session::open(stack.api_address(), &tls).await?;
     for (name, marker) in [("s", "marker-of-a-secret"), ("without", "marker-without")] {
@@ -83,7 +83,7 @@ pub async fn run(mut stack: Stack) -> Result<()> {
     service.forget(&first);
     again(&mut stack).await?;
     session = Session::open(stack.api_address(), &tls).await?;
-    ensure!(value(&mut session, "s").await? == "marker-of-a-secret", "by the key that is left");
+    ensure!(value(&mut session, "s").await? == "marker-of-a-secret", "read with the remaining key");
     let lost = session.get(&format!("{SECRETS}/without")).await?;
     let message = lost.json()["message"].as_str().unwrap_or_default().to_owned();
     ensure!(
@@ -91,7 +91,7 @@ pub async fn run(mut stack: Stack) -> Result<()> {
         "{} {message}",
         lost.status
     );
-    ensure!(!holds(&files, b"marker-without")?, "the store's files show a secret");
+    ensure!(!holds(&files, b"marker-without")?, "the store's files contain a secret in plain text");
     Ok(())
 }
 
@@ -106,7 +106,7 @@ async fn value(session: &mut Session, name: &str) -> Result<String> {
     Ok(answer.json()["type"].as_str().unwrap_or_default().trim_start_matches("example.com/").to_owned())
 }
 
-/// Waits until the check of the key service answers so.
+/// Waits until the KMS health check returns `status`.
 async fn until(session: &mut Session, status: u16) -> Result<()> {
     let deadline = Instant::now() + NOTICED;
     let mut tick = tokio::time::interval(Duration::from_millis(200));
@@ -119,6 +119,6 @@ async fn until(session: &mut Session, status: u16) -> Result<()> {
 
 async fn again(stack: &mut Stack) -> Result<()> {
     let ended = tokio::task::block_in_place(|| stack.stop_api())?;
-    ensure!(ended.success(), "the API server did not end well: {ended}");
+    ensure!(ended.success(), "the API server did not exit cleanly: {ended}");
     stack.run_api().await
 }

@@ -1,5 +1,5 @@
-//! A key service of the KMS v2 API on a Unix socket, which encrypts with AES-256-GCM by keys of its own. The messages are written down here once more: a
-//! service that shared them with the server would share its mistakes.
+//! A KMS v2 plugin on a Unix socket that encrypts with AES-256-GCM. It defines the messages independently, so that it
+//! cannot share the server's mistakes.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -18,11 +18,11 @@ use prost::Message;
 use tokio::net::UnixListener;
 use tokio::task::JoinHandle;
 
-/// What it says of a key that it has no more.
+/// Error message for a destroyed key.
 pub const FORGOTTEN: &str = "this key has been destroyed";
-/// What it hands out with every seed and wants back.
+/// Annotation returned by Encrypt and required by Decrypt.
 const ANNOTATION: (&str, &[u8]) = ("place.example.com", b"here");
-/// gRPC's codes.
+/// The gRPC status code for success.
 const OK: &str = "0";
 const FAILED: &str = "9";
 
@@ -68,7 +68,7 @@ struct Decrypted {
     plaintext: Vec<u8>,
 }
 
-/// The service; it ends with it.
+/// A running plugin, stopped on drop.
 pub struct Service {
     socket: PathBuf,
     state: Arc<Mutex<State>>,
@@ -94,7 +94,6 @@ fn lock(state: &Mutex<State>) -> MutexGuard<'_, State> {
 }
 
 impl Service {
-    /// Serves on a socket.
     pub fn start(socket: &Path) -> Result<Self> {
         let mut service = Self { socket: socket.to_owned(), state: Arc::default(), serving: None };
         service.rotate();
@@ -102,12 +101,11 @@ impl Service {
         Ok(service)
     }
 
-    /// Ends, with every connection.
+    /// Stops serving and closes all connections.
     pub fn stop(&mut self) {
         self.serving.take().into_iter().for_each(|task| task.abort());
     }
 
-    /// Serves again.
     pub fn restart(&mut self) -> Result<()> {
         let _ = std::fs::remove_file(&self.socket);
         self.serving = Some(tokio::spawn(serve(UnixListener::bind(&self.socket)?, Arc::clone(&self.state))));
@@ -124,22 +122,21 @@ impl Service {
         state.current = id;
     }
 
-    /// Destroys a key.
+    /// Destroys a key, so that decrypting with it fails.
     pub fn forget(&self, id: &str) {
         lock(&self.state).keys.remove(id);
     }
 
-    /// The name of its key.
     pub fn key_id(&self) -> String {
         lock(&self.state).current.clone()
     }
 
-    /// How many seeds it has encrypted.
+    /// Returns the number of seeds encrypted.
     pub fn encrypted(&self) -> usize {
         lock(&self.state).encrypted
     }
 
-    /// How many seeds it has decrypted.
+    /// Returns the number of seeds decrypted.
     pub fn decrypted(&self) -> usize {
         lock(&self.state).decrypted
     }
@@ -188,7 +185,7 @@ impl State {
     }
 }
 
-/// Every connection ends with the task.
+/// Accepts connections; aborting the task closes them all.
 async fn serve(listener: UnixListener, state: Arc<Mutex<State>>) {
     let mut connections = tokio::task::JoinSet::new();
     while let Ok((stream, _)) = listener.accept().await {
@@ -201,7 +198,8 @@ async fn serve(listener: UnixListener, state: Arc<Mutex<State>>) {
 
 type Frames = futures_util::stream::Iter<std::vec::IntoIter<Result<Frame<Bytes>, hyper::Error>>>;
 
-/// gRPC: each message has a byte for compression and four for its length in front, and the status comes last.
+/// Handles a gRPC call. Messages are prefixed by a compression byte and a four-byte length; the status is in the
+/// trailers.
 async fn call(
     state: Arc<Mutex<State>>,
     request: Request<Incoming>,

@@ -1,5 +1,5 @@
-//! kube-rs: `client/` drives it over the golden corpus. It is a workspace of its own, built when this check first runs: its types would cost every build
-//! of ours a minute.
+//! kube-rs compatibility: `client/` runs it over the golden corpus. That is a separate workspace, built on first use,
+//! because its types would add a minute to every build.
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -12,9 +12,9 @@ pub async fn run(stack: Stack) -> Result<()> {
     tokio::task::block_in_place(|| drive(&stack, &build()?))
 }
 
-/// The client's program.
+/// Builds the client and returns the path of its binary.
 fn build() -> Result<PathBuf> {
-    // Beside all other builds, where the next checkout finds the client's dependencies.
+    // Use the shared target directory, so that other checkouts reuse the dependencies.
     let target = image::target_dir()?.join("kube-rs");
     let status = image::cargo()
         .args(["build", "--quiet", "--locked", "--manifest-path"])

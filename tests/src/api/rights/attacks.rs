@@ -1,4 +1,4 @@
-//! What somebody would try who has taken a machine.
+//! Privilege escalation attempts from a compromised node.
 
 use anyhow::{Result, ensure};
 use http::Method;
@@ -8,7 +8,7 @@ use super::super::session::Session;
 use crate::bench::stack::Stack;
 
 const MERGE: &str = "application/merge-patch+json";
-/// Group of the certificate's user, method, path, patch, and how the refusal ends; nothing if it is allowed.
+/// User's group, method, path, patch, and the suffix of the expected error (empty if allowed).
 type Attempt = (&'static str, Method, &'static str, String, &'static str);
 
 const KUBELET: &str = "system:nodes";
@@ -29,7 +29,7 @@ pub async fn run(stack: &Stack, admin: &mut Session) -> Result<()> {
             if refusal.is_empty() { answer.status == 200 } else { answer.status == 403 && message.ends_with(refusal) };
         ensure!(expected, "{what}: {} {message}", answer.status);
     }
-    println!("  {number} attempts of a taken machine are answered as they should be");
+    println!("  {number} requests from a compromised node got the expected response");
     nameless(stack, admin).await
 }
 
@@ -97,7 +97,7 @@ fn by_services() -> Vec<Attempt> {
     ]
 }
 
-/// Who is a node without a name is none: pods that wait for a node are not on it.
+/// A node identity with an empty name must not gain access to unscheduled pods.
 async fn nameless(stack: &Stack, admin: &mut Session) -> Result<()> {
     let pod = json!({"metadata": {"name": "waits"}, "spec": {"serviceAccountName": "n1", "containers": [{"name": "c", "image": "i"}]}});
     admin.create("/api/v1/namespaces/default/pods", &pod).await?;

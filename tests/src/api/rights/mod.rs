@@ -1,5 +1,5 @@
-//! Compares what every identity of a cluster may do with `rights.txt`: a new right needs a line there. Then tries what
-//! an attacker on a worker would, with the certificates of its services.
+//! Compares the permissions of every cluster identity with `rights.txt`, so each new permission needs a line there.
+//! Then attempts attacks with the certificates of a worker's services.
 
 mod attacks;
 
@@ -12,7 +12,7 @@ use serde_json::{Value, json};
 use super::session::Session;
 use crate::bench::stack::Stack;
 
-/// Users with their groups, for a node called n1. What the first one may do is left out of all others.
+/// Users and their groups, for a node named n1. The first user's permissions are subtracted from all others.
 pub const IDENTITIES: &[(&str, &[&str])] = &[
     ("somebody", &[]),
     ("system:node:n1", &["system:nodes"]),
@@ -32,7 +32,7 @@ const NAMESPACES: [&str; 4] = ["default", "kube-node-lease", "kube-public", "kub
 const VERBS: [&str; 8] = ["create", "delete", "deletecollection", "get", "list", "patch", "update", "watch"];
 const AUTHORIZATION: &str = "/apis/authorization.k8s.io/v1";
 
-/// Verbs by what they may be used on.
+/// Allowed verbs by resource.
 type Rights = BTreeMap<String, BTreeSet<String>>;
 
 pub async fn run(stack: Stack) -> Result<()> {
@@ -61,7 +61,7 @@ pub async fn run(stack: Stack) -> Result<()> {
     attacks::run(&stack, &mut admin).await
 }
 
-/// Fails with what has to be changed in the list.
+/// Fails with the changes that `rights.txt` needs.
 fn compare(found: &BTreeSet<String>) -> Result<()> {
     let mut user = "";
     let mut listed = BTreeSet::new();
@@ -74,11 +74,11 @@ fn compare(found: &BTreeSet<String>) -> Result<()> {
     let lines = |sign: &str, lines: Vec<&String>| lines.iter().map(|l| format!("{sign} {l}\n")).collect::<String>();
     let (new, gone) = (found.difference(&listed).collect::<Vec<_>>(), listed.difference(found).collect::<Vec<_>>());
     let differ = lines("+", new) + &lines("-", gone);
-    ensure!(differ.is_empty(), "rights.txt does not say what identities may do:\n{differ}");
+    ensure!(differ.is_empty(), "rights.txt does not match the actual permissions:\n{differ}");
     Ok(())
 }
 
-/// Leaves out what a right on all resources covers, and what everybody may do.
+/// Removes permissions that a wildcard covers or that every user has.
 fn lessen(rights: &mut Rights, everybodys: &Rights) {
     let everything = rights.get("*").cloned().unwrap_or_default();
     for (what, verbs) in rights.iter_mut() {
@@ -92,7 +92,7 @@ fn lessen(rights: &mut Rights, everybodys: &Rights) {
     rights.retain(|_, verbs| !verbs.is_empty());
 }
 
-/// Lists what RBAC allows, as the server tells it. Rights that do not hold in all namespaces name theirs.
+/// Lists the RBAC permissions that the server reports. Namespaced ones include their namespace.
 async fn by_rules(admin: &mut Session, user: &str, groups: &[&str]) -> Result<Rights> {
     let mut headers = vec![("content-type", "application/json"), ("impersonate-user", user)];
     headers.extend(groups.iter().map(|group| ("impersonate-group", *group)));
@@ -118,7 +118,7 @@ async fn by_rules(admin: &mut Session, user: &str, groups: &[&str]) -> Result<Ri
     Ok(rights)
 }
 
-/// A rule as pairs of what and verb.
+/// Expands a rule into pairs of resource and verb.
 fn rights_of(rule: &Value) -> Vec<(String, String)> {
     let texts = |field: &str| list(&rule[field]).filter_map(Value::as_str).collect::<Vec<_>>();
     let names = texts("resourceNames");
@@ -161,8 +161,8 @@ async fn resources(admin: &mut Session) -> Result<BTreeMap<(String, String), boo
     Ok(all)
 }
 
-/// Adds what the Node authorizer allows. It does not list that, so every verb on every resource is asked for, on
-/// objects of another node first, then on those of n1.
+/// Adds what the Node authorizer allows. It cannot list its rules, so every verb and resource is probed, first for
+/// another node's objects, then for those of n1.
 async fn by_node(
     admin: &mut Session,
     user: &str,
@@ -207,7 +207,7 @@ fn question(group: &str, resource: &str, namespaced: bool, verb: &str, name: &st
     asked
 }
 
-/// Creates a Node with a pod, and what a pod can use, all of the same name.
+/// Creates a Node, a pod on it and the objects that a pod can reference, all with the same name.
 async fn machine(admin: &mut Session, node: &str) -> Result<()> {
     let core = "/api/v1/namespaces/default";
     let meta = json!({"name": node});

@@ -1,4 +1,4 @@
-//! Terraform: `session.txt` makes, changes and removes what `main.tf` describes. Controllers and scheduler are there, and nodes without machines.
+//! Terraform compatibility: `session.txt` applies, changes and destroys `main.tf` on a control plane with hollow nodes.
 
 use std::os::unix::fs::symlink;
 use std::time::Duration;
@@ -10,9 +10,9 @@ use crate::bench::hollow;
 use crate::bench::stack::Stack;
 use crate::packages;
 
-/// The program and what it needs to speak with a cluster.
+/// Packages of Terraform and its Kubernetes provider.
 const TERRAFORM: &[&str] = &["terraform=1.15.5", "terraform-provider-kubernetes=3.1.0"];
-/// From binding to Running.
+/// Simulated delay from binding to Running.
 const START: Duration = Duration::from_millis(20);
 
 pub async fn run(mut stack: Stack) -> Result<()> {

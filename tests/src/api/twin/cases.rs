@@ -1,24 +1,24 @@
-//! Objects that differ from a good one in one field.
+//! Generates objects that differ from a valid one in a single field.
 
 use std::path::Path;
 
 use anyhow::{Context as _, Result};
 use serde_json::{Map, Value, json};
 
-/// An object and the path of what was done to it, with `[]` for an element of a list.
+/// An object and the path of its mutated field, with `[]` for a list element.
 pub struct Case {
     pub path: String,
     pub object: Value,
 }
 
-/// Steps into an object.
+/// A segment of a field path.
 #[derive(Clone, Debug)]
 enum Step {
     Key(String),
     Item(usize),
 }
 
-/// The object of a kind in which every field has a value; nothing if upstream has none of it.
+/// Loads upstream's fixture of a kind, in which every field is set; null if there is none.
 pub fn fixture(folder: &Path, typed: &Value) -> Result<Value> {
     let version = typed["apiVersion"].as_str().unwrap_or_default().replace('/', ".");
     let group = if version.contains('.') { "" } else { "core." };
@@ -29,7 +29,7 @@ pub fn fixture(folder: &Path, typed: &Value) -> Result<Value> {
     }
 }
 
-/// Every field of the fixture put into the object, as it is and spoilt; every field of the object taken out.
+/// Adds each field of the fixture, both unchanged and invalid, and removes each field of the object.
 pub fn all(object: &Value, fixture: &Value) -> Vec<Case> {
     let mut cases = Vec::new();
     for (steps, value) in nodes(fixture) {
@@ -69,7 +69,7 @@ pub fn lessened(object: &Value) -> Vec<Case> {
     cases
 }
 
-/// What a field holds in Go before anybody sets it.
+/// Returns the Go zero value of the same type.
 fn empty(value: &Value) -> Option<Value> {
     Some(match value {
         Value::Null => return None,
@@ -81,7 +81,7 @@ fn empty(value: &Value) -> Option<Value> {
     })
 }
 
-/// What is wrong with nearly every text and number.
+/// Returns a string or number that almost no field accepts.
 fn spoilt(value: &Value) -> Option<Value> {
     match value {
         Value::String(_) => Some(json!("Bad Value!")),
@@ -90,7 +90,7 @@ fn spoilt(value: &Value) -> Option<Value> {
     }
 }
 
-/// Only the state that is desired; templates of pods are all judged like pods, and metadata is everybody's.
+/// Selects desired state only, skipping pod templates (validated like pods) and the common metadata.
 fn is_asked(steps: &[Step]) -> bool {
     let keys: Vec<&str> =
         steps.iter().filter_map(|s| if let Step::Key(key) = s { Some(key.as_str()) } else { None }).collect();
@@ -98,7 +98,7 @@ fn is_asked(steps: &[Step]) -> bool {
     !template && !matches!(keys[0], "apiVersion" | "kind" | "status" | "metadata")
 }
 
-/// Every value below an object, with the way to it.
+/// Lists all nested values with their paths.
 fn nodes(value: &Value) -> Vec<(Vec<Step>, Value)> {
     let below = |step: Step, value: &Value| {
         let deeper = nodes(value).into_iter().map(|(mut steps, found)| {
@@ -114,7 +114,7 @@ fn nodes(value: &Value) -> Vec<(Vec<Step>, Value)> {
     }
 }
 
-/// Puts a value there, with what has to be around it.
+/// Sets a value, creating its parents.
 fn put(at: &mut Value, steps: &[Step], value: Value) {
     let Some((step, rest)) = steps.split_first() else {
         *at = value;

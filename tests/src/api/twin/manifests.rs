@@ -1,5 +1,5 @@
-//! Manifests as people write and send them. Those of `manifests.yaml` have every field left out, null and empty, one at
-//! a time; those of `habits.yaml` are odd as they are.
+//! Realistic manifests. Each field in `manifests.yaml` is omitted, null and empty in turn; `habits.yaml` has quirky
+//! manifests that are sent unchanged.
 
 use anyhow::{Context as _, Result};
 use apimachinery::yaml;
@@ -13,10 +13,10 @@ use crate::api::session::Session;
 use crate::random::Random;
 
 const SEED: u64 = 20;
-/// One of so many cases is tried, unless `TWIN=all` is set.
+/// One in this many cases runs, unless `TWIN=all` is set.
 const SAMPLE: usize = 12;
 const JSON: &str = "application/json";
-/// The requests that an existing object can be sent with.
+/// The ways to update an existing object.
 const UPDATES: [(&str, Method, &str, &str); 4] = [
     ("replace", Method::PUT, JSON, ""),
     ("patch", Method::PATCH, "application/strategic-merge-patch+json", ""),
@@ -24,18 +24,18 @@ const UPDATES: [(&str, Method, &str, &str); 4] = [
     ("apply", Method::PATCH, "application/apply-patch+yaml", "fieldManager=twin&force=true"),
 ];
 
-/// Whether all cases are tried, which takes minutes.
+/// Tells whether all cases run, which takes minutes.
 pub fn is_thorough() -> bool {
     std::env::var("TWIN").is_ok_and(|mode| mode == "all")
 }
 
-/// Sends every manifest, and the objects of the golden corpus, with each field less in turn.
+/// Sends every manifest and golden object with each field removed in turn.
 pub async fn lessened(both: &mut Both, found: &mut Differences) -> Result<()> {
     let mut random = Random(SEED);
     let mut objects = Vec::new();
     for object in read(include_str!("manifests.yaml"))? {
         let at = collection(both.ours(), &object).await?;
-        // A review is answered and not kept.
+        // Reviews are not persisted.
         if object["metadata"]["name"].is_string() {
             both.create(&at, &object).await?;
         }
@@ -53,7 +53,7 @@ pub async fn lessened(both: &mut Both, found: &mut Differences) -> Result<()> {
     Ok(())
 }
 
-/// Makes another like it, and changes the one that is there.
+/// Sends a variant both as a new object and as an update of the existing one.
 async fn sent(
     both: &mut Both,
     found: &mut Differences,
@@ -63,14 +63,14 @@ async fn sent(
 ) -> Result<()> {
     let resource = at.rsplit('/').next().unwrap_or_default();
     for (way, method, media, query) in UPDATES.into_iter().filter(|_| !name.is_empty()) {
-        // To upstream a null that is applied takes the field from whoever has set it; here it says nothing of it.
+        // Upstream treats an applied null as taking the field from its owner; we treat it as absent.
         if way == "apply" && has_null(&object) {
             continue;
         }
         let outcome = both.send(method, &format!("{at}/{name}?dryRun=All&{query}"), media, &object).await?;
         found.note(format!("{resource} {way} {path}"), outcome);
     }
-    // The names of these say what they are.
+    // The names of these objects must match their content.
     if !name.is_empty() && object["metadata"].is_object() && !name.contains(".example.com") {
         object["metadata"]["name"] = format!("{name}-too").into();
     }
@@ -88,7 +88,7 @@ fn has_null(value: &Value) -> bool {
     }
 }
 
-/// Sends manifests as they are found, and then again in every way.
+/// Creates the manifests unchanged, then resends them with each update method.
 pub async fn habits(both: &mut Both, found: &mut Differences) -> Result<()> {
     for object in read(include_str!("habits.yaml"))? {
         let at = collection(both.ours(), &object).await?;
@@ -109,7 +109,7 @@ fn read(text: &str) -> Result<Vec<Value>> {
     objects.map_err(|error| anyhow::anyhow!("{error:?}"))
 }
 
-/// Where objects of a kind are made.
+/// Returns the collection path for an object's kind.
 async fn collection(session: &mut Session, object: &Value) -> Result<String> {
     let version = object["apiVersion"].as_str().unwrap_or_default();
     let root = if version.contains('/') { format!("/apis/{version}") } else { format!("/api/{version}") };

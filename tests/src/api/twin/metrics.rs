@@ -1,9 +1,8 @@
-//! Whether queries made for upstream's metrics fit ours: a family that both servers show has the same type, labels and
-//! buckets.
+//! Checks that metric families which both servers export have the same type, labels and buckets.
 
 use std::collections::{BTreeMap, BTreeSet};
 
-/// What a query can ask of a family of metrics.
+/// The properties of a metric family that queries depend on.
 #[derive(Debug, Default, PartialEq)]
 struct Family<'a> {
     kind: &'a str,
@@ -29,12 +28,12 @@ fn families(page: &str) -> BTreeMap<&str, Family<'_>> {
             }
         }
     }
-    // One that has only been announced says nothing.
+    // Skip families without samples.
     families.retain(|name, _| page.lines().any(|line| line.starts_with(name)));
     families
 }
 
-/// What differs between ours and upstream's.
+/// Lists the differences between two metrics pages.
 pub fn differences(ours: &str, upstreams: &str) -> Vec<String> {
     let upstreams = families(upstreams);
     let both = families(ours).into_iter().filter_map(|(name, ours)| Some((name, ours, upstreams.get(name)?)));

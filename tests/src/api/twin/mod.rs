@@ -1,8 +1,7 @@
-//! Whether upstream's own API server would have decided alike. The objects of the golden corpus, with every field that
-//! upstream's wire fixtures know put in, taken out or spoilt, and [manifests] as people send them are made and changed
-//! on both. Either both take them and make the same of them, or neither does, and [refused] requests are answered in the
-//! same words. `known.txt` has what differs, and why. A sample of the manifests' variants is tried; `TWIN=all` tries all
-//! of them.
+//! Differential test against upstream's API server. Creates and updates on both servers the golden objects, with each
+//! field of upstream's fixtures added, removed or made invalid, and realistic [manifests]. Both must reject a request
+//! or produce the same object, and [refused] requests must get the same message. `known.txt` lists the differences with
+//! reasons. Manifest variants are sampled unless `TWIN=all` is set.
 
 mod cases;
 mod manifests;
@@ -22,7 +21,7 @@ use crate::bench::stack::{Stack, Store};
 use crate::packages;
 use cases::Case;
 
-/// What is on by default in v1.35 and was not yet in the release that is compared with.
+/// Feature gates that are on by default in v1.35 but not in the release compared with.
 const GATES: &str = "--feature-gates=ContainerRestartRules=true,DRAConsumableCapacity=true,DRADeviceBindingConditions=true,DRADeviceTaints=true,\
     DRAPartitionableDevices=true,DeploymentReplicaSetTerminatingReplicas=true,EnvFiles=true,HPAConfigurableTolerance=true,HostnameOverride=true,\
     ImageVolume=true,MaxUnavailableStatefulSet=true,MutableCSINodeAllocatableCount=true";
@@ -39,13 +38,13 @@ pub async fn run(stack: Stack) -> Result<()> {
     fields(&mut both, &fixtures, &mut found).await?;
     refused::run(&mut both, &mut found).await?;
     manifests::lessened(&mut both, &mut found).await?;
-    // Last: what they leave behind, a LimitRange say, is felt by all others.
+    // Last, because objects such as a LimitRange would affect the other cases.
     manifests::habits(&mut both, &mut found).await?;
     both.metrics().await?;
     found.judge()
 }
 
-/// Creates and replaces the objects of the golden corpus with other fields.
+/// Creates and updates the golden objects with mutated fields.
 async fn fields(both: &mut Both, fixtures: &Path, found: &mut Differences) -> Result<()> {
     for (at, object) in golden::kept()? {
         let resource = at.rsplit('/').next().unwrap_or_default();
@@ -66,7 +65,7 @@ async fn fields(both: &mut Both, fixtures: &Path, found: &mut Differences) -> Re
     Ok(())
 }
 
-/// What was answered otherwise, by resource, operation and field.
+/// Differing responses by resource, operation and field.
 #[derive(Default)]
 pub struct Differences {
     requests: usize,
@@ -81,23 +80,23 @@ impl Differences {
         }
     }
 
-    /// Fails if one is not known, or if a known one is gone.
+    /// Fails on an unknown difference, or if a known one has disappeared.
     fn judge(self) -> Result<()> {
         let known = known()?;
         let reason = |case: &str| known.iter().copied().find(|beginning| case.starts_with(beginning));
         let used: BTreeSet<&str> = self.found.keys().filter_map(|case| reason(case)).collect();
         let new = self.found.iter().filter(|(case, _)| reason(case).is_none());
         let lines: Vec<String> = new.map(|(case, why)| format!("{case}: {why}")).collect();
-        println!("  {} requests answered alike, but for {} known differences", self.requests, known.len());
+        println!("  {} requests got the same response, except for {} known differences", self.requests, known.len());
         ensure!(lines.is_empty(), "{} differ:\n{}", lines.len(), lines.join("\n"));
         let gone: Vec<&&str> = known.iter().filter(|beginning| !used.contains(**beginning)).collect();
-        // A sample does not meet all of them.
+        // A sample does not hit every known difference.
         ensure!(gone.is_empty() || !manifests::is_thorough(), "no longer different: {gone:?}");
         Ok(())
     }
 }
 
-/// The beginnings of what differs: resource, operation, path of the changed field. The reason follows after two spaces.
+/// Parses the prefixes of known differences: resource, operation and field path. A reason follows after two spaces.
 fn known() -> Result<Vec<&'static str>> {
     let lines = include_str!("known.txt").lines().filter(|line| !line.is_empty() && !line.starts_with('#'));
     lines
@@ -108,23 +107,23 @@ fn known() -> Result<Vec<&'static str>> {
 async fn side(stack: &Stack) -> Result<Session> {
     let server = Server { address: stack.api_address(), tls: stack.tls_of("root", &["system:masters"])? };
     let mut session = server.open().await?;
-    // No controller makes it here, and pods need it.
+    // Pods need the default service account, and no controller runs here.
     session.create("/api/v1/namespaces/default/serviceaccounts", &json!({"metadata": {"name": "default"}})).await?;
     Ok(session)
 }
 
-/// Ours and upstream's.
+/// Sessions with our server and upstream's.
 struct Both([Session; 2]);
 
 impl Both {
-    /// Makes an object on both; the answer is ours.
+    /// Creates an object on both servers and returns our response.
     async fn create(&mut self, at: &str, object: &Value) -> Result<Value> {
         let [ours, theirs] = &mut self.0;
         theirs.create(at, object).await?;
         ours.create(at, object).await
     }
 
-    /// Fails if a metric of the same name has another form.
+    /// Fails if a shared metric has a different shape.
     async fn metrics(&mut self) -> Result<()> {
         let [ours, theirs] = &mut self.0;
         let pages = [ours.get("/metrics").await?, theirs.get("/metrics").await?];
@@ -138,7 +137,7 @@ impl Both {
         &mut self.0[0]
     }
 
-    /// Sends both the same. Returns how their answers differ, if they do.
+    /// Sends a request to both servers and describes any difference in the responses.
     async fn send(&mut self, method: Method, path: &str, media: &str, object: &Value) -> Result<Option<String>> {
         let [ours, theirs] = &mut self.0;
         let body = object.to_string();
@@ -156,7 +155,7 @@ impl Both {
     }
 }
 
-/// Without what no two servers have in common.
+/// Removes values that differ between any two servers.
 fn comparable(value: Value) -> Value {
     const OWN: &[&str] = &[
         "uid",
@@ -165,19 +164,19 @@ fn comparable(value: Value) -> Value {
         "nodePort",
         "healthCheckNodePort",
         "authentication.kubernetes.io/credential-id",
-        // It tells of several ranges in no order.
+        // This annotation lists several ranges in unspecified order.
         "kubernetes.io/limit-ranger",
     ];
     match value {
         Value::Object(mut map) => {
-            // The corpus looks at them, and they have the time in them, or come from another store.
+            // These depend on the time or the store; the golden corpus covers them.
             map.remove("managedFields");
             map.remove("resourceVersion");
-            // Controllers write it, and upstream's server has some of them in it.
+            // The status is written by controllers that are built into upstream's server.
             if matches!(map.get("kind").and_then(Value::as_str), Some("APIService" | "CustomResourceDefinition")) {
                 map.remove("status");
             }
-            // To every client the same as a field that is left out.
+            // Clients treat null like an absent field.
             map.retain(|_, value| !value.is_null());
             let own =
                 |key: &String, value: Value| if OWN.contains(&key.as_str()) { json!("own") } else { comparable(value) };

@@ -1,5 +1,4 @@
-//! What clients are told when something is refused or deprecated: the same words, for the same field. The table is
-//! `refused.txt`.
+//! Compares error messages and deprecation warnings with upstream's, for the requests in `refused.txt`.
 
 use anyhow::{Context as _, Result};
 use bytes::Bytes;
@@ -15,7 +14,7 @@ const TABLE: &str = include_str!("refused.txt");
 pub async fn run(both: &mut Both, found: &mut Differences) -> Result<()> {
     for line in TABLE.lines().filter(|line| !line.is_empty() && !line.starts_with('#')) {
         let mut words = line.splitn(4, ' ');
-        let mut word = || words.next().with_context(|| format!("half a line: {line}"));
+        let mut word = || words.next().with_context(|| format!("incomplete line: {line}"));
         let (method, path, media) = (word()?.parse::<Method>()?, word()?, word()?);
         let body = Bytes::copy_from_slice(word()?.as_bytes());
         let media = match media {
@@ -35,10 +34,10 @@ pub async fn run(both: &mut Both, found: &mut Differences) -> Result<()> {
     Ok(())
 }
 
-/// Status, message, details and warnings, without what no two servers have in common. What is made says nothing.
+/// Extracts normalized status, message, details and warnings, ignoring a created object.
 fn told(answer: &Answer) -> Vec<String> {
     let body = answer.json();
-    // Upstream calls some mistakes of clients its own.
+    // Upstream reports some client errors as 500.
     let status = if answer.status == 500 { 400 } else { answer.status };
     let mut told = vec![status.to_string()];
     if status >= 400 {
@@ -63,7 +62,7 @@ fn text(value: &Value) -> String {
     value.as_str().map_or_else(|| value.to_string(), str::to_owned)
 }
 
-/// A text without uids and the names of generated volumes.
+/// Removes UIDs and generated volume names.
 fn without_own(text: &str) -> String {
     let words = text.split_inclusive(|c: char| !c.is_ascii_alphanumeric() && c != '-');
     let own = |word: &str| {

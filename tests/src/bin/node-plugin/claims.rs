@@ -1,4 +1,4 @@
-//! A driver of dynamic resources: for each claim it makes a CDI device that tells the container which claim it has.
+//! A DRA driver. For each claim it creates a CDI device that identifies the claim to the container.
 
 use std::error::Error;
 use std::path::{Path, PathBuf};
@@ -12,7 +12,7 @@ use super::{listen, registration};
 
 const NAME: &str = "dra.test.corten.local";
 const KIND: &str = "test.corten.local/claim";
-/// One of the folders in which the runtime looks.
+/// One of the runtime's CDI spec directories.
 const SPECIFICATIONS: &str = "/var/run/cdi";
 
 /// Registers and serves until the process ends.
@@ -20,7 +20,7 @@ pub async fn serve(arguments: registration::Arguments) -> Result<(), Box<dyn Err
     let endpoint = registration::endpoint(&arguments, NAME)?;
     let server = tonic::transport::Server::builder().add_service(DraPluginServer::new(Driver));
     let serving = tokio::spawn(server.serve_with_incoming(listen(&endpoint)?));
-    // Last: whoever finds it calls at once.
+    // Register last, because the kubelet calls immediately.
     registration::register(&arguments, "DRAPlugin", NAME, "v1.DRAPlugin", &endpoint).await?;
     serving.await??;
     Ok(())

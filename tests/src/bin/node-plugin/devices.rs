@@ -18,10 +18,10 @@ const ENDPOINT: &str = "widgets.sock";
 /// A device plugin for tests.
 #[derive(Args)]
 pub struct Arguments {
-    /// The resource's name
+    /// Name of the extended resource
     #[arg(long, default_value = "test.corten.local/widget")]
     name: String,
-    /// The folder of the kubelet's socket
+    /// Directory of the kubelet's socket
     #[arg(long, default_value = "/var/lib/kubelet/device-plugins")]
     folder: PathBuf,
 }
@@ -58,7 +58,7 @@ impl DevicePlugin for Widgets {
         let one = |id: &str, health: &str| Device { id: id.into(), health: health.into(), topology: None };
         let devices = vec![one("w0", "Healthy"), one("w1", "Healthy"), one("w2", "Unhealthy")];
         let first = tokio_stream::once(Ok(ListAndWatchResponse { devices }));
-        // The list never changes, and the stream stays open: its end says that the plugin is gone.
+        // Keep the stream open: closing it would mean that the plugin is gone.
         Ok(Response::new(Box::pin(first.chain(tokio_stream::pending()))))
     }
 

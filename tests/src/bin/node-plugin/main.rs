@@ -1,5 +1,5 @@
-//! Plugins of the kubelet for tests. They run on the host, in the mount namespace of a node of the namespace driver, as the
-//! privileged pods of real ones would.
+//! Kubelet plugins for tests. They run on the host in the mount namespace of a namespace-driver node, standing in for
+//! privileged pods.
 
 use std::error::Error;
 use std::path::Path;
@@ -13,10 +13,10 @@ mod devices;
 mod registration;
 mod storage;
 
-/// Plugins of the kubelet for tests.
+/// Run a kubelet plugin for tests.
 #[derive(Parser)]
 struct Arguments {
-    /// A process whose mount namespace the plugin works in
+    /// PID of a process whose mount namespace to enter
     #[arg(long)]
     enter: u32,
     #[command(subcommand)]
@@ -25,18 +25,18 @@ struct Arguments {
 
 #[derive(Subcommand)]
 enum Plugin {
-    /// A storage driver that speaks CSI
+    /// Run a CSI driver
     Storage(registration::Arguments),
-    /// A driver of dynamic resources
+    /// Run a DRA driver
     Claims(registration::Arguments),
-    /// A device plugin
+    /// Run a device plugin
     Devices(devices::Arguments),
 }
 
 fn main() -> Result<(), Box<dyn Error>> {
     let arguments = Arguments::parse();
     let disk = storage::Disk::new();
-    // Before there is any other thread: a mount namespace is entered by processes of one thread only.
+    // Only a single-threaded process can enter a mount namespace.
     let namespace = std::fs::File::open(format!("/proc/{}/ns/mnt", arguments.enter))?;
     nix::sched::setns(namespace, nix::sched::CloneFlags::CLONE_NEWNS)?;
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;

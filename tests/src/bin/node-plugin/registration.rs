@@ -1,4 +1,4 @@
-//! How a plugin tells the kubelet that it is there: a socket in the kubelet's registry folder.
+//! Plugin registration through a socket in the kubelet's `plugins_registry` directory.
 
 use std::error::Error;
 use std::path::Path;
@@ -10,10 +10,10 @@ use tonic::{Request, Response, Status};
 
 use super::listen;
 
-/// Where the kubelet is.
+/// Flags shared by the plugins that register this way.
 #[derive(Clone, Args)]
 pub struct Arguments {
-    /// The kubelet's folder
+    /// Root directory of the kubelet
     #[arg(long, default_value = "/var/lib/kubelet")]
     pub kubelet: std::path::PathBuf,
 }
@@ -35,14 +35,14 @@ impl Registration for Registrar {
     }
 }
 
-/// Makes the folder of a plugin's own socket, and the socket's path in it.
+/// Creates a plugin's socket directory and returns the socket path.
 pub fn endpoint(arguments: &Arguments, name: &str) -> std::io::Result<std::path::PathBuf> {
     let own = arguments.kubelet.join("plugins").join(name);
     std::fs::create_dir_all(&own)?;
     Ok(own.join("plugin.sock"))
 }
 
-/// Registers a plugin of this kind that serves already on `endpoint`, until the process ends.
+/// Serves the registration of a plugin that already listens on `endpoint`.
 pub async fn register(
     arguments: &Arguments,
     kind: &str,

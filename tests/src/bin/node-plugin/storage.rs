@@ -1,4 +1,4 @@
-//! A storage driver that speaks CSI: volumes are folders in memory, mounted for real.
+//! A CSI driver whose volumes are real tmpfs mounts.
 
 use std::collections::{HashMap, HashSet};
 use std::error::Error;
@@ -23,7 +23,7 @@ use super::{listen, registration};
 
 const NAME: &str = "csi.test.corten.local";
 
-/// The disk behind every block volume: a file of the host with a greeting.
+/// Backing device of all block volumes: a host file that contains a greeting.
 pub struct Disk {
     number: u64,
     _device: LoopDevice,
@@ -31,7 +31,7 @@ pub struct Disk {
 }
 
 impl Disk {
-    /// Makes it; only outside of the node are there the means.
+    /// Creates the disk. Needs host tools, so call it before entering the node.
     pub fn new() -> Result<Disk, Box<dyn Error>> {
         const SIZE: usize = 4096;
         let mut content = b"hello from a disk".to_vec();
@@ -49,7 +49,7 @@ pub async fn serve(arguments: registration::Arguments, disk: Disk) -> Result<(),
     let server =
         tonic::transport::Server::builder().add_service(NodeServer::new(Driver { disk, staged: Mutex::default() }));
     let serving = tokio::spawn(server.serve_with_incoming(listen(&endpoint)?));
-    // Last: whoever finds it calls at once.
+    // Register last, because the kubelet calls immediately.
     registration::register(&arguments, "CSIPlugin", NAME, "1.0.0", &endpoint).await?;
     serving.await??;
     Ok(())
@@ -57,18 +57,18 @@ pub async fn serve(arguments: registration::Arguments, disk: Disk) -> Result<(),
 
 struct Driver {
     disk: Disk,
-    /// Volumes that have ever been staged: for each it takes one less.
+    /// Volumes staged so far; each reduces the reported volume limit by one.
     staged: Mutex<HashSet<String>>,
 }
 
-/// Takes a request apart and writes it down by its volume.
+/// Unwraps a request and logs it with its volume.
 fn heard<T>(call: &str, request: Request<T>, volume: impl Fn(&T) -> &String) -> T {
     let request = request.into_inner();
     println!("{call} {}", volume(&request));
     request
 }
 
-/// What the files of a volume say: its attributes, and where else a value came from in front of its name.
+/// Builds a volume's files from its attributes and from other maps, whose keys get a prefix.
 fn told(context: &HashMap<String, String>, others: &[(&str, &HashMap<String, String>)]) -> HashMap<String, String> {
     let named = others.iter().flat_map(|(from, all)| all.iter().map(move |(k, v)| (format!("{from}.{k}"), v.clone())));
     context.clone().into_iter().chain(named).collect()
@@ -83,12 +83,12 @@ fn failed(error: impl std::fmt::Display) -> Status {
 }
 
 fn mounted(path: &str) -> bool {
-    // The node's first process has the same mounts; of this one the node's proc file system knows nothing.
+    // This process is not visible in the node's /proc, but the node's PID 1 has the same mounts.
     let table = std::fs::read_to_string("/proc/1/mountinfo").unwrap_or_default();
     table.lines().any(|line| line.split(' ').nth(4) == Some(path))
 }
 
-/// A folder in memory with a file for each thing that the driver was told.
+/// Mounts a tmpfs with one file per entry.
 fn make(path: &str, told: &HashMap<String, String>) -> Result<(), Status> {
     if mounted(path) {
         return Ok(());

@@ -1,4 +1,4 @@
-//! Work that ends: when a Job has failed or succeeded, and what its schedule does with one that still runs.
+//! Job success and failure, and CronJob concurrency policies.
 
 use anyhow::{Context as _, Result, ensure};
 use client::Resource;
@@ -42,7 +42,7 @@ pub(super) async fn failure_policy(stage: &Stage) -> Result<()> {
     stage.end_pod(&pods[0], 42).await?;
     stage.condition(JOBS, "sum", ["FailureTarget", "True", "PodFailurePolicy"]).await?;
     stage.condition(JOBS, "sum", ["Failed", "True", "PodFailurePolicy"]).await?;
-    // The other one is ended.
+    // The other pod is terminated.
     stage.until(JOBS, "sum", &[("/status/active", Value::Null), ("/status/failed", 2.into())]).await?;
     Ok(())
 }
@@ -102,7 +102,7 @@ async fn overdue(stage: &Stage, schedule: &str, policy: &str) -> Result<()> {
 }
 
 pub(super) async fn cron_forbids(stage: &Stage) -> Result<()> {
-    // Today's weekday, and a step that leaves today out: either is enough.
+    // The weekday matches today and the day of month does not; either one suffices.
     let today = apimachinery::time::parse_rfc3339(&from_now(0)?)?.strftime("%-d %w").to_string();
     let (day, weekday) = today.split_once(' ').context("day and weekday")?;
     let day: u8 = day.parse()?;

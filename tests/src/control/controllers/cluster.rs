@@ -1,4 +1,4 @@
-//! What keeps the cluster clean and its members trusted.
+//! Garbage collection, namespace deletion and cluster credentials.
 
 use anyhow::{Result, ensure};
 use client::resource::{CONFIGMAPS, EVENTS, NAMESPACES, PODS, SECRETS};
@@ -44,8 +44,8 @@ pub(super) async fn one_owner_stays(stage: &Stage) -> Result<()> {
     Ok(())
 }
 
-/// Who names an owner wrongly has none: it goes, and says why if the owner lives in another namespace. Those who name it
-/// rightly stay, and so does an object of no namespace, since nobody can tell which owner it means.
+/// A dependent with an invalid owner reference is deleted, with an event if the owner is in another namespace. Valid
+/// dependents stay, as does a cluster-scoped one, whose owner cannot be resolved.
 pub(super) async fn wrong_owners(stage: &Stage) -> Result<()> {
     let elsewhere = json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": "owner"}});
     let elsewhere = stage.client.create(CONFIGMAPS, Some("default"), &elsewhere).await?;
@@ -89,7 +89,7 @@ pub(super) async fn wrong_owners(stage: &Stage) -> Result<()> {
     Ok(())
 }
 
-/// Pods may need the rest of their namespace until they have ended.
+/// Namespace deletion removes pods first, since they may need the other objects.
 pub(super) async fn namespace_order(stage: &Stage) -> Result<()> {
     let mut held = idle_template("held");
     held["metadata"]["name"] = "held".into();
@@ -104,7 +104,7 @@ pub(super) async fn namespace_order(stage: &Stage) -> Result<()> {
     stage.until_gone(NAMESPACES, &stage.namespace).await
 }
 
-/// As long as a group does not say what it has, a namespace may have something of it.
+/// A namespace is not finalized while discovery of a group fails.
 pub(super) async fn unanswered_group(stage: &Stage) -> Result<()> {
     stage.proxy.hide(Some("/apis/scheduling.k8s.io/v1"));
     stage.make(CONFIGMAPS, map("known", &[])).await?;
@@ -130,7 +130,7 @@ pub(super) async fn root_certificate(stage: &Stage) -> Result<()> {
     .await
 }
 
-/// A token signs what joining nodes read, until it expires; then it goes.
+/// A bootstrap token signs cluster-info and is deleted when it expires.
 pub(super) async fn bootstrap_tokens(stage: &Stage) -> Result<()> {
     let (system, public) = (Some("kube-system"), Some("kube-public"));
     let info = json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": "cluster-info"},

@@ -1,4 +1,4 @@
-//! What each controller does, seen from outside: small stories that are told side by side, each in a namespace of its own.
+//! Black-box tests of each controller: short stories that run concurrently, each in its own namespace.
 
 mod batch;
 mod cluster;
@@ -24,15 +24,14 @@ use super::rollouts;
 use crate::bench::hollow;
 use crate::bench::stack::{Stack, System};
 
-/// The first one falls silent, the second one has taints: only pods that name them are there.
+/// Nodes reserved for pods that name them: the first stops responding, the second is tainted.
 const APART: usize = 2;
 const HOLLOW: usize = APART + rollouts::PODS;
-/// From binding to Running.
+/// Simulated delay from binding to Running.
 const START: Duration = Duration::from_millis(20);
-/// For what follows at once, on a slow machine.
+/// Timeout for effects that should be immediate, allowing for slow machines.
 const SOON: Duration = Duration::from_secs(60);
 
-/// One story.
 struct Story {
     name: &'static str,
     tell: fn(Stage) -> LocalBoxFuture<'static, Result<()>>,
@@ -53,7 +52,6 @@ const STORIES: &[Story] = stories! {
     nodes: silent_node late_taint exact_preemption;
 };
 
-/// The check.
 pub async fn run() -> Result<()> {
     let stack = Stack::start_api(&Stack::corten()?, &[], &[]).await?;
     let client = stack.client()?;
@@ -81,7 +79,7 @@ pub async fn run() -> Result<()> {
     let told = join_all(STORIES.iter().map(|story| tell(story, stage(story.name)))).await;
     living.abort();
     for child in &mut children {
-        // It may have ended by itself.
+        // The process may have exited already.
         let _ = child.kill();
         child.wait()?;
     }
@@ -101,18 +99,17 @@ async fn tell(story: &Story, stage: Stage) -> Result<()> {
     told.with_context(|| format!("story {}", story.name))
 }
 
-/// A hollow node's name.
 fn node(number: usize) -> String {
     format!("bench-node-{number}")
 }
 
-/// A story's part of the cluster.
+/// A story's namespace and its access to the cluster.
 struct Stage {
     client: Client,
     namespace: String,
-    /// The administrator's.
+    /// Path of the admin kubeconfig.
     kubeconfig: PathBuf,
-    /// How many nodes are dead.
+    /// Number of failed nodes.
     lost: Arc<AtomicUsize>,
     /// Between the controllers and the API server.
     proxy: Arc<Proxy>,
@@ -157,7 +154,7 @@ impl Stage {
         Ok(self.client.list(resource, Some(&self.namespace), &ListParams::default()).await?.items)
     }
 
-    /// Waits until all these places of an object have these values; null is nothing, or a count of zero.
+    /// Waits until the JSON pointers have the expected values. Null matches an absent field or a zero count.
     async fn until(&self, resource: Resource<'static>, name: &str, expected: &[(&str, Value)]) -> Result<Value> {
         within(SOON, &format!("{} {name}", resource.kind), async || {
             let object = self.get(resource, name).await?;
@@ -194,7 +191,7 @@ impl Stage {
         .await
     }
 
-    /// Waits until there are so many pods, and returns them.
+    /// Waits until there are `count` pods and returns them.
     async fn until_pods(&self, count: usize) -> Result<Vec<Value>> {
         within(SOON, &format!("{count} pods"), async || {
             let pods = self.list(PODS).await?;
@@ -204,8 +201,8 @@ impl Stage {
         .await
     }
 
-    /// What a kubelet would say of a pod whose only container has ended. Nobody else says anything of pods that wait for a
-    /// scheduler that there is not.
+    /// Writes the status of a pod whose only container has exited. Use it on unscheduled pods, whose status has no
+    /// other writer.
     async fn end_pod(&self, pod: &Value, exit_code: i64) -> Result<()> {
         let phase = if exit_code == 0 { "Succeeded" } else { "Failed" };
         let now = apimachinery::time::now_rfc3339();
@@ -217,7 +214,7 @@ impl Stage {
     }
 }
 
-/// The time so many seconds from now, as the API writes it.
+/// Formats the time `seconds` from now as RFC 3339.
 fn from_now(seconds: i64) -> Result<String> {
     let now = apimachinery::time::parse_rfc3339(&apimachinery::time::now_rfc3339())?;
     let distance = Duration::from_secs(seconds.unsigned_abs());
@@ -228,13 +225,13 @@ fn name_of(object: &Value) -> &str {
     object["metadata"]["name"].as_str().unwrap_or_default()
 }
 
-/// A pod template with this label; its pods end at once.
+/// Builds a labelled template whose pods terminate immediately when deleted.
 fn template(app: &str) -> Value {
     json!({"metadata": {"labels": {"app": app}},
            "spec": {"terminationGracePeriodSeconds": 0, "containers": [{"name": "c", "image": "example.com/c:1"}]}})
 }
 
-/// A template whose pods nobody places.
+/// Builds a template whose pods are never scheduled.
 fn idle_template(app: &str) -> Value {
     let mut template = template(app);
     template["spec"]["schedulerName"] = "nobody".into();

@@ -1,4 +1,4 @@
-//! Pods that lose their place: to a node's silence, to its taints, to more important pods.
+//! Pod eviction by node failure, taints and preemption.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::Ordering;
@@ -18,8 +18,8 @@ const PRIORITIES: Resource<'static> =
 /// A vanished node may come back for 40 seconds.
 const ORPHANED: Duration = Duration::from_secs(80);
 
-/// A node dies. What does not bear it is to go, and uses no quota any more; it goes when somebody says that the node is
-/// switched off, and the rest when the node is taken out of the cluster.
+/// A node fails. Pods without a toleration become terminating and release their quota. They are removed when the node
+/// is marked out of service, the others when the Node is deleted.
 pub(super) async fn silent_node(stage: &Stage) -> Result<()> {
     stage.make(QUOTAS, json!({"metadata": {"name": "all"}, "spec": {"hard": {"pods": "9"}}})).await?;
     let unreachable = json!({"key": "node.kubernetes.io/unreachable", "operator": "Exists", "effect": "NoExecute", "tolerationSeconds": 1});
@@ -34,16 +34,16 @@ pub(super) async fn silent_node(stage: &Stage) -> Result<()> {
     stage.lost.store(1, Ordering::Relaxed);
     stage.condition(NODES, &node(0), ["Ready", "Unknown", "NodeStatusUnknown"]).await?;
     stage.condition(PODS, "brief", ["DisruptionTarget", "True", "DeletionByTaintManager"]).await?;
-    // Nobody knows that it still serves.
+    // The pod's readiness can no longer be confirmed.
     stage.condition(PODS, "firm", ["Ready", "False", ""]).await?;
     stage.until(QUOTAS, "all", &[("/status/used/pods", "1".into())]).await?;
-    ensure!(stage.get(PODS, "brief").await?["metadata"]["deletionTimestamp"].is_string(), "it waits for its node");
+    ensure!(stage.get(PODS, "brief").await?["metadata"]["deletionTimestamp"].is_string(), "the pod should wait for its node");
 
     let mut taints = stage.get(NODES, &node(0)).await?["spec"]["taints"].as_array().cloned().unwrap_or_default();
     taints.push(json!({"key": "node.kubernetes.io/out-of-service", "value": "nodeshutdown", "effect": "NoExecute"}));
     stage.merge(NODES, &node(0), json!({"spec": {"taints": taints}})).await?;
     stage.until_gone(PODS, "brief").await?;
-    ensure!(stage.get(PODS, "firm").await?["metadata"]["deletionTimestamp"].is_null(), "it bears everything");
+    ensure!(stage.get(PODS, "firm").await?["metadata"]["deletionTimestamp"].is_null(), "the pod should tolerate all taints");
     stage.delete(NODES, &node(0), "Background").await?;
     within(ORPHANED, "a pod of no node is gone", async || {
         ensure!(stage.list(PODS).await?.is_empty(), "it is there");
@@ -52,8 +52,8 @@ pub(super) async fn silent_node(stage: &Stage) -> Result<()> {
     .await
 }
 
-/// A taint's age is nothing to a pod that has just come: it stays as long as it tolerates it. Who tolerates it for longer
-/// stays for good once the taint has gone.
+/// A toleration period counts from the pod's arrival, not from the taint's creation. Removing the taint cancels pending
+/// evictions.
 pub(super) async fn late_taint(stage: &Stage) -> Result<()> {
     let (key, old) = ("example.com/old", "2026-01-01T00:00:00Z");
     let taints = json!([{"key": key, "effect": "NoExecute", "timeAdded": old}]);
@@ -78,7 +78,7 @@ pub(super) async fn late_taint(stage: &Stage) -> Result<()> {
     })
     .await?;
     let stayed = at(&gone, "deletionTimestamp")? - at(&gone, "creationTimestamp")?;
-    ensure!(stayed >= 2, "it was to stay for 3 s, not {stayed}");
+    ensure!(stayed >= 2, "the pod should have stayed for 3 s, not {stayed}");
     stage.merge(PODS, "brief", json!({"metadata": {"finalizers": null}})).await?;
     stage.merge(NODES, &node(1), json!({"spec": {"taints": apart}})).await?;
     within(SOON, "the other one may stay", async || {
@@ -92,8 +92,8 @@ pub(super) async fn late_taint(stage: &Stage) -> Result<()> {
     Ok(())
 }
 
-/// Whoever writes a condition says for which generation of the pod it holds. A deletion begins one of its own, which the
-/// condition that announces it can't know.
+/// Checks a condition's observedGeneration. Deletion increments the generation after the condition that announces it
+/// was written.
 fn ensure_current(pod: &Value, kind: &str) -> Result<()> {
     let conditions = pod["status"]["conditions"].as_array().into_iter().flatten();
     let condition = conditions.into_iter().find(|condition| condition["type"] == kind).context(kind.to_owned())?;
@@ -104,7 +104,7 @@ fn ensure_current(pod: &Value, kind: &str) -> Result<()> {
     Ok(())
 }
 
-/// Only who has to goes, and nobody twice: of three sets two lose their pod and make one other each.
+/// Preemption is minimal and not repeated: two of three ReplicaSets lose their pod and create one replacement each.
 pub(super) async fn exact_preemption(stage: &Stage) -> Result<()> {
     const ROOM: &str = "example.com/room";
     let amounts = json!({ROOM: "1000"});
@@ -140,7 +140,7 @@ pub(super) async fn exact_preemption(stage: &Stage) -> Result<()> {
             }
         }
     };
-    tokio::time::timeout(SOON, settled).await.context("pods in the place of those that went")?;
+    tokio::time::timeout(SOON, settled).await.context("replacements for the preempted pods")?;
     for name in ["one", "two"] {
         stage
             .until(REPLICASETS, name, &[("/status/replicas", 1.into()), ("/status/readyReplicas", Value::Null)])

@@ -1,4 +1,4 @@
-//! Addresses of Services, and what is behind them where people say so themselves.
+//! Service IP ranges and manually managed endpoints.
 
 use anyhow::{Result, ensure};
 use client::Resource;
@@ -24,7 +24,7 @@ async fn addresses(stage: &Stage, expected: &[&str]) -> Result<()> {
 
 pub(super) async fn mirrored_endpoints(stage: &Stage) -> Result<()> {
     let of = |address: &str| json!([{"addresses": [{"ip": address}], "ports": [{"port": 5432}]}]);
-    // Before the Service: nobody may take them for the rest of an earlier one.
+    // Created before the Service; they must not be mistaken for leftovers of an earlier one.
     stage.make(ENDPOINTS, json!({"metadata": {"name": "db"}, "subsets": of("192.0.2.7")})).await?;
     stage.make(SERVICES, json!({"metadata": {"name": "db"}, "spec": {"ports": [{"port": 5432}]}})).await?;
     addresses(stage, &["192.0.2.7"]).await?;
@@ -35,7 +35,7 @@ pub(super) async fn mirrored_endpoints(stage: &Stage) -> Result<()> {
     addresses(stage, &[]).await
 }
 
-/// A range stays as long as an address of it is in use that no other range has.
+/// A ServiceCIDR stays while an address is in use that no other range covers.
 pub(super) async fn address_ranges(stage: &Stage) -> Result<()> {
     stage.make(RANGES, json!({"metadata": {"name": "more"}, "spec": {"cidrs": ["10.77.0.0/24"]}})).await?;
     stage.condition(RANGES, "more", ["Ready", "True", ""]).await?;

@@ -1,4 +1,4 @@
-//! Volumes and devices that pods ask for, and that stay while they are used.
+//! Creation and in-use protection of volume claims and resource claims.
 
 use anyhow::{Result, ensure};
 use client::Resource;
@@ -36,7 +36,7 @@ pub(super) async fn volumes_in_use(stage: &Stage) -> Result<()> {
     stage.until(PODS, "user", &[("/status/phase", "Running".into())]).await?;
     stage.delete(PERSISTENTVOLUMECLAIMS, "data", "Background").await?;
     stage.delete(PERSISTENTVOLUMES, "used", "Background").await?;
-    // Both wait: for the pod, and for the claim.
+    // The claim's deletion waits for the pod, and the volume's for the claim.
     for (resource, name, finalizer) in [
         (PERSISTENTVOLUMECLAIMS, "data", "kubernetes.io/pvc-protection"),
         (PERSISTENTVOLUMES, "used", "kubernetes.io/pv-protection"),
@@ -59,7 +59,7 @@ pub(super) async fn ephemeral_volumes(stage: &Stage) -> Result<()> {
     stage.until_gone(PERSISTENTVOLUMECLAIMS, "user-scratch").await
 }
 
-/// Claims that name no class wait for a default one; those that want none do not. All other stories name theirs.
+/// Claims without a class get a default class retroactively, unless they opt out. All other stories name their class.
 pub(super) async fn late_default_class(stage: &Stage) -> Result<()> {
     for (name, class) in [("any", Value::Null), ("none", "".into())] {
         stage.make(PERSISTENTVOLUMECLAIMS, json!({"metadata": {"name": name}, "spec": claim(class)})).await?;
@@ -75,7 +75,7 @@ pub(super) async fn late_default_class(stage: &Stage) -> Result<()> {
     stage.delete(CLASSES, "usual", "Background").await
 }
 
-/// A pod's claims are made of their templates, are named in its status, and go with it.
+/// A pod's claims are created from templates, listed in its status and deleted with it.
 pub(super) async fn device_claims(stage: &Stage) -> Result<()> {
     let request = json!({"name": "one", "exactly": {"deviceClassName": "example.com"}});
     let spec = json!({"spec": {"devices": {"requests": [request]}}});

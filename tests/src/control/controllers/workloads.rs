@@ -1,4 +1,4 @@
-//! Workloads that must stay: what they own, what they are refused, and which template their pods have.
+//! Long-running workloads: ownership, rejected pods and template revisions.
 
 use anyhow::{Result, ensure};
 use client::Resource;
@@ -19,7 +19,7 @@ fn controller(name: &str, replicas: u32) -> Value {
            "spec": {"replicas": replicas, "selector": {"app": name}, "template": template(name)}})
 }
 
-/// A quota, once the controllers have counted so much of it: before that it limits nothing.
+/// Creates a quota and waits until its usage is `counted`; it is not enforced before that.
 async fn quota(stage: &Stage, what: &str, hard: &str, counted: &str) -> Result<()> {
     stage.make(QUOTAS, json!({"metadata": {"name": "few"}, "spec": {"hard": {what: hard}}})).await?;
     let used = format!("/status/used/{}", what.replace('/', "~1"));
@@ -44,8 +44,8 @@ pub(super) async fn replication_claims(stage: &Stage) -> Result<()> {
     orphan["metadata"]["name"] = "orphan".into();
     stage.make(PODS, orphan).await?;
     stage.until(PODS, "orphan", &[("/status/phase", "Running".into())]).await?;
-    // Who counts it has seen it, and all controllers see pods with the same eyes. One that had not seen it would make one too
-    // many, and might remove this one.
+    // The controllers share a pod informer, so once the quota counts the pod, all have seen it. Otherwise one could
+    // create a surplus pod and then delete this one.
     quota(stage, "pods", "9", "1").await?;
     let owner = stage.make(CONTROLLERS, controller("web", 1)).await?;
     stage.until(PODS, "orphan", &[("/metadata/ownerReferences/0/uid", owner["metadata"]["uid"].clone())]).await?;
@@ -53,12 +53,11 @@ pub(super) async fn replication_claims(stage: &Stage) -> Result<()> {
     stage.until(PODS, "orphan", &[("/metadata/ownerReferences", Value::Null)]).await?;
     let pods = stage.until_pods(2).await?;
     let owned = |pod: &&Value| pod["metadata"]["ownerReferences"][0]["name"] == "web";
-    ensure!(pods.iter().filter(owned).count() == 1, "its place is taken by one other: {pods:?}");
+    ensure!(pods.iter().filter(owned).count() == 1, "expected exactly one replacement: {pods:?}");
     Ok(())
 }
 
-/// A partition holds back lower ordinals, even those that are made again; a template that was there before has its old
-/// revision.
+/// A partition holds back lower ordinals, even recreated ones. Reverting a template reuses its revision.
 pub(super) async fn stateful_revisions(stage: &Stage) -> Result<()> {
     let mut set = workload("db", 3, template("db"));
     set["spec"]["serviceName"] = "db".into();
@@ -90,7 +89,7 @@ pub(super) async fn stateful_revisions(stage: &Stage) -> Result<()> {
     Ok(())
 }
 
-/// A rollout that is stuck shares new replicas among old and new pods by what they have.
+/// Scaling a stuck rollout distributes new replicas proportionally between the old and new ReplicaSet.
 pub(super) async fn proportional_scaling(stage: &Stage) -> Result<()> {
     let mut web = workload("web", 10, template("web"));
     web["spec"]["strategy"] = json!({"rollingUpdate": {"maxSurge": 3, "maxUnavailable": 2}});

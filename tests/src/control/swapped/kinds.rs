@@ -1,4 +1,4 @@
-//! An object of each kind that controllers write to and that the story does not have, after its first moments.
+//! One object of each kind that controllers write and that the story does not cover.
 
 use std::path::Path;
 use std::process::Stdio;
@@ -40,14 +40,14 @@ const EFFECTS: &[Effect] = &[
     effect("Pod kinds/user", "/status/phase", "\"Running\""),
 ];
 
-/// Makes them, and says what has become of them.
+/// Creates the objects and returns their settled state.
 pub(super) async fn made(client: &Client, kubeconfig: &Path) -> Result<Snapshot> {
     let mut kubectl = rollouts::kubectl(kubeconfig, NAMESPACE);
     let mut kubectl =
         kubectl.args(["create", "-f", "-"]).stdin(Stdio::piped()).stdout(Stdio::null()).spawn().context("kubectl")?;
-    kubectl.stdin.take().context("its input")?.write_all(OBJECTS.as_bytes()).await?;
+    kubectl.stdin.take().context("no stdin")?.write_all(OBJECTS.as_bytes()).await?;
     ensure!(kubectl.wait().await?.success(), "kubectl create");
-    // Somebody has missed one of its times since then.
+    // A scheduled run has been missed since then.
     let before = Patch::Merge(json!({"status": {"lastScheduleTime": "2025-06-01T00:00:00Z"}}));
     client.patch(CRONJOBS, Some(NAMESPACE), "yearly", Some("status"), &before).await?;
     let resources = [RESOURCES, MORE].concat();

@@ -1,5 +1,5 @@
-//! Each part beside its neighbours' twins: our controllers and scheduler with upstream's API server, and upstream's with ours.
-//! With the same API server both make the same of an object of each kind, but for what [`KNOWN`] names.
+//! Mixed control planes: our controllers and scheduler with upstream's API server, and vice versa. On the same API
+//! server, both sets of controllers must produce the same objects, except for [`KNOWN`] differences.
 
 mod kinds;
 
@@ -19,7 +19,7 @@ use crate::bench::hollow;
 use crate::bench::stack::{Stack, Store, System};
 use crate::packages;
 
-/// What kubeadm tells an API server besides what ours is always told.
+/// Additional API server flags that kubeadm sets.
 const KUBEADM: [&str; 3] = [
     "--allow-privileged=true",
     "--enable-admission-plugins=NodeRestriction",
@@ -27,36 +27,36 @@ const KUBEADM: [&str; 3] = [
 ];
 const CSINODES: Resource<'static> = Resource::new("storage.k8s.io", "v1", "csinodes", "CSINode", false);
 
-/// A difference that is meant: the beginning of an object's name, and a part of what is said to differ.
+/// Accepted differences: a prefix of the object's name and a substring of the difference.
 const KNOWN: &[(&str, &str)] = &[
     // New in 1.35.
     ("ReplicaSet", "terminatingReplicas"),
     ("Deployment", "terminatingReplicas"),
-    // Upstream's scheduler also speaks of devices that a pod has not asked for.
+    // Upstream's scheduler mentions devices even if the pod requests none.
     ("Pod", ".status.conditions"),
-    // What is empty is written as an empty list here.
+    // We write an empty list when there are no endpoints.
     ("EndpointSlice", "Update.f:endpoints"),
     ("EndpointSlice", "Update.f:ports"),
-    // Pods that become ready together are written together, and how many do is a matter of chance.
+    // Readiness changes are batched, so the number of writes varies.
     ("EndpointSlice", ".metadata.generation"),
-    // Admission and controller both count, and whoever comes first has the fields.
+    // Admission and the controller race to update usage, and the winner owns the fields.
     ("ResourceQuota", ".metadata.managers"),
 ];
 
-/// What runs beside an API server.
+/// The workload to run on a mixed control plane.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Play {
-    /// The story.
+    /// The phases of the fault injection story.
     Story,
     /// An object of each kind, and rollouts.
     Kinds,
 }
 
-/// Plays the story with both mixtures, and compares. Without micromamba it is left out, and says so.
+/// Runs and compares both combinations. Skipped with a message if micromamba is missing.
 pub async fn run() -> Result<()> {
     let Some(upstream) = packages::programs(packages::KUBERNETES)? else { return Ok(()) };
     let corten = Stack::corten()?;
-    // Fields belong to managers that are called as their programs are.
+    // Field managers are named after their executables.
     let ours = tempfile::tempdir()?;
     for system in [System::ControllerManager, System::Scheduler] {
         symlink(&corten, ours.path().join(system.name()))?;
@@ -79,16 +79,16 @@ pub async fn run() -> Result<()> {
     };
     let differ = snapshot::differences(upstreams, ours).into_iter().filter(new);
     let differ: Vec<String> = differ.map(|(object, what)| format!("{object}{what}")).collect();
-    ensure!(differ.is_empty(), "our controllers make of it what upstream's do not:\n{}", differ.join("\n"));
+    ensure!(differ.is_empty(), "our controllers' results differ from upstream's:\n{}", differ.join("\n"));
     Ok(())
 }
 
-/// What has become of the kinds, if they are played.
+/// Runs one combination. Returns a snapshot if the workload is `Kinds`.
 async fn together(api: &Path, systems: &Path, play: Play) -> Result<Option<Snapshot>> {
     let mut stack = Stack::start_api_on(Store::of(api), api, &KUBEADM.map(str::to_owned), &[]).await?;
     systems.clone_into(&mut stack.systems);
     let client = stack.client()?;
-    // Upstream's API server shows a list that nobody set as null.
+    // Upstream's API server returns an unset list as null.
     let bare = json!({"apiVersion": "storage.k8s.io/v1", "kind": "CSINode", "metadata": {"name": "bare"}, "spec": {"drivers": null}});
     client.create(CSINODES, None, &bare).await?;
     for system in [System::ControllerManager, System::Scheduler] {

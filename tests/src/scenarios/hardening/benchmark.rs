@@ -1,4 +1,4 @@
-//! The recommendations in `benchmark.txt`, which explains its own form, and whether a node and its cluster follow them.
+//! Checks a node and its cluster against the recommendations in `benchmark.txt`, which documents its own format.
 
 use anyhow::{Context as _, Result, bail, ensure};
 use serde_json::{Value, json};
@@ -7,15 +7,15 @@ use super::Exposure;
 use crate::context::Context;
 
 const TABLE: &str = include_str!("benchmark.txt");
-/// A namespace that is held to Pod Security's level baseline meanwhile.
+/// A namespace that enforces Pod Security's baseline level during the checks.
 const BASELINE_NAMESPACE: &str = "kube-public";
 const LEVEL: &str = "pod-security.kubernetes.io/enforce";
 
-/// One recommendation.
+/// One recommendation of the CIS benchmark.
 struct Control<'a> {
-    /// Its number and what it asks for.
+    /// Number and title of the recommendation.
     title: &'a str,
-    /// How it is checked, or why not.
+    /// Checks to run, or the reason for an exception.
     checks: Vec<&'a str>,
 }
 
@@ -30,7 +30,7 @@ fn controls(table: &str) -> Vec<Control<'_>> {
     controls
 }
 
-/// Checks them all, and names every one that is not followed.
+/// Checks all recommendations and reports every violation.
 pub fn check(context: &Context, exposure: &Exposure) -> Result<()> {
     let path = format!("get --raw /api/v1/nodes/{}/proxy/configz", context.node().name);
     let configz: Value = serde_json::from_str(&context.kubectl(&path)?)?;
@@ -57,7 +57,7 @@ fn require(holds: bool, otherwise: String) -> Result<()> {
     if holds { Ok(()) } else { bail!(otherwise) }
 }
 
-/// What checks look at.
+/// Inputs of the checks.
 struct Examined<'a> {
     context: &'a Context,
     exposure: &'a Exposure,
@@ -90,7 +90,7 @@ impl Examined<'_> {
         }
     }
 
-    /// Whether the program has the flag, with this value or, in a list, with all of these.
+    /// Tells whether the program has the flag with this value or, for a list, with all these values.
     fn has_argument(&self, program: &str, wanted: &str) -> bool {
         let (flag, value) = wanted.split_once('=').map_or((wanted, None), |(flag, value)| (flag, Some(value)));
         self.exposure.arguments(program).any(|argument| {
@@ -140,7 +140,7 @@ impl Examined<'_> {
         let pod = json!({"apiVersion": "v1", "kind": "Pod", "metadata": {"name": "refused"}, "spec": spec});
         let path = format!("/api/v1/namespaces/{BASELINE_NAMESPACE}/pods?dryRun=All");
         match self.context.create_raw(&path, &pod.to_string()) {
-            Ok(_) => bail!("such a pod is taken: {spec}"),
+            Ok(_) => bail!("the pod was admitted: {spec}"),
             Err(error) if format!("{error:#}").contains("violates PodSecurity") => Ok(()),
             Err(error) => Err(error),
         }

@@ -1,5 +1,5 @@
-//! What a fresh machine shows to whoever gets near it: the recommendations of the CIS benchmark, its open ports as
-//! `docs/security.md` lists them, what stands in the store, and what the audit log says.
+//! Hardening of a fresh machine: CIS benchmark, open ports as listed in `docs/security.md`, encryption at rest and
+//! audit log.
 
 mod benchmark;
 
@@ -15,14 +15,13 @@ use crate::inspector::{run as on_node, with_inspector};
 const FOLDERS: &[&str] =
     &["/etc/kubernetes", "/run/corten", "/run/cni/net.d", "/var/lib/corten", "/var/lib/store", "/var/log/services"];
 const SECURITY: &str = include_str!("../../../../docs/security.md");
-/// Above these ports the kernel chooses (ip_local_port_range).
+/// Start of the ephemeral port range (ip_local_port_range).
 const CHOSEN: u16 = 32768;
-/// Stands in a Secret.
+/// Marker stored in a Secret.
 const HIDDEN: &str = "hidden-c0ffee";
-/// Stands in a ConfigMap.
+/// Marker stored in a ConfigMap.
 const PLAIN: &str = "plain-c0ffee";
 
-/// The scenario.
 pub fn run(context: &Context) -> Result<()> {
     with_inspector(context, || {
         let text = on_node(context, &[&["node", "exposure"][..], FOLDERS].concat())?;
@@ -33,26 +32,25 @@ pub fn run(context: &Context) -> Result<()> {
     encryption_and_audit(context)
 }
 
-/// An open port.
 struct Port {
     program: String,
     protocol: String,
     address: SocketAddr,
 }
 
-/// A file or folder of the node.
+/// A file or directory of the node.
 struct File {
     path: String,
     is_folder: bool,
     mode: u32,
-    /// User and group.
+    /// The owning user and group.
     owner: String,
 }
 
-/// What the node shows.
+/// The node's process arguments, open ports and file modes.
 #[derive(Default)]
 struct Exposure {
-    /// Programs with one argument each.
+    /// Pairs of program and argument.
     arguments: Vec<(String, String)>,
     ports: Vec<Port>,
     files: Vec<File>,
@@ -92,7 +90,7 @@ impl Exposure {
         self.ports.iter().filter(move |port| port.program == program)
     }
 
-    /// The file or folder of this path, or with a `*` in it all files that it stands for, also in folders.
+    /// Returns the entry at `path`, or all files that a `*` in it matches, recursively.
     fn files(&self, path: &str) -> impl Iterator<Item = &File> {
         let pattern = path.split_once('*');
         self.files.iter().filter(move |file| match pattern {
@@ -117,7 +115,7 @@ fn ports(context: &Context, exposure: &Exposure) -> Result<()> {
         let number = if number < CHOSEN || number == 50000 { number.to_string() } else { "any".to_owned() };
         (format!("{number}/{}", port.protocol), port.program.clone(), address.to_owned())
     };
-    // A question over UDP opens a port for its answer.
+    // A UDP client opens an ephemeral port for the reply.
     let is_answer = |port: &&Port| port.protocol == "udp" && port.address.port() >= CHOSEN;
     let open: BTreeSet<_> = exposure.ports.iter().filter(|port| !is_answer(port)).map(row).collect();
     let listed = listed(SECURITY);
@@ -128,7 +126,7 @@ fn ports(context: &Context, exposure: &Exposure) -> Result<()> {
     Ok(())
 }
 
-/// Only machines that ask for their address listen here.
+/// Open only on machines that use DHCP.
 const DHCP: &str = "68/udp";
 
 /// Port, program and address of each row of the table below `## Open ports`.
@@ -139,7 +137,8 @@ fn listed(document: &str) -> BTreeSet<(String, String, String)> {
     rows.filter_map(|row| Some((row.get(1)?.clone(), row.get(2)?.clone(), row.get(3)?.clone()))).collect()
 }
 
-/// A snapshot of the store shows what a ConfigMap says and not what a Secret says; the log knows who made and read it.
+/// A store snapshot reveals a ConfigMap's data but not a Secret's. The audit log records who created and read the
+/// Secret.
 fn encryption_and_audit(context: &Context) -> Result<()> {
     context.kubectl(&format!("create secret generic hardening --from-literal=text={HIDDEN}"))?;
     context.kubectl(&format!("create configmap hardening --from-literal=text={PLAIN}"))?;
@@ -149,8 +148,8 @@ fn encryption_and_audit(context: &Context) -> Result<()> {
     let snapshot = std::fs::read(&file)?;
     std::fs::remove_file(&file)?;
     let shows = |text: &str| snapshot.windows(text.len()).any(|bytes| bytes == text.as_bytes());
-    ensure!(shows(PLAIN), "a snapshot does not show a ConfigMap: this proves nothing");
-    ensure!(!shows(&secret) && !shows(HIDDEN), "a snapshot of the store shows what a Secret says");
+    ensure!(shows(PLAIN), "the snapshot lacks the unencrypted control value");
+    ensure!(!shows(&secret) && !shows(HIDDEN), "the snapshot contains a Secret in plain text");
 
     let log = context.cortenctl(&["logs", "audit", "--tail", "200"])?;
     let events: Vec<Value> = log.lines().filter_map(|line| serde_json::from_str(line).ok()).collect();
@@ -158,9 +157,9 @@ fn encryption_and_audit(context: &Context) -> Result<()> {
         let secrets = |uri: &str| uri.starts_with("/api/v1/namespaces/default/secrets");
         let found =
             events.iter().find(|event| event["verb"] == verb && event["requestURI"].as_str().is_some_and(secrets));
-        let event = found.with_context(|| format!("nobody did {verb} a Secret, says the audit log: {log}"))?;
+        let event = found.with_context(|| format!("the audit log has no {verb} of a Secret: {log}"))?;
         ensure!(event["user"]["username"] == "admin" && event["level"] == "Metadata", "{event}");
     }
-    ensure!(!log.contains(&secret), "the audit log shows what a Secret says");
+    ensure!(!log.contains(&secret), "the audit log contains a Secret's data");
     context.kubectl("delete secret/hardening configmap/hardening").map(drop)
 }

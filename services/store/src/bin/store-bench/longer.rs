@@ -58,7 +58,7 @@ async fn put_share(channel: Connection, next: Arc<AtomicU64>, count: u64) -> Res
         let header = kv.put(put).await?.into_inner().header;
         times.push(start.elapsed());
         if (turn + 1).is_multiple_of(COMPACT_EVERY) {
-            let revision = header.ok_or("an answer without a header")?.revision;
+            let revision = header.ok_or("response has no header")?.revision;
             kv.compact(pb::CompactionRequest { revision, physical: false }).await?;
         }
     }

@@ -27,12 +27,11 @@ use workload::{WORKLOADS, Workload};
 
 type Failure = Box<dyn std::error::Error + Send + Sync>;
 
-/// Measures servers of the etcd v3 API.
+/// Benchmark servers of the etcd v3 API.
 #[derive(Debug, Parser)]
 #[command(name = "store-bench")]
 struct Arguments {
-    /// The server to measure, then the one to compare it with: a URL, several of one cluster with commas between them,
-    /// or start:PROGRAM.
+    /// Server to measure, then optionally one to compare with: comma-separated URLs of one cluster, or start:PROGRAM.
     #[arg(required = true, num_args = 1..=2)]
     endpoints: Vec<String>,
     /// Process id of the first server, for its memory and CPU time.
@@ -41,31 +40,31 @@ struct Arguments {
     /// Process id of the second server.
     #[arg(long)]
     peer_pid: Option<u32>,
-    /// Members of a cluster that is started here.
+    /// Number of members in a cluster started with start:PROGRAM.
     #[arg(long, default_value_t = 1)]
     members: usize,
-    /// Directory for the data of members that are started here
+    /// Directory for the data of members started with start:PROGRAM.
     #[arg(long, default_value = ".")]
     data: PathBuf,
-    /// Puts of the row puts-and-compaction.
+    /// Number of puts in the puts-and-compaction benchmark.
     #[arg(long, default_value_t = 1_000_000)]
     puts: u64,
-    /// Number of leaders that the row leader-kill kills
+    /// Number of leaders to kill in the leader-kill benchmark.
     #[arg(long, default_value_t = 20)]
     kills: usize,
-    /// Concurrent clients; each waits for its answer before it asks again.
+    /// Numbers of concurrent clients, each with one request in flight.
     #[arg(long, value_delimiter = ',', default_value = "1,100,1000")]
     clients: Vec<usize>,
-    /// Connections that the clients share, at most.
+    /// Maximum number of connections shared by the clients.
     #[arg(long, default_value_t = 100)]
     connections: usize,
-    /// Seconds per row and server.
+    /// Duration of each benchmark per server, in seconds.
     #[arg(long, default_value_t = 5)]
     seconds: u64,
-    /// Times each row is run; the median by throughput counts.
+    /// Number of runs per benchmark; the one with the median throughput is reported.
     #[arg(long, default_value_t = 1)]
     rounds: usize,
-    /// Rows to run; all when not given.
+    /// Benchmarks to run; all by default.
     #[arg(long, value_delimiter = ',')]
     only: Vec<String>,
 }
@@ -80,7 +79,7 @@ async fn main() -> Result<(), Failure> {
     }
     let wanted = |name: &str| arguments.only.is_empty() || arguments.only.iter().any(|only| only == name);
     if let Some(unknown) = arguments.only.iter().find(|only| !names().any(|name| name == *only)) {
-        return Err(format!("no row {unknown:?}; there are: {}", names().collect::<Vec<_>>().join(", ")).into());
+        return Err(format!("unknown benchmark {unknown:?}; available: {}", names().collect::<Vec<_>>().join(", ")).into());
     }
     println!("{}", Figures::heading());
     for workload in WORKLOADS.iter().filter(|workload| wanted(workload.name)) {
@@ -105,7 +104,7 @@ async fn main() -> Result<(), Failure> {
         }
         ratio(&rows);
     }
-    // By name only, or where it can be done.
+    // Runs only if requested by name or if members can be killed.
     let can_kill = arguments.members >= 3 && arguments.endpoints.iter().all(|e| e.starts_with("start:"));
     if wanted(longer::FAIL_OVER) && (can_kill || !arguments.only.is_empty()) {
         let mut rows = Vec::new();

@@ -185,7 +185,7 @@ impl Target {
         // A request may wait for an answer that never comes, so it is repeated.
         while !tokio::time::timeout(Duration::from_millis(200), kv.put(put())).await.is_ok_and(|put| put.is_ok()) {
             if start.elapsed() > LIMIT {
-                return Err("no other member takes over".into());
+                return Err("no new leader was elected".into());
             }
             tokio::time::sleep(PAUSE).await;
         }

@@ -157,7 +157,7 @@ impl Client {
         let request = pb::TxnRequest { compare: vec![compare], success: vec![op(change)], failure: vec![read] };
         let response = self.kv.txn(request).await?.into_inner();
         if !response.succeeded {
-            return Err("somebody else writes to /registry/".into());
+            return Err("another client is writing to /registry/".into());
         }
         Ok(response.header.map_or(0, |header| header.revision))
     }

@@ -161,7 +161,7 @@ impl Changes {
                 for id in plan::caught_up(&all, Self::last(consensus)) {
                     change(consensus, ChangeMembers::AddVoterIds(BTreeSet::from([id])), true).await?;
                     self.replace(consensus, id, |node| node.to_vote = false).await?;
-                    tracing::info!(member = %format!("{id:x}"), "the new member has caught up and votes");
+                    tracing::info!(member = %format!("{id:x}"), "promoted a learner that has caught up");
                 }
             }
             if metrics.changed().await.is_err() {
@@ -186,7 +186,7 @@ async fn change(consensus: &Consensus, changes: ChangeMembers<u64, MemberNode>, 
             Err(Rejection::Unhealthy.into())
         }
         Err(RaftError::APIError(ClientWriteError::ChangeMembershipError(error))) => {
-            tracing::warn!(%error, "membership change refused");
+            tracing::warn!(%error, "membership change rejected");
             Err(Rejection::Unhealthy.into())
         }
         Err(RaftError::APIError(_)) => Err(Rejection::LeaderChanged.into()),

@@ -1,4 +1,4 @@
-//! Every kind that the client has a type for, with where its objects are.
+//! All kinds for which the client has a type.
 
 use std::collections::BTreeMap;
 
@@ -8,7 +8,7 @@ use serde_json::Value;
 use crate::NAMESPACE;
 use crate::life;
 
-/// Runs `life` over a list of types: of a namespace, or of the whole cluster.
+/// Runs the lifecycle for a list of namespaced or cluster-scoped types.
 macro_rules! each {
     ($client:ident, $corpus:ident, $made:ident, $wrong:ident; $($place:ident $kind:ty),* $(,)?) => {
         $({
@@ -29,7 +29,7 @@ macro_rules! each {
     (@api within $client:ident) => { Api::namespaced($client.clone(), NAMESPACE) };
 }
 
-/// How many kinds there were, and what went wrong.
+/// Returns the number of kinds tested and the failures.
 pub async fn all(client: &Client, corpus: &BTreeMap<String, Value>) -> (usize, Vec<String>) {
     use k8s_openapi::api::{
         admissionregistration::v1 as admission, apps::v1 as apps, autoscaling, batch::v1 as batch,

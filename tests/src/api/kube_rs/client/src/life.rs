@@ -1,4 +1,4 @@
-//! One object of any kind: made, read, changed in every way, listed, watched and deleted, all by the client's types.
+//! Creates, gets, updates, patches, lists, watches and deletes an object through the typed client.
 
 use std::fmt::Debug;
 
@@ -10,8 +10,6 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 
-/// # Errors
-/// A call that fails, or an answer that is not what was asked for.
 pub async fn run<K>(api: Api<K>, object: &Value) -> Result<()>
 where
     K: Resource<DynamicType = ()> + Clone + Debug + Serialize + DeserializeOwned,
@@ -29,7 +27,7 @@ where
     watched(&api, &name, &before).await
 }
 
-/// Every way to change a part or all of it.
+/// Exercises update and every patch type.
 async fn changed<K>(api: &Api<K>, name: &str) -> Result<()>
 where
     K: Resource<DynamicType = ()> + Clone + Debug + Serialize + DeserializeOwned,
@@ -64,7 +62,7 @@ where
     Ok(())
 }
 
-/// Deletes it, and does what controllers would do for an object that is to go.
+/// Deletes the object and finalizes it as a controller would.
 async fn ended<K>(api: &Api<K>, name: &str) -> Result<()>
 where
     K: Resource<DynamicType = ()> + Clone + Debug + DeserializeOwned,
@@ -83,7 +81,7 @@ where
     K: Resource<DynamicType = ()> + Clone + Debug + DeserializeOwned,
 {
     if K::kind(&()) == "Namespace" {
-        // Its end is a controller's to say, and none runs here.
+        // Only a controller can complete this deletion, and none runs here.
         return Ok(());
     }
     let of = WatchParams::default().fields(&format!("metadata.name={name}")).timeout(10);

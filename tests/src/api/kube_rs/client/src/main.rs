@@ -2,7 +2,8 @@
 //!
 //!     kube-rs-check URL CA CERTIFICATE KEY CORPUS
 //!
-//! The corpus is the folder of golden objects. An answer that does not fit the client's types is an error of its own.
+//! The corpus is the directory of golden objects. An answer that does not fit the client's types is an error of its
+//! own.
 
 mod kinds;
 mod life;
@@ -28,7 +29,7 @@ async fn main() -> Result<()> {
     let client = connect(url, ca, certificate, key).await?;
     let corpus = read(corpus)?;
     let account = serde_json::from_value(json!({"metadata": {"name": "default"}}))?;
-    // Whoever was here before has made it.
+    // An earlier run may have created it.
     let _ = Api::<ServiceAccount>::namespaced(client.clone(), NAMESPACE).create(&Default::default(), &account).await;
     let (kinds, mut wrong) = kinds::all(&client, &corpus).await;
     let special = [
@@ -54,7 +55,7 @@ async fn connect(url: &str, ca: &str, certificate: &str, key: &str) -> Result<Cl
     Ok(Client::try_from(config)?)
 }
 
-/// The objects of the corpus by where they are made.
+/// Reads the corpus objects, keyed by collection path.
 fn read(folder: &str) -> Result<BTreeMap<String, Value>> {
     let mut all = BTreeMap::new();
     for file in std::fs::read_dir(folder)? {
@@ -70,7 +71,7 @@ fn read(folder: &str) -> Result<BTreeMap<String, Value>> {
     Ok(all)
 }
 
-/// Every group and resource that the server names is found, with what can be done to it.
+/// The client's discovery finds every group and resource with its verbs.
 async fn discovered(client: &Client) -> Result<()> {
     let found = Discovery::new(client.clone()).run_aggregated().await?;
     let one_by_one = Discovery::new(client.clone()).run().await?;

@@ -1,4 +1,4 @@
-//! What is special: scale, eviction, logs, status, and the runtime's watcher.
+//! Special calls: scale, eviction, logs, status and the runtime's watcher.
 
 use anyhow::{Context as _, Result, bail, ensure};
 use futures::{StreamExt as _, TryStreamExt as _};
@@ -11,8 +11,6 @@ use serde_json::json;
 
 use crate::NAMESPACE;
 
-/// # Errors
-/// A call that fails, or an answer that is not what was asked for.
 pub async fn run(client: &Client) -> Result<()> {
     let containers = json!([{"name": "c", "image": "i"}]);
     let deployments: Api<Deployment> = Api::namespaced(client.clone(), NAMESPACE);
@@ -35,7 +33,7 @@ pub async fn run(client: &Client) -> Result<()> {
     let by = PatchParams::default();
     let now = pods.patch_status("kube-rs", &by, &Patch::Strategic(&status)).await.context("status")?;
     ensure!(now.status.and_then(|s| s.message).as_deref() == Some("by kube-rs"), "the status");
-    // No node has it, so there is nothing to read, and that is said in the way of the API.
+    // The pod is unscheduled, so it has no logs.
     match pods.logs("kube-rs", &LogParams { container: Some("c".into()), ..LogParams::default() }).await {
         Ok(text) => ensure!(text.is_empty(), "logs of a pod on no node: {text}"),
         Err(kube::Error::Api(status)) => ensure!(matches!(status.code, 400 | 500), "{status:?}"),
@@ -49,7 +47,7 @@ pub async fn run(client: &Client) -> Result<()> {
     Ok(())
 }
 
-/// The watcher lists, follows, and sees what comes and goes.
+/// The watcher lists and then sees creations and deletions.
 pub async fn watched(client: &Client) -> Result<()> {
     let maps: Api<ConfigMap> = Api::namespaced(client.clone(), NAMESPACE);
     let map = |name: &str| -> Result<ConfigMap> {
