@@ -7,7 +7,7 @@ use std::process::ExitCode;
 
 /// Build a Corten image.
 #[derive(Debug, Parser)]
-#[command(name = "cargo image")]
+#[command(name = "cargo image", bin_name = "cargo image")]
 struct Args {
     /// Board to build for: the name of a directory under boards/.
     #[arg(default_value = "qemu-x86_64")]

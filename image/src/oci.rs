@@ -1,7 +1,6 @@
 //! Writes OCI image archives with a single layer that contains one static binary. The output is deterministic, so the
 //! image digest depends only on the input.
 
-use crate::packages::hex;
 use crate::workspace::source_date_epoch;
 use anyhow::{Context, Result};
 use serde_json::{Value, json};
@@ -59,7 +58,7 @@ fn assemble(image: &Image, program: &[u8]) -> Result<Vec<u8>> {
         ("index.json".to_owned(), 0o644, index),
     ];
     for blob in [layer, config, manifest] {
-        files.push((format!("blobs/sha256/{}", hex(&Sha256::digest(&blob))), 0o644, blob));
+        files.push((format!("blobs/sha256/{:x}", Sha256::digest(&blob)), 0o644, blob));
     }
     files.sort();
     tar_of(&files)
@@ -70,7 +69,7 @@ fn descriptor(media_type: &str, bytes: &[u8]) -> Value {
 }
 
 fn digest(bytes: &[u8]) -> String {
-    format!("sha256:{}", hex(&Sha256::digest(bytes)))
+    format!("sha256:{:x}", Sha256::digest(bytes))
 }
 
 fn to_bytes(value: &Value) -> Result<Vec<u8>> {

@@ -30,7 +30,7 @@ pub struct Packages(pub Vec<Package>);
 
 /// Fetches these packages of a suite and their dependencies, or takes them from the cache.
 pub fn fetch(cache: &Path, suite: &str, names: &[String], refresh: bool) -> Result<Packages> {
-    let key = hex(&Sha256::digest(format!("{suite} {}", names.join(" "))));
+    let key = format!("{:x}", Sha256::digest(format!("{suite} {}", names.join(" "))));
     let folder = cache.join(&key[..16]);
     let complete = folder.join("complete");
     if refresh || !complete.exists() {
@@ -62,7 +62,7 @@ fn unpack(folder: &Path) -> Result<()> {
     for deb in debs(folder)? {
         run(Command::new("dpkg-deb").arg("-x").arg(&deb).arg(deb.with_extension("")))?;
         let fields = run(Command::new("dpkg-deb").args(["-W", "--showformat=${Package}\n${Version}\n"]).arg(&deb))?;
-        let sum = hex(&Sha256::digest(crate::read(&deb)?));
+        let sum = format!("{:x}", Sha256::digest(crate::read(&deb)?));
         std::fs::write(deb.with_extension("about"), [&fields[..], sum.as_bytes(), b"\n"].concat())?;
     }
     Ok(())
@@ -132,8 +132,4 @@ fn collect(base: &Path, folder: &Path, files: &mut BTreeMap<String, PathBuf>) ->
         }
     }
     Ok(())
-}
-
-pub fn hex(bytes: &[u8]) -> String {
-    bytes.iter().map(|byte| format!("{byte:02x}")).collect()
 }

@@ -5,7 +5,7 @@ use std::fs;
 use anyhow::{Context, Result};
 
 use crate::cluster::Cluster;
-use crate::driver::driver;
+use crate::drivers::driver;
 
 /// Powers off the nodes and deletes the cluster. Returns `false` if it does not exist.
 pub fn down(name: &str) -> Result<bool> {

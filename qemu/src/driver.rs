@@ -1,10 +1,9 @@
 //! The interface through which nodes are powered on and off.
 
-use crate::artifacts::Artifacts;
 use anyhow::Result;
 
-use crate::cluster::{Cluster, DriverName, Node};
-use crate::drivers::{namespace::Namespace, qemu::Qemu};
+use crate::artifacts::Artifacts;
+use crate::cluster::{Cluster, Node};
 
 /// A backend that runs nodes.
 pub trait Driver {
@@ -21,11 +20,4 @@ pub trait Driver {
 
     /// Removes all resources outside the cluster's directory. All nodes must be off.
     fn clean_up(&self, cluster: &Cluster) -> Result<()>;
-}
-
-pub fn driver(name: DriverName) -> &'static dyn Driver {
-    match name {
-        DriverName::Qemu => &Qemu,
-        DriverName::Namespace => &Namespace,
-    }
 }

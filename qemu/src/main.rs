@@ -10,7 +10,7 @@ use qemu::drivers::namespace::node;
 
 /// Manage local test clusters.
 #[derive(Parser)]
-#[command(name = "cargo", disable_help_subcommand = true)]
+#[command(name = "cargo", bin_name = "cargo", disable_help_subcommand = true)]
 struct Arguments {
     #[command(subcommand)]
     command: Command,

@@ -7,7 +7,7 @@ use anyhow::{Context, Error, Result, bail};
 use apimachinery::config_file;
 
 use crate::cluster::{self, Cluster, DriverName};
-use crate::driver::driver;
+use crate::drivers::driver;
 use crate::kubectl::{cortenctl, kubectl, output};
 use crate::setup;
 use crate::wait::Deadline;

@@ -5,7 +5,8 @@ use std::process::Stdio;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, bail, ensure};
-use qemu::driver::{Driver, driver};
+use qemu::driver::Driver;
+use qemu::drivers::driver;
 use qemu::kubectl::output;
 use qemu::wait::Deadline;
 use qemu::{Artifacts, Cluster, Node};

@@ -27,7 +27,7 @@ use qemu::DriverName;
 
 /// Run Corten's tests and benchmarks.
 #[derive(Parser)]
-#[command(name = "cargo", disable_help_subcommand = true)]
+#[command(name = "cargo", bin_name = "cargo", disable_help_subcommand = true)]
 struct Arguments {
     #[command(subcommand)]
     command: Command,
@@ -47,7 +47,7 @@ enum Command {
         scenario: Vec<String>,
     },
     /// Run a performance benchmark.
-    #[command(subcommand)]
+    #[command(subcommand, name = "benchmark", alias = "bench")]
     Bench(bench::command::Bench),
     /// Run integration checks against a local API server and store.
     Api {

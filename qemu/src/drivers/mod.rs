@@ -7,11 +7,20 @@ use anyhow::{Context, Result};
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 
+use crate::cluster::DriverName;
+use crate::driver::Driver;
 use crate::wait::{Deadline, PROCESS_END, PROCESS_START};
 
 mod disk;
 pub mod namespace;
-pub mod qemu;
+mod qemu;
+
+pub fn driver(name: DriverName) -> &'static dyn Driver {
+    match name {
+        DriverName::Qemu => &qemu::Qemu,
+        DriverName::Namespace => &namespace::Namespace,
+    }
+}
 
 /// A background process tracked by a PID file. PIDs are reused, so the command line is checked too.
 #[derive(Debug)]

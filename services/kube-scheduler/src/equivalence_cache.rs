@@ -4,6 +4,8 @@
 //! unchanged. This holds only while all plugins concerned look at nothing but the pod and the node
 //! ([`Plugin::is_node_local`](crate::framework::Plugin::is_node_local)). An entry is valid for one
 //! [`NodeInfo::generation`](crate::node::NodeInfo::generation).
+//!
+//! Trial changes that are reverted go through `Cache::simulate`, which preserves the generation.
 
 use std::collections::HashMap;
 use std::sync::Arc;

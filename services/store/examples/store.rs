@@ -1,4 +1,7 @@
 //! The store as a process of its own, for tests that kill it and for comparing it with etcd.
+//!
+//! Binaries choose jemalloc, the library does not: it deadlocks with libfaketime, which tests use to shift members'
+//! clocks.
 
 use std::process::ExitCode;
 

@@ -1,4 +1,7 @@
 //! RocksDB with typed access to checksummed values. The only file that sets its options.
+//!
+//! Applied state is written without RocksDB's WAL and becomes durable when memtables are flushed. After a crash, newer
+//! entries are replayed from the Raft log. Every record of both has a checksum.
 
 use std::path::Path;
 use std::sync::Arc;

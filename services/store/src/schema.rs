@@ -10,19 +10,19 @@ use store_api::mvccpb::KeyValue;
 
 /// Raft entries. This is not a column family but the name that checksums in [`crate::wal`] are computed with. Key:
 /// index (8 bytes, big endian); value: [`LogRecord`].
-pub const RAFT_LOG: &str = "raft_log";
+pub(crate) const RAFT_LOG: &str = "raft_log";
 /// Key-value records; key: [`Revision`]; value: [`encode_record`].
 pub const MVCC: &str = "mvcc";
 /// Granted leases; key: lease id (8 bytes, big endian); value: TTL in seconds (8 bytes, big endian).
-pub const LEASE: &str = "lease";
+pub(crate) const LEASE: &str = "lease";
 /// Remaining state of the state machine; keys: [`state`].
-pub const STATE: &str = "state";
+pub(crate) const STATE: &str = "state";
 
 /// All column families in the order in which they are opened and verified.
 pub const FAMILIES: [&str; 3] = [MVCC, LEASE, STATE];
 
 /// Keys in the column family [`STATE`].
-pub mod state {
+pub(crate) mod state {
     /// Version of the layout, one byte.
     pub const FORMAT: &[u8] = b"format";
     /// Cluster id, member id and incarnation, 8 bytes each, and one byte that marks an initial member.
@@ -46,7 +46,7 @@ pub mod state {
 }
 
 /// Version of the layout that this code reads and writes.
-pub const FORMAT: u8 = 2;
+pub(crate) const FORMAT: u8 = 2;
 
 /// A record that is corrupt.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -58,7 +58,7 @@ pub struct Corruption {
 }
 
 impl Corruption {
-    pub fn new(family: &'static str, key: &[u8], reason: impl ToString) -> Self {
+    pub(crate) fn new(family: &'static str, key: &[u8], reason: impl ToString) -> Self {
         Corruption { family, key: key.to_vec(), reason: reason.to_string() }
     }
 }
@@ -81,7 +81,7 @@ fn checksum(family: &str, key: &[u8], payload: &[u8]) -> u32 {
 }
 
 /// Prepends the checksum to a payload.
-pub fn seal(family: &str, key: &[u8], payload: &[u8]) -> Vec<u8> {
+pub(crate) fn seal(family: &str, key: &[u8], payload: &[u8]) -> Vec<u8> {
     let mut value = Vec::with_capacity(4 + payload.len());
     value.extend_from_slice(&checksum(family, key, payload).to_le_bytes());
     value.extend_from_slice(payload);
@@ -92,7 +92,7 @@ pub fn seal(family: &str, key: &[u8], payload: &[u8]) -> Vec<u8> {
 ///
 /// # Errors
 /// The value is too short or its checksum is wrong.
-pub fn unseal<'v>(family: &'static str, key: &[u8], value: &'v [u8]) -> Result<&'v [u8], Corruption> {
+pub(crate) fn unseal<'v>(family: &'static str, key: &[u8], value: &'v [u8]) -> Result<&'v [u8], Corruption> {
     let Some((stored, payload)) = value.split_first_chunk::<4>() else {
         return Err(Corruption::new(family, key, format!("{} bytes are too few", value.len())));
     };
@@ -115,12 +115,12 @@ pub struct Revision {
 
 impl Revision {
     /// Returns the position of the first change of a transaction.
-    pub fn first(main: i64) -> Self {
+    pub(crate) fn first(main: i64) -> Self {
         Revision { main, sub: 0 }
     }
 
     /// Encodes the revision as a record key. Keys sort like revisions.
-    pub fn key(self) -> [u8; 12] {
+    pub(crate) fn key(self) -> [u8; 12] {
         let mut key = [0; 12];
         key[..8].copy_from_slice(&self.main.to_be_bytes());
         key[8..].copy_from_slice(&self.sub.to_be_bytes());
@@ -175,7 +175,7 @@ pub fn decode_record(revision: Revision, value: Vec<u8>) -> Result<(bool, KeyVal
 
 /// Progress of the state machine.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Applied {
+pub(crate) struct Applied {
     /// Term and index of the last applied entry; `None` before the first.
     pub log: Option<(u64, u64)>,
     /// Revision of the store after that entry.
@@ -207,7 +207,7 @@ impl Applied {
 
 /// Content of a Raft entry.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum LogKind {
+pub(crate) enum LogKind {
     /// Empty; the first entry of a new leader.
     Blank = 0,
     Proposal = 1,
@@ -217,7 +217,7 @@ pub enum LogKind {
 
 /// A Raft entry on disk without its index, which is the key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct LogRecord<'a> {
+pub(crate) struct LogRecord<'a> {
     pub term: u64,
     pub kind: LogKind,
     pub body: &'a [u8],
@@ -257,7 +257,7 @@ impl<'a> LogRecord<'a> {
 ///
 /// # Errors
 /// The payload has another length.
-pub fn decode_i64(family: &'static str, key: &[u8], payload: &[u8]) -> Result<i64, Corruption> {
+pub(crate) fn decode_i64(family: &'static str, key: &[u8], payload: &[u8]) -> Result<i64, Corruption> {
     let bytes: [u8; 8] = payload.try_into().map_err(|_| Corruption::new(family, key, "not an 8-byte number"))?;
     Ok(i64::from_be_bytes(bytes))
 }

@@ -1,4 +1,6 @@
 //! Space checks before writes: the quota of the database and the free space of the file system.
+//!
+//! Puts may not use the last 64 MiB of the disk, so that reads, deletes and compactions still work when it is full.
 
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};

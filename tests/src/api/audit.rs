@@ -68,7 +68,11 @@ pub async fn run(mut stack: Stack) -> Result<()> {
     fs::write(folder.join(OLD), "")?;
     stop(&mut stack)?;
     start(&mut stack, &["--audit-log-maxage=1", "--audit-log-format=legacy"]).await?;
-    ensure!(backups(&folder)? == later, "expected only backups older than a day to be deleted: {:?}", backups(&folder)?);
+    ensure!(
+        backups(&folder)? == later,
+        "expected only backups older than a day to be deleted: {:?}",
+        backups(&folder)?
+    );
     let mut session = Session::open(stack.api_address(), &stack.tls_of("root", &["system:masters"])?).await?;
     session.create(MAPS, &json!({"metadata": {"name": "last"}})).await?;
     stop(&mut stack)?;

@@ -75,7 +75,11 @@ pub async fn run(mut stack: Stack) -> Result<()> {
     dropped(&mut admin, deaf).await?;
     for rest in resting {
         let stayed = rest.ended.await?;
-        ensure!(stayed >= REST - LONGEST && stayed < REST + 5 * LONGEST, "{} stayed idle for {stayed:.1?}", rest.protocol);
+        ensure!(
+            stayed >= REST - LONGEST && stayed < REST + 5 * LONGEST,
+            "{} stayed idle for {stayed:.1?}",
+            rest.protocol
+        );
     }
     drained(&mut stack, &mut admin).await
 }

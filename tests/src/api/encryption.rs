@@ -55,10 +55,7 @@ pub async fn run(mut stack: Stack) -> Result<()> {
     session.create(SECRETS, &json!({"metadata": {"name": "s"}, "stringData": {"k": "v"}, "type": "marker.example.com/secret-in-the-clear"})).await?;
     session.create(MAPS, &json!({"metadata": {"name": "m"}, "data": {"k": "marker-of-a-map"}})).await?;
     let files = stack.store_folder();
-    ensure!(
-        holds(&files, b"marker-of-a-map")?,
-        "the unencrypted control value was not found in the store's files"
-    );
+    ensure!(holds(&files, b"marker-of-a-map")?, "the unencrypted control value was not found in the store's files");
     ensure!(!holds(&files, b"secret-in-the-clear")?, "the store's files contain a secret in plain text");
     ensure!(holds(&files, b"k8s:enc:secretbox:v1:one:")?, "no value has the prefix");
 

@@ -81,8 +81,6 @@ pub async fn until_available(client: &Client, wanted: usize, begun: Instant) -> 
 
 pub fn report(stack: &Stack, when: &str) {
     for ((name, [resident, own]), (_, seconds)) in stack.memory_in_detail().iter().zip(stack.processor()) {
-        println!(
-            "  {when:<18} {name:<24} {resident:>5} MiB resident, {own:>5} MiB anonymous, {seconds:>7.2} s CPU"
-        );
+        println!("  {when:<18} {name:<24} {resident:>5} MiB resident, {own:>5} MiB anonymous, {seconds:>7.2} s CPU");
     }
 }

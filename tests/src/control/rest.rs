@@ -38,7 +38,11 @@ pub async fn run() -> Result<()> {
         println!("  {}: {sum} requests a minute at rest; in half a minute:", system.name());
         most(&asked).into_iter().for_each(|(what, count)| println!("    {count:5}  {what}"));
         ensure!(sum > 0, "{} does not even renew its Lease", system.name());
-        ensure!(sum <= PER_MINUTE_MAX, "{} sends {sum} requests a minute when idle; the limit is {PER_MINUTE_MAX}", system.name());
+        ensure!(
+            sum <= PER_MINUTE_MAX,
+            "{} sends {sum} requests a minute when idle; the limit is {PER_MINUTE_MAX}",
+            system.name()
+        );
     }
     Ok(())
 }

@@ -4,6 +4,8 @@
 //! The search follows the structured parameters of KEP-4381. Devices that consume shared counters, allow multiple
 //! allocations or have binding conditions are never allocated. The cost of a decision grows with the devices that a
 //! node can use, not with all devices: slices are indexed by node, and used devices are counted with every update.
+//!
+//! An allocation is written to its claim before the pod is bound.
 
 mod search;
 mod selectors;

@@ -1,6 +1,8 @@
 //! Writes to the API server: bindings, pod conditions, deletions of victims, volumes and claims.
 //!
 //! Every write runs in a task of its own and reports its [`Completion`]. The number of concurrent requests is limited.
+//!
+//! A nominated node is written only if the pod is not scheduled within [`NOMINATION_DELAY`].
 
 use std::collections::{BTreeSet, HashMap};
 use std::sync::Arc;

@@ -62,8 +62,9 @@ impl Mvcc {
     pub fn open(engine: Engine, leases: &mut LeaseTable) -> Result<Self, Error> {
         let applied = match engine.get(schema::STATE, schema::state::APPLIED)? {
             None => Applied { log: None, revision: 1 },
-            Some(payload) => Applied::decode(&payload)
-                .ok_or_else(|| schema::Corruption::new(schema::STATE, schema::state::APPLIED, "invalid applied index record"))?,
+            Some(payload) => Applied::decode(&payload).ok_or_else(|| {
+                schema::Corruption::new(schema::STATE, schema::state::APPLIED, "invalid applied index record")
+            })?,
         };
         let compacted = number(&engine, schema::state::COMPACT_WANTED)?;
         let mut index = Index::default();

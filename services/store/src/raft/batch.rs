@@ -4,6 +4,8 @@
 //! idle member proposes at once, a busy one collects for as long as it is busy. A single member submits the next entry
 //! when the last one is committed, so that the disk works while that one is applied. With other members several entries
 //! are in flight, since most of the time is spent on round trips.
+//!
+//! Proposals that followers forward join the same queue and share entries with the leader's own.
 
 use std::collections::VecDeque;
 

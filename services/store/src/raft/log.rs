@@ -19,7 +19,7 @@ use super::{Entry, LogId, Types, Vote, log_id, term, thread};
 use crate::command::Command;
 use crate::error::Error;
 use crate::schema::{self, Corruption, LogKind, LogRecord};
-use crate::wal::{InvalidRecord, Recovered, Stored, Wal};
+use crate::wal::{FILE_BYTES, InvalidRecord, Recovered, Stored, Wal};
 
 /// Number of applied entries that stay in the cache for followers that are slightly behind.
 const KEEP_APPLIED: usize = 16;
@@ -137,6 +137,15 @@ pub struct LogStore {
     writer: Writer,
 }
 
+/// Returns the size of new WAL files. Simulations use small ones, so that there are several.
+pub(super) fn wal_file_bytes() -> usize {
+    #[cfg(test)]
+    if super::sim::active() {
+        return FILE_BYTES >> 9;
+    }
+    FILE_BYTES
+}
+
 /// Opens and verifies the log. If it ends before the last applied entry, it starts again after that one: the state
 /// machine came from a snapshot, or was flushed before this member's part of the log.
 ///
@@ -144,7 +153,7 @@ pub struct LogStore {
 /// A record is corrupt or missing, or the disk failed.
 pub fn open(folder: &Path, applied: Option<LogId>) -> Result<(Wal, Tail), Error> {
     let check = |index: u64, value: &[u8]| decode(index, value).map(|_| ()).map_err(|e| InvalidRecord(e.to_string()));
-    let Recovered { mut wal, vote, purged, last } = Wal::open(folder, check)?;
+    let Recovered { mut wal, vote, purged, last } = Wal::open(folder, wal_file_bytes(), check)?;
     let mut purged: Option<LogId> = json("purge mark", &purged)?;
     let mut last = match last {
         None => purged,

@@ -48,12 +48,6 @@ openraft::declare_raft_types!(
         AsyncRuntime = thread::Runtime,
 );
 
-/// Tells whether this thread runs a simulated cluster.
-#[cfg(test)]
-pub(crate) fn in_simulation() -> bool {
-    sim::active()
-}
-
 /// Term and index of a log entry.
 pub type LogId = openraft::type_config::alias::LogIdOf<Types>;
 pub type Entry = openraft::type_config::alias::EntryOf<Types>;

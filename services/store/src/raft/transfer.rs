@@ -251,10 +251,7 @@ pub fn resume(engine: &Engine, data_dir: &Path) -> Result<(), Error> {
         let name = Path::new(&name).file_name().ok_or_else(|| bad("its directory has no name"))?.to_owned();
         let folder = data_dir.join(name);
         if !folder.is_dir() {
-            return Err(Error::Layout(format!(
-                "{}: a partially installed snapshot is missing",
-                folder.display()
-            )));
+            return Err(Error::Layout(format!("{}: a partially installed snapshot is missing", folder.display())));
         }
         tracing::warn!(folder = %folder.display(), "resuming an interrupted snapshot installation");
         replace(engine, &folder)?;

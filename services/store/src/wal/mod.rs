@@ -25,7 +25,7 @@ pub use open::{InvalidRecord, Recovered};
 use spare::{Making, Spare};
 
 /// Size of a file in bytes, unless a single record is larger.
-const FILE_BYTES: usize = 16 << 20;
+pub const FILE_BYTES: usize = 16 << 20;
 /// Number of bytes that are filled with zeros at a time.
 const ZEROS: usize = 1 << 20;
 

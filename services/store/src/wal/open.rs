@@ -8,7 +8,7 @@ use std::sync::Arc;
 
 use super::frame::{self, End, Frame};
 use super::spare::Spare;
-use super::{Durable, FILE_BYTES, Kind, Position, Segment, Wal, WalError, io_error};
+use super::{Durable, Kind, Position, Segment, Wal, WalError, io_error};
 
 /// The reason why a record is invalid.
 #[derive(Debug)]
@@ -34,11 +34,13 @@ pub struct Recovered {
 
 impl Wal {
     /// Opens or creates the log in a directory. `check` is called with every entry that is valid when it is read.
+    /// `file_bytes` is the size of new files.
     ///
     /// # Errors
     /// The disk failed, a record is corrupt, or `check` rejects an entry.
     pub fn open(
         folder: &Path,
+        file_bytes: usize,
         mut check: impl FnMut(u64, &[u8]) -> Result<(), InvalidRecord>,
     ) -> Result<Recovered, WalError> {
         fs::create_dir_all(folder).map_err(io_error(folder))?;
@@ -53,14 +55,9 @@ impl Wal {
             vote: Vec::new(),
             purged: (0, Vec::new()),
             buffer: Vec::new(),
-            file_bytes: FILE_BYTES,
+            file_bytes,
             spare: Spare::default(),
         };
-        #[cfg(test)]
-        if crate::raft::in_simulation() {
-            // Uses small files in simulations, so that there are several.
-            wal.file_bytes = FILE_BYTES >> 9;
-        }
         let mut files = list(folder)?;
         let newest = files.pop();
         for (number, path) in files {

@@ -12,7 +12,7 @@ use super::*;
 const SMALL: usize = 8 << 10;
 
 fn open(folder: &Path) -> Recovered {
-    let mut recovered = Wal::open(folder, |_, _| Ok(())).unwrap();
+    let mut recovered = Wal::open(folder, FILE_BYTES, |_, _| Ok(())).unwrap();
     recovered.wal.file_bytes = SMALL;
     recovered
 }
@@ -183,7 +183,7 @@ fn damage_is_named_by_file_and_offset() {
             let mut bad = whole.clone();
             bad[place].fill(value);
             fs::write(&file, bad).unwrap();
-            let error = Wal::open(folder.path(), |_, _| Ok(())).unwrap_err().to_string();
+            let error = Wal::open(folder.path(), FILE_BYTES, |_, _| Ok(())).unwrap_err().to_string();
             let expected = format!("corrupt log file {} at offset {start}: ", file.display());
             assert!(error.starts_with(&expected), "{error}");
             if entry == 1 {
@@ -193,7 +193,8 @@ fn damage_is_named_by_file_and_offset() {
         }
     }
     fs::write(&file, &whole).unwrap();
-    let refused = Wal::open(folder.path(), |index, _| if index == 2 { Err("unreadable".into()) } else { Ok(()) });
+    let refused =
+        Wal::open(folder.path(), FILE_BYTES, |index, _| if index == 2 { Err("unreadable".into()) } else { Ok(()) });
     let error = refused.unwrap_err().to_string();
     assert!(error.ends_with(&format!("at offset {}: unreadable", starts[2])), "{error}");
 }
@@ -210,7 +211,7 @@ fn missing_files_and_entries_are_found() {
     let fails = |gone: &Path| {
         let kept = fs::read(gone).unwrap();
         fs::remove_file(gone).unwrap();
-        let error = Wal::open(folder.path(), |_, _| Ok(())).unwrap_err().to_string();
+        let error = Wal::open(folder.path(), FILE_BYTES, |_, _| Ok(())).unwrap_err().to_string();
         fs::write(gone, kept).unwrap();
         error
     };

@@ -10,7 +10,7 @@ use nix::net::if_::if_nametoindex;
 use nix::sys::socket::sockopt::IpTransparent;
 use nix::sys::socket::{AddressFamily, SockFlag, SockType, SockaddrIn, bind, setsockopt, socket};
 
-use crate::{dns, http};
+use crate::{dns, url};
 
 /// A reply that takes longer counts as lost.
 const PATIENCE: Duration = Duration::from_secs(2);
@@ -32,7 +32,7 @@ pub fn serve(port: u16, text: &str) -> Result<(), String> {
 
 /// Sends a datagram from this port to `host:port` and returns the answer.
 pub fn ask(from: u16, to: &str) -> Result<String, String> {
-    let (host, port, _) = http::split(to)?;
+    let (host, port, _) = url::split(to)?;
     let address = match host.parse() {
         Ok(address) => address,
         Err(_) => *dns::resolve(host)?.first().ok_or_else(|| format!("{host} has no address"))?,

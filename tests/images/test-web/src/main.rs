@@ -10,35 +10,36 @@ mod exposure;
 mod grpc;
 mod http;
 mod node;
+mod url;
 
 use std::process::ExitCode;
 
 const USAGE: &str = "usage: test-web serve [--port N] [--text TEXT]   answer GET / with the host name (or TEXT)
-       test-web grpc PORT                        answer gRPC's health checks: all services are well but \"ill\"
+       test-web grpc PORT                        serve gRPC health checks; all services are healthy except \"ill\"
        test-web get URL                          print the body; exit code 1 unless the status is 2xx
-       test-web forge TO PORT SOURCE...          send datagrams that seem to come from there, and an honest one
-       test-web hear PORT                        print the texts of what arrives between two honest datagrams
+       test-web forge TO PORT SOURCE...          send datagrams with these spoofed sources, then a genuine one
+       test-web hear PORT                        print the payloads received between two genuine datagrams
        test-web resolve NAME|ADDRESS             print the addresses, or the names, one per line
        test-web sleep                            wait for SIGTERM
-       test-web linger SECONDS                   wait for a child that takes so long, as a shell does
+       test-web linger SECONDS                   wait for a child that runs this long, as a shell does
        test-web caught                           wait for a signal and leave its name as the termination message
-       test-web shout                            write lines without end, a megabyte a second
+       test-web shout                            write lines forever, a megabyte a second
        test-web hoard PATH MIB                   write a file of that size, and wait
-       test-web crowd                            start threads until there may be no more, say how many, and wait
+       test-web crowd                            start threads up to the limit, print their number, and wait
        test-web env [NAME]                       print one or all environment variables
        test-web echo                             print the input
        test-web cat PATH...                      print files, one after the other
        test-web stat PATH...                     print mode, owner and group of each
        test-web write PATH TEXT                  write a file
        test-web remove PATH                      remove a file
-       test-web exit CODE                        end with this code
+       test-web exit CODE                        exit with this code
 privileged, in the node's process and network namespaces:
-       test-web node content                     print what the node holds, a line each
+       test-web node content                     list processes, interfaces, mounts, cgroups and rules
        test-web node exposure FOLDER...          print arguments, open ports, and the modes of files there
        test-web node kill NAME                   kill its processes of this name
        test-web node strike VICTIM MS NUMBER     kill a process of this name, or one shim of a CHURN pod, after a while
-       test-web node fill FOLDER SECONDS         fill a disk to the last byte for a while
-       test-web node swap PATH MIB               let the kernel swap to a new file";
+       test-web node fill FOLDER SECONDS         fill a disk completely for this long
+       test-web node swap PATH MIB               enable swap on a new file";
 
 fn main() -> ExitCode {
     let args: Vec<String> = std::env::args().skip(1).collect();

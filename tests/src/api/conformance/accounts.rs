@@ -99,7 +99,10 @@ async fn approved(ground: Ground) -> Result<()> {
     request["spec"]["signerName"] = json!(signer);
     let made = ground.create(REQUESTS, &request).await?;
     let of_signer = ListParams { field_selector: format!("spec.signerName={signer}"), ..ListParams::default() };
-    ensure!(ground.client.list(REQUESTS, None, &of_signer).await?.items.len() == 1, "unexpected result of listing by signer");
+    ensure!(
+        ground.client.list(REQUESTS, None, &of_signer).await?.items.len() == 1,
+        "unexpected result of listing by signer"
+    );
     let approval = REQUESTS.path(None, Some(name), Some("approval"));
     let read = ground.client.get_raw(&approval).await?;
     must_have(&read, &json!({"kind": REQUESTS.kind, "metadata": {"uid": meta::uid(&made)}}))?;

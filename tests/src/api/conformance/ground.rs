@@ -158,7 +158,8 @@ impl Watch {
 
     pub async fn next(&mut self) -> Result<WatchEvent> {
         loop {
-            let next = tokio::time::timeout(PATIENCE, self.0.next()).await.context("timed out waiting for a watch event")?;
+            let next =
+                tokio::time::timeout(PATIENCE, self.0.next()).await.context("timed out waiting for a watch event")?;
             let event = next.context("the watch has ended")??;
             if event.kind != WatchKind::Bookmark {
                 return Ok(event);

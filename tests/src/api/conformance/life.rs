@@ -148,7 +148,10 @@ impl Life<'_> {
         let said = refused(again, 409)?;
         ensure!(said.contains("already exists"), "{said}");
         let found = self.ground.get(self.resource, &self.names[0]).await?;
-        ensure!(self.answers.values().any(|made| meta::uid(made) == meta::uid(&found)), "got a different object: {found}");
+        ensure!(
+            self.answers.values().any(|made| meta::uid(made) == meta::uid(&found)),
+            "got a different object: {found}"
+        );
         let everywhere = ListParams { label_selector: self.all(), ..ListParams::default() };
         let everywhere = self.ground.client.list(self.resource, None, &everywhere).await?.items;
         ensure!(everywhere.len() == 3, "{} in all namespaces", everywhere.len());

@@ -184,7 +184,8 @@ impl Life<'_> {
         says(&strict, 422, "unknown field \"noSuchField\"")?;
         if let Some(fixed) = &self.row.fixed {
             let answer = self.patch(&own, MERGE, fixed).await?;
-            invalid(&answer, &self.known.group_kind(), &self.name, &self.row.fixed_says).context("changing an immutable field")?;
+            invalid(&answer, &self.known.group_kind(), &self.name, &self.row.fixed_says)
+                .context("changing an immutable field")?;
         }
         Ok(())
     }

@@ -95,12 +95,7 @@ async fn binary(life: &mut Life<'_>) -> Result<()> {
     ensure!(bytes.body.starts_with(b"k8s\0"), "no protobuf: {}", text(&bytes));
     let again = life.session.ask(Method::PUT, &own, PROTOBUF, bytes.body).await?;
     is(&again, 200, "an update in protobuf")?;
-    ensure!(
-        version(&again) == version(&found),
-        "a protobuf round trip changed {} to {}",
-        text(&found),
-        text(&again)
-    );
+    ensure!(version(&again) == version(&found), "a protobuf round trip changed {} to {}", text(&found), text(&again));
     let at = format!("{}?labelSelector=part%3Dgolden", life.row.at);
     let list = accepting(life, &at, PROTOBUF).await?;
     ensure!(list.status == 200 && list.body.starts_with(b"k8s\0"), "a list as protobuf: {}", text(&list));

@@ -1,4 +1,6 @@
 //! Expiry or revocation of a credential closes its HTTP and WebSocket watches and its idle connections.
+//!
+//! `TERMINATING_POD=1 cargo api identity` also waits out the minute for which a terminating pod's token stays valid.
 
 use std::time::Duration;
 

@@ -37,13 +37,19 @@ pub(super) async fn silent_node(stage: &Stage) -> Result<()> {
     // The pod's readiness can no longer be confirmed.
     stage.condition(PODS, "firm", ["Ready", "False", ""]).await?;
     stage.until(QUOTAS, "all", &[("/status/used/pods", "1".into())]).await?;
-    ensure!(stage.get(PODS, "brief").await?["metadata"]["deletionTimestamp"].is_string(), "the pod should wait for its node");
+    ensure!(
+        stage.get(PODS, "brief").await?["metadata"]["deletionTimestamp"].is_string(),
+        "the pod should wait for its node"
+    );
 
     let mut taints = stage.get(NODES, &node(0)).await?["spec"]["taints"].as_array().cloned().unwrap_or_default();
     taints.push(json!({"key": "node.kubernetes.io/out-of-service", "value": "nodeshutdown", "effect": "NoExecute"}));
     stage.merge(NODES, &node(0), json!({"spec": {"taints": taints}})).await?;
     stage.until_gone(PODS, "brief").await?;
-    ensure!(stage.get(PODS, "firm").await?["metadata"]["deletionTimestamp"].is_null(), "the pod should tolerate all taints");
+    ensure!(
+        stage.get(PODS, "firm").await?["metadata"]["deletionTimestamp"].is_null(),
+        "the pod should tolerate all taints"
+    );
     stage.delete(NODES, &node(0), "Background").await?;
     within(ORPHANED, "a pod of no node is gone", async || {
         ensure!(stage.list(PODS).await?.is_empty(), "it is there");

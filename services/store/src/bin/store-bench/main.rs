@@ -79,7 +79,9 @@ async fn main() -> Result<(), Failure> {
     }
     let wanted = |name: &str| arguments.only.is_empty() || arguments.only.iter().any(|only| only == name);
     if let Some(unknown) = arguments.only.iter().find(|only| !names().any(|name| name == *only)) {
-        return Err(format!("unknown benchmark {unknown:?}; available: {}", names().collect::<Vec<_>>().join(", ")).into());
+        return Err(
+            format!("unknown benchmark {unknown:?}; available: {}", names().collect::<Vec<_>>().join(", ")).into()
+        );
     }
     println!("{}", Figures::heading());
     for workload in WORKLOADS.iter().filter(|workload| wanted(workload.name)) {

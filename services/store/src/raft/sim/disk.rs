@@ -12,6 +12,7 @@ use rocksdb::WriteBatch;
 use super::World;
 use crate::engine::Engine;
 use crate::error::Error;
+use crate::raft::log::wal_file_bytes;
 use crate::schema::{self, Applied, state};
 use crate::wal::Wal;
 
@@ -56,7 +57,7 @@ impl Disk<'_> {
         match defect {
             None | Some(Defect::LosesSyncs) => Ok(()),
             Some(Defect::ForgetsVotes) => {
-                let mut log = Wal::open(&to.join("wal"), |_, _| Ok(()))?.wal;
+                let mut log = Wal::open(&to.join("wal"), wal_file_bytes(), |_, _| Ok(()))?.wal;
                 Ok(log.vote(Vec::new())?.sync()?)
             }
             Some(Defect::AppliesTwice) => set_back(&to.join("member"), term),

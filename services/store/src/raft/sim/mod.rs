@@ -14,6 +14,9 @@
 //! [`check`] watches all members and knows from the committed log what clients must see. The same seed gives the same
 //! trace, to the byte. `STORE_SIM_SEED=n` repeats one, and prints its trace if it fails; `STORE_SIM_SEEDS=1000` makes
 //! the short run long.
+//!
+//! To stay deterministic, Raft code must not start threads except through [`super::thread`], use an unbiased `select!`,
+//! or call `rand` directly. Run the simulation with `cargo nextest run -E 'test(clusters_keep_their_promises)'`.
 
 mod check;
 mod clients;
