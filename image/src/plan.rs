@@ -43,7 +43,7 @@ const APPLETS: &[&str] = &[
 ];
 
 /// Empty directories: mount points, mostly.
-const FOLDERS: &[(&str, u32)] = &[
+const DIRECTORIES: &[(&str, u32)] = &[
     ("dev", 0o755),
     ("proc", 0o555),
     ("sys", 0o555),
@@ -86,7 +86,7 @@ const FILES: &[(&str, &str)] = &[
 ];
 
 /// Files copied unchanged from packages.
-const TAKEN: &[&str] = &["etc/mke2fs.conf"];
+const COPIED: &[&str] = &["etc/mke2fs.conf"];
 
 const LIBRARIES: &str = "usr/lib/x86_64-linux-gnu";
 const MODULES: &str = "usr/lib/modules/corten";
@@ -102,7 +102,7 @@ pub struct Parts<'a> {
 
 pub fn root(parts: &Parts) -> Result<Tree> {
     let mut tree = Tree::default();
-    for (path, mode) in FOLDERS {
+    for (path, mode) in DIRECTORIES {
         tree.dir(path, *mode);
     }
     for (path, to) in LINKS {
@@ -111,7 +111,7 @@ pub fn root(parts: &Parts) -> Result<Tree> {
     for (path, text) in FILES {
         tree.bytes(path, 0o644, *text);
     }
-    for path in TAKEN {
+    for path in COPIED {
         tree.file(path, 0o644, &parts.packages.file(path)?);
     }
     tree.file("usr/sbin/init", 0o755, &parts.ours.init);

@@ -74,9 +74,9 @@ fn spdx_id(name: &str) -> String {
 }
 
 /// Build dependencies whose content (the API descriptions) is embedded in our binaries.
-const QUOTED: [&str; 1] = ["k8s-openapi"];
+const EMBEDDED: [&str; 1] = ["k8s-openapi"];
 
-/// Lists the transitive normal dependencies of our programs, plus [`QUOTED`].
+/// Lists the transitive normal dependencies of our programs, plus [`EMBEDDED`].
 fn crates(metadata: &Value) -> Result<Vec<Value>> {
     let list = |value: &Value| value.as_array().cloned().unwrap_or_default();
     let packages = list(&metadata["packages"]);
@@ -107,7 +107,7 @@ fn crates(metadata: &Value) -> Result<Vec<Value>> {
         .iter()
         .filter(|p| {
             p["id"].as_str().is_some_and(|id| reached.contains(id))
-                || p["name"].as_str().is_some_and(|name| QUOTED.contains(&name))
+                || p["name"].as_str().is_some_and(|name| EMBEDDED.contains(&name))
         })
         .map(crate_package)
         .collect();

@@ -5,7 +5,7 @@ use anyhow::Result;
 use std::path::Path;
 
 /// Files of at least this many bytes are listed individually.
-const WORTH_A_LINE: u64 = 4 << 20;
+const LISTED_SIZE: u64 = 4 << 20;
 
 /// Prints the parts of the root file system (before compression) and the finished files.
 pub fn report(root: &Tree, files: &[(&str, &Path)]) -> Result<()> {
@@ -15,7 +15,7 @@ pub fn report(root: &Tree, files: &[(&str, &Path)]) -> Result<()> {
         let Node::File { source, .. } = node else { continue };
         let size = source.len()?;
         total += size;
-        if size >= WORTH_A_LINE {
+        if size >= LISTED_SIZE {
             eprintln!("  {} /{path}", mebibytes(size));
         } else {
             small += size;

@@ -50,7 +50,7 @@ pub fn boot(cluster: &Cluster, image: &Artifacts, start: Instant) -> Result<()> 
     let driver = driver(cluster.driver);
     driver.prepare(cluster, image)?;
     for node in &cluster.nodes {
-        say(start, &format!("powering on {}; console log: {}", node.name, cluster.console_log(node).display()));
+        progress(start, &format!("powering on {}; console log: {}", node.name, cluster.console_log(node).display()));
         driver.power_on(cluster, node, image)?;
     }
     wait_until_ready(cluster, image, start)
@@ -65,19 +65,19 @@ pub fn wait_until_ready(cluster: &Cluster, image: &Artifacts, start: Instant) ->
             None => Ok(()),
         }
     };
-    say(start, "waiting for the machine API");
+    progress(start, "waiting for the machine API");
     let kubeconfig = Deadline::after(MACHINE_API_LIMIT).until("the machine API", || {
         alive()?;
         Ok(output(cortenctl(cluster, &image.cortenctl()).args(["kubeconfig", "-"])).ok())
     })?;
     cluster::write_secret(&cluster.kubeconfig(), on_loopback(&kubeconfig, cluster)?.as_bytes())?;
-    say(start, "waiting for the API server");
+    progress(start, "waiting for the API server");
     let deadline = Deadline::after(READY_LIMIT);
     deadline.until("the API server", || {
         alive()?;
         Ok(output(kubectl(cluster).args(["get", "--raw", "/readyz", "--request-timeout=5s"])).ok())
     })?;
-    say(start, "waiting for Ready nodes");
+    progress(start, "waiting for Ready nodes");
     let mut names: Vec<String> = cluster.nodes.iter().map(|node| format!("node/{}", node.name)).collect();
     deadline.until("the nodes to register", || {
         alive()?;
@@ -86,7 +86,7 @@ pub fn wait_until_ready(cluster: &Cluster, image: &Artifacts, start: Instant) ->
     let limit = format!("--timeout={}s", READY_LIMIT.as_secs());
     names.extend(["--for=condition=Ready".to_owned(), limit]);
     output(kubectl(cluster).arg("wait").args(&names))?;
-    say(start, "all nodes are Ready");
+    progress(start, "all nodes are Ready");
     Ok(())
 }
 
@@ -117,6 +117,6 @@ fn already_running(name: &str) -> Result<Option<Cluster>> {
 }
 
 /// Prints a progress line with the seconds since `start`.
-pub fn say(start: Instant, text: &str) {
+pub fn progress(start: Instant, text: &str) {
     println!("{:7.1} s  {text}", start.elapsed().as_secs_f64());
 }

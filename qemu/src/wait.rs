@@ -5,17 +5,17 @@ use std::time::{Duration, Instant};
 use anyhow::{Result, bail};
 
 /// Timeout for a killed process to exit.
-pub const PROCESS_END: Duration = Duration::from_secs(20);
+pub const EXIT_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// A process that does not appear within this time is assumed to have exited immediately.
-pub const PROCESS_START: Duration = Duration::from_secs(5);
+pub const START_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Minimum pause between polls.
-const LOOK_EVERY: Duration = Duration::from_millis(100);
+const MIN_POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Maximum pause between polls. Within the bounds a pause is twice as long as the last poll took, because polling takes
 /// CPU time from an emulated machine.
-const LOOK_AT_LEAST_EVERY: Duration = Duration::from_secs(1);
+const MAX_POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 /// A moment after which waiting is an error.
 #[derive(Clone, Copy, Debug)]
@@ -38,14 +38,14 @@ impl Deadline {
         self.start.elapsed() >= self.limit
     }
 
-    /// Polls until `look` returns a value or fails. The timeout error includes `what`.
-    pub fn until<T>(&self, what: &str, mut look: impl FnMut() -> Result<Option<T>>) -> Result<T> {
+    /// Polls until `poll` returns a value or fails. The timeout error includes `what`.
+    pub fn until<T>(&self, what: &str, mut poll: impl FnMut() -> Result<Option<T>>) -> Result<T> {
         loop {
             let before = Instant::now();
-            if let Some(found) = look()? {
+            if let Some(found) = poll()? {
                 return Ok(found);
             }
-            let pause = (before.elapsed() * 2).clamp(LOOK_EVERY, LOOK_AT_LEAST_EVERY);
+            let pause = (before.elapsed() * 2).clamp(MIN_POLL_INTERVAL, MAX_POLL_INTERVAL);
             if self.passed() {
                 bail!("timed out after {} s waiting for {what}", self.limit.as_secs());
             }

@@ -13,7 +13,7 @@ use qemu::{Artifacts, Cluster, Node};
 use serde_json::Value;
 
 /// Default timeout, generous enough for an emulated machine.
-pub const PATIENCE: Duration = Duration::from_secs(300);
+pub const TIMEOUT: Duration = Duration::from_secs(300);
 
 /// A running cluster with its clients.
 #[derive(Debug)]
@@ -59,17 +59,17 @@ impl Context {
 
     /// Applies a manifest, validated by kubectl and the server.
     pub fn apply(&self, manifest: &str) -> Result<String> {
-        self.feed(&["apply", "--validate=strict", "-f", "-"], manifest).context("kubectl apply")
+        self.kubectl_with_stdin(&["apply", "--validate=strict", "-f", "-"], manifest).context("kubectl apply")
     }
 
     /// Posts a body to an API path. Has a timeout, because a powered-off machine does not refuse connections.
     pub fn create_raw(&self, path: &str, body: &str) -> Result<String> {
-        self.feed(&["create", "--request-timeout=20s", "--raw", path, "-f", "-"], body)
+        self.kubectl_with_stdin(&["create", "--request-timeout=20s", "--raw", path, "-f", "-"], body)
             .with_context(|| format!("POST {path}"))
     }
 
     /// Runs kubectl with `input` on stdin.
-    pub fn feed(&self, args: &[&str], input: &str) -> Result<String> {
+    pub fn kubectl_with_stdin(&self, args: &[&str], input: &str) -> Result<String> {
         let mut command = qemu::kubectl::kubectl(&self.cluster);
         command.args(args).stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());
         let mut child = command.spawn().context("kubectl")?;
@@ -93,7 +93,7 @@ impl Context {
     pub fn eventually(&self, what: &str, mut look: impl FnMut() -> Result<()>) -> Result<Duration> {
         let start = Instant::now();
         let mut complaint = None;
-        let waited = Deadline::after(PATIENCE).until(what, || match look() {
+        let waited = Deadline::after(TIMEOUT).until(what, || match look() {
             Ok(()) => Ok(Some(())),
             Err(error) => {
                 complaint = Some(error);

@@ -44,7 +44,7 @@ pub fn content(context: &Context) -> Result<BTreeSet<String>> {
 ///
 /// containerd's garbage collector (gc/scheduler) misses a deletion that arrives during a collection and handles it with
 /// the next one. This function therefore triggers a few more deletions.
-pub fn nothing_left(context: &Context, before: &BTreeSet<String>) -> Result<()> {
+pub fn wait_for_cleanup(context: &Context, before: &BTreeSet<String>) -> Result<()> {
     let look = || {
         let now = content(context)?;
         let left: Vec<&String> = now.difference(before).collect();

@@ -10,7 +10,7 @@ use std::process::Command;
 
 use anyhow::{Context, Result, bail};
 
-use super::Remembered;
+use super::PidFile;
 
 /// Size of the sparse image file.
 const BYTES: u64 = 20 << 30;
@@ -34,8 +34,8 @@ impl Disk {
         format!("file.driver=nbd,file.server.type=unix,file.server.path={}", self.socket.display())
     }
 
-    fn process(&self) -> Remembered {
-        Remembered::new(self.pid_file.clone(), self.pid_file.display().to_string())
+    fn process(&self) -> PidFile {
+        PidFile::new(self.pid_file.clone(), self.pid_file.display().to_string())
     }
 
     /// Starts nbdkit, which serves the disk until its client disconnects.

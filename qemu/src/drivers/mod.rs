@@ -9,7 +9,7 @@ use nix::unistd::Pid;
 
 use crate::cluster::DriverName;
 use crate::driver::Driver;
-use crate::wait::{Deadline, PROCESS_END, PROCESS_START};
+use crate::wait::{Deadline, EXIT_TIMEOUT, START_TIMEOUT};
 
 mod disk;
 pub mod namespace;
@@ -24,21 +24,21 @@ pub fn driver(name: DriverName) -> &'static dyn Driver {
 
 /// A background process tracked by a PID file. PIDs are reused, so the command line is checked too.
 #[derive(Debug)]
-pub(crate) struct Remembered {
+pub(crate) struct PidFile {
     file: PathBuf,
     mark: String,
 }
 
-impl Remembered {
+impl PidFile {
     /// `mark` must occur in the process's command line.
     pub fn new(file: PathBuf, mark: impl Into<String>) -> Self {
-        Remembered { file, mark: mark.into() }
+        PidFile { file, mark: mark.into() }
     }
 
     /// Records a new process and waits for its command line, which is briefly empty in /proc.
     pub fn store(&self, pid: u32) -> Result<()> {
         fs::write(&self.file, pid.to_string()).with_context(|| self.file.display().to_string())?;
-        Deadline::after(PROCESS_START).until("the process to start", || Ok(self.pid().map(drop)))
+        Deadline::after(START_TIMEOUT).until("the process to start", || Ok(self.pid().map(drop)))
     }
 
     /// Returns the PID if the process is running.
@@ -52,7 +52,7 @@ impl Remembered {
     pub fn kill(&self) -> Result<()> {
         if let Some(pid) = self.pid() {
             kill(pid, Signal::SIGKILL).with_context(|| format!("process {pid}"))?;
-            Deadline::after(PROCESS_END).until("the process to exit", || Ok(self.pid().is_none().then_some(())))?;
+            Deadline::after(EXIT_TIMEOUT).until("the process to exit", || Ok(self.pid().is_none().then_some(())))?;
         }
         let _ = fs::remove_file(&self.file);
         Ok(())

@@ -7,7 +7,7 @@ use std::process::{Command, Stdio};
 use crate::artifacts::Artifacts;
 use anyhow::{Context, Result, bail};
 
-use super::Remembered;
+use super::PidFile;
 use super::disk::Disk;
 use crate::cluster::{Cluster, Node};
 use crate::driver::Driver;
@@ -21,11 +21,11 @@ const CONFIG_IN_GUEST: &str = "/sys/firmware/qemu_fw_cfg/by_name/opt/corten/conf
 #[derive(Debug)]
 pub struct Qemu;
 
-fn process(cluster: &Cluster, node: &Node) -> Remembered {
+fn process(cluster: &Cluster, node: &Node) -> PidFile {
     let file = cluster.folder.join(format!("{}.pid", node.name));
     // The PID file's path appears in QEMU's command line.
     let mark = file.display().to_string();
-    Remembered::new(file, mark)
+    PidFile::new(file, mark)
 }
 
 fn disk(cluster: &Cluster, node: &Node) -> Disk {

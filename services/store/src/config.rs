@@ -192,7 +192,7 @@ impl Config {
     /// Returns the URLs to listen on for other members; empty if this member cannot have any.
     pub fn peer_listeners(&self) -> Vec<Url> {
         let clear = !self.listen_peer_urls.is_empty() && self.listen_peer_urls.iter().all(|url| !url.tls);
-        match (self.cluster.several() || clear, self.listen_peer_urls.is_empty()) {
+        match (self.cluster.can_have_peers() || clear, self.listen_peer_urls.is_empty()) {
             (false, _) => Vec::new(),
             (true, false) => self.listen_peer_urls.clone(),
             (true, true) => vec![Url { tls: false, host: "127.0.0.1".into(), port: 2380 }],

@@ -11,7 +11,7 @@ use crate::command::{Operation, Proposal};
 use crate::error::{Error, Rejection};
 use crate::member::Member;
 use crate::mvcc::Mvcc;
-use crate::raft::transport::Lane;
+use crate::raft::transport::TrafficClass;
 
 /// A checksum and the compacted revision that its history begins at.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -43,7 +43,7 @@ pub(crate) async fn run(member: Arc<Member>, shutdown: daemon::Shutdown) {
             () = tokio::time::sleep(period) => {}
         }
         if member.consensus.is_leader()
-            && !member.consensus.transport().alone()
+            && !member.consensus.transport().is_single_member()
             && let Err(error) = check(&member).await
         {
             tracing::warn!(%error, "corruption check failed");
@@ -58,7 +58,7 @@ async fn check(member: &Arc<Member>) -> Result<(), Error> {
         if id == member.identity.member {
             continue;
         }
-        let mut peer = MaintenanceClient::new(member.consensus.transport().channel(id, Lane::Snapshots)?);
+        let mut peer = MaintenanceClient::new(member.consensus.transport().channel(id, TrafficClass::Snapshots)?);
         match tokio::time::timeout(member.consensus.limit(), peer.hash_kv(pb::HashKvRequest { revision })).await {
             Ok(Ok(answer)) => {
                 let answer = answer.into_inner();

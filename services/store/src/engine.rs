@@ -43,15 +43,15 @@ impl Closed {
 }
 
 impl Engine {
-    /// Opens or creates the database in `folder`.
+    /// Opens or creates the database in `dir`.
     ///
     /// # Errors
     /// The directory is unusable or in use by another process, or the data is corrupt or has an unknown format.
-    pub fn open(folder: &Path) -> Result<(Self, Closed), Error> {
+    pub fn open(dir: &Path) -> Result<(Self, Closed), Error> {
         // One small cache for all families: clients keep hot objects in their own watch caches.
         let cache = Cache::new_lru_cache(8 * MIB);
         let families = schema::FAMILIES.map(|name| ColumnFamilyDescriptor::new(name, family_options(name, &cache)));
-        let db = DB::open_cf_descriptors(&database_options(), folder, families)?;
+        let db = DB::open_cf_descriptors(&database_options(), dir, families)?;
         let (sender, closed) = oneshot::channel();
         let engine = Engine { open: Arc::new(Open { db, _closed: sender }) };
         engine.check_format()?;
@@ -144,7 +144,7 @@ impl Engine {
         let mode = IteratorMode::From(from, Direction::Forward);
         let mut last: Box<[u8]> = from.into();
         for item in self.open.db.iterator_cf_opt(&self.family(family), options, mode) {
-            let (key, value) = item.map_err(|e| damaged(family, &last, e))?;
+            let (key, value) = item.map_err(|e| checksum_error(family, &last, e))?;
             if !visit(&key, value)? {
                 break;
             }
@@ -186,7 +186,7 @@ impl Engine {
     /// # Errors
     /// The record is missing or corrupt, or the disk failed.
     pub fn record(&self, revision: Revision) -> Result<KeyValue, Error> {
-        found(revision, self.open.db.get_cf(&self.family(schema::MVCC), revision.key())?)
+        decode_existing(revision, self.open.db.get_cf(&self.family(schema::MVCC), revision.key())?)
     }
 
     /// Returns the size of table files and memtables in bytes.
@@ -208,23 +208,23 @@ impl Engine {
 
     /// Copies the state that a power failure would leave: everything that was flushed.
     #[cfg(test)]
-    pub(crate) fn copy_durable(&self, folder: &Path) -> Result<(), Error> {
+    pub(crate) fn copy_durable(&self, dir: &Path) -> Result<(), Error> {
         // RocksDB flushes first if its own log, which is not written here, exceeds this size.
         const NEVER: u64 = u64::MAX;
-        Ok(rocksdb::checkpoint::Checkpoint::new(&self.open.db)?.create_checkpoint_with_log_size(folder, NEVER)?)
+        Ok(rocksdb::checkpoint::Checkpoint::new(&self.open.db)?.create_checkpoint_with_log_size(dir, NEVER)?)
     }
 
-    /// Creates a consistent copy in `folder`, which must not exist; unchanged table files are hard links.
+    /// Creates a consistent copy in `dir`, which must not exist; unchanged table files are hard links.
     ///
     /// # Errors
     /// The disk failed or is full.
-    pub fn checkpoint(&self, folder: &Path) -> Result<(), Error> {
-        Ok(rocksdb::checkpoint::Checkpoint::new(&self.open.db)?.create_checkpoint(folder)?)
+    pub fn checkpoint(&self, dir: &Path) -> Result<(), Error> {
+        Ok(rocksdb::checkpoint::Checkpoint::new(&self.open.db)?.create_checkpoint(dir)?)
     }
 }
 
 /// Reports a checksum failure of RocksDB with the last good key, which is as precise as an iterator allows.
-fn damaged(family: &'static str, last: &[u8], error: rocksdb::Error) -> Error {
+fn checksum_error(family: &'static str, last: &[u8], error: rocksdb::Error) -> Error {
     match error.kind() {
         rocksdb::ErrorKind::Corruption => {
             Corruption::new(family, last, format!("at or after this key: {error}")).into()
@@ -233,7 +233,7 @@ fn damaged(family: &'static str, last: &[u8], error: rocksdb::Error) -> Error {
     }
 }
 
-fn found(revision: Revision, value: Option<Vec<u8>>) -> Result<KeyValue, Error> {
+fn decode_existing(revision: Revision, value: Option<Vec<u8>>) -> Result<KeyValue, Error> {
     match value {
         Some(value) => Ok(schema::decode_record(revision, value)?.1),
         None => Err(Corruption::new(schema::MVCC, &revision.key(), "missing").into()),
@@ -259,7 +259,7 @@ impl View<'_> {
         options.fill_cache(false);
         let mut last: Box<[u8]> = Box::default();
         for item in self.snapshot.iterator_cf_opt(&self.engine.family(family), options, IteratorMode::Start) {
-            let (key, value) = item.map_err(|e| damaged(family, &last, e))?;
+            let (key, value) = item.map_err(|e| checksum_error(family, &last, e))?;
             if !visit(&key, value)? {
                 break;
             }
@@ -288,7 +288,7 @@ impl Records<'_> {
             Err(error) if error.kind() == rocksdb::ErrorKind::Incomplete => Err(Error::NotInMemory),
             // Only a read that may use the disk can tell that a record is missing.
             Ok(None) if self.tier != ReadTier::All => Err(Error::NotInMemory),
-            value => found(revision, value?),
+            value => decode_existing(revision, value?),
         }
     }
 }

@@ -38,7 +38,7 @@ use tokio::runtime::Handle;
 use tokio::task::JoinSet;
 
 use config::Config;
-use member::{Closing, Member};
+use member::{Member, ShutdownHandle};
 use raft::writer::Fatal;
 use server::Server;
 
@@ -87,10 +87,10 @@ async fn run_member(args: Vec<String>, shutdown: daemon::Shutdown, faults: Fault
 }
 
 /// Time to close a member before the process aborts.
-const CLOSE_LIMIT: Duration = Duration::from_secs(15);
+const CLOSE_TIMEOUT: Duration = Duration::from_secs(15);
 
-async fn close(closing: Closing) {
-    if tokio::time::timeout(CLOSE_LIMIT, closing.close()).await.is_err() {
+async fn close(closing: ShutdownHandle) {
+    if tokio::time::timeout(CLOSE_TIMEOUT, closing.close()).await.is_err() {
         tracing::error!("timed out closing the member; aborting");
         // A regular exit would wait for the same threads in RocksDB's exit handlers, without a limit.
         std::process::abort();
@@ -101,7 +101,7 @@ async fn close(closing: Closing) {
 async fn serve(member: Arc<Member>, core: Handle, shutdown: daemon::Shutdown) -> daemon::Outcome {
     let retention = member.config.retention()?;
     let mut tasks = JoinSet::new();
-    let server = Server::for_members(member.clone(), shutdown.clone());
+    let server = Server::for_peers(member.clone(), shutdown.clone());
     for url in member.config.peer_listeners() {
         // Most messages of other members are for consensus. On its thread they cause no context switch.
         tasks.spawn_on(server.clone().serve(url), &core);

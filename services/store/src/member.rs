@@ -18,10 +18,10 @@ use crate::error::{Error, Rejection};
 use crate::mvcc::check;
 use crate::raft::apply::{Applier, State};
 use crate::raft::log::LogStore;
-use crate::raft::membership::{self, Changes, Identity, MemberNode};
+use crate::raft::membership::{self, ConfChanges, Identity, MemberNode};
 use crate::raft::network::Network;
 use crate::raft::state_machine::StateMachine;
-use crate::raft::thread::{self, CoreThread, Thread};
+use crate::raft::thread::{self, RaftThread, Thread};
 use crate::raft::transport::{self, Transport};
 use crate::raft::wire::pb as peer;
 use crate::raft::wire::pb::peer_client::PeerClient;
@@ -34,7 +34,7 @@ use crate::wal::Wal;
 pub struct Member {
     pub consensus: Consensus,
     /// Serializes changes of the membership.
-    pub changes: Changes,
+    pub changes: ConfChanges,
     /// The state machine, which all servers read.
     pub state: State,
     pub engine: Engine,
@@ -43,11 +43,11 @@ pub struct Member {
     space: Space,
 }
 
-/// Everything that [`Closing::close`] stops, in order.
-pub struct Closing {
+/// Everything that [`ShutdownHandle::close`] stops, in order.
+pub struct ShutdownHandle {
     writer: Writer,
     sync: Thread,
-    core: CoreThread,
+    core: RaftThread,
     member: Arc<Member>,
     closed: Closed,
 }
@@ -58,7 +58,7 @@ impl Member {
     ///
     /// # Errors
     /// The first corrupt record, by name; an unusable data directory; or a rejection by the other members.
-    pub async fn open(config: Config, fatal: Fatal, faults: Faults) -> Result<(Arc<Member>, Closing), Error> {
+    pub async fn open(config: Config, fatal: Fatal, faults: Faults) -> Result<(Arc<Member>, ShutdownHandle), Error> {
         let data_dir = config.data_dir.clone();
         remove_old_checkpoints(&config);
         let opened = thread::blocking(move || open_storage(&data_dir)).await;
@@ -77,7 +77,7 @@ impl Member {
         let no_thread = |e: std::io::Error| Error::Consensus(format!("cannot start the storage threads: {e}"));
         let disk = Disk { engine: engine.clone(), wal, metrics: state.metrics.clone(), faults };
         let (writer, sync) = writer::start(disk, tail.clone(), applier, fatal.clone()).map_err(no_thread)?;
-        let core = CoreThread::start().map_err(no_thread)?;
+        let core = RaftThread::start().map_err(no_thread)?;
         let log = LogStore::new(tail, writer.clone());
         let machine = StateMachine::new(state.applied.clone(), writer.clone());
         let timing = raft::config(
@@ -93,18 +93,18 @@ impl Member {
             let raft = openraft::Raft::new(identity.member, timing, network, log, machine).await?;
             tokio::spawn(housekeeping.clone().compact());
             tokio::spawn(raft::purge_by_size(raft.clone(), housekeeping));
-            let consensus = Consensus::new(raft, transport, identity.member, REQUEST_LIMIT + 2 * limit);
+            let consensus = Consensus::new(raft, transport, identity.member, REQUEST_TIMEOUT + 2 * limit);
             Ok::<_, openraft::errors::Fatal<raft::Types>>(consensus)
         });
         let consensus = running.await.map_err(no_thread)?.map_err(|e| Error::Consensus(e.to_string()))?;
         let space = Space::new(&config.data_dir, config.quota());
-        let changes = Changes::new(&config);
+        let changes = ConfChanges::new(&config);
         let member = Arc::new(Member { consensus, changes, state, engine, identity, config, space });
-        member.watch_membership(start.met, fatal, writer.clone());
-        if identity.founder {
-            member.consensus.bootstrap(start.founders).await?;
+        member.watch_membership(start.discovered, fatal, writer.clone());
+        if identity.is_initial_member {
+            member.consensus.bootstrap(start.initial_members).await?;
         }
-        Ok((member.clone(), Closing { writer, sync, core, member, closed }))
+        Ok((member.clone(), ShutdownHandle { writer, sync, core, member, closed }))
     }
 
     /// Waits until this member is part of the cluster and has applied everything that was committed. Clients are served
@@ -158,13 +158,13 @@ impl Member {
 
     /// Follows changes of the membership: updates addresses, stops this member when it is removed or consensus fails,
     /// and disables timers if it is the only one.
-    fn watch_membership(&self, met: BTreeMap<u64, MemberNode>, fatal: Fatal, writer: Writer) {
+    fn watch_membership(&self, discovered: BTreeMap<u64, MemberNode>, fatal: Fatal, writer: Writer) {
         let consensus = self.consensus.clone();
         let (removed, me) = (self.state.removed.clone(), self.identity.member);
         let linger = std::time::Duration::from_millis(self.config.election_timeout);
-        let met_first: Vec<u64> = met.keys().copied().filter(|id| *id != me).collect();
-        if !met.is_empty() {
-            consensus.transport().set_members(met);
+        let discovered_ids: Vec<u64> = discovered.keys().copied().filter(|id| *id != me).collect();
+        if !discovered.is_empty() {
+            consensus.transport().set_members(discovered);
         }
         tokio::spawn(async move {
             let mut metrics = consensus.raft().metrics();
@@ -184,7 +184,7 @@ impl Member {
                     if now.1.is_learner() && asked.elapsed() > REMOVAL_CHECK_INTERVAL {
                         // Before its first entry it only knows the members that it was told about when it joined.
                         let others = others(&consensus);
-                        consensus.probe_removal(if others.is_empty() { &met_first } else { &others }).await;
+                        consensus.probe_removal(if others.is_empty() { &discovered_ids } else { &others }).await;
                         asked = Instant::now();
                     }
                     continue;
@@ -195,7 +195,7 @@ impl Member {
                 // A single member needs neither heartbeats nor elections, and without them it can sleep when idle.
                 consensus.raft().runtime_config().heartbeat(!alone);
                 consensus.raft().runtime_config().tick(!alone);
-                writer.set_alone(alone);
+                writer.set_single_member(alone);
                 if !members.is_empty() {
                     consensus.transport().set_members(members.clone());
                 }
@@ -229,7 +229,7 @@ impl Member {
         if self.state.alarms.lock().alarms.iter().any(|alarm| alarm.alarm() == pb::AlarmType::Corrupt) {
             return Err(Rejection::Corrupt);
         }
-        if !serializable && !self.consensus.transport().alone() && self.consensus.is_learner() {
+        if !serializable && !self.consensus.transport().is_single_member() && self.consensus.is_learner() {
             return Err(Rejection::LearnerOnly);
         }
         Ok(())
@@ -251,15 +251,15 @@ impl Member {
     /// # Errors
     /// The operation is rejected, or this member cannot propose.
     pub async fn propose(&self, operation: Operation, caller: Option<Caller>) -> Result<Outcome, Error> {
-        if !self.consensus.transport().alone() && self.consensus.is_learner() {
+        if !self.consensus.transport().is_single_member() && self.consensus.is_learner() {
             return Err(Rejection::LearnerOnly.into());
         }
-        let stores = match &operation {
+        let needs_space = match &operation {
             Operation::Put(_) | Operation::LeaseGrant(_) => true,
-            Operation::Txn(request) => check::stores(request),
+            Operation::Txn(request) => check::needs_space(request),
             _ => false,
         };
-        if stores {
+        if needs_space {
             self.check_space().await?;
         }
         let outcome = self.consensus.propose(Proposal::by_client(caller, operation)).await;
@@ -273,7 +273,7 @@ impl Member {
         match self.space.status(|| self.engine.size()) {
             SpaceStatus::Enough => return Ok(()),
             SpaceStatus::DiskFull => return Err(Rejection::NoSpace.into()),
-            SpaceStatus::QuotaUsedUp => {}
+            SpaceStatus::QuotaExceeded => {}
         }
         let raised = |a: &pb::AlarmMember| a.member_id == self.identity.member && a.alarm() == pb::AlarmType::Nospace;
         if self.state.alarms.lock().alarms.iter().any(raised) {
@@ -290,7 +290,7 @@ impl Member {
     }
 
     /// Returns a new path for a temporary copy of the database.
-    pub fn checkpoint_folder(&self) -> PathBuf {
+    pub fn checkpoint_dir(&self) -> PathBuf {
         self.config.data_dir.join(format!("{CHECKPOINT}{:016x}", rand::random::<u64>()))
     }
 
@@ -360,7 +360,7 @@ impl Member {
 }
 
 /// Time limit of a request in addition to two elections, as in etcd.
-const REQUEST_LIMIT: std::time::Duration = std::time::Duration::from_secs(5);
+const REQUEST_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(5);
 /// Interval at which a learner without a leader checks whether it was removed.
 const REMOVAL_CHECK_INTERVAL: std::time::Duration = std::time::Duration::from_secs(5);
 /// Delay before a retry that will succeed soon.
@@ -368,7 +368,7 @@ const SHORT_DELAY: std::time::Duration = std::time::Duration::from_millis(20);
 /// Delay before a retry after a failure.
 const RETRY_DELAY: std::time::Duration = std::time::Duration::from_millis(500);
 /// Time for running calls to release the database.
-const CLOSE_LIMIT: std::time::Duration = std::time::Duration::from_secs(5);
+const CLOSE_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(5);
 const CHECKPOINT: &str = "checkpoint-";
 
 /// Lists the ids of the other members.
@@ -395,9 +395,9 @@ struct Storage {
 }
 
 fn open_storage(data_dir: &Path) -> Result<Storage, Error> {
-    let folder = data_dir.join("member");
-    std::fs::create_dir_all(&folder).map_err(|e| Error::Layout(format!("{}: {e}", folder.display())))?;
-    let (engine, closed) = Engine::open(&folder)?;
+    let dir = data_dir.join("member");
+    std::fs::create_dir_all(&dir).map_err(|e| Error::Layout(format!("{}: {e}", dir.display())))?;
+    let (engine, closed) = Engine::open(&dir)?;
     transfer::resume(&engine, data_dir)?;
     let state = State::open(&engine)?;
     let applied = state.applied.lock().log;
@@ -405,7 +405,7 @@ fn open_storage(data_dir: &Path) -> Result<Storage, Error> {
     Ok(Storage { engine, closed, state, wal, tail })
 }
 
-impl Closing {
+impl ShutdownHandle {
     /// Returns the runtime of the consensus thread.
     pub fn core(&self) -> Handle {
         self.core.handle()
@@ -419,7 +419,7 @@ impl Closing {
 
     /// Stops consensus, then the storage threads, and waits until no connection uses the database.
     pub async fn close(self) {
-        let Closing { writer, sync, core, member, closed } = self;
+        let ShutdownHandle { writer, sync, core, member, closed } = self;
         member.consensus.shutdown().await;
         drop(member);
         if writer.send(Job::Stop).is_err() {
@@ -433,7 +433,7 @@ impl Closing {
         if let Err(error) = joined.await {
             tracing::warn!(%error, "cannot join the storage threads");
         }
-        if tokio::time::timeout(CLOSE_LIMIT, closed.wait()).await.is_err() {
+        if tokio::time::timeout(CLOSE_TIMEOUT, closed.wait()).await.is_err() {
             tracing::warn!("timed out waiting for connections to release the database");
         }
     }

@@ -117,7 +117,7 @@ pub fn run(command: Offline) -> Result<(), OfflineError> {
 }
 
 /// Unpacks the archive into a directory and returns its digest. A wrong digest is an error unless `unchecked`.
-fn unpack(file: &Path, folder: &Path, unchecked: bool) -> Result<[u8; 32], OfflineError> {
+fn unpack(file: &Path, dir: &Path, unchecked: bool) -> Result<[u8; 32], OfflineError> {
     let failed = |e: io::Error| file_error(file, e);
     let mut source = fs::File::open(file).map_err(failed)?;
     let length = source.metadata().map_err(failed)?.len();
@@ -127,7 +127,7 @@ fn unpack(file: &Path, folder: &Path, unchecked: bool) -> Result<[u8; 32], Offli
     }
     let content = if signed { length - DIGEST as u64 } else { length };
     let mut hashing = HashingReader { source: io::Read::by_ref(&mut source).take(content), digest: Sha256::new() };
-    let unpacked = tar::Archive::new(&mut hashing).unpack(folder);
+    let unpacked = tar::Archive::new(&mut hashing).unpack(dir);
     unpacked.map_err(|e| file_error(file, format!("not a snapshot of this store: {e}")))?;
     // The digest also covers the padding after the end of the archive.
     io::copy(&mut hashing, &mut io::sink()).map_err(failed)?;
@@ -166,9 +166,9 @@ impl Drop for TemporaryDirectory {
 fn status(file: &Path, form: OutputFormat) -> Result<String, OfflineError> {
     let mut name = file.file_name().unwrap_or_default().to_owned();
     name.push(format!(".{:016x}", rand::random::<u64>()));
-    let folder = TemporaryDirectory(file.with_file_name(name));
-    unpack(file, &folder.0, false)?;
-    let (engine, _) = Engine::open(&folder.0)?;
+    let dir = TemporaryDirectory(file.with_file_name(name));
+    unpack(file, &dir.0, false)?;
+    let (engine, _) = Engine::open(&dir.0)?;
     let mvcc = Mvcc::open(engine.clone(), &mut LeaseTable::default())?;
     let (hash, revision) = mvcc.hash(0)?;
     let mut records = 0u64;
@@ -208,22 +208,22 @@ fn restore(args: &Restore) -> Result<(), OfflineError> {
 
 /// Turns the unpacked database into the initial state of a new cluster with a new identity. There is no vote and no
 /// log: the log will begin after the restored state, so that members that are added later receive a snapshot.
-fn restore_state(args: &Restore, folder: &Path, digest: [u8; 32]) -> Result<(), OfflineError> {
-    let (engine, _) = Engine::open(folder)?;
+fn restore_state(args: &Restore, dir: &Path, digest: [u8; 32]) -> Result<(), OfflineError> {
+    let (engine, _) = Engine::open(dir)?;
     // Opening verifies every record before anything is changed.
     Mvcc::open(engine.clone(), &mut LeaseTable::default())?;
     let salt: String = digest.iter().map(|byte| format!("{byte:02x}")).collect();
     let own = (args.name.as_str(), args.initial_advertise_peer_urls.as_slice());
-    let (cluster, member, founders) = membership::restored(&args.cluster, own, &salt)?;
-    let identity = Identity { cluster, member, incarnation: membership::random_id(), founder: true };
+    let (cluster, member, initial_members) = membership::restored(&args.cluster, own, &salt)?;
+    let identity = Identity { cluster, member, incarnation: membership::random_id(), is_initial_member: true };
     let bad = |e: &dyn std::fmt::Display| Error::Layout(format!("{}: {e}", args.file.display()));
 
     let applied = engine.get(schema::STATE, state::APPLIED)?.and_then(|payload| Applied::decode(&payload));
     let applied = applied.ok_or_else(|| bad(&"the applied index is missing"))?;
     let (term, index) = applied.log.unwrap_or((1, 1));
     let revision = applied.revision.saturating_add_unsigned(args.bump_revision);
-    let voters = founders.keys().copied().collect();
-    let members = openraft::Membership::new(vec![voters], founders).map_err(|e| bad(&e))?;
+    let voters = initial_members.keys().copied().collect();
+    let members = openraft::Membership::new(vec![voters], initial_members).map_err(|e| bad(&e))?;
     let stored = StoredMembership::new(Some(log_id(term, index)), members);
     let json = |value: Result<Vec<u8>, serde_json::Error>| value.map_err(|e| bad(&e));
 
@@ -235,7 +235,7 @@ fn restore_state(args: &Restore, folder: &Path, digest: [u8; 32]) -> Result<(), 
         engine.delete(&mut batch, schema::STATE, key);
     }
     if args.mark_compacted {
-        engine.put(&mut batch, schema::STATE, state::COMPACT_WANTED, &revision.to_be_bytes());
+        engine.put(&mut batch, schema::STATE, state::SCHEDULED_COMPACT, &revision.to_be_bytes());
     }
     engine.write(batch)?;
     identity.write(&engine)?;

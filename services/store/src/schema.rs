@@ -32,9 +32,9 @@ pub(crate) mod state {
     /// The last applied membership as JSON.
     pub const MEMBERSHIP: &[u8] = b"membership";
     /// Revision that was last requested to be compacted, 8 bytes.
-    pub const COMPACT_WANTED: &[u8] = b"compact_wanted";
+    pub const SCHEDULED_COMPACT: &[u8] = b"compact_wanted";
     /// Revision up to which compaction has finished, 8 bytes.
-    pub const COMPACT_DONE: &[u8] = b"compact_done";
+    pub const FINISHED_COMPACT: &[u8] = b"compact_done";
     /// Active alarms as encoded `AlarmResponse`.
     pub const ALARMS: &[u8] = b"alarms";
     /// Users and roles as encoded [`crate::auth::AuthStore`].

@@ -21,15 +21,14 @@ const DIGEST: u64 = 32;
 /// Streams a snapshot to `out`. Blocks, and stops early if the receiver is gone.
 pub fn send(
     engine: &Engine,
-    folder: &Path,
+    dir: &Path,
     header: pb::ResponseHeader,
     version: &str,
     out: &mpsc::Sender<Result<pb::SnapshotResponse, Status>>,
 ) {
-    let result =
-        engine.checkpoint(folder).map_err(io::Error::from).and_then(|()| archive(folder, header, version, out));
-    if let Err(error) = fs::remove_dir_all(folder) {
-        tracing::warn!(%error, folder = %folder.display(), "cannot remove a checkpoint");
+    let result = engine.checkpoint(dir).map_err(io::Error::from).and_then(|()| archive(dir, header, version, out));
+    if let Err(error) = fs::remove_dir_all(dir) {
+        tracing::warn!(%error, dir = %dir.display(), "cannot remove a checkpoint");
     }
     if let Err(error) = result
         && error.kind() != io::ErrorKind::BrokenPipe
@@ -41,12 +40,12 @@ pub fn send(
 }
 
 fn archive(
-    folder: &Path,
+    dir: &Path,
     header: pb::ResponseHeader,
     version: &str,
     out: &mpsc::Sender<Result<pb::SnapshotResponse, Status>>,
 ) -> io::Result<()> {
-    let mut files: Vec<_> = fs::read_dir(folder)?.collect::<Result<_, _>>()?;
+    let mut files: Vec<_> = fs::read_dir(dir)?.collect::<Result<_, _>>()?;
     files.sort_by_key(fs::DirEntry::file_name);
     let mut total = 1024 + DIGEST;
     for file in &files {

@@ -15,14 +15,14 @@ use tokio::net::TcpStream;
 use tokio_rustls::TlsConnector;
 
 /// Address and credentials of a server.
-pub struct Access {
+pub struct Endpoint {
     address: String,
     host: ServerName<'static>,
     tls: TlsConnector,
     token: String,
 }
 
-impl Access {
+impl Endpoint {
     /// `identity` is a client certificate and its key.
     pub fn new(url: &str, ca: &Path, identity: Option<(&Path, &Path)>, token: &str) -> Result<Self> {
         let address = url.strip_prefix("https://").context("--server must be https://HOST:PORT")?.trim_end_matches('/');
@@ -40,7 +40,7 @@ pub struct Connection {
 }
 
 impl Connection {
-    pub async fn open(access: &Access) -> Result<Self> {
+    pub async fn open(access: &Endpoint) -> Result<Self> {
         let tcp = TcpStream::connect(&access.address).await.with_context(|| access.address.clone())?;
         tcp.set_nodelay(true)?;
         let tls = access.tls.connect(access.host.clone(), tcp).await?;

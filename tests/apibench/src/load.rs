@@ -1,6 +1,6 @@
 //! Load generation: a job defines the n-th request, and connections take indices until none is left.
 
-use super::connection::{Access, Connection};
+use super::connection::{Connection, Endpoint};
 use anyhow::{Context, Result};
 use http::Method;
 use http_body_util::BodyExt;
@@ -12,21 +12,21 @@ use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 
 /// A request: method, path, media type of the body, body.
-type Shot = (Method, String, &'static str, String);
+type RequestSpec = (Method, String, &'static str, String);
 /// Builds the n-th request.
-pub type Job = Box<dyn Fn(usize) -> Shot + Send + Sync>;
+pub type Job = Box<dyn Fn(usize) -> RequestSpec + Send + Sync>;
 
 const JSON: &str = "application/json";
 /// Timeout for watchers to receive all events.
-const PATIENCE: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 
-pub struct Figures {
+pub struct Measurement {
     latencies: Vec<Duration>,
     took: Duration,
     bytes: usize,
 }
 
-impl Figures {
+impl Measurement {
     fn new(mut latencies: Vec<Duration>, took: Duration, bytes: usize) -> Self {
         latencies.sort_unstable();
         Self { latencies, took, bytes }
@@ -134,7 +134,7 @@ pub fn is_empty(list: &[u8]) -> Result<bool> {
 }
 
 /// Sends `total` requests of a job, spread over the connections.
-pub async fn run(access: &Arc<Access>, connections: usize, total: usize, job: Arc<Job>) -> Result<Figures> {
+pub async fn run(access: &Arc<Endpoint>, connections: usize, total: usize, job: Arc<Job>) -> Result<Measurement> {
     let next = Arc::new(AtomicUsize::new(0));
     let mut open = Vec::new();
     for _ in 0..connections {
@@ -164,11 +164,11 @@ pub async fn run(access: &Arc<Access>, connections: usize, total: usize, job: Ar
         latencies.extend(mine);
         bytes += read;
     }
-    Ok(Figures::new(latencies, begun.elapsed(), bytes))
+    Ok(Measurement::new(latencies, begun.elapsed(), bytes))
 }
 
 /// Creates objects in a watched namespace. Measures the latency from sending a request until a watcher reads its event.
-pub async fn fan_out(access: &Arc<Access>, namespace: &str, watchers: usize, objects: usize) -> Result<Figures> {
+pub async fn fan_out(access: &Arc<Endpoint>, namespace: &str, watchers: usize, objects: usize) -> Result<Measurement> {
     let begun = Instant::now();
     let (ready, mut all_ready) = mpsc::channel(watchers);
     let mut tasks = JoinSet::new();
@@ -186,17 +186,17 @@ pub async fn fan_out(access: &Arc<Access>, namespace: &str, watchers: usize, obj
         connection.call(Method::POST, &collection(namespace), JSON, body).await?;
     }
     let (mut latencies, mut bytes) = (Vec::new(), 0);
-    while let Some(done) = tokio::time::timeout(PATIENCE, tasks.join_next()).await.context("watchers are behind")? {
+    while let Some(done) = tokio::time::timeout(TIMEOUT, tasks.join_next()).await.context("watchers are behind")? {
         let (mine, read) = done??;
         latencies.extend(mine);
         bytes += read;
     }
-    Ok(Figures::new(latencies, writing.elapsed(), bytes))
+    Ok(Measurement::new(latencies, writing.elapsed(), bytes))
 }
 
 /// Reads events until every created object has been seen.
 async fn watch(
-    access: &Access,
+    access: &Endpoint,
     path: &str,
     expected: usize,
     begun: Instant,

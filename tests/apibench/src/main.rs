@@ -12,9 +12,9 @@ mod load;
 
 use anyhow::{Context, Result};
 use clap::Parser;
-use connection::{Access, Connection};
+use connection::{Connection, Endpoint};
 use http::Method;
-use load::{Figures, Job};
+use load::{Job, Measurement};
 use serde_json::json;
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -64,7 +64,7 @@ const LIST_CONNECTIONS: usize = 4;
 /// Clock ticks per second in /proc.
 const TICKS: f64 = 100.0;
 /// Objects deleted per request.
-const PART: usize = 5_000;
+const DELETE_BATCH: usize = 5_000;
 /// Sizes of the smaller lists.
 const SMALLER: [usize; 2] = [100, 10_000];
 
@@ -73,7 +73,7 @@ async fn main() -> Result<()> {
     let arguments = Arguments::parse();
     daemon::tls::install_provider();
     let identity = arguments.cert.as_deref().zip(arguments.key.as_deref());
-    let access = Arc::new(Access::new(&arguments.server, &arguments.ca, identity, &arguments.token)?);
+    let access = Arc::new(Endpoint::new(&arguments.server, &arguments.ca, identity, &arguments.token)?);
     let mark = std::process::id();
     let mut sizes: Vec<usize> = SMALLER.into_iter().filter(|size| *size < arguments.objects).collect();
     sizes.push(arguments.objects);
@@ -88,11 +88,11 @@ async fn main() -> Result<()> {
     println!("{:<28}{:>12}{:>12}{:>12}{:>12}{:>12}", "", "rate/s", "p50 ms", "p99 ms", "MB/s", "cpu us");
     let outcome = measure(&arguments, &access, &lists, &watched).await;
     // Report the first error.
-    outcome.and(removed(&access, &names).await)
+    outcome.and(clean_up(&access, &names).await)
 }
 
 /// Deletes the namespaces and their objects in batches, since a single request could time out.
-async fn removed(access: &Access, names: &[&String]) -> Result<()> {
+async fn clean_up(access: &Endpoint, names: &[&String]) -> Result<()> {
     // The server has closed the idle connection by now.
     let mut connection = Connection::open(access).await?;
     for name in names {
@@ -100,7 +100,7 @@ async fn removed(access: &Access, names: &[&String]) -> Result<()> {
         let mut call =
             async |method, path: &str| connection.call(method, path, "application/json", String::new()).await;
         while !load::is_empty(&call(Method::GET, &format!("{collection}?limit=1")).await?)? {
-            call(Method::DELETE, &format!("{collection}?limit={PART}")).await?;
+            call(Method::DELETE, &format!("{collection}?limit={DELETE_BATCH}")).await?;
         }
         call(Method::DELETE, &format!("/api/v1/namespaces/{name}")).await?;
     }
@@ -108,7 +108,12 @@ async fn removed(access: &Access, names: &[&String]) -> Result<()> {
 }
 
 /// `lists` are sizes and namespaces, the largest last.
-async fn measure(arguments: &Arguments, access: &Arc<Access>, lists: &[(usize, String)], watched: &str) -> Result<()> {
+async fn measure(
+    arguments: &Arguments,
+    access: &Arc<Endpoint>,
+    lists: &[(usize, String)],
+    watched: &str,
+) -> Result<()> {
     let (many, objects) = (arguments.connections, arguments.objects);
     let ((_, large), smaller) = lists.split_last().context("nothing to list")?;
     for (size, namespace) in smaller {
@@ -151,10 +156,11 @@ struct Server(Option<u32>);
 
 impl Server {
     /// Runs a load and prints its results.
-    async fn show(&self, name: &str, load: impl Future<Output = Result<Figures>>) -> Result<()> {
-        let before = self.processor();
+    async fn show(&self, name: &str, load: impl Future<Output = Result<Measurement>>) -> Result<()> {
+        let before = self.cpu_seconds();
         let figures = load.await?;
-        let cost = before.zip(self.processor()).map(|(before, after)| (after - before) / figures.count() as f64 * 1e6);
+        let cost =
+            before.zip(self.cpu_seconds()).map(|(before, after)| (after - before) / figures.count() as f64 * 1e6);
         println!(
             "{name:<28}{:>12.0}{:>12.2}{:>12.2}{:>12.1}{:>12}",
             figures.rate(),
@@ -167,7 +173,7 @@ impl Server {
     }
 
     /// Returns the CPU time used, in seconds: proc_pid_stat(5), fields 14 and 15.
-    fn processor(&self) -> Option<f64> {
+    fn cpu_seconds(&self) -> Option<f64> {
         let stat = std::fs::read_to_string(format!("/proc/{}/stat", self.0?)).ok()?;
         let ticks = stat.rsplit(')').next()?.split_whitespace().skip(11).take(2).map(str::parse::<f64>);
         Some(ticks.sum::<Result<f64, _>>().ok()? / TICKS)

@@ -33,7 +33,7 @@ async fn one(session: &mut Session, request: &str, expected: &str) -> Result<()>
     // For a GET, the media type goes into Accept.
     let header = if method == Method::GET { "accept" } else { "content-type" };
     let body = Bytes::copy_from_slice(body.as_bytes());
-    let answer = session.ask_with(method, path, &[(header, media)], body).await?;
+    let answer = session.request_with(method, path, &[(header, media)], body).await?;
     let warnings = answer.headers.get_all("warning").iter().filter_map(|warning| warning.to_str().ok());
     let warnings: String = warnings.collect();
     let said = String::from_utf8_lossy(&answer.body) + warnings.as_str();

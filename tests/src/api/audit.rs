@@ -101,7 +101,7 @@ async fn flood(stack: &Stack) -> Result<BTreeSet<String>> {
                 let name = format!("m-{client}-{i}");
                 let map = json!({"metadata": {"name": name}, "data": {"text": "x".repeat(SIZE)}});
                 let path = format!("{MAPS}?dryRun=All");
-                let answer = session.ask(Method::POST, &path, "application/json", map.to_string().into()).await?;
+                let answer = session.request(Method::POST, &path, "application/json", map.to_string().into()).await?;
                 ensure!(answer.status == 201, "{}", answer.json());
                 names.push(name);
             }

@@ -26,14 +26,14 @@ const RESERVE: usize = 500;
 /// One in this many connections completes the TLS handshake and then sends at most a byte; the others never start it.
 const SLOW_SHARE: usize = 5;
 /// Number of watchers that never read.
-const DEAF: usize = 5;
+const STALLED: usize = 5;
 /// Event size in bytes. Over all rounds it exceeds the socket buffers at both ends.
-const LOUD: usize = 900 * 1024;
+const EVENT_BYTES: usize = 900 * 1024;
 const ROUNDS: usize = 24;
 /// Maximum latency of a concurrent normal request.
-const LONGEST: Duration = Duration::from_secs(2);
+const MAX_LATENCY: Duration = Duration::from_secs(2);
 /// Idle timeout of a connection, as upstream.
-const REST: Duration = Duration::from_secs(90);
+const IDLE_TIMEOUT: Duration = Duration::from_secs(90);
 
 pub async fn run(mut stack: Stack) -> Result<()> {
     let address = stack.api_address();
@@ -41,7 +41,7 @@ pub async fn run(mut stack: Stack) -> Result<()> {
     let mut admin = Session::open(address, &tls).await?;
     let before = resident(&stack);
     let resting = resting(&stack).await?;
-    let deaf = deaf(&stack, &mut admin).await?;
+    let stalled = stalled(&stack, &mut admin).await?;
     let all = CONNECTIONS.min(open_files()?.saturating_sub(RESERVE));
     let (mut mute, mut slow) = (Vec::new(), Vec::new());
     for _ in 0..all - all / SLOW_SHARE {
@@ -63,7 +63,7 @@ pub async fn run(mut stack: Stack) -> Result<()> {
         "  beside {all} idle and slow connections: {took:.1?}; resident {before} MiB, then {} MiB",
         resident(&stack)
     );
-    ensure!(took < LONGEST, "two requests took {took:?}");
+    ensure!(took < MAX_LATENCY, "two requests took {took:?}");
     // Those without TLS are closed after ten seconds, the others after half a minute.
     for stream in mute.iter_mut().step_by(all / 2) {
         closed(stream, Duration::from_secs(20)).await.context("a connection without TLS")?;
@@ -72,11 +72,11 @@ pub async fn run(mut stack: Stack) -> Result<()> {
         closed(stream, Duration::from_secs(50)).await.context("a connection without a request")?;
     }
     drop((mute, slow));
-    dropped(&mut admin, deaf).await?;
+    dropped(&mut admin, stalled).await?;
     for rest in resting {
         let stayed = rest.ended.await?;
         ensure!(
-            stayed >= REST - LONGEST && stayed < REST + 5 * LONGEST,
+            stayed >= IDLE_TIMEOUT - MAX_LATENCY && stayed < IDLE_TIMEOUT + 5 * MAX_LATENCY,
             "{} stayed idle for {stayed:.1?}",
             rest.protocol
         );
@@ -85,7 +85,7 @@ pub async fn run(mut stack: Stack) -> Result<()> {
 }
 
 /// A connection that is idle after one request.
-struct Resting {
+struct IdleConnection {
     protocol: &'static str,
     /// Time until the server closed the connection.
     ended: JoinHandle<Duration>,
@@ -94,7 +94,7 @@ struct Resting {
 }
 
 /// Opens one idle connection per HTTP version.
-async fn resting(stack: &Stack) -> Result<[Resting; 2]> {
+async fn resting(stack: &Stack) -> Result<[IdleConnection; 2]> {
     let (address, tls) = (stack.api_address(), stack.tls_of("root", &["system:masters"])?);
     let request = |uri: String| Request::get(uri).header("host", address.to_string()).body(Empty::<Bytes>::new());
     let (mut one, connection) = http1::handshake(TokioIo::new(connect(address, &tls).await?)).await?;
@@ -106,8 +106,8 @@ async fn resting(stack: &Stack) -> Result<[Resting; 2]> {
     let uri = format!("https://{address}/livez");
     ensure!(two.send_request(request(uri)?).await?.collect().await.is_ok(), "HTTP/2");
     Ok([
-        Resting { protocol: "HTTP/1.1", ended: first, _asker: Box::new(one) },
-        Resting { protocol: "HTTP/2", ended: second, _asker: Box::new(two) },
+        IdleConnection { protocol: "HTTP/1.1", ended: first, _asker: Box::new(one) },
+        IdleConnection { protocol: "HTTP/2", ended: second, _asker: Box::new(two) },
     ])
 }
 
@@ -119,49 +119,49 @@ async fn timed(what: impl Future) -> Duration {
 }
 
 /// Opens watches that are never read, and overflows their socket buffers.
-async fn deaf(stack: &Stack, admin: &mut Session) -> Result<Vec<TlsStream<TcpStream>>> {
+async fn stalled(stack: &Stack, admin: &mut Session) -> Result<Vec<TlsStream<TcpStream>>> {
     let tls = stack.tls_of("root", &["system:masters"])?;
     let before = watches(admin).await?;
-    let mut deaf = Vec::new();
-    for _ in 0..DEAF {
+    let mut stalled = Vec::new();
+    for _ in 0..STALLED {
         let mut stream = connect(stack.api_address(), &tls).await?;
         stream.write_all(b"GET /api/v1/namespaces/default/configmaps?watch=true HTTP/1.1\r\nhost: api\r\n\r\n").await?;
         stream.flush().await?;
-        deaf.push(stream);
+        stalled.push(stream);
     }
-    until(admin, before + DEAF, Duration::from_secs(10)).await.context("watches begin")?;
+    until(admin, before + STALLED, Duration::from_secs(10)).await.context("watches begin")?;
     let resident_before = resident(stack);
     let maps = "/api/v1/namespaces/default/configmaps";
-    let mut object = json!({"metadata": {"name": "loud"}, "data": {"text": "x".repeat(LOUD)}});
+    let mut object = json!({"metadata": {"name": "loud"}, "data": {"text": "x".repeat(EVENT_BYTES)}});
     admin.create(maps, &object).await?;
     for round in 0..ROUNDS {
         object["data"]["round"] = json!(round.to_string());
         let body = Bytes::from(object.to_string());
-        let answer = admin.ask(Method::PUT, &format!("{maps}/loud"), "application/json", body).await?;
+        let answer = admin.request(Method::PUT, &format!("{maps}/loud"), "application/json", body).await?;
         ensure!(answer.status == 200, "a write with stalled watchers: {}", answer.status);
     }
     let grown = resident(stack).saturating_sub(resident_before);
-    println!("  {DEAF} stalled watchers and {ROUNDS} events of {} KiB: grew by {grown} MiB", LOUD / 1024);
+    println!("  {STALLED} stalled watchers and {ROUNDS} events of {} KiB: grew by {grown} MiB", EVENT_BYTES / 1024);
     // The cache keeps every event once as an object and once as a frame; it must not keep them for every watcher.
-    let once = ROUNDS * LOUD * 2 / (1 << 20);
+    let once = ROUNDS * EVENT_BYTES * 2 / (1 << 20);
     ensure!(grown < 2 * once as u64 + 50, "the server grew by {grown} MiB");
-    Ok(deaf)
+    Ok(stalled)
 }
 
 /// Stalled watchers are disconnected and their backlog is freed.
-async fn dropped(admin: &mut Session, mut deaf: Vec<TlsStream<TcpStream>>) -> Result<()> {
+async fn dropped(admin: &mut Session, mut stalled: Vec<TlsStream<TcpStream>>) -> Result<()> {
     let begun = Instant::now();
     until(admin, 0, Duration::from_secs(90)).await.context("stalled watchers are still connected")?;
     println!("  stalled watchers were dropped after another {:.1?}", begun.elapsed());
-    for stream in &mut deaf {
+    for stream in &mut stalled {
         closed(stream, Duration::from_secs(10)).await.context("a stalled watcher")?;
     }
     Ok(())
 }
 
 /// Waits until the server's metrics report exactly `wanted` watches.
-async fn until(admin: &mut Session, wanted: usize, patience: Duration) -> Result<()> {
-    let deadline = Instant::now() + patience;
+async fn until(admin: &mut Session, wanted: usize, timeout: Duration) -> Result<()> {
+    let deadline = Instant::now() + timeout;
     let mut tick = tokio::time::interval(Duration::from_millis(500));
     loop {
         tick.tick().await;
@@ -188,10 +188,10 @@ fn open_files() -> Result<usize> {
     Ok(line.split_whitespace().next().and_then(|soft| soft.parse().ok()).unwrap_or(usize::MAX))
 }
 
-async fn closed(stream: &mut (impl AsyncReadExt + Unpin), patience: Duration) -> Result<()> {
+async fn closed(stream: &mut (impl AsyncReadExt + Unpin), timeout: Duration) -> Result<()> {
     let mut rest = [0; 1024];
     let end = async { while stream.read(&mut rest).await.is_ok_and(|n| n > 0) {} };
-    tokio::time::timeout(patience, end).await.context("is still open")
+    tokio::time::timeout(timeout, end).await.context("is still open")
 }
 
 /// After SIGTERM, /readyz fails while requests are still served, watches end with a final chunk, and the process exits

@@ -68,10 +68,10 @@ pub async fn run(mut stack: Stack) -> Result<()> {
     let (deadline, mut written) = (Instant::now() + RELOAD, session.get(&one).await?);
     while version(&written.json()) == version(&found.json()) {
         ensure!(Instant::now() < deadline, "the file was not reloaded");
-        written = session.ask(Method::PUT, &one, "application/json", found.body.clone()).await?;
+        written = session.request(Method::PUT, &one, "application/json", found.body.clone()).await?;
     }
     ensure!(holds(&files, b"k8s:enc:aesgcm:v1:two:")?, "no value has the new prefix");
-    let still = session.ask(Method::PUT, &one, "application/json", written.body.clone()).await?;
+    let still = session.request(Method::PUT, &one, "application/json", written.body.clone()).await?;
     ensure!(version(&still.json()) == version(&written.json()), "it was written twice");
     let list = session.get(MAPS).await?.json();
     ensure!(

@@ -90,7 +90,7 @@ async fn pour(address: SocketAddr, tls: Arc<rustls::ClientConfig>, counts: Arc<C
         flood.spawn(async move {
             let body = json!({"metadata": {"generateName": "flood-"}}).to_string();
             while !counts.stop.load(Ordering::Relaxed) {
-                let answer = session.ask(Method::POST, PATH, "application/json", body.clone().into()).await?;
+                let answer = session.request(Method::POST, PATH, "application/json", body.clone().into()).await?;
                 match answer.status {
                     201 => counts.served.fetch_add(1, Ordering::Relaxed),
                     429 => {

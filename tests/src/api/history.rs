@@ -1,8 +1,8 @@
 //! The watch history of large objects that change often: memory stays bounded, a client can list and then watch, and
 //! one that falls behind gets 410, never a gap.
 //!
-//! `HISTORY_UPDATES=4000 HISTORY_PEER=PROGRAM target/debug/tests api history` does it for longer, and a tenth as often
-//! to another build of this project, which has to keep ten times as much.
+//! `HISTORY_UPDATES=4000 HISTORY_PEER=PROGRAM cargo api history` runs longer and sends a tenth of the updates to
+//! another build of this project, which is expected to retain ten times as much memory.
 
 use std::convert::Infallible;
 use std::path::Path;
@@ -218,7 +218,7 @@ async fn write(session: &mut Session, turn: usize) -> Result<String> {
 }
 
 async fn put(session: &mut Session, object: Bytes) -> Result<String> {
-    let answer = session.ask(Method::PUT, &format!("{MAPS}/chatty"), "application/json", object).await?;
+    let answer = session.request(Method::PUT, &format!("{MAPS}/chatty"), "application/json", object).await?;
     ensure!(answer.status == 200, "{} {:.200}", answer.status, answer.json());
     version(&answer.json())
 }

@@ -8,7 +8,7 @@ use bytes::Bytes;
 use http::Method;
 use serde_json::json;
 
-use super::session::{Answer, Server, Session};
+use super::session::{Reply, Server, Session};
 use crate::bench::stack::Stack;
 use crate::random::Random;
 
@@ -38,7 +38,7 @@ pub async fn run(stack: Stack) -> Result<()> {
     session.create(PATH, &object).await?;
     let before = resident(&stack);
     by_hand(&server).await?;
-    inward(&mut session).await?;
+    ssrf(&mut session).await?;
     let (refused, slowest) = at_random(&server).await?;
     let after = resident(&stack);
     println!(
@@ -112,7 +112,7 @@ async fn by_hand(server: &Server) -> Result<()> {
         let what = format!("{method} {} {media} {}", shortened(path.as_bytes()), shortened(&body));
         // The server closes the connection if it rejects a body without reading it.
         let mut session = server.open().await?;
-        let answer = session.ask(method, &path, media, body.into()).await.with_context(|| what.clone())?;
+        let answer = session.request(method, &path, media, body.into()).await.with_context(|| what.clone())?;
         let refused = (400..500).contains(&answer.status) || is_upstreams(&answer);
         ensure!(refused, "{what}: {} {}", answer.status, shortened(&answer.body));
         ensure!(answer.json()["kind"] == "Status", "{what}: no Status but {}", shortened(&answer.body));
@@ -120,13 +120,13 @@ async fn by_hand(server: &Server) -> Result<()> {
     Ok(())
 }
 
-fn is_upstreams(answer: &Answer) -> bool {
+fn is_upstreams(answer: &Reply) -> bool {
     let said = String::from_utf8_lossy(&answer.body);
     answer.status == 500 && UPSTREAMS.iter().any(|text| said.contains(text))
 }
 
 /// SSRF: objects with loopback or cloud metadata addresses must not make the server connect to them.
-async fn inward(session: &mut Session) -> Result<()> {
+async fn ssrf(session: &mut Session) -> Result<()> {
     let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await?;
     let port = listener.local_addr()?.port();
     let core = "/api/v1/namespaces/default";
@@ -139,12 +139,12 @@ async fn inward(session: &mut Session) -> Result<()> {
         session.create("/api/v1/nodes", &json!({"metadata": {"name": node}})).await?;
         let told = status(json!({"addresses": [{"type": "InternalIP", "address": ip}],
             "daemonEndpoints": {"kubeletEndpoint": {"Port": port}}}));
-        let answer = session.ask(Method::PATCH, &format!("/api/v1/nodes/{node}/status"), merge, told).await?;
+        let answer = session.request(Method::PATCH, &format!("/api/v1/nodes/{node}/status"), merge, told).await?;
         ensure!(answer.status == 200, "a node at {ip}: {}", answer.json());
         let spec = json!({"containers": [{"name": "c", "image": "i"}]});
         session.create(&format!("{core}/pods"), &json!({"metadata": {"name": pod}, "spec": spec})).await?;
         let told = status(json!({"podIP": ip, "podIPs": [{"ip": ip}], "phase": "Running"}));
-        let answer = session.ask(Method::PATCH, &format!("{core}/pods/{pod}/status"), merge, told).await?;
+        let answer = session.request(Method::PATCH, &format!("{core}/pods/{pod}/status"), merge, told).await?;
         // Validation already rejects some addresses.
         ensure!(matches!(answer.status, 200 | 422), "a pod at {ip}: {}", answer.json());
         asked.push(format!("/api/v1/nodes/{node}:22/proxy/latest/meta-data"));
@@ -201,7 +201,7 @@ async fn at_random(server: &Server) -> Result<(u64, Duration)> {
             session = server.open().await?;
         }
         let begun = Instant::now();
-        let answer = session.ask(method.clone(), &path, media, body.clone().into()).await.with_context(what)?;
+        let answer = session.request(method.clone(), &path, media, body.clone().into()).await.with_context(what)?;
         slowest = slowest.max(begun.elapsed());
         ensure!(
             answer.status < 500 || is_upstreams(&answer),
@@ -221,7 +221,7 @@ async fn seeds(session: &mut Session) -> Result<Vec<Case>> {
     let map = json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"generateName": "m-"}, "data": {"k": "v"}});
     let yaml = "apiVersion: v1\nkind: ConfigMap\nmetadata:\n  generateName: y-\n  labels: {a: &x b, c: *x}\ndata:\n  k: |\n    text\n";
     let headers = [("accept", PROTOBUF)];
-    let binary = session.ask_with(Method::GET, ONE, &headers, Bytes::new()).await?.body.to_vec();
+    let binary = session.request_with(Method::GET, ONE, &headers, Bytes::new()).await?.body.to_vec();
     ensure!(binary.starts_with(b"k8s\0"), "protobuf");
     let dry = |path: &str| format!("{path}?dryRun=All");
     let patch = |media, body: &str| (Method::PATCH, dry(ONE), media, body.as_bytes().to_vec());

@@ -11,7 +11,7 @@ use hyper_util::rt::TokioIo;
 use serde_json::{Value, json};
 use tokio::io::AsyncReadExt;
 
-use super::session::{Answer, Server, Session};
+use super::session::{Reply, Server, Session};
 use crate::bench::stack::Stack;
 
 /// Makes continue tokens expire quickly.
@@ -51,7 +51,7 @@ async fn own_writes(server: &Server, writer: usize) -> Result<()> {
         session.create(MAPS, &json!({"metadata": {"name": name, "labels": {"by": format!("{writer}")}}})).await?;
         let found = session.get(&list).await?.json();
         ensure!(names(&found) == [name.as_str()], "{name} was made, listed are {:?}", names(&found));
-        let gone = session.ask(Method::DELETE, &format!("{MAPS}/{name}"), "application/json", Bytes::new()).await?;
+        let gone = session.request(Method::DELETE, &format!("{MAPS}/{name}"), "application/json", Bytes::new()).await?;
         ensure!(gone.status == 200, "removing {name}: {}", gone.json());
         let found = session.get(&list).await?.json();
         ensure!(names(&found).is_empty(), "{name} was removed, listed are {:?}", names(&found));
@@ -136,7 +136,7 @@ async fn packed(session: &mut Session) -> Result<()> {
     session.create(MAPS, &large).await?;
     let path = format!("{MAPS}/large");
     let plain = session.get(&path).await?;
-    let small = session.ask_with(Method::GET, &path, &[("accept-encoding", "gzip")], Bytes::new()).await?;
+    let small = session.request_with(Method::GET, &path, &[("accept-encoding", "gzip")], Bytes::new()).await?;
     ensure!(small.headers["content-encoding"] == "gzip" && plain.headers.get("content-encoding").is_none());
     // A gzip stream ends with the uncompressed length.
     let length = small.body.last_chunk().map(|end| u32::from_le_bytes(*end));
@@ -150,7 +150,8 @@ async fn packed(session: &mut Session) -> Result<()> {
 
 async fn label(session: &mut Session, name: &str, key: &str, value: Value) -> Result<Value> {
     let patch = json!({"metadata": {"labels": {key: value}}});
-    let answer: Answer = session.ask(Method::PATCH, &format!("{MAPS}/{name}"), MERGE, patch.to_string().into()).await?;
+    let answer: Reply =
+        session.request(Method::PATCH, &format!("{MAPS}/{name}"), MERGE, patch.to_string().into()).await?;
     ensure!(answer.status == 200, "a label of {name}: {} {}", answer.status, answer.json());
     Ok(answer.json())
 }

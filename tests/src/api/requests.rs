@@ -11,7 +11,7 @@ use serde_json::{Value, json};
 use tokio::task::JoinSet;
 use tokio_rustls::rustls;
 
-use super::session::{Answer, Session};
+use super::session::{Reply, Session};
 use crate::bench::stack::Stack;
 
 /// Allows anonymous access to /livez only.
@@ -51,13 +51,13 @@ pub async fn run(stack: Stack) -> Result<()> {
     yaml(&mut session).await?;
     health(&mut session).await?;
     let document =
-        session.ask_with(Method::GET, "/openapi/v3/apis/apps/v1", &[("accept", PROTOBUF)], Bytes::new()).await?;
+        session.request_with(Method::GET, "/openapi/v3/apis/apps/v1", &[("accept", PROTOBUF)], Bytes::new()).await?;
     ensure!(
         document.status == 200 && document.body.starts_with(b"\x0a\x053.0.0"),
         "OpenAPI 3.0 as protobuf: {}",
         document.status
     );
-    let mut nobody = Session::open(stack.api_address(), &stack.tls_of_nobody()?).await?;
+    let mut nobody = Session::open(stack.api_address(), &stack.tls_anonymous()?).await?;
     for (path, status) in [("/livez", 200), ("/readyz", 401), ("/version", 401), ("/api", 401)] {
         let answer = nobody.get(path).await?;
         ensure!(answer.status == status, "{path} without credentials: {}", answer.status);
@@ -85,7 +85,7 @@ async fn admitted(stack: &Stack, nobody: &mut Session) -> Result<()> {
 
 /// The audit log records exactly what its policy demands for the requests of [`quota`].
 async fn audited(stack: &Stack, session: &mut Session) -> Result<()> {
-    let mut nobody = Session::open(stack.api_address(), &stack.tls_of_nobody()?).await?;
+    let mut nobody = Session::open(stack.api_address(), &stack.tls_anonymous()?).await?;
     is(&nobody.get("/metrics").await?, 401, "figures for nobody")?;
     session.create(&format!("{DEFAULT}/secrets"), &json!({"metadata": {"name": "s"}, "data": {"k": "dg=="}})).await?;
     session.get("/livez").await?;
@@ -124,7 +124,7 @@ async fn quota(stack: &Stack, tls: &Arc<rustls::ClientConfig>, session: &mut Ses
         let status = json!({"status": {"hard": hard, "used": {"configmaps": "0", "count/configmaps": "0"}}});
         let path = format!("{quotas}/{name}/status");
         let answer =
-            session.ask(Method::PATCH, &path, "application/merge-patch+json", status.to_string().into()).await?;
+            session.request(Method::PATCH, &path, "application/merge-patch+json", status.to_string().into()).await?;
         is(&answer, 200, "the quota's status")?;
     }
     let mut clients = JoinSet::new();
@@ -135,7 +135,7 @@ async fn quota(stack: &Stack, tls: &Arc<rustls::ClientConfig>, session: &mut Ses
             for i in 0..TRIES {
                 let map = json!({"metadata": {"name": format!("m-{}-{i}", client / 2)}});
                 let path = format!("{DEFAULT}/configmaps");
-                let answer = session.ask(Method::POST, &path, "application/json", map.to_string().into()).await?;
+                let answer = session.request(Method::POST, &path, "application/json", map.to_string().into()).await?;
                 match (answer.status, answer.json()["reason"].as_str()) {
                     (201, _) => counts[0] += 1,
                     (409, Some("AlreadyExists")) => counts[1] += 1,
@@ -172,14 +172,14 @@ async fn owners(session: &mut Session) -> Result<()> {
     let cpu = json!({"type": "Resource", "resource": {"name": "cpu", "target": {"type": "Utilization", "averageUtilization": 60}}});
     let new = of("v2", json!({"maxReplicas": 5, "scaleTargetRef": target, "metrics": [cpu]}));
     let apply = "application/apply-patch+yaml";
-    let made = session.ask(Method::PATCH, &format!("{OLD_SCALERS}/h?fieldManager=old"), apply, old.clone()).await?;
+    let made = session.request(Method::PATCH, &format!("{OLD_SCALERS}/h?fieldManager=old"), apply, old.clone()).await?;
     is(&made, 201, "an apply in v1")?;
     let path = format!("{SCALERS}/h?fieldManager=new");
-    let conflict = session.ask(Method::PATCH, &path, apply, new.clone()).await?;
+    let conflict = session.request(Method::PATCH, &path, apply, new.clone()).await?;
     says(&conflict, 409, "conflict with \"old\": .spec.targetCPUUtilizationPercentage")?;
-    let forced = session.ask(Method::PATCH, &format!("{path}&force=true"), apply, new).await?;
+    let forced = session.request(Method::PATCH, &format!("{path}&force=true"), apply, new).await?;
     is(&forced, 200, "by force")?;
-    let conflict = session.ask(Method::PATCH, &format!("{OLD_SCALERS}/h?fieldManager=old"), apply, old).await?;
+    let conflict = session.request(Method::PATCH, &format!("{OLD_SCALERS}/h?fieldManager=old"), apply, old).await?;
     says(&conflict, 409, "conflict with \"new\": .spec.metrics")
 }
 
@@ -193,11 +193,12 @@ stringData: {<<: {k: v}, mode: '0777'}
 ---
 kind: Rubbish
 ";
-    let made = session.ask(Method::POST, &format!("{DEFAULT}/secrets"), "application/yaml", text.into()).await?;
+    let made = session.request(Method::POST, &format!("{DEFAULT}/secrets"), "application/yaml", text.into()).await?;
     is(&made, 201, "YAML")?;
     ensure!(made.json()["immutable"] == true && made.json()["data"]["k"] == "dg==", "{}", made.json());
     let wrong = text.replace("name: conf", "name: other").replace("'yes'", "yes");
-    let refused = session.ask(Method::POST, &format!("{DEFAULT}/secrets"), "application/yaml", wrong.into()).await?;
+    let refused =
+        session.request(Method::POST, &format!("{DEFAULT}/secrets"), "application/yaml", wrong.into()).await?;
     ensure!(refused.status == 400, "a label that is a boolean: {}", refused.status);
     Ok(())
 }
@@ -223,12 +224,12 @@ async fn health(session: &mut Session) -> Result<()> {
     is(&session.get("/readyz/nothing").await?, 404, "a check that does not exist")
 }
 
-fn is(answer: &Answer, status: u16, what: &str) -> Result<()> {
+fn is(answer: &Reply, status: u16, what: &str) -> Result<()> {
     ensure!(answer.status == status, "{what}: {} {}", answer.status, String::from_utf8_lossy(&answer.body));
     Ok(())
 }
 
-fn says(answer: &Answer, status: u16, part: &str) -> Result<()> {
+fn says(answer: &Reply, status: u16, part: &str) -> Result<()> {
     let body = answer.json();
     let message = body["message"].as_str().context("no message")?;
     ensure!(answer.status == status && message.contains(part), "{} {message:?}, not {part:?}", answer.status);

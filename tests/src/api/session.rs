@@ -18,13 +18,13 @@ use tokio_rustls::client::TlsStream;
 use tokio_rustls::{TlsConnector, rustls};
 
 /// A response with its complete body.
-pub struct Answer {
+pub struct Reply {
     pub status: u16,
     pub headers: HeaderMap,
     pub body: Bytes,
 }
 
-impl Answer {
+impl Reply {
     /// Parses the body as JSON; null if it is invalid.
     pub fn json(&self) -> Value {
         serde_json::from_slice(&self.body).unwrap_or(Value::Null)
@@ -114,27 +114,27 @@ impl Session {
     }
 
     /// Sends a request and reads the response, whatever its status.
-    pub async fn ask_with(
+    pub async fn request_with(
         &mut self,
         method: Method,
         path: &str,
         headers: &[(&str, &str)],
         body: Bytes,
-    ) -> Result<Answer> {
+    ) -> Result<Reply> {
         let what = format!("{method} {path}");
         let response = self.send(method, path, headers, body).await.with_context(|| what.clone())?;
         let (head, body) = response.into_parts();
         let body = body.collect().await.context(what)?.to_bytes();
-        Ok(Answer { status: head.status.as_u16(), headers: head.headers, body })
+        Ok(Reply { status: head.status.as_u16(), headers: head.headers, body })
     }
 
     /// Sends a body of the given media type and reads the response.
-    pub async fn ask(&mut self, method: Method, path: &str, media: &str, body: Bytes) -> Result<Answer> {
-        self.ask_with(method, path, &[("content-type", media)], body).await
+    pub async fn request(&mut self, method: Method, path: &str, media: &str, body: Bytes) -> Result<Reply> {
+        self.request_with(method, path, &[("content-type", media)], body).await
     }
 
-    pub async fn get(&mut self, path: &str) -> Result<Answer> {
-        self.ask(Method::GET, path, "application/json", Bytes::new()).await
+    pub async fn get(&mut self, path: &str) -> Result<Reply> {
+        self.request(Method::GET, path, "application/json", Bytes::new()).await
     }
 
     /// Starts a watch, which occupies the connection.
@@ -146,7 +146,7 @@ impl Session {
 
     /// Creates an object and expects success.
     pub async fn create(&mut self, path: &str, object: &Value) -> Result<Value> {
-        let answer = self.ask(Method::POST, path, "application/json", object.to_string().into()).await?;
+        let answer = self.request(Method::POST, path, "application/json", object.to_string().into()).await?;
         ensure!(answer.status == 201, "POST {path}: {}: {}", answer.status, String::from_utf8_lossy(&answer.body));
         Ok(answer.json())
     }

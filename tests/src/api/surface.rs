@@ -55,7 +55,7 @@ async fn negotiated(session: &mut Session) -> Result<Vec<String>> {
     let mut wrong = Vec::new();
     for (path, accept, status, media) in table {
         let headers = [("accept", accept), ("audit-id", "of the client")];
-        let answer = session.ask_with(Method::GET, path, &headers, Bytes::new()).await?;
+        let answer = session.request_with(Method::GET, path, &headers, Bytes::new()).await?;
         let header = |name: &str| answer.headers.get(name).and_then(|v| v.to_str().ok()).unwrap_or_default();
         let got = (answer.status, header("content-type"), header("audit-id"));
         if got != (status, media, "of the client") {
@@ -68,12 +68,12 @@ async fn negotiated(session: &mut Session) -> Result<Vec<String>> {
 /// A conditional request for an unchanged document returns no body.
 async fn kept(session: &mut Session) -> Result<()> {
     for path in ["/api", "/apis"] {
-        let first = session.ask_with(Method::GET, path, &[("accept", AGGREGATED)], Bytes::new()).await?;
+        let first = session.request_with(Method::GET, path, &[("accept", AGGREGATED)], Bytes::new()).await?;
         let header = |name: &str| first.headers.get(name).and_then(|v| v.to_str().ok()).unwrap_or_default();
         let (tag, kept) = (header("etag"), (header("cache-control"), header("vary")));
         ensure!(tag.len() == 130 && kept == ("public", "Accept"), "{path}: {tag:?}, {kept:?}");
         let headers = [("accept", AGGREGATED), ("if-none-match", tag)];
-        let second = session.ask_with(Method::GET, path, &headers, Bytes::new()).await?;
+        let second = session.request_with(Method::GET, path, &headers, Bytes::new()).await?;
         ensure!(second.status == 304 && second.body.is_empty(), "{path} once more: {}", second.status);
     }
     Ok(())
@@ -84,7 +84,7 @@ async fn refused(session: &mut Session) -> Result<()> {
     let body = Bytes::from(vec![b' '; 5 << 20]);
     let headers = [("content-type", "application/json")];
     let path = "/api/v1/namespaces/default/configmaps";
-    let answer = session.ask_with(Method::POST, path, &headers, body).await?;
+    let answer = session.request_with(Method::POST, path, &headers, body).await?;
     let said = answer.json()["message"].clone();
     ensure!(
         answer.status == 413 && said == "Request entity too large: limit is 3145728",
@@ -168,7 +168,7 @@ fn differences(wanted: &Surface, said: &Surface) -> Vec<String> {
 async fn aggregated(session: &mut Session) -> Result<Surface> {
     let mut surface = Surface::new();
     for path in ["/api", "/apis"] {
-        let answer = session.ask_with(Method::GET, path, &[("accept", AGGREGATED)], Bytes::new()).await?;
+        let answer = session.request_with(Method::GET, path, &[("accept", AGGREGATED)], Bytes::new()).await?;
         let document = answer.json();
         ensure!(document["kind"] == "APIGroupDiscoveryList", "{path} is {document}");
         for group in list(&document["items"]) {

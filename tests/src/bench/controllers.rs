@@ -14,7 +14,7 @@ use super::stack::Stack;
 /// Simulated delay from binding to Running.
 pub const START: Duration = Duration::from_millis(200);
 const LOOK: Duration = Duration::from_millis(250);
-const PATIENCE: Duration = Duration::from_secs(900);
+const TIMEOUT: Duration = Duration::from_secs(900);
 pub const NAMESPACE: &str = "bench";
 /// The allocator gives freed pages back within a few seconds.
 const REST: Duration = Duration::from_secs(5);
@@ -22,7 +22,7 @@ const REST: Duration = Duration::from_secs(5);
 /// Scales `deployments` Deployments to a total of `pods` pods, then to zero.
 pub async fn run(corten: &Path, nodes: usize, pods: usize, deployments: usize) -> Result<()> {
     let mut stack = Stack::start_api(corten, &[], &[]).await?;
-    let living = hollow::inhabit(&mut stack, nodes, START).await?;
+    let living = hollow::start_with_controllers(&mut stack, nodes, START).await?;
     let client = stack.client()?;
     let namespace = json!({"apiVersion": "v1", "kind": "Namespace", "metadata": {"name": NAMESPACE}});
     client.create(NAMESPACES, None, &namespace).await?;
@@ -75,12 +75,12 @@ pub async fn until_available(client: &Client, wanted: usize, begun: Instant) -> 
         if there == wanted as u64 && available == there {
             return Ok(());
         }
-        ensure!(begun.elapsed() < PATIENCE, "{there} replicas, {available} available, not {wanted}");
+        ensure!(begun.elapsed() < TIMEOUT, "{there} replicas, {available} available, not {wanted}");
     }
 }
 
 pub fn report(stack: &Stack, when: &str) {
-    for ((name, [resident, own]), (_, seconds)) in stack.memory_in_detail().iter().zip(stack.processor()) {
+    for ((name, [resident, own]), (_, seconds)) in stack.memory_in_detail().iter().zip(stack.cpu_usage()) {
         println!("  {when:<18} {name:<24} {resident:>5} MiB resident, {own:>5} MiB anonymous, {seconds:>7.2} s CPU");
     }
 }

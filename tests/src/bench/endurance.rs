@@ -16,7 +16,7 @@ use tokio::task::JoinSet;
 
 use super::controllers::{NAMESPACE, START, deployment, report, until_available};
 use super::hollow::{self, Bound};
-use super::stack::{Stack, System};
+use super::stack::{Component, Stack};
 
 /// Interval between progress lines.
 const LINE: Duration = Duration::from_secs(10);
@@ -31,8 +31,8 @@ type Memory = Vec<(&'static str, [u64; 2])>;
 
 async fn start(corten: &Path, nodes: usize) -> Result<(Stack, Client)> {
     let mut stack = Stack::start_api(corten, &[], &[]).await?;
-    stack.start_system(System::Scheduler)?;
-    stack.start_system(System::ControllerManager)?;
+    stack.start_component(Component::Scheduler)?;
+    stack.start_component(Component::ControllerManager)?;
     let client = stack.client()?;
     hollow::register(std::slice::from_ref(&client), nodes).await?;
     let namespace = json!({"apiVersion": "v1", "kind": "Namespace", "metadata": {"name": NAMESPACE}});
@@ -151,7 +151,7 @@ fn slope(points: &[(f64, f64)]) -> f64 {
 pub async fn loss(corten: &Path, nodes: usize, pods: usize, percent: usize) -> Result<()> {
     let (stack, client) = start(corten, nodes).await?;
     let lost = Arc::new(AtomicUsize::new(0));
-    let living = tokio::spawn(hollow::live_but(stack.client()?, nodes, START, Arc::clone(&lost)));
+    let living = tokio::spawn(hollow::simulate_with_failures(stack.client()?, nodes, START, Arc::clone(&lost)));
     let mut wanted = deployment(0, pods);
     let tolerations = ["not-ready", "unreachable"].map(|why| {
         json!({"key": format!("node.kubernetes.io/{why}"), "operator": "Exists", "effect": "NoExecute", "tolerationSeconds": TOLERATED})

@@ -17,7 +17,7 @@ use tokio::sync::{Semaphore, mpsc};
 use tokio::task::{JoinHandle, JoinSet};
 
 use super::shapes::node;
-use super::stack::{Stack, System};
+use super::stack::{Component, Stack};
 
 /// Maximum requests in flight.
 const CONCURRENCY: usize = 64;
@@ -27,9 +27,9 @@ const RENEWALS_MAX: usize = 16;
 
 /// Starts controller manager, scheduler and hollow nodes, which run until the task is aborted. `delay` is the time from
 /// binding to Running.
-pub async fn inhabit(stack: &mut Stack, nodes: usize, delay: Duration) -> Result<JoinHandle<()>> {
-    stack.start_system(System::Scheduler)?;
-    stack.start_system(System::ControllerManager)?;
+pub async fn start_with_controllers(stack: &mut Stack, nodes: usize, delay: Duration) -> Result<JoinHandle<()>> {
+    stack.start_component(Component::Scheduler)?;
+    stack.start_component(Component::ControllerManager)?;
     register(&[stack.client()?], nodes).await?;
     Ok(tokio::spawn(live(stack.client()?, nodes, delay)))
 }
@@ -130,11 +130,11 @@ pub async fn register(clients: &[Client], nodes: usize) -> Result<()> {
 
 /// Simulates `nodes` kubelets until dropped. `delay` is the time from binding to Running.
 pub async fn live(client: Client, nodes: usize, delay: Duration) {
-    live_but(client, nodes, delay, Arc::default()).await;
+    simulate_with_failures(client, nodes, delay, Arc::default()).await;
 }
 
 /// Like [`live`], but the first `lost` nodes have failed and do nothing.
-pub async fn live_but(client: Client, nodes: usize, delay: Duration, lost: Arc<AtomicUsize>) {
+pub async fn simulate_with_failures(client: Client, nodes: usize, delay: Duration, lost: Arc<AtomicUsize>) {
     let requests = Arc::new(Semaphore::new(CONCURRENCY));
     let (sender, mut news) = mpsc::channel(256);
     let mut tasks = JoinSet::new();

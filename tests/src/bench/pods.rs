@@ -14,7 +14,7 @@ use client::{Change, Changes, Client, DeleteParams, Informer, InformerParams, Li
 use futures_util::future::try_join_all;
 use serde_json::{Value, json};
 
-const PATIENCE: Duration = Duration::from_secs(300);
+const TIMEOUT: Duration = Duration::from_secs(300);
 /// CRI operations that start a pod, as opposed to status queries.
 const STARTING: [&str; 3] = ["run_podsandbox", "create_container", "start_container"];
 /// Duration of the idle measurement.
@@ -101,7 +101,7 @@ impl Stage {
         let mut seen: HashMap<String, (Option<Instant>, Option<Instant>)> = HashMap::new();
         tokio::pin!(asked);
         let mut times: Option<HashMap<String, Times>> = None;
-        let deadline = tokio::time::Instant::now() + PATIENCE;
+        let deadline = tokio::time::Instant::now() + TIMEOUT;
         loop {
             if let Some(times) = &times
                 && times.keys().all(|uid| seen.get(uid).is_some_and(|s| s.1.is_some()))
@@ -111,7 +111,7 @@ impl Stage {
             tokio::select! {
                 answer = &mut asked, if times.is_none() => times = Some(answer?.into_iter().collect()),
                 change = self.changes.recv() => note(&mut seen, change.context("the watch ended")?.object()),
-                () = tokio::time::sleep_until(deadline) => anyhow::bail!("not every pod runs after {PATIENCE:?}"),
+                () = tokio::time::sleep_until(deadline) => anyhow::bail!("not every pod runs after {TIMEOUT:?}"),
             }
         }
         self.alive.extend(times.iter().flat_map(HashMap::keys).cloned());
@@ -125,7 +125,7 @@ impl Stage {
     /// Removes every pod of the benchmark.
     async fn clear(&mut self) -> Result<()> {
         self.client.delete_collection(PODS, Some("default"), "bench=pods", &DeleteParams::default()).await?;
-        let deadline = tokio::time::Instant::now() + PATIENCE;
+        let deadline = tokio::time::Instant::now() + TIMEOUT;
         // Wait until the node has torn down the pods, or that work would distort the next measurement.
         while !self.alive.is_empty() {
             tokio::select! {

@@ -18,7 +18,7 @@ use super::stack::Stack;
 
 /// Number of clients, each with its own connection.
 const CONNECTIONS: usize = 4;
-const PATIENCE: Duration = Duration::from_secs(600);
+const TIMEOUT: Duration = Duration::from_secs(600);
 const PRIORITYCLASSES: Resource<'static> =
     Resource::new("scheduling.k8s.io", "v1", "priorityclasses", "PriorityClass", false);
 
@@ -92,7 +92,7 @@ pub async fn run(shape: &Shape, sizes: &Sizes, kubeconfig: Option<&Path>, progra
         create_all(&clients, before, move |n| (PODS, Some("bench"), without_uid(pod("before", n, before_pod))));
     tokio::try_join!(creating, until_bound(&mut news, "before-", bound_before))?;
 
-    let used = stack.as_ref().map(Stack::processor);
+    let used = stack.as_ref().map(Stack::cpu_usage);
     let start = Instant::now();
     let creating = async {
         let done = create_all(&clients, measured, move |n| {
@@ -134,7 +134,7 @@ async fn until_bound(news: &mut mpsc::Receiver<News<Placed>>, kind: &str, count:
             }
         }
     };
-    let in_time = tokio::time::timeout(PATIENCE, waiting).await;
+    let in_time = tokio::time::timeout(TIMEOUT, waiting).await;
     ensure!(in_time.is_ok() && times.len() == count, "only {} of {count} pods {kind}* were bound", times.len());
     Ok(times)
 }
@@ -164,7 +164,7 @@ fn report(
 }
 
 async fn report_stack(stack: &Stack, before: &[(&'static str, f64)]) -> Result<()> {
-    for ((name, memory), ((_, now), (_, then))) in stack.memory().iter().zip(stack.processor().iter().zip(before)) {
+    for ((name, memory), ((_, now), (_, then))) in stack.memory().iter().zip(stack.cpu_usage().iter().zip(before)) {
         println!("  {name:<16} {memory:>6} MiB resident, {:>6.2} s CPU during the measurement", now - then);
     }
     let metrics = stack.scheduler()?.get_text("/metrics").await.context("the scheduler's metrics")?;

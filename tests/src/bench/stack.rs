@@ -14,7 +14,7 @@ use qemu::ports;
 use tempfile::TempDir;
 use tokio_rustls::rustls;
 
-const PATIENCE: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 const LOOPBACK: IpAddr = IpAddr::V4(Ipv4Addr::LOCALHOST);
 
 /// Storage backend of the API server.
@@ -34,25 +34,25 @@ impl Store {
 
 /// A control plane component that is a client of the API server.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum System {
+pub enum Component {
     ControllerManager,
     Scheduler,
 }
 
-impl System {
+impl Component {
     /// Returns the applet name.
     pub fn name(self) -> &'static str {
         match self {
-            System::ControllerManager => "kube-controller-manager",
-            System::Scheduler => "kube-scheduler",
+            Component::ControllerManager => "kube-controller-manager",
+            Component::Scheduler => "kube-scheduler",
         }
     }
 
     /// Returns the user it authenticates as.
     pub fn user(self) -> &'static str {
         match self {
-            System::ControllerManager => "system:kube-controller-manager",
-            System::Scheduler => "system:kube-scheduler",
+            Component::ControllerManager => "system:kube-controller-manager",
+            Component::Scheduler => "system:kube-scheduler",
         }
     }
 }
@@ -66,7 +66,7 @@ pub struct Stack {
     /// The binary and the arguments that the API server is started with.
     api: (PathBuf, Vec<String>),
     /// Multi-call binary or directory that provides controller manager and scheduler.
-    pub systems: PathBuf,
+    pub components: PathBuf,
     children: Vec<(&'static str, Child)>,
     api_port: u16,
     /// Port of the scheduler's metrics.
@@ -103,22 +103,22 @@ impl Stack {
     }
 
     /// Starts a component that the stack owns.
-    pub fn start_system(&mut self, system: System) -> Result<()> {
-        let child = self.spawn_system(system, self.api_port, &["--leader-elect=false"])?;
-        self.children.push((system.name(), child));
+    pub fn start_component(&mut self, component: Component) -> Result<()> {
+        let child = self.spawn_component(component, self.api_port, &["--leader-elect=false"])?;
+        self.children.push((component.name(), child));
         Ok(())
     }
 
     /// Starts a component that the caller owns, pointed at an API server on this local port.
-    pub fn spawn_system(&self, system: System, port: u16, more: &[&str]) -> Result<Child> {
+    pub fn spawn_component(&self, component: Component, port: u16, more: &[&str]) -> Result<Child> {
         let file = |name: &str| self.path(name).display().to_string();
-        let user = system.user().replace(':', "-");
-        self.issue(&user, system.user(), &[], Usage::Client)?;
-        let name = system.name();
+        let user = component.user().replace(':', "-");
+        self.issue(&user, component.user(), &[], Usage::Client)?;
+        let name = component.name();
         fs::write(self.path(&format!("{name}.conf")), kubeconfig(port, &user))?;
-        let mut command = applet(&self.systems, name);
+        let mut command = applet(&self.components, name);
         command.args([format!("--kubeconfig={}", file(&format!("{name}.conf"))), "--secure-port=0".to_owned()]);
-        if system == System::ControllerManager {
+        if component == Component::ControllerManager {
             let root_ca = format!("--root-ca-file={}", file("ca.crt"));
             command.args([root_ca, "--use-service-account-credentials=true".to_owned()]);
         }
@@ -128,8 +128,8 @@ impl Stack {
     }
 
     /// Returns the last lines of a component's log.
-    pub fn log_tail(&self, system: System) -> String {
-        let log = fs::read_to_string(self.path(&format!("{}.log", system.name()))).unwrap_or_default();
+    pub fn log_tail(&self, component: Component) -> String {
+        let log = fs::read_to_string(self.path(&format!("{}.log", component.name()))).unwrap_or_default();
         let lines: Vec<&str> = log.lines().collect();
         lines[lines.len().saturating_sub(20)..].join("\n")
     }
@@ -153,7 +153,7 @@ impl Stack {
             ca,
             front,
             api: Default::default(),
-            systems: corten.to_owned(),
+            components: corten.to_owned(),
             children: Vec::new(),
             api_port,
             metrics_port,
@@ -235,7 +235,7 @@ impl Stack {
     }
 
     /// Like [`Self::tls_of`], with a certificate that expires after `life`.
-    pub fn tls_for(&self, user: &str, groups: &[&str], life: Duration) -> Result<Arc<rustls::ClientConfig>> {
+    pub fn tls_expiring(&self, user: &str, groups: &[&str], life: Duration) -> Result<Arc<rustls::ClientConfig>> {
         let key = pki::KeyPair::generate()?;
         let wanted = IssueRequest {
             common_name: user.to_owned(),
@@ -252,12 +252,12 @@ impl Stack {
     }
 
     /// Returns a TLS configuration with a front proxy certificate.
-    pub fn tls_of_front(&self, name: &str) -> Result<Arc<rustls::ClientConfig>> {
+    pub fn tls_front_proxy(&self, name: &str) -> Result<Arc<rustls::ClientConfig>> {
         self.tls_by(&self.front, name, &[])
     }
 
     /// Returns a TLS configuration with a certificate from an untrusted CA of the same name.
-    pub fn tls_of_stranger(&self, user: &str, groups: &[&str]) -> Result<Arc<rustls::ClientConfig>> {
+    pub fn tls_untrusted(&self, user: &str, groups: &[&str]) -> Result<Arc<rustls::ClientConfig>> {
         self.tls_by(&Ca::generate("bench")?, user, groups)
     }
 
@@ -269,7 +269,7 @@ impl Stack {
     }
 
     /// TLS without a certificate.
-    pub fn tls_of_nobody(&self) -> Result<Arc<rustls::ClientConfig>> {
+    pub fn tls_anonymous(&self) -> Result<Arc<rustls::ClientConfig>> {
         Ok(daemon::tls::client_config(&self.path("ca.crt"), None)?)
     }
 
@@ -309,8 +309,8 @@ impl Stack {
     }
 
     /// Returns the CPU seconds used by each process.
-    pub fn processor(&self) -> Vec<(&'static str, f64)> {
-        self.children.iter().map(|(name, child)| (*name, processor_seconds(child.id()))).collect()
+    pub fn cpu_usage(&self) -> Vec<(&'static str, f64)> {
+        self.children.iter().map(|(name, child)| (*name, cpu_seconds(child.id()))).collect()
     }
 
     /// Writes the kubeconfig `name` for a local port and returns an admin client.
@@ -379,7 +379,7 @@ impl Stack {
                 tokio::time::sleep(Duration::from_millis(50)).await;
             }
         };
-        if tokio::time::timeout(PATIENCE, waiting).await.is_ok() {
+        if tokio::time::timeout(TIMEOUT, waiting).await.is_ok() {
             return Ok(());
         }
         let last = |(name, _): &(&str, Child)| {
@@ -436,7 +436,7 @@ fn memory_mib(pid: u32, field: &str) -> u64 {
 }
 
 /// Returns the CPU seconds used by a process; 0 if it is gone.
-fn processor_seconds(pid: u32) -> f64 {
+fn cpu_seconds(pid: u32) -> f64 {
     let stat = fs::read_to_string(format!("/proc/{pid}/stat")).unwrap_or_default();
     let fields: Vec<&str> = stat.rsplit(')').next().unwrap_or_default().split_whitespace().collect();
     // utime and stime, in hundredths of a second on every Linux that runs this.

@@ -7,9 +7,9 @@ use client::{Client, ListParams, Resource, resource};
 use serde_json::{Value, json};
 
 use super::proxy::Proxy;
-use crate::bench::stack::{Stack, System};
+use crate::bench::stack::{Component, Stack};
 
-const PATIENCE: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 /// Time for retries to back off.
 const SETTLE: Duration = Duration::from_secs(10);
 const WINDOW: Duration = Duration::from_secs(20);
@@ -68,8 +68,8 @@ const EVENTS: &[[&str; 3]] = &[
 pub async fn run() -> Result<()> {
     let stack = Stack::start_api(&Stack::corten()?, &[], &[]).await?;
     let client = stack.client()?;
-    let proxy = Proxy::start(&stack, System::ControllerManager.user()).await?;
-    let mut child = stack.spawn_system(System::ControllerManager, proxy.port(), &["--leader-elect=false"])?;
+    let proxy = Proxy::start(&stack, Component::ControllerManager.user()).await?;
+    let mut child = stack.spawn_component(Component::ControllerManager, proxy.port(), &["--leader-elect=false"])?;
     let outcome = told(&client, &proxy).await;
     // The process may have exited already.
     let _ = child.kill();
@@ -97,9 +97,9 @@ async fn told(client: &Client, proxy: &Proxy) -> Result<()> {
     let never = client.list(JOBS, Some("odd"), &ListParams::default()).await?.items;
     ensure!(never.is_empty(), "a CronJob for February 30 was scheduled: {never:?}");
     tokio::time::sleep(SETTLE).await;
-    proxy.take_asked();
+    proxy.take_request_counts();
     tokio::time::sleep(WINDOW).await;
-    let asked = proxy.take_asked();
+    let asked = proxy.take_request_counts();
     let sum: usize = asked.values().sum();
     println!("  {sum} requests in {} s with all of it in place", WINDOW.as_secs());
     ensure!(sum <= REQUESTS_MAX, "{sum} requests in {} s: {asked:#?}", WINDOW.as_secs());
@@ -222,12 +222,12 @@ async fn has_event(client: &Client, [about, reason, message]: &[&str; 3]) -> Res
 
 /// Retries a check until it succeeds or the default timeout expires.
 pub(super) async fn eventually(what: &str, check: impl AsyncFn() -> Result<()>) -> Result<()> {
-    within(PATIENCE, what, check).await
+    within(TIMEOUT, what, check).await
 }
 
 /// Retries a check until it succeeds, with an explicit timeout, and returns its value.
-pub(super) async fn within<T>(patience: Duration, what: &str, check: impl AsyncFn() -> Result<T>) -> Result<T> {
-    let deadline = Instant::now() + patience;
+pub(super) async fn within<T>(timeout: Duration, what: &str, check: impl AsyncFn() -> Result<T>) -> Result<T> {
+    let deadline = Instant::now() + timeout;
     let mut ticks = tokio::time::interval(Duration::from_millis(200));
     loop {
         ticks.tick().await;

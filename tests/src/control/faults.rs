@@ -11,10 +11,10 @@ use tokio::task::JoinHandle;
 use tokio::time::MissedTickBehavior;
 
 use super::proxy::Proxy;
-use super::snapshot::{self, Extent, Snapshot};
+use super::snapshot::{self, Detail, Snapshot};
 use super::story::{self, NAMESPACES, PHASES};
 use crate::bench::hollow;
-use crate::bench::stack::{Stack, Store, System};
+use crate::bench::stack::{Component, Stack, Store};
 
 /// Default numbers of writes between kills, one per round.
 pub const EVERY: &[usize] = &[3];
@@ -28,7 +28,7 @@ const LOOK: Duration = Duration::from_millis(100);
 const STILL: usize = 15;
 /// Like [`STILL`], for a state that matches the expectation.
 const STAYS: usize = 4;
-const PATIENCE: Duration = Duration::from_secs(120);
+const TIMEOUT: Duration = Duration::from_secs(120);
 
 /// Resources that the story or the controllers create.
 pub const RESOURCES: &[Resource<'static>] = &[
@@ -57,7 +57,7 @@ struct Reference {
 
 /// Runs the check for both components.
 pub async fn run(every: &[usize]) -> Result<()> {
-    for victim in [System::ControllerManager, System::Scheduler] {
+    for victim in [Component::ControllerManager, Component::Scheduler] {
         let reference = reference(victim).await.with_context(|| format!("{}, unharmed", victim.name()))?;
         let name = victim.name();
         println!("  {name}: {} writes in {} phases", reference.writes, PHASES.len());
@@ -75,7 +75,7 @@ pub async fn run(every: &[usize]) -> Result<()> {
     Ok(())
 }
 
-async fn reference(victim: System) -> Result<Reference> {
+async fn reference(victim: Component) -> Result<Reference> {
     let round = Round::start(Store::Corten, victim, None).await?;
     let mut snapshots = Vec::new();
     for phase in PHASES {
@@ -87,7 +87,7 @@ async fn reference(victim: System) -> Result<Reference> {
 }
 
 /// Replays the story, killing the victim after `every` writes. Returns the number of kills.
-async fn replayed(store: Store, victim: System, every: Option<usize>, reference: &Reference) -> Result<usize> {
+async fn replayed(store: Store, victim: Component, every: Option<usize>, reference: &Reference) -> Result<usize> {
     let mut round = Round::start(store, victim, every).await?;
     for (phase, expected) in PHASES.iter().zip(&reference.snapshots) {
         story::play(&round.client, phase).await?;
@@ -101,7 +101,7 @@ struct Round {
     child: Child,
     kills: usize,
     every: Option<usize>,
-    victim: System,
+    victim: Component,
     client: Client,
     proxy: Proxy,
     hollow: JoinHandle<()>,
@@ -109,15 +109,16 @@ struct Round {
 }
 
 impl Round {
-    async fn start(store: Store, victim: System, every: Option<usize>) -> Result<Round> {
+    async fn start(store: Store, victim: Component, every: Option<usize>) -> Result<Round> {
         let mut stack = Stack::start_api_on(store, &Stack::corten()?, &[], &[]).await?;
-        let bystander = if victim == System::Scheduler { System::ControllerManager } else { System::Scheduler };
-        stack.start_system(bystander)?;
+        let bystander =
+            if victim == Component::Scheduler { Component::ControllerManager } else { Component::Scheduler };
+        stack.start_component(bystander)?;
         let client = stack.client()?;
         hollow::register(std::slice::from_ref(&client), NODES).await?;
         let hollow = tokio::spawn(hollow::live(stack.client()?, NODES, START));
         let proxy = Proxy::start(&stack, victim.user()).await?;
-        let child = stack.spawn_system(victim, proxy.port(), ALONE)?;
+        let child = stack.spawn_component(victim, proxy.port(), ALONE)?;
         proxy.watch(child.id(), every)?;
         Ok(Round { child, kills: 0, every, victim, client, proxy, hollow, stack })
     }
@@ -125,19 +126,19 @@ impl Round {
     async fn again(&mut self) -> Result<()> {
         self.child.wait()?;
         self.kills += 1;
-        self.child = self.stack.spawn_system(self.victim, self.proxy.port(), ALONE)?;
+        self.child = self.stack.spawn_component(self.victim, self.proxy.port(), ALONE)?;
         self.proxy.watch(self.child.id(), self.every)
     }
 
     /// Waits for a state, restarting the process whenever it is killed.
     async fn becomes(&mut self, expected: &Snapshot) -> Result<()> {
-        let (deadline, mut ticks) = (Instant::now() + PATIENCE, ticks());
+        let (deadline, mut ticks) = (Instant::now() + TIMEOUT, ticks());
         let mut same = 0;
         while same < STAYS {
             tokio::select! {
                 () = self.proxy.ended() => self.again().await?,
                 _ = ticks.tick() => {
-                    if let Some(status) = self.child.try_wait()?.filter(|_| !self.proxy.has_cut()) {
+                    if let Some(status) = self.child.try_wait()?.filter(|_| !self.proxy.has_killed()) {
                         anyhow::bail!("the process exited unexpectedly: {status}");
                     }
                     let now = look(&self.client).await?;
@@ -163,12 +164,12 @@ impl Drop for Round {
 }
 
 async fn look(client: &Client) -> Result<Snapshot> {
-    snapshot::take(client, RESOURCES, NAMESPACES, Extent::State).await
+    snapshot::take(client, RESOURCES, NAMESPACES, Detail::State).await
 }
 
 /// Returns the state once it is stable and all effects hold.
 pub async fn settled(effects: &[Effect], look: impl AsyncFn() -> Result<Snapshot>) -> Result<Snapshot> {
-    let (deadline, mut ticks) = (Instant::now() + PATIENCE, ticks());
+    let (deadline, mut ticks) = (Instant::now() + TIMEOUT, ticks());
     let (mut last, mut same) = (Snapshot::new(), 0);
     loop {
         ticks.tick().await;

@@ -18,7 +18,7 @@ use tokio::net::TcpListener;
 
 use super::bad_input::eventually;
 use crate::bench::hollow;
-use crate::bench::stack::{Stack, System};
+use crate::bench::stack::{Component, Stack};
 
 const NAMESPACE: &str = "placed";
 const HOLLOW: usize = 3;
@@ -35,7 +35,7 @@ const PREFERRED: &str = "bench-node-2";
 
 pub async fn run() -> Result<()> {
     let mut stack = Stack::start_api(&Stack::corten()?, &[], &[]).await?;
-    stack.start_system(System::ControllerManager)?;
+    stack.start_component(Component::ControllerManager)?;
     let client = stack.client()?;
     hollow::register(std::slice::from_ref(&client), HOLLOW).await?;
     let living = tokio::spawn(hollow::live(stack.client()?, HOLLOW, START));
@@ -44,8 +44,8 @@ pub async fn run() -> Result<()> {
     let extender = tokio::spawn(extend(listener, client.clone()));
     let config = format!("--config={}", stack.path("scheduler.yaml").display());
     let port = stack.api_address().port();
-    let mut scheduler = stack.spawn_system(System::Scheduler, port, &["--leader-elect=false", &config])?;
-    let outcome = placed(&client).await.with_context(|| stack.log_tail(System::Scheduler));
+    let mut scheduler = stack.spawn_component(Component::Scheduler, port, &["--leader-elect=false", &config])?;
+    let outcome = placed(&client).await.with_context(|| stack.log_tail(Component::Scheduler));
     // The process may have exited already.
     let _ = scheduler.kill();
     scheduler.wait()?;

@@ -64,7 +64,7 @@ impl Proxy {
     pub async fn start(stack: &Stack, user: &str) -> Result<Proxy> {
         let api = stack.api_address();
         let certified = Upstream::new(api, stack.tls_of(user, &[])?);
-        let bare = Upstream::new(api, stack.tls_of_nobody()?);
+        let bare = Upstream::new(api, stack.tls_anonymous()?);
         let [certificate, key] = ["server.crt", "server.key"].map(|name| stack.path(name));
         let alpn: [&[u8]; 2] = [b"h2", b"http/1.1"];
         let own = daemon::tls::server_config(&certificate, &key, None, daemon::tls::ClientAuth::None, &alpn)?;
@@ -100,7 +100,7 @@ impl Proxy {
     }
 
     /// Tells whether the process was killed and not yet replaced.
-    pub fn has_cut(&self) -> bool {
+    pub fn has_killed(&self) -> bool {
         self.shared.state().cut
     }
 
@@ -109,7 +109,7 @@ impl Proxy {
     }
 
     /// Returns and resets the request counts.
-    pub fn take_asked(&self) -> BTreeMap<String, usize> {
+    pub fn take_request_counts(&self) -> BTreeMap<String, usize> {
         std::mem::take(&mut self.shared.state().asked)
     }
 }

@@ -6,7 +6,7 @@ use std::time::Duration;
 use anyhow::{Result, ensure};
 
 use super::proxy::Proxy;
-use crate::bench::stack::{Stack, System, anonymous_mib, resident_mib};
+use crate::bench::stack::{Component, Stack, anonymous_mib, resident_mib};
 
 /// Maximum idle requests per process and minute. A Lease is renewed every two seconds, as upstream.
 const PER_MINUTE_MAX: usize = 60;
@@ -20,28 +20,28 @@ const WINDOW: Duration = Duration::from_secs(30);
 pub async fn run() -> Result<()> {
     let stack = Stack::start_api(&Stack::corten()?, &[], &[]).await?;
     let mut watched = Vec::new();
-    for system in [System::ControllerManager, System::Scheduler] {
-        let proxy = Proxy::start(&stack, system.user()).await?;
-        let child = stack.spawn_system(system, proxy.port(), &[])?;
-        watched.push((system, proxy, Ending(child)));
+    for component in [Component::ControllerManager, Component::Scheduler] {
+        let proxy = Proxy::start(&stack, component.user()).await?;
+        let child = stack.spawn_component(component, proxy.port(), &[])?;
+        watched.push((component, proxy, KillOnDrop(child)));
     }
     tokio::time::sleep(SETTLE).await;
     for (_, proxy, _) in &watched {
-        proxy.take_asked();
+        proxy.take_request_counts();
     }
     tokio::time::sleep(WINDOW).await;
-    for (system, proxy, child) in &watched {
-        let asked = proxy.take_asked();
+    for (component, proxy, child) in &watched {
+        let asked = proxy.take_request_counts();
         let sum = asked.values().sum::<usize>() * WINDOWS_A_MINUTE;
         let (mib, own) = (resident_mib(child.0.id()), anonymous_mib(child.0.id()));
-        println!("  {}: {mib} MiB resident, {own} MiB anonymous", system.name());
-        println!("  {}: {sum} requests a minute at rest; in half a minute:", system.name());
+        println!("  {}: {mib} MiB resident, {own} MiB anonymous", component.name());
+        println!("  {}: {sum} requests a minute at rest; in half a minute:", component.name());
         most(&asked).into_iter().for_each(|(what, count)| println!("    {count:5}  {what}"));
-        ensure!(sum > 0, "{} does not even renew its Lease", system.name());
+        ensure!(sum > 0, "{} does not even renew its Lease", component.name());
         ensure!(
             sum <= PER_MINUTE_MAX,
             "{} sends {sum} requests a minute when idle; the limit is {PER_MINUTE_MAX}",
-            system.name()
+            component.name()
         );
     }
     Ok(())
@@ -55,9 +55,9 @@ fn most(asked: &BTreeMap<String, usize>) -> Vec<(&String, &usize)> {
 }
 
 /// A child process that is killed on drop.
-struct Ending(std::process::Child);
+struct KillOnDrop(std::process::Child);
 
-impl Drop for Ending {
+impl Drop for KillOnDrop {
     fn drop(&mut self) {
         // The process may have exited already.
         let _ = self.0.kill();

@@ -17,7 +17,7 @@ const DAEMONSETS: Resource<'static> = Resource::new("apps", "v1", "daemonsets", 
 const STATEFULSETS: Resource<'static> = Resource::new("apps", "v1", "statefulsets", "StatefulSet", true);
 /// Pods per workload. A DaemonSet has one on each schedulable node.
 pub const PODS: usize = 3;
-const SOON: Duration = Duration::from_secs(60);
+const PROPAGATION_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Behaviour of the new template's pods.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -79,7 +79,7 @@ const ROLLOUTS: &[Rollout] = &[
 /// Waits for a new namespace's service account, without which pods are rejected.
 pub async fn account(client: &Client, namespace: &str) -> Result<()> {
     let get = async || anyhow::Ok(client.get(resource::SERVICEACCOUNTS, Some(namespace), "default").await?);
-    within(SOON, "the namespace's service account", get).await.map(drop)
+    within(PROPAGATION_TIMEOUT, "the namespace's service account", get).await.map(drop)
 }
 
 /// Starts all rollouts concurrently and checks their status once they have settled.
@@ -115,7 +115,7 @@ impl Stage<'_> {
     async fn tell(&self) -> Result<()> {
         let made = self.client.create(self.rollout.resource, Some(self.namespace), &self.object()?).await?;
         let count = if self.rollout.resource == DAEMONSETS { "numberAvailable" } else { "availableReplicas" };
-        within(SOON, "it runs", async || {
+        within(PROPAGATION_TIMEOUT, "it runs", async || {
             let status = self.get().await?["status"].clone();
             ensure!(status[count] == PODS, "{status}");
             Ok(())
@@ -130,16 +130,16 @@ impl Stage<'_> {
             template["spec"]["schedulerName"] = "nobody".into();
         }
         self.merge(json!({"template": template, "paused": (self.rollout.name == PAUSED).then_some(true)})).await?;
-        within(SOON, "old and new pods", || self.check_pods()).await?;
+        within(PROPAGATION_TIMEOUT, "old and new pods", || self.check_pods()).await?;
         // An irrelevant change triggers another sync, now that all pods exist.
         let generation = self.merge(json!({"revisionHistoryLimit": 5})).await?["metadata"]["generation"].clone();
-        within(SOON, "the controller has looked", async || {
+        within(PROPAGATION_TIMEOUT, "the controller has looked", async || {
             let status = self.get().await?["status"].clone();
             ensure!(status["observedGeneration"] == generation, "{status}");
             Ok(())
         })
         .await?;
-        within(SOON, "kubectl rollout status", || self.ask()).await
+        within(PROPAGATION_TIMEOUT, "kubectl rollout status", || self.ask()).await
     }
 
     fn object(&self) -> Result<Value> {

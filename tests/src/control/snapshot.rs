@@ -7,7 +7,7 @@ use client::{Client, ListParams, Resource};
 use serde_json::Value;
 
 /// Fields that vary between runs and are ignored.
-const PASSING: &[&str] = &[
+const VOLATILE: &[&str] = &[
     "uid",
     "resourceVersion",
     "creationTimestamp",
@@ -45,7 +45,7 @@ const HASHES: [&str; 3] = ["pod-template-hash", "controller-revision-hash", "con
 
 /// Level of detail of a snapshot.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Extent {
+pub enum Detail {
     /// Only the resulting state.
     State,
     /// Also generations and managed fields.
@@ -62,7 +62,7 @@ pub async fn take(
     client: &Client,
     resources: &[Resource<'static>],
     namespaces: &[&str],
-    extent: Extent,
+    detail: Detail,
 ) -> Result<Snapshot> {
     let mut objects = Vec::new();
     for resource in resources {
@@ -72,16 +72,16 @@ pub async fn take(
             object["metadata"][name].as_str().is_some_and(|name| namespaces.contains(&name))
         }));
     }
-    Ok(normal(objects, extent))
+    Ok(normal(objects, detail))
 }
 
 /// The normal form of a set of objects.
-fn normal(objects: Vec<Value>, extent: Extent) -> Snapshot {
+fn normal(objects: Vec<Value>, detail: Detail) -> Snapshot {
     let names = objects.iter().filter_map(|object| {
         let prefix = object["metadata"]["generateName"].as_str()?;
         Some((object["metadata"]["name"].as_str()?.to_owned(), format!("{prefix}*")))
     });
-    let hashed = objects.iter().filter(|_| extent == Extent::History);
+    let hashed = objects.iter().filter(|_| detail == Detail::History);
     let hashes = hashed.flat_map(|object| HASHES.map(|label| object["metadata"]["labels"][label].as_str()));
     let hashes: BTreeSet<&str> = hashes.flatten().map(|hash| hash.rsplit('-').next().unwrap_or(hash)).collect();
     let mut random: Vec<(String, String)> =
@@ -90,7 +90,7 @@ fn normal(objects: Vec<Value>, extent: Extent) -> Snapshot {
     random.sort_by_key(|(name, _)| std::cmp::Reverse(name.len()));
     let mut by_name: BTreeMap<String, Vec<Value>> = BTreeMap::new();
     for mut object in objects {
-        if extent == Extent::History {
+        if detail == Detail::History {
             object["metadata"]["managers"] = managers(&object);
         } else {
             without(&mut object, STEPS);
@@ -133,7 +133,7 @@ fn without(value: &mut Value, names: &[&str]) {
 fn clean(value: &mut Value, random: &[(String, String)]) {
     match value {
         Value::Object(fields) => {
-            fields.retain(|key, _| !PASSING.contains(&key.strip_prefix("f:").unwrap_or(key)));
+            fields.retain(|key, _| !VOLATILE.contains(&key.strip_prefix("f:").unwrap_or(key)));
             let all = std::mem::take(fields).into_iter().map(|(mut key, mut field)| {
                 // Managed fields identify list items by their keys.
                 if key.starts_with("k:{") {
@@ -228,7 +228,7 @@ mod tests {
 
     #[test]
     fn random_names_and_uids_do_not_count_but_states_do() {
-        let normal = |pods| normal(pods, Extent::State);
+        let normal = |pods| normal(pods, Detail::State);
         let one = normal(pods(["a", "b"], ["Running", "Pending"]));
         assert_eq!(one, normal(pods(["x", "c"], ["Pending", "Running"])));
         let other = normal(pods(["a", "b"], ["Running", "Running"]));

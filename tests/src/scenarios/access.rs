@@ -6,7 +6,7 @@ use super::workload;
 use crate::context::Context;
 
 /// A pod with host ports, including a node-local one and the DNS port, and a host-network pod.
-const DOORS: &str = r#"
+const HOST_PORTS: &str = r#"
 apiVersion: v1
 kind: Pod
 metadata: {name: doors}
@@ -103,7 +103,7 @@ fn host_ports(context: &Context) -> Result<()> {
     let name_service = format!("exec client -- /test-web datagram 5354 {host}:53");
     // The conntrack entry of this attempt must not block access to the pod later.
     context.kubectl_fails(&name_service)?;
-    context.apply(DOORS)?;
+    context.apply(HOST_PORTS)?;
     context.kubectl("wait --for=condition=Ready pod/doors pod/host --timeout=120s")?;
     let answer = context.kubectl(&name_service)?;
     ensure!(answer.trim() == "doors", "port 53 of the node answers {answer:?}");

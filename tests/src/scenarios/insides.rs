@@ -371,7 +371,7 @@ fn brief(context: &Context) -> Result<()> {
         ensure!(status["state"]["running"].is_object(), "{status}");
         Ok(())
     })?;
-    let heard = context.feed(&["attach", "-i", "brief", "-c", "attached"], "is anybody there?\n")?;
+    let heard = context.kubectl_with_stdin(&["attach", "-i", "brief", "-c", "attached"], "is anybody there?\n")?;
     ensure!(heard.contains("is anybody there?"), "attached: {heard:?}");
     for (name, code, words) in [("said", 0, "farewell"), ("logged", 1, "/none: No such file"), ("attached", 0, "")] {
         context.eventually(&format!("the termination message of {name}"), || {

@@ -17,7 +17,7 @@ const BESIDE: &str = "10.5.0.1";
 const NEW: &str = "newcomer";
 
 /// A compromised worker and the credentials on its disk.
-struct Taken<'a> {
+struct Compromised<'a> {
     pair: &'a Context,
     worker: &'a Node,
     /// The directory with its certificates and keys.
@@ -43,7 +43,7 @@ struct Call<'a> {
 pub fn run(pair: &Context) -> Result<()> {
     let worker = pair.cluster.nodes.last().context("a second machine")?;
     let var = pair.cluster.folder.join(format!("{}.var", worker.name));
-    let taken = Taken { pair, worker, pki: var.join("lib/corten/pki") };
+    let taken = Compromised { pair, worker, pki: var.join("lib/corten/pki") };
     let first = first_token(pair, worker)?;
     let good = create(pair, &["--description", "for a test"])?;
     taken.gets_nothing(&good)?;
@@ -69,7 +69,7 @@ pub fn first_token(context: &Context, node: &Node) -> Result<String> {
     Ok(token)
 }
 
-impl Taken<'_> {
+impl Compromised<'_> {
     fn gets_nothing(&self, token: &str) -> Result<()> {
         let new = Call { name: NEW, token, ..Call::default() };
         let control_plane = self.pair.node();

@@ -12,7 +12,7 @@ use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 use serde_json::{Value, json};
 
 use super::workload;
-use crate::context::{Context, PATIENCE};
+use crate::context::{Context, TIMEOUT};
 use crate::inspector;
 use crate::random::Random;
 
@@ -54,7 +54,7 @@ fn compare(context: &Context) -> Result<()> {
     tokio::runtime::Builder::new_current_thread().enable_all().build()?.block_on(fleeting(context, pods))?;
     println!("  {pods} pods came and went in {:.0} s", start.elapsed().as_secs_f64());
     let start = Instant::now();
-    inspector::nothing_left(context, &before)?;
+    inspector::wait_for_cleanup(context, &before)?;
     println!("  nothing was left after {:.0} s", start.elapsed().as_secs_f64());
     Ok(())
 }
@@ -71,7 +71,7 @@ async fn fleeting(context: &Context, pods: usize) -> Result<()> {
         let pod = pod(&format!("fleeting-{n}"), &context.node().name);
         let (client, seen) = (&client, &seen);
         async move {
-            let gone = tokio::time::timeout(PATIENCE, live(client, seen, &pod, life)).await;
+            let gone = tokio::time::timeout(TIMEOUT, live(client, seen, &pod, life)).await;
             gone.context("the pod is still there").and_then(|lived| lived).with_context(|| format!("{pod}, {life:?}"))
         }
     });

@@ -72,7 +72,7 @@ spec:
 /// The bridge's address, which stands in for an external client.
 const OUTSIDE: Ipv4Addr = Ipv4Addr::new(10, 5, 0, 1);
 /// Timeout for one response.
-pub(super) const PATIENCE: Duration = Duration::from_secs(3);
+pub(super) const TIMEOUT: Duration = Duration::from_secs(3);
 
 pub fn run(context: &Context) -> Result<()> {
     workload::bring_up(context)?;
@@ -91,7 +91,7 @@ pub fn run(context: &Context) -> Result<()> {
     for name in ["outside", "any", "near"] {
         context.eventually("an answer from outside", || {
             let ip: IpAddr = address(context, name)?.parse()?;
-            let answer = ask(context, SocketAddr::new(ip, 80), PATIENCE)?;
+            let answer = ask(context, SocketAddr::new(ip, 80), TIMEOUT)?;
             ensure!(answer.contains("200 OK"), "{ip}: {answer}");
             Ok(())
         })?;
@@ -102,7 +102,7 @@ pub fn run(context: &Context) -> Result<()> {
     forgeries(context)?;
     readdress(context)?;
     context.eventually("an answer after the node has its address again", || {
-        let answer = ask(context, SocketAddr::new(address(context, "near")?.parse()?, 80), PATIENCE)?;
+        let answer = ask(context, SocketAddr::new(address(context, "near")?.parse()?, 80), TIMEOUT)?;
         ensure!(answer.contains("200 OK"), "{answer}");
         Ok(())
     })?;
@@ -110,7 +110,7 @@ pub fn run(context: &Context) -> Result<()> {
     let near = context.get("service near")?;
     let port = near["spec"]["healthCheckNodePort"].as_u64().context("near has no healthCheckNodePort")?;
     let check = SocketAddr::new(ip, u16::try_from(port)?);
-    let health = ask(context, check, PATIENCE)?;
+    let health = ask(context, check, TIMEOUT)?;
     ensure!(health.contains("200 OK") && health.contains(r#""localEndpoints":2"#), "{check}: {health}");
     // The provider ID identifies the machine.
     let id = node["spec"]["providerID"].as_str().unwrap_or_default();
@@ -124,7 +124,7 @@ pub fn run(context: &Context) -> Result<()> {
 fn forgeries(context: &Context) -> Result<()> {
     let bind = || UdpSocket::bind((Ipv4Addr::UNSPECIFIED, 7007));
     let outside = linux::netns::run_in(&context.cluster.folder.join("segment.ns"), bind)??;
-    outside.set_read_timeout(Some(PATIENCE))?;
+    outside.set_read_timeout(Some(TIMEOUT))?;
     let others = context.get("pod client")?["status"]["podIP"].as_str().unwrap_or_default().to_owned();
     context.apply(FORGER)?;
     context.kubectl("wait --for=condition=Ready pod/forger --timeout=120s")?;
@@ -164,7 +164,7 @@ fn guarded(context: &Context, node: IpAddr) -> Result<()> {
     let node_port =
         u16::try_from(service["spec"]["ports"][0]["nodePort"].as_u64().context("guarded has no nodePort")?)?;
     context.eventually("an answer of the node port", || {
-        let answer = ask(context, SocketAddr::new(node, node_port), PATIENCE)?;
+        let answer = ask(context, SocketAddr::new(node, node_port), TIMEOUT)?;
         ensure!(answer.contains("200 OK"), "{answer}");
         Ok(())
     })?;
@@ -179,11 +179,11 @@ pub(super) fn address(context: &Context, name: &str) -> Result<String> {
 }
 
 /// Sends a request from the nodes' network segment, as an external client would.
-pub(super) fn ask(context: &Context, address: SocketAddr, patience: Duration) -> Result<String> {
+pub(super) fn ask(context: &Context, address: SocketAddr, timeout: Duration) -> Result<String> {
     let segment = context.cluster.folder.join("segment.ns");
     linux::netns::run_in(&segment, || {
-        let mut stream = TcpStream::connect_timeout(&address, patience).context("connect")?;
-        stream.set_read_timeout(Some(patience))?;
+        let mut stream = TcpStream::connect_timeout(&address, timeout).context("connect")?;
+        stream.set_read_timeout(Some(timeout))?;
         stream.write_all(b"GET / HTTP/1.0\r\nHost: outside\r\n\r\n")?;
         let mut answer = String::new();
         stream.read_to_string(&mut answer).context("read")?;

@@ -69,9 +69,9 @@ pub fn run(context: &Context) -> Result<()> {
         })?;
         let identities = steady(context)?;
         for round in 0..pods.div_ceil(BATCH) {
-            blow(context, &mut random, round).with_context(|| format!("round {round} of seed {seed}"))?;
+            run_round(context, &mut random, round).with_context(|| format!("round {round} of seed {seed}"))?;
         }
-        inspector::nothing_left(context, &before).with_context(|| format!("seed {seed}"))?;
+        inspector::wait_for_cleanup(context, &before).with_context(|| format!("seed {seed}"))?;
         let after = steady(context)?;
         ensure!(identities == after, "restarted (seed {seed}): before {identities:?}, after {after:?}");
         context.kubectl("delete pod/steady --timeout=60s").map(drop)
@@ -85,7 +85,7 @@ fn steady(context: &Context) -> Result<Vec<String>> {
 }
 
 /// Runs one round, with one kill during pod creation and one during deletion.
-fn blow(context: &Context, random: &mut Random, round: usize) -> Result<()> {
+fn run_round(context: &Context, random: &mut Random, round: usize) -> Result<()> {
     let names: Vec<String> = (0..BATCH).map(|n| format!("churn-{round}-{n}")).collect();
     let manifest: String = names.iter().map(|name| PODS.replace("NAME", name)).collect();
     during(context, random, || context.apply(&manifest).map(drop))?;

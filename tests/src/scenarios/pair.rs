@@ -12,7 +12,7 @@ use qemu::{Cluster, down, up};
 use serde_json::{Value, json};
 
 use super::joining;
-use super::load_balancer::{PATIENCE, address, ask};
+use super::load_balancer::{TIMEOUT, address, ask};
 use super::{taken, workload};
 use crate::context::Context;
 
@@ -98,7 +98,7 @@ fn announced(pair: &Context) -> Result<()> {
     pair.apply(&manifest(&worker.name))?;
     let shared: Vec<IpAddr> = (0..SHARED).map(|n| Ipv4Addr::new(10, 5, 0, 200 + n).into()).collect();
     for name in (0..SHARED).map(|n| format!("shared-{n}")).chain(["far".to_owned()]) {
-        pair.eventually(&format!("an answer from {name}"), || answers(pair, address(pair, &name)?.parse()?, PATIENCE))?;
+        pair.eventually(&format!("an answer from {name}"), || answers(pair, address(pair, &name)?.parse()?, TIMEOUT))?;
     }
     let hers = mac(pair, worker.address.into())?;
     let far: IpAddr = address(pair, "far")?.parse()?;
@@ -112,7 +112,7 @@ fn announced(pair: &Context) -> Result<()> {
     let off = begun.elapsed();
     // Requests sent before the failover are lost, so retry.
     while moving.iter().any(|ip| answers(pair, *ip, Duration::from_millis(50)).is_err()) {
-        ensure!(begun.elapsed() < PATIENCE * 10, "{moving:?} do not answer any more");
+        ensure!(begun.elapsed() < TIMEOUT * 10, "{moving:?} do not answer any more");
     }
     let took = begun.elapsed();
     println!(
@@ -121,7 +121,7 @@ fn announced(pair: &Context) -> Result<()> {
     );
     ensure!(took < MOVED_WITHIN, "the addresses moved only after {took:?}");
     pair.driver().power_on(&pair.cluster, worker, &pair.artifacts)?;
-    pair.eventually("the machine that is back", || answers(pair, far, PATIENCE))?;
+    pair.eventually("the machine that is back", || answers(pair, far, TIMEOUT))?;
     pair.kubectl("delete service -l test=announced --timeout=60s")?;
     pair.kubectl("delete pod/far --timeout=60s").map(drop)
 }
@@ -168,8 +168,8 @@ fn manifest(worker: &str) -> String {
     shared + &service("far", "far", 219) + &pod
 }
 
-fn answers(pair: &Context, ip: IpAddr, patience: Duration) -> Result<()> {
-    let answer = ask(pair, SocketAddr::new(ip, 80), patience)?;
+fn answers(pair: &Context, ip: IpAddr, timeout: Duration) -> Result<()> {
+    let answer = ask(pair, SocketAddr::new(ip, 80), timeout)?;
     ensure!(answer.contains("200 OK"), "{ip}: {answer}");
     Ok(())
 }

@@ -6,7 +6,7 @@ use serde_json::json;
 use crate::context::Context;
 
 /// The expected report of a failure.
-enum Said {
+enum Expected {
     /// A container waits: reason and message.
     Waits(&'static str, &'static str),
     /// The pod failed or was rejected: reason and message.
@@ -16,10 +16,10 @@ enum Said {
     /// A container has ended: reason and message.
     Ended(&'static str, &'static str),
 }
-use Said::{Ended, Event, Failed, Waits};
+use Expected::{Ended, Event, Failed, Waits};
 
 /// Name, extra pod fields, extra container fields and the expected report.
-type Case = (&'static str, &'static str, &'static str, Said);
+type Case = (&'static str, &'static str, &'static str, Expected);
 
 const CASES: &[Case] = &[
     (
@@ -181,7 +181,7 @@ fn manifest((name, pod, container, _): &Case, node: &str) -> String {
     )
 }
 
-fn check(context: &Context, name: &str, said: &Said) -> Result<()> {
+fn check(context: &Context, name: &str, said: &Expected) -> Result<()> {
     let status = context.get(&format!("pod {name}"))?["status"].clone();
     let state = &status["containerStatuses"][0]["state"];
     let (found, reason, message) = match said {

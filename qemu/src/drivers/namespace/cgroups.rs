@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 use anyhow::{Context, Result};
 use linux::mount::{self, MsFlags};
 
-use crate::wait::{Deadline, PROCESS_END};
+use crate::wait::{Deadline, EXIT_TIMEOUT};
 
 /// A cgroup hierarchy mounted on the host.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -114,7 +114,7 @@ pub fn remove(name: &str) -> Result<()> {
     for hierarchy in hierarchies()? {
         let group = hierarchy.node_group(name);
         // Killed processes leave their groups a moment after the kill.
-        Deadline::after(PROCESS_END).until("empty control groups", || Ok(remove_tree(&group).then_some(())))?;
+        Deadline::after(EXIT_TIMEOUT).until("empty control groups", || Ok(remove_tree(&group).then_some(())))?;
     }
     Ok(())
 }

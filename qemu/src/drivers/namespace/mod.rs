@@ -17,7 +17,7 @@ use std::process::{Command, Stdio};
 use crate::artifacts::Artifacts;
 use anyhow::{Context, Result, bail};
 
-use super::Remembered;
+use super::PidFile;
 use crate::cluster::{Cluster, Node};
 use crate::driver::Driver;
 
@@ -42,13 +42,13 @@ fn cgroup(cluster: &Cluster, node: &Node) -> String {
     format!("corten-{}-{}", cluster.name, node.name)
 }
 
-fn node_process(cluster: &Cluster, node: &Node) -> Remembered {
+fn node_process(cluster: &Cluster, node: &Node) -> PidFile {
     let mark = node_namespace(cluster, node).display().to_string();
-    Remembered::new(cluster.folder.join(format!("{}.pid", node.name)), mark)
+    PidFile::new(cluster.folder.join(format!("{}.pid", node.name)), mark)
 }
 
-fn forward_process(cluster: &Cluster) -> Remembered {
-    Remembered::new(cluster.folder.join("forward.pid"), segment(cluster).display().to_string())
+fn forward_process(cluster: &Cluster) -> PidFile {
+    PidFile::new(cluster.folder.join("forward.pid"), segment(cluster).display().to_string())
 }
 
 impl Driver for Namespace {

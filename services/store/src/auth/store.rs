@@ -180,7 +180,7 @@ impl AuthStore {
             ChangeKind::Disable(_) => self.enabled = false,
             ChangeKind::UserAdd(r) => self.add_user(r)?,
             ChangeKind::UserDelete(r) => {
-                self.protect(r.name == ROOT)?;
+                self.protect_root(r.name == ROOT)?;
                 self.user_mut(&r.name)?;
                 self.users.retain(|user| user.name != r.name);
                 signed_out.push(r.name.clone());
@@ -199,14 +199,14 @@ impl AuthStore {
                 user.roles.sort_unstable();
             }
             ChangeKind::UserRevokeRole(r) => {
-                self.protect(r.name == ROOT && r.role == ROOT)?;
+                self.protect_root(r.name == ROOT && r.role == ROOT)?;
                 let roles = &mut self.user_mut(&r.name)?.roles;
                 let place = roles.iter().position(|role| *role == r.role).ok_or(Rejection::RoleNotGranted)?;
                 roles.remove(place);
             }
             ChangeKind::RoleAdd(r) => self.add_role(&r.name)?,
             ChangeKind::RoleDelete(r) => {
-                self.protect(r.role == ROOT)?;
+                self.protect_root(r.role == ROOT)?;
                 self.role_mut(&r.role)?;
                 self.roles.retain(|role| role.name != r.role);
                 for user in self.users.iter_mut().filter(|user| user.roles.contains(&r.role)) {
@@ -227,7 +227,7 @@ impl AuthStore {
     }
 
     /// Protects the root user and role while authentication is enabled.
-    fn protect(&self, root: bool) -> Result<(), Rejection> {
+    fn protect_root(&self, root: bool) -> Result<(), Rejection> {
         if self.enabled && root { Err(Rejection::InvalidAuthMgmt) } else { Ok(()) }
     }
 

@@ -57,7 +57,7 @@ impl ClusterFlags {
     ///
     /// # Errors
     /// An item is not a pair, or two members share a URL.
-    pub fn first_members(&self) -> Result<BTreeMap<String, BTreeSet<String>>, Invalid> {
+    pub fn initial_peer_urls(&self) -> Result<BTreeMap<String, BTreeSet<String>>, Invalid> {
         let mut members: BTreeMap<String, BTreeSet<String>> = BTreeMap::new();
         let mut seen = BTreeSet::new();
         for pair in &self.initial_cluster {
@@ -78,7 +78,7 @@ impl ClusterFlags {
     /// # Errors
     /// The first invalid combination.
     pub fn validate(&self, name: &str, own: &[Url], listen: &[Url]) -> Result<(), Invalid> {
-        let members = self.first_members()?;
+        let members = self.initial_peer_urls()?;
         let own: BTreeSet<String> = own.iter().map(Url::to_string).collect();
         match members.get(name) {
             None if members.is_empty() && self.initial_cluster_state == ClusterState::Existing => {
@@ -98,7 +98,7 @@ impl ClusterFlags {
         }
         for url in listen {
             let address = url.address()?;
-            if url.tls && (self.peer_cert_file.is_none() || self.peer_key_file.is_none()) && self.several() {
+            if url.tls && (self.peer_cert_file.is_none() || self.peer_key_file.is_none()) && self.can_have_peers() {
                 return Err(Invalid::new(format!("{url} needs --peer-cert-file and --peer-key-file")));
             }
             if !url.tls && !address.ip().is_loopback() {
@@ -112,7 +112,7 @@ impl ClusterFlags {
     }
 
     /// Tells whether this member can have peers: some are configured, or it has a certificate to talk to them.
-    pub fn several(&self) -> bool {
+    pub fn can_have_peers(&self) -> bool {
         self.initial_cluster.len() > 1
             || self.initial_cluster_state == ClusterState::Existing
             || self.peer_cert_file.is_some()

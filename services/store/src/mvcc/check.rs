@@ -52,13 +52,13 @@ pub fn delete_range(request: &pb::DeleteRangeRequest) -> Result<(), Rejection> {
 /// # Errors
 /// There are too many operations, an invalid operation, or a key that is changed twice.
 pub fn txn(request: &pb::TxnRequest, max_ops: usize) -> Result<(), Rejection> {
-    shape(request, max_ops)?;
+    validate_ops(request, max_ops)?;
     changes(&request.success)?;
     changes(&request.failure)?;
     Ok(())
 }
 
-fn shape(request: &pb::TxnRequest, max_ops: usize) -> Result<(), Rejection> {
+fn validate_ops(request: &pb::TxnRequest, max_ops: usize) -> Result<(), Rejection> {
     let ops = request.compare.len().max(request.success.len()).max(request.failure.len());
     let left = max_ops.checked_sub(ops).ok_or(Rejection::TooManyOps)?;
     request.compare.iter().try_for_each(|compare| key(&compare.key))?;
@@ -67,7 +67,7 @@ fn shape(request: &pb::TxnRequest, max_ops: usize) -> Result<(), Rejection> {
             Some(Request::RequestRange(r)) => range(r)?,
             Some(Request::RequestPut(r)) => put(r)?,
             Some(Request::RequestDeleteRange(r)) => delete_range(r)?,
-            Some(Request::RequestTxn(r)) => shape(r, left)?,
+            Some(Request::RequestTxn(r)) => validate_ops(r, left)?,
             None => return Err(Rejection::KeyNotFound),
         }
     }
@@ -138,9 +138,9 @@ pub fn serializable(request: &pb::TxnRequest) -> bool {
 }
 
 /// Tells whether a transaction has puts, which are rejected when the store is full.
-pub fn stores(request: &pb::TxnRequest) -> bool {
+pub fn needs_space(request: &pb::TxnRequest) -> bool {
     request.success.iter().chain(&request.failure).any(|op| match &op.request {
-        Some(Request::RequestTxn(r)) => stores(r),
+        Some(Request::RequestTxn(r)) => needs_space(r),
         Some(Request::RequestPut(_)) => true,
         Some(Request::RequestRange(_) | Request::RequestDeleteRange(_)) | None => false,
     })

@@ -8,13 +8,13 @@ use crate::schema::Revision;
 
 /// A change of a key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-struct Mark {
+struct KeyRevision {
     main: i64,
     sub: u32,
     tombstone: bool,
 }
 
-impl Mark {
+impl KeyRevision {
     fn revision(self) -> Revision {
         Revision { main: self.main, sub: self.sub }
     }
@@ -22,14 +22,14 @@ impl Mark {
 
 /// The changes of a key, oldest first, and the counters for the next one.
 #[derive(Debug, Default)]
-struct History {
+struct KeyIndex {
     /// Create revision of the current value; 0 if the key is deleted.
     created: i64,
     version: i64,
-    marks: Vec<Mark>,
+    marks: Vec<KeyRevision>,
 }
 
-impl History {
+impl KeyIndex {
     fn live_at(&self, at: i64) -> Option<Revision> {
         let next = self.marks.partition_point(|mark| mark.main <= at);
         let mark = self.marks.get(next.checked_sub(1)?)?;
@@ -42,7 +42,7 @@ impl History {
         let Some(newest) = self.marks.partition_point(|mark| mark.main <= to).checked_sub(1) else { return };
         let mark = self.marks[newest];
         let drop = if mark.tombstone && mark.main < to { newest + 1 } else { newest };
-        removed.extend(self.marks.drain(..drop).map(Mark::revision));
+        removed.extend(self.marks.drain(..drop).map(KeyRevision::revision));
     }
 }
 
@@ -59,7 +59,7 @@ pub struct Written {
 /// The index of all keys.
 #[derive(Debug, Default)]
 pub struct Index {
-    keys: BTreeMap<Box<[u8]>, History>,
+    keys: BTreeMap<Box<[u8]>, KeyIndex>,
 }
 
 impl Index {
@@ -97,7 +97,7 @@ impl Index {
             history.version = 0;
         }
         history.version += 1;
-        history.marks.push(Mark { main: revision.main, sub: revision.sub, tombstone: false });
+        history.marks.push(KeyRevision { main: revision.main, sub: revision.sub, tombstone: false });
         Written { create_revision: history.created, version: history.version, previous }
     }
 
@@ -107,7 +107,7 @@ impl Index {
         let previous = history.live_at(i64::MAX)?;
         history.created = 0;
         history.version = 0;
-        history.marks.push(Mark { main: revision.main, sub: revision.sub, tombstone: true });
+        history.marks.push(KeyRevision { main: revision.main, sub: revision.sub, tombstone: true });
         Some(previous)
     }
 
@@ -118,7 +118,7 @@ impl Index {
             None => self.keys.entry(key.into()).or_default(),
         };
         (history.created, history.version) = if tombstone { (0, 0) } else { (created, version) };
-        history.marks.push(Mark { main: revision.main, sub: revision.sub, tombstone });
+        history.marks.push(KeyRevision { main: revision.main, sub: revision.sub, tombstone });
     }
 
     /// Compacts up to `limit` keys after `after`. Returns the revisions to delete from disk and the key to continue

@@ -27,7 +27,7 @@ use crate::lease::LeaseTable;
 use crate::schema::{self, Applied, Revision};
 
 /// Maximum number of keys that are read on the calling thread. For more, a blocking thread is worth its overhead.
-const AT_ONCE: usize = 64;
+const MAX_INLINE_KEYS: usize = 64;
 
 /// Source of records by revision.
 pub trait Load {
@@ -66,7 +66,7 @@ impl Mvcc {
                 schema::Corruption::new(schema::STATE, schema::state::APPLIED, "invalid applied index record")
             })?,
         };
-        let compacted = number(&engine, schema::state::COMPACT_WANTED)?;
+        let compacted = number(&engine, schema::state::SCHEDULED_COMPACT)?;
         let mut index = Index::default();
         engine.scan(schema::MVCC, &[], |key, value| {
             let revision = Revision::from_key(key)?;
@@ -243,7 +243,9 @@ impl Mvcc {
     /// The same as for [`Mvcc::read_txn`]; or a value is not in memory, or the transaction reads too many keys.
     pub fn read_txn_in_memory(&self, request: &pb::TxnRequest) -> Result<pb::TxnResponse, Error> {
         match txn::only_ranges(request) {
-            Some(ranges) if ranges.len() <= AT_ONCE && ranges.iter().all(|range| range.range_end.is_empty()) => {
+            Some(ranges)
+                if ranges.len() <= MAX_INLINE_KEYS && ranges.iter().all(|range| range.range_end.is_empty()) =>
+            {
                 self.read_all(&ranges, || self.engine.snapshot_in_memory())
             }
             _ => Err(Error::NotInMemory),

@@ -55,7 +55,7 @@ pub fn answer(selected: Selected, request: &pb::RangeRequest, records: &impl Loa
     let mut kvs = Vec::with_capacity(revisions.len());
     for revision in revisions {
         let kv = records.load(revision)?;
-        if passes(request, &kv) {
+        if matches_filters(request, &kv) {
             kvs.push(kv);
         }
     }
@@ -83,7 +83,7 @@ fn needs_all(request: &pb::RangeRequest) -> bool {
     filtered.iter().any(|bound| *bound != 0) || order(request).is_some()
 }
 
-fn passes(request: &pb::RangeRequest, kv: &KeyValue) -> bool {
+fn matches_filters(request: &pb::RangeRequest, kv: &KeyValue) -> bool {
     let within = |value: i64, min: i64, max: i64| (min == 0 || value >= min) && (max == 0 || value <= max);
     within(kv.mod_revision, request.min_mod_revision, request.max_mod_revision)
         && within(kv.create_revision, request.min_create_revision, request.max_create_revision)

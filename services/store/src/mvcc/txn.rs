@@ -87,7 +87,7 @@ impl<'a, L: Load> Transaction<'a, L> {
     /// The revision is compacted or in the future, or the disk failed.
     pub fn range(&self, request: &pb::RangeRequest) -> Result<pb::RangeResponse, Error> {
         let at = read::read_at(request.revision, self.revision(), self.compacted)?;
-        let mut response = read::answer(read::select(self.index, request, at), request, &Own(self))?;
+        let mut response = read::answer(read::select(self.index, request, at), request, &TxnView(self))?;
         response.header = self.header();
         Ok(response)
     }
@@ -178,7 +178,7 @@ impl<'a, L: Load> Transaction<'a, L> {
     fn plan<'r>(&self, request: &'r pb::TxnRequest) -> Result<Plan<'r>, Error> {
         let mut succeeded = true;
         for compare in &request.compare {
-            succeeded = succeeded && self.holds(compare)?;
+            succeeded = succeeded && self.evaluate_compare(compare)?;
         }
         let mut steps = Vec::new();
         for op in if succeeded { &request.success } else { &request.failure } {
@@ -222,7 +222,7 @@ impl<'a, L: Load> Transaction<'a, L> {
         Ok(pb::TxnResponse { header: self.header(), succeeded: plan.succeeded, responses })
     }
 
-    fn holds(&self, compare: &pb::Compare) -> Result<bool, Error> {
+    fn evaluate_compare(&self, compare: &pb::Compare) -> Result<bool, Error> {
         let mut found = Vec::new();
         let range = KeyRange::new(&compare.key, &compare.range_end);
         self.index.visit(&range, self.revision(), |_, revision| found.push(revision));
@@ -240,9 +240,9 @@ impl<'a, L: Load> Transaction<'a, L> {
 }
 
 /// Records as a transaction sees them, including its own.
-struct Own<'t, 'a, L>(&'t Transaction<'a, L>);
+struct TxnView<'t, 'a, L>(&'t Transaction<'a, L>);
 
-impl<L: Load> Load for Own<'_, '_, L> {
+impl<L: Load> Load for TxnView<'_, '_, L> {
     fn load(&self, revision: Revision) -> Result<KeyValue, Error> {
         self.0.load(revision)
     }

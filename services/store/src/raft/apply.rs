@@ -26,7 +26,7 @@ use crate::metrics::Metrics;
 use crate::mvcc::{Change, Load, Mvcc, Transaction, check};
 use crate::permissions;
 use crate::schema::{self, Applied, Corruption, Revision, state};
-use crate::watch::{Batch, Hub};
+use crate::watch::{Batch, WatchHub};
 
 /// Number of keys per compaction step, small enough not to delay writes noticeably.
 const COMPACT_KEYS: usize = 500;
@@ -37,7 +37,7 @@ pub struct State {
     pub mvcc: Arc<Mvcc>,
     pub leases: Arc<Mutex<LeaseTable>>,
     /// Notifies watches about changes.
-    pub hub: Arc<Hub>,
+    pub hub: Arc<WatchHub>,
     /// Active alarms of all members.
     pub alarms: Arc<Mutex<pb::AlarmResponse>>,
     pub auth: Arc<Auth>,
@@ -78,12 +78,12 @@ impl State {
                 AuthStore::decode(bytes.as_slice()).map_err(|e| Corruption::new(schema::STATE, state::AUTH, e))?
             }
         };
-        let done = match engine.get(schema::STATE, state::COMPACT_DONE)? {
+        let done = match engine.get(schema::STATE, state::FINISHED_COMPACT)? {
             None => 0,
-            Some(payload) => schema::decode_i64(schema::STATE, state::COMPACT_DONE, &payload)?,
+            Some(payload) => schema::decode_i64(schema::STATE, state::FINISHED_COMPACT, &payload)?,
         };
         Ok(State {
-            hub: Arc::new(Hub::new(mvcc.revision())),
+            hub: Arc::new(WatchHub::new(mvcc.revision())),
             mvcc: Arc::new(mvcc),
             leases: Arc::new(Mutex::new(leases)),
             alarms: Arc::new(Mutex::new(alarms)),
@@ -116,7 +116,7 @@ fn applied_state(engine: &Engine) -> Result<AppliedState, Error> {
 }
 
 /// Entries that are applied in one write.
-struct Round {
+struct ApplyBatch {
     batch: WriteBatch,
     /// Records that are in `batch` but not in the database yet.
     pending: Pending,
@@ -170,7 +170,7 @@ impl Applier {
     pub fn apply(&mut self, entries: Vec<(Entry, Option<ApplyResponder<Types>>)>) -> Result<(), Error> {
         #[cfg(test)]
         super::sim::applying(&self.engine, self.compaction.is_none(), &entries);
-        let mut round = Round {
+        let mut round = ApplyBatch {
             batch: WriteBatch::default(),
             pending: Pending { engine: self.engine.clone(), records: HashMap::new() },
             revision: self.state.mvcc.revision(),
@@ -185,7 +185,7 @@ impl Applier {
                 EntryPayload::Blank => Reply::default(),
                 EntryPayload::Membership(membership) => {
                     let next = super::StoredMembership::new(Some(entry.log_id), membership);
-                    membership::note_removed(
+                    membership::record_removed(
                         &self.engine,
                         &mut round.batch,
                         &mut self.state.removed.lock(),
@@ -211,7 +211,7 @@ impl Applier {
         Ok(())
     }
 
-    fn commit(&mut self, mut round: Round, applied: AppliedState) -> Result<(), Error> {
+    fn commit(&mut self, mut round: ApplyBatch, applied: AppliedState) -> Result<(), Error> {
         let mark = Applied { log: applied.log.map(|id| (term(&id), id.index)), revision: round.revision };
         self.engine.put(&mut round.batch, schema::STATE, state::APPLIED, &mark.encode());
         self.engine.write(round.batch)?;
@@ -225,7 +225,7 @@ impl Applier {
     }
 
     /// Applies one entry. A rejection is a reply; any other error stops the process.
-    fn command(&mut self, round: &mut Round, command: &Command) -> Result<Reply, Error> {
+    fn command(&mut self, round: &mut ApplyBatch, command: &Command) -> Result<Reply, Error> {
         let mut results = Vec::new();
         for proposal in command.proposals() {
             results.push(match self.operation(round, proposal) {
@@ -256,7 +256,7 @@ impl Applier {
     /// The disk failed or is full. The process must stop; the next start continues.
     pub fn install(&mut self, received: &Received) -> Result<(), Error> {
         self.state.mvcc.replace(|| {
-            transfer::install(&self.engine, &received.folder)?;
+            transfer::install(&self.engine, &received.dir)?;
             let fresh = State::open(&self.engine)?;
             // The values are swapped in place, since servers hold references to them.
             std::mem::swap(&mut *self.state.leases.lock(), &mut *fresh.leases.lock());
@@ -275,7 +275,7 @@ impl Applier {
     }
 
     /// Checks permissions. This check counts, since all members make it in the same order of entries.
-    fn permit(&self, Proposal { operation, caller, .. }: &Proposal) -> Result<(), Rejection> {
+    fn authorize(&self, Proposal { operation, caller, .. }: &Proposal) -> Result<(), Rejection> {
         match operation {
             Some(operation) if self.state.auth.enabled() => {
                 let keys_on = |lease| self.state.leases.lock().keys(lease);
@@ -285,8 +285,8 @@ impl Applier {
         }
     }
 
-    fn operation(&mut self, round: &mut Round, proposal: &Proposal) -> Result<Outcome, Error> {
-        self.permit(proposal)?;
+    fn operation(&mut self, round: &mut ApplyBatch, proposal: &Proposal) -> Result<Outcome, Error> {
+        self.authorize(proposal)?;
         let operation = proposal.operation.as_ref();
         let full = self.state.alarms.lock().alarms.iter().any(|a| a.alarm() == pb::AlarmType::Nospace);
         let corrupt = self.state.alarms.lock().alarms.iter().any(|a| a.alarm() == pb::AlarmType::Corrupt);
@@ -297,7 +297,7 @@ impl Applier {
             Some(Operation::Put(_)) if full => Err(Rejection::NoSpace.into()),
             Some(Operation::Put(r)) => self.change(round, |t| t.put(r).map(Outcome::Put)),
             Some(Operation::DeleteRange(r)) => self.change(round, |t| t.delete_range(r).map(Outcome::DeleteRange)),
-            Some(Operation::Txn(r)) if full && check::stores(r) => Err(Rejection::NoSpace.into()),
+            Some(Operation::Txn(r)) if full && check::needs_space(r) => Err(Rejection::NoSpace.into()),
             Some(Operation::Txn(r)) => self.change(round, |t| t.txn(r).map(Outcome::Txn)),
             Some(Operation::Compact(r)) => self.compact(round, r.revision).map(Outcome::Compact),
             Some(Operation::LeaseGrant(_)) if full => Err(Rejection::NoSpace.into()),
@@ -311,7 +311,7 @@ impl Applier {
     }
 
     /// Runs a transaction and stores its changes.
-    fn change<F>(&mut self, round: &mut Round, run: F) -> Result<Outcome, Error>
+    fn change<F>(&mut self, round: &mut ApplyBatch, run: F) -> Result<Outcome, Error>
     where
         F: FnOnce(&mut Transaction<'_, Pending>) -> Result<Outcome, Error>,
     {
@@ -330,7 +330,7 @@ impl Applier {
         outcome
     }
 
-    fn store(&self, round: &mut Round, revision: i64, changes: Vec<Change>) -> Result<(), Error> {
+    fn store(&self, round: &mut ApplyBatch, revision: i64, changes: Vec<Change>) -> Result<(), Error> {
         if changes.is_empty() {
             return Ok(());
         }
@@ -352,20 +352,24 @@ impl Applier {
         Ok(())
     }
 
-    fn compact(&mut self, round: &mut Round, to: i64) -> Result<pb::CompactionResponse, Error> {
+    fn compact(&mut self, round: &mut ApplyBatch, to: i64) -> Result<pb::CompactionResponse, Error> {
         if to <= self.state.mvcc.compacted() {
             return Err(Rejection::Compacted.into());
         }
         if to > round.revision {
             return Err(Rejection::FutureRevision.into());
         }
-        self.engine.put(&mut round.batch, schema::STATE, state::COMPACT_WANTED, &to.to_be_bytes());
+        self.engine.put(&mut round.batch, schema::STATE, state::SCHEDULED_COMPACT, &to.to_be_bytes());
         self.state.mvcc.set_compacted(to);
         self.compaction = Some(Compaction { to, cursor: None });
         Ok(pb::CompactionResponse { header: header(round.revision) })
     }
 
-    fn grant(&mut self, round: &mut Round, request: &pb::LeaseGrantRequest) -> Result<pb::LeaseGrantResponse, Error> {
+    fn grant(
+        &mut self,
+        round: &mut ApplyBatch,
+        request: &pb::LeaseGrantRequest,
+    ) -> Result<pb::LeaseGrantResponse, Error> {
         let (id, ttl) = (request.id, request.ttl);
         self.state.leases.lock().grant(id, ttl, Instant::now())?;
         self.engine.put(&mut round.batch, schema::LEASE, &id.to_be_bytes(), &ttl.to_be_bytes());
@@ -373,7 +377,7 @@ impl Applier {
         Ok(pb::LeaseGrantResponse { header: header(round.revision), id, ttl, error: String::new() })
     }
 
-    fn revoke(&mut self, round: &mut Round, id: i64) -> Result<pb::LeaseRevokeResponse, Error> {
+    fn revoke(&mut self, round: &mut ApplyBatch, id: i64) -> Result<pb::LeaseRevokeResponse, Error> {
         let keys = self.state.leases.lock().revoke(id)?;
         self.engine.delete(&mut round.batch, schema::LEASE, &id.to_be_bytes());
         self.change(round, |transaction| {
@@ -383,14 +387,14 @@ impl Applier {
         Ok(pb::LeaseRevokeResponse { header: header(round.revision) })
     }
 
-    fn alarm(&mut self, round: &mut Round, request: &pb::AlarmRequest) -> pb::AlarmResponse {
+    fn alarm(&mut self, round: &mut ApplyBatch, request: &pb::AlarmRequest) -> pb::AlarmResponse {
         let mut alarms = self.state.alarms.lock();
         let answer = change_alarms(&mut alarms.alarms, request);
         self.engine.put(&mut round.batch, schema::STATE, state::ALARMS, &alarms.encode_to_vec());
         pb::AlarmResponse { header: header(round.revision), alarms: answer }
     }
 
-    fn auth(&mut self, round: &mut Round, request: &auth::Change) -> Result<pb::AuthEnableResponse, Error> {
+    fn auth(&mut self, round: &mut ApplyBatch, request: &auth::Change) -> Result<pb::AuthEnableResponse, Error> {
         let unknown = || Error::Consensus("unknown auth change type: this member is too old".into());
         self.state.auth.apply(request.change.as_ref().ok_or_else(unknown)?)?;
         let auth_store = self.state.auth.store().encode_to_vec();
@@ -412,7 +416,7 @@ impl Applier {
             self.engine.delete(&mut batch, schema::MVCC, &revision.key());
         }
         if next.is_none() {
-            self.engine.put(&mut batch, schema::STATE, state::COMPACT_DONE, &to.to_be_bytes());
+            self.engine.put(&mut batch, schema::STATE, state::FINISHED_COMPACT, &to.to_be_bytes());
         }
         self.engine.write(batch)?;
         match next {

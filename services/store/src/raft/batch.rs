@@ -18,16 +18,16 @@ use crate::command::{Command, Proposal, Reply};
 use crate::error::{Error, Rejection};
 
 /// Maximum number of entries in flight.
-const UNANSWERED: usize = 8;
+const MAX_IN_FLIGHT: usize = 8;
 /// Maximum number of proposals in an entry.
-const ENTRY_CHANGES: usize = 512;
+const MAX_BATCH_PROPOSALS: usize = 512;
 /// Maximum size of an entry in bytes, unless a single proposal is larger.
-const ENTRY_BYTES: usize = 1 << 20;
+const MAX_BATCH_BYTES: usize = 1 << 20;
 /// Capacity of the queue. When it is full, callers wait (back-pressure).
 const QUEUE: usize = 4096;
 
 /// Proposals of one caller, which is a client or another member, with the channel for the result.
-struct Proposed {
+struct PendingProposal {
     changes: Vec<Proposal>,
     answer: oneshot::Sender<Result<Applied, Error>>,
 }
@@ -43,7 +43,7 @@ pub struct Applied {
 
 /// Sending side of the queue.
 #[derive(Clone)]
-pub struct Proposer(mpsc::Sender<Proposed>);
+pub struct Proposer(mpsc::Sender<PendingProposal>);
 
 impl Proposer {
     /// Proposes changes, which stay together in one entry, and waits until they are applied.
@@ -52,7 +52,7 @@ impl Proposer {
     /// The result is unknown, or this member cannot propose.
     pub async fn propose(&self, changes: Vec<Proposal>) -> Result<Applied, Error> {
         let (answer, applied) = oneshot::channel();
-        self.0.send(Proposed { changes, answer }).await.map_err(|_| Rejection::Stopped)?;
+        self.0.send(PendingProposal { changes, answer }).await.map_err(|_| Rejection::Stopped)?;
         applied.await.unwrap_or(Err(Rejection::Stopped.into()))
     }
 }
@@ -61,7 +61,7 @@ impl Proposer {
 pub type Committed = Option<oneshot::Sender<std::convert::Infallible>>;
 
 /// Receiving side of the queue.
-pub struct Queue(mpsc::Receiver<Proposed>);
+pub struct Queue(mpsc::Receiver<PendingProposal>);
 
 /// Creates a queue; [`Queue::collect`] must serve it.
 pub fn queue() -> (Proposer, Queue) {
@@ -81,7 +81,7 @@ impl Queue {
     }
 }
 
-async fn collect<S, F>(mut queue: mpsc::Receiver<Proposed>, alone: impl Fn() -> bool, submit: S)
+async fn collect<S, F>(mut queue: mpsc::Receiver<PendingProposal>, alone: impl Fn() -> bool, submit: S)
 where
     S: Fn(Command, Committed) -> F,
     F: Future<Output = Result<(Reply, u64), Error>>,
@@ -91,9 +91,9 @@ where
     let mut running = FuturesUnordered::new();
     let mut uncommitted = FuturesUnordered::new();
     loop {
-        let most = if alone() { 1 } else { UNANSWERED };
-        if uncommitted.len() < most && running.len() < UNANSWERED && !waiting.is_empty() {
-            let (changes, callers) = cut(&mut waiting);
+        let most = if alone() { 1 } else { MAX_IN_FLIGHT };
+        if uncommitted.len() < most && running.len() < MAX_IN_FLIGHT && !waiting.is_empty() {
+            let (changes, callers) = take_batch(&mut waiting);
             let (committed, on_its_way) = oneshot::channel::<std::convert::Infallible>();
             if !changes.is_empty() {
                 let applied = submit(Command::batch(changes), Some(committed));
@@ -122,12 +122,12 @@ where
 type Callers = Vec<(usize, oneshot::Sender<Result<Applied, Error>>)>;
 
 /// Takes the proposals for one entry from the front of the queue; those of cancelled callers are dropped.
-fn cut(waiting: &mut VecDeque<Proposed>) -> (Vec<Proposal>, Callers) {
+fn take_batch(waiting: &mut VecDeque<PendingProposal>) -> (Vec<Proposal>, Callers) {
     let (mut count, mut bytes) = (0, 0);
-    let fits = |proposed: &&Proposed| {
+    let fits = |proposed: &&PendingProposal| {
         count += proposed.changes.len();
         bytes += proposed.changes.iter().map(Message::encoded_len).sum::<usize>();
-        count <= ENTRY_CHANGES && bytes <= ENTRY_BYTES
+        count <= MAX_BATCH_PROPOSALS && bytes <= MAX_BATCH_BYTES
     };
     let share = waiting.iter().take_while(fits).count().max(1).min(waiting.len());
     let (mut changes, mut callers) = (Vec::new(), Vec::new());
@@ -220,7 +220,7 @@ mod tests {
 
     #[tokio::test]
     async fn entries_overlap_where_there_are_other_members() {
-        for (alone, overlapping) in [(true, 1), (false, UNANSWERED)] {
+        for (alone, overlapping) in [(true, 1), (false, MAX_IN_FLIGHT)] {
             let entries = Arc::new(Mutex::new(Vec::new()));
             let seen = entries.clone();
             let (proposer, queue) = queue();
@@ -249,18 +249,24 @@ mod tests {
             let put = pb::PutRequest { key: "k".into(), value: vec![0; bytes].into(), ..Default::default() };
             let (answer, waiting) = oneshot::channel();
             receivers.push(waiting);
-            Proposed { changes: vec![Proposal::by_store(Operation::Put(put))], answer }
+            PendingProposal { changes: vec![Proposal::by_store(Operation::Put(put))], answer }
         };
         let mut waiting: VecDeque<_> =
-            [2 * ENTRY_BYTES, ENTRY_BYTES / 2, ENTRY_BYTES / 3, ENTRY_BYTES / 2, 0].map(&mut proposed).into();
+            [2 * MAX_BATCH_BYTES, MAX_BATCH_BYTES / 2, MAX_BATCH_BYTES / 3, MAX_BATCH_BYTES / 2, 0]
+                .map(&mut proposed)
+                .into();
         let mut sizes = Vec::new();
         while !waiting.is_empty() {
-            sizes.push(cut(&mut waiting).0.len());
+            sizes.push(take_batch(&mut waiting).0.len());
         }
         assert_eq!(sizes, [1, 2, 2]);
-        let mut many: VecDeque<_> = (0..ENTRY_CHANGES + 1).map(|_| proposed(1)).collect();
+        let mut many: VecDeque<_> = (0..MAX_BATCH_PROPOSALS + 1).map(|_| proposed(1)).collect();
         receivers.pop();
-        assert_eq!((cut(&mut many).0.len(), cut(&mut many).0.len()), (ENTRY_CHANGES, 0), "the last one hung up");
+        assert_eq!(
+            (take_batch(&mut many).0.len(), take_batch(&mut many).0.len()),
+            (MAX_BATCH_PROPOSALS, 0),
+            "the last one hung up"
+        );
     }
 
     #[test]
@@ -269,17 +275,17 @@ mod tests {
         let mut proposed = |ids: std::ops::Range<i64>| {
             let (answer, waiting) = oneshot::channel();
             receivers.push(waiting);
-            Proposed { changes: ids.map(revoke).collect(), answer }
+            PendingProposal { changes: ids.map(revoke).collect(), answer }
         };
-        let most = i64::try_from(ENTRY_CHANGES).unwrap();
+        let most = i64::try_from(MAX_BATCH_PROPOSALS).unwrap();
         let mut waiting: VecDeque<_> = [0..3, 3..4, 4..most, most..most + 1].map(&mut proposed).into();
-        let (changes, callers) = cut(&mut waiting);
-        assert_eq!((changes.len(), callers.len(), waiting.len()), (ENTRY_CHANGES, 3, 1));
+        let (changes, callers) = take_batch(&mut waiting);
+        assert_eq!((changes.len(), callers.len(), waiting.len()), (MAX_BATCH_PROPOSALS, 3, 1));
         answer(callers, Ok((reply_to(&Command::batch(changes)), 9)));
         let sizes: Vec<usize> =
             receivers[..3].iter_mut().map(|one| one.try_recv().unwrap().unwrap().replies.len()).collect();
-        assert_eq!(sizes, [3, 1, ENTRY_CHANGES - 4]);
-        let (changes, callers) = cut(&mut waiting);
+        assert_eq!(sizes, [3, 1, MAX_BATCH_PROPOSALS - 4]);
+        let (changes, callers) = take_batch(&mut waiting);
         answer(callers, Ok((reply_to(&Command::batch(vec![changes[0].clone(), revoke(1)])), 9)));
         assert!(receivers[3].try_recv().unwrap().is_err(), "two replies to one change");
     }

@@ -15,14 +15,14 @@ use tokio::time::Instant;
 use super::batch::{self, Applied, Committed, Proposer};
 use super::membership::MemberNode;
 use super::state_machine::StateMachine;
-use super::transport::{Lane, Link, Transport, never_sent};
+use super::transport::{Link, TrafficClass, Transport, never_sent};
 use super::wire::pb;
 use super::{LogId, Types, term};
 use crate::command::{Command, Outcome, Proposal, Reply};
 use crate::error::{Error, Rejection};
 
 /// Delay before the next attempt while there is no leader.
-const PAUSE: Duration = Duration::from_millis(20);
+const RETRY_DELAY: Duration = Duration::from_millis(20);
 
 /// Result of an operation that only the leader can do.
 pub enum LeaderResult<T> {
@@ -57,7 +57,7 @@ impl Consensus {
         let proposing = consensus.clone();
         let submit = move |command, committed| proposing.clone().submit(command, committed);
         let transport = consensus.transport.clone();
-        tokio::spawn(proposed.collect(move || transport.alone(), submit));
+        tokio::spawn(proposed.collect(move || transport.is_single_member(), submit));
         consensus
     }
 
@@ -169,7 +169,9 @@ impl Consensus {
         command: &Command,
         deadline: Instant,
     ) -> Result<LeaderResult<(Reply, u64)>, Error> {
-        let Ok(mut peer) = self.transport.peer(leader, Lane::Requests) else { return Ok(LeaderResult::NotLeader) };
+        let Ok(mut peer) = self.transport.peer(leader, TrafficClass::Requests) else {
+            return Ok(LeaderResult::NotLeader);
+        };
         let request =
             pb::ProposeRequest { route: Some(self.transport.route(leader)), proposal: command.encode().into() };
         match tokio::time::timeout_at(deadline, peer.propose(request)).await {
@@ -201,7 +203,7 @@ impl Consensus {
         if self.is_local_state_linearizable() {
             return Ok(());
         }
-        if self.transport.alone()
+        if self.transport.is_single_member()
             && let LeaderResult::Done(index) = self.local_read_index().await?
         {
             // A single member sends no messages, so there is nothing to coalesce.
@@ -247,7 +249,7 @@ impl Consensus {
                 return Ok(index);
             }
             if let Some(leader) = self.other_leader().await
-                && let Ok(mut peer) = self.transport.peer(leader, Lane::Requests)
+                && let Ok(mut peer) = self.transport.peer(leader, TrafficClass::Requests)
             {
                 let request = pb::ReadIndexRequest { route: Some(self.transport.route(leader)) };
                 match tokio::time::timeout_at(deadline, peer.read_index(request)).await {
@@ -300,7 +302,7 @@ impl Consensus {
         let mut metrics = self.raft.server_metrics();
         // A new receiver would report the current value as a change.
         drop(metrics.borrow_and_update());
-        match tokio::time::timeout(PAUSE, metrics.changed()).await {
+        match tokio::time::timeout(RETRY_DELAY, metrics.changed()).await {
             Ok(Err(_)) => Err(Rejection::Stopped.into()),
             Ok(Ok(())) | Err(_) => Ok(()),
         }
@@ -329,7 +331,7 @@ impl Consensus {
                 None => self.wait_for_change(deadline).await?,
             }
         };
-        let channel = self.transport.channel(leader, Lane::Requests)?;
+        let channel = self.transport.channel(leader, TrafficClass::Requests)?;
         match tokio::time::timeout_at(deadline, call(leader, channel)).await {
             Ok(result) => result.map(Some),
             Err(_) => Err(Error::from(Rejection::Timeout).into()),
@@ -436,7 +438,7 @@ impl Consensus {
     /// Contacts these members, so that they can tell this one if it was removed.
     pub async fn probe_removal(&self, members: &[u64]) {
         for id in members {
-            let Ok(mut peer) = self.transport.peer(*id, Lane::Requests) else { continue };
+            let Ok(mut peer) = self.transport.peer(*id, TrafficClass::Requests) else { continue };
             let request = pb::ReadIndexRequest { route: Some(self.transport.route(*id)) };
             if let Ok(Err(status)) = tokio::time::timeout(self.limit / 4, peer.read_index(request)).await {
                 self.transport.stop_if_removed(status);

@@ -151,9 +151,9 @@ pub(super) fn wal_file_bytes() -> usize {
 ///
 /// # Errors
 /// A record is corrupt or missing, or the disk failed.
-pub fn open(folder: &Path, applied: Option<LogId>) -> Result<(Wal, Tail), Error> {
+pub fn open(dir: &Path, applied: Option<LogId>) -> Result<(Wal, Tail), Error> {
     let check = |index: u64, value: &[u8]| decode(index, value).map(|_| ()).map_err(|e| InvalidRecord(e.to_string()));
-    let Recovered { mut wal, vote, purged, last } = Wal::open(folder, wal_file_bytes(), check)?;
+    let Recovered { mut wal, vote, purged, last } = Wal::open(dir, wal_file_bytes(), check)?;
     let mut purged: Option<LogId> = json("purge mark", &purged)?;
     let mut last = match last {
         None => purged,

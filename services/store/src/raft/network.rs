@@ -17,7 +17,7 @@ use tonic::{Status, Streaming};
 use super::membership::MemberNode;
 use super::pipeline::Pipeline;
 use super::state_machine::SnapshotHandle;
-use super::transport::{Lane, Transport};
+use super::transport::{TrafficClass, Transport};
 use super::wire::{self, pb};
 use super::{Types, Vote, transfer};
 use crate::engine::Engine;
@@ -69,7 +69,7 @@ impl Peer {
 
     async fn send_append(&self, rpc: AppendEntriesRequest<Types>) -> Result<AppendEntriesResponse<Types>, Error> {
         let request = wire::from_append(&rpc, self.transport.route(self.id))?;
-        let answer = self.transport.peer(self.id, Lane::Consensus)?.append(request).await;
+        let answer = self.transport.peer(self.id, TrafficClass::Consensus)?.append(request).await;
         wire::to_append_response(answer.map_err(|status| self.failed(status))?.into_inner())
     }
 
@@ -77,13 +77,13 @@ impl Peer {
         &self,
         requests: ReceiverStream<pb::AppendRequest>,
     ) -> Result<Streaming<pb::AppendResponse>, Error> {
-        let answers = self.transport.peer(self.id, Lane::Consensus)?.append_stream(requests).await;
+        let answers = self.transport.peer(self.id, TrafficClass::Consensus)?.append_stream(requests).await;
         Ok(answers.map_err(|status| self.failed(status))?.into_inner())
     }
 
     async fn send_vote(&self, rpc: VoteRequest<Types>, pre: bool) -> Result<VoteResponse<Types>, Error> {
         let request = wire::from_vote_request(&rpc, self.transport.route(self.id));
-        let mut peer = self.transport.peer(self.id, Lane::Consensus)?;
+        let mut peer = self.transport.peer(self.id, TrafficClass::Consensus)?;
         let answer = if pre { peer.pre_vote(request).await } else { peer.vote(request).await };
         wire::to_vote_response(answer.map_err(|status| self.failed(status))?.into_inner())
     }
@@ -95,7 +95,7 @@ impl Peer {
             to: *req.to_node_id(),
             last: req.last_log_id().map(wire::from_log_id),
         };
-        let answer = self.transport.peer(self.id, Lane::Consensus)?.transfer_leader(request).await;
+        let answer = self.transport.peer(self.id, TrafficClass::Consensus)?.transfer_leader(request).await;
         Ok(answer.map_err(|status| self.failed(status))?.into_inner().refusal)
     }
 
@@ -106,7 +106,7 @@ impl Peer {
             ..Default::default()
         };
         let chunks = transfer::send(self.engine.clone(), first);
-        let answer = self.transport.peer(self.id, Lane::Snapshots)?.install(chunks).await;
+        let answer = self.transport.peer(self.id, TrafficClass::Snapshots)?.install(chunks).await;
         let answer = answer.map_err(|status| self.failed(status))?.into_inner();
         Ok(SnapshotResponse::new(wire::to_vote(answer.vote)?))
     }

@@ -1,7 +1,7 @@
 //! Pipelined replication to one member: requests are sent while earlier ones wait for the other member's disk.
 //!
-//! The stream preserves the order of requests and answers. Entries that arrive while [`DEPTH`] requests are in flight
-//! share the next one, so the network batches by itself like the log's sync.
+//! The stream preserves the order of requests and answers. Entries that arrive while [`MAX_IN_FLIGHT`] requests are in
+//! flight share the next one, so the network batches by itself like the log's sync.
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -20,12 +20,12 @@ use super::{LogId, Types};
 use crate::error::Error;
 
 /// Maximum number of requests in flight.
-const DEPTH: usize = 16;
+const MAX_IN_FLIGHT: usize = 16;
 
 type Outcome = Result<StreamAppendResult<Types>, RPCError<Types>>;
 
 /// A request in flight.
-struct Waiting {
+struct InFlight {
     previous: Option<LogId>,
     last: Option<LogId>,
     deadline: Instant,
@@ -38,14 +38,14 @@ pub struct Pipeline<S> {
     limit: Duration,
     /// Requests from openraft and the channel to the connection; `None` after the last request.
     open: Option<(S, mpsc::Sender<pb::AppendRequest>)>,
-    answers: Streaming<pb::AppendResponse>,
-    waiting: VecDeque<Waiting>,
+    responses: Streaming<pb::AppendResponse>,
+    in_flight: VecDeque<InFlight>,
 }
 
 enum Event {
-    Answer(Result<Option<pb::AppendResponse>, Status>),
+    Response(Result<Option<pb::AppendResponse>, Status>),
     Request(Option<AppendEntriesRequest<Types>>),
-    Late,
+    TimedOut,
 }
 
 impl<S> Pipeline<S>
@@ -54,7 +54,7 @@ where
 {
     /// Creates the channel for requests: the stream for the connection, and its sender.
     pub fn requests() -> (ReceiverStream<pb::AppendRequest>, mpsc::Sender<pb::AppendRequest>) {
-        let (feed, requests) = mpsc::channel(DEPTH);
+        let (feed, requests) = mpsc::channel(MAX_IN_FLIGHT);
         (ReceiverStream::new(requests), feed)
     }
 
@@ -65,9 +65,9 @@ where
         limit: Duration,
         input: S,
         feed: mpsc::Sender<pb::AppendRequest>,
-        answers: Streaming<pb::AppendResponse>,
+        responses: Streaming<pb::AppendResponse>,
     ) -> Self {
-        Pipeline { member, transport, limit, open: Some((input, feed)), answers, waiting: VecDeque::new() }
+        Pipeline { member, transport, limit, open: Some((input, feed)), responses, in_flight: VecDeque::new() }
     }
 
     /// Returns the results of the requests in order, up to the first that is not a success.
@@ -83,10 +83,10 @@ where
     async fn next(&mut self) -> Option<Outcome> {
         loop {
             match self.event().await {
-                Event::Answer(Ok(Some(answer))) => return Some(self.settle(answer)),
-                Event::Answer(Ok(None)) if self.open.is_none() && self.waiting.is_empty() => return None,
-                Event::Answer(Ok(None)) => return Some(Err(self.unreachable("the stream ended"))),
-                Event::Answer(Err(status)) => {
+                Event::Response(Ok(Some(answer))) => return Some(self.handle_response(answer)),
+                Event::Response(Ok(None)) if self.open.is_none() && self.in_flight.is_empty() => return None,
+                Event::Response(Ok(None)) => return Some(Err(self.unreachable("the stream ended"))),
+                Event::Response(Err(status)) => {
                     let status = self.transport.stop_if_removed(status);
                     return Some(Err(self.unreachable(status.message())));
                 }
@@ -96,7 +96,7 @@ where
                         return Some(Err(self.unreachable(error)));
                     }
                 }
-                Event::Late => {
+                Event::TimedOut => {
                     let error = NetworkError::from_string(format!("member {:x} does not answer", self.member));
                     return Some(Err(error.into()));
                 }
@@ -105,13 +105,13 @@ where
     }
 
     async fn event(&mut self) -> Event {
-        let deadline = self.waiting.front().map(|oldest| oldest.deadline);
-        let free = self.waiting.len() < DEPTH;
+        let deadline = self.in_flight.front().map(|oldest| oldest.deadline);
+        let free = self.in_flight.len() < MAX_IN_FLIGHT;
         tokio::select! {
             biased;
-            answer = self.answers.message() => Event::Answer(answer),
+            answer = self.responses.message() => Event::Response(answer),
             request = async { self.open.as_mut()?.0.next().await }, if free && self.open.is_some() => Event::Request(request),
-            () = async { tokio::time::sleep_until(deadline.unwrap_or_else(Instant::now)).await }, if deadline.is_some() => Event::Late,
+            () = async { tokio::time::sleep_until(deadline.unwrap_or_else(Instant::now)).await }, if deadline.is_some() => Event::TimedOut,
         }
     }
 
@@ -122,12 +122,12 @@ where
         let request = wire::from_append(request, self.transport.route(self.member))?;
         // The channel has capacity for all requests in flight. If the connection is gone, the answers tell why.
         let _ = feed.try_send(request);
-        self.waiting.push_back(Waiting { previous, last, deadline: Instant::now() + self.limit });
+        self.in_flight.push_back(InFlight { previous, last, deadline: Instant::now() + self.limit });
         Ok(())
     }
 
-    fn settle(&mut self, answer: pb::AppendResponse) -> Outcome {
-        let Some(oldest) = self.waiting.pop_front() else {
+    fn handle_response(&mut self, answer: pb::AppendResponse) -> Outcome {
+        let Some(oldest) = self.in_flight.pop_front() else {
             return Err(self.unreachable("received a response without a pending request"));
         };
         let answer = wire::to_append_response(answer).map_err(|error| self.unreachable(error))?;

@@ -23,8 +23,8 @@ pub use super::sim::Runtime;
 #[cfg(test)]
 use super::sim::{self, Delay};
 
-/// The consensus thread. It stops on [`CoreThread::join`] and on drop.
-pub struct CoreThread {
+/// The consensus thread. It stops on [`RaftThread::join`] and on drop.
+pub struct RaftThread {
     handle: Handle,
     stop: oneshot::Sender<()>,
     thread: Thread,
@@ -46,7 +46,7 @@ impl Thread {
     }
 }
 
-impl CoreThread {
+impl RaftThread {
     /// Starts the thread with a runtime of its own.
     ///
     /// # Errors
@@ -55,7 +55,7 @@ impl CoreThread {
         let (stop, stopped) = oneshot::channel::<()>();
         #[cfg(test)]
         if sim::active() {
-            return Ok(CoreThread { handle: Handle::current(), stop, thread: Thread(None) });
+            return Ok(RaftThread { handle: Handle::current(), stop, thread: Thread(None) });
         }
         let runtime = Builder::new_current_thread().max_blocking_threads(4).enable_all().build()?;
         let handle = runtime.handle().clone();
@@ -64,7 +64,7 @@ impl CoreThread {
             let _ = runtime.block_on(stopped);
             runtime.shutdown_background();
         })?;
-        Ok(CoreThread { handle, stop, thread })
+        Ok(RaftThread { handle, stop, thread })
     }
 
     /// Runs a future on the thread and returns its result. Tasks that it spawns stay there.

@@ -30,7 +30,7 @@ fn families() -> impl Iterator<Item = &'static str> {
 }
 
 /// Tells whether a record belongs to this member alone and is not part of a snapshot.
-fn own(family: &str, key: &[u8]) -> bool {
+fn is_member_local(family: &str, key: &[u8]) -> bool {
     family == schema::STATE && [state::FORMAT, state::IDENTITY, state::INSTALLING].contains(&key)
 }
 
@@ -63,7 +63,7 @@ fn stream(engine: &Engine, push: &mut dyn FnMut(pb::SnapshotChunk) -> bool) -> R
         let mut listening = true;
         let chunk = |pairs: Vec<pb::Pair>| pb::SnapshotChunk { family: family.into(), pairs, ..Default::default() };
         view.scan(family, |key, value| {
-            if own(family, key) {
+            if is_member_local(family, key) {
                 return Ok(true);
             }
             schema::unseal(family, key, &value)?;
@@ -86,13 +86,13 @@ fn stream(engine: &Engine, push: &mut dyn FnMut(pb::SnapshotChunk) -> bool) -> R
 #[derive(Debug)]
 pub struct Received {
     /// Directory with the table files.
-    pub folder: PathBuf,
+    pub dir: PathBuf,
     pub meta: SnapshotMeta,
 }
 
 /// Writes a snapshot into table files while it is received.
 pub struct Receiver {
-    folder: PathBuf,
+    dir: PathBuf,
     meta: SnapshotMeta,
     applied: bool,
 }
@@ -103,10 +103,10 @@ impl Receiver {
     /// # Errors
     /// The disk failed or is full.
     pub fn new(data_dir: &Path) -> Result<Self, Error> {
-        let folder = data_dir.join(format!("{INCOMING}{:016x}", rand::random::<u64>()));
-        fs::create_dir_all(&folder).map_err(|e| disk(&folder, &e))?;
+        let dir = data_dir.join(format!("{INCOMING}{:016x}", rand::random::<u64>()));
+        fs::create_dir_all(&dir).map_err(|e| disk(&dir, &e))?;
         let meta = SnapshotMeta { last_log_id: None, last_membership: Default::default() };
-        Ok(Receiver { folder, meta, applied: false })
+        Ok(Receiver { dir, meta, applied: false })
     }
 
     /// Writes all chunks up to the last one. Blocks. Removes the directory on failure.
@@ -115,9 +115,9 @@ impl Receiver {
     /// A record is corrupt or out of order, the stream ended early, or the disk failed.
     pub fn receive(mut self, chunks: &mut dyn Iterator<Item = pb::SnapshotChunk>) -> Result<Received, Error> {
         match self.take_all(chunks) {
-            Ok(()) => Ok(Received { folder: self.folder, meta: self.meta }),
+            Ok(()) => Ok(Received { dir: self.dir, meta: self.meta }),
             Err(error) => {
-                remove(&self.folder);
+                remove(&self.dir);
                 Err(error)
             }
         }
@@ -127,18 +127,19 @@ impl Receiver {
         let options = Options::default();
         let mut open: Option<(&'static str, SstFileWriter<'_>)> = None;
         loop {
-            let chunk = chunks.next().ok_or_else(|| bad("the stream ended early"))?;
+            let chunk = chunks.next().ok_or_else(|| invalid_snapshot("the stream ended early"))?;
             if chunk.complete {
                 break;
             }
-            let family = families().find(|f| *f == chunk.family).ok_or_else(|| bad("unknown column family"))?;
+            let family =
+                families().find(|f| *f == chunk.family).ok_or_else(|| invalid_snapshot("unknown column family"))?;
             if open.as_ref().is_none_or(|(current, _)| *current != family) {
                 if let Some((_, mut file)) = open.take() {
                     file.finish()?;
                 }
-                let path = self.folder.join(format!("{family}.sst"));
+                let path = self.dir.join(format!("{family}.sst"));
                 if path.exists() {
-                    return Err(bad("duplicate column family"));
+                    return Err(invalid_snapshot("duplicate column family"));
                 }
                 let file = SstFileWriter::create(&options);
                 file.open(&path)?;
@@ -146,7 +147,7 @@ impl Receiver {
             }
             let Some((_, file)) = &mut open else { continue };
             for pair in chunk.pairs {
-                self.note(family, &pair)?;
+                self.verify_record(family, &pair)?;
                 file.put(&pair.key, &pair.value)?;
             }
         }
@@ -154,32 +155,33 @@ impl Receiver {
             file.finish()?;
         }
         if !self.applied {
-            return Err(bad("the applied index is missing"));
+            return Err(invalid_snapshot("the applied index is missing"));
         }
         // The table writer syncs the files, but not their directory entries.
-        let folder = fs::File::open(&self.folder).and_then(|folder| folder.sync_all());
-        folder.map_err(|e| disk(&self.folder, &e))
+        let dir = fs::File::open(&self.dir).and_then(|dir| dir.sync_all());
+        dir.map_err(|e| disk(&self.dir, &e))
     }
 
     /// Verifies a record, and collects the metadata of the snapshot from it.
-    fn note(&mut self, family: &'static str, pair: &pb::Pair) -> Result<(), Error> {
+    fn verify_record(&mut self, family: &'static str, pair: &pb::Pair) -> Result<(), Error> {
         let payload = schema::unseal(family, &pair.key, &pair.value)?;
-        if own(family, &pair.key) {
-            return Err(bad("it holds the sender's own identity"));
+        if is_member_local(family, &pair.key) {
+            return Err(invalid_snapshot("it holds the sender's own identity"));
         }
         if family == schema::STATE && pair.key == state::APPLIED {
-            let applied = Applied::decode(payload).ok_or_else(|| bad("invalid applied index record"))?;
+            let applied = Applied::decode(payload).ok_or_else(|| invalid_snapshot("invalid applied index record"))?;
             self.meta.last_log_id = applied.log.map(|(term, index)| log_id(term, index));
             self.applied = true;
         }
         if family == schema::STATE && pair.key == state::MEMBERSHIP {
-            self.meta.last_membership = serde_json::from_slice(payload).map_err(|e| bad(&e.to_string()))?;
+            self.meta.last_membership =
+                serde_json::from_slice(payload).map_err(|e| invalid_snapshot(&e.to_string()))?;
         }
         Ok(())
     }
 }
 
-fn bad(reason: &str) -> Error {
+fn invalid_snapshot(reason: &str) -> Error {
     Error::Consensus(format!("a snapshot from another member cannot be used: {reason}"))
 }
 
@@ -187,9 +189,9 @@ fn disk(path: &Path, error: &io::Error) -> Error {
     Error::Layout(format!("{}: {error}", path.display()))
 }
 
-fn remove(folder: &Path) {
-    if let Err(error) = fs::remove_dir_all(folder) {
-        tracing::warn!(%error, folder = %folder.display(), "cannot remove a received snapshot");
+fn remove(dir: &Path) {
+    if let Err(error) = fs::remove_dir_all(dir) {
+        tracing::warn!(%error, dir = %dir.display(), "cannot remove a received snapshot");
     }
 }
 
@@ -197,21 +199,21 @@ fn remove(folder: &Path) {
 ///
 /// # Errors
 /// The disk failed or is full. The process must stop; the next start continues.
-pub fn install(engine: &Engine, folder: &Path) -> Result<(), Error> {
+pub fn install(engine: &Engine, dir: &Path) -> Result<(), Error> {
     let mut batch = WriteBatch::default();
-    engine.put(&mut batch, schema::STATE, state::INSTALLING, folder.as_os_str().as_encoded_bytes());
+    engine.put(&mut batch, schema::STATE, state::INSTALLING, dir.as_os_str().as_encoded_bytes());
     engine.write(batch)?;
     engine.sync()?;
-    replace(engine, folder)
+    replace(engine, dir)
 }
 
-fn replace(engine: &Engine, folder: &Path) -> Result<(), Error> {
+fn replace(engine: &Engine, dir: &Path) -> Result<(), Error> {
     for family in families() {
         let mut batch = WriteBatch::default();
         let mut first: Option<Vec<u8>> = None;
         let mut last = Vec::new();
         engine.scan(family, &[], |key, _| {
-            if !own(family, key) {
+            if !is_member_local(family, key) {
                 first.get_or_insert_with(|| key.to_vec());
                 last = key.to_vec();
                 if family == schema::STATE {
@@ -226,7 +228,7 @@ fn replace(engine: &Engine, folder: &Path) -> Result<(), Error> {
             engine.delete_range(&mut batch, family, &first, &last);
         }
         engine.write(batch)?;
-        let file = folder.join(format!("{family}.sst"));
+        let file = dir.join(format!("{family}.sst"));
         if file.exists() {
             // The file is copied, not moved, since a repetition needs it again.
             engine.ingest(family, &file, &IngestExternalFileOptions::default())?;
@@ -236,7 +238,7 @@ fn replace(engine: &Engine, folder: &Path) -> Result<(), Error> {
     engine.delete(&mut batch, schema::STATE, state::INSTALLING);
     engine.write(batch)?;
     engine.sync()?;
-    remove(folder);
+    remove(dir);
     Ok(())
 }
 
@@ -245,16 +247,17 @@ fn replace(engine: &Engine, folder: &Path) -> Result<(), Error> {
 /// # Errors
 /// The disk failed, or the files of an interrupted installation are missing.
 pub fn resume(engine: &Engine, data_dir: &Path) -> Result<(), Error> {
-    if let Some(folder) = engine.get(schema::STATE, state::INSTALLING)? {
-        let name = String::from_utf8(folder).map_err(|_| bad("its directory has no name"))?;
+    if let Some(dir) = engine.get(schema::STATE, state::INSTALLING)? {
+        let name = String::from_utf8(dir).map_err(|_| invalid_snapshot("its directory has no name"))?;
         // The data directory may have been moved.
-        let name = Path::new(&name).file_name().ok_or_else(|| bad("its directory has no name"))?.to_owned();
-        let folder = data_dir.join(name);
-        if !folder.is_dir() {
-            return Err(Error::Layout(format!("{}: a partially installed snapshot is missing", folder.display())));
+        let name =
+            Path::new(&name).file_name().ok_or_else(|| invalid_snapshot("its directory has no name"))?.to_owned();
+        let dir = data_dir.join(name);
+        if !dir.is_dir() {
+            return Err(Error::Layout(format!("{}: a partially installed snapshot is missing", dir.display())));
         }
-        tracing::warn!(folder = %folder.display(), "resuming an interrupted snapshot installation");
-        replace(engine, &folder)?;
+        tracing::warn!(dir = %dir.display(), "resuming an interrupted snapshot installation");
+        replace(engine, &dir)?;
     }
     let entries = fs::read_dir(data_dir).map_err(|e| disk(data_dir, &e))?;
     for entry in entries.flatten().filter(|e| e.file_name().to_string_lossy().starts_with(INCOMING)) {
@@ -267,15 +270,15 @@ pub fn resume(engine: &Engine, data_dir: &Path) -> Result<(), Error> {
 mod tests {
     use super::*;
 
-    fn engine(folder: &Path, keys: std::ops::Range<u8>) -> Engine {
-        let (engine, _) = Engine::open(folder).unwrap();
+    fn engine(dir: &Path, keys: std::ops::Range<u8>) -> Engine {
+        let (engine, _) = Engine::open(dir).unwrap();
         let mut batch = WriteBatch::default();
         for key in keys {
             engine.put(&mut batch, schema::LEASE, &[key], &[key; 100]);
         }
         let applied = Applied { log: Some((2, 9)), revision: 5 };
         engine.put(&mut batch, schema::STATE, state::APPLIED, &applied.encode());
-        engine.put(&mut batch, schema::STATE, state::IDENTITY, folder.as_os_str().as_encoded_bytes());
+        engine.put(&mut batch, schema::STATE, state::IDENTITY, dir.as_os_str().as_encoded_bytes());
         engine.write(batch).unwrap();
         engine
     }
@@ -320,12 +323,12 @@ mod tests {
         let [from, to] = [engine(&folders[0].path().join("db"), 0..50), engine(&folders[1].path().join("db"), 40..90)];
         let received = transfer(&from, folders[1].path(), |_| true).await.unwrap();
         assert_eq!(received.meta.last_log_id, Some(log_id(2, 9)));
-        install(&to, &received.folder).unwrap();
+        install(&to, &received.dir).unwrap();
         assert_eq!(keys(&to, schema::LEASE), keys(&from, schema::LEASE));
         assert_eq!(keys(&to, schema::STATE), keys(&from, schema::STATE));
         let identity = to.get(schema::STATE, state::IDENTITY).unwrap().unwrap();
         assert!(identity.starts_with(folders[1].path().as_os_str().as_encoded_bytes()));
-        assert!(!received.folder.exists() && to.get(schema::STATE, state::INSTALLING).unwrap().is_none());
+        assert!(!received.dir.exists() && to.get(schema::STATE, state::INSTALLING).unwrap().is_none());
     }
 
     #[tokio::test]
@@ -334,14 +337,14 @@ mod tests {
         let [from, to] = [engine(&folders[0].path().join("db"), 0..50), engine(&folders[1].path().join("db"), 40..90)];
         let received = transfer(&from, folders[1].path(), |_| true).await.unwrap();
         let mut batch = WriteBatch::default();
-        to.put(&mut batch, schema::STATE, state::INSTALLING, received.folder.as_os_str().as_encoded_bytes());
+        to.put(&mut batch, schema::STATE, state::INSTALLING, received.dir.as_os_str().as_encoded_bytes());
         to.delete_range(&mut batch, schema::LEASE, &[0], &[255]);
         to.write(batch).unwrap();
         let incomplete = folders[1].path().join(format!("{INCOMING}1"));
         fs::create_dir(&incomplete).unwrap();
         resume(&to, folders[1].path()).unwrap();
         assert_eq!(keys(&to, schema::LEASE), keys(&from, schema::LEASE));
-        assert!(!incomplete.exists() && !received.folder.exists());
+        assert!(!incomplete.exists() && !received.dir.exists());
     }
 
     #[tokio::test]

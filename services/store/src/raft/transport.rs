@@ -32,11 +32,11 @@ use crate::error::{Error, Rejection};
 /// Error message for a removed member, as in etcd.
 pub const REMOVED: &str = "the member has been permanently removed from the cluster";
 /// Error message for a member whose data directory is not the one that joined.
-pub const LOST: &str = "this member lost its data: remove it from the cluster and add it as a new one";
+pub const DATA_LOST: &str = "this member lost its data: remove it from the cluster and add it as a new one";
 
 /// Purpose of a connection. They are separate so that a snapshot does not delay heartbeats.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-pub enum Lane {
+pub enum TrafficClass {
     Consensus,
     Requests,
     Snapshots,
@@ -53,7 +53,7 @@ pub type Link = tonic::transport::Channel;
 pub type Link = super::sim::Link;
 
 /// A connection with the URLs that it was created for.
-type Dialled = (Vec<String>, Link);
+type CachedLink = (Vec<String>, Link);
 
 struct Inner {
     /// Name of this member in a simulated network.
@@ -61,11 +61,11 @@ struct Inner {
     name: String,
     tls: Option<TlsConnector>,
     /// Time without an answer after which a connection is dropped.
-    patience: Duration,
+    idle_timeout: Duration,
     identity: OnceLock<Identity>,
     members: RwLock<BTreeMap<u64, MemberNode>>,
     removed: Arc<Mutex<BTreeSet<u64>>>,
-    channels: Mutex<HashMap<(u64, Lane), Dialled>>,
+    channels: Mutex<HashMap<(u64, TrafficClass), CachedLink>>,
     fatal: Fatal,
 }
 
@@ -88,7 +88,7 @@ impl Transport {
             #[cfg(test)]
             name: config.name.clone(),
             tls,
-            patience: Duration::from_millis(config.election_timeout),
+            idle_timeout: Duration::from_millis(config.election_timeout),
             identity: OnceLock::new(),
             members: RwLock::new(BTreeMap::new()),
             removed,
@@ -110,7 +110,7 @@ impl Transport {
     }
 
     /// Tells whether this is the only member.
-    pub fn alone(&self) -> bool {
+    pub fn is_single_member(&self) -> bool {
         self.0.members.read().len() <= 1
     }
 
@@ -123,15 +123,15 @@ impl Transport {
     ///
     /// # Errors
     /// The member is unknown.
-    pub fn channel(&self, id: u64, lane: Lane) -> Result<Link, Error> {
+    pub fn channel(&self, id: u64, class: TrafficClass) -> Result<Link, Error> {
         let members = self.0.members.read();
         let urls = members.get(&id).map(|node| &node.peer_urls).ok_or(Rejection::MemberNotFound)?;
         let mut channels = self.0.channels.lock();
-        match channels.get(&(id, lane)) {
+        match channels.get(&(id, class)) {
             Some((known, channel)) if known == urls => Ok(channel.clone()),
             _ => {
                 let channel = self.connect(urls);
-                channels.insert((id, lane), (urls.clone(), channel.clone()));
+                channels.insert((id, class), (urls.clone(), channel.clone()));
                 Ok(channel)
             }
         }
@@ -144,12 +144,12 @@ impl Transport {
             return link;
         }
         let urls = urls.iter().filter_map(|url| url.parse().ok()).collect();
-        let patience = self.0.patience;
-        let connector = Connector { urls, tls: self.0.tls.clone(), patience };
+        let idle_timeout = self.0.idle_timeout;
+        let connector = Connector { urls, tls: self.0.tls.clone(), idle_timeout };
         // The connector selects the address; this one only provides the :authority header.
         let channel = Endpoint::from_static("http://store")
-            .http2_keep_alive_interval(patience / 2)
-            .keep_alive_timeout(patience)
+            .http2_keep_alive_interval(idle_timeout / 2)
+            .keep_alive_timeout(idle_timeout)
             .keep_alive_while_idle(true)
             .initial_stream_window_size(Some(1 << 20))
             .initial_connection_window_size(Some(4 << 20))
@@ -163,8 +163,8 @@ impl Transport {
     ///
     /// # Errors
     /// The member is unknown.
-    pub fn peer(&self, id: u64, lane: Lane) -> Result<PeerClient<Link>, Error> {
-        Ok(PeerClient::new(self.channel(id, lane)?)
+    pub fn peer(&self, id: u64, class: TrafficClass) -> Result<PeerClient<Link>, Error> {
+        Ok(PeerClient::new(self.channel(id, class)?)
             .max_decoding_message_size(usize::MAX)
             .max_encoding_message_size(usize::MAX))
     }
@@ -190,22 +190,22 @@ impl Transport {
             return Err(Status::failed_precondition(format!("this is member {:x}, not {:x}", own.member, route.to)));
         }
         if route.to_incarnation != 0 && route.to_incarnation != own.incarnation {
-            self.0.fatal.raise(LOST);
-            return Err(Status::failed_precondition(LOST));
+            self.0.fatal.raise(DATA_LOST);
+            return Err(Status::failed_precondition(DATA_LOST));
         }
         if self.0.removed.lock().contains(&route.from) {
             return Err(Status::permission_denied(REMOVED));
         }
         let known = self.0.members.read().get(&route.from).map_or(0, |node| node.incarnation);
         if known != 0 && known != route.from_incarnation {
-            return Err(Status::permission_denied(LOST));
+            return Err(Status::permission_denied(DATA_LOST));
         }
         Ok(route)
     }
 
     /// Stops this member if the status of a call says that it was removed or has lost its data.
     pub fn stop_if_removed(&self, status: Status) -> Status {
-        if status.code() == tonic::Code::PermissionDenied && [REMOVED, LOST].contains(&status.message()) {
+        if status.code() == tonic::Code::PermissionDenied && [REMOVED, DATA_LOST].contains(&status.message()) {
             self.0.fatal.raise(status.message());
         }
         status
@@ -236,14 +236,14 @@ impl<T: AsyncRead + AsyncWrite + Send + Unpin> Stream for T {}
 struct Connector {
     urls: Vec<Url>,
     tls: Option<TlsConnector>,
-    patience: Duration,
+    idle_timeout: Duration,
 }
 
 impl Connector {
     async fn any(self) -> Result<TokioIo<Box<dyn Stream>>, NotConnected> {
         let mut failure = io::Error::other("no URL");
         for url in &self.urls {
-            match tokio::time::timeout(self.patience, self.one(url)).await {
+            match tokio::time::timeout(self.idle_timeout, self.one(url)).await {
                 Ok(Ok(stream)) => return Ok(TokioIo::new(stream)),
                 Ok(Err(error)) => failure = error,
                 Err(_) => failure = io::Error::new(io::ErrorKind::TimedOut, format!("{url} accepts no connection")),
@@ -290,7 +290,7 @@ mod tests {
         let removed = Arc::new(Mutex::new(BTreeSet::from([9])));
         let fatal = Fatal::new();
         let transport = Transport::new(&config, removed, fatal.clone()).unwrap();
-        transport.identify(Identity { cluster: 1, member: 2, incarnation: 20, founder: true });
+        transport.identify(Identity { cluster: 1, member: 2, incarnation: 20, is_initial_member: true });
         let node = MemberNode { incarnation: 30, ..MemberNode::default() };
         transport.set_members(BTreeMap::from([(3, node)]));
         let good = pb::Route { cluster: 1, from: 3, from_incarnation: 30, to: 2, to_incarnation: 20 };
@@ -300,14 +300,14 @@ mod tests {
             (pb::Route { cluster: 7, ..good }, "cluster ID mismatch"),
             (pb::Route { to: 8, ..good }, "this is member 2, not 8"),
             (pb::Route { from: 9, ..good }, REMOVED),
-            (pb::Route { from_incarnation: 31, ..good }, LOST),
+            (pb::Route { from_incarnation: 31, ..good }, DATA_LOST),
         ];
         for (route, expected) in bad {
             assert_eq!(transport.check(Some(route)).unwrap_err().message(), expected);
         }
         assert!(transport.check(None).is_err() && !fatal.raised());
         assert_eq!(transport.route(3), pb::Route { from: 2, from_incarnation: 20, to: 3, to_incarnation: 30, ..good });
-        assert_eq!(transport.check(Some(pb::Route { to_incarnation: 21, ..good })).unwrap_err().message(), LOST);
+        assert_eq!(transport.check(Some(pb::Route { to_incarnation: 21, ..good })).unwrap_err().message(), DATA_LOST);
         assert!(fatal.raised(), "a member that lost its data ends itself");
     }
 }

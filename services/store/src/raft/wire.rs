@@ -77,13 +77,13 @@ pub fn to_append(request: pb::AppendRequest) -> Result<or::AppendEntriesRequest<
 }
 
 pub fn from_append_response(response: &or::AppendEntriesResponse<Types>) -> pb::AppendResponse {
-    use or::AppendEntriesResponse as Answer;
+    use or::AppendEntriesResponse as Response;
     use pb::append_response::Kind;
     let (kind, matching, vote) = match response {
-        Answer::Success => (Kind::Success, None, None),
-        Answer::PartialSuccess(matching) => (Kind::Partial, matching.as_ref().map(from_log_id), None),
-        Answer::Conflict => (Kind::Conflict, None, None),
-        Answer::HigherVote(vote) => (Kind::HigherVote, None, Some(from_vote(vote))),
+        Response::Success => (Kind::Success, None, None),
+        Response::PartialSuccess(matching) => (Kind::Partial, matching.as_ref().map(from_log_id), None),
+        Response::Conflict => (Kind::Conflict, None, None),
+        Response::HigherVote(vote) => (Kind::HigherVote, None, Some(from_vote(vote))),
     };
     pb::AppendResponse { kind: kind.into(), matching, vote }
 }
@@ -93,13 +93,13 @@ pub fn from_append_response(response: &or::AppendEntriesResponse<Types>) -> pb::
 /// # Errors
 /// The answer reports a higher vote but does not have it.
 pub fn to_append_response(response: pb::AppendResponse) -> Result<or::AppendEntriesResponse<Types>, Error> {
-    use or::AppendEntriesResponse as Answer;
+    use or::AppendEntriesResponse as Response;
     use pb::append_response::Kind;
     Ok(match response.kind() {
-        Kind::Success => Answer::Success,
-        Kind::Partial => Answer::PartialSuccess(response.matching.map(to_log_id)),
-        Kind::Conflict => Answer::Conflict,
-        Kind::HigherVote => Answer::HigherVote(to_vote(response.vote)?),
+        Kind::Success => Response::Success,
+        Kind::Partial => Response::PartialSuccess(response.matching.map(to_log_id)),
+        Kind::Conflict => Response::Conflict,
+        Kind::HigherVote => Response::HigherVote(to_vote(response.vote)?),
     })
 }
 

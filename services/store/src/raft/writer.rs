@@ -122,14 +122,14 @@ struct Shared {
     work: Mutex<Option<Work>>,
     /// Notified when there is something to compact.
     compact: Notify,
-    /// Notified when the log has grown by [`GROWN_BYTES`].
+    /// Notified when the log has grown by [`PURGE_THRESHOLD_BYTES`].
     grown: Notify,
-    /// Set while this is the only member; see [`Writer::set_alone`].
+    /// Set while this is the only member; see [`Writer::set_single_member`].
     alone: AtomicBool,
 }
 
 /// Growth of the log in bytes after which it should be purged.
-const GROWN_BYTES: usize = 16 << 20;
+const PURGE_THRESHOLD_BYTES: usize = 16 << 20;
 
 /// The storage that a writer needs.
 pub struct Disk {
@@ -191,7 +191,7 @@ impl Writer {
             Job::Append { records, callback } => work.append(&records, callback, self.0.alone.load(Ordering::Relaxed)),
             job => work.handle(job),
         }
-        if work.grown > GROWN_BYTES {
+        if work.grown > PURGE_THRESHOLD_BYTES {
             work.grown = 0;
             self.0.grown.notify_one();
         }
@@ -227,7 +227,7 @@ impl Writer {
     /// Tells the writer whether this is the only member. Then the consensus thread itself syncs an entry that arrives
     /// when there is nothing else to do, since no other member has to wait for it. That saves two context switches per
     /// entry.
-    pub fn set_alone(&self, alone: bool) {
+    pub fn set_single_member(&self, alone: bool) {
         self.0.alone.store(alone, Ordering::Relaxed);
     }
 
@@ -356,7 +356,7 @@ impl Work {
         let bytes = records.iter().map(|(_, record)| record.len()).sum::<usize>();
         self.metrics.log_bytes.add(bytes as u64);
         self.grown += bytes;
-        if let Some(spare) = self.wal.spare_wanted() {
+        if let Some(spare) = self.wal.start_preallocation() {
             // Without a spare file the next one is created when it is needed.
             if let Err(error) = thread::spawn("store-spare", move || spare.make()) {
                 tracing::debug!(%error, "cannot start a thread to preallocate a WAL file");

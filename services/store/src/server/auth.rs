@@ -91,7 +91,7 @@ impl Auth {
     }
 
     /// Reads from the auth store after a permission check.
-    async fn look<T, R>(
+    async fn read_authorized<T, R>(
         &self,
         request: &Request<T>,
         allowed: impl FnOnce(&AuthStore, Option<&Caller>) -> Result<(), Rejection>,
@@ -192,7 +192,7 @@ impl auth_server::Auth for Auth {
         request: Request<pb::AuthStatusRequest>,
     ) -> Result<Response<pb::AuthStatusResponse>, Status> {
         let status = |auth_store: &AuthStore| Ok((auth_store.enabled, auth_store.revision()));
-        let (enabled, auth_revision) = self.look(&request, AuthStore::check_admin, status).await?;
+        let (enabled, auth_revision) = self.read_authorized(&request, AuthStore::check_admin, status).await?;
         Ok(Response::new(pb::AuthStatusResponse { header: self.member.complete_header(None), enabled, auth_revision }))
     }
 
@@ -204,8 +204,9 @@ impl auth_server::Auth for Auth {
         let roles = |auth_store: &AuthStore| {
             auth_store.user(&name).map(|user| user.roles.clone()).ok_or(Rejection::UserNotFound)
         };
-        let roles =
-            self.look(&request, |auth_store, caller| auth_store.check_admin_or_self(caller, &name), roles).await?;
+        let roles = self
+            .read_authorized(&request, |auth_store, caller| auth_store.check_admin_or_self(caller, &name), roles)
+            .await?;
         Ok(Response::new(pb::AuthUserGetResponse { header: self.member.complete_header(None), roles }))
     }
 
@@ -214,7 +215,7 @@ impl auth_server::Auth for Auth {
         request: Request<pb::AuthUserListRequest>,
     ) -> Result<Response<pb::AuthUserListResponse>, Status> {
         let names = |auth_store: &AuthStore| Ok(auth_store.users.iter().map(|user| user.name.clone()).collect());
-        let users = self.look(&request, AuthStore::check_admin, names).await?;
+        let users = self.read_authorized(&request, AuthStore::check_admin, names).await?;
         Ok(Response::new(pb::AuthUserListResponse { header: self.member.complete_header(None), users }))
     }
 
@@ -253,7 +254,7 @@ impl auth_server::Auth for Auth {
             auth_store.role(&name).map(|r| r.permissions.clone()).ok_or(Rejection::RoleNotFound)
         };
         let perm = self
-            .look(&request, |auth_store, caller| auth_store.check_admin_or_role(caller, &name), permissions)
+            .read_authorized(&request, |auth_store, caller| auth_store.check_admin_or_role(caller, &name), permissions)
             .await?;
         Ok(Response::new(pb::AuthRoleGetResponse { header: self.member.complete_header(None), perm }))
     }
@@ -263,7 +264,7 @@ impl auth_server::Auth for Auth {
         request: Request<pb::AuthRoleListRequest>,
     ) -> Result<Response<pb::AuthRoleListResponse>, Status> {
         let names = |auth_store: &AuthStore| Ok(auth_store.roles.iter().map(|role| role.name.clone()).collect());
-        let roles = self.look(&request, AuthStore::check_admin, names).await?;
+        let roles = self.read_authorized(&request, AuthStore::check_admin, names).await?;
         Ok(Response::new(pb::AuthRoleListResponse { header: self.member.complete_header(None), roles }))
     }
 

@@ -29,7 +29,7 @@ enum Retry {
 
 impl Retry {
     /// Tells whether to retry after an error.
-    fn is_worthwhile(&self, status: &Status) -> bool {
+    fn should_retry(&self, status: &Status) -> bool {
         let definite = [Rejection::Unhealthy, Rejection::Timeout, Rejection::Stopped, Rejection::NoLeader];
         !matches!(self, Retry::Never)
             && status.code() == Code::Unavailable
@@ -69,7 +69,7 @@ impl Attempts<'_> {
         }
         // A former leader has done nothing; after other errors the result is unknown.
         let nothing = is(&failure, Rejection::NotLeader) || never_sent(&failure);
-        if !nothing && !self.retry.is_worthwhile(&failure) {
+        if !nothing && !self.retry.should_retry(&failure) {
             return Err(failure);
         }
         self.is_result_unknown |= !nothing;

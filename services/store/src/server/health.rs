@@ -15,7 +15,7 @@ use crate::member::Member;
 pub struct Health(pub Arc<Member>);
 
 /// Returns the reason if this member is unhealthy.
-async fn ill(member: &Member) -> Option<String> {
+async fn unhealthy_reason(member: &Member) -> Option<String> {
     if let Some(alarm) = member.state.alarms.lock().alarms.first() {
         return Some(format!("ALARM {}", AlarmType::as_str_name(&alarm.alarm())));
     }
@@ -23,7 +23,7 @@ async fn ill(member: &Member) -> Option<String> {
 }
 
 pub async fn http(member: &Member) -> HttpResponse<Body> {
-    match ill(member).await {
+    match unhealthy_reason(member).await {
         None => super::json(StatusCode::OK, r#"{"health":"true","reason":""}"#.to_owned()),
         Some(reason) => {
             super::json(StatusCode::SERVICE_UNAVAILABLE, format!(r#"{{"health":"false","reason":{reason:?}}}"#))
@@ -36,7 +36,8 @@ impl health_server::Health for Health {
     type WatchStream = ReceiverStream<Result<HealthCheckResponse, Status>>;
 
     async fn check(&self, _: Request<HealthCheckRequest>) -> Result<Response<HealthCheckResponse>, Status> {
-        let status = if ill(&self.0).await.is_none() { ServingStatus::Serving } else { ServingStatus::NotServing };
+        let status =
+            if unhealthy_reason(&self.0).await.is_none() { ServingStatus::Serving } else { ServingStatus::NotServing };
         Ok(Response::new(HealthCheckResponse { status: status.into() }))
     }
 

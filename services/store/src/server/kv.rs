@@ -19,13 +19,13 @@ use crate::permissions;
 pub struct Kv(pub Arc<Member>);
 
 impl Kv {
-    fn fits(&self, request: &impl Message) -> Result<(), Status> {
+    fn check_size(&self, request: &impl Message) -> Result<(), Status> {
         let fits = request.encoded_len() <= self.0.config.max_request_bytes;
         if fits { Ok(()) } else { Err(Error::from(Rejection::RequestTooLarge).into()) }
     }
 
     /// Checks a read, and returns the revision of the auth store if authentication is enabled.
-    fn permit(&self, allowed: impl FnOnce(&AuthStore) -> Result<(), Rejection>) -> Result<Option<u64>, Status> {
+    fn authorize(&self, allowed: impl FnOnce(&AuthStore) -> Result<(), Rejection>) -> Result<Option<u64>, Status> {
         if !self.0.state.auth.enabled() {
             return Ok(None);
         }
@@ -35,8 +35,8 @@ impl Kv {
     }
 
     /// Rejects a read if permissions have changed since they were checked.
-    fn still(&self, permit: Option<u64>) -> Result<(), Status> {
-        let changed = permit.is_some_and(|revision| self.0.state.auth.store().revision() != revision);
+    fn check_auth_revision(&self, auth_revision: Option<u64>) -> Result<(), Status> {
+        let changed = auth_revision.is_some_and(|revision| self.0.state.auth.store().revision() != revision);
         if changed { Err(rejected(Rejection::AuthOldRevision)) } else { Ok(()) }
     }
 
@@ -67,8 +67,8 @@ impl kv_server::Kv for Kv {
             self.0.consensus.read_barrier().await?;
         }
         self.0.state.metrics.ranges.increment();
-        let permit =
-            self.permit(|auth_store| auth_store.check_read(caller.as_ref(), &request.key, &request.range_end))?;
+        let auth_revision =
+            self.authorize(|auth_store| auth_store.check_read(caller.as_ref(), &request.key, &request.range_end))?;
         // A single key is mostly in memory, and looking there takes less time than a change of threads.
         let at_once = request.range_end.is_empty().then(|| self.0.state.mvcc.range_in_memory(&request));
         let mut response = match at_once {
@@ -76,7 +76,7 @@ impl kv_server::Kv for Kv {
             None | Some(Err(Error::NotInMemory)) => self.read(move |mvcc| mvcc.range(&request)).await?,
             Some(Err(error)) => return Err(error.into()),
         };
-        self.still(permit)?;
+        self.check_auth_revision(auth_revision)?;
         response.header = self.0.complete_header(response.header);
         Ok(Response::new(response))
     }
@@ -85,7 +85,7 @@ impl kv_server::Kv for Kv {
         let caller = caller(&self.0, &request).await?;
         let request = request.into_inner();
         check::put(&request).map_err(rejected)?;
-        self.fits(&request)?;
+        self.check_size(&request)?;
         let Outcome::Put(mut response) = self.0.propose(Operation::Put(request), caller).await? else {
             return Err(mismatch());
         };
@@ -100,7 +100,7 @@ impl kv_server::Kv for Kv {
         let caller = caller(&self.0, &request).await?;
         let request = request.into_inner();
         check::delete_range(&request).map_err(rejected)?;
-        self.fits(&request)?;
+        self.check_size(&request)?;
         let Outcome::DeleteRange(mut response) = self.0.propose(Operation::DeleteRange(request), caller).await? else {
             return Err(mismatch());
         };
@@ -113,7 +113,7 @@ impl kv_server::Kv for Kv {
         let request = request.into_inner();
         check::txn(&request, self.0.config.max_txn_ops).map_err(rejected)?;
         let mut response = if check::writes(&request) {
-            self.fits(&request)?;
+            self.check_size(&request)?;
             match self.0.propose(Operation::Txn(request), caller).await? {
                 Outcome::Txn(response) => response,
                 _ => return Err(mismatch()),
@@ -123,7 +123,7 @@ impl kv_server::Kv for Kv {
             if !check::serializable(&request) {
                 self.0.consensus.read_barrier().await?;
             }
-            let permit = self.permit(|auth_store| {
+            let auth_revision = self.authorize(|auth_store| {
                 let keys_on = |lease| self.0.state.leases.lock().keys(lease);
                 permissions::check(auth_store, caller.as_ref(), &Operation::Txn(request.clone()), keys_on)
             })?;
@@ -131,7 +131,7 @@ impl kv_server::Kv for Kv {
                 Err(Error::NotInMemory) => self.read(move |mvcc| mvcc.read_txn(&request)).await?,
                 at_once => at_once?,
             };
-            self.still(permit)?;
+            self.check_auth_revision(auth_revision)?;
             self.0.state.metrics.txn(&response);
             response
         };

@@ -25,7 +25,7 @@ fn random_id() -> i64 {
 }
 
 /// Extends a lease on this member. Needs a leader lease, since another leader may have let it expire.
-async fn keep_alive_here(member: &Member, id: i64) -> Result<pb::LeaseKeepAliveResponse, Error> {
+async fn keep_alive_locally(member: &Member, id: i64) -> Result<pb::LeaseKeepAliveResponse, Error> {
     if !member.consensus.has_leader_lease().await {
         return Err(Rejection::NoLeader.into());
     }
@@ -44,7 +44,7 @@ async fn keep_alive(member: &Member, id: i64) -> Result<pb::LeaseKeepAliveRespon
     });
     match there.await? {
         Some(answer) => Ok(pb::LeaseKeepAliveResponse { header: member.complete_header(None), ..answer }),
-        None => Ok(keep_alive_here(member, id).await?),
+        None => Ok(keep_alive_locally(member, id).await?),
     }
 }
 
@@ -95,7 +95,7 @@ impl lease_server::Lease for Lease {
             while let Ok(Some(request)) = requests.message().await {
                 let id = request.id;
                 let response = if forwarded {
-                    keep_alive_here(&member, id).await.map_err(Status::from)
+                    keep_alive_locally(&member, id).await.map_err(Status::from)
                 } else {
                     member.consensus.retry_unavailable(|| keep_alive(&member, id)).await
                 };

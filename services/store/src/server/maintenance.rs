@@ -107,8 +107,8 @@ impl maintenance_server::Maintenance for Maintenance {
         let (out, responses) = mpsc::channel(4);
         let member = self.0.clone();
         tokio::task::spawn_blocking(move || {
-            let (folder, header) = (member.checkpoint_folder(), member.header(member.state.mvcc.revision()));
-            snapshot::send(&member.engine, &folder, header, VERSION, &out);
+            let (dir, header) = (member.checkpoint_dir(), member.header(member.state.mvcc.revision()));
+            snapshot::send(&member.engine, &dir, header, VERSION, &out);
         });
         Ok(Response::new(ReceiverStream::new(responses)))
     }

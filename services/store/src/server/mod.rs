@@ -82,7 +82,7 @@ pub struct Server {
 
 impl Server {
     /// Creates the services for other members: Raft, and those with forwarded requests.
-    pub fn for_members(member: Arc<Member>, shutdown: Shutdown) -> Self {
+    pub fn for_peers(member: Arc<Member>, shutdown: Shutdown) -> Self {
         let peer = PeerServer::new(peer::Peer(member.clone()))
             .max_decoding_message_size(usize::MAX)
             .max_encoding_message_size(usize::MAX);
@@ -213,7 +213,7 @@ impl Server {
 
     /// Answers a request like one from another member.
     #[cfg(test)]
-    pub(crate) async fn answer_member(self, mut request: Request<Body>) -> Response<Body> {
+    pub(crate) async fn handle_peer_request(self, mut request: Request<Body>) -> Response<Body> {
         request.extensions_mut().insert(auth::FromMember);
         let Ok(response) = self.routes.oneshot(request).await;
         response

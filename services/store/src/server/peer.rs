@@ -64,7 +64,7 @@ fn stopped(error: impl std::fmt::Display) -> Status {
 }
 
 /// Returns the requests of a stream up to its end or the first invalid one.
-fn taken(
+fn valid_requests(
     transport: Transport,
     requests: Streaming<pb::AppendRequest>,
     refuse: oneshot::Sender<Status>,
@@ -99,7 +99,7 @@ impl pb::peer_server::Peer for Peer {
         request: Request<Streaming<pb::AppendRequest>>,
     ) -> Result<Response<Self::AppendStreamStream>, Status> {
         let (refuse, refused) = oneshot::channel();
-        let taken = taken(self.0.consensus.transport().clone(), request.into_inner(), refuse);
+        let taken = valid_requests(self.0.consensus.transport().clone(), request.into_inner(), refuse);
         let answers = self.raft().stream_append(taken).map(|answer| match answer {
             Ok(answer) => Ok(wire::from_append_response(&AppendEntriesResponse::from(answer))),
             Err(fatal) => Err(stopped(fatal)),

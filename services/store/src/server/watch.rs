@@ -37,7 +37,7 @@ impl watch_server::Watch for Watch {
             auth.store().check_read(caller.as_ref(), key, end)
         });
         let session = Session::new(state.mvcc.clone(), state.hub.clone(), allowed, self.member.header(0), out)
-            .at_most(self.member.config.max_watchers_per_stream);
+            .with_max_watchers(self.member.config.max_watchers_per_stream);
         let progress = self.member.config.progress_interval();
         let serving = session.run(request.into_inner(), progress, self.shutdown.clone());
         let metrics = state.metrics.clone();

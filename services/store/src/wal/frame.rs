@@ -89,7 +89,7 @@ fn number(bytes: &[u8], at: usize) -> Option<u32> {
 }
 
 /// Returns the payload length in a header; `None` if the header is invalid.
-fn announced(header: &[u8]) -> Option<usize> {
+fn payload_length(header: &[u8]) -> Option<usize> {
     if number(header, 0)? != MAGIC {
         return None;
     }
@@ -101,7 +101,7 @@ fn announced(header: &[u8]) -> Option<usize> {
 
 /// Decodes the frame at the start of `bytes`, which is at `offset` of its file; `None` if it is invalid.
 pub fn decode(bytes: &[u8], file: u64, offset: usize) -> Option<Frame<'_>> {
-    let length = announced(bytes)?;
+    let length = payload_length(bytes)?;
     let whole = bytes.get(..size(length))?;
     if number(whole, 4)? != checksum(file, offset, &whole[8..]) {
         return None;
@@ -130,11 +130,11 @@ pub fn scan<E>(bytes: &[u8], file: u64, mut visit: impl FnMut(usize, Frame<'_>) 
         .step_by(ALIGN)
         .filter_map(|later| decode_in(bytes, file, later))
         .any(|later| later.durable > offset as u64);
-    Ok(if !acknowledged && interrupted(bytes, offset) { End::Torn(offset) } else { End::Damaged(offset) })
+    Ok(if !acknowledged && is_torn(bytes, offset) { End::Torn(offset) } else { End::Damaged(offset) })
 }
 
 /// Tells whether a sector of the frame at `offset` was never written.
-fn interrupted(bytes: &[u8], offset: usize) -> bool {
+fn is_torn(bytes: &[u8], offset: usize) -> bool {
     let zeros = |from: usize, to: usize| bytes.get(from..to.min(bytes.len())).is_none_or(|b| b.iter().all(|b| *b == 0));
     let next_sector = (offset + 1).next_multiple_of(SECTOR);
     if zeros(offset, next_sector) {
@@ -145,7 +145,7 @@ fn interrupted(bytes: &[u8], offset: usize) -> bool {
         return true;
     }
     // The header was written completely. If it is invalid, its bits were flipped.
-    let Some(length) = bytes.get(offset..).and_then(announced) else { return false };
+    let Some(length) = bytes.get(offset..).and_then(payload_length) else { return false };
     let end = offset + size(length);
     end > bytes.len() || (next_sector..end).step_by(SECTOR).any(|sector| zeros(sector, (sector + SECTOR).min(end)))
 }

@@ -22,7 +22,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 pub use open::{InvalidRecord, Recovered};
-use spare::{Making, Spare};
+use spare::{Preallocation, Spare};
 
 /// Size of a file in bytes, unless a single record is larger.
 pub const FILE_BYTES: usize = 16 << 20;
@@ -149,7 +149,7 @@ impl Stored {
 /// The log, as its only writer sees it.
 #[derive(Debug)]
 pub struct Wal {
-    folder: PathBuf,
+    dir: PathBuf,
     /// Files by number; the last one is written to.
     segments: VecDeque<Segment>,
     /// Offset for the next record.
@@ -175,7 +175,7 @@ impl Wal {
     /// # Errors
     /// The disk failed or is full.
     pub fn append(&mut self, entries: &[(u64, Vec<u8>)]) -> Result<Pending, WalError> {
-        self.make_room(entries.iter().map(|(_, value)| frame::size(8 + value.len())).sum())?;
+        self.rotate_if_full(entries.iter().map(|(_, value)| frame::size(8 + value.len())).sum())?;
         for (index, value) in entries {
             if self.positions.is_empty() {
                 self.first = *index;
@@ -187,7 +187,7 @@ impl Wal {
     }
 
     pub fn vote(&mut self, vote: Vec<u8>) -> Result<Pending, WalError> {
-        self.make_room(frame::size(vote.len()))?;
+        self.rotate_if_full(frame::size(vote.len()))?;
         self.put(Kind::Vote, &[&vote]);
         self.vote = vote;
         self.write()
@@ -198,7 +198,7 @@ impl Wal {
     /// # Errors
     /// The same as for [`Wal::append`].
     pub fn truncate(&mut self, from: u64) -> Result<Pending, WalError> {
-        self.make_room(frame::size(8))?;
+        self.rotate_if_full(frame::size(8))?;
         self.put(Kind::Truncate, &[&from.to_be_bytes()]);
         self.forget_from(from);
         self.write()
@@ -209,7 +209,7 @@ impl Wal {
     /// # Errors
     /// The same as for [`Wal::append`].
     pub fn purge(&mut self, upto: u64, mark: Vec<u8>) -> Result<Pending, WalError> {
-        self.make_room(frame::size(8 + mark.len()))?;
+        self.rotate_if_full(frame::size(8 + mark.len()))?;
         self.put(Kind::Purge, &[&(upto + 1).to_be_bytes(), &mark]);
         let pending = self.write()?;
         // Files are removed one purge late, when the mark that makes them obsolete is durable.
@@ -290,7 +290,7 @@ impl Wal {
     }
 
     /// Starts a new file if the current one lacks space for a number of bytes.
-    fn make_room(&mut self, bytes: usize) -> Result<(), WalError> {
+    fn rotate_if_full(&mut self, bytes: usize) -> Result<(), WalError> {
         if self.offset + bytes <= self.file_bytes {
             return Ok(());
         }
@@ -300,16 +300,16 @@ impl Wal {
     }
 
     /// Returns the preparation of a spare file, if it is time for one.
-    pub fn spare_wanted(&self) -> Option<Making> {
+    pub fn start_preallocation(&self) -> Option<Preallocation> {
         if self.offset < self.file_bytes / 4 {
             return None;
         }
-        self.spare.wanted(&self.folder, self.file_bytes)
+        self.spare.wanted(&self.dir, self.file_bytes)
     }
 
     fn begin(&mut self, number: u64) -> Result<(), WalError> {
-        let path = self.folder.join(format!("{number:016x}.log"));
-        let (file, zeroed) = match self.spare.take(&self.folder, &path).map_err(io_error(&path))? {
+        let path = self.dir.join(format!("{number:016x}.log"));
+        let (file, zeroed) = match self.spare.take(&self.dir, &path).map_err(io_error(&path))? {
             Some(file) => (file, self.file_bytes),
             None => (spare::create(&path, self.file_bytes).map_err(io_error(&path))?, 0),
         };
@@ -319,7 +319,7 @@ impl Wal {
         let length = u32::try_from(vote.len()).unwrap_or(u32::MAX);
         self.put(Kind::Start, &[&length.to_be_bytes(), &vote, &next.to_be_bytes(), &mark]);
         self.write()?.sync()?;
-        let folder = File::open(&self.folder).map_err(io_error(&self.folder))?;
-        folder.sync_all().map_err(io_error(&self.folder))
+        let dir = File::open(&self.dir).map_err(io_error(&self.dir))?;
+        dir.sync_all().map_err(io_error(&self.dir))
     }
 }

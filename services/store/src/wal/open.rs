@@ -39,13 +39,13 @@ impl Wal {
     /// # Errors
     /// The disk failed, a record is corrupt, or `check` rejects an entry.
     pub fn open(
-        folder: &Path,
+        dir: &Path,
         file_bytes: usize,
         mut check: impl FnMut(u64, &[u8]) -> Result<(), InvalidRecord>,
     ) -> Result<Recovered, WalError> {
-        fs::create_dir_all(folder).map_err(io_error(folder))?;
+        fs::create_dir_all(dir).map_err(io_error(dir))?;
         let mut wal = Wal {
-            folder: folder.to_owned(),
+            dir: dir.to_owned(),
             segments: VecDeque::new(),
             offset: 0,
             zeroed: 0,
@@ -58,7 +58,7 @@ impl Wal {
             file_bytes,
             spare: Spare::default(),
         };
-        let mut files = list(folder)?;
+        let mut files = list(dir)?;
         let newest = files.pop();
         for (number, path) in files {
             wal.read(number, path, false, &mut check)?;
@@ -73,7 +73,7 @@ impl Wal {
             wal.begin(number)?;
         }
         if !wal.positions.is_empty() && wal.first > wal.purged.0 {
-            let path = wal.segments.front().map_or_else(|| folder.to_owned(), |segment| segment.path.to_path_buf());
+            let path = wal.segments.front().map_or_else(|| dir.to_owned(), |segment| segment.path.to_path_buf());
             let reason = format!("entry {} is missing before entry {}", wal.purged.0, wal.first);
             return Err(WalError::Corrupt { path, offset: 0, reason });
         }
@@ -107,7 +107,7 @@ impl Wal {
         let offset = match end {
             End::Clean(offset) => offset,
             End::Torn(offset) if newest => {
-                self.cut(offset, bytes.len())?;
+                self.zero_torn_write(offset, bytes.len())?;
                 offset
             }
             End::Torn(offset) | End::Damaged(offset) => {
@@ -124,7 +124,7 @@ impl Wal {
     }
 
     /// Overwrites an interrupted write with zeros.
-    fn cut(&self, offset: usize, end: usize) -> Result<(), WalError> {
+    fn zero_torn_write(&self, offset: usize, end: usize) -> Result<(), WalError> {
         let Segment { path, file, .. } = self.current();
         tracing::warn!(
             file = %path.display(),
@@ -187,10 +187,10 @@ impl Wal {
 }
 
 /// Lists log files by number and ignores other files.
-fn list(folder: &Path) -> Result<Vec<(u64, PathBuf)>, WalError> {
+fn list(dir: &Path) -> Result<Vec<(u64, PathBuf)>, WalError> {
     let mut files = Vec::new();
-    for entry in fs::read_dir(folder).map_err(io_error(folder))? {
-        let path = entry.map_err(io_error(folder))?.path();
+    for entry in fs::read_dir(dir).map_err(io_error(dir))? {
+        let path = entry.map_err(io_error(dir))?.path();
         let name = path.file_name().and_then(|name| name.to_str()).and_then(|name| name.strip_suffix(".log"));
         if let Some(number) = name.and_then(|name| u64::from_str_radix(name, 16).ok()) {
             files.push((number, path));

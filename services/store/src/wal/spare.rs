@@ -24,35 +24,35 @@ pub(super) struct Spare(Arc<Mutex<State>>);
 enum State {
     #[default]
     None,
-    Making,
+    Preallocation,
     Ready(File),
 }
 
 /// Preparation of a spare file, to be run on a thread that may wait for the disk.
 #[derive(Debug)]
-pub struct Making {
-    folder: PathBuf,
+pub struct Preallocation {
+    dir: PathBuf,
     bytes: usize,
     spare: Spare,
 }
 
 impl Spare {
     /// Returns a preparation, unless a spare file exists or is being prepared.
-    pub(super) fn wanted(&self, folder: &Path, bytes: usize) -> Option<Making> {
+    pub(super) fn wanted(&self, dir: &Path, bytes: usize) -> Option<Preallocation> {
         let mut state = self.0.lock();
         if !matches!(*state, State::None) {
             return None;
         }
-        *state = State::Making;
-        Some(Making { folder: folder.to_owned(), bytes, spare: self.clone() })
+        *state = State::Preallocation;
+        Some(Preallocation { dir: dir.to_owned(), bytes, spare: self.clone() })
     }
 
     /// Renames the spare file to `path`, if it is ready.
-    pub(super) fn take(&self, folder: &Path, path: &Path) -> io::Result<Option<File>> {
+    pub(super) fn take(&self, dir: &Path, path: &Path) -> io::Result<Option<File>> {
         let mut state = self.0.lock();
         match std::mem::take(&mut *state) {
             State::Ready(file) => {
-                fs::rename(folder.join(NAME), path)?;
+                fs::rename(dir.join(NAME), path)?;
                 Ok(Some(file))
             }
             other => {
@@ -63,7 +63,7 @@ impl Spare {
     }
 }
 
-impl Making {
+impl Preallocation {
     /// Creates the file. A failure is not reported: the next file is then created when it is needed, and fails with the
     /// same reason.
     pub fn make(self) {
@@ -72,13 +72,13 @@ impl Making {
             Err(error) => {
                 tracing::debug!(%error, "cannot preallocate a WAL file");
                 // An incomplete file is useless and takes space that the log may need. It may not exist.
-                let _ = fs::remove_file(self.folder.join(NAME));
+                let _ = fs::remove_file(self.dir.join(NAME));
             }
         }
     }
 
     fn file(&self) -> io::Result<File> {
-        let file = create(&self.folder.join(NAME), self.bytes)?;
+        let file = create(&self.dir.join(NAME), self.bytes)?;
         let zeros = vec![0; ZEROS.min(self.bytes)];
         for offset in (0..self.bytes).step_by(zeros.len()) {
             file.write_all_at(&zeros[..zeros.len().min(self.bytes - offset)], offset as u64)?;
@@ -89,10 +89,10 @@ impl Making {
 }
 
 /// After a failure a new preparation can be started.
-impl Drop for Making {
+impl Drop for Preallocation {
     fn drop(&mut self) {
         let mut state = self.spare.0.lock();
-        if matches!(*state, State::Making) {
+        if matches!(*state, State::Preallocation) {
             *state = State::None;
         }
     }
@@ -116,26 +116,26 @@ mod tests {
 
     #[test]
     fn a_spare_file_that_was_not_made_is_wanted_again() {
-        let folder = tempfile::tempdir().unwrap();
-        let (spare, log) = (Spare::default(), folder.path().join("log"));
-        drop(spare.wanted(folder.path(), 4096).unwrap());
-        let lost = spare.wanted(&folder.path().join("missing"), 4096).unwrap();
-        assert!(spare.wanted(folder.path(), 4096).is_none(), "one is being made");
+        let dir = tempfile::tempdir().unwrap();
+        let (spare, log) = (Spare::default(), dir.path().join("log"));
+        drop(spare.wanted(dir.path(), 4096).unwrap());
+        let lost = spare.wanted(&dir.path().join("missing"), 4096).unwrap();
+        assert!(spare.wanted(dir.path(), 4096).is_none(), "one is being made");
         lost.make();
-        assert!(spare.take(folder.path(), &log).unwrap().is_none());
+        assert!(spare.take(dir.path(), &log).unwrap().is_none());
 
-        spare.wanted(folder.path(), 4096).unwrap().make();
-        assert!(spare.wanted(folder.path(), 4096).is_none(), "one is ready");
-        assert_eq!(spare.take(folder.path(), &log).unwrap().unwrap().metadata().unwrap().len(), 4096);
-        assert!(log.exists() && !folder.path().join(NAME).exists());
-        assert!(spare.take(folder.path(), &log).unwrap().is_none());
+        spare.wanted(dir.path(), 4096).unwrap().make();
+        assert!(spare.wanted(dir.path(), 4096).is_none(), "one is ready");
+        assert_eq!(spare.take(dir.path(), &log).unwrap().unwrap().metadata().unwrap().len(), 4096);
+        assert!(log.exists() && !dir.path().join(NAME).exists());
+        assert!(spare.take(dir.path(), &log).unwrap().is_none());
     }
 
     #[test]
     fn a_full_disk_is_not_filled_further_by_half_a_spare_file() {
-        let folder = tempfile::tempdir().unwrap();
+        let dir = tempfile::tempdir().unwrap();
         // No disk has room for this one.
-        Spare::default().wanted(folder.path(), usize::MAX / 4).unwrap().make();
-        assert_eq!(fs::read_dir(folder.path()).unwrap().count(), 0);
+        Spare::default().wanted(dir.path(), usize::MAX / 4).unwrap().make();
+        assert_eq!(fs::read_dir(dir.path()).unwrap().count(), 0);
     }
 }

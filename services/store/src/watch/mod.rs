@@ -1,5 +1,5 @@
-//! Watches. The [`Hub`] keeps recent changes in a bounded ring buffer and notifies the watch streams. A stream that is
-//! further behind reads the history from disk. So a slow client needs no queue, only a revision that lags.
+//! Watches. The [`WatchHub`] keeps recent changes in a bounded ring buffer and notifies the watch streams. A stream
+//! that is further behind reads the history from disk. So a slow client needs no queue, only a revision that lags.
 
 mod stream;
 
@@ -55,17 +55,17 @@ struct Ring {
 }
 
 /// Distributes changes from the state machine to the watch streams.
-pub struct Hub {
+pub struct WatchHub {
     ring: Mutex<Ring>,
     revision: watch::Sender<i64>,
     wants_previous: AtomicUsize,
 }
 
-impl Hub {
+impl WatchHub {
     /// Creates a hub for a store at `revision`.
     pub fn new(revision: i64) -> Self {
         let ring = Ring { batches: VecDeque::new(), bytes: 0, first: revision + 1, last: revision };
-        Hub { ring: Mutex::new(ring), revision: watch::Sender::new(revision), wants_previous: AtomicUsize::new(0) }
+        WatchHub { ring: Mutex::new(ring), revision: watch::Sender::new(revision), wants_previous: AtomicUsize::new(0) }
     }
 
     /// Tells whether new changes need their replaced values.
@@ -155,7 +155,7 @@ mod tests {
 
     #[test]
     fn answers_only_what_it_holds_completely() {
-        let hub = Hub::new(5);
+        let hub = WatchHub::new(5);
         assert!(hub.recent(5, 100).is_none(), "5 happened before the hub began");
         let none = hub.recent(6, 100).unwrap();
         assert_eq!((revisions(&none), none.through), (vec![], 5));
@@ -168,7 +168,7 @@ mod tests {
 
     #[test]
     fn forgets_the_oldest_when_it_grows() {
-        let hub = Hub::new(0);
+        let hub = WatchHub::new(0);
         hub.publish((1..=4).map(|r| batch(r, RING_BYTES / 3)).collect());
         assert!(hub.recent(1, usize::MAX).is_none());
         let rest = hub.recent(3, usize::MAX).unwrap();

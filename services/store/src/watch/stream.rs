@@ -13,7 +13,7 @@ use store_api::mvccpb::{Event, KeyValue};
 use tokio::sync::{mpsc, watch};
 use tonic::Status;
 
-use super::{Hub, Recent};
+use super::{Recent, WatchHub};
 use crate::error::{Error, Rejection};
 use crate::mvcc::{KeyRange, Mvcc};
 
@@ -47,7 +47,7 @@ impl Watcher {
 }
 
 /// The client is gone, so the stream ends.
-struct Gone;
+struct Disconnected;
 
 /// The next events for a watcher, and the revision up to which they are complete.
 struct Step {
@@ -61,13 +61,13 @@ type Allowed = Box<dyn Fn(&[u8], &[u8]) -> Result<(), Rejection> + Send + Sync>;
 /// State of a watch stream.
 pub struct Session {
     mvcc: Arc<Mvcc>,
-    hub: Arc<Hub>,
+    hub: Arc<WatchHub>,
     allowed: Allowed,
     header: pb::ResponseHeader,
     revisions: watch::Receiver<i64>,
     watchers: BTreeMap<i64, Watcher>,
     next_id: i64,
-    most: usize,
+    max_watchers: usize,
     out: mpsc::Sender<Result<pb::WatchResponse, Status>>,
 }
 
@@ -82,18 +82,28 @@ impl Session {
     /// Creates a stream that sends to `out`; `header` is the response header without revision.
     pub fn new(
         mvcc: Arc<Mvcc>,
-        hub: Arc<Hub>,
+        hub: Arc<WatchHub>,
         allowed: Allowed,
         header: pb::ResponseHeader,
         out: mpsc::Sender<Result<pb::WatchResponse, Status>>,
     ) -> Self {
         let revisions = hub.subscribe();
-        Session { mvcc, hub, allowed, header, revisions, watchers: BTreeMap::new(), next_id: 0, most: usize::MAX, out }
+        Session {
+            mvcc,
+            hub,
+            allowed,
+            header,
+            revisions,
+            watchers: BTreeMap::new(),
+            next_id: 0,
+            max_watchers: usize::MAX,
+            out,
+        }
     }
 
     /// Limits the number of watchers.
-    pub fn at_most(mut self, most: usize) -> Self {
-        self.most = most;
+    pub fn with_max_watchers(mut self, max_watchers: usize) -> Self {
+        self.max_watchers = max_watchers;
         self
     }
 
@@ -115,7 +125,7 @@ impl Session {
                     Ok(None) | Err(_) => return,
                 },
                 changed = self.revisions.changed() => match changed {
-                    Ok(()) => self.pump().await.map(|_| ()),
+                    Ok(()) => self.sync_watchers().await.map(|_| ()),
                     Err(_) => return,
                 },
                 _ = ticker.tick() => self.tick().await,
@@ -126,13 +136,13 @@ impl Session {
         }
     }
 
-    async fn handle(&mut self, request: pb::WatchRequest) -> Result<(), Gone> {
+    async fn handle(&mut self, request: pb::WatchRequest) -> Result<(), Disconnected> {
         match request.request_union {
             Some(RequestUnion::CreateRequest(create)) => self.create(create).await,
             Some(RequestUnion::CancelRequest(cancel)) => self.cancel(cancel.watch_id).await,
             Some(RequestUnion::ProgressRequest(_)) => {
                 // All events up to the revision in the response must have been sent before it.
-                let through = self.pump().await?;
+                let through = self.sync_watchers().await?;
                 self.send(pb::WatchResponse {
                     header: self.header(through),
                     watch_id: NO_WATCHER,
@@ -144,14 +154,14 @@ impl Session {
         }
     }
 
-    async fn create(&mut self, request: pb::WatchCreateRequest) -> Result<(), Gone> {
+    async fn create(&mut self, request: pb::WatchCreateRequest) -> Result<(), Disconnected> {
         let current = self.mvcc.revision();
         let key = if request.key.is_empty() { bytes::Bytes::from_static(&[0]) } else { request.key.clone() };
         let range = KeyRange::new(&key, &request.range_end);
         let rejection = if let Err(rejection) = (self.allowed)(&key, &request.range_end) {
-            Some(as_go_prints(rejection))
-        } else if self.watchers.len() >= self.most {
-            Some(as_go_prints(Rejection::TooManyRequests))
+            Some(grpc_go_message(rejection))
+        } else if self.watchers.len() >= self.max_watchers {
+            Some(grpc_go_message(Rejection::TooManyRequests))
         } else if range.is_empty() {
             Some("mvcc: watcher range is empty".to_owned())
         } else if request.watch_id != 0 && self.watchers.contains_key(&request.watch_id) {
@@ -188,7 +198,7 @@ impl Session {
         };
         self.watchers.insert(id, watcher);
         self.send(pb::WatchResponse { header, watch_id: id, created: true, ..Default::default() }).await?;
-        self.pump().await.map(|_| ())
+        self.sync_watchers().await.map(|_| ())
     }
 
     fn take_id(&mut self, wanted: i64) -> i64 {
@@ -202,7 +212,7 @@ impl Session {
         self.next_id - 1
     }
 
-    async fn cancel(&mut self, id: i64) -> Result<(), Gone> {
+    async fn cancel(&mut self, id: i64) -> Result<(), Disconnected> {
         if !self.remove(id) {
             return Ok(());
         }
@@ -218,8 +228,8 @@ impl Session {
         removed.is_some()
     }
 
-    async fn tick(&mut self) -> Result<(), Gone> {
-        let through = self.pump().await?;
+    async fn tick(&mut self) -> Result<(), Disconnected> {
+        let through = self.sync_watchers().await?;
         let mut quiet = Vec::new();
         for (id, watcher) in &mut self.watchers {
             if watcher.progress && !watcher.active && watcher.next == through + 1 {
@@ -234,7 +244,7 @@ impl Session {
     }
 
     /// Sends events until all watchers are up to date, and returns the revision.
-    async fn pump(&mut self) -> Result<i64, Gone> {
+    async fn sync_watchers(&mut self) -> Result<i64, Disconnected> {
         loop {
             let published = *self.revisions.borrow_and_update();
             let behind: Vec<i64> =
@@ -255,7 +265,7 @@ impl Session {
         id: i64,
         published: i64,
         shared: &mut Option<(i64, Option<Recent>)>,
-    ) -> Result<(), Gone> {
+    ) -> Result<(), Disconnected> {
         let Some(watcher) = self.watchers.get(&id) else { return Ok(()) };
         let from = watcher.next;
         if !watcher.synced && from < self.mvcc.compacted() {
@@ -283,13 +293,13 @@ impl Session {
             Err(error) => {
                 tracing::error!(%error, "cancelling a watch: cannot read the history");
                 let _ = self.out.send(Err(error.into())).await;
-                Err(Gone)
+                Err(Disconnected)
             }
         }
     }
 
     /// Cancels a watcher whose next revision is compacted, and tells it the compacted revision.
-    async fn compacted(&mut self, id: i64) -> Result<(), Gone> {
+    async fn compacted(&mut self, id: i64) -> Result<(), Disconnected> {
         self.remove(id);
         let compact_revision = self.mvcc.compacted();
         let header = self.header(self.mvcc.revision());
@@ -305,7 +315,7 @@ impl Session {
         tokio::task::spawn_blocking(read).await.unwrap_or_else(|e| Err(Error::Consensus(e.to_string())))
     }
 
-    async fn deliver(&mut self, id: i64, step: Step) -> Result<(), Gone> {
+    async fn deliver(&mut self, id: i64, step: Step) -> Result<(), Disconnected> {
         let header = self.header(step.through);
         let Some(watcher) = self.watchers.get_mut(&id) else { return Ok(()) };
         watcher.next = step.through + 1;
@@ -326,13 +336,13 @@ impl Session {
         Some(pb::ResponseHeader { revision, ..self.header })
     }
 
-    async fn send(&self, response: pb::WatchResponse) -> Result<(), Gone> {
-        self.out.send(Ok(response)).await.map_err(|_| Gone)
+    async fn send(&self, response: pb::WatchResponse) -> Result<(), Disconnected> {
+        self.out.send(Ok(response)).await.map_err(|_| Disconnected)
     }
 }
 
 /// Formats an error like gRPC-Go, since etcd's server puts that text into the response.
-fn as_go_prints(rejection: Rejection) -> String {
+fn grpc_go_message(rejection: Rejection) -> String {
     format!("rpc error: code = {:?} desc = {}", rejection.code(), rejection.text())
 }
 

@@ -13,7 +13,7 @@ use nix::sys::socket::{AddressFamily, SockFlag, SockType, SockaddrIn, bind, sets
 use crate::{dns, url};
 
 /// A reply that takes longer counts as lost.
-const PATIENCE: Duration = Duration::from_secs(2);
+const TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Answers every datagram on this port with `text`, in a thread of its own.
 pub fn serve(port: u16, text: &str) -> Result<(), String> {
@@ -40,7 +40,7 @@ pub fn ask(from: u16, to: &str) -> Result<String, String> {
     let socket = UdpSocket::bind((Ipv4Addr::UNSPECIFIED, from)).map_err(|e| format!("UDP port {from}: {e}"))?;
     let mut answer = [0; 512];
     let mut exchange = || {
-        socket.set_read_timeout(Some(PATIENCE))?;
+        socket.set_read_timeout(Some(TIMEOUT))?;
         socket.connect((address, port))?;
         socket.send(b"who is there?")?;
         socket.recv(&mut answer)
@@ -79,7 +79,7 @@ fn forged(source: &str) -> io::Result<UdpSocket> {
 /// Returns the payloads received between two genuine datagrams, that is, during one complete run of [`forge`].
 pub fn hear(port: u16) -> Result<BTreeSet<String>, String> {
     let socket = listen(port)?;
-    socket.set_read_timeout(Some(30 * PATIENCE)).map_err(|e| e.to_string())?;
+    socket.set_read_timeout(Some(30 * TIMEOUT)).map_err(|e| e.to_string())?;
     let (mut heard, mut begun, mut text) = (BTreeSet::new(), false, [0; 512]);
     loop {
         let length = socket.recv(&mut text).map_err(|e| format!("UDP port {port}: {e}"))?;

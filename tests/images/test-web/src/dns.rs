@@ -4,7 +4,7 @@ use std::net::{IpAddr, Ipv4Addr, SocketAddr, UdpSocket};
 use std::ops::Range;
 use std::time::Duration;
 
-const PATIENCE: Duration = Duration::from_secs(5);
+const TIMEOUT: Duration = Duration::from_secs(5);
 const A: u16 = 1;
 const PTR: u16 = 12;
 
@@ -99,7 +99,7 @@ fn address(data: &[u8]) -> Option<IpAddr> {
 fn query(server: IpAddr, name: &str, kind: u16) -> Result<(Vec<u8>, Vec<Range<usize>>), String> {
     let bind = if server.is_ipv4() { "0.0.0.0:0" } else { "[::]:0" };
     let socket = UdpSocket::bind(bind).map_err(|e| e.to_string())?;
-    socket.set_read_timeout(Some(PATIENCE)).map_err(|e| e.to_string())?;
+    socket.set_read_timeout(Some(TIMEOUT)).map_err(|e| e.to_string())?;
     socket.connect(SocketAddr::new(server, 53)).map_err(|e| e.to_string())?;
     let id = u16::try_from(std::process::id() & 0xffff).unwrap_or(1);
     socket.send(&question(id, name, kind)?).map_err(|e| e.to_string())?;

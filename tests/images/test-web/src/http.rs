@@ -6,7 +6,7 @@ use std::io::{BufRead, BufReader, Read, Write};
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, TcpListener, TcpStream};
 use std::time::Duration;
 
-const PATIENCE: Duration = Duration::from_secs(10);
+const TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Serves until killed. `/` returns the host name (or `text`), `/healthz` ok, `/client` the caller's address and
 /// `/echo/...` the rest of the path; `/redirect?...` redirects to the query. Also answers UDP datagrams on the same
@@ -33,7 +33,7 @@ pub fn serve(port: u16, text: Option<&str>) -> Result<(), String> {
 }
 
 fn answer(stream: &TcpStream, host: &str) -> std::io::Result<()> {
-    stream.set_read_timeout(Some(PATIENCE))?;
+    stream.set_read_timeout(Some(TIMEOUT))?;
     let peer = stream.peer_addr()?;
     let mut reader = BufReader::new(stream);
     let mut request = String::new();
@@ -83,8 +83,8 @@ pub fn get(url: &str) -> Result<(u16, Vec<u8>), String> {
 }
 
 fn fetch(to: SocketAddr, host: &str, path: &str) -> std::io::Result<(u16, Vec<u8>)> {
-    let mut stream = TcpStream::connect_timeout(&to, PATIENCE)?;
-    stream.set_read_timeout(Some(PATIENCE))?;
+    let mut stream = TcpStream::connect_timeout(&to, TIMEOUT)?;
+    stream.set_read_timeout(Some(TIMEOUT))?;
     write!(stream, "GET {path} HTTP/1.0\r\nHost: {host}\r\nConnection: close\r\n\r\n")?;
     let mut bytes = Vec::new();
     stream.read_to_end(&mut bytes)?;

@@ -45,7 +45,7 @@ fn main() -> ExitCode {
     let args: Vec<String> = std::env::args().skip(1).collect();
     let words: Vec<&str> = args.iter().map(String::as_str).collect();
     let patient = matches!(words.as_slice(), [] | ["serve" | "grpc" | "sleep", ..]);
-    let ready = if patient { leave_when_asked() } else { Ok(()) };
+    let ready = if patient { exit_on_sigterm() } else { Ok(()) };
     match ready.and_then(|()| run(&words)) {
         Ok(code) => code,
         Err(why) => {
@@ -57,7 +57,7 @@ fn main() -> ExitCode {
 
 /// Exits on SIGTERM. PID 1 of a container does not receive unhandled signals, so it would otherwise run until the grace
 /// period ends.
-fn leave_when_asked() -> Result<(), String> {
+fn exit_on_sigterm() -> Result<(), String> {
     let asked = nix::sys::signal::SigSet::from(nix::sys::signal::Signal::SIGTERM);
     asked.thread_block().map_err(|e| e.to_string())?;
     std::thread::spawn(move || {

@@ -8,7 +8,7 @@ use client::{ListParams, Patch, Resource};
 use http::Method;
 use serde_json::{Value, json};
 
-use super::ground::{Ground, must_have};
+use super::ground::{Fixture, must_have};
 use super::{Test, life, table};
 
 pub const TESTS: &[Test] = table! {
@@ -27,11 +27,11 @@ const REQUESTS: Resource =
     Resource::new("certificates.k8s.io", "v1", "certificatesigningrequests", "CertificateSigningRequest", false);
 
 /// The pod's automount setting overrides the service account's; the default is to mount.
-async fn mounted(ground: Ground) -> Result<()> {
+async fn mounted(fixture: Fixture) -> Result<()> {
     let accounts = [("default", None), ("mount", Some(true)), ("nomount", Some(false))];
     for (name, mounts) in &accounts[1..] {
         let account = json!({"metadata": {"name": name}, "automountServiceAccountToken": mounts});
-        ground.create(SERVICEACCOUNTS, &account).await?;
+        fixture.create(SERVICEACCOUNTS, &account).await?;
     }
     for (account, by_account) in accounts {
         for by_pod in [None, Some(true), Some(false)] {
@@ -41,7 +41,7 @@ async fn mounted(ground: Ground) -> Result<()> {
             if let Some(mounts) = by_pod {
                 spec["automountServiceAccountToken"] = json!(mounts);
             }
-            let pod = ground.create(PODS, &json!({"metadata": {"name": name}, "spec": spec})).await?;
+            let pod = fixture.create(PODS, &json!({"metadata": {"name": name}, "spec": spec})).await?;
             let mut mounts = pod["spec"]["containers"][0]["volumeMounts"].as_array().into_iter().flatten();
             let expected = by_pod.or(by_account).unwrap_or(true);
             ensure!(mounts.any(|mount| mount["mountPath"] == MOUNT) == expected, "{pod}");
@@ -50,75 +50,75 @@ async fn mounted(ground: Ground) -> Result<()> {
     Ok(())
 }
 
-async fn reviewed(ground: Ground) -> Result<()> {
-    ground.create(SERVICEACCOUNTS, &json!({"metadata": {"name": "robot"}})).await?;
+async fn reviewed(fixture: Fixture) -> Result<()> {
+    fixture.create(SERVICEACCOUNTS, &json!({"metadata": {"name": "robot"}})).await?;
     let request = json!({"apiVersion": "authentication.k8s.io/v1", "kind": "TokenRequest"});
-    let answer = ground.client.create_sub(SERVICEACCOUNTS, ground.here(), "robot", "token", &request).await?;
+    let answer = fixture.client.create_sub(SERVICEACCOUNTS, fixture.here(), "robot", "token", &request).await?;
     let token = answer["status"]["token"].as_str().filter(|token| !token.is_empty()).context("no token")?;
-    let review = ground.create(TOKENREVIEWS, &json!({"spec": {"token": token}})).await?;
+    let review = fixture.create(TOKENREVIEWS, &json!({"spec": {"token": token}})).await?;
     ensure!(review["status"]["authenticated"] == true && review["status"].get("error").is_none(), "{review}");
     Ok(())
 }
 
 /// The root CA ConfigMap is restored after deletion or modification.
-async fn authority(ground: Ground) -> Result<()> {
-    let first = ground.get(CONFIGMAPS, AUTHORITY).await?;
-    ground.delete(CONFIGMAPS, AUTHORITY).await?;
+async fn authority(fixture: Fixture) -> Result<()> {
+    let first = fixture.get(CONFIGMAPS, AUTHORITY).await?;
+    fixture.delete(CONFIGMAPS, AUTHORITY).await?;
     let is_new = |map: &Value| map.is_object() && meta::uid(map) != meta::uid(&first);
-    ground.until(CONFIGMAPS, AUTHORITY, is_new).await?;
+    fixture.until(CONFIGMAPS, AUTHORITY, is_new).await?;
     let empty = json!({"metadata": {"name": AUTHORITY}, "data": {"ca.crt": ""}});
-    ground.client.update(CONFIGMAPS, ground.here(), AUTHORITY, &empty).await?;
-    ground.until(CONFIGMAPS, AUTHORITY, |map| map["data"] == first["data"]).await.map(drop)
+    fixture.client.update(CONFIGMAPS, fixture.here(), AUTHORITY, &empty).await?;
+    fixture.until(CONFIGMAPS, AUTHORITY, |map| map["data"] == first["data"]).await.map(drop)
 }
 
 /// An access review agrees with the outcome of the actual request.
-async fn allowed(ground: Ground) -> Result<()> {
-    let here = &ground.namespace;
-    let account = ground.create(SERVICEACCOUNTS, &json!({"metadata": {"name": "e2e"}})).await?;
+async fn allowed(fixture: Fixture) -> Result<()> {
+    let here = &fixture.namespace;
+    let account = fixture.create(SERVICEACCOUNTS, &json!({"metadata": {"name": "e2e"}})).await?;
     let user = format!("system:serviceaccount:{here}:e2e");
     let groups = ["system:authenticated", "system:serviceaccounts", &format!("system:serviceaccounts:{here}")];
     let what = json!({"verb": "list", "resource": "configmaps", "namespace": here, "version": "v1"});
     let spec = json!({"resourceAttributes": what, "user": user, "groups": groups, "uid": meta::uid(&account)});
     let mut headers = vec![("impersonate-user", user.as_str()), ("impersonate-uid", meta::uid(&account))];
     headers.extend(groups.iter().map(|group| ("impersonate-group", *group)));
-    let path = CONFIGMAPS.path(ground.here(), None, None);
-    let answer = ground.server.open().await?.ask_with(Method::GET, &path, &headers, Bytes::new()).await?;
+    let path = CONFIGMAPS.path(fixture.here(), None, None);
+    let answer = fixture.server.open().await?.request_with(Method::GET, &path, &headers, Bytes::new()).await?;
     ensure!([200, 403].contains(&answer.status), "{}: {}", answer.status, answer.json());
     for (resource, metadata) in [(SUBJECTACCESSREVIEWS, json!({})), (LOCAL_REVIEWS, json!({"namespace": here}))] {
-        let review = ground.create(resource, &json!({"metadata": metadata, "spec": spec})).await?;
+        let review = fixture.create(resource, &json!({"metadata": metadata, "spec": spec})).await?;
         ensure!(review["status"]["allowed"] == (answer.status == 200), "{}, but {review}", answer.status);
     }
     Ok(())
 }
 
 /// Covers the approval subresource and the signer field selector of CSRs.
-async fn approved(ground: Ground) -> Result<()> {
-    let (name, signer) = (&ground.namespace, format!("example.com/{}", ground.namespace));
+async fn approved(fixture: Fixture) -> Result<()> {
+    let (name, signer) = (&fixture.namespace, format!("example.com/{}", fixture.namespace));
     let mut request = life::object_of(REQUESTS.plural)?;
     request["metadata"] = json!({"name": name});
     request["spec"]["signerName"] = json!(signer);
-    let made = ground.create(REQUESTS, &request).await?;
+    let made = fixture.create(REQUESTS, &request).await?;
     let of_signer = ListParams { field_selector: format!("spec.signerName={signer}"), ..ListParams::default() };
     ensure!(
-        ground.client.list(REQUESTS, None, &of_signer).await?.items.len() == 1,
+        fixture.client.list(REQUESTS, None, &of_signer).await?.items.len() == 1,
         "unexpected result of listing by signer"
     );
     let approval = REQUESTS.path(None, Some(name), Some("approval"));
-    let read = ground.client.get_raw(&approval).await?;
+    let read = fixture.client.get_raw(&approval).await?;
     must_have(&read, &json!({"kind": REQUESTS.kind, "metadata": {"uid": meta::uid(&made)}}))?;
     let condition = |kind: &str| json!({"type": kind, "status": "True", "reason": "E2E", "message": "Set by a test"});
     let wanted = json!({"metadata": {"annotations": {"patchedapproval": "true"}},
                         "status": {"conditions": [condition("ApprovalPatch")]}});
-    let patched = ground.patch(REQUESTS, name, Some("approval"), Patch::Merge(wanted.clone())).await?;
+    let patched = fixture.patch(REQUESTS, name, Some("approval"), Patch::Merge(wanted.clone())).await?;
     must_have(&patched, &wanted)?;
     let both = json!([condition("ApprovalPatch"), condition("Approved")]);
     let approve = |request: &mut Value| request["status"]["conditions"] = both.clone();
-    let updated = ground.change(REQUESTS, name, Some("approval"), approve).await?;
+    let updated = fixture.change(REQUESTS, name, Some("approval"), approve).await?;
     must_have(&updated, &json!({"status": {"conditions": both}}))?;
     let collection = format!("{}?fieldSelector=spec.signerName%3D{signer}", REQUESTS.path(None, None, None));
     let deleted =
-        ground.server.open().await?.ask(Method::DELETE, &collection, "application/json", Bytes::new()).await?;
+        fixture.server.open().await?.request(Method::DELETE, &collection, "application/json", Bytes::new()).await?;
     ensure!(deleted.status == 200, "{}: {}", deleted.status, deleted.json());
-    ensure!(ground.client.list(REQUESTS, None, &of_signer).await?.items.is_empty(), "CSRs of the signer remain");
+    ensure!(fixture.client.list(REQUESTS, None, &of_signer).await?.items.is_empty(), "CSRs of the signer remain");
     Ok(())
 }

@@ -10,7 +10,7 @@ use tokio::io::{AsyncBufReadExt as _, AsyncRead, AsyncReadExt as _, AsyncWrite, 
 use tokio::net::{TcpStream, UnixStream};
 use tokio::process::Command;
 
-use super::ground::Ground;
+use super::ground::Fixture;
 use super::{Test, table};
 
 pub const TESTS: &[Test] = table! {
@@ -22,18 +22,18 @@ pub const TESTS: &[Test] = table! {
     "[sig-cli] Kubectl client Proxy server should support --unix-socket=/path" => proxied("--unix-socket=kubectl.sock"),
 };
 
-const PATIENCE: Duration = Duration::from_secs(30);
+const TIMEOUT: Duration = Duration::from_secs(30);
 
-fn kubectl(ground: &Ground) -> Command {
+fn kubectl(fixture: &Fixture) -> Command {
     let mut command = Command::new("kubectl");
-    let folder = ground.kubeconfig.parent().unwrap_or(&ground.kubeconfig);
+    let folder = fixture.kubeconfig.parent().unwrap_or(&fixture.kubeconfig);
     // kubectl keeps its caches below HOME.
-    command.env("HOME", folder).env("KUBECONFIG", &ground.kubeconfig).current_dir(folder).kill_on_drop(true);
+    command.env("HOME", folder).env("KUBECONFIG", &fixture.kubeconfig).current_dir(folder).kill_on_drop(true);
     command
 }
 
-async fn says(ground: Ground, arguments: &[&str], parts: &[&str]) -> Result<()> {
-    let output = kubectl(&ground).args(arguments).output().await.context("kubectl")?;
+async fn says(fixture: Fixture, arguments: &[&str], parts: &[&str]) -> Result<()> {
+    let output = kubectl(&fixture).args(arguments).output().await.context("kubectl")?;
     let said = String::from_utf8_lossy(&output.stdout);
     ensure!(output.status.success(), "{}: {said}{}", output.status, String::from_utf8_lossy(&output.stderr));
     for part in parts {
@@ -42,14 +42,14 @@ async fn says(ground: Ground, arguments: &[&str], parts: &[&str]) -> Result<()> 
     Ok(())
 }
 
-async fn differs(ground: Ground) -> Result<()> {
+async fn differs(fixture: Fixture) -> Result<()> {
     let deployment = |image: &str| -> Value {
         let template = json!({"metadata": {"labels": {"app": "httpd"}}, "spec": {"containers": [{"name": "httpd", "image": image}]}});
-        json!({"apiVersion": "apps/v1", "kind": "Deployment", "metadata": {"name": "httpd", "namespace": ground.namespace},
+        json!({"apiVersion": "apps/v1", "kind": "Deployment", "metadata": {"name": "httpd", "namespace": fixture.namespace},
                "spec": {"replicas": 1, "selector": {"matchLabels": {"app": "httpd"}}, "template": template}})
     };
-    ground.create(DEPLOYMENTS, &deployment("example.com/httpd:1")).await?;
-    let mut diff = kubectl(&ground);
+    fixture.create(DEPLOYMENTS, &deployment("example.com/httpd:1")).await?;
+    let mut diff = kubectl(&fixture);
     let mut child = diff.args(["diff", "--filename=-"]).stdin(Stdio::piped()).stdout(Stdio::piped()).spawn()?;
     let mut input = child.stdin.take().context("no stdin")?;
     input.write_all(deployment("example.com/busybox:1").to_string().as_bytes()).await?;
@@ -68,15 +68,15 @@ trait Stream: AsyncRead + AsyncWrite + Unpin + Send {}
 impl<T: AsyncRead + AsyncWrite + Unpin + Send> Stream for T {}
 
 /// Sends a request to the address that `kubectl proxy` prints.
-async fn proxied(ground: Ground, listen: &str) -> Result<()> {
-    let mut child = kubectl(&ground).args(["proxy", listen]).stdout(Stdio::piped()).spawn().context("kubectl")?;
+async fn proxied(fixture: Fixture, listen: &str) -> Result<()> {
+    let mut child = kubectl(&fixture).args(["proxy", listen]).stdout(Stdio::piped()).spawn().context("kubectl")?;
     let mut lines = BufReader::new(child.stdout.take().context("no stdout")?).lines();
-    let line = tokio::time::timeout(PATIENCE, lines.next_line()).await.context("timed out waiting for output")??;
+    let line = tokio::time::timeout(TIMEOUT, lines.next_line()).await.context("timed out waiting for output")??;
     let line = line.context("the process exited")?;
     let at = line.strip_prefix("Starting to serve on ").with_context(|| line.clone())?;
     let mut stream: Box<dyn Stream> = match at.parse::<std::net::SocketAddr>() {
         Ok(address) => Box::new(TcpStream::connect(address).await?),
-        Err(_) => Box::new(UnixStream::connect(ground.kubeconfig.with_file_name(at)).await?),
+        Err(_) => Box::new(UnixStream::connect(fixture.kubeconfig.with_file_name(at)).await?),
     };
     stream.write_all(b"GET /api/ HTTP/1.0\r\nHost: localhost\r\n\r\n").await?;
     let mut answer = String::new();

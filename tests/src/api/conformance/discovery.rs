@@ -7,7 +7,7 @@ use client::resource::{DEPLOYMENTS, EVENTS};
 use http::Method;
 use serde_json::{Value, json};
 
-use super::ground::Ground;
+use super::ground::Fixture;
 use super::{Test, table};
 
 pub const TESTS: &[Test] = table! {
@@ -61,11 +61,11 @@ fn find<'a>(list: &'a Value, field: &str, value: &str) -> Option<&'a Value> {
     list.as_array()?.iter().find(|item| item[field] == value)
 }
 
-async fn aggregated(ground: Ground, accept: &str) -> Result<()> {
-    let mut session = ground.server.open().await?;
+async fn aggregated(fixture: Fixture, accept: &str) -> Result<()> {
+    let mut session = fixture.server.open().await?;
     let mut groups = Vec::new();
     for path in ["/api", "/apis"] {
-        let answer = session.ask_with(Method::GET, path, &[("accept", accept)], Bytes::new()).await?;
+        let answer = session.request_with(Method::GET, path, &[("accept", accept)], Bytes::new()).await?;
         let list = answer.json();
         ensure!(answer.status == 200 && list["kind"] == "APIGroupDiscoveryList", "{path}: {}", answer.status);
         groups.extend(list["items"].as_array().context("no groups")?.iter().cloned());
@@ -80,42 +80,42 @@ async fn aggregated(ground: Ground, accept: &str) -> Result<()> {
     Ok(())
 }
 
-async fn located(ground: Ground) -> Result<()> {
+async fn located(fixture: Fixture) -> Result<()> {
     for [group, version, plural] in EXPECTED {
         let resource = Resource::new(group, version, "", "", false);
         let path = resource.path(None, None, None);
-        let list = ground.client.get_raw(path.trim_end_matches('/')).await?;
+        let list = fixture.client.get_raw(path.trim_end_matches('/')).await?;
         ensure!(list["groupVersion"] == resource.api_version(), "{path}: {}", list["groupVersion"]);
         ensure!(find(&list["resources"], "name", plural).is_some(), "no {plural} in {path}");
     }
     Ok(())
 }
 
-async fn preferred(ground: Ground) -> Result<()> {
-    let list = ground.client.get_raw("/apis/").await?;
+async fn preferred(fixture: Fixture) -> Result<()> {
+    let list = fixture.client.get_raw("/apis/").await?;
     let groups = list["groups"].as_array().filter(|groups| !groups.is_empty()).context("no groups")?;
     for name in groups.iter().filter_map(|group| group["name"].as_str()) {
-        let group = ground.client.get_raw(&format!("/apis/{name}/")).await?;
+        let group = fixture.client.get_raw(&format!("/apis/{name}/")).await?;
         let preferred = group["preferredVersion"]["groupVersion"].as_str().unwrap_or_default();
         ensure!(find(&group["versions"], "groupVersion", preferred).is_some(), "{group}");
     }
     Ok(())
 }
 
-async fn definitions(ground: Ground) -> Result<()> {
+async fn definitions(fixture: Fixture) -> Result<()> {
     let name = "apiextensions.k8s.io";
-    let all = ground.client.get_raw("/apis").await?;
-    let own = ground.client.get_raw(&format!("/apis/{name}")).await?;
+    let all = fixture.client.get_raw("/apis").await?;
+    let own = fixture.client.get_raw(&format!("/apis/{name}")).await?;
     for group in [find(&all["groups"], "name", name).context("the group is not listed")?, &own] {
         ensure!(find(&group["versions"], "groupVersion", &format!("{name}/v1")).is_some(), "{group}");
     }
-    let list = ground.client.get_raw(&format!("/apis/{name}/v1")).await?;
+    let list = fixture.client.get_raw(&format!("/apis/{name}/v1")).await?;
     ensure!(find(&list["resources"], "name", "customresourcedefinitions").is_some(), "{list}");
     Ok(())
 }
 
-async fn version(ground: Ground) -> Result<()> {
-    let version = ground.client.get_raw("/version").await?;
+async fn version(fixture: Fixture) -> Result<()> {
+    let version = fixture.client.get_raw("/version").await?;
     for part in ["major", "minor"] {
         let number = version[part].as_str().unwrap_or_default();
         ensure!(number.parse::<u32>().is_ok(), "{part} in {version}");
@@ -124,7 +124,7 @@ async fn version(ground: Ground) -> Result<()> {
 }
 
 /// Sends a Deployment with bad metadata or spec under strict field validation.
-async fn strict(ground: Ground, metadata: &str, spec: &str, says: &str) -> Result<()> {
+async fn strict(fixture: Fixture, metadata: &str, spec: &str, says: &str) -> Result<()> {
     let body = format!(
         r#"{{"apiVersion": "apps/v1", "kind": "Deployment", "metadata": {{{metadata}, "labels": {{"app": "nginx"}}}},
             "spec": {{{spec} "selector": {{"matchLabels": {{"app": "nginx"}}}}, "template": {{
@@ -132,24 +132,24 @@ async fn strict(ground: Ground, metadata: &str, spec: &str, says: &str) -> Resul
                 "spec": {{"containers": [{{"name": "nginx", "image": "nginx:latest"}}]}}}}}}}}"#
     );
     let query = "?fieldManager=field_validation_mgr&fieldValidation=Strict";
-    let path = DEPLOYMENTS.path(ground.here(), None, None) + query;
-    let answer = ground.server.open().await?.ask(Method::POST, &path, "application/json", body.into()).await?;
+    let path = DEPLOYMENTS.path(fixture.here(), None, None) + query;
+    let answer = fixture.server.open().await?.request(Method::POST, &path, "application/json", body.into()).await?;
     let status = answer.json();
     ensure!(status["message"].as_str().is_some_and(|message| message.contains(says)), "{status}");
     Ok(())
 }
 
 /// Events can be selected by reporter, using the field name of each API version.
-async fn events(ground: Ground) -> Result<()> {
+async fn events(fixture: Fixture) -> Result<()> {
     let new = Resource::new("events.k8s.io", "v1", "events", "Event", true);
-    let event = json!({"metadata": {"name": "event-test"}, "regarding": {"namespace": ground.namespace}, "action": "Do",
+    let event = json!({"metadata": {"name": "event-test"}, "regarding": {"namespace": fixture.namespace}, "action": "Do",
                        "eventTime": "2026-01-02T03:04:05.000006Z", "note": "This is a test", "reason": "Test", "type": "Normal",
                        "reportingController": "test-controller", "reportingInstance": "test-node"});
-    ground.create(new, &event).await?;
+    fixture.create(new, &event).await?;
     for (resource, field) in [(EVENTS, "source"), (new, "reportingController")] {
         let field_selector = format!("{field}=test-controller");
         let params = client::ListParams { field_selector, ..client::ListParams::default() };
-        let found = ground.client.list(resource, ground.here(), &params).await?.items;
+        let found = fixture.client.list(resource, fixture.here(), &params).await?.items;
         ensure!(found.len() == 1 && found[0]["metadata"]["name"] == "event-test", "by {field}: {found:?}");
     }
     Ok(())

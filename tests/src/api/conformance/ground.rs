@@ -13,11 +13,11 @@ use serde_json::Value;
 use super::super::session::Server;
 
 /// Shorter than upstream's timeouts, which allow for shared clusters.
-const PATIENCE: Duration = Duration::from_secs(30);
+const TIMEOUT: Duration = Duration::from_secs(30);
 /// Maximum attempts of an update that conflicts.
 const TRIES: usize = 20;
 
-pub struct Ground {
+pub struct Fixture {
     pub client: Client,
     /// For requests that need headers of their own.
     pub server: Server,
@@ -26,7 +26,7 @@ pub struct Ground {
     pub namespace: String,
 }
 
-impl Ground {
+impl Fixture {
     pub fn here(&self) -> Option<&str> {
         Some(&self.namespace)
     }
@@ -126,8 +126,8 @@ impl Ground {
                 while let Some(Ok(WatchEvent { kind: WatchKind::Bookmark, .. })) = events.next().await {}
             }
         };
-        let ended = tokio::time::timeout(PATIENCE, waiting).await;
-        ended.with_context(|| format!("{} after {PATIENCE:?}: {found:?}", resource.kind))??;
+        let ended = tokio::time::timeout(TIMEOUT, waiting).await;
+        ended.with_context(|| format!("{} after {TIMEOUT:?}: {found:?}", resource.kind))??;
         Ok(found)
     }
 
@@ -159,7 +159,7 @@ impl Watch {
     pub async fn next(&mut self) -> Result<WatchEvent> {
         loop {
             let next =
-                tokio::time::timeout(PATIENCE, self.0.next()).await.context("timed out waiting for a watch event")?;
+                tokio::time::timeout(TIMEOUT, self.0.next()).await.context("timed out waiting for a watch event")?;
             let event = next.context("the watch has ended")??;
             if event.kind != WatchKind::Bookmark {
                 return Ok(event);
@@ -168,14 +168,14 @@ impl Watch {
     }
 
     /// Asserts that this is the very next event.
-    pub async fn tells(&mut self, kind: WatchKind, object: &Value) -> Result<()> {
+    pub async fn expect_event(&mut self, kind: WatchKind, object: &Value) -> Result<()> {
         let event = self.next().await?;
         ensure!(event.kind == kind && event.object == *object, "{event:?} instead of {kind:?} {object}");
         Ok(())
     }
 
     /// Asserts that the next event is the deletion of the named object.
-    pub async fn tells_end(&mut self, name: &str) -> Result<()> {
+    pub async fn expect_deleted(&mut self, name: &str) -> Result<()> {
         let event = self.next().await?;
         let it = event.kind == WatchKind::Deleted && meta::name(&event.object) == name;
         ensure!(it, "{event:?} instead of the deletion of {name}");

@@ -9,7 +9,7 @@ use client::{Client, ListParams, Patch, Resource, WatchKind};
 use serde::Deserialize;
 use serde_json::{Value, json};
 
-use super::ground::{Ground, Watch, must_have, newer, refused};
+use super::ground::{Fixture, Watch, must_have, newer, refused};
 
 const TABLE: &str = include_str!("lives.json");
 const VERBS: [&str; 8] = ["create", "delete", "deletecollection", "get", "list", "patch", "update", "watch"];
@@ -56,8 +56,8 @@ pub fn object_of(plural: &str) -> Result<Value> {
     Ok(row.with_context(|| format!("no lifecycle is defined for {plural}"))?.object)
 }
 
-struct Life<'a> {
-    ground: &'a Ground,
+struct Lifecycle<'a> {
+    fixture: &'a Fixture,
     row: &'a Row,
     resource: Resource<'a>,
     names: Vec<String>,
@@ -65,18 +65,18 @@ struct Life<'a> {
     answers: BTreeMap<String, Value>,
 }
 
-pub async fn play(ground: &Ground, row: &Row) -> Result<()> {
+pub async fn play(fixture: &Fixture, row: &Row) -> Result<()> {
     let [group_version, plural] = &row.resource;
     let (group, version) = meta::group_version(group_version);
     let (kind, namespaced) =
-        discovered(ground, group, version, plural, row.status.is_some()).await.context("discovery")?;
+        discovered(fixture, group, version, plural, row.status.is_some()).await.context("discovery")?;
     let resource = Resource { group, version, plural, kind: &kind, namespaced };
-    let mut life = Life { ground, row, resource, names: Vec::new(), answers: BTreeMap::new() };
-    let before = ground.client.list(resource, ground.here(), &ListParams::default()).await?.resource_version;
+    let mut life = Lifecycle { fixture, row, resource, names: Vec::new(), answers: BTreeMap::new() };
+    let before = fixture.client.list(resource, fixture.here(), &ListParams::default()).await?.resource_version;
     let mut watches = Vec::new();
-    for namespace in [ground.here(), None] {
+    for namespace in [fixture.here(), None] {
         // An unread watch would block other requests on its connection.
-        let client = Client::from_kubeconfig(&ground.kubeconfig)?;
+        let client = Client::from_kubeconfig(&fixture.kubeconfig)?;
         watches.push(Watch::start(&client, resource, namespace, &life.all(), &before).await?);
     }
     life.made().await.context("creating it")?;
@@ -92,19 +92,25 @@ pub async fn play(ground: &Ground, row: &Row) -> Result<()> {
 }
 
 /// Returns a resource's kind and whether it is namespaced, checking that three discovery documents agree.
-async fn discovered(ground: &Ground, group: &str, version: &str, plural: &str, status: bool) -> Result<(String, bool)> {
+async fn discovered(
+    fixture: &Fixture,
+    group: &str,
+    version: &str,
+    plural: &str,
+    status: bool,
+) -> Result<(String, bool)> {
     let mut path = format!("/api/{version}");
     if !group.is_empty() {
-        let groups = ground.client.get_raw("/apis").await?;
+        let groups = fixture.client.get_raw("/apis").await?;
         let of_all = groups["groups"].as_array().into_iter().flatten().find(|found| found["name"] == group);
-        let own = ground.client.get_raw(&format!("/apis/{group}")).await?;
+        let own = fixture.client.get_raw(&format!("/apis/{group}")).await?;
         for document in [of_all.context("the group is not listed")?, &own] {
             let mut versions = document["versions"].as_array().into_iter().flatten();
             ensure!(versions.any(|found| found["version"] == version), "no {version} in {document}");
         }
         path = format!("/apis/{group}/{version}");
     }
-    let document = ground.client.get_raw(&path).await?;
+    let document = fixture.client.get_raw(&path).await?;
     let find = |name: &str| document["resources"].as_array().into_iter().flatten().find(|found| found["name"] == name);
     ensure!(!status || find(&format!("{plural}/status")).is_some(), "{path} lists no status of {plural}");
     let found = find(plural).with_context(|| format!("{path} lists no {plural}"))?;
@@ -113,14 +119,14 @@ async fn discovered(ground: &Ground, group: &str, version: &str, plural: &str, s
     Ok((found["kind"].as_str().unwrap_or_default().to_owned(), found["namespaced"] == true))
 }
 
-impl Life<'_> {
+impl Lifecycle<'_> {
     /// Selects the objects of this lifecycle in all namespaces.
     fn all(&self) -> String {
-        format!("life={}", self.ground.namespace)
+        format!("life={}", self.fixture.namespace)
     }
 
     fn object(&self, number: usize) -> Result<Value> {
-        let own = &self.ground.namespace;
+        let own = &self.fixture.namespace;
         let name = match &self.row.names {
             Some(names) => json!({"name": names[number]}),
             None if number == 1 => json!({"generateName": format!("{own}-")}),
@@ -138,45 +144,45 @@ impl Life<'_> {
 
     async fn made(&mut self) -> Result<()> {
         for number in 0..3 {
-            let made = self.ground.create(self.resource, &self.object(number)?).await?;
+            let made = self.fixture.create(self.resource, &self.object(number)?).await?;
             must_have(&made, &json!({"apiVersion": self.resource.api_version(), "kind": self.resource.kind}))?;
             newer(&json!({"metadata": {"resourceVersion": "1"}}), &made)?;
             self.names.push(meta::name(&made).to_owned());
             self.wrote(made);
         }
-        let again = self.ground.create(self.resource, &self.object(0)?).await;
+        let again = self.fixture.create(self.resource, &self.object(0)?).await;
         let said = refused(again, 409)?;
         ensure!(said.contains("already exists"), "{said}");
-        let found = self.ground.get(self.resource, &self.names[0]).await?;
+        let found = self.fixture.get(self.resource, &self.names[0]).await?;
         ensure!(
             self.answers.values().any(|made| meta::uid(made) == meta::uid(&found)),
             "got a different object: {found}"
         );
         let everywhere = ListParams { label_selector: self.all(), ..ListParams::default() };
-        let everywhere = self.ground.client.list(self.resource, None, &everywhere).await?.items;
+        let everywhere = self.fixture.client.list(self.resource, None, &everywhere).await?.items;
         ensure!(everywhere.len() == 3, "{} in all namespaces", everywhere.len());
         self.left(3).await
     }
 
     async fn changed(&mut self) -> Result<()> {
-        let (ground, resource, name) = (self.ground, self.resource, self.names[0].clone());
-        let before = ground.get(resource, &name).await?;
+        let (fixture, resource, name) = (self.fixture, self.resource, self.names[0].clone());
+        let before = fixture.get(resource, &name).await?;
         let wanted = patch::merge(json!({"metadata": {"labels": {"patched": "true"}}}), &or_nothing(&self.row.patch))?;
-        let patched = ground.patch(resource, &name, None, Patch::Strategic(wanted.clone())).await?;
+        let patched = fixture.patch(resource, &name, None, Patch::Strategic(wanted.clone())).await?;
         must_have(&patched, &wanted)?;
         newer(&before, &patched)?;
         let wanted = json!({"metadata": {"annotations": {"patched": "true"}}});
-        let merged = ground.patch(resource, &name, None, Patch::Merge(wanted.clone())).await?;
+        let merged = fixture.patch(resource, &name, None, Patch::Merge(wanted.clone())).await?;
         must_have(&merged, &wanted)?;
         newer(&patched, &merged)?;
         let wanted =
             patch::merge(json!({"metadata": {"annotations": {"updated": "true"}}}), &or_nothing(&self.row.update))?;
-        let updated = ground.change(resource, &name, None, |object| merge_into(object, &wanted)).await?;
+        let updated = fixture.change(resource, &name, None, |object| merge_into(object, &wanted)).await?;
         must_have(&updated, &wanted)?;
         newer(&merged, &updated)?;
         if !self.row.fixed.is_null() {
-            refused(ground.patch(resource, &name, None, Patch::Strategic(self.row.fixed.clone())).await, 422)?;
-            refused(ground.change(resource, &name, None, |object| merge_into(object, &self.row.fixed)).await, 422)?;
+            refused(fixture.patch(resource, &name, None, Patch::Strategic(self.row.fixed.clone())).await, 422)?;
+            refused(fixture.change(resource, &name, None, |object| merge_into(object, &self.row.fixed)).await, 422)?;
         }
         for answer in [patched, merged, updated] {
             self.wrote(answer);
@@ -185,16 +191,16 @@ impl Life<'_> {
     }
 
     async fn status(&mut self, [first, second]: &[Value; 2]) -> Result<()> {
-        let (ground, resource, name) = (self.ground, self.resource, self.names[0].clone());
-        let whole = ground.get(resource, &name).await?;
-        let read = ground.client.get_raw(&resource.path(ground.here(), Some(&name), Some("status"))).await?;
+        let (fixture, resource, name) = (self.fixture, self.resource, self.names[0].clone());
+        let whole = fixture.get(resource, &name).await?;
+        let read = fixture.client.get_raw(&resource.path(fixture.here(), Some(&name), Some("status"))).await?;
         let same = json!({"kind": resource.kind, "metadata": {"uid": meta::uid(&whole)}});
         must_have(&read, &same)?;
         let wanted = json!({"status": first});
-        let patched = ground.patch(resource, &name, Some("status"), Patch::Merge(wanted.clone())).await?;
+        let patched = fixture.patch(resource, &name, Some("status"), Patch::Merge(wanted.clone())).await?;
         must_have(&patched, &wanted)?;
         let wanted = json!({"status": second});
-        let updated = ground.change(resource, &name, Some("status"), |object| merge_into(object, &wanted)).await?;
+        let updated = fixture.change(resource, &name, Some("status"), |object| merge_into(object, &wanted)).await?;
         must_have(&updated, &wanted)?;
         ensure!(updated["spec"] == whole["spec"], "the spec has changed: {updated}");
         for answer in [patched, updated] {
@@ -205,15 +211,15 @@ impl Life<'_> {
 
     async fn ended(&self) -> Result<()> {
         let first = &self.names[0];
-        self.ground.delete(self.resource, first).await?;
+        self.fixture.delete(self.resource, first).await?;
         if self.row.lingers {
-            self.ground.until(self.resource, first, Value::is_null).await?;
+            self.fixture.until(self.resource, first, Value::is_null).await?;
         }
-        refused(self.ground.get(self.resource, first).await, 404)?;
+        refused(self.fixture.get(self.resource, first).await, 404)?;
         self.left(2).await?;
-        self.ground.delete_all(self.resource, &format!("{},number=1", self.all())).await?;
+        self.fixture.delete_all(self.resource, &format!("{},number=1", self.all())).await?;
         self.left(1).await?;
-        self.ground.delete_all(self.resource, &self.all()).await?;
+        self.fixture.delete_all(self.resource, &self.all()).await?;
         self.left(0).await
     }
 
@@ -221,9 +227,9 @@ impl Life<'_> {
     async fn left(&self, count: usize) -> Result<()> {
         if self.row.lingers {
             let all = ListParams { label_selector: self.all(), ..ListParams::default() };
-            return self.ground.until_listed(self.resource, all, |found| found.len() == count).await.map(drop);
+            return self.fixture.until_listed(self.resource, all, |found| found.len() == count).await.map(drop);
         }
-        let found = self.ground.list(self.resource, &self.all()).await?;
+        let found = self.fixture.list(self.resource, &self.all()).await?;
         ensure!(found.len() == count, "{} instead of {count}", found.len());
         Ok(())
     }

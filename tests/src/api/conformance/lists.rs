@@ -8,7 +8,7 @@ use http::Method;
 use serde_json::{Value, json};
 use tokio::time::{Duration, interval};
 
-use super::ground::Ground;
+use super::ground::Fixture;
 use super::{Test, table};
 
 pub const TESTS: &[Test] = table! {
@@ -25,7 +25,7 @@ const LOOK: Duration = Duration::from_secs(1);
 
 /// Reads pages one after the other.
 struct Pages<'a> {
-    ground: &'a Ground,
+    fixture: &'a Fixture,
     limit: usize,
     /// Number of items seen, which determines the next expected name.
     found: usize,
@@ -34,19 +34,19 @@ struct Pages<'a> {
 }
 
 impl<'a> Pages<'a> {
-    fn new(ground: &'a Ground, limit: usize) -> Self {
-        Pages { ground, limit, found: 0, version: Value::Null, token: String::new() }
+    fn new(fixture: &'a Fixture, limit: usize) -> Self {
+        Pages { fixture, limit, found: 0, version: Value::Null, token: String::new() }
     }
 
     fn path(&self) -> String {
-        let path = TEMPLATES.path(self.ground.here(), None, None);
+        let path = TEMPLATES.path(self.fixture.here(), None, None);
         let token = if self.token.is_empty() { String::new() } else { format!("&continue={}", self.token) };
         format!("{path}?limit={}{token}", self.limit)
     }
 
     /// Reads a page and returns whether another follows.
     async fn next(&mut self) -> Result<bool> {
-        let page = self.ground.client.get_raw(&self.path()).await?;
+        let page = self.fixture.client.get_raw(&self.path()).await?;
         let (metadata, items) = (&page["metadata"], page["items"].as_array().context("no items")?);
         ensure!(items.len() <= self.limit, "{} items", items.len());
         for item in items {
@@ -74,29 +74,29 @@ fn name(number: usize) -> String {
     format!("template-{number:04}")
 }
 
-async fn filled(ground: &Ground) -> Result<()> {
+async fn filled(fixture: &Fixture) -> Result<()> {
     let template = |number| {
         json!({"metadata": {"name": name(number)},
                "template": {"spec": {"containers": [{"name": "test", "image": "example.com/c:1"}]}}})
     };
-    let made = stream::iter(0..COUNT).map(async |number| ground.create(TEMPLATES, &template(number)).await.map(drop));
+    let made = stream::iter(0..COUNT).map(async |number| fixture.create(TEMPLATES, &template(number)).await.map(drop));
     made.buffer_unordered(CONCURRENCY).try_collect().await
 }
 
-async fn paged(ground: Ground) -> Result<()> {
-    filled(&ground).await?;
+async fn paged(fixture: Fixture) -> Result<()> {
+    filled(&fixture).await?;
     for _ in 0..3 {
-        Pages::new(&ground, 17).read_all().await?;
+        Pages::new(&fixture, 17).read_all().await?;
     }
-    ensure!(!Pages::new(&ground, COUNT + 1).next().await?, "the unpaginated list is incomplete");
+    ensure!(!Pages::new(&fixture, COUNT + 1).next().await?, "the unpaginated list is incomplete");
     Ok(())
 }
 
-async fn expired(ground: Ground) -> Result<()> {
-    filled(&ground).await?;
-    let mut pages = Pages::new(&ground, COUNT / 10);
+async fn expired(fixture: Fixture) -> Result<()> {
+    filled(&fixture).await?;
+    let mut pages = Pages::new(&fixture, COUNT / 10);
     pages.next().await?;
-    let mut session = ground.server.open().await?;
+    let mut session = fixture.server.open().await?;
     let mut looks = interval(LOOK);
     let status = loop {
         looks.tick().await;
@@ -114,13 +114,13 @@ async fn expired(ground: Ground) -> Result<()> {
     pages.read_all().await
 }
 
-async fn no_table(ground: Ground) -> Result<()> {
+async fn no_table(fixture: Fixture) -> Result<()> {
     let review = json!({"apiVersion": "authorization.k8s.io/v1", "kind": "SelfSubjectAccessReview",
                         "spec": {"nonResourceAttributes": {"path": "/", "verb": "get"}}});
     let headers = [("content-type", "application/json"), ("accept", "application/json;as=Table;v=v1;g=meta.k8s.io")];
     let path = "/apis/authorization.k8s.io/v1/selfsubjectaccessreviews";
-    let mut session = ground.server.open().await?;
-    let answer = session.ask_with(Method::POST, path, &headers, Bytes::from(review.to_string())).await?;
+    let mut session = fixture.server.open().await?;
+    let answer = session.request_with(Method::POST, path, &headers, Bytes::from(review.to_string())).await?;
     ensure!(answer.status == 406, "{}: {}", answer.status, answer.json());
     Ok(())
 }

@@ -24,7 +24,7 @@ use futures_util::future::BoxFuture;
 use futures_util::{StreamExt as _, stream};
 use serde_json::{Value, json};
 
-use self::ground::Ground;
+use self::ground::Fixture;
 use self::left_out::LEFT_OUT;
 use super::session::Server;
 use crate::bench::hollow;
@@ -35,7 +35,7 @@ const NODES: usize = 2;
 /// Simulated delay from binding to Running.
 const START: Duration = Duration::from_millis(100);
 const SIDE_BY_SIDE: usize = 16;
-const PATIENCE: Duration = Duration::from_secs(80);
+const TIMEOUT: Duration = Duration::from_secs(80);
 /// Short enough that a test can wait for a continue token to expire, long enough for one in use to stay valid.
 pub const ARGUMENTS: &[&str] = &["--etcd-compaction-interval=10s"];
 
@@ -43,7 +43,7 @@ pub const ARGUMENTS: &[&str] = &["--etcd-compaction-interval=10s"];
 struct Test {
     /// Upstream's name, without `[Conformance]` at its end.
     name: &'static str,
-    play: fn(Ground) -> BoxFuture<'static, Result<()>>,
+    play: fn(Fixture) -> BoxFuture<'static, Result<()>>,
 }
 
 /// Builds a table of names and test functions, which may take arguments after the fixture.
@@ -51,7 +51,7 @@ macro_rules! table {
     ($($name:literal => $function:ident($($argument:expr),*)),* $(,)?) => {
         &[$($crate::api::conformance::Test {
             name: $name,
-            play: |ground| Box::pin($function(ground $(, $argument)*)),
+            play: |fixture| Box::pin($function(fixture $(, $argument)*)),
         }),*]
     };
 }
@@ -71,34 +71,34 @@ const TESTS: &[&[Test]] = &[
 ];
 
 /// A unit of execution that covers one or more upstream tests.
-enum Play {
+enum Case {
     One(&'static Test),
-    Life(Box<life::Row>),
+    Lifecycle(Box<life::Row>),
 }
 
-impl Play {
+impl Case {
     fn names(&self) -> Vec<&str> {
         match self {
-            Play::One(test) => vec![test.name],
-            Play::Life(row) => row.tests.iter().map(String::as_str).collect(),
+            Case::One(test) => vec![test.name],
+            Case::Lifecycle(row) => row.tests.iter().map(String::as_str).collect(),
         }
     }
 
-    async fn on(&self, ground: Ground) -> Result<()> {
+    async fn on(&self, fixture: Fixture) -> Result<()> {
         match self {
-            Play::One(test) => (test.play)(ground).await,
-            Play::Life(row) => life::play(&ground, row).await.with_context(|| row.plural().to_owned()),
+            Case::One(test) => (test.play)(fixture).await,
+            Case::Lifecycle(row) => life::play(&fixture, row).await.with_context(|| row.plural().to_owned()),
         }
     }
 }
 
-fn plays() -> Result<Vec<Play>> {
-    let particular = TESTS.iter().copied().flatten().map(Play::One);
-    Ok(particular.chain(life::rows()?.into_iter().map(|row| Play::Life(Box::new(row)))).collect())
+fn plays() -> Result<Vec<Case>> {
+    let particular = TESTS.iter().copied().flatten().map(Case::One);
+    Ok(particular.chain(life::rows()?.into_iter().map(|row| Case::Lifecycle(Box::new(row)))).collect())
 }
 
 pub async fn run(mut stack: Stack) -> Result<()> {
-    let living = hollow::inhabit(&mut stack, NODES, START).await?;
+    let living = hollow::start_with_controllers(&mut stack, NODES, START).await?;
     let kubeconfig = stack.path("conformance.conf");
     std::fs::copy(stack.path("admin.conf"), &kubeconfig)?;
     let plays = plays()?;
@@ -110,29 +110,29 @@ pub async fn run(mut stack: Stack) -> Result<()> {
 }
 
 /// Runs one case and returns its index and result.
-async fn one(stack: &Stack, kubeconfig: &Path, number: usize, play: &Play) -> (usize, Result<()>) {
+async fn one(stack: &Stack, kubeconfig: &Path, number: usize, play: &Case) -> (usize, Result<()>) {
     (number, played(stack, kubeconfig, number, play).await)
 }
 
-async fn played(stack: &Stack, kubeconfig: &Path, number: usize, play: &Play) -> Result<()> {
-    let ground = Ground {
+async fn played(stack: &Stack, kubeconfig: &Path, number: usize, play: &Case) -> Result<()> {
+    let fixture = Fixture {
         client: stack.client()?,
         server: Server { address: stack.api_address(), tls: stack.tls_of("root", &["system:masters"])? },
         kubeconfig: kubeconfig.to_owned(),
         namespace: format!("conformance-{number}"),
     };
     let playing = async {
-        ground.create(NAMESPACES, &json!({"metadata": {"name": ground.namespace}})).await?;
+        fixture.create(NAMESPACES, &json!({"metadata": {"name": fixture.namespace}})).await?;
         // Pods need the default service account.
-        ground.until(SERVICEACCOUNTS, "default", Value::is_object).await?;
-        ground.until(CONFIGMAPS, "kube-root-ca.crt", Value::is_object).await?;
-        play.on(ground).await
+        fixture.until(SERVICEACCOUNTS, "default", Value::is_object).await?;
+        fixture.until(CONFIGMAPS, "kube-root-ca.crt", Value::is_object).await?;
+        play.on(fixture).await
     };
-    tokio::time::timeout(PATIENCE, playing).await.context("timed out")?
+    tokio::time::timeout(TIMEOUT, playing).await.context("timed out")?
 }
 
 /// Prints a line per SIG, the failed and skipped tests, and the total.
-fn report(plays: &[Play], ended: &[(usize, Result<()>)]) -> Result<()> {
+fn report(plays: &[Case], ended: &[(usize, Result<()>)]) -> Result<()> {
     let mut wrong: BTreeMap<&str, Vec<String>> = BTreeMap::new();
     for (number, result) in ended {
         for name in plays[*number].names() {
@@ -176,7 +176,7 @@ mod tests {
     #[test]
     fn every_test_is_played_or_left_out() {
         let plays = plays().unwrap();
-        let played: BTreeSet<&str> = plays.iter().flat_map(Play::names).collect();
+        let played: BTreeSet<&str> = plays.iter().flat_map(Case::names).collect();
         let left_out: BTreeSet<&str> = LEFT_OUT.iter().flat_map(|(_, names)| names.iter().copied()).collect();
         assert!(played.is_disjoint(&left_out));
         assert_eq!(played.len() + left_out.len(), 127);

@@ -5,7 +5,7 @@ use client::Patch;
 use client::resource::{NAMESPACES, SERVICES};
 use serde_json::{Value, json};
 
-use super::ground::{Ground, must_have, newer, refused};
+use super::ground::{Fixture, must_have, newer, refused};
 use super::{Test, table};
 
 pub const TESTS: &[Test] = table! {
@@ -16,50 +16,50 @@ pub const TESTS: &[Test] = table! {
     "[sig-api-machinery] Namespaces [Serial] should patch a Namespace" => labelled(),
 };
 
-async fn emptied(ground: Ground) -> Result<()> {
+async fn emptied(fixture: Fixture) -> Result<()> {
     let service = json!({"metadata": {"name": "test-service"},
                          "spec": {"selector": {"foo": "bar"}, "ports": [{"port": 80, "targetPort": 80}]}});
-    ground.create(SERVICES, &service).await?;
-    ground.delete(NAMESPACES, &ground.namespace).await?;
-    ground.until(NAMESPACES, &ground.namespace, Value::is_null).await?;
-    ground.create(NAMESPACES, &json!({"metadata": {"name": ground.namespace}})).await?;
-    refused(ground.get(SERVICES, "test-service").await, 404).map(drop)
+    fixture.create(SERVICES, &service).await?;
+    fixture.delete(NAMESPACES, &fixture.namespace).await?;
+    fixture.until(NAMESPACES, &fixture.namespace, Value::is_null).await?;
+    fixture.create(NAMESPACES, &json!({"metadata": {"name": fixture.namespace}})).await?;
+    refused(fixture.get(SERVICES, "test-service").await, 404).map(drop)
 }
 
-async fn finalizer(ground: Ground) -> Result<()> {
+async fn finalizer(fixture: Fixture) -> Result<()> {
     for finalizers in [json!(["kubernetes", "e2e.example.com/fakeFinalizer"]), json!(["kubernetes"])] {
         let wanted = |namespace: &mut Value| namespace["spec"]["finalizers"] = finalizers.clone();
-        let answer = ground.change(NAMESPACES, &ground.namespace, Some("finalize"), wanted).await?;
+        let answer = fixture.change(NAMESPACES, &fixture.namespace, Some("finalize"), wanted).await?;
         ensure!(answer["spec"]["finalizers"] == finalizers, "{answer}");
-        let found = ground.get(NAMESPACES, &ground.namespace).await?;
+        let found = fixture.get(NAMESPACES, &fixture.namespace).await?;
         ensure!(found["spec"]["finalizers"] == finalizers, "{found}");
     }
     Ok(())
 }
 
-async fn status(ground: Ground) -> Result<()> {
-    let name = &ground.namespace;
-    let read = ground.client.get_raw(&NAMESPACES.path(None, Some(name), Some("status"))).await?;
+async fn status(fixture: Fixture) -> Result<()> {
+    let name = &fixture.namespace;
+    let read = fixture.client.get_raw(&NAMESPACES.path(None, Some(name), Some("status"))).await?;
     must_have(&read, &json!({"kind": "Namespace", "status": {"phase": "Active"}}))?;
     let condition = |kind: &str| json!({"type": kind, "status": "True", "reason": "E2E", "message": "Set by a test"});
     let wanted = json!({"metadata": {"annotations": {"e2e-patched-ns-status": name}},
                         "status": {"conditions": [condition("StatusPatch")]}});
-    let patched = ground.patch(NAMESPACES, name, Some("status"), Patch::Merge(wanted.clone())).await?;
+    let patched = fixture.patch(NAMESPACES, name, Some("status"), Patch::Merge(wanted.clone())).await?;
     must_have(&patched, &wanted)?;
     let both = json!([condition("StatusPatch"), condition("StatusUpdate")]);
     let updated =
-        ground.change(NAMESPACES, name, Some("status"), |object| object["status"]["conditions"] = both.clone());
+        fixture.change(NAMESPACES, name, Some("status"), |object| object["status"]["conditions"] = both.clone());
     must_have(&updated.await?, &json!({"status": {"phase": "Active", "conditions": both}}))
 }
 
-async fn labelled(ground: Ground) -> Result<()> {
-    let (name, before) = (&ground.namespace, ground.get(NAMESPACES, &ground.namespace).await?);
+async fn labelled(fixture: Fixture) -> Result<()> {
+    let (name, before) = (&fixture.namespace, fixture.get(NAMESPACES, &fixture.namespace).await?);
     let wanted = json!({"metadata": {"labels": {"test": "patched"}}});
-    let patched = ground.patch(NAMESPACES, name, None, Patch::Strategic(wanted.clone())).await?;
+    let patched = fixture.patch(NAMESPACES, name, None, Patch::Strategic(wanted.clone())).await?;
     must_have(&patched, &wanted)?;
     newer(&before, &patched)?;
     let updated =
-        ground.change(NAMESPACES, name, None, |object| object["metadata"]["labels"]["test"] = json!("updated"));
+        fixture.change(NAMESPACES, name, None, |object| object["metadata"]["labels"]["test"] = json!("updated"));
     must_have(&updated.await?, &json!({"metadata": {"labels": {"test": "updated"}}}))?;
-    must_have(&ground.get(NAMESPACES, name).await?, &json!({"metadata": {"labels": {"test": "updated"}}}))
+    must_have(&fixture.get(NAMESPACES, name).await?, &json!({"metadata": {"labels": {"test": "updated"}}}))
 }

@@ -5,7 +5,7 @@ use client::resource::{CONFIGMAPS, NODES, PODS, SECRETS};
 use client::{ListParams, Resource};
 use serde_json::{Value, json};
 
-use super::ground::{Ground, must_have, refused};
+use super::ground::{Fixture, must_have, refused};
 use super::{Test, table};
 
 pub const TESTS: &[Test] = table! {
@@ -31,27 +31,27 @@ fn pod(name: &str, resources: Value) -> Value {
     json!({"metadata": {"name": name}, "spec": {"containers": [container]}})
 }
 
-async fn nodes(ground: Ground) -> Result<()> {
+async fn nodes(fixture: Fixture) -> Result<()> {
     let ready = |node: &&Value| {
         apimachinery::meta::is_condition_true(node, "Ready")
             && node["spec"]["unschedulable"] != true
             && node["spec"]["taints"].as_array().is_none_or(Vec::is_empty)
     };
-    ground.until_listed(NODES, ListParams::default(), |nodes| nodes.iter().filter(ready).count() >= 2).await.map(drop)
+    fixture.until_listed(NODES, ListParams::default(), |nodes| nodes.iter().filter(ready).count() >= 2).await.map(drop)
 }
 
-async fn guaranteed(ground: Ground) -> Result<()> {
+async fn guaranteed(fixture: Fixture) -> Result<()> {
     let same = json!({"cpu": "100m", "memory": "100Mi"});
-    ground.create(PODS, &pod("pod", json!({"requests": same, "limits": same}))).await?;
-    must_have(&ground.get(PODS, "pod").await?, &json!({"status": {"qosClass": "Guaranteed"}}))
+    fixture.create(PODS, &pod("pod", json!({"requests": same, "limits": same}))).await?;
+    must_have(&fixture.get(PODS, "pod").await?, &json!({"status": {"qosClass": "Guaranteed"}}))
 }
 
-async fn sysctls(ground: Ground) -> Result<()> {
+async fn sysctls(fixture: Fixture) -> Result<()> {
     let mut pod = pod("pod", json!({}));
     let sysctl = |name: &str| json!({"name": name, "value": "1"});
     let names = ["foo-", "kernel.shmmax", "safe-and-unsafe", "bar.."];
     pod["spec"]["securityContext"] = json!({"sysctls": names.map(sysctl)});
-    let said = refused(ground.create(PODS, &pod).await, 422)?;
+    let said = refused(fixture.create(PODS, &pod).await, 422)?;
     for (name, wrong) in names.iter().zip([true, false, false, true]) {
         ensure!(said.contains(&format!("Invalid value: \"{name}\"")) == wrong, "about {name}: {said}");
     }
@@ -59,32 +59,32 @@ async fn sysctls(ground: Ground) -> Result<()> {
 }
 
 /// Builds a pod that uses the fixture's RuntimeClass.
-fn classy(ground: &Ground) -> Value {
+fn pod_with_runtime_class(fixture: &Fixture) -> Value {
     let mut pod = pod("pod", json!({}));
-    pod["spec"]["runtimeClassName"] = json!(ground.namespace);
+    pod["spec"]["runtimeClassName"] = json!(fixture.namespace);
     pod
 }
 
-async fn no_class(ground: Ground) -> Result<()> {
-    refused(ground.create(PODS, &classy(&ground)).await, 403).map(drop)
+async fn no_class(fixture: Fixture) -> Result<()> {
+    refused(fixture.create(PODS, &pod_with_runtime_class(&fixture)).await, 403).map(drop)
 }
 
-async fn deleted_class(ground: Ground) -> Result<()> {
-    ground.create(CLASSES, &json!({"metadata": {"name": ground.namespace}, "handler": "runc"})).await?;
-    ground.delete(CLASSES, &ground.namespace).await?;
-    ground.until(CLASSES, &ground.namespace, Value::is_null).await?;
+async fn deleted_class(fixture: Fixture) -> Result<()> {
+    fixture.create(CLASSES, &json!({"metadata": {"name": fixture.namespace}, "handler": "runc"})).await?;
+    fixture.delete(CLASSES, &fixture.namespace).await?;
+    fixture.until(CLASSES, &fixture.namespace, Value::is_null).await?;
     // The server's cache may lag briefly, as upstream's does.
-    no_class(ground).await
+    no_class(fixture).await
 }
 
-async fn with_class(ground: Ground, overhead: Option<Value>) -> Result<()> {
-    let mut class = json!({"metadata": {"name": ground.namespace}, "handler": "test-handler"});
+async fn with_class(fixture: Fixture, overhead: Option<Value>) -> Result<()> {
+    let mut class = json!({"metadata": {"name": fixture.namespace}, "handler": "test-handler"});
     if let Some(overhead) = &overhead {
         class["overhead"] = json!({"podFixed": overhead});
     }
-    ground.create(CLASSES, &class).await?;
-    ground.create(PODS, &classy(&ground)).await?;
-    let placed = ground.until(PODS, "pod", |pod| pod["spec"]["nodeName"].is_string()).await?;
+    fixture.create(CLASSES, &class).await?;
+    fixture.create(PODS, &pod_with_runtime_class(&fixture)).await?;
+    let placed = fixture.until(PODS, "pod", |pod| pod["spec"]["nodeName"].is_string()).await?;
     ensure!(placed["spec"].get("overhead") == overhead.as_ref(), "{placed}");
     Ok(())
 }
@@ -98,52 +98,52 @@ fn amounts([cpu, memory, storage]: [&str; 3]) -> Value {
         .collect()
 }
 
-async fn limits(ground: Ground) -> Result<()> {
+async fn limits(fixture: Fixture) -> Result<()> {
     let (most, usual) = (amounts(["500m", "500Mi", "500Gi"]), amounts(["100m", "200Mi", "200Gi"]));
-    let mut watch = ground.watch(LIMITS, "", "").await?;
+    let mut watch = fixture.watch(LIMITS, "", "").await?;
     let limit = json!({"type": "Container", "min": amounts(["50m", "100Mi", "100Gi"]), "max": most, "default": most,
                        "defaultRequest": usual});
-    let made = ground.create(LIMITS, &json!({"metadata": {"name": "range"}, "spec": {"limits": [limit]}})).await?;
-    watch.tells(client::WatchKind::Added, &made).await?;
-    must_have(&ground.get(LIMITS, "range").await?, &json!({"spec": {"limits": [limit]}}))?;
+    let made = fixture.create(LIMITS, &json!({"metadata": {"name": "range"}, "spec": {"limits": [limit]}})).await?;
+    watch.expect_event(client::WatchKind::Added, &made).await?;
+    must_have(&fixture.get(LIMITS, "range").await?, &json!({"spec": {"limits": [limit]}}))?;
     let resources = |pod: &Value| pod["spec"]["containers"][0]["resources"].clone();
-    let plain = ground.create(PODS, &pod("no-resources", json!({}))).await?;
+    let plain = fixture.create(PODS, &pod("no-resources", json!({}))).await?;
     ensure!(resources(&plain) == json!({"requests": usual, "limits": most}), "{plain}");
     let partial = json!({"requests": amounts(["", "150Mi", "150Gi"]), "limits": amounts(["300m", "", ""])});
-    let partial = ground.create(PODS, &pod("partial-resources", partial)).await?;
+    let partial = fixture.create(PODS, &pod("partial-resources", partial)).await?;
     // A missing request defaults to the limit.
     let merged =
         json!({"requests": amounts(["300m", "150Mi", "150Gi"]), "limits": amounts(["300m", "500Mi", "500Gi"])});
     ensure!(resources(&partial) == merged, "{partial}");
     let little = pod("little", json!({"requests": amounts(["10m", "50Mi", "50Gi"])}));
     let much = pod("much", json!({"requests": amounts(["600m", "600Mi", "600Gi"])}));
-    refused(ground.create(PODS, &little).await, 403)?;
-    refused(ground.create(PODS, &much).await, 422)?;
+    refused(fixture.create(PODS, &little).await, 403)?;
+    refused(fixture.create(PODS, &much).await, 422)?;
     let less = amounts(["9m", "49Mi", "49Gi"]);
-    ground.change(LIMITS, "range", None, |range| range["spec"]["limits"][0]["min"] = less.clone()).await?;
-    ground.create(PODS, &little).await?;
-    refused(ground.create(PODS, &much).await, 422)?;
-    ground.delete(LIMITS, "range").await?;
-    ensure!(ground.list(LIMITS, "").await?.is_empty(), "it is still there");
-    ground.create(PODS, &much).await.map(drop)
+    fixture.change(LIMITS, "range", None, |range| range["spec"]["limits"][0]["min"] = less.clone()).await?;
+    fixture.create(PODS, &little).await?;
+    refused(fixture.create(PODS, &much).await, 422)?;
+    fixture.delete(LIMITS, "range").await?;
+    ensure!(fixture.list(LIMITS, "").await?.is_empty(), "it is still there");
+    fixture.create(PODS, &much).await.map(drop)
 }
 
-async fn empty_key(ground: Ground, resource: Resource<'_>) -> Result<()> {
-    refused(ground.create(resource, &json!({"metadata": {"name": "empty"}, "data": {"": "dmFsdWU="}})).await, 422)
+async fn empty_key(fixture: Fixture, resource: Resource<'_>) -> Result<()> {
+    refused(fixture.create(resource, &json!({"metadata": {"name": "empty"}, "data": {"": "dmFsdWU="}})).await, 422)
         .map(drop)
 }
 
-async fn immutable(ground: Ground, resource: Resource<'_>) -> Result<()> {
+async fn immutable(fixture: Fixture, resource: Resource<'_>) -> Result<()> {
     let set = async |field: &str, value: Value| {
-        ground.change(resource, "fixed", None, |object| object[field] = value.clone()).await
+        fixture.change(resource, "fixed", None, |object| object[field] = value.clone()).await
     };
-    ground.create(resource, &json!({"metadata": {"name": "fixed"}, "data": {"a": "dmFsdWU="}})).await?;
+    fixture.create(resource, &json!({"metadata": {"name": "fixed"}, "data": {"a": "dmFsdWU="}})).await?;
     set("data", json!({"a": "dmFsdWUy"})).await?;
     set("immutable", json!(true)).await?;
     refused(set("data", json!({"a": "dmFsdWUz"})).await, 422)?;
     refused(set("immutable", json!(false)).await, 422)?;
     refused(set("immutable", Value::Null).await, 422)?;
-    let labelled = ground.change(resource, "fixed", None, |object| object["metadata"]["labels"] = json!({"a": "b"}));
+    let labelled = fixture.change(resource, "fixed", None, |object| object["metadata"]["labels"] = json!({"a": "b"}));
     must_have(&labelled.await?, &json!({"metadata": {"labels": {"a": "b"}}, "data": {"a": "dmFsdWUy"}}))?;
-    ground.delete(resource, "fixed").await
+    fixture.delete(resource, "fixed").await
 }

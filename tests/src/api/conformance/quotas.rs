@@ -5,7 +5,7 @@ use client::resource::{CONFIGMAPS, PODS, REPLICASETS, SECRETS, SERVICES};
 use client::{Patch, Resource};
 use serde_json::{Value, json};
 
-use super::ground::{Ground, has, must_have, refused};
+use super::ground::{Fixture, has, must_have, refused};
 use super::{Test, table};
 
 pub const TESTS: &[Test] = table! {
@@ -25,24 +25,24 @@ pub const TESTS: &[Test] = table! {
 const QUOTAS: Resource = Resource::new("", "v1", "resourcequotas", "ResourceQuota", true);
 const CONTROLLERS: Resource = Resource::new("", "v1", "replicationcontrollers", "ReplicationController", true);
 
-async fn quota(ground: &Ground, name: &str, spec: Value) -> Result<()> {
-    ground.create(QUOTAS, &json!({"metadata": {"name": name}, "spec": spec})).await.map(drop)
+async fn quota(fixture: &Fixture, name: &str, spec: Value) -> Result<()> {
+    fixture.create(QUOTAS, &json!({"metadata": {"name": name}, "spec": spec})).await.map(drop)
 }
 
 /// Creates the quota that most tests use.
-async fn full_quota(ground: &Ground) -> Result<()> {
+async fn full_quota(fixture: &Fixture) -> Result<()> {
     let hard = json!({
         "pods": "5", "services": "10", "services.nodeports": "1", "services.loadbalancers": "1", "replicationcontrollers": "10",
         "resourcequotas": "2", "cpu": "1", "memory": "500Mi", "configmaps": "10", "secrets": "10", "persistentvolumeclaims": "10",
         "requests.storage": "10Gi", "requests.ephemeral-storage": "50Gi", "count/replicasets.apps": "5",
         "requests.example.com/dongle": "3",
     });
-    quota(ground, "test-quota", json!({"hard": hard})).await
+    quota(fixture, "test-quota", json!({"hard": hard})).await
 }
 
 /// Waits until this much of a quota is used.
-async fn used(ground: &Ground, quota: &str, what: Value) -> Result<()> {
-    let found = ground.until(QUOTAS, quota, |quota| has(&quota["status"]["used"], &what)).await;
+async fn used(fixture: &Fixture, quota: &str, what: Value) -> Result<()> {
+    let found = fixture.until(QUOTAS, quota, |quota| has(&quota["status"]["used"], &what)).await;
     found.map(drop).with_context(|| format!("{quota} should say {what}"))
 }
 
@@ -58,31 +58,31 @@ fn plain(resource: Resource<'_>, name: &str) -> Value {
     json!({"metadata": {"name": name}, "spec": spec})
 }
 
-async fn counted(ground: Ground, resource: Resource<'_>, key: &str) -> Result<()> {
-    full_quota(&ground).await?;
-    let before = ground.list(resource, "").await?.len();
+async fn counted(fixture: Fixture, resource: Resource<'_>, key: &str) -> Result<()> {
+    full_quota(&fixture).await?;
+    let before = fixture.list(resource, "").await?.len();
     let count = |count: usize| json!({"resourcequotas": "1", key: count.to_string()});
-    used(&ground, "test-quota", count(before)).await?;
+    used(&fixture, "test-quota", count(before)).await?;
     let one_more = json!({key: (before + 1).to_string()});
-    ground.create(resource, &plain(resource, "counted")).await?;
-    used(&ground, "test-quota", one_more).await?;
-    ground.delete(resource, "counted").await?;
-    used(&ground, "test-quota", count(before)).await
+    fixture.create(resource, &plain(resource, "counted")).await?;
+    used(&fixture, "test-quota", one_more).await?;
+    fixture.delete(resource, "counted").await?;
+    used(&fixture, "test-quota", count(before)).await
 }
 
-async fn services(ground: Ground) -> Result<()> {
-    full_quota(&ground).await?;
-    used(&ground, "test-quota", json!({"services": "0"})).await?;
+async fn services(fixture: Fixture) -> Result<()> {
+    full_quota(&fixture).await?;
+    used(&fixture, "test-quota", json!({"services": "0"})).await?;
     let service = |kind: &str| json!({"metadata": {"name": kind.to_lowercase()}, "spec": {"type": kind, "ports": [{"port": 80}]}});
-    ground.create(SERVICES, &service("ClusterIP")).await?;
-    ground.create(SERVICES, &service("NodePort")).await?;
+    fixture.create(SERVICES, &service("ClusterIP")).await?;
+    fixture.create(SERVICES, &service("NodePort")).await?;
     // It would need a second node port.
-    refused(ground.create(SERVICES, &service("LoadBalancer")).await, 403)?;
-    used(&ground, "test-quota", json!({"services": "2", "services.nodeports": "1", "services.loadbalancers": "0"}))
+    refused(fixture.create(SERVICES, &service("LoadBalancer")).await, 403)?;
+    used(&fixture, "test-quota", json!({"services": "2", "services.nodeports": "1", "services.loadbalancers": "0"}))
         .await?;
-    ground.delete(SERVICES, "clusterip").await?;
-    ground.delete(SERVICES, "nodeport").await?;
-    used(&ground, "test-quota", json!({"services": "0", "services.nodeports": "0"})).await
+    fixture.delete(SERVICES, "clusterip").await?;
+    fixture.delete(SERVICES, "nodeport").await?;
+    used(&fixture, "test-quota", json!({"services": "0", "services.nodeports": "0"})).await
 }
 
 fn pod_with(name: &str, resources: Value) -> Value {
@@ -90,28 +90,28 @@ fn pod_with(name: &str, resources: Value) -> Value {
     json!({"metadata": {"name": name}, "spec": {"containers": [container]}})
 }
 
-async fn pod(ground: Ground) -> Result<()> {
+async fn pod(fixture: Fixture) -> Result<()> {
     const DONGLE: &str = "example.com/dongle";
-    full_quota(&ground).await?;
-    used(&ground, "test-quota", json!({"pods": "0"})).await?;
+    full_quota(&fixture).await?;
+    used(&fixture, "test-quota", json!({"pods": "0"})).await?;
     let resources = |cpu: &str, memory: &str, dongles: &str| {
         json!({"requests": {"cpu": cpu, "memory": memory, "ephemeral-storage": "30Gi", DONGLE: dongles},
                "limits": {DONGLE: dongles}})
     };
-    ground.create(PODS, &pod_with("test-pod", resources("500m", "252Mi", "2"))).await?;
+    fixture.create(PODS, &pod_with("test-pod", resources("500m", "252Mi", "2"))).await?;
     let usage = json!({"pods": "1", "cpu": "500m", "memory": "252Mi", "requests.ephemeral-storage": "30Gi",
                        "requests.example.com/dongle": "2"});
-    used(&ground, "test-quota", usage.clone()).await?;
+    used(&fixture, "test-quota", usage.clone()).await?;
     let too_much = json!({"requests": {"cpu": "600m", "memory": "100Mi", "ephemeral-storage": "1Gi"}});
-    refused(ground.create(PODS, &pod_with("fail-pod", too_much)).await, 403)?;
-    refused(ground.create(PODS, &pod_with("fail-pod", resources("500m", "100Mi", "2"))).await, 403)?;
+    refused(fixture.create(PODS, &pod_with("fail-pod", too_much)).await, 403)?;
+    refused(fixture.create(PODS, &pod_with("fail-pod", resources("500m", "100Mi", "2"))).await, 403)?;
     let requests = json!({"cpu": "100m", "memory": "100Mi", "ephemeral-storage": "10Gi"});
     let less = |pod: &mut Value| pod["spec"]["containers"][0]["resources"]["requests"] = requests.clone();
-    refused(ground.change(PODS, "test-pod", None, less).await, 422)?;
-    used(&ground, "test-quota", usage).await?;
-    ground.kill(PODS, "test-pod").await?;
+    refused(fixture.change(PODS, "test-pod", None, less).await, 422)?;
+    used(&fixture, "test-quota", usage).await?;
+    fixture.kill(PODS, "test-pod").await?;
     used(
-        &ground,
+        &fixture,
         "test-quota",
         json!({"pods": "0", "cpu": "0", "memory": "0", "requests.ephemeral-storage": "0",
                                        "requests.example.com/dongle": "0"}),
@@ -137,7 +137,7 @@ fn terminating() -> Value {
 }
 
 /// Of two quotas, each counts one of two pods.
-async fn scoped(ground: Ground, scopes: [&str; 2], pods: [fn() -> Value; 2]) -> Result<()> {
+async fn scoped(fixture: Fixture, scopes: [&str; 2], pods: [fn() -> Value; 2]) -> Result<()> {
     let names = ["first", "second"];
     for (name, scope) in names.iter().zip(scopes) {
         // The BestEffort scope can only limit the pod count; other scopes also track requests.
@@ -147,58 +147,58 @@ async fn scoped(ground: Ground, scopes: [&str; 2], pods: [fn() -> Value; 2]) -> 
                 json!({"pods": "5", "requests.cpu": "1", "requests.memory": "500Mi", "limits.cpu": "2", "limits.memory": "1Gi"})
             }
         };
-        quota(&ground, name, json!({"hard": hard, "scopes": [scope]})).await?;
-        used(&ground, name, json!({"pods": "0"})).await?;
+        quota(&fixture, name, json!({"hard": hard, "scopes": [scope]})).await?;
+        used(&fixture, name, json!({"pods": "0"})).await?;
     }
     for (own, pod) in pods.iter().enumerate() {
-        let made = ground.create(PODS, &pod()).await?;
+        let made = fixture.create(PODS, &pod()).await?;
         let usage = match scopes[0] {
             "BestEffort" => json!({"pods": "1"}),
             _ => {
                 json!({"pods": "1", "requests.cpu": "500m", "requests.memory": "200Mi", "limits.cpu": "1", "limits.memory": "400Mi"})
             }
         };
-        used(&ground, names[own], usage).await?;
-        used(&ground, names[1 - own], json!({"pods": "0"})).await?;
-        ground.kill(PODS, made["metadata"]["name"].as_str().unwrap_or_default()).await?;
-        used(&ground, names[own], json!({"pods": "0"})).await?;
+        used(&fixture, names[own], usage).await?;
+        used(&fixture, names[1 - own], json!({"pods": "0"})).await?;
+        fixture.kill(PODS, made["metadata"]["name"].as_str().unwrap_or_default()).await?;
+        used(&fixture, names[own], json!({"pods": "0"})).await?;
     }
     Ok(())
 }
 
 /// A written status is visible until the controller reconciles it.
-async fn status(ground: Ground) -> Result<()> {
+async fn status(fixture: Fixture) -> Result<()> {
     let hard = |cpu: &str, memory: &str| json!({"hard": {"cpu": cpu, "memory": memory}});
-    let mut watch = ground.watch(QUOTAS, "", "").await?;
-    quota(&ground, "test", hard("500m", "500Mi")).await?;
+    let mut watch = fixture.watch(QUOTAS, "", "").await?;
+    quota(&fixture, "test", hard("500m", "500Mi")).await?;
     let first = json!({"spec": hard("500m", "500Mi"), "status": hard("500m", "500Mi")});
     let written =
-        ground.change(QUOTAS, "test", Some("status"), |quota| quota["status"] = hard("500m", "500Mi")).await?;
+        fixture.change(QUOTAS, "test", Some("status"), |quota| quota["status"] = hard("500m", "500Mi")).await?;
     must_have(&written, &first)?;
     watch.until(|event| has(&event.object, &first)).await?;
     let second = json!({"spec": hard("1", "1Gi"), "status": hard("1", "1Gi")});
-    ground.patch(QUOTAS, "test", None, Patch::Strategic(json!({"spec": hard("1", "1Gi")}))).await?;
-    ground.patch(QUOTAS, "test", Some("status"), Patch::Strategic(json!({"status": hard("1", "1Gi")}))).await?;
+    fixture.patch(QUOTAS, "test", None, Patch::Strategic(json!({"spec": hard("1", "1Gi")}))).await?;
+    fixture.patch(QUOTAS, "test", Some("status"), Patch::Strategic(json!({"status": hard("1", "1Gi")}))).await?;
     watch.until(|event| has(&event.object, &second)).await?;
-    let read = ground.client.get_raw(&QUOTAS.path(ground.here(), Some("test"), Some("status"))).await?;
+    let read = fixture.client.get_raw(&QUOTAS.path(fixture.here(), Some("test"), Some("status"))).await?;
     must_have(&read, &second)?;
     let wrong = json!({"spec": hard("1", "1Gi"), "status": hard("2", "2Gi")});
     let written =
-        ground.patch(QUOTAS, "test", Some("status"), Patch::Strategic(json!({"status": hard("2", "2Gi")}))).await?;
+        fixture.patch(QUOTAS, "test", Some("status"), Patch::Strategic(json!({"status": hard("2", "2Gi")}))).await?;
     must_have(&written, &wrong)?;
     watch.until(|event| has(&event.object, &wrong)).await?;
-    ground.until(QUOTAS, "test", |quota| has(quota, &second)).await.map(drop)
+    fixture.until(QUOTAS, "test", |quota| has(quota, &second)).await.map(drop)
 }
 
-async fn exceeded(ground: Ground) -> Result<()> {
-    quota(&ground, "condition-test", json!({"hard": {"pods": "2"}})).await?;
-    used(&ground, "condition-test", json!({"pods": "0"})).await?;
+async fn exceeded(fixture: Fixture) -> Result<()> {
+    quota(&fixture, "condition-test", json!({"hard": {"pods": "2"}})).await?;
+    used(&fixture, "condition-test", json!({"pods": "0"})).await?;
     let mut controller = plain(CONTROLLERS, "condition-test");
     controller["spec"]["replicas"] = json!(3);
-    ground.create(CONTROLLERS, &controller).await?;
+    fixture.create(CONTROLLERS, &controller).await?;
     let fails = |controller: &Value| apimachinery::meta::condition(controller, "ReplicaFailure").is_some();
-    let failing = ground.until(CONTROLLERS, "condition-test", fails).await?;
+    let failing = fixture.until(CONTROLLERS, "condition-test", fails).await?;
     ensure!(failing["status"]["observedGeneration"] == 1, "{failing}");
-    ground.patch(CONTROLLERS, "condition-test", None, Patch::Merge(json!({"spec": {"replicas": 2}}))).await?;
-    ground.until(CONTROLLERS, "condition-test", |controller| !fails(controller)).await.map(drop)
+    fixture.patch(CONTROLLERS, "condition-test", None, Patch::Merge(json!({"spec": {"replicas": 2}}))).await?;
+    fixture.until(CONTROLLERS, "condition-test", |controller| !fails(controller)).await.map(drop)
 }

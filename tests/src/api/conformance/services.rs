@@ -6,7 +6,7 @@ use client::resource::{ENDPOINTS, ENDPOINTSLICES, SERVICES};
 use client::{ListParams, Resource};
 use serde_json::{Value, json};
 
-use super::ground::{Ground, Watch, must_have};
+use super::ground::{Fixture, Watch, must_have};
 use super::{Test, table};
 
 pub const TESTS: &[Test] = table! {
@@ -25,22 +25,22 @@ fn of(service: &str) -> ListParams {
     ListParams { label_selector: format!("kubernetes.io/service-name={service}"), ..ListParams::default() }
 }
 
-async fn selecting(ground: Ground) -> Result<()> {
+async fn selecting(fixture: Fixture) -> Result<()> {
     let service = json!({"metadata": {"name": "empty"},
                          "spec": {"selector": {"matches": "nothing"}, "ports": [{"name": "example", "port": 80}]}});
-    ground.create(SERVICES, &service).await?;
-    ground.until(ENDPOINTS, "empty", Value::is_object).await?;
-    let slices = ground.until_listed(ENDPOINTSLICES, of("empty"), |slices| !slices.is_empty()).await?;
+    fixture.create(SERVICES, &service).await?;
+    fixture.until(ENDPOINTS, "empty", Value::is_object).await?;
+    let slices = fixture.until_listed(ENDPOINTSLICES, of("empty"), |slices| !slices.is_empty()).await?;
     let managed = meta::label(&slices[0], "endpointslice.kubernetes.io/managed-by");
     ensure!(managed == Some("endpointslice-controller.k8s.io"), "{}", slices[0]);
     ensure!(slices[0]["endpoints"].as_array().is_none_or(Vec::is_empty), "{}", slices[0]);
-    ground.delete(SERVICES, "empty").await?;
-    ground.until(ENDPOINTS, "empty", Value::is_null).await?;
-    ground.until_listed(ENDPOINTSLICES, of("empty"), <[Value]>::is_empty).await.map(drop)
+    fixture.delete(SERVICES, "empty").await?;
+    fixture.until(ENDPOINTS, "empty", Value::is_null).await?;
+    fixture.until_listed(ENDPOINTSLICES, of("empty"), <[Value]>::is_empty).await.map(drop)
 }
 
-async fn of_the_server(ground: Ground) -> Result<()> {
-    let (client, default) = (&ground.client, Some("default"));
+async fn of_the_server(fixture: Fixture) -> Result<()> {
+    let (client, default) = (&fixture.client, Some("default"));
     let everywhere = client.list(SERVICES, None, &ListParams::default()).await?.items;
     let is_it = |service: &Value| meta::key(service) == "default/kubernetes";
     ensure!(everywhere.iter().any(is_it), "{} Services, none of them of the server", everywhere.len());
@@ -54,9 +54,9 @@ async fn of_the_server(ground: Ground) -> Result<()> {
     Ok(())
 }
 
-async fn mirrored(ground: Ground) -> Result<()> {
+async fn mirrored(fixture: Fixture) -> Result<()> {
     let ports = json!([{"name": "example", "port": 80, "protocol": "TCP"}]);
-    ground.create(SERVICES, &json!({"metadata": {"name": "own"}, "spec": {"ports": ports}})).await?;
+    fixture.create(SERVICES, &json!({"metadata": {"name": "own"}, "spec": {"ports": ports}})).await?;
     let endpoints = |ip: &str| json!({"metadata": {"name": "own"}, "subsets": [{"ports": [{"port": 80}], "addresses": [{"ip": ip}]}]});
     let shows = |ip: &'static str| {
         move |slices: &[Value]| {
@@ -64,21 +64,21 @@ async fn mirrored(ground: Ground) -> Result<()> {
             slice["ports"][0]["port"] == 80 && slice["endpoints"][0]["addresses"] == json!([ip])
         }
     };
-    ground.create(ENDPOINTS, &endpoints("10.1.2.3")).await?;
-    ground.until_listed(ENDPOINTSLICES, of("own"), shows("10.1.2.3")).await?;
+    fixture.create(ENDPOINTS, &endpoints("10.1.2.3")).await?;
+    fixture.until_listed(ENDPOINTSLICES, of("own"), shows("10.1.2.3")).await?;
     // No resource version, so the update is unconditional.
-    ground.client.update(ENDPOINTS, ground.here(), "own", &endpoints("10.2.3.4")).await?;
-    ground.until_listed(ENDPOINTSLICES, of("own"), shows("10.2.3.4")).await?;
-    ground.delete(ENDPOINTS, "own").await?;
-    ground.until_listed(ENDPOINTSLICES, of("own"), <[Value]>::is_empty).await.map(drop)
+    fixture.client.update(ENDPOINTS, fixture.here(), "own", &endpoints("10.2.3.4")).await?;
+    fixture.until_listed(ENDPOINTSLICES, of("own"), shows("10.2.3.4")).await?;
+    fixture.delete(ENDPOINTS, "own").await?;
+    fixture.until_listed(ENDPOINTSLICES, of("own"), <[Value]>::is_empty).await.map(drop)
 }
 
-async fn ranges(ground: Ground) -> Result<()> {
-    let default = ground.get(RANGES, "kubernetes").await?;
-    let status = ground.client.get_raw(&RANGES.path(None, Some("kubernetes"), Some("status"))).await?;
+async fn ranges(fixture: Fixture) -> Result<()> {
+    let default = fixture.get(RANGES, "kubernetes").await?;
+    let status = fixture.client.get_raw(&RANGES.path(None, Some("kubernetes"), Some("status"))).await?;
     must_have(&status, &json!({"kind": "ServiceCIDR", "metadata": {"uid": meta::uid(&default)}}))?;
-    ensure!(!ground.list(RANGES, "").await?.is_empty(), "none is listed");
-    let told = Watch::start(&ground.client, RANGES, None, "", "").await?.next().await?;
+    ensure!(!fixture.list(RANGES, "").await?.is_empty(), "none is listed");
+    let told = Watch::start(&fixture.client, RANGES, None, "", "").await?.next().await?;
     ensure!(told.object["kind"] == "ServiceCIDR", "{told:?}");
     Ok(())
 }

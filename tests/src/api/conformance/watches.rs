@@ -8,7 +8,7 @@ use client::{DeleteParams, Error};
 use serde_json::{Value, json};
 use tokio::time::{Duration, interval};
 
-use super::ground::Ground;
+use super::ground::Fixture;
 use super::{Test, table};
 
 pub const TESTS: &[Test] = table! {
@@ -27,7 +27,7 @@ fn map(name: &str) -> Value {
     json!({"metadata": {"name": name, "labels": {"watched": name}}})
 }
 
-impl Ground {
+impl Fixture {
     /// Writes a new number to a ConfigMap.
     async fn mutate(&self, name: &str, number: u32) -> Result<Value> {
         self.change(CONFIGMAPS, name, None, |map| map["data"] = json!({"mutation": number.to_string()})).await
@@ -38,74 +38,74 @@ impl Ground {
     }
 }
 
-async fn selected(ground: Ground) -> Result<()> {
-    let mut one = ground.watch(CONFIGMAPS, "watched=a", "").await?;
-    let mut other = ground.watch(CONFIGMAPS, "watched=b", "").await?;
-    let mut both = ground.watch(CONFIGMAPS, "watched in (a,b)", "").await?;
+async fn selected(fixture: Fixture) -> Result<()> {
+    let mut one = fixture.watch(CONFIGMAPS, "watched=a", "").await?;
+    let mut other = fixture.watch(CONFIGMAPS, "watched=b", "").await?;
+    let mut both = fixture.watch(CONFIGMAPS, "watched in (a,b)", "").await?;
     for (name, watch) in [("a", &mut one), ("b", &mut other)] {
-        let made = ground.create(CONFIGMAPS, &map(name)).await?;
-        let changed = [ground.mutate(name, 1).await?, ground.mutate(name, 2).await?];
-        ground.delete(CONFIGMAPS, name).await?;
+        let made = fixture.create(CONFIGMAPS, &map(name)).await?;
+        let changed = [fixture.mutate(name, 1).await?, fixture.mutate(name, 2).await?];
+        fixture.delete(CONFIGMAPS, name).await?;
         for watch in [watch, &mut both] {
-            watch.tells(Added, &made).await?;
-            watch.tells(Modified, &changed[0]).await?;
-            watch.tells(Modified, &changed[1]).await?;
-            watch.tells_end(name).await?;
+            watch.expect_event(Added, &made).await?;
+            watch.expect_event(Modified, &changed[0]).await?;
+            watch.expect_event(Modified, &changed[1]).await?;
+            watch.expect_deleted(name).await?;
         }
     }
     // Had the first watch seen the second object, that event would precede this one.
-    let last = ground.create(CONFIGMAPS, &map("a")).await?;
-    one.tells(Added, &last).await
+    let last = fixture.create(CONFIGMAPS, &map("a")).await?;
+    one.expect_event(Added, &last).await
 }
 
-async fn from_a_version(ground: Ground) -> Result<()> {
-    ground.create(CONFIGMAPS, &map("a")).await?;
-    let first = ground.mutate("a", 1).await?;
-    let second = ground.mutate("a", 2).await?;
-    ground.delete(CONFIGMAPS, "a").await?;
-    let mut watch = ground.watch(CONFIGMAPS, "watched=a", meta::resource_version(&first)).await?;
-    watch.tells(Modified, &second).await?;
-    watch.tells_end("a").await
+async fn from_a_version(fixture: Fixture) -> Result<()> {
+    fixture.create(CONFIGMAPS, &map("a")).await?;
+    let first = fixture.mutate("a", 1).await?;
+    let second = fixture.mutate("a", 2).await?;
+    fixture.delete(CONFIGMAPS, "a").await?;
+    let mut watch = fixture.watch(CONFIGMAPS, "watched=a", meta::resource_version(&first)).await?;
+    watch.expect_event(Modified, &second).await?;
+    watch.expect_deleted("a").await
 }
 
-async fn restarted(ground: Ground) -> Result<()> {
-    let mut watch = ground.watch(CONFIGMAPS, "watched=a", "").await?;
-    let made = ground.create(CONFIGMAPS, &map("a")).await?;
-    ground.mutate("a", 1).await?;
-    watch.tells(Added, &made).await?;
+async fn restarted(fixture: Fixture) -> Result<()> {
+    let mut watch = fixture.watch(CONFIGMAPS, "watched=a", "").await?;
+    let made = fixture.create(CONFIGMAPS, &map("a")).await?;
+    fixture.mutate("a", 1).await?;
+    watch.expect_event(Added, &made).await?;
     let last = watch.next().await?;
     ensure!(last.kind == Modified, "{last:?}");
     drop(watch);
-    let second = ground.mutate("a", 2).await?;
-    let mut watch = ground.watch(CONFIGMAPS, "watched=a", meta::resource_version(&last.object)).await?;
-    ground.delete(CONFIGMAPS, "a").await?;
-    watch.tells(Modified, &second).await?;
-    watch.tells_end("a").await
+    let second = fixture.mutate("a", 2).await?;
+    let mut watch = fixture.watch(CONFIGMAPS, "watched=a", meta::resource_version(&last.object)).await?;
+    fixture.delete(CONFIGMAPS, "a").await?;
+    watch.expect_event(Modified, &second).await?;
+    watch.expect_deleted("a").await
 }
 
-async fn unselected(ground: Ground) -> Result<()> {
-    let mut watch = ground.watch(CONFIGMAPS, "watched=a", "").await?;
-    let made = ground.create(CONFIGMAPS, &map("a")).await?;
-    let changed = ground.mutate("a", 1).await?;
-    ground.label("a", "wrong").await?;
-    ground.mutate("a", 2).await?;
-    let restored = ground.label("a", "a").await?;
-    let again = ground.mutate("a", 3).await?;
-    ground.delete(CONFIGMAPS, "a").await?;
-    watch.tells(Added, &made).await?;
-    watch.tells(Modified, &changed).await?;
-    watch.tells_end("a").await?;
-    watch.tells(Added, &restored).await?;
-    watch.tells(Modified, &again).await?;
-    watch.tells_end("a").await
+async fn unselected(fixture: Fixture) -> Result<()> {
+    let mut watch = fixture.watch(CONFIGMAPS, "watched=a", "").await?;
+    let made = fixture.create(CONFIGMAPS, &map("a")).await?;
+    let changed = fixture.mutate("a", 1).await?;
+    fixture.label("a", "wrong").await?;
+    fixture.mutate("a", 2).await?;
+    let restored = fixture.label("a", "a").await?;
+    let again = fixture.mutate("a", 3).await?;
+    fixture.delete(CONFIGMAPS, "a").await?;
+    watch.expect_event(Added, &made).await?;
+    watch.expect_event(Modified, &changed).await?;
+    watch.expect_deleted("a").await?;
+    watch.expect_event(Added, &restored).await?;
+    watch.expect_event(Modified, &again).await?;
+    watch.expect_deleted("a").await
 }
 
 /// Watches started at each version of the first watch deliver the same subsequent events.
-async fn ordered(ground: Ground) -> Result<()> {
+async fn ordered(fixture: Fixture) -> Result<()> {
     let watching = async {
         let (mut watches, mut version) = (Vec::new(), "0".to_owned());
         for _ in 0..WATCHES {
-            watches.push(ground.watch(CONFIGMAPS, "", &version).await?);
+            watches.push(fixture.watch(CONFIGMAPS, "", &version).await?);
             let mut told = None;
             for (number, watch) in watches.iter_mut().enumerate() {
                 let event = watch.next().await.with_context(|| format!("watch {number} of {version}"))?;
@@ -119,22 +119,22 @@ async fn ordered(ground: Ground) -> Result<()> {
     };
     tokio::select! {
         watched = watching => watched,
-        error = written(&ground) => bail!("writing: {error}"),
+        error = written(&fixture) => bail!("writing: {error}"),
     }
 }
 
 /// Creates, updates and deletes ConfigMaps until dropped or a request fails.
-async fn written(ground: &Ground) -> Error {
-    let (mut pace, client) = (interval(PACE), &ground.client);
+async fn written(fixture: &Fixture) -> Error {
+    let (mut pace, client) = (interval(PACE), &fixture.client);
     for number in 0.. {
         let name = format!("map-{number}");
         let changed = json!({"metadata": {"name": name}, "data": {"a": "b"}});
         for step in 0..3 {
             pace.tick().await;
             let done = match step {
-                0 => client.create(CONFIGMAPS, ground.here(), &map(&name)).await,
-                1 => client.update(CONFIGMAPS, ground.here(), &name, &changed).await,
-                _ => client.delete(CONFIGMAPS, ground.here(), &name, &DeleteParams::default()).await,
+                0 => client.create(CONFIGMAPS, fixture.here(), &map(&name)).await,
+                1 => client.update(CONFIGMAPS, fixture.here(), &name, &changed).await,
+                _ => client.delete(CONFIGMAPS, fixture.here(), &name, &DeleteParams::default()).await,
             };
             if let Err(error) = done {
                 return error;

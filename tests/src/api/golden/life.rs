@@ -7,12 +7,12 @@ use bytes::Bytes;
 use http::Method;
 use serde_json::{Value, json};
 
-use super::super::session::{Answer, Server, Session};
+use super::super::session::{Reply, Server, Session};
 use super::{JSON, Known, Row, expected, invalid, is, merge, refused, says, shown, text};
 
 pub const MERGE: &str = "application/merge-patch+json";
 const APPLY: &str = "application/apply-patch+yaml";
-const PATIENCE: Duration = Duration::from_secs(10);
+const TIMEOUT: Duration = Duration::from_secs(10);
 /// Resources whose delete answers with the object that is gone, as upstream's OpenAPI document has it; the others
 /// answer with a Status.
 const RETURNED: &[&str] = &[
@@ -35,7 +35,7 @@ const RETURNED: &[&str] = &[
 ];
 
 /// State of one resource's lifecycle test.
-pub struct Life<'a> {
+pub struct Lifecycle<'a> {
     pub session: &'a mut Session,
     pub row: &'a Row,
     pub known: &'a Known,
@@ -65,7 +65,7 @@ pub async fn whole(server: &Server, session: &mut Session, row: &Row, known: &Kn
     let other_own = format!("{}/{}", row.at, other["metadata"]["name"].as_str().unwrap_or_default());
     let own = format!("{}/{name}", row.at);
     let before = session.get(&row.at).await?.json()["metadata"]["resourceVersion"].clone();
-    let mut life = Life { session, row, known, resource, name, own, labeller: "first", other, other_own };
+    let mut life = Lifecycle { session, row, known, resource, name, own, labeller: "first", other, other_own };
     life.made().await.context("creating it")?;
     let at = life.own.clone();
     life.settled(&at).await?;
@@ -80,23 +80,27 @@ pub async fn whole(server: &Server, session: &mut Session, row: &Row, known: &Kn
     life.collected().await.context("deleting the collection")?;
     let from = before.as_str().context("the list had no version")?;
     let watching = watched(server, &life, from);
-    tokio::time::timeout(PATIENCE, watching).await.context("the watch does not end")?.context("watching it")
+    tokio::time::timeout(TIMEOUT, watching).await.context("the watch does not end")?.context("watching it")
 }
 
-impl Life<'_> {
-    pub async fn patch(&mut self, path: &str, media: &str, body: &Value) -> Result<Answer> {
-        self.session.ask(Method::PATCH, path, media, Bytes::from(body.to_string())).await
+impl Lifecycle<'_> {
+    pub async fn patch(&mut self, path: &str, media: &str, body: &Value) -> Result<Reply> {
+        self.session.request(Method::PATCH, path, media, Bytes::from(body.to_string())).await
     }
 
-    async fn delete(&mut self, path: &str, options: &Value) -> Result<Answer> {
-        self.session.ask(Method::DELETE, path, JSON, Bytes::from(options.to_string())).await
+    async fn delete(&mut self, path: &str, options: &Value) -> Result<Reply> {
+        self.session.request(Method::DELETE, path, JSON, Bytes::from(options.to_string())).await
     }
 
     async fn made(&mut self) -> Result<()> {
         let (at, body) = (&self.row.at, Bytes::from(self.row.object.to_string()));
-        is(&self.session.ask(Method::POST, &format!("{at}?dryRun=All"), JSON, body.clone()).await?, 201, "a dry run")?;
+        is(
+            &self.session.request(Method::POST, &format!("{at}?dryRun=All"), JSON, body.clone()).await?,
+            201,
+            "a dry run",
+        )?;
         is(&self.session.get(&self.own).await?, 404, "after a dry run")?;
-        let made = self.session.ask(Method::POST, &format!("{at}?fieldManager=maker"), JSON, body.clone()).await?;
+        let made = self.session.request(Method::POST, &format!("{at}?fieldManager=maker"), JSON, body.clone()).await?;
         is(&made, 201, "creation")?;
         let object = made.json();
         ensure!(object["kind"] == self.known.kind.as_str(), "the kind of {object}");
@@ -112,7 +116,7 @@ impl Life<'_> {
             self.labeller = "before-first-apply";
         }
         expected(&object, &self.row.expect)?;
-        let again = self.session.ask(Method::POST, at, JSON, body).await?;
+        let again = self.session.request(Method::POST, at, JSON, body).await?;
         says(&again, 409, &format!("{} \"{}\" already exists", self.resource, self.name))?;
         let missing = self.session.get(&format!("{at}/missing")).await?;
         says(&missing, 404, &format!("{} \"missing\" not found", self.resource))
@@ -121,7 +125,7 @@ impl Life<'_> {
     /// Waits until the API server's own controllers have processed the object.
     async fn settled(&mut self, own: &str) -> Result<()> {
         let Some(pointer) = &self.row.settled else { return Ok(()) };
-        let deadline = Instant::now() + PATIENCE;
+        let deadline = Instant::now() + TIMEOUT;
         while self.session.get(own).await?.json().pointer(pointer).is_none() {
             ensure!(Instant::now() < deadline, "timed out waiting for {pointer}");
             tokio::time::sleep(Duration::from_millis(20)).await;
@@ -131,19 +135,19 @@ impl Life<'_> {
 
     async fn replaced(&mut self) -> Result<()> {
         let found = self.session.get(&self.own).await?;
-        let same = self.session.ask(Method::PUT, &self.own, JSON, found.body.clone()).await?;
+        let same = self.session.request(Method::PUT, &self.own, JSON, found.body.clone()).await?;
         is(&same, 200, "an update without a change")?;
         ensure!(version(&same) == version(&found), "an update without a change made a new version");
         let mut changed = found.json();
         changed["metadata"]["annotations"] = json!({"a": "b"});
         let body = Bytes::from(changed.to_string());
-        let dry = self.session.ask(Method::PUT, &format!("{}?dryRun=All", self.own), JSON, body.clone()).await?;
+        let dry = self.session.request(Method::PUT, &format!("{}?dryRun=All", self.own), JSON, body.clone()).await?;
         is(&dry, 200, "a dry run")?;
         ensure!(version(&self.session.get(&self.own).await?) == version(&found), "a dry run changed it");
-        let answer = self.session.ask(Method::PUT, &self.own, JSON, body.clone()).await?;
+        let answer = self.session.request(Method::PUT, &self.own, JSON, body.clone()).await?;
         is(&answer, 200, "an update")?;
         ensure!(version(&answer) != version(&found), "a change made no new version");
-        let late = self.session.ask(Method::PUT, &self.own, JSON, body.clone()).await?;
+        let late = self.session.request(Method::PUT, &self.own, JSON, body.clone()).await?;
         says(
             &late,
             409,
@@ -152,7 +156,7 @@ impl Life<'_> {
                 self.resource, self.name
             ),
         )?;
-        let elsewhere = self.session.ask(Method::PUT, &format!("{}/elsewhere", self.row.at), JSON, body).await?;
+        let elsewhere = self.session.request(Method::PUT, &format!("{}/elsewhere", self.row.at), JSON, body).await?;
         says(
             &elsewhere,
             400,
@@ -256,7 +260,7 @@ impl Life<'_> {
         ensure!(managed.iter().any(|m| m["subresource"] == "status"), "managed by {managed:?}");
         loop {
             let read = self.session.get(&path).await?;
-            let again = self.session.ask(Method::PUT, &path, JSON, read.body.clone()).await?;
+            let again = self.session.request(Method::PUT, &path, JSON, read.body.clone()).await?;
             if again.status == 409 && self.row.settled.is_some() {
                 // The server's own controllers write it too.
                 continue;
@@ -274,7 +278,7 @@ impl Life<'_> {
             let media = step.media.as_deref().unwrap_or(if step.method == "PATCH" { MERGE } else { JSON });
             let body = if step.body.is_null() { Bytes::new() } else { Bytes::from(step.body.to_string()) };
             let what = format!("{} {}", step.method, step.sub);
-            let answer = self.session.ask(step.method.parse()?, &path, media, body).await?;
+            let answer = self.session.request(step.method.parse()?, &path, media, body).await?;
             is(&answer, step.status, &what)?;
             expected(&answer.json(), &step.expect).with_context(|| what.clone())?;
             if !step.says.is_empty() {
@@ -338,7 +342,7 @@ impl Life<'_> {
             let mut object = found.json();
             object["spec"] = json!({});
             let body = Bytes::from(object.to_string());
-            is(&self.session.ask(Method::PUT, &format!("{own}/finalize"), JSON, body).await?, 200, "its end")?;
+            is(&self.session.request(Method::PUT, &format!("{own}/finalize"), JSON, body).await?, 200, "its end")?;
         }
         is(&self.session.get(own).await?, 404, "when everything is finished")?;
         Ok(false)
@@ -362,7 +366,7 @@ impl Life<'_> {
     }
 }
 
-pub fn version(answer: &Answer) -> Value {
+pub fn version(answer: &Reply) -> Value {
     answer.json()["metadata"]["resourceVersion"].clone()
 }
 
@@ -380,7 +384,7 @@ fn contains(whole: &Value, part: &Value) -> bool {
 }
 
 /// A watch started before the creation delivers all events in order.
-async fn watched(server: &Server, life: &Life<'_>, from: &str) -> Result<()> {
+async fn watched(server: &Server, life: &Lifecycle<'_>, from: &str) -> Result<()> {
     let selector = format!("fieldSelector=metadata.name%3D{}", life.name);
     let path = format!("{}?watch=true&resourceVersion={from}&{selector}", life.row.at);
     let mut watcher = server.open().await?;

@@ -13,7 +13,7 @@ use http::Method;
 use serde::Deserialize;
 use serde_json::{Value, json};
 
-use super::session::{Answer, Server, Session};
+use super::session::{Reply, Server, Session};
 use crate::bench::stack::Stack;
 
 const JSON: &str = "application/json";
@@ -181,7 +181,7 @@ async fn one(server: &Server, session: &mut Session, row: &Row, known: &Known) -
 
 /// Checks a resource that is not persisted, such as a review.
 async fn asked(session: &mut Session, row: &Row, known: &Known) -> Result<()> {
-    let answer = session.ask(Method::POST, &row.at, JSON, Bytes::from(row.object.to_string())).await?;
+    let answer = session.request(Method::POST, &row.at, JSON, Bytes::from(row.object.to_string())).await?;
     is(&answer, row.answer, "creation")?;
     if row.answer == created() {
         ensure!(answer.json()["kind"] == known.kind.as_str(), "the kind of {}", text(&answer));
@@ -199,7 +199,7 @@ async fn refused(session: &mut Session, row: &Row, known: &Known, name: &str) ->
         object["metadata"]["name"] = json!(name);
     }
     merge(&mut object, patch);
-    let answer = session.ask(Method::POST, &row.at, JSON, Bytes::from(object.to_string())).await?;
+    let answer = session.request(Method::POST, &row.at, JSON, Bytes::from(object.to_string())).await?;
     if row.refused != refused_as_invalid() {
         return says(&answer, row.refused, &row.says);
     }
@@ -211,7 +211,7 @@ async fn refused(session: &mut Session, row: &Row, known: &Known, name: &str) ->
 }
 
 /// Expects a Status with reason Invalid whose causes match its message.
-fn invalid(answer: &Answer, group_kind: &str, name: &str, part: &str) -> Result<()> {
+fn invalid(answer: &Reply, group_kind: &str, name: &str, part: &str) -> Result<()> {
     let status = answer.json();
     says(answer, 422, part)?;
     let message = status["message"].as_str().unwrap_or_default();
@@ -277,12 +277,12 @@ fn expected(object: &Value, expect: &BTreeMap<String, Value>) -> Result<()> {
     Ok(())
 }
 
-fn is(answer: &Answer, status: u16, what: &str) -> Result<()> {
+fn is(answer: &Reply, status: u16, what: &str) -> Result<()> {
     ensure!(answer.status == status, "{what}: {} {}", answer.status, text(answer));
     Ok(())
 }
 
-fn says(answer: &Answer, status: u16, part: &str) -> Result<()> {
+fn says(answer: &Reply, status: u16, part: &str) -> Result<()> {
     let message = answer.json()["message"].as_str().unwrap_or_default().to_owned();
     ensure!(
         answer.status == status && message.contains(part),
@@ -292,7 +292,7 @@ fn says(answer: &Answer, status: u16, part: &str) -> Result<()> {
     Ok(())
 }
 
-fn text(answer: &Answer) -> String {
+fn text(answer: &Reply) -> String {
     String::from_utf8_lossy(&answer.body).chars().take(600).collect()
 }
 

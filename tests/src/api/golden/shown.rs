@@ -5,8 +5,8 @@ use bytes::Bytes;
 use http::Method;
 use serde_json::Value;
 
-use super::super::session::Answer;
-use super::life::{Life, version};
+use super::super::session::Reply;
+use super::life::{Lifecycle, version};
 use super::{is, text};
 
 const TABLE: &str = "application/json;as=Table;v=v1;g=meta.k8s.io";
@@ -15,21 +15,21 @@ const METADATA_LIST: &str = "application/json;as=PartialObjectMetadataList;v=v1;
 const PROTOBUF: &str = "application/vnd.kubernetes.protobuf";
 
 /// Expects the object and the second, applied one to have the same label.
-pub async fn all(life: &mut Life<'_>) -> Result<()> {
+pub async fn all(life: &mut Lifecycle<'_>) -> Result<()> {
     lists(life).await?;
     tables(life).await?;
     binary(life).await
 }
 
-async fn accepting(life: &mut Life<'_>, path: &str, accept: &str) -> Result<Answer> {
-    life.session.ask_with(Method::GET, path, &[("accept", accept)], Bytes::new()).await
+async fn accepting(life: &mut Lifecycle<'_>, path: &str, accept: &str) -> Result<Reply> {
+    life.session.request_with(Method::GET, path, &[("accept", accept)], Bytes::new()).await
 }
 
 fn names(list: &Value) -> Vec<&str> {
     list["items"].as_array().into_iter().flatten().filter_map(|item| item["metadata"]["name"].as_str()).collect()
 }
 
-async fn lists(life: &mut Life<'_>) -> Result<()> {
+async fn lists(life: &mut Lifecycle<'_>) -> Result<()> {
     let by_label = format!("{}?labelSelector=part%3Dgolden", life.row.at);
     let list = life.session.get(&by_label).await?.json();
     ensure!(list["kind"] == format!("{}List", life.known.kind), "the list's kind: {}", list["kind"]);
@@ -58,7 +58,7 @@ async fn lists(life: &mut Life<'_>) -> Result<()> {
     Ok(())
 }
 
-async fn tables(life: &mut Life<'_>) -> Result<()> {
+async fn tables(life: &mut Lifecycle<'_>) -> Result<()> {
     let (own, at) = (life.own.clone(), format!("{}?labelSelector=part%3Dgolden", life.row.at));
     for (path, rows) in [(&own, 1), (&at, 2)] {
         let table = accepting(life, path, TABLE).await?;
@@ -87,13 +87,13 @@ async fn tables(life: &mut Life<'_>) -> Result<()> {
 }
 
 /// A protobuf round trip changes nothing.
-async fn binary(life: &mut Life<'_>) -> Result<()> {
+async fn binary(life: &mut Lifecycle<'_>) -> Result<()> {
     let own = life.own.clone();
     let found = life.session.get(&own).await?;
     let bytes = accepting(life, &own, PROTOBUF).await?;
     is(&bytes, 200, "as protobuf")?;
     ensure!(bytes.body.starts_with(b"k8s\0"), "no protobuf: {}", text(&bytes));
-    let again = life.session.ask(Method::PUT, &own, PROTOBUF, bytes.body).await?;
+    let again = life.session.request(Method::PUT, &own, PROTOBUF, bytes.body).await?;
     is(&again, 200, "an update in protobuf")?;
     ensure!(version(&again) == version(&found), "a protobuf round trip changed {} to {}", text(&found), text(&again));
     let at = format!("{}?labelSelector=part%3Dgolden", life.row.at);

@@ -18,7 +18,7 @@ const START: Duration = Duration::from_millis(20);
 
 pub async fn run(mut stack: Stack) -> Result<()> {
     let Some(helm) = packages::programs(&[HELM])? else { return Ok(()) };
-    let living = hollow::inhabit(&mut stack, NODES, START).await?;
+    let living = hollow::start_with_controllers(&mut stack, NODES, START).await?;
     symlink(qemu::cluster::workspace().join("tests/src/api/helm/chart"), stack.path("chart"))?;
     let said = shell::run(&stack, include_str!("session.txt"), Some(&helm));
     living.abort();

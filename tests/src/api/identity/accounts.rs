@@ -6,7 +6,7 @@ use anyhow::{Result, ensure};
 use http::Method;
 use serde_json::{Value, json};
 
-use super::super::session::Answer;
+use super::super::session::Reply;
 use super::{BOOTSTRAP, Client, TOKEN, is, jwt};
 use crate::bench::stack::Stack;
 
@@ -14,10 +14,10 @@ const DEFAULT: &str = "/api/v1/namespaces/default";
 const GROUPS: [&str; 2] = ["system:serviceaccounts", "system:serviceaccounts:default"];
 const ROBOT: &str = "system:serviceaccount:default:robot";
 
-async fn requested(admin: &mut Client, account: &str, spec: &Value) -> Result<Answer> {
+async fn requested(admin: &mut Client, account: &str, spec: &Value) -> Result<Reply> {
     let path = format!("{DEFAULT}/serviceaccounts/{account}/token");
     let request = json!({"apiVersion": "authentication.k8s.io/v1", "kind": "TokenRequest", "spec": spec});
-    admin.0.ask(Method::POST, &path, "application/json", request.to_string().into()).await
+    admin.0.request(Method::POST, &path, "application/json", request.to_string().into()).await
 }
 
 async fn token(admin: &mut Client, spec: &Value) -> Result<String> {
@@ -44,9 +44,9 @@ pub async fn run(stack: &Stack, admin: &mut Client, nobody: &mut Client) -> Resu
     audiences(admin, nobody).await?;
     bound(admin, nobody).await?;
     admin.delete(&format!("{DEFAULT}/serviceaccounts/robot")).await?;
-    nobody.no_bearer(&plain, "has lost its account").await?;
+    nobody.wait_until_rejected(&plain, "has lost its account").await?;
     admin.0.create(&format!("{DEFAULT}/serviceaccounts"), &json!({"metadata": {"name": "robot"}})).await?;
-    nobody.no_bearer(&plain, "is of an account that was made anew").await
+    nobody.wait_until_rejected(&plain, "is of an account that was made anew").await
 }
 
 async fn refused(admin: &mut Client) -> Result<()> {
@@ -84,16 +84,16 @@ async fn forged(stack: &Stack, nobody: &mut Client, good: &str) -> Result<()> {
         ("sub", json!("system:serviceaccount:kube-system:robot")),
     ] {
         let why = format!("has {claim} {value}");
-        nobody.no_bearer(&signed(&own, claim, value)?, &why).await?;
+        nobody.wait_until_rejected(&signed(&own, claim, value)?, &why).await?;
     }
     let theirs = signed(stranger.private_pem(), "iat", json!(jwt::now()))?;
-    nobody.no_bearer(&theirs, "was signed by somebody else").await
+    nobody.wait_until_rejected(&theirs, "was signed by somebody else").await
 }
 
 /// A token for another audience is rejected; a TokenReview reports its audiences.
 async fn audiences(admin: &mut Client, nobody: &mut Client) -> Result<()> {
     let vault = token(admin, &json!({"audiences": ["vault"], "expirationSeconds": 600})).await?;
-    nobody.no_bearer(&vault, "is for somebody else").await?;
+    nobody.wait_until_rejected(&vault, "is for somebody else").await?;
     let claims = jwt::claims(&vault)?;
     let life = claims["exp"].as_i64().unwrap_or_default() - claims["iat"].as_i64().unwrap_or_default();
     ensure!(claims["aud"] == json!(["vault"]) && life == 600, "{claims}");
@@ -131,9 +131,9 @@ async fn bound(admin: &mut Client, nobody: &mut Client) -> Result<()> {
         let told = kind == "Secret" || user["extra"][key] == json!([made["metadata"]["uid"]]);
         ensure!(told, "the user does not say the {kind} that its token is bound to: {user}");
         admin.delete(&format!("{path}/b")).await?;
-        nobody.no_bearer(&token, &format!("has lost its {kind}")).await?;
+        nobody.wait_until_rejected(&token, &format!("has lost its {kind}")).await?;
         admin.0.create(&path, object).await?;
-        nobody.no_bearer(&token, &format!("is bound to a {kind} that was made anew")).await?;
+        nobody.wait_until_rejected(&token, &format!("is bound to a {kind} that was made anew")).await?;
         let answer = requested(admin, "robot", &spec).await?;
         ensure!(answer.status == 409, "a {kind} of another uid: {}", answer.status);
         admin.delete(&format!("{path}/b")).await?;
@@ -165,7 +165,7 @@ pub async fn rotation(stack: &mut Stack) -> Result<()> {
     for token in [&old, &new] {
         is(&nobody.bearer(token).await?, ROBOT, &GROUPS)?;
     }
-    nobody.no_bearer(TOKEN, "is a bootstrap token where those do not count").await?;
+    nobody.wait_until_rejected(TOKEN, "is a bootstrap token where those do not count").await?;
     let configuration = admin.0.get("/.well-known/openid-configuration").await?.json();
     let issuer = jwt::claims(&new)?["iss"].as_str().unwrap_or_default().to_owned();
     let right =
@@ -174,12 +174,12 @@ pub async fn rotation(stack: &mut Stack) -> Result<()> {
     again(stack, |arguments| arguments.retain(|argument| *argument != flag)).await?;
     let (mut admin, mut nobody) = open(stack).await?;
     ensure!(published(&mut admin).await? == [jwt::kid(&new)?], "the old key is still published");
-    nobody.no_bearer(&old, "was signed by a key that was taken away").await?;
+    nobody.wait_until_rejected(&old, "was signed by a key that was taken away").await?;
     is(&nobody.bearer(&new).await?, ROBOT, &GROUPS)
 }
 
 async fn open(stack: &Stack) -> Result<(Client, Client)> {
-    let nobody = super::Session::open(stack.api_address(), &stack.tls_of_nobody()?).await?;
+    let nobody = super::Session::open(stack.api_address(), &stack.tls_anonymous()?).await?;
     Ok((Client::of(stack, "root", &["system:masters"]).await?, Client(nobody)))
 }
 

@@ -21,14 +21,14 @@ use crate::bench::stack::Stack;
 const DEFAULT: &str = "/api/v1/namespaces/default";
 const WATCH: &str = "/api/v1/namespaces/default/configmaps?watch=1";
 /// Timeout for all of them to be closed.
-const SOON: Duration = Duration::from_secs(5);
+const PROPAGATION_TIMEOUT: Duration = Duration::from_secs(5);
 /// Certificate lifetime, long enough to connect on a slow machine.
 const LIFE: Duration = Duration::from_secs(6);
 const SECRET: &str = "bootstrap-token-endend";
 const BOOTSTRAP: &str = "endend.0123456789abcdef";
 
 pub async fn run(stack: &Stack, admin: &mut Client) -> Result<()> {
-    if stack.systems.is_dir() {
+    if stack.components.is_dir() {
         // Upstream's server refuses the next request, and lets a watch go on for up to an hour.
         return Ok(());
     }
@@ -38,12 +38,12 @@ pub async fn run(stack: &Stack, admin: &mut Client) -> Result<()> {
 
 async fn certificate(stack: &Stack) -> Result<()> {
     let end = Instant::now() + LIFE;
-    let tls = stack.tls_for("root", &["system:masters"], LIFE)?;
+    let tls = stack.tls_expiring("root", &["system:masters"], LIFE)?;
     let open = || Session::open(stack.api_address(), &tls);
     let (mut resting, mut watching) = (open().await?, open().await?);
     ensure!(resting.get(DEFAULT).await?.status == 200, "a certificate that is still good");
     let events = watching.watch(WATCH).await?;
-    timeout_at(end + SOON, ended(events)).await.context("a watch outlives its certificate")?;
+    timeout_at(end + PROPAGATION_TIMEOUT, ended(events)).await.context("a watch outlives its certificate")?;
     ensure!(resting.get(DEFAULT).await.is_err(), "a connection outlives its certificate");
     // The session could be resumed without the certificate.
     let again = async { open().await?.get(DEFAULT).await };
@@ -118,7 +118,7 @@ async fn tokens(stack: &Stack, admin: &mut Client) -> Result<()> {
     for (path, _) in &all {
         admin.delete(path).await?;
     }
-    let deadline = Instant::now() + SOON;
+    let deadline = Instant::now() + PROPAGATION_TIMEOUT;
     try_join_all(open.into_iter().map(async |(path, stream)| {
         timeout_at(deadline, stream)
             .await
@@ -164,9 +164,9 @@ async fn begin(
 ) -> Result<(Session, Response<Incoming>)> {
     let bearer = format!("Bearer {token}");
     let headers = [&[("authorization", bearer.as_str())], headers].concat();
-    let deadline = Instant::now() + SOON;
+    let deadline = Instant::now() + PROPAGATION_TIMEOUT;
     loop {
-        let mut session = Session::open(stack.api_address(), &stack.tls_of_nobody()?).await?;
+        let mut session = Session::open(stack.api_address(), &stack.tls_anonymous()?).await?;
         let answer = session.send(Method::GET, WATCH, &headers, Bytes::new()).await?;
         if answer.status() == status {
             return Ok((session, answer));

@@ -80,7 +80,7 @@ impl Issuer {
     /// The server discovers the provider, fetches its keys and trusts no others.
     pub async fn is_accepted(&self, stack: &Stack, nobody: &mut Client) -> Result<()> {
         let token = self.token(0, "one", &json!({}))?;
-        nobody.no_bearer(&token, "is of a provider that is not known").await?;
+        nobody.wait_until_rejected(&token, "is of a provider that is not known").await?;
         ensure!(lock(&self.published).asked == 0, "a provider that is not known was asked");
         let authority = std::fs::read_to_string(stack.path("ca.crt"))?.replace('\n', "\n      ");
         let jwt = format!(
@@ -99,7 +99,7 @@ impl Issuer {
             (self.token(0, "one", &json!({"sub": null}))?, "has no subject"),
             (forged, "was signed by somebody else"),
         ] {
-            nobody.no_bearer(&wrong, why).await?;
+            nobody.wait_until_rejected(&wrong, why).await?;
         }
         Ok(())
     }
@@ -114,7 +114,7 @@ impl Issuer {
         is(&nobody.bearer(&new).await?, "oidc:jane", &["oidc:dev"])?;
         let asked = lock(&self.published).asked - before;
         ensure!(asked == 1, "one new key was asked for {asked} times");
-        nobody.no_bearer(&old, "was signed by a key that is no longer published").await
+        nobody.wait_until_rejected(&old, "was signed by a key that is no longer published").await
     }
 }
 

@@ -14,7 +14,7 @@ use bytes::Bytes;
 use http::Method;
 use serde_json::{Value, json};
 
-use super::session::{Answer, Session};
+use super::session::{Reply, Session};
 use crate::bench::stack::Stack;
 use issuer::Issuer;
 
@@ -27,13 +27,13 @@ pub const ARGUMENTS: &[&str] = &[
 ];
 pub const BOOTSTRAP: &str = "--enable-bootstrap-token-auth";
 /// Timeout for a change to a file, role or bound object to take effect.
-const SOON: Duration = Duration::from_secs(60);
+const PROPAGATION_TIMEOUT: Duration = Duration::from_secs(60);
 const REVIEW: &str = "/apis/authentication.k8s.io/v1/selfsubjectreviews";
 const TOKEN: &str = "abcdef.0123456789abcdef";
 
 pub async fn run(mut stack: Stack) -> Result<()> {
     let mut admin = Client::of(&stack, "root", &["system:masters"]).await?;
-    let mut nobody = Client(Session::open(stack.api_address(), &stack.tls_of_nobody()?).await?);
+    let mut nobody = Client(Session::open(stack.api_address(), &stack.tls_anonymous()?).await?);
     let issuer = Issuer::start(&stack).await?;
     issuer.is_accepted(&stack, &mut nobody).await.context("OpenID Connect")?;
     certificates(&stack).await.context("certificates")?;
@@ -57,11 +57,11 @@ impl Client {
         Ok(Self(Session::open(stack.api_address(), &stack.tls_of(user, groups)?).await?))
     }
 
-    async fn asked(&mut self, headers: &[(&str, &str)]) -> Result<Answer> {
+    async fn asked(&mut self, headers: &[(&str, &str)]) -> Result<Reply> {
         let body = json!({"apiVersion": "authentication.k8s.io/v1", "kind": "SelfSubjectReview"});
         let mut all = vec![("content-type", "application/json")];
         all.extend(headers);
-        self.0.ask_with(Method::POST, REVIEW, &all, body.to_string().into()).await
+        self.0.request_with(Method::POST, REVIEW, &all, body.to_string().into()).await
     }
 
     /// Returns the user that these headers authenticate as.
@@ -78,9 +78,9 @@ impl Client {
     }
 
     /// Waits until the token is rejected.
-    async fn no_bearer(&mut self, token: &str, why: &str) -> Result<()> {
+    async fn wait_until_rejected(&mut self, token: &str, why: &str) -> Result<()> {
         let header = format!("Bearer {token}");
-        let deadline = Instant::now() + SOON;
+        let deadline = Instant::now() + PROPAGATION_TIMEOUT;
         loop {
             let status = self.asked(&[("authorization", &header)]).await?.status;
             if status == 401 {
@@ -90,9 +90,9 @@ impl Client {
         }
     }
 
-    /// Retries until the response has this status, for at most [`SOON`].
+    /// Retries until the response has this status, for at most [`PROPAGATION_TIMEOUT`].
     async fn until(&mut self, status: u16, headers: &[(&str, &str)]) -> Result<()> {
-        let deadline = Instant::now() + SOON;
+        let deadline = Instant::now() + PROPAGATION_TIMEOUT;
         loop {
             let answer = self.asked(headers).await?;
             if answer.status == status {
@@ -104,7 +104,7 @@ impl Client {
 
     async fn patch(&mut self, path: &str, patch: &Value) -> Result<()> {
         let media = "application/merge-patch+json";
-        let answer = self.0.ask(Method::PATCH, path, media, patch.to_string().into()).await?;
+        let answer = self.0.request(Method::PATCH, path, media, patch.to_string().into()).await?;
         ensure!(answer.status == 200, "PATCH {path}: {} {}", answer.status, answer.json());
         Ok(())
     }
@@ -113,7 +113,7 @@ impl Client {
     async fn delete(&mut self, path: &str) -> Result<()> {
         let answer = self
             .0
-            .ask(Method::DELETE, &format!("{path}?gracePeriodSeconds=0"), "application/json", Bytes::new())
+            .request(Method::DELETE, &format!("{path}?gracePeriodSeconds=0"), "application/json", Bytes::new())
             .await?;
         ensure!(answer.status == 200, "DELETE {path}: {} {}", answer.status, answer.json());
         Ok(())
@@ -137,7 +137,7 @@ async fn certificates(stack: &Stack) -> Result<()> {
     let id = json!([format!("X509SHA256={}", pki::fingerprint(&der))]);
     ensure!(user["extra"]["authentication.kubernetes.io/credential-id"] == id, "{user}");
     // A certificate from another CA is rejected, either in the handshake or on the first request.
-    let strange = stack.tls_of_stranger("root", &["system:masters"])?;
+    let strange = stack.tls_untrusted("root", &["system:masters"])?;
     let status = match Session::open(stack.api_address(), &strange).await {
         Ok(session) => Client(session).asked(&[]).await.map_or(401, |answer| answer.status),
         Err(_) => 401,
@@ -179,7 +179,7 @@ async fn signing(stack: &Stack, admin: &mut Client) -> Result<()> {
         (true, "/O=system:nodes/CN=system:node:b/CN=system:node:a", kubelet, 201, ""),
     ] {
         let who = if is_node { &mut node } else { &mut *admin };
-        let answer = who.0.ask(Method::POST, path, "application/json", request(subject, signer)?).await?;
+        let answer = who.0.request(Method::POST, path, "application/json", request(subject, signer)?).await?;
         let said = String::from_utf8_lossy(&answer.body);
         ensure!(answer.status == status && said.contains(part), "{subject} for {signer}: {} {said}", answer.status);
     }
@@ -195,12 +195,12 @@ async fn front(stack: &Stack, nobody: &mut Client) -> Result<()> {
         ("x-remote-group", "ops"),
         ("x-remote-extra-example.org%2fteam", "blue"),
     ];
-    let mut front = Client(Session::open(stack.api_address(), &stack.tls_of_front("front")?).await?);
+    let mut front = Client(Session::open(stack.api_address(), &stack.tls_front_proxy("front")?).await?);
     let user = front.who(&word).await?;
     is(&user, "jane", &["dev", "ops"])?;
     ensure!(user["uid"] == "7" && user["extra"] == json!({"example.org/team": ["blue"]}), "{user}");
     ensure!(front.asked(&[]).await?.status == 401, "a front proxy request without a user must be rejected");
-    let mut other = Client(Session::open(stack.api_address(), &stack.tls_of_front("other")?).await?);
+    let mut other = Client(Session::open(stack.api_address(), &stack.tls_front_proxy("other")?).await?);
     ensure!(other.asked(&word).await?.status == 401, "a proxy of another name");
     ensure!(nobody.asked(&word).await?.status == 401, "headers without a certificate");
     let user = Client::of(stack, "jim", &[]).await?.who(&word).await?;
@@ -256,13 +256,13 @@ async fn impersonation(stack: &Stack, admin: &mut Client) -> Result<()> {
 async fn on_every_path(jim: &mut Client, admin: &mut Client) -> Result<()> {
     let get = async |client: &mut Client, path: &str, user: &str| {
         let headers = [("impersonate-user", user)];
-        client.0.ask_with(Method::GET, path, if user.is_empty() { &[] } else { &headers }, Bytes::new()).await
+        client.0.request_with(Method::GET, path, if user.is_empty() { &[] } else { &headers }, Bytes::new()).await
     };
     for path in ["/version", "/healthz", "/livez", "/readyz"] {
         let refused = get(jim, path, "root").await?;
         ensure!(refused.status == 403, "{path} as a user that jim may not impersonate: {}", refused.status);
         let (own, others) = (get(admin, path, "").await?, get(admin, path, "jane").await?);
-        let schema = |answer: &Answer| answer.headers.get("x-kubernetes-pf-flowschema-uid").cloned();
+        let schema = |answer: &Reply| answer.headers.get("x-kubernetes-pf-flowschema-uid").cloned();
         ensure!((own.status, others.status) == (200, 200), "{path}: {}, as jane {}", own.status, others.status);
         ensure!(schema(&own) != schema(&others), "{path} as jane counts as the administrator's request");
     }
@@ -277,11 +277,11 @@ async fn bootstrap(admin: &mut Client, nobody: &mut Client) -> Result<()> {
     let good = json!({"token-id": "abcdef", "token-secret": "0123456789abcdef", "usage-bootstrap-authentication": "true",
         "expiration": "2999-01-01T00:00:00Z", "auth-extra-groups": "system:bootstrappers:worker,system:bootstrappers:rack-1"});
     let secret = json!({"metadata": {"name": "bootstrap-token-abcdef"}, "type": "bootstrap.kubernetes.io/token", "stringData": good});
-    nobody.no_bearer(TOKEN, "has no secret yet").await?;
+    nobody.wait_until_rejected(TOKEN, "has no secret yet").await?;
     admin.0.create(secrets, &secret).await?;
     let groups = ["system:bootstrappers", "system:bootstrappers:worker", "system:bootstrappers:rack-1"];
     is(&nobody.bearer(TOKEN).await?, "system:bootstrap:abcdef", &groups)?;
-    nobody.no_bearer("abcdef.0123456789abcdee", "has another secret").await?;
+    nobody.wait_until_rejected("abcdef.0123456789abcdee", "has another secret").await?;
     let own = format!("{secrets}/bootstrap-token-abcdef");
     for (key, value) in [
         ("expiration", "2020-01-01T00:00:00Z"),
@@ -290,7 +290,7 @@ async fn bootstrap(admin: &mut Client, nobody: &mut Client) -> Result<()> {
         ("token-id", "ghijkl"),
     ] {
         admin.patch(&own, &json!({"stringData": {key: value}})).await?;
-        nobody.no_bearer(TOKEN, &format!("has {key} {value}")).await?;
+        nobody.wait_until_rejected(TOKEN, &format!("has {key} {value}")).await?;
         admin.patch(&own, &json!({"stringData": {key: good[key]}})).await?;
         nobody.until(201, &[("authorization", &format!("Bearer {TOKEN}"))]).await?;
     }

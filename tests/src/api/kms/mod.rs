@@ -68,7 +68,7 @@ pub async fn run(mut stack: Stack) -> Result<()> {
     until(&mut session, 200).await?;
     let path = format!("{SECRETS}/s");
     let found = session.get(&path).await?;
-    let written = session.ask(Method::PUT, &path, "application/json", found.body.clone()).await?;
+    let written = session.request(Method::PUT, &path, "application/json", found.body.clone()).await?;
     let version = |v: &Value| v["metadata"]["resourceVersion"].clone();
     ensure!(version(&written.json()) != version(&found.json()), "data under the old key was not rewritten");
     ensure!(holds(&files, service.key_id().as_bytes())?, "no value names the service's new key");

@@ -1,4 +1,4 @@
-"""The official Python client's typed calls over every API group: what it sends and what it makes of the answers.
+"""The official Python client's typed calls over every API group.
 
     clients.py URL CA CERTIFICATE KEY CORPUS
 
@@ -97,7 +97,7 @@ class Resource:
             self.call("DELETE", label_selector="python=yes")
 
     def put(self, of, change, under=""):
-        """What was read and what a PUT of it, changed, made of it: again while the server's own controllers write it too."""
+        """Reads, modifies and updates the object, retrying on conflict. Returns both versions."""
         for last in (False, False, False, True):
             read = self.call("GET", "/{name}" + under, **of)
             body = copy.deepcopy(read)
@@ -109,7 +109,7 @@ class Resource:
                     raise
 
     def finish(self, name):
-        """What controllers would do for an object that is to go."""
+        """Finalizes a deleted object as a controller would."""
         try:
             self.call("PATCH", "/{name}", name=name, body={"metadata": {"finalizers": None}})
             if self.can("PUT", "/{name}/finalize"):

@@ -23,7 +23,7 @@ pub async fn run(stack: &Stack, admin: &mut Session) -> Result<()> {
         let user = if group == KUBELET { "system:node:n1".to_owned() } else { format!("{group}:n1") };
         let mut session = Session::open(stack.api_address(), &stack.tls_of(&user, &[group])?).await?;
         let what = format!("{user}: {method} {path} {patch}");
-        let answer = session.ask(method, path, MERGE, patch.into()).await?;
+        let answer = session.request(method, path, MERGE, patch.into()).await?;
         let message = answer.json()["message"].as_str().unwrap_or_default().to_owned();
         let expected =
             if refusal.is_empty() { answer.status == 200 } else { answer.status == 403 && message.ends_with(refusal) };

@@ -100,7 +100,7 @@ async fn by_rules(admin: &mut Session, user: &str, groups: &[&str]) -> Result<Ri
     for namespace in NAMESPACES {
         let body = json!({"apiVersion": "authorization.k8s.io/v1", "kind": "SelfSubjectRulesReview", "spec": {"namespace": namespace}});
         let path = format!("{AUTHORIZATION}/selfsubjectrulesreviews");
-        let answer = admin.ask_with(Method::POST, &path, &headers, body.to_string().into()).await?;
+        let answer = admin.request_with(Method::POST, &path, &headers, body.to_string().into()).await?;
         ensure!(answer.status == 201, "the rules of {user}: {} {}", answer.status, answer.json());
         let status = &answer.json()["status"];
         let rules = ["resourceRules", "nonResourceRules"].into_iter().flat_map(|kind| list(&status[kind]));

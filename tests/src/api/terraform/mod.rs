@@ -20,7 +20,7 @@ pub async fn run(mut stack: Stack) -> Result<()> {
     let own = qemu::cluster::workspace().join("tests/src/api/terraform/main.tf");
     symlink(own, stack.path("main.tf"))?;
     symlink(programs.with_file_name("plugins"), stack.path("plugins"))?;
-    let living = hollow::inhabit(&mut stack, 1, START).await?;
+    let living = hollow::start_with_controllers(&mut stack, 1, START).await?;
     let said = shell::run(&stack, include_str!("session.txt"), Some(&programs));
     living.abort();
     said

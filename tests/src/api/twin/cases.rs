@@ -36,7 +36,7 @@ pub fn all(object: &Value, fixture: &Value) -> Vec<Case> {
         if !is_asked(&steps) {
             continue;
         }
-        for value in [value.clone()].into_iter().chain(spoilt(&value)) {
+        for value in [value.clone()].into_iter().chain(invalid_value(&value)) {
             let mut object = object.clone();
             put(&mut object, &steps, value);
             cases.push(Case { path: text(&steps), object });
@@ -51,7 +51,7 @@ pub fn all(object: &Value, fixture: &Value) -> Vec<Case> {
 }
 
 /// The object with each of its fields left out, null and empty, in turn.
-pub fn lessened(object: &Value) -> Vec<Case> {
+pub fn without_each_field(object: &Value) -> Vec<Case> {
     let mut cases = Vec::new();
     for (steps, value) in nodes(object) {
         if matches!(&steps[..], [Step::Key(key)] if key == "apiVersion" || key == "kind") {
@@ -82,7 +82,7 @@ fn empty(value: &Value) -> Option<Value> {
 }
 
 /// Returns a string or number that almost no field accepts.
-fn spoilt(value: &Value) -> Option<Value> {
+fn invalid_value(value: &Value) -> Option<Value> {
     match value {
         Value::String(_) => Some(json!("Bad Value!")),
         Value::Number(_) => Some(json!(-1)),

@@ -7,7 +7,7 @@ use http::Method;
 use serde_json::{Value, json};
 
 use super::cases::{self, Case};
-use super::{Both, Differences};
+use super::{Differences, ServerPair};
 use crate::api::golden;
 use crate::api::session::Session;
 use crate::random::Random;
@@ -30,7 +30,7 @@ pub fn is_thorough() -> bool {
 }
 
 /// Sends every manifest and golden object with each field removed in turn.
-pub async fn lessened(both: &mut Both, found: &mut Differences) -> Result<()> {
+pub async fn without_each_field(both: &mut ServerPair, found: &mut Differences) -> Result<()> {
     let mut random = Random(SEED);
     let mut objects = Vec::new();
     for object in read(include_str!("manifests.yaml"))? {
@@ -43,7 +43,7 @@ pub async fn lessened(both: &mut Both, found: &mut Differences) -> Result<()> {
     }
     for (at, object) in objects.into_iter().chain(golden::kept()?) {
         let name = object["metadata"]["name"].as_str().unwrap_or_default();
-        for Case { path, object } in cases::lessened(&object) {
+        for Case { path, object } in cases::without_each_field(&object) {
             let tried = is_thorough() || random.below(SAMPLE) == 0;
             if tried && path != "metadata.name" {
                 sent(both, found, (&at, name), &path, object).await?;
@@ -55,7 +55,7 @@ pub async fn lessened(both: &mut Both, found: &mut Differences) -> Result<()> {
 
 /// Sends a variant both as a new object and as an update of the existing one.
 async fn sent(
-    both: &mut Both,
+    both: &mut ServerPair,
     found: &mut Differences,
     (at, name): (&str, &str),
     path: &str,
@@ -89,7 +89,7 @@ fn has_null(value: &Value) -> bool {
 }
 
 /// Creates the manifests unchanged, then resends them with each update method.
-pub async fn habits(both: &mut Both, found: &mut Differences) -> Result<()> {
+pub async fn habits(both: &mut ServerPair, found: &mut Differences) -> Result<()> {
     for object in read(include_str!("habits.yaml"))? {
         let at = collection(both.ours(), &object).await?;
         let resource = at.rsplit('/').next().unwrap_or_default();

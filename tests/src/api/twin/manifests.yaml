@@ -1,4 +1,4 @@
-# Manifests as people write them, each rich in optional fields: what upstream's API server makes of one when a field is left out or empty, ours makes too.
+# Realistic manifests with many optional fields. Both servers must agree when any field is omitted or empty.
 ---
 apiVersion: v1
 kind: Pod

@@ -33,11 +33,11 @@ pub async fn run(stack: Stack) -> Result<()> {
     let fixtures = tokio::task::block_in_place(|| {
         image::package_folder("golang-k8s-api-dev", "usr/share/gocode/src/k8s.io/api/testdata/HEAD")
     })?;
-    let mut both = Both([side(&stack).await?, side(&twin).await?]);
+    let mut both = ServerPair([side(&stack).await?, side(&twin).await?]);
     let mut found = Differences::default();
     fields(&mut both, &fixtures, &mut found).await?;
     refused::run(&mut both, &mut found).await?;
-    manifests::lessened(&mut both, &mut found).await?;
+    manifests::without_each_field(&mut both, &mut found).await?;
     // Last, because objects such as a LimitRange would affect the other cases.
     manifests::habits(&mut both, &mut found).await?;
     both.metrics().await?;
@@ -45,7 +45,7 @@ pub async fn run(stack: Stack) -> Result<()> {
 }
 
 /// Creates and updates the golden objects with mutated fields.
-async fn fields(both: &mut Both, fixtures: &Path, found: &mut Differences) -> Result<()> {
+async fn fields(both: &mut ServerPair, fixtures: &Path, found: &mut Differences) -> Result<()> {
     for (at, object) in golden::kept()? {
         let resource = at.rsplit('/').next().unwrap_or_default();
         let name = object["metadata"]["name"].as_str().unwrap_or_default();
@@ -113,9 +113,9 @@ async fn side(stack: &Stack) -> Result<Session> {
 }
 
 /// Sessions with our server and upstream's.
-struct Both([Session; 2]);
+struct ServerPair([Session; 2]);
 
-impl Both {
+impl ServerPair {
     /// Creates an object on both servers and returns our response.
     async fn create(&mut self, at: &str, object: &Value) -> Result<Value> {
         let [ours, theirs] = &mut self.0;
@@ -142,8 +142,8 @@ impl Both {
         let [ours, theirs] = &mut self.0;
         let body = object.to_string();
         let (ours, theirs) = tokio::try_join!(
-            ours.ask(method.clone(), path, media, body.clone().into()),
-            theirs.ask(method, path, media, body.into())
+            ours.request(method.clone(), path, media, body.clone().into()),
+            theirs.request(method, path, media, body.into())
         )?;
         let (a, b) = (ours.json(), theirs.json());
         Ok(match (ours.status < 400, theirs.status < 400) {

@@ -5,13 +5,13 @@ use bytes::Bytes;
 use http::Method;
 use serde_json::Value;
 
-use super::{Both, Differences};
-use crate::api::session::{Answer, Session};
+use super::{Differences, ServerPair};
+use crate::api::session::{Reply, Session};
 
 const TABLE: &str = include_str!("refused.txt");
 
 /// Sends each line of the table to both.
-pub async fn run(both: &mut Both, found: &mut Differences) -> Result<()> {
+pub async fn run(both: &mut ServerPair, found: &mut Differences) -> Result<()> {
     for line in TABLE.lines().filter(|line| !line.is_empty() && !line.starts_with('#')) {
         let mut words = line.splitn(4, ' ');
         let mut word = || words.next().with_context(|| format!("incomplete line: {line}"));
@@ -23,7 +23,7 @@ pub async fn run(both: &mut Both, found: &mut Differences) -> Result<()> {
             _ => "application/json",
         };
         let ask = async |session: &mut Session| {
-            session.ask(method.clone(), path, media, body.clone()).await.map(|answer| told(&answer))
+            session.request(method.clone(), path, media, body.clone()).await.map(|answer| told(&answer))
         };
         let [ours, theirs] = &mut both.0;
         let (ours, theirs) = (ask(ours).await?, ask(theirs).await?);
@@ -35,7 +35,7 @@ pub async fn run(both: &mut Both, found: &mut Differences) -> Result<()> {
 }
 
 /// Extracts normalized status, message, details and warnings, ignoring a created object.
-fn told(answer: &Answer) -> Vec<String> {
+fn told(answer: &Reply) -> Vec<String> {
     let body = answer.json();
     // Upstream reports some client errors as 500.
     let status = if answer.status == 500 { 400 } else { answer.status };

@@ -5,7 +5,7 @@ use client::Resource;
 use client::resource::{EVENTS, PODS};
 use serde_json::{Value, json};
 
-use super::{SOON, Stage, from_now, idle_template, name_of};
+use super::{Fixture, PROPAGATION_TIMEOUT, from_now, idle_template, name_of};
 use crate::control::bad_input::within;
 
 const JOBS: Resource<'static> = Resource::new("batch", "v1", "jobs", "Job", true);
@@ -28,103 +28,103 @@ fn indexed(count: u32, more: Value) -> Value {
     job(&spec)
 }
 
-async fn end_index(stage: &Stage, pods: &[Value], index: &str, exit_code: i64) -> Result<()> {
+async fn end_index(fixture: &Fixture, pods: &[Value], index: &str, exit_code: i64) -> Result<()> {
     let label = "batch.kubernetes.io/job-completion-index";
     let pod = pods.iter().find(|pod| pod["metadata"]["labels"][label] == index);
-    stage.end_pod(pod.with_context(|| format!("no pod has index {index}"))?, exit_code).await
+    fixture.end_pod(pod.with_context(|| format!("no pod has index {index}"))?, exit_code).await
 }
 
-pub(super) async fn failure_policy(stage: &Stage) -> Result<()> {
+pub(super) async fn failure_policy(fixture: &Fixture) -> Result<()> {
     let rule = json!({"action": "FailJob", "onExitCodes": {"operator": "In", "values": [42]}});
     let spec = json!({"parallelism": 2, "completions": 2, "backoffLimit": 6, "podFailurePolicy": {"rules": [rule]}});
-    stage.make(JOBS, job(&spec)).await?;
-    let pods = stage.until_pods(2).await?;
-    stage.end_pod(&pods[0], 42).await?;
-    stage.condition(JOBS, "sum", ["FailureTarget", "True", "PodFailurePolicy"]).await?;
-    stage.condition(JOBS, "sum", ["Failed", "True", "PodFailurePolicy"]).await?;
+    fixture.make(JOBS, job(&spec)).await?;
+    let pods = fixture.until_pods(2).await?;
+    fixture.end_pod(&pods[0], 42).await?;
+    fixture.condition(JOBS, "sum", ["FailureTarget", "True", "PodFailurePolicy"]).await?;
+    fixture.condition(JOBS, "sum", ["Failed", "True", "PodFailurePolicy"]).await?;
     // The other pod is terminated.
-    stage.until(JOBS, "sum", &[("/status/active", Value::Null), ("/status/failed", 2.into())]).await?;
+    fixture.until(JOBS, "sum", &[("/status/active", Value::Null), ("/status/failed", 2.into())]).await?;
     Ok(())
 }
 
-pub(super) async fn index_backoff(stage: &Stage) -> Result<()> {
-    stage.make(JOBS, indexed(2, json!({"backoffLimitPerIndex": 0}))).await?;
-    let pods = stage.until_pods(2).await?;
-    end_index(stage, &pods, "1", 1).await?;
-    stage.until(JOBS, "sum", &[("/status/failedIndexes", "1".into()), ("/status/active", 1.into())]).await?;
-    end_index(stage, &pods, "0", 0).await?;
-    stage.condition(JOBS, "sum", ["Failed", "True", "FailedIndexes"]).await?;
-    stage.until(JOBS, "sum", &[("/status/completedIndexes", "0".into()), ("/status/succeeded", 1.into())]).await?;
+pub(super) async fn index_backoff(fixture: &Fixture) -> Result<()> {
+    fixture.make(JOBS, indexed(2, json!({"backoffLimitPerIndex": 0}))).await?;
+    let pods = fixture.until_pods(2).await?;
+    end_index(fixture, &pods, "1", 1).await?;
+    fixture.until(JOBS, "sum", &[("/status/failedIndexes", "1".into()), ("/status/active", 1.into())]).await?;
+    end_index(fixture, &pods, "0", 0).await?;
+    fixture.condition(JOBS, "sum", ["Failed", "True", "FailedIndexes"]).await?;
+    fixture.until(JOBS, "sum", &[("/status/completedIndexes", "0".into()), ("/status/succeeded", 1.into())]).await?;
     Ok(())
 }
 
-pub(super) async fn success_policy(stage: &Stage) -> Result<()> {
+pub(super) async fn success_policy(fixture: &Fixture) -> Result<()> {
     let policy = json!({"rules": [{"succeededIndexes": "0"}]});
-    stage.make(JOBS, indexed(3, json!({"successPolicy": policy}))).await?;
-    let pods = stage.until_pods(3).await?;
-    end_index(stage, &pods, "0", 0).await?;
-    stage.condition(JOBS, "sum", ["SuccessCriteriaMet", "True", "SuccessPolicy"]).await?;
-    stage.condition(JOBS, "sum", ["Complete", "True", "SuccessPolicy"]).await?;
-    stage.until(JOBS, "sum", &[("/status/succeeded", 1.into()), ("/status/completedIndexes", "0".into())]).await?;
+    fixture.make(JOBS, indexed(3, json!({"successPolicy": policy}))).await?;
+    let pods = fixture.until_pods(3).await?;
+    end_index(fixture, &pods, "0", 0).await?;
+    fixture.condition(JOBS, "sum", ["SuccessCriteriaMet", "True", "SuccessPolicy"]).await?;
+    fixture.condition(JOBS, "sum", ["Complete", "True", "SuccessPolicy"]).await?;
+    fixture.until(JOBS, "sum", &[("/status/succeeded", 1.into()), ("/status/completedIndexes", "0".into())]).await?;
     Ok(())
 }
 
-pub(super) async fn suspension(stage: &Stage) -> Result<()> {
-    stage.make(JOBS, job(&json!({"suspend": true}))).await?;
-    let waiting = stage.condition(JOBS, "sum", ["Suspended", "True", "JobSuspended"]).await?;
-    ensure!(waiting["status"]["startTime"].is_null() && stage.list(PODS).await?.is_empty(), "{}", waiting["status"]);
-    stage.merge(JOBS, "sum", json!({"spec": {"suspend": false}})).await?;
-    stage.until_pods(1).await?;
-    stage.condition(JOBS, "sum", ["Suspended", "False", "JobResumed"]).await?;
-    stage.merge(JOBS, "sum", json!({"spec": {"suspend": true}})).await?;
-    stage.until_pods(0).await?;
+pub(super) async fn suspension(fixture: &Fixture) -> Result<()> {
+    fixture.make(JOBS, job(&json!({"suspend": true}))).await?;
+    let waiting = fixture.condition(JOBS, "sum", ["Suspended", "True", "JobSuspended"]).await?;
+    ensure!(waiting["status"]["startTime"].is_null() && fixture.list(PODS).await?.is_empty(), "{}", waiting["status"]);
+    fixture.merge(JOBS, "sum", json!({"spec": {"suspend": false}})).await?;
+    fixture.until_pods(1).await?;
+    fixture.condition(JOBS, "sum", ["Suspended", "False", "JobResumed"]).await?;
+    fixture.merge(JOBS, "sum", json!({"spec": {"suspend": true}})).await?;
+    fixture.until_pods(0).await?;
     Ok(())
 }
 
 /// A CronJob that is due while its last Job still runs.
-async fn overdue(stage: &Stage, schedule: &str, policy: &str) -> Result<()> {
+async fn overdue(fixture: &Fixture, schedule: &str, policy: &str) -> Result<()> {
     let template = job(&json!({}))["spec"]["template"].clone();
     let spec = json!({"schedule": schedule, "suspend": true, "concurrencyPolicy": policy,
                       "jobTemplate": {"spec": {"template": template}}});
-    let cron = stage.make(CRONJOBS, json!({"metadata": {"name": "tick"}, "spec": spec})).await?;
+    let cron = fixture.make(CRONJOBS, json!({"metadata": {"name": "tick"}, "spec": spec})).await?;
     let mut running = job(&json!({}));
     running["metadata"]["name"] = "tick-before".into();
     running["metadata"]["ownerReferences"] = json!([{
         "apiVersion": "batch/v1", "kind": "CronJob", "name": "tick", "uid": cron["metadata"]["uid"], "controller": true,
     }]);
-    let running = stage.make(JOBS, running).await?;
-    let reference = json!({"apiVersion": "batch/v1", "kind": "Job", "namespace": stage.namespace, "name": "tick-before",
+    let running = fixture.make(JOBS, running).await?;
+    let reference = json!({"apiVersion": "batch/v1", "kind": "Job", "namespace": fixture.namespace, "name": "tick-before",
                            "uid": running["metadata"]["uid"]});
     let before = from_now(-7200)?;
-    stage.merge_status(CRONJOBS, "tick", json!({"active": [reference], "lastScheduleTime": before})).await?;
-    stage.merge(CRONJOBS, "tick", json!({"spec": {"suspend": false}})).await?;
+    fixture.merge_status(CRONJOBS, "tick", json!({"active": [reference], "lastScheduleTime": before})).await?;
+    fixture.merge(CRONJOBS, "tick", json!({"spec": {"suspend": false}})).await?;
     Ok(())
 }
 
-pub(super) async fn cron_forbids(stage: &Stage) -> Result<()> {
+pub(super) async fn cron_forbids(fixture: &Fixture) -> Result<()> {
     // The weekday matches today and the day of month does not; either one suffices.
     let today = apimachinery::time::parse_rfc3339(&from_now(0)?)?.strftime("%-d %w").to_string();
     let (day, weekday) = today.split_once(' ').context("day and weekday")?;
     let day: u8 = day.parse()?;
     let step = [5, 7, 9].into_iter().find(|step: &u8| !(day - 1).is_multiple_of(*step)).unwrap_or(2);
-    overdue(stage, &format!("* * */{step} * {weekday}"), "Forbid").await?;
-    within(SOON, "the schedule says that it waits", async || {
-        let events = stage.list(EVENTS).await?;
+    overdue(fixture, &format!("* * */{step} * {weekday}"), "Forbid").await?;
+    within(PROPAGATION_TIMEOUT, "the schedule says that it waits", async || {
+        let events = fixture.list(EVENTS).await?;
         let said = events.iter().any(|e| e["reason"] == "JobAlreadyActive" && e["involvedObject"]["name"] == "tick");
         ensure!(said, "{:?}", events.iter().map(|e| &e["reason"]).collect::<Vec<_>>());
         Ok(())
     })
     .await?;
-    let jobs = stage.list(JOBS).await?;
+    let jobs = fixture.list(JOBS).await?;
     ensure!(jobs.len() == 1, "{:?}", jobs.iter().map(name_of).collect::<Vec<_>>());
     Ok(())
 }
 
-pub(super) async fn cron_replaces(stage: &Stage) -> Result<()> {
-    overdue(stage, "@every 1.5h", "Replace").await?;
-    stage.until_gone(JOBS, "tick-before").await?;
-    within(SOON, "another Job", async || {
-        let jobs = stage.list(JOBS).await?;
+pub(super) async fn cron_replaces(fixture: &Fixture) -> Result<()> {
+    overdue(fixture, "@every 1.5h", "Replace").await?;
+    fixture.until_gone(JOBS, "tick-before").await?;
+    within(PROPAGATION_TIMEOUT, "another Job", async || {
+        let jobs = fixture.list(JOBS).await?;
         ensure!(jobs.len() == 1 && name_of(&jobs[0]) != "tick-before", "{} Jobs", jobs.len());
         Ok(())
     })

@@ -22,7 +22,7 @@ use super::bad_input::within;
 use super::proxy::Proxy;
 use super::rollouts;
 use crate::bench::hollow;
-use crate::bench::stack::{Stack, System};
+use crate::bench::stack::{Component, Stack};
 
 /// Nodes reserved for pods that name them: the first stops responding, the second is tainted.
 const APART: usize = 2;
@@ -30,16 +30,16 @@ const HOLLOW: usize = APART + rollouts::PODS;
 /// Simulated delay from binding to Running.
 const START: Duration = Duration::from_millis(20);
 /// Timeout for effects that should be immediate, allowing for slow machines.
-const SOON: Duration = Duration::from_secs(60);
+const PROPAGATION_TIMEOUT: Duration = Duration::from_secs(60);
 
 struct Story {
     name: &'static str,
-    tell: fn(Stage) -> LocalBoxFuture<'static, Result<()>>,
+    tell: fn(Fixture) -> LocalBoxFuture<'static, Result<()>>,
 }
 
 macro_rules! stories {
     ($($module:ident: $($name:ident)*;)*) => {
-        &[$($(Story { name: stringify!($name), tell: |stage| Box::pin(async move { $module::$name(&stage).await }) },)*)*]
+        &[$($(Story { name: stringify!($name), tell: |fixture| Box::pin(async move { $module::$name(&fixture).await }) },)*)*]
     };
 }
 
@@ -62,21 +62,21 @@ pub async fn run() -> Result<()> {
         client.patch(NODES, None, &node(number), None, &patch).await?;
     }
     let lost = Arc::new(AtomicUsize::new(0));
-    let living = tokio::spawn(hollow::live_but(stack.client()?, HOLLOW, START, Arc::clone(&lost)));
-    let proxy = Arc::new(Proxy::start(&stack, System::ControllerManager.user()).await?);
+    let living = tokio::spawn(hollow::simulate_with_failures(stack.client()?, HOLLOW, START, Arc::clone(&lost)));
+    let proxy = Arc::new(Proxy::start(&stack, Component::ControllerManager.user()).await?);
     let grace = "--node-monitor-grace-period=20s";
     let mut children = vec![
-        stack.spawn_system(System::ControllerManager, proxy.port(), &["--leader-elect=false", grace])?,
-        stack.spawn_system(System::Scheduler, stack.api_address().port(), &["--leader-elect=false"])?,
+        stack.spawn_component(Component::ControllerManager, proxy.port(), &["--leader-elect=false", grace])?,
+        stack.spawn_component(Component::Scheduler, stack.api_address().port(), &["--leader-elect=false"])?,
     ];
-    let stage = |name: &str| Stage {
+    let fixture = |name: &str| Fixture {
         client: client.clone(),
         namespace: name.replace('_', "-"),
         kubeconfig: stack.path("admin.conf"),
         lost: Arc::clone(&lost),
         proxy: Arc::clone(&proxy),
     };
-    let told = join_all(STORIES.iter().map(|story| tell(story, stage(story.name)))).await;
+    let told = join_all(STORIES.iter().map(|story| tell(story, fixture(story.name)))).await;
     living.abort();
     for child in &mut children {
         // The process may have exited already.
@@ -84,17 +84,17 @@ pub async fn run() -> Result<()> {
         child.wait()?;
     }
     let failed: Vec<String> = told.into_iter().filter_map(Result::err).map(|error| format!("{error:#}")).collect();
-    let log = || stack.log_tail(System::ControllerManager);
+    let log = || stack.log_tail(Component::ControllerManager);
     ensure!(failed.is_empty(), "{}\n{}", failed.join("\n"), log());
     Ok(())
 }
 
-async fn tell(story: &Story, stage: Stage) -> Result<()> {
+async fn tell(story: &Story, fixture: Fixture) -> Result<()> {
     let start = Instant::now();
-    let namespace = json!({"apiVersion": "v1", "kind": "Namespace", "metadata": {"name": stage.namespace}});
-    stage.client.create(NAMESPACES, None, &namespace).await?;
-    rollouts::account(&stage.client, &stage.namespace).await?;
-    let told = (story.tell)(stage).await;
+    let namespace = json!({"apiVersion": "v1", "kind": "Namespace", "metadata": {"name": fixture.namespace}});
+    fixture.client.create(NAMESPACES, None, &namespace).await?;
+    rollouts::account(&fixture.client, &fixture.namespace).await?;
+    let told = (story.tell)(fixture).await;
     println!("  {:5.1} s  {}", start.elapsed().as_secs_f64(), story.name);
     told.with_context(|| format!("story {}", story.name))
 }
@@ -104,7 +104,7 @@ fn node(number: usize) -> String {
 }
 
 /// A story's namespace and its access to the cluster.
-struct Stage {
+struct Fixture {
     client: Client,
     namespace: String,
     /// Path of the admin kubeconfig.
@@ -115,7 +115,7 @@ struct Stage {
     proxy: Arc<Proxy>,
 }
 
-impl Stage {
+impl Fixture {
     async fn make(&self, resource: Resource<'static>, mut object: Value) -> Result<Value> {
         object["apiVersion"] = resource.api_version().into();
         object["kind"] = resource.kind.into();
@@ -156,7 +156,7 @@ impl Stage {
 
     /// Waits until the JSON pointers have the expected values. Null matches an absent field or a zero count.
     async fn until(&self, resource: Resource<'static>, name: &str, expected: &[(&str, Value)]) -> Result<Value> {
-        within(SOON, &format!("{} {name}", resource.kind), async || {
+        within(PROPAGATION_TIMEOUT, &format!("{} {name}", resource.kind), async || {
             let object = self.get(resource, name).await?;
             for (at, value) in expected {
                 let found = object.pointer(at).filter(|value| **value != 0).unwrap_or(&Value::Null);
@@ -169,7 +169,7 @@ impl Stage {
 
     /// Waits for a condition: its type, status and reason.
     async fn condition(&self, resource: Resource<'static>, name: &str, expected: [&str; 3]) -> Result<Value> {
-        within(SOON, &format!("{} {name}: {expected:?}", resource.kind), async || {
+        within(PROPAGATION_TIMEOUT, &format!("{} {name}: {expected:?}", resource.kind), async || {
             let object = self.get(resource, name).await?;
             let conditions = object["status"]["conditions"].as_array().cloned().unwrap_or_default();
             let text = |condition: &Value| {
@@ -182,7 +182,7 @@ impl Stage {
     }
 
     async fn until_gone(&self, resource: Resource<'static>, name: &str) -> Result<()> {
-        within(SOON, &format!("{} {name} is gone", resource.kind), async || {
+        within(PROPAGATION_TIMEOUT, &format!("{} {name} is gone", resource.kind), async || {
             match self.client.get(resource, Some(&self.namespace), name).await {
                 Err(error) if error.is_not_found() => Ok(()),
                 found => anyhow::bail!("{}", found?),
@@ -193,7 +193,7 @@ impl Stage {
 
     /// Waits until there are `count` pods and returns them.
     async fn until_pods(&self, count: usize) -> Result<Vec<Value>> {
-        within(SOON, &format!("{count} pods"), async || {
+        within(PROPAGATION_TIMEOUT, &format!("{count} pods"), async || {
             let pods = self.list(PODS).await?;
             ensure!(pods.len() == count, "there are {}", pods.len());
             Ok(pods)

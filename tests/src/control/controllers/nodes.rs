@@ -9,7 +9,7 @@ use client::resource::{EVENTS, NODES, PODS, REPLICASETS};
 use client::{Informer, InformerParams, Resource};
 use serde_json::{Value, json};
 
-use super::{SOON, Stage, node, pod_on, template, workload};
+use super::{Fixture, PROPAGATION_TIMEOUT, node, pod_on, template, workload};
 use crate::control::bad_input::within;
 
 const QUOTAS: Resource<'static> = Resource::new("", "v1", "resourcequotas", "ResourceQuota", true);
@@ -20,39 +20,39 @@ const ORPHANED: Duration = Duration::from_secs(80);
 
 /// A node fails. Pods without a toleration become terminating and release their quota. They are removed when the node
 /// is marked out of service, the others when the Node is deleted.
-pub(super) async fn silent_node(stage: &Stage) -> Result<()> {
-    stage.make(QUOTAS, json!({"metadata": {"name": "all"}, "spec": {"hard": {"pods": "9"}}})).await?;
+pub(super) async fn silent_node(fixture: &Fixture) -> Result<()> {
+    fixture.make(QUOTAS, json!({"metadata": {"name": "all"}, "spec": {"hard": {"pods": "9"}}})).await?;
     let unreachable = json!({"key": "node.kubernetes.io/unreachable", "operator": "Exists", "effect": "NoExecute", "tolerationSeconds": 1});
     let mut brief = pod_on(0, "brief", json!([unreachable]));
     brief["spec"]["terminationGracePeriodSeconds"] = 1.into();
-    stage.make(PODS, brief).await?;
-    stage.make(PODS, pod_on(0, "firm", json!([{"operator": "Exists"}]))).await?;
+    fixture.make(PODS, brief).await?;
+    fixture.make(PODS, pod_on(0, "firm", json!([{"operator": "Exists"}]))).await?;
     for name in ["brief", "firm"] {
-        stage.until(PODS, name, &[("/status/phase", "Running".into())]).await?;
+        fixture.until(PODS, name, &[("/status/phase", "Running".into())]).await?;
     }
-    stage.until(QUOTAS, "all", &[("/status/used/pods", "2".into())]).await?;
-    stage.lost.store(1, Ordering::Relaxed);
-    stage.condition(NODES, &node(0), ["Ready", "Unknown", "NodeStatusUnknown"]).await?;
-    stage.condition(PODS, "brief", ["DisruptionTarget", "True", "DeletionByTaintManager"]).await?;
+    fixture.until(QUOTAS, "all", &[("/status/used/pods", "2".into())]).await?;
+    fixture.lost.store(1, Ordering::Relaxed);
+    fixture.condition(NODES, &node(0), ["Ready", "Unknown", "NodeStatusUnknown"]).await?;
+    fixture.condition(PODS, "brief", ["DisruptionTarget", "True", "DeletionByTaintManager"]).await?;
     // The pod's readiness can no longer be confirmed.
-    stage.condition(PODS, "firm", ["Ready", "False", ""]).await?;
-    stage.until(QUOTAS, "all", &[("/status/used/pods", "1".into())]).await?;
+    fixture.condition(PODS, "firm", ["Ready", "False", ""]).await?;
+    fixture.until(QUOTAS, "all", &[("/status/used/pods", "1".into())]).await?;
     ensure!(
-        stage.get(PODS, "brief").await?["metadata"]["deletionTimestamp"].is_string(),
+        fixture.get(PODS, "brief").await?["metadata"]["deletionTimestamp"].is_string(),
         "the pod should wait for its node"
     );
 
-    let mut taints = stage.get(NODES, &node(0)).await?["spec"]["taints"].as_array().cloned().unwrap_or_default();
+    let mut taints = fixture.get(NODES, &node(0)).await?["spec"]["taints"].as_array().cloned().unwrap_or_default();
     taints.push(json!({"key": "node.kubernetes.io/out-of-service", "value": "nodeshutdown", "effect": "NoExecute"}));
-    stage.merge(NODES, &node(0), json!({"spec": {"taints": taints}})).await?;
-    stage.until_gone(PODS, "brief").await?;
+    fixture.merge(NODES, &node(0), json!({"spec": {"taints": taints}})).await?;
+    fixture.until_gone(PODS, "brief").await?;
     ensure!(
-        stage.get(PODS, "firm").await?["metadata"]["deletionTimestamp"].is_null(),
+        fixture.get(PODS, "firm").await?["metadata"]["deletionTimestamp"].is_null(),
         "the pod should tolerate all taints"
     );
-    stage.delete(NODES, &node(0), "Background").await?;
+    fixture.delete(NODES, &node(0), "Background").await?;
     within(ORPHANED, "a pod of no node is gone", async || {
-        ensure!(stage.list(PODS).await?.is_empty(), "it is there");
+        ensure!(fixture.list(PODS).await?.is_empty(), "it is there");
         Ok(())
     })
     .await
@@ -60,41 +60,41 @@ pub(super) async fn silent_node(stage: &Stage) -> Result<()> {
 
 /// A toleration period counts from the pod's arrival, not from the taint's creation. Removing the taint cancels pending
 /// evictions.
-pub(super) async fn late_taint(stage: &Stage) -> Result<()> {
+pub(super) async fn late_taint(fixture: &Fixture) -> Result<()> {
     let (key, old) = ("example.com/old", "2026-01-01T00:00:00Z");
     let taints = json!([{"key": key, "effect": "NoExecute", "timeAdded": old}]);
-    let apart = stage.get(NODES, &node(1)).await?["spec"]["taints"].clone();
-    stage.merge(NODES, &node(1), json!({"spec": {"taints": taints}})).await?;
+    let apart = fixture.get(NODES, &node(1)).await?["spec"]["taints"].clone();
+    fixture.merge(NODES, &node(1), json!({"spec": {"taints": taints}})).await?;
     let bears =
         |seconds: u32| json!([{"key": key, "operator": "Exists", "effect": "NoExecute", "tolerationSeconds": seconds}]);
     let mut brief = pod_on(1, "brief", bears(3));
     brief["metadata"]["finalizers"] = json!(["example.com/to-be-read"]);
-    stage.make(PODS, brief).await?;
-    stage.make(PODS, pod_on(1, "patient", bears(600))).await?;
-    let gone = stage.condition(PODS, "brief", ["DisruptionTarget", "True", "DeletionByTaintManager"]).await?;
+    fixture.make(PODS, brief).await?;
+    fixture.make(PODS, pod_on(1, "patient", bears(600))).await?;
+    let gone = fixture.condition(PODS, "brief", ["DisruptionTarget", "True", "DeletionByTaintManager"]).await?;
     ensure_current(&gone, "DisruptionTarget")?;
     let at = |object: &Value, field: &str| {
         let text = object["metadata"][field].as_str().context(field.to_owned())?;
         Ok::<_, anyhow::Error>(apimachinery::time::parse_rfc3339(text)?.as_second())
     };
-    let gone = within(SOON, "the pod is deleted", async || {
-        let pod = stage.get(PODS, "brief").await?;
+    let gone = within(PROPAGATION_TIMEOUT, "the pod is deleted", async || {
+        let pod = fixture.get(PODS, "brief").await?;
         ensure!(pod["metadata"]["deletionTimestamp"].is_string(), "{}", gone["status"]);
         Ok(pod)
     })
     .await?;
     let stayed = at(&gone, "deletionTimestamp")? - at(&gone, "creationTimestamp")?;
     ensure!(stayed >= 2, "the pod should have stayed for 3 s, not {stayed}");
-    stage.merge(PODS, "brief", json!({"metadata": {"finalizers": null}})).await?;
-    stage.merge(NODES, &node(1), json!({"spec": {"taints": apart}})).await?;
-    within(SOON, "the other one may stay", async || {
-        let events = stage.list(EVENTS).await?;
+    fixture.merge(PODS, "brief", json!({"metadata": {"finalizers": null}})).await?;
+    fixture.merge(NODES, &node(1), json!({"spec": {"taints": apart}})).await?;
+    within(PROPAGATION_TIMEOUT, "the other one may stay", async || {
+        let events = fixture.list(EVENTS).await?;
         let said = |e: &Value| e["message"].as_str().is_some_and(|m| m.starts_with("Cancelling deletion of Pod"));
         ensure!(events.iter().any(said), "nobody says so");
         Ok(())
     })
     .await?;
-    stage.until(PODS, "patient", &[("/metadata/deletionTimestamp", Value::Null)]).await?;
+    fixture.until(PODS, "patient", &[("/metadata/deletionTimestamp", Value::Null)]).await?;
     Ok(())
 }
 
@@ -111,12 +111,12 @@ fn ensure_current(pod: &Value, kind: &str) -> Result<()> {
 }
 
 /// Preemption is minimal and not repeated: two of three ReplicaSets lose their pod and create one replacement each.
-pub(super) async fn exact_preemption(stage: &Stage) -> Result<()> {
+pub(super) async fn exact_preemption(fixture: &Fixture) -> Result<()> {
     const ROOM: &str = "example.com/room";
     let amounts = json!({ROOM: "1000"});
-    stage.merge_status(NODES, &node(2), json!({"capacity": amounts, "allocatable": amounts})).await?;
+    fixture.merge_status(NODES, &node(2), json!({"capacity": amounts, "allocatable": amounts})).await?;
     for (name, value) in [("p1", 1), ("p2", 2), ("p3", 3), ("p4", 4)] {
-        stage.make(PRIORITIES, json!({"metadata": {"name": name}, "value": value})).await?;
+        fixture.make(PRIORITIES, json!({"metadata": {"name": name}, "value": value})).await?;
     }
     let asks = |name: &str, class: &str, amount: &str| {
         let mut template = template(name);
@@ -124,37 +124,37 @@ pub(super) async fn exact_preemption(stage: &Stage) -> Result<()> {
         template["spec"]["containers"][0]["resources"] = json!({"requests": {ROOM: amount}, "limits": {ROOM: amount}});
         template
     };
-    let pods = Informer::start(stage.client.clone(), PODS, InformerParams::default());
+    let pods = Informer::start(fixture.client.clone(), PODS, InformerParams::default());
     let mut changes = pods.subscribe();
     for (name, class, amount) in [("one", "p1", "200"), ("two", "p2", "300"), ("three", "p3", "450")] {
-        stage.make(REPLICASETS, workload(name, 1, asks(name, class, amount))).await?;
-        stage.until(REPLICASETS, name, &[("/status/readyReplicas", 1.into())]).await?;
+        fixture.make(REPLICASETS, workload(name, 1, asks(name, class, amount))).await?;
+        fixture.until(REPLICASETS, name, &[("/status/readyReplicas", 1.into())]).await?;
     }
     let mut important = asks("important", "p4", "500");
     important["metadata"]["name"] = "important".into();
-    stage.make(PODS, important).await?;
-    stage.until(PODS, "important", &[("/status/phase", "Running".into())]).await?;
+    fixture.make(PODS, important).await?;
+    fixture.until(PODS, "important", &[("/status/phase", "Running".into())]).await?;
     let mut made: BTreeMap<String, BTreeSet<String>> = BTreeMap::new();
     let settled = async {
         while made.values().map(BTreeSet::len).sum::<usize>() < 6 {
             let Some(change) = changes.recv().await else { return };
             let pod = change.object();
-            if pod["metadata"]["namespace"] == stage.namespace.as_str() {
+            if pod["metadata"]["namespace"] == fixture.namespace.as_str() {
                 let text = |value: &Value| value.as_str().unwrap_or_default().to_owned();
                 let of = made.entry(text(&pod["metadata"]["labels"]["app"])).or_default();
                 of.insert(text(&pod["metadata"]["uid"]));
             }
         }
     };
-    tokio::time::timeout(SOON, settled).await.context("replacements for the preempted pods")?;
+    tokio::time::timeout(PROPAGATION_TIMEOUT, settled).await.context("replacements for the preempted pods")?;
     for name in ["one", "two"] {
-        stage
+        fixture
             .until(REPLICASETS, name, &[("/status/replicas", 1.into()), ("/status/readyReplicas", Value::Null)])
             .await?;
     }
-    let waiting = stage.list(PODS).await?;
+    let waiting = fixture.list(PODS).await?;
     for pod in waiting.iter().filter(|pod| pod["spec"]["nodeName"].is_null()) {
-        let pod = stage.condition(PODS, super::name_of(pod), ["PodScheduled", "False", "Unschedulable"]).await?;
+        let pod = fixture.condition(PODS, super::name_of(pod), ["PodScheduled", "False", "Unschedulable"]).await?;
         ensure_current(&pod, "PodScheduled")?;
     }
     let counts: BTreeMap<&str, usize> = made.iter().map(|(name, pods)| (name.as_str(), pods.len())).collect();

@@ -5,7 +5,7 @@ use client::Resource;
 use client::resource::{DEPLOYMENTS, PODS, REPLICASETS};
 use serde_json::{Value, json};
 
-use super::{SOON, Stage, idle_template, name_of, template, workload};
+use super::{Fixture, PROPAGATION_TIMEOUT, idle_template, name_of, template, workload};
 use crate::control::bad_input::within;
 use crate::control::rollouts;
 
@@ -20,91 +20,91 @@ fn controller(name: &str, replicas: u32) -> Value {
 }
 
 /// Creates a quota and waits until its usage is `counted`; it is not enforced before that.
-async fn quota(stage: &Stage, what: &str, hard: &str, counted: &str) -> Result<()> {
-    stage.make(QUOTAS, json!({"metadata": {"name": "few"}, "spec": {"hard": {what: hard}}})).await?;
+async fn quota(fixture: &Fixture, what: &str, hard: &str, counted: &str) -> Result<()> {
+    fixture.make(QUOTAS, json!({"metadata": {"name": "few"}, "spec": {"hard": {what: hard}}})).await?;
     let used = format!("/status/used/{}", what.replace('/', "~1"));
-    stage.until(QUOTAS, "few", &[(&used, counted.into())]).await?;
+    fixture.until(QUOTAS, "few", &[(&used, counted.into())]).await?;
     Ok(())
 }
 
-pub(super) async fn replication_refused(stage: &Stage) -> Result<()> {
-    quota(stage, "pods", "2", "0").await?;
-    stage.make(CONTROLLERS, controller("web", 3)).await?;
-    stage.condition(CONTROLLERS, "web", ["ReplicaFailure", "True", "FailedCreate"]).await?;
-    stage.until(CONTROLLERS, "web", &[("/status/replicas", 2.into())]).await?;
-    stage.merge(CONTROLLERS, "web", json!({"spec": {"replicas": 2}})).await?;
-    stage
+pub(super) async fn replication_refused(fixture: &Fixture) -> Result<()> {
+    quota(fixture, "pods", "2", "0").await?;
+    fixture.make(CONTROLLERS, controller("web", 3)).await?;
+    fixture.condition(CONTROLLERS, "web", ["ReplicaFailure", "True", "FailedCreate"]).await?;
+    fixture.until(CONTROLLERS, "web", &[("/status/replicas", 2.into())]).await?;
+    fixture.merge(CONTROLLERS, "web", json!({"spec": {"replicas": 2}})).await?;
+    fixture
         .until(CONTROLLERS, "web", &[("/status/conditions", Value::Null), ("/status/readyReplicas", 2.into())])
         .await?;
     Ok(())
 }
 
-pub(super) async fn replication_claims(stage: &Stage) -> Result<()> {
+pub(super) async fn replication_claims(fixture: &Fixture) -> Result<()> {
     let mut orphan = template("web");
     orphan["metadata"]["name"] = "orphan".into();
-    stage.make(PODS, orphan).await?;
-    stage.until(PODS, "orphan", &[("/status/phase", "Running".into())]).await?;
+    fixture.make(PODS, orphan).await?;
+    fixture.until(PODS, "orphan", &[("/status/phase", "Running".into())]).await?;
     // The controllers share a pod informer, so once the quota counts the pod, all have seen it. Otherwise one could
     // create a surplus pod and then delete this one.
-    quota(stage, "pods", "9", "1").await?;
-    let owner = stage.make(CONTROLLERS, controller("web", 1)).await?;
-    stage.until(PODS, "orphan", &[("/metadata/ownerReferences/0/uid", owner["metadata"]["uid"].clone())]).await?;
-    stage.merge(PODS, "orphan", json!({"metadata": {"labels": {"app": "other"}}})).await?;
-    stage.until(PODS, "orphan", &[("/metadata/ownerReferences", Value::Null)]).await?;
-    let pods = stage.until_pods(2).await?;
+    quota(fixture, "pods", "9", "1").await?;
+    let owner = fixture.make(CONTROLLERS, controller("web", 1)).await?;
+    fixture.until(PODS, "orphan", &[("/metadata/ownerReferences/0/uid", owner["metadata"]["uid"].clone())]).await?;
+    fixture.merge(PODS, "orphan", json!({"metadata": {"labels": {"app": "other"}}})).await?;
+    fixture.until(PODS, "orphan", &[("/metadata/ownerReferences", Value::Null)]).await?;
+    let pods = fixture.until_pods(2).await?;
     let owned = |pod: &&Value| pod["metadata"]["ownerReferences"][0]["name"] == "web";
     ensure!(pods.iter().filter(owned).count() == 1, "expected exactly one replacement: {pods:?}");
     Ok(())
 }
 
 /// A partition holds back lower ordinals, even recreated ones. Reverting a template reuses its revision.
-pub(super) async fn stateful_revisions(stage: &Stage) -> Result<()> {
+pub(super) async fn stateful_revisions(fixture: &Fixture) -> Result<()> {
     let mut set = workload("db", 3, template("db"));
     set["spec"]["serviceName"] = "db".into();
     set["spec"]["updateStrategy"] = json!({"type": "RollingUpdate", "rollingUpdate": {"partition": 2}});
-    stage.make(STATEFULSETS, set).await?;
-    let first = stage.until(STATEFULSETS, "db", &[("/status/availableReplicas", 3.into())]).await?;
+    fixture.make(STATEFULSETS, set).await?;
+    let first = fixture.until(STATEFULSETS, "db", &[("/status/availableReplicas", 3.into())]).await?;
     let first = first["status"]["updateRevision"].clone();
     let version = |version: Value| json!({"spec": {"template": {"metadata": {"labels": {"version": version}}}}});
-    stage.merge(STATEFULSETS, "db", version("2".into())).await?;
+    fixture.merge(STATEFULSETS, "db", version("2".into())).await?;
     let rolled = [("/status/updatedReplicas", 1.into()), ("/status/availableReplicas", 3.into())];
-    let second = stage.until(STATEFULSETS, "db", &rolled).await?["status"]["updateRevision"].clone();
+    let second = fixture.until(STATEFULSETS, "db", &rolled).await?["status"]["updateRevision"].clone();
     ensure!(first != second, "the template has changed, the revision has not");
     let revision = "/metadata/labels/controller-revision-hash";
-    let old = stage.until(PODS, "db-0", &[(revision, first.clone())]).await?;
-    stage.until(PODS, "db-2", &[(revision, second)]).await?;
-    stage.delete(PODS, "db-0", "Background").await?;
-    within(SOON, "another db-0", async || {
-        let pod = stage.get(PODS, "db-0").await?;
+    let old = fixture.until(PODS, "db-0", &[(revision, first.clone())]).await?;
+    fixture.until(PODS, "db-2", &[(revision, second)]).await?;
+    fixture.delete(PODS, "db-0", "Background").await?;
+    within(PROPAGATION_TIMEOUT, "another db-0", async || {
+        let pod = fixture.get(PODS, "db-0").await?;
         ensure!(pod["metadata"]["uid"] != old["metadata"]["uid"], "still the old one");
         ensure!(pod.pointer(revision) == Some(&first), "it is beyond the partition: {}", pod["metadata"]);
         Ok(())
     })
     .await?;
-    stage.merge(STATEFULSETS, "db", json!({"spec": {"updateStrategy": {"rollingUpdate": {"partition": 0}}}})).await?;
-    stage.until(STATEFULSETS, "db", &[("/status/updatedReplicas", 3.into())]).await?;
-    stage.merge(STATEFULSETS, "db", version(Value::Null)).await?;
+    fixture.merge(STATEFULSETS, "db", json!({"spec": {"updateStrategy": {"rollingUpdate": {"partition": 0}}}})).await?;
+    fixture.until(STATEFULSETS, "db", &[("/status/updatedReplicas", 3.into())]).await?;
+    fixture.merge(STATEFULSETS, "db", version(Value::Null)).await?;
     let back = [("/status/updateRevision", first.clone()), ("/status/currentRevision", first)];
-    stage.until(STATEFULSETS, "db", &back).await?;
+    fixture.until(STATEFULSETS, "db", &back).await?;
     Ok(())
 }
 
 /// Scaling a stuck rollout distributes new replicas proportionally between the old and new ReplicaSet.
-pub(super) async fn proportional_scaling(stage: &Stage) -> Result<()> {
+pub(super) async fn proportional_scaling(fixture: &Fixture) -> Result<()> {
     let mut web = workload("web", 10, template("web"));
     web["spec"]["strategy"] = json!({"rollingUpdate": {"maxSurge": 3, "maxUnavailable": 2}});
-    stage.make(DEPLOYMENTS, web).await?;
-    stage.until(DEPLOYMENTS, "web", &[("/status/availableReplicas", 10.into())]).await?;
-    stage.merge(DEPLOYMENTS, "web", json!({"spec": {"template": idle_template("web")}})).await?;
-    sizes(stage, [8, 5]).await?;
-    stage.merge(DEPLOYMENTS, "web", json!({"spec": {"replicas": 30}})).await?;
-    sizes(stage, [20, 13]).await
+    fixture.make(DEPLOYMENTS, web).await?;
+    fixture.until(DEPLOYMENTS, "web", &[("/status/availableReplicas", 10.into())]).await?;
+    fixture.merge(DEPLOYMENTS, "web", json!({"spec": {"template": idle_template("web")}})).await?;
+    sizes(fixture, [8, 5]).await?;
+    fixture.merge(DEPLOYMENTS, "web", json!({"spec": {"replicas": 30}})).await?;
+    sizes(fixture, [20, 13]).await
 }
 
 /// Waits for the sizes of the old and the new set.
-async fn sizes(stage: &Stage, expected: [i64; 2]) -> Result<()> {
-    within(SOON, &format!("old and new sets have {expected:?} replicas"), async || {
-        let sets = stage.list(REPLICASETS).await?;
+async fn sizes(fixture: &Fixture, expected: [i64; 2]) -> Result<()> {
+    within(PROPAGATION_TIMEOUT, &format!("old and new sets have {expected:?} replicas"), async || {
+        let sets = fixture.list(REPLICASETS).await?;
         let size = |idle: bool| {
             let mut of =
                 sets.iter().filter(|set| (set["spec"]["template"]["spec"]["schedulerName"] == "nobody") == idle);
@@ -116,16 +116,16 @@ async fn sizes(stage: &Stage, expected: [i64; 2]) -> Result<()> {
     .await
 }
 
-pub(super) async fn refused_set(stage: &Stage) -> Result<()> {
-    quota(stage, "count/replicasets.apps", "0", "0").await?;
-    stage.make(DEPLOYMENTS, workload("web", 1, template("web"))).await?;
-    let told = stage.condition(DEPLOYMENTS, "web", ["Progressing", "False", "ReplicaSetCreateError"]).await?;
-    ensure!(name_of(&told) == "web" && stage.list(REPLICASETS).await?.is_empty(), "{told}");
-    stage.merge(QUOTAS, "few", json!({"spec": {"hard": {"count/replicasets.apps": "1"}}})).await?;
-    stage.condition(DEPLOYMENTS, "web", ["Progressing", "True", "NewReplicaSetAvailable"]).await?;
+pub(super) async fn refused_set(fixture: &Fixture) -> Result<()> {
+    quota(fixture, "count/replicasets.apps", "0", "0").await?;
+    fixture.make(DEPLOYMENTS, workload("web", 1, template("web"))).await?;
+    let told = fixture.condition(DEPLOYMENTS, "web", ["Progressing", "False", "ReplicaSetCreateError"]).await?;
+    ensure!(name_of(&told) == "web" && fixture.list(REPLICASETS).await?.is_empty(), "{told}");
+    fixture.merge(QUOTAS, "few", json!({"spec": {"hard": {"count/replicasets.apps": "1"}}})).await?;
+    fixture.condition(DEPLOYMENTS, "web", ["Progressing", "True", "NewReplicaSetAvailable"]).await?;
     Ok(())
 }
 
-pub(super) async fn rollout_status(stage: &Stage) -> Result<()> {
-    rollouts::told(&stage.client, &stage.kubeconfig, &stage.namespace).await
+pub(super) async fn rollout_status(fixture: &Fixture) -> Result<()> {
+    rollouts::told(&fixture.client, &fixture.kubeconfig, &fixture.namespace).await
 }

@@ -10,7 +10,7 @@ use tokio::io::AsyncWriteExt as _;
 
 use crate::control::faults::{Effect, RESOURCES, settled};
 use crate::control::rollouts;
-use crate::control::snapshot::{self, Extent, Snapshot};
+use crate::control::snapshot::{self, Detail, Snapshot};
 use crate::control::story::effect;
 
 pub(super) const NAMESPACE: &str = "kinds";
@@ -51,5 +51,5 @@ pub(super) async fn made(client: &Client, kubeconfig: &Path) -> Result<Snapshot>
     let before = Patch::Merge(json!({"status": {"lastScheduleTime": "2025-06-01T00:00:00Z"}}));
     client.patch(CRONJOBS, Some(NAMESPACE), "yearly", Some("status"), &before).await?;
     let resources = [RESOURCES, MORE].concat();
-    settled(EFFECTS, async || snapshot::take(client, &resources, &[NAMESPACE], Extent::History).await).await
+    settled(EFFECTS, async || snapshot::take(client, &resources, &[NAMESPACE], Detail::History).await).await
 }

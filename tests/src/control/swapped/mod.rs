@@ -12,11 +12,11 @@ use client::{Client, Resource, resource};
 use serde_json::json;
 
 use super::faults::{NODES, START, settled};
-use super::snapshot::{self, Extent, Snapshot};
+use super::snapshot::{self, Detail, Snapshot};
 use super::story::{self, NAMESPACES, PHASES};
 use super::{faults, rollouts};
 use crate::bench::hollow;
-use crate::bench::stack::{Stack, Store, System};
+use crate::bench::stack::{Component, Stack, Store};
 use crate::packages;
 
 /// Additional API server flags that kubeadm sets.
@@ -58,8 +58,8 @@ pub async fn run() -> Result<()> {
     let corten = Stack::corten()?;
     // Field managers are named after their executables.
     let ours = tempfile::tempdir()?;
-    for system in [System::ControllerManager, System::Scheduler] {
-        symlink(&corten, ours.path().join(system.name()))?;
+    for component in [Component::ControllerManager, Component::Scheduler] {
+        symlink(&corten, ours.path().join(component.name()))?;
     }
     let plays = [
         ("the story: our controllers and scheduler, upstream's API server", &*upstream, ours.path(), Play::Story),
@@ -68,9 +68,9 @@ pub async fn run() -> Result<()> {
         ("each kind: upstream's controllers and scheduler, upstream's API server", &*upstream, &*upstream, Play::Kinds),
     ];
     let mut kinds = Vec::new();
-    for (what, api, systems, play) in plays {
+    for (what, api, components, play) in plays {
         let begun = Instant::now();
-        kinds.extend(together(api, systems, play).await.context(what)?);
+        kinds.extend(together(api, components, play).await.context(what)?);
         println!("  {what} ... {:.1} s", begun.elapsed().as_secs_f64());
     }
     let [ours, upstreams] = kinds.as_slice() else { return Ok(()) };
@@ -84,15 +84,15 @@ pub async fn run() -> Result<()> {
 }
 
 /// Runs one combination. Returns a snapshot if the workload is `Kinds`.
-async fn together(api: &Path, systems: &Path, play: Play) -> Result<Option<Snapshot>> {
+async fn together(api: &Path, components: &Path, play: Play) -> Result<Option<Snapshot>> {
     let mut stack = Stack::start_api_on(Store::of(api), api, &KUBEADM.map(str::to_owned), &[]).await?;
-    systems.clone_into(&mut stack.systems);
+    components.clone_into(&mut stack.components);
     let client = stack.client()?;
     // Upstream's API server returns an unset list as null.
     let bare = json!({"apiVersion": "storage.k8s.io/v1", "kind": "CSINode", "metadata": {"name": "bare"}, "spec": {"drivers": null}});
     client.create(CSINODES, None, &bare).await?;
-    for system in [System::ControllerManager, System::Scheduler] {
-        stack.start_system(system)?;
+    for component in [Component::ControllerManager, Component::Scheduler] {
+        stack.start_component(component)?;
     }
     hollow::register(std::slice::from_ref(&client), NODES).await?;
     let hollow = tokio::spawn(hollow::live(stack.client()?, NODES, START));
@@ -101,13 +101,13 @@ async fn together(api: &Path, systems: &Path, play: Play) -> Result<Option<Snaps
         Play::Kinds => compared(&client, &stack.path("admin.conf")).await.map(Some),
     };
     hollow.abort();
-    played.with_context(|| [System::ControllerManager, System::Scheduler].map(|s| stack.log_tail(s)).join("\n"))
+    played.with_context(|| [Component::ControllerManager, Component::Scheduler].map(|s| stack.log_tail(s)).join("\n"))
 }
 
 async fn played(client: &Client) -> Result<()> {
     for phase in PHASES {
         story::play(client, phase).await?;
-        let look = async || snapshot::take(client, faults::RESOURCES, NAMESPACES, Extent::State).await;
+        let look = async || snapshot::take(client, faults::RESOURCES, NAMESPACES, Detail::State).await;
         settled(phase.effects, look).await.with_context(|| format!("phase {}", phase.name))?;
     }
     Ok(())

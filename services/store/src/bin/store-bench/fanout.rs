@@ -13,7 +13,7 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::transport::Channel;
 
 use crate::Failure;
-use crate::load::Figures;
+use crate::load::Measurement;
 use crate::target::Target;
 
 /// Name of the row in the output.
@@ -28,7 +28,7 @@ const KEY: &[u8] = b"/fan-out";
 ///
 /// # Errors
 /// The server refused something, or an event never came.
-pub async fn run(target: &Target, time: Duration) -> Result<Figures, Failure> {
+pub async fn run(target: &Target, time: Duration) -> Result<Measurement, Failure> {
     let connections = target.streams(STREAMS + 1).await?;
     let (heard, mut events) = mpsc::unbounded_channel();
     let mut streams = Vec::new();
@@ -50,7 +50,7 @@ pub async fn run(target: &Target, time: Duration) -> Result<Figures, Failure> {
     }
     let took = start.elapsed();
     let times = std::mem::take(&mut *times.lock());
-    Ok(Figures::new(format!("{NAME}, {} watchers", STREAMS * WATCHERS_PER_STREAM), times, took))
+    Ok(Measurement::new(format!("{NAME}, {} watchers", STREAMS * WATCHERS_PER_STREAM), times, took))
 }
 
 /// Opens one stream with its watchers; the result keeps it open.

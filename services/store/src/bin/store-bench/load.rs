@@ -13,7 +13,7 @@ use crate::target::Target;
 use crate::workload::{Client, Workload};
 
 /// A row of the output.
-pub struct Figures {
+pub struct Measurement {
     pub name: String,
     pub rate: f64,
     pub p50: Duration,
@@ -24,7 +24,7 @@ pub struct Figures {
     pub syncs_per_second: Option<f64>,
 }
 
-impl Figures {
+impl Measurement {
     /// Names of the columns in the output.
     pub fn heading() -> String {
         format!(
@@ -40,11 +40,11 @@ impl Figures {
         #[expect(clippy::cast_precision_loss, reason = "figures for people")]
         let rate = times.len() as f64 / took.as_secs_f64();
         let (p50, p99, max) = (at(50), at(99), at(100));
-        Figures { name, rate, p50, p99, max, cpu_micros_per_operation: None, syncs_per_second: None }
+        Measurement { name, rate, p50, p99, max, cpu_micros_per_operation: None, syncs_per_second: None }
     }
 
     /// Formats the ratios of this row to that of another server.
-    pub fn ratio(&self, other: &Figures) -> String {
+    pub fn ratio(&self, other: &Measurement) -> String {
         let times = |a: Duration, b: Duration| a.as_secs_f64() / b.as_secs_f64().max(1e-9);
         format!(
             "{:<28} {:>9.2}x {:>8.2}x {:>8.2}x {:>8.2}x",
@@ -57,7 +57,7 @@ impl Figures {
     }
 }
 
-impl fmt::Display for Figures {
+impl fmt::Display for Measurement {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let ms = |time: Duration| time.as_secs_f64() * 1000.0;
         let known = |figure: Option<f64>| figure.map_or_else(|| "-".to_owned(), |figure| format!("{figure:.0}"));
@@ -85,7 +85,7 @@ pub async fn run(
     connections: &[Connection],
     clients: usize,
     time: Duration,
-) -> Result<Figures, Failure> {
+) -> Result<Measurement, Failure> {
     let (cpu_before, syncs_before) = (target.cpu_seconds()?, target.syncs().await);
     let start = Instant::now();
     let mut tasks = JoinSet::new();
@@ -98,7 +98,7 @@ pub async fn run(
         times.extend(ended??);
     }
     let took = start.elapsed();
-    let mut figures = Figures::new(format!("{}, {clients} clients", workload.name), times, took);
+    let mut figures = Measurement::new(format!("{}, {clients} clients", workload.name), times, took);
     let operations = figures.rate * took.as_secs_f64();
     if let (Some(before), Some(after)) = (cpu_before, target.cpu_seconds()?) {
         figures.cpu_micros_per_operation = Some((after - before) * 1e6 / operations.max(1.0));

@@ -11,7 +11,7 @@ use tokio::task::JoinSet;
 
 use crate::Failure;
 use crate::connection::Connection;
-use crate::load::Figures;
+use crate::load::Measurement;
 use crate::target::Target;
 
 /// Names of the rows in the output.
@@ -28,7 +28,7 @@ const COMPACT_EVERY: u64 = 50_000;
 ///
 /// # Errors
 /// The server refused something.
-pub async fn puts(target: &Target, count: u64) -> Result<Figures, Failure> {
+pub async fn puts(target: &Target, count: u64) -> Result<Measurement, Failure> {
     let connections = target.connect(CLIENTS).await?;
     let (next, start) = (Arc::new(AtomicU64::new(0)), Instant::now());
     let mut clients = JoinSet::new();
@@ -40,7 +40,7 @@ pub async fn puts(target: &Target, count: u64) -> Result<Figures, Failure> {
         times.extend(ended??);
     }
     let name = format!("{PUTS}, {count} puts");
-    Ok(Figures::new(name, times, start.elapsed()))
+    Ok(Measurement::new(name, times, start.elapsed()))
 }
 
 async fn put_share(channel: Connection, next: Arc<AtomicU64>, count: u64) -> Result<Vec<Duration>, Failure> {
@@ -68,10 +68,10 @@ async fn put_share(channel: Connection, next: Arc<AtomicU64>, count: u64) -> Res
 ///
 /// # Errors
 /// The members were not started here, or nobody takes over.
-pub async fn fail_over(target: &mut Target, count: usize) -> Result<Figures, Failure> {
+pub async fn fail_over(target: &mut Target, count: usize) -> Result<Measurement, Failure> {
     let (mut times, start) = (Vec::new(), Instant::now());
     for _ in 0..count {
         times.push(target.fail_over().await?);
     }
-    Ok(Figures::new(format!("{FAIL_OVER}, {count} times"), times, start.elapsed()))
+    Ok(Measurement::new(format!("{FAIL_OVER}, {count} times"), times, start.elapsed()))
 }

@@ -21,7 +21,7 @@ use std::time::Duration;
 
 use clap::Parser;
 
-use load::Figures;
+use load::Measurement;
 use target::{Folder, Target};
 use workload::{WORKLOADS, Workload};
 
@@ -72,10 +72,10 @@ struct Arguments {
 #[tokio::main]
 async fn main() -> Result<(), Failure> {
     let arguments = Arguments::parse();
-    let folder = Folder::new(&arguments.data)?;
+    let dir = Folder::new(&arguments.data)?;
     let mut targets = Vec::new();
     for (place, (endpoint, pid)) in arguments.endpoints.iter().zip([arguments.pid, arguments.peer_pid]).enumerate() {
-        targets.push(Target::new(endpoint, pid, arguments.members, &folder.of(place)).await?);
+        targets.push(Target::new(endpoint, pid, arguments.members, &dir.of(place)).await?);
     }
     let wanted = |name: &str| arguments.only.is_empty() || arguments.only.iter().any(|only| only == name);
     if let Some(unknown) = arguments.only.iter().find(|only| !names().any(|name| name == *only)) {
@@ -83,7 +83,7 @@ async fn main() -> Result<(), Failure> {
             format!("unknown benchmark {unknown:?}; available: {}", names().collect::<Vec<_>>().join(", ")).into()
         );
     }
-    println!("{}", Figures::heading());
+    println!("{}", Measurement::heading());
     for workload in WORKLOADS.iter().filter(|workload| wanted(workload.name)) {
         for clients in &arguments.clients {
             compare(&arguments, &targets, workload, *clients).await?;
@@ -153,13 +153,13 @@ async fn compare(
     Ok(())
 }
 
-fn print(row: Option<&Figures>, target: &Target) {
+fn print(row: Option<&Measurement>, target: &Target) {
     if let Some(row) = row {
         println!("{row}  {}", target.name);
     }
 }
 
-fn ratio(rows: &[Figures]) {
+fn ratio(rows: &[Measurement]) {
     if let [first, second] = rows {
         println!("{}", first.ratio(second));
     }

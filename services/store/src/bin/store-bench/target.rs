@@ -62,14 +62,14 @@ fn free_port() -> Result<u16, Failure> {
 }
 
 /// Returns the command that starts each member, with etcd's flags, and its client URL.
-fn commands(program: &str, folder: &Path, ports: &[(u16, u16)]) -> Vec<(Vec<String>, String)> {
+fn commands(program: &str, dir: &Path, ports: &[(u16, u16)]) -> Vec<(Vec<String>, String)> {
     let url = |port: u16| format!("http://127.0.0.1:{port}");
     let all: Vec<String> = ports.iter().enumerate().map(|(m, (_, peer))| format!("m{m}={}", url(*peer))).collect();
     let one = |(m, (client, peer)): (usize, &(u16, u16))| {
         let command = vec![
             program.to_owned(),
             format!("--name=m{m}"),
-            format!("--data-dir={}", folder.join(format!("m{m}")).display()),
+            format!("--data-dir={}", dir.join(format!("m{m}")).display()),
             format!("--listen-client-urls={}", url(*client)),
             format!("--advertise-client-urls={}", url(*client)),
             format!("--listen-peer-urls={}", url(*peer)),
@@ -83,11 +83,11 @@ fn commands(program: &str, folder: &Path, ports: &[(u16, u16)]) -> Vec<(Vec<Stri
 
 impl Target {
     /// Reads an endpoint: URLs of one cluster with commas between them, or `start:PROGRAM` for `members` new members
-    /// with their data in `folder`.
+    /// with their data in `dir`.
     ///
     /// # Errors
     /// The program does not start or does not answer.
-    pub async fn new(endpoint: &str, pid: Option<u32>, members: usize, folder: &Path) -> Result<Self, Failure> {
+    pub async fn new(endpoint: &str, pid: Option<u32>, members: usize, dir: &Path) -> Result<Self, Failure> {
         let Some(program) = endpoint.strip_prefix(START) else {
             let urls = endpoint.split(',').map(str::to_owned).collect();
             return Ok(Target { name: endpoint.to_owned(), urls, members: Members::Others(pid.map(Process)) });
@@ -98,7 +98,7 @@ impl Target {
         }
         let mut target = Target { name: program.to_owned(), urls: Vec::new(), members: Members::Own(Vec::new()) };
         let mut own = Vec::new();
-        for (command, url) in commands(program, folder, &ports) {
+        for (command, url) in commands(program, dir, &ports) {
             own.push(Own { child: spawn(&command)?, command });
             target.urls.push(url);
         }

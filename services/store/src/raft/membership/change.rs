@@ -14,8 +14,8 @@ use crate::error::{Error, Rejection};
 use crate::raft::Consensus;
 
 /// Executes membership changes; this member must be the leader.
-pub struct Changes {
-    one_at_a_time: tokio::sync::Mutex<()>,
+pub struct ConfChanges {
+    in_progress: tokio::sync::Mutex<()>,
     strict: bool,
     max_learners: usize,
     can_have_peers: bool,
@@ -23,10 +23,10 @@ pub struct Changes {
     active: Duration,
 }
 
-impl Changes {
+impl ConfChanges {
     pub fn new(config: &Config) -> Self {
-        Changes {
-            one_at_a_time: tokio::sync::Mutex::new(()),
+        ConfChanges {
+            in_progress: tokio::sync::Mutex::new(()),
             strict: config.cluster.strict_reconfig_check,
             max_learners: config.cluster.max_learners,
             can_have_peers: !config.peer_listeners().is_empty(),
@@ -68,7 +68,7 @@ impl Changes {
     /// # Errors
     /// The change is rejected by [`plan::add`], or this member is not the leader.
     pub async fn add(&self, consensus: &Consensus, urls: Vec<String>, learner: bool) -> Result<u64, Error> {
-        let _one = self.one_at_a_time.lock().await;
+        let _one = self.in_progress.lock().await;
         plan::add(&self.statuses(consensus), &urls, learner, self.max_learners, self.strict)?;
         if !self.can_have_peers {
             return Err(Rejection::NoPeerListener.into());
@@ -83,7 +83,7 @@ impl Changes {
     /// # Errors
     /// The change is rejected by [`plan::remove`], or this member is not the leader.
     pub async fn remove(&self, consensus: &Consensus, id: u64) -> Result<(), Error> {
-        let _one = self.one_at_a_time.lock().await;
+        let _one = self.in_progress.lock().await;
         plan::remove(&self.statuses(consensus), consensus.id(), id, self.strict)?;
         let ids = BTreeSet::from([id]);
         let votes = consensus.voters().contains(&id);
@@ -98,7 +98,7 @@ impl Changes {
     /// # Errors
     /// The change is rejected by [`plan::update`], or this member is not the leader.
     pub async fn update(&self, consensus: &Consensus, id: u64, urls: Vec<String>) -> Result<(), Error> {
-        let _one = self.one_at_a_time.lock().await;
+        let _one = self.in_progress.lock().await;
         plan::update(&self.statuses(consensus), id, &urls)?;
         self.replace(consensus, id, |node| node.peer_urls = urls).await
     }
@@ -108,7 +108,7 @@ impl Changes {
     /// # Errors
     /// The change is rejected by [`plan::promote`], or this member is not the leader.
     pub async fn promote(&self, consensus: &Consensus, id: u64) -> Result<(), Error> {
-        let _one = self.one_at_a_time.lock().await;
+        let _one = self.in_progress.lock().await;
         plan::promote(&self.statuses(consensus), id, Self::last(consensus))?;
         change(consensus, ChangeMembers::AddVoterIds(BTreeSet::from([id])), true).await
     }
@@ -118,11 +118,11 @@ impl Changes {
     /// # Errors
     /// The member does not exist, its data directory is not the one that joined, or this member is not the leader.
     pub async fn announce(&self, consensus: &Consensus, id: u64, own: MemberNode) -> Result<(), Error> {
-        let _one = self.one_at_a_time.lock().await;
+        let _one = self.in_progress.lock().await;
         let all = self.statuses(consensus);
         let node = &all.iter().find(|member| member.id == id).ok_or(Rejection::MemberNotFound)?.node;
         if node.incarnation != 0 && node.incarnation != own.incarnation {
-            return Err(Error::Layout(crate::raft::transport::LOST.into()));
+            return Err(Error::Layout(crate::raft::transport::DATA_LOST.into()));
         }
         // The address of a single member may change between restarts, since no other member has to find it.
         let peer_urls = if all.len() == 1 { own.peer_urls.clone() } else { node.peer_urls.clone() };
@@ -154,7 +154,7 @@ impl Changes {
             if !consensus.is_leader() || !(waiting || consensus.is_in_joint_consensus()) {
                 return Ok(());
             }
-            if let Ok(_one) = self.one_at_a_time.try_lock() {
+            if let Ok(_one) = self.in_progress.try_lock() {
                 if consensus.is_in_joint_consensus() {
                     change(consensus, ChangeMembers::AddVoterIds(BTreeSet::new()), false).await?;
                 }

@@ -9,7 +9,7 @@ use std::collections::BTreeSet;
 use rocksdb::WriteBatch;
 use serde::{Deserialize, Serialize};
 
-pub use change::Changes;
+pub use change::ConfChanges;
 pub use start::{decide, restored};
 
 use crate::config::Config;
@@ -55,7 +55,7 @@ pub struct Identity {
     pub member: u64,
     pub incarnation: u64,
     /// Set for initial members, which bootstrap the cluster.
-    pub founder: bool,
+    pub is_initial_member: bool,
 }
 
 /// Returns a random number other than 0, which means "none" to clients.
@@ -75,18 +75,18 @@ impl Identity {
     pub fn read(engine: &Engine) -> Result<Option<Self>, Error> {
         let Some(payload) = engine.get(schema::STATE, state::IDENTITY)? else { return Ok(None) };
         let bad = || Corruption::new(schema::STATE, state::IDENTITY, "not an identity");
-        let (numbers, founder) = payload.split_first_chunk::<24>().ok_or_else(bad)?;
+        let (numbers, is_initial_member) = payload.split_first_chunk::<24>().ok_or_else(bad)?;
         let number = |place: usize| {
             let mut bytes = [0; 8];
             bytes.copy_from_slice(&numbers[place * 8..place * 8 + 8]);
             u64::from_be_bytes(bytes)
         };
-        let founder = match founder {
+        let is_initial_member = match is_initial_member {
             [0] => false,
             [1] => true,
             _ => return Err(bad().into()),
         };
-        Ok(Some(Identity { cluster: number(0), member: number(1), incarnation: number(2), founder }))
+        Ok(Some(Identity { cluster: number(0), member: number(1), incarnation: number(2), is_initial_member }))
     }
 
     /// Stores the identity durably.
@@ -95,7 +95,7 @@ impl Identity {
         for number in [self.cluster, self.member, self.incarnation] {
             payload.extend_from_slice(&number.to_be_bytes());
         }
-        payload.push(u8::from(self.founder));
+        payload.push(u8::from(self.is_initial_member));
         let mut batch = WriteBatch::default();
         engine.put(&mut batch, schema::STATE, state::IDENTITY, &payload);
         engine.write(batch)?;
@@ -120,7 +120,7 @@ pub fn read_removed(engine: &Engine) -> Result<BTreeSet<u64>, Error> {
 ///
 /// # Errors
 /// The list cannot be encoded.
-pub fn note_removed(
+pub fn record_removed(
     engine: &Engine,
     batch: &mut WriteBatch,
     removed: &mut BTreeSet<u64>,
@@ -145,10 +145,10 @@ mod tests {
 
     #[test]
     fn identity_and_removed_members_come_back() {
-        let folder = tempfile::tempdir().unwrap();
-        let (engine, _) = Engine::open(folder.path()).unwrap();
+        let dir = tempfile::tempdir().unwrap();
+        let (engine, _) = Engine::open(dir.path()).unwrap();
         assert_eq!(Identity::read(&engine).unwrap(), None);
-        let identity = Identity { cluster: 1, member: u64::MAX, incarnation: 3, founder: true };
+        let identity = Identity { cluster: 1, member: u64::MAX, incarnation: 3, is_initial_member: true };
         identity.write(&engine).unwrap();
         assert_eq!(Identity::read(&engine).unwrap(), Some(identity));
 
@@ -160,7 +160,7 @@ mod tests {
         let mut removed = read_removed(&engine).unwrap();
         for (before, after) in [(stored(&[1, 2, 3]), stored(&[1, 3])), (stored(&[1, 3]), stored(&[1, 3, 4]))] {
             let mut batch = WriteBatch::default();
-            note_removed(&engine, &mut batch, &mut removed, &before, &after).unwrap();
+            record_removed(&engine, &mut batch, &mut removed, &before, &after).unwrap();
             engine.write(batch).unwrap();
         }
         assert_eq!(read_removed(&engine).unwrap(), BTreeSet::from([2]));

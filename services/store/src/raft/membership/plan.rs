@@ -119,9 +119,9 @@ pub fn promote(members: &[MemberStatus], id: u64, last: u64) -> Result<(), Rejec
 
 /// Lists new voters that have caught up to within 100 entries.
 pub fn caught_up(members: &[MemberStatus], last: u64) -> BTreeSet<u64> {
-    const NEAR: u64 = 100;
+    const MAX_LAG: u64 = 100;
     let near =
-        |member: &&MemberStatus| member.node.to_vote && member.active && last.saturating_sub(member.matched) <= NEAR;
+        |member: &&MemberStatus| member.node.to_vote && member.active && last.saturating_sub(member.matched) <= MAX_LAG;
     members.iter().filter(near).map(|member| member.id).collect()
 }
 

@@ -14,19 +14,19 @@ use crate::raft::wire::pb;
 use crate::raft::wire::pb::peer_client::PeerClient;
 
 /// Time for other members to answer whether they know this one.
-const ASK_LIMIT: Duration = Duration::from_secs(1);
+const DISCOVERY_TIMEOUT: Duration = Duration::from_secs(1);
 /// Time that a joining member waits to be found in the membership, since the addition may not have reached the member
 /// that it asks.
-const JOIN_LIMIT: Duration = Duration::from_secs(20);
+const JOIN_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// The result of [`decide`].
 #[derive(Clone, Debug)]
 pub struct Start {
     pub identity: Identity,
     /// The initial members, if this is one of them.
-    pub founders: BTreeMap<u64, MemberNode>,
+    pub initial_members: BTreeMap<u64, MemberNode>,
     /// All members as reported by another one, if this one joins.
-    pub met: BTreeMap<u64, MemberNode>,
+    pub discovered: BTreeMap<u64, MemberNode>,
 }
 
 fn hash(parts: &[&[u8]]) -> u64 {
@@ -43,8 +43,8 @@ fn hash(parts: &[&[u8]]) -> u64 {
 
 /// Derives cluster and member ids of the initial members from the flags, so that all members get the same ids without
 /// communication.
-fn founders(config: &Config) -> Result<(u64, BTreeMap<u64, MemberNode>), Error> {
-    let named = config.cluster.first_members().map_err(|e| Error::Layout(e.to_string()))?;
+fn initial_members(config: &Config) -> Result<(u64, BTreeMap<u64, MemberNode>), Error> {
+    let named = config.cluster.initial_peer_urls().map_err(|e| Error::Layout(e.to_string()))?;
     Ok(with_ids(named, &config.cluster.initial_cluster_token))
 }
 
@@ -57,14 +57,14 @@ pub fn restored(
     own: (&str, &[Url]),
     salt: &str,
 ) -> Result<(u64, u64, BTreeMap<u64, MemberNode>), Error> {
-    let mut named = flags.first_members().map_err(|e| Error::Layout(e.to_string()))?;
+    let mut named = flags.initial_peer_urls().map_err(|e| Error::Layout(e.to_string()))?;
     if named.is_empty() {
         named.insert(own.0.to_owned(), own.1.iter().map(Url::to_string).collect());
     }
-    let (cluster, founders) = with_ids(named, &format!("{}-{salt}", flags.initial_cluster_token));
-    let member = founders.iter().find(|(_, node)| node.name == own.0).map(|(id, _)| *id);
+    let (cluster, initial_members) = with_ids(named, &format!("{}-{salt}", flags.initial_cluster_token));
+    let member = initial_members.iter().find(|(_, node)| node.name == own.0).map(|(id, _)| *id);
     let member = member.ok_or_else(|| Error::Layout("--initial-cluster does not name this member".into()))?;
-    Ok((cluster, member, founders))
+    Ok((cluster, member, initial_members))
 }
 
 fn with_ids(named: BTreeMap<String, BTreeSet<String>>, token: &str) -> (u64, BTreeMap<u64, MemberNode>) {
@@ -90,39 +90,39 @@ pub async fn decide(
     transport: &Transport,
 ) -> Result<Start, Error> {
     let flags = &config.cluster;
-    let several = flags.first_members().map_err(|e| Error::Layout(e.to_string()))?.len() > 1;
+    let several = flags.initial_peer_urls().map_err(|e| Error::Layout(e.to_string()))?.len() > 1;
     let alone = |identity: Identity| Start {
         identity,
-        founders: BTreeMap::from([(identity.member, MemberNode::of(config, identity.incarnation))]),
-        met: BTreeMap::new(),
+        initial_members: BTreeMap::from([(identity.member, MemberNode::of(config, identity.incarnation))]),
+        discovered: BTreeMap::new(),
     };
     if let Some(identity) = known {
-        if !identity.founder && !has_entries {
+        if !identity.is_initial_member && !has_entries {
             // It may have been removed before it received anything. To learn that, it has to know other members.
             return Ok(Start {
-                met: rediscover_members(identity.cluster, config, transport).await?,
+                discovered: rediscover_members(identity.cluster, config, transport).await?,
                 ..alone(identity)
             });
         }
-        if !identity.founder || !several {
+        if !identity.is_initial_member || !several {
             return Ok(alone(identity));
         }
-        let (_, founders) = founders(config)?;
-        return Ok(Start { identity, founders, met: BTreeMap::new() });
+        let (_, initial_members) = initial_members(config)?;
+        return Ok(Start { identity, initial_members, discovered: BTreeMap::new() });
     }
     let incarnation = random_id();
     if flags.initial_cluster_state == ClusterState::Existing {
         return join(config, transport, incarnation).await;
     }
     if !several {
-        let identity = Identity { cluster: random_id(), member: random_id(), incarnation, founder: true };
+        let identity = Identity { cluster: random_id(), member: random_id(), incarnation, is_initial_member: true };
         return Ok(alone(identity));
     }
-    let (cluster, founders) = founders(config)?;
+    let (cluster, initial_members) = initial_members(config)?;
     let own: Vec<String> = config.initial_advertise_peer_urls.iter().map(Url::to_string).collect();
-    let me = founders.iter().find(|(_, node)| node.name == config.name).map(|(id, _)| *id);
+    let me = initial_members.iter().find(|(_, node)| node.name == config.name).map(|(id, _)| *id);
     let member = me.ok_or_else(|| Error::Layout("--initial-cluster does not name this member".into()))?;
-    for answer in ask(config, transport, &own).await {
+    for answer in query_peers(config, transport, &own).await {
         let known = answer.members.iter().find(|m| m.id == member);
         if answer.cluster == cluster && known.is_some_and(|m| m.incarnation != 0) {
             return Err(Error::Layout(format!(
@@ -130,17 +130,17 @@ pub async fn decide(
             )));
         }
     }
-    let identity = Identity { cluster, member, incarnation, founder: true };
-    Ok(Start { identity, founders, met: BTreeMap::new() })
+    let identity = Identity { cluster, member, incarnation, is_initial_member: true };
+    Ok(Start { identity, initial_members, discovered: BTreeMap::new() })
 }
 
 /// Asks all other members of `--initial-cluster` at once for the membership; returns the answers that arrive in time.
-async fn ask(config: &Config, transport: &Transport, own: &[String]) -> Vec<pb::DescribeResponse> {
+async fn query_peers(config: &Config, transport: &Transport, own: &[String]) -> Vec<pb::DescribeResponse> {
     let others = config.cluster.initial_cluster.iter().filter_map(|pair| pair.split_once('=')).map(|(_, url)| url);
     let calls = others.filter(|url| !own.iter().any(|o| o == url)).map(|url| {
         let mut peer = PeerClient::new(transport.connect(&[url.to_owned()]));
         async move {
-            let answer = tokio::time::timeout(ASK_LIMIT, peer.describe(pb::DescribeRequest {})).await;
+            let answer = tokio::time::timeout(DISCOVERY_TIMEOUT, peer.describe(pb::DescribeRequest {})).await;
             match answer {
                 Ok(Ok(answer)) => Some(answer.into_inner()),
                 Ok(Err(error)) => {
@@ -160,10 +160,10 @@ async fn ask(config: &Config, transport: &Transport, own: &[String]) -> Vec<pb::
 async fn join(config: &Config, transport: &Transport, incarnation: u64) -> Result<Start, Error> {
     let mut own: Vec<String> = config.initial_advertise_peer_urls.iter().map(Url::to_string).collect();
     own.sort();
-    let deadline = Instant::now() + JOIN_LIMIT;
+    let deadline = Instant::now() + JOIN_TIMEOUT;
     loop {
         let mut started = None;
-        let answers = ask(config, transport, &own).await;
+        let answers = query_peers(config, transport, &own).await;
         for answer in &answers {
             let mine = |m: &&pb::Member| {
                 let mut urls = m.peer_urls.clone();
@@ -172,8 +172,9 @@ async fn join(config: &Config, transport: &Transport, incarnation: u64) -> Resul
             };
             match answer.members.iter().find(mine) {
                 Some(found) if found.incarnation == 0 => {
-                    let identity = Identity { cluster: answer.cluster, member: found.id, incarnation, founder: false };
-                    return Ok(Start { identity, founders: BTreeMap::new(), met: met(answer) });
+                    let identity =
+                        Identity { cluster: answer.cluster, member: found.id, incarnation, is_initial_member: false };
+                    return Ok(Start { identity, initial_members: BTreeMap::new(), discovered: discovered(answer) });
                 }
                 Some(found) => started = Some(found.id),
                 None => {}
@@ -191,7 +192,7 @@ async fn join(config: &Config, transport: &Transport, incarnation: u64) -> Resul
             };
             return Err(Error::Layout(format!("cannot join: {reason}")));
         }
-        tokio::time::sleep(ASK_LIMIT / 4).await;
+        tokio::time::sleep(DISCOVERY_TIMEOUT / 4).await;
     }
 }
 
@@ -202,20 +203,25 @@ async fn rediscover_members(
     transport: &Transport,
 ) -> Result<BTreeMap<u64, MemberNode>, Error> {
     let own: Vec<String> = config.initial_advertise_peer_urls.iter().map(Url::to_string).collect();
-    let deadline = Instant::now() + JOIN_LIMIT;
+    let deadline = Instant::now() + JOIN_TIMEOUT;
     loop {
-        let answers = ask(config, transport, &own).await;
-        match answers.iter().filter(|answer| answer.cluster == cluster).map(met).find(|members| !members.is_empty()) {
+        let answers = query_peers(config, transport, &own).await;
+        match answers
+            .iter()
+            .filter(|answer| answer.cluster == cluster)
+            .map(discovered)
+            .find(|members| !members.is_empty())
+        {
             Some(members) => return Ok(members),
             None if Instant::now() >= deadline => {
                 return Err(Error::Layout("cannot join: no other member of --initial-cluster answers".into()));
             }
-            None => tokio::time::sleep(ASK_LIMIT / 4).await,
+            None => tokio::time::sleep(DISCOVERY_TIMEOUT / 4).await,
         }
     }
 }
 
-fn met(answer: &pb::DescribeResponse) -> BTreeMap<u64, MemberNode> {
+fn discovered(answer: &pb::DescribeResponse) -> BTreeMap<u64, MemberNode> {
     let node = |m: &pb::Member| MemberNode {
         peer_urls: m.peer_urls.clone(),
         incarnation: m.incarnation,
@@ -243,10 +249,10 @@ mod tests {
 
     #[test]
     fn founders_agree_on_ids_without_having_met() {
-        let (cluster, members) = founders(&config("a", "t")).unwrap();
-        assert_eq!(founders(&config("b", "t")).unwrap(), (cluster, members.clone()));
+        let (cluster, members) = initial_members(&config("a", "t")).unwrap();
+        assert_eq!(initial_members(&config("b", "t")).unwrap(), (cluster, members.clone()));
         assert_eq!(members.len(), 3);
-        let (other, others) = founders(&config("a", "u")).unwrap();
+        let (other, others) = initial_members(&config("a", "u")).unwrap();
         assert!(other != cluster && others.keys().all(|id| !members.contains_key(id)));
     }
 }

@@ -17,7 +17,7 @@ use super::check::Applied;
 use super::disk::{Defect, Disk};
 use super::{Link, World};
 use crate::config::Config;
-use crate::member::{Closing, Member};
+use crate::member::{Member, ShutdownHandle};
 use crate::raft::transport::REMOVED;
 use crate::raft::writer::{Fatal, Faults};
 use crate::server::Server;
@@ -25,9 +25,9 @@ use crate::server::Server;
 /// A simulated cluster with its clients.
 pub struct Cluster {
     pub world: Arc<World>,
-    folder: PathBuf,
+    dir: PathBuf,
     nodes: Mutex<BTreeMap<String, Node>>,
-    founders: usize,
+    initial_members: usize,
     defect: Option<Defect>,
     counter: AtomicU64,
     /// Tells clients to stop.
@@ -43,10 +43,10 @@ enum Node {
 
 struct Up {
     member: Arc<Member>,
-    closing: Closing,
+    closing: ShutdownHandle,
     server: Server,
     process: u64,
-    folder: PathBuf,
+    dir: PathBuf,
     synced: (u64, usize),
     tasks: Vec<JoinHandle<()>>,
     ready: bool,
@@ -80,20 +80,20 @@ fn standing(member: &Member) -> String {
 }
 
 impl Cluster {
-    /// Starts the first members; `folder` must outlive the runtime.
-    pub fn found(world: Arc<World>, folder: &Path, founders: usize, defect: Option<Defect>) -> Arc<Self> {
+    /// Starts the first members; `dir` must outlive the runtime.
+    pub fn found(world: Arc<World>, dir: &Path, initial_members: usize, defect: Option<Defect>) -> Arc<Self> {
         let cluster = Arc::new(Cluster {
             world,
-            folder: folder.to_owned(),
+            dir: dir.to_owned(),
             nodes: Mutex::default(),
-            founders,
+            initial_members,
             defect,
             counter: AtomicU64::new(0),
             stop: AtomicBool::new(false),
         });
-        for _ in 0..founders {
+        for _ in 0..initial_members {
             let name = cluster.new_name();
-            cluster.start(&name, cluster.new_folder());
+            cluster.start(&name, cluster.new_dir());
         }
         cluster
     }
@@ -103,8 +103,8 @@ impl Cluster {
         self.counter.fetch_add(1, Ordering::Relaxed) + 1
     }
 
-    fn new_folder(&self) -> PathBuf {
-        self.folder.join(self.number().to_string())
+    fn new_dir(&self) -> PathBuf {
+        self.dir.join(self.number().to_string())
     }
 
     /// The name of the next member.
@@ -122,39 +122,41 @@ impl Cluster {
 
     /// Starts a member that was added.
     pub fn start_new(self: &Arc<Self>, name: &str) {
-        self.start(name, self.new_folder());
+        self.start(name, self.new_dir());
     }
 
-    fn start(self: &Arc<Self>, name: &str, folder: PathBuf) {
+    fn start(self: &Arc<Self>, name: &str, dir: PathBuf) {
         self.nodes.lock().insert(name.to_owned(), Node::Starting);
-        tokio::spawn(self.clone().open(name.to_owned(), folder));
+        tokio::spawn(self.clone().open(name.to_owned(), dir));
     }
 
-    fn config(&self, name: &str, folder: &Path) -> Config {
-        let founder = name[1..].parse::<usize>().unwrap() <= self.founders;
+    fn config(&self, name: &str, dir: &Path) -> Config {
+        let is_initial_member = name[1..].parse::<usize>().unwrap() <= self.initial_members;
         let nodes = self.nodes.lock();
-        let all = nodes.keys().filter(|other| !founder || other[1..].parse::<usize>().unwrap() <= self.founders);
+        let all = nodes
+            .keys()
+            .filter(|other| !is_initial_member || other[1..].parse::<usize>().unwrap() <= self.initial_members);
         let pairs: Vec<String> = all.map(|name| format!("{name}={}", url(name))).collect();
         Config::try_parse_from([
             "store".to_owned(),
             format!("--name={name}"),
-            format!("--data-dir={}", folder.display()),
+            format!("--data-dir={}", dir.display()),
             format!("--initial-advertise-peer-urls={}", url(name)),
             format!("--listen-peer-urls={}", url(name)),
             format!("--initial-cluster={}", pairs.join(",")),
-            format!("--initial-cluster-state={}", if founder { "new" } else { "existing" }),
+            format!("--initial-cluster-state={}", if is_initial_member { "new" } else { "existing" }),
             "--snapshot-count=40".to_owned(),
             "--max-learners=2".to_owned(),
         ])
         .unwrap()
     }
 
-    async fn open(self: Arc<Self>, name: String, folder: PathBuf) {
+    async fn open(self: Arc<Self>, name: String, dir: PathBuf) {
         let process = self.world.network.lock().start(&name);
         self.world.note(|| format!("{name} starts"));
         let fatal = Fatal::new();
         let (member, closing) = loop {
-            let config = self.config(&name, &folder);
+            let config = self.config(&name, &dir);
             match Member::open(config, fatal.clone(), Faults::default()).await {
                 Ok(opened) => break opened,
                 Err(error) if error.to_string().contains(REMOVED) => return self.gone(&name),
@@ -167,7 +169,7 @@ impl Cluster {
         };
         self.world.note(|| format!("{name} is {:x}, {}", member.identity.member, standing(&member)));
         let (trigger, shutdown) = Shutdown::pair();
-        let server = Server::for_members(member.clone(), shutdown.clone());
+        let server = Server::for_peers(member.clone(), shutdown.clone());
         self.world.network.lock().listen(&name, &url(&name), server.clone());
         let (cluster, running, mine) = (self.clone(), member.clone(), name.clone());
         let serve = tokio::spawn(async move {
@@ -187,7 +189,7 @@ impl Cluster {
             }
         });
         let synced = closing.durable();
-        let up = Up { member, closing, server, process, folder, synced, tasks: vec![serve, end], ready: false };
+        let up = Up { member, closing, server, process, dir, synced, tasks: vec![serve, end], ready: false };
         self.nodes.lock().insert(name, Node::Up(Box::new(up)));
     }
 
@@ -209,7 +211,7 @@ impl Cluster {
 
     /// Cuts a member's power.
     pub fn crash(&self, name: &str) {
-        let image = self.new_folder();
+        let image = self.new_dir();
         let up = match self.nodes.lock().get_mut(name) {
             Some(node @ Node::Up(_)) => std::mem::replace(node, Node::Down(image.clone())),
             _ => return,
@@ -217,12 +219,8 @@ impl Cluster {
         let Node::Up(up) = up else { return };
         self.world.note(|| format!("{name} crashes, synced to {:x?}, {}", up.closing.durable(), standing(&up.member)));
         self.world.network.lock().stop(name);
-        let disk = Disk {
-            folder: &up.folder,
-            engine: &up.member.engine,
-            synced: up.closing.durable(),
-            synced_before: up.synced,
-        };
+        let disk =
+            Disk { dir: &up.dir, engine: &up.member.engine, synced: up.closing.durable(), synced_before: up.synced };
         let term = |index| self.world.checks.lock().term(index);
         if let Err(error) = disk.cut_power(&self.world, &image, self.defect, term) {
             self.world.fail(format!("no image of {name}: {error}"));

@@ -32,7 +32,7 @@ pub enum Defect {
 
 /// A member's disk, and how much of the log is synced: the number of the newest file and bytes of it.
 pub struct Disk<'d> {
-    pub folder: &'d Path,
+    pub dir: &'d Path,
     pub engine: &'d Engine,
     pub synced: (u64, usize),
     /// Simulated time at which the member started.
@@ -66,7 +66,7 @@ impl Disk<'_> {
 
     fn log(&self, world: &World, to: &Path, lying: bool) -> io::Result<()> {
         let (newest, mut synced) = self.synced;
-        for entry in fs::read_dir(self.folder.join("wal"))? {
+        for entry in fs::read_dir(self.dir.join("wal"))? {
             let entry = entry?;
             let name = entry.file_name().to_string_lossy().into_owned();
             let Some(number) = name.strip_suffix(".log").and_then(|n| u64::from_str_radix(n, 16).ok()) else {

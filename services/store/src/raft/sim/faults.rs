@@ -21,9 +21,9 @@ pub enum Fault {
     IsolateOne,
     IsolateLeader,
     Split,
-    Deaf,
-    Mute,
-    Rough,
+    DropInbound,
+    DropOutbound,
+    Lossy,
     SlowSync,
     SlowApply,
     MoveLeader,
@@ -45,10 +45,10 @@ pub const ALL: [Fault; 23] = [
     Fault::IsolateOne,
     Fault::IsolateLeader,
     Fault::Split,
-    Fault::Deaf,
-    Fault::Mute,
-    Fault::Rough,
-    Fault::Rough,
+    Fault::DropInbound,
+    Fault::DropOutbound,
+    Fault::Lossy,
+    Fault::Lossy,
     Fault::SlowSync,
     Fault::SlowApply,
     Fault::MoveLeader,
@@ -90,12 +90,12 @@ impl Fault {
                 let half: Vec<String> = cluster.up().into_iter().filter(|_| world.chance(50)).collect();
                 isolate(cluster, &half).await;
             }
-            Fault::Deaf => cut(cluster, |from, to| from != one.name && to == one.name).await,
-            Fault::Mute => cut(cluster, |from, to| from == one.name && to != one.name).await,
-            Fault::Rough => {
-                world.network.lock().rough = true;
+            Fault::DropInbound => cut(cluster, |from, to| from != one.name && to == one.name).await,
+            Fault::DropOutbound => cut(cluster, |from, to| from == one.name && to != one.name).await,
+            Fault::Lossy => {
+                world.network.lock().lossy = true;
                 pause(cluster, 4000).await;
-                world.network.lock().rough = false;
+                world.network.lock().lossy = false;
             }
             Fault::SlowSync => slow(cluster, Delay::Sync).await,
             Fault::SlowApply => slow(cluster, Delay::Apply).await,
@@ -181,13 +181,13 @@ async fn far_behind(cluster: &Arc<Cluster>, one: Serving, leader: Serving) {
         let _ = tokio::time::timeout(Duration::from_secs(4), writes).await;
     };
     cut_while(cluster, |from, to| (from == one.name) != (to == one.name), write).await;
-    cluster.world.network.lock().rough = cluster.world.chance(50);
+    cluster.world.network.lock().lossy = cluster.world.chance(50);
     pause(cluster, 600).await;
     if cluster.world.chance(50) {
         let name = if cluster.world.chance(50) { leader.name } else { one.name };
         crash(cluster, &[name]).await;
     }
-    cluster.world.network.lock().rough = false;
+    cluster.world.network.lock().lossy = false;
 }
 
 async fn add(cluster: &Arc<Cluster>, at: Serving, is_learner: bool) {

@@ -33,9 +33,9 @@ use crate::raft::wire::pb;
 use crate::server::Server;
 
 /// Without an answer for so long a dead connection is noticed.
-const PATIENCE: u64 = 1500;
+const DEAD_CONNECTION_MS: u64 = 1500;
 /// Tells whether a message may be delivered twice.
-const DOUBLED: [&str; 6] = ["Append", "Vote", "PreVote", "TransferLeader", "ReadIndex", "Describe"];
+const DUPLICABLE: [&str; 6] = ["Append", "Vote", "PreVote", "TransferLeader", "ReadIndex", "Describe"];
 
 /// Calls that are streams of pieces.
 const STREAMS: [&str; 2] = ["AppendStream", "Install"];
@@ -51,7 +51,7 @@ pub struct Network {
     /// Pairs of sender and receiver between which nothing passes.
     pub cuts: BTreeSet<(String, String)>,
     /// Messages are much later than usual, and some are lost or come twice.
-    pub rough: bool,
+    pub lossy: bool,
 }
 
 impl Network {
@@ -136,7 +136,7 @@ impl Service<Request<Body>> for Link {
             Link::Simulated(from, urls) => Box::pin(call(from.clone(), urls.clone(), request)),
             Link::Local(server) => {
                 let server = server.clone();
-                Box::pin(async { Ok(server.answer_member(request).await) })
+                Box::pin(async { Ok(server.handle_peer_request(request).await) })
             }
         }
     }
@@ -150,20 +150,20 @@ struct Fate {
 
 impl World {
     fn fate(&self) -> Fate {
-        let rough = self.network.lock().rough;
-        let late = match (rough, self.below(20)) {
+        let lossy = self.network.lock().lossy;
+        let late = match (lossy, self.below(20)) {
             (false, 0..17) => self.below(3),
             (false, _) => self.below(30),
             (true, 0..10) => self.below(20),
             (true, 10..18) => self.below(150),
             (true, _) => self.below(900),
         };
-        let lost = self.below(1000) < if rough { 60 } else { 1 };
+        let lost = self.below(1000) < if lossy { 60 } else { 1 };
         Fate { late: Duration::from_millis(late), lost }
     }
 
     fn twice(&self, kind: &str) -> bool {
-        DOUBLED.contains(&kind) && self.chance(if self.network.lock().rough { 15 } else { 1 })
+        DUPLICABLE.contains(&kind) && self.chance(if self.network.lock().lossy { 15 } else { 1 })
     }
 }
 
@@ -180,7 +180,7 @@ async fn call(from: End, urls: Vec<String>, request: Request<Body>) -> Result<Re
     let reachable = found.as_ref().is_some_and(|(to, _)| world.network.lock().passes(&from, to));
     let Some((to, server)) = found.filter(|_| reachable || world.chance(50)) else {
         // Refused at once where nothing listens; without a trace where the network is cut.
-        let wait = if world.chance(60) { world.below(3) } else { PATIENCE };
+        let wait = if world.chance(60) { world.below(3) } else { DEAD_CONNECTION_MS };
         tokio::time::sleep(Duration::from_millis(wait)).await;
         return Err(not_connected("nobody listens there"));
     };
@@ -213,7 +213,7 @@ async fn call(from: End, urls: Vec<String>, request: Request<Body>) -> Result<Re
     match answered.await {
         Ok(response) => Ok(response),
         Err(_) => {
-            tokio::time::sleep(Duration::from_millis(world.below(PATIENCE))).await;
+            tokio::time::sleep(Duration::from_millis(world.below(DEAD_CONNECTION_MS))).await;
             Err(Box::new(Status::unavailable("the connection broke")))
         }
     }
@@ -239,7 +239,7 @@ impl Delivery {
         self.travel(&self.from, &self.to).await?;
         let request = Request::from_parts(self.head.clone(), Body::new(Full::new(body.clone())));
         self.look(&body);
-        let response = self.server.clone().answer_member(request).await;
+        let response = self.server.clone().handle_peer_request(request).await;
         self.back(response, &body).await
     }
 
@@ -250,7 +250,7 @@ impl Delivery {
         let (forward, pieces) = mpsc::channel(1);
         tokio::spawn(there.pump(body, forward, broken.clone()));
         let request = Request::from_parts(self.head.clone(), Body::new(StreamBody::new(ReceiverStream::new(pieces))));
-        let (head, body) = self.server.clone().answer_member(request).await.into_parts();
+        let (head, body) = self.server.clone().handle_peer_request(request).await.into_parts();
         back.travel(&back.from, &back.to).await?;
         let (forward, pieces) = mpsc::channel(1);
         tokio::spawn(back.pump(body, forward, broken));
@@ -302,7 +302,7 @@ impl Delivery {
         };
         if lost {
             broken.notify_one();
-            tokio::time::sleep(Duration::from_millis(self.world.below(PATIENCE))).await;
+            tokio::time::sleep(Duration::from_millis(self.world.below(DEAD_CONNECTION_MS))).await;
             // Who waits for it may be gone.
             let _ = forward.send(Err(Status::unavailable("the connection broke"))).await;
         }

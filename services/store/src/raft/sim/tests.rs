@@ -32,14 +32,14 @@ struct Report {
 fn run<F: Future<Output = ()>>(seed: u64, tell: impl FnOnce(Arc<World>, PathBuf) -> F) -> Report {
     // In memory where there is such a place: what is durable, the simulation decides.
     let memory = Path::new("/dev/shm");
-    let folder = if memory.is_dir() { tempfile::tempdir_in(memory) } else { tempfile::tempdir() }.unwrap();
+    let dir = if memory.is_dir() { tempfile::tempdir_in(memory) } else { tempfile::tempdir() }.unwrap();
     let runtime = Builder::new_current_thread().enable_time().start_paused(true).build().unwrap();
     let report = runtime.block_on(async {
         let world = World::begin(seed);
         tokio::select! {
             biased;
             () = world.failed.notified() => {}
-            () = tell(world.clone(), folder.path().to_owned()) => {}
+            () = tell(world.clone(), dir.path().to_owned()) => {}
         }
         let checks = world.checks.lock();
         let mut trace = world.trace.lock();
@@ -59,20 +59,20 @@ fn run<F: Future<Output = ()>>(seed: u64, tell: impl FnOnce(Arc<World>, PathBuf)
 }
 
 /// Starts members and waits until they serve.
-async fn found(world: &Arc<World>, folder: &Path, size: usize, defect: Option<Defect>) -> Arc<Cluster> {
-    let cluster = Cluster::found(world.clone(), folder, size, defect);
+async fn found(world: &Arc<World>, dir: &Path, size: usize, defect: Option<Defect>) -> Arc<Cluster> {
+    let cluster = Cluster::found(world.clone(), dir, size, defect);
     until(world, "the first members serve", || cluster.serving().len() == size).await;
     cluster
 }
 
 /// Injects faults while clients are active.
 fn run_faults(seed: u64, defect: Option<Defect>, faults: &'static [Fault]) -> Report {
-    run(seed, |world, folder| async move { drive(world, &folder, defect, faults).await })
+    run(seed, |world, dir| async move { drive(world, &dir, defect, faults).await })
 }
 
-async fn drive(world: Arc<World>, folder: &Path, defect: Option<Defect>, faults: &[Fault]) {
+async fn drive(world: Arc<World>, dir: &Path, defect: Option<Defect>, faults: &[Fault]) {
     let size = if world.chance(33) { 5 } else { 3 };
-    let cluster = found(&world, folder, size, defect).await;
+    let cluster = found(&world, dir, size, defect).await;
     let clients: Vec<_> = (0..CLIENTS).map(|_| tokio::spawn(client(cluster.clone()))).collect();
     for _ in 0..FAULTS {
         tokio::time::sleep(Duration::from_millis(world.below(1200))).await;
@@ -171,8 +171,8 @@ fn defects_are_found() {
 
 #[test]
 fn a_removed_learner_ends() {
-    let report = run(1, |world, folder| async move {
-        let cluster = found(&world, &folder, 3, None).await;
+    let report = run(1, |world, dir| async move {
+        let cluster = found(&world, &dir, 3, None).await;
         Fault::AddLearner.run(&cluster).await;
         until(&world, "the learner serves", || cluster.serving().len() == 4).await;
         let serving = cluster.serving();
@@ -186,8 +186,8 @@ fn a_removed_learner_ends() {
 
 #[test]
 fn a_member_waits_for_a_majority_without_haste() {
-    let report = run(1, |world, folder| async move {
-        let cluster = found(&world, &folder, 3, None).await;
+    let report = run(1, |world, dir| async move {
+        let cluster = found(&world, &dir, 3, None).await;
         let names = cluster.names();
         names.iter().for_each(|name| cluster.crash(name));
         cluster.restart(&names[0]);
@@ -206,8 +206,8 @@ fn a_member_waits_for_a_majority_without_haste() {
 #[test]
 fn changes_of_the_membership_bear_changes_of_the_leader() {
     for seed in 1..6 {
-        let report = run(seed, |world, folder| async move {
-            let cluster = found(&world, &folder, 3, None).await;
+        let report = run(seed, |world, dir| async move {
+            let cluster = found(&world, &dir, 3, None).await;
             let serving = cluster.serving();
             for _ in 0..20 {
                 let (at, next) = (world.pick(&serving).unwrap(), world.pick(&serving).unwrap());

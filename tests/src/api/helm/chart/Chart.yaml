@@ -3,5 +3,5 @@ name: shop
 description: Of every kind that charts usually have one
 version: 1.0.0
 appVersion: "2.0"
-# Where Helm does not understand what the server says of its version, it refuses the chart.
+# Helm rejects the chart if it cannot parse the server's version.
 kubeVersion: ">=1.35.0-0"
