@@ -1,7 +1,6 @@
-//! OCI image archives, made by hand: a layer with one static program, a configuration, a manifest, an index, in one tar file.
-//! Every byte follows from the input, so the image's digest is a fact about the program.
+//! Writes OCI image archives with a single layer that contains one static binary. The output is deterministic, so the
+//! image digest depends only on the input.
 
-use crate::packages::hex;
 use crate::workspace::source_date_epoch;
 use anyhow::{Context, Result};
 use serde_json::{Value, json};
@@ -21,14 +20,13 @@ pub fn single_binary<'a>(name: &'a str, program_path: &'a str, program: &Path, a
     Image { name, program_path, program: program.to_owned(), arguments }
 }
 
-/// The archive's bytes.
 pub fn archive(image: &Image) -> Result<Vec<u8>> {
     let program = crate::read(&image.program)?;
     assemble(image, &program)
 }
 
 fn assemble(image: &Image, program: &[u8]) -> Result<Vec<u8>> {
-    // Not compressed: the root file system that carries it is, and unpacking costs a node time.
+    // Uncompressed: the enclosing root file system is compressed already, and decompressing costs time on the node.
     let layer = tar_of(&[(image.program_path.trim_start_matches('/').to_owned(), 0o755, program.to_vec())])?;
     let layer_digest = digest(&layer);
     let created = jiff::Timestamp::from_second(source_date_epoch()).context("SOURCE_DATE_EPOCH")?.to_string();
@@ -60,7 +58,7 @@ fn assemble(image: &Image, program: &[u8]) -> Result<Vec<u8>> {
         ("index.json".to_owned(), 0o644, index),
     ];
     for blob in [layer, config, manifest] {
-        files.push((format!("blobs/sha256/{}", hex(&Sha256::digest(&blob))), 0o644, blob));
+        files.push((format!("blobs/sha256/{:x}", Sha256::digest(&blob)), 0o644, blob));
     }
     files.sort();
     tar_of(&files)
@@ -71,7 +69,7 @@ fn descriptor(media_type: &str, bytes: &[u8]) -> Value {
 }
 
 fn digest(bytes: &[u8]) -> String {
-    format!("sha256:{}", hex(&Sha256::digest(bytes)))
+    format!("sha256:{:x}", Sha256::digest(bytes))
 }
 
 fn to_bytes(value: &Value) -> Result<Vec<u8>> {

@@ -1,25 +1,24 @@
-//! What scenarios work with: a running cluster and the clients pointed at it.
+//! The environment of a scenario: a running cluster and its clients.
 
 use std::io::Write;
 use std::process::Stdio;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, bail, ensure};
-use qemu::driver::{Driver, driver};
+use qemu::driver::Driver;
+use qemu::drivers::driver;
 use qemu::kubectl::output;
 use qemu::wait::Deadline;
 use qemu::{Artifacts, Cluster, Node};
 use serde_json::Value;
 
-/// Longer than anything on an emulated machine should take.
-pub const PATIENCE: Duration = Duration::from_secs(300);
+/// Default timeout, generous enough for an emulated machine.
+pub const TIMEOUT: Duration = Duration::from_secs(300);
 
 /// A running cluster with its clients.
 #[derive(Debug)]
 pub struct Context {
-    /// The cluster.
     pub cluster: Cluster,
-    /// What it runs.
     pub artifacts: Artifacts,
 }
 
@@ -29,12 +28,11 @@ impl Context {
         self.cluster.control_plane()
     }
 
-    /// The power button.
     pub fn driver(&self) -> &'static dyn Driver {
         driver(self.cluster.driver)
     }
 
-    /// Gives a new cluster what scenarios build on: the image of their pods, and a namespace `default` that takes any pod.
+    /// Imports the test image and lets the `default` namespace admit any pod.
     pub fn prepare(&self) -> Result<()> {
         let image = self.artifacts.image.test_web.display().to_string();
         self.cortenctl(&["image", "import", &image])?;
@@ -47,12 +45,11 @@ impl Context {
         self.kubectl_args(&words.split(' ').collect::<Vec<_>>())
     }
 
-    /// Runs kubectl.
     pub fn kubectl_args(&self, args: &[&str]) -> Result<String> {
         output(qemu::kubectl::kubectl(&self.cluster).args(args))
     }
 
-    /// Runs kubectl and wants it to fail; returns what it says.
+    /// Runs kubectl, expects it to fail and returns the error output.
     pub fn kubectl_fails(&self, words: &str) -> Result<String> {
         match self.kubectl(words) {
             Ok(answer) => bail!("kubectl {words} should have failed but said: {answer}"),
@@ -62,17 +59,17 @@ impl Context {
 
     /// Applies a manifest, validated by kubectl and the server.
     pub fn apply(&self, manifest: &str) -> Result<String> {
-        self.feed(&["apply", "--validate=strict", "-f", "-"], manifest).context("kubectl apply")
+        self.kubectl_with_stdin(&["apply", "--validate=strict", "-f", "-"], manifest).context("kubectl apply")
     }
 
-    /// Posts a body to a path of the API. A machine without power does not refuse a connection, it says nothing: hence the limit.
+    /// Posts a body to an API path. Has a timeout, because a powered-off machine does not refuse connections.
     pub fn create_raw(&self, path: &str, body: &str) -> Result<String> {
-        self.feed(&["create", "--request-timeout=20s", "--raw", path, "-f", "-"], body)
+        self.kubectl_with_stdin(&["create", "--request-timeout=20s", "--raw", path, "-f", "-"], body)
             .with_context(|| format!("POST {path}"))
     }
 
-    /// Runs kubectl with an input.
-    pub fn feed(&self, args: &[&str], input: &str) -> Result<String> {
+    /// Runs kubectl with `input` on stdin.
+    pub fn kubectl_with_stdin(&self, args: &[&str], input: &str) -> Result<String> {
         let mut command = qemu::kubectl::kubectl(&self.cluster);
         command.args(args).stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());
         let mut child = command.spawn().context("kubectl")?;
@@ -88,16 +85,15 @@ impl Context {
         serde_json::from_str(&text).with_context(|| format!("kubectl get {words}"))
     }
 
-    /// Runs cortenctl.
     pub fn cortenctl(&self, args: &[&str]) -> Result<String> {
         output(qemu::kubectl::cortenctl(&self.cluster, &self.artifacts.cortenctl()).args(args))
     }
 
-    /// Waits until `look` is content; its last complaint is part of the error.
+    /// Retries `look` until it succeeds. The timeout error includes its last failure.
     pub fn eventually(&self, what: &str, mut look: impl FnMut() -> Result<()>) -> Result<Duration> {
         let start = Instant::now();
         let mut complaint = None;
-        let waited = Deadline::after(PATIENCE).until(what, || match look() {
+        let waited = Deadline::after(TIMEOUT).until(what, || match look() {
             Ok(()) => Ok(Some(())),
             Err(error) => {
                 complaint = Some(error);

@@ -1,4 +1,4 @@
-//! The ways to run nodes, one file each.
+//! Implementations of [`Driver`].
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -7,43 +7,52 @@ use anyhow::{Context, Result};
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 
-use crate::wait::{Deadline, PROCESS_END, PROCESS_START};
+use crate::cluster::DriverName;
+use crate::driver::Driver;
+use crate::wait::{Deadline, EXIT_TIMEOUT, START_TIMEOUT};
 
 mod disk;
 pub mod namespace;
-pub mod qemu;
+mod qemu;
 
-/// A background process that a file remembers. The command line is compared, because process numbers are used again.
+pub fn driver(name: DriverName) -> &'static dyn Driver {
+    match name {
+        DriverName::Qemu => &qemu::Qemu,
+        DriverName::Namespace => &namespace::Namespace,
+    }
+}
+
+/// A background process tracked by a PID file. PIDs are reused, so the command line is checked too.
 #[derive(Debug)]
-pub(crate) struct Remembered {
+pub(crate) struct PidFile {
     file: PathBuf,
     mark: String,
 }
 
-impl Remembered {
+impl PidFile {
     /// `mark` must occur in the process's command line.
     pub fn new(file: PathBuf, mark: impl Into<String>) -> Self {
-        Remembered { file, mark: mark.into() }
+        PidFile { file, mark: mark.into() }
     }
 
-    /// Remembers a process just started, and waits until the kernel shows its command line: for a moment it is empty.
+    /// Records a new process and waits for its command line, which is briefly empty in /proc.
     pub fn store(&self, pid: u32) -> Result<()> {
         fs::write(&self.file, pid.to_string()).with_context(|| self.file.display().to_string())?;
-        Deadline::after(PROCESS_START).until("the process's start", || Ok(self.pid().map(drop)))
+        Deadline::after(START_TIMEOUT).until("the process to start", || Ok(self.pid().map(drop)))
     }
 
-    /// The process, if it runs.
+    /// Returns the PID if the process is running.
     pub fn pid(&self) -> Option<Pid> {
         let pid: i32 = fs::read_to_string(&self.file).ok()?.trim().parse().ok()?;
         let command = fs::read(Path::new("/proc").join(pid.to_string()).join("cmdline")).ok()?;
         String::from_utf8_lossy(&command).contains(&self.mark).then(|| Pid::from_raw(pid))
     }
 
-    /// Kills it and waits until it is gone.
+    /// Kills the process and waits for it to exit.
     pub fn kill(&self) -> Result<()> {
         if let Some(pid) = self.pid() {
             kill(pid, Signal::SIGKILL).with_context(|| format!("process {pid}"))?;
-            Deadline::after(PROCESS_END).until("the process's end", || Ok(self.pid().is_none().then_some(())))?;
+            Deadline::after(EXIT_TIMEOUT).until("the process to exit", || Ok(self.pid().is_none().then_some(())))?;
         }
         let _ = fs::remove_file(&self.file);
         Ok(())

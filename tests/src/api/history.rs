@@ -1,8 +1,8 @@
-//! The history of a resource whose objects are large and change often: memory does not grow with it, and whoever lists
-//! them, however slowly, goes on from there. Only who would miss that an object came, left or moved begins anew.
+//! The watch history of large objects that change often: memory stays bounded, a client can list and then watch, and
+//! one that falls behind gets 410, never a gap.
 //!
-//! `HISTORY_UPDATES=4000 HISTORY_PEER=PROGRAM target/debug/tests api history` does it for longer, and a tenth as often
-//! to another build of this project, which has to keep ten times as much.
+//! `HISTORY_UPDATES=4000 HISTORY_PEER=PROGRAM cargo api history` runs longer and sends a tenth of the updates to
+//! another build of this project, which is expected to retain ten times as much memory.
 
 use std::convert::Infallible;
 use std::path::Path;
@@ -28,17 +28,19 @@ use super::session::{Events, Server, Session};
 use crate::bench::stack::{Stack, Store};
 
 const MAPS: &str = "/api/v1/namespaces/default/configmaps";
-/// Bytes of the object, near the most that a store takes.
+/// Object size in bytes, close to the store's limit.
 const SIZE: usize = 900_000;
-/// Together more than a history may keep, and little enough for every run.
+/// Enough to overflow the history, yet quick enough for every run.
 const UPDATES: usize = 100;
-/// MiB that the API server may need more than before.
+/// Allowed growth of the API server's memory, in MiB.
 const GROWTH: u64 = 64;
-/// Objects of that size that do not change: to read them takes longer than the history lasts.
+/// Objects of that size that do not change, to make lists slow.
 const OTHERS: usize = 40;
-/// Updates while somebody lists them, more than the history keeps.
-const MEANWHILE: usize = 40;
-/// By when it has given back what it needed for the requests alone.
+/// Updates during a list: fewer than the history keeps.
+const MEANWHILE: usize = 20;
+/// More updates than the history keeps.
+const TOO_MANY: usize = 40;
+/// Time for the server to release transient request memory.
 const SETTLED: Duration = Duration::from_secs(10);
 
 pub async fn run(stack: Stack) -> Result<()> {
@@ -50,7 +52,7 @@ pub async fn run(stack: Stack) -> Result<()> {
     println!("  {grown} MiB more after {updates} updates of {SIZE} bytes");
     ensure!(grown <= GROWTH, "more than {GROWTH} MiB");
     gets_on(&stack).await?;
-    pauses(&stack).await.context("who has to begin anew each time")?;
+    pauses(&stack).await.context("relist back-off")?;
     if let Some(program) = std::env::var_os("HISTORY_PEER") {
         let program = Path::new(&program);
         let peer = Stack::start_api_on(Store::of(program), program, &[], &[]).await?;
@@ -61,11 +63,11 @@ pub async fn run(stack: Stack) -> Result<()> {
     Ok(())
 }
 
-/// MiB that the API server needs more after so many updates, with one watcher who reads and one who does not.
+/// Returns the API server's growth in MiB after `updates` updates, with one active and one stalled watcher.
 async fn grown(stack: &Stack, updates: usize) -> Result<u64> {
     let server = Server { address: stack.api_address(), tls: stack.tls_of("root", &["system:masters"])? };
     let mut session = server.open().await?;
-    let version = version(&session.create(MAPS, &serde_json::from_slice(&named("chatty", 0, ""))?).await?)?;
+    let version = version(&session.create(MAPS, &serde_json::from_slice(&named("chatty", 0))?).await?)?;
     let before = memory(stack);
     let path = format!("{MAPS}?watch=1&resourceVersion={version}");
     let reader = tokio::spawn(follow(server.open().await?.watch(&path).await?));
@@ -79,24 +81,24 @@ async fn grown(stack: &Stack, updates: usize) -> Result<u64> {
     }
     let grown = memory(stack).saturating_sub(before);
     reader.abort();
-    // Who reads nothing costs no memory either.
+    // A stalled watcher must not cost memory either.
     drop(late);
     Ok(grown)
 }
 
-/// Whoever lists the objects while they change goes on from there.
+/// A list taken during updates can be followed by a watch.
 async fn gets_on(stack: &Stack) -> Result<()> {
     let server = Server { address: stack.api_address(), tls: stack.tls_of("root", &["system:masters"])? };
     let mut session = server.open().await?;
     for other in 0..OTHERS {
-        session.create(MAPS, &serde_json::from_slice(&named(&format!("other-{other}"), 0, ""))?).await?;
+        session.create(MAPS, &serde_json::from_slice(&named(&format!("other-{other}"), 0))?).await?;
     }
-    streams(&server, &mut session).await.context("who streams a list")?;
-    pages(&server, &mut session).await.context("who lists in pages")?;
-    begins_anew(&server, &mut session).await.context("who misses too much")
+    streams(&server, &mut session).await.context("streaming list")?;
+    pages(&server, &mut session).await.context("paginated list")?;
+    begins_anew(&server, &mut session).await.context("expired watch")
 }
 
-/// Follows something on a server that forgets at once what it has told: the pause before each list is longer.
+/// An informer backs off between relists if its versions keep expiring.
 async fn pauses(stack: &Stack) -> Result<()> {
     const LISTS: usize = 4;
     /// 100, 200 and 400 ms, jitter aside.
@@ -136,7 +138,7 @@ async fn pauses(stack: &Stack) -> Result<()> {
     Ok(())
 }
 
-/// Reads until a version of the object that changes, as one who is never told to begin anew.
+/// Reads events up to the given version; fails if told to relist.
 async fn until(events: &mut Events, version_sought: &str) -> Result<()> {
     loop {
         let event = events.next().await?;
@@ -151,7 +153,7 @@ async fn streams(server: &Server, session: &mut Session) -> Result<()> {
     let query = "watch=1&sendInitialEvents=true&resourceVersionMatch=NotOlderThan&allowWatchBookmarks=true";
     let mut events = server.open().await?.watch(&format!("{MAPS}?{query}")).await?;
     events.next().await?;
-    let last = updates(session, "").await?;
+    let last = updates(session, MEANWHILE).await?;
     let (mut seen, mut ended) = (1, false);
     while !ended {
         let event = events.next().await?;
@@ -172,21 +174,21 @@ async fn pages(server: &Server, session: &mut Session) -> Result<()> {
             Some(token) => token.clone_into(&mut next),
             None => break page,
         }
-        last = updates(session, "").await?;
+        last = updates(session, MEANWHILE).await?;
     };
     ensure!(seen == OTHERS + 1, "{seen} objects on all pages");
     let path = format!("{MAPS}?watch=1&resourceVersion={}", version(&list)?);
     until(&mut server.open().await?.watch(&path).await?, &last).await?;
-    // Informers ask for what the cache has in pages, and get all of it.
+    // With resourceVersion=0, as informers send it, the limit is ignored.
     let whole = server.open().await?.get(&format!("{MAPS}?limit=1&resourceVersion=0")).await?.json();
     ensure!(whole["items"].as_array().is_some_and(|items| items.len() == OTHERS + 1), "{:.200}", whole["metadata"]);
     Ok(())
 }
 
-/// Each of these updates may bring the object into a selection or take it out of one, so none of them can be left out.
+/// A watch from before the history expires, even if all it missed are updates of one object.
 async fn begins_anew(server: &Server, session: &mut Session) -> Result<()> {
     let before = write(session, 0).await?;
-    let last = updates(session, "moves-").await?;
+    let last = updates(session, TOO_MANY).await?;
     let expired = |event: &Value| event["object"]["code"] == 410 && event["object"]["reason"] == "Expired";
     let event = server.open().await?.watch(&format!("{MAPS}?watch=1&resourceVersion={before}")).await?.next().await?;
     ensure!(expired(&event), "after {before} came {event:.200}");
@@ -195,13 +197,11 @@ async fn begins_anew(server: &Server, session: &mut Session) -> Result<()> {
     until(&mut events, &newest).await
 }
 
-/// Writes the object more often than the history keeps, each time with another label if `label` is not empty. Returns the
-/// last version.
-async fn updates(session: &mut Session, label: &str) -> Result<String> {
+/// Updates the object `count` times and returns its last resource version.
+async fn updates(session: &mut Session, count: usize) -> Result<String> {
     let mut last = String::new();
-    for turn in 0..MEANWHILE {
-        let label = if label.is_empty() { String::new() } else { format!("{label}{turn}") };
-        last = put(session, named("chatty", turn, &label)).await?;
+    for turn in 1..=count {
+        last = write(session, turn).await?;
     }
     Ok(last)
 }
@@ -212,20 +212,20 @@ async fn follow(mut events: Events) -> Result<()> {
     }
 }
 
-/// Writes the object anew. Returns its version.
+/// Updates the object and returns its version.
 async fn write(session: &mut Session, turn: usize) -> Result<String> {
-    put(session, named("chatty", turn, "")).await
+    put(session, named("chatty", turn)).await
 }
 
 async fn put(session: &mut Session, object: Bytes) -> Result<String> {
-    let answer = session.ask(Method::PUT, &format!("{MAPS}/chatty"), "application/json", object).await?;
+    let answer = session.request(Method::PUT, &format!("{MAPS}/chatty"), "application/json", object).await?;
     ensure!(answer.status == 200, "{} {:.200}", answer.status, answer.json());
     version(&answer.json())
 }
 
-fn named(name: &str, turn: usize, label: &str) -> Bytes {
+fn named(name: &str, turn: usize) -> Bytes {
     let data = json!({"turn": turn.to_string(), "text": "x".repeat(SIZE)});
-    json!({"metadata": {"name": name, "labels": {"label": label}}, "data": data}).to_string().into()
+    json!({"metadata": {"name": name}, "data": data}).to_string().into()
 }
 
 fn version(object: &Value) -> Result<String> {

@@ -1,5 +1,5 @@
-//! Broken and hostile input is answered by a 4xx: bodies, patches and selectors, mutated at random from a fixed seed, and the classics by hand.
-//! The server may neither fail (5xx), nor end, nor grow.
+//! Malformed and hostile input must get a 4xx. Sends hand-written cases and seeded random mutations of bodies, patches
+//! and selectors. The server must not return 5xx, crash or grow.
 
 use std::time::{Duration, Instant};
 
@@ -8,17 +8,18 @@ use bytes::Bytes;
 use http::Method;
 use serde_json::json;
 
-use super::session::{Answer, Server, Session};
+use super::session::{Reply, Server, Session};
 use crate::bench::stack::Stack;
 use crate::random::Random;
 
-/// How many mutants are sent.
+/// Number of mutated requests.
 const MUTANTS: u64 = 500;
-/// By how much the server's memory may grow meanwhile.
+/// Allowed growth of the server's memory.
 const GROWTH_MIB: u64 = 150;
 const PATH: &str = "/api/v1/namespaces/default/configmaps";
 const ONE: &str = "/api/v1/namespaces/default/configmaps/seed";
-/// What upstream, too, answers with 500: an apply of fields that do not exist, a strategic patch that the schema has no meaning for.
+/// Errors for which upstream also returns 500: applying unknown fields, and strategic merge patches that do not fit the
+/// schema.
 const UPSTREAMS: &[&str] = &[
     "failed to create typed patch object",
     "unknown patch type: ",
@@ -37,13 +38,13 @@ pub async fn run(stack: Stack) -> Result<()> {
     session.create(PATH, &object).await?;
     let before = resident(&stack);
     by_hand(&server).await?;
-    inward(&mut session).await?;
+    ssrf(&mut session).await?;
     let (refused, slowest) = at_random(&server).await?;
     let after = resident(&stack);
     println!(
         "  {MUTANTS} mutants, {refused} of them refused, the slowest answer after {slowest:.1?}; resident {before} MiB, then {after} MiB"
     );
-    ensure!(refused > MUTANTS / 4, "the mutants are too tame");
+    ensure!(refused > MUTANTS / 4, "too few mutated requests were rejected");
     ensure!(after < before + GROWTH_MIB, "the server grew from {before} to {after} MiB");
     Ok(())
 }
@@ -76,7 +77,7 @@ async fn by_hand(server: &Server) -> Result<()> {
         post("application/json", b"{\"metadata\":{\"name\":\"\xff\xfe\"}}".to_vec()),
         post("application/json", b"{\"metadata\":{\"name\":\"a\",\"generation\":1e999999}}".to_vec()),
         post("application/json", b"\0".to_vec()),
-        // Bodies are never unpacked: what is packed is not JSON.
+        // Request bodies are never decompressed, so this is invalid JSON.
         post("application/json", [b"\x1f\x8b\x08\0\0\0\0\0\0\x03".as_slice(), &[0; 2000]].concat()),
         post("application/json", Vec::new()),
         post("application/yaml", deep("[", 100_000)),
@@ -109,9 +110,9 @@ async fn by_hand(server: &Server) -> Result<()> {
     ];
     for (method, path, media, body) in cases {
         let what = format!("{method} {} {media} {}", shortened(path.as_bytes()), shortened(&body));
-        // Who has not sent all of a body that is refused unread finds the connection closed.
+        // The server closes the connection if it rejects a body without reading it.
         let mut session = server.open().await?;
-        let answer = session.ask(method, &path, media, body.into()).await.with_context(|| what.clone())?;
+        let answer = session.request(method, &path, media, body.into()).await.with_context(|| what.clone())?;
         let refused = (400..500).contains(&answer.status) || is_upstreams(&answer);
         ensure!(refused, "{what}: {} {}", answer.status, shortened(&answer.body));
         ensure!(answer.json()["kind"] == "Status", "{what}: no Status but {}", shortened(&answer.body));
@@ -119,13 +120,13 @@ async fn by_hand(server: &Server) -> Result<()> {
     Ok(())
 }
 
-fn is_upstreams(answer: &Answer) -> bool {
+fn is_upstreams(answer: &Reply) -> bool {
     let said = String::from_utf8_lossy(&answer.body);
     answer.status == 500 && UPSTREAMS.iter().any(|text| said.contains(text))
 }
 
-/// Objects that name addresses only this machine can reach, or a cloud's metadata, do not make the server go there.
-async fn inward(session: &mut Session) -> Result<()> {
+/// SSRF: objects with loopback or cloud metadata addresses must not make the server connect to them.
+async fn ssrf(session: &mut Session) -> Result<()> {
     let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await?;
     let port = listener.local_addr()?.port();
     let core = "/api/v1/namespaces/default";
@@ -138,16 +139,16 @@ async fn inward(session: &mut Session) -> Result<()> {
         session.create("/api/v1/nodes", &json!({"metadata": {"name": node}})).await?;
         let told = status(json!({"addresses": [{"type": "InternalIP", "address": ip}],
             "daemonEndpoints": {"kubeletEndpoint": {"Port": port}}}));
-        let answer = session.ask(Method::PATCH, &format!("/api/v1/nodes/{node}/status"), merge, told).await?;
+        let answer = session.request(Method::PATCH, &format!("/api/v1/nodes/{node}/status"), merge, told).await?;
         ensure!(answer.status == 200, "a node at {ip}: {}", answer.json());
         let spec = json!({"containers": [{"name": "c", "image": "i"}]});
         session.create(&format!("{core}/pods"), &json!({"metadata": {"name": pod}, "spec": spec})).await?;
         let told = status(json!({"podIP": ip, "podIPs": [{"ip": ip}], "phase": "Running"}));
-        let answer = session.ask(Method::PATCH, &format!("{core}/pods/{pod}/status"), merge, told).await?;
-        // Some addresses are refused already where they are told.
+        let answer = session.request(Method::PATCH, &format!("{core}/pods/{pod}/status"), merge, told).await?;
+        // Validation already rejects some addresses.
         ensure!(matches!(answer.status, 200 | 422), "a pod at {ip}: {}", answer.json());
         asked.push(format!("/api/v1/nodes/{node}:22/proxy/latest/meta-data"));
-        // With the certificate by which kubelets know this server.
+        // This request would carry the server's kubelet client certificate.
         asked.push(format!("/api/v1/nodes/{node}/proxy/latest/meta-data"));
         if answer.status == 200 {
             asked.push(format!("{core}/pods/{pod}:{port}/proxy/latest/meta-data"));
@@ -159,8 +160,8 @@ async fn inward(session: &mut Session) -> Result<()> {
         ensure!(refused, "{path}: {} {}", answer.status, shortened(&answer.body));
     }
     let visitor = tokio::time::timeout(Duration::from_millis(200), listener.accept()).await;
-    ensure!(visitor.is_err(), "the server came");
-    println!("  {} ways inward are closed", asked.len());
+    ensure!(visitor.is_err(), "the server connected to a forbidden address");
+    println!("  {} SSRF attempts were blocked", asked.len());
     Ok(())
 }
 
@@ -168,7 +169,7 @@ fn shortened(bytes: &[u8]) -> String {
     String::from_utf8_lossy(&bytes[..bytes.len().min(200)]).into_owned()
 }
 
-/// How many were refused, and how long the slowest answer took.
+/// Returns the number of rejected requests and the highest latency.
 async fn at_random(server: &Server) -> Result<(u64, Duration)> {
     let mut session = server.open().await?;
     let seeds = seeds(&mut session).await?;
@@ -200,7 +201,7 @@ async fn at_random(server: &Server) -> Result<(u64, Duration)> {
             session = server.open().await?;
         }
         let begun = Instant::now();
-        let answer = session.ask(method.clone(), &path, media, body.clone().into()).await.with_context(what)?;
+        let answer = session.request(method.clone(), &path, media, body.clone().into()).await.with_context(what)?;
         slowest = slowest.max(begun.elapsed());
         ensure!(
             answer.status < 500 || is_upstreams(&answer),
@@ -220,7 +221,7 @@ async fn seeds(session: &mut Session) -> Result<Vec<Case>> {
     let map = json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"generateName": "m-"}, "data": {"k": "v"}});
     let yaml = "apiVersion: v1\nkind: ConfigMap\nmetadata:\n  generateName: y-\n  labels: {a: &x b, c: *x}\ndata:\n  k: |\n    text\n";
     let headers = [("accept", PROTOBUF)];
-    let binary = session.ask_with(Method::GET, ONE, &headers, Bytes::new()).await?.body.to_vec();
+    let binary = session.request_with(Method::GET, ONE, &headers, Bytes::new()).await?.body.to_vec();
     ensure!(binary.starts_with(b"k8s\0"), "protobuf");
     let dry = |path: &str| format!("{path}?dryRun=All");
     let patch = |media, body: &str| (Method::PATCH, dry(ONE), media, body.as_bytes().to_vec());

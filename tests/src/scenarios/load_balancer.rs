@@ -1,5 +1,5 @@
-//! Services of type LoadBalancer: they get addresses of the machine configuration's pool, the network learns which
-//! machine has them, and they answer from outside the nodes.
+//! LoadBalancer Services get addresses from the configured pool, are announced on the network and are reachable from
+//! outside.
 
 use std::io::{Read as _, Write as _};
 use std::net::{IpAddr, Ipv4Addr, SocketAddr, TcpStream, UdpSocket};
@@ -69,12 +69,11 @@ spec:
   ports: [{port: 80, targetPort: http}]
 "#;
 
-/// The segment's own address, of a machine that is no node.
+/// The bridge's address, which stands in for an external client.
 const OUTSIDE: Ipv4Addr = Ipv4Addr::new(10, 5, 0, 1);
-/// An answer takes no longer.
-pub(super) const PATIENCE: Duration = Duration::from_secs(3);
+/// Timeout for one response.
+pub(super) const TIMEOUT: Duration = Duration::from_secs(3);
 
-/// The scenario.
 pub fn run(context: &Context) -> Result<()> {
     workload::bring_up(context)?;
     context.apply(SERVICES)?;
@@ -92,7 +91,7 @@ pub fn run(context: &Context) -> Result<()> {
     for name in ["outside", "any", "near"] {
         context.eventually("an answer from outside", || {
             let ip: IpAddr = address(context, name)?.parse()?;
-            let answer = ask(context, SocketAddr::new(ip, 80), PATIENCE)?;
+            let answer = ask(context, SocketAddr::new(ip, 80), TIMEOUT)?;
             ensure!(answer.contains("200 OK"), "{ip}: {answer}");
             Ok(())
         })?;
@@ -103,17 +102,17 @@ pub fn run(context: &Context) -> Result<()> {
     forgeries(context)?;
     readdress(context)?;
     context.eventually("an answer after the node has its address again", || {
-        let answer = ask(context, SocketAddr::new(address(context, "near")?.parse()?, 80), PATIENCE)?;
+        let answer = ask(context, SocketAddr::new(address(context, "near")?.parse()?, 80), TIMEOUT)?;
         ensure!(answer.contains("200 OK"), "{answer}");
         Ok(())
     })?;
-    // Other load balancers ask the node itself whether it has endpoints.
+    // External load balancers use the health check node port.
     let near = context.get("service near")?;
     let port = near["spec"]["healthCheckNodePort"].as_u64().context("near has no healthCheckNodePort")?;
     let check = SocketAddr::new(ip, u16::try_from(port)?);
-    let health = ask(context, check, PATIENCE)?;
+    let health = ask(context, check, TIMEOUT)?;
     ensure!(health.contains("200 OK") && health.contains(r#""localEndpoints":2"#), "{check}: {health}");
-    // A node's identity is the machine's.
+    // The provider ID identifies the machine.
     let id = node["spec"]["providerID"].as_str().unwrap_or_default();
     ensure!(id.starts_with("metal://"), "providerID: {id:?}");
     context
@@ -125,20 +124,20 @@ pub fn run(context: &Context) -> Result<()> {
 fn forgeries(context: &Context) -> Result<()> {
     let bind = || UdpSocket::bind((Ipv4Addr::UNSPECIFIED, 7007));
     let outside = linux::netns::run_in(&context.cluster.folder.join("segment.ns"), bind)??;
-    outside.set_read_timeout(Some(PATIENCE))?;
+    outside.set_read_timeout(Some(TIMEOUT))?;
     let others = context.get("pod client")?["status"]["podIP"].as_str().unwrap_or_default().to_owned();
     context.apply(FORGER)?;
     context.kubectl("wait --for=condition=Ready pod/forger --timeout=120s")?;
     context.kubectl(&format!("exec forger -- /test-web forge {OUTSIDE} 7007 {others} 198.51.100.9"))?;
     let mut text = [0; 64];
-    let length = outside.recv(&mut text).context("the honest datagram")?;
+    let length = outside.recv(&mut text).context("the genuine datagram")?;
     let first = String::from_utf8_lossy(&text[..length]);
     ensure!(first == "end", "a pod reaches a machine outside from the address {first}");
     context.kubectl("delete pod forger --timeout=60s").map(drop)
 }
 
-/// Removes the node's address for a moment, as happens when a DHCP server is silent for too long. The kernel then deletes
-/// all routes that need it. The default route is restored here, as a new lease would do.
+/// Removes the node's address for a moment, as happens when a DHCP server is silent for too long. The kernel then
+/// deletes all routes that need it. The default route is restored here, as a new lease would do.
 fn readdress(context: &Context) -> Result<()> {
     let node = context.cluster.folder.join(format!("{}.ns", context.node().name));
     linux::netns::run_in(&node, || {
@@ -159,13 +158,13 @@ fn readdress(context: &Context) -> Result<()> {
     })?
 }
 
-/// Source ranges keep others from the load balancer's address, and only from that.
+/// Source ranges restrict the load balancer's address but not the node port.
 fn guarded(context: &Context, node: IpAddr) -> Result<()> {
     let service = context.get("service guarded")?;
     let node_port =
         u16::try_from(service["spec"]["ports"][0]["nodePort"].as_u64().context("guarded has no nodePort")?)?;
     context.eventually("an answer of the node port", || {
-        let answer = ask(context, SocketAddr::new(node, node_port), PATIENCE)?;
+        let answer = ask(context, SocketAddr::new(node, node_port), TIMEOUT)?;
         ensure!(answer.contains("200 OK"), "{answer}");
         Ok(())
     })?;
@@ -179,12 +178,12 @@ pub(super) fn address(context: &Context, name: &str) -> Result<String> {
     Ok(service["status"]["loadBalancer"]["ingress"][0]["ip"].as_str().unwrap_or_default().to_owned())
 }
 
-/// Asks from the segment that the nodes are plugged into, as a machine beside them would.
-pub(super) fn ask(context: &Context, address: SocketAddr, patience: Duration) -> Result<String> {
+/// Sends a request from the nodes' network segment, as an external client would.
+pub(super) fn ask(context: &Context, address: SocketAddr, timeout: Duration) -> Result<String> {
     let segment = context.cluster.folder.join("segment.ns");
     linux::netns::run_in(&segment, || {
-        let mut stream = TcpStream::connect_timeout(&address, patience).context("connect")?;
-        stream.set_read_timeout(Some(patience))?;
+        let mut stream = TcpStream::connect_timeout(&address, timeout).context("connect")?;
+        stream.set_read_timeout(Some(timeout))?;
         stream.write_all(b"GET / HTTP/1.0\r\nHost: outside\r\n\r\n")?;
         let mut answer = String::new();
         stream.read_to_string(&mut answer).context("read")?;

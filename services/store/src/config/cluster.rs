@@ -57,7 +57,7 @@ impl ClusterFlags {
     ///
     /// # Errors
     /// An item is not a pair, or two members share a URL.
-    pub fn first_members(&self) -> Result<BTreeMap<String, BTreeSet<String>>, Invalid> {
+    pub fn initial_peer_urls(&self) -> Result<BTreeMap<String, BTreeSet<String>>, Invalid> {
         let mut members: BTreeMap<String, BTreeSet<String>> = BTreeMap::new();
         let mut seen = BTreeSet::new();
         for pair in &self.initial_cluster {
@@ -66,7 +66,7 @@ impl ClusterFlags {
                 .ok_or_else(|| Invalid::new(format!("--initial-cluster: {pair:?} is not of the form name=url")))?;
             let url: Url = url.parse().map_err(|e| Invalid::new(format!("--initial-cluster: {e}")))?;
             if !seen.insert(url.to_string()) {
-                return Err(Invalid::new(format!("--initial-cluster: {url} is there twice")));
+                return Err(Invalid::new(format!("--initial-cluster: duplicate URL {url}")));
             }
             members.entry(name.to_owned()).or_default().insert(url.to_string());
         }
@@ -78,7 +78,7 @@ impl ClusterFlags {
     /// # Errors
     /// The first invalid combination.
     pub fn validate(&self, name: &str, own: &[Url], listen: &[Url]) -> Result<(), Invalid> {
-        let members = self.first_members()?;
+        let members = self.initial_peer_urls()?;
         let own: BTreeSet<String> = own.iter().map(Url::to_string).collect();
         match members.get(name) {
             None if members.is_empty() && self.initial_cluster_state == ClusterState::Existing => {
@@ -91,18 +91,18 @@ impl ClusterFlags {
             Some(listed) if *listed != own => {
                 let listed = listed.iter().map(String::as_str).collect::<Vec<_>>().join(",");
                 return Err(Invalid::new(format!(
-                    "--initial-cluster has {name}={listed}, but --initial-advertise-peer-urls are others"
+                    "--initial-cluster has {name}={listed}, which does not match --initial-advertise-peer-urls"
                 )));
             }
             Some(_) => {}
         }
         for url in listen {
             let address = url.address()?;
-            if url.tls && (self.peer_cert_file.is_none() || self.peer_key_file.is_none()) && self.several() {
+            if url.tls && (self.peer_cert_file.is_none() || self.peer_key_file.is_none()) && self.can_have_peers() {
                 return Err(Invalid::new(format!("{url} needs --peer-cert-file and --peer-key-file")));
             }
             if !url.tls && !address.ip().is_loopback() {
-                return Err(Invalid::new(format!("{url}: clear text is for loopback addresses only")));
+                return Err(Invalid::new(format!("{url}: plain HTTP is allowed on loopback addresses only")));
             }
         }
         if self.peer_client_cert_auth && self.peer_trusted_ca_file.is_none() {
@@ -112,7 +112,7 @@ impl ClusterFlags {
     }
 
     /// Tells whether this member can have peers: some are configured, or it has a certificate to talk to them.
-    pub fn several(&self) -> bool {
+    pub fn can_have_peers(&self) -> bool {
         self.initial_cluster.len() > 1
             || self.initial_cluster_state == ClusterState::Existing
             || self.peer_cert_file.is_some()

@@ -27,7 +27,7 @@ use crate::lease::LeaseTable;
 use crate::schema::{self, Applied, Revision};
 
 /// Maximum number of keys that are read on the calling thread. For more, a blocking thread is worth its overhead.
-const AT_ONCE: usize = 64;
+const MAX_INLINE_KEYS: usize = 64;
 
 /// Source of records by revision.
 pub trait Load {
@@ -62,16 +62,17 @@ impl Mvcc {
     pub fn open(engine: Engine, leases: &mut LeaseTable) -> Result<Self, Error> {
         let applied = match engine.get(schema::STATE, schema::state::APPLIED)? {
             None => Applied { log: None, revision: 1 },
-            Some(payload) => Applied::decode(&payload)
-                .ok_or_else(|| schema::Corruption::new(schema::STATE, schema::state::APPLIED, "not an applied mark"))?,
+            Some(payload) => Applied::decode(&payload).ok_or_else(|| {
+                schema::Corruption::new(schema::STATE, schema::state::APPLIED, "invalid applied index record")
+            })?,
         };
-        let compacted = number(&engine, schema::state::COMPACT_WANTED)?;
+        let compacted = number(&engine, schema::state::SCHEDULED_COMPACT)?;
         let mut index = Index::default();
         engine.scan(schema::MVCC, &[], |key, value| {
             let revision = Revision::from_key(key)?;
             let (tombstone, kv) = schema::decode_record(revision, value.into_vec())?;
             if revision.main > applied.revision {
-                return Err(schema::Corruption::new(schema::MVCC, key, "newer than the applied mark").into());
+                return Err(schema::Corruption::new(schema::MVCC, key, "newer than the applied revision").into());
             }
             index.restore(&kv.key, revision, tombstone, kv.create_revision, kv.version);
             leases.attach(&kv.key, kv.lease);
@@ -242,7 +243,9 @@ impl Mvcc {
     /// The same as for [`Mvcc::read_txn`]; or a value is not in memory, or the transaction reads too many keys.
     pub fn read_txn_in_memory(&self, request: &pb::TxnRequest) -> Result<pb::TxnResponse, Error> {
         match txn::only_ranges(request) {
-            Some(ranges) if ranges.len() <= AT_ONCE && ranges.iter().all(|range| range.range_end.is_empty()) => {
+            Some(ranges)
+                if ranges.len() <= MAX_INLINE_KEYS && ranges.iter().all(|range| range.range_end.is_empty()) =>
+            {
                 self.read_all(&ranges, || self.engine.snapshot_in_memory())
             }
             _ => Err(Error::NotInMemory),

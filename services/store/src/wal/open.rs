@@ -8,7 +8,7 @@ use std::sync::Arc;
 
 use super::frame::{self, End, Frame};
 use super::spare::Spare;
-use super::{Durable, FILE_BYTES, Kind, Position, Segment, Wal, WalError, io_error};
+use super::{Durable, Kind, Position, Segment, Wal, WalError, io_error};
 
 /// The reason why a record is invalid.
 #[derive(Debug)]
@@ -34,16 +34,18 @@ pub struct Recovered {
 
 impl Wal {
     /// Opens or creates the log in a directory. `check` is called with every entry that is valid when it is read.
+    /// `file_bytes` is the size of new files.
     ///
     /// # Errors
     /// The disk failed, a record is corrupt, or `check` rejects an entry.
     pub fn open(
-        folder: &Path,
+        dir: &Path,
+        file_bytes: usize,
         mut check: impl FnMut(u64, &[u8]) -> Result<(), InvalidRecord>,
     ) -> Result<Recovered, WalError> {
-        fs::create_dir_all(folder).map_err(io_error(folder))?;
+        fs::create_dir_all(dir).map_err(io_error(dir))?;
         let mut wal = Wal {
-            folder: folder.to_owned(),
+            dir: dir.to_owned(),
             segments: VecDeque::new(),
             offset: 0,
             zeroed: 0,
@@ -53,15 +55,10 @@ impl Wal {
             vote: Vec::new(),
             purged: (0, Vec::new()),
             buffer: Vec::new(),
-            file_bytes: FILE_BYTES,
+            file_bytes,
             spare: Spare::default(),
         };
-        #[cfg(test)]
-        if crate::raft::in_simulation() {
-            // Uses small files in simulations, so that there are several.
-            wal.file_bytes = FILE_BYTES >> 9;
-        }
-        let mut files = list(folder)?;
+        let mut files = list(dir)?;
         let newest = files.pop();
         for (number, path) in files {
             wal.read(number, path, false, &mut check)?;
@@ -76,7 +73,7 @@ impl Wal {
             wal.begin(number)?;
         }
         if !wal.positions.is_empty() && wal.first > wal.purged.0 {
-            let path = wal.segments.front().map_or_else(|| folder.to_owned(), |segment| segment.path.to_path_buf());
+            let path = wal.segments.front().map_or_else(|| dir.to_owned(), |segment| segment.path.to_path_buf());
             let reason = format!("entry {} is missing before entry {}", wal.purged.0, wal.first);
             return Err(WalError::Corrupt { path, offset: 0, reason });
         }
@@ -110,7 +107,7 @@ impl Wal {
         let offset = match end {
             End::Clean(offset) => offset,
             End::Torn(offset) if newest => {
-                self.cut(offset, bytes.len())?;
+                self.zero_torn_write(offset, bytes.len())?;
                 offset
             }
             End::Torn(offset) | End::Damaged(offset) => {
@@ -127,12 +124,12 @@ impl Wal {
     }
 
     /// Overwrites an interrupted write with zeros.
-    fn cut(&self, offset: usize, end: usize) -> Result<(), WalError> {
+    fn zero_torn_write(&self, offset: usize, end: usize) -> Result<(), WalError> {
         let Segment { path, file, .. } = self.current();
         tracing::warn!(
             file = %path.display(),
             offset,
-            "the log ends in a write that was interrupted and never acknowledged; it is cut off"
+            "truncating a torn, unacknowledged write at the end of the WAL"
         );
         file.write_all_at(&vec![0; end - offset], offset as u64).map_err(io_error(path))?;
         file.sync_data().map_err(io_error(path))
@@ -190,10 +187,10 @@ impl Wal {
 }
 
 /// Lists log files by number and ignores other files.
-fn list(folder: &Path) -> Result<Vec<(u64, PathBuf)>, WalError> {
+fn list(dir: &Path) -> Result<Vec<(u64, PathBuf)>, WalError> {
     let mut files = Vec::new();
-    for entry in fs::read_dir(folder).map_err(io_error(folder))? {
-        let path = entry.map_err(io_error(folder))?.path();
+    for entry in fs::read_dir(dir).map_err(io_error(dir))? {
+        let path = entry.map_err(io_error(dir))?.path();
         let name = path.file_name().and_then(|name| name.to_str()).and_then(|name| name.strip_suffix(".log"));
         if let Some(number) = name.and_then(|name| u64::from_str_radix(name, 16).ok()) {
             files.push((number, path));

@@ -1,15 +1,16 @@
-//! HTTP/1.1, as little of it as a test needs.
+//! Minimal HTTP/1.1 server and client.
 
+use crate::url::split;
 use crate::{datagram, dns};
 use std::io::{BufRead, BufReader, Read, Write};
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, TcpListener, TcpStream};
 use std::time::Duration;
 
-const PATIENCE: Duration = Duration::from_secs(10);
+const TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Serves for ever: `/` answers the host name (or `text`), `/healthz` ok, `/client` the caller's address, `/echo/...` the rest;
-/// `/redirect?...` sends the client there.
-/// Datagrams to the same port are answered with the host name as well.
+/// Serves until killed. `/` returns the host name (or `text`), `/healthz` ok, `/client` the caller's address and
+/// `/echo/...` the rest of the path; `/redirect?...` redirects to the query. Also answers UDP datagrams on the same
+/// port with the host name.
 pub fn serve(port: u16, text: Option<&str>) -> Result<(), String> {
     // A kernel without IPv6 has no [::]; with it, [::] takes IPv4 as well.
     let any = [SocketAddr::from((Ipv6Addr::UNSPECIFIED, port)), SocketAddr::from((Ipv4Addr::UNSPECIFIED, port))];
@@ -32,7 +33,7 @@ pub fn serve(port: u16, text: Option<&str>) -> Result<(), String> {
 }
 
 fn answer(stream: &TcpStream, host: &str) -> std::io::Result<()> {
-    stream.set_read_timeout(Some(PATIENCE))?;
+    stream.set_read_timeout(Some(TIMEOUT))?;
     let peer = stream.peer_addr()?;
     let mut reader = BufReader::new(stream);
     let mut request = String::new();
@@ -64,7 +65,7 @@ fn answer(stream: &TcpStream, host: &str) -> std::io::Result<()> {
     )
 }
 
-/// Fetches `http://host[:port]/path`.
+/// Fetches `http://host[:port]/path` and returns status and body.
 pub fn get(url: &str) -> Result<(u16, Vec<u8>), String> {
     let (host, port, path) = split(url)?;
     let addresses = match host.parse::<IpAddr>() {
@@ -82,8 +83,8 @@ pub fn get(url: &str) -> Result<(u16, Vec<u8>), String> {
 }
 
 fn fetch(to: SocketAddr, host: &str, path: &str) -> std::io::Result<(u16, Vec<u8>)> {
-    let mut stream = TcpStream::connect_timeout(&to, PATIENCE)?;
-    stream.set_read_timeout(Some(PATIENCE))?;
+    let mut stream = TcpStream::connect_timeout(&to, TIMEOUT)?;
+    stream.set_read_timeout(Some(TIMEOUT))?;
     write!(stream, "GET {path} HTTP/1.0\r\nHost: {host}\r\nConnection: close\r\n\r\n")?;
     let mut bytes = Vec::new();
     stream.read_to_end(&mut bytes)?;
@@ -97,35 +98,9 @@ fn parse_response(bytes: &[u8]) -> Option<(u16, Vec<u8>)> {
     Some((status, bytes[end + 4..].to_vec()))
 }
 
-/// Host, port and path.
-pub fn split(url: &str) -> Result<(&str, u16, &str), String> {
-    let rest = url.strip_prefix("http://").unwrap_or(url);
-    let (authority, path) = rest.find('/').map_or((rest, "/"), |at| rest.split_at(at));
-    if let Some(bracketed) = authority.strip_prefix('[') {
-        let (host, port) = bracketed.split_once(']').ok_or_else(|| format!("{url}: no closing bracket"))?;
-        return Ok((host, port.strip_prefix(':').map_or(Ok(80), str::parse).map_err(|e| format!("{url}: {e}"))?, path));
-    }
-    let (host, port) = authority.split_once(':').unwrap_or((authority, "80"));
-    Ok((host, port.parse().map_err(|e| format!("{url}: {e}"))?, path))
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn urls() {
-        for (url, want) in [
-            ("http://web", ("web", 80, "/")),
-            ("http://web.default:8080/a/b", ("web.default", 8080, "/a/b")),
-            ("10.0.0.1:81", ("10.0.0.1", 81, "/")),
-            ("http://[::1]:82/x", ("::1", 82, "/x")),
-            ("http://[::1]/", ("::1", 80, "/")),
-        ] {
-            assert_eq!(split(url).unwrap(), want);
-        }
-        assert!(split("http://web:port/").is_err());
-    }
 
     #[test]
     fn a_server_answers_the_client() {

@@ -1,7 +1,8 @@
-//! The only program of the image that tests run in pods: a small web server, and the client tools a test needs inside a pod.
+//! The only program of the image that tests run in pods: a small web server, and the client tools a test needs inside a
+//! pod.
 //!
-//! Owns: nothing. Must never: need a file at run time, or become part of the OS image. It links statically
-//! and needs no file in its image; that is also why it resolves names itself ([`dns`]): glibc's resolver loads libraries.
+//! Owns: nothing. Must never: need a file at run time, or become part of the OS image. It links statically and needs no
+//! file in its image; that is also why it resolves names itself ([`dns`]): glibc's resolver loads libraries.
 
 mod datagram;
 mod dns;
@@ -9,41 +10,42 @@ mod exposure;
 mod grpc;
 mod http;
 mod node;
+mod url;
 
 use std::process::ExitCode;
 
 const USAGE: &str = "usage: test-web serve [--port N] [--text TEXT]   answer GET / with the host name (or TEXT)
-       test-web grpc PORT                        answer gRPC's health checks: all services are well but \"ill\"
+       test-web grpc PORT                        serve gRPC health checks; all services are healthy except \"ill\"
        test-web get URL                          print the body; exit code 1 unless the status is 2xx
-       test-web forge TO PORT SOURCE...          send datagrams that seem to come from there, and an honest one
-       test-web hear PORT                        print the texts of what arrives between two honest datagrams
+       test-web forge TO PORT SOURCE...          send datagrams with these spoofed sources, then a genuine one
+       test-web hear PORT                        print the payloads received between two genuine datagrams
        test-web resolve NAME|ADDRESS             print the addresses, or the names, one per line
        test-web sleep                            wait for SIGTERM
-       test-web linger SECONDS                   wait for a child that takes so long, as a shell does
+       test-web linger SECONDS                   wait for a child that runs this long, as a shell does
        test-web caught                           wait for a signal and leave its name as the termination message
-       test-web shout                            write lines without end, a megabyte a second
+       test-web shout                            write lines forever, a megabyte a second
        test-web hoard PATH MIB                   write a file of that size, and wait
-       test-web crowd                            start threads until there may be no more, say how many, and wait
+       test-web crowd                            start threads up to the limit, print their number, and wait
        test-web env [NAME]                       print one or all environment variables
        test-web echo                             print the input
        test-web cat PATH...                      print files, one after the other
        test-web stat PATH...                     print mode, owner and group of each
        test-web write PATH TEXT                  write a file
        test-web remove PATH                      remove a file
-       test-web exit CODE                        end with this code
+       test-web exit CODE                        exit with this code
 privileged, in the node's process and network namespaces:
-       test-web node content                     print what the node holds, a line each
+       test-web node content                     list processes, interfaces, mounts, cgroups and rules
        test-web node exposure FOLDER...          print arguments, open ports, and the modes of files there
        test-web node kill NAME                   kill its processes of this name
        test-web node strike VICTIM MS NUMBER     kill a process of this name, or one shim of a CHURN pod, after a while
-       test-web node fill FOLDER SECONDS         fill a disk to the last byte for a while
-       test-web node swap PATH MIB               let the kernel swap to a new file";
+       test-web node fill FOLDER SECONDS         fill a disk completely for this long
+       test-web node swap PATH MIB               enable swap on a new file";
 
 fn main() -> ExitCode {
     let args: Vec<String> = std::env::args().skip(1).collect();
     let words: Vec<&str> = args.iter().map(String::as_str).collect();
     let patient = matches!(words.as_slice(), [] | ["serve" | "grpc" | "sleep", ..]);
-    let ready = if patient { leave_when_asked() } else { Ok(()) };
+    let ready = if patient { exit_on_sigterm() } else { Ok(()) };
     match ready.and_then(|()| run(&words)) {
         Ok(code) => code,
         Err(why) => {
@@ -53,9 +55,9 @@ fn main() -> ExitCode {
     }
 }
 
-/// The kernel keeps signals without a handler from the first process of a container, which would be killed at the end of its
-/// time instead.
-fn leave_when_asked() -> Result<(), String> {
+/// Exits on SIGTERM. PID 1 of a container does not receive unhandled signals, so it would otherwise run until the grace
+/// period ends.
+fn exit_on_sigterm() -> Result<(), String> {
     let asked = nix::sys::signal::SigSet::from(nix::sys::signal::Signal::SIGTERM);
     asked.thread_block().map_err(|e| e.to_string())?;
     std::thread::spawn(move || {
@@ -132,7 +134,7 @@ fn run(words: &[&str]) -> Result<ExitCode, String> {
     }
 }
 
-/// Variables, files and the input.
+/// Runs the commands that access environment variables, files and standard input.
 fn look(words: &[&str]) -> Result<(), String> {
     match words {
         ["env"] => {

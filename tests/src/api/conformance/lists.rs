@@ -1,4 +1,4 @@
-//! Lists in pages, also when their version is forgotten, and answers in forms that do not exist.
+//! Paginated lists, including expired continue tokens, and unsupported response formats.
 
 use anyhow::{Context as _, Result, ensure};
 use bytes::Bytes;
@@ -8,7 +8,7 @@ use http::Method;
 use serde_json::{Value, json};
 use tokio::time::{Duration, interval};
 
-use super::ground::Ground;
+use super::ground::Fixture;
 use super::{Test, table};
 
 pub const TESTS: &[Test] = table! {
@@ -19,34 +19,34 @@ pub const TESTS: &[Test] = table! {
 
 const TEMPLATES: Resource = Resource::new("", "v1", "podtemplates", "PodTemplate", true);
 const COUNT: usize = 400;
-/// Requests under way at once.
+/// Maximum requests in flight.
 const CONCURRENCY: usize = 20;
 const LOOK: Duration = Duration::from_secs(1);
 
 /// Reads pages one after the other.
 struct Pages<'a> {
-    ground: &'a Ground,
+    fixture: &'a Fixture,
     limit: usize,
-    /// Names are expected in this order.
+    /// Number of items seen, which determines the next expected name.
     found: usize,
     version: Value,
     token: String,
 }
 
 impl<'a> Pages<'a> {
-    fn new(ground: &'a Ground, limit: usize) -> Self {
-        Pages { ground, limit, found: 0, version: Value::Null, token: String::new() }
+    fn new(fixture: &'a Fixture, limit: usize) -> Self {
+        Pages { fixture, limit, found: 0, version: Value::Null, token: String::new() }
     }
 
     fn path(&self) -> String {
-        let path = TEMPLATES.path(self.ground.here(), None, None);
+        let path = TEMPLATES.path(self.fixture.here(), None, None);
         let token = if self.token.is_empty() { String::new() } else { format!("&continue={}", self.token) };
         format!("{path}?limit={}{token}", self.limit)
     }
 
-    /// Reads a page; whether another one follows.
+    /// Reads a page and returns whether another follows.
     async fn next(&mut self) -> Result<bool> {
-        let page = self.ground.client.get_raw(&self.path()).await?;
+        let page = self.fixture.client.get_raw(&self.path()).await?;
         let (metadata, items) = (&page["metadata"], page["items"].as_array().context("no items")?);
         ensure!(items.len() <= self.limit, "{} items", items.len());
         for item in items {
@@ -74,29 +74,29 @@ fn name(number: usize) -> String {
     format!("template-{number:04}")
 }
 
-async fn filled(ground: &Ground) -> Result<()> {
+async fn filled(fixture: &Fixture) -> Result<()> {
     let template = |number| {
         json!({"metadata": {"name": name(number)},
                "template": {"spec": {"containers": [{"name": "test", "image": "example.com/c:1"}]}}})
     };
-    let made = stream::iter(0..COUNT).map(async |number| ground.create(TEMPLATES, &template(number)).await.map(drop));
+    let made = stream::iter(0..COUNT).map(async |number| fixture.create(TEMPLATES, &template(number)).await.map(drop));
     made.buffer_unordered(CONCURRENCY).try_collect().await
 }
 
-async fn paged(ground: Ground) -> Result<()> {
-    filled(&ground).await?;
+async fn paged(fixture: Fixture) -> Result<()> {
+    filled(&fixture).await?;
     for _ in 0..3 {
-        Pages::new(&ground, 17).read_all().await?;
+        Pages::new(&fixture, 17).read_all().await?;
     }
-    ensure!(!Pages::new(&ground, COUNT + 1).next().await?, "all at once are not all");
+    ensure!(!Pages::new(&fixture, COUNT + 1).next().await?, "the unpaginated list is incomplete");
     Ok(())
 }
 
-async fn expired(ground: Ground) -> Result<()> {
-    filled(&ground).await?;
-    let mut pages = Pages::new(&ground, COUNT / 10);
+async fn expired(fixture: Fixture) -> Result<()> {
+    filled(&fixture).await?;
+    let mut pages = Pages::new(&fixture, COUNT / 10);
     pages.next().await?;
-    let mut session = ground.server.open().await?;
+    let mut session = fixture.server.open().await?;
     let mut looks = interval(LOOK);
     let status = loop {
         looks.tick().await;
@@ -106,21 +106,21 @@ async fn expired(ground: Ground) -> Result<()> {
         }
     };
     ensure!(status["code"] == 410 && status["reason"] == "Expired", "{status}");
-    pages.token = status["metadata"]["continue"].as_str().context("no token to go on with")?.to_owned();
-    // What follows is of another version, the same for all pages.
+    pages.token = status["metadata"]["continue"].as_str().context("no continue token")?.to_owned();
+    // The remaining pages share a new resource version.
     let first = std::mem::take(&mut pages.version);
     pages.next().await?;
     ensure!(pages.version != first && pages.found == 2 * pages.limit, "{} at version {}", pages.found, pages.version);
     pages.read_all().await
 }
 
-async fn no_table(ground: Ground) -> Result<()> {
+async fn no_table(fixture: Fixture) -> Result<()> {
     let review = json!({"apiVersion": "authorization.k8s.io/v1", "kind": "SelfSubjectAccessReview",
                         "spec": {"nonResourceAttributes": {"path": "/", "verb": "get"}}});
     let headers = [("content-type", "application/json"), ("accept", "application/json;as=Table;v=v1;g=meta.k8s.io")];
     let path = "/apis/authorization.k8s.io/v1/selfsubjectaccessreviews";
-    let mut session = ground.server.open().await?;
-    let answer = session.ask_with(Method::POST, path, &headers, Bytes::from(review.to_string())).await?;
+    let mut session = fixture.server.open().await?;
+    let answer = session.request_with(Method::POST, path, &headers, Bytes::from(review.to_string())).await?;
     ensure!(answer.status == 406, "{}: {}", answer.status, answer.json());
     Ok(())
 }

@@ -1,5 +1,5 @@
-//! Upstream's conformance tests that start no container, against a real API server with its store, controllers and scheduler, and nodes without
-//! machines. Each has the name under which upstream's suite lists it; what is asserted is what upstream asserts there, or more.
+//! Upstream's conformance tests that start no container, run against a real control plane with hollow nodes. Each has
+//! upstream's name and asserts at least what upstream does.
 
 mod accounts;
 mod commands;
@@ -24,7 +24,7 @@ use futures_util::future::BoxFuture;
 use futures_util::{StreamExt as _, stream};
 use serde_json::{Value, json};
 
-use self::ground::Ground;
+use self::ground::Fixture;
 use self::left_out::LEFT_OUT;
 use super::session::Server;
 use crate::bench::hollow;
@@ -32,32 +32,32 @@ use crate::bench::stack::Stack;
 
 /// One test asks for two nodes.
 const NODES: usize = 2;
-/// From binding to Running.
+/// Simulated delay from binding to Running.
 const START: Duration = Duration::from_millis(100);
 const SIDE_BY_SIDE: usize = 16;
-const PATIENCE: Duration = Duration::from_secs(80);
-/// So that a list's token expires while a test waits for it, but not one that is used.
+const TIMEOUT: Duration = Duration::from_secs(80);
+/// Short enough that a test can wait for a continue token to expire, long enough for one in use to stay valid.
 pub const ARGUMENTS: &[&str] = &["--etcd-compaction-interval=10s"];
 
-/// A test that is like no other.
+/// A test with its own implementation, as opposed to a generic lifecycle.
 struct Test {
     /// Upstream's name, without `[Conformance]` at its end.
     name: &'static str,
-    play: fn(Ground) -> BoxFuture<'static, Result<()>>,
+    play: fn(Fixture) -> BoxFuture<'static, Result<()>>,
 }
 
-/// A table of names and functions, which may have arguments besides the ground.
+/// Builds a table of names and test functions, which may take arguments after the fixture.
 macro_rules! table {
     ($($name:literal => $function:ident($($argument:expr),*)),* $(,)?) => {
         &[$($crate::api::conformance::Test {
             name: $name,
-            play: |ground| Box::pin($function(ground $(, $argument)*)),
+            play: |fixture| Box::pin($function(fixture $(, $argument)*)),
         }),*]
     };
 }
 use table;
 
-/// Those that take longest come first.
+/// Ordered with the slowest first.
 const TESTS: &[&[Test]] = &[
     lists::TESTS,
     watches::TESTS,
@@ -70,35 +70,35 @@ const TESTS: &[&[Test]] = &[
     discovery::TESTS,
 ];
 
-/// Something to play, and the tests that need it to go well.
-enum Play {
+/// A unit of execution that covers one or more upstream tests.
+enum Case {
     One(&'static Test),
-    Life(Box<life::Row>),
+    Lifecycle(Box<life::Row>),
 }
 
-impl Play {
+impl Case {
     fn names(&self) -> Vec<&str> {
         match self {
-            Play::One(test) => vec![test.name],
-            Play::Life(row) => row.tests.iter().map(String::as_str).collect(),
+            Case::One(test) => vec![test.name],
+            Case::Lifecycle(row) => row.tests.iter().map(String::as_str).collect(),
         }
     }
 
-    async fn on(&self, ground: Ground) -> Result<()> {
+    async fn on(&self, fixture: Fixture) -> Result<()> {
         match self {
-            Play::One(test) => (test.play)(ground).await,
-            Play::Life(row) => life::play(&ground, row).await.with_context(|| row.plural().to_owned()),
+            Case::One(test) => (test.play)(fixture).await,
+            Case::Lifecycle(row) => life::play(&fixture, row).await.with_context(|| row.plural().to_owned()),
         }
     }
 }
 
-fn plays() -> Result<Vec<Play>> {
-    let particular = TESTS.iter().copied().flatten().map(Play::One);
-    Ok(particular.chain(life::rows()?.into_iter().map(|row| Play::Life(Box::new(row)))).collect())
+fn plays() -> Result<Vec<Case>> {
+    let particular = TESTS.iter().copied().flatten().map(Case::One);
+    Ok(particular.chain(life::rows()?.into_iter().map(|row| Case::Lifecycle(Box::new(row)))).collect())
 }
 
 pub async fn run(mut stack: Stack) -> Result<()> {
-    let living = hollow::inhabit(&mut stack, NODES, START).await?;
+    let living = hollow::start_with_controllers(&mut stack, NODES, START).await?;
     let kubeconfig = stack.path("conformance.conf");
     std::fs::copy(stack.path("admin.conf"), &kubeconfig)?;
     let plays = plays()?;
@@ -109,30 +109,30 @@ pub async fn run(mut stack: Stack) -> Result<()> {
     report(&plays, &ended)
 }
 
-/// The number, and how it went.
-async fn one(stack: &Stack, kubeconfig: &Path, number: usize, play: &Play) -> (usize, Result<()>) {
+/// Runs one case and returns its index and result.
+async fn one(stack: &Stack, kubeconfig: &Path, number: usize, play: &Case) -> (usize, Result<()>) {
     (number, played(stack, kubeconfig, number, play).await)
 }
 
-async fn played(stack: &Stack, kubeconfig: &Path, number: usize, play: &Play) -> Result<()> {
-    let ground = Ground {
+async fn played(stack: &Stack, kubeconfig: &Path, number: usize, play: &Case) -> Result<()> {
+    let fixture = Fixture {
         client: stack.client()?,
         server: Server { address: stack.api_address(), tls: stack.tls_of("root", &["system:masters"])? },
         kubeconfig: kubeconfig.to_owned(),
         namespace: format!("conformance-{number}"),
     };
     let playing = async {
-        ground.create(NAMESPACES, &json!({"metadata": {"name": ground.namespace}})).await?;
-        // What a pod needs.
-        ground.until(SERVICEACCOUNTS, "default", Value::is_object).await?;
-        ground.until(CONFIGMAPS, "kube-root-ca.crt", Value::is_object).await?;
-        play.on(ground).await
+        fixture.create(NAMESPACES, &json!({"metadata": {"name": fixture.namespace}})).await?;
+        // Pods need the default service account.
+        fixture.until(SERVICEACCOUNTS, "default", Value::is_object).await?;
+        fixture.until(CONFIGMAPS, "kube-root-ca.crt", Value::is_object).await?;
+        play.on(fixture).await
     };
-    tokio::time::timeout(PATIENCE, playing).await.context("it does not end")?
+    tokio::time::timeout(TIMEOUT, playing).await.context("timed out")?
 }
 
-/// A line for each of upstream's interest groups, what failed and what is missing, and the sum.
-fn report(plays: &[Play], ended: &[(usize, Result<()>)]) -> Result<()> {
+/// Prints a line per SIG, the failed and skipped tests, and the total.
+fn report(plays: &[Case], ended: &[(usize, Result<()>)]) -> Result<()> {
     let mut wrong: BTreeMap<&str, Vec<String>> = BTreeMap::new();
     for (number, result) in ended {
         for name in plays[*number].names() {
@@ -148,7 +148,7 @@ fn report(plays: &[Play], ended: &[(usize, Result<()>)]) -> Result<()> {
         println!("  {family}: {passed} passed, {failed} failed");
     }
     for (reason, names) in LEFT_OUT {
-        println!("  left out, since {reason}:");
+        println!("  skipped, since {reason}:");
         names.iter().for_each(|name| println!("    {name}"));
     }
     for (name, wrong) in &wrong {
@@ -156,7 +156,7 @@ fn report(plays: &[Play], ended: &[(usize, Result<()>)]) -> Result<()> {
     }
     let [passed, failed] = families.values().fold([0, 0], |[p, f], [passed, failed]| [p + passed, f + failed]);
     let left_out: usize = LEFT_OUT.iter().map(|(_, names)| names.len()).sum();
-    println!("  {passed} passed, {failed} failed, {left_out} left out");
+    println!("  {passed} passed, {failed} failed, {left_out} skipped");
     ensure!(failed == 0, "{failed} of upstream's conformance tests fail");
     Ok(())
 }
@@ -176,7 +176,7 @@ mod tests {
     #[test]
     fn every_test_is_played_or_left_out() {
         let plays = plays().unwrap();
-        let played: BTreeSet<&str> = plays.iter().flat_map(Play::names).collect();
+        let played: BTreeSet<&str> = plays.iter().flat_map(Case::names).collect();
         let left_out: BTreeSet<&str> = LEFT_OUT.iter().flat_map(|(_, names)| names.iter().copied()).collect();
         assert!(played.is_disjoint(&left_out));
         assert_eq!(played.len() + left_out.len(), 127);

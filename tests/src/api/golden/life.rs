@@ -1,4 +1,4 @@
-//! What holds for every resource that is kept, from its making to its end.
+//! Checks that apply to every persisted resource, from creation to deletion.
 
 use std::time::{Duration, Instant};
 
@@ -7,13 +7,14 @@ use bytes::Bytes;
 use http::Method;
 use serde_json::{Value, json};
 
-use super::super::session::{Answer, Server, Session};
+use super::super::session::{Reply, Server, Session};
 use super::{JSON, Known, Row, expected, invalid, is, merge, refused, says, shown, text};
 
 pub const MERGE: &str = "application/merge-patch+json";
 const APPLY: &str = "application/apply-patch+yaml";
-const PATIENCE: Duration = Duration::from_secs(10);
-/// Resources whose delete answers with the object that is gone, as upstream's OpenAPI document has it; the others answer with a Status.
+const TIMEOUT: Duration = Duration::from_secs(10);
+/// Resources whose delete answers with the object that is gone, as upstream's OpenAPI document has it; the others
+/// answer with a Status.
 const RETURNED: &[&str] = &[
     "csidrivers.storage.k8s.io",
     "csinodes.storage.k8s.io",
@@ -33,24 +34,24 @@ const RETURNED: &[&str] = &[
     "volumeattributesclasses.storage.k8s.io",
 ];
 
-/// One resource on its way.
-pub struct Life<'a> {
+/// State of one resource's lifecycle test.
+pub struct Lifecycle<'a> {
     pub session: &'a mut Session,
     pub row: &'a Row,
     pub known: &'a Known,
-    /// `plural.group`.
+    /// Resource name as `plural.group`.
     pub resource: String,
     pub name: String,
     /// The path of the object.
     pub own: String,
-    /// Who owns a label that the manager `first` has put there.
+    /// Expected owner of a label set by the field manager `first`.
     pub labeller: &'static str,
-    /// A second one, made by apply, and its path.
+    /// A second object, created by apply.
     pub other: Value,
     pub other_own: String,
 }
 
-/// All of it.
+/// Runs the whole lifecycle.
 pub async fn whole(server: &Server, session: &mut Session, row: &Row, known: &Known) -> Result<()> {
     let name = row.object["metadata"]["name"].as_str().context("a name")?.to_owned();
     let plural = row.at.rsplit('/').next().unwrap_or_default();
@@ -64,8 +65,8 @@ pub async fn whole(server: &Server, session: &mut Session, row: &Row, known: &Kn
     let other_own = format!("{}/{}", row.at, other["metadata"]["name"].as_str().unwrap_or_default());
     let own = format!("{}/{name}", row.at);
     let before = session.get(&row.at).await?.json()["metadata"]["resourceVersion"].clone();
-    let mut life = Life { session, row, known, resource, name, own, labeller: "first", other, other_own };
-    life.made().await.context("making it")?;
+    let mut life = Lifecycle { session, row, known, resource, name, own, labeller: "first", other, other_own };
+    life.made().await.context("creating it")?;
     let at = life.own.clone();
     life.settled(&at).await?;
     refused(life.session, row, known, "wrong").await?;
@@ -79,23 +80,27 @@ pub async fn whole(server: &Server, session: &mut Session, row: &Row, known: &Kn
     life.collected().await.context("deleting the collection")?;
     let from = before.as_str().context("the list had no version")?;
     let watching = watched(server, &life, from);
-    tokio::time::timeout(PATIENCE, watching).await.context("the watch does not end")?.context("watching it")
+    tokio::time::timeout(TIMEOUT, watching).await.context("the watch does not end")?.context("watching it")
 }
 
-impl Life<'_> {
-    pub async fn patch(&mut self, path: &str, media: &str, body: &Value) -> Result<Answer> {
-        self.session.ask(Method::PATCH, path, media, Bytes::from(body.to_string())).await
+impl Lifecycle<'_> {
+    pub async fn patch(&mut self, path: &str, media: &str, body: &Value) -> Result<Reply> {
+        self.session.request(Method::PATCH, path, media, Bytes::from(body.to_string())).await
     }
 
-    async fn delete(&mut self, path: &str, options: &Value) -> Result<Answer> {
-        self.session.ask(Method::DELETE, path, JSON, Bytes::from(options.to_string())).await
+    async fn delete(&mut self, path: &str, options: &Value) -> Result<Reply> {
+        self.session.request(Method::DELETE, path, JSON, Bytes::from(options.to_string())).await
     }
 
     async fn made(&mut self) -> Result<()> {
         let (at, body) = (&self.row.at, Bytes::from(self.row.object.to_string()));
-        is(&self.session.ask(Method::POST, &format!("{at}?dryRun=All"), JSON, body.clone()).await?, 201, "a dry run")?;
+        is(
+            &self.session.request(Method::POST, &format!("{at}?dryRun=All"), JSON, body.clone()).await?,
+            201,
+            "a dry run",
+        )?;
         is(&self.session.get(&self.own).await?, 404, "after a dry run")?;
-        let made = self.session.ask(Method::POST, &format!("{at}?fieldManager=maker"), JSON, body.clone()).await?;
+        let made = self.session.request(Method::POST, &format!("{at}?fieldManager=maker"), JSON, body.clone()).await?;
         is(&made, 201, "creation")?;
         let object = made.json();
         ensure!(object["kind"] == self.known.kind.as_str(), "the kind of {object}");
@@ -107,22 +112,22 @@ impl Life<'_> {
         let managed = &metadata["managedFields"];
         ensure!(managed.is_null() || managed[0]["manager"] == "maker", "managed by {managed}");
         if managed.is_null() {
-            // Of what was made with nothing to own, ownership begins with the first apply.
+            // An object created without managed fields is tracked only from its first apply.
             self.labeller = "before-first-apply";
         }
         expected(&object, &self.row.expect)?;
-        let again = self.session.ask(Method::POST, at, JSON, body).await?;
+        let again = self.session.request(Method::POST, at, JSON, body).await?;
         says(&again, 409, &format!("{} \"{}\" already exists", self.resource, self.name))?;
         let missing = self.session.get(&format!("{at}/missing")).await?;
         says(&missing, 404, &format!("{} \"missing\" not found", self.resource))
     }
 
-    /// Waits until the server's own controllers have seen it.
+    /// Waits until the API server's own controllers have processed the object.
     async fn settled(&mut self, own: &str) -> Result<()> {
         let Some(pointer) = &self.row.settled else { return Ok(()) };
-        let deadline = Instant::now() + PATIENCE;
+        let deadline = Instant::now() + TIMEOUT;
         while self.session.get(own).await?.json().pointer(pointer).is_none() {
-            ensure!(Instant::now() < deadline, "{pointer} does not come");
+            ensure!(Instant::now() < deadline, "timed out waiting for {pointer}");
             tokio::time::sleep(Duration::from_millis(20)).await;
         }
         Ok(())
@@ -130,19 +135,19 @@ impl Life<'_> {
 
     async fn replaced(&mut self) -> Result<()> {
         let found = self.session.get(&self.own).await?;
-        let same = self.session.ask(Method::PUT, &self.own, JSON, found.body.clone()).await?;
+        let same = self.session.request(Method::PUT, &self.own, JSON, found.body.clone()).await?;
         is(&same, 200, "an update without a change")?;
         ensure!(version(&same) == version(&found), "an update without a change made a new version");
         let mut changed = found.json();
         changed["metadata"]["annotations"] = json!({"a": "b"});
         let body = Bytes::from(changed.to_string());
-        let dry = self.session.ask(Method::PUT, &format!("{}?dryRun=All", self.own), JSON, body.clone()).await?;
+        let dry = self.session.request(Method::PUT, &format!("{}?dryRun=All", self.own), JSON, body.clone()).await?;
         is(&dry, 200, "a dry run")?;
         ensure!(version(&self.session.get(&self.own).await?) == version(&found), "a dry run changed it");
-        let answer = self.session.ask(Method::PUT, &self.own, JSON, body.clone()).await?;
+        let answer = self.session.request(Method::PUT, &self.own, JSON, body.clone()).await?;
         is(&answer, 200, "an update")?;
         ensure!(version(&answer) != version(&found), "a change made no new version");
-        let late = self.session.ask(Method::PUT, &self.own, JSON, body.clone()).await?;
+        let late = self.session.request(Method::PUT, &self.own, JSON, body.clone()).await?;
         says(
             &late,
             409,
@@ -151,7 +156,7 @@ impl Life<'_> {
                 self.resource, self.name
             ),
         )?;
-        let elsewhere = self.session.ask(Method::PUT, &format!("{}/elsewhere", self.row.at), JSON, body).await?;
+        let elsewhere = self.session.request(Method::PUT, &format!("{}/elsewhere", self.row.at), JSON, body).await?;
         says(
             &elsewhere,
             400,
@@ -183,7 +188,8 @@ impl Life<'_> {
         says(&strict, 422, "unknown field \"noSuchField\"")?;
         if let Some(fixed) = &self.row.fixed {
             let answer = self.patch(&own, MERGE, fixed).await?;
-            invalid(&answer, &self.known.group_kind(), &self.name, &self.row.fixed_says).context("what is fixed")?;
+            invalid(&answer, &self.known.group_kind(), &self.name, &self.row.fixed_says)
+                .context("changing an immutable field")?;
         }
         Ok(())
     }
@@ -224,7 +230,7 @@ impl Life<'_> {
         Ok(())
     }
 
-    /// Status is changed below only, and nothing else there.
+    /// Only the status subresource changes the status, and it changes nothing else.
     async fn status(&mut self) -> Result<()> {
         let Some(status) = &self.row.status else {
             ensure!(!self.known.subresources.contains("status"), "the corpus has none");
@@ -254,25 +260,25 @@ impl Life<'_> {
         ensure!(managed.iter().any(|m| m["subresource"] == "status"), "managed by {managed:?}");
         loop {
             let read = self.session.get(&path).await?;
-            let again = self.session.ask(Method::PUT, &path, JSON, read.body.clone()).await?;
+            let again = self.session.request(Method::PUT, &path, JSON, read.body.clone()).await?;
             if again.status == 409 && self.row.settled.is_some() {
                 // The server's own controllers write it too.
                 continue;
             }
             is(&again, 200, "a replacement by the same")?;
-            ensure!(version(&again) == version(&read), "the same made a new version");
+            ensure!(version(&again) == version(&read), "a no-op status update changed the version");
             return Ok(());
         }
     }
 
-    /// The other subresources.
+    /// Checks the remaining subresources.
     async fn below(&mut self) -> Result<()> {
         for step in &self.row.steps {
             let path = if step.sub.is_empty() { self.own.clone() } else { format!("{}/{}", self.own, step.sub) };
             let media = step.media.as_deref().unwrap_or(if step.method == "PATCH" { MERGE } else { JSON });
             let body = if step.body.is_null() { Bytes::new() } else { Bytes::from(step.body.to_string()) };
             let what = format!("{} {}", step.method, step.sub);
-            let answer = self.session.ask(step.method.parse()?, &path, media, body).await?;
+            let answer = self.session.request(step.method.parse()?, &path, media, body).await?;
             is(&answer, step.status, &what)?;
             expected(&answer.json(), &step.expect).with_context(|| what.clone())?;
             if !step.says.is_empty() {
@@ -322,7 +328,7 @@ impl Life<'_> {
         says(&missing, 404, &format!("{} \"{}\" not found", self.resource, self.name))
     }
 
-    /// Whether a deleted object is gone; if not, what controllers would finish is finished.
+    /// Returns whether a deleted object is gone. If not, finalizes it as a controller would.
     async fn finished(&mut self, own: &str) -> Result<bool> {
         let found = self.session.get(own).await?;
         if found.status == 404 {
@@ -336,7 +342,7 @@ impl Life<'_> {
             let mut object = found.json();
             object["spec"] = json!({});
             let body = Bytes::from(object.to_string());
-            is(&self.session.ask(Method::PUT, &format!("{own}/finalize"), JSON, body).await?, 200, "its end")?;
+            is(&self.session.request(Method::PUT, &format!("{own}/finalize"), JSON, body).await?, 200, "its end")?;
         }
         is(&self.session.get(own).await?, 404, "when everything is finished")?;
         Ok(false)
@@ -360,11 +366,11 @@ impl Life<'_> {
     }
 }
 
-pub fn version(answer: &Answer) -> Value {
+pub fn version(answer: &Reply) -> Value {
     answer.json()["metadata"]["resourceVersion"].clone()
 }
 
-/// Whether everything of `part` is there.
+/// Tells whether `part` is a subset of `whole`.
 fn contains(whole: &Value, part: &Value) -> bool {
     match (whole, part) {
         (Value::Object(whole), Value::Object(part)) => {
@@ -377,8 +383,8 @@ fn contains(whole: &Value, part: &Value) -> bool {
     }
 }
 
-/// A watch from before it was made tells its life in order.
-async fn watched(server: &Server, life: &Life<'_>, from: &str) -> Result<()> {
+/// A watch started before the creation delivers all events in order.
+async fn watched(server: &Server, life: &Lifecycle<'_>, from: &str) -> Result<()> {
     let selector = format!("fieldSelector=metadata.name%3D{}", life.name);
     let path = format!("{}?watch=true&resourceVersion={from}&{selector}", life.row.at);
     let mut watcher = server.open().await?;

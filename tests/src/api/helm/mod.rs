@@ -1,4 +1,5 @@
-//! Helm: `session.txt` installs, changes and removes the chart beside it. Controllers and scheduler are there, and nodes without machines.
+//! Helm compatibility: `session.txt` installs, upgrades and uninstalls the adjacent chart on a control plane with
+//! hollow nodes.
 
 use std::os::unix::fs::symlink;
 use std::time::Duration;
@@ -12,12 +13,12 @@ use crate::packages;
 
 const HELM: &str = "kubernetes-helm=4.2.0";
 const NODES: usize = 2;
-/// From binding to Running.
+/// Simulated delay from binding to Running.
 const START: Duration = Duration::from_millis(20);
 
 pub async fn run(mut stack: Stack) -> Result<()> {
     let Some(helm) = packages::programs(&[HELM])? else { return Ok(()) };
-    let living = hollow::inhabit(&mut stack, NODES, START).await?;
+    let living = hollow::start_with_controllers(&mut stack, NODES, START).await?;
     symlink(qemu::cluster::workspace().join("tests/src/api/helm/chart"), stack.path("chart"))?;
     let said = shell::run(&stack, include_str!("session.txt"), Some(&helm));
     living.abort();

@@ -1,4 +1,4 @@
-//! What each controller does, seen from outside: small stories that are told side by side, each in a namespace of its own.
+//! Black-box tests of each controller: short stories that run concurrently, each in its own namespace.
 
 mod batch;
 mod cluster;
@@ -22,25 +22,24 @@ use super::bad_input::within;
 use super::proxy::Proxy;
 use super::rollouts;
 use crate::bench::hollow;
-use crate::bench::stack::{Stack, System};
+use crate::bench::stack::{Component, Stack};
 
-/// The first one falls silent, the second one has taints: only pods that name them are there.
+/// Nodes reserved for pods that name them: the first stops responding, the second is tainted.
 const APART: usize = 2;
 const HOLLOW: usize = APART + rollouts::PODS;
-/// From binding to Running.
+/// Simulated delay from binding to Running.
 const START: Duration = Duration::from_millis(20);
-/// For what follows at once, on a slow machine.
-const SOON: Duration = Duration::from_secs(60);
+/// Timeout for effects that should be immediate, allowing for slow machines.
+const PROPAGATION_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// One story.
 struct Story {
     name: &'static str,
-    tell: fn(Stage) -> LocalBoxFuture<'static, Result<()>>,
+    tell: fn(Fixture) -> LocalBoxFuture<'static, Result<()>>,
 }
 
 macro_rules! stories {
     ($($module:ident: $($name:ident)*;)*) => {
-        &[$($(Story { name: stringify!($name), tell: |stage| Box::pin(async move { $module::$name(&stage).await }) },)*)*]
+        &[$($(Story { name: stringify!($name), tell: |fixture| Box::pin(async move { $module::$name(&fixture).await }) },)*)*]
     };
 }
 
@@ -53,7 +52,6 @@ const STORIES: &[Story] = stories! {
     nodes: silent_node late_taint exact_preemption;
 };
 
-/// The check.
 pub async fn run() -> Result<()> {
     let stack = Stack::start_api(&Stack::corten()?, &[], &[]).await?;
     let client = stack.client()?;
@@ -64,61 +62,60 @@ pub async fn run() -> Result<()> {
         client.patch(NODES, None, &node(number), None, &patch).await?;
     }
     let lost = Arc::new(AtomicUsize::new(0));
-    let living = tokio::spawn(hollow::live_but(stack.client()?, HOLLOW, START, Arc::clone(&lost)));
-    let proxy = Arc::new(Proxy::start(&stack, System::ControllerManager.user()).await?);
+    let living = tokio::spawn(hollow::simulate_with_failures(stack.client()?, HOLLOW, START, Arc::clone(&lost)));
+    let proxy = Arc::new(Proxy::start(&stack, Component::ControllerManager.user()).await?);
     let grace = "--node-monitor-grace-period=20s";
     let mut children = vec![
-        stack.spawn_system(System::ControllerManager, proxy.port(), &["--leader-elect=false", grace])?,
-        stack.spawn_system(System::Scheduler, stack.api_address().port(), &["--leader-elect=false"])?,
+        stack.spawn_component(Component::ControllerManager, proxy.port(), &["--leader-elect=false", grace])?,
+        stack.spawn_component(Component::Scheduler, stack.api_address().port(), &["--leader-elect=false"])?,
     ];
-    let stage = |name: &str| Stage {
+    let fixture = |name: &str| Fixture {
         client: client.clone(),
         namespace: name.replace('_', "-"),
         kubeconfig: stack.path("admin.conf"),
         lost: Arc::clone(&lost),
         proxy: Arc::clone(&proxy),
     };
-    let told = join_all(STORIES.iter().map(|story| tell(story, stage(story.name)))).await;
+    let told = join_all(STORIES.iter().map(|story| tell(story, fixture(story.name)))).await;
     living.abort();
     for child in &mut children {
-        // It may have ended by itself.
+        // The process may have exited already.
         let _ = child.kill();
         child.wait()?;
     }
     let failed: Vec<String> = told.into_iter().filter_map(Result::err).map(|error| format!("{error:#}")).collect();
-    let log = || stack.log_tail(System::ControllerManager);
+    let log = || stack.log_tail(Component::ControllerManager);
     ensure!(failed.is_empty(), "{}\n{}", failed.join("\n"), log());
     Ok(())
 }
 
-async fn tell(story: &Story, stage: Stage) -> Result<()> {
+async fn tell(story: &Story, fixture: Fixture) -> Result<()> {
     let start = Instant::now();
-    let namespace = json!({"apiVersion": "v1", "kind": "Namespace", "metadata": {"name": stage.namespace}});
-    stage.client.create(NAMESPACES, None, &namespace).await?;
-    rollouts::account(&stage.client, &stage.namespace).await?;
-    let told = (story.tell)(stage).await;
+    let namespace = json!({"apiVersion": "v1", "kind": "Namespace", "metadata": {"name": fixture.namespace}});
+    fixture.client.create(NAMESPACES, None, &namespace).await?;
+    rollouts::account(&fixture.client, &fixture.namespace).await?;
+    let told = (story.tell)(fixture).await;
     println!("  {:5.1} s  {}", start.elapsed().as_secs_f64(), story.name);
     told.with_context(|| format!("story {}", story.name))
 }
 
-/// A hollow node's name.
 fn node(number: usize) -> String {
     format!("bench-node-{number}")
 }
 
-/// A story's part of the cluster.
-struct Stage {
+/// A story's namespace and its access to the cluster.
+struct Fixture {
     client: Client,
     namespace: String,
-    /// The administrator's.
+    /// Path of the admin kubeconfig.
     kubeconfig: PathBuf,
-    /// How many nodes are dead.
+    /// Number of failed nodes.
     lost: Arc<AtomicUsize>,
     /// Between the controllers and the API server.
     proxy: Arc<Proxy>,
 }
 
-impl Stage {
+impl Fixture {
     async fn make(&self, resource: Resource<'static>, mut object: Value) -> Result<Value> {
         object["apiVersion"] = resource.api_version().into();
         object["kind"] = resource.kind.into();
@@ -157,9 +154,9 @@ impl Stage {
         Ok(self.client.list(resource, Some(&self.namespace), &ListParams::default()).await?.items)
     }
 
-    /// Waits until all these places of an object have these values; null is nothing, or a count of zero.
+    /// Waits until the JSON pointers have the expected values. Null matches an absent field or a zero count.
     async fn until(&self, resource: Resource<'static>, name: &str, expected: &[(&str, Value)]) -> Result<Value> {
-        within(SOON, &format!("{} {name}", resource.kind), async || {
+        within(PROPAGATION_TIMEOUT, &format!("{} {name}", resource.kind), async || {
             let object = self.get(resource, name).await?;
             for (at, value) in expected {
                 let found = object.pointer(at).filter(|value| **value != 0).unwrap_or(&Value::Null);
@@ -172,7 +169,7 @@ impl Stage {
 
     /// Waits for a condition: its type, status and reason.
     async fn condition(&self, resource: Resource<'static>, name: &str, expected: [&str; 3]) -> Result<Value> {
-        within(SOON, &format!("{} {name}: {expected:?}", resource.kind), async || {
+        within(PROPAGATION_TIMEOUT, &format!("{} {name}: {expected:?}", resource.kind), async || {
             let object = self.get(resource, name).await?;
             let conditions = object["status"]["conditions"].as_array().cloned().unwrap_or_default();
             let text = |condition: &Value| {
@@ -185,7 +182,7 @@ impl Stage {
     }
 
     async fn until_gone(&self, resource: Resource<'static>, name: &str) -> Result<()> {
-        within(SOON, &format!("{} {name} is gone", resource.kind), async || {
+        within(PROPAGATION_TIMEOUT, &format!("{} {name} is gone", resource.kind), async || {
             match self.client.get(resource, Some(&self.namespace), name).await {
                 Err(error) if error.is_not_found() => Ok(()),
                 found => anyhow::bail!("{}", found?),
@@ -194,9 +191,9 @@ impl Stage {
         .await
     }
 
-    /// Waits until there are so many pods, and returns them.
+    /// Waits until there are `count` pods and returns them.
     async fn until_pods(&self, count: usize) -> Result<Vec<Value>> {
-        within(SOON, &format!("{count} pods"), async || {
+        within(PROPAGATION_TIMEOUT, &format!("{count} pods"), async || {
             let pods = self.list(PODS).await?;
             ensure!(pods.len() == count, "there are {}", pods.len());
             Ok(pods)
@@ -204,8 +201,8 @@ impl Stage {
         .await
     }
 
-    /// What a kubelet would say of a pod whose only container has ended. Nobody else says anything of pods that wait for a
-    /// scheduler that there is not.
+    /// Writes the status of a pod whose only container has exited. Use it on unscheduled pods, whose status has no
+    /// other writer.
     async fn end_pod(&self, pod: &Value, exit_code: i64) -> Result<()> {
         let phase = if exit_code == 0 { "Succeeded" } else { "Failed" };
         let now = apimachinery::time::now_rfc3339();
@@ -217,7 +214,7 @@ impl Stage {
     }
 }
 
-/// The time so many seconds from now, as the API writes it.
+/// Formats the time `seconds` from now as RFC 3339.
 fn from_now(seconds: i64) -> Result<String> {
     let now = apimachinery::time::parse_rfc3339(&apimachinery::time::now_rfc3339())?;
     let distance = Duration::from_secs(seconds.unsigned_abs());
@@ -228,13 +225,13 @@ fn name_of(object: &Value) -> &str {
     object["metadata"]["name"].as_str().unwrap_or_default()
 }
 
-/// A pod template with this label; its pods end at once.
+/// Builds a labelled template whose pods terminate immediately when deleted.
 fn template(app: &str) -> Value {
     json!({"metadata": {"labels": {"app": app}},
            "spec": {"terminationGracePeriodSeconds": 0, "containers": [{"name": "c", "image": "example.com/c:1"}]}})
 }
 
-/// A template whose pods nobody places.
+/// Builds a template whose pods are never scheduled.
 fn idle_template(app: &str) -> Value {
     let mut template = template(app);
     template["spec"]["schedulerName"] = "nobody".into();

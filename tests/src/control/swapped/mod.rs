@@ -1,5 +1,5 @@
-//! Each part beside its neighbours' twins: our controllers and scheduler with upstream's API server, and upstream's with ours.
-//! With the same API server both make the same of an object of each kind, but for what [`KNOWN`] names.
+//! Mixed control planes: our controllers and scheduler with upstream's API server, and vice versa. On the same API
+//! server, both sets of controllers must produce the same objects, except for [`KNOWN`] differences.
 
 mod kinds;
 
@@ -12,14 +12,14 @@ use client::{Client, Resource, resource};
 use serde_json::json;
 
 use super::faults::{NODES, START, settled};
-use super::snapshot::{self, Extent, Snapshot};
+use super::snapshot::{self, Detail, Snapshot};
 use super::story::{self, NAMESPACES, PHASES};
 use super::{faults, rollouts};
 use crate::bench::hollow;
-use crate::bench::stack::{Stack, Store, System};
+use crate::bench::stack::{Component, Stack, Store};
 use crate::packages;
 
-/// What kubeadm tells an API server besides what ours is always told.
+/// Additional API server flags that kubeadm sets.
 const KUBEADM: [&str; 3] = [
     "--allow-privileged=true",
     "--enable-admission-plugins=NodeRestriction",
@@ -27,39 +27,39 @@ const KUBEADM: [&str; 3] = [
 ];
 const CSINODES: Resource<'static> = Resource::new("storage.k8s.io", "v1", "csinodes", "CSINode", false);
 
-/// A difference that is meant: the beginning of an object's name, and a part of what is said to differ.
+/// Accepted differences: a prefix of the object's name and a substring of the difference.
 const KNOWN: &[(&str, &str)] = &[
     // New in 1.35.
     ("ReplicaSet", "terminatingReplicas"),
     ("Deployment", "terminatingReplicas"),
-    // Upstream's scheduler also speaks of devices that a pod has not asked for.
+    // Upstream's scheduler mentions devices even if the pod requests none.
     ("Pod", ".status.conditions"),
-    // What is empty is written as an empty list here.
+    // We write an empty list when there are no endpoints.
     ("EndpointSlice", "Update.f:endpoints"),
     ("EndpointSlice", "Update.f:ports"),
-    // Pods that become ready together are written together, and how many do is a matter of chance.
+    // Readiness changes are batched, so the number of writes varies.
     ("EndpointSlice", ".metadata.generation"),
-    // Admission and controller both count, and whoever comes first has the fields.
+    // Admission and the controller race to update usage, and the winner owns the fields.
     ("ResourceQuota", ".metadata.managers"),
 ];
 
-/// What runs beside an API server.
+/// The workload to run on a mixed control plane.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Play {
-    /// The story.
+    /// The phases of the fault injection story.
     Story,
     /// An object of each kind, and rollouts.
     Kinds,
 }
 
-/// Plays the story with both mixtures, and compares. Without micromamba it is left out, and says so.
+/// Runs and compares both combinations. Skipped with a message if micromamba is missing.
 pub async fn run() -> Result<()> {
     let Some(upstream) = packages::programs(packages::KUBERNETES)? else { return Ok(()) };
     let corten = Stack::corten()?;
-    // Fields belong to managers that are called as their programs are.
+    // Field managers are named after their executables.
     let ours = tempfile::tempdir()?;
-    for system in [System::ControllerManager, System::Scheduler] {
-        symlink(&corten, ours.path().join(system.name()))?;
+    for component in [Component::ControllerManager, Component::Scheduler] {
+        symlink(&corten, ours.path().join(component.name()))?;
     }
     let plays = [
         ("the story: our controllers and scheduler, upstream's API server", &*upstream, ours.path(), Play::Story),
@@ -68,9 +68,9 @@ pub async fn run() -> Result<()> {
         ("each kind: upstream's controllers and scheduler, upstream's API server", &*upstream, &*upstream, Play::Kinds),
     ];
     let mut kinds = Vec::new();
-    for (what, api, systems, play) in plays {
+    for (what, api, components, play) in plays {
         let begun = Instant::now();
-        kinds.extend(together(api, systems, play).await.context(what)?);
+        kinds.extend(together(api, components, play).await.context(what)?);
         println!("  {what} ... {:.1} s", begun.elapsed().as_secs_f64());
     }
     let [ours, upstreams] = kinds.as_slice() else { return Ok(()) };
@@ -79,20 +79,20 @@ pub async fn run() -> Result<()> {
     };
     let differ = snapshot::differences(upstreams, ours).into_iter().filter(new);
     let differ: Vec<String> = differ.map(|(object, what)| format!("{object}{what}")).collect();
-    ensure!(differ.is_empty(), "our controllers make of it what upstream's do not:\n{}", differ.join("\n"));
+    ensure!(differ.is_empty(), "our controllers' results differ from upstream's:\n{}", differ.join("\n"));
     Ok(())
 }
 
-/// What has become of the kinds, if they are played.
-async fn together(api: &Path, systems: &Path, play: Play) -> Result<Option<Snapshot>> {
+/// Runs one combination. Returns a snapshot if the workload is `Kinds`.
+async fn together(api: &Path, components: &Path, play: Play) -> Result<Option<Snapshot>> {
     let mut stack = Stack::start_api_on(Store::of(api), api, &KUBEADM.map(str::to_owned), &[]).await?;
-    systems.clone_into(&mut stack.systems);
+    components.clone_into(&mut stack.components);
     let client = stack.client()?;
-    // Upstream's API server shows a list that nobody set as null.
+    // Upstream's API server returns an unset list as null.
     let bare = json!({"apiVersion": "storage.k8s.io/v1", "kind": "CSINode", "metadata": {"name": "bare"}, "spec": {"drivers": null}});
     client.create(CSINODES, None, &bare).await?;
-    for system in [System::ControllerManager, System::Scheduler] {
-        stack.start_system(system)?;
+    for component in [Component::ControllerManager, Component::Scheduler] {
+        stack.start_component(component)?;
     }
     hollow::register(std::slice::from_ref(&client), NODES).await?;
     let hollow = tokio::spawn(hollow::live(stack.client()?, NODES, START));
@@ -101,13 +101,13 @@ async fn together(api: &Path, systems: &Path, play: Play) -> Result<Option<Snaps
         Play::Kinds => compared(&client, &stack.path("admin.conf")).await.map(Some),
     };
     hollow.abort();
-    played.with_context(|| [System::ControllerManager, System::Scheduler].map(|s| stack.log_tail(s)).join("\n"))
+    played.with_context(|| [Component::ControllerManager, Component::Scheduler].map(|s| stack.log_tail(s)).join("\n"))
 }
 
 async fn played(client: &Client) -> Result<()> {
     for phase in PHASES {
         story::play(client, phase).await?;
-        let look = async || snapshot::take(client, faults::RESOURCES, NAMESPACES, Extent::State).await;
+        let look = async || snapshot::take(client, faults::RESOURCES, NAMESPACES, Detail::State).await;
         settled(phase.effects, look).await.with_context(|| format!("phase {}", phase.name))?;
     }
     Ok(())

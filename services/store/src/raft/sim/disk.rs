@@ -12,6 +12,7 @@ use rocksdb::WriteBatch;
 use super::World;
 use crate::engine::Engine;
 use crate::error::Error;
+use crate::raft::log::wal_file_bytes;
 use crate::schema::{self, Applied, state};
 use crate::wal::Wal;
 
@@ -31,7 +32,7 @@ pub enum Defect {
 
 /// A member's disk, and how much of the log is synced: the number of the newest file and bytes of it.
 pub struct Disk<'d> {
-    pub folder: &'d Path,
+    pub dir: &'d Path,
     pub engine: &'d Engine,
     pub synced: (u64, usize),
     /// Simulated time at which the member started.
@@ -56,7 +57,7 @@ impl Disk<'_> {
         match defect {
             None | Some(Defect::LosesSyncs) => Ok(()),
             Some(Defect::ForgetsVotes) => {
-                let mut log = Wal::open(&to.join("wal"), |_, _| Ok(()))?.wal;
+                let mut log = Wal::open(&to.join("wal"), wal_file_bytes(), |_, _| Ok(()))?.wal;
                 Ok(log.vote(Vec::new())?.sync()?)
             }
             Some(Defect::AppliesTwice) => set_back(&to.join("member"), term),
@@ -65,7 +66,7 @@ impl Disk<'_> {
 
     fn log(&self, world: &World, to: &Path, lying: bool) -> io::Result<()> {
         let (newest, mut synced) = self.synced;
-        for entry in fs::read_dir(self.folder.join("wal"))? {
+        for entry in fs::read_dir(self.dir.join("wal"))? {
             let entry = entry?;
             let name = entry.file_name().to_string_lossy().into_owned();
             let Some(number) = name.strip_suffix(".log").and_then(|n| u64::from_str_radix(n, 16).ok()) else {
