@@ -22,7 +22,16 @@ pub struct Context {
     pub artifacts: Artifacts,
 }
 
+/// Entry point of a scenario.
+pub type Run = fn(&Context) -> Result<()>;
+
 impl Context {
+    /// Powers the node on again and waits until it is Ready.
+    pub fn boot_again(&self) -> Result<()> {
+        self.driver().power_on(&self.cluster, self.node(), &self.artifacts)?;
+        qemu::up::wait_until_ready(&self.cluster, &self.artifacts, Instant::now())
+    }
+
     /// The only control-plane node.
     pub fn node(&self) -> &Node {
         self.cluster.control_plane()

@@ -3,7 +3,7 @@
 use std::time::Instant;
 
 use anyhow::{Context as _, Result, bail};
-use qemu::{Artifacts, Cluster, DriverName, down, up};
+use qemu::{Artifacts, DriverName, down, up};
 
 use crate::bench;
 use crate::context::Context;
@@ -90,14 +90,4 @@ fn explain(context: &Context) {
     let console = std::fs::read_to_string(context.cluster.console_log(context.node())).unwrap_or_default();
     let tail: Vec<&str> = console.lines().rev().take(60).collect();
     println!("--- console\n{}", tail.into_iter().rev().collect::<Vec<_>>().join("\n"));
-}
-
-/// Keeps the signature of scenarios in one place.
-pub type Run = fn(&Context) -> Result<()>;
-
-/// Powers the node on again and waits until it is Ready.
-pub fn boot_again(context: &Context) -> Result<()> {
-    let cluster: &Cluster = &context.cluster;
-    context.driver().power_on(cluster, context.node(), &context.artifacts)?;
-    up::wait_until_ready(cluster, &context.artifacts, Instant::now())
 }

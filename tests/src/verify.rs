@@ -59,7 +59,7 @@ pub fn run() -> Result<()> {
         crate::e2e::run(DriverName::Namespace, false, &[])?;
         emulated = crate::scenarios::PROVED_IN_QEMU.iter().map(|name| (*name).to_owned()).collect();
     } else {
-        println!("left out: the namespace driver needs root; QEMU does all that it can instead");
+        println!("skipped: the namespace driver needs root; QEMU does all that it can instead");
     }
     step(start, "end-to-end tests in QEMU");
     crate::e2e::run(DriverName::Qemu, false, &emulated)?;

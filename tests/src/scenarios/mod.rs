@@ -2,7 +2,7 @@
 
 use qemu::DriverName;
 
-use crate::e2e::Run;
+use crate::context::Run;
 
 mod access;
 mod commands;

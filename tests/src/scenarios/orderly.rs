@@ -8,7 +8,6 @@ use serde_json::Value;
 
 use super::workload;
 use crate::context::Context;
-use crate::e2e;
 
 pub fn run(context: &Context) -> Result<()> {
     let kernel = context.cortenctl(&["dmesg"])?;
@@ -28,7 +27,7 @@ pub fn run(context: &Context) -> Result<()> {
         ensure!(!context.driver().is_on(&context.cluster, context.node()), "it is on");
         Ok(())
     })?;
-    e2e::boot_again(context)?;
+    context.boot_again()?;
     comes_back(context)?;
     workload::take_down(context)
 }

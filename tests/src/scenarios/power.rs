@@ -8,7 +8,6 @@ use serde_json::json;
 
 use super::{joining, workload};
 use crate::context::Context;
-use crate::e2e;
 
 /// Minimum acknowledged writes before the power is cut.
 const ACKNOWLEDGED_MIN: usize = 10;
@@ -19,7 +18,7 @@ pub fn run(context: &Context) -> Result<()> {
     context.cortenctl(&["token", "delete", &token])?;
     let acknowledged = write_until_power_loss(context)?;
     println!("  {} writes were acknowledged before the power went", acknowledged.len());
-    e2e::boot_again(context)?;
+    context.boot_again()?;
     let present = context.get("configmaps -l test=power")?;
     let names: Vec<&str> =
         present["items"].as_array().into_iter().flatten().filter_map(|o| o["metadata"]["name"].as_str()).collect();
