@@ -1,5 +1,5 @@
-//! Takes the descriptions of types and fields out of the published schemas of Kubernetes v1.35, as the k8s-openapi crate has them, and leaves
-//! them as one compressed JSON text: the type's name to its description and those of its fields.
+//! Extracts the descriptions of types and fields from the Kubernetes v1.35 schemas in the k8s-openapi crate. Writes
+//! them as gzipped JSON: `{type name: [description, {field: description}]}`.
 
 use flate2::Compression;
 use flate2::write::GzEncoder;
@@ -10,7 +10,7 @@ use std::borrow::Cow;
 use std::io::Write;
 use std::path::Path;
 
-/// Adds types of a module to a generator, with whatever they refer to, and says what they are called.
+/// Adds types of a module, and the types they reference, to a generator. Evaluates to their schema names.
 macro_rules! add {
     ($generator:ident, $($part:ident)::+ : $($name:ident)*) => {{
         use k8s_openapi::$($part)::+ as module;
@@ -37,7 +37,7 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
     Ok(())
 }
 
-/// Kinds with objects that are stored.
+/// Adds the kinds that have list types and returns their schema names.
 fn add_kinds(generator: &mut SchemaGenerator) -> Vec<Cow<'static, str>> {
     let mut names = Vec::new();
     names
@@ -67,7 +67,7 @@ fn add_kinds(generator: &mut SchemaGenerator) -> Vec<Cow<'static, str>> {
     names
 }
 
-/// What is sent but not stored.
+/// Adds the types that are exchanged but not stored.
 fn add_types(generator: &mut SchemaGenerator) {
     add!(generator, api::authentication::v1: SelfSubjectReview TokenRequest TokenReview);
     add!(generator, api::authorization::v1: LocalSubjectAccessReview SelfSubjectAccessReview SelfSubjectRulesReview
@@ -79,7 +79,7 @@ fn add_types(generator: &mut SchemaGenerator) {
         Status);
 }
 
-/// The description of a type and those of its fields.
+/// Returns `[description, {field: description}]` for a type.
 fn texts(schema: &Value) -> Value {
     let fields: Map<String, Value> = schema["properties"]
         .as_object()
@@ -91,7 +91,7 @@ fn texts(schema: &Value) -> Value {
     json!([schema["description"], fields])
 }
 
-/// The list of a kind has no type of its own there.
+/// Synthesizes descriptions for a kind's list, which has no type of its own in k8s-openapi.
 fn of_list(name: &str, kind: &Value) -> Value {
     let short = name.rsplit('.').next().unwrap_or_default();
     let fields = json!({

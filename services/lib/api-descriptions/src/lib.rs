@@ -1,28 +1,28 @@
-//! What the types of Kubernetes v1.35 and their fields are for, in upstream's words, as `kubectl explain` shows them. The texts come from the
-//! published schemas when this crate is built; here they only lie compressed, and whoever needs them unpacks them for as long.
+//! Upstream's descriptions of the Kubernetes v1.35 types and fields, as shown by `kubectl explain`. They are extracted
+//! from the published schemas at build time, embedded compressed, and decompressed on demand.
 
 use serde_json::Value;
 use std::io::Read;
 
 static PACKED: &[u8] = include_bytes!(concat!(env!("OUT_DIR"), "/descriptions.json.gz"));
 
-/// The unpacked texts (some megabytes): drop them when the work is done.
+/// Decompressed descriptions. They take several megabytes, so drop them after use.
 pub struct Descriptions(Value);
 
 impl Descriptions {
-    /// Unpacks the texts. What was packed when the program was built can be unpacked; were it damaged, there would be no texts.
+    /// Decompresses the embedded descriptions. Corrupt data yields an empty set.
     pub fn unpack() -> Self {
         let mut text = Vec::new();
         let read = flate2::read::GzDecoder::new(PACKED).read_to_end(&mut text);
         Self(read.ok().and_then(|_| serde_json::from_slice(&text).ok()).unwrap_or_default())
     }
 
-    /// What a type is for; types go by the name of their definition, `io.k8s.api.core.v1.Pod`.
+    /// Returns the description of a type by definition name, such as `io.k8s.api.core.v1.Pod`.
     pub fn of(&self, name: &str) -> Option<&str> {
         self.0[name][0].as_str()
     }
 
-    /// What a type's field is for, by its name in JSON.
+    /// Returns the description of a field by its JSON name.
     pub fn of_field(&self, name: &str, field: &str) -> Option<&str> {
         self.0[name][1][field].as_str()
     }
