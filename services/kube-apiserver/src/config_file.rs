@@ -1,49 +1,41 @@
-//! What files of the server's configuration have in common: a version and a kind, and errors that name every field that is wrong with its line. Pure.
+//! Parsing of versioned configuration files. Errors name every invalid field and its line.
 
 use apimachinery::config_file::{self, Lines};
 use serde::de::DeserializeOwned;
 use serde_json::{Map, Value};
 
-use crate::errors::FieldError;
+use api_resources::errors::FieldError;
 
-/// Version 1 of the group that most of them are of.
+/// The `apiVersion` of most configuration files.
 pub const V1: &str = "apiserver.config.k8s.io/v1";
 
-/// What such a file says besides its version and kind; the first of `versions` is the one to use.
-///
-/// # Errors
-/// It is no YAML, is of another version or kind, or has a field that is unknown or of another type.
+/// Parses a YAML file of the given kind. The first of `versions` is the preferred one. Fails on another version or
+/// kind, and on unknown or mistyped fields.
 pub fn parse<T: DeserializeOwned>(text: &str, versions: &[&str], kind: &str) -> Result<(T, Lines), String> {
     let (tree, lines) = config_file::parse(text)?;
-    let content = of_kind(tree, versions, kind, &lines, "")?;
+    let content = parse_embedded(tree, versions, kind, &lines, "")?;
     Ok((content, lines))
 }
 
-/// The same for a part of a file, `at` which it has a version and kind of its own.
-///
-/// # Errors
-/// As [`parse`].
-pub fn of_kind<T: DeserializeOwned>(
+/// Like [`parse`], for an object with its own version and kind that is embedded at the path `at`.
+pub fn parse_embedded<T: DeserializeOwned>(
     mut tree: Map<String, Value>,
     versions: &[&str],
     kind: &str,
     lines: &Lines,
     at: &str,
 ) -> Result<T, String> {
-    let mut own = |key: &str| tree.remove(key).as_ref().and_then(Value::as_str).unwrap_or_default().to_owned();
-    let (its_version, its_kind) = (own("apiVersion"), own("kind"));
-    if !versions.contains(&its_version.as_str()) || its_kind != kind {
-        let why = format!("expected {} {kind}, got {its_version} {its_kind}", versions.first().unwrap_or(&""));
+    let mut take = |key: &str| tree.remove(key).as_ref().and_then(Value::as_str).unwrap_or_default().to_owned();
+    let (actual_version, actual_kind) = (take("apiVersion"), take("kind"));
+    if !versions.contains(&actual_version.as_str()) || actual_kind != kind {
+        let why = format!("expected {} {kind}, got {actual_version} {actual_kind}", versions.first().unwrap_or(&""));
         return Err(if at.is_empty() { why } else { lines.place(&format!("{at}: {why}")) });
     }
     lines.typed(Value::Object(tree), at)
 }
 
-/// Every field that is wrong, in one line.
-///
-/// # Errors
-/// If there is any.
-pub fn checked(errors: &[FieldError], lines: &Lines) -> Result<(), String> {
+/// Joins validation errors, if there are any, into one message with line numbers.
+pub fn ensure_valid(errors: &[FieldError], lines: &Lines) -> Result<(), String> {
     if errors.is_empty() {
         return Ok(());
     }
@@ -85,7 +77,7 @@ mod tests {
         let (_, lines) = parse::<One>("apiVersion: v1\nkind: One\n\nname: x\n", &["v1"], "One").expect("valid");
         let errors = [FieldError::required("name", "twice"), FieldError::required("other", "never there")];
         assert_eq!(
-            checked(&errors, &lines),
+            ensure_valid(&errors, &lines),
             Err("line 4: name: Required value: twice; other: Required value: never there".into())
         );
     }

@@ -12,7 +12,7 @@ use super::session::Session;
 use crate::bench::stack::Stack;
 
 /// What is on by default; its head says what the columns are.
-const TABLE: &str = include_str!("../../../services/kube-apiserver/tests/surface.tsv");
+const TABLE: &str = include_str!("../../../services/lib/api-resources/tests/surface.tsv");
 const COLUMNS: [&str; 7] = ["kind", "scope", "verbs", "short names", "categories", "subresources", "singular name"];
 const AGGREGATED: &str = "application/json;g=apidiscovery.k8s.io;v=v2;as=APIGroupDiscoveryList";
 

@@ -1,11 +1,11 @@
-//! Who may approve and sign certificates for a signer, and what nobody gets signed.
+//! Admission plugins for CertificateSigningRequests: approval, signing and subject restriction.
 
-use super::{AdmissionRequest, Operation, Plugin, Verdict};
-use crate::authz::Attributes;
-use crate::errors::ApiError;
-use crate::registry::Context;
-use crate::registry::strategy::certificate::requested;
-use crate::registry::strategy::tree::{at, same, str_at};
+use super::{AdmissionFuture, AdmissionRequest, Operation, Plugin};
+use crate::context::Context;
+use crate::request_info::Attributes;
+use api_resources::errors::ApiError;
+use api_resources::strategy::certificate::parse_csr;
+use api_resources::strategy::tree::{at, same, str_at};
 
 const GROUP: &str = "certificates.k8s.io";
 const PLURAL: &str = "certificatesigningrequests";
@@ -20,9 +20,9 @@ impl Plugin for CertificateApproval {
         "CertificateApproval"
     }
 
-    fn validate<'a>(&'a self, cx: &'a Context<'_>, request: &'a AdmissionRequest<'_>) -> Verdict<'a> {
+    fn validate<'a>(&'a self, cx: &'a Context<'_>, request: &'a AdmissionRequest<'_>) -> AdmissionFuture<'a> {
         Box::pin(std::future::ready(if is_update(request, "approval") {
-            allowed(cx, request, "approve", "approve")
+            authorize_signer(cx, request, "approve", "approve")
         } else {
             Ok(())
         }))
@@ -37,12 +37,12 @@ impl Plugin for CertificateSigning {
         "CertificateSigning"
     }
 
-    fn validate<'a>(&'a self, cx: &'a Context<'_>, request: &'a AdmissionRequest<'_>) -> Verdict<'a> {
-        Box::pin(std::future::ready(sign(cx, request)))
+    fn validate<'a>(&'a self, cx: &'a Context<'_>, request: &'a AdmissionRequest<'_>) -> AdmissionFuture<'a> {
+        Box::pin(std::future::ready(validate_signing(cx, request)))
     }
 }
 
-/// The client signer does not make masters.
+/// Rejects requests to the `kube-apiserver-client` signer for the group `system:masters`.
 pub struct CertificateSubjectRestriction;
 
 impl Plugin for CertificateSubjectRestriction {
@@ -50,21 +50,21 @@ impl Plugin for CertificateSubjectRestriction {
         "CertificateSubjectRestriction"
     }
 
-    fn validate<'a>(&'a self, _: &'a Context<'_>, request: &'a AdmissionRequest<'_>) -> Verdict<'a> {
-        Box::pin(std::future::ready(restrict(request)))
+    fn validate<'a>(&'a self, _: &'a Context<'_>, request: &'a AdmissionRequest<'_>) -> AdmissionFuture<'a> {
+        Box::pin(std::future::ready(validate_subject(request)))
     }
 }
 
 fn is_update(request: &AdmissionRequest<'_>, sub: &str) -> bool {
     let row = request.resource;
-    row.group == GROUP
-        && row.plural == PLURAL
+    row.group() == GROUP
+        && row.plural() == PLURAL
         && request.operation == Operation::Update
         && request.subresource == Some(sub)
 }
 
-/// The right on the signer itself or on everything of its domain.
-fn allowed(cx: &Context<'_>, request: &AdmissionRequest<'_>, verb: &str, word: &str) -> Result<(), ApiError> {
+/// Requires permission for the signer itself or for `DOMAIN/*`.
+fn authorize_signer(cx: &Context<'_>, request: &AdmissionRequest<'_>, verb: &str, word: &str) -> Result<(), ApiError> {
     let old = request.old.unwrap_or(request.object);
     let signer = str_at(old, &["spec", "signerName"]);
     let domain = signer.split_once('/').map_or(signer, |(domain, _)| domain);
@@ -85,21 +85,21 @@ fn allowed(cx: &Context<'_>, request: &AdmissionRequest<'_>, verb: &str, word: &
     Err(request.forbidden(&format!("user not permitted to {word} requests with signerName {signer:?}")))
 }
 
-fn sign(cx: &Context<'_>, request: &AdmissionRequest<'_>) -> Result<(), ApiError> {
+fn validate_signing(cx: &Context<'_>, request: &AdmissionRequest<'_>) -> Result<(), ApiError> {
     let Some(old) = request.old.filter(|_| is_update(request, "status")) else { return Ok(()) };
     let unchanged = |field: &str| same(at(request.object, &["status", field]), at(old, &["status", field]));
     if unchanged("certificate") && unchanged("conditions") {
         return Ok(());
     }
-    allowed(cx, request, "sign", "sign")
+    authorize_signer(cx, request, "sign", "sign")
 }
 
-fn restrict(request: &AdmissionRequest<'_>) -> Result<(), ApiError> {
+fn validate_subject(request: &AdmissionRequest<'_>) -> Result<(), ApiError> {
     let new = request.is(GROUP, PLURAL) && request.operation == Operation::Create;
     if !new || str_at(request.object, &["spec", "signerName"]) != CLIENT_SIGNER {
         return Ok(());
     }
-    if requested(request.object).is_ok_and(|asked| asked.organizations.iter().any(|o| o == MASTERS)) {
+    if parse_csr(request.object).is_ok_and(|asked| asked.organizations.iter().any(|o| o == MASTERS)) {
         let why = format!("use of {CLIENT_SIGNER} signer with {MASTERS} group is not allowed");
         return Err(request.forbidden(&why));
     }

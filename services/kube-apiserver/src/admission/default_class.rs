@@ -1,14 +1,13 @@
-//! What names no class gets the default one: claims a StorageClass, Ingresses an IngressClass. Of several defaults the newest counts.
+//! Assigns the default StorageClass to claims, and the default IngressClass to Ingresses, that specify no class.
 
 use apimachinery::meta;
 use serde_json::Value;
 
-use super::{AdmissionRequest, Operation, Plugin, Verdict, all};
-use crate::errors::ApiError;
-use crate::registry::Context;
-use crate::registry::strategy::tree::{at, has, object, set, str_at};
+use super::{AdmissionFuture, AdmissionRequest, Operation, Plugin, list_objects};
+use crate::context::Context;
+use api_resources::errors::ApiError;
+use api_resources::strategy::tree::{at, has, object, set, str_at};
 
-/// The plugin for claims.
 pub struct DefaultStorageClass;
 
 impl Plugin for DefaultStorageClass {
@@ -16,7 +15,7 @@ impl Plugin for DefaultStorageClass {
         "DefaultStorageClass"
     }
 
-    fn admit<'a>(&'a self, cx: &'a Context<'_>, request: &'a mut AdmissionRequest<'_>) -> Verdict<'a> {
+    fn admit<'a>(&'a self, cx: &'a Context<'_>, request: &'a mut AdmissionRequest<'_>) -> AdmissionFuture<'a> {
         Box::pin(async move {
             let named = |o: &Value| {
                 has(&o["spec"], "storageClassName")
@@ -27,12 +26,11 @@ impl Plugin for DefaultStorageClass {
                 return Ok(());
             }
             let mark = "storageclass.kubernetes.io/is-default-class";
-            fill(cx, request, ("storage.k8s.io", "storageclasses"), mark, "storageClassName").await
+            set_default_class(cx, request, ("storage.k8s.io", "storageclasses"), mark, "storageClassName").await
         })
     }
 }
 
-/// The plugin for Ingresses.
 pub struct DefaultIngressClass;
 
 impl Plugin for DefaultIngressClass {
@@ -40,7 +38,7 @@ impl Plugin for DefaultIngressClass {
         "DefaultIngressClass"
     }
 
-    fn admit<'a>(&'a self, cx: &'a Context<'_>, request: &'a mut AdmissionRequest<'_>) -> Verdict<'a> {
+    fn admit<'a>(&'a self, cx: &'a Context<'_>, request: &'a mut AdmissionRequest<'_>) -> AdmissionFuture<'a> {
         Box::pin(async move {
             let named = |o: &Value| {
                 has(&o["spec"], "ingressClassName") || meta::annotation(o, "kubernetes.io/ingress.class").is_some()
@@ -50,26 +48,26 @@ impl Plugin for DefaultIngressClass {
                 return Ok(());
             }
             let mark = "ingressclass.kubernetes.io/is-default-class";
-            fill(cx, request, ("networking.k8s.io", "ingressclasses"), mark, "ingressClassName").await
+            set_default_class(cx, request, ("networking.k8s.io", "ingressclasses"), mark, "ingressClassName").await
         })
     }
 }
 
-async fn fill(
+async fn set_default_class(
     cx: &Context<'_>,
     request: &mut AdmissionRequest<'_>,
     (group, plural): (&str, &str),
     mark: &str,
     field: &str,
 ) -> Result<(), ApiError> {
-    if let Some(class) = newest(&all(cx, group, plural, "").await?, mark) {
+    if let Some(class) = newest_default(&list_objects(cx, group, plural, "").await?, mark) {
         set(object(request.object, "spec"), field, class);
     }
     Ok(())
 }
 
-/// The name of the newest class with the mark; of two equally old ones the first by name.
-pub fn newest(classes: &[Value], mark: &str) -> Option<String> {
+/// Returns the newest class whose annotation `mark` is "true". Ties are broken by name.
+pub fn newest_default(classes: &[Value], mark: &str) -> Option<String> {
     let marked = classes.iter().filter(|c| at(c, &["metadata", "annotations", mark]).is_some_and(|v| v == "true"));
     let order = |c: &&Value| {
         (std::cmp::Reverse(meta::creation_timestamp(c).to_owned()), str_at(c, &["metadata", "name"]).to_owned())

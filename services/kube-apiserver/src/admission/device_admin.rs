@@ -1,15 +1,15 @@
-//! Claims that look at devices in use (adminAccess) are only made in namespaces whose label says so. KEP-5018.
+//! Allows claims with `adminAccess` only in namespaces that carry the admin-access label (KEP-5018).
 
 use serde_json::Value;
 
-use super::{AdmissionRequest, Operation, Plugin, Verdict};
-use crate::errors::{ApiError, FieldError};
-use crate::registry::Context;
-use crate::registry::strategy::tree::{bool_at, items, str_at};
+use super::{AdmissionFuture, AdmissionRequest, Operation, Plugin};
+use crate::context::Context;
+use api_resources::errors::{ApiError, FieldError};
+use api_resources::strategy::tree::{bool_at, items, str_at};
 
 const LABEL: &str = "resource.kubernetes.io/admin-access";
 
-/// The plugin; Corten's own name, upstream does this inside its storage of claims.
+/// Not a plugin upstream, where the ResourceClaim registry makes this check.
 pub struct DeviceAdminAccess;
 
 impl Plugin for DeviceAdminAccess {
@@ -17,7 +17,7 @@ impl Plugin for DeviceAdminAccess {
         "DeviceAdminAccess"
     }
 
-    fn validate<'a>(&'a self, cx: &'a Context<'_>, request: &'a AdmissionRequest<'_>) -> Verdict<'a> {
+    fn validate<'a>(&'a self, cx: &'a Context<'_>, request: &'a AdmissionRequest<'_>) -> AdmissionFuture<'a> {
         Box::pin(async move {
             let (kind, spec) = match () {
                 () if request.is("resource.k8s.io", "resourceclaims") => ("ResourceClaim", "/spec"),
@@ -26,10 +26,10 @@ impl Plugin for DeviceAdminAccess {
                 }
                 () => return Ok(()),
             };
-            // What asks cannot be changed later.
-            let asking = asking(request.object.pointer(spec).unwrap_or(&Value::Null));
+            // The spec is immutable, so only creates need the check.
+            let asking = first_admin_request(request.object.pointer(spec).unwrap_or(&Value::Null));
             let Some(asking) = asking.filter(|_| request.operation == Operation::Create) else { return Ok(()) };
-            let found = super::find(cx, "", "namespaces", "", request.namespace).await?;
+            let found = super::get_object(cx, "", "namespaces", "", request.namespace).await?;
             let allowed = found.is_some_and(|ns| str_at(&ns.object(), &["metadata", "labels", LABEL]) == "true");
             if allowed {
                 return Ok(());
@@ -41,8 +41,8 @@ impl Plugin for DeviceAdminAccess {
     }
 }
 
-/// The first request that does; requests with alternatives cannot.
-fn asking(spec: &Value) -> Option<usize> {
+/// Returns the index of the first request with `adminAccess`. Subrequests do not have that field.
+fn first_admin_request(spec: &Value) -> Option<usize> {
     items(spec, &["devices", "requests"]).iter().position(|request| bool_at(request, &["exactly", "adminAccess"]))
 }
 
@@ -58,7 +58,7 @@ mod tests {
             (json!([{"name": "a", "exactly": {"adminAccess": false}}]), None),
             (json!([{"name": "a", "exactly": {}}, {"name": "b", "exactly": {"adminAccess": true}}]), Some(1)),
         ] {
-            assert_eq!(asking(&json!({"devices": {"requests": requests}})), wanted, "{requests}");
+            assert_eq!(first_admin_request(&json!({"devices": {"requests": requests}})), wanted, "{requests}");
         }
     }
 }

@@ -1,20 +1,20 @@
-//! Nobody hands out rights they do not have: a role may hold, and a binding may grant, only what its author is allowed to do, unless
-//! they have the verb `escalate` on the role or `bind` on the role that is bound.
+//! Prevents privilege escalation through RBAC: a role or binding may grant only permissions that its author holds,
+//! unless the author has the verb `escalate` on the role or `bind` on the referenced role.
 
 use std::collections::BTreeSet;
 
 use serde_json::Value;
 
-use super::{AdmissionRequest, Operation, Plugin, Verdict};
-use crate::authz::Attributes;
+use super::{AdmissionFuture, AdmissionRequest, Operation, Plugin};
 use crate::authz::rbac::{Rule, quoted};
-use crate::errors::ApiError;
-use crate::registry::Context;
-use crate::registry::strategy::tree::{at, items, remove, same, str_at, within};
+use crate::context::Context;
+use crate::request_info::Attributes;
+use api_resources::errors::ApiError;
+use api_resources::strategy::tree::{at, items, remove, same, str_at, within};
 
 const GROUP: &str = "rbac.authorization.k8s.io";
 
-/// The plugin; Corten's own name, upstream does this inside its RBAC storage.
+/// Not a plugin upstream, where the RBAC registry makes this check.
 pub struct EscalationCheck;
 
 impl Plugin for EscalationCheck {
@@ -22,26 +22,26 @@ impl Plugin for EscalationCheck {
         "EscalationCheck"
     }
 
-    fn admit<'a>(&'a self, cx: &'a Context<'_>, request: &'a mut AdmissionRequest<'_>) -> Verdict<'a> {
+    fn admit<'a>(&'a self, cx: &'a Context<'_>, request: &'a mut AdmissionRequest<'_>) -> AdmissionFuture<'a> {
         Box::pin(async move {
             let writes =
                 matches!(request.operation, Operation::Create | Operation::Update) && request.subresource.is_none();
-            if request.resource.group != GROUP || !writes || cx.user.in_group("system:masters") {
+            if request.resource.group() != GROUP || !writes || cx.user.in_group("system:masters") {
                 return Ok(());
             }
-            if request.old.is_some_and(|old| only_collected(request.object, old)) {
+            if request.old.is_some_and(|old| only_gc_fields_changed(request.object, old)) {
                 return Ok(());
             }
-            match request.resource.kind {
-                "Role" | "ClusterRole" => role(cx, request),
-                _ => binding(cx, request).await,
+            match request.resource.kind() {
+                "Role" | "ClusterRole" => check_role(cx, request),
+                _ => check_binding(cx, request).await,
             }
         })
     }
 }
 
-/// Whether an update changes no more than the garbage collector does.
-fn only_collected(new: &Value, old: &Value) -> bool {
+/// Returns true if the update changes only fields that the garbage collector writes.
+fn only_gc_fields_changed(new: &Value, old: &Value) -> bool {
     let rest = |object: &Value| {
         let mut object = object.clone();
         within(&mut object, "metadata", |metadata| {
@@ -54,12 +54,12 @@ fn only_collected(new: &Value, old: &Value) -> bool {
     same(Some(&rest(new)), Some(&rest(old)))
 }
 
-fn role(cx: &Context<'_>, request: &AdmissionRequest<'_>) -> Result<(), ApiError> {
-    if may(cx, request, "escalate", request.resource.plural, request.name) {
+fn check_role(cx: &Context<'_>, request: &AdmissionRequest<'_>) -> Result<(), ApiError> {
+    if is_authorized(cx, request, "escalate", request.resource.plural(), request.name) {
         return Ok(());
     }
-    covered(cx, request, &rules(request.object))?;
-    // What an aggregated role will hold is anybody's guess: only who may do everything may make or change one.
+    confirm_no_escalation(cx, request, &rules(request.object))?;
+    // An aggregated role can gain any rule later, so creating or changing one requires full privileges.
     let aggregates = |object: &Value| at(object, &["aggregationRule"]).is_some();
     if aggregates(request.object) || request.old.is_some_and(aggregates) {
         let any = || vec!["*".to_owned()];
@@ -68,33 +68,33 @@ fn role(cx: &Context<'_>, request: &AdmissionRequest<'_>) -> Result<(), ApiError
             Rule { verbs: any(), non_resource_urls: any(), ..Rule::default() },
         ];
         let own = cx.state.authorizer.rules().1.all_for(cx.user, request.namespace);
-        if !missing(&own, &all).is_empty() {
+        if !uncovered_rules(&own, &all).is_empty() {
             return Err(request.forbidden("must have cluster-admin privileges to use an aggregationRule"));
         }
     }
     Ok(())
 }
 
-async fn binding(cx: &Context<'_>, request: &AdmissionRequest<'_>) -> Result<(), ApiError> {
+async fn check_binding(cx: &Context<'_>, request: &AdmissionRequest<'_>) -> Result<(), ApiError> {
     let (kind, name) = (str_at(request.object, &["roleRef", "kind"]), str_at(request.object, &["roleRef", "name"]));
     let (plural, namespace) = if kind == "Role" { ("roles", request.namespace) } else { ("clusterroles", "") };
-    if may(cx, request, "bind", plural, name) {
+    if is_authorized(cx, request, "bind", plural, name) {
         return Ok(());
     }
-    // From the store: the rules that requests are judged by may not have heard of a role just made, or changed.
+    // Read from the store: the authorizer's cache may not have seen a new or changed role yet.
     let role = match cx.state.resource(GROUP, "v1", plural) {
         Some(row) => cx.state.storage.get(row, namespace, name).await?,
         None => None,
     };
     let role = role.ok_or_else(|| ApiError::not_found(GROUP, plural, name))?;
-    covered(cx, request, &rules(&role.object()))
+    confirm_no_escalation(cx, request, &rules(&role.object()))
 }
 
 fn rules(role: &Value) -> Vec<Rule> {
     items(role, &["rules"]).iter().map(Rule::from_object).collect()
 }
 
-fn may(cx: &Context<'_>, request: &AdmissionRequest<'_>, verb: &str, plural: &str, name: &str) -> bool {
+fn is_authorized(cx: &Context<'_>, request: &AdmissionRequest<'_>, verb: &str, plural: &str, name: &str) -> bool {
     let attributes = Attributes {
         verb: verb.into(),
         group: GROUP.into(),
@@ -107,9 +107,9 @@ fn may(cx: &Context<'_>, request: &AdmissionRequest<'_>, verb: &str, plural: &st
     cx.state.authorizer.authorize(cx.user, &attributes).is_allowed()
 }
 
-fn covered(cx: &Context<'_>, request: &AdmissionRequest<'_>, wanted: &[Rule]) -> Result<(), ApiError> {
+fn confirm_no_escalation(cx: &Context<'_>, request: &AdmissionRequest<'_>, wanted: &[Rule]) -> Result<(), ApiError> {
     let own = cx.state.authorizer.rules().1.all_for(cx.user, request.namespace);
-    let missing = missing(&own, wanted);
+    let missing = uncovered_rules(&own, wanted);
     if missing.is_empty() {
         return Ok(());
     }
@@ -123,13 +123,13 @@ fn covered(cx: &Context<'_>, request: &AdmissionRequest<'_>, wanted: &[Rule]) ->
     Err(request.forbidden(&why))
 }
 
-/// The smallest pieces of what is wanted that none of the own rules covers.
-pub fn missing(own: &[Rule], wanted: &[Rule]) -> Vec<Rule> {
-    wanted.iter().flat_map(pieces).filter(|piece| !own.iter().any(|o| covers(o, piece))).collect()
+/// Returns the atomic rules of `wanted` that no rule of `own` covers.
+pub fn uncovered_rules(own: &[Rule], wanted: &[Rule]) -> Vec<Rule> {
+    wanted.iter().flat_map(break_down).filter(|piece| !own.iter().any(|o| covers(o, piece))).collect()
 }
 
-/// A rule taken apart: one verb on one thing each.
-fn pieces(rule: &Rule) -> Vec<Rule> {
+/// Splits a rule into atomic rules, each with one verb and one resource or URL.
+fn break_down(rule: &Rule) -> Vec<Rule> {
     let one = |value: &String| vec![value.clone()];
     let names: Vec<Vec<String>> =
         if rule.resource_names.is_empty() { vec![Vec::new()] } else { rule.resource_names.iter().map(one).collect() };
@@ -151,7 +151,7 @@ fn pieces(rule: &Rule) -> Vec<Rule> {
     pieces
 }
 
-/// Pieces about the same thing in one rule.
+/// Merges atomic resource rules that differ only in their verb.
 pub fn compact(pieces: Vec<Rule>) -> Vec<Rule> {
     let mut compacted: Vec<Rule> = Vec::new();
     for piece in pieces {
@@ -164,7 +164,7 @@ pub fn compact(pieces: Vec<Rule>) -> Vec<Rule> {
     compacted
 }
 
-/// Whether one own rule covers a piece.
+/// Returns true if `own` grants everything in the atomic rule `piece`.
 fn covers(own: &Rule, piece: &Rule) -> bool {
     let all = |list: &[String], f: &dyn Fn(&String) -> bool| list.iter().all(f);
     all(&piece.verbs, &|v| has(&own.verbs, v))

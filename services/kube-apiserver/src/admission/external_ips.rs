@@ -1,13 +1,13 @@
-//! DenyServiceExternalIPs: nobody may add addresses to a Service's `spec.externalIPs`. Whoever may write Services could
-//! otherwise take over the traffic of all nodes and pods to any address (CVE-2020-8554).
+//! DenyServiceExternalIPs rejects additions to a Service's `spec.externalIPs`. Otherwise anyone who can write Services
+//! could intercept the traffic of all nodes and pods to any address (CVE-2020-8554).
 
 use serde_json::Value;
 
-use super::{AdmissionRequest, Plugin, Verdict};
-use crate::registry::Context;
-use crate::registry::strategy::tree::items;
+use super::{AdmissionFuture, AdmissionRequest, Plugin};
+use crate::context::Context;
+use api_resources::strategy::tree::items;
 
-/// The plugin. As with upstream's server it is off unless `--enable-admission-plugins` names it.
+/// Disabled unless listed in `--enable-admission-plugins`, as upstream.
 pub struct DenyServiceExternalIPs;
 
 impl Plugin for DenyServiceExternalIPs {
@@ -15,8 +15,8 @@ impl Plugin for DenyServiceExternalIPs {
         "DenyServiceExternalIPs"
     }
 
-    fn validate<'a>(&'a self, cx: &'a Context<'_>, request: &'a AdmissionRequest<'_>) -> Verdict<'a> {
-        let enabled = &cx.state.config.settled.enable_admission_plugins;
+    fn validate<'a>(&'a self, cx: &'a Context<'_>, request: &'a AdmissionRequest<'_>) -> AdmissionFuture<'a> {
+        let enabled = &cx.state.config.kubeadm.enable_admission_plugins;
         let denied = request.is("", "services")
             && adds_addresses(request.object, request.old)
             && enabled.iter().any(|name| name == self.name());
@@ -25,7 +25,7 @@ impl Plugin for DenyServiceExternalIPs {
     }
 }
 
-/// Whether a Service has external addresses that it did not have before.
+/// Returns true if `new` has an external IP that `old` lacks.
 fn adds_addresses(new: &Value, old: Option<&Value>) -> bool {
     let of = |service| items(service, &["spec", "externalIPs"]);
     let had = old.map(of).unwrap_or_default();

@@ -1,18 +1,18 @@
-//! LimitRanges: what containers get that do not say what they need, and the bounds of what pods and claims may ask for.
+//! LimitRanger applies default requests and limits to containers, and enforces LimitRange constraints on pods and
+//! claims.
 
 use std::collections::BTreeSet;
 
 use apimachinery::quantity::Quantity;
 use serde_json::Value;
 
-use super::pod_resources::{Amounts, amounts, total};
-use super::{AdmissionRequest, Operation, Plugin, Verdict, all};
-use crate::registry::Context;
-use crate::registry::strategy::tree::{at, each, has, items, object, set, str_at};
+use super::{AdmissionFuture, AdmissionRequest, Operation, Plugin, list_objects};
+use crate::context::Context;
+use api_resources::strategy::pod_resources::{ResourceList, pod_totals, resource_list};
+use api_resources::strategy::tree::{at, each, has, items, object, set, str_at};
 
 const ANNOTATION: &str = "kubernetes.io/limit-ranger";
 
-/// The plugin.
 pub struct LimitRanger;
 
 impl Plugin for LimitRanger {
@@ -20,31 +20,36 @@ impl Plugin for LimitRanger {
         "LimitRanger"
     }
 
-    fn admit<'a>(&'a self, cx: &'a Context<'_>, request: &'a mut AdmissionRequest<'_>) -> Verdict<'a> {
+    fn admit<'a>(&'a self, cx: &'a Context<'_>, request: &'a mut AdmissionRequest<'_>) -> AdmissionFuture<'a> {
         Box::pin(async move {
             if request.is("", "pods") && request.operation == Operation::Create {
-                for range in all(cx, "", "limitranges", request.namespace).await? {
-                    fill(request.object, &range);
+                let ranges = list_objects(cx, "", "limitranges", request.namespace).await?;
+                for range in &ranges {
+                    apply_defaults(request.object, range);
+                }
+                if !ranges.is_empty() {
+                    // Some defaults are derived from the limits and requests that were just added.
+                    (request.resource.strategy.defaults)(request.object);
                 }
             }
             Ok(())
         })
     }
 
-    fn validate<'a>(&'a self, cx: &'a Context<'_>, request: &'a AdmissionRequest<'_>) -> Verdict<'a> {
+    fn validate<'a>(&'a self, cx: &'a Context<'_>, request: &'a AdmissionRequest<'_>) -> AdmissionFuture<'a> {
         Box::pin(async move {
             let row = request.resource;
-            let judged = matches!(
-                (row.group, row.plural, request.subresource, request.operation),
+            let applies = matches!(
+                (row.group(), row.plural(), request.subresource, request.operation),
                 ("", "pods", None, Operation::Create)
                     | ("", "pods", Some("resize"), Operation::Update)
                     | ("", "persistentvolumeclaims", None, Operation::Create | Operation::Update)
             );
-            if !judged {
+            if !applies {
                 return Ok(());
             }
-            for range in all(cx, "", "limitranges", request.namespace).await? {
-                let errors = broken(request.object, row.plural, &range);
+            for range in list_objects(cx, "", "limitranges", request.namespace).await? {
+                let errors = violations(request.object, row.plural(), &range);
                 match errors.as_slice() {
                     [] => {}
                     [one] => return Err(request.forbidden(one)),
@@ -56,8 +61,8 @@ impl Plugin for LimitRanger {
     }
 }
 
-/// Defaults of the range's rule for containers, and a note about what was set.
-pub fn fill(pod: &mut Value, range: &Value) {
+/// Applies the LimitRange's container defaults and records them in an annotation.
+pub fn apply_defaults(pod: &mut Value, range: &Value) {
     let rules = items(range, &["spec", "limits"]).iter();
     let Some(rule) = rules.into_iter().find(|r| str_at(r, &["type"]) == "Container") else { return };
     let mut notes = Vec::new();
@@ -84,32 +89,37 @@ pub fn fill(pod: &mut Value, range: &Value) {
     }
 }
 
-/// What one bound is about.
-struct Bound<'a> {
+/// A LimitRangeItem with the requests and limits to check against it.
+struct Constraint<'a> {
     rule: &'a Value,
     kind: &'a str,
-    requests: Amounts,
-    limits: Amounts,
+    requests: ResourceList,
+    limits: ResourceList,
 }
 
-/// Every bound the object breaks, in words.
-pub fn broken(object: &Value, plural: &str, range: &Value) -> Vec<String> {
+/// Returns one message for each constraint that the object violates.
+pub fn violations(object: &Value, plural: &str, range: &Value) -> Vec<String> {
     let mut errors = Vec::new();
     for rule in items(range, &["spec", "limits"]) {
         let kind = str_at(rule, &["type"]);
-        let mut judge = |requests: Amounts, limits: Amounts| Bound { rule, kind, requests, limits }.check(&mut errors);
+        let mut check = |requests: ResourceList, limits: ResourceList| {
+            Constraint { rule, kind, requests, limits }.check(&mut errors)
+        };
         match (kind, plural) {
             ("Container", "pods") => {
                 for list in ["containers", "initContainers"] {
                     for c in items(object, &["spec", list]) {
-                        judge(amounts(at(c, &["resources", "requests"])), amounts(at(c, &["resources", "limits"])));
+                        check(
+                            resource_list(at(c, &["resources", "requests"])),
+                            resource_list(at(c, &["resources", "limits"])),
+                        );
                     }
                 }
             }
-            ("Pod", "pods") => judge(total(object, "requests"), total(object, "limits")),
+            ("Pod", "pods") => check(pod_totals(object, "requests"), pod_totals(object, "limits")),
             ("PersistentVolumeClaim", "persistentvolumeclaims") => {
-                let requests = amounts(at(object, &["spec", "resources", "requests"]));
-                Bound { rule, kind, requests: requests.clone(), limits: requests }.storage(&mut errors);
+                let requests = resource_list(at(object, &["spec", "resources", "requests"]));
+                Constraint { rule, kind, requests: requests.clone(), limits: requests }.storage(&mut errors);
             }
             _ => {}
         }
@@ -117,28 +127,28 @@ pub fn broken(object: &Value, plural: &str, range: &Value) -> Vec<String> {
     errors
 }
 
-impl Bound<'_> {
+impl Constraint<'_> {
     fn names(&self) -> BTreeSet<&String> {
         let maps = ["min", "max", "maxLimitRequestRatio"].into_iter().filter_map(|f| at(self.rule, &[f])?.as_object());
         maps.flat_map(|m| m.keys()).collect()
     }
 
     fn bound(&self, field: &str, name: &str) -> Option<Quantity> {
-        super::pod_resources::quantity(at(self.rule, &[field, name])?)
+        api_resources::strategy::pod_resources::quantity(at(self.rule, &[field, name])?)
     }
 
     fn check(&self, errors: &mut Vec<String>) {
         for name in self.names() {
             let (request, limit) = (self.requests.get(name), self.limits.get(name));
-            let min = self.bound("min", name).and_then(|min| self.least(name, min, request, limit));
-            let max = self.bound("max", name).and_then(|max| self.most(name, max, request, limit));
+            let min = self.bound("min", name).and_then(|min| self.check_min(name, min, request, limit));
+            let max = self.bound("max", name).and_then(|max| self.check_max(name, max, request, limit));
             let ratio =
-                self.bound("maxLimitRequestRatio", name).and_then(|most| self.ratio(name, most, request, limit));
+                self.bound("maxLimitRequestRatio", name).and_then(|max| self.check_ratio(name, max, request, limit));
             errors.extend([min, max, ratio].into_iter().flatten());
         }
     }
 
-    /// Claims have requests only, and say so.
+    /// Checks a claim, of which only the requests count.
     fn storage(&self, errors: &mut Vec<String>) {
         let Some(request) = self.requests.get("storage") else { return };
         if let Some(min) = self.bound("min", "storage").filter(|m| request.milli() < m.milli()) {
@@ -149,8 +159,14 @@ impl Bound<'_> {
         }
     }
 
-    /// Of a request and a limit that are both wrong only one is told.
-    fn least(&self, name: &str, min: Quantity, request: Option<&Quantity>, limit: Option<&Quantity>) -> Option<String> {
+    /// Checks the minimum. If both request and limit violate it, only the request is reported.
+    fn check_min(
+        &self,
+        name: &str,
+        min: Quantity,
+        request: Option<&Quantity>,
+        limit: Option<&Quantity>,
+    ) -> Option<String> {
         let head = format!("minimum {name} usage per {} is {min}", self.kind);
         let low = |q: &&Quantity| q.milli() < min.milli();
         match (request, limit.filter(low)) {
@@ -160,7 +176,13 @@ impl Bound<'_> {
         }
     }
 
-    fn most(&self, name: &str, max: Quantity, request: Option<&Quantity>, limit: Option<&Quantity>) -> Option<String> {
+    fn check_max(
+        &self,
+        name: &str,
+        max: Quantity,
+        request: Option<&Quantity>,
+        limit: Option<&Quantity>,
+    ) -> Option<String> {
         let head = format!("maximum {name} usage per {} is {max}", self.kind);
         let high = |q: &&Quantity| q.milli() > max.milli();
         match (limit, request.filter(high)) {
@@ -170,14 +192,14 @@ impl Bound<'_> {
         }
     }
 
-    fn ratio(
+    fn check_ratio(
         &self,
         name: &str,
-        most: Quantity,
+        max: Quantity,
         request: Option<&Quantity>,
         limit: Option<&Quantity>,
     ) -> Option<String> {
-        let head = format!("{name} max limit to request ratio per {} is {most}, but", self.kind);
+        let head = format!("{name} max limit to request ratio per {} is {max}, but", self.kind);
         let Some(r) = request.filter(|r| r.milli() != 0) else {
             return Some(format!("{head} no request is specified or request is 0"));
         };
@@ -185,7 +207,7 @@ impl Bound<'_> {
             return Some(format!("{head} no limit is specified or limit is 0"));
         };
         // limit / request > most, without dividing
-        let over = l.milli().saturating_mul(1000) > r.milli().saturating_mul(most.milli());
+        let over = l.milli().saturating_mul(1000) > r.milli().saturating_mul(max.milli());
         let shown = l.milli().saturating_mul(1_000_000) / r.milli();
         over.then(|| format!("{head} provided ratio is {}.{:06}", shown / 1_000_000, shown % 1_000_000))
     }
@@ -201,7 +223,7 @@ mod tests {
         let range = json!({"spec": {"limits": [{"type": "Container", "default": {"cpu": "1"}, "defaultRequest": {"cpu": "100m", "memory": "10Mi"}}]}});
         let mut pod =
             json!({"metadata": {}, "spec": {"containers": [{"name": "a", "resources": {"requests": {"cpu": "5"}}}]}});
-        fill(&mut pod, &range);
+        apply_defaults(&mut pod, &range);
         assert_eq!(
             pod["spec"]["containers"][0]["resources"],
             json!({"requests": {"cpu": "5", "memory": "10Mi"}, "limits": {"cpu": "1"}})
@@ -254,11 +276,11 @@ mod tests {
             ),
         ];
         for (range, resources, want) in table {
-            assert_eq!(broken(&pod(resources), "pods", &range), [want]);
+            assert_eq!(violations(&pod(resources), "pods", &range), [want]);
         }
         let range = json!({"spec": {"limits": [{"type": "PersistentVolumeClaim", "min": {"storage": "1Gi"}}]}});
         let claim = json!({"spec": {"resources": {"requests": {"storage": "500Mi"}}}});
         let want = "minimum storage usage per PersistentVolumeClaim is 1Gi, but request is 500Mi";
-        assert_eq!(broken(&claim, "persistentvolumeclaims", &range), [want]);
+        assert_eq!(violations(&claim, "persistentvolumeclaims", &range), [want]);
     }
 }

@@ -1,19 +1,19 @@
-//! Admission: what may change or refuse a write. One plugin, one file, one line in [`PLUGINS`].
+//! Admission control: plugins that mutate or reject writes. Each plugin has a file and a line in [`PLUGINS`].
 //!
-//! A plugin has two chances, and each is taken by all plugins in turn: [`Plugin::admit`] may still change the object, [`Plugin::validate`]
-//! sees it complete and valid, just before it is stored.
+//! There are two phases, and each runs all plugins in order. [`Plugin::admit`] may mutate the object;
+//! [`Plugin::validate`] sees the final, validated object just before it is stored.
+//!
+//! A new object is defaulted once, before admission. A mutating plugin must default the fields that it adds.
 
 mod certificates;
-pub mod config;
 mod default_class;
 mod device_admin;
 mod escalation;
 mod external_ips;
 mod limit_ranger;
-mod mountable;
+mod mountable_secrets;
 mod namespace_lifecycle;
 mod node_restriction;
-pub mod pod_resources;
 mod pod_security;
 mod pod_topology;
 mod priority;
@@ -30,56 +30,27 @@ mod volume_resize;
 #[cfg(test)]
 mod tests;
 
+pub use crate::request_info::Operation;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use futures_util::future::BoxFuture;
 use serde_json::Value;
 
-use crate::errors::ApiError;
-use crate::registry::{Context, Resource};
-use crate::server::metrics::Phase;
+use crate::context::Context;
+use crate::metrics::Phase;
 use crate::storage::Stored;
+use api_resources::errors::ApiError;
+use api_resources::resource::Resource;
 
-/// What a request is about to do.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Operation {
-    /// A new object, or a POST to a subresource.
-    Create,
-    /// A changed object.
-    Update,
-    /// An object on its way out.
-    Delete,
-    /// A connection: exec, attach, port-forward, proxy.
-    Connect,
-}
-
-impl Operation {
-    /// All of them, in their order.
-    pub const ALL: [Operation; 4] = [Operation::Create, Operation::Update, Operation::Delete, Operation::Connect];
-
-    /// As upstream names it.
-    pub fn name(self) -> &'static str {
-        match self {
-            Operation::Create => "CREATE",
-            Operation::Update => "UPDATE",
-            Operation::Delete => "DELETE",
-            Operation::Connect => "CONNECT",
-        }
-    }
-}
-
-/// What plugins see of a request. Only `object` may be changed.
+/// Attributes of a request under admission. Plugins may mutate only `object`.
 pub struct AdmissionRequest<'a> {
-    /// The operation.
     pub operation: Operation,
-    /// The row.
-    pub resource: &'static Resource,
-    /// The subresource, if any.
+    pub resource: &'a Resource,
     pub subresource: Option<&'a str>,
-    /// The namespace, or empty.
+    /// Empty for cluster-scoped resources.
     pub namespace: &'a str,
-    /// The object's name; empty while it is to be generated.
+    /// Empty if the name is yet to be generated.
     pub name: &'a str,
     /// The object as it will be stored, or the body of a POST to a subresource; null for deletes.
     pub object: &'a mut Value,
@@ -88,43 +59,43 @@ pub struct AdmissionRequest<'a> {
 }
 
 impl AdmissionRequest<'_> {
-    /// Whether this is about the resource itself, not a subresource.
+    /// Returns true if the request targets this resource and no subresource.
     pub fn is(&self, group: &str, plural: &str) -> bool {
-        self.subresource.is_none() && self.resource.group == group && self.resource.plural == plural
+        self.subresource.is_none() && self.resource.group() == group && self.resource.plural() == plural
     }
 
-    /// A refusal by admission.
+    /// Builds the 403 error that rejects this request.
     pub fn forbidden(&self, why: &str) -> ApiError {
-        ApiError::forbidden(self.resource.group, self.resource.plural, self.name, why)
+        ApiError::forbidden(self.resource.group(), self.resource.plural(), self.name, why)
     }
 }
 
-/// A plugin's answer, perhaps after asking the store.
-pub type Verdict<'a> = BoxFuture<'a, Result<(), ApiError>>;
+/// Result of a plugin, which may have to read from the store.
+pub type AdmissionFuture<'a> = BoxFuture<'a, Result<(), ApiError>>;
 
-/// One rule of admission. Most need one of the three methods.
+/// An admission plugin. Most implement only one of the three hooks.
 pub trait Plugin: Sync {
-    /// As upstream names it.
+    /// Returns the name used in flags and metrics.
     fn name(&self) -> &'static str;
 
-    /// Changes the object or refuses the request, from the request alone.
-    fn change(&self, _: &mut AdmissionRequest<'_>) -> Result<(), ApiError> {
+    /// Synchronous form of [`Plugin::admit`] for plugins that need no cluster state.
+    fn mutate(&self, _: &mut AdmissionRequest<'_>) -> Result<(), ApiError> {
         Ok(())
     }
 
-    /// Changes the object or refuses the request.
-    fn admit<'a>(&'a self, _: &'a Context<'_>, request: &'a mut AdmissionRequest<'_>) -> Verdict<'a> {
-        Box::pin(std::future::ready(self.change(request)))
+    /// Mutates the object or rejects the request.
+    fn admit<'a>(&'a self, _: &'a Context<'_>, request: &'a mut AdmissionRequest<'_>) -> AdmissionFuture<'a> {
+        Box::pin(std::future::ready(self.mutate(request)))
     }
 
-    /// Refuses the object as it would be stored.
-    fn validate<'a>(&'a self, _: &'a Context<'_>, _: &'a AdmissionRequest<'_>) -> Verdict<'a> {
+    /// Accepts or rejects the final object.
+    fn validate<'a>(&'a self, _: &'a Context<'_>, _: &'a AdmissionRequest<'_>) -> AdmissionFuture<'a> {
         Box::pin(std::future::ready(Ok(())))
     }
 }
 
-/// The plugins, in the order they run, which is upstream's. Addresses and quota come last: nothing may be claimed for a request that is
-/// refused.
+/// All plugins in upstream's order. IP allocation and quota come last, so that nothing is reserved for a request that
+/// another plugin rejects.
 pub static PLUGINS: &[&dyn Plugin] = &[
     &namespace_lifecycle::NamespaceLifecycle,
     &limit_ranger::LimitRanger,
@@ -150,42 +121,42 @@ pub static PLUGINS: &[&dyn Plugin] = &[
     &quota::ResourceQuota,
 ];
 
-/// The first phase.
+/// Runs the mutating phase.
 pub async fn admit(cx: &Context<'_>, mut request: AdmissionRequest<'_>) -> Result<(), ApiError> {
     let mut begun = Instant::now();
     for (index, plugin) in PLUGINS.iter().enumerate() {
         let verdict = plugin.admit(cx, &mut request).await;
         let took = lap(&mut begun);
-        cx.state.metrics.admitted(index, Phase::Admit, request.operation, verdict.is_err(), took);
-        verdict.inspect_err(|error| refused(*plugin, &request, error))?;
+        cx.state.metrics.record_admission(index, Phase::Admit, request.operation, verdict.is_err(), took);
+        verdict.inspect_err(|error| log_rejection(*plugin, &request, error))?;
     }
     Ok(())
 }
 
-/// The second phase.
+/// Runs the validating phase.
 pub async fn validate(cx: &Context<'_>, request: AdmissionRequest<'_>) -> Result<(), ApiError> {
     let mut begun = Instant::now();
     for (index, plugin) in PLUGINS.iter().enumerate() {
         let verdict = plugin.validate(cx, &request).await;
         let took = lap(&mut begun);
-        cx.state.metrics.admitted(index, Phase::Validate, request.operation, verdict.is_err(), took);
-        verdict.inspect_err(|error| refused(*plugin, &request, error))?;
+        cx.state.metrics.record_admission(index, Phase::Validate, request.operation, verdict.is_err(), took);
+        verdict.inspect_err(|error| log_rejection(*plugin, &request, error))?;
     }
     Ok(())
 }
 
-/// The time since `begun`, which moves on: one look at the clock for each plugin.
+/// Returns the time since `begun` and resets it, so the clock is read only once per plugin.
 fn lap(begun: &mut Instant) -> Duration {
     let now = Instant::now();
     now - std::mem::replace(begun, now)
 }
 
-fn refused(plugin: &dyn Plugin, request: &AdmissionRequest<'_>, error: &ApiError) {
-    tracing::debug!(plugin = plugin.name(), resource = ?request.resource, name = request.name, %error, "refused");
+fn log_rejection(plugin: &dyn Plugin, request: &AdmissionRequest<'_>, error: &ApiError) {
+    tracing::debug!(plugin = plugin.name(), resource = ?request.resource, name = request.name, %error, "rejected");
 }
 
-/// An object plugins go by: from the cache, which may not have heard of one that was just made, or else from the store.
-async fn find(
+/// Gets an object from the watch cache, falling back to the store because the cache may lag.
+async fn get_object(
     cx: &Context<'_>,
     group: &str,
     plural: &str,
@@ -200,8 +171,8 @@ async fn find(
     }
 }
 
-/// All objects of a kind, in one namespace if it has namespaces, once the cache has read the store.
-async fn all(cx: &Context<'_>, group: &str, plural: &str, namespace: &str) -> Result<Vec<Value>, ApiError> {
+/// Lists objects from the watch cache once it has synced. An empty `namespace` lists all.
+async fn list_objects(cx: &Context<'_>, group: &str, plural: &str, namespace: &str) -> Result<Vec<Value>, ApiError> {
     let Some(row) = cx.state.resource(group, "v1", plural) else { return Ok(Vec::new()) };
     let cache = cx.state.storage.cache(row);
     cache.synced().await;

@@ -1,12 +1,11 @@
-//! Nothing is made in a namespace that does not exist or is on its way out, and the system's own namespaces stay.
+//! NamespaceLifecycle rejects creates in missing or terminating namespaces, and deletion of the system namespaces.
 
-use super::{AdmissionRequest, Operation, Plugin, Verdict};
-use crate::errors::ApiError;
-use crate::registry::Context;
+use super::{AdmissionFuture, AdmissionRequest, Operation, Plugin};
+use crate::context::Context;
+use api_resources::errors::ApiError;
 
 const IMMORTAL: [&str; 3] = ["default", "kube-system", "kube-public"];
 
-/// The plugin.
 pub struct NamespaceLifecycle;
 
 impl Plugin for NamespaceLifecycle {
@@ -14,7 +13,7 @@ impl Plugin for NamespaceLifecycle {
         "NamespaceLifecycle"
     }
 
-    fn admit<'a>(&'a self, cx: &'a Context<'_>, request: &'a mut AdmissionRequest<'_>) -> Verdict<'a> {
+    fn admit<'a>(&'a self, cx: &'a Context<'_>, request: &'a mut AdmissionRequest<'_>) -> AdmissionFuture<'a> {
         Box::pin(async move {
             if request.is("", "namespaces") {
                 if request.operation == Operation::Delete && IMMORTAL.contains(&request.name) {
@@ -23,20 +22,21 @@ impl Plugin for NamespaceLifecycle {
                 return Ok(());
             }
             let plain_create = request.operation == Operation::Create && request.subresource.is_none();
-            if !request.resource.namespaced || !plain_create || request.resource.virtual_ {
+            if !request.resource.namespaced || !plain_create || request.resource.is_virtual() {
                 return Ok(());
             }
-            lives(cx, request).await
+            require_active(cx, request).await
         })
     }
 }
 
-async fn lives(cx: &Context<'_>, request: &AdmissionRequest<'_>) -> Result<(), ApiError> {
-    let found = super::find(cx, "", "namespaces", "", request.namespace).await?;
+async fn require_active(cx: &Context<'_>, request: &AdmissionRequest<'_>) -> Result<(), ApiError> {
+    let found = super::get_object(cx, "", "namespaces", "", request.namespace).await?;
     let Some(found) = found else {
         return Err(ApiError::not_found("", "namespaces", request.namespace));
     };
-    if found.leaving || found.fields.iter().any(|(field, value)| *field == "status.phase" && value == "Terminating") {
+    if found.terminating || found.fields.iter().any(|(field, value)| *field == "status.phase" && value == "Terminating")
+    {
         let ns = request.namespace;
         let why = format!("unable to create new content in namespace {ns} because it is being terminated");
         let cause = format!("namespace {ns} is being terminated");

@@ -1,19 +1,18 @@
-//! A pod's priority as a number: from its class, from the default class, or zero.
+//! Resolves a pod's priority from its PriorityClass, else from the default class, else to zero.
 
 use std::sync::Arc;
 
 use serde_json::Value;
 
-use super::{AdmissionRequest, Operation, Plugin, Verdict};
-use crate::errors::ApiError;
-use crate::registry::Context;
-use crate::registry::strategy::plain::SYSTEM_PRIORITIES;
-use crate::registry::strategy::tree::{at, bool_at, has, int_at, keep, object, set, str_at};
+use super::{AdmissionFuture, AdmissionRequest, Operation, Plugin};
+use crate::context::Context;
 use crate::storage::Stored;
+use api_resources::errors::ApiError;
+use api_resources::strategy::misc::SYSTEM_PRIORITIES;
+use api_resources::strategy::tree::{at, bool_at, has, int_at, keep, object, set, str_at};
 
 const GROUP: &str = "scheduling.k8s.io";
 
-/// The plugin.
 pub struct Priority;
 
 impl Plugin for Priority {
@@ -21,10 +20,10 @@ impl Plugin for Priority {
         "Priority"
     }
 
-    fn admit<'a>(&'a self, cx: &'a Context<'_>, request: &'a mut AdmissionRequest<'_>) -> Verdict<'a> {
+    fn admit<'a>(&'a self, cx: &'a Context<'_>, request: &'a mut AdmissionRequest<'_>) -> AdmissionFuture<'a> {
         Box::pin(async move {
             if request.is(GROUP, "priorityclasses") && request.operation == Operation::Delete {
-                return kept(request);
+                return protect_system_class(request);
             }
             if !request.is("", "pods") {
                 return Ok(());
@@ -45,8 +44,8 @@ impl Plugin for Priority {
     }
 }
 
-/// The system's classes stay, as upstream's storage has it.
-fn kept(request: &AdmissionRequest<'_>) -> Result<(), ApiError> {
+/// Rejects deletion of a system class. Upstream does this in the PriorityClass registry.
+fn protect_system_class(request: &AdmissionRequest<'_>) -> Result<(), ApiError> {
     let system = SYSTEM_PRIORITIES.iter().any(|(name, _, _)| *name == request.name);
     let why = "this is a system priority class and cannot be deleted";
     if system { Err(request.forbidden(why)) } else { Ok(()) }
@@ -54,7 +53,7 @@ fn kept(request: &AdmissionRequest<'_>) -> Result<(), ApiError> {
 
 async fn resolve(cx: &Context<'_>, request: &mut AdmissionRequest<'_>) -> Result<(), ApiError> {
     let wanted = str_at(request.object, &["spec", "priorityClassName"]).to_owned();
-    let class = if wanted.is_empty() { default_class(cx) } else { named(cx, request, &wanted).await? };
+    let class = if wanted.is_empty() { default_class(cx) } else { class_by_name(cx, request, &wanted).await? };
     let spec = object(request.object, "spec");
     let value = int_at(&class, &["value"]).unwrap_or(0);
     let policy = match str_at(&class, &["preemptionPolicy"]) {
@@ -83,14 +82,15 @@ fn classes(cx: &Context<'_>) -> Vec<Arc<Stored>> {
     cx.state.resource(GROUP, "v1", "priorityclasses").map(|r| cx.state.storage.cached(r)).unwrap_or_default()
 }
 
-/// Of several defaults the lowest counts, as a mistake should not raise everybody.
+/// Returns the default class, or null. Among several the lowest wins, so that a mistake cannot raise every pod's
+/// priority.
 fn default_class(cx: &Context<'_>) -> Value {
     let defaults = classes(cx).into_iter().map(|c| c.object()).filter(|c| bool_at(c, &["globalDefault"]));
     defaults.min_by_key(|c| int_at(c, &["value"]).unwrap_or(0)).unwrap_or(Value::Null)
 }
 
-async fn named(cx: &Context<'_>, request: &AdmissionRequest<'_>, name: &str) -> Result<Value, ApiError> {
-    // These exist even before their objects do: what starts first depends on them.
+async fn class_by_name(cx: &Context<'_>, request: &AdmissionRequest<'_>, name: &str) -> Result<Value, ApiError> {
+    // System classes resolve even before their objects exist, because the first pods depend on them.
     if let Some((_, value, _)) = SYSTEM_PRIORITIES.iter().find(|(n, _, _)| *n == name) {
         return Ok(serde_json::json!({"value": value}));
     }

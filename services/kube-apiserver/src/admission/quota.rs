@@ -1,28 +1,24 @@
-//! ResourceQuotas: what a namespace may have in sum. Usage is counted in the quota's own status, which every request that adds to it changes
-//! atomically before its object is stored; a controller sets it right again from time to time.
+//! Enforces ResourceQuotas. A request adds its usage to the quota's status atomically before its object is stored; the
+//! quota controller recalculates the usage periodically.
 //!
-//! A request is charged once, however often it is tried ([`Charges`]), and gets back what it was charged if it is refused after all. If nobody knows how it
-//! ended (the store did not answer, the client went away), the charge stands until the controller counts.
+//! A request is charged once across retries ([`Charges`]) and refunded if it is rejected later. If the outcome is
+//! unknown (the store timed out, the client disconnected), the charge remains until the next recalculation.
 
-use std::collections::BTreeMap;
+use crate::context::Charges;
 use std::sync::Arc;
 
 use apimachinery::quantity::Quantity;
 use serde_json::{Value, json};
 
-use super::pod_resources::{Amounts, amounts};
-use super::quota_usage::{in_scope, of, unstated};
-use super::{AdmissionRequest, Operation, Plugin, Verdict};
-use crate::errors::ApiError;
-use crate::registry::Context;
-use crate::registry::strategy::tree::{at, object, set, str_at};
-use crate::server::State;
+use super::quota_usage::{in_scope, missing_requirements, object_usage};
+use super::{AdmissionFuture, AdmissionRequest, Operation, Plugin};
+use crate::context::Context;
+use crate::state::State;
 use crate::storage::{Preconditions, Stored, Swap};
+use api_resources::errors::ApiError;
+use api_resources::strategy::pod_resources::{ResourceList, resource_list};
+use api_resources::strategy::tree::{at, object, set, str_at};
 
-/// What a request has added to quotas so far, by namespace and name of the quota.
-pub type Charges = BTreeMap<(String, String), Amounts>;
-
-/// The plugin.
 pub struct ResourceQuota;
 
 impl Plugin for ResourceQuota {
@@ -30,37 +26,41 @@ impl Plugin for ResourceQuota {
         "ResourceQuota"
     }
 
-    fn validate<'a>(&'a self, cx: &'a Context<'_>, request: &'a AdmissionRequest<'_>) -> Verdict<'a> {
-        Box::pin(async move { if counts(request) { charge(cx, request).await } else { Ok(()) } })
+    fn validate<'a>(&'a self, cx: &'a Context<'_>, request: &'a AdmissionRequest<'_>) -> AdmissionFuture<'a> {
+        Box::pin(async move { if affects_quota(request) { charge(cx, request).await } else { Ok(()) } })
     }
 }
 
-/// Everything in a namespace is counted when it is made. Some things change what they use, or which quotas count them.
-fn counts(request: &AdmissionRequest<'_>) -> bool {
+/// Returns true for namespaced creates, and for updates that can change an object's usage or scope.
+fn affects_quota(request: &AdmissionRequest<'_>) -> bool {
     let row = request.resource;
     if !row.namespaced
-        || row.virtual_
-        || (row.group.is_empty() && row.plural == "events")
-        || row.group == "events.k8s.io"
+        || row.is_virtual()
+        || (row.group().is_empty() && row.plural() == "events")
+        || row.group() == "events.k8s.io"
     {
         return false;
     }
     match (request.operation, request.subresource) {
         (Operation::Create, None) => true,
         (Operation::Update, None) => {
-            row.group.is_empty() && matches!(row.plural, "pods" | "services" | "persistentvolumeclaims")
+            row.group().is_empty() && matches!(row.plural(), "pods" | "services" | "persistentvolumeclaims")
         }
-        (Operation::Update, Some("resize")) => row.group.is_empty() && row.plural == "pods",
-        (Operation::Update, Some("status")) => row.group.is_empty() && row.plural == "persistentvolumeclaims",
+        (Operation::Update, Some("resize")) => row.group().is_empty() && row.plural() == "pods",
+        (Operation::Update, Some("status")) => row.group().is_empty() && row.plural() == "persistentvolumeclaims",
         _ => false,
     }
 }
 
-/// What the request adds to what the quota limits.
-fn added(request: &AdmissionRequest<'_>, quota: &Value) -> Amounts {
+/// Returns the request's change in usage for the resources that the quota limits.
+fn usage_delta(request: &AdmissionRequest<'_>, quota: &Value) -> ResourceList {
     let row = request.resource;
     let usage = |o: &Value| {
-        if in_scope(quota, row.group, row.plural, o) { of(row.group, row.plural, o) } else { Amounts::new() }
+        if in_scope(quota, row.group(), row.plural(), o) {
+            object_usage(row.group(), row.plural(), o)
+        } else {
+            ResourceList::new()
+        }
     };
     let before = request.old.filter(|_| request.operation == Operation::Update).map(usage).unwrap_or_default();
     let mut delta = usage(request.object);
@@ -68,18 +68,18 @@ fn added(request: &AdmissionRequest<'_>, quota: &Value) -> Amounts {
         let now = delta.remove(&name).unwrap_or(Quantity::from_value(0));
         delta.insert(name, now.sub(amount));
     }
-    let hard = amounts(at(quota, &["status", "hard"]));
+    let hard = resource_list(at(quota, &["status", "hard"]));
     delta.retain(|name, amount| hard.contains_key(name) && amount.sign() != 0);
     delta
 }
 
-/// Adds to the quota's usage.
+/// Returns the quota with `delta` added to `status.used`.
 ///
 /// # Errors
-/// Nobody has counted yet, or that is too much for a quota that is `enforced`.
-fn spend(quota: &Value, delta: &Amounts, enforced: bool) -> Result<Value, String> {
+/// The usage has not been calculated yet, or `enforced` is set and a hard limit would be exceeded.
+fn add_usage(quota: &Value, delta: &ResourceList, enforced: bool) -> Result<Value, String> {
     let name = str_at(quota, &["metadata", "name"]);
-    let (hard, used) = (amounts(at(quota, &["status", "hard"])), amounts(at(quota, &["status", "used"])));
+    let (hard, used) = (resource_list(at(quota, &["status", "hard"])), resource_list(at(quota, &["status", "used"])));
     let unknown: Vec<&str> = delta.keys().filter(|n| !used.contains_key(*n)).map(String::as_str).collect();
     if !unknown.is_empty() {
         return Err(format!("status unknown for quota: {name}, resources: {}", unknown.join(",")));
@@ -89,7 +89,7 @@ fn spend(quota: &Value, delta: &Amounts, enforced: bool) -> Result<Value, String
     for (resource, amount) in delta {
         let (Some(have), Some(limit)) = (used.get(resource), hard.get(resource)) else { continue };
         let sum = have.add(*amount);
-        // Who gives back is never refused, even where too much is used already.
+        // A decrease is always allowed, even if the quota is already exceeded.
         if enforced && amount.sign() > 0 && sum.milli() > limit.milli() {
             over.push(resource.as_str());
         }
@@ -97,7 +97,7 @@ fn spend(quota: &Value, delta: &Amounts, enforced: bool) -> Result<Value, String
         next.insert(resource.clone(), sum);
     }
     if !over.is_empty() {
-        let shown = |map: &Amounts| {
+        let shown = |map: &ResourceList| {
             let parts: Vec<String> = over.iter().filter_map(|n| Some(format!("{n}={}", map.get(*n)?))).collect();
             parts.join(",")
         };
@@ -110,7 +110,8 @@ fn spend(quota: &Value, delta: &Amounts, enforced: bool) -> Result<Value, String
     Ok(changed)
 }
 
-/// Charges every quota of the namespace, or none: all are asked before the first is written, and those that somebody else wrote meanwhile are asked again.
+/// Charges all quotas of the namespace or none. All are checked before the first is written; those whose write
+/// conflicts are checked again.
 async fn charge(cx: &Context<'_>, request: &AdmissionRequest<'_>) -> Result<(), ApiError> {
     let Some(row) = cx.state.resource("", "v1", "resourcequotas") else { return Ok(()) };
     let storage = &cx.state.storage;
@@ -121,9 +122,9 @@ async fn charge(cx: &Context<'_>, request: &AdmissionRequest<'_>) -> Result<(), 
     while !pending.is_empty() {
         let changes = match changes(cx, request, &pending) {
             Ok(changes) => changes,
-            // What the cache has may be out of date.
+            // The cache may be stale: check against the store before rejecting.
             Err(_) if cached => {
-                pending = newest(cx, &pending).await?;
+                pending = reload(cx, &pending).await?;
                 cached = false;
                 continue;
             }
@@ -140,7 +141,7 @@ async fn charge(cx: &Context<'_>, request: &AdmissionRequest<'_>) -> Result<(), 
                     let charged = charges.entry((stored.namespace.clone(), stored.name.clone())).or_default();
                     *charged = sum(charged, &delta, Quantity::add);
                 }
-                // A quota that has just gone limits nothing.
+                // A quota that was deleted meanwhile drops out.
                 Swap::Lost(found) => pending.extend(found),
             }
         }
@@ -148,7 +149,7 @@ async fn charge(cx: &Context<'_>, request: &AdmissionRequest<'_>) -> Result<(), 
     Ok(())
 }
 
-async fn newest(cx: &Context<'_>, quotas: &[Arc<Stored>]) -> Result<Vec<Arc<Stored>>, ApiError> {
+async fn reload(cx: &Context<'_>, quotas: &[Arc<Stored>]) -> Result<Vec<Arc<Stored>>, ApiError> {
     let Some(row) = cx.state.resource("", "v1", "resourcequotas") else { return Ok(Vec::new()) };
     let mut found = Vec::new();
     for quota in quotas {
@@ -157,45 +158,49 @@ async fn newest(cx: &Context<'_>, quotas: &[Arc<Stored>]) -> Result<Vec<Arc<Stor
     Ok(found)
 }
 
-/// A quota, what is added to it, and what it is then.
-type Change = (Arc<Stored>, Amounts, Value);
+/// The stored quota, the usage delta and the updated quota.
+type Change = (Arc<Stored>, ResourceList, Value);
 
 fn changes(cx: &Context<'_>, request: &AdmissionRequest<'_>, quotas: &[Arc<Stored>]) -> Result<Vec<Change>, String> {
     let mut changes = Vec::new();
     for stored in quotas {
         let charged = cx.charges.lock().get(&(stored.namespace.clone(), stored.name.clone())).cloned();
         let quota = stored.object();
-        let delta = due(request, &quota, &charged.unwrap_or_default())?;
+        let delta = uncharged_delta(request, &quota, &charged.unwrap_or_default())?;
         if !delta.is_empty() {
-            // A status says what has happened already.
-            let changed = spend(&quota, &delta, request.subresource != Some("status"))?;
+            // A status update reports what has already happened, so limits are not enforced.
+            let changed = add_usage(&quota, &delta, request.subresource != Some("status"))?;
             changes.push((stored.clone(), delta, changed));
         }
     }
     Ok(changes)
 }
 
-/// What the request still owes: less what it was charged when it was tried before.
-fn due(request: &AdmissionRequest<'_>, quota: &Value, charged: &Amounts) -> Result<Amounts, String> {
+/// Returns the usage delta minus what earlier attempts of this request were charged.
+fn uncharged_delta(
+    request: &AdmissionRequest<'_>,
+    quota: &Value,
+    charged: &ResourceList,
+) -> Result<ResourceList, String> {
     let row = request.resource;
-    let hard = amounts(at(quota, &["status", "hard"]));
-    let counted = |object: &Value| in_scope(quota, row.group, row.plural, object);
-    // Who is counted already may change its labels whatever its containers ask for.
+    let hard = resource_list(at(quota, &["status", "hard"]));
+    let counted = |object: &Value| in_scope(quota, row.group(), row.plural(), object);
+    // A pod that is already counted can be updated even if it lacks required requests or limits.
     let stays = request.subresource.is_none() && request.old.is_some_and(counted);
-    if row.group.is_empty()
-        && row.plural == "pods"
+    if row.group().is_empty()
+        && row.plural() == "pods"
         && counted(request.object)
         && !stays
-        && let Some(why) = unstated(&hard, request.object)
+        && let Some(why) = missing_requirements(&hard, request.object)
     {
         return Err(format!("failed quota: {}: {why}", str_at(quota, &["metadata", "name"])));
     }
-    let mut delta = sum(&added(request, quota), charged, Quantity::sub);
+    let mut delta = sum(&usage_delta(request, quota), charged, Quantity::sub);
     delta.retain(|name, amount| hard.contains_key(name) && amount.sign() != 0);
     Ok(delta)
 }
 
-fn sum(left: &Amounts, right: &Amounts, combine: impl Fn(Quantity, Quantity) -> Quantity) -> Amounts {
+fn sum(left: &ResourceList, right: &ResourceList, combine: impl Fn(Quantity, Quantity) -> Quantity) -> ResourceList {
     let mut sum = left.clone();
     for (name, amount) in right {
         let have = sum.remove(name).unwrap_or(Quantity::from_value(0));
@@ -204,16 +209,17 @@ fn sum(left: &Amounts, right: &Amounts, combine: impl Fn(Quantity, Quantity) -> 
     sum
 }
 
-/// Gives back what a refused request was charged.
+/// Reverts the charges of a rejected request.
 pub async fn refund(state: &State, charges: Charges) {
     let Some(row) = state.resource("", "v1", "resourcequotas") else { return };
     for ((namespace, name), charged) in charges {
-        let back = sum(&Amounts::new(), &charged, Quantity::sub);
-        // Not enforced: what an update freed and somebody else has taken since is used again.
-        let change = |quota: Value| Ok(spend(&quota, &back, false).unwrap_or(quota));
+        let back = sum(&ResourceList::new(), &charged, Quantity::sub);
+        // Limits are not enforced: usage that the update freed must be restored even if another request has taken it
+        // since.
+        let change = |quota: Value| Ok(add_usage(&quota, &back, false).unwrap_or(quota));
         let written = state.storage.guaranteed_update(row, &namespace, &name, &Preconditions::default(), change).await;
         if let Err(error) = written {
-            tracing::warn!(namespace, name, %error, "a quota keeps the usage of a refused request until it is counted");
+            tracing::warn!(namespace, name, %error, "failed to refund quota usage of a rejected request");
         }
     }
 }
@@ -230,24 +236,27 @@ mod tests {
     fn spending_is_counted_and_bounded() {
         let pod = |cpu: &str| {
             let object = json!({"spec": {"containers": [{"name": "a", "resources": {"requests": {"cpu": cpu}}}]}});
-            let mut usage = of("", "pods", &object);
+            let mut usage = object_usage("", "pods", &object);
             usage.retain(|n, _| matches!(n.as_str(), "pods" | "requests.cpu"));
             usage
         };
         let q = quota(json!({"pods": "2", "requests.cpu": "1"}), json!({"pods": "1", "requests.cpu": "600m"}));
-        let after = spend(&q, &pod("400m"), true).expect("fits");
+        let after = add_usage(&q, &pod("400m"), true).expect("fits");
         assert_eq!(after["status"]["used"], json!({"pods": "2", "requests.cpu": "1"}));
         assert_eq!(
-            spend(&q, &pod("500m"), true).expect_err("too much"),
+            add_usage(&q, &pod("500m"), true).expect_err("too much"),
             "exceeded quota: q, requested: requests.cpu=500m, used: requests.cpu=600m, limited: requests.cpu=1"
         );
         assert_eq!(
-            spend(&after, &pod("0"), true).expect_err("too many"),
+            add_usage(&after, &pod("0"), true).expect_err("too many"),
             "exceeded quota: q, requested: pods=1, used: pods=2, limited: pods=2"
         );
         let fresh = quota(json!({"pods": "2"}), json!({}));
-        let only = Amounts::from([("pods".to_owned(), Quantity::from_value(1))]);
-        assert_eq!(spend(&fresh, &only, true).expect_err("unknown"), "status unknown for quota: q, resources: pods");
+        let only = ResourceList::from([("pods".to_owned(), Quantity::from_value(1))]);
+        assert_eq!(
+            add_usage(&fresh, &only, true).expect_err("unknown"),
+            "status unknown for quota: q, resources: pods"
+        );
     }
 
     #[test]
@@ -258,7 +267,7 @@ mod tests {
         );
         let service = |ports: usize| json!({"spec": {"type": "NodePort", "ports": vec![json!({"port": 1}); ports]}});
         let (old, mut new) = (service(2), service(4));
-        let resource = crate::registry::lookup("", "v1", "services").expect("in the table");
+        let resource = crate::testing::lookup("", "v1", "services").expect("in the table");
         let mut request = AdmissionRequest {
             operation: Operation::Update,
             resource,
@@ -268,25 +277,25 @@ mod tests {
             object: &mut new,
             old: Some(&old),
         };
-        let shown = |delta: Amounts| delta.iter().map(|(n, q)| format!("{n}={q}")).collect::<Vec<_>>();
-        let first = due(&request, &q, &Amounts::new()).expect("known");
+        let shown = |delta: ResourceList| delta.iter().map(|(n, q)| format!("{n}={q}")).collect::<Vec<_>>();
+        let first = uncharged_delta(&request, &q, &ResourceList::new()).expect("known");
         assert_eq!(shown(first.clone()), ["services.nodeports=2"]);
-        assert!(due(&request, &q, &first).expect("known").is_empty(), "the same again");
+        assert!(uncharged_delta(&request, &q, &first).expect("known").is_empty(), "the same again");
         let meanwhile = service(3);
         request.old = Some(&meanwhile);
-        let less = due(&request, &q, &first).expect("known");
+        let less = uncharged_delta(&request, &q, &first).expect("known");
         assert_eq!(shown(less.clone()), ["services.nodeports=-1"], "another write has come between");
-        let spent = spend(&spend(&q, &first, true).expect("fits"), &less, true).expect("gives back");
+        let spent = add_usage(&add_usage(&q, &first, true).expect("fits"), &less, true).expect("gives back");
         assert_eq!(spent["status"]["used"], json!({"services.nodeports": "3", "services": "1"}));
-        let back = sum(&Amounts::new(), &sum(&first, &less, Quantity::add), Quantity::sub);
+        let back = sum(&ResourceList::new(), &sum(&first, &less, Quantity::add), Quantity::sub);
         assert_eq!(
-            spend(&spent, &back, true).expect("gives back")["status"],
+            add_usage(&spent, &back, true).expect("gives back")["status"],
             q["status"],
             "a refused request costs nothing"
         );
         let taken = quota(json!({"services.nodeports": "5"}), json!({"services.nodeports": "5"}));
-        let again = Amounts::from([("services.nodeports".to_owned(), Quantity::from_value(1))]);
-        let used = spend(&taken, &again, false).expect("nobody refuses it")["status"]["used"].clone();
+        let again = ResourceList::from([("services.nodeports".to_owned(), Quantity::from_value(1))]);
+        let used = add_usage(&taken, &again, false).expect("nobody refuses it")["status"]["used"].clone();
         assert_eq!(used, json!({"services.nodeports": "6"}), "what a refused update had freed is used as before");
     }
 
@@ -326,7 +335,7 @@ mod tests {
             ),
         ];
         for (plural, subresource, quota, old, new, want) in table {
-            let resource = crate::registry::lookup("", "v1", plural).expect("in the table");
+            let resource = crate::testing::lookup("", "v1", plural).expect("in the table");
             let mut object = new.clone();
             let (operation, old) = (Operation::Update, Some(old));
             let request = AdmissionRequest {
@@ -338,19 +347,19 @@ mod tests {
                 object: &mut object,
                 old,
             };
-            assert!(counts(&request));
-            let delta = due(&request, &quota, &Amounts::new()).expect("known");
+            assert!(affects_quota(&request));
+            let delta = uncharged_delta(&request, &quota, &ResourceList::new()).expect("known");
             let got = delta.get(plural).map_or(0, |amount| amount.milli() / 1000);
             assert_eq!(got, want, "{} from {old:?} to {new}", quota["spec"]);
-            assert_eq!(spend(&quota, &delta, true).is_err(), want > 0, "the quota is used up");
-            assert!(spend(&quota, &delta, false).is_ok());
+            assert_eq!(add_usage(&quota, &delta, true).is_err(), want > 0, "the quota is used up");
+            assert!(add_usage(&quota, &delta, false).is_ok());
         }
     }
 
     #[test]
     fn containers_must_say_what_they_ask_for_when_they_are_counted() {
         let quota = quota(json!({"requests.cpu": "1"}), json!({"requests.cpu": "0"}));
-        let resource = crate::registry::lookup("", "v1", "pods").expect("in the table");
+        let resource = crate::testing::lookup("", "v1", "pods").expect("in the table");
         let old = json!({"spec": {"containers": [{"name": "a"}]}});
         for (operation, subresource, old, refused) in [
             (Operation::Create, None, None, true),
@@ -367,7 +376,7 @@ mod tests {
                 object: &mut object,
                 old,
             };
-            assert_eq!(due(&request, &quota, &Amounts::new()).is_err(), refused, "{subresource:?}");
+            assert_eq!(uncharged_delta(&request, &quota, &ResourceList::new()).is_err(), refused, "{subresource:?}");
         }
     }
 
@@ -395,7 +404,11 @@ mod tests {
     #[test]
     fn kinds_count_what_they_use() {
         let names = |group: &str, plural: &str, o: Value| -> Vec<String> {
-            of(group, plural, &o).into_iter().filter(|(_, q)| q.sign() != 0).map(|(n, q)| format!("{n}={q}")).collect()
+            object_usage(group, plural, &o)
+                .into_iter()
+                .filter(|(_, q)| q.sign() != 0)
+                .map(|(n, q)| format!("{n}={q}"))
+                .collect()
         };
         let ports = json!([{"port": 1}, {"port": 2}]);
         assert_eq!(
@@ -436,8 +449,8 @@ mod tests {
                 "nic.deviceclass.resource.k8s.io/devices=32"
             ]
         );
-        let hard = Amounts::from([("requests.cpu".to_owned(), Quantity::from_value(1))]);
+        let hard = ResourceList::from([("requests.cpu".to_owned(), Quantity::from_value(1))]);
         let silent = json!({"spec": {"containers": [{"name": "b"}, {"name": "a"}]}});
-        assert_eq!(unstated(&hard, &silent).as_deref(), Some("must specify requests.cpu for: a,b"));
+        assert_eq!(missing_requirements(&hard, &silent).as_deref(), Some("must specify requests.cpu for: a,b"));
     }
 }

@@ -1,30 +1,30 @@
-//! What one object counts against quotas, and which quotas count it.
+//! Quota evaluators: the usage of an object, and the scopes that it matches.
 
 use apimachinery::quantity::Quantity;
 use apimachinery::{meta, time};
 use jiff::{SignedDuration, Timestamp};
 use serde_json::Value;
 
-use super::pod_resources::{Amounts, quantity, total};
-use crate::registry::group_resource;
-use crate::registry::strategy::pod_defaults::qos_class;
-use crate::registry::strategy::tree::{at, int_at, items, str_at};
+use api_resources::errors::group_resource;
+use api_resources::strategy::pod_defaults::qos_class;
+use api_resources::strategy::pod_resources::{ResourceList, pod_totals, quantity};
+use api_resources::strategy::tree::{at, int_at, items, str_at};
 
 const CLASS_SUFFIX: &str = "storageclass.storage.k8s.io";
-/// Kinds that quotas could count before they could count everything.
-const OLD_NAMES: [&str; 7] =
+/// Resources that are also counted under their plain name, which predates `count/`.
+const LEGACY_COUNT_NAMES: [&str; 7] =
     ["configmaps", "persistentvolumeclaims", "pods", "replicationcontrollers", "resourcequotas", "secrets", "services"];
-/// How a quota names the devices of a class, after the class.
+/// Follows the DeviceClass name in a quota's resource name.
 const DEVICE_CLASS_SUFFIX: &str = "deviceclass.resource.k8s.io/devices";
-/// The most devices that one claim is given.
-const MOST_DEVICES: i64 = 32;
+/// Maximum number of devices allocated to one claim.
+const MAX_DEVICES: i64 = 32;
 
-/// What the object uses while it exists.
-pub fn of(group: &str, plural: &str, object: &Value) -> Amounts {
+/// Returns the object's usage by quota resource name.
+pub fn object_usage(group: &str, plural: &str, object: &Value) -> ResourceList {
     let one = Quantity::from_value(1);
-    let mut used = Amounts::from([(format!("count/{}", group_resource(group, plural)), one)]);
+    let mut used = ResourceList::from([(format!("count/{}", group_resource(group, plural)), one)]);
     if (group, plural) == ("resource.k8s.io", "resourceclaims") {
-        device_claim(&mut used, object);
+        add_device_usage(&mut used, object);
     }
     if !group.is_empty() {
         return used;
@@ -32,19 +32,20 @@ pub fn of(group: &str, plural: &str, object: &Value) -> Amounts {
     if plural == "pods" && has_ended(object, Timestamp::now()) {
         return used;
     }
-    if OLD_NAMES.contains(&plural) {
+    if LEGACY_COUNT_NAMES.contains(&plural) {
         used.insert(plural.to_owned(), one);
     }
     match plural {
-        "pods" => pod(&mut used, object),
-        "services" => service(&mut used, object),
-        "persistentvolumeclaims" => claim(&mut used, object),
+        "pods" => add_pod_usage(&mut used, object),
+        "services" => add_service_usage(&mut used, object),
+        "persistentvolumeclaims" => add_pvc_usage(&mut used, object),
         _ => {}
     }
     used
 }
 
-/// Finished, or should be: a pod whose node is lost stays, and must not keep others from taking its place.
+/// Returns true if the pod is terminal or past its deletion grace period. A pod stuck on a lost node must not block its
+/// replacement.
 fn has_ended(pod: &Value, now: Timestamp) -> bool {
     let leaves = || {
         let deleted = time::parse_rfc3339(meta::deletion_timestamp(pod)?).ok()?;
@@ -53,15 +54,15 @@ fn has_ended(pod: &Value, now: Timestamp) -> bool {
     matches!(str_at(pod, &["status", "phase"]), "Failed" | "Succeeded") || leaves().is_some_and(|then| then < now)
 }
 
-fn pod(used: &mut Amounts, pod: &Value) {
-    for (name, amount) in total(pod, "requests") {
-        // The plain name and the one with the prefix mean the same; extended resources have only the latter.
+fn add_pod_usage(used: &mut ResourceList, pod: &Value) {
+    for (name, amount) in pod_totals(pod, "requests") {
+        // Standard resources count with and without the `requests.` prefix, extended resources only with it.
         if is_standard(&name) {
             used.insert(name.clone(), amount);
         }
         used.insert(format!("requests.{name}"), amount);
     }
-    for (name, amount) in total(pod, "limits") {
+    for (name, amount) in pod_totals(pod, "limits") {
         if is_standard(&name) {
             used.insert(format!("limits.{name}"), amount);
         }
@@ -72,7 +73,7 @@ fn is_standard(name: &str) -> bool {
     matches!(name, "cpu" | "memory" | "ephemeral-storage") || name.starts_with("hugepages-")
 }
 
-fn service(used: &mut Amounts, svc: &Value) {
+fn add_service_usage(used: &mut ResourceList, svc: &Value) {
     let ports = i64::try_from(items(svc, &["spec", "ports"]).len()).unwrap_or(i64::MAX);
     let (node_ports, balancers) = match str_at(svc, &["spec", "type"]) {
         "NodePort" => (ports, 0),
@@ -88,8 +89,8 @@ fn service(used: &mut Amounts, svc: &Value) {
     used.insert("services.loadbalancers".into(), Quantity::from_value(balancers));
 }
 
-/// What is asked for, or what an expansion that was taken back has already been given.
-fn claim(used: &mut Amounts, claim: &Value) {
+/// Counts the larger of requested and allocated storage, which differ after an expansion was reverted.
+fn add_pvc_usage(used: &mut ResourceList, claim: &Value) {
     let annotated = str_at(claim, &["metadata", "annotations", "volume.beta.kubernetes.io/storage-class"]);
     let class = if annotated.is_empty() { str_at(claim, &["spec", "storageClassName"]) } else { annotated };
     let asked = at(claim, &["spec", "resources", "requests", "storage"]).and_then(quantity);
@@ -105,19 +106,19 @@ fn claim(used: &mut Amounts, claim: &Value) {
     }
 }
 
-/// The devices that a claim may get at most, by class. What asks for all devices counts as the most that a claim can
-/// have; of alternatives, each class counts with its largest.
-fn device_claim(used: &mut Amounts, claim: &Value) {
+/// Counts the worst-case number of devices per class. Mode `All` counts as the maximum per claim; among subrequests,
+/// the largest of each class counts.
+fn add_device_usage(used: &mut ResourceList, claim: &Value) {
     let count = |request: &Value| {
         let count = match str_at(request, &["allocationMode"]) {
-            "All" => MOST_DEVICES,
+            "All" => MAX_DEVICES,
             _ => int_at(request, &["count"]).unwrap_or(0),
         };
         let class = str_at(request, &["deviceClassName"]);
         (format!("{class}.{DEVICE_CLASS_SUFFIX}"), Quantity::from_value(count))
     };
     for request in items(claim, &["spec", "devices", "requests"]) {
-        let mut most = Amounts::new();
+        let mut most = ResourceList::new();
         for alternative in at(request, &["exactly"]).into_iter().chain(items(request, &["firstAvailable"])) {
             let (name, amount) = count(alternative);
             let entry = most.entry(name).or_insert(amount);
@@ -130,17 +131,17 @@ fn device_claim(used: &mut Amounts, claim: &Value) {
     }
 }
 
-/// Whether a quota counts this object: all its scopes fit. Scopes are about pods (one is about claims).
+/// Returns true if the object matches all scopes of the quota. Scopes apply only to pods and claims.
 pub fn in_scope(quota: &Value, group: &str, plural: &str, object: &Value) -> bool {
     let plain = items(quota, &["spec", "scopes"]).iter().filter_map(Value::as_str).map(|s| (s, "Exists", &[][..]));
     let chosen = items(quota, &["spec", "scopeSelector", "matchExpressions"])
         .iter()
         .map(|e| (str_at(e, &["scopeName"]), str_at(e, &["operator"]), items(e, &["values"])));
     let kind = if group.is_empty() { plural } else { "" };
-    plain.chain(chosen).all(|(scope, operator, values)| fits(kind, object, scope, operator, values))
+    plain.chain(chosen).all(|(scope, operator, values)| matches_scope(kind, object, scope, operator, values))
 }
 
-fn fits(kind: &str, object: &Value, scope: &str, operator: &str, values: &[Value]) -> bool {
+fn matches_scope(kind: &str, object: &Value, scope: &str, operator: &str, values: &[Value]) -> bool {
     let ends = int_at(object, &["spec", "activeDeadlineSeconds"]).is_some_and(|n| n >= 0);
     let best_effort = || qos_class(object) == "BestEffort";
     match (kind, scope) {
@@ -148,23 +149,25 @@ fn fits(kind: &str, object: &Value, scope: &str, operator: &str, values: &[Value
         ("pods", "NotTerminating") => !ends,
         ("pods", "BestEffort") => best_effort(),
         ("pods", "NotBestEffort") => !best_effort(),
-        ("pods", "PriorityClass") => names(&[str_at(object, &["spec", "priorityClassName"])], operator, values),
-        ("pods", "CrossNamespacePodAffinity") => crosses(object),
+        ("pods", "PriorityClass") => {
+            matches_requirement(&[str_at(object, &["spec", "priorityClassName"])], operator, values)
+        }
+        ("pods", "CrossNamespacePodAffinity") => has_cross_namespace_affinity(object),
         ("persistentvolumeclaims", "VolumeAttributesClass") => {
-            // The one that it has, had, or is about to have.
+            // The desired, current and target classes all count.
             let classes = [
                 &["spec", "volumeAttributesClassName"][..],
                 &["status", "currentVolumeAttributesClassName"],
                 &["status", "modifyVolumeStatus", "targetVolumeAttributesClassName"],
             ];
-            names(&classes.map(|path| str_at(object, path)), operator, values)
+            matches_requirement(&classes.map(|path| str_at(object, path)), operator, values)
         }
         _ => false,
     }
 }
 
-/// Whether one of the names is chosen; an empty one is none.
-fn names(names: &[&str], operator: &str, values: &[Value]) -> bool {
+/// Evaluates a scope selector requirement against the non-empty names.
+fn matches_requirement(names: &[&str], operator: &str, values: &[Value]) -> bool {
     let mut names = names.iter().filter(|name| !name.is_empty()).peekable();
     let is_among = |name: &&str| values.iter().any(|value| value == *name);
     match operator {
@@ -175,8 +178,8 @@ fn names(names: &[&str], operator: &str, values: &[Value]) -> bool {
     }
 }
 
-/// An affinity term that looks into other namespaces.
-fn crosses(pod: &Value) -> bool {
+/// Returns true if an affinity term sets `namespaces` or `namespaceSelector`.
+fn has_cross_namespace_affinity(pod: &Value) -> bool {
     ["podAffinity", "podAntiAffinity"].iter().any(|side| {
         let of = |list: &str| items(pod, &["spec", "affinity", side, list]);
         let required = of("requiredDuringSchedulingIgnoredDuringExecution").iter();
@@ -187,15 +190,15 @@ fn crosses(pod: &Value) -> bool {
     })
 }
 
-/// Compute resources a quota limits must be stated by every container: otherwise nobody could count them.
-pub fn unstated(hard: &Amounts, pod: &Value) -> Option<String> {
+/// Describes the containers that omit a CPU or memory value that the quota limits, and so cannot be counted.
+pub fn missing_requirements(hard: &ResourceList, pod: &Value) -> Option<String> {
     let whole = |name: &str| {
         let (kind, resource) = name.split_once('.').unwrap_or(("requests", name));
         at(pod, &["spec", "resources", kind, resource]).is_some()
     };
     let mut missing = Vec::new();
-    for name in hard.keys().filter(|n| compute(n).is_some() && !whole(n)) {
-        let Some((kind, resource)) = compute(name) else { continue };
+    for name in hard.keys().filter(|n| compute_resource(n).is_some() && !whole(n)) {
+        let Some((kind, resource)) = compute_resource(name) else { continue };
         let lists = ["containers", "initContainers"].iter().flat_map(|l| items(pod, &["spec", l]));
         let mut who: Vec<&str> =
             lists.filter(|c| at(c, &["resources", kind, resource]).is_none()).map(|c| str_at(c, &["name"])).collect();
@@ -208,7 +211,7 @@ pub fn unstated(hard: &Amounts, pod: &Value) -> Option<String> {
     (!missing.is_empty()).then(|| format!("must specify {}", missing.join("; ")))
 }
 
-fn compute(name: &str) -> Option<(&'static str, &str)> {
+fn compute_resource(name: &str) -> Option<(&'static str, &str)> {
     match name {
         "cpu" | "memory" => Some(("requests", name)),
         _ => {

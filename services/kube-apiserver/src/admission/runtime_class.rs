@@ -1,13 +1,12 @@
-//! A pod's RuntimeClass must exist, and brings its overhead and the nodes it runs on with it.
+//! Requires a pod's RuntimeClass to exist, and applies its overhead and scheduling constraints.
 
 use serde_json::{Value, json};
 
-use super::{AdmissionRequest, Operation, Plugin, Verdict, find};
-use crate::errors::ApiError;
-use crate::registry::Context;
-use crate::registry::strategy::tree::{at, has, items, map_at, object, same, set, str_at};
+use super::{AdmissionFuture, AdmissionRequest, Operation, Plugin, get_object};
+use crate::context::Context;
+use api_resources::errors::ApiError;
+use api_resources::strategy::tree::{at, has, items, map_at, object, same, set, str_at};
 
-/// The plugin.
 pub struct RuntimeClass;
 
 impl Plugin for RuntimeClass {
@@ -15,7 +14,7 @@ impl Plugin for RuntimeClass {
         "RuntimeClass"
     }
 
-    fn admit<'a>(&'a self, cx: &'a Context<'_>, request: &'a mut AdmissionRequest<'_>) -> Verdict<'a> {
+    fn admit<'a>(&'a self, cx: &'a Context<'_>, request: &'a mut AdmissionRequest<'_>) -> AdmissionFuture<'a> {
         Box::pin(async move {
             if !request.is("", "pods") || request.operation != Operation::Create {
                 return Ok(());
@@ -25,7 +24,7 @@ impl Plugin for RuntimeClass {
         })
     }
 
-    fn validate<'a>(&'a self, cx: &'a Context<'_>, request: &'a AdmissionRequest<'_>) -> Verdict<'a> {
+    fn validate<'a>(&'a self, cx: &'a Context<'_>, request: &'a AdmissionRequest<'_>) -> AdmissionFuture<'a> {
         Box::pin(async move {
             if !request.is("", "pods") || request.operation != Operation::Create {
                 return Ok(());
@@ -46,19 +45,19 @@ impl Plugin for RuntimeClass {
     }
 }
 
-/// The class the pod names; null if it names none.
+/// Returns the pod's RuntimeClass, or null if it has none.
 async fn class(cx: &Context<'_>, request: &AdmissionRequest<'_>) -> Result<Value, ApiError> {
     let name = str_at(request.object, &["spec", "runtimeClassName"]);
     if name.is_empty() {
         return Ok(Value::Null);
     }
-    match find(cx, "node.k8s.io", "runtimeclasses", "", name).await? {
+    match get_object(cx, "node.k8s.io", "runtimeclasses", "", name).await? {
         Some(class) => Ok(class.object()),
         None => Err(request.forbidden(&format!("pod rejected: RuntimeClass {name:?} not found"))),
     }
 }
 
-/// Adds what the class brings; what is wrong if the pod says otherwise.
+/// Merges the class's overhead, node selector and tolerations into the pod. Fails if they conflict with the pod's.
 pub fn apply(pod: &mut Value, class: &Value) -> Result<(), String> {
     if let Some(overhead) = at(class, &["overhead", "podFixed"]) {
         let given = at(pod, &["spec", "overhead"]);

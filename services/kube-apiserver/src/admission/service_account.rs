@@ -1,4 +1,4 @@
-//! Every pod has a service account, and a token of it where the field expects one.
+//! Defaults a pod's service account and mounts its token at the well-known path.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -6,21 +6,21 @@ use std::time::Duration;
 use apimachinery::meta;
 use serde_json::{Value, json};
 
-use super::{AdmissionRequest, Operation, Plugin, Verdict, mountable};
+use super::{AdmissionFuture, AdmissionRequest, Operation, Plugin, mountable_secrets};
 use crate::authz::node::references;
-use crate::errors::ApiError;
-use crate::registry::Context;
-use crate::registry::generic::generate_name;
-use crate::registry::strategy::tree::{at, each, has, items, object, set, str_at};
+use crate::context::Context;
 use crate::storage::{Stored, keys};
+use api_resources::errors::ApiError;
+use api_resources::generic::generate_name;
+use api_resources::strategy::tree::{at, each, has, items, object, set, str_at};
 
 const MIRROR: &str = "kubernetes.io/config.mirror";
 const MOUNT: &str = "/var/run/secrets/kubernetes.io/serviceaccount";
 const PREFIX: &str = "kube-api-access-";
-/// A namespace's default account is made by a controller right after the namespace; a pod that is as quick waits this long for it.
-const PATIENCE: Duration = Duration::from_secs(2);
+/// Time to wait for a missing account. A pod can race with the controller that creates a new namespace's default
+/// account.
+const LOOKUP_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// The plugin.
 pub struct ServiceAccount;
 
 impl Plugin for ServiceAccount {
@@ -28,7 +28,7 @@ impl Plugin for ServiceAccount {
         "ServiceAccount"
     }
 
-    fn admit<'a>(&'a self, cx: &'a Context<'_>, request: &'a mut AdmissionRequest<'_>) -> Verdict<'a> {
+    fn admit<'a>(&'a self, cx: &'a Context<'_>, request: &'a mut AdmissionRequest<'_>) -> AdmissionFuture<'a> {
         Box::pin(async move {
             if !request.is("", "pods") || request.operation != Operation::Create {
                 return Ok(());
@@ -37,13 +37,13 @@ impl Plugin for ServiceAccount {
                 return Ok(());
             }
             let spec = object(request.object, "spec");
-            crate::registry::strategy::pod_defaults::service_account_alias(spec);
+            api_resources::strategy::pod_defaults::service_account_alias(spec);
             if str_at(spec, &["serviceAccountName"]).is_empty() {
                 set(spec, "serviceAccountName", "default");
                 set(spec, "serviceAccount", "default");
             }
             let name = str_at(spec, &["serviceAccountName"]).to_owned();
-            let Some(account) = find(cx, request.namespace, &name).await? else {
+            let Some(account) = wait_for_account(cx, request.namespace, &name).await? else {
                 let why = format!(
                     "error looking up service account {}/{name}: serviceaccount {name:?} not found",
                     request.namespace
@@ -55,20 +55,22 @@ impl Plugin for ServiceAccount {
         })
     }
 
-    fn validate<'a>(&'a self, cx: &'a Context<'_>, request: &'a AdmissionRequest<'_>) -> Verdict<'a> {
+    fn validate<'a>(&'a self, cx: &'a Context<'_>, request: &'a AdmissionRequest<'_>) -> AdmissionFuture<'a> {
         Box::pin(async move {
-            let pods = request.resource.group.is_empty() && request.resource.plural == "pods";
+            let pods = request.resource.group().is_empty() && request.resource.plural() == "pods";
             let lists: &[(&str, &str)] = match (request.subresource, request.operation) {
-                (None, Operation::Create) if pods => mountable::MADE,
-                (Some("ephemeralcontainers"), Operation::Update) if pods => mountable::ADDED,
+                (None, Operation::Create) if pods => mountable_secrets::ON_CREATE,
+                (Some("ephemeralcontainers"), Operation::Update) if pods => mountable_secrets::ON_UPDATE,
                 _ => return Ok(()),
             };
             if request.subresource.is_none() && meta::annotation(request.object, MIRROR).is_some() {
-                return mirror(request.object).map_or(Ok(()), |why| Err(request.forbidden(why)));
+                return check_mirror_pod(request.object).map_or(Ok(()), |why| Err(request.forbidden(why)));
             }
             let name = str_at(request.object, &["spec", "serviceAccountName"]);
-            let Some(account) = find(cx, request.namespace, name).await?.map(|a| a.object()) else { return Ok(()) };
-            match mountable::refused(request.object, &account, lists) {
+            let Some(account) = wait_for_account(cx, request.namespace, name).await?.map(|a| a.object()) else {
+                return Ok(());
+            };
+            match mountable_secrets::forbidden_reference(request.object, &account, lists) {
                 Some(why) => Err(request.forbidden(&why)),
                 None => Ok(()),
             }
@@ -76,8 +78,8 @@ impl Plugin for ServiceAccount {
     }
 }
 
-/// A mirror pod is a kubelet's own: it gets nothing of the API's.
-fn mirror(pod: &Value) -> Option<&'static str> {
+/// Returns the reason for rejection if a mirror pod references API objects.
+fn check_mirror_pod(pod: &Value) -> Option<&'static str> {
     let names = |kind: &str| !references(&pod["spec"], kind).is_empty();
     let mut sources = items(pod, &["spec", "volumes"]).iter().flat_map(|v| items(v, &["projected", "sources"]));
     if names("serviceaccounts") {
@@ -93,7 +95,7 @@ fn mirror(pod: &Value) -> Option<&'static str> {
     token.then_some("a mirror pod may not use ServiceAccountToken volume projections")
 }
 
-async fn find(cx: &Context<'_>, namespace: &str, name: &str) -> Result<Option<Arc<Stored>>, ApiError> {
+async fn wait_for_account(cx: &Context<'_>, namespace: &str, name: &str) -> Result<Option<Arc<Stored>>, ApiError> {
     let Some(accounts) = cx.state.resource("", "v1", "serviceaccounts") else { return Ok(None) };
     let storage = &cx.state.storage;
     let cache = storage.cache(accounts);
@@ -113,10 +115,10 @@ async fn find(cx: &Context<'_>, namespace: &str, name: &str) -> Result<Option<Ar
         }
         None
     };
-    Ok(tokio::time::timeout(PATIENCE, appears).await.unwrap_or_default())
+    Ok(tokio::time::timeout(LOOKUP_TIMEOUT, appears).await.unwrap_or_default())
 }
 
-/// What the account gives a pod: pull secrets, and a token unless one of the two says no.
+/// Adds the account's image pull secrets and, unless automounting is disabled, the token volume.
 pub fn apply(pod: &mut Value, account: &Value) {
     let spec = object(pod, "spec");
     if items(spec, &["imagePullSecrets"]).is_empty() && !items(account, &["imagePullSecrets"]).is_empty() {
@@ -125,18 +127,18 @@ pub fn apply(pod: &mut Value, account: &Value) {
     let own = at(spec, &["automountServiceAccountToken"]).and_then(Value::as_bool);
     let theirs = at(account, &["automountServiceAccountToken"]).and_then(Value::as_bool);
     if own.or(theirs).unwrap_or(true) {
-        mount(spec);
+        mount_token(spec);
     }
 }
 
-fn mount(spec: &mut Value) {
+fn mount_token(spec: &mut Value) {
     let existing = items(spec, &["volumes"]).iter().map(|v| str_at(v, &["name"])).find(|n| n.starts_with(PREFIX));
     let name = existing.map_or_else(|| generate_name(PREFIX), str::to_owned);
     let new_volume = existing.is_none();
     let mut used = false;
     for list in ["initContainers", "containers"] {
         each(spec, list, |c| {
-            // A container that mounts something there has made its own arrangements.
+            // Leave an existing mount at that path alone.
             if items(c, &["volumeMounts"]).iter().any(|m| str_at(m, &["mountPath"]) == MOUNT) {
                 return;
             }
@@ -145,7 +147,7 @@ fn mount(spec: &mut Value) {
         });
     }
     if used && new_volume {
-        push(spec, "volumes", volume(&name));
+        push(spec, "volumes", token_volume(&name));
     }
 }
 
@@ -158,8 +160,9 @@ fn push(v: &mut Value, key: &str, item: Value) {
     }
 }
 
-/// Token, cluster CA and namespace, side by side. The odd 3607 seconds tell the token issuer that nobody chose them.
-fn volume(name: &str) -> Value {
+/// Builds the projected volume with token, cluster CA and namespace. The lifetime of 3607 seconds marks the token as
+/// injected.
+fn token_volume(name: &str) -> Value {
     json!({"name": name, "projected": {"defaultMode": 420, "sources": [
         {"serviceAccountToken": {"expirationSeconds": 3607, "path": "token"}},
         {"configMap": {"name": "kube-root-ca.crt", "items": [{"key": "ca.crt", "path": "ca.crt"}]}},

@@ -1,11 +1,12 @@
-//! Gives Services their addresses and node ports. It stands at the end of admission because claims are writes to the store, which
-//! must be the last step before the Service itself is written.
+//! Allocates cluster IPs and node ports for Services. It runs at the end of admission because allocation writes to the
+//! store, which must be the last step before the Service is written.
 
-use super::{AdmissionRequest, Operation, Plugin, Verdict};
-use crate::registry::strategy::service::SERVICE;
-use crate::registry::{Context, Strategy, alloc};
+use super::{AdmissionFuture, AdmissionRequest, Operation, Plugin};
+use crate::allocator;
+use crate::context::Context;
+use api_resources::strategy::service::SERVICE;
 
-/// The plugin; Corten's own name, upstream does this inside its Service storage.
+/// Not a plugin upstream, where the Service registry allocates.
 pub struct ServiceAddresses;
 
 impl Plugin for ServiceAddresses {
@@ -13,25 +14,29 @@ impl Plugin for ServiceAddresses {
         "ServiceAddresses"
     }
 
-    fn admit<'a>(&'a self, cx: &'a Context<'_>, request: &'a mut AdmissionRequest<'_>) -> Verdict<'a> {
+    fn admit<'a>(&'a self, cx: &'a Context<'_>, request: &'a mut AdmissionRequest<'_>) -> AdmissionFuture<'a> {
         Box::pin(async move {
             if !request.is("", "services") {
                 return Ok(());
             }
-            // The same preparation follows again in the pipeline; it changes nothing the second time.
+            // The handler prepares the object again later; preparation is idempotent.
             let errors = match (request.operation, request.old) {
                 (Operation::Create, _) => {
-                    SERVICE.prepare_for_create(cx, request.object)?;
-                    SERVICE.validate(request.object)
+                    SERVICE.prepare_for_create(&cx.for_strategy(), request.object)?;
+                    SERVICE.validate_create(request.object)
                 }
                 (Operation::Update, Some(old)) => {
-                    SERVICE.prepare_for_update(cx, None, request.object, old)?;
+                    SERVICE.prepare_for_update(&cx.for_strategy(), None, request.object, old)?;
                     SERVICE.validate_update(None, request.object, old)
                 }
                 _ => return Ok(()),
             };
-            // The pipeline will say what is wrong; claiming anything for it would only be undone.
-            if errors.is_empty() { alloc::assign(cx, request.object, request.old).await } else { Ok(()) }
+            // Allocate nothing for an invalid Service. The handler reports the errors.
+            if errors.is_empty() {
+                allocator::assign(&cx.for_allocator(), request.object, request.old).await
+            } else {
+                Ok(())
+            }
         })
     }
 }

@@ -1,12 +1,12 @@
-//! Volumes, claims and classes of their attributes are not removed under those who use them: a finalizer keeps them until a controller finds them unused.
+//! Adds protection finalizers to PersistentVolumes, claims and VolumeAttributesClasses. Controllers remove them once
+//! the object is unused.
 
 use serde_json::Value;
 
 use super::{AdmissionRequest, Operation, Plugin};
-use crate::errors::ApiError;
-use crate::registry::strategy::tree::{items, set};
+use api_resources::errors::ApiError;
+use api_resources::strategy::tree::{items, set};
 
-/// The plugin.
 pub struct StorageObjectInUseProtection;
 
 impl Plugin for StorageObjectInUseProtection {
@@ -14,7 +14,7 @@ impl Plugin for StorageObjectInUseProtection {
         "StorageObjectInUseProtection"
     }
 
-    fn change(&self, request: &mut AdmissionRequest<'_>) -> Result<(), ApiError> {
+    fn mutate(&self, request: &mut AdmissionRequest<'_>) -> Result<(), ApiError> {
         if request.operation != Operation::Create {
             return Ok(());
         }
@@ -29,7 +29,7 @@ impl Plugin for StorageObjectInUseProtection {
     }
 }
 
-/// Adds the finalizer once.
+/// Adds the finalizer unless it is present.
 pub fn protect(object: &mut Value, finalizer: &str) {
     let mut list = items(object, &["metadata", "finalizers"]).to_vec();
     if !list.iter().any(|f| f == finalizer) {

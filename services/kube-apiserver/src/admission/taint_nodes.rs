@@ -1,14 +1,13 @@
-//! A node that has just registered takes no pods until the node lifecycle controller has seen it ready.
+//! Taints new nodes as not ready, until the node lifecycle controller removes the taint.
 
 use serde_json::{Value, json};
 
 use super::{AdmissionRequest, Operation, Plugin};
-use crate::errors::ApiError;
-use crate::registry::strategy::tree::{items, object, set, str_at};
+use api_resources::errors::ApiError;
+use api_resources::strategy::tree::{items, object, set, str_at};
 
 const NOT_READY: &str = "node.kubernetes.io/not-ready";
 
-/// The plugin.
 pub struct TaintNodesByCondition;
 
 impl Plugin for TaintNodesByCondition {
@@ -16,7 +15,7 @@ impl Plugin for TaintNodesByCondition {
         "TaintNodesByCondition"
     }
 
-    fn change(&self, request: &mut AdmissionRequest<'_>) -> Result<(), ApiError> {
+    fn mutate(&self, request: &mut AdmissionRequest<'_>) -> Result<(), ApiError> {
         if request.is("", "nodes") && request.operation == Operation::Create {
             apply(request.object);
         }
@@ -24,7 +23,7 @@ impl Plugin for TaintNodesByCondition {
     }
 }
 
-/// Adds the taint once.
+/// Adds the taint unless it is present.
 pub fn apply(node: &mut Value) {
     let mut taints = items(node, &["spec", "taints"]).to_vec();
     let there = |t: &Value| str_at(t, &["key"]) == NOT_READY && str_at(t, &["effect"]) == "NoSchedule";

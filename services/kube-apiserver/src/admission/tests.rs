@@ -2,7 +2,7 @@ use serde_json::{Value, json};
 
 use super::{escalation, service_account, tolerations};
 use crate::authz::rbac::Rule;
-use crate::registry::strategy::tree::items;
+use api_resources::strategy::tree::items;
 
 #[test]
 fn pods_get_a_token_where_the_field_expects_it() {
@@ -35,7 +35,7 @@ fn tolerations_are_added_once() {
     assert_eq!(all["spec"]["tolerations"].as_array().map(Vec::len), Some(1));
 }
 
-/// Rules as they stand in a role.
+/// Parses the rules of a role.
 fn rules(role: &Value) -> Vec<Rule> {
     items(role, &["rules"]).iter().map(Rule::from_object).collect()
 }
@@ -63,7 +63,7 @@ fn nobody_grants_what_they_lack() {
         (json!({"verbs": ["get"], "nonResourceURLs": ["/metrics"]}), false),
     ];
     for (wanted, ok) in table {
-        let missing = escalation::missing(&own, &rules(&json!({"rules": [wanted]})));
+        let missing = escalation::uncovered_rules(&own, &rules(&json!({"rules": [wanted]})));
         assert_eq!(missing.is_empty(), ok, "{wanted}: {missing:?}");
     }
 }
@@ -79,7 +79,7 @@ fn what_is_lacking_is_said_in_few_lines() {
         {"verbs": ["get"], "apiGroups": [""], "resources": ["pods"]},
         {"verbs": ["get"], "apiGroups": [""], "resources": ["secrets"], "resourceNames": ["a"]}]}));
     let texts: Vec<String> =
-        escalation::compact(escalation::missing(&own, &wanted)).iter().map(ToString::to_string).collect();
+        escalation::compact(escalation::uncovered_rules(&own, &wanted)).iter().map(ToString::to_string).collect();
     let want = [
         r#"{APIGroups:[""], Resources:["pods"], Verbs:["list"]}"#,
         r#"{APIGroups:[""], Resources:["bindings"], Verbs:["get" "list" "watch"]}"#,

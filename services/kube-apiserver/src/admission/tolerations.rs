@@ -1,15 +1,14 @@
-//! Pods stay five minutes on a node that stops answering, unless they say otherwise.
+//! Gives pods default tolerations of five minutes for not-ready and unreachable nodes.
 
 use serde_json::{Value, json};
 
 use super::{AdmissionRequest, Operation, Plugin};
-use crate::errors::ApiError;
-use crate::registry::strategy::tree::{items, object, set, str_at};
+use api_resources::errors::ApiError;
+use api_resources::strategy::tree::{items, object, set, str_at};
 
 const TAINTS: [&str; 2] = ["node.kubernetes.io/not-ready", "node.kubernetes.io/unreachable"];
 const SECONDS: i64 = 300;
 
-/// The plugin.
 pub struct DefaultTolerationSeconds;
 
 impl Plugin for DefaultTolerationSeconds {
@@ -17,7 +16,7 @@ impl Plugin for DefaultTolerationSeconds {
         "DefaultTolerationSeconds"
     }
 
-    fn change(&self, request: &mut AdmissionRequest<'_>) -> Result<(), ApiError> {
+    fn mutate(&self, request: &mut AdmissionRequest<'_>) -> Result<(), ApiError> {
         if request.is("", "pods") && matches!(request.operation, Operation::Create | Operation::Update) {
             apply(request.object);
         }
@@ -25,7 +24,7 @@ impl Plugin for DefaultTolerationSeconds {
     }
 }
 
-/// Adds what the pod does not already tolerate in some way.
+/// Adds a toleration for each of the two taints that the pod does not tolerate yet.
 pub fn apply(pod: &mut Value) {
     let mut list = items(pod, &["spec", "tolerations"]).to_vec();
     let before = list.len();

@@ -1,13 +1,12 @@
-//! A claim grows only if its class says that volumes of the class can.
+//! Allows a claim to grow only if its StorageClass sets `allowVolumeExpansion`.
 
 use apimachinery::quantity::Quantity;
 use serde_json::Value;
 
-use super::{AdmissionRequest, Operation, Plugin, Verdict, find};
-use crate::registry::Context;
-use crate::registry::strategy::tree::{at, bool_at, str_at};
+use super::{AdmissionFuture, AdmissionRequest, Operation, Plugin, get_object};
+use crate::context::Context;
+use api_resources::strategy::tree::{at, bool_at, str_at};
 
-/// The plugin.
 pub struct PersistentVolumeClaimResize;
 
 impl Plugin for PersistentVolumeClaimResize {
@@ -15,7 +14,7 @@ impl Plugin for PersistentVolumeClaimResize {
         "PersistentVolumeClaimResize"
     }
 
-    fn validate<'a>(&'a self, cx: &'a Context<'_>, request: &'a AdmissionRequest<'_>) -> Verdict<'a> {
+    fn validate<'a>(&'a self, cx: &'a Context<'_>, request: &'a AdmissionRequest<'_>) -> AdmissionFuture<'a> {
         Box::pin(async move {
             let Some(old) = request.old else { return Ok(()) };
             let update = request.is("", "persistentvolumeclaims") && request.operation == Operation::Update;
@@ -26,8 +25,11 @@ impl Plugin for PersistentVolumeClaimResize {
                 return Err(request.forbidden("Only bound persistent volume claims can be expanded"));
             }
             let class = str_at(old, &["spec", "storageClassName"]);
-            let found =
-                if class.is_empty() { None } else { find(cx, "storage.k8s.io", "storageclasses", "", class).await? };
+            let found = if class.is_empty() {
+                None
+            } else {
+                get_object(cx, "storage.k8s.io", "storageclasses", "", class).await?
+            };
             if found.is_some_and(|c| bool_at(&c.object(), &["allowVolumeExpansion"])) {
                 return Ok(());
             }

@@ -1,8 +1,7 @@
-//! The form that audit lines had before they were JSON: one line of quoted words, for tools that still read it.
+//! The legacy audit log format: one line of key="value" pairs per event.
 
 use serde_json::Value;
 
-/// An event as such a line.
 pub fn line(event: &Value) -> String {
     let text = |pointer: &str| event.pointer(pointer).and_then(Value::as_str).unwrap_or_default();
     let or = |pointer: &str, otherwise: &'static str| match text(pointer) {

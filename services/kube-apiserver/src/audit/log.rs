@@ -1,4 +1,4 @@
-//! The audit log: a file of lines that is renamed when it has grown, as upstream's is; the names of old files, and which of them go, are lumberjack's.
+//! The audit log file, rotated by size. Backup names and retention match lumberjack, which upstream uses.
 
 use apimachinery::time;
 use jiff::{SignedDuration, Timestamp};
@@ -9,18 +9,17 @@ use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-/// When a file has grown, and which of the old ones go.
+/// Rotation and retention limits.
 #[derive(Clone, Copy, Debug)]
 pub struct Limits {
-    /// Bytes.
+    /// File size in bytes that triggers rotation.
     pub size: u64,
-    /// How many old files are kept; 0: all.
+    /// Number of backups to keep; 0 keeps all.
     pub backups: usize,
-    /// How long they are kept; zero: for ever.
+    /// Maximum age of backups; zero means no limit.
     pub age: Duration,
 }
 
-/// An open log.
 pub struct Log {
     path: PathBuf,
     limits: Limits,
@@ -33,15 +32,15 @@ struct Open {
 }
 
 impl Log {
-    /// Opens a log, to go on where it ends; its folder is made if it is not there. Old files that are too many or too old go.
+    /// Opens the log for appending, creates its directory if needed and prunes backups.
     pub fn open(path: &Path, limits: Limits) -> io::Result<Self> {
-        std::fs::create_dir_all(folder_of(path))?;
+        std::fs::create_dir_all(directory_of(path))?;
         let log = Self { path: path.to_owned(), limits, open: Mutex::new(Open::at(path)?) };
-        log.forget(Timestamp::now())?;
+        log.prune(Timestamp::now())?;
         Ok(log)
     }
 
-    /// Writes one line. It is written even if the file cannot be set aside, which is an error all the same.
+    /// Appends a line. If rotation fails, the line is still written and the error is returned.
     pub fn write(&self, line: &[u8]) -> io::Result<()> {
         let mut open = self.open.lock();
         let size = line.len() as u64 + 1;
@@ -56,31 +55,31 @@ impl Log {
     }
 
     fn rotate(&self, open: &mut Open, mut now: Timestamp) -> io::Result<()> {
-        // Two within one millisecond: the second must not replace the first.
+        // Two rotations within a millisecond must not overwrite each other.
         while self.backup(now).exists() {
             now += SignedDuration::from_millis(1);
         }
         std::fs::rename(&self.path, self.backup(now))?;
         *open = Open::at(&self.path)?;
-        self.forget(now)
+        self.prune(now)
     }
 
-    /// What names of old files begin and end with.
-    fn ends(&self) -> (String, String) {
+    /// Returns the prefix and suffix of backup file names.
+    fn affixes(&self) -> (String, String) {
         let stem = self.path.file_stem().unwrap_or_default().to_string_lossy().into_owned();
         let extension = self.path.extension().map(|e| format!(".{}", e.to_string_lossy())).unwrap_or_default();
         (format!("{stem}-"), extension)
     }
 
-    /// `audit-2026-01-02T03-04-05.006.log`.
+    /// Returns a path such as `audit-2026-01-02T03-04-05.006.log`.
     fn backup(&self, now: Timestamp) -> PathBuf {
-        let (start, end) = self.ends();
+        let (start, end) = self.affixes();
         self.path.with_file_name(format!("{start}{}{end}", now.strftime("%Y-%m-%dT%H-%M-%S.%3f")))
     }
 
-    /// When a file of this name was set aside; `None` for other files.
-    fn set_aside(&self, name: &str) -> Option<Timestamp> {
-        let (start, end) = self.ends();
+    /// Parses the rotation time from a backup's name; `None` for other files.
+    fn backup_time(&self, name: &str) -> Option<Timestamp> {
+        let (start, end) = self.affixes();
         let (date, clock) = name.strip_prefix(&start)?.strip_suffix(&end)?.split_once('T')?;
         if clock.len() != "03-04-05.006".len() {
             return None;
@@ -88,13 +87,13 @@ impl Log {
         time::parse_rfc3339(&format!("{date}T{}Z", clock.replace('-', ":"))).ok()
     }
 
-    /// Removes old files that are too many or too old.
-    fn forget(&self, now: Timestamp) -> io::Result<()> {
-        let folder = folder_of(&self.path);
+    /// Removes backups that exceed the count or age limit.
+    fn prune(&self, now: Timestamp) -> io::Result<()> {
+        let directory = directory_of(&self.path);
         let mut old: Vec<(Timestamp, PathBuf)> = Vec::new();
-        for entry in std::fs::read_dir(folder)? {
+        for entry in std::fs::read_dir(directory)? {
             let entry = entry?;
-            old.extend(self.set_aside(&entry.file_name().to_string_lossy()).map(|when| (when, entry.path())));
+            old.extend(self.backup_time(&entry.file_name().to_string_lossy()).map(|when| (when, entry.path())));
         }
         old.sort_by(|a, b| b.cmp(a));
         for (index, (when, path)) in old.iter().enumerate() {
@@ -109,7 +108,7 @@ impl Log {
     }
 }
 
-fn folder_of(path: &Path) -> &Path {
+fn directory_of(path: &Path) -> &Path {
     path.parent().filter(|p| !p.as_os_str().is_empty()).unwrap_or(Path::new("."))
 }
 
@@ -126,17 +125,17 @@ mod tests {
     use super::*;
     use std::os::unix::fs::PermissionsExt;
 
-    fn names(folder: &Path) -> Vec<String> {
-        let entries = std::fs::read_dir(folder).expect("lists").flatten();
+    fn names(directory: &Path) -> Vec<String> {
+        let entries = std::fs::read_dir(directory).expect("lists").flatten();
         let mut names: Vec<_> = entries.map(|e| e.file_name().to_string_lossy().into_owned()).collect();
         names.sort();
         names
     }
 
     #[test]
-    fn a_log_that_has_grown_is_set_aside_and_nothing_is_lost() {
-        let folder = tempfile::tempdir().expect("a folder");
-        let path = folder.path().join("audit.log");
+    fn rotation_loses_no_lines() {
+        let directory = tempfile::tempdir().expect("a folder");
+        let path = directory.path().join("audit.log");
         let log = Log::open(&path, Limits { size: 20, backups: 0, age: Duration::ZERO }).expect("opens");
         for n in 0..8 {
             log.write(format!("line number {n}").as_bytes()).expect("writes");
@@ -144,27 +143,27 @@ mod tests {
         log.write(b"a line that is longer than a file may be").expect("writes");
         let mode = std::fs::metadata(&path).expect("facts").permissions().mode() & 0o777;
         assert_eq!(mode, 0o600, "who asked for what concerns only the administrator");
-        let names = names(folder.path());
+        let names = names(directory.path());
         assert_eq!(names.len(), 9, "many within one millisecond: {names:?}");
         let all: String =
-            names.iter().map(|n| std::fs::read_to_string(folder.path().join(n)).expect("reads")).collect();
+            names.iter().map(|n| std::fs::read_to_string(directory.path().join(n)).expect("reads")).collect();
         assert!((0..8).all(|n| all.contains(&format!("line number {n}\n"))), "{all}");
         assert_eq!(std::fs::read_to_string(&path).expect("reads"), "a line that is longer than a file may be\n");
         let few = Limits { size: 20, backups: 2, age: Duration::ZERO };
         let log = Log::open(&path, few).expect("opens");
-        assert_eq!(super::tests::names(folder.path()).len(), 3, "the log and two old ones");
+        assert_eq!(super::tests::names(directory.path()).len(), 3, "the log and two old ones");
         log.write(b"next").expect("writes");
-        let newest = super::tests::names(folder.path()).len();
+        let newest = super::tests::names(directory.path()).len();
         assert_eq!(newest, 3, "and no more");
     }
 
     #[test]
-    fn old_files_go_by_the_time_in_their_name() {
-        let folder = tempfile::tempdir().expect("a folder");
-        let path = folder.path().join("audit.log");
+    fn backups_expire_by_the_time_in_their_name() {
+        let directory = tempfile::tempdir().expect("a folder");
+        let path = directory.path().join("audit.log");
         let now: Timestamp = "2026-01-02T03:04:05.006Z".parse().expect("a time");
         let log = Log::open(&path, Limits { size: 1, backups: 0, age: Duration::from_secs(3600) }).expect("opens");
-        assert_eq!(log.backup(now), folder.path().join("audit-2026-01-02T03-04-05.006.log"));
+        assert_eq!(log.backup(now), directory.path().join("audit-2026-01-02T03-04-05.006.log"));
         let kept = [
             "audit-2026-01-02T02-04-05.006.log",
             "audit-2026-01-02.log",
@@ -173,11 +172,11 @@ mod tests {
         ];
         let gone = ["audit-2026-01-02T02-04-05.005.log", "audit-2020-01-01T00-00-00.000.log"];
         for name in kept.iter().chain(&gone) {
-            std::fs::write(folder.path().join(name), "x").expect("writes");
+            std::fs::write(directory.path().join(name), "x").expect("writes");
         }
-        log.forget(now).expect("forgets");
+        log.prune(now).expect("forgets");
         let mut wanted: Vec<&str> = kept.iter().copied().chain(["audit.log"]).collect();
         wanted.sort_unstable();
-        assert_eq!(names(folder.path()), wanted);
+        assert_eq!(names(directory.path()), wanted);
     }
 }

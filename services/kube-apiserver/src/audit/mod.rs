@@ -1,31 +1,31 @@
-//! The audit log: who asked for what and what came of it, as a policy decides, one event a line.
+//! Audit logging, one event per line.
 //!
-//! [`policy`] is pure, [`log`] is the file, [`legacy`] the shorter of the two forms of a line, [`Record`] follows one request: it is written when the request is known, when a long answer begins, and when the last
-//! who holds it lets go, which is when the answer has been made.
+//! [`policy`] selects requests, [`log`] writes the file and [`legacy`] is the non-JSON format. A [`Record`] tracks one
+//! request. It emits an event when the request is received, when a long-running response starts, and when it is
+//! dropped.
 
 mod legacy;
 pub mod log;
 pub mod policy;
 
-use crate::authn::UserInfo;
-use crate::authz::Attributes;
 use crate::config::{AuditFormat, Config};
-use crate::errors::ApiError;
+use crate::request_info::Attributes;
+use crate::user::UserInfo;
+use api_resources::errors::ApiError;
 use apimachinery::{meta, time};
 use log::{Limits, Log};
 use parking_lot::Mutex;
-use policy::{Level, Policy, Stage, Verdict};
+use policy::{AuditConfig, Level, Policy, Stage};
 use serde_json::{Map, Value, json};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU16, AtomicU64, Ordering};
 use std::time::Duration;
 
-/// What zero means as a size, in megabytes.
+/// Size in megabytes used for `--audit-log-maxsize=0`.
 const DEFAULT_SIZE: u64 = 100;
 const MEGABYTE: u64 = 1 << 20;
 const DAY: Duration = Duration::from_secs(24 * 3600);
 
-/// Policy and log.
 pub struct Auditor {
     policy: Policy,
     log: Log,
@@ -34,7 +34,7 @@ pub struct Auditor {
 }
 
 impl Auditor {
-    /// As the flags say; `None` without a log.
+    /// Returns `None` if audit logging is not configured.
     pub fn new(config: &Config) -> Result<Option<Arc<Self>>, String> {
         let (Some(log), Some(file)) = (&config.audit_log_path, &config.audit_policy_file) else { return Ok(None) };
         let text = std::fs::read(file).map_err(|e| format!("{}: {e}", file.display()))?;
@@ -48,23 +48,23 @@ impl Auditor {
         Ok(Some(Arc::new(Self { policy, log, format: config.audit_log_format, events: AtomicU64::new(0) })))
     }
 
-    /// How many events there were.
     pub fn events(&self) -> u64 {
         self.events.load(Ordering::Relaxed)
     }
 
-    /// Begins to follow a request, if it is to be recorded. One whose sender did not get as far as being known leaves a
-    /// single event, the answer's.
-    pub fn follow(self: &Arc<Self>, request: &Asked<'_>, user: Option<&UserInfo>) -> Option<Arc<Record>> {
-        let verdict = self.policy.verdict(user.unwrap_or(&UserInfo::default()), request.attributes);
-        if verdict.level == Level::None {
+    /// Starts a record if the policy selects the request. An unauthenticated request produces only one event, for the
+    /// response.
+    pub fn begin(self: &Arc<Self>, request: &RequestMetadata<'_>, user: Option<&UserInfo>) -> Option<Arc<Record>> {
+        let settings = self.policy.evaluate(user.unwrap_or(&UserInfo::default()), request.attributes);
+        if settings.level == Level::None {
             return None;
         }
         let mut event = request.to_event();
-        event.insert("level".into(), verdict.level.name().into());
-        event.insert("user".into(), user.map_or_else(|| json!({}), shown));
+        event.insert("level".into(), settings.level.name().into());
+        event.insert("user".into(), user.map_or_else(|| json!({}), user_json));
         let last = if user.is_some() { Stage::ResponseComplete } else { Stage::ResponseStarted };
-        let record = Record { auditor: self.clone(), verdict, event: Mutex::new(event), code: AtomicU16::new(0), last };
+        let record =
+            Record { auditor: self.clone(), settings, event: Mutex::new(event), code: AtomicU16::new(0), last };
         if user.is_some() {
             record.write(Stage::RequestReceived);
         }
@@ -72,21 +72,19 @@ impl Auditor {
     }
 }
 
-/// What a request says of itself.
-pub struct Asked<'a> {
-    /// The id that the response carries.
+/// Request metadata that every audit event contains.
+pub struct RequestMetadata<'a> {
+    /// Value of the Audit-ID response header.
     pub id: &'a str,
-    /// What.
     pub attributes: &'a Attributes,
-    /// Path and query.
+    /// Path including the query string.
     pub uri: String,
-    /// From where.
+    /// IP address of the client.
     pub source: String,
-    /// With which program.
     pub agent: &'a str,
 }
 
-impl Asked<'_> {
+impl RequestMetadata<'_> {
     fn to_event(&self) -> Map<String, Value> {
         let mut event = Map::new();
         let mut put = |name: &str, value: Value| event.insert(name.into(), value);
@@ -105,7 +103,7 @@ impl Asked<'_> {
     }
 }
 
-fn shown(user: &UserInfo) -> Value {
+fn user_json(user: &UserInfo) -> Value {
     let mut out = json!({"username": user.name, "groups": user.groups});
     if !user.uid.is_empty() {
         out["uid"] = user.uid.as_str().into();
@@ -128,33 +126,32 @@ fn reference(a: &Attributes) -> Value {
     fields.into_iter().filter(|(_, v)| !v.is_empty()).map(|(k, v)| (k.to_string(), json!(v))).collect()
 }
 
-/// One request being followed.
+/// Audit state of one request. Dropping it writes the final event.
 pub struct Record {
     auditor: Arc<Auditor>,
-    verdict: Verdict,
+    settings: AuditConfig,
     event: Mutex<Map<String, Value>>,
-    /// 0 until the answer is known.
+    /// HTTP status; 0 until the response starts.
     code: AtomicU16,
-    /// What is written in the end.
+    /// Stage of the final event.
     last: Stage,
 }
 
 impl Record {
-    /// Who the sender became by impersonation.
-    pub fn impersonates(&self, other: &UserInfo) {
-        self.event.lock().insert("impersonatedUser".into(), shown(other));
+    pub fn set_impersonated_user(&self, other: &UserInfo) {
+        self.event.lock().insert("impersonatedUser".into(), user_json(other));
     }
 
-    /// What authorization decided, and by which rule.
-    pub fn decided(&self, decision: &str, reason: &str) {
+    /// Adds the authorizer's decision and reason as annotations.
+    pub fn set_decision(&self, decision: &str, reason: &str) {
         let notes = json!({"authorization.k8s.io/decision": decision, "authorization.k8s.io/reason": reason});
         self.event.lock().insert("annotations".into(), notes);
     }
 
-    /// What was sent.
-    pub fn sent(&self, object: &Value) {
-        if self.verdict.level >= Level::Request {
-            let object = self.shown(object.clone());
+    /// Records the request body at level Request and above.
+    pub fn set_request_object(&self, object: &Value) {
+        if self.settings.level >= Level::Request {
+            let object = self.redact(object.clone());
             let mut event = self.event.lock();
             if let Some(reference) = event.get_mut("objectRef").filter(|r| r.get("name").is_none())
                 && !meta::name(&object).is_empty()
@@ -165,23 +162,22 @@ impl Record {
         }
     }
 
-    /// Whether what is answered is part of it.
-    pub fn holds_answers(&self) -> bool {
-        self.verdict.level >= Level::RequestResponse
+    pub fn logs_response_body(&self) -> bool {
+        self.settings.level >= Level::RequestResponse
     }
 
-    /// What was answered, if it is JSON.
-    pub fn received(&self, body: &[u8]) {
-        if self.holds_answers()
+    /// Records the response body at level RequestResponse, if it is JSON.
+    pub fn set_response_object(&self, body: &[u8]) {
+        if self.logs_response_body()
             && let Ok(object) = serde_json::from_slice(body)
         {
-            let object = self.shown(object);
+            let object = self.redact(object);
             self.event.lock().insert("responseObject".into(), object);
         }
     }
 
-    fn shown(&self, mut object: Value) -> Value {
-        if self.verdict.omit_managed_fields
+    fn redact(&self, mut object: Value) -> Value {
+        if self.settings.omit_managed_fields
             && let Some(metadata) = object.get_mut("metadata").and_then(Value::as_object_mut)
         {
             metadata.remove("managedFields");
@@ -189,10 +185,10 @@ impl Record {
         object
     }
 
-    /// Why the answer is a failure.
-    pub fn refused(&self, error: &ApiError) {
+    /// Records an error as `responseStatus`.
+    pub fn set_error(&self, error: &ApiError) {
         let mut status = error.to_value();
-        // What is no Status is text, of which nothing is recorded.
+        // Plain-text errors have no Status to record.
         if !error.is_plain()
             && let Some(status) = status.as_object_mut()
         {
@@ -201,22 +197,21 @@ impl Record {
         }
     }
 
-    /// The answer begins. Of one that goes on for long, this is recorded too.
-    pub fn answered(&self, code: u16, goes_on: bool) {
+    /// Records the status code, and emits ResponseStarted for a long-running response.
+    pub fn response_started(&self, code: u16, is_long_running: bool) {
         self.code.store(code, Ordering::Relaxed);
-        if goes_on {
+        if is_long_running {
             self.write(Stage::ResponseStarted);
         }
     }
 
-    /// The handler failed badly.
     pub fn panicked(&self) {
         self.code.store(500, Ordering::Relaxed);
         self.write(Stage::Panic);
     }
 
     fn write(&self, stage: Stage) {
-        if self.verdict.omit.contains(&stage) {
+        if self.settings.omit.contains(&stage) {
             return;
         }
         self.write_event(stage, self.event.lock().clone());
@@ -238,14 +233,14 @@ impl Record {
             AuditFormat::Legacy => legacy::line(&Value::Object(event)),
         };
         if let Err(error) = self.auditor.log.write(line.as_bytes()) {
-            tracing::error!(%error, "the audit log cannot be written");
+            tracing::error!(%error, "failed to write the audit log");
         }
     }
 }
 
 impl Drop for Record {
     fn drop(&mut self) {
-        if !self.verdict.omit.contains(&self.last) {
+        if !self.settings.omit.contains(&self.last) {
             let event = std::mem::take(self.event.get_mut());
             self.write_event(self.last, event);
         }
@@ -257,9 +252,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_request_leaves_its_trail() {
-        let folder = tempfile::tempdir().expect("a folder");
-        let path = folder.path().join("audit.log");
+    fn a_request_emits_its_stages() {
+        let directory = tempfile::tempdir().expect("a folder");
+        let path = directory.path().join("audit.log");
         let policy =
             b"apiVersion: audit.k8s.io/v1\nkind: Policy\nrules: [{level: RequestResponse, omitManagedFields: true}]";
         let limits = Limits { size: MEGABYTE, backups: 0, age: Duration::ZERO };
@@ -279,17 +274,17 @@ mod tests {
                 ..Attributes::default()
             },
         );
-        let asked = Asked {
+        let asked = RequestMetadata {
             id: "1",
             attributes: &what,
             uri: "/api/v1/namespaces/n/pods".into(),
             source: "10.0.0.1".into(),
             agent: "kubectl",
         };
-        let record = auditor.follow(&asked, Some(&who)).expect("is recorded");
-        record.sent(&json!({"metadata": {"name": "p", "managedFields": []}}));
-        record.received(b"{\"kind\":\"Pod\"}");
-        record.answered(201, false);
+        let record = auditor.begin(&asked, Some(&who)).expect("is recorded");
+        record.set_request_object(&json!({"metadata": {"name": "p", "managedFields": []}}));
+        record.set_response_object(b"{\"kind\":\"Pod\"}");
+        record.response_started(201, false);
         drop(record);
         assert_eq!(auditor.events(), 2);
         let text = std::fs::read_to_string(&path).expect("reads");
@@ -308,9 +303,9 @@ mod tests {
             (&json!(201), &json!("Pod"))
         );
 
-        let record = auditor.follow(&asked, None).expect("is recorded");
-        record.refused(&ApiError::unauthorized());
-        record.answered(401, false);
+        let record = auditor.begin(&asked, None).expect("is recorded");
+        record.set_error(&ApiError::unauthorized());
+        record.response_started(401, false);
         drop(record);
         let text = std::fs::read_to_string(&path).expect("reads");
         let lines: Vec<Value> = text.lines().skip(2).map(|l| serde_json::from_str(l).expect("JSON")).collect();

@@ -1,25 +1,21 @@
-//! Which requests are recorded, and how much of each: audit.k8s.io/v1 Policy. The first rule that matches decides. Pure.
+//! Evaluates an audit.k8s.io/v1 Policy. The first matching rule sets a request's audit level.
 
-use crate::authn::UserInfo;
-use crate::authz::Attributes;
+use crate::request_info::Attributes;
+use crate::user::UserInfo;
 use serde::Deserialize;
 
-/// How much is recorded.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Deserialize)]
 pub enum Level {
-    /// Nothing.
     #[default]
     None,
-    /// Who, what, when.
     Metadata,
-    /// And what was sent.
+    /// Metadata and the request body.
     Request,
-    /// And what was answered.
+    /// Metadata and both bodies.
     RequestResponse,
 }
 
 impl Level {
-    /// As it stands in events.
     pub fn name(self) -> &'static str {
         match self {
             Level::None => "None",
@@ -30,21 +26,16 @@ impl Level {
     }
 }
 
-/// When it is recorded.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize)]
 pub enum Stage {
-    /// Before anything else.
     RequestReceived,
-    /// A long-running answer begins.
+    /// Emitted for long-running responses and failed authentication.
     ResponseStarted,
-    /// The answer has been made.
     ResponseComplete,
-    /// The handler failed badly.
     Panic,
 }
 
 impl Stage {
-    /// As it stands in events.
     pub fn name(self) -> &'static str {
         match self {
             Stage::RequestReceived => "RequestReceived",
@@ -55,14 +46,14 @@ impl Stage {
     }
 }
 
-/// A policy as its file has it.
+/// Contents of the audit policy file.
 #[derive(Debug, Deserialize)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
 pub struct Policy {
     api_version: String,
     kind: String,
     #[serde(default)]
-    #[expect(dead_code, reason = "may be there and means nothing")]
+    #[expect(dead_code, reason = "accepted but ignored")]
     metadata: serde_json::Value,
     #[serde(default)]
     omit_stages: Vec<Stage>,
@@ -103,19 +94,17 @@ struct Resources {
     resource_names: Vec<String>,
 }
 
-/// What a policy says of one request.
+/// Audit settings for one request.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Verdict {
-    /// How much.
+pub struct AuditConfig {
     pub level: Level,
-    /// Not at these stages.
+    /// Stages that emit no event.
     pub omit: Vec<Stage>,
-    /// Without managedFields in bodies.
+    /// Strip managedFields from logged bodies.
     pub omit_managed_fields: bool,
 }
 
 impl Policy {
-    /// Reads a policy file.
     pub fn parse(text: &[u8]) -> Result<Self, String> {
         let text = std::str::from_utf8(text).map_err(|e| e.to_string())?;
         let (policy, _): (Self, _) = apimachinery::config_file::parse(text)?;
@@ -128,13 +117,13 @@ impl Policy {
         Ok(policy)
     }
 
-    /// The verdict on a request; nothing is recorded of what no rule matches.
-    pub fn verdict(&self, user: &UserInfo, attributes: &Attributes) -> Verdict {
+    /// Returns the settings of the first matching rule, or level None.
+    pub fn evaluate(&self, user: &UserInfo, attributes: &Attributes) -> AuditConfig {
         let Some(rule) = self.rules.iter().find(|rule| rule.matches(user, attributes)) else {
-            return Verdict::default();
+            return AuditConfig::default();
         };
         let omit = rule.omit_stages.iter().chain(&self.omit_stages).copied().collect();
-        Verdict {
+        AuditConfig {
             level: rule.level,
             omit,
             omit_managed_fields: rule.omit_managed_fields.unwrap_or(self.omit_managed_fields),
@@ -221,10 +210,10 @@ rules:
         let policy = Policy::parse(POLICY).expect("a policy");
         let level = |user: &str, group: &str, verb: &str, path: &str| {
             let user = UserInfo { name: user.into(), groups: vec![group.into()], ..UserInfo::anonymous() };
-            let query = crate::server::query::Query::default();
+            let query = crate::transport::query::Query::default();
             let method = if verb == "create" { http::Method::POST } else { http::Method::GET };
-            let info = crate::server::request_info::RequestInfo::resolve(&method, path, &query);
-            policy.verdict(&user, &info.attributes).level
+            let info = crate::request_info::RequestInfo::resolve(&method, path, &query);
+            policy.evaluate(&user, &info.attributes).level
         };
         let table = [
             ("a", "", "get", "/healthz/ping", Level::None),

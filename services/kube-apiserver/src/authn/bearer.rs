@@ -1,20 +1,20 @@
-//! Bearer tokens: the service-account tokens this cluster signs, bootstrap tokens, and those of an OpenID Connect provider.
+//! Bearer token authentication: service account, bootstrap and OpenID Connect tokens.
 
-use super::{UserInfo, bootstrap_token};
-use crate::errors::ApiError;
-use crate::proxy::websocket;
-use crate::registry::Resource;
-use crate::server::State;
+use super::{Authenticator, bootstrap_token};
 use crate::storage::{Preconditions, Stored};
 use crate::tokens::{LEEWAY, VerifiedToken};
+use crate::transport::websocket;
+use crate::user::UserInfo;
+use api_resources::errors::ApiError;
+use api_resources::resource::Resource;
 use apimachinery::{meta, time};
 use base64::Engine;
 use base64::engine::general_purpose::{STANDARD, URL_SAFE_NO_PAD};
 use serde_json::Value;
 
-/// Why a token does not authenticate anybody.
+/// Failure to authenticate a bearer token.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
-pub enum Refusal {
+pub enum TokenError {
     /// The token is invalid, expired or revoked.
     #[error("{0}")]
     Invalid(String),
@@ -23,19 +23,19 @@ pub enum Refusal {
     Unavailable(String),
 }
 
-impl From<String> for Refusal {
+impl From<String> for TokenError {
     fn from(why: String) -> Self {
-        Refusal::Invalid(why)
+        TokenError::Invalid(why)
     }
 }
 
-impl From<ApiError> for Refusal {
+impl From<ApiError> for TokenError {
     fn from(error: ApiError) -> Self {
-        Refusal::Unavailable(error.to_string())
+        TokenError::Unavailable(error.to_string())
     }
 }
 
-/// The token of an Authorization header, or of the WebSocket subprotocol that browsers use instead.
+/// Extracts the token from the Authorization header, or from the WebSocket subprotocol that browsers use instead.
 pub fn from_headers(headers: &http::HeaderMap) -> Option<String> {
     if let Some(header) = headers.get(http::header::AUTHORIZATION).and_then(|h| h.to_str().ok()) {
         let (scheme, token) = header.trim().split_once(' ')?;
@@ -51,72 +51,77 @@ pub fn from_headers(headers: &http::HeaderMap) -> Option<String> {
     (!token.is_empty()).then_some(token)
 }
 
-/// The user behind a token, with the audiences it is good for; an error says why there is none.
-pub async fn verify(state: &State, token: &str, audiences: &[String]) -> Result<(UserInfo, Vec<String>), Refusal> {
-    // Tokens that know no audience are good for this server.
+/// Authenticates a token. Returns its user and those of `audiences` that it is valid for.
+pub async fn verify(
+    authn: &Authenticator<'_>,
+    token: &str,
+    audiences: &[String],
+) -> Result<(UserInfo, Vec<String>), TokenError> {
+    // Audience-agnostic tokens are valid for this server's audiences.
     let here = || -> Result<Vec<String>, String> {
-        let own = state.config.audiences();
+        let own = authn.config.audiences();
         let fitting: Vec<String> = audiences.iter().filter(|a| own.contains(a)).cloned().collect();
         if fitting.is_empty() { Err("the token is not for the target audiences".into()) } else { Ok(fitting) }
     };
-    if let Some((id, secret)) = bootstrap_token::parse(token).filter(|_| state.config.enable_bootstrap_token_auth) {
-        return Ok((Box::pin(bootstrap(state, id, secret)).await?, here()?));
+    if let Some((id, secret)) = bootstrap_token::parse(token).filter(|_| authn.config.enable_bootstrap_token_auth) {
+        return Ok((Box::pin(verify_bootstrap_token(authn, id, secret)).await?, here()?));
     }
-    if let Some(provider) = state.outside.provider(token) {
+    if let Some(provider) = authn.external.provider(token) {
         return Ok((Box::pin(provider.verify(token)).await?, here()?));
     }
-    let verified = state.tokens.verify(token, audiences)?;
-    still_bound(state, &verified, token).await?;
+    let verified = authn.tokens.verify(token, audiences)?;
+    check_bound_objects(authn, &verified, token).await?;
     Ok((verified.user, verified.audiences))
 }
 
-async fn bootstrap(state: &State, id: &str, secret: &str) -> Result<UserInfo, Refusal> {
-    let res =
-        state.resource("", "v1", "secrets").ok_or_else(|| ApiError::internal("the resource table has no secrets"))?;
+async fn verify_bootstrap_token(authn: &Authenticator<'_>, id: &str, secret: &str) -> Result<UserInfo, TokenError> {
+    let res = authn
+        .storage
+        .builtin("", "v1", "secrets")
+        .ok_or_else(|| ApiError::internal("the resource table has no secrets"))?;
     let name = format!("{}{id}", bootstrap_token::PREFIX);
-    let found = state.storage.get(res, bootstrap_token::NAMESPACE, &name).await?;
+    let found = authn.storage.get(res, bootstrap_token::NAMESPACE, &name).await?;
     let object = found.ok_or_else(|| "the bootstrap token does not exist".to_owned())?.object();
-    Ok(bootstrap_token::judge(&object, id, secret, jiff::Timestamp::now())?)
+    Ok(bootstrap_token::authenticate(&object, id, secret, jiff::Timestamp::now())?)
 }
 
 /// Checks that the service account and the pod, secret or node that the token is bound to still exist.
-async fn still_bound(state: &State, token: &VerifiedToken, text: &str) -> Result<(), Refusal> {
+async fn check_bound_objects(authn: &Authenticator<'_>, token: &VerifiedToken, text: &str) -> Result<(), TokenError> {
     let now = jsonwebtoken::get_current_timestamp().cast_signed();
     let pod = token.pod.as_ref().map(|(name, uid)| ("pods", name.as_str(), uid.as_str()));
     let account = ("serviceaccounts", token.service_account.as_str(), token.sa_uid.as_str());
     let secret = token.secret.as_ref().map(|(name, uid)| ("secrets", name.as_str(), uid.as_str()));
     let node = token.node.as_ref().map(|(name, uid)| ("nodes", name.as_str(), uid.as_str()));
     for (plural, name, uid) in [Some(account), pod, secret, node].into_iter().flatten() {
-        let missing = || ApiError::internal("the resource table lacks what tokens are bound to");
-        let res = state.resource("", "v1", plural).ok_or_else(missing)?;
+        let missing = || ApiError::internal("the bound object's resource is not registered");
+        let res = authn.storage.builtin("", "v1", plural).ok_or_else(missing)?;
         let namespace = if res.namespaced { token.namespace.as_str() } else { "" };
         let holds = |object: &Stored| {
-            let there = object.uid() == uid && !(object.leaving && is_deleted(&object.object(), now));
+            let there = object.uid() == uid && !(object.terminating && is_deleted(&object.object(), now));
             there && (plural != "secrets" || !is_removed(&object.object(), token, text))
         };
-        let found = match state.storage.cached_get(res, namespace, name).filter(|object| holds(object)) {
+        let found = match authn.storage.cached_get(res, namespace, name).filter(|object| holds(object)) {
             Some(found) => Some(found),
-            // The cache may be behind the token's making.
-            None => Box::pin(state.storage.get(res, namespace, name)).await?.filter(|object| holds(object)),
+            // The cache may lag behind a newly issued token.
+            None => Box::pin(authn.storage.get(res, namespace, name)).await?.filter(|object| holds(object)),
         };
         let gone = || format!("{plural} \"{}/{name}\" has been deleted or recreated", token.namespace);
         let found = found.ok_or_else(gone)?;
         if plural == "secrets" {
-            Box::pin(legacy(state, res, token, &found)).await?;
+            Box::pin(track_legacy_token(authn, res, token, &found)).await?;
         }
     }
     Ok(())
 }
 
-/// Whether tokens bound to a terminating object are invalid: from a minute after its deletionTimestamp, which includes
-/// the grace period. The object itself may stay for days, for example a pod on a lost node.
+/// Returns true from one minute after the object's deletionTimestamp, which includes the grace period. Bound tokens are
+/// invalid from then on, although the object may remain for days, like a pod on a lost node.
 fn is_deleted(object: &Value, now: i64) -> bool {
     let deleted = meta::deletion_timestamp(object).and_then(|at| time::parse_rfc3339(at).ok());
     deleted.is_some_and(|at| at.as_second() < now - LEEWAY)
 }
 
-/// Whether the token was issued for a service account token secret that no longer contains it. Removing it from there
-/// is a way to revoke it.
+/// Returns true if the token was revoked by removing it from the service account token secret that it was issued for.
 fn is_removed(secret: &Value, token: &VerifiedToken, text: &str) -> bool {
     let is_there = || {
         secret["data"]["token"].as_str().is_some_and(|data| STANDARD.decode(data).is_ok_and(|d| d == text.as_bytes()))
@@ -127,11 +132,16 @@ fn is_removed(secret: &Value, token: &VerifiedToken, text: &str) -> bool {
 const LAST_USED: &str = "kubernetes.io/legacy-token-last-used";
 const INVALID_SINCE: &str = "kubernetes.io/legacy-token-invalid-since";
 
-/// A token that lies in a Secret (KEP-2799): refused once it was marked, and the day of its use is noted.
-async fn legacy(state: &State, res: &'static Resource, token: &VerifiedToken, secret: &Stored) -> Result<(), Refusal> {
+/// Rejects a secret-based token that is labelled invalid, and otherwise records its last-used date (KEP-2799).
+async fn track_legacy_token(
+    authn: &Authenticator<'_>,
+    res: &Resource,
+    token: &VerifiedToken,
+    secret: &Stored,
+) -> Result<(), TokenError> {
     let object = secret.object();
     let account = format!("{}/{}", token.namespace, token.service_account);
-    if let Some(refusal) = marked(&object, &account) {
+    if let Some(refusal) = invalidation_message(&object, &account) {
         return Err(refusal.into());
     }
     let now = apimachinery::time::now_rfc3339();
@@ -144,9 +154,9 @@ async fn legacy(state: &State, res: &'static Resource, token: &VerifiedToken, se
         secret["metadata"]["labels"][LAST_USED] = today.into();
         Ok(secret)
     };
-    // The token is good whether or not this is noted.
-    if let Err(error) = state.storage.guaranteed_update(res, namespace, name, &Preconditions::default(), note).await {
-        tracing::warn!("noting the use of the token in secret {namespace}/{name}: {error}");
+    // Tracking is best effort and does not affect authentication.
+    if let Err(error) = authn.storage.guaranteed_update(res, namespace, name, &Preconditions::default(), note).await {
+        tracing::warn!(namespace, name, %error, "failed to record the use of a legacy token");
     }
     Ok(())
 }
@@ -155,8 +165,8 @@ fn is_legacy(secret: &Value) -> bool {
     secret["type"] == "kubernetes.io/service-account-token"
 }
 
-/// Why a token that was marked is not good any more.
-fn marked(secret: &Value, account: &str) -> Option<String> {
+/// Returns the error message if the secret has the invalid-since label.
+fn invalidation_message(secret: &Value, account: &str) -> Option<String> {
     let is_marked = is_legacy(secret) && secret["metadata"]["labels"][INVALID_SINCE].is_string();
     is_marked.then(|| {
         format!(
@@ -176,10 +186,10 @@ mod tests {
     fn marked_tokens_are_refused() {
         let secret = |kind: &str, labels: Value| json!({"type": kind, "metadata": {"namespace": "n", "name": "s", "labels": labels}});
         let token = "kubernetes.io/service-account-token";
-        let refusal = marked(&secret(token, json!({INVALID_SINCE: "2026-01-01"})), "n/a").unwrap();
+        let refusal = invalidation_message(&secret(token, json!({INVALID_SINCE: "2026-01-01"})), "n/a").unwrap();
         assert!(refusal.starts_with("the token in secret n/s for service account n/a has been marked invalid."));
-        assert_eq!(marked(&secret(token, json!({})), "n/a"), None);
-        assert_eq!(marked(&secret("Opaque", json!({INVALID_SINCE: "2026-01-01"})), "n/a"), None);
+        assert_eq!(invalidation_message(&secret(token, json!({})), "n/a"), None);
+        assert_eq!(invalidation_message(&secret("Opaque", json!({INVALID_SINCE: "2026-01-01"})), "n/a"), None);
     }
 
     #[test]
@@ -187,7 +197,7 @@ mod tests {
         let now: jiff::Timestamp = "2026-01-02T00:00:00Z".parse().expect("time");
         for (deletion, deleted) in [
             (Value::Null, false),
-            // The grace period is part of it.
+            // The deletionTimestamp includes the grace period.
             (json!("2026-01-02T00:00:30Z"), false),
             (json!("2026-01-01T23:59:00Z"), false),
             (json!("2026-01-01T23:58:59Z"), true),

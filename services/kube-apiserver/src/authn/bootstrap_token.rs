@@ -1,28 +1,27 @@
-//! Bootstrap tokens: secrets in kube-system by which new nodes join. Pure.
+//! Validates bootstrap tokens, which are stored as Secrets in kube-system and let new nodes join. Pure.
 
-use super::UserInfo;
+use crate::user::UserInfo;
 use apimachinery::time;
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use serde_json::Value;
 
-/// Where the secrets are.
 pub const NAMESPACE: &str = "kube-system";
-/// What their names begin with; the token's id follows.
+/// Prefix of the Secret's name, followed by the token ID.
 pub const PREFIX: &str = "bootstrap-token-";
 
 const KIND: &str = "bootstrap.kubernetes.io/token";
 const GROUP: &str = "system:bootstrappers";
 
-/// The id and the secret of a token, if it has the form of one: six and sixteen small letters or digits.
+/// Splits a token of the form `[a-z0-9]{6}.[a-z0-9]{16}` into ID and secret.
 pub fn parse(token: &str) -> Option<(&str, &str)> {
     let (id, secret) = token.split_once('.')?;
     let plain = |text: &str| text.bytes().all(|b| b.is_ascii_lowercase() || b.is_ascii_digit());
     (id.len() == 6 && secret.len() == 16 && plain(id) && plain(secret)).then_some((id, secret))
 }
 
-/// Whether a secret object makes the token good at a time; the user is the token itself.
-pub fn judge(object: &Value, id: &str, secret: &str, now: jiff::Timestamp) -> Result<UserInfo, String> {
+/// Checks a token against its Secret and returns the user `system:bootstrap:ID`.
+pub fn authenticate(object: &Value, id: &str, secret: &str, now: jiff::Timestamp) -> Result<UserInfo, String> {
     let data = |key: &str| -> String {
         let bytes = object["data"][key].as_str().and_then(|text| STANDARD.decode(text).ok());
         bytes.and_then(|b| String::from_utf8(b).ok()).unwrap_or_default()
@@ -43,7 +42,7 @@ pub fn judge(object: &Value, id: &str, secret: &str, now: jiff::Timestamp) -> Re
     }
     let mut groups = vec![GROUP.to_owned()];
     for group in data("auth-extra-groups").split(',').map(str::trim).filter(|g| !g.is_empty()) {
-        if !is_group(group) {
+        if !is_valid_extra_group(group) {
             return Err(format!("the bootstrap token's group {group:?} is not allowed"));
         }
         groups.push(group.to_owned());
@@ -51,8 +50,8 @@ pub fn judge(object: &Value, id: &str, secret: &str, now: jiff::Timestamp) -> Re
     Ok(UserInfo::authenticated(format!("system:bootstrap:{id}"), groups))
 }
 
-/// Only groups below the one that all such tokens have.
-fn is_group(name: &str) -> bool {
+/// Accepts only well-formed names that start with `system:bootstrappers:`.
+fn is_valid_extra_group(name: &str) -> bool {
     let Some(rest) = name.strip_prefix(GROUP).and_then(|r| r.strip_prefix(':')) else { return false };
     let good = |b: u8| b.is_ascii_lowercase() || b.is_ascii_digit() || matches!(b, b':' | b'-');
     rest.len() <= 256 && rest.bytes().all(good) && rest.ends_with(|c: char| c.is_ascii_alphanumeric())
@@ -84,7 +83,7 @@ mod tests {
     #[test]
     fn secrets_make_tokens_good() {
         let now: jiff::Timestamp = "2026-01-01T00:00:00Z".parse().expect("time");
-        let judge = |changes: &[(&str, &str)]| judge(&secret(changes), "abcdef", "0123456789abcdef", now);
+        let judge = |changes: &[(&str, &str)]| authenticate(&secret(changes), "abcdef", "0123456789abcdef", now);
         let user = judge(&[("auth-extra-groups", "system:bootstrappers:workers")]).expect("good");
         assert_eq!(user.name, "system:bootstrap:abcdef");
         assert_eq!(user.groups, [GROUP, "system:bootstrappers:workers", "system:authenticated"]);
@@ -102,9 +101,9 @@ mod tests {
         }
         let mut other = secret(&[]);
         other["type"] = json!("Opaque");
-        assert!(super::judge(&other, "abcdef", "0123456789abcdef", now).is_err());
+        assert!(super::authenticate(&other, "abcdef", "0123456789abcdef", now).is_err());
         let mut dying = secret(&[]);
         dying["metadata"]["deletionTimestamp"] = json!("2026-01-01T00:00:00Z");
-        assert!(super::judge(&dying, "abcdef", "0123456789abcdef", now).is_err());
+        assert!(super::authenticate(&dying, "abcdef", "0123456789abcdef", now).is_err());
     }
 }

@@ -1,47 +1,45 @@
-//! The file of `--authentication-config`: apiserver.config.k8s.io AuthenticationConfiguration (KEP-3331), checked as upstream checks it. Claims are mapped
-//! by their names; CEL expressions are refused by the name of their field. Pure.
+//! Parses and validates `--authentication-config` (AuthenticationConfiguration, KEP-3331) by upstream's rules. Claims
+//! are mapped by name; CEL expressions are rejected with a field error. Pure.
 
-use super::oidc::provider::{Authorities, Mapping, Provider};
+use super::oidc::provider::{CaBundle, Mapping, Provider};
 use crate::config_file;
-use crate::errors::FieldError;
+use api_resources::errors::FieldError;
 use rustls_pki_types::CertificateDer;
 use rustls_pki_types::pem::PemObject;
 use serde::Deserialize;
 use std::collections::BTreeSet;
 
-/// As upstream.
-const MOST_PROVIDERS: usize = 64;
+/// Upstream's limit on JWT authenticators.
+const MAX_PROVIDERS: usize = 64;
 const VERSIONS: [&str; 3] = [config_file::V1, "apiserver.config.k8s.io/v1beta1", "apiserver.config.k8s.io/v1alpha1"];
 
-/// A valid file.
+/// Validated contents of the file.
 #[derive(Debug, PartialEq, Eq)]
 pub struct Configuration {
-    /// Who issues tokens.
     pub providers: Vec<Provider>,
-    /// Who may come without credentials; `None`: the flag says.
+    /// `None` leaves the decision to `--anonymous-auth`.
     pub anonymous: Option<Anonymous>,
 }
 
-/// Who may come without credentials.
+/// Policy for requests without credentials.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Anonymous {
-    /// Nobody.
-    Nobody,
-    /// Whoever asks for what is public anyway: health and the version.
+    Disabled,
+    /// Allowed for the health and version endpoints.
     Public,
-    /// Everybody, but only as system:anonymous.
-    Everybody,
-    /// Whoever asks for one of these paths.
+    /// Allowed for all paths, as `system:anonymous`.
+    AllPaths,
+    /// Allowed for exactly these paths.
     Paths(Vec<String>),
 }
 
 impl Anonymous {
-    /// Whether a request may do without credentials.
-    pub fn admits(&self, path: &str, public: bool) -> bool {
+    /// Returns true if an anonymous request to `path` is allowed.
+    pub fn allows(&self, path: &str, public: bool) -> bool {
         match self {
-            Anonymous::Nobody => false,
+            Anonymous::Disabled => false,
             Anonymous::Public => public,
-            Anonymous::Everybody => true,
+            Anonymous::AllPaths => true,
             Anonymous::Paths(paths) => paths.iter().any(|p| p == path),
         }
     }
@@ -120,12 +118,13 @@ struct MappingFile {
     expression: String,
 }
 
-/// Reads a file's text; the error names every field that is wrong. `own` are the cluster's own issuers.
+/// Parses the file; the error lists every invalid field. `own` holds the service account issuers, which must not be
+/// reused.
 pub fn parse(text: &str, own: &[String]) -> Result<Configuration, String> {
     let (file, lines): (File, _) = config_file::parse(text, &VERSIONS, "AuthenticationConfiguration")?;
     let mut errors = Vec::new();
-    if file.jwt.len() > MOST_PROVIDERS {
-        errors.push(FieldError::too_many("jwt", file.jwt.len(), MOST_PROVIDERS));
+    if file.jwt.len() > MAX_PROVIDERS {
+        errors.push(FieldError::too_many("jwt", file.jwt.len(), MAX_PROVIDERS));
     }
     let mut urls = BTreeSet::new();
     let mut providers = Vec::new();
@@ -141,23 +140,23 @@ pub fn parse(text: &str, own: &[String]) -> Result<Configuration, String> {
                 errors.push(FieldError::duplicate(format!("{path}.issuer.url"), url.as_str()));
             }
         }
-        providers.push(provider(&mut errors, &path, jwt));
+        providers.push(parse_provider(&mut errors, &path, jwt));
     }
-    let anonymous = file.anonymous.map(|anonymous| anonymity(&mut errors, anonymous));
-    config_file::checked(&errors, &lines)?;
+    let anonymous = file.anonymous.map(|anonymous| parse_anonymous(&mut errors, anonymous));
+    config_file::ensure_valid(&errors, &lines)?;
     Ok(Configuration { providers, anonymous })
 }
 
-fn anonymity(errors: &mut Vec<FieldError>, file: AnonymousFile) -> Anonymous {
+fn parse_anonymous(errors: &mut Vec<FieldError>, file: AnonymousFile) -> Anonymous {
     let paths: Vec<String> = file.conditions.into_iter().map(|c| c.path).collect();
     match (file.enabled, paths.is_empty()) {
         (false, false) => {
             let why = "enabled should be set to true when conditions are defined";
             errors.push(FieldError::invalid("anonymous.conditions", serde_json::json!(paths), why));
-            Anonymous::Nobody
+            Anonymous::Disabled
         }
-        (false, true) => Anonymous::Nobody,
-        (true, true) => Anonymous::Everybody,
+        (false, true) => Anonymous::Disabled,
+        (true, true) => Anonymous::AllPaths,
         (true, false) => Anonymous::Paths(paths),
     }
 }
@@ -184,7 +183,7 @@ fn check_url(errors: &mut Vec<FieldError>, path: &str, url: &str) {
     }
 }
 
-fn provider(errors: &mut Vec<FieldError>, path: &str, jwt: Jwt) -> Provider {
+fn parse_provider(errors: &mut Vec<FieldError>, path: &str, jwt: Jwt) -> Provider {
     let (issuer, at) = (jwt.issuer, format!("{path}.issuer"));
     if let Some(url) = &issuer.discovery_url {
         let field = format!("{at}.discoveryURL");
@@ -203,25 +202,25 @@ fn provider(errors: &mut Vec<FieldError>, path: &str, jwt: Jwt) -> Provider {
     }
     let required = required_claims(errors, &format!("{path}.claimValidationRules"), jwt.claim_validation_rules);
     if !jwt.user_validation_rules.is_empty() {
-        expression(errors, &format!("{path}.userValidationRules[0].expression"));
+        reject_expression(errors, &format!("{path}.userValidationRules[0].expression"));
     }
     let (maps, at) = (jwt.claim_mappings, format!("{path}.claimMappings"));
     if !maps.extra.is_empty() {
-        expression(errors, &format!("{at}.extra[0].valueExpression"));
+        reject_expression(errors, &format!("{at}.extra[0].valueExpression"));
     }
-    let username = mapping(errors, &format!("{at}.username"), &maps.username, true);
-    let groups = mapping(errors, &format!("{at}.groups"), &maps.groups, false);
+    let username = parse_mapping(errors, &format!("{at}.username"), &maps.username, true);
+    let groups = parse_mapping(errors, &format!("{at}.groups"), &maps.groups, false);
     if !maps.uid.expression.is_empty() {
-        expression(errors, &format!("{at}.uid.expression"));
+        reject_expression(errors, &format!("{at}.uid.expression"));
     }
-    let authorities = match issuer.certificate_authority {
-        text if text.is_empty() => Authorities::machine(),
-        text => Authorities::Text(text),
+    let ca_bundle = match issuer.certificate_authority {
+        text if text.is_empty() => CaBundle::system(),
+        text => CaBundle::Text(text),
     };
     let username = username.unwrap_or(Mapping { claim: String::new(), prefix: String::new() });
     let uid = (!maps.uid.claim.is_empty()).then_some(maps.uid.claim);
     let base = Provider::new(issuer.url, issuer.audiences, username);
-    Provider { discovery: issuer.discovery_url, authorities, required, groups, uid, ..base }
+    Provider { discovery: issuer.discovery_url, ca_bundle, required, groups, uid, ..base }
 }
 
 fn check_audiences(errors: &mut Vec<FieldError>, path: &str, issuer: &Issuer) {
@@ -262,7 +261,7 @@ fn required_claims(errors: &mut Vec<FieldError>, path: &str, rules: Vec<ClaimRul
                 errors.push(FieldError::invalid(&at, rule.claim.as_str(), "claim and expression can't both be set"));
             }
             (true, true) => errors.push(FieldError::required(&at, "claim or expression is required")),
-            (true, false) => expression(errors, &format!("{at}.expression")),
+            (true, false) => reject_expression(errors, &format!("{at}.expression")),
             (false, true) => {
                 if !rule.message.is_empty() {
                     let why = "message can't be set when claim is set";
@@ -278,12 +277,12 @@ fn required_claims(errors: &mut Vec<FieldError>, path: &str, rules: Vec<ClaimRul
     required
 }
 
-fn mapping(errors: &mut Vec<FieldError>, path: &str, file: &MappingFile, needed: bool) -> Option<Mapping> {
+fn parse_mapping(errors: &mut Vec<FieldError>, path: &str, file: &MappingFile, needed: bool) -> Option<Mapping> {
     match (file.claim.is_empty(), file.expression.is_empty()) {
         (false, false) => {
             errors.push(FieldError::invalid(path, "", "claim and expression can't both be set"));
         }
-        (true, false) => expression(errors, &format!("{path}.expression")),
+        (true, false) => reject_expression(errors, &format!("{path}.expression")),
         (true, true) if needed => errors.push(FieldError::required(path, "claim or expression is required")),
         (true, true) => {
             if file.prefix.as_deref().is_some_and(|p| !p.is_empty()) {
@@ -306,7 +305,7 @@ fn mapping(errors: &mut Vec<FieldError>, path: &str, file: &MappingFile, needed:
     None
 }
 
-fn expression(errors: &mut Vec<FieldError>, path: &str) {
+fn reject_expression(errors: &mut Vec<FieldError>, path: &str) {
     unsupported(errors, path, "CEL expressions");
 }
 
@@ -348,7 +347,7 @@ anonymous:
         };
         assert_eq!(read.providers, [want]);
         let anonymous = read.anonymous.expect("stated");
-        assert!(anonymous.admits("/livez", true) && !anonymous.admits("/readyz", true));
+        assert!(anonymous.allows("/livez", true) && !anonymous.allows("/readyz", true));
         let bare = "apiVersion: apiserver.config.k8s.io/v1beta1\nkind: AuthenticationConfiguration\n";
         assert_eq!(parse(bare, &[]), Ok(Configuration { providers: vec![], anonymous: None }));
     }
@@ -410,7 +409,7 @@ anonymous:
         ];
         for (from, to, want) in table {
             let text = GOOD.replace(from, to);
-            // What is missing stands on the line of what it is missing from; the conditions are a line below.
+            // A missing field is reported on its parent's line; the conditions are one line below.
             let line = GOOD.lines().position(|line| line.contains(from)).expect("a line") + 1;
             let line = line + usize::from(want.starts_with("anonymous.conditions"));
             assert_eq!(parse(&text, &["https://own".into()]), Err(format!("line {line}: {want}")), "{to}");

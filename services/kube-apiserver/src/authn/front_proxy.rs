@@ -1,16 +1,17 @@
-//! A proxy in front of this server, known by its client certificate, says in headers who its client is. Pure.
+//! Request header authentication: a front proxy, identified by its client certificate, passes the user in headers.
+//! Pure.
 
-use super::UserInfo;
 use crate::config::FrontProxy;
-use crate::server::query::decode;
+use crate::transport::query::decode;
+use crate::user::UserInfo;
 use http::HeaderMap;
 
-/// Whether a certificate with this common name may speak for others.
+/// Checks a common name against `--requestheader-allowed-names`. An empty list allows all.
 pub fn is_allowed(config: &FrontProxy, common_name: &str) -> bool {
     config.requestheader_allowed_names.is_empty() || config.requestheader_allowed_names.iter().any(|n| n == common_name)
 }
 
-/// The user that the headers name; `None` if they name none.
+/// Reads the user from the headers. Returns `None` without a user name.
 pub fn user(headers: &HeaderMap, config: &FrontProxy) -> Option<UserInfo> {
     let first = |names: &[String]| -> Option<String> {
         let values = names.iter().filter_map(|n| headers.get(n.as_str())?.to_str().ok());
@@ -24,7 +25,7 @@ pub fn user(headers: &HeaderMap, config: &FrontProxy) -> Option<UserInfo> {
     for (header, value) in headers {
         let key = config.requestheader_extra_headers_prefix.iter().find_map(|prefix| {
             let key = header.as_str().strip_prefix(&prefix.to_ascii_lowercase())?;
-            (!key.is_empty()).then(|| decode(key, false))
+            (!key.is_empty()).then(|| decode(key))
         });
         if let Some((key, value)) = key.zip(value.to_str().ok()) {
             user.extra.entry(key).or_default().push(value.to_owned());
@@ -33,7 +34,7 @@ pub fn user(headers: &HeaderMap, config: &FrontProxy) -> Option<UserInfo> {
     Some(user)
 }
 
-/// Takes out the headers: nobody behind this server may take them for the proxy's word.
+/// Removes the headers, so that no backend trusts them as coming from the front proxy.
 pub fn clear(headers: &mut HeaderMap, config: &FrontProxy) {
     let lists = [
         &config.requestheader_username_headers,

@@ -1,20 +1,18 @@
-//! Acting as somebody else, for those who may.
+//! User impersonation through the `Impersonate-*` headers.
 
-use super::UserInfo;
-use crate::authz::Attributes;
-use crate::server::query::decode;
+use crate::request_info::Attributes;
+use crate::transport::query::decode;
+use crate::user::UserInfo;
 use http::HeaderMap;
 
-/// Who the request wants to be.
 #[derive(Debug, PartialEq, Eq)]
 pub struct Impersonation {
-    /// The user to become.
     pub user: UserInfo,
-    /// What the caller must be allowed for that.
+    /// Permissions that the caller must hold.
     pub needs: Vec<Attributes>,
 }
 
-/// Reads the Impersonate-* headers. `Err` if there are groups or extras but no user, in upstream's words.
+/// Parses the `Impersonate-*` headers. Fails with upstream's message if groups, extras or a UID come without a user.
 pub fn requested(headers: &HeaderMap) -> Result<Option<Impersonation>, String> {
     let all = |name: &str| -> Vec<String> {
         headers.get_all(name).iter().filter_map(|v| v.to_str().ok()).map(str::to_string).collect()
@@ -24,7 +22,7 @@ pub fn requested(headers: &HeaderMap) -> Result<Option<Impersonation>, String> {
     let extras: Vec<(String, String)> = headers
         .iter()
         .filter_map(|(name, value)| {
-            Some((decode(name.as_str().strip_prefix("impersonate-extra-")?, false), value.to_str().ok()?.to_string()))
+            Some((decode(name.as_str().strip_prefix("impersonate-extra-")?), value.to_str().ok()?.to_string()))
         })
         .collect();
     if user.is_empty() {
@@ -44,15 +42,15 @@ pub fn requested(headers: &HeaderMap) -> Result<Option<Impersonation>, String> {
         });
     }
     let groups = if groups.is_empty() { account_groups(&user) } else { groups };
-    let mut become_user = UserInfo { name: user.clone(), groups: complete(&user, groups), ..UserInfo::default() };
-    become_user.uid = uid;
+    let mut target = UserInfo { name: user.clone(), groups: with_implicit_group(&user, groups), ..UserInfo::default() };
+    target.uid = uid;
     for (key, value) in extras {
-        become_user.extra.entry(key).or_default().push(value);
+        target.extra.entry(key).or_default().push(value);
     }
-    Ok(Some(Impersonation { user: become_user, needs }))
+    Ok(Some(Impersonation { user: target, needs }))
 }
 
-/// What is wanted besides a user, as Go prints references to objects: their fields in braces.
+/// Formats the requested groups, extras and UID as Go prints an `ObjectReference`.
 fn references(uid: &str, groups: &[String], extras: &[(String, String)]) -> Vec<String> {
     let version = "authentication.k8s.io/v1";
     let groups = groups.iter().map(|name| format!("{{Group  {name}    }}"));
@@ -61,29 +59,30 @@ fn references(uid: &str, groups: &[String], extras: &[(String, String)]) -> Vec<
     groups.chain(extras).chain(uid).collect()
 }
 
-/// Everybody is in one of two groups. Who asks to be in the one of strangers is not in the other.
-fn complete(user: &str, mut groups: Vec<String>) -> Vec<String> {
-    let [known, stranger] = ["system:authenticated", "system:unauthenticated"];
-    let own = if user == "system:anonymous" { stranger } else { known };
-    if !groups.iter().any(|g| g == own || g == stranger) {
+/// Adds `system:authenticated` (`system:unauthenticated` for the anonymous user), unless that group or
+/// `system:unauthenticated` is present.
+fn with_implicit_group(user: &str, mut groups: Vec<String>) -> Vec<String> {
+    let [authenticated, unauthenticated] = ["system:authenticated", "system:unauthenticated"];
+    let own = if user == "system:anonymous" { unauthenticated } else { authenticated };
+    if !groups.iter().any(|g| g == own || g == unauthenticated) {
         groups.push(own.into());
     }
     groups
 }
 
-fn account(user: &str) -> Option<(&str, &str)> {
+fn split_service_account(user: &str) -> Option<(&str, &str)> {
     user.strip_prefix("system:serviceaccount:")?.split_once(':')
 }
 
 fn account_groups(user: &str) -> Vec<String> {
-    match account(user) {
+    match split_service_account(user) {
         Some((namespace, _)) => vec!["system:serviceaccounts".into(), format!("system:serviceaccounts:{namespace}")],
         None => Vec::new(),
     }
 }
 
 fn user_attributes(user: &str) -> Attributes {
-    match account(user) {
+    match split_service_account(user) {
         Some((namespace, name)) => attributes("", "serviceaccounts", namespace, name),
         None => attributes("", "users", "", user),
     }
@@ -132,7 +131,7 @@ mod tests {
         ];
         for (user, groups, want) in table {
             let groups = groups.iter().map(ToString::to_string).collect();
-            assert_eq!(complete(user, groups), want, "{user}");
+            assert_eq!(with_implicit_group(user, groups), want, "{user}");
         }
     }
 }

@@ -1,13 +1,14 @@
-//! Client certificates: the common name is the user, the organizations are the groups; which certificate it was is told to audit and reviews.
+//! Client certificate authentication: the common name is the user and the organizations are the groups. The fingerprint
+//! becomes the credential ID for audit events and reviews.
 
 use x509_parser::prelude::{FromDer, X509Certificate};
 
-use super::{CREDENTIAL_ID, UserInfo};
+use crate::user::{CREDENTIAL_ID, UserInfo};
 
-/// The part of a subject's name that is the user's uid, under the number that Kubernetes has from IANA.
+/// OID of the subject attribute that holds the user's UID, under Kubernetes' IANA enterprise number.
 const UID: &str = "1.3.6.1.4.1.57683.2";
 
-/// The user a verified certificate stands for; `None` if it names nobody, or somebody by several uids.
+/// Returns the user of a verified DER certificate, or `None` if it has no common name or several UIDs.
 pub fn user(certificate: &[u8]) -> Option<UserInfo> {
     let identity = pki::peer_identity(certificate).ok()?;
     if identity.common_name.is_empty() {
@@ -19,7 +20,7 @@ pub fn user(certificate: &[u8]) -> Option<UserInfo> {
     Some(user)
 }
 
-/// The uid in a certificate, empty if there is none.
+/// Returns the subject's UID: empty if absent, `None` if invalid or repeated.
 fn uid(certificate: &[u8]) -> Option<String> {
     let (_, certificate) = X509Certificate::from_der(certificate).ok()?;
     let mut uids = certificate.subject().iter_attributes().filter(|part| part.attr_type().to_id_string() == UID);
@@ -34,9 +35,9 @@ mod tests {
     use base64::Engine;
     use base64::engine::general_purpose::STANDARD;
 
-    /// Of jane with the uid u-1.
+    /// Certificate for jane with the UID u-1.
     const ONE: &str = "MIIBQjCB6QIUXnI1CC0U2DWFeMrbSLfv+77GtcMwCgYIKoZIzj0EAwIwIzENMAsGA1UEAwwEamFuZTESMBAGCSsGAQQBg8JTAgwDdS0xMCAXDTI2MTIxODE1MDE0M1oYDzIxMjYxMTI0MTUwMTQzWjAjMQ0wCwYDVQQDDARqYW5lMRIwEAYJKwYBBAGDwlMCDAN1LTEwWTATBgcqhkjOPQIBBggqhkjOPQMBBwNCAAT5ORdbtJrxlQgEoHXm9nfQL+670oWbM3OTYX25XVmwdfZpN7BrVsIb48UuHAVGJI5qvYCYhHszno6QqTpZPO+YMAoGCCqGSM49BAMCA0gAMEUCIG9BITyWm30KEODLbdF4gk36GJ3ynyI/Z4nD8YXB4nfwAiEA3NMUUEraZjvC70B+AyI9W1SNLlfLEbkQeYx5rscZOSk=";
-    /// Of jane with the uids u-1 and u-2.
+    /// Certificate for jane with the UIDs u-1 and u-2.
     const TWO: &str = "MIIBajCCARECFEhzzwKlq/gKGjfVJYXQ3OKp4XkaMAoGCCqGSM49BAMCMDcxDTALBgNVBAMMBGphbmUxEjAQBgkrBgEEAYPCUwIMA3UtMTESMBAGCSsGAQQBg8JTAgwDdS0yMCAXDTI2MTIxODE1MDE0M1oYDzIxMjYxMTI0MTUwMTQzWjA3MQ0wCwYDVQQDDARqYW5lMRIwEAYJKwYBBAGDwlMCDAN1LTExEjAQBgkrBgEEAYPCUwIMA3UtMjBZMBMGByqGSM49AgEGCCqGSM49AwEHA0IABPk5F1u0mvGVCASgdeb2d9Av7rvShZszc5NhfbldWbB19mk3sGtWwhvjxS4cBUYkjmq9gJiEezOejpCpOlk875gwCgYIKoZIzj0EAwIDRwAwRAIgCGswY265Jo8XDfUr6c+O/pWMbIgngofYVxcu3Rt7MFQCIDfF1TihGmsGfEqckbIIQRU4CVh1N/ksIBkErq9Yv1U8";
 
     #[test]

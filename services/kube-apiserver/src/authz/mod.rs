@@ -1,143 +1,104 @@
-//! Who may do what: superusers, kubelets and other services of nodes ([`node`], [`node_identity`]), then the cluster's
-//! RBAC rules ([`rbac`]).
+//! Authorization. Tries `system:masters`, then the Node authorizer ([`node`], [`node_identity`]), then RBAC ([`rbac`]).
 //!
-//! These three are pure; this file feeds them from the watch caches. [`reviews`] answers the questions clients may ask
-//! about it.
+//! Those modules are pure; this one feeds them from the watch caches. [`reviews`] serves the review APIs.
 
 pub mod node;
 pub mod node_identity;
 pub mod rbac;
-mod review_checks;
+mod review_validation;
 pub mod reviews;
 
-use crate::authn::UserInfo;
-use crate::errors::ApiError;
-use crate::registry::{Resource, lookup};
+use crate::request_info::Attributes;
 use crate::storage::{Cacher, Storage};
-use apimachinery::selector::FieldSelector;
+use crate::user::UserInfo;
+use api_resources::errors::ApiError;
 use arc_swap::ArcSwap;
 use node_identity::NodeIdentity;
 use serde_json::Value;
 use std::sync::Arc;
 use tokio::sync::watch;
 
-/// What is to be decided. For paths that are no resources, `path` is set and the rest up to `verb` is empty.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Attributes {
-    /// get, list, create, …
-    pub verb: String,
-    /// API group.
-    pub group: String,
-    /// API version.
-    pub version: String,
-    /// Plural.
-    pub resource: String,
-    /// Empty for the object itself.
-    pub subresource: String,
-    /// Empty for cluster scope or all namespaces.
-    pub namespace: String,
-    /// Empty for collections.
-    pub name: String,
-    /// The path, if this is not about a resource.
-    pub path: Option<String>,
-    /// Which objects of a collection are meant.
-    pub field_selector: FieldSelector,
-}
-
-impl Attributes {
-    /// The resource as rules write it: `pods` or `pods/log`.
-    pub fn full_resource(&self) -> String {
-        if self.subresource.is_empty() {
-            self.resource.clone()
-        } else {
-            format!("{}/{}", self.resource, self.subresource)
-        }
-    }
-}
-
-/// What was decided.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Decision {
-    /// Go ahead; the text says by which rule.
+    /// Allowed, with the reason if there is one.
     Allow(String),
-    /// Nobody allowed it; the text may say why.
+    /// No authorizer allowed the request. The reason may be empty.
     Deny(String),
 }
 
 impl Decision {
-    /// Whether to go ahead.
     pub fn is_allowed(&self) -> bool {
         matches!(self, Decision::Allow(_))
     }
 }
 
-/// The rules in force, rebuilt when a role or binding changes.
+/// Union of the authorizers. Its RBAC rules are rebuilt when a role or binding changes.
 pub struct Authorizer {
     node: bool,
     caches: Option<[Arc<Cacher>; 4]>,
-    pods: Option<&'static Resource>,
     storage: Storage,
     rules: ArcSwap<(Vec<u64>, rbac::Rules)>,
-    /// Whether the default roles and bindings are among the rules.
-    complete: watch::Sender<bool>,
+    /// True once the caches contain the default roles and bindings.
+    ready: watch::Sender<bool>,
 }
 
 impl Authorizer {
     /// Starts the caches of roles and bindings.
     pub fn new(storage: Storage, modes: &[String]) -> Self {
-        let rbac = |plural| lookup("rbac.authorization.k8s.io", "v1", plural).map(|res| storage.cache(res));
+        let rbac = |plural| storage.builtin("rbac.authorization.k8s.io", "v1", plural).map(|res| storage.cache(res));
         let caches = match (rbac("clusterroles"), rbac("clusterrolebindings"), rbac("roles"), rbac("rolebindings")) {
             (Some(a), Some(b), Some(c), Some(d)) if modes.iter().any(|m| m == "RBAC") => Some([a, b, c, d]),
             _ => None,
         };
         let node = modes.iter().any(|m| m == "Node");
-        let pods = lookup("", "v1", "pods");
-        Self { node, caches, pods, storage, rules: ArcSwap::default(), complete: watch::Sender::new(false) }
+        Self { node, caches, storage, rules: ArcSwap::default(), ready: watch::Sender::new(false) }
     }
 
-    /// Waits until the rules in the store are known.
-    pub async fn filled(&self) {
+    /// Waits until all caches that authorization reads have synced.
+    pub async fn synced(&self) {
         for cache in self.caches.iter().flatten() {
             cache.synced().await;
         }
-        // What decides whether an object has to do with a node.
+        // The Node authorizer uses these to relate objects to nodes.
         let related = [
             ("", "pods"),
             ("", "persistentvolumes"),
             ("storage.k8s.io", "volumeattachments"),
             ("resource.k8s.io", "resourceslices"),
         ];
-        for res in related.iter().filter(|_| self.node).filter_map(|(group, plural)| lookup(group, "v1", plural)) {
+        for res in
+            related.iter().filter(|_| self.node).filter_map(|(group, plural)| self.storage.builtin(group, "v1", plural))
+        {
             self.storage.cache(res).synced().await;
         }
     }
 
-    /// The default roles and bindings are in the store: requests may be decided as soon as they are known here too.
+    /// Waits for the caches to catch up with the store, then marks the authorizer ready. Called once the default roles
+    /// and bindings are written.
     pub async fn bootstrapped(&self) -> Result<(), ApiError> {
         let revision = self.storage.store().revision().await?;
         for cache in self.caches.iter().flatten() {
-            cache.at_least(revision).await?;
+            cache.wait_for_revision(revision).await?;
         }
-        self.complete.send_replace(true);
+        self.ready.send_replace(true);
         Ok(())
     }
 
-    /// Whether requests may be decided.
-    pub fn is_complete(&self) -> bool {
-        *self.complete.borrow()
+    /// Returns true once requests can be authorized.
+    pub fn is_ready(&self) -> bool {
+        *self.ready.borrow()
     }
 
-    /// Waits until requests may be decided. Before that everybody would be refused, and would not try again for a
-    /// while.
-    pub async fn complete(&self) {
+    /// Waits until requests can be authorized. Earlier, every client would be denied and would back off.
+    pub async fn ready(&self) {
         // The sender lives as long as `self`.
-        let _ = self.complete.subscribe().wait_for(|complete| *complete).await;
+        let _ = self.ready.subscribe().wait_for(|ready| *ready).await;
     }
 
-    /// The RBAC rules as of now.
+    /// Returns the current RBAC rules, rebuilding them if a cache has changed.
     pub fn rules(&self) -> Arc<(Vec<u64>, rbac::Rules)> {
         let Some(caches) = &self.caches else { return self.rules.load_full() };
-        let now: Vec<u64> = caches.iter().map(|c| c.end()).collect();
+        let now: Vec<u64> = caches.iter().map(|c| c.end_cursor()).collect();
         let current = self.rules.load_full();
         if current.0 == now {
             return current;
@@ -149,14 +110,14 @@ impl Authorizer {
         built
     }
 
-    /// Decides.
+    /// Allows the request if any authorizer does.
     pub fn authorize(&self, user: &UserInfo, attributes: &Attributes) -> Decision {
         if user.in_group("system:masters") {
             return Decision::Allow(String::new());
         }
-        let refused = match NodeIdentity::of(user).filter(|_| self.node) {
+        let node_reason = match NodeIdentity::of(user).filter(|_| self.node) {
             Some(own) if own.node.is_empty() => format!("unknown node for user {:?}", user.name),
-            Some(own) => match node::decide(&own, attributes, self) {
+            Some(own) => match node::authorize(&own, attributes, self) {
                 Ok(()) => return Decision::Allow(String::new()),
                 Err(why) => why,
             },
@@ -165,10 +126,10 @@ impl Authorizer {
         let rules = self.rules();
         match rules.1.find(user, attributes) {
             Some(why) => Decision::Allow(why),
-            // Each that has something to say says it in a line of its own.
+            // One line for each authorizer that gave a reason.
             None => {
                 let unresolved = rules.1.unresolved(user, &attributes.namespace);
-                let reasons = [refused, unresolved].into_iter().filter(|why| !why.is_empty());
+                let reasons = [node_reason, unresolved].into_iter().filter(|why| !why.is_empty());
                 Decision::Deny(reasons.collect::<Vec<_>>().join("\n"))
             }
         }
@@ -177,26 +138,26 @@ impl Authorizer {
 
 impl node::Cluster for Authorizer {
     fn pods_of(&self, node: &str, namespace: &str) -> Vec<Value> {
-        let Some(pods) = self.pods else { return Vec::new() };
+        let Some(pods) = self.storage.builtin("", "v1", "pods") else { return Vec::new() };
         let on_node = |(field, value): &(&str, String)| *field == "spec.nodeName" && value == node;
         let (items, _) = self.storage.cache(pods).snapshot(&format!("{namespace}/"));
         items.iter().filter(|p| p.fields.iter().any(on_node)).map(|p| p.object()).collect()
     }
 
     fn volumes_with_secret(&self, namespace: &str, name: &str) -> Vec<String> {
-        let Some(volumes) = lookup("", "v1", "persistentvolumes") else { return Vec::new() };
+        let Some(volumes) = self.storage.builtin("", "v1", "persistentvolumes") else { return Vec::new() };
         let (items, _) = self.storage.cache(volumes).snapshot("");
         let needing = items.iter().map(|v| v.object()).filter(|v| node::needs_secret(v, namespace, name));
         needing.filter_map(|v| v["metadata"]["name"].as_str().map(str::to_owned)).collect()
     }
 
     fn object(&self, group: &str, plural: &str, namespace: &str, name: &str) -> Option<Value> {
-        let res = lookup(group, "v1", plural)?;
+        let res = self.storage.builtin(group, "v1", plural)?;
         self.storage.cached_get(res, namespace, name).map(|found| found.object())
     }
 }
 
-/// The 403 a denied request gets.
+/// Builds the 403 error for a denied request.
 pub fn forbidden(user: &UserInfo, a: &Attributes, why: &str) -> ApiError {
     let suffix = if why.is_empty() { String::new() } else { format!(": {why}") };
     if let Some(path) = &a.path {

@@ -1,15 +1,15 @@
-//! The Node authorizer: what a kubelet and the other services of a node may do. A kubelet reads what its own pods refer
-//! to and writes about its own node. Another service may read its own Node; everything else it has by RBAC. Pure.
+//! The Node authorizer. A kubelet may read what its own pods reference and write objects about its own node. Other node
+//! services may read their own Node and get everything else through RBAC. Pure.
 
-use super::Attributes;
 use super::node_identity::NodeIdentity;
+use crate::request_info::Attributes;
 use serde_json::Value;
 
 const READ: &[&str] = &["get", "list", "watch"];
 const OWN: &[&str] = &["get", "create", "update", "patch", "delete"];
 const MIRROR: &str = "kubernetes.io/config.mirror";
 
-/// What every kubelet may do whatever the name: (group, resource, verbs).
+/// Permissions of every kubelet regardless of object name: (group, resource, verbs).
 const ANY: &[(&str, &str, &[&str])] = &[
     ("", "services", READ),
     ("", "endpoints", &["get"]),
@@ -23,75 +23,74 @@ const ANY: &[(&str, &str, &[&str])] = &[
     ("authorization.k8s.io", "localsubjectaccessreviews", &["create"]),
 ];
 
-/// What the rules need to know of the cluster; asked only when needed.
+/// Cluster state that the rules query lazily.
 pub trait Cluster {
-    /// The pods bound to a node in a namespace.
+    /// Returns the pods in a namespace that are bound to the node.
     fn pods_of(&self, node: &str, namespace: &str) -> Vec<Value>;
-    /// The persistent volumes that need a secret.
+    /// Returns the names of the PersistentVolumes that reference the secret.
     fn volumes_with_secret(&self, namespace: &str, name: &str) -> Vec<String>;
-    /// An object.
     fn object(&self, group: &str, plural: &str, namespace: &str, name: &str) -> Option<Value>;
 }
 
-/// Decides about a request of a node's service. The error is upstream's reason, empty where upstream gives none.
-pub fn decide(own: &NodeIdentity<'_>, a: &Attributes, cluster: &impl Cluster) -> Result<(), String> {
+/// Authorizes a request of a node service. The error is upstream's reason, empty where upstream gives none.
+pub fn authorize(own: &NodeIdentity<'_>, a: &Attributes, cluster: &impl Cluster) -> Result<(), String> {
     match own.service {
-        None => kubelet(own.node, a, cluster),
+        None => authorize_kubelet(own.node, a, cluster),
         Some(service) => {
             let reads_nodes = a.path.is_none()
                 && (a.group.as_str(), a.resource.as_str(), a.subresource.as_str()) == ("", "nodes", "")
                 && READ.contains(&verb(a));
-            rule(service.reads_node && reads_nodes, "")?;
-            nodes(own.node, a)
+            require(service.reads_node && reads_nodes, "")?;
+            authorize_nodes(own.node, a)
         }
     }
 }
 
-/// Decides about a request of a kubelet. The content of what it writes is not known here: NodeRestriction checks that.
-fn kubelet(node: &str, a: &Attributes, cluster: &impl Cluster) -> Result<(), String> {
+/// Authorizes a kubelet's request. Request bodies are checked later, by NodeRestriction.
+fn authorize_kubelet(node: &str, a: &Attributes, cluster: &impl Cluster) -> Result<(), String> {
     if a.path.is_some() {
         return Err(String::new());
     }
     match (a.group.as_str(), a.resource.as_str(), a.subresource.as_str()) {
-        ("", "secrets" | "configmaps", _) => read(node, a, cluster),
+        ("", "secrets" | "configmaps", _) => authorize_read(node, a, cluster),
         ("", "persistentvolumeclaims", "status") => {
-            rule(matches!(a.verb.as_str(), "update" | "patch"), "can only get/update/patch this type")?;
-            related(node, a, cluster)
+            require(matches!(a.verb.as_str(), "update" | "patch"), "can only get/update/patch this type")?;
+            require_related(node, a, cluster)
         }
         ("", "persistentvolumeclaims" | "persistentvolumes", _)
         | ("resource.k8s.io", "resourceclaims", _)
-        | ("storage.k8s.io", "volumeattachments", _) => get(node, a, cluster),
-        ("", "serviceaccounts", "") if a.verb == "get" => related(node, a, cluster),
+        | ("storage.k8s.io", "volumeattachments", _) => authorize_get(node, a, cluster),
+        ("", "serviceaccounts", "") if a.verb == "get" => require_related(node, a, cluster),
         ("", "serviceaccounts", sub) => {
             let one = a.verb == "create" && !a.name.is_empty();
-            rule(one, "can only create tokens for individual service accounts")?;
-            rule(sub == "token", "can only create token subresource of serviceaccount")?;
-            related(node, a, cluster)
+            require(one, "can only create tokens for individual service accounts")?;
+            require(sub == "token", "can only create token subresource of serviceaccount")?;
+            require_related(node, a, cluster)
         }
         ("coordination.k8s.io", "leases", _) => {
-            rule(OWN.contains(&verb(a)), "can only get, create, update, patch, or delete a node lease")?;
+            require(OWN.contains(&verb(a)), "can only get, create, update, patch, or delete a node lease")?;
             let home = a.namespace == "kube-node-lease";
-            rule(home, "can only access leases in the \"kube-node-lease\" system namespace")?;
-            rule(own(node, a), "can only access node lease with the same name as the requesting node")
+            require(home, "can only access leases in the \"kube-node-lease\" system namespace")?;
+            require(is_own_name(node, a), "can only access node lease with the same name as the requesting node")
         }
         ("storage.k8s.io", "csinodes", sub) => {
-            rule(OWN.contains(&verb(a)), "can only get, create, update, patch, or delete a CSINode")?;
-            rule(sub.is_empty(), "cannot authorize CSINode subresources")?;
-            rule(own(node, a), "can only access CSINode with the same name as the requesting node")
+            require(OWN.contains(&verb(a)), "can only get, create, update, patch, or delete a CSINode")?;
+            require(sub.is_empty(), "cannot authorize CSINode subresources")?;
+            require(is_own_name(node, a), "can only access CSINode with the same name as the requesting node")
         }
-        ("resource.k8s.io", "resourceslices", _) => slices(node, a, cluster),
-        ("", "nodes", _) => nodes(node, a),
-        ("", "pods", _) => pods(node, a, cluster),
+        ("resource.k8s.io", "resourceslices", _) => authorize_slices(node, a, cluster),
+        ("", "nodes", _) => authorize_nodes(node, a),
+        ("", "pods", _) => authorize_pods(node, a, cluster),
         (group, ..) => {
             let resource = a.full_resource();
             let listed =
                 |(g, r, verbs): &(&str, &str, &[&str])| *g == group && *r == resource && verbs.contains(&verb(a));
-            rule(ANY.iter().any(listed), "")
+            require(ANY.iter().any(listed), "")
         }
     }
 }
 
-fn rule(holds: bool, why: &str) -> Result<(), String> {
+fn require(holds: bool, why: &str) -> Result<(), String> {
     if holds { Ok(()) } else { Err(why.to_owned()) }
 }
 
@@ -99,47 +98,46 @@ fn verb(a: &Attributes) -> &str {
     &a.verb
 }
 
-/// Whether the object is the node's namesake; of what is created, the name is not known yet.
-fn own(node: &str, a: &Attributes) -> bool {
+/// Returns true if the object is named after the node, or is being created and has no known name yet.
+fn is_own_name(node: &str, a: &Attributes) -> bool {
     a.name == node || (a.verb == "create" && a.name.is_empty())
 }
 
-fn read(node: &str, a: &Attributes, cluster: &impl Cluster) -> Result<(), String> {
-    rule(READ.contains(&verb(a)), "can only read resources of this type")?;
-    rule(a.subresource.is_empty(), "cannot read subresource")?;
-    rule(!a.namespace.is_empty(), "can only read namespaced object of this type")?;
-    related(node, a, cluster)
+fn authorize_read(node: &str, a: &Attributes, cluster: &impl Cluster) -> Result<(), String> {
+    require(READ.contains(&verb(a)), "can only read resources of this type")?;
+    require(a.subresource.is_empty(), "cannot read subresource")?;
+    require(!a.namespace.is_empty(), "can only read namespaced object of this type")?;
+    require_related(node, a, cluster)
 }
 
-fn get(node: &str, a: &Attributes, cluster: &impl Cluster) -> Result<(), String> {
-    // The kubelet here also watches a claim of which it made the volume larger, by its name; upstream's reads it again
-    // and again.
+fn authorize_get(node: &str, a: &Attributes, cluster: &impl Cluster) -> Result<(), String> {
+    // Our kubelet also watches a claim by name after expanding its volume, where upstream's polls.
     let watched = a.resource == "persistentvolumeclaims" && READ.contains(&verb(a)) && !a.name.is_empty();
-    rule(a.verb == "get" || watched, "can only get individual resources of this type")?;
-    rule(a.subresource.is_empty(), "cannot get subresource")?;
-    related(node, a, cluster)
+    require(a.verb == "get" || watched, "can only get individual resources of this type")?;
+    require(a.subresource.is_empty(), "cannot get subresource")?;
+    require_related(node, a, cluster)
 }
 
-fn slices(node: &str, a: &Attributes, cluster: &impl Cluster) -> Result<(), String> {
-    rule(a.subresource.is_empty(), "cannot authorize ResourceSlice subresources")?;
+fn authorize_slices(node: &str, a: &Attributes, cluster: &impl Cluster) -> Result<(), String> {
+    require(a.subresource.is_empty(), "cannot authorize ResourceSlice subresources")?;
     match verb(a) {
         "create" => Ok(()),
-        "get" | "update" | "patch" | "delete" => related(node, a, cluster),
+        "get" | "update" | "patch" | "delete" => require_related(node, a, cluster),
         "list" | "watch" | "deletecollection" => {
             let why = "can only list/watch/deletecollection resourceslices with spec.nodeName field selector";
-            rule(a.field_selector.exact("spec.nodeName") == Some(node), why)
+            require(a.field_selector.exact("spec.nodeName") == Some(node), why)
         }
-        _ => rule(
+        _ => require(
             false,
             "only the following verbs are allowed for a ResourceSlice: get, watch, list, create, update, patch, delete, deletecollection",
         ),
     }
 }
 
-fn nodes(node: &str, a: &Attributes) -> Result<(), String> {
+fn authorize_nodes(node: &str, a: &Attributes) -> Result<(), String> {
     match (a.subresource.as_str(), verb(a)) {
         ("", "create" | "update" | "patch") | ("status", "update" | "patch") => Ok(()),
-        // A collection of one is named by its selector.
+        // A list or watch gets its name from a `metadata.name` field selector.
         ("", "get" | "list" | "watch") if a.name == node => Ok(()),
         ("", "get" | "list" | "watch") => {
             let what = if a.name.is_empty() { "all nodes".to_owned() } else { format!("'{}'", a.name) };
@@ -149,88 +147,90 @@ fn nodes(node: &str, a: &Attributes) -> Result<(), String> {
     }
 }
 
-fn pods(node: &str, a: &Attributes, cluster: &impl Cluster) -> Result<(), String> {
+fn authorize_pods(node: &str, a: &Attributes, cluster: &impl Cluster) -> Result<(), String> {
     match (a.subresource.as_str(), verb(a)) {
         ("", "create" | "delete") | ("status", "update" | "patch") | ("eviction", "create") => Ok(()),
         ("", "list" | "watch") if a.field_selector.exact("spec.nodeName") == Some(node) => Ok(()),
         ("", "list" | "watch") if a.name.is_empty() => {
-            rule(false, "can only list/watch pods with spec.nodeName field selector")
+            require(false, "can only list/watch pods with spec.nodeName field selector")
         }
-        ("", "get" | "list" | "watch") => related(node, a, cluster),
+        ("", "get" | "list" | "watch") => require_related(node, a, cluster),
         _ => Err(String::new()),
     }
 }
 
-/// Whether the object has to do with the node: is about it, or is used by a pod that is bound to it.
-fn related(node: &str, a: &Attributes, cluster: &impl Cluster) -> Result<(), String> {
-    rule(!a.name.is_empty(), "No Object name found")?;
-    let users = || users(node, &a.namespace, cluster);
+/// Requires the object to belong to the node or to be used by a pod bound to it.
+fn require_related(node: &str, a: &Attributes, cluster: &impl Cluster) -> Result<(), String> {
+    require(!a.name.is_empty(), "No Object name found")?;
+    let users = || non_mirror_pods(node, &a.namespace, cluster);
     let known = || cluster.object(&a.group, &a.resource, &a.namespace, &a.name);
     let found = match a.resource.as_str() {
-        // Whoever asks for a pod that is gone is told so. A list or a watch would also show the pods to come.
+        // Allow a get of a missing pod, so that it returns 404. A list or watch would also expose future pods of that
+        // name.
         "pods" => known().map_or(a.verb == "get", |pod| pod["spec"]["nodeName"] == node),
         "volumeattachments" | "resourceslices" => known().is_some_and(|object| object["spec"]["nodeName"] == node),
         "persistentvolumes" => mounts(node, &a.name, cluster),
         "persistentvolumeclaims" => users().any(|pod| uses_claim(&pod, &a.name)),
-        "resourceclaims" => users().any(|pod| claims(&pod, &a.name)),
+        "resourceclaims" => users().any(|pod| uses_resource_claim(&pod, &a.name)),
         "secrets" => {
-            users().any(|pod| refers_to(&pod, "secrets", &a.name)) || (a.verb == "get" && of_volume(node, a, cluster))
+            users().any(|pod| refers_to(&pod, "secrets", &a.name))
+                || (a.verb == "get" && is_volume_secret(node, a, cluster))
         }
         kind => users().any(|pod| refers_to(&pod, kind, &a.name)),
     };
     if found { Ok(()) } else { Err(format!("no relationship found between node '{node}' and this object")) }
 }
 
-/// The pods of a node in a namespace. What a kubelet made up itself, a mirror pod, opens nothing to it.
-fn users<C: Cluster>(node: &str, namespace: &str, cluster: &C) -> impl Iterator<Item = Value> + use<C> {
+/// Returns the node's pods in a namespace, except mirror pods: the kubelet creates those, so they must grant it no
+/// access.
+fn non_mirror_pods<C: Cluster>(node: &str, namespace: &str, cluster: &C) -> impl Iterator<Item = Value> + use<C> {
     let pods = cluster.pods_of(node, namespace).into_iter();
     pods.filter(|pod| pod["metadata"]["annotations"].get(MIRROR).is_none())
 }
 
-/// Whether a pod of the node uses the claim that a volume is bound to.
+/// Returns true if a pod of the node uses the claim that the volume is bound to.
 fn mounts(node: &str, volume: &str, cluster: &impl Cluster) -> bool {
     let Some(volume) = cluster.object("", "persistentvolumes", "", volume) else { return false };
     let claim = |field: &str| volume["spec"]["claimRef"][field].as_str().unwrap_or_default().to_owned();
     let (namespace, name) = (claim("namespace"), claim("name"));
-    !name.is_empty() && users(node, &namespace, cluster).any(|pod| uses_claim(&pod, &name))
+    !name.is_empty() && non_mirror_pods(node, &namespace, cluster).any(|pod| uses_claim(&pod, &name))
 }
 
-/// Whether a pod names the claim, or it is made with the pod.
+/// Returns true if the pod references the claim directly or through an ephemeral volume.
 fn uses_claim(pod: &Value, claim: &str) -> bool {
     let volume = pod["metadata"]["name"].as_str().and_then(|p| claim.strip_prefix(p)?.strip_prefix('-'));
-    refers_to(pod, "persistentvolumeclaims", claim) || volume.is_some_and(|volume| makes_claim(pod, volume))
+    refers_to(pod, "persistentvolumeclaims", claim) || volume.is_some_and(|volume| has_ephemeral_volume(pod, volume))
 }
 
-/// Whether a pod has a volume whose claim is made with it, under the pod's name and the volume's.
-fn makes_claim(pod: &Value, volume: &str) -> bool {
+fn has_ephemeral_volume(pod: &Value, volume: &str) -> bool {
     let volumes = pod["spec"]["volumes"].as_array().into_iter().flatten();
     volumes.into_iter().any(|v| v["name"] == volume && v.get("ephemeral").is_some())
 }
 
-/// Whether a volume that a pod of the node uses needs the secret.
-fn of_volume(node: &str, a: &Attributes, cluster: &impl Cluster) -> bool {
+/// Returns true if a volume used by a pod of the node references the secret.
+fn is_volume_secret(node: &str, a: &Attributes, cluster: &impl Cluster) -> bool {
     cluster.volumes_with_secret(&a.namespace, &a.name).iter().any(|volume| mounts(node, volume, cluster))
 }
 
-/// Whether the node's driver gets the secret with the persistent volume.
+/// Returns true if the PersistentVolume passes the secret to a CSI node operation.
 pub fn needs_secret(volume: &Value, namespace: &str, name: &str) -> bool {
     let csi = &volume["spec"]["csi"];
     let fields = ["nodeStageSecretRef", "nodePublishSecretRef", "nodeExpandSecretRef"];
     fields.iter().any(|f| csi[*f]["name"] == name && csi[*f]["namespace"] == namespace)
 }
 
-/// Whether a pod names a claim on dynamic resources, or one was made for it.
-fn claims(pod: &Value, claim: &str) -> bool {
+/// Returns true if the pod references the ResourceClaim, or it was generated for the pod.
+fn uses_resource_claim(pod: &Value, claim: &str) -> bool {
     let lists = [&pod["spec"]["resourceClaims"], &pod["status"]["resourceClaimStatuses"]];
     lists.into_iter().filter_map(Value::as_array).flatten().any(|c| c["resourceClaimName"] == claim)
 }
 
-/// Whether a pod's spec names the object.
 fn refers_to(pod: &Value, kind: &str, name: &str) -> bool {
     references(&pod["spec"], kind).contains(&name)
 }
 
-/// The objects of a kind that a pod's spec names: secrets, configmaps, persistentvolumeclaims or serviceaccounts.
+/// Returns the names that a pod spec references. `kind` is secrets, configmaps, persistentvolumeclaims or
+/// serviceaccounts.
 pub fn references<'a>(spec: &'a Value, kind: &str) -> Vec<&'a str> {
     // One walk for the few shapes: {"secretName": n}, {"secret"|"configMap": {"name": n}}, {"…KeyRef"|"…Ref": {"name":
     // n}}, claims and pull secrets.
@@ -245,11 +245,11 @@ pub fn references<'a>(spec: &'a Value, kind: &str) -> Vec<&'a str> {
         _ => (&[], &["claimName"]),
     };
     let mut found = Vec::new();
-    names(spec, holders, direct, &mut found);
+    collect_names(spec, holders, direct, &mut found);
     found
 }
 
-fn names<'a>(value: &'a Value, holders: &[&str], direct: &[&str], found: &mut Vec<&'a str>) {
+fn collect_names<'a>(value: &'a Value, holders: &[&str], direct: &[&str], found: &mut Vec<&'a str>) {
     match value {
         Value::Object(map) => {
             for (key, child) in map {
@@ -260,10 +260,10 @@ fn names<'a>(value: &'a Value, holders: &[&str], direct: &[&str], found: &mut Ve
                     let list = child.as_array().map_or(std::slice::from_ref(child), Vec::as_slice);
                     found.extend(list.iter().filter_map(|holder| holder.get("name")?.as_str()));
                 }
-                names(child, holders, direct, found);
+                collect_names(child, holders, direct, found);
             }
         }
-        Value::Array(list) => list.iter().for_each(|child| names(child, holders, direct, found)),
+        Value::Array(list) => list.iter().for_each(|child| collect_names(child, holders, direct, found)),
         _ => {}
     }
 }
@@ -328,7 +328,7 @@ mod tests {
     }
 
     fn check(verb: &str, group: &str, resource: &str, namespace: &str, name: &str) -> bool {
-        kubelet("n1", &request(verb, group, resource, namespace, name), &World).is_ok()
+        authorize_kubelet("n1", &request(verb, group, resource, namespace, name), &World).is_ok()
     }
 
     #[test]
@@ -377,7 +377,7 @@ mod tests {
         ] {
             let field_selector = FieldSelector::parse(selector).expect("a selector");
             let a = Attributes { field_selector, ..request("watch", "", "pods", "", "") };
-            assert_eq!(kubelet("n1", &a, &World).is_ok(), want, "{selector}");
+            assert_eq!(authorize_kubelet("n1", &a, &World).is_ok(), want, "{selector}");
         }
     }
 
@@ -419,10 +419,10 @@ mod tests {
             ("create", "storage.k8s.io", "csinodes", "", "", ""),
         ];
         for (verb, group, resource, namespace, name, want) in table {
-            let decided = kubelet("n1", &request(verb, group, resource, namespace, name), &World);
+            let decided = authorize_kubelet("n1", &request(verb, group, resource, namespace, name), &World);
             assert_eq!(decided.err().unwrap_or_default(), want, "{verb} {resource} {name}");
         }
-        let other = kubelet("n1", &request("create", "apps", "deployments", "d", ""), &World);
+        let other = authorize_kubelet("n1", &request("create", "apps", "deployments", "d", ""), &World);
         assert_eq!(other, Err(String::new()), "others may still allow it, and say why not");
     }
 
@@ -430,9 +430,9 @@ mod tests {
     fn another_service_reads_its_own_node_at_most() {
         let may = |user: &str, verb: &str, resource: &str, name: &str| {
             let group = user.rsplit_once(':').expect("a node").0.to_owned();
-            let user = crate::authn::UserInfo::authenticated(user, [group]);
+            let user = crate::user::UserInfo::authenticated(user, [group]);
             let own = NodeIdentity::of(&user).expect("of a node");
-            decide(&own, &request(verb, "", resource, "", name), &World).is_ok()
+            authorize(&own, &request(verb, "", resource, "", name), &World).is_ok()
         };
         assert!(
             may("system:kube-proxy:n1", "get", "nodes", "n1") && may("system:announcer:n1", "watch", "nodes", "n1")

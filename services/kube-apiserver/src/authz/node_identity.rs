@@ -1,13 +1,13 @@
-//! Which node a user belongs to, by its name and group. Pure.
+//! Derives a user's node from its name and groups. Pure.
 
-use crate::authn::UserInfo;
+use crate::user::UserInfo;
 
 /// A service that runs on every node beside the kubelet. Its user is `system:SERVICE:NODE`, its group `system:SERVICE`.
 #[derive(Debug, PartialEq, Eq)]
 pub struct NodeService {
-    /// The group of the service on all nodes. RBAC gives it what has nothing to do with a certain node.
+    /// Group shared by all instances. RBAC grants it the permissions that are not specific to a node.
     pub group: &'static str,
-    /// Whether it reads the Node that it runs on.
+    /// Allows the service to read its own Node.
     pub reads_node: bool,
 }
 
@@ -22,9 +22,9 @@ pub const NODE_SERVICES: &[NodeService] = &[
 /// The kubelet or another service of a node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct NodeIdentity<'a> {
-    /// The Node's name. Empty for a user such as `system:node:`, who gets nothing of any node.
+    /// Name of the Node. Empty for a user such as `system:node:`, which has access to no node.
     pub node: &'a str,
-    /// Which service it is; none for the kubelet.
+    /// `None` for the kubelet.
     pub service: Option<&'static NodeService>,
 }
 

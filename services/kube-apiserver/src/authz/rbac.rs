@@ -1,13 +1,13 @@
 //! RBAC as a pure function over roles and bindings.
 
-use super::Attributes;
-use crate::authn::UserInfo;
+use crate::request_info::Attributes;
+use crate::user::UserInfo;
 use serde_json::{Value, json};
 use std::collections::HashMap;
 use std::fmt;
 use std::sync::Arc;
 
-/// One PolicyRule.
+/// An RBAC `PolicyRule` in parsed form.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Rule {
     /// Verbs, `*` for all.
@@ -38,7 +38,7 @@ impl Rule {
         }
     }
 
-    /// The rule as a review shows it.
+    /// Serializes the rule for a SelfSubjectRulesReview.
     pub fn to_object(&self) -> Value {
         let mut out = json!({"verbs": self.verbs});
         let lists = [
@@ -55,7 +55,7 @@ impl Rule {
         out
     }
 
-    /// Whether the rule covers the request.
+    /// Returns true if the rule allows the request.
     pub fn covers(&self, a: &Attributes) -> bool {
         if !has(&self.verbs, &a.verb) {
             return false;
@@ -81,7 +81,7 @@ impl Rule {
     }
 }
 
-/// As upstream writes rules in messages: fields that are set, each a list of quoted words.
+/// Formats the rule as in upstream's messages: non-empty fields as lists of quoted strings.
 impl fmt::Display for Rule {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let fields = [
@@ -97,7 +97,7 @@ impl fmt::Display for Rule {
     }
 }
 
-/// A list as Go's `%q` writes it.
+/// Formats a list like Go's `%q`.
 pub fn quoted(list: &[String]) -> String {
     format!("[{}]", list.iter().map(|v| format!("{v:?}")).collect::<Vec<_>>().join(" "))
 }
@@ -160,7 +160,7 @@ fn binding(object: &Value) -> Binding {
 }
 
 impl Rules {
-    /// Reads the objects.
+    /// Parses and indexes roles and bindings.
     pub fn build(cluster_roles: &[Value], cluster_bindings: &[Value], roles: &[Value], bindings: &[Value]) -> Self {
         let mut by_namespace: HashMap<String, Vec<Binding>> = HashMap::new();
         for b in bindings.iter().map(binding) {
@@ -175,7 +175,7 @@ impl Rules {
         }
     }
 
-    /// The rules that apply to a user, with the binding each set comes from; those of a namespace only if one is given.
+    /// Iterates over the user's bindings with their rules. RoleBindings are included only if `namespace` is set.
     fn applying<'a>(
         &'a self,
         user: &'a UserInfo,
@@ -194,7 +194,7 @@ impl Rules {
         })
     }
 
-    /// What a refusal adds when a user is bound to roles that do not exist; empty otherwise.
+    /// Describes the missing roles that the user is bound to, for a denial message. Empty if there are none.
     pub fn unresolved(&self, user: &UserInfo, namespace: &str) -> String {
         let missing = self.bindings_of(user, namespace).filter(|b| self.role_rules(b).is_none());
         let texts: Vec<String> = missing
@@ -215,7 +215,7 @@ impl Rules {
         }
     }
 
-    /// Why the request is allowed, if it is.
+    /// Returns the reason, naming the binding, if the request is allowed.
     pub fn find(&self, user: &UserInfo, a: &Attributes) -> Option<String> {
         let (b, _) = self.applying(user, &a.namespace).find(|(_, rules)| rules.iter().any(|r| r.covers(a)))?;
         let kind = if b.namespace.is_empty() { "ClusterRoleBinding" } else { "RoleBinding" };
@@ -223,7 +223,7 @@ impl Rules {
         Some(format!("RBAC: allowed by {kind} {name:?} of {} {:?} to User {:?}", b.role_kind, b.role, user.name))
     }
 
-    /// Every rule that applies to a user in a namespace.
+    /// Returns every rule that applies to a user in a namespace.
     pub fn all_for(&self, user: &UserInfo, namespace: &str) -> Vec<Rule> {
         self.applying(user, namespace).flat_map(|(_, rules)| rules.iter().cloned()).collect()
     }

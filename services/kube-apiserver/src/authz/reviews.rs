@@ -1,33 +1,49 @@
-//! The reviews: questions about users and rights that are answered and never stored.
+//! Token, access and rules reviews, which are evaluated and never stored.
 
 use super::node_identity::NodeIdentity;
 use super::rbac::Rule;
-use super::{Attributes, Decision, review_checks};
-use crate::authn::{UserInfo, bearer};
-use crate::errors::ApiError;
-use crate::registry::Resource;
-use crate::server::handler::Call;
+use super::{Authorizer, Decision, review_validation};
+use crate::authn::{Authenticator, bearer};
+use crate::request_info::Attributes;
+use crate::user::UserInfo;
+use api_resources::errors::ApiError;
+use api_resources::resource::Resource;
 use apimachinery::meta;
 use apimachinery::selector::{FieldRequirement, FieldSelector};
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
 
-/// Answers a review by its kind.
-pub async fn answer(call: &Call, res: &Resource, namespace: &str, mut review: Value) -> Result<Value, ApiError> {
-    if res.kind.ends_with("SubjectAccessReview") {
-        let errors = review_checks::check(res.kind, namespace, &review);
+/// Everything needed to evaluate a review.
+pub struct Reviewer<'a> {
+    pub authenticator: Authenticator<'a>,
+    pub authorizer: &'a Authorizer,
+    /// The caller, who is the subject of the `Self*` reviews.
+    pub user: &'a UserInfo,
+}
+
+/// Evaluates a review and returns it with its status set.
+pub async fn evaluate(
+    reviewer: &Reviewer<'_>,
+    res: &Resource,
+    namespace: &str,
+    mut review: Value,
+) -> Result<Value, ApiError> {
+    if res.kind().ends_with("SubjectAccessReview") {
+        let errors = review_validation::validate_review(res.kind(), namespace, &review);
         if !errors.is_empty() {
-            // Upstream does not say of what kind it is.
-            return Err(ApiError::invalid(res.group, "", "", &errors));
+            // Upstream omits the kind from this error.
+            return Err(ApiError::invalid(res.group(), "", "", &errors));
         }
     }
-    let status = match res.kind {
-        "SubjectAccessReview" | "LocalSubjectAccessReview" => access(call, &subject(&review["spec"]), &review["spec"]),
-        "SelfSubjectAccessReview" => access(call, &call.user, &review["spec"]),
-        "SelfSubjectRulesReview" => rules(call, &review["spec"])?,
-        "SelfSubjectReview" => json!({"userInfo": user_value(&call.user)}),
-        "TokenReview" => token(call, &review["spec"]).await?,
-        _ => return Err(ApiError::not_implemented(format!("{} is not answered by this server", res.kind))),
+    let status = match res.kind() {
+        "SubjectAccessReview" | "LocalSubjectAccessReview" => {
+            access_review(reviewer, &subject(&review["spec"]), &review["spec"])
+        }
+        "SelfSubjectAccessReview" => access_review(reviewer, reviewer.user, &review["spec"]),
+        "SelfSubjectRulesReview" => rules_review(reviewer, &review["spec"])?,
+        "SelfSubjectReview" => json!({"userInfo": user_value(reviewer.user)}),
+        "TokenReview" => token_review(reviewer, &review["spec"]).await?,
+        _ => return Err(ApiError::not_implemented(format!("{} is not answered by this server", res.kind()))),
     };
     review["status"] = status;
     meta::metadata_mut(&mut review).remove("creationTimestamp");
@@ -48,7 +64,7 @@ fn subject(spec: &Value) -> UserInfo {
     UserInfo { name: text(spec, "user"), uid: text(spec, "uid"), groups: list(&spec["groups"]), extra }
 }
 
-/// What a review's spec asks about. Pure.
+/// Converts a review's spec to request attributes.
 fn attributes(spec: &Value) -> Attributes {
     let (resource, path) = (&spec["resourceAttributes"], &spec["nonResourceAttributes"]);
     if path.is_object() {
@@ -67,7 +83,8 @@ fn attributes(spec: &Value) -> Attributes {
     }
 }
 
-/// A review's requirements; of those with several values only the ones that single out one can allow anything.
+/// Converts a review's field selector. Only `In` requirements with a single value can grant access, so the others are
+/// dropped.
 fn field_selector(selector: &Value) -> FieldSelector {
     let requirements = selector["requirements"].as_array().into_iter().flatten();
     let exact = requirements.filter_map(|r| match (r["operator"].as_str(), list(&r["values"]).as_slice()) {
@@ -82,8 +99,8 @@ fn field_selector(selector: &Value) -> FieldSelector {
     }
 }
 
-fn access(call: &Call, user: &UserInfo, spec: &Value) -> Value {
-    match call.state.authorizer.authorize(user, &attributes(spec)) {
+fn access_review(reviewer: &Reviewer<'_>, user: &UserInfo, spec: &Value) -> Value {
+    match reviewer.authorizer.authorize(user, &attributes(spec)) {
         Decision::Allow(why) if why.is_empty() => json!({"allowed": true}),
         Decision::Allow(why) => json!({"allowed": true, "reason": why}),
         Decision::Deny(why) if why.is_empty() => json!({"allowed": false}),
@@ -91,13 +108,13 @@ fn access(call: &Call, user: &UserInfo, spec: &Value) -> Value {
     }
 }
 
-fn rules(call: &Call, spec: &Value) -> Result<Value, ApiError> {
+fn rules_review(reviewer: &Reviewer<'_>, spec: &Value) -> Result<Value, ApiError> {
     let namespace = text(spec, "namespace");
     if namespace.is_empty() {
         return Err(ApiError::bad_request("no namespace on request"));
     }
-    let mut all = call.state.authorizer.rules().1.all_for(&call.user, &namespace);
-    if call.user.in_group("system:masters") {
+    let mut all = reviewer.authorizer.rules().1.all_for(reviewer.user, &namespace);
+    if reviewer.user.in_group("system:masters") {
         let any = || vec!["*".to_string()];
         all.push(Rule { verbs: any(), api_groups: any(), resources: any(), ..Rule::default() });
         all.push(Rule { verbs: any(), non_resource_urls: any(), ..Rule::default() });
@@ -106,21 +123,21 @@ fn rules(call: &Call, spec: &Value) -> Result<Value, ApiError> {
     let values = |rules: Vec<Rule>| rules.iter().map(Rule::to_object).collect::<Vec<_>>();
     let mut status =
         json!({"resourceRules": values(resources), "nonResourceRules": values(paths), "incomplete": false});
-    if call.state.authorizer.node && NodeIdentity::of(&call.user).is_some() {
+    if reviewer.authorizer.node && NodeIdentity::of(reviewer.user).is_some() {
         status["incomplete"] = json!(true);
         status["evaluationError"] = json!("node authorizer does not support user rule resolution");
     }
     Ok(status)
 }
 
-async fn token(call: &Call, spec: &Value) -> Result<Value, ApiError> {
+async fn token_review(reviewer: &Reviewer<'_>, spec: &Value) -> Result<Value, ApiError> {
     let token = text(spec, "token");
     if token.is_empty() {
         return Err(ApiError::bad_request("token is required for TokenReview in authentication"));
     }
     let audiences = list(&spec["audiences"]);
-    let wanted = if audiences.is_empty() { call.state.config.audiences() } else { &audiences };
-    Ok(match bearer::verify(&call.state, &token, wanted).await {
+    let wanted = if audiences.is_empty() { reviewer.authenticator.config.audiences() } else { &audiences };
+    Ok(match bearer::verify(&reviewer.authenticator, &token, wanted).await {
         Ok((user, audiences)) => json!({"authenticated": true, "user": user_value(&user), "audiences": audiences}),
         Err(why) => json!({"authenticated": false, "user": {}, "error": why.to_string()}),
     })

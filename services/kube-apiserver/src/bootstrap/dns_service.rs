@@ -1,33 +1,33 @@
-//! The Service `kube-system/kube-dns`, by which charts and people find the cluster's DNS server. Its address is the
-//! tenth of the service range, as kubeadm has it.
+//! The Service `kube-system/kube-dns`, through which charts and users find the cluster DNS. It holds the tenth address
+//! of the service range, as with kubeadm. Every node serves that address on its loopback interface, so the Service is
+//! labelled for kube-proxy to ignore, unless it is given a selector for custom DNS servers.
 
 use std::net::IpAddr;
 
 use serde_json::{Value, json};
 
 use super::Writer;
-use crate::errors::ApiError;
-use crate::registry::strategy::tree::{object, remove, set, str_at};
+use api_resources::errors::ApiError;
+use api_resources::strategy::tree::{object, remove, set, str_at};
 
 pub const NAMESPACE: &str = "kube-system";
 pub const NAME: &str = "kube-dns";
-/// Names another program than kube-proxy that serves a Service (well-known label). The address stands on every node's
-/// loopback interface, where the node's own server answers; kube-proxy would refuse connections to a Service without
-/// endpoints.
+/// Well-known label that makes kube-proxy ignore a Service. Without it, kube-proxy would reject connections to the
+/// node-local DNS server, since the Service has no endpoints.
 const PROXY: &str = "service.kubernetes.io/service-proxy-name";
 const SERVER: &str = "cluster-dns";
 
-/// Makes the Service, or gives it back its labels.
+/// Creates the Service or restores its labels.
 ///
 /// # Errors
-/// The store's, and 422 while another Service holds the address.
+/// A storage error, or 422 while another Service holds the address.
 pub async fn reconcile(writer: &Writer<'_>) -> Result<(), ApiError> {
-    let Some(ip) = writer.state.alloc.dns_address() else { return Ok(()) };
+    let Some(ip) = writer.state.allocators.dns_address() else { return Ok(()) };
     writer.reconcile("", "services", service(ip), merge).await
 }
 
-/// Whether [`reconcile`] would leave this Service as it is.
-pub fn is_settled(service: &Value) -> bool {
+/// Returns true if [`reconcile`] would not change the Service.
+pub fn is_reconciled(service: &Value) -> bool {
     let mut merged = service.clone();
     merge(&mut merged, &self::service(IpAddr::from([0, 0, 0, 0])));
     merged == *service
@@ -47,8 +47,8 @@ fn service(ip: IpAddr) -> Value {
     })
 }
 
-/// Whoever gives the Service a selector has DNS servers of their own, to which kube-proxy shall lead. Everything but
-/// the labels is the administrator's.
+/// Reconciles only the labels. A selector means that the administrator runs custom DNS servers, which kube-proxy must
+/// route to.
 fn merge(found: &mut Value, wanted: &Value) {
     if found["spec"]["selector"].as_object().is_none_or(serde_json::Map::is_empty) {
         for (key, value) in wanted["metadata"]["labels"].as_object().into_iter().flatten() {
@@ -88,8 +88,8 @@ mod tests {
             let mut merged = found.clone();
             merge(&mut merged, &wanted);
             assert_eq!(merged["metadata"]["labels"], expected, "{found}");
-            assert_eq!(is_settled(&found), merged == found);
-            assert!(is_settled(&merged));
+            assert_eq!(is_reconciled(&found), merged == found);
+            assert!(is_reconciled(&merged));
         }
     }
 }

@@ -1,5 +1,4 @@
-//! The Lease by which others see which API servers there are: one for each in kube-system, renewed while it runs. What servers that are gone have
-//! left behind is taken away by those that are left.
+//! API server identity: each server renews a Lease in kube-system while it runs, and garbage-collects expired ones.
 
 use std::time::Duration;
 
@@ -9,50 +8,49 @@ use sha2::{Digest, Sha256};
 use tokio::time::Instant;
 
 use super::Writer;
-use crate::errors::ApiError;
-use crate::registry::lookup;
-use crate::registry::strategy::tree::{int_at, object, set, str_at};
-use crate::server::Shared;
+use crate::state::Shared;
 use crate::storage::Preconditions;
+use api_resources::errors::ApiError;
+use api_resources::strategy::tree::{int_at, object, set, str_at};
 
 const GROUP: &str = "coordination.k8s.io";
 const NAMESPACE: &str = "kube-system";
-/// Tells these leases from those of elections.
+/// Distinguishes identity leases from leader election leases.
 const LABEL: &str = "apiserver.kubernetes.io/identity";
 const COMPONENT: &str = "kube-apiserver";
-/// How long a lease lasts, seconds; also how often others' are looked through.
+/// Lease duration and garbage collection interval, in seconds.
 const DURATION: u32 = 3600;
-const RENEWAL: Duration = Duration::from_secs(10);
+const RENEW_INTERVAL: Duration = Duration::from_secs(10);
 
-/// Runs until shutdown.
+/// Renews and garbage-collects leases until shutdown.
 pub async fn run(state: Shared) {
     let host = nix::unistd::gethostname().map(|name| name.to_string_lossy().into_owned()).unwrap_or_default();
-    let name = name_of(&host);
+    let name = lease_name(&host);
     let holder = format!("{name}_{}", uuid::Uuid::new_v4());
     let mut swept: Option<Instant> = None;
     loop {
         if let Err(error) = renew(&state, &host, &name, &holder).await {
-            tracing::warn!(%error, name, "the lease of this server's identity is not renewed");
+            tracing::warn!(%error, name, "failed to renew the identity lease");
         }
         if swept.is_none_or(|at| at.elapsed() >= Duration::from_secs(DURATION.into())) {
             swept = Some(Instant::now());
-            if let Err(error) = sweep(&state).await {
-                tracing::warn!(%error, "leases of servers that are gone");
+            if let Err(error) = delete_expired(&state).await {
+                tracing::warn!(%error, "failed to delete expired identity leases");
             }
         }
         tokio::select! {
             () = state.shutdown.wait() => return,
-            () = tokio::time::sleep(RENEWAL) => {}
+            () = tokio::time::sleep(RENEW_INTERVAL) => {}
         }
     }
 }
 
-/// The same after every start on the same machine.
-fn name_of(host: &str) -> String {
+/// Derives a name that is stable across restarts on the same host.
+fn lease_name(host: &str) -> String {
     format!("apiserver-{}", base32(&Sha256::digest(host)[..16]))
 }
 
-/// RFC 4648 in small letters, without padding.
+/// Encodes as lowercase RFC 4648 base32 without padding.
 fn base32(bytes: &[u8]) -> String {
     const ALPHABET: &[u8; 32] = b"abcdefghijklmnopqrstuvwxyz234567";
     let bit = |at: usize| bytes.get(at / 8).map_or(0, |byte| usize::from((byte >> (7 - at % 8)) & 1));
@@ -76,15 +74,15 @@ async fn renew(state: &Shared, host: &str, name: &str, holder: &str) -> Result<(
         }
         Ok(found)
     };
-    let res = Writer::row(GROUP, "leases")?;
+    let res = state.storage.require(GROUP, "leases")?;
     state.storage.guaranteed_update(res, NAMESPACE, &found.name, &Preconditions::default(), renewed).await.map(drop)
 }
 
-async fn sweep(state: &Shared) -> Result<(), ApiError> {
-    let Some(res) = lookup(GROUP, "v1", "leases") else { return Ok(()) };
+async fn delete_expired(state: &Shared) -> Result<(), ApiError> {
+    let Some(res) = state.resource(GROUP, "v1", "leases") else { return Ok(()) };
     let now = jiff::Timestamp::now();
     for lease in state.storage.list(res, Some(NAMESPACE)).await?.0 {
-        if !is_over(&lease.object(), now) {
+        if !is_expired(&lease.object(), now) {
             continue;
         }
         let same = Preconditions { resource_version: Some(lease.revision.to_string()), ..Preconditions::default() };
@@ -96,8 +94,8 @@ async fn sweep(state: &Shared) -> Result<(), ApiError> {
     Ok(())
 }
 
-/// Whether a lease is an API server's that has not renewed it for as long as it lasts.
-fn is_over(lease: &Value, now: jiff::Timestamp) -> bool {
+/// Returns true for an API server identity lease that has expired.
+fn is_expired(lease: &Value, now: jiff::Timestamp) -> bool {
     let renewed = time::parse_rfc3339(str_at(lease, &["spec", "renewTime"]));
     let lasts = int_at(lease, &["spec", "leaseDurationSeconds"]);
     str_at(lease, &["metadata", "labels", LABEL]) == COMPONENT
@@ -111,8 +109,8 @@ mod tests {
     #[test]
     fn names_are_made_of_the_machines() {
         assert_eq!(base32(b"foobar"), "mzxw6ytboi");
-        let name = name_of("node-1");
-        assert!(name.len() == "apiserver-".len() + 26 && name == name_of("node-1") && name != name_of("node-2"));
+        let name = lease_name("node-1");
+        assert!(name.len() == "apiserver-".len() + 26 && name == lease_name("node-1") && name != lease_name("node-2"));
     }
 
     #[test]
@@ -126,7 +124,7 @@ mod tests {
             (json!({"metadata": {"labels": {LABEL: COMPONENT}}}), true),
             (json!({"metadata": {"name": "kube-scheduler"}}), false),
         ] {
-            assert_eq!(is_over(&lease, now), want, "{lease}");
+            assert_eq!(is_expired(&lease, now), want, "{lease}");
         }
     }
 }

@@ -1,4 +1,4 @@
-//! The Service `default/kubernetes`: the first address of the service range, leading to this server.
+//! The Service `default/kubernetes`, which has the first address of the service range and points to this server.
 
 use std::net::IpAddr;
 
@@ -6,42 +6,44 @@ use serde_json::{Value, json};
 
 use super::Writer;
 use crate::config::Config;
-use crate::errors::ApiError;
-use crate::registry::strategy::service::family_of;
-use crate::registry::strategy::tree::set;
+use api_resources::errors::ApiError;
+use api_resources::strategy::service::family_of;
+use api_resources::strategy::tree::set;
 
 pub const NAME: &str = "kubernetes";
 const PORT_NAME: &str = "https";
 
-/// Service, Endpoints and EndpointSlice.
+/// Reconciles the Service, its Endpoints and its EndpointSlice.
 pub async fn reconcile(writer: &Writer<'_>) -> Result<(), ApiError> {
-    let Some(ip) = writer.state.alloc.kubernetes_address() else { return Ok(()) };
+    let Some(ip) = writer.state.allocators.kubernetes_address() else { return Ok(()) };
     let port = writer.state.config.secure_port;
     writer.ensure("", "services", service(ip, port)).await?;
     let Some(address) = address(&writer.state.config) else {
         tracing::warn!(
             "neither --advertise-address nor --bind-address names an address that pods can reach: the kubernetes Service \
-             leads nowhere"
+             has no endpoints"
         );
         return Ok(());
     };
     writer
-        .reconcile("", "endpoints", endpoints(address, port), |object, wanted| take(object, wanted, &["subsets"]))
+        .reconcile("", "endpoints", endpoints(address, port), |object, wanted| {
+            copy_fields(object, wanted, &["subsets"])
+        })
         .await?;
     let slice = slice(address, port);
     writer
         .reconcile("discovery.k8s.io", "endpointslices", slice, |object, wanted| {
-            take(object, wanted, &["endpoints", "ports"])
+            copy_fields(object, wanted, &["endpoints", "ports"])
         })
         .await
 }
 
-/// Where pods reach this server, if the flags say so.
+/// Returns the configured address of this server, if pods can reach it.
 pub fn address(config: &Config) -> Option<IpAddr> {
     config.address().map(|address| address.ip()).filter(|ip| !ip.is_loopback())
 }
 
-fn take(object: &mut Value, wanted: &Value, fields: &[&str]) {
+fn copy_fields(object: &mut Value, wanted: &Value, fields: &[&str]) {
     for field in fields {
         set(object, field, wanted[*field].clone());
     }

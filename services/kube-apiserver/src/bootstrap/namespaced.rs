@@ -1,19 +1,19 @@
-//! The default Roles and RoleBindings, and the ConfigMap by which other API servers learn how this one knows its clients.
+//! Default Roles and RoleBindings, and the ConfigMap that publishes the authentication settings to extension API
+//! servers.
 
 use serde_json::{Value, json};
 
-use super::Writer;
-use super::roles;
 use super::rules::{EVENTS, Rule, named, r};
+use super::{Writer, roles};
 use crate::config::Config;
-use crate::errors::ApiError;
-use crate::registry::strategy::tree::set;
+use api_resources::errors::ApiError;
+use api_resources::strategy::tree::set;
 
 const RBAC: &str = "rbac.authorization.k8s.io";
 const CORE: &[&str] = &[""];
 const AUTHENTICATION: &str = "extension-apiserver-authentication";
 
-/// One Role with who has it.
+/// A Role and the subjects bound to it.
 struct Role {
     namespace: &'static str,
     name: &'static str,
@@ -80,7 +80,7 @@ const ROLES: &[Role] = &[
             ],
         )
     },
-    // Lets machines join: their tokens, and who has which name.
+    // For joining machines: bootstrap tokens, and the Leases that record node name ownership.
     Role {
         users: &["system:machined"],
         ..role(
@@ -104,14 +104,14 @@ const ROLES: &[Role] = &[
 
 const READER: &str = "extension-apiserver-authentication-reader";
 
-/// Makes what is missing.
+/// Reconciles the Roles, their bindings and the ConfigMap.
 pub async fn reconcile(writer: &Writer<'_>) -> Result<(), ApiError> {
     for role in ROLES {
         writer.reconcile(RBAC, "roles", role.object(), roles::merge_role).await?;
         writer.reconcile(RBAC, "rolebindings", role.binding(), roles::merge_binding).await?;
     }
     let wanted = authentication(&writer.state.config)?;
-    // Others may add keys; these are this server's.
+    // Preserve keys added by others.
     writer
         .reconcile("", "configmaps", wanted, |object, wanted| {
             for (key, value) in wanted["data"].as_object().into_iter().flatten() {
@@ -167,7 +167,7 @@ fn authentication(config: &Config) -> Result<Value, ApiError> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::registry::{Strategy, strategy::rbac};
+    use api_resources::strategy::rbac;
 
     #[test]
     fn defaults_are_valid_and_unique() {
@@ -176,12 +176,12 @@ mod tests {
             assert!(seen.insert((role.namespace, role.name)), "{} twice", role.name);
             let mut object = role.object();
             (rbac::ROLE.defaults)(&mut object);
-            assert_eq!(rbac::ROLE.validate(&object), [], "{object}");
+            assert_eq!(rbac::ROLE.validate_create(&object), [], "{object}");
             let before = role.binding();
             let mut binding = before.clone();
             (rbac::ROLE_BINDING.defaults)(&mut binding);
             assert_eq!(binding, before, "as stored, so that a restart writes nothing");
-            assert_eq!(rbac::ROLE_BINDING.validate(&binding), [], "{binding}");
+            assert_eq!(rbac::ROLE_BINDING.validate_create(&binding), [], "{binding}");
         }
     }
 }

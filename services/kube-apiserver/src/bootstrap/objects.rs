@@ -1,20 +1,21 @@
-//! Objects that stand for what the server itself has: its API groups, its ranges of Service addresses, the system's priorities.
+//! Bootstrap objects that describe the server: local APIServices, the default ServiceCIDR and the system
+//! PriorityClasses.
 
 use std::collections::BTreeSet;
 
 use futures_util::TryFutureExt;
 use serde_json::{Value, json};
 
-use super::{Writer, each};
-use crate::errors::ApiError;
-use crate::registry::strategy::plain::SYSTEM_PRIORITIES;
-use crate::registry::table;
+use super::{Writer, write_all};
 use crate::storage::Preconditions;
+use api_resources::errors::ApiError;
+use api_resources::registry::Registry;
+use api_resources::strategy::misc::SYSTEM_PRIORITIES;
 
-/// The aggregator's own group: whoever lists API services talks to it already.
+/// The aggregator's own group, which needs no APIService.
 const AGGREGATOR: &str = "apiregistration.k8s.io";
-/// Where groups stand among each other, highest first; one that is not here comes last.
-const GROUPS: [(&str, i64); 20] = [
+/// `groupPriorityMinimum` by group, highest first. Unlisted groups come last.
+const GROUP_PRIORITIES: [(&str, i64); 20] = [
     ("", 18_000),
     ("apps", 17_800),
     ("events.k8s.io", 17_750),
@@ -36,18 +37,19 @@ const GROUPS: [(&str, i64); 20] = [
     ("flowcontrol.apiserver.k8s.io", 16_100),
     ("resource.k8s.io", 15_900),
 ];
-const LAST: i64 = 15_000;
+const LOWEST_PRIORITY: i64 = 15_000;
 
-/// Makes what is missing.
+/// Creates the objects that are missing.
 pub async fn run(writer: &Writer<'_>) -> Result<(), ApiError> {
     let classes = SYSTEM_PRIORITIES.map(|(name, value, description)| priority_class(name, value, description));
-    each(classes, |class| writer.ensure("scheduling.k8s.io", "priorityclasses", class).map_ok(drop)).await?;
-    each(api_services(), |service| writer.ensure(AGGREGATOR, "apiservices", service).map_ok(drop)).await?;
+    write_all(classes, |class| writer.ensure("scheduling.k8s.io", "priorityclasses", class).map_ok(drop)).await?;
+    write_all(api_services(), |service| writer.ensure(AGGREGATOR, "apiservices", service).map_ok(drop)).await?;
     writer.ensure("", "configmaps", legacy_tokens(writer.now())).await?;
     service_cidr(writer).await
 }
 
-/// Since when the use of legacy tokens is noted, a day: who cleans them up has to know how long nobody looked.
+/// Builds the ConfigMap with the date on which legacy token tracking began. The cleaner needs it to know how long a
+/// token has been unused.
 fn legacy_tokens(now: &str) -> Value {
     let name = "kube-apiserver-legacy-service-account-token-tracking";
     json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": name, "namespace": "kube-system"},
@@ -58,12 +60,13 @@ fn priority_class(name: &str, value: i64, description: &str) -> Value {
     json!({"apiVersion": "scheduling.k8s.io/v1", "kind": "PriorityClass", "metadata": {"name": name}, "value": value, "description": description})
 }
 
-/// One per group and version this server serves itself.
+/// Builds an APIService for each locally served group version.
 fn api_services() -> Vec<Value> {
+    let registry = Registry::builtin();
     let served: BTreeSet<(&str, &str)> =
-        table().iter().filter(|r| r.group != AGGREGATOR).map(|r| (r.group, r.version)).collect();
+        registry.resources().iter().filter(|r| r.group() != AGGREGATOR).map(|r| (r.group(), r.version())).collect();
     let service = |(group, version): (&str, &str)| {
-        let place = GROUPS.iter().find(|(g, _)| *g == group).map_or(LAST, |(_, n)| *n);
+        let place = GROUP_PRIORITIES.iter().find(|(g, _)| *g == group).map_or(LOWEST_PRIORITY, |(_, n)| *n);
         let number: i64 = version.trim_start_matches('v').parse().unwrap_or(1);
         let mut spec = json!({"version": version, "groupPriorityMinimum": place, "versionPriority": 15 * number});
         if group.is_empty() {
@@ -77,13 +80,13 @@ fn api_services() -> Vec<Value> {
     served.into_iter().map(service).collect()
 }
 
-/// The ranges of the flags, marked ready.
+/// Creates the default ServiceCIDR from the flags and marks it ready.
 async fn service_cidr(writer: &Writer<'_>) -> Result<(), ApiError> {
     let cidrs: Vec<String> =
         writer.state.config.service_cluster_ip_range.iter().map(|n| n.trunc().to_string()).collect();
     let object = json!({"apiVersion": "networking.k8s.io/v1", "kind": "ServiceCIDR", "metadata": {"name": "kubernetes"}, "spec": {"cidrs": cidrs}});
     let made = writer.ensure("networking.k8s.io", "servicecidrs", object).await?;
-    let res = Writer::row("networking.k8s.io", "servicecidrs")?;
+    let res = writer.state.storage.require("networking.k8s.io", "servicecidrs")?;
     let now = writer.now.clone();
     let ready = |mut object: Value| {
         if object.pointer("/status/conditions/0").is_none() {
@@ -99,7 +102,7 @@ async fn service_cidr(writer: &Writer<'_>) -> Result<(), ApiError> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::registry::lookup;
+    use crate::testing::lookup;
 
     #[test]
     fn the_objects_are_valid() {
@@ -116,7 +119,7 @@ mod tests {
                 if plural == "priorityclasses" {
                     object["preemptionPolicy"] = json!("PreemptLowerPriority");
                 }
-                assert_eq!(row.strategy.validate(&object), [], "{object}");
+                assert_eq!(row.strategy.validate_create(&object), [], "{object}");
             }
         }
     }

@@ -1,16 +1,17 @@
-//! Makes the Services that every cluster relies on again when somebody deletes them, while the server runs.
+//! Recreates the `kubernetes` and `kube-dns` Services if they are deleted while the server runs.
 
 use daemon::backoff::Backoff;
 
 use super::{Writer, dns_service, kubernetes_service};
-use crate::errors::ApiError;
-use crate::registry::{Resource, lookup};
-use crate::server::Shared;
+use crate::state::Shared;
+use api_resources::errors::ApiError;
+use api_resources::resource::Resource;
 
-/// Runs until shutdown.
+/// Reconciles on every change to Services or their endpoints, until shutdown.
 pub async fn run(state: Shared) {
     let rows = [("", "services"), ("", "endpoints"), ("discovery.k8s.io", "endpointslices")];
-    let [Some(services), Some(endpoints), Some(slices)] = rows.map(|(group, plural)| lookup(group, "v1", plural))
+    let [Some(services), Some(endpoints), Some(slices)] =
+        rows.map(|(group, plural)| state.resource(group, "v1", plural))
     else {
         return;
     };
@@ -28,10 +29,11 @@ pub async fn run(state: Shared) {
             Err(error) => {
                 let text = error.to_string();
                 if told != text {
-                    tracing::warn!(%error, "Services of the cluster itself");
+                    tracing::warn!(%error, "failed to restore the default Services");
                     told = text;
                 }
-                // Another Service has the address: its end is an event.
+                // 422 means that another Service holds the address. Its deletion wakes this loop, so no timer is
+                // needed.
                 retry = (error.code() != 422).then(|| backoff.next_delay());
             }
         }
@@ -45,7 +47,7 @@ pub async fn run(state: Shared) {
     }
 }
 
-async fn restore(state: &Shared, rows: [&'static Resource; 3]) -> Result<(), ApiError> {
+async fn restore(state: &Shared, rows: [&Resource; 3]) -> Result<(), ApiError> {
     let found = |res, namespace, name| state.storage.cached_get(res, namespace, name);
     // Without an address that pods can reach there is only the Service.
     let kinds = if kubernetes_service::address(&state.config).is_some() { &rows[..] } else { &rows[..1] };
@@ -53,7 +55,7 @@ async fn restore(state: &Shared, rows: [&'static Resource; 3]) -> Result<(), Api
         kubernetes_service::reconcile(&Writer::new(state)).await?;
     }
     let dns = found(rows[0], dns_service::NAMESPACE, dns_service::NAME);
-    if !dns.is_some_and(|service| dns_service::is_settled(&service.object())) {
+    if !dns.is_some_and(|service| dns_service::is_reconciled(&service.object())) {
         dns_service::reconcile(&Writer::new(state)).await?;
     }
     Ok(())

@@ -1,30 +1,27 @@
-//! The default ClusterRoles and ClusterRoleBindings as objects, and how an existing one is brought up to date.
+//! Builds and reconciles the default ClusterRoles and ClusterRoleBindings.
 
 use serde_json::{Value, json};
 
 use super::rules::{CONTROLLERS, ROLES, Role, Rule, SERVICES};
-use crate::registry::strategy::tree::{items, set, str_at};
+use api_resources::strategy::tree::{items, set, str_at};
 
 const GROUP: &str = "rbac.authorization.k8s.io";
 const API_VERSION: &str = "rbac.authorization.k8s.io/v1";
 const AUTO_UPDATE: &str = "rbac.authorization.kubernetes.io/autoupdate";
-/// The roles for people: each has the rules of the ones before it, and of what is labelled to belong to it.
-const LADDER: [&str; 3] = ["view", "edit", "admin"];
+/// Each aggregates the preceding role and the roles labelled for it.
+const USER_FACING_ROLES: [&str; 3] = ["view", "edit", "admin"];
 
-/// The ClusterRoles of Corten's own services.
 pub fn service_roles() -> Vec<Value> {
-    SERVICES.iter().map(plain).collect()
+    SERVICES.iter().map(cluster_role).collect()
 }
 
-/// Who has the roles of Corten's own services.
 pub fn service_role_bindings() -> Vec<Value> {
     SERVICES.iter().filter_map(binding).collect()
 }
 
-/// Every default ClusterRole.
 pub fn cluster_roles() -> Vec<Value> {
-    let mut roles: Vec<Value> = ROLES.iter().map(plain).collect();
-    roles.extend(LADDER.iter().map(|name| ladder(name)));
+    let mut roles: Vec<Value> = ROLES.iter().map(cluster_role).collect();
+    roles.extend(USER_FACING_ROLES.iter().map(|name| aggregated_role(name)));
     roles.extend(
         CONTROLLERS
             .iter()
@@ -33,7 +30,6 @@ pub fn cluster_roles() -> Vec<Value> {
     roles
 }
 
-/// Every default ClusterRoleBinding.
 pub fn cluster_role_bindings() -> Vec<Value> {
     let mut bindings: Vec<Value> = ROLES.iter().filter(|r| r.part_of.is_none()).filter_map(binding).collect();
     bindings.push(bind("system:node", Vec::new()));
@@ -61,7 +57,7 @@ pub(super) fn object(kind: &str, name: &str, labels: Value, mut body: Value) -> 
     body
 }
 
-fn plain(role: &Role) -> Value {
+fn cluster_role(role: &Role) -> Value {
     let mut labels = json!({});
     if let Some(part_of) = role.part_of {
         set(&mut labels, &format!("{GROUP}/aggregate-to-{part_of}"), "true");
@@ -69,14 +65,14 @@ fn plain(role: &Role) -> Value {
     object("ClusterRole", role.name, labels, json!({"rules": list(role.rules)}))
 }
 
-/// An aggregated role, with the rules its parts have at the start; whoever aggregates later comes to the same.
-fn ladder(name: &str) -> Value {
-    let rank = LADDER.iter().position(|n| *n == name).unwrap_or(0);
-    let parts = ROLES.iter().filter(|r| r.part_of.is_some_and(|p| LADDER[..=rank].contains(&p)));
+/// Builds an aggregated role, prefilled with the rules that the aggregation controller would compute.
+fn aggregated_role(name: &str) -> Value {
+    let rank = USER_FACING_ROLES.iter().position(|n| *n == name).unwrap_or(0);
+    let parts = ROLES.iter().filter(|r| r.part_of.is_some_and(|p| USER_FACING_ROLES[..=rank].contains(&p)));
     let rules: Vec<Value> = parts.flat_map(|r| r.rules.iter().map(rule)).collect();
     let selector = json!({"clusterRoleSelectors": [{"matchLabels": {format!("{GROUP}/aggregate-to-{name}"): "true"}}]});
     let mut labels = json!({});
-    if let Some(next) = LADDER.get(rank + 1) {
+    if let Some(next) = USER_FACING_ROLES.get(rank + 1) {
         set(&mut labels, &format!("{GROUP}/aggregate-to-{next}"), "true");
     }
     object("ClusterRole", name, labels, json!({"rules": rules, "aggregationRule": selector}))
@@ -115,7 +111,7 @@ fn bind(role: &str, subjects: Vec<Value>) -> Value {
     object("ClusterRoleBinding", role, json!({}), body)
 }
 
-fn updates(existing: &Value) -> bool {
+fn auto_updates(existing: &Value) -> bool {
     str_at(existing, &["metadata", "annotations", AUTO_UPDATE]) != "false"
 }
 
@@ -142,9 +138,9 @@ fn add_labels(existing: &mut Value, wanted: &Value) {
     }
 }
 
-/// Adds the rules an existing role lacks; it never takes any away.
+/// Adds missing rules to an existing role; never removes any.
 pub fn merge_role(existing: &mut Value, wanted: &Value) {
-    if updates(existing) {
+    if auto_updates(existing) {
         add_missing(existing, wanted, "rules");
         add_labels(existing, wanted);
         if existing.get("aggregationRule").is_none() && wanted.get("aggregationRule").is_some() {
@@ -155,24 +151,24 @@ pub fn merge_role(existing: &mut Value, wanted: &Value) {
 
 /// Adds the subjects an existing binding lacks.
 pub fn merge_binding(existing: &mut Value, wanted: &Value) {
-    if updates(existing) {
+    if auto_updates(existing) {
         add_missing(existing, wanted, "subjects");
         add_labels(existing, wanted);
     }
 }
 
-/// Replaces the rules of a role of Corten's own services, so that no right of an earlier release is left.
+/// Replaces the rules of a role of Corten's own services, so that no permission of an earlier release remains.
 pub fn replace_rules(existing: &mut Value, wanted: &Value) {
     replace(existing, wanted, "rules");
 }
 
-/// The same for the subjects of a binding.
+/// Replaces the subjects of a binding of Corten's own services.
 pub fn replace_subjects(existing: &mut Value, wanted: &Value) {
     replace(existing, wanted, "subjects");
 }
 
 fn replace(existing: &mut Value, wanted: &Value, field: &str) {
-    if updates(existing) {
+    if auto_updates(existing) {
         set(existing, field, wanted[field].clone());
         add_labels(existing, wanted);
     }
@@ -181,7 +177,7 @@ fn replace(existing: &mut Value, wanted: &Value, field: &str) {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::registry::{Strategy, strategy::rbac};
+    use api_resources::strategy::rbac;
     use std::collections::BTreeSet;
 
     #[test]
@@ -190,7 +186,7 @@ mod tests {
         for mut role in cluster_roles().into_iter().chain(service_roles()) {
             assert!(names.insert(str_at(&role, &["metadata", "name"]).to_owned()), "{role}");
             (rbac::CLUSTER_ROLE.defaults)(&mut role);
-            assert_eq!(rbac::CLUSTER_ROLE.validate(&role), [], "{role}");
+            assert_eq!(rbac::CLUSTER_ROLE.validate_create(&role), [], "{role}");
         }
         for mut binding in cluster_role_bindings().into_iter().chain(service_role_bindings()) {
             let role = str_at(&binding, &["roleRef", "name"]).to_owned();
@@ -198,7 +194,7 @@ mod tests {
             let before = binding.clone();
             (rbac::CLUSTER_ROLE_BINDING.defaults)(&mut binding);
             assert_eq!(binding, before, "as stored, so that a restart writes nothing");
-            assert_eq!(rbac::CLUSTER_ROLE_BINDING.validate(&binding), []);
+            assert_eq!(rbac::CLUSTER_ROLE_BINDING.validate_create(&binding), []);
         }
     }
 

@@ -1,24 +1,20 @@
 //! The rules of the default roles, as data.
 
-/// One policy rule.
 pub struct Rule {
-    /// Verbs.
     pub verbs: &'static [&'static str],
-    /// API groups; empty for a rule about paths.
+    /// API groups; empty for a non-resource rule.
     pub groups: &'static [&'static str],
-    /// Resources, or paths when there are no groups.
+    /// Resources, or non-resource URLs if `groups` is empty.
     pub resources: &'static [&'static str],
-    /// Names, if the rule is about certain objects only.
+    /// Resource names; empty for all objects.
     pub names: &'static [&'static str],
 }
 
-/// One ClusterRole and who has it.
+/// A ClusterRole and the subjects bound to it.
 pub struct Role {
-    /// Its name.
     pub name: &'static str,
-    /// The role it is added to, by label.
+    /// The role that this one is aggregated into.
     pub part_of: Option<&'static str>,
-    /// Its rules.
     pub rules: &'static [Rule],
     /// Users bound to it.
     pub users: &'static [&'static str],
@@ -26,7 +22,7 @@ pub struct Role {
     pub groups: &'static [&'static str],
 }
 
-/// A rule about resources.
+/// Builds a rule for all objects of the resources.
 pub const fn r(
     verbs: &'static [&'static str],
     groups: &'static [&'static str],
@@ -35,7 +31,7 @@ pub const fn r(
     Rule { verbs, groups, resources, names: &[] }
 }
 
-/// A rule about certain objects.
+/// Builds a rule restricted to resource names.
 pub const fn named(
     verbs: &'static [&'static str],
     groups: &'static [&'static str],
@@ -86,22 +82,21 @@ const ADMISSION: &[&str] = &["admissionregistration.k8s.io"];
 const SCALING: &[&str] = &["autoscaling"];
 
 const READ: &[&str] = &["get", "list", "watch"];
-const FOLLOW: &[&str] = &["list", "watch"];
+const LIST_WATCH: &[&str] = &["list", "watch"];
 const WRITE: &[&str] = &["create", "delete", "deletecollection", "patch", "update"];
-const BOTH: &[&str] = &["create", "delete", "deletecollection", "get", "list", "patch", "update", "watch"];
+const READ_WRITE: &[&str] = &["create", "delete", "deletecollection", "get", "list", "patch", "update", "watch"];
 const CREATE: &[&str] = &["create"];
 const APPROVE: &[&str] = &["approve"];
 const CHANGE: &[&str] = &["patch", "update"];
 
-/// Writing events.
 pub const EVENTS: Rule = r(&["create", "patch", "update"], &["", "events.k8s.io"], &["events"]);
 const TOKEN_REVIEW: Rule = r(CREATE, AUTHN, &["tokenreviews"]);
 const ACCESS_REVIEW: Rule = r(CREATE, AUTHZ, &["subjectaccessreviews"]);
 
-/// What system:public-info-viewer gives to everybody.
+/// Paths that `system:public-info-viewer` grants to everyone.
 pub const HEALTH: &[&str] = &["/healthz", "/livez", "/readyz", "/version", "/version/"];
 
-/// Roles for people and for processes that are not controllers.
+/// Roles for users and for components other than controllers.
 pub const ROLES: &[Role] = &[
     role("cluster-admin", &[r(ANY, ANY, ANY), r(ANY, &[], ANY)]).bound_to_groups(&["system:masters"]),
     role(
@@ -176,10 +171,10 @@ pub const ROLES: &[Role] = &[
             ),
         ],
     )
-    // What this server itself is to kubelets.
+    // The identity that this server presents to kubelets.
     .bound_to_users(&["kube-apiserver-kubelet-client"]),
     role("system:node-bootstrapper", &[r(&["create", "get", "list", "watch"], CERTS, &["certificatesigningrequests"])]),
-    // The Node authorizer decides for nodes; the role is there for those who bind it themselves.
+    // Unbound by default, since the Node authorizer handles nodes.
     role("system:node", NODE),
     role("system:node-proxier", PROXY).bound_to_users(&["system:kube-proxy"]),
     role("system:kube-scheduler", SCHEDULER).bound_to_users(&["system:kube-scheduler"]),
@@ -194,7 +189,7 @@ pub const ROLES: &[Role] = &[
     .bound_to_users(&["system:kube-scheduler"]),
     role("system:kube-controller-manager", MANAGER).bound_to_users(&["system:kube-controller-manager"]),
     role("system:kube-aggregator", &[r(READ, CORE, &["endpoints", "services"])]),
-    role("system:kube-dns", &[r(FOLLOW, CORE, &["endpoints", "services"])]),
+    role("system:kube-dns", &[r(LIST_WATCH, CORE, &["endpoints", "services"])]),
     role(
         "system:node-problem-detector",
         &[r(&["get"], CORE, &["nodes"]), r(&["patch"], CORE, &["nodes/status"]), EVENTS],
@@ -238,27 +233,34 @@ pub const ROLES: &[Role] = &[
     role("system:aggregate-to-view", VIEW).in_role("view"),
 ];
 
-/// Roles of Corten's own services: what each of them asks for, and nothing else. Those that run on every node get them
-/// by their groups; what they read of their own Node, the Node authorizer allows ([`crate::authz::node_identity`]).
+/// Least-privilege roles of Corten's own services. Those that run on every node are bound by group; the Node authorizer
+/// lets them read their own Node ([`crate::authz::node_identity`]).
 pub const SERVICES: &[Role] = &[
-    role("system:announcer", &[r(FOLLOW, CORE, &["services"]), r(FOLLOW, SLICES, &["endpointslices"])])
+    role("system:announcer", &[r(LIST_WATCH, CORE, &["services"]), r(LIST_WATCH, SLICES, &["endpointslices"])])
         .bound_to_groups(&["system:announcer"]),
-    role("system:cluster-dns", &[r(FOLLOW, CORE, &["namespaces", "services"]), r(FOLLOW, SLICES, &["endpointslices"])])
-        .bound_to_groups(&["system:cluster-dns"]),
+    role(
+        "system:cluster-dns",
+        &[r(LIST_WATCH, CORE, &["namespaces", "services"]), r(LIST_WATCH, SLICES, &["endpointslices"])],
+    )
+    .bound_to_groups(&["system:cluster-dns"]),
     role(
         "system:kube-proxy",
-        &[r(FOLLOW, CORE, &["services"]), r(FOLLOW, SLICES, &["endpointslices"]), r(FOLLOW, NET, &["servicecidrs"])],
+        &[
+            r(LIST_WATCH, CORE, &["services"]),
+            r(LIST_WATCH, SLICES, &["endpointslices"]),
+            r(LIST_WATCH, NET, &["servicecidrs"]),
+        ],
     )
     .bound_to_groups(&["system:kube-proxy"]),
-    // Routes to the pods of all nodes are made of their Node objects.
-    role("system:pod-network", &[r(FOLLOW, CORE, &["nodes"]), r(&["create", "patch"], CORE, &["events"])])
+    // Routes to other nodes' pods are derived from the Node objects.
+    role("system:pod-network", &[r(LIST_WATCH, CORE, &["nodes"]), r(&["create", "patch"], CORE, &["events"])])
         .bound_to_groups(&["system:pod-network"]),
     role("system:machined", &[r(&["delete", "list", "watch"], CORE, &["nodes"])]).bound_to_users(&["system:machined"]),
     role(
         "system:metal-controller-manager",
         &[
-            r(FOLLOW, CORE, &["services"]),
-            r(FOLLOW, SLICES, &["endpointslices"]),
+            r(LIST_WATCH, CORE, &["services"]),
+            r(LIST_WATCH, SLICES, &["endpointslices"]),
             r(&["patch"], CORE, &["services/status"]),
             r(&["list", "patch", "watch"], CORE, &["nodes"]),
             r(&["patch"], CORE, &["nodes/status"]),
@@ -294,11 +296,11 @@ const NODE: &[Rule] = &[
 ];
 
 const PROXY: &[Rule] = &[
-    r(FOLLOW, CORE, &["endpoints", "services"]),
+    r(LIST_WATCH, CORE, &["endpoints", "services"]),
     r(READ, CORE, &["nodes"]),
     EVENTS,
-    r(FOLLOW, SLICES, &["endpointslices"]),
-    r(FOLLOW, NET, &["servicecidrs"]),
+    r(LIST_WATCH, SLICES, &["endpointslices"]),
+    r(LIST_WATCH, NET, &["servicecidrs"]),
 ];
 
 const SCHEDULER: &[Rule] = &[
@@ -330,10 +332,11 @@ const MANAGER: &[Rule] = &[
     r(&["update"], CORE, &["secrets", "serviceaccounts"]),
     TOKEN_REVIEW,
     ACCESS_REVIEW,
-    r(FOLLOW, ANY, ANY),
+    r(LIST_WATCH, ANY, ANY),
 ];
 
-const ADMIN: &[Rule] = &[r(CREATE, AUTHZ, &["localsubjectaccessreviews"]), r(BOTH, RBAC, &["rolebindings", "roles"])];
+const ADMIN: &[Rule] =
+    &[r(CREATE, AUTHZ, &["localsubjectaccessreviews"]), r(READ_WRITE, RBAC, &["rolebindings", "roles"])];
 
 const EDIT: &[Rule] = &[
     r(READ, CORE, &["pods/attach", "pods/exec", "pods/portforward", "pods/proxy", "secrets", "services/proxy"]),
@@ -373,7 +376,7 @@ const EDIT: &[Rule] = &[
     r(WRITE, BATCH, &["cronjobs", "jobs"]),
     r(WRITE, POLICY, &["poddisruptionbudgets"]),
     r(WRITE, NET, &["ingresses", "networkpolicies"]),
-    r(BOTH, LEASES, &["leases"]),
+    r(READ_WRITE, LEASES, &["leases"]),
     r(WRITE, RESOURCE, &["resourceclaims", "resourceclaimtemplates"]),
 ];
 
@@ -436,9 +439,8 @@ const VIEW: &[Rule] = &[
     r(READ, RESOURCE, &["resourceclaims", "resourceclaims/status", "resourceclaimtemplates"]),
 ];
 
-/// Controllers: `system:controller:<name>`, for the service account of that name in kube-system, as which the manager
-/// runs each of them. Those of cloud providers and of other distributions' managers are there too, as clusters have
-/// them by default.
+/// Rules of the roles `system:controller:<name>`, each bound to the service account `<name>` in kube-system that the
+/// controller runs as. Includes upstream's default roles for controllers that Corten does not run.
 pub const CONTROLLERS: &[(&str, &[Rule])] = &[
     (
         "namespace-controller",
@@ -530,7 +532,7 @@ pub const CONTROLLERS: &[(&str, &[Rule])] = &[
         &[
             r(READ, APPS, &["daemonsets"]),
             r(&["update"], APPS, &["daemonsets/finalizers", "daemonsets/status"]),
-            r(FOLLOW, CORE, &["nodes"]),
+            r(LIST_WATCH, CORE, &["nodes"]),
             r(&["create", "delete", "list", "patch", "watch"], CORE, &["pods"]),
             r(CREATE, CORE, &["pods/binding"]),
             r(&["create", "delete", "get", "list", "patch", "update", "watch"], APPS, &["controllerrevisions"]),
@@ -540,7 +542,7 @@ pub const CONTROLLERS: &[(&str, &[Rule])] = &[
     (
         "statefulset-controller",
         &[
-            r(FOLLOW, CORE, &["pods"]),
+            r(LIST_WATCH, CORE, &["pods"]),
             r(READ, APPS, &["statefulsets"]),
             r(&["update"], APPS, &["statefulsets/finalizers", "statefulsets/status"]),
             r(&["create", "delete", "get", "patch", "update"], CORE, &["pods"]),
@@ -677,10 +679,10 @@ pub const CONTROLLERS: &[(&str, &[Rule])] = &[
     (
         "attachdetach-controller",
         &[
-            r(FOLLOW, CORE, &["persistentvolumeclaims", "persistentvolumes"]),
+            r(LIST_WATCH, CORE, &["persistentvolumeclaims", "persistentvolumes"]),
             r(READ, CORE, &["nodes"]),
             r(&["patch", "update"], CORE, &["nodes/status"]),
-            r(FOLLOW, CORE, &["pods"]),
+            r(LIST_WATCH, CORE, &["pods"]),
             r(&["create", "delete", "get", "list", "watch"], STORAGE, &["volumeattachments"]),
             r(READ, STORAGE, &["csidrivers"]),
             r(READ, STORAGE, &["csinodes"]),
@@ -724,10 +726,10 @@ pub const CONTROLLERS: &[(&str, &[Rule])] = &[
         ],
     ),
     ("ttl-controller", &[r(&["list", "patch", "update", "watch"], CORE, &["nodes"]), EVENTS]),
-    ("route-controller", &[r(FOLLOW, CORE, &["nodes"]), r(&["patch"], CORE, &["nodes/status"]), EVENTS]),
+    ("route-controller", &[r(LIST_WATCH, CORE, &["nodes"]), r(&["patch"], CORE, &["nodes/status"]), EVENTS]),
     (
         "service-controller",
-        &[r(READ, CORE, &["services"]), r(CHANGE, CORE, &["services/status"]), r(FOLLOW, CORE, &["nodes"]), EVENTS],
+        &[r(READ, CORE, &["services"]), r(CHANGE, CORE, &["services/status"]), r(LIST_WATCH, CORE, &["nodes"]), EVENTS],
     ),
     (
         "legacy-service-account-token-cleaner",

@@ -1,20 +1,20 @@
 //! PATCH with application/apply-patch+yaml: server-side apply, which also creates.
 
-use super::ownership::{self, Tracking};
-use super::update::{Change, named_alike};
+use super::field_manager::{self, FieldManager};
+use super::update::{Change, check_name};
 use super::{Target, create, decode, encode};
-use crate::authz::{self, Attributes, Decision};
-use crate::errors::ApiError;
-use crate::server::body::Response;
-use crate::server::handler::Call;
+use crate::authz;
+use crate::authz::Decision;
+use crate::context::Call;
+use crate::request_info::Attributes;
+use crate::transport::body::Response;
+use api_resources::errors::ApiError;
 use apimachinery::schema::{TypeRef, builtin};
 use apimachinery::strict::{self, FieldValidation};
 use apimachinery::{meta, yaml};
 use serde_json::{Value, json};
 
-/// What a client wants an object to be, and what it is to be warned of.
 pub struct Configuration {
-    /// The configuration, typed.
     pub object: Value,
     /// Texts for Warning headers.
     pub warnings: Vec<String>,
@@ -22,13 +22,13 @@ pub struct Configuration {
 
 /// Applies the body to an object, which need not exist, or to a subresource that shares its shape.
 pub async fn apply(call: &Call, target: &Target, text: &[u8]) -> Result<Response, ApiError> {
-    let res = target.res;
-    let manager = ownership::applier(call)?;
-    let Configuration { mut object, warnings } = configuration(call, res.group, res.version, res.kind, text)?;
+    let res = &target.res;
+    let manager = field_manager::apply_manager(call)?;
+    let Configuration { mut object, warnings } = configuration(call, res.group(), res.version(), res.kind(), text)?;
     if meta::name(&object).is_empty() {
         meta::metadata_mut(&mut object).insert("name".into(), target.name.as_str().into());
     }
-    named_alike(&object, target)?;
+    check_name(&object, target)?;
     let metadata = meta::metadata_mut(&mut object);
     if res.namespaced {
         metadata.insert("namespace".into(), target.namespace.as_str().into());
@@ -37,25 +37,25 @@ pub async fn apply(call: &Call, target: &Target, text: &[u8]) -> Result<Response
     }
     let sub = target.sub.map(|s| s.name);
     let mut change = Change::new(call, target, call.dry_run()?);
-    change.tracking = Tracking::Done;
+    change.field_manager = FieldManager::Skip;
     loop {
-        let applied = change.apply(|live| ownership::apply(call, res, sub, &manager, live, &object)).await;
+        let applied = change.apply(|live| field_manager::apply(call, res, sub, &manager, live, &object)).await;
         match applied {
             Err(error) if sub.is_none() && error.reason() == "NotFound" => {}
             Err(error) => return Err(error),
             Ok(stored) => return encode::one(call, res, 200, &stored, &warnings),
         }
-        may_create(call)?;
+        authorize_create(call)?;
         let uid = meta::uid(&object);
         if !uid.is_empty() {
             let why =
                 format!("uid mismatch: the provided object specified uid {uid}, and no existing object was found");
-            return Err(ApiError::conflict(res.group, res.plural, &target.name, &why));
+            return Err(ApiError::conflict(res.group(), res.plural(), &target.name, &why));
         }
         meta::metadata_mut(&mut object).remove("resourceVersion");
-        let new = ownership::apply(call, res, sub, &manager, &json!({}), &object)?;
-        match create::make(call, res, &target.namespace, new, change.dry_run, &Tracking::Done).await {
-            // Someone else was faster: apply to theirs.
+        let new = field_manager::apply(call, res, sub, &manager, &json!({}), &object)?;
+        match create::create_object(call, res, &target.namespace, new, change.dry_run, &FieldManager::Skip).await {
+            // Lost a race with another create: apply to that object.
             Err(error) if error.reason() == "AlreadyExists" => {}
             Err(error) => return Err(error),
             Ok(stored) => return encode::one(call, res, 201, &stored, &warnings),
@@ -63,8 +63,8 @@ pub async fn apply(call: &Call, target: &Target, text: &[u8]) -> Result<Response
     }
 }
 
-/// A write that turns out to create needs the right to.
-pub fn may_create(call: &Call) -> Result<(), ApiError> {
+/// Authorizes the `create` verb for an update or patch that would create the object.
+pub fn authorize_create(call: &Call) -> Result<(), ApiError> {
     let create = Attributes { verb: "create".into(), ..call.attributes().clone() };
     match call.state.authorizer.authorize(&call.user, &create) {
         Decision::Allow(_) => Ok(()),
@@ -72,7 +72,7 @@ pub fn may_create(call: &Call) -> Result<(), ApiError> {
     }
 }
 
-/// Reads an apply configuration for objects of a kind.
+/// Decodes an apply configuration of the given kind.
 pub fn configuration(
     call: &Call,
     group: &str,
@@ -91,19 +91,19 @@ pub fn configuration(
     };
     let wanted = if group.is_empty() { version.to_string() } else { format!("{group}/{version}") };
     if (meta::api_version(&tree), meta::kind(&tree)) != (wanted.as_str(), kind) {
-        return Err(ApiError::bad_request(format!("invalid object type: {}", ownership::type_of(&tree))));
+        return Err(ApiError::bad_request(format!("invalid object type: {}", field_manager::type_of(&tree))));
     }
     if tree["metadata"].get("managedFields").is_some_and(|m| !m.is_null()) {
         return Err(ApiError::bad_request("metadata.managedFields must be nil"));
     }
     let object = match builtin().kind(group, version, kind) {
-        Some(ty) => typed(ty, tree.clone()).map_err(|why| ownership::untyped(&tree, &why))?,
+        Some(ty) => typed(ty, tree.clone()).map_err(|why| field_manager::schema_error(&tree, &why))?,
         None => tree,
     };
     Ok(Configuration { object, warnings })
 }
 
-/// JSON is YAML too, and by far the most frequent.
+/// Parses YAML, with a fast path for JSON, which most clients send.
 fn parse(text: &[u8]) -> Result<(Value, Vec<String>), String> {
     if text.trim_ascii_start().first() == Some(&b'{')
         && let Ok(decoded) = strict::parse(text)
@@ -122,7 +122,7 @@ fn parse(text: &[u8]) -> Result<(Value, Vec<String>), String> {
     }
 }
 
-/// Fields that the schema does not know are no matter of taste here: nobody could own them.
+/// Decodes against the schema. Unknown fields are always an error, since no manager could own them.
 fn typed(ty: TypeRef<'_>, tree: Value) -> Result<Value, String> {
     let decoded = strict::decode_value(tree, ty).map_err(|e| e.to_string())?;
     let unknown: Vec<String> = decoded

@@ -1,16 +1,16 @@
-//! ComponentStatus: what the parts of the control plane on this machine say of themselves, asked each time somebody asks. Deprecated since v1.19, and
-//! still the first thing that many people look at.
+//! ComponentStatus: probes the local control plane components on every request. Deprecated since v1.19 but still widely
+//! used.
 
 use super::Target;
 use super::encode::{self, ListMeta};
 use super::list::ListOptions;
 use crate::config::Config;
-use crate::errors::ApiError;
-use crate::proxy::backend::{Backends, Place, Scheme};
-use crate::registry::Resource;
-use crate::server::body::Response;
-use crate::server::handler::Call;
+use crate::context::Call;
+use crate::proxy::backend::{Backends, Endpoint, Scheme};
 use crate::storage::{Store, Stored, codec};
+use crate::transport::body::Response;
+use api_resources::errors::ApiError;
+use api_resources::resource::Resource;
 use futures_util::future::join_all;
 use http_body_util::BodyExt;
 use serde_json::{Value, json};
@@ -18,24 +18,22 @@ use std::net::{IpAddr, Ipv4Addr};
 use std::sync::Arc;
 use std::time::Duration;
 
-/// How long one of them may take, as upstream has it.
-const PATIENCE: Duration = Duration::from_secs(20);
+/// Timeout per component, as upstream.
+const PROBE_TIMEOUT: Duration = Duration::from_secs(20);
 
-/// What can be asked.
 #[derive(Clone, Debug, PartialEq, Eq)]
 enum Component {
-    /// A process that answers /healthz at a port of its own.
+    /// Name and /healthz port of a local process.
     Process(&'static str, u16),
-    /// A member of the store, by its number.
+    /// A store member, by index in `--etcd-servers`.
     Member(usize),
 }
 
-/// What it says.
 #[derive(Debug)]
 enum Health {
-    Good(String),
-    Bad(String, String),
-    /// It says nothing.
+    Healthy(String),
+    Unhealthy(String, String),
+    /// The component was unreachable.
     Unknown(String),
 }
 
@@ -56,13 +54,13 @@ impl Component {
     }
 
     async fn health(&self, call: &Call) -> Health {
-        let asked = async {
+        let probe = async {
             match self {
                 Component::Process(_, port) => process(&call.state.backends, *port).await,
                 Component::Member(index) => member(&call.state.config, *index).await,
             }
         };
-        match tokio::time::timeout(PATIENCE, asked).await {
+        match tokio::time::timeout(PROBE_TIMEOUT, probe).await {
             Ok(health) => health,
             Err(_) => Health::Unknown("context deadline exceeded".into()),
         }
@@ -71,39 +69,38 @@ impl Component {
 
 async fn process(backends: &Backends, port: u16) -> Health {
     let address = IpAddr::V4(Ipv4Addr::LOCALHOST);
-    let asked = async {
-        let mut connection = backends.connect(&Place { scheme: Scheme::Https, address, port }).await?;
-        let answer = connection.get("/healthz").await.map_err(|e| e.to_string())?;
-        let status = answer.status();
-        let body = answer.into_body().collect().await.map_err(|e| e.to_string())?.to_bytes();
+    let probe = async {
+        let mut connection = backends.connect(&Endpoint { scheme: Scheme::Https, address, port }).await?;
+        let response = connection.get("/healthz").await.map_err(|e| e.to_string())?;
+        let status = response.status();
+        let body = response.into_body().collect().await.map_err(|e| e.to_string())?.to_bytes();
         Ok::<_, String>((status, String::from_utf8_lossy(&body).into_owned()))
     };
-    match asked.await {
-        Ok((status, text)) if status.is_success() => Health::Good(text),
+    match probe.await {
+        Ok((status, text)) if status.is_success() => Health::Healthy(text),
         Ok((status, text)) => {
             let why = format!("unhealthy http status code: {} ({text})", status.as_u16());
-            Health::Bad(text, why)
+            Health::Unhealthy(text, why)
         }
         Err(why) => Health::Unknown(format!("Get \"https://{address}:{port}/healthz\": {why}")),
     }
 }
 
-/// Through a connection of its own: the server's own goes to whichever member answers.
+/// Probes one member over a dedicated connection; the shared one may go to any member.
 async fn member(config: &Config, index: usize) -> Health {
     let servers = config.etcd_servers.get(index).cloned().into_iter().collect();
     let alone = Config { etcd_servers: servers, ..config.clone() };
-    let asked = async { Store::connect(&alone)?.revision().await.map_err(|e| e.to_string()) };
-    match asked.await {
-        Ok(_) => Health::Good("ok".into()),
-        Err(why) => Health::Bad(String::new(), why),
+    let probe = async { Store::connect(&alone)?.revision().await.map_err(|e| e.to_string()) };
+    match probe.await {
+        Ok(_) => Health::Healthy("ok".into()),
+        Err(why) => Health::Unhealthy(String::new(), why),
     }
 }
 
-/// The object.
 fn status(res: &Resource, name: &str, health: Health) -> Stored {
     let (status, message, error) = match health {
-        Health::Good(message) => ("True", message, String::new()),
-        Health::Bad(message, error) => ("False", message, error),
+        Health::Healthy(message) => ("True", message, String::new()),
+        Health::Unhealthy(message, error) => ("False", message, error),
         Health::Unknown(error) => ("Unknown", String::new(), error),
     };
     let mut condition = json!({"type": "Healthy", "status": status});
@@ -113,44 +110,43 @@ fn status(res: &Resource, name: &str, health: Health) -> Stored {
         }
     }
     let object = json!({
-        "kind": res.kind, "apiVersion": res.api_version(), "metadata": {"name": name}, "conditions": [condition],
+        "kind": res.kind(), "apiVersion": res.api_version(), "metadata": {"name": name}, "conditions": [condition],
     });
-    codec::stored(res, object, 0)
+    codec::encode(res, object, 0)
 }
 
-/// GET of one.
 pub async fn get(call: &Call, target: &Target) -> Result<Response, ApiError> {
     call.accepted()?;
-    let res = target.res;
+    let res = &target.res;
     let found = Component::all(&call.state.config).into_iter().find(|c| c.name() == target.name);
-    let component = found.ok_or_else(|| ApiError::not_found(res.group, res.plural, &target.name))?;
+    let component = found.ok_or_else(|| ApiError::not_found(res.group(), res.plural(), &target.name))?;
     encode::one(call, res, 200, &status(res, &target.name, component.health(call).await), &[])
 }
 
-/// GET of all of them, all asked at once.
+/// Probes all components concurrently.
 pub async fn list(call: &Call, target: &Target) -> Result<Response, ApiError> {
     call.accepted()?;
-    let res = target.res;
+    let res = &target.res;
     let selection = ListOptions::parse_selection(res, &call.query)?;
     let all = Component::all(&call.state.config);
-    let asked = all.iter().map(|c| async { Arc::new(status(res, &c.name(), c.health(call).await)) });
-    let items = join_all(asked).await.into_iter().filter(|item| selection.matches(item)).collect();
+    let probe = all.iter().map(|c| async { Arc::new(status(res, &c.name(), c.health(call).await)) });
+    let items = join_all(probe).await.into_iter().filter(|item| selection.matches(item)).collect();
     encode::list(call, res, items, &ListMeta::default())
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::registry::lookup;
+    use crate::testing::lookup;
 
     #[test]
-    fn what_is_said_is_shown() {
-        let res = lookup("", "v1", "componentstatuses").expect("a row");
+    fn health_becomes_a_condition() {
+        let res = lookup("", "v1", "componentstatuses").expect("a built-in resource");
         let unreachable = Health::Unknown("connection refused".into());
         let table = [
-            (Health::Good("ok".into()), json!({"type": "Healthy", "status": "True", "message": "ok"})),
+            (Health::Healthy("ok".into()), json!({"type": "Healthy", "status": "True", "message": "ok"})),
             (
-                Health::Bad(String::new(), "timed out".into()),
+                Health::Unhealthy(String::new(), "timed out".into()),
                 json!({"type": "Healthy", "status": "False", "error": "timed out"}),
             ),
             (unreachable, json!({"type": "Healthy", "status": "Unknown", "error": "connection refused"})),

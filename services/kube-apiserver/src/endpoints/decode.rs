@@ -1,18 +1,18 @@
-//! Request bodies as objects of the kind a path stands for: JSON, YAML or protobuf, typed, pruned, with unknown fields refused or warned about.
+//! Decodes JSON, YAML and protobuf request bodies against the schema and applies `fieldValidation`.
 
-use crate::errors::{ApiError, FieldError};
-use crate::patch::Patch;
-use crate::protobuf;
-use crate::registry::{Resource, Subresource};
-use crate::server::body::{self, Request};
-use crate::server::handler::Call;
-use crate::server::negotiate::{self, Content};
+use crate::context::Call;
+use crate::transport::body::Request;
+use crate::transport::negotiate::Content;
+use crate::transport::{body, negotiate};
+use api_resources::errors::{ApiError, FieldError};
+use api_resources::patch::Patch;
+use api_resources::protobuf;
+use api_resources::resource::{Resource, Subresource};
 use apimachinery::schema::{TypeRef, builtin};
 use apimachinery::strict::{self, DecodeError, FieldValidation};
-use apimachinery::{defaults, meta, yaml};
+use apimachinery::{meta, yaml};
 use serde_json::{Value, json};
 
-/// An object and what the client is to be warned of.
 #[derive(Debug)]
 pub struct Decoded {
     /// The object, with apiVersion and kind filled in.
@@ -21,7 +21,7 @@ pub struct Decoded {
     pub warnings: Vec<String>,
 }
 
-/// Reads a request's body as an object of that kind.
+/// Decodes the request body as the given kind.
 pub async fn object(
     call: &Call,
     request: Request,
@@ -32,9 +32,15 @@ pub async fn object(
     read(call, request, group, version, kind, &[]).await
 }
 
-/// Reads a request's body as the object that a subresource exchanges, in any version that it takes.
-pub async fn exchanged(call: &Call, request: Request, sub: &Subresource) -> Result<Decoded, ApiError> {
-    read(call, request, sub.group, sub.version, sub.kind, sub.older).await
+/// Decodes the request body as a subresource's kind, in any version that it accepts.
+pub async fn subresource_object(
+    call: &Call,
+    request: Request,
+    parent: &Resource,
+    sub: &Subresource,
+) -> Result<Decoded, ApiError> {
+    let (group, version, kind) = sub.gvk(parent);
+    read(call, request, group, version, kind, sub.older).await
 }
 
 async fn read(
@@ -53,17 +59,17 @@ async fn read(
         Ok(decoded) if content != Content::Json || !is_blank(&text) => decoded,
         Ok(_) => return Err(unrecognized(kind, &text, "unexpected end of JSON input")),
         Err(DecodeError::Syntax(why)) if content == Content::Json => return Err(unrecognized(kind, &text, &why)),
-        Err(error) => return Err(unfit(version, kind, &error.to_string())),
+        Err(error) => return Err(cannot_be_handled(version, kind, &error.to_string())),
     };
     if let Some(record) = &call.audit {
-        record.sent(&decoded.object);
+        record.set_request_object(&decoded.object);
     }
     if older.contains(&meta::api_version(&decoded.object))
         && let Some(object) = decoded.object.as_object_mut()
     {
         object.remove("apiVersion");
     }
-    finish(decoded, validation, group, version, kind, |strict| unfit(version, kind, strict))
+    finish(decoded, validation, group, version, kind, |strict| cannot_be_handled(version, kind, strict))
 }
 
 /// Patches an object and checks the result the way a body is checked.
@@ -84,7 +90,7 @@ pub fn patched(
     finish(decoded, validation, group, version, kind, |strict| patch.invalid(strict)).map(|d| (d.object, d.warnings))
 }
 
-/// DeleteOptions in any form.
+/// Decodes DeleteOptions in any supported media type.
 pub fn delete_options(text: &[u8], content_type: Option<&str>) -> Result<Value, ApiError> {
     let content = negotiate::content(content_type)?;
     if content == Content::Protobuf {
@@ -94,28 +100,7 @@ pub fn delete_options(text: &[u8], content_type: Option<&str>) -> Result<Value, 
     decode(text, content, ty).map(|d| d.object).map_err(|e| ApiError::bad_request(e.to_string()))
 }
 
-/// Fills in what fields mean that the client left out.
-pub fn default(res: &Resource, object: &mut Value) {
-    let ty = builtin().kind(res.group, res.version, res.kind);
-    if let Some(ty) = ty {
-        defaults::apply(ty, object);
-    }
-    res.strategy.default(object);
-    if let Some(ty) = ty {
-        defaults::complete(ty, object);
-    }
-}
-
-/// Brings an object into the one form in which equal objects are equal: strategies write empty fields, and earlier versions of this server kept and left
-/// out others than this one.
-pub fn canonical(res: &Resource, object: &mut Value) {
-    if let Some(ty) = builtin().kind(res.group, res.version, res.kind) {
-        defaults::apply(ty, object);
-        defaults::complete(ty, object);
-    }
-}
-
-/// What the request wants done about unknown and duplicate fields.
+/// Parses the `fieldValidation` parameter.
 pub fn validation(call: &Call) -> Result<FieldValidation, ApiError> {
     let text = call.query.get("fieldValidation");
     FieldValidation::parse(text).ok_or_else(|| {
@@ -153,15 +138,15 @@ fn is_blank(text: &[u8]) -> bool {
     text.iter().all(u8::is_ascii_whitespace)
 }
 
-/// Upstream reads what an object is before the object itself, and shows how a body begins in which it does not find that.
+/// Returns upstream's error for a body whose kind cannot be determined, which quotes the start of the body.
 fn unrecognized(kind: &str, text: &[u8], why: &str) -> ApiError {
     const SHOWN: usize = 30;
     let beginning = &text[..text.len().min(SHOWN)];
-    // What may have been meant as an object is shown as it came.
+    // Text that looks like a JSON object is quoted verbatim, anything else as hex.
     let shown = match text.first() {
         None => "<empty>".to_owned(),
         Some(b'{') => String::from_utf8_lossy(beginning).into_owned(),
-        Some(_) => beginning.iter().map(|byte| format!("{byte:02x}")).collect(),
+        Some(_) => format!("{:x}", bytes::Bytes::copy_from_slice(beginning)),
     };
     let summary = if text.len() > SHOWN { format!("{shown} ...") } else { shown };
     ApiError::bad_request(format!(
@@ -170,7 +155,7 @@ fn unrecognized(kind: &str, text: &[u8], why: &str) -> ApiError {
     ))
 }
 
-fn unfit(version: &str, kind: &str, why: &str) -> ApiError {
+fn cannot_be_handled(version: &str, kind: &str, why: &str) -> ApiError {
     ApiError::bad_request(format!("{kind} in version {version:?} cannot be handled as a {kind}: {why}"))
 }
 
@@ -180,28 +165,28 @@ fn finish(
     group: &str,
     version: &str,
     kind: &str,
-    refuse: impl Fn(&str) -> ApiError,
+    reject: impl Fn(&str) -> ApiError,
 ) -> Result<Decoded, ApiError> {
     if validation == FieldValidation::Strict
         && let Some(error) = decoded.strict_error()
     {
-        return Err(refuse(&error));
+        return Err(reject(&error));
     }
     let warnings = if validation == FieldValidation::Warn { decoded.complaints } else { Vec::new() };
     let mut object = decoded.object;
     if !object.is_object() {
-        return Err(unfit(version, kind, "the body is not an object"));
+        return Err(cannot_be_handled(version, kind, "the body is not an object"));
     }
     let api_version = if group.is_empty() { version.to_string() } else { format!("{group}/{version}") };
-    let (said_version, said_kind) = (meta::api_version(&object), meta::kind(&object));
-    if !said_version.is_empty() && said_version != api_version {
+    let (body_version, body_kind) = (meta::api_version(&object), meta::kind(&object));
+    if !body_version.is_empty() && body_version != api_version {
         let message = format!(
-            "the API version in the data ({said_version}) does not match the expected API version ({api_version})"
+            "the API version in the data ({body_version}) does not match the expected API version ({api_version})"
         );
         return Err(ApiError::bad_request(message));
     }
-    if !said_kind.is_empty() && said_kind != kind {
-        return Err(ApiError::bad_request(format!("{said_kind} in version {version:?} cannot be handled as a {kind}")));
+    if !body_kind.is_empty() && body_kind != kind {
+        return Err(ApiError::bad_request(format!("{body_kind} in version {version:?} cannot be handled as a {kind}")));
     }
     object["apiVersion"] = api_version.into();
     object["kind"] = kind.into();
@@ -217,7 +202,7 @@ mod tests {
         let text = br#"{"apiVersion":"v1","kind":"ConfigMap","metadata":{"name":"a"},"dat":{}}"#;
         let run = |validation| {
             let decoded = decode(text, Content::Json, builtin().kind("", "v1", "ConfigMap")).expect("typed");
-            finish(decoded, validation, "", "v1", "ConfigMap", |s| unfit("v1", "ConfigMap", s))
+            finish(decoded, validation, "", "v1", "ConfigMap", |s| cannot_be_handled("v1", "ConfigMap", s))
                 .map(|d| d.warnings)
                 .map_err(|e| e.to_string())
         };
@@ -229,11 +214,11 @@ mod tests {
 
     #[test]
     fn empty_fields_of_earlier_versions_are_no_change() {
-        let pods = crate::registry::lookup("", "v1", "pods").expect("in the table");
+        let pods = crate::testing::lookup("", "v1", "pods").expect("in the table");
         let spec = |more: Value| {
             let mut pod = json!({"spec": {"containers": [{"name": "c"}]}});
             pod["spec"].as_object_mut().expect("an object").extend(more.as_object().cloned().unwrap_or_default());
-            canonical(pods, &mut pod);
+            pods.canonicalize(&mut pod);
             pod
         };
         let kept = json!({"nodeName": "", "hostNetwork": false, "volumes": [], "nodeSelector": {}});

@@ -1,15 +1,18 @@
-//! DELETE of an object or a collection: at once, after a grace period, or when the last finalizer goes.
+//! DELETE of an object or a collection: immediate, graceful, or deferred by finalizers.
 
 use super::list::{self, ListOptions};
 use super::{Target, encode};
 use crate::admission::{self, AdmissionRequest, Operation};
-use crate::errors::{ApiError, FieldError};
-use crate::registry::{Dependents, Resource, Strategy, deletion_returns_object, warnings};
-use crate::server::body::{self, Request, Response};
-use crate::server::handler::Call;
-use crate::server::query::Query;
-use crate::server::{negotiate, respond};
+use crate::allocator;
+use crate::context::Call;
 use crate::storage::{Preconditions, Stored, Swap};
+use crate::transport::body::{Request, Response};
+use crate::transport::query::Query;
+use crate::transport::{body, negotiate, respond};
+use api_resources::errors::{ApiError, FieldError};
+use api_resources::resource::Resource;
+use api_resources::strategy::{GarbageCollectionPolicy, Strategy};
+use api_resources::warnings;
 use apimachinery::{meta, time};
 use futures_util::{StreamExt, TryStreamExt};
 use serde_json::{Value, json};
@@ -17,24 +20,20 @@ use std::sync::Arc;
 
 const ORPHAN: &str = "orphan";
 const FOREGROUND: &str = "foregroundDeletion";
-/// How many objects of a collection are deleted at a time.
-const PARALLEL: usize = 8;
+/// Number of concurrent deletes in a deletecollection.
+const WORKERS: usize = 8;
 
-/// What a DELETE asks for.
 #[derive(Clone, Debug, Default)]
 pub struct DeleteOptions {
-    /// Overrides the object's own grace period.
+    /// Overrides the object's grace period, in seconds.
     pub grace: Option<i64>,
-    /// Which state is meant.
     pub preconditions: Preconditions,
     /// Orphan, Background, Foreground, or empty for the kind's default.
     pub propagation: String,
-    /// Do everything but write.
     pub dry_run: bool,
 }
 
 impl DeleteOptions {
-    /// Reads a DeleteOptions object.
     pub fn parse(options: &Value) -> Result<Self, ApiError> {
         let text = |pointer: &str| options.pointer(pointer).and_then(Value::as_str).map(str::to_string);
         let mut propagation = text("/propagationPolicy").unwrap_or_default();
@@ -73,7 +72,7 @@ impl DeleteOptions {
         })
     }
 
-    /// The same options as parameters of the request.
+    /// Builds a DeleteOptions object from query parameters.
     fn of_query(query: &Query) -> Result<Value, ApiError> {
         let mut options = json!({"dryRun": query.all("dryRun").collect::<Vec<_>>()});
         if let Some(seconds) = query.number("gracePeriodSeconds")? {
@@ -88,7 +87,7 @@ impl DeleteOptions {
         Ok(options)
     }
 
-    /// A body says all there is to say: parameters beside it are not looked at.
+    /// Reads the options from the body, or from the query only if the body is empty.
     async fn read(call: &Call, request: Request) -> Result<Self, ApiError> {
         let content = call.header(http::header::CONTENT_TYPE).map(str::to_string);
         let text = body::read(request.into_body()).await?;
@@ -104,11 +103,10 @@ impl DeleteOptions {
     }
 }
 
-/// What a delete did.
-pub enum Outcome {
-    /// Gone; the last state.
+pub enum Deletion {
+    /// Removed from the store; holds the final state.
     Removed(Arc<Stored>),
-    /// Marked: something has to happen first.
+    /// Terminating: waits for finalizers or a grace period.
     Marked(Arc<Stored>),
 }
 
@@ -116,20 +114,18 @@ pub enum Outcome {
 pub async fn delete(call: &Call, target: &Target, request: Request) -> Result<Response, ApiError> {
     call.accepted()?;
     let options = DeleteOptions::read(call, request).await?;
-    let res = target.res;
-    if let Some(text) = warnings::of_deletion(res, &options.propagation) {
+    let res = &target.res;
+    if let Some(text) = warnings::on_delete(res, &options.propagation) {
         call.context(false).warn(text);
     }
     match remove(call, res, &target.namespace, &target.name, &options).await? {
-        Outcome::Marked(stored) => encode::one(call, res, 200, &stored, &[]),
-        Outcome::Removed(stored) if deletion_returns_object(res.group, res.plural) => {
-            encode::one(call, res, 200, &stored, &[])
-        }
-        Outcome::Removed(stored) => {
-            let details = json!({"name": stored.name, "group": res.group, "kind": res.plural, "uid": stored.uid()});
+        Deletion::Marked(stored) => encode::one(call, res, 200, &stored, &[]),
+        Deletion::Removed(stored) if res.return_deleted_object => encode::one(call, res, 200, &stored, &[]),
+        Deletion::Removed(stored) => {
+            let details = json!({"name": stored.name, "group": res.group(), "kind": res.plural(), "uid": stored.uid()});
             let mut status =
                 json!({"kind": "Status", "apiVersion": "v1", "metadata": {}, "status": "Success", "details": details});
-            if res.group.is_empty() {
+            if res.group().is_empty() {
                 status["details"].as_object_mut().map(|d| d.remove("group"));
             }
             let pretty = negotiate::is_pretty(&call.query, &call.headers);
@@ -138,18 +134,18 @@ pub async fn delete(call: &Call, target: &Target, request: Request) -> Result<Re
     }
 }
 
-/// Deletes one object as the options say.
+/// Removes an object or marks it as terminating. Retries on conflicts.
 pub async fn remove(
     call: &Call,
-    res: &'static Resource,
+    res: &Resource,
     namespace: &str,
     name: &str,
     options: &DeleteOptions,
-) -> Result<Outcome, ApiError> {
+) -> Result<Deletion, ApiError> {
     let (storage, cx) = (&call.state.storage, call.context(options.dry_run));
     let mut current = storage.get(res, namespace, name).await?;
     loop {
-        let Some(stored) = current else { return Err(ApiError::not_found(res.group, res.plural, name)) };
+        let Some(stored) = current else { return Err(ApiError::not_found(res.group(), res.plural(), name)) };
         options.preconditions.check(res, &stored)?;
         let old = stored.object();
         let admission = AdmissionRequest {
@@ -163,19 +159,21 @@ pub async fn remove(
         };
         admission::admit(&cx, admission).await?;
         let swap = match plan(res.strategy, &old, options, &call.now) {
-            Plan::Nothing => return Ok(Outcome::Marked(stored)),
+            Plan::Nothing => return Ok(Deletion::Marked(stored)),
             Plan::Mark(new) if options.dry_run => {
-                return Ok(Outcome::Marked(Arc::new(crate::storage::codec::stored(res, new, stored.revision))));
+                return Ok(Deletion::Marked(Arc::new(crate::storage::codec::encode(res, new, stored.revision))));
             }
-            Plan::Remove if options.dry_run => return Ok(Outcome::Removed(stored)),
+            Plan::Remove if options.dry_run => return Ok(Deletion::Removed(stored)),
             Plan::Mark(new) => match storage.swap(res, new, stored.revision).await? {
-                Swap::Done(stored) => return Ok(Outcome::Marked(stored)),
+                Swap::Done(stored) => return Ok(Deletion::Marked(stored)),
                 lost => lost,
             },
             Plan::Remove => match storage.remove(res, &stored).await? {
                 Swap::Done(stored) => {
-                    res.strategy.after_delete(&cx, &old);
-                    return Ok(Outcome::Removed(stored));
+                    if res.allocates_addresses {
+                        allocator::release(&cx.for_allocator(), &old);
+                    }
+                    return Ok(Deletion::Removed(stored));
                 }
                 lost => lost,
             },
@@ -187,36 +185,35 @@ pub async fn remove(
     }
 }
 
-/// What a delete does to an object in a given state.
+/// The write that a delete requires.
 #[derive(Debug, PartialEq)]
 enum Plan {
-    /// It is on its way out already.
+    /// The object is already terminating.
     Nothing,
-    /// Write this.
+    /// Store this terminating version of the object.
     Mark(Value),
-    /// Take it out.
     Remove,
 }
 
-fn plan(strategy: &dyn Strategy, old: &Value, options: &DeleteOptions, now: &str) -> Plan {
+fn plan(strategy: &Strategy, old: &Value, options: &DeleteOptions, now: &str) -> Plan {
     let mut new = old.clone();
-    set_finalizers(&mut new, &options.propagation, strategy.dependents());
+    set_finalizers(&mut new, &options.propagation, strategy.garbage_collection_policy);
     let waits = !meta::finalizers(&new).is_empty();
-    let grace = strategy.graceful_deletion(old, options.grace);
+    let grace = (strategy.check_graceful_delete)(old, options.grace);
     if grace.is_none() && !waits {
         return Plan::Remove;
     }
     let seconds = grace.unwrap_or(0).max(0);
     let pending = meta::deletion_timestamp(old).is_some();
     let shorter = meta::deletion_grace_period_seconds(old).is_none_or(|before| seconds < before);
-    // A second delete may shorten the wait when it says so, and never prolongs it.
+    // A repeated delete can shorten the grace period but never extend it.
     if !pending || (shorter && options.grace.is_some()) || (shorter && grace.is_none()) {
         mark(strategy, &mut new, seconds, now, pending);
     }
     if new == *old { Plan::Nothing } else { Plan::Mark(new) }
 }
 
-fn mark(strategy: &dyn Strategy, object: &mut Value, seconds: i64, now: &str, pending: bool) {
+fn mark(strategy: &Strategy, object: &mut Value, seconds: i64, now: &str, pending: bool) {
     let generation = meta::generation(object);
     let metadata = meta::metadata_mut(object);
     let base = time::parse_rfc3339(now).ok();
@@ -228,21 +225,21 @@ fn mark(strategy: &dyn Strategy, object: &mut Value, seconds: i64, now: &str, pe
     if generation > 0 && !pending {
         metadata.insert("generation".into(), (generation + 1).into());
     }
-    strategy.mark_deleted(object);
+    (strategy.mark_deleted)(object);
 }
 
-/// The finalizers that carry out the propagation policy; an object that is already being collected one way keeps to it unless told otherwise.
-fn set_finalizers(object: &mut Value, propagation: &str, dependents: Dependents) {
+/// Sets the finalizer for the propagation policy. Without an explicit policy, an existing one is kept.
+fn set_finalizers(object: &mut Value, propagation: &str, dependents: GarbageCollectionPolicy) {
     let (own, others): (Vec<&str>, Vec<&str>) =
         meta::finalizers(object).into_iter().partition(|f| matches!(*f, ORPHAN | FOREGROUND));
     let wanted = match (dependents, propagation) {
-        (Dependents::None, _) | (_, "Background") => None,
+        (GarbageCollectionPolicy::Unsupported, _) | (_, "Background") => None,
         (_, "Orphan") => Some(ORPHAN),
         (_, "Foreground") => Some(FOREGROUND),
         _ if own.contains(&ORPHAN) => Some(ORPHAN),
         _ if own.contains(&FOREGROUND) => Some(FOREGROUND),
-        (Dependents::Orphaned, _) => Some(ORPHAN),
-        (Dependents::Deleted, _) => None,
+        (GarbageCollectionPolicy::OrphanDependents, _) => Some(ORPHAN),
+        (GarbageCollectionPolicy::DeleteDependents, _) => None,
     };
     if own.iter().copied().eq(wanted) {
         return;
@@ -256,49 +253,47 @@ fn set_finalizers(object: &mut Value, propagation: &str, dependents: Dependents)
     }
 }
 
-/// Whether nothing keeps a marked object any more.
+/// Returns true if a terminating object has no finalizers or grace period left.
 pub fn is_finished(res: &Resource, object: &Value) -> bool {
     meta::deletion_timestamp(object).is_some()
         && meta::finalizers(object).is_empty()
         && meta::deletion_grace_period_seconds(object).unwrap_or(0) == 0
-        && res.strategy.graceful_deletion(object, Some(0)).is_none()
+        && (res.strategy.check_graceful_delete)(object, Some(0)).is_none()
 }
 
-/// DELETE of a collection: of what a list with the same selectors would show.
+/// Deletes every object that a list with the same selectors would return.
 pub async fn collection(call: &Call, target: &Target, request: Request) -> Result<Response, ApiError> {
     call.accepted()?;
     let options = DeleteOptions::read(call, request).await?;
-    if let Some(text) = warnings::of_deletion(target.res, &options.propagation) {
+    if let Some(text) = warnings::on_delete(&target.res, &options.propagation) {
         call.context(false).warn(text);
     }
-    let wanted = ListOptions::parse(target.res, &call.query)?;
+    let wanted = ListOptions::parse(&target.res, &call.query)?;
     let (items, meta) = list::read(call, target, &wanted).await?;
     let deletions = items.into_iter().map(|item| {
         let options = &options;
         async move {
-            match remove(call, target.res, &item.namespace, &item.name, options).await {
-                Ok(Outcome::Removed(stored) | Outcome::Marked(stored)) => Ok(Some(stored)),
+            match remove(call, &target.res, &item.namespace, &item.name, options).await {
+                Ok(Deletion::Removed(stored) | Deletion::Marked(stored)) => Ok(Some(stored)),
                 Err(error) if error.reason() == "NotFound" => Ok(None),
                 Err(error) => Err(error),
             }
         }
     });
     let deleted: Vec<Option<Arc<Stored>>> =
-        futures_util::stream::iter(deletions).buffered(PARALLEL).try_collect().await?;
+        futures_util::stream::iter(deletions).buffered(WORKERS).try_collect().await?;
     let deleted: Vec<Arc<Stored>> = deleted.into_iter().flatten().collect();
-    encode::list(call, target.res, deleted, &meta)
+    encode::list(call, &target.res, deleted, &meta)
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    struct Pods;
-    impl Strategy for Pods {
-        fn graceful_deletion(&self, _: &Value, requested: Option<i64>) -> Option<i64> {
-            Some(requested.unwrap_or(30)).filter(|s| *s > 0)
-        }
-    }
+    const PODS: Strategy = Strategy {
+        check_graceful_delete: |_, requested| Some(requested.unwrap_or(30)).filter(|s| *s > 0),
+        ..Strategy::BASE
+    };
 
     const NOW: &str = "2026-01-02T03:04:05Z";
 
@@ -309,18 +304,18 @@ mod tests {
     #[test]
     fn a_pod_waits_for_its_kubelet() {
         let pod = json!({"metadata": {"name": "p"}});
-        let Plan::Mark(marked) = plan(&Pods, &pod, &with(None, ""), NOW) else { panic!("not marked") };
+        let Plan::Mark(marked) = plan(&PODS, &pod, &with(None, ""), NOW) else { panic!("not marked") };
         assert_eq!(marked["metadata"]["deletionTimestamp"], "2026-01-02T03:04:35Z");
-        assert_eq!(plan(&Pods, &marked, &with(None, ""), "2026-01-02T03:04:10Z"), Plan::Nothing);
-        let Plan::Mark(shorter) = plan(&Pods, &marked, &with(Some(5), ""), NOW) else { panic!("not shortened") };
+        assert_eq!(plan(&PODS, &marked, &with(None, ""), "2026-01-02T03:04:10Z"), Plan::Nothing);
+        let Plan::Mark(shorter) = plan(&PODS, &marked, &with(Some(5), ""), NOW) else { panic!("not shortened") };
         assert_eq!(shorter["metadata"]["deletionGracePeriodSeconds"], 5);
-        assert_eq!(plan(&Pods, &shorter, &with(Some(9), ""), NOW), Plan::Nothing);
-        assert_eq!(plan(&Pods, &marked, &with(Some(0), ""), NOW), Plan::Remove);
+        assert_eq!(plan(&PODS, &shorter, &with(Some(9), ""), NOW), Plan::Nothing);
+        assert_eq!(plan(&PODS, &marked, &with(Some(0), ""), NOW), Plan::Remove);
     }
 
     #[test]
     fn finalizers_keep_an_object() {
-        let generic = crate::registry::Generic;
+        let generic = Strategy::BASE;
         let object = json!({"metadata": {"name": "d", "generation": 3}});
         assert_eq!(plan(&generic, &object, &with(None, "Background"), NOW), Plan::Remove);
         let Plan::Mark(marked) = plan(&generic, &object, &with(None, "Foreground"), NOW) else { panic!("not marked") };
@@ -343,14 +338,14 @@ mod tests {
             object["metadata"]["finalizers"].clone()
         };
         for (dependents, own, asked, want) in [
-            (Dependents::Deleted, &["x"][..], "", json!(["x"])),
-            (Dependents::Orphaned, &["x"], "", json!(["x", ORPHAN])),
-            (Dependents::Orphaned, &[], "Background", json!([])),
-            (Dependents::Orphaned, &[FOREGROUND, "x"], "", json!([FOREGROUND, "x"])),
-            (Dependents::Deleted, &[ORPHAN, "x"], "", json!([ORPHAN, "x"])),
-            (Dependents::Deleted, &[ORPHAN], "Background", Value::Null),
-            (Dependents::None, &["x"], "Foreground", json!(["x"])),
-            (Dependents::None, &[ORPHAN], "", Value::Null),
+            (GarbageCollectionPolicy::DeleteDependents, &["x"][..], "", json!(["x"])),
+            (GarbageCollectionPolicy::OrphanDependents, &["x"], "", json!(["x", ORPHAN])),
+            (GarbageCollectionPolicy::OrphanDependents, &[], "Background", json!([])),
+            (GarbageCollectionPolicy::OrphanDependents, &[FOREGROUND, "x"], "", json!([FOREGROUND, "x"])),
+            (GarbageCollectionPolicy::DeleteDependents, &[ORPHAN, "x"], "", json!([ORPHAN, "x"])),
+            (GarbageCollectionPolicy::DeleteDependents, &[ORPHAN], "Background", Value::Null),
+            (GarbageCollectionPolicy::Unsupported, &["x"], "Foreground", json!(["x"])),
+            (GarbageCollectionPolicy::Unsupported, &[ORPHAN], "", Value::Null),
         ] {
             assert_eq!(finalizers(dependents, own, asked), want, "{dependents:?} {own:?} {asked:?}");
         }

@@ -1,14 +1,14 @@
 //! Objects and lists as responses, in the form and encoding the client asked for.
 
-use super::pieces::{Packed, Text};
-use crate::errors::ApiError;
-use crate::registry::Resource;
-use crate::server::body::{Response, StreamError, full, stream};
-use crate::server::handler::Call;
-use crate::server::negotiate::{self, Accepted, Encoding, Form, Version, WRITTEN};
-use crate::server::respond;
+use super::list_stream::{GzipListEncoder, ListEncoder};
+use crate::context::Call;
 use crate::storage::Stored;
-use crate::{printers, protobuf};
+use crate::transport::body::{Response, StreamError, full, stream};
+use crate::transport::negotiate::{Accepted, Encoding, Form, RESPONSE_MEDIA_TYPES, Version};
+use crate::transport::{negotiate, respond};
+use api_resources::errors::ApiError;
+use api_resources::resource::Resource;
+use api_resources::{printers, protobuf};
 use bytes::Bytes;
 use flate2::Compression;
 use flate2::write::GzEncoder;
@@ -17,22 +17,20 @@ use serde_json::{Value, json};
 use std::io::Write;
 use std::sync::Arc;
 
-/// Responses from this size on are compressed for clients that accept it, as upstream does.
-const COMPRESSED: usize = 128 * 1024;
+/// Responses larger than this many bytes are gzipped if the client accepts it, as upstream.
+const GZIP_THRESHOLD: usize = 128 * 1024;
 
-/// What a list says about itself.
 #[derive(Clone, Debug, Default)]
 pub struct ListMeta {
-    /// The version it was read at.
+    /// The resourceVersion of the list.
     pub revision: i64,
-    /// Token for the rest, empty on the last page.
+    /// Empty on the last page.
     pub continue_token: String,
-    /// How many are left, where that is known.
+    /// The `remainingItemCount`, if known.
     pub remaining: Option<i64>,
 }
 
 impl ListMeta {
-    /// As the list's `metadata`.
     pub fn to_value(&self) -> Value {
         let mut meta = json!({"resourceVersion": self.revision.to_string()});
         if !self.continue_token.is_empty() {
@@ -45,7 +43,7 @@ impl ListMeta {
     }
 }
 
-/// One object.
+/// Responds with one stored object and the request's warnings.
 pub fn one(
     call: &Call,
     res: &Resource,
@@ -62,13 +60,13 @@ pub fn one(
         (Encoding::Json, Form::Object) if !is_pretty(call) => send(call, status, JSON, object.json.clone()),
         (Encoding::Protobuf, form) => {
             let body = match form {
-                Form::Object => object.message(res).map(|m| protobuf::envelope(&res.api_version(), res.kind, &[&m])),
+                Form::Object => object.message(res).map(|m| protobuf::envelope(&res.api_version(), res.kind(), &[&m])),
                 Form::Metadata(version) | Form::Table(version) => partial_message(object)
                     .map(|m| protobuf::envelope(version.api_version(), "PartialObjectMetadata", &[&m])),
             };
             match body {
                 Some(body) => send(call, status, protobuf::MEDIA_TYPE, body),
-                None => without_message(call, status, accepted, as_tree)?,
+                None => json_fallback(call, status, accepted, as_tree)?,
             }
         }
         (encoding, _) => write(call, status, encoding, &as_tree())?,
@@ -80,22 +78,22 @@ pub fn one(
 
 const JSON: &str = "application/json";
 
-/// A value that is not an object of the table: Scale, Status, reviews.
+/// Responds with an object that is not stored, such as a Scale, Status or review.
 pub fn value(call: &Call, status: u16, value: &Value) -> Result<Response, ApiError> {
     let accepted = call.accepted()?;
     match (accepted.form, accepted.encoding) {
         (Form::Object, Encoding::Protobuf) => match protobuf::object(value) {
             Ok(body) => Ok(send(call, status, protobuf::MEDIA_TYPE, body)),
-            Err(_) => without_message(call, status, accepted, || value.clone()),
+            Err(_) => json_fallback(call, status, accepted, || value.clone()),
         },
         (Form::Object, encoding) => write(call, status, encoding, value),
-        // It has no rows and no metadata to show.
-        _ => Err(ApiError::not_acceptable(WRITTEN)),
+        // It cannot be converted to a Table or to metadata.
+        _ => Err(ApiError::not_acceptable(RESPONSE_MEDIA_TYPES)),
     }
 }
 
-/// What has no protobuf form is sent as JSON to those who take that too.
-fn without_message(
+/// Falls back to JSON for kinds without a protobuf encoding; 406 if the client does not accept JSON.
+fn json_fallback(
     call: &Call,
     status: u16,
     accepted: Accepted,
@@ -104,7 +102,7 @@ fn without_message(
     if accepted.or_json {
         write(call, status, Encoding::Json, &tree())
     } else {
-        Err(ApiError::not_acceptable(&WRITTEN[..2]))
+        Err(ApiError::not_acceptable(&RESPONSE_MEDIA_TYPES[..2]))
     }
 }
 
@@ -122,28 +120,27 @@ fn is_pretty(call: &Call) -> bool {
     negotiate::is_pretty(&call.query, &call.headers)
 }
 
-/// A body, compressed if it is large and the client accepts that.
+/// Builds the response, gzipped if it is large and the client accepts that.
 fn send(call: &Call, status: u16, media_type: &'static str, body: impl Into<Bytes>) -> Response {
     let body = body.into();
     if let Some(record) = &call.audit {
-        record.received(&body);
+        record.set_response_object(&body);
     }
-    let packed = (body.len() > COMPRESSED && takes_gzip(call)).then(|| pack(&body)).flatten();
-    match packed {
-        Some(packed) => compressed(respond::with_type(status, media_type, full(packed))),
+    let compressed = (body.len() > GZIP_THRESHOLD && accepts_gzip(call)).then(|| gzip(&body)).flatten();
+    match compressed {
+        Some(compressed) => mark_gzipped(respond::with_type(status, media_type, full(compressed))),
         None => respond::with_type(status, media_type, full(body)),
     }
 }
 
-/// Says that the body is.
-fn compressed(mut response: Response) -> Response {
+/// Marks the response as gzip-encoded.
+fn mark_gzipped(mut response: Response) -> Response {
     response.headers_mut().insert(CONTENT_ENCODING, HeaderValue::from_static("gzip"));
     response.headers_mut().append(VARY, HeaderValue::from_static("Accept-Encoding"));
     response
 }
 
-/// Whether the client unpacks gzip.
-pub fn takes_gzip(call: &Call) -> bool {
+pub fn accepts_gzip(call: &Call) -> bool {
     call.header(ACCEPT_ENCODING).is_some_and(|list| list.split(',').any(is_gzip))
 }
 
@@ -152,14 +149,14 @@ fn is_gzip(clause: &str) -> bool {
     parts.next() == Some("gzip") && !parts.any(|p| matches!(p, "q=0" | "q=0.0"))
 }
 
-fn pack(body: &[u8]) -> Option<Vec<u8>> {
-    // Speed matters more than size here, as upstream decided.
-    let mut packer = GzEncoder::new(Vec::with_capacity(body.len() / 8), Compression::fast());
-    packer.write_all(body).ok()?;
-    packer.finish().ok()
+fn gzip(body: &[u8]) -> Option<Vec<u8>> {
+    // Favour speed over size, as upstream does.
+    let mut encoder = GzEncoder::new(Vec::with_capacity(body.len() / 8), Compression::fast());
+    encoder.write_all(body).ok()?;
+    encoder.finish().ok()
 }
 
-/// A single object as Table or metadata.
+/// Converts one object to the negotiated form.
 pub fn transformed(call: &Call, res: &Resource, form: Form, object: &Value, meta: &ListMeta) -> Value {
     match form {
         Form::Table(version) => table(call, res, std::slice::from_ref(object), meta, version),
@@ -168,27 +165,26 @@ pub fn transformed(call: &Call, res: &Resource, form: Form, object: &Value, meta
     }
 }
 
-/// A list.
 pub fn list(call: &Call, res: &Resource, items: Vec<Arc<Stored>>, meta: &ListMeta) -> Result<Response, ApiError> {
     let accepted = call.accepted()?;
     match (accepted.encoding, accepted.form) {
-        (Encoding::Json, Form::Object) if !is_pretty(call) => Ok(send_text(call, Text::new(res, items, meta))),
+        (Encoding::Json, Form::Object) if !is_pretty(call) => Ok(send_list(call, ListEncoder::new(res, items, meta))),
         (Encoding::Protobuf, form) => match list_message(res, form, &items, meta) {
             Some(body) => Ok(send(call, 200, protobuf::MEDIA_TYPE, body)),
-            None => without_message(call, 200, accepted, || list_tree(call, res, accepted.form, items, meta)),
+            None => json_fallback(call, 200, accepted, || list_tree(call, res, accepted.form, items, meta)),
         },
         (encoding, form) => write(call, 200, encoding, &list_tree(call, res, form, items, meta)),
     }
 }
 
-/// A list as it is kept: a large one is made while it is sent, but for a record that shall hold all of it.
-fn send_text(call: &Call, text: Text) -> Response {
-    if text.size() <= COMPRESSED || call.audit.as_ref().is_some_and(|record| record.holds_answers()) {
-        return send(call, 200, JSON, text.whole());
+/// Responds with a JSON list. Large lists are streamed unless the audit record needs the whole body.
+fn send_list(call: &Call, text: ListEncoder) -> Response {
+    if text.size() <= GZIP_THRESHOLD || call.audit.as_ref().is_some_and(|record| record.logs_response_body()) {
+        return send(call, 200, JSON, text.into_vec());
     }
-    if takes_gzip(call) {
-        let pieces = Packed::new(text).map(|piece| piece.map_err(StreamError::from));
-        compressed(respond::with_type(200, JSON, stream(futures_util::stream::iter(pieces))))
+    if accepts_gzip(call) {
+        let chunks = GzipListEncoder::new(text).map(|chunk| chunk.map_err(StreamError::from));
+        mark_gzipped(respond::with_type(200, JSON, stream(futures_util::stream::iter(chunks))))
     } else {
         respond::with_type(200, JSON, stream(futures_util::stream::iter(text.map(Ok))))
     }
@@ -196,8 +192,8 @@ fn send_text(call: &Call, text: Text) -> Response {
 
 fn list_tree(call: &Call, res: &Resource, form: Form, items: Vec<Arc<Stored>>, meta: &ListMeta) -> Value {
     match form {
-        // Its own text parses.
-        Form::Object => serde_json::from_slice(&Text::new(res, items, meta).whole()).unwrap_or_default(),
+        // Our own JSON always parses.
+        Form::Object => serde_json::from_slice(&ListEncoder::new(res, items, meta).into_vec()).unwrap_or_default(),
         Form::Table(version) => {
             let objects: Vec<Value> = items.iter().map(|i| i.object()).collect();
             table(call, res, &objects, meta, version)
@@ -212,7 +208,7 @@ fn list_tree(call: &Call, res: &Resource, form: Form, items: Vec<Arc<Stored>>, m
 
 fn list_message(res: &Resource, form: Form, items: &[Arc<Stored>], meta: &ListMeta) -> Option<Vec<u8>> {
     let (api_version, kind) = match form {
-        Form::Object => (res.api_version(), format!("{}List", res.kind)),
+        Form::Object => (res.api_version(), format!("{}List", res.kind())),
         Form::Metadata(version) | Form::Table(version) => {
             (version.api_version().to_string(), "PartialObjectMetadataList".to_string())
         }
@@ -233,9 +229,9 @@ fn partial(object: &Value, version: Version) -> Value {
     json!({"kind": "PartialObjectMetadata", "apiVersion": version.api_version(), "metadata": object["metadata"]})
 }
 
-/// A Table whose rows carry as much of their object as `includeObject` says.
+/// Builds a Table whose rows embed their objects according to `includeObject`.
 fn table(call: &Call, res: &Resource, objects: &[Value], meta: &ListMeta, version: Version) -> Value {
-    // A watch goes on long after its request came.
+    // Not `call.now`: a watch keeps printing ages long after it started.
     let mut table = printers::table(res, objects, &apimachinery::time::now_rfc3339());
     table["apiVersion"] = version.api_version().into();
     table["metadata"] = meta.to_value();
@@ -259,7 +255,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_left_is_told_only_with_a_token() {
+    fn remaining_item_count_needs_a_continue_token() {
         let meta = ListMeta { revision: 5, continue_token: String::new(), remaining: Some(3) };
         assert_eq!(meta.to_value(), json!({"resourceVersion": "5"}));
         let meta = ListMeta { continue_token: "t".into(), ..meta };
@@ -270,7 +266,7 @@ mod tests {
     fn compression_is_negotiated() {
         assert!("br, gzip;q=1.0".split(',').any(is_gzip));
         assert!(!"br, gzip;q=0".split(',').any(is_gzip));
-        let packed = pack(&[b'x'; 1000]).expect("packs");
-        assert!(packed.len() < 100);
+        let compressed = gzip(&[b'x'; 1000]).expect("packs");
+        assert!(compressed.len() < 100);
     }
 }

@@ -1,29 +1,28 @@
-//! The parsers of what clients send, fed with what no client would send: from a fixed seed, so that a failure comes again. None may panic, take long or
-//! make much of little; what they answer is theirs. A stack that overflows would end the test itself.
+//! Fuzzes the request parsers from a fixed seed, so that failures are reproducible. No parser may panic, be slow or
+//! amplify its input; results are not checked. A stack overflow aborts the test.
 
 use std::time::{Duration, Instant};
 
-use apimachinery::patch;
 use apimachinery::quantity::Quantity;
 use apimachinery::schema::{TypeRef, builtin};
 use apimachinery::selector::{FieldSelector, LabelSelector};
-use apimachinery::{strict, time};
+use apimachinery::{patch, strict, time};
 use serde_json::{Value, json};
 
-use crate::protobuf;
+use api_resources::protobuf;
 
-/// The same mutants that are sent to a server (`cargo verify`).
+/// The mutator that `cargo verify` also uses against a running server.
 #[path = "../../../../tests/src/random.rs"]
 mod random;
 use random::Random;
 
 const MUTANTS: usize = 20_000;
-/// How long one input may take, on a busy machine.
+/// Time limit per input, generous enough for a busy machine.
 const LONGEST: Duration = Duration::from_secs(2);
-/// How many values a parser may make of one byte.
+/// Maximum number of JSON values per input byte.
 const GROWTH: usize = 10;
 
-/// Every parser, given the same bytes; how many values came out.
+/// Runs every parser on the input and returns the largest number of values produced.
 fn parsed(bytes: &[u8], ty: TypeRef<'_>) -> usize {
     let text = String::from_utf8_lossy(bytes);
     let mut trees = Vec::new();
@@ -32,7 +31,7 @@ fn parsed(bytes: &[u8], ty: TypeRef<'_>) -> usize {
     trees.extend(apimachinery::yaml::parse(bytes).ok().map(|(tree, _)| tree));
     trees.extend(protobuf::decode(bytes, ty).ok());
     trees.extend(protobuf::delete_options(bytes).ok());
-    // What is written must be readable, whatever it was made of.
+    // Round-trip every parsed tree through protobuf.
     for tree in &trees {
         let _ = protobuf::message(tree, ty).map(|raw| protobuf::decode(&protobuf::envelope("v1", "Pod", &[&raw]), ty));
     }
@@ -41,7 +40,7 @@ fn parsed(bytes: &[u8], ty: TypeRef<'_>) -> usize {
     trees.iter().map(values).max().unwrap_or(0)
 }
 
-/// A patch of every kind by the same tree.
+/// Applies `body` as each type of patch and returns the largest number of values produced.
 fn patched(object: &Value, body: &Value, ty: TypeRef<'_>) -> usize {
     let results = [
         patch::json(object.clone(), body).ok(),
@@ -82,7 +81,7 @@ fn seeds() -> Vec<Vec<u8>> {
 }
 
 #[test]
-fn mutants_are_answered() {
+fn mutated_inputs_are_handled() {
     let ty = builtin().kind("", "v1", "Pod").expect("a kind");
     let (seeds, mut random) = (seeds(), Random(0x5eed));
     for _ in 0..MUTANTS {
@@ -100,7 +99,7 @@ fn mutants_are_answered() {
 }
 
 #[test]
-fn classics_are_refused_or_stay_small() {
+fn known_attacks_are_rejected_or_stay_small() {
     let ty = builtin().kind("", "v1", "Pod").expect("a kind");
     let deep = |open: &str, close: &str, n: usize| format!("{}{}", open.repeat(n), close.repeat(n)).into_bytes();
     let nested = |bytes: Vec<u8>| {

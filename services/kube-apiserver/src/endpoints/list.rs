@@ -1,47 +1,41 @@
 //! GET of a collection: from the watch cache at the newest version, or from the store at an exact one.
 
-use super::Target;
 use super::encode::{self, ListMeta};
-use super::pages::{self, NEWEST, Page, Token};
-use super::read;
-use crate::errors::{ApiError, FieldError};
-use crate::registry::Resource;
-use crate::server::body::Response;
-use crate::server::handler::Call;
-use crate::server::query::Query;
+use super::pagination::{self, ContinueToken, LATEST, Page};
+use super::{Target, read};
+use crate::context::Call;
 use crate::storage::selection::Selection;
 use crate::storage::{self, StoreError, Stored};
+use crate::transport::body::Response;
+use crate::transport::query::Query;
+use api_resources::errors::{ApiError, FieldError};
+use api_resources::resource::Resource;
 use std::sync::Arc;
 
-/// The most entries one read of the store asks for.
+/// Maximum number of entries per range request.
 const CHUNK: i64 = 1000;
 
-/// What a list request asks for.
 #[derive(Debug)]
 pub struct ListOptions {
-    /// Which objects.
     pub selection: Selection,
-    /// How many; 0: all.
+    /// Page size; 0 means no limit.
     pub limit: usize,
-    /// Where to go on.
-    pub token: Option<Token>,
-    /// Which version.
-    pub at: At,
+    /// The decoded `continue` parameter.
+    pub token: Option<ContinueToken>,
+    pub at: VersionMatch,
 }
 
 /// The version a list is read at.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum At {
-    /// At least everything committed when the request came.
-    Newest,
-    /// At least this; 0: whatever the cache has.
-    NotOlder(i64),
-    /// Exactly this.
+pub enum VersionMatch {
+    /// A consistent read: includes every write committed before the request.
+    MostRecent,
+    /// At least this revision; 0 accepts any cached state.
+    NotOlderThan(i64),
     Exact(i64),
 }
 
 impl ListOptions {
-    /// Reads the query.
     pub fn parse(res: &Resource, query: &Query) -> Result<Self, ApiError> {
         let selection = Self::parse_selection(res, query)?;
         if query.has("sendInitialEvents") {
@@ -51,24 +45,25 @@ impl ListOptions {
         let limit = query.number("limit")?.and_then(|n| usize::try_from(n).ok()).unwrap_or(0);
         let token = match query.get("continue") {
             "" => None,
-            text => Some(Token::decode(text)?),
+            text => Some(ContinueToken::decode(text)?),
         };
-        let at = version(query.get("resourceVersion"), query.get("resourceVersionMatch"), limit > 0, token.is_some())?;
+        let at =
+            version_match(query.get("resourceVersion"), query.get("resourceVersionMatch"), limit > 0, token.is_some())?;
         Ok(Self { selection, limit, token, at })
     }
 
-    /// Reads only the selectors.
+    /// Parses only the label and field selectors.
     pub fn parse_selection(res: &Resource, query: &Query) -> Result<Selection, ApiError> {
         Selection::parse(res, query.get("labelSelector"), query.get("fieldSelector"))
     }
 }
 
 /// Combines resourceVersion and resourceVersionMatch as upstream documents it.
-fn version(version: &str, matching: &str, limited: bool, continued: bool) -> Result<At, ApiError> {
-    let refuse = |error: FieldError| Err(ApiError::invalid("meta.k8s.io", "ListOptions", "", &[error]));
+fn version_match(version: &str, matching: &str, limited: bool, continued: bool) -> Result<VersionMatch, ApiError> {
+    let reject = |error: FieldError| Err(ApiError::invalid("meta.k8s.io", "ListOptions", "", &[error]));
     if continued {
         if !matching.is_empty() {
-            return refuse(FieldError::forbidden(
+            return reject(FieldError::forbidden(
                 "resourceVersionMatch",
                 "resourceVersionMatch is forbidden when continue is provided",
             ));
@@ -76,42 +71,40 @@ fn version(version: &str, matching: &str, limited: bool, continued: bool) -> Res
         if !version.is_empty() && version != "0" {
             return Err(ApiError::bad_request("specifying resource version is not allowed when using continue"));
         }
-        return Ok(At::Newest);
+        return Ok(VersionMatch::MostRecent);
     }
     if version.is_empty() {
         return match matching {
-            "" => Ok(At::Newest),
-            _ => refuse(FieldError::forbidden(
+            "" => Ok(VersionMatch::MostRecent),
+            _ => reject(FieldError::forbidden(
                 "resourceVersionMatch",
                 "resourceVersionMatch is forbidden unless resourceVersion is provided",
             )),
         };
     }
-    let revision =
-        read::version(version).map_err(|why| ApiError::bad_request(format!("invalid resource version: {why}")))?;
+    let revision = read::parse_resource_version(version)
+        .map_err(|why| ApiError::bad_request(format!("invalid resource version: {why}")))?;
     match matching {
-        "NotOlderThan" => Ok(At::NotOlder(revision)),
+        "NotOlderThan" => Ok(VersionMatch::NotOlderThan(revision)),
         "Exact" if revision == 0 => {
             let why = "resourceVersionMatch \"exact\" is forbidden for resourceVersion \"0\"";
-            refuse(FieldError::forbidden("resourceVersionMatch", why))
+            reject(FieldError::forbidden("resourceVersionMatch", why))
         }
-        "Exact" => Ok(At::Exact(revision)),
-        // A first page of a given version has always meant exactly that version.
-        "" if limited && revision > 0 => Ok(At::Exact(revision)),
-        "" => Ok(At::NotOlder(revision)),
-        other => refuse(FieldError::not_supported("resourceVersionMatch", other, &["Exact", "NotOlderThan", ""])),
+        "Exact" => Ok(VersionMatch::Exact(revision)),
+        // Legacy semantics: a limit together with a resourceVersion implies Exact.
+        "" if limited && revision > 0 => Ok(VersionMatch::Exact(revision)),
+        "" => Ok(VersionMatch::NotOlderThan(revision)),
+        other => reject(FieldError::not_supported("resourceVersionMatch", other, &["Exact", "NotOlderThan", ""])),
     }
 }
 
-/// Answers with the list.
 pub async fn list(call: &Call, target: &Target) -> Result<Response, ApiError> {
     call.accepted()?;
-    let options = ListOptions::parse(target.res, &call.query)?;
+    let options = ListOptions::parse(&target.res, &call.query)?;
     let (items, meta) = read(call, target, &options).await?;
-    encode::list(call, target.res, items, &meta)
+    encode::list(call, &target.res, items, &meta)
 }
 
-/// The matching objects.
 pub async fn read(
     call: &Call,
     target: &Target,
@@ -119,25 +112,26 @@ pub async fn read(
 ) -> Result<(Vec<Arc<Stored>>, ListMeta), ApiError> {
     match (&options.token, options.at) {
         (Some(token), _) => {
-            let revision = if token.rv == NEWEST { 0 } else { token.rv };
+            let revision = if token.rv == LATEST { 0 } else { token.rv };
             let page = from_store(call, target, options, &token.start, revision).await;
-            page.map_err(|e| if e.code() == 410 { pages::expired(token) } else { e })
+            page.map_err(|e| if e.code() == 410 { pagination::expired(token) } else { e })
         }
-        // Upstream, too, lets only plain pages past a cache that is not filled: they show which object is to blame if it cannot be.
-        (None, At::Newest | At::NotOlder(_))
+        // As upstream, only paginated lists without selectors bypass an unready cache. Their error names the unreadable
+        // object, if that is what blocks the cache.
+        (None, VersionMatch::MostRecent | VersionMatch::NotOlderThan(_))
             if options.limit > 0
                 && options.selection.is_everything()
-                && !call.state.storage.cache(target.res).is_ready() =>
+                && !call.state.storage.cache(&target.res).is_ready() =>
         {
             from_store(call, target, options, "", 0).await
         }
-        (None, At::Exact(revision)) => from_store(call, target, options, "", revision).await,
+        (None, VersionMatch::Exact(revision)) => from_store(call, target, options, "", revision).await,
         (None, at) => from_cache(call, target, options, at).await,
     }
 }
 
-/// The key prefix of a collection, below the resource's.
-fn below(target: &Target) -> String {
+/// Returns the namespace's key prefix, relative to the resource's.
+fn namespace_prefix(target: &Target) -> String {
     if target.res.namespaced && !target.namespace.is_empty() { format!("{}/", target.namespace) } else { String::new() }
 }
 
@@ -145,27 +139,27 @@ async fn from_cache(
     call: &Call,
     target: &Target,
     options: &ListOptions,
-    at: At,
+    at: VersionMatch,
 ) -> Result<(Vec<Arc<Stored>>, ListMeta), ApiError> {
-    let cacher = call.state.storage.cache(target.res);
+    let cacher = call.state.storage.cache(&target.res);
     match at {
-        At::NotOlder(revision) => cacher.at_least(revision).await?,
-        _ => drop(cacher.fresh().await?),
+        VersionMatch::NotOlderThan(revision) => cacher.wait_for_revision(revision).await?,
+        _ => drop(cacher.wait_until_fresh().await?),
     }
-    let prefix = below(target);
+    let prefix = namespace_prefix(target);
     if let Some(name) =
         options.selection.single_name().filter(|_| !target.namespace.is_empty() || !target.res.namespaced)
     {
-        // One name: no need to look at the others.
+        // A single name needs a lookup, not a scan.
         let (found, revision) = cacher.get_at(&format!("{prefix}{name}"));
         let items = found.into_iter().filter(|o| options.selection.matches(o)).collect();
         return Ok((items, ListMeta { revision, ..ListMeta::default() }));
     }
     let (all, revision) = cacher.snapshot(&prefix);
     let total = all.len();
-    // Informers ask for whatever the cache has in pages, and upstream gives them all of it at once: the version that they
-    // go on from is then no older than it has to be.
-    let limit = if at == At::NotOlder(0) { 0 } else { options.limit };
+    // As upstream, ignore the limit for resourceVersion=0. Informers then start their watch from the most recent
+    // revision possible.
+    let limit = if at == VersionMatch::NotOlderThan(0) { 0 } else { options.limit };
     if limit == 0 || (total <= limit && options.selection.is_everything()) {
         let items = if options.selection.is_everything() {
             all
@@ -186,14 +180,14 @@ async fn from_cache(
 
 /// The key of an object below its collection's prefix.
 fn relative(target: &Target, object: &Stored) -> String {
-    let key = object.key(target.res);
-    key.strip_prefix(&below(target)).map(str::to_string).unwrap_or(key)
+    let key = object.key(&target.res);
+    key.strip_prefix(&namespace_prefix(target)).map(str::to_string).unwrap_or(key)
 }
 
 fn finish(page: Page<Arc<Stored>>, options: &ListOptions, revision: i64, total: i64) -> (Vec<Arc<Stored>>, ListMeta) {
     let mut meta = ListMeta { revision, ..ListMeta::default() };
     if page.more {
-        meta.continue_token = Token::after(&page.last, revision).encode();
+        meta.continue_token = ContinueToken::after(&page.last, revision).encode();
         let left = total - i64::try_from(page.items.len()).unwrap_or(i64::MAX);
         meta.remaining = options.selection.is_everything().then_some(left);
     }
@@ -208,13 +202,13 @@ async fn from_store(
     revision: i64,
 ) -> Result<(Vec<Arc<Stored>>, ListMeta), ApiError> {
     let store = call.state.storage.store();
-    let own = store.prefix(target.res);
-    let prefix = format!("{own}{}", below(target));
+    let own = store.prefix(&target.res);
+    let prefix = format!("{own}{}", namespace_prefix(target));
     let (mut start, mut revision, mut total) = (start.to_string(), revision, None);
     let mut page = Page::new(options.limit);
     let chunk = if options.limit == 0 { CHUNK } else { CHUNK.min(i64::try_from(options.limit).unwrap_or(CHUNK) + 1) };
     loop {
-        let read = match store.timed("list", target.res, store.page(&prefix, &start, chunk, revision)).await {
+        let read = match store.timed("list", &target.res, store.page(&prefix, &start, chunk, revision)).await {
             Err(StoreError::FutureRevision) => {
                 let message = format!("Too large resource version: {revision}");
                 return Err(ApiError::timeout(message, 1).with_cause(
@@ -231,8 +225,8 @@ async fn from_store(
         total.get_or_insert(read.count);
         let mut full = false;
         for entry in &read.entries {
-            let opened = call.state.storage.opened(target.res, entry).await;
-            let object = opened.map_err(|error| ApiError::internal(storage::unreadable(entry, &error)))?;
+            let opened = call.state.storage.decode(&target.res, entry).await;
+            let object = opened.map_err(|error| ApiError::internal(storage::describe_unreadable(entry, &error)))?;
             let matches = options.selection.matches(&object);
             if !page.offer(|| relative(target, &object), object.clone(), matches) {
                 full = true;
@@ -256,21 +250,21 @@ mod tests {
     #[test]
     fn versions() {
         let table = [
-            (("", "", false, false), Some(At::Newest)),
-            (("0", "", true, false), Some(At::NotOlder(0))),
-            (("5", "", false, false), Some(At::NotOlder(5))),
-            (("5", "", true, false), Some(At::Exact(5))),
-            (("5", "Exact", false, false), Some(At::Exact(5))),
-            (("5", "NotOlderThan", true, false), Some(At::NotOlder(5))),
+            (("", "", false, false), Some(VersionMatch::MostRecent)),
+            (("0", "", true, false), Some(VersionMatch::NotOlderThan(0))),
+            (("5", "", false, false), Some(VersionMatch::NotOlderThan(5))),
+            (("5", "", true, false), Some(VersionMatch::Exact(5))),
+            (("5", "Exact", false, false), Some(VersionMatch::Exact(5))),
+            (("5", "NotOlderThan", true, false), Some(VersionMatch::NotOlderThan(5))),
             (("0", "Exact", false, false), None),
             (("", "Exact", false, false), None),
             (("x", "", false, false), None),
             (("5", "Sometimes", false, false), None),
-            (("", "", true, true), Some(At::Newest)),
+            (("", "", true, true), Some(VersionMatch::MostRecent)),
             (("5", "", true, true), None),
         ];
         for ((v, m, limited, continued), want) in table {
-            assert_eq!(version(v, m, limited, continued).ok(), want, "{v:?} {m:?} {limited} {continued}");
+            assert_eq!(version_match(v, m, limited, continued).ok(), want, "{v:?} {m:?} {limited} {continued}");
         }
     }
 }

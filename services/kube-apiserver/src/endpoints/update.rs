@@ -1,56 +1,53 @@
-//! PUT and PATCH: one loop that computes the new state from the current one until it can be written.
+//! PUT and PATCH, sharing one optimistic read-modify-write loop.
 
-use super::ownership::Tracking;
+use super::field_manager::FieldManager;
 use super::{Target, apply, create, decode, delete, encode};
 use crate::admission::{self, AdmissionRequest, Operation};
-use crate::errors::{ApiError, FieldError};
-use crate::patch;
-use crate::registry::strategy::checks;
-use crate::registry::{Resource, generic, warnings};
-use crate::server::body::{self, Request, Response};
-use crate::server::handler::Call;
+use crate::allocator;
+use crate::context::Call;
 use crate::storage::{self, Preconditions, Stored, Swap, codec};
+use crate::transport::body;
+use crate::transport::body::{Request, Response};
+use api_resources::errors::{ApiError, FieldError};
+use api_resources::resource::Resource;
+use api_resources::strategy::validation;
+use api_resources::{generic, patch, warnings};
 use apimachinery::{managed, meta};
 use serde_json::Value;
 use std::sync::Arc;
 
 /// A change to one object.
 pub struct Change<'a> {
-    /// The request.
     pub call: &'a Call,
-    /// The row.
-    pub res: &'static Resource,
-    /// The subresource it comes through, for admission and strategy.
+    pub res: &'a Resource,
+    /// Name of the subresource being written, if any.
     pub sub: Option<&'static str>,
-    /// The object's namespace.
     pub namespace: &'a str,
-    /// The object's name.
     pub name: &'a str,
-    /// Compute but do not write.
     pub dry_run: bool,
-    /// What must hold of the current state.
     pub preconditions: Preconditions,
-    /// Whose write it is.
-    pub tracking: Tracking,
+    pub field_manager: FieldManager,
 }
 
 /// PUT of an object or of a subresource that shares its shape.
 pub async fn put(call: &Call, target: &Target, request: Request) -> Result<Response, ApiError> {
     call.accepted()?;
     let dry_run = call.dry_run()?;
-    let res = target.res;
-    let decoded = decode::object(call, request, res.group, res.version, res.kind).await?;
+    let res = &target.res;
+    let decoded = decode::object(call, request, res.group(), res.version(), res.kind()).await?;
     let object = decoded.object;
-    named_alike(&object, target)?;
-    let change = Change { tracking: Tracking::of(call, "UpdateOptions")?, ..Change::new(call, target, dry_run) };
+    check_name(&object, target)?;
+    let change =
+        Change { field_manager: FieldManager::of(call, "UpdateOptions")?, ..Change::new(call, target, dry_run) };
     loop {
         match change.apply(|_| Ok(object.clone())).await {
             Err(error) if error.reason() == "NotFound" && creates(target, &object) => {}
             Err(error) => return Err(error),
             Ok(stored) => return encode::one(call, res, 200, &stored, &decoded.warnings),
         }
-        apply::may_create(call)?;
-        match create::make(call, res, &target.namespace, object.clone(), dry_run, &change.tracking).await {
+        apply::authorize_create(call)?;
+        match create::create_object(call, res, &target.namespace, object.clone(), dry_run, &change.field_manager).await
+        {
             Err(error) if error.reason() == "AlreadyExists" => {}
             Err(error) => return Err(error),
             Ok(stored) => return encode::one(call, res, 201, &stored, &decoded.warnings),
@@ -58,59 +55,27 @@ pub async fn put(call: &Call, target: &Target, request: Request) -> Result<Respo
     }
 }
 
-/// Resources whose PUT makes what is not there.
-const CREATED_BY_PUT: &[&str] = &[
-    "clusterrolebindings.rbac.authorization.k8s.io",
-    "clusterroles.rbac.authorization.k8s.io",
-    "endpoints",
-    "events",
-    "events.events.k8s.io",
-    "leases.coordination.k8s.io",
-    "limitranges",
-    "rolebindings.rbac.authorization.k8s.io",
-    "roles.rbac.authorization.k8s.io",
-    "runtimeclasses.node.k8s.io",
-    "services",
-];
-
-/// Resources whose PUT must say which version it replaces.
-const VERSIONED: &[&str] = &[
-    "apiservices.apiregistration.k8s.io",
-    "csidrivers.storage.k8s.io",
-    "csinodes.storage.k8s.io",
-    "csistoragecapacities.storage.k8s.io",
-    "customresourcedefinitions.apiextensions.k8s.io",
-    "leases.coordination.k8s.io",
-    "mutatingwebhookconfigurations.admissionregistration.k8s.io",
-    "poddisruptionbudgets.policy",
-    "runtimeclasses.node.k8s.io",
-    "validatingadmissionpolicies.admissionregistration.k8s.io",
-    "validatingadmissionpolicybindings.admissionregistration.k8s.io",
-    "validatingwebhookconfigurations.admissionregistration.k8s.io",
-    "volumeattachments.storage.k8s.io",
-];
-
-/// Whether a PUT to nothing creates. One that means a certain object or version does not.
+/// Returns true if a PUT may create a missing object. It may not if the body has a UID or resourceVersion.
 fn creates(target: &Target, object: &Value) -> bool {
     target.sub.is_none()
-        && CREATED_BY_PUT.contains(&target.res.group_resource().as_str())
+        && target.res.allow_create_on_update
         && meta::uid(object).is_empty()
         && matches!(meta::resource_version(object), "" | "0")
 }
 
-/// The namespace in a body, if it has one, must be that in the path.
-pub fn in_namespace(object: &Value, target: &Target) -> Result<(), ApiError> {
+/// Checks that the body's namespace, if set, matches the path.
+pub fn check_namespace(object: &Value, target: &Target) -> Result<(), ApiError> {
     let namespace = meta::namespace(object);
-    // Objects of the cluster may come with any: it is not kept.
+    // The namespace of a cluster-scoped object is discarded anyway.
     if target.res.namespaced && !namespace.is_empty() && namespace != target.namespace {
-        return Err(ApiError::other_namespace());
+        return Err(ApiError::namespace_mismatch());
     }
     Ok(())
 }
 
-/// The name in the body must be the name in the path.
-pub fn named_alike(object: &Value, target: &Target) -> Result<(), ApiError> {
-    in_namespace(object, target)?;
+/// Checks that the body's name and namespace match the path.
+pub fn check_name(object: &Value, target: &Target) -> Result<(), ApiError> {
+    check_namespace(object, target)?;
     let name = meta::name(object);
     if name.is_empty() && !target.name.is_empty() {
         let message =
@@ -128,64 +93,68 @@ pub fn named_alike(object: &Value, target: &Target) -> Result<(), ApiError> {
 pub async fn patch(call: &Call, target: &Target, request: Request) -> Result<Response, ApiError> {
     call.accepted()?;
     let dry_run = call.dry_run()?;
-    let res = target.res;
+    let res = &target.res;
     let kind = patch::Kind::of(call.header(http::header::CONTENT_TYPE))?;
     let text = body::read(request.into_body()).await?;
     if let Some(record) = &call.audit {
-        record.sent(&serde_json::from_slice(&text).unwrap_or_default());
+        record.set_request_object(&serde_json::from_slice(&text).unwrap_or_default());
     }
     if kind == patch::Kind::Apply {
         return apply::apply(call, target, &text).await;
     }
-    let tracking = tracking_of_patch(call)?;
-    let patch = patch::Patch::parse(kind, &text, res.group, res.version, res.kind)?;
+    let field_manager = patch_field_manager(call)?;
+    let patch = patch::Patch::parse(kind, &text, res.group(), res.version(), res.kind())?;
     let mut warnings = Vec::new();
-    let change = Change { tracking, ..Change::new(call, target, dry_run) };
+    let change = Change { field_manager, ..Change::new(call, target, dry_run) };
     let stored = change
         .apply(|current| {
-            let (object, said) = decode::patched(call, &patch, current, res.group, res.version, res.kind)?;
-            warnings = said;
-            named_alike(&object, target)?;
+            let (object, patch_warnings) =
+                decode::patched(call, &patch, current, res.group(), res.version(), res.kind())?;
+            warnings = patch_warnings;
+            check_name(&object, target)?;
             Ok(object)
         })
         .await?;
     encode::one(call, res, 200, &stored, &warnings)
 }
 
-/// A change computed from one state.
+/// An admitted and validated update, ready to be written.
 struct Planned {
     old: Value,
     new: Value,
-    /// The client insists on the version.
+    /// The client set a resourceVersion, so a conflict must not be retried.
     pinned: bool,
 }
 
-/// The manager of a patch that is not an apply.
-pub fn tracking_of_patch(call: &Call) -> Result<Tracking, ApiError> {
+/// Returns the field manager of a non-apply patch, and rejects `force`.
+pub fn patch_field_manager(call: &Call) -> Result<FieldManager, ApiError> {
     if call.query.has("force") {
         let error = FieldError::forbidden("force", "may not be specified for non-apply patch");
         return Err(ApiError::invalid("meta.k8s.io", "PatchOptions", "", &[error]));
     }
-    Tracking::of(call, "PatchOptions")
+    FieldManager::of(call, "PatchOptions")
 }
 
 impl<'a> Change<'a> {
-    /// A change without preconditions of its own, followed for nobody.
+    /// Creates a change without preconditions or a field manager.
     pub fn new(call: &'a Call, target: &'a Target, dry_run: bool) -> Self {
         Self {
             call,
-            res: target.res,
+            res: &target.res,
             sub: target.sub.map(|s| s.name),
             namespace: &target.namespace,
             name: &target.name,
             dry_run,
             preconditions: Preconditions::default(),
-            tracking: Tracking::Done,
+            field_manager: FieldManager::Skip,
         }
     }
 
-    /// Reads, computes and writes until nobody came in between. A version in the computed state must be the current one. The first try may start from the
-    /// cache: if that was out of date, the write does not go through, and what needs no write is decided again from the store.
+    /// Runs the read-modify-write loop until the compare-and-swap succeeds. A resourceVersion in the computed object
+    /// must be current.
+    ///
+    /// The first attempt may start from the watch cache. If that was stale the write fails, and errors and no-op
+    /// updates are always re-evaluated against the store.
     pub async fn apply(
         &self,
         mut compute: impl FnMut(&Value) -> Result<Value, ApiError>,
@@ -207,12 +176,12 @@ impl<'a> Change<'a> {
                 return Ok(stored);
             }
             if self.dry_run {
-                return Ok(Arc::new(codec::stored(self.res, new, stored.revision)));
+                return Ok(Arc::new(codec::encode(self.res, new, stored.revision)));
             }
             match self.write(&stored, &old, new).await? {
                 Swap::Done(stored) => return Ok(stored),
-                // The client insisted on a version and it is no longer the current one.
-                Swap::Lost(_) if pinned => return Err(ApiError::stale(self.res.group, self.res.plural, self.name)),
+                // The client's resourceVersion is no longer current.
+                Swap::Lost(_) if pinned => return Err(ApiError::stale(self.res.group(), self.res.plural(), self.name)),
                 Swap::Lost(found) => current = found,
             }
         }
@@ -225,7 +194,7 @@ impl<'a> Change<'a> {
     ) -> Result<Planned, ApiError> {
         self.preconditions.check(self.res, stored)?;
         let mut old = stored.object();
-        decode::canonical(self.res, &mut old);
+        self.res.canonicalize(&mut old);
         let wanted = compute(&old)?;
         let pinned = self.check_version(&wanted, &old)?;
         let new = self.prepare(wanted, &old).await?;
@@ -242,54 +211,56 @@ impl<'a> Change<'a> {
 
     async fn swap(&self, stored: &Stored, new: Value, old: &Value) -> Result<Swap, ApiError> {
         let swapped = self.call.state.storage.swap(self.res, new, stored.revision).await?;
-        if let Swap::Done(written) = &swapped {
-            self.res.strategy.after_update(&self.call.context(false), written, old);
+        if let Swap::Done(written) = &swapped
+            && self.res.allocates_addresses
+        {
+            allocator::release_dropped(&self.call.context(false).for_allocator(), &written.object(), old);
         }
         Ok(swapped)
     }
 
     fn not_found(&self) -> ApiError {
-        ApiError::not_found(self.res.group, self.res.plural, self.name)
+        ApiError::not_found(self.res.group(), self.res.plural(), self.name)
     }
 
-    /// Whether the new state came with the client's own version; 409 if that is not the current one, or if it means another object.
+    /// Checks UID and resourceVersion against the stored object. Returns true if the client pinned the version.
     fn check_version(&self, new: &Value, old: &Value) -> Result<bool, ApiError> {
         let (version, uid) = (meta::resource_version(new), meta::uid(new));
         let put = self.call.method == http::Method::PUT;
         if !uid.is_empty() && uid != meta::uid(old) {
             if !put {
-                let error = FieldError::invalid("metadata.uid", uid, checks::IMMUTABLE);
-                return Err(ApiError::invalid(self.res.group, self.res.kind, self.name, &[error]));
+                let error = FieldError::invalid("metadata.uid", uid, validation::IMMUTABLE);
+                return Err(ApiError::invalid(self.res.group(), self.res.kind(), self.name, &[error]));
             }
-            return Err(storage::unmet(self.res, old, "UID", uid, meta::uid(old)));
+            return Err(storage::precondition_failed(self.res, old, "UID", uid, meta::uid(old)));
         }
         let unversioned = matches!(version, "" | "0");
         if !unversioned && version != meta::resource_version(old) {
-            return Err(ApiError::stale(self.res.group, self.res.plural, self.name));
+            return Err(ApiError::stale(self.res.group(), self.res.plural(), self.name));
         }
-        if unversioned && put && VERSIONED.contains(&self.res.group_resource().as_str()) {
+        if unversioned && put && !self.res.allow_unconditional_update {
             let error = FieldError::invalid("metadata.resourceVersion", 0, "must be specified for an update");
-            return Err(ApiError::invalid(self.res.group, self.res.kind, self.name, &[error]));
+            return Err(ApiError::invalid(self.res.group(), self.res.kind(), self.name, &[error]));
         }
-        // A patch carries the current version along without having asked for it.
+        // A patched object inherits the current version, which is not a precondition.
         Ok(!unversioned && put)
     }
 
     async fn prepare(&self, mut new: Value, old: &Value) -> Result<Value, ApiError> {
         let cx = self.call.context(self.dry_run);
         generic::keep_metadata(&mut new, old);
-        generic::dedup_owners(&cx, &mut new);
-        decode::default(self.res, &mut new);
-        self.tracking.follow(self.call, self.res, self.sub, old, &mut new);
+        generic::dedup_owners(&cx.for_strategy(), &mut new);
+        self.res.set_defaults(&mut new);
+        self.field_manager.update_managed_fields(self.call, self.res, self.sub, old, &mut new);
         admission::admit(&cx, self.admission(&mut new, old)).await?;
-        self.res.strategy.prepare_for_update(&cx, self.sub, &mut new, old)?;
-        decode::canonical(self.res, &mut new);
+        self.res.strategy.prepare_for_update(&cx.for_strategy(), self.sub, &mut new, old)?;
+        self.res.canonicalize(&mut new);
         let errors = self.res.strategy.validate_update(self.sub, &new, old);
         if !errors.is_empty() {
-            return Err(ApiError::invalid(self.res.group, self.res.kind, self.name, &errors));
+            return Err(ApiError::invalid(self.res.group(), self.res.kind(), self.name, &errors));
         }
         admission::validate(&cx, self.admission(&mut new, old)).await?;
-        warnings::of(self.res, self.sub, &new, Some(old)).into_iter().for_each(|text| cx.warn(text));
+        warnings::on_write(self.res, self.sub, &new, Some(old)).into_iter().for_each(|text| cx.warn(text));
         Ok(new)
     }
 
@@ -305,13 +276,15 @@ impl<'a> Change<'a> {
         }
     }
 
-    /// The change took away the last thing that kept a deleted object: it goes instead of being written.
+    /// Deletes a terminating object instead of updating it, because the update removed its last finalizer.
     async fn finish(&self, stored: &Stored, new: Value) -> Result<Swap, ApiError> {
         match self.call.state.storage.remove(self.res, stored).await? {
             Swap::Done(removed) => {
-                self.res.strategy.after_delete(&self.call.context(false), &new);
+                if self.res.allocates_addresses {
+                    allocator::release(&self.call.context(false).for_allocator(), &new);
+                }
                 // The client sees what it wrote, at the version of the removal.
-                Ok(Swap::Done(Arc::new(codec::stored(self.res, new, removed.revision))))
+                Ok(Swap::Done(Arc::new(codec::encode(self.res, new, removed.revision))))
             }
             lost => Ok(lost),
         }

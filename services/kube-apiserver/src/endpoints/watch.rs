@@ -1,22 +1,21 @@
-//! GET of a collection with watch=true: a stream of events from the cache's history. There is no queue and no task per
-//! watcher: each one keeps its place in the history and reads on when woken.
+//! Watches, served from the watch cache's history. A watcher has no queue or task of its own, only a cursor into the
+//! history.
 
-use super::Target;
 use super::encode::{self, ListMeta};
 use super::list::ListOptions;
-use super::read;
-use super::watch_socket;
-use crate::errors::{ApiError, FieldError};
-use crate::flowcontrol::watchers::Watching;
-use crate::server::body::{self, Request, Response, StreamError};
-use crate::server::handler::Call;
-use crate::server::metrics::{self, Events, Labels, Running};
-use crate::server::negotiate::{Encoding, Form, WRITTEN};
-use crate::server::respond;
-use crate::storage::cache::{Event, Frame, Kind, TooOld, frame};
+use super::{Target, read, watch_socket};
+use crate::context::Call;
+use crate::flowcontrol::watchers::WatchGuard;
+use crate::metrics;
+use crate::metrics::{EventSizes, Labels, LongRunningGuard};
+use crate::storage::cache::{Event, EventKind, Frame, TooOld, frame};
 use crate::storage::selection::Selection;
 use crate::storage::{Cacher, Stored};
-use crate::{ordered, protobuf};
+use crate::transport::body::{Request, Response, StreamError};
+use crate::transport::negotiate::{Encoding, Form, RESPONSE_MEDIA_TYPES};
+use crate::transport::{body, respond};
+use api_resources::errors::{ApiError, FieldError};
+use api_resources::{ordered, protobuf};
 use apimachinery::schema::builtin;
 use bytes::{Bytes, BytesMut};
 use futures_util::StreamExt;
@@ -27,50 +26,50 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 use tokio::time::Instant;
 
-/// How many events are read from the history at a time.
+/// Maximum number of events read from the history at a time.
 const BATCH: usize = 256;
-/// How often a watcher that asked for bookmarks gets one.
-const BOOKMARK_EVERY: Duration = Duration::from_secs(60);
-/// A watcher gets a last bookmark this long before its time is up.
+/// Interval between bookmark events.
+const BOOKMARK_INTERVAL: Duration = Duration::from_secs(60);
+/// A final bookmark is sent this long before the watch times out.
 const BOOKMARK_BEFORE_END: Duration = Duration::from_secs(2);
-/// Small events are joined up to this size before they are sent; what is larger is sent as it lies in memory.
-const PIECE: usize = 64 * 1024;
+/// Parts smaller than this many bytes are coalesced; larger ones are sent without copying.
+const CHUNK_SIZE: usize = 64 * 1024;
 const INITIAL_EVENTS_END: &str = "k8s.io/initial-events-end";
 
-/// Where a watch begins.
+/// Starting point of a watch.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum From {
-    /// With the current state, at least this new (`None`: newest), then on.
+enum WatchStart {
+    /// Send the current objects first, at this revision or newer. `None` requires a consistent read.
     State(Option<i64>),
-    /// After this version.
+    /// Send only the events after this revision.
     After(i64),
 }
 
 struct Options {
-    from: From,
+    from: WatchStart,
     selection: Selection,
     bookmarks: bool,
     /// A bookmark ends the initial events.
-    announce_end: bool,
+    send_end_bookmark: bool,
     limit: Duration,
 }
 
 impl Options {
     fn parse(call: &Call, target: &Target) -> Result<Self, ApiError> {
         let query = &call.query;
-        let selection = ListOptions::parse_selection(target.res, query)?;
+        let selection = ListOptions::parse_selection(&target.res, query)?;
         let (version, matching) = (query.get("resourceVersion"), query.get("resourceVersionMatch"));
         let initial = query.has("sendInitialEvents").then(|| query.flag("sendInitialEvents"));
-        let refuse = |error: FieldError| Err(ApiError::invalid("meta.k8s.io", "ListOptions", "", &[error]));
+        let reject = |error: FieldError| Err(ApiError::invalid("meta.k8s.io", "ListOptions", "", &[error]));
         match initial {
             None if !matching.is_empty() => {
-                return refuse(FieldError::forbidden(
+                return reject(FieldError::forbidden(
                     "resourceVersionMatch",
                     "resourceVersionMatch is forbidden for watch unless sendInitialEvents is provided",
                 ));
             }
             Some(_) if matching != "NotOlderThan" => {
-                return refuse(FieldError::forbidden(
+                return reject(FieldError::forbidden(
                     "resourceVersionMatch",
                     "sendInitialEvents requires setting resourceVersionMatch to NotOlderThan",
                 ));
@@ -79,36 +78,35 @@ impl Options {
         }
         let revision: Option<i64> = match version {
             "" => None,
-            text => Some(read::version(text).map_err(ApiError::bad_request)?),
+            text => Some(read::parse_resource_version(text).map_err(ApiError::bad_request)?),
         };
         let from = match (initial, revision) {
-            (Some(true), revision) => From::State(revision),
-            (_, Some(revision)) if revision > 0 => From::After(revision),
-            // Only new events: from whatever is newest.
-            (Some(false), _) => From::After(0),
-            (None, revision) => From::State(revision),
+            (Some(true), revision) => WatchStart::State(revision),
+            (_, Some(revision)) if revision > 0 => WatchStart::After(revision),
+            // Start at the latest revision, without initial events.
+            (Some(false), _) => WatchStart::After(0),
+            (None, revision) => WatchStart::State(revision),
         };
         let limit = match query.number("timeoutSeconds")? {
             Some(seconds) if seconds > 0 => Duration::from_secs(seconds.unsigned_abs()),
-            // Watches end at different times, so that they do not all come back at once.
+            // Jitter keeps clients from reconnecting all at once.
             _ => Duration::from_secs(call.state.config.min_request_timeout).mul_f64(1.0 + rand::rng().random::<f64>()),
         };
         Ok(Self {
             from,
             selection,
             bookmarks: query.flag("allowWatchBookmarks"),
-            // Without bookmarks nothing can say where the initial events end.
-            announce_end: initial == Some(true) && query.flag("allowWatchBookmarks"),
+            // The end of the initial events can only be marked by a bookmark.
+            send_end_bookmark: initial == Some(true) && query.flag("allowWatchBookmarks"),
             limit,
         })
     }
 }
 
-/// Answers with the stream.
 pub async fn watch(call: Call, target: Target, request: Request) -> Result<Response, ApiError> {
     let accepted = call.accepted()?;
     let (encoding, media_type) = match accepted.encoding {
-        Encoding::Protobuf if accepted.form == Form::Object && has_message(&target) => {
+        Encoding::Protobuf if accepted.form == Form::Object && supports_protobuf(&target) => {
             (Encoding::Protobuf, "application/vnd.kubernetes.protobuf;stream=watch")
         }
         Encoding::Protobuf if matches!(accepted.form, Form::Metadata(_)) => {
@@ -116,36 +114,38 @@ pub async fn watch(call: Call, target: Target, request: Request) -> Result<Respo
         }
         Encoding::Json => (Encoding::Json, "application/json"),
         Encoding::Protobuf if accepted.or_json => (Encoding::Json, "application/json"),
-        // YAML has no frames.
-        _ => return Err(ApiError::not_acceptable(&[WRITTEN[0], WRITTEN[2]])),
+        // YAML has no stream framing.
+        _ => return Err(ApiError::not_acceptable(&[RESPONSE_MEDIA_TYPES[0], RESPONSE_MEDIA_TYPES[2]])),
     };
     let options = Options::parse(&call, &target)?;
-    let cacher = call.state.storage.cache(target.res);
+    let cacher = call.state.storage.cache(&target.res);
     let changed = cacher.subscribe();
     let prefix = if target.namespace.is_empty() { String::new() } else { format!("{}/", target.namespace) };
     let (initial, reached, start, failure) = match begin(&cacher, &prefix, options.from).await {
         Ok((initial, reached, start)) => (initial, reached, start, None),
-        // The request itself was right: clients look for this in the stream.
+        // Clients expect these errors as an ERROR event, not as an HTTP status.
         Err(error) if matches!(error.code(), 410 | 504) => (Vec::new(), 0, 0, Some(error)),
         Err(error) => return Err(error),
     };
     let now = Instant::now();
-    // Kubelets look at the pods of their own node: as upstream counts, no write is charged for them.
+    // As upstream, kubelets' per-node pod watches do not add to the cost of writes.
     let counted = options.selection.exact("spec.nodeName").is_none();
     let name = if target.name.is_empty() { options.selection.single_name().unwrap_or_default() } else { &target.name };
-    let place = (target.res.group, target.res.plural);
-    let watching = counted.then(|| call.state.watchers.begin(place, &target.namespace, name));
+    let watching = counted.then(|| call.state.watchers.register(&target.res.gvr, &target.namespace, name));
     let mut watcher = Watcher {
         _watching: watching,
-        _running: Running::begin(&call.state, Labels::of(call.attributes(), false)),
-        sizes: call.state.metrics.events(target.res),
+        _running: LongRunningGuard::begin(
+            &call.state.metrics,
+            Labels::of(&call.state.storage.registry(), call.attributes(), false),
+        ),
+        sizes: call.state.metrics.events(&target.res),
         form: accepted.form,
-        headed: AtomicBool::default(),
+        columns_sent: AtomicBool::default(),
         encoding,
         bookmark_at: options.bookmarks.then(|| next_bookmark(now, now + options.limit)),
         deadline: now + options.limit,
         initial: initial.into_iter(),
-        end_bookmark: options.announce_end,
+        end_bookmark: options.send_end_bookmark,
         selection: options.selection,
         after: reached,
         ended: false,
@@ -154,85 +154,85 @@ pub async fn watch(call: Call, target: Target, request: Request) -> Result<Respo
         target,
         cacher,
         changed,
-        place: start,
+        cursor: start,
         reached,
     };
-    watcher.narrow();
+    watcher.select_by_name();
     let stream = futures_util::stream::unfold(watcher, |mut watcher| async move {
-        watcher.next().await.map(|piece| (piece, watcher))
+        watcher.next().await.map(|chunk| (chunk, watcher))
     });
-    if watch_socket::is_wanted(request.headers()) {
-        // Here an event must be in one piece.
-        let whole = stream.map(|pieces| Bytes::from(pieces.concat()));
-        return watch_socket::answer(request, whole, encoding == Encoding::Protobuf);
+    if watch_socket::is_requested(request.headers()) {
+        // A WebSocket message needs the whole event in one buffer.
+        let whole = stream.map(|chunks| Bytes::from(chunks.concat()));
+        return watch_socket::serve(request, whole, encoding == Encoding::Protobuf);
     }
     let stream = stream.flat_map(futures_util::stream::iter).map(Ok::<_, StreamError>);
     Ok(respond::with_type(200, media_type, body::stream(stream)))
 }
 
-/// The objects to begin with, the version they show, and the place in the history that follows.
-async fn begin(cacher: &Cacher, prefix: &str, from: From) -> Result<(Vec<Arc<Stored>>, i64, u64), ApiError> {
+/// Returns the initial objects, their revision, and the cursor to continue from.
+async fn begin(cacher: &Cacher, prefix: &str, from: WatchStart) -> Result<(Vec<Arc<Stored>>, i64, u64), ApiError> {
     match from {
-        From::State(revision) => {
+        WatchStart::State(revision) => {
             match revision {
-                None => drop(cacher.fresh().await?),
-                Some(revision) => cacher.at_least(revision).await?,
+                None => drop(cacher.wait_until_fresh().await?),
+                Some(revision) => cacher.wait_for_revision(revision).await?,
             }
-            Ok(cacher.snapshot_and_place(prefix))
+            Ok(cacher.snapshot_and_cursor(prefix))
         }
-        From::After(0) => {
-            cacher.fresh().await?;
-            let (revision, place) = cacher.now();
-            Ok((Vec::new(), revision, place))
+        WatchStart::After(0) => {
+            cacher.wait_until_fresh().await?;
+            let (revision, cursor) = cacher.now();
+            Ok((Vec::new(), revision, cursor))
         }
-        From::After(revision) => {
-            cacher.at_least(0).await?;
-            let place = cacher.place_after(revision).map_err(|TooOld| too_old(revision, cacher))?;
-            Ok((Vec::new(), revision, place))
+        WatchStart::After(revision) => {
+            cacher.wait_for_revision(0).await?;
+            let cursor = cacher.cursor_after(revision).map_err(|TooOld| too_old(revision, cacher))?;
+            Ok((Vec::new(), revision, cursor))
         }
     }
 }
 
 fn too_old(revision: i64, cacher: &Cacher) -> ApiError {
-    ApiError::expired(format!("too old resource version: {revision} ({})", cacher.begin()))
+    ApiError::expired(format!("too old resource version: {revision} ({})", cacher.oldest_revision()))
 }
 
 fn next_bookmark(now: Instant, deadline: Instant) -> Instant {
     let last = deadline.checked_sub(BOOKMARK_BEFORE_END).unwrap_or(now);
-    let next = now + BOOKMARK_EVERY;
+    let next = now + BOOKMARK_INTERVAL;
     if now < last { next.min(last) } else { next }
 }
 
 struct Watcher {
-    _watching: Option<Watching>,
-    _running: Running,
-    sizes: Arc<Events>,
+    _watching: Option<WatchGuard>,
+    _running: LongRunningGuard,
+    sizes: Arc<EventSizes>,
     call: Call,
     target: Target,
     cacher: Arc<Cacher>,
     changed: tokio::sync::watch::Receiver<i64>,
     selection: Selection,
     form: Form,
-    /// Whether a Table has named the columns: those after it do not.
-    headed: AtomicBool,
+    /// Set after the first Table event; later ones omit the column definitions.
+    columns_sent: AtomicBool,
     encoding: Encoding,
     initial: std::vec::IntoIter<Arc<Stored>>,
     end_bookmark: bool,
-    place: u64,
-    /// Events up to here are not for this watcher: it began later.
+    cursor: u64,
+    /// Events up to this revision predate the watch and are skipped.
     after: i64,
-    /// Everything up to here has been sent.
+    /// Revision up to which all events have been sent.
     reached: i64,
     bookmark_at: Option<Instant>,
     deadline: Instant,
     ended: bool,
-    /// Why the watch ends at once.
+    /// An error to send as the only event.
     failure: Option<ApiError>,
 }
 
 impl Watcher {
-    /// A watch on one object by its path is a selection of that name.
-    fn narrow(&mut self) {
+    /// Turns an object name in the path into a selector.
+    fn select_by_name(&mut self) {
         let name = std::mem::take(&mut self.target.name);
         if self.selection.single_name().is_none() && !name.is_empty() {
             self.selection.restrict_to_name(&name);
@@ -244,44 +244,44 @@ impl Watcher {
             && self.selection.matches(object)
     }
 
-    /// The next pieces of the stream, whole events together; `None` ends it.
+    /// Returns the next chunks, which together hold only complete events, or `None` when the watch ends.
     async fn next(&mut self) -> Option<Vec<Bytes>> {
         if let Some(error) = self.failure.take() {
             self.ended = true;
-            return Some(join(self.line("ERROR", &error.to_value())));
+            return Some(coalesce(self.line("ERROR", &error.to_value())));
         }
-        if let Some(pieces) = self.initial_pieces() {
-            return Some(pieces);
+        if let Some(chunks) = self.initial_chunks() {
+            return Some(chunks);
         }
         loop {
             if self.ended || Instant::now() >= self.deadline {
                 return None;
             }
-            // Marked as seen before the history is read: what comes in between wakes us again.
+            // Mark as seen before reading the history, so that no wakeup is lost.
             self.changed.borrow_and_update();
-            let batch = match self.cacher.events(self.place, BATCH) {
+            let batch = match self.cacher.events(self.cursor, BATCH) {
                 Ok(batch) => batch,
                 Err(TooOld) => {
                     self.ended = true;
-                    return Some(join(self.line("ERROR", &too_old(self.reached, &self.cacher).to_value())));
+                    return Some(coalesce(self.line("ERROR", &too_old(self.reached, &self.cacher).to_value())));
                 }
             };
-            self.place = batch.place;
+            self.cursor = batch.cursor;
             self.reached = self.reached.max(batch.reached);
-            let pieces = self.encode(&batch.events);
-            if !pieces.is_empty() {
-                return Some(pieces);
+            let chunks = self.encode(&batch.events);
+            if !chunks.is_empty() {
+                return Some(chunks);
             }
-            // Who waits must not keep events that the history has let go of.
+            // Drop the batch before waiting, or it would pin events evicted from the history.
             let more = batch.more;
             drop(batch);
-            if !more && let Some(pieces) = self.wait().await? {
-                return Some(pieces);
+            if !more && let Some(chunks) = self.wait().await? {
+                return Some(chunks);
             }
         }
     }
 
-    /// Sleeps until there may be something to read; a bookmark that has come due is returned, the end of the watch is `None`.
+    /// Waits for a change (`Some(None)`), a due bookmark (`Some(Some(_))`) or the end of the watch (`None`).
     async fn wait(&mut self) -> Option<Option<Vec<Bytes>>> {
         let bookmark_at = self.bookmark_at;
         let bookmark = async {
@@ -291,38 +291,38 @@ impl Watcher {
             }
         };
         tokio::select! {
-            // In this order, or a busy resource would never let a watch end.
+            // Check for the end first, or a busy resource could starve the timeout.
             biased;
             () = self.call.state.closing.wait() => None,
             () = tokio::time::sleep_until(self.deadline) => None,
             () = bookmark => {
                 self.bookmark_at = Some(next_bookmark(Instant::now(), self.deadline));
-                self.cacher.ask_progress();
-                Some(Some(join(self.bookmark(false))))
+                self.cacher.request_progress();
+                Some(Some(coalesce(self.bookmark(false))))
             }
             changed = self.changed.changed() => changed.ok().map(|()| None),
         }
     }
 
-    fn initial_pieces(&mut self) -> Option<Vec<Bytes>> {
+    fn initial_chunks(&mut self) -> Option<Vec<Bytes>> {
         let (mut parts, mut size) = (Vec::new(), 0);
-        while size < PIECE
+        while size < CHUNK_SIZE
             && let Some(object) = self.initial.next()
         {
             if self.matches(&object) {
-                let frame = self.frame(Kind::Added, object.json.clone());
-                size += metrics::sent(&self.sizes, [&frame]);
+                let frame = self.frame(EventKind::Added, object.json.clone());
+                size += metrics::record_events(&self.sizes, [&frame]);
                 parts.extend(frame);
             }
         }
         if self.initial.as_slice().is_empty() {
-            // Also the room that the list has taken.
+            // Free the vector's allocation.
             self.initial = Vec::new().into_iter();
             if std::mem::take(&mut self.end_bookmark) {
                 parts.extend(self.bookmark(true));
             }
         }
-        Some(join(parts)).filter(|pieces| !pieces.is_empty())
+        Some(coalesce(parts)).filter(|chunks| !chunks.is_empty())
     }
 
     fn encode(&self, events: &[Arc<Event>]) -> Vec<Bytes> {
@@ -335,29 +335,29 @@ impl Watcher {
             })
             .collect();
         if !frames.is_empty() {
-            metrics::sent(&self.sizes, &frames);
+            metrics::record_events(&self.sizes, &frames);
         }
-        join(frames.into_iter().flatten())
+        coalesce(frames.into_iter().flatten())
     }
 
-    /// The frame that all watchers of whole objects send.
-    fn shared(&self, event: &Event, kind: Kind) -> Option<Frame> {
+    /// Returns the event's cached frame, which all watchers of full objects share.
+    fn shared(&self, event: &Event, kind: EventKind) -> Option<Frame> {
         match (self.form, self.encoding) {
-            (Form::Object, Encoding::Protobuf) => event.protobuf_frame(self.target.res, kind),
+            (Form::Object, Encoding::Protobuf) => event.protobuf_frame(&self.target.res, kind),
             (Form::Object, _) => Some(event.frame(kind)),
             _ => None,
         }
     }
 
-    fn frame(&self, kind: Kind, text: Bytes) -> Frame {
+    fn frame(&self, kind: EventKind, text: Bytes) -> Frame {
         if self.form == Form::Object && self.encoding == Encoding::Json {
             return frame(kind.name(), text);
         }
         let object: Value = serde_json::from_slice(&text).unwrap_or_default();
         let revision = apimachinery::meta::resource_version(&object).parse().unwrap_or_default();
         let meta = ListMeta { revision, ..ListMeta::default() };
-        let mut shown = encode::transformed(&self.call, self.target.res, self.form, &object, &meta);
-        if matches!(self.form, Form::Table(_)) && self.headed.swap(true, Ordering::Relaxed) {
+        let mut shown = encode::transformed(&self.call, &self.target.res, self.form, &object, &meta);
+        if matches!(self.form, Form::Table(_)) && self.columns_sent.swap(true, Ordering::Relaxed) {
             shown["columnDefinitions"] = Value::Null;
         }
         self.line(kind.name(), &shown)
@@ -370,7 +370,7 @@ impl Watcher {
         }
         let object = match self.form {
             Form::Object => {
-                json!({"kind": self.target.res.kind, "apiVersion": self.target.res.api_version(), "metadata": metadata})
+                json!({"kind": self.target.res.kind(), "apiVersion": self.target.res.api_version(), "metadata": metadata})
             }
             Form::Metadata(version) => {
                 json!({"kind": "PartialObjectMetadata", "apiVersion": version.api_version(), "metadata": metadata})
@@ -384,7 +384,7 @@ impl Watcher {
         self.line("BOOKMARK", &object)
     }
 
-    /// A frame of its own, for what is not shared.
+    /// Encodes a frame for this watcher alone.
     fn line(&self, kind: &str, object: &Value) -> Frame {
         if self.encoding == Encoding::Protobuf {
             let whole = match apimachinery::meta::kind(object) {
@@ -398,27 +398,27 @@ impl Watcher {
     }
 }
 
-/// Joins neighbouring parts that are small. A part that stands alone is not copied.
-fn join(parts: impl IntoIterator<Item = Bytes>) -> Vec<Bytes> {
+/// Coalesces adjacent small parts. Other parts are not copied.
+fn coalesce(parts: impl IntoIterator<Item = Bytes>) -> Vec<Bytes> {
     let mut parts = parts.into_iter().filter(|part| !part.is_empty()).peekable();
-    let mut pieces = Vec::new();
+    let mut chunks = Vec::new();
     while let Some(first) = parts.next() {
-        let small = |next: &Bytes| first.len() < PIECE && next.len() < PIECE;
+        let small = |next: &Bytes| first.len() < CHUNK_SIZE && next.len() < CHUNK_SIZE;
         let Some(second) = parts.next_if(small) else {
-            pieces.push(first);
+            chunks.push(first);
             continue;
         };
-        let mut piece = BytesMut::from(&*first);
-        piece.extend_from_slice(&second);
+        let mut chunk = BytesMut::from(&*first);
+        chunk.extend_from_slice(&second);
         while let Some(next) = parts.next_if(small) {
-            piece.extend_from_slice(&next);
+            chunk.extend_from_slice(&next);
         }
-        pieces.push(piece.freeze());
+        chunks.push(chunk.freeze());
     }
-    pieces
+    chunks
 }
 
-fn has_message(target: &Target) -> bool {
-    let res = target.res;
-    builtin().kind(res.group, res.version, res.kind).is_some_and(|ty| protobuf::message(&json!({}), ty).is_ok())
+fn supports_protobuf(target: &Target) -> bool {
+    let res = &target.res;
+    builtin().kind(res.group(), res.version(), res.kind()).is_some_and(|ty| protobuf::message(&json!({}), ty).is_ok())
 }

@@ -1,7 +1,7 @@
-//! A watch over a WebSocket: each event is a message. Browsers cannot read a stream of HTTP otherwise.
+//! Watches over WebSocket, for browsers: one message per event.
 
-use crate::errors::ApiError;
-use crate::server::body::{Request, Response, full};
+use crate::transport::body::{Request, Response, full};
+use api_resources::errors::ApiError;
 use bytes::Bytes;
 use futures_util::{SinkExt, Stream, StreamExt};
 use http::header::{CONNECTION, HeaderValue, SEC_WEBSOCKET_ACCEPT, SEC_WEBSOCKET_KEY, SEC_WEBSOCKET_PROTOCOL, UPGRADE};
@@ -13,16 +13,15 @@ use tokio_tungstenite::tungstenite::Message;
 use tokio_tungstenite::tungstenite::handshake::derive_accept_key;
 use tokio_tungstenite::tungstenite::protocol::Role;
 
-/// The prefix of the protocol in which browsers send a token; it is no protocol.
-const TOKEN: &str = "base64url.bearer.authorization.k8s.io.";
+/// Prefix of the pseudo-subprotocol in which browsers send a bearer token.
+const BEARER_PREFIX: &str = "base64url.bearer.authorization.k8s.io.";
 
-/// Whether the client wants to switch to a WebSocket.
-pub fn is_wanted(headers: &HeaderMap) -> bool {
+pub fn is_requested(headers: &HeaderMap) -> bool {
     headers.get(UPGRADE).and_then(|v| v.to_str().ok()).is_some_and(|v| v.eq_ignore_ascii_case("websocket"))
 }
 
-/// Switches protocols and sends what `pieces` yields: texts of one event a line, or binary frames.
-pub fn answer<S>(mut request: Request, pieces: S, binary: bool) -> Result<Response, ApiError>
+/// Upgrades the connection and sends the stream, whose chunks hold JSON lines or length-prefixed protobuf frames.
+pub fn serve<S>(mut request: Request, chunks: S, binary: bool) -> Result<Response, ApiError>
 where
     S: Stream<Item = Bytes> + Send + 'static,
 {
@@ -34,9 +33,9 @@ where
     tokio::spawn(async move {
         match upgrade.await {
             Ok(io) => {
-                send(WebSocketStream::from_raw_socket(TokioIo::new(io), Role::Server, None).await, pieces, binary).await
+                send(WebSocketStream::from_raw_socket(TokioIo::new(io), Role::Server, None).await, chunks, binary).await
             }
-            Err(error) => tracing::debug!(%error, "an upgrade did not complete"),
+            Err(error) => tracing::debug!(%error, "connection upgrade failed"),
         }
     });
     let mut response = Response::new(full(Bytes::new()));
@@ -51,19 +50,19 @@ where
     Ok(response)
 }
 
-/// The first protocol that the client offers: a watch speaks any.
+/// Selects the first subprotocol offered; a watch works with any.
 fn protocol(headers: &HeaderMap) -> Option<HeaderValue> {
     let offered = headers.get(SEC_WEBSOCKET_PROTOCOL)?.to_str().ok()?;
-    let first = offered.split(',').map(str::trim).find(|p| !p.is_empty() && !p.starts_with(TOKEN))?;
+    let first = offered.split(',').map(str::trim).find(|p| !p.is_empty() && !p.starts_with(BEARER_PREFIX))?;
     HeaderValue::from_str(first).ok()
 }
 
-async fn send<S>(socket: WebSocketStream<TokioIo<hyper::upgrade::Upgraded>>, pieces: S, binary: bool)
+async fn send<S>(socket: WebSocketStream<TokioIo<hyper::upgrade::Upgraded>>, chunks: S, binary: bool)
 where
     S: Stream<Item = Bytes> + Send,
 {
     let (mut outgoing, mut incoming) = socket.split();
-    let mut pieces = pin!(pieces);
+    let mut chunks = pin!(chunks);
     loop {
         tokio::select! {
             // Reading answers pings and notices that the client has gone.
@@ -71,9 +70,9 @@ where
                 Some(Ok(Message::Close(_)) | Err(_)) | None => return,
                 Some(Ok(_)) => {}
             },
-            piece = pieces.next() => {
-                let Some(piece) = piece else { break };
-                for message in messages(&piece, binary) {
+            chunk = chunks.next() => {
+                let Some(chunk) = chunk else { break };
+                for message in messages(&chunk, binary) {
                     if outgoing.send(message).await.is_err() {
                         return;
                     }
@@ -84,18 +83,18 @@ where
     let _ = outgoing.close().await;
 }
 
-/// A piece may hold several events.
-fn messages(piece: &Bytes, binary: bool) -> Vec<Message> {
+/// Splits a chunk into one message per event.
+fn messages(chunk: &Bytes, binary: bool) -> Vec<Message> {
     if binary {
-        return frames(piece).map(Message::Binary).collect();
+        return frames(chunk).map(Message::Binary).collect();
     }
-    let lines = piece.split(|byte| *byte == b'\n').filter(|line| !line.is_empty());
+    let lines = chunk.split(|byte| *byte == b'\n').filter(|line| !line.is_empty());
     lines.map(|line| Message::Text(String::from_utf8_lossy(line).into_owned().into())).collect()
 }
 
-/// Frames of a protobuf stream without their lengths, which a message has by itself.
-fn frames(piece: &Bytes) -> impl Iterator<Item = Bytes> {
-    let mut rest = piece.clone();
+/// Splits a protobuf stream into frames and strips the length prefixes, since WebSocket has its own framing.
+fn frames(chunk: &Bytes) -> impl Iterator<Item = Bytes> {
+    let mut rest = chunk.clone();
     std::iter::from_fn(move || {
         let length = u32::from_be_bytes(rest.get(..4)?.try_into().ok()?) as usize;
         let frame = rest.get(4..4 + length).map(|frame| rest.slice_ref(frame))?;
@@ -109,7 +108,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn pieces_become_messages() {
+    fn chunks_become_messages() {
         let texts = messages(&Bytes::from_static(b"{\"a\":1}\n{\"b\":2}\n"), false);
         assert_eq!(texts, [Message::Text("{\"a\":1}".into()), Message::Text("{\"b\":2}".into())]);
         let binary = messages(&Bytes::from_static(b"\0\0\0\x02ab\0\0\0\x01c"), true);
@@ -117,7 +116,7 @@ mod tests {
     }
 
     #[test]
-    fn a_token_is_no_protocol() {
+    fn a_bearer_token_is_not_a_subprotocol() {
         let mut headers = HeaderMap::new();
         headers
             .insert(SEC_WEBSOCKET_PROTOCOL, HeaderValue::from_static("base64url.bearer.authorization.k8s.io.eA, json"));

@@ -1,24 +1,23 @@
-//! Which FlowSchema a request belongs to, and which flow in it. Pure.
+//! Matches requests to FlowSchemas and computes their flow.
 
-use super::queues::Shape;
+use super::queues::Queuing;
 use super::shares::Share;
-use crate::authn::UserInfo;
-use crate::authz::Attributes;
-use crate::registry::strategy::tree::{at, bool_at, int_at, items, str_at};
+use crate::request_info::Attributes;
+use crate::user::UserInfo;
+use api_resources::strategy::tree::{at, bool_at, int_at, items, str_at};
 use serde_json::Value;
 use std::hash::{DefaultHasher, Hash, Hasher};
 
-/// Matches everything, wherever rules list names.
+/// The wildcard in rules.
 const ALL: &str = "*";
 
-/// A FlowSchema as requests are matched against it.
+/// A FlowSchema parsed for matching.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Schema {
-    /// Its name.
+pub struct FlowSchema {
     pub name: String,
-    /// Its uid; empty while it is not in the store.
+    /// Empty until the schema is stored.
     pub uid: String,
-    /// The lowest is asked first; equals by name.
+    /// Lower values match first; ties are ordered by name.
     pub precedence: i64,
     /// The priority level its requests go to.
     pub level: String,
@@ -43,7 +42,7 @@ struct Rule {
 enum Subject {
     User(String),
     Group(String),
-    /// The start of the user name that such accounts have, and the rest; [`ALL`] for any.
+    /// Username prefix of the namespace, and the account name or [`ALL`].
     ServiceAccount(String, String),
 }
 
@@ -62,7 +61,7 @@ struct UrlRule {
     urls: Vec<String>,
 }
 
-impl Schema {
+impl FlowSchema {
     /// Reads a valid object.
     pub fn from_object(object: &Value) -> Self {
         let spec = &object["spec"];
@@ -81,19 +80,18 @@ impl Schema {
         }
     }
 
-    /// Whether the request belongs to it.
     pub fn matches(&self, user: &UserInfo, a: &Attributes) -> bool {
         self.rules.iter().any(|rule| rule.covers(a) && rule.subjects.iter().any(|s| s.is(user)))
     }
 
-    /// A number for the flow: requests of one flow share queues.
+    /// Hashes the flow identifier for shuffle sharding.
     pub fn flow(&self, user: &UserInfo, a: &Attributes) -> u64 {
         let mut hasher = DefaultHasher::new();
         (self.name.as_str(), self.distinguisher(user, a)).hash(&mut hasher);
         hasher.finish()
     }
 
-    /// What tells the flow from others of this schema.
+    /// Returns the username, the namespace or nothing, according to `distinguisherMethod`.
     pub fn distinguisher<'a>(&self, user: &'a UserInfo, a: &'a Attributes) -> &'a str {
         match self.distinguisher {
             Some(Distinguisher::User) => &user.name,
@@ -146,7 +144,7 @@ impl ResourceRule {
     }
 }
 
-/// Unlike in access rules, a URL covers what is below it.
+/// Unlike in RBAC, a URL also matches the paths below it.
 fn covers_url(rule: &str, path: &str) -> bool {
     let rule = rule.strip_suffix('*').unwrap_or(rule);
     path.strip_prefix(rule).is_some_and(|rest| rule.ends_with('/') || rest.is_empty() || rest.starts_with('/'))
@@ -188,8 +186,8 @@ fn has(list: &[String], text: &str) -> bool {
     list.iter().any(|item| item == ALL || item == text)
 }
 
-/// What a PriorityLevelConfiguration says about seats and queues.
-pub fn level(object: &Value) -> (Share, Shape) {
+/// Parses the concurrency and queuing settings of a PriorityLevelConfiguration.
+pub fn level(object: &Value) -> (Share, Queuing) {
     let spec = &object["spec"];
     let exempt = str_at(spec, &["type"]) == "Exempt";
     let body = &spec[if exempt { "exempt" } else { "limited" }];
@@ -200,20 +198,20 @@ pub fn level(object: &Value) -> (Share, Shape) {
         lendable_percent: number(body, "lendablePercent").unwrap_or_default(),
         borrowing_percent: number(body, "borrowingLimitPercent"),
     };
-    let shape = match at(body, &["limitResponse", "queuing"]) {
+    let queuing = match at(body, &["limitResponse", "queuing"]) {
         Some(queuing) => {
             let size = |field| number(queuing, field).map_or(0, |n| n as usize);
-            Shape { queues: size("queues"), hand: size("handSize"), length: size("queueLengthLimit") }
+            Queuing { queues: size("queues"), hand: size("handSize"), length: size("queueLengthLimit") }
         }
-        None => Shape::NO_QUEUES,
+        None => Queuing::NO_QUEUES,
     };
-    (share, shape)
+    (share, queuing)
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::flowcontrol::defaults;
+    use api_resources::strategy::flow_defaults;
 
     fn resource(verb: &str, group: &str, resource: &str, namespace: &str) -> Attributes {
         let (resource, sub) = resource.split_once('/').unwrap_or((resource, ""));
@@ -234,7 +232,7 @@ mod tests {
 
     #[test]
     fn requests_find_their_default_schema() {
-        let mut schemas: Vec<Schema> = defaults::flow_schemas().iter().map(Schema::from_object).collect();
+        let mut schemas: Vec<FlowSchema> = flow_defaults::flow_schemas().iter().map(FlowSchema::from_object).collect();
         schemas.sort_by(|a, b| (a.precedence, &a.name).cmp(&(b.precedence, &b.name)));
         let user = |name: &str, groups: &[&str]| UserInfo::authenticated(name, groups.iter().map(|g| g.to_string()));
         let account = |name: &str| user(&format!("system:serviceaccount:{name}"), &["system:serviceaccounts"]);
@@ -271,7 +269,7 @@ mod tests {
     #[test]
     fn flows_are_told_apart() {
         let by = |kind: &str| {
-            Schema::from_object(
+            FlowSchema::from_object(
                 &serde_json::json!({"metadata": {"name": "f"}, "spec": {"distinguisherMethod": {"type": kind}}}),
             )
         };
@@ -289,7 +287,7 @@ mod tests {
             let subjects = serde_json::json!([{"kind": "Group", "group": {"name": "*"}}]);
             let mut rule = rule;
             rule["subjects"] = subjects;
-            Schema::from_object(&serde_json::json!({"metadata": {"name": "f"}, "spec": {"rules": [rule]}}))
+            FlowSchema::from_object(&serde_json::json!({"metadata": {"name": "f"}, "spec": {"rules": [rule]}}))
         };
         let of = |resources: &str, namespaces: &str, cluster: bool| {
             schema(serde_json::json!({"resourceRules": [{"verbs": ["*"], "apiGroups": [""], "resources": [resources],

@@ -1,7 +1,7 @@
-//! What people look into when requests wait: tables of levels, queues and requests at /debug/api_priority_and_fairness, with upstream's columns.
+//! The debug tables at /debug/api_priority_and_fairness, with upstream's columns.
 
-use super::queues::{Queues, Reason};
-use super::{FlowControl, Plan, Token};
+use super::queues::{QueueSet, RejectReason};
+use super::{Configuration, FlowControl, Token};
 
 const LEVELS: &[&str] = &[
     "PriorityLevelName",
@@ -37,34 +37,37 @@ const REQUESTS: &[&str] = &[
     "FinalSeats",
     "AdditionalLatency",
 ];
-/// The narrowest column.
-const NARROW: usize = 8;
+const MIN_COLUMN_WIDTH: usize = 8;
 
 type Row = Vec<String>;
 
-/// The table of that name. Requests are those that wait: of those that run nothing is kept.
+/// Renders the named table. `dump_requests` shows only queued requests; executing ones are not tracked.
 pub fn text(control: &FlowControl, name: &str) -> Option<String> {
-    let plan = control.plan.load();
-    let queues = |show: fn(&str, &Queues<Token>) -> Vec<Row>| {
-        plan.levels.iter().flat_map(|(name, planned)| show(name, &planned.level.state.lock())).collect::<Vec<Row>>()
+    let configuration = control.configuration.load();
+    let queues = |show: fn(&str, &QueueSet<Token>) -> Vec<Row>| {
+        configuration
+            .levels
+            .iter()
+            .flat_map(|(name, configured)| show(name, &configured.level.state.lock()))
+            .collect::<Vec<Row>>()
     };
     match name {
-        "dump_priority_levels" => Some(table(LEVELS, levels(&plan))),
+        "dump_priority_levels" => Some(table(LEVELS, levels(&configuration))),
         "dump_queues" => Some(table(QUEUES, queues(queues_of))),
         "dump_requests" => Some(table(REQUESTS, queues(requests_of))),
         _ => None,
     }
 }
 
-fn levels(plan: &Plan) -> Vec<Row> {
-    let row = |(name, planned): (&String, &super::Planned)| {
-        let classes = || plan.classes.iter().filter(|class| class.level.name == *name);
-        let rejected = |reasons: &[Reason]| -> u64 {
+fn levels(configuration: &Configuration) -> Vec<Row> {
+    let row = |(name, configured): (&String, &super::ConfiguredLevel)| {
+        let classes = || configuration.classes.iter().filter(|class| class.level.name == *name);
+        let rejected = |reasons: &[RejectReason]| -> u64 {
             reasons.iter().flat_map(|r| classes().map(|class| class.counts.rejections(*r))).sum()
         };
-        let state = planned.level.state.lock();
+        let state = configured.level.state.lock();
         let (active, waiting, running) =
-            (state.lanes().filter(|lane| !lane.waiting.is_empty()).count(), state.waiting(), state.running());
+            (state.queues().filter(|queue| !queue.waiting.is_empty()).count(), state.waiting(), state.running());
         vec![
             name.clone(),
             active.to_string(),
@@ -73,60 +76,60 @@ fn levels(plan: &Plan) -> Vec<Row> {
             waiting.to_string(),
             running.to_string(),
             classes().map(|class| class.counts.dispatches()).sum::<u64>().to_string(),
-            rejected(&[Reason::ConcurrencyLimit, Reason::QueueFull]).to_string(),
-            rejected(&[Reason::TimeOut]).to_string(),
-            rejected(&[Reason::Cancelled]).to_string(),
+            rejected(&[RejectReason::ConcurrencyLimit, RejectReason::QueueFull]).to_string(),
+            rejected(&[RejectReason::TimeOut]).to_string(),
+            rejected(&[RejectReason::Cancelled]).to_string(),
         ]
     };
-    plan.levels.iter().map(row).collect()
+    configuration.levels.iter().map(row).collect()
 }
 
-fn queues_of(level: &str, queues: &Queues<Token>) -> Vec<Row> {
-    let row = |(index, lane): (usize, super::queues::Shown<'_, Token>)| {
-        let seats: u32 = lane.waiting.iter().map(|(_, seats)| seats).sum();
+fn queues_of(level: &str, queues: &QueueSet<Token>) -> Vec<Row> {
+    let row = |(index, queue): (usize, super::queues::QueueDump<'_, Token>)| {
+        let seats: u32 = queue.waiting.iter().map(|(_, seats)| seats).sum();
         vec![
             level.to_owned(),
             index.to_string(),
-            lane.waiting.len().to_string(),
-            lane.running.to_string(),
-            lane.seats.to_string(),
-            format!("{:.8}ss", lane.served),
+            queue.waiting.len().to_string(),
+            queue.running.to_string(),
+            queue.seats.to_string(),
+            format!("{:.8}ss", queue.served),
             seats.to_string(),
             seats.to_string(),
-            format!("{:.8}ss", lane.work),
+            format!("{:.8}ss", queue.work),
         ]
     };
-    queues.lanes().enumerate().map(row).collect()
+    queues.queues().enumerate().map(row).collect()
 }
 
-fn requests_of(level: &str, queues: &Queues<Token>) -> Vec<Row> {
-    let row = |queue: usize, index: usize, token: &Token, seats: u32| {
+fn requests_of(level: &str, queues: &QueueSet<Token>) -> Vec<Row> {
+    let row = |queue_index: usize, index: usize, token: &Token, seats: u32| {
         vec![
             level.to_owned(),
             token.class.schema.name.clone(),
-            queue.to_string(),
+            queue_index.to_string(),
             index.to_string(),
             token.flow.clone(),
             token.arrived.to_string(),
             seats.to_string(),
-            if token.after.is_zero() { 0 } else { seats }.to_string(),
-            format!("{:?}", token.after),
+            if token.additional_latency.is_zero() { 0 } else { seats }.to_string(),
+            format!("{:?}", token.additional_latency),
         ]
     };
-    let lanes = queues.lanes().enumerate();
-    lanes
-        .flat_map(|(queue, lane)| {
-            let waiting = lane.waiting.into_iter().enumerate();
-            waiting.map(move |(index, (token, seats))| row(queue, index, token, seats)).collect::<Vec<Row>>()
+    let queues = queues.queues().enumerate();
+    queues
+        .flat_map(|(queue_index, queue)| {
+            let waiting = queue.waiting.into_iter().enumerate();
+            waiting.map(move |(index, (token, seats))| row(queue_index, index, token, seats)).collect::<Vec<Row>>()
         })
         .collect()
 }
 
-/// Columns that stand under each other, with commas between.
+/// Formats rows as aligned, comma-separated columns.
 fn table(head: &[&str], rows: Vec<Row>) -> String {
     let head: Row = head.iter().map(|cell| (*cell).to_owned()).collect();
     let rows: Vec<Row> = std::iter::once(head).chain(rows).collect();
-    let width = |column: usize| rows.iter().map(|row| row[column].len() + 2).max().unwrap_or(0).max(NARROW);
+    let width = |column: usize| rows.iter().map(|row| row[column].len() + 2).max().unwrap_or(0).max(MIN_COLUMN_WIDTH);
     let widths: Vec<usize> = (0..rows[0].len()).map(width).collect();
     let mut out = String::new();
     for row in &rows {

@@ -1,26 +1,26 @@
 //! Counters of priority and fairness, under upstream's names.
 
 use super::FlowControl;
-use super::queues::Reason;
-use crate::server::metrics::{family, line};
+use super::queues::RejectReason;
+use crate::metrics::{family, line};
 use std::sync::atomic::{AtomicI64, AtomicU64, Ordering};
 use std::time::Duration;
 
-/// Upper bounds of the histogram of waiting, in seconds.
+/// Queueing time buckets in seconds.
 const BUCKETS: [f64; 13] = [0.0, 0.005, 0.02, 0.05, 0.1, 0.2, 0.5, 1.0, 2.0, 5.0, 10.0, 15.0, 30.0];
 
-/// What happened to the requests of one schema. A request that did not wait is in the first bucket.
+/// Request counters of one FlowSchema. `waits` holds the executed requests first, then the rejected ones.
 #[derive(Default)]
 pub struct Counts {
     dispatched: AtomicU64,
-    rejected: [AtomicU64; Reason::ALL.len()],
+    rejected: [AtomicU64; RejectReason::ALL.len()],
     executing: AtomicI64,
     seats: AtomicI64,
     queued: AtomicI64,
     waits: [Waits; 2],
 }
 
-/// Of those that ran at last, and of those that did not.
+/// Histogram of queueing times.
 #[derive(Default)]
 struct Waits {
     buckets: [AtomicU64; BUCKETS.len()],
@@ -40,7 +40,7 @@ impl Counts {
         self.seats.fetch_sub(i64::from(seats), Ordering::Relaxed);
     }
 
-    pub(super) fn rejected(&self, reason: Reason) {
+    pub(super) fn rejected(&self, reason: RejectReason) {
         self.rejected[reason as usize].fetch_add(1, Ordering::Relaxed);
     }
 
@@ -48,7 +48,7 @@ impl Counts {
         self.dispatched.load(Ordering::Relaxed)
     }
 
-    pub(super) fn rejections(&self, reason: Reason) -> u64 {
+    pub(super) fn rejections(&self, reason: RejectReason) -> u64 {
         self.rejected[reason as usize].load(Ordering::Relaxed)
     }
 
@@ -76,12 +76,12 @@ const CLASS_GAUGES: [ClassGauge; 3] = [
     ("current_inqueue_requests", |c| c.queued.load(Ordering::Relaxed)),
 ];
 
-/// Everything, as text.
+/// Appends all metrics in the Prometheus text format.
 pub fn text(out: &mut String, control: &FlowControl) {
     levels(out, control);
-    let plan = control.plan.load();
+    let configuration = control.configuration.load();
     let classes = || {
-        plan.classes.iter().map(|c| {
+        configuration.classes.iter().map(|c| {
             let labels = format!("flow_schema=\"{}\",priority_level=\"{}\"", c.schema.name, c.level.name);
             (labels, &c.counts)
         })
@@ -97,7 +97,7 @@ pub fn text(out: &mut String, control: &FlowControl) {
     const REJECTED: &str = "apiserver_flowcontrol_rejected_requests_total";
     family(out, REJECTED, "counter");
     for (labels, counts) in classes() {
-        for reason in Reason::ALL {
+        for reason in RejectReason::ALL {
             let n = counts.rejected[reason as usize].load(Ordering::Relaxed);
             if n > 0 {
                 line(out, REJECTED, &format!("{labels},reason=\"{}\"", reason.name()), n);
@@ -107,7 +107,7 @@ pub fn text(out: &mut String, control: &FlowControl) {
     const WAIT: &str = "apiserver_flowcontrol_request_wait_duration_seconds";
     family(out, WAIT, "histogram");
     for (labels, counts) in classes() {
-        // Those that ran without waiting are counted with the others, at no cost to them.
+        // Requests that never queued are added to the first bucket here, off the hot path.
         let waited = counts.waits[0].count.load(Ordering::Relaxed);
         let at_once = counts.dispatched.load(Ordering::Relaxed).saturating_sub(waited);
         counts.waits[0].text(out, WAIT, &format!("execute=\"true\",{labels}"), at_once);
@@ -133,7 +133,7 @@ impl Waits {
 }
 
 /// One gauge of a level.
-type Gauge = (&'static str, fn(&super::Planned) -> f64);
+type Gauge = (&'static str, fn(&super::ConfiguredLevel) -> f64);
 
 const GAUGES: [Gauge; 7] = [
     ("nominal_limit_seats", |p| f64::from(p.bounds.nominal)),
@@ -151,12 +151,12 @@ const GAUGES: [Gauge; 7] = [
 ];
 
 fn levels(out: &mut String, control: &FlowControl) {
-    let plan = control.plan.load();
+    let configuration = control.configuration.load();
     for (name, read) in GAUGES {
         let name = format!("apiserver_flowcontrol_{name}");
         family(out, &name, "gauge");
-        for (level, planned) in &plan.levels {
-            line(out, &name, &format!("priority_level=\"{level}\""), read(planned));
+        for (level, configured) in &configuration.levels {
+            line(out, &name, &format!("priority_level=\"{level}\""), read(configured));
         }
     }
     family(out, "apiserver_flowcontrol_seat_fair_frac", "gauge");

@@ -1,39 +1,37 @@
-//! Priority and fairness (KEP-1040): which requests run, which wait and which are refused when many come at once, so that one client's flood
-//! does not starve the others.
+//! API Priority and Fairness (KEP-1040): queues or rejects requests under load, so that one client cannot starve the
+//! others.
 //!
-//! [`classify`] finds a request's FlowSchema and flow, [`shares`] divides the server's seats among priority levels, [`queues`] hands a level's
-//! seats out; all three are pure. [`defaults`] is the configuration a cluster begins with, [`keeper`] keeps it in the store and follows it.
-//! This file is the thin layer: locks, the clock, and futures that wait. A request that finds a free seat costs one lock and no allocation
-//! but that of its hand of queues.
+//! [`classify`] finds a request's FlowSchema and flow, [`work_estimator`] its cost, [`shares`] divides the server's
+//! seats among priority levels and [`queues`] dispatches within a level. These are pure; this file adds locks, the
+//! clock and futures. A request that finds a free seat takes one lock and allocates only its hand of queues.
 //!
-//! Watches hold their seats until their initial events are gathered, other long-running requests need none, as upstream has it. A write that wakes
-//! many watchers keeps its seats for a while after it has been answered ([`width`](Work)); [`watchers`] counts them, [`retry`] tells the refused when to
-//! come again.
+//! As upstream, a watch holds its seats until its initial events are collected, and other long-running requests need
+//! none. A write that notifies many [`watchers`] keeps its seats for a while after the response. [`retry`] computes
+//! Retry-After for rejected requests.
 
 pub mod classify;
-pub mod defaults;
 pub mod dump;
 pub mod inflight;
-pub mod keeper;
 pub mod metrics;
 pub mod queues;
 mod retry;
 pub mod shares;
 pub mod watchers;
-mod width;
+mod work_estimator;
 
 #[cfg(test)]
 mod tests;
 
-use crate::authn::UserInfo;
-use crate::authz::Attributes;
 use crate::config::Config;
+use crate::request_info::Attributes;
+use crate::user::UserInfo;
+use api_resources::strategy::flow_defaults;
 use arc_swap::ArcSwap;
-use classify::Schema;
+use classify::FlowSchema;
 use http::{HeaderMap, HeaderValue};
 use metrics::Counts;
 use parking_lot::Mutex;
-use queues::{Arrival, Grant, Place, Queues, Reason, Shape};
+use queues::{Arrival, Grant, Position, QueueSet, Queuing, RejectReason};
 use serde_json::Value;
 use shares::{Bounds, Claim, Share};
 use std::collections::BTreeMap;
@@ -41,95 +39,93 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::oneshot;
 use tokio::time::Instant;
-pub use width::{Stored, Width, Work};
+pub use work_estimator::{Work, WorkEstimate};
 
-/// How long a request waits for a seat: a quarter of the time all of it may take.
-const PATIENCE: Duration = Duration::from_secs(15);
-/// Refusals are counted from a moment so long before the start that the first ones already count.
+/// Maximum queueing time: a quarter of the request timeout.
+const QUEUE_TIMEOUT: Duration = Duration::from_secs(15);
+/// Clock offset in seconds, so that rejections just after startup can already raise Retry-After.
 const RETRY_BASE: u64 = 60;
-/// Which FlowSchema and which level a request was assigned to, by uid.
+/// Response headers with the UIDs of the request's FlowSchema and priority level.
 const HEADERS: [&str; 2] = ["x-kubernetes-pf-flowschema-uid", "x-kubernetes-pf-prioritylevel-uid"];
 
-/// How requests are held back.
-pub enum Admission {
-    /// By priority and fairness.
-    Fair(FlowControl),
-    /// By two counts.
-    Limits(inflight::InFlight),
+/// Limits the number of concurrent requests.
+pub enum RequestLimiter {
+    PriorityAndFairness(FlowControl),
+    MaxInFlight(inflight::InFlight),
 }
 
-/// The right of a request to run.
+/// Held while a request executes.
+#[expect(dead_code, reason = "the guards are only held, and release their seats on drop")]
 pub enum Seat {
-    /// By priority and fairness.
-    Fair(Ticket),
-    /// By a count, if it needs a place at all.
-    Place(Option<tokio::sync::OwnedSemaphorePermit>),
+    PriorityAndFairness(Ticket),
+    /// `None` if no limit applies.
+    MaxInFlight(Option<tokio::sync::OwnedSemaphorePermit>),
 }
 
-impl Admission {
-    /// What the flags say: limits of reads and of writes at a time, whose sum is divided among priority levels if those are used.
+impl RequestLimiter {
+    /// Reads the max-in-flight flags. Priority and fairness uses their sum as the server's seats.
     pub fn new(config: &Config) -> Result<Self, String> {
         let (reads, writes) = (config.max_requests_inflight, config.max_mutating_requests_inflight);
         if !config.enable_priority_and_fairness {
-            return Ok(Self::Limits(inflight::InFlight::new(reads, writes)));
+            return Ok(Self::MaxInFlight(inflight::InFlight::new(reads, writes)));
         }
         match reads.saturating_add(writes) {
             0 => Err("--max-requests-inflight and --max-mutating-requests-inflight: with priority and fairness their sum must be positive".into()),
-            server => Ok(Self::Fair(FlowControl::new(server))),
+            server => Ok(Self::PriorityAndFairness(FlowControl::new(server))),
         }
     }
 
-    /// Priority and fairness, if that is used.
-    pub fn fair(&self) -> Option<&FlowControl> {
+    /// Returns `None` if priority and fairness is disabled.
+    pub fn flow_control(&self) -> Option<&FlowControl> {
         match self {
-            Self::Fair(control) => Some(control),
-            Self::Limits(_) => None,
+            Self::PriorityAndFairness(control) => Some(control),
+            Self::MaxInFlight(_) => None,
         }
     }
 
-    /// Waits until the request may run; `Err` if it may not. `class` is told how it was classified, either way.
-    pub async fn enter(
+    /// Waits until the request may run. Sets `class` even if the request is rejected.
+    pub async fn acquire(
         &self,
         user: &UserInfo,
         a: &Attributes,
         work: Work,
-        class: &mut Option<Arc<Class>>,
-    ) -> Result<Seat, Reason> {
+        class: &mut Option<Arc<Classification>>,
+    ) -> Result<Seat, RejectReason> {
         match self {
-            Self::Fair(control) => match control.classify(user, a) {
+            Self::PriorityAndFairness(control) => match control.classify(user, a) {
                 Some(found) => {
                     *class = Some(found.clone());
-                    found.enter(user, a, work).await.map(Seat::Fair)
+                    found.acquire(user, a, work).await.map(Seat::PriorityAndFairness)
                 }
-                // Only who is neither authenticated nor anonymous, and so has no rights anyway.
-                None => Err(Reason::ConcurrencyLimit),
+                // Only a user who is neither authenticated nor anonymous matches no schema.
+                None => Err(RejectReason::ConcurrencyLimit),
             },
-            Self::Limits(limits) => {
+            Self::MaxInFlight(limits) => {
                 let reads = matches!(a.verb.as_str(), "get" | "list" | "watch");
-                limits.enter(user, reads).map(Seat::Place)
+                limits.acquire(user, reads).map(Seat::MaxInFlight)
             }
         }
     }
 }
 
-/// The server's seats.
+/// The priority and fairness controller.
 pub struct FlowControl {
     server: u32,
-    begun: Instant,
-    plan: ArcSwap<Plan>,
-    /// What part of its target every level got last time.
+    start: Instant,
+    configuration: ArcSwap<Configuration>,
+    /// The fair fraction of the last adjustment.
     fair: Mutex<f64>,
 }
 
 /// The configuration in force.
 #[derive(Default)]
-struct Plan {
-    /// In the order in which they are asked.
-    classes: Vec<Arc<Class>>,
-    levels: BTreeMap<String, Planned>,
+struct Configuration {
+    /// Sorted by matching precedence.
+    classes: Vec<Arc<Classification>>,
+    levels: BTreeMap<String, ConfiguredLevel>,
 }
 
-struct Planned {
+struct ConfiguredLevel {
     level: Arc<Level>,
     uid: String,
     share: Share,
@@ -139,156 +135,162 @@ struct Planned {
 /// One priority level's seats. It outlives its configuration while requests hold some.
 struct Level {
     name: String,
-    refusals: Mutex<retry::Refusals>,
-    state: Mutex<Queues<Token>>,
+    rejections: Mutex<retry::RejectionTracker>,
+    state: Mutex<QueueSet<Token>>,
     demand: Mutex<LevelDemand>,
 }
 
-/// What the last adjustment saw and decided.
+/// Seat demand as of the last adjustment.
 #[derive(Clone, Copy, Debug, Default)]
 struct LevelDemand {
     high: f64,
     smooth: f64,
 }
 
-/// A FlowSchema with its level: what a request is assigned to.
-pub struct Class {
-    schema: Schema,
+/// A FlowSchema and its priority level: the result of classifying a request.
+pub struct Classification {
+    schema: FlowSchema,
     level: Arc<Level>,
-    /// The widest a request may be.
-    widest: u32,
+    /// Seat limit for one request.
+    max_seats: u32,
     headers: [Option<HeaderValue>; 2],
     counts: Arc<Counts>,
-    begun: Instant,
+    start: Instant,
 }
 
-/// The seats of a request that runs; given back when dropped.
+/// The seats of an executing request; released on drop.
 pub struct Ticket {
-    class: Arc<Class>,
-    /// Taken when it is given back.
+    class: Arc<Classification>,
+    /// `None` only during drop.
     grant: Option<Grant>,
-    /// How long it is kept when the request has ended.
-    after: Duration,
+    /// Time for which the seats stay occupied after the drop.
+    additional_latency: Duration,
 }
 
-/// What a waiting request is known by.
+/// The queue entry of a waiting request.
 struct Token {
-    class: Arc<Class>,
-    after: Duration,
+    class: Arc<Classification>,
+    additional_latency: Duration,
     send: oneshot::Sender<Ticket>,
-    /// What tells its flow from others of the schema.
+    /// The flow distinguisher, for the debug tables.
     flow: String,
     arrived: jiff::Timestamp,
 }
 
 /// A request that waits; it leaves the queue when dropped.
 struct Waiting {
-    class: Arc<Class>,
-    place: Place,
+    class: Arc<Classification>,
+    position: Position,
     ticket: oneshot::Receiver<Ticket>,
 }
 
 impl FlowControl {
-    /// The default configuration for a server of this many seats, until the one in the store is known.
+    /// Starts with the default configuration and `server` seats in total.
     pub fn new(server: u32) -> Self {
-        let control = Self { server, begun: Instant::now(), plan: ArcSwap::default(), fair: Mutex::default() };
-        control.configure(&defaults::priority_levels(), &defaults::flow_schemas());
+        let control = Self { server, start: Instant::now(), configuration: ArcSwap::default(), fair: Mutex::default() };
+        control.configure(&flow_defaults::priority_levels(), &flow_defaults::flow_schemas());
         control
     }
 
-    /// Another configuration. What is mandatory and missing is supplied; schemas of levels that do not exist do not count.
+    /// Applies a configuration. Missing mandatory objects are added and dangling schemas ignored.
     pub fn configure(&self, levels: &[Value], schemas: &[Value]) {
-        let old = self.plan.load();
-        let levels = with_mandatory(levels, &defaults::priority_levels());
-        let schemas = with_mandatory(schemas, &defaults::flow_schemas());
-        let read: Vec<(Share, Shape)> = levels.iter().map(classify::level).collect();
+        let old = self.configuration.load();
+        let levels = with_mandatory(levels, &flow_defaults::priority_levels());
+        let schemas = with_mandatory(schemas, &flow_defaults::flow_schemas());
+        let read: Vec<(Share, Queuing)> = levels.iter().map(classify::level).collect();
         let shares: Vec<Share> = read.iter().map(|(share, _)| *share).collect();
         let bounds = shares::bounds(self.server, &shares);
-        let plan_one = |((object, (share, shape)), bounds): ((&Value, &(Share, Shape)), &Bounds)| {
+        let configure_level = |((object, (share, queuing)), bounds): ((&Value, &(Share, Queuing)), &Bounds)| {
             let name = object["metadata"]["name"].as_str().unwrap_or_default().to_owned();
-            let level = self.level(&old, &name, *share, *shape, *bounds);
+            let level = self.level(&old, &name, *share, *queuing, *bounds);
             let uid = object["metadata"]["uid"].as_str().unwrap_or_default().to_owned();
-            (name, Planned { level, uid, share: *share, bounds: *bounds })
+            (name, ConfiguredLevel { level, uid, share: *share, bounds: *bounds })
         };
-        let levels: BTreeMap<String, Planned> = levels.iter().zip(&read).zip(&bounds).map(plan_one).collect();
-        let mut schemas: Vec<Schema> = schemas.iter().map(Schema::from_object).collect();
+        let levels: BTreeMap<String, ConfiguredLevel> =
+            levels.iter().zip(&read).zip(&bounds).map(configure_level).collect();
+        let mut schemas: Vec<FlowSchema> = schemas.iter().map(FlowSchema::from_object).collect();
         schemas.sort_by(|a, b| (a.precedence, &a.name).cmp(&(b.precedence, &b.name)));
-        let class = |schema: Schema| {
-            let planned = levels.get(&schema.level)?;
+        let class = |schema: FlowSchema| {
+            let configured = levels.get(&schema.level)?;
             let known = old.classes.iter().find(|c| c.schema.name == schema.name && c.schema.level == schema.level);
-            Some(Arc::new(Class {
-                headers: [&schema.uid, &planned.uid]
+            Some(Arc::new(Classification {
+                headers: [&schema.uid, &configured.uid]
                     .map(|uid| HeaderValue::from_str(uid).ok().filter(|u| !u.is_empty())),
-                level: planned.level.clone(),
-                widest: width::widest(planned.bounds.nominal),
+                level: configured.level.clone(),
+                max_seats: work_estimator::max_seats(configured.bounds.nominal),
                 counts: known.map(|c| c.counts.clone()).unwrap_or_default(),
-                begun: self.begun,
+                start: self.start,
                 schema,
             }))
         };
         let classes = schemas.into_iter().filter_map(class).collect();
-        self.plan.store(Arc::new(Plan { classes, levels }));
+        self.configuration.store(Arc::new(Configuration { classes, levels }));
         self.adjust();
     }
 
-    fn level(&self, old: &Plan, name: &str, share: Share, shape: Shape, bounds: Bounds) -> Arc<Level> {
+    fn level(&self, old: &Configuration, name: &str, share: Share, queuing: Queuing, bounds: Bounds) -> Arc<Level> {
         let limit = if share.exempt { u32::MAX } else { bounds.nominal };
         let level = match old.levels.get(name) {
-            Some(planned) => planned.level.clone(),
+            Some(configured) => configured.level.clone(),
             None => Arc::new(Level {
                 name: name.to_owned(),
-                refusals: Mutex::default(),
-                state: Mutex::new(Queues::new(shape, limit)),
+                rejections: Mutex::default(),
+                state: Mutex::new(QueueSet::new(queuing, limit)),
                 demand: Mutex::default(),
             }),
         };
-        level.state.lock().reshape(shape);
+        level.state.lock().reconfigure(queuing);
         level
     }
 
-    /// Divides the seats anew by what the levels have asked for since the last time.
+    /// Redistributes seats according to the demand since the last call.
     pub fn adjust(&self) {
-        let plan = self.plan.load_full();
-        let observe = |planned: &Planned| {
-            let observed = planned.level.state.lock().take_demand(self.begun.elapsed());
-            let mut demand = planned.level.demand.lock();
+        let configuration = self.configuration.load_full();
+        let observe = |configured: &ConfiguredLevel| {
+            let observed = configured.level.state.lock().take_demand(self.start.elapsed());
+            let mut demand = configured.level.demand.lock();
             *demand = LevelDemand { high: observed.high, smooth: shares::smooth(demand.smooth, &observed) };
-            Claim { bounds: planned.bounds, exempt: planned.share.exempt, high: demand.high, smooth: demand.smooth }
+            Claim {
+                bounds: configured.bounds,
+                exempt: configured.share.exempt,
+                high: demand.high,
+                smooth: demand.smooth,
+            }
         };
-        let claims: Vec<Claim> = plan.levels.values().map(observe).collect();
+        let claims: Vec<Claim> = configuration.levels.values().map(observe).collect();
         let (fair, limits) = shares::divide(self.server, &claims);
-        for (planned, limit) in plan.levels.values().zip(limits) {
-            let limit = if planned.share.exempt { u32::MAX } else { limit };
-            let started = planned.level.state.lock().resize(self.begun.elapsed(), limit);
-            hand_over(started);
+        for (configured, limit) in configuration.levels.values().zip(limits) {
+            let limit = if configured.share.exempt { u32::MAX } else { limit };
+            let started = configured.level.state.lock().resize(self.start.elapsed(), limit);
+            wake(started);
         }
         *self.fair.lock() = fair;
     }
 
-    /// The schema and level of a request; the last default schema matches everybody who is somebody.
-    pub fn classify(&self, user: &UserInfo, a: &Attributes) -> Option<Arc<Class>> {
-        self.plan.load().classes.iter().find(|c| c.schema.matches(user, a)).cloned()
+    /// Returns the first matching schema. `catch-all` matches every authenticated or anonymous user.
+    pub fn classify(&self, user: &UserInfo, a: &Attributes) -> Option<Arc<Classification>> {
+        self.configuration.load().classes.iter().find(|c| c.schema.matches(user, a)).cloned()
     }
 }
 
-impl Class {
+impl Classification {
     /// Waits for as many seats as the work takes.
-    pub async fn enter(self: Arc<Self>, user: &UserInfo, a: &Attributes, work: Work) -> Result<Ticket, Reason> {
+    pub async fn acquire(self: Arc<Self>, user: &UserInfo, a: &Attributes, work: Work) -> Result<Ticket, RejectReason> {
         let flow = self.schema.flow(user, a);
-        let Width { seats, after } = work.width(self.widest);
+        let WorkEstimate { seats, additional_latency } = work.estimate(self.max_seats);
         let (class, mut ticket) = (self.clone(), None);
         let token = || {
             let (send, receive) = oneshot::channel();
             ticket = Some(receive);
             let flow = class.schema.distinguisher(user, a).to_owned();
-            Token { class, after, send, flow, arrived: jiff::Timestamp::now() }
+            Token { class, additional_latency, send, flow, arrived: jiff::Timestamp::now() }
         };
-        let arrival = self.level.state.lock().arrive(self.begun.elapsed(), flow, seats, token);
+        let arrival = self.level.state.lock().arrive(self.start.elapsed(), flow, seats, token);
         let result = match (arrival, ticket) {
-            (Arrival::Run(grant), _) => Ok(Ticket { class: self.clone(), grant: Some(grant), after }),
-            (Arrival::Wait(place), Some(ticket)) => Waiting { class: self.clone(), place, ticket }.wait().await,
-            (Arrival::Wait(_), None) => Err(Reason::Cancelled),
-            (Arrival::Refuse(reason), _) => Err(reason),
+            (Arrival::Run(grant), _) => Ok(Ticket { class: self.clone(), grant: Some(grant), additional_latency }),
+            (Arrival::Wait(position), Some(ticket)) => Waiting { class: self.clone(), position, ticket }.wait().await,
+            (Arrival::Wait(_), None) => Err(RejectReason::Cancelled),
+            (Arrival::Reject(reason), _) => Err(reason),
         };
         match &result {
             Ok(ticket) => self.counts.dispatched(ticket.grant.as_ref().map_or(0, Grant::seats)),
@@ -297,13 +299,13 @@ impl Class {
         result
     }
 
-    /// Notes a refusal; after how many seconds the client should come again.
-    pub fn refused(&self) -> u32 {
-        self.level.refusals.lock().add(self.begun.elapsed().as_secs() + RETRY_BASE)
+    /// Records a rejection and returns Retry-After in seconds.
+    pub fn record_rejection(&self) -> u32 {
+        self.level.rejections.lock().add(self.start.elapsed().as_secs() + RETRY_BASE)
     }
 
-    /// Tells the client how it was classified; not by name, which might tell more than it should.
-    pub fn mark(&self, headers: &mut HeaderMap) {
+    /// Adds the classification headers. They carry UIDs, since names could leak information.
+    pub fn add_headers(&self, headers: &mut HeaderMap) {
         for (name, value) in HEADERS.iter().zip(&self.headers) {
             if let Some(value) = value {
                 headers.insert(*name, value.clone());
@@ -313,15 +315,15 @@ impl Class {
 }
 
 impl Waiting {
-    async fn wait(mut self) -> Result<Ticket, Reason> {
+    async fn wait(mut self) -> Result<Ticket, RejectReason> {
         self.class.counts.queued(1);
-        let begun = Instant::now();
-        let outcome = tokio::time::timeout(PATIENCE, &mut self.ticket).await;
-        self.class.counts.waited(begun.elapsed(), matches!(outcome, Ok(Ok(_))));
+        let start = Instant::now();
+        let outcome = tokio::time::timeout(QUEUE_TIMEOUT, &mut self.ticket).await;
+        self.class.counts.waited(start.elapsed(), matches!(outcome, Ok(Ok(_))));
         match outcome {
             Ok(Ok(ticket)) => Ok(ticket),
-            Ok(Err(_)) => Err(Reason::Cancelled),
-            Err(_) => Err(Reason::TimeOut),
+            Ok(Err(_)) => Err(RejectReason::Cancelled),
+            Err(_) => Err(RejectReason::TimeOut),
         }
     }
 }
@@ -329,9 +331,9 @@ impl Waiting {
 impl Drop for Waiting {
     fn drop(&mut self) {
         self.class.counts.queued(-1);
-        let (_, started) = self.class.level.state.lock().leave(self.class.begun.elapsed(), self.place);
-        // If it does not wait any more, its ticket is in the channel, and both are dropped.
-        hand_over(started);
+        let (_, started) = self.class.level.state.lock().leave(self.class.start.elapsed(), self.position);
+        // If it was already dispatched, dropping the channel releases its ticket.
+        wake(started);
     }
 }
 
@@ -339,28 +341,28 @@ impl Drop for Ticket {
     fn drop(&mut self) {
         let Some(grant) = self.grant.take() else { return };
         self.class.counts.finished(grant.seats());
-        let (class, after) = (self.class.clone(), self.after);
-        let give_back = move || {
-            let started = class.level.state.lock().finish(class.begun.elapsed(), &grant);
-            hand_over(started);
+        let (class, additional_latency) = (self.class.clone(), self.additional_latency);
+        let release = move || {
+            let started = class.level.state.lock().finish(class.start.elapsed(), &grant);
+            wake(started);
         };
-        // While the process ends there may be nobody left to wait.
-        let Some(runtime) = tokio::runtime::Handle::try_current().ok().filter(|_| !after.is_zero()) else {
-            return give_back();
+        // The runtime may be gone during shutdown.
+        let Some(runtime) = tokio::runtime::Handle::try_current().ok().filter(|_| !additional_latency.is_zero()) else {
+            return release();
         };
         runtime.spawn(async move {
-            tokio::time::sleep(after).await;
-            give_back();
+            tokio::time::sleep(additional_latency).await;
+            release();
         });
     }
 }
 
-/// Wakes those who may run. The ticket of one who has just left comes back and is dropped, which starts the next.
-fn hand_over(started: Vec<(Token, Grant)>) {
-    for (Token { class, after, send, .. }, grant) in started {
-        // Who has left did nothing that anybody is told of.
-        if let Err(mut ticket) = send.send(Ticket { class, grant: Some(grant), after }) {
-            ticket.after = Duration::ZERO;
+/// Wakes dispatched requests. The ticket of a cancelled one is dropped, which dispatches the next.
+fn wake(started: Vec<(Token, Grant)>) {
+    for (Token { class, additional_latency, send, .. }, grant) in started {
+        // A cancelled request wrote nothing, so it has no watchers to notify.
+        if let Err(mut ticket) = send.send(Ticket { class, grant: Some(grant), additional_latency }) {
+            ticket.additional_latency = Duration::ZERO;
         }
     }
 }
@@ -368,7 +370,7 @@ fn hand_over(started: Vec<(Token, Grant)>) {
 fn with_mandatory(objects: &[Value], defaults: &[Value]) -> Vec<Value> {
     let is = |object: &Value, name: &str| object["metadata"]["name"] == name;
     let missing = defaults.iter().filter(|d| {
-        defaults::MANDATORY.iter().any(|name| is(d, name) && !objects.iter().any(|object| is(object, name)))
+        flow_defaults::MANDATORY.iter().any(|name| is(d, name) && !objects.iter().any(|object| is(object, name)))
     });
     objects.iter().chain(missing).cloned().collect()
 }

@@ -1,50 +1,48 @@
-//! The seats of one priority level and who gets them, as a pure function of arrivals, departures and the time (KEP-1040).
+//! The queue set of one priority level (KEP-1040): a state machine driven by arrivals, departures and time.
 //!
-//! A request needs one or more seats. While seats are free it runs at once. Else it waits in one of the queues its flow was dealt
-//! (shuffle sharding: a flow that floods fills its own hand of queues, and hardly another flow has the same hand), and queues take turns
-//! by start-time fair queueing: each carries the virtual time up to which it has been served, and the one that is furthest behind is next.
-//! Times are [`Duration`]s since any fixed moment; work is counted in seat-seconds.
+//! A request needs one or more seats and runs immediately if they are free. Otherwise it waits in one of the queues
+//! dealt to its flow. This is shuffle sharding: a flooding flow fills only its own hand of queues, which other flows
+//! are unlikely to share entirely. Queues are served by start-time fair queueing: the one furthest behind in virtual
+//! time goes next.
+//!
+//! Times are [`Duration`]s since an arbitrary epoch, and work is measured in seat-seconds.
 
 use std::collections::VecDeque;
 use std::time::Duration;
 
-/// What a request is taken to cost before it is known, per seat. Corrected when it ends.
-const GUESS: f64 = 0.003;
+/// Assumed service time of a request in seconds; corrected when it finishes.
+const ESTIMATED_SERVICE_TIME: f64 = 0.003;
 
-/// How a level is divided into queues.
+/// The `queuing` settings of a priority level.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Shape {
-    /// How many queues; 0: nothing waits, what finds no seat is refused.
+pub struct Queuing {
+    /// With 0 queues, requests are rejected instead of queued.
     pub queues: usize,
-    /// How many of them a flow may use.
+    /// Number of queues dealt to each flow.
     pub hand: usize,
-    /// How many requests may wait in one.
+    /// Maximum number of requests in one queue.
     pub length: usize,
 }
 
-impl Shape {
-    /// Nothing waits.
+impl Queuing {
     pub const NO_QUEUES: Self = Self { queues: 0, hand: 0, length: 0 };
 }
 
-/// Why a request is refused.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Reason {
+pub enum RejectReason {
     /// No seat is free and the level has no queues.
     ConcurrencyLimit,
     /// The shortest queue of the flow's hand is full.
     QueueFull,
-    /// It waited too long.
     TimeOut,
-    /// The client left.
     Cancelled,
 }
 
-impl Reason {
-    /// All there are, in the order of their numbers.
+impl RejectReason {
+    /// All variants in discriminant order.
     pub const ALL: [Self; 4] = [Self::ConcurrencyLimit, Self::QueueFull, Self::TimeOut, Self::Cancelled];
 
-    /// As metrics name it.
+    /// Returns the value of the `reason` metric label.
     pub fn name(self) -> &'static str {
         match self {
             Self::ConcurrencyLimit => "concurrency-limit",
@@ -55,37 +53,33 @@ impl Reason {
     }
 }
 
-/// The right to run; to be given back.
+/// Seats of an executing request. Must be passed to `finish`.
 #[derive(Debug, PartialEq)]
 pub struct Grant {
-    lane: Option<usize>,
+    queue: Option<usize>,
     seats: u32,
-    begun: Duration,
+    start: Duration,
 }
 
 impl Grant {
-    /// How many seats it is for.
     pub fn seats(&self) -> u32 {
         self.seats
     }
 }
 
-/// A place in a queue.
+/// Identifies a queued request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Place {
-    lane: usize,
+pub struct Position {
+    queue: usize,
     number: u64,
 }
 
-/// What becomes of a request.
 #[derive(Debug, PartialEq)]
 pub enum Arrival {
-    /// It runs.
     Run(Grant),
-    /// It waits until its token comes out of a later call, or until it leaves.
-    Wait(Place),
-    /// It is turned away.
-    Refuse(Reason),
+    /// Queued until a later call returns its token, or until it leaves.
+    Wait(Position),
+    Reject(RejectReason),
 }
 
 #[derive(Debug)]
@@ -96,41 +90,39 @@ struct Waiting<T> {
 }
 
 #[derive(Debug)]
-struct Lane<T> {
+struct Queue<T> {
     waiting: VecDeque<Waiting<T>>,
     running: u32,
-    /// Seats that its requests hold.
+    /// Seats held by its executing requests.
     seats: u32,
-    /// Seat-seconds this queue has been given, in virtual time.
+    /// Service received, in seat-seconds of virtual time.
     served: f64,
 }
 
-impl<T> Default for Lane<T> {
+impl<T> Default for Queue<T> {
     fn default() -> Self {
         Self { waiting: VecDeque::new(), running: 0, seats: 0, served: 0.0 }
     }
 }
 
-/// A queue, for those who look into it.
-pub struct Shown<'a, T> {
-    /// Those that wait, and how many seats each needs.
+/// A view of one queue for the debug tables.
+pub struct QueueDump<'a, T> {
+    /// Queued requests and the seats that each needs.
     pub waiting: Vec<(&'a T, u32)>,
-    /// How many run.
     pub running: u32,
-    /// Seats they hold.
     pub seats: u32,
-    /// Seat-seconds it has been given, in virtual time.
+    /// Service received, in seat-seconds of virtual time.
     pub served: f64,
-    /// Seat-seconds that those that wait are taken to cost.
+    /// Estimated seat-seconds of the queued requests.
     pub work: f64,
 }
 
-/// One level's seats and queues. `T` is what the caller knows a waiting request by.
+/// One level's seats and queues. `T` is the caller's token for a queued request.
 #[derive(Debug)]
-pub struct Queues<T> {
-    shape: Shape,
+pub struct QueueSet<T> {
+    queuing: Queuing,
     limit: u32,
-    lanes: Vec<Lane<T>>,
+    queues: Vec<Queue<T>>,
     used: u32,
     running: u32,
     wanted: u32,
@@ -138,19 +130,19 @@ pub struct Queues<T> {
     active: u32,
     virtual_now: f64,
     now: Duration,
-    robin: usize,
+    robin_index: usize,
     numbers: u64,
     demand: Demand,
 }
 
-impl<T> Queues<T> {
+impl<T> QueueSet<T> {
     /// An idle level with this many seats.
-    pub fn new(shape: Shape, limit: u32) -> Self {
-        let lanes = std::iter::repeat_with(Lane::default).take(shape.queues).collect();
+    pub fn new(queuing: Queuing, limit: u32) -> Self {
+        let queues = std::iter::repeat_with(Queue::default).take(queuing.queues).collect();
         Self {
-            shape,
+            queuing,
             limit,
-            lanes,
+            queues,
             used: 0,
             running: 0,
             wanted: 0,
@@ -158,129 +150,126 @@ impl<T> Queues<T> {
             active: 0,
             virtual_now: 0.0,
             now: Duration::ZERO,
-            robin: 0,
+            robin_index: 0,
             numbers: 0,
             demand: Demand::default(),
         }
     }
 
-    /// Another shape from now on. Queues that are no longer dealt are emptied in their turn.
-    pub fn reshape(&mut self, shape: Shape) {
-        self.shape = shape;
-        if self.lanes.len() < shape.queues {
-            self.lanes.resize_with(shape.queues, Lane::default);
+    /// Applies new queuing settings. Surplus queues get no new requests and drain normally.
+    pub fn reconfigure(&mut self, queuing: Queuing) {
+        self.queuing = queuing;
+        if self.queues.len() < queuing.queues {
+            self.queues.resize_with(queuing.queues, Queue::default);
         }
     }
 
-    /// Another number of seats; what may run now.
+    /// Sets the seat limit and returns the requests that this dispatches.
     pub fn resize(&mut self, now: Duration, limit: u32) -> Vec<(T, Grant)> {
         self.advance(now);
         self.limit = limit;
         self.dispatch()
     }
 
-    /// Seats there are.
     pub fn limit(&self) -> u32 {
         self.limit
     }
 
-    /// Seats taken.
+    /// Returns the number of occupied seats.
+    #[cfg(test)]
     pub fn used(&self) -> u32 {
         self.used
     }
 
-    /// Requests that run.
     pub fn running(&self) -> u32 {
         self.running
     }
 
-    /// Requests that wait.
     pub fn waiting(&self) -> u32 {
         self.waiting
     }
 
-    /// Its queues.
-    pub fn lanes(&self) -> impl Iterator<Item = Shown<'_, T>> {
-        self.lanes.iter().map(|lane| {
-            let waiting: Vec<(&T, u32)> = lane.waiting.iter().map(|w| (&w.token, w.seats)).collect();
-            let work = waiting.iter().map(|(_, seats)| GUESS * f64::from(*seats)).sum();
-            Shown { waiting, running: lane.running, seats: lane.seats, served: lane.served, work }
+    pub fn queues(&self) -> impl Iterator<Item = QueueDump<'_, T>> {
+        self.queues.iter().map(|queue| {
+            let waiting: Vec<(&T, u32)> = queue.waiting.iter().map(|w| (&w.token, w.seats)).collect();
+            let work = waiting.iter().map(|(_, seats)| ESTIMATED_SERVICE_TIME * f64::from(*seats)).sum();
+            QueueDump { waiting, running: queue.running, seats: queue.seats, served: queue.served, work }
         })
     }
 
-    /// A request of a flow comes. `token` is only made if it has to wait.
+    /// Dispatches, queues or rejects a request. `token` is called only if it is queued.
     pub fn arrive(&mut self, now: Duration, flow: u64, seats: u32, token: impl FnOnce() -> T) -> Arrival {
         self.advance(now);
-        if self.shape.queues == 0 {
+        if self.queuing.queues == 0 {
             return if self.fits(seats) {
                 Arrival::Run(self.begin(None, seats))
             } else {
-                Arrival::Refuse(Reason::ConcurrencyLimit)
+                Arrival::Reject(RejectReason::ConcurrencyLimit)
             };
         }
-        let lane = self.shortest(flow);
-        if self.lanes[lane].waiting.len() >= self.shape.length {
-            return Arrival::Refuse(Reason::QueueFull);
+        let queue = self.shortest(flow);
+        if self.queues[queue].waiting.len() >= self.queuing.length {
+            return Arrival::Reject(RejectReason::QueueFull);
         }
-        if self.is_idle(lane) {
-            // It has no claim to what it did not use while it was away.
-            self.lanes[lane].served = self.virtual_now;
+        if self.is_idle(queue) {
+            // An idle queue accumulates no credit.
+            self.queues[queue].served = self.virtual_now;
         }
         if self.waiting == 0 && self.fits(seats) {
-            return Arrival::Run(self.begin(Some(lane), seats));
+            return Arrival::Run(self.begin(Some(queue), seats));
         }
         self.numbers += 1;
         let number = self.numbers;
-        self.active += u32::from(self.is_idle(lane));
-        self.lanes[lane].waiting.push_back(Waiting { number, seats, token: token() });
+        self.active += u32::from(self.is_idle(queue));
+        self.queues[queue].waiting.push_back(Waiting { number, seats, token: token() });
         self.wanted += seats;
         self.waiting += 1;
-        self.note();
-        Arrival::Wait(Place { lane, number })
+        self.record_demand();
+        Arrival::Wait(Position { queue, number })
     }
 
-    /// A request has ended; what may run now.
+    /// Releases a request's seats and returns the requests that this dispatches.
     pub fn finish(&mut self, now: Duration, grant: &Grant) -> Vec<(T, Grant)> {
         self.advance(now);
         self.used -= grant.seats;
         self.running -= 1;
-        if let Some(lane) = grant.lane {
-            let took = now.saturating_sub(grant.begun).as_secs_f64();
-            let lane_state = &mut self.lanes[lane];
-            lane_state.running -= 1;
-            lane_state.seats -= grant.seats;
-            lane_state.served += (took - GUESS) * f64::from(grant.seats);
-            self.active -= u32::from(self.is_idle(lane));
+        if let Some(queue) = grant.queue {
+            let took = now.saturating_sub(grant.start).as_secs_f64();
+            let state = &mut self.queues[queue];
+            state.running -= 1;
+            state.seats -= grant.seats;
+            state.served += (took - ESTIMATED_SERVICE_TIME) * f64::from(grant.seats);
+            self.active -= u32::from(self.is_idle(queue));
         }
-        self.note();
+        self.record_demand();
         self.dispatch()
     }
 
-    /// A request stops waiting; `false` if it does not wait any more. What may run now.
-    pub fn leave(&mut self, now: Duration, place: Place) -> (bool, Vec<(T, Grant)>) {
+    /// Cancels a queued request. Returns whether it was still queued, and the requests that this dispatches.
+    pub fn leave(&mut self, now: Duration, position: Position) -> (bool, Vec<(T, Grant)>) {
         self.advance(now);
-        let lane = &mut self.lanes[place.lane];
-        let Some(index) = lane.waiting.iter().position(|w| w.number == place.number) else {
+        let queue = &mut self.queues[position.queue];
+        let Some(index) = queue.waiting.iter().position(|w| w.number == position.number) else {
             return (false, Vec::new());
         };
-        if let Some(gone) = lane.waiting.remove(index) {
+        if let Some(gone) = queue.waiting.remove(index) {
             self.wanted -= gone.seats;
             self.waiting -= 1;
         }
-        self.active -= u32::from(self.is_idle(place.lane));
-        self.note();
-        // What stood behind it may need fewer seats.
+        self.active -= u32::from(self.is_idle(position.queue));
+        self.record_demand();
+        // The request behind it may need fewer seats.
         (true, self.dispatch())
     }
 
-    /// How many seats were asked for since the last call.
-    pub fn take_demand(&mut self, now: Duration) -> Observed {
+    /// Returns the seat demand since the last call.
+    pub fn take_demand(&mut self, now: Duration) -> DemandStats {
         self.advance(now);
         self.demand.take(f64::from(self.used + self.wanted))
     }
 
-    fn is_idle(&self, lane: usize) -> bool {
-        self.lanes[lane].running == 0 && self.lanes[lane].waiting.is_empty()
+    fn is_idle(&self, queue: usize) -> bool {
+        self.queues[queue].running == 0 && self.queues[queue].waiting.is_empty()
     }
 
     /// A request wider than the whole level runs alone.
@@ -288,59 +277,61 @@ impl<T> Queues<T> {
         if seats > self.limit { self.running == 0 } else { self.used + seats <= self.limit }
     }
 
-    fn begin(&mut self, lane: Option<usize>, seats: u32) -> Grant {
+    fn begin(&mut self, queue: Option<usize>, seats: u32) -> Grant {
         self.used += seats;
         self.running += 1;
-        if let Some(lane) = lane {
-            self.active += u32::from(self.is_idle(lane));
-            let lane = &mut self.lanes[lane];
-            lane.running += 1;
-            lane.seats += seats;
-            lane.served += GUESS * f64::from(seats);
+        if let Some(queue) = queue {
+            self.active += u32::from(self.is_idle(queue));
+            let queue = &mut self.queues[queue];
+            queue.running += 1;
+            queue.seats += seats;
+            queue.served += ESTIMATED_SERVICE_TIME * f64::from(seats);
         }
-        self.note();
-        Grant { lane, seats, begun: self.now }
+        self.record_demand();
+        Grant { queue, seats, start: self.now }
     }
 
-    /// Runs what there are seats for, fairest first. A request that is next but too wide is waited for: otherwise it would starve.
+    /// Dispatches requests in fair order while seats are free. One that does not fit blocks the rest, or it would
+    /// starve.
     fn dispatch(&mut self) -> Vec<(T, Grant)> {
         let mut started = Vec::new();
         while self.waiting > 0 {
-            let Some((lane, seats)) = self.next() else { break };
+            let Some((queue, seats)) = self.next() else { break };
             if !self.fits(seats) {
                 break;
             }
-            let Some(next) = self.lanes[lane].waiting.pop_front() else { break };
+            let Some(next) = self.queues[queue].waiting.pop_front() else { break };
             self.wanted -= seats;
             self.waiting -= 1;
-            // Keeps the count right while the lane is empty for a moment.
-            self.active -= u32::from(self.is_idle(lane));
-            started.push((next.token, self.begin(Some(lane), seats)));
-            self.robin = lane;
+            // The queue may be idle for a moment, and `begin` would count it twice.
+            self.active -= u32::from(self.is_idle(queue));
+            started.push((next.token, self.begin(Some(queue), seats)));
+            self.robin_index = queue;
         }
         started
     }
 
-    /// The queue whose first request would be done first in virtual time; equals take turns.
+    /// Picks the queue whose head has the earliest virtual finish time; ties go round-robin.
     fn next(&self) -> Option<(usize, u32)> {
-        let lanes = self.lanes.len();
-        let finish = |(lane, seats): &(usize, u32)| self.lanes[*lane].served + GUESS * f64::from(*seats);
-        (1..=lanes)
-            .map(|step| (self.robin + step) % lanes)
-            .filter_map(|lane| self.lanes[lane].waiting.front().map(|w| (lane, w.seats)))
+        let queues = self.queues.len();
+        let finish =
+            |(queue, seats): &(usize, u32)| self.queues[*queue].served + ESTIMATED_SERVICE_TIME * f64::from(*seats);
+        (1..=queues)
+            .map(|step| (self.robin_index + step) % queues)
+            .filter_map(|queue| self.queues[queue].waiting.front().map(|w| (queue, w.seats)))
             .min_by(|a, b| finish(a).total_cmp(&finish(b)))
     }
 
     /// The queue of the flow's hand with the least work in it.
     fn shortest(&self, flow: u64) -> usize {
-        let work = |lane: &usize| {
-            let lane = &self.lanes[*lane];
-            (lane.waiting.iter().map(|w| w.seats).sum::<u32>(), lane.running)
+        let work = |queue: &usize| {
+            let queue = &self.queues[*queue];
+            (queue.waiting.iter().map(|w| w.seats).sum::<u32>(), queue.running)
         };
-        deal(flow, self.shape.queues, self.shape.hand).into_iter().min_by_key(work).unwrap_or_default()
+        deal(flow, self.queuing.queues, self.queuing.hand).into_iter().min_by_key(work).unwrap_or_default()
     }
 
-    /// Virtual time passes at the rate at which each queue that wants something is served.
+    /// Advances virtual time at the service rate of each active queue.
     fn advance(&mut self, now: Duration) {
         let passed = now.saturating_sub(self.now).as_secs_f64();
         self.now = self.now.max(now);
@@ -351,12 +342,12 @@ impl<T> Queues<T> {
         self.demand.pass(passed);
     }
 
-    fn note(&mut self) {
+    fn record_demand(&mut self) {
         self.demand.set(f64::from(self.used + self.wanted));
     }
 }
 
-/// Different queues for a flow, each hand as likely as any other.
+/// Deals a flow a uniformly distributed hand of distinct queues.
 fn deal(flow: u64, queues: usize, hand: usize) -> Vec<usize> {
     let mut left = flow;
     let mut dealt: Vec<usize> = Vec::with_capacity(hand);
@@ -375,14 +366,13 @@ fn deal(flow: u64, queues: usize, hand: usize) -> Vec<usize> {
     dealt
 }
 
-/// Seats asked for over some time.
+/// Statistics of seat demand over a period.
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
-pub struct Observed {
-    /// The most at any moment.
+pub struct DemandStats {
+    /// The period's high watermark.
     pub high: f64,
-    /// The time-weighted mean.
+    /// Mean, weighted by time.
     pub mean: f64,
-    /// The standard deviation.
     pub deviation: f64,
 }
 
@@ -407,14 +397,14 @@ impl Demand {
         self.squares += self.now * self.now * seconds;
     }
 
-    fn take(&mut self, now: f64) -> Observed {
+    fn take(&mut self, now: f64) -> DemandStats {
         let taken = std::mem::replace(self, Self { now, high: now, ..Self::default() });
         if taken.seconds <= 0.0 {
-            return Observed { high: taken.high, mean: taken.now, deviation: 0.0 };
+            return DemandStats { high: taken.high, mean: taken.now, deviation: 0.0 };
         }
         let mean = taken.sum / taken.seconds;
         let variance = (taken.squares / taken.seconds - mean * mean).max(0.0);
-        Observed { high: taken.high, mean, deviation: variance.sqrt() }
+        DemandStats { high: taken.high, mean, deviation: variance.sqrt() }
     }
 }
 
@@ -422,7 +412,7 @@ impl Demand {
 mod tests {
     use super::*;
 
-    const SHAPE: Shape = Shape { queues: 64, hand: 6, length: 10 };
+    const QUEUING: Queuing = Queuing { queues: 64, hand: 6, length: 10 };
 
     fn ms(n: u64) -> Duration {
         Duration::from_millis(n)
@@ -435,9 +425,9 @@ mod tests {
         }
     }
 
-    fn wait(arrival: Arrival) -> Place {
+    fn wait(arrival: Arrival) -> Position {
         match arrival {
-            Arrival::Wait(place) => place,
+            Arrival::Wait(position) => position,
             other => panic!("{other:?}"),
         }
     }
@@ -458,19 +448,19 @@ mod tests {
     }
 
     #[test]
-    fn what_finds_no_seat_waits_or_is_refused() {
-        let mut open: Queues<u32> = Queues::new(Shape::NO_QUEUES, 2);
+    fn requests_without_a_seat_are_queued_or_rejected() {
+        let mut open: QueueSet<u32> = QueueSet::new(Queuing::NO_QUEUES, 2);
         let first = run(open.arrive(ms(0), 1, 1, || 1));
         run(open.arrive(ms(0), 1, 1, || 2));
-        assert_eq!(open.arrive(ms(0), 1, 1, || 3), Arrival::Refuse(Reason::ConcurrencyLimit));
+        assert_eq!(open.arrive(ms(0), 1, 1, || 3), Arrival::Reject(RejectReason::ConcurrencyLimit));
         assert!(open.finish(ms(1), &first).is_empty());
         run(open.arrive(ms(1), 1, 1, || 4));
 
-        let mut queued: Queues<u32> = Queues::new(Shape { queues: 1, hand: 1, length: 2 }, 1);
+        let mut queued: QueueSet<u32> = QueueSet::new(Queuing { queues: 1, hand: 1, length: 2 }, 1);
         let first = run(queued.arrive(ms(0), 1, 1, || 1));
         wait(queued.arrive(ms(0), 1, 1, || 2));
         let third = wait(queued.arrive(ms(0), 1, 1, || 3));
-        assert_eq!(queued.arrive(ms(0), 1, 1, || 4), Arrival::Refuse(Reason::QueueFull));
+        assert_eq!(queued.arrive(ms(0), 1, 1, || 4), Arrival::Reject(RejectReason::QueueFull));
         let started = queued.finish(ms(1), &first);
         assert_eq!(started.iter().map(|(t, _)| *t).collect::<Vec<_>>(), [2]);
         assert_eq!(queued.leave(ms(1), third), (true, Vec::new()));
@@ -481,8 +471,8 @@ mod tests {
 
     #[test]
     fn wide_requests_are_waited_for_and_run_alone_if_they_must() {
-        // One queue: what comes later stands behind, however narrow.
-        let mut q: Queues<u32> = Queues::new(Shape { queues: 1, hand: 1, length: 10 }, 4);
+        // A single queue is FIFO, even for narrow requests.
+        let mut q: QueueSet<u32> = QueueSet::new(Queuing { queues: 1, hand: 1, length: 10 }, 4);
         let narrow = run(q.arrive(ms(0), 1, 2, || 1));
         wait(q.arrive(ms(0), 2, 4, || 2));
         wait(q.arrive(ms(1), 2, 1, || 3));
@@ -496,8 +486,8 @@ mod tests {
     }
 
     #[test]
-    fn more_seats_start_what_waits() {
-        let mut q: Queues<u32> = Queues::new(SHAPE, 0);
+    fn more_seats_dispatch_queued_requests() {
+        let mut q: QueueSet<u32> = QueueSet::new(QUEUING, 0);
         run(q.arrive(ms(0), 1, 1, || 0));
         for i in 1..=3 {
             wait(q.arrive(ms(0), i, 1, || 1));
@@ -506,10 +496,10 @@ mod tests {
         assert_eq!((q.limit(), q.used(), q.waiting()), (3, 3, 1));
     }
 
-    /// A flood of one flow against single requests of others: those wait for about one turn, not for the whole flood.
+    /// While one flow floods, requests of other flows wait for about one turn.
     #[test]
     fn a_flood_does_not_starve_others() {
-        let mut q: Queues<(&str, u64)> = Queues::new(Shape { queues: 128, hand: 6, length: 50 }, 10);
+        let mut q: QueueSet<(&str, u64)> = QueueSet::new(Queuing { queues: 128, hand: 6, length: 50 }, 10);
         let mut running: Vec<(u64, Grant)> = Vec::new();
         let (mut refused, mut worst, mut served) = (0, 0, [0u64; 2]);
         for now in 0..10_000u64 {
@@ -524,19 +514,19 @@ mod tests {
                     running.push((now + 20, grant));
                 }
             }
-            // The elephant asks four times for what the level can do; a mouse comes every 20 ms.
+            // The elephant sends four times the level's capacity; a mouse arrives every 20 ms.
             for _ in 0..2 {
                 match q.arrive(ms(now), 1, 1, || ("elephant", now)) {
                     Arrival::Run(grant) => running.push((now + 20, grant)),
                     Arrival::Wait(_) => {}
-                    Arrival::Refuse(_) => refused += 1,
+                    Arrival::Reject(_) => refused += 1,
                 }
             }
             if now % 20 == 0 {
                 match q.arrive(ms(now), 1000 + now, 1, || ("mouse", now)) {
                     Arrival::Run(grant) => running.push((now + 20, grant)),
                     Arrival::Wait(_) => {}
-                    Arrival::Refuse(_) => panic!("a mouse was refused"),
+                    Arrival::Reject(_) => panic!("a mouse was refused"),
                 }
             }
         }
@@ -547,12 +537,12 @@ mod tests {
 
     #[test]
     fn demand_is_weighted_by_time() {
-        let mut q: Queues<u32> = Queues::new(SHAPE, 10);
+        let mut q: QueueSet<u32> = QueueSet::new(QUEUING, 10);
         let grant = run(q.arrive(ms(1000), 1, 4, || 1));
         q.finish(ms(2000), &grant);
         let seen = q.take_demand(ms(4000));
         assert_eq!((seen.high, seen.mean), (4.0, 1.0));
         assert!((seen.deviation - 3f64.sqrt()).abs() < 1e-9);
-        assert_eq!(q.take_demand(ms(5000)), Observed::default());
+        assert_eq!(q.take_demand(ms(5000)), DemandStats::default());
     }
 }

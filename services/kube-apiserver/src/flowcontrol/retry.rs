@@ -1,35 +1,35 @@
-//! After how many seconds a refused client should come again: the more were refused, the later. Upstream's rule: it doubles when three times as many
-//! requests as it has seconds were refused within them, and shrinks by one when fewer than it has seconds were. Pure.
+//! Adaptive Retry-After, following upstream. A delay of n seconds doubles after 3n rejections within n seconds, and
+//! decreases by one after fewer than n.
 
 use std::collections::VecDeque;
 
-/// The longest, in seconds.
-const LONGEST: u64 = 32;
+/// Maximum Retry-After in seconds.
+const MAX_RETRY_AFTER: u64 = 32;
 
-/// What one priority level has refused.
+/// Recent rejections of one priority level.
 #[derive(Debug)]
-pub struct Refusals {
-    /// How many in which second, oldest first; the current one is the last.
+pub struct RejectionTracker {
+    /// Pairs of second and rejection count, oldest first.
     seconds: VecDeque<(u64, u64)>,
     after: u64,
     raised: u64,
 }
 
-impl Default for Refusals {
+impl Default for RejectionTracker {
     fn default() -> Self {
         Self { seconds: VecDeque::new(), after: 1, raised: 0 }
     }
 }
 
-impl Refusals {
-    /// Another refusal, in a second since any fixed moment before the first one; after how many seconds to come again.
+impl RejectionTracker {
+    /// Records a rejection at `now`, in seconds since an arbitrary epoch, and returns Retry-After in seconds.
     pub fn add(&mut self, now: u64) -> u32 {
         match self.seconds.back_mut() {
             Some((second, count)) if *second == now => *count += 1,
             _ => {
                 self.adjust(now);
                 self.seconds.push_back((now, 1));
-                while self.seconds.front().is_some_and(|(second, _)| now - second > LONGEST) {
+                while self.seconds.front().is_some_and(|(second, _)| now - second > MAX_RETRY_AFTER) {
                     self.seconds.pop_front();
                 }
             }
@@ -41,7 +41,7 @@ impl Refusals {
         let recent = |(second, _): &&(u64, u64)| now - second <= self.after;
         let refused: u64 = self.seconds.iter().filter(recent).map(|(_, count)| count).sum();
         if now - self.raised >= self.after && refused >= 3 * self.after {
-            self.after = (self.after * 2).min(LONGEST);
+            self.after = (self.after * 2).min(MAX_RETRY_AFTER);
             self.raised = now;
         } else if refused < self.after && self.after > 1 {
             self.after -= 1;
@@ -54,10 +54,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_more_are_refused_the_later_they_come() {
-        let mut refusals = Refusals::default();
-        let mut second = |now: u64, count: u64| (0..count).map(|_| refusals.add(now)).last();
-        // second, refusals in it, what the last one is told
+    fn retry_after_grows_with_rejections() {
+        let mut rejections = RejectionTracker::default();
+        let mut second = |now: u64, count: u64| (0..count).map(|_| rejections.add(now)).last();
+        // second, number of rejections, Retry-After of the last one
         let table = [
             (100, 10, 1),
             (101, 10, 2),

@@ -1,37 +1,36 @@
-//! How the server's seats are divided among priority levels: by shares, and by what each can spare or lacks. Pure (KEP-1040).
+//! Divides the server's seats among priority levels by shares, lending and borrowing (KEP-1040).
 
-use super::queues::Observed;
+use super::queues::DemandStats;
 
-/// How much of the past remains in a level's smoothed demand after one adjustment.
+/// Weight of the previous value in the exponentially smoothed demand.
 const SMOOTHING: f64 = 0.977;
-/// Halvings of the interval in which the fair fraction is sought; enough for any double.
+/// Bisection steps to find the fair fraction; enough for the precision of `f64`.
 const STEPS: u32 = 60;
 
-/// What a level's configuration says.
+/// The concurrency settings of a PriorityLevelConfiguration.
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
 pub struct Share {
-    /// Whether its requests are never held back.
+    /// Requests are never queued or rejected.
     pub exempt: bool,
-    /// Its part of the server's seats, in proportion to the sum of all.
+    /// The `nominalConcurrencyShares`, relative to the sum over all levels.
     pub shares: u32,
-    /// How much of that others may use while it does not, in percent.
+    /// Percentage of the nominal seats that other levels may borrow.
     pub lendable_percent: u32,
-    /// How much it may use of others', in percent of its own; `None`: all there is.
+    /// Borrowing limit as a percentage of the nominal seats; `None` is unlimited.
     pub borrowing_percent: Option<u32>,
 }
 
-/// Between how many seats a level may have.
+/// A level's concurrency limits in seats.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Bounds {
-    /// Its own.
     pub nominal: u32,
-    /// What it never lends.
+    /// Nominal minus lendable seats.
     pub min: u32,
-    /// With all it may borrow.
+    /// Nominal plus borrowable seats.
     pub max: u32,
 }
 
-/// The bounds of each level when the server has this many seats.
+/// Computes each level's bounds from the server's total seats.
 pub fn bounds(server: u32, levels: &[Share]) -> Vec<Bounds> {
     let sum: u32 = levels.iter().map(|l| l.shares).sum();
     let percent = |seats: u32, percent: u32| round(f64::from(seats) * f64::from(percent) / 100.0);
@@ -45,32 +44,31 @@ pub fn bounds(server: u32, levels: &[Share]) -> Vec<Bounds> {
     levels.iter().map(one).collect()
 }
 
-/// What a level has asked for, with the past smoothed in: it rises at once and falls slowly.
-pub fn smooth(before: f64, observed: &Observed) -> f64 {
+/// Smooths a level's seat demand: it rises immediately and decays slowly.
+pub fn smooth(before: f64, observed: &DemandStats) -> f64 {
     let envelope = observed.mean + observed.deviation;
     envelope.max(SMOOTHING * before + (1.0 - SMOOTHING) * envelope)
 }
 
-/// One level's claim when seats are divided anew.
+/// One level's input to [`divide`].
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub struct Claim {
-    /// Its bounds.
     pub bounds: Bounds,
-    /// Whether it takes what it wants.
+    /// Exempt levels get their full demand.
     pub exempt: bool,
-    /// The most seats it asked for since the last division.
+    /// High watermark of demand since the last adjustment.
     pub high: f64,
-    /// What it asks for in the long run: see [`smooth`].
+    /// Long-term demand, from [`smooth`].
     pub smooth: f64,
 }
 
-/// The outcome for each level, with the fraction of its target that every level gets unless a bound stops it.
+/// Returns the fair fraction and each level's seats. Every level gets that fraction of its target, within its bounds.
 pub fn divide(server: u32, claims: &[Claim]) -> (f64, Vec<u32>) {
     let nominal: u32 = claims.iter().map(|c| c.bounds.nominal).sum();
     let exempt: u32 = claims.iter().filter(|c| c.exempt).map(|c| round(c.high.ceil())).sum();
     let total = f64::from(nominal.max(server).saturating_sub(exempt));
     let limited: Vec<&Claim> = claims.iter().filter(|c| !c.exempt).collect();
-    // Whoever used its own seats keeps them.
+    // A level keeps the nominal seats that it used.
     let lower = |c: &Claim| f64::from(c.bounds.min).max(c.high.min(f64::from(c.bounds.nominal)));
     let target = |c: &Claim| c.smooth.max(lower(c));
     let least: f64 = limited.iter().map(|c| lower(c)).sum();
@@ -85,7 +83,7 @@ pub fn divide(server: u32, claims: &[Claim]) -> (f64, Vec<u32>) {
     }
     let smallest = limited.iter().map(|c| target(c)).filter(|t| *t > 0.0).fold(f64::INFINITY, f64::min);
     let mut low = 0.0;
-    // At this fraction even the level with the smallest target has all.
+    // At this fraction even the smallest target would take all seats.
     let mut high = if smallest.is_finite() { total.max(1.0) / smallest } else { 1.0 };
     for _ in 0..STEPS {
         let middle = f64::midpoint(low, high);
@@ -94,7 +92,7 @@ pub fn divide(server: u32, claims: &[Claim]) -> (f64, Vec<u32>) {
     (high, claims.iter().map(|c| if c.exempt { round(c.high) } else { round(at(high, c)) }).collect())
 }
 
-/// Halves go up; negative numbers do not come here.
+/// Rounds a non-negative number half up.
 fn round(seats: f64) -> u32 {
     seats.round() as u32
 }
@@ -154,10 +152,10 @@ mod tests {
 
     #[test]
     fn demand_rises_at_once_and_falls_slowly() {
-        let busy = Observed { high: 40.0, mean: 30.0, deviation: 5.0 };
+        let busy = DemandStats { high: 40.0, mean: 30.0, deviation: 5.0 };
         let up = smooth(0.0, &busy);
         assert!((up - 35.0).abs() < 1e-9);
-        let down = smooth(up, &Observed::default());
+        let down = smooth(up, &DemandStats::default());
         assert!(down > 34.0 && down < up);
     }
 }

@@ -1,4 +1,4 @@
-//! Seats through locks and futures.
+//! Tests of flow control's asynchronous layer.
 
 use super::*;
 
@@ -24,14 +24,14 @@ async fn a_full_level_makes_others_wait_and_frees_itself() {
     let class = control.classify(&user("joe"), &a).expect("global-default");
     assert_eq!((class.schema.name.as_str(), class.level.name.as_str()), ("global-default", "global-default"));
     class.level.state.lock().resize(Duration::ZERO, 1);
-    let first = class.clone().enter(&user("joe"), &a, Work::Plain).await.expect("free");
+    let first = class.clone().acquire(&user("joe"), &a, Work::Plain).await.expect("free");
     let second = tokio::spawn({
         let (class, a) = (class.clone(), a.clone());
-        async move { class.enter(&user("jane"), &a, Work::Plain).await.map(drop) }
+        async move { class.acquire(&user("jane"), &a, Work::Plain).await.map(drop) }
     });
     let third = tokio::spawn({
         let (class, a) = (class.clone(), a.clone());
-        async move { class.enter(&user("jim"), &a, Work::Plain).await.map(drop) }
+        async move { class.acquire(&user("jim"), &a, Work::Plain).await.map(drop) }
     });
     tokio::task::yield_now().await;
     assert_eq!(class.level.state.lock().waiting(), 2);
@@ -45,13 +45,13 @@ async fn a_full_level_makes_others_wait_and_frees_itself() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn nobody_waits_for_ever() {
+async fn queued_requests_time_out() {
     let control = FlowControl::new(1);
     let a = attributes("get");
     let class = control.classify(&user("joe"), &a).expect("global-default");
     class.level.state.lock().resize(Duration::ZERO, 1);
-    let _held = class.clone().enter(&user("joe"), &a, Work::Plain).await.expect("free");
-    assert_eq!(class.clone().enter(&user("joe"), &a, Work::Plain).await.map(drop), Err(Reason::TimeOut));
+    let _held = class.clone().acquire(&user("joe"), &a, Work::Plain).await.expect("free");
+    assert_eq!(class.clone().acquire(&user("joe"), &a, Work::Plain).await.map(drop), Err(RejectReason::TimeOut));
     let mut text = String::new();
     metrics::text(&mut text, &control);
     let labels = "flow_schema=\"global-default\",priority_level=\"global-default\"";
@@ -70,13 +70,13 @@ async fn a_write_keeps_its_seats_while_watchers_are_told() {
     let a = attributes("update");
     let class = control.classify(&user("joe"), &a).expect("global-default");
     let used = || class.level.state.lock().used();
-    let ticket = class.clone().enter(&user("joe"), &a, Work::Write(40)).await.expect("free");
+    let ticket = class.clone().acquire(&user("joe"), &a, Work::Write(40)).await.expect("free");
     assert_eq!(used(), 4);
     drop(ticket);
     assert_eq!(used(), 4, "the answer is out, the events are not");
     tokio::time::sleep(Duration::from_millis(6)).await;
     assert_eq!(used(), 0);
-    assert_eq!(class.refused(), 1);
+    assert_eq!(class.record_rejection(), 1);
 }
 
 #[tokio::test]
@@ -87,7 +87,7 @@ async fn exempt_requests_never_wait() {
     let class = control.classify(&root, &a).expect("exempt");
     let mut tickets = Vec::new();
     for _ in 0..1000 {
-        tickets.push(class.clone().enter(&root, &a, Work::Write(100)).await.expect("exempt"));
+        tickets.push(class.clone().acquire(&root, &a, Work::Write(100)).await.expect("exempt"));
     }
     assert_eq!(class.level.state.lock().running(), 1000);
 }
@@ -100,8 +100,8 @@ fn configuration_takes_effect_and_mandatory_objects_need_not_exist() {
         control.classify(&user("joe"), &attributes("get")).map(|c| c.level.name.clone()),
         Some("catch-all".into())
     );
-    let mut levels = defaults::priority_levels();
-    let mut schemas = defaults::flow_schemas();
+    let mut levels = flow_defaults::priority_levels();
+    let mut schemas = flow_defaults::flow_schemas();
     for object in levels.iter_mut().chain(&mut schemas) {
         object["metadata"]["uid"] =
             serde_json::json!(format!("uid-{}", object["metadata"]["name"].as_str().unwrap_or_default()));
@@ -111,7 +111,7 @@ fn configuration_takes_effect_and_mandatory_objects_need_not_exist() {
     let class = control.classify(&user("joe"), &attributes("get")).expect("somebody");
     assert_eq!(class.schema.name, "catch-all", "a schema without its level does not count");
     let mut headers = HeaderMap::new();
-    class.mark(&mut headers);
+    class.add_headers(&mut headers);
     assert_eq!(headers[HEADERS[0]], "uid-catch-all");
     assert_eq!(headers[HEADERS[1]], "uid-catch-all");
 }

@@ -1,38 +1,42 @@
-//! How many watchers a write wakes: those of the whole resource, of its namespace and of the object.
+//! Counts the watches that a write notifies: those on the resource, its namespace and the object.
 
+use api_resources::resource::{GroupVersionResource, Name};
 use parking_lot::Mutex;
 use std::collections::HashMap;
 use std::sync::Arc;
 
-/// What is watched: group and plural, a namespace or all (empty), a name or all (empty).
-type Place = (&'static str, &'static str, String, String);
+/// Group, resource, namespace and name. An empty namespace or name means all.
+type WatchKey = (Name, Name, String, String);
 
-/// All watches that run.
+/// Number of active watches per key.
 #[derive(Clone, Default)]
-pub struct Watchers(Arc<Mutex<HashMap<Place, usize>>>);
+pub struct Watchers(Arc<Mutex<HashMap<WatchKey, usize>>>);
 
-/// One watch; it is no longer counted when this is dropped.
-pub struct Watching {
+/// Unregisters a watch when dropped.
+pub struct WatchGuard {
     watchers: Watchers,
-    place: Place,
+    key: WatchKey,
 }
 
 impl Watchers {
-    /// Counts a watch from now on.
-    pub fn begin(&self, (group, plural): (&'static str, &'static str), namespace: &str, name: &str) -> Watching {
-        let place = (group, plural, namespace.to_owned(), name.to_owned());
-        *self.0.lock().entry(place.clone()).or_default() += 1;
-        Watching { watchers: self.clone(), place }
+    /// Counts a watch until the guard is dropped.
+    pub fn register(&self, gvr: &GroupVersionResource, namespace: &str, name: &str) -> WatchGuard {
+        let key = (gvr.group.clone(), gvr.resource.clone(), namespace.to_owned(), name.to_owned());
+        *self.0.lock().entry(key.clone()).or_default() += 1;
+        WatchGuard { watchers: self.clone(), key }
     }
 
-    /// How many are told of a write to an object.
-    pub fn interested(&self, (group, plural): (&'static str, &'static str), namespace: &str, name: &str) -> usize {
+    /// Returns the number of watches that a write to the object notifies.
+    pub fn interested(&self, gvr: &GroupVersionResource, namespace: &str, name: &str) -> usize {
         let counts = self.0.lock();
         if counts.is_empty() {
             return 0;
         }
         let of = |namespace: &str, name: &str| {
-            counts.get(&(group, plural, namespace.to_owned(), name.to_owned())).copied().unwrap_or_default()
+            counts
+                .get(&(gvr.group.clone(), gvr.resource.clone(), namespace.to_owned(), name.to_owned()))
+                .copied()
+                .unwrap_or_default()
         };
         let mut sum = of("", "");
         if !namespace.is_empty() {
@@ -48,13 +52,13 @@ impl Watchers {
     }
 }
 
-impl Drop for Watching {
+impl Drop for WatchGuard {
     fn drop(&mut self) {
         let mut counts = self.watchers.0.lock();
-        if let Some(count) = counts.get_mut(&self.place) {
+        if let Some(count) = counts.get_mut(&self.key) {
             *count -= 1;
             if *count == 0 {
-                counts.remove(&self.place);
+                counts.remove(&self.key);
             }
         }
     }
@@ -63,15 +67,16 @@ impl Drop for Watching {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::testing::lookup;
 
     #[test]
-    fn a_write_wakes_those_who_look() {
+    fn a_write_counts_matching_watches() {
         let watchers = Watchers::default();
-        let pods = ("", "pods");
-        let _all = [watchers.begin(pods, "", ""), watchers.begin(pods, "", "")];
-        let own = watchers.begin(pods, "n", "");
-        let one = watchers.begin(pods, "n", "p");
-        let _other = watchers.begin(("", "nodes"), "", "");
+        let pods = &lookup("", "v1", "pods").expect("built in").gvr;
+        let _all = [watchers.register(pods, "", ""), watchers.register(pods, "", "")];
+        let own = watchers.register(pods, "n", "");
+        let one = watchers.register(pods, "n", "p");
+        let _other = watchers.register(&lookup("", "v1", "nodes").expect("built in").gvr, "", "");
         for (namespace, name, want) in [("n", "p", 4), ("n", "q", 3), ("m", "p", 2), ("", "", 2)] {
             assert_eq!(watchers.interested(pods, namespace, name), want, "{namespace}/{name}");
         }

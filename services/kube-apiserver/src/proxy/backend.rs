@@ -1,10 +1,9 @@
-//! Connections to what answers in this server's place: kubelets (TLS with the server's client certificate), pods and
-//! services (plain, or TLS with whatever certificate they have). HTTP/1.1, so that a connection can be upgraded; one
-//! for each request.
+//! Dials kubelets (mutual TLS), pods and services (plain HTTP or unverified TLS). Each request gets its own HTTP/1.1
+//! connection, so that it can be upgraded.
 
 use crate::config::Config;
-use crate::errors::ApiError;
-use crate::server::body::{Body, full};
+use crate::transport::body::{Body, full};
+use api_resources::errors::ApiError;
 use hyper::body::Incoming;
 use hyper::client::conn::http1::{self, SendRequest};
 use hyper_util::rt::TokioIo;
@@ -16,32 +15,26 @@ use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::TcpStream;
 use tokio_rustls::TlsConnector;
 
-/// How long a backend may take to accept a connection.
-const PATIENCE: Duration = Duration::from_secs(10);
+/// Timeout for connecting, including the TLS handshake.
+const DIAL_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// How to speak to a backend.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Scheme {
-    /// Without TLS.
     Http,
-    /// TLS that proves nothing: a pod's certificate is the pod's business.
+    /// TLS without certificate verification, since pods bring their own certificates.
     Https,
-    /// TLS with certificates of the cluster on both sides. Holds the Node whose kubelet has to answer.
+    /// Mutual TLS with cluster certificates. Holds the name of the expected Node.
     Kubelet(String),
 }
 
-/// Where a backend listens.
+/// Network location of a backend.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Place {
-    /// How to speak to it.
+pub struct Endpoint {
     pub scheme: Scheme,
-    /// Its address.
     pub address: IpAddr,
-    /// Its port.
     pub port: u16,
 }
 
-/// Makes connections.
 pub struct Backends {
     kubelet: Option<TlsConnector>,
     unverified: TlsConnector,
@@ -54,7 +47,7 @@ pub struct Connection {
 }
 
 impl Backends {
-    /// Reads the client certificate and the authority kubelets' certificates are checked against.
+    /// Loads the kubelet client certificate and CA bundle.
     pub fn new(config: &Config) -> Result<Self, daemon::tls::TlsError> {
         let identity = config.kubelet_client_certificate.as_deref().zip(config.kubelet_client_key.as_deref());
         let kubelet = match &config.kubelet_certificate_authority {
@@ -71,49 +64,49 @@ impl Backends {
         Ok(Self { kubelet, unverified: TlsConnector::from(Arc::new(tls)) })
     }
 
-    /// Connects. The error is the reason, without a judgement what that means for the client.
-    pub async fn connect(&self, place: &Place) -> Result<Connection, String> {
-        let peer = SocketAddr::new(place.address, place.port);
+    /// Dials a backend. The caller chooses the HTTP status for an error.
+    pub async fn connect(&self, endpoint: &Endpoint) -> Result<Connection, String> {
+        let peer = SocketAddr::new(endpoint.address, endpoint.port);
         let connecting = async {
             let tcp = TcpStream::connect(peer).await.map_err(|e| format!("dial tcp {peer}: connect: {}", errno(&e)))?;
             tcp.set_nodelay(true).map_err(|e| format!("dial tcp {peer}: {e}"))?;
-            let tls = match &place.scheme {
-                Scheme::Http => return speak(tcp, peer).await,
+            let tls = match &endpoint.scheme {
+                Scheme::Http => return start_http(tcp, peer).await,
                 Scheme::Https => &self.unverified,
                 Scheme::Kubelet(_) => {
                     self.kubelet.as_ref().ok_or("kubelets cannot be reached without --kubelet-certificate-authority")?
                 }
             };
-            let name = ServerName::IpAddress(place.address.into());
+            let name = ServerName::IpAddress(endpoint.address.into());
             let stream = tls.connect(name, tcp).await.map_err(|e| format!("tls to {peer}: {e}"))?;
-            if let Scheme::Kubelet(node) = &place.scheme {
+            if let Scheme::Kubelet(node) = &endpoint.scheme {
                 let chain = stream.get_ref().1.peer_certificates().unwrap_or_default();
                 check_kubelet(chain.first().map_or(&[], AsRef::as_ref), node)
                     .map_err(|e| format!("tls to {peer}: {e}"))?;
             }
-            speak(stream, peer).await
+            start_http(stream, peer).await
         };
-        match tokio::time::timeout(PATIENCE, connecting).await {
+        match tokio::time::timeout(DIAL_TIMEOUT, connecting).await {
             Ok(connection) => connection,
             Err(_) => Err(format!("dial tcp {peer}: i/o timeout")),
         }
     }
 
-    /// Connects to a kubelet.
-    pub async fn kubelet(&self, place: &Place) -> Result<Connection, ApiError> {
-        self.connect(place).await.map_err(|why| ApiError::internal(format!("error dialing backend: {why}")))
+    /// Dials a kubelet; 500 on failure.
+    pub async fn kubelet(&self, endpoint: &Endpoint) -> Result<Connection, ApiError> {
+        self.connect(endpoint).await.map_err(|why| ApiError::internal(format!("error dialing backend: {why}")))
     }
 }
 
-/// Checks that a certificate, which TLS has verified, is that of the Node's kubelet (KEP-4872). Its address proves
-/// nothing: the node itself reports it, and each machine of the cluster has a certificate for its own addresses.
+/// Checks that a verified certificate belongs to the Node's kubelet (KEP-4872). Matching the address is not enough:
+/// nodes report their own addresses, and every machine has a valid certificate for its own.
 fn check_kubelet(certificate: &[u8], node: &str) -> Result<(), String> {
     let name = pki::peer_identity(certificate).map_err(|e| e.to_string())?.common_name;
     let wanted = format!("system:node:{node}");
     if name == wanted { Ok(()) } else { Err(format!("the certificate is of {name:?}, not of {wanted:?}")) }
 }
 
-/// An error of the system as Go's programs write it, which people search for: `connection refused`.
+/// Formats an OS error as Go does, such as `connection refused`, since users search for that text.
 fn errno(error: &std::io::Error) -> String {
     let text = error.to_string();
     let text = text.split(" (os error").next().unwrap_or_default();
@@ -121,7 +114,7 @@ fn errno(error: &std::io::Error) -> String {
     letters.next().map_or_else(String::new, |first| first.to_lowercase().chain(letters).collect())
 }
 
-async fn speak<S>(stream: S, peer: SocketAddr) -> Result<Connection, String>
+async fn start_http<S>(stream: S, peer: SocketAddr) -> Result<Connection, String>
 where
     S: AsyncRead + AsyncWrite + Unpin + Send + 'static,
 {
@@ -129,14 +122,13 @@ where
         http1::handshake(TokioIo::new(stream)).await.map_err(|e| format!("http to {peer}: {e}"))?;
     tokio::spawn(async move {
         if let Err(error) = connection.with_upgrades().await {
-            tracing::debug!(%peer, %error, "connection to a backend");
+            tracing::debug!(%peer, %error, "backend connection failed");
         }
     });
     Ok(Connection { sender, host: peer.to_string() })
 }
 
 impl Connection {
-    /// GET of a path.
     pub async fn get(&mut self, path: &str) -> Result<http::Response<Incoming>, ApiError> {
         let request = http::Request::builder().uri(path).body(full(bytes::Bytes::new())).map_err(ApiError::internal)?;
         self.send(request).await.map_err(|e| ApiError::internal(format!("the kubelet did not answer: {e}")))

@@ -1,25 +1,23 @@
-//! What the name in a proxied path stands for: `[http:|https:]name[:port]` of a pod, a service or a node. Pure.
+//! Resolves the `[http:|https:]name[:port]` of a pod, service or node to a backend endpoint.
 
-use super::backend::{Place, Scheme};
+use super::backend::{Endpoint, Scheme};
 use super::machine::Machine;
-use crate::errors::ApiError;
+use api_resources::errors::ApiError;
 use apimachinery::meta;
 use serde_json::Value;
 use std::net::IpAddr;
 
-/// A name as a path has it.
+/// The parsed name segment of a proxy path.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Wanted<'a> {
-    /// How to speak to it.
+pub struct SchemeNamePort<'a> {
     pub scheme: Scheme,
-    /// The object.
     pub name: &'a str,
-    /// A number, a name, or nothing for the default.
+    /// Port number or name; empty for the default.
     pub port: &'a str,
 }
 
-impl<'a> Wanted<'a> {
-    /// Reads a name; `kind` is for the error.
+impl<'a> SchemeNamePort<'a> {
+    /// `kind` is used only in the error message.
     pub fn parse(kind: &str, id: &'a str) -> Result<Self, ApiError> {
         let parts: Vec<&str> = id.split(':').collect();
         let (scheme, name, port) = match parts.as_slice() {
@@ -49,13 +47,13 @@ fn not_allowed() -> ApiError {
     ApiError::bad_request("address not allowed")
 }
 
-/// Reads the address of a node, or of a pod on it, and refuses one that this server must not call.
+/// Parses a node or pod address and rejects it if this server must not dial it.
 fn allowed(text: &str, node: &str, machine: &Machine) -> Result<IpAddr, ApiError> {
     text.parse().ok().filter(|address| machine.admits(node, *address)).ok_or_else(not_allowed)
 }
 
-/// A pod, at the wanted port or the first one that a container declares.
-pub fn pod(pod: &Value, wanted: &Wanted<'_>, machine: &Machine) -> Result<Place, ApiError> {
+/// Resolves a pod. The port defaults to the first declared container port.
+pub fn pod(pod: &Value, requested: &SchemeNamePort<'_>, machine: &Machine) -> Result<Endpoint, ApiError> {
     let address = allowed(pod["status"]["podIP"].as_str().unwrap_or_default(), node_of(pod), machine)?;
     let mut ports = pod["spec"]["containers"]
         .as_array()
@@ -66,47 +64,51 @@ pub fn pod(pod: &Value, wanted: &Wanted<'_>, machine: &Machine) -> Result<Place,
         .filter_map(|p| {
             Some((p["name"].as_str().unwrap_or_default(), u16::try_from(p["containerPort"].as_u64()?).ok()?))
         });
-    let default = if wanted.scheme == Scheme::Https { 443 } else { 80 };
-    let port = match (wanted.port, wanted.port_number()) {
+    let default = if requested.scheme == Scheme::Https { 443 } else { 80 };
+    let port = match (requested.port, requested.port_number()) {
         ("", _) => Some(ports.next().map_or(default, |(_, number)| number)),
         (_, Some(number)) => Some(number),
         (name, None) => ports.find(|(n, _)| *n == name).map(|(_, number)| number),
     };
-    let port =
-        port.ok_or_else(|| ApiError::bad_request(format!("pod {:?} has no port {:?}", wanted.name, wanted.port)))?;
-    Ok(Place { scheme: wanted.scheme.clone(), address, port })
+    let port = port
+        .ok_or_else(|| ApiError::bad_request(format!("pod {:?} has no port {:?}", requested.name, requested.port)))?;
+    Ok(Endpoint { scheme: requested.scheme.clone(), address, port })
 }
 
 fn node_of(pod: &Value) -> &str {
     pod["spec"]["nodeName"].as_str().unwrap_or_default()
 }
 
-/// An address behind a service, and the pod that has to have it.
+/// A service endpoint and the pod that it refers to.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Candidate {
-    /// Where to connect.
-    pub place: Place,
+    pub endpoint: Endpoint,
     /// Namespace and name of the pod.
     pub pod: (String, String),
 }
 
 impl Candidate {
-    /// Whether the pod still has the address, and may have it: endpoints that people write do not lead anywhere else.
-    pub fn is_of(&self, pod: &Value, machine: &Machine) -> bool {
-        let text = self.place.address.to_string();
+    /// Checks that the pod has the address and may use it, so that hand-written Endpoints cannot redirect the proxy.
+    pub fn belongs_to(&self, pod: &Value, machine: &Machine) -> bool {
+        let text = self.endpoint.address.to_string();
         let ips = pod["status"]["podIPs"].as_array().into_iter().flatten().filter_map(|ip| ip["ip"].as_str());
-        machine.admits(node_of(pod), self.place.address)
+        machine.admits(node_of(pod), self.endpoint.address)
             && pod["status"]["podIP"].as_str().into_iter().chain(ips).any(|ip| ip == text)
     }
 }
 
-/// Everything behind a service's port. `endpoints` is the Endpoints object of the service's name.
-pub fn service(service: &Value, endpoints: &Value, id: &str, wanted: &Wanted<'_>) -> Result<Vec<Candidate>, ApiError> {
-    let mut name = wanted.port;
-    if let Ok(number) = wanted.port.parse::<i64>() {
+/// Lists the ready pod endpoints of a service port; 503 if there are none.
+pub fn service(
+    service: &Value,
+    endpoints: &Value,
+    id: &str,
+    requested: &SchemeNamePort<'_>,
+) -> Result<Vec<Candidate>, ApiError> {
+    let mut name = requested.port;
+    if let Ok(number) = requested.port.parse::<i64>() {
         let ports = service["spec"]["ports"].as_array().into_iter().flatten();
         let port = ports.into_iter().find(|p| p["port"].as_i64() == Some(number)).ok_or_else(|| {
-            ApiError::unavailable(format!("no service port {number} found for service {:?}", wanted.name))
+            ApiError::unavailable(format!("no service port {number} found for service {:?}", requested.name))
         })?;
         name = port["name"].as_str().unwrap_or_default();
     }
@@ -116,38 +118,40 @@ pub fn service(service: &Value, endpoints: &Value, id: &str, wanted: &Wanted<'_>
         let ports = subset["ports"].as_array().into_iter().flatten();
         let Some(port) = ports.into_iter().find(|p| p["name"].as_str().unwrap_or_default() == name) else { continue };
         let Some(port) = port["port"].as_u64().and_then(|p| u16::try_from(p).ok()) else { continue };
-        found.extend(subset["addresses"].as_array().into_iter().flatten().filter_map(|a| candidate(a, port, wanted)));
+        found
+            .extend(subset["addresses"].as_array().into_iter().flatten().filter_map(|a| candidate(a, port, requested)));
     }
-    if found.is_empty() { Err(none_available(id)) } else { Ok(found) }
+    if found.is_empty() { Err(no_endpoints(id)) } else { Ok(found) }
 }
 
-fn candidate(address: &Value, port: u16, wanted: &Wanted<'_>) -> Option<Candidate> {
+fn candidate(address: &Value, port: u16, requested: &SchemeNamePort<'_>) -> Option<Candidate> {
     let target = &address["targetRef"];
     let text = |v: &Value| v.as_str().map(str::to_owned);
     if target["kind"] != "Pod" {
         return None;
     }
-    let place = Place { scheme: wanted.scheme.clone(), address: address["ip"].as_str()?.parse().ok()?, port };
-    Some(Candidate { place, pod: (text(&target["namespace"])?, text(&target["name"])?) })
+    let endpoint = Endpoint { scheme: requested.scheme.clone(), address: address["ip"].as_str()?.parse().ok()?, port };
+    Some(Candidate { endpoint, pod: (text(&target["namespace"])?, text(&target["name"])?) })
 }
 
-/// The 503 of a service that nobody serves.
-pub fn none_available(id: &str) -> ApiError {
+/// Returns the 503 for a service without endpoints.
+pub fn no_endpoints(id: &str) -> ApiError {
     ApiError::unavailable(format!("no endpoints available for service {id:?}"))
 }
 
-/// A node: its kubelet, or whatever else listens there.
-pub fn node(node: &Value, wanted: &Wanted<'_>, machine: &Machine) -> Result<Place, ApiError> {
+/// Resolves a node. The port defaults to the kubelet's.
+pub fn node(node: &Value, requested: &SchemeNamePort<'_>, machine: &Machine) -> Result<Endpoint, ApiError> {
     let kubelet = kubelet(node, machine)?;
-    if wanted.port.is_empty() || wanted.port_number() == Some(kubelet.port) {
+    if requested.port.is_empty() || requested.port_number() == Some(kubelet.port) {
         return Ok(kubelet);
     }
-    let port = wanted.port_number().ok_or_else(|| invalid("node", &format!("{}:{}", wanted.name, wanted.port)))?;
-    Ok(Place { scheme: wanted.scheme.clone(), port, ..kubelet })
+    let port =
+        requested.port_number().ok_or_else(|| invalid("node", &format!("{}:{}", requested.name, requested.port)))?;
+    Ok(Endpoint { scheme: requested.scheme.clone(), port, ..kubelet })
 }
 
-/// Where a node's kubelet listens: by its internal address, else any other.
-pub fn kubelet(node: &Value, machine: &Machine) -> Result<Place, ApiError> {
+/// Returns the kubelet's endpoint: the node's InternalIP, or else its ExternalIP.
+pub fn kubelet(node: &Value, machine: &Machine) -> Result<Endpoint, ApiError> {
     let name = meta::name(node);
     let addresses = node["status"]["addresses"].as_array().map(Vec::as_slice).unwrap_or_default();
     let of = |kind: &str| {
@@ -162,7 +166,7 @@ pub fn kubelet(node: &Value, machine: &Machine) -> Result<Place, ApiError> {
     }
     let port =
         node["status"]["daemonEndpoints"]["kubeletEndpoint"]["Port"].as_u64().and_then(|p| u16::try_from(p).ok());
-    Ok(Place { scheme: Scheme::Kubelet(name.into()), address, port: port.filter(|p| *p > 0).unwrap_or(10250) })
+    Ok(Endpoint { scheme: Scheme::Kubelet(name.into()), address, port: port.filter(|p| *p > 0).unwrap_or(10250) })
 }
 
 #[cfg(test)]
@@ -170,8 +174,8 @@ mod tests {
     use super::*;
     use serde_json::json;
 
-    fn place(scheme: Scheme, address: &str, port: u16) -> Place {
-        Place { scheme, address: address.parse().expect("address"), port }
+    fn endpoint(scheme: Scheme, address: &str, port: u16) -> Endpoint {
+        Endpoint { scheme, address: address.parse().expect("address"), port }
     }
 
     /// An address of the machine that the server runs on.
@@ -181,8 +185,8 @@ mod tests {
         Machine { name: "cp".into(), addresses: vec![OWN.parse().expect("address")] }
     }
 
-    fn wanted(id: &str) -> Wanted<'_> {
-        Wanted::parse("test", id).expect("valid")
+    fn requested(id: &str) -> SchemeNamePort<'_> {
+        SchemeNamePort::parse("test", id).expect("valid")
     }
 
     #[test]
@@ -198,10 +202,10 @@ mod tests {
             ("a:b:c:d", None),
         ];
         for (id, want) in table {
-            let got = Wanted::parse("pod", id).ok().map(|w| (w.scheme, w.name, w.port));
+            let got = SchemeNamePort::parse("pod", id).ok().map(|w| (w.scheme, w.name, w.port));
             assert_eq!(got, want, "{id}");
         }
-        let error = Wanted::parse("service", "a:b:c:d").expect_err("invalid");
+        let error = SchemeNamePort::parse("service", "a:b:c:d").expect_err("invalid");
         assert_eq!((error.code(), error.to_string().as_str()), (400, "invalid service request \"a:b:c:d\""));
     }
 
@@ -212,18 +216,18 @@ mod tests {
                 "status": {"podIP": ip}})
         };
         let table = [
-            ("p", Some(place(Scheme::Http, "10.0.0.1", 8080))),
-            ("p:81", Some(place(Scheme::Http, "10.0.0.1", 81))),
-            ("https:p:adm", Some(place(Scheme::Https, "10.0.0.1", 9))),
+            ("p", Some(endpoint(Scheme::Http, "10.0.0.1", 8080))),
+            ("p:81", Some(endpoint(Scheme::Http, "10.0.0.1", 81))),
+            ("https:p:adm", Some(endpoint(Scheme::Https, "10.0.0.1", 9))),
             ("p:none", None),
         ];
         for (id, want) in table {
-            assert_eq!(pod(&object("10.0.0.1"), &wanted(id), &machine()).ok(), want, "{id}");
+            assert_eq!(pod(&object("10.0.0.1"), &requested(id), &machine()).ok(), want, "{id}");
         }
         let bare = json!({"status": {"podIP": "10.0.0.1"}});
-        assert_eq!(pod(&bare, &wanted("p"), &machine()).map(|p| p.port), Ok(80));
+        assert_eq!(pod(&bare, &requested("p"), &machine()).map(|p| p.port), Ok(80));
         for ip in ["127.0.0.1", "169.254.169.254", OWN, ""] {
-            let error = pod(&object(ip), &wanted("p"), &machine()).expect_err(ip);
+            let error = pod(&object(ip), &requested("p"), &machine()).expect_err(ip);
             assert_eq!((error.code(), error.to_string().as_str()), (400, "address not allowed"), "{ip}");
         }
     }
@@ -239,30 +243,34 @@ mod tests {
             {"notReadyAddresses": [{"ip": "10.0.0.3", "targetRef": of("d")}], "ports": [{"name": "web", "port": 1}]},
         ]});
         let get = |id: &str| {
-            service(&object, &endpoints, id, &wanted(id)).map(|c| c.iter().map(|c| c.place.clone()).collect::<Vec<_>>())
+            service(&object, &endpoints, id, &requested(id))
+                .map(|c| c.iter().map(|c| c.endpoint.clone()).collect::<Vec<_>>())
         };
-        let (one, two) = (place(Scheme::Http, "10.0.0.1", 8080), place(Scheme::Http, "10.0.0.2", 8081));
+        let (one, two) = (endpoint(Scheme::Http, "10.0.0.1", 8080), endpoint(Scheme::Http, "10.0.0.2", 8081));
         assert_eq!(get("s:web"), Ok(vec![one, two]), "pods only, ready ones only");
         assert_eq!(get("s:80"), get("s:web"));
-        assert_eq!(get("https:s:443"), Ok(vec![place(Scheme::Https, "10.0.0.2", 8443)]));
+        assert_eq!(get("https:s:443"), Ok(vec![endpoint(Scheme::Https, "10.0.0.2", 8443)]));
         assert_eq!(get("s").map(|p| p.len()), Ok(1), "the port without a name");
-        let text = |r: Result<Vec<Place>, ApiError>| r.map_err(|e| (e.code(), e.to_string())).expect_err("refused");
+        let text = |r: Result<Vec<Endpoint>, ApiError>| r.map_err(|e| (e.code(), e.to_string())).expect_err("refused");
         assert_eq!(text(get("s:81")), (503, "no service port 81 found for service \"s\"".into()));
         assert_eq!(text(get("s:other")), (503, "no endpoints available for service \"s:other\"".into()));
     }
 
     #[test]
-    fn an_endpoint_is_the_pods_own_or_nobodys() {
-        let candidate = Candidate { place: place(Scheme::Http, "10.0.0.1", 1), pod: ("n".into(), "p".into()) };
+    fn an_endpoint_must_belong_to_its_pod() {
+        let candidate = Candidate { endpoint: endpoint(Scheme::Http, "10.0.0.1", 1), pod: ("n".into(), "p".into()) };
         let both = json!({"podIP": "fd00::1", "podIPs": [{"ip": "fd00::1"}, {"ip": "10.0.0.1"}]});
         for (status, want) in
             [(json!({"podIP": "10.0.0.1"}), true), (both, true), (json!({"podIP": "10.0.0.2"}), false)]
         {
-            assert_eq!(candidate.is_of(&json!({"status": status}), &machine()), want, "{status}");
+            assert_eq!(candidate.belongs_to(&json!({"status": status}), &machine()), want, "{status}");
         }
-        let here = Candidate { place: place(Scheme::Http, OWN, 1), ..candidate };
+        let here = Candidate { endpoint: endpoint(Scheme::Http, OWN, 1), ..candidate };
         let pod = |node: &str| json!({"spec": {"nodeName": node}, "status": {"podIP": OWN}});
-        assert!(here.is_of(&pod("cp"), &machine()) && !here.is_of(&pod("n1"), &machine()), "this machine's address");
+        assert!(
+            here.belongs_to(&pod("cp"), &machine()) && !here.belongs_to(&pod("n1"), &machine()),
+            "this machine's address"
+        );
     }
 
     #[test]
@@ -271,12 +279,12 @@ mod tests {
             json!({"metadata": {"name": "n"}, "status": {"daemonEndpoints": {"kubeletEndpoint": {"Port": 10255}},
                 "addresses": [{"type": "Hostname", "address": "x"}, {"type": "InternalIP", "address": ip}]}})
         };
-        let get = |object: &Value, id: &str| node(object, &wanted(id), &machine());
+        let get = |object: &Value, id: &str| node(object, &requested(id), &machine());
         let object = at("10.0.0.1");
-        let kubelet = place(Scheme::Kubelet("n".into()), "10.0.0.1", 10255);
+        let kubelet = endpoint(Scheme::Kubelet("n".into()), "10.0.0.1", 10255);
         assert_eq!(get(&object, "n").as_ref(), Ok(&kubelet));
         assert_eq!(get(&object, "n:10255"), Ok(kubelet));
-        assert_eq!(get(&object, "https:n:9100"), Ok(place(Scheme::Https, "10.0.0.1", 9100)));
+        assert_eq!(get(&object, "https:n:9100"), Ok(endpoint(Scheme::Https, "10.0.0.1", 9100)));
         assert!(get(&object, "n:metrics").is_err());
         assert!(get(&json!({"status": {}}), "n").is_err());
         for ip in ["127.0.0.1", OWN] {

@@ -1,5 +1,5 @@
-//! Addresses that this server must not call for a node or pod. Kubelets report these addresses, so a taken machine
-//! could report any: those of services on this machine, or of a cloud's metadata service.
+//! Addresses that this server must not dial for a node or pod. Kubelets report these addresses, so a compromised node
+//! could point them at services on this machine or at a cloud metadata service.
 
 use std::net::IpAddr;
 
@@ -15,7 +15,7 @@ pub struct Machine {
 }
 
 impl Machine {
-    /// Reads name and addresses from the kernel. If it does not answer, the machine has no addresses.
+    /// Reads hostname and addresses from the kernel. Either is empty if the call fails.
     pub fn current() -> Self {
         let name = nix::unistd::gethostname().map(|name| name.to_string_lossy().into_owned()).unwrap_or_default();
         let addresses = getifaddrs().into_iter().flatten().filter_map(|interface| {
@@ -26,15 +26,15 @@ impl Machine {
         Self { name, addresses: addresses.collect() }
     }
 
-    /// Tells whether a Node, or a pod on it, may have the address. Other machines must be able to reach it too, and an
-    /// address of this machine is for this machine's Node only.
+    /// Returns true if a Node, or a pod on it, may use the address. It must be routable, and this machine's addresses
+    /// are reserved for its own Node.
     pub fn admits(&self, node: &str, address: IpAddr) -> bool {
         let address = address.to_canonical();
         is_reachable(address) && (node == self.name || !self.addresses.contains(&address))
     }
 }
 
-/// Tells whether other machines can reach the address: no loopback, link-local, multicast or unspecified address.
+/// Returns false for loopback, link-local, broadcast, multicast and unspecified addresses.
 fn is_reachable(address: IpAddr) -> bool {
     let special = match address {
         IpAddr::V4(v4) => v4.is_broadcast() || v4.is_link_local(),
@@ -48,7 +48,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn this_machine_is_only_its_own_nodes() {
+    fn local_addresses_are_reserved_for_the_local_node() {
         let own = "192.0.2.1".parse().expect("an address");
         let machine = Machine { name: "cp".into(), addresses: vec![own] };
         let table = [

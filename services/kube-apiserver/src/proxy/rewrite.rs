@@ -1,6 +1,6 @@
-//! Links in what a backend answers, changed so that they lead through this server again. Pure.
+//! Rewrites links in proxied HTML so that they point back through this server.
 
-/// Which element's attributes hold links (HTML, and what went before it).
+/// URL-valued attributes by HTML element, including obsolete ones.
 const LINKS: &[(&str, &[&str])] = &[
     ("a", &["href"]),
     ("applet", &["codebase"]),
@@ -29,22 +29,22 @@ const LINKS: &[(&str, &[&str])] = &[
     ("video", &["poster", "src"]),
 ];
 
-/// Elements whose content is text and no markup.
+/// Elements that contain raw text rather than markup.
 const RAW: &[&str] = &["script", "style", "textarea", "title", "xmp"];
-/// A tag longer than this is passed on as it is.
+/// Tags longer than this many bytes pass through unchanged.
 const TAG_LIMIT: usize = 64 * 1024;
 
-/// Where a backend's answers are seen.
+/// The URL under which clients reach a backend.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Mount {
-    /// The path in front of the backend's own, without a slash at its end.
+    /// Prepended to the backend's paths; has no trailing slash.
     pub prefix: String,
-    /// Hosts that mean the backend: its own address, and this server's.
+    /// Hosts whose links are rewritten: the backend's and this server's.
     pub hosts: Vec<String>,
 }
 
 impl Mount {
-    /// A link as clients must see it. Relative links and those to other hosts stay as they are.
+    /// Rewrites a link, unless it is relative or points to another host.
     pub fn link(&self, link: &str) -> String {
         let (host, path) = split_host(link);
         let elsewhere = host.is_some_and(|h| !self.hosts.iter().any(|own| own == h));
@@ -55,7 +55,7 @@ impl Mount {
     }
 }
 
-/// `http://host/path` and `//host/path` apart; the path keeps its query and fragment.
+/// Splits `http://host/path` or `//host/path`. The path keeps its query and fragment.
 fn split_host(link: &str) -> (Option<&str>, &str) {
     let rest = ["http://", "https://", "//"].iter().find_map(|p| link.strip_prefix(p));
     match rest {
@@ -67,64 +67,63 @@ fn split_host(link: &str) -> (Option<&str>, &str) {
     }
 }
 
-/// Where in a document the next byte is.
+/// State of the HTML tokenizer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Inside {
+enum State {
     Text,
     Comment,
     Raw(&'static str),
 }
 
-/// Rewrites a document as it comes.
+/// A streaming rewriter for one HTML document.
 #[derive(Debug)]
 pub struct Rewriter {
     mount: Mount,
-    inside: Inside,
-    held: Vec<u8>,
+    state: State,
+    buffer: Vec<u8>,
 }
 
 impl Rewriter {
-    /// Begins a document.
     pub fn new(mount: Mount) -> Self {
-        Self { mount, inside: Inside::Text, held: Vec::new() }
+        Self { mount, state: State::Text, buffer: Vec::new() }
     }
 
-    /// Takes a piece and returns what is settled.
-    pub fn push(&mut self, piece: &[u8]) -> Vec<u8> {
-        self.held.extend_from_slice(piece);
-        let held = std::mem::take(&mut self.held);
-        let mut out = Vec::with_capacity(held.len());
-        let mut rest = held.as_slice();
+    /// Consumes a chunk and returns the output so far. Incomplete markup is buffered.
+    pub fn push(&mut self, chunk: &[u8]) -> Vec<u8> {
+        self.buffer.extend_from_slice(chunk);
+        let buffer = std::mem::take(&mut self.buffer);
+        let mut out = Vec::with_capacity(buffer.len());
+        let mut rest = buffer.as_slice();
         while let Some(used) = self.step(rest, &mut out) {
             rest = &rest[used..];
         }
-        self.held = rest.to_vec();
+        self.buffer = rest.to_vec();
         out
     }
 
-    /// What was held back when the document has ended.
+    /// Returns the bytes still buffered at the end of the document.
     pub fn finish(&mut self) -> Vec<u8> {
-        std::mem::take(&mut self.held)
+        std::mem::take(&mut self.buffer)
     }
 
-    /// Settles a part of `rest` and returns its length; `None` until more has come.
+    /// Consumes a prefix of `rest` and returns its length, or `None` if more input is needed.
     fn step(&mut self, rest: &[u8], out: &mut Vec<u8>) -> Option<usize> {
-        let used = match self.inside {
+        let used = match self.state {
             _ if rest.is_empty() => return None,
-            Inside::Text if rest[0] == b'<' => return self.markup(rest, out),
-            Inside::Text => rest.iter().position(|b| *b == b'<').unwrap_or(rest.len()),
-            Inside::Comment => self.until(rest, b"-->")?,
-            Inside::Raw(name) => self.until(rest, format!("</{name}").as_bytes())?,
+            State::Text if rest[0] == b'<' => return self.markup(rest, out),
+            State::Text => rest.iter().position(|b| *b == b'<').unwrap_or(rest.len()),
+            State::Comment => self.until(rest, b"-->")?,
+            State::Raw(name) => self.until(rest, format!("</{name}").as_bytes())?,
         };
         out.extend_from_slice(&rest[..used]);
         Some(used)
     }
 
-    /// The length up to and with `end`, or of what cannot be part of it.
+    /// Returns the length through `end`, or else of the prefix that cannot overlap it.
     fn until(&mut self, rest: &[u8], end: &[u8]) -> Option<usize> {
         match rest.windows(end.len()).position(|w| w.eq_ignore_ascii_case(end)) {
             Some(at) => {
-                self.inside = Inside::Text;
+                self.state = State::Text;
                 Some(at + end.len())
             }
             None => Some(rest.len().saturating_sub(end.len() - 1)).filter(|n| *n > 0),
@@ -136,7 +135,7 @@ impl Rewriter {
             if rest.len() < 4 {
                 return None;
             }
-            self.inside = Inside::Comment;
+            self.state = State::Comment;
             4
         } else if !rest.get(1)?.is_ascii_alphabetic() {
             1
@@ -144,7 +143,7 @@ impl Rewriter {
             let (tag, name) = self.tag(&rest[..length]);
             out.extend_from_slice(&tag);
             if let Some(raw) = RAW.iter().find(|r| **r == name) {
-                self.inside = Inside::Raw(raw);
+                self.state = State::Raw(raw);
             }
             return Some(length);
         } else if rest.len() > TAG_LIMIT {
@@ -156,7 +155,7 @@ impl Rewriter {
         Some(used)
     }
 
-    /// A tag with its links changed, and its name.
+    /// Returns the rewritten tag and its lowercase name.
     fn tag(&self, tag: &[u8]) -> (Vec<u8>, String) {
         let name_end =
             tag.iter().position(|b| b.is_ascii_whitespace() || matches!(b, b'/' | b'>')).unwrap_or(tag.len());
@@ -201,7 +200,7 @@ struct Attribute {
 }
 
 impl Attribute {
-    /// The next one from `at` on.
+    /// Finds the next attribute with a value, starting at offset `at`.
     fn after(tag: &[u8], mut at: usize) -> Option<Attribute> {
         loop {
             at += tag[at..].iter().position(|b| !b.is_ascii_whitespace() && !matches!(b, b'/' | b'"' | b'\''))?;
@@ -259,8 +258,8 @@ mod tests {
     fn rewrite(document: &str, step: usize) -> String {
         let mut rewriter = Rewriter::new(mount());
         let mut out = Vec::new();
-        for piece in document.as_bytes().chunks(step) {
-            out.extend(rewriter.push(piece));
+        for chunk in document.as_bytes().chunks(step) {
+            out.extend(rewriter.push(chunk));
         }
         out.extend(rewriter.finish());
         String::from_utf8(out).expect("UTF-8")
@@ -298,6 +297,6 @@ mod tests {
         let document = format!("<a href=\"/x\" {}", "x".repeat(2 * TAG_LIMIT));
         let mut rewriter = Rewriter::new(mount());
         let out = rewriter.push(document.as_bytes());
-        assert!(out.len() >= TAG_LIMIT && rewriter.held.len() <= TAG_LIMIT);
+        assert!(out.len() >= TAG_LIMIT && rewriter.buffer.len() <= TAG_LIMIT);
     }
 }

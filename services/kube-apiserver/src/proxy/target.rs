@@ -1,16 +1,20 @@
-//! Which kubelet path a pod's subresource stands for. Pure.
+//! Maps pod subresources and their options to kubelet URLs.
 
-use crate::errors::{ApiError, FieldError};
-use crate::server::query::Query;
+use crate::transport::query::Query;
+use api_resources::errors::{ApiError, FieldError};
 use apimachinery::meta;
+use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use serde_json::{Value, json};
 use std::num::{IntErrorKind, ParseIntError};
+
+/// Everything except the unreserved characters of RFC 3986.
+const ESCAPED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'_').remove(b'.').remove(b'~');
 
 /// Query parameters of pods/log that the kubelet understands.
 const LOG_OPTIONS: &[&str] =
     &["follow", "previous", "timestamps", "sinceSeconds", "sinceTime", "tailLines", "limitBytes", "stream"];
 
-/// The container meant: the one named, the pod's default, or its only one.
+/// Selects the named container, or else the pod's default or only one.
 pub fn container<'a>(pod: &'a Value, wanted: &'a str) -> Result<&'a str, ApiError> {
     let names = |field: &str| -> Vec<&'a str> {
         pod["spec"][field].as_array().into_iter().flatten().filter_map(|c| c["name"].as_str()).collect()
@@ -47,10 +51,7 @@ pub fn container<'a>(pod: &'a Value, wanted: &'a str) -> Result<&'a str, ApiErro
     }
 }
 
-/// Numbers must be numbers, and two ways to say since exclude each other.
-///
-/// # Errors
-/// What is no number, as Go's reader of numbers puts it.
+/// Validates PodLogOptions. A malformed number is a 400 with the message of Go's strconv.
 pub fn check_log_options(query: &Query) -> Result<Vec<FieldError>, ApiError> {
     let mut errors = Vec::new();
     for (option, least) in [("tailLines", 0), ("sinceSeconds", 1), ("limitBytes", 1)] {
@@ -74,13 +75,12 @@ pub fn check_log_options(query: &Query) -> Result<Vec<FieldError>, ApiError> {
     Ok(errors)
 }
 
-/// `/containerLogs/<namespace>/<pod>/<container>?…`
 pub fn log_path(namespace: &str, pod: &str, container: &str, query: &Query) -> String {
     let options = LOG_OPTIONS.iter().filter(|o| query.has(o)).map(|o| (*o, query.get(o)));
     with_query(format!("/containerLogs/{namespace}/{pod}/{container}"), options)
 }
 
-/// `/exec/<namespace>/<pod>/<container>?…` and the same for attach. The kubelet's names for the streams are its own.
+/// Builds `/<sub>/<namespace>/<pod>/<container>?…` for exec or attach, with the kubelet's names for the streams.
 pub fn stream_path(sub: &str, namespace: &str, pod: &str, container: &str, query: &Query) -> String {
     let streams = [("stdin", "input"), ("stdout", "output"), ("stderr", "error"), ("tty", "tty")];
     let wanted = streams.iter().filter(|(option, _)| query.flag(option)).map(|(_, theirs)| (*theirs, "1"));
@@ -88,28 +88,17 @@ pub fn stream_path(sub: &str, namespace: &str, pod: &str, container: &str, query
     with_query(format!("/{sub}/{namespace}/{pod}/{container}"), options.into_iter())
 }
 
-/// `/portForward/<namespace>/<pod>?…`
 pub fn port_forward_path(namespace: &str, pod: &str, query: &Query) -> String {
     with_query(format!("/portForward/{namespace}/{pod}"), query.all("ports").map(|p| ("port", p)))
 }
 
 fn with_query<'a>(path: String, options: impl Iterator<Item = (&'a str, &'a str)>) -> String {
-    let pairs: Vec<String> = options.map(|(key, value)| format!("{key}={}", escape(value))).collect();
+    let pairs: Vec<String> =
+        options.map(|(key, value)| format!("{key}={}", utf8_percent_encode(value, ESCAPED))).collect();
     if pairs.is_empty() { path } else { format!("{path}?{}", pairs.join("&")) }
 }
 
-pub fn escape(text: &str) -> String {
-    let mut out = String::new();
-    for byte in text.bytes() {
-        match byte {
-            b'A'..=b'Z' | b'a'..=b'z' | b'0'..=b'9' | b'-' | b'_' | b'.' | b'~' => out.push(char::from(byte)),
-            _ => out.push_str(&format!("%{byte:02X}")),
-        }
-    }
-    out
-}
-
-/// What admission sees of a connection to a pod: the options as an object.
+/// Builds the options object, such as PodExecOptions, that admission sees.
 pub fn options(sub: &str, query: &Query) -> Value {
     let mut options = json!({"apiVersion": "v1"});
     options["kind"] = json!(match sub {

@@ -1,11 +1,11 @@
-//! exec and attach between a WebSocket client of the fifth version and a kubelet, which speaks SPDY/3.1: the fifth version's
-//! news, that a client can close its input, never reaches kubelets (KEP-4006).
+//! Translates exec and attach between a `v5.channel.k8s.io` WebSocket client and a SPDY/3.1 kubelet (KEP-4006).
+//! Kubelets do not support v5, which adds a signal to close stdin.
 //!
-//! [`Channels`] is the pure part: which stream stands for which channel, and what each side is told.
+//! [`Channels`] maps channels to streams and does no IO.
 
 use super::spdy::{Decoder, Encoder, Frame};
-use super::websocket;
-use crate::errors::ApiError;
+use crate::transport::websocket;
+use api_resources::errors::ApiError;
 use bytes::Bytes;
 use futures_util::{SinkExt, StreamExt};
 use std::time::Duration;
@@ -16,14 +16,14 @@ use tokio_tungstenite::tungstenite::{Error as SocketError, Message};
 
 /// The protocol offered to clients.
 pub const PROTOCOL: &str = "v5.channel.k8s.io";
-/// The protocol asked of kubelets.
+/// The protocol requested from kubelets.
 pub const KUBELET_PROTOCOL: &str = "v4.channel.k8s.io";
 
-/// A client that takes no more bytes for this long after the end is left alone.
-const LAST_WORDS: Duration = Duration::from_secs(10);
+/// Timeout for sending the final status and the Close frame.
+const CLOSE_TIMEOUT: Duration = Duration::from_secs(10);
 const CHUNK: usize = 32 * 1024;
 
-/// The numbers that begin each message of a client.
+/// Channel numbers, the first byte of every WebSocket message.
 mod channel {
     pub const STDIN: u8 = 0;
     pub const STDOUT: u8 = 1;
@@ -33,39 +33,35 @@ mod channel {
     pub const CLOSE: u8 = 255;
 }
 
-/// Which streams a client asked for.
+/// The streams that a client requested.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Wanted {
-    /// Input.
+pub struct StreamOptions {
     pub stdin: bool,
-    /// Output.
     pub stdout: bool,
-    /// Errors; a terminal has none of its own.
+    /// Ignored with `tty`, where stderr is merged into stdout.
     pub stderr: bool,
-    /// On a terminal, whose size may change.
+    /// Also opens the resize stream.
     pub tty: bool,
 }
 
-/// One stream of the kubelet's connection and the channel it stands for.
+/// A WebSocket channel and its SPDY stream.
 #[derive(Debug)]
 struct Channel {
     number: u8,
     kind: &'static str,
     stream: u32,
     accepted: bool,
-    /// The kubelet's half has ended.
+    /// The kubelet has closed its side.
     ended: bool,
 }
 
-/// The translation's state.
 #[derive(Debug)]
 pub struct Channels {
     all: Vec<Channel>,
-    /// Whether the kubelet has said how it went.
-    concluded: bool,
+    /// The kubelet has sent the exit status.
+    status_received: bool,
 }
 
-/// What a frame of the kubelet leads to.
 #[derive(Debug, PartialEq, Eq)]
 enum Reply {
     Nothing,
@@ -75,13 +71,13 @@ enum Reply {
 
 impl Channels {
     /// The streams to open, in the order in which kubelets expect them.
-    pub fn new(wanted: Wanted) -> Self {
+    pub fn new(streams: StreamOptions) -> Self {
         let kinds = [
             (channel::ERROR, "error", true),
-            (channel::STDIN, "stdin", wanted.stdin),
-            (channel::STDOUT, "stdout", wanted.stdout),
-            (channel::STDERR, "stderr", wanted.stderr && !wanted.tty),
-            (channel::RESIZE, "resize", wanted.tty),
+            (channel::STDIN, "stdin", streams.stdin),
+            (channel::STDOUT, "stdout", streams.stdout),
+            (channel::STDERR, "stderr", streams.stderr && !streams.tty),
+            (channel::RESIZE, "resize", streams.tty),
         ];
         let open = kinds.into_iter().filter(|(_, _, open)| *open);
         let all = open.zip((1..).step_by(2)).map(|((number, kind, _), stream)| Channel {
@@ -91,7 +87,7 @@ impl Channels {
             accepted: false,
             ended: false,
         });
-        Self { all: all.collect(), concluded: false }
+        Self { all: all.collect(), status_received: false }
     }
 
     fn opening(&self) -> Vec<Bytes> {
@@ -104,7 +100,7 @@ impl Channels {
         self.all.iter().all(|c| c.accepted)
     }
 
-    /// Nothing more will come: result and output have ended.
+    /// Returns true once the status and output streams are closed.
     fn complete(&self) -> bool {
         self.all.iter().all(|c| c.ended || matches!(c.number, channel::STDIN | channel::RESIZE))
     }
@@ -113,8 +109,8 @@ impl Channels {
         self.all.iter().find(|c| c.number == number).map(|c| c.stream)
     }
 
-    /// What the kubelet is to get for a client's message; nothing for channels that are not open or not the client's.
-    fn client_says(&self, message: &[u8]) -> Option<Bytes> {
+    /// Converts a client message to a SPDY frame. Ignores channels that are not open or not writable.
+    fn on_client_message(&self, message: &[u8]) -> Option<Bytes> {
         let (number, data) = message.split_first()?;
         match *number {
             channel::STDIN | channel::RESIZE if !data.is_empty() => {
@@ -127,22 +123,22 @@ impl Channels {
         }
     }
 
-    fn kubelet_says(&mut self, frame: Frame) -> Reply {
+    fn on_kubelet_frame(&mut self, frame: Frame) -> Reply {
         let (stream, fin, data) = match frame {
-            Frame::Accept { stream, .. } => (stream, false, Bytes::new()),
+            Frame::SynReply { stream, .. } => (stream, false, Bytes::new()),
             Frame::Reset { stream, .. } => (stream, true, Bytes::new()),
             Frame::Data { stream, fin, data } => (stream, fin, data),
             Frame::Ping(id) => return Reply::ToKubelet(Encoder::ping(id)),
-            Frame::GoAway | Frame::Open { .. } | Frame::Other(_) => return Reply::Nothing,
+            Frame::GoAway | Frame::SynStream { .. } | Frame::Other(_) => return Reply::Nothing,
         };
         let Some(found) = self.all.iter_mut().find(|c| c.stream == stream) else { return Reply::Nothing };
-        // Whatever the kubelet says about a stream, it knows the stream.
+        // Any frame on a stream implies that the kubelet accepted it.
         found.accepted = true;
         found.ended |= fin;
         if data.is_empty() {
             return Reply::Nothing;
         }
-        self.concluded |= found.number == channel::ERROR;
+        self.status_received |= found.number == channel::ERROR;
         Reply::ToClient(message(found.number, &data))
     }
 }
@@ -154,32 +150,32 @@ fn message(number: u8, data: &[u8]) -> Bytes {
     out.into()
 }
 
-/// Tells a client that there will be no stream, the way results are told.
-pub async fn refuse(mut client: websocket::Socket, error: &ApiError) {
+/// Sends an error on the status channel and closes the socket.
+pub async fn reject(mut client: websocket::Socket, error: &ApiError) {
     let text = error.to_value().to_string();
-    let said = async {
+    let sent = async {
         client.send(Message::Binary(message(channel::ERROR, text.as_bytes()))).await?;
-        client.send(websocket::goodbye()).await
+        client.send(websocket::close_message()).await
     };
-    let _ = tokio::time::timeout(LAST_WORDS, said).await;
+    let _ = tokio::time::timeout(CLOSE_TIMEOUT, sent).await;
 }
 
 /// Translates until either side is done.
-pub async fn run<C, K>(client: WebSocketStream<C>, kubelet: K, wanted: Wanted)
+pub async fn run<C, K>(client: WebSocketStream<C>, kubelet: K, streams: StreamOptions)
 where
     C: AsyncRead + AsyncWrite + Unpin,
     K: AsyncRead + AsyncWrite + Send + 'static,
 {
-    let channels = Channels::new(wanted);
+    let channels = Channels::new(streams);
     let (mut to_client, from_client) = client.split();
     let (from_kubelet, to_kubelet) = tokio::io::split(kubelet);
-    // One task for each direction: a command that neither reads nor is read must not stop the other direction.
+    // The directions run independently, so that back-pressure in one cannot block the other.
     let (sender, queue) = mpsc::channel(16);
     for opening in channels.opening() {
         let _ = sender.send(opening).await;
     }
     let (accepted, may_send) = oneshot::channel();
-    let names = Channels::new(wanted);
+    let names = Channels::new(streams);
     let pongs = sender.clone();
     let writer = tokio::spawn(write_all(to_kubelet, queue));
     let reading = async {
@@ -189,7 +185,7 @@ where
     };
     tokio::select! {
         ending = deliver(from_kubelet, &mut to_client, channels, accepted, pongs) => {
-            let _ = tokio::time::timeout(LAST_WORDS, conclude(&mut to_client, ending)).await;
+            let _ = tokio::time::timeout(CLOSE_TIMEOUT, close(&mut to_client, ending)).await;
         }
         // The client is gone.
         () = reading => {}
@@ -216,16 +212,16 @@ where
             Message::Close(_) => return,
             Message::Ping(_) | Message::Pong(_) | Message::Frame(_) => continue,
         };
-        if let Some(bytes) = channels.client_says(&data)
+        if let Some(bytes) = channels.on_client_message(&data)
             && sender.send(bytes).await.is_err()
         {
-            // The kubelet's connection has ended; what is still to be said about that is the other direction's.
+            // The kubelet connection is closed; the other direction reports that to the client.
             return std::future::pending().await;
         }
     }
 }
 
-/// Passes on what the kubelet sends; returns what is left to say: an error, if the kubelet never said how it went.
+/// Forwards the kubelet's output. Returns an error message if the connection ended without an exit status.
 async fn deliver<K, S>(
     mut kubelet: ReadHalf<K>,
     client: &mut S,
@@ -252,13 +248,13 @@ where
             }
             Err(error) => return Some(format!("error reading from the kubelet: {error}")),
         };
-        match channels.kubelet_says(frame) {
+        match channels.on_kubelet_frame(frame) {
             Reply::ToClient(bytes) => {
                 if client.send(Message::Binary(bytes)).await.is_err() {
                     return None;
                 }
             }
-            // A full queue means that the kubelet is being written to, which says as much as an answer.
+            // If the queue is full, drop the pong: the queued data shows liveness too.
             Reply::ToKubelet(bytes) => drop(pongs.try_send(bytes)),
             Reply::Nothing => {}
         }
@@ -268,15 +264,15 @@ where
             let _ = accepted.send(());
         }
     }
-    (!channels.concluded).then(|| "the kubelet closed the connection before the command had ended".to_owned())
+    (!channels.status_received).then(|| "the kubelet closed the connection before the command had ended".to_owned())
 }
 
-async fn conclude<S: SinkExt<Message> + Unpin>(client: &mut S, ending: Option<String>) {
+async fn close<S: SinkExt<Message> + Unpin>(client: &mut S, ending: Option<String>) {
     if let Some(error) = ending {
         let status = ApiError::internal(error).to_value().to_string();
         let _ = client.send(Message::Binary(message(channel::ERROR, status.as_bytes()))).await;
     }
-    let _ = client.send(websocket::goodbye()).await;
+    let _ = client.send(websocket::close_message()).await;
 }
 
 #[cfg(test)]

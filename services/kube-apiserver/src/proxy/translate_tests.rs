@@ -2,7 +2,7 @@ use super::*;
 use tokio_tungstenite::WebSocketStream;
 use tokio_tungstenite::tungstenite::protocol::Role;
 
-const SHELL: Wanted = Wanted { stdin: true, stdout: true, stderr: true, tty: false };
+const SHELL: StreamOptions = StreamOptions { stdin: true, stdout: true, stderr: true, tty: false };
 
 fn data(stream: u32, fin: bool, text: &'static str) -> Frame {
     Frame::Data { stream, fin, data: Bytes::from_static(text.as_bytes()) }
@@ -10,16 +10,16 @@ fn data(stream: u32, fin: bool, text: &'static str) -> Frame {
 
 #[test]
 fn streams_are_those_that_were_asked_for() {
-    let kinds = |wanted| Channels::new(wanted).all.iter().map(|c| (c.stream, c.kind)).collect::<Vec<_>>();
+    let kinds = |streams| Channels::new(streams).all.iter().map(|c| (c.stream, c.kind)).collect::<Vec<_>>();
     assert_eq!(kinds(SHELL), [(1, "error"), (3, "stdin"), (5, "stdout"), (7, "stderr")]);
-    let terminal = Wanted { tty: true, ..SHELL };
+    let terminal = StreamOptions { tty: true, ..SHELL };
     assert_eq!(kinds(terminal), [(1, "error"), (3, "stdin"), (5, "stdout"), (7, "resize")]);
-    assert_eq!(kinds(Wanted::default()), [(1, "error")]);
+    assert_eq!(kinds(StreamOptions::default()), [(1, "error")]);
 }
 
 #[test]
 fn messages_become_frames() {
-    let terminal = Channels::new(Wanted { tty: true, ..SHELL });
+    let terminal = Channels::new(StreamOptions { tty: true, ..SHELL });
     let table: [(&[u8], Option<Bytes>); 8] = [
         (b"\x00abc", Some(Encoder::data(3, b"abc", false))),
         (b"\x04{\"Width\":80}", Some(Encoder::data(7, b"{\"Width\":80}", false))),
@@ -31,10 +31,10 @@ fn messages_become_frames() {
         (b"\x09unknown", None),
     ];
     for (message, want) in table {
-        assert_eq!(terminal.client_says(message), want, "{message:?}");
+        assert_eq!(terminal.on_client_message(message), want, "{message:?}");
     }
-    let blind = Channels::new(Wanted { stdout: true, ..Wanted::default() });
-    assert_eq!(blind.client_says(b"\x00abc"), None, "no input was asked for");
+    let blind = Channels::new(StreamOptions { stdout: true, ..StreamOptions::default() });
+    assert_eq!(blind.on_client_message(b"\x00abc"), None, "no input was asked for");
 }
 
 #[test]
@@ -42,26 +42,26 @@ fn frames_become_messages_until_result_and_output_have_ended() {
     let mut channels = Channels::new(SHELL);
     for stream in [1, 3, 5, 7] {
         assert!(!channels.all_accepted());
-        channels.kubelet_says(Frame::Accept { stream, headers: Vec::new() });
+        channels.on_kubelet_frame(Frame::SynReply { stream, headers: Vec::new() });
     }
     assert!(channels.all_accepted());
-    assert_eq!(channels.kubelet_says(data(5, false, "out")), Reply::ToClient(Bytes::from_static(b"\x01out")));
-    assert_eq!(channels.kubelet_says(data(7, true, "")), Reply::Nothing);
-    assert_eq!(channels.kubelet_says(Frame::Ping(2)), Reply::ToKubelet(Encoder::ping(2)));
-    assert_eq!(channels.kubelet_says(data(9, false, "nobody's")), Reply::Nothing);
-    assert!(!channels.concluded);
-    channels.kubelet_says(data(1, true, "{}"));
-    assert!(channels.concluded && !channels.complete());
-    channels.kubelet_says(Frame::Reset { stream: 5, status: 5 });
+    assert_eq!(channels.on_kubelet_frame(data(5, false, "out")), Reply::ToClient(Bytes::from_static(b"\x01out")));
+    assert_eq!(channels.on_kubelet_frame(data(7, true, "")), Reply::Nothing);
+    assert_eq!(channels.on_kubelet_frame(Frame::Ping(2)), Reply::ToKubelet(Encoder::ping(2)));
+    assert_eq!(channels.on_kubelet_frame(data(9, false, "nobody's")), Reply::Nothing);
+    assert!(!channels.status_received);
+    channels.on_kubelet_frame(data(1, true, "{}"));
+    assert!(channels.status_received && !channels.complete());
+    channels.on_kubelet_frame(Frame::Reset { stream: 5, status: 5 });
     assert!(channels.complete());
 }
 
 /// Both ends of a translation: a client's socket and the kubelet's side of the SPDY connection.
-async fn pair(wanted: Wanted) -> (WebSocketStream<tokio::io::DuplexStream>, tokio::io::DuplexStream) {
+async fn pair(streams: StreamOptions) -> (WebSocketStream<tokio::io::DuplexStream>, tokio::io::DuplexStream) {
     let (near, far) = tokio::io::duplex(1 << 16);
     let (kubelet_near, kubelet_far) = tokio::io::duplex(1 << 16);
     let server = WebSocketStream::from_raw_socket(near, Role::Server, None).await;
-    tokio::spawn(run(server, kubelet_near, wanted));
+    tokio::spawn(run(server, kubelet_near, streams));
     (WebSocketStream::from_raw_socket(far, Role::Client, None).await, kubelet_far)
 }
 
@@ -80,7 +80,7 @@ async fn a_command_runs_with_its_input_closed_and_its_exit_code_told() {
     let (mut decoder, mut encoder) = (Decoder::default(), Encoder::default());
     client.send(Message::Binary(Bytes::from_static(b"\x00early"))).await.expect("send");
     for want in [1, 3, 5, 7] {
-        let Frame::Open { stream, headers } = next(&mut kubelet, &mut decoder).await else { panic!("no stream") };
+        let Frame::SynStream { stream, headers } = next(&mut kubelet, &mut decoder).await else { panic!("no stream") };
         assert_eq!((stream, headers[0].0.as_str()), (want, "streamtype"));
     }
     for stream in [1, 3, 5, 7] {
@@ -92,21 +92,21 @@ async fn a_command_runs_with_its_input_closed_and_its_exit_code_told() {
     for bytes in [Encoder::data(5, b"hello", true), Encoder::data(7, b"", true), Encoder::data(1, b"{}", true)] {
         kubelet.write_all(&bytes).await.expect("write");
     }
-    let mut told = Vec::new();
+    let mut received = Vec::new();
     while let Some(Ok(message)) = client.next().await {
-        told.push(message);
+        received.push(message);
     }
     let binary = |b: &'static [u8]| Message::Binary(Bytes::from_static(b));
-    assert_eq!(told, [binary(b"\x01hello"), binary(b"\x03{}"), websocket::goodbye()]);
+    assert_eq!(received, [binary(b"\x01hello"), binary(b"\x03{}"), websocket::close_message()]);
 }
 
 #[tokio::test]
 async fn a_lost_kubelet_is_an_error_and_not_a_success() {
     let (mut client, kubelet) = pair(SHELL).await;
     drop(kubelet);
-    let Some(Ok(Message::Binary(told))) = client.next().await else { panic!("nothing was told") };
-    assert_eq!(told[0], channel::ERROR);
-    assert!(String::from_utf8_lossy(&told).contains("InternalError"));
+    let Some(Ok(Message::Binary(received))) = client.next().await else { panic!("nothing was told") };
+    assert_eq!(received[0], channel::ERROR);
+    assert!(String::from_utf8_lossy(&received).contains("InternalError"));
 }
 
 #[tokio::test]

@@ -1,16 +1,15 @@
-//! Bytes carried in a WebSocket's binary messages: port-forward of clients that speak no bare SPDY (KEP-4006). What the bytes mean
-//! is between client and kubelet.
+//! SPDY tunnelled in binary WebSocket messages, for port-forward (KEP-4006). The payload is opaque to this server.
 
-use super::websocket;
+use crate::transport::websocket;
 use bytes::{Bytes, BytesMut};
 use futures_util::{SinkExt, StreamExt};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio_tungstenite::WebSocketStream;
 use tokio_tungstenite::tungstenite::Message;
 
-/// The subprotocol of such clients: SPDY in WebSocket, and what SPDY carries.
+/// WebSocket subprotocol offered by clients.
 pub const PROTOCOL: &str = "SPDY/3.1+portforward.k8s.io";
-/// What SPDY carries.
+/// Stream protocol requested from the kubelet.
 pub const INNER_PROTOCOL: &str = "portforward.k8s.io";
 
 const CHUNK: usize = 32 * 1024;
@@ -49,7 +48,7 @@ where
                 return;
             }
         }
-        let _ = to_client.send(websocket::goodbye()).await;
+        let _ = to_client.send(websocket::close_message()).await;
     };
     tokio::select! {
         () = inward => {}
@@ -63,7 +62,7 @@ mod tests {
     use tokio_tungstenite::tungstenite::protocol::Role;
 
     #[tokio::test]
-    async fn bytes_pass_in_both_directions_and_the_end_is_told() {
+    async fn bytes_and_close_are_forwarded() {
         let (near, far) = tokio::io::duplex(1 << 16);
         let (kubelet_near, mut kubelet) = tokio::io::duplex(64);
         let server = WebSocketStream::from_raw_socket(near, Role::Server, None).await;
@@ -79,7 +78,7 @@ mod tests {
         while let Some(Ok(message)) = client.next().await {
             told.push(message);
         }
-        assert_eq!(told, [Message::Binary(Bytes::from_static(b"answer")), websocket::goodbye()]);
+        assert_eq!(told, [Message::Binary(Bytes::from_static(b"answer")), websocket::close_message()]);
         task.await.expect("ends");
     }
 }

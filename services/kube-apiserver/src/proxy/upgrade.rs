@@ -1,8 +1,9 @@
-//! Connections that stop being HTTP: the handshake passed on, then two byte streams joined.
+//! Proxies HTTP upgrades: forwards the handshake, then copies bytes in both directions.
 
-use super::backend::{Backends, Connection, Place};
-use crate::errors::ApiError;
-use crate::server::body::{self, Request, Response, full};
+use super::backend::{Backends, Connection, Endpoint};
+use crate::transport::body::{Request, Response, full};
+use crate::transport::{body, websocket};
+use api_resources::errors::ApiError;
 use http::header::{CONNECTION, HeaderName, HeaderValue, SEC_WEBSOCKET_PROTOCOL, UPGRADE};
 use http::{HeaderMap, Method, StatusCode};
 use http_body_util::BodyExt;
@@ -13,13 +14,12 @@ const STREAM_PROTOCOL: HeaderName = HeaderName::from_static("x-stream-protocol-v
 const SPDY: HeaderValue = HeaderValue::from_static("SPDY/3.1");
 const BUFFER: usize = 64 * 1024;
 
-/// Passes a client's handshake to a kubelet and its answer to the client. If both switch protocols, bytes are copied until either side
-/// ends.
+/// Forwards a client's upgrade request to a kubelet. If it succeeds, bytes are copied until either side closes.
 pub async fn pass(kubelet: Connection, path: &str, request: Request) -> Result<Response, ApiError> {
     if !request.headers().contains_key(UPGRADE) {
         return Err(ApiError::bad_request("Upgrade request required"));
     }
-    let mut onward = http::Request::builder()
+    let mut outbound = http::Request::builder()
         .method(request.method())
         .uri(path)
         .body(full(bytes::Bytes::new()))
@@ -28,36 +28,36 @@ pub async fn pass(kubelet: Connection, path: &str, request: Request) -> Result<R
         let handshake =
             [CONNECTION, UPGRADE, STREAM_PROTOCOL].contains(name) || name.as_str().starts_with("sec-websocket-");
         if handshake {
-            onward.headers_mut().append(name, value.clone());
+            outbound.headers_mut().append(name, value.clone());
         }
     }
-    without_tokens(onward.headers_mut());
+    strip_bearer_protocol(outbound.headers_mut());
     let client = hyper::upgrade::on(request);
-    exchange(kubelet, onward, client).await.map_err(|e| ApiError::internal(format!("error dialing backend: {e}")))
+    exchange(kubelet, outbound, client).await.map_err(|e| ApiError::internal(format!("error dialing backend: {e}")))
 }
 
-/// Sends a handshake and joins the connections if it succeeds; the answer is for the client either way.
+/// Sends a handshake and joins the connections if it succeeds. Returns the backend's response either way.
 pub async fn exchange(
     mut backend: Connection,
-    onward: http::Request<body::Body>,
+    outbound: http::Request<body::Body>,
     client: OnUpgrade,
 ) -> Result<Response, String> {
-    let mut answer = backend.send(onward).await?;
-    if answer.status() == StatusCode::SWITCHING_PROTOCOLS {
-        let server = hyper::upgrade::on(&mut answer);
+    let mut response = backend.send(outbound).await?;
+    if response.status() == StatusCode::SWITCHING_PROTOCOLS {
+        let server = hyper::upgrade::on(&mut response);
         tokio::spawn(async move {
             join(client, server).await;
             drop(backend);
         });
     }
-    let (parts, body) = answer.into_parts();
+    let (parts, body) = response.into_parts();
     Ok(Response::from_parts(parts, body.map_err(|e| -> body::StreamError { Box::new(e) }).boxed_unsync()))
 }
 
 async fn join(client: OnUpgrade, server: OnUpgrade) {
     let (client, server) = match tokio::try_join!(client, server) {
         Ok(pair) => pair,
-        Err(error) => return tracing::debug!(%error, "an upgrade did not complete"),
+        Err(error) => return tracing::debug!(%error, "connection upgrade failed"),
     };
     let (mut client, mut server) = (TokioIo::new(client), TokioIo::new(server));
     if let Err(error) = tokio::io::copy_bidirectional_with_sizes(&mut client, &mut server, BUFFER, BUFFER).await {
@@ -65,10 +65,10 @@ async fn join(client: OnUpgrade, server: OnUpgrade) {
     }
 }
 
-/// A SPDY connection of this server's own to a kubelet.
+/// Opens a SPDY connection to a kubelet.
 pub async fn spdy(
     backends: &Backends,
-    kubelet: &Place,
+    kubelet: &Endpoint,
     path: &str,
     protocol: &'static str,
 ) -> Result<TokioIo<Upgraded>, ApiError> {
@@ -82,17 +82,17 @@ pub async fn spdy(
         .body(full(bytes::Bytes::new()))
         .map_err(ApiError::internal)?;
     let failed = |why: &dyn std::fmt::Display| ApiError::internal(format!("unable to upgrade connection: {why}"));
-    let mut answer = kubelet.send(request).await.map_err(|e| failed(&e))?;
-    if answer.status() != StatusCode::SWITCHING_PROTOCOLS {
-        let text = body::read(answer.into_body()).await.unwrap_or_default();
+    let mut response = kubelet.send(request).await.map_err(|e| failed(&e))?;
+    if response.status() != StatusCode::SWITCHING_PROTOCOLS {
+        let text = body::read(response.into_body()).await.unwrap_or_default();
         return Err(failed(&String::from_utf8_lossy(&text).trim()));
     }
-    hyper::upgrade::on(&mut answer).await.map(TokioIo::new).map_err(|e| failed(&e))
+    hyper::upgrade::on(&mut response).await.map(TokioIo::new).map_err(|e| failed(&e))
 }
 
-/// Takes the bearer token out of the subprotocols; it was for this server alone.
-pub fn without_tokens(headers: &mut HeaderMap) {
-    let kept: Vec<&str> = super::websocket::offered(headers).collect();
+/// Removes the bearer token from the WebSocket subprotocols, so that it does not leak to the backend.
+pub fn strip_bearer_protocol(headers: &mut HeaderMap) {
+    let kept: Vec<&str> = websocket::offered(headers).collect();
     let kept = kept.join(", ");
     headers.remove(SEC_WEBSOCKET_PROTOCOL);
     if let Ok(value) = HeaderValue::from_str(&kept)

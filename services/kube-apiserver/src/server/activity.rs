@@ -1,4 +1,4 @@
-//! What a connection is doing, request by request: so that one that rests can be closed and one that dawdles can be told from it.
+//! Tracks the requests on a connection, to close idle connections and distinguish them from slow clients.
 
 use std::pin::Pin;
 use std::sync::Arc;
@@ -11,122 +11,121 @@ use daemon::socket::AbortHandle;
 use hyper::body::{Frame, SizeHint};
 use tokio::time::{Instant, sleep_until};
 
-use super::body::{self, StreamError};
+use crate::transport::body;
+use crate::transport::body::StreamError;
 
-/// How long a connection may be without a request between two, as in upstream.
-pub const IDLE: Duration = Duration::from_secs(90);
+/// Idle timeout between requests, as upstream.
+pub const IDLE_TIMEOUT: Duration = Duration::from_secs(90);
 
-/// Shared by a connection's stream, its service and whoever waits for its end.
+/// Shared by a connection's stream, its service and its idle timer.
 #[derive(Clone, Debug)]
 pub struct Activity(Arc<Shared>);
 
 #[derive(Debug)]
 struct Shared {
     opened: Instant,
-    /// How many requests have had all of their headers, ever.
-    begun: AtomicU64,
-    /// How many of them are being answered.
+    /// Total number of requests whose headers have been received.
+    started: AtomicU64,
+    /// Number of requests in flight.
     running: AtomicUsize,
-    /// When the last answer ended, in milliseconds since the connection was opened.
-    rested: AtomicU64,
-    /// Requests share the connection: what comes on it need not begin one.
+    /// End of the last response, in milliseconds since `opened`.
+    idle_since: AtomicU64,
+    /// Set for HTTP/2, where incoming bytes need not start a request.
     multiplexed: AtomicBool,
-    /// It is no longer HTTP.
+    /// The connection has switched protocols.
     upgraded: AtomicBool,
 }
 
 impl Activity {
-    /// Of a connection that has just been opened.
+    /// Starts tracking a new connection.
     pub fn opened() -> Self {
         Self(Arc::new(Shared {
             opened: Instant::now(),
-            begun: AtomicU64::new(0),
+            started: AtomicU64::new(0),
             running: AtomicUsize::new(0),
-            rested: AtomicU64::new(0),
+            idle_since: AtomicU64::new(0),
             multiplexed: AtomicBool::new(false),
             upgraded: AtomicBool::new(false),
         }))
     }
 
-    /// A request has come with all of its headers; it is being answered until the guard is dropped.
-    pub fn begin(&self, version: http::Version) -> Running {
+    /// Counts a request as in flight until the guard is dropped.
+    pub fn begin(&self, version: http::Version) -> RequestGuard {
         let shared = &self.0;
         shared.running.fetch_add(1, Ordering::Relaxed);
-        shared.begun.fetch_add(1, Ordering::Relaxed);
+        shared.started.fetch_add(1, Ordering::Relaxed);
         if version == http::Version::HTTP_2 {
             shared.multiplexed.store(true, Ordering::Relaxed);
         }
-        Running(self.clone())
+        RequestGuard(self.clone())
     }
 
-    /// From now on it is no business of these rules: a person may look away from a terminal for as long as they like.
+    /// Disables the timeouts: an interactive session may be idle indefinitely.
     pub fn upgrade(&self) {
         self.0.upgraded.store(true, Ordering::Relaxed);
     }
 
-    /// Whether it is no longer HTTP.
     pub fn is_upgraded(&self) -> bool {
         self.0.upgraded.load(Ordering::Relaxed)
     }
 
-    /// The number of the request that the next byte belongs to the headers of, if it does.
+    /// Returns the next request's sequence number if incoming bytes would belong to its headers.
     pub fn next(&self) -> Option<u64> {
         let shared = &self.0;
-        let begun = shared.begun.load(Ordering::Relaxed);
+        let started = shared.started.load(Ordering::Relaxed);
         let other = shared.running.load(Ordering::Relaxed) > 0 || shared.multiplexed.load(Ordering::Relaxed);
-        (!other && !self.is_upgraded()).then_some(begun)
+        (!other && !self.is_upgraded()).then_some(started)
     }
 
-    /// Waits until nothing has been asked for [`IDLE`].
+    /// Waits until the connection has had no request for [`IDLE_TIMEOUT`].
     pub async fn idle(&self) {
-        let mut look = self.0.opened + IDLE;
+        let mut deadline = self.0.opened + IDLE_TIMEOUT;
         loop {
-            sleep_until(look).await;
+            sleep_until(deadline).await;
             let now = Instant::now();
-            look = self.rested().unwrap_or(now) + IDLE;
-            if look <= now {
+            deadline = self.idle_since().unwrap_or(now) + IDLE_TIMEOUT;
+            if deadline <= now {
                 return;
             }
         }
     }
 
-    /// Since when nothing is asked, if nothing is.
-    fn rested(&self) -> Option<Instant> {
+    /// Returns `None` while a request is in flight.
+    fn idle_since(&self) -> Option<Instant> {
         let shared = &self.0;
-        let since = shared.opened + Duration::from_millis(shared.rested.load(Ordering::Relaxed));
+        let since = shared.opened + Duration::from_millis(shared.idle_since.load(Ordering::Relaxed));
         (shared.running.load(Ordering::Relaxed) == 0).then_some(since)
     }
 }
 
-/// A request that is being answered.
+/// Guard for a request in flight.
 #[derive(Debug)]
-pub struct Running(Activity);
+pub struct RequestGuard(Activity);
 
-impl Drop for Running {
+impl Drop for RequestGuard {
     fn drop(&mut self) {
         let shared = &self.0.0;
         let now = u64::try_from(shared.opened.elapsed().as_millis()).unwrap_or(u64::MAX);
-        shared.rested.store(now, Ordering::Relaxed);
+        shared.idle_since.store(now, Ordering::Relaxed);
         shared.running.fetch_sub(1, Ordering::Relaxed);
     }
 }
 
-/// A response's body: with its end the request ends.
-pub struct Answer {
+/// A response body that keeps its request in flight until dropped.
+pub struct TrackedBody {
     body: body::Body,
-    _running: Running,
+    _running: RequestGuard,
     /// Aborts a long-running response.
     abort: Option<AbortHandle>,
 }
 
-impl Answer {
-    /// A body of this request.
-    pub fn new(body: body::Body, running: Running, abort: Option<AbortHandle>) -> Self {
+impl TrackedBody {
+    pub fn new(body: body::Body, running: RequestGuard, abort: Option<AbortHandle>) -> Self {
         Self { body, _running: running, abort }
     }
 }
 
-impl hyper::body::Body for Answer {
+impl hyper::body::Body for TrackedBody {
     type Data = Bytes;
     type Error = StreamError;
 
@@ -152,25 +151,29 @@ mod tests {
     use super::*;
 
     #[tokio::test(start_paused = true)]
-    async fn only_a_connection_at_rest_is_idle() {
+    async fn only_a_connection_without_requests_is_idle() {
         let activity = Activity::opened();
-        let begun = Instant::now();
+        let started = Instant::now();
         activity.idle().await;
-        assert_eq!(begun.elapsed(), IDLE, "nothing was ever asked");
+        assert_eq!(started.elapsed(), IDLE_TIMEOUT, "nothing was ever asked");
 
         let activity = Activity::opened();
         let running = activity.begin(http::Version::HTTP_11);
-        assert!(tokio::time::timeout(IDLE * 10, activity.idle()).await.is_err(), "a watch may last");
+        assert!(tokio::time::timeout(IDLE_TIMEOUT * 10, activity.idle()).await.is_err(), "a watch may last");
         let waiting = tokio::spawn({
             let activity = activity.clone();
             async move { activity.idle().await }
         });
-        tokio::time::sleep(IDLE / 2).await;
+        tokio::time::sleep(IDLE_TIMEOUT / 2).await;
         drop(running);
         let ended = Instant::now();
         waiting.await.expect("idle");
-        let rested = ended.elapsed();
-        assert!(rested >= IDLE - Duration::from_millis(2) && rested <= IDLE + Duration::from_millis(2), "{rested:?}");
+        let idle_since = ended.elapsed();
+        assert!(
+            idle_since >= IDLE_TIMEOUT - Duration::from_millis(2)
+                && idle_since <= IDLE_TIMEOUT + Duration::from_millis(2),
+            "{idle_since:?}"
+        );
     }
 
     #[tokio::test]

@@ -1,27 +1,26 @@
 //! The chain every request passes, in upstream's order: panic guard, request info, deadline, authentication, audit,
 //! impersonation, priority and fairness, authorization, then the endpoint.
 
-use super::body::{Request, Response};
-use super::listener::Peer;
 use super::long_running::Bearer;
-use super::metrics::{self, Attempt, Labels};
-use super::negotiate::{self, Accepted, Form};
-use super::query::Query;
-use super::request_info::RequestInfo;
-use super::{Shared, respond, routes};
-use crate::admission::quota::{self, Charges};
-use crate::audit::{Asked, Record};
-use crate::authn::{self, Caller, UserInfo, front_proxy, impersonate};
-use crate::authz::{self, Attributes, Decision};
-use crate::bootstrap;
-use crate::config;
-use crate::endpoints;
-use crate::errors::{ApiError, FieldError};
-use crate::flowcontrol::{self, Class, Seat, Work};
-use crate::registry::warnings::{self, Deprecation};
-use crate::registry::{Context, lookup};
+use super::routes;
+use crate::admission::quota;
+use crate::audit::{Record, RequestMetadata};
+use crate::authn::{Caller, Peer, front_proxy, impersonate};
+use crate::authz::Decision;
+use crate::context::{Call, header};
+use crate::flowcontrol::{self, Classification, Seat, Work};
+use crate::metrics::{AuthenticationResult, Labels};
+use crate::request_info::{Attributes, RequestInfo};
+use crate::state::Shared;
+use crate::transport::body::{Request, Response};
+use crate::transport::query::Query;
+use crate::transport::{negotiate, respond};
+use crate::user::UserInfo;
+use crate::{authn, authz, bootstrap, config, endpoints, metrics};
+use api_resources::errors::ApiError;
+use api_resources::warnings::{self, Deprecation};
 use futures_util::FutureExt;
-use http::{HeaderMap, HeaderValue, Method};
+use http::{HeaderMap, HeaderValue};
 use hyper::body::Body as _;
 use parking_lot::Mutex;
 use std::panic::AssertUnwindSafe;
@@ -29,162 +28,81 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
-/// A request that is not a watch or a stream has failed after this long.
-const LIMIT: Duration = Duration::from_secs(60);
-/// How long requests wait for the rules that would authorize them, just after start.
-const RULES_PATIENCE: Duration = Duration::from_secs(10);
+/// Default and maximum timeout of requests that are not long-running.
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(60);
+/// Time that requests wait for the RBAC bootstrap policy after startup.
+const RBAC_BOOTSTRAP_TIMEOUT: Duration = Duration::from_secs(10);
 const AUDIT_ID: &str = "audit-id";
-
-/// Everything known about a request besides its body.
-pub struct Call {
-    /// The server.
-    pub state: Shared,
-    /// From where.
-    pub peer: std::net::SocketAddr,
-    /// Who asks.
-    pub user: UserInfo,
-    /// What for.
-    pub info: RequestInfo,
-    /// The method.
-    pub method: Method,
-    /// The path.
-    pub path: String,
-    /// The query.
-    pub query: Query,
-    /// The headers.
-    pub headers: HeaderMap,
-    /// The time every field this request sets shows.
-    pub now: String,
-    /// What is being recorded of it.
-    pub audit: Option<Arc<Record>>,
-    /// What admission tells the client besides the answer.
-    pub warnings: Mutex<Vec<String>>,
-    /// What quotas were charged for it; outlives it, as it is given back if the request fails.
-    pub charges: Arc<Mutex<Charges>>,
-}
-
-impl Call {
-    /// A header's text.
-    pub fn header(&self, name: http::HeaderName) -> Option<&str> {
-        header(&self.headers, &name)
-    }
-
-    /// What the client wants back.
-    pub fn accepted(&self) -> Result<Accepted, ApiError> {
-        let accepted = negotiate::accept(self.header(http::header::ACCEPT))?;
-        let include = self.query.get("includeObject");
-        if matches!(accepted.form, Form::Table(_)) && !matches!(include, "" | "None" | "Metadata" | "Object") {
-            let error = FieldError::invalid("includeObject", include, "must be 'Metadata', 'Object', 'None', or empty");
-            return Err(ApiError::bad_request(format!("Unable to convert to Table as requested: {error}")));
-        }
-        Ok(accepted)
-    }
-
-    /// Whether nothing may be persisted.
-    pub fn dry_run(&self) -> Result<bool, ApiError> {
-        let stages: Vec<&str> = self.query.all("dryRun").collect();
-        if stages.iter().all(|stage| *stage == "All") {
-            return Ok(!stages.is_empty());
-        }
-        let error = FieldError::not_supported("dryRun", stages, &["All"]);
-        Err(ApiError::invalid("meta.k8s.io", self.options(), "", &[error]))
-    }
-
-    /// The kind that the parameters of a write are refused as.
-    pub fn options(&self) -> &'static str {
-        match self.method {
-            http::Method::POST => "CreateOptions",
-            http::Method::PUT => "UpdateOptions",
-            http::Method::PATCH => "PatchOptions",
-            _ => "DeleteOptions",
-        }
-    }
-
-    /// What strategies and admission see.
-    pub fn context(&self, dry_run: bool) -> Context<'_> {
-        let (user, state, warnings, charges) = (&self.user, &self.state, &self.warnings, &*self.charges);
-        Context { user, now: self.now.clone(), dry_run, state, warnings, charges }
-    }
-
-    /// The request's attributes.
-    pub fn attributes(&self) -> &Attributes {
-        &self.info.attributes
-    }
-}
-
-fn header<'a>(headers: &'a HeaderMap, name: &http::HeaderName) -> Option<&'a str> {
-    headers.get(name).and_then(|v| v.to_str().ok())
-}
 
 fn is_long_running(a: &Attributes) -> bool {
     a.verb == "watch" || matches!(a.subresource.as_str(), "log" | "exec" | "attach" | "portforward" | "proxy")
 }
 
-/// What is known of a request whatever becomes of it.
+/// Request state that outlives a failed or timed-out handler.
 #[derive(Default)]
-struct Noted {
+struct RequestState {
     record: Option<Arc<Record>>,
-    class: Option<Arc<Class>>,
+    class: Option<Arc<Classification>>,
     deprecated: Option<&'static Deprecation>,
     /// The token of a long-running request, which must not outlast it.
     bearer: Option<Bearer>,
-    /// It was cut short.
+    /// The request was throttled, timed out or panicked.
     terminated: bool,
 }
 
-/// Answers one request; whatever goes wrong, the answer is a response.
+/// Handles one request, turning errors and panics into responses.
 pub async fn handle(state: Shared, peer: Peer, request: Request) -> Response {
     let shared = state.clone();
     let metrics = &shared.metrics;
-    let begun = Instant::now();
+    let started = Instant::now();
     let method = request.method().clone();
     let path = request.uri().path().to_string();
     let query = Query::parse(request.uri().query());
     let info = RequestInfo::resolve(&method, &path, &query);
     let accept = request.headers().get(http::header::ACCEPT).cloned();
     let pretty = negotiate::is_pretty(&query, request.headers());
-    let labels = Labels::of(&info.attributes, is_apply(request.headers()));
+    let labels = Labels::of(&state.storage.registry(), &info.attributes, is_apply(request.headers()));
     metrics.in_flight(&labels).fetch_add(1, Ordering::Relaxed);
-    let (id, mut noted) = (audit_id(request.headers()), Noted::default());
-    let answer = chain(state, peer, request, query, info, &id, &mut noted);
-    let guarded = AssertUnwindSafe(answer).catch_unwind().await;
+    let (id, mut request_state) = (audit_id(request.headers()), RequestState::default());
+    let handling = chain(state, peer, request, query, info, &id, &mut request_state);
+    let guarded = AssertUnwindSafe(handling).catch_unwind().await;
     let mut response = match guarded {
         Ok(Ok(response)) => response,
         Ok(Err(error)) => {
-            if let Some(record) = &noted.record {
-                record.refused(&error);
+            if let Some(record) = &request_state.record {
+                record.set_error(&error);
             }
             respond::error(accept.as_ref(), pretty, &error)
         }
         Err(_) => {
             tracing::error!(%method, path, "a handler panicked");
-            if let Some(record) = &noted.record {
+            if let Some(record) = &request_state.record {
                 record.panicked();
             }
-            noted.terminated = true;
+            request_state.terminated = true;
             respond::error(accept.as_ref(), pretty, &ApiError::internal("this request caused the server to panic"))
         }
     };
     let (code, size) = (response.status().as_u16(), response.body().size_hint().exact());
     metrics.in_flight(&labels).fetch_sub(1, Ordering::Relaxed);
-    metrics.record(labels, code, begun.elapsed(), size);
-    if noted.terminated {
-        metrics.terminated(labels, code);
+    metrics.record(&labels, code, started.elapsed(), size);
+    if request_state.terminated {
+        metrics.record_termination(labels.clone(), code);
     }
-    if let Some(bearer) = noted.bearer.filter(|_| code < 300) {
+    if let Some(bearer) = request_state.bearer.filter(|_| code < 300) {
         response.extensions_mut().insert(bearer);
     }
     if size.is_none() && labels.is_list() {
-        response = response.map(|body| metrics::measured(shared.clone(), labels, code, body));
+        response = response.map(|body| metrics::measure_size(metrics.clone(), labels.clone(), code, body));
     }
-    if let Some(record) = noted.record {
-        record.answered(code, labels.is_watch());
+    if let Some(record) = request_state.record {
+        record.response_started(code, labels.is_watch());
     }
     tracing::debug!(%method, path, status = code, "request");
-    if let Some(class) = noted.class {
-        class.mark(response.headers_mut());
+    if let Some(class) = request_state.class {
+        class.add_headers(response.headers_mut());
     }
-    if let Some(deprecation) = noted.deprecated {
+    if let Some(deprecation) = request_state.deprecated {
         respond::add_warnings(response.headers_mut(), &[deprecation.text]);
     }
     if let Ok(id) = HeaderValue::from_str(&id) {
@@ -193,25 +111,25 @@ pub async fn handle(state: Shared, peer: Peer, request: Request) -> Response {
     response
 }
 
-/// The id that the client, or a server before this one, gave the request, or a new one.
+/// Returns the request's Audit-ID header, or a new ID.
 fn audit_id(headers: &HeaderMap) -> String {
     let given = headers.get(AUDIT_ID).and_then(|id| id.to_str().ok()).filter(|id| !id.is_empty());
     given.map_or_else(|| uuid::Uuid::new_v4().to_string(), str::to_string)
 }
 
-/// How long the request may take: what it says itself, if that is less than [`LIMIT`]. Long-running ones have no limit.
-fn limit(attributes: &Attributes, query: &Query) -> Result<Option<Duration>, ApiError> {
+/// Returns the `timeout` parameter capped at [`REQUEST_TIMEOUT`], or `None` for long-running requests.
+fn request_timeout(attributes: &Attributes, query: &Query) -> Result<Option<Duration>, ApiError> {
     if is_long_running(attributes) {
         return Ok(None);
     }
-    let asked = match query.get("timeout") {
-        "" => return Ok(Some(LIMIT)),
-        // One that is negative is none.
+    let requested = match query.get("timeout") {
+        "" => return Ok(Some(REQUEST_TIMEOUT)),
+        // A negative timeout is treated as unset.
         text => config::duration(text.strip_prefix('-').unwrap_or(text))
             .map_err(|why| ApiError::bad_request(format!("invalid timeout specified in the request URL - {why}")))?,
     };
-    let none = asked.is_zero() || query.get("timeout").starts_with('-');
-    Ok(Some(if none { LIMIT } else { asked.min(LIMIT) }))
+    let none = requested.is_zero() || query.get("timeout").starts_with('-');
+    Ok(Some(if none { REQUEST_TIMEOUT } else { requested.min(REQUEST_TIMEOUT) }))
 }
 
 fn is_apply(headers: &HeaderMap) -> bool {
@@ -225,18 +143,18 @@ async fn chain(
     query: Query,
     info: RequestInfo,
     id: &str,
-    noted: &mut Noted,
+    request_state: &mut RequestState,
 ) -> Result<Response, ApiError> {
     let path = request.uri().path().to_string();
-    let known = match limit(&info.attributes, &query) {
+    let authenticated = match request_timeout(&info.attributes, &query) {
         Ok(limit) => authenticate(&state, &peer, request.headers(), &path).await.map(|caller| (limit, caller)),
         Err(error) => Err(error),
     };
-    let user = known.as_ref().ok().map(|(_, caller)| &caller.user);
-    noted.record = follow(&state, &peer, id, &request, &info.attributes, user);
-    let (limit, Caller { user, token }) = known?;
+    let user = authenticated.as_ref().ok().map(|(_, caller)| &caller.user);
+    request_state.record = begin_audit(&state, &peer, id, &request, &info.attributes, user);
+    let (limit, Caller { user, token }) = authenticated?;
     if limit.is_none() {
-        noted.bearer = token.map(|token| Bearer(token.into()));
+        request_state.bearer = token.map(|token| Bearer(token.into()));
     }
     front_proxy::clear(request.headers_mut(), &state.config.front_proxy);
     let mut call = Call {
@@ -248,21 +166,21 @@ async fn chain(
         query,
         headers: request.headers().clone(),
         now: apimachinery::time::now_rfc3339(),
-        audit: noted.record.clone(),
+        audit: request_state.record.clone(),
         warnings: Mutex::default(),
         charges: Arc::default(),
         state,
     };
-    let ruled = impersonate(&mut call).await?;
-    let Ok(_seat) = seat(&call, &mut noted.class).await else {
-        noted.terminated = true;
-        return Ok(too_many(noted.class.as_ref()));
+    let needs_authorization = impersonate(&mut call).await?;
+    let Ok(_seat) = acquire_seat(&call, &mut request_state.class).await else {
+        request_state.terminated = true;
+        return Ok(too_many_requests(request_state.class.as_ref()));
     };
-    if ruled {
+    if needs_authorization {
         authorize(&call, &request)?;
     }
     let a = call.attributes();
-    noted.deprecated = warnings::deprecation(&a.group, &a.version, &a.resource);
+    request_state.deprecated = warnings::deprecation(&a.group, &a.version, &a.resource);
     let Some(limit) = limit else { return Box::pin(endpoints::dispatch(call, request)).await };
     if call.attributes().path.is_some() {
         return Box::pin(routes::serve(&call)).await;
@@ -278,39 +196,44 @@ async fn chain(
             result
         }
         Err(_) => {
-            noted.terminated = true;
+            request_state.terminated = true;
             Err(ApiError::timeout("request did not complete within the allotted timeout", 0))
         }
     }
 }
 
-/// Waits until the request may run. What goes on for long needs no seat, but for a watch while it begins.
-async fn seat(call: &Call, class: &mut Option<Arc<Class>>) -> Result<Option<Seat>, flowcontrol::queues::Reason> {
+/// Waits for flow control to admit the request. Long-running requests are exempt, except for watch initialization.
+async fn acquire_seat(
+    call: &Call,
+    class: &mut Option<Arc<Classification>>,
+) -> Result<Option<Seat>, flowcontrol::queues::RejectReason> {
     let a = call.attributes();
     if is_long_running(a) && a.verb != "watch" {
         return Ok(None);
     }
-    call.state.flow.enter(&call.user, a, work(call), class).await.map(Some)
+    call.state.limiter.acquire(&call.user, a, work(call), class).await.map(Some)
 }
 
-/// What the request does, as far as its width goes.
+/// Describes the request for the work estimator.
 fn work(call: &Call) -> Work {
     let (a, query) = (call.attributes(), &call.query);
     let begins_with_list = a.verb == "list" || (a.verb == "watch" && query.flag("sendInitialEvents"));
     let writes = matches!(a.verb.as_str(), "create" | "update" | "patch" | "delete");
-    let Some(res) = (begins_with_list || writes).then(|| lookup(&a.group, &a.version, &a.resource)).flatten() else {
+    let registry = call.state.storage.registry();
+    let Some(res) = (begins_with_list || writes).then(|| registry.lookup(&a.group, &a.version, &a.resource)).flatten()
+    else {
         return Work::Plain;
     };
     if writes {
-        return Work::Write(call.state.watchers.interested((res.group, res.plural), &a.namespace, &a.name));
+        return Work::Write(call.state.watchers.interested(&res.gvr, &a.namespace, &a.name));
     }
-    let Some(stored) = call.state.storage.stored(res) else { return Work::Plain };
+    let Some(stats) = call.state.storage.stats(res) else { return Work::Plain };
     let (version, limit) = (query.get("resourceVersion"), query.get("limit").parse().unwrap_or(0));
     let exact = query.get("resourceVersionMatch") == "Exact"
         || !query.get("continue").is_empty()
         || (limit > 0 && !matches!(version, "" | "0") && query.get("resourceVersionMatch").is_empty());
     Work::List {
-        stored,
+        stats,
         limit,
         single: !a.name.is_empty(),
         selective: !query.get("labelSelector").is_empty() || !query.get("fieldSelector").is_empty(),
@@ -318,35 +241,35 @@ fn work(call: &Call) -> Work {
     }
 }
 
-/// Upstream's answer, which is text and not a Status.
-fn too_many(class: Option<&Arc<Class>>) -> Response {
+/// Returns upstream's 429, which is plain text rather than a Status.
+fn too_many_requests(class: Option<&Arc<Classification>>) -> Response {
     let mut response = respond::text(429, "Too many requests, please try again later.\n");
-    let after = class.map_or(1, |class| class.refused());
+    let after = class.map_or(1, |class| class.record_rejection());
     response.headers_mut().insert(http::header::RETRY_AFTER, HeaderValue::from(after));
     response
 }
 
 async fn authenticate(state: &Shared, peer: &Peer, headers: &HeaderMap, path: &str) -> Result<Caller, ApiError> {
-    let (attempt, result) = match authn::authenticate(state, peer, headers).await {
-        Ok(Some(caller)) => (Attempt::Success, Ok(caller)),
-        Ok(None) if state.outside.admits_anonymous(path, routes::is_public(path)) => {
-            (Attempt::Success, Ok(UserInfo::anonymous().into()))
+    let (attempt, result) = match authn::authenticate(&state.authenticator(), peer, headers).await {
+        Ok(Some(caller)) => (AuthenticationResult::Success, Ok(caller)),
+        Ok(None) if state.authenticators.allows_anonymous(path, routes::is_public(path)) => {
+            (AuthenticationResult::Success, Ok(UserInfo::anonymous().into()))
         }
-        Ok(None) => (Attempt::Failure, Err(ApiError::unauthorized())),
+        Ok(None) => (AuthenticationResult::Failure, Err(ApiError::unauthorized())),
         Err(why) => {
-            tracing::debug!(peer = %peer.address, %why, "a token was refused");
-            (Attempt::Error, Err(ApiError::unauthorized()))
+            tracing::debug!(peer = %peer.address, %why, "rejected a bearer token");
+            (AuthenticationResult::Error, Err(ApiError::unauthorized()))
         }
     };
-    state.metrics.attempted(attempt);
+    state.metrics.record_authentication(attempt);
     if let Ok(caller) = &result {
-        state.metrics.asked_by(&caller.user.name);
+        state.metrics.record_user(&caller.user.name);
     }
     result
 }
 
-/// Begins to record the request, if the audit policy says so.
-fn follow(
+/// Starts an audit record if the policy selects the request.
+fn begin_audit(
     state: &Shared,
     peer: &Peer,
     id: &str,
@@ -355,27 +278,27 @@ fn follow(
     user: Option<&UserInfo>,
 ) -> Option<Arc<Record>> {
     let auditor = state.audit.as_ref()?;
-    let asked = Asked {
+    let requested = RequestMetadata {
         id,
         attributes,
         uri: request.uri().path_and_query().map(ToString::to_string).unwrap_or_default(),
         source: peer.address.ip().to_string(),
         agent: header(request.headers(), &http::header::USER_AGENT).unwrap_or_default(),
     };
-    auditor.follow(&asked, user)
+    auditor.begin(&requested, user)
 }
 
-/// Makes the request that of the user whom its headers name, if the caller may do that. Returns whether access rules are to
-/// decide about it, which they do unless it is a probe of a server that does not know them yet.
+/// Authorizes and applies the impersonation headers. Returns whether the request needs authorization, which is false
+/// only for health probes that arrive before the RBAC bootstrap policy is loaded.
 async fn impersonate(call: &mut Call) -> Result<bool, ApiError> {
     let other = impersonate::requested(&call.headers).map_err(|why| ApiError::impersonation(&call.path, &why))?;
     let authorizer = &call.state.authorizer;
     // Superusers need no rules.
-    if !authorizer.is_complete() && (other.is_some() || !call.user.in_group("system:masters")) {
+    if !authorizer.is_ready() && (other.is_some() || !call.user.in_group("system:masters")) {
         if other.is_none() && bootstrap::HEALTH.contains(&call.path.as_str()) {
             return Ok(false);
         }
-        if tokio::time::timeout(RULES_PATIENCE, authorizer.complete()).await.is_err() {
+        if tokio::time::timeout(RBAC_BOOTSTRAP_TIMEOUT, authorizer.ready()).await.is_err() {
             return Err(ApiError::unavailable("the default access rules are not in place yet"));
         }
     }
@@ -387,7 +310,7 @@ async fn impersonate(call: &mut Call) -> Result<bool, ApiError> {
     }
     call.user = other.user;
     if let Some(record) = &call.audit {
-        record.impersonates(&call.user);
+        record.set_impersonated_user(&call.user);
     }
     Ok(true)
 }
@@ -397,14 +320,14 @@ fn authorize(call: &Call, request: &Request) -> Result<(), ApiError> {
     let decision = call.state.authorizer.authorize(&call.user, attributes);
     if let Some(record) = &call.audit {
         match &decision {
-            Decision::Allow(why) => record.decided("allow", why),
-            Decision::Deny(why) => record.decided("forbid", why),
+            Decision::Allow(why) => record.set_decision("allow", why),
+            Decision::Deny(why) => record.set_decision("forbid", why),
         }
     }
     if let Decision::Deny(why) = decision {
         return Err(authz::forbidden(&call.user, attributes, &why));
     }
-    // A WebSocket begins with GET, yet running a command is more than reading.
+    // A WebSocket handshake is a GET, but running a command must require more than read access.
     let upgrade = request.headers().contains_key(http::header::UPGRADE);
     if upgrade
         && attributes.verb == "get"

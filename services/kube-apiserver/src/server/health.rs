@@ -1,16 +1,17 @@
-//! /healthz, /livez and /readyz: each a list of checks, and each check by its own path. Texts are upstream's.
+//! /healthz, /livez and /readyz. Each runs a list of checks, which also have their own paths. Output matches
+//! upstream's.
 
-use super::body::Response;
-use super::handler::Call;
-use super::respond;
-use crate::errors::ApiError;
+use crate::context::Call;
+use crate::transport::body::Response;
+use crate::transport::respond;
+use api_resources::errors::ApiError;
 use std::fmt::Write;
 use std::time::Duration;
 
-/// How long a probe waits for the store.
-const STORE_PATIENCE: Duration = Duration::from_secs(2);
-/// What is done once at start, under upstream's names and in its order.
-const HOOKS: &[&str] = &[
+/// Timeout of the etcd check.
+const ETCD_TIMEOUT: Duration = Duration::from_secs(2);
+/// Post-start hooks, with upstream's names and order.
+const POST_START_HOOKS: &[&str] = &[
     "poststarthook/start-apiserver-admission-initializer",
     "poststarthook/generic-apiserver-start-informers",
     "poststarthook/priority-and-fairness-config-consumer",
@@ -25,26 +26,26 @@ const HOOKS: &[&str] = &[
     "poststarthook/start-kubernetes-service-cidr-controller",
 ];
 
-/// Where the checks are found. What depends on how the server is configured is not told here.
+/// Lists the paths of all checks except those that depend on configuration.
 pub fn paths() -> Vec<String> {
     let mut paths = Vec::new();
     for which in ["healthz", "livez", "readyz"] {
         let own: &[&str] = if which == "readyz" { &["etcd-readiness", "informer-sync", "shutdown"] } else { &[] };
-        let checks = ["ping", "log", "etcd"].iter().chain(own).chain(HOOKS);
+        let checks = ["ping", "log", "etcd"].iter().chain(own).chain(POST_START_HOOKS);
         paths.push(format!("/{which}"));
         paths.extend(checks.map(|check| format!("/{which}/{check}")));
     }
     paths
 }
 
-/// A check and what is wrong; reasons are shown only to who asks for that check.
+/// Name and result of a check. The failure reason is shown only on the check's own path.
 type Check = (&'static str, Result<(), String>);
 
-/// Answers `/readyz`, or `/readyz/etcd`, whose last part is `single`.
+/// Serves `/<which>`, or `/<which>/<single>` for one check.
 pub async fn serve(call: &Call, which: &'static str, single: &str) -> Result<Response, ApiError> {
     let checks = checks(call, which).await;
     for (name, result) in checks.iter().filter(|(name, _)| single.is_empty() || *name == single) {
-        call.state.metrics.checked(which, name, result.is_ok());
+        call.state.metrics.record_health_check(which, name, result.is_ok());
     }
     if !single.is_empty() {
         let (_, result) = checks.iter().find(|(name, _)| *name == single).ok_or_else(ApiError::no_such_path)?;
@@ -59,7 +60,7 @@ pub async fn serve(call: &Call, which: &'static str, single: &str) -> Result<Res
 
 async fn checks(call: &Call, which: &str) -> Vec<Check> {
     let state = &call.state;
-    let store = match tokio::time::timeout(STORE_PATIENCE, state.storage.store().revision()).await {
+    let store = match tokio::time::timeout(ETCD_TIMEOUT, state.storage.store().revision()).await {
         Ok(reply) => reply.map(drop).map_err(|e| e.to_string()),
         Err(_) => Err("the store does not answer in time".into()),
     };
@@ -76,15 +77,15 @@ async fn checks(call: &Call, which: &str) -> Vec<Check> {
     if which == "readyz" {
         checks.push(("informer-sync", started("the first read of the store")));
     }
-    checks.extend(HOOKS.iter().map(|hook| (*hook, started("the start"))));
+    checks.extend(POST_START_HOOKS.iter().map(|hook| (*hook, started("the start"))));
     if which == "readyz" {
-        let ending = state.shutdown.triggered();
-        checks.push(("shutdown", if ending { Err("process is shutting down".into()) } else { Ok(()) }));
+        let shutting_down = state.shutdown.triggered();
+        checks.push(("shutdown", if shutting_down { Err("process is shutting down".into()) } else { Ok(()) }));
     }
     checks
 }
 
-/// `ok`, or the checks line by line: to who asks, and if one fails.
+/// Returns status and body: `ok`, or one line per check if `verbose` is set or a check failed.
 fn report(which: &str, checks: &[Check], mut excluded: Vec<&str>, verbose: bool) -> (u16, String) {
     excluded.sort_unstable();
     excluded.dedup();

@@ -6,8 +6,8 @@
 //! requests, so no request needs a timer of its own. It polls, because pods, which most tokens are bound to, change
 //! much more often than that.
 
-use super::Shared;
-use crate::authn::bearer::{self, Refusal};
+use crate::authn::bearer::{self, TokenError};
+use crate::state::Shared;
 use daemon::socket::{AbortHandle, WeakAbortHandle};
 use parking_lot::Mutex;
 use std::collections::HashMap;
@@ -49,16 +49,18 @@ impl LongRunning {
 }
 
 /// Checks the tokens of long-running requests until the server shuts down.
-pub async fn run(state: Shared) {
+pub async fn run(state: Shared, long_running: Arc<LongRunning>) {
     loop {
         tokio::select! {
             () = state.closing.wait() => return,
             () = tokio::time::sleep(INTERVAL) => {}
         }
-        for token in state.long_running.tokens() {
+        for token in long_running.tokens() {
             // An unreachable store or token issuer does not make a token invalid.
-            if let Err(Refusal::Invalid(why)) = bearer::verify(&state, &token, state.config.audiences()).await {
-                let requests = state.long_running.abort(&token);
+            if let Err(TokenError::Invalid(why)) =
+                bearer::verify(&state.authenticator(), &token, state.config.audiences()).await
+            {
+                let requests = long_running.abort(&token);
                 tracing::info!(requests, why, "aborted long-running requests whose token is no longer valid");
             }
         }

@@ -1,65 +1,71 @@
-//! What is not an object: health, version, metrics, discovery, OpenAPI, token issuer documents.
+//! Non-resource paths: health, version, metrics, discovery, OpenAPI and OIDC issuer discovery.
 
-use super::body::Response;
-use super::handler::Call;
-use super::{GIT_VERSION, health, metrics, respond};
-use crate::discovery::Aggregated;
+use super::{GIT_VERSION, health};
+use crate::context::Call;
 use crate::endpoints::encode;
-use crate::errors::ApiError;
-use crate::openapi::Document;
-use crate::{discovery, flowcontrol, openapi, ordered};
+use crate::transport::body::Response;
+use crate::transport::respond;
+use crate::{flowcontrol, metrics};
+use api_resources::discovery::Aggregated;
+use api_resources::errors::ApiError;
+use api_resources::openapi::Document;
+use api_resources::registry::Registry;
+use api_resources::{discovery, openapi, ordered};
 use apimachinery::time;
 use http::header::{
     ACCEPT, CACHE_CONTROL, CONTENT_ENCODING, CONTENT_TYPE, ETAG, HeaderValue, IF_NONE_MATCH, LOCATION, VARY,
 };
 use http::{Method, StatusCode};
 use serde_json::{Value, json};
+use std::sync::Arc;
 
-/// Paths anybody may read: probes have no credentials.
+/// Returns true for paths open to anonymous requests; probes have no credentials.
 pub fn is_public(path: &str) -> bool {
     let first = path.trim_start_matches('/').split('/').next().unwrap_or_default();
     matches!(first, "healthz" | "livez" | "readyz") || path.trim_end_matches('/') == "/version"
 }
 
-/// Answers a path that is no resource.
+/// Serves a non-resource path.
 pub async fn serve(call: &Call) -> Result<Response, ApiError> {
     if !matches!(call.method, Method::GET | Method::HEAD) {
         return Err(ApiError::method_not_allowed("", ""));
     }
     let path = call.path.trim_end_matches('/');
     let parts: Vec<&str> = path.trim_start_matches('/').split('/').collect();
+    let registry = Arc::clone(&call.state.storage.registry());
+    let served = registry.resources();
     match parts.as_slice() {
         ["livez", single @ ..] => health::serve(call, "livez", &single.join("/")).await,
         ["healthz", single @ ..] => health::serve(call, "healthz", &single.join("/")).await,
         ["readyz", single @ ..] => health::serve(call, "readyz", &single.join("/")).await,
         ["version"] => Ok(respond::bytes(200, ordered::pretty(&version()))),
         ["metrics", "slis"] => Ok(respond::text(200, metrics::slis(&call.state.metrics))),
-        ["metrics"] => Ok(respond::text(200, metrics::text(&call.state))),
-        [""] => Ok(respond::bytes(200, ordered::pretty(&json!({"paths": paths()})))),
-        ["api"] => discovered(call, true, || discovery::core_versions(call.state.config.address())),
-        ["apis"] => discovered(call, false, discovery::groups),
-        ["api", version] => found(call, discovery::resources("", version)),
-        ["apis", group] => found(call, discovery::group(group)),
-        ["apis", group, version] => found(call, discovery::resources(group, version)),
+        ["metrics"] => Ok(respond::text(200, super::metrics::text(&call.state))),
+        [""] => Ok(respond::bytes(200, ordered::pretty(&json!({"paths": paths(&registry)})))),
+        ["api"] => discovery_root(call, true, || discovery::core_versions(call.state.config.address())),
+        ["apis"] => discovery_root(call, false, || discovery::groups(served)),
+        ["api", version] => document_or_404(call, discovery::resources(served, "", version)),
+        ["apis", group] => document_or_404(call, discovery::group(served, group)),
+        ["apis", group, version] => document_or_404(call, discovery::resources(served, group, version)),
         ["debug", "api_priority_and_fairness", table] => {
-            let text = call.state.flow.fair().and_then(|control| flowcontrol::dump::text(control, table));
+            let text = call.state.limiter.flow_control().and_then(|control| flowcontrol::dump::text(control, table));
             Ok(respond::text(200, text.ok_or_else(ApiError::no_such_page)?))
         }
-        ["openapi", "v2"] => openapi_v2(call),
-        ["openapi", "v3"] => cached(call, openapi::v3_index()),
-        ["openapi", "v3", gv @ ..] => openapi_v3(call, &gv.join("/")),
+        ["openapi", "v2"] => openapi_v2(call, registry.openapi()),
+        ["openapi", "v3"] => cached(call, registry.openapi().v3_index()),
+        ["openapi", "v3", gv @ ..] => openapi_v3(call, registry.openapi(), &gv.join("/")),
         ["openid", "v1", "jwks"] => {
-            let mut response = for_verifiers(&call.state.tokens.jwks());
+            let mut response = cacheable(&call.state.tokens.jwks());
             response.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static("application/jwk-set+json"));
             Ok(response)
         }
-        [".well-known", "openid-configuration"] => Ok(for_verifiers(&call.state.tokens.openid_configuration())),
+        [".well-known", "openid-configuration"] => Ok(cacheable(&call.state.tokens.openid_configuration())),
         _ => Err(ApiError::no_such_page()),
     }
 }
 
-/// What /, the list of them, names.
-fn paths() -> Vec<String> {
+/// Returns the paths listed at `/`.
+fn paths(registry: &Registry) -> Vec<String> {
     const FIXED: &[&str] = &[
         "/.well-known/openid-configuration",
         "/metrics",
@@ -70,27 +76,27 @@ fn paths() -> Vec<String> {
         "/openid/v1/jwks",
         "/version",
     ];
-    let mut paths = discovery::paths();
+    let mut paths = discovery::paths(registry.resources());
     paths.extend(FIXED.iter().map(ToString::to_string));
     paths.extend(health::paths());
     paths.sort_unstable();
     paths
 }
 
-/// Those who verify tokens elsewhere may keep what they need for it.
-fn for_verifiers(document: &Value) -> Response {
+/// Responds with a document that external token verifiers may cache for an hour.
+fn cacheable(document: &Value) -> Response {
     let mut response = respond::json(200, document);
     response.headers_mut().insert(CACHE_CONTROL, HeaderValue::from_static("public, max-age=3600"));
     response
 }
 
-fn found(call: &Call, document: Option<Value>) -> Result<Response, ApiError> {
+fn document_or_404(call: &Call, document: Option<Value>) -> Result<Response, ApiError> {
     encode::value(call, 200, &document.ok_or_else(ApiError::no_such_page)?)
 }
 
-fn discovered(call: &Call, core: bool, plain: impl Fn() -> Value) -> Result<Response, ApiError> {
+fn discovery_root(call: &Call, core: bool, plain: impl Fn() -> Value) -> Result<Response, ApiError> {
     if call.header(ACCEPT).is_some_and(wants_aggregated) {
-        return Ok(aggregated(call, discovery::aggregated_document(core)));
+        return Ok(aggregated(call, call.state.storage.registry().aggregated_discovery(core)));
     }
     let mut response = encode::value(call, 200, &plain())?;
     response.headers_mut().insert(VARY, HeaderValue::from_static("Accept"));
@@ -98,7 +104,7 @@ fn discovered(call: &Call, core: bool, plain: impl Fn() -> Value) -> Result<Resp
 }
 
 fn aggregated(call: &Call, document: &Aggregated) -> Response {
-    let known = knows(call, &document.hash);
+    let known = etag_matches(call, &document.hash);
     let mut response = if known { not_modified() } else { respond::bytes(200, document.bytes.clone()) };
     let headers = response.headers_mut();
     headers.extend(tag(&document.hash).map(|tag| (ETAG, tag)));
@@ -116,31 +122,31 @@ fn wants_aggregated(accept: &str) -> bool {
     })
 }
 
-fn openapi_v2(call: &Call) -> Result<Response, ApiError> {
+fn openapi_v2(call: &Call, documents: &openapi::Documents) -> Result<Response, ApiError> {
     use openapi::binary::{MEDIA_TYPE, OLD_MEDIA_TYPE};
-    if !wants_binary(call, MEDIA_TYPE, OLD_MEDIA_TYPE)? {
-        return cached(call, openapi::v2());
+    if !prefers_protobuf(call, MEDIA_TYPE, OLD_MEDIA_TYPE)? {
+        return cached(call, documents.v2());
     }
-    let mut response = cached(call, openapi::v2_binary())?;
+    let mut response = cached(call, documents.v2_binary())?;
     response.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static(MEDIA_TYPE));
     Ok(response)
 }
 
-fn openapi_v3(call: &Call, group_version: &str) -> Result<Response, ApiError> {
+fn openapi_v3(call: &Call, documents: &openapi::Documents, group_version: &str) -> Result<Response, ApiError> {
     use openapi::binary3::{MEDIA_TYPE, OLD_MEDIA_TYPE};
-    let text = openapi::v3(group_version).ok_or_else(ApiError::no_such_path)?;
-    if !wants_binary(call, MEDIA_TYPE, OLD_MEDIA_TYPE)? {
+    let text = documents.v3(group_version).ok_or_else(ApiError::no_such_path)?;
+    if !prefers_protobuf(call, MEDIA_TYPE, OLD_MEDIA_TYPE)? {
         return versioned(call, text);
     }
-    let mut response = versioned(call, openapi::v3_binary(group_version).ok_or_else(ApiError::no_such_path)?)?;
+    let mut response = versioned(call, documents.v3_binary(group_version).ok_or_else(ApiError::no_such_path)?)?;
     if response.status() == StatusCode::OK {
         response.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static(MEDIA_TYPE));
     }
     Ok(response)
 }
 
-/// Whether the client wants protobuf rather than JSON, by what it names first; 406 if it wants neither.
-fn wants_binary(call: &Call, media_type: &str, old_media_type: &str) -> Result<bool, ApiError> {
+/// Returns true if the Accept header lists protobuf before JSON; 406 if it lists neither.
+fn prefers_protobuf(call: &Call, media_type: &str, old_media_type: &str) -> Result<bool, ApiError> {
     let accept = call.header(ACCEPT).unwrap_or("*/*");
     for clause in accept.split(',').filter_map(|clause| clause.split(';').next()) {
         match clause.trim() {
@@ -152,7 +158,7 @@ fn wants_binary(call: &Call, media_type: &str, old_media_type: &str) -> Result<b
     Err(ApiError::not_acceptable(&["application/json", media_type]))
 }
 
-/// A document whose address may carry its hash: then clients may keep it for good, and those with an old address are sent to the new one.
+/// Serves a document as immutable if the URL has its current hash, and redirects if the hash is outdated.
 fn versioned(call: &Call, document: &Document) -> Result<Response, ApiError> {
     let hash = call.query.get("hash");
     if hash.is_empty() {
@@ -169,11 +175,11 @@ fn versioned(call: &Call, document: &Document) -> Result<Response, ApiError> {
     Ok(response)
 }
 
-/// A large constant document, with an entity tag so that it is sent once, and small to those who can unpack it.
+/// Serves a large static document with an ETag, gzipped if the client accepts it.
 fn cached(call: &Call, document: &Document) -> Result<Response, ApiError> {
-    let mut response = if knows(call, &document.hash) {
+    let mut response = if etag_matches(call, &document.hash) {
         not_modified()
-    } else if encode::takes_gzip(call) {
+    } else if encode::accepts_gzip(call) {
         let mut response = respond::bytes(200, document.packed.clone());
         response.headers_mut().insert(CONTENT_ENCODING, HeaderValue::from_static("gzip"));
         response
@@ -185,8 +191,8 @@ fn cached(call: &Call, document: &Document) -> Result<Response, ApiError> {
     Ok(response)
 }
 
-/// Whether the client has it already.
-fn knows(call: &Call, hash: &str) -> bool {
+/// Returns true if If-None-Match contains the hash.
+fn etag_matches(call: &Call, hash: &str) -> bool {
     let tag = format!("\"{hash}\"");
     call.header(IF_NONE_MATCH).is_some_and(|tags| tags.split(',').any(|t| t.trim() == tag))
 }
@@ -201,7 +207,7 @@ fn not_modified() -> Response {
     response
 }
 
-/// /version. From which sources the program was made it knows if whoever built it said so.
+/// Returns /version. Commit and date come from `SOURCE_COMMIT` and `SOURCE_DATE_EPOCH` at build time.
 pub fn version() -> Value {
     let commit = option_env!("SOURCE_COMMIT").unwrap_or_default();
     let seconds = option_env!("SOURCE_DATE_EPOCH").and_then(|text| text.parse().ok()).unwrap_or(0);

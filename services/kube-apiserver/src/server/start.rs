@@ -1,23 +1,24 @@
 //! Start order: flags, store, caches, listener, bootstrap, ready.
 
-use super::listener::{self, Peers};
+use super::listener::{self, PeerVerifier};
 use super::long_running::{self, LongRunning};
-use super::{Metrics, Shared, State};
-use crate::admission::config::Configuration;
+use crate::admission::PLUGINS;
+use crate::allocator::Allocators;
 use crate::audit::Auditor;
-use crate::authn::Outside;
+use crate::authn::ExternalAuthenticators;
 use crate::authz::Authorizer;
 use crate::bootstrap;
 use crate::config::Config;
+use crate::flowcontrol::RequestLimiter;
 use crate::flowcontrol::watchers::Watchers;
-use crate::flowcontrol::{self, Admission};
+use crate::metrics::Metrics;
+use crate::pod_security::config::Configuration;
 use crate::proxy::Backends;
-use crate::registry::alloc::Allocators;
-use crate::registry::{self, lookup};
+use crate::state::{Shared, State};
 use crate::storage::encryption::Encryption;
 use crate::storage::{Storage, Store, compactor};
 use crate::tokens::Tokens;
-use clap::Parser;
+use clap::{CommandFactory, FromArgMatches};
 use daemon::backoff::Backoff;
 use daemon::tls::ClientAuth;
 use std::net::SocketAddr;
@@ -27,8 +28,9 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 use tokio::net::TcpListener;
 
-/// Caches that admission and authentication read without waiting: filled before the server says it is ready. The others start when used.
-const NEEDED: &[(&str, &str, &str)] = &[
+/// Caches that admission and authentication read without waiting. They must sync before the server is ready; all others
+/// start on first use.
+const REQUIRED_CACHES: &[(&str, &str, &str)] = &[
     ("", "v1", "namespaces"),
     ("", "v1", "serviceaccounts"),
     ("", "v1", "services"),
@@ -37,13 +39,13 @@ const NEEDED: &[(&str, &str, &str)] = &[
     ("", "v1", "persistentvolumes"),
 ];
 
-/// The process.
+/// Runs the API server until `shutdown`.
 pub fn run(args: Vec<String>, shutdown: daemon::Shutdown) -> daemon::Running {
     Box::pin(run_process(args, shutdown))
 }
 
 async fn run_process(args: Vec<String>, shutdown: daemon::Shutdown) -> daemon::Outcome {
-    let config = Config::try_parse_from(args)?;
+    let config = parse_flags(args)?;
     let proxies = config.front_proxy.requestheader_client_ca_file.as_deref();
     let authorities: Vec<&Path> = std::iter::once(config.client_ca_file.as_path()).chain(proxies).collect();
     let tls = daemon::tls::server_config_of(
@@ -54,6 +56,8 @@ async fn run_process(args: Vec<String>, shutdown: daemon::Shutdown) -> daemon::O
         &[b"h2", b"http/1.1"],
     )?;
     let listener = TcpListener::bind(SocketAddr::new(config.bind_address, config.secure_port)).await?;
+    let peers = Arc::new(PeerVerifier::new(&config)?);
+    let long_running = Arc::new(LongRunning::default());
     let state = build(config, shutdown)?;
     tracing::info!(address = %listener.local_addr()?, store = ?state.config.etcd_servers, "serving");
     tokio::spawn(compactor::run(
@@ -62,38 +66,35 @@ async fn run_process(args: Vec<String>, shutdown: daemon::Shutdown) -> daemon::O
         state.shutdown.clone(),
     ));
     tokio::spawn(become_ready(state.clone()));
-    tokio::spawn(long_running::run(state.clone()));
-    listener::serve(state, listener, tls).await;
+    tokio::spawn(long_running::run(state.clone(), long_running.clone()));
+    listener::serve(state, peers, long_running, listener, tls).await;
     tracing::info!("stopped");
     Ok(())
 }
 
-/// Puts the state together; nothing is awaited, so that health can be answered at once.
-pub fn build(config: Config, shutdown: daemon::Shutdown) -> Result<Shared, daemon::Failure> {
+/// Builds the state without waiting for the store, so that health checks are served immediately.
+fn build(config: Config, shutdown: daemon::Shutdown) -> Result<Shared, daemon::Failure> {
     let store = Store::connect(&config)?;
     let event_ttl = i64::try_from(config.event_ttl.as_secs()).unwrap_or(i64::MAX);
     let encryption = Encryption::new(&config)?;
     if config.encryption_provider_config_automatic_reload {
-        tokio::spawn(encryption.clone().follow(shutdown.clone()));
+        tokio::spawn(encryption.clone().watch(shutdown.clone()));
     }
-    let outside = Outside::new(&config)?;
-    tokio::spawn(outside.clone().follow(shutdown.clone()));
+    let authenticators = ExternalAuthenticators::new(&config)?;
+    tokio::spawn(authenticators.clone().watch(shutdown.clone()));
     let storage = Storage::new(store, encryption, event_ttl);
     Ok(Arc::new(State {
         authorizer: Authorizer::new(storage.clone(), &config.authorization_mode),
         tokens: Tokens::new(&config)?,
-        outside,
-        peers: Peers::new(&config)?,
-        long_running: LongRunning::default(),
+        authenticators,
         backends: Backends::new(&config)?,
-        alloc: Allocators::new(&config)?,
-        admission: Configuration::read(config.admission_control_config_file.as_deref())?,
-        table: registry::table(),
+        allocators: Allocators::new(&config)?,
+        pod_security: Configuration::read(config.admission_control_config_file.as_deref())?,
         ready: AtomicBool::new(false),
         audit: Auditor::new(&config)?,
-        flow: Admission::new(&config)?,
+        limiter: RequestLimiter::new(&config)?,
         watchers: Watchers::default(),
-        metrics: Metrics::default(),
+        metrics: Arc::new(Metrics::new(PLUGINS.iter().map(|plugin| plugin.name()))),
         storage,
         closing: delayed(&shutdown, config.shutdown_delay_duration),
         config,
@@ -117,20 +118,60 @@ fn delayed(shutdown: &daemon::Shutdown, delay: Duration) -> daemon::Shutdown {
 }
 
 async fn become_ready(state: Shared) {
-    state.authorizer.filled().await;
-    for (group, version, plural) in NEEDED {
-        if let Some(res) = lookup(group, version, plural) {
+    state.authorizer.synced().await;
+    for (group, version, plural) in REQUIRED_CACHES {
+        if let Some(res) = state.resource(group, version, plural) {
             state.storage.cache(res).synced().await;
         }
     }
     let mut backoff = Backoff::default();
     while let Err(error) = bootstrap::run(state.clone()).await {
-        tracing::warn!(%error, "bootstrap objects; trying again");
+        tracing::warn!(%error, "failed to create bootstrap objects; retrying");
         tokio::time::sleep(backoff.next_delay()).await;
     }
-    tokio::spawn(flowcontrol::keeper::run(state.clone()));
+    tokio::spawn(bootstrap::flowcontrol::run(state.clone()));
     tokio::spawn(bootstrap::identity::run(state.clone()));
     tokio::spawn(bootstrap::restore::run(state.clone()));
     state.ready.store(true, Ordering::Release);
     tracing::info!("ready");
+}
+
+/// Parses the command line and rejects names of admission plugins that do not exist.
+fn parse_flags(args: impl IntoIterator<Item: Into<std::ffi::OsString> + Clone>) -> Result<Config, clap::Error> {
+    let command = Config::command().mut_arg("enable_admission_plugins", |arg| arg.value_parser(plugin));
+    Config::from_arg_matches(&command.try_get_matches_from(args)?)
+}
+
+fn plugin(name: &str) -> Result<String, String> {
+    let known = PLUGINS.iter().any(|plugin| plugin.name() == name);
+    if known { Ok(name.to_owned()) } else { Err("unknown admission plugin".to_owned()) }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn kubeadm_flags_are_accepted() {
+        let parse = |more: &str| {
+            let given = "--advertise-address=10.0.0.1 --authorization-mode=Node,RBAC --client-ca-file=ca --enable-bootstrap-token-auth=true \
+                --etcd-cafile=ca --etcd-certfile=c --etcd-keyfile=k --etcd-servers=https://127.0.0.1:2379 --kubelet-client-certificate=c \
+                --kubelet-client-key=k --proxy-client-cert-file=c --proxy-client-key-file=k --requestheader-allowed-names=front-proxy-client \
+                --requestheader-client-ca-file=ca --requestheader-extra-headers-prefix=X-Remote-Extra- --requestheader-group-headers=X-Remote-Group \
+                --requestheader-username-headers=X-Remote-User --secure-port=6443 --service-account-issuer=https://kubernetes.default.svc.cluster.local \
+                --service-account-key-file=p --service-account-signing-key-file=k --service-cluster-ip-range=10.96.0.0/12 --tls-cert-file=c \
+                --tls-private-key-file=k";
+            parse_flags(["kube-apiserver"].into_iter().chain(given.split_whitespace()).chain(more.split(' ')))
+        };
+        let settled = "--allow-privileged=true --enable-admission-plugins=NodeRestriction \
+                       --kubelet-preferred-address-types=InternalIP,ExternalIP,Hostname";
+        assert!(parse(settled).is_ok(), "{:?}", parse(settled).err());
+        for other in [
+            "--allow-privileged=false",
+            "--enable-admission-plugins=AlwaysDeny",
+            "--kubelet-preferred-address-types=Hostname,InternalIP",
+        ] {
+            assert!(parse(other).is_err(), "{other}");
+        }
+    }
 }

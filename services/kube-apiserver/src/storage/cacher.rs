@@ -1,14 +1,13 @@
-//! The task that keeps a watch cache in step with the store, and the handle through which requests read it.
+//! A watch cache with the task that keeps it in sync with the store.
 
 use super::cache::{Cache, Event, TooOld};
 use super::codec::Stored;
 use super::encryption::Encryption;
 use super::etcd::{Entry, Store, StoreError};
-use super::keys;
-use super::outgoing::Expected;
-use crate::errors::ApiError;
-use crate::flowcontrol;
-use crate::registry::Resource;
+use super::pending_writes::PendingWrites;
+use super::{Stats, keys};
+use api_resources::errors::ApiError;
+use api_resources::resource::Resource;
 use daemon::backoff::Backoff;
 use parking_lot::RwLock;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -17,70 +16,83 @@ use std::time::{Duration, Instant};
 use store_api::etcdserverpb as pb;
 use store_api::mvccpb::event::EventType;
 use tokio::sync::{mpsc, watch};
+use tokio_util::sync::CancellationToken;
 
-/// How many entries the first read asks for at a time.
-const PAGE: i64 = 2000;
-/// How long a request waits for the cache to catch up.
-const PATIENCE: Duration = Duration::from_secs(3);
-/// How soon a progress request is repeated: the first may have been dropped with a broken stream.
-const ASK_AGAIN: Duration = Duration::from_millis(100);
+/// Page size of the initial list.
+const PAGE_SIZE: i64 = 2000;
+/// Time that a request waits for the cache to catch up.
+const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(3);
+/// Retry interval of progress requests, which are lost if the stream breaks.
+const PROGRESS_RETRY_INTERVAL: Duration = Duration::from_millis(100);
 
-/// Events from one place of the history on.
 pub struct Batch {
-    /// Some of them, or none if nothing has happened since.
     pub events: Vec<Arc<Event>>,
-    /// Where to go on.
-    pub place: u64,
-    /// Whether there are more.
+    /// Start of the next batch.
+    pub cursor: u64,
+    /// More events are already available.
     pub more: bool,
-    /// The revision that a watcher who has seen them has reached.
+    /// The watcher's revision after this batch.
     pub reached: i64,
 }
 
 /// One resource's watch cache.
 pub struct Cacher {
-    res: &'static Resource,
+    res: Arc<Resource>,
+    stopped: CancellationToken,
     store: Store,
     encryption: Arc<Encryption>,
     cache: RwLock<Cache>,
-    /// What was written here and is still to be told by the store.
-    pub(super) expected: Expected,
-    /// The cache's revision, for those who wait; -1 before the first read.
+    /// This server's writes whose watch events have not arrived yet.
+    pub(super) pending: PendingWrites,
+    /// Publishes the cache's revision; -1 until the initial list completes.
     revision: watch::Sender<i64>,
-    /// An object in the store cannot be read: clients are not served from here until it can. What was cached before stays for the server's own decisions.
+    /// Set while a stored object is unreadable. Clients are not served, but the server's own lookups still use the old
+    /// contents.
     broken: AtomicBool,
-    /// Where to ask for progress on the running stream; `None` if its answers cannot be relied on.
-    ask: RwLock<Option<mpsc::Sender<pb::WatchRequest>>>,
+    /// Sends progress requests on the watch stream; `None` if the store's responses are unreliable.
+    progress: RwLock<Option<mpsc::Sender<pb::WatchRequest>>>,
 }
 
 impl Cacher {
-    /// Starts the task that fills it.
-    pub fn start(store: Store, encryption: Arc<Encryption>, res: &'static Resource) -> Arc<Self> {
+    /// Spawns the task that lists and watches the resource.
+    pub fn start(store: Store, encryption: Arc<Encryption>, res: Arc<Resource>) -> Arc<Self> {
         let cacher = Arc::new(Self {
             res,
+            stopped: CancellationToken::new(),
             store,
             encryption,
             cache: RwLock::default(),
-            expected: Expected::default(),
+            pending: PendingWrites::default(),
             revision: watch::channel(-1).0,
             broken: AtomicBool::new(false),
-            ask: RwLock::default(),
+            progress: RwLock::default(),
         });
-        tokio::spawn(feed(Arc::downgrade(&cacher)));
+        let (weak, stopped) = (Arc::downgrade(&cacher), cacher.stopped.clone());
+        tokio::spawn(async move {
+            stopped.run_until_cancelled(list_and_watch(weak.clone())).await;
+            // Done here rather than in `stop`, where it would race with a list that marks the cache ready.
+            if let Some(cacher) = weak.upgrade() {
+                cacher.stop_serving();
+            }
+        });
         cacher
     }
 
-    /// Waits until the store has been read once.
+    /// Stops watching the store for good. Client watches end with 410 Gone.
+    pub(super) fn stop(&self) {
+        self.stopped.cancel();
+    }
+
+    /// Waits for the initial list.
     pub async fn synced(&self) {
         let _ = self.revision.subscribe().wait_for(|r| *r >= 0).await;
     }
 
-    /// Whether the store has been read once.
     pub fn is_synced(&self) -> bool {
         *self.revision.borrow() >= 0
     }
 
-    /// Whether lists and watches can be served: the store has been read, and every object in it could be.
+    /// Returns true if the cache has synced and every object was readable.
     pub fn is_ready(&self) -> bool {
         self.is_synced() && !self.is_broken()
     }
@@ -94,35 +106,27 @@ impl Cacher {
         self.revision.subscribe()
     }
 
-    /// The resource.
-    pub fn resource(&self) -> &'static Resource {
-        self.res
+    pub fn resource(&self) -> &Arc<Resource> {
+        &self.res
     }
 
-    /// Everything up to this revision is in the cache.
+    /// Returns the revision up to which all changes are applied.
     pub fn revision(&self) -> i64 {
         self.cache.read().revision()
     }
 
-    /// A watch may begin after this revision or a later one.
-    pub fn begin(&self) -> i64 {
-        self.cache.read().begin()
+    /// Returns the oldest revision that a watch can resume from.
+    pub fn oldest_revision(&self) -> i64 {
+        self.cache.read().oldest_revision()
     }
 
-    /// How many objects there are.
     pub fn len(&self) -> usize {
         self.cache.read().len()
     }
 
-    /// How many objects there are and how large they are in sum.
-    pub fn stored(&self) -> flowcontrol::Stored {
+    pub fn stats(&self) -> Stats {
         let cache = self.cache.read();
-        flowcontrol::Stored { count: cache.len() as u64, bytes: cache.bytes() }
-    }
-
-    /// Whether there are none.
-    pub fn is_empty(&self) -> bool {
-        self.len() == 0
+        Stats { count: cache.len() as u64, bytes: cache.bytes() }
     }
 
     /// One object by its key below the resource's prefix.
@@ -136,14 +140,14 @@ impl Cacher {
         (cache.get(key), cache.revision())
     }
 
-    /// Asks the store how far it has come, so that an idle cache learns it is not behind; `false` if it cannot be asked.
-    pub fn ask_progress(&self) -> bool {
-        let ask = self.ask.read();
-        if let Some(ask) = ask.as_ref() {
+    /// Requests a progress notification, so that an idle cache advances its revision. Returns false if unavailable.
+    pub fn request_progress(&self) -> bool {
+        let progress = self.progress.read();
+        if let Some(progress) = progress.as_ref() {
             // A full channel holds such a request already.
-            let _ = ask.try_send(progress_request());
+            let _ = progress.try_send(progress_request());
         }
-        ask.is_some()
+        progress.is_some()
     }
 
     /// The objects below a key prefix and the revision they were seen at.
@@ -157,48 +161,48 @@ impl Cacher {
         (items, cache.revision())
     }
 
-    /// As [`Self::snapshot`], with the place in the history where its future begins.
-    pub fn snapshot_and_place(&self, prefix: &str) -> (Vec<Arc<Stored>>, i64, u64) {
+    /// Like [`Self::snapshot`], with the cursor of the next event.
+    pub fn snapshot_and_cursor(&self, prefix: &str) -> (Vec<Arc<Stored>>, i64, u64) {
         let cache = self.cache.read();
-        (cache.range(prefix).cloned().collect(), cache.revision(), cache.end())
+        (cache.range(prefix).cloned().collect(), cache.revision(), cache.end_cursor())
     }
 
-    /// A number that changes with every event, and only then.
-    pub fn end(&self) -> u64 {
-        self.cache.read().end()
+    /// Returns the cursor of the next event. Unlike the revision, it ignores progress notifications.
+    pub fn end_cursor(&self) -> u64 {
+        self.cache.read().end_cursor()
     }
 
-    /// The revision reached and the place in the history where the future begins.
+    /// Returns the current revision and the cursor of the next event.
     pub fn now(&self) -> (i64, u64) {
         let cache = self.cache.read();
-        (cache.revision(), cache.end())
+        (cache.revision(), cache.end_cursor())
     }
 
-    /// The place after which every event is newer than `revision`.
-    pub fn place_after(&self, revision: i64) -> Result<u64, TooOld> {
-        self.cache.read().place_after(revision)
+    /// Returns the cursor of the first event after `revision`.
+    pub fn cursor_after(&self, revision: i64) -> Result<u64, TooOld> {
+        self.cache.read().cursor_after(revision)
     }
 
-    /// Up to `limit` events from a place on, fewer if they are large.
-    pub fn events(&self, place: u64, limit: usize) -> Result<Batch, TooOld> {
+    /// Returns up to `limit` events from `cursor` on, fewer if they are large.
+    pub fn events(&self, cursor: u64, limit: usize) -> Result<Batch, TooOld> {
         let cache = self.cache.read();
-        let (events, place) = cache.events(place, limit)?;
-        let more = place != cache.end();
+        let (events, cursor) = cache.events(cursor, limit)?;
+        let more = cursor != cache.end_cursor();
         let reached = if more { events.last().map_or(0, |e| e.revision) } else { cache.revision() };
-        Ok(Batch { events, place, more, reached })
+        Ok(Batch { events, cursor, more, reached })
     }
 
     /// Waits until the cache holds every write that had been committed when the call began.
-    pub async fn fresh(&self) -> Result<i64, ApiError> {
+    pub async fn wait_until_fresh(&self) -> Result<i64, ApiError> {
         let revision = self.store.revision().await?;
-        self.at_least(revision).await?;
+        self.wait_for_revision(revision).await?;
         Ok(revision)
     }
 
     /// Waits until the cache has reached a revision.
-    pub async fn at_least(&self, revision: i64) -> Result<(), ApiError> {
+    pub async fn wait_for_revision(&self, revision: i64) -> Result<(), ApiError> {
         if self.is_broken() {
-            return Err(self.behind(revision));
+            return Err(self.not_caught_up(revision));
         }
         if *self.revision.borrow() >= revision {
             return Ok(());
@@ -208,25 +212,25 @@ impl Cacher {
 
     async fn catch_up(&self, revision: i64) -> Result<(), ApiError> {
         let mut reached = self.revision.subscribe();
-        let deadline = tokio::time::Instant::now() + PATIENCE;
+        let deadline = tokio::time::Instant::now() + CATCH_UP_TIMEOUT;
         loop {
-            // The events may be on their way, but if the newest writes were to other resources only progress tells.
-            let extent = match self.ask_progress() {
+            // If the latest writes were to other resources, no event will come: only a progress notification helps.
+            let summary = match self.request_progress() {
                 true => None,
-                false => Some(self.store.extent(&self.store.prefix(self.res)).await?).filter(|e| e.store >= revision),
+                false => Some(self.store.summary(&self.store.prefix(&self.res)).await?).filter(|e| e.store >= revision),
             };
-            let covers = |extent| self.cache.read().covers(extent);
-            let shown = |r: &i64| *r >= revision || (*r >= 0 && extent.is_some_and(covers));
-            match tokio::time::timeout(ASK_AGAIN, reached.wait_for(shown)).await {
+            let covers = |summary| self.cache.read().covers(summary);
+            let caught_up = |r: &i64| *r >= revision || (*r >= 0 && summary.is_some_and(covers));
+            match tokio::time::timeout(PROGRESS_RETRY_INTERVAL, reached.wait_for(caught_up)).await {
                 Ok(_) => return Ok(()),
-                Err(_) if self.is_broken() => return Err(self.behind(revision)),
-                Err(_) if tokio::time::Instant::now() >= deadline => return Err(self.behind(revision)),
+                Err(_) if self.is_broken() => return Err(self.not_caught_up(revision)),
+                Err(_) if tokio::time::Instant::now() >= deadline => return Err(self.not_caught_up(revision)),
                 Err(_) => {}
             }
         }
     }
 
-    fn behind(&self, revision: i64) -> ApiError {
+    fn not_caught_up(&self, revision: i64) -> ApiError {
         let current = self.revision();
         if !self.is_ready() {
             return ApiError::too_many_requests(
@@ -247,11 +251,12 @@ impl Cacher {
         self.revision.send_replace(revision);
     }
 
-    async fn read_everything(&self) -> Result<i64, StoreError> {
-        let prefix = self.store.prefix(self.res);
+    async fn relist(&self) -> Result<i64, StoreError> {
+        let prefix = self.store.prefix(&self.res);
         let (mut items, mut start, mut revision) = (Vec::new(), String::new(), 0);
         loop {
-            let page = self.store.timed("list", self.res, self.store.page(&prefix, &start, PAGE, revision)).await?;
+            let page =
+                self.store.timed("list", &self.res, self.store.page(&prefix, &start, PAGE_SIZE, revision)).await?;
             if revision == 0 {
                 revision = page.revision;
             }
@@ -263,9 +268,9 @@ impl Cacher {
                 _ => break,
             }
         }
-        // What was written before is not told of any more. What was written meanwhile is read again.
-        self.expected.clear();
-        tracing::debug!(resource = ?self.res, objects = items.len(), revision, "cache filled");
+        // Writes before the list produce no events. Concurrent ones will simply be decoded again.
+        self.pending.clear();
+        tracing::debug!(resource = ?self.res, objects = items.len(), revision, "watch cache synced");
         self.cache.write().reset(items, revision);
         self.broken.store(false, Ordering::Release);
         self.publish();
@@ -273,20 +278,20 @@ impl Cacher {
     }
 
     async fn decode(&self, entry: &Entry) -> Result<Arc<Stored>, StoreError> {
-        if let Some(known) = self.expected.take(entry) {
+        if let Some(known) = self.pending.take(entry) {
             return Ok(Arc::new(known));
         }
-        super::opened(&self.encryption, self.res, entry).await.map_err(|error| match error.code() {
-            // A key service that is away comes back.
+        super::decode(&self.encryption, &self.res, entry).await.map_err(|error| match error.code() {
+            // A KMS outage is transient.
             503 => StoreError::Unavailable(error.to_string()),
-            _ => StoreError::Unreadable(super::unreadable(entry, &error)),
+            _ => StoreError::Unreadable(super::describe_unreadable(entry, &error)),
         })
     }
 
-    /// Lists and watches end here until everything can be read; whoever watches begins anew and is told why not.
+    /// Rejects lists and ends all watches until every object is readable again.
     fn stop_serving(&self) {
         self.broken.store(true, Ordering::Release);
-        self.cache.write().forget();
+        self.cache.write().clear_history();
         self.revision.send_modify(|_| {});
     }
 
@@ -307,7 +312,8 @@ impl Cacher {
                     None => cache.remove(&key, revision, now),
                 }
             }
-            // An event's header may be newer than its events while others are still to come; a progress notice has nothing pending.
+            // Only a progress notification may advance the revision: the header of other responses can be ahead of
+            // undelivered events.
             if reply.events.is_empty()
                 && !reply.created
                 && let Some(header) = &reply.header
@@ -341,29 +347,29 @@ fn create_request(prefix: &str, start: i64) -> pb::WatchRequest {
     pb::WatchRequest { request_union: Some(pb::watch_request::RequestUnion::CreateRequest(create)) }
 }
 
-/// Reads everything, then follows; resumes where it was after a broken stream and starts over after a compaction.
-async fn feed(cacher: Weak<Cacher>) {
+/// Lists, then watches. Resumes after a broken stream and relists after a compaction.
+async fn list_and_watch(cacher: Weak<Cacher>) {
     let mut backoff = Backoff::default();
     let mut position: Option<i64> = None;
     loop {
         let Some(strong) = cacher.upgrade() else { return };
         let result = match position {
-            None => strong.read_everything().await.map(|revision| position = Some(revision)),
-            Some(revision) => follow(&strong, revision, &mut backoff).await,
+            None => strong.relist().await.map(|revision| position = Some(revision)),
+            Some(revision) => watch_from(&strong, revision, &mut backoff).await,
         };
         match result {
             Ok(()) => backoff.reset(),
             Err(StoreError::Compacted) => position = None,
             Err(StoreError::Unreadable(why)) => {
-                tracing::error!(resource = ?strong.res, why, "an object cannot be read; nothing is listed or watched until it can");
+                tracing::error!(resource = ?strong.res, why, "failed to decode an object; lists and watches are unavailable");
                 position = None;
                 strong.stop_serving();
                 drop(strong);
                 tokio::time::sleep(backoff.next_delay()).await;
             }
             Err(error) => {
-                tracing::warn!(resource = ?strong.res, %error, "the store's watch broke; trying again");
-                // What arrived before the break has been applied: go on after it.
+                tracing::warn!(resource = ?strong.res, %error, "etcd watch failed; retrying");
+                // Resume after the last applied event.
                 position = position.map(|_| strong.revision());
                 drop(strong);
                 tokio::time::sleep(backoff.next_delay()).await;
@@ -372,16 +378,16 @@ async fn feed(cacher: Weak<Cacher>) {
     }
 }
 
-async fn follow(cacher: &Cacher, revision: i64, backoff: &mut Backoff) -> Result<(), StoreError> {
-    let prefix = cacher.store.prefix(cacher.res);
-    *cacher.ask.write() = None;
-    let ordered = cacher.store.tells_progress_in_order().await?;
-    let (ask, requests) = mpsc::channel(8);
+async fn watch_from(cacher: &Cacher, revision: i64, backoff: &mut Backoff) -> Result<(), StoreError> {
+    let prefix = cacher.store.prefix(&cacher.res);
+    *cacher.progress.write() = None;
+    let ordered = cacher.store.supports_progress_requests().await?;
+    let (progress, requests) = mpsc::channel(8);
     // The channel is empty and open: this cannot fail.
-    let _ = ask.try_send(create_request(&prefix, revision + 1));
+    let _ = progress.try_send(create_request(&prefix, revision + 1));
     let mut stream = cacher.store.watch(tokio_stream::wrappers::ReceiverStream::new(requests)).await?;
-    // The stream lasts as long as somebody could ask on it.
-    *cacher.ask.write() = ordered.then(|| ask.clone());
+    // Cloned, because dropping the last sender would close the stream.
+    *cacher.progress.write() = ordered.then(|| progress.clone());
     loop {
         let reply = trimming(cacher, stream.message()).await?;
         let Some(reply) = reply else { return Err(StoreError::Unavailable("stream ended".into())) };
@@ -396,7 +402,7 @@ async fn follow(cacher: &Cacher, revision: i64, backoff: &mut Backoff) -> Result
     }
 }
 
-/// Waits for what the store tells next, and meanwhile lets go of events that are no longer fresh.
+/// Awaits `next`, trimming expired events from the history in the meantime.
 async fn trimming<T>(cacher: &Cacher, next: impl Future<Output = T>) -> T {
     let mut next = std::pin::pin!(next);
     loop {

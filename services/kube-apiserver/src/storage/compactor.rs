@@ -1,4 +1,5 @@
-//! Forgets the store's history at intervals. Several servers agree through one key on whose turn it is, as upstream does.
+//! Periodic etcd compaction. As upstream, API servers coordinate through one key so that only one compacts per
+//! interval.
 
 use super::etcd::{self, Store, StoreError};
 use std::time::Duration;
@@ -6,27 +7,27 @@ use store_api::etcdserverpb::compare::{CompareTarget, TargetUnion};
 
 const KEY: &[u8] = b"compact_rev_key";
 
-/// Runs until `shutdown`.
-pub async fn run(store: Store, every: Duration, shutdown: daemon::Shutdown) {
-    if every.is_zero() {
+pub async fn run(store: Store, interval: Duration, shutdown: daemon::Shutdown) {
+    if interval.is_zero() {
         return;
     }
-    let (mut turn, mut revision) = (0, 0);
+    let (mut version, mut revision) = (0, 0);
     loop {
         tokio::select! {
             () = shutdown.wait() => return,
-            () = tokio::time::sleep(every) => {}
+            () = tokio::time::sleep(interval) => {}
         }
-        match round(&store, turn, revision).await {
-            Ok(next) => (turn, revision) = next,
-            Err(error) => tracing::warn!(%error, "compaction"),
+        match round(&store, version, revision).await {
+            Ok(next) => (version, revision) = next,
+            Err(error) => tracing::warn!(%error, "compaction failed"),
         }
     }
 }
 
-/// One round: whoever raises the key's version compacts to the revision seen one interval ago; the others learn where things stand.
-async fn round(store: &Store, turn: i64, revision: i64) -> Result<(i64, i64), StoreError> {
-    let mine = etcd::compare(KEY, CompareTarget::Version, TargetUnion::Version(turn));
+/// Tries to bump the key's version; the winner compacts to the revision seen one interval ago. Returns the key's
+/// version and the current revision.
+async fn round(store: &Store, version: i64, revision: i64) -> Result<(i64, i64), StoreError> {
+    let mine = etcd::compare(KEY, CompareTarget::Version, TargetUnion::Version(version));
     let reply =
         store.txn(vec![mine], vec![etcd::put(KEY, revision.to_string().into(), 0)], vec![etcd::get(KEY)]).await?;
     let now = reply.header.as_ref().map_or(0, |h| h.revision);
@@ -40,5 +41,5 @@ async fn round(store: &Store, turn: i64, revision: i64) -> Result<(i64, i64), St
             Err(error) => return Err(error),
         }
     }
-    Ok((turn + 1, now))
+    Ok((version + 1, now))
 }

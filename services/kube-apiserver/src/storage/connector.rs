@@ -14,12 +14,11 @@ use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::TcpStream;
 use tokio_rustls::TlsConnector;
 
-/// How long one member may take to answer a connection.
-const ATTEMPT: Duration = Duration::from_secs(3);
-/// How long a call waits for any member before it fails as unavailable.
-const PATIENCE: Duration = Duration::from_secs(5);
+/// Connection timeout per member.
+const DIAL_TIMEOUT: Duration = Duration::from_secs(3);
+/// Time to keep trying all members before the call fails as unavailable.
+const CONNECT_DEADLINE: Duration = Duration::from_secs(5);
 
-/// One member's address.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Member {
     host: String,
@@ -28,7 +27,6 @@ pub struct Member {
 }
 
 impl Member {
-    /// Parses `http[s]://host[:port]`.
     pub fn parse(url: &str) -> Result<Self, String> {
         let uri: http::Uri = url.trim().parse().map_err(|e| format!("{url:?}: {e}"))?;
         let tls = match uri.scheme_str() {
@@ -36,7 +34,7 @@ impl Member {
             Some("http") => false,
             _ => return Err(format!("{url:?} does not start with http:// or https://")),
         };
-        let host = uri.host().ok_or_else(|| format!("{url:?} names no host"))?;
+        let host = uri.host().ok_or_else(|| format!("{url:?} has no host"))?;
         let host = host.trim_start_matches('[').trim_end_matches(']').to_string();
         Ok(Self { host, port: uri.port_u16().unwrap_or(2379), tls })
     }
@@ -46,7 +44,7 @@ impl Member {
 pub trait Stream: AsyncRead + AsyncWrite + Send + Unpin {}
 impl<T: AsyncRead + AsyncWrite + Send + Unpin> Stream for T {}
 
-/// Makes connections, starting with the member that answered last.
+/// Dials the members in turn, starting with the last one that worked.
 #[derive(Clone)]
 pub struct Connector(Arc<Inner>);
 
@@ -57,7 +55,7 @@ struct Inner {
 }
 
 impl Connector {
-    /// A connector to these members; `tls` is needed by those with https.
+    /// `tls` is required if any member has an https URL.
     pub fn new(members: Vec<Member>, tls: Option<Arc<rustls::ClientConfig>>) -> Result<Self, String> {
         if tls.is_none() && members.iter().any(|m| m.tls) {
             return Err("an https store needs --etcd-cafile".into());
@@ -66,19 +64,19 @@ impl Connector {
     }
 
     async fn any(&self) -> io::Result<TokioIo<Box<dyn Stream>>> {
-        let deadline = tokio::time::Instant::now() + PATIENCE;
+        let deadline = tokio::time::Instant::now() + CONNECT_DEADLINE;
         let mut backoff = Backoff::new(Duration::from_millis(50), Duration::from_millis(500));
         loop {
             let mut failure = io::Error::other("no store endpoints are configured");
             for step in 0..self.0.members.len() {
                 let index = (self.0.last.load(Ordering::Relaxed) + step) % self.0.members.len();
-                match tokio::time::timeout(ATTEMPT, self.one(&self.0.members[index])).await {
+                match tokio::time::timeout(DIAL_TIMEOUT, self.one(&self.0.members[index])).await {
                     Ok(Ok(stream)) => {
                         self.0.last.store(index, Ordering::Relaxed);
                         return Ok(TokioIo::new(stream));
                     }
                     Ok(Err(error)) => failure = error,
-                    Err(_) => failure = io::Error::new(io::ErrorKind::TimedOut, "the store accepts no connection"),
+                    Err(_) => failure = io::Error::new(io::ErrorKind::TimedOut, "timed out connecting to the store"),
                 }
             }
             let delay = backoff.next_delay();

@@ -2,10 +2,10 @@
 
 use super::connector::{Connector, Member};
 use super::keys;
-use super::timings::Timings;
-use super::versions::Versions;
+use super::metrics::EtcdMetrics;
+use super::revisions::RevisionReader;
 use crate::config::Config;
-use crate::registry::Resource;
+use api_resources::resource::Resource;
 use bytes::Bytes;
 use parking_lot::Mutex;
 use std::sync::Arc;
@@ -19,33 +19,27 @@ pub use store_api::mvccpb::KeyValue as Entry;
 use tonic::transport::{Channel, Endpoint};
 use tonic::{Code, Status};
 
-/// A call that takes longer has failed; watches are exempt.
-const CALL_LIMIT: Duration = Duration::from_secs(30);
-/// Leases are shared by the objects of one minute, so that each event does not need its own.
-const LEASE_SHARE: Duration = Duration::from_secs(60);
+/// Timeout of all calls except watches.
+const CALL_TIMEOUT: Duration = Duration::from_secs(30);
+/// A lease is reused for this long, so that Events do not each need their own.
+const LEASE_REUSE: Duration = Duration::from_secs(60);
 
-/// Why the store did not do what was asked.
 #[derive(Clone, Debug, thiserror::Error)]
 pub enum StoreError {
-    /// The revision asked for is gone.
     #[error("the revision has been compacted")]
     Compacted,
-    /// The revision asked for has not been reached.
     #[error("the revision is in the future")]
     FutureRevision,
-    /// No member answers.
     #[error("unavailable: {0}")]
     Unavailable(String),
-    /// A member took too long.
     #[error("timed out")]
     Timeout,
     /// The value is over the store's limit.
     #[error("request too large")]
     TooLarge,
-    /// An object is there and cannot be decrypted or decoded.
+    /// A stored object cannot be decrypted or decoded.
     #[error("{0}")]
     Unreadable(String),
-    /// Anything else.
     #[error("{0}")]
     Other(String),
 }
@@ -70,22 +64,21 @@ impl From<Status> for StoreError {
 pub struct Page {
     /// The entries, in key order.
     pub entries: Vec<Entry>,
-    /// The store's revision when it answered.
+    /// The store's revision in the response header.
     pub revision: i64,
-    /// Whether more follow.
     pub more: bool,
-    /// How many the whole range holds.
+    /// Number of keys in the whole range.
     pub count: i64,
 }
 
-/// What there is below a prefix at one moment.
+/// Summary of the keys under a prefix at one revision.
 #[derive(Clone, Copy, Debug)]
-pub struct Extent {
-    /// The store's revision at that moment.
+pub struct RangeSummary {
+    /// The store's revision at the time of the read.
     pub store: i64,
-    /// The revision of the newest state of any key that exists; 0 if none does.
+    /// Highest mod revision of the existing keys; 0 if there are none.
     pub newest: i64,
-    /// How many keys exist.
+    /// Number of existing keys.
     pub count: usize,
 }
 
@@ -93,25 +86,25 @@ pub struct Extent {
 #[derive(Clone)]
 pub struct Store {
     kv: KvClient<Channel>,
-    versions: Versions,
+    revisions: RevisionReader,
     leases: LeaseClient<Channel>,
     watches: WatchClient<Channel>,
-    /// Asks the member that the watches are at.
-    watched: MaintenanceClient<Channel>,
+    /// Uses the watch connection, so that it reaches the same member.
+    maintenance: MaintenanceClient<Channel>,
     root: Arc<str>,
     lease: Arc<Mutex<Option<(i64, Instant)>>>,
-    timings: Arc<Timings>,
+    metrics: Arc<EtcdMetrics>,
 }
 
 impl Store {
-    /// Prepares connections; they are made when first needed.
+    /// Creates a client that connects lazily.
     pub fn connect(config: &Config) -> Result<Self, String> {
         let members = config.etcd_servers.iter().map(|url| Member::parse(url)).collect::<Result<Vec<_>, _>>()?;
         let identity = config.etcd_certfile.as_deref().zip(config.etcd_keyfile.as_deref());
         let tls = match &config.etcd_cafile {
             Some(ca) => {
                 let mut tls = daemon::tls::client_config(ca, identity).map_err(|e| e.to_string())?;
-                // gRPC servers may refuse a handshake that does not settle on HTTP/2.
+                // gRPC servers may require ALPN to negotiate HTTP/2.
                 Arc::make_mut(&mut tls).alpn_protocols = vec![b"h2".to_vec()];
                 Some(tls)
             }
@@ -121,36 +114,34 @@ impl Store {
         let (calls, streams) = (channel(connector.clone()), channel(connector));
         let kv = KvClient::new(calls.clone()).max_decoding_message_size(usize::MAX);
         Ok(Self {
-            versions: Versions::new(kv.clone()),
+            revisions: RevisionReader::new(kv.clone()),
             kv,
             leases: LeaseClient::new(calls),
-            watched: MaintenanceClient::new(streams.clone()),
+            maintenance: MaintenanceClient::new(streams.clone()),
             watches: WatchClient::new(streams).max_decoding_message_size(usize::MAX),
             root: config.etcd_prefix.trim_end_matches('/').into(),
             lease: Arc::default(),
-            timings: Arc::default(),
+            metrics: Arc::default(),
         })
     }
 
-    /// How long calls have taken.
-    pub fn timings(&self) -> &Timings {
-        &self.timings
+    pub fn metrics(&self) -> &EtcdMetrics {
+        &self.metrics
     }
 
-    /// What a call comes to, with its time recorded.
+    /// Awaits a call and records its latency.
     pub async fn timed<T>(
         &self,
         operation: &'static str,
         res: &Resource,
         call: impl Future<Output = Result<T, StoreError>>,
     ) -> Result<T, StoreError> {
-        let begun = Instant::now();
+        let started = Instant::now();
         let result = call.await;
-        self.timings.record(operation, res, begun.elapsed(), result.is_err());
+        self.metrics.record(operation, res, started.elapsed(), result.is_err());
         result
     }
 
-    /// The full key of an object.
     pub fn key(&self, res: &Resource, namespace: &str, name: &str) -> Vec<u8> {
         format!("{}{}", self.prefix(res), keys::relative(res, namespace, name)).into_bytes()
     }
@@ -163,22 +154,22 @@ impl Store {
     /// The newest state of one key.
     pub async fn get(&self, key: &[u8]) -> Result<Option<Entry>, StoreError> {
         let request = pb::RangeRequest { key: key.to_vec().into(), ..Default::default() };
-        Ok(self.range_once_more(request).await?.kvs.into_iter().next())
+        Ok(self.range_with_retry(request).await?.kvs.into_iter().next())
     }
 
-    /// The revision of the newest state of one key; `None` if there is no such key.
-    pub async fn version(&self, key: Vec<u8>) -> Result<Option<i64>, StoreError> {
-        Ok(self.versions.of(key).await?.key)
+    /// Returns a key's mod revision, or `None` if it does not exist.
+    pub async fn mod_revision(&self, key: Vec<u8>) -> Result<Option<i64>, StoreError> {
+        Ok(self.revisions.get(key).await?.key)
     }
 
     /// The revision of the newest committed write anywhere.
     pub async fn revision(&self) -> Result<i64, StoreError> {
         // Any key will do: the header carries the revision.
-        Ok(self.versions.of(self.root.as_bytes().to_vec()).await?.store)
+        Ok(self.revisions.get(self.root.as_bytes().to_vec()).await?.store)
     }
 
-    /// What tells whether a cache of everything below `prefix` is complete.
-    pub async fn extent(&self, prefix: &str) -> Result<Extent, StoreError> {
+    /// Summarizes the keys under `prefix`, to check a cache's freshness without progress notifications.
+    pub async fn summary(&self, prefix: &str) -> Result<RangeSummary, StoreError> {
         let request = pb::RangeRequest {
             key: prefix.as_bytes().to_vec().into(),
             range_end: keys::range_end(prefix.as_bytes()).into(),
@@ -188,18 +179,18 @@ impl Store {
             keys_only: true,
             ..Default::default()
         };
-        let reply = self.range_once_more(request).await?;
-        Ok(Extent {
+        let reply = self.range_with_retry(request).await?;
+        Ok(RangeSummary {
             store: reply.header.map_or(0, |h| h.revision),
             newest: reply.kvs.first().map_or(0, |kv| kv.mod_revision),
             count: usize::try_from(reply.count).unwrap_or_default(),
         })
     }
 
-    /// Whether a watch that asks for its progress is answered after all events before it. Only then may the answer be relied on.
-    pub async fn tells_progress_in_order(&self) -> Result<bool, StoreError> {
-        let mut member = self.watched.clone();
-        let status = limited(member.status(pb::StatusRequest {})).await?;
+    /// Returns true if the member never sends a progress notification ahead of earlier events.
+    pub async fn supports_progress_requests(&self) -> Result<bool, StoreError> {
+        let mut member = self.maintenance.clone();
+        let status = with_timeout(member.status(pb::StatusRequest {})).await?;
         Ok(progress_is_ordered(&status.version))
     }
 
@@ -212,7 +203,7 @@ impl Store {
             revision,
             ..Default::default()
         };
-        let reply = self.range_once_more(request).await?;
+        let reply = self.range_with_retry(request).await?;
         Ok(Page {
             entries: reply.kvs,
             revision: reply.header.map_or(0, |h| h.revision),
@@ -221,8 +212,8 @@ impl Store {
         })
     }
 
-    /// A read does no harm twice: one lost connection is not worth an error.
-    async fn range_once_more(&self, request: pb::RangeRequest) -> Result<pb::RangeResponse, StoreError> {
+    /// Retries once after a lost connection, since reads are idempotent.
+    async fn range_with_retry(&self, request: pb::RangeRequest) -> Result<pb::RangeResponse, StoreError> {
         match self.range(request.clone()).await {
             Err(StoreError::Unavailable(_)) => self.range(request).await,
             other => other,
@@ -231,7 +222,7 @@ impl Store {
 
     async fn range(&self, request: pb::RangeRequest) -> Result<pb::RangeResponse, StoreError> {
         let mut kv = self.kv.clone();
-        limited(kv.range(request)).await
+        with_timeout(kv.range(request)).await
     }
 
     /// Stores a key that must not exist; `None` if it does.
@@ -261,7 +252,6 @@ impl Store {
         Ok(outcome(reply))
     }
 
-    /// Any transaction.
     pub async fn txn(
         &self,
         compare: Vec<pb::Compare>,
@@ -269,25 +259,25 @@ impl Store {
         failure: Vec<pb::RequestOp>,
     ) -> Result<pb::TxnResponse, StoreError> {
         let mut kv = self.kv.clone();
-        limited(kv.txn(pb::TxnRequest { compare, success, failure })).await
+        with_timeout(kv.txn(pb::TxnRequest { compare, success, failure })).await
     }
 
-    /// Forgets history up to a revision.
+    /// Discards the history before `revision`.
     pub async fn compact(&self, revision: i64) -> Result<(), StoreError> {
         let mut kv = self.kv.clone();
-        limited(kv.compact(pb::CompactionRequest { revision, physical: false })).await.map(|_| ())
+        with_timeout(kv.compact(pb::CompactionRequest { revision, physical: false })).await.map(|_| ())
     }
 
     /// A lease that lasts at least `ttl` seconds, shared for a minute.
     pub async fn lease(&self, ttl: i64) -> Result<i64, StoreError> {
         if let Some((id, made)) = *self.lease.lock()
-            && made.elapsed() < LEASE_SHARE
+            && made.elapsed() < LEASE_REUSE
         {
             return Ok(id);
         }
-        let request = pb::LeaseGrantRequest { ttl: ttl + LEASE_SHARE.as_secs().cast_signed(), id: 0 };
+        let request = pb::LeaseGrantRequest { ttl: ttl + LEASE_REUSE.as_secs().cast_signed(), id: 0 };
         let mut leases = self.leases.clone();
-        let id = limited(leases.lease_grant(request)).await?.id;
+        let id = with_timeout(leases.lease_grant(request)).await?.id;
         *self.lease.lock() = Some((id, Instant::now()));
         Ok(id)
     }
@@ -313,8 +303,8 @@ fn channel(connector: Connector) -> Channel {
         .connect_with_connector_lazy(connector)
 }
 
-/// etcd before 3.4.31, and 3.5 before 3.5.13, may answer a progress request ahead of events that are older (etcd issue 15220);
-/// Kubernetes relies on such answers from the same versions on.
+/// etcd before 3.4.31, and 3.5 before 3.5.13, may answer a progress request ahead of events that are older (etcd issue
+/// 15220); Kubernetes relies on such answers from the same versions on.
 fn progress_is_ordered(version: &str) -> bool {
     let mut numbers = version.split(['.', '-', '+']).map_while(|part| part.parse::<u32>().ok());
     let mut next = || numbers.next().unwrap_or_default();
@@ -325,11 +315,11 @@ fn progress_is_ordered(version: &str) -> bool {
     }
 }
 
-/// What a call answers, within the limit of every call.
-pub(super) async fn limited<T>(
+/// Awaits a call for at most [`CALL_TIMEOUT`].
+pub(super) async fn with_timeout<T>(
     call: impl Future<Output = Result<tonic::Response<T>, Status>>,
 ) -> Result<T, StoreError> {
-    match tokio::time::timeout(CALL_LIMIT, call).await {
+    match tokio::time::timeout(CALL_TIMEOUT, call).await {
         Ok(reply) => Ok(reply?.into_inner()),
         Err(_) => Err(StoreError::Timeout),
     }
@@ -362,7 +352,7 @@ pub fn get(key: &[u8]) -> pb::RequestOp {
     pb::RequestOp { request: Some(pb::request_op::Request::RequestRange(range)) }
 }
 
-/// What the first read of a transaction found.
+/// Returns the first entry of a transaction's first range response.
 pub fn first_entry(reply: pb::TxnResponse) -> Option<Entry> {
     match reply.responses.into_iter().next()?.response? {
         pb::response_op::Response::ResponseRange(range) => range.kvs.into_iter().next(),

@@ -1,6 +1,6 @@
-//! Where an object lives in the store: `<prefix>/<storage>/[<namespace>/]<name>`, as upstream lays it out.
+//! Key layout in the store, identical to upstream's: `<prefix>/<storage>/[<namespace>/]<name>`.
 
-use crate::registry::Resource;
+use api_resources::resource::Resource;
 
 /// The part of a key below the resource's own prefix.
 pub fn relative(res: &Resource, namespace: &str, name: &str) -> String {

@@ -1,7 +1,10 @@
-//! Objects in the store: keys, transactions, caches.
+//! Object storage on etcd: keys, transactions and watch caches.
 //!
-//! [`etcd`] speaks the protocol, [`codec`] turns objects into texts and back, [`encryption`] texts into values, [`cache`] is the pure watch cache and [`cacher`] the task
-//! that feeds it. This file is what the rest of the server uses.
+//! Objects are JSON trees while they are modified and JSON text at rest, and `resourceVersion` is the store's revision.
+//! Values may be encrypted in upstream's format, which no code outside this module sees.
+//!
+//! [`Storage`] is the entry point. [`etcd`] is the client, [`codec`] serializes, [`encryption`] encrypts, [`cache`] is
+//! the watch cache and [`cacher`] keeps it up to date.
 
 pub mod cache;
 pub mod cacher;
@@ -11,36 +14,36 @@ pub mod connector;
 pub mod encryption;
 pub mod etcd;
 pub mod keys;
-mod outgoing;
+mod metrics;
+mod pending_writes;
+mod resources;
+mod revisions;
 pub mod selection;
-mod timings;
-mod versions;
 
-use crate::errors::ApiError;
-use crate::flowcontrol;
-use crate::registry::Resource;
+use api_resources::errors::ApiError;
+use api_resources::registry::Registry;
+use api_resources::resource::{GroupVersionResource, Resource};
 use apimachinery::meta;
+use arc_swap::ArcSwap;
 pub use cacher::Cacher;
 pub use codec::Stored;
 use encryption::Encryption;
 pub use etcd::{Store, StoreError};
-use outgoing::Outgoing;
 use parking_lot::Mutex;
+use pending_writes::PendingWrite;
 use serde_json::Value;
 use std::collections::HashMap;
 use std::sync::Arc;
 
-/// What must hold for an update or delete to go ahead.
+/// Conditions that an object must meet to be updated or deleted.
 #[derive(Clone, Debug, Default)]
 pub struct Preconditions {
-    /// The object's uid.
     pub uid: Option<String>,
-    /// The object's resourceVersion.
     pub resource_version: Option<String>,
 }
 
 impl Preconditions {
-    /// 409 if the object is not the one meant.
+    /// Fails with 409 if the UID or resourceVersion differs.
     pub fn check(&self, res: &Resource, object: &Stored) -> Result<(), ApiError> {
         let uid = object.uid();
         if let Some(want) = &self.uid
@@ -50,7 +53,7 @@ impl Preconditions {
                 "the UID in the precondition ({want}) does not match the UID in record ({uid}). \
                  The object might have been deleted and then recreated"
             );
-            return Err(ApiError::conflict(res.group, res.kind, &object.name, &why));
+            return Err(ApiError::conflict(res.group(), res.kind(), &object.name, &why));
         }
         if let Some(want) = &self.resource_version
             && *want != object.revision.to_string()
@@ -60,15 +63,14 @@ impl Preconditions {
                  The object might have been modified",
                 object.revision
             );
-            return Err(ApiError::conflict(res.group, res.kind, &object.name, &why));
+            return Err(ApiError::conflict(res.group(), res.kind(), &object.name, &why));
         }
         Ok(())
     }
 }
 
-/// 409 for a write that means another object or version than there is, as upstream's storage says it. `field` is `UID` or
-/// `ResourceVersion`.
-pub fn unmet(res: &Resource, object: &Value, field: &str, want: &str, have: &str) -> ApiError {
+/// Returns the 409 of upstream's storage layer for a failed precondition. `field` is `UID` or `ResourceVersion`.
+pub fn precondition_failed(res: &Resource, object: &Value, field: &str, want: &str, have: &str) -> ApiError {
     let (namespace, name) = (meta::namespace(object), meta::name(object));
     let place = if namespace.is_empty() { String::new() } else { format!("{namespace}/") };
     let why = format!(
@@ -76,25 +78,32 @@ pub fn unmet(res: &Resource, object: &Value, field: &str, want: &str, have: &str
          Precondition failed: {field} in precondition: {want}, {field} in object meta: {have}",
         res.storage
     );
-    ApiError::conflict(res.group, res.plural, name, &why)
+    ApiError::conflict(res.group(), res.plural(), name, &why)
 }
 
-/// How a compare-and-swap ended.
+/// Result of a compare-and-swap.
 #[derive(Debug)]
 pub enum Swap {
     /// The write went through.
     Done(Arc<Stored>),
-    /// Someone else wrote first; this is what stands there now, if anything.
+    /// Another writer won the race. Holds the current object, unless it was deleted.
     Lost(Option<Arc<Stored>>),
 }
 
-/// Group, version and place: two groups or versions may serve the same objects in their own shape.
-type CacheKey = (&'static str, &'static str, &'static str);
+/// Number of objects of a resource and the total size of their JSON.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Stats {
+    pub count: u64,
+    pub bytes: u64,
+}
 
 struct Inner {
     store: Store,
     encryption: Arc<Encryption>,
-    caches: Mutex<HashMap<CacheKey, Arc<Cacher>>>,
+    builtin: Registry,
+    /// Replaced only while `caches` is locked, so that no cache outlives its resource.
+    registry: ArcSwap<Registry>,
+    caches: Mutex<HashMap<GroupVersionResource, Arc<Cacher>>>,
     event_ttl: i64,
 }
 
@@ -103,38 +112,39 @@ struct Inner {
 pub struct Storage(Arc<Inner>);
 
 impl Storage {
-    /// Objects in `store`, written and read by `encryption`; events vanish after `event_ttl` seconds.
+    /// `event_ttl` is the lifetime of Events in seconds.
     pub fn new(store: Store, encryption: Arc<Encryption>, event_ttl: i64) -> Self {
-        Self(Arc::new(Inner { store, encryption, caches: Mutex::new(HashMap::new()), event_ttl }))
+        Self(Arc::new(Inner {
+            store,
+            encryption,
+            builtin: Registry::builtin(),
+            registry: ArcSwap::from_pointee(Registry::builtin()),
+            caches: Mutex::new(HashMap::new()),
+            event_ttl,
+        }))
     }
 
-    /// The connection, for what is not an object: health, compaction, revisions.
+    /// Returns the raw etcd client, for health checks, compaction and revisions.
     pub fn store(&self) -> &Store {
         &self.0.store
     }
 
-    /// How values are encrypted, for its health.
     pub fn encryption(&self) -> &Encryption {
         &self.0.encryption
     }
 
-    /// The newest committed state of one object.
-    pub async fn get(
-        &self,
-        res: &'static Resource,
-        namespace: &str,
-        name: &str,
-    ) -> Result<Option<Arc<Stored>>, ApiError> {
+    /// Reads one object with linearizable consistency.
+    pub async fn get(&self, res: &Resource, namespace: &str, name: &str) -> Result<Option<Arc<Stored>>, ApiError> {
         let key = self.0.store.key(res, namespace, name);
-        // What the cache holds need not be sent and parsed again if it is still the newest.
+        // If the cached copy is current, there is no need to transfer and parse the object.
         if let Some(cached) = self.peek(res, namespace, name)
-            && self.0.store.timed("get", res, self.0.store.version(key.clone())).await? == Some(cached.revision)
+            && self.0.store.timed("get", res, self.0.store.mod_revision(key.clone())).await? == Some(cached.revision)
         {
             return Ok(Some(cached));
         }
-        // What one asks for, others will: from the next time on the cache answers.
+        // Start the watch cache, so that later reads can use it.
         self.cache(res);
-        // Boxed, or the requests that the cache answers would carry the room for this.
+        // Boxed to keep the future small for cache hits.
         Box::pin(async move {
             let found = self.0.store.timed("get", res, self.0.store.get(&key)).await?;
             self.read(res, found).await
@@ -142,21 +152,21 @@ impl Storage {
         .await
     }
 
-    /// An entry as an object.
-    pub async fn opened(&self, res: &'static Resource, entry: &etcd::Entry) -> Result<Arc<Stored>, ApiError> {
-        opened(&self.0.encryption, res, entry).await
+    /// Decrypts and decodes an entry.
+    pub async fn decode(&self, res: &Resource, entry: &etcd::Entry) -> Result<Arc<Stored>, ApiError> {
+        decode(&self.0.encryption, res, entry).await
     }
 
-    async fn read(&self, res: &'static Resource, found: Option<etcd::Entry>) -> Result<Option<Arc<Stored>>, ApiError> {
+    async fn read(&self, res: &Resource, found: Option<etcd::Entry>) -> Result<Option<Arc<Stored>>, ApiError> {
         match found {
-            Some(entry) => self.opened(res, &entry).await.map(Some),
+            Some(entry) => self.decode(res, &entry).await.map(Some),
             None => Ok(None),
         }
     }
 
-    /// What the cache, if one is running, last saw of an object. It may be out of date: good to begin with where a lost compare-and-swap tells.
-    /// Nothing once the way objects are encrypted has changed: what the cache holds does not say that it is to be written anew.
-    pub fn peek(&self, res: &'static Resource, namespace: &str, name: &str) -> Option<Arc<Stored>> {
+    /// Returns the cached, possibly stale object as a starting point for a compare-and-swap. Returns `None` after the
+    /// encryption configuration has changed, since cached `stale` flags are then unreliable.
+    pub fn peek(&self, res: &Resource, namespace: &str, name: &str) -> Option<Arc<Stored>> {
         if self.0.encryption.has_changed(res) {
             return None;
         }
@@ -164,63 +174,68 @@ impl Storage {
     }
 
     fn running(&self, res: &Resource) -> Option<Arc<Cacher>> {
-        self.0.caches.lock().get(&(res.group, res.version, res.storage)).cloned()
+        self.0.caches.lock().get(&res.gvr).cloned()
     }
 
     /// Stores a new object, named by its metadata. A resourceVersion in it is dropped.
-    pub async fn create(&self, res: &'static Resource, object: &mut Value) -> Result<Arc<Stored>, ApiError> {
+    pub async fn create(&self, res: &Resource, object: &mut Value) -> Result<Arc<Stored>, ApiError> {
         let lease = self.lease(res).await?;
-        let outgoing = self.outgoing(res, object).await?;
-        let created = self.0.store.create(&outgoing.key, outgoing.value.clone(), lease);
+        let write = self.begin_write(res, object).await?;
+        let created = self.0.store.create(&write.key, write.value.clone(), lease);
         if let Some(revision) = self.0.store.timed("create", res, created).await? {
-            return Ok(outgoing.arrived(revision));
+            return Ok(write.commit(revision));
         }
         let (namespace, name) = (meta::namespace(object), meta::name(object));
-        let there = self.get(res, namespace, name).await.ok().flatten();
-        Err(ApiError::already_exists(res.group, res.plural, name, there.is_some_and(|there| there.leaving)))
+        let existing = self.get(res, namespace, name).await.ok().flatten();
+        Err(ApiError::already_exists(
+            res.group(),
+            res.plural(),
+            name,
+            existing.is_some_and(|existing| existing.terminating),
+        ))
     }
 
     /// Replaces an object if it is still at `revision`.
-    pub async fn swap(&self, res: &'static Resource, mut object: Value, revision: i64) -> Result<Swap, ApiError> {
+    pub async fn swap(&self, res: &Resource, mut object: Value, revision: i64) -> Result<Swap, ApiError> {
         let lease = self.lease(res).await?;
-        let outgoing = self.outgoing(res, &mut object).await?;
-        let swapped = self.0.store.swap(&outgoing.key, outgoing.value.clone(), revision, lease);
+        let write = self.begin_write(res, &mut object).await?;
+        let swapped = self.0.store.swap(&write.key, write.value.clone(), revision, lease);
         match self.0.store.timed("update", res, swapped).await? {
-            Ok(written) => Ok(Swap::Done(outgoing.arrived(written))),
+            Ok(written) => Ok(Swap::Done(write.commit(written))),
             Err(found) => self.read(res, found).await.map(Swap::Lost),
         }
     }
 
     async fn lease(&self, res: &Resource) -> Result<i64, ApiError> {
-        if is_event(res) { self.0.store.lease(self.0.event_ttl).await.map_err(ApiError::from) } else { Ok(0) }
+        if res.has_ttl { self.0.store.lease(self.0.event_ttl).await.map_err(ApiError::from) } else { Ok(0) }
     }
 
-    async fn outgoing(&self, res: &'static Resource, object: &mut Value) -> Result<Outgoing, ApiError> {
+    async fn begin_write(&self, res: &Resource, object: &mut Value) -> Result<PendingWrite, ApiError> {
         let draft = codec::draft(res, object);
         let key = self.0.store.key(res, &draft.namespace, &draft.name);
-        // Only what is stored as it is served is the same when it is read.
+        // The cache can reuse the draft only if the served version is also the storage version.
         let (text, cacher) = match res.strategy.stored_form(object) {
             Some(stored) => (serde_json::to_vec(&stored).map_err(ApiError::internal)?.into(), None),
             None => (draft.json.clone(), self.running(res)),
         };
         let value = self.0.encryption.seal(res, &key, text).await?;
-        Ok(Outgoing::new(key, value, draft, cacher))
+        Ok(PendingWrite::new(key, value, draft, cacher))
     }
 
     /// Removes an object if it is still at `revision`; on success the last state carries the version of its deletion.
-    pub async fn remove(&self, res: &'static Resource, object: &Stored) -> Result<Swap, ApiError> {
+    pub async fn remove(&self, res: &Resource, object: &Stored) -> Result<Swap, ApiError> {
         let key = self.0.store.key(res, &object.namespace, &object.name);
         match self.0.store.timed("delete", res, self.0.store.remove(&key, object.revision)).await? {
-            Ok(removed) => Ok(Swap::Done(Arc::new(object.clone().at(removed)))),
+            Ok(removed) => Ok(Swap::Done(Arc::new(object.clone().with_revision(removed)))),
             Err(found) => self.read(res, found).await.map(Swap::Lost),
         }
     }
 
-    /// Reads, changes and writes one object, again from the start when someone else wrote in between. `change` gets the object with its
-    /// resourceVersion; an unchanged result is not written unless the value is stale.
+    /// Runs a read-modify-write loop that retries on conflicts. `change` gets the object with its resourceVersion. An
+    /// unchanged result is written only if the stored value is stale.
     pub async fn guaranteed_update<F>(
         &self,
-        res: &'static Resource,
+        res: &Resource,
         namespace: &str,
         name: &str,
         preconditions: &Preconditions,
@@ -231,7 +246,7 @@ impl Storage {
     {
         let mut current = self.get(res, namespace, name).await?;
         loop {
-            let Some(stored) = current else { return Err(ApiError::not_found(res.group, res.plural, name)) };
+            let Some(stored) = current else { return Err(ApiError::not_found(res.group(), res.plural(), name)) };
             preconditions.check(res, &stored)?;
             let old = stored.object();
             let new = change(old.clone())?;
@@ -248,14 +263,14 @@ impl Storage {
     /// Removes one object whatever its version, unless the preconditions fail.
     pub async fn delete(
         &self,
-        res: &'static Resource,
+        res: &Resource,
         namespace: &str,
         name: &str,
         preconditions: &Preconditions,
     ) -> Result<Arc<Stored>, ApiError> {
         let mut current = self.get(res, namespace, name).await?;
         loop {
-            let Some(stored) = current else { return Err(ApiError::not_found(res.group, res.plural, name)) };
+            let Some(stored) = current else { return Err(ApiError::not_found(res.group(), res.plural(), name)) };
             preconditions.check(res, &stored)?;
             match self.remove(res, &stored).await? {
                 Swap::Done(stored) => return Ok(stored),
@@ -264,65 +279,71 @@ impl Storage {
         }
     }
 
-    /// The resource's watch cache, started on first use. It may not have read the store yet: see [`Cacher::synced`].
-    pub fn cache(&self, res: &'static Resource) -> Arc<Cacher> {
+    /// Returns the resource's watch cache, starting it on first use. It may not be [`Cacher::synced`] yet.
+    pub fn cache(&self, res: &Resource) -> Arc<Cacher> {
         let mut caches = self.0.caches.lock();
-        let key = (res.group, res.version, res.storage);
-        caches.entry(key).or_insert_with(|| Cacher::start(self.0.store.clone(), self.0.encryption.clone(), res)).clone()
+        if let Some(cacher) = caches.get(&res.gvr) {
+            return cacher.clone();
+        }
+        let registered = self.registry().lookup(res.group(), res.version(), res.plural()).cloned();
+        // A request in flight can outlive its resource. Internal records have no verbs and are never registered.
+        let removed = registered.is_none() && !res.verbs.is_empty();
+        let current = registered.unwrap_or_else(|| Arc::new(res.clone()));
+        let cacher = Cacher::start(self.0.store.clone(), self.0.encryption.clone(), current);
+        if removed {
+            cacher.stop();
+        } else {
+            caches.insert(res.gvr.clone(), cacher.clone());
+        }
+        cacher
     }
 
-    /// What the resource's cache holds, if it is running.
-    pub fn stored(&self, res: &'static Resource) -> Option<flowcontrol::Stored> {
-        self.running(res).map(|cache| cache.stored())
+    /// Returns `None` if the resource's watch cache is not running.
+    pub fn stats(&self, res: &Resource) -> Option<Stats> {
+        self.running(res).map(|cache| cache.stats())
     }
 
-    /// How many objects each started cache holds, by resource.
-    pub fn sizes(&self) -> Vec<(&'static Resource, usize)> {
+    /// Returns the object count of every running watch cache.
+    pub fn sizes(&self) -> Vec<(Arc<Resource>, usize)> {
         let caches = self.0.caches.lock();
-        let mut sizes: Vec<_> = caches.values().map(|c| (c.resource(), c.len())).collect();
-        sizes.sort_unstable_by_key(|(res, _)| (res.group, res.plural, res.version));
-        sizes.dedup_by_key(|(res, _)| (res.group, res.plural));
+        let mut sizes: Vec<_> = caches.values().map(|c| (c.resource().clone(), c.len())).collect();
+        sizes.sort_unstable_by(|(a, _), (b, _)| {
+            (a.group(), a.plural(), a.version()).cmp(&(b.group(), b.plural(), b.version()))
+        });
+        sizes.dedup_by(|(a, _), (b, _)| (a.group(), a.plural()) == (b.group(), b.plural()));
         sizes
     }
 
-    /// Every cached object, without waiting: empty while the cache has not read the store. For decisions that tolerate a slightly old view.
-    pub fn cached(&self, res: &'static Resource) -> Vec<Arc<Stored>> {
+    /// Returns all cached objects without waiting. The result may be stale, and is empty until the cache has synced.
+    pub fn cached(&self, res: &Resource) -> Vec<Arc<Stored>> {
         self.cache(res).snapshot("").0
     }
 
     /// One cached object, without waiting.
-    pub fn cached_get(&self, res: &'static Resource, namespace: &str, name: &str) -> Option<Arc<Stored>> {
+    pub fn cached_get(&self, res: &Resource, namespace: &str, name: &str) -> Option<Arc<Stored>> {
         self.cache(res).get(&keys::relative(res, namespace, name))
     }
 
-    /// Every object (of one namespace, if given) at least as new as the moment of the call.
-    pub async fn list(
-        &self,
-        res: &'static Resource,
-        namespace: Option<&str>,
-    ) -> Result<(Vec<Arc<Stored>>, i64), ApiError> {
+    /// Lists objects with a consistent read from the watch cache, optionally in one namespace.
+    pub async fn list(&self, res: &Resource, namespace: Option<&str>) -> Result<(Vec<Arc<Stored>>, i64), ApiError> {
         let cacher = self.cache(res);
-        cacher.fresh().await?;
+        cacher.wait_until_fresh().await?;
         Ok(cacher.snapshot(&namespace.filter(|n| !n.is_empty()).map(|n| format!("{n}/")).unwrap_or_default()))
     }
 }
 
-/// An entry as an object.
-async fn opened(encryption: &Encryption, res: &Resource, entry: &etcd::Entry) -> Result<Arc<Stored>, ApiError> {
-    let opened = encryption.open(res, &entry.key, &entry.value).await?;
-    let stored = codec::decode(res, &opened.text, entry.mod_revision)?;
-    Ok(Arc::new(Stored { stale: opened.stale, ..stored }))
+/// Decrypts and decodes an entry.
+async fn decode(encryption: &Encryption, res: &Resource, entry: &etcd::Entry) -> Result<Arc<Stored>, ApiError> {
+    let decrypted = encryption.open(res, &entry.key, &entry.value).await?;
+    let stored = codec::decode(res, &decrypted.text, entry.mod_revision)?;
+    Ok(Arc::new(Stored { stale: decrypted.stale, ..stored }))
 }
 
-/// What is said of an entry that [`opened`] refuses, where many are read and it matters which.
-pub fn unreadable(entry: &etcd::Entry, error: &ApiError) -> String {
+/// Formats a decoding error with the entry's key, to identify the object in a list.
+pub fn describe_unreadable(entry: &etcd::Entry, error: &ApiError) -> String {
     let why = error.to_string();
     let why = why.strip_prefix("Internal error occurred: ").unwrap_or(&why);
     format!("unable to transform key {:?}: {why}", String::from_utf8_lossy(&entry.key))
-}
-
-fn is_event(res: &Resource) -> bool {
-    res.storage == "events"
 }
 
 impl From<encryption::EncryptionError> for ApiError {

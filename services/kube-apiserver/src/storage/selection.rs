@@ -1,8 +1,8 @@
-//! Which objects a list or watch is about: label and field selectors over what [`Stored`] keeps beside the text.
+//! Label and field selectors of lists and watches, evaluated on [`Stored`] without parsing its JSON.
 
 use super::codec::Stored;
-use crate::errors::ApiError;
-use crate::registry::Resource;
+use api_resources::errors::ApiError;
+use api_resources::resource::Resource;
 use apimachinery::selector::{FieldSelector, LabelSelector};
 use serde_json::json;
 
@@ -15,7 +15,7 @@ pub struct Selection {
 }
 
 impl Selection {
-    /// Parses query parameters; fields the kind does not offer are refused.
+    /// Parses both selectors; 400 for a field that the kind does not support.
     pub fn parse(res: &Resource, labels: &str, fields: &str) -> Result<Self, ApiError> {
         let labels = if labels.trim().is_empty() {
             None
@@ -23,7 +23,7 @@ impl Selection {
             Some(LabelSelector::parse(labels).map_err(|e| ApiError::bad_request(e.to_string()))?)
         };
         let fields = FieldSelector::parse(fields).map_err(|e| ApiError::bad_request(e.to_string()))?;
-        let known = res.strategy.selectable_fields(&json!({"metadata": {}}));
+        let known = (res.strategy.selectable_fields)(&json!({"metadata": {}}));
         for requirement in fields.requirements() {
             let name = requirement.field.as_str();
             let general =
@@ -35,12 +35,10 @@ impl Selection {
         Ok(Self { labels, fields, name: None })
     }
 
-    /// Whether everything matches.
     pub fn is_everything(&self) -> bool {
         self.labels.is_none() && self.fields.is_empty() && self.name.is_none()
     }
 
-    /// Whether the object matches.
     pub fn matches(&self, object: &Stored) -> bool {
         self.name.as_ref().is_none_or(|n| *n == object.name)
             && self.fields.matches(|name| field(object, name))
@@ -57,15 +55,15 @@ impl Selection {
         self.fields.exact(field)
     }
 
-    /// Nothing but the object of that name.
+    /// Additionally requires this object name.
     pub fn restrict_to_name(&mut self, name: &str) {
         self.name = Some(name.to_string());
     }
 }
 
-/// Kinds with fields of their own say it in their own words.
+/// Returns upstream's message, which varies by kind.
 fn unknown_field(res: &Resource, name: &str, plain: bool) -> String {
-    match res.kind {
+    match res.kind() {
         _ if plain => {
             format!(r#"{name:?} is not a known field selector: only "metadata.name", "metadata.namespace""#)
         }

@@ -1,75 +1,66 @@
-//! What a token says, and whether that is acceptable. No clock, no keys.
+//! Builds and validates the claims of service account tokens. Pure.
 
 use std::collections::BTreeMap;
 
 use serde_json::{Value, json};
 
-use crate::authn::{CREDENTIAL_ID, UserInfo};
-use crate::registry::strategy::tree::{at, int_at, items, str_at};
+use crate::user::{CREDENTIAL_ID, UserInfo};
+use api_resources::strategy::tree::{at, int_at, items, str_at};
 
 /// Tolerated clock skew between machines, in seconds: tokens stay valid for this long after their expiry.
 pub const LEEWAY: i64 = 60;
-/// The lifetime that admission asks for: such tokens are refreshed by the kubelet at that pace but stay valid for a year, for clients
-/// that read the file only once.
+/// Lifetime requested by the ServiceAccount admission plugin. The kubelet refreshes such tokens accordingly, but they
+/// stay valid for a year for clients that read the file only once.
 const INJECTED_SECONDS: i64 = 3607;
 const YEAR: i64 = 365 * 24 * 3600;
 /// The longest lifetime that can be requested, in seconds. The controller that fills token secrets requests it.
-pub const LONGEST: i64 = 1 << 32;
+pub const MAX_SECONDS: i64 = 1 << 32;
 
-/// A name and the uid that makes it unique for all time.
+/// An object reference as (name, UID).
 pub type Ref = (String, String);
 
-/// What a token stands for.
+/// The service account of a token and the objects that it is bound to. Deleting a bound object invalidates the token.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Bound {
-    /// The account's namespace.
     pub namespace: String,
-    /// The account.
     pub service_account: Ref,
-    /// The pod it dies with.
     pub pod: Option<Ref>,
-    /// The node of that pod, or the node it dies with.
+    /// The bound node or, if `pod` is set, that pod's node for information.
     pub node: Option<Ref>,
-    /// The secret it dies with.
     pub secret: Option<Ref>,
 }
 
-/// For how long, from when.
 #[derive(Clone, Copy, Debug)]
-pub struct Life {
-    /// Asked for.
+pub struct Lifetime {
+    /// Requested lifetime in seconds.
     pub seconds: i64,
-    /// Unix time.
+    /// Time of issue in Unix seconds.
     pub now: i64,
-    /// Only this server is the audience, so that an injected token may outlive its refresh.
+    /// Allows extending an injected token. Set if this server is the only audience.
     pub extend: bool,
 }
 
-/// A token that was signed by us, is in force, and is meant for us.
+/// A token whose signature, validity period and audience have been checked.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct VerifiedToken {
-    /// Who bears it.
     pub user: UserInfo,
-    /// The audiences that fit.
+    /// Intersection of the token's audiences and the requested ones.
     pub audiences: Vec<String>,
-    /// The account's namespace.
     pub namespace: String,
-    /// The account's name.
     pub service_account: String,
-    /// The account's uid.
     pub sa_uid: String,
     /// The pod it is bound to.
     pub pod: Option<Ref>,
     /// The secret it is bound to.
     pub secret: Option<Ref>,
-    /// The node it is bound to, when it is bound to that alone.
+    /// The bound node, unless the token is bound to a pod.
     pub node: Option<Ref>,
-    /// Whether it was issued for a service account token secret; such tokens have the longest lifetime.
+    /// True if issued for a service account token secret, as recognized by the maximum lifetime.
     pub is_stored: bool,
 }
 
-/// The claims of a new token.
-pub fn build(issuer: &str, bound: &Bound, audiences: &[String], life: Life) -> Value {
+/// Builds the claims of a new token.
+pub fn build(issuer: &str, bound: &Bound, audiences: &[String], life: Lifetime) -> Value {
     let object = |(name, uid): &Ref| json!({"name": name, "uid": uid});
     let mut private = json!({"namespace": bound.namespace, "serviceaccount": object(&bound.service_account)});
     for (key, target) in [("pod", &bound.pod), ("node", &bound.node), ("secret", &bound.secret)] {
@@ -94,12 +85,12 @@ pub fn build(issuer: &str, bound: &Bound, audiences: &[String], life: Life) -> V
     })
 }
 
-/// The user name of an account.
+/// Returns the user name of a service account.
 pub fn user_name(namespace: &str, name: &str) -> String {
     format!("system:serviceaccount:{namespace}:{name}")
 }
 
-/// Judges the claims of a token whose signature is good.
+/// Validates the claims of a token whose signature has been verified.
 pub fn check(claims: &Value, issuers: &[String], audiences: &[String], now: i64) -> Result<VerifiedToken, String> {
     let issuer = str_at(claims, &["iss"]);
     if !issuers.iter().any(|i| i == issuer) {
@@ -125,7 +116,7 @@ pub fn check(claims: &Value, issuers: &[String], audiences: &[String], now: i64)
     let (service_account, sa_uid) = target("serviceaccount").ok_or("the token names no service account")?;
     let name = user_name(&namespace, &service_account);
     if str_at(claims, &["sub"]) != name || namespace.is_empty() || service_account.is_empty() {
-        return Err("the token's subject does not fit its service account".into());
+        return Err("the token's subject does not match its service account".into());
     }
     let (pod, node, secret) = (target("pod"), target("node"), target("secret"));
     let groups = ["system:serviceaccounts".to_owned(), format!("system:serviceaccounts:{namespace}")];
@@ -134,7 +125,7 @@ pub fn check(claims: &Value, issuers: &[String], audiences: &[String], now: i64)
     user.extra = extra(str_at(claims, &["jti"]), pod.as_ref(), node.as_ref());
     let node = node.filter(|_| pod.is_none());
     let is_stored =
-        int_at(claims, &["exp"]).zip(int_at(claims, &["iat"])).is_some_and(|(end, begin)| end - begin >= LONGEST);
+        int_at(claims, &["exp"]).zip(int_at(claims, &["iat"])).is_some_and(|(end, begin)| end - begin >= MAX_SECONDS);
     Ok(VerifiedToken { user, audiences: fitting, namespace, service_account, sa_uid, pod, secret, node, is_stored })
 }
 

@@ -1,4 +1,4 @@
-//! The keys of service-account tokens, RSA or ECDSA P-256, from PEM files with private or public halves.
+//! Loads RSA and ECDSA P-256 keys for service account tokens from PEM files.
 
 use std::path::Path;
 
@@ -11,40 +11,38 @@ use sha2::{Digest, Sha256};
 
 use super::Error;
 
-/// Signs.
+/// Private key that signs tokens.
 pub struct Signer {
     /// RS256 or ES256, by the key's type.
     pub algorithm: Algorithm,
-    /// Names the key in a token's header.
+    /// Key ID for the token header.
     pub kid: String,
-    /// The private half.
     pub key: EncodingKey,
     public_pem: String,
 }
 
-/// Verifies.
+/// Public key that verifies tokens.
 #[derive(Clone)]
 pub struct Verifier {
-    /// RS256 or ES256.
+    /// RS256 or ES256, by the key's type.
     pub algorithm: Algorithm,
-    /// The key's name: a digest of its public half, so that every server computes the same.
+    /// Key ID: a digest of the public key, so that all servers agree on it.
     pub kid: String,
-    /// The public half.
     pub key: DecodingKey,
-    /// As published.
+    /// The key as published in the JWKS.
     pub jwk: Value,
 }
 
 impl Signer {
-    /// The private key in a PEM file.
+    /// Reads the private key from a PEM file.
     pub fn load(path: &Path) -> Result<Self, Error> {
         let text = std::fs::read_to_string(path).map_err(|e| Error::Read(path.into(), e))?;
         Self::from_pem(&text).map_err(|why| Error::Key(path.into(), why))
     }
 
-    /// The private key in a PEM text.
+    /// Parses a PEM-encoded private key.
     pub fn from_pem(pem: &str) -> Result<Self, String> {
-        // Whatever form the file has, the libraries below want PKCS#8.
+        // Normalize to PKCS#8, which the JWT library requires.
         let pair = pki::KeyPair::from_pem(pem).map_err(|e| e.to_string())?;
         let verifier = Verifier::from_public_pem(pair.public_pem())?;
         let private = pair.private_pem().as_bytes();
@@ -56,7 +54,7 @@ impl Signer {
         Ok(Self { algorithm: verifier.algorithm, kid: verifier.kid, key, public_pem: pair.public_pem().to_owned() })
     }
 
-    /// The verifier of its own signatures.
+    /// Returns the matching public key.
     #[expect(clippy::expect_used, reason = "from_pem read this very text")]
     pub fn verifier(&self) -> Verifier {
         Verifier::from_public_pem(&self.public_pem).expect("a public key read before")
@@ -64,13 +62,13 @@ impl Signer {
 }
 
 impl Verifier {
-    /// Every key in a PEM file.
+    /// Reads all keys from a PEM file.
     pub fn load(path: &Path) -> Result<Vec<Self>, Error> {
         let text = std::fs::read_to_string(path).map_err(|e| Error::Read(path.into(), e))?;
         Self::from_pem(&text).map_err(|why| Error::Key(path.into(), why))
     }
 
-    /// Every key in a PEM text; private ones count by their public half.
+    /// Parses all keys in a PEM text, deriving public keys from private ones.
     pub fn from_pem(text: &str) -> Result<Vec<Self>, String> {
         let mut found = Vec::new();
         for block in blocks(text) {
@@ -82,7 +80,7 @@ impl Verifier {
                 found.push(Self::from_public_pem(pair.public_pem())?);
             }
         }
-        if found.is_empty() { Err("holds no key in PEM".into()) } else { Ok(found) }
+        if found.is_empty() { Err("contains no PEM-encoded key".into()) } else { Ok(found) }
     }
 
     fn from_public_pem(pem: &str) -> Result<Self, String> {
@@ -103,7 +101,6 @@ impl Verifier {
         Ok(Self { algorithm, kid, key, jwk })
     }
 
-    /// RS256 or ES256.
     pub fn algorithm_name(&self) -> &'static str {
         if self.algorithm == Algorithm::ES256 { "ES256" } else { "RS256" }
     }

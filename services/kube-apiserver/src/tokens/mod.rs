@@ -1,18 +1,17 @@
-//! Service-account tokens: JWTs bound to the account (and usually a pod) they are for. Issued on request, never stored, and dead
-//! as soon as what they are bound to is gone.
+//! Service account tokens: JWTs bound to an account and usually a pod. They are issued on request, never stored, and
+//! invalid once a bound object is deleted.
 //!
-//! [`keys`] reads and publishes the keys, [`claims`] is the pure part, [`seen`] spares work, [`request`] serves the token subresource.
+//! [`keys`] loads the keys, [`claims`] builds and validates claims, [`cache`] caches signature checks, and [`request`]
+//! serves the token subresource.
 
+mod cache;
 pub mod claims;
 pub mod keys;
-pub mod request;
-mod seen;
 
 #[cfg(test)]
 mod tests;
 
 pub use claims::{Bound, LEEWAY, VerifiedToken};
-pub use request::token_request;
 
 use std::path::PathBuf;
 
@@ -20,31 +19,28 @@ use jsonwebtoken::{Header, Validation};
 use serde_json::{Value, json};
 
 use crate::config::Config;
+use cache::SignatureCache;
 use keys::{Signer, Verifier};
-use seen::Seen;
 
-/// What can be wrong with the keys.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
-    /// The file cannot be read.
     #[error("{0}: {1}")]
     Read(PathBuf, std::io::Error),
-    /// The file holds no key that can be used.
     #[error("{0}: {1}")]
     Key(PathBuf, String),
 }
 
-/// Issues and verifies.
+/// Issuer and verifier of service account tokens.
 pub struct Tokens {
     signer: Signer,
     verifiers: Vec<Verifier>,
-    seen: Seen,
+    cache: SignatureCache,
     issuers: Vec<String>,
     audiences: Vec<String>,
 }
 
 impl Tokens {
-    /// Reads the keys the flags name.
+    /// Loads the key files given by the flags.
     pub fn new(config: &Config) -> Result<Self, Error> {
         let signer = Signer::load(&config.service_account_signing_key_file)?;
         let mut verifiers = vec![signer.verifier()];
@@ -58,13 +54,13 @@ impl Tokens {
         Ok(Self {
             signer,
             verifiers,
-            seen: Seen::default(),
+            cache: SignatureCache::default(),
             issuers: config.service_account_issuer.clone(),
             audiences: config.audiences().to_vec(),
         })
     }
 
-    /// Audiences of a token that asks for none: this server.
+    /// Returns this server's audiences, the default for new tokens.
     pub fn audiences(&self) -> &[String] {
         &self.audiences
     }
@@ -73,32 +69,32 @@ impl Tokens {
         self.issuers.first().map_or("", String::as_str)
     }
 
-    /// A signed token for what `bound` names.
+    /// Signs a token that is valid for `seconds` from the Unix time `now`.
     pub fn issue(&self, bound: &Bound, audiences: &[String], seconds: i64, now: i64) -> Result<String, String> {
         let extend = audiences.iter().all(|a| self.audiences.contains(a));
-        let claims = claims::build(self.issuer(), bound, audiences, claims::Life { seconds, now, extend });
+        let claims = claims::build(self.issuer(), bound, audiences, claims::Lifetime { seconds, now, extend });
         let mut header = Header::new(self.signer.algorithm);
         header.typ = None;
         header.kid = Some(self.signer.kid.clone());
         jsonwebtoken::encode(&header, &claims, &self.signer.key).map_err(|e| e.to_string())
     }
 
-    /// Checks everything that can be checked without asking the store. No audiences means this server's own.
+    /// Runs all checks that do not need the store. Empty `audiences` default to this server's.
     pub fn verify(&self, token: &str, audiences: &[String]) -> Result<VerifiedToken, String> {
-        let claims = self.seen.claims(token, || self.signed(token))?;
+        let claims = self.cache.claims(token, || self.verify_signature(token))?;
         let wanted = if audiences.is_empty() { &self.audiences } else { audiences };
         claims::check(&claims, &self.issuers, wanted, jsonwebtoken::get_current_timestamp().cast_signed())
     }
 
-    /// The claims of a token one of our keys has signed.
-    fn signed(&self, token: &str) -> Result<Value, String> {
+    /// Returns the claims if one of the keys verifies the signature.
+    fn verify_signature(&self, token: &str) -> Result<Value, String> {
         let header = jsonwebtoken::decode_header(token).map_err(|e| format!("invalid bearer token: {e}"))?;
         let candidates = self
             .verifiers
             .iter()
             .filter(|v| header.kid.as_ref().is_none_or(|kid| *kid == v.kid) && v.algorithm == header.alg);
         for verifier in candidates {
-            // Signature only: times and audiences are judged in claims::check, where they can be tested.
+            // Verify only the signature; `claims::check` checks times and audiences, where that is testable.
             let mut validation = Validation::new(verifier.algorithm);
             validation.validate_exp = false;
             validation.validate_aud = false;

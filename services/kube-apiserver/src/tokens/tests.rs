@@ -1,4 +1,4 @@
-use super::claims::{Bound, Life, build, check};
+use super::claims::{Bound, Lifetime, build, check};
 use super::keys::{Signer, Verifier};
 use super::*;
 
@@ -7,7 +7,13 @@ const ISSUER: &str = "https://issuer";
 fn tokens(pem: &str) -> Tokens {
     let signer = Signer::from_pem(pem).expect("key");
     let verifiers = vec![signer.verifier()];
-    Tokens { signer, verifiers, seen: Seen::default(), issuers: vec![ISSUER.into()], audiences: vec!["api".into()] }
+    Tokens {
+        signer,
+        verifiers,
+        cache: SignatureCache::default(),
+        issuers: vec![ISSUER.into()],
+        audiences: vec!["api".into()],
+    }
 }
 
 fn bound() -> Bound {
@@ -31,11 +37,11 @@ fn both_kinds_of_key_sign_and_verify() {
     for (pair, algorithm) in [(&ec, "ES256"), (&rsa, "RS256")] {
         let tokens = tokens(pair.private_pem());
         let token = tokens.issue(&bound(), &["api".into()], 600, now()).expect("token");
-        let seen = tokens.verify(&token, &[]).expect("verifies");
-        assert_eq!(seen.user.name, "system:serviceaccount:ns:sa");
-        assert_eq!(seen.user.groups, ["system:serviceaccounts", "system:serviceaccounts:ns", "system:authenticated"]);
-        assert_eq!(seen.user.extra["authentication.kubernetes.io/pod-name"], ["pod"]);
-        assert_eq!(seen.pod, Some(("pod".into(), "pod-uid".into())));
+        let cache = tokens.verify(&token, &[]).expect("verifies");
+        assert_eq!(cache.user.name, "system:serviceaccount:ns:sa");
+        assert_eq!(cache.user.groups, ["system:serviceaccounts", "system:serviceaccounts:ns", "system:authenticated"]);
+        assert_eq!(cache.user.extra["authentication.kubernetes.io/pod-name"], ["pod"]);
+        assert_eq!(cache.pod, Some(("pod".into(), "pod-uid".into())));
         let mut forged = token.clone();
         let last = if forged.pop() == Some('A') { 'B' } else { 'A' };
         forged.insert(forged.len() - 8, last);
@@ -54,7 +60,7 @@ fn both_kinds_of_key_sign_and_verify() {
 fn claims_are_judged() {
     let issuers = [ISSUER.to_owned()];
     let api = ["api".to_owned()];
-    let life = Life { seconds: 600, now: 1000, extend: true };
+    let life = Lifetime { seconds: 600, now: 1000, extend: true };
     let good = build(ISSUER, &bound(), &api, life);
     type Change = fn(&mut Value);
     let table: [(&str, Change, i64, bool); 7] = [
@@ -75,7 +81,7 @@ fn claims_are_judged() {
 
 #[test]
 fn injected_tokens_outlive_their_refresh() {
-    let at = |seconds, extend| build(ISSUER, &bound(), &["api".into()], Life { seconds, now: 0, extend });
+    let at = |seconds, extend| build(ISSUER, &bound(), &["api".into()], Lifetime { seconds, now: 0, extend });
     assert_eq!(at(3607, true)["exp"], 365 * 24 * 3600);
     assert_eq!(at(3607, true)["kubernetes.io"]["warnafter"], 3607);
     assert_eq!(at(3607, false)["exp"], 3607);

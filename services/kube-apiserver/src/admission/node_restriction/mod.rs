@@ -1,10 +1,9 @@
-//! A kubelet may write its own Node, Lease and CSINode, the pods bound to it and what they claim, but nothing of other
-//! nodes. The same holds for the other services of a node, whatever a role allows them. Reading is the authorizer's
-//! business.
+//! NodeRestriction limits a kubelet's writes to its own Node, Lease and CSINode, the pods bound to it and their claims.
+//! It also applies to the other node services, whatever RBAC grants them. Reads are restricted by the Node authorizer.
 //!
-//! Rules and messages are upstream's (plugin NodeRestriction; KEP-279, KEP-1314 for pods, KEP-2535 and KEP-4412 for
-//! tokens). Two rules are stricter, because other machines act on what a Node says: a node does not choose its pod
-//! CIDR, and does not report an address by which the API server would call itself.
+//! Rules and messages are upstream's (KEP-279, KEP-1314 for pods, KEP-2535 and KEP-4412 for tokens). Two rules are
+//! stricter, because other machines act on the contents of a Node: a node cannot choose its pod CIDR, and cannot report
+//! an address that would make the API server connect to itself.
 
 mod pods;
 mod token;
@@ -16,14 +15,13 @@ use std::collections::BTreeSet;
 
 use serde_json::Value;
 
-use super::{AdmissionRequest, Operation, Plugin, Verdict};
+use super::{AdmissionFuture, AdmissionRequest, Operation, Plugin};
 use crate::authz::node_identity::NodeIdentity;
+use crate::context::Context;
 use crate::proxy::machine::Machine;
-use crate::registry::Context;
-use crate::registry::strategy::certificate::requested;
-use crate::registry::strategy::tree::{at, items, map_at, remove, same, str_at, within};
+use api_resources::strategy::certificate::parse_csr;
+use api_resources::strategy::tree::{at, items, map_at, remove, same, str_at, within};
 
-/// The plugin.
 pub struct NodeRestriction;
 
 impl Plugin for NodeRestriction {
@@ -31,34 +29,36 @@ impl Plugin for NodeRestriction {
         "NodeRestriction"
     }
 
-    fn admit<'a>(&'a self, cx: &'a Context<'_>, request: &'a mut AdmissionRequest<'_>) -> Verdict<'a> {
+    fn admit<'a>(&'a self, cx: &'a Context<'_>, request: &'a mut AdmissionRequest<'_>) -> AdmissionFuture<'a> {
         Box::pin(async move {
             let own = NodeIdentity::of(cx.user).filter(|_| request.operation != Operation::Connect);
             let Some(NodeIdentity { node, .. }) = own else { return Ok(()) };
             if node.is_empty() {
                 return Err(request.forbidden(&format!("could not determine node from user {:?}", cx.user.name)));
             }
-            let refusal = match (request.resource.group, request.resource.plural, request.subresource) {
-                ("", "serviceaccounts", Some("token")) => token::judge(cx, node, request).await?,
+            let refusal = match (request.resource.group(), request.resource.plural(), request.subresource) {
+                ("", "serviceaccounts", Some("token")) => token::check_token_request(cx, node, request).await?,
                 ("", "pods", None) if request.operation == Operation::Create => {
-                    pods::create(cx, node, request.object).await?
+                    pods::check_create(cx, node, request.object).await?
                 }
-                ("", "pods", Some("eviction")) => pods::evict(cx, node, request).await?,
-                ("", "nodes", _) => judge(node, request).or_else(|| foreign_address(node, request, Machine::current)),
-                _ => judge(node, request),
+                ("", "pods", Some("eviction")) => pods::check_eviction(cx, node, request).await?,
+                ("", "nodes", _) => {
+                    check_request(node, request).or_else(|| check_addresses(node, request, Machine::current))
+                }
+                _ => check_request(node, request),
             };
             refusal.map_or(Ok(()), |why| Err(request.forbidden(&why)))
         })
     }
 }
 
-/// Why a node may not do this, if it may not, as far as the request shows it.
-fn judge(node: &str, request: &AdmissionRequest<'_>) -> Option<String> {
-    let foreign = named(request) != node;
-    match (request.resource.group, request.resource.plural) {
-        ("", "nodes") => own_node(node, request),
-        ("", "pods") => pods::judge(node, request),
-        ("", "persistentvolumeclaims") => claim_status(node, request),
+/// Runs the checks that need no cluster state. Returns the reason for rejection, if any.
+fn check_request(node: &str, request: &AdmissionRequest<'_>) -> Option<String> {
+    let foreign = object_name(request) != node;
+    match (request.resource.group(), request.resource.plural()) {
+        ("", "nodes") => check_node(node, request),
+        ("", "pods") => pods::check_pod(node, request),
+        ("", "persistentvolumeclaims") => check_pvc_status(node, request),
         ("coordination.k8s.io", "leases") if request.namespace != "kube-node-lease" => {
             Some("can only access leases in the \"kube-node-lease\" system namespace".into())
         }
@@ -69,19 +69,19 @@ fn judge(node: &str, request: &AdmissionRequest<'_>) -> Option<String> {
             Some("can only access CSINode with the same name as the requesting node".into())
         }
         ("certificates.k8s.io", "certificatesigningrequests") if request.operation == Operation::Create => {
-            own_certificate(node, request.object)
+            check_csr(node, request.object)
         }
-        ("resource.k8s.io", "resourceslices") => own_slice(node, request),
+        ("resource.k8s.io", "resourceslices") => check_resource_slice(node, request),
         _ => None,
     }
 }
 
-fn named<'a>(request: &'a AdmissionRequest<'_>) -> &'a str {
+fn object_name<'a>(request: &'a AdmissionRequest<'_>) -> &'a str {
     if request.name.is_empty() { str_at(request.object, &["metadata", "name"]) } else { request.name }
 }
 
-fn own_node(node: &str, request: &AdmissionRequest<'_>) -> Option<String> {
-    let target = named(request);
+fn check_node(node: &str, request: &AdmissionRequest<'_>) -> Option<String> {
+    let target = object_name(request);
     if target != node {
         return Some(format!("node {node:?} is not allowed to modify node {target:?}"));
     }
@@ -97,11 +97,11 @@ fn own_node(node: &str, request: &AdmissionRequest<'_>) -> Option<String> {
         (configures, "update configSource to a new non-nil configSource"),
         (!created && changes(&["spec", "taints"]), "modify taints"),
         (changes(&["metadata", "ownerReferences"]), "modify ownerReferences"),
-        // Pods that belong to another machine, with their Secrets, would come here.
+        // The node could attract pods meant for another machine, and read their Secrets.
         (changes(HOSTNAME) && str_at(new, HOSTNAME) != node, "be called by another hostname"),
-        // A node that the administrator has cordoned stays so.
+        // A node must not uncordon itself.
         (!created && changes(&["spec", "unschedulable"]), "modify unschedulable"),
-        // Every node sends the traffic to these addresses here.
+        // All other nodes route these ranges to this node.
         (changes(&["spec", "podCIDR"]) || changes(&["spec", "podCIDRs"]), "modify podCIDRs"),
     ];
     if let Some((_, what)) = table.into_iter().find(|(refused, _)| *refused) {
@@ -115,8 +115,8 @@ fn own_node(node: &str, request: &AdmissionRequest<'_>) -> Option<String> {
     })
 }
 
-/// Returns the refusal if a node reports a new address that it must not have.
-fn foreign_address(node: &str, request: &AdmissionRequest<'_>, machine: fn() -> Machine) -> Option<String> {
+/// Returns the reason for rejection if a node reports a new address that it must not have.
+fn check_addresses(node: &str, request: &AdmissionRequest<'_>, machine: fn() -> Machine) -> Option<String> {
     let path = &["status", "addresses"];
     if request.operation == Operation::Delete
         || same(at(request.object, path), request.old.and_then(|old| at(old, path)))
@@ -129,19 +129,19 @@ fn foreign_address(node: &str, request: &AdmissionRequest<'_>, machine: fn() -> 
     Some(format!("node {node:?} is not allowed to have the address {foreign}"))
 }
 
-/// Those of the labels which differ that a node may not choose for itself, as they say where workloads may go.
+/// Lists the changed labels that a node must not set on itself, because they steer workloads.
 fn forbidden_labels(new: &Value, old: &Value) -> Option<String> {
     let labels = |v| map_at(v, &["metadata", "labels"]);
     let keys = [labels(new), labels(old)].into_iter().flatten().flat_map(|map| map.keys());
     let changed: BTreeSet<&String> =
         keys.filter(|k| labels(new).and_then(|l| l.get(*k)) != labels(old).and_then(|l| l.get(*k))).collect();
-    let forbidden: Vec<&str> = changed.into_iter().map(String::as_str).filter(|key| reserved(key)).collect();
+    let forbidden: Vec<&str> = changed.into_iter().map(String::as_str).filter(|key| is_reserved_label(key)).collect();
     (!forbidden.is_empty()).then(|| forbidden.join(", "))
 }
 
 const HOSTNAME: &[&str] = &["metadata", "labels", "kubernetes.io/hostname"];
 
-/// What kubelets have always said about themselves.
+/// Well-known labels that kubelets may set on their own Node.
 const KUBELET_LABELS: [&str; 11] = [
     "kubernetes.io/hostname",
     "kubernetes.io/os",
@@ -156,7 +156,7 @@ const KUBELET_LABELS: [&str; 11] = [
     "topology.kubernetes.io/region",
 ];
 
-fn reserved(key: &str) -> bool {
+fn is_reserved_label(key: &str) -> bool {
     let Some((namespace, _)) = key.split_once('/') else { return false };
     let within =
         |domain: &str| namespace.strip_suffix(domain).is_some_and(|rest| rest.is_empty() || rest.ends_with('.'));
@@ -164,8 +164,8 @@ fn reserved(key: &str) -> bool {
     within("node-restriction.kubernetes.io") || ((within("kubernetes.io") || within("k8s.io")) && !kubelets)
 }
 
-/// Of a claim a node reports how large its volume has become.
-fn claim_status(node: &str, request: &AdmissionRequest<'_>) -> Option<String> {
+/// Allows a node to update only the status fields that report volume expansion.
+fn check_pvc_status(node: &str, request: &AdmissionRequest<'_>) -> Option<String> {
     let old = match (request.operation, request.subresource, request.old) {
         (Operation::Update, Some("status"), Some(old)) => old,
         _ => return Some("may only update PVC status".into()),
@@ -188,17 +188,17 @@ fn claim_status(node: &str, request: &AdmissionRequest<'_>) -> Option<String> {
     (!same(Some(&rest(request.object)), Some(&rest(old)))).then_some(why)
 }
 
-/// A node asks for certificates of kubelets in its own name only.
-fn own_certificate(node: &str, request: &Value) -> Option<String> {
+/// Allows a node to request kubelet certificates only in its own name.
+fn check_csr(node: &str, request: &Value) -> Option<String> {
     let signer = str_at(request, &["spec", "signerName"]);
     if !matches!(signer, "kubernetes.io/kubelet-serving" | "kubernetes.io/kube-apiserver-client-kubelet") {
         return None;
     }
-    let own = requested(request).is_ok_and(|asked| asked.common_name.strip_prefix("system:node:") == Some(node));
+    let own = parse_csr(request).is_ok_and(|asked| asked.common_name.strip_prefix("system:node:") == Some(node));
     (!own).then(|| format!("can only create a node CSR with CN=system:node:{node}"))
 }
 
-fn own_slice(node: &str, request: &AdmissionRequest<'_>) -> Option<String> {
+fn check_resource_slice(node: &str, request: &AdmissionRequest<'_>) -> Option<String> {
     let (verb, slice) = match request.operation {
         Operation::Create => ("create", &*request.object),
         Operation::Delete => ("delete", request.old?),

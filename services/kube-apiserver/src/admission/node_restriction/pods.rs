@@ -1,17 +1,18 @@
-//! Pods: a node makes mirrors of those that it runs from files, and says how those bound to it are.
+//! NodeRestriction for pods: a node creates mirror pods, and updates the status of, deletes or evicts its own pods.
+//! Each check returns the reason for rejection, if any.
 
 use serde_json::Value;
 
-use super::super::{AdmissionRequest, Operation, find};
+use super::super::{AdmissionRequest, Operation, get_object};
 use crate::authz::node::references;
-use crate::errors::ApiError;
-use crate::registry::Context;
-use crate::registry::strategy::tree::{at, bool_at, items, same, str_at};
+use crate::context::Context;
+use api_resources::errors::ApiError;
+use api_resources::strategy::tree::{at, bool_at, items, same, str_at};
 
 const MIRROR: &str = "kubernetes.io/config.mirror";
 
-/// All but making a pod and evicting one, for which the request does not show all.
-pub fn judge(node: &str, request: &AdmissionRequest<'_>) -> Option<String> {
+/// Checks every operation except create and eviction, which need cluster state.
+pub fn check_pod(node: &str, request: &AdmissionRequest<'_>) -> Option<String> {
     let foreign = |v: &Value| str_at(v, &["spec", "nodeName"]) != node;
     match (request.operation, request.subresource) {
         (Operation::Delete, None) => foreign(request.old?)
@@ -19,14 +20,14 @@ pub fn judge(node: &str, request: &AdmissionRequest<'_>) -> Option<String> {
         (_, None) => {
             Some(format!("unexpected operation \"UPDATE\", node {node:?} can only create and delete mirror pods"))
         }
-        (Operation::Update, Some("status")) => status(node, request.object, request.old?),
+        (Operation::Update, Some("status")) => check_status(node, request.object, request.old?),
         (_, Some(other)) => {
             Some(format!("unexpected pod subresource {other:?}, only 'status' and 'eviction' are allowed"))
         }
     }
 }
 
-fn status(node: &str, new: &Value, old: &Value) -> Option<String> {
+fn check_status(node: &str, new: &Value, old: &Value) -> Option<String> {
     if str_at(old, &["spec", "nodeName"]) != node {
         return Some(format!("node {node:?} can only update pod status for pods with spec.nodeName set to itself"));
     }
@@ -41,21 +42,21 @@ fn status(node: &str, new: &Value, old: &Value) -> Option<String> {
         .then(|| format!("node {node:?} cannot update extended resource claim status"))
 }
 
-/// Making a pod.
-pub async fn create(cx: &Context<'_>, node: &str, pod: &Value) -> Result<Option<String>, ApiError> {
-    if let Some(why) = mirror(node, pod) {
+/// Allows only mirror pods that this Node owns and that reference no API objects.
+pub async fn check_create(cx: &Context<'_>, node: &str, pod: &Value) -> Result<Option<String>, ApiError> {
+    if let Some(why) = check_mirror(node, pod) {
         return Ok(Some(why));
     }
-    let own = find(cx, "", "nodes", "", node).await?.ok_or_else(|| ApiError::not_found("", "nodes", node))?.uid();
+    let own = get_object(cx, "", "nodes", "", node).await?.ok_or_else(|| ApiError::not_found("", "nodes", node))?.uid();
     let owner = items(pod, &["metadata", "ownerReferences"]).first().map_or("", |owner| str_at(owner, &["uid"]));
     if owner != own {
         return Ok(Some(format!("node {node} UID mismatch: expected {owner} got {own}")));
     }
-    Ok(reaches(node, pod))
+    Ok(check_references(node, pod))
 }
 
-/// Whether it is a mirror of one of the node's, and the node its owner.
-pub fn mirror(node: &str, pod: &Value) -> Option<String> {
+/// Requires a mirror pod that is bound to and owned by the node.
+pub fn check_mirror(node: &str, pod: &Value) -> Option<String> {
     if at(pod, &["metadata", "annotations", MIRROR]).is_none() {
         return Some(format!("pod does not have {MIRROR:?} annotation, node {node:?} can only create mirror pods"));
     }
@@ -79,8 +80,8 @@ pub fn mirror(node: &str, pod: &Value) -> Option<String> {
         .then(|| format!("node {node:?} must not set blockOwnerDeletion on an owner reference"))
 }
 
-/// Whether the pod names anything of the API, which the node could then read.
-pub fn reaches(node: &str, pod: &Value) -> Option<String> {
+/// Rejects references to API objects, which would give the node read access to them.
+pub fn check_references(node: &str, pod: &Value) -> Option<String> {
     let names = |kind: &str| !references(&pod["spec"], kind).is_empty();
     let mut sources = items(pod, &["spec", "volumes"]).iter().flat_map(|v| items(v, &["projected", "sources"]));
     let table = [
@@ -95,9 +96,13 @@ pub fn reaches(node: &str, pod: &Value) -> Option<String> {
     Some(format!("node {node:?} can not create pods that reference {what}"))
 }
 
-/// Evicting one: whose it is stands in the store.
-pub async fn evict(cx: &Context<'_>, node: &str, request: &AdmissionRequest<'_>) -> Result<Option<String>, ApiError> {
-    let pod = find(cx, "", "pods", request.namespace, request.name).await?;
+/// Looks the pod up, since an Eviction does not name the node.
+pub async fn check_eviction(
+    cx: &Context<'_>,
+    node: &str,
+    request: &AdmissionRequest<'_>,
+) -> Result<Option<String>, ApiError> {
+    let pod = get_object(cx, "", "pods", request.namespace, request.name).await?;
     let pod = pod.ok_or_else(|| ApiError::not_found("", "pods", request.name))?.object();
     Ok((str_at(&pod, &["spec", "nodeName"]) != node)
         .then(|| format!("node {node} can only evict pods with spec.nodeName set to itself")))

@@ -1,11 +1,11 @@
 use serde_json::{Value, json};
 
 use super::super::{AdmissionRequest, Operation};
-use super::{forbidden_labels, foreign_address, judge, pods, token};
+use super::{check_addresses, check_request, forbidden_labels, pods, token};
 use crate::proxy::machine::Machine;
-use crate::registry::lookup;
+use crate::testing::lookup;
 
-/// Resource and subresource, name, what is done, the object, the one before, and the refusal.
+/// Resource with subresource, name, operation, new object, old object and expected rejection.
 type Row = (&'static str, &'static str, Operation, Value, Value, &'static str);
 
 fn node_rows() -> Vec<Row> {
@@ -181,7 +181,7 @@ fn nodes_keep_to_themselves() {
             object: &mut object,
             old: Some(&old),
         };
-        assert_eq!(judge("n1", &request).unwrap_or_default(), want, "{what} {name}");
+        assert_eq!(check_request("n1", &request).unwrap_or_default(), want, "{what} {name}");
     }
 }
 
@@ -193,7 +193,7 @@ fn a_node_does_not_claim_the_api_servers_addresses() {
         ("n1", "192.0.2.2", Value::Null, ""),
         ("n1", "192.0.2.1", Value::Null, "node \"n1\" is not allowed to have the address 192.0.2.1"),
         ("n1", "127.0.0.1", at("192.0.2.2"), "node \"n1\" is not allowed to have the address 127.0.0.1"),
-        // It may go on saying the rest of its status.
+        // An unchanged address does not block other status updates.
         ("n1", "127.0.0.1", at("127.0.0.1"), ""),
         ("cp", "192.0.2.1", Value::Null, ""),
     ];
@@ -207,7 +207,7 @@ fn a_node_does_not_claim_the_api_servers_addresses() {
             object: &mut at(ip),
             old: Some(&old),
         };
-        assert_eq!(foreign_address(node, &request, machine).unwrap_or_default(), want, "{node} at {ip}");
+        assert_eq!(check_addresses(node, &request, machine).unwrap_or_default(), want, "{node} at {ip}");
     }
 }
 
@@ -259,13 +259,13 @@ fn a_mirror_pod_is_its_nodes_and_reads_nothing() {
         (with("controller", Value::Null), "a controller owner reference set to itself"),
     ];
     for (owner, want) in owners {
-        let said = pods::mirror("n1", &pod(owner.clone(), json!({}))).unwrap_or_default();
+        let said = pods::check_mirror("n1", &pod(owner.clone(), json!({}))).unwrap_or_default();
         assert_eq!(said.strip_prefix(refused).unwrap_or(&said), want, "{owner}");
     }
-    let blocking = pods::mirror("n1", &pod(with("blockOwnerDeletion", json!(true)), json!({})));
+    let blocking = pods::check_mirror("n1", &pod(with("blockOwnerDeletion", json!(true)), json!({})));
     assert_eq!(blocking.as_deref(), Some("node \"n1\" must not set blockOwnerDeletion on an owner reference"));
     let plain = json!({"metadata": {}, "spec": {"nodeName": "n1"}});
-    assert!(pods::mirror("n1", &plain).is_some_and(|why| why.ends_with("can only create mirror pods")));
+    assert!(pods::check_mirror("n1", &plain).is_some_and(|why| why.ends_with("can only create mirror pods")));
 
     let refused = "node \"n1\" can not create pods that reference ";
     let specs = [
@@ -283,7 +283,7 @@ fn a_mirror_pod_is_its_nodes_and_reads_nothing() {
         (json!({"resourceClaims": [{"name": "r"}]}), "resourceclaims"),
     ];
     for (spec, want) in specs {
-        let said = pods::reaches("n1", &pod(json!([]), spec.clone())).unwrap_or_default();
+        let said = pods::check_references("n1", &pod(json!([]), spec.clone())).unwrap_or_default();
         assert_eq!(said.strip_prefix(refused).unwrap_or(&said), want, "{spec}");
     }
 }
@@ -296,6 +296,6 @@ fn tokens_are_for_whom_the_pod_wants_them() {
     for (pod, audience, want) in
         [(&pod, "", true), (&pod, "vault", true), (&pod, "other", false), (&without, "", false)]
     {
-        assert_eq!(token::projected(pod, audience), want, "{audience:?}");
+        assert_eq!(token::projects_audience(pod, audience), want, "{audience:?}");
     }
 }

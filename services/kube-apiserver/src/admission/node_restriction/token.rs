@@ -1,15 +1,19 @@
-//! Tokens: a node gets those of pods that run on it, and for whom the pods want them.
+//! NodeRestriction for TokenRequests: a node gets tokens only for its own pods and for the audiences that they use.
 
 use serde_json::Value;
 
-use super::super::{AdmissionRequest, find};
-use crate::authz::Attributes;
-use crate::errors::ApiError;
-use crate::registry::Context;
-use crate::registry::strategy::tree::{at, items, str_at};
+use super::super::{AdmissionRequest, get_object};
+use crate::context::Context;
+use crate::request_info::Attributes;
+use api_resources::errors::ApiError;
+use api_resources::strategy::tree::{at, items, str_at};
 
-/// Why a node does not get the token, if it does not.
-pub async fn judge(cx: &Context<'_>, node: &str, request: &AdmissionRequest<'_>) -> Result<Option<String>, ApiError> {
+/// Returns the reason for rejection, if any.
+pub async fn check_token_request(
+    cx: &Context<'_>,
+    node: &str,
+    request: &AdmissionRequest<'_>,
+) -> Result<Option<String>, ApiError> {
     let reference = at(request.object, &["spec", "boundObjectRef"]).unwrap_or(&Value::Null);
     let says = |field: &str| str_at(reference, &[field]);
     if (says("apiVersion"), says("kind")) != ("v1", "Pod") || says("name").is_empty() {
@@ -30,16 +34,20 @@ pub async fn judge(cx: &Context<'_>, node: &str, request: &AdmissionRequest<'_>)
     if str_at(&pod, &["spec", "nodeName"]) != node {
         return Ok(Some("node requested token bound to a pod scheduled on a different node".into()));
     }
-    audience(cx, request, &pod).await
+    check_audience(cx, request, &pod).await
 }
 
-async fn audience(cx: &Context<'_>, request: &AdmissionRequest<'_>, pod: &Value) -> Result<Option<String>, ApiError> {
+async fn check_audience(
+    cx: &Context<'_>,
+    request: &AdmissionRequest<'_>,
+    pod: &Value,
+) -> Result<Option<String>, ApiError> {
     let audience = match items(request.object, &["spec", "audiences"]) {
         [] => "",
         [one] => one.as_str().unwrap_or_default(),
         _ => return Ok(Some("node may only request 0 or 1 audiences".into())),
     };
-    if projected(pod, audience) || of_driver(cx, pod, audience).await? {
+    if projects_audience(pod, audience) || driver_requests_audience(cx, pod, audience).await? {
         return Ok(None);
     }
     let may = Attributes {
@@ -58,26 +66,26 @@ async fn audience(cx: &Context<'_>, request: &AdmissionRequest<'_>, pod: &Value)
     }))
 }
 
-/// Whether a volume of the pod has a token for the audience.
-pub fn projected(pod: &Value, audience: &str) -> bool {
+/// Returns true if a projected volume of the pod requests a token for the audience.
+pub fn projects_audience(pod: &Value, audience: &str) -> bool {
     let mut sources = items(pod, &["spec", "volumes"]).iter().flat_map(|v| items(v, &["projected", "sources"]));
     sources.any(|s| {
         at(s, &["serviceAccountToken"]).is_some() && str_at(s, &["serviceAccountToken", "audience"]) == audience
     })
 }
 
-/// Whether a CSI driver of one of the pod's volumes wants a token for the audience.
-async fn of_driver(cx: &Context<'_>, pod: &Value, audience: &str) -> Result<bool, ApiError> {
+/// Returns true if the CSI driver of one of the pod's volumes requests a token for the audience.
+async fn driver_requests_audience(cx: &Context<'_>, pod: &Value, audience: &str) -> Result<bool, ApiError> {
     let namespace = str_at(pod, &["metadata", "namespace"]);
     for volume in items(pod, &["spec", "volumes"]) {
         let driver = match str_at(volume, &["csi", "driver"]) {
-            "" => driver_of_claim(cx, namespace, &claim(pod, volume)).await?,
+            "" => driver_of_claim(cx, namespace, &claim_name(pod, volume)).await?,
             driver => driver.to_owned(),
         };
         if driver.is_empty() {
             continue;
         }
-        let found = find(cx, "storage.k8s.io", "csidrivers", "", &driver).await?.map(|d| d.object());
+        let found = get_object(cx, "storage.k8s.io", "csidrivers", "", &driver).await?.map(|d| d.object());
         let wanted = found.as_ref().map_or(&[][..], |d| items(d, &["spec", "tokenRequests"]));
         if wanted.iter().any(|t| str_at(t, &["audience"]) == audience) {
             return Ok(true);
@@ -86,8 +94,8 @@ async fn of_driver(cx: &Context<'_>, pod: &Value, audience: &str) -> Result<bool
     Ok(false)
 }
 
-/// The claim a volume stands for, which may be made with the pod; empty if it is none.
-fn claim(pod: &Value, volume: &Value) -> String {
+/// Returns the name of the volume's claim, including that of an ephemeral volume, or an empty string.
+fn claim_name(pod: &Value, volume: &Value) -> String {
     if at(volume, &["ephemeral"]).is_some() {
         return format!("{}-{}", str_at(pod, &["metadata", "name"]), str_at(volume, &["name"]));
     }
@@ -98,11 +106,13 @@ async fn driver_of_claim(cx: &Context<'_>, namespace: &str, claim: &str) -> Resu
     if claim.is_empty() {
         return Ok(String::new());
     }
-    let Some(claim) = find(cx, "", "persistentvolumeclaims", namespace, claim).await? else { return Ok(String::new()) };
+    let Some(claim) = get_object(cx, "", "persistentvolumeclaims", namespace, claim).await? else {
+        return Ok(String::new());
+    };
     let name = str_at(&claim.object(), &["spec", "volumeName"]).to_owned();
     if name.is_empty() {
         return Ok(String::new());
     }
-    let volume = find(cx, "", "persistentvolumes", "", &name).await?;
+    let volume = get_object(cx, "", "persistentvolumes", "", &name).await?;
     Ok(volume.map(|v| str_at(&v.object(), &["spec", "csi", "driver"]).to_owned()).unwrap_or_default())
 }

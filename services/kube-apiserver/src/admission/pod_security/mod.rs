@@ -1,12 +1,8 @@
-//! PodSecurity: namespaces say by label how tame their pods must be. `enforce` refuses pods, `warn` tells the client, also about the templates
-//! of workloads.
+//! PodSecurity applies the level that a namespace's labels select. `enforce` rejects pods; `warn` returns warnings,
+//! also for the pod templates of workloads.
 //!
-//! [`policy`] has the levels, [`baseline`] and [`restricted`] the checks (KEP-2579, the Pod Security Standards).
+//! The checks themselves are in [`crate::pod_security`].
 
-mod baseline;
-pub mod policy;
-mod restricted;
-mod spec;
 #[cfg(test)]
 mod tests;
 
@@ -15,19 +11,18 @@ use std::collections::BTreeMap;
 use apimachinery::meta;
 use serde_json::Value;
 
-use super::config::Configuration;
-use super::{AdmissionRequest, Operation, Plugin, Verdict, all, find};
-use crate::errors::{ApiError, FieldError};
-use crate::registry::Context;
-use crate::registry::strategy::tree::{at, same, str_at};
-use policy::{Finding, Level, Policy, Version, evaluate, words};
+use super::{AdmissionFuture, AdmissionRequest, Operation, Plugin, get_object, list_objects};
+use crate::context::Context;
+use crate::pod_security::config::Configuration;
+use crate::pod_security::policy::{Level, Policy, Version, Violation, evaluate, join_violations};
+use api_resources::errors::{ApiError, FieldError};
+use api_resources::strategy::tree::{at, same, str_at};
 
 const LABEL: &str = "pod-security.kubernetes.io/";
 const MODES: [&str; 3] = ["enforce", "audit", "warn"];
-/// How many pods are looked at when a namespace becomes stricter.
-const LOOK_AT: usize = 3000;
+/// Maximum number of existing pods to check when a namespace's `enforce` policy is tightened.
+const MAX_PODS_TO_CHECK: usize = 3000;
 
-/// The plugin.
 pub struct PodSecurity;
 
 impl Plugin for PodSecurity {
@@ -35,33 +30,33 @@ impl Plugin for PodSecurity {
         "PodSecurity"
     }
 
-    fn validate<'a>(&'a self, cx: &'a Context<'_>, request: &'a AdmissionRequest<'_>) -> Verdict<'a> {
+    fn validate<'a>(&'a self, cx: &'a Context<'_>, request: &'a AdmissionRequest<'_>) -> AdmissionFuture<'a> {
         Box::pin(async move {
             if request.is("", "namespaces") {
-                return namespace(cx, request).await;
+                return validate_namespace(cx, request).await;
             }
-            let Some((metadata, spec, real)) = subject(request) else { return Ok(()) };
-            if exempt(cx, request, spec) {
+            let Some((metadata, spec, is_pod)) = extract_pod_spec(request) else { return Ok(()) };
+            if is_exempt(cx, request, spec) {
                 return Ok(());
             }
-            let Some(found) = find(cx, "", "namespaces", "", request.namespace).await? else { return Ok(()) };
-            let defaults = Policies::defaults(&cx.state.admission);
+            let Some(found) = get_object(cx, "", "namespaces", "", request.namespace).await? else { return Ok(()) };
+            let defaults = Policies::defaults(&cx.state.pod_security);
             let policies = Policies::of(&found.object(), defaults).unwrap_or(defaults);
-            judge(cx, request, &policies, metadata, spec, real)
+            evaluate_pod(cx, request, &policies, metadata, spec, is_pod)
         })
     }
 }
 
-/// Those the administrator has excepted, by user, namespace or runtime class.
-fn exempt(cx: &Context<'_>, request: &AdmissionRequest<'_>, spec: &Value) -> bool {
-    let list = &cx.state.admission.exempt;
+/// Returns true if the user, namespace or runtime class is exempt.
+fn is_exempt(cx: &Context<'_>, request: &AdmissionRequest<'_>, spec: &Value) -> bool {
+    let list = &cx.state.pod_security.exempt;
     let named = |names: &[String], name: &str| !name.is_empty() && names.iter().any(|n| n == name);
     named(&list.namespaces, request.namespace)
         || named(&list.usernames, &cx.user.name)
         || named(&list.runtime_classes, str_at(spec, &["runtimeClassName"]))
 }
 
-/// What a namespace asks for.
+/// Effective policies of a namespace.
 #[derive(Clone, Copy)]
 struct Policies {
     enforce: Policy,
@@ -69,19 +64,19 @@ struct Policies {
 }
 
 impl Policies {
-    /// What applies where labels say nothing.
+    /// Returns the policies for namespaces without labels.
     fn defaults(configuration: &Configuration) -> Self {
         Self { enforce: configuration.enforce, warn: configuration.warn }
     }
 
-    /// From the labels; what is wrong with them otherwise.
+    /// Parses the namespace's labels.
     fn of(namespace: &Value, defaults: Self) -> Result<Self, Vec<FieldError>> {
         let mut errors = Vec::new();
         let mut read = |mode: &str| {
             let mut policy = match mode {
                 "enforce" => defaults.enforce,
                 "warn" => defaults.warn,
-                _ => Policy::OPEN,
+                _ => Policy::PRIVILEGED,
             };
             let path = |key: &str| format!("metadata.labels[{key}]");
             let level = format!("{LABEL}{mode}");
@@ -101,7 +96,7 @@ impl Policies {
             policy
         };
         let [enforce, _, warn] = MODES.map(&mut read);
-        // A level to enforce is a level to warn about, unless warnings have one of their own.
+        // Without its own label, `warn` is at least as strict as `enforce`.
         let warn = if label(namespace, &format!("{LABEL}warn")).is_none() && enforce.level > warn.level {
             enforce
         } else {
@@ -115,24 +110,24 @@ fn label<'a>(object: &'a Value, key: &str) -> Option<&'a str> {
     at(object, &["metadata", "labels", key]).and_then(Value::as_str)
 }
 
-/// Metadata and spec the request is about, and whether they are a pod's own rather than a template's.
-fn subject<'a>(request: &'a AdmissionRequest<'_>) -> Option<(&'a Value, &'a Value, bool)> {
+/// Returns the pod metadata and spec to check, with true for a pod and false for a template.
+fn extract_pod_spec<'a>(request: &'a AdmissionRequest<'_>) -> Option<(&'a Value, &'a Value, bool)> {
     let row = request.resource;
     let object: &Value = request.object;
-    if row.group.is_empty() && row.plural == "pods" {
-        let judged = match (request.subresource, request.operation) {
+    if row.group().is_empty() && row.plural() == "pods" {
+        let applies = match (request.subresource, request.operation) {
             (None, Operation::Create) => true,
             (None | Some("ephemeralcontainers"), Operation::Update) => {
-                request.old.is_none_or(|old| matters(object, old))
+                request.old.is_none_or(|old| is_significant_update(object, old))
             }
             _ => false,
         };
-        return judged.then(|| (&object["metadata"], &object["spec"], true));
+        return applies.then(|| (&object["metadata"], &object["spec"], true));
     }
     if request.subresource.is_some() || !matches!(request.operation, Operation::Create | Operation::Update) {
         return None;
     }
-    let template = match (row.group, row.plural) {
+    let template = match (row.group(), row.plural()) {
         ("", "podtemplates") => at(object, &["template"]),
         ("", "replicationcontrollers")
         | ("apps", "daemonsets" | "deployments" | "replicasets" | "statefulsets")
@@ -143,45 +138,45 @@ fn subject<'a>(request: &'a AdmissionRequest<'_>) -> Option<(&'a Value, &'a Valu
     Some((&template["metadata"], &template["spec"], false))
 }
 
-/// Whether a change of a pod can change what the checks say.
-fn matters(new: &Value, old: &Value) -> bool {
+/// Returns true if a pod update can affect the result of the checks.
+fn is_significant_update(new: &Value, old: &Value) -> bool {
     let lists = ["containers", "initContainers", "ephemeralContainers"];
     !same(at(new, &["metadata", "annotations"]), at(old, &["metadata", "annotations"]))
         || lists.iter().any(|l| !same(at(new, &["spec", l]), at(old, &["spec", l])))
 }
 
-fn judge(
+fn evaluate_pod(
     cx: &Context<'_>,
     request: &AdmissionRequest<'_>,
     policies: &Policies,
     metadata: &Value,
     spec: &Value,
-    real: bool,
+    is_pod: bool,
 ) -> Result<(), ApiError> {
-    if real {
-        let findings = evaluate(policies.enforce, metadata, spec);
-        if !findings.is_empty() {
-            let why = format!("violates PodSecurity \"{}\": {}", policies.enforce, words(&findings));
+    if is_pod {
+        let violations = evaluate(policies.enforce, metadata, spec);
+        if !violations.is_empty() {
+            let why = format!("violates PodSecurity \"{}\": {}", policies.enforce, join_violations(&violations));
             return Err(request.forbidden(&why));
         }
     }
-    let findings = evaluate(policies.warn, metadata, spec);
-    if !findings.is_empty() {
-        cx.warn(format!("would violate PodSecurity \"{}\": {}", policies.warn, words(&findings)));
+    let violations = evaluate(policies.warn, metadata, spec);
+    if !violations.is_empty() {
+        cx.warn(format!("would violate PodSecurity \"{}\": {}", policies.warn, join_violations(&violations)));
     }
     Ok(())
 }
 
-/// A namespace's labels must make sense, and who makes them stricter hears of the pods that do not comply.
-async fn namespace(cx: &Context<'_>, request: &AdmissionRequest<'_>) -> Result<(), ApiError> {
+/// Validates a namespace's labels, and warns about existing pods that violate a stricter policy.
+async fn validate_namespace(cx: &Context<'_>, request: &AdmissionRequest<'_>) -> Result<(), ApiError> {
     if !matches!(request.operation, Operation::Create | Operation::Update) {
         return Ok(());
     }
     let invalid = |errors: Vec<FieldError>| ApiError::invalid("", "Namespace", request.name, &errors);
-    let defaults = Policies::defaults(&cx.state.admission);
+    let defaults = Policies::defaults(&cx.state.pod_security);
     let new = match (Policies::of(request.object, defaults), request.old.map(|o| Policies::of(o, defaults))) {
         (Ok(new), _) => new,
-        // What was wrong before may stay wrong.
+        // Tolerate labels that were already invalid.
         (Err(errors), Some(Err(before))) if errors == before => return Ok(()),
         (Err(errors), _) => return Err(invalid(errors)),
     };
@@ -193,17 +188,17 @@ async fn namespace(cx: &Context<'_>, request: &AdmissionRequest<'_>) -> Result<(
     {
         return Ok(());
     }
-    let pods = all(cx, "", "pods", request.name).await?;
-    let mut by_words: BTreeMap<String, Vec<String>> = BTreeMap::new();
-    for pod in pods.iter().take(LOOK_AT) {
-        let findings: Vec<Finding> = evaluate(new.enforce, &pod["metadata"], &pod["spec"]);
-        if !findings.is_empty() {
+    let pods = list_objects(cx, "", "pods", request.name).await?;
+    let mut by_reasons: BTreeMap<String, Vec<String>> = BTreeMap::new();
+    for pod in pods.iter().take(MAX_PODS_TO_CHECK) {
+        let violations: Vec<Violation> = evaluate(new.enforce, &pod["metadata"], &pod["spec"]);
+        if !violations.is_empty() {
             // Reasons only: details differ from pod to pod and would be long.
-            let reasons: Vec<&str> = findings.iter().map(|f| f.reason.as_str()).collect();
-            by_words.entry(reasons.join(", ")).or_default().push(meta::name(pod).to_owned());
+            let reasons: Vec<&str> = violations.iter().map(|f| f.reason.as_str()).collect();
+            by_reasons.entry(reasons.join(", ")).or_default().push(meta::name(pod).to_owned());
         }
     }
-    if by_words.is_empty() {
+    if by_reasons.is_empty() {
         return Ok(());
     }
     cx.warn(format!(
@@ -211,7 +206,7 @@ async fn namespace(cx: &Context<'_>, request: &AdmissionRequest<'_>) -> Result<(
         request.name,
         new.enforce.to_string()
     ));
-    for (why, mut names) in by_words {
+    for (why, mut names) in by_reasons {
         names.sort();
         let more = match names.len() {
             1 => String::new(),

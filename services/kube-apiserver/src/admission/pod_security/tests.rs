@@ -1,18 +1,18 @@
 use serde_json::{Value, json};
 
-use super::policy::{Level, Policy, Version, evaluate, words};
-use super::{Configuration, Policies, matters};
+use super::{Configuration, Policies, is_significant_update};
+use crate::pod_security::policy::{Level, Policy, Version, evaluate, join_violations};
 
 fn said(level: Level, version: Version, spec: Value) -> String {
-    words(&evaluate(Policy { level, version }, &json!({}), &spec))
+    join_violations(&evaluate(Policy { level, version }, &json!({}), &spec))
 }
 
 fn container(context: Value) -> Value {
     json!({"containers": [{"name": "a", "securityContext": context}]})
 }
 
-/// A pod the restricted level has nothing against.
-fn tame() -> Value {
+/// Returns a pod that passes the restricted level.
+fn compliant() -> Value {
     json!({"securityContext": {"runAsNonRoot": true, "seccompProfile": {"type": "RuntimeDefault"}},
         "containers": [{"name": "a", "securityContext": {"allowPrivilegeEscalation": false, "capabilities": {"drop": ["ALL"]}}}]})
 }
@@ -55,7 +55,7 @@ fn baseline_closes_the_ways_to_the_host() {
             "procMount (container \"a\" must not set securityContext.procMount to \"Unmasked\")",
         ),
         (container(json!({})), ""),
-        (tame(), ""),
+        (compliant(), ""),
     ];
     for (spec, want) in table {
         assert_eq!(said(Level::Baseline, Version::Latest, spec.clone()), want, "{spec}");
@@ -65,7 +65,7 @@ fn baseline_closes_the_ways_to_the_host() {
 
 #[test]
 fn restricted_says_what_is_missing() {
-    assert_eq!(said(Level::Restricted, Version::Latest, tame()), "");
+    assert_eq!(said(Level::Restricted, Version::Latest, compliant()), "");
     assert_eq!(
         said(Level::Restricted, Version::Latest, container(json!({}))),
         "allowPrivilegeEscalation != false (container \"a\" must set securityContext.allowPrivilegeEscalation=false), \
@@ -73,12 +73,12 @@ fn restricted_says_what_is_missing() {
          runAsNonRoot != true (pod or container \"a\" must set securityContext.runAsNonRoot=true), \
          seccompProfile (pod or container \"a\" must set securityContext.seccompProfile.type to \"RuntimeDefault\" or \"Localhost\")"
     );
-    let mut volume = tame();
+    let mut volume = compliant();
     volume["volumes"] = json!([{"name": "v", "hostPath": {"path": "/"}}]);
-    // One finding, not the baseline's as well.
+    // The overridden baseline check is not reported as well.
     let want = "restricted volume types (volume \"v\" uses restricted volume type \"hostPath\")";
     assert_eq!(said(Level::Restricted, Version::Latest, volume), want);
-    let mut root = tame();
+    let mut root = compliant();
     root["containers"][0]["securityContext"]["runAsUser"] = json!(0);
     assert_eq!(
         said(Level::Restricted, Version::Latest, root),
@@ -132,8 +132,8 @@ fn only_some_changes_of_a_pod_are_judged() {
     let pod = json!({"metadata": {"labels": {"a": "b"}}, "spec": {"containers": [{"name": "a", "image": "i"}]}});
     let mut label = pod.clone();
     label["metadata"]["labels"]["a"] = json!("c");
-    assert!(!matters(&label, &pod));
+    assert!(!is_significant_update(&label, &pod));
     let mut image = pod.clone();
     image["spec"]["containers"][0]["image"] = json!("j");
-    assert!(matters(&image, &pod));
+    assert!(is_significant_update(&image, &pod));
 }

@@ -1,15 +1,15 @@
-//! Whether the claims of a token that the provider has signed name a user here. No clock, no keys.
+//! Validates the claims of a signed ID token and maps them to a user. Pure.
 
 use super::provider::{Mapping, Provider};
-use crate::authn::UserInfo;
+use crate::user::UserInfo;
 use serde_json::Value;
 
-/// Clocks of provider and cluster may differ by this, in seconds.
+/// Tolerated clock skew between provider and cluster, in seconds.
 const LEEWAY: i64 = 10;
-/// Names that begin so are the cluster's own.
+/// Prefix of user and group names that are reserved for the cluster.
 const RESERVED: &str = "system:";
 
-/// The user whom the claims name at a time.
+/// Validates the claims at the Unix time `now` and returns their user.
 pub fn user(claims: &Value, provider: &Provider, now: i64) -> Result<UserInfo, String> {
     if claims["iss"] != provider.issuer.as_str() {
         return Err(format!("oidc: the issuer is not {:?}", provider.issuer));
@@ -49,7 +49,7 @@ fn name(claims: &Value, provider: &Provider) -> Result<String, String> {
     if claim == "email" && claims.get("email_verified").is_some_and(|verified| *verified != true) {
         return Err("oidc: email not verified".into());
     }
-    ours_stay_ours(format!("{}{value}", provider.username.prefix))
+    reject_reserved(format!("{}{value}", provider.username.prefix))
 }
 
 fn groups(claims: &Value, provider: &Provider) -> Result<Vec<String>, String> {
@@ -62,11 +62,11 @@ fn groups(claims: &Value, provider: &Provider) -> Result<Vec<String>, String> {
         }
         Some(_) => return Err(format!("oidc: parse groups claim {claim:?}: neither a string nor a list of strings")),
     };
-    names.into_iter().map(|n| ours_stay_ours(format!("{prefix}{n}"))).collect()
+    names.into_iter().map(|n| reject_reserved(format!("{prefix}{n}"))).collect()
 }
 
-/// No provider may make somebody a part of the system.
-fn ours_stay_ours(name: String) -> Result<String, String> {
+/// Keeps a provider from asserting `system:` users or groups.
+fn reject_reserved(name: String) -> Result<String, String> {
     if name.starts_with(RESERVED) { Err(format!("oidc: {name:?} is reserved for the system")) } else { Ok(name) }
 }
 
@@ -77,7 +77,7 @@ mod tests {
     use serde_json::json;
 
     fn user_of(claims: &Value, flags: &OidcFlags, now: i64) -> Result<UserInfo, String> {
-        user(claims, &Provider::of_flags(flags).expect("a provider"), now)
+        user(claims, &Provider::from_flags(flags).expect("a provider"), now)
     }
 
     fn flags() -> OidcFlags {

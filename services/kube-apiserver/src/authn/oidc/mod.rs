@@ -1,16 +1,17 @@
-//! Tokens of an OpenID Connect provider. Its keys are fetched when a token needs one that is not known, at most every so often: that is
-//! how keys rotate. [`claims`] judges what a signed token says.
+//! OpenID Connect authenticator. The provider's keys are fetched, rate-limited, when no cached key verifies a token;
+//! this also handles key rotation. [`claims`] validates the payload.
 
 mod claims;
 pub mod provider;
 
-use super::UserInfo;
-use super::bearer::Refusal;
-use crate::server::body::{self, full};
+use super::bearer::TokenError;
+use crate::transport::body;
+use crate::transport::body::full;
+use crate::user::UserInfo;
 use jsonwebtoken::jwk::JwkSet;
 use jsonwebtoken::{DecodingKey, Validation};
 use parking_lot::Mutex;
-use provider::{Authorities, Provider};
+use provider::{CaBundle, Provider};
 use rustls_pki_types::pem::PemObject;
 use rustls_pki_types::{CertificateDer, ServerName};
 use serde_json::Value;
@@ -19,23 +20,20 @@ use std::time::{Duration, Instant};
 use tokio::net::TcpStream;
 use tokio_rustls::TlsConnector;
 
-/// The provider has this long for each of its two documents.
-const PATIENCE: Duration = Duration::from_secs(10);
-/// Tokens with invented keys must not make this server a load for the provider.
-const PAUSE: Duration = Duration::from_secs(10);
+/// Applies separately to the discovery document and the JWKS.
+const FETCH_TIMEOUT: Duration = Duration::from_secs(10);
+/// Keeps tokens with bogus keys from putting load on the provider.
+const MIN_REFRESH_INTERVAL: Duration = Duration::from_secs(10);
 
-/// What can be wrong with a provider.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
-    /// The issuer is not an https URL.
     #[error("the issuer {0:?} is not an https URL without query")]
     Issuer(String),
-    /// The authorities cannot be read.
     #[error(transparent)]
     Tls(#[from] daemon::tls::TlsError),
 }
 
-/// A provider with its keys.
+/// Authenticator for one provider, with its cached keys.
 pub struct Oidc {
     provider: Provider,
     tls: TlsConnector,
@@ -50,51 +48,51 @@ struct Keys {
 }
 
 impl Oidc {
-    /// Nothing is fetched yet.
+    /// Creates the authenticator. Keys are fetched on first use.
     pub fn new(provider: Provider) -> Result<Self, Error> {
         let url: Option<http::Uri> = provider.issuer.parse().ok();
         if url.is_none_or(|u| u.scheme_str() != Some("https") || u.host().is_none() || u.query().is_some()) {
             return Err(Error::Issuer(provider.issuer));
         }
-        let mut tls = match &provider.authorities {
-            Authorities::File(path) => daemon::tls::client_config(path, None)?,
-            Authorities::Text(pem) => trusting(pem)?,
+        let mut tls = match &provider.ca_bundle {
+            CaBundle::File(path) => daemon::tls::client_config(path, None)?,
+            CaBundle::Text(pem) => tls_config(pem)?,
         };
         Arc::make_mut(&mut tls).alpn_protocols = vec![b"http/1.1".to_vec()];
         let (tls, keys) = (TlsConnector::from(tls), Mutex::default());
         Ok(Self { provider, tls, keys, fetching: tokio::sync::Mutex::default() })
     }
 
-    /// Whether this is that provider, in every respect.
+    /// Returns true if the configuration equals `provider`.
     pub fn is(&self, provider: &Provider) -> bool {
         self.provider == *provider
     }
 
-    /// Whether a token says that this provider has issued it; nothing is checked.
-    pub fn is_of(&self, token: &str) -> bool {
-        unchecked(token).is_some_and(|claims| claims["iss"] == self.provider.issuer.as_str())
+    /// Compares the token's `iss` claim, without verifying the signature.
+    pub fn is_issuer_of(&self, token: &str) -> bool {
+        unverified_claims(token).is_some_and(|claims| claims["iss"] == self.provider.issuer.as_str())
     }
 
-    /// The user behind a token.
-    pub async fn verify(&self, token: &str) -> Result<UserInfo, Refusal> {
-        let signed = match self.signed(token) {
+    /// Authenticates a token, refreshing the keys if necessary.
+    pub async fn verify(&self, token: &str) -> Result<UserInfo, TokenError> {
+        let signed = match self.verify_signature(token) {
             Some(claims) => claims,
             None => {
-                self.refresh().await.map_err(Refusal::Unavailable)?;
-                let no_key = || "oidc: failed to verify signature: no key of the provider fits".to_owned();
-                self.signed(token).ok_or_else(no_key)?
+                self.refresh().await.map_err(TokenError::Unavailable)?;
+                let no_key = || "oidc: failed to verify signature: no matching key".to_owned();
+                self.verify_signature(token).ok_or_else(no_key)?
             }
         };
         Ok(claims::user(&signed, &self.provider, jsonwebtoken::get_current_timestamp().cast_signed())?)
     }
 
-    /// The claims, if a known key has signed them.
-    fn signed(&self, token: &str) -> Option<Value> {
+    /// Returns the claims if a cached key verifies the signature.
+    fn verify_signature(&self, token: &str) -> Option<Value> {
         let header = jsonwebtoken::decode_header(token).ok()?;
         if !self.provider.algorithms.contains(&header.alg) {
             return None;
         }
-        // Signature only: times and audiences are judged in claims.
+        // Verify only the signature; `claims` checks times and audiences.
         let mut validation = Validation::new(header.alg);
         validation.validate_exp = false;
         validation.validate_aud = false;
@@ -107,12 +105,12 @@ impl Oidc {
             .map(|data| data.claims)
     }
 
-    /// Fetches the keys, unless that has just been done.
+    /// Fetches the keys unless a fetch was attempted recently.
     async fn refresh(&self) -> Result<(), String> {
         let begun = Instant::now();
         let _one = self.fetching.lock().await;
-        // Whoever waited for another's refresh has its result.
-        if self.keys.lock().asked.is_some_and(|asked| asked >= begun || asked.elapsed() < PAUSE) {
+        // Concurrent refreshes are coalesced.
+        if self.keys.lock().asked.is_some_and(|asked| asked >= begun || asked.elapsed() < MIN_REFRESH_INTERVAL) {
             return Ok(());
         }
         self.keys.lock().asked = Some(Instant::now());
@@ -121,9 +119,9 @@ impl Oidc {
         let configuration = self.provider.discovery.clone().unwrap_or_else(below);
         let document = self.get(&configuration).await?;
         if document["issuer"] != issuer {
-            return Err(format!("oidc: {configuration} is of the issuer {}", document["issuer"]));
+            return Err(format!("oidc: {configuration} has the unexpected issuer {}", document["issuer"]));
         }
-        let url = document["jwks_uri"].as_str().ok_or("oidc: the provider names no jwks_uri")?.to_owned();
+        let url = document["jwks_uri"].as_str().ok_or("oidc: the discovery document has no jwks_uri")?.to_owned();
         let set: JwkSet = serde_json::from_value(self.get(&url).await?).map_err(|e| format!("oidc: {url}: {e}"))?;
         let keys = set.keys.iter().filter_map(|jwk| {
             let key = DecodingKey::from_jwk(jwk).ok()?;
@@ -135,7 +133,7 @@ impl Oidc {
 
     async fn get(&self, url: &str) -> Result<Value, String> {
         let failed = |why: &dyn std::fmt::Display| format!("oidc: {url}: {why}");
-        match tokio::time::timeout(PATIENCE, self.fetch(url)).await {
+        match tokio::time::timeout(FETCH_TIMEOUT, self.fetch(url)).await {
             Ok(result) => result.map_err(|e| failed(&e)),
             Err(_) => Err(failed(&"timed out")),
         }
@@ -158,14 +156,14 @@ impl Oidc {
             .body(full(bytes::Bytes::new()))?;
         let answer = sender.send_request(request).await?;
         if !answer.status().is_success() {
-            return Err(format!("answered {}", answer.status()).into());
+            return Err(format!("unexpected status {}", answer.status()).into());
         }
         Ok(serde_json::from_slice(&body::read(answer.into_body()).await?)?)
     }
 }
 
-/// TLS that trusts these authorities only.
-fn trusting(pem: &str) -> Result<Arc<rustls::ClientConfig>, daemon::tls::TlsError> {
+/// Builds a TLS configuration that trusts only the CAs in `pem`.
+fn tls_config(pem: &str) -> Result<Arc<rustls::ClientConfig>, daemon::tls::TlsError> {
     let wrong = |why: String| daemon::tls::TlsError::Config(format!("certificateAuthority: {why}"));
     daemon::tls::install_provider();
     let mut roots = rustls::RootCertStore::empty();
@@ -175,8 +173,8 @@ fn trusting(pem: &str) -> Result<Arc<rustls::ClientConfig>, daemon::tls::TlsErro
     Ok(Arc::new(rustls::ClientConfig::builder().with_root_certificates(roots).with_no_client_auth()))
 }
 
-/// The claims of a token whoever signed it.
-fn unchecked(token: &str) -> Option<Value> {
+/// Decodes the claims without verifying the signature.
+fn unverified_claims(token: &str) -> Option<Value> {
     jsonwebtoken::dangerous::insecure_decode_claims(token).ok()
 }
 

@@ -1,13 +1,13 @@
-//! Who issues tokens and what their claims mean here, whether flags say so or a file. Pure.
+//! Configuration of an OpenID Connect provider, from flags or from the authentication configuration file. Pure.
 
 use crate::config::OidcFlags;
 use jsonwebtoken::Algorithm;
 use std::path::{Path, PathBuf};
 
-/// Where Debian keeps the authorities a machine trusts.
-const MACHINE_AUTHORITIES: &str = "/etc/ssl/certs/ca-certificates.crt";
-/// What a provider of the file may sign with: everything that does not share a secret.
-const SIGNATURES: [Algorithm; 8] = [
+/// Path of the system CA bundle on Debian.
+const SYSTEM_CA_BUNDLE: &str = "/etc/ssl/certs/ca-certificates.crt";
+/// Algorithms accepted for providers from the file: asymmetric ones only.
+const SIGNING_ALGORITHMS: [Algorithm; 8] = [
     Algorithm::RS256,
     Algorithm::RS384,
     Algorithm::RS512,
@@ -18,63 +18,57 @@ const SIGNATURES: [Algorithm; 8] = [
     Algorithm::PS512,
 ];
 
-/// A provider of tokens.
+/// Settings of one JWT authenticator.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Provider {
-    /// What its tokens say they are from; an https URL.
+    /// Expected `iss` claim, an https URL.
     pub issuer: String,
-    /// Where its configuration is, if not below the issuer.
+    /// URL of the discovery document, if not derived from the issuer.
     pub discovery: Option<String>,
-    /// Its tokens must be for one of these.
+    /// The `aud` claim must contain one of these.
     pub audiences: Vec<String>,
-    /// Who vouches for its server.
-    pub authorities: Authorities,
-    /// What it may sign with.
+    /// CAs that verify the provider's serving certificate.
+    pub ca_bundle: CaBundle,
+    /// Accepted JWT signing algorithms.
     pub algorithms: Vec<Algorithm>,
-    /// Claims that must have a value.
+    /// Required claims as (name, value).
     pub required: Vec<(String, String)>,
-    /// The user's name.
     pub username: Mapping,
-    /// The user's groups.
     pub groups: Option<Mapping>,
-    /// The claim that is the user's uid.
+    /// Name of the claim that holds the user's UID.
     pub uid: Option<String>,
 }
 
-/// A claim whose value, with something before it, is a name.
+/// Maps a claim to a user or group name by prefixing its value.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Mapping {
-    /// The claim.
     pub claim: String,
-    /// What goes before it.
     pub prefix: String,
 }
 
-/// Certificates, PEM.
+/// Source of PEM-encoded CA certificates.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Authorities {
-    /// In a file.
+pub enum CaBundle {
     File(PathBuf),
-    /// Here.
     Text(String),
 }
 
-impl Authorities {
-    /// Those that the machine trusts.
-    pub fn machine() -> Self {
-        Authorities::File(Path::new(MACHINE_AUTHORITIES).to_owned())
+impl CaBundle {
+    /// Returns the system CA bundle.
+    pub fn system() -> Self {
+        CaBundle::File(Path::new(SYSTEM_CA_BUNDLE).to_owned())
     }
 }
 
 impl Provider {
-    /// A provider of the file, with nothing said that need not be.
+    /// Creates a provider with the defaults of the configuration file.
     pub fn new(issuer: String, audiences: Vec<String>, username: Mapping) -> Self {
         Self {
             issuer,
             discovery: None,
             audiences,
-            authorities: Authorities::machine(),
-            algorithms: SIGNATURES.to_vec(),
+            ca_bundle: CaBundle::system(),
+            algorithms: SIGNING_ALGORITHMS.to_vec(),
             required: Vec::new(),
             username,
             groups: None,
@@ -82,8 +76,8 @@ impl Provider {
         }
     }
 
-    /// The provider that the flags name, if they name one.
-    pub fn of_flags(flags: &OidcFlags) -> Option<Self> {
+    /// Builds a provider from the `--oidc-*` flags, if an issuer is set.
+    pub fn from_flags(flags: &OidcFlags) -> Option<Self> {
         let issuer = flags.oidc_issuer_url.clone()?;
         let claim = flags.oidc_username_claim.clone();
         let prefix = match flags.oidc_username_prefix.as_deref() {
@@ -94,7 +88,7 @@ impl Provider {
         };
         let groups = Mapping { claim: flags.oidc_groups_claim.clone(), prefix: flags.oidc_groups_prefix.clone() };
         Some(Self {
-            authorities: flags.oidc_ca_file.clone().map_or_else(Authorities::machine, Authorities::File),
+            ca_bundle: flags.oidc_ca_file.clone().map_or_else(CaBundle::system, CaBundle::File),
             algorithms: flags.oidc_signing_algs.clone(),
             required: flags.oidc_required_claim.clone(),
             groups: (!groups.claim.is_empty()).then_some(groups),

@@ -9,7 +9,7 @@ use std::path::PathBuf;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use tokio::net::TcpListener;
 
-/// A provider on the loopback address that publishes its newest key and counts how often it is asked.
+/// A provider on loopback that publishes its newest key and counts requests.
 struct Server {
     issuer: String,
     newest: Arc<Mutex<Signer>>,
@@ -71,7 +71,7 @@ impl Server {
             oidc_signing_algs: vec![jsonwebtoken::Algorithm::ES256],
             ..OidcFlags::default()
         };
-        Oidc::new(provider::Provider::of_flags(&flags).expect("a provider")).expect("flags")
+        Oidc::new(provider::Provider::from_flags(&flags).expect("a provider")).expect("flags")
     }
 
     fn token(&self, signer: &Signer) -> String {
@@ -103,24 +103,24 @@ async fn keys_are_fetched_when_they_are_needed_and_not_more_often() {
     let provider = Server::start("rotation").await;
     let oidc = provider.verifier();
     let token = provider.token(&provider.newest.lock());
-    assert!(oidc.is_of(&token) && !oidc.is_of("abc"));
+    assert!(oidc.is_issuer_of(&token) && !oidc.is_issuer_of("abc"));
     for _ in 0..3 {
         assert_eq!(oidc.verify(&token).await.map(|u| u.name), Ok("jane".into()));
     }
     assert_eq!(provider.asked.load(Ordering::Relaxed), 1, "known keys are not asked for again");
 
-    // The provider's key changes. Until the pause is over its tokens are refused, after it they are good.
+    // After a key rotation, new tokens are rejected until the refresh interval has passed.
     *provider.newest.lock() = signer();
     let newer = provider.token(&provider.newest.lock());
     assert!(oidc.verify(&newer).await.is_err());
-    oidc.keys.lock().asked = Instant::now().checked_sub(PAUSE);
+    oidc.keys.lock().asked = Instant::now().checked_sub(MIN_REFRESH_INTERVAL);
     assert!(oidc.verify(&newer).await.is_ok());
     assert_eq!(provider.asked.load(Ordering::Relaxed), 2);
     assert!(oidc.verify(&token).await.is_err(), "the old key is gone");
 
-    let stranger = provider.token(&signer());
+    let unauthenticated = provider.token(&signer());
     for _ in 0..3 {
-        assert!(oidc.verify(&stranger).await.is_err());
+        assert!(oidc.verify(&unauthenticated).await.is_err());
     }
     assert_eq!(provider.asked.load(Ordering::Relaxed), 2, "invented keys are no load");
     std::fs::remove_dir_all(&provider.folder).expect("removed");
@@ -165,8 +165,8 @@ jwt:
 fn issuers_are_https_urls() {
     for issuer in ["http://i", "i", "https://i?x=1", ""] {
         let flags = OidcFlags { oidc_issuer_url: Some(issuer.into()), ..OidcFlags::default() };
-        let provider = provider::Provider::of_flags(&flags).expect("a provider");
+        let provider = provider::Provider::from_flags(&flags).expect("a provider");
         assert!(matches!(Oidc::new(provider), Err(Error::Issuer(_))), "{issuer}");
     }
-    assert!(provider::Provider::of_flags(&OidcFlags::default()).is_none());
+    assert!(provider::Provider::from_flags(&OidcFlags::default()).is_none());
 }

@@ -1,28 +1,28 @@
 //! POST pods/<name>/binding: the scheduler's decision.
 
-use super::super::update::in_namespace;
+use super::super::update::check_namespace;
 use super::super::{Target, decode};
 use crate::admission::{self, AdmissionRequest, Operation};
-use crate::errors::{ApiError, FieldError};
-use crate::registry::strategy::tree::{map_at, object, set, str_at};
-use crate::registry::{Resource, lookup};
-use crate::server::body::{Request, Response};
-use crate::server::handler::Call;
-use crate::server::respond;
+use crate::context::Call;
 use crate::storage::{self, Preconditions};
+use crate::transport::body::{Request, Response};
+use crate::transport::respond;
+use api_resources::errors::{ApiError, FieldError};
+use api_resources::resource::Resource;
+use api_resources::strategy::tree::{map_at, object, set, str_at};
 use apimachinery::meta::{self, Condition};
 use serde_json::{Value, json};
 
 /// Binds a pod to a node.
 pub async fn create(call: &Call, target: &Target, request: Request) -> Result<Response, ApiError> {
     let mut binding = decode::object(call, request, "", "v1", "Binding").await?.object;
-    let target = &pod_of(target, &binding)?;
-    in_namespace(&binding, target)?;
+    let target = &pod_of(call, target, &binding)?;
+    check_namespace(&binding, target)?;
     let node = node_of(&binding)?;
     let dry_run = call.dry_run()?;
     let admission = AdmissionRequest {
         operation: Operation::Create,
-        resource: target.res,
+        resource: &target.res,
         subresource: Some("binding"),
         namespace: &target.namespace,
         name: &target.name,
@@ -30,20 +30,20 @@ pub async fn create(call: &Call, target: &Target, request: Request) -> Result<Re
         old: None,
     };
     admission::admit(&call.context(dry_run), admission).await?;
-    let bind = |pod: Value| bound(target.res, pod, &binding, &node, &call.now);
+    let bind = |pod: Value| bound(&target.res, pod, &binding, &node, &call.now);
     if dry_run {
         bind(super::super::read::find(call, target).await?.object())?;
     } else {
         let any = Preconditions::default();
-        call.state.storage.guaranteed_update(target.res, &target.namespace, &target.name, &any, bind).await?;
+        call.state.storage.guaranteed_update(&target.res, &target.namespace, &target.name, &any, bind).await?;
     }
     let status = json!({"kind": "Status", "apiVersion": "v1", "metadata": {}, "status": "Success", "code": 201});
     Ok(respond::json(201, &status))
 }
 
-/// The pod that is meant: named by the path, or by the body of a POST to the old `bindings` collection.
-fn pod_of(target: &Target, binding: &Value) -> Result<Target, ApiError> {
-    let res = lookup("", "v1", "pods").ok_or_else(ApiError::no_such_path)?;
+/// Resolves the pod from the path, or from the body for the legacy `bindings` resource.
+fn pod_of(call: &Call, target: &Target, binding: &Value) -> Result<Target, ApiError> {
+    let res = call.state.storage.registry().lookup("", "v1", "pods").cloned().ok_or_else(ApiError::no_such_path)?;
     if !target.name.is_empty() && meta::name(binding) != target.name {
         return Err(ApiError::bad_request("name in URL does not match name in Binding object"));
     }
@@ -65,7 +65,7 @@ fn node_of(binding: &Value) -> Result<String, ApiError> {
     if name.is_empty() {
         errors.push(FieldError::required("target.name", ""));
     }
-    // Upstream has only the words, with the code 500.
+    // Upstream returns the same message, but with status 500.
     let words: Vec<String> = errors.iter().map(ToString::to_string).collect();
     match &words[..] {
         [] => Ok(name.to_string()),
@@ -74,16 +74,16 @@ fn node_of(binding: &Value) -> Result<String, ApiError> {
     }
 }
 
-/// The pod after binding.
+/// Assigns the pod to the node; 409 if it is already bound, terminating or gated.
 fn bound(res: &Resource, mut pod: Value, binding: &Value, node: &str, now: &str) -> Result<Value, ApiError> {
     for (field, shown) in [("uid", "UID"), ("resourceVersion", "ResourceVersion")] {
         let (want, have) = (str_at(binding, &["metadata", field]), str_at(&pod, &["metadata", field]));
         if !want.is_empty() && want != have {
-            return Err(storage::unmet(res, &pod, shown, want, have));
+            return Err(storage::precondition_failed(res, &pod, shown, want, have));
         }
     }
     let name = meta::name(&pod).to_string();
-    let conflict = |why: String| Err(ApiError::conflict(res.group, "pods/binding", &name, &why));
+    let conflict = |why: String| Err(ApiError::conflict(res.group(), "pods/binding", &name, &why));
     if meta::deletion_timestamp(&pod).is_some() {
         return conflict(format!("pod {name} is being deleted, cannot be assigned to a host"));
     }
@@ -101,7 +101,7 @@ fn bound(res: &Resource, mut pod: Value, binding: &Value, node: &str, now: &str)
     for (key, value) in map_at(binding, &["metadata", "labels"]).into_iter().flatten() {
         set(object(object(&mut pod, "metadata"), "labels"), key, value.clone());
     }
-    // A nomination says where a pod is expected; now it is there (KEP-5278).
+    // Binding makes the nomination obsolete (KEP-5278).
     if let Some(status) = pod.get_mut("status").and_then(Value::as_object_mut) {
         status.remove("nominatedNodeName");
     }
@@ -111,7 +111,7 @@ fn bound(res: &Resource, mut pod: Value, binding: &Value, node: &str, now: &str)
     Ok(pod)
 }
 
-/// A condition without reason and message has neither field.
+/// Omits the empty reason and message of the PodScheduled condition.
 fn strip_empty_condition_texts(pod: &mut Value) {
     let conditions = pod.pointer_mut("/status/conditions").and_then(Value::as_array_mut).into_iter().flatten();
     for condition in conditions.filter(|c| c["type"] == "PodScheduled") {
@@ -127,25 +127,11 @@ mod tests {
 
     #[test]
     fn a_pod_is_bound_once() {
-        let pods = Resource {
-            group: "",
-            version: "v1",
-            plural: "pods",
-            singular: "pod",
-            kind: "Pod",
-            namespaced: true,
-            short_names: &[],
-            categories: &[],
-            verbs: &[],
-            subresources: &[],
-            storage: "pods",
-            strategy: &crate::registry::Generic,
-            virtual_: false,
-        };
+        let pods = crate::testing::lookup("", "v1", "pods").expect("built in");
         let pod = json!({"metadata": {"name": "p"}, "spec": {}, "status": {"nominatedNodeName": "m"}});
         let binding =
             json!({"metadata": {"annotations": {"a": "b"}, "labels": {"zone": "z"}}, "target": {"name": "n"}});
-        let once = bound(&pods, pod, &binding, "n", "t").expect("bound");
+        let once = bound(pods, pod, &binding, "n", "t").expect("bound");
         assert_eq!(once["spec"]["nodeName"], "n");
         assert_eq!(once["status"].get("nominatedNodeName"), None);
         assert_eq!(
@@ -154,7 +140,7 @@ mod tests {
         );
         assert_eq!(once["metadata"]["annotations"], json!({"a": "b"}));
         assert_eq!(once["metadata"]["labels"], json!({"zone": "z"}));
-        let twice = bound(&pods, once, &binding, "m", "t").expect_err("taken");
+        let twice = bound(pods, once, &binding, "m", "t").expect_err("taken");
         assert_eq!(
             twice.to_string(),
             "Operation cannot be fulfilled on pods/binding \"p\": pod p is already assigned to node \"n\""

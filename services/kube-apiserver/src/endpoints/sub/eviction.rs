@@ -1,30 +1,29 @@
 //! POST pods/<name>/eviction: a delete that respects disruption budgets.
 
 use super::super::delete::{self, DeleteOptions};
-use super::super::update::in_namespace;
+use super::super::update::check_namespace;
 use super::super::{Target, decode, read};
 use crate::admission::{self, AdmissionRequest, Operation};
-use crate::errors::ApiError;
-use crate::registry::{Subresource, lookup};
-use crate::server::body::{Request, Response};
-use crate::server::handler::Call;
-use crate::server::respond;
+use crate::context::Call;
 use crate::storage::{Preconditions, Stored};
+use crate::transport::body::{Request, Response};
+use crate::transport::respond;
+use api_resources::errors::ApiError;
+use api_resources::resource::Subresource;
 use apimachinery::meta::{self, Condition};
 use apimachinery::selector::LabelSelector;
 use serde_json::{Value, json};
 use std::sync::Arc;
 
-/// How many evictions a budget remembers that its controller has not seen yet.
+/// Limit on `status.disruptedPods`: evictions that the disruption controller has not yet observed.
 const DISRUPTED_MAX: usize = 2000;
-/// How often a pod that changes while it is judged is looked at again.
-const LOOKS: usize = 20;
-const REFUSED: &str = "Cannot evict pod as it would violate the pod's disruption budget.";
+/// Attempts to evict a pod that keeps changing concurrently.
+const MAX_ATTEMPTS: usize = 20;
+const BUDGET_VIOLATED: &str = "Cannot evict pod as it would violate the pod's disruption budget.";
 
-/// Evicts a pod.
 pub async fn create(call: &Call, target: &Target, sub: &Subresource, request: Request) -> Result<Response, ApiError> {
-    let mut eviction = decode::exchanged(call, request, sub).await?.object;
-    in_namespace(&eviction, target)?;
+    let mut eviction = decode::subresource_object(call, request, &target.res, sub).await?.object;
+    check_namespace(&eviction, target)?;
     if meta::name(&eviction) != target.name {
         return Err(ApiError::bad_request("name in URL does not match name in Eviction object"));
     }
@@ -32,7 +31,7 @@ pub async fn create(call: &Call, target: &Target, sub: &Subresource, request: Re
     options.dry_run |= call.dry_run()?;
     let admission = AdmissionRequest {
         operation: Operation::Create,
-        resource: target.res,
+        resource: &target.res,
         subresource: Some("eviction"),
         namespace: &target.namespace,
         name: &target.name,
@@ -40,13 +39,13 @@ pub async fn create(call: &Call, target: &Target, sub: &Subresource, request: Re
         old: None,
     };
     admission::admit(&call.context(options.dry_run), admission).await?;
-    for _ in 0..LOOKS {
+    for _ in 0..MAX_ATTEMPTS {
         let pod = read::find(call, target).await?;
-        options.preconditions.check(target.res, &pod)?;
-        let leave = judge(call, &pod, options.dry_run).await?;
-        match evict(call, target, &pod, leave, &options).await {
-            // It may have become ready in the meantime, and then it counts.
-            Err(error) if leave == Leave::AsSeen && error.reason() == "Conflict" => {}
+        options.preconditions.check(&target.res, &pod)?;
+        let permission = check_budget(call, &pod, options.dry_run).await?;
+        match evict(call, target, &pod, permission, &options).await {
+            // The pod may have become ready and now count against the budget: check again.
+            Err(error) if permission == Permission::IfUnchanged && error.reason() == "Conflict" => {}
             Err(error) => return Err(error),
             Ok(()) => {
                 let status =
@@ -55,43 +54,43 @@ pub async fn create(call: &Call, target: &Target, sub: &Subresource, request: Re
             }
         }
     }
-    Err(ApiError::too_many_requests(REFUSED, 10))
+    Err(ApiError::too_many_requests(BUDGET_VIOLATED, 10))
 }
 
-/// Why a pod may go.
+/// Terms on which an eviction is permitted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Leave {
-    /// Whatever becomes of it: it has ended, is about to, or its budget has paid for it.
-    Given,
-    /// As long as it stays as it was seen: it serves nobody.
-    AsSeen,
+enum Permission {
+    /// The pod is finished, terminating, not covered by a budget, or already charged to it.
+    Unconditional,
+    /// The pod is not ready, and may be evicted only at the observed resourceVersion.
+    IfUnchanged,
 }
 
-async fn judge(call: &Call, pod: &Stored, dry_run: bool) -> Result<Leave, ApiError> {
+async fn check_budget(call: &Call, pod: &Stored, dry_run: bool) -> Result<Permission, ApiError> {
     let object = pod.object();
-    if let Some(leave) = leave_of(&object) {
-        return Ok(leave);
+    if let Some(permission) = permission_without_budget(&object) {
+        return Ok(permission);
     }
-    let Some(budget) = budget_of(call, pod).await? else { return Ok(Leave::Given) };
-    if spares(&budget.object(), &object) {
-        return Ok(Leave::AsSeen);
+    let Some(budget) = budget_of(call, pod).await? else { return Ok(Permission::Unconditional) };
+    if allows_unhealthy_eviction(&budget.object(), &object) {
+        return Ok(Permission::IfUnchanged);
     }
-    take_from(call, &budget, &pod.name, dry_run).await?;
-    Ok(Leave::Given)
+    charge_budget(call, &budget, &pod.name, dry_run).await?;
+    Ok(Permission::Unconditional)
 }
 
-/// Finished, waiting and already deleted pods need no budget's leave.
-fn leave_of(pod: &Value) -> Option<Leave> {
+/// Permits evicting finished, pending and terminating pods without consulting a budget.
+fn permission_without_budget(pod: &Value) -> Option<Permission> {
     match pod["status"]["phase"].as_str().unwrap_or_default() {
-        _ if meta::deletion_timestamp(pod).is_some() => Some(Leave::Given),
-        "Succeeded" | "Failed" => Some(Leave::Given),
-        "Pending" => Some(Leave::AsSeen),
+        _ if meta::deletion_timestamp(pod).is_some() => Some(Permission::Unconditional),
+        "Succeeded" | "Failed" => Some(Permission::Unconditional),
+        "Pending" => Some(Permission::IfUnchanged),
         _ => None,
     }
 }
 
-/// Whether a budget lets a pod go that is not ready, and so not one of those it counts: always, or while there are enough others.
-fn spares(budget: &Value, pod: &Value) -> bool {
+/// Returns true if the pod is not ready and `unhealthyPodEvictionPolicy` allows evicting it.
+fn allows_unhealthy_eviction(budget: &Value, pod: &Value) -> bool {
     let conditions = pod["status"]["conditions"].as_array();
     let ready = conditions.into_iter().flatten().any(|c| c["type"] == "Ready" && c["status"] == "True");
     let number = |field: &str| budget["status"][field].as_i64().unwrap_or(0);
@@ -99,17 +98,17 @@ fn spares(budget: &Value, pod: &Value) -> bool {
     !ready && (enough || budget["spec"]["unhealthyPodEvictionPolicy"] == "AlwaysAllow")
 }
 
-/// Marks a pod and deletes it.
+/// Sets the DisruptionTarget condition and deletes the pod.
 async fn evict(
     call: &Call,
     target: &Target,
     pod: &Stored,
-    leave: Leave,
+    permission: Permission,
     options: &DeleteOptions,
 ) -> Result<(), ApiError> {
     let exactly = |pod: &Stored| Preconditions {
         uid: Some(pod.uid()),
-        resource_version: (leave == Leave::AsSeen).then(|| pod.revision.to_string()),
+        resource_version: (permission == Permission::IfUnchanged).then(|| pod.revision.to_string()),
     };
     let mut preconditions = exactly(pod);
     if !options.dry_run {
@@ -117,11 +116,11 @@ async fn evict(
         preconditions = exactly(&marked);
     }
     let options = DeleteOptions { preconditions, ..options.clone() };
-    delete::remove(call, target.res, &target.namespace, &target.name, &options).await.map(drop)
+    delete::remove(call, &target.res, &target.namespace, &target.name, &options).await.map(drop)
 }
 
 async fn budget_of(call: &Call, pod: &Stored) -> Result<Option<Arc<Stored>>, ApiError> {
-    let Some(res) = lookup("policy", "v1", "poddisruptionbudgets") else { return Ok(None) };
+    let Some(res) = call.state.resource("policy", "v1", "poddisruptionbudgets") else { return Ok(None) };
     let (budgets, _) = call.state.storage.list(res, Some(&pod.namespace)).await?;
     let mut matching = budgets.into_iter().filter(|b| {
         LabelSelector::from_object(&b.object()["spec"]["selector"])
@@ -136,8 +135,8 @@ async fn budget_of(call: &Call, pod: &Stored) -> Result<Option<Arc<Stored>>, Api
     Ok(first)
 }
 
-async fn take_from(call: &Call, budget: &Stored, pod: &str, dry_run: bool) -> Result<(), ApiError> {
-    let Some(res) = lookup("policy", "v1", "poddisruptionbudgets") else { return Ok(()) };
+async fn charge_budget(call: &Call, budget: &Stored, pod: &str, dry_run: bool) -> Result<(), ApiError> {
+    let Some(res) = call.state.resource("policy", "v1", "poddisruptionbudgets") else { return Ok(()) };
     if dry_run {
         return disrupt(budget.object(), pod, &call.now).map(|_| ());
     }
@@ -149,14 +148,14 @@ async fn take_from(call: &Call, budget: &Stored, pod: &str, dry_run: bool) -> Re
         .map(|_| ())
 }
 
-/// The budget with one disruption less; 429 if it has none to give.
+/// Decrements `disruptionsAllowed`; 429 if the budget is exhausted or its status is stale.
 fn disrupt(mut budget: Value, pod: &str, now: &str) -> Result<Value, ApiError> {
     let name = meta::name(&budget).to_string();
-    let refuse = |cause: String, retry| {
-        Err(ApiError::too_many_requests(REFUSED, retry).with_cause("DisruptionBudget", cause, ""))
+    let reject = |cause: String, retry| {
+        Err(ApiError::too_many_requests(BUDGET_VIOLATED, retry).with_cause("DisruptionBudget", cause, ""))
     };
     if budget["status"]["observedGeneration"].as_i64().unwrap_or(0) < meta::generation(&budget) {
-        return refuse(format!("The disruption budget {name} is still being processed by the server."), 10);
+        return reject(format!("The disruption budget {name} is still being processed by the server."), 10);
     }
     let allowed = budget["status"]["disruptionsAllowed"].as_i64().unwrap_or(0);
     if allowed <= 0 {
@@ -166,13 +165,13 @@ fn disrupt(mut budget: Value, pod: &str, now: &str) -> Result<Value, ApiError> {
             number("desiredHealthy"),
             number("currentHealthy")
         );
-        return refuse(cause, 0);
+        return reject(cause, 0);
     }
     let status = meta::child_mut(&mut budget, "status");
     status.insert("disruptionsAllowed".into(), json!(allowed - 1));
     let disrupted = status.entry("disruptedPods").or_insert_with(|| json!({}));
     if disrupted.as_object().is_some_and(|map| map.len() > DISRUPTED_MAX) {
-        return refuse("too many evictions not confirmed by the disruption budget's controller".into(), 10);
+        return reject("too many evictions not confirmed by the disruption budget's controller".into(), 10);
     }
     disrupted[pod] = json!(now);
     Ok(budget)
@@ -186,7 +185,7 @@ async fn mark_disrupted(call: &Call, target: &Target, preconditions: &Preconditi
         meta::set_condition(&mut object, condition, &call.now);
         Ok(object)
     };
-    call.state.storage.guaranteed_update(target.res, &target.namespace, &target.name, preconditions, mark).await
+    call.state.storage.guaranteed_update(&target.res, &target.namespace, &target.name, preconditions, mark).await
 }
 
 #[cfg(test)]
@@ -194,7 +193,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn who_serves_nobody_may_go() {
+    fn unhealthy_pods_follow_the_eviction_policy() {
         let pod =
             |ready: &str| json!({"status": {"phase": "Running", "conditions": [{"type": "Ready", "status": ready}]}});
         let budget = |policy: &str, healthy: i64, desired: i64| json!({"spec": {"unhealthyPodEvictionPolicy": policy}, "status": {"currentHealthy": healthy, "desiredHealthy": desired}});
@@ -206,12 +205,12 @@ mod tests {
             ("False", "", 1, 1, true),
             ("False", "", 0, 0, false),
         ] {
-            let spared = spares(&budget(policy, healthy, desired), &pod(ready));
+            let spared = allows_unhealthy_eviction(&budget(policy, healthy, desired), &pod(ready));
             assert_eq!(spared, want, "{ready} {policy} {healthy} of {desired}");
         }
-        assert_eq!(leave_of(&pod("True")), None);
-        for (phase, leave) in [("Pending", Leave::AsSeen), ("Failed", Leave::Given)] {
-            assert_eq!(leave_of(&json!({"status": {"phase": phase}})), Some(leave));
+        assert_eq!(permission_without_budget(&pod("True")), None);
+        for (phase, permission) in [("Pending", Permission::IfUnchanged), ("Failed", Permission::Unconditional)] {
+            assert_eq!(permission_without_budget(&json!({"status": {"phase": phase}})), Some(permission));
         }
     }
 

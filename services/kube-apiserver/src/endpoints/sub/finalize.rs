@@ -1,22 +1,22 @@
-//! PUT namespaces/<name>/finalize: the namespace controller takes its finalizer off.
+//! PUT namespaces/<name>/finalize, which the namespace controller uses to remove its finalizer.
 
-use super::super::ownership::Tracking;
-use super::super::update::{Change, named_alike};
+use super::super::field_manager::FieldManager;
+use super::super::update::{Change, check_name};
 use super::super::{Target, decode, encode};
-use crate::errors::ApiError;
-use crate::server::body::{Request, Response};
-use crate::server::handler::Call;
+use crate::context::Call;
+use crate::transport::body::{Request, Response};
+use api_resources::errors::ApiError;
 use apimachinery::meta;
 use serde_json::{Value, json};
 
 /// Replaces spec.finalizers; a deleted namespace with none left is removed.
 pub async fn put(call: &Call, target: &Target, request: Request) -> Result<Response, ApiError> {
-    let res = target.res;
-    let decoded = decode::object(call, request, res.group, res.version, res.kind).await?;
+    let res = &target.res;
+    let decoded = decode::object(call, request, res.group(), res.version(), res.kind()).await?;
     let wanted = decoded.object;
-    named_alike(&wanted, target)?;
-    let tracking = Tracking::of(call, "UpdateOptions")?;
-    let change = Change { tracking, ..Change::new(call, target, call.dry_run()?) };
+    check_name(&wanted, target)?;
+    let field_manager = FieldManager::of(call, "UpdateOptions")?;
+    let change = Change { field_manager, ..Change::new(call, target, call.dry_run()?) };
     let stored = change.apply(|current| Ok(with_finalizers(current, &wanted))).await?;
     encode::one(call, res, 200, &stored, &decoded.warnings)
 }

@@ -1,27 +1,20 @@
-//! Subresources that are more than a part of their object.
+//! Subresources with handlers of their own.
 
 pub mod binding;
+mod connect;
 pub mod eviction;
 pub mod finalize;
+pub mod proxy;
 pub mod scale;
+mod token;
 
-use super::Target;
-use super::decode;
-use super::encode;
-use super::update;
-use crate::errors::ApiError;
-use crate::proxy;
-use crate::registry::{Subresource, Verb};
-use crate::server::body::{Request, Response};
-use crate::server::handler::Call;
-use crate::tokens;
+use super::{Target, decode, encode, update};
+use crate::context::Call;
+use crate::transport::body::{Request, Response};
+use api_resources::errors::ApiError;
+use api_resources::resource::{Subresource, Verb};
 
-/// Whether a subresource is answered here; the others are read and written like their object.
-pub fn is_special(name: &str) -> bool {
-    matches!(name, "scale" | "binding" | "eviction" | "token" | "finalize" | "log" | "exec" | "attach" | "portforward")
-}
-
-/// Carries out a request for a special subresource.
+/// Routes a request to the handler of its subresource.
 pub async fn dispatch(
     call: Call,
     target: Target,
@@ -37,18 +30,18 @@ pub async fn dispatch(
         ("eviction", Verb::Create) => eviction::create(&call, &target, sub, request).await,
         ("finalize", Verb::Update) => finalize::put(&call, &target, request).await,
         ("token", Verb::Create) => token(&call, &target, sub, request).await,
-        ("log", Verb::Get) => proxy::log(&call, &target, request).await,
+        ("log", Verb::Get) => connect::log(&call, &target, request).await,
         ("exec" | "attach" | "portforward", Verb::Get | Verb::Create) => {
-            proxy::stream(&call, &target, sub.name, request).await
+            connect::stream(&call, &target, sub.name, request).await
         }
-        _ => Err(ApiError::method_not_allowed(target.res.group, target.res.plural)),
+        _ => Err(ApiError::method_not_allowed(target.res.group(), target.res.plural())),
     }
 }
 
 async fn token(call: &Call, target: &Target, sub: &Subresource, request: Request) -> Result<Response, ApiError> {
-    let decoded = decode::exchanged(call, request, sub).await?;
-    update::in_namespace(&decoded.object, target)?;
+    let decoded = decode::subresource_object(call, request, &target.res, sub).await?;
+    update::check_namespace(&decoded.object, target)?;
     let answer =
-        tokens::token_request(&call.context(call.dry_run()?), &target.namespace, &target.name, decoded.object).await?;
+        token::token_request(&call.context(call.dry_run()?), &target.namespace, &target.name, decoded.object).await?;
     encode::value(call, 201, &answer)
 }

@@ -1,13 +1,14 @@
 //! autoscaling/v1 Scale of anything with spec.replicas.
 
-use super::super::ownership::{self, Tracking};
-use super::super::update::{Change, named_alike, tracking_of_patch};
+use super::super::field_manager::{self, FieldManager};
+use super::super::update::{Change, check_name, patch_field_manager};
 use super::super::{Target, decode, encode, read};
-use crate::errors::{ApiError, FieldError};
-use crate::patch;
-use crate::server::body::{self, Request, Response};
-use crate::server::handler::Call;
+use crate::context::Call;
 use crate::storage::Preconditions;
+use crate::transport::body;
+use crate::transport::body::{Request, Response};
+use api_resources::errors::{ApiError, FieldError};
+use api_resources::patch;
 use apimachinery::meta;
 use apimachinery::selector::LabelSelector;
 use serde_json::{Value, json};
@@ -16,70 +17,66 @@ const GROUP: &str = "autoscaling";
 const VERSION: &str = "v1";
 const KIND: &str = "Scale";
 
-/// GET.
 pub async fn get(call: &Call, target: &Target) -> Result<Response, ApiError> {
     let object = read::find(call, target).await?;
     encode::value(call, 200, &scale_of(&object.object()))
 }
 
-/// PUT.
 pub async fn put(call: &Call, target: &Target, request: Request) -> Result<Response, ApiError> {
     let scale = decode::object(call, request, GROUP, VERSION, KIND).await?.object;
-    write(call, target, Tracking::of(call, "UpdateOptions")?, |_| Ok(scale.clone())).await
+    write(call, target, FieldManager::of(call, "UpdateOptions")?, |_| Ok(scale.clone())).await
 }
 
-/// PATCH.
 pub async fn patch(call: &Call, target: &Target, request: Request) -> Result<Response, ApiError> {
     let kind = patch::Kind::of(call.header(http::header::CONTENT_TYPE))?;
     let text = body::read(request.into_body()).await?;
     if kind == patch::Kind::Apply {
         return apply(call, target, &text).await;
     }
-    let tracking = tracking_of_patch(call)?;
+    let field_manager = patch_field_manager(call)?;
     let patch = patch::Patch::parse(kind, &text, GROUP, VERSION, KIND)?;
-    write(call, target, tracking, |current| {
+    write(call, target, field_manager, |current| {
         decode::patched(call, &patch, current, GROUP, VERSION, KIND).map(|(scale, _)| scale)
     })
     .await
 }
 
-/// Server-side apply of a Scale is one of its object's replicas.
+/// Applies a Scale as a server-side apply of the parent's `spec.replicas`.
 async fn apply(call: &Call, target: &Target, text: &[u8]) -> Result<Response, ApiError> {
-    let res = target.res;
-    let manager = ownership::applier(call)?;
+    let res = &target.res;
+    let manager = field_manager::apply_manager(call)?;
     let scale = super::super::apply::configuration(call, GROUP, VERSION, KIND, text)?.object;
-    let mut config = json!({"apiVersion": res.api_version(), "kind": res.kind, "metadata": {"name": target.name}});
+    let mut config = json!({"apiVersion": res.api_version(), "kind": res.kind(), "metadata": {"name": target.name}});
     if let Some(replicas) = scale["spec"].get("replicas") {
         config["spec"] = json!({"replicas": replicas});
     }
     let change = Change { sub: Some("scale"), ..Change::new(call, target, call.dry_run()?) };
-    let stored = change.apply(|live| ownership::apply(call, res, Some("scale"), &manager, live, &config)).await?;
+    let stored = change.apply(|live| field_manager::apply(call, res, Some("scale"), &manager, live, &config)).await?;
     encode::value(call, 200, &scale_of(&stored.object()))
 }
 
 async fn write(
     call: &Call,
     target: &Target,
-    tracking: Tracking,
+    field_manager: FieldManager,
     mut compute: impl FnMut(&Value) -> Result<Value, ApiError>,
 ) -> Result<Response, ApiError> {
     let change = Change {
         preconditions: Preconditions::default(),
         sub: Some("scale"),
-        tracking,
+        field_manager,
         ..Change::new(call, target, call.dry_run()?)
     };
     let stored = change
         .apply(|object| {
             let wanted = compute(&scale_of(object))?;
-            named_alike(&wanted, target)?;
+            check_name(&wanted, target)?;
             with_scale(object, &wanted, target)
         })
         .await?;
     encode::value(call, 200, &scale_of(&stored.object()))
 }
 
-/// The Scale an object shows.
 fn scale_of(object: &Value) -> Value {
     let mut metadata = json!({});
     for field in ["name", "namespace", "uid", "resourceVersion", "creationTimestamp"] {
@@ -106,7 +103,7 @@ fn scale_of(object: &Value) -> Value {
     json!({"kind": KIND, "apiVersion": "autoscaling/v1", "metadata": metadata, "spec": {"replicas": replicas}, "status": status})
 }
 
-/// The object with the replicas a Scale wants.
+/// Copies the Scale's replicas, resourceVersion and UID into the parent object.
 fn with_scale(object: &Value, scale: &Value, target: &Target) -> Result<Value, ApiError> {
     let replicas = scale["spec"]["replicas"].as_i64().unwrap_or(0);
     if replicas < 0 {

@@ -1,4 +1,4 @@
-//! Frames.
+//! SPDY frame encoding and decoding.
 
 use super::Error;
 use super::headers::{Headers, Reader, Writer};
@@ -7,7 +7,7 @@ use bytes::{Buf, Bytes, BytesMut};
 const VERSION: u16 = 3;
 const HEAD: usize = 8;
 const FIN: u8 = 1;
-/// No control frame of a peer comes near this.
+/// Maximum control frame size in bytes, far above what peers send.
 const CONTROL_LIMIT: usize = 64 * 1024;
 /// The length field has 24 bits.
 const DATA_LIMIT: usize = (1 << 24) - 1;
@@ -22,44 +22,33 @@ mod kind {
     pub const HEADERS: u16 = 8;
 }
 
-/// What one side tells the other.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Frame {
-    /// Opens a stream.
-    Open {
-        /// Its number; odd ones are the client's.
+    SynStream {
+        /// Odd IDs are initiated by the client.
         stream: u32,
-        /// What it is for.
         headers: Headers,
     },
-    /// Accepts a stream.
-    Accept {
-        /// Its number.
+    SynReply {
         stream: u32,
-        /// Usually none.
         headers: Headers,
     },
     /// Ends a stream in both directions.
     Reset {
-        /// Its number.
         stream: u32,
-        /// Why.
         status: u32,
     },
-    /// To be sent back by the other side.
+    /// Must be echoed by the receiver.
     Ping(u32),
-    /// No more streams.
     GoAway,
     /// Data of a stream, or a part of it.
     Data {
-        /// Its number.
         stream: u32,
-        /// The sender's half of the stream ends here.
+        /// Half-closes the stream after this data.
         fin: bool,
-        /// The bytes.
         data: Bytes,
     },
-    /// Something that exec and attach can do without: settings, late headers, window updates.
+    /// An ignored control frame: SETTINGS, HEADERS or WINDOW_UPDATE.
     Other(u16),
 }
 
@@ -70,38 +59,38 @@ pub struct Encoder {
 }
 
 impl Encoder {
-    /// SYN_STREAM.
+    /// Encodes a SYN_STREAM frame.
     pub fn open(&mut self, stream: u32, headers: &[(&str, &str)]) -> Bytes {
         let mut body = Vec::new();
         body.extend_from_slice(&stream.to_be_bytes());
-        // No stream it belongs to, highest priority, no slot.
+        // No associated stream, highest priority, no credential slot.
         body.extend_from_slice(&[0; 6]);
         self.headers.write(headers, &mut body);
         control(kind::SYN_STREAM, &body)
     }
 
-    /// SYN_REPLY.
+    /// Encodes a SYN_REPLY frame.
+    #[cfg(test)]
     pub fn accept(&mut self, stream: u32) -> Bytes {
         let mut body = stream.to_be_bytes().to_vec();
         self.headers.write(&[], &mut body);
         control(kind::SYN_REPLY, &body)
     }
 
-    /// PING.
     pub fn ping(id: u32) -> Bytes {
         control(kind::PING, &id.to_be_bytes())
     }
 
-    /// Data, in as many frames as it needs; `fin` ends the sender's half.
+    /// Encodes data in as many frames as needed; `fin` half-closes the stream.
     pub fn data(stream: u32, mut data: &[u8], fin: bool) -> Bytes {
         let mut out = Vec::with_capacity(data.len() + HEAD);
         loop {
-            let (piece, rest) = data.split_at(data.len().min(DATA_LIMIT));
+            let (chunk, rest) = data.split_at(data.len().min(DATA_LIMIT));
             data = rest;
             let flags = if fin && data.is_empty() { FIN } else { 0 };
             out.extend_from_slice(&(stream & 0x7fff_ffff).to_be_bytes());
-            put_length(&mut out, flags, piece.len());
-            out.extend_from_slice(piece);
+            put_length(&mut out, flags, chunk.len());
+            out.extend_from_slice(chunk);
             if data.is_empty() {
                 return out.into();
             }
@@ -123,16 +112,16 @@ fn put_length(out: &mut Vec<u8>, flags: u8, length: usize) {
     out.extend_from_slice(&[flags, high, middle, low]);
 }
 
-/// Turns bytes into frames. Data is passed on as it comes, so that no frame has to be kept whole.
+/// A streaming decoder. Data frames are emitted in parts as they arrive, without buffering.
 #[derive(Debug, Default)]
 pub struct Decoder {
-    /// Where received bytes are appended.
+    /// The caller appends received bytes here.
     pub input: BytesMut,
     headers: Reader,
     rest: Option<Rest>,
 }
 
-/// What is still to come of a data frame.
+/// The remainder of a partially received data frame.
 #[derive(Clone, Copy, Debug)]
 struct Rest {
     stream: u32,
@@ -141,7 +130,7 @@ struct Rest {
 }
 
 impl Decoder {
-    /// The next frame; `None` until more bytes have come.
+    /// Returns `None` if more input is needed.
     pub fn next_frame(&mut self) -> Result<Option<Frame>, Error> {
         if let Some(rest) = self.rest {
             return Ok(self.data(rest));
@@ -170,7 +159,7 @@ impl Decoder {
     fn data(&mut self, rest: Rest) -> Option<Frame> {
         let available = self.input.len().min(rest.length);
         let length = rest.length - available;
-        // An empty frame can be complete without a byte.
+        // An empty frame is complete without any payload.
         if available == 0 && length > 0 {
             self.rest = Some(rest);
             return None;
@@ -189,14 +178,14 @@ impl Decoder {
         Ok(match kind {
             kind::SYN_STREAM => {
                 let block = body.get(10..).ok_or(Error::Short)?;
-                Frame::Open { stream: stream()?, headers: self.headers.read(block)? }
+                Frame::SynStream { stream: stream()?, headers: self.headers.read(block)? }
             }
             kind::SYN_REPLY => {
                 let block = body.get(4..).ok_or(Error::Short)?;
-                Frame::Accept { stream: stream()?, headers: self.headers.read(block)? }
+                Frame::SynReply { stream: stream()?, headers: self.headers.read(block)? }
             }
             kind::HEADERS => {
-                // Read all the same: later blocks may refer to it.
+                // Decompress it anyway: later blocks may refer to it.
                 self.headers.read(body.get(4..).ok_or(Error::Short)?)?;
                 Frame::Other(kind)
             }
@@ -212,12 +201,12 @@ impl Decoder {
 mod tests {
     use super::*;
 
-    /// Everything that `bytes` hold, handed over `step` bytes at a time.
+    /// Decodes `bytes`, fed `step` bytes at a time.
     fn decode(bytes: &[u8], step: usize) -> Result<Vec<Frame>, Error> {
         let mut decoder = Decoder::default();
         let mut frames = Vec::new();
-        for piece in bytes.chunks(step) {
-            decoder.input.extend_from_slice(piece);
+        for chunk in bytes.chunks(step) {
+            decoder.input.extend_from_slice(chunk);
             while let Some(frame) = decoder.next_frame()? {
                 frames.push(frame);
             }
@@ -243,18 +232,18 @@ mod tests {
         .concat();
         let headers = |v: &str| vec![("streamtype".to_owned(), v.to_owned())];
         let want = vec![
-            Frame::Open { stream: 1, headers: headers("error") },
-            Frame::Open { stream: 3, headers: headers("stdin") },
-            Frame::Accept { stream: 1, headers: Vec::new() },
+            Frame::SynStream { stream: 1, headers: headers("error") },
+            Frame::SynStream { stream: 3, headers: headers("stdin") },
+            Frame::SynReply { stream: 1, headers: Vec::new() },
             data(3, "abc", false),
             data(3, "", true),
             Frame::Ping(7),
         ];
         assert_eq!(decode(&bytes, bytes.len()), Ok(want.clone()));
         // Byte by byte, data comes in pieces and only the last one ends the stream.
-        let mut pieces = want;
-        pieces.splice(3..4, [data(3, "a", false), data(3, "b", false), data(3, "c", false)]);
-        assert_eq!(decode(&bytes, 1), Ok(pieces));
+        let mut chunks = want;
+        chunks.splice(3..4, [data(3, "a", false), data(3, "b", false), data(3, "c", false)]);
+        assert_eq!(decode(&bytes, 1), Ok(chunks));
     }
 
     #[test]
@@ -272,7 +261,7 @@ mod tests {
     }
 
     #[test]
-    fn rubbish_is_an_error() {
+    fn malformed_input_is_an_error() {
         assert_eq!(decode(b"\x80\x02\x00\x01\x00\x00\x00\x00", 8), Err(Error::Version(2)));
         assert_eq!(decode(b"\x80\x03\x00\x01\x00\xff\xff\xff", 8), Err(Error::TooLong(0x00ff_ffff)));
         assert_eq!(decode(b"\x80\x03\x00\x06\x00\x00\x00\x01\x00", 9), Err(Error::Short));

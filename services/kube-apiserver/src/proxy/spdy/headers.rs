@@ -1,5 +1,4 @@
-//! Header blocks: name-value pairs in a zlib stream that goes on over all frames of one direction and begins with a preset
-//! dictionary.
+//! SPDY header blocks. All blocks in one direction share a zlib stream with a preset dictionary.
 
 use super::Error;
 use flate2::{Decompress, FlushDecompress, Status};
@@ -7,10 +6,10 @@ use flate2::{Decompress, FlushDecompress, Status};
 /// Names and values in order.
 pub type Headers = Vec<(String, String)>;
 
-/// A header block may grow to this much.
+/// Maximum decompressed size of a block in bytes.
 const LIMIT: usize = 64 * 1024;
 
-/// The dictionary's first half; each word follows its length in four bytes.
+/// First half of the dictionary. Each word gets a four-byte length prefix.
 const WORDS: &[&str] = &[
     "options",
     "head",
@@ -79,7 +78,7 @@ const WORDS: &[&str] = &[
     "origin",
 ];
 
-/// Its second half.
+/// Second half of the dictionary.
 const TEXT: &str = "100101201202205206300302303304305306307402405406407408409410411412413414415416417502504505\
 203 Non-Authoritative Information204 No Content301 Moved Permanently400 Bad Request401 Unauthorized403 Forbidden\
 404 Not Found500 Internal Server Error501 Not Implemented503 Service UnavailableJan Feb Mar Apr May Jun Jul Aug Sept \
@@ -87,12 +86,12 @@ Oct Nov Dec 00:00:00 Mon, Tue, Wed, Thu, Fri, Sat, Sun, GMTchunked,text/html,ima
 application/xml,application/xhtml+xml,text/plain,text/javascript,publicprivatemax-age=gzip,deflate,sdch\
 charset=utf-8charset=iso-8859-1,utf-,*,enq=0.";
 
-/// Adler-32 of the dictionary, by which a stream names it.
+/// Adler-32 checksum that identifies the dictionary.
 const DICTIONARY_ID: [u8; 4] = [0xe3, 0xc6, 0xa7, 0xc2];
 /// RFC 1950: deflate with a window of 32 KiB, fastest level, a dictionary follows.
 const ZLIB_HEADER: [u8; 2] = [0x78, 0x20];
-/// An empty block, as zlib's Z_SYNC_FLUSH writes it. Go's decompressor hands out what it has when it meets one, and takes the end of
-/// the frame for a broken stream without it.
+/// The empty block of zlib's Z_SYNC_FLUSH. Go's decompressor needs it to return its output, and otherwise treats the
+/// end of the frame as a truncated stream.
 const FLUSH: [u8; 5] = [0, 0, 0, 0xff, 0xff];
 const HAS_DICTIONARY: u8 = 0x20;
 
@@ -105,31 +104,30 @@ fn dictionary() -> Vec<u8> {
     out
 }
 
-/// A string after its length.
+/// Appends a length-prefixed string.
 fn put(out: &mut Vec<u8>, text: &str) {
     out.extend_from_slice(&u32::try_from(text.len()).unwrap_or(u32::MAX).to_be_bytes());
     out.extend_from_slice(text.as_bytes());
 }
 
-/// RFC 1951, 3.2.4: bytes as they are, as deflate blocks.
+/// Appends uncompressed deflate blocks (RFC 1951, 3.2.4).
 fn stored(out: &mut Vec<u8>, data: &[u8]) {
-    for piece in data.chunks(usize::from(u16::MAX)) {
-        let length = u16::try_from(piece.len()).unwrap_or(u16::MAX);
+    for chunk in data.chunks(usize::from(u16::MAX)) {
+        let length = u16::try_from(chunk.len()).unwrap_or(u16::MAX);
         out.push(0);
         out.extend_from_slice(&length.to_le_bytes());
         out.extend_from_slice(&(!length).to_le_bytes());
-        out.extend_from_slice(piece);
+        out.extend_from_slice(chunk);
     }
 }
 
-/// Writes header blocks. Nothing is made smaller: streams have three short headers.
+/// Writes header blocks uncompressed, since a stream has at most three short headers.
 #[derive(Debug, Default)]
 pub struct Writer {
     begun: bool,
 }
 
 impl Writer {
-    /// Appends a block.
     pub fn write(&mut self, headers: &[(&str, &str)], out: &mut Vec<u8>) {
         if !self.begun {
             out.extend_from_slice(&ZLIB_HEADER);
@@ -147,7 +145,6 @@ impl Writer {
     }
 }
 
-/// Reads header blocks.
 #[derive(Debug, Default)]
 pub struct Reader {
     inflate: Option<Decompress>,
@@ -168,7 +165,7 @@ impl Reader {
     }
 }
 
-/// Reads the stream's own header; the decompressor it returns has seen the dictionary.
+/// Parses the zlib header and returns a decompressor primed with the dictionary.
 fn begin(block: &[u8]) -> Result<(Decompress, &[u8]), Error> {
     let [method, flags, rest @ ..] = block else { return Err(Error::Headers("the zlib header is missing")) };
     if method & 0x0f != 8 || u16::from_be_bytes([*method, *flags]) % 31 != 0 {
@@ -179,9 +176,9 @@ fn begin(block: &[u8]) -> Result<(Decompress, &[u8]), Error> {
         return Ok((inflate, rest));
     }
     let Some(rest) = rest.strip_prefix(&DICTIONARY_ID) else {
-        return Err(Error::Headers("another dictionary than SPDY/3's"));
+        return Err(Error::Headers("unknown dictionary"));
     };
-    // What was decompressed before is what later blocks may refer to: a dictionary is a block whose content nobody reads.
+    // Emulate a preset dictionary by inflating it as a first block and discarding the output.
     let mut primer = Vec::new();
     stored(&mut primer, &dictionary());
     inflate_block(&mut inflate, &primer)?;
@@ -190,24 +187,24 @@ fn begin(block: &[u8]) -> Result<(Decompress, &[u8]), Error> {
 
 fn inflate_block(inflate: &mut Decompress, block: &[u8]) -> Result<Vec<u8>, Error> {
     let mut out = Vec::new();
-    let mut piece = [0; 4096];
+    let mut chunk = [0; 4096];
     let mut read = 0;
     loop {
         let (before_in, before_out) = (inflate.total_in(), inflate.total_out());
         let status = inflate
-            .decompress(&block[read..], &mut piece, FlushDecompress::Sync)
+            .decompress(&block[read..], &mut chunk, FlushDecompress::Sync)
             .map_err(|_| Error::Headers("cannot be decompressed"))?;
         let consumed = usize::try_from(inflate.total_in() - before_in).unwrap_or(usize::MAX);
         let produced = usize::try_from(inflate.total_out() - before_out).unwrap_or(usize::MAX);
         read += consumed;
-        out.extend_from_slice(&piece[..produced]);
+        out.extend_from_slice(&chunk[..produced]);
         if out.len() > LIMIT {
             return Err(Error::Headers("too long"));
         }
         if status == Status::StreamEnd {
             return Err(Error::Headers("the compressed stream has ended"));
         }
-        if produced < piece.len() && (read == block.len() || consumed == 0) {
+        if produced < chunk.len() && (read == block.len() || consumed == 0) {
             return Ok(out);
         }
     }
@@ -225,16 +222,16 @@ fn parse(plain: &[u8]) -> Result<Headers, Error> {
 }
 
 fn number(rest: &mut &[u8]) -> Result<usize, Error> {
-    let (head, tail) = rest.split_first_chunk::<4>().ok_or(Error::Headers("end early"))?;
+    let (head, tail) = rest.split_first_chunk::<4>().ok_or(Error::Headers("truncated"))?;
     *rest = tail;
     Ok(u32::from_be_bytes(*head) as usize)
 }
 
 fn text(rest: &mut &[u8]) -> Result<String, Error> {
     let length = number(rest)?;
-    let (head, tail) = rest.split_at_checked(length).ok_or(Error::Headers("end early"))?;
+    let (head, tail) = rest.split_at_checked(length).ok_or(Error::Headers("truncated"))?;
     *rest = tail;
-    String::from_utf8(head.to_vec()).map_err(|_| Error::Headers("are not UTF-8"))
+    String::from_utf8(head.to_vec()).map_err(|_| Error::Headers("invalid UTF-8"))
 }
 
 #[cfg(test)]
@@ -285,7 +282,7 @@ mod tests {
     }
 
     #[test]
-    fn rubbish_is_an_error() {
+    fn malformed_input_is_an_error() {
         let stored_block = |plain: &[u8]| {
             let mut out = vec![0x78, 0x01];
             stored(&mut out, plain);

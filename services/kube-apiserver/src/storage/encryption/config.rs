@@ -1,8 +1,8 @@
-//! The file of `--encryption-provider-config`: apiserver.config.k8s.io/v1 EncryptionConfiguration, checked as upstream checks it. Pure.
+//! Parses an apiserver.config.k8s.io/v1 EncryptionConfiguration and validates it as upstream does.
 
 use super::local::Cipher;
 use crate::config_file;
-use crate::errors::FieldError;
+use api_resources::errors::FieldError;
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use serde::Deserialize;
@@ -10,46 +10,39 @@ use std::collections::BTreeSet;
 use std::path::PathBuf;
 use std::time::Duration;
 
-/// How long a key service may take by default.
+/// Default timeout of KMS calls.
 const KMS_TIMEOUT: Duration = Duration::from_secs(3);
-/// Stored without an API of their own.
+/// Resources that are stored but have no REST API.
 const NO_API: [&str; 3] = ["apiserveripinfo", "serviceipallocations", "servicenodeportallocations"];
 
-/// A valid configuration.
 #[derive(Debug, PartialEq)]
 pub struct Configuration {
-    /// The first that covers a resource counts.
+    /// The first rule that matches a resource applies.
     pub rules: Vec<Rule>,
 }
 
-/// Who encrypts some resources.
 #[derive(Debug, PartialEq)]
 pub struct Rule {
-    /// Which.
     pub resources: Vec<Pattern>,
-    /// By whom; the first writes.
+    /// The first provider encrypts.
     pub providers: Vec<Provider>,
 }
 
-/// One provider.
 #[derive(Debug, PartialEq)]
 pub enum Provider {
-    /// Plain text.
     Identity,
-    /// A cipher with named keys; the first writes.
+    /// A cipher with named keys, the first of which encrypts.
     Local(Cipher, Vec<(String, Vec<u8>)>),
-    /// A key service.
     Kms(KmsConfig),
 }
 
-/// A key service of API version v2.
+/// Settings of a KMS v2 plugin.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct KmsConfig {
-    /// Its name in the values' prefix.
+    /// Becomes part of the prefix of encrypted values.
     pub name: String,
-    /// Its Unix socket.
     pub socket: PathBuf,
-    /// How long a call may take.
+    /// Timeout of each call.
     pub timeout: Duration,
 }
 
@@ -66,7 +59,6 @@ impl Pattern {
         Self { resource: resource.to_owned(), group: group.to_owned() }
     }
 
-    /// Whether it covers a resource.
     pub fn matches(&self, group: &str, plural: &str) -> bool {
         (self.group == "*" || self.group == group) && (self.resource == "*" || self.resource == plural)
     }
@@ -131,7 +123,7 @@ struct KmsFile {
 }
 
 impl Configuration {
-    /// Reads a file's text; the error names every field that is wrong.
+    /// Parses and validates the file. The error names every invalid field.
     pub fn parse(text: &str) -> Result<Self, String> {
         let (file, lines): (File, _) = config_file::parse(text, &[config_file::V1], "EncryptionConfiguration")?;
         let mut errors = Vec::new();
@@ -139,14 +131,14 @@ impl Configuration {
             errors.push(FieldError::required("resources", "at least one resources is required"));
         }
         let mut services = BTreeSet::new();
-        let rule = |(i, rule)| checked_rule(&mut errors, &mut services, &format!("resources[{i}]"), rule);
+        let rule = |(i, rule)| validate_rule(&mut errors, &mut services, &format!("resources[{i}]"), rule);
         let rules = file.resources.into_iter().enumerate().map(rule).collect();
-        config_file::checked(&errors, &lines)?;
+        config_file::ensure_valid(&errors, &lines)?;
         Ok(Self { rules })
     }
 }
 
-fn checked_rule(errors: &mut Vec<FieldError>, services: &mut BTreeSet<String>, path: &str, rule: RuleFile) -> Rule {
+fn validate_rule(errors: &mut Vec<FieldError>, services: &mut BTreeSet<String>, path: &str, rule: RuleFile) -> Rule {
     let (resources, providers) = (format!("{path}.resources"), format!("{path}.providers"));
     for (empty, path) in [(rule.resources.is_empty(), &resources), (rule.providers.is_empty(), &providers)] {
         if empty {
@@ -155,11 +147,11 @@ fn checked_rule(errors: &mut Vec<FieldError>, services: &mut BTreeSet<String>, p
     }
     overlap(errors, &resources, &rule.resources);
     for (j, name) in rule.resources.iter().enumerate() {
-        if let Some(detail) = wrong_name(name) {
+        if let Some(detail) = name_error(name) {
             errors.push(FieldError::invalid(format!("{resources}[{j}]"), name.as_str(), detail));
         }
     }
-    let provider = |(j, file)| checked_provider(errors, services, &format!("{providers}[{j}]"), file);
+    let provider = |(j, file)| validate_provider(errors, services, &format!("{providers}[{j}]"), file);
     let providers = rule.providers.into_iter().enumerate().filter_map(provider).collect();
     Rule { resources: rule.resources.iter().map(|r| Pattern::parse(r)).collect(), providers }
 }
@@ -181,7 +173,7 @@ fn overlap(errors: &mut Vec<FieldError>, path: &str, resources: &[String]) {
     }
 }
 
-fn wrong_name(name: &str) -> Option<&'static str> {
+fn name_error(name: &str) -> Option<&'static str> {
     let pattern = Pattern::parse(name);
     if name.chars().any(char::is_uppercase) {
         return Some("resource name should not contain capital letters");
@@ -198,7 +190,7 @@ fn wrong_name(name: &str) -> Option<&'static str> {
     }
 }
 
-fn checked_provider(
+fn validate_provider(
     errors: &mut Vec<FieldError>,
     services: &mut BTreeSet<String>,
     path: &str,
@@ -211,15 +203,17 @@ fn checked_provider(
         ("secretbox", Cipher::Secretbox, file.secretbox),
     ] {
         if let Some(keys) = keys {
-            found
-                .push(Provider::Local(cipher, checked_keys(errors, &format!("{path}.{name}.keys"), cipher, keys.keys)));
+            found.push(Provider::Local(
+                cipher,
+                validate_keys(errors, &format!("{path}.{name}.keys"), cipher, keys.keys),
+            ));
         }
     }
     if let Some(IdentityFile {}) = file.identity {
         found.push(Provider::Identity);
     }
     if let Some(kms) = file.kms {
-        found.push(Provider::Kms(checked_kms(errors, services, &format!("{path}.kms"), kms)));
+        found.push(Provider::Kms(validate_kms(errors, services, &format!("{path}.kms"), kms)));
     }
     let detail = match found.len() {
         0 => "provider does not contain any of the expected providers: KMS, AESGCM, AESCBC, Secretbox, Identity",
@@ -230,7 +224,7 @@ fn checked_provider(
     None
 }
 
-fn checked_keys(
+fn validate_keys(
     errors: &mut Vec<FieldError>,
     path: &str,
     cipher: Cipher,
@@ -263,7 +257,7 @@ fn checked_keys(
     read
 }
 
-fn checked_kms(errors: &mut Vec<FieldError>, services: &mut BTreeSet<String>, path: &str, kms: KmsFile) -> KmsConfig {
+fn validate_kms(errors: &mut Vec<FieldError>, services: &mut BTreeSet<String>, path: &str, kms: KmsFile) -> KmsConfig {
     let mut wrong = |field: &str, value: &str, detail: String| {
         errors.push(FieldError::invalid(format!("{path}.{field}"), value, detail));
     };
@@ -309,7 +303,7 @@ fn checked_kms(errors: &mut Vec<FieldError>, services: &mut BTreeSet<String>, pa
     if kms.name.is_empty() {
         errors.push(FieldError::required(format!("{path}.name"), "name is a mandatory field for a provider"));
     }
-    // A path in the abstract name space begins with @, which stands for a zero byte.
+    // By convention, a leading @ denotes an abstract socket.
     let socket = PathBuf::from(kms.endpoint.strip_prefix("unix://").unwrap_or_default());
     KmsConfig { name: kms.name, socket, timeout: timeout.unwrap_or(KMS_TIMEOUT) }
 }

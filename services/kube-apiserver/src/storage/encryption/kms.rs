@@ -1,5 +1,5 @@
-//! Envelope encryption with a key service, KMS v2 (KEP-3299): texts are encrypted by keys derived from a seed, and the seed is encrypted by the
-//! service, so that it is asked once per seed and not once per object.
+//! Envelope encryption with a KMS v2 plugin (KEP-3299). Data keys are derived from a seed that the plugin encrypts, so
+//! the plugin is called once per seed rather than once per object.
 
 use super::config::KmsConfig;
 use super::kms_api::{
@@ -7,7 +7,7 @@ use super::kms_api::{
     StatusResponse,
 };
 use super::local::{gcm_key, gcm_open, gcm_seal, random};
-use super::{EncryptionError, Opened};
+use super::{Decrypted, EncryptionError};
 use aws_lc_rs::hkdf::{HKDF_SHA256, KeyType, Prk};
 use bytes::Bytes;
 use http::uri::PathAndQuery;
@@ -23,35 +23,35 @@ use tokio::time::Instant;
 use tonic::transport::{Channel, Endpoint};
 use tonic_prost::ProstCodec;
 
-/// Bytes of a seed, of a derived key, and of what tells derived keys apart.
+/// Size in bytes of a seed, a derived key and the HKDF info.
 const SIZE: usize = 32;
-/// How often the service is asked which key it uses: KMS v2 has no event for a new one.
-const POLL: Duration = Duration::from_secs(60);
-/// How long a seed is used after the service last said that its key is the current one.
-const TRUST: Duration = Duration::from_secs(180);
-/// How long good and bad news of the service count, as upstream has it.
-const WELL: Duration = Duration::from_secs(20);
-const ILL: Duration = Duration::from_secs(3);
-/// Seeds that are remembered; each server start and each change of the service's key makes one.
-const SEEDS: usize = 1000;
+/// Interval of Status calls; KMS v2 has no notification of key rotation.
+const POLL_INTERVAL: Duration = Duration::from_secs(60);
+/// Time for which a seed stays in use after the plugin last confirmed its key ID.
+const SEED_TTL: Duration = Duration::from_secs(180);
+/// Cache lifetimes of positive and negative health results, as upstream.
+const HEALTHY_TTL: Duration = Duration::from_secs(20);
+const UNHEALTHY_TTL: Duration = Duration::from_secs(3);
+/// Capacity of the seed cache. Every server start and key rotation creates a seed.
+const SEED_CACHE_SIZE: usize = 1000;
 
-/// A key service.
+/// Client of one KMS plugin.
 pub struct Kms {
     config: KmsConfig,
     prefix: String,
     channel: Channel,
-    /// What is written with.
-    current: tokio::sync::Mutex<Option<Current>>,
+    /// The seed for new writes.
+    current: tokio::sync::Mutex<Option<ActiveSeed>>,
     /// Decrypted seeds, by a hash of everything that identifies them.
     known: Mutex<HashMap<[u8; SIZE], Arc<[u8]>>>,
-    /// The service's key, as it last said.
+    /// The key ID that the plugin last reported.
     key_id: Mutex<String>,
-    /// How it was when it was last asked, and until when that counts.
+    /// The last health result and its expiry.
     health: tokio::sync::Mutex<Option<(Instant, Result<(), EncryptionError>)>>,
 }
 
 #[derive(Clone)]
-struct Current {
+struct ActiveSeed {
     seed: Arc<[u8]>,
     source: Vec<u8>,
     key_id: String,
@@ -68,7 +68,7 @@ impl KeyType for Size {
 }
 
 impl Kms {
-    /// The connection is made when first needed.
+    /// Starts polling the plugin's status; connects lazily.
     pub fn start(config: KmsConfig) -> Arc<Self> {
         let socket = config.socket.clone();
         let connect = tower::service_fn(move |_| {
@@ -90,15 +90,15 @@ impl Kms {
         kms
     }
 
-    /// What its values begin with.
+    /// Returns the prefix of this provider's values.
     pub fn prefix(&self) -> &str {
         &self.prefix
     }
 
-    /// A value for a text.
+    /// Encrypts with a newly derived key. `path` is the storage key.
     pub async fn seal(&self, path: &[u8], text: Vec<u8>) -> Result<Vec<u8>, EncryptionError> {
         let current = self.current().await?;
-        let info: [u8; SIZE] = random().ok_or_else(|| self.failed("no random numbers"))?;
+        let info: [u8; SIZE] = random().ok_or_else(|| self.failed("failed to generate random bytes"))?;
         let sealed = derived(&current.seed, &info).and_then(|key| gcm_seal(&gcm_key(&key)?, path, text));
         let sealed = sealed.ok_or_else(|| self.failed("encryption failed"))?;
         let object = EncryptedObject {
@@ -111,8 +111,8 @@ impl Kms {
         Ok([self.prefix.as_bytes(), &object.encode_to_vec()].concat())
     }
 
-    /// The text of a value that begins with the prefix.
-    pub async fn open(&self, path: &[u8], value: &[u8]) -> Result<Opened, EncryptionError> {
+    /// Decrypts a value that has this provider's prefix.
+    pub async fn open(&self, path: &[u8], value: &[u8]) -> Result<Decrypted, EncryptionError> {
         let object = EncryptedObject::decode(value.get(self.prefix.len()..).unwrap_or_default())
             .map_err(|e| self.failed(format!("the stored value is not readable: {e}")))?;
         let seed = self.seed(&object).await?;
@@ -126,32 +126,32 @@ impl Kms {
         };
         let text: Bytes = text.ok_or_else(|| EncryptionError::Undecryptable(self.prefix.clone()))?;
         let now = self.key_id.lock().clone();
-        Ok(Opened { text, stale: object.kind != SEED || (!now.is_empty() && now != object.key_id) })
+        Ok(Decrypted { text, stale: object.kind != SEED || (!now.is_empty() && now != object.key_id) })
     }
 
-    /// The seed to write with: a new one when there is none or when the service has changed its key.
-    async fn current(&self) -> Result<Current, EncryptionError> {
+    /// Returns the seed for writing, generating one if it has expired or the key was rotated.
+    async fn current(&self) -> Result<ActiveSeed, EncryptionError> {
         let mut current = self.current.lock().await;
         if let Some(current) = current.as_ref()
             && Instant::now() < current.until
         {
             return Ok(current.clone());
         }
-        let seed: [u8; SIZE] = random().ok_or_else(|| self.failed("no random numbers"))?;
+        let seed: [u8; SIZE] = random().ok_or_else(|| self.failed("failed to generate random bytes"))?;
         let request = EncryptRequest { plaintext: seed.to_vec(), uid: uuid::Uuid::new_v4().to_string() };
         let reply: EncryptResponse = self.call("/v2.KeyManagementService/Encrypt", request).await?;
         if reply.ciphertext.is_empty() || reply.key_id.is_empty() {
-            return Err(self.failed("the service's answer lacks ciphertext or key_id"));
+            return Err(self.failed("the response lacks ciphertext or key_id"));
         }
-        let made = Current {
+        let made = ActiveSeed {
             seed: seed.to_vec().into(),
             source: reply.ciphertext,
             key_id: reply.key_id,
             annotations: reply.annotations,
-            until: Instant::now() + TRUST,
+            until: Instant::now() + SEED_TTL,
         };
         self.key_id.lock().clone_from(&made.key_id);
-        self.remember(identity(&made.source, &made.key_id, &made.annotations), made.seed.clone());
+        self.cache_seed(identity(&made.source, &made.key_id, &made.annotations), made.seed.clone());
         *current = Some(made.clone());
         Ok(made)
     }
@@ -169,20 +169,20 @@ impl Kms {
         };
         let reply: DecryptResponse = self.call("/v2.KeyManagementService/Decrypt", request).await?;
         let seed: Arc<[u8]> = reply.plaintext.into();
-        self.remember(identity, seed.clone());
+        self.cache_seed(identity, seed.clone());
         Ok(seed)
     }
 
-    fn remember(&self, identity: [u8; SIZE], seed: Arc<[u8]>) {
+    fn cache_seed(&self, identity: [u8; SIZE], seed: Arc<[u8]>) {
         let mut known = self.known.lock();
-        if known.len() >= SEEDS {
-            // So many seeds are not in use; what is will be asked for again.
+        if known.len() >= SEED_CACHE_SIZE {
+            // Few of these are still in use, and they can be decrypted again.
             known.clear();
         }
         known.insert(identity, seed);
     }
 
-    /// Whether the service is well. Probes come often: it is not asked each time.
+    /// Returns the plugin's health, cached because probes are frequent.
     pub async fn health(&self) -> Result<(), EncryptionError> {
         let mut health = self.health.lock().await;
         if let Some((until, known)) = health.as_ref()
@@ -191,12 +191,12 @@ impl Kms {
             return known.clone();
         }
         let found = self.check().await;
-        let lasts = if found.is_ok() { WELL } else { ILL };
+        let lasts = if found.is_ok() { HEALTHY_TTL } else { UNHEALTHY_TTL };
         *health = Some((Instant::now() + lasts, found.clone()));
         found
     }
 
-    /// Asks which key the service uses. Another one ends the use of the current seed; the same one prolongs it.
+    /// Calls Status. A new key ID retires the current seed; an unchanged one extends its lifetime.
     pub(super) async fn check(&self) -> Result<(), EncryptionError> {
         let status: StatusResponse = self.call("/v2.KeyManagementService/Status", StatusRequest {}).await?;
         if status.healthz != "ok" {
@@ -208,7 +208,7 @@ impl Kms {
         let mut current = self.current.lock().await;
         if let Some(now) = current.as_mut() {
             if now.key_id == status.key_id {
-                now.until = Instant::now() + TRUST;
+                now.until = Instant::now() + SEED_TTL;
             } else {
                 *current = None;
             }
@@ -231,7 +231,7 @@ impl Kms {
         };
         match tokio::time::timeout(self.config.timeout, call).await {
             Ok(reply) => reply.map_err(|why| self.failed(why)),
-            Err(_) => Err(self.failed("the service did not answer in time")),
+            Err(_) => Err(self.failed("the call timed out")),
         }
     }
 
@@ -240,24 +240,24 @@ impl Kms {
     }
 }
 
-/// Ends with the service's last user.
+/// Polls until the `Kms` is dropped.
 async fn poll(kms: Weak<Kms>) {
     loop {
         match kms.upgrade() {
             Some(kms) => {
                 if let Err(error) = kms.check().await {
-                    tracing::warn!(%error, "a key service is not well");
+                    tracing::warn!(%error, "KMS plugin is unhealthy");
                 }
             }
             None => return,
         }
-        tokio::time::sleep(POLL).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
 }
 
 fn derived(seed: &[u8], info: &[u8]) -> Option<[u8; SIZE]> {
     let mut key = [0; SIZE];
-    // Long enough for upstream, which makes seeds of this size.
+    // Upstream's seeds have this size too.
     if seed.len() < SIZE {
         return None;
     }

@@ -1,6 +1,6 @@
-//! The ciphers whose keys are in the configuration. Pure but for random numbers.
+//! The providers whose keys are in the configuration file: aesgcm, aescbc and secretbox.
 
-use super::{EncryptionError, Opened};
+use super::{Decrypted, EncryptionError};
 use aws_lc_rs::aead::{self, Aad, LessSafeKey, Nonce};
 use aws_lc_rs::cipher::{
     self, DecryptionContext, EncryptionContext, PaddedBlockDecryptingKey, PaddedBlockEncryptingKey, UnboundCipherKey,
@@ -10,19 +10,18 @@ use aws_lc_rs::rand;
 use bytes::Bytes;
 use crypto_secretbox::{AeadInPlace, KeyInit, XSalsa20Poly1305};
 
-/// Bytes of a GCM nonce, in front of what it belongs to.
+/// Size of a GCM nonce in bytes.
 pub const NONCE: usize = 12;
 const IV: usize = 16;
 const BOX_NONCE: usize = 24;
 
-/// Which cipher.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Cipher {
-    /// AES-GCM with random nonces: a nonce, the text and its tag. The key in the store is authenticated too.
+    /// AES-GCM: random nonce, ciphertext, tag. The storage key is authenticated too.
     AesGcm,
-    /// AES-CBC with PKCS#7 padding: an initial vector and the text. Not authenticated.
+    /// AES-CBC with PKCS#7 padding: IV, ciphertext. Not authenticated.
     AesCbc,
-    /// XSalsa20 and Poly1305 (NaCl): a nonce, a tag and the text.
+    /// XSalsa20-Poly1305 (NaCl): nonce, tag, ciphertext.
     Secretbox,
 }
 
@@ -35,7 +34,6 @@ impl Cipher {
         }
     }
 
-    /// In the prefix of values.
     pub fn name(self) -> &'static str {
         match self {
             Self::AesGcm => "aesgcm",
@@ -54,38 +52,37 @@ enum Key {
 /// A cipher with its named keys.
 pub struct Keys {
     prefix: String,
-    /// Each with the rest of its prefix.
+    /// Each key with its `<name>:` prefix.
     keys: Vec<(String, Key)>,
 }
 
 impl Keys {
-    /// Keys as the configuration has them.
     pub fn new(cipher: Cipher, keys: Vec<(String, Vec<u8>)>) -> Result<Self, String> {
         let key = |(name, secret): (String, Vec<u8>)| Ok((format!("{name}:"), Key::new(cipher, &secret)?));
         let keys: Result<Vec<(String, Key)>, String> = keys.into_iter().map(key).collect();
         Ok(Self { prefix: format!("k8s:enc:{}:v1:", cipher.name()), keys: keys? })
     }
 
-    /// What its values begin with, without the key's name.
+    /// Returns the prefix of encrypted values, up to the key name.
     pub fn prefix(&self) -> &str {
         &self.prefix
     }
 
-    /// A value for a text, by the first key. `path` is where it will be stored.
+    /// Encrypts with the first key. `path` is the storage key.
     pub fn seal(&self, path: &[u8], text: Vec<u8>) -> Result<Vec<u8>, EncryptionError> {
         let (name, key) = self.keys.first().ok_or(EncryptionError::NoProvider)?;
         let sealed = key.seal(path, text).ok_or_else(|| EncryptionError::Undecryptable(self.prefix.clone()))?;
         Ok([self.prefix.as_bytes(), name.as_bytes(), &sealed].concat())
     }
 
-    /// The text of a value that begins with the prefix. Several keys may have the same name.
-    pub fn open(&self, path: &[u8], value: &[u8]) -> Result<Opened, EncryptionError> {
+    /// Decrypts a value that has this provider's prefix, trying every key of the matching name.
+    pub fn open(&self, path: &[u8], value: &[u8]) -> Result<Decrypted, EncryptionError> {
         let rest = value.get(self.prefix.len()..).unwrap_or_default();
         let mut named = None;
-        for (place, (name, key)) in self.keys.iter().enumerate() {
+        for (index, (name, key)) in self.keys.iter().enumerate() {
             let Some(sealed) = rest.strip_prefix(name.as_bytes()) else { continue };
             if let Some(text) = key.open(path, sealed) {
-                return Ok(Opened { text, stale: place > 0 });
+                return Ok(Decrypted { text, stale: index > 0 });
             }
             named = Some(name);
         }
@@ -97,7 +94,7 @@ impl Keys {
 
 impl Key {
     fn new(cipher: Cipher, secret: &[u8]) -> Result<Self, String> {
-        let size = || format!("a {} key of {} bytes", cipher.name(), secret.len());
+        let size = || format!("invalid {} key size: {} bytes", cipher.name(), secret.len());
         match cipher {
             Cipher::AesGcm => gcm_key(secret).map(Key::Gcm).ok_or_else(size),
             Cipher::AesCbc => {
@@ -165,14 +162,14 @@ pub fn gcm_key(secret: &[u8]) -> Option<LessSafeKey> {
     aead::UnboundKey::new(algorithm, secret).ok().map(LessSafeKey::new)
 }
 
-/// A nonce, then the text and its tag.
+/// Returns nonce, ciphertext and tag, concatenated.
 pub fn gcm_seal(key: &LessSafeKey, path: &[u8], mut text: Vec<u8>) -> Option<Vec<u8>> {
     let nonce: [u8; NONCE] = random()?;
     key.seal_in_place_append_tag(Nonce::assume_unique_for_key(nonce), Aad::from(path), &mut text).ok()?;
     Some([nonce.as_slice(), &text].concat())
 }
 
-/// The text of what [`gcm_seal`] made.
+/// Decrypts the output of [`gcm_seal`].
 pub fn gcm_open(key: &LessSafeKey, path: &[u8], sealed: &[u8]) -> Option<Bytes> {
     let (nonce, text) = sealed.split_first_chunk::<NONCE>()?;
     let mut text = text.to_vec();

@@ -1,11 +1,11 @@
-//! Encryption at rest: what stands in the store for an object's text, as an EncryptionConfiguration says (`--encryption-provider-config`).
+//! Encryption at rest, configured by `--encryption-provider-config`.
 //!
-//! A value begins with who can read it: `k8s:enc:<provider>:v1:<key>:`, `k8s:enc:kms:v2:<name>:`, or nothing for plain text. The bytes that follow are
-//! upstream's, and so is the authenticated data (the object's key in the store, so that values cannot be moved): data written by one is read by the
-//! other. [`config`] reads the file, [`local`] has the ciphers, [`kms`] asks a key service. Pure but for the last.
+//! A value's prefix names its provider: `k8s:enc:<provider>:v1:<key>:`, `k8s:enc:kms:v2:<name>:`, or none for
+//! plaintext. The format is compatible with upstream's, including the authenticated data: the storage key, so that a
+//! value cannot be moved. [`config`] parses the file, [`local`] has the ciphers and [`kms`] calls a KMS plugin.
 //!
-//! The first provider that is configured for a resource writes; all are tried for reading, so that a new key can be put in front while old values last.
-//! Values that the first provider's first key did not write are stale: the next update writes them anew even if nothing has changed.
+//! The first provider of a resource encrypts, and all are tried for decryption, which allows key rotation. A value not
+//! written with the first provider's first key is stale: the next update rewrites it even if nothing changed.
 
 pub mod config;
 pub mod kms;
@@ -13,8 +13,8 @@ mod kms_api;
 pub mod local;
 
 use crate::config::Config;
-use crate::followed::Followed;
-use crate::registry::Resource;
+use crate::watched_file::WatchedFile;
+use api_resources::resource::Resource;
 use arc_swap::ArcSwap;
 use bytes::Bytes;
 use config::{Configuration, Provider};
@@ -23,64 +23,56 @@ use local::Keys;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-/// What all encrypted values begin with.
-const MARK: &[u8] = b"k8s:enc:";
+/// Prefix of all encrypted values.
+const ENCRYPTED_PREFIX: &[u8] = b"k8s:enc:";
 
-/// Why a value cannot be read or written.
 #[derive(Clone, Debug, PartialEq, thiserror::Error)]
 pub enum EncryptionError {
-    /// Somebody encrypted it and nobody who could read it is configured.
+    /// No configured provider matches the value's prefix.
     #[error("no matching prefix found")]
     NoProvider,
-    /// Plain text is expected.
+    /// The value is encrypted, but the resource has no providers.
     #[error("identity transformer tried to read encrypted data")]
     Encrypted,
-    /// Plain text is not among what is configured.
     #[error("no matching prefix found: the value is plain text and the identity provider is not configured")]
     Plain,
-    /// No key fits, or the value was changed or moved.
+    /// The key is wrong, or the value was tampered with or moved.
     #[error("{0}: cannot be decrypted with any key of this name")]
     Undecryptable(String),
-    /// The key service.
     #[error("kms provider {0}: {1}")]
     Kms(String, String),
 }
 
-/// A file that cannot be used.
 #[derive(Debug, thiserror::Error)]
 pub enum FileError {
-    /// It cannot be read.
     #[error("--encryption-provider-config {0}: {1}")]
     Read(String, std::io::Error),
-    /// It is not a valid EncryptionConfiguration.
+    /// The file is not a valid EncryptionConfiguration.
     #[error("--encryption-provider-config {0}: {1}")]
-    Form(String, String),
+    Invalid(String, String),
 }
 
-/// A value that was read.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Opened {
-    /// The object's text.
+pub struct Decrypted {
     pub text: Bytes,
-    /// It should be written anew.
+    /// The value should be rewritten with the current key.
     pub stale: bool,
 }
 
-/// Every resource's providers.
 #[derive(Default)]
 pub struct Encryption {
     rules: ArcSwap<Vec<Rule>>,
-    /// Whether the rules are not those that the server began with.
+    /// Set once the configuration has been reloaded.
     changed: AtomicBool,
-    file: Option<Followed>,
+    file: Option<WatchedFile>,
 }
 
 struct Rule {
     resources: Vec<config::Pattern>,
-    chain: Vec<Link>,
+    chain: Vec<Transformer>,
 }
 
-enum Link {
+enum Transformer {
     Identity,
     Local(Keys),
     Kms(Arc<Kms>),
@@ -89,7 +81,7 @@ enum Link {
 impl Encryption {
     /// Reads the file, if there is one.
     pub fn new(config: &Config) -> Result<Arc<Self>, FileError> {
-        let file = config.encryption_provider_config.clone().map(|path| Followed::new(path, "encryption"));
+        let file = config.encryption_provider_config.clone().map(|path| WatchedFile::new(path, "encryption"));
         let encryption = Arc::new(Self { rules: ArcSwap::default(), changed: AtomicBool::new(false), file });
         if let Some(file) = &encryption.file {
             encryption.load(&file.read().map_err(|e| FileError::Read(file.name(), e))?)?;
@@ -97,47 +89,47 @@ impl Encryption {
         Ok(encryption)
     }
 
-    /// Follows the file: a new version counts as soon as it is valid; until then the old one does.
-    pub async fn follow(self: Arc<Self>, shutdown: daemon::Shutdown) {
+    /// Reloads the file when it changes, until `shutdown`.
+    pub async fn watch(self: Arc<Self>, shutdown: daemon::Shutdown) {
         if let Some(file) = self.file.clone() {
             let load = |text: &str| {
                 self.load(text)?;
                 self.changed.store(true, Ordering::Relaxed);
                 Ok::<_, FileError>(())
             };
-            file.follow(shutdown, load).await;
+            file.watch(shutdown, load).await;
         }
     }
 
-    /// Whether what was read of a resource before may be stale by now without saying so: [`Opened::stale`] is by the rules of its time.
+    /// Returns true if a reload may have outdated the `stale` flags of objects read earlier.
     pub fn has_changed(&self, res: &Resource) -> bool {
         self.changed.load(Ordering::Relaxed) && self.rules.load().iter().any(|rule| rule.covers(res))
     }
 
     fn load(&self, text: &str) -> Result<(), FileError> {
-        let name = || self.file.as_ref().map(Followed::name).unwrap_or_default();
-        let configuration = Configuration::parse(text).map_err(|why| FileError::Form(name(), why))?;
+        let name = || self.file.as_ref().map(WatchedFile::name).unwrap_or_default();
+        let configuration = Configuration::parse(text).map_err(|why| FileError::Invalid(name(), why))?;
         let rules: Result<Vec<Rule>, String> = configuration.rules.into_iter().map(Rule::new).collect();
-        self.rules.store(Arc::new(rules.map_err(|why| FileError::Form(name(), why))?));
+        self.rules.store(Arc::new(rules.map_err(|why| FileError::Invalid(name(), why))?));
         Ok(())
     }
 
-    /// What is to be stored for an object's text under a key.
+    /// Encrypts with the resource's first provider. `key` is the storage key.
     pub async fn seal(&self, res: &Resource, key: &[u8], text: Bytes) -> Result<Bytes, EncryptionError> {
         let rules = self.rules.load_full();
         match rules.iter().find(|r| r.covers(res)).and_then(|r| r.chain.first()) {
-            None | Some(Link::Identity) => Ok(text),
-            Some(Link::Local(keys)) => keys.seal(key, text.into()).map(Bytes::from),
-            Some(Link::Kms(kms)) => kms.seal(key, text.into()).await.map(Bytes::from),
+            None | Some(Transformer::Identity) => Ok(text),
+            Some(Transformer::Local(keys)) => keys.seal(key, text.into()).map(Bytes::from),
+            Some(Transformer::Kms(kms)) => kms.seal(key, text.into()).await.map(Bytes::from),
         }
     }
 
-    /// Whether all key services are well; `None`: there are none.
+    /// Checks all KMS plugins; `None` if there are none.
     pub async fn health(&self) -> Option<Result<(), EncryptionError>> {
         let rules = self.rules.load_full();
-        let links = rules.iter().flat_map(|rule| &rule.chain);
+        let transformers = rules.iter().flat_map(|rule| &rule.chain);
         let services: Vec<&Arc<Kms>> =
-            links.filter_map(|l| if let Link::Kms(kms) = l { Some(kms) } else { None }).collect();
+            transformers.filter_map(|l| if let Transformer::Kms(kms) = l { Some(kms) } else { None }).collect();
         let mut health = (!services.is_empty()).then_some(Ok(()));
         for service in services {
             if let Err(error) = service.health().await {
@@ -147,28 +139,28 @@ impl Encryption {
         health
     }
 
-    /// The text of what is stored under a key.
-    pub async fn open(&self, res: &Resource, key: &[u8], value: &Bytes) -> Result<Opened, EncryptionError> {
-        let encrypted = value.starts_with(MARK);
+    /// Decrypts with the first provider that succeeds.
+    pub async fn open(&self, res: &Resource, key: &[u8], value: &Bytes) -> Result<Decrypted, EncryptionError> {
+        let encrypted = value.starts_with(ENCRYPTED_PREFIX);
         let rules = self.rules.load_full();
         let Some(rule) = rules.iter().find(|r| r.covers(res)) else {
             return if encrypted {
                 Err(EncryptionError::Encrypted)
             } else {
-                Ok(Opened { text: value.clone(), stale: false })
+                Ok(Decrypted { text: value.clone(), stale: false })
             };
         };
         let mut failure = if encrypted { EncryptionError::NoProvider } else { EncryptionError::Plain };
-        for (place, link) in rule.chain.iter().enumerate() {
-            let opened = match link {
-                Link::Identity if encrypted => continue,
-                Link::Identity => Ok(Opened { text: value.clone(), stale: false }),
-                Link::Local(keys) if value.starts_with(keys.prefix().as_bytes()) => keys.open(key, value),
-                Link::Kms(kms) if value.starts_with(kms.prefix().as_bytes()) => kms.open(key, value).await,
-                Link::Local(_) | Link::Kms(_) => continue,
+        for (index, transformer) in rule.chain.iter().enumerate() {
+            let opened = match transformer {
+                Transformer::Identity if encrypted => continue,
+                Transformer::Identity => Ok(Decrypted { text: value.clone(), stale: false }),
+                Transformer::Local(keys) if value.starts_with(keys.prefix().as_bytes()) => keys.open(key, value),
+                Transformer::Kms(kms) if value.starts_with(kms.prefix().as_bytes()) => kms.open(key, value).await,
+                Transformer::Local(_) | Transformer::Kms(_) => continue,
             };
             match opened {
-                Ok(opened) => return Ok(Opened { stale: opened.stale || place > 0, ..opened }),
+                Ok(opened) => return Ok(Decrypted { stale: opened.stale || index > 0, ..opened }),
                 // Another provider of the same kind may have the key.
                 Err(error) => failure = error,
             }
@@ -179,21 +171,21 @@ impl Encryption {
 
 impl Rule {
     fn new(rule: config::Rule) -> Result<Self, String> {
-        let link = |provider| {
+        let transformer = |provider| {
             Ok(match provider {
-                Provider::Identity => Link::Identity,
-                Provider::Local(cipher, keys) => Link::Local(Keys::new(cipher, keys)?),
-                Provider::Kms(kms) => Link::Kms(Kms::start(kms)),
+                Provider::Identity => Transformer::Identity,
+                Provider::Local(cipher, keys) => Transformer::Local(Keys::new(cipher, keys)?),
+                Provider::Kms(kms) => Transformer::Kms(Kms::start(kms)),
             })
         };
-        let chain: Result<Vec<Link>, String> = rule.providers.into_iter().map(link).collect();
+        let chain: Result<Vec<Transformer>, String> = rule.providers.into_iter().map(transformer).collect();
         Ok(Self { resources: rule.resources, chain: chain? })
     }
 
     fn covers(&self, res: &Resource) -> bool {
         // Events of both groups are the same objects.
-        let group = if res.storage == "events" { "" } else { res.group };
-        self.resources.iter().any(|pattern| pattern.matches(group, res.plural))
+        let group = &res.storage_group;
+        self.resources.iter().any(|pattern| pattern.matches(group, res.plural()))
     }
 }
 

@@ -1,8 +1,8 @@
-//! Values as upstream writes them (made with another implementation of the ciphers), rotation, and a key service on a socket.
+//! Tests with independently generated vectors in upstream's format, key rotation, and a fake KMS plugin.
 
 use super::kms_api::*;
 use super::*;
-use crate::registry::lookup;
+use crate::testing::lookup;
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use bytes::{BufMut, BytesMut};
@@ -15,7 +15,7 @@ use std::time::Duration;
 
 const PATH: &[u8] = b"/registry/secrets/default/one";
 const TEXT: &[u8] = b"{\"kind\":\"Secret\",\"apiVersion\":\"v1\"}";
-/// Bytes 0, 1, 2, …: the keys that the values below were made with.
+/// Key size and ciphertext. The keys are the bytes 0, 1, 2, ….
 const GCM: [(usize, &str); 3] = [
     (
         16,
@@ -65,7 +65,7 @@ fn values_of_others_can_be_read() {
         for (size, hex) in vectors {
             let keys = keys(cipher, &[("k", counting(size))]);
             let value = [format!("k8s:enc:{}:v1:k:", cipher.name()).as_bytes(), &bytes_of(hex)].concat();
-            let want = Opened { text: Bytes::from_static(TEXT), stale: false };
+            let want = Decrypted { text: Bytes::from_static(TEXT), stale: false };
             assert_eq!(keys.open(PATH, &value), Ok(want), "{cipher:?} {size}");
         }
     }
@@ -91,7 +91,7 @@ fn what_is_sealed_opens_and_nothing_else_does() {
         let value = old.seal(PATH, TEXT.to_vec()).expect("seals");
         assert!(value.starts_with(format!("k8s:enc:{}:v1:a:", cipher.name()).as_bytes()));
         assert_ne!(old.seal(PATH, TEXT.to_vec()).expect("seals"), value, "each value has its own nonce");
-        let opened = |stale| Ok(Opened { text: Bytes::from_static(TEXT), stale });
+        let opened = |stale| Ok(Decrypted { text: Bytes::from_static(TEXT), stale });
         assert_eq!(old.open(PATH, &value), opened(false));
         assert_eq!(rotated.open(PATH, &value), opened(true), "not by the first key");
         let new = rotated.seal(PATH, TEXT.to_vec()).expect("seals");
@@ -128,7 +128,7 @@ async fn rules_decide_by_resource_and_providers_are_tried_in_turn() {
     let plain = Bytes::from_static(TEXT);
     let sealed = on.seal(secrets, PATH, plain.clone()).await.expect("seals");
     assert!(sealed.starts_with(b"k8s:enc:secretbox:v1:k:"));
-    let opened = |stale| Ok(Opened { text: plain.clone(), stale });
+    let opened = |stale| Ok(Decrypted { text: plain.clone(), stale });
     assert_eq!(on.open(secrets, PATH, &sealed).await, opened(false));
     assert_eq!(on.open(secrets, PATH, &plain).await, opened(true), "written before encryption was on");
     assert_eq!(off.open(secrets, PATH, &sealed).await, opened(true), "written before encryption was off");
@@ -139,7 +139,7 @@ async fn rules_decide_by_resource_and_providers_are_tried_in_turn() {
     assert_eq!(on.open(deployments, PATH, &sealed).await, Err(EncryptionError::NoProvider));
 }
 
-/// A key service that turns bits round, and what it has been asked.
+/// A fake KMS plugin that inverts all bits and records its calls.
 #[derive(Clone, Default)]
 struct Service {
     key: Arc<Mutex<String>>,
@@ -209,12 +209,12 @@ async fn a_key_service_encrypts_seeds() {
     let value = kms.seal(PATH, TEXT.to_vec()).await.expect("seals");
     let again = kms.seal(PATH, TEXT.to_vec()).await.expect("seals");
     assert!(value.starts_with(b"k8s:enc:kms:v2:test:") && value != again);
-    let opened = |stale| Ok(Opened { text: Bytes::from_static(TEXT), stale });
+    let opened = |stale| Ok(Decrypted { text: Bytes::from_static(TEXT), stale });
     assert_eq!(kms.open(PATH, &value).await, opened(false));
     assert!(kms.open(b"/registry/secrets/default/two", &value).await.is_err(), "a value cannot be moved");
     let count = |what: &str| service.asked.lock().iter().filter(|asked| *asked == what).count();
     assert_eq!((count("Encrypt"), count("Decrypt")), (1, 0), "once per seed");
-    // Another server has to ask; values of a key that the service has left behind are stale.
+    // Another server must decrypt the seed. Values under a rotated KMS key are stale.
     let other = start();
     assert_eq!(other.open(PATH, &value).await.map(|o| o.text), Ok(Bytes::from_static(TEXT)));
     assert_eq!(other.open(PATH, &again).await.map(|o| o.text), Ok(Bytes::from_static(TEXT)));

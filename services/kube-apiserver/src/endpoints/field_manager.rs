@@ -1,0 +1,235 @@
+//! Maintains managedFields: determines a request's field manager and scope, and reports apply conflicts.
+
+use crate::context::Call;
+use api_resources::errors::group_resource;
+use api_resources::errors::{ApiError, FieldError};
+use api_resources::resource::Resource;
+use apimachinery::managed::{self, ApplyError, Conflict, Scope, Versions, Writer};
+use apimachinery::meta;
+use apimachinery::schema::{TypeRef, builtin};
+use serde_json::Value;
+use std::sync::Arc;
+
+/// Maximum length of a field manager name in bytes, as upstream.
+const MANAGER_MAX: usize = 128;
+
+/// The field manager that a write is attributed to.
+#[derive(Clone, Debug)]
+pub enum FieldManager {
+    /// This manager takes ownership of the fields that changed.
+    Named(String),
+    /// The new object's managedFields are already up to date.
+    Skip,
+}
+
+impl FieldManager {
+    /// Uses the fieldManager parameter, or else the User-Agent. `options` is the kind to name in errors.
+    pub fn of(call: &Call, options: &str) -> Result<Self, ApiError> {
+        let named = call.query.get("fieldManager");
+        check(named, options)?;
+        Ok(FieldManager::Named(if named.is_empty() { user_agent_prefix(call) } else { named.to_string() }))
+    }
+
+    /// Updates the managedFields of `new`.
+    pub fn update_managed_fields(&self, call: &Call, res: &Resource, sub: Option<&str>, old: &Value, new: &mut Value) {
+        let FieldManager::Named(manager) = self else { return };
+        with_writer(call, res, sub, manager, |writer| managed::update(writer, old, new));
+    }
+}
+
+/// Returns the fieldManager parameter, which server-side apply requires.
+pub fn apply_manager(call: &Call) -> Result<String, ApiError> {
+    let named = call.query.get("fieldManager");
+    if named.is_empty() {
+        let error = FieldError::required("fieldManager", "is required for apply patch");
+        return Err(ApiError::invalid("meta.k8s.io", "PatchOptions", "", &[error]));
+    }
+    check(named, "PatchOptions")?;
+    Ok(named.to_string())
+}
+
+fn check(manager: &str, options: &str) -> Result<(), ApiError> {
+    let error = if manager.len() > MANAGER_MAX {
+        FieldError::too_long("fieldManager", MANAGER_MAX)
+    } else if manager.chars().any(char::is_control) {
+        FieldError::invalid("fieldManager", manager, "should only contain printable characters")
+    } else {
+        return Ok(());
+    };
+    Err(ApiError::invalid("meta.k8s.io", options, "", &[error]))
+}
+
+/// The first part of the User-Agent.
+fn user_agent_prefix(call: &Call) -> String {
+    let agent = call.header(http::header::USER_AGENT).unwrap_or_default();
+    let mut name: String = agent.split('/').next().unwrap_or_default().chars().filter(|c| !c.is_control()).collect();
+    let end = (0..=name.len().min(MANAGER_MAX)).rev().find(|at| name.is_char_boundary(*at)).unwrap_or(0);
+    name.truncate(end);
+    if name.is_empty() { "unknown".into() } else { name }
+}
+
+/// Returns the fields that a write to this subresource can own; the server resets the others.
+fn scope(res: &Resource, sub: Option<&str>) -> Scope<'static> {
+    match sub {
+        Some("status") => Scope::Only(&["metadata", "status"]),
+        None if res.subresource("status").is_some() => Scope::Except(&["status"]),
+        _ => Scope::Except(&[]),
+    }
+}
+
+/// All served versions of the same stored objects.
+#[derive(Debug)]
+struct ServedVersions<'a>(&'a Resource, &'a [Arc<Resource>]);
+
+impl ServedVersions<'_> {
+    fn resource(&self, api_version: &str) -> Option<&Resource> {
+        let alike = |resource: &&Resource| resource.storage == self.0.storage && resource.kind() == self.0.kind();
+        self.1.iter().map(Arc::as_ref).filter(alike).find(|resource| resource.api_version() == api_version)
+    }
+}
+
+impl Versions for ServedVersions<'_> {
+    fn ty(&self, api_version: &str) -> Option<TypeRef<'_>> {
+        let resource = self.resource(api_version)?;
+        builtin().kind(resource.group(), resource.version(), resource.kind())
+    }
+
+    fn convert(&self, object: &Value, from: &str, to: &str) -> Option<Value> {
+        let (from, to) = (self.resource(from)?, self.resource(to)?);
+        let mut converted = (from.strategy.convert_to_storage)(object).unwrap_or_else(|| object.clone());
+        (to.strategy.convert_from_storage)(&mut converted);
+        Some(converted)
+    }
+}
+
+fn with_writer<T>(
+    call: &Call,
+    res: &Resource,
+    sub: Option<&str>,
+    manager: &str,
+    act: impl FnOnce(&Writer<'_>) -> T,
+) -> Option<T> {
+    let ty = builtin().kind(res.group(), res.version(), res.kind())?;
+    let api_version = res.api_version();
+    let registry = call.state.storage.registry();
+    let writer = Writer {
+        ty,
+        versions: &ServedVersions(res, registry.resources()),
+        manager,
+        api_version: &api_version,
+        subresource: sub.unwrap_or_default(),
+        now: &call.now,
+        scope: scope(res, sub),
+    };
+    Some(act(&writer))
+}
+
+/// Merges an apply configuration into the live object; 409 on ownership conflicts.
+pub fn apply(
+    call: &Call,
+    res: &Resource,
+    sub: Option<&str>,
+    manager: &str,
+    live: &Value,
+    config: &Value,
+) -> Result<Value, ApiError> {
+    let force = call.query.flag("force");
+    match with_writer(call, res, sub, manager, |writer| managed::apply(writer, live, config, force)) {
+        Some(Ok(new)) => Ok(new),
+        Some(Err(ApplyError::Conflicts(conflicts))) => Err(conflict(conflicts, sub)),
+        Some(Err(ApplyError::List(error))) => Err(schema_error(config, &error.to_string())),
+        None => Err(ApiError::not_implemented(format!(
+            "server-side apply of {}: its schema is not known",
+            group_resource(res.group(), res.plural())
+        ))),
+    }
+}
+
+/// Returns upstream's error for a configuration that violates the schema: a 500 without a reason.
+pub fn schema_error(config: &Value, why: &str) -> ApiError {
+    let (namespace, name) = (meta::namespace(config), meta::name(config));
+    let ty = type_of(config);
+    ApiError::new(500, "", format!("failed to create typed patch object ({namespace}/{name}; {ty}): {why}"))
+}
+
+/// Formats a configuration's type like a Go GroupVersionKind.
+pub fn type_of(config: &Value) -> String {
+    let version = meta::api_version(config);
+    let group = if version.contains('/') { "" } else { "/" };
+    format!("{group}{version}, Kind={}", meta::kind(config))
+}
+
+fn conflict(mut conflicts: Vec<Conflict>, sub: Option<&str>) -> ApiError {
+    // Conflicts on the scale subresource report the other managers with Scale's version.
+    for conflict in conflicts.iter_mut().filter(|c| sub == Some("scale") && !c.version.is_empty()) {
+        conflict.version = "autoscaling/v1".into();
+    }
+    let message = ApplyError::Conflicts(conflicts.clone()).to_string();
+    conflicts.into_iter().fold(ApiError::new(409, "Conflict", message), |answer, conflict| {
+        answer.with_cause("FieldManagerConflict", format!("conflict with {}", conflict.who()), conflict.field)
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::testing::lookup;
+    use serde_json::json;
+
+    fn apply_as(manager: &str, version: &str, live: &Value, spec: Value, force: bool) -> Result<Value, ApplyError> {
+        let res = lookup("autoscaling", version, "horizontalpodautoscalers").expect("in the table");
+        let versions = ServedVersions(res, crate::testing::REGISTRY.resources());
+        let api_version = res.api_version();
+        let writer = Writer {
+            ty: versions.ty(&api_version).expect("a type"),
+            versions: &versions,
+            manager,
+            api_version: &api_version,
+            subresource: "",
+            now: "2026-01-01T00:00:00Z",
+            scope: Scope::Except(&["status"]),
+        };
+        let config = json!({"apiVersion": api_version, "kind": "HorizontalPodAutoscaler", "metadata": {"name": "h"}, "spec": spec});
+        let live = versions.convert(live, "autoscaling/v2", &api_version).expect("served");
+        let live = if live["metadata"].get("uid").is_some() { live } else { json!({}) };
+        let mut new = managed::apply(&writer, &live, &config, force)?;
+        new["metadata"]["uid"] = json!("u");
+        Ok(versions.convert(&new, &api_version, "autoscaling/v2").expect("stored"))
+    }
+
+    fn cpu(percent: i64) -> Value {
+        json!({"type": "Resource", "resource": {"name": "cpu", "target": {"type": "Utilization", "averageUtilization": percent}}})
+    }
+
+    #[test]
+    fn managers_speak_different_versions() {
+        let target = json!({"kind": "Deployment", "name": "d"});
+        let v1 = |percent: i64| json!({"maxReplicas": 5, "scaleTargetRef": target, "targetCPUUtilizationPercentage": percent});
+        let v2 = |percent: i64| json!({"maxReplicas": 5, "scaleTargetRef": target, "metrics": [cpu(percent)]});
+        let live = apply_as("old", "v1", &json!({}), v1(50), false).expect("created");
+        assert_eq!(live["spec"]["metrics"], json!([cpu(50)]));
+        let shared = apply_as("new", "v2", &live, v2(50), false).expect("they agree");
+        let versions = |object: &Value| {
+            let entries = object["metadata"]["managedFields"].as_array().cloned().unwrap_or_default();
+            entries.iter().map(|e| format!("{} {}", e["manager"], e["apiVersion"])).collect::<Vec<_>>()
+        };
+        assert_eq!(versions(&shared), ["\"new\" \"autoscaling/v2\"", "\"old\" \"autoscaling/v1\""]);
+        let error = apply_as("new", "v2", &live, v2(60), false).expect_err("another's field").to_string();
+        assert_eq!(error, "Apply failed with 1 conflict: conflict with \"old\": .spec.targetCPUUtilizationPercentage");
+        let forced = apply_as("new", "v2", &live, v2(60), true).expect("by force");
+        let error = apply_as("old", "v1", &forced, v1(50), false).expect_err("it has changed hands").to_string();
+        assert_eq!(error, "Apply failed with 1 conflict: conflict with \"new\": .spec.metrics");
+        // A field applied in one version is released by omitting it in another.
+        let only =
+            json!({"maxReplicas": 5, "minReplicas": 2, "scaleTargetRef": target, "targetCPUUtilizationPercentage": 50});
+        let live = apply_as("one", "v1", &json!({}), only, false).expect("created");
+        let moved = apply_as("one", "v2", &live, v2(50), false).expect("in the other version");
+        assert_eq!((moved["spec"].get("minReplicas"), versions(&moved).len()), (None, 1));
+        assert_eq!(moved["spec"]["metrics"], json!([cpu(50)]));
+        // Managers of a version that is no longer served are dropped.
+        let mut stale = live;
+        stale["metadata"]["managedFields"][0]["apiVersion"] = json!("autoscaling/v2beta2");
+        let taken = apply_as("two", "v2", &stale, v2(70), false).expect("nobody is left to object");
+        assert_eq!(versions(&taken), ["\"two\" \"autoscaling/v2\""]);
+    }
+}

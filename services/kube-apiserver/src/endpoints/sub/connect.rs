@@ -1,0 +1,145 @@
+//! The pod subresources that the kubelet serves: log, exec, attach and portforward.
+
+use crate::admission::{self, AdmissionRequest, Operation};
+use crate::context::Call;
+use crate::endpoints::{Target, read};
+use crate::proxy::backend::Endpoint;
+use crate::proxy::machine::Machine;
+use crate::proxy::translate::StreamOptions;
+use crate::proxy::{location, target, translate, tunnel, upgrade};
+use crate::state::State;
+use crate::transport::body::{Request, Response, StreamError};
+use crate::transport::{body, respond, websocket};
+use api_resources::errors::ApiError;
+use apimachinery::meta;
+use futures_util::TryStreamExt;
+use http_body_util::BodyExt;
+use serde_json::Value;
+
+pub async fn log(call: &Call, target: &Target, mut request: Request) -> Result<Response, ApiError> {
+    let errors = target::check_log_options(&call.query)?;
+    if !errors.is_empty() {
+        return Err(ApiError::invalid("", "PodLogOptions", &target.name, &errors));
+    }
+    let pod = read::find(call, target).await?.object();
+    let container = target::container(&pod, call.query.get("container"))?;
+    if pod["spec"]["nodeName"].as_str().is_none_or(str::is_empty) {
+        // An unscheduled pod has no logs, which is not an error.
+        let mut nothing = respond::bytes(204, bytes::Bytes::new());
+        nothing.headers_mut().remove(http::header::CONTENT_TYPE);
+        return Ok(nothing);
+    }
+    let path = target::log_path(&target.namespace, &target.name, container, &call.query);
+    let endpoint = kubelet_of(&call.state, &pod).await?;
+    let mut kubelet = call.state.backends.kubelet(&endpoint).await?;
+    let response = kubelet.get(&path).await?;
+    if !response.status().is_success() {
+        return Err(kubelet_error(response).await);
+    }
+    let chunks = response.into_body().into_data_stream();
+    if websocket::is_requested(request.headers()) {
+        return websocket::send(&mut request, chunks);
+    }
+    let chunks = chunks.map_err(|e| -> StreamError { Box::new(e) });
+    Ok(respond::with_type(200, "text/plain", body::stream(chunks)))
+}
+
+/// Serves exec, attach and portforward. The connection is passed through, or translated if kubelets do not support the
+/// client's protocol.
+pub async fn stream(call: &Call, target: &Target, sub: &str, request: Request) -> Result<Response, ApiError> {
+    let pod = read::find(call, target).await?.object();
+    admit_connection(call, target, sub, target::options(sub, &call.query)).await?;
+    let path = match sub {
+        "portforward" => target::port_forward_path(&target.namespace, &target.name, &call.query),
+        _ => {
+            let container = target::container(&pod, call.query.get("container"))?;
+            target::stream_path(sub, &target.namespace, &target.name, container, &call.query)
+        }
+    };
+    let kubelet = kubelet_of(&call.state, &pod).await?;
+    let is_websocket = websocket::is_requested(request.headers());
+    let offers = |protocol| is_websocket && websocket::offered(request.headers()).any(|p| p == protocol);
+    match sub {
+        "portforward" if offers(tunnel::PROTOCOL) => tunnelled(call, kubelet, &path, request).await,
+        "exec" | "attach" if offers(translate::PROTOCOL) => translated(call, kubelet, path, request),
+        _ => {
+            let kubelet = call.state.backends.kubelet(&kubelet).await?;
+            upgrade::pass(kubelet, &path, request).await
+        }
+    }
+}
+
+/// Runs admission for a CONNECT, with `options` as the object, as upstream does.
+pub async fn admit_connection(call: &Call, target: &Target, sub: &str, mut options: Value) -> Result<(), ApiError> {
+    let request = AdmissionRequest {
+        operation: Operation::Connect,
+        resource: &target.res,
+        subresource: Some(sub),
+        namespace: &target.namespace,
+        name: &target.name,
+        object: &mut options,
+        old: None,
+    };
+    admission::admit(&call.context(false), request).await
+}
+
+/// Translates `v5.channel.k8s.io`, which kubelets do not support, to SPDY.
+fn translated(call: &Call, kubelet: Endpoint, path: String, mut request: Request) -> Result<Response, ApiError> {
+    let flag = |name| call.query.flag(name);
+    let streams =
+        StreamOptions { stdin: flag("stdin"), stdout: flag("stdout"), stderr: flag("stderr"), tty: flag("tty") };
+    let (response, socket) = websocket::accept(&mut request, Some(translate::PROTOCOL))?;
+    let state = call.state.clone();
+    tokio::spawn(async move {
+        let Ok(client) = socket.await else { return };
+        match upgrade::spdy(&state.backends, &kubelet, &path, translate::KUBELET_PROTOCOL).await {
+            Ok(kubelet) => translate::run(client, kubelet, streams).await,
+            Err(error) => translate::reject(client, &error).await,
+        }
+    });
+    Ok(response)
+}
+
+/// Unwraps SPDY tunnelled in WebSocket, which kubelets do not support.
+async fn tunnelled(call: &Call, kubelet: Endpoint, path: &str, mut request: Request) -> Result<Response, ApiError> {
+    let (response, socket) = websocket::accept(&mut request, Some(tunnel::PROTOCOL))?;
+    let kubelet = upgrade::spdy(&call.state.backends, &kubelet, path, tunnel::INNER_PROTOCOL).await?;
+    tokio::spawn(async move {
+        if let Ok(client) = socket.await {
+            tunnel::run(client, kubelet).await;
+        }
+    });
+    Ok(response)
+}
+
+/// Returns the endpoint of the pod's kubelet.
+async fn kubelet_of(state: &State, pod: &Value) -> Result<Endpoint, ApiError> {
+    let node = pod["spec"]["nodeName"].as_str().unwrap_or_default();
+    if node.is_empty() {
+        return Err(ApiError::bad_request(format!("pod {} does not have a host assigned", meta::name(pod))));
+    }
+    let node = object(state, "nodes", "", node).await?;
+    location::kubelet(&node, &Machine::current())
+}
+
+/// Reads a core/v1 object; 404 if it does not exist.
+pub async fn object(state: &State, plural: &str, namespace: &str, name: &str) -> Result<Value, ApiError> {
+    let missing = || ApiError::internal(format!("the resource table has no {plural}"));
+    let res = state.resource("", "v1", plural).ok_or_else(missing)?;
+    match state.storage.get(res, namespace, name).await? {
+        Some(stored) => Ok(stored.object()),
+        None => Err(ApiError::not_found("", plural, name)),
+    }
+}
+
+/// Converts a kubelet's error response to an API error.
+async fn kubelet_error(response: http::Response<hyper::body::Incoming>) -> ApiError {
+    let status = response.status();
+    let text = body::read(response.into_body()).await.unwrap_or_default();
+    let text = String::from_utf8_lossy(&text).trim().to_string();
+    match status.as_u16() {
+        404 => ApiError::new(404, "NotFound", text),
+        400 => ApiError::bad_request(text),
+        _ => ApiError::internal(format!("the kubelet answered {status}: {text}")),
+    }
+}

@@ -1,0 +1,159 @@
+//! Serves TokenRequests: `POST serviceaccounts/<name>/token`.
+
+use apimachinery::{meta, time};
+use serde_json::{Value, json};
+
+use crate::admission::{self, AdmissionRequest, Operation};
+use crate::context::Context;
+use crate::tokens::claims::{Bound, MAX_SECONDS, Ref};
+use api_resources::errors::{ApiError, FieldError};
+use api_resources::resource::Resource;
+use api_resources::strategy::tree::{at, int_at, items, str_at};
+
+const DEFAULT_SECONDS: i64 = 3600;
+const MIN_SECONDS: i64 = 600;
+
+/// Issues a token and returns the TokenRequest with its status set.
+pub async fn token_request(
+    cx: &Context<'_>,
+    namespace: &str,
+    name: &str,
+    mut request: Value,
+) -> Result<Value, ApiError> {
+    let given = str_at(&request, &["metadata", "name"]);
+    if !given.is_empty() && given != name {
+        let detail = "must match the service account name if specified";
+        let error = FieldError::invalid("metadata.name", given, detail);
+        return Err(ApiError::invalid("authentication.k8s.io", "TokenRequest", name, &[error]));
+    }
+    let account = get_object(cx, "serviceaccounts", namespace, name).await?;
+    let (uid, own) = (str_at(&request, &["metadata", "uid"]), meta::uid(&account));
+    if !uid.is_empty() && uid != own {
+        let why = format!("the UID in the token request ({uid}) does not match the UID of the service account ({own})");
+        return Err(ApiError::conflict("authentication.k8s.io", "TokenRequest", name, &why));
+    }
+    admit(cx, namespace, name, &mut request).await?;
+    let seconds = int_at(&request, &["spec", "expirationSeconds"]).unwrap_or(DEFAULT_SECONDS);
+    let errors = validate_expiration(seconds);
+    if !errors.is_empty() {
+        // The error refers to the TokenRequest, which has no name.
+        return Err(ApiError::invalid("authentication.k8s.io", "TokenRequest", "", &errors));
+    }
+    let mut audiences: Vec<String> =
+        items(&request, &["spec", "audiences"]).iter().filter_map(Value::as_str).map(str::to_owned).collect();
+    if audiences.is_empty() {
+        audiences = cx.state.tokens.audiences().to_vec();
+    }
+    let mut bound = Bound { namespace: namespace.to_owned(), service_account: reference(&account), ..Bound::default() };
+    bind(cx, namespace, name, &request, &mut bound).await?;
+    let now = time::parse_rfc3339(&cx.now)
+        .map_or_else(|_| jsonwebtoken::get_current_timestamp().cast_signed(), |t| t.as_second());
+    let token = cx.state.tokens.issue(&bound, &audiences, seconds, now).map_err(ApiError::internal)?;
+    let expires = jiff::Timestamp::from_second(now + seconds).map_err(ApiError::internal)?;
+
+    if !request.is_object() {
+        request = json!({});
+    }
+    request["kind"] = json!("TokenRequest");
+    request["apiVersion"] = json!("authentication.k8s.io/v1");
+    request["metadata"] =
+        json!({"name": name, "namespace": namespace, "uid": meta::uid(&account), "creationTimestamp": cx.now});
+    let reference = at(&request, &["spec", "boundObjectRef"]).cloned();
+    request["spec"] = json!({"audiences": audiences, "expirationSeconds": seconds});
+    if let Some(reference) = reference {
+        request["spec"]["boundObjectRef"] = reference;
+    }
+    request["status"] = json!({"token": token, "expirationTimestamp": time::rfc3339(expires)});
+    Ok(request)
+}
+
+async fn admit(cx: &Context<'_>, namespace: &str, name: &str, request: &mut Value) -> Result<(), ApiError> {
+    let resource = row(cx, "serviceaccounts")?;
+    let request = AdmissionRequest {
+        operation: Operation::Create,
+        resource,
+        subresource: Some("token"),
+        namespace,
+        name,
+        object: request,
+        old: None,
+    };
+    admission::admit(cx, request).await
+}
+
+fn row<'a>(cx: &Context<'a>, plural: &str) -> Result<&'a Resource, ApiError> {
+    cx.state
+        .resource("", "v1", plural)
+        .ok_or_else(|| ApiError::internal("the bound object's resource is not registered"))
+}
+
+fn validate_expiration(seconds: i64) -> Vec<FieldError> {
+    let mut errors = Vec::new();
+    let path = "spec.expirationSeconds";
+    if seconds < MIN_SECONDS {
+        errors.push(FieldError::invalid(path, seconds, "may not specify a duration less than 10 minutes"));
+    }
+    if seconds > MAX_SECONDS {
+        errors.push(FieldError::invalid(path, seconds, "may not specify a duration larger than 2^32 seconds"));
+    }
+    errors
+}
+
+fn reference(object: &Value) -> Ref {
+    (meta::name(object).to_owned(), meta::uid(object).to_owned())
+}
+
+async fn get_object(cx: &Context<'_>, plural: &str, namespace: &str, name: &str) -> Result<Value, ApiError> {
+    let res = row(cx, plural)?;
+    let found = cx.state.storage.get(res, namespace, name).await?;
+    found.map(|s| s.object()).ok_or_else(|| ApiError::not_found("", plural, name))
+}
+
+async fn bind(
+    cx: &Context<'_>,
+    namespace: &str,
+    account: &str,
+    request: &Value,
+    bound: &mut Bound,
+) -> Result<(), ApiError> {
+    let Some(wanted) = at(request, &["spec", "boundObjectRef"]) else { return Ok(()) };
+    let (kind, name, uid) = (str_at(wanted, &["kind"]), str_at(wanted, &["name"]), str_at(wanted, &["uid"]));
+    let api_version = str_at(wanted, &["apiVersion"]);
+    let (group, version) = api_version.split_once('/').unwrap_or(("", api_version));
+    let (plural, home) = match kind {
+        "Pod" if group.is_empty() => ("pods", namespace),
+        "Secret" if group.is_empty() => ("secrets", namespace),
+        "Node" if group.is_empty() => ("nodes", ""),
+        _ => {
+            let why = format!("cannot bind token to object of type {group}/{version}, Kind={kind}");
+            return Err(ApiError::bad_request(why));
+        }
+    };
+    let object = get_object(cx, plural, home, name).await?;
+    if kind == "Pod" && str_at(&object, &["spec", "serviceAccountName"]) != account {
+        let why = format!(
+            "cannot bind token for serviceaccount {account:?} to pod running with different serviceaccount name."
+        );
+        return Err(ApiError::bad_request(why));
+    }
+    if !uid.is_empty() && meta::uid(&object) != uid {
+        let why = format!(
+            "the UID in the bound object reference ({uid}) does not match the UID in record. The object might have been deleted and then recreated"
+        );
+        return Err(ApiError::conflict("", kind, name, &why));
+    }
+    match kind {
+        "Pod" => {
+            let node = str_at(&object, &["spec", "nodeName"]);
+            if !node.is_empty() {
+                // An unregistered node is not an error: only its name is recorded.
+                let uid = get_object(cx, "nodes", "", node).await.map(|n| meta::uid(&n).to_owned()).unwrap_or_default();
+                bound.node = Some((node.to_owned(), uid));
+            }
+            bound.pod = Some(reference(&object));
+        }
+        "Secret" => bound.secret = Some(reference(&object)),
+        _ => bound.node = Some(reference(&object)),
+    }
+    Ok(())
+}

@@ -1,0 +1,329 @@
+//! Request metrics with upstream's names. Recording costs tens of nanoseconds per request, because derived series are
+//! computed only on scrape.
+
+mod histogram;
+mod text;
+
+pub use histogram::Histogram;
+pub use text::{slis, text};
+
+use crate::request_info::{Attributes, Operation};
+use crate::transport::body::Body;
+use api_resources::registry::Registry;
+use api_resources::resource::{Name, Resource};
+use bytes::Bytes;
+use http_body_util::BodyExt;
+use hyper::body::Frame;
+use parking_lot::Mutex;
+use std::collections::BTreeMap;
+use std::fmt::Write;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
+
+/// Latency buckets in seconds. Alerting rules refer to individual bounds.
+pub const LATENCY_BUCKETS: [f64; 23] = [
+    0.005, 0.025, 0.05, 0.1, 0.2, 0.4, 0.6, 0.8, 1.0, 1.25, 1.5, 2.0, 3.0, 4.0, 5.0, 6.0, 8.0, 10.0, 15.0, 20.0, 30.0,
+    45.0, 60.0,
+];
+/// Response size buckets in bytes.
+const SIZE_BUCKETS: [f64; 7] = [1e3, 1e4, 1e5, 1e6, 1e7, 1e8, 1e9];
+/// Watch event size buckets in bytes.
+const EVENT_SIZE_BUCKETS: [f64; 8] = [1024.0, 2048.0, 4096.0, 8192.0, 16384.0, 32768.0, 65536.0, 131_072.0];
+/// Admission latency buckets in seconds.
+const ADMISSION_BUCKETS: [f64; 6] = [0.005, 0.025, 0.1, 0.5, 1.0, 2.5];
+/// Usernames that get their own label value, as upstream. All others count as `email_id` or `other`.
+const USERS: [&str; 5] = ["admin", "client", "kube_proxy", "kubelet", "system:serviceaccount:kube-system:default"];
+
+#[derive(Default)]
+pub struct Metrics {
+    /// Read-only requests in flight.
+    pub reading: AtomicU64,
+    /// Mutating requests in flight.
+    pub writing: AtomicU64,
+    requests: Mutex<BTreeMap<Labels, Series>>,
+    terminated: Mutex<BTreeMap<Labels, u64>>,
+    running: Mutex<BTreeMap<Labels, u64>>,
+    events: Mutex<BTreeMap<GroupVersionResource, Arc<EventSizes>>>,
+    /// Name and latencies of each plugin, indexed by phase, operation and rejection.
+    admission: Vec<(&'static str, Mutex<[Histogram<6>; 16]>)>,
+    attempts: [AtomicU64; 3],
+    users: [AtomicU64; USERS.len() + 2],
+    checks: Mutex<BTreeMap<(&'static str, &'static str), HealthCheck>>,
+}
+
+type GroupVersionResource = (Name, Name, Name);
+
+/// Sizes of the watch events sent for one resource.
+pub type EventSizes = Mutex<Histogram<8>>;
+
+/// Records the sizes of watch events and returns their total in bytes.
+pub fn record_events<'a>(sizes: &EventSizes, frames: impl IntoIterator<Item = &'a [Bytes; 3]>) -> usize {
+    let mut sizes = sizes.lock();
+    let observed = frames.into_iter().map(|frame| {
+        let size: usize = frame.iter().map(Bytes::len).sum();
+        sizes.observe(&EVENT_SIZE_BUCKETS, size as f64);
+        size
+    });
+    observed.sum()
+}
+
+/// Result of an authentication attempt.
+#[derive(Clone, Copy, Debug)]
+pub enum AuthenticationResult {
+    /// Authenticated, possibly as the anonymous user.
+    Success,
+    /// No credentials, and anonymous access is not allowed.
+    Failure,
+    /// The credentials were rejected.
+    Error,
+}
+
+#[derive(Clone, Copy, Debug)]
+pub enum Phase {
+    /// The mutating admission phase.
+    Admit,
+    /// The validating admission phase.
+    Validate,
+}
+
+/// Latest result and totals of one health check.
+#[derive(Default)]
+struct HealthCheck {
+    healthy: bool,
+    successes: u64,
+    errors: u64,
+}
+
+/// Labels of the request metrics.
+#[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Labels {
+    verb: &'static str,
+    group: Name,
+    version: Name,
+    resource: Name,
+    subresource: &'static str,
+    scope: &'static str,
+    code: u16,
+}
+
+#[derive(Default)]
+struct Series {
+    durations: Histogram<23>,
+    sizes: Histogram<7>,
+}
+
+impl Labels {
+    /// Derives labels from registered resources only, so that clients cannot increase cardinality.
+    pub fn of(registry: &Registry, a: &Attributes, apply: bool) -> Self {
+        let verb = match a.verb.as_str() {
+            "get" => "GET",
+            "list" => "LIST",
+            "watch" => "WATCH",
+            "create" | "post" => "POST",
+            "update" | "put" => "PUT",
+            "patch" if apply => "APPLY",
+            "patch" => "PATCH",
+            "delete" => "DELETE",
+            "deletecollection" => "DELETECOLLECTION",
+            _ => "other",
+        };
+        let Some(res) = registry.lookup(&a.group, &a.version, &a.resource).filter(|_| a.path.is_none()) else {
+            return Self { verb, ..Self::default() };
+        };
+        Self {
+            verb,
+            group: res.gvr.group.clone(),
+            version: res.gvr.version.clone(),
+            resource: res.gvr.resource.clone(),
+            subresource: res.subresource(&a.subresource).map_or("", |s| s.name),
+            scope: scope(res, a),
+            code: 0,
+        }
+    }
+
+    pub fn is_read_only(&self) -> bool {
+        matches!(self.verb, "GET" | "LIST" | "WATCH")
+    }
+
+    pub fn is_watch(&self) -> bool {
+        self.verb == "WATCH"
+    }
+
+    pub fn is_list(&self) -> bool {
+        self.verb == "LIST"
+    }
+
+    /// Returns true if the client controls the request's duration.
+    fn is_long_running(&self) -> bool {
+        self.is_watch() || matches!(self.subresource, "attach" | "exec" | "log" | "portforward" | "proxy")
+    }
+
+    fn is_sized(&self) -> bool {
+        matches!(self.verb, "GET" | "LIST")
+    }
+}
+
+fn scope(res: &Resource, a: &Attributes) -> &'static str {
+    match () {
+        () if !a.name.is_empty() || a.verb == "create" => "resource",
+        () if res.namespaced && !a.namespace.is_empty() => "namespace",
+        () => "cluster",
+    }
+}
+
+impl Metrics {
+    /// Takes the names of the admission plugins in the order in which they run.
+    pub fn new(plugins: impl IntoIterator<Item = &'static str>) -> Self {
+        Self { admission: plugins.into_iter().map(|name| (name, Mutex::default())).collect(), ..Self::default() }
+    }
+
+    /// Returns the in-flight gauge for this kind of request.
+    pub fn in_flight(&self, labels: &Labels) -> &AtomicU64 {
+        if labels.is_read_only() { &self.reading } else { &self.writing }
+    }
+
+    /// Records a completed request. `size` is in bytes, or `None` for a streamed response.
+    pub fn record(&self, labels: &Labels, code: u16, elapsed: Duration, size: Option<u64>) {
+        let mut requests = self.requests.lock();
+        let series = requests.entry(Labels { code, ..labels.clone() }).or_default();
+        series.durations.observe(&LATENCY_BUCKETS, elapsed.as_secs_f64());
+        if let Some(size) = size.filter(|_| labels.is_sized()) {
+            series.sizes.observe(&SIZE_BUCKETS, size as f64);
+        }
+    }
+
+    /// Counts a request that was throttled, timed out or panicked.
+    pub fn record_termination(&self, labels: Labels, code: u16) {
+        *self.terminated.lock().entry(Labels { code, ..labels }).or_default() += 1;
+    }
+
+    /// Returns the histogram of a resource's watch event sizes.
+    pub fn events(&self, res: &Resource) -> Arc<EventSizes> {
+        self.events
+            .lock()
+            .entry((res.gvr.group.clone(), res.gvr.version.clone(), res.gvr.resource.clone()))
+            .or_default()
+            .clone()
+    }
+
+    /// Records the latency of the admission plugin at index `plugin`.
+    pub fn record_admission(
+        &self,
+        plugin: usize,
+        phase: Phase,
+        operation: Operation,
+        rejected: bool,
+        elapsed: Duration,
+    ) {
+        if let Some((_, cells)) = self.admission.get(plugin) {
+            let cell = (phase as usize * 4 + operation as usize) * 2 + usize::from(rejected);
+            cells.lock()[cell].observe(&ADMISSION_BUCKETS, elapsed.as_secs_f64());
+        }
+    }
+
+    pub fn record_authentication(&self, attempt: AuthenticationResult) {
+        self.attempts[attempt as usize].fetch_add(1, Ordering::Relaxed);
+    }
+
+    pub fn record_user(&self, user: &str) {
+        let other = if user.contains('@') { USERS.len() } else { USERS.len() + 1 };
+        let index = USERS.iter().position(|name| *name == user).unwrap_or(other);
+        self.users[index].fetch_add(1, Ordering::Relaxed);
+    }
+
+    /// Records a health check result for the endpoint `which`, such as `readyz`.
+    pub fn record_health_check(&self, which: &'static str, name: &'static str, healthy: bool) {
+        let mut checks = self.checks.lock();
+        let checked = checks.entry((name, which)).or_default();
+        checked.healthy = healthy;
+        *(if healthy { &mut checked.successes } else { &mut checked.errors }) += 1;
+    }
+}
+
+/// Wraps a streamed response body to record its size when it ends.
+pub fn measure_size(metrics: Arc<Metrics>, labels: Labels, code: u16, body: Body) -> Body {
+    let mut sent = ResponseSize { metrics, labels: Labels { code, ..labels }, bytes: 0 };
+    let counted = body.map_frame(move |frame| {
+        sent.count(&frame);
+        frame
+    });
+    counted.boxed_unsync()
+}
+
+struct ResponseSize {
+    metrics: Arc<Metrics>,
+    labels: Labels,
+    bytes: usize,
+}
+
+impl ResponseSize {
+    fn count(&mut self, frame: &Frame<Bytes>) {
+        self.bytes += frame.data_ref().map_or(0, Bytes::len);
+    }
+}
+
+impl Drop for ResponseSize {
+    fn drop(&mut self) {
+        let mut requests = self.metrics.requests.lock();
+        requests.entry(self.labels.clone()).or_default().sizes.observe(&SIZE_BUCKETS, self.bytes as f64);
+    }
+}
+
+/// Counts a long-running request until dropped.
+pub struct LongRunningGuard {
+    metrics: Arc<Metrics>,
+    labels: Labels,
+}
+
+impl LongRunningGuard {
+    pub fn begin(metrics: &Arc<Metrics>, labels: Labels) -> Self {
+        *metrics.running.lock().entry(labels.clone()).or_default() += 1;
+        Self { metrics: metrics.clone(), labels }
+    }
+}
+
+impl Drop for LongRunningGuard {
+    fn drop(&mut self) {
+        if let Some(count) = self.metrics.running.lock().get_mut(&self.labels) {
+            *count -= 1;
+        }
+    }
+}
+
+/// Appends the `# TYPE` line of a metric family.
+pub fn family(out: &mut String, name: &str, kind: &str) {
+    // Writing to a String cannot fail.
+    let _ = writeln!(out, "# TYPE {name} {kind}");
+}
+
+/// Appends one sample to `out`.
+pub fn line(out: &mut String, name: &str, labels: &str, value: impl std::fmt::Display) {
+    let _ =
+        if labels.is_empty() { writeln!(out, "{name} {value}") } else { writeln!(out, "{name}{{{labels}}} {value}") };
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::testing::REGISTRY;
+
+    #[test]
+    fn labels_come_from_registered_resources() {
+        let a = |verb: &str, resource: &str, name: &str| Attributes {
+            verb: verb.into(),
+            version: "v1".into(),
+            resource: resource.into(),
+            namespace: "n".into(),
+            name: name.into(),
+            ..Attributes::default()
+        };
+        let got = Labels::of(&REGISTRY, &a("list", "pods", ""), false);
+        assert_eq!((got.verb, &*got.resource, got.scope), ("LIST", "pods", "namespace"));
+        assert_eq!(Labels::of(&REGISTRY, &a("patch", "pods", "p"), true).verb, "APPLY");
+        assert_eq!(
+            Labels::of(&REGISTRY, &a("brew", "coffee", "x"), false),
+            Labels { verb: "other", ..Labels::default() }
+        );
+    }
+}

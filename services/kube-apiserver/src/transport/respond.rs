@@ -1,0 +1,106 @@
+//! Constructors for HTTP responses.
+
+use super::body::{Body, Response, full};
+use super::negotiate::{self, Encoding};
+use api_resources::errors::ApiError;
+use api_resources::{ordered, protobuf};
+use bytes::Bytes;
+use http::header::{CACHE_CONTROL, CONTENT_TYPE, HeaderValue, RETRY_AFTER, WARNING, X_CONTENT_TYPE_OPTIONS};
+use http::{HeaderMap, StatusCode};
+use serde_json::Value;
+
+/// Responds with JSON that is already serialized.
+pub fn bytes(status: u16, json: impl Into<Bytes>) -> Response {
+    with_type(status, "application/json", full(json))
+}
+
+pub fn json(status: u16, value: &Value) -> Response {
+    bytes(status, ordered::compact(value))
+}
+
+/// Serializes JSON as upstream does: one newline-terminated line, or indented if `pretty`.
+pub fn document(value: &Value, pretty: bool) -> Vec<u8> {
+    if pretty {
+        return ordered::pretty(value);
+    }
+    let mut text = ordered::compact(value);
+    text.push(b'\n');
+    text
+}
+
+pub fn text(status: u16, text: impl Into<Bytes>) -> Response {
+    with_type(status, "text/plain; charset=utf-8", full(text))
+}
+
+pub fn with_type(status: u16, media_type: &'static str, body: Body) -> Response {
+    let mut response = Response::new(body);
+    *response.status_mut() = StatusCode::from_u16(status).unwrap_or(StatusCode::INTERNAL_SERVER_ERROR);
+    let headers = response.headers_mut();
+    headers.insert(CONTENT_TYPE, HeaderValue::from_static(media_type));
+    headers.insert(CACHE_CONTROL, HeaderValue::from_static("no-cache, private"));
+    response
+}
+
+/// Responds with a Status, in protobuf if the client prefers it. Falls back to JSON instead of failing with 406.
+pub fn status(accept: Option<&HeaderValue>, pretty: bool, code: u16, status: &Value) -> Response {
+    let accepted = negotiate::accept(accept.and_then(|v| v.to_str().ok()));
+    match protobuf::object(status) {
+        Ok(message) if accepted.is_ok_and(|a| a.encoding == Encoding::Protobuf) => {
+            with_type(code, protobuf::MEDIA_TYPE, full(message))
+        }
+        _ => bytes(code, document(status, pretty)),
+    }
+}
+
+/// Responds with an error as a Status, or as plain text if it concerns no API resource.
+pub fn error(accept: Option<&HeaderValue>, pretty: bool, error: &ApiError) -> Response {
+    if error.is_plain() {
+        let mut response = text(error.code(), format!("{error}\n"));
+        response.headers_mut().insert(X_CONTENT_TYPE_OPTIONS, HeaderValue::from_static("nosniff"));
+        return response;
+    }
+    let mut response = status(accept, pretty, error.code(), &error.to_value());
+    if let Some(details) = &error.0.details
+        && details.retry_after_seconds > 0
+    {
+        response.headers_mut().insert(RETRY_AFTER, HeaderValue::from(details.retry_after_seconds));
+    }
+    response
+}
+
+/// Adds Warning headers; kubectl prints them.
+pub fn add_warnings(headers: &mut HeaderMap, warnings: &[impl AsRef<str>]) {
+    for warning in warnings {
+        let escaped = warning.as_ref().replace('\\', "\\\\").replace('"', "\\\"").replace(['\r', '\n'], " ");
+        if let Ok(value) = HeaderValue::from_str(&format!("299 - \"{escaped}\"")) {
+            headers.append(WARNING, value);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn errors_are_protobuf_if_accepted() {
+        let failure = ApiError::not_found("apps", "deployments", "x");
+        for (accept, want) in [
+            (None, "application/json"),
+            (Some("application/vnd.kubernetes.protobuf,application/json"), "application/vnd.kubernetes.protobuf"),
+            (Some("application/json;as=Table;v=v1;g=meta.k8s.io,application/json"), "application/json"),
+            (Some("image/png"), "application/json"),
+        ] {
+            let accept = accept.map(HeaderValue::from_static);
+            let response = error(accept.as_ref(), false, &failure);
+            assert_eq!(
+                (response.status().as_u16(), &response.headers()[CONTENT_TYPE]),
+                (404, &HeaderValue::from_static(want))
+            );
+        }
+        let message = protobuf::object(&failure.to_value()).expect("a Status has a protobuf form");
+        let ty = apimachinery::schema::builtin().of("v1", "Status").expect("in the schema");
+        let read = protobuf::decode(&message, ty).expect("readable");
+        assert_eq!((read["code"].as_i64(), read["details"]["name"].as_str()), (Some(404), Some("x")));
+    }
+}

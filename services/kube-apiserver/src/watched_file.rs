@@ -1,0 +1,119 @@
+//! Hot reload of configuration files. An invalid new version is ignored and the previous one stays in effect.
+
+use std::fmt::Display;
+use std::io;
+use std::os::fd::OwnedFd;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use nix::sys::inotify::{AddWatchFlags, InitFlags, Inotify};
+use tokio::io::unix::AsyncFd;
+
+/// Polling interval, as upstream. inotify misses changes if the whole directory is replaced.
+const POLL_INTERVAL: Duration = Duration::from_secs(60);
+
+/// A configuration file that is reloaded when it changes.
+#[derive(Clone, Debug)]
+pub struct WatchedFile {
+    path: PathBuf,
+    what: &'static str,
+}
+
+impl WatchedFile {
+    /// Takes a name for the configuration, `what`, to use in log messages.
+    pub fn new(path: PathBuf, what: &'static str) -> Self {
+        Self { path, what }
+    }
+
+    pub fn name(&self) -> String {
+        self.path.display().to_string()
+    }
+
+    pub fn read(&self) -> io::Result<String> {
+        std::fs::read_to_string(&self.path)
+    }
+
+    /// Calls `load` whenever the content changes, until `shutdown`.
+    pub async fn watch<E: Display>(self, shutdown: daemon::Shutdown, load: impl Fn(&str) -> Result<(), E>) {
+        let what = self.what;
+        let directory = self.path.parent().and_then(|directory| DirectoryWatch::watch(directory).ok());
+        let mut last = self.read().ok();
+        loop {
+            tokio::select! {
+                () = shutdown.wait() => return,
+                () = tokio::time::sleep(POLL_INTERVAL) => {}
+                () = changed(directory.as_ref()) => {}
+            }
+            match self.read() {
+                Ok(text) if Some(&text) == last.as_ref() => {}
+                Ok(text) => {
+                    match load(&text) {
+                        Ok(()) => tracing::info!("reloaded the {what} configuration"),
+                        Err(error) => tracing::error!(%error, "ignoring invalid {what} configuration"),
+                    }
+                    last = Some(text);
+                }
+                Err(error) => tracing::warn!(%error, "failed to read the {what} configuration"),
+            }
+        }
+    }
+}
+
+/// An inotify watch for files written to or moved into a directory.
+struct DirectoryWatch(AsyncFd<OwnedFd>);
+
+impl DirectoryWatch {
+    fn watch(path: &Path) -> io::Result<Self> {
+        let inotify = Inotify::init(InitFlags::IN_NONBLOCK | InitFlags::IN_CLOEXEC)?;
+        // Not IN_MODIFY: a partially written file could be a valid configuration.
+        inotify.add_watch(path, AddWatchFlags::IN_CLOSE_WRITE | AddWatchFlags::IN_MOVED_TO)?;
+        #[expect(deprecated, reason = "its successor is unsafe to call; an OwnedFd meets its requirements")]
+        AsyncFd::new(OwnedFd::from(inotify)).map(Self)
+    }
+
+    /// Waits for at least one event, then drains all pending ones.
+    async fn event(&self) -> io::Result<()> {
+        let mut guard = self.0.readable().await?;
+        let mut buffer = [0; 4096];
+        while nix::unistd::read(self.0.get_ref(), &mut buffer).is_ok_and(|n| n > 0) {}
+        guard.clear_ready();
+        Ok(())
+    }
+}
+
+/// Waits for a change in the directory. Never returns if it cannot be watched.
+async fn changed(directory: Option<&DirectoryWatch>) {
+    if let Some(directory) = directory
+        && directory.event().await.is_ok()
+    {
+        return;
+    }
+    std::future::pending().await
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn changes_are_reloaded_immediately() {
+        let directory = tempfile::tempdir().expect("a folder");
+        let path = directory.path().join("file");
+        std::fs::write(&path, "first").expect("written");
+        let (trigger, shutdown) = daemon::Shutdown::pair();
+        let (sender, mut loaded) = tokio::sync::mpsc::unbounded_channel();
+        let watcher = tokio::spawn(
+            WatchedFile::new(path.clone(), "test")
+                .watch(shutdown, move |text| sender.send(text.to_owned()).map_err(|e| e.to_string())),
+        );
+        // Overwrite in place, then replace by rename.
+        tokio::task::yield_now().await;
+        std::fs::write(&path, "second").expect("written");
+        assert_eq!(loaded.recv().await.as_deref(), Some("second"));
+        std::fs::write(directory.path().join("new"), "third").expect("written");
+        std::fs::rename(directory.path().join("new"), &path).expect("moved");
+        assert_eq!(loaded.recv().await.as_deref(), Some("third"));
+        trigger.trigger();
+        watcher.await.expect("ended");
+    }
+}

@@ -1,0 +1,131 @@
+//! Metadata handling that is common to all kinds and runs before their strategy.
+
+use crate::errors::ApiError;
+use crate::strategy::Context;
+use apimachinery::{meta, names};
+use serde_json::{Map, Value};
+
+/// Length of the random suffix of a generated name.
+const SUFFIX: usize = 5;
+/// The longest prefix that leaves room for the suffix in a DNS label.
+const PREFIX_MAX: usize = names::DNS_LABEL_MAX - SUFFIX;
+
+/// Appends a random suffix to a generateName prefix.
+pub fn generate_name(prefix: &str) -> String {
+    use rand::Rng;
+    // No vowels and no digits that look like letters, so the suffix cannot spell a word.
+    const ALPHABET: &[u8] = b"bcdfghjklmnpqrstvwxz2456789";
+    let mut rng = rand::rng();
+    let cut = (0..=prefix.len().min(PREFIX_MAX)).rev().find(|i| prefix.is_char_boundary(*i)).unwrap_or(0);
+    let mut name = prefix[..cut].to_string();
+    name.extend((0..SUFFIX).map(|_| char::from(ALPHABET[rng.random_range(0..ALPHABET.len())])));
+    name
+}
+
+/// Sets the server-owned metadata of a new object. `namespace` comes from the request path and is empty for
+/// cluster-scoped resources, whose metadata.namespace is dropped.
+pub fn prepare_for_create(object: &mut Value, namespace: &str, uid: &str, now: &str) -> Result<(), ApiError> {
+    let generated = (meta::name(object).is_empty() && !meta::generate_name(object).is_empty())
+        .then(|| generate_name(meta::generate_name(object)));
+    let own = meta::namespace(object).to_string();
+    if !namespace.is_empty() && !own.is_empty() && own != namespace {
+        return Err(ApiError::namespace_mismatch());
+    }
+    let metadata = meta::metadata_mut(object);
+    if let Some(name) = generated {
+        metadata.insert("name".into(), name.into());
+    }
+    if namespace.is_empty() {
+        metadata.remove("namespace");
+    } else {
+        metadata.insert("namespace".into(), namespace.into());
+    }
+    for field in ["selfLink", "deletionTimestamp", "deletionGracePeriodSeconds", "resourceVersion"] {
+        metadata.remove(field);
+    }
+    metadata.insert("uid".into(), uid.into());
+    metadata.insert("creationTimestamp".into(), now.into());
+    drop_empty(metadata);
+    Ok(())
+}
+
+/// Removes duplicate owner references and warns the client.
+pub fn dedup_owners(cx: &Context<'_>, object: &mut Value) {
+    let Some(owners) = object.pointer_mut("/metadata/ownerReferences").and_then(Value::as_array_mut) else { return };
+    let mut twice = Vec::new();
+    let mut once: Vec<Value> = Vec::new();
+    for owner in std::mem::take(owners) {
+        if once.contains(&owner) {
+            twice.push(owner["uid"].as_str().unwrap_or_default().to_owned());
+        } else {
+            once.push(owner);
+        }
+    }
+    *owners = once;
+    if !twice.is_empty() {
+        cx.warn(format!(
+            ".metadata.ownerReferences contains duplicate entries; API server dedups owner references in 1.20+, and may \
+             reject such requests as early as 1.24; please fix your requests; duplicate UID(s) observed: {}",
+            twice.join(", ")
+        ));
+    }
+}
+
+/// Restores the server-owned metadata fields from the old object.
+pub fn keep_metadata(new: &mut Value, old: &Value) {
+    let metadata = meta::metadata_mut(new);
+    // If only the new object has these fields, they stay so that validation rejects them.
+    for field in ["deletionTimestamp", "deletionGracePeriodSeconds"] {
+        if let Some(value) = old["metadata"].get(field) {
+            metadata.insert(field.into(), value.clone());
+        }
+    }
+    let fixed = ["uid", "creationTimestamp", "generation", "name", "namespace", "generateName", "resourceVersion"];
+    for field in fixed {
+        match old["metadata"].get(field) {
+            Some(value) => metadata.insert(field.into(), value.clone()),
+            None => metadata.remove(field),
+        };
+    }
+    metadata.remove("selfLink");
+    drop_empty(metadata);
+}
+
+/// Removes nulls and empty maps and lists, which are equivalent to absent fields.
+fn drop_empty(metadata: &mut Map<String, Value>) {
+    metadata.retain(|_, value| match value {
+        Value::Null => false,
+        Value::Object(map) => !map.is_empty(),
+        Value::Array(list) => !list.is_empty(),
+        _ => true,
+    });
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use serde_json::json;
+
+    #[test]
+    fn generated_names_fit_a_label() {
+        let name = generate_name(&"a".repeat(80));
+        assert_eq!(name.len(), 63);
+        assert!(generate_name("web-").starts_with("web-") && generate_name("web-").len() == 9);
+    }
+
+    #[test]
+    fn creation_ignores_what_clients_may_not_set() {
+        let mut object = json!({"metadata": {"generateName": "p-", "deletionGracePeriodSeconds": 5, "uid": "x", "labels": {}, "creationTimestamp": null}});
+        prepare_for_create(&mut object, "ns", "u", "now").expect("valid");
+        let metadata = object["metadata"].as_object().expect("map");
+        assert_eq!(
+            metadata.keys().collect::<Vec<_>>(),
+            ["creationTimestamp", "generateName", "name", "namespace", "uid"]
+        );
+        assert_eq!(metadata["uid"], "u");
+        let mut wrong = json!({"metadata": {"name": "a", "namespace": "other"}});
+        assert!(prepare_for_create(&mut wrong, "ns", "u", "now").is_err());
+        prepare_for_create(&mut wrong, "", "u", "now").expect("an object of the cluster");
+        assert_eq!(wrong["metadata"].get("namespace"), None);
+    }
+}

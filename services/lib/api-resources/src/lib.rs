@@ -1,0 +1,23 @@
+//! The Kubernetes resource model: the built-in resources with their defaulting, validation and encodings.
+//!
+//! This crate is synchronous and does no I/O: HTTP, admission and storage belong to `kube-apiserver`.
+//!
+//! Start reading at [`resource`] (the description of a resource), then `table` (the built-in ones), [`strategy`]
+//! (create, update and delete rules per kind) and [`registry`] (the set that a server currently serves).
+
+#[cfg(test)]
+mod defaulting_tests;
+pub mod discovery;
+pub mod errors;
+pub mod generic;
+pub mod internal;
+pub mod openapi;
+pub mod ordered;
+pub mod patch;
+pub mod printers;
+pub mod protobuf;
+pub mod registry;
+pub mod resource;
+pub mod strategy;
+mod table;
+pub mod warnings;

@@ -1,0 +1,251 @@
+//! The description of an API resource: its names, verbs, subresources, storage location and REST semantics.
+
+use std::borrow::Cow;
+
+use apimachinery::defaults;
+use apimachinery::schema::{TypeRef, builtin};
+use serde_json::Value;
+
+use crate::errors::group_resource;
+use crate::strategy::Strategy;
+
+/// A name that is either compiled in, and then free to clone, or made at run time.
+pub type Name = Cow<'static, str>;
+
+/// Group, version and kind, in that order.
+pub type Gvk<'a> = (&'a str, &'a str, &'a str);
+
+/// An API verb, as used by RBAC rules and discovery.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
+pub enum Verb {
+    Create,
+    Delete,
+    DeleteCollection,
+    Get,
+    List,
+    Patch,
+    Update,
+    Watch,
+}
+
+impl Verb {
+    pub const ALL: &[Verb] = &[
+        Verb::Create,
+        Verb::Delete,
+        Verb::DeleteCollection,
+        Verb::Get,
+        Verb::List,
+        Verb::Patch,
+        Verb::Update,
+        Verb::Watch,
+    ];
+
+    /// The lower-case name, as in RBAC rules and discovery documents.
+    pub fn name(self) -> &'static str {
+        match self {
+            Verb::Create => "create",
+            Verb::Delete => "delete",
+            Verb::DeleteCollection => "deletecollection",
+            Verb::Get => "get",
+            Verb::List => "list",
+            Verb::Patch => "patch",
+            Verb::Update => "update",
+            Verb::Watch => "watch",
+        }
+    }
+}
+
+/// A path below an object, such as status or log. It does not name its parent, so resources can share it.
+#[derive(Debug)]
+pub struct Subresource {
+    pub name: &'static str,
+    /// Kind of the request and response bodies, if it is not the parent's.
+    pub body: Option<Gvk<'static>>,
+    /// Older group versions of that kind that requests may still use.
+    pub older: &'static [&'static str],
+    pub verbs: &'static [Verb],
+    /// The server has a dedicated handler for it. Otherwise it is read and updated like its parent, and the strategy
+    /// decides which fields it may change.
+    pub has_handler: bool,
+}
+
+impl Subresource {
+    /// Describes a subresource that updates part of its parent through the generic GET, PUT and PATCH.
+    pub const fn part(name: &'static str) -> Self {
+        Self { name, body: None, older: &[], verbs: &[Verb::Get, Verb::Patch, Verb::Update], has_handler: false }
+    }
+
+    /// Describes a subresource with a dedicated handler in the server.
+    pub const fn handler(name: &'static str, verbs: &'static [Verb]) -> Self {
+        Self { verbs, has_handler: true, ..Self::part(name) }
+    }
+
+    pub const fn with_body(self, group: &'static str, version: &'static str, kind: &'static str) -> Self {
+        Self { body: Some((group, version, kind)), ..self }
+    }
+
+    /// Returns the kind of the request and response bodies.
+    pub fn gvk<'a>(&self, parent: &'a Resource) -> Gvk<'a> {
+        self.body.unwrap_or((parent.group(), parent.version(), parent.kind()))
+    }
+}
+
+/// The identity of a resource, as it appears in request paths.
+#[derive(Clone, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
+pub struct GroupVersionResource {
+    pub group: Name,
+    pub version: Name,
+    pub resource: Name,
+}
+
+/// The part of the server that answers requests for a resource.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Backend {
+    Storage,
+    /// A POST returns the object with its status filled in.
+    Review,
+    /// A POST binds a pod to a node, like pods/binding.
+    Binding,
+    /// Objects are computed from health checks on every read.
+    ComponentStatus,
+}
+
+/// One served version of an API resource.
+#[derive(Clone)]
+pub struct Resource {
+    pub gvr: GroupVersionResource,
+    pub kind: Name,
+    pub singular: String,
+    pub namespaced: bool,
+    pub short_names: Vec<String>,
+    /// Groupings for kubectl, such as `all`.
+    pub categories: Vec<String>,
+    /// Empty for the server's internal records, which are stored but not served.
+    pub verbs: &'static [Verb],
+    pub subresources: &'static [Subresource],
+    pub strategy: &'static Strategy,
+    pub backend: Backend,
+    /// Key prefix below /registry/, the same as upstream's.
+    pub storage: Name,
+    /// Group of the stored objects, by which the encryption configuration selects them.
+    pub storage_group: Name,
+    /// Objects expire after `--event-ttl`.
+    pub has_ttl: bool,
+    /// A PUT creates the object if it does not exist.
+    pub allow_create_on_update: bool,
+    /// A PUT may omit metadata.resourceVersion.
+    pub allow_unconditional_update: bool,
+    /// A DELETE responds with the removed object instead of a Status.
+    pub return_deleted_object: bool,
+    /// Objects hold cluster IPs and node ports, which the server allocates and releases.
+    pub allocates_addresses: bool,
+}
+
+impl Resource {
+    /// Describes a namespaced resource that supports every verb and is stored under its plural name.
+    pub fn new(
+        group: impl Into<Name>,
+        version: impl Into<Name>,
+        plural: impl Into<Name>,
+        kind: impl Into<Name>,
+        strategy: &'static Strategy,
+    ) -> Self {
+        let gvr = GroupVersionResource { group: group.into(), version: version.into(), resource: plural.into() };
+        let kind = kind.into();
+        Self {
+            singular: kind.to_lowercase(),
+            namespaced: true,
+            short_names: Vec::new(),
+            categories: Vec::new(),
+            verbs: Verb::ALL,
+            subresources: &[],
+            strategy,
+            backend: Backend::Storage,
+            storage: gvr.resource.clone(),
+            storage_group: gvr.group.clone(),
+            has_ttl: false,
+            allow_create_on_update: false,
+            allow_unconditional_update: true,
+            return_deleted_object: false,
+            allocates_addresses: false,
+            gvr,
+            kind,
+        }
+    }
+
+    /// Returns the API group, which is empty for the core group.
+    pub fn group(&self) -> &str {
+        &self.gvr.group
+    }
+
+    pub fn version(&self) -> &str {
+        &self.gvr.version
+    }
+
+    pub fn plural(&self) -> &str {
+        &self.gvr.resource
+    }
+
+    pub fn kind(&self) -> &str {
+        &self.kind
+    }
+
+    /// Returns `plural` or `plural.group`, as error messages name a resource.
+    pub fn group_resource(&self) -> String {
+        group_resource(self.group(), self.plural())
+    }
+
+    /// Returns `version` or `group/version`, as in an object's apiVersion.
+    pub fn api_version(&self) -> String {
+        if self.group().is_empty() {
+            self.version().to_string()
+        } else {
+            format!("{}/{}", self.group(), self.version())
+        }
+    }
+
+    pub fn subresource(&self, name: &str) -> Option<&'static Subresource> {
+        self.subresources.iter().find(|s| s.name == name)
+    }
+
+    /// Returns true if objects of this resource are never stored.
+    pub fn is_virtual(&self) -> bool {
+        self.backend != Backend::Storage
+    }
+
+    fn schema(&self) -> Option<TypeRef<'static>> {
+        builtin().kind(self.group(), self.version(), self.kind())
+    }
+
+    /// Applies the defaults of the schema and of the strategy.
+    ///
+    /// A create does this once, before field management and admission. An admission plugin that adds fields must
+    /// therefore default them itself.
+    pub fn set_defaults(&self, object: &mut Value) {
+        let ty = self.schema();
+        if let Some(ty) = ty {
+            defaults::apply(ty, object);
+        }
+        (self.strategy.defaults)(object);
+        if let Some(ty) = ty {
+            defaults::complete(ty, object);
+        }
+    }
+
+    /// Normalizes empty and unset fields according to the schema, so that equal objects have equal JSON.
+    ///
+    /// Every write needs this last, even after defaulting: strategies and admission plugins write empty fields and
+    /// partial structs. Objects stored by earlier releases may differ in the same way.
+    pub fn canonicalize(&self, object: &mut Value) {
+        if let Some(ty) = self.schema() {
+            defaults::apply(ty, object);
+            defaults::complete(ty, object);
+        }
+    }
+}
+
+impl std::fmt::Debug for Resource {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        write!(f, "{}", self.group_resource())
+    }
+}

@@ -1,0 +1,21 @@
+//! Warnings for kinds that this version stores but does not act on, so that users do not rely on them.
+
+use super::Resource;
+
+/// Group, plural and the missing behaviour. Remove a row once its kind is implemented.
+pub(super) const TABLE: &[(&str, &str, &str)] = &[
+    ("admissionregistration.k8s.io", "mutatingwebhookconfigurations", "its webhooks are never called"),
+    ("admissionregistration.k8s.io", "validatingadmissionpolicies", "its expressions are never evaluated"),
+    ("admissionregistration.k8s.io", "validatingadmissionpolicybindings", "its policy is never evaluated"),
+    ("admissionregistration.k8s.io", "validatingwebhookconfigurations", "its webhooks are never called"),
+    ("apiextensions.k8s.io", "customresourcedefinitions", "its custom resources are not served"),
+    ("apiregistration.k8s.io", "apiservices", "no request is forwarded to its service"),
+    ("networking.k8s.io", "ingresses", "no traffic is routed unless you install an ingress controller"),
+    ("networking.k8s.io", "networkpolicies", "all traffic is allowed"),
+];
+
+/// The warning for a new object of this resource.
+pub(super) fn warning(res: &Resource) -> Option<String> {
+    let (_, _, missing) = TABLE.iter().find(|(group, plural, _)| *plural == res.plural() && *group == res.group())?;
+    Some(format!("this version of Corten stores {} objects without acting on them: {missing}", res.kind()))
+}
