@@ -33,7 +33,7 @@ pub static ENDPOINT_SLICE: Strategy = Strategy {
             }
         });
         // The field is not writable through v1.
-        each(e, "endpoints", |validate_endpoint| drop(remove(validate_endpoint, "deprecatedTopology")));
+        each(e, "endpoints", |endpoint| drop(remove(endpoint, "deprecatedTopology")));
     },
     validate: validate_slice,
     validate_update: |errors, _, new, old| {

@@ -127,13 +127,13 @@ pub static STATEFUL_SET: Strategy = Strategy {
 pub static REPLICATION_CONTROLLER: Strategy = Strategy {
     defaults: |rc| {
         set_defaults_replicated(rc);
-        let validate_labels = at(rc, &["spec", "template", "metadata", "labels"]).cloned();
-        if let Some(validate_labels) = validate_labels {
+        let labels = at(rc, &["spec", "template", "metadata", "labels"]).cloned();
+        if let Some(labels) = labels {
             if map_at(rc, &["spec", "selector"]).is_none_or(serde_json::Map::is_empty) {
-                set(&mut rc["spec"], "selector", validate_labels.clone());
+                set(&mut rc["spec"], "selector", labels.clone());
             }
             if map_at(rc, &["metadata", "labels"]).is_none_or(serde_json::Map::is_empty) {
-                set(&mut rc["metadata"], "labels", validate_labels);
+                set(&mut rc["metadata"], "labels", labels);
             }
         }
         zero_status(rc, &["replicas"]);
