@@ -10,7 +10,7 @@ mod defaulting_tests;
 pub mod discovery;
 pub mod errors;
 pub mod generic;
-pub mod internal;
+mod internal;
 pub mod openapi;
 pub mod ordered;
 pub mod patch;
