@@ -1,15 +1,15 @@
-//! Which node a user belongs to, by its name and group. Pure.
+//! Derives a user's node from its name and groups. Pure.
 
 use node_services::{NodeClient, node_clients};
 
-use crate::authn::UserInfo;
+use crate::user::UserInfo;
 
 /// The kubelet or another service of a node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct NodeIdentity<'a> {
-    /// The Node's name. Empty for a user such as `system:node:`, who gets nothing of any node.
+    /// Name of the Node. Empty for a user such as `system:node:`, which has access to no node.
     pub node: &'a str,
-    /// Which service it is; none for the kubelet.
+    /// `None` for the kubelet.
     pub service: Option<&'static NodeClient>,
 }
 
