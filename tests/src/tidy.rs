@@ -16,39 +16,19 @@ const LONG_FUNCTIONS: [&str; 0] = [];
 /// Crates that may contain `unsafe`, with their folders.
 const UNSAFE_ALLOWED: [&str; 2] = ["services/lib/linux/", "services/pause/"];
 
-/// Number of places with each of the [`FAULTS`] per crate. These numbers may only shrink. A crate that is
-/// not listed has none of these faults.
-const FAULTS_LEFT: [(&str, [usize; 5]); 31] = [
-    ("api-descriptions", [3, 0, 4, 0, 0]),
-    ("apibench", [9, 8, 4, 0, 0]),
-    ("apimachinery", [0, 0, 0, 30, 0]),
-    ("boards", [2, 3, 2, 0, 0]),
-    ("cel", [0, 0, 0, 51, 5]),
-    ("client", [37, 52, 13, 0, 0]),
-    ("cluster-dns", [10, 5, 0, 0, 2]),
-    ("corten", [1, 0, 2, 0, 0]),
-    ("cortenctl", [8, 13, 0, 2, 0]),
-    ("cri-api", [2, 3, 3, 0, 0]),
-    ("daemon", [13, 5, 3, 0, 0]),
-    ("image", [11, 11, 21, 0, 2]),
-    ("init", [27, 20, 28, 2, 6]),
-    ("init-api", [10, 12, 3, 0, 0]),
-    ("kube-apiserver", [538, 427, 197, 62, 19]),
-    ("kube-controller-manager", [164, 128, 48, 20, 6]),
-    ("kube-proxy", [25, 3, 1, 0, 0]),
-    ("kubelet", [344, 314, 76, 181, 22]),
-    ("machine-api", [1, 2, 1, 0, 0]),
-    ("machine-client", [4, 3, 3, 0, 0]),
-    ("machine-config", [12, 28, 2, 14, 0]),
-    ("machined", [46, 14, 22, 0, 0]),
-    ("metal-controller-manager", [39, 17, 16, 2, 0]),
-    ("pause", [0, 0, 1, 0, 0]),
-    ("pki", [6, 19, 8, 0, 0]),
-    ("pod-network", [9, 0, 2, 0, 0]),
-    ("qemu", [18, 16, 5, 1, 2]),
-    ("store", [0, 0, 0, 20, 16]),
-    ("test-web", [2, 4, 9, 32, 2]),
-    ("tests", [152, 90, 96, 0, 2]),
+/// Remaining `Result<_, String>` signatures per crate. These numbers may only shrink; no other fault is allowed at all.
+const UNTYPED_ERRORS: &[(&str, usize)] = &[
+    ("api-resources", 2),
+    ("apimachinery", 30),
+    ("cel", 51),
+    ("cortenctl", 2),
+    ("kube-apiserver", 60),
+    ("kube-controller-manager", 20),
+    ("machine-config", 14),
+    ("metal-controller-manager", 2),
+    ("qemu", 1),
+    ("store", 20),
+    ("test-web", 32),
 ];
 
 const FAULTS: [&str; 5] = [
@@ -99,7 +79,7 @@ fn files(patterns: &[&str]) -> Vec<(String, String)> {
     files
 }
 
-/// The lines that `hit` is content with, as `file:number`.
+/// The lines for which `hit` is true, as `file:number`.
 fn lines_where(files: &[(String, String)], hit: impl Fn(&str) -> bool) -> Vec<String> {
     let of = |(name, text): &(String, String)| {
         let hits = text.lines().enumerate().filter(|(_, line)| hit(line));
@@ -322,6 +302,18 @@ fn programs_that_are_not_tested_hold_no_tests() {
     assert!(wrong.is_empty(), "their manifest says `test = false`:\n{}", wrong.join("\n"));
 }
 
+#[test]
+fn documents_name_only_paths_that_exist() {
+    let mut missing = Vec::new();
+    for page in ["ARCHITECTURE.md", "CONTRIBUTING.md"] {
+        let text = std::fs::read_to_string(root().join(page)).expect(page);
+        let quoted = text.split('`').skip(1).step_by(2);
+        let paths = quoted.filter(|text| ["services/", "tests/src/", "init/"].iter().any(|top| text.starts_with(top)));
+        missing.extend(paths.filter(|path| !root().join(path).exists()).map(|path| format!("{page}: {path}")));
+    }
+    assert!(missing.is_empty(), "{}", missing.join("\n"));
+}
+
 /// Name and text of a source file.
 type File<'a> = (&'a str, &'a str);
 
@@ -345,16 +337,15 @@ fn wording_and_structure_only_improve() {
     }
     let mut wrong = Vec::new();
     for (name, files) in crates.values() {
-        let row = FAULTS_LEFT.iter().find(|(listed, _)| listed == name);
+        let untyped = UNTYPED_ERRORS.iter().find(|(listed, _)| listed == name).map_or(0, |(_, count)| *count);
         let found = faults(files, &test_modules);
-        if row.is_some() && found.iter().all(Vec::is_empty) {
-            wrong.push(format!("{name} has none of these faults any more: remove its line from FAULTS_LEFT"));
-        }
-        let allowed = row.map_or([0; 5], |(_, allowed)| *allowed);
+        let allowed = [0, 0, 0, untyped, 0];
         for ((fault, places), allowed) in FAULTS.iter().zip(&found).zip(allowed) {
             if places.len() > allowed {
                 let first = places.iter().take(20).map(String::as_str).collect::<Vec<_>>().join("\n  ");
                 wrong.push(format!("{name}: {} {fault}, {allowed} allowed:\n  {first}", places.len()));
+            } else if places.len() < allowed {
+                wrong.push(format!("{name}: only {} {fault} are left: lower its allowance", places.len()));
             }
         }
     }
