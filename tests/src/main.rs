@@ -10,6 +10,8 @@ mod context;
 mod control;
 mod docker_save;
 mod e2e;
+#[cfg(test)]
+mod field_paths;
 mod inspector;
 mod packages;
 mod plugin;

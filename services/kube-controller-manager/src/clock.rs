@@ -1,20 +1,25 @@
-//! Arithmetic on the API's timestamps. Plans are given `now`; only shells read the clock.
+//! Arithmetic on API timestamps. Plans receive `now` as an argument and never read the clock.
 
 use std::time::Duration;
 
 use jiff::Timestamp;
 
-/// Reads an API timestamp, with or without fractions.
+/// Parses an RFC 3339 timestamp, with or without fractional seconds.
 pub fn parse(text: &str) -> Option<Timestamp> {
     apimachinery::time::parse_rfc3339(text).ok()
 }
 
-/// `time` plus seconds, staying within what a timestamp can hold.
+/// Adds seconds to a timestamp. Returns the maximum timestamp on overflow.
 pub fn plus(time: Timestamp, seconds: i64) -> Timestamp {
     time.checked_add(jiff::SignedDuration::from_secs(seconds)).unwrap_or(Timestamp::MAX)
 }
 
-/// How long from `now` until `then`; zero when it has passed.
+/// Returns the time from `now` until `then`, or zero if it has passed.
 pub fn until(now: Timestamp, then: Timestamp) -> Duration {
     Duration::try_from(then.duration_since(now)).unwrap_or(Duration::ZERO)
+}
+
+/// Converts a duration to whole seconds, the unit of API fields.
+pub fn seconds(duration: Duration) -> i64 {
+    i64::try_from(duration.as_secs()).unwrap_or(i64::MAX)
 }

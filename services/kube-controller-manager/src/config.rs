@@ -1,4 +1,4 @@
-//! Flags, with upstream's names.
+//! Command-line flags, with upstream's names.
 
 use std::collections::HashMap;
 use std::net::IpAddr;
@@ -7,117 +7,115 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use clap::Parser;
-use client::leader::Times;
+use client::leader::ElectionConfig;
+use ipnet::IpNet;
 use pki::Ca;
 
-use crate::csr_signing::{Signing, plan};
-use crate::horizontal_pod_autoscaler;
-use crate::node_ipam::plan::Cidr;
+use crate::clock::seconds;
+use crate::signers::{SIGNERS, SigningConfig};
 
-/// The process's flags. Those of upstream that only name files already in the kubeconfig are not needed.
+/// The command line. Upstream flags that only repeat the content of the kubeconfig are omitted.
 #[derive(Clone, Debug, Parser)]
-#[command(name = "kube-controller-manager", about = "Runs the controllers of a cluster")]
+#[command(name = "kube-controller-manager", about = "Runs the core control loops of a Kubernetes cluster")]
 pub struct Config {
-    /// Kubeconfig with the server and this process's identity
+    /// Path to the kubeconfig file with the API server's address and credentials
     #[arg(long)]
     pub kubeconfig: PathBuf,
-    /// PEM bundle that is published to every namespace as kube-root-ca.crt
+    /// Path to the PEM CA bundle to publish in every namespace as kube-root-ca.crt
     #[arg(long)]
     pub root_ca_file: Option<PathBuf>,
-    /// Accepted for upstream's sake: tokens are signed by the API server's TokenRequest
+    /// Ignored; accepted for compatibility. Tokens are issued through the TokenRequest API
     #[arg(long)]
     pub service_account_private_key_file: Option<PathBuf>,
-    /// Give nodes their pod ranges
+    /// Allocate pod CIDRs to nodes from --cluster-cidr
     #[arg(long, default_value_t = false, num_args = 0..=1, default_missing_value = "true", action = clap::ArgAction::Set)]
     pub allocate_node_cidrs: bool,
-    /// Networks that nodes get their pod ranges from, separated by commas
+    /// Comma-separated CIDR ranges for pods. Used only with --allocate-node-cidrs
     #[arg(long, default_value = "")]
     pub cluster_cidr: String,
-    /// Accepted for upstream's sake: the API server owns service addresses
+    /// Ignored; accepted for compatibility. The API server allocates Service IPs
     #[arg(long)]
     pub service_cluster_ip_range: Option<String>,
-    /// Address of the server for health and metrics
+    /// IP address on which to serve health checks and metrics
     #[arg(long, default_value = "127.0.0.1")]
     pub bind_address: IpAddr,
-    /// Its port; 0 switches it off
+    /// HTTPS port for health checks and metrics; 0 disables the server
     #[arg(long, default_value_t = 10257)]
     pub secure_port: u16,
-    /// Its certificate; without one it makes its own
+    /// Path to the PEM serving certificate. If unset, a self-signed one is generated
     #[arg(long, requires = "tls_private_key_file")]
     pub tls_cert_file: Option<PathBuf>,
-    /// The certificate's key
+    /// Path to the PEM private key for --tls-cert-file
     #[arg(long, requires = "tls_cert_file")]
     pub tls_private_key_file: Option<PathBuf>,
-    /// Run controllers only while holding the kube-system/kube-controller-manager Lease
+    /// Use leader election, and run the controllers only while this instance is the leader
     #[arg(long, default_value_t = true, num_args = 0..=1, default_missing_value = "true", action = clap::ArgAction::Set)]
     pub leader_elect: bool,
-    /// Let each controller act as a service account of its own
+    /// Use a separate service account for each controller
     #[arg(long, default_value_t = false, num_args = 0..=1, default_missing_value = "true", action = clap::ArgAction::Set)]
     pub use_service_account_credentials: bool,
-    /// How long the Lease of a leader that fell silent is respected
+    /// Time that candidates wait after the last observed renewal before taking over leadership
     #[arg(long, default_value = "15s", value_parser = period)]
     pub leader_elect_lease_duration: Duration,
-    /// A leader that could not renew for this long stops
+    /// Time for which the leader tries to renew its Lease before it steps down
     #[arg(long, default_value = "10s", value_parser = period)]
     pub leader_elect_renew_deadline: Duration,
-    /// Between two attempts to take or renew the Lease
+    /// Interval between attempts to acquire or renew the Lease
     #[arg(long, default_value = "2s", value_parser = period)]
     pub leader_elect_retry_period: Duration,
-    /// What kind of object leaders hold
+    /// Resource type of the leader election lock
     #[arg(long, default_value = "leases", value_parser = ["leases"])]
     pub leader_elect_resource_lock: String,
-    /// The Lease's name
+    /// Name of the leader election Lease
     #[arg(long, default_value = "kube-controller-manager")]
     pub leader_elect_resource_name: String,
-    /// The Lease's namespace
+    /// Namespace of the leader election Lease
     #[arg(long, default_value = "kube-system")]
     pub leader_elect_resource_namespace: String,
-    /// How many objects of a kind are worked on at a time
     #[command(flatten)]
     pub concurrent: Concurrent,
-    /// PEM certificate of the authority that signs approved certificate signing requests
+    /// Path to the PEM CA certificate used to sign approved CertificateSigningRequests
     #[arg(long, requires = "cluster_signing_key_file")]
     pub cluster_signing_cert_file: Option<PathBuf>,
-    /// PEM key of that authority
+    /// Path to the PEM private key for --cluster-signing-cert-file
     #[arg(long, requires = "cluster_signing_cert_file")]
     pub cluster_signing_key_file: Option<PathBuf>,
-    /// The same for each signer alone
     #[command(flatten)]
     pub signers: Signers,
-    /// How long a signed certificate lives at most, such as 8760h0m0s
+    /// Maximum lifetime of signed certificates
     #[arg(long, default_value = "8760h0m0s", value_parser = period)]
     pub cluster_signing_duration: Duration,
-    /// How long a legacy service account token must be unused to be marked invalid, and then marked to be deleted
+    /// Time without use after which a legacy service account token is invalidated. It is deleted after the same time
+    /// again
     #[arg(long, default_value = "8760h0m0s", value_parser = period)]
     pub legacy_service_account_token_clean_up_period: Duration,
-    /// How long a node may be silent before it counts as lost
+    /// Time without a heartbeat after which a node is marked unhealthy
     #[arg(long, default_value = "50s", value_parser = period)]
     pub node_monitor_grace_period: Duration,
-    /// Finished pods that may stay; 0 for any number
+    /// Number of terminated pods above which they are garbage collected; 0 disables the limit
     #[arg(long, default_value_t = 12_500)]
     pub terminated_pod_gc_threshold: usize,
-    /// How workloads are sized by what is measured of them
     #[command(flatten)]
     pub autoscaling: Autoscaling,
-    /// Controllers to run: `*` for all, a name to add, `-name` to leave out
+    /// Controllers to enable: `*` enables all, `name` enables one, `-name` disables one
     #[arg(long, value_delimiter = ',', default_value = "*", allow_hyphen_values = true)]
     pub controllers: Vec<String>,
 }
 
 macro_rules! concurrent {
     ($($field:ident: $queue:literal, $default:literal;)*) => {
-        /// Workers by kind of object; upstream's flags and defaults.
+        /// The number of workers per controller, with upstream's flags and defaults.
         #[derive(Clone, Copy, Debug, clap::Args)]
         pub struct Concurrent {
             $(
-                #[doc = concat!("Workers of the ", $queue, " controller")]
+                #[doc = concat!("Number of concurrent syncs in the ", $queue, " controller")]
                 #[arg(long, default_value_t = $default, value_parser = clap::value_parser!(u16).range(1..))]
                 pub $field: u16,
             )*
         }
 
         impl Concurrent {
-            /// By the names of the controllers' queues.
+            /// Returns the worker counts by queue name.
             pub fn by_queue(self) -> HashMap<&'static str, usize> {
                 HashMap::from([$(($queue, usize::from(self.$field)),)*])
             }
@@ -146,30 +144,43 @@ concurrent! {
     mirroring_concurrent_service_endpoint_syncs: "endpointslice-mirroring", 5;
 }
 
-/// Upstream's flags of horizontal pod autoscaling, and their defaults.
+/// The flags of the horizontal pod autoscaler, with upstream's defaults.
 #[derive(Clone, Debug, clap::Args)]
 pub struct Autoscaling {
-    /// Between two looks at an autoscaler
+    /// Interval between syncs of each HorizontalPodAutoscaler
     #[arg(long = "horizontal-pod-autoscaler-sync-period", default_value = "15s", value_parser = period)]
     pub sync_period: Duration,
-    /// How long the highest proposal counts, where an autoscaler says nothing of it
+    /// Default window in which the highest recommendation prevents scaling down
     #[arg(long = "horizontal-pod-autoscaler-downscale-stabilization", default_value = "5m0s", value_parser = duration)]
     pub downscale_stabilization: Duration,
-    /// How far a measurement may be from its target, as a part of it, without any change
+    /// Relative deviation of a metric from its target below which no scaling occurs
     #[arg(long = "horizontal-pod-autoscaler-tolerance", default_value_t = 0.1)]
     pub tolerance: f64,
-    /// How long the CPU of a young pod says nothing
+    /// Time after a pod starts during which its CPU samples may be ignored
     #[arg(long = "horizontal-pod-autoscaler-cpu-initialization-period", default_value = "5m0s", value_parser = duration)]
     pub cpu_initialization_period: Duration,
-    /// How long a pod that has never been ready counts as starting
+    /// Time after a pod starts during which readiness changes count as initial readiness
     #[arg(long = "horizontal-pod-autoscaler-initial-readiness-delay", default_value = "30s", value_parser = duration)]
     pub initial_readiness_delay: Duration,
 }
 
+/// The values of [`Autoscaling`] in the units that the controller uses.
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub struct HpaConfig {
+    pub period: Duration,
+    /// Default stabilization window for scaling down, in seconds.
+    pub downscale_stabilization: i64,
+    /// Usage ratios within this distance of 1 cause no scaling.
+    pub tolerance: f64,
+    /// The CPU initialization period, in seconds.
+    pub cpu_initialization: i64,
+    /// The initial readiness delay, in seconds.
+    pub readiness_delay: i64,
+}
+
 impl Autoscaling {
-    /// What the controller goes by.
-    pub fn settings(&self) -> horizontal_pod_autoscaler::Settings {
-        horizontal_pod_autoscaler::Settings {
+    pub fn settings(&self) -> HpaConfig {
+        HpaConfig {
             period: self.sync_period,
             downscale_stabilization: seconds(self.downscale_stabilization),
             tolerance: self.tolerance,
@@ -181,21 +192,21 @@ impl Autoscaling {
 
 macro_rules! signers {
     ($($cert:ident, $key:ident: $signer:literal;)*) => {
-        /// Authorities of single signers; upstream's flags. Whoever names one names all that are to sign.
+        /// Upstream's per-signer CA flags. If any is set, signers without their own flags are disabled.
         #[derive(Clone, Debug, clap::Args)]
         pub struct Signers {
             $(
-                #[doc = concat!("PEM certificate of the authority of ", $signer)]
+                #[doc = concat!("Path to the PEM CA certificate for the signer ", $signer)]
                 #[arg(long, requires = stringify!($key), conflicts_with = "cluster_signing_cert_file")]
                 pub $cert: Option<PathBuf>,
-                #[doc = concat!("PEM key of the authority of ", $signer)]
+                #[doc = concat!("Path to the PEM private key for the signer ", $signer)]
                 #[arg(long, requires = stringify!($cert))]
                 pub $key: Option<PathBuf>,
             )*
         }
 
         impl Signers {
-            /// The signers that are named, with their certificates and keys.
+            /// Iterates over the configured signers with their certificate and key paths.
             fn named(&self) -> impl Iterator<Item = (&'static str, &Path, &Path)> {
                 let all = [$(($signer, &self.$cert, &self.$key),)*];
                 all.into_iter().filter_map(|(signer, cert, key)| Some((signer, cert.as_deref()?, key.as_deref()?)))
@@ -214,70 +225,56 @@ signers! {
 /// A flag whose value cannot be used.
 #[derive(Debug, thiserror::Error)]
 pub enum ConfigError {
-    /// A file that cannot be read.
     #[error("{flag} {path}: {source}")]
-    File {
-        /// The flag that named it.
-        flag: &'static str,
-        /// The file.
-        path: String,
-        /// Why.
-        source: std::io::Error,
-    },
-    /// An authority that cannot sign.
+    File { flag: &'static str, path: String, source: std::io::Error },
+    /// The CA certificate or key is invalid.
     #[error("--cluster-signing-*-file {path}: {source}")]
-    Authority {
-        /// The certificate's file.
-        path: String,
-        /// Why.
-        source: pki::Error,
-    },
-    /// A leader would give up only after others may have taken over.
+    Authority { path: String, source: pki::Error },
+    /// The durations would let a leader keep acting after another candidate has taken over.
     #[error(
-        "--leader-elect-lease-duration must be greater than --leader-elect-renew-deadline, and that greater than --leader-elect-retry-period"
+        "--leader-elect-lease-duration must be greater than --leader-elect-renew-deadline, which must be greater than --leader-elect-retry-period"
     )]
     Election,
-    /// A network that cannot be parsed.
-    #[error("--cluster-cidr: {0}")]
+    #[error("--cluster-cidr: {0:?} is not a CIDR such as 10.244.0.0/16")]
     Cidr(String),
 }
 
 impl Config {
-    /// The CA bundle to publish; empty when none was named.
+    /// Reads `--root-ca-file`. Returns an empty string if the flag is unset.
     pub fn read_root_ca(&self) -> Result<String, ConfigError> {
         self.root_ca_file.as_ref().map_or(Ok(String::new()), |path| read("--root-ca-file", path))
     }
 
-    /// The authorities for certificate signing requests, if any was named.
-    pub fn read_signing(&self) -> Result<Option<Signing>, ConfigError> {
-        let longest = seconds(self.cluster_signing_duration);
+    /// Loads the signing CAs. Returns `None` if none is configured.
+    pub fn read_signing(&self) -> Result<Option<SigningConfig>, ConfigError> {
+        let max_duration = seconds(self.cluster_signing_duration);
         let mut authorities = HashMap::new();
         if let (Some(cert), Some(key)) = (&self.cluster_signing_cert_file, &self.cluster_signing_key_file) {
             let all = read_authority(cert, key)?;
-            authorities.extend(plan::SIGNERS.map(|signer| (signer, Arc::clone(&all))));
+            authorities.extend(SIGNERS.map(|signer| (signer, Arc::clone(&all))));
         }
         for (signer, cert, key) in self.signers.named() {
             authorities.insert(signer, read_authority(cert, key)?);
         }
-        Ok((!authorities.is_empty()).then_some(Signing { authorities, longest }))
+        Ok((!authorities.is_empty()).then_some(SigningConfig { authorities, max_duration }))
     }
 
-    /// The times of the election.
-    pub fn election(&self) -> Result<Times, ConfigError> {
-        let times = Times {
-            lease: self.leader_elect_lease_duration,
-            renew_limit: self.leader_elect_renew_deadline,
-            retry: self.leader_elect_retry_period,
+    /// Validates and returns the leader election durations.
+    pub fn election(&self) -> Result<ElectionConfig, ConfigError> {
+        let times = ElectionConfig {
+            lease_duration: self.leader_elect_lease_duration,
+            renew_deadline: self.leader_elect_renew_deadline,
+            retry_period: self.leader_elect_retry_period,
         };
-        let ordered = times.lease > times.renew_limit && times.renew_limit > times.retry;
+        let ordered = times.lease_duration > times.renew_deadline && times.renew_deadline > times.retry_period;
         ordered.then_some(times).ok_or(ConfigError::Election)
     }
 
-    /// The pod networks; empty when nodes get no ranges here.
-    pub fn parse_cluster_cidrs(&self) -> Result<Vec<Cidr>, ConfigError> {
+    /// Parses `--cluster-cidr`. The result is empty without `--allocate-node-cidrs`.
+    pub fn parse_cluster_cidrs(&self) -> Result<Vec<IpNet>, ConfigError> {
         let parts = self.cluster_cidr.split(',').map(str::trim);
         let parts = parts.filter(|part| self.allocate_node_cidrs && !part.is_empty());
-        parts.map(|part| Cidr::parse(part).map_err(ConfigError::Cidr)).collect()
+        parts.map(|part| part.parse().map_err(|_| ConfigError::Cidr(part.to_owned()))).collect()
     }
 }
 
@@ -295,15 +292,10 @@ fn duration(text: &str) -> Result<Duration, String> {
     apimachinery::duration::parse(text).map_err(|error| error.to_string())
 }
 
-/// A duration that would make no sense as zero.
+/// Parses a duration that must be positive.
 fn period(text: &str) -> Result<Duration, String> {
     duration(text)
         .and_then(|period| if period.is_zero() { Err("must be greater than 0".to_owned()) } else { Ok(period) })
-}
-
-/// Whole seconds, as the API's objects count them.
-pub fn seconds(duration: Duration) -> i64 {
-    i64::try_from(duration.as_secs()).unwrap_or(i64::MAX)
 }
 
 #[cfg(test)]
@@ -311,12 +303,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn elections_end_before_others_begin() {
+    fn election_durations_are_validated() {
         let parse = |args: &[&str]| {
             let all = ["kube-controller-manager", "--kubeconfig=x"].iter().chain(args);
             Config::try_parse_from(all).unwrap()
         };
-        assert_eq!(parse(&[]).election().unwrap(), Times::default());
+        assert_eq!(parse(&[]).election().unwrap(), ElectionConfig::default());
         assert!(parse(&["--leader-elect-renew-deadline=20s"]).election().is_err());
         assert_eq!(parse(&["--concurrent-job-syncs=7"]).concurrent.by_queue()["job"], 7);
         let zero = ["kube-controller-manager", "--kubeconfig=x", "--concurrent-job-syncs=0"];
@@ -335,7 +327,7 @@ mod tests {
         let settings = config.autoscaling.settings();
         assert_eq!((settings.period, settings.downscale_stabilization), (Duration::from_secs(15), 300));
         let config = parse(&["--horizontal-pod-autoscaler-tolerance=0.2", "--node-monitor-grace-period=1m30.5s"]);
-        assert_eq!(config.autoscaling.settings(), horizontal_pod_autoscaler::Settings { tolerance: 0.2, ..settings });
+        assert_eq!(config.autoscaling.settings(), HpaConfig { tolerance: 0.2, ..settings });
         assert_eq!(config.node_monitor_grace_period, Duration::from_millis(90_500));
         let config = parse(&["--horizontal-pod-autoscaler-initial-readiness-delay=0s"]);
         assert_eq!(config.autoscaling.settings().readiness_delay, 0);
@@ -371,7 +363,7 @@ mod tests {
             names
         };
         assert_eq!(signers(&[]), Vec::<&str>::new());
-        assert_eq!(signers(&pair("")).len(), plan::SIGNERS.len());
+        assert_eq!(signers(&pair("")).len(), SIGNERS.len());
         assert_eq!(signers(&pair("-kubelet-serving")), [plan::KUBELET_SERVING]);
         let two = [pair("-kubelet-client"), pair("-kube-apiserver-client")].concat();
         assert_eq!(signers(&two), [plan::CLIENT, plan::KUBELET_CLIENT]);
@@ -381,5 +373,14 @@ mod tests {
         let args = [format!("--cluster-signing-cert-file={wrong}"), format!("--cluster-signing-key-file={key}")];
         let error = parse(&args).unwrap().read_signing().err().unwrap().to_string();
         assert!(error.starts_with("--cluster-signing-*-file") && error.contains("wrong"), "{error}");
+    }
+
+    #[test]
+    fn cluster_cidrs_need_a_valid_prefix_length() {
+        for (cidrs, expected) in [("10.0.0.0/8, fd00::/48", Some(2)), ("10.0.0.0", None), ("10.0.0.0/33", None)] {
+            let args = ["manager", "--kubeconfig=k", "--allocate-node-cidrs", "--cluster-cidr", cidrs];
+            let parsed = Config::try_parse_from(args).unwrap().parse_cluster_cidrs();
+            assert_eq!(parsed.ok().map(|networks| networks.len()), expected, "{cidrs}");
+        }
     }
 }

@@ -1,4 +1,4 @@
-//! The table of controllers: a name, as in upstream's `--controllers`, and what starts it.
+//! The table of controllers, under the names that upstream's `--controllers` uses.
 
 use std::future::Future;
 use std::pin::Pin;
@@ -19,12 +19,10 @@ use crate::{
 
 type Running = Pin<Box<dyn Future<Output = ()> + Send>>;
 
-/// A row of the table.
 pub struct Controller {
-    /// Upstream's name.
     pub name: &'static str,
-    /// The service account in kube-system that it acts as, where each controller has an identity of its own; empty for one
-    /// that acts as the process, as upstream's maker of tokens does.
+    /// The service account in kube-system for `--use-service-account-credentials`. It is empty for a controller that
+    /// uses the manager's own credentials, as upstream's token controller does.
     pub account: &'static str,
     /// Runs until the process ends.
     pub start: fn(Context) -> Running,
@@ -36,7 +34,6 @@ macro_rules! controller {
     };
 }
 
-/// All controllers.
 pub const TABLE: &[Controller] = &[
     controller!("namespace-controller", "namespace-controller", namespace),
     controller!("serviceaccount-controller", "service-account-controller", service_account),
@@ -94,18 +91,17 @@ pub const TABLE: &[Controller] = &[
     ),
 ];
 
-/// A wrong `--controllers`, or a controller that ended although nothing asked it to.
+/// An invalid `--controllers` flag, or a controller that exited unexpectedly.
 #[derive(Debug, thiserror::Error)]
 pub enum ControllersError {
-    /// Not in the table.
     #[error("--controllers: {0:?} is not one of: {names}", names = TABLE.iter().map(|c| c.name).collect::<Vec<_>>().join(", "))]
     Unknown(String),
     /// A task ended or panicked.
-    #[error("{0} ended")]
+    #[error("{0} exited unexpectedly")]
     Ended(String),
 }
 
-/// The names that upstream used before 1.28 and still takes.
+/// Names from before Kubernetes 1.28, which upstream still accepts.
 const ALIASES: &[(&str, &str)] = &[
     ("attachdetach", "persistentvolume-attach-detach-controller"),
     ("bootstrapsigner", "bootstrap-signer-controller"),
@@ -147,13 +143,13 @@ const ALIASES: &[(&str, &str)] = &[
     ("ttl-after-finished", "ttl-after-finished-controller"),
 ];
 
-/// The row of a name, or of one that was used before.
+/// Finds a controller by name or alias.
 fn named(name: &str) -> Option<&'static Controller> {
     let name = ALIASES.iter().find(|(old, _)| *old == name).map_or(name, |(_, new)| new);
     TABLE.iter().find(|controller| controller.name == name)
 }
 
-/// The rows that `--controllers` selects.
+/// Returns the controllers that `--controllers` selects.
 pub fn enabled(selection: &[String]) -> Result<Vec<&'static Controller>, ControllersError> {
     let (mut all, mut added, mut left_out) = (false, Vec::new(), Vec::new());
     for item in selection {
@@ -172,11 +168,11 @@ pub fn enabled(selection: &[String]) -> Result<Vec<&'static Controller>, Control
     Ok(TABLE.iter().filter(chosen).collect())
 }
 
-/// Runs them all; returns only when one of them ends, which none should.
+/// Runs the controllers. Returns only if one of them exits, which is an error.
 pub async fn run(enabled: Vec<&'static Controller>, context: Context) -> ControllersError {
     let mut tasks = JoinSet::new();
     for controller in enabled {
-        info!("starting {}", controller.name);
+        info!(controller = controller.name, "starting controller");
         let context = context.clone();
         tasks.spawn(async move {
             let context = credentials::for_controller(context, controller.account).await;

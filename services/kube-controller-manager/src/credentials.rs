@@ -1,41 +1,43 @@
-//! An identity for each controller: a service account in kube-system, and tokens for it that are renewed in time. What a
-//! controller may do is then what its own role says, whatever the others need.
+//! Per-controller credentials: a service account in kube-system whose token is renewed before it expires.
+//!
+//! Each controller is thus limited to its own RBAC role. Real clusters and tests both run this way, so a permission
+//! that a role lacks fails a test.
 
 use std::time::Duration;
 
+use apimachinery::tree;
 use client::resource::SERVICEACCOUNTS;
 use client::{Client, EventRecorder};
 use jiff::Timestamp;
 use serde_json::json;
 use tracing::warn;
 
+use crate::clock;
 use crate::context::Context;
 use crate::error::{Error, ignore_not_found};
 use crate::events::Events;
-use crate::{clock, object};
 
 const NAMESPACE: &str = "kube-system";
-/// What a token is asked to live for, in seconds.
+/// Requested token lifetime, in seconds.
 const LIFETIME: i64 = 3600;
 
-/// A token, and when to fetch the next one.
 struct Token {
     text: String,
     renew_in: Duration,
 }
 
-/// The context as a controller is to have it: its own client, where that was asked for. Waits until there is a token.
+/// Gives a controller its own client if `--use-service-account-credentials` is set. Waits for the first token.
 pub async fn for_controller(context: Context, account: &'static str) -> Context {
-    if !context.own_identities || account.is_empty() {
+    if !context.use_service_account_credentials || account.is_empty() {
         return context;
     }
     let manager = context.client.clone();
-    let token = fetch_until_there(&manager, account).await;
+    let token = fetch_with_retry(&manager, account).await;
     let own = match manager.with_token(&token.text) {
         Ok(own) => own,
         Err(error) => {
-            // Only a token that is no token; the manager's own identity still works.
-            warn!("{account}: {error}");
+            // The token is malformed. Fall back to the manager's credentials.
+            warn!(account, %error, "invalid service account token");
             return context;
         }
     };
@@ -48,21 +50,21 @@ async fn renew(manager: Client, own: Client, account: &'static str, first: Durat
     let mut wait = first;
     loop {
         tokio::time::sleep(wait).await;
-        let token = fetch_until_there(&manager, account).await;
+        let token = fetch_with_retry(&manager, account).await;
         if let Err(error) = own.set_token(&token.text) {
-            warn!("{account}: {error}");
+            warn!(account, %error, "invalid service account token");
         }
         wait = token.renew_in;
     }
 }
 
-async fn fetch_until_there(manager: &Client, account: &str) -> Token {
+async fn fetch_with_retry(manager: &Client, account: &str) -> Token {
     let mut backoff = daemon::backoff::Backoff::default();
     loop {
         match fetch(manager, account, Timestamp::now()).await {
             Ok(token) => return token,
             Err(error) => {
-                warn!("token of {account}: {error}; trying again");
+                warn!(account, %error, "failed to request token, retrying");
                 tokio::time::sleep(backoff.next_delay()).await;
             }
         }
@@ -82,19 +84,19 @@ async fn fetch(manager: &Client, account: &str, now: Timestamp) -> Result<Token,
     let request = json!({"apiVersion": "authentication.k8s.io/v1", "kind": "TokenRequest",
                          "spec": {"expirationSeconds": LIFETIME}});
     let ask = || manager.create_sub(SERVICEACCOUNTS, Some(NAMESPACE), account, "token", &request);
-    // All starts but a cluster's first find the account there.
-    let answer = match ignore_not_found(ask().await)? {
-        Some(answer) => answer,
+    // The account already exists, except on a cluster's first start.
+    let response = match ignore_not_found(ask().await)? {
+        Some(response) => response,
         None => {
             create(manager, account).await?;
             ask().await?
         }
     };
-    let text = object::text(&answer, "/status/token").to_owned();
+    let text = tree::str_at(&response, &["status", "token"]).to_owned();
     if text.is_empty() {
-        return Err(Error::Object(format!("the server gave no token for {account}")));
+        return Err(Error::Object(format!("TokenRequest returned no token for {account}")));
     }
-    let ends = clock::parse(object::text(&answer, "/status/expirationTimestamp"));
+    let ends = clock::parse(tree::str_at(&response, &["status", "expirationTimestamp"]));
     let lives = ends.map_or(Duration::from_secs(60), |ends| clock::until(now, ends));
     Ok(Token { text, renew_in: lives * 4 / 5 })
 }

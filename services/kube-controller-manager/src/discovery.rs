@@ -1,45 +1,43 @@
-//! Which resources the server has: read from its discovery documents, each resource in one of its versions.
+//! API discovery: finds the server's resources, each in one version.
 
 use std::collections::{BTreeMap, HashSet};
 use std::sync::LazyLock;
 
+use apimachinery::tree;
 use client::{Client, Resource};
 use parking_lot::Mutex;
 use serde_json::Value;
 
-use crate::object;
-
-/// A discovered resource and what it can do.
+/// A resource and the verbs that it supports.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Discovered {
-    /// Where it lives.
     pub resource: Resource<'static>,
-    /// Its verbs.
     pub verbs: Vec<String>,
 }
 
 impl Discovered {
-    /// Whether all verbs are there.
+    /// Tells whether the resource supports all of these verbs.
     pub fn can(&self, verbs: &[&str]) -> bool {
         verbs.iter().all(|verb| self.verbs.iter().any(|v| v == verb))
     }
 }
 
-/// What discovery found, and what did not answer.
+/// The result of discovery, which can be partial.
 #[derive(Debug, Default)]
 pub struct Discovery {
-    /// All top-level resources.
+    /// All resources, without subresources.
     pub resources: Vec<Discovered>,
-    /// Why, by `group/version`.
+    /// Error messages by `group/version`.
     pub failures: BTreeMap<String, String>,
 }
 
-/// Asks the server. A version that fails is named and left out: one broken aggregated API must not stop the rest.
+/// Runs discovery. A failing group version is recorded and skipped, so that a broken aggregated API does not block the
+/// rest.
 pub async fn discover(client: &Client) -> Result<Discovery, client::Error> {
     let mut discovery = Discovery::default();
     discovery.add(parse("", "v1", &client.get_raw("/api/v1").await?));
     let groups = client.get_raw("/apis").await?;
-    for (group, version) in object::list(&groups, "/groups").iter().flat_map(versions) {
+    for (group, version) in tree::items(&groups, &["groups"]).iter().flat_map(versions) {
         let path = format!("{group}/{version}");
         match client.get_raw(&format!("/apis/{path}")).await {
             Ok(document) => discovery.add(parse(group, version, &document)),
@@ -50,18 +48,18 @@ pub async fn discover(client: &Client) -> Result<Discovery, client::Error> {
 }
 
 impl Discovery {
-    /// A resource counts in the first version that has it.
+    /// Adds the resources that no earlier version has provided.
     fn add(&mut self, found: Vec<Discovered>) {
         let new: Vec<_> = found.into_iter().filter(|new| !self.resources.iter().any(|old| same(old, new))).collect();
         self.resources.extend(new);
     }
 
-    /// What is known now: a group that did not answer wholly keeps what it had, as its objects have not vanished.
-    pub fn after(&self, before: &[Discovered]) -> Vec<Discovered> {
-        let silent = |d: &&Discovered| {
+    /// Merges this result with the previous one. A group with failures keeps its resources, whose objects still exist.
+    pub fn merged_with(&self, before: &[Discovered]) -> Vec<Discovered> {
+        let failed = |d: &&Discovered| {
             self.failures.keys().any(|path| path.split_once('/').is_some_and(|(group, _)| group == d.resource.group))
         };
-        let mut known: Vec<_> = before.iter().filter(silent).cloned().collect();
+        let mut known: Vec<_> = before.iter().filter(failed).cloned().collect();
         let new: Vec<_> =
             self.resources.iter().filter(|new| !known.iter().any(|old| same(old, new))).cloned().collect();
         known.extend(new);
@@ -73,30 +71,30 @@ fn same(one: &Discovered, other: &Discovered) -> bool {
     (one.resource.group, one.resource.plural) == (other.resource.group, other.resource.plural)
 }
 
-/// A group with each of its versions, the preferred one first: some kinds are served only in another.
+/// Lists all versions of a group, the preferred one first. Some kinds are served only in another version.
 fn versions(group: &Value) -> Vec<(&str, &str)> {
-    let preferred = object::text(group, "/preferredVersion/version");
-    let mut all: Vec<&str> = object::list(group, "/versions").iter().map(|v| object::text(v, "/version")).collect();
+    let preferred = tree::str_at(group, &["preferredVersion", "version"]);
+    let mut all: Vec<&str> = tree::items(group, &["versions"]).iter().map(|v| tree::str_at(v, &["version"])).collect();
     all.sort_by_key(|version| *version != preferred);
-    all.into_iter().map(|version| (object::text(group, "/name"), version)).collect()
+    all.into_iter().map(|version| (tree::str_at(group, &["name"]), version)).collect()
 }
 
 fn parse(group: &str, version: &str, document: &Value) -> Vec<Discovered> {
-    let top_level = object::list(document, "/resources").iter().filter(|r| !object::text(r, "/name").contains('/'));
+    let top_level = tree::items(document, &["resources"]).iter().filter(|r| !tree::str_at(r, &["name"]).contains('/'));
     let read = |r: &Value| Discovered {
         resource: Resource::new(
             intern(group),
             intern(version),
-            intern(object::text(r, "/name")),
-            intern(object::text(r, "/kind")),
+            intern(tree::str_at(r, &["name"])),
+            intern(tree::str_at(r, &["kind"])),
             r["namespaced"] == true,
         ),
-        verbs: object::list(r, "/verbs").iter().filter_map(Value::as_str).map(str::to_owned).collect(),
+        verbs: tree::items(r, &["verbs"]).iter().filter_map(Value::as_str).map(str::to_owned).collect(),
     };
     top_level.map(read).collect()
 }
 
-/// Names of resources live as long as the process: there are few, and informers are keyed by them.
+/// Interns a name for the life of the process. Informers need static keys, and there are few names.
 fn intern(text: &str) -> &'static str {
     static NAMES: LazyLock<Mutex<HashSet<&'static str>>> = LazyLock::new(Mutex::default);
     let mut names = NAMES.lock();
@@ -144,7 +142,7 @@ mod tests {
     }
 
     #[test]
-    fn silence_is_not_absence() {
+    fn failed_groups_keep_their_resources() {
         let known = |group: &str, names: &[&str]| {
             let list: Vec<Value> = names.iter().map(|n| resource(n, n)).collect();
             parse(group, "v1", &json!({"resources": list}))
@@ -152,6 +150,6 @@ mod tests {
         let before = [known("silent", &["a"]), known("gone", &["b"]), known("here", &["c", "d"])].concat();
         let mut discovery = Discovery { resources: known("here", &["c"]), ..Discovery::default() };
         discovery.failures.insert("silent/v1".to_owned(), "503".to_owned());
-        assert_eq!(shown(&discovery.after(&before)), ["silent/v1 a", "here/v1 c"]);
+        assert_eq!(shown(&discovery.merged_with(&before)), ["silent/v1 a", "here/v1 c"]);
     }
 }

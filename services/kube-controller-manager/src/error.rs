@@ -1,33 +1,31 @@
-//! What stops one pass over one object; the work queue tries again later.
+//! Errors of a single sync. The work queue retries the key with backoff.
 
-use crate::object;
+use apimachinery::tree;
 
-/// A failed pass.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
-    /// A request failed.
     #[error(transparent)]
     Client(#[from] client::Error),
-    /// An object is not what the API promises, or refers to something unknown.
+    /// An object is invalid or refers to something unknown.
     #[error("{0}")]
     Object(String),
 }
 
 impl Error {
-    /// Someone else wrote first, or the informer lags behind: ordinary, solved by the next pass.
+    /// Tells whether a concurrent write or a stale cache caused the error. This is routine, and a retry resolves it.
     pub fn is_conflict(&self) -> bool {
         matches!(self, Error::Client(error) if error.is_conflict() || error.is_already_exists())
     }
 
-    /// The namespace is going away and refuses content: there is nothing to retry.
+    /// Tells whether a terminating namespace rejected a create, in which case retrying is pointless.
     pub fn is_namespace_terminating(&self) -> bool {
         let Error::Client(error) = self else { return false };
-        let causes = error.status().map(|status| object::list(&status.details, "/causes"));
+        let causes = error.status().map(|status| tree::items(&status.details, &["causes"]));
         causes.is_some_and(|causes| causes.iter().any(|cause| cause["reason"] == "NamespaceTerminating"))
     }
 }
 
-/// Turns "it is gone already" into success.
+/// Maps a NotFound error to `Ok(None)`.
 pub fn ignore_not_found<T>(result: Result<T, client::Error>) -> Result<Option<T>, client::Error> {
     match result {
         Ok(value) => Ok(Some(value)),

@@ -1,9 +1,9 @@
-//! Events beside the work: nobody waits for a note to be written.
+//! Asynchronous event recording for controllers.
 
 use client::{EventQueue, EventRecorder};
 use serde_json::Value;
 
-/// Records events as this process.
+/// An event recorder with its own background queue.
 #[derive(Clone)]
 pub struct Events {
     recorder: EventRecorder,
@@ -11,13 +11,12 @@ pub struct Events {
 }
 
 impl Events {
-    /// Writes through this recorder.
     pub fn new(recorder: EventRecorder) -> Self {
         Events { recorder, queue: EventQueue::start() }
     }
 
-    /// Notes that `reason` happened to `object`, sooner or later.
-    pub fn note(&self, object: &Value, kind: &'static str, reason: &str, message: String) {
+    /// Enqueues an event without waiting. `kind` is `Normal` or `Warning`.
+    pub fn record(&self, object: &Value, kind: &'static str, reason: &str, message: String) {
         self.queue.note(&self.recorder, object, kind, reason, message);
     }
 }

@@ -1,5 +1,5 @@
-//! What a controller has asked for but the informer has not shown yet. Acting on a cache that lags behind one's own
-//! writes would create or delete twice; so an owner with open expectations only waits. They are exact: by object uid.
+//! Controller expectations: creations and deletions that the informer has not observed yet. Acting on a stale cache
+//! would repeat them, so an owner waits until its expectations are satisfied. They are tracked by object UID.
 
 use std::collections::{HashMap, HashSet};
 use std::time::{Duration, Instant};
@@ -8,10 +8,10 @@ use apimachinery::meta;
 use parking_lot::Mutex;
 use serde_json::Value;
 
-/// A write that the informer still has not shown after this time was missed (created and deleted between two looks).
-const FORGET_AFTER: Duration = Duration::from_secs(60);
+/// Expectations expire, because the informer can miss an object that is created and deleted between two lists.
+const TIMEOUT: Duration = Duration::from_secs(60);
 
-/// Open expectations by owner, an owner being whatever the controller works by: a uid or a key.
+/// Pending expectations by owner. The controller chooses whether a UID or a key identifies an owner.
 #[derive(Default)]
 pub struct Expectations(Mutex<State>);
 
@@ -27,18 +27,16 @@ struct Pending {
 }
 
 impl Expectations {
-    /// The object was created and must appear.
-    pub fn created(&self, owner: &str, uid: &str, now: Instant) {
+    pub fn expect_creation(&self, owner: &str, uid: &str, now: Instant) {
         self.0.lock().add(owner, uid, Pending { deletion: false, since: now });
     }
 
-    /// The object's deletion was asked for and must show.
-    pub fn deleted(&self, owner: &str, uid: &str, now: Instant) {
+    pub fn expect_deletion(&self, owner: &str, uid: &str, now: Instant) {
         self.0.lock().add(owner, uid, Pending { deletion: true, since: now });
     }
 
-    /// The informer shows the object.
-    pub fn seen(&self, object: &Value) {
+    /// Satisfies an expected creation, or an expected deletion if the object is terminating.
+    pub fn observe(&self, object: &Value) {
         let uid = meta::uid(object);
         let mut state = self.0.lock();
         let Some(of) = state.owner_of.get(uid) else { return };
@@ -48,12 +46,12 @@ impl Expectations {
         }
     }
 
-    /// The object is gone, or its expectation is void.
-    pub fn gone(&self, uid: &str) {
+    /// Removes the expectation for an object that was deleted or needs no further waiting.
+    pub fn remove(&self, uid: &str) {
         self.0.lock().remove(uid);
     }
 
-    /// The owner is gone.
+    /// Removes all expectations of a deleted owner.
     pub fn forget(&self, owner: &str) {
         let mut state = self.0.lock();
         for uid in state.by_owner.remove(owner).unwrap_or_default().into_keys() {
@@ -61,18 +59,18 @@ impl Expectations {
         }
     }
 
-    /// How long at most the owner must still wait; `None` if it may act.
+    /// Returns the time until the owner's expectations expire, or `None` if they are satisfied.
     pub fn pending(&self, owner: &str, now: Instant) -> Option<Duration> {
         let mut state = self.0.lock();
         let objects = state.by_owner.get(owner)?;
         let age = |p: &Pending| now.saturating_duration_since(p.since);
         let missed: HashSet<String> =
-            objects.iter().filter(|(_, p)| age(p) >= FORGET_AFTER).map(|(uid, _)| uid.clone()).collect();
+            objects.iter().filter(|(_, p)| age(p) >= TIMEOUT).map(|(uid, _)| uid.clone()).collect();
         for uid in missed {
             state.remove(&uid);
         }
         let objects = state.by_owner.get(owner)?;
-        objects.values().map(|p| FORGET_AFTER.saturating_sub(age(p))).max()
+        objects.values().map(|p| TIMEOUT.saturating_sub(age(p))).max()
     }
 }
 

@@ -1,11 +1,11 @@
-//! Short stable names for contents, as they stand in labels and in names of ReplicaSets, revisions and slices.
+//! Short, stable content hashes for labels and for the names of ReplicaSets, revisions and EndpointSlices.
 
-/// FNV-1a, 32 bits.
+/// Computes the 32-bit FNV-1a hash.
 pub fn fnv32(text: &str) -> u32 {
     text.bytes().fold(0x811c_9dc5_u32, |hash, byte| (hash ^ u32::from(byte)).wrapping_mul(0x0100_0193))
 }
 
-/// The hash of a text in letters that form no words. `collisions` counts how often the name was found taken.
+/// Encodes a hash without vowels, so that it forms no words. `collisions` is the owner's `status.collisionCount`.
 pub fn label(text: &str, collisions: Option<i64>) -> String {
     const LETTERS: &[u8] = b"bcdfghjklmnpqrstvwxz2456789";
     let hash = match collisions {

@@ -1,9 +1,9 @@
-//! kube-controller-manager: the loops that move the cluster from what is to what was asked for.
+//! kube-controller-manager: the control loops that reconcile the cluster's actual state with its desired state.
 //!
-//! Owns the controllers named in [`controllers::TABLE`]; each is a folder with a pure `plan` (what should be done, given
-//! what was observed) and a thin `mod` (watch, call the plan, act). It must never keep state that the API does not hold,
-//! never list in a loop and never write anything but through the API server. Start reading at [`controllers`], then any
-//! controller's `plan`; what they share is in [`context`], [`worker`], [`pods`] and [`owners`].
+//! Owns the controllers in [`controllers::TABLE`]. Each is a directory with a pure `plan`, which maps observed state to
+//! actions, and a thin `mod`, which watches and writes. It must never depend on state that is not in the API, poll with
+//! lists, or bypass the API server. Start reading at [`controllers`], then any controller's `plan`. Shared code is in
+//! [`context`], [`worker`], [`pods`] and [`owners`].
 
 mod attach_detach;
 mod bootstrap_signer;
@@ -31,6 +31,7 @@ mod expectations;
 mod garbage_collector;
 mod hash;
 mod horizontal_pod_autoscaler;
+mod informers;
 mod job;
 mod legacy_token_cleaner;
 mod metrics;
@@ -62,6 +63,7 @@ mod service_account;
 mod service_account_token;
 mod service_cidrs;
 mod services;
+mod signers;
 mod statefulset;
 mod storage_version_gc;
 mod taint_eviction;
@@ -70,6 +72,7 @@ mod trim;
 mod ttl_after_finished;
 mod vac_protection;
 mod volume_expand;
+mod volumes;
 mod worker;
 
 use std::sync::Arc;
@@ -79,15 +82,16 @@ use client::{Client, EventRecorder};
 use daemon::Shutdown;
 
 use crate::config::Config;
-use crate::context::{Context, Informers};
+use crate::context::Context;
 use crate::events::Events;
+use crate::informers::Informers;
 
 const NAME: &str = "kube-controller-manager";
 
-/// Runs all enabled controllers until the process is told to end or leadership is lost.
+/// Runs the enabled controllers until shutdown or loss of leadership.
 ///
 /// # Errors
-/// Wrong arguments, an unreadable kubeconfig or CA file, lost leadership, or a controller that ended by itself.
+/// Invalid arguments, an unreadable kubeconfig or CA file, lost leadership, or a controller that exited.
 pub fn run(args: Vec<String>, shutdown: Shutdown) -> daemon::Running {
     Box::pin(run_process(args, shutdown))
 }
@@ -96,7 +100,7 @@ async fn run_process(args: Vec<String>, shutdown: Shutdown) -> daemon::Outcome {
     let config = Config::try_parse_from(args)?;
     let enabled = controllers::enabled(&config.controllers)?;
     let root_ca = config.read_root_ca()?;
-    let legacy_token_period = config::seconds(config.legacy_service_account_token_clean_up_period);
+    let legacy_token_period = clock::seconds(config.legacy_service_account_token_clean_up_period);
     let cluster_cidrs = config.parse_cluster_cidrs()?;
     let election = config.election()?;
     let autoscaling = config.autoscaling.settings();
@@ -126,10 +130,10 @@ async fn run_process(args: Vec<String>, shutdown: Shutdown) -> daemon::Outcome {
         signing,
         cluster_cidrs: cluster_cidrs.into(),
         legacy_token_period,
-        node_grace: config.node_monitor_grace_period,
-        finished_pods_max: config.terminated_pod_gc_threshold,
+        node_monitor_grace_period: config.node_monitor_grace_period,
+        terminated_pod_gc_threshold: config.terminated_pod_gc_threshold,
         autoscaling,
-        own_identities: config.use_service_account_credentials,
+        use_service_account_credentials: config.use_service_account_credentials,
         shutdown: shutdown.clone(),
     };
     let lost = async {
@@ -140,7 +144,7 @@ async fn run_process(args: Vec<String>, shutdown: Shutdown) -> daemon::Outcome {
     };
     tokio::select! {
         () = shutdown.wait() => Ok(()),
-        () = lost => Err("leadership was lost".into()),
+        () = lost => Err("leader election lost".into()),
         failure = controllers::run(enabled, context) => Err(failure.into()),
     }
 }

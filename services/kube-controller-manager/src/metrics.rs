@@ -1,4 +1,4 @@
-//! What `/metrics` says, under upstream's names.
+//! The `/metrics` page, with upstream's metric names.
 
 use std::collections::BTreeMap;
 use std::hash::Hash;
@@ -8,8 +8,7 @@ use client::workqueue::Metrics;
 use daemon::metrics::{Histogram, Kind, Page};
 use parking_lot::Mutex;
 
-/// Names of upstream's queues, by the controllers that work on them here. The other controllers' queues are called as
-/// they are.
+/// Maps our queue names to upstream's. Queues that are not listed keep their names.
 const UPSTREAM: [(&str, &str); 24] = [
     ("bootstrap-signer", "bootstrap_signer_queue"),
     ("clusterrole-aggregation", "ClusterRoleAggregator"),
@@ -41,14 +40,14 @@ type Source = Box<dyn Fn() -> Metrics + Send + Sync>;
 
 static QUEUES: Mutex<BTreeMap<&'static str, Source>> = Mutex::new(BTreeMap::new());
 
-/// Shows a controller's queue from now on.
+/// Registers a controller's queue for the `workqueue_*` metrics.
 pub fn watch<K: Clone + Eq + Hash + Send + 'static>(controller: &'static str, queue: &WorkQueue<K>) {
     let name = UPSTREAM.iter().find(|(here, _)| *here == controller).map_or(controller, |(_, name)| name);
     let queue = queue.clone();
     QUEUES.lock().insert(name, Box::new(move || queue.metrics()));
 }
 
-/// All metrics as text.
+/// Renders all metrics in the Prometheus text format.
 pub fn render() -> String {
     let mut page = Page::default();
     let queues: BTreeMap<&str, Metrics> = QUEUES.lock().iter().map(|(name, read)| (*name, read())).collect();
@@ -67,11 +66,11 @@ fn work_queues(page: &mut Page, queues: &BTreeMap<&str, Metrics>) {
     let numbers: [(&str, Kind, &str, Number); 5] = [
         ("adds_total", Kind::Counter, "Keys added to the queue.", |q| q.adds as f64),
         ("depth", Kind::Gauge, "Keys that wait in the queue.", |q| q.depth as f64),
-        ("longest_running_processor_seconds", Kind::Gauge, "How long the longest pass under way has taken.", |q| {
+        ("longest_running_processor_seconds", Kind::Gauge, "Elapsed seconds of the oldest sync in progress.", |q| {
             q.longest_running_processor.as_secs_f64()
         }),
         ("retries_total", Kind::Counter, "Keys added after a delay.", |q| q.retries as f64),
-        ("unfinished_work_seconds", Kind::Gauge, "How long the passes under way have taken, together.", |q| {
+        ("unfinished_work_seconds", Kind::Gauge, "Total elapsed seconds of all syncs in progress.", |q| {
             q.unfinished_work.as_secs_f64()
         }),
     ];
@@ -82,8 +81,8 @@ fn work_queues(page: &mut Page, queues: &BTreeMap<&str, Metrics>) {
     }
     type Durations = fn(&Metrics) -> &Histogram;
     let durations: [(&str, &str, Durations); 2] = [
-        ("queue_duration_seconds", "How long keys wait in the queue.", |q| &q.queue_duration),
-        ("work_duration_seconds", "How long passes take.", |q| &q.work_duration),
+        ("queue_duration_seconds", "Seconds that a key waits in the queue.", |q| &q.queue_duration),
+        ("work_duration_seconds", "Seconds spent processing a key.", |q| &q.work_duration),
     ];
     for (name, help, read) in durations {
         let name = format!("workqueue_{name}");

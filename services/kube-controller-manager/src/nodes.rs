@@ -1,54 +1,49 @@
-//! What controllers ask about nodes: taints, labels, and whether a pod's own rules let it be there.
+//! Node predicates: taints and tolerations, node selectors and node affinity.
 
-use apimachinery::Map;
 use apimachinery::meta;
 use apimachinery::selector::{Operator, Requirement};
+use apimachinery::{Map, tree};
 use serde_json::{Value, json};
 
-use crate::object;
-
-/// Whether a toleration covers a taint.
 pub fn tolerates(toleration: &Value, taint: &Value) -> bool {
-    let field = |name: &str| toleration[name].as_str().unwrap_or_default();
-    let of_taint = |name: &str| taint[name].as_str().unwrap_or_default();
-    if !field("effect").is_empty() && field("effect") != of_taint("effect") {
+    let (key, effect) = (tree::str_at(toleration, &["key"]), tree::str_at(toleration, &["effect"]));
+    if !effect.is_empty() && effect != tree::str_at(taint, &["effect"]) {
         return false;
     }
-    if !field("key").is_empty() && field("key") != of_taint("key") {
+    if !key.is_empty() && key != tree::str_at(taint, &["key"]) {
         return false;
     }
-    match field("operator") {
+    match tree::str_at(toleration, &["operator"]) {
         "Exists" => true,
-        _ => !field("key").is_empty() && field("value") == of_taint("value"),
+        _ => !key.is_empty() && tree::str_at(toleration, &["value"]) == tree::str_at(taint, &["value"]),
     }
 }
 
-/// Whether the node has a taint of one of these effects that no toleration covers.
-pub fn repels(node: &Value, tolerations: &[Value], effects: &[&str]) -> bool {
-    let taints = object::list(node, "/spec/taints").iter();
-    let mut relevant = taints.filter(|t| effects.contains(&t["effect"].as_str().unwrap_or_default()));
+/// Tells whether the node has an untolerated taint with one of these effects.
+pub fn has_untolerated_taint(node: &Value, tolerations: &[Value], effects: &[&str]) -> bool {
+    let taints = tree::items(node, &["spec", "taints"]).iter();
+    let mut relevant = taints.filter(|t| effects.contains(&tree::str_at(t, &["effect"])));
     relevant.any(|taint| !tolerations.iter().any(|toleration| tolerates(toleration, taint)))
 }
 
-/// Whether a pod's nodeSelector and required node affinity accept the node.
-pub fn accepted_by(pod_spec: &Value, node: &Value) -> bool {
+/// Tells whether the node matches a pod's nodeSelector and required node affinity.
+pub fn matches_node_affinity(pod_spec: &Value, node: &Value) -> bool {
     let labels = meta::labels(node);
-    let wanted = object::map(pod_spec, "/nodeSelector").into_iter().flatten();
+    let wanted = tree::map_at(pod_spec, &["nodeSelector"]).into_iter().flatten();
     let mut wanted = wanted.map(|(key, value)| labels.is_some_and(|l| l.get(key) == Some(value)));
     if !wanted.all(|found| found) {
         return false;
     }
-    let required = "/affinity/nodeAffinity/requiredDuringSchedulingIgnoredDuringExecution";
-    match pod_spec.pointer(required) {
-        None | Some(Value::Null) => true,
-        Some(selector) => object::list(selector, "/nodeSelectorTerms").iter().any(|term| term_accepts(term, node)),
+    match tree::at(pod_spec, &["affinity", "nodeAffinity", "requiredDuringSchedulingIgnoredDuringExecution"]) {
+        None => true,
+        Some(selector) => tree::items(selector, &["nodeSelectorTerms"]).iter().any(|term| term_matches(term, node)),
     }
 }
 
-/// All expressions hold. A term without any accepts nothing, and so does one that cannot be read.
-fn term_accepts(term: &Value, node: &Value) -> bool {
+/// Tells whether all requirements of a term match. An empty or invalid term matches nothing.
+fn term_matches(term: &Value, node: &Value) -> bool {
     let fields: Map = [("metadata.name".to_owned(), json!(meta::name(node)))].into_iter().collect();
-    let (labels, names) = (object::list(term, "/matchExpressions"), object::list(term, "/matchFields"));
+    let (labels, names) = (tree::items(term, &["matchExpressions"]), tree::items(term, &["matchFields"]));
     if labels.is_empty() && names.is_empty() {
         return false;
     }
@@ -56,7 +51,7 @@ fn term_accepts(term: &Value, node: &Value) -> bool {
 }
 
 fn holds(expression: &Value, labels: Option<&Map>) -> bool {
-    let operator = match object::text(expression, "/operator") {
+    let operator = match tree::str_at(expression, &["operator"]) {
         "In" => Operator::In,
         "NotIn" => Operator::NotIn,
         "Exists" => Operator::Exists,
@@ -65,8 +60,8 @@ fn holds(expression: &Value, labels: Option<&Map>) -> bool {
         "Lt" => Operator::LessThan,
         _ => return false,
     };
-    let values = object::list(expression, "/values").iter().filter_map(Value::as_str).map(str::to_owned).collect();
-    Requirement::new(object::text(expression, "/key"), operator, values).is_ok_and(|r| r.matches(labels))
+    let values = tree::items(expression, &["values"]).iter().filter_map(Value::as_str).map(str::to_owned).collect();
+    Requirement::new(tree::str_at(expression, &["key"]), operator, values).is_ok_and(|r| r.matches(labels))
 }
 
 #[cfg(test)]
@@ -105,7 +100,7 @@ mod tests {
             ),
         ];
         for (what, spec, expected) in cases {
-            assert_eq!(accepted_by(&spec, &node), expected, "{what}");
+            assert_eq!(matches_node_affinity(&spec, &node), expected, "{what}");
         }
     }
 }

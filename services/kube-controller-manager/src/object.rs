@@ -1,35 +1,16 @@
-//! Reading numbers, texts and lists out of objects by JSON pointer, with the API's "absent means empty".
+//! Helpers for annotations, lists of conditions and selectors.
 
-use serde_json::{Map, Value};
+use apimachinery::tree;
+use serde_json::Value;
 
-/// A number, if there.
-pub fn int(object: &Value, pointer: &str) -> Option<i64> {
-    object.pointer(pointer).and_then(Value::as_i64)
-}
-
-/// A text, empty if absent.
-pub fn text<'a>(object: &'a Value, pointer: &str) -> &'a str {
-    object.pointer(pointer).and_then(Value::as_str).unwrap_or_default()
-}
-
-/// A list, empty if absent.
-pub fn list<'a>(object: &'a Value, pointer: &str) -> &'a [Value] {
-    object.pointer(pointer).and_then(Value::as_array).map_or(&[], Vec::as_slice)
-}
-
-/// A map, if there.
-pub fn map<'a>(object: &'a Value, pointer: &str) -> Option<&'a Map<String, Value>> {
-    object.pointer(pointer).and_then(Value::as_object)
-}
-
-/// Takes an annotation away.
+/// Removes an annotation, if the object has it.
 pub fn remove_annotation(object: &mut Value, name: &str) {
     if let Some(annotations) = object.pointer_mut("/metadata/annotations").and_then(Value::as_object_mut) {
         annotations.remove(name);
     }
 }
 
-/// Sets a condition in a list; the transition time moves only when the status does. Returns whether anything changed.
+/// Adds or updates a condition. lastTransitionTime changes only with the status. Returns whether anything changed.
 pub fn set_condition(conditions: &mut Vec<Value>, mut new: Value, now: &str) -> bool {
     let kind = new["type"].clone();
     let Some(old) = conditions.iter_mut().find(|c| c["type"] == kind) else {
@@ -46,7 +27,25 @@ pub fn set_condition(conditions: &mut Vec<Value>, mut new: Value, now: &str) -> 
     true
 }
 
-/// The condition of that type.
+/// Finds a condition by its type.
 pub fn find_condition<'a>(conditions: &'a [Value], kind: &str) -> Option<&'a Value> {
     conditions.iter().find(|c| c["type"] == kind)
+}
+
+/// Formats a LabelSelector as Go prints it in upstream's messages.
+pub fn selector_go_string(selector: &Value) -> String {
+    if selector.is_null() {
+        return "nil".to_owned();
+    }
+    let labels = tree::map_at(selector, &["matchLabels"]).into_iter().flatten();
+    let labels: String = labels.map(|(key, value)| format!("{key}: {},", value.as_str().unwrap_or_default())).collect();
+    let requirement = |each: &Value| {
+        let values: Vec<&str> = tree::items(each, &["values"]).iter().filter_map(Value::as_str).collect();
+        let (key, operator) = (tree::str_at(each, &["key"]), tree::str_at(each, &["operator"]));
+        format!("LabelSelectorRequirement{{Key:{key},Operator:{operator},Values:[{}],}},", values.join(" "))
+    };
+    let requirements: String = tree::items(selector, &["matchExpressions"]).iter().map(requirement).collect();
+    format!(
+        "&LabelSelector{{MatchLabels:map[string]string{{{labels}}},MatchExpressions:[]LabelSelectorRequirement{{{requirements}}},}}"
+    )
 }

@@ -1,4 +1,4 @@
-//! Controller references: who owns what, who may adopt and who must let go.
+//! Adopts and releases objects through controller references, like upstream's ControllerRefManager.
 
 use std::sync::Arc;
 
@@ -8,40 +8,40 @@ use serde_json::{Value, json};
 
 use crate::error::{Error, ignore_not_found};
 
-/// The objects around a controller object, sorted by what they need.
+/// The candidates of an owner, classified by the action that they need.
 #[derive(Debug, Default)]
 pub struct Claim {
     /// Owned already and still matching.
     pub owned: Vec<Arc<Value>>,
-    /// Ownerless and matching: to be adopted.
+    /// Matching orphans to adopt.
     pub adopt: Vec<Arc<Value>>,
-    /// Owned but no longer matching: to be let go.
+    /// Owned objects that no longer match.
     pub release: Vec<Arc<Value>>,
 }
 
-/// Sorts candidates. An owner that is going away neither adopts nor releases.
+/// Classifies candidates. A terminating owner neither adopts nor releases.
 pub fn claim(
     owner: &Value,
     candidates: impl IntoIterator<Item = Arc<Value>>,
     selects: impl Fn(&Value) -> bool,
 ) -> Claim {
-    let ending = meta::deletion_timestamp(owner).is_some();
+    let terminating = meta::deletion_timestamp(owner).is_some();
     let mut claim = Claim::default();
     for object in candidates {
         let matches = selects(&object);
         match meta::controller_of(&object) {
             Some(controller) if controller["uid"] != owner["metadata"]["uid"] => {}
             Some(_) if matches => claim.owned.push(object),
-            Some(_) if !ending => claim.release.push(object),
-            None if matches && !ending && meta::deletion_timestamp(&object).is_none() => claim.adopt.push(object),
+            Some(_) if !terminating => claim.release.push(object),
+            None if matches && !terminating && meta::deletion_timestamp(&object).is_none() => claim.adopt.push(object),
             _ => {}
         }
     }
     claim
 }
 
-/// Performs a claim and returns everything owned afterwards.
-pub async fn carry_out(
+/// Adopts and releases objects, and returns all that are owned afterwards.
+pub async fn apply(
     client: &Client,
     owner: &Value,
     owner_resource: Resource<'_>,
@@ -50,7 +50,7 @@ pub async fn carry_out(
 ) -> Result<Vec<Arc<Value>>, Error> {
     let mut owned = claim.owned;
     if !claim.adopt.is_empty() {
-        check_owner_lives(client, owner, owner_resource).await?;
+        recheck_owner(client, owner, owner_resource).await?;
     }
     for object in claim.adopt {
         let references = json!([meta::controller_reference(owner)]);
@@ -65,8 +65,8 @@ pub async fn carry_out(
     Ok(owned)
 }
 
-/// A cached owner may be gone; adopting for it would only feed the garbage collector.
-async fn check_owner_lives(client: &Client, owner: &Value, resource: Resource<'_>) -> Result<(), Error> {
+/// Rereads the owner before adoption. If the cache is stale, the garbage collector would delete the adopted objects.
+async fn recheck_owner(client: &Client, owner: &Value, resource: Resource<'_>) -> Result<(), Error> {
     let live = client.get(resource, Some(meta::namespace(owner)), meta::name(owner)).await?;
     if meta::uid(&live) != meta::uid(owner) || meta::deletion_timestamp(&live).is_some() {
         return Err(Error::Object(format!("{} {} is being replaced or deleted", resource.kind, meta::key(owner))));
@@ -80,22 +80,22 @@ async fn patch_owners(
     object: &Value,
     references: Value,
 ) -> Result<Option<Value>, Error> {
-    // The uid makes the server refuse if another object has taken the name.
+    // The UID precondition guards against a recreated object.
     let patch = Patch::Strategic(json!({"metadata": {"uid": meta::uid(object), "ownerReferences": references}}));
-    let answer = client.patch(resource, Some(meta::namespace(object)), meta::name(object), None, &patch).await;
-    Ok(ignore_not_found(answer)?)
+    let response = client.patch(resource, Some(meta::namespace(object)), meta::name(object), None, &patch).await;
+    Ok(ignore_not_found(response)?)
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    fn pod(name: &str, owner: Option<&str>, app: &str, ending: bool) -> Arc<Value> {
+    fn pod(name: &str, owner: Option<&str>, app: &str, terminating: bool) -> Arc<Value> {
         let mut pod = json!({"metadata": {"name": name, "namespace": "n", "uid": name, "labels": {"app": app}}});
         if let Some(uid) = owner {
             pod["metadata"]["ownerReferences"] = json!([{"uid": uid, "controller": true}]);
         }
-        if ending {
+        if terminating {
             pod["metadata"]["deletionTimestamp"] = "2026-01-01T00:00:00Z".into();
         }
         Arc::new(pod)
@@ -122,8 +122,8 @@ mod tests {
         assert_eq!(names(&got.adopt), ["orphan"]);
         assert_eq!(names(&got.release), ["changed"]);
 
-        let ending = json!({"metadata": {"name": "o", "uid": "me", "deletionTimestamp": "2026-01-01T00:00:00Z"}});
-        let got = claim(&ending, pods(), web);
+        let terminating = json!({"metadata": {"name": "o", "uid": "me", "deletionTimestamp": "2026-01-01T00:00:00Z"}});
+        let got = claim(&terminating, pods(), web);
         assert_eq!(names(&got.owned), ["kept"]);
         assert!(got.adopt.is_empty() && got.release.is_empty());
     }

@@ -1,10 +1,10 @@
-//! Creating, deleting and claiming pods on behalf of a workload object: what all workload controllers do alike.
+//! Creates, deletes and claims pods on behalf of the workload controllers.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use apimachinery::meta;
+use apimachinery::{meta, tree};
 use client::resource::PODS;
 use client::{Change, Client, DeleteParams, Informer, WorkQueue};
 use futures_util::future::join_all;
@@ -15,9 +15,9 @@ use crate::context::Context;
 use crate::error::{Error, ignore_not_found};
 use crate::events::Events;
 use crate::expectations::Expectations;
-use crate::{object, worker};
+use crate::worker;
 
-/// Pods of one kind of owner.
+/// Pod operations and expectations for one kind of owner.
 pub struct PodControl {
     client: Client,
     events: Events,
@@ -28,7 +28,6 @@ pub struct PodControl {
 }
 
 impl PodControl {
-    /// Knows nothing yet.
     pub fn new(context: &Context) -> Arc<Self> {
         Arc::new(PodControl {
             client: context.client.clone(),
@@ -39,12 +38,12 @@ impl PodControl {
         })
     }
 
-    /// All pods.
+    /// Returns the shared informer for all pods.
     pub fn pods(&self) -> &Informer {
         &self.pods
     }
 
-    /// Wakes owners of `kind` for changes of their pods, and for an orphan every owner that could adopt it.
+    /// Enqueues an owner of `kind` when one of its pods changes, and every potential adopter when an orphan changes.
     pub fn watch(
         self: &Arc<Self>,
         owners: &Informer,
@@ -53,11 +52,11 @@ impl PodControl {
         selects: fn(&Value, &Value) -> bool,
     ) {
         let (this, owners, to) = (Arc::clone(self), owners.clone(), queue.clone());
-        let wake = move |pod: &Value| {
+        let enqueue_owners = move |pod: &Value| {
             let namespace = meta::namespace(pod);
             match meta::controller_of(pod) {
                 Some(controller) if controller["kind"] == kind => {
-                    to.add(format!("{namespace}/{}", object::text(controller, "/name")));
+                    to.add(format!("{namespace}/{}", tree::str_at(controller, &["name"])));
                 }
                 Some(_) => {}
                 None => {
@@ -71,16 +70,16 @@ impl PodControl {
             if let Change::Applied { old: Some(old), new } = &change
                 && meta::controller_of(old).map(|c| &c["uid"]) != meta::controller_of(new).map(|c| &c["uid"])
             {
-                wake(old);
+                enqueue_owners(old);
             }
-            wake(change.object());
+            enqueue_owners(change.object());
         });
     }
 
     fn observe(&self, change: &Change) {
         match change {
-            Change::Deleted(pod) => self.expectations.gone(meta::uid(pod)),
-            Change::Applied { new, .. } => self.expectations.seen(new),
+            Change::Deleted(pod) => self.expectations.remove(meta::uid(pod)),
+            Change::Applied { new, .. } => self.expectations.observe(new),
         }
         let pod = change.object();
         let orphan = matches!(change, Change::Applied { .. }) && meta::controller_of(pod).is_none();
@@ -96,7 +95,7 @@ impl PodControl {
         }
     }
 
-    /// The owner's pods and those it could adopt, by name.
+    /// Returns the owner's pods and the orphans of its namespace, sorted by name.
     pub fn candidates(&self, owner: &Value) -> Vec<Arc<Value>> {
         let namespace = meta::namespace(owner);
         let mut pods = self.pods.by_owner_uid(meta::uid(owner));
@@ -107,17 +106,18 @@ impl PodControl {
         pods
     }
 
-    /// How long at most the owner's earlier writes may stay unseen; `None` if all have been seen and it may act.
+    /// Returns the time until the owner's expectations expire, or `None` if they are satisfied.
     pub fn pending(&self, owner: &Value) -> Option<Duration> {
         self.expectations.pending(meta::uid(owner), Instant::now())
     }
 
-    /// The owner is gone.
+    /// Removes the expectations of a deleted owner.
     pub fn forget(&self, owner: &Value) {
         self.expectations.forget(meta::uid(owner));
     }
 
-    /// Creates in batches of 1, 2, 4 …: a quota or a broken template then costs one failed request, not hundreds.
+    /// Creates pods in slow-start batches of 1, 2, 4 and so on, so that an exhausted quota or an invalid template costs
+    /// one failed request instead of hundreds.
     pub async fn create(&self, owner: &Value, pods: &[Value]) -> Result<(), Error> {
         let mut rest = pods;
         let mut batch = 1;
@@ -132,32 +132,32 @@ impl PodControl {
         Ok(())
     }
 
-    /// Creates one pod.
+    /// Creates a pod and records an expectation and an event.
     pub async fn create_one(&self, owner: &Value, pod: &Value) -> Result<Value, Error> {
         let namespace = meta::namespace(owner);
         match self.client.create(PODS, Some(namespace), pod).await {
             Ok(created) => {
                 let (uid, name) = (meta::uid(&created), meta::name(&created));
-                self.expectations.created(meta::uid(owner), uid, Instant::now());
+                self.expectations.expect_creation(meta::uid(owner), uid, Instant::now());
                 if self.pods.get(namespace, name).is_some_and(|seen| meta::uid(&seen) == uid) {
-                    self.expectations.gone(uid);
+                    self.expectations.remove(uid);
                 }
-                self.events.note(owner, "Normal", "SuccessfulCreate", CREATE.succeeded(owner, name));
+                self.events.record(owner, "Normal", "SuccessfulCreate", CREATE.succeeded(owner, name));
                 Ok(created)
             }
             Err(error) => {
                 let error = Error::from(error);
-                // What a namespace that is going away refuses is nobody's failure, nor a name that is still taken.
+                // A terminating namespace or a name that is still in use does not merit a warning.
                 if !error.is_namespace_terminating() && !error.is_conflict() {
                     let message = CREATE.failed(owner, meta::name(pod), &error.to_string());
-                    self.events.note(owner, "Warning", "FailedCreate", message);
+                    self.events.record(owner, "Warning", "FailedCreate", message);
                 }
                 Err(error)
             }
         }
     }
 
-    /// Deletes pods, all at once.
+    /// Deletes the pods concurrently.
     pub async fn delete(&self, owner: &Value, victims: &[Arc<Value>]) -> Result<(), Error> {
         for result in join_all(victims.iter().map(|pod| self.delete_one(owner, pod))).await {
             result?;
@@ -167,16 +167,16 @@ impl PodControl {
 
     async fn delete_one(&self, owner: &Value, pod: &Value) -> Result<(), Error> {
         let (namespace, name, uid) = (meta::namespace(pod), meta::name(pod), meta::uid(pod));
-        self.expectations.deleted(meta::uid(owner), uid, Instant::now());
-        let only_this = DeleteParams { uid: Some(uid.to_owned()), ..DeleteParams::default() };
-        match ignore_not_found(self.client.delete(PODS, Some(namespace), name, &only_this).await) {
-            Ok(None) => self.expectations.gone(uid),
+        self.expectations.expect_deletion(meta::uid(owner), uid, Instant::now());
+        let preconditions = DeleteParams { uid: Some(uid.to_owned()), ..DeleteParams::default() };
+        match ignore_not_found(self.client.delete(PODS, Some(namespace), name, &preconditions).await) {
+            Ok(None) => self.expectations.remove(uid),
             Ok(Some(_)) => {
-                self.events.note(owner, "Normal", "SuccessfulDelete", DELETE.succeeded(owner, name));
+                self.events.record(owner, "Normal", "SuccessfulDelete", DELETE.succeeded(owner, name));
             }
             Err(error) => {
-                self.expectations.gone(uid);
-                self.events.note(owner, "Warning", "FailedDelete", DELETE.failed(owner, name, &error.to_string()));
+                self.expectations.remove(uid);
+                self.events.record(owner, "Warning", "FailedDelete", DELETE.failed(owner, name, &error.to_string()));
                 return Err(error.into());
             }
         }
@@ -184,17 +184,17 @@ impl PodControl {
     }
 }
 
-/// What is said of something done to a pod: StatefulSets have words of their own.
-struct Words {
+/// The verb forms for event messages. StatefulSets use a different message format.
+struct EventVerb {
     verb: &'static str,
     done: &'static str,
     doing: &'static str,
 }
 
-const CREATE: Words = Words { verb: "create", done: "Created", doing: "creating" };
-const DELETE: Words = Words { verb: "delete", done: "Deleted", doing: "deleting" };
+const CREATE: EventVerb = EventVerb { verb: "create", done: "Created", doing: "creating" };
+const DELETE: EventVerb = EventVerb { verb: "delete", done: "Deleted", doing: "deleting" };
 
-impl Words {
+impl EventVerb {
     fn of_set(&self, owner: &Value, pod: &str) -> Option<String> {
         let is_set = meta::kind(owner) == "StatefulSet";
         is_set.then(|| format!("{} Pod {pod} in StatefulSet {}", self.verb, meta::name(owner)))
@@ -215,7 +215,7 @@ impl Words {
     }
 }
 
-/// A pod of the owner's template, named by the server.
+/// Builds a pod from a template, with a generateName and a controller reference.
 pub fn from_template(owner: &Value, template: &Value) -> Value {
     let mut metadata = json!({
         "generateName": format!("{}-", meta::name(owner)),

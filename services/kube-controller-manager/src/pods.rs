@@ -1,62 +1,59 @@
-//! What controllers ask about pods.
+//! Pod predicates and accessors that several controllers share.
 
 use std::sync::Arc;
 
-use apimachinery::{meta, time};
+use apimachinery::{meta, time, tree};
 use client::Informer;
 use jiff::Timestamp;
 use serde_json::{Value, json};
 
-use crate::{clock, object};
+use crate::clock;
 
-/// Succeeded or Failed: it will never run again.
+/// Tells whether the phase is Succeeded or Failed.
 pub fn is_finished(pod: &Value) -> bool {
-    matches!(object::text(pod, "/status/phase"), "Succeeded" | "Failed")
+    matches!(tree::str_at(pod, &["status", "phase"]), "Succeeded" | "Failed")
 }
 
-/// The pods of a node, one at a time.
+/// Iterates over the pods bound to a node, without decoding the others.
 pub fn on_node(pods: &Informer, node: &str) -> impl Iterator<Item = Arc<Value>> {
-    pods.each_naming("nodeName", node).filter(move |pod| object::text(pod, "/spec/nodeName") == node)
+    pods.each_with_field("nodeName", node).filter(move |pod| tree::str_at(pod, &["spec", "nodeName"]) == node)
 }
 
-/// Whether deletion was asked for.
+/// Tells whether the pod has a deletion timestamp.
 pub fn is_terminating(pod: &Value) -> bool {
     meta::deletion_timestamp(pod).is_some()
 }
 
-/// Counts towards a workload's replicas.
+/// Tells whether the pod counts towards a workload's replicas.
 pub fn is_active(pod: &Value) -> bool {
     !is_finished(pod) && !is_terminating(pod)
 }
 
-/// Its Ready condition, whatever the status.
+/// Returns the Ready condition, regardless of its status.
 pub fn ready_condition(pod: &Value) -> Option<&Value> {
     meta::condition(pod, "Ready")
 }
 
-/// Ready is True.
 pub fn is_ready(pod: &Value) -> bool {
     meta::is_condition_true(pod, "Ready")
 }
 
-/// When it became ready, if it is.
+/// Returns the time at which the pod became ready, or `None` if it is not ready.
 pub fn ready_since(pod: &Value) -> Option<Timestamp> {
     let condition = ready_condition(pod).filter(|c| c["status"] == "True")?;
     clock::parse(condition["lastTransitionTime"].as_str()?)
 }
 
-/// Whether a ready pod has been so for long enough.
+/// A pod's availability with respect to minReadySeconds.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Availability {
-    /// Yes.
     Now,
-    /// Will be, if it stays ready.
+    /// Available at this time if the pod stays ready.
     At(Timestamp),
-    /// Not ready.
     No,
 }
 
-/// Ready for at least `min_ready_seconds`.
+/// Determines whether the pod has been ready for `min_ready_seconds`.
 pub fn availability(pod: &Value, min_ready_seconds: i64, now: Timestamp) -> Availability {
     if !is_ready(pod) {
         return Availability::No;
@@ -69,28 +66,34 @@ pub fn availability(pod: &Value, min_ready_seconds: i64, now: Timestamp) -> Avai
     if then <= now { Availability::Now } else { Availability::At(then) }
 }
 
-/// The condition that says why the control plane ends a pod.
+/// Builds the DisruptionTarget condition, which explains why the control plane terminates a pod.
 pub fn disruption_target(pod: &Value, reason: &str, message: &str, now: Timestamp) -> Value {
     json!({"type": "DisruptionTarget", "status": "True", "reason": reason, "message": message,
            "lastTransitionTime": time::rfc3339(now), "observedGeneration": meta::generation(pod)})
 }
 
-/// Bound, or known to a kubelet or to the scheduler: it exists as more than a wish.
+/// Tells whether the API server has stored the pod, which gives it a phase.
 pub fn is_created(pod: &Value) -> bool {
-    !object::text(pod, "/status/phase").is_empty()
+    !tree::str_at(pod, &["status", "phase"]).is_empty()
 }
 
-/// Its container processes run and it serves.
 pub fn is_running_and_ready(pod: &Value) -> bool {
-    object::text(pod, "/status/phase") == "Running" && is_ready(pod)
+    tree::str_at(pod, &["status", "phase"]) == "Running" && is_ready(pod)
 }
 
-/// The names of a pod's claims; an ephemeral volume's claim is named after both.
+/// Iterates over the names of a pod's PVCs, including `<pod>-<volume>` for ephemeral volumes.
 pub fn claims(pod: &Value) -> impl Iterator<Item = String> + '_ {
-    object::list(pod, "/spec/volumes").iter().filter_map(|volume| {
+    tree::items(pod, &["spec", "volumes"]).iter().filter_map(|volume| {
         if volume["ephemeral"].is_object() {
-            return Some(format!("{}-{}", meta::name(pod), object::text(volume, "/name")));
+            return Some(format!("{}-{}", meta::name(pod), tree::str_at(volume, &["name"])));
         }
         volume["persistentVolumeClaim"]["claimName"].as_str().map(str::to_owned)
     })
+}
+
+/// Iterates over the statuses of the init containers, then those of the regular containers.
+pub fn container_statuses(pod: &Value) -> impl Iterator<Item = &Value> {
+    tree::items(pod, &["status", "initContainerStatuses"])
+        .iter()
+        .chain(tree::items(pod, &["status", "containerStatuses"]))
 }

@@ -1,4 +1,4 @@
-//! The finalizers that keep storage from vanishing under whoever uses it: decisions are pure, [`apply`] writes.
+//! Protection finalizers, which block the deletion of objects that are in use. [`plan`] is pure and [`apply`] writes.
 
 use apimachinery::meta;
 use client::{Client, Resource};
@@ -6,8 +6,8 @@ use serde_json::Value;
 
 use crate::error::{Error, ignore_not_found};
 
-/// The finalizers to write, if they have to change: an object that is not going has ours, one that is going keeps it for
-/// as long as it is in use.
+/// Returns the new finalizers, or `None` if they are unchanged. The finalizer is added to live objects and removed from
+/// terminating ones that are no longer in use.
 pub fn plan(object: &Value, finalizer: &str, in_use: bool) -> Option<Vec<String>> {
     let now: Vec<String> = meta::finalizers(object).into_iter().map(str::to_owned).collect();
     let has = now.iter().any(|f| f == finalizer);
@@ -18,7 +18,7 @@ pub fn plan(object: &Value, finalizer: &str, in_use: bool) -> Option<Vec<String>
     }
 }
 
-/// Writes a plan.
+/// Writes the result of [`plan`], if there is one.
 pub async fn apply(
     client: &Client,
     resource: Resource<'_>,
@@ -26,7 +26,7 @@ pub async fn apply(
     plan: Option<Vec<String>>,
 ) -> Result<(), Error> {
     let Some(finalizers) = plan else { return Ok(()) };
-    // With upstream's API server this controller may update but not patch.
+    // Upstream's RBAC roles allow these controllers to update but not to patch.
     let mut new = object.clone();
     new["metadata"]["finalizers"] = finalizers.into();
     ignore_not_found(client.update(resource, Some(meta::namespace(object)), meta::name(object), &new).await)?;

@@ -1,41 +1,41 @@
-//! Every deletable resource of the cluster under watch, as one stream: what the garbage collector's graph, the quotas and
-//! the namespace controller's clean-up live on. Discovery is asked again whenever a definition of resources changes.
+//! Watches all deletable resources and merges their changes into one stream for the garbage collector, the quota
+//! controller and the namespace controller. Discovery is repeated whenever a CRD or an APIService changes.
 
 use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use apimachinery::tree;
 use client::{Change, Client, Informer, Resource};
 use parking_lot::Mutex;
 use tokio::sync::{Notify, mpsc};
 use tokio::task::AbortHandle;
 use tracing::{info, warn};
 
-use crate::context::Informers;
 use crate::discovery::{self, Discovered, Discovery};
+use crate::informers::Informers;
 use crate::worker;
 
-/// One change of one resource.
 pub type ResourceChange = (Resource<'static>, Change);
 
-/// What brings resources and takes them away.
+/// The resources whose objects add or remove other resources.
 const DEFINITIONS: [Resource<'static>; 2] = [
     Resource::new("apiextensions.k8s.io", "v1", "customresourcedefinitions", "CustomResourceDefinition", false),
     Resource::new("apiregistration.k8s.io", "v1", "apiservices", "APIService", false),
 ];
-/// Definitions come in bundles; the server needs a moment to serve them.
-const GATHER: Duration = Duration::from_millis(500);
-/// Changes that may wait for a subscriber: the others wait as informers keep them, which takes less.
-const AHEAD: usize = 256;
+/// Delay before rediscovery. CRDs are often installed in batches, and the server needs a moment to serve them.
+const COALESCE_DELAY: Duration = Duration::from_millis(500);
+/// Channel capacity per subscriber. Further changes stay in the informers' queues, where they take less memory.
+const CHANNEL_CAPACITY: usize = 256;
 
-/// Discovery's answer, kept, with an informer per deletable resource.
+/// The cached discovery result, with an informer for each deletable resource.
 pub struct Resources {
     client: Client,
     informers: Informers,
     state: Mutex<State>,
-    /// One refresh at a time; the loser finds the winner's result.
+    /// Serializes calls of `refresh`.
     refreshing: tokio::sync::Mutex<()>,
-    /// Watching the definitions is begun once.
+    /// True once the watch on [`DEFINITIONS`] has started.
     following: Mutex<bool>,
 }
 
@@ -48,7 +48,6 @@ struct State {
 }
 
 impl Resources {
-    /// Knows nothing yet.
     pub fn new(client: Client, informers: Informers) -> Self {
         Resources {
             client,
@@ -59,7 +58,7 @@ impl Resources {
         }
     }
 
-    /// Asks discovery, starts watching what is new and stops watching what is gone.
+    /// Runs discovery, starts informers for new resources and stops those of removed ones.
     pub async fn refresh(&self) -> Result<Discovery, client::Error> {
         let _one = self.refreshing.lock().await;
         let discovery = discovery::discover(&self.client).await?;
@@ -75,14 +74,14 @@ impl Resources {
         }
         let gone: Vec<_> = state.watched.keys().filter(|resource| !wanted.contains(resource)).copied().collect();
         for resource in gone {
-            info!("{} of {:?} are gone", resource.plural, resource.group);
+            info!(resource = resource.plural, group = resource.group, "resource is no longer served");
             state.watched.remove(&resource).into_iter().flatten().for_each(|task| task.abort());
             self.informers.stop(resource);
         }
         Ok(discovery)
     }
 
-    /// Refreshes until the server has answered once, and from then on when a definition changes.
+    /// Retries discovery until it has succeeded once, and starts refreshing on changes.
     pub async fn start(self: &Arc<Self>) {
         if !std::mem::replace(&mut *self.following.lock(), true) {
             tokio::spawn(Arc::clone(self).follow());
@@ -93,9 +92,9 @@ impl Resources {
                 return;
             }
             match self.refresh().await {
-                Ok(discovery) => info!("{} resources discovered", discovery.resources.len()),
+                Ok(discovery) => info!(resources = discovery.resources.len(), "discovery completed"),
                 Err(error) => {
-                    warn!("discovery: {error}; trying again");
+                    warn!(%error, "discovery failed, retrying");
                     tokio::time::sleep(backoff.next_delay()).await;
                 }
             }
@@ -107,25 +106,25 @@ impl Resources {
         for resource in DEFINITIONS {
             let changed = Arc::clone(&changed);
             worker::on_change(&self.informers.get(resource), move |change| {
-                if defines_otherwise(&change) {
+                if affects_discovery(&change) {
                     changed.notify_one();
                 }
             });
         }
         loop {
             changed.notified().await;
-            tokio::time::sleep(GATHER).await;
+            tokio::time::sleep(COALESCE_DELAY).await;
             let mut backoff = daemon::backoff::Backoff::default();
             while let Err(error) = self.refresh().await {
-                warn!("discovery: {error}; trying again");
+                warn!(%error, "discovery failed, retrying");
                 tokio::time::sleep(backoff.next_delay()).await;
             }
         }
     }
 
-    /// All changes of all deletable resources from now on, present objects first.
+    /// Subscribes to the changes of all deletable resources. Existing objects arrive first.
     pub fn subscribe(&self) -> mpsc::Receiver<ResourceChange> {
-        let (sender, receiver) = mpsc::channel(AHEAD);
+        let (sender, receiver) = mpsc::channel(CHANNEL_CAPACITY);
         let mut state = self.state.lock();
         for (resource, tasks) in &mut state.watched {
             tasks.push(forward(&self.informers, *resource, sender.clone()));
@@ -134,12 +133,12 @@ impl Resources {
         receiver
     }
 
-    /// The informers behind the stream.
+    /// Returns the informers of all watched resources.
     pub fn watched(&self) -> Vec<Informer> {
         self.state.lock().watched.keys().map(|resource| self.informers.get(*resource)).collect()
     }
 
-    /// The resource of a kind, asking discovery again if it is not known: a custom resource may have just appeared.
+    /// Maps a kind to its resource. A miss repeats discovery, because a CRD may just have been created.
     pub async fn of_kind(&self, api_version: &str, kind: &str) -> Result<Option<Resource<'static>>, client::Error> {
         if let Some(resource) = self.known_kind(api_version, kind) {
             return Ok(Some(resource));
@@ -148,25 +147,25 @@ impl Resources {
         Ok(self.known_kind(api_version, kind))
     }
 
-    /// The resource of that name, if discovery has seen it.
+    /// Finds a resource in the cached discovery result.
     pub fn of_plural(&self, group: &str, plural: &str) -> Option<Resource<'static>> {
         let known = self.state.lock().known.clone();
         known.iter().find(|d| d.resource.group == group && d.resource.plural == plural).map(|d| d.resource)
     }
 
     fn known_kind(&self, api_version: &str, kind: &str) -> Option<Resource<'static>> {
-        // Owner references keep the version of their time; the group is what identifies the kind.
+        // An owner reference can name an old version, so match only group and kind.
         let group = api_version.split_once('/').map_or("", |(group, _)| group);
         let known = self.state.lock().known.clone();
         known.iter().find(|d| d.resource.group == group && d.resource.kind == kind).map(|d| d.resource)
     }
 }
 
-/// Coming, going, another spec, or a condition such as Established or Available.
-fn defines_otherwise(change: &Change) -> bool {
+/// Tells whether a definition was added or deleted, or changed its spec or a condition such as Established.
+fn affects_discovery(change: &Change) -> bool {
     let Change::Applied { old: Some(old), new } = change else { return true };
     let conditions = |object: &serde_json::Value| {
-        let all = crate::object::list(object, "/status/conditions").iter();
+        let all = tree::items(object, &["status", "conditions"]).iter();
         all.map(|c| (c["type"].clone(), c["status"].clone())).collect::<Vec<_>>()
     };
     old["spec"] != new["spec"] || conditions(old) != conditions(new)
@@ -184,7 +183,7 @@ fn forward(informers: &Informers, resource: Resource<'static>, to: mpsc::Sender<
     task.abort_handle()
 }
 
-/// Events are many, own nothing and expire by themselves.
+/// Excludes Events, which are numerous, own nothing and expire by themselves.
 fn is_collectable(discovered: &Discovered) -> bool {
     discovered.can(&["list", "watch", "delete"]) && discovered.resource.plural != "events"
 }

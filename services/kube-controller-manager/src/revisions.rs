@@ -1,33 +1,32 @@
-//! ControllerRevisions: the history of a StatefulSet's or DaemonSet's template. The decisions are pure; [`History`]
-//! carries them out.
+//! ControllerRevisions: the template history of StatefulSets and DaemonSets. [`History`] writes; the rest is pure.
 //!
-//! A template that was there before takes its old revision again, with a new number: names follow content.
+//! Names are content hashes, so a rollback reuses the old revision and gives it a new number.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use apimachinery::meta;
 use apimachinery::selector::LabelSelector;
+use apimachinery::{meta, tree};
 use client::{Client, DeleteParams, Informer, Patch, Resource};
 use serde_json::{Value, json};
 
 use crate::error::{Error, ignore_not_found};
 use crate::resource::CONTROLLERREVISIONS;
-use crate::{hash, object, owners};
+use crate::{hash, owners};
 
-/// The label on pods: a DaemonSet's have the hash of their revision, a StatefulSet's its name.
+/// The pod label that holds the revision's hash for DaemonSets and the revision's name for StatefulSets.
 pub const HASH_LABEL: &str = "controller-revision-hash";
-/// The label on revisions of StatefulSets; those of DaemonSets have the same one as pods.
+/// The hash label of StatefulSet revisions. DaemonSet revisions use [`HASH_LABEL`].
 const SET_HASH_LABEL: &str = "controller.kubernetes.io/hash";
 
-/// What a revision keeps: a patch that puts the template back.
+/// Builds a revision's `data`: a strategic merge patch that restores the template.
 pub fn data(owner: &Value) -> Value {
     let mut template = owner["spec"]["template"].clone();
     template["$patch"] = "replace".into();
     json!({"spec": {"template": template}})
 }
 
-/// The template in a revision.
+/// Extracts the pod template from a revision.
 pub fn template(revision: &Value) -> Value {
     let mut template = revision["data"]["spec"]["template"].clone();
     if let Some(fields) = template.as_object_mut() {
@@ -36,29 +35,29 @@ pub fn template(revision: &Value) -> Value {
     template
 }
 
-/// The hash in a revision's label.
+/// Returns the value of a revision's hash label.
 pub fn hash_of(revision: &Value) -> &str {
     let hash = [HASH_LABEL, SET_HASH_LABEL].into_iter().find_map(|label| meta::label(revision, label));
     hash.unwrap_or_default()
 }
 
 fn number(revision: &Value) -> i64 {
-    object::int(revision, "/revision").unwrap_or(0)
+    tree::int_at(revision, &["revision"]).unwrap_or(0)
 }
 
-/// Oldest first; among equal numbers the one made first.
+/// Sorts by revision number, then by creation time and name.
 pub fn sort(revisions: &mut [Arc<Value>]) {
     revisions.sort_by_key(|r| (number(r), meta::creation_timestamp(r).to_owned(), meta::name(r).to_owned()));
 }
 
-/// Which revision the owner's template has.
+/// The revision that corresponds to the owner's current template.
 #[derive(Debug, PartialEq)]
 pub enum Choice {
-    /// This one, and it is the newest.
+    /// The latest revision already matches.
     Keep(Arc<Value>),
-    /// This older one, which becomes the newest under this number.
-    Raise(Arc<Value>, i64),
-    /// None yet; the newest gets this number.
+    /// An older revision matches and must get this number.
+    Renumber(Arc<Value>, i64),
+    /// No revision matches. Create one with this number.
     Create(i64),
 }
 
@@ -68,16 +67,16 @@ pub fn choose(owner: &Value, revisions: &[Arc<Value>]) -> Choice {
     let next = revisions.last().map_or(0, |r| number(r)) + 1;
     match revisions.iter().rev().find(|r| r["data"] == wanted) {
         Some(found) if number(found) == next - 1 => Choice::Keep(Arc::clone(found)),
-        Some(found) => Choice::Raise(Arc::clone(found), next),
+        Some(found) => Choice::Renumber(Arc::clone(found), next),
         None => Choice::Create(next),
     }
 }
 
-/// A new revision of the owner's template.
+/// Builds a ControllerRevision from the owner's template.
 pub fn new(owner: &Value, number: i64, collisions: Option<i64>) -> Value {
     let data = data(owner);
-    // A status that says 0 and one that says nothing yet mean the same, and have to give the same name: the controller
-    // may ask for a revision again before it has seen it.
+    // A collision count of 0 must give the same name as an unset one, because the controller can repeat the create
+    // before its cache has the revision.
     let hash = hash::label(&data.to_string(), collisions.filter(|count| *count > 0));
     let mut revision = json!({
         "apiVersion": "apps/v1", "kind": "ControllerRevision",
@@ -96,9 +95,9 @@ pub fn new(owner: &Value, number: i64, collisions: Option<i64>) -> Value {
     revision
 }
 
-/// Revisions beyond the owner's history limit that nothing `live` names, by name or by hash; oldest first.
+/// Returns the oldest revisions beyond the history limit. Those whose name or hash is in `live` are exempt.
 pub fn surplus(owner: &Value, revisions: &[Arc<Value>], live: &BTreeSet<String>) -> Vec<Arc<Value>> {
-    let limit = object::int(owner, "/spec/revisionHistoryLimit").unwrap_or(10);
+    let limit = tree::int_at(owner, &["spec", "revisionHistoryLimit"]).unwrap_or(10);
     let limit = usize::try_from(limit).unwrap_or(usize::MAX);
     let dead = revisions.iter().filter(|r| !live.contains(meta::name(r)) && !live.contains(hash_of(r)));
     let dead: Vec<Arc<Value>> = dead.cloned().collect();
@@ -108,32 +107,33 @@ pub fn surplus(owner: &Value, revisions: &[Arc<Value>], live: &BTreeSet<String>)
 
 /// Reads and writes the revisions of one kind of owner.
 pub struct History {
-    /// The API.
     pub client: Client,
-    /// All revisions.
     pub revisions: Informer,
-    /// The owner's kind.
     pub owner: Resource<'static>,
 }
 
 impl History {
-    /// The owner's revisions, oldest first. Ownerless ones that its selector matches are adopted.
+    /// Returns the owner's revisions, oldest first, after adopting matching orphans.
     pub async fn of(&self, owner: &Value, selector: &LabelSelector) -> Result<Vec<Arc<Value>>, Error> {
         let uid = meta::uid(owner);
         let mut candidates = self.revisions.list_namespace(meta::namespace(owner));
         candidates.retain(|r| meta::controller_of(r).is_none_or(|c| c["uid"] == uid));
         let claim = owners::claim(owner, candidates, |r| selector.matches(meta::labels(r)));
-        let mut revisions = owners::carry_out(&self.client, owner, self.owner, CONTROLLERREVISIONS, claim).await?;
+        let mut revisions = owners::apply(&self.client, owner, self.owner, CONTROLLERREVISIONS, claim).await?;
         sort(&mut revisions);
         Ok(revisions)
     }
 
-    /// The revision of the owner's template, made or raised as needed, and the owner's new collision count.
-    pub async fn settle(&self, owner: &Value, revisions: &[Arc<Value>]) -> Result<(Arc<Value>, Option<i64>), Error> {
-        let mut collisions = object::int(owner, "/status/collisionCount");
+    /// Creates or renumbers the revision of the current template as needed. Returns it with the new collision count.
+    pub async fn ensure_revision(
+        &self,
+        owner: &Value,
+        revisions: &[Arc<Value>],
+    ) -> Result<(Arc<Value>, Option<i64>), Error> {
+        let mut collisions = tree::int_at(owner, &["status", "collisionCount"]);
         let number = match choose(owner, revisions) {
             Choice::Keep(revision) => return Ok((revision, collisions)),
-            Choice::Raise(revision, number) => {
+            Choice::Renumber(revision, number) => {
                 let patch = Patch::Merge(json!({"metadata": {"uid": meta::uid(&revision)}, "revision": number}));
                 let namespace = Some(meta::namespace(owner));
                 let name = meta::name(&revision);
@@ -159,7 +159,7 @@ impl History {
         }
     }
 
-    /// Deletes what the history limit leaves no room for.
+    /// Deletes unused revisions beyond `spec.revisionHistoryLimit`.
     pub async fn truncate(
         &self,
         owner: &Value,
@@ -167,9 +167,9 @@ impl History {
         live: &BTreeSet<String>,
     ) -> Result<(), Error> {
         for revision in surplus(owner, revisions, live) {
-            let only_this = DeleteParams { uid: Some(meta::uid(&revision).to_owned()), ..DeleteParams::default() };
+            let preconditions = DeleteParams { uid: Some(meta::uid(&revision).to_owned()), ..DeleteParams::default() };
             let (namespace, name) = (Some(meta::namespace(owner)), meta::name(&revision));
-            ignore_not_found(self.client.delete(CONTROLLERREVISIONS, namespace, name, &only_this).await)?;
+            ignore_not_found(self.client.delete(CONTROLLERREVISIONS, namespace, name, &preconditions).await)?;
         }
         Ok(())
     }
@@ -196,7 +196,7 @@ mod tests {
     fn content_finds_its_old_revision() {
         let history = [revision("a", 1), revision("b", 2)];
         assert_eq!(choose(&owner("b"), &history), Choice::Keep(Arc::clone(&history[1])));
-        assert_eq!(choose(&owner("a"), &history), Choice::Raise(Arc::clone(&history[0]), 3));
+        assert_eq!(choose(&owner("a"), &history), Choice::Renumber(Arc::clone(&history[0]), 3));
         assert_eq!(choose(&owner("c"), &history), Choice::Create(3));
         assert_eq!(choose(&owner("a"), &[]), Choice::Create(1));
         assert_eq!(template(&history[0]), owner("a")["spec"]["template"]);

@@ -1,4 +1,4 @@
-//! The process's own HTTPS server: health for everyone who can reach it, metrics for whoever the API server permits.
+//! The HTTPS server: unauthenticated health checks, and metrics with delegated authentication and authorization.
 
 use std::convert::Infallible;
 use std::net::{IpAddr, SocketAddr};
@@ -25,29 +25,22 @@ use tokio::net::TcpListener;
 use crate::config::Config;
 use crate::metrics;
 
-/// The self-signed certificate is made anew at every start, so it need not last.
+/// Validity of the self-signed certificate, which is regenerated on every start.
 const CERTIFICATE_DAYS: u32 = 365;
 
-/// Why there is no server.
+/// A failure to start the server.
 #[derive(Debug, thiserror::Error)]
 pub enum ServerError {
-    /// The address is taken or not ours.
     #[error("--bind-address {address}: {source}")]
-    Bind {
-        /// Where it should have listened.
-        address: SocketAddr,
-        /// Why not.
-        source: std::io::Error,
-    },
-    /// A named certificate cannot be used.
+    Bind { address: SocketAddr, source: std::io::Error },
+    /// The configured certificate or key is unusable.
     #[error(transparent)]
     Tls(#[from] daemon::tls::TlsError),
-    /// No certificate could be made.
     #[error("self-signed certificate: {0}")]
     Certificate(String),
 }
 
-/// Listens, and serves until the end of the process. Port 0 switches the server off, as upstream.
+/// Binds the port and serves in the background until shutdown. Port 0 disables the server, as upstream.
 pub async fn start(config: &Config, client: Client, shutdown: Shutdown) -> Result<(), ServerError> {
     if config.secure_port == 0 {
         return Ok(());
@@ -65,9 +58,9 @@ pub async fn start(config: &Config, client: Client, shutdown: Shutdown) -> Resul
             let service = service_fn(move |request: Request<Incoming>| {
                 let client = client.clone();
                 let (head, _) = request.into_parts();
-                async move { Ok::<_, Infallible>(answer(&client, &head).await) }
+                async move { Ok::<_, Infallible>(handle(&client, &head).await) }
             });
-            // A peer that goes away in the middle is its own business.
+            // A client that disconnects early is not an error.
             let _ = auto::Builder::new(TokioExecutor::new()).serve_connection(TokioIo::new(stream), service).await;
         }
     }));
@@ -94,10 +87,10 @@ fn self_signed(address: IpAddr, alpn: &[&[u8]]) -> Result<Arc<rustls::ServerConf
     Ok(Arc::new(config))
 }
 
-async fn answer(client: &Client, request: &Parts) -> Response<Full<Bytes>> {
+async fn handle(client: &Client, request: &Parts) -> Response<Full<Bytes>> {
     match request.uri.path() {
         "/healthz" | "/livez" | "/readyz" => text(StatusCode::OK, "ok".to_owned()),
-        path @ "/metrics" => match permitted(client, request, path).await {
+        path @ "/metrics" => match authorize(client, request, path).await {
             Ok(()) => text(StatusCode::OK, metrics::render()),
             Err(refusal) => refusal,
         },
@@ -113,20 +106,20 @@ fn text(status: StatusCode, body: String) -> Response<Full<Bytes>> {
     response
 }
 
-/// Asks the API server who the bearer of the token is, and whether they may read the path.
-async fn permitted(client: &Client, request: &Parts, path: &str) -> Result<(), Response<Full<Bytes>>> {
+/// Authenticates the bearer token with a TokenReview and authorizes the path with a SubjectAccessReview.
+async fn authorize(client: &Client, request: &Parts, path: &str) -> Result<(), Response<Full<Bytes>>> {
     let unauthorized = || text(StatusCode::UNAUTHORIZED, "Unauthorized\n".to_owned());
     let header = request.headers.get(AUTHORIZATION).and_then(|value| value.to_str().ok());
     let token = header.and_then(|value| value.strip_prefix("Bearer ")).ok_or_else(unauthorized)?;
     let failed = |error: client::Error| text(StatusCode::INTERNAL_SERVER_ERROR, format!("{error}\n"));
     let review = json!({"apiVersion": "authentication.k8s.io/v1", "kind": "TokenReview", "spec": {"token": token}});
-    let answer = client.create(TOKENREVIEWS, None, &review).await.map_err(failed)?;
-    if answer["status"]["authenticated"] != true {
+    let response = client.create(TOKENREVIEWS, None, &review).await.map_err(failed)?;
+    if response["status"]["authenticated"] != true {
         return Err(unauthorized());
     }
-    let review = access_review(&answer["status"]["user"], path);
-    let answer = client.create(SUBJECTACCESSREVIEWS, None, &review).await.map_err(failed)?;
-    if answer["status"]["allowed"] == true {
+    let review = access_review(&response["status"]["user"], path);
+    let response = client.create(SUBJECTACCESSREVIEWS, None, &review).await.map_err(failed)?;
+    if response["status"]["allowed"] == true {
         return Ok(());
     }
     Err(text(StatusCode::FORBIDDEN, format!("forbidden: not permitted to get path {path:?}\n")))

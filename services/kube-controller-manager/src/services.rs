@@ -1,49 +1,47 @@
-//! What the endpoints controllers share: which Services a pod concerns, and what a Service's ports are at a pod.
+//! Code shared by the Endpoints and EndpointSlice controllers: pod selection and port resolution.
 
 use std::sync::Arc;
 
-use apimachinery::meta;
 use apimachinery::selector::LabelSelector;
+use apimachinery::{meta, tree};
 use client::{Change, Informer, WorkQueue};
 use serde_json::{Value, json};
 
-use crate::{object, pods, worker};
+use crate::{pods, worker};
 
-/// Marks both kinds of objects of a Service without an address of its own.
+/// The label on the Endpoints and EndpointSlices of a headless Service.
 pub const HEADLESS_LABEL: &str = "service.kubernetes.io/headless";
 
-/// The Service's pods are chosen by labels, so its endpoints are this process's business.
+/// Tells whether the controllers manage a Service's endpoints, which requires a selector.
 pub fn is_managed(service: &Value) -> bool {
-    object::text(service, "/spec/type") != "ExternalName"
-        && object::map(service, "/spec/selector").is_some_and(|selector| !selector.is_empty())
+    tree::str_at(service, &["spec", "type"]) != "ExternalName"
+        && tree::map_at(service, &["spec", "selector"]).is_some_and(|selector| !selector.is_empty())
 }
 
-/// Has no address of its own.
 pub fn is_headless(service: &Value) -> bool {
-    object::text(service, "/spec/clusterIP") == "None"
+    tree::str_at(service, &["spec", "clusterIP"]) == "None"
 }
 
-/// Unready pods count as ready.
 pub fn publishes_unready(service: &Value) -> bool {
     service["spec"]["publishNotReadyAddresses"] == true
 }
 
 fn selects(service: &Value, pod: &Value) -> bool {
-    let Some(selector) = object::map(service, "/spec/selector").filter(|s| !s.is_empty()) else { return false };
+    let Some(selector) = tree::map_at(service, &["spec", "selector"]).filter(|s| !s.is_empty()) else { return false };
     LabelSelector::from_map(selector).matches(meta::labels(pod))
 }
 
-/// The Service's pods that can have endpoints: with an address and not finished, in the order of their names.
+/// Returns the selected pods that have an IP and have not terminated, sorted by name.
 pub fn pods_of(service: &Value, all: &Informer) -> Vec<Arc<Value>> {
     let serves = |pod: &Arc<Value>| {
-        selects(service, pod) && !pods::is_finished(pod) && !object::text(pod, "/status/podIP").is_empty()
+        selects(service, pod) && !pods::is_finished(pod) && !tree::str_at(pod, &["status", "podIP"]).is_empty()
     };
     let mut chosen: Vec<Arc<Value>> = all.each_in(meta::namespace(service)).filter(serves).collect();
     chosen.sort_by(|a, b| meta::name(a).cmp(meta::name(b)));
     chosen
 }
 
-/// Wakes a Service for its own changes and for those of pods that it selects or did select.
+/// Enqueues a Service when it changes, or when a pod changes that it selects or used to select.
 pub fn watch(services: &Informer, pods: &Informer, queue: &WorkQueue<String>) {
     let to = queue.clone();
     worker::on_change(services, move |change| to.add(meta::key(change.object())));
@@ -53,7 +51,7 @@ pub fn watch(services: &Informer, pods: &Informer, queue: &WorkQueue<String>) {
             Change::Applied { old, new } => (old.as_ref(), new),
             Change::Deleted(last) => (None, last),
         };
-        if old.is_some_and(|old| shows_the_same(old, new)) {
+        if old.is_some_and(|old| is_endpoint_unchanged(old, new)) {
             return;
         }
         for service in services.list_namespace(meta::namespace(new)) {
@@ -64,53 +62,57 @@ pub fn watch(services: &Informer, pods: &Informer, queue: &WorkQueue<String>) {
     });
 }
 
-/// Nothing that an endpoint shows, or that decides whose endpoint it is, has changed.
-fn shows_the_same(old: &Value, new: &Value) -> bool {
+/// Tells whether a pod update leaves its endpoint and its Service membership unchanged.
+fn is_endpoint_unchanged(old: &Value, new: &Value) -> bool {
     let shown = |pod: &Value| {
-        let of = |pointer: &str| pod.pointer(pointer).cloned();
-        let fields = ["/metadata/labels", "/status/podIPs", "/status/podIP", "/status/phase", "/spec/nodeName"].map(of);
+        let fields = [
+            tree::at(pod, &["metadata", "labels"]).cloned(),
+            tree::at(pod, &["status", "podIPs"]).cloned(),
+            tree::at(pod, &["status", "podIP"]).cloned(),
+            tree::at(pod, &["status", "phase"]).cloned(),
+            tree::at(pod, &["spec", "nodeName"]).cloned(),
+        ];
         (fields, pods::is_terminating(pod), pods::is_ready(pod), meta::uid(pod).to_owned())
     };
     shown(old) == shown(new)
 }
 
-/// The Service's ports as they are at one pod, sorted. A named target that the pod does not have is left out.
-pub fn ports_at(service: &Value, pod: &Value) -> Vec<Value> {
+/// Resolves the Service's target ports for a pod and sorts them. Skips named ports that the pod lacks.
+pub fn resolve_ports(service: &Value, pod: &Value) -> Vec<Value> {
     let resolve = |port: &Value| {
         let protocol = port["protocol"].as_str().unwrap_or("TCP");
         let number = match &port["targetPort"] {
             Value::String(name) => container_port(pod, name, protocol)?,
             Value::Number(number) if number.as_i64() != Some(0) => number.as_i64()?,
-            _ => port["port"].as_i64()?,
+            _ => tree::int_at(port, &["port"])?,
         };
-        let mut resolved =
-            json!({"name": port["name"].as_str().unwrap_or_default(), "protocol": protocol, "port": number});
+        let mut resolved = json!({"name": tree::str_at(port, &["name"]), "protocol": protocol, "port": number});
         if let Some(application) = port["appProtocol"].as_str() {
             resolved["appProtocol"] = application.into();
         }
         Some(resolved)
     };
-    let mut ports: Vec<Value> = object::list(service, "/spec/ports").iter().filter_map(resolve).collect();
-    ports.sort_by_key(|port| (port["name"].to_string(), port["protocol"].to_string(), port["port"].as_i64()));
+    let mut ports: Vec<Value> = tree::items(service, &["spec", "ports"]).iter().filter_map(resolve).collect();
+    ports.sort_by_key(|port| (port["name"].to_string(), port["protocol"].to_string(), tree::int_at(port, &["port"])));
     ports
 }
 
 fn container_port(pod: &Value, name: &str, protocol: &str) -> Option<i64> {
-    let restartable = object::list(pod, "/spec/initContainers").iter().filter(|c| c["restartPolicy"] == "Always");
-    let containers = object::list(pod, "/spec/containers").iter().chain(restartable);
-    let mut ports = containers.flat_map(|c| object::list(c, "/ports"));
+    let restartable = tree::items(pod, &["spec", "initContainers"]).iter().filter(|c| c["restartPolicy"] == "Always");
+    let containers = tree::items(pod, &["spec", "containers"]).iter().chain(restartable);
+    let mut ports = containers.flat_map(|c| tree::items(c, &["ports"]));
     let found = ports.find(|p| p["name"] == name && p["protocol"].as_str().unwrap_or("TCP") == protocol)?;
-    found["containerPort"].as_i64()
+    tree::int_at(found, &["containerPort"])
 }
 
-/// The pod's stable host name, where this Service is the one that gives it.
+/// Returns the pod's hostname if this headless Service is its subdomain.
 pub fn hostname<'a>(service: &Value, pod: &'a Value) -> Option<&'a str> {
-    let hostname = object::text(pod, "/spec/hostname");
-    let subdomain = object::text(pod, "/spec/subdomain");
+    let hostname = tree::str_at(pod, &["spec", "hostname"]);
+    let subdomain = tree::str_at(pod, &["spec", "subdomain"]);
     (!hostname.is_empty() && is_headless(service) && subdomain == meta::name(service)).then_some(hostname)
 }
 
-/// A reference to the pod behind an endpoint.
+/// Builds the `targetRef` of a pod's endpoint.
 pub fn target(pod: &Value) -> Value {
     json!({"kind": "Pod", "namespace": meta::namespace(pod), "name": meta::name(pod), "uid": meta::uid(pod)})
 }

@@ -1,23 +1,28 @@
-//! What the controllers never read of an object, and therefore do not keep, and which objects they keep as text: of twenty
-//! thousand pods it is most of the memory.
-//! An object of a kind that is trimmed here must never be written back whole; patches and fresh reads are for that.
+//! Reduces the informer caches, which dominate memory in a cluster with tens of thousands of pods.
+//!
+//! Cached Pods, Nodes, ConfigMaps and Secrets keep only the fields that controllers read. They must never be written
+//! back in an update: patch them, or read them from the server first.
+//!
+//! The resources in [`COMPACT`] are cached as JSON text, and every read decodes a tree. Search them with
+//! `Informer::each` or `each_in`, so that only the matches are in memory as trees at the same time.
 
+use apimachinery::tree;
 use client::Resource;
 use client::resource::{CONFIGMAPS, ENDPOINTS, ENDPOINTSLICES, LEASES, NODES, PODS, SECRETS, SERVICEACCOUNTS};
 use serde_json::{Map, Value};
 
-/// Kept as text: a large cluster has tens of thousands of them, and most are looked at only when they change.
-pub const MANY: [Resource<'static>; 7] =
+/// Resources cached as JSON text. They are numerous, and most objects are read only when they change.
+pub const COMPACT: [Resource<'static>; 7] =
     [CONFIGMAPS, ENDPOINTS, ENDPOINTSLICES, LEASES, PODS, SECRETS, SERVICEACCOUNTS];
 
-/// What takes it away, for kinds that are many or large.
+/// Returns the trim function of a resource, if it has one.
 pub fn of(resource: Resource<'_>) -> Option<fn(&mut Value)> {
     [(PODS, pod as fn(&mut Value)), (NODES, node), (CONFIGMAPS, config_map), (SECRETS, secret)]
         .into_iter()
         .find_map(|(kind, trim)| (kind == resource).then_some(trim))
 }
 
-/// Keeps what decides about a pod's place, its amounts, its addresses and its end.
+/// Keeps the fields about placement, resources, addresses and termination.
 fn pod(pod: &mut Value) {
     if let Some(spec) = pod["spec"].as_object_mut() {
         keep(
@@ -39,7 +44,7 @@ fn pod(pod: &mut Value) {
             ],
         );
         if let Some(volumes) = spec.get_mut("volumes").and_then(Value::as_array_mut) {
-            // The others are made and unmade by the node alone.
+            // Only the kubelet handles these volume types.
             let local = ["projected", "configMap", "secret", "emptyDir", "downwardAPI", "hostPath", "image"];
             volumes.retain(|volume| local.iter().all(|kind| volume.get(kind).is_none()));
         }
@@ -47,7 +52,7 @@ fn pod(pod: &mut Value) {
             each(spec, containers, |container| {
                 keep(container, &["name", "ports", "resources", "restartPolicy"]);
                 if let Some(ports) = container.get_mut("ports").and_then(Value::as_array_mut) {
-                    // Services ask for ports by name only.
+                    // Container ports are needed only to resolve named target ports.
                     ports.retain(|port| port.get("name").is_some());
                 }
                 without_empty(container);
@@ -67,7 +72,7 @@ fn pod(pod: &mut Value) {
             each(status, statuses, |container| {
                 keep(container, &["name", "ready", "restartCount", "state", "lastState"]);
                 for state in ["state", "lastState"] {
-                    // Only an end has something to say: an exit code, and when.
+                    // Keep only terminated states, for their exit code and time.
                     if container.get(state).is_some_and(|state| state.get("terminated").is_none()) {
                         container.remove(state);
                     }
@@ -77,7 +82,7 @@ fn pod(pod: &mut Value) {
     }
 }
 
-/// Images are most of a node.
+/// Drops unused status fields, above all the image list, which is most of a Node.
 fn node(node: &mut Value) {
     if let Some(status) = node["status"].as_object_mut() {
         status.remove("images");
@@ -86,7 +91,7 @@ fn node(node: &mut Value) {
     }
 }
 
-/// Two of them are read here; others may be a megabyte.
+/// Drops the data, which can be a megabyte, except from the ConfigMaps that controllers read.
 fn config_map(map: &mut Value) {
     let read = ["kube-root-ca.crt", "cluster-info"].iter().any(|name| map["metadata"]["name"] == *name);
     if let Some(fields) = map.as_object_mut().filter(|_| !read) {
@@ -95,9 +100,9 @@ fn config_map(map: &mut Value) {
     }
 }
 
-/// Tokens are read here; the rest is nobody's business.
+/// Drops the data of all Secrets except bootstrap and service account tokens.
 fn secret(secret: &mut Value) {
-    let kind = secret["type"].as_str().unwrap_or_default();
+    let kind = tree::str_at(secret, &["type"]);
     let read = ["bootstrap.kubernetes.io/token", "kubernetes.io/service-account-token"].contains(&kind);
     if let Some(fields) = secret.as_object_mut().filter(|_| !read) {
         fields.remove("data");
@@ -113,7 +118,7 @@ fn each(fields: &mut Map<String, Value>, list: &str, change: impl Fn(&mut Map<St
     items.filter_map(Value::as_object_mut).for_each(change);
 }
 
-/// The API's "absent means empty" makes empty ones a waste.
+/// Removes empty maps and lists, which read the same as absent ones.
 fn without_empty(fields: &mut Map<String, Value>) {
     fields.retain(|_, value| match value {
         Value::Object(fields) => !fields.is_empty(),

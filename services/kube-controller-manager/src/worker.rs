@@ -1,4 +1,4 @@
-//! How a controller is driven: changes fill a queue of keys, a few workers bring each key up to date.
+//! The controller loop: informer events enqueue keys, and a few workers sync them.
 
 use std::collections::HashMap;
 use std::fmt::Display;
@@ -16,35 +16,34 @@ use tracing::{debug, warn};
 use crate::error::Error;
 use crate::metrics;
 
-/// What a successful pass leaves to do.
+/// The result of a successful sync.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Next {
-    /// Nothing until something changes.
+    /// Wait for the next change.
     Done,
-    /// Look again when this much time has passed: a deadline, never a poll.
+    /// Requeue after this delay. Use it for deadlines, not for polling.
     After(Duration),
 }
 
-/// Workers by queue, where the flags say something about it. Set once, before any controller starts.
+/// Worker counts by queue name, from the `--concurrent-*` flags. Set once, before any controller starts.
 static CONCURRENCY: OnceLock<HashMap<&'static str, usize>> = OnceLock::new();
 
-/// Takes what the flags say.
 pub fn set_concurrency(by_queue: HashMap<&'static str, usize>) {
     // A second run in the same process, as in tests, keeps the first one's numbers.
     let _ = CONCURRENCY.set(by_queue);
 }
 
-/// Calls `react` for everything that is there and for every change after that.
-pub fn on_change(informer: &Informer, mut react: impl FnMut(Change) + Send + 'static) {
+/// Spawns a task that calls `handler` for all cached objects and for every later change.
+pub fn on_change(informer: &Informer, mut handler: impl FnMut(Change) + Send + 'static) {
     let mut changes = informer.subscribe();
     tokio::spawn(async move {
         while let Some(change) = changes.recv().await {
-            react(change);
+            handler(change);
         }
     });
 }
 
-/// One deadline per key; a new one replaces the old, so a key that is looked at often does not gather timers.
+/// One requeue timer per key. A new timer replaces the old one, so that frequent syncs do not accumulate timers.
 struct Deadlines<K> {
     queue: WorkQueue<K>,
     timers: Mutex<HashMap<K, AbortHandle>>,
@@ -62,7 +61,8 @@ impl<K: Clone + Eq + Hash + Send + 'static> Deadlines<K> {
     }
 }
 
-/// Runs `workers` passes at a time, unless the flags say another number; never two for the same key. A failed pass comes back with exponential delay.
+/// Runs `workers` syncs concurrently, unless a flag overrides that number. Syncs of the same key are serialized, and
+/// failed ones are retried with exponential backoff.
 pub async fn run<K, F, Fut>(controller: &'static str, queue: WorkQueue<K>, workers: usize, sync: F)
 where
     K: Clone + Eq + Hash + Display + Send + 'static,
@@ -80,15 +80,15 @@ where
                     deadlines.set(&key, next);
                 }
                 Err(error) if error.is_namespace_terminating() => {
-                    debug!("{controller}: {key}: {error}");
+                    debug!(controller, %key, %error, "namespace is terminating, dropping key");
                     queue.forget(&key);
                     deadlines.set(&key, Next::Done);
                 }
                 Err(error) => {
                     if error.is_conflict() {
-                        debug!("{controller}: {key}: {error}; trying again");
+                        debug!(controller, %key, %error, "sync failed, requeuing");
                     } else {
-                        warn!("{controller}: {key}: {error}; trying again");
+                        warn!(controller, %key, %error, "sync failed, requeuing");
                     }
                     queue.add_rate_limited(key.clone());
                 }

@@ -1,6 +1,6 @@
 //! The parts of API objects that scheduling depends on. Parsing skips everything else.
 
-use client::follow::{Identity, Part};
+use client::follow::{Identity, PartialObject};
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
 
@@ -53,7 +53,7 @@ macro_rules! part {
             $($(#[$attribute])* pub $field: $type,)*
         }
 
-        impl Part for $name {
+        impl PartialObject for $name {
             fn identity(&self) -> Identity {
                 self.metadata.identity()
             }

@@ -1,22 +1,13 @@
 //! Parsed selectors, taints and tolerations.
 
 use apimachinery::selector::{LabelSelector, Operator, Requirement};
+use apimachinery::tree;
 use serde_json::{Value, json};
 
 use crate::objects::{Labels, PodSpec};
 
 pub fn label<'a>(labels: &'a Labels, key: &str) -> Option<&'a str> {
     labels.get(key)?.as_str()
-}
-
-/// Reads a list by JSON pointer; empty if it is absent.
-pub fn list<'a>(object: &'a Value, pointer: &str) -> &'a [Value] {
-    object.pointer(pointer).and_then(Value::as_array).map_or(&[], Vec::as_slice)
-}
-
-/// Reads a string by JSON pointer; empty if it is absent.
-pub fn text<'a>(object: &'a Value, pointer: &str) -> &'a str {
-    object.pointer(pointer).and_then(Value::as_str).unwrap_or_default()
 }
 
 /// A parsed NodeSelectorTerm, whose requirements must all be met.
@@ -32,8 +23,9 @@ const NAME_FIELD: &str = "metadata.name";
 
 impl NodeSelectorTerm {
     pub fn read(term: &Value) -> NodeSelectorTerm {
-        let read = |pointer| -> Option<Vec<Requirement>> { list(term, pointer).iter().map(requirement).collect() };
-        let (labels, fields) = (read("/matchExpressions"), read("/matchFields"));
+        let read = |list: &[Value]| -> Option<Vec<Requirement>> { list.iter().map(requirement).collect() };
+        let (labels, fields) =
+            (read(tree::items(term, &["matchExpressions"])), read(tree::items(term, &["matchFields"])));
         let is_invalid = labels.is_none() || fields.is_none();
         let (labels, fields) = (labels.unwrap_or_default(), fields.unwrap_or_default());
         NodeSelectorTerm { matches_nothing: is_invalid || labels.is_empty() && fields.is_empty(), labels, fields }
@@ -57,7 +49,7 @@ impl NodeSelectorTerm {
 }
 
 fn requirement(expression: &Value) -> Option<Requirement> {
-    let operator = match text(expression, "/operator") {
+    let operator = match tree::str_at(expression, &["operator"]) {
         "In" => Operator::In,
         "NotIn" => Operator::NotIn,
         "Exists" => Operator::Exists,
@@ -66,8 +58,8 @@ fn requirement(expression: &Value) -> Option<Requirement> {
         "Lt" => Operator::LessThan,
         _ => return None,
     };
-    let values = list(expression, "/values").iter().filter_map(Value::as_str).map(str::to_owned).collect();
-    Requirement::new(text(expression, "/key"), operator, values).ok()
+    let values = tree::items(expression, &["values"]).iter().filter_map(Value::as_str).map(str::to_owned).collect();
+    Requirement::new(tree::str_at(expression, &["key"]), operator, values).ok()
 }
 
 /// A pod's nodeSelector and required node affinity; upstream's `nodeaffinity.RequiredNodeAffinity`.
@@ -82,10 +74,11 @@ pub struct RequiredNodeAffinity {
 
 impl RequiredNodeAffinity {
     pub fn read(spec: &PodSpec) -> RequiredNodeAffinity {
-        let terms = spec
-            .affinity
-            .pointer("/nodeAffinity/requiredDuringSchedulingIgnoredDuringExecution/nodeSelectorTerms")
-            .and_then(Value::as_array);
+        let terms = tree::at(
+            &spec.affinity,
+            &["nodeAffinity", "requiredDuringSchedulingIgnoredDuringExecution", "nodeSelectorTerms"],
+        )
+        .and_then(Value::as_array);
         let id = match (spec.node_selector.is_empty(), terms) {
             (true, None) => String::new(),
             _ => format!("{:?}{terms:?}", spec.node_selector),
@@ -110,8 +103,9 @@ impl RequiredNodeAffinity {
 
 /// Parses the preferred node affinity into terms with their weights.
 pub fn read_preferred_node_affinity(spec: &PodSpec) -> Vec<(i64, NodeSelectorTerm)> {
-    let preferred = list(&spec.affinity, "/nodeAffinity/preferredDuringSchedulingIgnoredDuringExecution").iter();
-    preferred.map(|p| (p["weight"].as_i64().unwrap_or(0), NodeSelectorTerm::read(&p["preference"]))).collect()
+    let preferred =
+        tree::items(&spec.affinity, &["nodeAffinity", "preferredDuringSchedulingIgnoredDuringExecution"]).iter();
+    preferred.map(|p| (tree::int_at(p, &["weight"]).unwrap_or(0), NodeSelectorTerm::read(&p["preference"]))).collect()
 }
 
 /// Parses a label selector together with matchLabelKeys and mismatchLabelKeys, whose values come from the pod's own
@@ -123,7 +117,7 @@ pub fn selector_with(
     own_labels: &Labels,
 ) -> LabelSelector {
     let mut selector = selector.clone();
-    let mut expressions = list(&selector, "/matchExpressions").to_vec();
+    let mut expressions = tree::items(&selector, &["matchExpressions"]).to_vec();
     for (keys, operator) in [(match_label_keys, "In"), (mismatch_label_keys, "NotIn")] {
         for key in keys.iter().filter_map(Value::as_str) {
             if let Some(value) = label(own_labels, key) {
@@ -152,8 +146,11 @@ pub struct Taint {
 
 impl Taint {
     pub fn read(taint: &Value) -> Taint {
-        let of = |pointer| text(taint, pointer).to_owned();
-        Taint { key: of("/key"), value: of("/value"), effect: of("/effect") }
+        Taint {
+            key: tree::str_at(taint, &["key"]).to_owned(),
+            value: tree::str_at(taint, &["value"]).to_owned(),
+            effect: tree::str_at(taint, &["effect"]).to_owned(),
+        }
     }
 
     /// Tells whether the taint keeps new pods without a toleration away; PreferNoSchedule does not.
@@ -172,12 +169,11 @@ pub struct Toleration {
 
 impl Toleration {
     pub fn read(toleration: &Value) -> Toleration {
-        let of = |pointer| text(toleration, pointer).to_owned();
         Toleration {
-            key: of("/key"),
-            exists: text(toleration, "/operator") == "Exists",
-            value: of("/value"),
-            effect: of("/effect"),
+            key: tree::str_at(toleration, &["key"]).to_owned(),
+            exists: tree::str_at(toleration, &["operator"]) == "Exists",
+            value: tree::str_at(toleration, &["value"]).to_owned(),
+            effect: tree::str_at(toleration, &["effect"]).to_owned(),
         }
     }
 

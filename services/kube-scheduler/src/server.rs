@@ -5,6 +5,7 @@ use std::net::{IpAddr, SocketAddr};
 use std::path::PathBuf;
 use std::sync::Arc;
 
+use apimachinery::tree;
 use axum::extract::State;
 use axum::http::{HeaderMap, StatusCode, header};
 use axum::response::{IntoResponse, Response};
@@ -116,7 +117,7 @@ async fn metrics(
         Some(user) => match may_read(&shared.client, &user).await {
             Ok(true) => ([(header::CONTENT_TYPE, "text/plain; version=0.0.4")], shared.metrics.text()).into_response(),
             Ok(false) => {
-                let name = user["user"].as_str().unwrap_or_default();
+                let name = tree::str_at(user, &["user"]);
                 let text = format!("forbidden: User {name:?} cannot get path \"/metrics\"\n");
                 (StatusCode::FORBIDDEN, text).into_response()
             }

@@ -7,10 +7,11 @@ use std::fmt::Write;
 use std::sync::Arc;
 
 use apimachinery::selector::LabelSelector;
+use apimachinery::tree;
 use serde_json::Value;
 
 use crate::objects::Labels;
-use crate::selectors::{self, RequiredNodeAffinity, Taint, Toleration, list, selector_id, text, tolerates_taints};
+use crate::selectors::{self, RequiredNodeAffinity, Taint, Toleration, selector_id, tolerates_taints};
 
 /// Looks up the labels of a namespace.
 pub type NamespaceLabels<'a> = &'a dyn Fn(&str) -> Option<Arc<Labels>>;
@@ -130,17 +131,21 @@ pub fn read_spread_constraints(
     node_affinity: &Arc<RequiredNodeAffinity>,
     tolerations: &Arc<[Toleration]>,
 ) -> Vec<TopologySpreadConstraint> {
-    let is_hard = |c: &Value| text(c, "/whenUnsatisfiable") != "ScheduleAnyway";
+    let is_hard = |c: &Value| tree::str_at(c, &["whenUnsatisfiable"]) != "ScheduleAnyway";
     let topology_keys = |hard: bool| -> Vec<String> {
-        constraints.iter().filter(|c| is_hard(c) == hard).map(|c| text(c, "/topologyKey").to_owned()).collect()
+        constraints
+            .iter()
+            .filter(|c| is_hard(c) == hard)
+            .map(|c| tree::str_at(c, &["topologyKey"]).to_owned())
+            .collect()
     };
     let read = |constraint: &Value| {
-        let match_label_keys = list(constraint, "/matchLabelKeys");
+        let match_label_keys = tree::items(constraint, &["matchLabelKeys"]);
         let selector = selectors::selector_with(&constraint["labelSelector"], match_label_keys, &[], labels);
-        let topology_key = text(constraint, "/topologyKey").to_owned();
+        let topology_key = tree::str_at(constraint, &["topologyKey"]).to_owned();
         let is_hard = is_hard(constraint);
-        let honor_affinity = text(constraint, "/nodeAffinityPolicy") != "Ignore";
-        let honor_taints = text(constraint, "/nodeTaintsPolicy") == "Honor";
+        let honor_affinity = tree::str_at(constraint, &["nodeAffinityPolicy"]) != "Ignore";
+        let honor_taints = tree::str_at(constraint, &["nodeTaintsPolicy"]) == "Honor";
         let nodes = NodeMatcher {
             topology_keys: topology_keys(is_hard),
             node_affinity: (honor_affinity && !node_affinity.is_empty()).then(|| Arc::clone(node_affinity)),
@@ -149,9 +154,9 @@ pub fn read_spread_constraints(
         let matches_self = selector.matches(Some(labels));
         let pods = PodMatcher::Selectors { namespace: namespace.to_owned(), selectors: vec![selector] };
         TopologySpreadConstraint {
-            max_skew: constraint["maxSkew"].as_i64().unwrap_or(1),
+            max_skew: tree::int_at(constraint, &["maxSkew"]).unwrap_or(1),
             is_hard,
-            min_domains: constraint["minDomains"].as_i64().unwrap_or(1),
+            min_domains: tree::int_at(constraint, &["minDomains"]).unwrap_or(1),
             matches_self,
             count: Arc::new(CountQuery::new(topology_key.clone(), pods, nodes)),
             topology_key,
@@ -176,7 +181,7 @@ pub struct PodAffinityTerm {
 impl PodAffinityTerm {
     fn read(term: &Value, namespace: &str, labels: &Labels) -> PodAffinityTerm {
         let mut namespaces: Vec<String> =
-            list(term, "/namespaces").iter().filter_map(Value::as_str).map(str::to_owned).collect();
+            tree::items(term, &["namespaces"]).iter().filter_map(Value::as_str).map(str::to_owned).collect();
         let namespace_selector = match &term["namespaceSelector"] {
             Value::Null => None,
             selector => Some(LabelSelector::from_object(selector).unwrap_or_else(|_| LabelSelector::nothing())),
@@ -185,9 +190,10 @@ impl PodAffinityTerm {
             namespaces.push(namespace.to_owned());
         }
         namespaces.sort();
-        let (match_keys, mismatch_keys) = (list(term, "/matchLabelKeys"), list(term, "/mismatchLabelKeys"));
+        let (match_keys, mismatch_keys) =
+            (tree::items(term, &["matchLabelKeys"]), tree::items(term, &["mismatchLabelKeys"]));
         let selector = selectors::selector_with(&term["labelSelector"], match_keys, mismatch_keys, labels);
-        let topology_key = text(term, "/topologyKey").to_owned();
+        let topology_key = tree::str_at(term, &["topologyKey"]).to_owned();
         let mut id = format!("{topology_key}|{}|{namespaces:?}", selector_id(&selector));
         if let Some(selector) = &namespace_selector {
             // Writing to a String cannot fail.
@@ -227,8 +233,8 @@ pub struct PodAffinity {
 impl PodAffinity {
     /// Parses podAffinity or podAntiAffinity of a pod with these labels.
     pub fn read(affinity: &Value, namespace: &str, labels: &Labels) -> PodAffinity {
-        let required = list(affinity, "/requiredDuringSchedulingIgnoredDuringExecution").iter();
-        let preferred = list(affinity, "/preferredDuringSchedulingIgnoredDuringExecution").iter();
+        let required = tree::items(affinity, &["requiredDuringSchedulingIgnoredDuringExecution"]).iter();
+        let preferred = tree::items(affinity, &["preferredDuringSchedulingIgnoredDuringExecution"]).iter();
         let required: Vec<Arc<PodAffinityTerm>> =
             required.map(|term| Arc::new(PodAffinityTerm::read(term, namespace, labels))).collect();
         let all: Vec<PodAffinityTerm> = required.iter().map(|term| PodAffinityTerm::clone(term)).collect();
@@ -236,7 +242,7 @@ impl PodAffinity {
         let all_required = required.iter().map(count_all).collect();
         let read = |weighted: &Value| {
             let term = PodAffinityTerm::read(&weighted["podAffinityTerm"], namespace, labels);
-            (weighted["weight"].as_i64().unwrap_or(0), Arc::new(term))
+            (tree::int_at(weighted, &["weight"]).unwrap_or(0), Arc::new(term))
         };
         PodAffinity { required, preferred: preferred.map(read).collect(), all_required }
     }

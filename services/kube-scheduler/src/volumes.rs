@@ -7,13 +7,14 @@
 use std::collections::{BTreeSet, HashMap};
 
 use apimachinery::selector::LabelSelector;
+use apimachinery::tree;
 use serde_json::Value;
 
 use crate::node::Node;
 use crate::objects::{ClaimObject, ClassObject, CsiNodeObject, VolumeObject};
 use crate::pod::Pod;
 use crate::resource::quantity;
-use crate::selectors::{NodeSelectorTerm, label, list};
+use crate::selectors::{NodeSelectorTerm, label};
 
 /// Annotation of claims whose binding is complete.
 const BIND_COMPLETED: &str = "pv.kubernetes.io/bind-completed";
@@ -117,7 +118,7 @@ impl Volumes {
     /// Adds or updates a PersistentVolume.
     pub fn set_volume(&mut self, object: VolumeObject) {
         self.version += 1;
-        let terms = object.spec.node_affinity.pointer("/required/nodeSelectorTerms").and_then(Value::as_array);
+        let terms = tree::at(&object.spec.node_affinity, &["required", "nodeSelectorTerms"]).and_then(Value::as_array);
         let node_affinity = terms.map(|terms| terms.iter().map(NodeSelectorTerm::read).collect());
         if object.spec.claim_ref.is_some() {
             self.assumed.remove(&object.metadata.name);
@@ -252,9 +253,9 @@ impl Volumes {
     fn can_provision(&self, claim: &ClaimObject, node: &Node) -> bool {
         let Some(class) = self.classes.get(&claim.spec.storage_class_name) else { return false };
         let matches = |topology: &Value| {
-            list(topology, "/matchLabelExpressions").iter().all(|expression| {
+            tree::items(topology, &["matchLabelExpressions"]).iter().all(|expression| {
                 let value = expression["key"].as_str().and_then(|key| label(&node.labels, key));
-                value.is_some_and(|value| list(expression, "/values").iter().any(|v| v == value))
+                value.is_some_and(|value| tree::items(expression, &["values"]).iter().any(|v| v == value))
             })
         };
         !class.provisioner.is_empty()

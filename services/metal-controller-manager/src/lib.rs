@@ -1,10 +1,9 @@
-//! metal-controller-manager: what a cloud does for a cluster, done for one that has none.
+//! metal-controller-manager: the equivalent of a cloud controller manager for bare metal.
 //!
-//! Owns the addresses of Services of type LoadBalancer ([`pools`]: which Service has which; [`announce`]: which machine
-//! answers for it on the local network) and what Nodes say about their machines ([`nodes`]). One process of the cluster's
-//! control plane assigns; every machine may announce, for which a worker runs it with `--announce-only`. It must never
-//! translate packets (kube-proxy does) and never give an interface an address: it only answers who has it. Start reading at
-//! [`pools`]' plan, then [`announce`].
+//! Owns the addresses of LoadBalancer Services ([`pools`] allocates them, [`announce`] announces them on the local
+//! network) and the initialization of Nodes ([`nodes`]). The elected leader on the control plane allocates. Every
+//! machine can announce; workers run with `--announce-only`. It must never translate packets, which is kube-proxy's
+//! job, or assign an address to an interface. Start reading at the plan in [`pools`], then [`announce`].
 
 mod announce;
 mod nodes;
@@ -21,20 +20,19 @@ use crate::pools::Pool;
 const NAME: &str = "metal-controller-manager";
 const NAMESPACE: &str = "kube-system";
 
-/// Flags.
 #[derive(Clone, Debug, Parser)]
-#[command(name = NAME, about = "Node identities and load balancer addresses of machines without a cloud")]
+#[command(name = NAME, about = "Provides load balancer addresses and node initialization on bare metal")]
 struct Config {
-    /// How to reach and authenticate to the API server
+    /// Path to the kubeconfig file with the API server's address and credentials
     #[arg(long)]
     kubeconfig: PathBuf,
-    /// The Node object of this machine
+    /// Name of this machine's Node
     #[arg(long)]
     node_name: String,
-    /// Addresses for Services of type LoadBalancer, as NAME=NETWORK|FIRST-LAST|ADDRESS[,...]; may be repeated
+    /// Address pool for LoadBalancer Services, as NAME=NETWORK|FIRST-LAST|ADDRESS[,...]; may be repeated
     #[arg(long = "load-balancer-pool", value_name = "POOL")]
     load_balancer_pools: Vec<Pool>,
-    /// Announce addresses that others assign, and nothing else: what a worker does
+    /// Only announce load balancer addresses and do not allocate them. Used on worker nodes
     #[arg(long, conflicts_with = "load_balancer_pools")]
     announce_only: bool,
 }
@@ -42,7 +40,7 @@ struct Config {
 /// Runs until `shutdown`.
 ///
 /// # Errors
-/// Wrong arguments or an unusable kubeconfig.
+/// Invalid arguments or an unusable kubeconfig.
 pub fn run(args: Vec<String>, shutdown: Shutdown) -> Running {
     Box::pin(run_process(args, shutdown))
 }
@@ -50,7 +48,7 @@ pub fn run(args: Vec<String>, shutdown: Shutdown) -> Running {
 async fn run_process(args: Vec<String>, shutdown: Shutdown) -> Outcome {
     let config = Config::try_parse_from(args)?;
     let client = Client::from_kubeconfig(&config.kubeconfig)?;
-    // Who assigns also looks for those that are no load balancers any more.
+    // The allocator also needs Services that are no longer of type LoadBalancer, to release their addresses.
     let field_selector = if config.announce_only { "spec.type=LoadBalancer".to_owned() } else { String::new() };
     let params = InformerParams { field_selector, ..InformerParams::default() };
     let services = Informer::start(client.clone(), resource::SERVICES, params);
@@ -64,23 +62,23 @@ async fn run_process(args: Vec<String>, shutdown: Shutdown) -> Outcome {
         return Ok(());
     }
     let leading = lead(&client, &config.load_balancer_pools, &services);
-    // A machine that may lead is one of the control plane.
+    // Only control plane machines run without --announce-only.
     let beside = async { tokio::join!(leading, nodes::role::run(&client, &config.node_name)).0 };
     tokio::pin!(beside);
     tokio::select! {
-        // Ends with the shutdown, after it has handed its addresses on.
+        // Completes on shutdown, after releasing this machine's addresses.
         () = announcing => Ok(()),
         never = &mut beside => match never {},
     }
 }
 
-/// Assigns addresses and looks after Nodes whenever this process leads. Losing the lead is no reason to stop announcing.
+/// Runs the address and node controllers whenever this process is the leader. Announcing continues regardless.
 async fn lead(client: &Client, pools: &[Pool], services: &Informer) -> std::convert::Infallible {
     let identity = client::leader::identity(NAME);
     loop {
         let held = client::leader::acquire(client, NAMESPACE, NAME, &identity).await;
         tokio::select! {
-            () = held.lost() => tracing::warn!("leadership was lost"),
+            () = held.lost() => tracing::warn!("leader election lost"),
             () = pools::run(client, pools, services) => {}
             () = nodes::run(client) => {}
         }

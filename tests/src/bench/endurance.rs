@@ -7,7 +7,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 
 use anyhow::{Result, ensure};
-use client::follow::{News, follow};
+use client::follow::{Delta, follow};
 use client::resource::{DEPLOYMENTS, NAMESPACES, NODES, PODS, SERVICEACCOUNTS};
 use client::{Client, DeleteParams, ListParams};
 use serde_json::{Value, json};
@@ -51,7 +51,7 @@ pub async fn churn(corten: &Path, nodes: usize, rate: u32, length: Duration, lif
     let mut tasks = JoinSet::new();
     tasks.spawn(hollow::live(stack.client()?, nodes, START));
     let (sender, mut news) = mpsc::channel(256);
-    tasks.spawn(follow(stack.client()?, PODS, "spec.nodeName!=", sender, |news: News<Bound>| news));
+    tasks.spawn(follow(stack.client()?, PODS, "spec.nodeName!=", sender, |news: Delta<Bound>| news));
     println!("{nodes} nodes, {rate} pods in a second for {} s, each lives {} s", length.as_secs(), life.as_secs());
     println!(
         "  from creation until a pod is seen Running, which includes {} ms of a hollow kubelet",
@@ -73,7 +73,7 @@ pub async fn churn(corten: &Path, nodes: usize, rate: u32, length: Duration, lif
                 tasks.spawn(one(client.clone(), name, life, Arc::clone(&failed)));
                 while tasks.try_join_next().is_some() {}
             }
-            told = news.recv() => if let Some(News::Applied(pod)) = told
+            told = news.recv() => if let Some(Delta::Applied(pod)) = told
                 && &*pod.status.phase == "Running"
                 && let Some(since) = made.remove(&*pod.metadata.name)
             {

@@ -7,7 +7,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
 use anyhow::{Context as _, Result};
-use client::follow::{Identity, News, Part, follow};
+use client::follow::{Delta, Identity, PartialObject, follow};
 use client::resource::{LEASES, NAMESPACES, NODES, PODS};
 use client::{Client, DeleteParams, Patch};
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
@@ -65,7 +65,7 @@ pub struct Status {
     pub phase: Box<str>,
 }
 
-impl Part for Bound {
+impl PartialObject for Bound {
     fn identity(&self) -> Identity {
         let Metadata { namespace, name, uid, resource_version, .. } = self.metadata.clone();
         Identity { namespace, name, uid, resource_version }
@@ -137,7 +137,7 @@ pub async fn live_but(client: Client, nodes: usize, delay: Duration, lost: Arc<A
     let requests = Arc::new(Semaphore::new(CONCURRENCY));
     let (sender, mut news) = mpsc::channel(256);
     let mut tasks = JoinSet::new();
-    tasks.spawn(follow(client.clone(), PODS, "spec.nodeName!=", sender, |news: News<Bound>| news));
+    tasks.spawn(follow(client.clone(), PODS, "spec.nodeName!=", sender, |news: Delta<Bound>| news));
     tasks.spawn(renew(client.clone(), nodes, Arc::clone(&lost)));
     let dead = |node: &str| {
         let number = node.rsplit_once('-').and_then(|(_, number)| number.parse::<usize>().ok());
@@ -146,15 +146,15 @@ pub async fn live_but(client: Client, nodes: usize, delay: Duration, lost: Arc<A
     let mut started = HashSet::new();
     while let Some(told) = news.recv().await {
         match told {
-            News::Applied(pod) if dead(&pod.spec.node_name) => {}
-            News::Applied(pod) if pod.metadata.deletion_timestamp.is_some() => {
+            Delta::Applied(pod) if dead(&pod.spec.node_name) => {}
+            Delta::Applied(pod) if pod.metadata.deletion_timestamp.is_some() => {
                 tasks.spawn(remove(client.clone(), pod, Arc::clone(&requests)));
             }
-            News::Applied(pod) if &*pod.status.phase == "Pending" && started.insert(pod.metadata.uid.clone()) => {
+            Delta::Applied(pod) if &*pod.status.phase == "Pending" && started.insert(pod.metadata.uid.clone()) => {
                 tasks.spawn(run_pod(client.clone(), pod, delay, Arc::clone(&requests)));
             }
-            News::Gone(id) => drop(started.remove(&id.uid)),
-            News::Applied(_) | News::Synced => {}
+            Delta::Deleted(id) => drop(started.remove(&id.uid)),
+            Delta::Applied(_) | Delta::Synced => {}
         }
         // The ends of finished tasks would pile up otherwise.
         while tasks.try_join_next().is_some() {}

@@ -4,7 +4,7 @@ use std::path::Path;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, ensure};
-use client::follow::{Identity, News, Part, follow};
+use client::follow::{Delta, Identity, PartialObject, follow};
 use client::resource::{NAMESPACES, PODS, SERVICEACCOUNTS};
 use client::{Client, Resource};
 use serde::Deserialize;
@@ -44,7 +44,7 @@ struct Spec {
     node_name: Box<str>,
 }
 
-impl Part for Placed {
+impl PartialObject for Placed {
     fn identity(&self) -> Identity {
         let Metadata { namespace, name, uid, resource_version } = self.metadata.clone();
         Identity { namespace, name, uid, resource_version }
@@ -85,7 +85,8 @@ pub async fn run(shape: &Shape, sizes: &Sizes, kubeconfig: Option<&Path>, progra
     })
     .await?;
     let (sender, mut news) = mpsc::channel(256);
-    let watching = tokio::spawn(follow(client()?, PODS, "metadata.namespace=bench", sender, |news: News<Placed>| news));
+    let watching =
+        tokio::spawn(follow(client()?, PODS, "metadata.namespace=bench", sender, |news: Delta<Placed>| news));
     let (before_pod, measured_pod) = (shape.before_pod, shape.pod);
     let bound_before = if shape.name == "Unschedulable" { 0 } else { before };
     let creating =
@@ -119,13 +120,13 @@ fn without_uid(mut pod: serde_json::Value) -> serde_json::Value {
 }
 
 /// Waits until so many pods of a kind have a node; returns when each got it.
-async fn until_bound(news: &mut mpsc::Receiver<News<Placed>>, kind: &str, count: usize) -> Result<Vec<Instant>> {
+async fn until_bound(news: &mut mpsc::Receiver<Delta<Placed>>, kind: &str, count: usize) -> Result<Vec<Instant>> {
     let mut bound = std::collections::HashSet::new();
     let mut times = Vec::new();
     let waiting = async {
         while times.len() < count {
             let Some(told) = news.recv().await else { break };
-            if let News::Applied(pod) = told
+            if let Delta::Applied(pod) = told
                 && pod.metadata.name.starts_with(kind)
                 && !pod.spec.node_name.is_empty()
                 && bound.insert(pod.metadata.uid)

@@ -1,8 +1,9 @@
-//! persistentvolume-attach-detach-controller: has a storage driver attach volumes to the nodes whose pods use them, by
-//! VolumeAttachments, and detach them when no pod does. Volumes of drivers that need no attaching are left alone.
+//! persistentvolume-attach-detach-controller: creates VolumeAttachments for the nodes whose pods use a CSI volume, and
+//! deletes them when no pod does. It skips drivers that do not require attachment.
 //!
-//! A node learns of its volumes by status.volumesAttached, and one leaves that list before its VolumeAttachment goes: a
-//! kubelet never mounts what is being detached. One worker, so that nothing is reported while it is being taken away.
+//! A volume is removed from the node's `status.volumesAttached` before its VolumeAttachment is deleted, so that the
+//! kubelet never mounts a volume that is being detached. A single worker keeps status updates from racing with
+//! detaches.
 
 mod plan;
 #[cfg(test)]
@@ -12,7 +13,7 @@ use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
 use std::time::Instant;
 
-use apimachinery::meta;
+use apimachinery::{meta, tree};
 use client::resource::{NODES, PERSISTENTVOLUMECLAIMS, PERSISTENTVOLUMES, PODS};
 use client::{Change, Client, DeleteParams, Informer, Patch, WorkQueue};
 use parking_lot::Mutex;
@@ -23,9 +24,9 @@ use self::plan::{Action, User};
 use crate::context::Context;
 use crate::error::{Error, ignore_not_found};
 use crate::events::Events;
+use crate::pods;
 use crate::resource::{CSIDRIVERS, VOLUMEATTACHMENTS};
 use crate::worker::{self, Next};
-use crate::{object, pods};
 
 /// Prefixes of the queue's keys.
 const VOLUME: &str = "volume/";
@@ -40,21 +41,21 @@ struct Controller {
     volumes: Informer,
     attachments: Informer,
     drivers: Informer,
-    /// What this process remembers of its own writes; nothing of it is needed after a restart.
-    memory: Mutex<Memory>,
+    /// Transient state that need not survive a restart.
+    state: Mutex<State>,
 }
 
 #[derive(Default)]
-struct Memory {
-    /// Since when an attachment has had no user, by uid.
+struct State {
+    /// The time at which each attachment became unused, by UID.
     unused: HashMap<String, Instant>,
-    /// Attachments that are being taken away, by uid: nodes no longer hear of them, whatever the informer says yet.
+    /// UIDs of attachments that are being deleted. They are omitted from node statuses even if the cache still has
+    /// them.
     detaching: HashSet<String>,
-    /// Pods that were told that they cannot have a volume: pod uid and volume.
-    refused: HashSet<(String, String)>,
+    /// Pairs of pod UID and volume for which a Multi-Attach error has been reported.
+    multi_attach_reported: HashSet<(String, String)>,
 }
 
-/// Runs the controller.
 pub async fn run(context: Context) {
     let controller = Arc::new(Controller {
         pods: context.informers.get(PODS),
@@ -65,7 +66,7 @@ pub async fn run(context: Context) {
         drivers: context.informers.get(CSIDRIVERS),
         client: context.client,
         events: context.events,
-        memory: Mutex::default(),
+        state: Mutex::default(),
     });
     let all = [
         &controller.pods,
@@ -84,23 +85,23 @@ pub async fn run(context: Context) {
     worker::run("attach-detach", queue, 1, |key| sync(&controller, key)).await;
 }
 
-/// Pods, claims, volumes and drivers say what should be attached.
+/// Watches the desired state: pods, claims, volumes and drivers.
 fn watch_users(controller: &Arc<Controller>, queue: &WorkQueue<String>) {
     let (this, to) = (Arc::clone(controller), queue.clone());
     worker::on_change(&controller.pods, move |change| {
         let pod = change.object();
         for claim in pods::claims(pod) {
             if let Some(claim) = this.claims.get(meta::namespace(pod), &claim) {
-                to.add(format!("{VOLUME}{}", object::text(&claim, "/spec/volumeName")));
+                to.add(format!("{VOLUME}{}", tree::str_at(&claim, &["spec", "volumeName"])));
             }
         }
         if let Change::Deleted(pod) = &change {
-            this.memory.lock().refused.retain(|(uid, _)| uid != meta::uid(pod));
+            this.state.lock().multi_attach_reported.retain(|(uid, _)| uid != meta::uid(pod));
         }
     });
     let to = queue.clone();
     worker::on_change(&controller.claims, move |change| {
-        to.add(format!("{VOLUME}{}", object::text(change.object(), "/spec/volumeName")));
+        to.add(format!("{VOLUME}{}", tree::str_at(change.object(), &["spec", "volumeName"])));
     });
     let to = queue.clone();
     worker::on_change(&controller.volumes, move |change| {
@@ -112,32 +113,32 @@ fn watch_users(controller: &Arc<Controller>, queue: &WorkQueue<String>) {
     });
 }
 
-/// Attachments and nodes say what is.
+/// Watches the actual state: attachments and nodes.
 fn watch_attachments(controller: &Arc<Controller>, queue: &WorkQueue<String>) {
     let (this, to) = (Arc::clone(controller), queue.clone());
     worker::on_change(&controller.attachments, move |change| {
         let attachment = change.object();
         match &change {
-            Change::Applied { old, new } => this.tell(old.as_deref(), new),
+            Change::Applied { old, new } => this.record_outcome(old.as_deref(), new),
             Change::Deleted(gone) => {
-                let mut memory = this.memory.lock();
-                memory.detaching.remove(meta::uid(gone));
-                memory.unused.remove(meta::uid(gone));
+                let mut state = this.state.lock();
+                state.detaching.remove(meta::uid(gone));
+                state.unused.remove(meta::uid(gone));
             }
         }
         to.add(format!("{VOLUME}{}", plan::volume_of(attachment)));
-        to.add(format!("{NODE}{}", object::text(attachment, "/spec/nodeName")));
+        to.add(format!("{NODE}{}", tree::str_at(attachment, &["spec", "nodeName"])));
     });
     let (this, to) = (Arc::clone(controller), queue.clone());
     worker::on_change(&controller.nodes, move |change| {
         if let Change::Applied { old: Some(old), new } = &change
-            && !plan::matters(old, new)
+            && !plan::is_relevant_update(old, new)
         {
             return;
         }
         let name = meta::name(change.object());
         to.add(format!("{NODE}{name}"));
-        for attachment in this.attachments.list().iter().filter(|a| object::text(a, "/spec/nodeName") == name) {
+        for attachment in this.attachments.list().iter().filter(|a| tree::str_at(a, &["spec", "nodeName"]) == name) {
             to.add(format!("{VOLUME}{}", plan::volume_of(attachment)));
         }
     });
@@ -146,7 +147,7 @@ fn watch_attachments(controller: &Arc<Controller>, queue: &WorkQueue<String>) {
 async fn sync(controller: &Controller, key: String) -> Result<Next, Error> {
     match (key.strip_prefix(VOLUME), key.strip_prefix(NODE)) {
         (Some(name), _) => controller.volume(name).await,
-        (None, Some(name)) => controller.report(name).await.map(|()| Next::Done),
+        (None, Some(name)) => controller.update_node_status(name).await.map(|()| Next::Done),
         (None, None) => Ok(Next::Done),
     }
 }
@@ -158,7 +159,7 @@ impl Controller {
         };
         let attachments: Vec<Arc<Value>> =
             self.attachments.list().into_iter().filter(|a| plan::volume_of(a) == name).collect();
-        let driver = self.drivers.get("", object::text(&volume, "/spec/csi/driver"));
+        let driver = self.drivers.get("", tree::str_at(&volume, &["spec", "csi", "driver"]));
         let wanted = !driver.is_some_and(|driver| driver["spec"]["attachRequired"] == false);
         if !wanted && attachments.is_empty() {
             return Ok(Next::Done);
@@ -166,15 +167,15 @@ impl Controller {
         let pods = if wanted { self.users(&volume) } else { Vec::new() };
         let users: Vec<User<'_>> = pods.iter().map(|pod| User::of(pod)).collect();
         let actions = {
-            let mut memory = self.memory.lock();
+            let mut state = self.state.lock();
             let node = |name: &str| self.nodes.get("", name);
             let now = Instant::now();
             let mut unused_for = |uid: &str, unused: bool| {
                 if !unused {
-                    memory.unused.remove(uid);
+                    state.unused.remove(uid);
                     return std::time::Duration::ZERO;
                 }
-                now - *memory.unused.entry(uid.to_owned()).or_insert(now)
+                now - *state.unused.entry(uid.to_owned()).or_insert(now)
             };
             plan::plan(&volume, &users, &attachments, node, &mut unused_for)
         };
@@ -183,31 +184,32 @@ impl Controller {
             match action {
                 Action::Attach { node } => self.attach(&volume, &node).await?,
                 Action::Detach { attachment } => self.detach(&attachment).await?,
-                Action::Refuse { node, message } => self.refuse(&volume, &pods, &node, &message),
+                Action::MultiAttachError { node, message } => self.report_multi_attach(&volume, &pods, &node, &message),
                 Action::Wait(delay) => next = Next::After(delay),
             }
         }
         Ok(next)
     }
 
-    /// The pods that use a volume.
+    /// Returns the pods that use a volume, oldest first.
     fn users(&self, volume: &Value) -> Vec<Arc<Value>> {
         let claim = &volume["spec"]["claimRef"];
-        let (namespace, name) = (object::text(claim, "/namespace"), object::text(claim, "/name"));
+        let (namespace, name) = (tree::str_at(claim, &["namespace"]), tree::str_at(claim, &["name"]));
         let bound = self.claims.get(namespace, name).filter(|found| {
-            found["metadata"]["uid"] == claim["uid"] && object::text(found, "/spec/volumeName") == meta::name(volume)
+            found["metadata"]["uid"] == claim["uid"]
+                && tree::str_at(found, &["spec", "volumeName"]) == meta::name(volume)
         });
         if bound.is_none() {
             return Vec::new();
         }
-        let uses = |pod: &Arc<Value>| plan::holds(pod) && pods::claims(pod).any(|claim| claim == name);
+        let uses = |pod: &Arc<Value>| plan::needs_volumes(pod) && pods::claims(pod).any(|claim| claim == name);
         let mut users: Vec<Arc<Value>> = self.pods.each_in(namespace).filter(uses).collect();
         users.sort_by_cached_key(|pod| (meta::creation_timestamp(pod).to_owned(), meta::name(pod).to_owned()));
         users
     }
 
     async fn attach(&self, volume: &Value, node: &str) -> Result<(), Error> {
-        info!("attaching volume {} to node {node}", meta::name(volume));
+        info!(volume = meta::name(volume), node, "attaching volume");
         match self.client.create(VOLUMEATTACHMENTS, None, &plan::attachment(volume, node)).await {
             Err(error) if !error.is_already_exists() => Err(error.into()),
             _ => Ok(()),
@@ -215,56 +217,59 @@ impl Controller {
     }
 
     async fn detach(&self, attachment: &Value) -> Result<(), Error> {
-        let node = object::text(attachment, "/spec/nodeName");
+        let node = tree::str_at(attachment, &["spec", "nodeName"]);
         let uid = meta::uid(attachment).to_owned();
-        info!("detaching volume {} from node {node}", plan::volume_of(attachment));
-        self.memory.lock().detaching.insert(uid.clone());
+        info!(volume = plan::volume_of(attachment), node, "detaching volume");
+        self.state.lock().detaching.insert(uid.clone());
         let deleted = async {
-            self.report(node).await?;
-            let only_this = DeleteParams { uid: Some(uid.clone()), ..DeleteParams::default() };
-            let answer = self.client.delete(VOLUMEATTACHMENTS, None, meta::name(attachment), &only_this).await;
-            ignore_not_found(answer)?;
+            self.update_node_status(node).await?;
+            let preconditions = DeleteParams { uid: Some(uid.clone()), ..DeleteParams::default() };
+            let response = self.client.delete(VOLUMEATTACHMENTS, None, meta::name(attachment), &preconditions).await;
+            ignore_not_found(response)?;
             Ok(())
         };
         let result = deleted.await;
         if result.is_err() {
-            self.memory.lock().detaching.remove(&uid);
+            self.state.lock().detaching.remove(&uid);
         }
         result
     }
 
-    fn refuse(&self, volume: &Value, pods: &[Arc<Value>], node: &str, message: &str) {
-        for pod in pods.iter().filter(|pod| object::text(pod, "/spec/nodeName") == node) {
+    fn report_multi_attach(&self, volume: &Value, pods: &[Arc<Value>], node: &str, message: &str) {
+        for pod in pods.iter().filter(|pod| tree::str_at(pod, &["spec", "nodeName"]) == node) {
             let key = (meta::uid(pod).to_owned(), meta::name(volume).to_owned());
-            if self.memory.lock().refused.insert(key) {
-                self.events.note(pod, "Warning", "FailedAttachVolume", message.to_owned());
+            if self.state.lock().multi_attach_reported.insert(key) {
+                self.events.record(pod, "Warning", "FailedAttachVolume", message.to_owned());
             }
         }
     }
 
-    /// Tells the pods that wait for an attachment how it went.
-    fn tell(&self, old: Option<&Value>, new: &Value) {
+    /// Records an attachment's success or failure as events on the waiting pods.
+    fn record_outcome(&self, old: Option<&Value>, new: &Value) {
         let Some((kind, reason, message)) = plan::outcome(old, new) else { return };
         let Some(volume) = self.volumes.get("", plan::volume_of(new)) else { return };
-        let node = object::text(new, "/spec/nodeName");
-        for pod in self.users(&volume).iter().filter(|pod| object::text(pod, "/spec/nodeName") == node) {
-            self.events.note(pod, kind, reason, message.clone());
-            self.memory.lock().refused.remove(&(meta::uid(pod).to_owned(), meta::name(&volume).to_owned()));
+        let node = tree::str_at(new, &["spec", "nodeName"]);
+        for pod in self.users(&volume).iter().filter(|pod| tree::str_at(pod, &["spec", "nodeName"]) == node) {
+            self.events.record(pod, kind, reason, message.clone());
+            self.state
+                .lock()
+                .multi_attach_reported
+                .remove(&(meta::uid(pod).to_owned(), meta::name(&volume).to_owned()));
         }
     }
 
     /// Writes a node's list of attached volumes.
-    async fn report(&self, name: &str) -> Result<(), Error> {
+    async fn update_node_status(&self, name: &str) -> Result<(), Error> {
         let Some(node) = self.nodes.get("", name) else { return Ok(()) };
         let attachments = self.attachments.list();
         let wanted = {
-            let memory = self.memory.lock();
+            let state = self.state.lock();
             let here = attachments
                 .iter()
-                .filter(|a| object::text(a, "/spec/nodeName") == name && !memory.detaching.contains(meta::uid(a)));
+                .filter(|a| tree::str_at(a, &["spec", "nodeName"]) == name && !state.detaching.contains(meta::uid(a)));
             plan::attached(here, |volume| self.volumes.get("", volume))
         };
-        if object::list(&node, "/status/volumesAttached") == wanted {
+        if tree::items(&node, &["status", "volumesAttached"]) == wanted {
             return Ok(());
         }
         let list = if wanted.is_empty() { Value::Null } else { Value::Array(wanted) };

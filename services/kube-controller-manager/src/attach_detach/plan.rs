@@ -1,19 +1,19 @@
-//! Which nodes a volume is attached to, and which it leaves. Pure.
+//! Decides where to attach and detach a volume. Pure.
 
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
 use std::sync::Arc;
 use std::time::Duration;
 
-use apimachinery::meta;
+use apimachinery::{meta, tree};
 use serde_json::{Value, json};
 use sha2::{Digest, Sha256};
 
-use crate::{object, pods};
+use crate::pods;
 
-/// How long a node that is not ready may keep a volume that its last status calls mounted.
-pub(super) const UNMOUNT_MAX: Duration = Duration::from_secs(360);
-/// Says that a node is off for good, so nothing on it writes any more (KEP-2268).
+/// Time after which a volume is force-detached from an unready node that still reports it in use.
+pub(super) const MAX_WAIT_FOR_UNMOUNT: Duration = Duration::from_secs(360);
+/// The taint that declares a node shut down, so that detaching is safe (KEP-2268).
 pub(super) const OUT_OF_SERVICE: &str = "node.kubernetes.io/out-of-service";
 
 /// A pod that uses the volume.
@@ -25,25 +25,29 @@ pub(super) struct User<'a> {
 
 impl<'a> User<'a> {
     pub(super) fn of(pod: &'a Value) -> Self {
-        User { node: object::text(pod, "/spec/nodeName"), name: meta::name(pod) }
+        User { node: tree::str_at(pod, &["spec", "nodeName"]), name: meta::name(pod) }
     }
 }
 
-/// What to do about one volume.
 #[derive(Debug, PartialEq)]
 pub(super) enum Action {
-    /// Ask its driver to attach it.
-    Attach { node: String },
-    /// Ask its driver to detach it.
-    Detach { attachment: Arc<Value> },
-    /// Tell the pods on a node that they have to wait for those on another.
-    Refuse { node: String, message: String },
-    /// Look again when this has passed.
+    Attach {
+        node: String,
+    },
+    Detach {
+        attachment: Arc<Value>,
+    },
+    /// Report a Multi-Attach error to the pods on a node.
+    MultiAttachError {
+        node: String,
+        message: String,
+    },
+    /// Requeue after this delay.
     Wait(Duration),
 }
 
-/// Decides. `users` are in the order in which they may have the volume; `node` looks one up; `unused_for` says how long an
-/// attachment has had no user, and learns whether it has one now.
+/// Plans one volume. `users` is in order of precedence. `unused_for` receives an attachment's UID and whether it is
+/// unused now, and returns for how long it has been unused.
 pub(super) fn plan(
     volume: &Value,
     users: &[User<'_>],
@@ -55,7 +59,7 @@ pub(super) fn plan(
     let mut wait: Option<Duration> = None;
     let mut held: Vec<&str> = Vec::new();
     for attachment in attachments {
-        let on = object::text(attachment, "/spec/nodeName");
+        let on = tree::str_at(attachment, &["spec", "nodeName"]);
         held.push(on);
         let used = users.iter().any(|user| user.node == on);
         let idle = unused_for(meta::uid(attachment), !used);
@@ -63,12 +67,12 @@ pub(super) fn plan(
         if used || !ours || meta::deletion_timestamp(attachment).is_some() {
             continue;
         }
-        match keeps(node(on).as_deref(), &unique_name(volume), idle) {
-            Keeps::No => actions.push(Action::Detach { attachment: Arc::clone(attachment) }),
-            Keeps::For(left) => wait = Some(wait.map_or(left, |other| other.min(left))),
+        match detach_delay(node(on).as_deref(), &unique_name(volume), idle) {
+            DetachDelay::No => actions.push(Action::Detach { attachment: Arc::clone(attachment) }),
+            DetachDelay::For(left) => wait = Some(wait.map_or(left, |other| other.min(left))),
         }
     }
-    let shared = may_be_shared(volume);
+    let shared = allows_multi_attach(volume);
     let mut wanted: Vec<&str> = Vec::new();
     for user in users.iter().filter(|user| !held.contains(&user.node)) {
         if !wanted.contains(&user.node) && node(user.node).is_some() {
@@ -81,43 +85,43 @@ pub(super) fn plan(
             actions.push(Action::Attach { node: name.to_owned() });
         } else {
             let others: Vec<&str> = users.iter().filter(|u| held.contains(&u.node)).map(|u| u.name).collect();
-            let message = refusal(meta::name(volume), &others);
-            actions.push(Action::Refuse { node: name.to_owned(), message });
+            let message = multi_attach_message(meta::name(volume), &others);
+            actions.push(Action::MultiAttachError { node: name.to_owned(), message });
         }
     }
     actions.extend(wait.map(Action::Wait));
     actions
 }
 
-enum Keeps {
+enum DetachDelay {
     No,
     For(Duration),
 }
 
-/// Whether a node holds a volume that none of its pods uses. A node that is ready says itself when it is done; of one that
-/// is not, six minutes are enough.
-fn keeps(node: Option<&Value>, unique_name: &str, idle: Duration) -> Keeps {
-    let left = UNMOUNT_MAX.saturating_sub(idle);
-    let expired = if left.is_zero() { Keeps::No } else { Keeps::For(left) };
+/// Decides when an unused volume can be detached. A ready node must report the unmount; an unready one gets six
+/// minutes.
+fn detach_delay(node: Option<&Value>, unique_name: &str, idle: Duration) -> DetachDelay {
+    let left = MAX_WAIT_FOR_UNMOUNT.saturating_sub(idle);
+    let expired = if left.is_zero() { DetachDelay::No } else { DetachDelay::For(left) };
     let Some(node) = node else { return expired };
-    let mounted = object::list(node, "/status/volumesInUse").iter().any(|volume| volume == unique_name);
-    if !mounted || object::list(node, "/spec/taints").iter().any(|taint| taint["key"] == OUT_OF_SERVICE) {
-        return Keeps::No;
+    let mounted = tree::items(node, &["status", "volumesInUse"]).iter().any(|volume| volume == unique_name);
+    if !mounted || tree::items(node, &["spec", "taints"]).iter().any(|taint| taint["key"] == OUT_OF_SERVICE) {
+        return DetachDelay::No;
     }
     if meta::is_condition_true(node, "Ready") {
-        // Its next status wakes us; the wait covers that it stops being ready without another word.
-        return Keeps::For(UNMOUNT_MAX);
+        // The next status update triggers a sync. The timer is a fallback in case none arrives.
+        return DetachDelay::For(MAX_WAIT_FOR_UNMOUNT);
     }
     expired
 }
 
-/// Volumes that several nodes may read or write at once; one that does not say is trusted.
-fn may_be_shared(volume: &Value) -> bool {
-    let modes = object::list(volume, "/spec/accessModes");
+/// Tells whether the access modes allow multi-attach. A volume without access modes does.
+fn allows_multi_attach(volume: &Value) -> bool {
+    let modes = tree::items(volume, &["spec", "accessModes"]);
     modes.is_empty() || modes.iter().any(|mode| mode == "ReadWriteMany" || mode == "ReadOnlyMany")
 }
 
-fn refusal(volume: &str, others: &[&str]) -> String {
+fn multi_attach_message(volume: &str, others: &[&str]) -> String {
     let mut message = format!("Multi-Attach error for volume \"{volume}\" ");
     if others.is_empty() {
         message.push_str("Volume is already exclusively attached to one node and can't be attached to another");
@@ -128,17 +132,17 @@ fn refusal(volume: &str, others: &[&str]) -> String {
     message
 }
 
-/// Whether a pod holds its volumes: it has a node and its containers have not all ended.
-pub(super) fn holds(pod: &Value) -> bool {
-    if object::text(pod, "/spec/nodeName").is_empty() || pods::is_finished(pod) {
+/// Tells whether a pod needs its volumes: it is scheduled and has not stopped.
+pub(super) fn needs_volumes(pod: &Value) -> bool {
+    if tree::str_at(pod, &["spec", "nodeName"]).is_empty() || pods::is_finished(pod) {
         return false;
     }
     let stopped = |status: &Value| status["state"]["running"].is_null();
-    !(pods::is_terminating(pod) && object::list(pod, "/status/containerStatuses").iter().all(stopped))
+    !(pods::is_terminating(pod) && tree::items(pod, &["status", "containerStatuses"]).iter().all(stopped))
 }
 
-/// Whether a change of a node can change a decision.
-pub(super) fn matters(old: &Value, new: &Value) -> bool {
+/// Tells whether a node update can affect the plan.
+pub(super) fn is_relevant_update(old: &Value, new: &Value) -> bool {
     let ready = |node: &Value| meta::is_condition_true(node, "Ready");
     old["status"]["volumesInUse"] != new["status"]["volumesInUse"]
         || old["status"]["volumesAttached"] != new["status"]["volumesAttached"]
@@ -146,56 +150,50 @@ pub(super) fn matters(old: &Value, new: &Value) -> bool {
         || ready(old) != ready(new)
 }
 
-/// The volume's name in a node's status, which kubelets compute in the same way.
+/// Returns the volume's name in node statuses. It must match the kubelet's.
 fn unique_name(volume: &Value) -> String {
     let csi = &volume["spec"]["csi"];
-    format!("kubernetes.io/csi/{}^{}", object::text(csi, "/driver"), object::text(csi, "/volumeHandle"))
+    format!("kubernetes.io/csi/{}^{}", tree::str_at(csi, &["driver"]), tree::str_at(csi, &["volumeHandle"]))
 }
 
-/// The name of the attachment of a volume to a node, which kubelets compute in the same way.
+/// Returns the name of a VolumeAttachment. It must match the kubelet's.
 pub(super) fn attachment_name(volume: &Value, node: &str) -> String {
     let csi = &volume["spec"]["csi"];
-    let text = format!("{}{}{node}", object::text(csi, "/volumeHandle"), object::text(csi, "/driver"));
-    let hash = Sha256::digest(text.as_bytes());
-    hash.iter().fold("csi-".to_owned(), |mut name, byte| {
-        // Writing to a String cannot fail.
-        let _ = write!(name, "{byte:02x}");
-        name
-    })
+    let text = format!("{}{}{node}", tree::str_at(csi, &["volumeHandle"]), tree::str_at(csi, &["driver"]));
+    format!("csi-{:x}", Sha256::digest(text))
 }
 
-/// The attachment to create.
 pub(super) fn attachment(volume: &Value, node: &str) -> Value {
     json!({
         "apiVersion": "storage.k8s.io/v1", "kind": "VolumeAttachment",
         "metadata": {"name": attachment_name(volume, node)},
-        "spec": {"attacher": object::text(volume, "/spec/csi/driver"), "nodeName": node,
+        "spec": {"attacher": tree::str_at(volume, &["spec", "csi", "driver"]), "nodeName": node,
                  "source": {"persistentVolumeName": meta::name(volume)}},
     })
 }
 
-/// The volume that an attachment is about; empty for one that is described inside a pod.
+/// Returns the name of an attachment's PersistentVolume, which is empty for an inline volume.
 pub(super) fn volume_of(attachment: &Value) -> &str {
-    object::text(attachment, "/spec/source/persistentVolumeName")
+    tree::str_at(attachment, &["spec", "source", "persistentVolumeName"])
 }
 
-/// What a change of an attachment means to the pods that wait for it: an event's type, reason and message.
+/// Returns the type, reason and message of the event for an attachment update, if it merits one.
 pub(super) fn outcome(old: Option<&Value>, new: &Value) -> Option<(&'static str, &'static str, String)> {
-    let was = |pointer: &str| old.and_then(|old| old.pointer(pointer));
+    let previous = old.unwrap_or(&Value::Null);
     let name = volume_of(new);
-    let error = new.pointer("/status/attachError/message");
+    let error = tree::at(new, &["status", "attachError", "message"]);
     if new["status"]["attached"] == true {
-        // One that was attached when this process began is no news.
-        let news = old.is_some() && was("/status/attached") != Some(&Value::Bool(true));
+        // Do not report attachments from the initial list.
+        let changed = old.is_some() && !tree::bool_at(previous, &["status", "attached"]);
         let message = format!("AttachVolume.Attach succeeded for volume \"{name}\" ");
-        return news.then_some(("Normal", "SuccessfulAttachVolume", message));
+        return changed.then_some(("Normal", "SuccessfulAttachVolume", message));
     }
-    let error = error.filter(|error| was("/status/attachError/message") != Some(error))?;
+    let error = error.filter(|error| tree::at(previous, &["status", "attachError", "message"]) != Some(error))?;
     let message = format!("AttachVolume.Attach failed for volume \"{name}\" : {}", error.as_str().unwrap_or_default());
     Some(("Warning", "FailedAttachVolume", message))
 }
 
-/// A node's status.volumesAttached: what is attached and stays so.
+/// Builds a node's `status.volumesAttached` from the attachments that succeeded and are not terminating.
 pub(super) fn attached<'a>(
     attachments: impl Iterator<Item = &'a Arc<Value>>,
     volume: impl Fn(&str) -> Option<Arc<Value>>,

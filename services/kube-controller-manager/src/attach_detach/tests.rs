@@ -1,4 +1,4 @@
-//! Attaching, waiting and detaching, case by case.
+//! Tests of the attach and detach decisions.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -56,15 +56,16 @@ fn a_volume_goes_where_its_pods_are() {
 fn one_node_at_a_time_for_volumes_of_one_node() {
     let here = || Some(node(true, false, false));
     let (a, b) = (user("a", "p"), user("b", "q"));
-    let refused = |message: &str| Action::Refuse { node: "b".to_owned(), message: message.to_owned() };
+    let multi_attach_reported =
+        |message: &str| Action::MultiAttachError { node: "b".to_owned(), message: message.to_owned() };
     let used = "Multi-Attach error for volume \"pv\" Volume is already used by pod(s) p";
-    assert_eq!(decide(&["ReadWriteOnce"], &[a, b], &["a"], here(), 0), [refused(used)]);
-    assert_eq!(decide(&["ReadWriteOncePod"], &[a, b], &[], here(), 0), [attach("a"), refused(used)]);
+    assert_eq!(decide(&["ReadWriteOnce"], &[a, b], &["a"], here(), 0), [multi_attach_reported(used)]);
+    assert_eq!(decide(&["ReadWriteOncePod"], &[a, b], &[], here(), 0), [attach("a"), multi_attach_reported(used)]);
     let held = "Multi-Attach error for volume \"pv\" Volume is already exclusively attached to one node and can't be attached to another";
     let busy = Some(node(true, true, false));
     assert_eq!(
         decide(&["ReadWriteOnce"], &[b], &["a"], busy, 0),
-        [refused(held), Action::Wait(UNMOUNT_MAX)],
+        [multi_attach_reported(held), Action::Wait(MAX_WAIT_FOR_UNMOUNT)],
         "mounted without a pod"
     );
 }
@@ -120,7 +121,7 @@ fn pods_hold_volumes_until_their_containers_end() {
         (pod("a", "Succeeded", false, false), false),
     ];
     for (pod, expected) in cases {
-        assert_eq!(holds(&pod), expected, "{pod}");
+        assert_eq!(needs_volumes(&pod), expected, "{pod}");
     }
 }
 

@@ -2,11 +2,12 @@
 
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
+use sha2::digest::Output;
 use sha2::{Digest as _, Sha256};
 
 const BLOCK: usize = 64;
 
-/// Header and signature of `content`, with nothing between the dots where the content would be.
+/// Signs `content` and returns `header..signature`, without the payload.
 pub(super) fn detached(content: &str, key_id: &str, key: &str) -> String {
     let header = URL_SAFE_NO_PAD.encode(format!("{{\"alg\":\"HS256\",\"kid\":\"{key_id}\"}}"));
     let signed = format!("{header}.{}", URL_SAFE_NO_PAD.encode(content));
@@ -14,7 +15,7 @@ pub(super) fn detached(content: &str, key_id: &str, key: &str) -> String {
     format!("{header}..{signature}")
 }
 
-fn hmac(key: &[u8], message: &[u8]) -> [u8; 32] {
+fn hmac(key: &[u8], message: &[u8]) -> Output<Sha256> {
     let mut block = [0_u8; BLOCK];
     if key.len() > BLOCK {
         block[..32].copy_from_slice(&Sha256::digest(key));
@@ -23,7 +24,7 @@ fn hmac(key: &[u8], message: &[u8]) -> [u8; 32] {
     }
     let padded = |pad: u8| block.map(|byte| byte ^ pad);
     let inner = Sha256::new().chain_update(padded(0x36)).chain_update(message).finalize();
-    Sha256::new().chain_update(padded(0x5c)).chain_update(inner).finalize().into()
+    Sha256::new().chain_update(padded(0x5c)).chain_update(inner).finalize()
 }
 
 #[cfg(test)]
@@ -32,7 +33,7 @@ mod tests {
 
     #[test]
     fn the_published_test_vectors() {
-        let hex = |bytes: [u8; 32]| bytes.iter().map(|b| format!("{b:02x}")).collect::<String>();
+        let hex = |mac: Output<Sha256>| format!("{mac:x}");
         // RFC 4231, cases 2 and 6.
         assert_eq!(
             hex(hmac(b"Jefe", b"what do ya want for nothing?")),

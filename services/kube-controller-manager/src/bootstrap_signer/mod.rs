@@ -1,11 +1,11 @@
-//! bootstrap-signer-controller: signs `kube-public/cluster-info` with each bootstrap token, so that whoever has a token can
-//! trust the authority that it names.
+//! bootstrap-signer-controller: signs `kube-public/cluster-info` with each bootstrap token, so that a joining node can
+//! verify the CA in it.
 
 mod jws;
 
 use std::collections::BTreeMap;
 
-use apimachinery::meta;
+use apimachinery::{meta, tree};
 use client::resource::{CONFIGMAPS, SECRETS};
 use client::{Patch, WorkQueue};
 use jiff::Timestamp;
@@ -21,7 +21,6 @@ const NAMESPACE: &str = "kube-public";
 const NAME: &str = "cluster-info";
 const SIGNATURE: &str = "jws-kubeconfig-";
 
-/// Runs the controller.
 pub async fn run(context: Context) {
     let (maps, secrets) = (context.informers.get(CONFIGMAPS), context.informers.get(SECRETS));
     maps.synced().await;
@@ -53,7 +52,7 @@ pub async fn run(context: Context) {
     worker::run("bootstrap-signer", queue, 1, sync).await;
 }
 
-/// Id and secret of a token that may sign.
+/// Returns the ID and secret of an unexpired bootstrap token that is enabled for signing.
 fn signing_token(secret: &Value, now: Timestamp) -> Option<(String, String)> {
     let may = is_token(secret) && entry(secret, "usage-bootstrap-signing").as_deref() == Some("true");
     let expired = expiry(secret).is_some_and(|expiry| clock::until(now, expiry).is_zero());
@@ -64,10 +63,10 @@ fn signing_token(secret: &Value, now: Timestamp) -> Option<(String, String)> {
     Some((id, entry(secret, "token-secret")?))
 }
 
-/// What to change in the ConfigMap's data, null for what goes; none if it is as it should be.
+/// Returns a merge patch for the ConfigMap's data, or `None` if the signatures are current.
 fn plan(info: &Value, tokens: &BTreeMap<String, String>) -> Option<Map<String, Value>> {
     let content = info["data"]["kubeconfig"].as_str()?;
-    let data = info["data"].as_object()?;
+    let data = tree::map_at(info, &["data"])?;
     let wanted: BTreeMap<String, String> = tokens
         .iter()
         .map(|(id, secret)| (format!("{SIGNATURE}{id}"), jws::detached(content, id, &format!("{id}.{secret}"))))

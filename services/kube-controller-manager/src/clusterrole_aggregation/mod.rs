@@ -2,25 +2,23 @@
 
 use std::sync::Arc;
 
-use apimachinery::meta;
 use apimachinery::selector::LabelSelector;
+use apimachinery::{meta, tree};
 use client::resource::CLUSTERROLES;
 use client::{Patch, WorkQueue};
 use serde_json::{Value, json};
 
 use crate::context::Context;
 use crate::error::{Error, ignore_not_found};
-use crate::object;
 use crate::worker::{self, Next};
 
-/// Runs the controller.
 pub async fn run(context: Context) {
     let roles = context.informers.get(CLUSTERROLES);
     roles.synced().await;
     let queue = WorkQueue::new();
     let (all, to) = (roles.clone(), queue.clone());
     worker::on_change(&roles, move |_| {
-        // Any role may be a part of any aggregated one; there are few of those.
+        // Any role can contribute to any aggregated role, and there are few of those.
         all.list().iter().filter(|role| is_aggregated(role)).for_each(|role| to.add(meta::name(role).to_owned()));
     });
     let sync = async |name: String| -> Result<Next, Error> {
@@ -38,27 +36,27 @@ fn is_aggregated(role: &Value) -> bool {
     role["aggregationRule"].is_object()
 }
 
-/// The rules to write, if they differ: those of the parts in the order of their names, each once.
+/// Returns the deduplicated rules of the matching roles in name order, or `None` if they are unchanged.
 fn plan(role: &Value, mut all: Vec<Arc<Value>>) -> Result<Option<Vec<Value>>, Error> {
     if !is_aggregated(role) || meta::deletion_timestamp(role).is_some() {
         return Ok(None);
     }
     all.sort_by(|a, b| meta::name(a).cmp(meta::name(b)));
     let mut rules: Vec<Value> = Vec::new();
-    for selector in object::list(role, "/aggregationRule/clusterRoleSelectors") {
+    for selector in tree::items(role, &["aggregationRule", "clusterRoleSelectors"]) {
         let selector = LabelSelector::from_object(selector)
             .map_err(|e| Error::Object(format!("ClusterRole {}: aggregationRule: {e}", meta::name(role))))?;
         for part in
             all.iter().filter(|part| selector.matches(meta::labels(part)) && meta::name(part) != meta::name(role))
         {
-            for rule in object::list(part, "/rules") {
+            for rule in tree::items(part, &["rules"]) {
                 if !rules.contains(rule) {
                     rules.push(rule.clone());
                 }
             }
         }
     }
-    Ok((object::list(role, "/rules") != rules.as_slice()).then_some(rules))
+    Ok((tree::items(role, &["rules"]) != rules.as_slice()).then_some(rules))
 }
 
 #[cfg(test)]

@@ -1,4 +1,4 @@
-//! cronjob-controller: Jobs by the calendar.
+//! cronjob-controller: creates Jobs on a schedule.
 
 mod plan;
 #[cfg(test)]
@@ -6,7 +6,7 @@ mod tests;
 
 use std::sync::Arc;
 
-use apimachinery::meta;
+use apimachinery::{meta, tree};
 use client::{Client, DeleteParams, Informer, WorkQueue};
 use jiff::Timestamp;
 use serde_json::{Value, json};
@@ -14,7 +14,6 @@ use serde_json::{Value, json};
 use crate::context::Context;
 use crate::error::{Error, ignore_not_found};
 use crate::events::Events;
-use crate::object;
 use crate::resource::{CRONJOBS, JOBS};
 use crate::worker::{self, Next};
 
@@ -27,7 +26,6 @@ struct Controller {
     jobs: Informer,
 }
 
-/// Runs the controller.
 pub async fn run(context: Context) {
     let controller = Arc::new(Controller {
         crons: context.informers.get(CRONJOBS),
@@ -44,7 +42,7 @@ pub async fn run(context: Context) {
     worker::on_change(&controller.jobs, move |change| {
         let job = change.object();
         if let Some(owner) = meta::controller_of(job).filter(|owner| owner["kind"] == "CronJob") {
-            to.add(format!("{}/{}", meta::namespace(job), object::text(owner, "/name")));
+            to.add(format!("{}/{}", meta::namespace(job), tree::str_at(owner, &["name"])));
         }
     });
     worker::run("cronjob", queue, WORKERS, |key| sync(&controller, key)).await;
@@ -56,17 +54,17 @@ async fn sync(controller: &Controller, key: String) -> Result<Next, Error> {
     let mut jobs = controller.jobs.by_owner_uid(meta::uid(&cron));
     jobs.retain(|job| meta::is_controlled_by(job, &cron));
     let plan = plan::plan(&cron, &jobs, Timestamp::now());
-    for (kind, reason, message) in plan.notes {
-        controller.events.note(&cron, kind, reason, message);
+    for (kind, reason, message) in plan.events {
+        controller.events.record(&cron, kind, reason, message);
     }
     for job in &plan.delete {
         controller.delete(&cron, job).await?;
     }
     let mut status = plan.status;
     if let Some((job, due)) = plan.create
-        && let Some(made) = controller.create(&cron, &job).await?
+        && let Some(created) = controller.create(&cron, &job).await?
     {
-        status = plan::with_new(status, &made, due);
+        status = plan::with_active_job(status, &created, due);
     }
     let before = if cron["status"].is_object() { cron["status"].clone() } else { json!({}) };
     if status != before {
@@ -86,18 +84,19 @@ impl Controller {
         };
         let deleted = self.client.delete(JOBS, Some(meta::namespace(job)), meta::name(job), &params).await;
         if ignore_not_found(deleted)?.is_some() {
-            self.events.note(cron, "Normal", "SuccessfulDelete", format!("Deleted job {}", meta::name(job)));
+            self.events.record(cron, "Normal", "SuccessfulDelete", format!("Deleted job {}", meta::name(job)));
         }
         Ok(())
     }
 
-    /// The Job of that name: made now, or by an earlier pass that did not live to say so. Another's is left alone.
+    /// Creates the Job, or returns the one that an interrupted sync created. Returns `None` if the name belongs to a
+    /// Job with another owner.
     async fn create(&self, cron: &Value, job: &Value) -> Result<Option<Value>, Error> {
         let (namespace, name) = (meta::namespace(cron), meta::name(job));
         match self.client.create(JOBS, Some(namespace), job).await {
-            Ok(made) => {
-                self.events.note(cron, "Normal", "SuccessfulCreate", format!("Created job {name}"));
-                Ok(Some(made))
+            Ok(created) => {
+                self.events.record(cron, "Normal", "SuccessfulCreate", format!("Created job {name}"));
+                Ok(Some(created))
             }
             Err(error) if error.is_already_exists() => {
                 let found = ignore_not_found(self.client.get(JOBS, Some(namespace), name).await)?;
@@ -106,7 +105,7 @@ impl Controller {
             Err(error) => {
                 let error = Error::from(error);
                 if !error.is_namespace_terminating() {
-                    self.events.note(cron, "Warning", "FailedCreate", format!("Error creating job: {error}"));
+                    self.events.record(cron, "Warning", "FailedCreate", format!("Error creating job: {error}"));
                 }
                 Err(error)
             }

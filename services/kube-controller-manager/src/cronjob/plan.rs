@@ -1,36 +1,35 @@
-//! What a CronJob does next. Pure.
+//! Decides which Jobs a CronJob creates and deletes. Pure.
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use apimachinery::cron::{self, Schedule};
 use apimachinery::strconv::quote;
-use apimachinery::{meta, time};
+use apimachinery::{meta, time, tree};
 use jiff::Timestamp;
 use jiff::tz::TimeZone;
 use serde_json::{Value, json};
 
-use crate::{clock, object};
+use crate::clock;
 
 const SCHEDULED_AT: &str = "batch.kubernetes.io/cronjob-scheduled-timestamp";
-/// More missed times than this mean that something is wrong, most likely a clock.
+/// Number of missed start times above which a warning is recorded. The likely cause is clock skew.
 const MISSED_MAX: usize = 100;
 
 /// An event: type, reason and message.
-type Note = (&'static str, &'static str, String);
+type Event = (&'static str, &'static str, String);
 
-/// What to do, and what to say.
+/// The writes that one sync should perform.
 #[derive(Debug, Default)]
 pub(super) struct Plan {
     /// Jobs to delete, old or replaced.
     pub(super) delete: Vec<Arc<Value>>,
-    /// The Job to create, and the time it is for.
+    /// The Job to create and its scheduled time.
     pub(super) create: Option<(Value, Timestamp)>,
-    /// The status without what `create` will add.
+    /// The new status, not yet including the Job in `create`.
     pub(super) status: Value,
-    /// Events to write.
-    pub(super) notes: Vec<Note>,
-    /// When the next time comes.
+    pub(super) events: Vec<Event>,
+    /// Delay until the next scheduled time.
     pub(super) next: Option<Duration>,
 }
 
@@ -42,56 +41,56 @@ fn at(value: &Value) -> Option<Timestamp> {
     clock::parse(value.as_str()?)
 }
 
-/// Decides. `jobs` are those that the CronJob controls.
+/// Plans one sync. `jobs` are the Jobs that the CronJob controls.
 pub(super) fn plan(cron: &Value, jobs: &[Arc<Value>], now: Timestamp) -> Plan {
     let mut plan = Plan { status: cron["status"].clone(), ..Plan::default() };
     if !plan.status.is_object() {
         plan.status = json!({});
     }
-    plan.keep_books(cron, jobs);
-    plan.tidy(cron, jobs);
+    plan.update_active_jobs(cron, jobs);
+    plan.prune_history(cron, jobs);
     if meta::deletion_timestamp(cron).is_some() {
         return plan;
     }
-    // What is wrong here nothing but the user can change, so it is said and not tried again.
+    // Only the user can fix an invalid schedule or time zone, so report it and do not retry.
     match time_zone(cron) {
-        Err(note) => plan.notes.push(note),
+        Err(event) => plan.events.push(event),
         Ok(_) if cron["spec"]["suspend"] == true => {}
-        Ok(zone) => match schedule(cron, &mut plan.notes) {
+        Ok(zone) => match schedule(cron, &mut plan.events) {
             Ok(schedule) => plan.start(cron, jobs, &schedule, &zone, now),
-            Err(note) => plan.notes.push(note),
+            Err(event) => plan.events.push(event),
         },
     }
     plan
 }
 
-fn time_zone(cron: &Value) -> Result<TimeZone, Note> {
-    let name = object::text(cron, "/spec/timeZone");
+fn time_zone(cron: &Value) -> Result<TimeZone, Event> {
+    let name = tree::str_at(cron, &["spec", "timeZone"]);
     time::load_location(name)
         .map_err(|e| ("Warning", "UnknownTimeZone", format!("invalid timeZone: {}: {e}", quote(name))))
 }
 
-/// Reads the schedule, which is in `spec.timeZone` unless it names a zone itself, as old ones may.
-fn schedule(cron: &Value, notes: &mut Vec<Note>) -> Result<Schedule, Note> {
-    let line = object::text(cron, "/spec/schedule");
+/// Parses the schedule in `spec.timeZone`, unless it has a legacy `TZ=` prefix.
+fn schedule(cron: &Value, events: &mut Vec<Event>) -> Result<Schedule, Event> {
+    let line = tree::str_at(cron, &["spec", "schedule"]);
     let parsed = if line.contains("TZ") {
         let message = format!(
             "CRON_TZ or TZ used in schedule {} is not officially supported, \
              see https://kubernetes.io/docs/concepts/workloads/controllers/cron-jobs/ for more details",
             quote(line)
         );
-        notes.push(("Warning", "UnsupportedSchedule", message));
+        events.push(("Warning", "UnsupportedSchedule", message));
         cron::parse(line)
     } else {
-        cron::parse(&format!("TZ={} {line}", object::text(cron, "/spec/timeZone")))
+        cron::parse(&format!("TZ={} {line}", tree::str_at(cron, &["spec", "timeZone"])))
     };
     parsed.map_err(|e| ("Warning", "UnparseableSchedule", format!("unparseable schedule: {} : {e}", quote(line))))
 }
 
 impl Plan {
-    /// Brings the list of active Jobs up to date.
-    fn keep_books(&mut self, cron: &Value, jobs: &[Arc<Value>]) {
-        let known = object::list(cron, "/status/active");
+    /// Updates `status.active` and `status.lastSuccessfulTime`.
+    fn update_active_jobs(&mut self, cron: &Value, jobs: &[Arc<Value>]) {
+        let known = tree::items(cron, &["status", "active"]);
         let is_active = |job: &Value| known.iter().any(|r| r["uid"] == meta::uid(job));
         let mut last_success = at(&cron["status"]["lastSuccessfulTime"]);
         for job in jobs {
@@ -99,11 +98,11 @@ impl Plan {
             match (is_active(job), finished(job)) {
                 (true, Some(how)) => {
                     let message = format!("Saw completed job: {name}, condition: {how}");
-                    self.notes.push(("Normal", "SawCompletedJob", message));
+                    self.events.push(("Normal", "SawCompletedJob", message));
                 }
                 (false, None) => {
                     let message = format!("Saw a job that the controller did not create or forgot: {name}");
-                    self.notes.push(("Warning", "UnexpectedJob", message));
+                    self.events.push(("Warning", "UnexpectedJob", message));
                 }
                 _ => {}
             }
@@ -115,8 +114,8 @@ impl Plan {
         let active: Vec<Value> = known.iter().filter(runs).cloned().collect();
         let gone = known.iter().filter(|r| !jobs.iter().any(|job| r["uid"] == meta::uid(job)));
         for reference in gone {
-            let message = format!("Active job went missing: {}", object::text(reference, "/name"));
-            self.notes.push(("Normal", "MissingJob", message));
+            let message = format!("Active job went missing: {}", tree::str_at(reference, &["name"]));
+            self.events.push(("Normal", "MissingJob", message));
         }
         if let Some(time) = last_success {
             self.status["lastSuccessfulTime"] = time::rfc3339(time).into();
@@ -129,12 +128,12 @@ impl Plan {
         }
     }
 
-    /// Finished Jobs beyond the limits go, oldest first.
-    fn tidy(&mut self, cron: &Value, jobs: &[Arc<Value>]) {
+    /// Deletes the oldest finished Jobs beyond the history limits.
+    fn prune_history(&mut self, cron: &Value, jobs: &[Arc<Value>]) {
         for (how, field, default) in
             [("Complete", "successfulJobsHistoryLimit", 3), ("Failed", "failedJobsHistoryLimit", 1)]
         {
-            let limit = object::int(cron, &format!("/spec/{field}")).unwrap_or(default);
+            let limit = tree::int_at(cron, &["spec", field]).unwrap_or(default);
             let limit = usize::try_from(limit).unwrap_or(0);
             let mut old: Vec<&Arc<Value>> = jobs.iter().filter(|job| finished(job) == Some(how)).collect();
             old.sort_by_key(|job| (at(&job["status"]["startTime"]), meta::name(job).to_owned()));
@@ -150,35 +149,35 @@ impl Plan {
         if schedule.next(since).is_none() {
             let message = format!(
                 "invalid schedule: {} : time difference between two schedules is less than 1 second",
-                object::text(cron, "/spec/schedule")
+                tree::str_at(cron, &["spec", "schedule"])
             );
-            self.notes.push(("Warning", "InvalidSchedule", message));
+            self.events.push(("Warning", "InvalidSchedule", message));
             return;
         }
         let last = schedule.last(since, now);
         self.next = schedule.next(last.unwrap_or(since)).map(|next| clock::until(now, next));
-        let deadline = object::int(cron, "/spec/startingDeadlineSeconds").map(|limit| clock::plus(now, -limit));
+        let deadline = tree::int_at(cron, &["spec", "startingDeadlineSeconds"]).map(|limit| clock::plus(now, -limit));
         let Some(due) = last.filter(|due| deadline.is_none_or(|deadline| *due > deadline)) else { return };
         if missed_many(schedule, deadline.map_or(since, |deadline| deadline.max(since)), now) {
             let message =
                 "too many missed start times. Set or decrease .spec.startingDeadlineSeconds or check clock skew";
-            self.notes.push(("Warning", "TooManyMissedTimes", message.to_owned()));
+            self.events.push(("Warning", "TooManyMissedTimes", message.to_owned()));
         }
         let name = job_name(cron, due);
         if jobs.iter().any(|job| finished(job).is_none() && meta::name(job) == name) {
-            // Made by the pass before, which the status has not seen.
+            // The previous sync created the Job, but the status does not reflect it yet.
             self.status["lastScheduleTime"] = time::rfc3339(due).into();
             return;
         }
-        // Those that people started by hand are in nobody's way.
-        let active = object::list(&self.status, "/active");
+        // Manually created Jobs do not count for the concurrency policy.
+        let active = tree::items(&self.status, &["active"]);
         let is_active = |job: &&Arc<Value>| active.iter().any(|reference| reference["uid"] == meta::uid(job));
         let running: Vec<Arc<Value>> = jobs.iter().filter(is_active).cloned().collect();
-        match object::text(cron, "/spec/concurrencyPolicy") {
+        match tree::str_at(cron, &["spec", "concurrencyPolicy"]) {
             "Forbid" if !running.is_empty() => {
                 let message =
                     "Not starting job because prior execution is running and concurrency policy is Forbid".to_owned();
-                self.notes.push(("Normal", "JobAlreadyActive", message));
+                self.events.push(("Normal", "JobAlreadyActive", message));
                 return;
             }
             "Replace" => {
@@ -197,7 +196,7 @@ fn missed_many(schedule: &Schedule, since: Timestamp, now: Timestamp) -> bool {
     schedule.times(since).take_while(|time| *time <= now).nth(MISSED_MAX).is_some()
 }
 
-/// The time is in the name, so that no time gets two Jobs.
+/// Derives the name from the scheduled time, which makes creation idempotent.
 fn job_name(cron: &Value, due: Timestamp) -> String {
     format!("{}-{}", meta::name(cron), due.as_second() / 60)
 }
@@ -221,9 +220,9 @@ fn job(cron: &Value, name: &str, due: Timestamp, zone: &TimeZone) -> Value {
     job
 }
 
-/// What the status says of a Job that was just made.
-pub(super) fn with_new(mut status: Value, job: &Value, due: Timestamp) -> Value {
-    let mut active = object::list(&status, "/active").to_vec();
+/// Adds a newly created Job to the status.
+pub(super) fn with_active_job(mut status: Value, job: &Value, due: Timestamp) -> Value {
+    let mut active = tree::items(&status, &["active"]).to_vec();
     active.push(json!({
         "apiVersion": "batch/v1", "kind": "Job", "name": meta::name(job), "namespace": meta::namespace(job),
         "uid": meta::uid(job), "resourceVersion": meta::resource_version(job),

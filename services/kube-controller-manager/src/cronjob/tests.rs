@@ -4,13 +4,13 @@ use std::time::Duration;
 use jiff::Timestamp;
 use serde_json::{Value, json};
 
-use super::plan::{Plan, plan, with_new};
+use super::plan::{Plan, plan, with_active_job};
 
 fn time(text: &str) -> Timestamp {
     format!("2026-01-02T{text}Z").parse().unwrap()
 }
 
-/// Every ten minutes, made at midnight, last run at ten past.
+/// Builds a CronJob that runs every ten minutes, was created at 00:00 and last ran at 00:10.
 fn cron(spec: Value) -> Value {
     let mut cron = json!({
         "apiVersion": "batch/v1", "kind": "CronJob",
@@ -35,7 +35,7 @@ fn job(name: &str, condition: Option<&str>) -> Arc<Value> {
 }
 
 fn reasons(plan: &Plan) -> Vec<&str> {
-    plan.notes.iter().map(|(_, reason, _)| *reason).collect()
+    plan.events.iter().map(|(_, reason, _)| *reason).collect()
 }
 
 #[test]
@@ -91,23 +91,23 @@ fn jobs_come_by_schedule_and_policy() {
             &[],
         ),
     ];
-    for (what, cron, jobs, now, creates, deletes, notes) in cases {
+    for (what, cron, jobs, now, creates, deletes, events) in cases {
         let plan = plan(&cron, &jobs, time(now));
         assert_eq!((plan.create.is_some(), plan.delete.len()), (creates, deletes), "{what}");
-        assert_eq!(reasons(&plan), notes, "{what}");
+        assert_eq!(reasons(&plan), events, "{what}");
     }
 }
 
 #[test]
 fn the_time_is_in_the_name() {
     let plan = plan(&cron(json!({"timeZone": "Europe/Berlin"})), &[], time("00:25:00"));
-    let (made, due) = plan.create.unwrap();
-    assert_eq!(made["metadata"]["name"], format!("c-{}", due.as_second() / 60));
-    let at = &made["metadata"]["annotations"]["batch.kubernetes.io/cronjob-scheduled-timestamp"];
+    let (created, due) = plan.create.unwrap();
+    assert_eq!(created["metadata"]["name"], format!("c-{}", due.as_second() / 60));
+    let at = &created["metadata"]["annotations"]["batch.kubernetes.io/cronjob-scheduled-timestamp"];
     assert_eq!(at, "2026-01-02T01:20:00+01:00");
-    assert_eq!((&made["metadata"]["labels"], &made["spec"]), (&json!({"a": "b"}), &json!({"x": 1})));
+    assert_eq!((&created["metadata"]["labels"], &created["spec"]), (&json!({"a": "b"}), &json!({"x": 1})));
     assert_eq!(plan.next, Some(Duration::from_secs(300)));
-    let status = with_new(plan.status, &made, due);
+    let status = with_active_job(plan.status, &created, due);
     assert_eq!(
         (&status["lastScheduleTime"], &status["active"][0]["kind"]),
         (&json!("2026-01-02T00:20:00Z"), &json!("Job"))
@@ -115,7 +115,7 @@ fn the_time_is_in_the_name() {
 }
 
 #[test]
-fn books_are_kept() {
+fn active_jobs_are_tracked() {
     let mut with_active = cron(json!({}));
     with_active["status"]["active"] =
         json!([{"uid": "10", "name": "10"}, {"uid": "11", "name": "11"}, {"uid": "12", "name": "12"}]);
@@ -138,9 +138,9 @@ fn the_oldest_finished_jobs_go() {
     assert_eq!(names, ["11", "21"]);
 }
 
-/// However often it is looked at meanwhile, and whenever its last Job really began.
+/// The result must not depend on the number of syncs or on the last Job's actual start time.
 #[test]
-fn every_keeps_its_beat() {
+fn every_schedules_do_not_drift() {
     let every = cron(json!({"schedule": "@every 15m", "startingDeadlineSeconds": 60}));
     for (now, due, next) in [("00:20:00", None, 300), ("00:25:30", Some("00:25:00"), 870), ("00:50:00", None, 300)] {
         let plan = plan(&every, &[], time(now));

@@ -1,6 +1,6 @@
-//! certificatesigningrequest-approving-controller: approves kubelets' client certificates for those who may have them.
+//! certificatesigningrequest-approving-controller: auto-approves kubelet client certificates for authorized requesters.
 
-use apimachinery::{meta, time};
+use apimachinery::{meta, time, tree};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use client::WorkQueue;
@@ -10,32 +10,32 @@ use pki::Requested;
 use serde_json::{Value, json};
 
 use crate::context::Context;
-use crate::csr_signing::plan::{KUBELET_CLIENT, permit};
+use crate::csr_signing::plan::permit;
 use crate::error::Error;
 use crate::object;
 use crate::resource::CERTIFICATESIGNINGREQUESTS;
+use crate::signers::KUBELET_CLIENT;
 use crate::worker::{self, Next};
 
-/// Runs the controller.
 pub async fn run(context: Context) {
     let requests = context.informers.get(CERTIFICATESIGNINGREQUESTS);
     requests.synced().await;
     let queue = WorkQueue::new();
     let to = queue.clone();
     worker::on_change(&requests, move |change| {
-        if is_open(change.object()) {
+        if is_pending(change.object()) {
             to.add(meta::name(change.object()).to_owned());
         }
     });
     let sync = async |name: String| -> Result<Next, Error> {
-        let Some(csr) = requests.get("", &name).filter(|csr| is_open(csr)) else { return Ok(Next::Done) };
+        let Some(csr) = requests.get("", &name).filter(|csr| is_pending(csr)) else { return Ok(Next::Done) };
         let Some(requested) = read(&csr).filter(|requested| permit(&csr, requested).is_ok()) else {
             return Ok(Next::Done);
         };
         for (permission, message) in permissions(&csr, &requested) {
             let review = review(&csr, permission);
-            let answer = context.client.create(SUBJECTACCESSREVIEWS, None, &review).await?;
-            if answer["status"]["allowed"] == true {
+            let response = context.client.create(SUBJECTACCESSREVIEWS, None, &review).await?;
+            if response["status"]["allowed"] == true {
                 let new = approved(&csr, message, Timestamp::now());
                 context.client.update_sub(CERTIFICATESIGNINGREQUESTS, None, &name, "approval", &new).await?;
                 return Ok(Next::Done);
@@ -46,22 +46,22 @@ pub async fn run(context: Context) {
     worker::run("csr-approving", queue, 2, sync).await;
 }
 
-/// A kubelet's request that nobody has decided about.
-fn is_open(csr: &Value) -> bool {
-    object::text(csr, "/spec/signerName") == KUBELET_CLIENT
+/// Tells whether this is a kubelet client CSR that is not yet approved, denied or issued.
+fn is_pending(csr: &Value) -> bool {
+    tree::str_at(csr, &["spec", "signerName"]) == KUBELET_CLIENT
         && ["Approved", "Denied"].iter().all(|kind| meta::condition(csr, kind).is_none())
-        && csr["status"]["certificate"].as_str().unwrap_or_default().is_empty()
+        && tree::str_at(csr, &["status", "certificate"]).is_empty()
 }
 
 fn read(csr: &Value) -> Option<Requested> {
-    let pem = STANDARD.decode(object::text(csr, "/spec/request")).ok()?;
+    let pem = STANDARD.decode(tree::str_at(csr, &["spec", "request"])).ok()?;
     Requested::from_pem(std::str::from_utf8(&pem).ok()?).ok()
 }
 
-/// What the requester may be permitted by, most special first: a node renews its own certificate, or somebody asks for a
-/// node's first one.
+/// Lists the subresources that can authorize the request, with their approval messages. A node's renewal of its own
+/// certificate comes first.
 fn permissions(csr: &Value, requested: &Requested) -> Vec<(&'static str, &'static str)> {
-    let for_itself = object::text(csr, "/spec/username") == requested.common_name;
+    let for_itself = tree::str_at(csr, &["spec", "username"]) == requested.common_name;
     let own = ("selfnodeclient", "Auto approving self kubelet client certificate after SubjectAccessReview.");
     let any = ("nodeclient", "Auto approving kubelet client certificate after SubjectAccessReview.");
     if for_itself { vec![own, any] } else { vec![any] }
@@ -83,7 +83,7 @@ fn approved(csr: &Value, message: &str, now: Timestamp) -> Value {
     let now = time::rfc3339(now);
     let condition = json!({"type": "Approved", "status": "True", "reason": "AutoApproved", "message": message,
                            "lastUpdateTime": now});
-    let mut conditions = object::list(csr, "/status/conditions").to_vec();
+    let mut conditions = tree::items(csr, &["status", "conditions"]).to_vec();
     object::set_condition(&mut conditions, condition, &now);
     let mut new = csr.clone();
     new["status"]["conditions"] = conditions.into();
@@ -101,9 +101,9 @@ mod tests {
         let names = |user: &str| permissions(&csr(user), &requested).into_iter().map(|p| p.0).collect::<Vec<_>>();
         assert_eq!(names("system:node:a"), ["selfnodeclient", "nodeclient"]);
         assert_eq!(names("system:bootstrap:x"), ["nodeclient"]);
-        assert!(is_open(&csr("x")));
+        assert!(is_pending(&csr("x")));
         let done = approved(&csr("x"), "m", Timestamp::UNIX_EPOCH);
-        assert!(!is_open(&done));
+        assert!(!is_pending(&done));
         assert_eq!(review(&csr("x"), "nodeclient")["spec"]["resourceAttributes"]["subresource"], "nodeclient");
     }
 }

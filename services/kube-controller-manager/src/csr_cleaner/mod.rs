@@ -1,4 +1,4 @@
-//! certificatesigningrequest-cleaner-controller: requests that nobody needs any more go.
+//! certificatesigningrequest-cleaner-controller: deletes old CertificateSigningRequests.
 
 use apimachinery::meta;
 use base64::Engine as _;
@@ -14,12 +14,11 @@ use crate::error::{Error, ignore_not_found};
 use crate::resource::CERTIFICATESIGNINGREQUESTS;
 use crate::worker::{self, Next};
 
-/// Seconds that a decided request stays, so that whoever asked can see the answer.
-const DECIDED_STAYS: i64 = 3600;
-/// Seconds that an undecided one stays.
-const PENDING_STAYS: i64 = 24 * 3600;
+/// Seconds to keep an approved, denied or failed request, so that the requester can read the result.
+const DECIDED_RETENTION: i64 = 3600;
+/// Seconds to keep a pending request.
+const PENDING_RETENTION: i64 = 24 * 3600;
 
-/// Runs the controller.
 pub async fn run(context: Context) {
     let requests = context.informers.get(CERTIFICATESIGNINGREQUESTS);
     requests.synced().await;
@@ -33,25 +32,25 @@ pub async fn run(context: Context) {
         if !left.is_zero() {
             return Ok(Next::After(left));
         }
-        let only_this = DeleteParams { uid: Some(meta::uid(&csr).to_owned()), ..DeleteParams::default() };
-        ignore_not_found(context.client.delete(CERTIFICATESIGNINGREQUESTS, None, &name, &only_this).await)?;
+        let preconditions = DeleteParams { uid: Some(meta::uid(&csr).to_owned()), ..DeleteParams::default() };
+        ignore_not_found(context.client.delete(CERTIFICATESIGNINGREQUESTS, None, &name, &preconditions).await)?;
         Ok(Next::Done)
     };
     worker::run("csr-cleaner", queue, 1, sync).await;
 }
 
-/// When the request goes: after its decision, or undecided after a day, or with its certificate.
+/// Returns the end of the retention period, or the certificate's expiry if that is earlier.
 fn expiry(csr: &Value) -> Option<Timestamp> {
     let decided = ["Approved", "Denied", "Failed"].into_iter().filter_map(|kind| meta::condition(csr, kind));
     let decided = decided.filter_map(|c| clock::parse(c["lastUpdateTime"].as_str()?)).max();
     let by_age = match decided {
-        Some(at) => clock::plus(at, DECIDED_STAYS),
-        None => clock::plus(clock::parse(meta::creation_timestamp(csr))?, PENDING_STAYS),
+        Some(at) => clock::plus(at, DECIDED_RETENTION),
+        None => clock::plus(clock::parse(meta::creation_timestamp(csr))?, PENDING_RETENTION),
     };
-    Some(certificate_ends(csr).map_or(by_age, |ends| ends.min(by_age)))
+    Some(certificate_expiry(csr).map_or(by_age, |ends| ends.min(by_age)))
 }
 
-fn certificate_ends(csr: &Value) -> Option<Timestamp> {
+fn certificate_expiry(csr: &Value) -> Option<Timestamp> {
     let pem = STANDARD.decode(csr["status"]["certificate"].as_str()?).ok()?;
     let info = CertInfo::from_pem(std::str::from_utf8(&pem).ok()?).ok()?;
     Timestamp::from_second(info.not_after).ok()

@@ -1,40 +1,34 @@
-//! Which certificates a signer gives. Pure.
+//! The policies of the built-in signers. Pure.
 
-use apimachinery::meta;
+use apimachinery::{meta, tree};
 use pki::{Requested, Uses};
 use serde_json::Value;
 
-use crate::object;
+use crate::signers::{CLIENT, KUBELET_CLIENT, KUBELET_SERVING, SIGNERS};
 
-pub(crate) const CLIENT: &str = "kubernetes.io/kube-apiserver-client";
-pub(crate) const KUBELET_CLIENT: &str = "kubernetes.io/kube-apiserver-client-kubelet";
-pub(crate) const KUBELET_SERVING: &str = "kubernetes.io/kubelet-serving";
-/// The cluster's own signers. `kubernetes.io/legacy-unknown`, which signed whatever it was asked to, ended with
-/// v1beta1.
-pub(crate) const SIGNERS: [&str; 3] = [CLIENT, KUBELET_CLIENT, KUBELET_SERVING];
-/// Nobody gets less, in seconds.
-const SHORTEST: i64 = 600;
+/// Lower bound for `spec.expirationSeconds`.
+const MIN_DURATION: i64 = 600;
 
-/// Approved, not denied, and neither signed nor given up.
-pub(super) fn is_to_be_signed(csr: &Value) -> bool {
+/// Tells whether a request for a built-in signer is approved and not yet denied, failed or issued.
+pub(super) fn needs_signing(csr: &Value) -> bool {
     let has = |kind| meta::condition(csr, kind).is_some();
     let signed = csr["status"]["certificate"].as_str().is_some_and(|certificate| !certificate.is_empty());
-    let ours = SIGNERS.contains(&object::text(csr, "/spec/signerName"));
+    let ours = SIGNERS.contains(&tree::str_at(csr, &["spec", "signerName"]));
     ours && has("Approved") && !has("Denied") && !has("Failed") && !signed
 }
 
-/// Seconds that the certificate lives: what was asked for, within the signer's limit.
+/// Returns the requested lifetime in seconds, clamped to the signer's limits.
 pub(super) fn lifetime(csr: &Value, limit: i64) -> i64 {
-    object::int(csr, "/spec/expirationSeconds").map_or(limit, |asked| asked.max(SHORTEST).min(limit))
+    tree::int_at(csr, &["spec", "expirationSeconds"]).map_or(limit, |asked| asked.max(MIN_DURATION).min(limit))
 }
 
-/// What the certificate may be used for.
+/// Validates a request against its signer's policy and returns the key usages.
 ///
 /// # Errors
-/// The request breaks a rule of its signer; the text names it.
+/// The message for the Failed condition, which names the violated rule.
 pub(crate) fn permit(csr: &Value, requested: &Requested) -> Result<Uses, String> {
     let uses = uses(csr)?;
-    match object::text(csr, "/spec/signerName") {
+    match tree::str_at(csr, &["spec", "signerName"]) {
         CLIENT if uses.server_auth || !uses.client_auth => {
             Err("usages did not match expected usages: \"client auth\" and no \"server auth\"".to_owned())
         }
@@ -46,7 +40,7 @@ pub(crate) fn permit(csr: &Value, requested: &Requested) -> Result<Uses, String>
 
 fn uses(csr: &Value) -> Result<Uses, String> {
     let mut uses = Uses::default();
-    for usage in object::list(csr, "/spec/usages") {
+    for usage in tree::items(csr, &["spec", "usages"]) {
         match usage.as_str().unwrap_or_default() {
             "digital signature" => uses.digital_signature = true,
             "key encipherment" => uses.key_encipherment = true,
@@ -155,7 +149,7 @@ mod tests {
             (&["Approved", "Failed"], "", false),
         ];
         for (conditions, certificate, expected) in cases {
-            assert_eq!(is_to_be_signed(&csr(conditions, certificate)), expected, "{conditions:?}");
+            assert_eq!(needs_signing(&csr(conditions, certificate)), expected, "{conditions:?}");
         }
         assert_eq!(lifetime(&csr(&[], ""), 3600), 600);
         assert_eq!(lifetime(&json!({}), 3600), 3600);

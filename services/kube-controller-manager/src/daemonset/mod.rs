@@ -1,4 +1,4 @@
-//! daemonset-controller: one pod on every node that fits.
+//! daemonset-controller: runs one pod on every eligible node.
 
 mod plan;
 mod pod;
@@ -30,9 +30,9 @@ use crate::worker::{self, Next};
 use plan::{Observed, fit};
 
 const WORKERS: usize = 4;
-const REPLACE_LIMIT: Duration = Duration::from_secs(15 * 60);
-/// How soon a failed pod is replaced after another one on the same node.
-const REPLACE: Backoff = Backoff::new(Duration::from_secs(1), REPLACE_LIMIT);
+const MAX_BACKOFF: Duration = Duration::from_secs(15 * 60);
+/// Backoff for replacing pods that fail repeatedly on the same node.
+const FAILED_POD_BACKOFF: Backoff = Backoff::new(Duration::from_secs(1), MAX_BACKOFF);
 
 struct Controller {
     client: Client,
@@ -41,11 +41,10 @@ struct Controller {
     nodes: Informer,
     history: History,
     pods: Arc<PodControl>,
-    /// When a failed pod was last replaced on a node, and how many were in a row.
+    /// Time of the last replacement and number of consecutive failures, by DaemonSet UID and node.
     replaced: Mutex<HashMap<(String, String), (Instant, u32)>>,
 }
 
-/// Runs the controller.
 pub async fn run(context: Context) {
     let revisions = context.informers.get(CONTROLLERREVISIONS);
     let controller = Arc::new(Controller {
@@ -98,20 +97,20 @@ async fn sync(controller: &Controller, key: String) -> Result<Next, Error> {
     let selector = selector(&set)?;
     if selector.is_empty() {
         let message = "This daemon set is selecting all pods. A non-empty selector is required.".to_owned();
-        controller.events.note(&set, "Warning", "SelectingAll", message);
+        controller.events.record(&set, "Warning", "SelectingAll", message);
         return Ok(Next::Done);
     }
     let claim = owners::claim(&set, controller.pods.candidates(&set), |pod| selector.matches(meta::labels(pod)));
-    let pods = owners::carry_out(&controller.client, &set, DAEMONSETS, PODS, claim).await?;
+    let pods = owners::apply(&controller.client, &set, DAEMONSETS, PODS, claim).await?;
     if let Some(left) = controller.pods.pending(&set) {
         return Ok(Next::After(left));
     }
-    // The garbage collector takes revisions and pods in any order, so nothing true can be said any more.
+    // The garbage collector deletes revisions and pods in any order, so no accurate status can be computed.
     if meta::deletion_timestamp(&set).is_some() {
         return Ok(Next::Done);
     }
     let history = controller.history.of(&set, &selector).await?;
-    let (current, collisions) = controller.history.settle(&set, &history).await?;
+    let (current, collisions) = controller.history.ensure_revision(&set, &history).await?;
     let hash = revisions::hash_of(&current);
     let nodes = controller.nodes.list();
     let plan = plan::plan(&Observed { set: &set, pods: &pods, nodes: &nodes, hash, collisions, now: Timestamp::now() });
@@ -135,7 +134,7 @@ async fn sync(controller: &Controller, key: String) -> Result<Next, Error> {
 }
 
 impl Controller {
-    /// Moves ended pods whose turn has come to `victims`; returns when the next one's turn comes.
+    /// Moves terminated pods whose backoff has expired to `victims`. Returns the shortest remaining backoff.
     fn take_replaceable(&self, set: &Value, ended: Vec<Arc<Value>>, victims: &mut Vec<Arc<Value>>) -> Option<Duration> {
         let now = Instant::now();
         let mut wait = None;
@@ -144,24 +143,24 @@ impl Controller {
             if pod["status"]["phase"] == "Succeeded" {
                 let message =
                     format!("Found succeeded daemon pod {} on node {node}, will try to delete it", meta::key(&pod));
-                self.events.note(set, "Normal", "SucceededDaemonPod", message);
+                self.events.record(set, "Normal", "SucceededDaemonPod", message);
                 victims.push(pod);
                 continue;
             }
             let mut replaced = self.replaced.lock();
             let entry = replaced.entry((meta::uid(set).to_owned(), node.to_owned()));
             let (last, failures) = *entry.or_insert((now, 0));
-            let due = if failures == 0 { last } else { last + REPLACE.after(failures) };
+            let due = if failures == 0 { last } else { last + FAILED_POD_BACKOFF.after(failures) };
             if now < due {
                 wait = Some(wait.map_or(due - now, |w: Duration| w.min(due - now)));
                 continue;
             }
-            // A node that was well for long enough starts afresh.
-            let calm = now.duration_since(last) > 2 * REPLACE_LIMIT;
-            let failures = if calm { 1 } else { failures.saturating_add(1) };
+            // Reset the backoff after a long enough time without failures.
+            let expired = now.duration_since(last) > 2 * MAX_BACKOFF;
+            let failures = if expired { 1 } else { failures.saturating_add(1) };
             replaced.insert((meta::uid(set).to_owned(), node.to_owned()), (now, failures));
             let message = format!("Found failed daemon pod {} on node {node}, will try to kill it", meta::key(&pod));
-            self.events.note(set, "Warning", "FailedDaemonPod", message);
+            self.events.record(set, "Warning", "FailedDaemonPod", message);
             victims.push(pod);
         }
         wait

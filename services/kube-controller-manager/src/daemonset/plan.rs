@@ -1,66 +1,64 @@
-//! What a DaemonSet does about its pods on each node, and what it says about them. Pure.
+//! Computes a DaemonSet's pod creations, deletions and status. Pure.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
 use apimachinery::intstr::{self, Round};
-use apimachinery::meta;
+use apimachinery::{meta, tree};
 use jiff::Timestamp;
 use serde_json::{Value, json};
 
 use super::pod;
 use crate::pods::{self, Availability};
 use crate::revisions::HASH_LABEL;
-use crate::{clock, nodes, object};
+use crate::{clock, nodes};
 
-/// Everything the plan looks at.
 pub(super) struct Observed<'a> {
     pub(super) set: &'a Value,
-    /// The set's pods.
     pub(super) pods: &'a [Arc<Value>],
     pub(super) nodes: &'a [Arc<Value>],
-    /// The hash of the revision of the set's template.
+    /// The hash of the current revision.
     pub(super) hash: &'a str,
     pub(super) collisions: Option<i64>,
     pub(super) now: Timestamp,
 }
 
-/// What to do, and what to say.
+/// The writes that one sync should perform.
 #[derive(Debug, Default)]
 pub(super) struct Plan {
-    /// Nodes that get a pod.
+    /// Names of the nodes that need a new pod.
     pub(super) create: Vec<String>,
-    /// Pods that ended and make room for another: on each node only so often.
+    /// Terminated pods to delete, subject to the per-node backoff.
     pub(super) replace: Vec<Arc<Value>>,
-    /// Pods that are not wanted any more.
+    /// Surplus, outdated or misscheduled pods.
     pub(super) delete: Vec<Arc<Value>>,
-    /// The new status, if it differs.
+    /// The new status, or `None` if it is unchanged.
     pub(super) status: Option<Value>,
-    /// When time alone changes something.
+    /// Delay after which to sync again even if nothing changes.
     pub(super) next: Option<Duration>,
 }
 
-/// What a node means to the set.
+/// A node's eligibility for a DaemonSet.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Fit {
-    /// A pod is to be started there.
+    /// A pod should be created on the node.
     pub(super) should_run: bool,
-    /// A pod that is there may stay.
-    pub(super) may_stay: bool,
+    /// An existing pod can stay on the node.
+    pub(super) should_continue_running: bool,
 }
 
-/// Whether the set's pod belongs on a node.
+/// Checks the template's node name, affinity and tolerations against a node.
 pub(super) fn fit(set: &Value, node: &Value) -> Fit {
     let spec = &set["spec"]["template"]["spec"];
-    let fixed = object::text(spec, "/nodeName");
-    if (!fixed.is_empty() && fixed != meta::name(node)) || !nodes::accepted_by(spec, node) {
-        return Fit { should_run: false, may_stay: false };
+    let fixed = tree::str_at(spec, &["nodeName"]);
+    if (!fixed.is_empty() && fixed != meta::name(node)) || !nodes::matches_node_affinity(spec, node) {
+        return Fit { should_run: false, should_continue_running: false };
     }
     let tolerations = pod::tolerations(spec);
     Fit {
-        should_run: !nodes::repels(node, &tolerations, &["NoSchedule", "NoExecute"]),
-        may_stay: !nodes::repels(node, &tolerations, &["NoExecute"]),
+        should_run: !nodes::has_untolerated_taint(node, &tolerations, &["NoSchedule", "NoExecute"]),
+        should_continue_running: !nodes::has_untolerated_taint(node, &tolerations, &["NoExecute"]),
     }
 }
 
@@ -68,12 +66,11 @@ struct Planner<'a> {
     observed: &'a Observed<'a>,
     min_ready: i64,
     fits: BTreeMap<&'a str, Fit>,
-    /// Those that the scheduler has placed first, then the oldest.
+    /// The pods of each node: scheduled ones first, then by age.
     by_node: BTreeMap<&'a str, Vec<Arc<Value>>>,
     plan: Plan,
 }
 
-/// Decides.
 pub(super) fn plan(observed: &Observed<'_>) -> Plan {
     let mut by_node: BTreeMap<&str, Vec<Arc<Value>>> = BTreeMap::new();
     for pod in observed.pods {
@@ -81,21 +78,21 @@ pub(super) fn plan(observed: &Observed<'_>) -> Plan {
     }
     let is_new = |pod: &Value| meta::label(pod, HASH_LABEL) == Some(observed.hash);
     for pods in by_node.values_mut() {
-        let waits = |pod: &Value| object::text(pod, "/spec/nodeName").is_empty();
-        // Times are full seconds, in which a rollout may have begun.
+        let waits = |pod: &Value| tree::str_at(pod, &["spec", "nodeName"]).is_empty();
+        // Timestamps have one-second resolution, so break ties in favor of the old revision.
         pods.sort_by_key(|p| (waits(p), meta::creation_timestamp(p).to_owned(), is_new(p), meta::name(p).to_owned()));
     }
     let mut planner = Planner {
         observed,
-        min_ready: object::int(observed.set, "/spec/minReadySeconds").unwrap_or(0),
+        min_ready: tree::int_at(observed.set, &["spec", "minReadySeconds"]).unwrap_or(0),
         fits: observed.nodes.iter().map(|node| (meta::name(node), fit(observed.set, node))).collect(),
         by_node,
         plan: Plan::default(),
     };
     if meta::deletion_timestamp(observed.set).is_none() {
-        planner.place();
-        if object::text(observed.set, "/spec/updateStrategy/type") != "OnDelete" {
-            planner.roll();
+        planner.manage();
+        if tree::str_at(observed.set, &["spec", "updateStrategy", "type"]) != "OnDelete" {
+            planner.rolling_update();
         }
     }
     let status = planner.status();
@@ -113,8 +110,8 @@ impl Planner<'_> {
         pods::availability(pod, self.min_ready, self.observed.now) == Availability::Now
     }
 
-    /// The number of pods that a rollout may add, or take away. Only one of them is above zero.
-    fn fences(&self) -> (i64, i64) {
+    /// Resolves maxSurge and maxUnavailable to pod counts. Exactly one of them is positive.
+    fn surge_and_unavailable(&self) -> (i64, i64) {
         let total = i64::try_from(self.fits.values().filter(|fit| fit.should_run).count()).unwrap_or(0);
         let rolling = &self.observed.set["spec"]["updateStrategy"]["rollingUpdate"];
         let of = |field: &str| intstr::scaled_value(&rolling[field], total, Round::Up).ok();
@@ -122,12 +119,12 @@ impl Planner<'_> {
         if surge > 0 { (surge, 0) } else { (0, of("maxUnavailable").unwrap_or(1).max(1)) }
     }
 
-    /// One pod on every node that should have one, none elsewhere.
-    fn place(&mut self) {
-        let surges = self.fences().0 > 0;
+    /// Ensures one pod on every eligible node and none elsewhere.
+    fn manage(&mut self) {
+        let surges = self.surge_and_unavailable().0 > 0;
         for (name, fit) in &self.fits {
             let here = self.by_node.get(name).map(Vec::as_slice).unwrap_or_default();
-            if !fit.may_stay {
+            if !fit.should_continue_running {
                 self.plan.delete.extend(here.iter().filter(|pod| !pods::is_terminating(pod)).cloned());
                 continue;
             }
@@ -149,13 +146,14 @@ impl Planner<'_> {
                 if surges { self.surplus_of_surge(&running) } else { running.get(1..).unwrap_or_default().to_vec() };
             self.plan.delete.extend(surplus);
         }
-        // Nodes that are gone: pod-garbage-collector removes what ran there, so only the unscheduled are ours.
+        // The pod garbage collector deletes pods bound to deleted nodes, so handle only unscheduled ones.
         let gone = self.by_node.iter().filter(|(name, _)| !self.fits.contains_key(*name)).flat_map(|(_, pods)| pods);
-        let unplaced = gone.filter(|p| object::text(p, "/spec/nodeName").is_empty() && !pods::is_terminating(p));
+        let unplaced = gone.filter(|p| tree::str_at(p, &["spec", "nodeName"]).is_empty() && !pods::is_terminating(p));
         self.plan.delete.extend(unplaced.cloned());
     }
 
-    /// With a surge a node may have an old and a new pod for a while: until the new one is available or the old one fails.
+    /// Returns a node's surplus pods under maxSurge. An old and a new pod coexist until the new one is available or the
+    /// old one is unready.
     fn surplus_of_surge(&self, running: &[Arc<Value>]) -> Vec<Arc<Value>> {
         let (new, old): (Vec<_>, Vec<_>) = running.iter().cloned().partition(|pod| self.is_new(pod));
         let mut surplus: Vec<Arc<Value>> = new.iter().skip(1).chain(old.iter().skip(1)).cloned().collect();
@@ -167,7 +165,7 @@ impl Planner<'_> {
         surplus
     }
 
-    /// The old and the new pod of a node, leaving out what is ending.
+    /// Returns a node's old and new pod, ignoring terminating ones.
     fn pair(&self, name: &str) -> (Option<Arc<Value>>, Option<Arc<Value>>) {
         let here = self.by_node.get(name).map(Vec::as_slice).unwrap_or_default();
         let mut staying = here.iter().filter(|pod| !pods::is_terminating(pod));
@@ -175,9 +173,9 @@ impl Planner<'_> {
         (old, staying.find(|pod| self.is_new(pod)).cloned())
     }
 
-    /// Moves nodes from the old revision to the new one, within the fences.
-    fn roll(&mut self) {
-        let (surge, unavailable) = self.fences();
+    /// Advances the rolling update within maxSurge and maxUnavailable.
+    fn rolling_update(&mut self) {
+        let (surge, unavailable) = self.surge_and_unavailable();
         let names: Vec<&str> = self.fits.iter().filter(|(_, fit)| fit.should_run).map(|(name, _)| *name).collect();
         let (mut at_once, mut in_turn, mut busy) = (Vec::new(), Vec::new(), 0);
         for name in names {
@@ -220,7 +218,8 @@ impl Planner<'_> {
                 continue;
             }
             desired += 1;
-            // Of two pods the older one counts until it is gone, or a node would be updated while its new pod cannot start.
+            // Count the older pod until it is gone. Otherwise a node would appear updated while its new pod cannot
+            // start.
             let Some(pod) = here.first() else { continue };
             current += 1;
             ready += i64::from(pods::is_ready(pod));
@@ -243,7 +242,7 @@ impl Planner<'_> {
     }
 }
 
-/// Equal, where the API leaves out a zero.
+/// Compares two statuses, treating omitted counts as zero.
 fn same(new: &Value, old: &Value) -> bool {
     let fields = [
         "observedGeneration",
@@ -256,6 +255,6 @@ fn same(new: &Value, old: &Value) -> bool {
         "updatedNumberScheduled",
         "collisionCount",
     ];
-    let count = |status: &Value, field: &str| status[field].as_i64().unwrap_or(0);
+    let count = |status: &Value, field: &str| tree::int_at(status, &[field]).unwrap_or(0);
     !old["desiredNumberScheduled"].is_null() && fields.iter().all(|field| count(new, field) == count(old, field))
 }

@@ -1,18 +1,18 @@
-//! A DaemonSet's pods as objects: bound to a node by affinity, tolerant of what befalls nodes. Pure.
+//! Builds a DaemonSet's pods, with their node affinity and default tolerations. Pure.
 
-use apimachinery::meta;
+use apimachinery::{meta, tree};
 use serde_json::{Value, json};
 
+use crate::pod_control;
 use crate::revisions::HASH_LABEL;
-use crate::{object, pod_control};
 
 const GENERATION_ANNOTATION: &str = "deprecated.daemonset.template.generation";
 const GENERATION_LABEL: &str = "pod-template-generation";
 const REQUIRED: &str = "requiredDuringSchedulingIgnoredDuringExecution";
 
-/// The template's tolerations and those that every daemon has.
+/// Returns the template's tolerations plus those that all daemon pods get.
 pub(super) fn tolerations(spec: &Value) -> Vec<Value> {
-    let mut all = object::list(spec, "/tolerations").to_vec();
+    let mut all = tree::items(spec, &["tolerations"]).to_vec();
     let mut always = vec![
         ("not-ready", "NoExecute"),
         ("unreachable", "NoExecute"),
@@ -30,11 +30,9 @@ pub(super) fn tolerations(spec: &Value) -> Vec<Value> {
     all
 }
 
-/// In place of those that tolerate the same, for however long.
+/// Adds a toleration, or replaces those that differ from it only in tolerationSeconds.
 fn set(all: &mut Vec<Value>, toleration: &Value) {
-    let what = |t: &Value| {
-        ["key", "operator", "value", "effect"].map(|field| object::text(t, &format!("/{field}")).to_owned())
-    };
+    let what = |t: &Value| ["key", "operator", "value", "effect"].map(|field| tree::str_at(t, &[field]).to_owned());
     let mut found = false;
     for old in all.iter_mut().filter(|old| what(old) == what(toleration)) {
         old.clone_from(toleration);
@@ -45,7 +43,7 @@ fn set(all: &mut Vec<Value>, toleration: &Value) {
     }
 }
 
-/// The pod for one node, in the revision with that hash.
+/// Builds the pod for a node, labeled with the revision hash.
 pub(super) fn build(set: &Value, node: &str, hash: &str) -> Value {
     let mut pod = pod_control::from_template(set, &set["spec"]["template"]);
     meta::set_label(&mut pod, HASH_LABEL, hash);
@@ -54,19 +52,19 @@ pub(super) fn build(set: &Value, node: &str, hash: &str) -> Value {
     }
     let spec = &mut pod["spec"];
     let by_name = json!({"key": "metadata.name", "operator": "In", "values": [node]});
-    // Whatever else the template requires has been checked; this binds.
+    // The template's required affinity has already been checked. Replace it to pin the pod to the node.
     spec["affinity"]["nodeAffinity"][REQUIRED] = json!({"nodeSelectorTerms": [{"matchFields": [by_name]}]});
     spec["tolerations"] = tolerations(spec).into();
     pod
 }
 
-/// The node that a pod is on, or bound for.
+/// Returns the node that a pod is bound to, or else the one that its affinity targets.
 pub(super) fn node_of(pod: &Value) -> &str {
-    let placed = object::text(pod, "/spec/nodeName");
+    let placed = tree::str_at(pod, &["spec", "nodeName"]);
     if !placed.is_empty() {
         return placed;
     }
-    let terms = object::list(pod, &format!("/spec/affinity/nodeAffinity/{REQUIRED}/nodeSelectorTerms"));
-    let mut fields = terms.iter().flat_map(|term| object::list(term, "/matchFields"));
-    fields.find(|f| f["key"] == "metadata.name").map_or("", |f| object::text(f, "/values/0"))
+    let terms = tree::items(pod, &["spec", "affinity", "nodeAffinity", REQUIRED, "nodeSelectorTerms"]);
+    let mut fields = terms.iter().flat_map(|term| tree::items(term, &["matchFields"]));
+    fields.find(|f| f["key"] == "metadata.name").map_or("", |f| tree::str_at(&f["values"][0], &[]))
 }

@@ -76,8 +76,8 @@ fn nodes_fit_by_labels_names_and_taints() {
         ("cordoned", fit_of(taint("node.kubernetes.io/unschedulable", "NoSchedule"), linux.clone()), (true, true)),
         ("not ready", fit_of(taint("node.kubernetes.io/not-ready", "NoExecute"), linux), (true, true)),
     ];
-    for (what, got, (should_run, may_stay)) in cases {
-        assert_eq!(got, Fit { should_run, may_stay }, "{what}");
+    for (what, got, (should_run, should_continue_running)) in cases {
+        assert_eq!(got, Fit { should_run, should_continue_running }, "{what}");
     }
 }
 
@@ -98,7 +98,7 @@ fn one_pod_per_fitting_node() {
 }
 
 #[test]
-fn rollouts_keep_their_fences() {
+fn rollouts_respect_surge_and_unavailable() {
     let unavailable = |n: Value| set(json!({"maxUnavailable": n, "maxSurge": 0}));
     let surge = |n: Value| set(json!({"maxUnavailable": 0, "maxSurge": n}));
     let cases = [
@@ -173,7 +173,7 @@ fn pods_are_bound_by_name() {
 }
 
 #[test]
-fn daemons_bear_what_befalls_their_node_for_good() {
+fn default_tolerations_never_expire() {
     let of = |key: &str, seconds: i64| json!({"key": format!("node.kubernetes.io/{key}"), "operator": "Exists", "effect": "NoExecute", "tolerationSeconds": seconds});
     let spec = json!({"tolerations": [of("not-ready", 5), of("mine", 5)]});
     let all = super::pod::tolerations(&spec);

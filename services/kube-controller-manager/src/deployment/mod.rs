@@ -1,4 +1,7 @@
-//! deployment-controller: moves a workload from one pod template to the next through ReplicaSets.
+//! deployment-controller: rolls out pod templates through ReplicaSets.
+//!
+//! A status update must carry the stored metadata, because the API server also takes a Deployment's annotations from
+//! it. This is how the revision annotation is set without incrementing the generation.
 
 mod plan;
 mod rolling;
@@ -9,8 +12,8 @@ mod tests;
 
 use std::sync::Arc;
 
-use apimachinery::meta;
 use apimachinery::selector::LabelSelector;
+use apimachinery::{meta, tree};
 use client::resource::{DEPLOYMENTS, PODS, REPLICASETS};
 use client::{Client, DeleteParams, Informer, Patch, WorkQueue};
 use jiff::Timestamp;
@@ -19,8 +22,8 @@ use serde_json::Value;
 use crate::context::Context;
 use crate::error::{Error, ignore_not_found};
 use crate::events::Events;
+use crate::owners;
 use crate::worker::{self, Next};
-use crate::{object, owners};
 
 use plan::{Observed, Plan, Step};
 
@@ -34,7 +37,6 @@ struct Controller {
     pods: Informer,
 }
 
-/// Runs the controller.
 pub async fn run(context: Context) {
     let controller = Arc::new(Controller {
         deployments: context.informers.get(DEPLOYMENTS),
@@ -61,7 +63,7 @@ fn watch(controller: &Arc<Controller>, queue: &WorkQueue<String>) {
         }
         this.set_changed(change.object(), &to);
     });
-    // Only a Recreate rollout waits for pods themselves: for the last old one to be gone or finished.
+    // Only a Recreate rollout depends on pods: it waits until all old ones have terminated.
     let (this, to) = (Arc::clone(controller), queue.clone());
     worker::on_change(&controller.pods, move |change| {
         let pod = change.object();
@@ -70,7 +72,7 @@ fn watch(controller: &Arc<Controller>, queue: &WorkQueue<String>) {
             return;
         }
         let Some(owner) = meta::controller_of(pod).filter(|c| c["kind"] == "ReplicaSet") else { return };
-        if let Some(set) = this.sets.get(meta::namespace(pod), object::text(owner, "/name")) {
+        if let Some(set) = this.sets.get(meta::namespace(pod), tree::str_at(owner, &["name"])) {
             this.set_changed(&set, &to);
         }
     });
@@ -81,7 +83,7 @@ impl Controller {
         let namespace = meta::namespace(set);
         match meta::controller_of(set) {
             Some(owner) if owner["kind"] == "Deployment" => {
-                queue.add(format!("{namespace}/{}", object::text(owner, "/name")));
+                queue.add(format!("{namespace}/{}", tree::str_at(owner, &["name"])));
             }
             Some(_) => {}
             None => {
@@ -113,9 +115,9 @@ async fn sync(controller: &Controller, key: String) -> Result<Next, Error> {
     let selector = selector(&deployment)?;
     let claim =
         owners::claim(&deployment, controller.candidates(&deployment), |set| selector.matches(meta::labels(set)));
-    let sets = owners::carry_out(&controller.client, &deployment, DEPLOYMENTS, REPLICASETS, claim).await?;
-    // Nobody else asks for them, and there may be thousands.
-    let recreates = object::text(&deployment, "/spec/strategy/type") == "Recreate";
+    let sets = owners::apply(&controller.client, &deployment, DEPLOYMENTS, REPLICASETS, claim).await?;
+    // Only the Recreate strategy needs the pods, and there can be thousands.
+    let recreates = tree::str_at(&deployment, &["spec", "strategy", "type"]) == "Recreate";
     let of_set = |set: &Arc<Value>| controller.pods.by_owner_uid(meta::uid(set));
     let pods: Vec<_> = sets.iter().filter(|_| recreates).flat_map(of_set).collect();
     let plan = plan::plan(Observed {
@@ -124,27 +126,27 @@ async fn sync(controller: &Controller, key: String) -> Result<Next, Error> {
         pods: &pods,
         now: Timestamp::now(),
     });
-    controller.carry_out(&deployment, plan).await
+    controller.apply(&deployment, plan).await
 }
 
 impl Controller {
-    async fn carry_out(&self, deployment: &Value, plan: Plan) -> Result<Next, Error> {
+    async fn apply(&self, deployment: &Value, plan: Plan) -> Result<Next, Error> {
         let (namespace, name) = (meta::namespace(deployment), meta::name(deployment));
         for step in plan.steps {
             match step {
                 Step::Create(set) => self.create(deployment, &set).await?,
                 Step::Patch { name, patch, from, to } => {
                     self.client.patch(REPLICASETS, Some(namespace), &name, None, &Patch::Merge(patch)).await?;
-                    self.note_scaling(deployment, &name, from, to);
+                    self.record_scaling(deployment, &name, from, to);
                 }
                 Step::Delete { name, uid } => {
-                    let only_this = DeleteParams { uid: Some(uid), ..DeleteParams::default() };
-                    ignore_not_found(self.client.delete(REPLICASETS, Some(namespace), &name, &only_this).await)?;
+                    let preconditions = DeleteParams { uid: Some(uid), ..DeleteParams::default() };
+                    ignore_not_found(self.client.delete(REPLICASETS, Some(namespace), &name, &preconditions).await)?;
                 }
             }
         }
         if let Some(status) = plan.status {
-            // With all its annotations: one that a status does not bring along is gone.
+            // Send all annotations, because a status update removes those that it omits.
             let mut new = deployment.clone();
             new["status"] = status;
             if let Some(revision) = plan.revision {
@@ -159,25 +161,25 @@ impl Controller {
         let namespace = meta::namespace(deployment);
         match self.client.create(REPLICASETS, Some(namespace), set).await {
             Ok(created) => {
-                let replicas = object::int(&created, "/spec/replicas").unwrap_or(0);
-                self.note_scaling(deployment, meta::name(&created), 0, replicas);
+                let replicas = tree::int_at(&created, &["spec", "replicas"]).unwrap_or(0);
+                self.record_scaling(deployment, meta::name(&created), 0, replicas);
                 Ok(())
             }
-            Err(error) if error.is_already_exists() => self.settle_name(deployment, meta::name(set)).await,
+            Err(error) if error.is_already_exists() => self.handle_name_conflict(deployment, meta::name(set)).await,
             Err(error) => {
                 let error = Error::from(error);
                 if !error.is_namespace_terminating() {
                     let message = format!("Failed to create new replica set {:?}: {error}", meta::name(set));
-                    self.say_refused(deployment, &message).await?;
-                    self.events.note(deployment, "Warning", "ReplicaSetCreateError", message);
+                    self.report_create_error(deployment, &message).await?;
+                    self.events.record(deployment, "Warning", "ReplicaSetCreateError", message);
                 }
                 Err(error)
             }
         }
     }
 
-    async fn say_refused(&self, deployment: &Value, message: &str) -> Result<(), Error> {
-        if let Some(status) = status::refused(deployment, message, Timestamp::now()) {
+    async fn report_create_error(&self, deployment: &Value, message: &str) -> Result<(), Error> {
+        if let Some(status) = status::after_create_error(deployment, message, Timestamp::now()) {
             let (namespace, name) = (Some(meta::namespace(deployment)), meta::name(deployment));
             let mut update = deployment.clone();
             update["status"] = status;
@@ -186,9 +188,9 @@ impl Controller {
         Ok(())
     }
 
-    /// The name is taken: by our own set that the cache has not shown yet, or by a hash collision, which is counted so
-    /// that the next hash differs.
-    async fn settle_name(&self, deployment: &Value, name: &str) -> Result<(), Error> {
+    /// Handles AlreadyExists. Either our own ReplicaSet is not cached yet, or the hash collided and
+    /// `status.collisionCount` must be incremented.
+    async fn handle_name_conflict(&self, deployment: &Value, name: &str) -> Result<(), Error> {
         let namespace = meta::namespace(deployment);
         let found = self.client.get(REPLICASETS, Some(namespace), name).await?;
         let ours = meta::controller_of(&found).is_some_and(|c| c["uid"] == deployment["metadata"]["uid"]);
@@ -196,17 +198,17 @@ impl Controller {
             return Ok(());
         }
         let mut update = deployment.clone();
-        let collisions = object::int(deployment, "/status/collisionCount").unwrap_or(0);
+        let collisions = tree::int_at(deployment, &["status", "collisionCount"]).unwrap_or(0);
         update["status"]["collisionCount"] = (collisions + 1).into();
         self.client.update_sub(DEPLOYMENTS, Some(namespace), meta::name(deployment), "status", &update).await?;
         Err(Error::Object(format!("the name {name} is taken by another ReplicaSet; trying another hash")))
     }
 
-    fn note_scaling(&self, deployment: &Value, set: &str, from: i64, to: i64) {
+    fn record_scaling(&self, deployment: &Value, set: &str, from: i64, to: i64) {
         if from != to {
             let direction = if to > from { "up" } else { "down" };
             let message = format!("Scaled {direction} replica set {set} from {from} to {to}");
-            self.events.note(deployment, "Normal", "ScalingReplicaSet", message);
+            self.events.record(deployment, "Normal", "ScalingReplicaSet", message);
         }
     }
 }

@@ -1,89 +1,94 @@
-//! What a Deployment does next. Pure: from the Deployment, its ReplicaSets and pods to steps and a status.
+//! Computes a Deployment's ReplicaSet writes and status. Pure.
 //!
-//! One plan is one move; the ReplicaSets' answers to it (a pod became available, an old one is gone) lead to the next.
+//! Each plan advances the rollout by one step. The resulting ReplicaSet status changes trigger the next.
 
 use std::sync::Arc;
 use std::time::Duration;
 
-use apimachinery::{meta, time};
+use apimachinery::{meta, time, tree};
 use jiff::Timestamp;
 use serde_json::{Value, json};
 
-use super::sets::{self, Deployment, REVISION, Set};
+use super::sets::{self, Deployment, REVISION, ReplicaSet};
 use super::status;
 use crate::{object, pods};
 
-/// Everything the plan looks at.
 pub(super) struct Observed<'a> {
     pub(super) deployment: &'a Value,
     pub(super) sets: Vec<Value>,
-    /// Pods of these sets; only a Recreate rollout looks at them.
+    /// The pods of these ReplicaSets. Only the Recreate strategy uses them.
     pub(super) pods: &'a [Arc<Value>],
     pub(super) now: Timestamp,
 }
 
-/// One write.
+/// A write to the API.
 #[derive(Debug, PartialEq)]
 pub(super) enum Step {
-    /// Create a ReplicaSet.
     Create(Value),
-    /// Merge-patch a ReplicaSet, from one size to another.
-    Patch { name: String, patch: Value, from: i64, to: i64 },
+    /// Merge-patch a ReplicaSet. `from` and `to` are its old and new replica counts.
+    Patch {
+        name: String,
+        patch: Value,
+        from: i64,
+        to: i64,
+    },
     /// Delete a ReplicaSet of an old revision.
-    Delete { name: String, uid: String },
+    Delete {
+        name: String,
+        uid: String,
+    },
 }
 
-/// What to do, in order, and what to say.
+/// The writes that one sync should perform, in order.
 #[derive(Debug, Default)]
 pub(super) struct Plan {
     pub(super) steps: Vec<Step>,
     /// The new status, if it or the revision differs.
     pub(super) status: Option<Value>,
-    /// The Deployment's revision, an annotation that is written with the status: so the generation stays.
+    /// The new revision annotation. It is written with the status, which leaves the generation unchanged.
     pub(super) revision: Option<String>,
-    /// When time alone changes something.
+    /// Delay after which to sync again even if nothing changes.
     pub(super) next: Option<Duration>,
 }
 
-/// The plan being made.
+/// The working state from which a plan is built.
 pub(super) struct Rollout<'a> {
     pub(super) deployment: Deployment<'a>,
     pub(super) now: Timestamp,
-    /// Oldest first; the new one is among them.
-    pub(super) sets: Vec<Set>,
+    /// All ReplicaSets including the new one, oldest first.
+    pub(super) sets: Vec<ReplicaSet>,
     pub(super) new: Option<usize>,
     pub(super) conditions: Vec<Value>,
     steps: Vec<Step>,
     revision: Option<String>,
 }
 
-/// Decides.
 pub(super) fn plan(observed: Observed<'_>) -> Plan {
-    let mut all: Vec<Set> = observed.sets.into_iter().map(Set::observed).collect();
+    let mut all: Vec<ReplicaSet> = observed.sets.into_iter().map(ReplicaSet::observed).collect();
     all.sort_by(sets::by_creation);
     let mut rollout = Rollout {
         deployment: Deployment(observed.deployment),
         now: observed.now,
         new: sets::position_of_new(observed.deployment, &all),
         sets: all,
-        conditions: object::list(observed.deployment, "/status/conditions").to_vec(),
+        conditions: tree::items(observed.deployment, &["status", "conditions"]).to_vec(),
         steps: Vec::new(),
         revision: None,
     };
     let mut complete = true;
     if !pods::is_terminating(observed.deployment) {
-        rollout.note_pause();
+        rollout.update_paused_condition();
         complete = rollout.advance(observed.pods);
     }
     rollout.finish(complete)
 }
 
 impl<'a> Rollout<'a> {
-    /// Makes the move. Returns whether the rollout's own progress is to be judged (it is not while paused or scaling).
+    /// Performs one step. Returns whether to evaluate progress, which is skipped while paused or scaling.
     fn advance(&mut self, pods: &[Arc<Value>]) -> bool {
         if self.deployment.is_paused() || self.is_scaling() {
             if self.new.is_some() {
-                self.describe_new();
+                self.sync_new_revision();
             }
             self.scale_proportionally();
             if self.deployment.is_paused() {
@@ -102,7 +107,7 @@ impl<'a> Rollout<'a> {
         true
     }
 
-    /// The user changed the size: sets still carry the old one.
+    /// Detects a scaling event: an active ReplicaSet's desired-replicas annotation differs from `spec.replicas`.
     fn is_scaling(&self) -> bool {
         let wanted = self.deployment.replicas();
         self.active().any(|i| self.sets[i].desired().is_some_and(|desired| desired != wanted))
@@ -117,14 +122,14 @@ impl<'a> Rollout<'a> {
     }
 
     pub(super) fn total(&self) -> i64 {
-        self.sets.iter().map(Set::replicas).sum()
+        self.sets.iter().map(ReplicaSet::replicas).sum()
     }
 
     pub(super) fn set_replicas(&mut self, index: usize, replicas: i64) {
         self.sets[index].scale(replicas, &self.deployment);
     }
 
-    /// Finds or makes the set of the current template.
+    /// Finds or creates the ReplicaSet for the current template and returns its index.
     pub(super) fn ensure_new(&mut self) -> usize {
         let index = match self.new {
             Some(index) => index,
@@ -137,7 +142,7 @@ impl<'a> Rollout<'a> {
                 index
             }
         };
-        self.describe_new();
+        self.sync_new_revision();
         if self.deployment.progress_deadline().is_some() {
             let name = self.sets[index].name();
             if self.sets[index].fresh {
@@ -151,13 +156,13 @@ impl<'a> Rollout<'a> {
         index
     }
 
-    fn describe_new(&mut self) {
+    fn sync_new_revision(&mut self) {
         let Some(index) = self.new else { return };
         let revision = self.old().map(|i| self.sets[i].revision()).max().unwrap_or(0) + 1;
         let set = &mut self.sets[index];
-        set.describe(&self.deployment, revision);
+        set.sync_annotations(&self.deployment, revision);
         let min_ready = self.deployment.min_ready_seconds();
-        if object::int(&set.object, "/spec/minReadySeconds").unwrap_or(0) != min_ready {
+        if tree::int_at(&set.object, &["spec", "minReadySeconds"]).unwrap_or(0) != min_ready {
             set.object["spec"]["minReadySeconds"] = min_ready.into();
         }
         let revision = set.revision().to_string();
@@ -166,7 +171,7 @@ impl<'a> Rollout<'a> {
         }
     }
 
-    /// How large the new set may be now.
+    /// Returns the number of replicas that the new ReplicaSet can have now.
     pub(super) fn size_of_new(&self) -> i64 {
         let wanted = self.deployment.replicas();
         let current = self.new.map_or(0, |i| self.sets[i].replicas());
@@ -177,7 +182,7 @@ impl<'a> Rollout<'a> {
         if room <= 0 { current } else { current + room.min(wanted - current) }
     }
 
-    /// Recreate: nothing new before the last old pod is gone.
+    /// Scales the old ReplicaSets to zero, and scales up the new one once all old pods have terminated.
     fn recreate(&mut self, pods: &[Arc<Value>]) {
         let old: Vec<usize> = self.old().filter(|i| self.sets[*i].replicas() > 0).collect();
         if !old.is_empty() {
@@ -201,15 +206,15 @@ impl<'a> Rollout<'a> {
         }
     }
 
-    /// Old revisions beyond the limit go, oldest first, once they are empty.
+    /// Deletes the oldest ReplicaSets beyond `spec.revisionHistoryLimit`, once they have no pods.
     fn delete_old_revisions(&mut self) {
-        let limit = object::int(self.deployment.0, "/spec/revisionHistoryLimit").unwrap_or(10);
+        let limit = tree::int_at(self.deployment.0, &["spec", "revisionHistoryLimit"]).unwrap_or(10);
         let Ok(limit) = usize::try_from(limit) else { return };
         let mut old: Vec<usize> = self.old().filter(|i| !self.sets[*i].is_terminating()).collect();
         old.sort_by_key(|i| self.sets[*i].revision());
         for index in old.iter().take(old.len().saturating_sub(limit)) {
             let set = &self.sets[*index];
-            let observed = object::int(&set.object, "/status/observedGeneration").unwrap_or(0);
+            let observed = tree::int_at(&set.object, &["status", "observedGeneration"]).unwrap_or(0);
             let settled = meta::generation(&set.object) <= observed;
             if settled && set.replicas() == 0 && set.observed_count("replicas") == 0 {
                 self.steps.push(Step::Delete { name: set.name().to_owned(), uid: set.uid().to_owned() });
@@ -217,8 +222,8 @@ impl<'a> Rollout<'a> {
         }
     }
 
-    /// A pause stops the progress clock; say so, and again when it goes on.
-    fn note_pause(&mut self) {
+    /// Records a pause or resume in the Progressing condition. The progress deadline does not run while paused.
+    fn update_paused_condition(&mut self) {
         if self.deployment.progress_deadline().is_none() {
             return;
         }
@@ -234,7 +239,7 @@ impl<'a> Rollout<'a> {
         }
     }
 
-    /// Sets the Progressing condition and restarts its clock.
+    /// Sets the Progressing condition, whose update time starts the progress deadline.
     pub(super) fn progress(&mut self, state: &str, reason: &str, message: String) {
         let now = time::rfc3339(self.now);
         let new = json!({"type": "Progressing", "status": state, "reason": reason, "message": message,
@@ -242,8 +247,8 @@ impl<'a> Rollout<'a> {
         status::set_condition(&mut self.conditions, new, &now);
     }
 
-    fn finish(mut self, judge: bool) -> Plan {
-        let next = status::update(&mut self, judge);
+    fn finish(mut self, track_progress: bool) -> Plan {
+        let next = status::update(&mut self, track_progress);
         let status = status::build(&self);
         let mut steps = Vec::new();
         for set in &self.sets {
@@ -254,7 +259,7 @@ impl<'a> Rollout<'a> {
                 steps.push(Step::Patch { name: set.name().to_owned(), patch, from, to });
             }
         }
-        // The new set first: creating it must not wait for what becomes of the old ones.
+        // Create the new ReplicaSet first, so that failed writes to old ones cannot block it.
         steps.sort_by_key(|step| !matches!(step, Step::Create(_)));
         steps.extend(self.steps);
         let changed = self.revision.is_some() || !status::same(&status, &self.deployment.0["status"]);

@@ -1,9 +1,11 @@
-//! The rolling update and proportional scaling: how many pods each ReplicaSet gets. Upstream's arithmetic, exactly.
+//! Replica counts for rolling updates and proportional scaling. The results match upstream's exactly.
+
+use apimachinery::tree;
 
 use super::plan::Rollout;
 
 impl Rollout<'_> {
-    /// One move of a rolling update: the new set grows into the surge, or else old ones shrink.
+    /// Scales the new ReplicaSet up within maxSurge, or else scales old ones down.
     pub(super) fn roll(&mut self) {
         let new = self.ensure_new();
         if self.sets[new].fresh {
@@ -16,10 +18,10 @@ impl Rollout<'_> {
             self.set_replicas(new, target);
             return;
         }
-        self.shrink_old(new);
+        self.scale_down_old(new);
     }
 
-    fn shrink_old(&mut self, new: usize) {
+    fn scale_down_old(&mut self, new: usize) {
         let min_available = self.deployment.replicas() - self.deployment.max_unavailable();
         let new_unavailable = self.sets[new].replicas() - self.sets[new].available();
         let removable = self.total() - min_available - new_unavailable;
@@ -30,7 +32,7 @@ impl Rollout<'_> {
         self.remove_healthy(min_available);
     }
 
-    /// Pods of old sets that are not available cost nothing to remove, so they go first.
+    /// Scales down unavailable old replicas, which does not reduce availability.
     fn remove_unhealthy(&mut self, limit: i64) {
         let mut left = limit;
         for index in self.old().collect::<Vec<_>>() {
@@ -46,7 +48,7 @@ impl Rollout<'_> {
         }
     }
 
-    /// Then as many available pods as the fence allows.
+    /// Scales down as many available old replicas as maxUnavailable allows.
     fn remove_healthy(&mut self, min_available: i64) {
         let available: i64 = self.sets.iter().map(|set| set.available()).sum();
         let mut left = available - min_available;
@@ -61,7 +63,7 @@ impl Rollout<'_> {
         }
     }
 
-    /// The Deployment's size changed, or it is paused: a single set takes all, several take their share.
+    /// Scales a resized or paused Deployment. Several active ReplicaSets are scaled in proportion to their sizes.
     pub(super) fn scale_proportionally(&mut self) {
         let wanted = self.deployment.replicas();
         let active: Vec<usize> = self.active().collect();
@@ -87,16 +89,16 @@ impl Rollout<'_> {
             return;
         }
         if self.deployment.is_rolling() {
-            self.share_out(active);
+            self.distribute(active);
         }
     }
 
-    /// Gives each active set the part of the difference that its size is of the whole; the largest takes the rest.
-    fn share_out(&mut self, mut active: Vec<usize>) {
+    /// Distributes the change in replicas proportionally. The largest ReplicaSet gets the remainder.
+    fn distribute(&mut self, mut active: Vec<usize>) {
         let wanted = self.deployment.replicas();
         let allowed = if wanted > 0 { wanted + self.deployment.max_surge() } else { 0 };
         let difference = allowed - active.iter().map(|i| self.sets[*i].replicas()).sum::<i64>();
-        // Largest first; among equals the newer gains first and the older loses first.
+        // Largest first. On a tie, scale up the newer one first and scale down the older one first.
         active.sort_by(|a, b| {
             let (x, y) = (&self.sets[*a], &self.sets[*b]);
             let age = x.created().cmp(&y.created());
@@ -116,7 +118,7 @@ impl Rollout<'_> {
             if self.sets[index].replicas() != size {
                 self.set_replicas(index, size);
             } else {
-                self.sets[index].note_size(&self.deployment);
+                self.sets[index].annotate_replicas(&self.deployment);
             }
         }
     }
@@ -130,14 +132,15 @@ impl Rollout<'_> {
         if left > 0 { fraction.min(left) } else { fraction.max(left) }
     }
 
-    /// The set's size in the new whole, less its size now. The whole before is what its annotation says.
+    /// Returns a ReplicaSet's proportional change in replicas. The previous total comes from its max-replicas
+    /// annotation.
     fn fraction(&self, index: usize) -> i64 {
         let set = &self.sets[index];
         if self.deployment.replicas() == 0 {
             return -set.replicas();
         }
         let whole = self.deployment.replicas() + self.deployment.max_surge();
-        let status = self.deployment.0["status"]["replicas"].as_i64();
+        let status = tree::int_at(self.deployment.0, &["status", "replicas"]);
         let before = set.max().or(status).unwrap_or(0);
         if before <= 0 {
             return 0;

@@ -1,19 +1,19 @@
-//! A Deployment and its ReplicaSets as the plan sees them: numbers, annotations, hashes.
+//! Accessors for the replica counts, annotations and hashes of a Deployment and its ReplicaSets.
 
 use std::cmp::Ordering;
 
 use apimachinery::intstr::{self, Round};
-use apimachinery::meta;
+use apimachinery::{meta, tree};
 use serde_json::{Value, json};
 
-use crate::{hash, object, pods};
+use crate::{hash, pods};
 
 pub(super) const HASH_LABEL: &str = "pod-template-hash";
 pub(super) const REVISION: &str = "deployment.kubernetes.io/revision";
 const REVISION_HISTORY: &str = "deployment.kubernetes.io/revision-history";
 const DESIRED: &str = "deployment.kubernetes.io/desired-replicas";
 const MAX: &str = "deployment.kubernetes.io/max-replicas";
-/// The Deployment's annotations that say nothing about a ReplicaSet.
+/// Deployment annotations that are not copied to ReplicaSets.
 const NOT_COPIED: [&str; 6] = [
     "kubectl.kubernetes.io/last-applied-configuration",
     "deprecated.deployment.rollback.to",
@@ -23,24 +23,24 @@ const NOT_COPIED: [&str; 6] = [
     MAX,
 ];
 
-/// The Deployment's wishes.
+/// A view of a Deployment's spec with defaults applied.
 pub(super) struct Deployment<'a>(pub(super) &'a Value);
 
 impl Deployment<'_> {
     pub(super) fn replicas(&self) -> i64 {
-        object::int(self.0, "/spec/replicas").unwrap_or(1)
+        tree::int_at(self.0, &["spec", "replicas"]).unwrap_or(1)
     }
 
     pub(super) fn is_rolling(&self) -> bool {
-        object::text(self.0, "/spec/strategy/type") != "Recreate"
+        tree::str_at(self.0, &["spec", "strategy", "type"]) != "Recreate"
     }
 
     pub(super) fn is_paused(&self) -> bool {
         self.0["spec"]["paused"] == true
     }
 
-    /// Surge and unavailable in pods: surge rounds up, unavailable down, and they are never both zero.
-    fn fences(&self) -> (i64, i64) {
+    /// Resolves maxSurge (rounded up) and maxUnavailable (rounded down) to pod counts. They are never both zero.
+    fn surge_and_unavailable(&self) -> (i64, i64) {
         let rolling = &self.0["spec"]["strategy"]["rollingUpdate"];
         let surge = scaled(&rolling["maxSurge"], self.replicas(), Round::Up);
         let unavailable = scaled(&rolling["maxUnavailable"], self.replicas(), Round::Down);
@@ -48,46 +48,46 @@ impl Deployment<'_> {
     }
 
     pub(super) fn max_surge(&self) -> i64 {
-        if self.is_rolling() { self.fences().0 } else { 0 }
+        if self.is_rolling() { self.surge_and_unavailable().0 } else { 0 }
     }
 
     pub(super) fn max_unavailable(&self) -> i64 {
-        if !self.is_rolling() || self.replicas() == 0 { 0 } else { self.fences().1.min(self.replicas()) }
+        if !self.is_rolling() || self.replicas() == 0 { 0 } else { self.surge_and_unavailable().1.min(self.replicas()) }
     }
 
     pub(super) fn min_ready_seconds(&self) -> i64 {
-        object::int(self.0, "/spec/minReadySeconds").unwrap_or(0)
+        tree::int_at(self.0, &["spec", "minReadySeconds"]).unwrap_or(0)
     }
 
-    /// Seconds a rollout may stand still; none if there is no limit.
+    /// Returns the progress deadline in seconds, or `None` if it is disabled.
     pub(super) fn progress_deadline(&self) -> Option<i64> {
-        object::int(self.0, "/spec/progressDeadlineSeconds").filter(|s| *s < i64::from(i32::MAX))
+        tree::int_at(self.0, &["spec", "progressDeadlineSeconds"]).filter(|s| *s < i64::from(i32::MAX))
     }
 
     fn copied_annotations(&self) -> impl Iterator<Item = (&String, &Value)> {
-        let all = object::map(self.0, "/metadata/annotations").into_iter().flatten();
+        let all = tree::map_at(self.0, &["metadata", "annotations"]).into_iter().flatten();
         all.filter(|(name, _)| !NOT_COPIED.contains(&name.as_str()))
     }
 }
 
-/// The default of both fences is 25 %; the API server lets nothing else through that is neither number nor percentage.
+/// Resolves a number or percentage. Validation rejects other values, so the default of 25% applies only if it is unset.
 fn scaled(value: &Value, total: i64, round: Round) -> i64 {
     let default = || intstr::scaled_value(&json!("25%"), total, round);
     intstr::scaled_value(value, total, round).or_else(|_| default()).unwrap_or(0)
 }
 
-/// A ReplicaSet while a plan is made: changes are made here first and become steps in the end.
+/// A working copy of a ReplicaSet. Its changes become steps when the plan is finished.
 #[derive(Clone, Debug)]
-pub(super) struct Set {
+pub(super) struct ReplicaSet {
     pub(super) object: Value,
     before: Value,
-    /// Made by this plan, to be created.
+    /// True if the ReplicaSet has yet to be created.
     pub(super) fresh: bool,
 }
 
-impl Set {
+impl ReplicaSet {
     pub(super) fn observed(object: Value) -> Self {
-        Set { before: object.clone(), object, fresh: false }
+        ReplicaSet { before: object.clone(), object, fresh: false }
     }
 
     pub(super) fn name(&self) -> &str {
@@ -99,16 +99,16 @@ impl Set {
     }
 
     pub(super) fn replicas(&self) -> i64 {
-        object::int(&self.object, "/spec/replicas").unwrap_or(1)
+        tree::int_at(&self.object, &["spec", "replicas"]).unwrap_or(1)
     }
 
     pub(super) fn replicas_before(&self) -> i64 {
-        if self.fresh { 0 } else { object::int(&self.before, "/spec/replicas").unwrap_or(1) }
+        if self.fresh { 0 } else { tree::int_at(&self.before, &["spec", "replicas"]).unwrap_or(1) }
     }
 
-    /// A number of its status.
+    /// Reads a count from the status, or 0 if it is absent.
     pub(super) fn observed_count(&self, field: &str) -> i64 {
-        self.object["status"][field].as_i64().unwrap_or(0)
+        tree::int_at(self.object, &["status", field]).unwrap_or(0)
     }
 
     pub(super) fn available(&self) -> i64 {
@@ -116,7 +116,7 @@ impl Set {
     }
 
     pub(super) fn created(&self) -> (&str, &str) {
-        (object::text(&self.object, "/metadata/creationTimestamp"), self.name())
+        (tree::str_at(&self.object, &["metadata", "creationTimestamp"]), self.name())
     }
 
     pub(super) fn revision(&self) -> i64 {
@@ -139,19 +139,19 @@ impl Set {
         pods::is_terminating(&self.object)
     }
 
-    /// The whole workload runs in this set and nothing is missing.
+    /// Tells whether this ReplicaSet has all of the Deployment's replicas and all are available.
     pub(super) fn is_saturated(&self, deployment: &Deployment<'_>) -> bool {
         let wanted = deployment.replicas();
         self.replicas() == wanted && self.desired() == Some(wanted) && self.available() == wanted
     }
 
-    /// Sets the size, and notes the whole it is a part of.
+    /// Sets `spec.replicas` and the desired-replicas and max-replicas annotations.
     pub(super) fn scale(&mut self, replicas: i64, deployment: &Deployment<'_>) {
         self.object["spec"]["replicas"] = replicas.into();
-        self.note_size(deployment);
+        self.annotate_replicas(deployment);
     }
 
-    pub(super) fn note_size(&mut self, deployment: &Deployment<'_>) {
+    pub(super) fn annotate_replicas(&mut self, deployment: &Deployment<'_>) {
         self.annotate(DESIRED, &deployment.replicas().to_string());
         self.annotate(MAX, &(deployment.replicas() + deployment.max_surge()).to_string());
     }
@@ -160,8 +160,8 @@ impl Set {
         meta::set_annotation(&mut self.object, name, value);
     }
 
-    /// Copies the Deployment's annotations and takes `revision` if it is newer; the old one is remembered.
-    pub(super) fn describe(&mut self, deployment: &Deployment<'_>, revision: i64) {
+    /// Copies the Deployment's annotations. If `revision` is newer, sets it and moves the old one to the history.
+    pub(super) fn sync_annotations(&mut self, deployment: &Deployment<'_>, revision: i64) {
         for (name, value) in deployment.copied_annotations() {
             self.annotate(name, value.as_str().unwrap_or_default());
         }
@@ -177,7 +177,7 @@ impl Set {
         self.annotate(REVISION, &revision.to_string());
     }
 
-    /// What has to be written, if anything.
+    /// Returns a merge patch with the changes, if there are any.
     pub(super) fn patch(&self) -> Option<Value> {
         if self.object == self.before {
             return None;
@@ -191,18 +191,18 @@ impl Set {
     }
 }
 
-/// Oldest first.
-pub(super) fn by_creation(a: &Set, b: &Set) -> Ordering {
+/// Orders by creation time, then by name.
+pub(super) fn by_creation(a: &ReplicaSet, b: &ReplicaSet) -> Ordering {
     a.created().cmp(&b.created())
 }
 
-/// The set with the Deployment's template, whatever its hash: the oldest if there are several.
-pub(super) fn position_of_new(deployment: &Value, sets: &[Set]) -> Option<usize> {
+/// Finds the oldest ReplicaSet whose template equals the Deployment's, ignoring the hash label.
+pub(super) fn position_of_new(deployment: &Value, sets: &[ReplicaSet]) -> Option<usize> {
     let wanted = without_hash(&deployment["spec"]["template"]);
     sets.iter().position(|set| without_hash(&set.object["spec"]["template"]) == wanted)
 }
 
-/// A template as it was written by the user.
+/// Removes the pod-template-hash label and empty metadata, for comparison and hashing.
 fn without_hash(template: &Value) -> Value {
     let mut template = template.clone();
     if let Some(labels) = template.pointer_mut("/metadata/labels").and_then(Value::as_object_mut) {
@@ -214,13 +214,13 @@ fn without_hash(template: &Value) -> Value {
     template
 }
 
-/// Does a set that exists under the new set's name carry the same template?
+/// Compares the templates, ignoring the hash label.
 pub(super) fn same_template(deployment: &Value, set: &Value) -> bool {
     without_hash(&deployment["spec"]["template"]) == without_hash(&set["spec"]["template"])
 }
 
-/// A ReplicaSet for the Deployment's current template.
-pub(super) fn new_set(deployment: &Value) -> Set {
+/// Builds an empty ReplicaSet for the Deployment's current template.
+pub(super) fn new_set(deployment: &Value) -> ReplicaSet {
     let hash = template_hash(deployment);
     let mut template = deployment["spec"]["template"].clone();
     template["metadata"]["labels"][HASH_LABEL] = hash.as_str().into();
@@ -239,11 +239,11 @@ pub(super) fn new_set(deployment: &Value) -> Set {
             "selector": selector, "template": template,
         },
     });
-    Set { before: object.clone(), object, fresh: true }
+    ReplicaSet { before: object.clone(), object, fresh: true }
 }
 
-/// The template and how often its hash was found taken.
+/// Hashes the template together with the collision count.
 fn template_hash(deployment: &Value) -> String {
     let text = without_hash(&deployment["spec"]["template"]).to_string();
-    hash::label(&text, object::int(deployment, "/status/collisionCount"))
+    hash::label(&text, tree::int_at(deployment, &["status", "collisionCount"]))
 }

@@ -1,16 +1,16 @@
-//! What a Deployment says about itself: counts and the conditions that `kubectl rollout status` reads.
+//! A Deployment's status: replica counts and the conditions that `kubectl rollout status` reads.
 
 use std::time::Duration;
 
-use apimachinery::{meta, time};
+use apimachinery::{meta, time, tree};
 use jiff::Timestamp;
 use serde_json::{Value, json};
 
 use super::plan::Rollout;
-use super::sets::{Deployment, Set};
+use super::sets::{Deployment, ReplicaSet};
 use crate::{clock, object};
 
-/// Pods by state, over all sets.
+/// Pod counts summed over all ReplicaSets.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) struct Counts {
     replicas: i64,
@@ -34,19 +34,19 @@ pub(super) fn counts(rollout: &Rollout<'_>) -> Counts {
     }
 }
 
-/// All pods are new and available.
+/// Tells whether all replicas are updated and available.
 pub(super) fn is_complete(deployment: &Deployment<'_>, counts: &Counts) -> bool {
     let wanted = deployment.replicas();
     counts.updated == wanted && counts.replicas == wanted && counts.available == wanted
 }
 
-/// Brings the conditions up to date; returns when the progress deadline has to be looked at again.
-pub(super) fn update(rollout: &mut Rollout<'_>, judge: bool) -> Option<Duration> {
+/// Updates the conditions and returns the time until the progress deadline.
+pub(super) fn update(rollout: &mut Rollout<'_>, track_progress: bool) -> Option<Duration> {
     let counts = counts(rollout);
     let now = time::rfc3339(rollout.now);
     let mut next = None;
-    if judge {
-        judge_progress(rollout, &counts);
+    if track_progress {
+        update_progressing(rollout, &counts);
         copy_failure(rollout, &now);
         next = deadline(rollout, &counts);
     }
@@ -62,7 +62,7 @@ pub(super) fn update(rollout: &mut Rollout<'_>, judge: bool) -> Option<Duration>
     next
 }
 
-fn judge_progress(rollout: &mut Rollout<'_>, counts: &Counts) {
+fn update_progressing(rollout: &mut Rollout<'_>, counts: &Counts) {
     let Some(limit) = rollout.deployment.progress_deadline() else {
         rollout.conditions.retain(|c| c["type"] != "Progressing");
         return;
@@ -82,14 +82,14 @@ fn judge_progress(rollout: &mut Rollout<'_>, counts: &Counts) {
         rollout.conditions.retain(|c| c["type"] != "Progressing");
         rollout.progress("True", "ReplicaSetUpdated", format!("{what} is progressing."));
         keep_transition(&mut rollout.conditions, current.as_ref());
-    } else if current.is_some_and(|c| is_late(&c, limit, rollout.now)) {
+    } else if current.is_some_and(|c| is_timed_out(&c, limit, rollout.now)) {
         rollout.progress("False", "ProgressDeadlineExceeded", format!("{what} has timed out progressing."));
     }
 }
 
-/// More new pods, fewer old ones or more ready ones than the last status said.
+/// Tells whether there are more updated, ready or available pods, or fewer old ones, than in the previous status.
 fn is_progressing(old: &Value, counts: &Counts) -> bool {
-    let was = |field: &str| old[field].as_i64().unwrap_or(0);
+    let was = |field: &str| tree::int_at(old, &[field]).unwrap_or(0);
     let (updated, replicas) = (was("updatedReplicas"), was("replicas"));
     counts.updated > updated
         || counts.replicas - counts.updated < replicas - updated
@@ -97,8 +97,8 @@ fn is_progressing(old: &Value, counts: &Counts) -> bool {
         || counts.available > was("availableReplicas")
 }
 
-/// The condition stood still for longer than the limit. A pause does not count, a failure already said so.
-fn is_late(progressing: &Value, limit: i64, now: Timestamp) -> bool {
+/// Tells whether the progress deadline is exceeded. Paused and completed rollouts never time out.
+fn is_timed_out(progressing: &Value, limit: i64, now: Timestamp) -> bool {
     match progressing["reason"].as_str() {
         Some("NewReplicaSetAvailable" | "DeploymentPaused") => false,
         Some("ProgressDeadlineExceeded") => true,
@@ -118,14 +118,15 @@ fn deadline(rollout: &Rollout<'_>, counts: &Counts) -> Option<Duration> {
         return None;
     }
     let left = clock::until(rollout.now, due(progressing, limit)?);
-    // A second later, as API times have no fractions.
+    // Add a second, because API timestamps are truncated to seconds.
     Some(left + Duration::from_secs(1))
 }
 
-/// The new set's inability to create pods is the Deployment's; else an old one's.
+/// Copies the ReplicaFailure condition from the new ReplicaSet, or else from an old one.
 fn copy_failure(rollout: &mut Rollout<'_>, now: &str) {
-    let failure =
-        |set: &Set| object::find_condition(object::list(&set.object, "/status/conditions"), "ReplicaFailure").cloned();
+    let failure = |set: &ReplicaSet| {
+        object::find_condition(tree::items(&set.object, &["status", "conditions"]), "ReplicaFailure").cloned()
+    };
     let new = rollout.new.and_then(|i| failure(&rollout.sets[i]));
     let found = new.or_else(|| rollout.old().find_map(|i| failure(&rollout.sets[i])));
     match found {
@@ -145,7 +146,7 @@ fn keep_transition(conditions: &mut [Value], old: Option<&Value>) {
     }
 }
 
-/// Sets a condition whose update time, unlike its transition time, moves with every change of reason.
+/// Sets a condition. lastUpdateTime changes with the status or reason, lastTransitionTime only with the status.
 pub(super) fn set_condition(conditions: &mut Vec<Value>, mut new: Value, now: &str) {
     let old = conditions.iter_mut().find(|c| c["type"] == new["type"]);
     match old {
@@ -162,11 +163,12 @@ pub(super) fn set_condition(conditions: &mut Vec<Value>, mut new: Value, now: &s
     }
 }
 
-/// The status of a Deployment whose new ReplicaSet the API server refused; none if it says so already, or judges no progress.
-pub(super) fn refused(deployment: &Value, message: &str, now: Timestamp) -> Option<Value> {
+/// Builds the status after a failed ReplicaSet creation. Returns `None` if it is unchanged or there is no progress
+/// deadline.
+pub(super) fn after_create_error(deployment: &Value, message: &str, now: Timestamp) -> Option<Value> {
     Deployment(deployment).progress_deadline()?;
     let now = time::rfc3339(now);
-    let mut conditions = object::list(deployment, "/status/conditions").to_vec();
+    let mut conditions = tree::items(deployment, &["status", "conditions"]).to_vec();
     let new = json!({"type": "Progressing", "status": "False", "reason": "ReplicaSetCreateError", "message": message,
                      "lastUpdateTime": now});
     set_condition(&mut conditions, new, &now);
@@ -175,7 +177,6 @@ pub(super) fn refused(deployment: &Value, message: &str, now: Timestamp) -> Opti
     (status != deployment["status"]).then_some(status)
 }
 
-/// The whole status.
 pub(super) fn build(rollout: &Rollout<'_>) -> Value {
     let counts = counts(rollout);
     let mut status = json!({
@@ -184,7 +185,7 @@ pub(super) fn build(rollout: &Rollout<'_>) -> Value {
         "availableReplicas": counts.available, "unavailableReplicas": counts.unavailable,
         "terminatingReplicas": counts.terminating, "conditions": rollout.conditions,
     });
-    // Zeros are absent, as clients know it from upstream.
+    // Omit zero counts, as upstream does.
     if let Some(fields) = status.as_object_mut() {
         fields.retain(|name, value| name == "terminatingReplicas" || *value != json!(0));
     }
@@ -194,7 +195,7 @@ pub(super) fn build(rollout: &Rollout<'_>) -> Value {
     status
 }
 
-/// Whether writing `new` over `old` would change nothing.
+/// Compares two statuses, treating omitted counts as zero.
 pub(super) fn same(new: &Value, old: &Value) -> bool {
     let numbers = [
         "observedGeneration",
@@ -207,5 +208,5 @@ pub(super) fn same(new: &Value, old: &Value) -> bool {
         "collisionCount",
     ];
     numbers.iter().all(|n| new[*n].as_i64().unwrap_or(0) == old[*n].as_i64().unwrap_or(0))
-        && object::list(new, "/conditions") == object::list(old, "/conditions")
+        && tree::items(new, &["conditions"]) == tree::items(old, &["conditions"])
 }

@@ -70,11 +70,11 @@ fn proportional_scaling() {
         after: &'static [i64],
     }
     let cases = [
-        // The conformance suite's: a stuck rollout of 10, scaled to 30.
+        // From the conformance suite: a stuck rollout of 10 replicas is scaled to 30.
         Case { replicas: 30, surge: json!(3), sets: &[("v1", 8), ("v2", 5)], before: (10, 13), after: &[20, 13] },
         Case { replicas: 5, surge: json!(3), sets: &[("v1", 8), ("v2", 5)], before: (10, 13), after: &[5, 3] },
         Case { replicas: 0, surge: json!(3), sets: &[("v1", 8), ("v2", 5)], before: (10, 13), after: &[0, 0] },
-        // Three sets; the largest takes what rounding leaves.
+        // The largest of three ReplicaSets gets the rounding remainder.
         Case {
             replicas: 12,
             surge: json!(0),
@@ -89,7 +89,7 @@ fn proportional_scaling() {
             before: (3, 5),
             after: &[2, 2, 8],
         },
-        // One active set takes all.
+        // A single active ReplicaSet gets all replicas.
         Case { replicas: 7, surge: json!(3), sets: &[("v1", 0), ("v2", 5)], before: (5, 8), after: &[0, 7] },
     ];
     for (index, case) in cases.iter().enumerate() {
@@ -106,7 +106,7 @@ fn proportional_scaling() {
 }
 
 #[test]
-fn fences_round_as_upstream() {
+fn surge_and_unavailable_round_as_upstream() {
     // (replicas, surge, unavailable, size of the new set at once, size of the old one after the first shrink)
     let cases = [
         (10, json!("25%"), json!("25%"), 3, 8),
@@ -129,7 +129,7 @@ fn fences_round_as_upstream() {
     }
 }
 
-/// Plays ReplicaSet controller and kubelet: sizes are reached at once, one new pod becomes available per round.
+/// Simulates the ReplicaSet controller and kubelet: scaling is instant, and one new pod becomes available per round.
 fn roll(deployment: &mut Value, sets: &mut Vec<Value>, rounds: usize, check: impl Fn(i64, i64)) {
     for round in 0..rounds {
         let plan = decide(deployment, sets);
@@ -176,7 +176,7 @@ fn condition<'a>(deployment: &'a Value, kind: &str) -> &'a Value {
 }
 
 #[test]
-fn a_rolling_update_stays_between_its_fences_and_ends() {
+fn a_rolling_update_respects_its_limits_and_completes() {
     let (mut web, mut sets) = (deployment(10), Vec::new());
     roll(&mut web, &mut sets, 20, |total, _| assert!(total <= 13));
     assert_eq!(condition(&web, "Progressing")["reason"], "NewReplicaSetAvailable");
@@ -204,7 +204,7 @@ fn a_rolling_update_stays_between_its_fences_and_ends() {
     assert_eq!(notes["deployment.kubernetes.io/revision"], "3");
     assert_eq!(notes["deployment.kubernetes.io/revision-history"], "1");
 
-    // Old revisions beyond the limit of two go.
+    // Revisions beyond the limit of two are deleted.
     for image in ["v3", "v4", "v5"] {
         web["spec"]["template"] = template(image);
         roll(&mut web, &mut sets, 40, |_, _| {});
@@ -267,12 +267,12 @@ fn a_rollout_that_stands_still_is_reported() {
 #[test]
 fn a_refused_set_is_a_failed_rollout() {
     let mut web = deployment(2);
-    let told = super::status::refused(&web, "no", now()).unwrap();
+    let told = super::status::after_create_error(&web, "no", now()).unwrap();
     let condition = &told["conditions"][0];
     assert_eq!((&condition["status"], &condition["reason"]), (&json!("False"), &json!("ReplicaSetCreateError")));
     web["status"] = told;
-    assert!(super::status::refused(&web, "no", now()).is_none(), "said already");
+    assert!(super::status::after_create_error(&web, "no", now()).is_none(), "said already");
     web["status"] = json!({});
     web["spec"]["progressDeadlineSeconds"] = i32::MAX.into();
-    assert!(super::status::refused(&web, "no", now()).is_none(), "nobody wants to know");
+    assert!(super::status::after_create_error(&web, "no", now()).is_none(), "nobody wants to know");
 }

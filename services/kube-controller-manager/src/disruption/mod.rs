@@ -1,5 +1,5 @@
-//! disruption-controller: how many pods of each PodDisruptionBudget may be evicted. The eviction API takes from that
-//! number and notes the pod; this controller counts again once the pod is going.
+//! disruption-controller: computes how many disruptions each PodDisruptionBudget allows. The eviction API decrements
+//! that number and records the pod in `status.disruptedPods`; this controller recounts once the pod is terminating.
 
 mod plan;
 #[cfg(test)]
@@ -9,7 +9,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use apimachinery::selector::LabelSelector;
-use apimachinery::{meta, time};
+use apimachinery::{meta, time, tree};
 use client::resource::{DEPLOYMENTS, PODS, REPLICASETS};
 use client::{Change, Client, Informer, Patch, WorkQueue};
 use jiff::Timestamp;
@@ -18,10 +18,10 @@ use serde_json::{Value, json};
 use crate::context::Context;
 use crate::error::{Error, ignore_not_found};
 use crate::events::Events;
+use crate::pods;
 use crate::resource::{PODDISRUPTIONBUDGETS, REPLICATIONCONTROLLERS, STATEFULSETS};
 use crate::resources::Resources;
 use crate::worker::{self, Next};
-use crate::{object, pods};
 
 use plan::Scale;
 
@@ -37,7 +37,6 @@ struct Controller {
     replication_controllers: Informer,
 }
 
-/// Runs the controller.
 pub async fn run(context: Context) {
     let controller = Arc::new(Controller {
         budgets: context.informers.get(PODDISRUPTIONBUDGETS),
@@ -59,28 +58,28 @@ pub async fn run(context: Context) {
     for informer in [&controller.budgets, &controller.pods].into_iter().chain(workloads) {
         informer.synced().await;
     }
-    let (queue, spared) = (WorkQueue::new(), WorkQueue::new());
+    let (queue, stale) = (WorkQueue::new(), WorkQueue::new());
     let to = queue.clone();
     worker::on_change(&controller.budgets, move |change| to.add(meta::key(change.object())));
-    let (this, to, to_spared) = (Arc::clone(&controller), queue.clone(), spared.clone());
+    let (this, to, to_stale) = (Arc::clone(&controller), queue.clone(), stale.clone());
     worker::on_change(&controller.pods, move |change| {
         if plan::stale_in(change.object(), Timestamp::now()).is_some() {
-            to_spared.add(meta::key(change.object()));
+            to_stale.add(meta::key(change.object()));
         }
         let old = match &change {
             Change::Applied { old, .. } => old.as_ref(),
             Change::Deleted(_) => None,
         };
         let new = change.object();
-        if old.is_some_and(|old| counts_the_same(old, new)) && matches!(change, Change::Applied { .. }) {
+        if old.is_some_and(|old| is_irrelevant_update(old, new)) && matches!(change, Change::Applied { .. }) {
             return;
         }
-        this.wake_budgets_of(new, &to);
+        this.enqueue_budgets_of(new, &to);
         if let Some(old) = old {
-            this.wake_budgets_of(old, &to);
+            this.enqueue_budgets_of(old, &to);
         }
     });
-    // The size of a workload is the whole that a percentage is a part of.
+    // Percentages and maxUnavailable depend on the scale of the workload.
     for informer in workloads {
         let (budgets, to) = (controller.budgets.clone(), queue.clone());
         worker::on_change(informer, move |change| {
@@ -93,12 +92,12 @@ pub async fn run(context: Context) {
     }
     tokio::join!(
         worker::run("disruption", queue, 4, |key| sync(&controller, key)),
-        worker::run("disruption-spared", spared, 1, |key| spare(&controller, key)),
+        worker::run("disruption-spared", stale, 1, |key| clear_stale_condition(&controller, key)),
     );
 }
 
-/// A pod that was to be disrupted and was not.
-async fn spare(controller: &Controller, key: String) -> Result<Next, Error> {
+/// Resets a stale DisruptionTarget condition on a pod that was never deleted.
+async fn clear_stale_condition(controller: &Controller, key: String) -> Result<Next, Error> {
     let (namespace, name) = meta::split_key(&key);
     let Some(pod) = controller.pods.get(namespace, name) else { return Ok(Next::Done) };
     let now = Timestamp::now();
@@ -115,8 +114,8 @@ async fn spare(controller: &Controller, key: String) -> Result<Next, Error> {
     Ok(Next::Done)
 }
 
-/// Nothing that decides about a budget has changed.
-fn counts_the_same(old: &Value, new: &Value) -> bool {
+/// Tells whether a pod update is irrelevant to budgets.
+fn is_irrelevant_update(old: &Value, new: &Value) -> bool {
     let of = |pod: &Value| (pods::is_ready(pod), pods::is_terminating(pod), pods::is_finished(pod));
     of(old) == of(new)
         && meta::labels(old) == meta::labels(new)
@@ -133,21 +132,21 @@ async fn sync(controller: &Controller, key: String) -> Result<Next, Error> {
     let selected = |pod: &Arc<Value>| selector.matches(meta::labels(pod)) && !pods::is_finished(pod);
     let pods: Vec<Arc<Value>> = controller.pods.each_in(namespace).filter(selected).collect();
     if pods.is_empty() {
-        controller.events.note(&budget, "Normal", "NoPods", "No matching pods found".to_owned());
+        controller.events.record(&budget, "Normal", "NoPods", "No matching pods found".to_owned());
     }
     let scale = if plan::needs_scale(&budget) { controller.scale(&pods).await? } else { Scale::Known(0) };
-    let alone = |pod: &Arc<Value>| meta::controller_of(pod).is_none();
-    if plan::needs_scale(&budget) && matches!(scale, Scale::Known(_)) && pods.iter().any(alone) {
-        controller.events.note(&budget, "Warning", "UnmanagedPods", plan::unmanaged(&budget));
+    let is_unmanaged = |pod: &Arc<Value>| meta::controller_of(pod).is_none();
+    if plan::needs_scale(&budget) && matches!(scale, Scale::Known(_)) && pods.iter().any(is_unmanaged) {
+        controller.events.record(&budget, "Warning", "UnmanagedPods", plan::unmanaged(&budget));
     }
     let plan = plan::plan(&budget, &pods, &scale, Timestamp::now());
     if let Some(why) = plan.failure.as_ref().filter(|_| plan.status.is_some()) {
         let message = format!("Failed to calculate the number of expected pods: {why}");
-        controller.events.note(&budget, "Warning", "CalculateExpectedPodCountFailed", message);
+        controller.events.record(&budget, "Warning", "CalculateExpectedPodCountFailed", message);
     }
     for pod in plan.not_deleted.iter().filter_map(|name| controller.pods.get(namespace, name)) {
         let message = format!("Pod was expected by PDB {namespace}/{name} to be deleted but it wasn't");
-        controller.events.note(&pod, "Warning", "NotDeleted", message);
+        controller.events.record(&pod, "Warning", "NotDeleted", message);
     }
     if let Some(status) = plan.status {
         let mut new = Value::clone(&budget);
@@ -163,7 +162,7 @@ fn selector(budget: &Value) -> Result<LabelSelector, Error> {
 }
 
 impl Controller {
-    fn wake_budgets_of(&self, pod: &Value, queue: &WorkQueue<String>) {
+    fn enqueue_budgets_of(&self, pod: &Value, queue: &WorkQueue<String>) {
         for budget in self.budgets.list_namespace(meta::namespace(pod)) {
             if selector(&budget).is_ok_and(|s| s.matches(meta::labels(pod))) {
                 queue.add(meta::key(&budget));
@@ -171,21 +170,21 @@ impl Controller {
         }
     }
 
-    /// The sizes of all workloads that control the pods, each once.
+    /// Sums the scales of the pods' distinct controllers.
     async fn scale(&self, pods: &[Arc<Value>]) -> Result<Scale, Error> {
         let mut sizes: BTreeMap<String, i64> = BTreeMap::new();
         for pod in pods {
             let Some(owner) = meta::controller_of(pod) else { continue };
-            let uid = object::text(owner, "/uid");
+            let uid = tree::str_at(owner, &["uid"]);
             if sizes.contains_key(uid) {
                 continue;
             }
-            match self.size_of(meta::namespace(pod), owner).await? {
-                Size::Known(uid, size) => drop(sizes.insert(uid, size)),
-                Size::Gone => {
+            match self.controller_scale(meta::namespace(pod), owner).await? {
+                ControllerScale::Known(uid, size) => drop(sizes.insert(uid, size)),
+                ControllerScale::Gone => {
                     return Ok(Scale::Unknown(format!("found no controllers for pod {:?}", meta::name(pod))));
                 }
-                Size::None(resource) => {
+                ControllerScale::None(resource) => {
                     return Ok(Scale::Unknown(format!("{resource} does not implement the scale subresource")));
                 }
             }
@@ -193,54 +192,56 @@ impl Controller {
         Ok(Scale::Known(sizes.values().sum()))
     }
 
-    /// The size of a pod's workload; of the Deployment for a ReplicaSet of one.
-    async fn size_of(&self, namespace: &str, owner: &Value) -> Result<Size, Error> {
-        let (kind, name) = (object::text(owner, "/kind"), object::text(owner, "/name"));
-        let found = match (meta::group_version(object::text(owner, "/apiVersion")).0, kind) {
+    /// Returns the scale of a pod's controller. A ReplicaSet that belongs to a Deployment yields the Deployment's.
+    async fn controller_scale(&self, namespace: &str, owner: &Value) -> Result<ControllerScale, Error> {
+        let (kind, name) = (tree::str_at(owner, &["kind"]), tree::str_at(owner, &["name"]));
+        let found = match (meta::group_version(tree::str_at(owner, &["apiVersion"])).0, kind) {
             ("apps", "ReplicaSet") => {
                 let set = self.replica_sets.get(namespace, name);
                 let deployment = set.as_ref().and_then(|set| {
                     let owner = meta::controller_of(set).filter(|owner| owner["kind"] == "Deployment")?;
-                    self.deployments.get(namespace, object::text(owner, "/name"))
+                    self.deployments.get(namespace, tree::str_at(owner, &["name"]))
                 });
                 deployment.or(set)
             }
             ("apps", "StatefulSet") => self.stateful_sets.get(namespace, name),
             ("", "ReplicationController") => self.replication_controllers.get(namespace, name),
-            _ => return self.size_by_subresource(namespace, owner).await,
+            _ => return self.scale_from_subresource(namespace, owner).await,
         };
-        Ok(found.map_or(Size::Gone, |object| {
-            Size::Known(meta::uid(&object).to_owned(), object::int(&object, "/spec/replicas").unwrap_or(1))
+        Ok(found.map_or(ControllerScale::Gone, |object| {
+            ControllerScale::Known(
+                meta::uid(&object).to_owned(),
+                tree::int_at(&object, &["spec", "replicas"]).unwrap_or(1),
+            )
         }))
     }
 
-    async fn size_by_subresource(&self, namespace: &str, owner: &Value) -> Result<Size, Error> {
-        let (version, name) = (object::text(owner, "/apiVersion"), object::text(owner, "/name"));
-        let resource = self.resources.of_kind(version, object::text(owner, "/kind")).await?;
-        let Some(resource) = resource else { return Ok(Size::Gone) };
+    async fn scale_from_subresource(&self, namespace: &str, owner: &Value) -> Result<ControllerScale, Error> {
+        let (version, name) = (tree::str_at(owner, &["apiVersion"]), tree::str_at(owner, &["name"]));
+        let resource = self.resources.of_kind(version, tree::str_at(owner, &["kind"])).await?;
+        let Some(resource) = resource else { return Ok(ControllerScale::Gone) };
         match self.client.get_raw(&resource.path(Some(namespace), Some(name), Some("scale"))).await {
-            Ok(scale) => Ok(Size::Known(
-                object::text(owner, "/uid").to_owned(),
-                object::int(&scale, "/spec/replicas").unwrap_or(0),
+            Ok(scale) => Ok(ControllerScale::Known(
+                tree::str_at(owner, &["uid"]).to_owned(),
+                tree::int_at(&scale, &["spec", "replicas"]).unwrap_or(0),
             )),
-            // A 404 that names no object is about the path.
+            // A 404 without an object name means that there is no scale subresource.
             Err(error) if error.is_not_found() => {
                 let about = error.status().is_some_and(|status| status.details["name"] == name);
                 let dot = if resource.group.is_empty() { "" } else { "." };
                 let kind = || format!("{}{dot}{}", resource.plural, resource.group);
-                Ok(if about { Size::Gone } else { Size::None(kind()) })
+                Ok(if about { ControllerScale::Gone } else { ControllerScale::None(kind()) })
             }
             Err(error) => Err(error.into()),
         }
     }
 }
 
-/// How large a pod's workload is.
-enum Size {
-    /// Its uid, and how many pods it is to have.
+/// The result of looking up a controller's scale.
+enum ControllerScale {
+    /// The controller's UID and desired replicas.
     Known(String, i64),
-    /// The workload is not there.
     Gone,
-    /// This kind has no size.
+    /// The named resource has no scale subresource.
     None(String),
 }

@@ -1,56 +1,56 @@
-//! How many of a budget's pods may be taken away. Pure.
+//! Computes the status of a PodDisruptionBudget. Pure.
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use apimachinery::intstr::{self, Round};
-use apimachinery::{meta, time};
+use apimachinery::{meta, time, tree};
 use jiff::Timestamp;
 use serde_json::{Map, Value, json};
 
 use crate::{clock, object, pods};
 
-/// An eviction that has not become a deletion by then is forgotten, in seconds.
-const EVICTION_LASTS: i64 = 120;
+/// Seconds after which an eviction that has not led to a deletion expires.
+const DELETION_TIMEOUT: i64 = 120;
 
-/// What the budget's pods are a part of.
+/// The expected number of a budget's pods.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Scale {
-    /// The sum of the sizes of all workloads that control them.
+    /// The total scale of the pods' controllers.
     Known(i64),
-    /// A pod's workload has no size, or is not there.
+    /// A controller is missing or has no scale, as the message explains.
     Unknown(String),
 }
 
-/// What to say.
+/// The status and events that one sync should write.
 #[derive(Debug, Default, PartialEq)]
 pub(super) struct Plan {
-    /// The new status, if it differs.
+    /// The new status, or `None` if it is unchanged.
     pub(super) status: Option<Value>,
-    /// Why the number cannot be told.
+    /// The error, if the expected pod count is unknown.
     pub(super) failure: Option<String>,
-    /// Names of pods whose eviction came to nothing.
+    /// Names of evicted pods that were not deleted in time.
     pub(super) not_deleted: Vec<String>,
-    /// When the next eviction is forgotten.
+    /// Delay until the next entry of `status.disruptedPods` expires.
     pub(super) next: Option<Duration>,
 }
 
-/// Whether the sizes of the pods' workloads matter: a plain minimum needs none.
+/// Tells whether the budget depends on controller scales. An integer minAvailable does not.
 pub(super) fn needs_scale(budget: &Value) -> bool {
     let spec = &budget["spec"];
-    spec.get("maxUnavailable").is_some_and(|v| !v.is_null()) || spec["minAvailable"].is_string()
+    tree::has(spec, "maxUnavailable") || spec["minAvailable"].is_string()
 }
 
-/// Decides. `pods` are those that the budget selects.
+/// Plans one sync. `pods` are the pods that the budget selects.
 pub(super) fn plan(budget: &Value, pods: &[Arc<Value>], scale: &Scale, now: Timestamp) -> Plan {
     let mut plan = Plan::default();
     let disrupted = plan.still_disrupted(budget, pods, now);
-    let counted = match expectation(budget, pods, scale) {
+    let counted = match expected_pod_count(budget, pods, scale) {
         Ok(counted) => counted,
         Err(why) => {
             plan.failure = Some(why.clone());
-            let mut status = budget["status"].as_object().cloned().unwrap_or_default();
-            // Nothing may be taken away from what cannot be counted.
+            let mut status = tree::map_at(budget, &["status"]).cloned().unwrap_or_default();
+            // Fail safe: allow no disruptions if the pods cannot be counted.
             status.insert("disruptionsAllowed".to_owned(), json!(0));
             let seen = status.get("observedGeneration").cloned().unwrap_or(json!(0));
             plan.finish(budget, status.into(), &disrupted, ("False", "SyncFailed", why), (seen, now));
@@ -74,21 +74,21 @@ pub(super) fn plan(budget: &Value, pods: &[Arc<Value>], scale: &Scale, now: Time
     plan
 }
 
-/// How long until a pod that was to be disrupted has been left alone for so long that it is not true any more; `None` if
-/// nothing of the kind is said of it. What its kubelet says stays true for as long as its end takes.
+/// Returns the time until a pod's DisruptionTarget condition becomes stale, or `None` if it has none that can. A
+/// condition set by the kubelet never does.
 pub(super) fn stale_in(pod: &Value, now: Timestamp) -> Option<Duration> {
     let condition = meta::condition(pod, "DisruptionTarget")?;
-    let said = condition["status"] == "True" && condition["reason"] != "TerminationByKubelet";
-    if !said || pods::is_terminating(pod) || pods::is_finished(pod) {
+    let is_set = condition["status"] == "True" && condition["reason"] != "TerminationByKubelet";
+    if !is_set || pods::is_terminating(pod) || pods::is_finished(pod) {
         return None;
     }
     let since = condition["lastTransitionTime"].as_str().and_then(clock::parse);
-    Some(since.map_or(Duration::ZERO, |since| clock::until(now, clock::plus(since, EVICTION_LASTS))))
+    Some(since.map_or(Duration::ZERO, |since| clock::until(now, clock::plus(since, DELETION_TIMEOUT))))
 }
 
-/// What is said of pods that nobody controls, where sizes matter. The selector stands as Go prints it.
+/// Builds upstream's message for the UnmanagedPods event.
 pub(super) fn unmanaged(budget: &Value) -> String {
-    let selector = go_selector(&budget["spec"]["selector"]);
+    let selector = object::selector_go_string(&budget["spec"]["selector"]);
     format!(
         "Pods selected by this PodDisruptionBudget (selector: {selector}) were found to be unmanaged. As a result, the status of \
          the PDB cannot be calculated correctly, which may result in undefined behavior. To account for these pods please set \
@@ -96,31 +96,8 @@ pub(super) fn unmanaged(budget: &Value) -> String {
     )
 }
 
-fn go_selector(selector: &Value) -> String {
-    if selector.is_null() {
-        return "nil".to_owned();
-    }
-    let text = |value: &Value| value.as_str().unwrap_or_default().to_owned();
-    let labels: String = object::map(selector, "/matchLabels")
-        .into_iter()
-        .flatten()
-        .map(|(key, value)| format!("{key}: {},", text(value)))
-        .collect();
-    let expressions: String = object::list(selector, "/matchExpressions")
-        .iter()
-        .map(|e| {
-            let values: Vec<String> = object::list(e, "/values").iter().map(text).collect();
-            let (key, operator) = (text(&e["key"]), text(&e["operator"]));
-            format!("LabelSelectorRequirement{{Key:{key},Operator:{operator},Values:[{}],}},", values.join(" "))
-        })
-        .collect();
-    format!(
-        "&LabelSelector{{MatchLabels:map[string]string{{{labels}}},MatchExpressions:[]LabelSelectorRequirement{{{expressions}}},}}"
-    )
-}
-
-/// Pods that should be there, and pods that must.
-fn expectation(budget: &Value, pods: &[Arc<Value>], scale: &Scale) -> Result<(i64, i64), String> {
+/// Returns the values of expectedPods and desiredHealthy.
+fn expected_pod_count(budget: &Value, pods: &[Arc<Value>], scale: &Scale) -> Result<(i64, i64), String> {
     let spec = &budget["spec"];
     let selected = i64::try_from(pods.len()).unwrap_or(i64::MAX);
     let of_scale = |field: &str| {
@@ -131,7 +108,7 @@ fn expectation(budget: &Value, pods: &[Arc<Value>], scale: &Scale) -> Result<(i6
         let scaled = intstr::scaled_value(&spec[field], total, Round::Up).map_err(|e| format!("{field}: {e}"))?;
         Ok((total, scaled))
     };
-    if spec.get("maxUnavailable").is_some_and(|v| !v.is_null()) {
+    if tree::has(spec, "maxUnavailable") {
         let (total, unavailable) = of_scale("maxUnavailable")?;
         return Ok((total, (total - unavailable).max(0)));
     }
@@ -144,15 +121,15 @@ fn expectation(budget: &Value, pods: &[Arc<Value>], scale: &Scale) -> Result<(i6
 }
 
 impl Plan {
-    /// Evictions that the pods' informer may not have shown yet.
+    /// Returns the unexpired entries of `status.disruptedPods` whose deletion the informer has not observed yet.
     fn still_disrupted(&mut self, budget: &Value, pods: &[Arc<Value>], now: Timestamp) -> Map<String, Value> {
         let mut kept = Map::new();
-        for (name, since) in object::map(budget, "/status/disruptedPods").into_iter().flatten() {
+        for (name, since) in tree::map_at(budget, &["status", "disruptedPods"]).into_iter().flatten() {
             let Some(pod) = pods.iter().find(|pod| meta::name(pod) == name) else { continue };
             if pods::is_terminating(pod) {
                 continue;
             }
-            let until = since.as_str().and_then(clock::parse).map_or(now, |since| clock::plus(since, EVICTION_LASTS));
+            let until = since.as_str().and_then(clock::parse).map_or(now, |since| clock::plus(since, DELETION_TIMEOUT));
             if until <= now {
                 self.not_deleted.push(name.clone());
                 continue;
@@ -173,7 +150,7 @@ impl Plan {
         (generation, now): (Value, Timestamp),
     ) {
         let (state, reason, message) = condition;
-        let mut conditions = object::list(budget, "/status/conditions").to_vec();
+        let mut conditions = tree::items(budget, &["status", "conditions"]).to_vec();
         let new = json!({"type": "DisruptionAllowed", "status": state, "reason": reason, "message": message,
                          "observedGeneration": generation});
         object::set_condition(&mut conditions, new, &time::rfc3339(now));
@@ -191,9 +168,9 @@ impl Plan {
 
 fn same(new: &Value, old: &Value) -> bool {
     let counts = ["currentHealthy", "desiredHealthy", "expectedPods", "disruptionsAllowed", "observedGeneration"];
-    let count = |status: &Value, field: &str| status[field].as_i64();
+    let count = |status: &Value, field: &str| tree::int_at(status, &[field]);
     counts.iter().all(|field| count(new, field) == count(old, field))
-        && object::map(new, "/disruptedPods").filter(|m| !m.is_empty())
-            == object::map(old, "/disruptedPods").filter(|m| !m.is_empty())
-        && object::list(new, "/conditions") == object::list(old, "/conditions")
+        && tree::map_at(new, &["disruptedPods"]).filter(|m| !m.is_empty())
+            == tree::map_at(old, &["disruptedPods"]).filter(|m| !m.is_empty())
+        && tree::items(new, &["conditions"]) == tree::items(old, &["conditions"])
 }

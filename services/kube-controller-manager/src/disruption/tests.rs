@@ -29,7 +29,7 @@ fn pods(all: &str) -> Vec<Arc<Value>> {
 }
 
 #[test]
-fn what_may_be_taken_away() {
+fn allowed_disruptions() {
     // expected, desired, healthy, allowed
     let cases = [
         ("minimum", json!({"minAvailable": 2}), "+++", 0, (3, 2, 3, 1)),
@@ -72,7 +72,7 @@ fn evictions_under_way_are_not_forgotten() {
 }
 
 #[test]
-fn what_cannot_be_counted_may_not_be_taken() {
+fn an_unknown_scale_allows_no_disruptions() {
     let unknown = Scale::Unknown("found no controllers for pod \"p0\"".to_owned());
     let mut budget = budget(json!({"maxUnavailable": 1}));
     budget["status"] = json!({"observedGeneration": 2, "disruptionsAllowed": 1, "currentHealthy": 2});
@@ -85,18 +85,18 @@ fn what_cannot_be_counted_may_not_be_taken() {
 }
 
 #[test]
-fn what_nobody_controls_is_named() {
+fn unmanaged_pods_are_reported() {
     let selector = json!({"matchLabels": {"app": "a", "tier": "b"},
                           "matchExpressions": [{"key": "k", "operator": "In", "values": ["x", "y"]}]});
-    let said = unmanaged(&budget(json!({"maxUnavailable": 1, "selector": selector})));
+    let is_set = unmanaged(&budget(json!({"maxUnavailable": 1, "selector": selector})));
     let start = "Pods selected by this PodDisruptionBudget (selector: &LabelSelector{MatchLabels:map[string]string{app: a,tier: b,},\
                  MatchExpressions:[]LabelSelectorRequirement{LabelSelectorRequirement{Key:k,Operator:In,Values:[x y],},},}) were found to \
                  be unmanaged. As a result, the status of the PDB cannot";
-    assert!(said.starts_with(start), "{said}");
+    assert!(is_set.starts_with(start), "{is_set}");
 }
 
 #[test]
-fn pods_that_were_spared() {
+fn stale_disruption_conditions() {
     let pod = |status: &str, reason: &str, since: &str, change: Value| {
         let mut pod = json!({"metadata": {}, "status": {"phase": "Running", "conditions": [
             {"type": "DisruptionTarget", "status": status, "reason": reason, "lastTransitionTime": since}]}});

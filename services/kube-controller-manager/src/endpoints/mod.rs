@@ -12,7 +12,6 @@ use crate::error::{Error, ignore_not_found};
 use crate::services;
 use crate::worker::{self, Next};
 
-/// Runs the controller.
 pub async fn run(context: Context) {
     let (all, pods, endpoints) =
         (context.informers.get(SERVICES), context.informers.get(PODS), context.informers.get(ENDPOINTS));
@@ -21,7 +20,8 @@ pub async fn run(context: Context) {
     }
     let queue = WorkQueue::new();
     services::watch(&all, &pods, &queue);
-    // Services may have gone while nobody looked. What is written from now on may come before its Service.
+    // Clean up after Services deleted while the controller was down. Do this only at startup, because users can create
+    // Endpoints before their Service.
     endpoints.each().filter(|found| !plan::is_lock(found)).for_each(|found| queue.add(meta::key(&found)));
     let (services, to) = (all.clone(), queue.clone());
     worker::on_change(&endpoints, move |change| {
@@ -34,7 +34,7 @@ pub async fn run(context: Context) {
         let (namespace, name) = meta::split_key(&key);
         let found = endpoints.get(namespace, name);
         let Some(service) = all.get(namespace, name) else {
-            // Endpoints have no owner reference; whoever wrote them, they go with their Service.
+            // Endpoints have no owner reference. They are deleted with their Service regardless of who created them.
             if found.is_some() {
                 ignore_not_found(context.client.delete(ENDPOINTS, Some(namespace), name, &Default::default()).await)?;
             }

@@ -1,9 +1,9 @@
-//! A Service's pods as an Endpoints object. Pure.
+//! Builds the Endpoints object of a Service. Pure.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use apimachinery::meta;
+use apimachinery::{meta, tree};
 use serde_json::{Map, Value, json};
 
 use crate::{object, pods, services};
@@ -13,20 +13,20 @@ const CONTROLLER: &str = "endpoint-controller";
 const LEADER: &str = "control-plane.alpha.kubernetes.io/leader";
 const TRIGGER_TIME: &str = "endpoints.kubernetes.io/last-change-trigger-time";
 const OVER_CAPACITY: &str = "endpoints.kubernetes.io/over-capacity";
-/// Larger objects would burden everybody who watches them; slices have all addresses.
+/// Endpoints are truncated at this size to protect watchers. EndpointSlices still have all addresses.
 const ADDRESSES_MAX: usize = 1000;
 
-/// Made by this controller.
+/// Tells whether the managed-by label names this controller.
 pub fn is_managed(endpoints: &Value) -> bool {
     meta::label(endpoints, MANAGED_BY) == Some(CONTROLLER)
 }
 
-/// No addresses of a Service but what old clients elect leaders with.
+/// Tells whether the object is a legacy leader election lock.
 pub fn is_lock(endpoints: &Value) -> bool {
     meta::annotation(endpoints, LEADER).is_some()
 }
 
-/// The object to write, if it is not as it should be.
+/// Returns the desired Endpoints, or `None` if `found` is up to date.
 pub fn endpoints(service: &Value, pods: &[Arc<Value>], found: Option<&Value>, now: &str) -> Option<Value> {
     let mut groups = groups(service, pods);
     let truncated = truncate(&mut groups, ADDRESSES_MAX).then_some("truncated");
@@ -36,7 +36,7 @@ pub fn endpoints(service: &Value, pods: &[Arc<Value>], found: Option<&Value>, no
         json!({"apiVersion": "v1", "kind": "Endpoints",
                "metadata": {"name": meta::name(service), "namespace": meta::namespace(service)}})
     });
-    let settled = object::list(&wanted, "/subsets") == subsets.as_slice()
+    let settled = tree::items(&wanted, &["subsets"]) == subsets.as_slice()
         && meta::labels(&wanted) == Some(&labels)
         && meta::annotation(&wanted, OVER_CAPACITY) == truncated;
     if settled && !is_new {
@@ -95,12 +95,12 @@ fn groups(service: &Value, pods: &[Arc<Value>]) -> Vec<Group> {
 /// Collects the addresses of each port, or under `None` those of a headless Service without ports.
 fn addresses_by_port(service: &Value, pods: &[Arc<Value>]) -> Vec<(Option<Value>, Addresses)> {
     let unready_too = services::publishes_unready(service);
-    let is_portless = services::is_headless(service) && object::list(service, "/spec/ports").is_empty();
+    let is_portless = services::is_headless(service) && tree::items(service, &["spec", "ports"]).is_empty();
     let mut found: BTreeMap<String, (Option<Value>, Addresses)> = BTreeMap::new();
     for pod in pods.iter().filter(|pod| unready_too || !pods::is_terminating(pod)) {
-        let key = (object::text(pod, "/status/podIP").to_owned(), meta::uid(pod).to_owned());
+        let key = (tree::str_at(pod, &["status", "podIP"]).to_owned(), meta::uid(pod).to_owned());
         let value = (unready_too || pods::is_ready(pod), address(service, pod));
-        let ports = services::ports_at(service, pod).into_iter().map(Some).chain(is_portless.then_some(None));
+        let ports = services::resolve_ports(service, pod).into_iter().map(Some).chain(is_portless.then_some(None));
         for port in ports {
             let name = port.as_ref().map(Value::to_string).unwrap_or_default();
             let (_, addresses) = found.entry(name).or_insert_with(|| (port, Addresses::new()));
@@ -110,7 +110,7 @@ fn addresses_by_port(service: &Value, pods: &[Arc<Value>]) -> Vec<(Option<Value>
     found.into_values().collect()
 }
 
-/// Leaves at most `limit` addresses, ready ones first, and of each group its share of them. Says whether any had to go.
+/// Truncates the groups proportionally to `limit` addresses, preferring ready ones. Returns whether any were dropped.
 fn truncate(groups: &mut [Group], limit: usize) -> bool {
     let ready: usize = groups.iter().map(|group| group.ready.len()).sum();
     let unready: usize = groups.iter().map(|group| group.unready.len()).sum();
@@ -139,7 +139,7 @@ fn subset(group: Group) -> Value {
             subset[name] = list.into();
         }
     }
-    // A single unnamed port has no name here, unlike in slices.
+    // Unlike EndpointSlices, Endpoints omit an empty port name.
     for port in subset.get_mut("ports").and_then(Value::as_array_mut).into_iter().flatten() {
         port.as_object_mut().into_iter().for_each(|port| port.retain(|field, value| field != "name" || value != ""));
     }
@@ -147,8 +147,8 @@ fn subset(group: Group) -> Value {
 }
 
 fn address(service: &Value, pod: &Value) -> Value {
-    let mut address = json!({"ip": object::text(pod, "/status/podIP"), "targetRef": services::target(pod)});
-    let node = object::text(pod, "/spec/nodeName");
+    let mut address = json!({"ip": tree::str_at(pod, &["status", "podIP"]), "targetRef": services::target(pod)});
+    let node = tree::str_at(pod, &["spec", "nodeName"]);
     if !node.is_empty() {
         address["nodeName"] = node.into();
     }
@@ -195,16 +195,16 @@ mod tests {
     fn subsets_are_packed_as_upstream_packs_them() {
         let service = json!({"metadata": {"name": "web", "namespace": "n"}, "spec": {"selector": {"app": "web"}, "ports": [
             {"name": "a", "port": 80, "targetPort": "http"}, {"name": "b", "port": 81}, {"name": "c", "port": 82}]}});
-        // In the order in which they happen to be known. As text, 10 comes before 9.
+        // The input is unsorted. IPs sort as text, so 10 comes before 9.
         let pods = [pod("10.0.0.9", true, 8080), pod("10.0.0.2", true, 9090), pod("10.0.0.10", true, 8080)];
         let made = endpoints(&service, &pods, None, "now").unwrap();
         let subset = |subset: &Value| {
             let texts = |list: &str, field: &str| -> Vec<String> {
-                object::list(subset, list).iter().map(|item| item[field].to_string().replace('"', "")).collect()
+                tree::items(subset, &[list]).iter().map(|item| item[field].to_string().replace('"', "")).collect()
             };
-            format!("{} at {}", texts("/addresses", "ip").join(" "), texts("/ports", "port").join(" "))
+            format!("{} at {}", texts("addresses", "ip").join(" "), texts("ports", "port").join(" "))
         };
-        let subsets: Vec<String> = object::list(&made, "/subsets").iter().map(subset).collect();
+        let subsets: Vec<String> = tree::items(&made, &["subsets"]).iter().map(subset).collect();
         assert_eq!(subsets, ["10.0.0.10 10.0.0.9 at 8080", "10.0.0.2 at 9090", "10.0.0.10 10.0.0.2 10.0.0.9 at 81 82"]);
     }
 

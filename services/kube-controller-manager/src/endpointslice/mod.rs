@@ -1,4 +1,4 @@
-//! endpointslice-controller: a Service's pods as slices of at most a hundred endpoints, for proxies and DNS.
+//! endpointslice-controller: publishes a Service's pods in EndpointSlices of at most 100 endpoints.
 
 mod plan;
 #[cfg(test)]
@@ -28,11 +28,10 @@ struct Controller {
     pods: Informer,
     slices: Informer,
     nodes: Informer,
-    /// Slices created that the informer has not shown: creating again would double every endpoint.
+    /// Created slices that are not cached yet. Creating them again would duplicate their endpoints.
     expectations: Expectations,
 }
 
-/// Runs the controller.
 pub async fn run(context: Context) {
     let controller = Arc::new(Controller {
         services: context.informers.get(SERVICES),
@@ -50,8 +49,8 @@ pub async fn run(context: Context) {
     let (this, to) = (Arc::clone(&controller), queue.clone());
     worker::on_change(&controller.slices, move |change| {
         match &change {
-            Change::Applied { new, .. } => this.expectations.seen(new),
-            Change::Deleted(slice) => this.expectations.gone(meta::uid(slice)),
+            Change::Applied { new, .. } => this.expectations.observe(new),
+            Change::Deleted(slice) => this.expectations.remove(meta::uid(slice)),
         }
         if let Some(service) = plan::service_of(change.object()) {
             to.add(service);
@@ -76,13 +75,13 @@ async fn sync(controller: &Controller, key: String) -> Result<Next, Error> {
     let existing = controller.existing(&service);
     let zones = controller.zones(&pods);
     for change in plan::plan(&service, &pods, &existing, &zones, &time::rfc3339(Timestamp::now())) {
-        controller.carry_out(&key, namespace, change).await?;
+        controller.apply(&key, namespace, change).await?;
     }
     Ok(Next::Done)
 }
 
 impl Controller {
-    /// The slices of this Service that are ours, by name.
+    /// Returns the Service's slices that this controller manages, sorted by name.
     fn existing(&self, service: &Value) -> Vec<Arc<Value>> {
         let key = meta::key(service);
         let mut slices = self.slices.by_owner_uid(meta::uid(service));
@@ -100,22 +99,23 @@ impl Controller {
         names.filter_map(zone).collect()
     }
 
-    async fn carry_out(&self, service: &str, namespace: &str, change: plan::Change) -> Result<(), Error> {
+    async fn apply(&self, service: &str, namespace: &str, change: plan::Change) -> Result<(), Error> {
         match change {
             plan::Change::Create(slice) => {
                 let created = self.client.create(ENDPOINTSLICES, Some(namespace), &slice).await?;
                 let uid = meta::uid(&created);
-                self.expectations.created(service, uid, Instant::now());
+                self.expectations.expect_creation(service, uid, Instant::now());
                 if self.slices.get(namespace, meta::name(&created)).is_some_and(|seen| meta::uid(&seen) == uid) {
-                    self.expectations.gone(uid);
+                    self.expectations.remove(uid);
                 }
             }
             plan::Change::Update(slice) => {
                 self.client.update(ENDPOINTSLICES, Some(namespace), meta::name(&slice), &slice).await?;
             }
             plan::Change::Delete(slice) => {
-                let only_this = DeleteParams { uid: Some(meta::uid(&slice).to_owned()), ..DeleteParams::default() };
-                let deleted = self.client.delete(ENDPOINTSLICES, Some(namespace), meta::name(&slice), &only_this).await;
+                let preconditions = DeleteParams { uid: Some(meta::uid(&slice).to_owned()), ..DeleteParams::default() };
+                let deleted =
+                    self.client.delete(ENDPOINTSLICES, Some(namespace), meta::name(&slice), &preconditions).await;
                 ignore_not_found(deleted)?;
             }
         }

@@ -1,12 +1,12 @@
-//! How a Service's pods are laid out in slices, moving as little as possible. Pure.
+//! Distributes a Service's endpoints over slices with as few writes as possible. Pure.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use apimachinery::meta;
+use apimachinery::{meta, tree};
 use serde_json::{Map, Value, json};
 
-use crate::{object, pods, services};
+use crate::{pods, services};
 
 const ENDPOINTS_MAX: usize = 100;
 const SERVICE_NAME: &str = "kubernetes.io/service-name";
@@ -14,7 +14,7 @@ const MANAGED_BY: &str = "endpointslice.kubernetes.io/managed-by";
 const CONTROLLER: &str = "endpointslice-controller.k8s.io";
 const TRIGGER_TIME: &str = "endpoints.kubernetes.io/last-change-trigger-time";
 
-/// One write.
+/// A write to the API.
 #[derive(Debug, PartialEq)]
 pub enum Change {
     Create(Value),
@@ -22,7 +22,7 @@ pub enum Change {
     Delete(Arc<Value>),
 }
 
-/// The key of the Service that a slice of this controller belongs to.
+/// Returns the key of a slice's Service, if this controller manages the slice.
 pub fn service_of(slice: &Value) -> Option<String> {
     if meta::label(slice, MANAGED_BY) != Some(CONTROLLER) {
         return None;
@@ -30,10 +30,10 @@ pub fn service_of(slice: &Value) -> Option<String> {
     Some(format!("{}/{}", meta::namespace(slice), meta::label(slice, SERVICE_NAME)?))
 }
 
-/// Endpoints by what tells them apart, for each set of ports.
+/// For each distinct set of ports, the ports and the endpoints by [`identity`].
 type Groups = BTreeMap<String, (Vec<Value>, BTreeMap<String, Value>)>;
 
-/// The writes that make the slices show the pods.
+/// Returns the writes that reconcile the existing slices with the pods.
 pub fn plan(
     service: &Value,
     pods: &[Arc<Value>],
@@ -46,7 +46,7 @@ pub fn plan(
     for family in &families {
         let slices: Vec<_> = existing.iter().filter(|s| s["addressType"] == *family).cloned().collect();
         let groups = groups(service, pods, family, zones);
-        lay_out(service, family, groups, slices, now, &mut changes);
+        reconcile_family(service, family, groups, slices, now, &mut changes);
     }
     let stale = existing.iter().filter(|slice| !families.iter().any(|family| slice["addressType"] == *family));
     changes.extend(stale.cloned().map(Change::Delete));
@@ -54,7 +54,7 @@ pub fn plan(
 }
 
 fn families(service: &Value) -> Vec<String> {
-    let families = object::list(service, "/spec/ipFamilies").iter().filter_map(Value::as_str);
+    let families = tree::items(service, &["spec", "ipFamilies"]).iter().filter_map(Value::as_str);
     let families: Vec<String> = families.map(str::to_owned).collect();
     if families.is_empty() { vec!["IPv4".to_owned()] } else { families }
 }
@@ -63,25 +63,25 @@ fn groups(service: &Value, pods: &[Arc<Value>], family: &str, zones: &BTreeMap<S
     let mut groups = Groups::new();
     for pod in pods {
         let Some(address) = address_of(pod, family) else { continue };
-        let ports = services::ports_at(service, pod);
+        let ports = services::resolve_ports(service, pod);
         let key = Value::from(ports.clone()).to_string();
         let endpoint = endpoint(service, pod, address, zones);
         groups.entry(key).or_insert_with(|| (ports, BTreeMap::new())).1.insert(identity(&endpoint), endpoint);
     }
-    // Even a Service without pods has a slice: its absence would mean that nobody has looked yet.
+    // A Service without pods gets a placeholder slice, which distinguishes it from one that is not synced yet.
     if groups.is_empty() {
         groups.insert("[]".to_owned(), Default::default());
     }
     groups
 }
 
-/// Pods that use their node's network share its address, and one of them may serve while another does not.
+/// Identifies an endpoint by address and pod UID, because hostNetwork pods share their node's address.
 fn identity(endpoint: &Value) -> String {
-    format!("{} {}", object::text(endpoint, "/addresses/0"), object::text(endpoint, "/targetRef/uid"))
+    format!("{} {}", tree::str_at(&endpoint["addresses"][0], &[]), tree::str_at(endpoint, &["targetRef", "uid"]))
 }
 
 fn address_of<'a>(pod: &'a Value, family: &str) -> Option<&'a str> {
-    let all = object::list(pod, "/status/podIPs").iter().filter_map(|ip| ip["ip"].as_str());
+    let all = tree::items(pod, &["status", "podIPs"]).iter().filter_map(|ip| ip["ip"].as_str());
     let mut all = all.chain(pod["status"]["podIP"].as_str());
     all.find(|ip| ip.contains(':') == (family == "IPv6"))
 }
@@ -94,7 +94,7 @@ fn endpoint(service: &Value, pod: &Value, address: &str, zones: &BTreeMap<String
         "conditions": {"ready": ready, "serving": serving, "terminating": terminating},
         "targetRef": services::target(pod),
     });
-    let node = object::text(pod, "/spec/nodeName");
+    let node = tree::str_at(pod, &["spec", "nodeName"]);
     if !node.is_empty() {
         endpoint["nodeName"] = node.into();
     }
@@ -110,11 +110,10 @@ fn endpoint(service: &Value, pod: &Value, address: &str, zones: &BTreeMap<String
     endpoint
 }
 
-/// For whom the endpoint is meant first, by the Service's trafficDistribution (KEP-4444, KEP-3015): clients of its own zone, or of
-/// its own node and then its zone.
+/// Builds the zone and node hints for the Service's trafficDistribution (KEP-4444, KEP-3015).
 fn hints(service: &Value, endpoint: &Value) -> Option<Value> {
     let named = |field: &str| endpoint.get(field).map(|name| json!([{"name": name}]));
-    let same_node = match object::text(service, "/spec/trafficDistribution") {
+    let same_node = match tree::str_at(service, &["spec", "trafficDistribution"]) {
         "PreferSameNode" => named("nodeName"),
         "PreferClose" | "PreferSameZone" => None,
         _ => return None,
@@ -125,8 +124,8 @@ fn hints(service: &Value, endpoint: &Value) -> Option<Value> {
     (!hints.is_empty()).then_some(hints.into())
 }
 
-/// Keeps endpoints where they are, fills gaps with new ones, and only then opens new slices.
-fn lay_out(
+/// Leaves existing endpoints in their slices, and fills those slices before creating new ones.
+fn reconcile_family(
     service: &Value,
     family: &str,
     groups: Groups,
@@ -142,7 +141,7 @@ fn lay_out(
             if !same_ports(slice, &ports) || !unused.remove(&index) {
                 continue;
             }
-            let stay = object::list(slice, "/endpoints").iter().filter_map(|e| wanted.remove(&identity(e)));
+            let stay = tree::items(slice, &["endpoints"]).iter().filter_map(|e| wanted.remove(&identity(e)));
             kept.push((index, stay.collect()));
         }
         let mut rest = wanted.into_values();
@@ -166,8 +165,8 @@ fn lay_out(
 }
 
 fn same_ports(slice: &Value, ports: &[Value]) -> bool {
-    let mut found = object::list(slice, "/ports").to_vec();
-    found.sort_by_key(|port| (port["name"].to_string(), port["protocol"].to_string(), port["port"].as_i64()));
+    let mut found = tree::items(slice, &["ports"]).to_vec();
+    found.sort_by_key(|port| (port["name"].to_string(), port["protocol"].to_string(), tree::int_at(port, &["port"])));
     found == ports
 }
 
@@ -183,7 +182,7 @@ fn labels(service: &Value) -> Map<String, Value> {
 
 fn updated(service: &Value, slice: &Value, endpoints: Vec<Value>, now: &str) -> Option<Value> {
     let labels = labels(service);
-    if object::list(slice, "/endpoints") == endpoints.as_slice() && meta::labels(slice) == Some(&labels) {
+    if tree::items(slice, &["endpoints"]) == endpoints.as_slice() && meta::labels(slice) == Some(&labels) {
         return None;
     }
     let mut updated = slice.clone();

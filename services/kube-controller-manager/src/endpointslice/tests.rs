@@ -24,7 +24,7 @@ fn decide(service: &Value, pods: &[Arc<Value>], slices: &[Arc<Value>]) -> Vec<Ch
     plan(service, pods, slices, &BTreeMap::new(), "now")
 }
 
-/// Carries out changes as the API server would.
+/// Applies changes as the API server would.
 fn apply(slices: &mut Vec<Arc<Value>>, changes: Vec<Change>) {
     for change in changes {
         match change {
@@ -47,7 +47,7 @@ fn sizes(slices: &[Arc<Value>]) -> Vec<usize> {
     slices.iter().map(|s| s["endpoints"].as_array().unwrap().len()).collect()
 }
 
-/// Two pods that use the network of their node have one address.
+/// Two hostNetwork pods on a node share one address.
 #[test]
 fn pods_may_share_an_address() {
     let here = |name: &str, ready: bool| {
@@ -70,7 +70,7 @@ fn slices_hold_a_hundred_and_little_moves() {
     assert!(decide(&service, &pods, &slices).is_empty(), "settled");
     assert_eq!(service_of(&slices[0]).as_deref(), Some("n/web"));
 
-    // One pod goes from the full slice; a new one takes its place and the other slice is left alone.
+    // A new pod replaces one in the full slice. The other slice is not touched.
     let gone = slices[0]["endpoints"][0]["targetRef"]["name"].clone();
     pods.retain(|p| p["metadata"]["name"] != gone);
     pods.push(pod(200, true));
@@ -120,7 +120,7 @@ fn pods_with_other_ports_get_slices_of_their_own() {
 }
 
 #[test]
-fn endpoints_say_for_whom_they_are() {
+fn hints_follow_traffic_distribution() {
     let zones = BTreeMap::from([("a".to_owned(), "z1".to_owned())]);
     let zone = json!([{"name": "z1"}]);
     let cases = [
@@ -137,7 +137,7 @@ fn endpoints_say_for_whom_they_are() {
         let [Change::Create(slice)] = &changes[..] else { panic!("{changes:?}") };
         assert_eq!(slice["endpoints"][0]["hints"], expected, "{distribution:?}, ready: {ready}");
     }
-    // A zone that nobody knows is nobody's.
+    // An endpoint with an unknown zone gets no zone hint.
     let mut service = service();
     service["spec"]["trafficDistribution"] = "PreferClose".into();
     let changes = decide(&service, &[pod(1, true)], &[]);

@@ -1,4 +1,4 @@
-//! endpointslice-mirroring-controller: Endpoints that people write for Services without a selector, as slices.
+//! endpointslice-mirroring-controller: mirrors the Endpoints of Services without a selector to EndpointSlices.
 
 mod plan;
 
@@ -21,7 +21,6 @@ struct Controller {
     slices: Informer,
 }
 
-/// Runs the controller.
 pub async fn run(context: Context) {
     let controller = Arc::new(Controller {
         endpoints: context.informers.get(ENDPOINTS),
@@ -61,9 +60,11 @@ async fn sync(controller: &Controller, key: String) -> Result<Next, Error> {
                 controller.client.update(ENDPOINTSLICES, Some(namespace), meta::name(&slice), &slice).await?;
             }
             Change::Delete(slice) => {
-                let only_this = DeleteParams { uid: Some(meta::uid(&slice).to_owned()), ..DeleteParams::default() };
+                let preconditions = DeleteParams { uid: Some(meta::uid(&slice).to_owned()), ..DeleteParams::default() };
                 let name = meta::name(&slice);
-                ignore_not_found(controller.client.delete(ENDPOINTSLICES, Some(namespace), name, &only_this).await)?;
+                ignore_not_found(
+                    controller.client.delete(ENDPOINTSLICES, Some(namespace), name, &preconditions).await,
+                )?;
             }
         }
     }

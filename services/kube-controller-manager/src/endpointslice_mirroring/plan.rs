@@ -1,24 +1,24 @@
-//! Endpoints subsets as slices: one for each subset and address family. Pure.
+//! Converts Endpoints to one slice per subset and address family. Pure.
 //!
-//! Names are made of the subset's ports, so that the same subset finds its slice again and two passes cannot make it twice.
+//! A slice's name is derived from the subset's ports, which makes creation idempotent.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use apimachinery::meta;
+use apimachinery::{meta, tree};
 use serde_json::{Value, json};
 
-use crate::{hash, object};
+use crate::hash;
 
 const SERVICE_NAME: &str = "kubernetes.io/service-name";
 const MANAGED_BY: &str = "endpointslice.kubernetes.io/managed-by";
 const CONTROLLER: &str = "endpointslicemirroring-controller.k8s.io";
 const SKIP: &str = "endpointslice.kubernetes.io/skip-mirror";
 const LEADER: &str = "control-plane.alpha.kubernetes.io/leader";
-/// More addresses of a subset than this are not mirrored, as upstream.
+/// Maximum number of mirrored addresses per subset, as upstream.
 const ADDRESSES_MAX: usize = 1000;
 
-/// One write.
+/// A write to the API.
 #[derive(Debug, PartialEq)]
 pub(super) enum Change {
     Create(Value),
@@ -26,7 +26,7 @@ pub(super) enum Change {
     Delete(Arc<Value>),
 }
 
-/// The key of the Service that a mirrored slice belongs to.
+/// Returns the key of a slice's Service, if the slice is mirrored.
 pub(super) fn service_of(slice: &Value) -> Option<String> {
     if meta::label(slice, MANAGED_BY) != Some(CONTROLLER) {
         return None;
@@ -34,8 +34,8 @@ pub(super) fn service_of(slice: &Value) -> Option<String> {
     Some(format!("{}/{}", meta::namespace(slice), meta::label(slice, SERVICE_NAME)?))
 }
 
-/// The writes that make the slices mirror the Endpoints; without a Service, or with one that has a selector, there is
-/// nothing to mirror.
+/// Returns the writes that reconcile the slices with the Endpoints. Nothing is mirrored if the Service is missing or
+/// has a selector.
 pub(super) fn plan(endpoints: Option<&Value>, service: Option<&Value>, existing: &[Arc<Value>]) -> Vec<Change> {
     let mirrored = endpoints.filter(|e| is_mirrored(e)).filter(|_| service.is_some_and(has_no_selector));
     let mut wanted: BTreeMap<String, Value> = mirrored.map(slices).unwrap_or_default();
@@ -61,8 +61,8 @@ fn is_mirrored(endpoints: &Value) -> bool {
 }
 
 fn has_no_selector(service: &Value) -> bool {
-    object::map(service, "/spec/selector").is_none_or(serde_json::Map::is_empty)
-        && object::text(service, "/spec/type") != "ExternalName"
+    tree::map_at(service, &["spec", "selector"]).is_none_or(serde_json::Map::is_empty)
+        && tree::str_at(service, &["spec", "type"]) != "ExternalName"
 }
 
 fn same(old: &Value, new: &Value) -> bool {
@@ -74,8 +74,8 @@ fn same(old: &Value, new: &Value) -> bool {
 
 fn slices(endpoints: &Value) -> BTreeMap<String, Value> {
     let mut slices: BTreeMap<String, Value> = BTreeMap::new();
-    for subset in object::list(endpoints, "/subsets") {
-        let ports: Vec<Value> = object::list(subset, "/ports").iter().map(port).collect();
+    for subset in tree::items(endpoints, &["subsets"]) {
+        let ports: Vec<Value> = tree::items(subset, &["ports"]).iter().map(port).collect();
         for family in ["IPv4", "IPv6"] {
             let found = addresses(subset, family);
             if found.is_empty() {
@@ -84,7 +84,7 @@ fn slices(endpoints: &Value) -> BTreeMap<String, Value> {
             let identity = format!("{}{family}", Value::from(ports.clone()));
             let name = format!("{}-{}", meta::name(endpoints), hash::label(&identity, None));
             let slice = slices.entry(name.clone()).or_insert_with(|| empty(endpoints, &name, family, &ports));
-            let mut all = object::list(slice, "/endpoints").to_vec();
+            let mut all = tree::items(slice, &["endpoints"]).to_vec();
             all.extend(found);
             all.truncate(ADDRESSES_MAX);
             slice["endpoints"] = all.into();
@@ -94,7 +94,7 @@ fn slices(endpoints: &Value) -> BTreeMap<String, Value> {
 }
 
 fn port(port: &Value) -> Value {
-    let mut made = json!({"name": port["name"].as_str().unwrap_or_default(), "port": port["port"],
+    let mut made = json!({"name": tree::str_at(port, &["name"]), "port": port["port"],
                           "protocol": port["protocol"].as_str().unwrap_or("TCP")});
     if let Some(application) = port["appProtocol"].as_str() {
         made["appProtocol"] = application.into();
@@ -103,13 +103,12 @@ fn port(port: &Value) -> Value {
 }
 
 fn addresses(subset: &Value, family: &str) -> Vec<Value> {
-    let of = |list: &str, ready: bool| {
-        let all = object::list(subset, list).iter();
-        let here = all.filter(|a| object::text(a, "/ip").contains(':') == (family == "IPv6"));
+    let of = |list: &[Value], ready: bool| {
+        let here = list.iter().filter(|a| tree::str_at(a, &["ip"]).contains(':') == (family == "IPv6"));
         here.map(|address| endpoint(address, ready)).collect::<Vec<Value>>()
     };
-    let mut found = of("/addresses", true);
-    found.extend(of("/notReadyAddresses", false));
+    let mut found = of(tree::items(subset, &["addresses"]), true);
+    found.extend(of(tree::items(subset, &["notReadyAddresses"]), false));
     found
 }
 

@@ -1,17 +1,15 @@
-//! ephemeral-volume-controller: makes the claims of pods' ephemeral volumes; they are the pod's and go with it.
+//! ephemeral-volume-controller: creates the PVCs of generic ephemeral volumes, owned by their pod.
 
-use apimachinery::meta;
-use client::resource::PODS;
+use apimachinery::{meta, tree};
+use client::resource::{PERSISTENTVOLUMECLAIMS, PODS};
 use client::{Change, WorkQueue};
 use serde_json::{Value, json};
 
 use crate::context::Context;
 use crate::error::Error;
-use crate::resource::PERSISTENTVOLUMECLAIMS;
+use crate::pods;
 use crate::worker::{self, Next};
-use crate::{object, pods};
 
-/// Runs the controller.
 pub async fn run(context: Context) {
     let (claims, all) = (context.informers.get(PERSISTENTVOLUMECLAIMS), context.informers.get(PODS));
     claims.synced().await;
@@ -30,7 +28,7 @@ pub async fn run(context: Context) {
         if let Change::Deleted(claim) = &change
             && let Some(pod) = meta::controller_of(claim).filter(|owner| owner["kind"] == "Pod")
         {
-            to.add(format!("{}/{}", meta::namespace(claim), object::text(pod, "/name")));
+            to.add(format!("{}/{}", meta::namespace(claim), tree::str_at(pod, &["name"])));
         }
     });
     let sync = async |key: String| -> Result<Next, Error> {
@@ -45,7 +43,7 @@ pub async fn run(context: Context) {
                         namespace,
                         meta::name(&claim)
                     );
-                    context.events.note(&pod, "Warning", "ConflictingPVC", message.clone());
+                    context.events.record(&pod, "Warning", "ConflictingPVC", message.clone());
                     return Err(Error::Object(message));
                 }
                 None => match context.client.create(PERSISTENTVOLUMECLAIMS, Some(namespace), &claim).await {
@@ -53,7 +51,7 @@ pub async fn run(context: Context) {
                     Err(error) if error.is_already_exists() => {}
                     Err(error) => {
                         let message = format!("ephemeral volume claim {}: {error}", meta::name(&claim));
-                        context.events.note(&pod, "Warning", "FailedBinding", message);
+                        context.events.record(&pod, "Warning", "FailedBinding", message);
                         return Err(error.into());
                     }
                 },
@@ -64,14 +62,14 @@ pub async fn run(context: Context) {
     worker::run("ephemeral-volume", queue, 2, sync).await;
 }
 
-/// The claims of a pod's ephemeral volumes.
+/// Builds the PVCs for a pod's ephemeral volumes.
 fn wanted(pod: &Value) -> Vec<Value> {
-    let ephemeral = object::list(pod, "/spec/volumes").iter().filter(|v| v["ephemeral"].is_object());
+    let ephemeral = tree::items(pod, &["spec", "volumes"]).iter().filter(|v| v["ephemeral"].is_object());
     ephemeral
         .map(|volume| {
             let template = &volume["ephemeral"]["volumeClaimTemplate"];
-            let mut metadata = template["metadata"].as_object().cloned().unwrap_or_default();
-            metadata.insert("name".into(), format!("{}-{}", meta::name(pod), object::text(volume, "/name")).into());
+            let mut metadata = tree::map_at(template, &["metadata"]).cloned().unwrap_or_default();
+            metadata.insert("name".into(), format!("{}-{}", meta::name(pod), tree::str_at(volume, &["name"])).into());
             metadata.insert("namespace".into(), meta::namespace(pod).into());
             metadata.insert("ownerReferences".into(), json!([meta::controller_reference(pod)]));
             json!({"apiVersion": "v1", "kind": "PersistentVolumeClaim", "metadata": metadata, "spec": template["spec"]})

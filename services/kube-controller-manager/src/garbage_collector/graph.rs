@@ -1,22 +1,20 @@
-//! Who owns whom, over all objects of the cluster. Pure: changes go in, uids to look at come out.
+//! The dependency graph of all objects. Pure: it consumes changes and returns work items.
 //!
-//! An owner that is named but was never seen stands in the graph as *virtual* until an informer shows it or a request
-//! proves that it does not exist. Anybody can write a reference that names the right uid with a wrong name or from another
-//! namespace, so a uid counts as absent only together with the coordinates under which it was looked for.
+//! An owner that is referenced but not observed is a *virtual* node until an informer delivers it or a request proves
+//! it absent. A reference can have the right UID but a wrong name or namespace, so absence is recorded for the full
+//! coordinates and never for a UID alone.
 
 use std::collections::{BTreeSet, HashMap, HashSet, VecDeque};
 use std::fmt;
 use std::sync::Arc;
 
-use apimachinery::meta;
+use apimachinery::{meta, tree};
 use serde_json::Value;
-
-use crate::object;
 
 pub(super) const ORPHAN: &str = "orphan";
 pub(super) const FOREGROUND: &str = "foregroundDeletion";
 
-/// The coordinates of an object: where it lives, or where a reference says that it does.
+/// The coordinates of an object, either observed or taken from an owner reference.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub(super) struct Identity {
     pub(super) api_version: Arc<str>,
@@ -36,59 +34,58 @@ pub(super) struct Owner {
     pub(super) blocks: bool,
 }
 
-/// What a node keeps of an owner reference.
+/// An edge from a dependent to its owner.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Link {
-    /// The owner's own coordinates if the reference has them right, so that all its dependents share them.
+    /// Shared with the owner's node if the reference is correct, which saves memory.
     pub(super) owner: Arc<Identity>,
     pub(super) blocks: bool,
 }
 
-/// One object. There are as many as the cluster has objects, so texts that many share are there once.
+/// An object in the graph. Common strings are interned, because every object in the cluster has a node.
 #[derive(Clone, Debug)]
 pub(super) struct Node {
     pub(super) identity: Arc<Identity>,
     pub(super) owners: Box<[Link]>,
     pub(super) dependents: BTreeSet<Arc<str>>,
     pub(super) seen: bool,
-    pub(super) ending: bool,
-    /// Ending, and its dependents must go first.
-    pub(super) ending_after_dependents: bool,
+    pub(super) being_deleted: bool,
+    /// True during foreground deletion.
+    pub(super) deleting_dependents: bool,
 }
 
-/// Something to look at.
+/// A work item for the object with this UID.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub(super) enum Work {
-    /// Should this object go?
+    /// Delete the object if it is garbage, like upstream's attemptToDelete.
     Delete(Arc<str>),
-    /// Let go of this object's dependents, then of its `orphan` finalizer.
+    /// Orphan the object's dependents, then remove its `orphan` finalizer.
     Orphan(Arc<str>),
 }
 
-/// Coordinates that are known to lead nowhere, so that a thousand dependents of one owner cost one question about it.
+/// Size of the absent owner cache, which lets all dependents of an owner share one lookup.
 const ABSENT_MAX: usize = 1000;
-/// Fewer shared names are not worth a sweep.
+/// Minimum number of interned strings that justifies a sweep.
 const NAMES_MIN: usize = 1000;
 
 #[derive(Debug, Default)]
 pub(super) struct Graph {
     nodes: HashMap<Arc<str>, Node>,
-    names: Names,
-    /// The last ones that went or were looked for in vain. A uid never comes back.
+    names: Interner,
+    /// Objects recently deleted or not found. Entries stay valid, because UIDs are never reused.
     absent: HashSet<Arc<Identity>>,
     absent_in_order: VecDeque<Arc<Identity>>,
 }
 
-/// Texts that nodes share.
 #[derive(Debug, Default)]
-struct Names {
+struct Interner {
     known: HashSet<Arc<str>>,
-    /// Those that no node has any more go when there are so many.
+    /// Size at which unreferenced strings are next removed.
     sweep_at: usize,
 }
 
-impl Names {
-    fn share(&mut self, text: &str) -> Arc<str> {
+impl Interner {
+    fn intern(&mut self, text: &str) -> Arc<str> {
         if let Some(known) = self.known.get(text) {
             return Arc::clone(known);
         }
@@ -105,21 +102,20 @@ impl Names {
 /// Reads the owner references of an object.
 pub(super) fn owners_of(object: &Value) -> Vec<Owner> {
     let read = |r: &Value| Owner {
-        api_version: object::text(r, "/apiVersion").to_owned(),
-        kind: object::text(r, "/kind").to_owned(),
-        name: object::text(r, "/name").to_owned(),
-        uid: object::text(r, "/uid").to_owned(),
+        api_version: tree::str_at(r, &["apiVersion"]).to_owned(),
+        kind: tree::str_at(r, &["kind"]).to_owned(),
+        name: tree::str_at(r, &["name"]).to_owned(),
+        uid: tree::str_at(r, &["uid"]).to_owned(),
         blocks: r["blockOwnerDeletion"] == true,
     };
-    object::list(object, "/metadata/ownerReferences").iter().map(read).collect()
+    tree::items(object, &["metadata", "ownerReferences"]).iter().map(read).collect()
 }
 
-/// Whether an object has a finalizer.
 pub(super) fn has_finalizer(object: &Value, name: &str) -> bool {
-    object::list(object, "/metadata/finalizers").iter().any(|f| f == name)
+    tree::items(object, &["metadata", "finalizers"]).iter().any(|f| f == name)
 }
 
-/// Ending, and waiting for its dependents to go.
+/// Tells whether the object is in foreground deletion.
 pub(super) fn waits_for_dependents(object: &Value) -> bool {
     meta::deletion_timestamp(object).is_some() && has_finalizer(object, FOREGROUND)
 }
@@ -129,14 +125,13 @@ impl Graph {
         self.nodes.get(uid)
     }
 
-    /// Whether it is known that there is no such object, and never will be. One that was looked for in no namespace is in
-    /// none of them.
+    /// Checks the absent owner cache. An entry for a cluster-scoped object matches references from any namespace.
     pub(super) fn is_absent(&self, identity: &Identity) -> bool {
         self.absent.contains(identity) || self.absent.contains(&identity.without_namespace())
     }
 
-    /// Remembers that there is no such object.
-    pub(super) fn note_absent(&mut self, identity: Arc<Identity>) {
+    /// Adds an entry to the absent owner cache, evicting the oldest if it is full.
+    pub(super) fn mark_absent(&mut self, identity: Arc<Identity>) {
         if !self.absent.insert(Arc::clone(&identity)) {
             return;
         }
@@ -148,33 +143,33 @@ impl Graph {
         }
     }
 
-    /// The nodes that name `uid` as owner.
+    /// Returns the nodes with an owner reference to `uid`.
     pub(super) fn dependents(&self, uid: &str) -> Vec<&Node> {
         let uids = self.nodes.get(uid).into_iter().flat_map(|node| &node.dependents);
         uids.filter_map(|uid| self.nodes.get(uid)).collect()
     }
 
-    /// An object was seen, new or changed. `object` has `apiVersion` and `kind`.
+    /// Processes an added or updated object, which must have `apiVersion` and `kind`.
     pub(super) fn observe(&mut self, object: &Value) -> Vec<Work> {
         let identity = self.identity(object);
         let uid = Arc::clone(&identity.uid);
         let owners = owners_of(object);
-        let mut work = self.misled(&identity);
-        let ending = meta::deletion_timestamp(object).is_some();
+        let mut work = self.invalid_dependents(&identity);
+        let being_deleted = meta::deletion_timestamp(object).is_some();
         let waits = waits_for_dependents(object);
         let before = self.nodes.get(&*uid);
-        let newly_ending = ending && !before.is_some_and(|n| n.ending && n.seen);
-        let newly_waiting = waits && !before.is_some_and(|n| n.ending_after_dependents);
+        let newly_deleted = being_deleted && !before.is_some_and(|n| n.being_deleted && n.seen);
+        let newly_waiting = waits && !before.is_some_and(|n| n.deleting_dependents);
         let lost = before.map(|n| self.changed_owners(n, &owners)).unwrap_or_default();
 
         let (links, found) = self.link(&identity, &owners);
         work.extend(found);
         let node = self.nodes.entry(Arc::clone(&uid)).or_insert_with(|| Node::new(Arc::clone(&identity)));
-        (node.identity, node.owners, node.seen, node.ending) = (identity, links, true, ending);
-        node.ending_after_dependents |= waits;
+        (node.identity, node.owners, node.seen, node.being_deleted) = (identity, links, true, being_deleted);
+        node.deleting_dependents |= waits;
 
         work.extend(lost.into_iter().map(Work::Delete));
-        if newly_ending && has_finalizer(object, ORPHAN) {
+        if newly_deleted && has_finalizer(object, ORPHAN) {
             work.push(Work::Orphan(Arc::clone(&uid)));
         }
         if newly_waiting {
@@ -184,43 +179,43 @@ impl Graph {
         work
     }
 
-    /// The coordinates of an object; the ones that the graph has, if they still hold.
+    /// Returns an object's coordinates, reusing the node's allocation if they are unchanged.
     fn identity(&mut self, object: &Value) -> Arc<Identity> {
         let identity = Identity {
-            api_version: self.names.share(object::text(object, "/apiVersion")),
-            kind: self.names.share(object::text(object, "/kind")),
-            namespace: self.names.share(meta::namespace(object)),
+            api_version: self.names.intern(tree::str_at(object, &["apiVersion"])),
+            kind: self.names.intern(tree::str_at(object, &["kind"])),
+            namespace: self.names.intern(meta::namespace(object)),
             name: meta::name(object).into(),
-            uid: self.names.share(meta::uid(object)),
+            uid: self.names.intern(meta::uid(object)),
         };
         let known = self.nodes.get(&identity.uid).map(|node| &node.identity);
         known.filter(|known| ***known == identity).cloned().unwrap_or_else(|| Arc::new(identity))
     }
 
-    /// Dependents that have named an owner wrongly, which shows when it is first seen.
-    fn misled(&self, observed: &Identity) -> Vec<Work> {
+    /// Enqueues the dependents whose references prove wrong when a virtual owner is first observed.
+    fn invalid_dependents(&self, observed: &Identity) -> Vec<Work> {
         let Some(node) = self.nodes.get(&observed.uid).filter(|node| !node.seen) else { return Vec::new() };
-        let wrong = self.references_to(node).filter(|(_, named)| !observed.is_meant_by(named));
+        let wrong = self.references_to(node).filter(|(_, named)| !observed.matches_reference(named));
         wrong.map(|(uid, _)| Work::Delete(Arc::clone(uid))).collect()
     }
 
-    /// The uids of an owner's dependents, each with the coordinates under which it names the owner.
+    /// Iterates over the UIDs of an owner's dependents, each with the coordinates in its reference.
     fn references_to<'a>(&'a self, owner: &'a Node) -> impl Iterator<Item = (&'a Arc<str>, &'a Arc<Identity>)> {
         let dependents = owner.dependents.iter().filter_map(|uid| self.nodes.get_key_value(uid));
         let all = dependents.flat_map(|(uid, node)| node.owners.iter().map(move |link| (uid, &link.owner)));
         all.filter(|(_, named)| named.uid == owner.identity.uid)
     }
 
-    /// Waiting owners that a change of references may have set free.
+    /// Returns the owners in foreground deletion that a change of references may have unblocked.
     fn changed_owners(&self, before: &Node, now: &[Owner]) -> Vec<Arc<str>> {
         let freed = |old: &&Link| !now.iter().any(|new| *new.uid == *old.owner.uid && (new.blocks || !old.blocks));
-        let waits = |uid: &Arc<str>| self.nodes.get(uid).is_some_and(|owner| owner.ending_after_dependents);
+        let waits = |uid: &Arc<str>| self.nodes.get(uid).is_some_and(|owner| owner.deleting_dependents);
         let uids = before.owners.iter().filter(freed).map(|old| &old.owner.uid);
         uids.filter(|uid| waits(uid)).cloned().collect()
     }
 
-    /// Makes the owners' lists of dependents right. Owners never seen become virtual and are looked at; so is the object
-    /// itself if it names a known one wrongly.
+    /// Updates the owners' sets of dependents. Unknown owners become virtual nodes and are enqueued, as is the
+    /// dependent if a reference has wrong coordinates.
     fn link(&mut self, dependent: &Identity, owners: &[Owner]) -> (Box<[Link]>, Vec<Work>) {
         let uid = &dependent.uid;
         let uids = |node: &Node| node.owners.iter().map(|link| Arc::clone(&link.owner.uid)).collect();
@@ -237,15 +232,15 @@ impl Graph {
         let (mut links, mut work) = (Vec::with_capacity(owners.len()), Vec::new());
         for owner in owners {
             let named = owner.identity(&dependent.namespace);
-            let owner_uid = self.names.share(&owner.uid);
+            let owner_uid = self.names.intern(&owner.uid);
             let node = self.nodes.entry(Arc::clone(&owner_uid)).or_insert_with(|| {
                 work.push(Work::Delete(Arc::clone(&owner_uid)));
                 Node::new(Arc::new(Identity { uid: Arc::clone(&owner_uid), ..named.clone() }))
             });
             node.dependents.insert(Arc::clone(uid));
-            let right = node.identity.is_meant_by(&named);
-            // A dependent that appears while its owner waits must go as well.
-            if (node.ending_after_dependents || !right) && !old.contains(&owner_uid) {
+            let right = node.identity.matches_reference(&named);
+            // A dependent that appears during its owner's foreground deletion must be deleted too.
+            if (node.deleting_dependents || !right) && !old.contains(&owner_uid) {
                 work.push(Work::Delete(Arc::clone(uid)));
             }
             let owner_identity = if right { Arc::clone(&node.identity) } else { Arc::new(named) };
@@ -254,11 +249,11 @@ impl Graph {
         (links.into(), work)
     }
 
-    /// An object is gone.
+    /// Processes the deletion of an object.
     pub(super) fn removed(&mut self, uid: &str) -> Vec<Work> {
         if let Some(node) = self.nodes.get(uid) {
             let identity = Arc::clone(&node.identity);
-            self.note_absent(identity);
+            self.mark_absent(identity);
         }
         self.remove(uid)
     }
@@ -269,7 +264,7 @@ impl Graph {
         for owner in node.owners.iter().map(|link| &link.owner.uid) {
             let Some(parent) = self.nodes.get_mut(owner) else { continue };
             parent.dependents.remove(uid);
-            if parent.ending_after_dependents {
+            if parent.deleting_dependents {
                 work.push(Work::Delete(Arc::clone(owner)));
             } else if !parent.seen && parent.dependents.is_empty() {
                 self.nodes.remove(owner);
@@ -278,19 +273,19 @@ impl Graph {
         work
     }
 
-    /// The server has no object with these coordinates. A virtual one may have others, if some of its dependents say so:
-    /// those are looked for next, and only dependents that have named what does not exist are looked at.
+    /// Processes a lookup that found nothing. If dependents give other coordinates for a virtual node, those are tried
+    /// next, and only the dependents that used the missing coordinates are enqueued.
     pub(super) fn missing(&mut self, named: &Identity) -> Vec<Work> {
-        self.note_absent(Arc::new(named.clone()));
+        self.mark_absent(Arc::new(named.clone()));
         let Some(node) = self.nodes.get(&named.uid) else { return Vec::new() };
-        let (seen, is_this) = (node.seen, named.is_meant_by(&node.identity));
+        let (seen, is_this) = (node.seen, named.matches_reference(&node.identity));
         let next = self.references_to(node).map(|(_, other)| other).filter(|other| !self.is_absent(other)).min();
         let is_gone = if seen { is_this } else { next.is_none() };
         if is_gone {
             return self.remove(&named.uid);
         }
         let next = next.filter(|_| !seen && is_this).cloned();
-        let right = self.references_to(node).filter(|(_, other)| named.is_meant_by(other));
+        let right = self.references_to(node).filter(|(_, other)| named.matches_reference(other));
         let mut work: Vec<Work> = right.map(|(uid, _)| Work::Delete(Arc::clone(uid))).collect();
         if let (Some(next), Some(node)) = (next, self.nodes.get_mut(&named.uid)) {
             node.identity = next;
@@ -301,19 +296,19 @@ impl Graph {
 }
 
 impl Identity {
-    /// Whether a reference means this object. Owners live in the namespace of their dependents, or in none.
-    pub(super) fn is_meant_by(&self, named: &Identity) -> bool {
+    /// Tells whether a reference denotes this object. An owner is cluster-scoped or in its dependent's namespace.
+    pub(super) fn matches_reference(&self, named: &Identity) -> bool {
         let Identity { api_version, kind, namespace, name, uid } = self;
         let here = namespace.is_empty() || *namespace == named.namespace;
         here && (uid, name, kind, api_version) == (&named.uid, &named.name, &named.kind, &named.api_version)
     }
 
-    /// The same for a kind that lives in no namespace.
+    /// Returns the coordinates for a cluster-scoped kind.
     pub(super) fn without_namespace(&self) -> Identity {
         Identity { namespace: "".into(), ..self.clone() }
     }
 
-    /// The coordinates of an object. It has `apiVersion` and `kind`.
+    /// Reads the coordinates of an object, which must have `apiVersion` and `kind`.
     pub(super) fn of(object: &Value) -> Identity {
         Identity {
             api_version: meta::api_version(object).into(),
@@ -325,7 +320,7 @@ impl Identity {
     }
 }
 
-/// As Go prints it in events.
+/// The format in upstream's events.
 impl fmt::Display for Identity {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Identity { api_version, kind, namespace, name, uid } = self;
@@ -340,14 +335,14 @@ impl Node {
             owners: Box::default(),
             dependents: BTreeSet::new(),
             seen: false,
-            ending: false,
-            ending_after_dependents: false,
+            being_deleted: false,
+            deleting_dependents: false,
         }
     }
 }
 
 impl Owner {
-    /// Where it must be if a dependent of that namespace is right.
+    /// Returns the owner's coordinates as seen from a dependent in `namespace`.
     pub(super) fn identity(&self, namespace: &str) -> Identity {
         Identity {
             api_version: self.api_version.as_str().into(),

@@ -1,5 +1,7 @@
-//! garbage-collector-controller: what nobody owns any more goes; what is orphaned is let go; what waits for its
-//! dependents goes after them.
+//! garbage-collector-controller: deletes objects whose owners are gone, and implements orphan and foreground deletion.
+//!
+//! The graph can lag behind the informers. Before acting on the absence of dependents, the collector reads the informer
+//! caches directly (see `Collector::observe`).
 
 mod graph;
 mod plan;
@@ -19,7 +21,6 @@ use tracing::{debug, info};
 use crate::context::Context;
 use crate::error::{Error, ignore_not_found};
 use crate::events::Events;
-use crate::object;
 use crate::resources::Resources;
 use crate::worker::{self, Next};
 
@@ -27,8 +28,8 @@ use graph::{FOREGROUND, Graph, Identity, Node, ORPHAN, Owner, Work};
 use plan::{Decision, OwnerState};
 
 const WORKERS: usize = 8;
-/// An owner that exists but is of a kind nobody can watch is looked at again after this time.
-const UNWATCHED_OWNER_AGAIN: Duration = Duration::from_secs(60);
+/// Recheck interval for an existing owner whose kind cannot be watched.
+const UNWATCHED_OWNER_RECHECK: Duration = Duration::from_secs(60);
 
 struct Collector {
     client: Client,
@@ -38,14 +39,13 @@ struct Collector {
     queue: WorkQueue<Work>,
 }
 
-/// What the server says of an object.
+/// The result of reading an object from the server.
 enum Lookup {
-    /// It is there.
     Live(Value),
-    /// It is gone, or its name belongs to another; without a namespace if its kind has none.
+    /// The object does not exist or has another UID. The namespace is empty for a cluster-scoped kind.
     Missing(Identity),
-    /// Its kind lives in namespaces, and none is known: a cluster-wide object has named it as owner.
-    Misplaced,
+    /// A cluster-scoped object refers to a namespaced owner, which cannot be resolved.
+    Unresolvable,
 }
 
 impl fmt::Display for Work {
@@ -57,7 +57,6 @@ impl fmt::Display for Work {
     }
 }
 
-/// Runs the controller.
 pub async fn run(context: Context) {
     context.resources.start().await;
     let collector = Arc::new(Collector {
@@ -68,8 +67,8 @@ pub async fn run(context: Context) {
         queue: WorkQueue::new(),
     });
     let mut changes = collector.resources.subscribe();
-    // The graph grows while informers list; nothing is deleted before all of them have, as an owner not yet listed
-    // would only cost a request, but thousands of them would cost thousands.
+    // Build the graph while the informers list, but start the workers only afterwards. Otherwise every owner that is
+    // not listed yet would cost a request.
     let feeder = Arc::clone(&collector);
     tokio::spawn(async move {
         while let Some((_, change)) = changes.recv().await {
@@ -98,8 +97,8 @@ impl Collector {
         }
     }
 
-    /// What an informer holds may still be on its way to the graph. An owner that is to leave its dependents behind would be
-    /// let go before they are known, and they would go with it.
+    /// Adds a cached object whose notification may still be queued. Without this, an owner could lose its orphan
+    /// finalizer before its dependents are known, and they would be deleted.
     fn observe(&self, object: &Value) {
         let work = {
             let mut graph = self.graph.lock();
@@ -115,22 +114,22 @@ impl Collector {
 
     async fn process(&self, work: Work) -> Result<Next, Error> {
         match work {
-            Work::Delete(uid) => self.consider(&uid).await,
-            Work::Orphan(uid) => self.orphan_dependents(&uid).await,
+            Work::Delete(uid) => self.attempt_to_delete(&uid).await,
+            Work::Orphan(uid) => self.attempt_to_orphan(&uid).await,
         }
     }
 
-    /// The resource of an identity. A kind that discovery does not know cannot be judged, so its object stays.
+    /// Maps a kind to its resource. An unknown kind is an error, so that nothing is deleted on its account.
     async fn resource(&self, api_version: &str, kind: &str) -> Result<Resource<'static>, Error> {
         let found = self.resources.of_kind(api_version, kind).await?;
         found.ok_or_else(|| Error::Object(format!("no resource serves {kind} in {api_version}")))
     }
 
-    /// Asks the server.
+    /// Reads an object from the server, bypassing the caches.
     async fn look_up(&self, identity: &Identity) -> Result<Lookup, Error> {
         let resource = self.resource(&identity.api_version, &identity.kind).await?;
         if resource.namespaced && identity.namespace.is_empty() {
-            return Ok(Lookup::Misplaced);
+            return Ok(Lookup::Unresolvable);
         }
         let found = self.client.get(resource, Some(&identity.namespace), &identity.name).await;
         Ok(match ignore_not_found(found)?.filter(|object| meta::uid(object) == &*identity.uid) {
@@ -140,21 +139,21 @@ impl Collector {
         })
     }
 
-    /// The object as the server has it now, if it is there.
+    /// Like `look_up`, but returns only an existing object.
     async fn live(&self, identity: &Identity) -> Result<Option<Value>, Error> {
         Ok(match self.look_up(identity).await? {
             Lookup::Live(live) => Some(live),
-            Lookup::Missing(_) | Lookup::Misplaced => None,
+            Lookup::Missing(_) | Lookup::Unresolvable => None,
         })
     }
 
-    async fn consider(&self, uid: &str) -> Result<Next, Error> {
+    async fn attempt_to_delete(&self, uid: &str) -> Result<Next, Error> {
         let Some(node) = self.graph.lock().node(uid).cloned() else { return Ok(Next::Done) };
-        if node.seen && node.ending && !node.ending_after_dependents {
+        if node.seen && node.being_deleted && !node.deleting_dependents {
             return Ok(Next::Done);
         }
-        // Ownerless and not waiting for anything: nothing to decide, no need to ask the server.
-        if node.seen && node.owners.is_empty() && !node.ending_after_dependents {
+        // An object without owners that is not in foreground deletion needs no lookup.
+        if node.seen && node.owners.is_empty() && !node.deleting_dependents {
             return Ok(Next::Done);
         }
         let live = match self.look_up(&node.identity).await? {
@@ -163,14 +162,14 @@ impl Collector {
                 self.missing(&identity);
                 return Ok(Next::Done);
             }
-            Lookup::Misplaced => return Ok(Next::Done),
+            Lookup::Unresolvable => return Ok(Next::Done),
         };
         if !node.seen {
-            return Ok(Next::After(UNWATCHED_OWNER_AGAIN));
+            return Ok(Next::After(UNWATCHED_OWNER_RECHECK));
         }
         if meta::deletion_timestamp(&live).is_some() {
-            // What the graph has not yet shown as waiting comes again when it does, with all its dependents known.
-            return if node.ending_after_dependents && graph::waits_for_dependents(&live) {
+            // If the graph has not observed the foreground deletion yet, it enqueues the object again when it does.
+            return if node.deleting_dependents && graph::waits_for_dependents(&live) {
                 self.finish_foreground(&node, &live).await
             } else {
                 Ok(Next::Done)
@@ -185,15 +184,15 @@ impl Collector {
             let graph = self.graph.lock();
             plan::decide(&live, &states, &graph.dependents(uid))
         };
-        self.carry_out(&node, &live, decision).await?;
+        self.apply(&node, &live, decision).await?;
         Ok(Next::Done)
     }
 
-    async fn carry_out(&self, node: &Node, live: &Value, decision: Decision) -> Result<(), Error> {
+    async fn apply(&self, node: &Node, live: &Value, decision: Decision) -> Result<(), Error> {
         match decision {
             Decision::Keep => Ok(()),
             Decision::DropReferences(dead) => {
-                debug!("{} {}: dead references go", node.identity.kind, node.identity.name);
+                debug!(object = %node.identity, "removing dangling owner references");
                 self.patch(&node.identity, plan::without_owners(live, &dead)).await
             }
             Decision::Delete { policy, unblock } => {
@@ -209,15 +208,15 @@ impl Collector {
                     propagation_policy: Some(policy.to_owned()),
                     ..DeleteParams::default()
                 };
-                let Identity { kind, namespace, name, .. } = &*node.identity;
-                debug!("deleting {kind} {namespace}/{name} ({policy})");
+                let Identity { namespace, name, .. } = &*node.identity;
+                debug!(object = %node.identity, policy, "deleting object");
                 ignore_not_found(self.client.delete(resource, Some(namespace), name, &params).await)?;
                 Ok(())
             }
         }
     }
 
-    /// The graph knows of a living owner; that one is absent is believed only from the server.
+    /// Classifies an owner. The graph can prove that it exists, but only the server can prove that it does not.
     async fn owner_state(&self, dependent: &Identity, owner: &Owner) -> Result<OwnerState, Error> {
         let named = owner.identity(&dependent.namespace);
         let known = {
@@ -226,10 +225,10 @@ impl Collector {
                 return Ok(OwnerState::Absent);
             }
             let seen = graph.node(&owner.uid).filter(|node| node.seen);
-            seen.map(|node| (Arc::clone(&node.identity), node.ending_after_dependents))
+            seen.map(|node| (Arc::clone(&node.identity), node.deleting_dependents))
         };
         if let Some((identity, waits)) = known {
-            if identity.is_meant_by(&named) {
+            if identity.matches_reference(&named) {
                 return Ok(if waits { OwnerState::Waiting } else { OwnerState::Solid });
             }
             if !identity.namespace.is_empty() && identity.namespace != dependent.namespace {
@@ -240,23 +239,23 @@ impl Collector {
             Lookup::Live(live) if graph::waits_for_dependents(&live) => OwnerState::Waiting,
             Lookup::Live(_) => OwnerState::Solid,
             Lookup::Missing(identity) => {
-                self.graph.lock().note_absent(Arc::new(identity));
+                self.graph.lock().mark_absent(Arc::new(identity));
                 OwnerState::Absent
             }
-            Lookup::Misplaced => OwnerState::Misplaced,
+            Lookup::Unresolvable => OwnerState::Unresolvable,
         })
     }
 
-    /// Tells that an object names an owner that lives in another namespace.
+    /// Records a warning about a cross-namespace owner reference.
     fn report_namespace(&self, dependent: &Identity, owner: &Identity) {
         let Identity { api_version, kind, namespace, name, uid } = dependent;
         let object = json!({"apiVersion": &**api_version, "kind": &**kind,
                             "metadata": {"name": &**name, "namespace": &**namespace, "uid": &**uid}});
         let message = format!("ownerRef {owner} does not exist in namespace {namespace:?}");
-        self.events.note(&object, "Warning", "OwnerRefInvalidNamespace", message);
+        self.events.record(&object, "Warning", "OwnerRefInvalidNamespace", message);
     }
 
-    /// The owner waits: it may go once no dependent blocks it; until then its dependents are looked at.
+    /// Removes the foregroundDeletion finalizer if no dependent blocks it, or else enqueues the blocking dependents.
     async fn finish_foreground(&self, node: &Node, live: &Value) -> Result<Next, Error> {
         let blocking: Vec<Work> = {
             let graph = self.graph.lock();
@@ -274,14 +273,14 @@ impl Collector {
         }
         let waiting = |work: &Work| {
             let Work::Delete(uid) = work else { return false };
-            self.graph.lock().node(uid).is_some_and(|n| n.ending_after_dependents)
+            self.graph.lock().node(uid).is_some_and(|n| n.deleting_dependents)
         };
         let work: Vec<Work> = blocking.into_iter().filter(|work| !waiting(work)).collect();
         self.enqueue(work);
         Ok(Next::Done)
     }
 
-    async fn orphan_dependents(&self, uid: &str) -> Result<Next, Error> {
+    async fn attempt_to_orphan(&self, uid: &str) -> Result<Next, Error> {
         for informer in self.resources.watched() {
             informer.by_owner_uid(uid).iter().for_each(|object| self.observe(object));
         }
@@ -310,7 +309,7 @@ impl Collector {
         let namespace = Some(&*identity.namespace);
         let patched = self.client.patch(resource, namespace, &identity.name, None, &Patch::Merge(patch)).await;
         match ignore_not_found(patched)? {
-            Some(object) => debug!("{} {} patched", identity.kind, object::text(&object, "/metadata/name")),
+            Some(_) => debug!(object = %identity, "patched object"),
             None => self.missing(identity),
         }
         Ok(())

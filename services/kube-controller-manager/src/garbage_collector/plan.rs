@@ -1,41 +1,40 @@
-//! Whether an object must go, given its owners. Pure.
+//! Decides from the state of its owners whether an object is garbage. Pure.
 
+use apimachinery::tree;
 use serde_json::{Value, json};
 
 use super::graph::{self, FOREGROUND, Node, ORPHAN, Owner};
-use crate::object;
 
-/// An owner as found.
+/// The classification of an owner reference.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum OwnerState {
-    /// It lives.
+    /// The owner exists and is not waiting for its dependents.
     Solid,
-    /// It does not exist.
+    /// The owner does not exist.
     Absent,
-    /// It is ending and waits for its dependents.
+    /// The owner is in foreground deletion.
     Waiting,
-    /// It is of a kind that lives in a namespace, and its dependent is in none: nobody can tell which one is meant.
-    Misplaced,
+    /// The owner's kind is namespaced but the dependent is cluster-scoped, so the reference cannot be resolved.
+    Unresolvable,
 }
 
-/// What to do with an object.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum Decision {
     Keep,
-    /// Only dead references go; a living owner holds the object.
+    /// Remove the references to these UIDs. Another owner keeps the object alive.
     DropReferences(Vec<String>),
-    /// Delete it, in this manner. `unblock`: first let its own references no longer block, since a ring of waiting
-    /// owners would wait forever.
+    /// Delete with this propagation policy. With `unblock`, first clear blockOwnerDeletion on the object's references,
+    /// because a cycle of foreground deletions would deadlock.
     Delete {
         policy: &'static str,
         unblock: bool,
     },
 }
 
-/// Decides about `live`, whose owners were found in the states given. `dependents` are its own.
+/// Decides what to do with `live`, given the states of its owners and its own dependents.
 pub(super) fn decide(live: &Value, states: &[(Owner, OwnerState)], dependents: &[&Node]) -> Decision {
     let of = |wanted: OwnerState| states.iter().filter(move |(_, state)| *state == wanted);
-    if states.is_empty() || of(OwnerState::Misplaced).next().is_some() {
+    if states.is_empty() || of(OwnerState::Unresolvable).next().is_some() {
         return Decision::Keep;
     }
     if of(OwnerState::Solid).next().is_some() {
@@ -47,10 +46,10 @@ pub(super) fn decide(live: &Value, states: &[(Owner, OwnerState)], dependents: &
         return if dead.is_empty() { Decision::Keep } else { Decision::DropReferences(dead) };
     }
     if of(OwnerState::Waiting).next().is_some() && !dependents.is_empty() {
-        let ring = dependents.iter().any(|dependent| dependent.ending_after_dependents);
-        return Decision::Delete { policy: "Foreground", unblock: ring };
+        let cycle = dependents.iter().any(|dependent| dependent.deleting_dependents);
+        return Decision::Delete { policy: "Foreground", unblock: cycle };
     }
-    // An object that is to outlive its owner, or to go after its dependents, has said so by a finalizer.
+    // An existing finalizer determines the propagation policy.
     let policy = if graph::has_finalizer(live, ORPHAN) {
         "Orphan"
     } else if graph::has_finalizer(live, FOREGROUND) {
@@ -61,23 +60,23 @@ pub(super) fn decide(live: &Value, states: &[(Owner, OwnerState)], dependents: &
     Decision::Delete { policy, unblock: false }
 }
 
-/// The dependents that a waiting owner must see gone before it may go.
+/// Returns the dependents whose reference to the owner has blockOwnerDeletion.
 pub(super) fn blocking<'a>(owner_uid: &str, dependents: &[&'a Node]) -> Vec<&'a Node> {
     let blocks = |node: &&&Node| node.owners.iter().any(|link| *link.owner.uid == *owner_uid && link.blocks);
     dependents.iter().filter(blocks).copied().collect()
 }
 
-/// A merge patch without the references to these owners. The version makes it exact: a reference that someone adds at
-/// the same time is not lost.
+/// Builds a merge patch that removes the references to these owners. Its resource version protects references that are
+/// added concurrently.
 pub(super) fn without_owners(live: &Value, dead: &[String]) -> Value {
-    let mut references = object::list(live, "/metadata/ownerReferences").to_vec();
+    let mut references = tree::items(live, &["metadata", "ownerReferences"]).to_vec();
     references.retain(|r| !dead.iter().any(|uid| r["uid"] == uid.as_str()));
     patch_references(live, references)
 }
 
-/// A merge patch after which no reference blocks.
+/// Builds a merge patch that clears blockOwnerDeletion on all references.
 pub(super) fn without_blocking(live: &Value) -> Value {
-    let mut references = object::list(live, "/metadata/ownerReferences").to_vec();
+    let mut references = tree::items(live, &["metadata", "ownerReferences"]).to_vec();
     for reference in &mut references {
         if reference["blockOwnerDeletion"] == true {
             reference["blockOwnerDeletion"] = false.into();
@@ -93,9 +92,9 @@ fn patch_references(live: &Value, references: Vec<Value>) -> Value {
     }})
 }
 
-/// A merge patch without a finalizer.
+/// Builds a merge patch that removes a finalizer.
 pub(super) fn without_finalizer(live: &Value, finalizer: &str) -> Value {
-    let mut finalizers = object::list(live, "/metadata/finalizers").to_vec();
+    let mut finalizers = tree::items(live, &["metadata", "finalizers"]).to_vec();
     finalizers.retain(|f| f != finalizer);
     json!({"metadata": {
         "uid": live["metadata"]["uid"], "resourceVersion": live["metadata"]["resourceVersion"], "finalizers": finalizers,

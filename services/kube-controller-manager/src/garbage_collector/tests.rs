@@ -12,7 +12,7 @@ fn object(uid: &str, owners: &[&str]) -> Value {
            "metadata": {"name": uid, "namespace": "n", "uid": uid, "resourceVersion": "7", "ownerReferences": references}})
 }
 
-fn ending(mut object: Value, finalizer: &str) -> Value {
+fn being_deleted(mut object: Value, finalizer: &str) -> Value {
     object["metadata"]["deletionTimestamp"] = "2026-01-01T00:00:00Z".into();
     object["metadata"]["finalizers"] = json!([finalizer]);
     object
@@ -30,9 +30,9 @@ fn a_named_but_unseen_owner_is_looked_at_and_its_absence_frees_dependents() {
     assert_eq!(graph.missing(&Identity::of(&object("set", &[]))), [delete("pod")]);
 }
 
-/// The uid is right, and name or namespace are not: that must cost those who have named the owner rightly nothing.
+/// A reference with the right UID but a wrong name or namespace must not harm dependents with correct references.
 #[test]
-fn a_wrong_reference_harms_only_who_has_it() {
+fn an_invalid_reference_affects_only_its_dependent() {
     let elsewhere = |uid: &str, owners: &[&str]| {
         let mut object = object(uid, owners);
         object["metadata"]["namespace"] = "elsewhere".into();
@@ -61,7 +61,7 @@ fn a_wrong_reference_harms_only_who_has_it() {
 }
 
 #[test]
-fn an_owner_in_no_namespace_is_everybodys() {
+fn cluster_scoped_owners_match_any_namespace() {
     let mut graph = Graph::default();
     let mut node = object("node", &[]);
     node["metadata"]["namespace"] = Value::Null;
@@ -88,7 +88,7 @@ fn foreground_deletion_looks_at_dependents_then_at_the_owner() {
     let mut graph = Graph::default();
     graph.observe(&object("set", &[]));
     graph.observe(&object("pod", &["set"]));
-    assert_eq!(graph.observe(&ending(object("set", &[]), "foregroundDeletion")), [delete("pod"), delete("set")]);
+    assert_eq!(graph.observe(&being_deleted(object("set", &[]), "foregroundDeletion")), [delete("pod"), delete("set")]);
     assert_eq!(graph.observe(&object("late", &["set"])), [delete("late")], "a dependent that appears meanwhile");
     let dependents = graph.dependents("set");
     assert_eq!(plan::blocking("set", &dependents).len(), 2);
@@ -100,7 +100,7 @@ fn foreground_deletion_looks_at_dependents_then_at_the_owner() {
 fn a_reference_that_goes_frees_a_waiting_owner() {
     let mut graph = Graph::default();
     graph.observe(&object("pod", &["set"]));
-    graph.observe(&ending(object("set", &[]), "foregroundDeletion"));
+    graph.observe(&being_deleted(object("set", &[]), "foregroundDeletion"));
     assert_eq!(graph.observe(&object("pod", &[])), [delete("set")]);
     assert!(graph.dependents("set").is_empty());
 }
@@ -109,42 +109,42 @@ fn a_reference_that_goes_frees_a_waiting_owner() {
 fn orphaning_starts_once() {
     let mut graph = Graph::default();
     graph.observe(&object("set", &[]));
-    let dying = ending(object("set", &[]), "orphan");
+    let dying = being_deleted(object("set", &[]), "orphan");
     assert_eq!(graph.observe(&dying), [Work::Orphan("set".into())]);
     assert!(graph.observe(&dying).is_empty());
 }
 
 #[test]
 fn decisions() {
-    use OwnerState::{Absent, Misplaced, Solid, Waiting};
+    use OwnerState::{Absent, Solid, Unresolvable, Waiting};
     let plain = Decision::Delete { policy: "Background", unblock: false };
     let keep_one = |dead: &[&str]| Decision::DropReferences(dead.iter().map(|d| (*d).to_owned()).collect());
     let foreground = |unblock| Decision::Delete { policy: "Foreground", unblock };
     let mut graph = Graph::default();
     graph.observe(&object("x", &[]));
     graph.observe(&object("leaf", &["x"]));
-    graph.observe(&ending(object("ring", &["x"]), "foregroundDeletion"));
+    graph.observe(&being_deleted(object("ring", &["x"]), "foregroundDeletion"));
     let none: Vec<&super::graph::Node> = Vec::new();
     let leaf = vec![graph.node("leaf").unwrap()];
-    let ring = vec![graph.node("ring").unwrap()];
+    let cycle = vec![graph.node("ring").unwrap()];
 
     let cases = [
         (vec![], &none, Decision::Keep),
         (vec![("a", Solid)], &none, Decision::Keep),
-        (vec![("a", Misplaced), ("b", Absent)], &none, Decision::Keep),
+        (vec![("a", Unresolvable), ("b", Absent)], &none, Decision::Keep),
         (vec![("a", Solid), ("b", Absent)], &none, keep_one(&["b"])),
         (vec![("a", Solid), ("b", Waiting)], &leaf, keep_one(&["b"])),
         (vec![("a", Absent)], &leaf, plain),
         (vec![("a", Waiting)], &none, Decision::Delete { policy: "Background", unblock: false }),
         (vec![("a", Waiting)], &leaf, foreground(false)),
-        (vec![("a", Waiting)], &ring, foreground(true)),
+        (vec![("a", Waiting)], &cycle, foreground(true)),
     ];
     for (states, dependents, expected) in cases {
         let owner = |uid: &str| owners_of(&object("o", &[uid])).remove(0);
         let states: Vec<(Owner, OwnerState)> = states.iter().map(|(uid, state)| (owner(uid), *state)).collect();
         assert_eq!(plan::decide(&object("o", &[]), &states, dependents), expected, "{states:?}");
     }
-    let orphaning = ending(object("o", &["a"]), "orphan");
+    let orphaning = being_deleted(object("o", &["a"]), "orphan");
     let states = [(owners_of(&orphaning).remove(0), Absent)];
     assert_eq!(plan::decide(&orphaning, &states, &none), Decision::Delete { policy: "Orphan", unblock: false });
 }

@@ -1,33 +1,34 @@
-//! How fast a number of replicas may change: stabilization windows and policies. Pure.
+//! Scaling behavior: stabilization windows and rate-limiting policies. Pure.
 
 use std::collections::VecDeque;
 
+use apimachinery::tree;
 use jiff::Timestamp;
 use serde_json::{Value, json};
 
-use crate::{clock, object};
+use crate::clock;
 
-/// What an autoscaler has proposed and done lately; forgotten when the process ends, as upstream.
+/// An autoscaler's recent recommendations and scale events. As upstream, they are lost on restart.
 #[derive(Clone, Debug)]
 pub(super) struct History {
-    /// Seconds for which the highest proposal counts, where the autoscaler says nothing of it.
+    /// Default stabilization window for scaling down, in seconds.
     window: i64,
     recommendations: VecDeque<(Timestamp, i64)>,
-    /// Changes of size, up and down.
+    /// Scale events as signed replica deltas.
     changes: VecDeque<(Timestamp, i64)>,
 }
 
-/// The outcome, with what limited it.
+/// A replica count after stabilization and rate limiting.
 #[derive(Clone, Debug, PartialEq)]
 pub(super) struct Limited {
     pub(super) replicas: i64,
     /// Status, reason and message of ScalingLimited.
     pub(super) limit: (&'static str, &'static str, String),
-    /// Reason and message of AbleToScale, if the windows held something back.
+    /// Reason and message of AbleToScale, if stabilization changed the recommendation.
     pub(super) stabilized: Option<(&'static str, &'static str)>,
 }
 
-const LONGEST: i64 = 3600;
+const MAX_WINDOW: i64 = 3600;
 
 fn rules(hpa: &Value, up: bool, window: i64) -> Value {
     let field = if up { "scaleUp" } else { "scaleDown" };
@@ -46,20 +47,20 @@ fn rules(hpa: &Value, up: bool, window: i64) -> Value {
 }
 
 impl History {
-    /// Of an autoscaler that is seen for the first time. The size that it has counts as proposed, or else every restart of
-    /// this process would end the windows of all.
+    /// Starts a history with the current scale as its first recommendation, so that a restart of the controller does
+    /// not bypass the stabilization window.
     pub(super) fn begin(window: i64, size: i64, now: Timestamp) -> Self {
         History { window, recommendations: [(now, size)].into(), changes: VecDeque::new() }
     }
 
-    /// Notes that the size changed.
+    /// Records a scale event of `by` replicas.
     pub(super) fn changed(&mut self, now: Timestamp, by: i64) {
         self.changes.push_back((now, by));
         self.forget(now);
     }
 
     fn forget(&mut self, now: Timestamp) {
-        let old = clock::plus(now, -LONGEST);
+        let old = clock::plus(now, -MAX_WINDOW);
         self.changes.retain(|(at, _)| *at >= old);
         self.recommendations.retain(|(at, _)| *at >= old);
     }
@@ -69,7 +70,7 @@ impl History {
         recent.map(|(_, by)| by.abs()).sum()
     }
 
-    /// The proposal within windows, policies and the autoscaler's own bounds.
+    /// Applies the stabilization windows, the policies, and minReplicas and maxReplicas to a proposal.
     pub(super) fn limit(&mut self, hpa: &Value, current: i64, proposed: i64, now: Timestamp) -> Limited {
         self.forget(now);
         let (up, down) = (rules(hpa, true, self.window), rules(hpa, false, self.window));
@@ -89,9 +90,10 @@ impl History {
         Limited { replicas, limit, stabilized }
     }
 
-    /// The lowest recent proposal when growing, the highest when shrinking.
+    /// Returns the lowest recent recommendation when scaling up, and the highest when scaling down.
     fn stabilize(&mut self, up: &Value, down: &Value, current: i64, proposed: i64, now: Timestamp) -> i64 {
-        let window = |rules: &Value| clock::plus(now, -object::int(rules, "/stabilizationWindowSeconds").unwrap_or(0));
+        let window =
+            |rules: &Value| clock::plus(now, -tree::int_at(rules, &["stabilizationWindowSeconds"]).unwrap_or(0));
         let recent = |from: Timestamp| self.recommendations.iter().filter(move |(at, _)| *at > from).map(|(_, r)| *r);
         let low = recent(window(up)).chain([proposed]).min().unwrap_or(proposed);
         let high = recent(window(down)).chain([proposed]).max().unwrap_or(proposed);
@@ -107,54 +109,56 @@ impl History {
         stable: i64,
         now: Timestamp,
     ) -> (i64, (&'static str, &'static str, String)) {
-        let most = object::int(hpa, "/spec/maxReplicas").unwrap_or(i64::MAX);
-        let least = object::int(hpa, "/spec/minReplicas").unwrap_or(1);
+        let max_replicas = tree::int_at(hpa, &["spec", "maxReplicas"]).unwrap_or(i64::MAX);
+        let min_replicas = tree::int_at(hpa, &["spec", "minReplicas"]).unwrap_or(1);
         let limited = |replicas, reason, why: &str| (replicas, ("True", reason, why.to_owned()));
-        let too_many =
-            || limited(most, "TooManyReplicas", "the desired replica count is more than the maximum replica count");
-        let too_few =
-            || limited(least, "TooFewReplicas", "the desired replica count is less than the minimum replica count");
+        let too_many = || {
+            limited(max_replicas, "TooManyReplicas", "the desired replica count is more than the maximum replica count")
+        };
+        let too_few = || {
+            limited(min_replicas, "TooFewReplicas", "the desired replica count is less than the minimum replica count")
+        };
         if stable > current {
             let allowed = self.bound(up, current, true, now).max(current);
-            if stable > allowed.min(most) {
+            if stable > allowed.min(max_replicas) {
                 let why = "the desired replica count is increasing faster than the maximum scale rate";
-                return if allowed < most { limited(allowed, "ScaleUpLimit", why) } else { too_many() };
+                return if allowed < max_replicas { limited(allowed, "ScaleUpLimit", why) } else { too_many() };
             }
         } else if stable < current {
             let allowed = self.bound(down, current, false, now).min(current);
-            if stable < allowed.max(least) {
+            if stable < allowed.max(min_replicas) {
                 let why = "the desired replica count is decreasing faster than the maximum scale rate";
-                return if allowed > least { limited(allowed, "ScaleDownLimit", why) } else { too_few() };
+                return if allowed > min_replicas { limited(allowed, "ScaleDownLimit", why) } else { too_few() };
             }
         }
-        if stable > most {
+        if stable > max_replicas {
             return too_many();
         }
-        if stable < least {
+        if stable < min_replicas {
             return too_few();
         }
         (stable, ("False", "DesiredWithinRange", "the desired count is within the acceptable range".to_owned()))
     }
 
-    /// The farthest that the policies allow to go from here.
+    /// Returns the replica limit that the policies impose in one direction.
     fn bound(&self, rules: &Value, current: i64, up: bool, now: Timestamp) -> i64 {
-        let select = object::text(rules, "/selectPolicy");
+        let select = tree::str_at(rules, &["selectPolicy"]);
         if select == "Disabled" {
             return current;
         }
-        let bounds = object::list(rules, "/policies").iter().map(|policy| {
-            let value = object::int(policy, "/value").unwrap_or(0);
-            let from = clock::plus(now, -object::int(policy, "/periodSeconds").unwrap_or(0));
-            // Where the period began: changes since then are part of its allowance.
+        let bounds = tree::items(rules, &["policies"]).iter().map(|policy| {
+            let value = tree::int_at(policy, &["value"]).unwrap_or(0);
+            let from = clock::plus(now, -tree::int_at(policy, &["periodSeconds"]).unwrap_or(0));
+            // Policies apply to the replica count at the start of their period.
             let start = current - self.change_since(from, true) + self.change_since(from, false);
-            match (object::text(policy, "/type"), up) {
+            match (tree::str_at(policy, &["type"]), up) {
                 ("Pods", true) => start + value,
                 ("Pods", false) => start - value,
                 (_, true) => (start * (100 + value) + 99) / 100,
                 (_, false) => start * (100 - value).max(0) / 100,
             }
         });
-        // The policy that allows the largest change, or the smallest.
+        // selectPolicy picks the policy that allows the largest or the smallest change.
         let farthest = select != "Min";
         let bound = if up == farthest { bounds.max() } else { bounds.min() };
         bound.unwrap_or(current)

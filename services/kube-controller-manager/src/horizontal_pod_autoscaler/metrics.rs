@@ -1,18 +1,17 @@
-//! Reading measurements through the metrics APIs: resource metrics from metrics.k8s.io, others from custom.metrics.k8s.io
-//! and external.metrics.k8s.io. Paths and parsing are pure.
+//! Request paths and response parsing for metrics.k8s.io, custom.metrics.k8s.io and external.metrics.k8s.io. Pure.
 
-use apimachinery::meta;
 use apimachinery::quantity::Quantity;
+use apimachinery::{meta, tree};
+use client::query_string;
 use jiff::Timestamp;
 use serde_json::Value;
 
 use super::replicas::{Sample, Samples};
-use crate::config::seconds;
-use crate::{clock, object};
+use crate::clock;
 
-/// Why an API of metrics did not answer, in client-go's words: where there is no such API, the server has only a page that
-/// does not say so.
-pub(super) fn unanswered(error: &client::Error, resource: &str) -> String {
+/// Formats a request error as client-go does. If the API is not registered, the server sends a plain 404 without a
+/// Status.
+pub(super) fn request_error(error: &client::Error, resource: &str) -> String {
     match error.status() {
         Some(status) if status.code == 404 && status.reason.is_empty() => {
             format!("the server could not find the requested resource (get {resource})")
@@ -21,8 +20,8 @@ pub(super) fn unanswered(error: &client::Error, resource: &str) -> String {
     }
 }
 
-/// The same of the API for metrics of objects.
-pub(super) fn no_custom(error: &client::Error) -> String {
+/// Formats an error of the custom metrics API as upstream does.
+pub(super) fn custom_metrics_error(error: &client::Error) -> String {
     let why = match error.status() {
         Some(status) if status.code == 404 && status.reason.is_empty() => {
             "no custom metrics API (custom.metrics.k8s.io) registered".to_owned()
@@ -32,56 +31,25 @@ pub(super) fn no_custom(error: &client::Error) -> String {
     format!("unable to fetch metrics from custom metrics API: {why}")
 }
 
-/// A selector as upstream's messages show it.
-pub(super) fn selector_in_go(selector: &Value) -> String {
-    if selector.is_null() {
-        return "nil".to_owned();
-    }
-    let labels = selector["matchLabels"].as_object().into_iter().flatten();
-    let labels: String = labels.map(|(key, value)| format!("{key}: {},", value.as_str().unwrap_or_default())).collect();
-    let requirement = |each: &Value| {
-        let values: Vec<&str> = object::list(each, "/values").iter().filter_map(Value::as_str).collect();
-        let (key, operator) = (object::text(each, "/key"), object::text(each, "/operator"));
-        format!("LabelSelectorRequirement{{Key:{key},Operator:{operator},Values:[{}],}},", values.join(" "))
-    };
-    let requirements: String = object::list(selector, "/matchExpressions").iter().map(requirement).collect();
-    format!(
-        "&LabelSelector{{MatchLabels:map[string]string{{{labels}}},MatchExpressions:[]LabelSelectorRequirement{{{requirements}}},}}"
-    )
-}
-
-/// Percent-encodes a query value.
-fn encode(text: &str) -> String {
-    let keep = |byte: u8| byte.is_ascii_alphanumeric() || b"-._~".contains(&byte);
-    text.bytes().map(|b| if keep(b) { char::from(b).to_string() } else { format!("%{b:02X}") }).collect()
-}
-
-fn query(parameters: &[(&str, &str)]) -> String {
-    let set = parameters.iter().filter(|(_, value)| !value.is_empty());
-    let parts: Vec<String> = set.map(|(name, value)| format!("{name}={}", encode(value))).collect();
-    if parts.is_empty() { String::new() } else { format!("?{}", parts.join("&")) }
-}
-
-/// CPU and memory of the pods of a selector.
+/// Builds the path for the resource metrics of the selected pods.
 pub(super) fn resource_path(namespace: &str, selector: &str) -> String {
-    format!("/apis/metrics.k8s.io/v1beta1/namespaces/{namespace}/pods{}", query(&[("labelSelector", selector)]))
+    format!("/apis/metrics.k8s.io/v1beta1/namespaces/{namespace}/pods{}", query_string(&[("labelSelector", selector)]))
 }
 
-/// A metric of the pods of a selector.
+/// Builds the path for a custom metric of the selected pods.
 pub(super) fn pods_path(namespace: &str, selector: &str, metric: &str, metric_selector: &str) -> String {
-    let query = query(&[("labelSelector", selector), ("metricLabelSelector", metric_selector)]);
+    let query = query_string(&[("labelSelector", selector), ("metricLabelSelector", metric_selector)]);
     format!("/apis/custom.metrics.k8s.io/v1beta2/namespaces/{namespace}/pods/*/{metric}{query}")
 }
 
-/// A metric of one object.
+/// Builds the path for a custom metric of one object.
 pub(super) fn object_path(namespace: &str, resource: &str, name: &str, metric: &str, metric_selector: &str) -> String {
-    let query = query(&[("metricLabelSelector", metric_selector)]);
+    let query = query_string(&[("metricLabelSelector", metric_selector)]);
     format!("/apis/custom.metrics.k8s.io/v1beta2/namespaces/{namespace}/{resource}/{name}/{metric}{query}")
 }
 
-/// A metric of something outside of the cluster.
 pub(super) fn external_path(namespace: &str, metric: &str, selector: &str) -> String {
-    let query = query(&[("labelSelector", selector)]);
+    let query = query_string(&[("labelSelector", selector)]);
     format!("/apis/external.metrics.k8s.io/v1beta1/namespaces/{namespace}/{metric}{query}")
 }
 
@@ -90,38 +58,38 @@ fn milli(value: &Value) -> Option<i128> {
 }
 
 fn window(text: Option<&str>) -> i64 {
-    text.and_then(|text| apimachinery::duration::parse(text).ok()).map_or(60, seconds)
+    text.and_then(|text| apimachinery::duration::parse(text).ok()).map_or(60, clock::seconds)
 }
 
-/// Usage of a resource by pod, of all containers or of one.
+/// Extracts each pod's usage of a resource, for one container or summed over all.
 pub(super) fn resource_samples(list: &Value, resource: &str, container: Option<&str>, now: Timestamp) -> Samples {
     let read = |pod: &Value| {
         let at = pod["timestamp"].as_str().and_then(clock::parse).unwrap_or(now);
         let mut sum = 0;
-        let containers = object::list(pod, "/containers").iter();
+        let containers = tree::items(pod, &["containers"]).iter();
         for each in containers.filter(|c| container.is_none_or(|name| c["name"] == name)) {
-            // One container without a value makes the pod's unknown.
+            // Skip the pod if any container lacks a value.
             sum += milli(&each["usage"][resource])?;
         }
         Some((meta::name(pod).to_owned(), Sample { milli: sum, at, window: window(pod["window"].as_str()) }))
     };
-    object::list(list, "/items").iter().filter_map(read).collect()
+    tree::items(list, &["items"]).iter().filter_map(read).collect()
 }
 
-/// A custom metric by the name of what it describes.
+/// Extracts custom metric values by the name of the described object.
 pub(super) fn custom_samples(list: &Value, now: Timestamp) -> Samples {
     let read = |item: &Value| {
         let at = item["timestamp"].as_str().and_then(clock::parse).unwrap_or(now);
-        let window = item["windowSeconds"].as_i64().unwrap_or(60);
-        let name = object::text(item, "/describedObject/name").to_owned();
+        let window = tree::int_at(item, &["windowSeconds"]).unwrap_or(60);
+        let name = tree::str_at(item, &["describedObject", "name"]).to_owned();
         Some((name, Sample { milli: milli(&item["value"])?, at, window }))
     };
-    object::list(list, "/items").iter().filter_map(read).collect()
+    tree::items(list, &["items"]).iter().filter_map(read).collect()
 }
 
-/// The sum of an external metric.
+/// Sums the values of an external metric in milli-units. Returns `None` if there are none.
 pub(super) fn external_sum(list: &Value) -> Option<i128> {
-    let items = object::list(list, "/items");
+    let items = tree::items(list, &["items"]);
     (!items.is_empty()).then(|| items.iter().filter_map(|item| milli(&item["value"])).sum())
 }
 

@@ -1,6 +1,6 @@
-//! horizontal-pod-autoscaler-controller: sizes workloads by what is measured of them.
+//! horizontal-pod-autoscaler-controller: scales workloads based on metrics.
 //!
-//! Metrics cannot be watched, so each autoscaler is looked at every period; a cluster without any asks nothing.
+//! Metrics cannot be watched, so each autoscaler is synced periodically. Without autoscalers nothing is polled.
 
 mod behavior;
 mod metrics;
@@ -11,16 +11,16 @@ mod tests;
 
 use std::collections::HashMap;
 use std::sync::Arc;
-use std::time::Duration;
 
-use apimachinery::meta;
 use apimachinery::selector::LabelSelector;
+use apimachinery::{meta, tree};
 use client::resource::PODS;
 use client::{Change, Client, Informer, Resource, WorkQueue};
 use jiff::Timestamp;
 use parking_lot::Mutex;
 use serde_json::Value;
 
+use crate::config::HpaConfig;
 use crate::context::Context;
 use crate::error::Error;
 use crate::events::Events;
@@ -31,25 +31,10 @@ use crate::{object, pods};
 
 use behavior::History;
 use plan::{Decision, Failure, Outcome};
-use replicas::{Proposal, Terms};
-
-/// What the flags say, as upstream has it.
-#[derive(Clone, Copy, Debug, PartialEq)]
-pub struct Settings {
-    /// Between two looks at an autoscaler.
-    pub period: Duration,
-    /// Seconds for which the highest proposal counts, where an autoscaler says nothing of it.
-    pub downscale_stabilization: i64,
-    /// A ratio of what is to what should be this close to one changes nothing.
-    pub tolerance: f64,
-    /// Seconds in which a young pod's CPU says nothing.
-    pub cpu_initialization: i64,
-    /// Seconds in which a pod that has never been ready is still starting.
-    pub readiness_delay: i64,
-}
+use replicas::{Parameters, Proposal};
 
 struct Controller {
-    settings: Settings,
+    settings: HpaConfig,
     client: Client,
     events: Events,
     resources: Arc<Resources>,
@@ -58,7 +43,6 @@ struct Controller {
     histories: Mutex<HashMap<String, History>>,
 }
 
-/// Runs the controller.
 pub async fn run(context: Context) {
     let controller = Arc::new(Controller {
         autoscalers: context.informers.get(HORIZONTALPODAUTOSCALERS),
@@ -75,7 +59,7 @@ pub async fn run(context: Context) {
     let (this, to) = (Arc::clone(&controller), queue.clone());
     worker::on_change(&controller.autoscalers, move |change| match &change {
         Change::Deleted(hpa) => drop(this.histories.lock().remove(meta::uid(hpa))),
-        // Its own status writes must not shorten the period.
+        // Ignore status updates, so that our own writes do not shorten the sync period.
         Change::Applied { old: Some(old), new } if old["spec"] == new["spec"] => {}
         Change::Applied { new, .. } => to.add(meta::key(new)),
     });
@@ -90,15 +74,15 @@ async fn sync(controller: &Controller, key: String) -> Result<Next, Error> {
         Ok((resource, scale)) => controller.decide(&hpa, resource, &scale, now).await?,
         Err(why) => {
             let message = format!("the HPA controller was unable to get the target's current scale: {why}");
-            controller.events.note(&hpa, "Warning", "FailedGetScale", why);
+            controller.events.record(&hpa, "Warning", "FailedGetScale", why);
             let condition = plan::condition("AbleToScale", "False", "FailedGetScale", &message);
-            let desired = object::int(&hpa, "/status/desiredReplicas").unwrap_or(0);
+            let desired = tree::int_at(&hpa, &["status", "desiredReplicas"]).unwrap_or(0);
             let conditions = vec![condition];
-            (Decision { rescale: None, desired, conditions, shown: Vec::new(), warnings: Vec::new() }, None)
+            (Decision { rescale: None, desired, conditions, current_metrics: Vec::new(), warnings: Vec::new() }, None)
         }
     };
     for (reason, message) in &decision.warnings {
-        controller.events.note(&hpa, "Warning", reason, message.clone());
+        controller.events.record(&hpa, "Warning", reason, message.clone());
     }
     if let Some(status) = plan::status(&hpa, current, &decision, now) {
         let mut new = Value::clone(&hpa);
@@ -109,14 +93,14 @@ async fn sync(controller: &Controller, key: String) -> Result<Next, Error> {
 }
 
 impl Controller {
-    /// The target's resource and its scale.
+    /// Resolves `spec.scaleTargetRef` and reads its scale subresource.
     async fn scale(&self, hpa: &Value) -> Result<(Resource<'static>, Value), String> {
         let target = &hpa["spec"]["scaleTargetRef"];
-        let (version, kind) = (object::text(target, "/apiVersion"), object::text(target, "/kind"));
+        let (version, kind) = (tree::str_at(target, &["apiVersion"]), tree::str_at(target, &["kind"]));
         let resource = self.resources.of_kind(version, kind).await.map_err(|e| e.to_string())?;
         let group = meta::group_version(version).0;
         let resource = resource.ok_or_else(|| format!("no matches for kind {kind:?} in group {group:?}"))?;
-        let name = object::text(target, "/name");
+        let name = tree::str_at(target, &["name"]);
         let path = resource.path(Some(meta::namespace(hpa)), Some(name), Some("scale"));
         self.client.get_raw(&path).await.map(|scale| (resource, scale)).map_err(|e| e.to_string())
     }
@@ -128,12 +112,12 @@ impl Controller {
         scale: &Value,
         now: Timestamp,
     ) -> Result<(Decision, Option<i64>), Error> {
-        let current = object::int(scale, "/spec/replicas").unwrap_or(0);
-        let terms = plan::terms(hpa, &self.settings, now);
+        let current = tree::int_at(scale, &["spec", "replicas"]).unwrap_or(0);
+        let parameters = plan::parameters(hpa, &self.settings, now);
         let mut outcomes = Vec::new();
         if !plan::is_out_of_bounds(hpa, current) {
-            for metric in object::list(hpa, "/spec/metrics") {
-                outcomes.push(self.measure(hpa, scale, metric, current, &terms).await);
+            for metric in tree::items(hpa, &["spec", "metrics"]) {
+                outcomes.push(self.measure(hpa, scale, metric, current, &parameters).await);
             }
         }
         let decision = {
@@ -151,14 +135,21 @@ impl Controller {
                 history.changed(now, desired - current);
             }
             let message = format!("New size: {desired}; reason: {why}");
-            self.events.note(hpa, "Normal", "SuccessfulRescale", message);
+            self.events.record(hpa, "Normal", "SuccessfulRescale", message);
         }
         Ok((decision, Some(current)))
     }
 
-    /// One metric.
-    async fn measure(&self, hpa: &Value, scale: &Value, metric: &Value, current: i64, terms: &Terms) -> Outcome {
-        let (field, reason) = match object::text(metric, "/type") {
+    /// Fetches one metric and computes its replica proposal.
+    async fn measure(
+        &self,
+        hpa: &Value,
+        scale: &Value,
+        metric: &Value,
+        current: i64,
+        parameters: &Parameters,
+    ) -> Outcome {
+        let (field, reason) = match tree::str_at(metric, &["type"]) {
             "Resource" => ("resource", "FailedGetResourceMetric"),
             "ContainerResource" => ("containerResource", "FailedGetContainerResourceMetric"),
             "Pods" => ("pods", "FailedGetPodsMetric"),
@@ -170,9 +161,9 @@ impl Controller {
             }
         };
         let source = &metric[field];
-        let name = object::text(source, "/name");
-        let what = plan::sought(field, source);
-        let selector = object::text(scale, "/status/selector");
+        let name = tree::str_at(source, &["name"]);
+        let what = plan::failure_subject(field, source);
+        let selector = tree::str_at(scale, &["status", "selector"]);
         if selector.is_empty() {
             let why = "the HPA target's scale is missing a selector".to_owned();
             return Err(Failure { reason: "InvalidSelector", why, what });
@@ -180,18 +171,18 @@ impl Controller {
         let found = match field {
             "resource" | "containerResource" => {
                 let aim = if source["target"]["averageUtilization"].is_i64() { "utilization" } else { "usage" };
-                let found = self.by_resource(hpa, selector, source, current, terms).await;
+                let found = self.by_resource(hpa, selector, source, current, parameters).await;
                 found.map_err(|why| format!("failed to get {name} {aim}: {why}"))
             }
-            "pods" => self.by_pods(hpa, selector, source, current, terms).await,
-            "object" => self.by_object(hpa, selector, source, current, terms).await,
-            _ => self.by_external(hpa, selector, source, current, terms).await,
+            "pods" => self.by_pods(hpa, selector, source, current, parameters).await,
+            "object" => self.by_object(hpa, selector, source, current, parameters).await,
+            _ => self.by_external(hpa, selector, source, current, parameters).await,
         };
         match found {
             Ok(proposal) => {
                 let whole = source["target"]["type"] == "Value";
-                let shown = plan::shown(metric, field, &proposal, whole);
-                Ok((proposal, shown))
+                let status = plan::metric_status(metric, field, &proposal, whole);
+                Ok((proposal, status))
             }
             Err(why) => Err(Failure { reason, why, what }),
         }
@@ -209,17 +200,17 @@ impl Controller {
         selector: &str,
         source: &Value,
         current: i64,
-        terms: &Terms,
+        parameters: &Parameters,
     ) -> Result<Proposal, String> {
-        let (name, container) = (object::text(source, "/name"), source["container"].as_str());
+        let (name, container) = (tree::str_at(source, &["name"]), source["container"].as_str());
         let path = metrics::resource_path(meta::namespace(hpa), selector);
         let list = self.client.get_raw(&path).await.map_err(|e| {
             format!(
                 "unable to get metrics for resource {name}: unable to fetch metrics from resource metrics API: {}",
-                metrics::unanswered(&e, "pods.metrics.k8s.io")
+                metrics::request_error(&e, "pods.metrics.k8s.io")
             )
         })?;
-        let samples = metrics::resource_samples(&list, name, container, terms.now);
+        let samples = metrics::resource_samples(&list, name, container, parameters.now);
         if samples.is_empty() {
             return Err(format!(
                 "unable to get metrics for resource {name}: no metrics returned from resource metrics API"
@@ -227,7 +218,7 @@ impl Controller {
         }
         let all = self.pods_of(hpa, selector)?;
         let goal = plan::goal(&source["target"])?;
-        replicas::per_pod(current, goal, &all, &samples, Some((name, container)), terms)
+        replicas::per_pod(current, goal, &all, &samples, Some((name, container)), parameters)
     }
 
     async fn by_pods(
@@ -236,18 +227,18 @@ impl Controller {
         selector: &str,
         source: &Value,
         current: i64,
-        terms: &Terms,
+        parameters: &Parameters,
     ) -> Result<Proposal, String> {
-        let metric = object::text(source, "/metric/name");
+        let metric = tree::str_at(source, &["metric", "name"]);
         let path = metrics::pods_path(meta::namespace(hpa), selector, metric, &selector_of(source)?);
         let list = self
             .client
             .get_raw(&path)
             .await
-            .map_err(|e| format!("unable to get metric {metric}: {}", metrics::no_custom(&e)))?;
-        let samples = metrics::custom_samples(&list, terms.now);
+            .map_err(|e| format!("unable to get metric {metric}: {}", metrics::custom_metrics_error(&e)))?;
+        let samples = metrics::custom_samples(&list, parameters.now);
         let all = self.pods_of(hpa, selector)?;
-        replicas::per_pod(current, plan::goal(&source["target"])?, &all, &samples, None, terms)
+        replicas::per_pod(current, plan::goal(&source["target"])?, &all, &samples, None, parameters)
     }
 
     async fn by_object(
@@ -256,26 +247,26 @@ impl Controller {
         selector: &str,
         source: &Value,
         current: i64,
-        terms: &Terms,
+        parameters: &Parameters,
     ) -> Result<Proposal, String> {
-        let (metric, about) = (object::text(source, "/metric/name"), &source["describedObject"]);
-        let (version, kind) = (object::text(about, "/apiVersion"), object::text(about, "/kind"));
+        let (metric, about) = (tree::str_at(source, &["metric", "name"]), &source["describedObject"]);
+        let (version, kind) = (tree::str_at(about, &["apiVersion"]), tree::str_at(about, &["kind"]));
         let resource = self.resources.of_kind(version, kind).await.map_err(|e| e.to_string())?;
         let resource = resource.ok_or_else(|| format!("no matches for kind {kind:?} in version {version:?}"))?;
         let plural = match resource.group {
             "" => resource.plural.to_owned(),
             group => format!("{}.{group}", resource.plural),
         };
-        let name = object::text(about, "/name");
+        let name = tree::str_at(about, &["name"]);
         let path = metrics::object_path(meta::namespace(hpa), &plural, name, metric, &selector_of(source)?);
         let list = self.client.get_raw(&path).await.map_err(|e| {
-            let why = metrics::no_custom(&e);
+            let why = metrics::custom_metrics_error(&e);
             format!("unable to get metric {metric}: {kind} on {} {name}/{why}", meta::namespace(hpa))
         })?;
         let samples = metrics::custom_samples(&list, Timestamp::UNIX_EPOCH);
         let value = samples.values().next().map(|sample| sample.milli);
         let value = value.ok_or_else(|| format!("unable to get metric {metric}: no metrics returned"))?;
-        self.of_whole(hpa, selector, source, (current, value), terms)
+        self.from_single_value(hpa, selector, source, (current, value), parameters)
     }
 
     async fn by_external(
@@ -284,31 +275,31 @@ impl Controller {
         selector: &str,
         source: &Value,
         current: i64,
-        terms: &Terms,
+        parameters: &Parameters,
     ) -> Result<Proposal, String> {
-        let metric = object::text(source, "/metric/name");
+        let metric = tree::str_at(source, &["metric", "name"]);
         let (namespace, labels) = (meta::namespace(hpa), selector_of(source)?);
         let path = metrics::external_path(namespace, metric, &labels);
-        let unable = |why: String| {
-            let selector = metrics::selector_in_go(&source["metric"]["selector"]);
+        let failed_to_compute = |why: String| {
+            let selector = object::selector_go_string(&source["metric"]["selector"]);
             format!("unable to get external metric {namespace}/{metric}/{selector}: {why}")
         };
         let list = self.client.get_raw(&path).await.map_err(|e| {
-            let why = metrics::unanswered(&e, &format!("{metric}.external.metrics.k8s.io"));
-            unable(format!("unable to fetch metrics from external metrics API: {why}"))
+            let why = metrics::request_error(&e, &format!("{metric}.external.metrics.k8s.io"));
+            failed_to_compute(format!("unable to fetch metrics from external metrics API: {why}"))
         })?;
         let value = metrics::external_sum(&list)
-            .ok_or_else(|| unable("no metrics returned from external metrics API".to_owned()))?;
-        self.of_whole(hpa, selector, source, (current, value), terms)
+            .ok_or_else(|| failed_to_compute("no metrics returned from external metrics API".to_owned()))?;
+        self.from_single_value(hpa, selector, source, (current, value), parameters)
     }
 
-    fn of_whole(
+    fn from_single_value(
         &self,
         hpa: &Value,
         selector: &str,
         source: &Value,
         (current, value): (i64, i128),
-        terms: &Terms,
+        parameters: &Parameters,
     ) -> Result<Proposal, String> {
         let target = &source["target"];
         let average = target["averageValue"].is_string();
@@ -316,11 +307,11 @@ impl Controller {
         let wanted = wanted.filter(|milli| *milli > 0).ok_or("invalid metric target")?;
         let ready = self.pods_of(hpa, selector)?.iter().filter(|pod| pods::is_running_and_ready(pod)).count();
         let ready = i64::try_from(ready).unwrap_or(i64::MAX);
-        Ok(replicas::of_whole((current, ready), value, wanted, average, terms))
+        Ok(replicas::from_single_value((current, ready), value, wanted, average, parameters))
     }
 }
 
-/// The metric's own selector in query syntax.
+/// Formats `metric.selector` in query syntax.
 fn selector_of(source: &Value) -> Result<String, String> {
     match &source["metric"]["selector"] {
         Value::Null => Ok(String::new()),

@@ -1,34 +1,34 @@
-//! What an autoscaler makes of its metrics, and what it says about itself. Pure.
+//! Combines metric proposals into a scaling decision and a status. Pure.
 
 use apimachinery::quantity::Quantity;
-use apimachinery::time;
+use apimachinery::{time, tree};
 use jiff::Timestamp;
 use serde_json::{Value, json};
 
-use super::Settings;
 use super::behavior::{History, Limited};
-use super::replicas::{Goal, Proposal, Terms};
+use super::replicas::{Parameters, Proposal, Target};
+use crate::config::HpaConfig;
 use crate::object;
 
-/// One metric: what it proposes and what it shows, or why it says nothing.
+/// A metric's replica proposal and its entry for `status.currentMetrics`.
 pub(super) type Outcome = Result<(Proposal, Value), Failure>;
 
-/// A metric that says nothing.
+/// A metric that could not be computed.
 #[derive(Clone, Debug, PartialEq)]
 pub(super) struct Failure {
     pub(super) reason: &'static str,
     pub(super) why: String,
-    /// What could not be had, as in `failed to get cpu resource metric value`: see [`sought`].
+    /// The text after `failed to get` in the summary event. See [`failure_subject`].
     pub(super) what: String,
 }
 
-/// What is sought for a metric's source, in the words of the summary of all failures.
-pub(super) fn sought(field: &str, source: &Value) -> String {
-    let metric = object::text(source, "/metric/name");
+/// Describes a metric source as upstream's FailedComputeMetricsReplicas event does.
+pub(super) fn failure_subject(field: &str, source: &Value) -> String {
+    let metric = tree::str_at(source, &["metric", "name"]);
     let average = source["target"]["averageValue"].is_string();
     match field {
-        "resource" => format!("{} resource metric value", object::text(source, "/name")),
-        "containerResource" => format!("{} container metric value", object::text(source, "/container")),
+        "resource" => format!("{} resource metric value", tree::str_at(source, &["name"])),
+        "containerResource" => format!("{} container metric value", tree::str_at(source, &["container"])),
         "external" if average => format!("{metric} external metric value: failed to get {metric} external metric"),
         "external" => format!("{metric} external metric value: failed to get external metric {metric}"),
         "object" if average => format!("object metric value: failed to get {metric} object metric"),
@@ -36,38 +36,38 @@ pub(super) fn sought(field: &str, source: &Value) -> String {
     }
 }
 
-/// What to do, and what to say.
+/// The writes that one sync should perform.
 #[derive(Debug, PartialEq)]
 pub(super) struct Decision {
-    /// The new size, and why.
+    /// The new replica count and the reason for the event.
     pub(super) rescale: Option<(i64, String)>,
     pub(super) desired: i64,
     pub(super) conditions: Vec<Value>,
-    pub(super) shown: Vec<Value>,
-    /// Warnings: reason and message.
+    pub(super) current_metrics: Vec<Value>,
+    /// Reason and message of each warning event.
     pub(super) warnings: Vec<(&'static str, String)>,
 }
 
 pub(super) fn bounds(hpa: &Value) -> (i64, i64) {
-    let least = object::int(hpa, "/spec/minReplicas").unwrap_or(1);
-    (least, object::int(hpa, "/spec/maxReplicas").unwrap_or(least.max(1)))
+    let min_replicas = tree::int_at(hpa, &["spec", "minReplicas"]).unwrap_or(1);
+    (min_replicas, tree::int_at(hpa, &["spec", "maxReplicas"]).unwrap_or(min_replicas.max(1)))
 }
 
-/// Whether the size can be decided without asking for metrics.
+/// Tells whether the current scale is outside minReplicas and maxReplicas, in which case no metrics are needed.
 pub(super) fn is_out_of_bounds(hpa: &Value, current: i64) -> bool {
-    let (least, most) = bounds(hpa);
-    (current == 0 && least != 0) || current > most || current < least
+    let (min_replicas, max_replicas) = bounds(hpa);
+    (current == 0 && min_replicas != 0) || current > max_replicas || current < min_replicas
 }
 
-/// How this autoscaler's measurements are read: it may have tolerances of its own.
-pub(super) fn terms(hpa: &Value, settings: &Settings, now: Timestamp) -> Terms {
+/// Combines the flags with the tolerances in the autoscaler's `spec.behavior`.
+pub(super) fn parameters(hpa: &Value, settings: &HpaConfig, now: Timestamp) -> Parameters {
     let tolerance = |direction: &str| {
         let own = hpa["spec"]["behavior"][direction]["tolerance"].as_str().and_then(|text| Quantity::parse(text).ok());
         own.map_or(settings.tolerance, |own| own.milli() as f64 / 1000.0)
     };
-    Terms {
+    Parameters {
         now,
-        near_one: (1.0 - tolerance("scaleDown"), 1.0 + tolerance("scaleUp")),
+        tolerated_ratios: (1.0 - tolerance("scaleDown"), 1.0 + tolerance("scaleUp")),
         cpu_initialization: settings.cpu_initialization,
         readiness_delay: settings.readiness_delay,
     }
@@ -77,7 +77,7 @@ pub(super) fn condition(kind: &str, status: &str, reason: &str, message: &str) -
     json!({"type": kind, "status": status, "reason": reason, "message": message})
 }
 
-/// Decides. `outcomes` is empty where [`is_out_of_bounds`].
+/// Decides on the scale. `outcomes` is empty if [`is_out_of_bounds`] holds.
 pub(super) fn decide(
     hpa: &Value,
     current: i64,
@@ -85,29 +85,29 @@ pub(super) fn decide(
     history: &mut History,
     now: Timestamp,
 ) -> Decision {
-    let (least, most) = bounds(hpa);
+    let (min_replicas, max_replicas) = bounds(hpa);
     let able = condition(
         "AbleToScale",
         "True",
         "SucceededGetScale",
         "the HPA controller was able to get the target's current scale",
     );
-    if current == 0 && least != 0 {
+    if current == 0 && min_replicas != 0 {
         let message = "scaling is disabled since the replica count of the target is zero";
         let disabled = condition("ScalingActive", "False", "ScalingDisabled", message);
         return Decision {
             rescale: None,
             desired: 0,
             conditions: vec![able, disabled],
-            shown: Vec::new(),
+            current_metrics: Vec::new(),
             warnings: Vec::new(),
         };
     }
     if is_out_of_bounds(hpa, current) {
-        let (desired, why) = if current > most {
-            (most, "Current number of replicas above Spec.MaxReplicas")
+        let (desired, why) = if current > max_replicas {
+            (max_replicas, "Current number of replicas above Spec.MaxReplicas")
         } else {
-            (least, "Current number of replicas below Spec.MinReplicas")
+            (min_replicas, "Current number of replicas below Spec.MinReplicas")
         };
         return rescaled(desired, why.to_owned(), Vec::new(), Vec::new());
     }
@@ -116,17 +116,17 @@ pub(super) fn decide(
     let failed = failures.first();
     let warnings: Vec<_> = failures.iter().map(|failure| (failure.reason, failure.why.clone())).collect();
     let proposed = outcomes.iter().enumerate().filter_map(|(at, found)| Some((at, found.as_ref().ok()?.0.replicas)));
-    // Of equal ones the first.
+    // On a tie, the first metric wins.
     let best = proposed.rev().max_by_key(|(_, replicas)| *replicas);
-    // Clients find a metric's value at its place in the spec, so one that could not be had leaves an empty one.
-    let shown: Vec<Value> =
-        outcomes.into_iter().map(|found| found.map_or_else(|_| json!({"type": ""}), |(_, shown)| shown)).collect();
-    // A metric that is missing may have asked for more, so nothing shrinks on the word of the others.
+    // Clients match status and spec by index, so a failed metric leaves an empty entry.
+    let current_metrics: Vec<Value> =
+        outcomes.into_iter().map(|found| found.map_or_else(|_| json!({"type": ""}), |(_, entry)| entry)).collect();
+    // Never scale down while a metric is missing, because it might require more replicas.
     let Some((index, proposal)) = best.filter(|(_, replicas)| failed.is_none() || *replicas >= current) else {
-        let desired = object::int(hpa, "/status/desiredReplicas").unwrap_or(0);
-        return unable(desired, &failures, metrics, able, shown, warnings);
+        let desired = tree::int_at(hpa, &["status", "desiredReplicas"]).unwrap_or(0);
+        return failed_to_compute(desired, &failures, metrics, able, current_metrics, warnings);
     };
-    let name = metric_name(&shown[index]);
+    let name = metric_name(&current_metrics[index]);
     let active = condition(
         "ScalingActive",
         "True",
@@ -134,16 +134,16 @@ pub(super) fn decide(
         &format!("the HPA was able to successfully calculate a replica count from {name}"),
     );
     let limited = history.limit(hpa, current, proposal, now);
-    Decision { warnings, ..finish(limited, current, &name, active, shown) }
+    Decision { warnings, ..finish(limited, current, &name, active, current_metrics) }
 }
 
-/// Too few of so many metrics say anything, so the last size that was desired still is.
-fn unable(
+/// Builds the decision for missing metrics, which keeps the previous desired replica count.
+fn failed_to_compute(
     desired: i64,
     failures: &[Failure],
     metrics: usize,
     able: Value,
-    shown: Vec<Value>,
+    current_metrics: Vec<Value>,
     mut warnings: Vec<(&'static str, String)>,
 ) -> Decision {
     let failed = failures.first();
@@ -155,10 +155,10 @@ fn unable(
     let all =
         format!("invalid metrics ({invalid} invalid out of {metrics}), first error is: failed to get {what}: {why}");
     warnings.push(("FailedComputeMetricsReplicas", all));
-    Decision { rescale: None, desired, conditions, shown, warnings }
+    Decision { rescale: None, desired, conditions, current_metrics, warnings }
 }
 
-fn finish(limited: Limited, current: i64, name: &str, active: Value, shown: Vec<Value>) -> Decision {
+fn finish(limited: Limited, current: i64, name: &str, active: Value, current_metrics: Vec<Value>) -> Decision {
     let (status, reason, message) = &limited.limit;
     let limit = condition("ScalingLimited", status, reason, message);
     if limited.replicas != current {
@@ -167,45 +167,51 @@ fn finish(limited: Limited, current: i64, name: &str, active: Value, shown: Vec<
         } else {
             "All metrics below target".to_owned()
         };
-        return rescaled(limited.replicas, why, vec![active, limit], shown);
+        return rescaled(limited.replicas, why, vec![active, limit], current_metrics);
     }
     let (reason, message) = limited.stabilized.unwrap_or(("ReadyForNewScale", "recommended size matches current size"));
     let able = condition("AbleToScale", "True", reason, message);
-    Decision { rescale: None, desired: current, conditions: vec![able, active, limit], shown, warnings: Vec::new() }
+    Decision {
+        rescale: None,
+        desired: current,
+        conditions: vec![able, active, limit],
+        current_metrics,
+        warnings: Vec::new(),
+    }
 }
 
-fn rescaled(desired: i64, why: String, mut conditions: Vec<Value>, shown: Vec<Value>) -> Decision {
+fn rescaled(desired: i64, why: String, mut conditions: Vec<Value>, current_metrics: Vec<Value>) -> Decision {
     let message = format!("the HPA controller was able to update the target scale to {desired}");
     conditions.insert(0, condition("AbleToScale", "True", "SucceededRescale", &message));
-    Decision { rescale: Some((desired, why)), desired, conditions, shown, warnings: Vec::new() }
+    Decision { rescale: Some((desired, why)), desired, conditions, current_metrics, warnings: Vec::new() }
 }
 
-fn metric_name(shown: &Value) -> String {
-    let (kind, field) = match object::text(shown, "/type") {
+fn metric_name(entry: &Value) -> String {
+    let (kind, field) = match tree::str_at(entry, &["type"]) {
         "Resource" => ("resource", "resource"),
         "ContainerResource" => ("container resource", "containerResource"),
         "Pods" => ("pods metric", "pods"),
         "Object" => ("object metric", "object"),
         _ => ("external metric", "external"),
     };
-    let of = &shown[field];
+    let of = &entry[field];
     let name = of["name"].as_str().or(of["metric"]["name"].as_str()).unwrap_or_default();
-    match (kind, shown[field]["current"].get("averageUtilization")) {
+    match (kind, entry[field]["current"].get("averageUtilization")) {
         ("resource", Some(_)) => format!("{name} resource utilization (percentage of request)"),
         ("resource", None) => format!("{name} resource"),
         _ => format!("{kind} {name}"),
     }
 }
 
-/// What a metric aims at.
+/// Parses the averageUtilization or averageValue of a metric target.
 ///
 /// # Errors
-/// The target is of no known form; the API lets none through.
-pub(super) fn goal(target: &Value) -> Result<Goal, String> {
-    if let Some(percent) = target["averageUtilization"].as_i64() {
-        return Ok(Goal::Utilization(percent));
+/// The target has neither field.
+pub(super) fn goal(target: &Value) -> Result<Target, String> {
+    if let Some(percent) = tree::int_at(target, &["averageUtilization"]) {
+        return Ok(Target::Utilization(percent));
     }
-    amount(&target["averageValue"]).map(Goal::Average).ok_or_else(|| "invalid metric target".to_owned())
+    amount(&target["averageValue"]).map(Target::Average).ok_or_else(|| "invalid metric target".to_owned())
 }
 
 pub(super) fn amount(value: &Value) -> Option<i128> {
@@ -216,8 +222,8 @@ fn quantity(milli: i128) -> Value {
     Quantity::from_milli(i64::try_from(milli).unwrap_or(i64::MAX)).to_string().into()
 }
 
-/// The metric as it stands in the status.
-pub(super) fn shown(metric: &Value, field: &str, proposal: &Proposal, whole: bool) -> Value {
+/// Builds a metric's entry for `status.currentMetrics`.
+pub(super) fn metric_status(metric: &Value, field: &str, proposal: &Proposal, whole: bool) -> Value {
     let source = &metric[field];
     let mut current = json!({});
     current[if whole { "value" } else { "averageValue" }] = quantity(proposal.average);
@@ -230,19 +236,19 @@ pub(super) fn shown(metric: &Value, field: &str, proposal: &Proposal, whole: boo
             status[name] = value.clone();
         }
     }
-    let mut shown = json!({"type": metric["type"]});
-    shown[field] = status;
-    shown
+    let mut entry = json!({"type": metric["type"]});
+    entry[field] = status;
+    entry
 }
 
-/// The status to write, if it differs.
+/// Returns the new status, or `None` if it is unchanged.
 pub(super) fn status(hpa: &Value, current: Option<i64>, decision: &Decision, now: Timestamp) -> Option<Value> {
     let at = time::rfc3339(now);
     let mut status = hpa["status"].clone();
     if !status.is_object() {
         status = json!({});
     }
-    let mut conditions = object::list(hpa, "/status/conditions").to_vec();
+    let mut conditions = tree::items(hpa, &["status", "conditions"]).to_vec();
     for condition in &decision.conditions {
         object::set_condition(&mut conditions, condition.clone(), &at);
     }
@@ -256,8 +262,8 @@ pub(super) fn status(hpa: &Value, current: Option<i64>, decision: &Decision, now
     }
     if let Some(fields) = status.as_object_mut() {
         fields.remove("currentMetrics");
-        if !decision.shown.is_empty() {
-            fields.insert("currentMetrics".to_owned(), decision.shown.clone().into());
+        if !decision.current_metrics.is_empty() {
+            fields.insert("currentMetrics".to_owned(), decision.current_metrics.clone().into());
         }
     }
     (status != hpa["status"]).then_some(status)

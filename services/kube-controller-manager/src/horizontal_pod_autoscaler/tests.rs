@@ -4,11 +4,11 @@ use std::time::Duration;
 use jiff::Timestamp;
 use serde_json::{Value, json};
 
-use super::Settings;
 use super::behavior::History;
 use super::plan::{self, decide};
-use super::replicas::{Goal, Proposal, Sample, Samples, Terms, of_whole, per_pod};
+use super::replicas::{Parameters, Proposal, Sample, Samples, Target, from_single_value, per_pod};
 use crate::clock;
+use crate::config::HpaConfig;
 
 fn now() -> Timestamp {
     "2026-01-02T00:00:00Z".parse().unwrap()
@@ -18,7 +18,7 @@ fn after(seconds: i64) -> Timestamp {
     clock::plus(now(), seconds)
 }
 
-const SETTINGS: Settings = Settings {
+const SETTINGS: HpaConfig = HpaConfig {
     period: Duration::from_secs(15),
     downscale_stabilization: 300,
     tolerance: 0.1,
@@ -26,18 +26,18 @@ const SETTINGS: Settings = Settings {
     readiness_delay: 30,
 };
 
-fn terms() -> Terms {
-    plan::terms(&json!({}), &SETTINGS, now())
+fn parameters() -> Parameters {
+    plan::parameters(&json!({}), &SETTINGS, now())
 }
 
-/// Of an autoscaler that has been known for longer than any window.
+/// Returns a history that is older than any stabilization window.
 fn history() -> History {
     History::begin(300, 0, after(-3600))
 }
 
-fn hpa(least: i64, most: i64, behavior: Value) -> Value {
+fn hpa(min_replicas: i64, max_replicas: i64, behavior: Value) -> Value {
     json!({"metadata": {"name": "h", "namespace": "n", "generation": 1},
-           "spec": {"minReplicas": least, "maxReplicas": most, "behavior": behavior}})
+           "spec": {"minReplicas": min_replicas, "maxReplicas": max_replicas, "behavior": behavior}})
 }
 
 /// Pods that request one CPU: `+` ready, `-` never ready, `p` pending.
@@ -75,13 +75,15 @@ fn replicas_by_utilization() {
     for (what, states, used, expected) in cases {
         let all = pods(states);
         let current = i64::try_from(all.len()).unwrap();
-        let got = per_pod(current, Goal::Utilization(50), &all, &samples(used), Some(("cpu", None)), &terms()).unwrap();
+        let got = per_pod(current, Target::Utilization(50), &all, &samples(used), Some(("cpu", None)), &parameters())
+            .unwrap();
         assert_eq!(got.replicas, *expected, "{what}");
     }
-    let got = per_pod(2, Goal::Average(100), &pods("++"), &samples(&[300, 100]), None, &terms()).unwrap();
+    let got = per_pod(2, Target::Average(100), &pods("++"), &samples(&[300, 100]), None, &parameters()).unwrap();
     assert_eq!((got.replicas, got.average, got.utilization), (4, 200, None));
     let error = |states: &str, used: &[i128], name: &str| {
-        per_pod(1, Goal::Utilization(50), &pods(states), &samples(used), Some((name, None)), &terms()).unwrap_err()
+        per_pod(1, Target::Utilization(50), &pods(states), &samples(used), Some((name, None)), &parameters())
+            .unwrap_err()
     };
     assert!(error("+", &[-1], "cpu").contains("did not receive metrics"));
     assert!(error("+", &[1], "memory").contains("missing request for memory in container c of Pod 0"));
@@ -90,8 +92,9 @@ fn replicas_by_utilization() {
 
 #[test]
 fn replicas_by_one_value() {
-    let replicas =
-        |current, ready, value, target, average| of_whole((current, ready), value, target, average, &terms()).replicas;
+    let replicas = |current, ready, value, target, average| {
+        from_single_value((current, ready), value, target, average, &parameters()).replicas
+    };
     assert_eq!(replicas(2, 2, 3000, 1000, false), 6);
     assert_eq!(replicas(2, 2, 1050, 1000, false), 2, "near enough");
     assert_eq!(replicas(0, 0, 3000, 1000, false), 3, "from nothing");
@@ -131,7 +134,7 @@ fn shrinking_waits_for_the_window() {
 }
 
 #[test]
-fn a_size_outlives_the_process_that_proposed_it() {
+fn stabilization_survives_a_restart() {
     let (hpa, mut history) = (hpa(1, 10, json!({})), History::begin(300, 8, now()));
     assert_eq!(history.limit(&hpa, 8, 3, now()).replicas, 8);
     assert_eq!(history.limit(&hpa, 8, 3, after(299)).replicas, 8);
@@ -144,7 +147,7 @@ fn a_size_outlives_the_process_that_proposed_it() {
 fn tolerances_of_its_own() {
     let own = json!({"scaleUp": {"tolerance": "500m"}, "scaleDown": {"tolerance": "0"}});
     let of = |behavior: Value, value| {
-        of_whole((10, 10), value, 1000, false, &plan::terms(&hpa(1, 99, behavior), &SETTINGS, now()))
+        from_single_value((10, 10), value, 1000, false, &plan::parameters(&hpa(1, 99, behavior), &SETTINGS, now()))
     };
     for (behavior, value, expected) in
         [(json!({}), 1400, 14), (own.clone(), 1400, 10), (own.clone(), 1600, 16), (json!({}), 950, 10), (own, 900, 9)]
@@ -168,7 +171,7 @@ fn decisions_and_what_they_say() {
     let proposal = |replicas| {
         let proposal = Proposal { replicas, utilization: Some(80), average: 800 };
         let metric = json!({"type": "Resource", "resource": {"name": "cpu"}});
-        Ok((proposal, plan::shown(&metric, "resource", &proposal, false)))
+        Ok((proposal, plan::metric_status(&metric, "resource", &proposal, false)))
     };
     let missing = || {
         let (reason, why, what) =

@@ -1,12 +1,11 @@
-//! Completion indexes and their short text: `1,3-5,7`. Pure.
+//! Completion indexes and their interval notation, such as `1,3-5,7`. Pure.
 
 use std::collections::BTreeSet;
 use std::fmt::Write;
 
-/// A set of indexes.
 pub(super) type Indexes = BTreeSet<i64>;
 
-/// Reads the text; indexes from `completions` on, which a smaller Job leaves behind, are left out.
+/// Parses the notation. Drops indexes from `completions` on, which remain after a Job is scaled down.
 pub(super) fn parse(text: &str, completions: i64) -> Indexes {
     let mut indexes = Indexes::new();
     for part in text.split(',').filter(|part| !part.is_empty()) {
@@ -17,7 +16,7 @@ pub(super) fn parse(text: &str, completions: i64) -> Indexes {
     indexes
 }
 
-/// Writes the text. Two neighbours stand side by side, three or more are a range.
+/// Formats the indexes. Runs of three or more become ranges.
 pub(super) fn format(indexes: &Indexes) -> String {
     let mut text = String::new();
     let mut rest = indexes.iter().copied().peekable();

@@ -1,27 +1,27 @@
-//! How many pods a running Job should have, and which. Pure.
+//! Decides which pods a running Job creates and deletes. Pure.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet, HashSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use apimachinery::meta;
+use apimachinery::{meta, tree};
 use jiff::Timestamp;
 use serde_json::Value;
 
-use super::plan::{Count, Plan, is_indexed};
+use super::plan::{Plan, SyncState, is_indexed};
 use super::pod::{self, Outcome};
-use crate::{clock, object, pods};
+use crate::{clock, pods};
 
-/// Most pods that one pass creates or deletes.
+/// Maximum number of pods that one sync creates or deletes.
 const BURST: usize = 500;
-/// After a failure the next pod waits this long; twice as long after each further one.
+/// Seconds before a failed pod is replaced. The delay doubles with each further failure.
 const BACKOFF_FIRST: i64 = 10;
 const BACKOFF_LIMIT: i64 = 600;
 
 /// Adds pods to create and to delete to the plan.
-pub(super) fn manage(count: &Count<'_>, plan: &mut Plan) {
-    let parallelism = object::int(count.job, "/spec/parallelism").unwrap_or(1);
+pub(super) fn manage(count: &SyncState<'_>, plan: &mut Plan) {
+    let parallelism = tree::int_at(count.job, &["spec", "parallelism"]).unwrap_or(1);
     if is_indexed(count.job) {
         by_index(count, parallelism, plan);
     } else {
@@ -29,7 +29,7 @@ pub(super) fn manage(count: &Count<'_>, plan: &mut Plan) {
     }
 }
 
-fn by_number(count: &Count<'_>, parallelism: i64, plan: &mut Plan) {
+fn by_number(count: &SyncState<'_>, parallelism: i64, plan: &mut Plan) {
     let active = i64::try_from(count.active.len()).unwrap_or(i64::MAX);
     let succeeded = count.all_succeeded();
     let wanted = match count.completions {
@@ -39,7 +39,7 @@ fn by_number(count: &Count<'_>, parallelism: i64, plan: &mut Plan) {
     };
     if active > wanted {
         let surplus = usize::try_from(active - wanted).unwrap_or(0);
-        plan.delete.extend(least_valuable(&count.active, surplus));
+        plan.delete.extend(pods_to_delete(&count.active, surplus));
         return;
     }
     let room = usize::try_from(wanted - active - waiting(count)).unwrap_or(0);
@@ -54,20 +54,20 @@ fn by_number(count: &Count<'_>, parallelism: i64, plan: &mut Plan) {
     }
 }
 
-/// Pods that are still ending and whose replacement has to wait for that.
-fn waiting(count: &Count<'_>) -> i64 {
+/// Counts the terminating pods that cannot be replaced yet under the pod replacement policy.
+fn waiting(count: &SyncState<'_>) -> i64 {
     if pod::replaces_only_failed(count.job) { i64::try_from(count.terminating).unwrap_or(0) } else { 0 }
 }
 
-/// Not ready before ready, young before old.
-fn least_valuable(active: &[Arc<Value>], surplus: usize) -> Vec<Arc<Value>> {
+/// Selects pods to delete: unready ones first, then the youngest.
+fn pods_to_delete(active: &[Arc<Value>], surplus: usize) -> Vec<Arc<Value>> {
     let mut ranked = active.to_vec();
     ranked.sort_by_key(|p| (pods::is_ready(p), Reverse(meta::creation_timestamp(p).to_owned())));
     ranked.truncate(surplus.min(BURST));
     ranked
 }
 
-fn by_index(count: &Count<'_>, parallelism: i64, plan: &mut Plan) {
+fn by_index(count: &SyncState<'_>, parallelism: i64, plan: &mut Plan) {
     let completions = count.completions.unwrap_or(0);
     let done = |index: &i64| count.completed.contains(index) || count.failed_indexes.contains(index);
     let mut running: BTreeMap<i64, Arc<Value>> = BTreeMap::new();
@@ -81,20 +81,20 @@ fn by_index(count: &Count<'_>, parallelism: i64, plan: &mut Plan) {
     let wanted = open.clone().count().min(usize::try_from(parallelism).unwrap_or(0));
     if running.len() > wanted {
         let active: Vec<Arc<Value>> = running.values().cloned().collect();
-        plan.delete.extend(least_valuable(&active, running.len() - wanted));
+        plan.delete.extend(pods_to_delete(&active, running.len() - wanted));
         return;
     }
-    let ending: BTreeSet<i64> = if pod::replaces_only_failed(count.job) {
+    let terminating: BTreeSet<i64> = if pod::replaces_only_failed(count.job) {
         let not_ended = |pod: &&Arc<Value>| pods::is_terminating(pod) && !pods::is_finished(pod);
         count.all.iter().filter(not_ended).filter_map(|pod| pod::index(pod)).collect()
     } else {
         BTreeSet::new()
     };
-    let room = (wanted - running.len()).saturating_sub(ending.len()).min(BURST);
-    let per_index = count.job["spec"].get("backoffLimitPerIndex").is_some_and(|limit| !limit.is_null());
+    let room = (wanted - running.len()).saturating_sub(terminating.len()).min(BURST);
+    let per_index = tree::has(&count.job["spec"], "backoffLimitPerIndex");
     let common = if per_index { Duration::ZERO } else { backoff(count.all, count.job, count.now) };
     let mut wait = common;
-    for index in open.filter(|index| !running.contains_key(index) && !ending.contains(index)) {
+    for index in open.filter(|index| !running.contains_key(index) && !terminating.contains(index)) {
         if plan.create.len() == room || !common.is_zero() {
             break;
         }
@@ -111,18 +111,19 @@ fn by_index(count: &Count<'_>, parallelism: i64, plan: &mut Plan) {
     }
 }
 
-/// The failed pods of an index, the last one last.
-fn of_index(count: &Count<'_>, index: i64) -> Vec<Arc<Value>> {
+/// Returns the failed pods of an index in order of termination.
+fn of_index(count: &SyncState<'_>, index: i64) -> Vec<Arc<Value>> {
     let failed = |p: &&Arc<Value>| pod::index(p) == Some(index) && pod::outcome(count.job, p) == Outcome::Failed;
     let mut failed: Vec<Arc<Value>> = count.all.iter().filter(failed).cloned().collect();
     failed.sort_by_key(|pod| (pod::ended_at(pod), meta::creation_timestamp(pod).to_owned()));
     failed
 }
 
-/// Failed pods that carry their index's count of failures until a successor has it: they must not be let go yet.
-pub(super) fn deferred(count: &Count<'_>) -> HashSet<String> {
+/// Returns the UIDs of failed pods that must keep their finalizer until a replacement has inherited their index's
+/// failure count.
+pub(super) fn deferred(count: &SyncState<'_>) -> HashSet<String> {
     let mut deferred = HashSet::new();
-    let Some(limit) = object::int(count.job, "/spec/backoffLimitPerIndex") else { return deferred };
+    let Some(limit) = tree::int_at(count.job, &["spec", "backoffLimitPerIndex"]) else { return deferred };
     if meta::deletion_timestamp(count.job).is_some() || count.concluding {
         return deferred;
     }
@@ -134,8 +135,9 @@ pub(super) fn deferred(count: &Count<'_>) -> HashSet<String> {
             continue;
         }
         let Some(last) = of_index(count, index).pop() else { continue };
-        let judged = super::policy::judge(count.job, &last);
-        let final_verdict = matches!(judged, super::policy::Verdict::FailIndex | super::policy::Verdict::FailJob(_));
+        let judged = super::policy::match_failure_policy(count.job, &last);
+        let final_verdict =
+            matches!(judged, super::policy::FailureAction::FailIndex | super::policy::FailureAction::FailJob(_));
         if !final_verdict && pod::failures_after(count.job, &last) <= limit {
             deferred.insert(meta::uid(&last).to_owned());
         }
@@ -143,7 +145,7 @@ pub(super) fn deferred(count: &Count<'_>) -> HashSet<String> {
     deferred
 }
 
-/// How long the next pod has to wait, for failures since the last success.
+/// Returns the remaining backoff for the failures since the last success.
 fn backoff(all: &[Arc<Value>], job: &Value, now: Timestamp) -> Duration {
     let ended = |outcome: Outcome| {
         let of = move |pod: &&Arc<Value>| pod::outcome(job, pod) == outcome && pods::is_finished(pod);

@@ -1,4 +1,4 @@
-//! job-controller: pods that run to completion, each counted exactly once.
+//! job-controller: runs pods to completion and counts each exactly once.
 
 mod indexes;
 mod manage;
@@ -11,8 +11,8 @@ mod tests;
 use std::collections::HashMap;
 use std::sync::Arc;
 
-use apimachinery::meta;
 use apimachinery::selector::LabelSelector;
+use apimachinery::{meta, tree};
 use client::resource::PODS;
 use client::{Change, Client, Informer, Patch, WorkQueue};
 use futures_util::future::join_all;
@@ -23,10 +23,10 @@ use serde_json::{Value, json};
 use crate::context::Context;
 use crate::error::{Error, ignore_not_found};
 use crate::events::Events;
+use crate::owners;
 use crate::pod_control::PodControl;
 use crate::resource::JOBS;
 use crate::worker::{self, Next};
-use crate::{object, owners};
 
 const WORKERS: usize = 5;
 
@@ -35,11 +35,10 @@ struct Controller {
     events: Events,
     jobs: Informer,
     pods: Arc<PodControl>,
-    /// The version of each Job's last status write. A cache that lags behind it would count pods as missing.
+    /// The resource version of each Job's last status update. Syncing an older cached Job would miscount pods.
     written: Mutex<HashMap<String, u128>>,
 }
 
-/// Runs the controller.
 pub async fn run(context: Context) {
     let controller = Arc::new(Controller {
         jobs: context.informers.get(JOBS),
@@ -76,7 +75,7 @@ pub async fn run(context: Context) {
     });
     tokio::join!(
         worker::run("job", queue, WORKERS, |key| sync(&controller, key)),
-        worker::run("job-orphans", orphans, 1, |key| let_go(&controller, key)),
+        worker::run("job-orphans", orphans, 1, |key| sync_orphan(&controller, key)),
     );
 }
 
@@ -92,17 +91,17 @@ fn version(object: &Value) -> u128 {
 async fn sync(controller: &Controller, key: String) -> Result<Next, Error> {
     let (namespace, name) = meta::split_key(&key);
     let Some(job) = controller.jobs.get(namespace, name) else { return Ok(Next::Done) };
-    if plan::is_foreign(&job) {
+    if plan::is_managed_externally(&job) {
         return Ok(Next::Done);
     }
     let behind = controller.written.lock().get(meta::uid(&job)).is_some_and(|written| version(&job) < *written);
     if behind {
-        // The informer will show what was written, and wake this key.
+        // The key is enqueued again when the informer observes our write.
         return Ok(Next::Done);
     }
     let selector = selector(&job)?;
     let claim = owners::claim(&job, controller.pods.candidates(&job), |pod| selector.matches(meta::labels(pod)));
-    let pods = owners::carry_out(&controller.client, &job, JOBS, PODS, claim).await?;
+    let pods = owners::apply(&controller.client, &job, JOBS, PODS, claim).await?;
     if let Some(left) = controller.pods.pending(&job) {
         return Ok(Next::After(left));
     }
@@ -115,8 +114,8 @@ async fn sync(controller: &Controller, key: String) -> Result<Next, Error> {
         let written = controller.client.update_sub(JOBS, Some(namespace), name, "status", &new).await?;
         controller.written.lock().insert(meta::uid(&job).to_owned(), version(&written));
     }
-    for (kind, reason, message) in plan.notes {
-        controller.events.note(&job, kind, &reason, message);
+    for (kind, reason, message) in plan.events {
+        controller.events.record(&job, kind, &reason, message);
     }
     for released in join_all(plan.release.iter().map(|pod| controller.release(pod))).await {
         released?;
@@ -125,16 +124,16 @@ async fn sync(controller: &Controller, key: String) -> Result<Next, Error> {
     Ok(plan.next.map_or(Next::Done, Next::After))
 }
 
-/// A pod whose Job is gone must not be held by it.
-async fn let_go(controller: &Controller, key: String) -> Result<Next, Error> {
+/// Removes the tracking finalizer from a pod whose Job no longer exists.
+async fn sync_orphan(controller: &Controller, key: String) -> Result<Next, Error> {
     let (namespace, name) = meta::split_key(&key);
     let Some(pod) = controller.pods.pods().get(namespace, name) else { return Ok(Next::Done) };
     if !pod::is_tracked(&pod) || controller.job_of(&pod).is_some() {
         return Ok(Next::Done);
     }
     if let Some(owner) = meta::controller_of(&pod) {
-        // The Job may be newer than the cache.
-        let job = controller.client.get(JOBS, Some(namespace), object::text(owner, "/name")).await;
+        // The Job may not be cached yet.
+        let job = controller.client.get(JOBS, Some(namespace), tree::str_at(owner, &["name"])).await;
         if ignore_not_found(job)?.is_some_and(|job| job["metadata"]["uid"] == owner["uid"]) {
             return Ok(Next::Done);
         }
@@ -144,10 +143,10 @@ async fn let_go(controller: &Controller, key: String) -> Result<Next, Error> {
 }
 
 impl Controller {
-    /// The Job that controls a pod. Another kind's pod is nobody's orphan here.
+    /// Returns the cached Job that controls a pod.
     fn job_of(&self, pod: &Value) -> Option<Arc<Value>> {
         let owner = meta::controller_of(pod)?;
-        let job = self.jobs.get(meta::namespace(pod), object::text(owner, "/name"))?;
+        let job = self.jobs.get(meta::namespace(pod), tree::str_at(owner, &["name"]))?;
         (owner["uid"] == meta::uid(&job)).then_some(job)
     }
 

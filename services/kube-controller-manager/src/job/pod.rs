@@ -1,20 +1,19 @@
-//! A Job's pods as objects: what they carry, and what became of them. Pure.
+//! Builds and inspects the pods of a Job. Pure.
 
-use apimachinery::meta;
+use apimachinery::{meta, tree};
 use jiff::Timestamp;
 use serde_json::{Value, json};
 
 use super::plan;
-use super::policy::{self, Verdict};
-use crate::{clock, object, pod_control};
+use super::policy::{self, FailureAction};
+use crate::{clock, pod_control, pods};
 
-/// Held by every pod that has not been counted.
+/// The finalizer of every pod that has not been counted yet.
 pub(super) const FINALIZER: &str = "batch.kubernetes.io/job-tracking";
 const INDEX: &str = "batch.kubernetes.io/job-completion-index";
 const FAILURES: &str = "batch.kubernetes.io/job-index-failure-count";
 const IGNORED_FAILURES: &str = "batch.kubernetes.io/job-index-ignored-failure-count";
 
-/// What became of a pod.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Outcome {
     Unknown,
@@ -22,14 +21,14 @@ pub(super) enum Outcome {
     Failed,
 }
 
-/// It has not been counted.
+/// Tells whether the pod still has the tracking finalizer.
 pub(super) fn is_tracked(pod: &Value) -> bool {
     meta::finalizers(pod).contains(&FINALIZER)
 }
 
-/// A pod that is being deleted counts as failed at once, unless its replacement has to wait until it has ended.
+/// Classifies a pod. A terminating pod counts as failed, unless [`replaces_only_failed`] holds.
 pub(super) fn outcome(job: &Value, pod: &Value) -> Outcome {
-    match object::text(pod, "/status/phase") {
+    match tree::str_at(pod, &["status", "phase"]) {
         "Succeeded" => Outcome::Succeeded,
         "Failed" => Outcome::Failed,
         _ if meta::deletion_timestamp(pod).is_some() && !replaces_only_failed(job) => Outcome::Failed,
@@ -37,13 +36,12 @@ pub(super) fn outcome(job: &Value, pod: &Value) -> Outcome {
     }
 }
 
-/// A pod is replaced only once it has ended.
+/// Tells whether pods are replaced only after they have reached the Failed phase.
 pub(super) fn replaces_only_failed(job: &Value) -> bool {
-    object::text(job, "/spec/podReplacementPolicy") == "Failed"
-        || job["spec"].get("podFailurePolicy").is_some_and(|policy| !policy.is_null())
+    tree::str_at(job, &["spec", "podReplacementPolicy"]) == "Failed" || tree::has(&job["spec"], "podFailurePolicy")
 }
 
-/// The pod's completion index.
+/// Reads the completion index annotation.
 pub(super) fn index(pod: &Value) -> Option<i64> {
     meta::annotation(pod, INDEX)?.parse().ok()
 }
@@ -52,29 +50,29 @@ fn number(pod: &Value, annotation: &str) -> i64 {
     meta::annotation(pod, annotation).and_then(|text| text.parse().ok()).unwrap_or(0)
 }
 
-/// Failures of the pod's index, this one included.
+/// Counts the failures of the pod's index, including this pod's.
 pub(super) fn failures_after(job: &Value, pod: &Value) -> i64 {
-    number(pod, FAILURES) + i64::from(policy::judge(job, pod) != Verdict::Ignore)
+    number(pod, FAILURES) + i64::from(policy::match_failure_policy(job, pod) != FailureAction::Ignore)
 }
 
-/// Restarts of all its containers.
+/// Sums the restart counts of all containers.
 pub(super) fn restarts(pod: &Value) -> i64 {
-    let both = ["/status/initContainerStatuses", "/status/containerStatuses"];
-    let all = both.iter().flat_map(|pointer| object::list(pod, pointer));
-    all.map(|status| object::int(status, "/restartCount").unwrap_or(0)).sum()
+    let all = pods::container_statuses(pod);
+    all.map(|status| tree::int_at(status, &["restartCount"]).unwrap_or(0)).sum()
 }
 
-/// When its last container ended; when it was made, if it never had any.
+/// Returns the time at which the last container terminated, or else the pod's creation time.
 pub(super) fn ended_at(pod: &Value) -> Option<Timestamp> {
-    let statuses = object::list(pod, "/status/containerStatuses").iter();
-    let ended = statuses.filter_map(|s| clock::parse(s.pointer("/state/terminated/finishedAt")?.as_str()?)).max();
+    let statuses = tree::items(pod, &["status", "containerStatuses"]).iter();
+    let ended =
+        statuses.filter_map(|s| clock::parse(tree::at(s, &["state", "terminated", "finishedAt"])?.as_str()?)).max();
     ended.or_else(|| clock::parse(meta::creation_timestamp(pod)))
 }
 
-/// The pod to create; with an index for an indexed Job. `earlier` is the pod of that index that failed last.
+/// Builds a pod. For an Indexed Job, `earlier` is the most recently failed pod with the same index.
 pub(super) fn build(job: &Value, index: Option<i64>, earlier: Option<&Value>) -> Value {
     let mut pod = pod_control::from_template(job, &job["spec"]["template"]);
-    let mut finalizers = object::list(&pod, "/metadata/finalizers").to_vec();
+    let mut finalizers = tree::items(&pod, &["metadata", "finalizers"]).to_vec();
     finalizers.push(FINALIZER.into());
     pod["metadata"]["finalizers"] = finalizers.into();
     let Some(index) = index.filter(|_| plan::is_indexed(job)) else { return pod };
@@ -84,10 +82,10 @@ pub(super) fn build(job: &Value, index: Option<i64>, earlier: Option<&Value>) ->
     meta::set_annotation(&mut pod, INDEX, &text);
     meta::set_label(&mut pod, INDEX, &text);
     pod["spec"]["hostname"] = host.into();
-    if job["spec"].get("backoffLimitPerIndex").is_some_and(|limit| !limit.is_null()) {
+    if tree::has(&job["spec"], "backoffLimitPerIndex") {
         let (mut counted, mut ignored) = (0, 0);
         if let Some(earlier) = earlier {
-            let ignore = policy::judge(job, earlier) == Verdict::Ignore;
+            let ignore = policy::match_failure_policy(job, earlier) == FailureAction::Ignore;
             counted = number(earlier, FAILURES) + i64::from(!ignore);
             ignored = number(earlier, IGNORED_FAILURES) + i64::from(ignore);
         }
@@ -99,7 +97,7 @@ pub(super) fn build(job: &Value, index: Option<i64>, earlier: Option<&Value>) ->
     let from = json!({"fieldRef": {"fieldPath": format!("metadata.labels['{INDEX}']")}});
     for list in ["initContainers", "containers"] {
         for container in pod["spec"][list].as_array_mut().into_iter().flatten() {
-            let mut env = object::list(container, "/env").to_vec();
+            let mut env = tree::items(container, &["env"]).to_vec();
             if !env.iter().any(|e| e["name"] == "JOB_COMPLETION_INDEX") {
                 env.push(json!({"name": "JOB_COMPLETION_INDEX", "valueFrom": from}));
                 container["env"] = env.into();

@@ -1,51 +1,51 @@
-//! The Job's policies: what a pod's failure means, and when the Job has succeeded early. Pure.
+//! Evaluates `spec.podFailurePolicy` and `spec.successPolicy`. Pure.
 
-use apimachinery::meta;
+use apimachinery::{meta, tree};
 use serde_json::Value;
 
 use super::indexes::{self, Indexes};
-use crate::object;
+use crate::pods;
 
-/// What a failed pod means for the Job.
+/// The action of a pod failure policy rule.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) enum Verdict {
-    /// It counts towards the back-off limit.
+pub(super) enum FailureAction {
+    /// Count the failure towards the backoff limit.
     Count,
-    /// It counts for nothing.
     Ignore,
-    /// Its index has failed for good.
+    /// Fail the pod's index without retries.
     FailIndex,
-    /// The Job has failed, and this is why.
+    /// Fail the Job with this message.
     FailJob(String),
 }
 
-/// The first rule that matches decides.
-pub(super) fn judge(job: &Value, pod: &Value) -> Verdict {
-    for (index, rule) in object::list(job, "/spec/podFailurePolicy/rules").iter().enumerate() {
+/// Returns the action of the first matching rule, or `Count`.
+pub(super) fn match_failure_policy(job: &Value, pod: &Value) -> FailureAction {
+    for (index, rule) in tree::items(job, &["spec", "podFailurePolicy", "rules"]).iter().enumerate() {
         let Some(why) = by_exit_code(rule, pod).or_else(|| by_condition(rule, pod)) else { continue };
-        let action = object::text(rule, "/action");
+        let action = tree::str_at(rule, &["action"]);
         return match action {
-            "FailJob" => Verdict::FailJob(format!("{why} matching {action} rule at index {index}")),
-            "FailIndex" => Verdict::FailIndex,
-            "Ignore" => Verdict::Ignore,
-            _ => Verdict::Count,
+            "FailJob" => FailureAction::FailJob(format!("{why} matching {action} rule at index {index}")),
+            "FailIndex" => FailureAction::FailIndex,
+            "Ignore" => FailureAction::Ignore,
+            _ => FailureAction::Count,
         };
     }
-    Verdict::Count
+    FailureAction::Count
 }
 
 fn by_exit_code(rule: &Value, pod: &Value) -> Option<String> {
     let wanted = rule.get("onExitCodes").filter(|w| !w.is_null())?;
     let name = wanted["containerName"].as_str();
-    let values = object::list(wanted, "/values");
-    let both = ["/status/initContainerStatuses", "/status/containerStatuses"];
-    for status in both.iter().flat_map(|pointer| object::list(pod, pointer)) {
-        let Some(code) = object::int(status, "/state/terminated/exitCode").filter(|code| *code != 0) else { continue };
+    let values = tree::items(wanted, &["values"]);
+    for status in pods::container_statuses(pod) {
+        let Some(code) = tree::int_at(status, &["state", "terminated", "exitCode"]).filter(|code| *code != 0) else {
+            continue;
+        };
         if name.is_some_and(|name| status["name"] != name) {
             continue;
         }
-        if values.contains(&code.into()) == (object::text(wanted, "/operator") == "In") {
-            let container = object::text(status, "/name");
+        if values.contains(&code.into()) == (tree::str_at(wanted, &["operator"]) == "In") {
+            let container = tree::str_at(status, &["name"]);
             return Some(format!("Container {container} for pod {} failed with exit code {code}", meta::key(pod)));
         }
     }
@@ -53,25 +53,25 @@ fn by_exit_code(rule: &Value, pod: &Value) -> Option<String> {
 }
 
 fn by_condition(rule: &Value, pod: &Value) -> Option<String> {
-    let wanted = object::list(rule, "/onPodConditions").iter();
+    let wanted = tree::items(rule, &["onPodConditions"]).iter();
     let holds = |w: &&Value| {
         let status = w["status"].as_str().unwrap_or("True");
-        meta::condition(pod, object::text(w, "/type")).is_some_and(|c| c["status"] == status)
+        meta::condition(pod, tree::str_at(w, &["type"])).is_some_and(|c| c["status"] == status)
     };
     let found = wanted.clone().find(holds)?;
-    Some(format!("Pod {} has condition {}", meta::key(pod), object::text(found, "/type")))
+    Some(format!("Pod {} has condition {}", meta::key(pod), tree::str_at(found, &["type"])))
 }
 
-/// The rule of the success policy that the succeeded indexes satisfy, as the condition's message.
+/// Returns the condition message for the first success policy rule that is satisfied.
 pub(super) fn success(job: &Value, succeeded: &Indexes, completions: i64) -> Option<String> {
-    let rules = object::list(job, "/spec/successPolicy/rules").iter().enumerate();
+    let rules = tree::items(job, &["spec", "successPolicy", "rules"]).iter().enumerate();
     let satisfied = |rule: &Value| {
         let among = rule["succeededIndexes"].as_str().map(|text| indexes::parse(text, completions));
         let count = match &among {
             Some(among) => succeeded.intersection(among).count(),
             None => succeeded.len(),
         };
-        let wanted = object::int(rule, "/succeededCount").and_then(|n| usize::try_from(n).ok());
+        let wanted = tree::int_at(rule, &["succeededCount"]).and_then(|n| usize::try_from(n).ok());
         wanted.or(among.map(|among| among.len())).is_some_and(|wanted| count >= wanted)
     };
     let (index, _) = rules.into_iter().find(|(_, rule)| satisfied(rule))?;
@@ -97,15 +97,15 @@ mod tests {
         };
         let fail = "Container c for pod n/p failed with exit code 42 matching FailJob rule at index 1".to_owned();
         let cases = [
-            (pod(42, "c", true), Verdict::Ignore),
-            (pod(42, "c", false), Verdict::FailJob(fail)),
-            (pod(7, "main", false), Verdict::FailIndex),
-            (pod(7, "side", false), Verdict::Count),
-            (pod(1, "main", false), Verdict::Count),
-            (pod(0, "main", false), Verdict::Count),
+            (pod(42, "c", true), FailureAction::Ignore),
+            (pod(42, "c", false), FailureAction::FailJob(fail)),
+            (pod(7, "main", false), FailureAction::FailIndex),
+            (pod(7, "side", false), FailureAction::Count),
+            (pod(1, "main", false), FailureAction::Count),
+            (pod(0, "main", false), FailureAction::Count),
         ];
         for (pod, expected) in cases {
-            assert_eq!(judge(&job, &pod), expected, "{pod}");
+            assert_eq!(match_failure_policy(&job, &pod), expected, "{pod}");
         }
     }
 

@@ -122,7 +122,7 @@ fn each_pod_is_counted_once() {
     assert!(decide(&fourth, ".as .bf c+").status.is_none(), "settled");
 }
 
-/// Runs plan after plan as the shell would, with finalizers going and deleted pods ending, until nothing changes.
+/// Syncs until nothing changes, applying finalizer removals and pod deletions in between.
 fn settle(mut job: Value, all: &str) -> (Value, Vec<String>) {
     let mut pods = pods(&job, all);
     let mut seen = Vec::new();
@@ -154,7 +154,7 @@ fn settle(mut job: Value, all: &str) -> (Value, Vec<String>) {
 }
 
 #[test]
-fn endings_come_in_two_steps() {
+fn the_interim_condition_precedes_the_terminal_one() {
     let late = json!({"startTime": "2026-01-01T23:00:00Z"});
     let exit = |code: i64| {
         json!({"podFailurePolicy": {"rules": [{"action": "FailJob", "onPodConditions": [{"type": "X"}],
@@ -247,7 +247,7 @@ fn indexes_are_run_once_each() {
 fn failures_per_index_are_carried_on() {
     let job = indexed(json!({"backoffLimitPerIndex": 1, "completions": 2}));
     let first = decide(&job, "a/0f b/1+");
-    // Not let go before its successor has the count.
+    // The finalizer stays until the replacement has the failure count.
     assert_eq!((names(&first.release).as_str(), indexes(&first).as_str()), ("", "0"));
     assert_eq!(first.create[0]["metadata"]["annotations"]["batch.kubernetes.io/job-index-failure-count"], "1");
     let mut both = pods(&job, "a/0f c/0+ b/1+");
@@ -294,7 +294,7 @@ fn a_pause_stops_and_starts_the_clock() {
     let resumed = decide(&with_status(job(json!({})), suspended), "").status.unwrap();
     assert_eq!(condition(&resumed, "Suspended").unwrap()["reason"], "JobResumed");
     assert_eq!(resumed["startTime"], "2026-01-02T00:00:00Z");
-    // Pods that we stopped have not failed.
+    // Pods deleted by suspension do not count as failed.
     let stopped = decide(&job(json!({"suspend": true})), "at").status.unwrap();
     assert_eq!((&stopped["failed"], &stopped["uncountedTerminatedPods"]), (&json!(0), &json!({})));
 }
@@ -307,7 +307,7 @@ fn a_job_whose_pods_ended_unseen_has_a_start() {
 }
 
 #[test]
-fn a_finished_job_lets_everything_go() {
+fn a_finished_job_removes_all_finalizers() {
     let done = with_status(job(json!({})), json!({"conditions": [{"type": "Complete", "status": "True"}]}));
     let plan = decide(&done, "as .bs c+");
     assert_eq!(names(&plan.release), "a c");

@@ -1,7 +1,8 @@
-//! legacy-serviceaccount-token-cleaner-controller (KEP-2799): tokens that clusters before 1.24 made for every service account, and
-//! that nobody has used for a year, are first marked invalid, then, after as long again, deleted.
+//! legacy-serviceaccount-token-cleaner-controller (KEP-2799): cleans up the token Secrets that Kubernetes generated
+//! before 1.24. A token unused for the clean-up period (a year by default) is invalidated, and deleted after another
+//! such period.
 //!
-//! The API server says since when it notes the use of tokens, and when one was used last ([`plan`] has the names).
+//! The API server records when tracking began and when each token was last used. See [`plan`] for the names.
 
 mod plan;
 
@@ -23,21 +24,20 @@ struct Controller {
     client: Client,
     secrets: Informer,
     accounts: Informer,
-    notes: Informer,
-    /// Seconds without use after which a token is marked, and once more after which it goes.
+    config_maps: Informer,
+    /// The clean-up period, in seconds.
     period: i64,
 }
 
-/// Runs the controller.
 pub async fn run(context: Context) {
     let controller = Arc::new(Controller {
         secrets: context.informers.get(SECRETS),
         accounts: context.informers.get(SERVICEACCOUNTS),
-        notes: context.informers.get(CONFIGMAPS),
+        config_maps: context.informers.get(CONFIGMAPS),
         client: context.client,
         period: context.legacy_token_period,
     });
-    for informer in [&controller.secrets, &controller.accounts, &controller.notes] {
+    for informer in [&controller.secrets, &controller.accounts, &controller.config_maps] {
         informer.synced().await;
     }
     let queue = WorkQueue::new();
@@ -48,8 +48,10 @@ pub async fn run(context: Context) {
         }
     });
     let (this, to) = (Arc::clone(&controller), queue.clone());
-    worker::on_change(&controller.notes, move |change| {
-        if meta::name(change.object()) == plan::NOTE && meta::namespace(change.object()) == plan::NAMESPACE {
+    worker::on_change(&controller.config_maps, move |change| {
+        if meta::name(change.object()) == plan::TRACKING_CONFIG_MAP
+            && meta::namespace(change.object()) == plan::NAMESPACE
+        {
             this.secrets.each().filter(|secret| plan::is_token(secret)).for_each(|secret| to.add(meta::key(&secret)));
         }
     });
@@ -58,20 +60,22 @@ pub async fn run(context: Context) {
 
 async fn sync(controller: &Controller, key: String) -> Result<Next, Error> {
     let (namespace, name) = meta::split_key(&key);
-    let Some(note) = controller.notes.get(plan::NAMESPACE, plan::NOTE) else { return Ok(Next::Done) };
+    let Some(tracking) = controller.config_maps.get(plan::NAMESPACE, plan::TRACKING_CONFIG_MAP) else {
+        return Ok(Next::Done);
+    };
     let Some(secret) = controller.secrets.get(namespace, name).filter(|s| plan::is_token(s)) else {
         return Ok(Next::Done);
     };
     let account = controller.accounts.get(namespace, plan::account_of(&secret));
     let now = Timestamp::now();
-    match plan::plan(&secret, account.as_deref(), &note, controller.period, now) {
+    match plan::plan(&secret, account.as_deref(), &tracking, controller.period, now) {
         Step::Nothing => return Ok(Next::Done),
         Step::WaitUntil(then) => return Ok(Next::After(clock::until(now, then))),
-        Step::Mark | Step::Delete if controller.is_mounted(namespace, name).await? => {
-            // A pod that ends tells nobody here; tomorrow is early enough.
+        Step::Invalidate | Step::Delete if controller.is_mounted(namespace, name).await? => {
+            // This controller does not watch pods, so check again tomorrow.
             return Ok(Next::After(clock::until(now, clock::plus(now, plan::DAY))));
         }
-        Step::Mark => {
+        Step::Invalidate => {
             let labels = json!({(plan::INVALID_SINCE): plan::date(now)});
             let patch = json!({"metadata": {"uid": meta::uid(&secret), "resourceVersion": meta::resource_version(&secret), "labels": labels}});
             ignore_not_found(
@@ -79,20 +83,20 @@ async fn sync(controller: &Controller, key: String) -> Result<Next, Error> {
             )?;
         }
         Step::Delete => {
-            let only_this = DeleteParams {
+            let preconditions = DeleteParams {
                 uid: Some(meta::uid(&secret).to_owned()),
-                // Whoever uses it meanwhile wins.
+                // Fail if the token was used in the meantime.
                 resource_version: Some(meta::resource_version(&secret).to_owned()),
                 ..DeleteParams::default()
             };
-            ignore_not_found(controller.client.delete(SECRETS, Some(namespace), name, &only_this).await)?;
+            ignore_not_found(controller.client.delete(SECRETS, Some(namespace), name, &preconditions).await)?;
         }
     }
     Ok(Next::Done)
 }
 
 impl Controller {
-    /// Whether a pod has the Secret in a volume. Asked of the server: the copies here lack such volumes.
+    /// Tells whether a pod mounts the Secret. Lists from the server, because cached pods lack Secret volumes.
     async fn is_mounted(&self, namespace: &str, name: &str) -> Result<bool, Error> {
         let pods = self.client.list(PODS, Some(namespace), &ListParams::default()).await?;
         Ok(pods.items.iter().any(|pod| plan::mounts(pod, name)))

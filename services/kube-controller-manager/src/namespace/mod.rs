@@ -1,4 +1,4 @@
-//! namespace-controller: empties namespaces that are going away, pods first, then lets them go.
+//! namespace-controller: deletes the content of terminating namespaces, pods first, and then finalizes them.
 
 mod plan;
 
@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use apimachinery::meta;
+use apimachinery::{meta, tree};
 use client::resource::{NAMESPACES, PODS};
 use client::{Change, Client, DeleteParams, Informer, ListParams, Resource, WorkQueue};
 use jiff::Timestamp;
@@ -15,16 +15,15 @@ use serde_json::Value;
 use crate::context::Context;
 use crate::discovery::Discovered;
 use crate::error::{Error, ignore_not_found};
-use crate::object;
 use crate::resources::Resources;
 use crate::worker::{self, Next};
 
 pub use plan::is_active;
-use plan::{Found, Remaining};
+use plan::{DeletionResult, Remaining};
 
 const WORKERS: usize = 4;
-/// What is left is woken by its own removal; this catches kinds that nobody can watch.
-const UNWATCHED_AGAIN: Duration = Duration::from_secs(15);
+/// Recheck interval for resources that cannot be watched. Other deletions trigger a sync directly.
+const UNWATCHED_RECHECK: Duration = Duration::from_secs(15);
 
 struct Controller {
     client: Client,
@@ -32,7 +31,6 @@ struct Controller {
     resources: Arc<Resources>,
 }
 
-/// Runs the controller.
 pub async fn run(context: Context) {
     context.resources.start().await;
     let controller = Arc::new(Controller {
@@ -44,18 +42,18 @@ pub async fn run(context: Context) {
     let queue: WorkQueue<String> = WorkQueue::new();
     let to = queue.clone();
     worker::on_change(&controller.namespaces, move |change| {
-        if plan::is_to_be_emptied(change.object()) && matches!(change, Change::Applied { .. }) {
+        if plan::needs_finalization(change.object()) && matches!(change, Change::Applied { .. }) {
             to.add(meta::name(change.object()).to_owned());
         }
     });
-    // Each object that goes may have been the last one that a namespace waited for.
+    // Any deleted object can be the last one in a terminating namespace.
     let (mut removals, namespaces, to) =
         (controller.resources.subscribe(), controller.namespaces.clone(), queue.clone());
     tokio::spawn(async move {
         while let Some((_, change)) = removals.recv().await {
             let Change::Deleted(object) = change else { continue };
             let name = meta::namespace(&object);
-            if !name.is_empty() && namespaces.get("", name).is_some_and(|ns| plan::is_to_be_emptied(&ns)) {
+            if !name.is_empty() && namespaces.get("", name).is_some_and(|ns| plan::needs_finalization(&ns)) {
                 to.add(name.to_owned());
             }
         }
@@ -67,21 +65,21 @@ async fn sync(controller: &Controller, name: String) -> Result<Next, Error> {
     let Some(namespace) = ignore_not_found(controller.client.get(NAMESPACES, None, &name).await)? else {
         return Ok(Next::Done);
     };
-    if !plan::is_to_be_emptied(&namespace) {
+    if !plan::needs_finalization(&namespace) {
         return Ok(Next::Done);
     }
-    let found = controller.empty(&name).await?;
+    let found = controller.delete_content(&name).await?;
     let mut current = namespace;
     if let Some(status) = plan::status(&current, &found, Timestamp::now()) {
         current["status"] = status;
         current = controller.client.update_sub(NAMESPACES, None, &name, "status", &current).await?;
     }
-    // What could not be looked for may still be there.
-    if !found.is_certain() {
+    // Resources that could not be discovered or listed can still have objects.
+    if !found.is_complete() {
         return Err(Error::Object([found.undiscovered, found.failures].concat().join("; ")));
     }
     if !found.remaining.is_empty() {
-        return Ok(Next::After(UNWATCHED_AGAIN));
+        return Ok(Next::After(UNWATCHED_RECHECK));
     }
     let released = plan::finalized(&current);
     ignore_not_found(controller.client.update_sub(NAMESPACES, None, &name, "finalize", &released).await)?;
@@ -89,25 +87,32 @@ async fn sync(controller: &Controller, name: String) -> Result<Next, Error> {
 }
 
 impl Controller {
-    /// Deletes the content and says what is left. Everything else waits for the last pod: pods may need it to stop.
-    async fn empty(&self, namespace: &str) -> Result<Found, Error> {
+    /// Deletes the content and reports what remains. Other resources wait until all pods are gone, because pods can
+    /// need them to shut down.
+    async fn delete_content(&self, namespace: &str) -> Result<DeletionResult, Error> {
         let discovery = self.resources.refresh().await?;
         let undiscovered = discovery.failures.iter().map(|(path, why)| format!("{path}: {why}")).collect();
-        let mut found = Found { undiscovered, ..Found::default() };
-        self.empty_of(PODS, true, namespace, &mut found).await;
+        let mut found = DeletionResult { undiscovered, ..DeletionResult::default() };
+        self.delete_resource(PODS, true, namespace, &mut found).await;
         if !found.is_clean() {
             return Ok(found);
         }
         let deletable =
             |d: &&Discovered| d.resource.namespaced && d.can(&["list", "delete"]) && d.resource.plural != "pods";
         for kind in discovery.resources.iter().filter(deletable) {
-            self.empty_of(kind.resource, kind.can(&["deletecollection"]), namespace, &mut found).await;
+            self.delete_resource(kind.resource, kind.can(&["deletecollection"]), namespace, &mut found).await;
         }
         Ok(found)
     }
 
-    async fn empty_of(&self, resource: Resource<'static>, whole: bool, namespace: &str, found: &mut Found) {
-        match self.delete_all(resource, whole, namespace).await {
+    async fn delete_resource(
+        &self,
+        resource: Resource<'static>,
+        delete_collection: bool,
+        namespace: &str,
+        found: &mut DeletionResult,
+    ) {
+        match self.delete_all(resource, delete_collection, namespace).await {
             Ok(remaining) if remaining.count == 0 => {}
             Ok(remaining) => {
                 found.remaining.insert((resource.plural.to_owned(), resource.group.to_owned()), remaining);
@@ -119,7 +124,7 @@ impl Controller {
     async fn delete_all(
         &self,
         resource: Resource<'_>,
-        whole: bool,
+        delete_collection: bool,
         namespace: &str,
     ) -> Result<Remaining, client::Error> {
         let present = self.list(resource, namespace).await?;
@@ -127,7 +132,7 @@ impl Controller {
             return Ok(Remaining::default());
         }
         let background = DeleteParams { propagation_policy: Some("Background".to_owned()), ..DeleteParams::default() };
-        if whole {
+        if delete_collection {
             self.client.delete_collection(resource, Some(namespace), "", &background).await?;
         } else {
             for object in present.iter().filter(|o| meta::deletion_timestamp(o).is_none()) {
@@ -137,7 +142,8 @@ impl Controller {
         }
         let left = self.list(resource, namespace).await?;
         let mut finalizers = BTreeMap::new();
-        for finalizer in left.iter().flat_map(|o| object::list(o, "/metadata/finalizers")).filter_map(Value::as_str) {
+        for finalizer in left.iter().flat_map(|o| tree::items(o, &["metadata", "finalizers"])).filter_map(Value::as_str)
+        {
             *finalizers.entry(finalizer.to_owned()).or_default() += 1;
         }
         Ok(Remaining { count: left.len(), finalizers })

@@ -1,8 +1,8 @@
-//! What a namespace that is going away says about its content, and when it may go. Pure.
+//! Computes the conditions and finalizers of a terminating namespace. Pure.
 
 use std::collections::BTreeMap;
 
-use apimachinery::{meta, time};
+use apimachinery::{meta, time, tree};
 use jiff::Timestamp;
 use serde_json::{Value, json};
 
@@ -10,18 +10,18 @@ use crate::object;
 
 const FINALIZER: &str = "kubernetes";
 
-/// Accepts new content.
+/// Tells whether the namespace accepts new objects.
 pub fn is_active(namespace: &Value) -> bool {
-    meta::deletion_timestamp(namespace).is_none() && object::text(namespace, "/status/phase") != "Terminating"
+    meta::deletion_timestamp(namespace).is_none() && tree::str_at(namespace, &["status", "phase"]) != "Terminating"
 }
 
-/// Going away, and this controller has not yet finished with it.
-pub fn is_to_be_emptied(namespace: &Value) -> bool {
+/// Tells whether the namespace is terminating and still has this controller's finalizer.
+pub fn needs_finalization(namespace: &Value) -> bool {
     meta::deletion_timestamp(namespace).is_some()
-        && object::list(namespace, "/spec/finalizers").iter().any(|f| f == FINALIZER)
+        && tree::items(namespace, &["spec", "finalizers"]).iter().any(|f| f == FINALIZER)
 }
 
-/// The namespace without this controller's finalizer, for its `finalize` subresource.
+/// Returns the namespace without this controller's finalizer, for the `finalize` subresource.
 pub fn finalized(namespace: &Value) -> Value {
     let mut released = namespace.clone();
     if let Some(finalizers) = released["spec"]["finalizers"].as_array_mut() {
@@ -30,42 +30,41 @@ pub fn finalized(namespace: &Value) -> Value {
     released
 }
 
-/// Objects of one resource that are still there.
+/// The remaining objects of one resource.
 #[derive(Debug, Default)]
 pub struct Remaining {
-    /// How many.
     pub count: usize,
-    /// How many have each finalizer.
+    /// Number of objects per finalizer.
     pub finalizers: BTreeMap<String, usize>,
 }
 
 /// The outcome of one attempt to empty a namespace.
 #[derive(Debug, Default)]
-pub struct Found {
-    /// Versions of groups whose resources could not be discovered, and why.
+pub struct DeletionResult {
+    /// Discovery errors, one per group version.
     pub undiscovered: Vec<String>,
-    /// What could not be deleted, and why.
+    /// Deletion errors, one per resource.
     pub failures: Vec<String>,
-    /// What is still there, by resource and group.
+    /// Remaining objects by resource and group.
     pub remaining: BTreeMap<(String, String), Remaining>,
 }
 
-impl Found {
-    /// Everything was looked for, and nothing failed.
-    pub fn is_certain(&self) -> bool {
+impl DeletionResult {
+    /// Tells whether discovery and all deletions succeeded.
+    pub fn is_complete(&self) -> bool {
         self.undiscovered.is_empty() && self.failures.is_empty()
     }
 
-    /// Nothing failed and nothing is left.
+    /// Tells whether all deletions succeeded and no object remains.
     pub fn is_clean(&self) -> bool {
         self.failures.is_empty() && self.remaining.is_empty()
     }
 }
 
-/// The new status, if it differs.
-pub fn status(namespace: &Value, found: &Found, now: Timestamp) -> Option<Value> {
+/// The new status, or `None` if it is unchanged.
+pub fn status(namespace: &Value, found: &DeletionResult, now: Timestamp) -> Option<Value> {
     let mut status = namespace["status"].clone();
-    let mut conditions = object::list(namespace, "/status/conditions").to_vec();
+    let mut conditions = tree::items(namespace, &["status", "conditions"]).to_vec();
     let mut changed = false;
     for condition in conditions_of(found) {
         changed |= object::set_condition(&mut conditions, condition, &time::rfc3339(now));
@@ -74,7 +73,7 @@ pub fn status(namespace: &Value, found: &Found, now: Timestamp) -> Option<Value>
     changed.then_some(status)
 }
 
-fn conditions_of(found: &Found) -> [Value; 5] {
+fn conditions_of(found: &DeletionResult) -> [Value; 5] {
     let condition = |kind: &str, bad: Option<(&str, String)>, good: (&str, &str)| {
         let state = if bad.is_some() { "True" } else { "False" };
         let (reason, message) = bad.unwrap_or((good.0, good.1.to_owned()));
@@ -86,7 +85,7 @@ fn conditions_of(found: &Found) -> [Value; 5] {
         ("DiscoveryFailed", format!("Discovery failed for some groups, {count} failing: {why}"))
     });
     let mut failures = found.failures.clone();
-    // A pod that a finalizer holds may stay for good; the namespace must say what it is stuck on.
+    // A finalizer can hold a pod indefinitely, so report what blocks the namespace.
     let pods = found.remaining.get(&("pods".to_owned(), String::new()));
     if pods.is_some_and(|pods| !pods.finalizers.is_empty()) {
         failures.push("unexpected items still remain in namespace for gvr: /v1, Resource=pods".to_owned());
@@ -145,9 +144,9 @@ mod tests {
     fn conditions_tell_what_is_left() {
         let namespace = json!({"metadata": {"deletionTimestamp": "2026-01-01T00:00:00Z"},
             "spec": {"finalizers": ["kubernetes", "mine"]}, "status": {"phase": "Terminating"}});
-        assert!(is_to_be_emptied(&namespace) && !is_active(&namespace));
+        assert!(needs_finalization(&namespace) && !is_active(&namespace));
         let now = Timestamp::UNIX_EPOCH;
-        let mut found = Found::default();
+        let mut found = DeletionResult::default();
         let one = Remaining { count: 1, finalizers: [("a/b".to_owned(), 1)].into() };
         found.remaining.insert(("pods".to_owned(), String::new()), one);
         let status = status(&namespace, &found, now).unwrap();
@@ -168,10 +167,13 @@ mod tests {
     }
 
     #[test]
-    fn what_nobody_could_look_for_may_be_there() {
-        let found = Found { undiscovered: vec!["metrics.k8s.io/v1beta1: 503".to_owned()], ..Found::default() };
-        assert!(found.is_clean() && !found.is_certain());
-        assert!(Found::default().is_certain());
+    fn discovery_failures_block_finalization() {
+        let found = DeletionResult {
+            undiscovered: vec!["metrics.k8s.io/v1beta1: 503".to_owned()],
+            ..DeletionResult::default()
+        };
+        assert!(found.is_clean() && !found.is_complete());
+        assert!(DeletionResult::default().is_complete());
         let status = status(&json!({}), &found, Timestamp::UNIX_EPOCH).unwrap();
         let condition = &status["conditions"][0];
         assert_eq!((&condition["status"], &condition["reason"]), (&json!("True"), &json!("DiscoveryFailed")));

@@ -1,10 +1,10 @@
-//! node-ipam-controller: gives every node a pod range of its own from `--cluster-cidr`.
+//! node-ipam-controller: allocates a pod CIDR to every node from `--cluster-cidr`.
 
-pub mod plan;
+mod plan;
 
 use std::collections::HashMap;
 
-use apimachinery::meta;
+use apimachinery::{meta, tree};
 use client::resource::NODES;
 use client::{Patch, WorkQueue};
 use parking_lot::Mutex;
@@ -13,13 +13,12 @@ use tracing::info;
 
 use crate::context::Context;
 use crate::error::Error;
-use crate::object;
 use crate::worker::{self, Next};
 
-/// Runs the controller; without a network there is nothing to give.
+/// Runs the controller, or idles if allocation is disabled.
 pub async fn run(context: Context) {
     if context.cluster_cidrs.is_empty() {
-        info!("no --allocate-node-cidrs with --cluster-cidr: nodes get no pod ranges here");
+        info!("pod CIDR allocation is disabled: it requires --allocate-node-cidrs and --cluster-cidr");
         return context.shutdown.wait().await;
     }
     let nodes = context.informers.get(NODES);
@@ -27,33 +26,33 @@ pub async fn run(context: Context) {
     let queue = WorkQueue::new();
     let to = queue.clone();
     worker::on_change(&nodes, move |change| to.add(meta::name(change.object()).to_owned()));
-    // Given but perhaps not yet shown by the informer; one worker, so nobody gives at the same time.
-    let given: Mutex<HashMap<String, Vec<String>>> = Mutex::default();
+    // Allocations that may not be cached yet. A single worker serializes allocation.
+    let allocated: Mutex<HashMap<String, Vec<String>>> = Mutex::default();
     let sync = async |name: String| -> Result<Next, Error> {
         let Some(node) = nodes.get("", &name) else {
-            given.lock().remove(&name);
+            allocated.lock().remove(&name);
             return Ok(Next::Done);
         };
-        if !object::list(&node, "/spec/podCIDRs").is_empty() {
+        if !tree::items(&node, &["spec", "podCIDRs"]).is_empty() {
             return Ok(Next::Done);
         }
         let taken: Vec<String> = {
-            let given = given.lock();
-            let others = given.iter().filter(|(other, _)| **other != name).flat_map(|(_, ranges)| ranges.clone());
+            let allocated = allocated.lock();
+            let others = allocated.iter().filter(|(other, _)| **other != name).flat_map(|(_, ranges)| ranges.clone());
             nodes.list().iter().flat_map(|n| plan::ranges_of(n)).chain(others).collect()
         };
         let Some(ranges) = plan::choose(&context.cluster_cidrs, &taken) else {
             let message = format!("Node {name} status is now: CIDRNotAvailable");
-            context.events.note(&node, "Normal", "CIDRNotAvailable", message);
-            return Err(Error::Object(format!("node {name}: every range of --cluster-cidr is taken")));
+            context.events.record(&node, "Normal", "CIDRNotAvailable", message);
+            return Err(Error::Object(format!("node {name}: --cluster-cidr is exhausted")));
         };
-        given.lock().insert(name.clone(), ranges.clone());
-        // The version keeps two controller managers from giving the same node two ranges.
+        allocated.lock().insert(name.clone(), ranges.clone());
+        // The resource version prevents two controller managers from both allocating to this node.
         let version = meta::resource_version(&node);
         let patch =
             json!({"metadata": {"resourceVersion": version}, "spec": {"podCIDR": ranges[0], "podCIDRs": ranges}});
         context.client.patch(NODES, None, &name, None, &Patch::Strategic(patch)).await?;
-        info!("node {name} gets {}", ranges.join(", "));
+        info!(node = %name, cidrs = ?ranges, "allocated pod CIDRs");
         Ok(Next::Done)
     };
     worker::run("node-ipam", queue, 1, sync).await;

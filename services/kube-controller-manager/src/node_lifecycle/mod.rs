@@ -1,4 +1,4 @@
-//! node-lifecycle-controller: says Unknown of nodes that fell silent, and keeps the taints that follow from conditions.
+//! node-lifecycle-controller: sets the conditions of unresponsive nodes to Unknown, and taints nodes by condition.
 
 mod plan;
 mod zones;
@@ -24,70 +24,68 @@ use crate::worker::{self, Next};
 use zones::{Eviction, Zones};
 
 const WORKERS: usize = 4;
-/// Where kubelets renew the leases of their nodes.
-const LEASES_OF_NODES: &str = "kube-node-lease";
+const NODE_LEASE_NAMESPACE: &str = "kube-node-lease";
 
 struct Controller {
     client: Client,
-    /// How long a node may be silent.
+    /// The value of `--node-monitor-grace-period`.
     grace: Duration,
     events: Events,
     nodes: Informer,
     pods: Informer,
-    /// When each node last gave a sign of life, by this process's clock: nodes' clocks are never compared.
-    heard: Mutex<HashMap<String, Instant>>,
-    /// Silent nodes whose pods are known to be not ready.
+    /// The time of each node's last heartbeat by the local clock, which makes clock skew irrelevant.
+    last_heartbeat: Mutex<HashMap<String, Instant>>,
+    /// Unresponsive nodes whose pods have been marked not ready.
     marked: Mutex<HashSet<String>>,
     zones: Mutex<Zones>,
 }
 
-/// Runs the controller.
 pub async fn run(context: Context) {
     let leases = context.informers.get(LEASES);
     let controller = Arc::new(Controller {
         nodes: context.informers.get(NODES),
         pods: context.informers.get(PODS),
         client: context.client,
-        grace: context.node_grace,
+        grace: context.node_monitor_grace_period,
         events: context.events,
-        heard: Mutex::default(),
+        last_heartbeat: Mutex::default(),
         marked: Mutex::default(),
         zones: Mutex::default(),
     });
     for informer in [&leases, &controller.nodes, &controller.pods] {
         informer.synced().await;
     }
-    // Before the first is judged, all are known.
+    // Zone health must include all nodes before the first sync.
     for node in controller.nodes.list() {
-        controller.zones.lock().see(meta::name(&node), Some(&node));
+        controller.zones.lock().observe(meta::name(&node), Some(&node));
     }
     let queue = WorkQueue::new();
     let (this, to) = (Arc::clone(&controller), queue.clone());
     worker::on_change(&controller.nodes, move |change| {
         let name = meta::name(change.object()).to_owned();
-        if let Some((reason, what)) = plan::arrival(&change) {
+        if let Some((reason, what)) = plan::registration_event(&change) {
             let message = format!("Node {name} event: {what} Controller");
-            this.events.note(change.object(), "Normal", reason, message);
+            this.events.record(change.object(), "Normal", reason, message);
         }
-        if plan::is_sign_of_life(&change) {
-            this.heard.lock().insert(name.clone(), Instant::now());
+        if plan::is_heartbeat(&change) {
+            this.last_heartbeat.lock().insert(name.clone(), Instant::now());
         }
         let node = match &change {
             Change::Applied { new, .. } => Some(&**new),
             Change::Deleted(_) => None,
         };
-        let silent = this.zones.lock().see(&name, node);
-        silent.into_iter().for_each(|node| to.add(node));
+        let not_ready = this.zones.lock().observe(&name, node);
+        not_ready.into_iter().for_each(|node| to.add(node));
         to.add(name);
     });
     let (this, to) = (Arc::clone(&controller), queue.clone());
     worker::on_change(&leases, move |change| {
         if let Change::Applied { new, .. } = &change
-            && meta::namespace(new) == LEASES_OF_NODES
+            && meta::namespace(new) == NODE_LEASE_NAMESPACE
         {
             let name = meta::name(new).to_owned();
-            this.heard.lock().insert(name.clone(), Instant::now());
-            // The deadline moves with the lease; an early look costs nothing and moves it.
+            this.last_heartbeat.lock().insert(name.clone(), Instant::now());
+            // A sync is cheap and resets the node's grace period timer.
             to.add(name);
         }
     });
@@ -96,31 +94,31 @@ pub async fn run(context: Context) {
 
 async fn sync(controller: &Controller, name: String) -> Result<Next, Error> {
     let Some(node) = controller.nodes.get("", &name) else {
-        controller.heard.lock().remove(&name);
+        controller.last_heartbeat.lock().remove(&name);
         controller.marked.lock().remove(&name);
         return Ok(Next::Done);
     };
-    let silence = controller.heard.lock().entry(name.clone()).or_insert_with(Instant::now).elapsed();
+    let silence = controller.last_heartbeat.lock().entry(name.clone()).or_insert_with(Instant::now).elapsed();
     let left = plan::grace(&node, controller.grace).saturating_sub(silence);
     let now = Timestamp::now();
     let mut node = Value::clone(&node);
     if left.is_zero()
         && let Some(conditions) = plan::unknown_conditions(&node, now)
     {
-        warn!("node {name} has been silent for {} s", silence.as_secs());
+        warn!(node = %name, seconds = silence.as_secs(), "no heartbeat from node within the grace period");
         let patch = Patch::Strategic(json!({"status": {"conditions": conditions}}));
         match ignore_not_found(controller.client.patch(NODES, None, &name, Some("status"), &patch).await)? {
             Some(patched) => node = patched,
             None => return Ok(Next::Done),
         }
-        controller.events.note(&node, "Normal", "NodeNotReady", format!("Node {name} status is now: NodeNotReady"));
+        controller.events.record(&node, "Normal", "NodeNotReady", format!("Node {name} status is now: NodeNotReady"));
     }
-    let eviction = match plan::is_to_be_emptied(&node) {
+    let eviction = match plan::eviction_taint_state(&node) {
         None => Eviction::Now,
-        Some(begun) => controller.zones.lock().ask(&node, begun, Instant::now()),
+        Some(tainted) => controller.zones.lock().try_evict(&node, tainted, Instant::now()),
     };
     if let Some(taints) = plan::taints(&node, eviction, now) {
-        // Taints are one list for all writers: the version makes sure that nobody's is lost.
+        // The patch replaces the whole list, so the resource version must guard concurrent changes.
         let metadata = json!({"resourceVersion": meta::resource_version(&node)});
         let patch = Patch::Merge(json!({"metadata": metadata, "spec": {"taints": taints}}));
         ignore_not_found(controller.client.patch(NODES, None, &name, None, &patch).await)?;
@@ -141,7 +139,7 @@ async fn sync(controller: &Controller, name: String) -> Result<Next, Error> {
 }
 
 impl Controller {
-    /// Nobody reports these pods' readiness any more; Services must not send anything there.
+    /// Marks the pods of an unresponsive node not ready, so that Services stop routing to them.
     async fn mark_pods_not_ready(&self, node: &str, now: Timestamp) -> Result<(), Error> {
         for pod in pods::on_node(&self.pods, node).filter(|pod| pods::is_ready(pod)) {
             let condition =
@@ -150,7 +148,7 @@ impl Controller {
                 Patch::Strategic(json!({"metadata": {"uid": meta::uid(&pod)}, "status": {"conditions": [condition]}}));
             let namespace = Some(meta::namespace(&pod));
             ignore_not_found(self.client.patch(PODS, namespace, meta::name(&pod), Some("status"), &patch).await)?;
-            self.events.note(&pod, "Warning", "NodeNotReady", "Node is not ready".to_owned());
+            self.events.record(&pod, "Warning", "NodeNotReady", "Node is not ready".to_owned());
         }
         Ok(())
     }

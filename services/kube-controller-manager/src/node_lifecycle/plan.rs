@@ -1,21 +1,20 @@
-//! What a node's silence and conditions mean. Pure.
+//! Derives a node's conditions and taints from its heartbeats and status. Pure.
 
 use std::time::Duration;
 
-use apimachinery::{meta, time};
+use apimachinery::{meta, time, tree};
 use client::Change;
 use jiff::Timestamp;
 use serde_json::{Value, json};
 
 use super::zones::Eviction;
-use crate::object;
 
-/// A node that has never reported gets longer, as it may be booting.
-const FIRST_REPORT_MAX: Duration = Duration::from_secs(60);
+/// Grace period for a node that has never posted a status and may still be booting.
+const STARTUP_GRACE_PERIOD: Duration = Duration::from_secs(60);
 
 const NOT_READY: &str = "node.kubernetes.io/not-ready";
 const UNREACHABLE: &str = "node.kubernetes.io/unreachable";
-/// Conditions that, when True, keep new pods away.
+/// Conditions and the NoSchedule taints that they cause when True.
 const PRESSURES: [(&str, &str); 4] = [
     ("MemoryPressure", "node.kubernetes.io/memory-pressure"),
     ("DiskPressure", "node.kubernetes.io/disk-pressure"),
@@ -23,16 +22,16 @@ const PRESSURES: [(&str, &str); 4] = [
     ("NetworkUnavailable", "node.kubernetes.io/network-unavailable"),
 ];
 const UNSCHEDULABLE: &str = "node.kubernetes.io/unschedulable";
-/// Only the kubelet reports these.
+/// The conditions that the kubelet maintains.
 const REPORTED: [&str; 4] = ["Ready", "MemoryPressure", "DiskPressure", "PIDPressure"];
 
-/// How long a node may be silent: `usual`, once it has said anything.
+/// Returns `usual`, or the startup grace period if the node has never posted a status.
 pub fn grace(node: &Value, usual: Duration) -> Duration {
-    if meta::condition(node, "Ready").is_some() { usual } else { FIRST_REPORT_MAX }
+    if meta::condition(node, "Ready").is_some() { usual } else { STARTUP_GRACE_PERIOD }
 }
 
-/// A new node, or a status that the kubelet wrote: its heartbeat moved.
-pub fn is_sign_of_life(change: &Change) -> bool {
+/// Tells whether the node is new or its lastHeartbeatTime has changed.
+pub fn is_heartbeat(change: &Change) -> bool {
     let heartbeat = |node: &Value| meta::condition(node, "Ready").map(|c| c["lastHeartbeatTime"].clone());
     match change {
         Change::Applied { old: Some(old), new } => heartbeat(old) != heartbeat(new),
@@ -41,8 +40,8 @@ pub fn is_sign_of_life(change: &Change) -> bool {
     }
 }
 
-/// What is said of a node that came or went: the reason, and what this process did about it.
-pub fn arrival(change: &Change) -> Option<(&'static str, String)> {
+/// Returns the event reason and a message fragment for an added or deleted node.
+pub fn registration_event(change: &Change) -> Option<(&'static str, String)> {
     let name = meta::name(change.object());
     match change {
         Change::Applied { old: None, .. } => Some(("RegisteredNode", format!("Registered Node {name} in"))),
@@ -51,7 +50,7 @@ pub fn arrival(change: &Change) -> Option<(&'static str, String)> {
     }
 }
 
-/// What a silent node's conditions become; none if they are so already.
+/// Returns the conditions to set to Unknown, or `None` if all already are.
 pub fn unknown_conditions(node: &Value, now: Timestamp) -> Option<Vec<Value>> {
     let now = time::rfc3339(now);
     let unknown = |kind: &&str| {
@@ -72,20 +71,20 @@ pub fn unknown_conditions(node: &Value, now: Timestamp) -> Option<Vec<Value>> {
     (!conditions.is_empty()).then_some(conditions)
 }
 
-/// Whether the node is to lose its pods, and whether it has been told so.
-pub fn is_to_be_emptied(node: &Value) -> Option<bool> {
+/// Returns `None` if the node needs no NoExecute taint, or else whether it already has that taint.
+pub fn eviction_taint_state(node: &Value) -> Option<bool> {
     let (key, effect) = wanted(node).into_iter().find(|(_, effect)| *effect == "NoExecute")?;
-    Some(object::list(node, "/spec/taints").iter().any(|taint| taint["key"] == key && taint["effect"] == effect))
+    Some(tree::items(node, &["spec", "taints"]).iter().any(|taint| taint["key"] == key && taint["effect"] == effect))
 }
 
-/// The node's taints with those that follow from its conditions made right; none if they are. How fast pods may be driven
-/// out is decided by `eviction`.
+/// Reconciles a node's taints with its conditions. Returns `None` if they are unchanged. NoExecute taints are included
+/// only if `eviction` allows them now.
 pub fn taints(node: &Value, eviction: Eviction, now: Timestamp) -> Option<Vec<Value>> {
     let mut wanted = wanted(node);
     if eviction != Eviction::Now {
         wanted.retain(|(_, effect)| *effect != "NoExecute");
     }
-    let old = object::list(node, "/spec/taints");
+    let old = tree::items(node, &["spec", "taints"]);
     let is = |taint: &Value, key: &str, effect: &str| taint["key"] == key && taint["effect"] == effect;
     let managed = |taint: &Value| {
         let keys = PRESSURES.iter().map(|(_, key)| *key).chain([UNSCHEDULABLE, NOT_READY, UNREACHABLE]);
@@ -135,7 +134,7 @@ mod tests {
     fn nodes_come_and_go() {
         let node = Arc::new(json!({"metadata": {"name": "a"}}));
         let applied = |old: Option<&Arc<Value>>| Change::Applied { old: old.cloned(), new: Arc::clone(&node) };
-        let said = |change: &Change| arrival(change).map(|(reason, what)| format!("{reason}: {what}"));
+        let said = |change: &Change| registration_event(change).map(|(reason, what)| format!("{reason}: {what}"));
         assert_eq!(said(&applied(None)).as_deref(), Some("RegisteredNode: Registered Node a in"));
         assert_eq!(said(&applied(Some(&node))), None);
         assert_eq!(said(&Change::Deleted(node)).as_deref(), Some("RemovingNode: Removing Node a from"));
@@ -168,7 +167,7 @@ mod tests {
                 now["spec"]["taints"] = taints.into();
             }
             let text = |t: &Value| format!("{}:{}", t["key"].as_str().unwrap(), t["effect"].as_str().unwrap());
-            let got: Vec<String> = object::list(&now, "/spec/taints").iter().map(text).collect();
+            let got: Vec<String> = tree::items(&now, &["spec", "taints"]).iter().map(text).collect();
             let got: Vec<&str> = got.iter().map(|t| t.strip_prefix("node.kubernetes.io/").unwrap_or(t)).collect();
             assert_eq!(got, *expected, "{conditions:?}");
             assert!(taints(&now, Eviction::Now, Timestamp::UNIX_EPOCH).is_none(), "settled");
@@ -177,26 +176,26 @@ mod tests {
     }
 
     #[test]
-    fn pods_are_driven_out_only_when_they_may() {
+    fn no_execute_taints_respect_the_rate_limit() {
         let effects = |taints: Option<Vec<Value>>| {
             let all = taints.unwrap_or_default().into_iter().map(|t| t["effect"].as_str().unwrap().to_owned());
             all.collect::<Vec<_>>()
         };
-        let mut silent = node(&[("Ready", "Unknown")]);
-        assert_eq!(is_to_be_emptied(&silent), Some(false));
-        let held = taints(&silent, Eviction::Never, Timestamp::UNIX_EPOCH);
+        let mut not_ready = node(&[("Ready", "Unknown")]);
+        assert_eq!(eviction_taint_state(&not_ready), Some(false));
+        let held = taints(&not_ready, Eviction::Never, Timestamp::UNIX_EPOCH);
         assert_eq!(effects(held), ["NoSchedule", "NoSchedule"]);
-        silent["spec"]["taints"] = taints(&silent, Eviction::Now, Timestamp::UNIX_EPOCH).into();
-        assert_eq!(is_to_be_emptied(&silent), Some(true));
-        let taken_back = taints(&silent, Eviction::Never, Timestamp::UNIX_EPOCH);
+        not_ready["spec"]["taints"] = taints(&not_ready, Eviction::Now, Timestamp::UNIX_EPOCH).into();
+        assert_eq!(eviction_taint_state(&not_ready), Some(true));
+        let taken_back = taints(&not_ready, Eviction::Never, Timestamp::UNIX_EPOCH);
         assert_eq!(effects(taken_back), ["NoSchedule", "NoSchedule"], "nobody knows anything any more");
-        assert_eq!(is_to_be_emptied(&node(&[("Ready", "True")])), None);
+        assert_eq!(eviction_taint_state(&node(&[("Ready", "True")])), None);
     }
 
     #[test]
     fn silence_makes_everything_unknown_once() {
-        let silent = node(&[("Ready", "True"), ("DiskPressure", "Unknown")]);
-        let conditions = unknown_conditions(&silent, Timestamp::UNIX_EPOCH).unwrap();
+        let not_ready = node(&[("Ready", "True"), ("DiskPressure", "Unknown")]);
+        let conditions = unknown_conditions(&not_ready, Timestamp::UNIX_EPOCH).unwrap();
         let kinds: Vec<_> =
             conditions.iter().map(|c| (c["type"].as_str().unwrap(), c["reason"].as_str().unwrap())).collect();
         assert_eq!(

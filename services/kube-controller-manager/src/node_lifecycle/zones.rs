@@ -1,5 +1,5 @@
-//! How fast nodes that fell silent may lose their pods: the more of a zone is silent at once, the likelier it is that the
-//! network is at fault, not the nodes. Pure.
+//! Rate-limits evictions per zone. The more nodes of a zone are unhealthy, the more likely the cause is a network
+//! partition. Pure.
 
 use std::collections::{BTreeMap, HashMap};
 use std::time::{Duration, Instant};
@@ -7,79 +7,81 @@ use std::time::{Duration, Instant};
 use apimachinery::meta;
 use serde_json::Value;
 
-/// One node of a zone in this time.
-const USUAL: Duration = Duration::from_secs(10);
-/// One node of a large zone of which most are silent.
-const CAREFUL: Duration = Duration::from_secs(100);
-/// A zone is large beyond this many nodes.
-const LARGE: usize = 50;
+/// Interval between nodes at upstream's default `--node-eviction-rate`.
+const EVICTION_INTERVAL: Duration = Duration::from_secs(10);
+/// Interval at upstream's default `--secondary-node-eviction-rate`, for large zones in partial disruption.
+const SECONDARY_EVICTION_INTERVAL: Duration = Duration::from_secs(100);
+/// Number of nodes above which a zone counts as large.
+const LARGE_ZONE_THRESHOLD: usize = 50;
 
-/// What may happen to a silent node's pods.
+/// The rate limiter's decision about evicting an unhealthy node's pods.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Eviction {
-    /// They may go now.
     Now,
-    /// They may go later; what has begun goes on.
+    /// Ask again after this delay.
     Later(Duration),
-    /// None goes: everything is silent, so nobody knows anything.
+    /// All zones are fully disrupted, so evictions are suspended.
     Never,
 }
 
 #[derive(Clone, Copy, Debug, Default)]
 struct Zone {
     ready: usize,
-    silent: usize,
+    not_ready: usize,
 }
 
 impl Zone {
-    fn is_lost(self) -> bool {
-        self.ready == 0 && self.silent > 0
+    fn is_fully_disrupted(self) -> bool {
+        self.ready == 0 && self.not_ready > 0
     }
 
     fn of(&mut self, ready: bool) -> &mut usize {
-        if ready { &mut self.ready } else { &mut self.silent }
+        if ready { &mut self.ready } else { &mut self.not_ready }
     }
 
-    /// The time between two nodes; a small zone that is mostly silent waits until it is clear what happened.
+    /// Returns the interval between evictions, or `None` for a small zone in partial disruption, which evicts nothing.
     fn interval(self) -> Option<Duration> {
-        match (self.is_mostly_lost() && !self.is_lost(), self.ready + self.silent > LARGE) {
-            (false, _) => Some(USUAL),
-            (true, true) => Some(CAREFUL),
+        match (
+            self.is_partially_disrupted() && !self.is_fully_disrupted(),
+            self.ready + self.not_ready > LARGE_ZONE_THRESHOLD,
+        ) {
+            (false, _) => Some(EVICTION_INTERVAL),
+            (true, true) => Some(SECONDARY_EVICTION_INTERVAL),
             (true, false) => None,
         }
     }
 
-    /// At least 55 % silent, and more than two.
-    fn is_mostly_lost(self) -> bool {
-        self.silent > 2 && self.silent * 100 >= 55 * (self.ready + self.silent)
+    /// Tells whether more than two nodes and at least 55% are not ready.
+    fn is_partially_disrupted(self) -> bool {
+        self.not_ready > 2 && self.not_ready * 100 >= 55 * (self.ready + self.not_ready)
     }
 }
 
 /// A region and a zone in it.
 type Name = (String, String);
 
-/// Both are empty where nodes have no such labels.
+/// Reads the region and zone labels. Missing labels are empty.
 fn zone_of(node: &Value) -> Name {
     let label = |name: &str| meta::label(node, name).unwrap_or_default().to_owned();
     (label("topology.kubernetes.io/region"), label("topology.kubernetes.io/zone"))
 }
 
-/// How the nodes of each zone are, and when its next one may lose its pods.
+/// The health and the next permitted eviction time of each zone.
 #[derive(Debug, Default)]
 pub struct Zones {
-    /// Where each node is, and whether it is ready.
+    /// The zone and readiness of each node.
     nodes: HashMap<String, (Name, bool)>,
     zones: BTreeMap<Name, Zone>,
     next: HashMap<Name, Instant>,
 }
 
-/// What nodes in a zone have to expect: whether everything is silent, and the time between two of them.
-type Outlook = (bool, Option<Duration>);
+/// A flag for the full disruption of all zones, and one zone's eviction interval.
+type EvictionPolicy = (bool, Option<Duration>);
 
 impl Zones {
-    /// Takes in how a node is now, or that it is gone. Returns all silent nodes if something else may happen to them than before, which is seldom:
-    /// to look at them with every change would cost the square of their number.
-    pub fn see(&mut self, name: &str, node: Option<&Value>) -> Vec<String> {
+    /// Records a node's state, or its deletion. Returns all unready nodes if the eviction policy has changed, which is
+    /// rare. Resyncing them on every update would take quadratic time.
+    pub fn observe(&mut self, name: &str, node: Option<&Value>) -> Vec<String> {
         let new = node.map(|node| (zone_of(node), meta::is_condition_true(node, "Ready")));
         let old = match &new {
             Some(new) => self.nodes.insert(name.to_owned(), new.clone()),
@@ -89,37 +91,38 @@ impl Zones {
             return Vec::new();
         }
         let changed: Vec<Name> = [&old, &new].into_iter().flatten().map(|(zone, _)| zone.clone()).collect();
-        let outlook = |zones: &Self| -> Vec<Outlook> { changed.iter().map(|zone| zones.outlook(zone)).collect() };
-        let before = outlook(self);
+        let eviction_policy =
+            |zones: &Self| -> Vec<EvictionPolicy> { changed.iter().map(|zone| zones.eviction_policy(zone)).collect() };
+        let before = eviction_policy(self);
         if let Some((zone, ready)) = old
             && let Some(counted) = self.zones.get_mut(&zone)
         {
             *counted.of(ready) -= 1;
-            if counted.ready + counted.silent == 0 {
+            if counted.ready + counted.not_ready == 0 {
                 self.zones.remove(&zone);
             }
         }
         if let Some((zone, ready)) = new {
             *self.zones.entry(zone).or_default().of(ready) += 1;
         }
-        if before == outlook(self) {
+        if before == eviction_policy(self) {
             return Vec::new();
         }
         self.nodes.iter().filter(|(_, (_, ready))| !ready).map(|(name, _)| name.clone()).collect()
     }
 
-    fn outlook(&self, zone: &Name) -> Outlook {
+    fn eviction_policy(&self, zone: &Name) -> EvictionPolicy {
         let zone = self.zones.get(zone).copied().unwrap_or_default();
-        (self.zones.values().all(|zone| zone.is_lost()), zone.interval())
+        (self.zones.values().all(|zone| zone.is_fully_disrupted()), zone.interval())
     }
 
-    /// Whether this silent node may lose its pods. `begun`: it has been told so before.
-    pub fn ask(&mut self, node: &Value, begun: bool, now: Instant) -> Eviction {
+    /// Applies the rate limit to an unready node. `tainted` is true if it already has the NoExecute taint.
+    pub fn try_evict(&mut self, node: &Value, tainted: bool, now: Instant) -> Eviction {
         let name = zone_of(node);
-        let interval = match self.outlook(&name) {
+        let interval = match self.eviction_policy(&name) {
             (true, _) => return Eviction::Never,
-            _ if begun => return Eviction::Now,
-            (_, None) => return Eviction::Later(CAREFUL),
+            _ if tainted => return Eviction::Now,
+            (_, None) => return Eviction::Later(SECONDARY_EVICTION_INTERVAL),
             (_, Some(interval)) => interval,
         };
         match self.next.get(&name).filter(|next| **next > now) {
@@ -144,9 +147,9 @@ mod tests {
 
     fn zones(of: &[(&str, usize, usize)]) -> Zones {
         let mut zones = Zones::default();
-        for (zone, ready, silent) in of {
-            for n in 0..ready + silent {
-                zones.see(&format!("{zone}{n}"), Some(&node(zone, if n < *ready { "True" } else { "Unknown" })));
+        for (zone, ready, not_ready) in of {
+            for n in 0..ready + not_ready {
+                zones.observe(&format!("{zone}{n}"), Some(&node(zone, if n < *ready { "True" } else { "Unknown" })));
             }
         }
         zones
@@ -154,37 +157,37 @@ mod tests {
 
     #[test]
     fn one_at_a_time_and_none_when_all_are_silent() {
-        let (start, silent) = (Instant::now(), node("a", "Unknown"));
+        let (start, not_ready) = (Instant::now(), node("a", "Unknown"));
         let cases = [
             ("one of two", zones(&[("a", 1, 1)]), Eviction::Now),
             ("the only one", zones(&[("a", 0, 1)]), Eviction::Never),
             ("all", zones(&[("a", 0, 5)]), Eviction::Never),
-            ("most of a small zone", zones(&[("a", 2, 3)]), Eviction::Later(CAREFUL)),
+            ("most of a small zone", zones(&[("a", 2, 3)]), Eviction::Later(SECONDARY_EVICTION_INTERVAL)),
             ("most of a large zone", zones(&[("a", 20, 40)]), Eviction::Now),
             ("a whole zone", zones(&[("a", 0, 5), ("b", 1, 0)]), Eviction::Now),
         ];
         for (what, mut zones, expected) in cases {
-            assert_eq!(zones.ask(&silent, false, start), expected, "{what}");
+            assert_eq!(zones.try_evict(&not_ready, false, start), expected, "{what}");
         }
         let mut zones = zones(&[("a", 10, 2)]);
-        assert_eq!(zones.ask(&silent, false, start), Eviction::Now);
-        assert_eq!(zones.ask(&silent, false, start), Eviction::Later(USUAL));
-        assert_eq!(zones.ask(&silent, true, start), Eviction::Now, "has begun");
-        assert_eq!(zones.ask(&silent, false, start + USUAL), Eviction::Now);
+        assert_eq!(zones.try_evict(&not_ready, false, start), Eviction::Now);
+        assert_eq!(zones.try_evict(&not_ready, false, start), Eviction::Later(EVICTION_INTERVAL));
+        assert_eq!(zones.try_evict(&not_ready, true, start), Eviction::Now, "has begun");
+        assert_eq!(zones.try_evict(&not_ready, false, start + EVICTION_INTERVAL), Eviction::Now);
     }
 
     #[test]
-    fn silent_nodes_are_looked_at_again_when_their_zone_is_better_or_worse_off() {
+    fn unready_nodes_are_resynced_when_zone_health_changes() {
         let mut zones = zones(&[("a", 8, 2)]);
-        let mut see = |n: usize, status: Option<&str>| {
-            zones.see(&format!("a{n}"), status.map(|status| node("a", status)).as_ref()).len()
+        let mut observe = |n: usize, status: Option<&str>| {
+            zones.observe(&format!("a{n}"), status.map(|status| node("a", status)).as_ref()).len()
         };
         assert_eq!(
-            [see(0, Some("True")), see(0, Some("Unknown")), see(1, Some("Unknown")), see(1, None)],
+            [observe(0, Some("True")), observe(0, Some("Unknown")), observe(1, Some("Unknown")), observe(1, None)],
             [0, 0, 0, 0]
         );
-        assert_eq!([see(2, Some("Unknown")), see(3, Some("Unknown"))], [0, 5], "more than half");
-        assert_eq!([see(4, Some("Unknown")), see(5, Some("Unknown")), see(6, Some("Unknown"))], [0, 0, 0]);
-        assert_eq!([see(7, Some("Unknown")), see(7, Some("True"))], [9, 8], "all, and one is back");
+        assert_eq!([observe(2, Some("Unknown")), observe(3, Some("Unknown"))], [0, 5], "more than half");
+        assert_eq!([observe(4, Some("Unknown")), observe(5, Some("Unknown")), observe(6, Some("Unknown"))], [0, 0, 0]);
+        assert_eq!([observe(7, Some("Unknown")), observe(7, Some("True"))], [9, 8], "all, and one is back");
     }
 }

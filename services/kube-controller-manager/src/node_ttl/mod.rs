@@ -1,5 +1,5 @@
-//! ttl-controller: tells each node how long its kubelet may answer from its cache of ConfigMaps and Secrets, in seconds; the
-//! more nodes there are, the longer.
+//! ttl-controller: annotates each node with the seconds for which its kubelet may cache ConfigMaps and Secrets. The TTL
+//! grows with the size of the cluster.
 
 mod plan;
 
@@ -17,7 +17,6 @@ use crate::worker::{self, Next};
 
 const ANNOTATION: &str = "node.alpha.kubernetes.io/ttl";
 
-/// Runs the controller.
 pub async fn run(context: Context) {
     let nodes = context.informers.get(NODES);
     nodes.synced().await;

@@ -1,15 +1,15 @@
-//! Seconds by number of nodes, in steps that overlap so that one node more or less does not change every node. Pure.
+//! Maps the number of nodes to a TTL, with hysteresis to avoid flapping at a boundary. Pure.
 
-/// A step: it ends below the first number of nodes and above the second.
+/// Minimum node count, maximum node count and TTL in seconds.
 const STEPS: [(usize, usize, u32); 5] =
     [(0, 100, 0), (90, 500, 15), (450, 1000, 30), (900, 2000, 60), (1800, usize::MAX, 300)];
 
-/// Where a cluster is.
+/// The current index into [`STEPS`].
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) struct Step(usize);
 
 impl Step {
-    /// Follows the number of nodes; returns whether the answer has changed.
+    /// Adjusts to the number of nodes and returns whether the TTL has changed.
     pub(super) fn follow(&mut self, nodes: usize) -> bool {
         let before = *self;
         while nodes > STEPS[self.0].1 {
@@ -21,7 +21,6 @@ impl Step {
         *self != before
     }
 
-    /// The answer.
     pub(super) fn seconds(self) -> u32 {
         STEPS[self.0].2
     }

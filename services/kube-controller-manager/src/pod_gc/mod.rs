@@ -1,5 +1,5 @@
-//! pod-garbage-collector-controller: removes pods that no kubelet will ever finish: those of vanished nodes, those that
-//! end without ever having had a node or on one that is out of service, and the oldest finished ones when there are too many.
+//! pod-garbage-collector-controller: deletes pods bound to deleted nodes, terminating pods that are unscheduled or on
+//! out-of-service nodes, and terminated pods beyond `--terminated-pod-gc-threshold`.
 
 mod plan;
 
@@ -7,7 +7,7 @@ use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use apimachinery::meta;
+use apimachinery::{meta, tree};
 use client::resource::{NODES, PODS};
 use client::{Change, Client, DeleteParams, Informer, Patch, WorkQueue};
 use jiff::Timestamp;
@@ -17,31 +17,30 @@ use tracing::info;
 
 use crate::context::Context;
 use crate::error::{Error, ignore_not_found};
+use crate::pods;
 use crate::worker::{self, Next};
-use crate::{object, pods};
 
-/// A node may vanish for a moment, when it is deleted and registers again.
-const NODE_ABSENT_FOR: Duration = Duration::from_secs(40);
-/// The queue's key for the count of finished pods; no pod's key lacks a slash.
+/// Time for which a node must be missing, since a deleted node can register again.
+const QUARANTINE: Duration = Duration::from_secs(40);
+/// The queue key for the threshold check. It cannot collide with pod keys, which contain a slash.
 const FINISHED: &str = "finished";
 
 struct Controller {
     client: Client,
     nodes: Informer,
     pods: Informer,
-    /// Finished pods that may stay; 0 for any number.
-    finished_max: usize,
-    /// Since when a node that pods name has not been there.
+    /// Number of terminated pods to keep; 0 keeps all.
+    threshold: usize,
+    /// The time at which each node was first found missing.
     absent: Mutex<HashMap<String, Instant>>,
 }
 
-/// Runs the controller.
 pub async fn run(context: Context) {
     let controller = Arc::new(Controller {
         nodes: context.informers.get(NODES),
         pods: context.informers.get(PODS),
         client: context.client,
-        finished_max: context.finished_pods_max,
+        threshold: context.terminated_pod_gc_threshold,
         absent: Mutex::default(),
     });
     controller.nodes.synced().await;
@@ -61,7 +60,7 @@ pub async fn run(context: Context) {
     let (this, to) = (Arc::clone(&controller), queue.clone());
     worker::on_change(&controller.pods, move |change| {
         let Change::Applied { old, new } = &change else { return };
-        let node = object::text(new, "/spec/nodeName");
+        let node = tree::str_at(new, &["spec", "nodeName"]);
         let lost = || this.nodes.get("", node).is_none_or(|node| plan::is_out_of_service(&node));
         if node.is_empty() && pods::is_terminating(new) || !node.is_empty() && lost() {
             to.add(meta::key(new));
@@ -75,14 +74,14 @@ pub async fn run(context: Context) {
 
 async fn sync(controller: &Controller, key: String) -> Result<Next, Error> {
     if key == FINISHED {
-        for pod in plan::surplus(controller.pods.each(), controller.finished_max) {
+        for pod in plan::surplus(controller.pods.each(), controller.threshold) {
             controller.remove(&pod).await?;
         }
         return Ok(Next::Done);
     }
     let (namespace, name) = meta::split_key(&key);
     let Some(pod) = controller.pods.get(namespace, name) else { return Ok(Next::Done) };
-    let node = object::text(&pod, "/spec/nodeName");
+    let node = tree::str_at(&pod, &["spec", "nodeName"]);
     let found = controller.nodes.get("", node);
     if node.is_empty() || found.is_some() {
         if pods::is_terminating(&pod) && found.is_none_or(|node| plan::is_out_of_service(&node)) {
@@ -92,13 +91,13 @@ async fn sync(controller: &Controller, key: String) -> Result<Next, Error> {
         return Ok(Next::Done);
     }
     let absent_for = controller.absent.lock().entry(node.to_owned()).or_insert_with(Instant::now).elapsed();
-    if absent_for < NODE_ABSENT_FOR {
-        return Ok(Next::After(NODE_ABSENT_FOR - absent_for));
+    if absent_for < QUARANTINE {
+        return Ok(Next::After(QUARANTINE - absent_for));
     }
     if ignore_not_found(controller.client.get(NODES, None, node).await)?.is_some() {
         return Ok(Next::Done);
     }
-    info!("pod {key} is removed: its node {node} no longer exists");
+    info!(pod = %key, node, "deleting pod whose node no longer exists");
     let why = "PodGC: node no longer exists";
     let lost = pods::disruption_target(&pod, "DeletionByPodGC", why, Timestamp::now());
     controller.fail(&pod, vec![lost]).await?;
@@ -107,7 +106,7 @@ async fn sync(controller: &Controller, key: String) -> Result<Next, Error> {
 }
 
 impl Controller {
-    /// Owners must see that the pod did not succeed.
+    /// Sets the phase to Failed, so that the pod's owner sees a terminal state.
     async fn fail(&self, pod: &Value, conditions: Vec<Value>) -> Result<(), Error> {
         if pods::is_finished(pod) {
             return Ok(());

@@ -1,20 +1,20 @@
-//! Which finished pods are too many, and which nodes will end no pod. Pure.
+//! Selects terminated pods for deletion and detects out-of-service nodes. Pure.
 
 use std::cmp::Reverse;
 use std::sync::Arc;
 
-use apimachinery::meta;
+use apimachinery::{meta, tree};
 use serde_json::Value;
 
-use crate::{object, pods};
+use crate::pods;
 
-/// Somebody has said that the node is switched off, and it says nothing to the contrary.
+/// Tells whether the node is not ready and has the out-of-service taint.
 pub fn is_out_of_service(node: &Value) -> bool {
-    let mut taints = object::list(node, "/spec/taints").iter();
+    let mut taints = tree::items(node, &["spec", "taints"]).iter();
     !meta::is_condition_true(node, "Ready") && taints.any(|taint| taint["key"] == "node.kubernetes.io/out-of-service")
 }
 
-/// The finished pods beyond `limit`, which is none if it is 0: first those that were evicted, then the oldest.
+/// Returns the terminated pods beyond `limit`: evicted ones first, then the oldest. A limit of 0 keeps all.
 pub fn surplus(all: impl IntoIterator<Item = Arc<Value>>, limit: usize) -> Vec<Arc<Value>> {
     if limit == 0 {
         return Vec::new();

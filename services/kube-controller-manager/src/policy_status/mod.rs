@@ -1,8 +1,8 @@
-//! validatingadmissionpolicy-status-controller: says which generation of a policy it has seen, and whether its CEL expressions
-//! compile. Upstream's also checks them against the schemas of the resources that the policy matches. Nothing here knows
-//! those types, so `typeChecking`, whose presence says that it was done, stays absent, and a condition says why.
+//! validatingadmissionpolicy-status-controller: reports a policy's observed generation and whether its CEL expressions
+//! compile. Unlike upstream, it does not type-check them against the schemas of the matched resources. It therefore
+//! omits `status.typeChecking` and explains that in a condition.
 
-use apimachinery::{meta, time};
+use apimachinery::{meta, time, tree};
 use cel::{Env, Type};
 use client::{Change, Resource, WorkQueue};
 use serde_json::{Value, json};
@@ -20,7 +20,6 @@ const POLICIES: Resource<'static> = Resource::new(
     false,
 );
 
-/// Runs the controller.
 pub async fn run(context: Context) {
     let policies = context.informers.get(POLICIES);
     policies.synced().await;
@@ -43,16 +42,16 @@ pub async fn run(context: Context) {
     worker::run("validatingadmissionpolicy-status", queue, 5, sync).await;
 }
 
-/// What a policy's expressions may name. All are of types that are known only when there is an object.
+/// The CEL variables of a policy. All are dynamically typed here.
 const VARIABLES: [&str; 7] = ["object", "oldObject", "request", "params", "namespaceObject", "authorizer", "variables"];
 
-/// The status to write, if it differs.
+/// Returns the new status, or `None` if it is up to date.
 fn status(policy: &Value, now: &str) -> Option<Value> {
     let generation = &policy["metadata"]["generation"];
     if policy["status"]["observedGeneration"] == *generation || meta::deletion_timestamp(policy).is_some() {
         return None;
     }
-    let mut conditions = object::list(policy, "/status/conditions").to_vec();
+    let mut conditions = tree::items(policy, &["status", "conditions"]).to_vec();
     let unchecked = json!({
         "type": "TypeChecked", "status": "Unknown", "reason": "NotSupported",
         "message": "this controller does not check the types of CEL expressions",
@@ -63,8 +62,7 @@ fn status(policy: &Value, now: &str) -> Option<Value> {
     Some(json!({"observedGeneration": generation, "conditions": conditions}))
 }
 
-/// Whether all expressions are read without an error. One that only names functions of libraries that are missing here is
-/// given the benefit of the doubt, and named.
+/// Builds the ExpressionsCompiled condition. Calls to unimplemented CEL libraries make it Unknown rather than False.
 fn compiled(policy: &Value) -> Value {
     let env = Env::new(VARIABLES.map(|name| (name, Type::Dyn)));
     let (mut wrong, mut unknown) = (Vec::new(), Vec::new());
@@ -85,7 +83,7 @@ fn compiled(policy: &Value) -> Value {
     json!({"type": "ExpressionsCompiled", "status": status, "reason": reason, "message": message})
 }
 
-/// Where a policy has expressions: lists, and the fields of their members.
+/// The lists in the spec that contain expressions, with the field in each element.
 const EXPRESSIONS: [(&str, &str); 5] = [
     ("matchConditions", "expression"),
     ("variables", "expression"),
@@ -94,10 +92,10 @@ const EXPRESSIONS: [(&str, &str); 5] = [
     ("auditAnnotations", "valueExpression"),
 ];
 
-/// A policy's expressions with their paths.
+/// Returns a policy's expressions with their field paths.
 fn expressions(policy: &Value) -> Vec<(String, &str)> {
     let of = |(list, field): (&str, &str)| {
-        let members = object::list(policy, &format!("/spec/{list}")).iter().enumerate();
+        let members = tree::items(policy, &["spec", list]).iter().enumerate();
         let found =
             members.filter_map(|(i, member)| Some((format!("spec.{list}[{i}].{field}"), member[field].as_str()?)));
         found.collect::<Vec<_>>()

@@ -1,4 +1,4 @@
-//! persistentvolume-binder-controller: gives claims volumes, and says of both what became of them.
+//! persistentvolume-binder-controller: binds PersistentVolumeClaims to PersistentVolumes and maintains their phases.
 
 mod plan;
 #[cfg(test)]
@@ -6,19 +6,18 @@ mod tests;
 
 use std::sync::Arc;
 
-use apimachinery::meta;
-use client::resource::NODES;
+use apimachinery::{meta, tree};
+use client::resource::{NODES, PERSISTENTVOLUMECLAIMS, PERSISTENTVOLUMES};
 use client::{Client, Informer, WorkQueue};
 use serde_json::Value;
 
 use crate::context::Context;
 use crate::error::Error;
 use crate::events::Events;
-use crate::object;
-use crate::resource::{PERSISTENTVOLUMECLAIMS, PERSISTENTVOLUMES, STORAGECLASSES};
+use crate::resource::STORAGECLASSES;
 use crate::worker::{self, Next};
 
-use plan::{Around, Step};
+use plan::{Observed, Step};
 
 struct Controller {
     client: Client,
@@ -27,11 +26,10 @@ struct Controller {
     volumes: Informer,
     classes: Informer,
     nodes: Informer,
-    /// Keys of claims have a slash, names of volumes have none. One worker: two claims must not choose one volume at once.
+    /// Claim keys contain a slash and volume names do not. A single worker keeps claims from racing for a volume.
     queue: WorkQueue<String>,
 }
 
-/// Runs the controller.
 pub async fn run(context: Context) {
     let controller = Arc::new(Controller {
         claims: context.informers.get(PERSISTENTVOLUMECLAIMS),
@@ -49,7 +47,7 @@ pub async fn run(context: Context) {
     worker::on_change(&controller.claims, move |change| {
         let claim = change.object();
         this.queue.add(meta::key(claim));
-        let volume = object::text(claim, "/spec/volumeName");
+        let volume = tree::str_at(claim, &["spec", "volumeName"]);
         if !volume.is_empty() {
             this.queue.add(volume.to_owned());
         }
@@ -57,10 +55,10 @@ pub async fn run(context: Context) {
     let this = Arc::clone(&controller);
     worker::on_change(&controller.volumes, move |change| {
         this.queue.add(meta::name(change.object()).to_owned());
-        this.wake_waiting_claims(meta::name(change.object()));
+        this.enqueue_waiting_claims(meta::name(change.object()));
     });
     let this = Arc::clone(&controller);
-    worker::on_change(&controller.classes, move |_| this.wake_waiting_claims(""));
+    worker::on_change(&controller.classes, move |_| this.enqueue_waiting_claims(""));
     worker::run("persistentvolume-binder", controller.queue.clone(), 1, |key| sync(&controller, key)).await;
 }
 
@@ -68,36 +66,36 @@ async fn sync(controller: &Controller, key: String) -> Result<Next, Error> {
     let Some((namespace, name)) = key.split_once('/') else {
         let Some(volume) = controller.volumes.get("", &key) else { return Ok(Next::Done) };
         let held = &volume["spec"]["claimRef"];
-        let holder = controller.claims.get(object::text(held, "/namespace"), object::text(held, "/name"));
+        let holder = controller.claims.get(tree::str_at(held, &["namespace"]), tree::str_at(held, &["name"]));
         let steps = plan::volume(&volume, holder.as_deref());
-        return controller.carry_out(&volume, steps).await;
+        return controller.apply(&volume, steps).await;
     };
     let Some(claim) = controller.claims.get(namespace, name) else { return Ok(Next::Done) };
     let class = controller.classes.get("", plan::class_of(&claim));
     let node = plan::selected_node(&claim).and_then(|node| controller.nodes.get("", node));
     let (volumes, classes) = (controller.volumes.list(), controller.classes.list());
-    let around = Around {
+    let observed = Observed {
         volumes: &volumes,
         class: class.as_deref(),
         default_class: plan::default_class(&classes),
         node: node.as_deref(),
     };
-    let steps = plan::claim(&claim, &around);
-    controller.carry_out(&claim, steps).await
+    let steps = plan::claim(&claim, &observed);
+    controller.apply(&claim, steps).await
 }
 
 impl Controller {
-    /// Claims without a volume, and the claim that has lost or is about to get this one.
-    fn wake_waiting_claims(&self, volume: &str) {
+    /// Enqueues the claims that have no volume or refer to this one.
+    fn enqueue_waiting_claims(&self, volume: &str) {
         for claim in self.claims.list() {
-            let named = object::text(&claim, "/spec/volumeName");
+            let named = tree::str_at(&claim, &["spec", "volumeName"]);
             if named.is_empty() || named == volume {
                 self.queue.add(meta::key(&claim));
             }
         }
     }
 
-    async fn carry_out(&self, about: &Value, steps: Vec<Step>) -> Result<Next, Error> {
+    async fn apply(&self, about: &Value, steps: Vec<Step>) -> Result<Next, Error> {
         for step in steps {
             match step {
                 Step::Claim(claim) => {
@@ -115,10 +113,10 @@ impl Controller {
                     let name = meta::name(&volume);
                     self.client.update_sub(PERSISTENTVOLUMES, None, name, "status", &volume).await?;
                 }
-                // The volume's informer wakes the claim when the write shows; a claim that waits is woken now.
-                Step::LookAtClaim(key) => self.queue.add(key),
-                Step::NoteClaim(kind, reason, message) | Step::NoteVolume(kind, reason, message) => {
-                    self.events.note(about, kind, reason, message);
+                // Enqueue the waiting claim now instead of relying on a volume update.
+                Step::EnqueueClaim(key) => self.queue.add(key),
+                Step::ClaimEvent(kind, reason, message) | Step::VolumeEvent(kind, reason, message) => {
+                    self.events.record(about, kind, reason, message);
                 }
             }
         }

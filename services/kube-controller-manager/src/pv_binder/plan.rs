@@ -1,15 +1,14 @@
-//! Which claim gets which volume, and what becomes of both. Pure: from a claim or a volume and what is around it to the
-//! objects to write.
+//! Matches claims with volumes and computes the resulting writes. Pure.
 //!
-//! A binding is four writes: the volume names the claim, the volume's phase, the claim names the volume, the claim's phase.
-//! Any of them may be the last before a crash; each look continues with the first that is missing.
+//! A binding takes four writes: the volume's claimRef, the volume's phase, the claim's volumeName and the claim's
+//! phase. The controller can crash after any of them, so each sync resumes at the first missing one.
 
 use std::cmp::Reverse;
 use std::sync::Arc;
 
-use apimachinery::meta;
 use apimachinery::quantity::Quantity;
 use apimachinery::selector::LabelSelector;
+use apimachinery::{meta, tree};
 use serde_json::{Value, json};
 
 use crate::{nodes, object};
@@ -22,32 +21,28 @@ const SELECTED_NODE: &str = "volume.kubernetes.io/selected-node";
 const CLASS: &str = "volume.beta.kubernetes.io/storage-class";
 const NO_PROVISIONER: &str = "kubernetes.io/no-provisioner";
 
-/// One write.
+/// A write to the API.
 #[derive(Debug, PartialEq)]
 pub(super) enum Step {
-    /// Replace the claim.
     Claim(Value),
-    /// Replace the claim's status.
     ClaimStatus(Value),
-    /// Replace the volume.
     Volume(Value),
-    /// Replace the volume's status.
     VolumeStatus(Value),
-    /// Look at this claim as well.
-    LookAtClaim(String),
-    /// An event about the claim.
-    NoteClaim(&'static str, &'static str, String),
-    /// An event about the volume.
-    NoteVolume(&'static str, &'static str, String),
+    /// Enqueue the claim with this key.
+    EnqueueClaim(String),
+    /// Type, reason and message of an event about the claim.
+    ClaimEvent(&'static str, &'static str, String),
+    /// Type, reason and message of an event about the volume.
+    VolumeEvent(&'static str, &'static str, String),
 }
 
-/// The storage class that a claim or volume names, empty for none.
+/// Returns the storage class of a claim or volume, or an empty string.
 pub(super) fn class_of(object: &Value) -> &str {
     meta::annotation(object, CLASS).or(object["spec"]["storageClassName"].as_str()).unwrap_or_default()
 }
 
 fn phase(object: &Value) -> &str {
-    object::text(object, "/status/phase")
+    tree::str_at(object, &["status", "phase"])
 }
 
 fn with_status(object: &Value, change: impl FnOnce(&mut Value)) -> Option<Value> {
@@ -63,19 +58,18 @@ fn with_phase(object: &Value, phase: &str) -> Option<Value> {
     with_status(object, |status| status["phase"] = phase.into())
 }
 
-/// What is around a claim.
-pub(super) struct Around<'a> {
-    /// All volumes.
+/// The cluster state needed to bind a claim.
+pub(super) struct Observed<'a> {
     pub(super) volumes: &'a [Arc<Value>],
-    /// The claim's class, if it names one that is there.
+    /// The claim's StorageClass, if it exists.
     pub(super) class: Option<&'a Value>,
-    /// The class of claims that name none, if there is one.
+    /// The name of the default StorageClass.
     pub(super) default_class: Option<&'a str>,
     /// The node that the scheduler chose for the claim's first pod.
     pub(super) node: Option<&'a Value>,
 }
 
-/// Of classes that are said to be the default one, the newest.
+/// Returns the newest StorageClass that is annotated as the default.
 pub(super) fn default_class(classes: &[Arc<Value>]) -> Option<&str> {
     let marks = ["storageclass.kubernetes.io/is-default-class", "storageclass.beta.kubernetes.io/is-default-class"];
     let is_default = |class: &&Arc<Value>| marks.iter().any(|mark| meta::annotation(class, mark) == Some("true"));
@@ -84,55 +78,55 @@ pub(super) fn default_class(classes: &[Arc<Value>]) -> Option<&str> {
     classes.iter().filter(is_default).max_by_key(newest).map(|class| meta::name(class))
 }
 
-/// The node that the scheduler chose.
+/// Reads the scheduler's selected-node annotation.
 pub(super) fn selected_node(claim: &Value) -> Option<&str> {
     meta::annotation(claim, SELECTED_NODE)
 }
 
-/// What a claim needs next.
-pub(super) fn claim(claim: &Value, around: &Around<'_>) -> Vec<Step> {
+/// Plans one sync of a claim.
+pub(super) fn claim(claim: &Value, observed: &Observed<'_>) -> Vec<Step> {
     if meta::annotation(claim, BIND_COMPLETED).is_some() {
-        return bound_claim(claim, around);
+        return bound_claim(claim, observed);
     }
-    let named = object::text(claim, "/spec/volumeName");
+    let named = tree::str_at(claim, &["spec", "volumeName"]);
     if !named.is_empty() {
-        return claim_of_a_named_volume(claim, named, around);
+        return prebound_claim(claim, named, observed);
     }
-    let waits = around.class.is_some_and(|c| c["volumeBindingMode"] == "WaitForFirstConsumer");
-    let held = around.volumes.iter().find(|v| is_held_for(v, claim) && fits(v, claim));
+    let waits = observed.class.is_some_and(|c| c["volumeBindingMode"] == "WaitForFirstConsumer");
+    let held = observed.volumes.iter().find(|v| is_bound_to(v, claim) && fits(v, claim));
     let found = match held {
         Some(volume) => Some(volume),
-        None if waits && around.node.is_none() => None,
-        None => smallest(claim, around),
+        None if waits && observed.node.is_none() => None,
+        None => smallest(claim, observed),
     };
     if let Some(volume) = found {
         return bind(claim, volume);
     }
-    // A claim that asks for no class has an empty one; this one was made before there was a default.
+    // Assign the default class retroactively if the class is unset. An empty string explicitly requests no class.
     let names_none = claim["spec"]["storageClassName"].is_null() && meta::annotation(claim, CLASS).is_none();
-    if let Some(class) = around.default_class.filter(|_| names_none) {
+    if let Some(class) = observed.default_class.filter(|_| names_none) {
         let mut new = claim.clone();
         new["spec"]["storageClassName"] = class.into();
         return vec![Step::Claim(new)];
     }
     let mut steps: Vec<Step> = with_phase(claim, "Pending").map(Step::ClaimStatus).into_iter().collect();
-    steps.extend(why_pending(claim, around, waits));
+    steps.extend(why_pending(claim, observed, waits));
     steps
 }
 
-fn why_pending(claim: &Value, around: &Around<'_>, waits: bool) -> Vec<Step> {
-    let note = |reason, message: &str| vec![Step::NoteClaim("Normal", reason, message.to_owned())];
-    if waits && around.node.is_none() {
-        return note("WaitForFirstConsumer", "waiting for first consumer to be created before binding");
+fn why_pending(claim: &Value, observed: &Observed<'_>, waits: bool) -> Vec<Step> {
+    let event = |reason, message: &str| vec![Step::ClaimEvent("Normal", reason, message.to_owned())];
+    if waits && observed.node.is_none() {
+        return event("WaitForFirstConsumer", "waiting for first consumer to be created before binding");
     }
-    let provisioner = around.class.map(|class| object::text(class, "/provisioner")).unwrap_or_default();
+    let provisioner = observed.class.map(|class| tree::str_at(class, &["provisioner"])).unwrap_or_default();
     if provisioner.is_empty() || provisioner == NO_PROVISIONER {
         let class = class_of(claim);
-        if !class.is_empty() && around.class.is_none() {
+        if !class.is_empty() && observed.class.is_none() {
             let message = format!("storageclass.storage.k8s.io {class:?} not found");
-            return vec![Step::NoteClaim("Warning", "ProvisioningFailed", message)];
+            return vec![Step::ClaimEvent("Warning", "ProvisioningFailed", message)];
         }
-        return note("FailedBinding", "no persistent volumes available for this claim and no storage class is set");
+        return event("FailedBinding", "no persistent volumes available for this claim and no storage class is set");
     }
     let mut steps = Vec::new();
     if meta::annotation(claim, PROVISIONER) != Some(provisioner) {
@@ -145,67 +139,71 @@ fn why_pending(claim: &Value, around: &Around<'_>, waits: bool) -> Vec<Step> {
         "Waiting for a volume to be created either by the external provisioner '{provisioner}' or manually by the system \
          administrator. If volume creation is delayed, please verify that the provisioner is running and correctly registered."
     );
-    steps.extend(note("ExternalProvisioning", &message));
+    steps.extend(event("ExternalProvisioning", &message));
     steps
 }
 
-fn claim_of_a_named_volume(claim: &Value, named: &str, around: &Around<'_>) -> Vec<Step> {
+fn prebound_claim(claim: &Value, named: &str, observed: &Observed<'_>) -> Vec<Step> {
     let pending = || with_phase(claim, "Pending").map(Step::ClaimStatus).into_iter().collect::<Vec<_>>();
-    let Some(volume) = around.volumes.iter().find(|v| meta::name(v) == named) else { return pending() };
+    let Some(volume) = observed.volumes.iter().find(|v| meta::name(v) == named) else { return pending() };
     let free = volume["spec"]["claimRef"].is_null();
-    if free && let Err(why) = suits(volume, claim) {
+    if free && let Err(why) = check_satisfies(volume, claim) {
         let mut steps = pending();
         let message = format!("Cannot bind to requested volume {named:?}: {why}");
-        steps.push(Step::NoteClaim("Warning", "VolumeMismatch", message));
+        steps.push(Step::ClaimEvent("Warning", "VolumeMismatch", message));
         return steps;
     }
-    if free || is_held_for(volume, claim) {
+    if free || is_bound_to(volume, claim) {
         return bind(claim, volume);
     }
     let mut steps = pending();
     let message = format!("volume {named:?} already bound to a different claim.");
-    steps.push(Step::NoteClaim("Warning", "FailedBinding", message));
+    steps.push(Step::ClaimEvent("Warning", "FailedBinding", message));
     steps
 }
 
-fn bound_claim(claim: &Value, around: &Around<'_>) -> Vec<Step> {
+fn bound_claim(claim: &Value, observed: &Observed<'_>) -> Vec<Step> {
     let lost = |reason, message: &str| {
         let lost = with_phase(claim, "Lost").map(Step::ClaimStatus);
-        let note = lost.is_some().then(|| Step::NoteClaim("Warning", reason, message.to_owned()));
-        lost.into_iter().chain(note).collect()
+        let event = lost.is_some().then(|| Step::ClaimEvent("Warning", reason, message.to_owned()));
+        lost.into_iter().chain(event).collect()
     };
-    let named = object::text(claim, "/spec/volumeName");
-    let Some(volume) = around.volumes.iter().find(|v| meta::name(v) == named) else {
+    let named = tree::str_at(claim, &["spec", "volumeName"]);
+    let Some(volume) = observed.volumes.iter().find(|v| meta::name(v) == named) else {
         return lost("ClaimLost", "Bound claim has lost its PersistentVolume. Data on the volume is lost!");
     };
-    if volume["spec"]["claimRef"].is_null() || is_held_for(volume, claim) {
+    if volume["spec"]["claimRef"].is_null() || is_bound_to(volume, claim) {
         return bind(claim, volume);
     }
     lost("ClaimMisbound", "Two claims are bound to the same volume, this one is bound incorrectly")
 }
 
-/// The volume names this claim; by uid, or by a name that somebody wrote in advance.
-fn is_held_for(volume: &Value, claim: &Value) -> bool {
+/// Tells whether the volume is bound to this claim by UID or pre-bound by name.
+fn is_bound_to(volume: &Value, claim: &Value) -> bool {
     let held = &volume["spec"]["claimRef"];
-    let uid = held["uid"].as_str().unwrap_or_default();
+    let uid = tree::str_at(held, &["uid"]);
     held["name"] == meta::name(claim)
         && held["namespace"] == meta::namespace(claim)
         && (uid.is_empty() || uid == meta::uid(claim))
 }
 
-fn capacity(object: &Value, pointer: &str) -> Quantity {
-    Quantity::parse(object::text(object, pointer)).unwrap_or(Quantity::ZERO)
+fn capacity(volume: &Value) -> Quantity {
+    Quantity::parse(tree::str_at(volume, &["spec", "capacity", "storage"])).unwrap_or(Quantity::ZERO)
+}
+
+fn requested_storage(claim: &Value) -> Quantity {
+    Quantity::parse(tree::str_at(claim, &["spec", "resources", "requests", "storage"])).unwrap_or(Quantity::ZERO)
 }
 
 fn mode(object: &Value) -> &str {
     object["spec"]["volumeMode"].as_str().unwrap_or("Filesystem")
 }
 
-/// Whether a volume is what the claim asks for; else what is wrong with it.
-fn suits(volume: &Value, claim: &Value) -> Result<(), &'static str> {
-    let asked = object::list(claim, "/spec/accessModes");
-    let offered = object::list(volume, "/spec/accessModes");
-    if capacity(volume, "/spec/capacity/storage") < capacity(claim, "/spec/resources/requests/storage") {
+/// Checks capacity, class, volume mode and access modes. The error is upstream's message.
+fn check_satisfies(volume: &Value, claim: &Value) -> Result<(), &'static str> {
+    let asked = tree::items(claim, &["spec", "accessModes"]);
+    let offered = tree::items(volume, &["spec", "accessModes"]);
+    if capacity(volume) < requested_storage(claim) {
         return Err("requested PV is too small");
     }
     if class_of(volume) != class_of(claim) {
@@ -226,25 +224,25 @@ fn fits(volume: &Value, claim: &Value) -> bool {
         selector => LabelSelector::from_object(selector),
     };
     meta::deletion_timestamp(volume).is_none()
-        && suits(volume, claim).is_ok()
+        && check_satisfies(volume, claim).is_ok()
         && selector.is_ok_and(|s| s.matches(meta::labels(volume)))
 }
 
-/// The smallest free volume that is what the claim asks for and that its node can reach.
-fn smallest<'a>(claim: &Value, around: &Around<'a>) -> Option<&'a Arc<Value>> {
-    let reachable = |volume: &Value| match (around.node, &volume["spec"]["nodeAffinity"]["required"]) {
+/// Finds the smallest available volume that satisfies the claim and is accessible from the selected node.
+fn smallest<'a>(claim: &Value, observed: &Observed<'a>) -> Option<&'a Arc<Value>> {
+    let reachable = |volume: &Value| match (observed.node, &volume["spec"]["nodeAffinity"]["required"]) {
         (Some(node), required) if required.is_object() => {
             let affinity = json!({"requiredDuringSchedulingIgnoredDuringExecution": required});
-            nodes::accepted_by(&json!({"affinity": {"nodeAffinity": affinity}}), node)
+            nodes::matches_node_affinity(&json!({"affinity": {"nodeAffinity": affinity}}), node)
         }
         _ => true,
     };
     let free = |v: &&Arc<Value>| v["spec"]["claimRef"].is_null() && phase(v) == "Available";
-    let candidates = around.volumes.iter().filter(free).filter(|v| fits(v, claim) && reachable(v));
-    candidates.min_by_key(|v| (capacity(v, "/spec/capacity/storage"), meta::name(v).to_owned()))
+    let candidates = observed.volumes.iter().filter(free).filter(|v| fits(v, claim) && reachable(v));
+    candidates.min_by_key(|v| (capacity(v), meta::name(v).to_owned()))
 }
 
-/// The first missing write of a binding, and those that do not depend on it.
+/// Returns the first missing write of a binding, plus those that do not depend on it.
 fn bind(claim: &Value, volume: &Value) -> Vec<Step> {
     let held = &volume["spec"]["claimRef"];
     if held["uid"] != meta::uid(claim) {
@@ -261,9 +259,9 @@ fn bind(claim: &Value, volume: &Value) -> Vec<Step> {
     let mut steps: Vec<Step> = with_phase(volume, "Bound").map(Step::VolumeStatus).into_iter().collect();
     let name = meta::name(volume);
     let completed = meta::annotation(claim, BIND_COMPLETED).is_some();
-    if object::text(claim, "/spec/volumeName") != name || !completed {
+    if tree::str_at(claim, &["spec", "volumeName"]) != name || !completed {
         let mut new = claim.clone();
-        if object::text(claim, "/spec/volumeName").is_empty() {
+        if tree::str_at(claim, &["spec", "volumeName"]).is_empty() {
             meta::set_annotation(&mut new, BOUND_BY_CONTROLLER, "yes");
         }
         meta::set_annotation(&mut new, BIND_COMPLETED, "yes");
@@ -274,7 +272,7 @@ fn bind(claim: &Value, volume: &Value) -> Vec<Step> {
     let bound = with_status(claim, |status| {
         status["phase"] = "Bound".into();
         status["accessModes"] = volume["spec"]["accessModes"].clone();
-        // A volume that has grown under its claim is the expansion's business.
+        // Set the capacity only once. Later changes belong to volume expansion.
         if status["capacity"].is_null() {
             status["capacity"] = volume["spec"]["capacity"].clone();
         }
@@ -283,25 +281,25 @@ fn bind(claim: &Value, volume: &Value) -> Vec<Step> {
     steps
 }
 
-/// What a volume needs next. `holder` is the claim of the name that the volume is held for.
+/// Plans one sync of a volume. `holder` is the claim with the name in the volume's claimRef.
 pub(super) fn volume(volume: &Value, holder: Option<&Value>) -> Vec<Step> {
     let to = |phase: &str| with_phase(volume, phase).map(Step::VolumeStatus).into_iter().collect::<Vec<_>>();
     let held = &volume["spec"]["claimRef"];
     if held.is_null() {
         return to("Available");
     }
-    let key = format!("{}/{}", object::text(held, "/namespace"), object::text(held, "/name"));
-    let uid = object::text(held, "/uid");
+    let key = format!("{}/{}", tree::str_at(held, &["namespace"]), tree::str_at(held, &["name"]));
+    let uid = tree::str_at(held, &["uid"]);
     if uid.is_empty() {
         let mut steps = to("Available");
-        steps.push(Step::LookAtClaim(key));
+        steps.push(Step::EnqueueClaim(key));
         return steps;
     }
     match holder.filter(|claim| meta::uid(claim) == uid) {
         None => released(volume),
-        Some(claim) if object::text(claim, "/spec/volumeName") == meta::name(volume) => to("Bound"),
-        Some(claim) if object::text(claim, "/spec/volumeName").is_empty() => vec![Step::LookAtClaim(key)],
-        // The claim chose another volume: let go of it.
+        Some(claim) if tree::str_at(claim, &["spec", "volumeName"]) == meta::name(volume) => to("Bound"),
+        Some(claim) if tree::str_at(claim, &["spec", "volumeName"]).is_empty() => vec![Step::EnqueueClaim(key)],
+        // The claim is bound to another volume, so unbind this one.
         Some(_) => {
             let mut new = volume.clone();
             if meta::annotation(volume, BOUND_BY_CONTROLLER).is_some() {
@@ -317,11 +315,11 @@ pub(super) fn volume(volume: &Value, holder: Option<&Value>) -> Vec<Step> {
     }
 }
 
-/// The claim is gone. Retained volumes wait for people; deleting is the business of whoever provisioned.
+/// Applies the reclaim policy after the claim is deleted. Deleting the volume is left to the external provisioner.
 fn released(volume: &Value) -> Vec<Step> {
     let external =
         meta::annotation(volume, "pv.kubernetes.io/provisioned-by").is_some() || volume["spec"]["csi"].is_object();
-    let policy = object::text(volume, "/spec/persistentVolumeReclaimPolicy");
+    let policy = tree::str_at(volume, &["spec", "persistentVolumeReclaimPolicy"]);
     if policy == "Retain" || policy.is_empty() || external {
         return with_phase(volume, "Released").map(Step::VolumeStatus).into_iter().collect();
     }
@@ -334,6 +332,6 @@ fn released(volume: &Value) -> Vec<Step> {
         status["message"] = message.into();
     });
     let reason = if policy == "Delete" { "VolumeFailedDelete" } else { "VolumeFailedRecycle" };
-    let note = failed.is_some().then(|| Step::NoteVolume("Warning", reason, message.to_owned()));
-    failed.map(Step::VolumeStatus).into_iter().chain(note).collect()
+    let event = failed.is_some().then(|| Step::VolumeEvent("Warning", reason, message.to_owned()));
+    failed.map(Step::VolumeStatus).into_iter().chain(event).collect()
 }

@@ -2,7 +2,7 @@ use std::sync::Arc;
 
 use serde_json::{Value, json};
 
-use super::plan::{Around, Step, claim, default_class, volume};
+use super::plan::{Observed, Step, claim, default_class, volume};
 
 fn a_volume(name: &str, size: &str, change: impl Fn(&mut Value)) -> Arc<Value> {
     let mut volume = json!({
@@ -26,7 +26,7 @@ fn a_claim(change: impl Fn(&mut Value)) -> Value {
 }
 
 fn decide(of: &Value, volumes: &[Arc<Value>], class: Option<Value>, node: Option<Value>) -> Vec<Step> {
-    claim(of, &Around { volumes, class: class.as_ref(), default_class: None, node: node.as_ref() })
+    claim(of, &Observed { volumes, class: class.as_ref(), default_class: None, node: node.as_ref() })
 }
 
 /// The volume that the first step binds, or the reason of the event.
@@ -35,7 +35,7 @@ fn outcome(steps: &[Step]) -> String {
         .iter()
         .find_map(|step| match step {
             Step::Volume(volume) => Some(volume["metadata"]["name"].as_str().unwrap().to_owned()),
-            Step::NoteClaim(_, reason, _) => Some((*reason).to_owned()),
+            Step::ClaimEvent(_, reason, _) => Some((*reason).to_owned()),
             _ => None,
         })
         .unwrap_or_default()
@@ -98,7 +98,7 @@ fn bindings_are_completed_from_any_point() {
     for _ in 0..10 {
         let steps = decide(&pvc, &volumes, Some(class.clone()), None);
         // Crash after every single write: only the first step is done.
-        let Some(step) = steps.into_iter().find(|s| !matches!(s, Step::LookAtClaim(_))) else { break };
+        let Some(step) = steps.into_iter().find(|s| !matches!(s, Step::EnqueueClaim(_))) else { break };
         match step {
             Step::Volume(new) | Step::VolumeStatus(new) => volumes[0] = Arc::new(new),
             Step::Claim(new) | Step::ClaimStatus(new) => pvc = new,
@@ -137,7 +137,7 @@ fn volumes_follow_their_claims() {
     assert_eq!(phase(volume(&held("claim"), Some(&named("v")))).as_deref(), Some("Bound"));
     assert_eq!(phase(volume(&held("claim"), None)).as_deref(), Some("Released"));
     assert_eq!(phase(volume(&held("earlier"), Some(&named("v")))).as_deref(), Some("Released"));
-    assert!(matches!(&volume(&held("claim"), Some(&named("")))[0], Step::LookAtClaim(key) if key == "n/c"));
+    assert!(matches!(&volume(&held("claim"), Some(&named("")))[0], Step::EnqueueClaim(key) if key == "n/c"));
     let let_go = volume(&held("claim"), Some(&named("other")));
     assert!(matches!(&let_go[0], Step::Volume(v) if v["spec"]["claimRef"].get("uid").is_none()));
     let mut gone = Value::clone(&held("claim"));
@@ -161,7 +161,7 @@ fn claims_get_the_default_class_that_came_after_them() {
 
     let without = |value: Value| a_claim(|c| c["spec"]["storageClassName"] = value.clone());
     let given = |of: &Value, volumes: &[Arc<Value>]| {
-        let steps = claim(of, &Around { volumes, class: None, default_class: default, node: None });
+        let steps = claim(of, &Observed { volumes, class: None, default_class: default, node: None });
         steps.into_iter().find_map(|step| match step {
             Step::Claim(claim) => Some(claim["spec"]["storageClassName"].clone()),
             _ => None,

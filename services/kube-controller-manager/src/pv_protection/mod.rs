@@ -1,17 +1,16 @@
-//! persistentvolume-protection-controller: a volume that is bound to a claim stays until it is not.
+//! persistentvolume-protection-controller: blocks the deletion of a PersistentVolume while it is bound.
 
-use apimachinery::meta;
+use apimachinery::{meta, tree};
 use client::WorkQueue;
+use client::resource::PERSISTENTVOLUMES;
 
 use crate::context::Context;
 use crate::error::Error;
-use crate::resource::PERSISTENTVOLUMES;
+use crate::protection;
 use crate::worker::{self, Next};
-use crate::{object, protection};
 
 const FINALIZER: &str = "kubernetes.io/pv-protection";
 
-/// Runs the controller.
 pub async fn run(context: Context) {
     let volumes = context.informers.get(PERSISTENTVOLUMES);
     volumes.synced().await;
@@ -20,7 +19,7 @@ pub async fn run(context: Context) {
     worker::on_change(&volumes, move |change| to.add(meta::key(change.object())));
     let sync = async |name: String| -> Result<Next, Error> {
         let Some(volume) = volumes.get("", &name) else { return Ok(Next::Done) };
-        let plan = protection::plan(&volume, FINALIZER, object::text(&volume, "/status/phase") == "Bound");
+        let plan = protection::plan(&volume, FINALIZER, tree::str_at(&volume, &["status", "phase"]) == "Bound");
         protection::apply(&context.client, PERSISTENTVOLUMES, &volume, plan).await?;
         Ok(Next::Done)
     };

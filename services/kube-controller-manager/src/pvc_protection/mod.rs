@@ -1,19 +1,17 @@
-//! persistentvolumeclaim-protection-controller: a claim that a pod uses stays until the pod is done with it.
+//! persistentvolumeclaim-protection-controller: blocks the deletion of a claim while a pod uses it.
 
-use apimachinery::meta;
-use client::resource::PODS;
+use apimachinery::{meta, tree};
+use client::resource::{PERSISTENTVOLUMECLAIMS, PODS};
 use client::{Change, WorkQueue};
 use serde_json::Value;
 
 use crate::context::Context;
 use crate::error::Error;
-use crate::resource::PERSISTENTVOLUMECLAIMS;
 use crate::worker::{self, Next};
-use crate::{object, pods, protection};
+use crate::{pods, protection};
 
 const FINALIZER: &str = "kubernetes.io/pvc-protection";
 
-/// Runs the controller.
 pub async fn run(context: Context) {
     let (claims, all) = (context.informers.get(PERSISTENTVOLUMECLAIMS), context.informers.get(PODS));
     claims.synced().await;
@@ -40,9 +38,9 @@ pub async fn run(context: Context) {
     worker::run("pvc-protection", queue, 2, sync).await;
 }
 
-/// A pod that no node has yet, or that has ended, holds nothing.
+/// Tells whether a pod protects its claims. Unscheduled and terminated pods do not.
 fn uses(pod: &Value) -> bool {
-    !object::text(pod, "/spec/nodeName").is_empty() && !pods::is_finished(pod)
+    !tree::str_at(pod, &["spec", "nodeName"]).is_empty() && !pods::is_finished(pod)
 }
 
 #[cfg(test)]

@@ -1,5 +1,5 @@
-//! replicaset-controller and replicationcontroller-controller: keep the asked number of pods of a template running.
-//! The two kinds differ in their selector and in what their status has room for.
+//! replicaset-controller and replicationcontroller-controller: maintain the desired number of pods. The two kinds
+//! differ only in their selector and status fields.
 
 mod plan;
 mod ranking;
@@ -8,8 +8,8 @@ mod tests;
 
 use std::sync::Arc;
 
-use apimachinery::meta;
 use apimachinery::selector::LabelSelector;
+use apimachinery::{meta, tree};
 use client::resource::{PODS, REPLICASETS};
 use client::{Change, Client, Informer, Resource, WorkQueue};
 use jiff::Timestamp;
@@ -17,9 +17,9 @@ use serde_json::Value;
 
 use crate::context::Context;
 use crate::error::Error;
+use crate::owners;
 use crate::pod_control::{self, PodControl};
 use crate::worker::{self, Next};
-use crate::{object, owners};
 
 use plan::Action;
 
@@ -32,12 +32,11 @@ struct Controller {
     pods: Arc<PodControl>,
 }
 
-/// Runs the controller of ReplicaSets.
 pub async fn run(context: Context) {
     run_for(context, REPLICASETS).await;
 }
 
-/// Runs the controller of one of the two kinds.
+/// Runs the controller for either ReplicaSets or ReplicationControllers.
 pub async fn run_for(context: Context, resource: Resource<'static>) {
     let controller = Controller {
         sets: context.informers.get(resource),
@@ -61,10 +60,10 @@ pub async fn run_for(context: Context, resource: Resource<'static>) {
     worker::run(resource.plural, queue, WORKERS, |key| sync(&controller, key)).await;
 }
 
-/// A ReplicationController's selector is a plain map; one without any selects nothing.
+/// Parses the selector. A ReplicationController's is a plain map, which selects nothing if it is empty.
 fn selector(set: &Value) -> Result<LabelSelector, Error> {
     if meta::kind(set) == "ReplicationController" {
-        let map = object::map(set, "/spec/selector").filter(|map| !map.is_empty());
+        let map = tree::map_at(set, &["spec", "selector"]).filter(|map| !map.is_empty());
         return Ok(map.map_or_else(LabelSelector::nothing, LabelSelector::from_map));
     }
     LabelSelector::from_object(&set["spec"]["selector"])
@@ -76,7 +75,7 @@ async fn sync(controller: &Controller, key: String) -> Result<Next, Error> {
     let Some(set) = controller.sets.get(namespace, name) else { return Ok(Next::Done) };
     let selector = selector(&set)?;
     let claim = owners::claim(&set, controller.pods.candidates(&set), |pod| selector.matches(meta::labels(pod)));
-    let pods = owners::carry_out(&controller.client, &set, controller.resource, PODS, claim).await?;
+    let pods = owners::apply(&controller.client, &set, controller.resource, PODS, claim).await?;
 
     let now = Timestamp::now();
     let mut failure = None;
@@ -110,11 +109,11 @@ async fn sync(controller: &Controller, key: String) -> Result<Next, Error> {
 }
 
 impl Controller {
-    /// Pods of all sets with the same controller, for the victims' ranking.
+    /// Returns the pods of all ReplicaSets with the same controller, for ranking during scale-down.
     fn related_pods(&self, set: &Value) -> Vec<Arc<Value>> {
         let pods = self.pods.pods();
         let Some(controller) = meta::controller_of(set) else { return pods.by_owner_uid(meta::uid(set)) };
-        let siblings = self.sets.by_owner_uid(object::text(controller, "/uid"));
+        let siblings = self.sets.by_owner_uid(tree::str_at(controller, &["uid"]));
         siblings.iter().flat_map(|sibling| pods.by_owner_uid(meta::uid(sibling))).collect()
     }
 }

@@ -1,21 +1,21 @@
-//! What a ReplicaSet does about its pods, and what it says about them. Pure.
+//! Computes a ReplicaSet's scaling action and status. Pure.
 
 use std::sync::Arc;
 use std::time::Duration;
 
-use apimachinery::meta;
 use apimachinery::selector::LabelSelector;
 use apimachinery::time;
+use apimachinery::{meta, tree};
 use jiff::Timestamp;
 use serde_json::{Value, json};
 
 use crate::pods::{self, Availability};
 use crate::{clock, object};
 
-/// Most pods that one pass creates or deletes.
+/// Maximum number of pods that one sync creates or deletes.
 const BURST: usize = 500;
 
-/// What to do about the number of pods.
+/// The number of pods to create or delete.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Action {
     Nothing,
@@ -23,7 +23,7 @@ pub(super) enum Action {
     Delete(usize),
 }
 
-/// Compares wanted with active pods.
+/// Compares `spec.replicas` with the number of active pods.
 pub(super) fn manage(set: &Value, owned: &[Arc<Value>]) -> Action {
     let wanted = usize::try_from(replicas(set)).unwrap_or(0);
     let active = owned.iter().filter(|pod| pods::is_active(pod)).count();
@@ -35,20 +35,21 @@ pub(super) fn manage(set: &Value, owned: &[Arc<Value>]) -> Action {
 }
 
 fn replicas(set: &Value) -> i64 {
-    object::int(set, "/spec/replicas").unwrap_or(1)
+    tree::int_at(set, &["spec", "replicas"]).unwrap_or(1)
 }
 
-/// The status to write, if it differs, and when it will change by time alone.
+/// The new status if it has changed, and the delay until the next pod becomes available.
 #[derive(Debug)]
 pub(super) struct Outcome {
     pub(super) status: Option<Value>,
     pub(super) next: Option<Duration>,
 }
 
-/// Counts pods. `failure` is the reason and message of what went wrong in this pass, if anything did.
+/// Computes the status. `failure` is the reason and message for the ReplicaFailure condition.
 pub(super) fn status(set: &Value, owned: &[Arc<Value>], failure: Option<(&str, String)>, now: Timestamp) -> Outcome {
-    let min_ready = object::int(set, "/spec/minReadySeconds").unwrap_or(0);
-    let template = LabelSelector::from_map(object::map(set, "/spec/template/metadata/labels").unwrap_or(&NO_LABELS));
+    let min_ready = tree::int_at(set, &["spec", "minReadySeconds"]).unwrap_or(0);
+    let template =
+        LabelSelector::from_map(tree::map_at(set, &["spec", "template", "metadata", "labels"]).unwrap_or(&NO_LABELS));
     let (mut active, mut labelled, mut ready, mut available, mut terminating) = (0, 0, 0, 0, 0);
     let mut next: Option<Timestamp> = None;
     for pod in owned.iter().filter(|pod| !pods::is_finished(pod)) {
@@ -85,11 +86,11 @@ pub(super) fn status(set: &Value, owned: &[Arc<Value>], failure: Option<(&str, S
 static NO_LABELS: std::sync::LazyLock<serde_json::Map<String, Value>> = std::sync::LazyLock::new(serde_json::Map::new);
 
 fn conditions(set: &Value, failure: Option<(&str, String)>, now: Timestamp) -> Vec<Value> {
-    let mut conditions = object::list(set, "/status/conditions").to_vec();
+    let mut conditions = tree::items(set, &["status", "conditions"]).to_vec();
     match failure {
         Some((reason, message)) => {
             let new = json!({"type": "ReplicaFailure", "status": "True", "reason": reason, "message": message});
-            // A failure that lasts keeps its first message, or each retry would be a write.
+            // Keep the first message of a persistent failure, or every retry would update the status.
             let known = object::find_condition(&conditions, "ReplicaFailure").map(|c| &c["reason"]);
             if known != Some(&new["reason"]) {
                 object::set_condition(&mut conditions, new, &time::rfc3339(now));
@@ -100,11 +101,11 @@ fn conditions(set: &Value, failure: Option<(&str, String)>, now: Timestamp) -> V
     conditions
 }
 
-/// Equal, where the API leaves out a zero.
+/// Compares two statuses, treating omitted counts as zero.
 fn same(new: &Value, old: &Value) -> bool {
     let counts = ["replicas", "fullyLabeledReplicas", "readyReplicas", "availableReplicas", "observedGeneration"];
-    let count = |status: &Value, field: &str| status[field].as_i64().unwrap_or(0);
+    let count = |status: &Value, field: &str| tree::int_at(status, &[field]).unwrap_or(0);
     counts.iter().chain(&["terminatingReplicas"]).all(|field| count(new, field) == count(old, field))
         && !old["replicas"].is_null()
-        && object::list(new, "/conditions") == object::list(old, "/conditions")
+        && tree::items(new, &["conditions"]) == tree::items(old, &["conditions"])
 }

@@ -1,18 +1,18 @@
-//! Which pods go first when there are too many: upstream's order, so that users and tests find what they expect.
+//! Ranks pods for deletion during scale-down, in upstream's order.
 
 use std::cmp::Ordering;
 use std::collections::HashMap;
 use std::sync::Arc;
 
-use apimachinery::meta;
+use apimachinery::{meta, tree};
 use jiff::Timestamp;
 use serde_json::Value;
 
-use crate::{clock, object, pods};
+use crate::{clock, pods};
 
 const DELETION_COST: &str = "controller.kubernetes.io/pod-deletion-cost";
 
-/// The `count` pods to delete among the active ones. `related` are the pods of all sets of the same workload.
+/// Selects `count` active pods to delete. `related` are the pods of all ReplicaSets with the same controller.
 pub(super) fn victims(owned: &[Arc<Value>], related: &[Arc<Value>], count: usize, now: Timestamp) -> Vec<Arc<Value>> {
     let mut per_node: HashMap<&str, usize> = HashMap::new();
     for pod in related.iter().filter(|pod| pods::is_active(pod)) {
@@ -26,17 +26,17 @@ pub(super) fn victims(owned: &[Arc<Value>], related: &[Arc<Value>], count: usize
 }
 
 fn node(pod: &Value) -> &str {
-    object::text(pod, "/spec/nodeName")
+    tree::str_at(pod, &["spec", "nodeName"])
 }
 
-/// What the order looks at, most important first.
+/// The sort criteria, most significant first.
 struct Rank {
     assigned: bool,
     phase: u8,
     ready: bool,
     cost: i32,
-    neighbours: usize,
-    /// Bucket of the time since it became ready, where that is known.
+    colocated: usize,
+    /// Logarithmic time since the pod became ready, if known.
     ready_age: Option<u32>,
     restarts: i64,
     age: Option<u32>,
@@ -44,22 +44,22 @@ struct Rank {
 }
 
 impl Rank {
-    fn of(pod: &Value, neighbours: usize, now: Timestamp) -> Rank {
-        let created = clock::parse(object::text(pod, "/metadata/creationTimestamp"));
+    fn of(pod: &Value, colocated: usize, now: Timestamp) -> Rank {
+        let created = clock::parse(tree::str_at(pod, &["metadata", "creationTimestamp"]));
         Rank {
             assigned: !node(pod).is_empty(),
-            phase: match object::text(pod, "/status/phase") {
+            phase: match tree::str_at(pod, &["status", "phase"]) {
                 "Running" => 2,
                 "Unknown" => 1,
                 _ => 0,
             },
             ready: pods::is_ready(pod),
             cost: meta::annotation(pod, DELETION_COST).and_then(|cost| cost.parse().ok()).unwrap_or(0),
-            neighbours,
+            colocated,
             ready_age: pods::ready_since(pod).map(|since| bucket(since, now)),
-            restarts: object::list(pod, "/status/containerStatuses")
+            restarts: tree::items(pod, &["status", "containerStatuses"])
                 .iter()
-                .filter_map(|c| c["restartCount"].as_i64())
+                .filter_map(|c| tree::int_at(c, &["restartCount"]))
                 .max()
                 .unwrap_or(0),
             age: created.map(|created| bucket(created, now)),
@@ -74,7 +74,7 @@ impl Rank {
             .then(self.phase.cmp(&other.phase))
             .then(self.ready.cmp(&other.ready))
             .then(self.cost.cmp(&other.cost))
-            .then(other.neighbours.cmp(&self.neighbours))
+            .then(other.colocated.cmp(&self.colocated))
             .then(younger_first(self.ready_age, other.ready_age))
             .then(other.restarts.cmp(&self.restarts))
             .then(younger_first(self.age, other.age))
@@ -82,7 +82,7 @@ impl Rank {
     }
 }
 
-/// A pod of unknown age goes first, then the younger one.
+/// Orders unknown ages first, then younger before older.
 fn younger_first(a: Option<u32>, b: Option<u32>) -> Ordering {
     match (a, b) {
         (Some(a), Some(b)) => a.cmp(&b),
@@ -90,8 +90,8 @@ fn younger_first(a: Option<u32>, b: Option<u32>) -> Ordering {
     }
 }
 
-/// Ages are compared by their order of magnitude in base two, so that pods of one batch are told apart by uid and a
-/// scale-down does not always hit the newest node.
+/// Returns the base-2 logarithm of an age. Pods of similar age are then ordered by UID, so that a scale-down does not
+/// always hit the newest node.
 fn bucket(since: Timestamp, now: Timestamp) -> u32 {
     let nanos = u128::try_from(now.duration_since(since).as_nanos()).unwrap_or(0);
     nanos.checked_ilog2().map_or(0, |log| log + 1)

@@ -34,7 +34,7 @@ fn set(replicas: i64) -> Value {
 
 #[test]
 fn the_least_valuable_pod_goes_first() {
-    // Each case: what makes the first pod go before an ordinary one.
+    // Each case makes the first pod rank before an ordinary one for deletion.
     type Change = fn(&mut Value);
     let cases: &[(&str, Change)] = &[
         ("unassigned", |p| p["spec"]["nodeName"] = "".into()),
@@ -109,17 +109,17 @@ fn status_counts_and_wakes_for_availability() {
 #[test]
 fn expectations_are_exact() {
     let (expected, start) = (Expectations::default(), Instant::now());
-    expected.created("set", "a", start);
-    expected.deleted("set", "b", start);
+    expected.expect_creation("set", "a", start);
+    expected.expect_deletion("set", "b", start);
     assert!(expected.pending("set", start).is_some());
     assert!(expected.pending("other", start).is_none());
 
-    expected.seen(&pod("b", |_| {}));
-    expected.seen(&pod("a", |_| {}));
+    expected.observe(&pod("b", |_| {}));
+    expected.observe(&pod("a", |_| {}));
     assert!(expected.pending("set", start).is_some(), "b is there, but not yet terminating");
-    expected.seen(&pod("b", |p| p["metadata"]["deletionTimestamp"] = "2026-01-01T00:00:00Z".into()));
+    expected.observe(&pod("b", |p| p["metadata"]["deletionTimestamp"] = "2026-01-01T00:00:00Z".into()));
     assert!(expected.pending("set", start).is_none());
 
-    expected.created("set", "missed", start);
+    expected.expect_creation("set", "missed", start);
     assert!(expected.pending("set", start + Duration::from_secs(61)).is_none());
 }

@@ -1,10 +1,9 @@
-//! replicationcontroller-controller: the ReplicaSet's rules for the older kind.
+//! replicationcontroller-controller: runs the ReplicaSet controller on ReplicationControllers.
 
 use crate::context::Context;
 use crate::replicaset;
 use crate::resource::REPLICATIONCONTROLLERS;
 
-/// Runs the controller.
 pub async fn run(context: Context) {
     replicaset::run_for(context, REPLICATIONCONTROLLERS).await;
 }

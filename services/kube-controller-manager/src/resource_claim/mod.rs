@@ -1,5 +1,5 @@
-//! resourceclaim-controller: makes the claims for devices that pods describe by templates, and takes pods that are done off
-//! the claims that they held; a claim that nobody holds gives its devices back.
+//! resourceclaim-controller: creates ResourceClaims from the templates that pods refer to, removes terminated pods from
+//! `status.reservedFor`, and deallocates claims without consumers.
 
 mod plan;
 #[cfg(test)]
@@ -7,7 +7,7 @@ mod tests;
 
 use std::sync::Arc;
 
-use apimachinery::meta;
+use apimachinery::{meta, tree};
 use client::resource::PODS;
 use client::{Client, DeleteParams, Informer, Patch, WorkQueue};
 use serde_json::{Value, json};
@@ -16,7 +16,6 @@ use self::plan::{Claim, Step};
 use crate::context::Context;
 use crate::error::{Error, ignore_not_found};
 use crate::events::Events;
-use crate::object;
 use crate::resource::{RESOURCECLAIMS, RESOURCECLAIMTEMPLATES};
 use crate::worker::{self, Next};
 
@@ -32,7 +31,6 @@ struct Controller {
     templates: Informer,
 }
 
-/// Runs the controller.
 pub async fn run(context: Context) {
     let controller = Arc::new(Controller {
         pods: context.informers.get(PODS),
@@ -48,7 +46,7 @@ pub async fn run(context: Context) {
     let to = queue.clone();
     worker::on_change(&controller.pods, move |change| {
         let pod = change.object();
-        if object::list(pod, "/spec/resourceClaims").is_empty() {
+        if tree::items(pod, &["spec", "resourceClaims"]).is_empty() {
             return;
         }
         to.add(format!("{POD}{}", meta::key(pod)));
@@ -61,7 +59,7 @@ pub async fn run(context: Context) {
         let claim = change.object();
         to.add(format!("{CLAIM}{}", meta::key(claim)));
         if let Some(owner) = meta::controller_of(claim).filter(|owner| owner["kind"] == "Pod") {
-            to.add(format!("{POD}{}/{}", meta::namespace(claim), object::text(owner, "/name")));
+            to.add(format!("{POD}{}/{}", meta::namespace(claim), tree::str_at(owner, &["name"])));
         }
     });
     let (this, to) = (Arc::clone(&controller), queue.clone());
@@ -73,7 +71,7 @@ pub async fn run(context: Context) {
             }
         }
     });
-    // One claim is made once: passes over one pod and over its claims never run together.
+    // A single worker serializes the syncs of a pod and its claims, which avoids duplicate claims.
     worker::run("resource-claim", queue, 1, |key| sync(&controller, key)).await;
 }
 
@@ -104,25 +102,26 @@ impl Controller {
                     Err(error) => return Err(self.failed(&pod, &entry, &error.to_string())),
                 },
                 Err(missing) => {
-                    // Its template wakes us.
+                    // The pod is enqueued again when the template is created.
                     self.failed(&pod, &entry, &missing);
                     continue;
                 }
             };
             made.push(json!({"name": entry, "resourceClaimName": name}));
         }
-        let known = object::list(&pod, "/status/resourceClaimStatuses");
+        let known = tree::items(&pod, &["status", "resourceClaimStatuses"]);
         if made.iter().any(|status| !known.contains(status)) {
             let patch = json!({"metadata": {"uid": meta::uid(&pod)}, "status": {"resourceClaimStatuses": made}});
-            let answer = self.client.patch(PODS, Some(namespace), name, Some("status"), &Patch::Strategic(patch)).await;
-            ignore_not_found(answer)?;
+            let response =
+                self.client.patch(PODS, Some(namespace), name, Some("status"), &Patch::Strategic(patch)).await;
+            ignore_not_found(response)?;
         }
         Ok(())
     }
 
     fn failed(&self, pod: &Value, entry: &str, why: &str) -> Error {
         let message = format!("PodResourceClaim {entry}: {why}");
-        self.events.note(pod, "Warning", "FailedResourceClaimCreation", message.clone());
+        self.events.record(pod, "Warning", "FailedResourceClaimCreation", message.clone());
         Error::Object(message)
     }
 
@@ -135,8 +134,8 @@ impl Controller {
             Some(Step::Status(status)) => {
                 let mut new = Value::clone(&claim);
                 new["status"] = status;
-                let answer = self.client.update_sub(RESOURCECLAIMS, Some(namespace), name, "status", &new).await;
-                ignore_not_found(answer)?;
+                let response = self.client.update_sub(RESOURCECLAIMS, Some(namespace), name, "status", &new).await;
+                ignore_not_found(response)?;
             }
             Some(Step::Finalizers(finalizers)) => {
                 let metadata = json!({"uid": meta::uid(&claim), "resourceVersion": meta::resource_version(&claim),
@@ -145,8 +144,8 @@ impl Controller {
                 ignore_not_found(self.client.patch(RESOURCECLAIMS, Some(namespace), name, None, &patch).await)?;
             }
             Some(Step::Delete) => {
-                let only_this = DeleteParams { uid: Some(meta::uid(&claim).to_owned()), ..DeleteParams::default() };
-                ignore_not_found(self.client.delete(RESOURCECLAIMS, Some(namespace), name, &only_this).await)?;
+                let preconditions = DeleteParams { uid: Some(meta::uid(&claim).to_owned()), ..DeleteParams::default() };
+                ignore_not_found(self.client.delete(RESOURCECLAIMS, Some(namespace), name, &preconditions).await)?;
             }
         }
         Ok(())

@@ -1,42 +1,41 @@
-//! Which claims a pod needs, and what a claim needs next. Pure.
+//! Computes the ResourceClaims of a pod and the next write for a claim. Pure.
 
 use std::sync::Arc;
 
-use apimachinery::meta;
+use apimachinery::{meta, tree};
 use serde_json::{Value, json};
 
-use crate::{object, pods};
+use crate::pods;
 
-/// Keeps an allocated claim until its devices are given back.
+/// Blocks the deletion of a claim until it is deallocated.
 pub(super) const FINALIZER: &str = "resource.kubernetes.io/delete-protection";
-/// Which of its pod's claims a generated claim is.
-pub(super) const ENTRY: &str = "resource.kubernetes.io/pod-claim-name";
+/// The annotation that links a generated claim to its entry in the pod's `spec.resourceClaims`.
+pub(super) const POD_CLAIM_NAME: &str = "resource.kubernetes.io/pod-claim-name";
 
-/// One claim of a pod.
+/// The generated claim for one entry of a pod.
 #[derive(Debug, PartialEq)]
 pub(super) enum Claim {
-    /// Has this name.
+    /// The name of the existing claim.
     Exists(String),
-    /// To be made.
     Create(Value),
 }
 
-/// The claims that a pod describes by templates, by the names that the pod has for them; an error says what is missing.
+/// Returns the claim for each of a pod's template entries, by entry name. An error names a missing template.
 pub(super) fn claims(
     pod: &Value,
     owned: &[Arc<Value>],
     template: impl Fn(&str) -> Option<Arc<Value>>,
 ) -> Vec<(String, Result<Claim, String>)> {
-    let entries = object::list(pod, "/spec/resourceClaims").iter();
+    let entries = tree::items(pod, &["spec", "resourceClaims"]).iter();
     let described = entries.filter_map(|entry| {
-        let name = object::text(entry, "/resourceClaimTemplateName");
-        (!name.is_empty()).then(|| (object::text(entry, "/name"), name))
+        let name = tree::str_at(entry, &["resourceClaimTemplateName"]);
+        (!name.is_empty()).then(|| (tree::str_at(entry, &["name"]), name))
     });
     described
         .map(|(entry, name)| {
             let found = owned.iter().find(|claim| {
                 meta::is_controlled_by(claim, pod)
-                    && meta::annotation(claim, ENTRY) == Some(entry)
+                    && meta::annotation(claim, POD_CLAIM_NAME) == Some(entry)
                     && meta::deletion_timestamp(claim).is_none()
             });
             let claim = match (found, template(name)) {
@@ -65,58 +64,56 @@ fn generated(pod: &Value, entry: &str, template: &Value) -> Value {
             meta::metadata_mut(&mut claim).remove(field);
         }
     }
-    meta::set_annotation(&mut claim, ENTRY, entry);
+    meta::set_annotation(&mut claim, POD_CLAIM_NAME, entry);
     claim
 }
 
-/// The templates that a pod names.
+/// Iterates over the names of the templates that a pod refers to.
 pub(super) fn templates_of(pod: &Value) -> impl Iterator<Item = &str> {
-    let entries = object::list(pod, "/spec/resourceClaims").iter();
-    entries.map(|entry| object::text(entry, "/resourceClaimTemplateName")).filter(|name| !name.is_empty())
+    let entries = tree::items(pod, &["spec", "resourceClaims"]).iter();
+    entries.map(|entry| tree::str_at(entry, &["resourceClaimTemplateName"])).filter(|name| !name.is_empty())
 }
 
-/// The names of a pod's claims: those it names, and those that were made for it.
+/// Iterates over the names of a pod's claims, both referenced and generated.
 pub(super) fn claims_of(pod: &Value) -> impl Iterator<Item = &str> {
-    let entries = object::list(pod, "/spec/resourceClaims").iter();
-    let statuses = object::list(pod, "/status/resourceClaimStatuses").iter();
-    entries.chain(statuses).map(|entry| object::text(entry, "/resourceClaimName")).filter(|name| !name.is_empty())
+    let entries = tree::items(pod, &["spec", "resourceClaims"]).iter();
+    let statuses = tree::items(pod, &["status", "resourceClaimStatuses"]).iter();
+    entries.chain(statuses).map(|entry| tree::str_at(entry, &["resourceClaimName"])).filter(|name| !name.is_empty())
 }
 
-/// Whether a pod will never use its claims (again): it has ended, or it goes without ever having had a node.
+/// Tells whether a pod no longer needs its claims: it has terminated, or was deleted before being scheduled.
 pub(super) fn is_done(pod: &Value) -> bool {
-    pods::is_finished(pod) || pods::is_terminating(pod) && object::text(pod, "/spec/nodeName").is_empty()
+    pods::is_finished(pod) || pods::is_terminating(pod) && tree::str_at(pod, &["spec", "nodeName"]).is_empty()
 }
 
-/// The next write about a claim.
+/// The next write to a claim.
 #[derive(Debug, PartialEq)]
 pub(super) enum Step {
-    /// Of its status.
     Status(Value),
-    /// Of its finalizers.
     Finalizers(Vec<String>),
-    /// Its end.
     Delete,
 }
 
-/// Decides. `pod` looks up a pod of the claim's namespace, `around` are all of them.
-pub(super) fn step(claim: &Value, pod: impl Fn(&str) -> Option<Arc<Value>>, around: &[Arc<Value>]) -> Option<Step> {
-    let reserved = object::list(claim, "/status/reservedFor");
+/// Plans one sync of a claim. `pod` looks up a pod in its namespace, and `candidates` are the pods there that have
+/// claims.
+pub(super) fn step(claim: &Value, pod: impl Fn(&str) -> Option<Arc<Value>>, candidates: &[Arc<Value>]) -> Option<Step> {
+    let reserved = tree::items(claim, &["status", "reservedFor"]);
     let holds = |entry: &&Value| {
-        // What is not a pod is somebody else's to take off.
-        let is_pod = object::text(entry, "/apiGroup").is_empty() && entry["resource"] == "pods";
-        let found = || pod(object::text(entry, "/name")).filter(|pod| entry["uid"] == meta::uid(pod));
+        // Consumers other than pods are left to their own controllers.
+        let is_pod = tree::str_at(entry, &["apiGroup"]).is_empty() && entry["resource"] == "pods";
+        let found = || pod(tree::str_at(entry, &["name"])).filter(|pod| entry["uid"] == meta::uid(pod));
         !is_pod || found().is_some_and(|pod| !is_done(&pod))
     };
     let mut holders: Vec<Value> = reserved.iter().filter(holds).cloned().collect();
     let allocated = claim["status"]["allocation"].is_object();
     if allocated && meta::deletion_timestamp(claim).is_none() {
-        holders.extend(unreserved(claim, reserved, around));
+        holders.extend(unreserved(claim, reserved, candidates));
     }
     let protected = meta::finalizers(claim).contains(&FINALIZER);
     if holders != reserved || allocated && protected && holders.is_empty() {
         let mut status = claim["status"].clone();
         if holders.is_empty() {
-            // Nobody holds it, so whoever is next may have other devices.
+            // Deallocate an unreserved claim, so that the next consumer can get other devices.
             let fields = status.as_object_mut()?;
             fields.remove("reservedFor");
             if protected {
@@ -128,25 +125,25 @@ pub(super) fn step(claim: &Value, pod: impl Fn(&str) -> Option<Arc<Value>>, arou
         }
         return Some(Step::Status(status));
     }
-    // One that stays keeps it: the scheduler sets it just before it allocates, and would find its claim changed.
+    // Remove the finalizer only on deletion. The scheduler adds it just before allocating, and would get a conflict.
     if protected && !allocated && holders.is_empty() && meta::deletion_timestamp(claim).is_some() {
         let others = meta::finalizers(claim).into_iter().filter(|finalizer| *finalizer != FINALIZER);
         return Some(Step::Finalizers(others.map(str::to_owned).collect()));
     }
     let owner = meta::controller_of(claim).filter(|owner| owner["kind"] == "Pod")?;
-    let found = pod(object::text(owner, "/name")).filter(|pod| owner["uid"] == meta::uid(pod));
+    let found = pod(tree::str_at(owner, &["name"])).filter(|pod| owner["uid"] == meta::uid(pod));
     let over = found.is_some_and(|pod| is_done(&pod));
     (over && holders.is_empty() && meta::deletion_timestamp(claim).is_none()).then_some(Step::Delete)
 }
 
-/// Pods that were given a node past the scheduler, and so were never entered.
-fn unreserved(claim: &Value, reserved: &[Value], around: &[Arc<Value>]) -> Vec<Value> {
+/// Returns reservations for pods that bypassed the scheduler and therefore have none.
+fn unreserved(claim: &Value, reserved: &[Value], candidates: &[Arc<Value>]) -> Vec<Value> {
     let uses = |pod: &&Arc<Value>| {
-        !object::text(pod, "/spec/nodeName").is_empty()
+        !tree::str_at(pod, &["spec", "nodeName"]).is_empty()
             && !is_done(pod)
             && claims_of(pod).any(|name| name == meta::name(claim))
             && !reserved.iter().any(|entry| entry["uid"] == meta::uid(pod))
     };
     let entry = |pod: &Arc<Value>| json!({"name": meta::name(pod), "resource": "pods", "uid": meta::uid(pod)});
-    around.iter().filter(uses).map(entry).collect()
+    candidates.iter().filter(uses).map(entry).collect()
 }

@@ -1,4 +1,4 @@
-//! From a template to a claim, and from a claim's last pod to free devices.
+//! Tests of claim generation, reservation and deallocation.
 
 use std::sync::Arc;
 
@@ -70,8 +70,8 @@ fn devices_come_back_with_the_last_pod() {
         (claim(false, false, false), None, None, "new"),
     ];
     for (claim, pod, expected, why) in cases {
-        let around: Vec<Arc<Value>> = pod.into_iter().cloned().collect();
-        assert_eq!(step(&claim, |_| pod.cloned(), &around), expected, "{why}");
+        let candidates: Vec<Arc<Value>> = pod.into_iter().cloned().collect();
+        assert_eq!(step(&claim, |_| pod.cloned(), &candidates), expected, "{why}");
     }
 }
 

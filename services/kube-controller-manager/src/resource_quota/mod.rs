@@ -1,5 +1,5 @@
-//! resourcequota-controller: says how much of each quota is used. Admission enforces; this puts right what admission
-//! cannot see: what went away, what finished, what a user wrote into the status.
+//! resourcequota-controller: recomputes the usage of each ResourceQuota. Admission enforces quotas and charges new
+//! objects. This controller accounts for deletions, terminated pods and manual edits of the status.
 
 mod plan;
 #[cfg(test)]
@@ -16,30 +16,31 @@ use jiff::Timestamp;
 use parking_lot::Mutex;
 use serde_json::Value;
 
-use crate::clock;
-use crate::context::{Context, Informers};
+use crate::context::Context;
 use crate::error::Error;
+use crate::informers::Informers;
 use crate::resource::RESOURCEQUOTAS;
 use crate::resources::Resources;
 use crate::worker::{self, Next};
+use crate::{clock, volumes};
 
 use plan::Charged;
 use usage::Usage;
 
-/// Changes gather for this long: a namespace that fills with pods is counted a few times, not once per pod.
-const GATHER: Duration = Duration::from_millis(200);
-/// By then the objects for which a quota was charged are there to be counted, or will never be.
-const ARRIVAL: Duration = Duration::from_secs(10);
+/// Changes are coalesced for this long, so that a burst of pods causes only a few recounts.
+const COALESCE_DELAY: Duration = Duration::from_millis(200);
+/// Time after which an object that admission has charged is either cached or was never created.
+const CHARGE_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// What has happened to a quota since it was counted.
+/// The changes to a quota since its last recount.
 #[derive(Default)]
 struct Ledger {
-    /// When its usage changed last.
+    /// Time of the last change of `status.used`.
     charged: Option<Instant>,
-    /// When the objects were counted last.
+    /// Time of the last recount.
     counted: Timestamp,
-    /// What objects used that went, or that use less.
-    gone: Usage,
+    /// Usage released by deleted or shrunk objects.
+    released: Usage,
 }
 
 struct Controller {
@@ -48,12 +49,11 @@ struct Controller {
     informers: Informers,
     resources: Arc<Resources>,
     queue: WorkQueue<String>,
-    gathering: Mutex<HashSet<String>>,
-    /// By the quota's key.
+    coalescing: Mutex<HashSet<String>>,
+    /// Keyed by the quota's `namespace/name`.
     ledgers: Mutex<HashMap<String, Ledger>>,
 }
 
-/// Runs the controller.
 pub async fn run(context: Context) {
     context.resources.start().await;
     let controller = Arc::new(Controller {
@@ -62,7 +62,7 @@ pub async fn run(context: Context) {
         informers: context.informers,
         resources: context.resources,
         queue: WorkQueue::new(),
-        gathering: Mutex::default(),
+        coalescing: Mutex::default(),
         ledgers: Mutex::default(),
     });
     controller.quotas.synced().await;
@@ -73,7 +73,7 @@ pub async fn run(context: Context) {
             if old["status"]["used"] != new["status"]["used"] {
                 this.ledgers.lock().entry(key.clone()).or_default().charged = Some(Instant::now());
             }
-            this.soon(key);
+            this.enqueue_coalesced(key);
         }
         Change::Deleted(quota) => drop(this.ledgers.lock().remove(&meta::key(&quota))),
         Change::Applied { new, .. } => this.queue.add(meta::key(&new)),
@@ -85,9 +85,9 @@ pub async fn run(context: Context) {
             if !namespace.is_empty() && concerns_quotas(resource.group, resource.plural, &change) {
                 for quota in this.quotas.list_namespace(&namespace) {
                     let key = meta::key(&quota);
-                    let gone = freed(&quota, resource.group, resource.plural, &change);
-                    usage::add(&mut this.ledgers.lock().entry(key.clone()).or_default().gone, gone);
-                    this.soon(key);
+                    let released = freed(&quota, resource.group, resource.plural, &change);
+                    usage::add(&mut this.ledgers.lock().entry(key.clone()).or_default().released, released);
+                    this.enqueue_coalesced(key);
                 }
             }
         }
@@ -95,19 +95,19 @@ pub async fn run(context: Context) {
     worker::run("resourcequota", controller.queue.clone(), 5, |key| sync(&controller, key)).await;
 }
 
-/// Coming and going always counts; a change only if it is one of what is used.
+/// Tells whether a change can affect usage. Additions and deletions always can.
 fn concerns_quotas(group: &str, plural: &str, change: &Change) -> bool {
     let Change::Applied { old: Some(old), new } = change else { return true };
     let now = Timestamp::now();
     let counts = |object: &Value| {
-        let classes = plan::attributes_classes(object).map(str::to_owned);
+        let classes = volumes::attributes_classes(object).map(str::to_owned);
         let ends = object["spec"]["activeDeadlineSeconds"].clone();
-        (usage::of(group, plural, object, now), usage::leaves(object), ends, classes)
+        (usage::of(group, plural, object, now), usage::counted_until(object), ends, classes)
     };
     counts(old) != counts(new)
 }
 
-/// What a change gives back to a quota.
+/// Returns the usage that a change releases from a quota.
 fn freed(quota: &Value, group: &str, plural: &str, change: &Change) -> Usage {
     let now = Timestamp::now();
     let uses = |object: &Value| plan::uses(quota, group, plural, object, now);
@@ -123,14 +123,14 @@ fn freed(quota: &Value, group: &str, plural: &str, change: &Change) -> Usage {
 }
 
 impl Controller {
-    fn soon(self: &Arc<Self>, key: String) {
-        if !self.gathering.lock().insert(key.clone()) {
+    fn enqueue_coalesced(self: &Arc<Self>, key: String) {
+        if !self.coalescing.lock().insert(key.clone()) {
             return;
         }
         let this = Arc::clone(self);
         tokio::spawn(async move {
-            tokio::time::sleep(GATHER).await;
-            this.gathering.lock().remove(&key);
+            tokio::time::sleep(COALESCE_DELAY).await;
+            this.coalescing.lock().remove(&key);
             this.queue.add(key);
         });
     }
@@ -144,31 +144,31 @@ async fn sync(controller: &Controller, key: String) -> Result<Next, Error> {
     }
     let mut objects = Vec::new();
     for (group, plural) in plan::kinds(&quota) {
-        // A kind that the server does not have has no objects.
+        // A resource that is not served has no objects.
         let Some(resource) = controller.resources.of_plural(&group, &plural) else { continue };
         let informer = controller.informers.get(resource);
         informer.synced().await;
         objects.push(((group, plural), informer.each_in(namespace)));
     }
     let now = Timestamp::now();
-    let (gone, counted, charged) = {
+    let (released, counted, charged) = {
         let mut ledgers = controller.ledgers.lock();
         let ledger = ledgers.entry(key.clone()).or_default();
-        let charged = ledger.charged.map(|at| at + ARRIVAL).filter(|arrived| *arrived > Instant::now());
-        (ledger.gone.clone(), ledger.counted, charged)
+        let charged = ledger.charged.map(|at| at + CHARGE_TIMEOUT).filter(|arrived| *arrived > Instant::now());
+        (ledger.released.clone(), ledger.counted, charged)
     };
-    let count = plan::count(&quota, objects, charged.map(|_| Charged { gone: gone.clone(), counted }), now);
+    let count = plan::count(&quota, objects, charged.map(|_| Charged { released: released.clone(), counted }), now);
     if let Some(status) = count.status {
         let mut new = Value::clone(&quota);
         new["status"] = status;
         controller.client.update_sub(RESOURCEQUOTAS, Some(namespace), name, "status", &new).await?;
     }
     if let Some(ledger) = controller.ledgers.lock().get_mut(&key) {
-        usage::take(&mut ledger.gone, &gone);
+        usage::take(&mut ledger.released, &released);
         ledger.counted = now;
     }
-    // Only after that moment, not at it.
-    let leaves = count.next.map(|then| clock::until(now, then) + Duration::from_millis(1));
-    let arrived = charged.filter(|_| count.awaits).map(|at| at.saturating_duration_since(Instant::now()));
-    Ok([leaves, arrived].into_iter().flatten().min().map_or(Next::Done, Next::After))
+    // The pod still counts at the deadline itself, so requeue just after it.
+    let counted_until = count.next.map(|then| clock::until(now, then) + Duration::from_millis(1));
+    let arrived = charged.filter(|_| count.has_pending_charges).map(|at| at.saturating_duration_since(Instant::now()));
+    Ok([counted_until, arrived].into_iter().flatten().min().map_or(Next::Done, Next::After))
 }

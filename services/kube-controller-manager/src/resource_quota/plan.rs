@@ -1,19 +1,20 @@
-//! What of a quota is used. Pure.
+//! Computes the status of a ResourceQuota. Pure.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use apimachinery::quantity::Quantity;
+use apimachinery::tree;
 use jiff::Timestamp;
 use serde_json::{Map, Value, json};
 
 use super::usage::{self, Usage};
-use crate::object;
+use crate::volumes;
 
 /// A resource by group and plural.
 pub(super) type Kind = (String, String);
 
-/// The resources whose objects a quota counts.
+/// Returns the resources whose objects a quota counts.
 pub(super) fn kinds(quota: &Value) -> BTreeSet<Kind> {
     let core = |plural: &str| (String::new(), plural.to_owned());
     let kind = |name: &String| {
@@ -30,31 +31,31 @@ pub(super) fn kinds(quota: &Value) -> BTreeSet<Kind> {
             _ => core("pods"),
         }
     };
-    object::map(quota, "/spec/hard").into_iter().flatten().map(|(name, _)| kind(name)).collect()
+    tree::map_at(quota, &["spec", "hard"]).into_iter().flatten().map(|(name, _)| kind(name)).collect()
 }
 
-/// What is known of a quota that has been charged lately. Admission charges it before the object is there to be counted,
-/// so no less is used than before but for what has gone meanwhile.
+/// The state of a recently charged quota. Admission charges before the object exists, so a recount may lower the usage
+/// only by what has been released since.
 #[derive(Clone, Debug)]
 pub(super) struct Charged {
-    /// What objects used that went, or that use less.
-    pub(super) gone: Usage,
-    /// When the objects were counted before.
+    /// Usage released by deleted or shrunk objects.
+    pub(super) released: Usage,
+    /// Time of the previous recount.
     pub(super) counted: Timestamp,
 }
 
-/// What a count has found.
+/// The result of a recount.
 #[derive(Debug, Default)]
 pub(super) struct Count {
-    /// The status to write, if it differs.
+    /// The new status, or `None` if it is unchanged.
     pub(super) status: Option<Value>,
-    /// More is said to be used than was found.
-    pub(super) awaits: bool,
-    /// When a pod stops to count although nothing happens to it.
+    /// True if the status includes charges for objects that have not been observed yet.
+    pub(super) has_pending_charges: bool,
+    /// The earliest time at which a terminating pod stops counting.
     pub(super) next: Option<Timestamp>,
 }
 
-/// What an object uses of a quota.
+/// Returns an object's usage under a quota, which is empty outside the quota's scopes.
 pub(super) fn uses(quota: &Value, group: &str, plural: &str, object: &Value, now: Timestamp) -> Usage {
     if !is_in_scopes(quota, group, plural, object) {
         return Usage::new();
@@ -65,7 +66,7 @@ pub(super) fn uses(quota: &Value, group: &str, plural: &str, object: &Value, now
     uses
 }
 
-/// Counts. `objects` has those of each of [`kinds`]; `charged` is for a quota that has been lately.
+/// Recounts a quota. `objects` covers each of [`kinds`], and `charged` is set if admission charged it recently.
 pub(super) fn count<Objects>(
     quota: &Value,
     objects: impl IntoIterator<Item = (Kind, Objects)>,
@@ -79,34 +80,34 @@ where
     for ((group, plural), all) in objects {
         for object in all {
             let uses = uses(quota, &group, &plural, &object, now);
-            let leaves = usage::leaves(&object).filter(|_| plural == "pods" && !uses.is_empty());
-            if let (Some(then), Some(charged)) = (leaves, &mut charged)
+            let counted_until = usage::counted_until(&object).filter(|_| plural == "pods" && !uses.is_empty());
+            if let (Some(then), Some(charged)) = (counted_until, &mut charged)
                 && (charged.counted..now).contains(&then)
             {
-                usage::add(&mut charged.gone, usage::of(&group, &plural, &object, then));
+                usage::add(&mut charged.released, usage::of(&group, &plural, &object, then));
             }
-            next = [next, leaves.filter(|then| *then >= now)].into_iter().flatten().min();
+            next = [next, counted_until.filter(|then| *then >= now)].into_iter().flatten().min();
             usage::add(&mut sum, uses);
         }
     }
-    let hard = object::map(quota, "/spec/hard").cloned().unwrap_or_default();
-    let mut awaits = false;
+    let hard = tree::map_at(quota, &["spec", "hard"]).cloned().unwrap_or_default();
+    let mut has_pending_charges = false;
     let mut amount = |name: &String| {
         let found = sum.get(name).copied().unwrap_or(Quantity::ZERO);
         let left = charged.as_ref().and_then(|charged| {
             let before = Quantity::parse(quota["status"]["used"][name].as_str()?).ok()?;
-            Some(before.sub(charged.gone.get(name).copied().unwrap_or(Quantity::ZERO)))
+            Some(before.sub(charged.released.get(name).copied().unwrap_or(Quantity::ZERO)))
         });
         let used = left.filter(|left| *left > found);
-        awaits |= used.is_some();
+        has_pending_charges |= used.is_some();
         used.unwrap_or(found).to_string()
     };
     let used: Map<String, Value> = hard.keys().map(|name| (name.clone(), amount(name).into())).collect();
     let settled = same(&hard, &quota["status"]["hard"]) && same(&used, &quota["status"]["used"]);
-    Count { status: (!settled).then(|| json!({"hard": hard, "used": used})), awaits, next }
+    Count { status: (!settled).then(|| json!({"hard": hard, "used": used})), has_pending_charges, next }
 }
 
-/// Equal amounts under equal names, however they are written.
+/// Compares two resource lists by value, ignoring the notation of quantities.
 fn same(new: &Map<String, Value>, old: &Value) -> bool {
     let amount = |value: &Value| value.as_str().and_then(|text| Quantity::parse(text).ok());
     old.as_object().is_some_and(|old| {
@@ -114,43 +115,38 @@ fn same(new: &Map<String, Value>, old: &Value) -> bool {
     })
 }
 
-/// Whether all of the quota's scopes apply to an object: those of pods, and one of claims.
+/// Tells whether an object matches all of the quota's scopes.
 pub(super) fn is_in_scopes(quota: &Value, group: &str, plural: &str, object: &Value) -> bool {
     let kind = if group.is_empty() { plural } else { "" };
-    let plain = object::list(quota, "/spec/scopes").iter().filter_map(Value::as_str);
+    let plain = tree::items(quota, &["spec", "scopes"]).iter().filter_map(Value::as_str);
     let mut plain = plain.map(|scope| applies(kind, object, scope, "Exists", &[]));
     let selected = |expression: &Value| {
-        let (scope, operator) = (object::text(expression, "/scopeName"), object::text(expression, "/operator"));
-        applies(kind, object, scope, operator, object::list(expression, "/values"))
+        let (scope, operator) = (tree::str_at(expression, &["scopeName"]), tree::str_at(expression, &["operator"]));
+        applies(kind, object, scope, operator, tree::items(expression, &["values"]))
     };
-    plain.all(|applies| applies) && object::list(quota, "/spec/scopeSelector/matchExpressions").iter().all(selected)
+    plain.all(|applies| applies)
+        && tree::items(quota, &["spec", "scopeSelector", "matchExpressions"]).iter().all(selected)
 }
 
 fn applies(kind: &str, object: &Value, scope: &str, operator: &str, values: &[Value]) -> bool {
-    let ends = object::int(object, "/spec/activeDeadlineSeconds").is_some_and(|seconds| seconds >= 0);
+    let ends = tree::int_at(object, &["spec", "activeDeadlineSeconds"]).is_some_and(|seconds| seconds >= 0);
     match (kind, scope) {
         ("pods", "Terminating") => ends,
         ("pods", "NotTerminating") => !ends,
         ("pods", "BestEffort") => is_best_effort(object),
         ("pods", "NotBestEffort") => !is_best_effort(object),
-        ("pods", "PriorityClass") => is_named(&[object::text(object, "/spec/priorityClassName")], operator, values),
+        ("pods", "PriorityClass") => {
+            is_named(&[tree::str_at(object, &["spec", "priorityClassName"])], operator, values)
+        }
         ("pods", "CrossNamespacePodAffinity") => crosses_namespaces(object),
-        ("persistentvolumeclaims", "VolumeAttributesClass") => is_named(&attributes_classes(object), operator, values),
+        ("persistentvolumeclaims", "VolumeAttributesClass") => {
+            is_named(&volumes::attributes_classes(object), operator, values)
+        }
         _ => false,
     }
 }
 
-/// The VolumeAttributesClasses that a claim has, had, or is about to have.
-pub(super) fn attributes_classes(claim: &Value) -> [&str; 3] {
-    let names = [
-        "/spec/volumeAttributesClassName",
-        "/status/currentVolumeAttributesClassName",
-        "/status/modifyVolumeStatus/targetVolumeAttributesClassName",
-    ];
-    names.map(|name| object::text(claim, name))
-}
-
-/// Whether one of the names is chosen; an empty one is none.
+/// Evaluates a scope selector requirement against class names. Empty names count as unset.
 fn is_named(names: &[&str], operator: &str, values: &[Value]) -> bool {
     let mut names = names.iter().filter(|name| !name.is_empty()).peekable();
     let is_among = |name: &&str| values.iter().any(|value| value == *name);
@@ -163,9 +159,10 @@ fn is_named(names: &[&str], operator: &str, values: &[Value]) -> bool {
     }
 }
 
-/// Nothing asks for CPU or memory.
+/// Tells whether the pod has no CPU or memory requests or limits.
 fn is_best_effort(pod: &Value) -> bool {
-    let containers = object::list(pod, "/spec/containers").iter().chain(object::list(pod, "/spec/initContainers"));
+    let containers =
+        tree::items(pod, &["spec", "containers"]).iter().chain(tree::items(pod, &["spec", "initContainers"]));
     let mut resources = containers.map(|c| &c["resources"]).chain([&pod["spec"]["resources"]]);
     !resources.any(|r| {
         ["requests", "limits"].iter().any(|which| ["cpu", "memory"].iter().any(|name| !r[which][name].is_null()))
@@ -175,9 +172,9 @@ fn is_best_effort(pod: &Value) -> bool {
 fn crosses_namespaces(pod: &Value) -> bool {
     ["podAffinity", "podAntiAffinity"].iter().any(|kind| {
         let affinity = &pod["spec"]["affinity"][kind];
-        let required = object::list(affinity, "/requiredDuringSchedulingIgnoredDuringExecution").iter();
-        let preferred = object::list(affinity, "/preferredDuringSchedulingIgnoredDuringExecution").iter();
+        let required = tree::items(affinity, &["requiredDuringSchedulingIgnoredDuringExecution"]).iter();
+        let preferred = tree::items(affinity, &["preferredDuringSchedulingIgnoredDuringExecution"]).iter();
         let mut terms = required.chain(preferred.map(|p| &p["podAffinityTerm"]));
-        terms.any(|term| !object::list(term, "/namespaces").is_empty() || term["namespaceSelector"].is_object())
+        terms.any(|term| !tree::items(term, &["namespaces"]).is_empty() || term["namespaceSelector"].is_object())
     })
 }

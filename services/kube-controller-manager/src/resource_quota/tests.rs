@@ -129,12 +129,12 @@ fn status_follows_the_objects_and_undoes_what_users_write() {
 
 /// Admission has charged a quota for objects that are not there yet.
 #[test]
-fn what_is_on_its_way_stays_charged() {
+fn pending_charges_are_kept() {
     let quota = json!({"spec": {"hard": {"pods": "5"}}, "status": {"hard": {"pods": "5"}, "used": {"pods": "3"}}});
     let pod = json!({});
     let leaving = |at: &str| json!({"metadata": {"deletionTimestamp": at, "deletionGracePeriodSeconds": 0}});
     let counted = "2026-01-01T23:59:00Z";
-    // pods that are there, how many have gone, what is used then
+    // (existing pods, deleted pods, expected usage)
     let cases = [
         ("two are on their way", vec![pod.clone()], 0, None, true),
         ("one of them, and one has gone", vec![pod.clone()], 1, Some("2"), true),
@@ -143,13 +143,13 @@ fn what_is_on_its_way_stays_charged() {
         ("one has left by itself", vec![pod.clone(), leaving("2026-01-01T23:59:30Z")], 0, Some("2"), true),
         ("that was known before", vec![pod, leaving("2026-01-01T23:58:30Z")], 0, None, true),
     ];
-    for (what, pods, gone, used, awaits) in cases {
-        let gone = usage::Usage::from([("pods".to_owned(), Quantity::from_value(gone))]);
-        let charged = Charged { gone, counted: counted.parse().unwrap() };
+    for (what, pods, released, used, has_pending_charges) in cases {
+        let released = usage::Usage::from([("pods".to_owned(), Quantity::from_value(released))]);
+        let charged = Charged { released, counted: counted.parse().unwrap() };
         let pods = ((String::new(), "pods".to_owned()), pods.into_iter().map(Arc::new).collect::<Vec<_>>());
         let found = count(&quota, [pods], Some(charged), now());
         let status = found.status.map(|status| status["used"]["pods"].clone());
-        assert_eq!((status, found.awaits), (used.map(Value::from), awaits), "{what}");
+        assert_eq!((status, found.has_pending_charges), (used.map(Value::from), has_pending_charges), "{what}");
     }
 }
 

@@ -1,20 +1,20 @@
-//! What one object uses of a quota. Pure.
+//! Quota evaluators: the usage of a single object. Pure.
 
 use std::collections::BTreeMap;
 
-use apimachinery::meta;
 use apimachinery::quantity::Quantity;
+use apimachinery::{meta, tree};
 use jiff::Timestamp;
 use serde_json::Value;
 
-use crate::{clock, object, pods};
+use crate::{clock, pods};
 
-/// How a quota names the devices of a class, after the class.
+/// The suffix that turns a DeviceClass name into a quota resource name.
 pub(super) const DEVICE_CLASS: &str = ".deviceclass.resource.k8s.io/devices";
-/// The most devices that one claim is given.
-const MOST_DEVICES: i64 = 32;
+/// Maximum number of devices allocated to one claim.
+const MAX_DEVICES: i64 = 32;
 
-/// Amounts by the name that they have in a quota.
+/// Quantities by quota resource name.
 pub(super) type Usage = BTreeMap<String, Quantity>;
 
 /// Adds `more` to `sum`.
@@ -25,7 +25,7 @@ pub(super) fn add(sum: &mut Usage, more: Usage) {
     }
 }
 
-/// Takes `less` from `sum`, where that leaves something.
+/// Subtracts `less` from `sum` and removes entries that are no longer positive.
 pub(super) fn take(sum: &mut Usage, less: &Usage) {
     for (name, amount) in less {
         if let Some(left) = sum.get_mut(name) {
@@ -39,10 +39,12 @@ fn one(name: &str) -> (String, Quantity) {
     (name.to_owned(), Quantity::from_value(1))
 }
 
-/// What an object of that resource uses, besides `count/…`.
+/// Returns an object's usage, excluding the generic `count/…` entry.
 pub(super) fn of(group: &str, plural: &str, object: &Value, now: Timestamp) -> Usage {
     match (group, plural) {
-        ("", "pods") if pods::is_finished(object) || leaves(object).is_some_and(|then| then < now) => Usage::new(),
+        ("", "pods") if pods::is_finished(object) || counted_until(object).is_some_and(|then| then < now) => {
+            Usage::new()
+        }
         ("", "pods") => of_pod(object),
         ("", "services") => of_service(object),
         ("", "persistentvolumeclaims") => of_claim(object),
@@ -52,9 +54,9 @@ pub(super) fn of(group: &str, plural: &str, object: &Value, now: Timestamp) -> U
     }
 }
 
-/// When a pod that is being deleted stops to count. Where its node is lost it may stay for good, and must not keep others
-/// from taking its place.
-pub(super) fn leaves(pod: &Value) -> Option<Timestamp> {
+/// Returns the time at which a terminating pod stops counting. A pod stuck on a lost node must not block its
+/// replacement.
+pub(super) fn counted_until(pod: &Value) -> Option<Timestamp> {
     let deleted = clock::parse(meta::deletion_timestamp(pod)?)?;
     Some(clock::plus(deleted, meta::deletion_grace_period_seconds(pod)?))
 }
@@ -80,16 +82,16 @@ fn of_pod(pod: &Value) -> Usage {
     usage
 }
 
-/// The pod's requests or limits: containers run together; init containers one after the other, beside the sidecars that
-/// were started before them.
+/// Computes a pod's effective requests or limits. Containers run concurrently; init containers run sequentially,
+/// alongside the sidecars started before them.
 fn amounts(pod: &Value, which: &str) -> Usage {
     let of = |container: &Value| read(&container["resources"][which]);
     let mut together = Usage::new();
-    for container in object::list(pod, "/spec/containers") {
+    for container in tree::items(pod, &["spec", "containers"]) {
         add(&mut together, of(container));
     }
     let (mut sidecars, mut peak) = (Usage::new(), Usage::new());
-    for container in object::list(pod, "/spec/initContainers") {
+    for container in tree::items(pod, &["spec", "initContainers"]) {
         let mut now = sidecars.clone();
         add(&mut now, of(container));
         if container["restartPolicy"] == "Always" {
@@ -100,7 +102,7 @@ fn amounts(pod: &Value, which: &str) -> Usage {
     add(&mut together, sidecars);
     raise(&mut together, &peak);
     for (name, amount) in read(&pod["spec"]["resources"][which]) {
-        // What the pod says as a whole wins over the sum of its parts.
+        // Pod-level resources override the sum of the containers.
         together.insert(name, amount);
     }
     for (name, amount) in read(&pod["spec"]["overhead"]) {
@@ -118,7 +120,7 @@ fn raise(to: &mut Usage, least: &Usage) {
     }
 }
 
-/// The API has let only quantities through.
+/// Parses a resource list, which the API server has already validated.
 fn read(list: &Value) -> Usage {
     let parsed = |(name, value): (&String, &Value)| Some((name.clone(), Quantity::parse(value.as_str()?).ok()?));
     list.as_object().into_iter().flatten().filter_map(parsed).collect()
@@ -126,15 +128,15 @@ fn read(list: &Value) -> Usage {
 
 fn of_service(service: &Value) -> Usage {
     let mut usage = Usage::from([one("services")]);
-    let ports = object::list(service, "/spec/ports");
-    let kind = object::text(service, "/spec/type");
+    let ports = tree::items(service, &["spec", "ports"]);
+    let kind = tree::str_at(service, &["spec", "type"]);
     if kind == "LoadBalancer" {
         usage.extend([one("services.loadbalancers")]);
     }
     let node_ports = match kind {
         "NodePort" => ports.len(),
         "LoadBalancer" if service["spec"]["allocateLoadBalancerNodePorts"] == false => {
-            ports.iter().filter(|port| object::int(port, "/nodePort").unwrap_or(0) != 0).count()
+            ports.iter().filter(|port| tree::int_at(port, &["nodePort"]).unwrap_or(0) != 0).count()
         }
         "LoadBalancer" => ports.len(),
         _ => 0,
@@ -163,16 +165,16 @@ fn of_claim(claim: &Value) -> Usage {
     usage
 }
 
-/// The devices that a claim may get at most, by class. What asks for all devices counts as the most that a claim can
-/// have; of alternatives, each class counts with its largest.
+/// Counts the worst-case number of devices per class. Allocation mode All counts as the per-claim maximum, and
+/// `firstAvailable` as the largest alternative of each class.
 fn of_device_claim(claim: &Value) -> Usage {
     let mut usage = Usage::new();
-    for request in object::list(claim, "/spec/devices/requests") {
+    for request in tree::items(claim, &["spec", "devices", "requests"]) {
         if request["exactly"].is_object() {
             add(&mut usage, devices(&request["exactly"]));
         }
         let mut most = Usage::new();
-        for alternative in object::list(request, "/firstAvailable") {
+        for alternative in tree::items(request, &["firstAvailable"]) {
             raise(&mut most, &devices(alternative));
         }
         add(&mut usage, most);
@@ -181,10 +183,10 @@ fn of_device_claim(claim: &Value) -> Usage {
 }
 
 fn devices(request: &Value) -> Usage {
-    let count = match object::text(request, "/allocationMode") {
-        "All" => MOST_DEVICES,
-        _ => object::int(request, "/count").unwrap_or(0),
+    let count = match tree::str_at(request, &["allocationMode"]) {
+        "All" => MAX_DEVICES,
+        _ => tree::int_at(request, &["count"]).unwrap_or(0),
     };
-    let class = object::text(request, "/deviceClassName");
+    let class = tree::str_at(request, &["deviceClassName"]);
     Usage::from([(format!("{class}{DEVICE_CLASS}"), Quantity::from_value(count))])
 }

@@ -1,4 +1,4 @@
-//! root-ca-certificate-publisher-controller: every active namespace has the cluster's CA in `kube-root-ca.crt`.
+//! root-ca-certificate-publisher-controller: publishes the ConfigMap `kube-root-ca.crt` in every active namespace.
 
 use apimachinery::meta;
 use client::WorkQueue;
@@ -16,7 +16,7 @@ const DESCRIPTION: &str = "Contains a CA bundle that can be used to verify the k
     endpoints such as the internal service IP or kubernetes.default.svc. No other usage is guaranteed across \
     distributions of Kubernetes clusters.";
 
-/// Runs the controller; without a bundle there is nothing to publish.
+/// Runs the controller, or idles if `--root-ca-file` is unset.
 pub async fn run(context: Context) {
     if context.root_ca.is_empty() {
         warn!("no --root-ca-file: kube-root-ca.crt is not published, so no pod with a token volume can start");
@@ -53,7 +53,7 @@ pub async fn run(context: Context) {
     worker::run("root-ca-publisher", queue, 2, sync).await;
 }
 
-/// The ConfigMap to write, if it is not as it should be.
+/// Returns the desired ConfigMap, or `None` if `found` is up to date.
 fn plan(found: Option<&Value>, namespace: &str, bundle: &str) -> Option<Value> {
     let data = json!({"ca.crt": bundle});
     let annotation = "kubernetes.io/description";

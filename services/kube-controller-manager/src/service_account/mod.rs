@@ -1,4 +1,4 @@
-//! serviceaccount-controller: every active namespace has a ServiceAccount named `default`.
+//! serviceaccount-controller: creates the `default` ServiceAccount in every active namespace.
 
 use apimachinery::meta;
 use client::resource::{NAMESPACES, SERVICEACCOUNTS};
@@ -12,7 +12,6 @@ use crate::worker::{self, Next};
 
 const NAME: &str = "default";
 
-/// Runs the controller.
 pub async fn run(context: Context) {
     let (namespaces, accounts) = (context.informers.get(NAMESPACES), context.informers.get(SERVICEACCOUNTS));
     namespaces.synced().await;

@@ -1,13 +1,13 @@
-//! serviceaccount-token-controller: fills Secrets that ask for the token of a service account, and removes them with the account.
+//! serviceaccount-token-controller: populates service account token Secrets and deletes them with their account.
 //!
-//! The API server signs: the token is one of its TokenRequest, bound to the Secret, for as long as such a token can live. It
-//! ends with the Secret, as upstream's do, and no second process needs the key.
+//! Tokens come from the TokenRequest API, bound to the Secret and with the maximum lifetime. Like upstream's, they
+//! become invalid when the Secret is deleted, but this process does not need the signing key.
 
 mod plan;
 
 use std::sync::Arc;
 
-use apimachinery::meta;
+use apimachinery::{meta, tree};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use client::resource::{SECRETS, SERVICEACCOUNTS};
@@ -17,10 +17,9 @@ use serde_json::json;
 use self::plan::Step;
 use crate::context::Context;
 use crate::error::{Error, ignore_not_found};
-use crate::object;
 use crate::worker::{self, Next};
 
-/// The longest that a token may be asked for, in seconds: 136 years.
+/// Maximum lifetime of a TokenRequest in seconds, about 136 years.
 const LIFETIME: i64 = 1 << 32;
 
 struct Controller {
@@ -30,7 +29,6 @@ struct Controller {
     root_ca: Arc<str>,
 }
 
-/// Runs the controller.
 pub async fn run(context: Context) {
     let controller = Arc::new(Controller {
         secrets: context.informers.get(SECRETS),
@@ -49,7 +47,7 @@ pub async fn run(context: Context) {
     });
     let (this, to) = (Arc::clone(&controller), queue.clone());
     worker::on_change(&controller.accounts, move |change| {
-        // A status or an annotation of the account concerns no token.
+        // Only the creation or deletion of an account affects its tokens.
         if matches!(&change, Change::Applied { old: Some(_), .. }) {
             return;
         }
@@ -72,7 +70,7 @@ async fn sync(controller: &Controller, key: String) -> Result<Next, Error> {
     if plan::plan(&known, account.as_deref(), &controller.root_ca) == Step::Nothing {
         return Ok(Next::Done);
     }
-    // What is deleted or written back is looked at once more: the copies here may be late.
+    // The caches can be stale, so reread both objects before writing.
     let Some(mut secret) = ignore_not_found(controller.client.get(SECRETS, Some(namespace), name).await)? else {
         return Ok(Next::Done);
     };
@@ -109,10 +107,10 @@ impl Controller {
         let bound = json!({"apiVersion": "v1", "kind": "Secret", "name": secret, "uid": uid});
         let request = json!({"apiVersion": "authentication.k8s.io/v1", "kind": "TokenRequest",
                              "spec": {"expirationSeconds": LIFETIME, "boundObjectRef": bound}});
-        let answer = self.client.create_sub(SERVICEACCOUNTS, Some(namespace), account, "token", &request).await?;
-        let text = object::text(&answer, "/status/token");
+        let response = self.client.create_sub(SERVICEACCOUNTS, Some(namespace), account, "token", &request).await?;
+        let text = tree::str_at(&response, &["status", "token"]);
         if text.is_empty() {
-            return Err(Error::Object(format!("the server gave no token for {namespace}/{account}")));
+            return Err(Error::Object(format!("TokenRequest returned no token for {namespace}/{account}")));
         }
         Ok(text.to_owned())
     }

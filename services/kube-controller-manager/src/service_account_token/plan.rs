@@ -1,38 +1,37 @@
-//! What a token's Secret lacks. Pure.
+//! Decides how to update a service account token Secret. Pure.
 
-use apimachinery::meta;
+use apimachinery::{meta, tree};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use serde_json::Value;
-
-use crate::object;
 
 pub(super) const KIND: &str = "kubernetes.io/service-account-token";
 const NAME: &str = "kubernetes.io/service-account.name";
 pub(super) const UID: &str = "kubernetes.io/service-account.uid";
 
-/// What to do about a Secret.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum Step {
-    /// It is as it should be.
     Nothing,
-    /// Its account is gone, or another one has taken the name.
+    /// The service account was deleted or recreated.
     Delete,
-    /// Entries to set, already in base64; a token has to be fetched as well.
-    Fill { entries: Vec<(&'static str, String)>, token: bool },
+    /// Set these base64-encoded entries, and request a token if `token` is true.
+    Fill {
+        entries: Vec<(&'static str, String)>,
+        token: bool,
+    },
 }
 
-/// Whether a Secret is for the token of a service account.
+/// Tells whether a Secret has the service account token type.
 pub(super) fn is_token(secret: &Value) -> bool {
-    object::text(secret, "/type") == KIND
+    tree::str_at(secret, &["type"]) == KIND
 }
 
-/// The account that a Secret names.
+/// Returns the name of the Secret's service account.
 pub(super) fn account_of(secret: &Value) -> &str {
     meta::annotation(secret, NAME).unwrap_or_default()
 }
 
-/// Decides. `account` is the service account of that name, as it is now.
+/// Plans one sync. `account` is the service account that the Secret names, if it exists.
 pub(super) fn plan(secret: &Value, account: Option<&Value>, root_ca: &str) -> Step {
     if meta::deletion_timestamp(secret).is_some() || account_of(secret).is_empty() {
         return Step::Nothing;

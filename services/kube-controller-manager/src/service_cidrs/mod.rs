@@ -1,5 +1,5 @@
-//! service-cidrs-controller: says of address ranges for Services that they are ready, and keeps one that is going for as long
-//! as an address in it is used and no other range has that address.
+//! service-cidr-controller: maintains the Ready condition of ServiceCIDRs, and blocks the deletion of one while it
+//! contains an allocated IP that no other ServiceCIDR covers.
 
 mod plan;
 
@@ -21,7 +21,6 @@ struct Controller {
     addresses: Informer,
 }
 
-/// Runs the controller.
 pub async fn run(context: Context) {
     let controller = Arc::new(Controller {
         ranges: context.informers.get(SERVICECIDRS),
@@ -31,7 +30,7 @@ pub async fn run(context: Context) {
     controller.ranges.synced().await;
     controller.addresses.synced().await;
     let queue = WorkQueue::new();
-    // Every range may cover for another; there are few of them. Addresses matter only to those that are going.
+    // ServiceCIDRs are few and can overlap, so enqueue all of them. IPAddresses affect only terminating ones.
     for (informer, all) in [(&controller.ranges, true), (&controller.addresses, false)] {
         let (ranges, to) = (controller.ranges.clone(), queue.clone());
         worker::on_change(informer, move |_| {

@@ -1,20 +1,21 @@
-//! Whether a range is ready or may go. Pure.
+//! Computes the finalizers and status of a ServiceCIDR. Pure.
 
 use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use apimachinery::{meta, time};
+use apimachinery::{meta, time, tree};
+use ipnet::IpNet;
 use jiff::Timestamp;
 use serde_json::{Value, json};
 
 use crate::{clock, object, protection};
 
-/// Seconds for which a range that is going may still be thought of as ready by whoever takes addresses from it.
-const KNOWN_AFTER: i64 = 10;
+/// Seconds that allocators get to notice that a ServiceCIDR is terminating.
+const DELETION_GRACE_PERIOD: i64 = 10;
 const FINALIZER: &str = "networking.k8s.io/service-cidr-finalizer";
 
-/// What to write: finalizers or status, whichever has to change; and when to look again.
+/// The changed finalizers or status, and the requeue delay.
 #[derive(Debug, Default, PartialEq)]
 pub(super) struct Plan {
     pub(super) finalizers: Option<Vec<String>>,
@@ -22,7 +23,7 @@ pub(super) struct Plan {
     pub(super) next: Option<Duration>,
 }
 
-/// Decides. `used` are the addresses in use.
+/// Plans one sync. `used` are all allocated Service IPs.
 pub(super) fn plan(range: &Value, all: &[Arc<Value>], used: &[&str], now: Timestamp) -> Plan {
     let others: Vec<&Arc<Value>> = all
         .iter()
@@ -34,7 +35,7 @@ pub(super) fn plan(range: &Value, all: &[Arc<Value>], used: &[&str], now: Timest
     };
     let deleted = meta::deletion_timestamp(range).and_then(clock::parse);
     let in_use = deleted.is_some() && used.iter().any(needed);
-    let left = deleted.map(|deleted| clock::until(now, clock::plus(deleted, KNOWN_AFTER)));
+    let left = deleted.map(|deleted| clock::until(now, clock::plus(deleted, DELETION_GRACE_PERIOD)));
     if let Some(left) = left.filter(|left| !in_use && !left.is_zero()) {
         return Plan { next: Some(left), ..Plan::default() };
     }
@@ -45,36 +46,26 @@ pub(super) fn plan(range: &Value, all: &[Arc<Value>], used: &[&str], now: Timest
     } else {
         json!({"type": "Ready", "status": "True", "reason": "", "message": "Kubernetes Service CIDR is ready"})
     };
-    let mut conditions = object::list(range, "/status/conditions").to_vec();
+    let mut conditions = tree::items(range, &["status", "conditions"]).to_vec();
     let changed = object::set_condition(&mut conditions, condition, &time::rfc3339(now));
     Plan { finalizers, status: changed.then(|| json!({"conditions": conditions})), next: None }
 }
 
 fn contains(range: &Value, address: IpAddr) -> bool {
-    object::list(range, "/spec/cidrs").iter().filter_map(Value::as_str).any(|cidr| within(cidr, address))
+    tree::items(range, &["spec", "cidrs"]).iter().filter_map(Value::as_str).any(|cidr| within(cidr, address))
 }
 
 fn within(cidr: &str, address: IpAddr) -> bool {
-    let Some((network, prefix)) = cidr.split_once('/') else { return false };
-    let (Ok(network), Ok(prefix)) = (network.parse::<IpAddr>(), prefix.parse::<u32>()) else { return false };
-    match (network, address) {
-        (IpAddr::V4(network), IpAddr::V4(address)) if prefix <= 32 => {
-            (network.to_bits() ^ address.to_bits()).checked_shr(32 - prefix).unwrap_or(0) == 0
-        }
-        (IpAddr::V6(network), IpAddr::V6(address)) if prefix <= 128 => {
-            (network.to_bits() ^ address.to_bits()).checked_shr(128 - prefix).unwrap_or(0) == 0
-        }
-        _ => false,
-    }
+    cidr.parse::<IpNet>().is_ok_and(|network| network.contains(&address))
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    fn range(name: &str, cidr: &str, going: bool) -> Arc<Value> {
+    fn range(name: &str, cidr: &str, terminating: bool) -> Arc<Value> {
         let mut range = json!({"metadata": {"uid": name, "finalizers": [FINALIZER]}, "spec": {"cidrs": [cidr]}});
-        if going {
+        if terminating {
             range["metadata"]["deletionTimestamp"] = "2026-01-01T00:00:00Z".into();
         }
         Arc::new(range)
@@ -83,13 +74,13 @@ mod tests {
     #[test]
     fn a_range_stays_while_it_is_needed() {
         let (used, now) = (["10.96.0.1", "fd00::1"], "2026-01-01T00:00:10Z".parse().unwrap());
-        let going = range("a", "10.96.0.0/16", true);
-        let alone = plan(&going, std::slice::from_ref(&going), &used, now);
+        let terminating = range("a", "10.96.0.0/16", true);
+        let alone = plan(&terminating, std::slice::from_ref(&terminating), &used, now);
         assert_eq!(alone.finalizers, None);
         assert_eq!(alone.status.unwrap()["conditions"][0]["reason"], "Terminating");
-        let covered = [Arc::clone(&going), range("b", "10.0.0.0/8", false)];
-        assert_eq!(plan(&going, &covered, &used, now).finalizers, Some(Vec::new()));
-        let early = plan(&going, &covered, &used, "2026-01-01T00:00:04Z".parse().unwrap());
+        let covered = [Arc::clone(&terminating), range("b", "10.0.0.0/8", false)];
+        assert_eq!(plan(&terminating, &covered, &used, now).finalizers, Some(Vec::new()));
+        let early = plan(&terminating, &covered, &used, "2026-01-01T00:00:04Z".parse().unwrap());
         assert_eq!(early, Plan { next: Some(Duration::from_secs(6)), ..Plan::default() }, "others may not know yet");
         let elsewhere = range("c", "192.168.0.0/24", true);
         assert_eq!(plan(&elsewhere, &covered, &used, now).finalizers, Some(Vec::new()));

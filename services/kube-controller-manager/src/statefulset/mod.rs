@@ -1,4 +1,4 @@
-//! statefulset-controller: pods with names, order and storage of their own.
+//! statefulset-controller: manages ordered pods with stable names and storage.
 
 mod plan;
 mod pod;
@@ -8,9 +8,9 @@ mod tests;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use apimachinery::meta;
 use apimachinery::selector::LabelSelector;
-use client::resource::PODS;
+use apimachinery::{meta, tree};
+use client::resource::{PERSISTENTVOLUMECLAIMS, PODS};
 use client::{Change, Client, Informer, WorkQueue};
 use jiff::Timestamp;
 use serde_json::Value;
@@ -19,12 +19,12 @@ use crate::context::Context;
 use crate::error::{Error, ignore_not_found};
 use crate::events::Events;
 use crate::pod_control::PodControl;
-use crate::resource::{CONTROLLERREVISIONS, PERSISTENTVOLUMECLAIMS, STATEFULSETS};
+use crate::resource::{CONTROLLERREVISIONS, STATEFULSETS};
 use crate::revisions::{HASH_LABEL, History};
 use crate::worker::{self, Next};
-use crate::{object, owners, pods};
+use crate::{owners, pods};
 
-use plan::{Action, Observed, Shape};
+use plan::{Action, Observed, Spec};
 
 const WORKERS: usize = 5;
 
@@ -37,7 +37,6 @@ struct Controller {
     pods: Arc<PodControl>,
 }
 
-/// Runs the controller.
 pub async fn run(context: Context) {
     let revisions = context.informers.get(CONTROLLERREVISIONS);
     let controller = Controller {
@@ -78,18 +77,18 @@ async fn sync(controller: &Controller, key: String) -> Result<Next, Error> {
     let claim = owners::claim(&set, controller.pods.candidates(&set), |pod| {
         selector.matches(meta::labels(pod)) && pod::ordinal(name, meta::name(pod)).is_some()
     });
-    let pods = owners::carry_out(&controller.client, &set, STATEFULSETS, PODS, claim).await?;
+    let pods = owners::apply(&controller.client, &set, STATEFULSETS, PODS, claim).await?;
     if let Some(left) = controller.pods.pending(&set) {
         return Ok(Next::After(left));
     }
     let revisions = controller.history.of(&set, &selector).await?;
-    let (update, collisions) = controller.history.settle(&set, &revisions).await?;
-    let current = revisions.iter().find(|r| meta::name(r) == object::text(&set, "/status/currentRevision"));
+    let (update, collisions) = controller.history.ensure_revision(&set, &revisions).await?;
+    let current = revisions.iter().find(|r| meta::name(r) == tree::str_at(&set, &["status", "currentRevision"]));
     let current = current.unwrap_or(&update);
-    controller.keep_claims(&set, &pods).await?;
+    controller.apply_retention_policy(&set, &pods).await?;
     let plan =
         plan::plan(&Observed { set: &set, pods: &pods, current, update: &update, collisions, now: Timestamp::now() });
-    let done = controller.carry_out(&set, plan.actions).await;
+    let done = controller.apply(&set, plan.actions).await;
     if let Some(status) = plan.status {
         let mut new = Value::clone(&set);
         new["status"] = status;
@@ -103,7 +102,7 @@ async fn sync(controller: &Controller, key: String) -> Result<Next, Error> {
 }
 
 impl Controller {
-    async fn carry_out(&self, set: &Value, actions: Vec<Action>) -> Result<(), Error> {
+    async fn apply(&self, set: &Value, actions: Vec<Action>) -> Result<(), Error> {
         for action in actions {
             match action {
                 Action::Create(pod) => {
@@ -133,7 +132,7 @@ impl Controller {
                     Ok(_) => {
                         let (pod, set_name) = (meta::name(pod), meta::name(set));
                         let message = format!("create Claim {name} Pod {pod} in StatefulSet {set_name} success");
-                        self.events.note(set, "Normal", "SuccessfulCreate", message);
+                        self.events.record(set, "Normal", "SuccessfulCreate", message);
                     }
                     Err(error) if error.is_already_exists() => {}
                     Err(error) => {
@@ -141,7 +140,7 @@ impl Controller {
                         let message = format!(
                             "create Claim {name} for Pod {pod} in StatefulSet {set_name} failed error: {error}"
                         );
-                        self.events.note(set, "Warning", "FailedCreate", message);
+                        self.events.record(set, "Warning", "FailedCreate", message);
                         return Err(error.into());
                     }
                 },
@@ -150,15 +149,16 @@ impl Controller {
         Ok(())
     }
 
-    /// Claims are owned as the retention policy says; before a pod is scaled away, so that its claims go with it.
-    async fn keep_claims(&self, set: &Value, pods: &[Arc<Value>]) -> Result<(), Error> {
-        let shape = Shape::of(set);
-        let ending = meta::deletion_timestamp(set).is_some();
+    /// Sets the owners of PVCs according to the retention policy. This must precede a scale-down, so that a pod's PVCs
+    /// are deleted with it.
+    async fn apply_retention_policy(&self, set: &Value, pods: &[Arc<Value>]) -> Result<(), Error> {
+        let spec = Spec::of(set);
+        let terminating = meta::deletion_timestamp(set).is_some();
         for pod in pods {
             let Some(ordinal) = pod::ordinal(meta::name(set), meta::name(pod)) else { continue };
             for wanted in pod::claims(set, meta::name(pod)) {
                 let Some(claim) = self.claims.get(meta::namespace(set), meta::name(&wanted)) else { continue };
-                let scaled_down = !ending && !shape.wants(ordinal);
+                let scaled_down = !terminating && !spec.wants(ordinal);
                 let Some(owners) = pod::claim_owners(set, &claim, pod, scaled_down) else { continue };
                 let mut new = Value::clone(&claim);
                 new["metadata"]["ownerReferences"] = owners.into();

@@ -1,26 +1,24 @@
-//! What a StatefulSet does next about its pods, and what it says about them. Pure.
+//! Computes a StatefulSet's pod actions and status. Pure.
 //!
-//! Pods have ordinals. With `OrderedReady` every step waits for the pods before it (after it, when shrinking); with
-//! `Parallel` only a rolling update is careful.
+//! With `OrderedReady`, each pod waits for those with lower ordinals, or higher ones when scaling down. With
+//! `Parallel`, only rolling updates are ordered.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
 use apimachinery::intstr::{self, Round};
-use apimachinery::meta;
+use apimachinery::{meta, tree};
 use jiff::Timestamp;
 use serde_json::{Value, json};
 
 use super::pod;
+use crate::clock;
 use crate::pods::{self, Availability};
 use crate::revisions::HASH_LABEL;
-use crate::{clock, object};
 
-/// Everything the plan looks at.
 pub(super) struct Observed<'a> {
     pub(super) set: &'a Value,
-    /// The set's pods.
     pub(super) pods: &'a [Arc<Value>],
     /// The revision that pods below the partition have.
     pub(super) current: &'a Value,
@@ -30,31 +28,30 @@ pub(super) struct Observed<'a> {
     pub(super) now: Timestamp,
 }
 
-/// One step.
 #[derive(Debug, PartialEq)]
 pub(super) enum Action {
     /// Create the pod, after its claims.
     Create(Value),
-    /// Create what is missing of the claims of a pod that waits for them.
+    /// Create the missing PVCs of a pending pod.
     Claims(Arc<Value>),
-    /// The pod ended and makes room for its successor of the same name.
+    /// Delete a terminated pod so that it can be recreated.
     Replace(Arc<Value>),
-    /// The pod is not wanted any more, or not in this revision.
+    /// Delete a pod that is scaled away or outdated.
     Delete(Arc<Value>),
 }
 
-/// What to do, and what to say.
+/// The writes that one sync should perform.
 #[derive(Debug, Default)]
 pub(super) struct Plan {
     pub(super) actions: Vec<Action>,
-    /// The new status, if it differs.
+    /// The new status, or `None` if it is unchanged.
     pub(super) status: Option<Value>,
-    /// When time alone changes something.
+    /// Delay after which to sync again even if nothing changes.
     pub(super) next: Option<Duration>,
 }
 
-/// The set's wishes.
-pub(super) struct Shape {
+/// The relevant fields of the spec, with defaults applied.
+pub(super) struct Spec {
     pub(super) start: i64,
     pub(super) replicas: i64,
     ordered: bool,
@@ -64,19 +61,19 @@ pub(super) struct Shape {
     min_ready: i64,
 }
 
-impl Shape {
+impl Spec {
     pub(super) fn of(set: &Value) -> Self {
-        let replicas = object::int(set, "/spec/replicas").unwrap_or(1);
+        let replicas = tree::int_at(set, &["spec", "replicas"]).unwrap_or(1);
         let rolling = &set["spec"]["updateStrategy"]["rollingUpdate"];
         let max_unavailable = intstr::scaled_value(&rolling["maxUnavailable"], replicas, Round::Up).unwrap_or(1);
-        Shape {
-            start: object::int(set, "/spec/ordinals/start").unwrap_or(0),
+        Spec {
+            start: tree::int_at(set, &["spec", "ordinals", "start"]).unwrap_or(0),
             replicas,
-            ordered: object::text(set, "/spec/podManagementPolicy") != "Parallel",
-            rolls: object::text(set, "/spec/updateStrategy/type") != "OnDelete",
-            partition: object::int(rolling, "/partition").unwrap_or(0),
+            ordered: tree::str_at(set, &["spec", "podManagementPolicy"]) != "Parallel",
+            rolls: tree::str_at(set, &["spec", "updateStrategy", "type"]) != "OnDelete",
+            partition: tree::int_at(rolling, &["partition"]).unwrap_or(0),
             max_unavailable: max_unavailable.max(1),
-            min_ready: object::int(set, "/spec/minReadySeconds").unwrap_or(0),
+            min_ready: tree::int_at(set, &["spec", "minReadySeconds"]).unwrap_or(0),
         }
     }
 
@@ -87,20 +84,19 @@ impl Shape {
 
 struct Planner<'a> {
     observed: &'a Observed<'a>,
-    shape: Shape,
+    spec: Spec,
     by_ordinal: BTreeMap<i64, Arc<Value>>,
     actions: Vec<Action>,
 }
 
-/// Decides.
 pub(super) fn plan(observed: &Observed<'_>) -> Plan {
     let name = meta::name(observed.set);
     let numbered = observed.pods.iter().filter_map(|p| Some((pod::ordinal(name, meta::name(p))?, Arc::clone(p))));
     let mut planner =
-        Planner { observed, shape: Shape::of(observed.set), by_ordinal: numbered.collect(), actions: Vec::new() };
+        Planner { observed, spec: Spec::of(observed.set), by_ordinal: numbered.collect(), actions: Vec::new() };
     let status = planner.status();
-    if meta::deletion_timestamp(observed.set).is_none() && planner.fill() && planner.shrink() {
-        planner.roll();
+    if meta::deletion_timestamp(observed.set).is_none() && planner.scale_up() && planner.scale_down() {
+        planner.rolling_update();
     }
     let next = planner.next();
     let status = (!same(&status, &observed.set["status"])).then_some(status);
@@ -109,22 +105,22 @@ pub(super) fn plan(observed: &Observed<'_>) -> Plan {
 
 impl Planner<'_> {
     fn is_available(&self, pod: &Value) -> bool {
-        object::text(pod, "/status/phase") == "Running"
-            && pods::availability(pod, self.shape.min_ready, self.observed.now) == Availability::Now
+        tree::str_at(pod, &["status", "phase"]) == "Running"
+            && pods::availability(pod, self.spec.min_ready, self.observed.now) == Availability::Now
     }
 
     fn is_healthy(&self, pod: &Value) -> bool {
         self.is_available(pod) && !pods::is_terminating(pod)
     }
 
-    /// Creates what is missing, from the lowest ordinal up. Returns whether every wanted pod is far enough to go on.
-    fn fill(&mut self) -> bool {
-        for ordinal in self.shape.start..self.shape.start + self.shape.replicas {
+    /// Creates missing pods in ascending order. Returns false if the sync must wait for a pod.
+    fn scale_up(&mut self) -> bool {
+        for ordinal in self.spec.start..self.spec.start + self.spec.replicas {
             let found = self.by_ordinal.get(&ordinal).cloned();
             let Some(pod) = found else {
                 let revision = self.revision_for(ordinal);
                 self.actions.push(Action::Create(pod::build(self.observed.set, ordinal, revision)));
-                if self.shape.ordered {
+                if self.spec.ordered {
                     return false;
                 }
                 continue;
@@ -133,43 +129,43 @@ impl Planner<'_> {
                 if !pods::is_terminating(&pod) {
                     self.actions.push(Action::Replace(pod));
                 }
-                if self.shape.ordered {
+                if self.spec.ordered {
                     return false;
                 }
                 continue;
             }
-            if object::text(&pod, "/status/phase") == "Pending" {
+            if tree::str_at(&pod, &["status", "phase"]) == "Pending" {
                 self.actions.push(Action::Claims(Arc::clone(&pod)));
             }
-            if self.shape.ordered && !self.is_healthy(&pod) {
+            if self.spec.ordered && !self.is_healthy(&pod) {
                 return false;
             }
         }
         true
     }
 
-    /// Below the partition pods keep the current revision, also when they are made anew in the middle of a rollout.
+    /// Selects the revision for a new pod. Ordinals below the partition keep the current revision during a rollout.
     fn revision_for(&self, ordinal: i64) -> &Value {
-        let kept = self.shape.rolls && ordinal < self.shape.start + self.shape.partition;
+        let kept = self.spec.rolls && ordinal < self.spec.start + self.spec.partition;
         if kept { self.observed.current } else { self.observed.update }
     }
 
-    /// Removes what is too many, from the highest ordinal down. Returns whether nothing is too many.
-    fn shrink(&mut self) -> bool {
-        let condemned = |(ordinal, _): &(&i64, &Arc<Value>)| !self.shape.wants(**ordinal);
+    /// Deletes condemned pods in descending order. Returns whether the rolling update can proceed.
+    fn scale_down(&mut self) -> bool {
+        let condemned = |(ordinal, _): &(&i64, &Arc<Value>)| !self.spec.wants(**ordinal);
         let condemned: Vec<Arc<Value>> =
             self.by_ordinal.iter().rev().filter(condemned).map(|(_, pod)| Arc::clone(pod)).collect();
         let lowest_unhealthy = self.by_ordinal.values().find(|pod| !self.is_healthy(pod)).map(|p| meta::uid(p));
         let mut victims = Vec::new();
         for pod in &condemned {
             let terminating = pods::is_terminating(pod);
-            if !self.shape.ordered {
+            if !self.spec.ordered {
                 if !terminating {
                     victims.push(Arc::clone(pod));
                 }
                 continue;
             }
-            // An unhealthy pod halts the shrinking, unless it is itself the one at fault.
+            // An unhealthy pod blocks the scale-down, unless it is the unhealthy pod with the lowest ordinal.
             let at_fault = lowest_unhealthy == Some(meta::uid(pod));
             if !terminating && (self.is_available(pod) || at_fault) {
                 victims.push(Arc::clone(pod));
@@ -177,41 +173,41 @@ impl Planner<'_> {
             break;
         }
         self.actions.extend(victims.into_iter().map(Action::Delete));
-        condemned.is_empty() || !self.shape.ordered
+        condemned.is_empty() || !self.spec.ordered
     }
 
     /// Replaces pods of older revisions, from the highest ordinal down to the partition.
-    fn roll(&mut self) {
-        if !self.shape.rolls {
+    fn rolling_update(&mut self) {
+        if !self.spec.rolls {
             return;
         }
         let wanted: Vec<(i64, Arc<Value>)> = self.by_ordinal.iter().map(|(o, pod)| (*o, Arc::clone(pod))).collect();
-        let wanted: Vec<_> = wanted.into_iter().filter(|(ordinal, _)| self.shape.wants(*ordinal)).collect();
-        let mut room = self.shape.max_unavailable;
+        let wanted: Vec<_> = wanted.into_iter().filter(|(ordinal, _)| self.spec.wants(*ordinal)).collect();
+        let mut room = self.spec.max_unavailable;
         if room > 1 {
             room -= i64::try_from(wanted.iter().filter(|(_, pod)| !self.is_healthy(pod)).count()).unwrap_or(room);
         }
         let update = meta::name(self.observed.update);
         for (ordinal, pod) in wanted.iter().rev() {
-            if *ordinal < self.shape.start + self.shape.partition || room <= 0 && self.shape.max_unavailable == 1 {
+            if *ordinal < self.spec.start + self.spec.partition || room <= 0 && self.spec.max_unavailable == 1 {
                 break;
             }
             let stale = meta::label(pod, HASH_LABEL) != Some(update);
             let healthy = self.is_healthy(pod);
             if stale && !pods::is_terminating(pod) {
-                // With room for several, a broken pod is counted already and costs nothing.
+                // With maxUnavailable above 1, unhealthy pods are already counted, so replacing them is free.
                 if room > 0 || !healthy {
                     self.actions.push(Action::Delete(Arc::clone(pod)));
-                    room -= i64::from(healthy || self.shape.max_unavailable == 1);
+                    room -= i64::from(healthy || self.spec.max_unavailable == 1);
                 }
-            } else if !healthy && self.shape.max_unavailable == 1 {
+            } else if !healthy && self.spec.max_unavailable == 1 {
                 break;
             }
         }
     }
 
     fn next(&self) -> Option<Duration> {
-        let available = |pod: &Arc<Value>| match pods::availability(pod, self.shape.min_ready, self.observed.now) {
+        let available = |pod: &Arc<Value>| match pods::availability(pod, self.spec.min_ready, self.observed.now) {
             Availability::At(then) => Some(clock::until(self.observed.now, then)),
             _ => None,
         };
@@ -234,9 +230,9 @@ impl Planner<'_> {
             "currentRevision": current, "updateRevision": update,
             "collisionCount": observed.collisions.unwrap_or(0),
         });
-        let all = u64::try_from(self.shape.replicas).ok();
+        let all = u64::try_from(self.spec.replicas).ok();
         let reached = |field: &str| status[field].as_u64() == all;
-        if self.shape.rolls && ["updatedReplicas", "readyReplicas", "replicas"].into_iter().all(reached) {
+        if self.spec.rolls && ["updatedReplicas", "readyReplicas", "replicas"].into_iter().all(reached) {
             status["currentReplicas"] = status["updatedReplicas"].clone();
             status["currentRevision"] = update.into();
         }
@@ -247,10 +243,10 @@ impl Planner<'_> {
     }
 }
 
-/// Equal, where the API leaves out a zero.
+/// Compares two statuses, treating omitted counts as zero.
 fn same(new: &Value, old: &Value) -> bool {
     let counts = ["observedGeneration", "replicas", "readyReplicas", "availableReplicas", "currentReplicas"];
-    let count = |status: &Value, field: &str| status[field].as_i64().unwrap_or(0);
+    let count = |status: &Value, field: &str| tree::int_at(status, &[field]).unwrap_or(0);
     !old["replicas"].is_null()
         && counts.iter().chain(&["updatedReplicas", "collisionCount"]).all(|f| count(new, f) == count(old, f))
         && ["currentRevision", "updateRevision"].iter().all(|field| new[field] == old[field])

@@ -1,27 +1,27 @@
-//! A StatefulSet's pods and claims as objects: names, labels, volumes. Pure.
+//! Builds the pods and PVCs of a StatefulSet. Pure.
 
-use apimachinery::meta;
+use apimachinery::{meta, tree};
 use serde_json::{Value, json};
 
+use crate::pod_control;
 use crate::revisions::{self, HASH_LABEL};
-use crate::{object, pod_control};
 
 const POD_NAME: &str = "statefulset.kubernetes.io/pod-name";
 const POD_INDEX: &str = "apps.kubernetes.io/pod-index";
 
-/// The number in a pod's name, if the name is one that the set gives.
+/// Parses the ordinal from a pod name of the form `<set>-<ordinal>`.
 pub(super) fn ordinal(set: &str, pod: &str) -> Option<i64> {
     let digits = pod.strip_prefix(set)?.strip_prefix('-')?;
     let plain = digits == "0" || !digits.starts_with('0');
     (plain && digits.bytes().all(|b| b.is_ascii_digit())).then(|| digits.parse().ok())?
 }
 
-/// The claim of one template for one pod.
+/// Returns the PVC name `<template>-<pod>`.
 pub(super) fn claim_name(template: &Value, pod: &str) -> String {
     format!("{}-{pod}", meta::name(template))
 }
 
-/// The pod with that ordinal in that revision.
+/// Builds the pod for an ordinal from a ControllerRevision.
 pub(super) fn build(set: &Value, ordinal: i64, revision: &Value) -> Value {
     let name = format!("{}-{ordinal}", meta::name(set));
     let mut pod = pod_control::from_template(set, &revisions::template(revision));
@@ -30,11 +30,11 @@ pub(super) fn build(set: &Value, ordinal: i64, revision: &Value) -> Value {
     meta::set_label(&mut pod, POD_INDEX, &ordinal.to_string());
     meta::set_label(&mut pod, HASH_LABEL, meta::name(revision));
     pod["spec"]["hostname"] = name.as_str().into();
-    pod["spec"]["subdomain"] = object::text(set, "/spec/serviceName").into();
-    let claims = object::list(set, "/spec/volumeClaimTemplates");
+    pod["spec"]["subdomain"] = tree::str_at(set, &["spec", "serviceName"]).into();
+    let claims = tree::items(set, &["spec", "volumeClaimTemplates"]);
     if !claims.is_empty() {
-        // A claim's volume wins over one of the same name in the template.
-        let kept = object::list(&pod, "/spec/volumes").iter();
+        // A volume claim template overrides a template volume of the same name.
+        let kept = tree::items(&pod, &["spec", "volumes"]).iter();
         let kept = kept.filter(|v| !claims.iter().any(|claim| v["name"] == meta::name(claim))).cloned();
         let made = claims.iter().map(|claim| {
             json!({"name": meta::name(claim), "persistentVolumeClaim": {"claimName": claim_name(claim, &name)}})
@@ -45,7 +45,7 @@ pub(super) fn build(set: &Value, ordinal: i64, revision: &Value) -> Value {
     pod
 }
 
-/// The claims of a pod, as they are to be created.
+/// Builds a pod's PVCs from `spec.volumeClaimTemplates`.
 pub(super) fn claims(set: &Value, pod: &str) -> Vec<Value> {
     let claim = |template: &Value| {
         let mut claim = template.clone();
@@ -53,7 +53,7 @@ pub(super) fn claims(set: &Value, pod: &str) -> Vec<Value> {
         claim["kind"] = "PersistentVolumeClaim".into();
         claim["metadata"]["name"] = claim_name(template, pod).into();
         claim["metadata"]["namespace"] = meta::namespace(set).into();
-        for (key, value) in object::map(set, "/spec/selector/matchLabels").into_iter().flatten() {
+        for (key, value) in tree::map_at(set, &["spec", "selector", "matchLabels"]).into_iter().flatten() {
             meta::set_label(&mut claim, key, value.as_str().unwrap_or_default());
         }
         if let Some(fields) = claim.as_object_mut() {
@@ -61,11 +61,11 @@ pub(super) fn claims(set: &Value, pod: &str) -> Vec<Value> {
         }
         claim
     };
-    object::list(set, "/spec/volumeClaimTemplates").iter().map(claim).collect()
+    tree::items(set, &["spec", "volumeClaimTemplates"]).iter().map(claim).collect()
 }
 
-/// Who owns a claim by the set's retention policy, besides owners that others have named: the set when it is to go with the
-/// set, the pod when the pod is being scaled away. `None`: as it should be already.
+/// Returns a PVC's owner references under the retention policy, or `None` if they are unchanged. The set owns it for
+/// whenDeleted, and a condemned pod for whenScaled. Other owners are kept.
 pub(super) fn claim_owners(set: &Value, claim: &Value, pod: &Value, scaled_down: bool) -> Option<Vec<Value>> {
     let policy = |field: &str| set["spec"]["persistentVolumeClaimRetentionPolicy"][field] == "Delete";
     let (with_set, with_scale) = (policy("whenDeleted"), policy("whenScaled"));
@@ -76,7 +76,7 @@ pub(super) fn claim_owners(set: &Value, claim: &Value, pod: &Value, scaled_down:
                "uid": meta::uid(owner), "controller": kind != "Pod", "blockOwnerDeletion": kind != "Pod"})
     };
     let before = meta::owner_references(claim);
-    // Earlier pods of the same name own nothing any more.
+    // Match pods by name, to drop stale references to earlier incarnations.
     let ours = |r: &Value| {
         r["uid"] == meta::uid(set) || (r["kind"] == "Pod" && r["apiVersion"] == "v1" && r["name"] == meta::name(pod))
     };

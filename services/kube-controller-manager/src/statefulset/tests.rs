@@ -174,8 +174,8 @@ fn status_counts_and_completes() {
     assert_eq!((&done["currentRevision"], &done["currentReplicas"]), (&json!("new"), &json!(2)));
     let again = set(2, |s| s["status"] = done.clone());
     assert!(decide(&again, &[(0, "new+"), (1, "new+")]).status.is_none(), "settled");
-    let ending = set(2, |s| s["metadata"]["deletionTimestamp"] = "2026-01-01T00:00:00Z".into());
-    assert!(decide(&ending, &[]).actions.is_empty());
+    let terminating = set(2, |s| s["metadata"]["deletionTimestamp"] = "2026-01-01T00:00:00Z".into());
+    assert!(decide(&terminating, &[]).actions.is_empty());
 }
 
 #[test]
@@ -200,7 +200,7 @@ fn pods_have_names_and_storage_of_their_own() {
 }
 
 #[test]
-fn claims_go_with_whom_the_policy_says() {
+fn claim_owners_follow_the_retention_policy() {
     let pod = json!({"metadata": {"name": "web-0", "uid": "pod"}});
     let cases: &[(&str, &str, bool, &[&str])] = &[
         ("Retain", "Retain", false, &[]),

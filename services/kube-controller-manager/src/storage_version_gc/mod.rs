@@ -1,5 +1,5 @@
-//! storageversion-garbage-collector-controller: what API servers that are gone have said about their storage goes with them
-//! (KEP-2339). An API server that does not serve StorageVersions, as ours, leaves it nothing to do.
+//! storageversion-garbage-collector-controller: removes the StorageVersion entries of API servers that no longer exist
+//! (KEP-2339). It idles if the API server does not serve StorageVersions, as ours does not.
 
 mod plan;
 
@@ -16,10 +16,9 @@ use plan::Step;
 
 const GROUP: &str = "internal.apiserver.k8s.io";
 const PLURAL: &str = "storageversions";
-/// Where API servers keep the Leases that say that they live.
+/// The namespace of the API servers' identity Leases.
 const NAMESPACE: &str = "kube-system";
 
-/// Runs the controller.
 pub async fn run(context: Context) {
     context.resources.start().await;
     let Some(resource) = context.resources.of_plural(GROUP, PLURAL) else { return context.shutdown.wait().await };
@@ -39,25 +38,25 @@ pub async fn run(context: Context) {
     });
     let sync = async |name: String| -> Result<Next, Error> {
         let Some(version) = versions.get("", &name) else { return Ok(Next::Done) };
-        let lives = |server: &str| leases.get(NAMESPACE, server).is_some_and(|lease| plan::is_identity(&lease));
-        if let Some(step) = plan::plan(&version, lives, &time::now_rfc3339()) {
-            carry_out(&context, resource, &version, step).await?;
+        let is_alive = |server: &str| leases.get(NAMESPACE, server).is_some_and(|lease| plan::is_identity(&lease));
+        if let Some(step) = plan::plan(&version, is_alive, &time::now_rfc3339()) {
+            apply(&context, resource, &version, step).await?;
         }
         Ok(Next::Done)
     };
     worker::run("storage-version-garbage-collector", queue, 1, sync).await;
 }
 
-async fn carry_out(context: &Context, resource: Resource<'static>, version: &Value, step: Step) -> Result<(), Error> {
+async fn apply(context: &Context, resource: Resource<'static>, version: &Value, step: Step) -> Result<(), Error> {
     let name = meta::name(version);
     match step {
         Step::Delete => {
-            let only_this = DeleteParams {
+            let preconditions = DeleteParams {
                 uid: Some(meta::uid(version).to_owned()),
                 resource_version: Some(meta::resource_version(version).to_owned()),
                 ..DeleteParams::default()
             };
-            ignore_not_found(context.client.delete(resource, None, name, &only_this).await)?;
+            ignore_not_found(context.client.delete(resource, None, name, &preconditions).await)?;
         }
         Step::Status(status) => {
             let mut new = version.clone();

@@ -1,6 +1,6 @@
-//! What of a StorageVersion still has somebody who says it. Pure.
+//! Prunes the entries of a StorageVersion. Pure.
 
-use apimachinery::meta;
+use apimachinery::{meta, tree};
 use serde_json::{Value, json};
 
 use crate::object;
@@ -8,30 +8,29 @@ use crate::object;
 /// Marks the Leases of API servers.
 const IDENTITY_LABEL: &str = "apiserver.kubernetes.io/identity";
 
-/// What to do with a StorageVersion.
 #[derive(Debug, PartialEq)]
 pub(super) enum Step {
-    /// Nobody says anything about it any more.
+    /// No running API server has an entry.
     Delete,
-    /// The others' words, and what follows from them.
+    /// The status computed from the remaining entries.
     Status(Value),
 }
 
-/// Whether a Lease says that an API server lives.
+/// Tells whether a Lease is an API server's identity Lease.
 pub(super) fn is_identity(lease: &Value) -> bool {
     lease["metadata"]["labels"][IDENTITY_LABEL] == "kube-apiserver"
 }
 
-/// `lives` tells which API servers are there.
-pub(super) fn plan(version: &Value, lives: impl Fn(&str) -> bool, now: &str) -> Option<Step> {
-    let said = object::list(version, "/status/storageVersions");
-    let left: Vec<&Value> = said.iter().filter(|entry| lives(object::text(entry, "/apiServerID"))).collect();
-    if left.len() == said.len() || meta::deletion_timestamp(version).is_some() {
+/// Plans one sync. `is_alive` tells whether the API server with that ID still has a Lease.
+pub(super) fn plan(version: &Value, is_alive: impl Fn(&str) -> bool, now: &str) -> Option<Step> {
+    let entries = tree::items(version, &["status", "storageVersions"]);
+    let left: Vec<&Value> = entries.iter().filter(|entry| is_alive(tree::str_at(entry, &["apiServerID"]))).collect();
+    if left.len() == entries.len() || meta::deletion_timestamp(version).is_some() {
         return None;
     }
     let Some(first) = left.first() else { return Some(Step::Delete) };
     let common = left.iter().all(|entry| entry["encodingVersion"] == first["encodingVersion"]);
-    let mut conditions = object::list(version, "/status/conditions").to_vec();
+    let mut conditions = tree::items(version, &["status", "conditions"]).to_vec();
     let condition = if common {
         json!({"type": "AllEncodingVersionsEqual", "status": "True", "reason": "CommonEncodingVersionSet",
                "message": "Common encoding version set"})
@@ -54,20 +53,19 @@ mod tests {
     const NOW: &str = "2026-01-01T00:00:00Z";
 
     #[test]
-    fn the_words_of_the_dead_go() {
+    fn entries_of_removed_servers_are_pruned() {
         let entry = |server: &str, version: &str| json!({"apiServerID": server, "encodingVersion": version});
-        let version =
-            |said: &[Value]| json!({"metadata": {"name": "apps.deployments"}, "status": {"storageVersions": said}});
+        let version = |entries: &[Value]| json!({"metadata": {"name": "apps.deployments"}, "status": {"storageVersions": entries}});
         let (a, b, c) = (entry("a", "v1"), entry("b", "v2"), entry("c", "v1"));
-        let lives = |server: &str| server != "b";
-        assert_eq!(plan(&version(std::slice::from_ref(&a)), lives, NOW), None);
-        assert_eq!(plan(&version(std::slice::from_ref(&b)), lives, NOW), Some(Step::Delete));
-        let Some(Step::Status(status)) = plan(&version(&[a.clone(), b.clone(), c.clone()]), lives, NOW) else {
+        let is_alive = |server: &str| server != "b";
+        assert_eq!(plan(&version(std::slice::from_ref(&a)), is_alive, NOW), None);
+        assert_eq!(plan(&version(std::slice::from_ref(&b)), is_alive, NOW), Some(Step::Delete));
+        let Some(Step::Status(status)) = plan(&version(&[a.clone(), b.clone(), c.clone()]), is_alive, NOW) else {
             panic!()
         };
         assert_eq!((&status["storageVersions"], &status["commonEncodingVersion"]), (&json!([a, c]), &json!("v1")));
         assert_eq!(status["conditions"][0]["status"], "True");
-        let Some(Step::Status(status)) = plan(&version(&[a, b, entry("d", "v3")]), lives, NOW) else { panic!() };
+        let Some(Step::Status(status)) = plan(&version(&[a, b, entry("d", "v3")]), is_alive, NOW) else { panic!() };
         assert!(status["commonEncodingVersion"].is_null());
         assert_eq!(status["conditions"][0]["status"], "False");
         assert!(is_identity(&json!({"metadata": {"labels": {IDENTITY_LABEL: "kube-apiserver"}}})));

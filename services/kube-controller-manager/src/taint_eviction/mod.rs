@@ -1,11 +1,12 @@
-//! taint-eviction-controller: deletes pods from nodes whose NoExecute taints they do not tolerate, or no longer.
+//! taint-eviction-controller: evicts pods that do not tolerate their node's NoExecute taints, or whose toleration has
+//! expired.
 
 mod plan;
 
 use std::collections::HashMap;
 use std::sync::Arc;
 
-use apimachinery::meta;
+use apimachinery::{meta, tree};
 use client::resource::{NODES, PODS};
 use client::{Change, Client, DeleteParams, Informer, Patch, WorkQueue};
 use jiff::Timestamp;
@@ -16,7 +17,7 @@ use crate::context::Context;
 use crate::error::{Error, ignore_not_found};
 use crate::events::Events;
 use crate::worker::{self, Next};
-use crate::{clock, object, pods};
+use crate::{clock, pods};
 
 const WORKERS: usize = 8;
 
@@ -25,19 +26,18 @@ struct Controller {
     events: Events,
     nodes: Informer,
     pods: Informer,
-    /// Pods, by uid, that are to go unless the taint goes, and when: as long after they were first seen with a taint as they
-    /// then tolerated it.
-    doomed: Mutex<HashMap<String, Timestamp>>,
+    /// Scheduled eviction times by pod UID. Each is fixed when the pod is first seen with a taint, and cancelled if the
+    /// taint is removed.
+    scheduled: Mutex<HashMap<String, Timestamp>>,
 }
 
-/// Runs the controller.
 pub async fn run(context: Context) {
     let controller = Arc::new(Controller {
         nodes: context.informers.get(NODES),
         pods: context.informers.get(PODS),
         client: context.client,
         events: context.events,
-        doomed: Mutex::default(),
+        scheduled: Mutex::default(),
     });
     controller.nodes.synced().await;
     controller.pods.synced().await;
@@ -45,15 +45,15 @@ pub async fn run(context: Context) {
     let (this, to) = (Arc::clone(&controller), queue.clone());
     worker::on_change(&controller.nodes, move |change| {
         let Change::Applied { old, new } = &change else { return };
-        let before = old.as_ref().map(|old| plan::executing(old)).unwrap_or_default();
-        if plan::executing(new) != before {
+        let before = old.as_ref().map(|old| plan::no_execute_taints(old)).unwrap_or_default();
+        if plan::no_execute_taints(new) != before {
             pods::on_node(&this.pods, meta::name(new)).for_each(|pod| to.add(meta::key(&pod)));
         }
     });
     let (this, to) = (Arc::clone(&controller), queue.clone());
     worker::on_change(&controller.pods, move |change| match &change {
         Change::Deleted(pod) => {
-            this.doomed.lock().remove(meta::uid(pod));
+            this.scheduled.lock().remove(meta::uid(pod));
         }
         Change::Applied { old, new } => {
             let placed = |pod: &Value| (pod["spec"]["nodeName"].clone(), pod["spec"]["tolerations"].clone());
@@ -71,20 +71,22 @@ async fn sync(controller: &Controller, key: String) -> Result<Next, Error> {
     if meta::deletion_timestamp(&pod).is_some() || pods::is_finished(&pod) {
         return Ok(Next::Done);
     }
-    let node = controller.nodes.get("", object::text(&pod, "/spec/nodeName"));
-    let taints = node.as_ref().map(|node| plan::executing(node)).unwrap_or_default();
+    let node = controller.nodes.get("", tree::str_at(&pod, &["spec", "nodeName"]));
+    let taints = node.as_ref().map(|node| plan::no_execute_taints(node)).unwrap_or_default();
     let now = Timestamp::now();
     let uid = meta::uid(&pod).to_owned();
-    let Some(patience) = plan::patience(&taints, object::list(&pod, "/spec/tolerations")) else {
-        if controller.doomed.lock().remove(&uid).is_some() {
+    let Some(min_toleration_seconds) =
+        plan::min_toleration_seconds(&taints, tree::items(&pod, &["spec", "tolerations"]))
+    else {
+        if controller.scheduled.lock().remove(&uid).is_some() {
             let message = format!("Cancelling deletion of Pod {key}");
-            controller.events.note(&pod, "Normal", "TaintManagerEviction", message);
+            controller.events.record(&pod, "Normal", "TaintManagerEviction", message);
         }
         return Ok(Next::Done);
     };
-    let due = *controller.doomed.lock().entry(uid).or_insert_with(|| clock::plus(now, patience));
+    let due = *controller.scheduled.lock().entry(uid).or_insert_with(|| clock::plus(now, min_toleration_seconds));
     let left = clock::until(now, due);
-    if patience > 0 && !left.is_zero() {
+    if min_toleration_seconds > 0 && !left.is_zero() {
         return Ok(Next::After(left));
     }
     controller.evict(&pod, now).await?;
@@ -95,14 +97,14 @@ impl Controller {
     async fn evict(&self, pod: &Value, now: Timestamp) -> Result<(), Error> {
         let (namespace, name) = (meta::namespace(pod), meta::name(pod));
         let message = format!("Marking for deletion Pod {namespace}/{name}");
-        self.events.note(pod, "Normal", "TaintManagerEviction", message);
+        self.events.record(pod, "Normal", "TaintManagerEviction", message);
         let why = "Taint manager: deleting due to NoExecute taint";
         let condition = pods::disruption_target(pod, "DeletionByTaintManager", why, now);
         let patch =
             Patch::Strategic(json!({"metadata": {"uid": meta::uid(pod)}, "status": {"conditions": [condition]}}));
         ignore_not_found(self.client.patch(PODS, Some(namespace), name, Some("status"), &patch).await)?;
-        let only_this = DeleteParams { uid: Some(meta::uid(pod).to_owned()), ..DeleteParams::default() };
-        ignore_not_found(self.client.delete(PODS, Some(namespace), name, &only_this).await)?;
+        let preconditions = DeleteParams { uid: Some(meta::uid(pod).to_owned()), ..DeleteParams::default() };
+        ignore_not_found(self.client.delete(PODS, Some(namespace), name, &preconditions).await)?;
         Ok(())
     }
 }

@@ -1,21 +1,20 @@
-//! How long a pod bears its node's taints. Pure.
+//! Computes how long a pod tolerates its node's taints. Pure.
 
+use apimachinery::tree;
 use serde_json::Value;
 
 use crate::nodes::tolerates;
-use crate::object;
 
-/// A node's NoExecute taints.
-pub fn executing(node: &Value) -> Vec<Value> {
-    let taints = object::list(node, "/spec/taints").iter();
+pub fn no_execute_taints(node: &Value) -> Vec<Value> {
+    let taints = tree::items(node, &["spec", "taints"]).iter();
     taints.filter(|taint| taint["effect"] == "NoExecute").cloned().collect()
 }
 
-/// Seconds that a pod may stay; none if it may stay for good.
-pub fn patience(taints: &[Value], tolerations: &[Value]) -> Option<i64> {
-    // Of the tolerations of one taint the first counts, of several taints the shortest time.
+/// Returns the seconds until eviction, or `None` if all taints are tolerated indefinitely.
+pub fn min_toleration_seconds(taints: &[Value], tolerations: &[Value]) -> Option<i64> {
+    // Use the first matching toleration of each taint, and the minimum over all taints.
     let of = |taint: &Value| match tolerations.iter().find(|toleration| tolerates(toleration, taint)) {
-        Some(toleration) => toleration["tolerationSeconds"].as_i64().map(|seconds| seconds.max(0)),
+        Some(toleration) => tree::int_at(toleration, &["tolerationSeconds"]).map(|seconds| seconds.max(0)),
         None => Some(0),
     };
     taints.iter().filter_map(of).min()
@@ -57,7 +56,7 @@ mod tests {
             ("negative", vec![taint("a")], json!([{"operator": "Exists", "tolerationSeconds": -1}]), Some(0)),
         ];
         for (what, taints, tolerations, expected) in cases {
-            assert_eq!(patience(&taints, tolerations.as_array().unwrap()), expected, "{what}");
+            assert_eq!(min_toleration_seconds(&taints, tolerations.as_array().unwrap()), expected, "{what}");
         }
     }
 }

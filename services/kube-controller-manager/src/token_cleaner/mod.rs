@@ -1,6 +1,6 @@
-//! token-cleaner-controller: bootstrap tokens go when they have expired.
+//! token-cleaner-controller: deletes expired bootstrap tokens.
 
-use apimachinery::meta;
+use apimachinery::{meta, tree};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use client::resource::SECRETS;
@@ -8,16 +8,15 @@ use client::{DeleteParams, WorkQueue};
 use jiff::Timestamp;
 use serde_json::Value;
 
+use crate::clock;
 use crate::context::Context;
 use crate::error::{Error, ignore_not_found};
 use crate::worker::{self, Next};
-use crate::{clock, object};
 
-/// Where bootstrap tokens are.
+/// The namespace of bootstrap token Secrets.
 pub const NAMESPACE: &str = "kube-system";
 const KIND: &str = "bootstrap.kubernetes.io/token";
 
-/// Runs the controller.
 pub async fn run(context: Context) {
     let secrets = context.informers.get(SECRETS);
     secrets.synced().await;
@@ -35,29 +34,29 @@ pub async fn run(context: Context) {
         if !left.is_zero() {
             return Ok(Next::After(left));
         }
-        let only_this = DeleteParams {
+        let preconditions = DeleteParams {
             uid: Some(meta::uid(&secret).to_owned()),
-            // Whoever prolongs it meanwhile wins.
+            // Fail if the expiration was extended in the meantime.
             resource_version: Some(meta::resource_version(&secret).to_owned()),
             ..DeleteParams::default()
         };
-        ignore_not_found(context.client.delete(SECRETS, Some(NAMESPACE), &name, &only_this).await)?;
+        ignore_not_found(context.client.delete(SECRETS, Some(NAMESPACE), &name, &preconditions).await)?;
         Ok(Next::Done)
     };
     worker::run("token-cleaner", queue, 1, sync).await;
 }
 
-/// A bootstrap token.
+/// Tells whether a Secret is a bootstrap token.
 pub fn is_token(secret: &Value) -> bool {
-    object::text(secret, "/type") == KIND && meta::namespace(secret) == NAMESPACE
+    tree::str_at(secret, &["type"]) == KIND && meta::namespace(secret) == NAMESPACE
 }
 
-/// One entry of a secret as text.
+/// Decodes an entry of a Secret's data as UTF-8.
 pub fn entry(secret: &Value, name: &str) -> Option<String> {
     String::from_utf8(STANDARD.decode(secret["data"][name].as_str()?).ok()?).ok()
 }
 
-/// When it expires; a time that cannot be read has passed already.
+/// Returns the token's expiration. An unparsable one counts as expired.
 pub fn expiry(secret: &Value) -> Option<Timestamp> {
     let text = entry(secret, "expiration").filter(|text| !text.is_empty())?;
     Some(clock::parse(&text).unwrap_or(Timestamp::UNIX_EPOCH))

@@ -1,17 +1,16 @@
-//! ttl-after-finished-controller: finished Jobs go when their time to live is over.
+//! ttl-after-finished-controller: deletes finished Jobs after `spec.ttlSecondsAfterFinished`.
 
-use apimachinery::meta;
+use apimachinery::{meta, tree};
 use client::{DeleteParams, WorkQueue};
 use jiff::Timestamp;
 use serde_json::Value;
 
+use crate::clock;
 use crate::context::Context;
 use crate::error::{Error, ignore_not_found};
 use crate::resource::JOBS;
 use crate::worker::{self, Next};
-use crate::{clock, object};
 
-/// Runs the controller.
 pub async fn run(context: Context) {
     let jobs = context.informers.get(JOBS);
     jobs.synced().await;
@@ -32,7 +31,7 @@ pub async fn run(context: Context) {
         }
         let params = DeleteParams {
             uid: Some(meta::uid(&job).to_owned()),
-            // Whoever prolongs the time to live meanwhile wins.
+            // Fail if the TTL was extended in the meantime.
             resource_version: Some(meta::resource_version(&job).to_owned()),
             propagation_policy: Some("Foreground".to_owned()),
             ..DeleteParams::default()
@@ -43,9 +42,9 @@ pub async fn run(context: Context) {
     worker::run("ttl-after-finished", queue, 2, sync).await;
 }
 
-/// When the Job's time is over; none if it is not finished, has no limit or is going already.
+/// Returns the time at which the TTL expires, or `None` if the Job is unfinished, terminating or has no TTL.
 fn expiry(job: &Value) -> Option<Timestamp> {
-    let ttl = object::int(job, "/spec/ttlSecondsAfterFinished")?;
+    let ttl = tree::int_at(job, &["spec", "ttlSecondsAfterFinished"])?;
     if meta::deletion_timestamp(job).is_some() {
         return None;
     }

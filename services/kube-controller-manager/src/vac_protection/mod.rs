@@ -1,4 +1,4 @@
-//! volumeattributesclass-protection-controller: a class stays while a volume or a claim names it.
+//! volumeattributesclass-protection-controller: blocks the deletion of a class while a volume or claim refers to it.
 
 use apimachinery::meta;
 use client::resource::{PERSISTENTVOLUMECLAIMS, PERSISTENTVOLUMES};
@@ -9,11 +9,10 @@ use crate::context::Context;
 use crate::error::Error;
 use crate::resource::VOLUMEATTRIBUTESCLASSES;
 use crate::worker::{self, Next};
-use crate::{object, protection};
+use crate::{protection, volumes};
 
 const FINALIZER: &str = "kubernetes.io/vac-protection";
 
-/// Runs the controller.
 pub async fn run(context: Context) {
     let classes = context.informers.get(VOLUMEATTRIBUTESCLASSES);
     let users = [context.informers.get(PERSISTENTVOLUMES), context.informers.get(PERSISTENTVOLUMECLAIMS)];
@@ -26,7 +25,7 @@ pub async fn run(context: Context) {
     for informer in &users {
         let to = queue.clone();
         worker::on_change(informer, move |change| {
-            // What a user no longer names may go.
+            // The classes that the object used to refer to may have become unused.
             let before = match &change {
                 Change::Applied { old, .. } => old.as_ref(),
                 Change::Deleted(last) => Some(last),
@@ -46,14 +45,9 @@ pub async fn run(context: Context) {
     worker::run("vac-protection", queue, 1, sync).await;
 }
 
-/// The classes that a volume or a claim has, wants or is being changed to.
+/// Iterates over the classes that a volume or claim refers to.
 fn named(user: &Value) -> impl Iterator<Item = &str> {
-    let pointers = [
-        "/spec/volumeAttributesClassName",
-        "/status/currentVolumeAttributesClassName",
-        "/status/modifyVolumeStatus/targetVolumeAttributesClassName",
-    ];
-    pointers.into_iter().map(|pointer| object::text(user, pointer)).filter(|name| !name.is_empty())
+    volumes::attributes_classes(user).into_iter().filter(|name| !name.is_empty())
 }
 
 #[cfg(test)]
@@ -62,7 +56,7 @@ mod tests {
     use serde_json::json;
 
     #[test]
-    fn what_is_wanted_and_what_is_there_are_both_used() {
+    fn desired_and_current_classes_are_in_use() {
         let claim = json!({"spec": {"volumeAttributesClassName": "fast"},
             "status": {"currentVolumeAttributesClassName": "slow",
                        "modifyVolumeStatus": {"targetVolumeAttributesClassName": "fast"}}});

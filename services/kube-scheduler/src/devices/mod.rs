@@ -10,12 +10,13 @@ mod selectors;
 
 use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
 
+use apimachinery::tree;
 use serde_json::{Value, json};
 
 use crate::node::Node;
 use crate::objects::{DeviceClassObject, ResourceClaimObject, SliceObject};
 use crate::pod::{Pod, PodResourceClaim};
-use crate::selectors::{NodeSelectorTerm, list, text};
+use crate::selectors::NodeSelectorTerm;
 use crate::volumes::ClaimKey;
 use search::{AccessibleDevice, ChosenDevice, MAX_CHOICES, Search, node_selector, subrequests};
 use selectors::{SelectorCache, SelectorError};
@@ -89,16 +90,22 @@ pub struct Devices {
 
 impl Allocation {
     fn read(status: &Value) -> Option<Allocation> {
-        let results = status.is_object().then(|| list(status, "/devices/results"))?;
+        let results = status.is_object().then(|| tree::items(status, &["devices", "results"]))?;
         let is_exclusive = |result: &&Value| result["adminAccess"] != true;
-        let id = |r: &Value| (text(r, "/driver").into(), text(r, "/pool").into(), text(r, "/device").into());
+        let id = |r: &Value| {
+            (
+                tree::str_at(r, &["driver"]).into(),
+                tree::str_at(r, &["pool"]).into(),
+                tree::str_at(r, &["device"]).into(),
+            )
+        };
         let exclusive = results.iter().filter(is_exclusive).map(id).collect();
         Some(Allocation { status: status.clone(), exclusive })
     }
 
     /// Tells whether a node can use all allocated devices.
     pub fn is_available_on(&self, node: &Node) -> bool {
-        match self.status.pointer("/nodeSelector/nodeSelectorTerms").and_then(Value::as_array) {
+        match tree::at(&self.status, &["nodeSelector", "nodeSelectorTerms"]).and_then(Value::as_array) {
             None => true,
             Some(terms) => terms.iter().any(|term| NodeSelectorTerm::read(term).matches(&node.name, &node.labels)),
         }
@@ -283,7 +290,7 @@ impl Devices {
                 config.push(entry);
             }
         }
-        for entry in list(spec, "/config") {
+        for entry in tree::items(spec, &["config"]) {
             let mut entry = entry.clone();
             entry["source"] = "FromClaim".into();
             config.push(entry);
@@ -322,7 +329,7 @@ impl ResourceClaim {
 
     /// Lists the uids in status.reservedFor.
     pub fn reserved_for(&self) -> impl Iterator<Item = &str> {
-        list(&self.object.status, "/reservedFor").iter().map(|entry| text(entry, "/uid"))
+        tree::items(&self.object.status, &["reservedFor"]).iter().map(|entry| tree::str_at(entry, &["uid"]))
     }
 
     /// Finds a request that cannot be satisfied by any node, because it uses an unsupported feature or a missing class.
@@ -330,12 +337,12 @@ impl ResourceClaim {
     pub fn unsupported_request(&self, devices: &Devices) -> Option<String> {
         let spec = &self.object.spec["devices"];
         let name = &self.object.metadata.name;
-        if list(spec, "/constraints").iter().any(|constraint| constraint["distinctAttribute"].is_string()) {
+        if tree::items(spec, &["constraints"]).iter().any(|constraint| constraint["distinctAttribute"].is_string()) {
             return Some(format!("resourceclaim {name:?}: distinctAttribute is not supported"));
         }
-        let subrequests = list(spec, "/requests").iter().flat_map(subrequests);
+        let subrequests = tree::items(spec, &["requests"]).iter().flat_map(subrequests);
         subrequests.into_iter().find_map(|(request, subrequest)| {
-            let class = text(subrequest, "/deviceClassName");
+            let class = tree::str_at(subrequest, &["deviceClassName"]);
             if devices.class(class).is_none() {
                 return Some(format!("request {request}: device class {class} does not exist"));
             }

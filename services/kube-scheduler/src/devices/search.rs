@@ -2,25 +2,26 @@
 
 use std::collections::HashSet;
 
+use apimachinery::tree;
 use serde_json::{Value, json};
 
 use super::selectors::{DeviceVersion, NamedSelector, SelectorError};
 use super::{AllocationError, DeviceId, Devices, IndexedSlice, ResourceClaim};
 use crate::node::Node;
 use crate::objects::{Device, SliceObject};
-use crate::selectors::{NodeSelectorTerm, Taint, Toleration, list, text, tolerates_taints};
+use crate::selectors::{NodeSelectorTerm, Taint, Toleration, tolerates_taints};
 
 /// Limit of choices for all claims of a pod on one node. With constraints the search is exponential in the worst case.
 pub const MAX_CHOICES: usize = 10_000;
 
 /// Lists the subrequests that satisfy a request, in order of preference, with the names that results carry.
 pub fn subrequests(request: &Value) -> Vec<(String, &Value)> {
-    let name = text(request, "/name");
+    let name = tree::str_at(request, &["name"]);
     match request.get("exactly").filter(|exactly| exactly.is_object()) {
         Some(exactly) => vec![(name.to_owned(), exactly)],
         None => {
-            let alternatives = list(request, "/firstAvailable").iter();
-            alternatives.map(|sub| (format!("{name}/{}", text(sub, "/name")), sub)).collect()
+            let alternatives = tree::items(request, &["firstAvailable"]).iter();
+            alternatives.map(|sub| (format!("{name}/{}", tree::str_at(sub, &["name"])), sub)).collect()
         }
     }
 }
@@ -56,7 +57,7 @@ impl<'a> AccessibleDevice<'a> {
             (&slice.spec.node_name, &slice.spec.node_selector, slice.spec.all_nodes)
         };
         let is_selected = || {
-            let mut terms = list(node_selector, "/nodeSelectorTerms").iter();
+            let mut terms = tree::items(node_selector, &["nodeSelectorTerms"]).iter();
             terms.any(|term| NodeSelectorTerm::read(term).matches(&node.name, &node.labels))
         };
         let is_local = **node_name == *node.name && !node_name.is_empty();
@@ -109,7 +110,7 @@ impl ChosenDevice<'_> {
 
     /// Tells whether a constraint applies: it names no requests, or this one, with or without the subrequest.
     fn is_subject_to(&self, constraint: &Value) -> bool {
-        let requests = list(constraint, "/requests");
+        let requests = tree::items(constraint, &["requests"]);
         let parent = self.request.split('/').next();
         requests.is_empty() || requests.iter().filter_map(Value::as_str).any(|r| r == self.request || Some(r) == parent)
     }
@@ -149,11 +150,11 @@ impl<'a, 'c> Search<'a, 'c> {
         choices_left: &'c mut usize,
     ) -> Result<Vec<ChosenDevice<'a>>, AllocationError> {
         let spec = &claim.object.spec["devices"];
-        let constraints = list(spec, "/constraints").iter().collect();
+        let constraints = tree::items(spec, &["constraints"]).iter().collect();
         let chosen = Vec::new();
         let mut search =
             Search { devices, claim, accessible, constraints, chosen, in_use, choices_left, selector_error: None };
-        let is_satisfied = search.choose_for_requests(list(spec, "/requests"));
+        let is_satisfied = search.choose_for_requests(tree::items(spec, &["requests"]));
         match search.selector_error {
             Some(error) => Err(AllocationError::Selector(error)),
             None if is_satisfied => Ok(search.chosen),
@@ -175,13 +176,13 @@ impl<'a, 'c> Search<'a, 'c> {
     }
 
     fn parse_request(&self, name: String, subrequest: &Value) -> DeviceRequest {
-        let class = text(subrequest, "/deviceClassName").to_owned();
+        let class = tree::str_at(subrequest, &["deviceClassName"]).to_owned();
         let meta = &self.claim.object.metadata;
         let claim = format!("{}/{}", meta.namespace, meta.name);
         DeviceRequest {
             name,
             admin_access: subrequest["adminAccess"] == true,
-            tolerations: list(subrequest, "/tolerations").iter().map(Toleration::read).collect(),
+            tolerations: tree::items(subrequest, &["tolerations"]).iter().map(Toleration::read).collect(),
             selectors: self.devices.selectors.of_request(self.devices.class(&class), &claim, subrequest),
             class,
         }
@@ -251,7 +252,7 @@ impl<'a, 'c> Search<'a, 'c> {
     fn constraints_hold(&self) -> bool {
         let Some(last) = self.chosen.last() else { return true };
         self.constraints.iter().filter(|constraint| last.is_subject_to(constraint)).all(|constraint| {
-            let attribute = text(constraint, "/matchAttribute");
+            let attribute = tree::str_at(constraint, &["matchAttribute"]);
             let value = last.device.attribute(attribute);
             let mut others = self.chosen.iter().filter(|chosen| chosen.is_subject_to(constraint));
             value.is_some() && others.all(|chosen| chosen.device.attribute(attribute) == value)
@@ -269,7 +270,7 @@ pub fn node_selector(chosen: &[ChosenDevice<'_>], node: &Node) -> Option<Value> 
     let mut term = json!({});
     for selector in chosen.iter().filter_map(|chosen| chosen.device.node_selector) {
         for kind in ["matchExpressions", "matchFields"] {
-            for requirement in list(selector, &format!("/nodeSelectorTerms/0/{kind}")) {
+            for requirement in tree::items(&selector["nodeSelectorTerms"][0], &[kind]) {
                 let is_known = term[kind].as_array().is_some_and(|all| all.contains(requirement));
                 match term[kind].as_array_mut() {
                     _ if is_known => {}

@@ -3,13 +3,13 @@
 use std::collections::HashMap;
 use std::sync::Arc;
 
+use apimachinery::tree;
 use cel::device::Selector;
 use parking_lot::Mutex;
 use serde_json::Value;
 
 use super::search::AccessibleDevice;
 use crate::objects::DeviceClassObject;
-use crate::selectors::{list, text};
 
 /// Number of cached results above which the cache is cleared. Results of changed devices are never used again and pile
 /// up.
@@ -48,9 +48,9 @@ impl SelectorCache {
             let name = &class.metadata.name;
             class.spec.selectors.iter().enumerate().map(move |(i, s)| (format!("class {name}: selector #{i}"), s))
         });
-        let of_claim = list(request, "/selectors").iter().enumerate();
+        let of_claim = tree::items(request, &["selectors"]).iter().enumerate();
         let of_claim = of_claim.map(|(i, s)| (format!("claim {claim}: selector #{i}"), s));
-        let named = |(name, s)| NamedSelector { name, cached: self.compile(text(s, "/cel/expression")) };
+        let named = |(name, s)| NamedSelector { name, cached: self.compile(tree::str_at(s, &["cel", "expression"])) };
         of_class.chain(of_claim).map(named).collect()
     }
 

@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use apimachinery::tree;
 use serde_json::{Value, json};
 
 use super::*;
@@ -61,8 +62,8 @@ fn node_a(cache: &Cache) -> Arc<Node> {
 fn on_a(cache: &Cache, claims: &[&str]) -> Option<Vec<Vec<String>>> {
     let node = node_a(cache);
     let names = |r: &Reservation| {
-        let taken = r.allocation.iter().flat_map(|a| list(&a.status, "/devices/results"));
-        taken.map(|result| text(result, "/device").to_owned()).collect()
+        let taken = r.allocation.iter().flat_map(|a| tree::items(&a.status, &["devices", "results"]));
+        taken.map(|result| tree::str_at(result, &["device"]).to_owned()).collect()
     };
     Some(cache.devices.reservations(&user(claims), &node)?.iter().map(names).collect())
 }
@@ -213,8 +214,10 @@ fn configuration_of_class_and_claim() {
     cache.devices.set_claim(claim("c", wanted, json!({})));
     let node = node_a(&cache);
     let allocation = cache.devices.reservations(&user(&["c"]), &node).unwrap().remove(0).allocation.unwrap();
-    let entries: Vec<_> =
-        list(&allocation.status, "/devices/config").iter().map(|c| (text(c, "/source"), &c["requests"][0])).collect();
+    let entries: Vec<_> = tree::items(&allocation.status, &["devices", "config"])
+        .iter()
+        .map(|c| (tree::str_at(c, &["source"]), &c["requests"][0]))
+        .collect();
     assert_eq!(entries, [("FromClass", &json!("r")), ("FromClaim", &json!("r"))]);
 }
 

@@ -1,9 +1,9 @@
 //! Parsing of plugin arguments.
 
+use apimachinery::tree;
 use serde_json::Value;
 
 use crate::field_error::FieldError;
-use crate::selectors::list;
 
 /// Rejects fields other than the known ones, `apiVersion` and `kind`.
 pub fn deny_unknown_fields(args: &Value, known: &[&str]) -> Result<(), FieldError> {
@@ -32,7 +32,7 @@ pub fn resource_weights(resources: &Value, path: &str) -> Result<Vec<(String, i6
         return Ok(vec![("cpu".to_owned(), 1), ("memory".to_owned(), 1)]);
     }
     let mut weights = Vec::new();
-    for (index, resource) in list(resources, "").iter().enumerate() {
+    for (index, resource) in tree::items(resources, &[]).iter().enumerate() {
         let at = |e: FieldError| e.within(format_args!("{path}[{index}]"));
         deny_unknown_fields(resource, &["name", "weight"]).map_err(at)?;
         let name = resource["name"].as_str().ok_or_else(|| at(FieldError::new("name: Required value")))?;

@@ -3,6 +3,7 @@
 
 use std::sync::Arc;
 
+use apimachinery::tree;
 use serde_json::Value;
 
 use crate::cache::Cache;
@@ -13,7 +14,6 @@ use crate::plugins::args::{deny_unknown_fields, number, resource_weights};
 use crate::plugins::resource_allocation::allocatable_and_requested;
 use crate::pod::Pod;
 use crate::resource::Resource;
-use crate::selectors::{list, text};
 use crate::status::{Code, Status};
 
 /// The ScoringStrategyType with its parameters.
@@ -38,10 +38,11 @@ impl Fit {
         let strategy = &args["scoringStrategy"];
         let at = |e: FieldError| e.within("scoringStrategy");
         deny_unknown_fields(strategy, &["type", "resources", "requestedToCapacityRatio"]).map_err(at)?;
-        let strings = |name: &str| list(&args[name], "").iter().filter_map(Value::as_str).map(str::to_owned).collect();
+        let strings =
+            |name: &str| tree::items(args, &[name]).iter().filter_map(Value::as_str).map(str::to_owned).collect();
         Ok(Fit {
             resources: resource_weights(&strategy["resources"], "scoringStrategy.resources")?,
-            strategy: match text(strategy, "/type") {
+            strategy: match tree::str_at(strategy, &["type"]) {
                 "" | "LeastAllocated" => ScoringStrategy::LeastAllocated,
                 "MostAllocated" => ScoringStrategy::MostAllocated,
                 "RequestedToCapacityRatio" => {
@@ -146,7 +147,7 @@ fn interpolate(shape: &[(i64, i64)], utilization: i64) -> i64 {
 fn read_shape(ratio: &Value) -> Result<Vec<(i64, i64)>, FieldError> {
     deny_unknown_fields(ratio, &["shape"])?;
     let mut points: Vec<(i64, i64)> = Vec::new();
-    for (index, point) in list(ratio, "/shape").iter().enumerate() {
+    for (index, point) in tree::items(ratio, &["shape"]).iter().enumerate() {
         let at = |e: FieldError| e.within(format_args!("shape[{index}]"));
         deny_unknown_fields(point, &["utilization", "score"]).map_err(at)?;
         let utilization = number(point, "utilization", 0, 0..=100).map_err(at)?;

@@ -5,6 +5,7 @@ use std::collections::HashSet;
 use std::sync::Arc;
 
 use apimachinery::selector::LabelSelector;
+use apimachinery::tree;
 use serde_json::Value;
 
 use crate::cache::Cache;
@@ -14,7 +15,7 @@ use crate::index::DomainCounts;
 use crate::node::NodeInfo;
 use crate::plugins::args::{deny_unknown_fields, number};
 use crate::pod::Pod;
-use crate::selectors::{label, list, text};
+use crate::selectors::label;
 use crate::status::Status;
 use crate::topology::{CountQuery, NodeMatcher, PodMatcher, TopologySpreadConstraint};
 
@@ -38,8 +39,8 @@ pub struct PodTopologySpread {
 impl PodTopologySpread {
     pub fn from_args(args: &Value) -> Result<Self, FieldError> {
         deny_unknown_fields(args, &["defaultConstraints", "defaultingType"])?;
-        let configured = list(args, "/defaultConstraints");
-        let is_list = match text(args, "/defaultingType") {
+        let configured = tree::items(args, &["defaultConstraints"]);
+        let is_list = match tree::str_at(args, &["defaultingType"]) {
             "" | "System" => false,
             "List" => true,
             other => return Err(FieldError::new(format!("defaultingType: Unsupported value: {other:?}"))),
@@ -64,8 +65,8 @@ fn read_default_constraint(constraint: &Value) -> Result<DefaultConstraint, Fiel
     deny_unknown_fields(constraint, &["maxSkew", "topologyKey", "whenUnsatisfiable"])?;
     Ok(DefaultConstraint {
         max_skew: number(constraint, "maxSkew", 0, 1..=i64::MAX)?,
-        topology_key: text(constraint, "/topologyKey").to_owned(),
-        is_hard: match text(constraint, "/whenUnsatisfiable") {
+        topology_key: tree::str_at(constraint, &["topologyKey"]).to_owned(),
+        is_hard: match tree::str_at(constraint, &["whenUnsatisfiable"]) {
             "DoNotSchedule" => true,
             "ScheduleAnyway" => false,
             other => return Err(FieldError::new(format!("whenUnsatisfiable: Unsupported value: {other:?}"))),

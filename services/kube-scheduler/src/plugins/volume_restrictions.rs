@@ -1,13 +1,13 @@
 //! VolumeRestrictions: filters nodes on which another pod uses the same inline disk, and rejects a second pod for a
 //! claim with access mode ReadWriteOncePod.
 
+use apimachinery::tree;
 use serde_json::Value;
 
 use crate::cache::Cache;
 use crate::framework::{ClusterEvent, Cycle, Filter, Plugin};
 use crate::objects::Volume;
 use crate::pod::Pod;
-use crate::selectors::{list, text};
 use crate::status::Status;
 
 pub struct VolumeRestrictions;
@@ -51,20 +51,24 @@ impl Plugin for VolumeRestrictions {
 fn is_conflict(a: &Volume, b: &Volume) -> bool {
     let any_writes = |a: &Value, b: &Value| a["readOnly"] != true || b["readOnly"] != true;
     let same_disk = |a: &Option<Value>, b: &Option<Value>, id: &str, can_share_reads: bool| match (a, b) {
-        (Some(a), Some(b)) => text(a, id) == text(b, id) && (!can_share_reads || any_writes(a, b)),
+        (Some(a), Some(b)) => {
+            tree::str_at(a, &[id]) == tree::str_at(b, &[id]) && (!can_share_reads || any_writes(a, b))
+        }
         _ => false,
     };
     let same_rbd = match (&a.rbd, &b.rbd) {
         (Some(a), Some(b)) => {
-            let shares_monitor = list(a, "/monitors").iter().any(|monitor| list(b, "/monitors").contains(monitor));
-            let same_image = text(a, "/pool") == text(b, "/pool") && text(a, "/image") == text(b, "/image");
+            let shares_monitor =
+                tree::items(a, &["monitors"]).iter().any(|monitor| tree::items(b, &["monitors"]).contains(monitor));
+            let same_image = tree::str_at(a, &["pool"]) == tree::str_at(b, &["pool"])
+                && tree::str_at(a, &["image"]) == tree::str_at(b, &["image"]);
             shares_monitor && same_image && any_writes(a, b)
         }
         _ => false,
     };
-    same_disk(&a.gce_persistent_disk, &b.gce_persistent_disk, "/pdName", true)
-        || same_disk(&a.aws_elastic_block_store, &b.aws_elastic_block_store, "/volumeID", false)
-        || same_disk(&a.iscsi, &b.iscsi, "/iqn", true)
+    same_disk(&a.gce_persistent_disk, &b.gce_persistent_disk, "pdName", true)
+        || same_disk(&a.aws_elastic_block_store, &b.aws_elastic_block_store, "volumeID", false)
+        || same_disk(&a.iscsi, &b.iscsi, "iqn", true)
         || same_rbd
 }
 

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Instant;
 
-use client::follow::News;
+use client::follow::Delta;
 
 use super::informers::Update;
 use super::{Scheduler, workloads};
@@ -15,21 +15,21 @@ use crate::pod::Pod;
 impl Scheduler {
     pub(super) fn handle_update(&mut self, update: Update) {
         match update {
-            Update::Pod(news) => self.handle_pod(*news),
-            Update::Node(news) => self.handle_node(news),
-            Update::Namespace(News::Applied(object)) => {
+            Update::Pod(delta) => self.handle_pod(*delta),
+            Update::Node(delta) => self.handle_node(delta),
+            Update::Namespace(Delta::Applied(object)) => {
                 let meta = object.metadata;
                 self.cache.set_namespace(&meta.name, Some(meta.labels));
             }
-            Update::Namespace(News::Gone(id)) => self.cache.set_namespace(&id.name, None),
-            Update::Namespace(News::Synced) => {}
-            Update::Service(news) => self.workloads.update(workloads::SERVICE, news),
-            Update::ReplicaSet(news) => self.workloads.update(workloads::REPLICA_SET, news),
-            Update::StatefulSet(news) => self.workloads.update(workloads::STATEFUL_SET, news),
-            Update::ReplicationController(news) => self.workloads.update(workloads::REPLICATION_CONTROLLER, news),
-            Update::DisruptionBudget(News::Applied(budget)) => self.cache.budgets.set(&budget),
-            Update::DisruptionBudget(News::Gone(id)) => self.cache.budgets.remove(&id.namespace, &id.name),
-            Update::DisruptionBudget(News::Synced) => {}
+            Update::Namespace(Delta::Deleted(id)) => self.cache.set_namespace(&id.name, None),
+            Update::Namespace(Delta::Synced) => {}
+            Update::Service(delta) => self.workloads.update(workloads::SERVICE, delta),
+            Update::ReplicaSet(delta) => self.workloads.update(workloads::REPLICA_SET, delta),
+            Update::StatefulSet(delta) => self.workloads.update(workloads::STATEFUL_SET, delta),
+            Update::ReplicationController(delta) => self.workloads.update(workloads::REPLICATION_CONTROLLER, delta),
+            Update::DisruptionBudget(Delta::Applied(budget)) => self.cache.budgets.set(&budget),
+            Update::DisruptionBudget(Delta::Deleted(id)) => self.cache.budgets.remove(&id.namespace, &id.name),
+            Update::DisruptionBudget(Delta::Synced) => {}
             device @ (Update::ResourceSlice(_) | Update::DeviceClass(_) | Update::ResourceClaim(_)) => {
                 self.handle_device_update(device);
             }
@@ -37,9 +37,9 @@ impl Scheduler {
         }
     }
 
-    fn handle_node(&mut self, news: News<NodeObject>) {
-        match news {
-            News::Applied(object) => {
+    fn handle_node(&mut self, delta: Delta<NodeObject>) {
+        match delta {
+            Delta::Applied(object) => {
                 let new = Arc::new(Node::read(object));
                 let old = self.cache.set_node(Arc::clone(&new));
                 // Heartbeats change nothing that scheduling depends on.
@@ -47,25 +47,25 @@ impl Scheduler {
                     self.requeue_pods(ClusterEvent::Node { old, new });
                 }
             }
-            News::Gone(id) => {
+            Delta::Deleted(id) => {
                 self.cache.remove_node(&id.name);
                 self.requeue_pods(ClusterEvent::NodeDeleted);
             }
-            News::Synced => {}
+            Delta::Synced => {}
         }
     }
 
-    fn handle_pod(&mut self, news: News<PodObject>) {
-        match news {
-            News::Applied(object) if matches!(&*object.status.phase, "Succeeded" | "Failed") => {
+    fn handle_pod(&mut self, delta: Delta<PodObject>) {
+        match delta {
+            Delta::Applied(object) if matches!(&*object.status.phase, "Succeeded" | "Failed") => {
                 self.handle_pod_deletion(&object.metadata.uid);
             }
-            News::Applied(object) => {
+            Delta::Applied(object) => {
                 let pod = Arc::new(Pod::read(object, &mut self.specs));
                 if pod.node_name.is_empty() { self.handle_unassigned_pod(pod) } else { self.handle_assigned_pod(pod) }
             }
-            News::Gone(id) => self.handle_pod_deletion(&id.uid),
-            News::Synced => {}
+            Delta::Deleted(id) => self.handle_pod_deletion(&id.uid),
+            Delta::Synced => {}
         }
     }
 

@@ -1,7 +1,7 @@
 //! Watches of everything that scheduling depends on, merged into one stream of [`Update`]s.
 
 use client::Client;
-use client::follow::{News, follow};
+use client::follow::{Delta, follow};
 use client::resource::{
     NAMESPACES, NODES, PERSISTENTVOLUMECLAIMS, PERSISTENTVOLUMES, PODS, REPLICASETS, Resource, SERVICES,
 };
@@ -30,45 +30,45 @@ const REPLICATIONCONTROLLERS: Resource =
 /// A change of any watched object.
 pub enum Update {
     /// Boxed, since a pod is twice as large as the others.
-    Pod(Box<News<PodObject>>),
-    Node(News<NodeObject>),
-    Namespace(News<NamespaceObject>),
-    Service(News<SelectingObject>),
-    ReplicaSet(News<SelectingObject>),
-    StatefulSet(News<SelectingObject>),
-    ReplicationController(News<SelectingObject>),
-    DisruptionBudget(News<BudgetObject>),
-    PersistentVolumeClaim(News<ClaimObject>),
-    PersistentVolume(News<VolumeObject>),
-    StorageClass(News<ClassObject>),
-    CsiNode(News<CsiNodeObject>),
-    ResourceSlice(News<SliceObject>),
-    DeviceClass(News<DeviceClassObject>),
-    ResourceClaim(News<ResourceClaimObject>),
+    Pod(Box<Delta<PodObject>>),
+    Node(Delta<NodeObject>),
+    Namespace(Delta<NamespaceObject>),
+    Service(Delta<SelectingObject>),
+    ReplicaSet(Delta<SelectingObject>),
+    StatefulSet(Delta<SelectingObject>),
+    ReplicationController(Delta<SelectingObject>),
+    DisruptionBudget(Delta<BudgetObject>),
+    PersistentVolumeClaim(Delta<ClaimObject>),
+    PersistentVolume(Delta<VolumeObject>),
+    StorageClass(Delta<ClassObject>),
+    CsiNode(Delta<CsiNodeObject>),
+    ResourceSlice(Delta<SliceObject>),
+    DeviceClass(Delta<DeviceClassObject>),
+    ResourceClaim(Delta<ResourceClaimObject>),
 }
 
 impl Update {
     /// Tells whether this marks the end of a resource's initial list.
     pub fn is_synced(&self) -> bool {
-        if let Update::Pod(news) = self {
-            return matches!(**news, News::Synced);
+        if let Update::Pod(delta) = self {
+            return matches!(**delta, Delta::Synced);
         }
         matches!(
             self,
-            Update::Node(News::Synced)
-                | Update::Namespace(News::Synced)
-                | Update::Service(News::Synced)
-                | Update::ReplicaSet(News::Synced)
-                | Update::StatefulSet(News::Synced)
-                | Update::ReplicationController(News::Synced)
-                | Update::DisruptionBudget(News::Synced)
-                | Update::PersistentVolumeClaim(News::Synced)
-                | Update::PersistentVolume(News::Synced)
-                | Update::StorageClass(News::Synced)
-                | Update::CsiNode(News::Synced)
-                | Update::ResourceSlice(News::Synced)
-                | Update::DeviceClass(News::Synced)
-                | Update::ResourceClaim(News::Synced)
+            Update::Node(Delta::Synced)
+                | Update::Namespace(Delta::Synced)
+                | Update::Service(Delta::Synced)
+                | Update::ReplicaSet(Delta::Synced)
+                | Update::StatefulSet(Delta::Synced)
+                | Update::ReplicationController(Delta::Synced)
+                | Update::DisruptionBudget(Delta::Synced)
+                | Update::PersistentVolumeClaim(Delta::Synced)
+                | Update::PersistentVolume(Delta::Synced)
+                | Update::StorageClass(Delta::Synced)
+                | Update::CsiNode(Delta::Synced)
+                | Update::ResourceSlice(Delta::Synced)
+                | Update::DeviceClass(Delta::Synced)
+                | Update::ResourceClaim(Delta::Synced)
         )
     }
 }
@@ -85,7 +85,7 @@ pub fn start(client: &Client) -> (mpsc::Receiver<Update>, JoinSet<()>, usize) {
     }
     watch! {
         NODES, "", Update::Node;
-        PODS, NOT_FINISHED, |news| Update::Pod(Box::new(news));
+        PODS, NOT_FINISHED, |delta| Update::Pod(Box::new(delta));
         NAMESPACES, "", Update::Namespace;
         SERVICES, "", Update::Service;
         REPLICASETS, "", Update::ReplicaSet;

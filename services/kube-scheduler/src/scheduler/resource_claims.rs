@@ -3,7 +3,7 @@
 use std::collections::HashMap;
 use std::sync::Arc;
 
-use client::follow::News;
+use client::follow::Delta;
 
 use super::Scheduler;
 use super::informers::Update;
@@ -29,14 +29,14 @@ impl Scheduler {
     pub(super) fn handle_device_update(&mut self, update: Update) {
         let devices = &mut self.cache.devices;
         match update {
-            Update::ResourceSlice(News::Applied(slice)) => {
+            Update::ResourceSlice(Delta::Applied(slice)) => {
                 devices.set_slice(&slice.metadata.name.clone(), Some(slice));
             }
-            Update::ResourceSlice(News::Gone(id)) => devices.set_slice(&id.name, None),
-            Update::DeviceClass(News::Applied(class)) => devices.set_class(&class.metadata.name.clone(), Some(class)),
-            Update::DeviceClass(News::Gone(id)) => devices.set_class(&id.name, None),
-            Update::ResourceClaim(News::Applied(claim)) => devices.set_claim(claim),
-            Update::ResourceClaim(News::Gone(id)) => devices.remove_claim(&id.namespace, &id.name),
+            Update::ResourceSlice(Delta::Deleted(id)) => devices.set_slice(&id.name, None),
+            Update::DeviceClass(Delta::Applied(class)) => devices.set_class(&class.metadata.name.clone(), Some(class)),
+            Update::DeviceClass(Delta::Deleted(id)) => devices.set_class(&id.name, None),
+            Update::ResourceClaim(Delta::Applied(claim)) => devices.set_claim(claim),
+            Update::ResourceClaim(Delta::Deleted(id)) => devices.remove_claim(&id.namespace, &id.name),
             _ => return,
         }
         self.requeue_pods(ClusterEvent::Devices);

@@ -5,7 +5,7 @@ use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::Instant;
 
-use client::follow::News;
+use client::follow::Delta;
 
 use super::Scheduler;
 use super::informers::Update;
@@ -48,14 +48,14 @@ impl Scheduler {
     pub(super) fn handle_storage_update(&mut self, update: Update) {
         let volumes = &mut self.cache.volumes;
         match update {
-            Update::PersistentVolumeClaim(News::Applied(claim)) => volumes.set_claim(claim),
-            Update::PersistentVolumeClaim(News::Gone(id)) => volumes.remove_claim(&id.namespace, &id.name),
-            Update::PersistentVolume(News::Applied(volume)) => volumes.set_volume(volume),
-            Update::PersistentVolume(News::Gone(id)) => volumes.remove_volume(&id.name),
-            Update::StorageClass(News::Applied(class)) => volumes.set_class(&class.metadata.name.clone(), Some(class)),
-            Update::StorageClass(News::Gone(id)) => volumes.set_class(&id.name, None),
-            Update::CsiNode(News::Applied(node)) => volumes.set_limits(&node.metadata.name, Some(&node)),
-            Update::CsiNode(News::Gone(id)) => volumes.set_limits(&id.name, None),
+            Update::PersistentVolumeClaim(Delta::Applied(claim)) => volumes.set_claim(claim),
+            Update::PersistentVolumeClaim(Delta::Deleted(id)) => volumes.remove_claim(&id.namespace, &id.name),
+            Update::PersistentVolume(Delta::Applied(volume)) => volumes.set_volume(volume),
+            Update::PersistentVolume(Delta::Deleted(id)) => volumes.remove_volume(&id.name),
+            Update::StorageClass(Delta::Applied(class)) => volumes.set_class(&class.metadata.name.clone(), Some(class)),
+            Update::StorageClass(Delta::Deleted(id)) => volumes.set_class(&id.name, None),
+            Update::CsiNode(Delta::Applied(node)) => volumes.set_limits(&node.metadata.name, Some(&node)),
+            Update::CsiNode(Delta::Deleted(id)) => volumes.set_limits(&id.name, None),
             _ => return,
         }
         self.requeue_pods(ClusterEvent::Storage);

@@ -3,7 +3,7 @@
 use std::collections::HashMap;
 
 use apimachinery::selector::LabelSelector;
-use client::follow::News;
+use client::follow::Delta;
 use serde_json::Value;
 
 use crate::objects::SelectingObject;
@@ -22,9 +22,9 @@ type Selectors = HashMap<Box<str>, LabelSelector>;
 pub struct Workloads(HashMap<(Box<str>, &'static str), Selectors>);
 
 impl Workloads {
-    pub fn update(&mut self, kind: &'static str, news: News<SelectingObject>) {
-        match news {
-            News::Applied(object) => {
+    pub fn update(&mut self, kind: &'static str, delta: Delta<SelectingObject>) {
+        match delta {
+            Delta::Applied(object) => {
                 let meta = object.metadata;
                 let selectors = self.0.entry((meta.namespace, kind)).or_default();
                 match read_selector(kind, &object.spec.selector) {
@@ -32,7 +32,7 @@ impl Workloads {
                     None => drop(selectors.remove(&meta.name)),
                 }
             }
-            News::Gone(id) => {
+            Delta::Deleted(id) => {
                 let key = (id.namespace, kind);
                 if let Some(selectors) = self.0.get_mut(&key) {
                     selectors.remove(&id.name);
@@ -41,7 +41,7 @@ impl Workloads {
                     }
                 }
             }
-            News::Synced => {}
+            Delta::Synced => {}
         }
     }
 
@@ -84,7 +84,7 @@ mod tests {
         let mut workloads = Workloads::default();
         let object = |name: &str, selector: Value| {
             let object = json!({"metadata": {"namespace": "n", "name": name}, "spec": {"selector": selector}});
-            News::Applied(serde_json::from_value(object).unwrap())
+            Delta::Applied(serde_json::from_value(object).unwrap())
         };
         workloads.update(SERVICE, object("web", json!({"app": "web"})));
         workloads.update(SERVICE, object("other", json!({"app": "other"})));
@@ -97,7 +97,7 @@ mod tests {
             |workloads: &Workloads| workloads.selectors_of(&pod).iter().map(ToString::to_string).collect::<Vec<_>>();
         assert_eq!(texts(&workloads), ["app in (web),hash in (1)", "app=web"]);
         let deleted = client::follow::Identity { namespace: "n".into(), name: "web".into(), ..Default::default() };
-        workloads.update(SERVICE, News::Gone(deleted));
+        workloads.update(SERVICE, Delta::Deleted(deleted));
         assert_eq!(texts(&workloads), ["app in (web),hash in (1)"]);
     }
 }

@@ -26,6 +26,7 @@ pub mod selector;
 pub mod strconv;
 pub mod strict;
 pub mod time;
+pub mod tree;
 pub mod yaml;
 
 /// A JSON object with its keys in order.

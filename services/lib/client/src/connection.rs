@@ -21,25 +21,24 @@ use rustls_pki_types::{CertificateDer, PrivateKeyDer};
 use crate::error::Error;
 use crate::kubeconfig::Access;
 
-/// How long a dead connection may go unnoticed while requests or watches are open on it.
+/// Interval and timeout of the HTTP/2 pings that detect a dead connection under open requests or watches.
 const KEEP_ALIVE: Duration = Duration::from_secs(15);
-const CONNECT_LIMIT: Duration = Duration::from_secs(10);
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
 
-static REQUESTS: Mutex<BTreeMap<Answered, u64>> = Mutex::new(BTreeMap::new());
+static REQUESTS: Mutex<BTreeMap<RequestLabels, u64>> = Mutex::new(BTreeMap::new());
 
-/// What requests are told apart by, as client-go's metric `rest_client_requests_total` does.
+/// The labels of client-go's metric `rest_client_requests_total`.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Answered {
-    /// The answer's status code, or `<error>` if none came.
+pub struct RequestLabels {
+    /// The HTTP status code, or `<error>` if there was no response.
     pub code: String,
     /// Host and port of the server.
     pub host: String,
-    /// GET, POST and so on.
     pub method: String,
 }
 
 /// Counts the requests that this process has sent to API servers.
-pub fn requests_sent() -> BTreeMap<Answered, u64> {
+pub fn requests_sent() -> BTreeMap<RequestLabels, u64> {
     REQUESTS.lock().clone()
 }
 
@@ -49,10 +48,10 @@ pub(crate) struct Connection {
     access: Access,
     server: String,
     authorization: RwLock<Option<HeaderValue>>,
-    agent: HeaderValue,
+    user_agent: HeaderValue,
     http: RwLock<Http>,
-    /// The connections of everyone who acts here by token: what tells them apart is a header of each request.
-    by_token: OnceLock<Http>,
+    /// The pool shared by all token clients derived from this one. They differ only in a request header.
+    token_pool: OnceLock<Http>,
 }
 
 type Http = HttpClient<HttpsConnector<HttpConnector>, Full<Bytes>>;
@@ -62,11 +61,11 @@ impl Connection {
         let http = RwLock::new(http(access)?);
         let authorization = RwLock::new(access.token.as_deref().map(bearer).transpose()?);
         let server = access.server.trim_end_matches('/').to_owned();
-        let by_token = OnceLock::new();
-        Ok(Connection { access: access.clone(), server, authorization, agent: agent(), http, by_token })
+        let token_pool = OnceLock::new();
+        Ok(Connection { access: access.clone(), server, authorization, user_agent: user_agent(), http, token_pool })
     }
 
-    /// Goes on with another certificate and key, in one PEM text: on new connections; those that are open stay as they are.
+    /// Switches new connections to the certificate and key in `pem`. Open connections are unaffected.
     pub fn set_certificate(&self, pem: &[u8]) -> Result<(), Error> {
         let certificate = Some((pem.to_vec(), pem.to_vec()));
         let fresh = http(&Access { certificate, ..self.access.clone() })?;
@@ -74,33 +73,33 @@ impl Connection {
         Ok(())
     }
 
-    /// The same server with a token instead of every other credential.
+    /// Derives a connection to the same server that authenticates with only a token.
     pub fn with_token(&self, token: &str) -> Result<Self, Error> {
         let access = Access { certificate: None, token: Some(token.to_owned()), ..self.access.clone() };
-        let shared = match self.by_token.get() {
+        let shared = match self.token_pool.get() {
             Some(shared) => shared.clone(),
             None => {
                 let fresh = http(&access)?;
-                self.by_token.get_or_init(|| fresh).clone()
+                self.token_pool.get_or_init(|| fresh).clone()
             }
         };
         Ok(Connection {
             authorization: RwLock::new(Some(bearer(token)?)),
             server: self.server.clone(),
-            agent: self.agent.clone(),
+            user_agent: self.user_agent.clone(),
             http: RwLock::new(shared),
-            by_token: OnceLock::new(),
+            token_pool: OnceLock::new(),
             access,
         })
     }
 
-    /// Replaces the token; requests that are under way keep the old one.
+    /// Replaces the token. Requests in flight keep the old one.
     pub fn set_token(&self, token: &str) -> Result<(), Error> {
         *self.authorization.write() = Some(bearer(token)?);
         Ok(())
     }
 
-    /// Sends one request and waits for the head of the answer.
+    /// Sends a request and waits for the response headers.
     pub async fn send(
         &self,
         method: Method,
@@ -111,7 +110,7 @@ impl Connection {
             .method(&method)
             .uri(format!("{}{path}", self.server))
             .header(ACCEPT, "application/json")
-            .header(USER_AGENT, self.agent.clone());
+            .header(USER_AGENT, self.user_agent.clone());
         if let Some(value) = self.authorization.read().clone() {
             builder = builder.header(AUTHORIZATION, value);
         }
@@ -121,25 +120,27 @@ impl Connection {
         let bytes = body.map(|(_, bytes)| bytes).unwrap_or_default();
         let request = builder.body(Full::new(bytes)).map_err(|e| Error::Request(e.to_string()))?;
         let http = self.http.read().clone();
-        let answer = http.request(request).await;
-        let answered = Answered {
-            code: answer.as_ref().map_or_else(|_| "<error>".to_owned(), |answer| answer.status().as_str().to_owned()),
+        let response = http.request(request).await;
+        let labels = RequestLabels {
+            code: response
+                .as_ref()
+                .map_or_else(|_| "<error>".to_owned(), |response| response.status().as_str().to_owned()),
             host: self.server.trim_start_matches("https://").to_owned(),
             method: method.to_string(),
         };
-        *REQUESTS.lock().entry(answered).or_default() += 1;
-        answer.map_err(|error| Error::Connection { server: self.server.clone(), reason: with_causes(&error) })
+        *REQUESTS.lock().entry(labels).or_default() += 1;
+        response.map_err(|error| Error::Connection { server: self.server.clone(), reason: with_causes(&error) })
     }
 }
 
-/// The pool of connections with an identity.
+/// Creates a connection pool with the TLS credentials of `access`.
 fn http(access: &Access) -> Result<Http, Error> {
     // Another part of the process may have chosen the provider already.
     let _ = rustls::crypto::aws_lc_rs::default_provider().install_default();
     let mut connector = HttpConnector::new();
     connector.enforce_http(false);
     connector.set_nodelay(true);
-    connector.set_connect_timeout(Some(CONNECT_LIMIT));
+    connector.set_connect_timeout(Some(CONNECT_TIMEOUT));
     let https = HttpsConnectorBuilder::new()
         .with_tls_config(tls_config(access)?)
         .https_only()
@@ -154,8 +155,8 @@ fn http(access: &Access) -> Result<Http, Error> {
         .build(https))
 }
 
-/// `kubelet/0.1.0`: the server records writes for the program that made them.
-fn agent() -> HeaderValue {
+/// Builds a User-Agent such as `kubelet/0.1.0`, from which the server derives the field manager.
+fn user_agent() -> HeaderValue {
     let program = std::env::args_os().next().map(std::path::PathBuf::from);
     let name = program.as_deref().and_then(|p| p.file_name()).map_or_else(|| "corten".into(), |n| n.to_string_lossy());
     HeaderValue::from_str(&format!("{name}/{}", env!("CARGO_PKG_VERSION")))

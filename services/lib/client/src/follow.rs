@@ -1,7 +1,7 @@
-//! A list and a watch without a copy: whoever follows keeps of each object what it needs.
+//! List and watch without a cache: the consumer stores what it needs of each object.
 //!
-//! An [`crate::Informer`] keeps whole objects. Where there are tens of thousands of which a few fields matter, that is most
-//! of a process's memory; here `T` says which fields are read at all, and what follows them decides what stays.
+//! An [`crate::Informer`] caches whole objects, which dominates memory when there are tens of thousands. Here only the
+//! fields of `T` are deserialized.
 
 use std::collections::HashMap;
 use std::collections::hash_map::Entry;
@@ -14,70 +14,65 @@ use crate::list_watch::{self, Selection, Sink};
 use crate::requests::Client;
 use crate::resource::Resource;
 
-/// What tells objects of one resource apart.
+/// The identifying fields of an object's metadata.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash, Deserialize)]
 #[serde(default, rename_all = "camelCase")]
 pub struct Identity {
-    /// metadata.namespace; empty for cluster-wide objects.
+    /// Empty for cluster-scoped objects.
     pub namespace: Box<str>,
-    /// metadata.name.
     pub name: Box<str>,
-    /// metadata.uid.
     pub uid: Box<str>,
-    /// metadata.resourceVersion.
     pub resource_version: Box<str>,
 }
 
-/// The part of an object that is read. Every field must have a default: a bookmark carries a version alone.
-pub trait Part: DeserializeOwned + Send + 'static {
-    /// Which object it is a part of.
+/// A subset of an object's fields. Every field needs a default, because a bookmark has only a resource version.
+pub trait PartialObject: DeserializeOwned + Send + 'static {
     fn identity(&self) -> Identity;
 
-    /// metadata.resourceVersion.
+    /// Returns the object's `metadata.resourceVersion`.
     fn version(&self) -> &str;
 }
 
-/// What happened, in the order in which the server says it.
+/// A change of a collection. Deltas arrive in the server's order.
 #[derive(Clone, Debug)]
-pub enum News<T> {
-    /// The object is new or changed.
+pub enum Delta<T> {
+    /// The object was added or updated.
     Applied(T),
-    /// The object is gone.
-    Gone(Identity),
-    /// All that there was at the start has been said.
+    Deleted(Identity),
+    /// A list has been delivered completely.
     Synced,
 }
 
-/// Lists and watches until the receiver is gone. `wrap` puts the news of several resources into one channel; a bounded
-/// channel slows the server down instead of filling memory. A resource that the server does not know counts as empty.
-pub async fn follow<T: Part, M: Send>(
+/// Lists and watches until the receiver is dropped. `wrap` lets several resources share one channel, whose bound
+/// provides back-pressure. A resource that the server does not serve counts as empty.
+pub async fn follow<T: PartialObject, M: Send>(
     client: Client,
     resource: Resource<'static>,
     field_selector: &str,
     sender: mpsc::Sender<M>,
-    wrap: fn(News<T>) -> M,
+    wrap: fn(Delta<T>) -> M,
 ) {
     let selection = Selection { field_selector: field_selector.to_owned(), ..Selection::default() };
-    let mut follower = Follower { sender, wrap, known: Known::default(), before: HashMap::new() };
+    let mut follower = Follower { sender, wrap, known: Known::default(), unlisted: HashMap::new() };
     list_watch::run(&client, resource, &selection, &mut follower).await;
 }
 
 struct Follower<T, M> {
     sender: mpsc::Sender<M>,
-    wrap: fn(News<T>) -> M,
+    wrap: fn(Delta<T>) -> M,
     known: Known,
-    /// What was known when a list began and is not on its pages so far.
-    before: HashMap<Key, Box<str>>,
+    /// Objects that were known when the current list began and have not appeared in it yet.
+    unlisted: HashMap<Key, Box<str>>,
 }
 
 type Key = (Box<str>, Box<str>);
 
-/// The uid of each object that was told of, by namespace and name.
+/// The UID of each delivered object, by namespace and name.
 #[derive(Debug, Default)]
 struct Known(HashMap<Key, Box<str>>);
 
 impl Known {
-    /// An object under a known name with another uid is another object: returns the first one, which is gone.
+    /// Records an object. If it replaces one with the same name and another UID, returns the replaced one.
     fn applied(&mut self, id: Identity) -> Option<Identity> {
         match self.0.entry((id.namespace.clone(), id.name.clone())) {
             Entry::Vacant(entry) => {
@@ -97,7 +92,7 @@ impl Known {
     }
 }
 
-impl<T: Part, M: Send> Sink for Follower<T, M> {
+impl<T: PartialObject, M: Send> Sink for Follower<T, M> {
     type Object = T;
 
     fn version(object: &T) -> &str {
@@ -105,14 +100,14 @@ impl<T: Part, M: Send> Sink for Follower<T, M> {
     }
 
     fn begin(&mut self) {
-        // A list that failed half-way has taken nothing away.
-        self.before.extend(self.known.0.drain());
+        // Extend rather than replace: a list that failed halfway has left entries here.
+        self.unlisted.extend(self.known.0.drain());
     }
 
     async fn page(&mut self, items: Vec<T>) {
         for item in items {
             let id = item.identity();
-            if let Some(uid) = self.before.remove(&(id.namespace.clone(), id.name.clone())) {
+            if let Some(uid) = self.unlisted.remove(&(id.namespace.clone(), id.name.clone())) {
                 self.known.applied(Identity { uid, ..id });
             }
             self.applied(item).await;
@@ -120,27 +115,27 @@ impl<T: Part, M: Send> Sink for Follower<T, M> {
     }
 
     async fn end(&mut self) {
-        for ((namespace, name), uid) in std::mem::take(&mut self.before) {
-            self.tell(News::Gone(Identity { namespace, name, uid, resource_version: Box::default() })).await;
+        for ((namespace, name), uid) in std::mem::take(&mut self.unlisted) {
+            self.send(Delta::Deleted(Identity { namespace, name, uid, resource_version: Box::default() })).await;
         }
-        self.tell(News::Synced).await;
+        self.send(Delta::Synced).await;
     }
 
     async fn absent(&mut self) {
-        self.tell(News::Synced).await;
+        self.send(Delta::Synced).await;
     }
 
     async fn applied(&mut self, object: T) {
         if let Some(replaced) = self.known.applied(object.identity()) {
-            self.tell(News::Gone(replaced)).await;
+            self.send(Delta::Deleted(replaced)).await;
         }
-        self.tell(News::Applied(object)).await;
+        self.send(Delta::Applied(object)).await;
     }
 
     async fn deleted(&mut self, object: T) {
         let id = object.identity();
         self.known.remove(&id);
-        self.tell(News::Gone(id)).await;
+        self.send(Delta::Deleted(id)).await;
     }
 
     fn is_closed(&self) -> bool {
@@ -149,9 +144,9 @@ impl<T: Part, M: Send> Sink for Follower<T, M> {
 }
 
 impl<T, M> Follower<T, M> {
-    async fn tell(&self, news: News<T>) {
-        // Fails when the receiver has ended, which the loop looks for.
-        let _ = self.sender.send((self.wrap)(news)).await;
+    async fn send(&self, delta: Delta<T>) {
+        // The list-watch loop detects a dropped receiver through `is_closed`.
+        let _ = self.sender.send((self.wrap)(delta)).await;
     }
 }
 

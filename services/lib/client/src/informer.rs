@@ -1,4 +1,4 @@
-//! A local, always current copy of one resource, fed by one list and one watch.
+//! Informers: a local cache of one resource, kept current by list and watch.
 
 use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
@@ -7,43 +7,38 @@ use parking_lot::RwLock;
 use serde_json::Value;
 use tokio::sync::{mpsc, watch};
 
-use crate::kept::Kept;
+use crate::cached_object::CachedObject;
 use crate::list_watch::{self, Selection, Sink};
 use crate::requests::Client;
 use crate::resource::Resource;
 
-/// Which part of a resource an informer keeps.
+/// Selects the objects that an informer caches and how it stores them.
 #[derive(Clone, Debug, Default)]
 pub struct InformerParams {
-    /// One namespace, or all.
+    /// `None` selects all namespaces.
     pub namespace: Option<String>,
     /// Label selector in query syntax.
     pub label_selector: String,
     /// Field selector in query syntax.
     pub field_selector: String,
-    /// Takes away of each object what nobody here reads: there may be many of them. Such an object must never be written
-    /// back as a whole.
+    /// Removes unused fields from each object to save memory. A trimmed object must never be sent back in an update.
     pub trim: Option<fn(&mut Value)>,
-    /// Keeps text instead of trees: for objects that are many and seldom looked at. Each read then costs a few microseconds.
+    /// Stores JSON text instead of trees, for numerous objects that are rarely read. Each read then takes a few
+    /// microseconds.
     pub compact: bool,
 }
 
-/// What changed in the local copy.
+/// A change of an informer's cache.
 #[derive(Clone, Debug)]
 pub enum Change {
-    /// The object is new or differs from `old`.
-    Applied {
-        /// The state before, if there was one.
-        old: Option<Arc<Value>>,
-        /// The state now.
-        new: Arc<Value>,
-    },
-    /// The object is gone; its last known state.
+    /// The object was added (`old` is `None`) or updated.
+    Applied { old: Option<Arc<Value>>, new: Arc<Value> },
+    /// The last known state of a deleted object.
     Deleted(Arc<Value>),
 }
 
 impl Change {
-    /// The object that the change is about, in its newest known state.
+    /// Returns the latest known state of the object.
     pub fn object(&self) -> &Arc<Value> {
         match self {
             Change::Applied { new, .. } => new,
@@ -52,7 +47,7 @@ impl Change {
     }
 }
 
-/// A handle on the local copy; clones share it. The feeding task ends with the last handle.
+/// A handle to a cache that all clones share. The watch stops when the last handle is dropped.
 #[derive(Clone, Debug)]
 pub struct Informer {
     shared: Arc<Shared>,
@@ -72,145 +67,147 @@ impl Drop for AbortOnDrop {
 #[derive(Debug, Default)]
 struct Shared(RwLock<Cache>);
 
-type Named = HashMap<Box<str>, Kept>;
+type ByName = HashMap<Box<str>, CachedObject>;
 
 #[derive(Debug, Default)]
 struct Cache {
-    /// By namespace and name.
-    objects: HashMap<Box<str>, Named>,
-    /// By the uids of owners; among the objects of one, each is found by where it lies.
-    by_owner: HashMap<Box<str>, HashMap<usize, Kept>>,
+    /// Keyed by namespace, then by name.
+    objects: HashMap<Box<str>, ByName>,
+    /// Index by owner UID, then by [`CachedObject::address`].
+    by_owner: HashMap<Box<str>, HashMap<usize, CachedObject>>,
     compact: bool,
-    subscribers: Vec<mpsc::UnboundedSender<News>>,
+    subscribers: Vec<mpsc::UnboundedSender<Notification>>,
 }
 
-/// What a subscriber has not heard yet.
+/// An entry in a subscriber's queue.
 #[derive(Debug)]
-enum News {
-    /// What was there when it subscribed. The whole copy waits here, so it waits as it is kept.
-    Present(Kept),
+enum Notification {
+    /// An object from a list or from the initial cache content. A whole cache can be queued at once, so it is decoded
+    /// only on receipt.
+    Listed(CachedObject),
     Changed(Change),
 }
 
-/// Every change of the copy, in order.
+/// A subscription to all changes of a cache, in order.
 #[derive(Debug)]
-pub struct Changes(mpsc::UnboundedReceiver<News>);
+pub struct Changes(mpsc::UnboundedReceiver<Notification>);
 
 impl Changes {
-    /// The next change; `None` if the informer has ended. Nothing is lost if the future is dropped.
+    /// Waits for the next change. Returns `None` once the informer has stopped. Cancel-safe.
     pub async fn recv(&mut self) -> Option<Change> {
-        self.0.recv().await.map(News::change)
+        self.0.recv().await.map(Notification::change)
     }
 
-    /// A change that is there already.
+    /// Returns a pending change without waiting.
     pub fn try_recv(&mut self) -> Result<Change, mpsc::error::TryRecvError> {
-        self.0.try_recv().map(News::change)
+        self.0.try_recv().map(Notification::change)
     }
 }
 
-impl News {
+impl Notification {
     fn change(self) -> Change {
         match self {
-            News::Present(kept) => Change::Applied { old: None, new: kept.object() },
-            News::Changed(change) => change,
+            Notification::Listed(cached) => Change::Applied { old: None, new: cached.object() },
+            Notification::Changed(change) => change,
         }
     }
 }
 
 impl Informer {
-    /// Starts to list and watch in a task of its own.
+    /// Spawns a task that lists and watches the resource.
     pub fn start(client: Client, resource: Resource<'static>, params: InformerParams) -> Informer {
         let InformerParams { namespace, label_selector, field_selector, trim, compact } = params;
         let shared = Arc::new(Shared(RwLock::new(Cache { compact, ..Cache::default() })));
         let (sender, synced) = watch::channel(false);
         let selection = Selection { namespace, label_selector, field_selector };
-        let mut feeder =
-            Feeder { resource, trim, compact, shared: Arc::clone(&shared), synced: sender, listed: Vec::new() };
-        let task = tokio::spawn(async move { list_watch::run(&client, resource, &selection, &mut feeder).await });
+        let mut reflector =
+            Reflector { resource, trim, compact, shared: Arc::clone(&shared), synced: sender, listed: Vec::new() };
+        let task = tokio::spawn(async move { list_watch::run(&client, resource, &selection, &mut reflector).await });
         Informer { shared, synced, _task: Arc::new(AbortOnDrop(task.abort_handle())) }
     }
 
-    /// Waits until the first complete list is in the copy.
+    /// Waits until the cache holds the initial list.
     pub async fn synced(&self) {
         let mut synced = self.synced.clone();
         let _ = synced.wait_for(|s| *s).await;
     }
 
-    /// Whether the first complete list is in the copy.
+    /// Tells whether the cache holds the initial list.
     pub fn is_synced(&self) -> bool {
         *self.synced.borrow()
     }
 
-    /// One object; `namespace` is empty for cluster-wide resources.
+    /// Looks up an object. `namespace` is empty for cluster-scoped resources.
     pub fn get(&self, namespace: &str, name: &str) -> Option<Arc<Value>> {
-        let kept = self.shared.0.read().objects.get(namespace)?.get(name).cloned();
-        kept.map(|kept| kept.object())
+        let cached = self.shared.0.read().objects.get(namespace)?.get(name).cloned();
+        cached.map(|cached| cached.object())
     }
 
-    /// All objects as they are now, in no order, one at a time.
+    /// Iterates over a snapshot in arbitrary order. Compact objects are decoded one at a time.
     pub fn each(&self) -> impl Iterator<Item = Arc<Value>> + use<> {
-        let now: Vec<Kept> = self.shared.0.read().all().cloned().collect();
-        now.into_iter().map(|kept| kept.object())
+        let now: Vec<CachedObject> = self.shared.0.read().all().cloned().collect();
+        now.into_iter().map(|cached| cached.object())
     }
 
-    /// All objects of a namespace as they are now, in no order, one at a time.
+    /// Like [`Informer::each`], for one namespace.
     pub fn each_in(&self, namespace: &str) -> impl Iterator<Item = Arc<Value>> + use<> {
         let cache = self.shared.0.read();
-        let now: Vec<Kept> = cache.objects.get(namespace).into_iter().flat_map(HashMap::values).cloned().collect();
-        now.into_iter().map(|kept| kept.object())
+        let now: Vec<CachedObject> =
+            cache.objects.get(namespace).into_iter().flat_map(HashMap::values).cloned().collect();
+        now.into_iter().map(|cached| cached.object())
     }
 
-    /// The objects in which a field of this name may hold this text, wherever it stands, one at a time: of those that are kept
-    /// as text the others are not even read.
-    pub fn each_naming(&self, field: &str, value: &str) -> impl Iterator<Item = Arc<Value>> + use<> {
+    /// Like [`Informer::each`], but skips compact objects whose JSON lacks `"field":"value"` without decoding them.
+    /// Callers must still filter the result.
+    pub fn each_with_field(&self, field: &str, value: &str) -> impl Iterator<Item = Arc<Value>> + use<> {
         let needle = format!("{}:{}", Value::from(field), Value::from(value));
-        let now: Vec<Kept> = self.shared.0.read().all().cloned().collect();
-        now.into_iter().filter(move |kept| kept.may_contain(&needle)).map(|kept| kept.object())
+        let now: Vec<CachedObject> = self.shared.0.read().all().cloned().collect();
+        now.into_iter().filter(move |cached| cached.may_contain(&needle)).map(|cached| cached.object())
     }
 
-    /// All objects, in no order.
+    /// Returns all objects in arbitrary order.
     pub fn list(&self) -> Vec<Arc<Value>> {
         self.each().collect()
     }
 
-    /// All objects of a namespace, in no order.
+    /// Returns the objects of a namespace in arbitrary order.
     pub fn list_namespace(&self, namespace: &str) -> Vec<Arc<Value>> {
         self.each_in(namespace).collect()
     }
 
-    /// All objects that name this uid in their owner references, in no order.
+    /// Returns the objects with an owner reference to this UID, in arbitrary order.
     pub fn by_owner_uid(&self, uid: &str) -> Vec<Arc<Value>> {
         let cache = self.shared.0.read();
-        let now: Vec<Kept> = cache.by_owner.get(uid).into_iter().flat_map(HashMap::values).cloned().collect();
+        let now: Vec<CachedObject> = cache.by_owner.get(uid).into_iter().flat_map(HashMap::values).cloned().collect();
         drop(cache);
-        now.into_iter().map(|kept| kept.object()).collect()
+        now.into_iter().map(|cached| cached.object()).collect()
     }
 
-    /// Every change from now on, after the current content as [`Change::Applied`].
+    /// Subscribes to changes. The current content arrives first, as [`Change::Applied`].
     pub fn subscribe(&self) -> Changes {
         let (sender, receiver) = mpsc::unbounded_channel();
         let mut cache = self.shared.0.write();
-        for kept in cache.all() {
-            // The receiver is in our hands, so this cannot fail.
-            let _ = sender.send(News::Present(kept.clone()));
+        for cached in cache.all() {
+            // We still hold the receiver, so this cannot fail.
+            let _ = sender.send(Notification::Listed(cached.clone()));
         }
         cache.subscribers.push(sender);
         Changes(receiver)
     }
 }
 
-struct Feeder {
+struct Reflector {
     resource: Resource<'static>,
     trim: Option<fn(&mut Value)>,
     compact: bool,
     shared: Arc<Shared>,
     synced: watch::Sender<bool>,
-    /// The pages of the list that is being read.
-    listed: Vec<Kept>,
+    /// The items of the list in progress.
+    listed: Vec<CachedObject>,
 }
 
-impl Feeder {
-    /// The object as it is kept. Who owns which field is the server's business, and often the larger half of an object.
+impl Reflector {
+    /// Applies `trim` and drops managedFields, which only the server needs and which is often most of an object.
     fn trimmed(&self, mut object: Value) -> Arc<Value> {
         if let Some(metadata) = object["metadata"].as_object_mut() {
             metadata.remove("managedFields");
@@ -222,7 +219,7 @@ impl Feeder {
     }
 }
 
-impl Sink for Feeder {
+impl Sink for Reflector {
     type Object = Value;
 
     fn version(object: &Value) -> &str {
@@ -235,10 +232,10 @@ impl Sink for Feeder {
 
     async fn page(&mut self, items: Vec<Value>) {
         for mut item in items {
-            // Lists leave out the type of their items; events have it, so readers always do.
+            // List items lack apiVersion and kind. Add them for consistency with watch events.
             item["apiVersion"] = self.resource.api_version().into();
             item["kind"] = self.resource.kind.into();
-            self.listed.push(Kept::new(&self.trimmed(item), self.compact));
+            self.listed.push(CachedObject::new(&self.trimmed(item), self.compact));
         }
     }
 
@@ -259,7 +256,7 @@ impl Sink for Feeder {
         self.shared.remove(object);
     }
 
-    /// The task ends with the last handle.
+    /// Always false, because dropping the last handle aborts the task.
     fn is_closed(&self) -> bool {
         false
     }
@@ -274,32 +271,32 @@ impl Shared {
         let mut cache = self.0.write();
         let (namespace, name) = key(&object);
         if cache.take(namespace, name).is_some() {
-            cache.publish(|| News::Changed(Change::Deleted(Arc::clone(&object))));
+            cache.publish(|| Notification::Changed(Change::Deleted(Arc::clone(&object))));
         }
     }
 
-    /// Makes the copy equal to a fresh list, publishing only what differs.
-    fn replace(&self, items: Vec<Kept>) {
+    /// Replaces the content with a new list and publishes the differences.
+    fn replace(&self, items: Vec<CachedObject>) {
         let mut cache = self.0.write();
         let mut vanished = cache.keys();
-        for kept in &items {
-            let object = kept.object();
+        for cached in &items {
+            let object = cached.object();
             let (namespace, name) = key(&object);
             vanished.remove(&(namespace.into(), name.into()));
         }
         for (namespace, name) in vanished {
             if let Some(last) = cache.take(&namespace, &name) {
-                cache.publish(|| News::Changed(Change::Deleted(Arc::clone(&last))));
+                cache.publish(|| Notification::Changed(Change::Deleted(Arc::clone(&last))));
             }
         }
-        for kept in items {
-            cache.apply_listed(kept);
+        for cached in items {
+            cache.apply_listed(cached);
         }
     }
 }
 
 impl Cache {
-    fn all(&self) -> impl Iterator<Item = &Kept> {
+    fn all(&self) -> impl Iterator<Item = &CachedObject> {
         self.objects.values().flat_map(HashMap::values)
     }
 
@@ -309,31 +306,31 @@ impl Cache {
     }
 
     fn apply(&mut self, new: Arc<Value>) {
-        let old = self.put(&new, Kept::new(&new, self.compact));
+        let old = self.put(&new, CachedObject::new(&new, self.compact));
         self.publish_applied(old, &new);
     }
 
-    /// A whole list arrives at once, faster than anyone listens.
-    fn apply_listed(&mut self, kept: Kept) {
-        let new = kept.object();
-        match self.put(&new, kept.clone()) {
-            None => self.publish(|| News::Present(kept.clone())),
+    /// Like `apply`, but queues new objects undecoded, because a list arrives faster than subscribers consume it.
+    fn apply_listed(&mut self, cached: CachedObject) {
+        let new = cached.object();
+        match self.put(&new, cached.clone()) {
+            None => self.publish(|| Notification::Listed(cached.clone())),
             old => self.publish_applied(old, &new),
         }
     }
 
-    /// Puts an object in its place and returns what was there.
-    fn put(&mut self, new: &Value, kept: Kept) -> Option<Arc<Value>> {
+    /// Stores and indexes an object. Returns the previous one of that name.
+    fn put(&mut self, new: &Value, cached: CachedObject) -> Option<Arc<Value>> {
         let (namespace, name) = key(new);
         let old = self.take(namespace, name);
         for uid in owner_uids(new) {
-            self.by_owner.entry(uid.into()).or_default().insert(kept.place(), kept.clone());
+            self.by_owner.entry(uid.into()).or_default().insert(cached.address(), cached.clone());
         }
         if !self.objects.contains_key(namespace) {
             self.objects.insert(namespace.into(), HashMap::new());
         }
         if let Some(named) = self.objects.get_mut(namespace) {
-            named.insert(name.into(), kept);
+            named.insert(name.into(), cached);
         }
         old
     }
@@ -343,27 +340,27 @@ impl Cache {
         if same {
             return;
         }
-        // A name that was deleted and created again between two looks is two objects to everyone who cares about uids.
+        // An object that was recreated between two lists is reported as a deletion and an addition.
         let old = match old {
             Some(old) if uid(&old) != uid(new) => {
-                self.publish(|| News::Changed(Change::Deleted(Arc::clone(&old))));
+                self.publish(|| Notification::Changed(Change::Deleted(Arc::clone(&old))));
                 None
             }
             old => old,
         };
-        self.publish(|| News::Changed(Change::Applied { old: old.clone(), new: Arc::clone(new) }));
+        self.publish(|| Notification::Changed(Change::Applied { old: old.clone(), new: Arc::clone(new) }));
     }
 
     fn take(&mut self, namespace: &str, name: &str) -> Option<Arc<Value>> {
         let named = self.objects.get_mut(namespace)?;
-        let kept = named.remove(name)?;
+        let cached = named.remove(name)?;
         if named.is_empty() {
             self.objects.remove(namespace);
         }
-        let old = kept.object();
+        let old = cached.object();
         for uid in owner_uids(&old) {
             if let Some(owned) = self.by_owner.get_mut(uid) {
-                owned.remove(&kept.place());
+                owned.remove(&cached.address());
                 if owned.is_empty() {
                     self.by_owner.remove(uid);
                 }
@@ -372,8 +369,8 @@ impl Cache {
         Some(old)
     }
 
-    fn publish(&mut self, news: impl Fn() -> News) {
-        self.subscribers.retain(|subscriber| subscriber.send(news()).is_ok());
+    fn publish(&mut self, notification: impl Fn() -> Notification) {
+        self.subscribers.retain(|subscriber| subscriber.send(notification()).is_ok());
     }
 }
 
@@ -411,7 +408,7 @@ mod tests {
 
     fn listed(shared: &Shared, items: Vec<Value>) {
         let compact = shared.0.read().compact;
-        shared.replace(items.into_iter().map(|item| Kept::new(&Arc::new(item), compact)).collect());
+        shared.replace(items.into_iter().map(|item| CachedObject::new(&Arc::new(item), compact)).collect());
     }
 
     fn subscribe(shared: &Shared) -> Changes {
@@ -471,8 +468,8 @@ mod tests {
     fn text_is_searched_before_it_is_read() {
         let object = Arc::new(json!({"metadata": {"name": "a"}, "spec": {"nodeName": "n\"1"}}));
         for (needle, is_there) in [(r#""nodeName":"n\"1""#, true), (r#""nodeName":"n""#, false)] {
-            assert_eq!(Kept::new(&object, true).may_contain(needle), is_there, "{needle}");
-            assert!(Kept::new(&object, false).may_contain(needle), "a tree is looked at by who asks");
+            assert_eq!(CachedObject::new(&object, true).may_contain(needle), is_there, "{needle}");
+            assert!(CachedObject::new(&object, false).may_contain(needle), "a tree is looked at by who asks");
         }
     }
 
@@ -480,6 +477,6 @@ mod tests {
     fn text_is_read_back_as_it_was() {
         let object =
             Arc::new(json!({"a": [1, -2, 1.5, 18446744073709551615_u64], "ü": "\u{0}\"\n", "n": null, "o": {}}));
-        assert_eq!(Kept::new(&object, true).object(), object);
+        assert_eq!(CachedObject::new(&object, true).object(), object);
     }
 }

@@ -1,4 +1,4 @@
-//! kubeconfig files: the current context's server, authorities and credentials.
+//! Loads the server, CA bundle and credentials of a kubeconfig's current context.
 
 use std::path::{Path, PathBuf};
 
@@ -7,28 +7,18 @@ use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use serde::Deserialize;
 
-/// Why a kubeconfig cannot be used; always names the file.
+/// An unusable kubeconfig. The message always names the file.
 #[derive(Debug, thiserror::Error)]
 pub enum KubeconfigError {
     /// The file, or one that it refers to, cannot be read.
     #[error("{path}: {source}")]
-    Read {
-        /// The file.
-        path: PathBuf,
-        /// The operating system's reason.
-        source: std::io::Error,
-    },
+    Read { path: PathBuf, source: std::io::Error },
     /// The file is not a kubeconfig.
     #[error("{path}: {reason}")]
-    Content {
-        /// The file.
-        path: PathBuf,
-        /// What is missing or wrong.
-        reason: String,
-    },
+    Content { path: PathBuf, reason: String },
 }
 
-/// What a connection needs, in PEM.
+/// The server URL and credentials. Certificates and keys are PEM-encoded.
 #[derive(Clone, Debug)]
 pub(crate) struct Access {
     pub server: String,
@@ -121,7 +111,7 @@ pub(crate) fn load(path: &Path) -> Result<Access, KubeconfigError> {
     Ok(Access { server: cluster.server, ca, certificate: certificate.zip(key), token: user.token })
 }
 
-/// Data wins over a file name, as in upstream's clients; relative names are taken from the kubeconfig's folder.
+/// Prefers inline data to a file, as client-go does. Relative paths start at the kubeconfig's directory.
 fn inline_or_file(
     config: &Path,
     field: &str,
@@ -134,8 +124,8 @@ fn inline_or_file(
             .map(Some)
             .map_err(|e| KubeconfigError::Content { path: config.to_owned(), reason: format!("{field}-data: {e}") });
     }
-    let folder = config.parent().unwrap_or(Path::new(""));
-    file.map(|file| read(&folder.join(file))).transpose()
+    let directory = config.parent().unwrap_or(Path::new(""));
+    file.map(|file| read(&directory.join(file))).transpose()
 }
 
 fn read(path: &Path) -> Result<Vec<u8>, KubeconfigError> {

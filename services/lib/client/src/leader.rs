@@ -1,6 +1,6 @@
 //! Leader election through a coordination/v1 Lease, compatible with client-go's.
 //!
-//! [`decide`] is the pure rule: from the Lease as it stands and when this process first saw it so, to what to do next.
+//! [`decide`] is the pure rule. Its inputs are the Lease and the time for which this process has seen it unchanged.
 
 use std::time::{Duration, Instant};
 
@@ -13,25 +13,25 @@ use crate::error::Error;
 use crate::requests::Client;
 use crate::resource::LEASES;
 
-/// The times of an election; client-go's defaults.
+/// The durations of leader election. The defaults are client-go's.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Times {
-    /// How long a record that does not change is respected, in whole seconds.
-    pub lease: Duration,
-    /// A leader that has not renewed for this long gives up.
-    pub renew_limit: Duration,
-    /// Between two attempts.
-    pub retry: Duration,
+pub struct ElectionConfig {
+    /// Time after which an unchanged Lease can be taken over, in whole seconds.
+    pub lease_duration: Duration,
+    /// Time without a successful renewal after which the leader steps down.
+    pub renew_deadline: Duration,
+    /// Interval between attempts to acquire or renew.
+    pub retry_period: Duration,
 }
 
-impl Default for Times {
+impl Default for ElectionConfig {
     fn default() -> Self {
-        let [lease, renew_limit, retry] = [15, 10, 2].map(Duration::from_secs);
-        Times { lease, renew_limit, retry }
+        let [lease_duration, renew_deadline, retry_period] = [15, 10, 2].map(Duration::from_secs);
+        ElectionConfig { lease_duration, renew_deadline, retry_period }
     }
 }
 
-/// Of a candidate's pause between two attempts this part is random at most, as in client-go.
+/// Jitter factor of the retry period, as in client-go.
 const JITTER: f64 = 1.2;
 
 /// Proof of leadership while it lasts.
@@ -46,8 +46,8 @@ impl Leadership {
     }
 }
 
-/// A candidate's name in its Lease. One that the machine keeps lets a restarted process go on at once instead of waiting
-/// for its own Lease to expire; the lock file, held until the process ends, makes sure that only one process has it.
+/// Returns a holder identity. It is stable per machine where possible, so that a restarted process need not wait for
+/// its own Lease to expire. A lock file, held until exit, ensures that only one process uses it.
 pub fn identity(component: &str) -> String {
     let read = |path: &str| std::fs::read_to_string(path).map(|text| text.trim().to_owned()).unwrap_or_default();
     let host = read("/proc/sys/kernel/hostname");
@@ -63,31 +63,40 @@ pub fn identity(component: &str) -> String {
     }
 }
 
-/// What a candidate does with the Lease it read.
 #[derive(Debug, PartialEq, Eq)]
 enum Decision {
-    /// Write our name (again).
-    Take,
-    /// Somebody else holds it; look again later.
+    /// Acquire or renew the Lease.
+    Acquire,
+    /// Another candidate holds the Lease.
     Wait,
 }
 
-/// A foreign holder is respected for as long as its record was seen to change within the lease duration. Clocks of
-/// other machines are never compared: only how long this process saw the same record counts (client-go's rule).
+/// Respects another holder until its record has been unchanged for the lease duration. As in client-go, only the local
+/// clock is used, so clock skew does not matter.
 fn decide(lease: Option<&Value>, identity: &str, unchanged_for: Duration) -> Decision {
     let holder = lease.and_then(|l| l["spec"]["holderIdentity"].as_str()).unwrap_or_default();
     let seconds = lease.and_then(|l| l["spec"]["leaseDurationSeconds"].as_u64());
-    let respected = seconds.map_or(Times::default().lease, Duration::from_secs);
-    if holder.is_empty() || holder == identity || unchanged_for >= respected { Decision::Take } else { Decision::Wait }
+    let lease_duration = seconds.map_or(ElectionConfig::default().lease_duration, Duration::from_secs);
+    if holder.is_empty() || holder == identity || unchanged_for >= lease_duration {
+        Decision::Acquire
+    } else {
+        Decision::Wait
+    }
 }
 
 /// Waits until this process leads, then keeps the Lease renewed in the background.
 pub async fn acquire(client: &Client, namespace: &str, name: &str, identity: &str) -> Leadership {
-    acquire_with(client, namespace, name, identity, Times::default()).await
+    acquire_with(client, namespace, name, identity, ElectionConfig::default()).await
 }
 
-/// As [`acquire`], with other times.
-pub async fn acquire_with(client: &Client, namespace: &str, name: &str, identity: &str, times: Times) -> Leadership {
+/// Like [`acquire`], with custom durations.
+pub async fn acquire_with(
+    client: &Client,
+    namespace: &str,
+    name: &str,
+    identity: &str,
+    config: ElectionConfig,
+) -> Leadership {
     let mut candidate = Candidate {
         client: client.clone(),
         namespace: namespace.to_owned(),
@@ -95,17 +104,17 @@ pub async fn acquire_with(client: &Client, namespace: &str, name: &str, identity
         identity: identity.to_owned(),
         seen: (String::new(), Instant::now()),
         held: None,
-        times,
+        config,
     };
     loop {
         match candidate.attempt().await {
             Ok(true) => break,
             Ok(false) => {}
-            Err(error) => warn!(lease = name, %error, "leader election"),
+            Err(error) => warn!(lease = name, %error, "failed to acquire lease"),
         }
-        tokio::time::sleep(jitter(times.retry, JITTER)).await;
+        tokio::time::sleep(jitter(config.retry_period, JITTER)).await;
     }
-    info!(lease = name, identity, "leading");
+    info!(lease = name, identity, "acquired lease");
     let (sender, receiver) = watch::channel(true);
     tokio::spawn(async move {
         candidate.renew_until_lost().await;
@@ -119,32 +128,32 @@ struct Candidate {
     namespace: String,
     name: String,
     identity: String,
-    /// The record last seen and when it was first seen so.
+    /// The last observed record and the time when it first appeared.
     seen: (String, Instant),
-    /// The record as our last write left it.
+    /// The Lease returned by our last write.
     held: Option<Value>,
-    times: Times,
+    config: ElectionConfig,
 }
 
 impl Candidate {
     async fn renew_until_lost(&mut self) {
         let mut renewed = Instant::now();
         loop {
-            tokio::time::sleep(self.times.retry).await;
-            match tokio::time::timeout(self.times.renew_limit, self.attempt()).await {
+            tokio::time::sleep(self.config.retry_period).await;
+            match tokio::time::timeout(self.config.renew_deadline, self.attempt()).await {
                 Ok(Ok(true)) => renewed = Instant::now(),
                 Ok(Ok(false)) => return,
-                Ok(Err(error)) => warn!(lease = %self.name, %error, "renewing leadership"),
-                Err(_) => warn!(lease = %self.name, "renewing leadership takes too long"),
+                Ok(Err(error)) => warn!(lease = %self.name, %error, "failed to renew lease"),
+                Err(_) => warn!(lease = %self.name, "timed out renewing lease"),
             }
-            if renewed.elapsed() >= self.times.renew_limit {
+            if renewed.elapsed() >= self.config.renew_deadline {
                 return;
             }
         }
     }
 
-    /// Takes or renews the Lease if allowed; `Ok(true)` means that we hold it. While nobody interferes, the record that
-    /// the last write returned is still the newest, so a renewal is one request.
+    /// Acquires or renews the Lease if allowed, and returns whether we hold it. Without contention the result of the
+    /// last write is still current, so a renewal takes one request.
     async fn attempt(&mut self) -> Result<bool, Error> {
         let lease = match self.held.take() {
             Some(lease) => Some(lease),
@@ -160,7 +169,7 @@ impl Candidate {
                 let fresh = json!({
                     "apiVersion": "coordination.k8s.io/v1", "kind": "Lease",
                     "metadata": {"name": self.name, "namespace": self.namespace},
-                    "spec": {"holderIdentity": self.identity, "leaseDurationSeconds": self.times.lease.as_secs(),
+                    "spec": {"holderIdentity": self.identity, "leaseDurationSeconds": self.config.lease_duration.as_secs(),
                              "acquireTime": now, "renewTime": now, "leaseTransitions": 0},
                 });
                 self.client.create(LEASES, Some(&self.namespace), &fresh).await
@@ -172,7 +181,7 @@ impl Candidate {
                     spec["leaseTransitions"] = (spec["leaseTransitions"].as_u64().unwrap_or(0) + 1).into();
                 }
                 spec["holderIdentity"] = self.identity.as_str().into();
-                spec["leaseDurationSeconds"] = self.times.lease.as_secs().into();
+                spec["leaseDurationSeconds"] = self.config.lease_duration.as_secs().into();
                 spec["renewTime"] = now.as_str().into();
                 self.client.update(LEASES, Some(&self.namespace), &self.name, &lease).await
             }
@@ -182,7 +191,7 @@ impl Candidate {
                 self.held = Some(lease);
                 Ok(true)
             }
-            // Another candidate was quicker, or something else touched the record: who holds it is read at the next attempt.
+            // We lost a race, or something else modified the Lease. Only a fresh read tells who holds it.
             Err(error) if error.is_conflict() || error.is_already_exists() => Ok(renewing && self.still_holds().await?),
             Err(error) => Err(error),
         }
@@ -201,7 +210,7 @@ impl Candidate {
         Ok(lease)
     }
 
-    /// A renewal met a newer record: ours all the same if it still carries our name.
+    /// Rereads the Lease after a conflict and tells whether we are still the holder.
     async fn still_holds(&mut self) -> Result<bool, Error> {
         self.held = self.read().await?.filter(|lease| lease["spec"]["holderIdentity"] == self.identity.as_str());
         Ok(self.held.is_some())
@@ -216,11 +225,11 @@ mod tests {
     fn a_lease_is_taken_when_free_ours_or_stale() {
         let held = json!({"spec": {"holderIdentity": "other", "leaseDurationSeconds": 15}});
         let cases = [
-            (None, 0, Decision::Take),
-            (Some(json!({"spec": {"holderIdentity": ""}})), 0, Decision::Take),
-            (Some(json!({"spec": {"holderIdentity": "me"}})), 0, Decision::Take),
+            (None, 0, Decision::Acquire),
+            (Some(json!({"spec": {"holderIdentity": ""}})), 0, Decision::Acquire),
+            (Some(json!({"spec": {"holderIdentity": "me"}})), 0, Decision::Acquire),
             (Some(held.clone()), 14, Decision::Wait),
-            (Some(held), 15, Decision::Take),
+            (Some(held), 15, Decision::Acquire),
         ];
         for (lease, seconds, expected) in cases {
             assert_eq!(decide(lease.as_ref(), "me", Duration::from_secs(seconds)), expected, "{lease:?}");

@@ -1,15 +1,18 @@
-//! The client side of the Kubernetes API: requests, informers, work queues, events and leader election on dynamic objects.
+//! The client side of the Kubernetes API: requests, informers, work queues, events and leader election on dynamic
+//! objects.
 //!
-//! Owns how Corten's processes talk to any API server, ours or upstream's. It must never know a controller's purpose and
-//! never opens anything but HTTPS to the server that its kubeconfig names. Start reading at [`Client`], then
-//! [`informer`]; what a resource is stands in [`resource`].
+//! Owns how Corten's processes talk to any API server, ours or upstream's. It must never contain controller logic or
+//! connect to anything but the HTTPS server in its kubeconfig. Start reading at [`Client`], then [`Informer`] and
+//! [`resource`].
+//!
+//! The `kube` crate is not used, because the memory targets require trimmed and compact caches.
 
+mod cached_object;
 mod connection;
 mod error;
-pub mod events;
+mod events;
 pub mod follow;
-pub mod informer;
-mod kept;
+mod informer;
 mod kubeconfig;
 pub mod leader;
 mod list_watch;
@@ -20,12 +23,12 @@ pub mod resource;
 mod watch;
 pub mod workqueue;
 
-pub use connection::{Answered, requests_sent};
+pub use connection::{RequestLabels, requests_sent};
 pub use error::{Error, Status};
 pub use events::{EventQueue, EventRecorder};
 pub use informer::{Change, Changes, Informer, InformerParams};
 pub use kubeconfig::KubeconfigError;
-pub use params::{DeleteParams, List, ListParams, Patch, WatchEvent, WatchKind, WatchParams};
+pub use params::{DeleteParams, List, ListParams, Patch, WatchEvent, WatchKind, WatchParams, query_string};
 pub use requests::Client;
 pub use resource::Resource;
 pub use workqueue::WorkQueue;

@@ -1,4 +1,4 @@
-//! The one loop that follows a resource: lists it, watches from there, and begins again when the server has forgotten the version.
+//! The reflector loop: lists a resource, watches from the list's resource version, and relists when that expires.
 //!
 //! ```text
 //! Listing ──page──▶ Listing ──last page──▶ Watching ──event──▶ Watching
@@ -6,8 +6,8 @@
 //!    └────────────────────────────────────────┘
 //! ```
 //!
-//! A watch that ends, as each does after some minutes, goes on from the version it had reached: with a pause if nothing came
-//! since, so that a server that ends every watch at once is not asked in a hot loop.
+//! The server closes every watch after a few minutes. It is resumed from the last resource version, after a pause if it
+//! delivered nothing, so that a server that closes watches immediately does not cause a hot loop.
 
 use std::future::Future;
 use std::time::{Duration, Instant};
@@ -23,20 +23,19 @@ use crate::requests::Client;
 use crate::resource::Resource;
 
 const PAGE_SIZE: u32 = 500;
-/// The part of a pause that is random at most, as client-go's reflector has it: every node follows the same resources.
+/// Jitter factor, as in client-go's reflector. All nodes watch the same resources and must not retry in step.
 const JITTER: f64 = 1.0;
 const RETRY: Backoff = Backoff::new(Duration::from_millis(100), Duration::from_secs(5)).jitter(JITTER);
-/// A kind that the server does not have may come with its next version, or with a definition.
+/// Backoff for a resource that is not served. An upgrade or a CRD can add it later.
 const ABSENT_RETRY: Backoff = Backoff::new(Duration::from_millis(100), Duration::from_secs(120)).jitter(JITTER);
-/// A watch that has lasted for so long was a success, however it ended.
-const LASTED: Duration = Duration::from_secs(5);
-/// After a watch that ended well without telling anything.
-const QUIET: Duration = Duration::from_millis(100);
+/// A watch that lasts this long resets the backoff, even if it ends with an error.
+const HEALTHY_WATCH_DURATION: Duration = Duration::from_secs(5);
+/// Pause after a watch that closed normally without events.
+const EMPTY_WATCH_PAUSE: Duration = Duration::from_millis(100);
 
-/// Which objects of a resource are followed.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Selection {
-    /// One namespace, or all.
+    /// `None` selects all namespaces.
     pub namespace: Option<String>,
     /// Label selector in query syntax.
     pub label_selector: String,
@@ -44,29 +43,27 @@ pub(crate) struct Selection {
     pub field_selector: String,
 }
 
-/// Takes in what the loop is told.
+/// The consumer of list pages and watch events.
 pub(crate) trait Sink: Send {
-    /// What is read of an object.
+    /// The type into which objects are deserialized.
     type Object: DeserializeOwned + Send;
-    /// The version of an object.
+    /// Returns an object's resource version.
     fn version(object: &Self::Object) -> &str;
-    /// A list begins.
+    /// Called before the first page of every list.
     fn begin(&mut self);
-    /// A page of it.
     fn page(&mut self, items: Vec<Self::Object>) -> impl Future<Output = ()> + Send;
-    /// It is complete: what was not on its pages is gone.
+    /// Called after the last page. Objects that were not listed have been deleted.
     fn end(&mut self) -> impl Future<Output = ()> + Send;
-    /// The server does not have the resource.
+    /// Called when the server does not serve the resource.
     fn absent(&mut self) -> impl Future<Output = ()> + Send;
-    /// An object is new or changed.
+    /// Called for ADDED and MODIFIED events.
     fn applied(&mut self, object: Self::Object) -> impl Future<Output = ()> + Send;
-    /// An object is gone.
     fn deleted(&mut self, object: Self::Object) -> impl Future<Output = ()> + Send;
-    /// Nobody listens any more.
+    /// Tells whether the loop should stop.
     fn is_closed(&self) -> bool;
 }
 
-/// Follows until nobody listens.
+/// Lists and watches until the sink is closed.
 pub(crate) async fn run<S: Sink>(client: &Client, resource: Resource<'_>, selection: &Selection, sink: &mut S) {
     let (mut retry, mut absent) = (RETRY, ABSENT_RETRY);
     while !sink.is_closed() {
@@ -74,12 +71,12 @@ pub(crate) async fn run<S: Sink>(client: &Client, resource: Resource<'_>, select
         match list_then_watch(client, resource, selection, sink, &mut retry).await {
             Ok(()) => return,
             Err(error) if error.is_gone() => {
-                debug!(resource = plural, "watch expired, listing again");
-                // Not at once: after a restart of the server, or while large objects change fast, everybody is behind.
+                debug!(resource = plural, "watch expired, relisting");
+                // Back off: after a server restart, or while large objects churn, all watches expire together.
                 tokio::time::sleep(retry.next_delay()).await;
             }
             Err(error) if error.is_not_found() => {
-                debug!(resource = plural, "the server does not have it");
+                debug!(resource = plural, "resource is not served");
                 sink.absent().await;
                 tokio::time::sleep(absent.next_delay()).await;
             }
@@ -98,12 +95,12 @@ async fn list_then_watch<S: Sink>(
     sink: &mut S,
     retry: &mut Backoff,
 ) -> Result<(), Error> {
-    // The list alone is no success: the server may have forgotten its version by the time that the watch begins.
+    // A successful list does not reset the backoff, because its version can expire before the watch starts.
     let mut version = list(client, resource, selection, sink).await?;
     loop {
-        let (before, begun) = (version.clone(), Instant::now());
+        let (before, started) = (version.clone(), Instant::now());
         let ended = watch(client, resource, selection, sink, &mut version).await;
-        if begun.elapsed() >= LASTED {
+        if started.elapsed() >= HEALTHY_WATCH_DURATION {
             retry.reset();
         }
         if sink.is_closed() {
@@ -112,7 +109,7 @@ async fn list_then_watch<S: Sink>(
         let failed = match ended {
             Err(error) if error.is_gone() => return Err(error),
             Err(error) => {
-                debug!(resource = resource.plural, %error, "watch broke");
+                debug!(resource = resource.plural, %error, "watch failed");
                 true
             }
             Ok(()) => false,
@@ -121,11 +118,11 @@ async fn list_then_watch<S: Sink>(
             retry.reset();
             continue;
         }
-        tokio::time::sleep(if failed { retry.next_delay() } else { jitter(QUIET, JITTER) }).await;
+        tokio::time::sleep(if failed { retry.next_delay() } else { jitter(EMPTY_WATCH_PAUSE, JITTER) }).await;
     }
 }
 
-/// Returns the version that the list was read at.
+/// Lists all pages and returns the list's resource version.
 async fn list<S: Sink>(
     client: &Client,
     resource: Resource<'_>,

@@ -1,5 +1,5 @@
-//! Reading JSON as Go does, where null leaves a field as it begins: no text, no items, zero. Upstream's API server writes it for lists that nobody
-//! set (`drivers: null` of a CSINode), and serde takes it only for an `Option`.
+//! Deserializes JSON null as the zero value of a type, as Go does. Upstream's API server writes null for unset lists
+//! (such as a CSINode's `drivers`), but serde accepts it only for an `Option`.
 
 use std::fmt;
 use std::iter::empty;
@@ -8,10 +8,7 @@ use serde::de::value::{MapDeserializer, SeqDeserializer};
 use serde::de::{DeserializeSeed, Deserializer, EnumAccess, Error, MapAccess, SeqAccess, Visitor};
 use serde::{Deserialize, forward_to_deserialize_any};
 
-/// As `serde_json::from_slice`.
-///
-/// # Errors
-/// The text is no JSON, or does not fit the type.
+/// Like `serde_json::from_slice`, but accepts null for any type that has a zero value.
 pub fn from_slice<'de, T: Deserialize<'de>>(text: &'de [u8]) -> Result<T, serde_json::Error> {
     let mut source = serde_json::Deserializer::from_slice(text);
     let read = read(&mut source)?;
@@ -23,12 +20,12 @@ fn read<'de, T: Deserialize<'de>, D: Deserializer<'de>>(source: D) -> Result<T, 
     T::deserialize(Nulls(source))
 }
 
-/// Wraps everything that a value is read from, down to its parts.
+/// An adapter for deserializers, accessors and seeds that applies the rule recursively.
 struct Nulls<T>(T);
 
-/// What a type begins as, as far as null may stand for it.
+/// The value that replaces null.
 #[derive(Clone, Copy)]
-enum Beginning {
+enum ZeroValue {
     None,
     False,
     Zero,
@@ -37,13 +34,13 @@ enum Beginning {
     Map,
 }
 
-/// Wraps what receives a value.
-struct Receiver<V>(V, Beginning);
+/// A visitor adapter that substitutes the zero value.
+struct NullVisitor<V>(V, ZeroValue);
 
-macro_rules! begins_as {
-    ($($beginning:ident: $($method:ident)*;)*) => {$($(
+macro_rules! zero_values {
+    ($($zero:ident: $($method:ident)*;)*) => {$($(
         fn $method<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, D::Error> {
-            self.0.deserialize_any(Receiver(visitor, Beginning::$beginning))
+            self.0.deserialize_any(NullVisitor(visitor, ZeroValue::$zero))
         }
     )*)*};
 }
@@ -51,7 +48,7 @@ macro_rules! begins_as {
 impl<'de, D: Deserializer<'de>> Deserializer<'de> for Nulls<D> {
     type Error = D::Error;
 
-    begins_as! {
+    zero_values! {
         None: deserialize_any;
         False: deserialize_bool;
         Zero: deserialize_i8 deserialize_i16 deserialize_i32 deserialize_i64 deserialize_u8 deserialize_u16 deserialize_u32 deserialize_u64
@@ -71,7 +68,7 @@ impl<'de, D: Deserializer<'de>> Deserializer<'de> for Nulls<D> {
     }
 
     fn deserialize_option<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, D::Error> {
-        self.0.deserialize_option(Receiver(visitor, Beginning::None))
+        self.0.deserialize_option(NullVisitor(visitor, ZeroValue::None))
     }
 
     fn deserialize_enum<V: Visitor<'de>>(
@@ -80,11 +77,11 @@ impl<'de, D: Deserializer<'de>> Deserializer<'de> for Nulls<D> {
         variants: &'static [&'static str],
         visitor: V,
     ) -> Result<V::Value, D::Error> {
-        self.0.deserialize_enum(name, variants, Receiver(visitor, Beginning::None))
+        self.0.deserialize_enum(name, variants, NullVisitor(visitor, ZeroValue::None))
     }
 
     fn deserialize_newtype_struct<V: Visitor<'de>>(self, name: &'static str, visitor: V) -> Result<V::Value, D::Error> {
-        self.0.deserialize_newtype_struct(name, Receiver(visitor, Beginning::None))
+        self.0.deserialize_newtype_struct(name, NullVisitor(visitor, ZeroValue::None))
     }
 
     fn deserialize_ignored_any<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, D::Error> {
@@ -94,7 +91,7 @@ impl<'de, D: Deserializer<'de>> Deserializer<'de> for Nulls<D> {
     forward_to_deserialize_any! { i128 u128 char bytes byte_buf unit unit_struct tuple tuple_struct identifier }
 }
 
-macro_rules! received {
+macro_rules! forward_visits {
     ($($method:ident $type:ty;)*) => {$(
         fn $method<E: Error>(self, value: $type) -> Result<V::Value, E> {
             self.0.$method(value)
@@ -102,14 +99,14 @@ macro_rules! received {
     )*};
 }
 
-impl<'de, V: Visitor<'de>> Visitor<'de> for Receiver<V> {
+impl<'de, V: Visitor<'de>> Visitor<'de> for NullVisitor<V> {
     type Value = V::Value;
 
     fn expecting(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
         self.0.expecting(formatter)
     }
 
-    received! {
+    forward_visits! {
         visit_bool bool;
         visit_i64 i64;
         visit_u64 u64;
@@ -121,12 +118,12 @@ impl<'de, V: Visitor<'de>> Visitor<'de> for Receiver<V> {
 
     fn visit_unit<E: Error>(self) -> Result<V::Value, E> {
         match self.1 {
-            Beginning::None => self.0.visit_unit(),
-            Beginning::False => self.0.visit_bool(false),
-            Beginning::Zero => self.0.visit_u64(0),
-            Beginning::Text => self.0.visit_str(""),
-            Beginning::List => self.0.visit_seq(SeqDeserializer::new(empty::<()>())),
-            Beginning::Map => self.0.visit_map(MapDeserializer::new(empty::<((), ())>())),
+            ZeroValue::None => self.0.visit_unit(),
+            ZeroValue::False => self.0.visit_bool(false),
+            ZeroValue::Zero => self.0.visit_u64(0),
+            ZeroValue::Text => self.0.visit_str(""),
+            ZeroValue::List => self.0.visit_seq(SeqDeserializer::new(empty::<()>())),
+            ZeroValue::Map => self.0.visit_map(MapDeserializer::new(empty::<((), ())>())),
         }
     }
 
@@ -223,7 +220,7 @@ mod tests {
     }
 
     #[test]
-    fn null_is_what_a_field_begins_as() {
+    fn null_is_the_zero_value() {
         let nulls = json!({
             "name": null, "drivers": null, "labels": null, "count": null, "share": null, "ready": null, "limit": null,
             "more": null, "inner": null, "unknown": null,
@@ -241,7 +238,7 @@ mod tests {
     }
 
     #[test]
-    fn everything_else_is_read_as_ever() {
+    fn other_values_deserialize_normally() {
         let node = json!({
             "name": "a\n", "drivers": [{"name": "b"}], "labels": {"k": "v"}, "count": -1, "share": 1.5, "ready": true,
             "limit": 3, "mode": "Other", "more": {"x": [null, 1]}, "inner": {"share": 2},
@@ -253,7 +250,7 @@ mod tests {
         assert_eq!(from_slice::<Value>(text.as_bytes()).unwrap(), node);
         assert_eq!(from_slice::<Box<RawValue>>(text.as_bytes()).unwrap().get(), text);
         for bad in [r#"{"count": "1"}"#, r#"{"name": 1}"#, r#"{"drivers": {}}"#, "{} x", "{"] {
-            // Where in the text a type did not fit may be said a little differently.
+            // The reported position can differ slightly.
             let why = |e: serde_json::Error| e.to_string().split(" at line").next().map(str::to_owned);
             assert_eq!(
                 from_slice::<Node>(bad.as_bytes()).map_err(why),

@@ -1,5 +1,6 @@
-//! Parameters and answers of requests.
+//! Request options and response types.
 
+use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use serde_json::Value;
 
 /// Options of a list request; empty strings and zero mean "not set".
@@ -9,9 +10,9 @@ pub struct ListParams {
     pub label_selector: String,
     /// Field selector in query syntax.
     pub field_selector: String,
-    /// Most items a page may have.
+    /// Maximum number of items per page.
     pub limit: u32,
-    /// Token of the page before.
+    /// The token from the previous page.
     pub continue_token: String,
     /// Resource version to read at; `0` accepts any cached state.
     pub resource_version: String,
@@ -33,9 +34,9 @@ pub struct WatchParams {
 pub struct DeleteParams {
     /// Overrides the object's own grace period.
     pub grace_period_seconds: Option<i64>,
-    /// Delete only the object with this uid.
+    /// Precondition on the object's UID.
     pub uid: Option<String>,
-    /// Delete only this version.
+    /// Precondition on the resource version.
     pub resource_version: Option<String>,
     /// `Background`, `Foreground` or `Orphan`.
     pub propagation_policy: Option<String>,
@@ -64,9 +65,9 @@ impl DeleteParams {
 /// A patch with its content type.
 #[derive(Clone, Debug)]
 pub enum Patch {
-    /// RFC 6902.
+    /// JSON patch (RFC 6902).
     Json(Value),
-    /// RFC 7386.
+    /// JSON merge patch (RFC 7386).
     Merge(Value),
     /// Kubernetes strategic merge patch.
     Strategic(Value),
@@ -85,32 +86,43 @@ impl Patch {
 /// A page of objects.
 #[derive(Clone, Debug)]
 pub struct List<T = Value> {
-    /// The version the page was read at.
     pub resource_version: String,
     /// Token for the next page; empty on the last.
     pub continue_token: String,
-    /// The objects, each with `apiVersion` and `kind` filled in where they are whole.
+    /// [`crate::Client::list`] fills in each item's `apiVersion` and `kind`.
     pub items: Vec<T>,
 }
 
-/// What happened to a watched object.
+/// The type of a watch event.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum WatchKind {
-    /// It appeared or entered the selector.
+    /// The object was created or began to match the selector.
     Added,
-    /// It changed.
     Modified,
-    /// It vanished or left the selector.
+    /// The object was deleted or no longer matches the selector.
     Deleted,
-    /// Nothing: only the version went on.
+    /// Only the resource version advanced.
     Bookmark,
 }
 
-/// One event of a watch.
 #[derive(Clone, Debug)]
 pub struct WatchEvent<T = Value> {
-    /// What happened.
     pub kind: WatchKind,
-    /// The object afterwards; for a bookmark only its version means something.
+    /// The object's new state. A bookmark has only a resource version.
     pub object: T,
+}
+
+/// All characters except the unreserved ones of RFC 3986.
+const ESCAPED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'.').remove(b'_').remove(b'~');
+
+/// Builds `?name=value&…` with percent-encoded values. Omits empty values, and is empty if none remains.
+pub fn query_string(parameters: &[(&str, &str)]) -> String {
+    let mut query = String::new();
+    for (name, value) in parameters.iter().filter(|(_, value)| !value.is_empty()) {
+        query.push(if query.is_empty() { '?' } else { '&' });
+        query.push_str(name);
+        query.push('=');
+        query.extend(utf8_percent_encode(value, ESCAPED));
+    }
+    query
 }

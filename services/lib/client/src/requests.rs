@@ -16,14 +16,14 @@ use serde_json::Value;
 
 use crate::connection::Connection;
 use crate::error::{Error, Status};
-use crate::params::{DeleteParams, List, ListParams, Patch, WatchEvent, WatchParams};
+use crate::params::{DeleteParams, List, ListParams, Patch, WatchEvent, WatchParams, query_string};
 use crate::resource::Resource;
 use crate::{kubeconfig, nulls, watch};
 
-/// Longer than any request but a watch should take; the server's own limit is 60 s.
-const REQUEST_LIMIT: Duration = Duration::from_secs(65);
+/// Timeout of all requests except watches. It exceeds the server's own timeout of 60 s.
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(65);
 
-/// A cheap, cloneable handle on one API server.
+/// A handle to one API server that is cheap to clone. Requests that the server rejects fail with [`Error::Api`].
 #[derive(Clone)]
 pub struct Client(Arc<Connection>);
 
@@ -34,18 +34,18 @@ impl fmt::Debug for Client {
 }
 
 impl Client {
-    /// A client for the current context of a kubeconfig. Connects on first use.
+    /// Creates a client for the current context of a kubeconfig. Connects on first use.
     ///
     /// # Errors
-    /// The file or its credentials are unusable; names the file.
+    /// The file is unreadable or its credentials are invalid.
     pub fn from_kubeconfig(path: &Path) -> Result<Client, Error> {
         Ok(Client(Arc::new(Connection::new(&kubeconfig::load(path)?)?)))
     }
 
-    /// A client of the same server that identifies itself with a token only.
+    /// Derives a client for the same server that authenticates with only a token.
     ///
     /// # Errors
-    /// The token cannot stand in a header.
+    /// The token is not a valid header value.
     pub fn with_token(&self, token: &str) -> Result<Client, Error> {
         Ok(Client(Arc::new(self.0.with_token(token)?)))
     }
@@ -53,23 +53,19 @@ impl Client {
     /// Replaces the token of this client and its clones.
     ///
     /// # Errors
-    /// The token cannot stand in a header.
+    /// The token is not a valid header value.
     pub fn set_token(&self, token: &str) -> Result<(), Error> {
         self.0.set_token(token)
     }
 
-    /// Goes on with another certificate and its key, in one PEM text, for this client and its clones.
+    /// Rotates the client certificate of this client and its clones.
     ///
     /// # Errors
-    /// The text does not hold both.
+    /// `pem` does not contain both a certificate and its key.
     pub fn set_certificate(&self, pem: &[u8]) -> Result<(), Error> {
         self.0.set_certificate(pem)
     }
 
-    /// Reads one object.
-    ///
-    /// # Errors
-    /// [`Error::Api`] with the server's status, or no answer; the same for all methods below.
     pub async fn get(&self, resource: Resource<'_>, namespace: Option<&str>, name: &str) -> Result<Value, Error> {
         self.json(Method::GET, &resource.path(namespace, Some(name), None), None).await
     }
@@ -82,25 +78,25 @@ impl Client {
         params: &ListParams,
     ) -> Result<List, Error> {
         let path = list_path(resource, namespace, params);
-        let mut answer = self.json(Method::GET, &path, None).await?;
-        let Value::Array(mut items) = answer["items"].take() else {
-            return Err(Error::Answer { request: path, reason: "a list without items".to_owned() });
+        let mut response = self.json(Method::GET, &path, None).await?;
+        let Value::Array(mut items) = response["items"].take() else {
+            return Err(Error::Response { request: path, reason: "the list has no items field".to_owned() });
         };
-        // Lists leave out the type of their items; events and single reads have it, so callers always do.
+        // List items lack apiVersion and kind. Add them for consistency with get and watch.
         for item in &mut items {
             item["apiVersion"] = resource.api_version().into();
             item["kind"] = resource.kind.into();
         }
         let text = |value: &Value| value.as_str().unwrap_or_default().to_owned();
         Ok(List {
-            resource_version: text(&answer["metadata"]["resourceVersion"]),
-            continue_token: text(&answer["metadata"]["continue"]),
+            resource_version: text(&response["metadata"]["resourceVersion"]),
+            continue_token: text(&response["metadata"]["continue"]),
             items,
         })
     }
 
-    /// As [`Client::list`], reading of each object only what `T` asks for.
-    pub async fn list_as<T: DeserializeOwned>(
+    /// Like [`Client::list`], but deserializes only the fields of `T`.
+    pub(crate) async fn list_as<T: DeserializeOwned>(
         &self,
         resource: Resource<'_>,
         namespace: Option<&str>,
@@ -109,12 +105,12 @@ impl Client {
         let path = list_path(resource, namespace, params);
         let bytes = self.bytes(Method::GET, &path, None).await?;
         let page: Page<T> =
-            nulls::from_slice(&bytes).map_err(|e| Error::Answer { request: path, reason: e.to_string() })?;
+            nulls::from_slice(&bytes).map_err(|e| Error::Response { request: path, reason: e.to_string() })?;
         let Page { metadata: PageMeta { resource_version, continue_token }, items } = page;
         Ok(List { resource_version, continue_token, items })
     }
 
-    /// Creates an object.
+    /// Creates an object and returns it as stored.
     pub async fn create(
         &self,
         resource: Resource<'_>,
@@ -136,7 +132,7 @@ impl Client {
         self.json(Method::POST, &resource.path(namespace, Some(name), Some(subresource)), json_body(object)).await
     }
 
-    /// Replaces an object.
+    /// Replaces an object with PUT and returns it as stored.
     pub async fn update(
         &self,
         resource: Resource<'_>,
@@ -173,7 +169,7 @@ impl Client {
         self.json(Method::PATCH, &resource.path(namespace, Some(name), subresource), body).await
     }
 
-    /// Deletes an object; the answer is the object (still terminating) or a Status.
+    /// Deletes an object. Returns the object if it is still terminating, or a Status.
     pub async fn delete(
         &self,
         resource: Resource<'_>,
@@ -192,9 +188,8 @@ impl Client {
         label_selector: &str,
         params: &DeleteParams,
     ) -> Result<Value, Error> {
-        let mut query = Query::default();
-        query.add("labelSelector", label_selector);
-        let path = query.append_to(resource.path(namespace, None, None));
+        let query = query_string(&[("labelSelector", label_selector)]);
+        let path = resource.path(namespace, None, None) + &query;
         self.json(Method::DELETE, &path, json_body(&params.body())).await
     }
 
@@ -208,22 +203,23 @@ impl Client {
         self.watch_as::<Value>(resource, namespace, params).await
     }
 
-    /// As [`Client::watch`], reading of each object only what `T` asks for.
-    pub async fn watch_as<T: DeserializeOwned + Send>(
+    /// Like [`Client::watch`], but deserializes only the fields of `T`.
+    pub(crate) async fn watch_as<T: DeserializeOwned + Send>(
         &self,
         resource: Resource<'_>,
         namespace: Option<&str>,
         params: &WatchParams,
     ) -> Result<impl Stream<Item = Result<WatchEvent<T>, Error>> + Send + Unpin + use<T>, Error> {
-        let mut query = Query::default();
-        query.add("watch", "true");
-        query.add("allowWatchBookmarks", "true");
-        query.add("labelSelector", &params.label_selector);
-        query.add("fieldSelector", &params.field_selector);
-        query.add("resourceVersion", &params.resource_version);
-        let path = query.append_to(resource.path(namespace, None, None));
-        let answer = self.send(Method::GET, &path, None).await?;
-        Ok(watch::events(path, answer.into_body()))
+        let query = query_string(&[
+            ("watch", "true"),
+            ("allowWatchBookmarks", "true"),
+            ("labelSelector", &params.label_selector),
+            ("fieldSelector", &params.field_selector),
+            ("resourceVersion", &params.resource_version),
+        ]);
+        let path = resource.path(namespace, None, None) + &query;
+        let response = self.send(Method::GET, &path, None).await?;
+        Ok(watch::events(path, response.into_body()))
     }
 
     /// Reads any path as JSON, such as discovery documents.
@@ -240,30 +236,32 @@ impl Client {
     async fn json(&self, method: Method, path: &str, body: Option<(&str, Bytes)>) -> Result<Value, Error> {
         let request = format!("{method} {path}");
         let bytes = self.bytes(method, path, body).await?;
-        serde_json::from_slice(&bytes).map_err(|e| Error::Answer { request, reason: e.to_string() })
+        serde_json::from_slice(&bytes).map_err(|e| Error::Response { request, reason: e.to_string() })
     }
 
     async fn bytes(&self, method: Method, path: &str, body: Option<(&str, Bytes)>) -> Result<Bytes, Error> {
         let request = format!("{method} {path}");
         let whole = async {
-            let answer = self.send(method, path, body).await?;
-            collect(answer, &request).await
+            let response = self.send(method, path, body).await?;
+            collect(response, &request).await
         };
-        match tokio::time::timeout(REQUEST_LIMIT, whole).await {
+        match tokio::time::timeout(REQUEST_TIMEOUT, whole).await {
             Ok(result) => result,
-            Err(_) => Err(Error::Answer { request, reason: format!("none within {} s", REQUEST_LIMIT.as_secs()) }),
+            Err(_) => {
+                Err(Error::Response { request, reason: format!("timed out after {} s", REQUEST_TIMEOUT.as_secs()) })
+            }
         }
     }
 
-    /// Sends and turns an error answer into [`Error::Api`].
+    /// Sends a request and converts an error response into [`Error::Api`].
     async fn send(&self, method: Method, path: &str, body: Option<(&str, Bytes)>) -> Result<Response<Incoming>, Error> {
         let request = format!("{method} {path}");
-        let answer = self.0.send(method, path, body).await?;
-        let code = answer.status();
+        let response = self.0.send(method, path, body).await?;
+        let code = response.status();
         if code.is_success() {
-            return Ok(answer);
+            return Ok(response);
         }
-        let bytes = collect(answer, &request).await?;
+        let bytes = collect(response, &request).await?;
         let mut status: Status = serde_json::from_slice(&bytes).unwrap_or_else(|_| Status {
             message: String::from_utf8_lossy(&bytes).trim().to_owned(),
             ..Status::default()
@@ -277,15 +275,15 @@ impl Client {
 }
 
 fn list_path(resource: Resource<'_>, namespace: Option<&str>, params: &ListParams) -> String {
-    let mut query = Query::default();
-    query.add("labelSelector", &params.label_selector);
-    query.add("fieldSelector", &params.field_selector);
-    query.add("continue", &params.continue_token);
-    query.add("resourceVersion", &params.resource_version);
-    if params.limit > 0 {
-        query.add("limit", &params.limit.to_string());
-    }
-    query.append_to(resource.path(namespace, None, None))
+    let limit = if params.limit > 0 { params.limit.to_string() } else { String::new() };
+    let query = query_string(&[
+        ("labelSelector", &params.label_selector),
+        ("fieldSelector", &params.field_selector),
+        ("continue", &params.continue_token),
+        ("resourceVersion", &params.resource_version),
+        ("limit", &limit),
+    ]);
+    resource.path(namespace, None, None) + &query
 }
 
 /// The wire form of a [`List`].
@@ -303,40 +301,14 @@ struct PageMeta {
     continue_token: String,
 }
 
-async fn collect(answer: Response<Incoming>, request: &str) -> Result<Bytes, Error> {
-    let body = answer.into_body().collect().await;
+async fn collect(response: Response<Incoming>, request: &str) -> Result<Bytes, Error> {
+    let body = response.into_body().collect().await;
     body.map(http_body_util::Collected::to_bytes)
-        .map_err(|e| Error::Answer { request: request.to_owned(), reason: e.to_string() })
+        .map_err(|e| Error::Response { request: request.to_owned(), reason: e.to_string() })
 }
 
 fn json_body(object: &Value) -> Option<(&'static str, Bytes)> {
     Some(("application/json", Bytes::from(object.to_string())))
-}
-
-/// A query string; values are percent-encoded, empty ones left out.
-#[derive(Default)]
-struct Query(String);
-
-impl Query {
-    fn add(&mut self, key: &str, value: &str) {
-        if value.is_empty() {
-            return;
-        }
-        self.0.push(if self.0.is_empty() { '?' } else { '&' });
-        self.0.push_str(key);
-        self.0.push('=');
-        for byte in value.bytes() {
-            if byte.is_ascii_alphanumeric() || b"-._~".contains(&byte) {
-                self.0.push(char::from(byte));
-            } else {
-                self.0.push_str(&format!("%{byte:02X}"));
-            }
-        }
-    }
-
-    fn append_to(self, path: String) -> String {
-        path + &self.0
-    }
 }
 
 #[cfg(test)]
@@ -345,10 +317,7 @@ mod tests {
 
     #[test]
     fn queries_are_encoded_and_skip_empty_values() {
-        let mut query = Query::default();
-        query.add("labelSelector", "a in (b,c)");
-        query.add("fieldSelector", "");
-        query.add("limit", "5");
-        assert_eq!(query.append_to("/x".to_owned()), "/x?labelSelector=a%20in%20%28b%2Cc%29&limit=5");
+        let query = query_string(&[("labelSelector", "a in (b,c)"), ("fieldSelector", ""), ("limit", "5")]);
+        assert_eq!(query, "?labelSelector=a%20in%20%28b%2Cc%29&limit=5");
     }
 }

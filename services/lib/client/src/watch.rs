@@ -1,4 +1,4 @@
-//! Watch streams: JSON documents, one per line, over an endless body.
+//! Decodes watch responses, which are streams of newline-delimited JSON.
 
 use bytes::{Buf, BytesMut};
 use futures_util::{Stream, stream};
@@ -12,7 +12,7 @@ use crate::error::{Error, Status};
 use crate::nulls;
 use crate::params::{WatchEvent, WatchKind};
 
-/// No event of a sane cluster comes near this; a server that sends more is broken.
+/// Far above the size of any valid event. It bounds the memory that a broken server can consume.
 const LINE_LIMIT_BYTES: usize = 16 << 20;
 
 #[derive(Deserialize)]
@@ -80,7 +80,7 @@ impl State {
     }
 
     fn error(&self, reason: &str) -> Error {
-        Error::Answer { request: format!("watch {}", self.path), reason: reason.to_owned() }
+        Error::Response { request: format!("watch {}", self.path), reason: reason.to_owned() }
     }
 
     fn parse<T: DeserializeOwned>(&self, line: &[u8]) -> Result<WatchEvent<T>, Error> {

@@ -1,5 +1,5 @@
-//! A work queue that holds each key once, hands it to one worker at a time and backs off per key. It counts what
-//! client-go's work queues count, see [`Metrics`].
+//! A rate-limited work queue like client-go's: it deduplicates keys, gives a key to one worker at a time, and backs off
+//! per key.
 
 use std::collections::{HashMap, VecDeque};
 use std::fmt;
@@ -14,7 +14,7 @@ use tokio::sync::Notify;
 use tokio::task::AbortHandle;
 use tokio::time::Instant;
 
-/// As in client-go: a failure belongs to one key, so nothing has to be spread by jitter.
+/// The per-key backoff. As in client-go it has no jitter, because keys fail independently.
 const RETRY: Backoff = Backoff::new(Duration::from_millis(5), Duration::from_secs(1000));
 
 /// A cloneable queue; clones share the content.
@@ -29,7 +29,7 @@ struct State<K> {
     ready: VecDeque<K>,
     /// Keys in `ready`, plus keys that must run again once their worker is done, and when they were added.
     dirty: HashMap<K, Instant>,
-    /// Keys that a worker has, and since when.
+    /// Keys that are being processed, with their start times.
     running: HashMap<K, Instant>,
     failures: HashMap<K, u32>,
     closed: bool,
@@ -39,22 +39,22 @@ struct State<K> {
     worked: Histogram,
 }
 
-/// What client-go's metrics `workqueue_*` say of a queue.
+/// The values of client-go's `workqueue_*` metrics.
 #[derive(Clone, Debug)]
 pub struct Metrics {
     /// Keys that wait for a worker.
     pub depth: usize,
-    /// Keys added, without those that waited already.
+    /// Number of adds, excluding duplicates.
     pub adds: u64,
-    /// Keys that were to be added after a delay.
+    /// Number of delayed adds.
     pub retries: u64,
-    /// Seconds between being added and getting a worker.
+    /// Seconds that keys spent in the queue.
     pub queue_duration: Histogram,
-    /// Seconds with a worker.
+    /// Seconds spent processing each key.
     pub work_duration: Histogram,
-    /// How long the keys that workers have now have been with them, together.
+    /// Total elapsed time of all work in progress.
     pub unfinished_work: Duration,
-    /// The longest of these times.
+    /// Elapsed time of the oldest work in progress.
     pub longest_running_processor: Duration,
 }
 
@@ -77,7 +77,6 @@ impl<K: Clone + Eq + Hash + Send + 'static> Default for WorkQueue<K> {
 }
 
 impl<K: Clone + Eq + Hash + Send + 'static> WorkQueue<K> {
-    /// An empty queue.
     pub fn new() -> Self {
         let state = State {
             ready: VecDeque::new(),
@@ -93,7 +92,7 @@ impl<K: Clone + Eq + Hash + Send + 'static> WorkQueue<K> {
         WorkQueue(Arc::new(Inner { state: Mutex::new(state), wake: Notify::new() }))
     }
 
-    /// Adds a key; one that waits already is not added twice, one that runs now will run once more.
+    /// Adds a key unless it is already queued. A key that is being processed is requeued afterwards.
     pub fn add(&self, key: K) {
         let mut state = self.0.state.lock();
         if state.closed || state.dirty.contains_key(&key) {
@@ -130,17 +129,12 @@ impl<K: Clone + Eq + Hash + Send + 'static> WorkQueue<K> {
         self.add_after(key, delay);
     }
 
-    /// Forgets the failures of a key.
+    /// Resets the backoff of a key.
     pub fn forget(&self, key: &K) {
         self.0.state.lock().failures.remove(key);
     }
 
-    /// How often the key failed since it was last forgotten.
-    pub fn failures(&self, key: &K) -> u32 {
-        self.0.state.lock().failures.get(key).copied().unwrap_or(0)
-    }
-
-    /// The next key; `None` once the queue is closed. Call [`WorkQueue::done`] afterwards.
+    /// Waits for a key, or returns `None` once the queue is closed and empty. Call [`WorkQueue::done`] afterwards.
     pub async fn next(&self) -> Option<K> {
         loop {
             let woken = self.0.wake.notified();
@@ -166,11 +160,11 @@ impl<K: Clone + Eq + Hash + Send + 'static> WorkQueue<K> {
         }
     }
 
-    /// Says that the worker of a key has finished.
+    /// Marks a key as processed and requeues it if it was added in the meantime.
     pub fn done(&self, key: &K) {
         let mut state = self.0.state.lock();
-        if let Some(begun) = state.running.remove(key) {
-            state.worked.observe(begun.elapsed().as_secs_f64());
+        if let Some(started) = state.running.remove(key) {
+            state.worked.observe(started.elapsed().as_secs_f64());
         }
         if state.dirty.contains_key(key) {
             state.ready.push_back(key.clone());
@@ -179,7 +173,7 @@ impl<K: Clone + Eq + Hash + Send + 'static> WorkQueue<K> {
         }
     }
 
-    /// What the queue has done so far, and does now.
+    /// Takes a snapshot of the queue's metrics.
     pub fn metrics(&self) -> Metrics {
         let state = self.0.state.lock();
         Metrics {
@@ -193,7 +187,7 @@ impl<K: Clone + Eq + Hash + Send + 'static> WorkQueue<K> {
         }
     }
 
-    /// Lets waiting workers end.
+    /// Shuts the queue down. Workers drain it and then receive `None`.
     pub fn close(&self) {
         self.0.state.lock().closed = true;
         self.0.wake.notify_one();
@@ -231,7 +225,7 @@ mod tests {
             assert!(start.elapsed() >= Duration::from_millis(expected));
         }
         queue.forget(&"a");
-        assert_eq!(queue.failures(&"a"), 0);
+        assert!(queue.0.state.lock().failures.is_empty());
     }
 
     #[tokio::test(start_paused = true)]
@@ -244,7 +238,7 @@ mod tests {
         assert_eq!((metrics.adds, metrics.depth, metrics.retries), (2, 2, 0), "a key that waits is not added");
         tokio::time::advance(Duration::from_secs(5)).await;
         assert_eq!(queue.next().await, Some("a"));
-        // Again, while its worker has it.
+        // Add the key again while it is being processed.
         queue.add("a");
         tokio::time::advance(Duration::from_secs(2)).await;
         assert_eq!(queue.next().await, Some("b"));

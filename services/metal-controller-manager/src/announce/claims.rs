@@ -1,47 +1,44 @@
-//! The frames by which announcers tell each other what they announce. Pure.
+//! The wire format in which announcers claim addresses. Pure.
 //!
-//! An Ethernet broadcast of the type that IEEE 802 leaves to local use: `Crtn`, a version, what is said, the number of
-//! addresses, and the addresses with 16 bytes each, IPv4 as mapped (RFC 4291). Whoever can send these on a network could
-//! as well answer its ARP requests: they are not authenticated, as little as those are.
+//! A claim is an Ethernet broadcast with EtherType 0x88b5. Its payload is `Crtn`, a version, the claim type, the number
+//! of addresses, and 16 bytes per address (IPv4-mapped for IPv4, RFC 4291). Like ARP it is unauthenticated: an attacker
+//! who can send claims could also spoof ARP replies.
 
 use std::net::{IpAddr, Ipv6Addr};
 
-use super::contest::Claim;
+use super::election::Claim;
 use super::frames::{BROADCAST, Mac};
 
 /// Local Experimental EtherType 1 (IEEE 802).
-pub const TYPE: u16 = 0x88b5;
-const MARK: [u8; 5] = *b"Crtn\x01";
-const HEAD: usize = 14 + MARK.len() + 2;
-/// So that a frame fits any Ethernet.
+pub const ETHER_TYPE: u16 = 0x88b5;
+const MAGIC: [u8; 5] = *b"Crtn\x01";
+const HEADER_LENGTH: usize = 14 + MAGIC.len() + 2;
+/// Addresses per frame, chosen to fit the standard Ethernet MTU.
 const ADDRESSES_MAX: usize = 90;
 
-/// What one machine says.
+/// One machine's claim on a list of addresses.
 #[derive(Debug, PartialEq, Eq)]
-pub struct Said {
-    /// By whom.
+pub struct Message {
     pub from: Mac,
-    /// What.
     pub claim: Claim,
-    /// Of which addresses.
     pub addresses: Vec<IpAddr>,
 }
 
-/// What `said` is on the wire.
-pub fn frames(said: &Said) -> impl Iterator<Item = Vec<u8>> {
-    let word = match said.claim {
-        Claim::Held { fit: true } => 0,
-        Claim::Held { fit: false } => 1,
-        Claim::GivenUp => 2,
+/// Encodes a message into as many frames as it needs.
+pub fn frames(message: &Message) -> impl Iterator<Item = Vec<u8>> {
+    let claim_type = match message.claim {
+        Claim::Held { healthy: true } => 0,
+        Claim::Held { healthy: false } => 1,
+        Claim::Released => 2,
     };
-    said.addresses.chunks(ADDRESSES_MAX).map(move |part| {
-        let mut frame = Vec::with_capacity(HEAD + 16 * part.len());
+    message.addresses.chunks(ADDRESSES_MAX).map(move |part| {
+        let mut frame = Vec::with_capacity(HEADER_LENGTH + 16 * part.len());
         frame.extend(BROADCAST);
-        frame.extend(said.from);
-        frame.extend(TYPE.to_be_bytes());
-        frame.extend(MARK);
+        frame.extend(message.from);
+        frame.extend(ETHER_TYPE.to_be_bytes());
+        frame.extend(MAGIC);
         // At most ADDRESSES_MAX.
-        frame.extend([word, part.len() as u8]);
+        frame.extend([claim_type, part.len() as u8]);
         for ip in part {
             frame.extend(match ip {
                 IpAddr::V4(ip) => ip.to_ipv6_mapped().octets(),
@@ -52,22 +49,22 @@ pub fn frames(said: &Said) -> impl Iterator<Item = Vec<u8>> {
     })
 }
 
-/// Reads a frame; what is not one of ours is none. Short frames are padded on their way.
-pub fn read(frame: &[u8]) -> Option<Said> {
-    let (head, rest) = frame.split_at_checked(HEAD)?;
-    if head[12..14] != TYPE.to_be_bytes() || head[14..19] != MARK {
+/// Decodes a frame, or returns `None` if it is not a claim. Ignores trailing Ethernet padding.
+pub fn read(frame: &[u8]) -> Option<Message> {
+    let (head, rest) = frame.split_at_checked(HEADER_LENGTH)?;
+    if head[12..14] != ETHER_TYPE.to_be_bytes() || head[14..19] != MAGIC {
         return None;
     }
     let claim = match head[19] {
-        0 => Claim::Held { fit: true },
-        1 => Claim::Held { fit: false },
-        2 => Claim::GivenUp,
+        0 => Claim::Held { healthy: true },
+        1 => Claim::Held { healthy: false },
+        2 => Claim::Released,
         _ => return None,
     };
     let bytes = rest.get(..16 * usize::from(head[20]))?;
     let address = |bytes: &[u8]| <[u8; 16]>::try_from(bytes).ok().map(|b| Ipv6Addr::from(b).to_canonical());
     let addresses = bytes.chunks_exact(16).filter_map(address).collect();
-    Some(Said { from: head[6..12].try_into().ok()?, claim, addresses })
+    Some(Message { from: head[6..12].try_into().ok()?, claim, addresses })
 }
 
 #[cfg(test)]
@@ -75,26 +72,26 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_said_is_heard() {
+    fn claims_round_trip() {
         let v6: IpAddr = "2001:db8::7".parse().unwrap();
-        for claim in [Claim::Held { fit: true }, Claim::Held { fit: false }, Claim::GivenUp] {
-            let said = Said { from: [2, 0, 0, 0, 0, 1], claim, addresses: vec![[192, 0, 2, 1].into(), v6] };
-            let mut wire: Vec<Vec<u8>> = frames(&said).collect();
+        for claim in [Claim::Held { healthy: true }, Claim::Held { healthy: false }, Claim::Released] {
+            let message = Message { from: [2, 0, 0, 0, 0, 1], claim, addresses: vec![[192, 0, 2, 1].into(), v6] };
+            let mut wire: Vec<Vec<u8>> = frames(&message).collect();
             wire[0].resize(100, 0);
-            assert_eq!((wire.len(), read(&wire[0])), (1, Some(said)));
+            assert_eq!((wire.len(), read(&wire[0])), (1, Some(message)));
         }
         let many = (0..200).map(|last| IpAddr::from([192, 0, 2, last])).collect();
-        let said = Said { from: [2, 0, 0, 0, 0, 1], claim: Claim::GivenUp, addresses: many };
-        let wire: Vec<Vec<u8>> = frames(&said).collect();
+        let message = Message { from: [2, 0, 0, 0, 0, 1], claim: Claim::Released, addresses: many };
+        let wire: Vec<Vec<u8>> = frames(&message).collect();
         assert!(wire.iter().all(|frame| frame.len() <= 1514));
         let heard: Vec<IpAddr> = wire.iter().flat_map(|frame| read(frame).unwrap().addresses).collect();
-        assert_eq!(heard, said.addresses);
+        assert_eq!(heard, message.addresses);
     }
 
     #[test]
-    fn what_is_no_claim_is_not_heard() {
-        let said = Said { from: [2; 6], claim: Claim::GivenUp, addresses: vec![[192, 0, 2, 1].into()] };
-        let good = frames(&said).next().unwrap();
+    fn other_frames_are_ignored() {
+        let message = Message { from: [2; 6], claim: Claim::Released, addresses: vec![[192, 0, 2, 1].into()] };
+        let good = frames(&message).next().unwrap();
         let with = |at: usize, byte: u8| {
             let mut frame = good.clone();
             frame[at] = byte;

@@ -1,4 +1,4 @@
-//! The interfaces of this machine and what is said on them.
+//! This machine's network interfaces and the packet sockets on them.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
@@ -12,216 +12,213 @@ use tokio::sync::mpsc;
 use tokio::task::AbortHandle;
 use tracing::{info, warn};
 
-use super::claims::{self, Said};
-use super::contest::Claim;
+use super::claims::{self, Message};
+use super::election::Claim;
 use super::frames::{self, Mac};
 
 /// An Ethernet interface that can carry announcements.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Port {
-    /// Interface index.
+pub struct Interface {
     pub index: u32,
-    /// Its hardware address.
     pub mac: Mac,
-    /// Its own networks.
+    /// The directly connected subnets.
     pub nets: Vec<IpNet>,
-    /// Whether the default route leaves here.
+    /// True if the default route uses this interface.
     pub default: bool,
 }
 
-/// The interface on which an address is announced: the one in whose network it lies, else the one to the outside.
-pub fn port_for(ip: IpAddr, ports: &[Port]) -> Option<&Port> {
-    let near = ports.iter().find(|port| port.nets.iter().any(|net| net.contains(&ip)));
-    near.or_else(|| ports.iter().find(|port| port.default))
+/// Selects the interface whose subnet contains `ip`, or else the one with the default route.
+pub fn interface_for(ip: IpAddr, interfaces: &[Interface]) -> Option<&Interface> {
+    let near = interfaces.iter().find(|interface| interface.nets.iter().any(|net| net.contains(&ip)));
+    near.or_else(|| interfaces.iter().find(|interface| interface.default))
 }
 
 /// Reads the machine's interfaces that are up.
-pub async fn ports(handle: &netlink::Handle) -> Result<Vec<Port>, netlink::Error> {
+pub async fn interfaces(handle: &netlink::Handle) -> Result<Vec<Interface>, netlink::Error> {
     let routes = handle.routes().await?;
-    let mut ports = Vec::new();
+    let mut interfaces = Vec::new();
     for link in handle.links().await? {
         let Ok(mac) = Mac::try_from(link.address.as_slice()) else { continue };
         if link.loopback || !link.up {
             continue;
         }
-        // Pods' interfaces have no network of their own.
+        // Skip host addresses: pod interfaces have no subnet.
         let nets = handle.addresses(link.index).await?;
         let nets: Vec<IpNet> = nets.into_iter().filter(|net| net.prefix_len() < net.max_prefix_len()).collect();
         let leaves =
             |route: &netlink::RouteEntry| route.destination.prefix_len() == 0 && route.interface == Some(link.index);
         let default = routes.iter().any(leaves);
-        ports.push(Port { index: link.index, mac, nets, default });
+        interfaces.push(Interface { index: link.index, mac, nets, default });
     }
-    Ok(ports)
+    Ok(interfaces)
 }
 
-/// Where an address is announced.
+/// The interface on which an address is announced.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Place {
-    /// On which interface.
+pub struct Binding {
     pub index: u32,
-    /// With which hardware address.
     pub mac: Mac,
 }
 
-/// What comes from the network.
 #[derive(Debug)]
-pub enum News {
-    /// Another announcer's words.
-    Said(Said),
-    /// A line has ended: its interface went away.
-    Ended,
+pub enum SocketEvent {
+    /// A claim from another announcer.
+    Message(Message),
+    /// A socket failed, usually because its interface was removed.
+    Closed,
 }
 
-/// What a socket is for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-enum Use {
-    /// Questions and answers of IPv4.
+enum Protocol {
     Arp,
-    /// The same of IPv6.
-    Neighbours,
-    /// What announcers tell each other.
+    Ndp,
     Claims,
 }
 
 type Owned = Arc<RwLock<BTreeSet<IpAddr>>>;
 
-/// The sockets of every interface on which there is something to say or to hear.
+/// The open packet sockets, by interface index and protocol.
 #[derive(Debug)]
-pub struct Lines {
-    open: BTreeMap<(u32, Use), Line>,
-    news: mpsc::Sender<News>,
+pub struct Sockets {
+    open: BTreeMap<(u32, Protocol), PacketSocket>,
+    events: mpsc::Sender<SocketEvent>,
 }
 
 #[derive(Debug)]
-struct Line {
+struct PacketSocket {
     mac: Mac,
-    /// The addresses that it answers for, or claims.
+    /// The addresses that this socket resolves or claims.
     owned: Owned,
     socket: Arc<UdpSocket>,
     task: AbortHandle,
 }
 
-impl Drop for Line {
+impl Drop for PacketSocket {
     fn drop(&mut self) {
         self.task.abort();
     }
 }
 
-impl Lines {
-    /// None yet.
-    pub fn new(news: mpsc::Sender<News>) -> Self {
-        Lines { open: BTreeMap::new(), news }
+impl Sockets {
+    pub fn new(events: mpsc::Sender<SocketEvent>) -> Self {
+        Sockets { open: BTreeMap::new(), events }
     }
 
-    /// Listens where these addresses have their places, and answers for those that are ours. Returns false when some
-    /// interface could not be opened.
-    pub fn set(&mut self, places: &BTreeMap<IpAddr, Place>, ours: &BTreeSet<IpAddr>) -> bool {
-        let mut wanted: BTreeMap<(u32, Use), (Mac, BTreeSet<IpAddr>)> = BTreeMap::new();
-        for (ip, place) in places {
-            let answers = if ip.is_ipv4() { Use::Arp } else { Use::Neighbours };
-            wanted.entry((place.index, Use::Claims)).or_insert((place.mac, BTreeSet::new()));
+    /// Opens and closes sockets to receive claims on all given interfaces and to answer requests for `ours`. Returns
+    /// false if a socket could not be opened.
+    pub fn set(&mut self, bindings: &BTreeMap<IpAddr, Binding>, ours: &BTreeSet<IpAddr>) -> bool {
+        let mut wanted: BTreeMap<(u32, Protocol), (Mac, BTreeSet<IpAddr>)> = BTreeMap::new();
+        for (ip, binding) in bindings {
+            let answers = if ip.is_ipv4() { Protocol::Arp } else { Protocol::Ndp };
+            wanted.entry((binding.index, Protocol::Claims)).or_insert((binding.mac, BTreeSet::new()));
             if ours.contains(ip) {
-                for purpose in [Use::Claims, answers] {
-                    wanted.entry((place.index, purpose)).or_insert((place.mac, BTreeSet::new())).1.insert(*ip);
+                for protocol in [Protocol::Claims, answers] {
+                    wanted.entry((binding.index, protocol)).or_insert((binding.mac, BTreeSet::new())).1.insert(*ip);
                 }
             }
         }
-        self.open
-            .retain(|key, line| wanted.get(key).is_some_and(|(mac, _)| *mac == line.mac) && !line.task.is_finished());
+        self.open.retain(|key, entry| {
+            wanted.get(key).is_some_and(|(mac, _)| *mac == entry.mac) && !entry.task.is_finished()
+        });
         let mut fine = true;
         for (key, (mac, addresses)) in wanted {
             if !self.open.contains_key(&key) {
-                match start(key, mac, self.news.clone()) {
-                    Ok(line) => drop(self.open.insert(key, line)),
+                match start(key, mac, self.events.clone()) {
+                    Ok(entry) => drop(self.open.insert(key, entry)),
                     Err(error) => {
-                        warn!("{error}");
+                        warn!(%error, "failed to open packet socket");
                         fine = false;
                     }
                 }
             }
-            if let Some(line) = self.open.get(&key) {
-                *line.owned.write() = addresses;
+            if let Some(entry) = self.open.get(&key) {
+                *entry.owned.write() = addresses;
             }
         }
         fine
     }
 
-    /// Tells the network that these addresses are here.
+    /// Sends gratuitous ARP or neighbor advertisements for these addresses.
     pub async fn announce(&self, addresses: &BTreeSet<IpAddr>) {
-        for line in self.open.iter().filter(|((_, purpose), _)| *purpose != Use::Claims).map(|(_, line)| line) {
-            let here: Vec<IpAddr> = line.owned.read().intersection(addresses).copied().collect();
-            line.send(here.into_iter().flat_map(|ip| frames::announcement(ip, line.mac))).await;
+        for entry in self.open.iter().filter(|((_, protocol), _)| *protocol != Protocol::Claims).map(|(_, entry)| entry)
+        {
+            let here: Vec<IpAddr> = entry.owned.read().intersection(addresses).copied().collect();
+            entry.send(here.into_iter().flat_map(|ip| frames::announcement(ip, entry.mac))).await;
         }
     }
 
-    /// Tells the other announcers about all addresses that are ours.
+    /// Broadcasts a claim for all addresses that this machine holds.
     pub async fn claim(&self, claim: Claim) {
-        for line in self.open.iter().filter(|((_, purpose), _)| *purpose == Use::Claims).map(|(_, line)| line) {
-            let addresses = line.owned.read().iter().copied().collect();
-            line.send(claims::frames(&Said { from: line.mac, claim, addresses })).await;
+        for entry in self.open.iter().filter(|((_, protocol), _)| *protocol == Protocol::Claims).map(|(_, entry)| entry)
+        {
+            let addresses = entry.owned.read().iter().copied().collect();
+            entry.send(claims::frames(&Message { from: entry.mac, claim, addresses })).await;
         }
     }
 }
 
-impl Line {
+impl PacketSocket {
     async fn send(&self, frames: impl Iterator<Item = Vec<u8>>) {
         for frame in frames {
             if let Err(error) = self.socket.send(&frame).await {
-                warn!("announcement: {error}");
+                warn!(%error, "failed to send announcement");
             }
         }
     }
 }
 
-fn start((index, purpose): (u32, Use), mac: Mac, news: mpsc::Sender<News>) -> Result<Line, linux::Error> {
-    let hears = match purpose {
-        Use::Arp => Hears::Arp,
-        Use::Neighbours => Hears::NeighbourSolicitations,
-        Use::Claims => Hears::Type(claims::TYPE),
+fn start(
+    (index, protocol): (u32, Protocol),
+    mac: Mac,
+    events: mpsc::Sender<SocketEvent>,
+) -> Result<PacketSocket, linux::Error> {
+    let hears = match protocol {
+        Protocol::Arp => Hears::Arp,
+        Protocol::Ndp => Hears::NeighbourSolicitations,
+        Protocol::Claims => Hears::Type(claims::ETHER_TYPE),
     };
     let socket = packet::open(index, hears)?;
-    // To tokio any socket whose messages are whole is a UDP socket: it only receives and sends.
+    // Tokio's UdpSocket works for any datagram socket as long as only send and recv are used.
     let socket = UdpSocket::from_std(std::net::UdpSocket::from(socket))
         .map_err(|e| linux::Error::new("epoll", format!("interface {index}"), e))?;
     let (socket, owned) = (Arc::new(socket), Owned::default());
-    let (ears, known) = (Arc::clone(&socket), Arc::clone(&owned));
+    let (receiver, known) = (Arc::clone(&socket), Arc::clone(&owned));
     let task = tokio::spawn(async move {
-        let ended = match purpose {
-            Use::Arp | Use::Neighbours => respond(&ears, mac, &known).await,
-            Use::Claims => listen(&ears, &news).await,
+        let ended = match protocol {
+            Protocol::Arp | Protocol::Ndp => respond(&receiver, mac, &known).await,
+            Protocol::Claims => listen(&receiver, &events).await,
         };
         if let Err(error) = ended {
-            info!("interface {index}: {error}");
+            info!(interface = index, %error, "packet socket closed");
         }
-        // Fails when the whole process ends.
-        let _ = news.send(News::Ended).await;
+        // This fails only during shutdown.
+        let _ = events.send(SocketEvent::Closed).await;
     });
-    Ok(Line { mac, owned, socket, task: task.abort_handle() })
+    Ok(PacketSocket { mac, owned, socket, task: task.abort_handle() })
 }
 
 async fn respond(socket: &UdpSocket, mac: Mac, owned: &Owned) -> std::io::Result<()> {
     let mut buffer = [0; 2048];
     loop {
         let length = socket.recv(&mut buffer).await?;
-        let Some(question) = frames::question(&buffer[..length]) else { continue };
-        if !owned.read().contains(&question.target) {
+        let Some(query) = frames::parse_request(&buffer[..length]) else { continue };
+        if !owned.read().contains(&query.target) {
             continue;
         }
-        if let Some(answer) = frames::answer(&question, mac) {
-            // An answer that is lost is asked for again.
+        if let Some(answer) = frames::build_reply(&query, mac) {
+            // The requester retries if the reply is lost.
             let _ = socket.send(&answer).await;
         }
     }
 }
 
-async fn listen(socket: &UdpSocket, news: &mpsc::Sender<News>) -> std::io::Result<()> {
+async fn listen(socket: &UdpSocket, events: &mpsc::Sender<SocketEvent>) -> std::io::Result<()> {
     let mut buffer = [0; 2048];
     loop {
         let length = socket.recv(&mut buffer).await?;
-        if let Some(said) = claims::read(&buffer[..length]) {
-            // Whoever floods the network loses words: they are said again.
-            let _ = news.try_send(News::Said(said));
+        if let Some(message) = claims::read(&buffer[..length]) {
+            // Drop claims under overload. The next heartbeat repeats them.
+            let _ = events.try_send(SocketEvent::Message(message));
         }
     }
 }
@@ -232,11 +229,12 @@ mod tests {
 
     #[test]
     fn an_address_is_announced_where_its_network_is() {
-        let port = |index, net: &str, default| Port { index, mac: [0; 6], nets: vec![net.parse().unwrap()], default };
-        let ports = [port(1, "10.0.0.5/24", false), port(2, "192.0.2.5/24", true)];
+        let interface =
+            |index, net: &str, default| Interface { index, mac: [0; 6], nets: vec![net.parse().unwrap()], default };
+        let interfaces = [interface(1, "10.0.0.5/24", false), interface(2, "192.0.2.5/24", true)];
         for (ip, expected) in [("10.0.0.9", Some(1)), ("192.0.2.9", Some(2)), ("203.0.113.1", Some(2))] {
-            assert_eq!(port_for(ip.parse().unwrap(), &ports).map(|p| p.index), expected, "{ip}");
+            assert_eq!(interface_for(ip.parse().unwrap(), &interfaces).map(|p| p.index), expected, "{ip}");
         }
-        assert_eq!(port_for("203.0.113.1".parse().unwrap(), &ports[..1]), None);
+        assert_eq!(interface_for("203.0.113.1".parse().unwrap(), &interfaces[..1]), None);
     }
 }

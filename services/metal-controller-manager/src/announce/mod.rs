@@ -1,15 +1,18 @@
-//! Answers for load balancers' addresses on the local network. What this machine can serve is decided in [`servable`], which
-//! machine of several announces it in [`contest`]; [`frames`] and [`claims`] are the words, [`links`] the mouths and ears.
+//! Announces load balancer addresses at layer 2. An address is never assigned to an interface: its announcer answers
+//! ARP and NDP for it, and kube-proxy translates the traffic. [`servable`] selects the addresses that this machine can
+//! serve, [`election`] picks one announcer for each, [`frames`] and [`claims`] are the wire formats, and [`links`] does
+//! the I/O.
 //!
-//! Every machine of the cluster takes part. A machine that dies falls silent, and others take its addresses over within two
-//! seconds, with an announcement that moves every neighbour's entry at once. The API is not asked for that: the cluster may
-//! have died with the machine. Nothing is said or asked while no Service has an address.
+//! Every machine is a candidate, and announcers broadcast their claims four times a second. When one fails, the best
+//! remaining candidate takes over within two seconds and updates the neighbors' caches with gratuitous ARP. Failover
+//! neither reads nor writes the API, because the control plane may have failed too. While no Service has an address, no
+//! packet socket is open.
 
+mod api_probe;
 mod claims;
-mod contest;
+mod election;
 mod frames;
 mod links;
-mod reach;
 mod servable;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -22,37 +25,36 @@ use daemon::backoff::Backoff;
 use tokio::sync::mpsc;
 use tracing::{info, warn};
 
-use self::claims::Said;
-use self::contest::{Claim, Contest, Outcome, PACE};
-use self::links::{Lines, News, Place};
-use self::reach::Reach;
+use self::api_probe::ApiProbe;
+use self::claims::Message;
+use self::election::{Claim, Election, HEARTBEAT_INTERVAL, Outcome};
+use self::links::{Binding, SocketEvent, Sockets};
 
-/// A new owner says so this often, one [`PACE`] apart: a frame may be lost.
+/// Number of announcements after a takeover, one per heartbeat, in case frames are lost.
 const REPEATS: u32 = 4;
-/// Two beats are at least so far apart, whoever defies us.
-const BREATH: Duration = Duration::from_millis(25);
-/// After an interface could not be used. Short, since the address of a load balancer may wait for it.
+/// Limits the rate of the extra heartbeats that conflicting claims trigger.
+const MIN_HEARTBEAT_GAP: Duration = Duration::from_millis(25);
+/// Backoff after an interface error. It is short, because a load balancer may be unreachable meanwhile.
 const RETRY: Backoff = Backoff::new(Duration::from_secs(1), Duration::from_secs(5));
-/// Words of other announcers that wait to be heard.
-const NEWS_MAX: usize = 256;
+const EVENT_QUEUE_CAPACITY: usize = 256;
 
-/// Objects that are followed for as long as they matter.
-struct Feed {
+/// An informer that runs only while it is needed.
+struct Subscription {
     informer: Informer,
     changes: Changes,
 }
 
-impl Feed {
-    fn start(client: &Client, resource: Resource<'static>, params: InformerParams) -> Feed {
+impl Subscription {
+    fn start(client: &Client, resource: Resource<'static>, params: InformerParams) -> Subscription {
         let informer = Informer::start(client.clone(), resource, params);
-        Feed { changes: informer.subscribe(), informer }
+        Subscription { changes: informer.subscribe(), informer }
     }
 }
 
-/// The next change of something that may not be followed.
-async fn next(feed: &mut Option<Feed>) -> Option<Change> {
-    match feed {
-        Some(feed) => feed.changes.recv().await,
+/// Waits for the next change, or forever if the informer is not running.
+async fn next(subscription: &mut Option<Subscription>) -> Option<Change> {
+    match subscription {
+        Some(subscription) => subscription.changes.recv().await,
         None => std::future::pending().await,
     }
 }
@@ -61,43 +63,43 @@ struct Announcer<'a> {
     client: &'a Client,
     node: &'a str,
     services: &'a Informer,
-    /// All EndpointSlices, while a Service is served only where it has endpoints.
-    slices: Option<Feed>,
-    /// This machine's Node, while anything is announced at all.
-    own: Option<Feed>,
-    reach: Reach,
+    /// All EndpointSlices, watched while a Service has externalTrafficPolicy Local.
+    slices: Option<Subscription>,
+    /// This machine's Node, watched while any Service has an assigned address.
+    own_node: Option<Subscription>,
+    api_probe: ApiProbe,
     servable: BTreeSet<IpAddr>,
-    places: BTreeMap<IpAddr, Place>,
-    contest: Contest,
-    lines: Lines,
-    /// New addresses of ours, and how often they are still to be announced.
-    fresh: BTreeMap<IpAddr, u32>,
-    /// When what we have is to be claimed again, and was last.
-    beat: Option<Instant>,
-    spoke: Instant,
-    /// When interfaces are to be looked at again, after one could not be used.
+    bindings: BTreeMap<IpAddr, Binding>,
+    election: Election,
+    sockets: Sockets,
+    /// Newly acquired addresses and their remaining number of announcements.
+    pending_announcements: BTreeMap<IpAddr, u32>,
+    /// `None` while this machine holds no address.
+    next_heartbeat: Option<Instant>,
+    last_heartbeat: Instant,
+    /// Time at which to retry after an interface error.
     retry: Option<Instant>,
     backoff: Backoff,
 }
 
-/// Runs until `shutdown`, then hands this machine's addresses on.
+/// Runs until `shutdown`, then releases this machine's addresses.
 pub async fn run(client: &Client, node: &str, services: &Informer, shutdown: &Shutdown) {
     let mut changes = services.subscribe();
-    let (sender, mut news) = mpsc::channel(NEWS_MAX);
+    let (sender, mut events) = mpsc::channel(EVENT_QUEUE_CAPACITY);
     let mut announcer = Announcer {
         client,
         node,
         services,
         slices: None,
-        own: None,
-        reach: Reach::start(client.clone()),
+        own_node: None,
+        api_probe: ApiProbe::start(client.clone()),
         servable: BTreeSet::new(),
-        places: BTreeMap::new(),
-        contest: Contest::new(),
-        lines: Lines::new(sender),
-        fresh: BTreeMap::new(),
-        beat: None,
-        spoke: Instant::now(),
+        bindings: BTreeMap::new(),
+        election: Election::new(),
+        sockets: Sockets::new(sender),
+        pending_announcements: BTreeMap::new(),
+        next_heartbeat: None,
+        last_heartbeat: Instant::now(),
         retry: None,
         backoff: RETRY,
     };
@@ -107,20 +109,20 @@ pub async fn run(client: &Client, node: &str, services: &Informer, shutdown: &Sh
             () = shutdown.wait() => break,
             change = changes.recv() => {
                 while changes.try_recv().is_ok() {}
-                announcer.follow();
+                announcer.update_informers();
                 change
             }
             change = next(&mut announcer.slices) => {
-                while announcer.slices.as_mut().is_some_and(|feed| feed.changes.try_recv().is_ok()) {}
+                while announcer.slices.as_mut().is_some_and(|subscription| subscription.changes.try_recv().is_ok()) {}
                 change
             }
-            change = next(&mut announcer.own) => change,
-            () = announcer.reach.changed() => {
-                announcer.survey().await;
+            change = next(&mut announcer.own_node) => change,
+            () = announcer.api_probe.changed() => {
+                announcer.reconcile().await;
                 continue;
             }
-            Some(news) = news.recv() => {
-                announcer.hear(news).await;
+            Some(event) = events.recv() => {
+                announcer.receive(event).await;
                 continue;
             }
             () = tokio::time::sleep_until(due.unwrap_or_else(Instant::now).into()), if due.is_some() => {
@@ -131,38 +133,39 @@ pub async fn run(client: &Client, node: &str, services: &Informer, shutdown: &Sh
         if more.is_none() {
             break;
         }
-        announcer.survey().await;
+        announcer.reconcile().await;
     }
-    announcer.lines.claim(Claim::GivenUp).await;
+    announcer.sockets.claim(Claim::Released).await;
 }
 
 impl Announcer<'_> {
-    /// Follows what matters to the Services that there are.
-    fn follow(&mut self) {
+    /// Starts or stops the Node and EndpointSlice informers, as the current Services require.
+    fn update_informers(&mut self) {
         let services = self.services.list();
         let announced = || services.iter().filter(|service| servable::is_announced(service));
         if announced().next().is_none() {
-            self.own = None;
-        } else if self.own.is_none() {
+            self.own_node = None;
+        } else if self.own_node.is_none() {
             let field_selector = format!("metadata.name={}", self.node);
             let params =
                 InformerParams { field_selector, trim: Some(servable::trim_node), ..InformerParams::default() };
-            self.own = Some(Feed::start(self.client, resource::NODES, params));
+            self.own_node = Some(Subscription::start(self.client, resource::NODES, params));
         }
         if !announced().any(|service| servable::is_local(service)) {
             self.slices = None;
         } else if self.slices.is_none() {
             let params =
                 InformerParams { trim: Some(servable::trim_slice), compact: true, ..InformerParams::default() };
-            self.slices = Some(Feed::start(self.client, resource::ENDPOINTSLICES, params));
+            self.slices = Some(Subscription::start(self.client, resource::ENDPOINTSLICES, params));
         }
     }
 
-    /// Looks at what this machine can serve now.
-    async fn survey(&mut self) {
-        let node = self.own.as_ref().and_then(|feed| feed.informer.get("", self.node));
-        self.contest.fit = self.reach.is_informed() && node.as_ref().is_some_and(|node| servable::is_ready(node));
-        let slices = self.slices.as_ref().map(|feed| &feed.informer);
+    /// Recomputes this machine's health and the addresses that it can serve.
+    async fn reconcile(&mut self) {
+        let node = self.own_node.as_ref().and_then(|subscription| subscription.informer.get("", self.node));
+        self.election.healthy =
+            self.api_probe.is_reachable() && node.as_ref().is_some_and(|node| servable::is_ready(node));
+        let slices = self.slices.as_ref().map(|subscription| &subscription.informer);
         let near = |namespace: &str| slices.map(|slices| slices.each_in(namespace)).into_iter().flatten();
         let servable = match node {
             Some(node) if !servable::is_excluded(&node) => servable::addresses(&self.services.list(), self.node, near),
@@ -170,116 +173,117 @@ impl Announcer<'_> {
         };
         if servable != self.servable {
             self.servable = servable;
-            self.find_places().await;
+            self.bind_addresses().await;
         }
     }
 
-    /// Finds the interfaces for what can be served.
-    async fn find_places(&mut self) {
+    /// Maps the servable addresses to interfaces and enters their elections.
+    async fn bind_addresses(&mut self) {
         self.retry = None;
-        let ports = match netlink::Handle::new() {
+        let interfaces = match netlink::Handle::new() {
             _ if self.servable.is_empty() => Ok(Vec::new()),
-            Ok(handle) => links::ports(&handle).await,
+            Ok(handle) => links::interfaces(&handle).await,
             Err(error) => Err(error),
         };
-        match ports {
-            Ok(ports) => {
-                let place = |ip: &IpAddr| {
-                    let port = links::port_for(*ip, &ports)?;
-                    Some((*ip, Place { index: port.index, mac: port.mac }))
+        match interfaces {
+            Ok(interfaces) => {
+                let binding = |ip: &IpAddr| {
+                    let interface = links::interface_for(*ip, &interfaces)?;
+                    Some((*ip, Binding { index: interface.index, mac: interface.mac }))
                 };
-                self.places = self.servable.iter().filter_map(place).collect();
+                self.bindings = self.servable.iter().filter_map(binding).collect();
             }
-            Err(error) => warn!("interfaces: {error}"),
+            Err(error) => warn!(%error, "failed to list interfaces"),
         }
-        if let Some(ip) = self.servable.iter().find(|ip| !self.places.contains_key(ip)) {
-            warn!("no interface leads to {ip}: it is not announced");
+        if let Some(ip) = self.servable.iter().find(|ip| !self.bindings.contains_key(ip)) {
+            warn!(%ip, "no interface on which to announce the address");
             self.retry_later();
         }
-        let macs = self.places.iter().map(|(ip, place)| (*ip, place.mac)).collect();
-        let before = self.contest.ours();
-        self.contest.stand(&macs, Instant::now());
-        self.settle(&before);
+        let macs = self.bindings.iter().map(|(ip, binding)| (*ip, binding.mac)).collect();
+        let before = self.election.ours();
+        self.election.set_candidacies(&macs, Instant::now());
+        self.apply_election(&before);
         if self.retry.is_none() {
             self.backoff.reset();
         }
     }
 
-    /// Answers for what is ours now.
-    fn settle(&mut self, before: &BTreeSet<IpAddr>) {
-        let ours = self.contest.ours();
-        if !self.lines.set(&self.places, &ours) {
+    /// Applies the election result to the sockets and timers.
+    fn apply_election(&mut self, before: &BTreeSet<IpAddr>) {
+        let ours = self.election.ours();
+        if !self.sockets.set(&self.bindings, &ours) {
             self.retry_later();
         }
         if ours != *before {
-            info!("announcing {ours:?}");
+            info!(addresses = ?ours, "announced addresses changed");
         }
-        self.fresh.retain(|ip, _| ours.contains(ip));
-        self.reach.announcing(!ours.is_empty());
-        self.beat = if ours.is_empty() { None } else { Some(self.beat.unwrap_or_else(Instant::now)) };
+        self.pending_announcements.retain(|ip, _| ours.contains(ip));
+        self.api_probe.set_announcing(!ours.is_empty());
+        self.next_heartbeat =
+            if ours.is_empty() { None } else { Some(self.next_heartbeat.unwrap_or_else(Instant::now)) };
     }
 
-    /// Schedules another look at the interfaces.
     fn retry_later(&mut self) {
         self.retry = Some(Instant::now() + self.backoff.next_delay());
     }
 
-    /// When there is something to do unless something happens first.
+    /// Returns the earliest of all timers.
     fn due(&self) -> Option<Instant> {
-        [self.beat, self.retry, self.contest.next()].into_iter().flatten().min()
+        [self.next_heartbeat, self.retry, self.election.next()].into_iter().flatten().min()
     }
 
     async fn tick(&mut self, now: Instant) {
         if self.retry.is_some_and(|at| at <= now) {
-            self.find_places().await;
+            self.bind_addresses().await;
         }
-        let before = self.contest.ours();
-        let gained = self.contest.take(now);
+        let before = self.election.ours();
+        let gained = self.election.take(now);
         if !gained.is_empty() {
-            self.fresh.extend(gained.into_iter().map(|ip| (ip, REPEATS)));
-            self.settle(&before);
-            self.beat = Some(now);
+            self.pending_announcements.extend(gained.into_iter().map(|ip| (ip, REPEATS)));
+            self.apply_election(&before);
+            self.next_heartbeat = Some(now);
         }
-        if self.beat.is_some_and(|at| at <= now) {
-            self.speak(now).await;
+        if self.next_heartbeat.is_some_and(|at| at <= now) {
+            self.heartbeat(now).await;
         }
     }
 
-    /// One beat: our claims, and announcements that are still to be made.
-    async fn speak(&mut self, now: Instant) {
-        self.lines.claim(Claim::Held { fit: self.contest.fit }).await;
-        if !self.fresh.is_empty() {
-            self.lines.announce(&self.fresh.keys().copied().collect()).await;
+    /// Sends our claims and any outstanding announcements.
+    async fn heartbeat(&mut self, now: Instant) {
+        self.sockets.claim(Claim::Held { healthy: self.election.healthy }).await;
+        if !self.pending_announcements.is_empty() {
+            self.sockets.announce(&self.pending_announcements.keys().copied().collect()).await;
         }
-        self.fresh.retain(|_, left| {
+        self.pending_announcements.retain(|_, left| {
             *left -= 1;
             *left > 0
         });
-        (self.spoke, self.beat) = (now, Some(now + PACE));
+        (self.last_heartbeat, self.next_heartbeat) = (now, Some(now + HEARTBEAT_INTERVAL));
     }
 
-    async fn hear(&mut self, news: News) {
-        let Said { from, claim, addresses } = match news {
-            News::Said(said) => said,
-            News::Ended => {
+    async fn receive(&mut self, event: SocketEvent) {
+        let Message { from, claim, addresses } = match event {
+            SocketEvent::Message(message) => message,
+            SocketEvent::Closed => {
                 self.retry_later();
                 return;
             }
         };
-        let (before, now) = (self.contest.ours(), Instant::now());
+        let (before, now) = (self.election.ours(), Instant::now());
         let mut lost = false;
         for ip in addresses {
-            match self.contest.hear(ip, from, claim, now) {
+            match self.election.receive(ip, from, claim, now) {
                 Outcome::None => {}
                 Outcome::Lost => lost = true,
-                Outcome::Defied => {
-                    self.fresh.entry(ip).or_insert(1);
-                    self.beat = self.beat.map(|at| at.min(self.spoke + BREATH).max(now));
+                Outcome::Conflict => {
+                    self.pending_announcements.entry(ip).or_insert(1);
+                    self.next_heartbeat =
+                        self.next_heartbeat.map(|at| at.min(self.last_heartbeat + MIN_HEARTBEAT_GAP).max(now));
                 }
             }
         }
         if lost {
-            self.settle(&before);
+            self.apply_election(&before);
         }
     }
 }

@@ -1,30 +1,31 @@
-//! Which load balancers' addresses this machine can serve. Pure.
+//! Selects the load balancer addresses that this machine can serve. Pure.
+//!
+//! With externalTrafficPolicy Local, a machine announces an address only if it has a ready endpoint.
 
 use std::collections::BTreeSet;
 use std::net::IpAddr;
 use std::sync::Arc;
 
-use apimachinery::meta;
+use apimachinery::{meta, tree};
 use serde_json::Value;
 
 use crate::pools;
 
-/// Names a slice's Service.
 const SERVICE_LABEL: &str = "kubernetes.io/service-name";
-/// Label of Nodes that no load balancer shall use; upstream's.
+/// Upstream's label for Nodes that load balancers must not use.
 const EXCLUDED: &str = "node.kubernetes.io/exclude-from-external-load-balancers";
 
-/// Whether a Service has addresses that are for the machines to announce.
+/// Tells whether a Service has addresses from our pools.
 pub fn is_announced(service: &Value) -> bool {
-    pools::is_ours(service) && pools::is_marked(service)
+    pools::is_managed(service) && pools::is_assigned(service)
 }
 
-/// Whether it is to see its clients' addresses: then only machines with its endpoints can serve it.
+/// Tells whether a Service preserves client addresses, so that only nodes with its endpoints can serve it.
 pub fn is_local(service: &Value) -> bool {
     service["spec"]["externalTrafficPolicy"] == "Local"
 }
 
-/// The addresses that the machine of this Node can serve; `slices` are all of a namespace.
+/// Returns the addresses that `node` can serve. `slices` lists the EndpointSlices of a namespace.
 pub fn addresses<S: Iterator<Item = Arc<Value>>>(
     services: &[Arc<Value>],
     node: &str,
@@ -38,31 +39,30 @@ pub fn addresses<S: Iterator<Item = Arc<Value>>>(
 fn has_endpoint(service: &Value, node: &str, mut slices: impl Iterator<Item = Arc<Value>>) -> bool {
     slices.any(|slice| {
         let ready = |endpoint: &Value| endpoint["conditions"]["ready"].as_bool().unwrap_or(true);
-        let mut endpoints = slice["endpoints"].as_array().into_iter().flatten();
+        let mut endpoints = tree::items(slice, &["endpoints"]).iter();
         slice["metadata"]["labels"][SERVICE_LABEL] == service["metadata"]["name"]
             && endpoints.any(|endpoint| endpoint["nodeName"] == node && ready(endpoint))
     })
 }
 
-/// Whether a Node is to be left out by load balancers.
 pub fn is_excluded(node: &Value) -> bool {
     node["metadata"]["labels"].get(EXCLUDED).is_some()
 }
 
-/// Whether a Node is ready. One that says nothing is not.
+/// Tells whether the Ready condition is present and True.
 pub fn is_ready(node: &Value) -> bool {
-    let mut conditions = node["status"]["conditions"].as_array().into_iter().flatten();
+    let mut conditions = tree::items(node, &["status", "conditions"]).iter();
     conditions.any(|condition| condition["type"] == "Ready" && condition["status"] == "True")
 }
 
-/// Keeps of an EndpointSlice on which nodes something is ready.
+/// Reduces each endpoint to its node name and conditions.
 pub fn trim_slice(slice: &mut Value) {
     for endpoint in slice["endpoints"].as_array_mut().into_iter().flatten().filter_map(Value::as_object_mut) {
         endpoint.retain(|field, _| field == "nodeName" || field == "conditions");
     }
 }
 
-/// Keeps of a Node what is asked here.
+/// Reduces a Node to its metadata and conditions.
 pub fn trim_node(node: &mut Value) {
     let conditions = node["status"]["conditions"].take();
     node["status"] = serde_json::json!({ "conditions": conditions });
@@ -75,7 +75,7 @@ mod tests {
     use serde_json::json;
 
     #[test]
-    fn a_service_that_sees_its_clients_is_served_where_it_is_ready() {
+    fn local_traffic_policy_requires_a_ready_endpoint() {
         let slice = |service: &str, endpoints: Value| {
             let mut slice = json!({"metadata": {"labels": {SERVICE_LABEL: service}}, "endpoints": endpoints});
             trim_slice(&mut slice);
@@ -92,7 +92,8 @@ mod tests {
             slice("other", json!([{"addresses": ["10.0.3.1"], "nodeName": "d"}])),
         ];
         let service = |name: &str, policy: &str, ip: &str, marked: bool| {
-            let conditions = json!([{"type": pools::MARK, "status": if marked { "True" } else { "False" }}]);
+            let conditions =
+                json!([{"type": pools::ASSIGNED_CONDITION, "status": if marked { "True" } else { "False" }}]);
             Arc::new(json!({"metadata": {"name": name, "namespace": "n"},
                 "spec": {"type": "LoadBalancer", "externalTrafficPolicy": policy},
                 "status": {"conditions": conditions, "loadBalancer": {"ingress": [{"ip": ip}]}}}))
@@ -112,7 +113,7 @@ mod tests {
     }
 
     #[test]
-    fn what_a_node_says_of_itself() {
+    fn node_readiness_and_exclusion() {
         let node = |ready: &str| {
             let mut node = json!({"metadata": {"labels": {EXCLUDED: ""}}, "spec": {"podCIDR": "x"},
                 "status": {"images": [], "conditions": [{"type": "Ready", "status": ready}]}});

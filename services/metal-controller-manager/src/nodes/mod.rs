@@ -1,5 +1,5 @@
-//! What Nodes say about their machines: a provider ID for each, and for kubelets that wait for a cloud provider the
-//! addresses and the end of their wait. Control planes are shown as such ([`role`]).
+//! The node controller: sets each Node's provider ID. For kubelets with an external cloud provider, it also sets the
+//! addresses and removes the uninitialized taint. [`role`] labels control plane Nodes.
 
 mod plan;
 pub mod role;
@@ -8,7 +8,7 @@ use apimachinery::meta;
 use client::{Client, Informer, InformerParams, Patch, resource};
 use tracing::{info, warn};
 
-/// Brings every Node up to date, at the start and at every change.
+/// Reconciles every Node at startup and on each change.
 pub async fn run(client: &Client) {
     let nodes = Informer::start(client.clone(), resource::NODES, InformerParams::default());
     let mut changes = nodes.subscribe();
@@ -17,10 +17,10 @@ pub async fn run(client: &Client) {
         for (subresource, patch) in plan::plan(&node) {
             let name = meta::name(&node);
             match client.patch(resource::NODES, None, name, subresource, &Patch::Strategic(patch)).await {
-                Ok(_) => info!("node {name} is described"),
+                Ok(_) => info!(node = name, "initialized node"),
                 Err(error) if error.is_not_found() || error.is_conflict() => {}
-                // The kubelet's next status brings the Node back.
-                Err(error) => warn!("node {name}: {error}"),
+                // The kubelet's next status update triggers a retry.
+                Err(error) => warn!(node = name, %error, "failed to initialize node"),
             }
         }
     }

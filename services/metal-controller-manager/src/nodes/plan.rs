@@ -1,32 +1,32 @@
-//! What is missing on a Node. Pure.
+//! Computes the patches that initialize a Node. Pure.
 
-use apimachinery::meta;
+use apimachinery::{meta, tree};
 use serde_json::{Value, json};
 
-/// Set by kubelets that were told to wait for a cloud provider.
+/// The taint of kubelets that wait for an external cloud provider.
 const UNINITIALIZED: &str = "node.cloudprovider.kubernetes.io/uninitialized";
-/// The address that such a kubelet was given.
+/// The annotation with such a kubelet's `--node-ip`.
 const NODE_IP: &str = "alpha.kubernetes.io/provided-node-ip";
 
-/// Strategic merge patches, each with its subresource, in the order in which they have to be made.
+/// Returns strategic merge patches with their subresources, to be applied in order.
 pub(super) fn plan(node: &Value) -> Vec<(Option<&'static str>, Value)> {
     let uid = meta::uid(node);
     let mut patches = Vec::new();
-    let taints = node["spec"]["taints"].as_array().map(Vec::as_slice).unwrap_or_default();
+    let taints = tree::items(node, &["spec", "taints"]);
     let waits = taints.iter().any(|taint| taint["key"] == UNINITIALIZED);
     let ips = meta::annotation(node, NODE_IP).filter(|_| waits);
     if let Some(ips) = ips {
         let internal = ips.split(',').map(|ip| json!({"type": "InternalIP", "address": ip.trim()}));
         let mut addresses: Vec<Value> = internal.collect();
         addresses.push(json!({"type": "Hostname", "address": meta::name(node)}));
-        let known = node["status"]["addresses"].as_array().map(Vec::as_slice).unwrap_or_default();
+        let known = tree::items(node, &["status", "addresses"]);
         if known != addresses {
             addresses.insert(0, json!({"$patch": "replace"}));
             patches.push((Some("status"), json!({"metadata": {"uid": uid}, "status": {"addresses": addresses}})));
         }
     }
     let mut spec = json!({});
-    if let Some(id) = provider_id(node).filter(|_| node["spec"]["providerID"].as_str().unwrap_or_default().is_empty()) {
+    if let Some(id) = provider_id(node).filter(|_| tree::str_at(node, &["spec", "providerID"]).is_empty()) {
         spec["providerID"] = id.into();
     }
     if waits {
@@ -34,7 +34,7 @@ pub(super) fn plan(node: &Value) -> Vec<(Option<&'static str>, Value)> {
         spec["taints"] = json!(left);
     }
     if spec != json!({}) {
-        // The version makes the server refuse if somebody else has changed the taints.
+        // The resource version guards against concurrent changes of the taints.
         let metadata = json!({"uid": uid, "resourceVersion": meta::resource_version(node)});
         let metadata = if patches.is_empty() { metadata } else { json!({"uid": uid}) };
         patches.push((None, json!({"metadata": metadata, "spec": spec})));
@@ -42,7 +42,7 @@ pub(super) fn plan(node: &Value) -> Vec<(Option<&'static str>, Value)> {
     patches
 }
 
-/// The machine's own number: of its firmware, else of its installation.
+/// Derives the provider ID from the firmware's system UUID, or else from the machine ID.
 fn provider_id(node: &Value) -> Option<String> {
     let info = &node["status"]["nodeInfo"];
     let number =

@@ -1,5 +1,5 @@
-//! The role that the Node of a control-plane machine shows in `kubectl get nodes`. A kubelet may not give itself one
-//! (NodeRestriction), so the machine's own controller does, whoever leads.
+//! Sets the control-plane role label that `kubectl get nodes` shows. NodeRestriction forbids the kubelet to set it, so
+//! each control plane machine labels its own Node, whether or not it is the leader.
 
 use apimachinery::meta;
 use client::{Change, Client, Informer, InformerParams, Patch, resource};
@@ -8,7 +8,7 @@ use tracing::{info, warn};
 
 const LABEL: &str = "node-role.kubernetes.io/control-plane";
 
-/// Keeps the label on the Node called `name`, also on one that is registered anew.
+/// Keeps the label on the named Node, even if the Node is registered again.
 pub async fn run(client: &Client, name: &str) {
     let this_one = InformerParams { field_selector: format!("metadata.name={name}"), ..InformerParams::default() };
     let own = Informer::start(client.clone(), resource::NODES, this_one);
@@ -20,9 +20,9 @@ pub async fn run(client: &Client, name: &str) {
         }
         let patch = Patch::Merge(json!({"metadata": {"uid": meta::uid(&node), "labels": {LABEL: ""}}}));
         match client.patch(resource::NODES, None, name, None, &patch).await {
-            Ok(_) => info!("node {name} is shown as a control plane"),
-            // The kubelet's next status brings the Node back.
-            Err(error) => warn!("node {name}: {error}"),
+            Ok(_) => info!(node = name, "set the control-plane role label"),
+            // The kubelet's next status update triggers a retry.
+            Err(error) => warn!(node = name, %error, "failed to set the control-plane role label"),
         }
     }
 }

@@ -1,4 +1,7 @@
-//! Addresses for Services of type LoadBalancer: decides with [`plan`] at every change and writes status.loadBalancer.
+//! Allocates addresses to LoadBalancer Services: runs [`plan`] on every change and writes `status.loadBalancer`.
+//!
+//! Announcers recognize these addresses by the Service condition `corten.dev/Assigned`, so only the control plane needs
+//! the pool configuration.
 
 mod plan;
 mod range;
@@ -14,34 +17,34 @@ use daemon::backoff::Backoff;
 use serde_json::{Value, json};
 use tracing::{info, warn};
 
-pub use plan::{MARK, addresses, is_marked, is_ours};
+pub use plan::{ASSIGNED_CONDITION, addresses, is_assigned, is_managed};
 pub use range::Pool;
 
-use self::plan::Verdict;
+use self::plan::Action;
 
-/// After a failed write, if no change comes first.
+/// Backoff after a failed write. A change of any Service retries earlier.
 const RETRY: Backoff = Backoff::new(Duration::from_secs(1), Duration::from_secs(60));
 
-/// Keeps every Service's address as the plan says.
+/// Reconciles the addresses of all Services until the informer stops.
 pub async fn run(client: &Client, pools: &[Pool], services: &Informer) {
     let events = EventRecorder::new(client.clone(), crate::NAME, None);
     let mut changes = services.subscribe();
-    // What a Service was told last, by uid, so that it is told once.
+    // The last reported error by Service UID, to avoid duplicate events.
     let mut refused: HashMap<String, String> = HashMap::new();
     let mut retry = RETRY;
     loop {
         let mut failed = false;
-        for (service, verdict) in plan::plan(&services.list(), pools) {
+        for (service, action) in plan::plan(&services.list(), pools) {
             let uid = meta::uid(&service).to_owned();
-            match verdict {
-                Verdict::Assign(ips) => {
+            match action {
+                Action::Assign(ips) => {
                     refused.remove(&uid);
                     failed |= !assign(client, &events, &service, &ips).await;
                 }
-                Verdict::Release => failed |= !write(client, &service, None).await,
-                Verdict::Refuse(why) => {
-                    // What another one gave it is not ours to take.
-                    if plan::is_marked(&service) {
+                Action::Release => failed |= !write(client, &service, None).await,
+                Action::Reject(why) => {
+                    // Leave addresses that another controller assigned.
+                    if plan::is_assigned(&service) {
                         failed |= !write(client, &service, None).await;
                     }
                     if refused.get(&uid) != Some(&why) {
@@ -56,7 +59,7 @@ pub async fn run(client: &Client, pools: &[Pool], services: &Informer) {
             change = changes.recv() => if change.is_none() { return },
             () = retry.wait_after(!failed) => {}
         }
-        // A burst of changes is one decision.
+        // Coalesce a burst of changes into one pass.
         while changes.try_recv().is_ok() {}
     }
 }
@@ -66,24 +69,23 @@ async fn assign(client: &Client, events: &EventRecorder, service: &Value, ips: &
     if !write(client, service, Some(ingress)).await {
         return false;
     }
-    info!("{} has {ips:?}", meta::key(service));
+    info!(service = %meta::key(service), ?ips, "assigned load balancer addresses");
     events.event(service, "Normal", "EnsuredLoadBalancer", "Ensured load balancer").await;
     true
 }
 
-/// Writes the addresses and the mark that they are from here, or takes both away; what failed is tried again, a Service that is
-/// gone needs none.
+/// Sets or clears the ingress addresses and the Assigned condition. Returns false if the write must be retried.
 async fn write(client: &Client, service: &Value, ingress: Option<Vec<Value>>) -> bool {
     let (balancer, condition) = match ingress {
         Some(ingress) => {
             let now = jiff::Timestamp::now().strftime("%Y-%m-%dT%H:%M:%SZ").to_string();
-            let condition = json!({"type": MARK, "status": "True", "reason": "FromPool", "lastTransitionTime": now,
+            let condition = json!({"type": ASSIGNED_CONDITION, "status": "True", "reason": "FromPool", "lastTransitionTime": now,
                 "message": "machines of this cluster announce the addresses"});
             (json!({"ingress": ingress}), condition)
         }
-        None => (Value::Null, json!({"type": MARK, "$patch": "delete"})),
+        None => (Value::Null, json!({"type": ASSIGNED_CONDITION, "$patch": "delete"})),
     };
-    // The uid makes the server refuse if another Service has taken the name.
+    // The UID precondition guards against a recreated Service.
     let patch = json!({"metadata": {"uid": meta::uid(service)},
         "status": {"loadBalancer": balancer, "conditions": [condition]}});
     let patch = Patch::Strategic(patch);
@@ -92,7 +94,7 @@ async fn write(client: &Client, service: &Value, ingress: Option<Vec<Value>>) ->
         Ok(_) => true,
         Err(error) if error.is_not_found() || error.is_conflict() => true,
         Err(error) => {
-            warn!("{}: {error}", meta::key(service));
+            warn!(service = %meta::key(service), %error, "failed to update load balancer status");
             false
         }
     }

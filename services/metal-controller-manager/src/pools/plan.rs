@@ -1,80 +1,77 @@
-//! Which Service has which addresses. Pure, and the same at every start: what a Service has and may have stays its own,
-//! everything else is assigned afresh, oldest Service first.
+//! Address allocation. Pure and deterministic: a Service keeps its addresses while they are valid, and the other
+//! Services are served oldest first.
 
 use std::collections::BTreeSet;
 use std::net::IpAddr;
 use std::sync::Arc;
 
-use apimachinery::meta;
+use apimachinery::{meta, tree};
 use serde_json::Value;
 
 use super::Pool;
 
-/// spec.loadBalancerClass of Services that ask for this process by name; those without a class are served as well.
+/// Our `spec.loadBalancerClass`. Services without a class are also served.
 pub const CLASS: &str = "corten.dev/l2";
 /// Annotation: the pool to take addresses from.
 pub const POOL: &str = "corten.dev/load-balancer-pool";
-/// Annotation: the addresses to have, separated by commas. spec.loadBalancerIP does the same for one.
+/// Annotation: the requested addresses, separated by commas. It overrides `spec.loadBalancerIP`.
 pub const ADDRESSES: &str = "corten.dev/load-balancer-ips";
 
-/// status.condition of Services whose addresses are from a pool: announcers on every machine learn from it, without knowing the
-/// pools, that the addresses are theirs to announce.
-pub const MARK: &str = "corten.dev/Assigned";
+/// The condition type that marks a Service's addresses as allocated from a pool.
+pub const ASSIGNED_CONDITION: &str = "corten.dev/Assigned";
 
-/// What to write about one Service.
+/// The status change for one Service.
 #[derive(Debug, PartialEq, Eq)]
-pub enum Verdict {
-    /// It gets these.
+pub enum Action {
     Assign(Vec<IpAddr>),
-    /// It has something that is no longer for it.
+    /// The Service is no longer a load balancer.
     Release,
-    /// It cannot have what it asks for.
-    Refuse(String),
+    /// The request cannot be satisfied, for the given reason.
+    Reject(String),
 }
 
-/// Whether this process looks after a Service.
-pub fn is_ours(service: &Value) -> bool {
+/// Tells whether a Service is a load balancer of our class or of none.
+pub fn is_managed(service: &Value) -> bool {
     let class = service["spec"]["loadBalancerClass"].as_str();
     service["spec"]["type"] == "LoadBalancer" && class.is_none_or(|class| class == CLASS)
 }
 
-/// Whether a Service's addresses were assigned by this process.
-pub fn is_marked(service: &Value) -> bool {
-    let mut conditions = service["status"]["conditions"].as_array().into_iter().flatten();
-    conditions.any(|condition| condition["type"] == MARK && condition["status"] == "True")
+/// Tells whether this controller assigned a Service's addresses.
+pub fn is_assigned(service: &Value) -> bool {
+    let mut conditions = tree::items(service, &["status", "conditions"]).iter();
+    conditions.any(|condition| condition["type"] == ASSIGNED_CONDITION && condition["status"] == "True")
 }
 
-/// The addresses that a Service has.
+/// Returns the IP addresses in `status.loadBalancer.ingress`.
 pub fn addresses(service: &Value) -> Vec<IpAddr> {
-    let ingress = service["status"]["loadBalancer"]["ingress"].as_array().into_iter().flatten();
+    let ingress = tree::items(service, &["status", "loadBalancer", "ingress"]).iter();
     ingress.filter_map(|point| point["ip"].as_str()?.parse().ok()).collect()
 }
 
-/// What a Service asks for.
+/// The address requirements of a Service.
 struct Request<'p> {
-    /// Exactly these, if any.
+    /// Explicitly requested addresses, if any.
     fixed: Vec<IpAddr>,
-    /// From these.
     pools: Vec<&'p Pool>,
-    /// Whether IPv4, in the Service's order.
+    /// The entries of `spec.ipFamilies`, with true for IPv4.
     families: Vec<bool>,
-    /// All families, or as many as there are.
+    /// True for RequireDualStack. Otherwise families without a free address are skipped.
     all: bool,
 }
 
-/// Decides about all Services together.
-pub fn plan(services: &[Arc<Value>], pools: &[Pool]) -> Vec<(Arc<Value>, Verdict)> {
+/// Plans all Services at once and returns those that need a write or an event.
+pub fn plan(services: &[Arc<Value>], pools: &[Pool]) -> Vec<(Arc<Value>, Action)> {
     let mut services: Vec<&Arc<Value>> = services.iter().collect();
     services.sort_by_cached_key(|service| (meta::creation_timestamp(service).to_owned(), meta::key(service)));
     let mut taken: BTreeSet<IpAddr> = BTreeSet::new();
-    let mut verdicts = Vec::new();
+    let mut actions = Vec::new();
     let mut waiting = Vec::new();
     for service in services {
         let has = addresses(service);
-        if !is_ours(service) {
-            // A Service of another class is another's; one that is no load balancer any more keeps nothing of ours.
-            if service["spec"]["type"] != "LoadBalancer" && is_marked(service) {
-                verdicts.push((Arc::clone(service), Verdict::Release));
+        if !is_managed(service) {
+            // Ignore other classes, but release our addresses if the type has changed.
+            if service["spec"]["type"] != "LoadBalancer" && is_assigned(service) {
+                actions.push((Arc::clone(service), Action::Release));
             }
             continue;
         }
@@ -82,24 +79,24 @@ pub fn plan(services: &[Arc<Value>], pools: &[Pool]) -> Vec<(Arc<Value>, Verdict
         let keeps = request.as_ref().is_ok_and(|request| request.accepts(&has));
         if keeps && has.iter().all(|ip| !taken.contains(ip)) {
             taken.extend(&has);
-            if !is_marked(service) {
-                verdicts.push((Arc::clone(service), Verdict::Assign(has)));
+            if !is_assigned(service) {
+                actions.push((Arc::clone(service), Action::Assign(has)));
             }
         } else if meta::deletion_timestamp(service).is_none() {
             waiting.push((service, request));
         }
     }
     for (service, request) in waiting {
-        let verdict = match request.and_then(|request| request.choose(&taken)) {
+        let action = match request.and_then(|request| request.choose(&taken)) {
             Ok(ips) => {
                 taken.extend(&ips);
-                Verdict::Assign(ips)
+                Action::Assign(ips)
             }
-            Err(why) => Verdict::Refuse(why),
+            Err(why) => Action::Reject(why),
         };
-        verdicts.push((Arc::clone(service), verdict));
+        actions.push((Arc::clone(service), action));
     }
-    verdicts
+    actions
 }
 
 fn request<'p>(service: &Value, pools: &'p [Pool]) -> Result<Request<'p>, String> {
@@ -115,7 +112,7 @@ fn request<'p>(service: &Value, pools: &'p [Pool]) -> Result<Request<'p>, String
     }
     let (field, text) = match meta::annotation(service, ADDRESSES) {
         Some(text) => (ADDRESSES, text),
-        None => ("spec.loadBalancerIP", service["spec"]["loadBalancerIP"].as_str().unwrap_or_default()),
+        None => ("spec.loadBalancerIP", tree::str_at(service, &["spec", "loadBalancerIP"])),
     };
     let mut fixed: Vec<IpAddr> = Vec::new();
     for ip in text.split(',').map(str::trim).filter(|ip| !ip.is_empty()) {
@@ -125,14 +122,14 @@ fn request<'p>(service: &Value, pools: &'p [Pool]) -> Result<Request<'p>, String
         }
         fixed.push(parsed);
     }
-    let listed = service["spec"]["ipFamilies"].as_array().map(Vec::as_slice).unwrap_or_default();
+    let listed = tree::items(service, &["spec", "ipFamilies"]);
     let families: Vec<bool> = listed.iter().map(|family| family == "IPv4").collect();
     let families = if families.is_empty() { vec![true] } else { families };
     Ok(Request { fixed, pools, families, all: service["spec"]["ipFamilyPolicy"] == "RequireDualStack" })
 }
 
 impl Request<'_> {
-    /// Whether these addresses are what would be given out if they were free.
+    /// Tells whether these addresses satisfy the request, ignoring conflicts with other Services.
     fn accepts(&self, has: &[IpAddr]) -> bool {
         if !self.fixed.is_empty() {
             return self.fixed == has;

@@ -1,36 +1,33 @@
-//! Pools as they are written: `name=192.0.2.0/28,192.0.2.64-192.0.2.70,2001:db8::7`.
+//! Parses pools of the form `name=192.0.2.0/28,192.0.2.64-192.0.2.70,2001:db8::7`.
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use std::str::FromStr;
 
 use ipnet::IpNet;
 
-/// A named set of addresses, in the order in which they are given out.
+/// A named list of address ranges, in allocation order.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Pool {
-    /// By which Services ask for it.
+    /// The name by which a Service's annotation selects the pool.
     pub name: String,
     ranges: Vec<(IpAddr, IpAddr)>,
 }
 
-/// What is wrong with a pool.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 pub enum PoolError {
-    /// No name, or nothing after it.
-    #[error("a pool is NAME=ADDRESSES")]
+    /// The name or the addresses are missing.
+    #[error("expected NAME=ADDRESSES")]
     Form,
-    /// One of the ranges.
-    #[error("{0:?} is not a network, a range first-last or an address")]
+    #[error("{0:?} is not a CIDR, a range FIRST-LAST or an IP address")]
     Range(String),
 }
 
 impl Pool {
-    /// Whether the address is one of the pool's.
     pub fn contains(&self, ip: IpAddr) -> bool {
         self.ranges.iter().any(|(first, last)| first.is_ipv4() == ip.is_ipv4() && *first <= ip && ip <= *last)
     }
 
-    /// The addresses of one family, in order.
+    /// Iterates over the addresses of one family in allocation order.
     pub fn addresses(&self, v4: bool) -> impl Iterator<Item = IpAddr> + '_ {
         self.ranges
             .iter()

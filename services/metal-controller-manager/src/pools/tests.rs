@@ -1,18 +1,18 @@
-//! Allocation, case by case.
+//! Tests of address allocation.
 
 use std::sync::Arc;
 
 use serde_json::{Value, json};
 
 use super::Pool;
-use super::plan::{ADDRESSES, MARK, POOL, Verdict, plan};
+use super::plan::{ADDRESSES, ASSIGNED_CONDITION, Action, POOL, plan};
 use super::range::PoolError;
 
 fn pools(text: &[&str]) -> Vec<Pool> {
     text.iter().map(|pool| pool.parse().unwrap()).collect()
 }
 
-/// A load balancer with what differs; `has` are its addresses, which we gave it.
+/// Builds a LoadBalancer Service with overrides. `has` lists the addresses that we assigned to it.
 fn service(name: &str, spec: &Value, annotations: &Value, has: &[&str]) -> Arc<Value> {
     let mut service = json!({
         "metadata": {"namespace": "n", "name": name, "creationTimestamp": name, "annotations": annotations},
@@ -23,19 +23,18 @@ fn service(name: &str, spec: &Value, annotations: &Value, has: &[&str]) -> Arc<V
     }
     let ingress: Vec<Value> = has.iter().map(|ip| json!({"ip": ip})).collect();
     if !ingress.is_empty() {
-        service["status"] =
-            json!({"conditions": [{"type": MARK, "status": "True"}], "loadBalancer": {"ingress": ingress}});
+        service["status"] = json!({"conditions": [{"type": ASSIGNED_CONDITION, "status": "True"}], "loadBalancer": {"ingress": ingress}});
     }
     Arc::new(service)
 }
 
 fn decide(services: &[Arc<Value>], from: &[&str]) -> Vec<String> {
-    let shown = |(service, verdict): (Arc<Value>, Verdict)| {
+    let shown = |(service, action): (Arc<Value>, Action)| {
         let name = service["metadata"]["name"].as_str().unwrap().to_owned();
-        match verdict {
-            Verdict::Assign(ips) => ips.iter().fold(name, |text, ip| format!("{text} {ip}")),
-            Verdict::Release => format!("{name} -"),
-            Verdict::Refuse(why) => format!("{name}: {why}"),
+        match action {
+            Action::Assign(ips) => ips.iter().fold(name, |text, ip| format!("{text} {ip}")),
+            Action::Release => format!("{name} -"),
+            Action::Reject(why) => format!("{name}: {why}"),
         }
     };
     plan(services, &pools(from)).into_iter().map(shown).collect()
@@ -114,7 +113,7 @@ fn requests_are_honoured_or_refused_with_the_field_that_asks() {
 }
 
 #[test]
-fn pools_that_are_no_pools() {
+fn invalid_pools_are_rejected() {
     let cases = [
         ("a", PoolError::Form),
         ("=192.0.2.1", PoolError::Form),

@@ -1,46 +1,8 @@
 //! Small readers and writers for object trees. A JSON null counts as a missing field everywhere, as it does for typed
 //! clients.
 
+pub use apimachinery::tree::{at, bool_at, has, int_at, items, map_at, str_at};
 use serde_json::{Map, Value};
-
-/// A nested value by keys; null and missing are the same.
-pub fn at<'a>(v: &'a Value, path: &[&str]) -> Option<&'a Value> {
-    let mut here = v;
-    for key in path {
-        here = here.get(*key)?;
-    }
-    (!here.is_null()).then_some(here)
-}
-
-/// A nested string, empty when missing.
-pub fn str_at<'a>(v: &'a Value, path: &[&str]) -> &'a str {
-    at(v, path).and_then(Value::as_str).unwrap_or_default()
-}
-
-/// A nested integer.
-pub fn int_at(v: &Value, path: &[&str]) -> Option<i64> {
-    at(v, path).and_then(Value::as_i64)
-}
-
-/// A nested boolean, false when missing.
-pub fn bool_at(v: &Value, path: &[&str]) -> bool {
-    at(v, path).and_then(Value::as_bool).unwrap_or_default()
-}
-
-/// A nested list, empty when missing.
-pub fn items<'a>(v: &'a Value, path: &[&str]) -> &'a [Value] {
-    at(v, path).and_then(Value::as_array).map_or(&[], Vec::as_slice)
-}
-
-/// A nested map, if there is one.
-pub fn map_at<'a>(v: &'a Value, path: &[&str]) -> Option<&'a Map<String, Value>> {
-    at(v, path).and_then(Value::as_object)
-}
-
-/// True when the field is there and not null.
-pub fn has(v: &Value, key: &str) -> bool {
-    v.get(key).is_some_and(|x| !x.is_null())
-}
 
 /// The object under `key`, created when missing or not an object.
 pub fn object<'a>(v: &'a mut Value, key: &str) -> &'a mut Value {

@@ -1,94 +1,91 @@
-//! Which events become objects, which are counted up and which are left out: client-go's EventCorrelator. Pure.
+//! Deduplicates, aggregates and rate-limits events, like client-go's EventCorrelator and with its defaults. Pure.
 
 use std::collections::HashMap;
 use std::hash::{BuildHasher, Hash, RandomState};
 
 use jiff::{SignedDuration, Timestamp};
 
-/// The next three are client-go's numbers. Events that are remembered, of each kind of memory below.
-const REMEMBERED_MAX: usize = 4096;
-/// So many different messages with one reason, each less than [`SIMILAR_WITHIN`] after the one before, become one
-/// event.
-const SIMILAR_MAX: usize = 10;
-const SIMILAR_WITHIN: SignedDuration = SignedDuration::from_mins(10);
-/// How many events about one object are recorded at once; then one more each time [`REFILL`] has passed.
+/// Capacity of each LRU cache.
+const CACHE_SIZE: usize = 4096;
+/// Events with the same reason are aggregated after this many distinct messages, each within [`AGGREGATE_INTERVAL`] of
+/// the previous one.
+const AGGREGATE_MAX_EVENTS: usize = 10;
+const AGGREGATE_INTERVAL: SignedDuration = SignedDuration::from_mins(10);
+/// Size of each object's token bucket, which gains one token per [`REFILL`].
 const BURST: u32 = 25;
 const REFILL: SignedDuration = SignedDuration::from_mins(5);
 
-/// An event, without the component that it comes from: each has a correlator of its own.
+/// An event without its source, because each component has its own correlator.
 #[derive(Clone, Copy, Debug, Hash)]
-pub struct Observed<'a> {
-    /// Identifies the object.
+pub struct Occurrence<'a> {
+    /// A unique key of the involved object.
     pub object: &'a str,
-    /// The part of it that is concerned.
     pub field_path: &'a str,
-    /// `Normal` or `Warning`.
+    /// The event type: `Normal` or `Warning`.
     pub kind: &'a str,
-    /// Why, in one word.
     pub reason: &'a str,
-    /// For people.
     pub message: &'a str,
 }
 
-/// The Event object that stands for an event.
+/// The Event object under which an occurrence is recorded.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Series {
-    /// The end of its name.
+    /// The suffix of the Event's name.
     pub id: u64,
-    /// How often it happened; 1 if the object is not there yet.
+    /// Number of occurrences. It is 1 if the Event does not exist yet.
     pub count: u32,
-    /// When it happened first.
+    /// Time of the first occurrence.
     pub first: Timestamp,
-    /// Whether it stands for events with different messages, of which it shows the last.
+    /// True if the Event aggregates different messages. It then shows the latest.
     pub combined: bool,
 }
 
-/// Remembers the events of one component.
+/// The recent events of one component.
 #[derive(Debug, Default)]
 pub struct Correlator {
     hasher: RandomState,
-    series: Recent<Series>,
-    similar: Recent<Similar>,
-    allowances: Recent<Allowance>,
+    series: LruCache<Series>,
+    similar: LruCache<Aggregate>,
+    buckets: LruCache<TokenBucket>,
 }
 
-/// The messages that came with one reason.
+/// Hashes of the recent messages for one object and reason.
 #[derive(Clone, Debug, Default)]
-struct Similar {
+struct Aggregate {
     messages: Vec<u64>,
     last: Timestamp,
 }
 
-/// How many events about an object may still be recorded.
+/// The spam filter's state for one object.
 #[derive(Clone, Copy, Debug)]
-struct Allowance {
+struct TokenBucket {
     left: u32,
     since: Timestamp,
 }
 
 impl Correlator {
-    /// Takes an event in; nothing if it is not to be recorded. What is left out counts all the same.
-    pub fn correlate(&mut self, event: &Observed<'_>, now: Timestamp) -> Option<Series> {
-        let Observed { object, kind, reason, message, .. } = *event;
+    /// Counts an occurrence. Returns `None` if the spam filter drops it, in which case it is still counted.
+    pub fn correlate(&mut self, event: &Occurrence<'_>, now: Timestamp) -> Option<Series> {
+        let Occurrence { object, kind, reason, message, .. } = *event;
         let by_reason = self.hasher.hash_one((object, kind, reason));
-        let combined = self.is_one_of_many(by_reason, self.hasher.hash_one(message), now);
+        let combined = self.should_aggregate(by_reason, self.hasher.hash_one(message), now);
         let key = if combined { by_reason } else { self.hasher.hash_one(event) };
         let series = match self.series.get(key) {
             Some(earlier) => Series { count: earlier.count.saturating_add(1), ..earlier },
             None => Series { id: rand::random(), count: 1, first: now, combined },
         };
         self.series.put(key, series);
-        self.may_record(self.hasher.hash_one(object), now).then_some(series)
+        self.take_token(self.hasher.hash_one(object), now).then_some(series)
     }
 
-    fn is_one_of_many(&mut self, key: u64, message: u64, now: Timestamp) -> bool {
-        let known = self.similar.get(key).filter(|similar| now.duration_since(similar.last) <= SIMILAR_WITHIN);
+    fn should_aggregate(&mut self, key: u64, message: u64, now: Timestamp) -> bool {
+        let known = self.similar.get(key).filter(|similar| now.duration_since(similar.last) <= AGGREGATE_INTERVAL);
         let mut similar = known.unwrap_or_default();
         similar.last = now;
         if !similar.messages.contains(&message) {
             similar.messages.push(message);
         }
-        let is_full = similar.messages.len() >= SIMILAR_MAX;
+        let is_full = similar.messages.len() >= AGGREGATE_MAX_EVENTS;
         if is_full {
             similar.messages.remove(0);
         }
@@ -96,39 +93,40 @@ impl Correlator {
         is_full
     }
 
-    /// Something that fails for ever must not be written about without end.
-    fn may_record(&mut self, object: u64, now: Timestamp) -> bool {
-        let Allowance { left, since } = self.allowances.get(object).unwrap_or(Allowance { left: BURST, since: now });
+    /// Takes a token, so that a permanently failing object cannot flood the server with events.
+    fn take_token(&mut self, object: u64, now: Timestamp) -> bool {
+        let TokenBucket { left, since } = self.buckets.get(object).unwrap_or(TokenBucket { left: BURST, since: now });
         let refills = now.duration_since(since).as_secs().max(0) / REFILL.as_secs();
         let refills = i32::try_from(refills).unwrap_or(i32::MAX);
         let left = left.saturating_add(refills.unsigned_abs()).min(BURST);
         let since = since.saturating_add(REFILL.saturating_mul(refills)).unwrap_or(now);
-        self.allowances.put(object, Allowance { left: left.saturating_sub(1), since });
+        self.buckets.put(object, TokenBucket { left: left.saturating_sub(1), since });
         left > 0
     }
 }
 
-/// The values that were used last, by their key's hash: at least half of [`REMEMBERED_MAX`], at most all.
+/// An approximate LRU cache of two generations, keyed by hash. It keeps the latest [`CACHE_SIZE`] entries at most and
+/// half as many at least.
 #[derive(Debug)]
-struct Recent<T> {
+struct LruCache<T> {
     young: HashMap<u64, T>,
     old: HashMap<u64, T>,
 }
 
-impl<T> Default for Recent<T> {
+impl<T> Default for LruCache<T> {
     fn default() -> Self {
-        Recent { young: HashMap::new(), old: HashMap::new() }
+        LruCache { young: HashMap::new(), old: HashMap::new() }
     }
 }
 
-impl<T: Clone> Recent<T> {
+impl<T: Clone> LruCache<T> {
     fn get(&self, key: u64) -> Option<T> {
         self.young.get(&key).or_else(|| self.old.get(&key)).cloned()
     }
 
     fn put(&mut self, key: u64, value: T) {
         self.young.insert(key, value);
-        if self.young.len() >= REMEMBERED_MAX / 2 {
+        if self.young.len() >= CACHE_SIZE / 2 {
             self.old = std::mem::take(&mut self.young);
         }
     }
@@ -138,8 +136,8 @@ impl<T: Clone> Recent<T> {
 mod tests {
     use super::*;
 
-    const EVENT: Observed<'static> =
-        Observed { object: "a", field_path: "", kind: "Warning", reason: "Unhealthy", message: "no" };
+    const EVENT: Occurrence<'static> =
+        Occurrence { object: "a", field_path: "", kind: "Warning", reason: "Unhealthy", message: "no" };
 
     fn at(seconds: i64) -> Timestamp {
         Timestamp::from_second(1_800_000_000 + seconds).unwrap()
@@ -152,11 +150,11 @@ mod tests {
         assert_eq!((first.count, first.first, first.combined), (1, at(0), false));
         assert_eq!(correlator.correlate(&EVENT, at(0)), Some(Series { count: 2, ..first }), "in the same moment");
         for (what, other) in [
-            ("object", Observed { object: "b", ..EVENT }),
-            ("container", Observed { field_path: "spec.containers{c}", ..EVENT }),
-            ("type", Observed { kind: "Normal", ..EVENT }),
-            ("reason", Observed { reason: "Killing", ..EVENT }),
-            ("message", Observed { message: "yes", ..EVENT }),
+            ("object", Occurrence { object: "b", ..EVENT }),
+            ("container", Occurrence { field_path: "spec.containers{c}", ..EVENT }),
+            ("type", Occurrence { kind: "Normal", ..EVENT }),
+            ("reason", Occurrence { reason: "Killing", ..EVENT }),
+            ("message", Occurrence { message: "yes", ..EVENT }),
         ] {
             assert_eq!(correlator.correlate(&other, at(1)).unwrap().count, 1, "another {what}");
         }
@@ -167,7 +165,7 @@ mod tests {
     fn many_similar_events_become_one() {
         let mut correlator = Correlator::default();
         let mut said = |message: &str, seconds| {
-            let series = correlator.correlate(&Observed { message, ..EVENT }, at(seconds)).unwrap();
+            let series = correlator.correlate(&Occurrence { message, ..EVENT }, at(seconds)).unwrap();
             (series.combined, series.count)
         };
         for n in 0..9 {
@@ -181,23 +179,23 @@ mod tests {
     }
 
     #[test]
-    fn an_object_is_not_written_about_without_end() {
+    fn events_are_rate_limited_per_object() {
         let mut correlator = Correlator::default();
         let mut said = |seconds| (0..100).filter(|_| correlator.correlate(&EVENT, at(seconds)).is_some()).count();
         assert_eq!([0, 299, 301, 86_400].map(&mut said), [25, 0, 1, 25]);
         let last = correlator.correlate(&EVENT, at(86_400 + 300)).unwrap();
         assert_eq!(last.count, 401, "what was left out is counted");
-        assert!(correlator.correlate(&Observed { object: "b", ..EVENT }, at(0)).is_some(), "another object");
+        assert!(correlator.correlate(&Occurrence { object: "b", ..EVENT }, at(0)).is_some(), "another object");
     }
 
     #[test]
     fn the_events_used_last_are_remembered() {
-        let mut recent = Recent::default();
+        let mut recent = LruCache::default();
         for key in 0..10_000 {
             recent.put(7, 7);
             recent.put(key, key);
         }
-        assert!(recent.young.len() + recent.old.len() <= REMEMBERED_MAX);
+        assert!(recent.young.len() + recent.old.len() <= CACHE_SIZE);
         assert_eq!([7, 9_999, 8_500, 1_000].map(|key| recent.get(key)), [Some(7), Some(9_999), Some(8_500), None]);
     }
 }

@@ -1,4 +1,6 @@
-//! core/v1 Events about objects, for `kubectl describe` and `kubectl get events`.
+//! Recording of core/v1 Events, which `kubectl describe` and `kubectl get events` show.
+//!
+//! Events are best effort. They wait in a short queue and are dropped when it is full, as in client-go.
 
 mod correlator;
 
@@ -17,33 +19,31 @@ use crate::error::Error;
 use crate::params::Patch;
 use crate::requests::Client;
 use crate::resource;
-use correlator::{Correlator, Observed, Series};
+use correlator::{Correlator, Occurrence, Series};
 
-/// Events that wait to be recorded; client-go's number.
-const WAITING_MAX: usize = 1000;
-/// Events that are being recorded at once: they come after the requests that matter.
-const RECORDED_AT_ONCE: usize = 4;
+/// Total capacity of the queue, as in client-go.
+const QUEUE_CAPACITY: usize = 1000;
+/// Number of concurrent writes. It is low, because other requests matter more.
+const WORKERS: usize = 4;
 
-/// How often an event is sent while the API server is out of reach; client-go's number.
+/// Attempts per event while the API server is unreachable, as in client-go.
 const ATTEMPTS: usize = 12;
 const RETRY: Backoff = Backoff::new(Duration::from_secs(1), Duration::from_secs(10));
 
-/// Events beside the work: nobody waits for one to be written. They stand in short queues, and when one is full, what
-/// comes is lost, as in client-go: a storm of them must neither fill memory nor keep the API server busy. What
-/// happens to one object stands in one queue, so that it is recorded in its order.
+/// Records events in the background. The queue is bounded so that an event storm can neither exhaust memory nor
+/// overload the API server. It is sharded by object name, which keeps each object's events in order.
 #[derive(Clone, Debug)]
-pub struct EventQueue(Arc<[mpsc::Sender<Note>]>);
+pub struct EventQueue(Arc<[mpsc::Sender<QueuedEvent>]>);
 
 #[derive(Debug)]
-struct Note {
-    by: EventRecorder,
+struct QueuedEvent {
+    recorder: EventRecorder,
     event: Event,
 }
 
-/// What happened to an object.
 #[derive(Debug)]
 struct Event {
-    about: Value,
+    involved_object: Value,
     kind: &'static str,
     reason: String,
     message: String,
@@ -51,44 +51,43 @@ struct Event {
 }
 
 impl EventQueue {
-    /// Records what is handed in, until the last handle is gone.
+    /// Spawns the workers, which run until the last clone of the queue is dropped.
     pub fn start() -> Self {
         let queue = |_| {
-            let (sender, mut waiting) = mpsc::channel::<Note>(WAITING_MAX / RECORDED_AT_ONCE);
+            let (sender, mut waiting) = mpsc::channel::<QueuedEvent>(QUEUE_CAPACITY / WORKERS);
             tokio::spawn(async move {
-                while let Some(Note { by, event }) = waiting.recv().await {
-                    by.record(&event, ATTEMPTS).await;
+                while let Some(QueuedEvent { recorder, event }) = waiting.recv().await {
+                    recorder.record(&event, ATTEMPTS).await;
                 }
             });
             sender
         };
-        EventQueue((0..RECORDED_AT_ONCE).map(queue).collect())
+        EventQueue((0..WORKERS).map(queue).collect())
     }
 
-    /// Notes that `reason` happened to `object`, or to the part of it that a `fieldPath` beside its metadata names.
-    /// Only what identifies the object is read.
-    pub fn note(&self, by: &EventRecorder, object: &Value, kind: &'static str, reason: &str, message: String) {
+    /// Enqueues an event about `object`. Reads only the identifying fields and an optional top-level `fieldPath`.
+    pub fn note(&self, recorder: &EventRecorder, object: &Value, kind: &'static str, reason: &str, message: String) {
         let mut hasher = DefaultHasher::new();
         object["metadata"]["name"].as_str().hash(&mut hasher);
-        let queue = usize::try_from(hasher.finish() % RECORDED_AT_ONCE as u64).unwrap_or(0);
+        let queue = usize::try_from(hasher.finish() % WORKERS as u64).unwrap_or(0);
         let event = Event::now(object, kind, reason, message);
-        if let Err(refused) = self.0[queue].try_send(Note { by: by.clone(), event }) {
-            debug!(reason, "an event is lost: {refused}");
+        if let Err(error) = self.0[queue].try_send(QueuedEvent { recorder: recorder.clone(), event }) {
+            debug!(reason, %error, "dropping event");
         }
     }
 }
 
 impl Event {
     fn now(object: &Value, kind: &'static str, reason: &str, message: String) -> Self {
-        Event { about: reference(object), kind, reason: reason.to_owned(), message, at: Timestamp::now() }
+        Event { involved_object: reference(object), kind, reason: reason.to_owned(), message, at: Timestamp::now() }
     }
 
     fn namespace(&self) -> &str {
-        self.about["namespace"].as_str().filter(|namespace| !namespace.is_empty()).unwrap_or("default")
+        self.involved_object["namespace"].as_str().filter(|namespace| !namespace.is_empty()).unwrap_or("default")
     }
 }
 
-/// The v1.ObjectReference to an object.
+/// Builds the v1.ObjectReference to an object.
 fn reference(object: &Value) -> Value {
     let metadata = &object["metadata"];
     let fields = [
@@ -114,7 +113,7 @@ pub struct EventRecorder {
 }
 
 impl EventRecorder {
-    /// A recorder for a component, with its node's name where it has one.
+    /// Creates a recorder. `component` and `node_name` become the source of its events.
     pub fn new(client: Client, component: &str, node_name: Option<&str>) -> Self {
         EventRecorder {
             client,
@@ -124,33 +123,33 @@ impl EventRecorder {
         }
     }
 
-    /// Records that `reason` happened to `object` before it returns; see [`EventQueue::note`].
+    /// Writes an event in a single attempt and waits for it. [`EventQueue::note`] does not wait.
     pub async fn event(&self, object: &Value, kind: &'static str, reason: &str, message: &str) {
         self.record(&Event::now(object, kind, reason, message.to_owned()), 1).await;
     }
 
     async fn record(&self, event: &Event, attempts: usize) {
         let Some(series) = self.correlate(event) else {
-            debug!(reason = event.reason, "too many events about one object");
+            debug!(reason = event.reason, "event dropped by the spam filter");
             return;
         };
         let mut retry = RETRY;
         for attempt in 1..=attempts {
             match self.write(event, &series).await {
                 Err(error @ Error::Connection { .. }) if attempt < attempts => {
-                    debug!(%error, reason = event.reason, "event not recorded yet");
+                    debug!(%error, reason = event.reason, "failed to record event, retrying");
                     tokio::time::sleep(retry.next_delay()).await;
                 }
-                Err(error) => return debug!(%error, reason = event.reason, "event not recorded"),
+                Err(error) => return debug!(%error, reason = event.reason, "failed to record event"),
                 Ok(()) => return,
             }
         }
     }
 
     fn correlate(&self, event: &Event) -> Option<Series> {
-        let text = |field: &str| event.about[field].as_str().unwrap_or_default();
+        let text = |field: &str| event.involved_object[field].as_str().unwrap_or_default();
         let object = ["apiVersion", "kind", "namespace", "name", "uid"].map(text).join("/");
-        let observed = Observed {
+        let observed = Occurrence {
             object: &object,
             field_path: text("fieldPath"),
             kind: event.kind,
@@ -167,16 +166,16 @@ impl EventRecorder {
             let patch = Patch::Merge(Value::Object(fields.into_iter().collect()));
             let name = object["metadata"]["name"].as_str().unwrap_or_default();
             match self.client.patch(resource::EVENTS, Some(event.namespace()), name, None, &patch).await {
-                // Events live for an hour: this one is written anew.
+                // The Event has expired (its TTL is an hour), so create it again.
                 Err(error) if error.is_not_found() => {}
-                answer => return answer.map(drop),
+                response => return response.map(drop),
             }
         }
         self.client.create(resource::EVENTS, Some(event.namespace()), &object).await.map(drop)
     }
 
     fn build(&self, event: &Event, series: &Series) -> Value {
-        let name = event.about["name"].as_str().unwrap_or_default();
+        let name = event.involved_object["name"].as_str().unwrap_or_default();
         let time = |at: Timestamp| at.strftime("%Y-%m-%dT%H:%M:%SZ").to_string();
         let message = if series.combined {
             format!("(combined from similar events): {}", event.message)
@@ -187,7 +186,7 @@ impl EventRecorder {
             "apiVersion": "v1",
             "kind": "Event",
             "metadata": {"name": format!("{name}.{:016x}", series.id), "namespace": event.namespace()},
-            "involvedObject": event.about,
+            "involvedObject": event.involved_object,
             "reason": event.reason,
             "message": message,
             "type": event.kind,
@@ -206,7 +205,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn of_an_object_only_what_identifies_it_waits() {
+    fn only_the_object_reference_is_queued() {
         let object = json!({"kind": "Pod", "metadata": {"name": "p", "uid": "u", "namespace": "", "labels": {"a": "b"}},
             "fieldPath": "spec.containers{c}", "spec": {}});
         let wanted = json!({"kind": "Pod", "name": "p", "uid": "u", "fieldPath": "spec.containers{c}"});

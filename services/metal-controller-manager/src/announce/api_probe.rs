@@ -1,0 +1,72 @@
+//! Probes the API server. A machine that cannot reach it announces only addresses that no healthy machine claims.
+
+use std::time::Duration;
+
+use client::Client;
+use daemon::backoff::jitter;
+use tokio::sync::watch;
+use tokio::task::AbortHandle;
+
+/// Watches cannot replace the probe, because a dead connection looks like an idle one.
+const INTERVAL: Duration = Duration::from_secs(5);
+const TIMEOUT: Duration = Duration::from_secs(2);
+/// Consecutive failures after which the API server counts as unreachable.
+const FAILURE_THRESHOLD: u32 = 2;
+
+/// A background probe of the API server's `/readyz`.
+#[derive(Debug)]
+pub struct ApiProbe {
+    announcing: watch::Sender<bool>,
+    reachable: watch::Receiver<bool>,
+    task: AbortHandle,
+}
+
+impl Drop for ApiProbe {
+    fn drop(&mut self) {
+        self.task.abort();
+    }
+}
+
+impl ApiProbe {
+    /// Spawns the probe. The server counts as reachable until probes fail.
+    pub fn start(client: Client) -> Self {
+        let (announcing, busy) = watch::channel(false);
+        let (sender, reachable) = watch::channel(true);
+        let task = tokio::spawn(probe(client, busy, sender));
+        ApiProbe { announcing, reachable, task: task.abort_handle() }
+    }
+
+    /// Enables or disables probing. Once the server is unreachable, probing continues until it recovers.
+    pub fn set_announcing(&self, announcing: bool) {
+        self.announcing.send_if_modified(|before| std::mem::replace(before, announcing) != announcing);
+    }
+
+    pub fn is_reachable(&self) -> bool {
+        *self.reachable.borrow()
+    }
+
+    /// Waits until reachability changes.
+    pub async fn changed(&mut self) {
+        if self.reachable.changed().await.is_err() {
+            // Unreachable in practice: the task runs until `self` is dropped.
+            std::future::pending().await
+        }
+    }
+}
+
+async fn probe(client: Client, mut announcing: watch::Receiver<bool>, reachable: watch::Sender<bool>) {
+    let mut failures = 0;
+    loop {
+        if *reachable.borrow() && announcing.wait_for(|announcing| *announcing).await.is_err() {
+            return;
+        }
+        // Jitter keeps machines that booted together from probing in step.
+        tokio::time::sleep(jitter(INTERVAL, 0.2)).await;
+        let response = tokio::time::timeout(TIMEOUT, client.get_text("/readyz")).await;
+        failures = if matches!(response, Ok(Ok(_))) { 0 } else { failures + 1 };
+        let healthy = failures < FAILURE_THRESHOLD;
+        if reachable.send_if_modified(|before| std::mem::replace(before, healthy) != healthy) {
+            tracing::warn!(reachable = healthy, "API server reachability changed");
+        }
+    }
+}

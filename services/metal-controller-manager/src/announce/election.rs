@@ -1,0 +1,284 @@
+//! Elects the machine that announces each address. Pure.
+//!
+//! Only the current announcer transmits: it claims its addresses every [`HEARTBEAT_INTERVAL`]. Other candidates listen,
+//! and take over an address that no better candidate has claimed for [`FAILOVER_TIMEOUT`]. This needs no membership
+//! list, yields an announcer on each side of a partition, and makes standby machines free.
+//!
+//! ```text
+//! Listening ──nobody better for SILENCE──▶ Ours ──somebody better──▶ Listening
+//! ```
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::IpAddr;
+use std::time::{Duration, Instant};
+
+use super::frames::Mac;
+
+/// Interval between claims of the same address.
+pub const HEARTBEAT_INTERVAL: Duration = Duration::from_millis(250);
+/// An announcer is considered dead after this time, which is four missed claims.
+pub const FAILOVER_TIMEOUT: Duration = Duration::from_secs(1);
+/// Maximum extra delay before a takeover. Better candidates wait less, so that the others receive their claim in time.
+pub const MAX_TAKEOVER_DELAY: Duration = Duration::from_millis(250);
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Claim {
+    /// The sender announces the address. An unhealthy sender yields to any healthy one.
+    Held { healthy: bool },
+    /// The sender has stopped announcing the address.
+    Released,
+}
+
+/// The effect of a received claim on this machine.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Outcome {
+    None,
+    /// A better candidate took over one of our addresses.
+    Lost,
+    /// A worse candidate claimed one of our addresses, so we must claim and announce it again.
+    Conflict,
+}
+
+/// An address that this machine can serve.
+#[derive(Debug)]
+struct Candidacy {
+    mac: Mac,
+    /// Takeover time, unless a better candidate claims the address first. `None` while we hold it.
+    due: Option<Instant>,
+}
+
+/// This machine's election state for all addresses that it can serve.
+#[derive(Debug)]
+pub struct Election {
+    candidacies: BTreeMap<IpAddr, Candidacy>,
+    /// True if the API server is reachable and the Node is ready.
+    pub healthy: bool,
+}
+
+impl Election {
+    pub fn new() -> Self {
+        Election { candidacies: BTreeMap::new(), healthy: true }
+    }
+
+    /// Sets the addresses for which this machine is a candidate, each with its interface's MAC address.
+    pub fn set_candidacies(&mut self, wanted: &BTreeMap<IpAddr, Mac>, now: Instant) {
+        self.candidacies.retain(|ip, candidacy| wanted.get(ip) == Some(&candidacy.mac));
+        for (ip, mac) in wanted {
+            // An existing announcer will claim the address before this deadline.
+            self.candidacies
+                .entry(*ip)
+                .or_insert_with(|| Candidacy { mac: *mac, due: Some(now + FAILOVER_TIMEOUT + delay(*ip, *mac)) });
+        }
+    }
+
+    /// Processes a claim from another machine.
+    pub fn receive(&mut self, ip: IpAddr, from: Mac, claim: Claim, now: Instant) -> Outcome {
+        let Some(candidacy) = self.candidacies.get_mut(&ip).filter(|candidacy| candidacy.mac != from) else {
+            return Outcome::None;
+        };
+        match claim {
+            Claim::Released => {
+                candidacy.due = candidacy.due.map(|due| due.min(now + delay(ip, candidacy.mac)));
+                Outcome::None
+            }
+            Claim::Held { healthy }
+                if (healthy, weight(ip, from), from) > (self.healthy, weight(ip, candidacy.mac), candidacy.mac) =>
+            {
+                let lost = candidacy.due.is_none();
+                candidacy.due = Some(now + FAILOVER_TIMEOUT + delay(ip, candidacy.mac));
+                if lost { Outcome::Lost } else { Outcome::None }
+            }
+            Claim::Held { .. } if candidacy.due.is_none() => Outcome::Conflict,
+            Claim::Held { .. } => Outcome::None,
+        }
+    }
+
+    /// Acquires and returns the addresses whose takeover time has passed.
+    pub fn take(&mut self, now: Instant) -> BTreeSet<IpAddr> {
+        let free = self.candidacies.iter_mut().filter(|(_, candidacy)| candidacy.due.is_some_and(|due| due <= now));
+        free.map(|(ip, candidacy)| {
+            candidacy.due = None;
+            *ip
+        })
+        .collect()
+    }
+
+    /// Returns the earliest takeover time.
+    pub fn next(&self) -> Option<Instant> {
+        self.candidacies.values().filter_map(|candidacy| candidacy.due).min()
+    }
+
+    /// Returns the addresses that this machine announces.
+    pub fn ours(&self) -> BTreeSet<IpAddr> {
+        self.candidacies.iter().filter(|(_, candidacy)| candidacy.due.is_none()).map(|(ip, _)| *ip).collect()
+    }
+}
+
+/// Maps a higher weight to a shorter takeover delay.
+fn delay(ip: IpAddr, mac: Mac) -> Duration {
+    // Use only the top 16 bits, so that the product cannot overflow.
+    MAX_TAKEOVER_DELAY * ((u64::MAX - weight(ip, mac)) >> 48) as u32 / (1 << 16)
+}
+
+/// Rendezvous hashing: spreads addresses over the machines, and moves only a failed machine's addresses.
+fn weight(ip: IpAddr, mac: Mac) -> u64 {
+    // FNV-1a with MurmurHash3's finalizer, so that inputs that differ in the last bit get unrelated weights.
+    let bytes = ip.to_string().into_bytes().into_iter().chain([b'|']).chain(mac);
+    let hash = bytes
+        .fold(0xcbf2_9ce4_8422_2325_u64, |hash, byte| (hash ^ u64::from(byte)).wrapping_mul(0x0000_0100_0000_01b3));
+    let hash = (hash ^ (hash >> 33)).wrapping_mul(0xff51_afd7_ed55_8ccd);
+    hash ^ (hash >> 33)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn mac(number: u8) -> Mac {
+        [2, 0, 0, 0, 0, number]
+    }
+
+    fn ip(last: u8) -> IpAddr {
+        [192, 0, 2, last].into()
+    }
+
+    /// A lossless network that delivers every claim to all running machines.
+    struct Net {
+        machines: Vec<(Election, bool)>,
+        start: Instant,
+        ms: u64,
+    }
+
+    impl Net {
+        fn new(count: u8, addresses: u8) -> Self {
+            let start = Instant::now();
+            let wanted = |number| (0..addresses).map(|last| (ip(last), mac(number))).collect();
+            let machine = |number| {
+                let mut election = Election::new();
+                election.set_candidacies(&wanted(number), start);
+                (election, true)
+            };
+            Net { machines: (0..count).map(machine).collect(), start, ms: 0 }
+        }
+
+        fn say(&mut self, speaker: usize, ips: BTreeSet<IpAddr>, claim: Claim) {
+            let (from, now) = (mac(u8::try_from(speaker).unwrap()), self.start + Duration::from_millis(self.ms));
+            let mut answers = Vec::new();
+            for ip in ips {
+                for (listener, (election, _)) in self.machines.iter_mut().enumerate().filter(|(_, (_, lives))| *lives) {
+                    if listener != speaker && election.receive(ip, from, claim, now) == Outcome::Conflict {
+                        answers.push((listener, ip));
+                    }
+                }
+            }
+            for (listener, ip) in answers {
+                let healthy = self.machines[listener].0.healthy;
+                self.say(listener, BTreeSet::from([ip]), Claim::Held { healthy });
+            }
+        }
+
+        /// Advances time in steps of five milliseconds.
+        fn pass(&mut self, ms: u64) {
+            for _ in 0..ms / 5 {
+                self.ms += 5;
+                let now = self.start + Duration::from_millis(self.ms);
+                for number in 0..self.machines.len() {
+                    let (election, lives) = &mut self.machines[number];
+                    let (healthy, pending_announcements, ours) =
+                        (election.healthy, election.take(now), election.ours());
+                    if *lives {
+                        let message = if self.ms.is_multiple_of(250) { ours } else { pending_announcements };
+                        self.say(number, message, Claim::Held { healthy });
+                    }
+                }
+            }
+        }
+
+        /// Counts the addresses of each running machine, and asserts that every address has one announcer.
+        fn shares(&self, addresses: u8) -> Vec<usize> {
+            let living = self.machines.iter().filter(|(_, lives)| *lives);
+            let shares: Vec<BTreeSet<IpAddr>> = living.map(|(election, _)| election.ours()).collect();
+            let all: BTreeSet<IpAddr> = shares.iter().flatten().copied().collect();
+            assert_eq!(all.len(), usize::from(addresses), "some have no announcer");
+            assert_eq!(shares.iter().map(BTreeSet::len).sum::<usize>(), all.len(), "some have two");
+            shares.iter().map(BTreeSet::len).collect()
+        }
+    }
+
+    #[test]
+    fn every_address_has_one_announcer_and_all_have_some() {
+        let mut net = Net::new(3, 100);
+        net.pass(900);
+        assert!(net.machines.iter().all(|(election, _)| election.ours().is_empty()), "they listen first");
+        net.pass(600);
+        assert!(net.shares(100).iter().all(|share| *share > 15), "{:?}", net.shares(100));
+    }
+
+    #[test]
+    fn only_a_failed_machines_addresses_fail_over() {
+        let mut net = Net::new(3, 100);
+        net.pass(1500);
+        let before: Vec<BTreeSet<IpAddr>> = net.machines.iter().map(|(election, _)| election.ours()).collect();
+        net.machines[1].1 = false;
+        net.pass(950);
+        assert_eq!(net.machines[0].0.ours(), before[0], "it may only be late");
+        net.pass(310);
+        net.shares(100);
+        assert!(net.machines[0].0.ours().is_superset(&before[0]) && net.machines[2].0.ours().is_superset(&before[2]));
+        net.machines[1].1 = true;
+        net.pass(500);
+        assert_eq!(net.machines[1].0.ours(), before[1], "back again");
+        net.shares(100);
+    }
+
+    #[test]
+    fn released_addresses_are_taken_over_immediately() {
+        let mut net = Net::new(3, 20);
+        net.pass(1500);
+        let given = net.machines[1].0.ours();
+        net.machines[1].1 = false;
+        net.say(1, given, Claim::Released);
+        net.pass(260);
+        net.shares(20);
+    }
+
+    #[test]
+    fn unhealthy_machines_yield_to_healthy_ones() {
+        let mut net = Net::new(3, 20);
+        net.machines[0].0.healthy = false;
+        net.pass(3000);
+        assert_eq!(net.shares(20)[0], 0);
+        net.machines.iter_mut().for_each(|(election, _)| election.healthy = false);
+        net.pass(3000);
+        assert!(net.shares(20).iter().all(|share| *share > 0));
+    }
+
+    #[test]
+    fn standby_machines_rarely_transmit() {
+        let mut net = Net::new(200, 1);
+        let now = net.start;
+        let mut dues: Vec<Duration> =
+            net.machines.iter().map(|(c, _)| c.next().unwrap() - now - FAILOVER_TIMEOUT).collect();
+        dues.sort();
+        assert!(
+            dues[199] <= MAX_TAKEOVER_DELAY && dues[0] < MAX_TAKEOVER_DELAY / 20 && dues[100] > MAX_TAKEOVER_DELAY / 4,
+            "{dues:?}"
+        );
+        net.pass(1500);
+        net.shares(1);
+    }
+
+    #[test]
+    fn an_address_that_is_no_longer_served_here_is_let_go() {
+        let (start, mut election) = (Instant::now(), Election::new());
+        election.set_candidacies(&BTreeMap::from([(ip(1), mac(1)), (ip(2), mac(1))]), start);
+        assert_eq!(election.take(start + FAILOVER_TIMEOUT + MAX_TAKEOVER_DELAY).len(), 2);
+        election.set_candidacies(&BTreeMap::from([(ip(1), mac(1)), (ip(2), mac(9))]), start);
+        assert_eq!(election.ours(), BTreeSet::from([ip(1)]), "other hardware begins anew");
+        assert_eq!(
+            election.receive(ip(1), mac(1), Claim::Held { healthy: true }, start),
+            Outcome::None,
+            "our own echo"
+        );
+    }
+}
