@@ -19,7 +19,22 @@ const CRATES: [&str; 5] = [
 
 /// Names that the schema table lacks, separated by spaces, each group after its reason. The rest of a path behind such
 /// a name is not checked.
-const EXCEPTIONS: &[(&str, &str)] = &[];
+const EXCEPTIONS: &[(&str, &str)] = &[
+    ("the metrics APIs are served by other programs", "timestamp usage window windowSeconds"),
+    (
+        "scheduler plugin arguments are not API objects",
+        "addedAffinity bindTimeoutSeconds defaultConstraints defaultingType ignorePreferredTermsOfExistingPods \
+         requestedToCapacityRatio scoringStrategy shape",
+    ),
+    ("audit events, Tables and RangeAllocations are not in the table", "columnDefinitions range responseStatus"),
+    ("JWT claims, JWKs and OIDC discovery", "aud crv exp iat iss issuer jti jwks_uri kid nbf sub use warnafter"),
+    (
+        "OpenAPI documents",
+        "components consumes content in info openapi operationId produces requestBody responses schemas schemes \
+         security securityDefinitions securitySchemes swagger tags",
+    ),
+    ("arguments of unrelated functions that are also called `has` or `object`", "nodes services upgrade websocket"),
+];
 
 /// Functions with an argument `&["a", "b"]` or `"a"`, and the position of that argument.
 const ACCESSORS: [(&str, usize); 16] = [

@@ -117,7 +117,7 @@ async fn metrics(
         Some(user) => match may_read(&shared.client, &user).await {
             Ok(true) => ([(header::CONTENT_TYPE, "text/plain; version=0.0.4")], shared.metrics.text()).into_response(),
             Ok(false) => {
-                let name = tree::str_at(user, &["user"]);
+                let name = tree::str_at(&user, &["user"]);
                 let text = format!("forbidden: User {name:?} cannot get path \"/metrics\"\n");
                 (StatusCode::FORBIDDEN, text).into_response()
             }

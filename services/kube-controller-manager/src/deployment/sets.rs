@@ -108,7 +108,7 @@ impl ReplicaSet {
 
     /// Reads a count from the status, or 0 if it is absent.
     pub(super) fn observed_count(&self, field: &str) -> i64 {
-        tree::int_at(self.object, &["status", field]).unwrap_or(0)
+        tree::int_at(&self.object, &["status", field]).unwrap_or(0)
     }
 
     pub(super) fn available(&self) -> i64 {

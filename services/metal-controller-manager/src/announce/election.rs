@@ -5,7 +5,7 @@
 //! list, yields an announcer on each side of a partition, and makes standby machines free.
 //!
 //! ```text
-//! Listening ──nobody better for SILENCE──▶ Ours ──somebody better──▶ Listening
+//! Standby ──no better claim for FAILOVER_TIMEOUT──▶ Announcing ──better claim──▶ Standby
 //! ```
 
 use std::collections::{BTreeMap, BTreeSet};
