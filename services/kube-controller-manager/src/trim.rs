@@ -15,6 +15,9 @@ use serde_json::{Map, Value};
 pub const COMPACT: [Resource<'static>; 7] =
     [CONFIGMAPS, ENDPOINTS, ENDPOINTSLICES, LEASES, PODS, SECRETS, SERVICEACCOUNTS];
 
+/// The ConfigMap whose key `since` holds the date on which the API server began tracking the use of legacy tokens.
+pub const LEGACY_TOKEN_TRACKING: &str = "kube-apiserver-legacy-service-account-token-tracking";
+
 /// Returns the trim function of a resource, if it has one.
 pub fn of(resource: Resource<'_>) -> Option<fn(&mut Value)> {
     [(PODS, pod as fn(&mut Value)), (NODES, node), (CONFIGMAPS, config_map), (SECRETS, secret)]
@@ -93,7 +96,8 @@ fn node(node: &mut Value) {
 
 /// Drops the data, which can be a megabyte, except from the ConfigMaps that controllers read.
 fn config_map(map: &mut Value) {
-    let read = ["kube-root-ca.crt", "cluster-info"].iter().any(|name| map["metadata"]["name"] == *name);
+    let read =
+        ["kube-root-ca.crt", "cluster-info", LEGACY_TOKEN_TRACKING].iter().any(|name| map["metadata"]["name"] == *name);
     if let Some(fields) = map.as_object_mut().filter(|_| !read) {
         fields.remove("data");
         fields.remove("binaryData");
@@ -171,6 +175,7 @@ mod tests {
         for (trim, object, kept) in [
             (of(CONFIGMAPS), json!({"metadata": {"name": "large"}, "data": {"a": "b"}}), false),
             (of(CONFIGMAPS), json!({"metadata": {"name": "kube-root-ca.crt"}, "data": {"a": "b"}}), true),
+            (of(CONFIGMAPS), json!({"metadata": {"name": LEGACY_TOKEN_TRACKING}, "data": {"since": "b"}}), true),
             (of(SECRETS), json!({"type": "Opaque", "data": {"a": "b"}}), false),
             (of(SECRETS), json!({"type": "bootstrap.kubernetes.io/token", "data": {"a": "b"}}), true),
         ] {

@@ -18,6 +18,7 @@ use self::plan::Step;
 use crate::clock;
 use crate::context::Context;
 use crate::error::{Error, ignore_not_found};
+use crate::trim::LEGACY_TOKEN_TRACKING;
 use crate::worker::{self, Next};
 
 struct Controller {
@@ -49,9 +50,7 @@ pub async fn run(context: Context) {
     });
     let (this, to) = (Arc::clone(&controller), queue.clone());
     worker::on_change(&controller.config_maps, move |change| {
-        if meta::name(change.object()) == plan::TRACKING_CONFIG_MAP
-            && meta::namespace(change.object()) == plan::NAMESPACE
-        {
+        if meta::name(change.object()) == LEGACY_TOKEN_TRACKING && meta::namespace(change.object()) == plan::NAMESPACE {
             this.secrets.each().filter(|secret| plan::is_token(secret)).for_each(|secret| to.add(meta::key(&secret)));
         }
     });
@@ -60,7 +59,7 @@ pub async fn run(context: Context) {
 
 async fn sync(controller: &Controller, key: String) -> Result<Next, Error> {
     let (namespace, name) = meta::split_key(&key);
-    let Some(tracking) = controller.config_maps.get(plan::NAMESPACE, plan::TRACKING_CONFIG_MAP) else {
+    let Some(tracking) = controller.config_maps.get(plan::NAMESPACE, LEGACY_TOKEN_TRACKING) else {
         return Ok(Next::Done);
     };
     let Some(secret) = controller.secrets.get(namespace, name).filter(|s| plan::is_token(s)) else {

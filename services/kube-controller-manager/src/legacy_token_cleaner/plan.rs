@@ -9,8 +9,6 @@ use crate::clock;
 
 /// The namespace of the tracking ConfigMap.
 pub const NAMESPACE: &str = "kube-system";
-/// The ConfigMap whose key `since` holds the date on which the API server began tracking token use.
-pub const TRACKING_CONFIG_MAP: &str = "kube-apiserver-legacy-service-account-token-tracking";
 /// The Secret label with the date of the last use.
 const LAST_USED: &str = "kubernetes.io/legacy-token-last-used";
 /// The Secret label with the date of invalidation. The API server rejects tokens that have it.
