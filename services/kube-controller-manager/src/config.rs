@@ -364,9 +364,9 @@ mod tests {
         };
         assert_eq!(signers(&[]), Vec::<&str>::new());
         assert_eq!(signers(&pair("")).len(), SIGNERS.len());
-        assert_eq!(signers(&pair("-kubelet-serving")), [plan::KUBELET_SERVING]);
+        assert_eq!(signers(&pair("-kubelet-serving")), [crate::signers::KUBELET_SERVING]);
         let two = [pair("-kubelet-client"), pair("-kube-apiserver-client")].concat();
-        assert_eq!(signers(&two), [plan::CLIENT, plan::KUBELET_CLIENT]);
+        assert_eq!(signers(&two), [crate::signers::CLIENT, crate::signers::KUBELET_CLIENT]);
         assert!(parse(&[pair(""), pair("-legacy-unknown")].concat()).is_err(), "one for all, or one for each");
         assert!(parse(&pair("-legacy-unknown")[..1]).is_err(), "a certificate without its key");
         let wrong = file("wrong", "x");

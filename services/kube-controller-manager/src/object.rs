@@ -49,3 +49,28 @@ pub fn selector_go_string(selector: &Value) -> String {
         "&LabelSelector{{MatchLabels:map[string]string{{{labels}}},MatchExpressions:[]LabelSelectorRequirement{{{requirements}}},}}"
     )
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use serde_json::json;
+
+    #[test]
+    fn selectors_are_shown_as_go_prints_them() {
+        let table = [
+            (Value::Null, "nil"),
+            (
+                json!({"matchLabels": {"a": "b"}}),
+                "&LabelSelector{MatchLabels:map[string]string{a: b,},MatchExpressions:[]LabelSelectorRequirement{},}",
+            ),
+            (
+                json!({"matchExpressions": [{"key": "k", "operator": "In", "values": ["a", "b"]}]}),
+                "&LabelSelector{MatchLabels:map[string]string{},MatchExpressions:[]LabelSelectorRequirement{\
+                 LabelSelectorRequirement{Key:k,Operator:In,Values:[a b],},},}",
+            ),
+        ];
+        for (selector, want) in table {
+            assert_eq!(selector_go_string(&selector), want);
+        }
+    }
+}

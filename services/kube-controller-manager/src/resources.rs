@@ -63,7 +63,7 @@ impl Resources {
         let _one = self.refreshing.lock().await;
         let discovery = discovery::discover(&self.client).await?;
         let mut state = self.state.lock();
-        state.known = discovery.after(&state.known).into();
+        state.known = discovery.merged_with(&state.known).into();
         let wanted: Vec<_> = state.known.iter().filter(|d| is_collectable(d)).map(|d| d.resource).collect();
         for resource in &wanted {
             if !state.watched.contains_key(resource) {

@@ -119,23 +119,4 @@ mod tests {
         assert_eq!(external_sum(&json!({"items": [{"value": "1"}, {"value": "500m"}]})), Some(1500));
         assert_eq!(external_sum(&json!({"items": []})), None);
     }
-
-    #[test]
-    fn selectors_are_shown_as_go_prints_them() {
-        let table = [
-            (Value::Null, "nil"),
-            (
-                json!({"matchLabels": {"a": "b"}}),
-                "&LabelSelector{MatchLabels:map[string]string{a: b,},MatchExpressions:[]LabelSelectorRequirement{},}",
-            ),
-            (
-                json!({"matchExpressions": [{"key": "k", "operator": "In", "values": ["a", "b"]}]}),
-                "&LabelSelector{MatchLabels:map[string]string{},MatchExpressions:[]LabelSelectorRequirement{\
-                 LabelSelectorRequirement{Key:k,Operator:In,Values:[a b],},},}",
-            ),
-        ];
-        for (selector, want) in table {
-            assert_eq!(selector_in_go(&selector), want);
-        }
-    }
 }

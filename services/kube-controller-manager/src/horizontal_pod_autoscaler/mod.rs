@@ -266,7 +266,7 @@ impl Controller {
         let samples = metrics::custom_samples(&list, Timestamp::UNIX_EPOCH);
         let value = samples.values().next().map(|sample| sample.milli);
         let value = value.ok_or_else(|| format!("unable to get metric {metric}: no metrics returned"))?;
-        self.from_single_value(hpa, selector, source, (current, value), parameters)
+        self.for_single_value(hpa, selector, source, (current, value), parameters)
     }
 
     async fn by_external(
@@ -290,10 +290,10 @@ impl Controller {
         })?;
         let value = metrics::external_sum(&list)
             .ok_or_else(|| failed_to_compute("no metrics returned from external metrics API".to_owned()))?;
-        self.from_single_value(hpa, selector, source, (current, value), parameters)
+        self.for_single_value(hpa, selector, source, (current, value), parameters)
     }
 
-    fn from_single_value(
+    fn for_single_value(
         &self,
         hpa: &Value,
         selector: &str,
@@ -307,7 +307,7 @@ impl Controller {
         let wanted = wanted.filter(|milli| *milli > 0).ok_or("invalid metric target")?;
         let ready = self.pods_of(hpa, selector)?.iter().filter(|pod| pods::is_running_and_ready(pod)).count();
         let ready = i64::try_from(ready).unwrap_or(i64::MAX);
-        Ok(replicas::from_single_value((current, ready), value, wanted, average, parameters))
+        Ok(replicas::for_single_value((current, ready), value, wanted, average, parameters))
     }
 }
 

@@ -200,7 +200,7 @@ fn as_f64(count: usize) -> f64 {
 }
 
 /// Computes the replicas for an Object or External metric with a Value or AverageValue target.
-pub(super) fn from_single_value(
+pub(super) fn for_single_value(
     (current, ready): (i64, i64),
     value: i128,
     target: i128,

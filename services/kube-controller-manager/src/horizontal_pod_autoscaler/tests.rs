@@ -6,7 +6,7 @@ use serde_json::{Value, json};
 
 use super::behavior::History;
 use super::plan::{self, decide};
-use super::replicas::{Parameters, Proposal, Sample, Samples, Target, from_single_value, per_pod};
+use super::replicas::{Parameters, Proposal, Sample, Samples, Target, for_single_value, per_pod};
 use crate::clock;
 use crate::config::HpaConfig;
 
@@ -93,7 +93,7 @@ fn replicas_by_utilization() {
 #[test]
 fn replicas_by_one_value() {
     let replicas = |current, ready, value, target, average| {
-        from_single_value((current, ready), value, target, average, &parameters()).replicas
+        for_single_value((current, ready), value, target, average, &parameters()).replicas
     };
     assert_eq!(replicas(2, 2, 3000, 1000, false), 6);
     assert_eq!(replicas(2, 2, 1050, 1000, false), 2, "near enough");
@@ -147,7 +147,7 @@ fn stabilization_survives_a_restart() {
 fn tolerances_of_its_own() {
     let own = json!({"scaleUp": {"tolerance": "500m"}, "scaleDown": {"tolerance": "0"}});
     let of = |behavior: Value, value| {
-        from_single_value((10, 10), value, 1000, false, &plan::parameters(&hpa(1, 99, behavior), &SETTINGS, now()))
+        for_single_value((10, 10), value, 1000, false, &plan::parameters(&hpa(1, 99, behavior), &SETTINGS, now()))
     };
     for (behavior, value, expected) in
         [(json!({}), 1400, 14), (own.clone(), 1400, 10), (own.clone(), 1600, 16), (json!({}), 950, 10), (own, 900, 9)]

@@ -39,7 +39,7 @@ pub fn addresses<S: Iterator<Item = Arc<Value>>>(
 fn has_endpoint(service: &Value, node: &str, mut slices: impl Iterator<Item = Arc<Value>>) -> bool {
     slices.any(|slice| {
         let ready = |endpoint: &Value| endpoint["conditions"]["ready"].as_bool().unwrap_or(true);
-        let mut endpoints = tree::items(slice, &["endpoints"]).iter();
+        let mut endpoints = tree::items(&slice, &["endpoints"]).iter();
         slice["metadata"]["labels"][SERVICE_LABEL] == service["metadata"]["name"]
             && endpoints.any(|endpoint| endpoint["nodeName"] == node && ready(endpoint))
     })
