@@ -63,6 +63,7 @@ fn pod(pod: &mut Value) {
         }
         without_empty(spec);
     }
+    let terminating = tree::has(&pod["metadata"], "deletionTimestamp");
     if let Some(status) = pod["status"].as_object_mut() {
         for field in ["hostIPs", "qosClass", "ephemeralContainerStatuses", "observedGeneration", "resources"] {
             status.remove(field);
@@ -75,8 +76,8 @@ fn pod(pod: &mut Value) {
             each(status, statuses, |container| {
                 keep(container, &["name", "ready", "restartCount", "state", "lastState"]);
                 for state in ["state", "lastState"] {
-                    // Keep only terminated states, for their exit code and time.
-                    if container.get(state).is_some_and(|state| state.get("terminated").is_none()) {
+                    // Controllers read how a container ended, and whether those of a terminating pod still run.
+                    if !terminating && container.get(state).is_some_and(|state| state.get("terminated").is_none()) {
                         container.remove(state);
                     }
                 }

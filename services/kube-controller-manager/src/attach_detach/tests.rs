@@ -146,3 +146,16 @@ fn pods_hear_of_success_and_of_each_failure_once() {
     assert_eq!(message.as_deref(), Some("AttachVolume.Attach failed for volume \"pv\" : no"));
     assert_eq!(outcome(Some(&failed), &failed), None);
 }
+
+#[test]
+fn a_cached_terminating_pod_needs_its_volumes_while_it_runs() {
+    for (state, needed) in [("running", true), ("waiting", false), ("terminated", false)] {
+        let mut pod = json!({
+            "metadata": {"deletionTimestamp": "2026-01-01T00:00:00Z"},
+            "spec": {"nodeName": "n"},
+            "status": {"phase": "Running", "containerStatuses": [{"state": {state: {}}}]},
+        });
+        crate::trim::of(client::resource::PODS).unwrap()(&mut pod);
+        assert_eq!(needs_volumes(&pod), needed, "{state}");
+    }
+}
