@@ -7,8 +7,8 @@
 
 use std::collections::BTreeSet;
 
-use crate::node_status::machine::Pressure;
-use crate::pod::{Container, Map, NodeSelectorTerm, Pod, QosClass, Requirement, Resources, Toleration, amount};
+use crate::machine_info::Pressure;
+use crate::pod::{Container, Map, NodeSelectorTerm, Pod, QosClass, Requirement, Toleration, amount, request};
 use crate::status::compute::Failure;
 
 /// What the rules look at beside the pod.
@@ -171,45 +171,6 @@ fn groups_policy(pod: &Pod, node: &Node) -> Result<(), Failure> {
 }
 
 // ---- resources ------------------------------------------------------------------------------------------------------
-
-/// What a pod takes of a resource, in thousandths: the larger of what runs together and what each init container needs
-/// beside the sidecars before it, plus the runtime's overhead (KEP-753). Amounts of the pod as a whole come first.
-pub fn request(pod: &Pod, resource: &str) -> i128 {
-    total(pod, resource, &|r, name| amount(&r.requests, name)) + amount(&pod.spec.overhead, resource)
-}
-
-/// As [`request`], of limits.
-pub fn limit(pod: &Pod, resource: &str) -> i128 {
-    total(pod, resource, &|r, name| amount(&r.limits, name)) + amount(&pod.spec.overhead, resource)
-}
-
-fn total(pod: &Pod, resource: &str, of: &dyn Fn(&Resources, &str) -> i128) -> i128 {
-    if let Some(whole) = pod.spec.resources.as_ref()
-        && (whole.requests.contains_key(resource) || whole.limits.contains_key(resource))
-    {
-        return of(whole, resource);
-    }
-    of_containers(pod, resource, of)
-}
-
-/// What the containers together ask for, whatever the pod as a whole does.
-pub fn request_of_containers(pod: &Pod, resource: &str) -> i128 {
-    of_containers(pod, resource, &|r, name| amount(&r.requests, name))
-}
-
-fn of_containers(pod: &Pod, resource: &str, of: &dyn Fn(&Resources, &str) -> i128) -> i128 {
-    let of = |c: &Container| of(&c.resources, resource);
-    let (mut sidecars, mut peak) = (0, 0);
-    for container in &pod.spec.init_containers {
-        if container.is_sidecar() {
-            sidecars += of(container);
-            peak = peak.max(sidecars);
-        } else {
-            peak = peak.max(sidecars + of(container));
-        }
-    }
-    peak.max(sidecars + pod.spec.containers.iter().map(of).sum::<i128>())
-}
 
 /// Every resource that a pod asks for, in the order in which a lack of them is told.
 fn requested(pod: &Pod) -> Vec<&str> {

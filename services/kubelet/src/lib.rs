@@ -14,10 +14,15 @@ mod backoff;
 mod certificates;
 mod cgroups;
 mod config;
+mod cpuset;
+mod downward_api;
 mod eviction;
+mod image_reference;
 mod images;
+mod log_format;
 mod log_links;
 mod log_rotation;
+mod machine_info;
 mod node_shutdown;
 mod node_status;
 mod objects;
@@ -25,9 +30,14 @@ mod observed;
 mod pleg;
 mod plugins;
 mod pod;
+mod pod_resources;
 mod pod_workers;
 mod preemption;
+mod probe_metrics;
+mod probe_results;
 mod probes;
+mod resources;
+mod restart_policy;
 mod runtime;
 mod runtime_tally;
 mod server;
@@ -50,7 +60,7 @@ use tokio::sync::{broadcast, mpsc, watch};
 
 use cgroups::Cgroups;
 use config::{Flags, KubeletConfiguration};
-use node_status::machine::{Machine, Pressure};
+use machine_info::{Machine, Pressure};
 use pod_workers::PodWorkers;
 use shared::Shared;
 
@@ -80,20 +90,21 @@ async fn run_process(args: Vec<String>, shutdown: Shutdown) -> Outcome {
     let (wake, mut woken) = mpsc::unbounded_channel();
     let shared = Arc::new(build(&flags, config, network_ready, low, wake)?);
     let workers = PodWorkers::new(Arc::clone(&shared));
-    let pki = flags.certificates();
+    let (pki, serving) = (flags.certificates(), Arc::default());
     let mut tasks = tokio::task::JoinSet::<Outcome>::new();
     tasks.spawn(server::healthz(Arc::clone(&shared), shutdown.clone()));
-    tasks.spawn(server::run(Arc::clone(&shared), shutdown.clone()));
+    tasks.spawn(server::run(Arc::clone(&shared), Arc::clone(&serving), shutdown.clone()));
     tasks.spawn(allocation::devices::registration::serve(Arc::clone(&shared.allocation.devices), shutdown.clone()));
-    spawn(&mut tasks, allocation::cpus::shared::run(Arc::clone(&shared), shutdown.clone()));
-    tasks.spawn(allocation::pod_resources::serve(Arc::clone(&shared), shutdown.clone()));
+    spawn(&mut tasks, reconcile_cpusets(Arc::clone(&shared), shutdown.clone()));
+    tasks.spawn(pod_resources::serve(Arc::clone(&shared), shutdown.clone()));
     spawn(&mut tasks, node_status::run(Arc::clone(&shared), flags, network, shutdown.clone()));
     spawn(&mut tasks, node_shutdown::ask_for_time(Arc::clone(&shared)));
     spawn(&mut tasks, node_status::renew(Arc::clone(&shared), shutdown.clone()));
     spawn(&mut tasks, pleg::Pleg::new(Arc::clone(&shared), workers.clone()).run(shutdown.clone()));
     spawn(&mut tasks, eviction::run(Arc::clone(&shared), workers.clone(), pressure, shutdown.clone()));
     for role in certificates::roles(&shared.config) {
-        spawn(&mut tasks, certificates::run(Arc::clone(&shared), role, pki.clone(), shutdown.clone()));
+        let serving = Arc::clone(&serving);
+        spawn(&mut tasks, certificates::run(Arc::clone(&shared), serving, role, pki.clone(), shutdown.clone()));
     }
     spawn(&mut tasks, log_rotation::run(Arc::clone(&shared), shutdown.clone()));
     let (csi, ends) = (Arc::clone(&shared.csi), shutdown.clone());
@@ -134,6 +145,10 @@ async fn run_process(args: Vec<String>, shutdown: Shutdown) -> Outcome {
     }
 }
 
+async fn reconcile_cpusets(shared: Arc<Shared>, shutdown: Shutdown) {
+    allocation::cpus::shared::run(&shared.allocation.cpus, &shared.cri, shutdown).await;
+}
+
 fn spawn(tasks: &mut tokio::task::JoinSet<Outcome>, work: impl Future<Output = ()> + Send + 'static) {
     tasks.spawn(async move {
         work.await;
@@ -150,7 +165,7 @@ fn plugin_table(shared: &Arc<Shared>) -> plugins::Table {
 }
 
 fn cgroups(config: &KubeletConfiguration, machine: &Machine) -> Result<Cgroups, daemon::Failure> {
-    let tasks = node_status::machine::process_ids().map(|(_, all)| all);
+    let tasks = machine_info::process_ids().map(|(_, all)| all);
     let made = Cgroups::new(Path::new(CGROUP_ROOT), config, &machine.capacity(config), tasks);
     Ok(made.map_err(|e| format!("{CGROUP_ROOT}: {e}"))?)
 }
@@ -221,7 +236,6 @@ fn build(
         network_ready,
         machine,
         cgroups,
-        serving: Arc::default(),
-        probe_tally: probes::tally::Tally::default(),
+        probe_tally: probe_metrics::Tally::default(),
     })
 }

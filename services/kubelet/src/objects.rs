@@ -5,13 +5,13 @@ use std::collections::{BTreeSet, HashMap};
 use std::sync::Arc;
 use std::time::Duration;
 
+use base64::Engine as _;
 use client::{Client, Informer, InformerParams};
 use parking_lot::Mutex;
 use serde_json::Value;
 use tokio::sync::mpsc;
 
 use crate::pod::Pod;
-use crate::sync::env::Kind;
 
 /// How long a pod's start waits for the first answer about an object before it tries again later.
 const FIRST_ANSWER: Duration = Duration::from_secs(10);
@@ -133,6 +133,56 @@ pub fn references(pod: &Pod) -> BTreeSet<Key> {
         }
     }
     set
+}
+
+/// The two kinds of objects a variable can come from.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
+pub enum Kind {
+    /// ConfigMap.
+    ConfigMap,
+    /// Secret.
+    Secret,
+}
+
+impl Kind {
+    pub fn name(self) -> &'static str {
+        match self {
+            Kind::ConfigMap => "configmap",
+            Kind::Secret => "secret",
+        }
+    }
+
+    pub fn title(self) -> &'static str {
+        match self {
+            Kind::ConfigMap => "ConfigMap",
+            Kind::Secret => "Secret",
+        }
+    }
+}
+
+/// Finds an object of the pod's namespace.
+pub type Lookup<'a> = dyn Fn(Kind, &str) -> Option<Arc<Value>> + Sync + 'a;
+
+/// The value of one key; a Secret's is decoded.
+pub fn data(kind: Kind, object: &Value, key: &str) -> Option<Vec<u8>> {
+    use base64::Engine as _;
+    let decode = |text: &str| base64::engine::general_purpose::STANDARD.decode(text).ok();
+    match kind {
+        Kind::ConfigMap => match object["data"][key].as_str() {
+            Some(text) => Some(text.as_bytes().to_vec()),
+            None => object["binaryData"][key].as_str().and_then(decode),
+        },
+        Kind::Secret => object["data"][key].as_str().and_then(decode),
+    }
+}
+
+/// All keys of an object in order.
+pub fn keys(kind: Kind, object: &Value) -> Vec<String> {
+    let fields: &[&str] = if kind == Kind::ConfigMap { &["data", "binaryData"] } else { &["data"] };
+    let mut keys: Vec<String> =
+        fields.iter().filter_map(|f| object[*f].as_object()).flat_map(|m| m.keys().cloned()).collect();
+    keys.sort();
+    keys
 }
 
 #[cfg(test)]

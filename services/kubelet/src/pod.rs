@@ -399,7 +399,56 @@ pub fn huge_pages(pod: &Pod) -> Vec<(String, i128)> {
     let names: std::collections::BTreeSet<&String> =
         pod.all_containers().flat_map(|c| c.resources.limits.keys()).filter(|k| k.starts_with("hugepages-")).collect();
     let size = |name: &str| name.trim_start_matches("hugepages-").replace('i', "B");
-    names.into_iter().map(|name| (size(name), crate::admission::limit(pod, name) / 1000)).collect()
+    names.into_iter().map(|name| (size(name), limit(pod, name) / 1000)).collect()
+}
+
+/// What a pod takes of a resource, in thousandths: the larger of what runs together and what each init container needs
+/// beside the sidecars before it, plus the runtime's overhead (KEP-753). Amounts of the pod as a whole come first.
+pub fn request(pod: &Pod, resource: &str) -> i128 {
+    total(pod, resource, &|r, name| amount(&r.requests, name)) + amount(&pod.spec.overhead, resource)
+}
+
+/// As [`request`], of limits.
+pub fn limit(pod: &Pod, resource: &str) -> i128 {
+    total(pod, resource, &|r, name| amount(&r.limits, name)) + amount(&pod.spec.overhead, resource)
+}
+
+fn total(pod: &Pod, resource: &str, of: &dyn Fn(&Resources, &str) -> i128) -> i128 {
+    if let Some(whole) = pod.spec.resources.as_ref()
+        && (whole.requests.contains_key(resource) || whole.limits.contains_key(resource))
+    {
+        return of(whole, resource);
+    }
+    of_containers(pod, resource, of)
+}
+
+/// What the containers together ask for, whatever the pod as a whole does.
+pub fn request_of_containers(pod: &Pod, resource: &str) -> i128 {
+    of_containers(pod, resource, &|r, name| amount(&r.requests, name))
+}
+
+fn of_containers(pod: &Pod, resource: &str, of: &dyn Fn(&Resources, &str) -> i128) -> i128 {
+    let of = |c: &Container| of(&c.resources, resource);
+    let (mut sidecars, mut peak) = (0, 0);
+    for container in &pod.spec.init_containers {
+        if container.is_sidecar() {
+            sidecars += of(container);
+            peak = peak.max(sidecars);
+        } else {
+            peak = peak.max(sidecars + of(container));
+        }
+    }
+    peak.max(sidecars + pod.spec.containers.iter().map(of).sum::<i128>())
+}
+
+/// Whole CPUs that a container is to have for itself: those of a guaranteed pod that asks for whole ones.
+pub fn guaranteed_cpus(pod: &Pod, container: &Container) -> usize {
+    let milli = amount(&container.resources.requests, "cpu").max(amount(&container.resources.limits, "cpu"));
+    // A pod with amounts of its own shares them among its containers as they like.
+    if pod.qos() != QosClass::Guaranteed || pod.spec.resources.is_some() || milli % 1000 != 0 {
+        return 0;
+    }
+    usize::try_from(milli / 1000).unwrap_or(0)
 }
 
 #[cfg(test)]

@@ -3,8 +3,7 @@
 
 use std::collections::BTreeMap;
 
-use crate::admission::request;
-use crate::pod::{Pod, QosClass};
+use crate::pod::{Pod, QosClass, request};
 use crate::status::compute::Failure;
 
 /// What is missing, by resource.

@@ -15,20 +15,17 @@ use crate::admission;
 use crate::admitted::Admitted;
 use crate::allocation::Allocation;
 use crate::allocation::claims::Claims;
-use crate::certificates::Serving;
 use crate::cgroups::Cgroups;
 use crate::config::KubeletConfiguration;
+use crate::downward_api::Surroundings;
 use crate::images::Images;
-use crate::node_status::machine::{Machine, Pressure};
-use crate::node_status::object;
+use crate::machine_info::{Machine, Pressure, own_labels};
 use crate::objects::Objects;
 use crate::pod::Pod;
-use crate::probes::tally::Tally;
+use crate::probe_metrics::Tally;
+use crate::resources::{NodeFacts, Throttling};
 use crate::runtime::Cri;
 use crate::status::Publisher;
-use crate::sync::fields::Surroundings;
-use crate::sync::resources::{NodeFacts, Throttling};
-use crate::sync::security::NodeSecurity;
 use crate::tokens::Tokens;
 use crate::volumes::csi::Csi;
 use crate::volumes::trust_bundle::TrustBundles;
@@ -94,8 +91,6 @@ pub struct Shared {
     pub machine: Machine,
     /// Pod cgroups, if there are any.
     pub cgroups: Option<Cgroups>,
-    /// The certificate of the kubelet's server, where the cluster issues it.
-    pub serving: Arc<Serving>,
     /// How probes went.
     pub probe_tally: Tally,
 }
@@ -160,11 +155,6 @@ impl Shared {
         }
     }
 
-    /// What the node decides about containers' security.
-    pub fn node_security(&self) -> NodeSecurity {
-        NodeSecurity { seccomp_default: self.config.seccomp_default, seccomp_folder: self.root.join("seccomp") }
-    }
-
     /// Whether the runtime mounts read-only recursively. Handlers of runtime classes are taken to be like the default one.
     pub fn recursive_read_only(&self) -> bool {
         let handlers = self.handlers.lock();
@@ -182,7 +172,7 @@ impl Shared {
         if object.is_none() && !pod.is_static() {
             return Err(format!("node {name:?} is not known yet"));
         }
-        let own = object::own_labels(&name, &self.node_labels);
+        let own = own_labels(&name, &self.node_labels);
         let mut view = admission::Node {
             name,
             labels: own.into_iter().filter_map(|(k, v)| Some((k, v.as_str()?.to_owned()))).collect(),

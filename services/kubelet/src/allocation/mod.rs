@@ -9,7 +9,6 @@ pub mod cpus;
 pub mod devices;
 pub mod memory;
 mod numa;
-pub mod pod_resources;
 #[cfg(test)]
 mod tests;
 pub mod topology;
@@ -19,19 +18,17 @@ use std::sync::Arc;
 
 use cri_api::v1;
 
-use crate::config::KubeletConfiguration;
+use crate::config::{KubeletConfiguration, NUMA_NODES_MAX};
+use crate::cpuset::CpuSet;
 use crate::pod::{Container, Pod};
 use crate::status::compute::Failure;
 use cpus::Cpus;
-use cpus::set::CpuSet;
 use devices::{Devices, Reusable};
 use memory::Memory;
 use topology::{Hint, Hints, Numa, Policy};
 
 /// Where the kernel tells of CPUs and NUMA nodes.
 pub const SYSTEM: &str = "/sys/devices/system";
-/// The number of combinations doubles with each node.
-pub const NUMA_NODES_MAX: u32 = 8;
 
 /// The managers together.
 #[derive(Debug)]

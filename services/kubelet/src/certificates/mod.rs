@@ -103,7 +103,7 @@ pub fn roles(config: &KubeletConfiguration) -> impl Iterator<Item = Role> {
 }
 
 /// Keeps one of the node's certificates good until the end.
-pub async fn run(shared: Arc<Shared>, role: Role, folder: PathBuf, shutdown: Shutdown) {
+pub async fn run(shared: Arc<Shared>, serving: Arc<Serving>, role: Role, folder: PathBuf, shutdown: Shutdown) {
     let keeper = Keeper {
         client: shared.client.clone(),
         role,
@@ -115,7 +115,7 @@ pub async fn run(shared: Arc<Shared>, role: Role, folder: PathBuf, shutdown: Shu
         Role::Client => shared.client.set_certificate(pem.as_bytes()).map_err(|e| e.to_string()),
         Role::Server => {
             let key = daemon::tls::certified_key(pem).map_err(|e| e.to_string())?;
-            *shared.serving.0.write() = Some(Arc::new(key));
+            *serving.0.write() = Some(Arc::new(key));
             Ok(())
         }
     };

@@ -22,7 +22,7 @@ use linux::process::PidFd;
 
 use crate::config::KubeletConfiguration;
 use crate::pod::{Map, Pod, QosClass};
-use crate::sync::resources::{Throttling, pod_limits, shares};
+use crate::resources::{Throttling, pod_limits, shares};
 use settings::{Setting, is_wider, limit_of};
 
 pub use settings::Version;
@@ -143,7 +143,7 @@ impl Cgroups {
     /// Divides the CPU between the classes by what their pods asked for; best-effort pods get what the others leave.
     pub fn balance(&self, pods: &[Arc<Pod>]) -> io::Result<()> {
         let burstable: i128 =
-            pods.iter().filter(|p| p.qos() == QosClass::Burstable).map(|p| crate::admission::request(p, "cpu")).sum();
+            pods.iter().filter(|p| p.qos() == QosClass::Burstable).map(|p| crate::pod::request(p, "cpu")).sum();
         self.write(folder(QosClass::Burstable), &self.version.class(shares(burstable)))?;
         self.write(folder(QosClass::BestEffort), &self.version.class(shares(0)))
     }

@@ -4,7 +4,7 @@ use std::path::Path;
 
 use crate::config::KubeletConfiguration;
 use crate::pod::{Map, amount};
-use crate::sync::resources::{PodLimits, shares};
+use crate::resources::{PodLimits, shares};
 
 /// A file of a cgroup and what is written to it.
 pub type Setting = (String, String);

@@ -5,9 +5,9 @@ use std::time::Duration;
 use apimachinery::quantity::Quantity;
 
 use super::KubeletConfiguration;
-use crate::allocation::cpus::set::CpuSet;
-use crate::eviction::thresholds;
-use crate::images::access;
+use crate::config::thresholds;
+use crate::cpuset::CpuSet;
+use crate::image_reference;
 use crate::pod::Map;
 
 /// Refuses what cannot be kept.
@@ -127,7 +127,7 @@ fn topology_options(config: &KubeletConfiguration) -> Result<(), String> {
         match name.as_str() {
             "prefer-closest-numa-nodes" => only(&field, value, &["true", "false"])?,
             "max-allowable-numa-nodes" => {
-                let least = crate::allocation::NUMA_NODES_MAX;
+                let least = super::NUMA_NODES_MAX;
                 if value.parse::<u32>().map_or(true, |n| n < least || n > 16) {
                     return Err(format!("{field}: {value:?} is not a number from {least} to 16"));
                 }
@@ -180,7 +180,7 @@ fn images(config: &KubeletConfiguration) -> Result<(), String> {
         return Err("preloadedImagesVerificationAllowlist: only with imagePullCredentialsVerificationPolicy NeverVerifyAllowlistedImages".into());
     }
     for (index, pattern) in list.iter().enumerate() {
-        access::check_pattern(pattern)
+        image_reference::check_pattern(pattern)
             .map_err(|e| format!("preloadedImagesVerificationAllowlist[{index}]: {pattern:?} {e}"))?;
     }
     Ok(())

@@ -4,6 +4,7 @@
 mod check;
 mod duration;
 mod fixed;
+pub mod thresholds;
 mod tuning;
 
 use std::net::IpAddr;
@@ -13,7 +14,7 @@ use clap::Parser;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
-use crate::allocation::cpus::set::CpuSet;
+use crate::cpuset::CpuSet;
 use crate::pod::{Map, amount};
 pub use duration::GoDuration;
 pub use fixed::Fixed;
@@ -443,6 +444,9 @@ pub fn node_ip(flags: &Flags) -> Option<IpAddr> {
         socket.local_addr().ok().map(|a| a.ip()).filter(|ip| !ip.is_unspecified())
     })
 }
+
+/// The number of combinations doubles with each node.
+pub const NUMA_NODES_MAX: u32 = 8;
 
 #[cfg(test)]
 mod tests {

@@ -5,7 +5,6 @@
 
 pub mod observe;
 pub mod plan;
-pub mod thresholds;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
@@ -17,15 +16,15 @@ use daemon::Shutdown;
 use tokio::sync::watch;
 use tokio::time::{MissedTickBehavior, interval};
 
+use crate::config::thresholds::{self, Signal, Threshold};
 use crate::images::gc::{self, History, Image, Rules};
-use crate::node_status::machine::Pressure;
+use crate::machine_info::Pressure;
 use crate::observed::labels;
 use crate::pod::Pod;
 use crate::pod_workers::PodWorkers;
 use crate::shared::Shared;
 use crate::status::compute::Failure;
 use plan::{Observations, Usage};
-use thresholds::{Signal, Threshold};
 
 const PERIOD: Duration = Duration::from_secs(10);
 /// Images are looked over this often although nothing runs short.

@@ -8,20 +8,20 @@ use std::path::Path;
 use nix::sys::statvfs::statvfs;
 
 use super::plan::Observations;
-use super::thresholds::Signal;
-use crate::node_status::machine;
+use crate::config::thresholds::Signal;
+use crate::machine_info;
 use crate::pod::Pod;
 use crate::volumes::folder;
 
 /// Looks at memory, at the file systems of pods (`node`) and of images, and at process ids.
 pub fn observe(node: &Path, images: Option<&Path>) -> Observations {
     let mut seen = Observations::new();
-    if let (Some(available), Some(all)) = (machine::available_memory(), machine::total_memory()) {
+    if let (Some(available), Some(all)) = (machine_info::available_memory(), machine_info::total_memory()) {
         seen.insert(Signal::Memory, (available, all));
     }
     file_system(&mut seen, node, Signal::NodeSpace, Signal::NodeInodes);
     file_system(&mut seen, images.unwrap_or(node), Signal::ImageSpace, Signal::ImageInodes);
-    if let Some((free, all)) = machine::process_ids() {
+    if let Some((free, all)) = machine_info::process_ids() {
         seen.insert(Signal::Pids, (free, all));
     }
     seen

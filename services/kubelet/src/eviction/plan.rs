@@ -4,8 +4,8 @@ use std::cmp::Reverse;
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
-use super::thresholds::{Signal, Threshold};
-use crate::node_status::machine::Pressure;
+use crate::config::thresholds::{Signal, Threshold};
+use crate::machine_info::Pressure;
 use crate::pod::{Pod, amount};
 
 /// How much of something there is: available and all.
@@ -97,7 +97,7 @@ pub struct Usage<'a> {
 
 impl Usage<'_> {
     fn of(&self, signal: Signal) -> (i128, i128) {
-        let request = |resource: &str| crate::admission::request(self.pod, resource) / 1000;
+        let request = |resource: &str| crate::pod::request(self.pod, resource) / 1000;
         match signal {
             Signal::Memory => (self.memory, request("memory")),
             Signal::NodeSpace | Signal::ImageSpace => (self.disk, request("ephemeral-storage")),
@@ -169,7 +169,7 @@ pub fn over_limit(pod: &Pod, volumes: &BTreeMap<String, i128>, containers: &BTre
         }
     }
     let total: i128 = volumes.values().chain(containers.values()).sum();
-    let limit = crate::admission::limit(pod, "ephemeral-storage") / 1000;
+    let limit = crate::pod::limit(pod, "ephemeral-storage") / 1000;
     let all_limited = pod.all_containers().all(|c| amount(&c.resources.limits, "ephemeral-storage") > 0);
     if limit > 0 && all_limited && total > limit {
         let text = short(limit);

@@ -1,7 +1,7 @@
 use serde_json::{Value, json};
 
-use super::super::thresholds::Amount;
 use super::*;
+use crate::config::thresholds::Amount;
 
 const SECOND: Duration = Duration::from_secs(1);
 

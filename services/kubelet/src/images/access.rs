@@ -6,8 +6,8 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Deserializer, Serialize};
 use serde_json::Value;
 
-use super::keyring::normal;
 use crate::config::KubeletConfiguration;
+use crate::image_reference::normal;
 
 /// For which images that are there a pod has to show that it may have them.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -48,20 +48,6 @@ impl Policy {
             }
             Policy::Always => true,
         }
-    }
-}
-
-/// Checks a pattern of the list of images that are free for all.
-///
-/// # Errors
-/// What is wrong with it.
-pub fn check_pattern(pattern: &str) -> Result<(), String> {
-    match pattern.strip_suffix("/*") {
-        Some("") => Err("needs a registry's name".into()),
-        Some(rest) if !rest.contains('*') => Ok(()),
-        None if !pattern.contains('*') && !pattern.is_empty() && normal(pattern) == pattern => Ok(()),
-        None if !pattern.contains('*') => Err("must be an image's full name without tag or digest".into()),
-        _ => Err("only /* at the end may stand for more".into()),
     }
 }
 
@@ -161,6 +147,7 @@ impl Record {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::image_reference::check_pattern;
 
     fn secret(name: &str, hash: &str) -> Secret {
         Secret { uid: name.into(), namespace: "n".into(), name: name.into(), credential_hash: hash.into() }

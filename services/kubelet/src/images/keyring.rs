@@ -12,10 +12,8 @@ use serde_json::{Map, Value};
 use sha2::Digest as _;
 
 use super::access::Secret;
-use crate::sync::env::{Kind, data};
-
-/// The registry that names without one mean.
-const DEFAULT_REGISTRY: &str = "docker.io";
+use crate::image_reference::{DEFAULT_REGISTRY, normal};
+use crate::objects::{Kind, data};
 
 /// What opens a registry, and where it comes from.
 #[derive(Clone, Debug)]
@@ -76,21 +74,6 @@ fn entries(secret: &Value) -> Option<Map<String, Value>> {
     match config {
         Value::Object(entries) => Some(entries),
         _ => None,
-    }
-}
-
-/// The image's registry and path, with the registry that is meant.
-pub fn normal(image: &str) -> String {
-    let name = image.split('@').next().unwrap_or_default();
-    // A colon behind the last slash begins the tag; before it, a port.
-    let name = match name.rsplit_once('/') {
-        Some((path, last)) => format!("{path}/{}", last.split(':').next().unwrap_or_default()),
-        None => name.split(':').next().unwrap_or_default().to_owned(),
-    };
-    match name.split_once('/') {
-        Some((first, _)) if first.contains(['.', ':']) || first == "localhost" => name,
-        Some(_) => format!("{DEFAULT_REGISTRY}/{name}"),
-        None => format!("{DEFAULT_REGISTRY}/library/{name}"),
     }
 }
 

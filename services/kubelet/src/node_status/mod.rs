@@ -3,7 +3,6 @@
 //! [`machine`] reads the hardware's facts, [`object`] computes the Node (pure), this file sends it.
 
 mod lease;
-pub mod machine;
 pub mod object;
 
 use std::sync::Arc;

@@ -1,9 +1,9 @@
 //! The Node object. Pure.
 
 use cri_api::v1;
-use serde_json::{Map, Value, json};
+use serde_json::{Value, json};
 
-use super::machine::{Machine, Pressure};
+use crate::machine_info::{Machine, Pressure, architecture, own_labels};
 use crate::pod::Map as Amounts;
 
 /// The Kubernetes release whose kubelet this one stands in for.
@@ -56,29 +56,6 @@ pub struct Facts {
     pub runtime: Result<(), String>,
     /// Whether pods can get a network, or why not.
     pub network: Result<(), String>,
-}
-
-fn architecture() -> &'static str {
-    match std::env::consts::ARCH {
-        "x86_64" => "amd64",
-        "aarch64" => "arm64",
-        other => other,
-    }
-}
-
-/// The labels that a kubelet gives its node, with those of the flag.
-pub fn own_labels(name: &str, flags: &[String]) -> Map<String, Value> {
-    let mut all = Map::new();
-    for prefix in ["kubernetes.io", "beta.kubernetes.io"] {
-        all.insert(format!("{prefix}/os"), "linux".into());
-        all.insert(format!("{prefix}/arch"), architecture().into());
-    }
-    all.insert("kubernetes.io/hostname".into(), name.into());
-    for label in flags {
-        let (key, value) = label.split_once('=').unwrap_or((label, ""));
-        all.insert(key.to_owned(), value.into());
-    }
-    all
 }
 
 /// The object as it is registered.

@@ -11,10 +11,10 @@ use serde_json::{Value, json};
 use super::machine::{Action, Event, Machine, Stage};
 use crate::observed::{Instance, Observed, Sandbox, State};
 use crate::pod::Pod;
+use crate::resources::Throttling;
 use crate::status::compute::{self, Failure, Input};
 use crate::sync::plan::{FailedProbe, Health, plan};
 use crate::sync::resize::Resize;
-use crate::sync::resources::Throttling;
 
 const RUNS: u64 = 400;
 const STEPS: usize = 120;

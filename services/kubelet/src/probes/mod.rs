@@ -8,7 +8,6 @@
 //!
 //! A pod that ends is asked for its readiness until its containers have ended, and for nothing else.
 
-pub mod tally;
 mod threshold;
 
 use std::collections::HashMap;
@@ -23,9 +22,9 @@ use tokio::time::{Instant, MissedTickBehavior, interval_at};
 use crate::actions::{self, Failure, Target};
 use crate::observed::{Instance, Observed, State};
 use crate::pod::{Container, Pod, Probe};
+use crate::probe_metrics::Probed;
+use crate::probe_results::{FailedProbe, Health};
 use crate::shared::Shared;
-use crate::sync::plan::{FailedProbe, Health};
-use tally::Probed;
 use threshold::Threshold;
 
 /// How often a probe is made that could not be asked; upstream's number.

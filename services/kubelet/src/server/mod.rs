@@ -26,6 +26,7 @@ use hyper_util::rt::{TokioExecutor, TokioIo};
 use hyper_util::service::TowerToHyperService;
 use tokio::net::TcpListener;
 
+use crate::certificates::Serving;
 use crate::config::PolicyOptions;
 use crate::pod::Pod;
 use crate::shared::Shared;
@@ -58,14 +59,14 @@ impl Refusal {
 ///
 /// # Errors
 /// Certificates that cannot be used, or an address that is taken.
-pub async fn run(shared: Arc<Shared>, shutdown: Shutdown) -> daemon::Outcome {
+pub async fn run(shared: Arc<Shared>, serving: Arc<Serving>, shutdown: Shutdown) -> daemon::Outcome {
     let config = &shared.config;
     let ca = &config.authentication.x509.client_ca_file;
     let (ca, auth) =
         if ca.as_os_str().is_empty() { (None, ClientAuth::None) } else { (Some(ca.as_path()), ClientAuth::Optional) };
     let alpn: &[&[u8]] = &[b"h2", b"http/1.1"];
     let tls = if config.server_tls_bootstrap {
-        tls::server_config_with(Arc::clone(&shared.serving) as _, ca, auth, alpn)?
+        tls::server_config_with(serving, ca, auth, alpn)?
     } else {
         tls::server_config(&config.tls_cert_file, &config.tls_private_key_file, ca, auth, alpn)?
     };

@@ -6,11 +6,12 @@ use std::collections::HashMap;
 use serde_json::{Map, Value, json};
 
 use super::patch;
+use super::resize::{Resize, shown};
 use crate::observed::{Instance, Observed, State};
 use crate::pod::{Container, Pod, QosClass, VolumeMount};
-use crate::sync::plan::{Health, init_restarts, restarts};
-use crate::sync::resize::{Resize, shown};
-use crate::sync::resources::{self, Throttling};
+use crate::probe_results::Health;
+use crate::resources::{self, Throttling};
+use crate::restart_policy::{init_restarts, restarts};
 
 /// Why a container is not running, in the words of `state.waiting`.
 #[derive(Clone, Debug, PartialEq, Eq)]

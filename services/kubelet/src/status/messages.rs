@@ -3,8 +3,8 @@
 use std::io::{Read, Seek, SeekFrom};
 use std::path::Path;
 
+use crate::log_format::{Formatter, tail_start};
 use crate::observed::Instance;
-use crate::server::logs::line::{Formatter, tail_start};
 
 const FILE_LIMIT: u64 = 4096;
 const LOG_LIMIT: usize = 2048;

@@ -3,6 +3,7 @@
 pub mod compute;
 pub mod messages;
 pub mod patch;
+pub mod resize;
 
 use std::collections::HashMap;
 use std::sync::Arc;

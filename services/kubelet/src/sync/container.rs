@@ -6,10 +6,11 @@ use std::path::Path;
 use cri_api::v1;
 
 use super::env::expand;
-use super::{plan, resources, security};
-use crate::images::Present;
+use super::images::Present;
+use super::{plan, security};
 use crate::observed::labels;
 use crate::pod::{Container, Pod, VolumeMount};
+use crate::resources;
 use crate::signal;
 use crate::volumes::{Mounted, Source, sub_path};
 

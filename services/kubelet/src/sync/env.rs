@@ -5,66 +5,17 @@ use std::sync::Arc;
 
 use serde_json::Value;
 
-use super::fields::{self, Surroundings};
+use crate::downward_api::{self, Surroundings};
+use crate::objects::{Kind, Lookup, data, keys};
 use crate::pod::{Container, EnvSource, FileKeyRef, KeyRef, Pod};
-
-/// The two kinds of objects a variable can come from.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
-pub enum Kind {
-    /// ConfigMap.
-    ConfigMap,
-    /// Secret.
-    Secret,
-}
-
-/// Finds an object of the pod's namespace.
-pub type Lookup<'a> = dyn Fn(Kind, &str) -> Option<Arc<Value>> + Sync + 'a;
 
 /// The text of a file in a volume, by the volume's name and the path in it; nothing if there is no such file.
 pub type Files<'a> = dyn Fn(&str, &str) -> Result<Option<String>, String> + Sync + 'a;
-
-/// The value of one key; a Secret's is decoded.
-pub fn data(kind: Kind, object: &Value, key: &str) -> Option<Vec<u8>> {
-    use base64::Engine as _;
-    let decode = |text: &str| base64::engine::general_purpose::STANDARD.decode(text).ok();
-    match kind {
-        Kind::ConfigMap => match object["data"][key].as_str() {
-            Some(text) => Some(text.as_bytes().to_vec()),
-            None => object["binaryData"][key].as_str().and_then(decode),
-        },
-        Kind::Secret => object["data"][key].as_str().and_then(decode),
-    }
-}
 
 /// The value that a variable can have: binary data of a ConfigMap is for files alone.
 fn text_of(kind: Kind, object: &Value, key: &str) -> Option<String> {
     object["data"].get(key)?;
     data(kind, object, key).map(|value| String::from_utf8_lossy(&value).into_owned())
-}
-
-/// All keys of an object in order.
-pub fn keys(kind: Kind, object: &Value) -> Vec<String> {
-    let fields: &[&str] = if kind == Kind::ConfigMap { &["data", "binaryData"] } else { &["data"] };
-    let mut keys: Vec<String> =
-        fields.iter().filter_map(|f| object[*f].as_object()).flat_map(|m| m.keys().cloned()).collect();
-    keys.sort();
-    keys
-}
-
-impl Kind {
-    fn name(self) -> &'static str {
-        match self {
-            Kind::ConfigMap => "configmap",
-            Kind::Secret => "secret",
-        }
-    }
-
-    fn title(self) -> &'static str {
-        match self {
-            Kind::ConfigMap => "ConfigMap",
-            Kind::Secret => "Secret",
-        }
-    }
 }
 
 /// The environment in order: `envFrom`, then `env`, then the services' variables that nothing overrode.
@@ -140,10 +91,10 @@ fn from_source(
         return from_file(reference, files);
     }
     if let Some(reference) = &source.field_ref {
-        return fields::field(pod, around, &reference.field_path).map(Some);
+        return downward_api::field(pod, around, &reference.field_path).map(Some);
     }
     if let Some(reference) = &source.resource_field_ref {
-        return fields::resource(pod, Some(container), around, reference).map(Some);
+        return downward_api::resource(pod, Some(container), around, reference).map(Some);
     }
     if let Some(reference) = &source.config_map_key_ref {
         return key_of(Kind::ConfigMap, pod, reference, lookup);

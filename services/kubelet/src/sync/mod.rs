@@ -7,11 +7,10 @@ pub mod container;
 pub mod dns;
 pub mod env;
 mod env_file;
-pub mod fields;
+mod images;
 pub mod plan;
 mod prepare;
 pub mod resize;
-pub mod resources;
 pub mod sandbox;
 pub mod security;
 mod start;
@@ -31,14 +30,16 @@ use crate::log_links;
 use crate::observed::{Observed, State};
 use crate::pod::Pod;
 use crate::preemption;
+use crate::probe_results::FailedProbe;
 use crate::probes::{Probes, Wake};
+use crate::resources::Throttling;
 use crate::shared::Shared;
 use crate::status::compute::{self, Failure, Waiting};
+use crate::status::resize::Resize;
 use crate::status::{messages, overlay};
 use crate::volumes::{Mounted, csi};
 use cancel::{Cancel, Error};
 use plan::KillReason;
-use resources::Throttling;
 
 /// Everything that is remembered about one pod between its rounds.
 pub struct PodSync {
@@ -53,7 +54,7 @@ pub struct PodSync {
     failure: Option<Failure>,
     admitted: bool,
     claims: HashMap<String, Arc<Value>>,
-    resize: resize::Resize,
+    resize: Resize,
     end: End,
     cancel: Cancel,
 }
@@ -88,7 +89,7 @@ impl PodSync {
             failure: None,
             admitted: false,
             claims: HashMap::new(),
-            resize: resize::Resize::default(),
+            resize: Resize::default(),
             end,
             cancel: Cancel::default(),
         }
@@ -329,10 +330,10 @@ impl PodSync {
 
     async fn kill(&mut self, pod: &Arc<Pod>, id: &str, name: &str, reason: KillReason) -> Result<(), Error> {
         let message = match reason {
-            KillReason::Probe(plan::FailedProbe::Liveness) => {
+            KillReason::Probe(FailedProbe::Liveness) => {
                 format!("Container {name} failed liveness probe, will be restarted")
             }
-            KillReason::Probe(plan::FailedProbe::Startup) => {
+            KillReason::Probe(FailedProbe::Startup) => {
                 format!("Container {name} failed startup probe, will be restarted")
             }
             KillReason::Changed => format!("Container {name} definition changed, will be restarted"),
@@ -341,8 +342,8 @@ impl PodSync {
             KillReason::Resize => format!("Container {name} resize requires restart"),
         };
         let probe = pod.container(name).and_then(|c| match reason {
-            KillReason::Probe(plan::FailedProbe::Liveness) => c.liveness_probe.as_ref(),
-            KillReason::Probe(plan::FailedProbe::Startup) => c.startup_probe.as_ref(),
+            KillReason::Probe(FailedProbe::Liveness) => c.liveness_probe.as_ref(),
+            KillReason::Probe(FailedProbe::Startup) => c.startup_probe.as_ref(),
             _ => None,
         });
         let grace = probe

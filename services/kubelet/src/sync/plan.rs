@@ -1,31 +1,13 @@
 //! What has to happen for a pod, decided from its specification and what the runtime has. Pure.
 
-use std::collections::{HashMap, HashSet};
+use std::collections::HashSet;
 use std::time::Duration;
 
 use crate::observed::{Instance, Observed, State};
 use crate::pod::{Container, Pod, RestartPolicy};
-use crate::sync::resources::{self, Throttling};
-
-/// Which probe condemned a container.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum FailedProbe {
-    /// The liveness probe.
-    Liveness,
-    /// The startup probe.
-    Startup,
-}
-
-/// What the probes say, by container id.
-#[derive(Clone, Debug, Default)]
-pub struct Health {
-    /// Containers whose startup is complete.
-    pub started: HashSet<String>,
-    /// Containers whose readiness probe succeeds, or that have none.
-    pub ready: HashSet<String>,
-    /// Containers that must be restarted.
-    pub failed: HashMap<String, FailedProbe>,
-}
+use crate::probe_results::{FailedProbe, Health};
+use crate::resources::{self, Throttling};
+use crate::restart_policy::{init_restarts, restarts};
 
 /// Why a running container is stopped.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -278,16 +260,6 @@ fn plan_main<'a>(
 /// The exit code of a process that was killed.
 const KILLED: i32 = 137;
 
-/// Whether a container that ended with `exit_code` is started again: its rules come first, then its own policy, then the
-/// pod's.
-pub fn restarts(pod: &Pod, container: &Container, exit_code: i32) -> bool {
-    restart_rule(container, exit_code).unwrap_or(match pod.spec.restart_policy {
-        RestartPolicy::Always => true,
-        RestartPolicy::OnFailure => exit_code != 0,
-        RestartPolicy::Never => false,
-    })
-}
-
 /// How long a container that is not started again runs before its pod is said to run. `kubectl run --attach` and
 /// `kubectl debug` attach to what runs and read the log of what has ended: one that ends meanwhile would say nothing.
 /// Upstream's kubelet looks once a second.
@@ -303,31 +275,6 @@ pub fn settles_in(pod: &Pod, observed: &Observed, now: i64) -> Option<Duration> 
         SETTLED.checked_sub(age).filter(|left| !left.is_zero())
     };
     running.filter_map(|c| left(c.started_at)).max()
-}
-
-/// As [`restarts`] for an init container that failed: what it does is needed, so any policy but Never tries again.
-pub fn init_restarts(pod: &Pod, container: &Container, exit_code: i32) -> bool {
-    restart_rule(container, exit_code).unwrap_or(pod.spec.restart_policy != RestartPolicy::Never)
-}
-
-/// What the container itself says about its restart (KEP-5307), if anything.
-fn restart_rule(container: &Container, exit_code: i32) -> Option<bool> {
-    let matches = |rule: &crate::pod::RestartRule| {
-        rule.exit_codes.as_ref().is_some_and(|codes| match codes.operator.as_str() {
-            "In" => codes.values.contains(&exit_code),
-            "NotIn" => !codes.values.contains(&exit_code),
-            _ => false,
-        })
-    };
-    if container.restart_policy_rules.iter().any(|rule| rule.action == "Restart" && matches(rule)) {
-        return Some(true);
-    }
-    match container.restart_policy.as_deref() {
-        Some("Always") => Some(true),
-        Some("OnFailure") => Some(exit_code != 0),
-        Some("Never") => Some(false),
-        _ => None,
-    }
 }
 
 /// Whether the API server has been told of an instance of the container.

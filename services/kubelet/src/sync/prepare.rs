@@ -8,10 +8,9 @@ use client::resource::Resource;
 
 use super::PodSync;
 use super::cancel::Error;
-use super::env::Kind;
 use super::users::Users;
 use super::{dns, sandbox};
-use crate::objects;
+use crate::objects::{self, Kind};
 use crate::pod::Pod;
 use crate::status::compute::Failure;
 use crate::volumes::{self, claim, nfs, payload};

@@ -11,15 +11,14 @@ use cri_api::v1;
 use super::cancel::{Cancelled, Error};
 use super::plan::Start;
 use super::users::{self, Users};
-use super::{PodSync, container, env, security};
+use super::{PodSync, container, env, images, security};
 use crate::actions;
 use crate::backoff::now;
-use crate::images;
 use crate::log_links;
+use crate::objects::Kind;
 use crate::observed::{Observed, State};
 use crate::pod::{Container, Pod};
 use crate::status::compute::Waiting;
-use crate::sync::env::Kind;
 use crate::volumes;
 
 /// A hook that never ends must not hold the pod for ever.
@@ -223,7 +222,10 @@ impl PodSync {
             hosts_file: &self.hosts_path(pod),
             message_file: &message_file,
             node: self.shared.node_facts(),
-            security: &self.shared.node_security(),
+            security: &security::NodeSecurity {
+                seccomp_default: self.shared.config.seccomp_default,
+                seccomp_folder: self.shared.root.join("seccomp"),
+            },
             target: start.target.as_deref(),
             recursive_read_only: self.shared.recursive_read_only(),
             sub_paths: &volumes::pod_folder(&self.shared.root, &pod.metadata.uid).join("volume-subpaths"),

@@ -9,7 +9,7 @@ use std::path::Path;
 use super::payload::size_limit;
 use super::{mounts, ownership};
 use crate::pod::{EmptyDir, Pod};
-use crate::sync::resources::{Throttling, pod_limits};
+use crate::resources::{Throttling, pod_limits};
 
 /// The medium of volumes in memory.
 pub const MEMORY: &str = "Memory";

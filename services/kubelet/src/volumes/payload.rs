@@ -7,11 +7,11 @@ use serde_json::Value;
 
 use super::Mounted;
 use super::atomic::{File, Payload, is_safe};
+use crate::downward_api::{self, Surroundings};
+use crate::objects::{Kind, Lookup, data, keys};
 use crate::pod::{
     Container, DownwardVolume, KeyToPath, Pod, ProjectedVolume, TokenProjection, TrustProjection, Volume,
 };
-use crate::sync::env::{Kind, Lookup, data, keys};
-use crate::sync::fields::{self, Surroundings};
 
 const DEFAULT_MODE: u32 = 0o644;
 
@@ -111,8 +111,8 @@ fn downward(
 ) -> Result<(), String> {
     for item in &volume.items {
         let text = match (&item.field_ref, &item.resource_field_ref) {
-            (Some(reference), _) => fields::field(sources.pod, sources.around, &reference.field_path)?,
-            (_, Some(reference)) => fields::resource(sources.pod, None, sources.around, reference)?,
+            (Some(reference), _) => downward_api::field(sources.pod, sources.around, &reference.field_path)?,
+            (_, Some(reference)) => downward_api::resource(sources.pod, None, sources.around, reference)?,
             _ => String::new(),
         };
         let mode = item.mode.or(mode).unwrap_or(DEFAULT_MODE);

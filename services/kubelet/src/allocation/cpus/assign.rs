@@ -6,7 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::machine::{Machine, Place};
-use super::set::CpuSet;
+use crate::cpuset::CpuSet;
 
 /// The policy's options that concern the choice.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::fs;
 use std::path::Path;
 
-use super::set::CpuSet;
+use crate::cpuset::CpuSet;
 
 /// A CPU's place. Cores and caches are named by their first CPU.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]

@@ -6,7 +6,6 @@
 
 pub mod assign;
 pub mod machine;
-pub mod set;
 pub mod shared;
 mod state;
 
@@ -17,11 +16,11 @@ use tokio::sync::watch;
 
 use super::topology::{Hint, Nodes};
 use crate::config::KubeletConfiguration;
-use crate::pod::{Container, Pod, QosClass, amount};
+use crate::cpuset::CpuSet;
+use crate::pod::{Container, Pod, QosClass, guaranteed_cpus};
 use crate::status::compute::Failure;
 use assign::Manner;
 use machine::Machine;
-use set::CpuSet;
 use state::State;
 
 /// The policy that gives CPUs.
@@ -44,16 +43,6 @@ pub struct Cpus {
     file: PathBuf,
     state: Mutex<State>,
     changed: watch::Sender<()>,
-}
-
-/// Whole CPUs that a container is to have for itself: those of a guaranteed pod that asks for whole ones.
-pub fn wanted(pod: &Pod, container: &Container) -> usize {
-    let milli = amount(&container.resources.requests, "cpu").max(amount(&container.resources.limits, "cpu"));
-    // A pod with amounts of its own shares them among its containers as they like.
-    if pod.qos() != QosClass::Guaranteed || pod.spec.resources.is_some() || milli % 1000 != 0 {
-        return 0;
-    }
-    usize::try_from(milli / 1000).unwrap_or(0)
 }
 
 impl Static {
@@ -217,7 +206,7 @@ impl Cpus {
     pub fn hints(&self, pod: &Pod, of: Option<&Container>, reusable: &CpuSet, all: Nodes) -> Option<Vec<Hint>> {
         let policy = self.policy.as_ref()?;
         let count = match of {
-            Some(container) => wanted(pod, container),
+            Some(container) => guaranteed_cpus(pod, container),
             None => whole(pod),
         };
         if count == 0 {
@@ -239,7 +228,7 @@ impl Cpus {
         nodes: Option<Nodes>,
         reusable: &mut CpuSet,
     ) -> Result<(), Failure> {
-        let (Some(policy), count) = (&self.policy, wanted(pod, container)) else { return Ok(()) };
+        let (Some(policy), count) = (&self.policy, guaranteed_cpus(pod, container)) else { return Ok(()) };
         if count == 0 {
             return Ok(());
         }
@@ -287,11 +276,11 @@ impl Cpus {
 fn whole(pod: &Pod) -> usize {
     let (mut sidecars, mut peak) = (0, 0);
     for container in &pod.spec.init_containers {
-        let count = wanted(pod, container);
+        let count = guaranteed_cpus(pod, container);
         peak = peak.max(sidecars + count);
         sidecars += if container.is_sidecar() { count } else { 0 };
     }
-    peak.max(sidecars + pod.spec.containers.iter().map(|c| wanted(pod, c)).sum::<usize>())
+    peak.max(sidecars + pod.spec.containers.iter().map(|c| guaranteed_cpus(pod, c)).sum::<usize>())
 }
 
 /// Whether the state fits the machine and the reservation.

@@ -1,18 +1,18 @@
 //! Tells the runtime where running containers may run whenever that changes. [`due`] decides (pure).
 
 use std::collections::HashMap;
-use std::sync::Arc;
 
 use cri_api::v1;
 use daemon::Shutdown;
 use daemon::backoff::Backoff;
 
-use super::set::CpuSet;
-use crate::shared::Shared;
+use super::Cpus;
+use crate::cpuset::CpuSet;
+use crate::runtime::Cri;
 
 /// Follows the changes until the end.
-pub async fn run(shared: Arc<Shared>, shutdown: Shutdown) {
-    let mut changes = shared.allocation.cpus.changes();
+pub async fn run(cpus: &Cpus, cri: &Cri, shutdown: Shutdown) {
+    let mut changes = cpus.changes();
     let mut told: HashMap<String, CpuSet> = HashMap::new();
     let mut retry = Backoff::default();
     // What runs already may have missed a change while no kubelet ran.
@@ -25,7 +25,7 @@ pub async fn run(shared: Arc<Shared>, shutdown: Shutdown) {
             changed = changes.changed() => if changed.is_err() { return },
             () = pause => {}
         }
-        missed = match tell(&shared, &mut told).await {
+        missed = match tell(cpus, cri, &mut told).await {
             Ok(()) => false,
             Err(error) => {
                 tracing::warn!(%error, "containers not told which CPUs they share");
@@ -38,13 +38,13 @@ pub async fn run(shared: Arc<Shared>, shutdown: Shutdown) {
     }
 }
 
-async fn tell(shared: &Shared, told: &mut HashMap<String, CpuSet>) -> Result<(), String> {
-    let running = shared.cri.running().await?;
+async fn tell(cpus: &Cpus, cri: &Cri, told: &mut HashMap<String, CpuSet>) -> Result<(), String> {
+    let running = cri.running().await?;
     told.retain(|id, _| running.iter().any(|c| c.0 == *id));
-    let allowed = |uid: &str, name: &str| shared.allocation.cpus.allowed(uid, name);
+    let allowed = |uid: &str, name: &str| cpus.allowed(uid, name);
     for (id, set) in due(&running, told, &allowed) {
         let resources = v1::LinuxContainerResources { cpuset_cpus: set.to_string(), ..Default::default() };
-        shared.cri.update(&id, resources).await?;
+        cri.update(&id, resources).await?;
         told.insert(id, set);
     }
     Ok(())

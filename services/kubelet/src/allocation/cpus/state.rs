@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
 
 use super::super::checkpoint::{self, Kept, map};
-use super::set::CpuSet;
+use crate::cpuset::CpuSet;
 
 /// The file's name, in the kubelet's folder.
 pub const FILE: &str = "cpu_manager_state";

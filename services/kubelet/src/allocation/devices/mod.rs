@@ -125,7 +125,7 @@ impl Devices {
     pub fn pod_hints(&self, pod: &Pod, all: Nodes) -> Hints {
         let names: std::collections::BTreeSet<&str> =
             pod.all_containers().flat_map(|c| asked(c).map(|(name, _)| name)).collect();
-        let count = |name: &str| usize::try_from(crate::admission::limit(pod, name) / 1000).unwrap_or(0);
+        let count = |name: &str| usize::try_from(crate::pod::limit(pod, name) / 1000).unwrap_or(0);
         let needs: Vec<(&str, usize)> = names.into_iter().map(|name| (name, count(name))).collect();
         self.hints_for(&pod.metadata.uid, "", &needs, &Reusable::new(), all)
     }

@@ -8,7 +8,7 @@ use super::super::numa;
 use super::Sizes;
 use super::state::{Node, Nodes, Table};
 use crate::config::KubeletConfiguration;
-use crate::node_status::machine::{huge_pages, huge_resource};
+use crate::machine_info::{huge_pages, huge_resource};
 use crate::pod::amount;
 
 /// Reads what each node under `system` (`/sys/devices/system`) has: all memory, and of it the huge pages.

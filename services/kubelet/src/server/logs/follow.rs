@@ -13,7 +13,7 @@ use tokio::io::unix::AsyncFd;
 use tokio::sync::mpsc;
 
 use super::Options;
-use super::line::{Filter, Formatter, tail_start};
+use crate::log_format::{Filter, Formatter, tail_start};
 use crate::observed::State;
 use crate::shared::Shared;
 

@@ -1,7 +1,6 @@
 //! Container logs over HTTP.
 
 mod follow;
-pub mod line;
 
 use std::sync::Arc;
 
@@ -12,9 +11,9 @@ use serde::Deserialize;
 use tokio_stream::wrappers::ReceiverStream;
 
 use super::{Refusal, find_pod};
+use crate::log_format::Filter;
 use crate::observed::{Instance, State as Life};
 use crate::shared::Shared;
-use line::Filter;
 
 /// The query of a log request, with the API's names.
 #[derive(Clone, Debug, Default, Deserialize)]

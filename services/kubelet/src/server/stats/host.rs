@@ -7,7 +7,7 @@ use std::path::Path;
 use nix::sys::statvfs::statvfs;
 
 use super::Interface;
-use crate::node_status::machine::available_memory;
+use crate::machine_info::available_memory;
 
 /// A file system.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]

@@ -1,6 +1,8 @@
 //! The form of an image's name: `[HOST[:PORT]/]PATH[:TAG][@ALGORITHM:HEX]`, in the grammar that registries agree on (the OCI
 //! distribution specification, and what runtimes refuse beyond it). Pure.
 
+/// The registry that names without one mean.
+pub const DEFAULT_REGISTRY: &str = "docker.io";
 const LONGEST_NAME: usize = 255;
 const LONGEST_TAG: usize = 128;
 
@@ -85,6 +87,35 @@ fn is_digest(digest: &str) -> bool {
         part.starts_with(|c: char| c.is_ascii_alphabetic()) && part.bytes().all(|b| b.is_ascii_alphanumeric())
     });
     named && hex.len() >= 32 && hex.bytes().all(|b| b.is_ascii_hexdigit())
+}
+
+/// The image's registry and path, with the registry that is meant.
+pub fn normal(image: &str) -> String {
+    let name = image.split('@').next().unwrap_or_default();
+    // A colon behind the last slash begins the tag; before it, a port.
+    let name = match name.rsplit_once('/') {
+        Some((path, last)) => format!("{path}/{}", last.split(':').next().unwrap_or_default()),
+        None => name.split(':').next().unwrap_or_default().to_owned(),
+    };
+    match name.split_once('/') {
+        Some((first, _)) if first.contains(['.', ':']) || first == "localhost" => name,
+        Some(_) => format!("{DEFAULT_REGISTRY}/{name}"),
+        None => format!("{DEFAULT_REGISTRY}/library/{name}"),
+    }
+}
+
+/// Checks a pattern of the list of images that are free for all.
+///
+/// # Errors
+/// What is wrong with it.
+pub fn check_pattern(pattern: &str) -> Result<(), String> {
+    match pattern.strip_suffix("/*") {
+        Some("") => Err("needs a registry's name".into()),
+        Some(rest) if !rest.contains('*') => Ok(()),
+        None if !pattern.contains('*') && !pattern.is_empty() && normal(pattern) == pattern => Ok(()),
+        None if !pattern.contains('*') => Err("must be an image's full name without tag or digest".into()),
+        _ => Err("only /* at the end may stand for more".into()),
+    }
 }
 
 #[cfg(test)]

@@ -16,9 +16,9 @@ use tokio_stream::wrappers::UnixListenerStream;
 use tonic::transport::Server;
 use tonic::{Request, Response, Status};
 
-use super::cpus::set::CpuSet;
-use super::devices::pool::Pool;
-use super::memory::Block;
+use crate::allocation::devices::pool::Pool;
+use crate::allocation::memory::Block;
+use crate::cpuset::CpuSet;
 use crate::pod::Pod;
 use crate::shared::Shared;
 
@@ -162,8 +162,8 @@ impl PodResourcesLister for Service {
 
 #[cfg(test)]
 mod tests {
-    use super::super::devices::pool::{Device, Held, Resource};
     use super::*;
+    use crate::allocation::devices::pool::{Device, Held, Resource};
     use serde_json::json;
 
     #[test]

@@ -6,7 +6,7 @@ use std::path::Path;
 use nix::sys::statvfs::statvfs;
 
 use crate::config::KubeletConfiguration;
-use crate::eviction::thresholds::{self, Signal};
+use crate::config::thresholds::{self, Signal};
 use crate::pod::Map;
 
 /// Facts that do not change while the kubelet runs.
@@ -179,6 +179,29 @@ fn tasks(loadavg: &str) -> Option<u64> {
 fn os_image(os_release: &str) -> String {
     let name = os_release.lines().find_map(|l| l.strip_prefix("PRETTY_NAME="));
     name.map_or_else(|| "Linux".to_owned(), |n| n.trim_matches('"').to_owned())
+}
+
+pub fn architecture() -> &'static str {
+    match std::env::consts::ARCH {
+        "x86_64" => "amd64",
+        "aarch64" => "arm64",
+        other => other,
+    }
+}
+
+/// The labels that a kubelet gives its node, with those of the flag.
+pub fn own_labels(name: &str, flags: &[String]) -> serde_json::Map<String, serde_json::Value> {
+    let mut all = serde_json::Map::new();
+    for prefix in ["kubernetes.io", "beta.kubernetes.io"] {
+        all.insert(format!("{prefix}/os"), "linux".into());
+        all.insert(format!("{prefix}/arch"), architecture().into());
+    }
+    all.insert("kubernetes.io/hostname".into(), name.into());
+    for label in flags {
+        let (key, value) = label.split_once('=').unwrap_or((label, ""));
+        all.insert(key.to_owned(), value.into());
+    }
+    all
 }
 
 #[cfg(test)]

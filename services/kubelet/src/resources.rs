@@ -4,10 +4,9 @@ use std::collections::HashMap;
 
 use cri_api::v1;
 
-use crate::allocation::cpus;
 use crate::config::KubeletConfiguration;
 use crate::observed::{Amounts, Instance};
-use crate::pod::{Container, Pod, QosClass, amount};
+use crate::pod::{Container, Pod, QosClass, amount, guaranteed_cpus};
 
 const PERIOD: i64 = 100_000;
 const MIN_SHARES: i64 = 2;
@@ -48,7 +47,7 @@ pub fn oom_score_adj(pod: &Pod, container: &Container, node_memory: i128) -> i64
 /// What a pod as a whole asks for beyond its containers, by container, in bytes (KEP-2837).
 fn unclaimed_memory(pod: &Pod) -> i128 {
     let whole = pod.spec.resources.as_ref().map_or(0, |r| amount(&r.requests, "memory"));
-    let claimed = crate::admission::request_of_containers(pod, "memory");
+    let claimed = crate::pod::request_of_containers(pod, "memory");
     let containers = i128::try_from(pod.all_containers().count()).unwrap_or(1).max(1);
     (whole - claimed).max(0) / 1000 / containers
 }
@@ -78,7 +77,7 @@ impl Throttling {
     }
 
     fn spares(self, pod: &Pod, container: &Container) -> bool {
-        !self.enabled || (self.spares_exclusive && cpus::wanted(pod, container) > 0)
+        !self.enabled || (self.spares_exclusive && guaranteed_cpus(pod, container) > 0)
     }
 }
 
@@ -187,10 +186,10 @@ pub fn pod_limits(pod: &Pod, throttling: Throttling) -> PodLimits {
     let all = |resource: &str| {
         let whole = pod.spec.resources.as_ref().map_or(0, |r| amount(&r.limits, resource));
         let unlimited = pod.all_containers().any(|c| amount(&c.resources.limits, resource) == 0);
-        (whole > 0 || !unlimited).then(|| crate::admission::limit(pod, resource))
+        (whole > 0 || !unlimited).then(|| crate::pod::limit(pod, resource))
     };
     PodLimits {
-        shares: shares(crate::admission::request(pod, "cpu")),
+        shares: shares(crate::pod::request(pod, "cpu")),
         quota: all("cpu").filter(|_| throttled).map(quota),
         memory: all("memory").and_then(|m| i64::try_from(m / 1000).ok()),
     }

@@ -4,7 +4,7 @@ use apimachinery::strconv::quote;
 use serde_json::Value;
 
 use crate::pod::{Container, Map, Pod, ResourceFieldRef, amount};
-use crate::sync::resources::limit;
+use crate::resources::limit;
 
 /// What a field can refer to beside the pod itself.
 #[derive(Clone, Debug, Default)]
