@@ -1,40 +1,40 @@
-//! Whether a pod that is bound to this node can really run here, decided once before anything of it is made. Pure.
+//! Pod admission: decides once, before anything is created, whether a bound pod can run on this node. Pure.
 //!
-//! The scheduler decided the same from what it knew; pods with a preset node and pods of the node itself meet these
-//! rules only here. Order, reasons and messages are those of upstream's admit handlers: users and controllers know
-//! them. What containers have for themselves is given out afterwards (`allocation`), so that a pod that cannot run
-//! takes nothing.
+//! These checks repeat the scheduler's, which static pods and pods with a preset `nodeName` bypass. Order, reasons and
+//! messages match upstream's admit handlers because users and controllers depend on them. Exclusive resources are
+//! allocated afterwards (`allocation`), so a rejected pod holds none.
 
 use std::collections::BTreeSet;
 
 use crate::machine_info::Pressure;
 use crate::pod::{Container, Map, NodeSelectorTerm, Pod, QosClass, Requirement, Toleration, amount, request};
-use crate::status::compute::Failure;
+use crate::status::compute::PodFailure;
 
-/// What the rules look at beside the pod.
+/// The Node object is not available to check a pod against.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum NodeError {
+    #[error("node {name:?} is not known yet")]
+    NotSynced { name: String },
+}
+
+/// The node state that admission checks a pod against.
 #[derive(Clone, Debug, Default)]
 pub struct Node {
-    /// The node's name.
     pub name: String,
-    /// Its labels.
     pub labels: Map,
     /// Taints as key, value and effect.
     pub taints: Vec<(String, String, String)>,
-    /// What pods may use.
     pub allocatable: Map,
-    /// Sysctls beyond the safe ones, `*` at the end for all below.
+    /// `allowedUnsafeSysctls`; a trailing `*` matches any suffix.
     pub unsafe_sysctls: Vec<String>,
-    /// Whether the kernel has AppArmor.
     pub apparmor: bool,
-    /// Whether the runtime lacks `supplementalGroupsPolicy: Strict`.
-    pub merges_groups: bool,
-    /// What runs short.
+    /// True if the runtime does not support `supplementalGroupsPolicy: Strict`.
+    pub lacks_strict_groups: bool,
     pub pressure: Pressure,
-    /// Whether the machine is being switched off.
     pub shutting_down: bool,
 }
 
-/// Sysctls that have effect in the pod alone.
+/// Namespaced sysctls that cannot affect other pods.
 const SAFE_SYSCTLS: &[&str] = &[
     "kernel.shm_rmid_forced",
     "net.ipv4.ip_local_port_range",
@@ -50,17 +50,14 @@ const SAFE_SYSCTLS: &[&str] = &[
     "net.ipv4.tcp_wmem",
 ];
 
-/// Judges `pod` beside the `others` that are on the node.
-///
-/// # Errors
-/// Why the pod fails.
-pub fn admit(pod: &Pod, others: &[&Pod], node: &Node) -> Result<(), Failure> {
+/// Checks whether `pod` can run alongside `others`, and returns the first reason to reject it.
+pub fn admit(pod: &Pod, others: &[&Pod], node: &Node) -> Result<(), PodFailure> {
     pressure(pod, node)?;
     sysctls(pod, node)?;
     operating_system(pod)?;
     groups_policy(pod, node)?;
     if pod.is_critical() {
-        // It gets its resources from others, so a lack of them never hides another reason.
+        // Critical pods can preempt others, so insufficient resources must not mask another reason.
         placement(pod, others, node)?;
         resources(pod, others, node)?;
     } else {
@@ -74,22 +71,22 @@ pub fn admit(pod: &Pod, others: &[&Pod], node: &Node) -> Result<(), Failure> {
     Ok(())
 }
 
-fn rejected(reason: impl Into<String>, message: impl std::fmt::Display) -> Failure {
-    Failure { reason: reason.into(), message: format!("Pod was rejected: {message}"), disruption: false }
+fn rejected(reason: impl Into<String>, message: impl std::fmt::Display) -> PodFailure {
+    PodFailure { reason: reason.into(), message: format!("Pod was rejected: {message}"), disruption: false }
 }
 
-/// A node that runs short takes critical pods; with memory alone short, also those that asked for some or put up with
-/// it.
-fn pressure(pod: &Pod, node: &Node) -> Result<(), Failure> {
+/// Under pressure only critical pods are admitted. Under memory pressure alone, so are pods that are not BestEffort or
+/// that tolerate the taint.
+fn pressure(pod: &Pod, node: &Node) -> Result<(), PodFailure> {
     let low = node.pressure;
     if pod.is_critical() || !(low.memory || low.disk || low.pid) {
         return Ok(());
     }
-    let patient = || {
+    let tolerates_pressure = || {
         let taint = "node.kubernetes.io/memory-pressure";
         pod.spec.tolerations.iter().any(|t| tolerates(t, taint, "", "NoSchedule"))
     };
-    if !low.disk && !low.pid && (pod.qos() != QosClass::BestEffort || patient()) {
+    if !low.disk && !low.pid && (pod.qos() != QosClass::BestEffort || tolerates_pressure()) {
         return Ok(());
     }
     let names = [(low.memory, "MemoryPressure"), (low.disk, "DiskPressure"), (low.pid, "PIDPressure")];
@@ -97,15 +94,15 @@ fn pressure(pod: &Pod, node: &Node) -> Result<(), Failure> {
     Err(rejected("Evicted", format_args!("The node had condition: [{}]. ", names.join(" "))))
 }
 
-fn predicate(name: &str, description: &str) -> Failure {
+fn predicate(name: &str, description: &str) -> PodFailure {
     rejected(name, format_args!("Predicate {name} failed: {description}"))
 }
 
 // ---- sysctls --------------------------------------------------------------------------------------------------------
 
-fn sysctls(pod: &Pod, node: &Node) -> Result<(), Failure> {
+fn sysctls(pod: &Pod, node: &Node) -> Result<(), PodFailure> {
     for sysctl in &pod.spec.security_context.sysctls {
-        let name = dotted(&sysctl.name);
+        let name = normalize_sysctl(&sysctl.name);
         let allowed = node.unsafe_sysctls.iter().any(|pattern| match pattern.strip_suffix('*') {
             Some(prefix) => name.starts_with(prefix),
             None => name == *pattern,
@@ -125,9 +122,9 @@ fn sysctls(pod: &Pod, node: &Node) -> Result<(), Failure> {
     Ok(())
 }
 
-/// A sysctl's name with dots between its parts. Where the first separator is a slash, dots belong to names of
-/// interfaces (sysctl(8)).
-pub fn dotted(name: &str) -> String {
+/// Converts a sysctl name to dotted form. If the first separator is a slash, dots are part of interface names
+/// (sysctl(8)).
+pub fn normalize_sysctl(name: &str) -> String {
     match name.find(['.', '/']) {
         Some(first) if name[first..].starts_with('/') => {
             let swapped = |c| match c {
@@ -145,12 +142,12 @@ fn is_ipc(name: &str) -> bool {
     name == "kernel.sem" || ["kernel.shm", "kernel.msg", "fs.mqueue."].iter().any(|prefix| name.starts_with(prefix))
 }
 
-// ---- what the pod is made for --------------------------------------------------------------------------------------
+// ---- OS and runtime features ----------------------------------------------------------------------------------------
 
 const OS_LABEL: &str = "kubernetes.io/os";
 const OS: &str = "linux";
 
-fn operating_system(pod: &Pod) -> Result<(), Failure> {
+fn operating_system(pod: &Pod) -> Result<(), PodFailure> {
     if pod.metadata.labels.get(OS_LABEL).is_some_and(|os| os != OS) {
         let message = "Failed to admit pod as the `kubernetes.io/os` label doesn't match node label";
         return Err(rejected("PodOSSelectorNodeLabelDoesNotMatch", message));
@@ -162,8 +159,8 @@ fn operating_system(pod: &Pod) -> Result<(), Failure> {
     Ok(())
 }
 
-fn groups_policy(pod: &Pod, node: &Node) -> Result<(), Failure> {
-    if node.merges_groups && pod.spec.security_context.supplemental_groups_policy.as_deref() == Some("Strict") {
+fn groups_policy(pod: &Pod, node: &Node) -> Result<(), PodFailure> {
+    if node.lacks_strict_groups && pod.spec.security_context.supplemental_groups_policy.as_deref() == Some("Strict") {
         let message = "SupplementalGroupsPolicy=Strict is not supported in this node";
         return Err(rejected("SupplementalGroupsPolicyNotSupported", message));
     }
@@ -172,40 +169,39 @@ fn groups_policy(pod: &Pod, node: &Node) -> Result<(), Failure> {
 
 // ---- resources ------------------------------------------------------------------------------------------------------
 
-/// Every resource that a pod asks for, in the order in which a lack of them is told.
+/// Lists the requested resources in the order in which shortages are reported.
 fn requested(pod: &Pod) -> Vec<&str> {
     const FIRST: [&str; 3] = ["cpu", "memory", "ephemeral-storage"];
     let whole = pod.spec.resources.iter();
-    let all = whole.chain(pod.all_containers().map(|c| &c.resources)).flat_map(|r| r.requests.keys());
+    let all = whole.chain(pod.init_and_main_containers().map(|c| &c.resources)).flat_map(|r| r.requests.keys());
     let all: BTreeSet<&str> = all.map(String::as_str).collect();
     let mut ordered: Vec<&str> = all.into_iter().collect();
     ordered.sort_by_key(|name| FIRST.iter().position(|first| first == name).unwrap_or(FIRST.len()));
     ordered
 }
 
-/// Whether a resource is one that nodes or clusters add to Kubernetes' own.
 fn is_extended(resource: &str) -> bool {
     resource.contains('/') && !resource.contains("kubernetes.io/")
 }
 
-/// A resource of which the node has too little: amounts in thousandths.
+/// A request that does not fit the node. Amounts are in milli-units.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Lack {
+pub struct InsufficientResource {
     resource: String,
     requested: i128,
     used: i128,
     capacity: i128,
 }
 
-impl Lack {
-    /// The resource, and how much of it would have to be given back.
+impl InsufficientResource {
+    /// Returns the resource name and the amount that would have to be freed.
     pub fn missing(&self) -> (String, i128) {
         (self.resource.clone(), self.used + self.requested - self.capacity)
     }
 
-    fn failure(&self) -> Failure {
-        let Lack { resource, requested, used, capacity } = self;
-        // Upstream counts CPU in thousandths and everything else in units.
+    fn failure(&self) -> PodFailure {
+        let InsufficientResource { resource, requested, used, capacity } = self;
+        // Upstream reports CPU in millicores and everything else in whole units.
         let unit = if resource == "cpu" { 1 } else { 1000 };
         let (requested, used, capacity) = (requested / unit, used / unit, capacity / unit);
         let message = format!(
@@ -215,46 +211,43 @@ impl Lack {
     }
 }
 
-/// What the node lacks of what the pod asks for beside the others.
-pub fn lacks(pod: &Pod, others: &[&Pod], node: &Node) -> Vec<Lack> {
+/// Lists the pod's requests that do not fit alongside `others`.
+pub fn insufficient_resources(pod: &Pod, others: &[&Pod], node: &Node) -> Vec<InsufficientResource> {
     let count = i128::try_from(others.len()).unwrap_or(i128::MAX / 1000) * 1000;
-    let mut all = vec![Lack {
+    let mut all = vec![InsufficientResource {
         resource: "pods".into(),
         requested: 1000,
         used: count,
         capacity: amount(&node.allocatable, "pods"),
     }];
-    // An extended resource that the node does not have may be the cluster's: that was the scheduler's business.
+    // An extended resource unknown to the node may be cluster-level, which the scheduler accounts for.
     let counts = |resource: &&str| !is_extended(resource) || node.allocatable.contains_key(*resource);
     for resource in requested(pod).into_iter().filter(counts) {
-        all.push(Lack {
+        all.push(InsufficientResource {
             resource: resource.to_owned(),
             requested: request(pod, resource),
             used: others.iter().map(|p| request(p, resource)).sum(),
             capacity: amount(&node.allocatable, resource),
         });
     }
-    all.retain(|lack| lack.requested > 0 && lack.missing().1 > 0);
+    all.retain(|shortage| shortage.requested > 0 && shortage.missing().1 > 0);
     all
 }
 
-/// Whether the node has what the pod asks for beside the others.
-///
-/// # Errors
-/// What it lacks.
-pub fn resources(pod: &Pod, others: &[&Pod], node: &Node) -> Result<(), Failure> {
-    lacks(pod, others, node).first().map_or(Ok(()), |lack| Err(lack.failure()))
+/// Rejects the pod if its requests do not fit alongside `others`.
+pub fn resources(pod: &Pod, others: &[&Pod], node: &Node) -> Result<(), PodFailure> {
+    insufficient_resources(pod, others, node).first().map_or(Ok(()), |shortage| Err(shortage.failure()))
 }
 
 // ---- selectors, ports, taints ---------------------------------------------------------------------------------------
 
-fn placement(pod: &Pod, others: &[&Pod], node: &Node) -> Result<(), Failure> {
+fn placement(pod: &Pod, others: &[&Pod], node: &Node) -> Result<(), PodFailure> {
     selectors(pod, node)?;
     ports(pod, others)?;
     taints(pod, node)
 }
 
-fn selectors(pod: &Pod, node: &Node) -> Result<(), Failure> {
+fn selectors(pod: &Pod, node: &Node) -> Result<(), PodFailure> {
     let simple = pod.spec.node_selector.iter().all(|(key, value)| node.labels.get(key) == Some(value));
     let required = pod.spec.affinity.node_affinity.required_during_scheduling_ignored_during_execution.as_ref();
     let terms = required.is_none_or(|r| r.node_selector_terms.iter().any(|term| term_matches(term, node)));
@@ -267,15 +260,14 @@ fn selectors(pod: &Pod, node: &Node) -> Result<(), Failure> {
 
 /// A term without requirements matches nothing.
 pub fn term_matches(term: &NodeSelectorTerm, node: &Node) -> bool {
-    let label = |r: &Requirement| holds(r, node.labels.get(&r.key).map(String::as_str));
-    let field = |r: &Requirement| r.key == "metadata.name" && holds(r, Some(&node.name));
+    let label = |r: &Requirement| requirement_matches(r, node.labels.get(&r.key).map(String::as_str));
+    let field = |r: &Requirement| r.key == "metadata.name" && requirement_matches(r, Some(&node.name));
     !(term.match_expressions.is_empty() && term.match_fields.is_empty())
         && term.match_expressions.iter().all(label)
         && term.match_fields.iter().all(field)
 }
 
-/// Whether a label's value meets a requirement.
-pub fn holds(requirement: &Requirement, value: Option<&str>) -> bool {
+pub fn requirement_matches(requirement: &Requirement, value: Option<&str>) -> bool {
     let listed = value.is_some_and(|v| requirement.values.iter().any(|w| w == v));
     let number = |text: &str| text.parse::<i64>().ok();
     let bound = requirement.values.first().and_then(|text| number(text));
@@ -290,19 +282,19 @@ pub fn holds(requirement: &Requirement, value: Option<&str>) -> bool {
     }
 }
 
-/// Ports of the node that a pod takes: address, protocol, number.
+/// Lists the pod's host ports as (IP, protocol, port).
 fn host_ports(pod: &Pod) -> impl Iterator<Item = (&str, &str, i32)> + '_ {
-    // With the host's network a port is the host's; the API server writes that down, a static pod's file need not.
+    // With hostNetwork, hostPort defaults to containerPort. Static pods may not have been defaulted.
     let number =
         |p: &crate::pod::Port| if p.host_port == 0 && pod.spec.host_network { p.container_port } else { p.host_port };
-    let ports = pod.lasting_containers().flat_map(|c| &c.ports).map(move |p| (p, number(p)));
+    let ports = pod.long_running_containers().flat_map(|c| &c.ports).map(move |p| (p, number(p)));
     ports.filter(|(_, number)| *number > 0).map(|(p, number)| {
         let ip = if p.host_ip.is_empty() { "0.0.0.0" } else { p.host_ip.as_str() };
         (ip, if p.protocol.is_empty() { "TCP" } else { p.protocol.as_str() }, number)
     })
 }
 
-fn ports(pod: &Pod, others: &[&Pod]) -> Result<(), Failure> {
+fn ports(pod: &Pod, others: &[&Pod]) -> Result<(), PodFailure> {
     for (ip, protocol, port) in host_ports(pod) {
         let clash = others.iter().flat_map(|p| host_ports(p)).any(|(other, kind, number)| {
             number == port && kind == protocol && (other == ip || other == "0.0.0.0" || ip == "0.0.0.0")
@@ -314,8 +306,8 @@ fn ports(pod: &Pod, others: &[&Pod]) -> Result<(), Failure> {
     Ok(())
 }
 
-/// Only taints that would end the pod at once count here; static pods run whatever the taints.
-fn taints(pod: &Pod, node: &Node) -> Result<(), Failure> {
+/// Checks `NoExecute` taints only. Static pods are exempt.
+fn taints(pod: &Pod, node: &Node) -> Result<(), PodFailure> {
     let refused = |(key, value, effect): &(String, String, String)| {
         effect == "NoExecute" && !pod.spec.tolerations.iter().any(|t| tolerates(t, key, value, effect))
     };
@@ -335,12 +327,12 @@ fn tolerates(toleration: &Toleration, key: &str, value: &str, effect: &str) -> b
         }
 }
 
-fn apparmor(pod: &Pod, node: &Node) -> Result<(), Failure> {
+fn apparmor(pod: &Pod, node: &Node) -> Result<(), PodFailure> {
     let of_pod = pod.spec.security_context.app_armor_profile.as_ref();
     let confined = |c: &Container| {
         c.security_context.app_armor_profile.as_ref().or(of_pod).is_some_and(|profile| profile.kind != "Unconfined")
     };
-    if !node.apparmor && pod.every_container().any(confined) {
+    if !node.apparmor && pod.all_containers().any(confined) {
         return Err(rejected("AppArmor", "Cannot enforce AppArmor: AppArmor is not enabled on the host"));
     }
     Ok(())

@@ -21,7 +21,7 @@ fn node() -> Node {
     }
 }
 
-/// The reason of the rejection, or `ok`.
+/// Returns the rejection reason, or `ok`.
 fn verdict(spec: Value, others: &[Pod]) -> String {
     let others: Vec<&Pod> = others.iter().collect();
     let mut node = node();
@@ -126,7 +126,7 @@ fn sysctls_need_permission() {
 }
 
 #[test]
-fn a_node_that_runs_short_takes_only_what_it_must() {
+fn node_pressure_restricts_admission() {
     let judge = |pressure: Pressure, spec: Value| {
         let mut node = Node { pressure, ..node() };
         node.taints.clear();
@@ -143,8 +143,8 @@ fn a_node_that_runs_short_takes_only_what_it_must() {
 }
 
 #[test]
-fn the_first_reason_is_upstreams_and_has_its_words() {
-    let node = Node { merges_groups: true, ..node() };
+fn rejection_order_and_messages_match_upstream() {
+    let node = Node { lacks_strict_groups: true, ..node() };
     let judge = |labels: Value, spec: Value| {
         let pod = Pod::from_value(&json!({"metadata": {"labels": labels}, "spec": spec})).unwrap();
         admit(&pod, &[], &node).map_or_else(|f| format!("{}: {}", f.reason, f.message), |()| "ok".into())
@@ -211,6 +211,6 @@ fn interfaces_keep_their_dots_in_sysctls() {
     let table =
         [("a.b/c", "a.b/c"), ("net/ipv4/conf/eth0.5/forwarding", "net.ipv4.conf.eth0/5.forwarding"), ("a", "a")];
     for (name, wanted) in table {
-        assert_eq!(dotted(name), wanted);
+        assert_eq!(normalize_sysctl(name), wanted);
     }
 }

@@ -1,19 +1,21 @@
-//! A set of CPUs, written as the kernel does: `0-3,8`.
+//! CPU sets in the kernel's list format: `0-3,8`.
 
 use std::collections::BTreeSet;
 use std::fmt;
 
-/// A set of CPUs.
+/// A malformed CPU list.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum CpuSetError {
+    #[error("{text:?} is not a list of CPUs such as 0-3,8")]
+    Syntax { text: String },
+}
+
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct CpuSet(pub BTreeSet<usize>);
 
 impl CpuSet {
-    /// Reads a list of numbers and ranges.
-    ///
-    /// # Errors
-    /// It is not one.
-    pub fn parse(text: &str) -> Result<Self, String> {
-        let wrong = || format!("{text:?} is not a list of CPUs such as 0-3,8");
+    pub fn parse(text: &str) -> Result<Self, CpuSetError> {
+        let wrong = || CpuSetError::Syntax { text: text.to_owned() };
         let mut set = BTreeSet::new();
         for part in text.trim().split(',').filter(|_| !text.trim().is_empty()) {
             let (first, last) = part.split_once('-').unwrap_or((part, part));
@@ -27,28 +29,23 @@ impl CpuSet {
         Ok(CpuSet(set))
     }
 
-    /// How many.
     pub fn len(&self) -> usize {
         self.0.len()
     }
 
-    /// Whether there are none.
     pub fn is_empty(&self) -> bool {
         self.0.is_empty()
     }
 
-    /// Those in either.
-    pub fn with(&self, other: &CpuSet) -> CpuSet {
+    pub fn union(&self, other: &CpuSet) -> CpuSet {
         CpuSet(self.0.union(&other.0).copied().collect())
     }
 
-    /// Those that are not in the other.
-    pub fn without(&self, other: &CpuSet) -> CpuSet {
+    pub fn difference(&self, other: &CpuSet) -> CpuSet {
         CpuSet(self.0.difference(&other.0).copied().collect())
     }
 
-    /// Those for which it holds.
-    pub fn only(&self, holds: impl Fn(usize) -> bool) -> CpuSet {
+    pub fn filter(&self, holds: impl Fn(usize) -> bool) -> CpuSet {
         self.0.iter().copied().filter(|cpu| holds(*cpu)).collect()
     }
 }

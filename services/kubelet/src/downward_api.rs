@@ -1,4 +1,4 @@
-//! The downward API: fields and resource amounts of a pod as text. Pure.
+//! The downward API: resolves pod fields and resources to strings. Pure.
 
 use apimachinery::strconv::quote;
 use serde_json::Value;
@@ -6,24 +6,28 @@ use serde_json::Value;
 use crate::pod::{Container, Map, Pod, ResourceFieldRef, amount};
 use crate::resources::limit;
 
-/// What a field can refer to beside the pod itself.
+/// A downward API reference that cannot be resolved.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum FieldError {
+    #[error("unsupported fieldPath: {path}")]
+    UnsupportedPath { path: String },
+    #[error("container {container_name} not found")]
+    UnknownContainer { container_name: String },
+    #[error("unsupported resource: {resource}")]
+    UnsupportedResource { resource: String },
+}
+
+/// Values exposed by the downward API that are not in the pod spec.
 #[derive(Clone, Debug, Default)]
-pub struct Surroundings {
-    /// The node's name.
+pub struct DownwardContext {
     pub node_name: String,
-    /// The node's addresses.
     pub host_ips: Vec<String>,
-    /// The pod's addresses.
     pub pod_ips: Vec<String>,
-    /// The node's allocatable amounts, which stand in for missing limits.
+    /// Node allocatable, the default for missing limits.
     pub allocatable: Map,
 }
 
-/// Evaluates a `fieldRef`.
-///
-/// # Errors
-/// The path is not one the API defines.
-pub fn field(pod: &Pod, around: &Surroundings, path: &str) -> Result<String, String> {
+pub fn field(pod: &Pod, context: &DownwardContext, path: &str) -> Result<String, FieldError> {
     let metadata = &pod.metadata;
     if let Some((map, key)) = subscript(path) {
         let map = match map {
@@ -40,21 +44,21 @@ pub fn field(pod: &Pod, around: &Surroundings, path: &str) -> Result<String, Str
         "metadata.uid" => metadata.uid.clone(),
         "metadata.labels" => format_map(&metadata.labels),
         "metadata.annotations" => format_map(&metadata.annotations),
-        "spec.nodeName" => around.node_name.clone(),
+        "spec.nodeName" => context.node_name.clone(),
         "spec.serviceAccountName" => pod.spec.service_account_name.clone(),
-        "status.hostIP" => first(&around.host_ips),
-        "status.hostIPs" => around.host_ips.join(","),
-        "status.podIP" => first(&around.pod_ips),
-        "status.podIPs" => around.pod_ips.join(","),
+        "status.hostIP" => first(&context.host_ips),
+        "status.hostIPs" => context.host_ips.join(","),
+        "status.podIP" => first(&context.pod_ips),
+        "status.podIPs" => context.pod_ips.join(","),
         _ => return Err(unsupported(path)),
     })
 }
 
-fn unsupported(path: &str) -> String {
-    format!("unsupported fieldPath: {path}")
+fn unsupported(path: &str) -> FieldError {
+    FieldError::UnsupportedPath { path: path.to_owned() }
 }
 
-/// `metadata.labels['key']` into its two parts.
+/// Splits `metadata.labels['key']` into field and key.
 fn subscript(path: &str) -> Option<(&str, &str)> {
     let (map, rest) = path.split_once("['")?;
     Some((map, rest.strip_suffix("']")?))
@@ -65,27 +69,26 @@ fn format_map(map: &Map) -> String {
     map.iter().map(|(key, value)| format!("{key}={}", quote(value))).collect::<Vec<_>>().join("\n")
 }
 
-/// Evaluates a `resourceFieldRef`.
-///
-/// # Errors
-/// No such container or resource.
 pub fn resource(
     pod: &Pod,
     own: Option<&Container>,
-    around: &Surroundings,
+    context: &DownwardContext,
     reference: &ResourceFieldRef,
-) -> Result<String, String> {
+) -> Result<String, FieldError> {
     let container = if reference.container_name.is_empty() { own } else { pod.container(&reference.container_name) };
-    let container = container.ok_or_else(|| format!("container {} not found", reference.container_name))?;
-    let (kind, name) =
-        reference.resource.split_once('.').ok_or_else(|| format!("unsupported resource: {}", reference.resource))?;
+    let container =
+        container.ok_or_else(|| FieldError::UnknownContainer { container_name: reference.container_name.clone() })?;
+    let (kind, name) = reference
+        .resource
+        .split_once('.')
+        .ok_or_else(|| FieldError::UnsupportedResource { resource: reference.resource.clone() })?;
     let amount = match kind {
         "limits" => match limit(pod, container, name) {
-            0 if matches!(name, "cpu" | "memory" | "ephemeral-storage") => amount(&around.allocatable, name),
+            0 if matches!(name, "cpu" | "memory" | "ephemeral-storage") => amount(&context.allocatable, name),
             limit => limit,
         },
         "requests" => amount(&container.resources.requests, name),
-        _ => return Err(format!("unsupported resource: {}", reference.resource)),
+        _ => return Err(FieldError::UnsupportedResource { resource: reference.resource.clone() }),
     };
     let divisor = match &reference.divisor {
         Value::String(text) => apimachinery::quantity::Quantity::parse(text).map_or(0, |q| q.milli()),
@@ -111,8 +114,8 @@ mod tests {
 
     #[test]
     fn fields_are_text() {
-        let around = Surroundings { pod_ips: vec!["1.2.3.4".into(), "::1".into()], ..Surroundings::default() };
-        let get = |path: &str| field(&pod(), &around, path);
+        let context = DownwardContext { pod_ips: vec!["1.2.3.4".into(), "::1".into()], ..DownwardContext::default() };
+        let get = |path: &str| field(&pod(), &context, path);
         assert_eq!(get("metadata.name").unwrap(), "p");
         assert_eq!(get("metadata.annotations['k/l']").unwrap(), "v");
         assert_eq!(get("metadata.labels").unwrap(), "a=\"x\\\"y\"\nb=\"2\"");
@@ -123,8 +126,8 @@ mod tests {
 
     #[test]
     fn amounts_are_divided_and_rounded_up() {
-        let around =
-            Surroundings { allocatable: Map::from([("memory".into(), "2Gi".into())]), ..Surroundings::default() };
+        let context =
+            DownwardContext { allocatable: Map::from([("memory".into(), "2Gi".into())]), ..DownwardContext::default() };
         let pod = pod();
         let get = |resource_name: &str, divisor: &str| {
             let reference = ResourceFieldRef {
@@ -132,7 +135,7 @@ mod tests {
                 divisor: json!(divisor),
                 ..ResourceFieldRef::default()
             };
-            resource(&pod, pod.spec.containers.first(), &around, &reference).unwrap()
+            resource(&pod, pod.spec.containers.first(), &context, &reference).unwrap()
         };
         assert_eq!(get("limits.cpu", "0"), "2");
         assert_eq!(get("limits.cpu", "1m"), "1500");

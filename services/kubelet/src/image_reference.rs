@@ -1,26 +1,47 @@
-//! The form of an image's name: `[HOST[:PORT]/]PATH[:TAG][@ALGORITHM:HEX]`, in the grammar that registries agree on (the OCI
-//! distribution specification, and what runtimes refuse beyond it). Pure.
+//! Validates and normalizes image references, `[HOST[:PORT]/]PATH[:TAG][@ALGORITHM:HEX]`, following the OCI
+//! distribution specification and the extra restrictions of runtimes. Pure.
 
-/// The registry that names without one mean.
+/// Registry for image names that do not specify one.
 pub const DEFAULT_REGISTRY: &str = "docker.io";
 const LONGEST_NAME: usize = 255;
 const LONGEST_TAG: usize = 128;
 
-/// Whether a runtime could look for it.
-///
-/// # Errors
-/// Upstream's text about what is wrong.
-pub fn check(image: &str) -> Result<(), String> {
-    let refused = || Err("invalid reference format".to_owned());
+/// An invalid image reference.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum ReferenceError {
+    #[error("invalid reference format")]
+    InvalidFormat,
+    #[error("invalid repository name ({image}), cannot specify 64-byte hexadecimal strings")]
+    LooksLikeId { image: String },
+    #[error("invalid reference format: repository name ({path}) must be lowercase")]
+    Uppercase { path: String },
+    #[error("repository name must not be more than {limit} characters")]
+    TooLong { limit: usize },
+}
+
+/// An invalid entry of `preloadedImagesVerificationAllowlist`.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum PatternError {
+    #[error("needs a registry's name")]
+    NoRegistry,
+    #[error("must be an image's full name without tag or digest")]
+    NotFullName,
+    #[error("only /* at the end may stand for more")]
+    MisplacedWildcard,
+}
+
+/// Validates a reference, failing with upstream's messages.
+pub fn check(image: &str) -> Result<(), ReferenceError> {
+    let refused = || Err(ReferenceError::InvalidFormat);
     let is_id = image.len() == 64 && image.bytes().all(|b| matches!(b, b'0'..=b'9' | b'a'..=b'f'));
     if is_id {
-        return Err(format!("invalid repository name ({image}), cannot specify 64-byte hexadecimal strings"));
+        return Err(ReferenceError::LooksLikeId { image: image.to_owned() });
     }
     let (host, rest) = split(image);
     let (rest, digest) = rest.split_once('@').map_or((rest, None), |(rest, digest)| (rest, Some(digest)));
     let (path, tag) = rest.split_once(':').map_or((rest, None), |(path, tag)| (path, Some(tag)));
     if path.chars().any(char::is_uppercase) {
-        return Err(format!("invalid reference format: repository name ({path}) must be lowercase"));
+        return Err(ReferenceError::Uppercase { path: path.to_owned() });
     }
     if !host.is_none_or(is_host) || !path.split('/').all(is_component) {
         return refused();
@@ -29,12 +50,12 @@ pub fn check(image: &str) -> Result<(), String> {
         return refused();
     }
     if host.map_or(0, str::len) + path.len() > LONGEST_NAME {
-        return Err(format!("repository name must not be more than {LONGEST_NAME} characters"));
+        return Err(ReferenceError::TooLong { limit: LONGEST_NAME });
     }
     Ok(())
 }
 
-/// The first part names a host if it cannot be a path's.
+/// Splits off the first component as the host if it cannot be a path component.
 fn split(image: &str) -> (Option<&str>, &str) {
     match image.split_once('/') {
         Some((first, rest))
@@ -65,7 +86,7 @@ fn is_host(host: &str) -> bool {
     known && port.is_none_or(|port| !port.is_empty() && port.bytes().all(|b| b.is_ascii_digit()))
 }
 
-/// Letters and digits, parted by one dot, one or two underscores or any number of dashes.
+/// Accepts alphanumerics separated by one dot, one or two underscores, or any number of dashes.
 fn is_component(part: &str) -> bool {
     let plain = |c: char| c.is_ascii_lowercase() || c.is_ascii_digit();
     if !part.starts_with(plain) || !part.ends_with(plain) {
@@ -89,10 +110,10 @@ fn is_digest(digest: &str) -> bool {
     named && hex.len() >= 32 && hex.bytes().all(|b| b.is_ascii_hexdigit())
 }
 
-/// The image's registry and path, with the registry that is meant.
-pub fn normal(image: &str) -> String {
+/// Returns `registry/path` with defaults applied and without tag or digest.
+pub fn normalize(image: &str) -> String {
     let name = image.split('@').next().unwrap_or_default();
-    // A colon behind the last slash begins the tag; before it, a port.
+    // A colon after the last slash starts the tag; an earlier one starts a port.
     let name = match name.rsplit_once('/') {
         Some((path, last)) => format!("{path}/{}", last.split(':').next().unwrap_or_default()),
         None => name.split(':').next().unwrap_or_default().to_owned(),
@@ -104,26 +125,23 @@ pub fn normal(image: &str) -> String {
     }
 }
 
-/// Checks a pattern of the list of images that are free for all.
-///
-/// # Errors
-/// What is wrong with it.
-pub fn check_pattern(pattern: &str) -> Result<(), String> {
+/// Validates an entry of `preloadedImagesVerificationAllowlist`.
+pub fn check_pattern(pattern: &str) -> Result<(), PatternError> {
     match pattern.strip_suffix("/*") {
-        Some("") => Err("needs a registry's name".into()),
+        Some("") => Err(PatternError::NoRegistry),
         Some(rest) if !rest.contains('*') => Ok(()),
-        None if !pattern.contains('*') && !pattern.is_empty() && normal(pattern) == pattern => Ok(()),
-        None if !pattern.contains('*') => Err("must be an image's full name without tag or digest".into()),
-        _ => Err("only /* at the end may stand for more".into()),
+        None if !pattern.contains('*') && !pattern.is_empty() && normalize(pattern) == pattern => Ok(()),
+        None if !pattern.contains('*') => Err(PatternError::NotFullName),
+        _ => Err(PatternError::MisplacedWildcard),
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use super::check;
+    use super::*;
 
     #[test]
-    fn names_that_runtimes_take() {
+    fn valid_references_are_accepted() {
         let digest = format!("nginx@sha256:{}", "a".repeat(64));
         let both = format!("host:5000/a/b:v1@sha256:{}", "0".repeat(64));
         for image in [
@@ -145,7 +163,7 @@ mod tests {
     }
 
     #[test]
-    fn names_that_no_runtime_could_look_for() {
+    fn invalid_references_are_rejected() {
         let plain = "invalid reference format";
         let id = "0".repeat(64);
         let long = format!("host.example/{}", "a".repeat(250));
@@ -165,7 +183,30 @@ mod tests {
             (&long, "repository name must not be more than 255 characters"),
             (&id, &format!("invalid repository name ({id}), cannot specify 64-byte hexadecimal strings")),
         ] {
-            assert_eq!(check(image).unwrap_err(), text, "{image}");
+            assert_eq!(check(image).unwrap_err().to_string(), text, "{image}");
+        }
+    }
+
+    #[test]
+    fn patterns_are_full_names_or_end_with_a_star() {
+        for good in ["host.io/a", "host.io/*", "docker.io/library/nginx"] {
+            assert_eq!(check_pattern(good), Ok(()), "{good}");
+        }
+        for wrong in ["", "/*", "*", "host.io/a*", "host.*/a/*", "nginx", "host.io/a:v1", "host.io/a@sha256:00"] {
+            assert!(check_pattern(wrong).is_err(), "{wrong}");
+        }
+    }
+
+    #[test]
+    fn names_are_completed() {
+        for (image, full) in [
+            ("nginx", "docker.io/library/nginx"),
+            ("nginx:1.27", "docker.io/library/nginx"),
+            ("me/app@sha256:00", "docker.io/me/app"),
+            ("localhost:5000/a/b:c", "localhost:5000/a/b"),
+            ("registry.k8s.io/pause:3.10", "registry.k8s.io/pause"),
+        ] {
+            assert_eq!(normalize(image), full);
         }
     }
 }

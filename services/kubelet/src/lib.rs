@@ -1,14 +1,14 @@
-//! The kubelet: runs the pods that are bound to its node, over CRI, and tells the API server about them and the node.
+//! The kubelet: runs the pods bound to its node through CRI and reports pod and node status to the API server.
 //!
-//! Owns pods' containers, volumes, probes, logs and the Node object. It must never schedule, never talk to the store and
-//! never touch containers that belong to no pod.
+//! Owns pods' containers, volumes, probes, logs and the Node object. It must never schedule, never talk to the store
+//! and never touch containers that belong to no pod.
 //!
-//! Start reading at [`run`], then [`pod_workers`] (one task for each pod), [`sync`] (what a task does) and
-//! [`sync::plan`] (how it decides). [`pleg`] wakes workers when the runtime has news; [`status`] publishes.
+//! Start reading at [`run`], then [`pod_workers`] (one task per pod), [`sync`] (the work each task does) and
+//! [`sync::plan`] (its decisions). [`pleg`] wakes workers on runtime events and [`status`] reports the results. Modules
+//! whose state lives in [`shared`] never import it; the loops and servers above them do.
 
 mod actions;
 mod admission;
-mod admitted;
 mod allocation;
 mod backoff;
 mod certificates;
@@ -27,9 +27,11 @@ mod node_shutdown;
 mod node_status;
 mod objects;
 mod observed;
+mod path_error;
 mod pleg;
 mod plugins;
 mod pod;
+mod pod_allocations;
 mod pod_resources;
 mod pod_workers;
 mod preemption;
@@ -39,7 +41,7 @@ mod probes;
 mod resources;
 mod restart_policy;
 mod runtime;
-mod runtime_tally;
+mod runtime_metrics;
 mod server;
 mod shared;
 mod signal;
@@ -60,16 +62,16 @@ use tokio::sync::{broadcast, mpsc, watch};
 
 use cgroups::Cgroups;
 use config::{Flags, KubeletConfiguration};
-use machine_info::{Machine, Pressure};
+use machine_info::{MachineInfo, Pressure};
 use pod_workers::PodWorkers;
 use shared::Shared;
 
 const CGROUP_ROOT: &str = "/sys/fs/cgroup";
 
-/// Runs the kubelet until `shutdown`. Containers go on running.
+/// Runs the kubelet until `shutdown`. Containers keep running afterwards.
 ///
 /// # Errors
-/// Wrong flags or configuration, or an address that is taken.
+/// The flags or the configuration are invalid, or a listen address is in use.
 pub fn run(args: Vec<String>, shutdown: Shutdown) -> Running {
     Box::pin(run_process(args, shutdown))
 }
@@ -86,11 +88,11 @@ async fn run_process(args: Vec<String>, shutdown: Shutdown) -> Outcome {
         return Ok(());
     }
     let (network, network_ready) = watch::channel(false);
-    let (pressure, low) = watch::channel(Pressure::default());
+    let (pressure, pressure_receiver) = watch::channel(Pressure::default());
     let (wake, mut woken) = mpsc::unbounded_channel();
-    let shared = Arc::new(build(&flags, config, network_ready, low, wake)?);
+    let shared = Arc::new(build(&flags, config, network_ready, pressure_receiver, wake)?);
     let workers = PodWorkers::new(Arc::clone(&shared));
-    let (pki, serving) = (flags.certificates(), Arc::default());
+    let (pki, serving) = (flags.certificate_dir(), Arc::default());
     let mut tasks = tokio::task::JoinSet::<Outcome>::new();
     tasks.spawn(server::healthz(Arc::clone(&shared), shutdown.clone()));
     tasks.spawn(server::run(Arc::clone(&shared), Arc::clone(&serving), shutdown.clone()));
@@ -98,7 +100,7 @@ async fn run_process(args: Vec<String>, shutdown: Shutdown) -> Outcome {
     spawn(&mut tasks, reconcile_cpusets(Arc::clone(&shared), shutdown.clone()));
     tasks.spawn(pod_resources::serve(Arc::clone(&shared), shutdown.clone()));
     spawn(&mut tasks, node_status::run(Arc::clone(&shared), flags, network, shutdown.clone()));
-    spawn(&mut tasks, node_shutdown::ask_for_time(Arc::clone(&shared)));
+    spawn(&mut tasks, node_shutdown::extend_stop_timeout(Arc::clone(&shared)));
     spawn(&mut tasks, node_status::renew(Arc::clone(&shared), shutdown.clone()));
     spawn(&mut tasks, pleg::Pleg::new(Arc::clone(&shared), workers.clone()).run(shutdown.clone()));
     spawn(&mut tasks, eviction::run(Arc::clone(&shared), workers.clone(), pressure, shutdown.clone()));
@@ -107,35 +109,35 @@ async fn run_process(args: Vec<String>, shutdown: Shutdown) -> Outcome {
         spawn(&mut tasks, certificates::run(Arc::clone(&shared), serving, role, pki.clone(), shutdown.clone()));
     }
     spawn(&mut tasks, log_rotation::run(Arc::clone(&shared), shutdown.clone()));
-    let (csi, ends) = (Arc::clone(&shared.csi), shutdown.clone());
-    spawn(&mut tasks, async move { csi.follow_limits(ends).await });
+    let (csi, stop) = (Arc::clone(&shared.csi), shutdown.clone());
+    spawn(&mut tasks, async move { csi.refresh_limits(stop).await });
     let registry = shared.root.join("plugins_registry");
     tasks.spawn(plugins::registry::run(registry, plugin_table(&shared), shutdown.clone()));
     spawn(&mut tasks, static_pods::run(Arc::clone(&shared), workers.clone(), shutdown.clone()));
-    let (ends_with, ended) = (Arc::clone(&shared), workers.clone());
-    let followed = workers.clone();
-    let ends = shutdown.clone();
-    spawn(&mut tasks, async move { followed.follow(ends).await });
-    let objects = workers.clone();
+    let (shutdown_shared, shutdown_workers) = (Arc::clone(&shared), workers.clone());
+    let pod_source = workers.clone();
+    let stop = shutdown.clone();
+    spawn(&mut tasks, async move { pod_source.run(stop).await });
+    let waker = workers.clone();
     spawn(&mut tasks, async move {
         while let Some(uid) = woken.recv().await {
-            objects.wake(&uid);
+            waker.wake(&uid);
         }
     });
-    let mut network_news = shared.network_ready.clone();
+    let mut network_changes = shared.network_ready.clone();
     spawn(&mut tasks, async move {
-        while network_news.changed().await.is_ok() {
+        while network_changes.changed().await.is_ok() {
             workers.wake_all();
         }
     });
-    // The first task that fails ends the process; init starts it again.
+    // Exit on the first task failure; init restarts the process.
     loop {
         tokio::select! {
             () = shutdown.wait() => {
-                node_shutdown::run(&ends_with, &ended).await;
+                node_shutdown::run(&shutdown_shared, &shutdown_workers).await;
                 return Ok(());
             }
-            over = tasks.join_next() => match over {
+            finished = tasks.join_next() => match finished {
                 Some(Ok(Ok(()))) => {}
                 Some(Ok(Err(failure))) => return Err(failure),
                 Some(Err(error)) => return Err(error.into()),
@@ -146,7 +148,7 @@ async fn run_process(args: Vec<String>, shutdown: Shutdown) -> Outcome {
 }
 
 async fn reconcile_cpusets(shared: Arc<Shared>, shutdown: Shutdown) {
-    allocation::cpus::shared::run(&shared.allocation.cpus, &shared.cri, shutdown).await;
+    allocation::cpus::reconcile::run(&shared.allocation.cpus, &shared.cri, shutdown).await;
 }
 
 fn spawn(tasks: &mut tokio::task::JoinSet<Outcome>, work: impl Future<Output = ()> + Send + 'static) {
@@ -156,15 +158,15 @@ fn spawn(tasks: &mut tokio::task::JoinSet<Outcome>, work: impl Future<Output = (
     });
 }
 
-/// Who takes plugins in.
-fn plugin_table(shared: &Arc<Shared>) -> plugins::Table {
+/// Lists the registration handler for each plugin type.
+fn plugin_table(shared: &Arc<Shared>) -> plugins::Handlers {
     Arc::new(vec![
         Arc::new(volumes::csi::Registration(Arc::clone(&shared.csi))),
         Arc::new(allocation::claims::Registration(Arc::clone(&shared.claims))),
     ])
 }
 
-fn cgroups(config: &KubeletConfiguration, machine: &Machine) -> Result<Cgroups, daemon::Failure> {
+fn cgroups(config: &KubeletConfiguration, machine: &MachineInfo) -> Result<Cgroups, daemon::Failure> {
     let tasks = machine_info::process_ids().map(|(_, all)| all);
     let made = Cgroups::new(Path::new(CGROUP_ROOT), config, &machine.capacity(config), tasks);
     Ok(made.map_err(|e| format!("{CGROUP_ROOT}: {e}"))?)
@@ -179,8 +181,8 @@ fn build(
 ) -> Result<Shared, daemon::Failure> {
     let node_name = config::node_name(flags);
     std::fs::create_dir_all(&flags.root_dir).map_err(|e| format!("{}: {e}", flags.root_dir.display()))?;
-    log_links::prepare().map_err(|e| format!("{}: {e}", log_links::FOLDER))?;
-    let machine = Machine::detect(&flags.root_dir);
+    log_links::prepare().map_err(|e| format!("{}: {e}", log_links::LOG_DIR))?;
+    let machine = MachineInfo::detect(&flags.root_dir);
     if !machine.cgroup2 && config.fail_cgroup_v1 {
         return Err("the host has no cgroup v2 and failCgroupV1 is true".into());
     }
@@ -199,21 +201,21 @@ fn build(
     let own = InformerParams { field_selector: format!("metadata.name={node_name}"), ..InformerParams::default() };
     let host_ips: Vec<String> = config::node_ip(flags).iter().map(ToString::to_string).collect();
     Ok(Shared {
-        objects: objects::Objects::new(client.clone(), wake.clone()),
-        csi: Arc::new(volumes::csi::Csi::new(client.clone(), &node_name, &flags.root_dir, wake.clone())),
-        claims: Arc::new(allocation::claims::Claims::restore(&flags.root_dir, client.clone(), wake.clone())?),
+        objects: objects::ObjectCache::new(client.clone(), wake.clone()),
+        csi: Arc::new(volumes::csi::CsiManager::new(client.clone(), &node_name, &flags.root_dir, wake.clone())),
+        claims: Arc::new(allocation::claims::DraManager::restore(&flags.root_dir, client.clone(), wake.clone())?),
         trust_bundles: volumes::trust_bundle::TrustBundles::new(client.clone(), wake.clone()),
-        admitted: admitted::Admitted::new(wake),
-        allocation: allocation::Allocation::restore(
+        pod_allocations: pod_allocations::PodAllocations::new(wake),
+        allocation: allocation::ResourceManagers::restore(
             &flags.root_dir,
             &config,
             Path::new(allocation::SYSTEM),
-            machine.kept_memory(&config),
+            machine.reserved_memory(&config),
         )?,
-        tokens: tokens::Tokens::new(client.clone()),
-        images: images::Images::new(
+        tokens: tokens::TokenManager::new(client.clone()),
+        images: images::ImageManager::new(
             config.parallel_pulls(),
-            images::records::Records::new(&flags.root_dir, images::access::Policy::of(&config)),
+            images::records::PullRecords::new(&flags.root_dir, images::access::VerificationPolicy::of(&config)),
         ),
         services: Informer::start(client.clone(), resource::SERVICES, InformerParams::default()),
         pods: Informer::start(client.clone(), resource::PODS, mine),
@@ -225,7 +227,7 @@ fn build(
         pressure,
         recorder: EventRecorder::new(client.clone(), "kubelet", Some(&node_name)),
         events: EventQueue::start(),
-        publisher: status::Publisher::start(client.clone()),
+        status_manager: status::StatusManager::start(client.clone()),
         container_events: broadcast::channel(64).0,
         root: flags.root_dir.clone(),
         config,
@@ -236,6 +238,6 @@ fn build(
         network_ready,
         machine,
         cgroups,
-        probe_tally: probe_metrics::Tally::default(),
+        probe_metrics: probe_metrics::ProbeMetrics::default(),
     })
 }

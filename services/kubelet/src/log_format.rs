@@ -1,19 +1,16 @@
-//! One line of a container log as the CRI defines it: time, stream, tag, content. Pure.
+//! The CRI log format: timestamp, stream, tag and content on each line. Pure.
 
-/// A parsed line.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Line<'a> {
     /// RFC 3339 with nanoseconds.
     pub time: &'a str,
-    /// Standard error instead of standard output.
     pub is_stderr: bool,
-    /// The container's line goes on in the next one.
+    /// True if the content continues in the next entry.
     pub partial: bool,
-    /// What the container wrote.
     pub content: &'a [u8],
 }
 
-/// Parses a line without its newline; nothing if it is not of the format.
+/// Parses a line without its newline. Returns `None` if it is malformed.
 pub fn parse(line: &[u8]) -> Option<Line<'_>> {
     let mut parts = line.splitn(4, |b| *b == b' ');
     let time = std::str::from_utf8(parts.next()?).ok()?;
@@ -29,18 +26,16 @@ pub fn parse(line: &[u8]) -> Option<Line<'_>> {
     Some(Line { time, is_stderr, partial, content: parts.next().unwrap_or_default() })
 }
 
-/// What a reader wants.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Filter {
-    /// Nothing before this.
     pub since: Option<jiff::Timestamp>,
-    /// Put the time before each line.
+    /// Prefix each line with its timestamp.
     pub timestamps: bool,
-    /// Only this stream: standard error if true.
+    /// Restricts output to stderr (`true`) or stdout (`false`).
     pub stream: Option<bool>,
 }
 
-/// Turns lines of the file into what the reader gets. Knows whether the line before was partial.
+/// Filters and formats log entries, joining partial lines.
 #[derive(Clone, Debug, Default)]
 pub struct Formatter {
     filter: Filter,
@@ -48,12 +43,11 @@ pub struct Formatter {
 }
 
 impl Formatter {
-    /// Starts at the beginning of a line.
     pub fn new(filter: Filter) -> Self {
         Formatter { filter, within: false }
     }
 
-    /// Appends what the reader gets of one line of the file.
+    /// Appends the output for one raw log line.
     pub fn line(&mut self, raw: &[u8], out: &mut Vec<u8>) {
         let Some(line) = parse(raw) else { return };
         if self.filter.stream.is_some_and(|wanted| wanted != line.is_stderr) {
@@ -76,12 +70,12 @@ impl Formatter {
     }
 }
 
-/// Where the last `count` lines of `data` start.
+/// Returns the offset of the last `count` lines.
 pub fn tail_start(data: &[u8], count: usize) -> usize {
     if count == 0 {
         return data.len();
     }
-    // A newline at the very end ends the last line; it does not begin another.
+    // A trailing newline does not start another line.
     let end = data.strip_suffix(b"\n").unwrap_or(data).len();
     let newlines = data[..end].iter().enumerate().rev().filter(|(_, b)| **b == b'\n');
     newlines.map(|(at, _)| at + 1).nth(count - 1).unwrap_or(0)

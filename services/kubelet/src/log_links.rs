@@ -1,44 +1,35 @@
-//! Links to all logs of the node's containers in one folder, where log shippers look, by names that say whose they are:
-//! `<pod>_<namespace>_<container>-<id>.log`.
+//! Maintains the `/var/log/containers/<pod>_<namespace>_<container>-<id>.log` symlinks that log shippers read.
 
 use std::fs;
 use std::io;
 use std::os::unix::fs::symlink;
 use std::path::Path;
 
-use crate::pod::{LOGS, Pod};
+use crate::pod::{POD_LOGS_DIR, Pod};
 
-/// Where shippers look.
-pub const FOLDER: &str = "/var/log/containers";
+pub const LOG_DIR: &str = "/var/log/containers";
 const SUFFIX: &str = ".log";
-/// The longest name of a file.
 const NAME_MAX: usize = 255;
 
-/// Makes the folder, and removes links that a kubelet left when it was killed.
-///
-/// # Errors
-/// The kernel's.
+/// Creates the directory and removes dangling links left by a crash.
 pub fn prepare() -> io::Result<()> {
-    fs::create_dir_all(FOLDER)?;
-    drop_dead(Path::new(FOLDER), Path::new(LOGS));
+    fs::create_dir_all(LOG_DIR)?;
+    remove_dangling(Path::new(LOG_DIR), Path::new(POD_LOGS_DIR));
     Ok(())
 }
 
-/// Links to the log of a container that has been made.
-///
-/// # Errors
-/// The kernel's.
-pub fn make(folder: &Path, pod: &Pod, container: &str, id: &str, log: &Path) -> io::Result<()> {
-    let link = folder.join(name(pod, container, id));
+/// Creates or replaces the symlink to a container's log.
+pub fn create(dir: &Path, pod: &Pod, container: &str, id: &str, log: &Path) -> io::Result<()> {
+    let link = dir.join(name(pod, container, id));
     match fs::remove_file(&link) {
         Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
         _ => symlink(log, link),
     }
 }
 
-/// Removes the links to logs at or below `gone` that no longer exist.
-pub fn drop_dead(folder: &Path, gone: &Path) {
-    for link in fs::read_dir(folder).into_iter().flatten().flatten().map(|e| e.path()) {
+/// Removes dangling links that point at or below `gone`.
+pub fn remove_dangling(dir: &Path, gone: &Path) {
+    for link in fs::read_dir(dir).into_iter().flatten().flatten().map(|e| e.path()) {
         if fs::read_link(&link).is_ok_and(|log| log.starts_with(gone) && !log.exists()) {
             let _ = fs::remove_file(link);
         }
@@ -47,7 +38,7 @@ pub fn drop_dead(folder: &Path, gone: &Path) {
 
 fn name(pod: &Pod, container: &str, id: &str) -> String {
     let mut name = format!("{}_{}_{container}-{id}", pod.metadata.name, pod.metadata.namespace);
-    // Names of Kubernetes are ASCII.
+    // Kubernetes names are ASCII, so any index is a character boundary.
     name.truncate(NAME_MAX - SUFFIX.len());
     name + SUFFIX
 }
@@ -58,28 +49,28 @@ mod tests {
 
     #[test]
     fn links_come_and_go_with_their_logs() {
-        let folder = std::env::temp_dir().join(format!("kubelet-links-{}", std::process::id()));
-        let logs = folder.join("pods");
+        let dir = std::env::temp_dir().join(format!("kubelet-links-{}", std::process::id()));
+        let logs = dir.join("pods");
         fs::create_dir_all(&logs).unwrap();
         let mut pod = Pod::default();
         (pod.metadata.name, pod.metadata.namespace) = ("p".into(), "n".into());
         for id in ["1", "2"] {
             fs::write(logs.join(id), id).unwrap();
-            // A second attempt finds the link of the first.
-            make(&folder, &pod, "c", id, &logs.join("2")).unwrap();
-            make(&folder, &pod, "c", id, &logs.join(id)).unwrap();
+            // A retry replaces the existing link.
+            create(&dir, &pod, "c", id, &logs.join("2")).unwrap();
+            create(&dir, &pod, "c", id, &logs.join(id)).unwrap();
         }
-        assert_eq!(fs::read_to_string(folder.join("p_n_c-1.log")).unwrap(), "1");
-        let left = || ["p_n_c-1.log", "p_n_c-2.log"].map(|link| folder.join(link).is_symlink());
-        drop_dead(&folder, &logs);
+        assert_eq!(fs::read_to_string(dir.join("p_n_c-1.log")).unwrap(), "1");
+        let left = || ["p_n_c-1.log", "p_n_c-2.log"].map(|link| dir.join(link).is_symlink());
+        remove_dangling(&dir, &logs);
         assert_eq!(left(), [true, true]);
         fs::remove_file(logs.join("1")).unwrap();
-        drop_dead(&folder, &logs.join("2"));
+        remove_dangling(&dir, &logs.join("2"));
         assert_eq!(left(), [true, true], "only those that are meant");
-        drop_dead(&folder, &logs.join("1"));
+        remove_dangling(&dir, &logs.join("1"));
         assert_eq!(left(), [false, true]);
         pod.metadata.name = "p".repeat(253);
         assert_eq!(name(&pod, "c", &"0".repeat(64)).len(), NAME_MAX);
-        fs::remove_dir_all(folder).unwrap();
+        fs::remove_dir_all(dir).unwrap();
     }
 }

@@ -1,4 +1,4 @@
-//! The machine's facts, read from the kernel.
+//! Hardware and OS information, and the node capacity and labels derived from it.
 
 use std::fs;
 use std::path::Path;
@@ -9,53 +9,42 @@ use crate::config::KubeletConfiguration;
 use crate::config::thresholds::{self, Signal};
 use crate::pod::Map;
 
-/// Facts that do not change while the kubelet runs.
+/// Properties that are read once at startup.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Machine {
-    /// Processors that are online.
+pub struct MachineInfo {
     pub cpus: usize,
-    /// Bytes of memory.
+    /// Total memory in bytes.
     pub memory: i128,
-    /// Bytes of swap.
+    /// Total swap in bytes.
     pub swap: i128,
-    /// Kibibytes of each size of huge pages, with the bytes that were set aside.
+    /// (page size in KiB, preallocated bytes) for each huge page size.
     pub huge_pages: Vec<(u64, i128)>,
-    /// Bytes of the disk that holds pods' volumes.
+    /// Capacity of the root directory's file system in bytes.
     pub disk: u128,
-    /// Whether only cgroup v2 is mounted.
+    /// True if the host uses the unified cgroup hierarchy.
     pub cgroup2: bool,
-    /// Whether the kernel enforces AppArmor profiles.
     pub apparmor: bool,
-    /// Machine id.
     pub machine_id: String,
-    /// Firmware's id of the system.
     pub system_uuid: String,
-    /// Id of this boot.
     pub boot_id: String,
-    /// Kernel release.
     pub kernel: String,
-    /// Name of the operating system.
     pub os_image: String,
 }
 
-/// What runs short.
+/// The node's pressure conditions.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Pressure {
-    /// Memory.
     pub memory: bool,
-    /// Space or inodes of a disk.
     pub disk: bool,
-    /// Process ids.
     pub pid: bool,
 }
 
-impl Machine {
-    /// Reads the facts.
-    pub fn detect(root: &Path) -> Machine {
+impl MachineInfo {
+    pub fn detect(root: &Path) -> MachineInfo {
         let line = |path: &str| fs::read_to_string(path).map(|t| t.trim().to_owned()).unwrap_or_default();
         let machine_id = line("/etc/machine-id");
         let uuid = line("/sys/class/dmi/id/product_uuid");
-        Machine {
+        MachineInfo {
             cpus: std::thread::available_parallelism().map_or(1, usize::from),
             memory: meminfo("MemTotal").unwrap_or(0),
             swap: meminfo("SwapTotal").unwrap_or(0),
@@ -71,33 +60,33 @@ impl Machine {
         }
     }
 
-    /// What pods may use, as quantities: what there is less what is reserved and what hard eviction keeps free.
+    /// Returns capacity minus reservations and hard eviction thresholds.
     pub fn allocatable(&self, config: &KubeletConfiguration) -> Map {
         let mut amounts = self.capacity(config);
         let cpu = (i128::try_from(self.cpus).unwrap_or(0) * 1000 - config.reserved("cpu")).max(0);
         let cpu = if cpu % 1000 == 0 { (cpu / 1000).to_string() } else { format!("{cpu}m") };
         let huge: i128 = self.huge_pages.iter().map(|(_, bytes)| bytes).sum();
-        let memory = self.memory - huge - self.kept_memory(config);
+        let memory = self.memory - huge - self.reserved_memory(config);
         let disk = i128::try_from(self.disk).unwrap_or(i128::MAX);
-        let disk = disk - config.reserved("ephemeral-storage") / 1000 - self.kept(config, Signal::NodeSpace, disk);
+        let disk = disk
+            - config.reserved("ephemeral-storage") / 1000
+            - self.eviction_reservation(config, Signal::NodeFsAvailable, disk);
         amounts.insert("cpu".into(), cpu);
         amounts.insert("memory".into(), format!("{}Ki", memory.max(0) / 1024));
         amounts.insert("ephemeral-storage".into(), disk.max(0).to_string());
         amounts
     }
 
-    /// Bytes of memory that pods do not get: reservations and what hard eviction keeps free.
-    pub fn kept_memory(&self, config: &KubeletConfiguration) -> i128 {
-        config.reserved("memory") / 1000 + self.kept(config, Signal::Memory, self.memory)
+    /// Returns reserved memory plus the hard eviction threshold, in bytes.
+    pub fn reserved_memory(&self, config: &KubeletConfiguration) -> i128 {
+        config.reserved("memory") / 1000 + self.eviction_reservation(config, Signal::Memory, self.memory)
     }
 
-    /// What hard eviction keeps free of all there is.
-    fn kept(&self, config: &KubeletConfiguration, signal: Signal, all: i128) -> i128 {
+    fn eviction_reservation(&self, config: &KubeletConfiguration, signal: Signal, all: i128) -> i128 {
         let hard = thresholds::parse(config).unwrap_or_default();
-        hard.iter().filter(|t| t.signal == signal && t.grace.is_none()).map(|t| t.below.of(all)).max().unwrap_or(0)
+        hard.iter().filter(|t| t.signal == signal && t.grace.is_none()).map(|t| t.value.of(all)).max().unwrap_or(0)
     }
 
-    /// What the machine has, as quantities.
     pub fn capacity(&self, config: &KubeletConfiguration) -> Map {
         let by_cores = u32::try_from(self.cpus).unwrap_or(u32::MAX).saturating_mul(config.pods_per_core);
         let pods = if by_cores > 0 { config.max_pods.min(by_cores) } else { config.max_pods };
@@ -115,7 +104,7 @@ impl Machine {
     }
 }
 
-/// The resource's name of huge pages of this size.
+/// Returns the resource name for a page size, such as `hugepages-2Mi`.
 pub fn huge_resource(kibibytes: u64) -> String {
     match kibibytes {
         n if n >= 1 << 20 => format!("hugepages-{}Gi", n >> 20),
@@ -124,9 +113,9 @@ pub fn huge_resource(kibibytes: u64) -> String {
     }
 }
 
-/// Kibibytes of each size of huge pages the kernel has, with the bytes that were set aside.
-pub fn huge_pages(folder: &Path) -> Vec<(u64, i128)> {
-    let mut sizes: Vec<(u64, i128)> = fs::read_dir(folder)
+/// Reads (page size in KiB, preallocated bytes) for each huge page size.
+pub fn huge_pages(dir: &Path) -> Vec<(u64, i128)> {
+    let mut sizes: Vec<(u64, i128)> = fs::read_dir(dir)
         .into_iter()
         .flatten()
         .flatten()
@@ -141,17 +130,17 @@ pub fn huge_pages(folder: &Path) -> Vec<(u64, i128)> {
     sizes
 }
 
-/// Bytes of memory that are available now.
+/// Reads `MemAvailable` in bytes.
 pub fn available_memory() -> Option<i128> {
     meminfo("MemAvailable")
 }
 
-/// Bytes of memory.
+/// Reads `MemTotal` in bytes.
 pub fn total_memory() -> Option<i128> {
     meminfo("MemTotal")
 }
 
-/// Free process ids and all of them.
+/// Returns the available and maximum number of PIDs.
 pub fn process_ids() -> Option<(i128, i128)> {
     let all: i128 = fs::read_to_string("/proc/sys/kernel/pid_max").ok()?.trim().parse().ok()?;
     let running = tasks(&fs::read_to_string("/proc/loadavg").ok()?)?;
@@ -189,8 +178,8 @@ pub fn architecture() -> &'static str {
     }
 }
 
-/// The labels that a kubelet gives its node, with those of the flag.
-pub fn own_labels(name: &str, flags: &[String]) -> serde_json::Map<String, serde_json::Value> {
+/// Returns the well-known node labels plus those from `--node-labels`.
+pub fn node_labels(name: &str, flags: &[String]) -> serde_json::Map<String, serde_json::Value> {
     let mut all = serde_json::Map::new();
     for prefix in ["kubernetes.io", "beta.kubernetes.io"] {
         all.insert(format!("{prefix}/os"), "linux".into());
@@ -218,7 +207,7 @@ mod tests {
     #[test]
     fn pods_get_less_than_the_machine_has() {
         let huge_pages = vec![(2048, 0), (1 << 20, 0)];
-        let machine = Machine { cpus: 2, memory: 1 << 30, disk: 1000, huge_pages, ..Machine::default() };
+        let machine = MachineInfo { cpus: 2, memory: 1 << 30, disk: 1000, huge_pages, ..MachineInfo::default() };
         let mut config = KubeletConfiguration::default();
         assert_eq!(machine.capacity(&config)["memory"], "1048576Ki");
         assert_eq!(machine.capacity(&config)["hugepages-1Gi"], "0");
@@ -240,7 +229,7 @@ mod tests {
         }
         let huge_pages = huge_pages(&base);
         assert_eq!(huge_pages, [(2048, 6 << 20), (1 << 20, 0)]);
-        let machine = Machine { huge_pages, ..Machine::default() };
+        let machine = MachineInfo { huge_pages, ..MachineInfo::default() };
         assert_eq!(machine.capacity(&KubeletConfiguration::default())["hugepages-2Mi"], "6Mi");
         fs::remove_dir_all(base).unwrap();
     }

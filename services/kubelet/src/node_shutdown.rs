@@ -1,6 +1,7 @@
-//! The machine is going down: pods are ended in order of their priority, and the API server is told.
+//! Graceful node shutdown: terminates pods in priority order and reports their final status. Init stops the API server
+//! after the kubelet for that reason, and the kubelet asks init for more time if its pods need it.
 //!
-//! A kubelet that is merely restarted touches nothing: the two are told apart by a file that init leaves.
+//! A plain kubelet restart leaves pods alone. A marker file written by init distinguishes the two.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -13,12 +14,12 @@ use crate::config::{KubeletConfiguration, ShutdownPeriod};
 use crate::pod::{CRITICAL_PRIORITY, Pod};
 use crate::pod_workers::PodWorkers;
 use crate::shared::Shared;
-use crate::status::compute::Failure;
+use crate::status::compute::PodFailure;
 
-/// A group of pods and the seconds it has.
-type Stage = (Vec<Arc<Pod>>, u64);
+/// A priority group and its grace period in seconds.
+type PriorityGroup = (Vec<Arc<Pod>>, u64);
 
-/// Ends the pods if the machine is going down and the configuration gives them time.
+/// Terminates all pods if the node is shutting down and a grace period is configured.
 pub async fn run(shared: &Arc<Shared>, workers: &PodWorkers) {
     let periods = periods(&shared.config);
     if periods.is_empty() || !Path::new(init_api::ENDING).exists() {
@@ -26,35 +27,35 @@ pub async fn run(shared: &Arc<Shared>, workers: &PodWorkers) {
     }
     shared.shutting_down.store(true, Ordering::Relaxed);
     shared.node_event(false, "NodeShutdown", "Shutdown manager detected shutdown event");
-    for (pods, seconds) in stages(shared.admitted.pods(), &periods) {
-        end(shared, workers, &pods, seconds).await;
+    for (pods, seconds) in stages(shared.pod_allocations.pods(), &periods) {
+        terminate_group(shared, workers, &pods, seconds).await;
     }
-    // The last statuses are on their way; a moment lets them out.
-    shared.publisher.drained(Instant::now() + LAST_WORDS).await;
+    // Give the final status updates a moment to be sent.
+    shared.status_manager.flush(Instant::now() + STATUS_FLUSH_TIMEOUT).await;
 }
 
-const LAST_WORDS: Duration = Duration::from_secs(2);
-/// What init gives this process by itself, and what of it ending takes besides the pods.
-const GIVEN: Duration = Duration::from_secs(30);
+const STATUS_FLUSH_TIMEOUT: Duration = Duration::from_secs(2);
+/// Init's default stop timeout for a service.
+const DEFAULT_STOP_TIMEOUT: Duration = Duration::from_secs(30);
 const MARGIN: Duration = Duration::from_secs(5);
 
-/// Asks init for the time that the configuration gives the pods, if that is more than a service has.
-pub async fn ask_for_time(shared: Arc<Shared>) {
+/// Asks init to extend the kubelet's stop timeout if the configured grace periods exceed it.
+pub async fn extend_stop_timeout(shared: Arc<Shared>) {
     let seconds =
         periods(&shared.config).iter().fold(0_u64, |sum, p| sum.saturating_add(p.shutdown_grace_period_seconds));
     let needed = Duration::from_secs(seconds).saturating_add(MARGIN);
-    if needed <= GIVEN {
+    if needed <= DEFAULT_STOP_TIMEOUT {
         return;
     }
     let ms = u64::try_from(needed.as_millis()).unwrap_or(u64::MAX);
     let request = init_api::Request::ServiceGrace("kubelet".to_owned(), ms);
-    // On a host without our init somebody else decides.
+    // This fails harmlessly under another init system.
     if let Ok(Err(error)) = tokio::task::spawn_blocking(move || init_api::call(&request)).await {
-        tracing::warn!("pods may have less time than configured when the node ends: {error}");
+        tracing::warn!("failed to extend the stop timeout; the shutdown grace period may be cut short: {error}");
     }
 }
 
-/// From the lowest priority on. Without a list first what users run ends, then what the node and the cluster need.
+/// Returns the periods by ascending priority. `shutdownGracePeriod` yields two: regular pods, then critical ones.
 fn periods(config: &KubeletConfiguration) -> Vec<ShutdownPeriod> {
     let mut periods = config.options.shutdown_grace_period_by_pod_priority.clone();
     if !config.shutdown_grace_period.is_zero() {
@@ -67,12 +68,13 @@ fn periods(config: &KubeletConfiguration) -> Vec<ShutdownPeriod> {
     periods
 }
 
-/// A pod belongs to the highest period that its priority reaches; one below all of them to the lowest.
-fn stages(pods: Vec<Arc<Pod>>, periods: &[ShutdownPeriod]) -> Vec<Stage> {
-    let mut stages: Vec<Stage> = periods.iter().map(|p| (Vec::new(), p.shutdown_grace_period_seconds)).collect();
+/// Assigns each pod to the highest period that its priority reaches, or else to the lowest.
+fn stages(pods: Vec<Arc<Pod>>, periods: &[ShutdownPeriod]) -> Vec<PriorityGroup> {
+    let mut stages: Vec<PriorityGroup> =
+        periods.iter().map(|p| (Vec::new(), p.shutdown_grace_period_seconds)).collect();
     for pod in pods {
         let priority = pod.spec.priority.unwrap_or(0);
-        // A static pod is critical whatever number it has.
+        // Static pods are critical regardless of their priority.
         let priority = if pod.is_critical() { priority.max(CRITICAL_PRIORITY) } else { priority };
         let reached = periods.iter().take_while(|p| p.priority <= priority).count();
         if let Some((members, _)) = stages.get_mut(reached.saturating_sub(1)) {
@@ -82,25 +84,25 @@ fn stages(pods: Vec<Arc<Pod>>, periods: &[ShutdownPeriod]) -> Vec<Stage> {
     stages
 }
 
-async fn end(shared: &Shared, workers: &PodWorkers, pods: &[Arc<Pod>], seconds: u64) {
+async fn terminate_group(shared: &Shared, workers: &PodWorkers, pods: &[Arc<Pod>], seconds: u64) {
     let limit = i64::try_from(seconds).unwrap_or(i64::MAX);
     for pod in pods {
-        let failure = Failure {
+        let failure = PodFailure {
             reason: "Terminated".into(),
             message: "Pod was terminated in response to imminent node shutdown.".into(),
             disruption: true,
         };
-        workers.end(&pod.metadata.uid, failure, pod.grace_period().min(limit));
+        workers.kill(&pod.metadata.uid, failure, pod.grace_period().min(limit));
     }
     let deadline = Instant::now() + Duration::from_secs(seconds);
     loop {
-        let left = shared.admitted.left.notified();
-        let still = shared.admitted.pods();
+        let left = shared.pod_allocations.removed.notified();
+        let still = shared.pod_allocations.pods();
         if !pods.iter().any(|p| still.iter().any(|s| s.metadata.uid == p.metadata.uid)) {
             return;
         }
         if timeout_at(deadline, left).await.is_err() {
-            tracing::warn!("pods are left after {seconds} s");
+            tracing::warn!("pods are still running after the shutdown grace period of {seconds}s");
             return;
         }
     }

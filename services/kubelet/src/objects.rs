@@ -1,5 +1,5 @@
-//! The ConfigMaps and Secrets that this node's pods refer to, each kept current by a watch on its name alone: a node may
-//! read nothing else.
+//! A watch-based cache of the ConfigMaps and Secrets that pods reference. Each object has its own watch, because a node
+//! is not authorized to list others.
 
 use std::collections::{BTreeSet, HashMap};
 use std::sync::Arc;
@@ -13,15 +13,22 @@ use tokio::sync::mpsc;
 
 use crate::pod::Pod;
 
-/// How long a pod's start waits for the first answer about an object before it tries again later.
-const FIRST_ANSWER: Duration = Duration::from_secs(10);
+/// Time a pod sync waits for a new watch to sync before retrying later.
+const CACHE_SYNC_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// One object.
+/// A ConfigMap or Secret whose watch has not delivered its initial state.
+#[derive(Debug, thiserror::Error)]
+pub enum CacheError {
+    #[error("failed to sync {kind:?} {namespace}/{name}: timed out waiting for the API server")]
+    Timeout { kind: Kind, namespace: String, name: String },
+}
+
+/// Kind, namespace and name.
 pub type Key = (Kind, String, String);
 
-/// The watched objects and who uses them.
+/// The watched objects and the pods that reference them.
 #[derive(Debug)]
-pub struct Objects {
+pub struct ObjectCache {
     client: Client,
     entries: Arc<Mutex<HashMap<Key, Entry>>>,
     wake: mpsc::UnboundedSender<String>,
@@ -33,22 +40,22 @@ struct Entry {
     users: BTreeSet<String>,
 }
 
-impl Objects {
-    /// Starts empty; uids of pods whose objects changed go to `wake`.
+impl ObjectCache {
+    /// Creates an empty cache. `wake` receives the UIDs of pods whose objects changed.
     pub fn new(client: Client, wake: mpsc::UnboundedSender<String>) -> Self {
-        Objects { client, entries: Arc::default(), wake }
+        ObjectCache { client, entries: Arc::default(), wake }
     }
 
-    /// Makes the pod a user of exactly these objects. Watches without users end.
-    pub fn refer(&self, uid: &str, wanted: &BTreeSet<Key>) {
+    /// Replaces the pod's references and stops watches that are no longer needed.
+    pub fn set_references(&self, uid: &str, referenced: &BTreeSet<Key>) {
         let mut entries = self.entries.lock();
         entries.retain(|key, entry| {
-            if !wanted.contains(key) {
+            if !referenced.contains(key) {
                 entry.users.remove(uid);
             }
-            !entry.users.is_empty() || wanted.contains(key)
+            !entry.users.is_empty() || referenced.contains(key)
         });
-        for key in wanted {
+        for key in referenced {
             let entry = entries.entry(key.clone()).or_insert_with(|| self.start(key));
             entry.users.insert(uid.to_owned());
         }
@@ -67,7 +74,7 @@ impl Objects {
         let informer = Informer::start(self.client.clone(), resource, params);
         let mut changes = informer.subscribe();
         let (entries, wake, key) = (Arc::clone(&self.entries), self.wake.clone(), key.clone());
-        // Ends when the informer is dropped with its entry.
+        // The task exits when the entry and its informer are dropped.
         tokio::spawn(async move {
             while changes.recv().await.is_some() {
                 let users = entries.lock().get(&key).map(|e| e.users.clone()).unwrap_or_default();
@@ -79,32 +86,24 @@ impl Objects {
         Entry { informer, users: BTreeSet::new() }
     }
 
-    /// Waits until the server has answered about every object of the pod.
-    ///
-    /// # Errors
-    /// Names the first object about which there is no answer yet.
-    pub async fn ready(&self, wanted: &BTreeSet<Key>) -> Result<(), String> {
-        for key in wanted {
+    /// Waits for the initial sync of each object's watch.
+    pub async fn ready(&self, referenced: &BTreeSet<Key>) -> Result<(), CacheError> {
+        for key in referenced {
             let informer = self.entries.lock().get(key).map(|e| e.informer.clone());
             let Some(informer) = informer else { continue };
-            if tokio::time::timeout(FIRST_ANSWER, informer.synced()).await.is_err() {
-                return Err(format!(
-                    "failed to sync {:?} {}/{}: timed out waiting for the API server",
-                    key.0, key.1, key.2
-                ));
+            if tokio::time::timeout(CACHE_SYNC_TIMEOUT, informer.synced()).await.is_err() {
+                return Err(CacheError::Timeout { kind: key.0, namespace: key.1.clone(), name: key.2.clone() });
             }
         }
         Ok(())
     }
 
-    /// The object as last seen.
     pub fn get(&self, kind: Kind, namespace: &str, name: &str) -> Option<Arc<Value>> {
         let key = (kind, namespace.to_owned(), name.to_owned());
         self.entries.lock().get(&key).and_then(|e| e.informer.get(namespace, name))
     }
 }
 
-/// Every object that a pod refers to.
 pub fn references(pod: &Pod) -> BTreeSet<Key> {
     let namespace = &pod.metadata.namespace;
     let mut set = BTreeSet::new();
@@ -113,7 +112,7 @@ pub fn references(pod: &Pod) -> BTreeSet<Key> {
             set.insert((kind, namespace.clone(), name.to_owned()));
         }
     };
-    for container in pod.every_container() {
+    for container in pod.all_containers() {
         for source in &container.env_from {
             source.config_map_ref.iter().for_each(|r| add(Kind::ConfigMap, &r.name));
             source.secret_ref.iter().for_each(|r| add(Kind::Secret, &r.name));
@@ -135,12 +134,9 @@ pub fn references(pod: &Pod) -> BTreeSet<Key> {
     set
 }
 
-/// The two kinds of objects a variable can come from.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub enum Kind {
-    /// ConfigMap.
     ConfigMap,
-    /// Secret.
     Secret,
 }
 
@@ -160,12 +156,11 @@ impl Kind {
     }
 }
 
-/// Finds an object of the pod's namespace.
+/// Looks up an object in the pod's namespace.
 pub type Lookup<'a> = dyn Fn(Kind, &str) -> Option<Arc<Value>> + Sync + 'a;
 
-/// The value of one key; a Secret's is decoded.
+/// Returns a key's value, base64-decoded where necessary.
 pub fn data(kind: Kind, object: &Value, key: &str) -> Option<Vec<u8>> {
-    use base64::Engine as _;
     let decode = |text: &str| base64::engine::general_purpose::STANDARD.decode(text).ok();
     match kind {
         Kind::ConfigMap => match object["data"][key].as_str() {
@@ -176,7 +171,7 @@ pub fn data(kind: Kind, object: &Value, key: &str) -> Option<Vec<u8>> {
     }
 }
 
-/// All keys of an object in order.
+/// Returns the object's keys, sorted.
 pub fn keys(kind: Kind, object: &Value) -> Vec<String> {
     let fields: &[&str] = if kind == Kind::ConfigMap { &["data", "binaryData"] } else { &["data"] };
     let mut keys: Vec<String> =

@@ -1,4 +1,4 @@
-//! What the runtime says about one pod. Pure data plus the mapping from CRI messages.
+//! The runtime's view of a pod, converted from CRI messages. Pure.
 
 use cri_api::v1;
 use serde::Serialize;
@@ -8,101 +8,76 @@ use crate::signal;
 /// Label and annotation names that tie sandboxes and containers to pods. Shared with upstream's kubelet, so that either
 /// can take over the other's containers.
 pub mod labels {
-    /// Pod name.
     pub const POD_NAME: &str = "io.kubernetes.pod.name";
-    /// Pod namespace.
     pub const POD_NAMESPACE: &str = "io.kubernetes.pod.namespace";
-    /// Pod uid.
     pub const POD_UID: &str = "io.kubernetes.pod.uid";
-    /// Container name.
     pub const CONTAINER_NAME: &str = "io.kubernetes.container.name";
-    /// Annotation: hash of the container's specification.
+    /// Annotation: hash of the container spec.
     pub const CONTAINER_HASH: &str = "io.kubernetes.container.hash";
     /// Annotation: restarts before this instance.
     pub const RESTART_COUNT: &str = "io.kubernetes.container.restartCount";
-    /// Annotation: where in the container the termination message is written.
+    /// Annotation: the container's `terminationMessagePath`.
     pub const MESSAGE_PATH: &str = "io.kubernetes.container.terminationMessagePath";
-    /// Annotation: whether logs may stand in for the message.
+    /// Annotation: the container's `terminationMessagePolicy`.
     pub const MESSAGE_POLICY: &str = "io.kubernetes.container.terminationMessagePolicy";
     /// Annotation: the pod's grace period.
     pub const GRACE_PERIOD: &str = "io.kubernetes.pod.terminationGracePeriod";
 }
 
-/// Life of a container as the runtime sees it.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub enum State {
-    /// Made, not started.
+pub enum ContainerState {
     Created,
-    /// Running.
     Running,
-    /// Ended.
     Exited,
     /// The runtime lost track of it.
     #[default]
     Unknown,
 }
 
-/// One sandbox.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Sandbox {
-    /// Runtime id.
     pub id: String,
     /// Number of sandboxes the pod had before.
     pub attempt: u32,
-    /// Whether containers can run in it.
     pub ready: bool,
-    /// Addresses, the primary one first; empty with the host's network.
+    /// Pod IPs, primary first; empty with `hostNetwork`.
     pub ips: Vec<String>,
-    /// Nanoseconds since 1970.
+    /// Creation time in Unix nanoseconds.
     pub created_at: i64,
 }
 
-/// One container instance.
+/// One instance of a container. Times are in Unix nanoseconds, or zero if the event has not happened.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Instance {
-    /// Runtime id.
+pub struct RuntimeContainer {
     pub id: String,
-    /// Container name in the pod.
     pub name: String,
-    /// Sandbox it belongs to.
     pub sandbox_id: String,
-    /// Restarts before it.
     pub restart_count: u32,
-    /// Its state.
-    pub state: State,
-    /// Nanoseconds since 1970; zero if it has not happened.
+    pub state: ContainerState,
     pub created_at: i64,
-    /// As above.
     pub started_at: i64,
-    /// As above.
     pub finished_at: i64,
-    /// Exit code of an ended container.
     pub exit_code: i32,
-    /// The runtime's word for why it ended.
     pub reason: String,
-    /// The runtime's or the container's own explanation.
     pub message: String,
-    /// Image name.
     pub image: String,
     /// Image reference by digest.
     pub image_ref: String,
-    /// Hash of the specification it was made from.
+    /// Hash of the spec it was created from.
     pub hash: String,
-    /// File on the node that holds the termination message.
+    /// Host path of the termination message file.
     pub message_file: Option<String>,
-    /// Whether the log's end stands in for an empty message.
+    /// True for the `FallbackToLogsOnError` policy.
     pub message_from_logs: bool,
-    /// Log file.
     pub log_path: String,
-    /// The signal that ends it, in the API's word, if the runtime tells.
+    /// API name of the stop signal, if the runtime reports it.
     pub stop_signal: Option<String>,
-    /// The resources it has, if the runtime tells.
-    pub resources: Option<Amounts>,
-    /// Whom its first process runs as, if the runtime tells.
+    /// Actual resources, if the runtime reports them.
+    pub resources: Option<CgroupResources>,
+    /// Identity of the main process, if the runtime reports it.
     pub user: Option<User>,
 }
 
-/// Numbers of a user and its groups.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "camelCase")]
 #[allow(missing_docs)]
@@ -113,40 +88,37 @@ pub struct User {
     pub supplemental_groups: Vec<i64>,
 }
 
-/// Resources in the kernel's terms.
+/// Container resources in cgroup units.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Amounts {
-    /// CPU shares.
+pub struct CgroupResources {
     pub shares: i64,
-    /// CPU time in each period; zero without a limit.
+    /// CFS quota in microseconds; zero if unlimited.
     pub quota: i64,
-    /// Bytes of memory; zero without a limit.
+    /// Memory limit in bytes; zero if unlimited.
     pub memory: i64,
 }
 
-/// Everything the runtime has of a pod.
+/// All sandboxes and containers of a pod, newest first.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Observed {
-    /// Newest first.
+pub struct RuntimePod {
     pub sandboxes: Vec<Sandbox>,
-    /// Newest first.
-    pub containers: Vec<Instance>,
+    pub containers: Vec<RuntimeContainer>,
 }
 
-impl Observed {
-    /// Puts the newest first.
+impl RuntimePod {
+    /// Sorts both lists newest first.
     pub fn sort(&mut self) {
         self.sandboxes.sort_by_key(|s| std::cmp::Reverse((s.created_at, s.attempt)));
         self.containers.sort_by_key(|c| std::cmp::Reverse((c.created_at, c.restart_count)));
     }
 
     /// The newest instance of a container.
-    pub fn latest(&self, name: &str) -> Option<&Instance> {
+    pub fn latest(&self, name: &str) -> Option<&RuntimeContainer> {
         self.containers.iter().find(|c| c.name == name)
     }
 
     /// All instances of a container, newest first.
-    pub fn instances<'a>(&'a self, name: &'a str) -> impl Iterator<Item = &'a Instance> {
+    pub fn instances<'a>(&'a self, name: &'a str) -> impl Iterator<Item = &'a RuntimeContainer> {
         self.containers.iter().filter(move |c| c.name == name)
     }
 
@@ -156,9 +128,8 @@ impl Observed {
     }
 }
 
-impl Instance {
-    /// From the runtime's status message.
-    pub fn from_cri(status: v1::ContainerStatus, sandbox_id: String) -> Instance {
+impl RuntimeContainer {
+    pub fn from_cri(status: v1::ContainerStatus, sandbox_id: String) -> RuntimeContainer {
         let metadata = status.metadata.clone().unwrap_or_default();
         let annotation = |name: &str| status.annotations.get(name).cloned().unwrap_or_default();
         let message_path = annotation(labels::MESSAGE_PATH);
@@ -167,7 +138,7 @@ impl Instance {
             .iter()
             .find(|m| !message_path.is_empty() && m.container_path == message_path)
             .map(|m| m.host_path.clone());
-        Instance {
+        RuntimeContainer {
             name: status.labels.get(labels::CONTAINER_NAME).cloned().unwrap_or(metadata.name),
             sandbox_id,
             restart_count: annotation(labels::RESTART_COUNT).parse().unwrap_or(metadata.attempt),
@@ -196,7 +167,7 @@ impl Instance {
                 gid: u.gid,
                 supplemental_groups: u.supplemental_groups,
             }),
-            resources: status.resources.and_then(|r| r.linux).map(|r| Amounts {
+            resources: status.resources.and_then(|r| r.linux).map(|r| CgroupResources {
                 shares: r.cpu_shares,
                 quota: r.cpu_quota.max(0),
                 memory: r.memory_limit_in_bytes.max(0),
@@ -206,12 +177,12 @@ impl Instance {
     }
 }
 
-/// The CRI's state number.
-pub fn state(number: i32) -> State {
+/// Converts a CRI `ContainerState` value.
+pub fn state(number: i32) -> ContainerState {
     match v1::ContainerState::try_from(number) {
-        Ok(v1::ContainerState::ContainerCreated) => State::Created,
-        Ok(v1::ContainerState::ContainerRunning) => State::Running,
-        Ok(v1::ContainerState::ContainerExited) => State::Exited,
-        _ => State::Unknown,
+        Ok(v1::ContainerState::ContainerCreated) => ContainerState::Created,
+        Ok(v1::ContainerState::ContainerRunning) => ContainerState::Running,
+        Ok(v1::ContainerState::ContainerExited) => ContainerState::Exited,
+        _ => ContainerState::Unknown,
     }
 }

@@ -1,5 +1,5 @@
-//! Learns from the runtime which pods changed, and wakes their workers. The runtime's event stream is the source; a
-//! listing finds what a broken stream missed, and what belongs to no pod any more. [`Schedule`] says when it is due.
+//! The pod lifecycle event generator: wakes pod workers on events from the runtime. A periodic relist, timed by
+//! [`Schedule`], catches missed events and finds orphans.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::pin::pin;
@@ -18,66 +18,62 @@ use tonic::{Response, Status};
 
 use crate::observed::labels;
 use crate::pod_workers::PodWorkers;
-use crate::runtime::Listed;
+use crate::runtime::ListEntry;
 use crate::shared::Shared;
 use crate::volumes;
 
-/// The pause after a listing that may have missed something; each following one is twice as long.
-const FIRST_LISTING: Duration = Duration::from_secs(1);
-/// The longest pause.
-const RARE_LISTING: Duration = Duration::from_secs(300);
-/// How long after an event everything is listed at the latest: the pod that it was about may have left something.
-const AFTER_EVENT: Duration = Duration::from_secs(30);
+/// Initial relist interval after events may have been missed; doubles with each relist.
+const MIN_RELIST_PERIOD: Duration = Duration::from_secs(1);
+const MAX_RELIST_PERIOD: Duration = Duration::from_secs(300);
+/// Maximum delay from an event to the next relist, since the pod may have left orphans.
+const RELIST_AFTER_EVENT: Duration = Duration::from_secs(30);
 
-/// When everything is listed next. Events bring that forward and never put it off.
+/// Timing of the next relist. Events can advance it but never postpone it.
 struct Schedule {
     due: Instant,
-    pauses: Backoff,
-    /// Whether the last listing left nothing to be done.
+    backoff: Backoff,
+    /// True if the last relist found nothing to do.
     settled: bool,
 }
 
 impl Schedule {
-    /// Due at once.
     fn new(now: Instant) -> Self {
-        Schedule { due: now, pauses: Backoff::new(FIRST_LISTING, RARE_LISTING).jitter(0.0), settled: true }
+        Schedule { due: now, backoff: Backoff::new(MIN_RELIST_PERIOD, MAX_RELIST_PERIOD).jitter(0.0), settled: true }
     }
 
-    /// Looks again soon after a listing that was the first to find something to be done.
+    /// Schedules the next relist, resetting the interval when work first appears.
     fn listed(&mut self, now: Instant, settled: bool) {
         if std::mem::replace(&mut self.settled, settled) && !settled {
-            self.pauses.reset();
+            self.backoff.reset();
         }
-        self.due = now + self.pauses.next_delay();
+        self.due = now + self.backoff.next_delay();
     }
 
     fn event(&mut self, now: Instant) {
-        self.due = self.due.min(now + AFTER_EVENT);
+        self.due = self.due.min(now + RELIST_AFTER_EVENT);
     }
 
-    /// Something may have been missed: lists often for a while.
-    fn hurry(&mut self, now: Instant) {
-        self.pauses.reset();
-        self.due = self.due.min(now + FIRST_LISTING);
+    /// Relists frequently for a while because events may have been missed.
+    fn expedite(&mut self, now: Instant) {
+        self.backoff.reset();
+        self.due = self.due.min(now + MIN_RELIST_PERIOD);
     }
 }
 
-/// Follows the runtime.
 pub struct Pleg {
     shared: Arc<Shared>,
     workers: PodWorkers,
-    known: HashMap<String, Listed>,
-    /// Whether the runtime has not been listed since it was last out of reach.
-    away: bool,
+    known: HashMap<String, ListEntry>,
+    /// True until the first successful relist after startup or a disconnect.
+    disconnected: bool,
 }
 
 impl Pleg {
-    /// Knows nothing yet.
     pub fn new(shared: Arc<Shared>, workers: PodWorkers) -> Self {
-        Pleg { shared, workers, known: HashMap::new(), away: true }
+        Pleg { shared, workers, known: HashMap::new(), disconnected: true }
     }
 
-    /// Follows until the end.
+    /// Processes events and relists until shutdown.
     pub async fn run(mut self, shutdown: Shutdown) {
         let runtime = self.shared.cri.api.runtime.clone();
         let mut schedule = Schedule::new(Instant::now());
@@ -91,13 +87,13 @@ impl Pleg {
                     schedule.event(Instant::now());
                     self.event(&event);
                 } else {
-                    tracing::debug!(?event, "the runtime's event stream broke");
-                    self.away = true;
-                    schedule.hurry(Instant::now());
+                    tracing::debug!(?event, "runtime event stream disconnected");
+                    self.disconnected = true;
+                    schedule.expedite(Instant::now());
                     events.set(self::events(runtime.clone(), pause.next_delay()));
                 },
                 () = sleep_until(schedule.due) => {
-                    let settled = self.list().await;
+                    let settled = self.relist().await;
                     schedule.listed(Instant::now(), settled);
                 }
             }
@@ -105,31 +101,30 @@ impl Pleg {
     }
 
     fn event(&self, event: &ContainerEventResponse) {
-        // Nobody listens unless someone follows a log.
+        // There are no receivers unless a log is being followed.
         let _ = self.shared.container_events.send(event.container_id.clone());
         let sandbox = event.pod_sandbox_status.as_ref();
         let from_sandbox = sandbox.and_then(|s| s.metadata.as_ref()).map(|m| m.uid.clone());
         let from_container = || event.containers_statuses.first().and_then(|c| c.labels.get(labels::POD_UID).cloned());
         match from_sandbox.or_else(from_container) {
             Some(uid) => self.workers.wake(&uid),
-            None => tracing::debug!(id = %event.container_id, "event without a pod"),
+            None => tracing::debug!(id = %event.container_id, "ignoring a runtime event without a pod UID"),
         }
     }
 
-    /// Compares everything with what was known and wakes the pods that differ. Returns false if there is something
-    /// to be done: the runtime did not answer, or something belongs to no pod.
-    async fn list(&mut self) -> bool {
+    /// Relists and wakes the pods that changed. Returns false if the runtime is unreachable or orphans remain.
+    async fn relist(&mut self) -> bool {
         let now = match self.shared.cri.list().await {
             Ok(now) => now,
             Err(error) => {
-                if !std::mem::replace(&mut self.away, true) {
-                    tracing::warn!(%error, "runtime not listed");
+                if !std::mem::replace(&mut self.disconnected, true) {
+                    tracing::warn!(%error, "failed to relist containers");
                 }
                 return false;
             }
         };
-        if std::mem::take(&mut self.away) {
-            // Whatever waited for the runtime need not wait any longer.
+        if std::mem::take(&mut self.disconnected) {
+            // The runtime is back, so cut short any retry back-off.
             self.workers.wake_all();
         }
         for uid in changed(&self.known, &now) {
@@ -140,47 +135,47 @@ impl Pleg {
         !all_known || self.remove_orphans()
     }
 
-    /// What belongs to no pod of this node any more is removed: containers by a worker, bare folders, cgroups and
-    /// claims at once. A cgroup can outlive its containers when the runtime is killed while it makes one. Says whether
-    /// there was nothing.
+    /// Cleans up after deleted pods: containers through a worker; directories, cgroups and claims directly. A cgroup
+    /// can leak if the runtime is killed while creating a container. Returns true if there were no orphans.
     fn remove_orphans(&self) -> bool {
-        let wanted: BTreeSet<String> =
+        let desired: BTreeSet<String> =
             self.shared.pods.list().iter().filter_map(|p| p["metadata"]["uid"].as_str().map(str::to_owned)).collect();
-        let mut orphans: BTreeMap<&str, &Listed> = BTreeMap::new();
-        for listed in self.known.values().filter(|l| !wanted.contains(&l.uid)) {
+        let mut orphans: BTreeMap<&str, &ListEntry> = BTreeMap::new();
+        for listed in self.known.values().filter(|l| !desired.contains(&l.uid)) {
             orphans.insert(&listed.uid, listed);
         }
         for (uid, listed) in &orphans {
-            if !self.workers.knows(uid) {
+            if !self.workers.has_worker(uid) {
                 self.workers.adopt_orphan(listed);
             }
         }
         let shared = &self.shared;
-        let nobodys =
-            |uid: &String| !wanted.contains(uid) && !orphans.contains_key(uid.as_str()) && !self.workers.knows(uid);
+        let is_orphan = |uid: &String| {
+            !desired.contains(uid) && !orphans.contains_key(uid.as_str()) && !self.workers.has_worker(uid)
+        };
         let mut clean = orphans.is_empty();
-        for uid in shared.claims.uids().into_iter().filter(nobodys) {
+        for uid in shared.claims.uids().into_iter().filter(is_orphan) {
             clean = false;
             let claims = Arc::clone(&shared.claims);
-            tokio::spawn(async move { told(&uid, "claims", claims.release(&uid).await) });
+            tokio::spawn(async move { log_cleanup_error(&uid, "claims", claims.release(&uid).await) });
         }
-        for uid in volumes::present(&shared.root).into_iter().filter(nobodys) {
+        for uid in volumes::pod_uids(&shared.root).into_iter().filter(is_orphan) {
             clean = false;
             let root = shared.root.clone();
-            tokio::task::spawn_blocking(move || told(&uid, "folder", volumes::teardown(&root, &uid)));
+            tokio::task::spawn_blocking(move || log_cleanup_error(&uid, "directory", volumes::teardown(&root, &uid)));
         }
         if let Some(cgroups) = &shared.cgroups {
-            for uid in cgroups.present().into_iter().filter(nobodys) {
+            for uid in cgroups.pod_uids().into_iter().filter(is_orphan) {
                 clean = false;
-                told(&uid, "cgroup", cgroups.remove(&uid));
+                log_cleanup_error(&uid, "cgroup", cgroups.remove(&uid));
             }
         }
         clean
     }
 }
 
-/// The runtime's events from `delay` on. The runtime begins its answer with the first event, which may be long in
-/// coming: that the call is pending says nothing about the runtime.
+/// Opens the event stream after `delay`. The runtime sends no response until the first event, so a pending call says
+/// nothing about its health.
 fn events(
     mut runtime: RuntimeServiceClient<Channel>,
     delay: Duration,
@@ -192,15 +187,16 @@ fn events(
     stream::once(connect).try_flatten()
 }
 
-fn told(uid: &str, what: &str, outcome: Result<(), impl std::fmt::Display>) {
+fn log_cleanup_error(uid: &str, what: &str, outcome: Result<(), impl std::fmt::Display>) {
     if let Err(error) = outcome {
-        tracing::warn!(uid, %error, "{what} of a pod that no longer exists not removed");
+        tracing::warn!(uid, %error, "failed to remove the {what} of an orphaned pod");
     }
 }
 
-/// Pods of which something appeared, vanished or changed its state.
-fn changed(before: &HashMap<String, Listed>, now: &HashMap<String, Listed>) -> BTreeSet<String> {
-    let differs = |(id, listed): &(&String, &Listed), other: &HashMap<String, Listed>| other.get(*id) != Some(*listed);
+/// Returns the UIDs of pods with an added, removed or changed sandbox or container.
+fn changed(before: &HashMap<String, ListEntry>, now: &HashMap<String, ListEntry>) -> BTreeSet<String> {
+    let differs =
+        |(id, listed): &(&String, &ListEntry), other: &HashMap<String, ListEntry>| other.get(*id) != Some(*listed);
     let fresh = now.iter().filter(|pair| differs(pair, before));
     let gone = before.iter().filter(|pair| differs(pair, now));
     fresh.chain(gone).map(|(_, listed)| listed.uid.clone()).collect()
@@ -226,7 +222,7 @@ mod tests {
             }
         }
         assert_eq!(listings, [0, 1, 3, 7, 15, 31, 61, 91, 121, 377]);
-        schedule.hurry(second(400));
+        schedule.expedite(second(400));
         assert_eq!(schedule.due, second(401));
         let mut after = |now, settled| {
             schedule.listed(second(now), settled);
@@ -239,7 +235,7 @@ mod tests {
     #[test]
     fn only_pods_that_differ_are_woken() {
         let listed =
-            |uid: &str, running| Listed { uid: uid.into(), name: String::new(), namespace: String::new(), running };
+            |uid: &str, running| ListEntry { uid: uid.into(), name: String::new(), namespace: String::new(), running };
         let before = HashMap::from([
             ("1".into(), listed("same", true)),
             ("2".into(), listed("ended", true)),

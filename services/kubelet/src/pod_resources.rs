@@ -1,6 +1,6 @@
-//! The podresources API v1 on a socket of the node: which devices, CPUs, memory and claims containers have for themselves.
+//! Serves the podresources API v1 on a Unix socket: the devices, CPUs, memory and claims allocated to containers.
 //!
-//! [`Service`] answers from snapshots; [`containers`] and [`devices`] compute (pure).
+//! Responses are computed from snapshots by the pure functions [`containers`] and [`devices`].
 
 use std::fs;
 use std::io;
@@ -24,13 +24,10 @@ use crate::shared::Shared;
 
 struct Service(Arc<Shared>);
 
-/// Serves until the end.
-///
-/// # Errors
-/// The socket cannot be made.
+/// Serves the API until shutdown.
 pub async fn serve(shared: Arc<Shared>, shutdown: Shutdown) -> daemon::Outcome {
-    let folder = shared.root.join("pod-resources");
-    let listener = listen(&folder).map_err(|e| format!("{}: {e}", folder.display()))?;
+    let dir = shared.root.join("pod-resources");
+    let listener = listen(&dir).map_err(|e| format!("{}: {e}", dir.display()))?;
     Server::builder()
         .add_service(PodResourcesListerServer::new(Service(shared)))
         .serve_with_incoming_shutdown(UnixListenerStream::new(listener), shutdown.wait())
@@ -38,10 +35,10 @@ pub async fn serve(shared: Arc<Shared>, shutdown: Shutdown) -> daemon::Outcome {
     Ok(())
 }
 
-fn listen(folder: &Path) -> io::Result<UnixListener> {
-    fs::create_dir_all(folder)?;
-    fs::set_permissions(folder, fs::Permissions::from_mode(0o750))?;
-    let socket = folder.join("kubelet.sock");
+fn listen(dir: &Path) -> io::Result<UnixListener> {
+    fs::create_dir_all(dir)?;
+    fs::set_permissions(dir, fs::Permissions::from_mode(0o750))?;
+    let socket = dir.join("kubelet.sock");
     match fs::remove_file(&socket) {
         Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
         _ => {}
@@ -49,7 +46,7 @@ fn listen(folder: &Path) -> io::Result<UnixListener> {
     UnixListener::bind(socket)
 }
 
-/// NUMA nodes as messages; a negative number stands for no node.
+/// Converts NUMA node IDs, skipping negative (unknown) ones.
 fn nodes<'a>(ids: impl IntoIterator<Item = &'a i64>) -> Option<api::TopologyInfo> {
     let nodes: Vec<api::NumaNode> = ids.into_iter().filter(|n| **n >= 0).map(|n| api::NumaNode { id: *n }).collect();
     (!nodes.is_empty()).then_some(api::TopologyInfo { nodes })
@@ -59,7 +56,7 @@ fn numbers(cpus: &CpuSet) -> Vec<i64> {
     cpus.0.iter().filter_map(|cpu| i64::try_from(*cpu).ok()).collect()
 }
 
-/// CPUs, memory and dynamic resources that a container of a pod has for itself.
+/// Looks up a container's exclusive CPUs, memory and dynamic resources by name.
 type Exclusive<'a> = dyn Fn(&str) -> (CpuSet, Vec<Block>, Vec<api::DynamicResource>) + Sync + 'a;
 
 fn memory(blocks: Vec<Block>) -> Vec<api::ContainerMemory> {
@@ -70,16 +67,16 @@ fn memory(blocks: Vec<Block>) -> Vec<api::ContainerMemory> {
     blocks.into_iter().map(one).collect()
 }
 
-/// A pod's containers that last, with what they have.
+/// Describes the pod's sidecars and main containers.
 fn containers(pod: &Pod, pool: &Pool, exclusive: &Exclusive<'_>) -> Vec<api::ContainerResources> {
     let one = |name: &str| {
         let mut devices = Vec::new();
-        for held in pool.held_by(&pod.metadata.uid, name) {
-            for id in held.ids() {
-                let at = held.devices.iter().filter(|(_, ids)| ids.contains(&id)).map(|(node, _)| node);
+        for allocation in pool.allocations_of(&pod.metadata.uid, name) {
+            for id in allocation.ids() {
+                let at = allocation.devices.iter().filter(|(_, ids)| ids.contains(&id)).map(|(node, _)| node);
                 let topology = nodes(at);
                 devices.push(api::ContainerDevices {
-                    resource_name: held.resource.clone(),
+                    resource_name: allocation.resource.clone(),
                     device_ids: vec![id],
                     topology,
                 });
@@ -89,10 +86,10 @@ fn containers(pod: &Pod, pool: &Pool, exclusive: &Exclusive<'_>) -> Vec<api::Con
         let (cpu_ids, memory) = (numbers(&cpus), memory(blocks));
         api::ContainerResources { name: name.to_owned(), devices, cpu_ids, memory, dynamic_resources }
     };
-    pod.lasting_containers().map(|c| one(&c.name)).collect()
+    pod.long_running_containers().map(|c| one(&c.name)).collect()
 }
 
-fn described(pod: &Pod, pool: &Pool, exclusive: &Exclusive<'_>) -> api::PodResources {
+fn describe(pod: &Pod, pool: &Pool, exclusive: &Exclusive<'_>) -> api::PodResources {
     api::PodResources {
         name: pod.metadata.name.clone(),
         namespace: pod.metadata.namespace.clone(),
@@ -100,7 +97,7 @@ fn described(pod: &Pod, pool: &Pool, exclusive: &Exclusive<'_>) -> api::PodResou
     }
 }
 
-/// Every device that could be given to a container, held or not.
+/// Lists all healthy devices, allocated or not.
 fn devices(pool: &Pool) -> Vec<api::ContainerDevices> {
     let all = pool.resources.iter().flat_map(|(name, r)| r.devices.iter().map(move |(id, d)| (name, id, d)));
     all.filter(|(_, _, d)| d.healthy)
@@ -113,10 +110,10 @@ fn devices(pool: &Pool) -> Vec<api::ContainerDevices> {
 }
 
 impl Service {
-    fn described(&self, pod: &Pod, pool: &Pool) -> api::PodResources {
+    fn describe(&self, pod: &Pod, pool: &Pool) -> api::PodResources {
         let (given, uid) = (&self.0.allocation, &pod.metadata.uid);
-        described(pod, pool, &|name| {
-            let claimed = self.0.claims.described(pod, name);
+        describe(pod, pool, &|name| {
+            let claimed = self.0.claims.describe(pod, name);
             (given.cpus.exclusive(uid, name), given.memory.blocks(uid, name), claimed)
         })
     }
@@ -129,7 +126,7 @@ impl PodResourcesLister for Service {
         _: Request<api::ListPodResourcesRequest>,
     ) -> Result<Response<api::ListPodResourcesResponse>, Status> {
         let pool = self.0.allocation.devices.snapshot();
-        let pod_resources = self.0.admitted.pods().iter().map(|pod| self.described(pod, &pool)).collect();
+        let pod_resources = self.0.pod_allocations.pods().iter().map(|pod| self.describe(pod, &pool)).collect();
         Ok(Response::new(api::ListPodResourcesResponse { pod_resources }))
     }
 
@@ -148,7 +145,7 @@ impl PodResourcesLister for Service {
         call: Request<api::GetPodResourcesRequest>,
     ) -> Result<Response<api::GetPodResourcesResponse>, Status> {
         let call = call.into_inner();
-        let pods = self.0.admitted.pods();
+        let pods = self.0.pod_allocations.pods();
         let found =
             pods.iter().find(|p| p.metadata.name == call.pod_name && p.metadata.namespace == call.pod_namespace);
         let Some(pod) = found else {
@@ -156,36 +153,36 @@ impl PodResourcesLister for Service {
             return Err(Status::unknown(text));
         };
         let pool = self.0.allocation.devices.snapshot();
-        Ok(Response::new(api::GetPodResourcesResponse { pod_resources: Some(self.described(pod, &pool)) }))
+        Ok(Response::new(api::GetPodResourcesResponse { pod_resources: Some(self.describe(pod, &pool)) }))
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::allocation::devices::pool::{Device, Held, Resource};
+    use crate::allocation::devices::pool::{Device, DeviceAllocation, Resource};
     use serde_json::json;
 
     #[test]
-    fn lasting_containers_are_told_with_their_devices() {
+    fn long_running_containers_are_listed_with_their_devices() {
         let spec = json!({
             "initContainers": [{"name": "once"}, {"name": "side", "restartPolicy": "Always"}],
             "containers": [{"name": "main"}],
         });
         let pod = Pod::from_value(&json!({"metadata": {"uid": "u", "name": "p", "namespace": "n"}, "spec": spec}));
-        let held = Held {
+        let allocations = DeviceAllocation {
             uid: "u".into(),
             container: "main".into(),
             resource: "e.com/x".into(),
             devices: [(0, vec!["a".to_owned()]), (1, vec!["a".to_owned()]), (-1, vec!["b".to_owned()])].into(),
-            answer: Vec::new(),
+            response: Vec::new(),
         };
         let block = Block { nodes: vec![0, 1], kind: "memory".into(), size: 5 };
         let given = |name: &str| match name {
             "main" => (CpuSet::parse("2-3").unwrap(), vec![block.clone()], Vec::new()),
             _ => (CpuSet::default(), Vec::new(), Vec::new()),
         };
-        let told = described(&pod.unwrap(), &Pool { held: vec![held], ..Pool::default() }, &given);
+        let told = describe(&pod.unwrap(), &Pool { allocations: vec![allocations], ..Pool::default() }, &given);
         assert_eq!((told.containers[0].cpu_ids.len(), &told.containers[1].cpu_ids), (0, &vec![2, 3]));
         let names: Vec<&str> = told.containers.iter().map(|c| c.name.as_str()).collect();
         assert_eq!((told.name.as_str(), names), ("p", vec!["side", "main"]));

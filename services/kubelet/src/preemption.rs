@@ -1,24 +1,24 @@
-//! Whom a critical pod displaces when the node has no room for it: as few as possible, best-effort pods before
-//! burstable ones before guaranteed ones. Pure; amounts are in thousandths.
+//! Critical pod preemption: selects as few victims as possible, in the order BestEffort, Burstable, Guaranteed. Pure.
+//! Amounts are in milli-units.
 
 use std::collections::BTreeMap;
 
 use crate::pod::{Pod, QosClass, request};
-use crate::status::compute::Failure;
+use crate::status::compute::PodFailure;
 
-/// What is missing, by resource.
-pub type Missing = BTreeMap<String, i128>;
+/// Amount to free by resource.
+pub type Shortfall = BTreeMap<String, i128>;
 
-/// What the displaced are told.
+/// Event and status message for victims.
 pub const MESSAGE: &str = "Preempted in order to admit critical pod";
 
-/// The pods among `others` that have to go.
+/// Selects the pods to preempt from `others`.
 ///
 /// # Errors
-/// What would still be missing if all went whom the pod outranks.
-pub fn victims<'a>(pod: &Pod, others: &[&'a Pod], missing: &Missing) -> Result<Vec<&'a Pod>, Missing> {
+/// The shortfall that would remain after preempting every candidate.
+pub fn victims<'a>(pod: &Pod, others: &[&'a Pod], missing: &Shortfall) -> Result<Vec<&'a Pod>, Shortfall> {
     let of = |class: QosClass| -> Vec<&'a Pod> {
-        others.iter().copied().filter(|other| outranks(pod, other) && other.qos() == class).collect()
+        others.iter().copied().filter(|other| can_preempt(pod, other) && other.qos() == class).collect()
     };
     let (best_effort, burstable, guaranteed) =
         (of(QosClass::BestEffort), of(QosClass::Burstable), of(QosClass::Guaranteed));
@@ -26,19 +26,19 @@ pub fn victims<'a>(pod: &Pod, others: &[&'a Pod], missing: &Missing) -> Result<V
     if !least.is_empty() {
         return Err(least);
     }
-    // Of each class only what is needed after everybody below and those above who go anyway.
-    let high = nearest(guaranteed, without(&without(missing, &best_effort), &burstable));
-    let middle = nearest(burstable, without(&without(missing, &best_effort), &high));
-    let low = nearest(best_effort, without(&without(missing, &middle), &high));
+    // Take from each class only what the lower classes and the victims already chosen cannot cover.
+    let high = select_by_distance(guaranteed, without(&without(missing, &best_effort), &burstable));
+    let middle = select_by_distance(burstable, without(&without(missing, &best_effort), &high));
+    let low = select_by_distance(best_effort, without(&without(missing, &middle), &high));
     Ok([low, middle, high].concat())
 }
 
-/// What is told of a critical pod for which not even all others would make room.
-pub fn hopeless(missing: &Missing) -> Failure {
-    // Upstream counts CPU in thousandths and everything else in units.
+/// Builds the rejection for a critical pod that preemption cannot make room for.
+pub fn rejection(missing: &Shortfall) -> PodFailure {
+    // Upstream reports CPU in millicores and everything else in whole units.
     let amount = |resource: &str, thousandths: i128| if resource == "cpu" { thousandths } else { thousandths / 1000 };
     let list: String = missing.iter().map(|(name, q)| format!("(res: {name}, q: {}), ", amount(name, *q))).collect();
-    Failure {
+    PodFailure {
         reason: "UnexpectedAdmissionError".into(),
         message: format!(
             "Pod was rejected: Unexpected error while attempting to recover from admission failure: preemption: error \
@@ -48,7 +48,7 @@ pub fn hopeless(missing: &Missing) -> Failure {
     }
 }
 
-fn outranks(pod: &Pod, other: &Pod) -> bool {
+fn can_preempt(pod: &Pod, other: &Pod) -> bool {
     let higher = pod.spec.priority.zip(other.spec.priority).is_some_and(|(own, theirs)| own > theirs);
     (pod.is_critical() && !other.is_critical()) || higher
 }
@@ -57,16 +57,16 @@ fn held(pod: &Pod, resource: &str) -> i128 {
     if resource == "pods" { 1000 } else { request(pod, resource) }
 }
 
-/// What is still missing when these are gone.
-fn without(missing: &Missing, gone: &[&Pod]) -> Missing {
+/// Returns the shortfall after removing the given pods.
+fn without(missing: &Shortfall, gone: &[&Pod]) -> Shortfall {
     let left = |(resource, amount): (&String, &i128)| {
         (resource.clone(), amount - gone.iter().map(|pod| held(pod, resource)).sum::<i128>())
     };
     missing.iter().map(left).filter(|(_, amount)| *amount > 0).collect()
 }
 
-/// Takes the pod that leaves the least missing, and of equal ones the smallest, until nothing is.
-fn nearest(mut pods: Vec<&Pod>, mut missing: Missing) -> Vec<&Pod> {
+/// Greedily picks the pod that best covers the shortfall, preferring smaller pods on ties.
+fn select_by_distance(mut pods: Vec<&Pod>, mut missing: Shortfall) -> Vec<&Pod> {
     let mut taken = Vec::new();
     while !missing.is_empty() {
         let distance = |pod: &Pod| -> f64 {
@@ -97,7 +97,7 @@ mod tests {
     }
 
     #[test]
-    fn the_fewest_and_lowest_go() {
+    fn the_fewest_pods_of_the_lowest_class_are_preempted() {
         let requests = |cpu: &str| json!({"requests": {"cpu": cpu}});
         let limits =
             |cpu: &str| json!({"limits": {"cpu": cpu, "memory": "1Mi"}, "requests": {"cpu": cpu, "memory": "1Mi"}});
@@ -112,7 +112,7 @@ mod tests {
         let others: Vec<&Pod> = all.iter().collect();
         let critical = pod("new", 2_000_000_000, requests("1"));
         let names = |resource: &str, amount: i128| -> Option<Vec<String>> {
-            let found = victims(&critical, &others, &Missing::from([(resource.to_owned(), amount)]));
+            let found = victims(&critical, &others, &Shortfall::from([(resource.to_owned(), amount)]));
             Some(found.ok()?.iter().map(|p| p.metadata.name.clone()).collect())
         };
         let some = |names: &[&str]| Some(names.iter().map(|n| (*n).to_owned()).collect::<Vec<_>>());
@@ -123,8 +123,8 @@ mod tests {
         assert_eq!(names("pods", 1000), some(&["free"]));
         assert_eq!(names("cpu", 9000), None);
         let plain = pod("plain", 0, requests("1"));
-        let missing = Missing::from([("cpu".to_owned(), 50), ("memory".to_owned(), 7_000)]);
+        let missing = Shortfall::from([("cpu".to_owned(), 50), ("memory".to_owned(), 7_000)]);
         assert_eq!(victims(&plain, &others, &missing), Err(missing.clone()), "among equals nobody goes");
-        assert!(hopeless(&missing).message.ends_with("reclaim resources: [(res: cpu, q: 50), (res: memory, q: 7), ]"));
+        assert!(rejection(&missing).message.ends_with("reclaim resources: [(res: cpu, q: 50), (res: memory, q: 7), ]"));
     }
 }

@@ -1,19 +1,14 @@
-//! How often which probe had which result, for the metrics.
+//! Counters behind the `prober_probe_total` metric.
 
 use std::collections::BTreeMap;
 
 use parking_lot::Mutex;
 
-/// One probe with one result.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Probed {
-    /// Namespace of the pod.
+pub struct ProbeLabels {
     pub namespace: String,
-    /// Its name.
     pub pod: String,
-    /// Its uid.
     pub uid: String,
-    /// The container.
     pub container: String,
     /// `Liveness`, `Readiness` or `Startup`.
     pub kind: &'static str,
@@ -21,18 +16,16 @@ pub struct Probed {
     pub result: &'static str,
 }
 
-/// Counts since the kubelet's start.
 #[derive(Debug, Default)]
-pub struct Tally(Mutex<BTreeMap<Probed, u64>>);
+pub struct ProbeMetrics(Mutex<BTreeMap<ProbeLabels, u64>>);
 
-impl Tally {
-    /// One more.
-    pub fn count(&self, probed: Probed) {
+impl ProbeMetrics {
+    pub fn count(&self, probed: ProbeLabels) {
         *self.0.lock().entry(probed).or_default() += 1;
     }
 
-    /// The counts of the pods, by namespace and name, that are still there; the others are forgotten.
-    pub fn of(&self, exists: impl Fn(&str, &str) -> bool) -> Vec<(Probed, u64)> {
+    /// Returns the counters after dropping those of pods for which `exists(namespace, name)` is false.
+    pub fn of(&self, exists: impl Fn(&str, &str) -> bool) -> Vec<(ProbeLabels, u64)> {
         let mut counts = self.0.lock();
         counts.retain(|probed, _| exists(&probed.namespace, &probed.pod));
         counts.iter().map(|(probed, count)| (probed.clone(), *count)).collect()
@@ -45,7 +38,7 @@ mod tests {
 
     #[test]
     fn pods_that_are_gone_are_forgotten() {
-        let probed = |pod: &str, result| Probed {
+        let probed = |pod: &str, result| ProbeLabels {
             namespace: "n".into(),
             pod: pod.into(),
             uid: "u".into(),
@@ -53,13 +46,13 @@ mod tests {
             kind: "Liveness",
             result,
         };
-        let tally = Tally::default();
+        let metrics = ProbeMetrics::default();
         for result in ["successful", "failed", "successful"] {
-            tally.count(probed("a", result));
-            tally.count(probed("b", result));
+            metrics.count(probed("a", result));
+            metrics.count(probed("b", result));
         }
-        let counts = tally.of(|_, pod| pod == "a");
+        let counts = metrics.of(|_, pod| pod == "a");
         assert_eq!(counts, [(probed("a", "failed"), 1), (probed("a", "successful"), 2)]);
-        assert_eq!(tally.of(|_, _| true).len(), 2);
+        assert_eq!(metrics.of(|_, _| true).len(), 2);
     }
 }

@@ -2,18 +2,15 @@
 
 use std::collections::{HashMap, HashSet};
 
-/// Which probe condemned a container.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum FailedProbe {
-    /// The liveness probe.
     Liveness,
-    /// The startup probe.
     Startup,
 }
 
-/// What the probes say, by container id.
+/// A pod's probe results by container ID.
 #[derive(Clone, Debug, Default)]
-pub struct Health {
+pub struct ProbeResults {
     /// Containers whose startup is complete.
     pub started: HashSet<String>,
     /// Containers whose readiness probe succeeds, or that have none.

@@ -1,11 +1,11 @@
-//! Requests and limits in the kernel's terms. Pure.
+//! Converts requests and limits to cgroup settings. Pure.
 
 use std::collections::HashMap;
 
 use cri_api::v1;
 
 use crate::config::KubeletConfiguration;
-use crate::observed::{Amounts, Instance};
+use crate::observed::{CgroupResources, RuntimeContainer};
 use crate::pod::{Container, Pod, QosClass, amount, guaranteed_cpus};
 
 const PERIOD: i64 = 100_000;
@@ -13,17 +13,17 @@ const MIN_SHARES: i64 = 2;
 const MAX_SHARES: i64 = 262_144;
 const MIN_QUOTA: i64 = 1000;
 
-/// CPU shares for an amount in thousandths of a core.
+/// Converts millicores to CPU shares.
 pub fn shares(milli: i128) -> i64 {
     i64::try_from(milli * 1024 / 1000).unwrap_or(MAX_SHARES).clamp(MIN_SHARES, MAX_SHARES)
 }
 
-/// CPU time per period for a limit in thousandths of a core; zero means no limit.
+/// Converts millicores to a CFS quota; zero means unlimited.
 pub fn quota(milli: i128) -> i64 {
     if milli <= 0 { 0 } else { i64::try_from(milli * i128::from(PERIOD) / 1000).unwrap_or(0).max(MIN_QUOTA) }
 }
 
-/// How readily the kernel kills a container when memory runs out.
+/// Derives the OOM score adjustment from the QoS class and the memory request.
 pub fn oom_score_adj(pod: &Pod, container: &Container, node_memory: i128) -> i64 {
     let requests = |c: &Container| amount(&c.resources.requests, "memory") / 1000;
     match pod.qos() {
@@ -33,7 +33,7 @@ pub fn oom_score_adj(pod: &Pod, container: &Container, node_memory: i128) -> i64
         QosClass::Burstable => {
             let mut request = requests(container);
             if container.is_sidecar() {
-                // A sidecar does not go before the containers that it serves (KEP-753).
+                // A sidecar must not be killed before the main containers (KEP-753).
                 request = request.max(pod.spec.containers.iter().map(requests).min().unwrap_or(0));
             }
             request += unclaimed_memory(pod);
@@ -44,15 +44,15 @@ pub fn oom_score_adj(pod: &Pod, container: &Container, node_memory: i128) -> i64
     }
 }
 
-/// What a pod as a whole asks for beyond its containers, by container, in bytes (KEP-2837).
+/// Returns each container's share, in bytes, of the pod-level request that no container claims (KEP-2837).
 fn unclaimed_memory(pod: &Pod) -> i128 {
-    let whole = pod.spec.resources.as_ref().map_or(0, |r| amount(&r.requests, "memory"));
+    let pod_level = pod.spec.resources.as_ref().map_or(0, |r| amount(&r.requests, "memory"));
     let claimed = crate::pod::request_of_containers(pod, "memory");
-    let containers = i128::try_from(pod.all_containers().count()).unwrap_or(1).max(1);
-    (whole - claimed).max(0) / 1000 / containers
+    let containers = i128::try_from(pod.init_and_main_containers().count()).unwrap_or(1).max(1);
+    (pod_level - claimed).max(0) / 1000 / containers
 }
 
-/// A container's limit: its own, or what the pod as a whole may have (KEP-2837).
+/// Returns the container's limit, falling back to the pod-level one (KEP-2837).
 pub fn limit(pod: &Pod, container: &Container, resource: &str) -> i128 {
     match amount(&container.resources.limits, resource) {
         0 => pod.spec.resources.as_ref().map_or(0, |r| amount(&r.limits, resource)),
@@ -60,78 +60,77 @@ pub fn limit(pod: &Pod, container: &Container, resource: &str) -> i128 {
     }
 }
 
-/// Which CPU limits the node enforces.
+/// Determines which CPU limits are enforced.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Throttling {
-    /// Any at all (`cpuCFSQuota`).
+pub struct CpuQuotaPolicy {
+    /// The value of `cpuCFSQuota`.
     pub enabled: bool,
-    /// Not those of containers with CPUs of their own (`cpuManagerPolicy: static`): they would be held up at their very
-    /// limit and harm nobody without one.
-    pub spares_exclusive: bool,
+    /// Exempts containers with exclusive CPUs, where a quota only causes needless throttling.
+    pub exempts_exclusive: bool,
 }
 
-impl Throttling {
-    /// As the node is configured.
+impl CpuQuotaPolicy {
     pub fn of(config: &KubeletConfiguration) -> Self {
-        Throttling { enabled: config.cpu_cfs_quota, spares_exclusive: config.cpu_manager_policy == "static" }
+        CpuQuotaPolicy { enabled: config.cpu_cfs_quota, exempts_exclusive: config.cpu_manager_policy == "static" }
     }
 
-    fn spares(self, pod: &Pod, container: &Container) -> bool {
-        !self.enabled || (self.spares_exclusive && guaranteed_cpus(pod, container) > 0)
+    fn exempts(self, pod: &Pod, container: &Container) -> bool {
+        !self.enabled || (self.exempts_exclusive && guaranteed_cpus(pod, container) > 0)
     }
 }
 
-/// What of the node a container's resources depend on.
+/// Node properties that affect container resources.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct NodeFacts {
-    /// Bytes of memory.
+pub struct NodeResources {
+    /// Total memory in bytes.
     pub memory: i128,
-    /// Whether only cgroup v2 is mounted.
     pub cgroup2: bool,
-    /// Whether a process that runs out of memory dies alone (`singleProcessOOMKill`).
+    /// The effective value of `singleProcessOOMKill`.
     pub single_process_oom: bool,
-    /// Which CPU limits are enforced.
-    pub throttling: Throttling,
-    /// Whether burstable containers may swap (`memorySwap.swapBehavior: LimitedSwap`), and the node's bytes of swap.
+    pub quota_policy: CpuQuotaPolicy,
+    /// Total swap in bytes, set only with `swapBehavior: LimitedSwap`.
     pub swap: Option<i128>,
 }
 
-/// A container's amounts.
-pub fn amounts(pod: &Pod, container: &Container, node: &NodeFacts) -> Amounts {
+pub fn cgroup_resources(pod: &Pod, container: &Container, node: &NodeResources) -> CgroupResources {
     let r = &container.resources;
     let cpu_limit = limit(pod, container, "cpu");
     let cpu_request = match amount(&r.requests, "cpu") {
         0 if !r.requests.contains_key("cpu") => cpu_limit,
         request => request,
     };
-    Amounts {
+    CgroupResources {
         shares: shares(cpu_request),
-        quota: if node.throttling.spares(pod, container) { 0 } else { quota(cpu_limit) },
+        quota: if node.quota_policy.exempts(pod, container) { 0 } else { quota(cpu_limit) },
         memory: i64::try_from(limit(pod, container, "memory") / 1000).unwrap_or(0),
     }
 }
 
-/// Which resources a running container has in another amount than its specification says. A CPU limit can be added and
-/// changed, but no runtime takes one away.
-pub fn changed(pod: &Pod, container: &Container, instance: &Instance, throttling: Throttling) -> Vec<&'static str> {
-    let Some(has) = instance.resources else { return Vec::new() };
-    let wants = amounts(pod, container, &NodeFacts { throttling, ..NodeFacts::default() });
+/// Lists the resources whose actual value differs from the spec. Ignores a removed CPU limit, which runtimes cannot
+/// apply.
+pub fn changed(
+    pod: &Pod,
+    container: &Container,
+    instance: &RuntimeContainer,
+    quota_policy: CpuQuotaPolicy,
+) -> Vec<&'static str> {
+    let Some(actual) = instance.resources else { return Vec::new() };
+    let desired = cgroup_resources(pod, container, &NodeResources { quota_policy, ..NodeResources::default() });
     let mut changed = Vec::new();
-    if has.shares != wants.shares || (wants.quota != 0 && has.quota != wants.quota) {
+    if actual.shares != desired.shares || (desired.quota != 0 && actual.quota != desired.quota) {
         changed.push("cpu");
     }
-    if has.memory != wants.memory {
+    if actual.memory != desired.memory {
         changed.push("memory");
     }
     changed
 }
 
-/// The container's resources.
-pub fn resources(pod: &Pod, container: &Container, node: &NodeFacts) -> v1::LinuxContainerResources {
-    let amounts = amounts(pod, container, node);
+pub fn resources(pod: &Pod, container: &Container, node: &NodeResources) -> v1::LinuxContainerResources {
+    let amounts = cgroup_resources(pod, container, node);
     let mut unified = HashMap::new();
     if node.cgroup2 && !node.single_process_oom {
-        // A container whose main process died of memory pressure must not limp on with its other processes.
+        // OOM-kill the whole container rather than leaving it partly alive.
         unified.insert("memory.oom.group".to_owned(), "1".to_owned());
     }
     if node.cgroup2 {
@@ -149,8 +148,8 @@ pub fn resources(pod: &Pod, container: &Container, node: &NodeFacts) -> v1::Linu
     }
 }
 
-/// Swap in proportion to the memory request, for burstable containers that leave room above it (KEP-2400).
-fn swap_limit(pod: &Pod, container: &Container, node: &NodeFacts) -> i128 {
+/// Grants swap in proportion to the memory request to Burstable containers whose limit differs from it (KEP-2400).
+fn swap_limit(pod: &Pod, container: &Container, node: &NodeResources) -> i128 {
     let Some(swap) = node.swap else { return 0 };
     let request = amount(&container.resources.requests, "memory") / 1000;
     let limit = amount(&container.resources.limits, "memory") / 1000;
@@ -158,7 +157,7 @@ fn swap_limit(pod: &Pod, container: &Container, node: &NodeFacts) -> i128 {
     if eligible && node.memory > 0 { request * swap / node.memory } else { 0 }
 }
 
-/// Limits of huge pages in the kernel's spelling of sizes: `2MB`, `1GB`.
+/// Converts huge page limits to the kernel's size names, such as `2MB`.
 fn huge_pages(container: &Container) -> Vec<v1::HugepageLimit> {
     let limits = container.resources.limits.keys().filter_map(|key| Some((key, key.strip_prefix("hugepages-")?)));
     limits
@@ -169,10 +168,9 @@ fn huge_pages(container: &Container) -> Vec<v1::HugepageLimit> {
         .collect()
 }
 
-/// What a pod's own cgroup is given.
+/// Settings for the pod-level cgroup.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct PodLimits {
-    /// CPU shares.
     pub shares: i64,
     /// CPU time per 100 ms, if every container is limited.
     pub quota: Option<i64>,
@@ -180,13 +178,13 @@ pub struct PodLimits {
     pub memory: Option<i64>,
 }
 
-/// The sum over the containers that run together.
-pub fn pod_limits(pod: &Pod, throttling: Throttling) -> PodLimits {
-    let throttled = !pod.all_containers().any(|c| throttling.spares(pod, c));
+/// Aggregates over the containers that run concurrently.
+pub fn pod_limits(pod: &Pod, quota_policy: CpuQuotaPolicy) -> PodLimits {
+    let throttled = !pod.init_and_main_containers().any(|c| quota_policy.exempts(pod, c));
     let all = |resource: &str| {
-        let whole = pod.spec.resources.as_ref().map_or(0, |r| amount(&r.limits, resource));
-        let unlimited = pod.all_containers().any(|c| amount(&c.resources.limits, resource) == 0);
-        (whole > 0 || !unlimited).then(|| crate::pod::limit(pod, resource))
+        let pod_level = pod.spec.resources.as_ref().map_or(0, |r| amount(&r.limits, resource));
+        let unlimited = pod.init_and_main_containers().any(|c| amount(&c.resources.limits, resource) == 0);
+        (pod_level > 0 || !unlimited).then(|| crate::pod::limit(pod, resource))
     };
     PodLimits {
         shares: shares(crate::pod::request(pod, "cpu")),
@@ -200,7 +198,7 @@ mod tests {
     use super::*;
     use serde_json::json;
 
-    const ALL: Throttling = Throttling { enabled: true, spares_exclusive: false };
+    const ALL: CpuQuotaPolicy = CpuQuotaPolicy { enabled: true, exempts_exclusive: false };
 
     fn pod(containers: serde_json::Value) -> Pod {
         Pod::from_value(&json!({"spec": {"containers": containers}})).unwrap()
@@ -211,14 +209,14 @@ mod tests {
         assert_eq!((shares(0), shares(1000), shares(250)), (2, 1024, 256));
         assert_eq!((quota(0), quota(500), quota(1)), (0, 50_000, 1000));
         let pod = pod(json!([{"resources": {"limits": {"cpu": "500m", "memory": "64Mi"}}}]));
-        let node = NodeFacts { memory: 1 << 30, cgroup2: true, throttling: ALL, ..NodeFacts::default() };
+        let node = NodeResources { memory: 1 << 30, cgroup2: true, quota_policy: ALL, ..NodeResources::default() };
         let r = resources(&pod, &pod.spec.containers[0], &node);
         assert_eq!((r.cpu_shares, r.cpu_quota, r.memory_limit_in_bytes), (512, 50_000, 64 << 20));
     }
 
     #[test]
     fn swap_is_shared_in_proportion_to_requests() {
-        let node = NodeFacts { memory: 8 << 30, cgroup2: true, swap: Some(4 << 30), ..NodeFacts::default() };
+        let node = NodeResources { memory: 8 << 30, cgroup2: true, swap: Some(4 << 30), ..NodeResources::default() };
         let limit = |resources: serde_json::Value| {
             let pod = pod(json!([{"resources": resources}]));
             resources_of(&pod, &node).unified["memory.swap.max"].clone()
@@ -231,14 +229,14 @@ mod tests {
         );
     }
 
-    fn resources_of(pod: &Pod, node: &NodeFacts) -> v1::LinuxContainerResources {
+    fn resources_of(pod: &Pod, node: &NodeResources) -> v1::LinuxContainerResources {
         resources(pod, &pod.spec.containers[0], node)
     }
 
     #[test]
     fn huge_pages_are_limited_by_size() {
         let pod = pod(json!([{"resources": {"limits": {"hugepages-2Mi": "4Mi", "hugepages-1Gi": "2Gi"}}}]));
-        let limits = resources_of(&pod, &NodeFacts::default()).hugepage_limits;
+        let limits = resources_of(&pod, &NodeResources::default()).hugepage_limits;
         let found: Vec<(&str, u64)> = limits.iter().map(|l| (l.page_size.as_str(), l.limit)).collect();
         assert_eq!(found, [("1GB", 2 << 30), ("2MB", 4 << 20)]);
     }
@@ -255,7 +253,7 @@ mod tests {
     }
 
     #[test]
-    fn a_sidecar_goes_no_sooner_than_what_it_serves_and_a_critical_pod_last() {
+    fn oom_scores_protect_sidecars_and_critical_pods() {
         let score = |spec: serde_json::Value, name: &str| {
             let pod = Pod::from_value(&json!({"spec": spec})).unwrap();
             oom_score_adj(&pod, pod.container(name).unwrap(), 4 << 30)
@@ -266,23 +264,23 @@ mod tests {
             "containers": [{"name": "a", "resources": memory("1Gi")}, {"name": "b", "resources": memory("2Gi")}],
         });
         assert_eq!(["side", "first", "a", "b"].map(|name| score(spec.clone(), name)), [750, 999, 750, 500]);
-        let whole = json!({"resources": memory("3Gi"), "containers": [{"name": "a", "resources": memory("1Gi")}, {"name": "b"}]});
-        assert_eq!(["a", "b"].map(|name| score(whole.clone(), name)), [500, 750]);
+        let pod_level = json!({"resources": memory("3Gi"), "containers": [{"name": "a", "resources": memory("1Gi")}, {"name": "b"}]});
+        assert_eq!(["a", "b"].map(|name| score(pod_level.clone(), name)), [500, 750]);
         let critical = json!({"priority": 2_000_001_000, "priorityClassName": "system-node-critical", "containers": [{"name": "a"}]});
         assert_eq!(score(critical, "a"), -997);
     }
 
     #[test]
-    fn what_the_pod_may_have_limits_containers_without_limits() {
+    fn pod_level_limits_apply_to_unlimited_containers() {
         let pod = Pod::from_value(&json!({"spec": {
             "resources": {"limits": {"cpu": "1", "memory": "64Mi"}},
             "containers": [{"name": "a"}, {"name": "b", "resources": {"limits": {"cpu": "500m"}}}],
         }}))
         .unwrap();
-        let node = NodeFacts { throttling: ALL, ..NodeFacts::default() };
-        let of = |name: &str| amounts(&pod, pod.container(name).unwrap(), &node);
-        assert_eq!(of("a"), Amounts { shares: 1024, quota: 100_000, memory: 64 << 20 });
-        assert_eq!(of("b"), Amounts { shares: 512, quota: 50_000, memory: 64 << 20 });
+        let node = NodeResources { quota_policy: ALL, ..NodeResources::default() };
+        let of = |name: &str| cgroup_resources(&pod, pod.container(name).unwrap(), &node);
+        assert_eq!(of("a"), CgroupResources { shares: 1024, quota: 100_000, memory: 64 << 20 });
+        assert_eq!(of("b"), CgroupResources { shares: 512, quota: 50_000, memory: 64 << 20 });
     }
 
     #[test]
@@ -296,17 +294,17 @@ mod tests {
     #[test]
     fn a_container_with_cpus_of_its_own_is_not_throttled() {
         let of = |cpu: &str| json!({"name": cpu, "resources": {"limits": {"cpu": cpu, "memory": "1Gi"}}});
-        let static_policy = Throttling { spares_exclusive: true, ..ALL };
-        let quotas = |pod: &Pod, throttling| {
-            let node = NodeFacts { throttling, ..NodeFacts::default() };
-            let own: Vec<i64> = pod.spec.containers.iter().map(|c| amounts(pod, c, &node).quota).collect();
-            (own, pod_limits(pod, throttling).quota)
+        let static_policy = CpuQuotaPolicy { exempts_exclusive: true, ..ALL };
+        let quotas = |pod: &Pod, quota_policy| {
+            let node = NodeResources { quota_policy, ..NodeResources::default() };
+            let own: Vec<i64> = pod.spec.containers.iter().map(|c| cgroup_resources(pod, c, &node).quota).collect();
+            (own, pod_limits(pod, quota_policy).quota)
         };
         let (mixed, shared) = (pod(json!([of("2"), of("500m")])), pod(json!([of("500m")])));
         assert_eq!(quotas(&mixed, ALL), (vec![200_000, 50_000], Some(250_000)));
         assert_eq!(quotas(&mixed, static_policy), (vec![0, 50_000], None));
         assert_eq!(quotas(&shared, static_policy), (vec![50_000], Some(50_000)));
-        assert_eq!(quotas(&shared, Throttling::default()), (vec![0], None));
+        assert_eq!(quotas(&shared, CpuQuotaPolicy::default()), (vec![0], None));
     }
 
     #[test]
@@ -314,13 +312,13 @@ mod tests {
         let limited =
             pod(json!([{"name": "c", "resources": {"requests": {"cpu": "100m"}, "limits": {"cpu": "500m"}}}]));
         let free = pod(json!([{"name": "c", "resources": {"requests": {"cpu": "100m"}}}]));
-        let differs = |pod: &Pod, quota, throttling| {
-            let has = Some(Amounts { shares: 102, quota, memory: 0 });
-            let instance = Instance { resources: has, ..Instance::default() };
-            !changed(pod, &pod.spec.containers[0], &instance, throttling).is_empty()
+        let differs = |pod: &Pod, quota, quota_policy| {
+            let actual = Some(CgroupResources { shares: 102, quota, memory: 0 });
+            let instance = RuntimeContainer { resources: actual, ..RuntimeContainer::default() };
+            !changed(pod, &pod.spec.containers[0], &instance, quota_policy).is_empty()
         };
         assert!(differs(&limited, 0, ALL) && differs(&limited, 20_000, ALL));
-        assert!(!differs(&limited, 50_000, ALL) && !differs(&limited, 0, Throttling::default()));
+        assert!(!differs(&limited, 50_000, ALL) && !differs(&limited, 0, CpuQuotaPolicy::default()));
         assert!(!differs(&free, 50_000, ALL), "no runtime takes a limit away");
     }
 }

@@ -2,8 +2,7 @@
 
 use crate::pod::{Container, Pod, RestartPolicy};
 
-/// Whether a container that ended with `exit_code` is started again: its rules come first, then its own policy, then the
-/// pod's.
+/// Decides whether to restart after `exit_code`, by the container's rules, then its policy, then the pod's.
 pub fn restarts(pod: &Pod, container: &Container, exit_code: i32) -> bool {
     restart_rule(container, exit_code).unwrap_or(match pod.spec.restart_policy {
         RestartPolicy::Always => true,
@@ -12,12 +11,12 @@ pub fn restarts(pod: &Pod, container: &Container, exit_code: i32) -> bool {
     })
 }
 
-/// As [`restarts`] for an init container that failed: what it does is needed, so any policy but Never tries again.
+/// Like [`restarts`] for a failed init container, which is retried under any policy but `Never`.
 pub fn init_restarts(pod: &Pod, container: &Container, exit_code: i32) -> bool {
     restart_rule(container, exit_code).unwrap_or(pod.spec.restart_policy != RestartPolicy::Never)
 }
 
-/// What the container itself says about its restart (KEP-5307), if anything.
+/// Evaluates the container-level restart rules and policy (KEP-5307), if any.
 fn restart_rule(container: &Container, exit_code: i32) -> Option<bool> {
     let matches = |rule: &crate::pod::RestartRule| {
         rule.exit_codes.as_ref().is_some_and(|codes| match codes.operator.as_str() {

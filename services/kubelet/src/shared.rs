@@ -1,4 +1,4 @@
-//! What all parts of the kubelet share: configuration, connections and the node's facts. No behaviour.
+//! State shared across the kubelet: configuration, clients, caches and managers.
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -12,103 +12,81 @@ use tokio::sync::{broadcast, watch};
 
 use crate::actions::Target;
 use crate::admission;
-use crate::admitted::Admitted;
-use crate::allocation::Allocation;
-use crate::allocation::claims::Claims;
+use crate::admission::NodeError;
+use crate::allocation::ResourceManagers;
+use crate::allocation::claims::DraManager;
 use crate::cgroups::Cgroups;
 use crate::config::KubeletConfiguration;
-use crate::downward_api::Surroundings;
-use crate::images::Images;
-use crate::machine_info::{Machine, Pressure, own_labels};
-use crate::objects::Objects;
+use crate::downward_api::DownwardContext;
+use crate::images::ImageManager;
+use crate::machine_info::{MachineInfo, Pressure, node_labels};
+use crate::objects::ObjectCache;
 use crate::pod::Pod;
-use crate::probe_metrics::Tally;
-use crate::resources::{NodeFacts, Throttling};
+use crate::pod_allocations::PodAllocations;
+use crate::probe_metrics::ProbeMetrics;
+use crate::resources::{CpuQuotaPolicy, NodeResources};
 use crate::runtime::Cri;
-use crate::status::Publisher;
-use crate::tokens::Tokens;
-use crate::volumes::csi::Csi;
+use crate::status::StatusManager;
+use crate::tokens::TokenManager;
+use crate::volumes::csi::CsiManager;
 use crate::volumes::trust_bundle::TrustBundles;
 
-/// Shared state; one for the process.
 #[derive(Debug)]
 pub struct Shared {
-    /// The configuration file.
     pub config: KubeletConfiguration,
-    /// The node's name.
     pub node_name: String,
-    /// The node's addresses.
     pub host_ips: Vec<String>,
-    /// Folder of pods' state.
+    /// The value of `--root-dir`.
     pub root: PathBuf,
-    /// The API server.
     pub client: Client,
-    /// Labels the node is registered with.
+    /// The value of `--node-labels`.
     pub node_labels: Vec<String>,
-    /// The node's own object.
+    /// Watches this node's object only.
     pub node: Informer,
-    /// Pods that were let in, with the resources they were given.
-    pub admitted: Admitted,
-    /// Devices, CPUs and memory that containers have for themselves.
-    pub allocation: Allocation,
-    /// Dynamic resources.
-    pub claims: Arc<Claims>,
-    /// The runtime.
+    pub pod_allocations: PodAllocations,
+    pub allocation: ResourceManagers,
+    pub claims: Arc<DraManager>,
     pub cri: Cri,
-    /// ConfigMaps and Secrets.
-    pub objects: Objects,
-    /// Volumes of CSI drivers.
-    pub csi: Arc<Csi>,
-    /// Trust anchors.
+    pub objects: ObjectCache,
+    pub csi: Arc<CsiManager>,
     pub trust_bundles: TrustBundles,
-    /// Service-account tokens.
-    pub tokens: Tokens,
-    /// Image presence and pulls.
-    pub images: Images,
-    /// Services, for variables.
+    pub tokens: TokenManager,
+    pub images: ImageManager,
+    /// Source of the service environment variables.
     pub services: Informer,
-    /// The pods of this node.
+    /// Watches the pods bound to this node.
     pub pods: Informer,
-    /// Events, in the kubelet's name.
     pub recorder: EventRecorder,
-    /// Those that wait to be recorded.
     pub events: EventQueue,
-    /// Where pod statuses go.
-    pub publisher: Publisher,
-    /// Ids of containers about which the runtime had news.
+    pub status_manager: StatusManager,
+    /// IDs of containers for which the runtime sent an event.
     pub container_events: broadcast::Sender<String>,
-    /// Whether pods can get a network.
     pub network_ready: watch::Receiver<bool>,
-    /// What runs short on the node.
     pub pressure: watch::Receiver<Pressure>,
-    /// What the runtime's handlers can, as it said last.
+    /// Runtime handlers from the latest CRI status.
     pub handlers: Mutex<Vec<v1::RuntimeHandler>>,
-    /// Whether the static pods are known: before that nothing may be taken for a leftover.
+    /// Set once static pods are loaded. Until then, no pod may be treated as an orphan.
     pub static_pods_read: AtomicBool,
-    /// Whether the machine is being switched off: no pod is let in any more.
+    /// Set during node shutdown, when new pods are rejected.
     pub shutting_down: AtomicBool,
-    /// Hardware and kernel.
-    pub machine: Machine,
-    /// Pod cgroups, if there are any.
+    pub machine: MachineInfo,
+    /// `None` if `cgroupsPerQOS` is off.
     pub cgroups: Option<Cgroups>,
-    /// How probes went.
-    pub probe_tally: Tally,
+    pub probe_metrics: ProbeMetrics,
 }
 
 impl Shared {
-    /// Records an event about a pod without waiting for it.
+    /// Queues an event about a pod without blocking.
     pub fn event(&self, pod: &Pod, warning: bool, reason: impl AsRef<str>, message: impl Into<String>) {
         self.record(&reference(pod), warning, reason.as_ref(), message.into());
     }
 
-    /// The same about the node.
     pub fn node_event(&self, warning: bool, reason: &str, message: impl Into<String>) {
-        // Kubelets know no uid of their node; `kubectl describe node` looks for events with its name there, too.
+        // Like upstream, use the node name as the UID, which `kubectl describe node` searches for.
         let node = json!({"kind": "Node", "metadata": {"name": self.node_name, "uid": self.node_name}});
         self.record(&node, warning, reason, message.into());
     }
 
-    /// The same about one of its containers.
     pub fn container_event(
         &self,
         pod: &Pod,
@@ -127,15 +105,14 @@ impl Shared {
         self.events.note(&self.recorder, object, kind, reason, message);
     }
 
-    /// Where hooks of a pod's container go.
+    /// Returns the target for a container's lifecycle hooks.
     pub fn target(&self, pod: &Pod, id: &str, sandbox_ips: &[String]) -> Target {
         let ip = if pod.spec.host_network { self.host_ips.first() } else { sandbox_ips.first() };
         Target { id: id.to_owned(), ip: ip.cloned().unwrap_or_default() }
     }
 
-    /// What the pod's fields can refer to.
-    pub fn surroundings(&self, pod: &Pod, sandbox_ips: &[String]) -> Surroundings {
-        Surroundings {
+    pub fn downward_context(&self, pod: &Pod, sandbox_ips: &[String]) -> DownwardContext {
+        DownwardContext {
             node_name: self.node_name.clone(),
             host_ips: self.host_ips.clone(),
             pod_ips: if pod.spec.host_network { self.host_ips.clone() } else { sandbox_ips.to_vec() },
@@ -143,36 +120,35 @@ impl Shared {
         }
     }
 
-    /// What containers' resources depend on.
-    pub fn node_facts(&self) -> NodeFacts {
+    pub fn node_resources(&self) -> NodeResources {
         let config = &self.config;
-        NodeFacts {
+        NodeResources {
             memory: self.machine.memory,
             cgroup2: self.machine.cgroup2,
             single_process_oom: config.single_process_oom_kill.unwrap_or(!self.machine.cgroup2),
-            throttling: Throttling::of(config),
+            quota_policy: CpuQuotaPolicy::of(config),
             swap: (config.memory_swap.swap_behavior == "LimitedSwap").then_some(self.machine.swap),
         }
     }
 
-    /// Whether the runtime mounts read-only recursively. Handlers of runtime classes are taken to be like the default one.
+    /// Reports runtime support for recursive read-only mounts. Other handlers are assumed to match the default one.
     pub fn recursive_read_only(&self) -> bool {
         let handlers = self.handlers.lock();
         let default = handlers.iter().find(|h| h.name.is_empty());
         default.and_then(|h| h.features).is_some_and(|f| f.recursive_read_only_mounts)
     }
 
-    /// What admission knows of the node.
+    /// Snapshots the node state for admission.
     ///
     /// # Errors
-    /// The node's object is not there yet, and pods from the API server must not be judged without its labels.
-    pub fn node_view(&self, pod: &Pod) -> Result<admission::Node, String> {
+    /// The Node is not cached yet. Only static pods may be admitted without its labels.
+    pub fn admission_node(&self, pod: &Pod) -> Result<admission::Node, NodeError> {
         let name = self.node_name.clone();
         let object = self.node.get("", &name);
         if object.is_none() && !pod.is_static() {
-            return Err(format!("node {name:?} is not known yet"));
+            return Err(NodeError::NotSynced { name });
         }
-        let own = own_labels(&name, &self.node_labels);
+        let own = node_labels(&name, &self.node_labels);
         let mut view = admission::Node {
             name,
             labels: own.into_iter().filter_map(|(k, v)| Some((k, v.as_str()?.to_owned()))).collect(),
@@ -184,14 +160,13 @@ impl Shared {
             ..admission::Node::default()
         };
         let Some(object) = object else { return Ok(view) };
-        view.merges_groups = object["status"]["features"]["supplementalGroupsPolicy"] != true;
+        view.lacks_strict_groups = object["status"]["features"]["supplementalGroupsPolicy"] != true;
         let text = |value: &Value| value.as_str().unwrap_or_default().to_owned();
         for (key, value) in object["metadata"]["labels"].as_object().into_iter().flatten() {
             view.labels.insert(key.clone(), text(value));
         }
         for (key, value) in object["status"]["allocatable"].as_object().into_iter().flatten() {
-            // Of the amounts that the kubelet itself measures its own word is the newest.
-            // Devices of plugins are counted where they are given out.
+            // Locally computed amounts are fresher than the Node's. The device manager accounts for its own resources.
             if !self.allocation.devices.manages(key) {
                 view.allocatable.entry(key.clone()).or_insert_with(|| text(value));
             }
@@ -210,10 +185,10 @@ fn reference(pod: &Pod) -> Value {
     })
 }
 
-/// For tests: a client of a server that is not there.
+/// Returns a client for an unreachable API server.
 #[cfg(test)]
-pub fn client_of_nobody(folder: &std::path::Path) -> Client {
-    let config = folder.join("kubeconfig");
+pub fn unreachable_client(dir: &std::path::Path) -> Client {
+    let config = dir.join("kubeconfig");
     let text = "apiVersion: v1\nkind: Config\ncurrent-context: c\n\
         clusters: [{name: c, cluster: {server: 'https://127.0.0.1:9', certificate-authority-data: Cg==}}]\n\
         users: [{name: c, user: {token: t}}]\ncontexts: [{name: c, context: {cluster: c, user: c}}]\n";

@@ -1,5 +1,4 @@
-//! The signal with which a container is asked to end (`lifecycle.stopSignal`, KEP-4960): the API's names, the runtime's and
-//! the kernel's numbers. Pure.
+//! Converts `lifecycle.stopSignal` (KEP-4960) between API names, CRI values and kernel numbers. Pure.
 //!
 //! ```text
 //! API         runtime          kernel (signal(7))
@@ -10,28 +9,32 @@
 use cri_api::v1;
 use nix::sys::signal::Signal;
 
-/// The first real-time signal that programs may use: the C library keeps the two below it.
+/// The first usable real-time signal; libc reserves the two below it.
 const RT_MIN: i32 = 34;
 const RT_MAX: i32 = 64;
 
-/// The runtime's number of an API name.
-///
-/// # Errors
-/// There is no such signal.
-pub fn of_runtime(name: &str) -> Result<i32, String> {
-    let theirs = name.replace('+', "PLUS").replace('-', "MINUS");
-    let known = v1::Signal::from_str_name(&theirs).filter(|s| *s != v1::Signal::RuntimeDefault);
-    known.map(i32::from).ok_or_else(|| format!("lifecycle.stopSignal: unknown signal {name:?}"))
+/// A stop signal that the CRI cannot express.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum SignalError {
+    #[error("lifecycle.stopSignal: unknown signal {name:?}")]
+    Unknown { name: String },
 }
 
-/// The API's name of a signal of the runtime; nothing if the runtime does not say.
+/// Converts an API name to the CRI enum value.
+pub fn to_cri(name: &str) -> Result<i32, SignalError> {
+    let theirs = name.replace('+', "PLUS").replace('-', "MINUS");
+    let known = v1::Signal::from_str_name(&theirs).filter(|s| *s != v1::Signal::RuntimeDefault);
+    known.map(i32::from).ok_or_else(|| SignalError::Unknown { name: name.to_owned() })
+}
+
+/// Converts a CRI enum value to the API name; `None` for the runtime default.
 pub fn name(number: i32) -> Option<String> {
     let known = v1::Signal::try_from(number).ok().filter(|s| *s != v1::Signal::RuntimeDefault)?;
     Some(known.as_str_name().replace("PLUS", "+").replace("MINUS", "-"))
 }
 
-/// The kernel's number of an API name.
-pub fn of_kernel(name: &str) -> Option<i32> {
+/// Converts an API name to the kernel's signal number.
+pub fn to_kernel(name: &str) -> Option<i32> {
     if let Some(rest) = name.strip_prefix("SIGRTMIN") {
         return rest.strip_prefix('+').map_or(Some(0), |n| n.parse().ok()).map(|n: i32| RT_MIN + n);
     }
@@ -55,8 +58,8 @@ mod tests {
     fn every_signal_of_the_runtime_has_a_name_and_a_number() {
         for number in 1..=65 {
             let name = name(number).unwrap();
-            assert_eq!(of_runtime(&name), Ok(number), "{name}");
-            assert!(of_kernel(&name).is_some_and(|n| (1..=64).contains(&n)), "{name}");
+            assert_eq!(to_cri(&name), Ok(number), "{name}");
+            assert!(to_kernel(&name).is_some_and(|n| (1..=64).contains(&n)), "{name}");
         }
         assert_eq!(name(0), None);
     }
@@ -72,10 +75,13 @@ mod tests {
             ("SIGRTMAX", 65, 64),
             ("SIGPOLL", 15, 29),
         ] {
-            assert_eq!((of_runtime(name), of_kernel(name)), (Ok(runtime), Some(kernel)), "{name}");
+            assert_eq!((to_cri(name), to_kernel(name)), (Ok(runtime), Some(kernel)), "{name}");
         }
         for wrong in ["RUNTIME_DEFAULT", "TERM", ""] {
-            assert_eq!(of_runtime(wrong), Err(format!("lifecycle.stopSignal: unknown signal {wrong:?}")));
+            assert_eq!(
+                to_cri(wrong).unwrap_err().to_string(),
+                format!("lifecycle.stopSignal: unknown signal {wrong:?}")
+            );
         }
     }
 }

@@ -1,4 +1,4 @@
-//! Service-account tokens for pods: requested from the API server, kept until they are due for renewal.
+//! Requests service account tokens for pods and caches them until they need a refresh.
 
 use std::collections::HashMap;
 
@@ -8,9 +8,18 @@ use serde_json::json;
 
 use crate::pod::Pod;
 
-/// A token is renewed after this share of its life, in percent, or after a day.
+/// A token is refreshed after this percentage of its lifetime, or after a day at most.
 const RENEW_AFTER_PERCENT: i64 = 80;
 const RENEW_AFTER_SECONDS: i64 = 24 * 3600;
+
+/// A failure to obtain a service account token.
+#[derive(Debug, thiserror::Error)]
+pub enum TokenError {
+    #[error("failed to fetch token: {0}")]
+    Request(#[source] client::Error),
+    #[error("failed to fetch token: the answer holds none")]
+    EmptyResponse,
+}
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 struct Key {
@@ -33,52 +42,48 @@ impl Token {
     }
 }
 
-/// The tokens of this node's pods.
 #[derive(Debug)]
-pub struct Tokens {
+pub struct TokenManager {
     client: Client,
-    kept: Mutex<HashMap<Key, Token>>,
+    cached: Mutex<HashMap<Key, Token>>,
 }
 
-impl Tokens {
-    /// Starts empty: after a restart every token is requested anew.
+impl TokenManager {
+    /// Starts empty; tokens are not persisted across restarts.
     pub fn new(client: Client) -> Self {
-        Tokens { client, kept: Mutex::default() }
+        TokenManager { client, cached: Mutex::default() }
     }
 
-    /// A token for the pod's service account, bound to the pod.
+    /// Returns a service account token bound to the pod.
     ///
     /// # Errors
-    /// The API server gave none and no valid one is left.
-    pub async fn get(&self, pod: &Pod, audience: &str, seconds: i64) -> Result<String, String> {
-        self.get_until(pod, audience, seconds).await.map(|(text, _)| text)
+    /// The request failed and no unexpired token is cached.
+    pub async fn get(&self, pod: &Pod, audience: &str, seconds: i64) -> Result<String, TokenError> {
+        self.get_with_expiry(pod, audience, seconds).await.map(|(text, _)| text)
     }
 
-    /// As above, with the second since 1970 in which the token ends.
-    ///
-    /// # Errors
-    /// As above.
-    pub async fn get_until(&self, pod: &Pod, audience: &str, seconds: i64) -> Result<(String, i64), String> {
+    /// Like [`Self::get`], but also returns the expiry in Unix seconds.
+    pub async fn get_with_expiry(&self, pod: &Pod, audience: &str, seconds: i64) -> Result<(String, i64), TokenError> {
         let key = Key { uid: pod.metadata.uid.clone(), audience: audience.to_owned(), seconds };
-        let kept = self.kept.lock().get(&key).cloned();
-        if let Some(token) = kept.as_ref().filter(|t| now() < t.renew_at()) {
+        let cached = self.cached.lock().get(&key).cloned();
+        if let Some(token) = cached.as_ref().filter(|t| now() < t.renew_at()) {
             return Ok((token.text.clone(), token.expires));
         }
         match self.request(pod, audience, seconds).await {
             Ok(token) => {
                 let (text, expires) = (token.text.clone(), token.expires);
-                self.kept.lock().insert(key, token);
+                self.cached.lock().insert(key, token);
                 Ok((text, expires))
             }
-            // A token that is merely due for renewal still works while the server is away.
-            Err(error) => match kept.filter(|t| now() < t.expires) {
+            // Fall back to the cached token until it expires.
+            Err(error) => match cached.filter(|t| now() < t.expires) {
                 Some(token) => Ok((token.text, token.expires)),
                 None => Err(error),
             },
         }
     }
 
-    async fn request(&self, pod: &Pod, audience: &str, seconds: i64) -> Result<Token, String> {
+    async fn request(&self, pod: &Pod, audience: &str, seconds: i64) -> Result<Token, TokenError> {
         let account = if pod.spec.service_account_name.is_empty() { "default" } else { &pod.spec.service_account_name };
         let mut spec = json!({
             "expirationSeconds": seconds,
@@ -89,27 +94,26 @@ impl Tokens {
         }
         let request = json!({"apiVersion": "authentication.k8s.io/v1", "kind": "TokenRequest", "spec": spec});
         let issued = now();
-        let answer = self
+        let response = self
             .client
             .create_sub(client::resource::SERVICEACCOUNTS, Some(&pod.metadata.namespace), account, "token", &request)
             .await
-            .map_err(|e| format!("failed to fetch token: {e}"))?;
-        let text = answer["status"]["token"].as_str().ok_or("failed to fetch token: the answer holds none")?.to_owned();
-        let expires = answer["status"]["expirationTimestamp"]
+            .map_err(TokenError::Request)?;
+        let text = response["status"]["token"].as_str().ok_or(TokenError::EmptyResponse)?.to_owned();
+        let expires = response["status"]["expirationTimestamp"]
             .as_str()
             .and_then(|t| t.parse::<jiff::Timestamp>().ok())
             .map_or(issued + seconds, jiff::Timestamp::as_second);
         Ok(Token { text, issued, expires })
     }
 
-    /// When the first of the pod's tokens is due, in seconds since 1970.
+    /// Returns the earliest refresh time of the pod's tokens, in Unix seconds.
     pub fn next_renewal(&self, uid: &str) -> Option<i64> {
-        self.kept.lock().iter().filter(|(k, _)| k.uid == uid).map(|(_, t)| t.renew_at()).min()
+        self.cached.lock().iter().filter(|(k, _)| k.uid == uid).map(|(_, t)| t.renew_at()).min()
     }
 
-    /// Forgets the tokens of a pod that is gone.
     pub fn forget(&self, uid: &str) {
-        self.kept.lock().retain(|key, _| key.uid != uid);
+        self.cached.lock().retain(|key, _| key.uid != uid);
     }
 }
 

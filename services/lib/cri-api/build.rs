@@ -1,4 +1,4 @@
-//! Compiles the `.proto` files with protox, so that no `protoc` is needed on the building machine.
+//! Compiles the `.proto` files with protox, so that building needs no `protoc`.
 
 use std::error::Error;
 
@@ -11,7 +11,7 @@ const PROTOS: &[&str] = &[
     "proto/containerd/namespaces.proto",
 ];
 
-/// What node plugins and agents speak with the kubelet: the servers are for the kubelet, and for the plugins of tests.
+/// Plugin and podresources APIs. These also get servers, for the kubelet and for test plugins.
 const PLUGINS: &[&str] = &[
     "proto/csi.proto",
     "proto/pluginregistration.proto",

@@ -1,5 +1,5 @@
-//! HTTP requests of probes and hooks, as upstream's prober sends them: no certificate checks, redirects followed on the
-//! same host only.
+//! HTTP probes and lifecycle hooks. Like upstream, they skip certificate verification and only follow same-host
+//! redirects.
 
 use std::error::Error;
 use std::io;
@@ -23,45 +23,36 @@ use tokio_rustls::TlsConnector;
 use tokio_rustls::client::TlsStream;
 use url::{Position, Url};
 
-use super::beginning::{Beginning, Recorded};
-use super::{Failure, Outcome, PROBE_AGENT, address, connect, malformed, reason};
+use super::error::HttpError;
+use super::recording::{RecordedPrefix, RecordingStream};
+use super::{HandlerFailure, HandlerResult, PROBE_AGENT, address, connect, malformed, reason};
 use crate::pod::HttpGet;
 
-/// Requests for one answer: the first and those that redirects lead to.
+/// Limit on the initial request plus redirects.
 const MAX_REQUESTS: usize = 10;
-/// Bytes of a body that are enough to explain an answer.
+/// Maximum number of response body bytes read.
 const MAX_BODY: usize = 10 * 1024;
 const HOOK_AGENT: &str = "kube-lifecycle/1.35";
 const HTTP2: &[u8] = b"h2";
 
-/// Where a request goes.
 #[derive(Clone, Debug, PartialEq, Eq)]
-struct Place {
+struct RequestUrl {
     tls: bool,
     host: String,
     port: u16,
-    /// Path and query.
+    /// Includes the query string.
     path: String,
 }
 
-/// Why there is no answer.
-#[derive(Debug, thiserror::Error)]
-enum Unanswered {
-    /// The server answered a request to begin TLS, but not with TLS.
-    #[error("http: server gave HTTP response to HTTPS client")]
-    NotTls,
-    #[error("{0}")]
-    Other(String),
-}
-
-impl Place {
-    /// Where an action's first request goes. Of what its path says only path and query count.
-    fn of(action: &HttpGet, ip: &str, port: u16) -> Result<Self, String> {
+impl RequestUrl {
+    /// Builds the initial URL. Any scheme or host in `action.path` is ignored.
+    fn of(action: &HttpGet, ip: &str, port: u16) -> Result<Self, HttpError> {
         let host = if action.host.is_empty() { ip } else { &action.host };
         let tls = action.scheme.eq_ignore_ascii_case("https");
-        let root = Place { tls, host: host.to_owned(), port, path: "/".to_owned() };
-        let path = root.joined(&action.path).map_err(|e| format!("path {:?}: {e}", action.path))?;
-        Ok(Place { path: path[Position::BeforePath..Position::AfterQuery].to_owned(), ..root })
+        let root = RequestUrl { tls, host: host.to_owned(), port, path: "/".to_owned() };
+        let path =
+            root.joined(&action.path).map_err(|source| HttpError::InvalidPath { path: action.path.clone(), source })?;
+        Ok(RequestUrl { path: path[Position::BeforePath..Position::AfterQuery].to_owned(), ..root })
     }
 
     fn url(&self) -> String {
@@ -73,79 +64,81 @@ impl Place {
         Url::parse(&self.url())?.join(reference)
     }
 
-    /// The place that a `Location` header leads to, which may be relative to this one.
-    fn follow(&self, location: &str) -> Result<Self, String> {
-        let url = self.joined(location).map_err(|e| format!("failed to parse Location header {location:?}: {e}"))?;
+    /// Resolves a `Location` header against this URL.
+    fn follow(&self, location: &str) -> Result<Self, HttpError> {
+        let url = self
+            .joined(location)
+            .map_err(|source| HttpError::InvalidLocation { location: location.to_owned(), source })?;
         let port = url.port_or_known_default().filter(|_| matches!(url.scheme(), "http" | "https"));
-        Ok(Place {
+        Ok(RequestUrl {
             tls: url.scheme() == "https",
             host: url.host_str().unwrap_or_default().trim_matches(['[', ']']).to_owned(),
-            port: port.ok_or_else(|| format!("unsupported protocol scheme {:?}", url.scheme()))?,
+            port: port.ok_or_else(|| HttpError::UnsupportedScheme { scheme: url.scheme().to_owned() })?,
             path: url[Position::BeforePath..Position::AfterQuery].to_owned(),
         })
     }
 }
 
-/// Tells a server what happens to its container: any answer will do. A server that does not speak TLS although it
-/// should is told without it; returns its address then.
-pub async fn notify(action: &HttpGet, ip: &str, port: u16) -> Result<Option<String>, String> {
+/// Sends a lifecycle hook request; any status counts as success. If an HTTPS hook reaches a plain HTTP server, retries
+/// without TLS and returns the server's address.
+pub async fn run_hook(action: &HttpGet, ip: &str, port: u16) -> Result<Option<String>, HttpError> {
     let mut headers = headers(action, HOOK_AGENT)?;
-    let mut place = Place::of(action, ip, port)?;
-    match ask(&mut place, &headers).await {
+    let mut request_url = RequestUrl::of(action, ip, port)?;
+    match get_with_redirects(&mut request_url, &headers).await {
         Ok(_) => Ok(None),
         Err(unanswered) => {
-            let failure = failed(&place, &unanswered);
-            if !matches!(unanswered, Unanswered::NotTls) {
+            let not_tls = matches!(unanswered, HttpError::NotTls);
+            let failure = failed(&request_url, unanswered);
+            if !not_tls {
                 return Err(failure);
             }
-            // What names somebody is for encrypted connections only.
+            // Never send credentials in clear text.
             headers.remove(AUTHORIZATION);
-            let mut plain = Place { tls: false, ..Place::of(action, ip, port)? };
-            ask(&mut plain, &headers).await.map_err(|_| failure)?;
+            let mut plain = RequestUrl { tls: false, ..RequestUrl::of(action, ip, port)? };
+            get_with_redirects(&mut plain, &headers).await.map_err(|_| failure)?;
             Ok(Some(address(&plain.host, plain.port)))
         }
     }
 }
 
-/// Asks a server how it is. A redirect that is not followed counts as an answer, with a warning.
-pub async fn probe(action: &HttpGet, ip: &str, port: u16, limit: Duration) -> Outcome {
-    let headers = headers(action, PROBE_AGENT).map_err(Failure::Unclear)?;
-    let mut place = Place::of(action, ip, port).map_err(Failure::Unclear)?;
+/// Runs an HTTP probe. A redirect that is not followed succeeds with a warning.
+pub async fn probe(action: &HttpGet, ip: &str, port: u16, limit: Duration) -> HandlerResult {
+    let headers = headers(action, PROBE_AGENT).map_err(|e| HandlerFailure::Unknown(e.to_string()))?;
+    let mut request_url = RequestUrl::of(action, ip, port).map_err(|e| HandlerFailure::Unknown(e.to_string()))?;
     let deadline = Instant::now() + limit;
-    let answer = match timeout_at(deadline, ask(&mut place, &headers)).await {
-        Ok(answer) => answer.map_err(|e| Failure::Failed(failed(&place, &e)))?,
+    let response = match timeout_at(deadline, get_with_redirects(&mut request_url, &headers)).await {
+        Ok(response) => response.map_err(|e| HandlerFailure::Failed(failed(&request_url, e).to_string()))?,
         Err(_) => {
-            let late = "context deadline exceeded (Client.Timeout exceeded while awaiting headers)";
-            return Err(Failure::Failed(failed(&place, &late)));
+            return Err(HandlerFailure::Failed(failed(&request_url, HttpError::HeaderTimeout).to_string()));
         }
     };
-    let status = answer.status();
-    let body = match timeout_at(deadline, beginning(answer.into_body())).await {
-        Ok(body) => body.map_err(|_| Failure::BrokenOff("unexpected EOF".to_owned()))?,
+    let status = response.status();
+    let body = match timeout_at(deadline, read_body_prefix(response.into_body())).await {
+        Ok(body) => body.map_err(|_| HandlerFailure::Truncated("unexpected EOF".to_owned()))?,
         Err(_) => {
             let late = "context deadline exceeded (Client.Timeout or context cancellation while reading body)";
-            return Err(Failure::BrokenOff(late.to_owned()));
+            return Err(HandlerFailure::Truncated(late.to_owned()));
         }
     };
-    judge(status, &body)
+    to_result(status, &body)
 }
 
-fn judge(status: StatusCode, body: &str) -> Outcome {
+fn to_result(status: StatusCode, body: &str) -> HandlerResult {
     match status.as_u16() {
         200..300 => Ok(None),
         300..400 => Ok(Some(format!("Probe terminated redirects, Response body: {body}"))),
         code => {
             tracing::debug!(%status, body, "HTTP probe failed");
-            Err(Failure::Failed(format!("HTTP probe failed with statuscode: {code}")))
+            Err(HandlerFailure::Failed(format!("HTTP probe failed with statuscode: {code}")))
         }
     }
 }
 
-fn failed(place: &Place, error: &dyn std::fmt::Display) -> String {
-    format!("Get {:?}: {error}", place.url())
+fn failed(request_url: &RequestUrl, error: HttpError) -> HttpError {
+    HttpError::Get { url: request_url.url(), source: Box::new(error) }
 }
 
-async fn beginning(mut body: Incoming) -> Result<String, hyper::Error> {
+async fn read_body_prefix(mut body: Incoming) -> Result<String, hyper::Error> {
     let mut read = Vec::new();
     while read.len() < MAX_BODY
         && let Some(frame) = body.frame().await
@@ -156,127 +149,130 @@ async fn beginning(mut body: Incoming) -> Result<String, hyper::Error> {
     Ok(String::from_utf8_lossy(&read).into_owned())
 }
 
-/// Sends the request and follows redirects; `place` is then that of the last request.
-async fn ask(place: &mut Place, headers: &HeaderMap) -> Result<Response<Incoming>, Unanswered> {
+/// Sends the request and follows redirects, updating the URL in place.
+async fn get_with_redirects(
+    request_url: &mut RequestUrl,
+    headers: &HeaderMap,
+) -> Result<Response<Incoming>, HttpError> {
     let mut headers = headers.clone();
     let mut sent = 0;
     loop {
-        let answer = send(place, &headers).await?;
+        let response = send(request_url, &headers).await?;
         sent += 1;
-        let location = answer.headers().get(LOCATION).and_then(|v| v.to_str().ok()).filter(|l| !l.is_empty());
-        let Some(location) = location.filter(|_| is_followed(answer.status())) else { return Ok(answer) };
-        let next = place.follow(location)?;
-        if next.host != place.host {
-            // Another host is not this container's business: the redirect itself is the answer.
-            return Ok(answer);
+        let location = response.headers().get(LOCATION).and_then(|v| v.to_str().ok()).filter(|l| !l.is_empty());
+        let Some(location) = location.filter(|_| is_followed(response.status())) else { return Ok(response) };
+        let next = request_url.follow(location)?;
+        if next.host != request_url.host {
+            // Cross-host redirects are not followed; the redirect is the final response.
+            return Ok(response);
         }
         if sent == MAX_REQUESTS {
-            return Err(Unanswered::Other(format!("stopped after {MAX_REQUESTS} redirects")));
+            return Err(HttpError::TooManyRedirects { limit: MAX_REQUESTS });
         }
-        // A name that the action gives the host holds until a redirect names the host itself.
+        // A custom Host header only survives relative redirects.
         if Url::parse(location).is_ok() {
             headers.remove(HOST);
         }
-        *place = next;
+        *request_url = next;
     }
 }
 
-/// Whether clients go where a redirect leads. 300 and 304 are answers (RFC 9110, section 15.4).
+/// Excludes 300 and 304, which clients do not follow (RFC 9110, section 15.4).
 fn is_followed(status: StatusCode) -> bool {
     matches!(status.as_u16(), 301 | 302 | 303 | 307 | 308)
 }
 
-async fn send(place: &Place, headers: &HeaderMap) -> Result<Response<Incoming>, Unanswered> {
-    let stream = connect(&place.host, place.port).await.map_err(Unanswered::Other)?;
-    let ends = ends(&stream);
-    if !place.tls {
-        return exchange(stream, request(place, headers, false)?, &ends).await;
+async fn send(request_url: &RequestUrl, headers: &HeaderMap) -> Result<Response<Incoming>, HttpError> {
+    let stream = connect(&request_url.host, request_url.port).await?;
+    let endpoints = endpoints(&stream);
+    if !request_url.tls {
+        return exchange(stream, request(request_url, headers, false)?, &endpoints).await;
     }
-    let stream = encrypted(&place.host, stream, &ends).await?;
+    let stream = tls_handshake(&request_url.host, stream, &endpoints).await?;
     if stream.get_ref().1.alpn_protocol() != Some(HTTP2) {
-        return exchange(stream, request(place, headers, false)?, &ends).await;
+        return exchange(stream, request(request_url, headers, false)?, &endpoints).await;
     }
-    let other = |error: hyper::Error| Unanswered::Other(daemon::chain(&error));
-    let (mut sender, connection) = http2::handshake(TokioExecutor::new(), TokioIo::new(stream)).await.map_err(other)?;
+
+    let (mut sender, connection) =
+        http2::handshake(TokioExecutor::new(), TokioIo::new(stream)).await.map_err(HttpError::Protocol)?;
     tokio::spawn(connection);
-    sender.send_request(request(place, headers, true)?).await.map_err(other)
+    sender.send_request(request(request_url, headers, true)?).await.map_err(HttpError::Protocol)
 }
 
-/// `10.0.0.1:40000->10.0.0.2:80`
-fn ends(stream: &TcpStream) -> String {
+/// Formats the local and peer address as `10.0.0.1:40000->10.0.0.2:80`.
+fn endpoints(stream: &TcpStream) -> String {
     let text = |address: io::Result<std::net::SocketAddr>| address.map(|a| a.to_string()).unwrap_or_default();
     format!("{}->{}", text(stream.local_addr()), text(stream.peer_addr()))
 }
 
-/// A connection that broke, as Go tells it.
-fn broken(error: &io::Error, ends: &str) -> String {
+/// Formats a read error like Go does.
+fn broken(error: &io::Error, endpoints: &str) -> HttpError {
     match error.kind() {
-        io::ErrorKind::UnexpectedEof => "EOF".to_owned(),
-        _ => format!("read tcp {ends}: read: {}", reason(error)),
+        io::ErrorKind::UnexpectedEof => HttpError::Eof,
+        _ => HttpError::Read { endpoints: endpoints.to_owned(), reason: reason(error) },
     }
 }
 
-impl From<String> for Unanswered {
-    fn from(text: String) -> Self {
-        Unanswered::Other(text)
-    }
-}
-
-/// Begins TLS. A probe asks whether a server answers, not who it is.
-async fn encrypted(host: &str, stream: TcpStream, ends: &str) -> Result<TlsStream<Recorded<TcpStream>>, Unanswered> {
-    let name = ServerName::try_from(host.to_owned()).map_err(|e| Unanswered::Other(e.to_string()))?;
+/// Performs the TLS handshake without verifying the server: probes test health, not identity.
+async fn tls_handshake(
+    host: &str,
+    stream: TcpStream,
+    endpoints: &str,
+) -> Result<TlsStream<RecordingStream<TcpStream>>, HttpError> {
+    let name = ServerName::try_from(host.to_owned())?;
     let mut config = pki::unverified_client();
     config.alpn_protocols = vec![HTTP2.to_vec(), b"http/1.1".to_vec()];
-    let answer = Beginning::default();
-    let stream = Recorded::new(stream, &answer);
+    let response = RecordedPrefix::default();
+    let stream = RecordingStream::new(stream, &response);
     TlsConnector::from(Arc::new(config)).connect(name, stream).await.map_err(|error| {
-        let text = match error.get_ref().and_then(|e| e.downcast_ref()) {
-            Some(rustls::Error::InvalidMessage(_)) if answer.bytes().starts_with(b"HTTP/") => {
-                return Unanswered::NotTls;
-            }
-            Some(rustls::Error::InvalidMessage(_)) => "tls: first record does not look like a TLS handshake".to_owned(),
-            Some(rustls::Error::AlertReceived(alert)) => malformed::alert(*alert),
-            Some(other) => format!("tls: {other}"),
-            None => broken(&error, ends),
-        };
-        Unanswered::Other(text)
+        match error.get_ref().and_then(|e| e.downcast_ref()) {
+            Some(rustls::Error::InvalidMessage(_)) if response.bytes().starts_with(b"HTTP/") => HttpError::NotTls,
+            Some(rustls::Error::InvalidMessage(_)) => HttpError::NotHandshake,
+            Some(rustls::Error::AlertReceived(alert)) => HttpError::Alert(*alert),
+            Some(other) => HttpError::Tls(other.clone()),
+            None => broken(&error, endpoints),
+        }
     })
 }
 
-/// An action's headers, and those that upstream adds unless the action sets them, be it to nothing.
-fn headers(action: &HttpGet, agent: &'static str) -> Result<HeaderMap, String> {
+/// Returns the action's headers plus upstream's defaults. An empty value suppresses a default.
+fn headers(action: &HttpGet, agent: &'static str) -> Result<HeaderMap, HttpError> {
     let mut headers = HeaderMap::new();
     for header in &action.http_headers {
-        let wrong = |e: &dyn std::fmt::Display| format!("header {:?}: {e}", header.name);
-        let name: HeaderName = header.name.parse().map_err(|e| wrong(&e))?;
-        headers.append(name, HeaderValue::from_str(&header.value).map_err(|e| wrong(&e))?);
+        let wrong = |e: http::Error| HttpError::InvalidHeader { name: header.name.clone(), source: e };
+        let name = header.name.parse::<HeaderName>().map_err(|e| wrong(e.into()))?;
+        headers.append(name, HeaderValue::from_str(&header.value).map_err(|e| wrong(e.into()))?);
     }
     for (name, value) in [(USER_AGENT, agent), (ACCEPT, "*/*")] {
         if headers.entry(&name).or_insert(HeaderValue::from_static(value)).is_empty() {
             headers.remove(name);
         }
     }
-    // There is no body.
+    // The request has no body.
     for name in [CONTENT_LENGTH, TRANSFER_ENCODING, TRAILER] {
         headers.remove(name);
     }
     Ok(headers)
 }
 
-fn request(place: &Place, headers: &HeaderMap, http2: bool) -> Result<Request<Empty<bytes::Bytes>>, String> {
+fn request(
+    request_url: &RequestUrl,
+    headers: &HeaderMap,
+    http2: bool,
+) -> Result<Request<Empty<bytes::Bytes>>, HttpError> {
     let mut request = Request::new(Empty::new());
     let mut headers = headers.clone();
-    let own = HeaderValue::try_from(address(&place.host, place.port)).map_err(|e| e.to_string())?;
+    let own = HeaderValue::try_from(address(&request_url.host, request_url.port))?;
     let host = headers.remove(HOST).filter(|host| !host.is_empty()).unwrap_or(own);
     let target = if http2 {
-        // The name stands in the address there (RFC 9113, section 8.3.1).
-        format!("https://{}{}", host.to_str().map_err(|e| e.to_string())?, place.path)
+        // HTTP/2 carries the host in `:authority` (RFC 9113, section 8.3.1).
+        format!("https://{}{}", host.to_str()?, request_url.path)
     } else {
         headers.insert(HOST, host);
         headers.insert(CONNECTION, HeaderValue::from_static("close"));
-        place.path.clone()
+        request_url.path.clone()
     };
-    *request.uri_mut() = target.parse().map_err(|e| format!("{target:?}: {e}"))?;
+    *request.uri_mut() = target.parse().map_err(|source| HttpError::InvalidUri { uri: target.clone(), source })?;
     *request.headers_mut() = headers;
     Ok(request)
 }
@@ -284,27 +280,27 @@ fn request(place: &Place, headers: &HeaderMap, http2: bool) -> Result<Request<Em
 async fn exchange<S>(
     stream: S,
     request: Request<Empty<bytes::Bytes>>,
-    ends: &str,
-) -> Result<Response<Incoming>, Unanswered>
+    endpoints: &str,
+) -> Result<Response<Incoming>, HttpError>
 where
     S: AsyncRead + AsyncWrite + Unpin + Send + 'static,
 {
-    let answer = Beginning::default();
+    let response = RecordedPrefix::default();
     let explain = |error: hyper::Error| {
         let cause = error.source().and_then(|cause| cause.downcast_ref::<io::Error>());
-        let text = match cause.filter(|cause| cause.raw_os_error().is_some()) {
-            Some(cause) => broken(cause, ends),
-            None => malformed::explain(&answer.bytes()).unwrap_or_else(|| daemon::chain(&error)),
-        };
-        Unanswered::Other(text)
+        match cause.filter(|cause| cause.raw_os_error().is_some()) {
+            Some(cause) => broken(cause, endpoints),
+            None => malformed::explain(&response.bytes())
+                .map_or(HttpError::Protocol(error), |diagnosis| HttpError::Malformed { diagnosis }),
+        }
     };
-    // Headers are written and read as Go's programs do it: some servers know no others.
+    // Match Go's header casing and leniency, which some servers depend on.
     let mut builder = http1::Builder::new();
     builder.title_case_headers(true);
     builder.allow_spaces_after_header_name_in_responses(true).allow_obsolete_multiline_headers_in_responses(true);
     let (mut sender, connection) =
-        builder.handshake(TokioIo::new(Recorded::new(stream, &answer))).await.map_err(explain)?;
-    // The connection ends when the answer has been read or dropped.
+        builder.handshake(TokioIo::new(RecordingStream::new(stream, &response))).await.map_err(explain)?;
+    // The connection closes once the response is read or dropped.
     tokio::spawn(connection);
     sender.send_request(request).await.map_err(explain)
 }
@@ -318,15 +314,15 @@ mod tests {
 
     const LIMIT: Duration = Duration::from_secs(20);
 
-    /// Answers every connection with what `answer` makes of the request.
-    async fn server(answer: fn(&str) -> String) -> u16 {
+    /// Starts a server that replies to each request with the callback's result.
+    async fn server(response: fn(&str) -> String) -> u16 {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let port = listener.local_addr().unwrap().port();
         tokio::spawn(async move {
             while let Ok((mut stream, _)) = listener.accept().await {
                 let mut buffer = vec![0; 4096];
                 let read = stream.read(&mut buffer).await.unwrap_or(0);
-                let reply = answer(&String::from_utf8_lossy(&buffer[..read]));
+                let reply = response(&String::from_utf8_lossy(&buffer[..read]));
                 let _ = stream.write_all(reply.as_bytes()).await;
             }
         });
@@ -344,7 +340,9 @@ mod tests {
     #[tokio::test]
     async fn redirects_are_followed_on_the_same_host() {
         let port = server(|request| {
-            let to = |place: &str| format!("HTTP/1.1 302 Found\r\nLocation: {place}\r\nContent-Length: 4\r\n\r\naway");
+            let to = |request_url: &str| {
+                format!("HTTP/1.1 302 Found\r\nLocation: {request_url}\r\nContent-Length: 4\r\n\r\naway")
+            };
             match request.split(' ').nth(1).unwrap_or_default() {
                 "/ok?x=1" | "/a/ok" | "/a%20b" => "HTTP/1.1 200 OK\r\ncontent-length: 0\r\n\r\n".into(),
                 "/a/relative" => to("ok"),
@@ -361,7 +359,8 @@ mod tests {
         })
         .await;
         let warning = |body: &str| Ok(Some(format!("Probe terminated redirects, Response body: {body}")));
-        let failure = |text: &str| Err(Failure::Failed(text.replace("HERE", &format!("http://127.0.0.1:{port}"))));
+        let failure =
+            |text: &str| Err(HandlerFailure::Failed(text.replace("HERE", &format!("http://127.0.0.1:{port}"))));
         let bad = "HTTP probe failed with statuscode: 500";
         for (path, wanted) in [
             ("ok?x=1", Ok(None)),
@@ -380,31 +379,31 @@ mod tests {
         let closed = std::net::TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap().port();
         let text =
             format!(r#"Get "http://127.0.0.1:{closed}/": dial tcp 127.0.0.1:{closed}: connect: connection refused"#);
-        assert_eq!(probe(&action("/"), "127.0.0.1", closed, LIMIT).await, Err(Failure::Failed(text)));
+        assert_eq!(probe(&action("/"), "127.0.0.1", closed, LIMIT).await, Err(HandlerFailure::Failed(text)));
     }
 
     #[tokio::test]
-    async fn a_silent_server_has_failed() {
+    async fn an_unresponsive_server_fails_the_probe() {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let port = listener.local_addr().unwrap().port();
         let outcome = probe(&action("/"), "127.0.0.1", port, Duration::from_millis(50)).await;
         let late = "context deadline exceeded (Client.Timeout exceeded while awaiting headers)";
-        assert_eq!(outcome, Err(Failure::Failed(format!(r#"Get "http://127.0.0.1:{port}/": {late}"#))));
+        assert_eq!(outcome, Err(HandlerFailure::Failed(format!(r#"Get "http://127.0.0.1:{port}/": {late}"#))));
     }
 
-    /// What kubectl 1.34 says to the same servers.
+    /// Expected messages were captured from kubectl 1.34 against the same servers.
     #[tokio::test]
-    async fn servers_that_speak_something_else_are_called_what_go_calls_them() {
+    async fn protocol_mismatches_use_go_messages() {
         daemon::tls::install_provider();
         let port = server(|request| {
-            let answer = match request.split(' ').nth(1).unwrap_or("TLS") {
+            let response = match request.split(' ').nth(1).unwrap_or("TLS") {
                 "/hello" => "hello\r\n",
                 "/silent" => "",
                 "/short" => "HTTP/1.1 200 OK\r\nContent-Length: 9\r\n\r\nabc",
                 "/old" => "HTTP/1.0 200\r\nfoo : bar\r\n baz\r\n\r\nok",
                 _ => "SSH-2.0-OpenSSH_9.2\r\n",
             };
-            answer.to_owned()
+            response.to_owned()
         })
         .await;
         let secret = HttpGet { scheme: "HTTPS".into(), ..action("/tls") };
@@ -417,17 +416,17 @@ mod tests {
         ] {
             let wanted = wanted.map_err(|text| {
                 let scheme = if action.scheme.is_empty() { "http" } else { "https" };
-                Failure::Failed(format!(r#"Get "{scheme}://127.0.0.1:{port}{}": {text}"#, action.path))
+                HandlerFailure::Failed(format!(r#"Get "{scheme}://127.0.0.1:{port}{}": {text}"#, action.path))
             });
             assert_eq!(probe(&action, "127.0.0.1", port, LIMIT).await, wanted, "{}", action.path);
         }
         let short = probe(&action("/short"), "127.0.0.1", port, LIMIT).await;
-        assert_eq!(short, Err(Failure::BrokenOff("unexpected EOF".into())));
+        assert_eq!(short, Err(HandlerFailure::Truncated("unexpected EOF".into())));
     }
 
     #[tokio::test]
     async fn headers_are_upstreams_unless_the_probe_has_its_own() {
-        // What was asked comes back as the body of a redirect.
+        // The server echoes the request in the body of a redirect.
         let port = server(|request| {
             let length = request.len();
             format!("HTTP/1.1 302 Found\r\nContent-Length: {length}\r\n\r\n{request}")
@@ -450,25 +449,25 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn hooks_take_any_answer_and_do_without_tls_where_there_is_none() {
+    async fn hooks_accept_any_status_and_fall_back_to_http() {
         daemon::tls::install_provider();
         let port = server(|request| {
             let ours = request.starts_with("GET /told ");
             format!("HTTP/1.1 {} No\r\ncontent-length: 0\r\n\r\n", if ours { 500 } else { 400 })
         })
         .await;
-        let plain = notify(&action("told"), "127.0.0.1", port).await;
-        assert_eq!(plain, Ok(None), "a hook's answer says nothing");
+        let plain = run_hook(&action("told"), "127.0.0.1", port).await;
+        assert_eq!(plain.unwrap(), None, "a hook's answer says nothing");
         let secret = HttpGet {
             scheme: "HTTPS".into(),
             http_headers: vec![header("Authorization", "x"), header("X-A", "x")],
             ..action("told")
         };
-        let told = notify(&secret, "127.0.0.1", port).await;
-        assert_eq!(told, Ok(Some(format!("127.0.0.1:{port}"))));
+        let told = run_hook(&secret, "127.0.0.1", port).await;
+        assert_eq!(told.unwrap(), Some(format!("127.0.0.1:{port}")));
         let text = format!(r#"Get "https://127.0.0.1:{port}/told": http: server gave HTTP response to HTTPS client"#);
-        assert_eq!(probe(&secret, "127.0.0.1", port, LIMIT).await, Err(Failure::Failed(text)));
-        let nobody = notify(&secret, "127.0.0.1", 1).await;
+        assert_eq!(probe(&secret, "127.0.0.1", port, LIMIT).await, Err(HandlerFailure::Failed(text)));
+        let nobody = run_hook(&secret, "127.0.0.1", 1).await;
         assert!(nobody.is_err(), "{nobody:?}");
     }
 }

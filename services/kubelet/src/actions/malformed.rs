@@ -1,15 +1,14 @@
-//! What is wrong with an answer, in the words of Go's HTTP client: people and programs look for them in events. Pure.
+//! Describes malformed responses with the messages of Go's HTTP client, which users and tools search events for. Pure.
 
 use apimachinery::strconv::quote;
 use rustls::AlertDescription;
 
-/// Explains why `answer`, which the server ended here or which could not be read further, is no HTTP/1 response.
-/// Nothing if it looks like one.
-pub fn explain(answer: &[u8]) -> Option<String> {
-    if answer.is_empty() {
+/// Explains why the bytes received so far are not a valid HTTP/1 response, or returns `None` if they look valid.
+pub fn explain(response: &[u8]) -> Option<String> {
+    if response.is_empty() {
         return Some("EOF".to_owned());
     }
-    let mut lines = answer.split(|byte| *byte == b'\n').map(|line| line.strip_suffix(b"\r").unwrap_or(line));
+    let mut lines = response.split(|byte| *byte == b'\n').map(|line| line.strip_suffix(b"\r").unwrap_or(line));
     let wrong = status_line(lines.next().unwrap_or_default()).or_else(|| headers(lines))?;
     Some(format!("net/http: HTTP/1.x transport connection broken: {wrong}"))
 }
@@ -35,7 +34,7 @@ fn headers<'a>(mut lines: impl Iterator<Item = &'a [u8]>) -> Option<String> {
     loop {
         let Some(line) = lines.next() else { return Some("unexpected EOF".to_owned()) };
         if line.is_empty() {
-            // What stands behind the last line's end is not a line.
+            // The empty remainder after the last newline does not terminate the headers.
             return lines.next().is_none().then(|| "unexpected EOF".to_owned());
         }
         let text = String::from_utf8_lossy(line);
@@ -58,7 +57,7 @@ fn headers<'a>(mut lines: impl Iterator<Item = &'a [u8]>) -> Option<String> {
     }
 }
 
-/// Go's `%q`, also of what is not UTF-8.
+/// Quotes like Go's `%q`, including invalid UTF-8.
 fn quoted(bytes: &[u8]) -> String {
     let mut out = String::from('"');
     for chunk in bytes.utf8_chunks() {
@@ -70,7 +69,7 @@ fn quoted(bytes: &[u8]) -> String {
     out
 }
 
-/// A TLS alert in the words of Go's package `crypto/tls`.
+/// Formats a TLS alert like Go's `crypto/tls`.
 pub fn alert(alert: AlertDescription) -> String {
     let text = match alert {
         AlertDescription::UnexpectedMessage => "unexpected message",
@@ -100,11 +99,11 @@ pub fn alert(alert: AlertDescription) -> String {
 mod tests {
     use super::*;
 
-    /// What kubectl 1.34 says to the same answers.
+    /// Expected messages were captured from kubectl 1.34 for the same responses.
     #[test]
-    fn answers_are_called_what_go_calls_them() {
+    fn malformed_responses_use_go_messages() {
         assert_eq!(explain(b"").unwrap(), "EOF");
-        for (answer, wanted) in [
+        for (response, wanted) in [
             (&b"hello\r\n"[..], r#"malformed HTTP response "hello""#),
             (b"hello", r#"malformed HTTP response "hello""#),
             (b"HTTP/1.1\r\n\r\n", r#"malformed HTTP response "HTTP/1.1""#),
@@ -123,7 +122,7 @@ mod tests {
             (b"HTTP/1.1 200 OK\r\nContent-Length: x\r\n\r\n", r#"bad Content-Length "x""#),
         ] {
             let wanted = format!("net/http: HTTP/1.x transport connection broken: {wanted}");
-            assert_eq!(explain(answer), Some(wanted), "{}", String::from_utf8_lossy(answer));
+            assert_eq!(explain(response), Some(wanted), "{}", String::from_utf8_lossy(response));
         }
         assert_eq!(explain(b"HTTP/1.1 200 OK\r\nA : b\r\n c\r\n\r\nbody"), None);
     }

@@ -1,5 +1,5 @@
-//! Files that remember what containers were given, in upstream's formats, so that either kubelet can go on with the
-//! other's. Their checksum is FNV-1a over the text that Go's `%#v` in the flavour of go-spew gives of the data.
+//! Resource manager checkpoints in upstream's formats, so that either kubelet can take over from the other. The
+//! checksum is FNV-1a over the data as go-spew prints it with `%#v`.
 
 use std::fs;
 use std::io::{self, Write as _};
@@ -8,76 +8,66 @@ use std::path::Path;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
-/// What a manager's policy keeps in a file.
-pub trait Kept: Serialize + DeserializeOwned {
-    /// What upstream puts before an error about the policy.
+use super::error::CheckpointError;
+use crate::path_error::PathError;
+
+/// The checkpoint of a resource manager with a policy.
+pub trait Checkpoint: Serialize + DeserializeOwned {
+    /// Upstream's prefix for a policy mismatch error.
     const PREFIX: &str;
-    /// The policy that wrote it.
+    /// Name of the policy that wrote the checkpoint.
     fn policy(&self) -> &str;
-    /// The data as Go prints it, with a checksum of nothing.
+    /// Renders the data as go-spew would, with the checksum set to zero.
     fn text(&self) -> String;
-    /// Where the checksum stands.
     fn checksum(&mut self) -> &mut u32;
 }
 
-/// The file's text, with its checksum.
-///
-/// # Errors
-/// Never in practice: what was put together here can be encoded.
-pub fn encode(mut file: impl Kept) -> Result<String, String> {
+/// Serializes the checkpoint after filling in its checksum.
+pub fn encode(mut file: impl Checkpoint) -> Result<String, CheckpointError> {
     *file.checksum() = checksum(&file.text());
-    serde_json::to_string(&file).map_err(|e| e.to_string())
+    Ok(serde_json::to_string(&file)?)
 }
 
-/// What the file says.
-///
-/// # Errors
-/// It is not such a file, its checksum is not that of its content, or another policy wrote it.
-pub fn decode<F: Kept>(text: &str, policy: &str) -> Result<F, String> {
-    let mut file: F = serde_json::from_str(text).map_err(|e| e.to_string())?;
+/// Parses a checkpoint and verifies its checksum and policy.
+pub fn decode<F: Checkpoint>(text: &str, policy: &str) -> Result<F, CheckpointError> {
+    let mut file: F = serde_json::from_str(text)?;
     if *file.checksum() != checksum(&file.text()) {
-        return Err("checkpoint is corrupted".into());
+        return Err(CheckpointError::Corrupted);
     }
     if file.policy() != policy {
         let old = file.policy();
         let prefix = F::PREFIX;
-        return Err(format!("{prefix}configured policy {policy:?} differs from state checkpoint policy {old:?}"));
+        return Err(CheckpointError::PolicyChanged { prefix, configured: policy.to_owned(), stored: old.to_owned() });
     }
     Ok(file)
 }
 
-/// The checksum of the data's text.
+/// Computes the 32-bit FNV-1a hash.
 pub fn checksum(text: &str) -> u32 {
     text.bytes().fold(0x811c_9dc5, |hash, byte| (hash ^ u32::from(byte)).wrapping_mul(0x0100_0193))
 }
 
-/// A list as Go prints it: `[a b]`.
+/// Formats a list like Go: `[a b]`.
 pub fn list<T: std::fmt::Display>(items: impl IntoIterator<Item = T>) -> String {
     format!("[{}]", items.into_iter().map(|i| i.to_string()).collect::<Vec<_>>().join(" "))
 }
 
-/// A map as Go prints it, of pairs in order of their keys: `map[a:1 b:2]`.
+/// Formats key-sorted pairs like a Go map: `map[a:1 b:2]`.
 pub fn map<K: std::fmt::Display, V: std::fmt::Display>(pairs: impl IntoIterator<Item = (K, V)>) -> String {
     format!("map{}", list(pairs.into_iter().map(|(key, value)| format!("{key}:{value}"))))
 }
 
-/// The file's text; nothing if there is none.
-///
-/// # Errors
-/// It cannot be read.
-pub fn read(path: &Path) -> Result<Option<String>, String> {
+/// Returns `None` if the file does not exist.
+pub fn read(path: &Path) -> Result<Option<String>, CheckpointError> {
     match fs::read_to_string(path) {
         Ok(text) => Ok(Some(text)),
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
-        Err(error) => Err(format!("{}: {error}", path.display())),
+        Err(error) => Err(PathError::new(path, error).into()),
     }
 }
 
-/// Replaces the file as a whole.
-///
-/// # Errors
-/// It cannot be written; the old one is still there.
-pub fn write(path: &Path, text: &str) -> Result<(), String> {
+/// Replaces the file atomically.
+pub fn write(path: &Path, text: &str) -> Result<(), CheckpointError> {
     let fresh = path.with_extension("new");
     let make = || -> io::Result<()> {
         let mut file = fs::File::create(&fresh)?;
@@ -85,5 +75,5 @@ pub fn write(path: &Path, text: &str) -> Result<(), String> {
         file.sync_all()?;
         fs::rename(&fresh, path)
     };
-    make().map_err(|e| format!("{}: {e}", path.display()))
+    make().map_err(|e| PathError::new(path, e).into())
 }

@@ -1,12 +1,14 @@
-//! What containers are given of the node beside shares: devices, CPUs and memory of their own, from NUMA nodes that fit together.
+//! Allocates exclusive, NUMA-aligned devices, CPUs and memory to containers.
 //!
-//! A pod is given everything at its admission, container by container; [`topology`] chooses the nodes. What was given is
-//! in checkpoint files in upstream's formats, so it survives restarts and a change of the kubelet.
+//! Everything is allocated at admission, container by container, on the nodes that [`topology`] picks. An allocation is
+//! checkpointed before it takes effect and removed only once it is released. Checkpoints use upstream's formats, so
+//! they survive both a restart and a switch of kubelet.
 
 mod checkpoint;
 pub mod claims;
 pub mod cpus;
 pub mod devices;
+pub mod error;
 pub mod memory;
 mod numa;
 #[cfg(test)]
@@ -21,100 +23,97 @@ use cri_api::v1;
 use crate::config::{KubeletConfiguration, NUMA_NODES_MAX};
 use crate::cpuset::CpuSet;
 use crate::pod::{Container, Pod};
-use crate::status::compute::Failure;
-use cpus::Cpus;
-use devices::{Devices, Reusable};
-use memory::Memory;
-use topology::{Hint, Hints, Numa, Policy};
+use crate::status::compute::PodFailure;
+use cpus::CpuManager;
+use devices::{DeviceManager, Reusable};
+use error::{AllocationError, DeviceError};
+use memory::MemoryManager;
+use topology::{NumaInfo, Policy, TopologyHint, TopologyHints};
 
-/// Where the kernel tells of CPUs and NUMA nodes.
+/// The sysfs directory that describes CPUs and NUMA nodes.
 pub const SYSTEM: &str = "/sys/devices/system";
 
-/// The managers together.
+/// The device, CPU and memory managers under one topology policy.
 #[derive(Debug)]
-pub struct Allocation {
-    /// Device plugins.
-    pub devices: Arc<Devices>,
-    /// CPUs.
-    pub cpus: Cpus,
-    /// Memory.
-    pub memory: Memory,
+pub struct ResourceManagers {
+    pub devices: Arc<DeviceManager>,
+    pub cpus: CpuManager,
+    pub memory: MemoryManager,
     policy: Policy,
-    whole_pod: bool,
-    numa: Numa,
-    /// Two pods must not be promised the same.
-    one_at_a_time: tokio::sync::Mutex<()>,
+    pod_scope: bool,
+    numa: NumaInfo,
+    /// Serializes admission so that nothing is allocated twice.
+    allocation_lock: tokio::sync::Mutex<()>,
 }
 
-fn unexpected(error: &str) -> Failure {
-    Failure {
+fn unexpected(error: &dyn std::error::Error) -> PodFailure {
+    PodFailure {
         reason: "UnexpectedAdmissionError".into(),
         message: format!("Pod was rejected: Allocate failed due to {error}, which is unexpected"),
         disruption: false,
     }
 }
 
-fn misplaced() -> Failure {
-    Failure {
+fn topology_affinity_error() -> PodFailure {
+    PodFailure {
         reason: "TopologyAffinityError".into(),
         message: "Pod was rejected: Resources cannot be allocated with Topology locality".into(),
         disruption: false,
     }
 }
 
-impl Allocation {
-    /// Takes up what the checkpoints under `root` say. `reserved` are the bytes of memory that node allocatable keeps;
-    /// `system` is where the kernel tells of the machine.
-    ///
-    /// # Errors
-    /// The machine has more NUMA nodes than hints can be computed for, or a checkpoint does not fit the configuration.
-    pub fn restore(root: &Path, config: &KubeletConfiguration, system: &Path, reserved: i128) -> Result<Self, String> {
+impl ResourceManagers {
+    /// Restores the checkpoints under `root`. `reserved` is the node allocatable memory reservation in bytes; `system`
+    /// is normally [`SYSTEM`].
+    pub fn restore(
+        root: &Path,
+        config: &KubeletConfiguration,
+        system: &Path,
+        reserved: i128,
+    ) -> Result<Self, AllocationError> {
         let option = |name: &str| config.options.topology_manager_policy_options.get(name).map(String::as_str);
         let numa = numa::read(&system.join("node"), option("prefer-closest-numa-nodes") == Some("true"));
         let policy = Policy::parse(&config.topology_manager_policy).unwrap_or_default();
         let most = option("max-allowable-numa-nodes").and_then(|n| n.parse().ok()).unwrap_or(NUMA_NODES_MAX);
         if policy != Policy::None && numa.all.count() > most {
-            return Err(format!("unsupported on machines with more than {most} NUMA Nodes"));
+            return Err(AllocationError::TooManyNumaNodes { limit: most });
         }
-        Ok(Allocation {
-            devices: Arc::new(Devices::restore(&root.join("device-plugins"))),
-            cpus: Cpus::restore(root, config, system)?,
-            memory: Memory::restore(root, config, system, reserved)?,
+        Ok(ResourceManagers {
+            devices: Arc::new(DeviceManager::restore(&root.join("device-plugins"))),
+            cpus: CpuManager::restore(root, config, system)?,
+            memory: MemoryManager::restore(root, config, system, reserved)?,
             policy,
-            whole_pod: policy != Policy::None && config.topology_manager_scope == "pod",
+            pod_scope: policy != Policy::None && config.topology_manager_scope == "pod",
             numa,
-            one_at_a_time: tokio::sync::Mutex::default(),
+            allocation_lock: tokio::sync::Mutex::default(),
         })
     }
 
-    /// Gives a pod what its containers ask for, or nothing. `live` says which pods may still hold something.
-    ///
-    /// # Errors
-    /// Why the pod fails.
-    pub async fn admit(&self, pod: &Pod, live: &(dyn Fn(&str) -> bool + Sync)) -> Result<(), Failure> {
-        let _turn = self.one_at_a_time.lock().await;
-        self.devices.keep_only(live);
-        self.cpus.keep_only(live);
-        self.memory.keep_only(live);
-        let given = self.give(pod).await;
-        if given.is_err() {
+    /// Allocates for all of the pod's containers or for none, after releasing pods that are no longer `live`.
+    pub async fn admit(&self, pod: &Pod, live: &(dyn Fn(&str) -> bool + Sync)) -> Result<(), PodFailure> {
+        let _guard = self.allocation_lock.lock().await;
+        self.devices.remove_stale(live);
+        self.cpus.remove_stale(live);
+        self.memory.remove_stale(live);
+        let allocated = self.allocate(pod).await;
+        if allocated.is_err() {
             self.forget(&pod.metadata.uid);
         }
-        given
+        allocated
     }
 
-    async fn give(&self, pod: &Pod) -> Result<(), Failure> {
+    async fn allocate(&self, pod: &Pod) -> Result<(), PodFailure> {
         let (mut devices, mut cpus, mut memory) = (Reusable::new(), CpuSet::default(), memory::Reusable::new());
-        let whole = if self.whole_pod { Some(self.settle(&self.pod_hints(pod))?) } else { None };
-        for container in pod.all_containers() {
+        let whole = if self.pod_scope { Some(self.merge_hints(&self.pod_hints(pod))?) } else { None };
+        for container in pod.init_and_main_containers() {
             let hint = match whole {
                 Some(hint) => hint,
-                None => self.settle(&self.hints(pod, container, &devices, &cpus, &memory))?,
+                None => self.merge_hints(&self.hints(pod, container, &devices, &cpus, &memory))?,
             };
             self.cpus.allocate(pod, container, hint.nodes, &mut cpus)?;
             self.memory.allocate(pod, container, hint, &mut memory)?;
-            let given = self.devices.allocate(pod, container, hint.nodes, &mut devices).await;
-            given.map_err(|e| unexpected(&e))?;
+            let allocated = self.devices.allocate(pod, container, hint.nodes, &mut devices).await;
+            allocated.map_err(|e| unexpected(&e))?;
         }
         Ok(())
     }
@@ -126,7 +125,7 @@ impl Allocation {
         devices: &Reusable,
         cpus: &CpuSet,
         memory: &memory::Reusable,
-    ) -> Vec<Hints> {
+    ) -> Vec<TopologyHints> {
         let all = self.numa.all;
         let of_cpus = self.cpus.hints(pod, Some(container), cpus, all);
         vec![
@@ -136,7 +135,7 @@ impl Allocation {
         ]
     }
 
-    fn pod_hints(&self, pod: &Pod) -> Vec<Hints> {
+    fn pod_hints(&self, pod: &Pod) -> Vec<TopologyHints> {
         let all = self.numa.all;
         let of_cpus = self.cpus.hints(pod, None, &CpuSet::default(), all);
         vec![
@@ -146,30 +145,32 @@ impl Allocation {
         ]
     }
 
-    fn settle(&self, hints: &[Hints]) -> Result<Hint, Failure> {
+    fn merge_hints(&self, hints: &[TopologyHints]) -> Result<TopologyHint, PodFailure> {
         if self.policy == Policy::None {
-            return Ok(Hint { nodes: None, preferred: false });
+            return Ok(TopologyHint { nodes: None, preferred: false });
         }
         let (hint, admitted) = topology::merge(self.policy, &self.numa, hints);
-        if admitted { Ok(hint) } else { Err(misplaced()) }
+        if admitted { Ok(hint) } else { Err(topology_affinity_error()) }
     }
 
-    /// Takes back what a pod was given.
+    /// Releases everything allocated to the pod.
     pub fn forget(&self, uid: &str) {
-        self.devices.keep_only(&|other| other != uid);
-        self.cpus.keep_only(&|other| other != uid);
-        self.memory.keep_only(&|other| other != uid);
+        self.devices.remove_stale(&|other| other != uid);
+        self.cpus.remove_stale(&|other| other != uid);
+        self.memory.remove_stale(&|other| other != uid);
     }
 
-    /// Adds what a container was given to its configuration.
-    ///
-    /// # Errors
-    /// A device plugin refused.
-    pub async fn equip(&self, pod: &Pod, name: &str, config: &mut v1::ContainerConfig) -> Result<(), String> {
+    /// Applies the container's cpusets and devices to its configuration.
+    pub async fn configure_container(
+        &self,
+        pod: &Pod,
+        name: &str,
+        config: &mut v1::ContainerConfig,
+    ) -> Result<(), DeviceError> {
         if let Some(resources) = config.linux.as_mut().and_then(|l| l.resources.as_mut()) {
             resources.cpuset_cpus = self.cpus.allowed(&pod.metadata.uid, name).to_string();
             resources.cpuset_mems = CpuSet(self.memory.nodes(&pod.metadata.uid, name).ids().collect()).to_string();
         }
-        self.devices.equip(&pod.metadata.uid, name, config).await
+        self.devices.configure_container(&pod.metadata.uid, name, config).await
     }
 }

@@ -1,16 +1,15 @@
-//! The machine's NUMA nodes, read from the kernel (Documentation/ABI/stable/sysfs-devices-node).
+//! NUMA node discovery from sysfs (Documentation/ABI/stable/sysfs-devices-node).
 
 use std::collections::BTreeMap;
 use std::fs;
 use std::path::Path;
 
-use super::topology::{Nodes, Numa};
+use super::topology::{NumaInfo, NumaMask};
 
-/// Reads the nodes under `/sys/devices/system/node`, with their distances if `near` ones are wanted. A kernel without
-/// NUMA counts as one node.
-pub fn read(folder: &Path, near: bool) -> Numa {
+/// Reads `/sys/devices/system/node`, optionally with distances. A kernel without NUMA support counts as one node.
+pub fn read(dir: &Path, near: bool) -> NumaInfo {
     let id = |name: &str| name.strip_prefix("node")?.parse::<usize>().ok();
-    let entries = fs::read_dir(folder).into_iter().flatten().flatten();
+    let entries = fs::read_dir(dir).into_iter().flatten().flatten();
     let mut ids: Vec<usize> = entries.filter_map(|e| id(e.file_name().to_str()?)).collect();
     ids.sort_unstable();
     if ids.is_empty() {
@@ -18,12 +17,12 @@ pub fn read(folder: &Path, near: bool) -> Numa {
     }
     let mut distances = BTreeMap::new();
     for from in &ids {
-        let line = fs::read_to_string(folder.join(format!("node{from}/distance"))).unwrap_or_default();
+        let line = fs::read_to_string(dir.join(format!("node{from}/distance"))).unwrap_or_default();
         for (to, distance) in ids.iter().zip(line.split_whitespace()) {
             distances.extend(distance.parse::<u32>().ok().map(|d| ((*from, *to), d)));
         }
     }
-    Numa { all: Nodes::of(ids), distances: near.then_some(distances) }
+    NumaInfo { all: NumaMask::of(ids), distances: near.then_some(distances) }
 }
 
 #[cfg(test)]
@@ -38,9 +37,9 @@ mod tests {
             fs::write(base.join(node).join("distance"), line).unwrap();
         }
         let numa = read(&base, true);
-        assert_eq!((numa.all, numa.distances.unwrap()[&(0, 2)]), (Nodes::of([0, 2]), 21));
+        assert_eq!((numa.all, numa.distances.unwrap()[&(0, 2)]), (NumaMask::of([0, 2]), 21));
         assert_eq!(read(&base, false).distances, None);
         fs::remove_dir_all(&base).unwrap();
-        assert_eq!(read(&base, true).all, Nodes::of([0]));
+        assert_eq!(read(&base, true).all, NumaMask::of([0]));
     }
 }

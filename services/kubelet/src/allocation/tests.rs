@@ -1,4 +1,4 @@
-//! The managers together on a machine of two NUMA nodes, read from files like the kernel's.
+//! Tests the managers together on a fake sysfs with two NUMA nodes.
 
 use std::fs;
 use std::path::PathBuf;
@@ -11,7 +11,7 @@ use crate::config::{MemoryReservation, PolicyOptions};
 const GIB: i128 = 1 << 30;
 
 /// Four CPUs and 8 GiB on each node; CPU 0 and 1 GiB of node 0 are reserved.
-fn machine(name: &str, policy: &str, scope: &str) -> (Allocation, PathBuf) {
+fn machine(name: &str, policy: &str, scope: &str) -> (ResourceManagers, PathBuf) {
     let base = std::env::temp_dir().join(format!("kubelet-numa-{name}-{}", std::process::id()));
     let _ = fs::remove_dir_all(&base);
     let write = |name: String, text: String| {
@@ -39,10 +39,10 @@ fn machine(name: &str, policy: &str, scope: &str) -> (Allocation, PathBuf) {
         options: PolicyOptions { reserved_memory: vec![reserved], ..PolicyOptions::default() },
         ..KubeletConfiguration::default()
     };
-    (Allocation::restore(&base.join("root"), &config, &base.join("sys"), GIB).unwrap(), base)
+    (ResourceManagers::restore(&base.join("root"), &config, &base.join("sys"), GIB).unwrap(), base)
 }
 
-/// A pod of containers with these CPUs and GiB.
+/// Builds a pod from (CPUs, GiB) per container.
 fn pod(uid: &str, containers: &[(u32, u32)]) -> Pod {
     let container = |(n, (cpu, gib)): (usize, &(u32, u32))| -> Value {
         json!({"name": format!("c{n}"), "resources": {"limits": {"cpu": cpu.to_string(), "memory": format!("{gib}Gi")}}})
@@ -51,15 +51,15 @@ fn pod(uid: &str, containers: &[(u32, u32)]) -> Pod {
     Pod::from_value(&json!({"metadata": {"uid": uid}, "spec": {"containers": containers}})).unwrap()
 }
 
-/// What each container of a pod got: its CPUs and the nodes of its memory; or why the pod is refused.
-async fn outcome(given: &Allocation, pod: &Pod) -> String {
-    if let Err(failure) = given.admit(pod, &|_| true).await {
+/// Summarizes each container's CPUs and memory nodes, or the rejection reason.
+async fn outcome(allocated: &ResourceManagers, pod: &Pod) -> String {
+    if let Err(failure) = allocated.admit(pod, &|_| true).await {
         return failure.reason;
     }
     let uid = &pod.metadata.uid;
     let one = |c: &Container| {
-        let nodes: Vec<String> = given.memory.nodes(uid, &c.name).ids().map(|n| n.to_string()).collect();
-        format!("{} on {}", given.cpus.exclusive(uid, &c.name), nodes.join("+"))
+        let nodes: Vec<String> = allocated.memory.nodes(uid, &c.name).ids().map(|n| n.to_string()).collect();
+        format!("{} on {}", allocated.cpus.exclusive(uid, &c.name), nodes.join("+"))
     };
     pod.spec.containers.iter().map(one).collect::<Vec<_>>().join("; ")
 }
@@ -78,9 +78,9 @@ async fn cpus_and_memory_come_from_nodes_that_fit_together() {
         ("single-numa-node", "pod", &[(&[(2, 1), (2, 1)], "4-5 on 1; 6-7 on 1"), (&[(2, 1), (2, 1)], REFUSED)]),
     ];
     for (number, (policy, scope, pods)) in rows.iter().enumerate() {
-        let (given, base) = machine(&number.to_string(), policy, scope);
+        let (allocated, base) = machine(&number.to_string(), policy, scope);
         for (count, (containers, expected)) in pods.iter().enumerate() {
-            let got = outcome(&given, &pod(&format!("p{count}"), containers)).await;
+            let got = outcome(&allocated, &pod(&format!("p{count}"), containers)).await;
             assert_eq!(&got, expected, "{policy}, {scope}, pod {count}");
         }
         fs::remove_dir_all(base).unwrap();
@@ -88,13 +88,13 @@ async fn cpus_and_memory_come_from_nodes_that_fit_together() {
 }
 
 #[tokio::test]
-async fn a_refused_pod_keeps_nothing_and_what_is_given_back_is_given_again() {
-    let (given, base) = machine("again", "single-numa-node", "pod");
+async fn rejected_and_removed_pods_free_their_resources() {
+    let (allocated, base) = machine("again", "single-numa-node", "pod");
     let (first, second) = (pod("a", &[(4, 8)]), pod("b", &[(4, 8)]));
-    assert_eq!(outcome(&given, &first).await, "4-7 on 1");
-    assert_eq!(outcome(&given, &second).await, "TopologyAffinityError");
-    assert_eq!(given.cpus.exclusive("b", "c0").to_string(), "");
-    given.forget("a");
-    assert_eq!(outcome(&given, &second).await, "4-7 on 1");
+    assert_eq!(outcome(&allocated, &first).await, "4-7 on 1");
+    assert_eq!(outcome(&allocated, &second).await, "TopologyAffinityError");
+    assert_eq!(allocated.cpus.exclusive("b", "c0").to_string(), "");
+    allocated.forget("a");
+    assert_eq!(outcome(&allocated, &second).await, "4-7 on 1");
     fs::remove_dir_all(base).unwrap();
 }

@@ -1,76 +1,72 @@
-//! Which NUMA nodes a container's resources should come from: hints of the resources' managers, merged. Pure.
+//! The topology manager (KEP-693): merges hints into the NUMA affinity of a container. Pure.
 //!
-//! KEP-693. Each manager says for each resource which sets of nodes could serve it and which of them it would like best;
-//! the policy decides what is made of their intersection.
+//! For each resource, a hint provider lists the possible NUMA masks and marks the preferred ones. The policy decides
+//! whether their best intersection is good enough.
 
 use std::collections::BTreeMap;
 
-/// A set of NUMA nodes, one bit for each.
+/// A bit mask of NUMA nodes.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub struct Nodes(pub u64);
+pub struct NumaMask(pub u64);
 
-impl Nodes {
-    /// A set of these nodes; ids above 63 are left out.
+impl NumaMask {
+    /// Ignores IDs above 63.
     pub fn of(nodes: impl IntoIterator<Item = usize>) -> Self {
-        Nodes(nodes.into_iter().filter(|n| *n < 64).fold(0, |bits, n| bits | 1 << n))
+        NumaMask(nodes.into_iter().filter(|n| *n < 64).fold(0, |bits, n| bits | 1 << n))
     }
 
-    /// How many.
     pub fn count(self) -> u32 {
         self.0.count_ones()
     }
 
-    /// Whether the node is among them.
     pub fn has(self, node: usize) -> bool {
         node < 64 && self.0 & (1 << node) != 0
     }
 
-    /// The ids in order.
     pub fn ids(self) -> impl Iterator<Item = usize> {
         (0..64).filter(move |n| self.has(*n))
     }
 
-    /// Every set of some of these nodes.
-    pub fn subsets(self) -> Vec<Nodes> {
+    /// Lists all non-empty subsets.
+    pub fn subsets(self) -> Vec<NumaMask> {
         let ids: Vec<usize> = self.ids().collect();
-        let some = |bits: u64| Nodes::of(ids.iter().enumerate().filter(|(i, _)| bits & (1 << i) != 0).map(|(_, n)| *n));
+        let some =
+            |bits: u64| NumaMask::of(ids.iter().enumerate().filter(|(i, _)| bits & (1 << i) != 0).map(|(_, n)| *n));
         (1..1u64 << ids.len().min(16)).map(some).collect()
     }
 
-    /// Fewer nodes are narrower, of as many the lower ones.
-    fn is_narrower(self, other: Nodes) -> bool {
+    /// Compares by number of nodes, then by lower IDs.
+    fn is_narrower(self, other: NumaMask) -> bool {
         (self.count(), self.0) < (other.count(), other.0)
     }
 }
 
-/// One way to serve a resource.
+/// A possible NUMA affinity for a resource.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Hint {
-    /// From these nodes; nothing means from anywhere.
-    pub nodes: Option<Nodes>,
-    /// Whether the manager could not do better.
+pub struct TopologyHint {
+    /// `None` means any node.
+    pub nodes: Option<NumaMask>,
+    /// True if the provider has no better option.
     pub preferred: bool,
 }
 
-/// What one manager says by resource: nothing if it does not care, an empty list if it cannot serve it at all.
-pub type Hints = BTreeMap<String, Option<Vec<Hint>>>;
+/// One provider's hints by resource. `None` means no preference; an empty list means unsatisfiable.
+pub type TopologyHints = BTreeMap<String, Option<Vec<TopologyHint>>>;
 
-/// What is made of the hints.
+/// The value of `topologyManagerPolicy`.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Policy {
-    /// Nothing.
     #[default]
     None,
-    /// The best is taken, whatever it is.
+    /// Uses the best hint even if it is not preferred.
     BestEffort,
-    /// A pod that cannot have a preferred one is refused.
+    /// Rejects the pod unless the best hint is preferred.
     Restricted,
-    /// As above, and one node must serve all.
+    /// Like `Restricted`, but also requires a single NUMA node.
     SingleNumaNode,
 }
 
 impl Policy {
-    /// By the configuration's word.
     pub fn parse(word: &str) -> Option<Self> {
         Some(match word {
             "" | "none" => Policy::None,
@@ -82,25 +78,23 @@ impl Policy {
     }
 }
 
-/// The machine's nodes as the merging sees them.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Numa {
-    /// All nodes.
-    pub all: Nodes,
-    /// Distance from the first to the second node, if nearness counts (`prefer-closest-numa-nodes`).
+pub struct NumaInfo {
+    pub all: NumaMask,
+    /// Distances by (from, to); set only with `prefer-closest-numa-nodes`.
     pub distances: Option<BTreeMap<(usize, usize), u32>>,
 }
 
-impl Numa {
-    fn distance(&self, nodes: Nodes) -> Option<f64> {
+impl NumaInfo {
+    fn distance(&self, nodes: NumaMask) -> Option<f64> {
         let table = self.distances.as_ref()?;
         let pairs = nodes.ids().flat_map(|a| nodes.ids().map(move |b| (a, b)));
         let found: Vec<f64> = pairs.filter_map(|pair| table.get(&pair).map(|d| f64::from(*d))).collect();
         Some(found.iter().sum::<f64>() / f64::from(u32::try_from(found.len().max(1)).unwrap_or(1)))
     }
 
-    /// The better of two sets: fewer nodes, then nearer ones if that counts, then lower ones.
-    fn better(&self, one: Nodes, other: Nodes) -> bool {
+    /// Compares by number of nodes, then by distance if enabled, then by lower IDs.
+    fn better(&self, one: NumaMask, other: NumaMask) -> bool {
         if one.count() == other.count()
             && let (Some(a), Some(b)) = (self.distance(one), self.distance(other))
             && a != b
@@ -111,14 +105,14 @@ impl Numa {
     }
 }
 
-/// Merges: the hint to follow, and whether the pod may come in.
-pub fn merge(policy: Policy, numa: &Numa, providers: &[Hints]) -> (Hint, bool) {
-    let anywhere = Hint { nodes: None, preferred: true };
+/// Returns the best merged hint and whether the policy admits the pod.
+pub fn merge(policy: Policy, numa: &NumaInfo, providers: &[TopologyHints]) -> (TopologyHint, bool) {
+    let anywhere = TopologyHint { nodes: None, preferred: true };
     if policy == Policy::None {
         return (anywhere, true);
     }
-    let impossible = Hint { nodes: None, preferred: false };
-    let mut lists: Vec<Vec<Hint>> = Vec::new();
+    let impossible = TopologyHint { nodes: None, preferred: false };
+    let mut lists: Vec<Vec<TopologyHint>> = Vec::new();
     for hints in providers.iter().flat_map(BTreeMap::values) {
         lists.push(match hints {
             None => vec![anywhere],
@@ -128,26 +122,30 @@ pub fn merge(policy: Policy, numa: &Numa, providers: &[Hints]) -> (Hint, bool) {
     }
     let single = policy == Policy::SingleNumaNode;
     if single {
-        // Only what one node serves, or what needs none, can lead to one node.
+        // Keep only single-node and "any node" hints.
         lists.iter_mut().for_each(|list| list.retain(|h| h.preferred && h.nodes.is_none_or(|n| n.count() == 1)));
     }
-    let fewest = |list: &Vec<Hint>| list.iter().filter_map(|h| h.nodes).map(Nodes::count).min().unwrap_or(0);
+    let fewest = |list: &Vec<TopologyHint>| list.iter().filter_map(|h| h.nodes).map(NumaMask::count).min().unwrap_or(0);
     let needed = lists.iter().map(fewest).max().unwrap_or(0);
-    let mut best: Option<Hint> = None;
+    let mut best: Option<TopologyHint> = None;
     each_combination(&lists, &mut Vec::new(), &mut |chosen| {
         let candidate = intersection(numa.all, chosen);
         if candidate.nodes.is_some_and(|n| n.count() > 0) && best.is_none_or(|b| wins(numa, needed, b, candidate)) {
             best = Some(candidate);
         }
     });
-    let mut best = best.unwrap_or(Hint { nodes: Some(numa.all), preferred: false });
+    let mut best = best.unwrap_or(TopologyHint { nodes: Some(numa.all), preferred: false });
     if single && best.nodes == Some(numa.all) {
         best.nodes = None;
     }
     (best, policy == Policy::BestEffort || best.preferred)
 }
 
-fn each_combination(lists: &[Vec<Hint>], chosen: &mut Vec<Hint>, visit: &mut impl FnMut(&[Hint])) {
+fn each_combination(
+    lists: &[Vec<TopologyHint>],
+    chosen: &mut Vec<TopologyHint>,
+    visit: &mut impl FnMut(&[TopologyHint]),
+) {
     let Some((first, rest)) = lists.split_first() else { return visit(chosen) };
     for hint in first {
         chosen.push(*hint);
@@ -156,17 +154,17 @@ fn each_combination(lists: &[Vec<Hint>], chosen: &mut Vec<Hint>, visit: &mut imp
     }
 }
 
-/// What serves all of them; preferred only if all agree.
-fn intersection(all: Nodes, chosen: &[Hint]) -> Hint {
-    let sets: Vec<Nodes> = chosen.iter().filter_map(|h| h.nodes).collect();
+/// Intersects the hints. The result is preferred only if all are preferred and have the same mask.
+fn intersection(all: NumaMask, chosen: &[TopologyHint]) -> TopologyHint {
+    let sets: Vec<NumaMask> = chosen.iter().filter_map(|h| h.nodes).collect();
     let agree = sets.windows(2).all(|pair| pair[0] == pair[1]);
-    let nodes = sets.iter().fold(all, |common, set| Nodes(common.0 & set.0));
-    Hint { nodes: Some(nodes), preferred: agree && chosen.iter().all(|h| h.preferred) }
+    let nodes = sets.iter().fold(all, |common, set| NumaMask(common.0 & set.0));
+    TopologyHint { nodes: Some(nodes), preferred: agree && chosen.iter().all(|h| h.preferred) }
 }
 
-/// Whether the candidate is better than the best so far. Among those that nobody prefers, the one whose size is nearest
-/// to what the most demanding resource needs is best.
-fn wins(numa: &Numa, needed: u32, best: Hint, candidate: Hint) -> bool {
+/// Checks whether `candidate` beats `best`. Among non-preferred hints, the one closest in size to what the most
+/// demanding resource needs wins.
+fn wins(numa: &NumaInfo, needed: u32, best: TopologyHint, candidate: TopologyHint) -> bool {
     let (Some(old), Some(new)) = (best.nodes, candidate.nodes) else { return best.nodes.is_none() };
     if best.preferred != candidate.preferred {
         return candidate.preferred;
@@ -189,19 +187,20 @@ fn wins(numa: &Numa, needed: u32, best: Hint, candidate: Hint) -> bool {
 mod tests {
     use super::*;
 
-    fn hint(nodes: &[usize], preferred: bool) -> Hint {
-        Hint { nodes: Some(Nodes::of(nodes.iter().copied())), preferred }
+    fn hint(nodes: &[usize], preferred: bool) -> TopologyHint {
+        TopologyHint { nodes: Some(NumaMask::of(nodes.iter().copied())), preferred }
     }
 
     /// The nodes, whether they are preferred, and whether the pod is admitted.
     type Merged = (Option<Vec<usize>>, bool, bool);
 
-    /// What each resource's owner prefers, if it cares.
-    type Lists = Vec<Option<Vec<Hint>>>;
+    /// Hints per resource; `None` means no preference.
+    type Lists = Vec<Option<Vec<TopologyHint>>>;
 
-    fn run(policy: Policy, lists: &[Option<Vec<Hint>>]) -> Merged {
-        let numa = Numa { all: Nodes::of(0..2), distances: None };
-        let providers: Vec<Hints> = lists.iter().map(|l| Hints::from([("r".to_owned(), l.clone())])).collect();
+    fn run(policy: Policy, lists: &[Option<Vec<TopologyHint>>]) -> Merged {
+        let numa = NumaInfo { all: NumaMask::of(0..2), distances: None };
+        let providers: Vec<TopologyHints> =
+            lists.iter().map(|l| TopologyHints::from([("r".to_owned(), l.clone())])).collect();
         let (hint, admitted) = merge(policy, &numa, &providers);
         (hint.nodes.map(|n| n.ids().collect()), hint.preferred, admitted)
     }
@@ -243,15 +242,15 @@ mod tests {
             }
         };
         let distances = (0..4).flat_map(|a| (0..4).map(move |b| ((a, b), far(a, b)))).collect();
-        let hints = Hints::from([("r".into(), Some(vec![hint(&[0, 1], true), hint(&[1, 3], true)]))]);
-        let plain = Numa { all: Nodes::of(0..4), distances: None };
-        let near = Numa { distances: Some(distances), ..plain.clone() };
-        let best = |numa: &Numa| merge(Policy::BestEffort, numa, std::slice::from_ref(&hints)).0.nodes;
-        assert_eq!((best(&plain), best(&near)), (Some(Nodes::of([0, 1])), Some(Nodes::of([1, 3]))));
+        let hints = TopologyHints::from([("r".into(), Some(vec![hint(&[0, 1], true), hint(&[1, 3], true)]))]);
+        let plain = NumaInfo { all: NumaMask::of(0..4), distances: None };
+        let near = NumaInfo { distances: Some(distances), ..plain.clone() };
+        let best = |numa: &NumaInfo| merge(Policy::BestEffort, numa, std::slice::from_ref(&hints)).0.nodes;
+        assert_eq!((best(&plain), best(&near)), (Some(NumaMask::of([0, 1])), Some(NumaMask::of([1, 3]))));
     }
 
     #[test]
     fn subsets_are_all_of_them() {
-        assert_eq!(Nodes::of([1, 3]).subsets(), [Nodes::of([1]), Nodes::of([3]), Nodes::of([1, 3])]);
+        assert_eq!(NumaMask::of([1, 3]).subsets(), [NumaMask::of([1]), NumaMask::of([3]), NumaMask::of([1, 3])]);
     }
 }

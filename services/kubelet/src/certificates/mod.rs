@@ -1,8 +1,9 @@
-//! The node's certificates where the cluster issues them: asked for by CertificateSigningRequest, kept in `pki` below the
-//! root folder, renewed before they end, and put into use without a restart.
+//! TLS bootstrapping and certificate rotation. Certificates are requested with CertificateSigningRequests, stored in
+//! the certificate directory, renewed before they expire and reloaded without a restart.
 //!
-//! [`plan`] decides, [`store`] has the files; this file asks and waits.
+//! [`plan`] holds the pure decisions and [`store`] the files; this module talks to the API server.
 
+mod error;
 mod plan;
 mod store;
 
@@ -23,23 +24,25 @@ use rustls::sign::CertifiedKey;
 use serde_json::Value;
 
 use crate::config::{Flags, KubeletConfiguration};
+use crate::path_error::PathError;
 use crate::shared::Shared;
+use error::CertificateError;
+use plan::CsrStatus;
 pub use plan::Role;
-use plan::Verdict;
 
 const REQUESTS: Resource<'static> =
     Resource::new("certificates.k8s.io", "v1", "certificatesigningrequests", "CertificateSigningRequest", false);
 
-/// A request that nobody has decided about by then is given up; the next one follows.
-const PATIENCE: Duration = Duration::from_secs(15 * 60);
-/// The pauses after failures.
+/// Time to wait for a CSR to be issued before creating a new one.
+const CSR_TIMEOUT: Duration = Duration::from_secs(15 * 60);
+/// Initial and maximum retry delay.
 const RETRY: (Duration, Duration) = (Duration::from_secs(2), Duration::from_secs(300));
 
-/// The certificate that the kubelet's server shows. Until the first is there handshakes fail.
+/// The current serving certificate. Handshakes fail until one is issued.
 #[derive(Debug, Default)]
-pub struct Serving(RwLock<Option<Arc<CertifiedKey>>>);
+pub struct ServingCertificate(RwLock<Option<Arc<CertifiedKey>>>);
 
-impl ResolvesServerCert for Serving {
+impl ResolvesServerCert for ServingCertificate {
     fn resolve(&self, _: ClientHello<'_>) -> Option<Arc<CertifiedKey>> {
         let shown = self.0.read().clone();
         if shown.is_none() {
@@ -49,42 +52,39 @@ impl ResolvesServerCert for Serving {
     }
 }
 
-/// What one certificate needs.
-struct Keeper {
+/// Requests and stores one of the node's certificates.
+struct CertificateManager {
     client: Client,
     role: Role,
     node: String,
     ips: Vec<String>,
-    folder: PathBuf,
+    dir: PathBuf,
 }
 
-/// Gets the node its first identity with a bootstrap kubeconfig, unless it has one that has not expired.
-///
-/// # Errors
-/// The bootstrap kubeconfig cannot be used, or the request was refused.
+/// Obtains a client certificate with the bootstrap kubeconfig, unless the node has an unexpired one.
 pub async fn bootstrap(flags: &Flags, node: &str, shutdown: &Shutdown) -> daemon::Outcome {
     let Some(path) = &flags.bootstrap_kubeconfig else { return Ok(()) };
-    let folder = flags.certificates();
-    let pem = store::current(&folder, Role::Client.stem());
-    let good = store::load(&folder, Role::Client.stem(), pki::now()).is_some();
-    // A kubeconfig without a certificate of ours is somebody else's business.
+    let dir = flags.certificate_dir();
+    let pem = store::current(&dir, Role::Client.stem());
+    let good = store::load(&dir, Role::Client.stem(), pki::now()).is_some();
+    // A kubeconfig that does not use our certificate is managed externally.
     if flags.kubeconfig.exists() && (good || !pem.exists()) {
         return Ok(());
     }
     if !good {
         let client = Client::from_kubeconfig(path)?;
-        let keeper =
-            Keeper { client, role: Role::Client, node: node.to_owned(), ips: Vec::new(), folder: folder.clone() };
+        let manager =
+            CertificateManager { client, role: Role::Client, node: node.to_owned(), ips: Vec::new(), dir: dir.clone() };
         tokio::select! {
             () = shutdown.wait() => return Ok(()),
-            _ = keeper.renewed() => {}
+            _ = manager.renew() => {}
         }
     }
     let text = std::fs::read_to_string(path).map_err(|e| format!("{}: {e}", path.display()))?;
     let config: Value = config_file::parse_lenient(&text).map_err(|e| format!("{}: {e}", path.display()))?;
     let own = plan::kubeconfig(&config, &pem.to_string_lossy()).map_err(|e| format!("{}: {e}", path.display()))?;
-    write_private(&flags.kubeconfig, &own.to_string()).map_err(|e| format!("{}: {e}", flags.kubeconfig.display()))?;
-    tracing::info!(kubeconfig = %flags.kubeconfig.display(), "bootstrapped");
+    write_private(&flags.kubeconfig, &own.to_string()).map_err(|e| PathError::new(&flags.kubeconfig, e))?;
+    tracing::info!(kubeconfig = %flags.kubeconfig.display(), "TLS bootstrap completed");
     Ok(())
 }
 
@@ -96,103 +96,105 @@ fn write_private(path: &Path, text: &str) -> std::io::Result<()> {
     file.write_all(text.as_bytes())
 }
 
-/// The certificates that the cluster issues to this node.
+/// Lists the certificates for which rotation is enabled.
 pub fn roles(config: &KubeletConfiguration) -> impl Iterator<Item = Role> {
     let all = [(config.rotate_certificates, Role::Client), (config.server_tls_bootstrap, Role::Server)];
     all.into_iter().filter_map(|(wanted, role)| wanted.then_some(role))
 }
 
-/// Keeps one of the node's certificates good until the end.
-pub async fn run(shared: Arc<Shared>, serving: Arc<Serving>, role: Role, folder: PathBuf, shutdown: Shutdown) {
-    let keeper = Keeper {
+/// Rotates one certificate until shutdown.
+pub async fn run(shared: Arc<Shared>, serving: Arc<ServingCertificate>, role: Role, dir: PathBuf, shutdown: Shutdown) {
+    let manager = CertificateManager {
         client: shared.client.clone(),
         role,
         node: shared.node_name.clone(),
         ips: shared.host_ips.clone(),
-        folder,
+        dir,
     };
-    let use_it = |pem: &str| match role {
-        Role::Client => shared.client.set_certificate(pem.as_bytes()).map_err(|e| e.to_string()),
+    let install = |pem: &str| match role {
+        Role::Client => shared.client.set_certificate(pem.as_bytes()).map_err(daemon::Failure::from),
         Role::Server => {
-            let key = daemon::tls::certified_key(pem).map_err(|e| e.to_string())?;
+            let key = daemon::tls::certified_key(pem)?;
             *serving.0.write() = Some(Arc::new(key));
             Ok(())
         }
     };
-    let mut pair = store::load(&keeper.folder, role.stem(), pki::now());
+    let mut pair = store::load(&manager.dir, role.stem(), pki::now());
     loop {
         let due = match &pair {
             Some((pem, info)) => {
-                if let Err(error) = use_it(pem) {
-                    tracing::error!(?role, error, "certificate cannot be used");
+                if let Err(error) = install(pem) {
+                    tracing::error!(?role, %error, "failed to load the certificate");
                 }
                 plan::renew_at(info.not_before, info.not_after, rand::random::<f64>())
             }
-            // Whatever the node came with is replaced at once.
+            // Replace any pre-provisioned certificate immediately.
             None => 0,
         };
         let pause = Duration::from_secs(u64::try_from(due - pki::now()).unwrap_or(0));
-        tracing::info!(?role, seconds = pause.as_secs(), "certificate is due for renewal");
+        tracing::info!(?role, seconds = pause.as_secs(), "waiting for the next certificate rotation");
         tokio::select! {
             () = shutdown.wait() => return,
             () = tokio::time::sleep(pause) => {}
         }
         tokio::select! {
             () = shutdown.wait() => return,
-            fresh = keeper.renewed() => pair = Some(fresh),
+            fresh = manager.renew() => pair = Some(fresh),
         }
     }
 }
 
-impl Keeper {
-    /// Asks until a certificate is there.
-    async fn renewed(&self) -> (String, pki::CertInfo) {
-        let mut pauses = Backoff::new(RETRY.0, RETRY.1);
+impl CertificateManager {
+    /// Retries until a certificate is issued.
+    async fn renew(&self) -> (String, pki::CertInfo) {
+        let mut backoff = Backoff::new(RETRY.0, RETRY.1);
         loop {
             match self.obtain().await {
                 Ok(fresh) => return fresh,
-                Err(error) => tracing::warn!(role = ?self.role, error, "no certificate"),
+                Err(error) => tracing::warn!(role = ?self.role, %error, "failed to obtain a certificate"),
             }
-            tokio::time::sleep(pauses.next_delay()).await;
+            tokio::time::sleep(backoff.next_delay()).await;
         }
     }
 
-    async fn obtain(&self) -> Result<(String, pki::CertInfo), String> {
-        let key = pki::KeyPair::generate().map_err(|e| e.to_string())?;
-        let request = pki::csr_for(&key, &self.role.names(&self.node, &self.ips)).map_err(|e| e.to_string())?;
+    async fn obtain(&self) -> Result<(String, pki::CertInfo), CertificateError> {
+        let key = pki::KeyPair::generate()?;
+        let request = pki::csr_for(&key, &self.role.names(&self.node, &self.ips))?;
         let object = plan::object(self.role, &STANDARD.encode(request));
-        let made = self.client.create(REQUESTS, None, &object).await.map_err(|e| e.to_string())?;
+        let made = self.client.create(REQUESTS, None, &object).await?;
         let name = made["metadata"]["name"].as_str().unwrap_or_default();
-        let answer = tokio::time::timeout(PATIENCE, self.answer(name)).await;
-        let certificate = answer.map_err(|_| format!("request {name} was not decided in time"))??;
+        let response = tokio::time::timeout(CSR_TIMEOUT, self.wait_for_certificate(name)).await;
+        let certificate = response.map_err(|_| CertificateError::Timeout { name: name.to_owned() })??;
         let pem = format!("{certificate}{}", key.private_pem());
-        let info = pki::CertInfo::from_pem(&pem).map_err(|e| e.to_string())?;
-        let moment: String = apimachinery::time::now_rfc3339()
+        let info = pki::CertInfo::from_pem(&pem)?;
+        let timestamp: String = apimachinery::time::now_rfc3339()
             .trim_end_matches('Z')
             .chars()
             .map(|c| if c.is_ascii_digit() { c } else { '-' })
             .collect();
-        store::keep(&self.folder, self.role.stem(), &pem, &moment)
-            .map_err(|e| format!("{}: {e}", self.folder.display()))?;
+        store::save(&self.dir, self.role.stem(), &pem, &timestamp).map_err(|e| PathError::new(&self.dir, e))?;
         tracing::info!(role = ?self.role, request = name, "certificate issued");
         Ok((pem, info))
     }
 
-    /// Waits for the answer to a request: the certificate in PEM.
-    async fn answer(&self, name: &str) -> Result<String, String> {
+    /// Watches the CSR and returns the issued certificate as PEM.
+    async fn wait_for_certificate(&self, name: &str) -> Result<String, CertificateError> {
         let params = InformerParams { field_selector: format!("metadata.name={name}"), ..InformerParams::default() };
         let informer = Informer::start(self.client.clone(), REQUESTS, params);
         let mut changes = informer.subscribe();
         while let Some(change) = changes.recv().await {
-            match plan::verdict(change.object()) {
-                Verdict::Pending => {}
-                Verdict::Refused(why) => return Err(why),
-                Verdict::Issued(text) => {
-                    let bytes = STANDARD.decode(text).map_err(|e| format!("request {name}: {e}"))?;
-                    return String::from_utf8(bytes).map_err(|e| format!("request {name}: {e}"));
+            match plan::csr_status(change.object()) {
+                CsrStatus::Pending => {}
+                CsrStatus::Refused(condition) => return Err(CertificateError::Rejected { condition }),
+                CsrStatus::Issued(text) => {
+                    let bytes = STANDARD
+                        .decode(text)
+                        .map_err(|source| CertificateError::NotBase64 { name: name.to_owned(), source })?;
+                    return String::from_utf8(bytes)
+                        .map_err(|source| CertificateError::NotUtf8 { name: name.to_owned(), source });
                 }
             }
         }
-        Err(format!("request {name} was not followed to its end"))
+        Err(CertificateError::WatchEnded { name: name.to_owned() })
     }
 }

@@ -1,21 +1,20 @@
-//! What a certificate request says, what its answer means and when the next one is due. Pure.
+//! Builds CSRs, interprets their status and schedules renewal. Pure.
 
 use std::net::IpAddr;
 
 use pki::IssueRequest;
 use serde_json::{Value, json};
 
-/// What a certificate of the node is for.
+use super::error::CertificateError;
+
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Role {
-    /// The node as a client of the API server.
     Client,
-    /// The kubelet's own server.
     Server,
 }
 
 impl Role {
-    /// The file names' beginning, as upstream's.
+    /// Returns upstream's file name prefix.
     pub fn stem(self) -> &'static str {
         match self {
             Role::Client => "kubelet-client",
@@ -30,12 +29,12 @@ impl Role {
         }
     }
 
-    /// With elliptic curves nothing is ever encrypted to the key.
-    fn uses(self) -> [&'static str; 2] {
+    /// Omits "key encipherment", which does not apply to EC keys.
+    fn usages(self) -> [&'static str; 2] {
         ["digital signature", if self == Role::Client { "client auth" } else { "server auth" }]
     }
 
-    /// The names that stand in the certificate.
+    /// Returns the subject and the subject alternative names.
     pub fn names(self, node: &str, ips: &[String]) -> IssueRequest {
         let own = self == Role::Server;
         let ips: Vec<IpAddr> = ips.iter().filter(|_| own).filter_map(|ip| ip.parse().ok()).collect();
@@ -49,42 +48,40 @@ impl Role {
     }
 }
 
-/// The CertificateSigningRequest with a request in PEM, already in base64.
+/// Builds the CertificateSigningRequest from a base64-encoded PEM request.
 pub fn object(role: Role, request: &str) -> Value {
     json!({
         "apiVersion": "certificates.k8s.io/v1", "kind": "CertificateSigningRequest",
         "metadata": {"generateName": "csr-"},
-        "spec": {"request": request, "signerName": role.signer(), "usages": role.uses()},
+        "spec": {"request": request, "signerName": role.signer(), "usages": role.usages()},
     })
 }
 
-/// What became of a request.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Verdict {
-    /// Nobody has decided, or the signer is not done.
+pub enum CsrStatus {
+    /// Not yet approved, or not yet signed.
     Pending,
-    /// The certificate in base64 of PEM.
+    /// The certificate as base64-encoded PEM.
     Issued(String),
-    /// It will never be issued.
+    /// Denied or failed, with the message.
     Refused(String),
 }
 
-/// Reads the answer.
-pub fn verdict(csr: &Value) -> Verdict {
+pub fn csr_status(csr: &Value) -> CsrStatus {
     let conditions = csr["status"]["conditions"].as_array().into_iter().flatten();
     let mut approved = false;
     for condition in conditions.filter(|c| c["status"] != "False") {
         let text = |field: &str| condition[field].as_str().unwrap_or_default().to_owned();
         match condition["type"].as_str() {
             Some("Denied") => {
-                return Verdict::Refused(format!(
+                return CsrStatus::Refused(format!(
                     "certificate signing request is denied, reason: {}, message: {}",
                     text("reason"),
                     text("message")
                 ));
             }
             Some("Failed") => {
-                return Verdict::Refused(format!(
+                return CsrStatus::Refused(format!(
                     "certificate signing request failed, reason: {}, message: {}",
                     text("reason"),
                     text("message")
@@ -95,13 +92,13 @@ pub fn verdict(csr: &Value) -> Verdict {
         }
     }
     match csr["status"]["certificate"].as_str() {
-        Some(certificate) if approved && !certificate.is_empty() => Verdict::Issued(certificate.to_owned()),
-        _ => Verdict::Pending,
+        Some(certificate) if approved && !certificate.is_empty() => CsrStatus::Issued(certificate.to_owned()),
+        _ => CsrStatus::Pending,
     }
 }
 
-/// When a certificate is due for renewal, in seconds since 1970: after 70 to 90 % of its life, by a number from 0 to 1, so
-/// that the nodes of a cluster do not all come at once.
+/// Returns the rotation deadline in Unix seconds: 70 to 90 % into the lifetime for a `jitter` of 0 to 1, so that nodes
+/// do not all renew at once.
 #[expect(
     clippy::cast_precision_loss,
     clippy::cast_possible_truncation,
@@ -112,14 +109,13 @@ pub fn renew_at(not_before: i64, not_after: i64, jitter: f64) -> i64 {
     not_before + (life * (0.7 + 0.2 * jitter)).round() as i64
 }
 
-/// The kubeconfig of the node that has bootstrapped: the cluster of the bootstrap one, with the certificate's file.
-///
-/// # Errors
-/// The bootstrap kubeconfig has no current context.
-pub fn kubeconfig(bootstrap: &Value, pem: &str) -> Result<Value, String> {
+/// Builds the node's kubeconfig from the bootstrap kubeconfig's current cluster and the certificate file `pem`.
+pub fn kubeconfig(bootstrap: &Value, pem: &str) -> Result<Value, CertificateError> {
     let entry = |list: &str, name: &Value| {
         let mut all = bootstrap[list].as_array().into_iter().flatten();
-        all.find(|e| e["name"] == *name).cloned().ok_or(format!("{list}: {name} is not defined"))
+        all.find(|e| e["name"] == *name)
+            .cloned()
+            .ok_or_else(|| CertificateError::UndefinedKubeconfigEntry { list: list.to_owned(), name: name.clone() })
     };
     let context = entry("contexts", &bootstrap["current-context"])?;
     let cluster = entry("clusters", &context["context"]["cluster"])?;
@@ -155,20 +151,20 @@ mod tests {
     }
 
     #[test]
-    fn answers_are_told_apart() {
+    fn csr_status_is_classified() {
         let csr = |kind: &str, certificate: Value| {
-            verdict(
+            csr_status(
                 &json!({"status": {"conditions": [{"type": kind, "status": "True", "reason": "R", "message": "M"}], "certificate": certificate}}),
             )
         };
-        assert_eq!(verdict(&json!({})), Verdict::Pending);
-        assert_eq!(csr("Approved", Value::Null), Verdict::Pending);
-        assert_eq!(csr("Approved", "Q0VSVA==".into()), Verdict::Issued("Q0VSVA==".into()));
+        assert_eq!(csr_status(&json!({})), CsrStatus::Pending);
+        assert_eq!(csr("Approved", Value::Null), CsrStatus::Pending);
+        assert_eq!(csr("Approved", "Q0VSVA==".into()), CsrStatus::Issued("Q0VSVA==".into()));
         assert_eq!(
             csr("Denied", Value::Null),
-            Verdict::Refused("certificate signing request is denied, reason: R, message: M".into())
+            CsrStatus::Refused("certificate signing request is denied, reason: R, message: M".into())
         );
-        assert!(matches!(csr("Failed", Value::Null), Verdict::Refused(_)));
+        assert!(matches!(csr("Failed", Value::Null), CsrStatus::Refused(_)));
     }
 
     #[test]

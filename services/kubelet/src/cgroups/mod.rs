@@ -1,4 +1,6 @@
-//! Cgroups of pods, made through plain files.
+//! Manages pod cgroups through cgroupfs. The kubelet owns each pod's cgroup, so anything that a killed runtime leaves
+//! there is removed with the pod. `podPidsLimit` caps its tasks; unreaped zombies are allowed on top, up to the same
+//! number again.
 //!
 //! ```text
 //! kubepods/pod<uid>              guaranteed
@@ -6,8 +8,8 @@
 //! kubepods/besteffort/pod<uid>
 //! ```
 //!
-//! With version 2 of the kernel's interface there is one such tree, with version 1 one in every hierarchy. [`settings`] says
-//! what is written to which file; a file that a tree lacks belongs to another one, or to a controller that the kernel lacks.
+//! cgroup v2 has one such tree and v1 has one per hierarchy. [`settings`] computes the file contents. A missing file is
+//! skipped: it belongs to another hierarchy or to a controller that the kernel lacks.
 
 mod settings;
 pub mod usage;
@@ -22,56 +24,51 @@ use linux::process::PidFd;
 
 use crate::config::KubeletConfiguration;
 use crate::pod::{Map, Pod, QosClass};
-use crate::resources::{Throttling, pod_limits, shares};
-use settings::{Setting, is_wider, limit_of};
+use crate::resources::{CpuQuotaPolicy, pod_limits, shares};
+use settings::{Setting, is_wider, parse_limit};
 
 pub use settings::Version;
-use usage::Group;
+use usage::CgroupStats;
 
 const CONTROLLERS: &[&str] = &["cpu", "memory", "pids", "cpuset", "io", "hugetlb"];
-/// signal(7).
 const SIGKILL: i32 = 9;
 const CLASSES: [QosClass; 3] = [QosClass::Guaranteed, QosClass::Burstable, QosClass::BestEffort];
 
-/// The trees of pod cgroups.
 #[derive(Clone, Debug)]
 pub struct Cgroups {
     version: Version,
     trees: Vec<PathBuf>,
     pids: Option<i64>,
-    throttling: Throttling,
+    quota_policy: CpuQuotaPolicy,
 }
 
 impl Cgroups {
-    /// Makes the trees where control groups are mounted, with the node's limits on all pods together.
-    ///
-    /// # Errors
-    /// The kernel's.
+    /// Creates the QoS cgroups under the mount point `root` and enforces node allocatable.
     pub fn new(root: &Path, config: &KubeletConfiguration, capacity: &Map, tasks: Option<i128>) -> io::Result<Self> {
         let version = Version::of(root);
         let trees = match version {
-            Version::One => hierarchies(root)?,
-            Version::Two => {
+            Version::V1 => hierarchies(root)?,
+            Version::V2 => {
                 enable(root)?;
                 vec![root.to_owned()]
             }
         };
         let pids = Some(config.pod_pids_limit).filter(|n| *n > 0);
-        let cgroups = Cgroups { version, trees, pids, throttling: Throttling::of(config) };
+        let cgroups = Cgroups { version, trees, pids, quota_policy: CpuQuotaPolicy::of(config) };
         for class in CLASSES {
-            cgroups.make(folder(class))?;
+            cgroups.make(dir(class))?;
         }
         cgroups.write("kubepods", &version.node(config, capacity, tasks))?;
-        cgroups.balance(&[])?;
+        cgroups.update_qos_shares(&[])?;
         Ok(cgroups)
     }
 
-    /// The pod's cgroup as the runtime names it.
+    /// Returns the pod's `cgroup_parent` for CRI.
     pub fn parent(&self, pod: &Pod) -> String {
         format!("/{}", relative(pod.qos(), &pod.metadata.uid))
     }
 
-    /// Makes the pod's cgroup with its limits.
+    /// Creates the pod's cgroup with its limits, unless it exists.
     pub fn ensure(&self, pod: &Pod) -> io::Result<()> {
         let path = relative(pod.qos(), &pod.metadata.uid);
         if self.trees.iter().all(|tree| tree.join(&path).is_dir()) {
@@ -81,53 +78,50 @@ impl Cgroups {
         self.apply(pod)
     }
 
-    /// Gives the pod's cgroup the limits that the pod has now.
+    /// Writes the pod's current limits.
     pub fn apply(&self, pod: &Pod) -> io::Result<()> {
-        let (limits, huge) = (pod_limits(pod, self.throttling), crate::pod::huge_pages(pod));
+        let (limits, huge) = (pod_limits(pod, self.quota_policy), crate::pod::huge_pages(pod));
         self.write(&relative(pod.qos(), &pod.metadata.uid), &self.version.pod(&limits, self.pids, &huge))
     }
 
-    /// As [`Cgroups::apply`], but where a limit shrinks the larger one stays.
-    pub fn widen(&self, pod: &Pod) -> io::Result<()> {
+    /// Like [`Cgroups::apply`], but only raises limits.
+    pub fn raise_limits(&self, pod: &Pod) -> io::Result<()> {
         let path = relative(pod.qos(), &pod.metadata.uid);
-        let limits = self.version.pod(&pod_limits(pod, self.throttling), None, &[]);
-        for folder in self.trees.iter().map(|tree| tree.join(&path)) {
-            let old = |file: &str| fs::read_to_string(folder.join(file)).unwrap_or_default();
+        let limits = self.version.pod(&pod_limits(pod, self.quota_policy), None, &[]);
+        for dir in self.trees.iter().map(|tree| tree.join(&path)) {
+            let old = |file: &str| fs::read_to_string(dir.join(file)).unwrap_or_default();
             let wider: Vec<Setting> =
                 limits.iter().filter(|(file, value)| is_wider(&old(file), value)).cloned().collect();
-            write(&folder, &wider)?;
+            write(&dir, &wider)?;
         }
         Ok(())
     }
 
-    /// Bytes of memory that the pod may use, and that it uses.
+    /// Returns the pod's memory limit and usage in bytes.
     pub fn memory(&self, pod: &Pod) -> Option<(i128, i128)> {
         let path = relative(pod.qos(), &pod.metadata.uid);
         let (limit, usage) = self.version.memory_files();
-        Some((limit_of(&self.read(&path, limit)?)?, limit_of(&self.read(&path, usage)?)?))
+        Some((parse_limit(&self.read(&path, limit)?)?, parse_limit(&self.read(&path, usage)?)?))
     }
 
-    /// How many tasks the pod has.
+    /// Reads the pod's `pids.current`.
     pub fn tasks(&self, pod: &Pod) -> Option<i128> {
-        limit_of(&self.read(&relative(pod.qos(), &pod.metadata.uid), "pids.current")?)
+        parse_limit(&self.read(&relative(pod.qos(), &pod.metadata.uid), "pids.current")?)
     }
 
-    /// Raises the pod's limit of tasks by the dead ones that nobody has reaped: the kernel counts them too. The children of a
-    /// probe that was killed are left to the first process of their container, and many a program does not reap.
-    ///
-    /// # Errors
-    /// The kernel's.
+    /// Raises the pod's PID limit by its number of zombies, which the kernel counts too. Children of a killed exec
+    /// probe are reparented to the container's PID 1, which often does not reap them.
     pub fn allow_for_zombies(&self, pod: &Pod) -> io::Result<()> {
         let path = relative(pod.qos(), &pod.metadata.uid);
         let counting = self.trees.iter().map(|tree| tree.join(&path)).find(|path| path.join("pids.current").exists());
-        let (Some(limit), Some(folder), Some(all)) = (self.pids, counting, self.tasks(pod)) else { return Ok(()) };
-        let dead = i64::try_from(all).unwrap_or(0) - live_tasks(&folder, self.version.task_file());
-        // At most twice the limit, or a pod could get rid of it by leaving children dead.
-        write(&folder, &[settings::tasks(limit + dead.clamp(0, limit))])
+        let (Some(limit), Some(dir), Some(all)) = (self.pids, counting, self.tasks(pod)) else { return Ok(()) };
+        let dead = i64::try_from(all).unwrap_or(0) - live_tasks(&dir, self.version.task_file());
+        // Cap at twice the limit, or a pod could evade it by creating zombies.
+        write(&dir, &[settings::tasks(limit + dead.clamp(0, limit))])
     }
 
-    /// What the cgroup of the pod, or of one of its containers by runtime id, tells.
-    pub fn usage(&self, pod: &Pod, container: Option<&str>) -> Group {
+    /// Reads the cgroup statistics of the pod, or of one container by ID.
+    pub fn usage(&self, pod: &Pod, container: Option<&str>) -> CgroupStats {
         let mut path = relative(pod.qos(), &pod.metadata.uid);
         if let Some(id) = container {
             path = format!("{path}/{id}");
@@ -135,43 +129,43 @@ impl Cgroups {
         usage::read(self.version, &|file| self.read(&path, file))
     }
 
-    /// A file of a cgroup, in whichever tree has it.
+    /// Reads a cgroup file from the first hierarchy that has it.
     fn read(&self, path: &str, file: &str) -> Option<String> {
         self.trees.iter().find_map(|tree| fs::read_to_string(tree.join(path).join(file)).ok())
     }
 
-    /// Divides the CPU between the classes by what their pods asked for; best-effort pods get what the others leave.
-    pub fn balance(&self, pods: &[Arc<Pod>]) -> io::Result<()> {
+    /// Sets the CPU shares of the QoS cgroups from the pods' requests. BestEffort gets the minimum.
+    pub fn update_qos_shares(&self, pods: &[Arc<Pod>]) -> io::Result<()> {
         let burstable: i128 =
             pods.iter().filter(|p| p.qos() == QosClass::Burstable).map(|p| crate::pod::request(p, "cpu")).sum();
-        self.write(folder(QosClass::Burstable), &self.version.class(shares(burstable)))?;
-        self.write(folder(QosClass::BestEffort), &self.version.class(shares(0)))
+        self.write(dir(QosClass::Burstable), &self.version.class(shares(burstable)))?;
+        self.write(dir(QosClass::BestEffort), &self.version.class(shares(0)))
     }
 
-    /// Pods that have a cgroup on this node.
-    pub fn present(&self) -> BTreeSet<String> {
-        let folders = self.trees.iter().flat_map(|tree| CLASSES.map(|class| tree.join(folder(class))));
-        let entries = folders.filter_map(|folder| fs::read_dir(folder).ok()).flatten().flatten();
+    /// Returns the UIDs of pods that have a cgroup.
+    pub fn pod_uids(&self) -> BTreeSet<String> {
+        let dirs = self.trees.iter().flat_map(|tree| CLASSES.map(|class| tree.join(dir(class))));
+        let entries = dirs.filter_map(|dir| fs::read_dir(dir).ok()).flatten().flatten();
         entries.filter_map(|e| e.file_name().to_str()?.strip_prefix("pod").map(str::to_owned)).collect()
     }
 
-    /// Removes the pod's cgroup with everything in it, whatever its class was; what still runs there is killed.
+    /// Kills any remaining processes and removes the pod's cgroup from every QoS class.
     ///
     /// # Errors
-    /// The kernel's; a cgroup is busy until the last process that was killed has ended, so it can be tried again.
+    /// The cgroup is busy until the killed processes have exited, so callers should retry.
     pub fn remove(&self, uid: &str) -> io::Result<()> {
         let all = self.trees.iter().flat_map(|tree| CLASSES.map(|class| tree.join(relative(class, uid))));
-        // Every tree is tried, even after one has failed.
+        // Try every hierarchy even if one fails.
         let outcomes: Vec<io::Result<()>> = all.map(|path| remove_tree(&path)).collect();
         outcomes.into_iter().collect()
     }
 
     fn make(&self, path: &str) -> io::Result<()> {
-        for folder in self.trees.iter().map(|tree| tree.join(path)) {
-            fs::create_dir_all(&folder)?;
+        for dir in self.trees.iter().map(|tree| tree.join(path)) {
+            fs::create_dir_all(&dir)?;
             match self.version {
-                Version::One => inherit(&folder)?,
-                Version::Two => enable(&folder)?,
+                Version::V1 => inherit(&dir)?,
+                Version::V2 => enable(&dir)?,
             }
         }
         Ok(())
@@ -182,7 +176,7 @@ impl Cgroups {
     }
 }
 
-fn folder(class: QosClass) -> &'static str {
+fn dir(class: QosClass) -> &'static str {
     match class {
         QosClass::Guaranteed => "kubepods",
         QosClass::Burstable => "kubepods/burstable",
@@ -191,10 +185,10 @@ fn folder(class: QosClass) -> &'static str {
 }
 
 fn relative(class: QosClass, uid: &str) -> String {
-    format!("{}/pod{uid}", folder(class))
+    format!("{}/pod{uid}", dir(class))
 }
 
-/// The mounted hierarchies of version 1. Links are other names of the same ones (`cpu` of `cpu,cpuacct`).
+/// Lists the mounted v1 hierarchies, skipping symlinked aliases such as `cpu` for `cpu,cpuacct`.
 fn hierarchies(root: &Path) -> io::Result<Vec<PathBuf>> {
     let mut found = Vec::new();
     for entry in fs::read_dir(root)? {
@@ -207,7 +201,7 @@ fn hierarchies(root: &Path) -> io::Result<Vec<PathBuf>> {
     Ok(found)
 }
 
-/// Writes what there is a file for.
+/// Skips settings whose file does not exist.
 fn write(path: &Path, settings: &[Setting]) -> io::Result<()> {
     for (file, value) in settings.iter().filter(|(file, _)| path.join(file).exists()) {
         fs::write(path.join(file), value)?;
@@ -215,17 +209,17 @@ fn write(path: &Path, settings: &[Setting]) -> io::Result<()> {
     Ok(())
 }
 
-/// Passes on to children what the cgroup itself has.
+/// Enables the available controllers for child cgroups.
 fn enable(path: &Path) -> io::Result<()> {
     let available = fs::read_to_string(path.join("cgroup.controllers"))?;
     for controller in CONTROLLERS.iter().filter(|c| available.split_whitespace().any(|a| a == **c)) {
-        // One that cannot be passed on must not hold back the others.
+        // One failing controller must not block the others.
         let _ = fs::write(path.join("cgroup.subtree_control"), format!("+{controller}"));
     }
     Ok(())
 }
 
-/// A new cpuset of version 1 is empty, and takes no process until it has processors and memory.
+/// Copies the parent's cpuset: a new v1 cpuset is empty and accepts no processes.
 fn inherit(path: &Path) -> io::Result<()> {
     let Some(parent) = path.parent() else { return Ok(()) };
     for file in ["cpuset.cpus", "cpuset.mems"] {
@@ -253,15 +247,15 @@ fn remove_tree(path: &Path) -> io::Result<()> {
     }
 }
 
-/// Kills what is in a cgroup. Version 2 has a file for it, which means everything below too; with version 1 processes that
-/// fork meanwhile are met when it is tried again.
+/// Kills all processes in a cgroup. v2 does so recursively with `cgroup.kill`; on v1, processes forked meanwhile are
+/// caught on retry.
 fn kill(path: &Path) {
     let file = fs::OpenOptions::new().write(true).open(path.join("cgroup.kill"));
     if file.and_then(|mut file| file.write_all(b"1")).is_ok() {
         return;
     }
     for pid in processes(path) {
-        // The number may have gone to another process before the descriptor was opened, but not after.
+        // The PID may have been reused before the pidfd was opened, but not after.
         if let Ok(process) = PidFd::open(pid)
             && processes(path).contains(&pid)
         {
@@ -270,7 +264,7 @@ fn kill(path: &Path) {
     }
 }
 
-/// Counts the tasks of a cgroup and of those below it.
+/// Counts the tasks in a cgroup and its descendants.
 fn live_tasks(path: &Path, file: &str) -> i64 {
     let own = fs::read_to_string(path.join(file)).unwrap_or_default().lines().count();
     let below =
@@ -288,7 +282,7 @@ mod tests {
     use super::*;
     use serde_json::json;
 
-    /// The kernel's files are stood in for by plain ones.
+    /// Fakes cgroupfs with regular files.
     fn root(name: &str, files: &[&str]) -> PathBuf {
         let root = std::env::temp_dir().join(format!("kubelet-cgroups-{name}-{}", std::process::id()));
         let _ = fs::remove_dir_all(&root);
@@ -300,7 +294,7 @@ mod tests {
     }
 
     fn of(version: Version, trees: Vec<PathBuf>) -> Cgroups {
-        Cgroups { version, trees, pids: None, throttling: Throttling { enabled: true, spares_exclusive: false } }
+        Cgroups { version, trees, pids: None, quota_policy: CpuQuotaPolicy { enabled: true, exempts_exclusive: false } }
     }
 
     fn pod(resources: serde_json::Value) -> Pod {
@@ -311,15 +305,15 @@ mod tests {
     #[test]
     fn the_tree_follows_the_classes() {
         let root = root("classes", &["kubepods/burstable/cpu.weight", "kubepods/besteffort/cpu.weight"]);
-        let cgroups = of(Version::Two, vec![root.clone()]);
+        let cgroups = of(Version::V2, vec![root.clone()]);
         assert_eq!(cgroups.parent(&pod(json!({}))), "/kubepods/besteffort/podu");
         assert_eq!(cgroups.parent(&pod(json!({"requests": {"cpu": "1"}}))), "/kubepods/burstable/podu");
         assert_eq!(cgroups.parent(&pod(json!({"limits": {"cpu": "1", "memory": "1Mi"}}))), "/kubepods/podu");
         for path in ["kubepods/poda", "kubepods/burstable/podb/c", "kubepods/besteffort/podd"] {
             fs::create_dir_all(root.join(path)).unwrap();
         }
-        assert_eq!(cgroups.present().into_iter().collect::<Vec<_>>(), ["a", "b", "d"], "the classes are no pods");
-        cgroups.balance(&[Arc::new(pod(json!({"requests": {"cpu": "1"}})))]).unwrap();
+        assert_eq!(cgroups.pod_uids().into_iter().collect::<Vec<_>>(), ["a", "b", "d"], "the classes are no pods");
+        cgroups.update_qos_shares(&[Arc::new(pod(json!({"requests": {"cpu": "1"}})))]).unwrap();
         assert_eq!(fs::read_to_string(root.join("kubepods/burstable/cpu.weight")).unwrap(), "39");
         assert_eq!(fs::read_to_string(root.join("kubepods/besteffort/cpu.weight")).unwrap(), "1");
         fs::remove_dir_all(root).unwrap();
@@ -378,14 +372,14 @@ mod tests {
         fs::write(&procs, format!("{}\n", sleeper.id())).unwrap();
         fs::remove_file(root.join("two/kubepods/besteffort/podu/c/x")).unwrap();
         let trees = vec![root.join("one"), root.join("two")];
-        let cgroups = of(Version::One, trees);
-        assert_eq!(cgroups.present().into_iter().collect::<Vec<_>>(), ["u"]);
+        let cgroups = of(Version::V1, trees);
+        assert_eq!(cgroups.pod_uids().into_iter().collect::<Vec<_>>(), ["u"]);
         assert!(cgroups.remove("u").is_err(), "plain files keep the folder busy, as a process does");
         assert!(!sleeper.wait().unwrap().success());
         assert!(!root.join("two/kubepods/besteffort/podu").exists(), "one that fails does not hold back the others");
         fs::remove_file(procs).unwrap();
         cgroups.remove("u").unwrap();
-        assert!(cgroups.present().is_empty());
+        assert!(cgroups.pod_uids().is_empty());
         fs::remove_dir_all(root).unwrap();
     }
 }

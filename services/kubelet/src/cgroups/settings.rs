@@ -1,4 +1,4 @@
-//! Limits as the kernel's files want them, in either version of control groups. Pure.
+//! Translates limits into cgroup v1 or v2 file contents. Pure.
 
 use std::path::Path;
 
@@ -6,71 +6,70 @@ use crate::config::KubeletConfiguration;
 use crate::pod::{Map, amount};
 use crate::resources::{PodLimits, shares};
 
-/// A file of a cgroup and what is written to it.
+/// A cgroup file name and its value.
 pub type Setting = (String, String);
 
-/// The kernel's interface.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Version {
     /// A hierarchy for each controller (cgroups(7)).
-    One,
-    /// One hierarchy for all.
-    Two,
+    V1,
+    /// The single, unified hierarchy.
+    V2,
 }
 
 impl Version {
-    /// What is mounted there.
+    /// Detects the version mounted at `root`.
     pub fn of(root: &Path) -> Version {
-        if root.join("cgroup.controllers").exists() { Version::Two } else { Version::One }
+        if root.join("cgroup.controllers").exists() { Version::V2 } else { Version::V1 }
     }
 
     fn cpu(self, shares: i64) -> Setting {
         match self {
-            Version::One => ("cpu.shares".into(), shares.to_string()),
-            Version::Two => ("cpu.weight".into(), weight(shares).to_string()),
+            Version::V1 => ("cpu.shares".into(), shares.to_string()),
+            Version::V2 => ("cpu.weight".into(), weight(shares).to_string()),
         }
     }
 
     fn memory(self, bytes: Option<i128>) -> Setting {
         match self {
-            Version::One => ("memory.limit_in_bytes".into(), or(bytes, "-1")),
-            Version::Two => ("memory.max".into(), or(bytes, "max")),
+            Version::V1 => ("memory.limit_in_bytes".into(), or(bytes, "-1")),
+            Version::V2 => ("memory.max".into(), or(bytes, "max")),
         }
     }
 
-    /// The files with the limit of memory and with what is in use.
+    /// Returns the names of the memory limit and usage files.
     pub fn memory_files(self) -> (&'static str, &'static str) {
         match self {
-            Version::One => ("memory.limit_in_bytes", "memory.usage_in_bytes"),
-            Version::Two => ("memory.max", "memory.current"),
+            Version::V1 => ("memory.limit_in_bytes", "memory.usage_in_bytes"),
+            Version::V2 => ("memory.max", "memory.current"),
         }
     }
 
-    /// The file with the tasks that are alive, one a line.
+    /// Returns the name of the file that lists live tasks, one per line.
     pub fn task_file(self) -> &'static str {
         match self {
-            Version::One => "tasks",
-            Version::Two => "cgroup.threads",
+            Version::V1 => "tasks",
+            Version::V2 => "cgroup.threads",
         }
     }
 
-    /// CPU time in each 100 ms.
+    /// Sets the CFS quota per 100 ms period.
     fn quota(self, microseconds: Option<i64>) -> Setting {
         match self {
-            Version::One => ("cpu.cfs_quota_us".into(), or(microseconds, "-1")),
-            Version::Two => ("cpu.max".into(), format!("{} 100000", or(microseconds, "max"))),
+            Version::V1 => ("cpu.cfs_quota_us".into(), or(microseconds, "-1")),
+            Version::V2 => ("cpu.max".into(), format!("{} 100000", or(microseconds, "max"))),
         }
     }
 
     fn huge_pages(self, size: &str, bytes: i128) -> Setting {
         let file = match self {
-            Version::One => "limit_in_bytes",
-            Version::Two => "max",
+            Version::V1 => "limit_in_bytes",
+            Version::V2 => "max",
         };
         (format!("hugetlb.{size}.{file}"), bytes.to_string())
     }
 
-    /// A pod's limits; `huge` are limits of huge pages by the kernel's name of their size.
+    /// Returns a pod cgroup's settings. `huge` holds hugetlb limits by the kernel's page size name.
     pub fn pod(self, limits: &PodLimits, pids: Option<i64>, huge: &[(String, i128)]) -> Vec<Setting> {
         let memory = self.memory(limits.memory.map(i128::from));
         let mut list = vec![self.cpu(limits.shares), self.quota(limits.quota), memory];
@@ -79,13 +78,13 @@ impl Version {
         list
     }
 
-    /// The part of a class of pods in the CPU.
+    /// Returns the settings of a QoS cgroup.
     pub fn class(self, shares: i64) -> Vec<Setting> {
         vec![self.cpu(shares)]
     }
 
-    /// What all pods together may use: what the machine has less what is reserved. `pids` is how many tasks the kernel can
-    /// have, if that is known.
+    /// Returns the limits for all pods together: capacity minus reservations. `pids` is the kernel's `pid_max`, if
+    /// known.
     pub fn node(self, config: &KubeletConfiguration, capacity: &Map, pids: Option<i128>) -> Vec<Setting> {
         if !config.enforce_node_allocatable.iter().any(|e| e == "pods") {
             return Vec::new();
@@ -98,7 +97,7 @@ impl Version {
     }
 }
 
-/// The limit of tasks, which both versions name alike.
+/// Sets the PID limit, which is the same file in both versions.
 pub fn tasks(limit: i64) -> Setting {
     ("pids.max".into(), limit.to_string())
 }
@@ -107,22 +106,21 @@ fn or(limit: Option<impl ToString>, none: &str) -> String {
     limit.map_or_else(|| none.to_owned(), |number| number.to_string())
 }
 
-/// cgroup v2 weights run from 1 to 10000 where v1 shares ran from 2 to 262144.
+/// Maps v1 shares (2 to 262144) to a v2 weight (1 to 10000).
 fn weight(shares: i64) -> i64 {
     (1 + ((shares - 2) * 9999) / 262_142).clamp(1, 10_000)
 }
 
-/// What a file says that has `max`, -1 or a number first.
-pub fn limit_of(text: &str) -> Option<i128> {
+/// Parses the first field of a limit file; `max` and -1 mean unlimited.
+pub fn parse_limit(text: &str) -> Option<i128> {
     match text.split_whitespace().next()? {
         "max" | "-1" => Some(i128::MAX),
         number => number.parse().ok(),
     }
 }
 
-/// Whether a new value of a limit file leaves more than the old one.
 pub fn is_wider(old: &str, new: &str) -> bool {
-    limit_of(new) > limit_of(old)
+    parse_limit(new) > parse_limit(old)
 }
 
 #[cfg(test)]
@@ -138,7 +136,7 @@ mod tests {
         assert_eq!((weight(2), weight(1024), weight(262_144)), (1, 39, 10_000));
     }
 
-    /// The version, a pod's limits of the three kinds, and what is written.
+    /// Version, pod limits, PID limit, hugetlb limits and the expected writes.
     type Row<'a> = (Version, &'a PodLimits, Option<i64>, &'a [(String, i128)], &'a [&'a str]);
 
     #[test]
@@ -147,9 +145,9 @@ mod tests {
         let all = PodLimits { shares: 1024, quota: Some(50_000), memory: Some(1 << 20) };
         let huge = [("2MB".to_owned(), 4 << 20)];
         let table: [Row<'_>; 4] = [
-            (Version::Two, &none, None, &[], &["cpu.weight=1", "cpu.max=max 100000", "memory.max=max"]),
+            (Version::V2, &none, None, &[], &["cpu.weight=1", "cpu.max=max 100000", "memory.max=max"]),
             (
-                Version::Two,
+                Version::V2,
                 &all,
                 Some(64),
                 &huge,
@@ -161,9 +159,9 @@ mod tests {
                     "hugetlb.2MB.max=4194304",
                 ],
             ),
-            (Version::One, &none, None, &[], &["cpu.shares=2", "cpu.cfs_quota_us=-1", "memory.limit_in_bytes=-1"]),
+            (Version::V1, &none, None, &[], &["cpu.shares=2", "cpu.cfs_quota_us=-1", "memory.limit_in_bytes=-1"]),
             (
-                Version::One,
+                Version::V1,
                 &all,
                 Some(64),
                 &huge,
@@ -187,10 +185,10 @@ mod tests {
         let reserved = [("cpu", "1"), ("memory", "24Mi"), ("pid", "1000")];
         let system_reserved = reserved.map(|(name, amount)| (name.to_owned(), amount.to_owned())).into();
         let mut config = KubeletConfiguration { system_reserved, ..KubeletConfiguration::default() };
-        let given = |config: &KubeletConfiguration, pids| pairs(Version::Two.node(config, &capacity, pids));
+        let given = |config: &KubeletConfiguration, pids| pairs(Version::V2.node(config, &capacity, pids));
         assert_eq!(given(&config, Some(32_768)), ["cpu.weight=39", "memory.max=1048576000", "pids.max=31768"]);
         assert_eq!(given(&config, None).len(), 2);
-        let old = pairs(Version::One.node(&config, &capacity, None));
+        let old = pairs(Version::V1.node(&config, &capacity, None));
         assert_eq!(old, ["cpu.shares=1024", "memory.limit_in_bytes=1048576000"]);
         config.enforce_node_allocatable = vec!["none".into()];
         assert!(given(&config, Some(32_768)).is_empty());

@@ -1,61 +1,58 @@
-//! What control groups tell about those in them, in either version of the kernel's interface. Pure but for the lookup of
-//! files.
+//! Parses cgroup v1 and v2 statistics. Pure: the caller supplies the file contents.
 
 use std::collections::BTreeMap;
 
-use super::settings::{Version, limit_of};
+use super::settings::{Version, parse_limit};
 
-/// A cgroup's limits and what they came to. Nothing where the kernel does not tell.
+/// A cgroup's limits and counters; `None` where the kernel reports nothing.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Group {
-    /// CPU shares.
+pub struct CgroupStats {
     pub shares: Option<i128>,
-    /// Microseconds after which its CPU time is counted anew.
+    /// CFS period in microseconds.
     pub period: Option<i128>,
-    /// Microseconds of CPU time in each period, if they are limited.
+    /// CFS quota in microseconds, if limited.
     pub quota: Option<i128>,
-    /// Periods that there were, those in which it was held up, and the nanoseconds it waited.
+    /// Elapsed periods, throttled periods and throttled nanoseconds.
     pub throttled: Option<[u64; 3]>,
-    /// Bytes of memory, if they are limited.
+    /// Memory limit in bytes, if any.
     pub memory: Option<i128>,
-    /// Processes killed for want of memory.
-    pub killed: Option<u64>,
+    /// Number of OOM kills.
+    pub oom_kills: Option<u64>,
     /// Bytes read and written, reads and writes, by device (`MAJOR:MINOR`).
     pub disks: BTreeMap<String, [u64; 4]>,
 }
 
-/// Above this the kernel means that there is no limit.
+/// Values at or above this mean no limit.
 const UNLIMITED: i128 = 1 << 62;
 
-/// Reads a cgroup through a lookup of its files.
-pub fn read(version: Version, file: &dyn Fn(&str) -> Option<String>) -> Group {
-    let number = |name: &str| limit_of(&file(name)?);
+pub fn read(version: Version, file: &dyn Fn(&str) -> Option<String>) -> CgroupStats {
+    let number = |name: &str| parse_limit(&file(name)?);
     let limit = |name: &str| number(name).filter(|n| (0..UNLIMITED).contains(n));
     let field = |name: &str, key: &str| value(&file(name)?, key);
     match version {
-        Version::One => Group {
+        Version::V1 => CgroupStats {
             shares: number("cpu.shares"),
             period: number("cpu.cfs_period_us"),
             quota: limit("cpu.cfs_quota_us"),
             throttled: all(["nr_periods", "nr_throttled", "throttled_time"].map(|key| field("cpu.stat", key))),
             memory: limit("memory.limit_in_bytes"),
-            killed: field("memory.oom_control", "oom_kill"),
-            disks: disks_of_one(
+            oom_kills: field("memory.oom_control", "oom_kill"),
+            disks: disks_v1(
                 &file("blkio.throttle.io_service_bytes_recursive").unwrap_or_default(),
                 &file("blkio.throttle.io_serviced_recursive").unwrap_or_default(),
             ),
         },
-        Version::Two => {
+        Version::V2 => {
             let [periods, throttled, waited] =
                 ["nr_periods", "nr_throttled", "throttled_usec"].map(|key| field("cpu.stat", key));
-            Group {
+            CgroupStats {
                 shares: number("cpu.weight").map(|weight| 2 + (weight - 1) * 262_142 / 9999),
                 period: file("cpu.max").and_then(|text| text.split_whitespace().nth(1)?.parse().ok()),
                 quota: limit("cpu.max"),
                 throttled: all([periods, throttled, waited.map(|micros| micros * 1000)]),
                 memory: limit("memory.max"),
-                killed: field("memory.events", "oom_kill"),
-                disks: disks_of_two(&file("io.stat").unwrap_or_default()),
+                oom_kills: field("memory.events", "oom_kill"),
+                disks: disks_v2(&file("io.stat").unwrap_or_default()),
             }
         }
     }
@@ -66,13 +63,13 @@ fn all(values: [Option<u64>; 3]) -> Option<[u64; 3]> {
     Some([a?, b?, c?])
 }
 
-/// A value of lines `KEY VALUE`.
+/// Looks up `key` in `KEY VALUE` lines.
 fn value(text: &str, key: &str) -> Option<u64> {
     text.lines().find_map(|line| line.strip_prefix(key)?.strip_prefix(' ')?.trim().parse().ok())
 }
 
-/// Lines `254:0 Read 4096` in two files, for bytes and for numbers.
-fn disks_of_one(bytes: &str, counts: &str) -> BTreeMap<String, [u64; 4]> {
+/// Parses lines like `254:0 Read 4096` from the byte and operation count files.
+fn disks_v1(bytes: &str, counts: &str) -> BTreeMap<String, [u64; 4]> {
     let mut disks = BTreeMap::<String, [u64; 4]>::new();
     for (text, first) in [(bytes, 0), (counts, 2)] {
         for line in text.lines() {
@@ -93,8 +90,8 @@ fn disks_of_one(bytes: &str, counts: &str) -> BTreeMap<String, [u64; 4]> {
     disks
 }
 
-/// Lines `254:0 rbytes=4096 wbytes=0 rios=1 wios=0 …`.
-fn disks_of_two(text: &str) -> BTreeMap<String, [u64; 4]> {
+/// Parses lines like `254:0 rbytes=4096 wbytes=0 rios=1 wios=0 …`.
+fn disks_v2(text: &str) -> BTreeMap<String, [u64; 4]> {
     let one = |line: &str| -> Option<(String, [u64; 4])> {
         let (device, rest) = line.split_once(' ')?;
         let field = |key: &str| rest.split(' ').find_map(|word| word.strip_prefix(key)?.parse().ok()).unwrap_or(0);
@@ -108,7 +105,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn both_versions_tell_the_same() {
+    fn v1_and_v2_yield_the_same_statistics() {
         let one = |name: &str| match name {
             "cpu.shares" => Some("1024"),
             "cpu.cfs_period_us" => Some("100000"),
@@ -131,19 +128,19 @@ mod tests {
             "io.stat" => Some("254:0 rbytes=10 wbytes=20 rios=1 wios=2 dbytes=0 dios=0\n"),
             _ => None,
         };
-        let wanted = Group {
+        let wanted = CgroupStats {
             shares: Some(1024),
             period: Some(100_000),
             quota: Some(50_000),
             throttled: Some([9, 3, 7000]),
             memory: None,
-            killed: Some(2),
+            oom_kills: Some(2),
             disks: BTreeMap::from([("254:0".to_owned(), [10, 20, 1, 2])]),
         };
-        assert_eq!(read(Version::One, &|name| one(name).map(str::to_owned)), wanted);
+        assert_eq!(read(Version::V1, &|name| one(name).map(str::to_owned)), wanted);
         // A weight is coarser than shares.
         let shares = Some(2 + 38 * 262_142 / 9999);
-        assert_eq!(read(Version::Two, &|name| two(name).map(str::to_owned)), Group { shares, ..wanted });
-        assert_eq!(read(Version::Two, &|_| None), Group::default());
+        assert_eq!(read(Version::V2, &|name| two(name).map(str::to_owned)), CgroupStats { shares, ..wanted });
+        assert_eq!(read(Version::V2, &|_| None), CgroupStats::default());
     }
 }

@@ -1,30 +1,23 @@
-//! Durations as Go writes them: `1m30s`, `300ms`, `0s`.
+//! Durations in Go's format: `1m30s`, `300ms`, `0s`.
 
 use std::time::Duration;
 
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
-/// A duration in a configuration file.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct GoDuration(pub Duration);
 
 impl GoDuration {
-    /// Whole seconds.
     pub const fn seconds(seconds: u64) -> Self {
         GoDuration(Duration::from_secs(seconds))
     }
 
-    /// Whether it is zero.
     pub const fn is_zero(&self) -> bool {
         self.0.is_zero()
     }
 
-    /// Reads a duration.
-    ///
-    /// # Errors
-    /// It is not one.
-    pub fn parse(text: &str) -> Result<Self, String> {
-        apimachinery::duration::parse(text).map(GoDuration).map_err(|e| e.to_string())
+    pub fn parse(text: &str) -> Result<Self, apimachinery::duration::DurationError> {
+        apimachinery::duration::parse(text).map(GoDuration)
     }
 }
 

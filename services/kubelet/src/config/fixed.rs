@@ -1,12 +1,13 @@
-//! Fields of KubeletConfiguration of which this kubelet knows one value only: a file that says the same loads, and any other
-//! value is refused, so that no setting is silently without effect.
+//! KubeletConfiguration fields for which only one value is supported. Any other value is rejected rather than silently
+//! ignored.
 
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
+use super::error::ValidationError;
+
 macro_rules! fixed {
     ($($field:ident = $name:literal: $($value:tt)|+),* $(,)?) => {
-        /// The fields.
         #[derive(Clone, Debug, Default, Deserialize, Serialize)]
         #[serde(default)]
         #[allow(missing_docs)]
@@ -15,11 +16,7 @@ macro_rules! fixed {
         }
 
         impl Fixed {
-            /// Refuses other values.
-            ///
-            /// # Errors
-            /// The field and what it may say.
-            pub fn check(&self) -> Result<(), String> {
+            pub fn check(&self) -> Result<(), ValidationError> {
                 $(one($name, &self.$field, &[$(json!($value)),+])?;)*
                 Ok(())
             }
@@ -49,13 +46,13 @@ fixed! {
     user_namespaces = "userNamespaces": {"idsPerPod": 65536} | {},
 }
 
-fn one(name: &str, value: &Value, allowed: &[Value]) -> Result<(), String> {
+fn one(name: &str, value: &Value, allowed: &[Value]) -> Result<(), ValidationError> {
     if value.is_null() || allowed.contains(value) {
         return Ok(());
     }
     let known: Vec<String> = allowed.iter().filter(|a| **a != json!("")).map(Value::to_string).collect();
     let known = if known.is_empty() { "no value".to_owned() } else { known.join(" or ") };
-    Err(format!("{name}: {value} is not supported, only {known}"))
+    Err(ValidationError::FixedValue { field: name.to_owned(), value: value.to_string(), supported: known })
 }
 
 #[cfg(test)]
@@ -63,10 +60,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn one_value_is_known_of_each() {
+    fn only_the_supported_value_is_accepted() {
         let check = |text: Value| serde_json::from_value::<Fixed>(text).unwrap().check();
         assert_eq!(check(json!({"enableServer": true, "podLogsDir": "/var/log/pods", "userNamespaces": {}})), Ok(()));
-        let refused = |text: Value| check(text).unwrap_err();
+        let refused = |text: Value| check(text).unwrap_err().to_string();
         assert_eq!(refused(json!({"runOnce": true})), "runOnce: true is not supported, only false");
         assert_eq!(refused(json!({"cgroupRoot": "/x"})), r#"cgroupRoot: "/x" is not supported, only "/""#);
         assert_eq!(refused(json!({"staticPodURL": "x"})), r#"staticPodURL: "x" is not supported, only no value"#);

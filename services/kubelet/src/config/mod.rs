@@ -1,11 +1,12 @@
-//! Flags and the KubeletConfiguration file. [`check`] has the rules for values, [`fixed`] the fields with one value,
-//! [`tuning`] those without effect.
+//! Flags and the KubeletConfiguration file. [`validation`] checks values, [`fixed`] lists the fields with one supported
+//! value and [`tuning`] those that are ignored.
 
-mod check;
 mod duration;
+mod error;
 mod fixed;
 pub mod thresholds;
 mod tuning;
+mod validation;
 
 use std::net::IpAddr;
 use std::path::{Path, PathBuf};
@@ -17,72 +18,60 @@ use serde_json::Value;
 use crate::cpuset::CpuSet;
 use crate::pod::{Map, amount};
 pub use duration::GoDuration;
+use error::{ContentError, FlagError};
 pub use fixed::Fixed;
 pub use tuning::Tuning;
 
-/// Why the configuration cannot be used.
 #[derive(Debug, thiserror::Error)]
 pub enum ConfigError {
-    /// The file cannot be read.
     #[error("{path}: {source}")]
-    Read {
-        /// The file.
-        path: PathBuf,
-        /// The reason.
-        source: std::io::Error,
-    },
-    /// The file is not a KubeletConfiguration that we understand.
-    #[error("{path}: {reason}")]
-    Content {
-        /// The file.
-        path: PathBuf,
-        /// The field and what is wrong with it.
-        reason: String,
-    },
+    Read { path: PathBuf, source: std::io::Error },
+    #[error("{path}: {source}")]
+    Content { path: PathBuf, source: ContentError },
 }
 
-/// The node agent: runs the pods that are bound to its node.
+/// The Kubernetes node agent. Registers the node and runs the pods assigned to it.
 #[derive(Clone, Debug, Parser)]
 #[command(name = "kubelet")]
 pub struct Flags {
-    /// KubeletConfiguration file
+    /// Path to a KubeletConfiguration file. Built-in defaults are used if omitted.
     #[arg(long)]
     pub config: Option<PathBuf>,
-    /// kubeconfig of the node's identity
+    /// Path to the kubeconfig used to connect to the API server.
     #[arg(long)]
     pub kubeconfig: PathBuf,
-    /// kubeconfig with which the node asks for its identity, if --kubeconfig does not exist yet
+    /// Path to a kubeconfig used to request a client certificate if the --kubeconfig file does not exist yet.
     #[arg(long)]
     pub bootstrap_kubeconfig: Option<PathBuf>,
-    /// name of the Node object; the host's name by default
+    /// Node name to use instead of the hostname.
     #[arg(long)]
     pub hostname_override: Option<String>,
-    /// address of the node; found from the routing table by default
+    /// IP address of the node. Defaults to the source address of the default route.
     #[arg(long)]
     pub node_ip: Option<IpAddr>,
-    /// the runtime's socket
+    /// Unix socket of the CRI container runtime.
     #[arg(long, default_value = "unix:///run/containerd/containerd.sock")]
     pub container_runtime_endpoint: String,
-    /// folder for pods' volumes and state
+    /// Directory for kubelet state, such as pod volumes and checkpoints.
     #[arg(long, default_value = "/var/lib/kubelet")]
     pub root_dir: PathBuf,
-    /// folder of the certificates that the cluster issues; `pki` below --root-dir by default
+    /// Directory for certificates issued by the cluster. Defaults to `pki` under --root-dir.
     #[arg(long)]
     pub cert_dir: Option<PathBuf>,
-    /// hard eviction thresholds, `signal<quantity,...`; replaces evictionHard of the file
+    /// Comma-separated hard eviction thresholds, such as `memory.available<1Gi`. Overrides evictionHard in the config
+    /// file.
     #[arg(long)]
     pub eviction_hard: Option<String>,
-    /// labels the node is registered with, `key=value,...`
+    /// Labels to add when registering the node, as comma-separated `key=value` pairs.
     #[arg(long, value_delimiter = ',')]
     pub node_labels: Vec<String>,
-    /// taints the node is registered with, `key=value:effect,...`
+    /// Taints to add when registering the node, as comma-separated `key=value:effect` entries.
     #[arg(long, value_delimiter = ',')]
     pub register_with_taints: Vec<String>,
 }
 
-/// The fields of kubelet.config.k8s.io/v1beta1 KubeletConfiguration that have an effect here, with [`Fixed`] for those that
-/// can say one thing only and [`Tuning`] for those that only tune machinery which this kubelet does not have. Any other field
-/// is an error, so that no setting is silently without effect.
+/// The kubelet.config.k8s.io/v1beta1 configuration. [`Fixed`] holds the fields with one supported value and [`Tuning`]
+/// those for mechanisms this kubelet lacks. Unknown fields are rejected rather than silently ignored.
 #[derive(Clone, Debug, Deserialize, Serialize)]
 #[serde(rename_all = "camelCase", deny_unknown_fields, default)]
 #[allow(missing_docs)]
@@ -170,7 +159,7 @@ pub struct KubeletConfiguration {
     pub tuning: Tuning,
 }
 
-/// Options of the managers' policies, and whatever else is rarely set.
+/// Resource manager policy options and other rarely set fields.
 #[derive(Clone, Debug, Default, Deserialize, Serialize)]
 #[serde(rename_all = "camelCase", default)]
 #[allow(missing_docs)]
@@ -187,7 +176,7 @@ pub struct PolicyOptions {
     pub enable_system_log_query: Option<bool>,
 }
 
-/// How long pods from a priority on have when the node ends (KEP-2712).
+/// Shutdown grace period for pods at or above a priority (KEP-2712).
 #[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize, Serialize)]
 #[serde(rename_all = "camelCase", deny_unknown_fields, default)]
 #[allow(missing_docs)]
@@ -196,7 +185,6 @@ pub struct ShutdownPeriod {
     pub shutdown_grace_period_seconds: u64,
 }
 
-/// Swap for pods.
 #[derive(Clone, Debug, Default, Deserialize, Serialize)]
 #[serde(rename_all = "camelCase", deny_unknown_fields, default)]
 #[allow(missing_docs)]
@@ -204,7 +192,7 @@ pub struct MemorySwap {
     pub swap_behavior: String,
 }
 
-/// Memory of a NUMA node that no container gets for itself.
+/// Memory on a NUMA node that the memory manager never allocates.
 #[derive(Clone, Debug, Default, Deserialize, Serialize)]
 #[serde(rename_all = "camelCase", deny_unknown_fields, default)]
 #[allow(missing_docs)]
@@ -213,7 +201,7 @@ pub struct MemoryReservation {
     pub limits: Map,
 }
 
-/// The longest pause between restarts (KEP-4603).
+/// Maximum container restart delay (KEP-4603).
 #[derive(Clone, Debug, Default, Deserialize, Serialize)]
 #[serde(rename_all = "camelCase", deny_unknown_fields, default)]
 #[allow(missing_docs)]
@@ -221,7 +209,7 @@ pub struct CrashLoopBackOff {
     pub max_container_restart_period: Option<GoDuration>,
 }
 
-/// How clients of the kubelet's server prove who they are.
+/// Client authentication for the kubelet API.
 #[derive(Clone, Debug, Default, Deserialize, Serialize)]
 #[serde(deny_unknown_fields, default)]
 #[allow(missing_docs)]
@@ -231,7 +219,6 @@ pub struct Authentication {
     pub anonymous: Anonymous,
 }
 
-/// Client certificates.
 #[derive(Clone, Debug, Default, Deserialize, Serialize)]
 #[serde(rename_all = "camelCase", deny_unknown_fields, default)]
 #[allow(missing_docs)]
@@ -256,7 +243,7 @@ impl Default for Webhook {
     }
 }
 
-/// Anonymous access; never granted whatever it says, but the field is common in configurations.
+/// If enabled, requests without credentials are authorized as `system:anonymous`.
 #[derive(Clone, Debug, Default, Deserialize, Serialize)]
 #[serde(deny_unknown_fields, default)]
 #[allow(missing_docs)]
@@ -264,7 +251,7 @@ pub struct Anonymous {
     pub enabled: bool,
 }
 
-/// How requests are authorized: always by SubjectAccessReview.
+/// Authorization for the kubelet API, which always uses SubjectAccessReview.
 #[derive(Clone, Debug, Default, Deserialize, Serialize)]
 #[serde(deny_unknown_fields, default)]
 #[allow(missing_docs)]
@@ -347,25 +334,24 @@ impl Default for KubeletConfiguration {
 }
 
 impl KubeletConfiguration {
-    /// Reads a file.
-    ///
-    /// # Errors
-    /// Names the file and, for wrong content, the field.
+    /// Reads, defaults and validates a configuration file.
     pub fn load(path: &Path) -> Result<Self, ConfigError> {
         let text =
             std::fs::read_to_string(path).map_err(|source| ConfigError::Read { path: path.to_owned(), source })?;
-        Self::parse(&text).map_err(|reason| ConfigError::Content { path: path.to_owned(), reason })
+        Self::parse(&text).map_err(|source| ConfigError::Content { path: path.to_owned(), source })
     }
 
-    fn parse(text: &str) -> Result<Self, String> {
-        let (mut config, lines): (Self, _) = apimachinery::config_file::parse(text)?;
+    fn parse(text: &str) -> Result<Self, ContentError> {
+        let (mut config, lines): (Self, _) =
+            apimachinery::config_file::parse(text).map_err(|report| ContentError::Located { report })?;
         if config.kind != "KubeletConfiguration" || config.api_version != "kubelet.config.k8s.io/v1beta1" {
-            return Err("kind must be KubeletConfiguration of kubelet.config.k8s.io/v1beta1".into());
+            return Err(ContentError::WrongKind);
         }
         config.fill_zeroes();
-        check::check(&config).map_err(|why| lines.place(&why))?;
+        validation::check(&config)
+            .map_err(|error| ContentError::Located { report: lines.place(&error.to_string()) })?;
         for name in config.tuning.set() {
-            tracing::info!("{name} has no effect: this kubelet has nothing that it would tune");
+            tracing::info!("{name} has no effect in this kubelet");
         }
         Ok(config)
     }
@@ -387,20 +373,17 @@ impl KubeletConfiguration {
         }
     }
 
-    /// Takes the flags that stand above the file.
-    ///
-    /// # Errors
-    /// The flag and what is wrong with it.
-    pub fn override_by(&mut self, flags: &Flags) -> Result<(), String> {
+    /// Applies the flags that take precedence over the file.
+    pub fn override_by(&mut self, flags: &Flags) -> Result<(), FlagError> {
         let Some(text) = &flags.eviction_hard else { return Ok(()) };
         let pair = |part: &str| part.split_once('<').map(|(signal, value)| (signal.to_owned(), value.to_owned()));
-        let wrong = || format!("--eviction-hard: {text:?} is not of the form signal<quantity,...");
+        let wrong = || FlagError::EvictionSyntax { value: text.to_owned() };
         let pairs: Option<Map> = text.split(',').filter(|part| !part.is_empty()).map(pair).collect();
         self.eviction_hard = Some(pairs.ok_or_else(wrong)?);
-        check::check(self).map_err(|e| format!("--eviction-hard: {e}"))
+        validation::check(self).map_err(FlagError::EvictionValue)
     }
 
-    /// How many pulls may run at a time; without a limit a number that nobody reaches.
+    /// Returns the maximum number of concurrent image pulls.
     pub fn parallel_pulls(&self) -> usize {
         if self.serialize_image_pulls {
             return 1;
@@ -408,9 +391,9 @@ impl KubeletConfiguration {
         self.max_parallel_image_pulls.and_then(|n| usize::try_from(n).ok()).unwrap_or(PULLS_MAX)
     }
 
-    /// What the system and Kubernetes' own processes keep of a resource, in thousandths.
+    /// Returns `systemReserved` plus `kubeReserved` in milli-units.
     pub fn reserved(&self, resource: &str) -> i128 {
-        // CPUs that are named stand above amounts; `check` has read the list.
+        // reservedSystemCPUs takes precedence, and has already been validated.
         let named = CpuSet::parse(&self.reserved_system_cpus).map_or(0, |set| set.len());
         if resource == "cpu" && named > 0 {
             return i128::try_from(named).unwrap_or(0) * 1000;
@@ -420,23 +403,22 @@ impl KubeletConfiguration {
 }
 
 impl Flags {
-    /// The folder of the certificates that the cluster issues.
-    pub fn certificates(&self) -> PathBuf {
+    pub fn certificate_dir(&self) -> PathBuf {
         self.cert_dir.clone().unwrap_or_else(|| self.root_dir.join("pki"))
     }
 }
 
-/// The semaphore's way to say "no limit".
+/// Stands in for "unlimited" as a semaphore size.
 const PULLS_MAX: usize = 1000;
 
-/// The node's name: the flag, or the host's name in lower case.
+/// Returns `--hostname-override` or the lower-cased hostname.
 pub fn node_name(flags: &Flags) -> String {
     flags.hostname_override.clone().unwrap_or_else(|| {
         nix::unistd::gethostname().map(|name| name.to_string_lossy().to_lowercase()).unwrap_or_default()
     })
 }
 
-/// The node's address: the flag, or the source address that the routing table picks. Nothing is sent.
+/// Returns `--node-ip` or the source address that the routing table selects. Sends no packets.
 pub fn node_ip(flags: &Flags) -> Option<IpAddr> {
     flags.node_ip.filter(|ip| !ip.is_unspecified()).or_else(|| {
         let socket = std::net::UdpSocket::bind("0.0.0.0:0").ok()?;
@@ -445,7 +427,7 @@ pub fn node_ip(flags: &Flags) -> Option<IpAddr> {
     })
 }
 
-/// The number of combinations doubles with each node.
+/// Default for `max-allowable-numa-nodes`; the number of hints doubles with each node.
 pub const NUMA_NODES_MAX: u32 = 8;
 
 #[cfg(test)]
@@ -467,8 +449,8 @@ mod tests {
     }
 
     #[test]
-    fn unknown_fields_and_unsupported_values_are_refused_by_name() {
-        let error = KubeletConfiguration::parse(&format!("{HEAD}maxPodz: 3\n")).unwrap_err();
+    fn unknown_fields_and_unsupported_values_are_rejected_by_name() {
+        let error = KubeletConfiguration::parse(&format!("{HEAD}maxPodz: 3\n")).unwrap_err().to_string();
         let line = HEAD.lines().count() + 1;
         assert!(error.starts_with(&format!("line {line}: maxPodz: unknown field")), "{error}");
         assert!(error.contains("maxPodz"), "{error}");
@@ -505,12 +487,12 @@ mod tests {
                 "shutdownGracePeriodByPodPriority",
             ),
         ] {
-            let error = KubeletConfiguration::parse(&format!("{HEAD}{line}\n")).unwrap_err();
+            let error = KubeletConfiguration::parse(&format!("{HEAD}{line}\n")).unwrap_err().to_string();
             assert!(error.contains(field), "{line}: {error}");
         }
     }
 
-    /// Every field of v1beta1 in upstream's v1.35, with a value that it has there by default.
+    /// Every v1beta1 field of Kubernetes 1.35 with its default value.
     const ALL: &str = include_str!("upstream.yaml");
 
     #[test]
@@ -520,16 +502,16 @@ mod tests {
     }
 
     #[test]
-    fn certificates_lie_where_the_flag_says() {
-        let folder = |more: &[&str]| {
+    fn cert_dir_overrides_the_default() {
+        let dir = |more: &[&str]| {
             let arguments = ["kubelet", "--kubeconfig=/k", "--root-dir=/r"].iter().chain(more);
-            Flags::try_parse_from(arguments).unwrap().certificates()
+            Flags::try_parse_from(arguments).unwrap().certificate_dir()
         };
-        assert_eq!((folder(&[]), folder(&["--cert-dir=/c"])), ("/r/pki".into(), "/c".into()));
+        assert_eq!((dir(&[]), dir(&["--cert-dir=/c"])), ("/r/pki".into(), "/c".into()));
     }
 
     #[test]
-    fn the_eviction_flag_stands_above_the_file() {
+    fn the_eviction_flag_overrides_the_file() {
         let flag = |value: &str| {
             let arguments = ["kubelet", "--kubeconfig=/k", &format!("--eviction-hard={value}")];
             let mut config = KubeletConfiguration::default();
@@ -537,8 +519,8 @@ mod tests {
         };
         let map = flag("nodefs.available<1Gi,memory.available<5%").unwrap();
         assert_eq!((map["nodefs.available"].as_str(), map.len()), ("1Gi", 2));
-        assert!(flag("nodefs.available=1Gi").unwrap_err().starts_with("--eviction-hard"));
-        assert!(flag("disk<1Gi").unwrap_err().contains("disk"));
+        assert!(flag("nodefs.available=1Gi").unwrap_err().to_string().starts_with("--eviction-hard"));
+        assert!(flag("disk<1Gi").unwrap_err().to_string().contains("disk"));
     }
 
     #[test]

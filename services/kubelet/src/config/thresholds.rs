@@ -1,4 +1,4 @@
-//! Eviction thresholds as the configuration writes them. Pure.
+//! Parses eviction thresholds from the configuration. Pure.
 
 use std::time::Duration;
 
@@ -7,30 +7,37 @@ use apimachinery::quantity::Quantity;
 use crate::config::{GoDuration, KubeletConfiguration};
 use crate::pod::Map;
 
-/// What can run short.
+/// An invalid eviction setting. Each message starts with the field's path.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum ThresholdError {
+    #[error("evictionSoftGracePeriod.{signal}: required by evictionSoft.{signal}")]
+    MissingGracePeriod { signal: String },
+    #[error("evictionSoftGracePeriod.{signal}: {source}")]
+    InvalidGracePeriod { signal: String, source: apimachinery::duration::DurationError },
+    #[error("{field}.{signal}: there is no such signal")]
+    UnknownSignal { field: String, signal: String },
+    #[error("{field}.{signal}: {value:?} is neither a quantity nor a percentage")]
+    InvalidAmount { field: String, signal: String, value: String },
+}
+
+/// An eviction signal. nodefs holds volumes and logs; imagefs holds images.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Signal {
-    /// Memory of the node.
     Memory,
-    /// Space of the file system with pods' volumes and logs.
-    NodeSpace,
-    /// Its inodes.
-    NodeInodes,
-    /// Space of the file system with images.
-    ImageSpace,
-    /// Its inodes.
-    ImageInodes,
-    /// Process ids.
+    NodeFsAvailable,
+    NodeFsInodesFree,
+    ImageFsAvailable,
+    ImageFsInodesFree,
     Pids,
 }
 
-/// Names in the configuration. Writable layers lie where images lie, so `containerfs` is the same as `imagefs`.
+/// Signal names. Writable layers are stored with the images, so `containerfs` equals `imagefs`.
 const SIGNALS: &[(&str, Signal)] = &[
     ("memory.available", Signal::Memory),
-    ("nodefs.available", Signal::NodeSpace),
-    ("nodefs.inodesFree", Signal::NodeInodes),
-    ("imagefs.available", Signal::ImageSpace),
-    ("imagefs.inodesFree", Signal::ImageInodes),
+    ("nodefs.available", Signal::NodeFsAvailable),
+    ("nodefs.inodesFree", Signal::NodeFsInodesFree),
+    ("imagefs.available", Signal::ImageFsAvailable),
+    ("imagefs.inodesFree", Signal::ImageFsInodesFree),
     ("pid.available", Signal::Pids),
 ];
 
@@ -44,73 +51,67 @@ const DEFAULT_HARD: &[(&str, &str)] = &[
 ];
 
 impl Signal {
-    /// Its name in the configuration.
     pub fn name(self) -> &'static str {
         SIGNALS.iter().find(|(_, signal)| *signal == self).map_or("", |(name, _)| name)
     }
 
-    /// The resource that messages name.
+    /// Returns the resource name used in messages.
     pub fn resource(self) -> &'static str {
         match self {
             Signal::Memory => "memory",
-            Signal::NodeSpace | Signal::ImageSpace => "ephemeral-storage",
-            Signal::NodeInodes | Signal::ImageInodes => "inodes",
+            Signal::NodeFsAvailable | Signal::ImageFsAvailable => "ephemeral-storage",
+            Signal::NodeFsInodesFree | Signal::ImageFsInodesFree => "inodes",
             Signal::Pids => "pids",
         }
     }
 }
 
-/// An amount, or a share of what there is.
 #[derive(Clone, Copy, Debug, PartialEq)]
-pub enum Amount {
-    /// Bytes or pieces.
-    Fixed(i128),
-    /// Of one.
-    Share(f64),
+pub enum ThresholdValue {
+    /// Bytes, inodes or PIDs.
+    Quantity(i128),
+    /// Fraction of capacity, from 0 to 1.
+    Fraction(f64),
 }
 
-impl Amount {
-    /// The amount where `capacity` is all there is.
+impl ThresholdValue {
+    /// Resolves the value against `capacity`.
     pub fn of(self, capacity: i128) -> i128 {
         match self {
-            Amount::Fixed(amount) => amount,
+            ThresholdValue::Quantity(amount) => amount,
             #[expect(
                 clippy::cast_possible_truncation,
                 clippy::cast_precision_loss,
-                reason = "a share of bytes needs no more"
+                reason = "f64 is precise enough for a percentage of capacity"
             )]
-            Amount::Share(share) => (capacity as f64 * share) as i128,
+            ThresholdValue::Fraction(share) => (capacity as f64 * share) as i128,
         }
     }
 
-    fn parse(text: &str) -> Option<Amount> {
+    fn parse(text: &str) -> Option<ThresholdValue> {
         if let Some(percent) = text.strip_suffix('%') {
             let percent: f64 = percent.parse().ok()?;
-            return (0.0..=100.0).contains(&percent).then_some(Amount::Share(percent / 100.0));
+            return (0.0..=100.0).contains(&percent).then_some(ThresholdValue::Fraction(percent / 100.0));
         }
-        Quantity::parse(text).ok().map(|q| Amount::Fixed(i128::from(q.value()))).filter(|a| *a != Amount::Fixed(-1))
+        Quantity::parse(text)
+            .ok()
+            .map(|q| ThresholdValue::Quantity(i128::from(q.value())))
+            .filter(|a| *a != ThresholdValue::Quantity(-1))
     }
 }
 
-/// One threshold.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub struct Threshold {
-    /// What runs short.
     pub signal: Signal,
-    /// Below this much.
-    pub below: Amount,
-    /// For this long before pods are evicted; at once if nothing.
+    pub value: ThresholdValue,
+    /// Grace period of a soft threshold; `None` for a hard one.
     pub grace: Option<Duration>,
-    /// Once it was crossed, it holds until there is this much more.
-    pub reclaim: Amount,
+    /// Extra amount that must be reclaimed once the threshold is met.
+    pub min_reclaim: ThresholdValue,
 }
 
-/// All thresholds of a configuration.
-///
-/// # Errors
-/// The field and the signal that are wrong.
-pub fn parse(config: &KubeletConfiguration) -> Result<Vec<Threshold>, String> {
-    let reclaim = &config.eviction_minimum_reclaim;
+pub fn parse(config: &KubeletConfiguration) -> Result<Vec<Threshold>, ThresholdError> {
+    let min_reclaim = &config.eviction_minimum_reclaim;
     let mut hard = Map::new();
     let merge = config.merge_default_eviction_settings == Some(true);
     if config.eviction_hard.is_none() || merge {
@@ -119,44 +120,49 @@ pub fn parse(config: &KubeletConfiguration) -> Result<Vec<Threshold>, String> {
     hard.extend(config.eviction_hard.clone().unwrap_or_default());
     let mut all = Vec::new();
     for (name, text) in &hard {
-        all.extend(one("evictionHard", name, text, None, reclaim)?);
+        all.extend(parse_threshold("evictionHard", name, text, None, min_reclaim)?);
     }
     for (name, text) in &config.eviction_soft {
         let grace = config.eviction_soft_grace_period.get(name);
-        let grace = grace.ok_or_else(|| format!("evictionSoftGracePeriod.{name}: required by evictionSoft.{name}"))?;
-        let grace = GoDuration::parse(grace).map_err(|e| format!("evictionSoftGracePeriod.{name}: {e}"))?;
-        all.extend(one("evictionSoft", name, text, Some(grace.0), reclaim)?);
+        let grace = grace.ok_or_else(|| ThresholdError::MissingGracePeriod { signal: name.to_owned() })?;
+        let grace = GoDuration::parse(grace)
+            .map_err(|source| ThresholdError::InvalidGracePeriod { signal: name.to_owned(), source })?;
+        all.extend(parse_threshold("evictionSoft", name, text, Some(grace.0), min_reclaim)?);
     }
-    for name in reclaim.keys() {
+    for name in min_reclaim.keys() {
         signal("evictionMinimumReclaim", name)?;
     }
     Ok(all)
 }
 
-fn signal(field: &str, name: &str) -> Result<Signal, String> {
+fn signal(field: &str, name: &str) -> Result<Signal, ThresholdError> {
     let found = SIGNALS.iter().find(|(known, _)| *known == name).map(|(_, signal)| *signal);
-    found.ok_or_else(|| format!("{field}.{name}: there is no such signal"))
+    found.ok_or_else(|| ThresholdError::UnknownSignal { field: field.to_owned(), signal: name.to_owned() })
 }
 
-/// Nothing if the threshold is switched off by zero.
-fn one(
+/// Returns `None` for a threshold disabled by 0 or 100%.
+fn parse_threshold(
     field: &str,
     name: &str,
     text: &str,
     grace: Option<Duration>,
-    reclaim: &Map,
-) -> Result<Option<Threshold>, String> {
+    min_reclaim: &Map,
+) -> Result<Option<Threshold>, ThresholdError> {
     let signal = signal(field, name)?;
-    let wrong = |text: &str| format!("{field}.{name}: {text:?} is neither a quantity nor a percentage");
-    let below = Amount::parse(text).ok_or_else(|| wrong(text))?;
-    if matches!(below, Amount::Fixed(0) | Amount::Share(0.0)) || text == "100%" {
+    let wrong = |text: &str| ThresholdError::InvalidAmount {
+        field: field.to_owned(),
+        signal: name.to_owned(),
+        value: text.to_owned(),
+    };
+    let value = ThresholdValue::parse(text).ok_or_else(|| wrong(text))?;
+    if matches!(value, ThresholdValue::Quantity(0) | ThresholdValue::Fraction(0.0)) || text == "100%" {
         return Ok(None);
     }
-    let reclaim = match reclaim.get(name) {
-        Some(text) => Amount::parse(text).ok_or_else(|| wrong(text))?,
-        None => Amount::Fixed(0),
+    let min_reclaim = match min_reclaim.get(name) {
+        Some(text) => ThresholdValue::parse(text).ok_or_else(|| wrong(text))?,
+        None => ThresholdValue::Quantity(0),
     };
-    Ok(Some(Threshold { signal, below, grace, reclaim }))
+    Ok(Some(Threshold { signal, value, grace, min_reclaim }))
 }
 
 #[cfg(test)]
@@ -174,7 +180,7 @@ mod tests {
         config.eviction_hard = Some(map(&[("memory.available", "1Gi"), ("pid.available", "0")]));
         let own = parse(&config).unwrap();
         assert_eq!(own.len(), 1);
-        assert_eq!((own[0].signal, own[0].below.of(0)), (Signal::Memory, 1 << 30));
+        assert_eq!((own[0].signal, own[0].value.of(0)), (Signal::Memory, 1 << 30));
         config.merge_default_eviction_settings = Some(true);
         assert_eq!(parse(&config).unwrap().len(), 5);
     }
@@ -183,14 +189,17 @@ mod tests {
     fn soft_thresholds_need_their_grace_and_names_must_be_known() {
         let eviction_soft = map(&[("nodefs.available", "20%")]);
         let mut config = KubeletConfiguration { eviction_soft, ..KubeletConfiguration::default() };
-        assert!(parse(&config).unwrap_err().starts_with("evictionSoftGracePeriod.nodefs.available"));
+        assert!(parse(&config).unwrap_err().to_string().starts_with("evictionSoftGracePeriod.nodefs.available"));
         config.eviction_soft_grace_period = map(&[("nodefs.available", "90s")]);
         config.eviction_minimum_reclaim = map(&[("nodefs.available", "1Gi")]);
         let soft = parse(&config).unwrap().pop().unwrap();
-        assert_eq!((soft.grace, soft.below.of(100), soft.reclaim.of(0)), (Some(Duration::from_secs(90)), 20, 1 << 30));
+        assert_eq!(
+            (soft.grace, soft.value.of(100), soft.min_reclaim.of(0)),
+            (Some(Duration::from_secs(90)), 20, 1 << 30)
+        );
         config.eviction_hard = Some(map(&[("memory.free", "1")]));
-        assert!(parse(&config).unwrap_err().contains("memory.free"));
+        assert!(parse(&config).unwrap_err().to_string().contains("memory.free"));
         config.eviction_hard = Some(map(&[("memory.available", "101%")]));
-        assert!(parse(&config).unwrap_err().contains("101%"));
+        assert!(parse(&config).unwrap_err().to_string().contains("101%"));
     }
 }

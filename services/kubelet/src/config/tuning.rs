@@ -1,13 +1,11 @@
-//! Fields of KubeletConfiguration that tune machinery which this kubelet does not have: it follows events where upstream
-//! polls, has no iptables chains, no client-side throttling and no features that are off. They are accepted, so that a stock file loads, and named in
-//! the log when they are set.
+//! KubeletConfiguration fields for mechanisms this kubelet lacks: polling, iptables chains, client-side rate limits and
+//! feature gates. They are accepted so that stock files load, and logged when set.
 
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
 macro_rules! tuning {
     ($($field:ident = $name:literal),* $(,)?) => {
-        /// The fields.
         #[derive(Clone, Debug, Default, Deserialize, Serialize)]
         #[serde(default)]
         #[allow(missing_docs)]
@@ -16,7 +14,7 @@ macro_rules! tuning {
         }
 
         impl Tuning {
-            /// Names of the fields that are set to more than their zero value.
+            /// Returns the names of the fields with non-zero values.
             pub fn set(&self) -> Vec<&'static str> {
                 let all = [$(($name, &self.$field)),*];
                 all.into_iter().filter(|(_, value)| !is_zero(value)).map(|(name, _)| name).collect()

@@ -1,7 +1,7 @@
-//! Keeps the node alive when something runs short: unused images go first, then pods, one at a time.
+//! Node-pressure eviction: reclaims unused images first, then evicts pods one at a time.
 //!
-//! [`thresholds`] reads the configuration, [`plan`] decides, [`observe`] looks, this file acts. Looking is done by the clock:
-//! the kernel tells nobody that a disk fills up.
+//! [`thresholds`] parses the configuration, [`observe`] measures, [`plan`] decides and this module acts. It polls,
+//! because the kernel sends no notification when a disk fills up.
 
 pub mod observe;
 pub mod plan;
@@ -17,34 +17,35 @@ use tokio::sync::watch;
 use tokio::time::{MissedTickBehavior, interval};
 
 use crate::config::thresholds::{self, Signal, Threshold};
-use crate::images::gc::{self, History, Image, Rules};
+use crate::images::gc::{self, GcPolicy, History, Image};
 use crate::machine_info::Pressure;
 use crate::observed::labels;
 use crate::pod::Pod;
 use crate::pod_workers::PodWorkers;
+use crate::runtime;
 use crate::shared::Shared;
-use crate::status::compute::Failure;
+use crate::status::compute::PodFailure;
 use plan::{Observations, Usage};
 
 const PERIOD: Duration = Duration::from_secs(10);
-/// Images are looked over this often although nothing runs short.
-const IMAGES: Duration = Duration::from_secs(300);
-/// What a pod gets to stop when nothing is left to wait with.
-const AT_ONCE: i64 = 1;
+/// Interval of image garbage collection when there is no pressure.
+const IMAGE_GC_PERIOD: Duration = Duration::from_secs(300);
+/// Grace period for hard evictions, in seconds.
+const HARD_GRACE_PERIOD: i64 = 1;
 
-/// Watches and acts until the end.
+/// Runs the eviction manager until shutdown.
 pub async fn run(shared: Arc<Shared>, workers: PodWorkers, pressure: watch::Sender<Pressure>, shutdown: Shutdown) {
-    // The configuration was checked when it was read.
+    // The configuration was validated when it was loaded.
     let thresholds = thresholds::parse(&shared.config).unwrap_or_default();
     let mut manager = Manager {
         shared,
         workers,
         thresholds,
         pressure,
-        memory: plan::Memory::default(),
+        threshold_history: plan::ThresholdHistory::default(),
         history: History::default(),
-        images_due: Instant::now() + IMAGES,
-        image_folder: None,
+        images_due: Instant::now() + IMAGE_GC_PERIOD,
+        image_fs_path: None,
         victim: None,
     };
     let mut ticks = interval(PERIOD);
@@ -52,7 +53,7 @@ pub async fn run(shared: Arc<Shared>, workers: PodWorkers, pressure: watch::Send
     loop {
         tokio::select! {
             () = shutdown.wait() => return,
-            _ = ticks.tick() => manager.round().await,
+            _ = ticks.tick() => manager.synchronize().await,
         }
     }
 }
@@ -62,73 +63,79 @@ struct Manager {
     workers: PodWorkers,
     thresholds: Vec<Threshold>,
     pressure: watch::Sender<Pressure>,
-    memory: plan::Memory,
+    threshold_history: plan::ThresholdHistory,
     history: History,
     images_due: Instant,
-    image_folder: Option<PathBuf>,
-    /// The pod that was evicted last.
+    image_fs_path: Option<PathBuf>,
+    /// UID of the most recently evicted pod.
     victim: Option<String>,
 }
 
 impl Manager {
-    async fn round(&mut self) {
-        if self.image_folder.is_none() {
-            self.image_folder = self.shared.cri.image_folder().await.ok().flatten().map(PathBuf::from);
+    async fn synchronize(&mut self) {
+        if self.image_fs_path.is_none() {
+            self.image_fs_path = self.shared.cri.image_fs_path().await.ok().flatten().map(PathBuf::from);
         }
-        self.keep_limits().await;
-        let (seen, act) = self.look();
+        self.enforce_storage_limits().await;
+        let (observations, met) = self.evaluate();
         if Instant::now() >= self.images_due {
-            self.images_due = Instant::now() + IMAGES;
-            self.collect_images(&seen, false).await;
+            self.images_due = Instant::now() + IMAGE_GC_PERIOD;
+            self.collect_images(&observations, false).await;
         }
-        let Some(first) = act.first() else { return };
-        tracing::warn!(signal = first.signal.name(), "something runs short");
+        let Some(first) = met.first() else { return };
+        tracing::warn!(signal = first.signal.name(), "eviction threshold met");
         let message = format!("Attempting to reclaim {}", first.signal.resource());
         self.shared.node_event(true, "EvictionThresholdMet", message);
-        if matches!(first.signal, Signal::NodeSpace | Signal::NodeInodes | Signal::ImageSpace | Signal::ImageInodes) {
-            self.collect_images(&seen, true).await;
+        if matches!(
+            first.signal,
+            Signal::NodeFsAvailable | Signal::NodeFsInodesFree | Signal::ImageFsAvailable | Signal::ImageFsInodesFree
+        ) {
+            self.collect_images(&observations, true).await;
         }
         // Removing images may have been enough.
-        let (seen, act) = self.look();
-        if let Some(threshold) = act.first() {
-            self.evict_one(threshold, &seen).await;
+        let (observations, met) = self.evaluate();
+        if let Some(threshold) = met.first() {
+            self.evict_one(threshold, &observations).await;
         }
     }
 
-    fn look(&mut self) -> (Observations, Vec<Threshold>) {
-        let seen = observe::observe(&self.shared.root, self.image_folder.as_deref());
+    fn evaluate(&mut self) -> (Observations, Vec<Threshold>) {
+        let observations = observe::observe(&self.shared.root, self.image_fs_path.as_deref());
         let transition = self.shared.config.eviction_pressure_transition_period.0;
-        let verdict = plan::look(&mut self.memory, &self.thresholds, &seen, Instant::now(), transition);
-        self.pressure.send_if_modified(|old| std::mem::replace(old, verdict.pressure) != verdict.pressure);
-        (seen, verdict.act)
+        let evaluation =
+            plan::evaluate(&mut self.threshold_history, &self.thresholds, &observations, Instant::now(), transition);
+        self.pressure.send_if_modified(|old| std::mem::replace(old, evaluation.pressure) != evaluation.pressure);
+        (observations, evaluation.met)
     }
 
-    /// Removes images: down to the low mark, or with `all` everything that nobody uses.
-    async fn collect_images(&mut self, seen: &Observations, all: bool) {
+    /// Removes unused images down to the low threshold, or every one if `all` is set.
+    async fn collect_images(&mut self, observations: &Observations, all: bool) {
         let config = &self.shared.config;
         let (high, low) = (config.image_gc_high_threshold_percent, config.image_gc_low_threshold_percent);
-        let over = seen.get(&Signal::ImageSpace).and_then(|(free, all)| gc::excess(*free, *all, high, low));
+        let over = observations
+            .get(&Signal::ImageFsAvailable)
+            .and_then(|(free, all)| gc::bytes_to_free(*free, *all, high, low));
         let wanted = if all { u64::MAX } else { over.unwrap_or(0) };
-        let rules = Rules { minimum_age: config.image_minimum_gc_age.0, maximum_age: config.image_maximum_gc_age.0 };
+        let rules = GcPolicy { minimum_age: config.image_minimum_gc_age.0, maximum_age: config.image_maximum_gc_age.0 };
         let start = jiff::Timestamp::now();
         let (images, in_use) = match self.images().await {
             Ok(found) => found,
-            Err(error) => return tracing::warn!(%error, "images not listed"),
+            Err(error) => return tracing::warn!(%error, "failed to list images"),
         };
         let now = Instant::now();
         self.history.note(&images, &in_use, now);
-        let mut there: BTreeSet<String> = images.iter().map(|i| i.id.clone()).collect();
+        let mut remaining: BTreeSet<String> = images.iter().map(|i| i.id.clone()).collect();
         for id in self.history.victims(&images, &in_use, wanted, &rules, now) {
             match self.shared.cri.remove_image(&id).await {
                 Ok(()) => {
                     tracing::info!(image = id, "unused image removed");
-                    there.remove(&id);
+                    remaining.remove(&id);
                 }
-                Err(error) => tracing::warn!(image = id, %error, "unused image not removed"),
+                Err(error) => tracing::warn!(image = id, %error, "failed to remove an unused image"),
             }
         }
-        self.shared.images.records.prune(&there, start);
-        let freed: u64 = images.iter().filter(|i| !there.contains(&i.id)).map(|i| i.size).sum();
+        self.shared.images.records.prune(&remaining, start);
+        let freed: u64 = images.iter().filter(|i| !remaining.contains(&i.id)).map(|i| i.size).sum();
         if let Some(wanted) = over.filter(|wanted| freed < *wanted) {
             let message = format!(
                 "Failed to garbage collect required amount of images. Attempted to free {wanted} bytes, but only found \
@@ -138,16 +145,16 @@ impl Manager {
         }
     }
 
-    async fn images(&self) -> Result<(Vec<Image>, BTreeSet<String>), String> {
+    async fn images(&self) -> Result<(Vec<Image>, BTreeSet<String>), runtime::Error> {
         let in_use = self.shared.cri.images_in_use().await?;
         let images = self.shared.cri.images().await?;
         let images = images.into_iter().map(|i| Image { id: i.id, size: i.size, pinned: i.pinned }).collect();
         Ok((images, in_use))
     }
 
-    /// Evicts the pod that has to go first, unless the one before is still going.
-    async fn evict_one(&mut self, threshold: &Threshold, seen: &Observations) {
-        let pods = self.shared.admitted.pods();
+    /// Evicts the top-ranked pod, unless the previous victim is still terminating.
+    async fn evict_one(&mut self, threshold: &Threshold, observations: &Observations) {
+        let pods = self.shared.pod_allocations.pods();
         if self.victim.as_ref().is_some_and(|uid| pods.iter().any(|p| p.metadata.uid == *uid)) {
             return;
         }
@@ -159,43 +166,46 @@ impl Manager {
             let pids = self.shared.cgroups.as_ref().and_then(|c| c.tasks(pod)).unwrap_or(0);
             usages.push(Usage { pod, memory, disk: disk.total(), inodes: disk.inodes, pids });
         }
-        let (available, all) = seen.get(&threshold.signal).copied().unwrap_or_default();
+        let (available, all) = observations.get(&threshold.signal).copied().unwrap_or_default();
         let ranked = plan::rank(&usages, threshold.signal);
         let Some(usage) = ranked.into_iter().find(|u| plan::would_help(u, threshold, available, all)) else {
-            return tracing::warn!(signal = threshold.signal.name(), "there is no pod whose eviction would help");
+            return tracing::warn!(signal = threshold.signal.name(), "no eviction would relieve the pressure");
         };
         let message = plan::message(threshold, available, all, usage);
         let grace = match threshold.grace {
-            None => AT_ONCE,
-            Some(_) => usage.pod.grace_period().min(self.shared.config.eviction_max_pod_grace_period).max(AT_ONCE),
+            None => HARD_GRACE_PERIOD,
+            Some(_) => {
+                usage.pod.grace_period().min(self.shared.config.eviction_max_pod_grace_period).max(HARD_GRACE_PERIOD)
+            }
         };
         self.victim = Some(usage.pod.metadata.uid.clone());
         self.evict(&Arc::new(usage.pod.clone()), message, grace);
     }
 
     fn evict(&self, pod: &Arc<Pod>, message: String, grace: i64) {
-        tracing::warn!(pod = %pod.full_name(), message, "evicted");
+        tracing::warn!(pod = %pod.full_name(), message, "evicting pod");
         self.shared.event(pod, true, "Evicted", message.clone());
-        let failure = Failure { reason: "Evicted".into(), message, disruption: true };
-        self.workers.end(&pod.metadata.uid, failure, grace);
+        let failure = PodFailure { reason: "Evicted".into(), message, disruption: true };
+        self.workers.kill(&pod.metadata.uid, failure, grace);
     }
 
-    /// Evicts pods that use more of the disk than they may.
-    async fn keep_limits(&self) {
-        let pods: Vec<Arc<Pod>> = self.shared.admitted.pods().into_iter().filter(|p| is_limited(p)).collect();
+    /// Evicts pods that exceed their local storage limits.
+    async fn enforce_storage_limits(&self) {
+        let pods: Vec<Arc<Pod>> =
+            self.shared.pod_allocations.pods().into_iter().filter(|p| has_storage_limit(p)).collect();
         if pods.is_empty() {
             return;
         }
         let stats = self.shared.cri.stats().await.unwrap_or_default();
         for pod in pods.iter().filter(|p| !p.is_critical()) {
             let disk = self.disk(pod, &stats).await;
-            if let Some(message) = plan::over_limit(pod, &disk.volumes, &disk.containers) {
-                self.evict(pod, message, AT_ONCE);
+            if let Some(message) = plan::local_storage_violation(pod, &disk.volumes, &disk.containers) {
+                self.evict(pod, message, HARD_GRACE_PERIOD);
             }
         }
     }
 
-    async fn disk(&self, pod: &Arc<Pod>, stats: &[v1::ContainerStats]) -> observe::Disk {
+    async fn disk(&self, pod: &Arc<Pod>, stats: &[v1::ContainerStats]) -> observe::DiskUsage {
         let mut layers = BTreeMap::new();
         for one in of_pod(pod, stats) {
             let name = one.attributes.as_ref().and_then(|a| a.labels.get(labels::CONTAINER_NAME)).cloned();
@@ -218,10 +228,9 @@ fn working_set(stats: &v1::ContainerStats) -> Option<i128> {
     stats.memory.as_ref()?.working_set_bytes.map(|v| i128::from(v.value))
 }
 
-/// Whether anything limits what the pod may use of the disk.
-fn is_limited(pod: &Pod) -> bool {
+fn has_storage_limit(pod: &Pod) -> bool {
     let sized =
         |v: &crate::pod::Volume| v.empty_dir.as_ref().is_some_and(|e| e.medium.is_empty() && e.size_limit.is_some());
     pod.spec.volumes.iter().any(sized)
-        || pod.all_containers().any(|c| c.resources.limits.contains_key("ephemeral-storage"))
+        || pod.init_and_main_containers().any(|c| c.resources.limits.contains_key("ephemeral-storage"))
 }

@@ -1,4 +1,4 @@
-//! What there is of everything that can run short, and what each pod uses of it.
+//! Measures the eviction signals and the disk usage of pods.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
@@ -11,59 +11,57 @@ use super::plan::Observations;
 use crate::config::thresholds::Signal;
 use crate::machine_info;
 use crate::pod::Pod;
-use crate::volumes::folder;
+use crate::volumes::volume_dir;
 
-/// Looks at memory, at the file systems of pods (`node`) and of images, and at process ids.
+/// Samples memory, nodefs, imagefs and PIDs.
 pub fn observe(node: &Path, images: Option<&Path>) -> Observations {
-    let mut seen = Observations::new();
+    let mut observed = Observations::new();
     if let (Some(available), Some(all)) = (machine_info::available_memory(), machine_info::total_memory()) {
-        seen.insert(Signal::Memory, (available, all));
+        observed.insert(Signal::Memory, (available, all));
     }
-    file_system(&mut seen, node, Signal::NodeSpace, Signal::NodeInodes);
-    file_system(&mut seen, images.unwrap_or(node), Signal::ImageSpace, Signal::ImageInodes);
+    file_system(&mut observed, node, Signal::NodeFsAvailable, Signal::NodeFsInodesFree);
+    file_system(&mut observed, images.unwrap_or(node), Signal::ImageFsAvailable, Signal::ImageFsInodesFree);
     if let Some((free, all)) = machine_info::process_ids() {
-        seen.insert(Signal::Pids, (free, all));
+        observed.insert(Signal::Pids, (free, all));
     }
-    seen
+    observed
 }
 
-fn file_system(seen: &mut Observations, path: &Path, space: Signal, inodes: Signal) {
+fn file_system(observed: &mut Observations, path: &Path, space: Signal, inodes: Signal) {
     let Ok(stat) = statvfs(path) else { return };
     let unit = i128::from(stat.fragment_size());
-    seen.insert(space, (i128::from(stat.blocks_available()) * unit, i128::from(stat.blocks()) * unit));
-    // Some file systems make inodes as they need them and report none.
+    observed.insert(space, (i128::from(stat.blocks_available()) * unit, i128::from(stat.blocks()) * unit));
+    // Some file systems allocate inodes dynamically and report zero.
     if stat.files() > 0 {
-        seen.insert(inodes, (i128::from(stat.files_available()), i128::from(stat.files())));
+        observed.insert(inodes, (i128::from(stat.files_available()), i128::from(stat.files())));
     }
 }
 
-/// Bytes and files of one pod on the disk.
+/// A pod's local ephemeral storage usage.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Disk {
-    /// Bytes of each emptyDir that lies on the disk.
+pub struct DiskUsage {
+    /// Bytes per disk-backed emptyDir.
     pub volumes: BTreeMap<String, i128>,
     /// Bytes of each container's logs and writable layer.
     pub containers: BTreeMap<String, i128>,
-    /// Files and folders of all.
     pub inodes: i128,
 }
 
-impl Disk {
-    /// All bytes.
+impl DiskUsage {
     pub fn total(&self) -> i128 {
         self.volumes.values().chain(self.containers.values()).sum()
     }
 }
 
-/// Walks a pod's folders; blocks for as long as the disk takes.
-pub fn disk(root: &Path, pod: &Pod, layers: &BTreeMap<String, i128>) -> Disk {
-    let mut disk = Disk { containers: layers.clone(), ..Disk::default() };
+/// Walks the pod's directories. Blocks on disk I/O.
+pub fn disk(root: &Path, pod: &Pod, layers: &BTreeMap<String, i128>) -> DiskUsage {
+    let mut disk = DiskUsage { containers: layers.clone(), ..DiskUsage::default() };
     for volume in pod.spec.volumes.iter().filter(|v| v.empty_dir.as_ref().is_some_and(|e| e.medium.is_empty())) {
-        let (bytes, files) = usage(&folder(root, &pod.metadata.uid, "empty-dir", &volume.name));
+        let (bytes, files) = usage(&volume_dir(root, &pod.metadata.uid, "empty-dir", &volume.name));
         disk.volumes.insert(volume.name.clone(), bytes);
         disk.inodes += files;
     }
-    for container in pod.every_container() {
+    for container in pod.all_containers() {
         let (bytes, files) = usage(&Path::new(&pod.log_directory()).join(&container.name));
         *disk.containers.entry(container.name.clone()).or_default() += bytes;
         disk.inodes += files;
@@ -71,7 +69,7 @@ pub fn disk(root: &Path, pod: &Pod, layers: &BTreeMap<String, i128>) -> Disk {
     disk
 }
 
-/// Bytes and files below a path, on its own file system; a file with several names counts once.
+/// Returns bytes and inodes under `path` without crossing mounts. Hard links count once.
 fn usage(path: &Path) -> (i128, i128) {
     let Ok(top) = fs::symlink_metadata(path) else { return (0, 0) };
     let (mut bytes, mut files) = (0, 0);
@@ -96,7 +94,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn names_of_one_file_count_once() {
+    fn hard_links_count_once() {
         let base = std::env::temp_dir().join(format!("kubelet-du-{}", std::process::id()));
         fs::create_dir_all(base.join("d")).unwrap();
         fs::write(base.join("d/f"), vec![1; 100_000]).unwrap();
@@ -110,9 +108,9 @@ mod tests {
 
     #[test]
     fn the_machine_has_memory_space_and_process_ids() {
-        let seen = observe(Path::new("/"), None);
-        for signal in [Signal::Memory, Signal::NodeSpace, Signal::ImageSpace, Signal::Pids] {
-            let (available, all) = seen[&signal];
+        let observed = observe(Path::new("/"), None);
+        for signal in [Signal::Memory, Signal::NodeFsAvailable, Signal::ImageFsAvailable, Signal::Pids] {
+            let (available, all) = observed[&signal];
             assert!(available > 0 && available <= all, "{signal:?}");
         }
     }

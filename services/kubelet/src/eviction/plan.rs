@@ -1,4 +1,4 @@
-//! Which thresholds hold, what the node says about itself, and which pod goes first. Pure: time comes in.
+//! Evaluates eviction thresholds, derives node conditions and ranks pods. Pure: the caller passes the time.
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
@@ -8,15 +8,15 @@ use crate::config::thresholds::{Signal, Threshold};
 use crate::machine_info::Pressure;
 use crate::pod::{Pod, amount};
 
-/// How much of something there is: available and all.
+/// (available, capacity) by signal.
 pub type Observations = BTreeMap<Signal, (i128, i128)>;
 
-/// What is remembered from one look to the next.
+/// State carried between evaluations.
 #[derive(Clone, Debug, Default)]
-pub struct Memory {
-    /// Since when each threshold, by its place in the list, has been crossed.
-    crossed: BTreeMap<usize, Instant>,
-    /// When each pressure was last seen.
+pub struct ThresholdHistory {
+    /// Time each threshold was first met, by index.
+    met_since: BTreeMap<usize, Instant>,
+    /// Time each pressure condition was last observed.
     seen: BTreeMap<Kind, Instant>,
 }
 
@@ -37,61 +37,55 @@ impl Signal {
     }
 }
 
-/// What one look came to.
 #[derive(Clone, Debug, Default, PartialEq)]
-pub struct Verdict {
-    /// The node's conditions.
+pub struct Evaluation {
     pub pressure: Pressure,
-    /// Thresholds for which something has to go now, memory first.
-    pub act: Vec<Threshold>,
+    /// Thresholds met for longer than their grace period, memory first.
+    pub met: Vec<Threshold>,
 }
 
-/// Looks. `transition` is how long a condition stays after it was last true, so that it does not flap.
-pub fn look(
-    memory: &mut Memory,
+/// Evaluates the thresholds. A condition persists for `transition` after it was last observed, to prevent flapping.
+pub fn evaluate(
+    history: &mut ThresholdHistory,
     thresholds: &[Threshold],
     now: &Observations,
     at: Instant,
     transition: Duration,
-) -> Verdict {
+) -> Evaluation {
     for (index, threshold) in thresholds.iter().enumerate() {
-        let held = memory.crossed.contains_key(&index);
-        if now.get(&threshold.signal).is_some_and(|(available, all)| crossed(threshold, *available, *all, held)) {
-            memory.crossed.entry(index).or_insert(at);
-            memory.seen.insert(threshold.signal.kind(), at);
+        let held = history.met_since.contains_key(&index);
+        if now.get(&threshold.signal).is_some_and(|(available, all)| is_met(threshold, *available, *all, held)) {
+            history.met_since.entry(index).or_insert(at);
+            history.seen.insert(threshold.signal.kind(), at);
         } else {
-            memory.crossed.remove(&index);
+            history.met_since.remove(&index);
         }
     }
-    memory.seen.retain(|_, seen| at.duration_since(*seen) <= transition);
+    history.seen.retain(|_, seen| at.duration_since(*seen) <= transition);
     let due = |(index, since): (&usize, &Instant)| -> Option<Threshold> {
         let threshold = thresholds.get(*index)?;
         threshold.grace.is_none_or(|grace| at.duration_since(*since) >= grace).then_some(*threshold)
     };
-    let mut act: Vec<Threshold> = memory.crossed.iter().filter_map(due).collect();
-    act.sort_by_key(|t| (t.signal, t.grace.is_some()));
-    let has = |kind: Kind| memory.seen.contains_key(&kind);
-    Verdict { pressure: Pressure { memory: has(Kind::Memory), disk: has(Kind::Disk), pid: has(Kind::Pid) }, act }
+    let mut met: Vec<Threshold> = history.met_since.iter().filter_map(due).collect();
+    met.sort_by_key(|t| (t.signal, t.grace.is_some()));
+    let has = |kind: Kind| history.seen.contains_key(&kind);
+    Evaluation { pressure: Pressure { memory: has(Kind::Memory), disk: has(Kind::Disk), pid: has(Kind::Pid) }, met }
 }
 
-/// Once crossed, a threshold holds until the minimum was reclaimed too.
-fn crossed(threshold: &Threshold, available: i128, all: i128, held: bool) -> bool {
-    let more = if held { threshold.reclaim.of(all) } else { 0 };
-    available < threshold.below.of(all) + more
+/// A threshold stays met until the minimum reclaim is also satisfied.
+fn is_met(threshold: &Threshold, available: i128, all: i128, held: bool) -> bool {
+    let more = if held { threshold.min_reclaim.of(all) } else { 0 };
+    available < threshold.value.of(all) + more
 }
 
-/// A pod and what it uses.
 #[derive(Clone, Debug)]
 pub struct Usage<'a> {
-    /// The pod.
     pub pod: &'a Pod,
-    /// Bytes of memory, its working set.
+    /// Working set in bytes.
     pub memory: i128,
-    /// Bytes of the disk: logs, writable layers, volumes.
+    /// Bytes used by logs, writable layers and volumes.
     pub disk: i128,
-    /// Files and folders on it.
     pub inodes: i128,
-    /// Processes.
     pub pids: i128,
 }
 
@@ -100,15 +94,15 @@ impl Usage<'_> {
         let request = |resource: &str| crate::pod::request(self.pod, resource) / 1000;
         match signal {
             Signal::Memory => (self.memory, request("memory")),
-            Signal::NodeSpace | Signal::ImageSpace => (self.disk, request("ephemeral-storage")),
-            Signal::NodeInodes | Signal::ImageInodes => (self.inodes, 0),
+            Signal::NodeFsAvailable | Signal::ImageFsAvailable => (self.disk, request("ephemeral-storage")),
+            Signal::NodeFsInodesFree | Signal::ImageFsInodesFree => (self.inodes, 0),
             Signal::Pids => (self.pids, 0),
         }
     }
 }
 
-/// The pods that may go, the first to go first: those that use more than they asked for, then the less important, then
-/// those that use most beyond their request. Critical pods stay.
+/// Ranks non-critical pods for eviction: those exceeding their requests first, then by lowest priority, then by largest
+/// excess.
 pub fn rank<'a, 'b>(pods: &'a [Usage<'b>], signal: Signal) -> Vec<&'a Usage<'b>> {
     let mut ranked: Vec<&Usage<'_>> = pods.iter().filter(|u| !u.pod.is_critical()).collect();
     ranked.sort_by_key(|usage| {
@@ -118,44 +112,49 @@ pub fn rank<'a, 'b>(pods: &'a [Usage<'b>], signal: Signal) -> Vec<&'a Usage<'b>>
     ranked
 }
 
-/// Whether ending the pod would help. On the disk that is known beforehand: a pod that holds less than a hundredth of what
-/// is missing would end for nothing, as when the system's own files fill it. (Upstream ends it all the same.)
+/// Checks whether eviction would help. Unlike upstream, spares a pod that holds less than 1 % of a disk shortfall, as
+/// when system files fill the disk.
 pub fn would_help(usage: &Usage<'_>, threshold: &Threshold, available: i128, all: i128) -> bool {
-    let missing = threshold.below.of(all) + threshold.reclaim.of(all) - available;
+    let missing = threshold.value.of(all) + threshold.min_reclaim.of(all) - available;
     match threshold.signal {
         Signal::Memory | Signal::Pids => true,
         signal => usage.of(signal).0 * 100 >= missing,
     }
 }
 
-/// What users read about the eviction.
+/// Builds the message for the event and the pod status.
 pub fn message(threshold: &Threshold, available: i128, all: i128, usage: &Usage<'_>) -> String {
     let resource = threshold.signal.resource();
     let (used, request) = usage.of(threshold.signal);
     let mut text = format!(
         "The node was low on resource: {resource}. Threshold quantity: {}, available: {}. ",
-        short(threshold.below.of(all)),
-        short(available)
+        format_quantity(threshold.value.of(all)),
+        format_quantity(available)
     );
-    if used > request && matches!(threshold.signal, Signal::Memory | Signal::NodeSpace | Signal::ImageSpace) {
+    if used > request && matches!(threshold.signal, Signal::Memory | Signal::NodeFsAvailable | Signal::ImageFsAvailable)
+    {
         text += &format!(
             "Pod {} was using {}, request is {}, has larger consumption of {resource}. ",
             usage.pod.metadata.name,
-            short(used),
-            short(request)
+            format_quantity(used),
+            format_quantity(request)
         );
     }
     text
 }
 
-/// Kibibytes, as quantities write them; small numbers as they are.
-fn short(amount: i128) -> String {
+/// Formats as `Ki`, or as a plain number below 1024.
+fn format_quantity(amount: i128) -> String {
     if amount >= 1024 { format!("{}Ki", amount / 1024) } else { amount.to_string() }
 }
 
-/// What of a pod's own limits on local storage is exceeded, given each emptyDir's bytes by volume name, each container's
-/// (logs and writable layer) by name.
-pub fn over_limit(pod: &Pod, volumes: &BTreeMap<String, i128>, containers: &BTreeMap<String, i128>) -> Option<String> {
+/// Returns the eviction message if the pod exceeds a local storage limit. Takes bytes used per emptyDir and per
+/// container (logs and writable layer).
+pub fn local_storage_violation(
+    pod: &Pod,
+    volumes: &BTreeMap<String, i128>,
+    containers: &BTreeMap<String, i128>,
+) -> Option<String> {
     for volume in &pod.spec.volumes {
         let Some(limit) =
             volume.empty_dir.as_ref().and_then(|e| crate::volumes::payload::size_limit(e.size_limit.as_ref()))
@@ -170,15 +169,15 @@ pub fn over_limit(pod: &Pod, volumes: &BTreeMap<String, i128>, containers: &BTre
     }
     let total: i128 = volumes.values().chain(containers.values()).sum();
     let limit = crate::pod::limit(pod, "ephemeral-storage") / 1000;
-    let all_limited = pod.all_containers().all(|c| amount(&c.resources.limits, "ephemeral-storage") > 0);
+    let all_limited = pod.init_and_main_containers().all(|c| amount(&c.resources.limits, "ephemeral-storage") > 0);
     if limit > 0 && all_limited && total > limit {
-        let text = short(limit);
+        let text = format_quantity(limit);
         return Some(format!("Pod ephemeral local storage usage exceeds the total limit of containers {text}. "));
     }
-    for container in pod.all_containers() {
+    for container in pod.init_and_main_containers() {
         let limit = amount(&container.resources.limits, "ephemeral-storage") / 1000;
         if limit > 0 && containers.get(&container.name).is_some_and(|used| *used > limit) {
-            let text = short(limit);
+            let text = format_quantity(limit);
             return Some(format!("Container {} exceeded its local ephemeral storage limit {text:?}. ", container.name));
         }
     }

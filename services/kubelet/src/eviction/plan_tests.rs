@@ -1,12 +1,17 @@
 use serde_json::{Value, json};
 
 use super::*;
-use crate::config::thresholds::Amount;
+use crate::config::thresholds::ThresholdValue;
 
 const SECOND: Duration = Duration::from_secs(1);
 
-fn threshold(signal: Signal, below: i128, grace: Option<u64>) -> Threshold {
-    Threshold { signal, below: Amount::Fixed(below), grace: grace.map(Duration::from_secs), reclaim: Amount::Fixed(5) }
+fn threshold(signal: Signal, value: i128, grace: Option<u64>) -> Threshold {
+    Threshold {
+        signal,
+        value: ThresholdValue::Quantity(value),
+        grace: grace.map(Duration::from_secs),
+        min_reclaim: ThresholdValue::Quantity(5),
+    }
 }
 
 fn seen(signal: Signal, available: i128) -> Observations {
@@ -16,34 +21,34 @@ fn seen(signal: Signal, available: i128) -> Observations {
 #[test]
 fn hard_thresholds_act_at_once_and_hold_until_the_minimum_is_reclaimed() {
     let list = [threshold(Signal::Memory, 10, None)];
-    let mut memory = Memory::default();
+    let mut memory = ThresholdHistory::default();
     let start = Instant::now();
     let mut look_at = |available: i128, seconds: u32| {
-        look(&mut memory, &list, &seen(Signal::Memory, available), start + SECOND * seconds, SECOND * 60)
+        evaluate(&mut memory, &list, &seen(Signal::Memory, available), start + SECOND * seconds, SECOND * 60)
     };
-    assert_eq!(look_at(20, 0), Verdict::default());
+    assert_eq!(look_at(20, 0), Evaluation::default());
     let low = look_at(9, 10);
-    assert!(low.pressure.memory && low.act.len() == 1);
-    assert_eq!(look_at(12, 20).act.len(), 1, "less than the minimum was reclaimed");
+    assert!(low.pressure.memory && low.met.len() == 1);
+    assert_eq!(look_at(12, 20).met.len(), 1, "less than the minimum was reclaimed");
     let better = look_at(16, 30);
-    assert!(better.act.is_empty() && better.pressure.memory, "the condition outlasts its cause");
+    assert!(better.met.is_empty() && better.pressure.memory, "the condition outlasts its cause");
     assert!(!look_at(16, 120).pressure.memory);
 }
 
 #[test]
 fn soft_thresholds_wait_for_their_grace() {
-    let list = [threshold(Signal::NodeSpace, 10, Some(90))];
-    let mut memory = Memory::default();
+    let list = [threshold(Signal::NodeFsAvailable, 10, Some(90))];
+    let mut memory = ThresholdHistory::default();
     let start = Instant::now();
     let mut look_at = |available: i128, seconds: u32| {
-        look(&mut memory, &list, &seen(Signal::NodeSpace, available), start + SECOND * seconds, SECOND * 60)
+        evaluate(&mut memory, &list, &seen(Signal::NodeFsAvailable, available), start + SECOND * seconds, SECOND * 60)
     };
     let first = look_at(5, 0);
-    assert!(first.pressure.disk && first.act.is_empty());
-    assert!(look_at(5, 45).act.is_empty());
-    assert!(look_at(50, 60).act.is_empty(), "it recovered in time");
-    assert!(look_at(5, 100).act.is_empty());
-    assert_eq!(look_at(5, 190).act.len(), 1);
+    assert!(first.pressure.disk && first.met.is_empty());
+    assert!(look_at(5, 45).met.is_empty());
+    assert!(look_at(50, 60).met.is_empty(), "it recovered in time");
+    assert!(look_at(5, 100).met.is_empty());
+    assert_eq!(look_at(5, 190).met.len(), 1);
 }
 
 fn pod(name: &str, priority: i64, request: &str) -> Pod {
@@ -53,7 +58,7 @@ fn pod(name: &str, priority: i64, request: &str) -> Pod {
 }
 
 #[test]
-fn who_uses_more_than_asked_for_goes_first_then_the_less_important() {
+fn pods_are_ranked_by_excess_usage_then_priority() {
     let pods = [
         ("within", pod("within", -5, "100"), 50),
         ("over", pod("over", 10, "10"), 50),
@@ -63,7 +68,7 @@ fn who_uses_more_than_asked_for_goes_first_then_the_less_important() {
     ];
     let usages: Vec<Usage<'_>> =
         pods.iter().map(|(_, pod, used)| Usage { pod, memory: *used, disk: *used, inodes: 0, pids: 0 }).collect();
-    for signal in [Signal::Memory, Signal::NodeSpace] {
+    for signal in [Signal::Memory, Signal::NodeFsAvailable] {
         let names: Vec<&str> = rank(&usages, signal).iter().map(|u| u.pod.metadata.name.as_str()).collect();
         assert_eq!(names, ["low", "far over", "over", "within"]);
     }
@@ -81,14 +86,14 @@ fn the_message_says_what_was_low_and_who_used_it() {
 }
 
 #[test]
-fn nobody_is_ended_for_a_disk_that_others_filled() {
+fn pods_with_negligible_disk_usage_are_spared() {
     let pod = pod("p", 0, "0");
     let helps = |disk: i128, signal: Signal| {
         let usage = Usage { pod: &pod, memory: 0, disk, inodes: 0, pids: 0 };
         would_help(&usage, &threshold(signal, 10_000, None), 0, 100_000)
     };
-    assert!(!helps(50, Signal::NodeSpace));
-    assert!(helps(5000, Signal::ImageSpace));
+    assert!(!helps(50, Signal::NodeFsAvailable));
+    assert!(helps(5000, Signal::ImageFsAvailable));
     assert!(helps(0, Signal::Memory), "memory is not known so well");
 }
 
@@ -99,12 +104,12 @@ fn limits_on_local_storage_are_kept() {
     let none = BTreeMap::new();
     let volume =
         pod(json!({"containers": [{"name": "c"}], "volumes": [{"name": "v", "emptyDir": {"sizeLimit": "1Ki"}}]}));
-    assert_eq!(over_limit(&volume, &used("v", 1024), &none), None);
-    let text = over_limit(&volume, &used("v", 1025), &none).unwrap();
+    assert_eq!(local_storage_violation(&volume, &used("v", 1024), &none), None);
+    let text = local_storage_violation(&volume, &used("v", 1025), &none).unwrap();
     assert_eq!(text, "Usage of EmptyDir volume \"v\" exceeds the limit \"1Ki\". ");
     let limited = |name: &str| json!({"name": name, "resources": {"limits": {"ephemeral-storage": "1Ki"}}});
     let two = pod(json!({"containers": [limited("a"), limited("b")]}));
-    assert!(over_limit(&two, &none, &used("a", 1500)).unwrap().starts_with("Container a exceeded"));
-    assert!(over_limit(&two, &used("v", 2000), &used("a", 100)).unwrap().starts_with("Pod ephemeral"));
-    assert_eq!(over_limit(&two, &used("v", 1000), &used("a", 100)), None);
+    assert!(local_storage_violation(&two, &none, &used("a", 1500)).unwrap().starts_with("Container a exceeded"));
+    assert!(local_storage_violation(&two, &used("v", 2000), &used("a", 100)).unwrap().starts_with("Pod ephemeral"));
+    assert_eq!(local_storage_violation(&two, &used("v", 1000), &used("a", 100)), None);
 }

@@ -1,16 +1,14 @@
-//! Which images go when their disk fills up. Pure.
+//! Selects images for garbage collection. Pure.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 
-/// An image as the runtime lists it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Image {
-    /// Its id.
     pub id: String,
-    /// Bytes.
+    /// Size on disk in bytes.
     pub size: u64,
-    /// Whether it must stay whatever happens.
+    /// Pinned images are never collected.
     pub pinned: bool,
 }
 
@@ -20,21 +18,20 @@ struct Record {
     used: Option<Instant>,
 }
 
-/// When each image was first seen and last used.
+/// First-detected and last-used times by image ID.
 #[derive(Clone, Debug, Default)]
 pub struct History(BTreeMap<String, Record>);
 
-/// The rules.
 #[derive(Clone, Copy, Debug)]
-pub struct Rules {
-    /// An image must be known for this long.
+pub struct GcPolicy {
+    /// Minimum time since detection before an image may be collected.
     pub minimum_age: Duration,
-    /// An image that nobody used for this long goes in any case; never if zero.
+    /// Images unused for this long are always collected; zero disables this.
     pub maximum_age: Duration,
 }
 
 impl History {
-    /// Takes note of what there is and what is in use; the record of what is gone is dropped.
+    /// Updates the records and drops those of removed images.
     pub fn note(&mut self, images: &[Image], in_use: &BTreeSet<String>, now: Instant) {
         self.0.retain(|id, _| images.iter().any(|i| i.id == *id));
         for image in images {
@@ -45,13 +42,13 @@ impl History {
         }
     }
 
-    /// The images to remove so that `wanted` bytes become free, the longest unused first, and those that are too old.
+    /// Selects the least recently used images that free enough bytes, plus all past the maximum age.
     pub fn victims(
         &self,
         images: &[Image],
         in_use: &BTreeSet<String>,
         wanted: u64,
-        rules: &Rules,
+        rules: &GcPolicy,
         now: Instant,
     ) -> Vec<String> {
         let mut unused: Vec<(&Image, Record)> = images
@@ -75,8 +72,8 @@ impl History {
     }
 }
 
-/// How many bytes have to become free, if any: above the high mark down to the low one.
-pub fn excess(available: i128, capacity: i128, high_percent: i64, low_percent: i64) -> Option<u64> {
+/// Returns the bytes to free to reach the low threshold, if usage has reached the high one.
+pub fn bytes_to_free(available: i128, capacity: i128, high_percent: i64, low_percent: i64) -> Option<u64> {
     if capacity <= 0 {
         return None;
     }
@@ -97,11 +94,11 @@ mod tests {
     }
 
     #[test]
-    fn between_the_marks_nothing_happens() {
-        assert_eq!(excess(20, 100, 85, 80), None);
-        assert_eq!(excess(15, 100, 85, 80), Some(5));
-        assert_eq!(excess(0, 100, 85, 80), Some(20));
-        assert_eq!(excess(0, 0, 85, 80), None);
+    fn nothing_is_freed_below_the_high_threshold() {
+        assert_eq!(bytes_to_free(20, 100, 85, 80), None);
+        assert_eq!(bytes_to_free(15, 100, 85, 80), Some(5));
+        assert_eq!(bytes_to_free(0, 100, 85, 80), Some(20));
+        assert_eq!(bytes_to_free(0, 0, 85, 80), None);
     }
 
     #[test]
@@ -114,14 +111,14 @@ mod tests {
         history.note(&all, &set(&["older"]), start);
         history.note(&all, &set(&["old"]), start + second * 10);
         let in_use = set(&["used"]);
-        let rules = Rules { minimum_age: second * 60, maximum_age: Duration::ZERO };
-        let at = |seconds: u32, wanted: u64, rules: &Rules| {
+        let rules = GcPolicy { minimum_age: second * 60, maximum_age: Duration::ZERO };
+        let at = |seconds: u32, wanted: u64, rules: &GcPolicy| {
             history.victims(&all, &in_use, wanted, rules, start + second * seconds)
         };
         assert!(at(30, 100, &rules).is_empty(), "all are too new");
         assert_eq!(at(90, 5, &rules), ["older"]);
         assert_eq!(at(90, 100, &rules), ["older", "old"]);
-        let aged = Rules { maximum_age: second * 85, ..rules };
+        let aged = GcPolicy { maximum_age: second * 85, ..rules };
         assert_eq!(at(90, 0, &aged), ["older"]);
     }
 }

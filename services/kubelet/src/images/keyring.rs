@@ -1,4 +1,4 @@
-//! Which credentials of a pod's pull secrets fit an image. Pure.
+//! Matches a pod's pull secrets against an image name. Pure.
 //!
 //! Secrets hold docker's configuration in one of two forms: `kubernetes.io/dockerconfigjson` with `{"auths": {REGISTRY:
 //! {...}}}` and the older `kubernetes.io/dockercfg` without the outer field.
@@ -12,21 +12,19 @@ use serde_json::{Map, Value};
 use sha2::Digest as _;
 
 use super::access::Secret;
-use crate::image_reference::{DEFAULT_REGISTRY, normal};
+use crate::image_reference::{DEFAULT_REGISTRY, normalize};
 use crate::objects::{Kind, data};
 
-/// What opens a registry, and where it comes from.
+/// Registry credentials and the secret they came from.
 #[derive(Clone, Debug)]
 pub struct Credential {
-    /// For the runtime.
     pub auth: AuthConfig,
-    /// Its source.
     pub secret: Secret,
 }
 
-/// Credentials that fit, the most specific first.
+/// Returns the matching credentials, most specific first.
 pub fn credentials(image: &str, secrets: &[Arc<Value>]) -> Vec<Credential> {
-    let image = normal(image);
+    let image = normalize(image);
     let mut found: Vec<(String, Credential)> = Vec::new();
     for (secret, entries) in secrets.iter().filter_map(|s| Some((s, entries(s)?))) {
         for (key, entry) in entries {
@@ -44,7 +42,7 @@ pub fn credentials(image: &str, secrets: &[Arc<Value>]) -> Vec<Credential> {
     found.into_iter().map(|(_, credential)| credential).collect()
 }
 
-/// The hash is upstream's: of the text that Go's encoder makes of user, password and address.
+/// Hashes the credentials like upstream: over their Go JSON encoding.
 fn source(secret: &Value, auth: &AuthConfig, email: &str) -> Secret {
     let fields = [
         ("username", auth.username.as_str()),
@@ -61,7 +59,7 @@ fn source(secret: &Value, auth: &AuthConfig, email: &str) -> Secret {
         uid: of("uid"),
         namespace: of("namespace"),
         name: of("name"),
-        credential_hash: sha2::Sha256::digest(text).iter().map(|byte| format!("{byte:02x}")).collect(),
+        credential_hash: format!("{:x}", sha2::Sha256::digest(text)),
     }
 }
 
@@ -77,7 +75,7 @@ fn entries(secret: &Value) -> Option<Map<String, Value>> {
     }
 }
 
-/// A key without scheme and API version; Docker Hub is known by several names.
+/// Strips the scheme and API version, and normalizes Docker Hub's aliases.
 fn pattern(key: &str) -> String {
     let key = key.strip_prefix("https://").or_else(|| key.strip_prefix("http://")).unwrap_or(key);
     let key = key.trim_end_matches('/');
@@ -88,7 +86,7 @@ fn pattern(key: &str) -> String {
     }
 }
 
-/// Host parts match one by one, with `*` inside a part; a path is a prefix.
+/// Matches the host label by label with globs, and the path by prefix.
 fn matches(pattern: &str, image: &str) -> bool {
     let split = |text: &str| -> (String, String) {
         let (host, path) = text.split_once('/').unwrap_or((text, ""));
@@ -151,19 +149,6 @@ mod tests {
     }
 
     #[test]
-    fn names_are_completed() {
-        for (image, full) in [
-            ("nginx", "docker.io/library/nginx"),
-            ("nginx:1.27", "docker.io/library/nginx"),
-            ("me/app@sha256:00", "docker.io/me/app"),
-            ("localhost:5000/a/b:c", "localhost:5000/a/b"),
-            ("registry.k8s.io/pause:3.10", "registry.k8s.io/pause"),
-        ] {
-            assert_eq!(normal(image), full);
-        }
-    }
-
-    #[test]
     fn registries_match_by_host_port_and_path() {
         for (key, image, fits) in [
             ("https://index.docker.io/v1/", "nginx", true),
@@ -175,7 +160,7 @@ mod tests {
             ("host.io/team", "host.io/team/a", true),
             ("host.io/team", "host.io/teams/a", false),
         ] {
-            assert_eq!(matches(&pattern(key), &normal(image)), fits, "{key} {image}");
+            assert_eq!(matches(&pattern(key), &normalize(image)), fits, "{key} {image}");
         }
     }
 
@@ -191,7 +176,7 @@ mod tests {
     }
 
     #[test]
-    fn the_hash_is_of_what_opens_the_registry() {
+    fn the_hash_covers_the_credentials() {
         let of = |entry: Value| {
             let mut object = Value::clone(&secret(&json!({"auths": {"host.io": entry}})));
             object["metadata"] = json!({"uid": "u", "namespace": "n", "name": "s"});

@@ -1,7 +1,7 @@
-//! Makes sure that a container's image is there, by its pull policy and with growing pauses after failed pulls.
+//! Node-wide image state and policy. The pulls themselves are made by `sync::images`.
 //!
-//! [`keyring`] finds the credentials for a registry, [`access`] says who may use what others pulled and [`records`] remembers
-//! it, [`reference`] knows a name that none could be, [`gc`] removes images that nobody uses.
+//! [`keyring`] finds registry credentials, [`access`] decides which pods may use a pulled image, [`records`] persists
+//! that, and [`gc`] selects unused images for removal.
 
 pub mod access;
 pub mod gc;
@@ -12,20 +12,19 @@ use parking_lot::Mutex;
 use tokio::sync::Semaphore;
 
 use crate::backoff::Backoffs;
-use records::Records;
+use records::PullRecords;
 
-/// Pulls under way and pauses after failed ones.
+/// Pull back-off, concurrency limit and records, shared by all pods.
 #[derive(Debug)]
-pub struct Images {
+pub struct ImageManager {
     pub backoffs: Mutex<Backoffs>,
     pub slots: Semaphore,
-    /// Who pulled what.
-    pub records: Records,
+    pub records: PullRecords,
 }
 
-impl Images {
-    /// At most this many pulls at a time.
-    pub fn new(parallel: usize, records: Records) -> Self {
-        Images { backoffs: Mutex::default(), slots: Semaphore::new(parallel), records }
+impl ImageManager {
+    /// Allows at most `parallel` concurrent pulls.
+    pub fn new(parallel: usize, records: PullRecords) -> Self {
+        ImageManager { backoffs: Mutex::default(), slots: Semaphore::new(parallel), records }
     }
 }

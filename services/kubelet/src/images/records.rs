@@ -1,8 +1,9 @@
-//! Remembers which images a kubelet pulled and with what, in upstream's files, so that either kubelet knows of the other's:
+//! Records which images were pulled with which secrets. A pod without the secret must pull again, and with pull policy
+//! `Never` it cannot tell that the image is present. The files are compatible with upstream's:
 //!
 //! ```text
-//! image_manager/pulling/sha256-<of the image's name>   a pull that has begun
-//! image_manager/pulled/sha256-<of the image's id>      a Record
+//! image_manager/pulling/sha256-<name digest>   ImagePullIntent
+//! image_manager/pulled/sha256-<ID digest>      ImagePulledRecord
 //! ```
 
 use std::collections::{BTreeSet, HashMap};
@@ -17,15 +18,23 @@ use serde::{Deserialize, Serialize};
 use sha2::Digest as _;
 use tokio::sync::OnceCell;
 
-use super::access::{Entry, Policy, Record, Secret};
-use crate::runtime::Cri;
+use super::access::{Access, PulledRecord, Secret, VerificationPolicy};
+use crate::runtime::{self, Cri};
 
 const PREFIX: &str = "sha256-";
-const HALF_WRITTEN: &str = ".tmp";
-/// A record takes up no more secrets than this from pods that only use the image.
+const TEMP_SUFFIX: &str = ".tmp";
+/// Limit on the secrets added to a record by pods that did not pull the image.
 const SECRETS_MAX: usize = 100;
 
-/// A file's content.
+/// A failure to find out whether an image is present and who pulled it.
+#[derive(Debug, thiserror::Error)]
+pub enum InspectError {
+    #[error(transparent)]
+    Runtime(#[from] runtime::Error),
+    #[error(transparent)]
+    PulledRecord(#[from] io::Error),
+}
+
 #[derive(Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 struct Object<T> {
@@ -40,93 +49,92 @@ struct Intent {
     image: String,
 }
 
-/// The files.
 #[derive(Debug)]
-pub struct Records {
+pub struct PullRecords {
     pulling: PathBuf,
     pulled: PathBuf,
-    policy: Policy,
-    /// Pulls under way by image; whoever reads or writes files holds it.
+    policy: VerificationPolicy,
+    /// In-flight pull counts by image. The lock also guards the files.
     pulls: Mutex<HashMap<String, usize>>,
     adopted: OnceCell<()>,
 }
 
-/// A pull under way. One that is dropped has failed.
+/// An in-flight pull. Dropping it without calling `done` counts as failure.
 #[derive(Debug)]
 pub struct Pull<'a> {
-    records: &'a Records,
+    records: &'a PullRecords,
     image: String,
-    /// The runtime may have the image although no record says so.
+    /// Set if the record could not be written, so that the intent file is kept.
     unrecorded: bool,
 }
 
-impl Records {
-    /// The files below the kubelet's folder.
-    pub fn new(root: &Path, policy: Policy) -> Self {
-        let folder = root.join("image_manager");
-        Records {
-            pulling: folder.join("pulling"),
-            pulled: folder.join("pulled"),
+impl PullRecords {
+    pub fn new(root: &Path, policy: VerificationPolicy) -> Self {
+        let dir = root.join("image_manager");
+        PullRecords {
+            pulling: dir.join("pulling"),
+            pulled: dir.join("pulled"),
             policy,
             pulls: Mutex::default(),
             adopted: OnceCell::new(),
         }
     }
 
-    /// What the last kubelet was pulling when it ended, and has come all the same, is recorded without anybody's right to it.
-    ///
-    /// # Errors
-    /// The runtime does not answer.
-    pub async fn adopt(&self, cri: &Cri) -> Result<(), String> {
+    /// Converts leftover pull intents whose image did arrive into records that grant no access. Runs once.
+    pub async fn recover_intents(&self, cri: &Cri) -> Result<(), InspectError> {
         let all = async {
             for intent in list::<Intent>(&self.pulling) {
                 let Some(found) = cri.image(&intent.image).await? else { continue };
-                let _turn = self.pulls.lock();
-                let known = read::<Record>(&self.pulled, &found.id).is_ok_and(|record| record.is_some());
-                let kept = if known { Ok(()) } else { self.keep(Record { image_ref: found.id, ..Record::default() }) };
-                kept.and_then(|()| remove(&self.pulling, &intent.image)).map_err(|e| e.to_string())?;
+                let _guard = self.pulls.lock();
+                let known = read::<PulledRecord>(&self.pulled, &found.id).is_ok_and(|record| record.is_some());
+                let kept = if known {
+                    Ok(())
+                } else {
+                    self.save(PulledRecord { image_ref: found.id, ..PulledRecord::default() })
+                };
+                kept.and_then(|()| remove(&self.pulling, &intent.image))?;
             }
             Ok(())
         };
         self.adopted.get_or_try_init(|| all).await.copied()
     }
 
-    /// Whether a pod with these secrets may use the image of this id without its registry being asked.
+    /// Checks whether a pod with these secrets may use the image without contacting the registry.
     pub fn may_use(&self, image: &str, id: &str, secrets: &[Secret]) -> bool {
         let pulls = self.pulls.lock();
-        let record = match read::<Record>(&self.pulled, id) {
+        let record = match read::<PulledRecord>(&self.pulled, id) {
             Ok(record) => record.filter(|r| r.image_ref == id),
             Err(error) => {
-                tracing::warn!(image, %error, "record of a pulled image not read");
-                return !self.policy.asks(image, true);
+                tracing::warn!(image, %error, "failed to read the image pull record");
+                return !self.policy.requires_verification(image, true);
             }
         };
         let name = tagged(image);
         let begun = || pulls.contains_key(&name) || file(&self.pulling, &name).exists();
-        if !self.policy.asks(image, record.is_some() || begun()) {
+        if !self.policy.requires_verification(image, record.is_some() || begun()) {
             return true;
         }
         let Some(mut record) = record else { return false };
         match record.entry(image, secrets) {
-            Entry::Closed => false,
-            Entry::Free => true,
-            Entry::With(secret) => {
+            Access::MustPull => false,
+            Access::Public => true,
+            Access::ViaSecret(secret) => {
                 let known: usize = record.credential_mapping.values().map(|c| c.kubernetes_secrets.len()).sum();
                 if known < SECRETS_MAX
                     && record.note(image, Some(secret))
-                    && let Err(error) = self.keep(record)
+                    && let Err(error) = self.save(record)
                 {
-                    tracing::warn!(image, %error, "record of a pulled image not written");
+                    tracing::warn!(image, %error, "failed to write the image pull record");
                 }
                 true
             }
         }
     }
 
-    /// Notes that a pull begins.
+    /// Writes the pull intent.
     ///
     /// # Errors
-    /// It cannot be written down, and then the image would seem to be anybody's.
+    /// The pull must not proceed: without an intent the image would look preloaded and be open to all pods.
     pub fn begin(&self, image: &str) -> io::Result<Pull<'_>> {
         let image = tagged(image);
         let mut pulls = self.pulls.lock();
@@ -135,18 +143,18 @@ impl Records {
         Ok(Pull { records: self, image, unrecorded: false })
     }
 
-    /// Forgets images that are gone, but for those that came since `start`.
-    pub fn prune(&self, there: &BTreeSet<String>, start: jiff::Timestamp) {
-        let _turn = self.pulls.lock();
-        let old = |r: &Record| r.last_updated_time.parse::<jiff::Timestamp>().is_ok_and(|t| t < start);
-        for record in list::<Record>(&self.pulled).iter().filter(|r| !there.contains(&r.image_ref) && old(r)) {
+    /// Removes the records of deleted images, except those updated since `start`.
+    pub fn prune(&self, present: &BTreeSet<String>, start: jiff::Timestamp) {
+        let _guard = self.pulls.lock();
+        let old = |r: &PulledRecord| r.last_updated_time.parse::<jiff::Timestamp>().is_ok_and(|t| t < start);
+        for record in list::<PulledRecord>(&self.pulled).iter().filter(|r| !present.contains(&r.image_ref) && old(r)) {
             if let Err(error) = remove(&self.pulled, &record.image_ref) {
-                tracing::warn!(image = record.image_ref, %error, "record of a removed image not removed");
+                tracing::warn!(image = record.image_ref, %error, "failed to prune the image pull record");
             }
         }
     }
 
-    fn keep(&self, mut record: Record) -> io::Result<()> {
+    fn save(&self, mut record: PulledRecord) -> io::Result<()> {
         record.last_updated_time = apimachinery::time::now_rfc3339();
         let id = record.image_ref.clone();
         write(&self.pulled, &id, "ImagePulledRecord", record)
@@ -154,15 +162,15 @@ impl Records {
 }
 
 impl Pull<'_> {
-    /// The image has come; `secret` opened its registry, if it was not open.
+    /// Records a successful pull and the secret it used, if any.
     pub fn done(mut self, id: &str, secret: Option<&Secret>) {
-        let _turn = self.records.pulls.lock();
-        let known = read::<Record>(&self.records.pulled, id).ok().flatten().filter(|r| r.image_ref == id);
-        let mut record = known.unwrap_or_else(|| Record { image_ref: id.to_owned(), ..Record::default() });
+        let _guard = self.records.pulls.lock();
+        let known = read::<PulledRecord>(&self.records.pulled, id).ok().flatten().filter(|r| r.image_ref == id);
+        let mut record = known.unwrap_or_else(|| PulledRecord { image_ref: id.to_owned(), ..PulledRecord::default() });
         if record.note(&self.image, secret)
-            && let Err(error) = self.records.keep(record)
+            && let Err(error) = self.records.save(record)
         {
-            tracing::error!(image = self.image, %error, "record of a pulled image not written");
+            tracing::error!(image = self.image, %error, "failed to write the image pull record");
             self.unrecorded = true;
         }
     }
@@ -180,49 +188,49 @@ impl Drop for Pull<'_> {
         if !self.unrecorded
             && let Err(error) = remove(&self.records.pulling, &self.image)
         {
-            tracing::warn!(image = self.image, %error, "note of a pull not removed");
+            tracing::warn!(image = self.image, %error, "failed to remove the image pull intent");
         }
     }
 }
 
-/// The name with the tag that it means.
+/// Appends `:latest` if there is no tag or digest.
 fn tagged(image: &str) -> String {
     let last = image.rsplit('/').next().unwrap_or_default();
     if last.contains([':', '@']) { image.to_owned() } else { format!("{image}:latest") }
 }
 
-fn file(folder: &Path, key: &str) -> PathBuf {
+fn file(dir: &Path, key: &str) -> PathBuf {
     let digest = sha2::Sha256::digest(key);
-    folder.join(digest.iter().fold(PREFIX.to_owned(), |name, byte| format!("{name}{byte:02x}")))
+    dir.join(format!("{PREFIX}{digest:x}"))
 }
 
-fn read<T: DeserializeOwned>(folder: &Path, key: &str) -> io::Result<Option<T>> {
-    match fs::read(file(folder, key)) {
+fn read<T: DeserializeOwned>(dir: &Path, key: &str) -> io::Result<Option<T>> {
+    match fs::read(file(dir, key)) {
         Ok(text) => Ok(Some(serde_json::from_slice::<Object<T>>(&text)?.content)),
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
         Err(error) => Err(error),
     }
 }
 
-fn list<T: DeserializeOwned>(folder: &Path) -> Vec<T> {
-    let entries = fs::read_dir(folder).into_iter().flatten().flatten().map(|e| e.path());
+fn list<T: DeserializeOwned>(dir: &Path) -> Vec<T> {
+    let entries = fs::read_dir(dir).into_iter().flatten().flatten().map(|e| e.path());
     let whole = entries.filter(|path| path.extension().is_none());
     whole.filter_map(|path| Some(serde_json::from_slice::<Object<T>>(&fs::read(path).ok()?).ok()?.content)).collect()
 }
 
-/// The file appears whole or not at all.
-fn write(folder: &Path, key: &str, kind: &str, content: impl Serialize) -> io::Result<()> {
-    fs::DirBuilder::new().recursive(true).mode(0o700).create(folder)?;
-    let path = file(folder, key);
-    let fresh = PathBuf::from(format!("{}{HALF_WRITTEN}", path.display()));
+/// Writes the file atomically.
+fn write(dir: &Path, key: &str, kind: &str, content: impl Serialize) -> io::Result<()> {
+    fs::DirBuilder::new().recursive(true).mode(0o700).create(dir)?;
+    let path = file(dir, key);
+    let fresh = PathBuf::from(format!("{}{TEMP_SUFFIX}", path.display()));
     let object = Object { kind: kind.to_owned(), api_version: "kubelet.config.k8s.io/v1beta1".to_owned(), content };
     let mut out = fs::OpenOptions::new().write(true).create(true).truncate(true).mode(0o600).open(&fresh)?;
     out.write_all(&serde_json::to_vec(&object)?)?;
     fs::rename(fresh, path)
 }
 
-fn remove(folder: &Path, key: &str) -> io::Result<()> {
-    match fs::remove_file(file(folder, key)) {
+fn remove(dir: &Path, key: &str) -> io::Result<()> {
+    match fs::remove_file(file(dir, key)) {
         Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
         _ => Ok(()),
     }
@@ -232,10 +240,10 @@ fn remove(folder: &Path, key: &str) -> io::Result<()> {
 mod tests {
     use super::*;
 
-    fn records(name: &str) -> (PathBuf, Records) {
+    fn records(name: &str) -> (PathBuf, PullRecords) {
         let root = std::env::temp_dir().join(format!("kubelet-records-{name}-{}", std::process::id()));
         let _ = fs::remove_dir_all(&root);
-        (root.clone(), Records::new(&root, Policy::Pulled))
+        (root.clone(), PullRecords::new(&root, VerificationPolicy::Pulled))
     }
 
     fn secret(name: &str) -> Secret {
@@ -243,7 +251,7 @@ mod tests {
     }
 
     #[test]
-    fn a_pulled_image_is_for_those_who_may_pull_it() {
+    fn a_pulled_image_requires_its_credentials() {
         let (root, records) = records("use");
         let (own, other) = ([secret("own")], [secret("other")]);
         assert!(records.may_use("host.io/a", "id", &[]), "the machine brought it");
@@ -254,14 +262,14 @@ mod tests {
         drop(second);
         assert_eq!(list::<Intent>(&records.pulling).len(), 0);
         assert!(records.may_use("host.io/a:v1", "id", &own) && !records.may_use("host.io/a:v1", "id", &other));
-        let again = Records::new(&root, Policy::Pulled);
+        let again = PullRecords::new(&root, VerificationPolicy::Pulled);
         assert!(again.may_use("host.io/a", "id", &own) && !again.may_use("host.io/a", "id", &[]), "after a restart");
         records.begin("host.io/a").unwrap().done("id", None);
         assert!(records.may_use("host.io/a", "id", &[]), "the registry is open");
         records.prune(&BTreeSet::new(), jiff::Timestamp::UNIX_EPOCH);
-        assert_eq!(list::<Record>(&records.pulled).len(), 1, "younger than the look at the images");
+        assert_eq!(list::<PulledRecord>(&records.pulled).len(), 1, "younger than the look at the images");
         records.prune(&BTreeSet::new(), jiff::Timestamp::MAX);
-        assert_eq!(list::<Record>(&records.pulled).len(), 0);
+        assert_eq!(list::<PulledRecord>(&records.pulled).len(), 0);
         fs::remove_dir_all(root).unwrap();
     }
 

@@ -1,4 +1,4 @@
-//! The node's lease: a small object that is renewed often, so that the large one need not be.
+//! The node Lease: a cheap heartbeat that avoids frequent Node updates.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -13,21 +13,21 @@ use crate::shared::Shared;
 
 const NAMESPACE: &str = "kube-node-lease";
 const PERIOD: Duration = Duration::from_secs(10);
-/// As upstream's lease controller.
+/// Matches upstream's lease controller.
 const RETRY: Backoff = Backoff::new(Duration::from_millis(100), Duration::from_secs(7));
 
-/// Renews until the end.
+/// Renews the Lease until shutdown.
 pub async fn renew(shared: Arc<Shared>, shutdown: Shutdown) {
     let (mut held, mut retry): (Option<Value>, _) = (None, RETRY);
     loop {
-        let pause = match once(&shared, held.take()).await {
+        let pause = match renew_once(&shared, held.take()).await {
             Ok(lease) => {
                 held = Some(lease);
                 retry.reset();
                 jitter(PERIOD, JITTER)
             }
             Err(error) => {
-                tracing::debug!(%error, "lease not renewed");
+                tracing::debug!(%error, "failed to renew the node lease");
                 retry.next_delay()
             }
         };
@@ -38,7 +38,7 @@ pub async fn renew(shared: Arc<Shared>, shutdown: Shutdown) {
     }
 }
 
-async fn once(shared: &Shared, held: Option<Value>) -> Result<Value, client::Error> {
+async fn renew_once(shared: &Shared, held: Option<Value>) -> Result<Value, client::Error> {
     let name = &shared.node_name;
     let api = &shared.client;
     let found = match held {
@@ -57,7 +57,7 @@ async fn once(shared: &Shared, held: Option<Value>) -> Result<Value, client::Err
         lease["spec"]["leaseDurationSeconds"] = seconds.into();
         return api.update(resource::LEASES, Some(NAMESPACE), name, &lease).await;
     }
-    // Owned by the node, so that it goes with it.
+    // The owner reference has the Lease garbage-collected with the Node.
     let node = api.get(resource::NODES, None, name).await?;
     let owner = json!([{"apiVersion": "v1", "kind": "Node", "name": name, "uid": node["metadata"]["uid"]}]);
     let lease = json!({

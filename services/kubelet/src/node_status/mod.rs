@@ -1,6 +1,6 @@
-//! The node's own object: registered once, its status kept true, its lease renewed.
+//! Registers the Node, keeps its status up to date and renews its Lease.
 //!
-//! [`machine`] reads the hardware's facts, [`object`] computes the Node (pure), this file sends it.
+//! [`object`] computes the Node (pure) and this module sends it.
 
 mod lease;
 pub mod object;
@@ -18,14 +18,15 @@ use tokio::time::Instant;
 use crate::config::Flags;
 use crate::shared::Shared;
 pub use lease::renew;
+use object::ReadinessError;
 
-/// While the node is not ready, the runtime is asked this often: power-on to Ready is what users wait for.
-const EAGER: Duration = Duration::from_millis(250);
-const CALM: Duration = Duration::from_secs(10);
-/// The part of a period that is random at most, as upstream's kubelet has it: nodes that started together drift apart.
+/// Poll interval while the node is not ready; short to minimize the time from boot to Ready.
+const NOT_READY_INTERVAL: Duration = Duration::from_millis(250);
+const MAX_RETRY_DELAY: Duration = Duration::from_secs(10);
+/// Upstream's jitter factor, which desynchronizes nodes that started together.
 const JITTER: f64 = 0.04;
 
-/// Keeps the Node object current until the end.
+/// Updates the node status until shutdown.
 pub async fn run(shared: Arc<Shared>, flags: Flags, network: watch::Sender<bool>, shutdown: Shutdown) {
     shared.node_event(false, "Starting", "Starting kubelet.");
     if shared.cgroups.is_some() && shared.config.enforce_node_allocatable.iter().any(|what| what == "pods") {
@@ -34,15 +35,19 @@ pub async fn run(shared: Arc<Shared>, flags: Flags, network: watch::Sender<bool>
     let mut pressure = shared.pressure.clone();
     let mut devices = shared.allocation.devices.changes();
     let mut node = Reporter { shared, flags, network, registered: false, cordoned: false, sent: None };
-    let mut failures = Backoff::new(EAGER, CALM);
+    let mut failures = Backoff::new(NOT_READY_INTERVAL, MAX_RETRY_DELAY);
     loop {
-        let pause = match node.round().await {
+        let pause = match node.sync().await {
             Ok(ready) => {
                 failures.reset();
-                if ready { jitter(node.shared.config.node_status_update_frequency.0, JITTER) } else { EAGER }
+                if ready {
+                    jitter(node.shared.config.node_status_update_frequency.0, JITTER)
+                } else {
+                    NOT_READY_INTERVAL
+                }
             }
             Err(error) => {
-                tracing::warn!(%error, "node status not sent");
+                tracing::warn!(%error, "failed to update the node status");
                 failures.next_delay()
             }
         };
@@ -60,35 +65,35 @@ struct Reporter {
     flags: Flags,
     network: watch::Sender<bool>,
     registered: bool,
-    /// Whether the node was unschedulable when that was told last.
+    /// The last `spec.unschedulable` value reported in an event.
     cordoned: bool,
     sent: Option<(Instant, Value)>,
 }
 
 impl Reporter {
-    /// Looks, and sends what changed; says whether the node is ready.
-    async fn round(&mut self) -> Result<bool, client::Error> {
-        let facts = self.facts().await;
-        let network = facts.network.is_ok();
+    /// Syncs the node status once. Returns true if the node is ready.
+    async fn sync(&mut self) -> Result<bool, client::Error> {
+        let snapshot = self.snapshot().await;
+        let network = snapshot.network.is_ok();
         self.network.send_if_modified(|old| std::mem::replace(old, network) != network);
-        let ready = facts.runtime.is_ok() && network;
+        let ready = snapshot.runtime.is_ok() && network;
         if !self.registered {
-            self.register(&facts).await?;
-            self.shared.csi.announce().await?;
+            self.register(&snapshot).await?;
+            self.shared.csi.ensure_csi_node().await?;
             self.registered = true;
         }
-        let mut wanted = object::status(&facts);
+        let mut desired = object::status(&snapshot);
         if let Some(node) = self.shared.node.get("", &self.shared.node_name) {
-            object::adopt(&mut wanted, &node["status"]);
+            object::merge_extended_resources(&mut desired, &node["status"]);
             let cordoned = node["spec"]["unschedulable"] == true;
             if std::mem::replace(&mut self.cordoned, cordoned) != cordoned {
-                self.tell(if cordoned { "NodeNotSchedulable" } else { "NodeSchedulable" });
+                self.record_event(if cordoned { "NodeNotSchedulable" } else { "NodeSchedulable" });
             }
         }
-        // An unchanged status is sent now and then, so that its heartbeat times stay believable.
+        // Resend an unchanged status periodically to refresh its heartbeat times.
         let heartbeat = self.shared.config.node_status_report_frequency.0;
         let due = match &self.sent {
-            Some((at, old)) => at.elapsed() >= heartbeat || object::differs(old, &wanted),
+            Some((at, old)) => at.elapsed() >= heartbeat || object::differs(old, &desired),
             None => true,
         };
         if !due {
@@ -102,26 +107,26 @@ impl Reporter {
             }
             other => other?,
         };
-        object::keep_transitions(&mut wanted, &current["status"]);
-        self.tell_changes(&current["status"], &wanted);
-        let mut body = json!({"status": wanted});
+        object::keep_transitions(&mut desired, &current["status"]);
+        self.record_transitions(&current["status"], &desired);
+        let mut body = json!({"status": desired});
         if body["status"].get("volumesInUse").is_none() {
-            // What is only left out stays as it is.
+            // A patch leaves omitted fields unchanged, so clear it explicitly.
             body["status"]["volumesInUse"] = Value::Null;
         }
         self.shared.client.patch(resource::NODES, None, name, Some("status"), &Patch::Strategic(body)).await?;
-        self.sent = Some((Instant::now(), wanted));
+        self.sent = Some((Instant::now(), desired));
         Ok(ready)
     }
 
-    fn tell(&self, reason: &str) {
+    fn record_event(&self, reason: &str) {
         let message = format!("Node {} status is now: {reason}", self.shared.node_name);
         self.shared.node_event(false, reason, message);
     }
 
-    fn tell_changes(&self, old: &Value, new: &Value) {
+    fn record_transitions(&self, old: &Value, new: &Value) {
         for reason in object::transitions(old, new) {
-            self.tell(reason);
+            self.record_event(reason);
         }
         let boot = |status: &Value| status["nodeInfo"]["bootID"].as_str().unwrap_or_default().to_owned();
         let (before, now) = (boot(old), boot(new));
@@ -131,30 +136,34 @@ impl Reporter {
         }
     }
 
-    async fn facts(&self) -> object::Facts {
+    async fn snapshot(&self) -> object::NodeSnapshot {
         let cri = &self.shared.cri;
-        let answer = cri.status().await;
-        let find = |kind: &str| -> Result<(), String> {
-            let conditions = match &answer {
-                Err(error) => return Err(format!("container runtime is down: {error}")),
-                Ok(answer) => answer.status.as_ref().map(|s| s.conditions.as_slice()).unwrap_or_default(),
+        let response = cri.status().await;
+        let find = |kind: &str| -> Result<(), ReadinessError> {
+            let conditions = match &response {
+                Err(error) => return Err(ReadinessError::Down(error.clone())),
+                Ok(response) => response.status.as_ref().map(|s| s.conditions.as_slice()).unwrap_or_default(),
             };
             match conditions.iter().find(|c| c.r#type == kind) {
                 Some(c) if c.status => Ok(()),
-                Some(c) => Err(format!("container runtime {}: {} {}", kind.to_lowercase(), c.reason, c.message)),
-                None => Err(format!("container runtime does not report {kind}")),
+                Some(c) => Err(ReadinessError::NotReady {
+                    condition: kind.to_lowercase(),
+                    reason: c.reason.clone(),
+                    message: c.message.clone(),
+                }),
+                None => Err(ReadinessError::NotReported { condition: kind.to_owned() }),
             }
         };
         let (runtime, network) = (find("RuntimeReady"), find("NetworkReady"));
         let images = if runtime.is_ok() { cri.images().await.unwrap_or_default() } else { Vec::new() };
-        let answer = answer.unwrap_or_default();
-        self.shared.handlers.lock().clone_from(&answer.runtime_handlers);
+        let response = response.unwrap_or_default();
+        self.shared.handlers.lock().clone_from(&response.runtime_handlers);
         let config = &self.shared.config;
         let pressure = *self.shared.pressure.borrow();
         let (mut capacity, mut allocatable) = self.shared.allocation.devices.amounts();
         capacity.append(&mut self.shared.machine.capacity(config));
         allocatable.append(&mut self.shared.machine.allocatable(config));
-        object::Facts {
+        object::NodeSnapshot {
             now: apimachinery::time::now_rfc3339(),
             name: self.shared.node_name.clone(),
             ips: self.shared.host_ips.clone(),
@@ -166,8 +175,8 @@ impl Reporter {
             shutting_down: self.shared.shutting_down.load(std::sync::atomic::Ordering::Relaxed),
             port: config.port,
             runtime_version: cri.version().await.unwrap_or_default(),
-            handlers: answer.runtime_handlers,
-            groups_policy: answer.features.map(|f| f.supplemental_groups_policy),
+            handlers: response.runtime_handlers,
+            groups_policy: response.features.map(|f| f.supplemental_groups_policy),
             images_max: usize::try_from(config.node_status_max_images).ok(),
             images: images
                 .into_iter()
@@ -178,10 +187,10 @@ impl Reporter {
         }
     }
 
-    /// Creates the Node, or gives an existing one the labels that a kubelet keeps.
-    async fn register(&self, facts: &object::Facts) -> Result<(), client::Error> {
+    /// Creates the Node, or reconciles the kubelet's labels on an existing one.
+    async fn register(&self, snapshot: &object::NodeSnapshot) -> Result<(), client::Error> {
         let config = &self.shared.config;
-        let mut node = object::node(facts, &self.flags.node_labels, &self.flags.register_with_taints);
+        let mut node = object::node(snapshot, &self.flags.node_labels, &self.flags.register_with_taints);
         if !config.register_with_taints.is_empty() {
             let flags = node["spec"]["taints"].as_array().cloned().unwrap_or_default();
             let all: Vec<Value> = flags.into_iter().chain(config.register_with_taints.iter().cloned()).collect();
@@ -191,23 +200,23 @@ impl Reporter {
             node["spec"]["providerID"] = config.provider_id.as_str().into();
         }
         if !config.register_node {
-            self.shared.client.get(resource::NODES, None, &facts.name).await?;
+            self.shared.client.get(resource::NODES, None, &snapshot.name).await?;
             return Ok(());
         }
         match self.shared.client.create(resource::NODES, None, &node).await {
             Ok(_) => {
-                tracing::info!(node = %facts.name, "registered");
-                self.tell_changes(&Value::Null, &node["status"]);
+                tracing::info!(node = %snapshot.name, "node registered");
+                self.record_transitions(&Value::Null, &node["status"]);
                 Ok(())
             }
             Err(error) if error.is_already_exists() => {
-                // A kubelet that starts says what it finds, as upstream's does; whether it became ready is seen later.
+                // Like upstream, record the initial conditions at startup. NodeReady follows with a status update.
                 for reason in object::transitions(&Value::Null, &node["status"]).iter().filter(|r| **r != "NodeReady") {
-                    self.tell(reason);
+                    self.record_event(reason);
                 }
                 let labels = json!({"metadata": {"labels": node["metadata"]["labels"]}});
                 let patched =
-                    self.shared.client.patch(resource::NODES, None, &facts.name, None, &Patch::Merge(labels)).await;
+                    self.shared.client.patch(resource::NODES, None, &snapshot.name, None, &Patch::Merge(labels)).await;
                 patched.map(drop)
             }
             Err(error) => Err(error),

@@ -1,72 +1,71 @@
-//! The Node object. Pure.
+//! Builds the Node object and its status. Pure.
 
 use cri_api::v1;
 use serde_json::{Value, json};
 
-use crate::machine_info::{Machine, Pressure, architecture, own_labels};
+use crate::machine_info::{MachineInfo, Pressure, architecture, node_labels};
 use crate::pod::Map as Amounts;
+use crate::runtime;
 
-/// The Kubernetes release whose kubelet this one stands in for.
+/// The Kubernetes version that this kubelet reports.
 pub const VERSION: &str = "v1.35.0";
 const MAX_NAMES: usize = 5;
 
-/// An image on the node.
+/// The reason that a condition of the container runtime does not hold.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum ReadinessError {
+    #[error("container runtime is down: {0}")]
+    Down(#[source] runtime::Error),
+    #[error("container runtime {condition}: {reason} {message}")]
+    NotReady { condition: String, reason: String, message: String },
+    #[error("container runtime does not report {condition}")]
+    NotReported { condition: String },
+}
+
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Image {
     /// By digest and by tag.
     pub names: Vec<String>,
-    /// Bytes.
+    /// Size on disk in bytes.
     pub size: u64,
 }
 
-/// What the object is made from.
 #[derive(Clone, Debug)]
-pub struct Facts {
-    /// RFC 3339.
+pub struct NodeSnapshot {
+    /// Timestamp in RFC 3339 format.
     pub now: String,
-    /// The node's name.
     pub name: String,
-    /// Its addresses.
     pub ips: Vec<String>,
-    /// The machine.
-    pub machine: Machine,
-    /// What it has.
+    pub machine: MachineInfo,
     pub capacity: Amounts,
-    /// What pods may use of it.
     pub allocatable: Amounts,
-    /// What runs short.
     pub pressure: Pressure,
-    /// Attachable volumes that pods have.
     pub volumes_in_use: std::collections::BTreeSet<String>,
-    /// Whether the machine is being switched off.
     pub shutting_down: bool,
-    /// The kubelet's port.
     pub port: u16,
-    /// `containerd://1.7.24`.
+    /// Formatted like `containerd://1.7.24` by the CRI client.
     pub runtime_version: String,
-    /// What the runtime's handlers can.
     pub handlers: Vec<v1::RuntimeHandler>,
-    /// Whether the runtime keeps `supplementalGroupsPolicy`, if it says.
+    /// Runtime support for `supplementalGroupsPolicy`, if reported.
     pub groups_policy: Option<bool>,
-    /// How many images the status names at most; no number means all.
+    /// `nodeStatusMaxImages`; `None` means unlimited.
     pub images_max: Option<usize>,
-    /// Images.
     pub images: Vec<Image>,
-    /// Whether containers can run, or why not.
-    pub runtime: Result<(), String>,
-    /// Whether pods can get a network, or why not.
-    pub network: Result<(), String>,
+    /// The runtime's `RuntimeReady` condition.
+    pub runtime: Result<(), ReadinessError>,
+    /// The runtime's `NetworkReady` condition.
+    pub network: Result<(), ReadinessError>,
 }
 
-/// The object as it is registered.
-pub fn node(facts: &Facts, labels: &[String], taints: &[String]) -> Value {
-    let all = own_labels(&facts.name, labels);
+/// Builds the Node for registration.
+pub fn node(snapshot: &NodeSnapshot, labels: &[String], taints: &[String]) -> Value {
+    let all = node_labels(&snapshot.name, labels);
     let taints: Vec<Value> = taints.iter().filter_map(|t| taint(t)).collect();
     let mut node = json!({
         "apiVersion": "v1", "kind": "Node",
-        "metadata": {"name": facts.name, "labels": all},
+        "metadata": {"name": snapshot.name, "labels": all},
         "spec": {},
-        "status": status(facts),
+        "status": status(snapshot),
     });
     if !taints.is_empty() {
         node["spec"]["taints"] = taints.into();
@@ -74,7 +73,7 @@ pub fn node(facts: &Facts, labels: &[String], taints: &[String]) -> Value {
     node
 }
 
-/// `key=value:effect`.
+/// Parses a taint in `key=value:effect` form.
 fn taint(text: &str) -> Option<Value> {
     let (pair, effect) = text.rsplit_once(':')?;
     let (key, value) = pair.split_once('=').unwrap_or((pair, ""));
@@ -85,25 +84,25 @@ fn taint(text: &str) -> Option<Value> {
     Some(taint)
 }
 
-/// The status.
-pub fn status(facts: &Facts) -> Value {
-    let machine = &facts.machine;
-    let mut addresses: Vec<Value> = facts.ips.iter().map(|ip| json!({"type": "InternalIP", "address": ip})).collect();
-    addresses.push(json!({"type": "Hostname", "address": facts.name}));
+pub fn status(snapshot: &NodeSnapshot) -> Value {
+    let machine = &snapshot.machine;
+    let mut addresses: Vec<Value> =
+        snapshot.ips.iter().map(|ip| json!({"type": "InternalIP", "address": ip})).collect();
+    addresses.push(json!({"type": "Hostname", "address": snapshot.name}));
     let mut status = json!({
         "addresses": addresses,
-        "allocatable": facts.allocatable,
-        "capacity": facts.capacity,
-        "conditions": conditions(facts),
-        "daemonEndpoints": {"kubeletEndpoint": {"Port": facts.port}},
-        "images": images(&facts.images, facts.images_max),
+        "allocatable": snapshot.allocatable,
+        "capacity": snapshot.capacity,
+        "conditions": conditions(snapshot),
+        "daemonEndpoints": {"kubeletEndpoint": {"Port": snapshot.port}},
+        "images": images(&snapshot.images, snapshot.images_max),
         "nodeInfo": {
             "machineID": machine.machine_id,
             "systemUUID": machine.system_uuid,
             "bootID": machine.boot_id,
             "kernelVersion": machine.kernel,
             "osImage": machine.os_image,
-            "containerRuntimeVersion": facts.runtime_version,
+            "containerRuntimeVersion": snapshot.runtime_version,
             "kubeletVersion": VERSION,
             "kubeProxyVersion": "",
             "operatingSystem": "linux",
@@ -113,13 +112,13 @@ pub fn status(facts: &Facts) -> Value {
     if machine.swap > 0 {
         status["nodeInfo"]["swap"] = json!({"capacity": i64::try_from(machine.swap).unwrap_or(i64::MAX)});
     }
-    if !facts.volumes_in_use.is_empty() {
-        status["volumesInUse"] = json!(facts.volumes_in_use);
+    if !snapshot.volumes_in_use.is_empty() {
+        status["volumesInUse"] = json!(snapshot.volumes_in_use);
     }
-    if !facts.handlers.is_empty() {
-        status["runtimeHandlers"] = facts.handlers.iter().map(handler).collect();
+    if !snapshot.handlers.is_empty() {
+        status["runtimeHandlers"] = snapshot.handlers.iter().map(handler).collect();
     }
-    if let Some(policy) = facts.groups_policy {
+    if let Some(policy) = snapshot.groups_policy {
         status["features"] = json!({"supplementalGroupsPolicy": policy});
     }
     status
@@ -134,7 +133,7 @@ fn handler(handler: &v1::RuntimeHandler) -> Value {
     }})
 }
 
-/// The largest come first.
+/// Lists the images, largest first.
 fn images(images: &[Image], most: Option<usize>) -> Value {
     let mut sorted: Vec<&Image> = images.iter().filter(|i| !i.names.is_empty()).collect();
     sorted.sort_by(|a, b| b.size.cmp(&a.size).then_with(|| a.names.cmp(&b.names)));
@@ -145,14 +144,14 @@ fn images(images: &[Image], most: Option<usize>) -> Value {
         .collect()
 }
 
-fn conditions(facts: &Facts) -> Value {
+fn conditions(snapshot: &NodeSnapshot) -> Value {
     let condition = |kind: &str, status: bool, reason: &str, message: &str| {
         json!({
             "type": kind, "status": if status { "True" } else { "False" }, "reason": reason, "message": message,
-            "lastHeartbeatTime": facts.now, "lastTransitionTime": facts.now,
+            "lastHeartbeatTime": snapshot.now, "lastTransitionTime": snapshot.now,
         })
     };
-    let pressure = facts.pressure;
+    let pressure = snapshot.pressure;
     let memory = match pressure.memory {
         true => condition(
             "MemoryPressure",
@@ -172,10 +171,13 @@ fn conditions(facts: &Facts) -> Value {
         true => condition("PIDPressure", true, "KubeletHasInsufficientPID", "kubelet has insufficient PID available"),
         false => condition("PIDPressure", false, "KubeletHasSufficientPID", "kubelet has sufficient PID available"),
     };
-    let mut problems: Vec<&str> =
-        [&facts.runtime, &facts.network].iter().filter_map(|r| r.as_ref().err()).map(String::as_str).collect();
-    if facts.shutting_down {
-        problems.push("node is shutting down");
+    let mut problems: Vec<String> = [&snapshot.runtime, &snapshot.network]
+        .iter()
+        .filter_map(|r| r.as_ref().err())
+        .map(ToString::to_string)
+        .collect();
+    if snapshot.shutting_down {
+        problems.push("node is shutting down".to_owned());
     }
     let ready = if problems.is_empty() {
         condition("Ready", true, "KubeletReady", "kubelet is posting ready status")
@@ -185,17 +187,17 @@ fn conditions(facts: &Facts) -> Value {
     json!([memory, disk, pid, ready])
 }
 
-/// Extended resources that others wrote into the Node's capacity: pods may use all of them, and none that was taken back.
-pub fn adopt(wanted: &mut Value, current: &Value) {
+/// Mirrors extended resources that others added to or removed from capacity into allocatable.
+pub fn merge_extended_resources(desired: &mut Value, current: &Value) {
     let amounts = |status: &Value, field: &str| status[field].as_object().cloned().unwrap_or_default();
-    let (own, given) = (amounts(wanted, "capacity"), amounts(current, "capacity"));
+    let (own, given) = (amounts(desired, "capacity"), amounts(current, "capacity"));
     let gone = amounts(current, "allocatable").into_iter().map(|(name, _)| (name, Value::Null));
     for (name, amount) in gone.chain(given).filter(|(name, _)| !own.contains_key(name)) {
-        wanted["allocatable"][name] = amount;
+        desired["allocatable"][name] = amount;
     }
 }
 
-/// Condition, and the reasons of the events when it becomes true and false.
+/// Condition type, with the event reasons for turning true and false.
 const TRANSITIONS: [(&str, &str, &str); 4] = [
     ("MemoryPressure", "NodeHasInsufficientMemory", "NodeHasSufficientMemory"),
     ("DiskPressure", "NodeHasDiskPressure", "NodeHasNoDiskPressure"),
@@ -203,27 +205,26 @@ const TRANSITIONS: [(&str, &str, &str); 4] = [
     ("Ready", "NodeReady", "NodeNotReady"),
 ];
 
-/// The reasons of the events that tell how one status became another. A new node's first conditions are news as well, unless
-/// it is not ready yet.
+/// Returns the event reasons for changed conditions. A new node's initial conditions count as changes, except NotReady.
 pub fn transitions(old: &Value, new: &Value) -> Vec<&'static str> {
     let find = |status: &Value, kind: &str| {
         let mut conditions = status["conditions"].as_array().into_iter().flatten();
         conditions.find(|c| c["type"] == kind).and_then(|c| c["status"].as_str()).map(str::to_owned)
     };
-    let news = TRANSITIONS.into_iter().filter_map(|(kind, when_true, when_false)| {
+    let changes = TRANSITIONS.into_iter().filter_map(|(kind, when_true, when_false)| {
         let (before, now) = (find(old, kind), find(new, kind)?);
         let reason = if now == "True" { when_true } else { when_false };
         (before.as_ref() != Some(&now) && (before.is_some() || reason != "NodeNotReady")).then_some(reason)
     });
-    news.collect()
+    changes.collect()
 }
 
-/// Whether two statuses differ in more than their times.
+/// Compares two statuses, ignoring condition timestamps.
 pub fn differs(a: &Value, b: &Value) -> bool {
-    timeless(a) != timeless(b)
+    without_timestamps(a) != without_timestamps(b)
 }
 
-fn timeless(status: &Value) -> Value {
+fn without_timestamps(status: &Value) -> Value {
     let mut copy = status.clone();
     for condition in copy["conditions"].as_array_mut().into_iter().flatten() {
         if let Some(fields) = condition.as_object_mut() {
@@ -234,10 +235,10 @@ fn timeless(status: &Value) -> Value {
     copy
 }
 
-/// Keeps the transition times of conditions whose status stays.
-pub fn keep_transitions(wanted: &mut Value, current: &Value) {
+/// Preserves `lastTransitionTime` for unchanged conditions.
+pub fn keep_transitions(desired: &mut Value, current: &Value) {
     let old: Vec<Value> = current["conditions"].as_array().cloned().unwrap_or_default();
-    for condition in wanted["conditions"].as_array_mut().into_iter().flatten() {
+    for condition in desired["conditions"].as_array_mut().into_iter().flatten() {
         let same = old.iter().find(|o| o["type"] == condition["type"] && o["status"] == condition["status"]);
         if let Some(since) = same.and_then(|o| o["lastTransitionTime"].as_str()) {
             condition["lastTransitionTime"] = since.into();
@@ -249,12 +250,12 @@ pub fn keep_transitions(wanted: &mut Value, current: &Value) {
 mod tests {
     use super::*;
 
-    fn facts() -> Facts {
-        Facts {
+    fn snapshot() -> NodeSnapshot {
+        NodeSnapshot {
             now: "2026-01-01T00:00:00Z".into(),
             name: "n".into(),
             ips: vec!["192.0.2.1".into()],
-            machine: Machine { cpus: 2, memory: 1 << 30, disk: 1 << 30, ..Machine::default() },
+            machine: MachineInfo { cpus: 2, memory: 1 << 30, disk: 1 << 30, ..MachineInfo::default() },
             pressure: Pressure::default(),
             capacity: Amounts::from([("cpu".into(), "2".into())]),
             allocatable: Amounts::from([("cpu".into(), "1".into())]),
@@ -273,7 +274,7 @@ mod tests {
 
     #[test]
     fn a_node_has_its_labels_addresses_and_largest_images_first() {
-        let node = node(&facts(), &["role=x".into()], &["a=b:NoSchedule".into()]);
+        let node = node(&snapshot(), &["role=x".into()], &["a=b:NoSchedule".into()]);
         assert_eq!(node["metadata"]["labels"]["kubernetes.io/hostname"], "n");
         assert_eq!(node["metadata"]["labels"]["role"], "x");
         assert_eq!(node["spec"]["taints"], json!([{"key": "a", "value": "b", "effect": "NoSchedule"}]));
@@ -290,15 +291,18 @@ mod tests {
 
     #[test]
     fn ready_needs_runtime_and_network() {
-        let mut facts = facts();
-        facts.network = Err("no network".into());
-        let status = status(&facts);
+        let mut snapshot = snapshot();
+        snapshot.network = Err(ReadinessError::NotReported { condition: "NetworkReady".into() });
+        let status = status(&snapshot);
         let ready = &status["conditions"][3];
-        assert_eq!((&ready["status"], &ready["message"]), (&json!("False"), &json!("[no network]")));
+        assert_eq!(
+            (&ready["status"], &ready["message"]),
+            (&json!("False"), &json!("[container runtime does not report NetworkReady]"))
+        );
     }
 
     #[test]
-    fn what_others_give_a_node_can_be_used_until_they_take_it_back() {
+    fn extended_resources_are_mirrored_into_allocatable() {
         for (current, expected) in [
             (json!({"capacity": {"cpu": "9", "x.y/z": "3"}}), json!({"cpu": "1", "x.y/z": "3"})),
             (
@@ -307,16 +311,16 @@ mod tests {
             ),
             (Value::Null, json!({"cpu": "1"})),
         ] {
-            let mut status = status(&facts());
-            adopt(&mut status, &current);
+            let mut status = status(&snapshot());
+            merge_extended_resources(&mut status, &current);
             assert_eq!(status["allocatable"], expected, "{current}");
         }
     }
 
     #[test]
-    fn every_transition_is_told() {
-        let (well, mut ill) = (status(&facts()), facts());
-        ill.network = Err("no network".into());
+    fn every_transition_has_an_event() {
+        let (well, mut ill) = (status(&snapshot()), snapshot());
+        ill.network = Err(ReadinessError::NotReported { condition: "NetworkReady".into() });
         ill.pressure.disk = true;
         let ill = status(&ill);
         let first = ["NodeHasSufficientMemory", "NodeHasNoDiskPressure", "NodeHasSufficientPID", "NodeReady"];
@@ -329,8 +333,8 @@ mod tests {
 
     #[test]
     fn times_alone_are_no_difference_and_transitions_are_kept() {
-        let old = status(&facts());
-        let mut later = facts();
+        let old = status(&snapshot());
+        let mut later = snapshot();
         later.now = "2026-01-02T00:00:00Z".into();
         let mut new = status(&later);
         assert!(!differs(&old, &new));

@@ -1,7 +1,7 @@
-//! Plugins of the node: programs that put a socket into the registry folder (`plugins_registry` below the root folder) and
-//! say there what they are (pluginregistration v1).
+//! The plugin manager (pluginregistration v1). Plugins announce themselves by creating a socket in `plugins_registry`
+//! under the root directory.
 //!
-//! [`registry`] finds the sockets and speaks with them; who takes plugins of a type in is a [`Handler`] in the [`Table`].
+//! [`registry`] discovers the sockets and passes each plugin to the [`Handler`] for its type.
 
 pub mod registry;
 #[cfg(test)]
@@ -12,30 +12,31 @@ use std::sync::Arc;
 
 use futures_util::future::BoxFuture;
 
-/// What a plugin says about itself.
+/// A plugin's `GetInfo` response.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Plugin {
     /// `CSIPlugin`, `DRAPlugin` or `DevicePlugin`.
     pub kind: String,
-    /// The driver's or the resource's name.
+    /// Driver or resource name.
     pub name: String,
-    /// The socket that it serves.
     pub endpoint: PathBuf,
-    /// Versions of the interface.
     pub versions: Vec<String>,
 }
 
-/// Takes plugins of one type in.
+/// Registers and deregisters plugins of one type.
 pub trait Handler: Send + Sync {
-    /// The type, as plugins say it.
+    /// Returns the plugin type as reported by `GetInfo`.
     fn kind(&self) -> &'static str;
 
-    /// Makes the plugin usable; what is wrong with it is told to it.
-    fn register<'a>(&'a self, plugin: &'a Plugin) -> BoxFuture<'a, Result<(), String>>;
+    /// Validates and activates the plugin. Errors are reported back to it.
+    fn register<'a>(&'a self, plugin: &'a Plugin) -> BoxFuture<'a, Result<(), HandlerError>>;
 
-    /// Its socket is gone. Also called when a registration did not come to its end.
+    /// Called when the socket is removed, even if registration never completed.
     fn deregister<'a>(&'a self, plugin: &'a Plugin) -> BoxFuture<'a, ()>;
 }
 
-/// Who takes in what: one entry for each type.
-pub type Table = Arc<Vec<Arc<dyn Handler>>>;
+/// A handler's reason to reject a plugin. Boxed because each plugin type has its own error type.
+pub type HandlerError = Box<dyn std::error::Error + Send + Sync>;
+
+/// One handler per plugin type.
+pub type Handlers = Arc<Vec<Arc<dyn Handler>>>;

@@ -1,4 +1,4 @@
-//! The registry folder: inotify(7) tells when it changes, then it is read anew, and each socket in it has a task.
+//! Watches the plugin directory with inotify(7), rescans it on every change and runs one task per socket.
 
 use std::collections::BTreeMap;
 use std::os::fd::OwnedFd;
@@ -16,39 +16,49 @@ use tokio::io::unix::AsyncFd;
 use tokio::sync::oneshot;
 use tokio::task::JoinHandle;
 
-use super::{Handler, Plugin, Table};
-use crate::runtime::text;
+use super::{Handler, HandlerError, Handlers, Plugin};
+use crate::path_error::PathError;
+use crate::runtime;
 
-/// A plugin that does not answer by then is asked again later.
-const ANSWER: Duration = Duration::from_secs(10);
-/// The pauses between attempts to register.
+/// Timeout for registration calls.
+const RPC_TIMEOUT: Duration = Duration::from_secs(10);
+/// Initial and maximum retry delay.
 const RETRY: (Duration, Duration) = (Duration::from_millis(100), Duration::from_secs(30));
-/// Folders in folders are looked into this deep.
+/// Maximum directory depth to scan.
 const DEPTH: usize = 4;
 
-/// A socket and which one of those that were there under its name: inode and time of its making.
+/// A failed attempt to register a plugin.
+#[derive(Debug, thiserror::Error)]
+pub enum RegistrationError {
+    #[error("failed to get plugin info: no answer")]
+    InfoTimeout,
+    #[error("failed to get plugin info: {0}")]
+    Info(#[source] runtime::Error),
+    #[error("no handler registered for plugin type: {kind} at socket {socket}")]
+    NoHandler { kind: String, socket: PathBuf },
+    #[error(transparent)]
+    Rejected(#[from] HandlerError),
+}
+
+/// Inode and ctime by path, used to detect recreated sockets.
 type Sockets = BTreeMap<PathBuf, (u64, i64, i64)>;
 
-/// A socket's task, which ends after `gone`.
-struct Attended {
+struct SocketTask {
     identity: (u64, i64, i64),
     gone: oneshot::Sender<()>,
     task: JoinHandle<()>,
 }
 
-/// Keeps the plugins of the folder registered until the end.
-///
-/// # Errors
-/// The folder cannot be made or watched.
-pub async fn run(folder: PathBuf, table: Table, shutdown: Shutdown) -> daemon::Outcome {
-    std::fs::create_dir_all(&folder).map_err(|e| format!("{}: {e}", folder.display()))?;
-    let watch = Watch::new().map_err(|e| format!("{}: {e}", folder.display()))?;
-    let mut attended: BTreeMap<PathBuf, Attended> = BTreeMap::new();
+/// Keeps the directory's plugins registered until shutdown.
+pub async fn run(dir: PathBuf, table: Handlers, shutdown: Shutdown) -> daemon::Outcome {
+    std::fs::create_dir_all(&dir).map_err(|e| PathError::new(&dir, e))?;
+    let watch = Watch::new().map_err(|e| PathError::new(&dir, e))?;
+    let mut tasks: BTreeMap<PathBuf, SocketTask> = BTreeMap::new();
     loop {
         let mut found = Sockets::new();
-        watch.scan(&folder, DEPTH, &mut found);
+        watch.scan(&dir, DEPTH, &mut found);
         let mut before: BTreeMap<PathBuf, JoinHandle<()>> = BTreeMap::new();
-        attended = attended
+        tasks = tasks
             .into_iter()
             .filter_map(|(path, one)| {
                 if found.get(&path) == Some(&one.identity) {
@@ -60,10 +70,10 @@ pub async fn run(folder: PathBuf, table: Table, shutdown: Shutdown) -> daemon::O
             })
             .collect();
         for (path, identity) in found {
-            attended.entry(path).or_insert_with_key(|path| {
+            tasks.entry(path).or_insert_with_key(|path| {
                 let (gone, ended) = oneshot::channel();
-                let task = tokio::spawn(attend(path.clone(), Arc::clone(&table), before.remove(path), ended));
-                Attended { identity, gone, task }
+                let task = tokio::spawn(manage_plugin(path.clone(), Arc::clone(&table), before.remove(path), ended));
+                SocketTask { identity, gone, task }
             });
         }
         tokio::select! {
@@ -73,18 +83,23 @@ pub async fn run(folder: PathBuf, table: Table, shutdown: Shutdown) -> daemon::O
     }
 }
 
-/// Registers the plugin behind a socket, and deregisters it when the socket is gone. `before` is the task of the socket
-/// that was there under this name.
-async fn attend(socket: PathBuf, table: Table, before: Option<JoinHandle<()>>, mut gone: oneshot::Receiver<()>) {
+/// Registers a plugin and deregisters it when its socket is removed. First waits for `before`, the task of the previous
+/// socket at this path.
+async fn manage_plugin(
+    socket: PathBuf,
+    table: Handlers,
+    before: Option<JoinHandle<()>>,
+    mut gone: oneshot::Receiver<()>,
+) {
     if let Some(before) = before {
         let _ = before.await;
     }
     let mut known: Option<(Arc<dyn Handler>, Plugin)> = None;
     let registered = async {
-        let mut pauses = Backoff::new(RETRY.0, RETRY.1);
+        let mut backoff = Backoff::new(RETRY.0, RETRY.1);
         while let Err(error) = register(&socket, &table, &mut known).await {
-            tracing::warn!(socket = %socket.display(), error, "plugin not registered");
-            tokio::time::sleep(pauses.next_delay()).await;
+            tracing::warn!(socket = %socket.display(), %error, "failed to register the plugin");
+            tokio::time::sleep(backoff.next_delay()).await;
         }
     };
     let over = tokio::select! {
@@ -94,66 +109,66 @@ async fn attend(socket: PathBuf, table: Table, before: Option<JoinHandle<()>>, m
             gone.await
         }
     };
-    // An error means that the registry itself has ended: plugins outlive the kubelet.
+    // The kubelet is shutting down. Plugins outlive it, so do not deregister.
     if over.is_err() {
         return;
     }
     if let Some((handler, plugin)) = known {
-        tracing::info!(plugin = plugin.name, "plugin gone");
+        tracing::info!(plugin = plugin.name, "deregistering plugin");
         handler.deregister(&plugin).await;
     }
 }
 
-async fn register(socket: &Path, table: &Table, known: &mut Option<(Arc<dyn Handler>, Plugin)>) -> Result<(), String> {
+async fn register(
+    socket: &Path,
+    table: &Handlers,
+    known: &mut Option<(Arc<dyn Handler>, Plugin)>,
+) -> Result<(), RegistrationError> {
     let mut client = RegistrationClient::new(cri_api::connect_unix(socket));
-    let info = tokio::time::timeout(ANSWER, client.get_info(InfoRequest {})).await;
-    let info = info.map_err(|_| "failed to get plugin info: no answer".to_owned())?;
-    let info = info.map_err(|e| format!("failed to get plugin info: {}", text(e)))?.into_inner();
-    // Without an endpoint of its own a plugin serves everything on one socket.
+    let info = tokio::time::timeout(RPC_TIMEOUT, client.get_info(InfoRequest {})).await;
+    let info = info.map_err(|_| RegistrationError::InfoTimeout)?;
+    let info = info.map_err(|e| RegistrationError::Info(e.into()))?.into_inner();
+    // An empty endpoint means the registration socket itself.
     let endpoint = if info.endpoint.is_empty() { socket.to_owned() } else { PathBuf::from(info.endpoint) };
     let plugin = Plugin { kind: info.r#type, name: info.name, endpoint, versions: info.supported_versions };
     let outcome = match table.iter().find(|handler| handler.kind() == plugin.kind) {
         Some(handler) => {
             *known = Some((Arc::clone(handler), plugin.clone()));
-            handler.register(&plugin).await
+            handler.register(&plugin).await.map_err(RegistrationError::Rejected)
         }
-        None => Err(format!("no handler registered for plugin type: {} at socket {}", plugin.kind, socket.display())),
+        None => Err(RegistrationError::NoHandler { kind: plugin.kind.clone(), socket: socket.to_owned() }),
     };
-    let error = outcome.as_ref().err().cloned().unwrap_or_default();
+    let error = outcome.as_ref().err().map(ToString::to_string).unwrap_or_default();
     let status = RegistrationStatus { plugin_registered: outcome.is_ok(), error };
-    let told = tokio::time::timeout(ANSWER, client.notify_registration_status(status)).await;
-    if !matches!(told, Ok(Ok(_))) {
-        tracing::warn!(plugin = plugin.name, "plugin not told of its registration");
+    let notified = tokio::time::timeout(RPC_TIMEOUT, client.notify_registration_status(status)).await;
+    if !matches!(notified, Ok(Ok(_))) {
+        tracing::warn!(plugin = plugin.name, "failed to send the registration status to the plugin");
     }
     outcome
 }
 
-/// The kernel's word that something in a watched folder changed.
 struct Watch(Inotify, AsyncFd<OwnedFd>);
 
 impl Watch {
     fn new() -> std::io::Result<Watch> {
         let inotify = Inotify::init(InitFlags::IN_NONBLOCK | InitFlags::IN_CLOEXEC)?;
         let descriptor = std::os::fd::AsFd::as_fd(&inotify).try_clone_to_owned()?;
-        #[expect(
-            deprecated,
-            reason = "its successor is unsafe to call; an OwnedFd keeps the promise that one asks for"
-        )]
+        #[expect(deprecated, reason = "the replacement is unsafe, and an OwnedFd already meets its requirement")]
         let descriptor = AsyncFd::new(descriptor)?;
         Ok(Watch(inotify, descriptor))
     }
 
-    /// Finds the sockets in a folder and below, which it watches from then on: first the watch, so that nothing is missed.
-    fn scan(&self, folder: &Path, depth: usize, found: &mut Sockets) {
+    /// Collects sockets recursively. Each directory is watched before it is read, so that no change is missed.
+    fn scan(&self, dir: &Path, depth: usize, found: &mut Sockets) {
         let flags = AddWatchFlags::IN_CREATE
             | AddWatchFlags::IN_DELETE
             | AddWatchFlags::IN_MOVED_TO
             | AddWatchFlags::IN_MOVED_FROM
             | AddWatchFlags::IN_ONLYDIR;
-        if let Err(error) = self.0.add_watch(folder, flags) {
-            tracing::warn!(folder = %folder.display(), %error, "folder of plugins not watched");
+        if let Err(error) = self.0.add_watch(dir, flags) {
+            tracing::warn!(dir = %dir.display(), %error, "failed to watch the plugin directory");
         }
-        for entry in std::fs::read_dir(folder).into_iter().flatten().flatten() {
+        for entry in std::fs::read_dir(dir).into_iter().flatten().flatten() {
             let hidden = entry.file_name().to_string_lossy().starts_with('.');
             let Ok(meta) = entry.metadata() else { continue };
             if hidden {
@@ -172,7 +187,7 @@ impl Watch {
             return std::future::pending().await;
         };
         let mut buffer = [0; 4096];
-        // What happened does not matter, only that something did.
+        // Drain the events; their content is irrelevant.
         while nix::unistd::read(&self.1, &mut buffer).is_ok_and(|n| n > 0) {}
         guard.clear_ready();
     }

@@ -1,4 +1,4 @@
-//! The registry against plugins on real sockets.
+//! Tests the registry against plugins on real sockets.
 
 use std::path::Path;
 
@@ -11,10 +11,10 @@ use tonic::{Request, Response, Status};
 
 use super::*;
 
-/// A plugin that tells what it is told.
+/// A plugin that forwards the registration status it receives.
 struct Fake {
     info: PluginInfo,
-    told: mpsc::UnboundedSender<RegistrationStatus>,
+    notified: mpsc::UnboundedSender<RegistrationStatus>,
 }
 
 #[tonic::async_trait]
@@ -27,13 +27,13 @@ impl Registration for Fake {
         &self,
         request: Request<RegistrationStatus>,
     ) -> Result<Response<RegistrationStatusResponse>, Status> {
-        let _ = self.told.send(request.into_inner());
+        let _ = self.notified.send(request.into_inner());
         Ok(Response::new(RegistrationStatusResponse {}))
     }
 }
 
 fn serve(socket: &Path, kind: &str, endpoint: &str) -> mpsc::UnboundedReceiver<RegistrationStatus> {
-    let (told, hears) = mpsc::unbounded_channel();
+    let (notified, hears) = mpsc::unbounded_channel();
     let info = PluginInfo {
         r#type: kind.into(),
         name: "fake".into(),
@@ -41,25 +41,25 @@ fn serve(socket: &Path, kind: &str, endpoint: &str) -> mpsc::UnboundedReceiver<R
         supported_versions: vec!["1.0.0".into()],
     };
     let listener = UnixListenerStream::new(UnixListener::bind(socket).unwrap());
-    let server = RegistrationServer::new(Fake { info, told });
+    let server = RegistrationServer::new(Fake { info, notified });
     tokio::spawn(tonic::transport::Server::builder().add_service(server).serve_with_incoming(listener));
     hears
 }
 
-/// Writes down what comes and goes; refuses a plugin whose endpoint is `/refused`.
-struct Book(mpsc::UnboundedSender<(bool, Plugin)>);
+/// Records registrations and deregistrations, and rejects the endpoint `/refused`.
+struct RecordingHandler(mpsc::UnboundedSender<(bool, Plugin)>);
 
-impl Handler for Book {
+impl Handler for RecordingHandler {
     fn kind(&self) -> &'static str {
         "CSIPlugin"
     }
 
-    fn register<'a>(&'a self, plugin: &'a Plugin) -> BoxFuture<'a, Result<(), String>> {
+    fn register<'a>(&'a self, plugin: &'a Plugin) -> BoxFuture<'a, Result<(), super::HandlerError>> {
         Box::pin(async move {
             if plugin.endpoint == Path::new("/refused") {
                 return Err("not this one".into());
             }
-            self.0.send((true, plugin.clone())).map_err(|e| e.to_string())
+            Ok(self.0.send((true, plugin.clone()))?)
         })
     }
 
@@ -70,38 +70,38 @@ impl Handler for Book {
 
 #[tokio::test]
 async fn sockets_register_and_deregister_as_they_come_and_go() {
-    let folder = std::env::temp_dir().join(format!("kubelet-plugins-{}", std::process::id()));
-    std::fs::create_dir_all(&folder).unwrap();
+    let dir = std::env::temp_dir().join(format!("kubelet-plugins-{}", std::process::id()));
+    std::fs::create_dir_all(&dir).unwrap();
     let (book, mut lines) = mpsc::unbounded_channel();
-    let table: Table = Arc::new(vec![Arc::new(Book(book))]);
-    let early = folder.join("early.sock");
-    let mut told = serve(&early, "CSIPlugin", "");
+    let table: Handlers = Arc::new(vec![Arc::new(RecordingHandler(book))]);
+    let early = dir.join("early.sock");
+    let mut notified = serve(&early, "CSIPlugin", "");
     let (_trigger, shutdown) = daemon::Shutdown::pair();
-    let running = tokio::spawn(registry::run(folder.clone(), table, shutdown));
+    let running = tokio::spawn(registry::run(dir.clone(), table, shutdown));
 
     let (came, plugin) = lines.recv().await.unwrap();
     assert!(came, "what was there before the kubelet registers too");
     assert_eq!(plugin.endpoint, early, "a plugin without an endpoint serves on the same socket");
-    assert!(told.recv().await.unwrap().plugin_registered);
+    assert!(notified.recv().await.unwrap().plugin_registered);
 
-    std::fs::create_dir_all(folder.join("sub")).unwrap();
-    let mut told = serve(&folder.join("sub/late.sock"), "CSIPlugin", "/elsewhere");
+    std::fs::create_dir_all(dir.join("sub")).unwrap();
+    let mut notified = serve(&dir.join("sub/late.sock"), "CSIPlugin", "/elsewhere");
     assert_eq!(lines.recv().await.unwrap().1.endpoint, Path::new("/elsewhere"));
-    assert!(told.recv().await.unwrap().plugin_registered);
+    assert!(notified.recv().await.unwrap().plugin_registered);
 
-    let mut told = serve(&folder.join("unknown.sock"), "MagicPlugin", "");
-    let status = told.recv().await.unwrap();
+    let mut notified = serve(&dir.join("unknown.sock"), "MagicPlugin", "");
+    let status = notified.recv().await.unwrap();
     assert!(!status.plugin_registered && status.error.contains("no handler registered for plugin type: MagicPlugin"));
-    let mut told = serve(&folder.join("refused.sock"), "CSIPlugin", "/refused");
-    assert_eq!(told.recv().await.unwrap().error, "not this one");
+    let mut notified = serve(&dir.join("refused.sock"), "CSIPlugin", "/refused");
+    assert_eq!(notified.recv().await.unwrap().error, "not this one");
 
-    // A plugin that restarts makes its socket anew: the old one goes before the new one comes.
+    // A restarted plugin recreates its socket; deregistration must precede the new registration.
     std::fs::remove_file(&early).unwrap();
     let _told = serve(&early, "CSIPlugin", "");
     assert_eq!([lines.recv().await.unwrap().0, lines.recv().await.unwrap().0], [false, true]);
-    std::fs::remove_dir_all(folder.join("sub")).unwrap();
+    std::fs::remove_dir_all(dir.join("sub")).unwrap();
     let (came, plugin) = lines.recv().await.unwrap();
     assert_eq!((came, plugin.endpoint.as_path()), (false, Path::new("/elsewhere")));
     running.abort();
-    std::fs::remove_dir_all(folder).unwrap();
+    std::fs::remove_dir_all(dir).unwrap();
 }

@@ -1,9 +1,9 @@
-//! One task for each pod: feeds the [`machine`] and performs its actions one at a time. An order to stop cancels the work that
-//! is under way, which then ends as soon as nothing is half-done.
+//! One task per pod drives the [`state`] machine and performs its actions serially. A stop request cancels the current
+//! action at its next safe point.
 
-pub mod machine;
 #[cfg(test)]
 mod model_tests;
+pub mod state;
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -17,41 +17,37 @@ use serde_json::Value;
 use tokio::sync::{Notify, mpsc};
 use tokio::time::Instant;
 
-use crate::pod::{MIRROR, Pod};
+use crate::pod::{MIRROR_ANNOTATION, Pod};
 use crate::probes::Wake;
-use crate::runtime::Listed;
+use crate::runtime::ListEntry;
 use crate::shared::Shared;
-use crate::status::compute::Failure;
-use crate::sync::cancel::{Cancel, Error};
-use crate::sync::{End, PodSync};
-use machine::{Action, Event, Machine, Stage};
+use crate::status::compute::PodFailure;
+use crate::sync::cancel::Cancel;
+use crate::sync::error::SyncError;
+use crate::sync::{KillPod, PodSync};
+use state::{Action, Event, PodState, Stage};
 
-/// A pod's running content is looked over this often although nothing happened.
+/// Interval for resyncing a pod in the absence of events.
 const RESYNC: Duration = Duration::from_secs(300);
 
-/// What a worker is told.
 #[derive(Clone, Debug)]
 enum Message {
-    /// The object is new or changed.
     Pod(Arc<Pod>),
-    /// It no longer exists.
-    Vanished(i64),
-    /// Look again.
+    /// The API object is gone. Carries the grace period in seconds.
+    Removed(i64),
     Wake,
-    /// The node itself ends it within this many seconds.
-    End(Failure, i64),
+    /// The kubelet is killing the pod, with this grace period in seconds.
+    KillPod(PodFailure, i64),
 }
 
 type Workers = Arc<Mutex<HashMap<String, Handle>>>;
 
-/// A worker from outside.
 struct Handle {
     sender: mpsc::UnboundedSender<Message>,
     /// `namespace/name` of a static pod, and its grace period in seconds.
     static_pod: Option<(String, i64)>,
 }
 
-/// The workers of all pods of this node.
 #[derive(Clone)]
 pub struct PodWorkers {
     shared: Arc<Shared>,
@@ -60,13 +56,12 @@ pub struct PodWorkers {
 }
 
 impl PodWorkers {
-    /// None yet.
     pub fn new(shared: Arc<Shared>) -> Self {
         PodWorkers { shared, workers: Arc::default(), exits: Arc::default() }
     }
 
-    /// Follows the pods that are bound to this node until the end.
-    pub async fn follow(&self, shutdown: Shutdown) {
+    /// Dispatches updates from the pod informer until shutdown.
+    pub async fn run(&self, shutdown: Shutdown) {
         let mut changes = self.shared.pods.subscribe();
         loop {
             let change = tokio::select! {
@@ -74,34 +69,34 @@ impl PodWorkers {
                 change = changes.recv() => change,
             };
             match change {
-                Some(Change::Applied { new, .. }) => self.applied(&new),
-                Some(Change::Deleted(last)) => self.deleted(&last),
+                Some(Change::Applied { new, .. }) => self.on_update(&new),
+                Some(Change::Deleted(last)) => self.on_delete(&last),
                 None => return,
             }
         }
     }
 
-    fn applied(&self, object: &Value) {
-        // What a mirror shows runs already.
+    fn on_update(&self, object: &Value) {
+        // Mirror pods are not run; their static pods are.
         if is_mirror(object) {
             return;
         }
         match Pod::from_value(object) {
             Ok(pod) => {
                 let pod = Arc::new(pod);
-                self.tell(Arc::clone(&pod), Message::Pod(pod));
+                self.dispatch(Arc::clone(&pod), Message::Pod(pod));
             }
             Err(error) => tracing::error!(%error, pod = %object["metadata"]["name"], "pod cannot be read"),
         }
     }
 
-    fn deleted(&self, object: &Value) {
+    fn on_delete(&self, object: &Value) {
         if is_mirror(object) {
             return;
         }
         let Ok(pod) = Pod::from_value(object) else { return };
-        // Removed without a grace period: nobody waits for it, but its processes get a moment.
-        self.vanish(&pod.metadata.uid, pod.grace_period().max(1));
+        // Even a force-deleted pod gets a moment to exit.
+        self.remove(&pod.metadata.uid, pod.grace_period().max(1));
     }
 
     fn send(&self, uid: &str, message: Message) {
@@ -110,15 +105,14 @@ impl PodWorkers {
         }
     }
 
-    /// The pod's object is gone; its containers get this many seconds.
-    pub fn vanish(&self, uid: &str, grace: i64) {
-        self.send(uid, Message::Vanished(grace));
+    /// Reports that the pod no longer exists, giving its containers `grace` seconds.
+    pub fn remove(&self, uid: &str, grace: i64) {
+        self.send(uid, Message::Removed(grace));
     }
 
-    /// Runs a pod that the node itself has.
     pub fn run_static(&self, pod: Pod) {
         let pod = Arc::new(pod);
-        self.tell(Arc::clone(&pod), Message::Pod(pod));
+        self.dispatch(Arc::clone(&pod), Message::Pod(pod));
     }
 
     /// The static pods that have a worker: uid, `namespace/name` and grace period in seconds.
@@ -131,45 +125,43 @@ impl PodWorkers {
         workers.iter().filter_map(known).collect()
     }
 
-    /// Tells whenever a worker has ended.
+    /// Returns a handle that is notified whenever a worker exits.
     pub fn exits(&self) -> Arc<Notify> {
         Arc::clone(&self.exits)
     }
 
-    /// Something about the pod's containers or objects changed.
+    /// Requests a sync of the pod.
     pub fn wake(&self, uid: &str) {
         self.send(uid, Message::Wake);
     }
 
-    /// Something that concerns every pod changed.
     pub fn wake_all(&self) {
         for handle in self.workers.lock().values() {
             let _ = handle.sender.send(Message::Wake);
         }
     }
 
-    /// Ends a pod for the node's own sake.
-    pub fn end(&self, uid: &str, failure: Failure, grace: i64) {
-        self.send(uid, Message::End(failure, grace));
+    /// Kills a pod on the kubelet's initiative, for eviction, preemption or node shutdown.
+    pub fn kill(&self, uid: &str, failure: PodFailure, grace: i64) {
+        self.send(uid, Message::KillPod(failure, grace));
     }
 
-    /// Whether the pod has a worker.
-    pub fn knows(&self, uid: &str) -> bool {
+    pub fn has_worker(&self, uid: &str) -> bool {
         self.workers.lock().contains_key(uid)
     }
 
-    /// Removes what a pod left behind that no longer exists.
-    pub fn adopt_orphan(&self, listed: &Listed) {
+    /// Starts a worker to clean up the containers of a deleted pod.
+    pub fn adopt_orphan(&self, listed: &ListEntry) {
         let mut pod = Pod::default();
         pod.metadata.uid.clone_from(&listed.uid);
         pod.metadata.name.clone_from(&listed.name);
         pod.metadata.namespace.clone_from(&listed.namespace);
-        tracing::info!(pod = %pod.full_name(), "removing the remains of a pod that no longer exists");
-        self.tell(Arc::new(pod), Message::Vanished(1));
+        tracing::info!(pod = %pod.full_name(), "cleaning up an orphaned pod");
+        self.dispatch(Arc::new(pod), Message::Removed(1));
     }
 
-    /// Passes a message to the pod's worker, which is made if there is none.
-    fn tell(&self, pod: Arc<Pod>, message: Message) {
+    /// Sends a message to the pod's worker, starting one if needed.
+    fn dispatch(&self, pod: Arc<Pod>, message: Message) {
         let mut workers = self.workers.lock();
         let uid = &pod.metadata.uid;
         let message = match workers.get(uid) {
@@ -187,11 +179,11 @@ impl PodWorkers {
         let static_pod = pod.is_static().then(|| (format!("{}/{}", m.namespace, m.name), pod.grace_period()));
         workers.insert(uid.clone(), Handle { sender, static_pod });
         let others = self.clone();
-        let end: End = Arc::new(move |uid, failure, grace| others.end(uid, failure, grace));
+        let kill_pod: KillPod = Arc::new(move |uid, failure, grace| others.kill(uid, failure, grace));
         let worker = Worker {
-            sync: PodSync::new(Arc::clone(&self.shared), wake, end),
+            sync: PodSync::new(Arc::clone(&self.shared), wake, kill_pod),
             shared: Arc::clone(&self.shared),
-            life: Life { machine: Machine::default(), pod, known: false, failure: None },
+            lifecycle: PodLifecycle { state: PodState::default(), pod, known: false, failure: None },
             backoff: retry(),
         };
         let (workers, exits) = (Arc::clone(&self.workers), Arc::clone(&self.exits));
@@ -203,7 +195,7 @@ impl PodWorkers {
 }
 
 fn is_mirror(object: &Value) -> bool {
-    object["metadata"]["annotations"][MIRROR].is_string()
+    object["metadata"]["annotations"][MIRROR_ANNOTATION].is_string()
 }
 
 fn retry() -> Backoff {
@@ -213,45 +205,44 @@ fn retry() -> Backoff {
 struct Worker {
     sync: PodSync,
     shared: Arc<Shared>,
-    life: Life,
+    lifecycle: PodLifecycle,
     backoff: Backoff,
 }
 
-/// The machine and the object that drives it.
-struct Life {
-    machine: Machine,
+/// A worker's lifecycle state and the latest pod object.
+struct PodLifecycle {
+    state: PodState,
     pod: Arc<Pod>,
-    /// Whether `pod` has been acted on.
+    /// True once the first pod update has been processed.
     known: bool,
-    /// Why the node ends the pod, until the worker has been told.
-    failure: Option<Failure>,
+    /// Reason for a kill request that has not been passed to the sync yet.
+    failure: Option<PodFailure>,
 }
 
-/// What to do next and when.
 struct Next {
     action: Option<Action>,
     at: Option<Instant>,
 }
 
-impl Life {
-    fn absorb(&mut self, message: Message) -> Option<Action> {
+impl PodLifecycle {
+    fn handle_message(&mut self, message: Message) -> Option<Action> {
         let event = match message {
             Message::Wake => Event::Woken,
-            Message::Vanished(grace) => Event::Vanished(grace),
-            Message::End(failure, grace) => {
+            Message::Removed(grace) => Event::Removed(grace),
+            Message::KillPod(failure, grace) => {
                 self.failure.get_or_insert(failure);
-                Event::Over(grace)
+                Event::Terminal(grace)
             }
             Message::Pod(pod) => {
                 let old = std::mem::replace(&mut self.pod, pod);
-                if self.known && !matters(&old, &self.pod) {
+                if self.known && !needs_sync(&old, &self.pod) {
                     return None;
                 }
                 self.known = true;
                 event_of(&self.pod)
             }
         };
-        self.machine.step(event)
+        self.state.step(event)
     }
 }
 
@@ -270,39 +261,39 @@ impl Worker {
             tokio::select! {
                 message = messages.recv() => {
                     let Some(message) = message else { break };
-                    if let Some(action) = self.life.absorb(message) {
+                    if let Some(action) = self.lifecycle.handle_message(message) {
                         next = Next { action: Some(action), at: None };
                     }
                 }
                 () = tokio::time::sleep_until(due) => {
-                    let action = next.action.or_else(|| self.life.machine.step(Event::Woken));
+                    let action = next.action.or_else(|| self.lifecycle.state.step(Event::Woken));
                     next = Next { action, at: None };
                 }
             }
         }
-        let uid = self.life.pod.metadata.uid.clone();
-        self.shared.publisher.forget(&uid);
+        let uid = self.lifecycle.pod.metadata.uid.clone();
+        self.shared.status_manager.forget(&uid);
         workers.lock().remove(&uid);
     }
 
-    /// Performs one action while messages keep coming in.
+    /// Performs one action while continuing to receive messages.
     async fn perform(&mut self, action: Action, messages: &mut mpsc::UnboundedReceiver<Message>) -> Next {
-        let pod = Arc::clone(&self.life.pod);
-        if let Some(failure) = self.life.failure.take() {
+        let pod = Arc::clone(&self.lifecycle.pod);
+        if let Some(failure) = self.lifecycle.failure.take() {
             self.sync.fail(failure);
         }
         let mut queued: Option<Action> = None;
         let cancel = Cancel::default();
         self.sync.begin(cancel.clone());
         let outcome = {
-            let work = act(&mut self.sync, action, &pod);
+            let work = run_action(&mut self.sync, action, &pod);
             tokio::pin!(work);
-            // The work is never dropped: it may be in the middle of a call that changes something.
+            // Never drop the future: it may be in the middle of a mutating call.
             loop {
                 tokio::select! {
                     outcome = &mut work => break outcome,
                     Some(message) = messages.recv() => {
-                        let Some(next) = self.life.absorb(message) else { continue };
+                        let Some(next) = self.lifecycle.handle_message(message) else { continue };
                         if matches!(next, Action::Stop(_)) {
                             cancel.cancel();
                         }
@@ -311,17 +302,17 @@ impl Worker {
                 }
             }
         };
-        self.settle(action, outcome, queued)
+        self.next_step(action, outcome, queued)
     }
 
-    fn settle(&mut self, action: Action, outcome: Result<Done, Error>, queued: Option<Action>) -> Next {
+    fn next_step(&mut self, action: Action, outcome: Result<Done, SyncError>, queued: Option<Action>) -> Next {
         let done = match outcome {
             Ok(done) => done,
-            Err(Error::Cancelled(_)) => return Next { action: queued.or(Some(action)), at: None },
+            Err(SyncError::Cancelled(_)) => return Next { action: queued.or(Some(action)), at: None },
             Err(error) => {
-                tracing::warn!(pod = %self.life.pod.full_name(), %error, ?action, "to be tried again");
+                tracing::warn!(pod = %self.lifecycle.pod.full_name(), %error, ?action, "pod sync failed; retrying");
                 let at = Instant::now() + self.backoff.next_delay();
-                // News may be what the failed action waited for.
+                // An update may have fixed the failure, so skip the back-off.
                 return match queued {
                     Some(queued) => Next { action: Some(queued), at: None },
                     None => Next { action: Some(action), at: Some(at) },
@@ -330,9 +321,9 @@ impl Worker {
         };
         self.backoff = retry();
         if let Some(event) = done.event {
-            let next = self.life.machine.step(event);
+            let next = self.lifecycle.state.step(event);
             if next.is_none() && event == Event::Done {
-                self.life.machine.settle();
+                self.lifecycle.state.settle();
             }
             if next.is_some() {
                 return Next { action: next, at: None };
@@ -341,16 +332,16 @@ impl Worker {
         if let Some(queued) = queued {
             return Next { action: Some(queued), at: None };
         }
-        let running = self.life.machine.stage == Stage::Running;
-        Next { action: None, at: done.again_in.filter(|_| running).map(|delay| Instant::now() + delay) }
+        let running = self.lifecycle.state.stage == Stage::Running;
+        Next { action: None, at: done.requeue_after.filter(|_| running).map(|delay| Instant::now() + delay) }
     }
 }
 
-/// Whether a change of the object concerns the kubelet: its own status coming back does not.
-fn matters(old: &Pod, new: &Pod) -> bool {
+/// Checks whether an update needs a sync, ignoring echoes of the kubelet's own status writes.
+fn needs_sync(old: &Pod, new: &Pod) -> bool {
     let foreign = |pod: &Pod| -> Vec<Value> {
         let all = pod.status["conditions"].as_array().into_iter().flatten();
-        all.filter(|c| !crate::status::patch::is_ours(c)).cloned().collect()
+        all.filter(|c| !crate::status::patch::is_kubelet_owned(c)).cloned().collect()
     };
     let ended = |pod: &Pod| matches!(pod.phase(), "Succeeded" | "Failed");
     let mut same_version = old.metadata.clone();
@@ -360,32 +351,35 @@ fn matters(old: &Pod, new: &Pod) -> bool {
 
 fn event_of(pod: &Pod) -> Event {
     if pod.is_deleted() {
-        return Event::Desired(Some(pod.grace_period()));
+        return Event::Updated(Some(pod.grace_period()));
     }
     match pod.phase() {
-        "Succeeded" | "Failed" => Event::Over(pod.grace_period()),
-        _ => Event::Desired(None),
+        "Succeeded" | "Failed" => Event::Terminal(pod.grace_period()),
+        _ => Event::Updated(None),
     }
 }
 
 #[derive(Default)]
 struct Done {
     event: Option<Event>,
-    again_in: Option<Duration>,
+    requeue_after: Option<Duration>,
 }
 
-async fn act(sync: &mut PodSync, action: Action, pod: &Arc<Pod>) -> Result<Done, Error> {
-    let done = Done { event: Some(Event::Done), again_in: None };
+async fn run_action(sync: &mut PodSync, action: Action, pod: &Arc<Pod>) -> Result<Done, SyncError> {
+    let done = Done { event: Some(Event::Done), requeue_after: None };
     match action {
         Action::Sync => {
             let round = sync.sync(pod).await?;
-            Ok(Done { event: round.over.then(|| Event::Over(pod.grace_period())), again_in: round.again_in })
+            Ok(Done {
+                event: round.is_terminal.then(|| Event::Terminal(pod.grace_period())),
+                requeue_after: round.requeue_after,
+            })
         }
         Action::Stop(grace) => sync.stop(pod, grace).await.map(|()| done),
         Action::Release => sync.release(pod).await.map(|()| done),
         Action::Remove => sync.remove(pod).await.map(|()| done),
-        Action::Report => {
-            sync.report(pod);
+        Action::Finalize => {
+            sync.finalize(pod);
             Ok(Done::default())
         }
         Action::Exit => Ok(Done::default()),

@@ -1,6 +1,6 @@
-//! Random orders of events on the real state machine, the real plan and the real status, with a runtime that is only a list.
-//! Whatever happens: never two containers of one name at a time, nothing starts after the pod was told to end, what was told
-//! to end ends, and a published end is final.
+//! Runs random event sequences through the real state machine, plan and status with a fake runtime. Invariants: a
+//! container never runs twice at once, nothing starts after termination is requested, termination completes, and a
+//! terminal phase is final.
 
 use std::collections::HashMap;
 
@@ -8,13 +8,14 @@ use rand::rngs::SmallRng;
 use rand::{Rng, SeedableRng};
 use serde_json::{Value, json};
 
-use super::machine::{Action, Event, Machine, Stage};
-use crate::observed::{Instance, Observed, Sandbox, State};
+use super::state::{Action, Event, PodState, Stage};
+use crate::observed::{ContainerState, RuntimeContainer, RuntimePod, Sandbox};
 use crate::pod::Pod;
-use crate::resources::Throttling;
-use crate::status::compute::{self, Failure, Input};
-use crate::sync::plan::{FailedProbe, Health, plan};
-use crate::sync::resize::Resize;
+use crate::probe_results::{FailedProbe, ProbeResults};
+use crate::resources::CpuQuotaPolicy;
+use crate::status::compute::{self, Input, PodFailure};
+use crate::status::resize::Resize;
+use crate::sync::plan::plan;
 
 const RUNS: u64 = 400;
 const STEPS: usize = 120;
@@ -22,11 +23,11 @@ const STEPS: usize = 120;
 struct World {
     random: SmallRng,
     pod: Pod,
-    machine: Machine,
+    state: PodState,
     due: Option<Action>,
-    observed: Observed,
-    health: Health,
-    failure: Option<Failure>,
+    observed: RuntimePod,
+    probe_results: ProbeResults,
+    failure: Option<PodFailure>,
     ending: bool,
     ids: u32,
     clock: i64,
@@ -58,34 +59,34 @@ impl World {
         let mut world = World {
             random,
             pod: Pod::from_value(&object).unwrap(),
-            machine: Machine::default(),
+            state: PodState::default(),
             due: None,
-            observed: Observed::default(),
-            health: Health::default(),
+            observed: RuntimePod::default(),
+            probe_results: ProbeResults::default(),
             failure: None,
             ending: false,
             ids: 0,
             clock: 1_000_000_000,
         };
-        world.event(Event::Desired(None));
+        world.event(Event::Updated(None));
         world
     }
 
     fn event(&mut self, event: Event) {
-        self.ending |= !matches!(event, Event::Desired(None) | Event::Woken | Event::Done);
-        if let Some(action) = self.machine.step(event) {
+        self.ending |= !matches!(event, Event::Updated(None) | Event::Woken | Event::Done);
+        if let Some(action) = self.state.step(event) {
             self.due = Some(action);
         } else if event == Event::Done {
-            self.machine.settle();
+            self.state.settle();
         }
     }
 
     fn running(&self) -> usize {
-        self.observed.containers.iter().filter(|c| c.state == State::Running).count()
+        self.observed.containers.iter().filter(|c| c.state == ContainerState::Running).count()
     }
 
-    /// Something happens that nobody decided.
-    fn surprise(&mut self) {
+    /// Injects a random external event.
+    fn random_event(&mut self) {
         match self.random.random_range(0..12) {
             0..=3 => self.exit_one(),
             4 => {
@@ -96,14 +97,16 @@ impl World {
             }
             5 => self.probe_fails(),
             6 => self.become_healthy(),
-            7 if self.random.random_bool(0.2) => self.event(Event::Desired(Some(30))),
-            8 if self.random.random_bool(0.1) => self.event(Event::Vanished(1)),
+            7 if self.random.random_bool(0.2) => self.event(Event::Updated(Some(30))),
+            8 if self.random.random_bool(0.1) => self.event(Event::Removed(1)),
             9 if self.random.random_bool(0.1) => {
-                self.failure = Some(Failure { reason: "Evicted".into(), message: String::new(), disruption: true });
-                self.event(Event::Over(1));
+                self.failure = Some(PodFailure { reason: "Evicted".into(), message: String::new(), disruption: true });
+                self.event(Event::Terminal(1));
             }
-            // Records are lost, as when someone cleans up by hand.
-            10 if self.random.random_bool(0.1) => self.observed.containers.retain(|c| c.state == State::Running),
+            // Exited containers disappear, as after a manual cleanup.
+            10 if self.random.random_bool(0.1) => {
+                self.observed.containers.retain(|c| c.state == ContainerState::Running)
+            }
             _ => self.event(Event::Woken),
         }
     }
@@ -111,7 +114,7 @@ impl World {
     fn exit_one(&mut self) {
         let code = [0, 1, 42][self.random.random_range(0..3)];
         let running: Vec<usize> = (0..self.observed.containers.len())
-            .filter(|i| self.observed.containers[*i].state == State::Running)
+            .filter(|i| self.observed.containers[*i].state == ContainerState::Running)
             .collect();
         if !running.is_empty() {
             let index = running[self.random.random_range(0..running.len())];
@@ -122,8 +125,8 @@ impl World {
     fn exit(&mut self, index: usize, code: i32) {
         self.clock += 1_000_000_000;
         let container = &mut self.observed.containers[index];
-        if container.state == State::Running {
-            (container.state, container.exit_code, container.finished_at) = (State::Exited, code, self.clock);
+        if container.state == ContainerState::Running {
+            (container.state, container.exit_code, container.finished_at) = (ContainerState::Exited, code, self.clock);
         }
     }
 
@@ -134,15 +137,15 @@ impl World {
     }
 
     fn probe_fails(&mut self) {
-        if let Some(running) = self.observed.containers.iter().find(|c| c.state == State::Running) {
-            self.health.failed.insert(running.id.clone(), FailedProbe::Liveness);
+        if let Some(running) = self.observed.containers.iter().find(|c| c.state == ContainerState::Running) {
+            self.probe_results.failed.insert(running.id.clone(), FailedProbe::Liveness);
         }
     }
 
     fn become_healthy(&mut self) {
-        for container in self.observed.containers.iter().filter(|c| c.state == State::Running) {
-            self.health.started.insert(container.id.clone());
-            self.health.ready.insert(container.id.clone());
+        for container in self.observed.containers.iter().filter(|c| c.state == ContainerState::Running) {
+            self.probe_results.started.insert(container.id.clone());
+            self.probe_results.ready.insert(container.id.clone());
         }
     }
 
@@ -167,10 +170,10 @@ impl World {
                 self.event(Event::Done);
             }
             Action::Remove => {
-                self.observed = Observed::default();
+                self.observed = RuntimePod::default();
                 self.event(Event::Done);
             }
-            Action::Report | Action::Exit => {}
+            Action::Finalize | Action::Exit => {}
         }
     }
 
@@ -178,9 +181,9 @@ impl World {
         assert!(!self.ending, "a pod that is to end is not brought further");
         let over = self.publish(false);
         if over {
-            return self.event(Event::Over(30));
+            return self.event(Event::Terminal(30));
         }
-        let plan = plan(&self.pod, &self.observed, &self.health, Throttling::default());
+        let plan = plan(&self.pod, &self.observed, &self.probe_results, CpuQuotaPolicy::default());
         for kill in &plan.kill {
             let index = self.observed.containers.iter().position(|c| c.id == kill.id).unwrap();
             self.exit(index, 137);
@@ -196,7 +199,7 @@ impl World {
         }
         self.observed.sort();
         for start in plan.start {
-            // Something may go wrong before any of them.
+            // Any step may fail.
             if self.random.random_bool(0.1) {
                 break;
             }
@@ -204,23 +207,23 @@ impl World {
         }
         self.observed.sort();
         if self.publish(false) {
-            self.event(Event::Over(30));
+            self.event(Event::Terminal(30));
         }
     }
 
     fn start(&mut self, name: &str, attempt: u32) {
-        let twin = self.observed.containers.iter().any(|c| c.name == name && c.state == State::Running);
+        let twin = self.observed.containers.iter().any(|c| c.name == name && c.state == ContainerState::Running);
         assert!(!twin, "two containers {name} at a time");
         let before = self.observed.containers.iter().filter(|c| c.name == name).map(|c| c.restart_count).max();
         assert!(before.is_none_or(|count| count < attempt), "restarts of {name} are counted");
         let sandbox = self.observed.ready_sandbox().expect("containers start in a sandbox");
         (self.ids, self.clock) = (self.ids + 1, self.clock + 1_000_000_000);
-        self.observed.containers.push(Instance {
+        self.observed.containers.push(RuntimeContainer {
             id: format!("c{}", self.ids),
             name: name.into(),
             sandbox_id: sandbox.id.clone(),
             restart_count: attempt,
-            state: State::Running,
+            state: ContainerState::Running,
             created_at: self.clock,
             started_at: self.clock,
             finished_at: 0,
@@ -244,24 +247,24 @@ impl World {
         let input = Input {
             pod: &self.pod,
             observed: &self.observed,
-            health: &self.health,
+            probe_results: &self.probe_results,
             waiting: &waiting,
             messages: &messages,
             terminal,
             failure: self.failure.as_ref().filter(|_| terminal),
             host_ips: &[],
             resize: &resize,
-            throttling: Throttling::default(),
+            quota_policy: CpuQuotaPolicy::default(),
             recursive_read_only: true,
             now: "2026-01-01T00:00:00Z",
         };
         let mut status = compute::status(&input);
-        let over = compute::is_over(&status);
-        compute::hold_end(&mut status, &input);
+        let over = compute::is_terminal(&status);
+        compute::delay_terminal_phase(&mut status, &input);
         let (old, new) = (self.pod.phase().to_owned(), status["phase"].as_str().unwrap().to_owned());
         if matches!(old.as_str(), "Succeeded" | "Failed") {
             assert_eq!(old, new, "an end is final");
-        } else if compute::is_over(&status) {
+        } else if compute::is_terminal(&status) {
             assert_eq!(self.running(), 0, "an end is published while something runs");
         }
         self.pod.status = status;
@@ -278,20 +281,16 @@ fn invariants_hold_in_any_order_of_events() {
             if world.random.random_bool(0.5) {
                 world.perform();
             } else {
-                world.surprise();
+                world.random_event();
             }
         }
-        // Told to end and given time, it ends, whatever came before.
-        world.event(Event::Desired(Some(30)));
+        // A deleted pod eventually terminates, regardless of its history.
+        world.event(Event::Updated(Some(30)));
         for _ in 0..100 {
             world.perform();
         }
         assert_eq!(world.running(), 0, "seed {seed}: a deleted pod still runs");
-        assert!(
-            matches!(world.machine.stage, Stage::Reporting | Stage::Gone),
-            "seed {seed}: {:?}",
-            world.machine.stage
-        );
+        assert!(matches!(world.state.stage, Stage::Finalizing | Stage::Gone), "seed {seed}: {:?}", world.state.stage);
         ended += usize::from(matches!(world.pod.phase(), "Succeeded" | "Failed"));
     }
     assert!(ended > 50, "the model hardly ever ends a pod: {ended}");

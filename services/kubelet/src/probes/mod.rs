@@ -1,12 +1,13 @@
-//! Probes: one task for each running container that has any. Results go to the pod's [`Health`]; a change wakes the pod's
+//! The prober: one task per running container with probes. Results are stored in [`ProbeResults`], and a change wakes the pod
 //! worker.
 //!
 //! ```text
-//! container runs ─▶ startup probe (if any) ──ok──▶ started ─▶ readiness and liveness side by side
-//!                         └──failed──▶ condemned                    └──liveness failed──▶ condemned
+//! container runs ─▶ startup probe (if any) ──ok──▶ started ─▶ readiness and liveness in parallel
+//!                         └──failed──▶ killed                       └──liveness failed──▶ killed
 //! ```
 //!
-//! A pod that ends is asked for its readiness until its containers have ended, and for nothing else.
+//! While a pod terminates, only its readiness probes keep running. Their results are published until its containers
+//! exit.
 
 mod threshold;
 
@@ -19,28 +20,27 @@ use tokio::sync::{Notify, watch};
 use tokio::task::AbortHandle;
 use tokio::time::{Instant, MissedTickBehavior, interval_at};
 
-use crate::actions::{self, Failure, Target};
-use crate::observed::{Instance, Observed, State};
+use crate::actions::{self, HandlerFailure, Target};
+use crate::observed::{ContainerState, RuntimeContainer, RuntimePod};
 use crate::pod::{Container, Pod, Probe};
-use crate::probe_metrics::Probed;
-use crate::probe_results::{FailedProbe, Health};
+use crate::probe_metrics::ProbeLabels;
+use crate::probe_results::{FailedProbe, ProbeResults};
 use crate::shared::Shared;
 use threshold::Threshold;
 
-/// How often a probe is made that could not be asked; upstream's number.
+/// Upstream's number of attempts for a probe that errors.
 const ATTEMPTS: usize = 3;
 
-/// Calls back when a verdict changed.
+/// Callback invoked when a probe result changes.
 pub type Wake = Arc<dyn Fn() + Send + Sync>;
 
-/// The probes of one pod.
 pub struct Probes {
     shared: Arc<Shared>,
-    health: Arc<Mutex<Health>>,
+    probe_results: Arc<Mutex<ProbeResults>>,
     tasks: HashMap<String, Task>,
     wake: Wake,
-    news: Arc<Notify>,
-    ending: watch::Sender<bool>,
+    changed: Arc<Notify>,
+    terminating: watch::Sender<bool>,
 }
 
 struct Task(Option<AbortHandle>);
@@ -53,51 +53,60 @@ impl Drop for Task {
     }
 }
 
-/// What a container's task works with.
+/// Runs the probes of one container.
 #[derive(Clone)]
-struct Subject {
+struct ProbeWorker {
     shared: Arc<Shared>,
     pod: Arc<Pod>,
     container: Container,
     target: Target,
     started_at: i64,
-    health: Arc<Mutex<Health>>,
+    probe_results: Arc<Mutex<ProbeResults>>,
     wake: Wake,
-    ending: watch::Receiver<bool>,
+    terminating: watch::Receiver<bool>,
 }
 
 impl Probes {
-    /// None yet.
     pub fn new(shared: Arc<Shared>, wake: Wake) -> Self {
-        let news = Arc::new(Notify::new());
-        let told = Arc::clone(&news);
+        let changed = Arc::new(Notify::new());
+        let notify = Arc::clone(&changed);
         let wake: Wake = Arc::new(move || {
-            told.notify_one();
+            notify.notify_one();
             wake();
         });
-        Probes { shared, health: Arc::default(), tasks: HashMap::new(), wake, news, ending: watch::Sender::new(false) }
+        Probes {
+            shared,
+            probe_results: Arc::default(),
+            tasks: HashMap::new(),
+            wake,
+            changed,
+            terminating: watch::Sender::new(false),
+        }
     }
 
-    /// Tells whenever a verdict changed, to who ends the pod and is not woken.
-    pub fn news(&self) -> Arc<Notify> {
-        Arc::clone(&self.news)
+    /// Returns a handle notified on result changes, for use during termination, when the worker ignores wake-ups.
+    pub fn changed(&self) -> Arc<Notify> {
+        Arc::clone(&self.changed)
     }
 
-    /// What the probes say now.
-    pub fn health(&self) -> Health {
-        self.health.lock().clone()
+    pub fn probe_results(&self) -> ProbeResults {
+        self.probe_results.lock().clone()
     }
 
-    /// Probes exactly the containers that run.
-    pub fn adopt(&mut self, pod: &Arc<Pod>, observed: &Observed) {
-        let running: HashMap<&str, &Instance> =
-            observed.containers.iter().filter(|c| c.state == State::Running).map(|c| (c.id.as_str(), c)).collect();
+    /// Starts and stops probe workers to match the running containers.
+    pub fn reconcile(&mut self, pod: &Arc<Pod>, observed: &RuntimePod) {
+        let running: HashMap<&str, &RuntimeContainer> = observed
+            .containers
+            .iter()
+            .filter(|c| c.state == ContainerState::Running)
+            .map(|c| (c.id.as_str(), c))
+            .collect();
         self.tasks.retain(|id, _| running.contains_key(id.as_str()));
         {
-            let mut health = self.health.lock();
-            health.started.retain(|id| running.contains_key(id.as_str()));
-            health.ready.retain(|id| running.contains_key(id.as_str()));
-            health.failed.retain(|id, _| running.contains_key(id.as_str()));
+            let mut probe_results = self.probe_results.lock();
+            probe_results.started.retain(|id| running.contains_key(id.as_str()));
+            probe_results.ready.retain(|id| running.contains_key(id.as_str()));
+            probe_results.failed.retain(|id, _| running.contains_key(id.as_str()));
         }
         let sandbox_ip = observed.sandboxes.first().and_then(|s| s.ips.first());
         let ip =
@@ -113,26 +122,25 @@ impl Probes {
         }
     }
 
-    /// A pod that ends is no longer restarted, whatever its probes say; it may still say that it is not ready.
-    pub fn end(&mut self) {
-        self.ending.send_replace(true);
-        self.health.lock().failed.clear();
+    /// Stops liveness and startup probes, since a terminating pod is never restarted. Readiness probes continue.
+    pub fn stop_liveness_and_startup(&mut self) {
+        self.terminating.send_replace(true);
+        self.probe_results.lock().failed.clear();
     }
 
-    /// Nothing is left to ask.
     pub fn stop_all(&mut self) {
         self.tasks.clear();
     }
 
-    fn start(&self, pod: &Arc<Pod>, container: &Container, instance: &Instance, ip: &str) -> Task {
+    fn start(&self, pod: &Arc<Pod>, container: &Container, instance: &RuntimeContainer, ip: &str) -> Task {
         let before = published(pod, &instance.id);
         {
-            let mut health = self.health.lock();
+            let mut probe_results = self.probe_results.lock();
             if container.startup_probe.is_none() || before.is_some_and(|s| s["started"] == true) {
-                health.started.insert(instance.id.clone());
-                // A container that was ready before this kubelet started stays so until a probe says otherwise.
+                probe_results.started.insert(instance.id.clone());
+                // Preserve readiness across a kubelet restart until a probe fails.
                 if container.readiness_probe.is_none() || before.is_some_and(|s| s["ready"] == true) {
-                    health.ready.insert(instance.id.clone());
+                    probe_results.ready.insert(instance.id.clone());
                 }
             }
         }
@@ -142,17 +150,17 @@ impl Probes {
         {
             return Task(None);
         }
-        let subject = Subject {
+        let worker = ProbeWorker {
             shared: Arc::clone(&self.shared),
             pod: Arc::clone(pod),
             container: container.clone(),
             target: Target { id: instance.id.clone(), ip: ip.to_owned() },
             started_at: instance.started_at,
-            health: Arc::clone(&self.health),
+            probe_results: Arc::clone(&self.probe_results),
             wake: Arc::clone(&self.wake),
-            ending: self.ending.subscribe(),
+            terminating: self.terminating.subscribe(),
         };
-        Task(Some(tokio::spawn(subject.run()).abort_handle()))
+        Task(Some(tokio::spawn(worker.run()).abort_handle()))
     }
 }
 
@@ -164,10 +172,10 @@ fn published<'a>(pod: &'a Pod, id: &str) -> Option<&'a serde_json::Value> {
         .find(|s| s["containerID"].as_str().is_some_and(|full| full.ends_with(id)))
 }
 
-impl Subject {
+impl ProbeWorker {
     async fn run(self) {
-        let ended = || async { self.ending.clone().wait_for(|ending| *ending).await.map(drop) };
-        let started = self.health.lock().started.contains(&self.target.id);
+        let ended = || async { self.terminating.clone().wait_for(|terminating| *terminating).await.map(drop) };
+        let started = self.probe_results.lock().started.contains(&self.target.id);
         if let Some(probe) = self.container.startup_probe.as_ref().filter(|_| !started) {
             let started = tokio::select! {
                 started = self.startup(probe) => started,
@@ -194,23 +202,23 @@ impl Subject {
     }
 
     async fn startup(&self, probe: &Probe) -> bool {
-        let mut rounds = self.rounds(probe).await;
+        let mut ticker = self.ticker(probe).await;
         let mut threshold = Threshold::new(1, probe.failure_threshold);
         loop {
-            rounds.tick().await;
-            match self.once(probe, "Startup").await.and_then(|ok| threshold.observe(ok)) {
+            ticker.tick().await;
+            match self.run_probe(probe, "Startup").await.and_then(|ok| threshold.observe(ok)) {
                 Some(true) => {
-                    let mut health = self.health.lock();
-                    health.started.insert(self.target.id.clone());
+                    let mut probe_results = self.probe_results.lock();
+                    probe_results.started.insert(self.target.id.clone());
                     if self.container.readiness_probe.is_none() {
-                        health.ready.insert(self.target.id.clone());
+                        probe_results.ready.insert(self.target.id.clone());
                     }
-                    drop(health);
+                    drop(probe_results);
                     (self.wake)();
                     return true;
                 }
                 Some(false) => {
-                    self.condemn(FailedProbe::Startup);
+                    self.mark_failed(FailedProbe::Startup);
                     return false;
                 }
                 None => {}
@@ -219,14 +227,14 @@ impl Subject {
     }
 
     async fn readiness(&self, probe: &Probe) {
-        let mut rounds = self.rounds(probe).await;
+        let mut ticker = self.ticker(probe).await;
         let mut threshold = Threshold::new(probe.success_threshold, probe.failure_threshold);
         loop {
-            rounds.tick().await;
-            let verdict = self.once(probe, "Readiness").await.and_then(|ok| threshold.observe(ok));
+            ticker.tick().await;
+            let verdict = self.run_probe(probe, "Readiness").await.and_then(|ok| threshold.observe(ok));
             let changed = match verdict {
-                Some(true) => self.health.lock().ready.insert(self.target.id.clone()),
-                Some(false) => self.health.lock().ready.remove(&self.target.id),
+                Some(true) => self.probe_results.lock().ready.insert(self.target.id.clone()),
+                Some(false) => self.probe_results.lock().ready.remove(&self.target.id),
                 None => false,
             };
             if changed {
@@ -236,23 +244,23 @@ impl Subject {
     }
 
     async fn liveness(&self, probe: &Probe) {
-        let mut rounds = self.rounds(probe).await;
+        let mut ticker = self.ticker(probe).await;
         let mut threshold = Threshold::new(1, probe.failure_threshold);
         loop {
-            rounds.tick().await;
-            if self.once(probe, "Liveness").await.and_then(|ok| threshold.observe(ok)) == Some(false) {
-                self.condemn(FailedProbe::Liveness);
+            ticker.tick().await;
+            if self.run_probe(probe, "Liveness").await.and_then(|ok| threshold.observe(ok)) == Some(false) {
+                self.mark_failed(FailedProbe::Liveness);
                 return;
             }
         }
     }
 
-    /// A command that ran into its time limit may leave children that nobody reaps.
+    /// A timed-out exec probe may leave children that are never reaped.
     fn allow_for_zombies(&self) {
         if let Some(cgroups) = &self.shared.cgroups
             && let Err(error) = cgroups.allow_for_zombies(&self.pod)
         {
-            tracing::debug!(pod = %self.pod.full_name(), %error, "limit of tasks not raised");
+            tracing::debug!(pod = %self.pod.full_name(), %error, "failed to raise the PID limit");
         }
     }
 
@@ -260,32 +268,32 @@ impl Subject {
         self.shared.container_event(&self.pod, &self.container.name, true, "Unhealthy", text);
     }
 
-    fn condemn(&self, probe: FailedProbe) {
-        self.health.lock().failed.insert(self.target.id.clone(), probe);
+    fn mark_failed(&self, probe: FailedProbe) {
+        self.probe_results.lock().failed.insert(self.target.id.clone(), probe);
         (self.wake)();
     }
 
-    /// Ticks with the probe's period, the first time when its initial delay after the container's start is over.
-    async fn rounds(&self, probe: &Probe) -> tokio::time::Interval {
+    /// Returns a ticker with the probe's period that starts `initialDelaySeconds` after the container did.
+    async fn ticker(&self, probe: &Probe) -> tokio::time::Interval {
         let running_for = Duration::from_nanos(u64::try_from(crate::backoff::now() - self.started_at).unwrap_or(0));
         let delay = seconds(probe.initial_delay_seconds, 0).saturating_sub(running_for);
-        let mut rounds = interval_at(Instant::now() + delay, seconds(probe.period_seconds, 10));
-        rounds.set_missed_tick_behavior(MissedTickBehavior::Delay);
-        rounds
+        let mut ticker = interval_at(Instant::now() + delay, seconds(probe.period_seconds, 10));
+        ticker.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        ticker
     }
 
-    /// Probes once; nothing if the probe could not be made.
-    async fn once(&self, probe: &Probe, title: &'static str) -> Option<bool> {
+    /// Runs the probe once. Returns `None` if it errored.
+    async fn run_probe(&self, probe: &Probe, title: &'static str) -> Option<bool> {
         let limit = seconds(probe.timeout_seconds, 1);
         let cri = &self.shared.cri;
-        let mut outcome = actions::run(cri, &self.container, &probe.handler, &self.target, limit).await;
+        let mut outcome = actions::run_probe(cri, &self.container, &probe.handler, &self.target, limit).await;
         for _ in 1..ATTEMPTS {
-            if !matches!(outcome, Err(Failure::Unclear(_) | Failure::BrokenOff(_))) {
+            if !matches!(outcome, Err(HandlerFailure::Unknown(_) | HandlerFailure::Truncated(_))) {
                 break;
             }
-            outcome = actions::run(cri, &self.container, &probe.handler, &self.target, limit).await;
+            outcome = actions::run_probe(cri, &self.container, &probe.handler, &self.target, limit).await;
         }
-        self.shared.probe_tally.count(Probed {
+        self.shared.probe_metrics.count(ProbeLabels {
             namespace: self.pod.metadata.namespace.clone(),
             pod: self.pod.metadata.name.clone(),
             uid: self.pod.metadata.uid.clone(),
@@ -293,8 +301,8 @@ impl Subject {
             kind: title,
             result: match &outcome {
                 Ok(_) => "successful",
-                Err(Failure::Failed(_)) => "failed",
-                Err(Failure::Unclear(_) | Failure::BrokenOff(_)) => "unknown",
+                Err(HandlerFailure::Failed(_)) => "failed",
+                Err(HandlerFailure::Unknown(_) | HandlerFailure::Truncated(_)) => "unknown",
             },
         });
         if outcome.is_err() && probe.handler.exec.is_some() {
@@ -307,15 +315,15 @@ impl Subject {
                 self.shared.container_event(&self.pod, &self.container.name, true, "ProbeWarning", text);
                 Some(true)
             }
-            Err(Failure::Failed(text)) => {
+            Err(HandlerFailure::Failed(text)) => {
                 self.unhealthy(format!("{title} probe failed: {text}"));
                 Some(false)
             }
-            Err(Failure::Unclear(text)) => {
+            Err(HandlerFailure::Unknown(text)) => {
                 self.unhealthy(format!("{title} probe errored and resulted in unknown state: {text}"));
                 None
             }
-            Err(Failure::BrokenOff(text)) => {
+            Err(HandlerFailure::Truncated(text)) => {
                 self.unhealthy(format!("{title} probe errored and resulted in failure state: {text}"));
                 None
             }
@@ -323,7 +331,7 @@ impl Subject {
     }
 }
 
-/// A duration of the specification, where zero stands for the default.
+/// Converts a spec field where zero means `default`.
 fn seconds(value: i64, default: u64) -> Duration {
     Duration::from_secs(u64::try_from(value).ok().filter(|v| *v > 0).unwrap_or(default))
 }

@@ -1,6 +1,6 @@
-//! When a run of probe results becomes a verdict. Pure.
+//! Applies a probe's `successThreshold` and `failureThreshold`. Pure.
 
-/// Counts equal results in a row.
+/// Counts consecutive equal results.
 #[derive(Clone, Debug)]
 pub struct Threshold {
     success: i64,
@@ -10,12 +10,12 @@ pub struct Threshold {
 }
 
 impl Threshold {
-    /// How many successes or failures in a row make a verdict; at least one each.
+    /// Non-positive thresholds default to one success and three failures.
     pub fn new(success: i64, failure: i64) -> Self {
         Threshold { success: success.max(1), failure: if failure <= 0 { 3 } else { failure }, last: None, run: 0 }
     }
 
-    /// Takes one result; gives the verdict once the run is long enough.
+    /// Records a result and returns it once its threshold is reached.
     pub fn observe(&mut self, ok: bool) -> Option<bool> {
         self.run = if self.last == Some(ok) { self.run + 1 } else { 1 };
         self.last = Some(ok);
@@ -29,7 +29,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn verdicts_need_enough_equal_results_in_a_row() {
+    fn thresholds_need_consecutive_results() {
         let mut threshold = Threshold::new(2, 3);
         let results = [true, true, false, false, true, false, false, false, true];
         let verdicts = results.map(|r| threshold.observe(r));

@@ -1,4 +1,5 @@
-//! Who asks and whether they may: client certificates or tokens, then a SubjectAccessReview on the node.
+//! Authenticates requests by client certificate or bearer token, and authorizes them with a SubjectAccessReview on the
+//! node. A long-running request is aborted when its token becomes invalid.
 
 use std::collections::HashMap;
 use std::hash::Hash;
@@ -18,29 +19,27 @@ use serde_json::{Value, json};
 use sha2::{Digest, Sha256};
 use tokio::time::Instant;
 
-use super::Refusal;
+use super::ErrorResponse;
 use crate::shared::Shared;
 
-/// How long an answer of the API server stands, where the configuration does not say.
-const KNOWN_FOR: Duration = Duration::from_secs(120);
-const ALLOWED_FOR: Duration = Duration::from_secs(300);
-const DENIED_FOR: Duration = Duration::from_secs(30);
-/// A wrong token is not asked about again for this long.
-const UNKNOWN_FOR: Duration = Duration::from_secs(10);
-const REMEMBERED: usize = 1024;
-/// How often the token of a long-running response is checked. Answers of the API server are cached.
+/// Default cache TTL for successful TokenReviews.
+const AUTHENTICATED_TTL: Duration = Duration::from_secs(120);
+const AUTHORIZED_TTL: Duration = Duration::from_secs(300);
+const UNAUTHORIZED_TTL: Duration = Duration::from_secs(30);
+/// Cache TTL for rejected tokens.
+const UNAUTHENTICATED_TTL: Duration = Duration::from_secs(10);
+const CACHE_SIZE: usize = 1024;
+/// Interval for rechecking the token of a long-running request, usually from the cache.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
-/// The client of a connection.
 #[derive(Clone, Debug)]
 pub struct Peer {
-    /// The DER of the client's certificate, which TLS has verified.
+    /// The verified client certificate, in DER.
     pub certificate: Option<Vec<u8>>,
     /// Aborts the connection, including an upgraded one.
     pub connection: AbortHandle,
 }
 
-/// A user.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub struct User {
     name: String,
@@ -49,46 +48,44 @@ pub struct User {
     extra: String,
 }
 
-type Question = (User, &'static str, &'static str);
+type AccessKey = (User, &'static str, &'static str);
 
-/// Answers that stand for a while.
 #[derive(Debug)]
-struct Memory<K, V>(HashMap<K, (V, Instant)>);
+struct TtlCache<K, V>(HashMap<K, (V, Instant)>);
 
-impl<K: Eq + Hash, V: Clone> Memory<K, V> {
-    fn recall(&self, key: &K, now: Instant) -> Option<V> {
+impl<K: Eq + Hash, V: Clone> TtlCache<K, V> {
+    fn get(&self, key: &K, now: Instant) -> Option<V> {
         self.0.get(key).filter(|(_, until)| now < *until).map(|(value, _)| value.clone())
     }
 
-    /// When it is full everything that is out of date is forgotten; if that is nothing, everything.
-    fn remember(&mut self, key: K, value: V, now: Instant, time: Duration) {
-        if self.0.len() >= REMEMBERED {
+    /// Inserts an entry. A full cache evicts expired entries, or everything if none has expired.
+    fn insert(&mut self, key: K, value: V, now: Instant, time: Duration) {
+        if self.0.len() >= CACHE_SIZE {
             self.0.retain(|_, (_, until)| now < *until);
         }
-        if self.0.len() >= REMEMBERED {
+        if self.0.len() >= CACHE_SIZE {
             self.0.clear();
         }
         self.0.insert(key, (value, now + time));
     }
 }
 
-/// Decides about requests and remembers what the API server said.
+/// Webhook authenticator and authorizer with result caches.
 #[derive(Clone)]
-pub struct Gate {
+pub struct WebhookAuth {
     shared: Arc<Shared>,
-    /// By the token's digest: tokens themselves are not kept.
-    users: Arc<Mutex<Memory<[u8; 32], Option<User>>>>,
-    decisions: Arc<Mutex<Memory<Question, bool>>>,
+    /// Keyed by digest, so that tokens are not retained.
+    users: Arc<Mutex<TtlCache<[u8; 32], Option<User>>>>,
+    decisions: Arc<Mutex<TtlCache<AccessKey, bool>>>,
 }
 
-impl Gate {
-    /// Remembers nothing yet.
+impl WebhookAuth {
     pub fn new(shared: Arc<Shared>) -> Self {
-        let users = Arc::new(Mutex::new(Memory(HashMap::new())));
-        Gate { shared, users, decisions: Arc::new(Mutex::new(Memory(HashMap::new()))) }
+        let users = Arc::new(Mutex::new(TtlCache(HashMap::new())));
+        WebhookAuth { shared, users, decisions: Arc::new(Mutex::new(TtlCache(HashMap::new()))) }
     }
 
-    async fn user(&self, certificate: Option<&[u8]>, token: Option<&str>) -> Option<User> {
+    async fn authenticate(&self, certificate: Option<&[u8]>, token: Option<&str>) -> Option<User> {
         let config = &self.shared.config.authentication;
         if let Some(der) = certificate {
             let identity = pki::peer_identity(der).ok()?;
@@ -97,8 +94,8 @@ impl Gate {
         }
         match token {
             Some(token) if config.webhook.enabled => {
-                let unknown = |error| tracing::warn!(%error, "token not reviewed");
-                self.owner(token).await.map_err(unknown).ok().flatten()
+                let unknown = |error| tracing::warn!(%error, "TokenReview failed");
+                self.review_token(token).await.map_err(unknown).ok().flatten()
             }
             Some(_) => None,
             None => config.anonymous.enabled.then(|| User {
@@ -110,34 +107,34 @@ impl Gate {
     }
 
     /// Returns the user that a token authenticates, `None` if it is invalid.
-    async fn owner(&self, token: &str) -> Result<Option<User>, client::Error> {
+    async fn review_token(&self, token: &str) -> Result<Option<User>, client::Error> {
         let digest: [u8; 32] = Sha256::digest(token).into();
-        let known = self.users.lock().recall(&digest, Instant::now());
+        let known = self.users.lock().get(&digest, Instant::now());
         if let Some(known) = known {
             return Ok(known);
         }
         let review = json!({"apiVersion": "authentication.k8s.io/v1", "kind": "TokenReview", "spec": {"token": token}});
         let status = self.shared.client.create(resource::TOKENREVIEWS, None, &review).await?["status"].take();
         let user = (status["authenticated"] == true).then(|| user_of(&status["user"]));
-        let ttl = duration(&self.shared.config.authentication.webhook.cache_ttl).unwrap_or(KNOWN_FOR);
-        let time = if user.is_some() { ttl } else { UNKNOWN_FOR.min(ttl) };
-        self.users.lock().remember(digest, user.clone(), Instant::now(), time);
+        let ttl = duration(&self.shared.config.authentication.webhook.cache_ttl).unwrap_or(AUTHENTICATED_TTL);
+        let time = if user.is_some() { ttl } else { UNAUTHENTICATED_TTL.min(ttl) };
+        self.users.lock().insert(digest, user.clone(), Instant::now(), time);
         Ok(user)
     }
 
     /// Aborts the connection if the token becomes invalid during a long-running response.
-    fn bounded(self, response: Response, token: String, connection: &AbortHandle) -> Response {
+    fn abort_on_revocation(self, response: Response, token: String, connection: &AbortHandle) -> Response {
         let connection = connection.downgrade();
         if response.status() == StatusCode::SWITCHING_PROTOCOLS {
             // An upgraded stream has the connection to itself.
-            tokio::spawn(self.follow(token, connection, None));
+            tokio::spawn(self.recheck_token(token, connection, None));
             return response;
         }
         if response.body().size_hint().exact().is_some() {
             return response;
         }
         let running = Arc::new(());
-        tokio::spawn(self.follow(token, connection, Some(Arc::downgrade(&running))));
+        tokio::spawn(self.recheck_token(token, connection, Some(Arc::downgrade(&running))));
         response.map(|body| {
             Body::new(body.map_frame(move |frame| {
                 let _running = &running;
@@ -146,11 +143,11 @@ impl Gate {
         })
     }
 
-    /// Checks the token until the connection has ended, or the response that holds `running`.
-    async fn follow(self, token: String, connection: WeakAbortHandle, running: Option<Weak<()>>) {
+    /// Rechecks the token until the connection closes or the response that holds `running` is dropped.
+    async fn recheck_token(self, token: String, connection: WeakAbortHandle, running: Option<Weak<()>>) {
         while connection.is_alive() && running.as_ref().is_none_or(|running| running.strong_count() > 0) {
             // An unreachable API server does not make a token invalid.
-            if let Ok(None) = self.owner(&token).await
+            if let Ok(None) = self.review_token(&token).await
                 && let Some(connection) = connection.upgrade()
             {
                 return connection.abort();
@@ -159,31 +156,31 @@ impl Gate {
         }
     }
 
-    /// Whether any of the subresources may be used that way.
-    async fn allowed(
+    /// Checks whether the user may perform `verb` on any of the subresources.
+    async fn authorize(
         &self,
         user: &User,
         verb: &'static str,
         subresources: &[&'static str],
     ) -> Result<bool, client::Error> {
-        // Members of this group may do everything everywhere; asking would say so.
+        // This group is always authorized, so skip the review.
         if user.groups.iter().any(|g| g == "system:masters") {
             return Ok(true);
         }
         for subresource in subresources {
-            if self.decide((user.clone(), verb, subresource)).await? {
+            if self.review_access((user.clone(), verb, subresource)).await? {
                 return Ok(true);
             }
         }
         Ok(false)
     }
 
-    async fn decide(&self, question: Question) -> Result<bool, client::Error> {
-        let known = self.decisions.lock().recall(&question, Instant::now());
+    async fn review_access(&self, key: AccessKey) -> Result<bool, client::Error> {
+        let known = self.decisions.lock().get(&key, Instant::now());
         if let Some(known) = known {
             return Ok(known);
         }
-        let (user, verb, subresource) = &question;
+        let (user, verb, subresource) = &key;
         let extra: Value = serde_json::from_str(&user.extra).unwrap_or(Value::Null);
         let review = json!({
             "apiVersion": "authorization.k8s.io/v1", "kind": "SubjectAccessReview",
@@ -195,18 +192,18 @@ impl Gate {
                 },
             },
         });
-        let answer = self.shared.client.create(resource::SUBJECTACCESSREVIEWS, None, &review).await?;
-        let allowed = answer["status"]["allowed"] == true;
+        let response = self.shared.client.create(resource::SUBJECTACCESSREVIEWS, None, &review).await?;
+        let allowed = response["status"]["allowed"] == true;
         let webhook = &self.shared.config.authorization.webhook;
         let (field, default) =
-            if allowed { ("cacheAuthorizedTTL", ALLOWED_FOR) } else { ("cacheUnauthorizedTTL", DENIED_FOR) };
+            if allowed { ("cacheAuthorizedTTL", AUTHORIZED_TTL) } else { ("cacheUnauthorizedTTL", UNAUTHORIZED_TTL) };
         let time = webhook[field].as_str().and_then(duration).unwrap_or(default);
-        self.decisions.lock().remember(question, allowed, Instant::now(), time);
+        self.decisions.lock().insert(key, allowed, Instant::now(), time);
         Ok(allowed)
     }
 }
 
-/// A configured duration such as `2m0s`; zero and nothing stand for the default.
+/// Parses a duration such as `2m0s`. Zero and empty yield `None`, meaning the default.
 fn duration(text: &str) -> Option<Duration> {
     apimachinery::duration::parse(text).ok().filter(|d| !d.is_zero())
 }
@@ -218,33 +215,33 @@ fn user_of(value: &Value) -> User {
     User { name: text("username"), uid: text("uid"), groups: groups.collect(), extra }
 }
 
-/// The middleware.
+/// Middleware that authenticates and authorizes every request.
 pub async fn check(
-    State(gate): State<Gate>,
+    State(webhook_auth): State<WebhookAuth>,
     Extension(peer): Extension<Peer>,
     request: Request,
     next: Next,
 ) -> Response {
     // A certificate takes precedence, and needs no checks: the connection is closed when it expires.
     let token = bearer(&request).filter(|_| peer.certificate.is_none());
-    let Some(user) = gate.user(peer.certificate.as_deref(), token.as_deref()).await else {
-        return Refusal(StatusCode::UNAUTHORIZED, "Unauthorized".into()).into_response();
+    let Some(user) = webhook_auth.authenticate(peer.certificate.as_deref(), token.as_deref()).await else {
+        return ErrorResponse(StatusCode::UNAUTHORIZED, "Unauthorized".into()).into_response();
     };
     let (verb, subresources) = (verb(request.method()), subresources(request.uri().path()));
     let asked =
         format!("(user={}, verb={verb}, resource=nodes, subresource(s)=[{}])", user.name, subresources.join(" "));
-    match gate.allowed(&user, verb, subresources).await {
+    match webhook_auth.authorize(&user, verb, subresources).await {
         Ok(true) => {
             let response = next.run(request).await;
             match token {
-                Some(token) => gate.bounded(response, token, &peer.connection),
+                Some(token) => webhook_auth.abort_on_revocation(response, token, &peer.connection),
                 None => response,
             }
         }
-        Ok(false) => Refusal(StatusCode::FORBIDDEN, format!("Forbidden {asked}")).into_response(),
+        Ok(false) => ErrorResponse(StatusCode::FORBIDDEN, format!("Forbidden {asked}")).into_response(),
         Err(error) => {
             let text = format!("Authorization error {asked}: {error}");
-            Refusal(StatusCode::INTERNAL_SERVER_ERROR, text).into_response()
+            ErrorResponse(StatusCode::INTERNAL_SERVER_ERROR, text).into_response()
         }
     }
 }
@@ -264,7 +261,7 @@ fn verb(method: &Method) -> &'static str {
     }
 }
 
-/// Any of these on the node lets a request pass (KEP-2862).
+/// Returns the node subresources that grant access to a path; any one suffices (KEP-2862).
 fn subresources(path: &str) -> &'static [&'static str] {
     let first = path.trim_start_matches('/').split('/').next().unwrap_or_default();
     match first {
@@ -284,7 +281,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn requests_become_questions_about_the_node() {
+    fn requests_map_to_verbs_and_subresources() {
         assert_eq!((verb(&Method::GET), subresources("/containerLogs/a/b/c")), ("get", &["proxy"][..]));
         assert_eq!((verb(&Method::POST), subresources("/exec/a/b/c")), ("create", &["proxy"][..]));
         assert_eq!(subresources("/stats/summary"), ["stats"]);
@@ -292,16 +289,16 @@ mod tests {
     }
 
     #[test]
-    fn answers_stand_for_their_time_and_memory_is_bounded() {
+    fn the_cache_expires_entries_and_is_bounded() {
         let start = Instant::now();
-        let mut memory = Memory(HashMap::new());
-        memory.remember(0, true, start, Duration::from_secs(10));
-        assert_eq!(memory.recall(&0, start + Duration::from_secs(9)), Some(true));
-        assert_eq!(memory.recall(&0, start + Duration::from_secs(10)), None);
+        let mut cache = TtlCache(HashMap::new());
+        cache.insert(0, true, start, Duration::from_secs(10));
+        assert_eq!(cache.get(&0, start + Duration::from_secs(9)), Some(true));
+        assert_eq!(cache.get(&0, start + Duration::from_secs(10)), None);
         let late = start + Duration::from_secs(60);
-        for key in 0..2 * REMEMBERED {
-            memory.remember(key, true, late, Duration::from_secs(10));
-            assert!(memory.0.len() <= REMEMBERED);
+        for key in 0..2 * CACHE_SIZE {
+            cache.insert(key, true, late, Duration::from_secs(10));
+            assert!(cache.0.len() <= CACHE_SIZE);
         }
     }
 

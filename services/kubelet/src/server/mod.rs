@@ -1,13 +1,14 @@
 //! The kubelet's HTTPS server: logs, exec, pods and statistics for the API server and for administrators.
 //!
-//! Every request passes [`auth`]. The health endpoint on the loopback address is plain and tells nothing else.
+//! Every request passes through [`auth`], except on the plain HTTP listener, which serves only `/healthz`.
 
 mod auth;
+mod error;
 pub mod logs;
 mod metrics;
 mod node_logs;
 mod pods;
-mod query;
+
 mod stats;
 mod streams;
 
@@ -25,41 +26,46 @@ use daemon::tls::{self, ClientAuth};
 use hyper_util::rt::{TokioExecutor, TokioIo};
 use hyper_util::service::TowerToHyperService;
 use tokio::net::TcpListener;
+use url::form_urlencoded;
 
-use crate::certificates::Serving;
+use crate::certificates::ServingCertificate;
 use crate::config::PolicyOptions;
 use crate::pod::Pod;
 use crate::shared::Shared;
+use error::QueryError;
 
-/// An answer that is an error, as plain text, the way upstream's kubelet answers.
+/// A plain-text error response, like upstream's.
 #[derive(Debug)]
-pub struct Refusal(pub StatusCode, pub String);
+pub struct ErrorResponse(pub StatusCode, pub String);
 
-impl IntoResponse for Refusal {
+impl IntoResponse for ErrorResponse {
     fn into_response(self) -> Response {
         (self.0, format!("{}\n", self.1)).into_response()
     }
 }
 
-impl Refusal {
+impl ErrorResponse {
     fn not_found(message: impl Into<String>) -> Self {
-        Refusal(StatusCode::NOT_FOUND, message.into())
+        ErrorResponse(StatusCode::NOT_FOUND, message.into())
     }
 
     fn bad_request(message: impl Into<String>) -> Self {
-        Refusal(StatusCode::BAD_REQUEST, message.into())
+        ErrorResponse(StatusCode::BAD_REQUEST, message.into())
     }
 
-    fn internal(message: impl Into<String>) -> Self {
-        Refusal(StatusCode::INTERNAL_SERVER_ERROR, message.into())
+    fn internal(error: impl std::fmt::Display) -> Self {
+        ErrorResponse(StatusCode::INTERNAL_SERVER_ERROR, error.to_string())
     }
 }
 
-/// Serves until the end.
-///
-/// # Errors
-/// Certificates that cannot be used, or an address that is taken.
-pub async fn run(shared: Arc<Shared>, serving: Arc<Serving>, shutdown: Shutdown) -> daemon::Outcome {
+impl From<QueryError> for ErrorResponse {
+    fn from(error: QueryError) -> Self {
+        Self::bad_request(error.to_string())
+    }
+}
+
+/// Serves the kubelet API until shutdown.
+pub async fn run(shared: Arc<Shared>, serving: Arc<ServingCertificate>, shutdown: Shutdown) -> daemon::Outcome {
     let config = &shared.config;
     let ca = &config.authentication.x509.client_ca_file;
     let (ca, auth) =
@@ -72,8 +78,8 @@ pub async fn run(shared: Arc<Shared>, serving: Arc<Serving>, shutdown: Shutdown)
     };
     let address = SocketAddr::new(config.address, config.port);
     let listener = TcpListener::bind(address).await.map_err(|e| format!("{address}: {e}"))?;
-    let gate = auth::Gate::new(Arc::clone(&shared));
-    let app = routes(shared, gate);
+    let webhook_auth = auth::WebhookAuth::new(Arc::clone(&shared));
+    let app = routes(shared, webhook_auth);
     daemon::accept::tls(listener, tls, shutdown, move |stream, _peer| {
         let certificate = daemon::accept::peer_certificate(&stream);
         let peer = auth::Peer { certificate, connection: stream.get_ref().0.abort_handle() };
@@ -82,7 +88,7 @@ pub async fn run(shared: Arc<Shared>, serving: Arc<Serving>, shutdown: Shutdown)
             let service = TowerToHyperService::new(app);
             let server = hyper_util::server::conn::auto::Builder::new(TokioExecutor::new());
             if let Err(error) = server.serve_connection_with_upgrades(TokioIo::new(stream), service).await {
-                tracing::debug!(%error, "connection ended");
+                tracing::debug!(%error, "connection closed with an error");
             }
         }
     })
@@ -90,7 +96,7 @@ pub async fn run(shared: Arc<Shared>, serving: Arc<Serving>, shutdown: Shutdown)
     Ok(())
 }
 
-fn routes(shared: Arc<Shared>, gate: auth::Gate) -> Router {
+fn routes(shared: Arc<Shared>, webhook_auth: auth::WebhookAuth) -> Router {
     let exec = get(streams::exec).post(streams::exec);
     let run = post(streams::run);
     let attach = get(streams::attach).post(streams::attach);
@@ -104,7 +110,7 @@ fn routes(shared: Arc<Shared>, gate: auth::Gate) -> Router {
         .route("/runningpods/", get(pods::running))
         .route("/configz", get(pods::configuration))
         .route("/stats/summary", get(stats::summary::serve))
-        .route("/metrics", get(metrics::own::serve))
+        .route("/metrics", get(metrics::kubelet::serve))
         .route("/metrics/cadvisor", get(metrics::cadvisor::serve))
         .route("/metrics/resource", get(metrics::resource::serve))
         .route("/metrics/probes", get(metrics::probes::serve))
@@ -122,14 +128,14 @@ fn routes(shared: Arc<Shared>, gate: auth::Gate) -> Router {
         .route("/portForward/{namespace}/{pod}", forward.clone())
         .route("/portForward/{namespace}/{pod}/{uid}", forward)
         .layer(axum::middleware::from_fn_with_state(Arc::clone(&shared), only_enabled))
-        .layer(axum::middleware::from_fn_with_state(gate, auth::check))
+        .layer(axum::middleware::from_fn_with_state(webhook_auth, auth::check))
         .with_state(shared)
 }
 
-/// Turns away requests that the node's configuration leaves without an answer.
+/// Rejects requests to endpoints that the configuration disables.
 async fn only_enabled(State(shared): State<Arc<Shared>>, request: Request, next: Next) -> Response {
     match disabled(&shared.config.options, request.uri()) {
-        Some(why) => Refusal(StatusCode::METHOD_NOT_ALLOWED, why.to_owned()).into_response(),
+        Some(why) => ErrorResponse(StatusCode::METHOD_NOT_ALLOWED, why.to_owned()).into_response(),
         None => next.run(request).await,
     }
 }
@@ -138,7 +144,8 @@ fn disabled(options: &PolicyOptions, uri: &Uri) -> Option<&'static str> {
     let off = |switch: Option<bool>| switch == Some(false);
     let first = uri.path().split('/').nth(1).unwrap_or_default();
     let debugging = ["run", "exec", "attach", "portForward", "containerLogs", "runningpods", "logs"];
-    let asks = || uri.query().is_some_and(|query| query::pairs(query).any(|(key, _)| key == "query"));
+    let asks =
+        || uri.query().is_some_and(|query| form_urlencoded::parse(query.as_bytes()).any(|(key, _)| key == "query"));
     match first {
         _ if debugging.contains(&first) && off(options.enable_debugging_handlers) => {
             Some("Debug endpoints are disabled.")
@@ -149,17 +156,15 @@ fn disabled(options: &PolicyOptions, uri: &Uri) -> Option<&'static str> {
     }
 }
 
-/// The pod that a request names.
-fn find_pod(shared: &Shared, namespace: &str, name: &str) -> Result<Pod, Refusal> {
-    let object =
-        shared.pods.get(namespace, name).ok_or_else(|| Refusal::not_found(format!("pod {name:?} does not exist")))?;
-    Pod::from_value(&object).map_err(|e| Refusal::internal(e.to_string()))
+fn find_pod(shared: &Shared, namespace: &str, name: &str) -> Result<Pod, ErrorResponse> {
+    let object = shared
+        .pods
+        .get(namespace, name)
+        .ok_or_else(|| ErrorResponse::not_found(format!("pod {name:?} does not exist")))?;
+    Pod::from_value(&object).map_err(|e| ErrorResponse::internal(e.to_string()))
 }
 
-/// The plain health endpoint on the loopback address.
-///
-/// # Errors
-/// The address is taken.
+/// Serves the unauthenticated health endpoint, by default on loopback.
 pub async fn healthz(shared: Arc<Shared>, shutdown: Shutdown) -> daemon::Outcome {
     let address = SocketAddr::new(shared.config.healthz_bind_address, shared.config.healthz_port);
     let listener = TcpListener::bind(address).await.map_err(|e| format!("{address}: {e}"))?;
@@ -168,7 +173,7 @@ pub async fn healthz(shared: Arc<Shared>, shutdown: Shutdown) -> daemon::Outcome
     Ok(())
 }
 
-/// One of the checks that health is made of.
+/// Serves an individual health check.
 async fn check(Path(check): Path<String>) -> (StatusCode, &'static str) {
     match check.as_str() {
         "ping" | "syncloop" | "log" => (StatusCode::OK, "ok"),
@@ -181,12 +186,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_switched_off_gets_no_answer() {
+    fn disabled_endpoints_are_rejected() {
         let (all, off) = (PolicyOptions::default(), Some(false));
         let no_debugging = PolicyOptions { enable_debugging_handlers: off, ..all.clone() };
         let no_logs = PolicyOptions { enable_system_log_handler: off, ..all.clone() };
         let no_queries = PolicyOptions { enable_system_log_query: off, ..all.clone() };
-        for (options, uri, wanted) in [
+        for (options, uri, expected) in [
             (&all, "/exec/n/p/c", false),
             (&all, "/logs/?query=kubelet", false),
             (&no_debugging, "/exec/n/p/c", true),
@@ -196,7 +201,7 @@ mod tests {
             (&no_queries, "/logs/?query=kubelet", true),
             (&no_queries, "/logs/pods/", false),
         ] {
-            assert_eq!(disabled(options, &uri.parse().unwrap()).is_some(), wanted, "{uri}");
+            assert_eq!(disabled(options, &uri.parse().unwrap()).is_some(), expected, "{uri}");
         }
     }
 }

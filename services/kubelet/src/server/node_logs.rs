@@ -1,22 +1,21 @@
-//! `/logs/`: the machine's own logs. Either a file below /var/log by its path, or with `query` the log of a service of this
-//! machine (KEP-2258).
+//! `/logs/`: node logs. Serves a file under /var/log or, with `query`, the log of a node service (KEP-2258).
 
 use std::path::{Component, Path, PathBuf};
 
 use axum::extract::RawQuery;
 use axum::http::{Uri, header};
 use axum::response::{IntoResponse, Response};
+use url::form_urlencoded;
 
-use super::Refusal;
-use super::query::pairs;
+use super::ErrorResponse;
+use super::error::QueryError;
 
-const FOLDER: &str = "/var/log";
+const LOG_DIR: &str = "/var/log";
 const SERVICES: &str = "/var/log/services";
 const TAIL_LIMIT: usize = 100_000;
 
-/// What is wanted of a service's log.
 #[derive(Clone, Debug, Default, PartialEq)]
-struct Wanted {
+struct NodeLogQuery {
     services: Vec<String>,
     since: Option<jiff::Timestamp>,
     until: Option<jiff::Timestamp>,
@@ -24,36 +23,38 @@ struct Wanted {
     pattern: Option<String>,
 }
 
-impl Wanted {
-    fn parse(query: &str) -> Result<Wanted, String> {
-        let mut wanted = Wanted::default();
+impl NodeLogQuery {
+    fn parse(query: &str) -> Result<NodeLogQuery, QueryError> {
+        let mut options = NodeLogQuery::default();
         let time = |key: &str, value: &str| {
-            value.parse().map(Some).map_err(|_| format!("{key}: {value:?} is not a time of RFC 3339"))
+            value
+                .parse()
+                .map(Some)
+                .map_err(|_| QueryError::InvalidTime { key: key.to_owned(), value: value.to_owned() })
         };
-        for (key, value) in pairs(query) {
-            match key {
-                "query" if is_name(&value) => wanted.services.push(value),
-                "query" => return Err(format!("query: {value:?} is not the name of a service")),
-                "sinceTime" => wanted.since = time(key, &value)?,
-                "untilTime" => wanted.until = time(key, &value)?,
+        for (key, value) in form_urlencoded::parse(query.as_bytes()).into_owned() {
+            match key.as_str() {
+                "query" if is_name(&value) => options.services.push(value),
+                "query" => return Err(QueryError::InvalidService { value }),
+                "sinceTime" => options.since = time(&key, &value)?,
+                "untilTime" => options.until = time(&key, &value)?,
                 "tailLines" => {
                     let count = value.parse().ok().filter(|n| *n <= TAIL_LIMIT);
-                    wanted.tail =
-                        Some(count.ok_or(format!("tailLines: {value:?} is not a number from 0 to {TAIL_LIMIT}"))?);
+                    options.tail = Some(count.ok_or(QueryError::InvalidTailLines { value, limit: TAIL_LIMIT })?);
                 }
-                "pattern" => wanted.pattern = Some(value),
+                "pattern" => options.pattern = Some(value),
                 "boot" if matches!(value.as_str(), "" | "0") => {}
-                "boot" => return Err("boot: only logs of the current boot, 0, can be told apart".into()),
-                other => return Err(format!("{other}: unknown option")),
+                "boot" => return Err(QueryError::UnsupportedBoot),
+                other => return Err(QueryError::UnknownOption { key: other.to_owned() }),
             }
         }
-        if wanted.since.zip(wanted.until).is_some_and(|(since, until)| since > until) {
-            return Err("sinceTime must not be after untilTime".into());
+        if options.since.zip(options.until).is_some_and(|(since, until)| since > until) {
+            return Err(QueryError::InvertedTimeRange);
         }
-        Ok(wanted)
+        Ok(options)
     }
 
-    /// The lines that are wanted. A line without a time belongs to the one before it.
+    /// Filters the lines. A line without a timestamp inherits that of the previous one.
     fn select<'a>(&self, text: &'a str) -> Vec<&'a str> {
         let mut within = self.since.is_none();
         let mut lines: Vec<&str> = Vec::new();
@@ -74,29 +75,26 @@ fn is_name(text: &str) -> bool {
     !text.is_empty() && text.bytes().all(|b| b.is_ascii_alphanumeric() || matches!(b, b'-' | b'_'))
 }
 
-/// Answers a request.
-///
-/// # Errors
-/// Options that make no sense, or a log that is not there.
-pub async fn serve(uri: Uri, RawQuery(query): RawQuery) -> Result<Response, Refusal> {
+pub async fn serve(uri: Uri, RawQuery(query): RawQuery) -> Result<Response, ErrorResponse> {
     let query = query.unwrap_or_default();
     let path = uri.path().trim_start_matches("/logs").trim_matches('/');
     if !path.is_empty() {
         return file(path).await;
     }
-    let wanted = Wanted::parse(&query).map_err(Refusal::bad_request)?;
-    if wanted.services.is_empty() {
-        return listing(Path::new(FOLDER));
+    let options = NodeLogQuery::parse(&query)?;
+    if options.services.is_empty() {
+        return listing(Path::new(LOG_DIR));
     }
     let mut out = String::new();
-    for service in &wanted.services {
+    for service in &options.services {
         let base = Path::new(SERVICES).join(format!("{service}.log"));
         let newest = tokio::fs::read(&base).await;
-        let newest = newest.map_err(|_| Refusal::not_found(format!("no log of a service {service:?} on this node")))?;
-        // What was written before the file was last rotated comes first.
+        let newest =
+            newest.map_err(|_| ErrorResponse::not_found(format!("no log of a service {service:?} on this node")))?;
+        // Start with the rotated file.
         let mut text = tokio::fs::read(base.with_extension("log.1")).await.unwrap_or_default();
         text.extend(newest);
-        for line in wanted.select(&String::from_utf8_lossy(&text)) {
+        for line in options.select(&String::from_utf8_lossy(&text)) {
             out.push_str(line);
             out.push('\n');
         }
@@ -108,15 +106,15 @@ fn plain(text: impl IntoResponse) -> Response {
     ([(header::CONTENT_TYPE, "text/plain; charset=utf-8")], text).into_response()
 }
 
-async fn file(path: &str) -> Result<Response, Refusal> {
-    let missing = || Refusal::not_found("404 page not found");
+async fn file(path: &str) -> Result<Response, ErrorResponse> {
+    let missing = || ErrorResponse::not_found("404 page not found");
     let relative = PathBuf::from(path);
     if !relative.components().all(|c| matches!(c, Component::Normal(_))) {
         return Err(missing());
     }
-    // A link below the folder must not lead out of it.
-    let full = tokio::fs::canonicalize(Path::new(FOLDER).join(relative)).await.map_err(|_| missing())?;
-    if !full.starts_with(FOLDER) {
+    // Symlinks must not escape the log directory.
+    let full = tokio::fs::canonicalize(Path::new(LOG_DIR).join(relative)).await.map_err(|_| missing())?;
+    if !full.starts_with(LOG_DIR) {
         return Err(missing());
     }
     if full.is_dir() {
@@ -125,8 +123,8 @@ async fn file(path: &str) -> Result<Response, Refusal> {
     tokio::fs::read(&full).await.map(plain).map_err(|_| missing())
 }
 
-fn listing(folder: &Path) -> Result<Response, Refusal> {
-    let entries = std::fs::read_dir(folder).map_err(|_| Refusal::not_found("404 page not found"))?;
+fn listing(dir: &Path) -> Result<Response, ErrorResponse> {
+    let entries = std::fs::read_dir(dir).map_err(|_| ErrorResponse::not_found("404 page not found"))?;
     let mut names: Vec<String> = entries
         .flatten()
         .map(|e| {
@@ -148,7 +146,7 @@ mod tests {
         "2026-01-01T00:00:00Z INFO a\n2026-01-01T00:00:01Z WARN b\n  more of b\n2026-01-01T00:00:02Z INFO c\n";
 
     fn select(query: &str) -> Vec<&'static str> {
-        Wanted::parse(query).unwrap().select(LOG)
+        NodeLogQuery::parse(query).unwrap().select(LOG)
     }
 
     #[test]
@@ -174,13 +172,13 @@ mod tests {
             ("follow=1", "follow"),
             ("sinceTime=2026-01-02T00:00:00Z&untilTime=2026-01-01T00:00:00Z", "sinceTime"),
         ] {
-            let error = Wanted::parse(query).unwrap_err();
+            let error = NodeLogQuery::parse(query).unwrap_err().to_string();
             assert!(error.starts_with(name), "{query}: {error}");
         }
     }
 
     #[tokio::test]
-    async fn nothing_outside_the_folder_is_read() {
+    async fn paths_cannot_escape_the_log_directory() {
         for path in ["../../etc/passwd", "a/../../../etc/passwd", "no such file"] {
             assert_eq!(file(path).await.unwrap_err().0, axum::http::StatusCode::NOT_FOUND, "{path}");
         }

@@ -1,4 +1,4 @@
-//! What runs here: as the API server says, as the runtime says, and the configuration it runs with.
+//! The `/pods`, `/runningpods`, `/configz` and `/checkpoint` endpoints.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -9,31 +9,28 @@ use cri_api::v1;
 use serde::Deserialize;
 use serde_json::{Value, json};
 
-use super::{Refusal, find_pod};
-use crate::observed::{State as Life, labels};
+use super::{ErrorResponse, find_pod};
+use crate::observed::{ContainerState, labels};
 use crate::shared::Shared;
 
 fn list(items: Vec<Value>) -> Json<Value> {
     Json(json!({"apiVersion": "v1", "kind": "PodList", "metadata": {}, "items": items}))
 }
 
-/// Answers `/pods`: the pods that are bound to this node.
+/// Serves `/pods`: the pods bound to this node.
 pub async fn bound(State(shared): State<Arc<Shared>>) -> Json<Value> {
     list(shared.pods.list().iter().map(|p| Value::clone(p)).collect())
 }
 
-/// Answers `/runningpods`: what the runtime runs, whatever the API server thinks.
-///
-/// # Errors
-/// The runtime does not answer.
-pub async fn running(State(shared): State<Arc<Shared>>) -> Result<Json<Value>, Refusal> {
+/// Serves `/runningpods`: the running containers according to the runtime.
+pub async fn running(State(shared): State<Arc<Shared>>) -> Result<Json<Value>, ErrorResponse> {
     let filter = v1::ContainerFilter {
         state: Some(v1::ContainerStateValue { state: v1::ContainerState::ContainerRunning as i32 }),
         ..Default::default()
     };
     let call = v1::ListContainersRequest { filter: Some(filter) };
-    let answer = shared.cri.api.runtime.clone().list_containers(call).await;
-    let containers = answer.map_err(|e| Refusal::internal(e.message()))?.into_inner().containers;
+    let response = shared.cri.api.runtime.clone().list_containers(call).await;
+    let containers = response.map_err(|e| ErrorResponse::internal(e.message()))?.into_inner().containers;
     Ok(list(by_pod(containers.into_iter().map(|c| (c.labels, c.image.map(|i| i.image).unwrap_or_default())))))
 }
 
@@ -55,45 +52,40 @@ fn by_pod(containers: impl Iterator<Item = (Labels, String)>) -> Vec<Value> {
         .collect()
 }
 
-/// Answers `/configz`.
 pub async fn configuration(State(shared): State<Arc<Shared>>) -> Json<Value> {
     Json(json!({"kubeletconfig": shared.config}))
 }
 
-/// The query of a checkpoint.
 #[derive(Debug, Default, Deserialize)]
 pub struct Checkpoint {
-    /// Seconds; zero for the runtime's own limit.
+    /// In seconds; zero uses the runtime's default.
     #[serde(default)]
     timeout: i64,
 }
 
-/// Answers POST `/checkpoint/<namespace>/<pod>/<container>`: a frozen copy of a running container, if the runtime can.
-///
-/// # Errors
-/// There is no such container, or the runtime cannot, in its words.
+/// Serves `POST /checkpoint/<namespace>/<pod>/<container>`, if the runtime supports checkpointing.
 pub async fn checkpoint(
     State(shared): State<Arc<Shared>>,
     Path((namespace, name, container)): Path<(String, String, String)>,
     Query(query): Query<Checkpoint>,
-) -> Result<Json<Value>, Refusal> {
+) -> Result<Json<Value>, ErrorResponse> {
     if query.timeout < 0 {
-        return Err(Refusal::bad_request("timeout must not be negative"));
+        return Err(ErrorResponse::bad_request("timeout must not be negative"));
     }
     let pod = find_pod(&shared, &namespace, &name)?;
-    let observed = shared.cri.observe(&pod.metadata.uid).await.map_err(Refusal::internal)?;
-    let running = observed.instances(&container).find(|c| c.state == Life::Running);
+    let observed = shared.cri.observe(&pod.metadata.uid).await.map_err(ErrorResponse::internal)?;
+    let running = observed.instances(&container).find(|c| c.state == ContainerState::Running);
     let id = running.map(|c| c.id.clone()).ok_or_else(|| {
-        Refusal::not_found(format!("container {container:?} of pod {namespace:?}/{name:?} is not running"))
+        ErrorResponse::not_found(format!("container {container:?} of pod {namespace:?}/{name:?} is not running"))
     })?;
-    let folder = shared.root.join("checkpoints");
-    std::fs::create_dir_all(&folder).map_err(|e| Refusal::internal(format!("{}: {e}", folder.display())))?;
+    let dir = shared.root.join("checkpoints");
+    std::fs::create_dir_all(&dir).map_err(|e| ErrorResponse::internal(format!("{}: {e}", dir.display())))?;
     let stamp = apimachinery::time::now_rfc3339();
-    let file = folder.join(format!("checkpoint-{name}_{namespace}-{container}-{stamp}.tar"));
+    let file = dir.join(format!("checkpoint-{name}_{namespace}-{container}-{stamp}.tar"));
     let location = file.to_string_lossy().into_owned();
     let written = shared.cri.checkpoint(id, location.clone(), query.timeout).await;
     let text = |e| format!("checkpointing of {namespace}/{name}/{container} failed ({e})");
-    written.map_err(|e| Refusal::internal(text(e)))?;
+    written.map_err(|e| ErrorResponse::internal(text(e)))?;
     Ok(Json(json!({"items": [location]})))
 }
 

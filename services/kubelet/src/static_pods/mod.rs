@@ -1,8 +1,8 @@
-//! Static pods: the node runs them from files, without the API server, and shows them there as mirror pods.
+//! Static pods: run from manifest files without the API server, and published as mirror pods.
 //!
-//! [`source`] reads the files, [`mirror`] keeps the mirrors, this file follows both. A file that changed is another
-//! pod: it starts when the one before has ended, never beside it. An orphaned mirror pod is deleted, also on a node
-//! without a static pod path, because nobody else would end it.
+//! [`source`] reads the files, [`mirror`] manages the mirrors and this module reconciles the two. A changed manifest is
+//! a new pod, which starts only after its predecessor has terminated. Orphaned mirror pods are deleted even without a
+//! `staticPodPath`, because nothing else would remove them.
 
 mod mirror;
 pub mod source;
@@ -20,7 +20,7 @@ use nix::sys::inotify::{AddWatchFlags, InitFlags, Inotify};
 use serde_json::Value;
 use tokio::sync::mpsc;
 
-use crate::pod::{MIRROR, Pod};
+use crate::pod::{MIRROR_ANNOTATION, Pod};
 use crate::pod_workers::PodWorkers;
 use crate::shared::Shared;
 use source::Manifests;
@@ -28,26 +28,26 @@ use source::Manifests;
 const RETRY_FIRST: Duration = Duration::from_millis(500);
 const RETRY_LIMIT: Duration = Duration::from_secs(30);
 
-/// Follows the files and the mirrors until the end.
+/// Reconciles static pods and their mirrors until shutdown.
 pub async fn run(shared: Arc<Shared>, workers: PodWorkers, shutdown: Shutdown) {
     let path = Some(PathBuf::from(&shared.config.static_pod_path)).filter(|path| !path.as_os_str().is_empty());
     // Without a path there is no sender, and the branch below is never taken.
     let mut files = path.as_deref().map_or_else(|| mpsc::channel(1).1, watch);
     let mut changes = shared.pods.subscribe();
     let exits = workers.exits();
-    let mut statics = Statics { shared, workers, path, pods: Manifests::new(), problems: Vec::new() };
-    statics.read();
+    let mut static_pods = StaticPods { shared, workers, path, pods: Manifests::new(), problems: Vec::new() };
+    static_pods.read();
     let mut retry = Backoff::new(RETRY_FIRST, RETRY_LIMIT);
     loop {
-        let is_synced = statics.shared.pods.is_synced();
-        let outcome = statics.reconcile().await;
+        let is_synced = static_pods.shared.pods.is_synced();
+        let outcome = static_pods.reconcile().await;
         if let Err(error) = &outcome {
-            tracing::debug!(%error, "mirror pods not brought up to date");
+            tracing::debug!(%error, "failed to reconcile mirror pods");
         }
-        let pods = statics.shared.pods.clone();
+        let pods = static_pods.shared.pods.clone();
         tokio::select! {
             () = shutdown.wait() => return,
-            Some(()) = files.recv() => statics.read(),
+            Some(()) = files.recv() => static_pods.read(),
             alive = mirror_changed(&mut changes) => if !alive { return },
             () = pods.synced(), if !is_synced => {}
             () = exits.notified() => {}
@@ -67,31 +67,31 @@ async fn mirror_changed(changes: &mut Changes) -> bool {
 }
 
 fn is_mirror(object: &Value) -> bool {
-    object["metadata"]["annotations"][MIRROR].is_string()
+    object["metadata"]["annotations"][MIRROR_ANNOTATION].is_string()
 }
 
-struct Statics {
+struct StaticPods {
     shared: Arc<Shared>,
     workers: PodWorkers,
-    /// The file or folder of manifests, if the node has one.
+    /// The manifest file or directory, if configured.
     path: Option<PathBuf>,
     pods: Manifests,
     problems: Vec<String>,
 }
 
-impl Statics {
+impl StaticPods {
     fn read(&mut self) {
         let Some(path) = &self.path else { return };
         let (pods, problems) = source::read(path, &self.shared.node_name);
         for problem in problems.iter().filter(|p| !self.problems.contains(p)) {
-            tracing::error!(problem, "static pod not read");
+            tracing::error!(problem, "failed to read a static pod manifest");
         }
         (self.pods, self.problems) = (pods, problems);
     }
 
-    /// Starts what is new, ends what is gone, and brings the mirrors up to date.
+    /// Starts new pods, stops removed ones and updates the mirrors.
     async fn reconcile(&mut self) -> Result<(), client::Error> {
-        self.settle_workers();
+        self.reconcile_workers();
         self.shared.static_pods_read.store(true, Ordering::Relaxed);
         if !self.shared.pods.is_synced() {
             return Ok(());
@@ -106,9 +106,9 @@ impl Statics {
             })
             .collect();
         let plan = mirror::plan(&self.pods, &mirrors);
-        for (uid, mirror_uid) in &plan.right {
+        for (uid, mirror_uid) in &plan.up_to_date {
             if let Some(mirror) = mirrors.values().find(|m| m["metadata"]["uid"] == mirror_uid.as_str()) {
-                self.shared.publisher.mirrored(uid, mirror);
+                self.shared.status_manager.set_mirror(uid, mirror);
             }
         }
         for (name, uid) in &plan.delete {
@@ -122,28 +122,28 @@ impl Statics {
         Ok(())
     }
 
-    fn settle_workers(&self) {
+    fn reconcile_workers(&self) {
         let running = self.workers.static_pods();
         for (uid, name, grace) in &running {
             let wanted = self.pods.get(name).is_some_and(|p| p["metadata"]["uid"] == uid.as_str());
             if !wanted {
-                self.workers.vanish(uid, *grace);
+                self.workers.remove(uid, *grace);
             }
         }
         for (name, object) in &self.pods {
-            // The pod before it under this name is still ending; its exit brings us back.
+            // This pod or its predecessor still has a worker, whose exit triggers another reconcile.
             if running.iter().any(|(_, n, _)| n == name) {
                 continue;
             }
             match Pod::from_value(object) {
                 Ok(pod) => self.workers.run_static(pod),
-                Err(error) => tracing::error!(name, %error, "static pod cannot be run"),
+                Err(error) => tracing::error!(name, %error, "failed to decode the static pod"),
             }
         }
     }
 }
 
-/// Tells of changes below a path. A thread of its own waits for the kernel: it sleeps but for them.
+/// Signals changes under `path` from a dedicated thread that blocks on inotify.
 fn watch(path: &Path) -> mpsc::Receiver<()> {
     let (sender, receiver) = mpsc::channel(1);
     let path = path.to_owned();
@@ -164,11 +164,11 @@ fn watch(path: &Path) -> mpsc::Receiver<()> {
     };
     let spawned = std::thread::Builder::new().name("static-pods".into()).stack_size(64 << 10).spawn(move || {
         if let Err(error) = follow() {
-            tracing::error!(%error, "changes of static pods are not seen");
+            tracing::error!(%error, "failed to watch the static pod path");
         }
     });
     if let Err(error) = spawned {
-        tracing::error!(%error, "changes of static pods are not seen");
+        tracing::error!(%error, "failed to watch the static pod path");
     }
     receiver
 }

@@ -1,83 +1,75 @@
-//! A pod's status, computed from its specification, what the runtime has, what the probes say and why the kubelet itself
-//! holds something back. Pure: the same inputs give the same status, and times of transitions are kept.
+//! Generates the API pod status from the spec, the runtime state, probe results and start failures. Pure; preserves
+//! condition transition times.
 
 use std::collections::HashMap;
 
 use serde_json::{Map, Value, json};
 
 use super::patch;
-use super::resize::{Resize, shown};
-use crate::observed::{Instance, Observed, State};
+use super::resize::{Resize, status_resources};
+use crate::observed::{ContainerState, RuntimeContainer, RuntimePod};
 use crate::pod::{Container, Pod, QosClass, VolumeMount};
-use crate::probe_results::Health;
-use crate::resources::{self, Throttling};
+use crate::probe_results::ProbeResults;
+use crate::resources::{self, CpuQuotaPolicy};
 use crate::restart_policy::{init_restarts, restarts};
 
-/// Why a container is not running, in the words of `state.waiting`.
+/// A container's `state.waiting` fields.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Waiting {
     /// CamelCase reason such as `ImagePullBackOff`.
     pub reason: String,
-    /// Explanation.
     pub message: String,
 }
 
-/// Why the kubelet itself ended a pod.
+/// The reason the kubelet rejected or killed a pod.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Failure {
+pub struct PodFailure {
     /// CamelCase reason such as `Evicted`.
     pub reason: String,
-    /// Explanation.
     pub message: String,
-    /// Whether the node did it for its own sake, which the condition DisruptionTarget tells.
+    /// Adds the `DisruptionTarget` condition.
     pub disruption: bool,
 }
 
-/// Everything that the status depends on.
 #[derive(Debug)]
 pub struct Input<'a> {
-    /// The pod with the status that the API server has.
+    /// The pod with its last known status.
     pub pod: &'a Pod,
-    /// The runtime's view.
-    pub observed: &'a Observed,
-    /// The probes' view.
-    pub health: &'a Health,
+    pub observed: &'a RuntimePod,
+    pub probe_results: &'a ProbeResults,
     /// Containers that the kubelet could not start, by name.
     pub waiting: &'a HashMap<String, Waiting>,
     /// Termination messages by container id.
     pub messages: &'a HashMap<String, String>,
-    /// Nothing of the pod will run again.
+    /// True if no container will run again.
     pub terminal: bool,
-    /// Set when the kubelet itself ended the pod.
-    pub failure: Option<&'a Failure>,
-    /// Addresses of the node, the primary one first.
+    /// Set if the kubelet rejected or killed the pod.
+    pub failure: Option<&'a PodFailure>,
+    /// Node IPs, primary first.
     pub host_ips: &'a [String],
-    /// How a change of its resources stands.
     pub resize: &'a Resize,
-    /// Which CPU limits the node enforces.
-    pub throttling: Throttling,
-    /// Whether the runtime mounts read-only recursively.
+    pub quota_policy: CpuQuotaPolicy,
+    /// Runtime support for recursive read-only mounts.
     pub recursive_read_only: bool,
-    /// RFC 3339.
+    /// Timestamp in RFC 3339 format.
     pub now: &'a str,
 }
 
-/// The status to publish.
 pub fn status(input: &Input<'_>) -> Value {
     let pod = input.pod;
     let mut status = Map::new();
     let init: Vec<Value> = pod.spec.init_containers.iter().map(|c| container_status(input, c, true)).collect();
     let main: Vec<Value> = pod.spec.containers.iter().map(|c| container_status(input, c, false)).collect();
     let extra: Vec<Value> = pod.spec.ephemeral_containers.iter().map(|c| ephemeral_status(input, c)).collect();
-    let phase = settled_phase(input, &init, &main);
+    let phase = sticky_phase(input, &init, &main);
     status.insert("phase".into(), phase.into());
     status.insert("conditions".into(), conditions(input, phase, &init, &main));
     addresses(input, &mut status);
     let start_time = pod.status["startTime"].as_str().unwrap_or(input.now);
     status.insert("startTime".into(), start_time.into());
-    // Of a pod that was turned away no container ever was.
-    let turned_away = input.failure.is_some() && *input.observed == Observed::default() && !has_history(pod);
-    if turned_away {
+    // A rejected pod never had any containers.
+    let rejected = input.failure.is_some() && *input.observed == RuntimePod::default() && !has_history(pod);
+    if rejected {
         status.extend([("qosClass".to_owned(), pod.status["qosClass"].clone())]);
         failure_fields(input, &mut status);
         return Value::Object(status);
@@ -102,7 +94,7 @@ pub fn status(input: &Input<'_>) -> Value {
     Value::Object(status)
 }
 
-/// Why the pod ended: what the kubelet decided, or what others wrote before.
+/// Sets `reason` and `message` from the kubelet's failure, or preserves the existing ones.
 fn failure_fields(input: &Input<'_>, status: &mut Map<String, Value>) {
     if let Some(failure) = input.failure {
         status.insert("reason".into(), failure.reason.as_str().into());
@@ -116,7 +108,7 @@ fn failure_fields(input: &Input<'_>, status: &mut Map<String, Value>) {
     }
 }
 
-/// Whether any container of the pod was published with an id.
+/// Checks whether any container ID was ever reported.
 fn has_history(pod: &Pod) -> bool {
     let all =
         pod.status["containerStatuses"].as_array().into_iter().chain(pod.status["initContainerStatuses"].as_array());
@@ -140,22 +132,21 @@ fn addresses(input: &Input<'_>, status: &mut Map<String, Value>) {
         status.insert("podIP".into(), first.as_str().into());
         status.insert("podIPs".into(), list(&ips));
     } else if let Some(ip) = pod.status["podIP"].as_str() {
-        // An ended pod keeps the address it had.
+        // A terminated pod keeps its last IP.
         status.insert("podIP".into(), ip.into());
         status.insert("podIPs".into(), pod.status["podIPs"].clone());
     }
 }
 
-/// Whether the status says that nothing of the pod will run again.
-pub fn is_over(status: &Value) -> bool {
+pub fn is_terminal(status: &Value) -> bool {
     matches!(status["phase"].as_str(), Some("Succeeded" | "Failed"))
 }
 
-/// Holds back the end of a pod while anything of it still runs: others act on the phase, and a replacement must not run
-/// beside what it replaces.
-pub fn hold_end(status: &mut Value, input: &Input<'_>) {
-    let runs = input.observed.containers.iter().any(|c| c.state == State::Running);
-    if !runs || !is_over(status) || matches!(input.pod.phase(), "Succeeded" | "Failed") {
+/// Delays a terminal phase while containers still run. Controllers act on the phase, and a replacement pod must not
+/// overlap with this one.
+pub fn delay_terminal_phase(status: &mut Value, input: &Input<'_>) {
+    let runs = input.observed.containers.iter().any(|c| c.state == ContainerState::Running);
+    if !runs || !is_terminal(status) || matches!(input.pod.phase(), "Succeeded" | "Failed") {
         return;
     }
     status["phase"] = match input.pod.phase() {
@@ -167,12 +158,12 @@ pub fn hold_end(status: &mut Value, input: &Input<'_>) {
     }
 }
 
-/// Bytes of the termination messages of a pod's containers together.
-const MESSAGES: usize = 12 * 1024;
+/// Total size limit for a pod's termination messages, in bytes.
+const MAX_MESSAGE_BYTES: usize = 12 * 1024;
 
 // ---- containers -----------------------------------------------------------------------------------------------------
 
-/// Ephemeral containers are never ready and never started in the sense of probes.
+/// Ephemeral containers are never ready and have no `started` field.
 fn ephemeral_status(input: &Input<'_>, container: &Container) -> Value {
     let mut status = container_status(input, container, false);
     status["ready"] = false.into();
@@ -188,8 +179,8 @@ fn ephemeral_status(input: &Input<'_>, container: &Container) -> Value {
 fn container_status(input: &Input<'_>, container: &Container, init: bool) -> Value {
     let mut instances = input.observed.instances(&container.name);
     let latest = instances.next();
-    let previous = instances.find(|c| c.state == State::Exited);
-    let held = input.waiting.get(&container.name);
+    let previous = instances.find(|c| c.state == ContainerState::Exited);
+    let start_failure = input.waiting.get(&container.name);
     let mut status = json!({
         "name": container.name, "image": container.image, "imageID": "", "ready": false, "restartCount": 0,
         "started": false, "state": {}, "lastState": {},
@@ -198,43 +189,43 @@ fn container_status(input: &Input<'_>, container: &Container, init: bool) -> Val
         status["volumeMounts"] = container.volume_mounts.iter().map(|m| mount(m, input.recursive_read_only)).collect();
     }
     let Some(current) = latest else {
-        return without_instance(input, container, held, status);
+        return without_instance(input, container, start_failure, status);
     };
     status["restartCount"] = current.restart_count.into();
     status["containerID"] = container_id(&current.id).into();
     status["image"] = if current.image.is_empty() { container.image.as_str() } else { current.image.as_str() }.into();
     status["imageID"] = current.image_ref.as_str().into();
-    // An older runtime does not say; then the kubelet sends the pod's signal itself.
+    // Older runtimes do not report the signal; the kubelet then sends the spec's itself.
     if let Some(signal) = current.stop_signal.as_deref().or_else(|| container.stop_signal()) {
         status["stopSignal"] = signal.into();
     }
     if let Some(user) = &current.user {
         status["user"] = json!({"linux": user});
     }
-    match (current.state, held) {
-        (State::Running, _) => {
+    match (current.state, start_failure) {
+        (ContainerState::Running, _) => {
             status["state"] = json!({"running": {"startedAt": time(current.started_at)}});
-            status["started"] = input.health.started.contains(&current.id).into();
-            let settled = resources::changed(input.pod, container, current, input.throttling).is_empty();
-            let (given, has) = shown(container, settled, published(input.pod, &container.name));
+            status["started"] = input.probe_results.started.contains(&current.id).into();
+            let settled = resources::changed(input.pod, container, current, input.quota_policy).is_empty();
+            let (allocated, has) = status_resources(container, settled, published(input.pod, &container.name));
             status["resources"] = has;
-            if !given.is_null() {
-                status["allocatedResources"] = given;
+            if !allocated.is_null() {
+                status["allocatedResources"] = allocated;
             }
             let done_by_running = !init || container.is_sidecar();
-            status["ready"] = (done_by_running && input.health.ready.contains(&current.id)).into();
+            status["ready"] = (done_by_running && input.probe_results.ready.contains(&current.id)).into();
             set_last(input, &mut status, previous);
         }
-        (_, Some(held)) if !input.terminal => {
-            status["state"] = waiting(&held.reason, &held.message);
-            set_last(input, &mut status, Some(current).filter(|c| c.state == State::Exited).or(previous));
+        (_, Some(start_failure)) if !input.terminal => {
+            status["state"] = waiting(&start_failure.reason, &start_failure.message);
+            set_last(input, &mut status, Some(current).filter(|c| c.state == ContainerState::Exited).or(previous));
         }
-        (State::Exited, _) => {
+        (ContainerState::Exited, _) => {
             status["state"] = json!({"terminated": terminated(input, current)});
             status["ready"] = (init && !container.is_sidecar() && current.exit_code == 0).into();
             set_last(input, &mut status, previous);
         }
-        (State::Created | State::Unknown, _) => {
+        (ContainerState::Created | ContainerState::Unknown, _) => {
             status["state"] = waiting(creating(input), "");
             set_last(input, &mut status, previous);
         }
@@ -242,7 +233,7 @@ fn container_status(input: &Input<'_>, container: &Container, init: bool) -> Val
     status
 }
 
-/// How a volume is mounted (KEP-3857).
+/// Builds a `VolumeMountStatus` (KEP-3857).
 fn mount(mount: &VolumeMount, recursive: bool) -> Value {
     let mut status = json!({"name": mount.name, "mountPath": mount.mount_path});
     if mount.read_only {
@@ -256,11 +247,16 @@ fn mount(mount: &VolumeMount, recursive: bool) -> Value {
     status
 }
 
-/// The runtime has no record: the container was never made, or its record is lost.
-fn without_instance(input: &Input<'_>, container: &Container, held: Option<&Waiting>, mut status: Value) -> Value {
+/// Handles a container unknown to the runtime: never created, or since removed.
+fn without_instance(
+    input: &Input<'_>,
+    container: &Container,
+    start_failure: Option<&Waiting>,
+    mut status: Value,
+) -> Value {
     let known = published(input.pod, &container.name);
     if let Some(known) = known.filter(|k| k["containerID"].as_str().is_some_and(|id| !id.is_empty())) {
-        // It ran once; keep its history and say that its end was not seen.
+        // It ran before, so keep its history and report its exit as unknown.
         status["restartCount"] = known["restartCount"].clone();
         for field in ["containerID", "imageID", "image"] {
             status[field] = known[field].clone();
@@ -284,14 +280,14 @@ fn without_instance(input: &Input<'_>, container: &Container, held: Option<&Wait
             status["lastState"] = lost;
         }
     }
-    status["state"] = match held {
-        Some(held) => waiting(&held.reason, &held.message),
+    status["state"] = match start_failure {
+        Some(start_failure) => waiting(&start_failure.reason, &start_failure.message),
         None => waiting(creating(input), ""),
     };
     status
 }
 
-/// Upstream says the same of init containers and of those that wait for them.
+/// Upstream uses one reason for init containers and for those waiting on them.
 fn creating(input: &Input<'_>) -> &'static str {
     if input.pod.spec.init_containers.is_empty() { "ContainerCreating" } else { "PodInitializing" }
 }
@@ -304,13 +300,13 @@ fn waiting(reason: &str, message: &str) -> Value {
     }
 }
 
-fn set_last(input: &Input<'_>, status: &mut Value, last: Option<&Instance>) {
+fn set_last(input: &Input<'_>, status: &mut Value, last: Option<&RuntimeContainer>) {
     if let Some(last) = last {
         status["lastState"] = json!({"terminated": terminated(input, last)});
     }
 }
 
-fn terminated(input: &Input<'_>, c: &Instance) -> Value {
+fn terminated(input: &Input<'_>, c: &RuntimeContainer) -> Value {
     let reason = match (c.reason.as_str(), c.exit_code) {
         ("", 0) => "Completed",
         ("", _) => "Error",
@@ -323,7 +319,8 @@ fn terminated(input: &Input<'_>, c: &Instance) -> Value {
         value["startedAt"] = time(c.started_at);
     }
     let message = input.messages.get(&c.id).map_or(c.message.as_str(), String::as_str);
-    let message = &message[..message.floor_char_boundary(MESSAGES / input.pod.every_container().count().max(1))];
+    let message =
+        &message[..message.floor_char_boundary(MAX_MESSAGE_BYTES / input.pod.all_containers().count().max(1))];
     if !message.is_empty() {
         value["message"] = message.into();
     }
@@ -352,7 +349,7 @@ fn published<'a>(pod: &'a Pod, name: &str) -> Option<&'a Value> {
 // ---- phase ----------------------------------------------------------------------------------------------------------
 
 /// A phase never leaves Succeeded or Failed.
-fn settled_phase(input: &Input<'_>, init: &[Value], main: &[Value]) -> &'static str {
+fn sticky_phase(input: &Input<'_>, init: &[Value], main: &[Value]) -> &'static str {
     match input.pod.phase() {
         "Succeeded" => return "Succeeded",
         "Failed" => return "Failed",
@@ -368,7 +365,7 @@ fn exit_code(number: i64) -> i32 {
     i32::try_from(number).unwrap_or(i32::MAX)
 }
 
-/// The phase that the container statuses add up to.
+/// Derives the phase from the container statuses.
 pub fn phase(pod: &Pod, init: &[Value], main: &[Value], terminal: bool) -> &'static str {
     let began = main.iter().any(|s| !s["state"]["waiting"].is_object() || s["lastState"]["terminated"].is_object());
     for (container, status) in pod.spec.init_containers.iter().zip(init) {
@@ -425,37 +422,37 @@ fn initialized(input: &Input<'_>) -> bool {
 fn init_done(input: &Input<'_>, container: &Container) -> bool {
     input.observed.latest(&container.name).is_some_and(|latest| {
         if container.is_sidecar() {
-            input.health.started.contains(&latest.id)
+            input.probe_results.started.contains(&latest.id)
         } else {
-            latest.state == State::Exited && latest.exit_code == 0
+            latest.state == ContainerState::Exited && latest.exit_code == 0
         }
     })
 }
 
-struct Verdict {
+struct ConditionState {
     status: bool,
     reason: &'static str,
     message: String,
 }
 
-impl Verdict {
-    fn yes(reason: &'static str) -> Verdict {
-        Verdict { status: true, reason, message: String::new() }
+impl ConditionState {
+    fn yes(reason: &'static str) -> ConditionState {
+        ConditionState { status: true, reason, message: String::new() }
     }
 
-    fn no(reason: &'static str, message: String) -> Verdict {
-        Verdict { status: false, reason, message }
+    fn no(reason: &'static str, message: String) -> ConditionState {
+        ConditionState { status: false, reason, message }
     }
 }
 
 fn conditions(input: &Input<'_>, phase: &str, init: &[Value], main: &[Value]) -> Value {
     let pod = input.pod;
     let usable = input.observed.ready_sandbox().is_some_and(|s| pod.spec.host_network || !s.ips.is_empty());
-    let sandbox = if usable { Verdict::yes("") } else { Verdict::no("", String::new()) };
-    let init_verdict = match phase {
-        "Succeeded" => Verdict::yes("PodCompleted"),
-        _ if initialized(input) => Verdict::yes(""),
-        _ => Verdict::no(
+    let sandbox = if usable { ConditionState::yes("") } else { ConditionState::no("", String::new()) };
+    let init_state = match phase {
+        "Succeeded" => ConditionState::yes("PodCompleted"),
+        _ if initialized(input) => ConditionState::yes(""),
+        _ => ConditionState::no(
             "ContainersNotInitialized",
             named("incomplete", pod.spec.init_containers.iter().filter(|c| !init_done(input, c))),
         ),
@@ -463,27 +460,27 @@ fn conditions(input: &Input<'_>, phase: &str, init: &[Value], main: &[Value]) ->
     let containers = containers_ready(input, phase, init, main);
     let ready = ready(pod, &containers);
     let mut list: Vec<Value> = Vec::new();
-    let verdicts = [
+    let states = [
         ("PodReadyToStartContainers", sandbox),
-        ("Initialized", init_verdict),
+        ("Initialized", init_state),
         ("Ready", ready),
         ("ContainersReady", containers),
-        ("PodScheduled", Verdict::yes("")),
+        ("PodScheduled", ConditionState::yes("")),
     ];
-    for (kind, verdict) in verdicts {
-        list.push(condition(input, kind, &verdict));
+    for (kind, state) in states {
+        list.push(condition(input, kind, &state));
     }
     if let Some(failure) = input.failure.filter(|f| f.disruption) {
         let message = failure.message.clone();
-        let verdict = Verdict { status: true, reason: patch::BY_KUBELET, message };
-        list.push(condition(input, "DisruptionTarget", &verdict));
+        let state = ConditionState { status: true, reason: patch::BY_KUBELET, message };
+        list.push(condition(input, "DisruptionTarget", &state));
     }
     for (kind, reason, message) in input.resize.conditions() {
-        list.push(condition(input, kind, &Verdict { status: true, reason, message }));
+        list.push(condition(input, kind, &ConditionState { status: true, reason, message }));
     }
-    // A disruption is told for ever; the kubelet's other conditions go when they no longer hold.
+    // DisruptionTarget is permanent; the kubelet's other conditions are dropped once they no longer apply.
     let stays = |c: &&Value| {
-        !list.iter().any(|n| n["type"] == c["type"]) && (!patch::is_ours(c) || c["type"] == "DisruptionTarget")
+        !list.iter().any(|n| n["type"] == c["type"]) && (!patch::is_kubelet_owned(c) || c["type"] == "DisruptionTarget")
     };
     let foreign: Vec<Value> =
         pod.status["conditions"].as_array().into_iter().flatten().filter(stays).cloned().collect();
@@ -491,10 +488,10 @@ fn conditions(input: &Input<'_>, phase: &str, init: &[Value], main: &[Value]) ->
     list.into()
 }
 
-fn containers_ready(input: &Input<'_>, phase: &str, init: &[Value], main: &[Value]) -> Verdict {
+fn containers_ready(input: &Input<'_>, phase: &str, init: &[Value], main: &[Value]) -> ConditionState {
     match phase {
-        "Succeeded" => return Verdict::no("PodCompleted", String::new()),
-        "Failed" => return Verdict::no("PodFailed", String::new()),
+        "Succeeded" => return ConditionState::no("PodCompleted", String::new()),
+        "Failed" => return ConditionState::no("PodFailed", String::new()),
         _ => {}
     }
     let pod = input.pod;
@@ -505,15 +502,15 @@ fn containers_ready(input: &Input<'_>, phase: &str, init: &[Value], main: &[Valu
         .map(|(c, _)| c)
         .collect();
     if unready.is_empty() {
-        Verdict::yes("")
+        ConditionState::yes("")
     } else {
-        Verdict::no("ContainersNotReady", named("unready", unready.into_iter()))
+        ConditionState::no("ContainersNotReady", named("unready", unready.into_iter()))
     }
 }
 
-fn ready(pod: &Pod, containers: &Verdict) -> Verdict {
+fn ready(pod: &Pod, containers: &ConditionState) -> ConditionState {
     if !containers.status {
-        return Verdict::no(containers.reason, containers.message.clone());
+        return ConditionState::no(containers.reason, containers.message.clone());
     }
     for gate in &pod.spec.readiness_gates {
         let open = pod.status["conditions"]
@@ -526,10 +523,10 @@ fn ready(pod: &Pod, containers: &Verdict) -> Verdict {
                 "corresponding condition of pod readiness gate {:?} does not exist or is not True.",
                 gate.condition_type
             );
-            return Verdict::no("ReadinessGatesNotReady", message);
+            return ConditionState::no("ReadinessGatesNotReady", message);
         }
     }
-    Verdict::yes("")
+    ConditionState::yes("")
 }
 
 fn named<'a>(what: &str, containers: impl Iterator<Item = &'a Container>) -> String {
@@ -538,18 +535,18 @@ fn named<'a>(what: &str, containers: impl Iterator<Item = &'a Container>) -> Str
 }
 
 /// Keeps the transition time unless the status flips.
-fn condition(input: &Input<'_>, kind: &str, verdict: &Verdict) -> Value {
-    let status = if verdict.status { "True" } else { "False" };
+fn condition(input: &Input<'_>, kind: &str, state: &ConditionState) -> Value {
+    let status = if state.status { "True" } else { "False" };
     let old = input.pod.status["conditions"].as_array().into_iter().flatten().find(|c| c["type"] == kind);
     let since =
         old.filter(|c| c["status"] == status).and_then(|c| c["lastTransitionTime"].as_str()).unwrap_or(input.now);
     let mut condition =
         json!({"type": kind, "status": status, "lastProbeTime": Value::Null, "lastTransitionTime": since});
-    if !verdict.reason.is_empty() {
-        condition["reason"] = verdict.reason.into();
+    if !state.reason.is_empty() {
+        condition["reason"] = state.reason.into();
     }
-    if !verdict.message.is_empty() {
-        condition["message"] = verdict.message.as_str().into();
+    if !state.message.is_empty() {
+        condition["message"] = state.message.as_str().into();
     }
     if input.pod.metadata.generation > 0 {
         condition["observedGeneration"] = input.pod.metadata.generation.into();

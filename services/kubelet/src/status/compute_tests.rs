@@ -5,8 +5,8 @@ use crate::observed::{Sandbox, User};
 
 struct Case {
     pod: Pod,
-    observed: Observed,
-    health: Health,
+    observed: RuntimePod,
+    probe_results: ProbeResults,
     waiting: HashMap<String, Waiting>,
     terminal: bool,
 }
@@ -16,8 +16,8 @@ impl Case {
         let pod = json!({"metadata": {"name": "p", "namespace": "n", "uid": "u", "generation": 1}, "spec": spec});
         Case {
             pod: Pod::from_value(&pod).unwrap(),
-            observed: Observed::default(),
-            health: Health::default(),
+            observed: RuntimePod::default(),
+            probe_results: ProbeResults::default(),
             waiting: HashMap::new(),
             terminal: false,
         }
@@ -30,8 +30,8 @@ impl Case {
         self
     }
 
-    fn container(mut self, name: &str, count: u32, state: State, exit_code: i32) -> Case {
-        self.observed.containers.push(Instance {
+    fn container(mut self, name: &str, count: u32, state: ContainerState, exit_code: i32) -> Case {
+        self.observed.containers.push(RuntimeContainer {
             id: format!("{name}{count}"),
             name: name.into(),
             sandbox_id: "s".into(),
@@ -39,7 +39,7 @@ impl Case {
             state,
             created_at: i64::from(count) + 1,
             started_at: 1_000_000_000,
-            finished_at: if state == State::Exited { 2_000_000_000 } else { 0 },
+            finished_at: if state == ContainerState::Exited { 2_000_000_000 } else { 0 },
             exit_code,
             reason: String::new(),
             message: String::new(),
@@ -58,12 +58,12 @@ impl Case {
     }
 
     fn healthy(mut self, id: &str) -> Case {
-        self.health.started.insert(id.into());
-        self.health.ready.insert(id.into());
+        self.probe_results.started.insert(id.into());
+        self.probe_results.ready.insert(id.into());
         self
     }
 
-    fn held(mut self, name: &str, reason: &str) -> Case {
+    fn start_failure(mut self, name: &str, reason: &str) -> Case {
         self.waiting.insert(name.into(), Waiting { reason: reason.into(), message: "why".into() });
         self
     }
@@ -72,14 +72,14 @@ impl Case {
         status(&Input {
             pod: &self.pod,
             observed: &self.observed,
-            health: &self.health,
+            probe_results: &self.probe_results,
             waiting: &self.waiting,
             messages: &HashMap::new(),
             terminal: self.terminal,
             failure: None,
             host_ips: &["192.0.2.1".to_owned()],
-            resize: &crate::sync::resize::Resize::default(),
-            throttling: Throttling::default(),
+            resize: &Resize::default(),
+            quota_policy: CpuQuotaPolicy::default(),
             recursive_read_only: true,
             now: "2026-01-01T00:00:00Z",
         })
@@ -108,7 +108,7 @@ fn a_fresh_pod_is_pending_and_says_what_it_waits_for() {
 fn a_running_healthy_pod_is_ready() {
     let status = Case::new(json!({"containers": [{"name": "c"}]}))
         .sandbox()
-        .container("c", 0, State::Running, 0)
+        .container("c", 0, ContainerState::Running, 0)
         .healthy("c0")
         .status();
     assert_eq!(status["phase"], "Running");
@@ -122,28 +122,28 @@ fn a_running_healthy_pod_is_ready() {
 #[test]
 fn the_containers_of_a_pod_share_the_room_for_messages() {
     let containers: Vec<Value> = (0..4).map(|n| json!({"name": format!("c{n}")})).collect();
-    let mut case = Case::new(json!({"containers": containers})).container("c0", 0, State::Exited, 1);
-    // A letter of two bytes stands where the room ends.
+    let mut case = Case::new(json!({"containers": containers})).container("c0", 0, ContainerState::Exited, 1);
+    // A two-byte character straddles the size limit.
     case.observed.containers[0].message = format!("{}é", "x".repeat(3071));
     let message = case.status()["containerStatuses"][0]["state"]["terminated"]["message"].clone();
     assert_eq!(message.as_str().map(str::len), Some(3071));
 }
 
 #[test]
-fn the_stop_signal_is_the_runtimes_word_or_the_pods() {
+fn the_stop_signal_comes_from_the_runtime_or_the_spec() {
     let spec = |signal: Value| json!({"containers": [{"name": "a", "lifecycle": {"stopSignal": signal}}]});
-    let mut case = Case::new(spec("SIGUSR1".into())).sandbox().container("a", 0, State::Running, 0);
+    let mut case = Case::new(spec("SIGUSR1".into())).sandbox().container("a", 0, ContainerState::Running, 0);
     assert_eq!(case.status()["containerStatuses"][0]["stopSignal"], "SIGUSR1");
     case.observed.containers[0].stop_signal = Some("SIGINT".into());
     assert_eq!(case.status()["containerStatuses"][0]["stopSignal"], "SIGINT");
-    let without = Case::new(spec(Value::Null)).sandbox().container("a", 0, State::Running, 0);
+    let without = Case::new(spec(Value::Null)).sandbox().container("a", 0, ContainerState::Running, 0);
     assert!(without.status()["containerStatuses"][0]["stopSignal"].is_null());
 }
 
 #[test]
 fn readiness_gates_hold_back_ready_only() {
     let spec = json!({"containers": [{"name": "c"}], "readinessGates": [{"conditionType": "x/y"}]});
-    let mut case = Case::new(spec).sandbox().container("c", 0, State::Running, 0).healthy("c0");
+    let mut case = Case::new(spec).sandbox().container("c", 0, ContainerState::Running, 0).healthy("c0");
     let status = case.status();
     assert_eq!((condition_status(&status, "ContainersReady"), condition_status(&status, "Ready")), ("True", "False"));
     case.pod.status = json!({"conditions": [{"type": "x/y", "status": "True"}]});
@@ -156,8 +156,8 @@ fn readiness_gates_hold_back_ready_only() {
 fn a_crash_loop_waits_with_its_last_state_and_the_pod_stays_running() {
     let status = Case::new(json!({"containers": [{"name": "c"}]}))
         .sandbox()
-        .container("c", 2, State::Exited, 3)
-        .held("c", "CrashLoopBackOff")
+        .container("c", 2, ContainerState::Exited, 3)
+        .start_failure("c", "CrashLoopBackOff")
         .status();
     let container = &status["containerStatuses"][0];
     assert_eq!(status["phase"], "Running");
@@ -178,8 +178,8 @@ fn phases_follow_policy_and_exit_codes() {
     ] {
         let case = Case::new(json!({"restartPolicy": policy, "containers": [{"name": "a"}, {"name": "b"}]}))
             .sandbox()
-            .container("a", 0, State::Exited, codes[0])
-            .container("b", 0, State::Exited, codes[1]);
+            .container("a", 0, ContainerState::Exited, codes[0])
+            .container("b", 0, ContainerState::Exited, codes[1]);
         assert_eq!(case.status()["phase"], expected, "{policy} {codes:?}");
     }
 }
@@ -188,7 +188,7 @@ fn phases_follow_policy_and_exit_codes() {
 fn a_completed_pod_is_initialized_but_not_ready() {
     let status = Case::new(json!({"restartPolicy": "Never", "containers": [{"name": "c"}]}))
         .sandbox()
-        .container("c", 0, State::Exited, 0)
+        .container("c", 0, ContainerState::Exited, 0)
         .status();
     let list = status["conditions"].as_array().unwrap();
     let ready = list.iter().find(|c| c["type"] == "Ready").unwrap();
@@ -200,14 +200,17 @@ fn a_completed_pod_is_initialized_but_not_ready() {
 fn a_failed_init_container_fails_a_never_pod() {
     let spec =
         |policy| json!({"restartPolicy": policy, "initContainers": [{"name": "i"}], "containers": [{"name": "c"}]});
-    let case = |policy| Case::new(spec(policy)).sandbox().container("i", 0, State::Exited, 1).status()["phase"].clone();
+    let case = |policy| {
+        Case::new(spec(policy)).sandbox().container("i", 0, ContainerState::Exited, 1).status()["phase"].clone()
+    };
     assert_eq!(case("Never"), "Failed");
     assert_eq!(case("Always"), "Pending");
 }
 
 #[test]
 fn a_deleted_pod_ends_failed_or_succeeded_and_never_returns() {
-    let mut case = Case::new(json!({"containers": [{"name": "c"}]})).sandbox().container("c", 0, State::Exited, 137);
+    let mut case =
+        Case::new(json!({"containers": [{"name": "c"}]})).sandbox().container("c", 0, ContainerState::Exited, 137);
     case.terminal = true;
     assert_eq!(case.status()["phase"], "Failed");
     case.pod.status = json!({"phase": "Succeeded"});
@@ -216,8 +219,10 @@ fn a_deleted_pod_ends_failed_or_succeeded_and_never_returns() {
 
 #[test]
 fn transition_times_change_only_with_the_status() {
-    let mut case =
-        Case::new(json!({"containers": [{"name": "c"}]})).sandbox().container("c", 0, State::Running, 0).healthy("c0");
+    let mut case = Case::new(json!({"containers": [{"name": "c"}]}))
+        .sandbox()
+        .container("c", 0, ContainerState::Running, 0)
+        .healthy("c0");
     let old = "2020-01-01T00:00:00Z";
     case.pod.status = json!({"conditions": [
         {"type": "Ready", "status": "True", "lastTransitionTime": old},
@@ -247,58 +252,62 @@ fn a_lost_record_keeps_its_history() {
 fn a_pod_is_not_over_while_its_sidecar_runs() {
     let spec = json!({"restartPolicy": "Never", "containers": [{"name": "c"}],
         "initContainers": [{"name": "side", "restartPolicy": "Always"}]});
-    let mut case =
-        Case::new(spec).sandbox().container("side", 0, State::Running, 0).container("c", 0, State::Exited, 0);
+    let mut case = Case::new(spec).sandbox().container("side", 0, ContainerState::Running, 0).container(
+        "c",
+        0,
+        ContainerState::Exited,
+        0,
+    );
     case.pod.status = json!({"phase": "Running"});
-    let (resize, messages) = (crate::sync::resize::Resize::default(), HashMap::new());
+    let (resize, messages) = (Resize::default(), HashMap::new());
     let input = Input {
         pod: &case.pod,
         observed: &case.observed,
-        health: &case.health,
+        probe_results: &case.probe_results,
         waiting: &case.waiting,
         messages: &messages,
         terminal: false,
         failure: None,
         host_ips: &[],
         resize: &resize,
-        throttling: Throttling::default(),
+        quota_policy: CpuQuotaPolicy::default(),
         recursive_read_only: true,
         now: "2026-01-01T00:00:00Z",
     };
     let mut status = status(&input);
-    assert!(is_over(&status));
-    hold_end(&mut status, &input);
+    assert!(is_terminal(&status));
+    delay_terminal_phase(&mut status, &input);
     assert_eq!(status["phase"], "Running");
 }
 
 #[test]
 fn ephemeral_containers_have_statuses_of_their_own() {
     let spec = json!({"containers": [{"name": "c"}], "ephemeralContainers": [{"name": "debug"}]});
-    let case = Case::new(spec).sandbox().container("c", 0, State::Running, 0).healthy("c0");
+    let case = Case::new(spec).sandbox().container("c", 0, ContainerState::Running, 0).healthy("c0");
     let waits = case.status();
     assert_eq!(waits["ephemeralContainerStatuses"][0]["state"]["waiting"]["reason"], "ContainerCreating");
-    let status = case.container("debug", 0, State::Running, 0).status();
+    let status = case.container("debug", 0, ContainerState::Running, 0).status();
     let debug = &status["ephemeralContainerStatuses"][0];
     assert!(debug["state"]["running"].is_object() && debug["ready"] == false);
     assert_eq!(condition_status(&status, "Ready"), "True", "they take no part in readiness");
 }
 
 #[test]
-fn what_the_kubelet_ended_for_its_own_sake_is_a_disruption() {
+fn kubelet_initiated_termination_sets_disruption_target() {
     let case = Case::new(json!({"containers": [{"name": "c"}]}));
-    let failure = Failure { reason: "Evicted".into(), message: "low".into(), disruption: true };
-    let (resize, messages) = (crate::sync::resize::Resize::default(), HashMap::new());
+    let failure = PodFailure { reason: "Evicted".into(), message: "low".into(), disruption: true };
+    let (resize, messages) = (Resize::default(), HashMap::new());
     let status = status(&Input {
         pod: &case.pod,
         observed: &case.observed,
-        health: &case.health,
+        probe_results: &case.probe_results,
         waiting: &case.waiting,
         messages: &messages,
         terminal: true,
         failure: Some(&failure),
         host_ips: &[],
         resize: &resize,
-        throttling: Throttling::default(),
+        quota_policy: CpuQuotaPolicy::default(),
         recursive_read_only: true,
         now: "2026-01-01T00:00:00Z",
     });
@@ -317,7 +326,7 @@ fn mounts_and_user_are_shown() {
         {"name": "b", "mountPath": "/b", "readOnly": true, "recursiveReadOnly": "Disabled"},
         {"name": "c", "mountPath": "/c", "readOnly": true, "recursiveReadOnly": "Enabled"}]);
     assert_eq!(shown(&case)["volumeMounts"], all);
-    case = case.container("c", 0, State::Running, 0);
+    case = case.container("c", 0, ContainerState::Running, 0);
     case.observed.containers[0].user = Some(User { uid: 1, gid: 2, supplemental_groups: vec![3] });
     assert_eq!(shown(&case)["user"], json!({"linux": {"uid": 1, "gid": 2, "supplementalGroups": [3]}}));
     assert_eq!(shown(&case)["volumeMounts"], all);

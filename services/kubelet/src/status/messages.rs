@@ -1,23 +1,23 @@
-//! Termination messages: the end of what a container left in its file, or of its log.
+//! Reads termination messages from the message file or the tail of the log.
 
 use std::io::{Read, Seek, SeekFrom};
 use std::path::Path;
 
 use crate::log_format::{Formatter, tail_start};
-use crate::observed::Instance;
+use crate::observed::RuntimeContainer;
 
 const FILE_LIMIT: u64 = 4096;
 const LOG_LIMIT: usize = 2048;
 const LOG_LINES: usize = 80;
-/// Enough of a log for that many lines.
+/// Bytes read from the end of the log to find those lines.
 const LOG_PART: u64 = 64 * 1024;
 
-/// The message of an ended container, after what the runtime says of its end; empty if there is neither.
-pub fn read(instance: &Instance) -> String {
-    let file = instance.message_file.as_deref().and_then(|p| end(Path::new(p), FILE_LIMIT));
+/// Returns the runtime's message followed by the container's; empty if there is neither.
+pub fn read(instance: &RuntimeContainer) -> String {
+    let file = instance.message_file.as_deref().and_then(|p| read_tail(Path::new(p), FILE_LIMIT));
     let mut text = file.map(|data| String::from_utf8_lossy(&data).into_owned()).unwrap_or_default();
     if text.is_empty() && instance.message_from_logs && instance.exit_code != 0 {
-        text = log_end(Path::new(&instance.log_path)).unwrap_or_default();
+        text = log_tail(Path::new(&instance.log_path)).unwrap_or_default();
     }
     match (instance.message.as_str(), text) {
         ("", text) => text,
@@ -27,7 +27,7 @@ pub fn read(instance: &Instance) -> String {
 }
 
 /// The last bytes of a file.
-fn end(path: &Path, limit: u64) -> Option<Vec<u8>> {
+fn read_tail(path: &Path, limit: u64) -> Option<Vec<u8>> {
     let mut file = std::fs::File::open(path).ok()?;
     let length = file.metadata().ok()?.len();
     file.seek(SeekFrom::Start(length.saturating_sub(limit))).ok()?;
@@ -37,8 +37,8 @@ fn end(path: &Path, limit: u64) -> Option<Vec<u8>> {
 }
 
 /// The last lines of a log, without their prefixes.
-fn log_end(path: &Path) -> Option<String> {
-    let data = end(path, LOG_PART)?;
+fn log_tail(path: &Path) -> Option<String> {
+    let data = read_tail(path, LOG_PART)?;
     let (mut text, mut formatter) = (Vec::new(), Formatter::default());
     data[tail_start(&data, LOG_LINES)..].split(|b| *b == b'\n').for_each(|line| formatter.line(line, &mut text));
     let mut text = String::from_utf8_lossy(&text).into_owned();
@@ -67,7 +67,7 @@ mod tests {
             "2026-01-01T00:00:00Z stdout F one\n2026-01-01T00:00:01Z stderr F two\n2026-01-01T00:00:02Z stdout P end\n",
         );
         let of = |message: &str, file: &str, from_logs: bool, exit_code: i32| {
-            let mut instance = Instance::from_cri(v1::ContainerStatus::default(), String::new());
+            let mut instance = RuntimeContainer::from_cri(v1::ContainerStatus::default(), String::new());
             (instance.message, instance.message_file) = (message.into(), Some(file.into()));
             (instance.message_from_logs, instance.exit_code, instance.log_path) = (from_logs, exit_code, log.clone());
             read(&instance)

@@ -1,4 +1,4 @@
-//! Pod statuses: [`compute`] makes them, [`patch`] turns a change into a request, [`Publisher`] sends them.
+//! Pod status: [`compute`] generates it, [`patch`] diffs it and [`StatusManager`] sends it.
 
 pub mod compute;
 pub mod messages;
@@ -18,24 +18,30 @@ use tokio::time::{Instant, timeout_at};
 
 use crate::pod::Pod;
 
-/// How many statuses are on their way at a time.
+/// Number of concurrent status updates.
 const SENDERS: usize = 4;
 
-/// A status that could not be sent is tried again after this time: a server that returns must not find old news.
+/// Retry delay; short and constant, so that statuses catch up quickly after an API server outage.
 const RETRY: Duration = Duration::from_secs(1);
-/// The part of that time that is added at random at most: other nodes have lost the server too.
+/// Jitter factor, since all nodes retry after the same outage.
 const JITTER: f64 = 0.5;
 
-/// The newest known status: what was published last, with the conditions that others set since.
+/// Merges the last published status with the conditions that other components own.
 pub fn overlay(server: &Value, published: Option<&Value>) -> Value {
     let Some(published) = published else { return server.clone() };
     let mut merged = published.clone();
-    let ours: Vec<Value> =
-        published["conditions"].as_array().into_iter().flatten().filter(|c| patch::is_ours(c)).cloned().collect();
-    let foreign = server["conditions"].as_array().into_iter().flatten().filter(|c| !patch::is_ours(c)).cloned();
+    let ours: Vec<Value> = published["conditions"]
+        .as_array()
+        .into_iter()
+        .flatten()
+        .filter(|c| patch::is_kubelet_owned(c))
+        .cloned()
+        .collect();
+    let foreign =
+        server["conditions"].as_array().into_iter().flatten().filter(|c| !patch::is_kubelet_owned(c)).cloned();
     let all: Vec<Value> = ours.into_iter().chain(foreign).collect();
     merged["conditions"] = all.into();
-    // Others end pods too, by eviction for instance.
+    // Other components can also set a terminal phase.
     if matches!(server["phase"].as_str(), Some("Succeeded" | "Failed")) {
         merged["phase"] = server["phase"].clone();
         for field in ["reason", "message"] {
@@ -51,32 +57,31 @@ pub fn overlay(server: &Value, published: Option<&Value>) -> Value {
 struct Entry {
     namespace: String,
     name: String,
-    /// What the server has, as far as known.
+    /// The last known status on the API server.
     base: Value,
     /// Null until something is published.
-    wanted: Value,
-    /// Remove the object once it has this status.
+    desired: Value,
+    /// Delete the pod once this status is written.
     last: bool,
-    /// The uid of the object: a static pod's is its mirror's, once there is one.
+    /// UID of the API object. For a static pod this is its mirror's, once that exists.
     object: Option<String>,
 }
 
 impl Entry {
-    /// Nothing is published yet.
     fn new(namespace: &str, name: &str, base: Value, object: Option<String>) -> Self {
-        Self { namespace: namespace.to_owned(), name: name.to_owned(), base, wanted: Value::Null, last: false, object }
+        Self { namespace: namespace.to_owned(), name: name.to_owned(), base, desired: Value::Null, last: false, object }
     }
 
-    /// What the object lacks. A static pod without a mirror waits for one.
+    /// Returns the pending patch, if any. A static pod has none until its mirror exists.
     fn patch(&self) -> Option<Value> {
-        let object = self.object.as_ref().filter(|_| !self.wanted.is_null())?;
-        patch::build(&self.base, &self.wanted, object)
+        let object = self.object.as_ref().filter(|_| !self.desired.is_null())?;
+        patch::build(&self.base, &self.desired, object)
     }
 }
 
-/// Sends statuses in the background; only the newest of each pod matters.
+/// Sends pod statuses in the background, coalescing updates per pod.
 #[derive(Clone, Debug)]
-pub struct Publisher(Arc<Inner>);
+pub struct StatusManager(Arc<Inner>);
 
 #[derive(Debug)]
 struct Inner {
@@ -86,8 +91,7 @@ struct Inner {
     sent: Notify,
 }
 
-impl Publisher {
-    /// Starts the senders.
+impl StatusManager {
     pub fn start(client: Client) -> Self {
         let inner = Arc::new(Inner { client, entries: Mutex::default(), queue: WorkQueue::new(), sent: Notify::new() });
         for _ in 0..SENDERS {
@@ -99,21 +103,20 @@ impl Publisher {
                 }
             });
         }
-        Publisher(inner)
+        StatusManager(inner)
     }
 
-    /// Publishes a status.
     pub fn publish(&self, pod: &Pod, status: Value) {
         self.put(pod, status, false);
     }
 
-    /// Publishes the last status of a deleted pod and then removes the object.
+    /// Publishes the final status of a terminating pod and then deletes the API object.
     pub fn finish(&self, pod: &Pod, status: Value) {
         self.put(pod, status, true);
     }
 
-    /// A static pod's mirror is there, maybe before the pod has published anything.
-    pub fn mirrored(&self, uid: &str, mirror: &Value) {
+    /// Associates a static pod with its mirror, possibly before its first status.
+    pub fn set_mirror(&self, uid: &str, mirror: &Value) {
         let text = |field: &str| mirror["metadata"][field].as_str().unwrap_or_default();
         let object = Some(text("uid").to_owned());
         let mut entries = self.0.entries.lock();
@@ -128,7 +131,7 @@ impl Publisher {
     }
 
     /// Waits until every status has been sent, or for the deadline.
-    pub async fn drained(&self, deadline: Instant) {
+    pub async fn flush(&self, deadline: Instant) {
         loop {
             let sent = self.0.sent.notified();
             if !self.0.entries.lock().values().any(|entry| entry.patch().is_some())
@@ -139,7 +142,6 @@ impl Publisher {
         }
     }
 
-    /// Forgets a pod whose object is gone.
     pub fn forget(&self, uid: &str) {
         self.0.entries.lock().remove(uid);
     }
@@ -153,10 +155,10 @@ impl Publisher {
                 let object = (!pod.is_static()).then_some(uid);
                 Entry::new(&pod.metadata.namespace, &pod.metadata.name, pod.status.clone(), object)
             });
-            if entry.wanted == status && entry.last == last {
+            if entry.desired == status && entry.last == last {
                 return;
             }
-            entry.wanted = status;
+            entry.desired = status;
             entry.last |= last;
         }
         self.0.queue.add(uid);
@@ -166,33 +168,33 @@ impl Publisher {
 impl Inner {
     async fn send(&self, uid: &str) {
         let Some(entry) = self.entries.lock().get(uid).cloned() else { return };
-        match self.exchange(uid, &entry).await {
+        match self.sync_pod(uid, &entry).await {
             Ok(()) => self.sent.notify_waiters(),
             Err(error) => {
-                tracing::warn!(pod = %entry.name, namespace = %entry.namespace, %error, "status not sent");
+                tracing::warn!(pod = %entry.name, namespace = %entry.namespace, %error, "failed to update pod status");
                 self.queue.add_after(uid.to_owned(), jitter(RETRY, JITTER));
             }
         }
     }
 
-    async fn exchange(&self, uid: &str, entry: &Entry) -> Result<(), client::Error> {
+    async fn sync_pod(&self, uid: &str, entry: &Entry) -> Result<(), client::Error> {
         let Some(object) = &entry.object else { return Ok(()) };
         let namespace = Some(entry.namespace.as_str());
         if let Some(body) = entry.patch() {
-            let answer = self
+            let response = self
                 .client
                 .patch(resource::PODS, namespace, &entry.name, Some("status"), &Patch::Strategic(body))
                 .await;
-            match answer {
-                Ok(mut answer) => {
-                    let base = answer["status"].take();
+            match response {
+                Ok(mut response) => {
+                    let base = response["status"].take();
                     if let Some(current) = self.entries.lock().get_mut(uid) {
                         current.base = base;
                     }
                 }
-                // Another pod has the name by now, or none.
+                // The pod may have been deleted or recreated under the same name.
                 Err(error) if error.is_not_found() || error.is_conflict() => {
-                    return self.gone(uid, object, &entry.name, error).await;
+                    return self.handle_conflict(uid, object, &entry.name, error).await;
                 }
                 Err(error) => return Err(error),
             }
@@ -211,8 +213,8 @@ impl Inner {
         }
     }
 
-    /// The object is gone: so is the pod, unless it was a mirror, which comes back.
-    fn lost(&self, uid: &str, object: &str) {
+    /// Drops the entry of a deleted pod. A static pod keeps it, because its mirror is recreated.
+    fn handle_deleted(&self, uid: &str, object: &str) {
         let mut entries = self.entries.lock();
         match entries.get_mut(uid) {
             Some(entry) if uid != object => entry.object = None,
@@ -220,8 +222,14 @@ impl Inner {
         }
     }
 
-    /// A conflict that is not about the uid is a failure like any other.
-    async fn gone(&self, uid: &str, object: &str, name: &str, error: client::Error) -> Result<(), client::Error> {
+    /// Checks whether the pod was deleted or recreated, and returns `error` if not.
+    async fn handle_conflict(
+        &self,
+        uid: &str,
+        object: &str,
+        name: &str,
+        error: client::Error,
+    ) -> Result<(), client::Error> {
         let namespace = self.entries.lock().get(uid).map(|e| e.namespace.clone());
         let found = self.client.get(resource::PODS, namespace.as_deref(), name).await;
         match found {
@@ -230,7 +238,7 @@ impl Inner {
             Err(other) if other.is_not_found() => {}
             Err(other) => return Err(other),
         }
-        self.lost(uid, object);
+        self.handle_deleted(uid, object);
         Ok(())
     }
 }
@@ -246,16 +254,16 @@ mod tests {
             {"kubernetes.io/config.source": "file"}}, "spec": {"containers": []}, "status": {}});
         let mirror =
             json!({"metadata": {"name": "p", "namespace": "n", "uid": "mirror"}, "status": {"phase": "Pending"}});
-        let folder = std::env::temp_dir().join(format!("kubelet-status-{}", std::process::id()));
-        std::fs::create_dir_all(&folder).unwrap();
-        let client = crate::shared::client_of_nobody(&folder);
-        std::fs::remove_dir_all(&folder).unwrap();
+        let dir = std::env::temp_dir().join(format!("kubelet-status-{}", std::process::id()));
+        std::fs::create_dir_all(&dir).unwrap();
+        let client = crate::shared::unreachable_client(&dir);
+        std::fs::remove_dir_all(&dir).unwrap();
         let inner = Inner { client, entries: Mutex::default(), queue: WorkQueue::new(), sent: Notify::new() };
-        let publisher = Publisher(Arc::new(inner));
-        publisher.mirrored("static", &mirror);
-        assert_eq!(publisher.0.entries.lock()["static"].patch(), None);
-        publisher.publish(&Pod::from_value(&pod).unwrap(), json!({"phase": "Running"}));
-        let patch = publisher.0.entries.lock()["static"].patch().unwrap();
+        let status_manager = StatusManager(Arc::new(inner));
+        status_manager.set_mirror("static", &mirror);
+        assert_eq!(status_manager.0.entries.lock()["static"].patch(), None);
+        status_manager.publish(&Pod::from_value(&pod).unwrap(), json!({"phase": "Running"}));
+        let patch = status_manager.0.entries.lock()["static"].patch().unwrap();
         assert_eq!((&patch["metadata"]["uid"], &patch["status"]["phase"]), (&json!("mirror"), &json!("Running")));
     }
 

@@ -2,8 +2,8 @@
 
 use serde_json::{Map, Value, json};
 
-/// The conditions that the kubelet owns; all others belong to someone else.
-const OURS: &[&str] = &[
+/// The condition types that the kubelet owns.
+const KUBELET_CONDITIONS: &[&str] = &[
     "PodReadyToStartContainers",
     "Initialized",
     "Ready",
@@ -16,9 +16,8 @@ const OURS: &[&str] = &[
 /// The reason of a DisruptionTarget that the kubelet itself set.
 pub const BY_KUBELET: &str = "TerminationByKubelet";
 
-/// Whether the kubelet writes this condition.
-pub fn is_ours(condition: &Value) -> bool {
-    condition["type"].as_str().is_some_and(|t| OURS.contains(&t))
+pub fn is_kubelet_owned(condition: &Value) -> bool {
+    condition["type"].as_str().is_some_and(|t| KUBELET_CONDITIONS.contains(&t))
         || (condition["type"] == "DisruptionTarget" && condition["reason"] == BY_KUBELET)
 }
 
@@ -33,10 +32,10 @@ const REMOVED: &[&str] = &[
     "containerStatuses",
 ];
 
-/// The patch, bound to the pod's uid; nothing if nothing changes.
-pub fn build(base: &Value, wanted: &Value, uid: &str) -> Option<Value> {
+/// Builds a patch with a UID precondition, or returns `None` if nothing changed.
+pub fn build(base: &Value, desired: &Value, uid: &str) -> Option<Value> {
     let mut status = Map::new();
-    for (field, value) in wanted.as_object()? {
+    for (field, value) in desired.as_object()? {
         let old = &base[field.as_str()];
         if same(old, value) {
             continue;
@@ -52,7 +51,7 @@ pub fn build(base: &Value, wanted: &Value, uid: &str) -> Option<Value> {
         status.insert(field.clone(), value);
     }
     for field in REMOVED {
-        if wanted.get(field).is_none() && !base[*field].is_null() {
+        if desired.get(field).is_none() && !base[*field].is_null() {
             status.insert((*field).to_owned(), Value::Null);
         }
     }
@@ -69,17 +68,17 @@ fn conditions(old: &Value, new: &Value) -> Option<Value> {
         .as_array()
         .into_iter()
         .flatten()
-        .filter(|c| is_ours(c) && !before(&c["type"]).is_some_and(|b| same(b, c)))
+        .filter(|c| is_kubelet_owned(c) && !before(&c["type"]).is_some_and(|b| same(b, c)))
         .map(|c| without_leftovers(before(&c["type"]), c))
         .collect();
     let is_there = |kind: &Value| new.as_array().into_iter().flatten().any(|c| c["type"] == *kind);
-    let gone = old.as_array().into_iter().flatten().filter(|c| is_ours(c) && !is_there(&c["type"]));
+    let gone = old.as_array().into_iter().flatten().filter(|c| is_kubelet_owned(c) && !is_there(&c["type"]));
     let deleted = gone.map(|c| json!({"$patch": "delete", "type": c["type"]}));
     let all: Vec<Value> = deleted.chain(changed).collect();
     (!all.is_empty()).then(|| all.into())
 }
 
-/// Merging keeps fields that the new condition no longer has; they are removed by name.
+/// Nulls out removed fields, which a merge would otherwise keep.
 fn without_leftovers(old: Option<&Value>, new: &Value) -> Value {
     let mut condition = new.clone();
     for field in old.and_then(Value::as_object).into_iter().flat_map(Map::keys) {
@@ -90,15 +89,15 @@ fn without_leftovers(old: Option<&Value>, new: &Value) -> Value {
     condition
 }
 
-/// Addresses merge by ip, so those that are gone have to be deleted by name.
+/// Addresses merge by `ip`, so removed ones need a delete directive.
 fn addresses(old: &Value, new: &Value) -> Value {
-    let wanted = new.as_array().cloned().unwrap_or_default();
-    let gone = old.as_array().into_iter().flatten().filter(|a| !wanted.contains(a));
+    let desired = new.as_array().cloned().unwrap_or_default();
+    let gone = old.as_array().into_iter().flatten().filter(|a| !desired.contains(a));
     let deleted: Vec<Value> = gone.map(|a| json!({"$patch": "delete", "ip": a["ip"]})).collect();
-    deleted.into_iter().chain(wanted.iter().cloned()).collect()
+    deleted.into_iter().chain(desired.iter().cloned()).collect()
 }
 
-/// Equal, where null, a missing field and an empty object mean the same.
+/// Compares values, treating null, a missing field and an empty object as equal.
 fn same(a: &Value, b: &Value) -> bool {
     match (a, b) {
         (Value::Object(x), Value::Object(y)) => {
@@ -120,8 +119,8 @@ mod tests {
     #[test]
     fn nothing_changed_means_no_patch() {
         let base = json!({"phase": "Running", "containerStatuses": [{"name": "c", "state": {"running": {}}}], "x": 1});
-        let wanted = json!({"phase": "Running", "containerStatuses": [{"name": "c", "state": {"running": {}}, "lastState": {}}]});
-        assert_eq!(build(&base, &wanted, "u"), None);
+        let desired = json!({"phase": "Running", "containerStatuses": [{"name": "c", "state": {"running": {}}, "lastState": {}}]});
+        assert_eq!(build(&base, &desired, "u"), None);
     }
 
     #[test]
@@ -131,7 +130,7 @@ mod tests {
             "conditions": [{"type": "Ready", "status": "False", "reason": "R"}, {"type": "PodScheduled", "status": "True"}, {"type": "x/y", "status": "True"}],
             "podIPs": [{"ip": "1"}],
         });
-        let wanted = json!({
+        let desired = json!({
             "phase": "Running", "qosClass": "BestEffort",
             "conditions": [{"type": "Ready", "status": "True"}, {"type": "PodScheduled", "status": "True"}],
             "podIPs": [{"ip": "2"}],
@@ -140,6 +139,6 @@ mod tests {
             "phase": "Running", "reason": null, "conditions": [{"type": "Ready", "status": "True", "reason": null}],
             "podIPs": [{"$patch": "delete", "ip": "1"}, {"ip": "2"}],
         }});
-        assert_eq!(build(&base, &wanted, "u"), Some(expected));
+        assert_eq!(build(&base, &desired, "u"), Some(expected));
     }
 }

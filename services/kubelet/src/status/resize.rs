@@ -4,26 +4,25 @@ use serde_json::{Value, json};
 
 use crate::pod::Container;
 
-/// How a resize stands.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Resize {
-    /// Why the pod has not been given what it wants.
+    /// Set while the desired resources are not allocated.
     pub pending: Option<Pending>,
-    /// Whether containers are still to get what the pod was given, and what went wrong if something did.
+    /// Set while the allocated resources are being applied; holds the last error, if any.
     pub progress: Option<Option<String>>,
 }
 
-/// Why not, with the explanation.
+/// Reason and message of the `PodResizePending` condition.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Pending {
-    /// When other pods are gone there may be room.
+    /// May fit once other pods are gone.
     Deferred(String),
-    /// The node never has that much.
+    /// Can never be granted on this node.
     Infeasible(String),
 }
 
 impl Resize {
-    /// The conditions that tell it: type, reason and message.
+    /// Returns the resize conditions as (type, reason, message).
     pub fn conditions(&self) -> Vec<(&'static str, &'static str, String)> {
         let pending = self.pending.as_ref().map(|pending| match pending {
             Pending::Deferred(message) => ("PodResizePending", "Deferred", message.clone()),
@@ -37,18 +36,34 @@ impl Resize {
     }
 }
 
-/// The amounts that a container's status shows: what it was given, and what it has.
-pub fn shown(container: &Container, settled: bool, before: Option<&Value>) -> (Value, Value) {
+/// Returns `allocatedResources` and `resources` for a container status.
+pub fn status_resources(container: &Container, settled: bool, before: Option<&Value>) -> (Value, Value) {
     let r = &container.resources;
-    let mut has = json!({});
+    let mut actual = json!({});
     if !r.requests.is_empty() {
-        has["requests"] = json!(r.requests);
+        actual["requests"] = json!(r.requests);
     }
     if !r.limits.is_empty() {
-        has["limits"] = json!(r.limits);
+        actual["limits"] = json!(r.limits);
     }
-    let given = if r.requests.is_empty() { Value::Null } else { json!(r.requests) };
-    // Until the runtime has changed the container it has what it had.
+    let allocated = if r.requests.is_empty() { Value::Null } else { json!(r.requests) };
+    // Keep reporting the old resources until the runtime has applied the new ones.
     let known = before.map(|b| b["resources"].clone()).filter(|known| !settled && known.is_object());
-    (given, known.unwrap_or(has))
+    (allocated, known.unwrap_or(actual))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_status_shows_the_old_amounts_until_the_runtime_has_the_new() {
+        let container: Container = serde_json::from_value(json!({"resources": {"requests": {"cpu": "2"}}})).unwrap();
+        let before = json!({"resources": {"requests": {"cpu": "1"}}});
+        assert_eq!(
+            status_resources(&container, false, Some(&before)),
+            (json!({"cpu": "2"}), before["resources"].clone())
+        );
+        assert_eq!(status_resources(&container, true, Some(&before)).1, json!({"requests": {"cpu": "2"}}));
+    }
 }

@@ -1,4 +1,4 @@
-//! The CRI configuration of a container. Pure but for subPath resolution, which must look at the volume.
+//! Builds the CRI container configuration. Pure except for subPath mounts.
 
 use std::collections::HashMap;
 use std::path::Path;
@@ -6,46 +6,40 @@ use std::path::Path;
 use cri_api::v1;
 
 use super::env::expand;
-use super::images::Present;
+use super::error::ContainerConfigError;
+use super::images::LocalImage;
 use super::{plan, security};
 use crate::observed::labels;
 use crate::pod::{Container, Pod, VolumeMount};
 use crate::resources;
 use crate::signal;
-use crate::volumes::{Mounted, Source, sub_path};
+use crate::volumes::{self, Mounted, Source, sub_path};
 
-/// What a container's configuration depends on beside its specification.
+/// Inputs to the container configuration besides the spec.
 #[derive(Debug)]
-pub struct Parts<'a> {
+pub struct ContainerInput<'a> {
     /// Restarts before this instance.
     pub attempt: u32,
-    /// The image, as the runtime knows it.
-    pub image: &'a Present,
-    /// The environment.
+    pub image: &'a LocalImage,
     pub env: &'a [(String, String)],
-    /// The pod's volumes on the node.
     pub mounted: &'a Mounted,
-    /// The managed hosts file.
     pub hosts_file: &'a Path,
-    /// The file for the termination message.
     pub message_file: &'a Path,
-    /// What resources depend on.
-    pub node: resources::NodeFacts,
-    /// What the node decides about security.
+    pub node: resources::NodeResources,
     pub security: &'a security::NodeSecurity,
-    /// The container whose processes an ephemeral one joins.
+    /// ID of the container whose PID namespace an ephemeral container joins.
     pub target: Option<&'a str>,
-    /// Whether the runtime mounts read-only recursively.
+    /// Runtime support for recursive read-only mounts.
     pub recursive_read_only: bool,
-    /// Folder for the mounts of subPaths.
+    /// Directory for subPath bind mounts.
     pub sub_paths: &'a Path,
 }
 
-/// The configuration.
-///
-/// # Errors
-/// The text for the container's status: a volume that does not exist or a subPath that cannot be used.
-pub fn config(pod: &Pod, container: &Container, parts: &Parts<'_>) -> Result<v1::ContainerConfig, String> {
+pub fn config(
+    pod: &Pod,
+    container: &Container,
+    parts: &ContainerInput<'_>,
+) -> Result<v1::ContainerConfig, ContainerConfigError> {
     let get = |name: &str| parts.env.iter().find(|(n, _)| n == name).map(|(_, v)| v.clone());
     let expanded = |list: &[String]| -> Vec<String> { list.iter().map(|t| expand(t, &get)).collect() };
     Ok(v1::ContainerConfig {
@@ -72,7 +66,7 @@ pub fn config(pod: &Pod, container: &Container, parts: &Parts<'_>) -> Result<v1:
         stdin: container.stdin,
         stdin_once: container.stdin_once,
         tty: container.tty,
-        stop_signal: container.stop_signal().map_or(Ok(0), signal::of_runtime)?,
+        stop_signal: container.stop_signal().map_or(Ok(0), signal::to_cri)?,
         linux: Some(v1::LinuxContainerConfig {
             resources: Some(resources::resources(pod, container, &parts.node)),
             security_context: Some(security::context(pod, container, &parts.image.user, parts.security, parts.target)),
@@ -81,7 +75,7 @@ pub fn config(pod: &Pod, container: &Container, parts: &Parts<'_>) -> Result<v1:
     })
 }
 
-/// The path in the container to which the termination message goes.
+/// Returns `terminationMessagePath` or its default.
 pub fn message_path(container: &Container) -> &str {
     if container.termination_message_path.is_empty() {
         "/dev/termination-log"
@@ -105,22 +99,22 @@ fn annotations(pod: &Pod, container: &Container, attempt: u32) -> HashMap<String
 fn mounts(
     pod: &Pod,
     container: &Container,
-    parts: &Parts<'_>,
+    parts: &ContainerInput<'_>,
     get: &dyn Fn(&str) -> Option<String>,
-) -> Result<Vec<v1::Mount>, String> {
+) -> Result<Vec<v1::Mount>, ContainerConfigError> {
     let mut list = Vec::new();
     for (index, mount) in container.volume_mounts.iter().enumerate() {
         let volume = parts
             .mounted
             .get(&mount.name)
-            .ok_or_else(|| format!("volumeMount {:?}: the pod has no such volume", mount.name))?;
+            .ok_or_else(|| ContainerConfigError::UnknownVolume { name: mount.name.clone() })?;
         let sub =
             if mount.sub_path_expr.is_empty() { mount.sub_path.clone() } else { resolved(&mount.sub_path_expr, get)? };
         if sub.starts_with('/') {
-            return Err(format!("error SubPath `{sub}` must not be an absolute path"));
+            return Err(ContainerConfigError::AbsoluteSubPath { sub_path: sub });
         }
         if sub.split('/').any(|part| part == "..") {
-            return Err(format!("unable to provision SubPath `{sub}`: must not contain '..'"));
+            return Err(ContainerConfigError::SubPathBacksteps { sub_path: sub });
         }
         let recursive = recursive(mount, parts.recursive_read_only)?;
         list.push(match volume {
@@ -130,11 +124,11 @@ fn mounts(
                 } else {
                     let target = parts.sub_paths.join(&mount.name).join(&container.name).join(index.to_string());
                     sub_path::bind(path, &sub, &target).map_err(|error| {
-                        tracing::warn!(pod = %pod.full_name(), container = container.name, error, "subPath refused");
-                        format!(
-                            "failed to prepare subPath for volumeMount {:?} of container {:?}",
-                            mount.name, container.name
-                        )
+                        tracing::warn!(pod = %pod.full_name(), container = container.name, %error, "subPath rejected");
+                        ContainerConfigError::PrepareSubPath {
+                            mount: mount.name.clone(),
+                            container: container.name.clone(),
+                        }
                     })?
                 };
                 let host_path = host.to_string_lossy().into_owned();
@@ -147,7 +141,10 @@ fn mounts(
                 ..one_mount(pod, mount)
             },
             Source::Device(path) => {
-                return Err(format!("volumeMount {:?}: {} is a block device", mount.name, path.display()));
+                return Err(ContainerConfigError::MountOfBlockDevice {
+                    name: mount.name.clone(),
+                    path: path.to_owned(),
+                });
             }
         });
     }
@@ -158,20 +155,19 @@ fn mounts(
     Ok(list)
 }
 
-/// Whether everything below the mount is to be read-only too (KEP-3857).
-fn recursive(mount: &VolumeMount, possible: bool) -> Result<bool, String> {
+/// Resolves `recursiveReadOnly` against runtime support (KEP-3857).
+fn recursive(mount: &VolumeMount, possible: bool) -> Result<bool, ContainerConfigError> {
     match mount.recursive_read_only.as_deref() {
-        Some("Enabled") if !possible => Err(format!(
-            "volumeMount {:?}: recursiveReadOnly: the runtime does not support recursive read-only mounts",
-            mount.name
-        )),
+        Some("Enabled") if !possible => {
+            Err(ContainerConfigError::RecursiveReadOnlyUnsupported { name: mount.name.clone() })
+        }
         Some("Enabled") => Ok(true),
         Some("IfPossible") => Ok(possible),
         _ => Ok(false),
     }
 }
 
-/// A mount but for its source.
+/// Builds a mount without its source.
 fn one_mount(pod: &Pod, mount: &VolumeMount) -> v1::Mount {
     let absolute =
         if mount.mount_path.starts_with('/') { mount.mount_path.clone() } else { format!("/{}", mount.mount_path) };
@@ -182,27 +178,26 @@ fn one_mount(pod: &Pod, mount: &VolumeMount) -> v1::Mount {
     };
     v1::Mount {
         container_path: absolute,
-        readonly: mount.read_only || read_only(pod, &mount.name),
+        readonly: mount.read_only || volumes::is_read_only(pod, &mount.name),
         propagation: propagation.into(),
         ..Default::default()
     }
 }
 
-/// Volumes that a container uses as block devices.
-fn devices(container: &Container, parts: &Parts<'_>) -> Result<Vec<v1::Device>, String> {
+fn devices(container: &Container, parts: &ContainerInput<'_>) -> Result<Vec<v1::Device>, ContainerConfigError> {
     let one = |device: &crate::pod::VolumeDevice| match parts.mounted.get(&device.name) {
         Some(Source::Device(path)) => Ok(v1::Device {
             container_path: device.device_path.clone(),
             host_path: path.to_string_lossy().into_owned(),
             permissions: "mrw".into(),
         }),
-        _ => Err(format!("volumeDevice {:?}: the pod has no such block volume", device.name)),
+        _ => Err(ContainerConfigError::UnknownBlockVolume { name: device.name.clone() }),
     };
     container.volume_devices.iter().map(one).collect()
 }
 
 /// Expands a `subPathExpr`, where an unknown variable is an error instead of a literal.
-fn resolved(expression: &str, get: &dyn Fn(&str) -> Option<String>) -> Result<String, String> {
+fn resolved(expression: &str, get: &dyn Fn(&str) -> Option<String>) -> Result<String, ContainerConfigError> {
     let missing = std::cell::RefCell::new(None);
     let text = expand(expression, &|name| {
         let value = get(name);
@@ -212,19 +207,9 @@ fn resolved(expression: &str, get: &dyn Fn(&str) -> Option<String>) -> Result<St
         value
     });
     match missing.into_inner() {
-        Some(name) => Err(format!("missing value for {name:?}")),
+        Some(name) => Err(ContainerConfigError::UndefinedVariable { name }),
         None => Ok(text),
     }
-}
-
-/// Volumes whose files the kubelet writes are read-only for containers, and those that ask for it.
-fn read_only(pod: &Pod, name: &str) -> bool {
-    pod.spec.volumes.iter().any(|v| {
-        let generated =
-            v.config_map.is_some() || v.secret.is_some() || v.projected.is_some() || v.downward_api.is_some();
-        let asked = v.persistent_volume_claim.as_ref().is_some_and(|c| c.read_only);
-        v.name == name && (generated || asked)
-    })
 }
 
 fn file_mount(container_path: &str, host: &Path) -> v1::Mount {
@@ -241,7 +226,7 @@ mod tests {
     use serde_json::json;
     use std::path::PathBuf;
 
-    fn build(container: serde_json::Value) -> Result<v1::ContainerConfig, String> {
+    fn build(container: serde_json::Value) -> Result<v1::ContainerConfig, ContainerConfigError> {
         let pod = Pod::from_value(&json!({
             "metadata": {"name": "p", "namespace": "n", "uid": "u"},
             "spec": {"containers": [container], "volumes": [{"name": "m", "configMap": {"name": "m"}}, {"name": "e", "emptyDir": {}}]},
@@ -254,14 +239,14 @@ mod tests {
             ("i".into(), Source::Image("sha256:2".into())),
             ("b".into(), Source::Device("/dev/vdb".into())),
         ]);
-        let parts = Parts {
+        let parts = ContainerInput {
             attempt: 2,
-            image: &Present { id: "sha256:1".into(), user: security::ImageUser::default() },
+            image: &LocalImage { id: "sha256:1".into(), user: security::ImageUser::default() },
             env: &[("A".into(), "x".into())],
             mounted: &mounted,
             hosts_file: Path::new("/p/etc-hosts"),
             message_file: Path::new("/p/msg"),
-            node: resources::NodeFacts::default(),
+            node: resources::NodeResources::default(),
             security: &security::NodeSecurity::default(),
             target: None,
             recursive_read_only: false,
@@ -282,14 +267,14 @@ mod tests {
     }
 
     #[test]
-    fn the_runtime_is_told_of_a_signal_and_an_unknown_one_is_refused() {
+    fn the_runtime_is_told_of_a_signal_and_an_unknown_one_is_rejected() {
         let with = |signal: &str| build(json!({"name": "c", "lifecycle": {"stopSignal": signal}}));
         assert_eq!(with("SIGUSR1").unwrap().stop_signal, v1::Signal::Sigusr1 as i32);
-        assert!(with("SIGNOPE").unwrap_err().starts_with("lifecycle.stopSignal"));
+        assert!(with("SIGNOPE").unwrap_err().to_string().starts_with("lifecycle.stopSignal"));
     }
 
     #[test]
-    fn generated_volumes_are_read_only_and_unknown_ones_refused() {
+    fn generated_volumes_are_read_only_and_unknown_ones_rejected() {
         let mounts = json!([{"name": "m", "mountPath": "/m"}, {"name": "e", "mountPath": "e"}, {"name": "m", "mountPath": "/etc/hosts"}]);
         let config = build(json!({"name": "c", "volumeMounts": mounts})).unwrap();
         assert!(config.mounts[0].readonly && !config.mounts[1].readonly);
@@ -298,10 +283,11 @@ mod tests {
         assert!(
             build(json!({"name": "c", "volumeMounts": [{"name": "z", "mountPath": "/z"}]}))
                 .unwrap_err()
+                .to_string()
                 .contains("no such volume")
         );
         let expr = json!([{"name": "e", "mountPath": "/e", "subPathExpr": "$(NOPE)"}]);
-        assert!(build(json!({"name": "c", "volumeMounts": expr})).unwrap_err().contains("NOPE"));
+        assert!(build(json!({"name": "c", "volumeMounts": expr})).unwrap_err().to_string().contains("NOPE"));
     }
 
     #[test]
@@ -319,7 +305,12 @@ mod tests {
         assert!(build(json!({"name": "c", "volumeMounts": [{"name": "b", "mountPath": "/b"}]})).is_err());
         let recursive =
             |how: &str| json!([{"name": "e", "mountPath": "/e", "readOnly": true, "recursiveReadOnly": how}]);
-        assert!(build(json!({"name": "c", "volumeMounts": recursive("Enabled")})).unwrap_err().contains("recursive"));
+        assert!(
+            build(json!({"name": "c", "volumeMounts": recursive("Enabled")}))
+                .unwrap_err()
+                .to_string()
+                .contains("recursive")
+        );
         assert!(
             !build(json!({"name": "c", "volumeMounts": recursive("IfPossible")})).unwrap().mounts[0]
                 .recursive_read_only

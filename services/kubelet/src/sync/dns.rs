@@ -1,19 +1,15 @@
-//! Names: a pod's resolver configuration, host name and hosts file. Pure.
+//! A pod's DNS configuration, hostname and hosts file. Pure.
 
 use crate::pod::Pod;
 
 /// The contents of a resolv.conf.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Resolver {
-    /// Name servers.
     pub servers: Vec<String>,
-    /// Search domains.
     pub searches: Vec<String>,
-    /// Options.
     pub options: Vec<String>,
 }
 
-/// Reads a resolv.conf.
 pub fn parse(text: &str) -> Resolver {
     let mut resolver = Resolver::default();
     for line in text.lines() {
@@ -31,7 +27,7 @@ pub fn parse(text: &str) -> Resolver {
     resolver
 }
 
-/// What a pod gets, by its DNS policy.
+/// Applies the pod's `dnsPolicy` and `dnsConfig`.
 pub fn resolver(pod: &Pod, node: &Resolver, cluster_dns: &[String], domain: &str) -> Resolver {
     let policy = pod.spec.dns_policy.as_str();
     let cluster = match policy {
@@ -69,33 +65,33 @@ pub fn resolver(pod: &Pod, node: &Resolver, cluster_dns: &[String], domain: &str
     result
 }
 
-/// What the C library of every container understands at least: name servers, search domains, and letters of these together.
+/// Resolver limits that every libc supports.
 const SERVERS_MAX: usize = 3;
 const SEARCHES_MAX: usize = 32;
-const SEARCH_LETTERS_MAX: usize = 2048;
+const SEARCH_CHARS_MAX: usize = 2048;
 
-/// Cuts a resolver configuration to what can be used; tells what was left out, in upstream's words.
-pub fn fit(resolver: &mut Resolver) -> Vec<String> {
-    let mut told = Vec::new();
+/// Truncates the configuration to the resolver limits and returns upstream's warnings.
+pub fn enforce_limits(resolver: &mut Resolver) -> Vec<String> {
+    let mut warnings = Vec::new();
     if resolver.servers.len() > SERVERS_MAX {
         resolver.servers.truncate(SERVERS_MAX);
         let line = resolver.servers.join(" ");
-        told.push(format!(
+        warnings.push(format!(
             "Nameserver limits were exceeded, some nameservers have been omitted, the applied nameserver line is: {line}"
         ));
     }
     let all = resolver.searches.len();
     resolver.searches.truncate(SEARCHES_MAX);
-    while resolver.searches.join(" ").len() > SEARCH_LETTERS_MAX {
+    while resolver.searches.join(" ").len() > SEARCH_CHARS_MAX {
         resolver.searches.pop();
     }
     if resolver.searches.len() < all {
         let line = resolver.searches.join(" ");
-        told.push(format!(
+        warnings.push(format!(
             "Search Line limits were exceeded, some search paths have been omitted, the applied search line is: {line}"
         ));
     }
-    told
+    warnings
 }
 
 fn dedup(list: &mut Vec<String>) {
@@ -103,12 +99,12 @@ fn dedup(list: &mut Vec<String>) {
     list.retain(|item| seen.insert(item.clone()));
 }
 
-/// What the kernel calls the pod: its host name, or its full name if it wants that.
+/// Returns the FQDN if `setHostnameAsFQDN` is set, otherwise the short hostname.
 pub fn kernel_name(pod: &Pod, name: String, full: Option<String>) -> String {
     full.filter(|_| pod.spec.set_hostname_as_fqdn == Some(true)).unwrap_or(name)
 }
 
-/// The pod's host name and, with a subdomain, its full name.
+/// Returns the hostname and, if the pod has a subdomain, the FQDN.
 pub fn host_name(pod: &Pod, node_name: &str, domain: &str) -> (String, Option<String>) {
     if let Some(name) = pod.spec.hostname_override.as_ref().filter(|n| !n.is_empty()) {
         return (name.clone(), None);
@@ -125,10 +121,9 @@ pub fn host_name(pod: &Pod, node_name: &str, domain: &str) -> (String, Option<St
     (base, full)
 }
 
-/// The kernel keeps no longer host name.
+/// The kernel's hostname length limit.
 pub const HOST_NAME_MAX: usize = 64;
 
-/// The text of /etc/hosts.
 pub fn hosts_file(pod: &Pod, ips: &[String], name: &str, full: Option<&str>, node_hosts: &str) -> String {
     let mut text = String::new();
     if pod.spec.host_network {
@@ -166,7 +161,7 @@ mod tests {
     }
 
     #[test]
-    fn what_no_container_could_use_is_left_out_and_told() {
+    fn resolver_limits_truncate_with_a_warning() {
         let list = |count: usize, text: &str| -> Vec<String> { (0..count).map(|n| format!("{text}{n}")).collect() };
         let table = [
             (3, 32, 1, vec![]),
@@ -180,8 +175,8 @@ mod tests {
                 searches: list(searches, &"s".repeat(length)),
                 options: vec![],
             };
-            let told = fit(&mut resolver);
-            assert_eq!(told.iter().filter_map(|t| t.split(',').next()).collect::<Vec<_>>(), expected);
+            let warnings = enforce_limits(&mut resolver);
+            assert_eq!(warnings.iter().filter_map(|t| t.split(',').next()).collect::<Vec<_>>(), expected);
             assert!(resolver.servers.len() <= 3 && resolver.searches.join(" ").len() <= 2048);
         }
     }

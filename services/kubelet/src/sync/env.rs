@@ -1,35 +1,33 @@
-//! A container's environment, command and arguments. Pure: ConfigMaps and Secrets come in as a lookup.
+//! Builds a container's environment and expands variable references. Pure: the caller supplies ConfigMaps and Secrets.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use serde_json::Value;
 
-use crate::downward_api::{self, Surroundings};
+use super::error::EnvError;
+use crate::downward_api::{self, DownwardContext};
 use crate::objects::{Kind, Lookup, data, keys};
 use crate::pod::{Container, EnvSource, FileKeyRef, KeyRef, Pod};
 
-/// The text of a file in a volume, by the volume's name and the path in it; nothing if there is no such file.
-pub type Files<'a> = dyn Fn(&str, &str) -> Result<Option<String>, String> + Sync + 'a;
+/// Reads a file by volume name and relative path; `None` if it does not exist.
+pub type Files<'a> = dyn Fn(&str, &str) -> Result<Option<String>, EnvError> + Sync + 'a;
 
-/// The value that a variable can have: binary data of a ConfigMap is for files alone.
+/// Ignores a ConfigMap's `binaryData`, which is only available in volumes.
 fn text_of(kind: Kind, object: &Value, key: &str) -> Option<String> {
     object["data"].get(key)?;
     data(kind, object, key).map(|value| String::from_utf8_lossy(&value).into_owned())
 }
 
-/// The environment in order: `envFrom`, then `env`, then the services' variables that nothing overrode.
-///
-/// # Errors
-/// Something that is not optional is missing; the text is what the container's status shows.
+/// Builds the environment from `envFrom`, then `env`, then the service variables that were not overridden.
 pub fn environment(
     pod: &Pod,
     container: &Container,
     services: &BTreeMap<String, String>,
-    around: &Surroundings,
+    context: &DownwardContext,
     lookup: &Lookup<'_>,
     files: &Files<'_>,
-) -> Result<Vec<(String, String)>, String> {
+) -> Result<Vec<(String, String)>, EnvError> {
     let mut result: Vec<(String, String)> = Vec::new();
     let set = |result: &mut Vec<(String, String)>, name: &str, value: String| match result
         .iter_mut()
@@ -48,7 +46,7 @@ pub fn environment(
             if reference.optional {
                 continue;
             }
-            return Err(format!("{} {:?} not found", kind.name(), reference.name));
+            return Err(EnvError::ObjectNotFound { kind: kind.name(), name: reference.name.clone() });
         };
         for key in keys(kind, &object) {
             if let Some(value) = text_of(kind, &object, &key) {
@@ -58,7 +56,7 @@ pub fn environment(
     }
     for variable in &container.env {
         let value = match (&variable.value_from, &variable.value) {
-            (Some(source), _) => match from_source(pod, container, source, around, lookup, files)? {
+            (Some(source), _) => match from_source(pod, container, source, context, lookup, files)? {
                 Some(value) => value,
                 None => continue,
             },
@@ -83,18 +81,18 @@ fn from_source(
     pod: &Pod,
     container: &Container,
     source: &EnvSource,
-    around: &Surroundings,
+    context: &DownwardContext,
     lookup: &Lookup<'_>,
     files: &Files<'_>,
-) -> Result<Option<String>, String> {
+) -> Result<Option<String>, EnvError> {
     if let Some(reference) = &source.file_key_ref {
         return from_file(reference, files);
     }
     if let Some(reference) = &source.field_ref {
-        return downward_api::field(pod, around, &reference.field_path).map(Some);
+        return Ok(Some(downward_api::field(pod, context, &reference.field_path)?));
     }
     if let Some(reference) = &source.resource_field_ref {
-        return downward_api::resource(pod, Some(container), around, reference).map(Some);
+        return Ok(Some(downward_api::resource(pod, Some(container), context, reference)?));
     }
     if let Some(reference) = &source.config_map_key_ref {
         return key_of(Kind::ConfigMap, pod, reference, lookup);
@@ -105,26 +103,25 @@ fn from_source(
     Ok(Some(String::new()))
 }
 
-fn from_file(reference: &FileKeyRef, files: &Files<'_>) -> Result<Option<String>, String> {
+fn from_file(reference: &FileKeyRef, files: &Files<'_>) -> Result<Option<String>, EnvError> {
     let FileKeyRef { volume_name, path, key, optional } = reference;
     let found = match files(volume_name, path)? {
-        Some(text) => {
-            super::env_file::find(&text, key).map_err(|e| format!("couldn't parse env file {path:?}: {e}"))?
-        }
+        Some(text) => super::env_file::find(&text, key)
+            .map_err(|source| EnvError::InvalidFile { path: path.to_owned(), source })?,
         None => None,
     };
     match found {
-        None if !*optional => Err(format!("environment variable key {key:?} not found in file {path:?}")),
+        None if !*optional => Err(EnvError::KeyNotInFile { key: key.to_owned(), path: path.to_owned() }),
         found => Ok(found),
     }
 }
 
-fn key_of(kind: Kind, pod: &Pod, reference: &KeyRef, lookup: &Lookup<'_>) -> Result<Option<String>, String> {
+fn key_of(kind: Kind, pod: &Pod, reference: &KeyRef, lookup: &Lookup<'_>) -> Result<Option<String>, EnvError> {
     let Some(object) = lookup(kind, &reference.name) else {
         return if reference.optional {
             Ok(None)
         } else {
-            Err(format!("{} {:?} not found", kind.name(), reference.name))
+            Err(EnvError::ObjectNotFound { kind: kind.name(), name: reference.name.clone() })
         };
     };
     match text_of(kind, &object, &reference.key) {
@@ -132,12 +129,17 @@ fn key_of(kind: Kind, pod: &Pod, reference: &KeyRef, lookup: &Lookup<'_>) -> Res
         None if reference.optional => Ok(None),
         None => {
             let namespace = &pod.metadata.namespace;
-            Err(format!("couldn't find key {} in {} {namespace}/{}", reference.key, kind.title(), reference.name))
+            Err(EnvError::KeyNotInObject {
+                key: reference.key.clone(),
+                kind: kind.title(),
+                namespace: namespace.to_owned(),
+                name: reference.name.clone(),
+            })
         }
     }
 }
 
-/// Replaces `$(NAME)`; `$$` stands for `$`, and what cannot be resolved stays as it is.
+/// Expands `$(NAME)` and the escape `$$`. Unknown references are left unchanged.
 pub fn expand(text: &str, get: &dyn Fn(&str) -> Option<String>) -> String {
     let mut out = String::with_capacity(text.len());
     let mut rest = text;
@@ -162,7 +164,7 @@ pub fn expand(text: &str, get: &dyn Fn(&str) -> Option<String>) -> String {
     out
 }
 
-/// The variables that announce services: docker's link form, for the pod's namespace and the API server.
+/// Returns Docker-link-style variables for the `kubernetes` Service and, with `links`, for the namespace's Services.
 pub fn service_variables(services: &[Arc<Value>], namespace: &str, links: bool) -> BTreeMap<String, String> {
     let mut variables = BTreeMap::new();
     for service in services {
@@ -189,12 +191,12 @@ fn text<'a>(object: &'a Value, field: &str) -> &'a str {
     object["metadata"][field].as_str().unwrap_or_default()
 }
 
-fn shout(name: &str) -> String {
+fn env_var_name(name: &str) -> String {
     name.to_uppercase().replace('-', "_")
 }
 
 fn one_service(variables: &mut BTreeMap<String, String>, name: &str, ip: &str, ports: &[Value]) {
-    let prefix = shout(name);
+    let prefix = env_var_name(name);
     let host = if ip.contains(':') { format!("[{ip}]") } else { ip.to_owned() };
     variables.insert(format!("{prefix}_SERVICE_HOST"), ip.to_owned());
     for (index, port) in ports.iter().enumerate() {
@@ -206,7 +208,7 @@ fn one_service(variables: &mut BTreeMap<String, String>, name: &str, ip: &str, p
             variables.insert(format!("{prefix}_PORT"), url.clone());
         }
         if let Some(port_name) = port["name"].as_str().filter(|n| !n.is_empty()) {
-            variables.insert(format!("{prefix}_SERVICE_PORT_{}", shout(port_name)), number.to_string());
+            variables.insert(format!("{prefix}_SERVICE_PORT_{}", env_var_name(port_name)), number.to_string());
         }
         let long = format!("{prefix}_PORT_{number}_{}", protocol.to_uppercase());
         variables.insert(format!("{long}_PROTO"), protocol.to_lowercase());
@@ -236,7 +238,7 @@ mod tests {
         }
     }
 
-    fn run(container: Value, services: &BTreeMap<String, String>) -> Result<Vec<(String, String)>, String> {
+    fn run(container: Value, services: &BTreeMap<String, String>) -> Result<Vec<(String, String)>, EnvError> {
         let pod =
             Pod::from_value(&json!({"metadata": {"name": "p", "namespace": "n"}, "spec": {"containers": [container]}}))
                 .unwrap();
@@ -250,9 +252,9 @@ mod tests {
         let files = |volume: &str, path: &str| match (volume, path) {
             ("v", "vars") => Ok(Some("F='from file'".to_owned())),
             ("v", _) => Ok(None),
-            _ => Err("no such volume".to_owned()),
+            _ => Err(EnvError::UnknownVolume { volume: volume.to_owned() }),
         };
-        environment(&pod, &pod.spec.containers[0], services, &Surroundings::default(), &lookup, &files)
+        environment(&pod, &pod.spec.containers[0], services, &DownwardContext::default(), &lookup, &files)
     }
 
     #[test]
@@ -261,7 +263,7 @@ mod tests {
         let of = |reference: Value| run(json!({"env": [{"name": "A", "valueFrom": {"fileKeyRef": reference}}]}), &none);
         let found = of(json!({"volumeName": "v", "path": "vars", "key": "F"})).unwrap();
         assert_eq!(found, [("A".to_owned(), "from file".to_owned())]);
-        let missing = of(json!({"volumeName": "v", "path": "other", "key": "F"})).unwrap_err();
+        let missing = of(json!({"volumeName": "v", "path": "other", "key": "F"})).unwrap_err().to_string();
         assert_eq!(missing, "environment variable key \"F\" not found in file \"other\"");
         assert!(of(json!({"volumeName": "v", "path": "vars", "key": "G", "optional": true})).unwrap().is_empty());
         assert!(of(json!({"volumeName": "w", "path": "vars", "key": "F"})).is_err());
@@ -284,9 +286,9 @@ mod tests {
     }
 
     #[test]
-    fn what_is_missing_is_named() {
+    fn missing_references_are_reported() {
         let none = BTreeMap::new();
-        let missing = |container| run(container, &none).unwrap_err();
+        let missing = |container| run(container, &none).unwrap_err().to_string();
         assert_eq!(missing(json!({"envFrom": [{"secretRef": {"name": "z"}}]})), "secret \"z\" not found");
         let key = json!({"env": [{"name": "A", "valueFrom": {"configMapKeyRef": {"name": "m", "key": "q"}}}]});
         assert_eq!(missing(key), "couldn't find key q in ConfigMap n/m");

@@ -1,13 +1,17 @@
-//! One variable of a file of variables (KEP-3721). Pure.
+//! Parses env files for `fileKeyRef` (KEP-3721). Pure.
 //!
-//! A line is `NAME='value'`: what is between the single quotes is the value as it stands and may go over several lines.
-//! Blank lines and lines that begin with `#` say nothing.
+//! Entries have the form `NAME='value'`. The value is literal and may span lines. Blank lines and lines starting with
+//! `#` are ignored.
 
-/// The value of `key`, if the file has it.
-///
-/// # Errors
-/// The line that is not of this form.
-pub fn find(text: &str, key: &str) -> Result<Option<String>, String> {
+/// A malformed env file. Lines are counted from 1.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum EnvFileError {
+    #[error("invalid environment variable format at line {line}")]
+    Syntax { line: usize },
+}
+
+/// Returns the last value of `key`. A malformed line anywhere is an error.
+pub fn find(text: &str, key: &str) -> Result<Option<String>, EnvFileError> {
     let mut found = None;
     let mut rest = text;
     let mut line = 1;
@@ -18,7 +22,7 @@ pub fn find(text: &str, key: &str) -> Result<Option<String>, String> {
             (rest, line) = (after, line + 1);
             continue;
         }
-        let wrong = || format!("invalid environment variable format at line {line}");
+        let wrong = || EnvFileError::Syntax { line };
         let (name, value) = rest.split_once('=').filter(|(name, _)| !name.contains('\n')).ok_or_else(wrong)?;
         let name = name.trim();
         let value = value.trim_start_matches([' ', '\t']).strip_prefix('\'').ok_or_else(wrong)?;
@@ -41,7 +45,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn values_stand_in_single_quotes() {
+    fn values_are_single_quoted() {
         for (text, expected) in [
             ("A='1'\nB='2'\n", Ok(Some("2"))),
             ("# B='0'\n\n  B = 'x y' # why\n", Ok(Some("x y"))),
@@ -54,7 +58,7 @@ mod tests {
             ("just words\nB='1'", Err("invalid environment variable format at line 1")),
             ("='1'", Err("invalid environment variable format at line 1")),
         ] {
-            let found = find(text, "B");
+            let found = find(text, "B").map_err(|e| e.to_string());
             assert_eq!(found.as_ref().map(Option::as_deref).map_err(String::as_str), expected, "{text}");
         }
     }

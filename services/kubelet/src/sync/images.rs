@@ -7,9 +7,10 @@ use cri_api::v1;
 
 use crate::backoff::now;
 use crate::image_reference;
-use crate::images::Images;
+use crate::images::ImageManager;
 use crate::images::access::Secret;
 use crate::images::keyring::{self, Credential};
+use crate::images::records::InspectError;
 use crate::objects::Kind;
 use crate::pod::Pod;
 use crate::runtime::Error;
@@ -17,25 +18,21 @@ use crate::shared::Shared;
 use crate::status::compute::Waiting;
 use crate::sync::security::ImageUser;
 
-/// An image that is there.
 #[derive(Clone, Debug)]
-pub struct Present {
-    /// What the runtime calls it.
+pub struct LocalImage {
+    /// The runtime's image ID.
     pub id: String,
-    /// Its default user.
     pub user: ImageUser,
 }
 
-/// Why it is not.
 #[derive(Clone, Debug)]
-pub struct Absent {
-    /// For the container's status.
+pub struct ImageUnavailable {
     pub waiting: Waiting,
-    /// Nanoseconds until it makes sense to try again.
+    /// Retry delay in nanoseconds.
     pub retry_in: Option<i64>,
 }
 
-/// The policy that applies where the object names none: `latest` moves, other tags do not.
+/// Defaults an empty pull policy: `Always` for `latest`, otherwise `IfNotPresent`.
 pub fn effective_policy<'a>(image: &str, policy: &'a str) -> &'a str {
     if !policy.is_empty() {
         return policy;
@@ -50,16 +47,15 @@ pub fn effective_policy<'a>(image: &str, policy: &'a str) -> &'a str {
     }
 }
 
-/// Who an image is for.
+/// The object that pull events refer to.
 #[derive(Clone, Copy, Debug)]
-pub struct For<'a> {
-    /// The pod.
+pub struct EventTarget<'a> {
     pub pod: &'a Pod,
-    /// Its container; none if the image is a volume.
+    /// `None` for an image volume.
     pub container: Option<&'a str>,
 }
 
-impl For<'_> {
+impl EventTarget<'_> {
     fn event(self, shared: &Arc<Shared>, warning: bool, reason: &str, message: impl Into<String>) {
         match self.container {
             Some(name) => shared.container_event(self.pod, name, warning, reason, message),
@@ -68,62 +64,59 @@ impl For<'_> {
     }
 }
 
-/// Finds or pulls an image of a container or of a volume.
-///
-/// # Errors
-/// It is not there; says what the container waits for.
+/// Finds or pulls the image of a container or volume. The error carries the container's waiting state.
 pub async fn ensure(
     shared: &Arc<Shared>,
-    of: For<'_>,
+    target: EventTarget<'_>,
     image: &str,
     policy: &str,
     sandbox: &v1::PodSandboxConfig,
-) -> Result<Present, Absent> {
+) -> Result<LocalImage, ImageUnavailable> {
     let unseen = |reason: &str, message: String| {
-        of.event(shared, true, "InspectFailed", message.clone());
-        absent(reason, message, None)
+        target.event(shared, true, "InspectFailed", message.clone());
+        unavailable(reason, message, None)
     };
     image_reference::check(image).map_err(|e| {
         let message = format!("Failed to apply default image tag {image:?}: couldn't parse image name {image:?}: {e}");
         unseen("InvalidImageName", message)
     })?;
     let (policy, records) = (effective_policy(image, policy), &shared.images.records);
-    let uninspected = |e: String| unseen("ImageInspectError", format!("Failed to inspect image {image:?}: {e}"));
-    records.adopt(&shared.cri).await.map_err(uninspected)?;
+    let uninspected = |e: InspectError| unseen("ImageInspectError", format!("Failed to inspect image {image:?}: {e}"));
+    records.recover_intents(&shared.cri).await.map_err(uninspected)?;
     let found = shared.cri.image(image).await.map_err(|e| uninspected(e.into()))?;
-    let credentials = credentials(shared, of.pod, image);
+    let credentials = credentials(shared, target.pod, image);
     let secrets: Vec<Secret> = credentials.iter().map(|c| c.secret.clone()).collect();
     if let Some(found) = found.filter(|i| policy != "Always" && records.may_use(image, &i.id, &secrets)) {
         let text = format!("Container image {image:?} already present on machine and can be accessed by the pod");
-        of.event(shared, false, "Pulled", text);
-        return Ok(present(found));
+        target.event(shared, false, "Pulled", text);
+        return Ok(local_image(found));
     }
     if policy == "Never" {
-        // Who may not use an image does not learn that it is there.
+        // Do not reveal that the image is present to a pod that may not use it.
         let message = format!("Container image {image:?} is not present with pull policy of Never");
-        of.event(shared, true, "ErrImageNeverPull", message.clone());
-        return Err(absent("ErrImageNeverPull", message, None));
+        target.event(shared, true, "ErrImageNeverPull", message.clone());
+        return Err(unavailable("ErrImageNeverPull", message, None));
     }
-    let begun = records.begin(image).map_err(|e| {
+    let intent = records.begin(image).map_err(|e| {
         let message = format!("Failed to record image pull intent for container image {image:?}: {e}");
-        absent("ErrImagePull", message, None)
+        unavailable("ErrImagePull", message, None)
     })?;
-    let (took, secret) = pull(shared, of, image, credentials, sandbox).await?;
+    let (took, secret) = pull(shared, target, image, credentials, sandbox).await?;
     match shared.cri.image(image).await {
         Ok(Some(found)) => {
-            begun.done(&found.id, secret.as_ref());
-            of.event(shared, false, "Pulled", pulled(image, took, found.size));
-            Ok(present(found))
+            intent.done(&found.id, secret.as_ref());
+            target.event(shared, false, "Pulled", pulled_message(image, took, found.size));
+            Ok(local_image(found))
         }
-        Ok(None) => Err(absent("ErrImagePull", format!("image {image:?} is not there after its pull"), None)),
-        Err(error) => Err(absent("ImageInspectError", error.into(), None)),
+        Ok(None) => Err(unavailable("ErrImagePull", format!("image {image:?} is not there after its pull"), None)),
+        Err(error) => Err(unavailable("ImageInspectError", error.to_string(), None)),
     }
 }
 
-/// How long a pull took, without and with the wait for its turn.
-type Took = (Duration, Duration);
+/// Pull duration excluding and including time spent queued.
+type PullTimes = (Duration, Duration);
 
-fn pulled(image: &str, (alone, all): Took, size: u64) -> String {
+fn pulled_message(image: &str, (alone, all): PullTimes, size: u64) -> String {
     let text = |time: Duration| {
         let whole = Duration::from_millis(u64::try_from(time.as_millis()).unwrap_or(u64::MAX));
         apimachinery::duration::to_text(whole)
@@ -132,27 +125,27 @@ fn pulled(image: &str, (alone, all): Took, size: u64) -> String {
     format!("Successfully pulled image {image:?} in {alone} ({all} including waiting). Image size: {size} bytes.")
 }
 
-/// Pulls the image; says what opened its registry, if it was not open.
+/// Pulls the image unless in back-off. Also returns the secret that was used, if any.
 async fn pull(
     shared: &Arc<Shared>,
-    of: For<'_>,
+    target: EventTarget<'_>,
     image: &str,
     credentials: Vec<Credential>,
     sandbox: &v1::PodSandboxConfig,
-) -> Result<(Took, Option<Secret>), Absent> {
-    let key = format!("{}_{image}", of.pod.metadata.uid);
+) -> Result<(PullTimes, Option<Secret>), ImageUnavailable> {
+    let key = format!("{}_{image}", target.pod.metadata.uid);
     let images = &shared.images;
     let started = now();
     let failed = last_failure(images, &key, started);
     let pause = images.backoffs.lock().remaining(&key, failed, started);
     if let Some((left, _)) = pause {
         let message = format!("Back-off pulling image {image:?}");
-        of.event(shared, false, "BackOff", message.clone());
-        return Err(absent("ImagePullBackOff", message, Some(left)));
+        target.event(shared, false, "BackOff", message.clone());
+        return Err(unavailable("ImagePullBackOff", message, Some(left)));
     }
-    of.event(shared, false, "Pulling", format!("Pulling image {image:?}"));
+    target.event(shared, false, "Pulling", format!("Pulling image {image:?}"));
     let waiting = Instant::now();
-    // The semaphore is never closed; without a slot there is nothing to wait for.
+    // The semaphore is never closed, so this cannot fail.
     let _slot = images.slots.acquire().await.ok();
     let clock = Instant::now();
     match pull_with_any(shared, image, credentials, sandbox).await {
@@ -161,66 +154,68 @@ async fn pull(
             Ok(((clock.elapsed(), waiting.elapsed()), secret))
         }
         Err(error) => {
+            let error = error.brief();
             let failed = now();
             images.backoffs.lock().next(&key, failed, failed);
             let message = format!("failed to pull image {image:?}: {error}");
-            of.event(shared, true, "Failed", format!("Failed to pull image {image:?}: {error}"));
+            target.event(shared, true, "Failed", format!("Failed to pull image {image:?}: {error}"));
             let left = images.backoffs.lock().remaining(&key, failed, failed).map(|(left, _)| left);
-            Err(absent("ErrImagePull", message, left))
+            Err(unavailable("ErrImagePull", message, left))
         }
     }
 }
 
-/// What the pod's secrets have for the image's registry.
+/// Looks up credentials for the image in the pod's pull secrets.
 fn credentials(shared: &Arc<Shared>, pod: &Pod, image: &str) -> Vec<Credential> {
-    let (mut secrets, mut absent) = (Vec::new(), Vec::new());
+    let (mut secrets, mut unavailable) = (Vec::new(), Vec::new());
     for reference in &pod.spec.image_pull_secrets {
         match shared.objects.get(Kind::Secret, &pod.metadata.namespace, &reference.name) {
             Some(secret) => secrets.push(secret),
-            None => absent.push(reference.name.as_str()),
+            None => unavailable.push(reference.name.as_str()),
         }
     }
-    if !absent.is_empty() {
+    if !unavailable.is_empty() {
         let message = format!(
             "Unable to retrieve some image pull secrets ({}); attempting to pull the image may not succeed.",
-            absent.join(", ")
+            unavailable.join(", ")
         );
         shared.event(pod, true, "FailedToRetrieveImagePullSecret", message);
     }
     keyring::credentials(image, &secrets)
 }
 
-/// Tries each of the credentials, or none if there are none.
+/// Tries each credential in turn, or pulls anonymously if there are none.
 async fn pull_with_any(
     shared: &Arc<Shared>,
     image: &str,
     credentials: Vec<Credential>,
     sandbox: &v1::PodSandboxConfig,
-) -> Result<Option<Secret>, String> {
-    if credentials.is_empty() {
-        return shared.cri.pull(image, None, sandbox.clone()).await.map(|()| None).map_err(Error::brief);
-    }
-    let mut last = String::new();
+) -> Result<Option<Secret>, Error> {
+    let mut last = None;
     for Credential { auth, secret } in credentials {
         match shared.cri.pull(image, Some(auth), sandbox.clone()).await {
             Ok(()) => return Ok(Some(secret)),
-            Err(error) => last = error.brief(),
+            Err(error) => last = Some(error),
         }
     }
-    Err(last)
+    match last {
+        Some(error) => Err(error),
+        // There are no credentials, so pull anonymously.
+        None => shared.cri.pull(image, None, sandbox.clone()).await.map(|()| None),
+    }
 }
 
-/// Pull failures have no time of their own in the runtime: the pause counts from when it was set.
-fn last_failure(images: &Images, key: &str, now: i64) -> i64 {
+/// The runtime does not record pull failures, so the back-off counts from its last update.
+fn last_failure(images: &ImageManager, key: &str, now: i64) -> i64 {
     images.backoffs.lock().updated(key).unwrap_or(now)
 }
 
-fn present(image: v1::Image) -> Present {
-    Present { id: image.id, user: ImageUser { uid: image.uid.map(|v| v.value), name: image.username } }
+fn local_image(image: v1::Image) -> LocalImage {
+    LocalImage { id: image.id, user: ImageUser { uid: image.uid.map(|v| v.value), name: image.username } }
 }
 
-fn absent(reason: &str, message: String, retry_in: Option<i64>) -> Absent {
-    Absent { waiting: Waiting { reason: reason.to_owned(), message }, retry_in }
+fn unavailable(reason: &str, message: String, retry_in: Option<i64>) -> ImageUnavailable {
+    ImageUnavailable { waiting: Waiting { reason: reason.to_owned(), message }, retry_in }
 }
 
 #[cfg(test)]
@@ -228,10 +223,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_pull_is_told_as_upstream_tells_it() {
+    fn the_pulled_event_matches_upstream() {
         let took = (Duration::from_micros(1_661_900), Duration::from_secs(2));
         assert_eq!(
-            pulled("nginx", took, 7),
+            pulled_message("nginx", took, 7),
             r#"Successfully pulled image "nginx" in 1.661s (2s including waiting). Image size: 7 bytes."#
         );
     }

@@ -1,12 +1,13 @@
-//! Brings one pod from what is to what should be: observe, [`plan`], act, publish.
+//! Reconciles one pod: observe, [`plan`], act, publish the status.
 //!
-//! [`plan`] decides and everything named "Pure" in this folder computes; [`start`] and [`stop`] talk to the runtime.
+//! [`plan`] makes the decisions; [`start`] and [`stop`] call the runtime. Modules marked "Pure" do no I/O.
 
 pub mod cancel;
 pub mod container;
 pub mod dns;
 pub mod env;
 mod env_file;
+pub mod error;
 mod images;
 pub mod plan;
 mod prepare;
@@ -27,21 +28,22 @@ use serde_json::Value;
 use crate::admission::Node;
 use crate::backoff::Backoffs;
 use crate::log_links;
-use crate::observed::{Observed, State};
+use crate::observed::{ContainerState, RuntimePod};
 use crate::pod::Pod;
 use crate::preemption;
 use crate::probe_results::FailedProbe;
 use crate::probes::{Probes, Wake};
-use crate::resources::Throttling;
+use crate::resources::CpuQuotaPolicy;
 use crate::shared::Shared;
-use crate::status::compute::{self, Failure, Waiting};
+use crate::status::compute::{self, PodFailure, Waiting};
 use crate::status::resize::Resize;
 use crate::status::{messages, overlay};
 use crate::volumes::{Mounted, csi};
-use cancel::{Cancel, Error};
+use cancel::Cancel;
+use error::SyncError;
 use plan::KillReason;
 
-/// Everything that is remembered about one pod between its rounds.
+/// Per-pod state that persists between syncs.
 pub struct PodSync {
     shared: Arc<Shared>,
     probes: Probes,
@@ -51,36 +53,34 @@ pub struct PodSync {
     mounted: Option<Mounted>,
     published: Option<Value>,
     pre_stopped: HashSet<String>,
-    failure: Option<Failure>,
+    failure: Option<PodFailure>,
     admitted: bool,
     claims: HashMap<String, Arc<Value>>,
     resize: Resize,
-    end: End,
+    kill_pod: KillPod,
     cancel: Cancel,
 }
 
-/// Ends another pod, by its uid, for the node's sake: why, and within how many seconds.
-pub type End = Arc<dyn Fn(&str, Failure, i64) + Send + Sync>;
+/// Callback that kills another pod, given its UID, the reason and a grace period in seconds.
+pub type KillPod = Arc<dyn Fn(&str, PodFailure, i64) + Send + Sync>;
 
-/// What a round came to.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Round {
-    /// Nothing of the pod will run again.
-    pub over: bool,
-    /// When to look again although nothing happens.
-    pub again_in: Option<Duration>,
+pub struct SyncResult {
+    /// True if no container will run again.
+    pub is_terminal: bool,
+    /// Delay after which to sync again even without an event.
+    pub requeue_after: Option<Duration>,
 }
 
 impl PodSync {
-    /// Nothing known yet.
-    pub fn new(shared: Arc<Shared>, wake: Wake, end: End) -> Self {
+    pub fn new(shared: Arc<Shared>, wake: Wake, kill_pod: KillPod) -> Self {
         let probes = Probes::new(Arc::clone(&shared), wake);
         let longest = shared.config.options.crash_loop_back_off.max_container_restart_period;
-        let longest = longest.and_then(|p| i64::try_from(p.0.as_nanos()).ok()).unwrap_or(crate::backoff::LIMIT);
+        let longest = longest.and_then(|p| i64::try_from(p.0.as_nanos()).ok()).unwrap_or(crate::backoff::MAX_DELAY);
         PodSync {
             shared,
             probes,
-            backoffs: Backoffs::up_to(longest),
+            backoffs: Backoffs::with_max(longest),
             waiting: HashMap::new(),
             messages: HashMap::new(),
             mounted: None,
@@ -90,140 +90,150 @@ impl PodSync {
             admitted: false,
             claims: HashMap::new(),
             resize: Resize::default(),
-            end,
+            kill_pod,
             cancel: Cancel::default(),
         }
     }
 
-    /// Begins a round that `cancel` can end early.
+    /// Installs the cancellation token for the next action.
     pub fn begin(&mut self, cancel: Cancel) {
         self.cancel = cancel;
     }
 
-    /// Has the pod fail for this reason once its containers have ended.
-    pub fn fail(&mut self, failure: Failure) {
+    /// Marks the pod to be reported as failed once its containers have exited.
+    pub fn fail(&mut self, failure: PodFailure) {
         self.failure.get_or_insert(failure);
     }
 
-    /// One round.
+    /// Syncs the pod once. The runtime is queried and the status published before acting, after creating a sandbox (to
+    /// report the IP early) and at the end.
     ///
     /// # Errors
-    /// The pod could not be brought further for now; the text was recorded as an event where users need it.
-    pub async fn sync(&mut self, pod: &Arc<Pod>) -> Result<Round, Error> {
+    /// The sync should be retried. Errors that concern users have been recorded as events.
+    pub async fn sync(&mut self, pod: &Arc<Pod>) -> Result<SyncResult, SyncError> {
         let observed = self.shared.cri.observe(&pod.metadata.uid).await?;
         self.admit(pod, &observed).await?;
-        self.settle_resize(pod);
-        let pod = &self.shared.admitted.effective(pod);
-        self.adopt(pod, &observed);
+        self.admit_resize(pod);
+        let pod = &self.shared.pod_allocations.allocated_pod(pod);
+        self.track_containers(pod, &observed);
         let deadline = self.check_deadline(pod);
-        if self.publish_settled(pod, &observed).over || self.failure.is_some() {
-            return Ok(Round { over: true, again_in: None });
+        if self.publish_settled(pod, &observed).is_terminal || self.failure.is_some() {
+            return Ok(SyncResult { is_terminal: true, requeue_after: None });
         }
-        let plan = plan::plan(pod, &observed, &self.probes.health(), Throttling::of(&self.shared.config));
+        let plan = plan::plan(pod, &observed, &self.probes.probe_results(), CpuQuotaPolicy::of(&self.shared.config));
         self.waiting.retain(|name, _| plan.start.iter().any(|s| s.name == *name));
         let prepared = self.prepare(pod).await;
-        let mut again_in = soonest(deadline, self.token_renewal(pod));
-        again_in = soonest(again_in, self.shared.csi.republishes(&pod.metadata.uid).then_some(csi::REPUBLISH));
+        let mut requeue_after = soonest(deadline, self.token_renewal(pod));
+        requeue_after =
+            soonest(requeue_after, self.shared.csi.republishes(&pod.metadata.uid).then_some(csi::REPUBLISH_PERIOD));
         let acted = match prepared {
-            Ok(()) => self.act(pod, &observed, &plan).await,
+            Ok(()) => self.apply_plan(pod, &observed, &plan).await,
             Err(error) => Err(error),
         };
         self.cancel.check()?;
-        // Whatever was reached is published, also when the round failed half-way.
+        // Publish any progress, even if the sync failed partway.
         let fresh = self.shared.cri.observe(&pod.metadata.uid).await?;
-        self.adopt(pod, &fresh);
-        let told = self.publish_settled(pod, &fresh);
+        self.track_containers(pod, &fresh);
+        let reported = self.publish_settled(pod, &fresh);
         if self.failure.is_some() {
-            return Ok(Round { over: true, again_in: None });
+            return Ok(SyncResult { is_terminal: true, requeue_after: None });
         }
-        again_in = soonest(again_in, acted?);
-        Ok(Round { over: told.over, again_in: soonest(again_in, told.again_in) })
+        requeue_after = soonest(requeue_after, acted?);
+        Ok(SyncResult {
+            is_terminal: reported.is_terminal,
+            requeue_after: soonest(requeue_after, reported.requeue_after),
+        })
     }
 
-    /// Publishes what the pod is unless it may be over in a moment.
-    fn publish_settled(&mut self, pod: &Pod, observed: &Observed) -> Round {
-        match plan::settles_in(pod, observed, crate::backoff::now()) {
-            Some(wait) => Round { over: false, again_in: Some(wait) },
-            None => Round { over: self.publish(pod, observed, false), again_in: None },
+    /// Publishes the status, unless a run-once container has only just started.
+    fn publish_settled(&mut self, pod: &Pod, observed: &RuntimePod) -> SyncResult {
+        match plan::status_delay(pod, observed, crate::backoff::now()) {
+            Some(wait) => SyncResult { is_terminal: false, requeue_after: Some(wait) },
+            None => SyncResult { is_terminal: self.publish(pod, observed, false), requeue_after: None },
         }
     }
 
-    /// Decides once whether the pod may run here. What already runs stays, also after a restart of the kubelet.
-    async fn admit(&mut self, pod: &Arc<Pod>, observed: &Observed) -> Result<(), Error> {
+    /// Runs admission once. A pod that already has containers, as after a kubelet restart, is always admitted.
+    async fn admit(&mut self, pod: &Arc<Pod>, observed: &RuntimePod) -> Result<(), SyncError> {
         if self.admitted || self.failure.is_some() {
             return Ok(());
         }
-        if compute::is_over(&pod.status) {
+        if compute::is_terminal(&pod.status) {
             return Ok(());
         }
         if observed.sandboxes.is_empty() && observed.containers.is_empty() {
-            let node = self.shared.node_view(pod)?;
-            let mut let_in = self.shared.admitted.admit(pod, &self.shared.pods.list(), &node);
-            if let_in.is_err() {
-                let_in = self.cancel.or(self.displace(pod, &node, let_in)).await?;
+            let node = self.shared.admission_node(pod)?;
+            let mut admission = self.shared.pod_allocations.admit(pod, &self.shared.pods.list(), &node);
+            if admission.is_err() {
+                admission = self.cancel.or_cancelled(self.preempt(pod, &node, admission)).await?;
             }
-            if let_in.is_ok() {
-                let_in = self.allocate(pod).await;
+            if admission.is_ok() {
+                admission = self.allocate(pod).await;
             }
-            if let Err(failure) = let_in {
+            if let Err(failure) = admission {
                 let message = failure.message.replacen("Pod was rejected: ", "", 1);
                 self.shared.event(pod, true, failure.reason.clone(), message);
                 self.failure = Some(failure);
                 return Ok(());
             }
         } else {
-            self.shared.admitted.adopt(pod);
+            self.shared.pod_allocations.adopt(pod);
         }
         self.admitted = true;
         Ok(())
     }
 
-    /// Ends pods that a critical one outranks, and lets it in when they have left.
-    async fn displace(&self, pod: &Arc<Pod>, node: &Node, refused: Result<(), Failure>) -> Result<(), Failure> {
-        let (admitted, listed) = (&self.shared.admitted, || self.shared.pods.list());
-        let victims = admitted.displaced(pod, &listed(), node)?;
-        let mut let_in = refused;
+    /// Preempts lower-priority pods for a critical pod and admits it once they are gone.
+    async fn preempt(&self, pod: &Arc<Pod>, node: &Node, refused: Result<(), PodFailure>) -> Result<(), PodFailure> {
+        let (admitted, listed) = (&self.shared.pod_allocations, || self.shared.pods.list());
+        let victims = admitted.preemption_victims(pod, &listed(), node)?;
+        let mut admission = refused;
         for victim in &victims {
             self.shared.event(victim, true, "Preempting", preemption::MESSAGE);
             let failure =
-                Failure { reason: "Preempting".into(), message: preemption::MESSAGE.into(), disruption: true };
-            (self.end)(&victim.metadata.uid, failure, victim.grace_period());
+                PodFailure { reason: "Preempting".into(), message: preemption::MESSAGE.into(), disruption: true };
+            (self.kill_pod)(&victim.metadata.uid, failure, victim.grace_period());
         }
-        while let_in.is_err() && !victims.is_empty() {
-            let mut left = std::pin::pin!(admitted.left.notified());
+        while admission.is_err() && !victims.is_empty() {
+            let mut left = std::pin::pin!(admitted.removed.notified());
             left.as_mut().enable();
-            let_in = admitted.admit(pod, &listed(), node);
+            admission = admitted.admit(pod, &listed(), node);
             let here = admitted.pods();
-            if let_in.is_ok() || !victims.iter().any(|v| here.iter().any(|p| p.metadata.uid == v.metadata.uid)) {
+            if admission.is_ok() || !victims.iter().any(|v| here.iter().any(|p| p.metadata.uid == v.metadata.uid)) {
                 break;
             }
             left.await;
         }
-        let_in
+        admission
     }
 
-    /// Gives the pod's containers what they have for themselves.
-    async fn allocate(&self, pod: &Pod) -> Result<(), Failure> {
+    /// Allocates exclusive CPUs, memory and devices.
+    async fn allocate(&self, pod: &Pod) -> Result<(), PodFailure> {
         let shared = &self.shared;
-        // Until all sources were read, a pod that nobody knows may be one that runs.
+        // Until all pod sources have synced, an unknown pod may still be running.
         let known = shared.pods.is_synced() && shared.static_pods_read.load(std::sync::atomic::Ordering::Relaxed);
-        let mut live: HashSet<String> = shared.admitted.pods().iter().map(|p| p.metadata.uid.clone()).collect();
+        let mut live: HashSet<String> = shared.pod_allocations.pods().iter().map(|p| p.metadata.uid.clone()).collect();
         let listed = shared.pods.list();
-        let unfinished = listed.iter().filter(|p| !compute::is_over(&p["status"]));
+        let unfinished = listed.iter().filter(|p| !compute::is_terminal(&p["status"]));
         live.extend(unfinished.filter_map(|p| p["metadata"]["uid"].as_str().map(str::to_owned)));
-        let given = shared.allocation.admit(pod, &|uid| !known || live.contains(uid)).await;
-        if given.is_err() {
-            shared.admitted.forget(&pod.metadata.uid);
+        let allocated = shared.allocation.admit(pod, &|uid| !known || live.contains(uid)).await;
+        if allocated.is_err() {
+            shared.pod_allocations.remove(&pod.metadata.uid);
         }
-        given
+        allocated
     }
 
-    /// Acts on the plan; gives the time of the next back-off's end.
-    async fn act(&mut self, pod: &Arc<Pod>, observed: &Observed, plan: &plan::Plan) -> Result<Option<Duration>, Error> {
+    /// Executes the plan and returns the delay until the earliest retry.
+    async fn apply_plan(
+        &mut self,
+        pod: &Arc<Pod>,
+        observed: &RuntimePod,
+        plan: &plan::Plan,
+    ) -> Result<Option<Duration>, SyncError> {
         for kill in &plan.kill {
             self.kill(pod, &kill.id, &kill.name, kill.reason).await?;
         }
-        let mut again_in = self.apply_resize(pod, observed, plan).await;
+        let mut requeue_after = self.apply_resize(pod, observed, plan).await;
         for id in &plan.remove {
             if let Some(instance) = observed.containers.iter().find(|c| c.id == *id) {
                 self.shared.cri.remove(id).await?;
@@ -235,36 +245,36 @@ impl PodSync {
             self.shared.cri.remove_sandbox(id).await?;
         }
         if plan.start.is_empty() {
-            return Ok(again_in);
+            return Ok(requeue_after);
         }
         self.cancel.check()?;
         let (id, config, ips) = match (plan.new_sandbox, observed.ready_sandbox()) {
-            (Some(attempt), _) => self.make_sandbox(pod, observed, attempt).await?,
+            (Some(attempt), _) => self.create_sandbox(pod, observed, attempt).await?,
             (None, Some(sandbox)) => {
                 (sandbox.id.clone(), self.sandbox_config(pod, sandbox.attempt)?, sandbox.ips.clone())
             }
-            (None, None) => return Ok(again_in),
+            (None, None) => return Ok(requeue_after),
         };
         self.write_hosts(pod, &ips)?;
         for start in &plan.start {
             self.cancel.check()?;
-            again_in = soonest(again_in, self.start(pod, start, &id, &config, &ips).await);
+            requeue_after = soonest(requeue_after, self.start(pod, start, &id, &config, &ips).await);
         }
-        Ok(again_in)
+        Ok(requeue_after)
     }
 
-    fn adopt(&mut self, pod: &Arc<Pod>, observed: &Observed) {
-        // The status that was published last knows more than the one that came back from the server.
+    fn track_containers(&mut self, pod: &Arc<Pod>, observed: &RuntimePod) {
+        // Our last published status is newer than the informer's copy.
         let mut current = Pod::clone(pod);
         current.status = overlay(&pod.status, self.published.as_ref());
-        self.probes.adopt(&Arc::new(current), observed);
+        self.probes.reconcile(&Arc::new(current), observed);
         self.read_messages(observed);
     }
 
-    /// Termination messages are read once, when a container has ended.
-    fn read_messages(&mut self, observed: &Observed) {
+    /// Reads and caches the termination message of each exited container.
+    fn read_messages(&mut self, observed: &RuntimePod) {
         self.messages.retain(|id, _| observed.containers.iter().any(|c| c.id == *id));
-        for instance in observed.containers.iter().filter(|c| c.state == State::Exited) {
+        for instance in observed.containers.iter().filter(|c| c.state == ContainerState::Exited) {
             if !self.messages.contains_key(&instance.id) {
                 let text = messages::read(instance);
                 self.messages.insert(instance.id.clone(), text);
@@ -273,41 +283,41 @@ impl PodSync {
         self.messages.shrink_to_fit();
     }
 
-    /// Computes and publishes the status; says whether nothing of the pod will run again.
-    fn publish(&mut self, pod: &Pod, observed: &Observed, terminal: bool) -> bool {
-        // A pod that had completed before this kubelet started has said all there is to say.
-        if self.published.is_none() && compute::is_over(&pod.status) {
+    /// Computes and publishes the status. Returns true if the pod is terminal.
+    fn publish(&mut self, pod: &Pod, observed: &RuntimePod, terminal: bool) -> bool {
+        // A pod that was terminal before the kubelet started already has its final status.
+        if self.published.is_none() && compute::is_terminal(&pod.status) {
             return true;
         }
         let mut current = pod.clone();
         current.status = overlay(&pod.status, self.published.as_ref());
         let now = apimachinery::time::now_rfc3339();
-        let told: HashMap<String, String> =
+        let reported: HashMap<String, String> =
             self.messages.iter().filter(|(_, m)| !m.is_empty()).map(|(k, v)| (k.clone(), v.clone())).collect();
         let input = compute::Input {
             pod: &current,
             observed,
-            health: &self.probes.health(),
+            probe_results: &self.probes.probe_results(),
             waiting: &self.waiting,
-            messages: &told,
+            messages: &reported,
             terminal,
-            // Not before its containers have ended: a replacement must not run beside them.
+            // Report failure only after the containers exit, so that a replacement never overlaps.
             failure: self.failure.as_ref().filter(|_| terminal),
             host_ips: &self.shared.host_ips,
             resize: &self.resize,
-            throttling: Throttling::of(&self.shared.config),
+            quota_policy: CpuQuotaPolicy::of(&self.shared.config),
             recursive_read_only: self.shared.recursive_read_only(),
             now: &now,
         };
         let mut status = compute::status(&input);
-        let over = compute::is_over(&status);
-        compute::hold_end(&mut status, &input);
+        let is_terminal = compute::is_terminal(&status);
+        compute::delay_terminal_phase(&mut status, &input);
         self.published = Some(status.clone());
-        self.shared.publisher.publish(pod, status);
-        over
+        self.shared.status_manager.publish(pod, status);
+        is_terminal
     }
 
-    /// A pod with a deadline fails when it has been active for that long.
+    /// Enforces `activeDeadlineSeconds` and returns the time remaining.
     fn check_deadline(&mut self, pod: &Arc<Pod>) -> Option<Duration> {
         let limit = pod.spec.active_deadline_seconds?;
         let status = overlay(&pod.status, self.published.as_ref());
@@ -318,7 +328,7 @@ impl PodSync {
         }
         let message = "Pod was active on the node longer than the specified deadline";
         self.shared.event(pod, false, "DeadlineExceeded", message);
-        self.fail(Failure { reason: "DeadlineExceeded".into(), message: message.into(), disruption: false });
+        self.fail(PodFailure { reason: "DeadlineExceeded".into(), message: message.into(), disruption: false });
         None
     }
 
@@ -328,7 +338,7 @@ impl PodSync {
         Some(Duration::from_secs(u64::try_from(left).unwrap_or(0).max(1)))
     }
 
-    async fn kill(&mut self, pod: &Arc<Pod>, id: &str, name: &str, reason: KillReason) -> Result<(), Error> {
+    async fn kill(&mut self, pod: &Arc<Pod>, id: &str, name: &str, reason: KillReason) -> Result<(), SyncError> {
         let message = match reason {
             KillReason::Probe(FailedProbe::Liveness) => {
                 format!("Container {name} failed liveness probe, will be restarted")
@@ -354,7 +364,6 @@ impl PodSync {
     }
 }
 
-/// The earlier of two moments.
 fn soonest(a: Option<Duration>, b: Option<Duration>) -> Option<Duration> {
     match (a, b) {
         (Some(a), Some(b)) => Some(a.min(b)),
@@ -362,14 +371,14 @@ fn soonest(a: Option<Duration>, b: Option<Duration>) -> Option<Duration> {
     }
 }
 
-/// Logs go with the record of their container, rotated parts and links included.
-fn remove_log(instance: &crate::observed::Instance) {
+/// Removes a container's log, including rotated files and symlinks.
+fn remove_log(instance: &crate::observed::RuntimeContainer) {
     let path = Path::new(&instance.log_path);
-    let (Some(folder), Some(name)) = (path.parent(), path.file_name().and_then(|n| n.to_str())) else { return };
-    for entry in std::fs::read_dir(folder).into_iter().flatten().flatten() {
+    let (Some(dir), Some(name)) = (path.parent(), path.file_name().and_then(|n| n.to_str())) else { return };
+    for entry in std::fs::read_dir(dir).into_iter().flatten().flatten() {
         if entry.file_name().to_str().is_some_and(|n| n.starts_with(name)) {
             let _ = std::fs::remove_file(entry.path());
         }
     }
-    log_links::drop_dead(Path::new(log_links::FOLDER), path);
+    log_links::remove_dangling(Path::new(log_links::LOG_DIR), path);
 }

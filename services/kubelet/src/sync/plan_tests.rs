@@ -11,8 +11,15 @@ fn sandbox(id: &str, attempt: u32, ready: bool) -> Sandbox {
     Sandbox { id: id.into(), attempt, ready, ips: vec!["10.0.0.1".into()], created_at: i64::from(attempt) + 1 }
 }
 
-fn instance(id: &str, name: &str, sandbox: &str, count: u32, state: State, exit_code: i32) -> Instance {
-    Instance {
+fn instance(
+    id: &str,
+    name: &str,
+    sandbox: &str,
+    count: u32,
+    state: ContainerState,
+    exit_code: i32,
+) -> RuntimeContainer {
+    RuntimeContainer {
         id: id.into(),
         name: name.into(),
         sandbox_id: sandbox.into(),
@@ -20,7 +27,7 @@ fn instance(id: &str, name: &str, sandbox: &str, count: u32, state: State, exit_
         state,
         created_at: 10 + i64::from(count),
         started_at: 10,
-        finished_at: if state == State::Exited { 20 } else { 0 },
+        finished_at: if state == ContainerState::Exited { 20 } else { 0 },
         exit_code,
         reason: String::new(),
         message: String::new(),
@@ -36,14 +43,14 @@ fn instance(id: &str, name: &str, sandbox: &str, count: u32, state: State, exit_
     }
 }
 
-fn observed(sandboxes: Vec<Sandbox>, containers: Vec<Instance>) -> Observed {
-    let mut observed = Observed { sandboxes, containers };
+fn observed(sandboxes: Vec<Sandbox>, containers: Vec<RuntimeContainer>) -> RuntimePod {
+    let mut observed = RuntimePod { sandboxes, containers };
     observed.sort();
     observed
 }
 
-fn plan(pod: &Pod, observed: &Observed, health: &Health) -> Plan {
-    super::plan(pod, observed, health, Throttling::default())
+fn plan(pod: &Pod, observed: &RuntimePod, probe_results: &ProbeResults) -> Plan {
+    super::plan(pod, observed, probe_results, CpuQuotaPolicy::default())
 }
 
 fn names(plan: &Plan) -> Vec<(&str, u32)> {
@@ -53,7 +60,7 @@ fn names(plan: &Plan) -> Vec<(&str, u32)> {
 #[test]
 fn a_new_pod_gets_a_sandbox_and_its_first_init_container_only() {
     let pod = pod(json!({"initContainers": [{"name": "i1"}, {"name": "i2"}], "containers": [{"name": "c"}]}));
-    let plan = plan(&pod, &Observed::default(), &Health::default());
+    let plan = plan(&pod, &RuntimePod::default(), &ProbeResults::default());
     assert_eq!(plan.new_sandbox, Some(0));
     assert_eq!(names(&plan), [("i1", 0)]);
     assert!(!plan.initialized);
@@ -63,24 +70,28 @@ fn a_new_pod_gets_a_sandbox_and_its_first_init_container_only() {
 fn init_containers_run_in_order_and_then_all_others() {
     let pod =
         pod(json!({"initContainers": [{"name": "i1"}, {"name": "i2"}], "containers": [{"name": "a"}, {"name": "b"}]}));
-    let done = |id: &str, name: &str| instance(id, name, "s", 0, State::Exited, 0);
-    let first = plan(&pod, &observed(vec![sandbox("s", 0, true)], vec![done("1", "i1")]), &Health::default());
+    let done = |id: &str, name: &str| instance(id, name, "s", 0, ContainerState::Exited, 0);
+    let first = plan(&pod, &observed(vec![sandbox("s", 0, true)], vec![done("1", "i1")]), &ProbeResults::default());
     assert_eq!((names(&first), first.new_sandbox), (vec![("i2", 0)], None));
-    let running = instance("2", "i2", "s", 0, State::Running, 0);
-    let wait = plan(&pod, &observed(vec![sandbox("s", 0, true)], vec![done("1", "i1"), running]), &Health::default());
+    let running = instance("2", "i2", "s", 0, ContainerState::Running, 0);
+    let wait =
+        plan(&pod, &observed(vec![sandbox("s", 0, true)], vec![done("1", "i1"), running]), &ProbeResults::default());
     assert!(wait.start.is_empty() && !wait.initialized);
-    let all =
-        plan(&pod, &observed(vec![sandbox("s", 0, true)], vec![done("1", "i1"), done("2", "i2")]), &Health::default());
+    let all = plan(
+        &pod,
+        &observed(vec![sandbox("s", 0, true)], vec![done("1", "i1"), done("2", "i2")]),
+        &ProbeResults::default(),
+    );
     assert_eq!(names(&all), [("a", 0), ("b", 0)]);
     assert!(all.initialized);
 }
 
 #[test]
 fn a_failed_init_container_restarts_unless_the_policy_is_never() {
-    let failed = observed(vec![sandbox("s", 0, true)], vec![instance("1", "i", "s", 2, State::Exited, 1)]);
+    let failed = observed(vec![sandbox("s", 0, true)], vec![instance("1", "i", "s", 2, ContainerState::Exited, 1)]);
     let spec = |policy: &str| json!({"restartPolicy": policy, "initContainers": [{"name": "i"}], "containers": [{"name": "c"}]});
-    assert_eq!(names(&plan(&pod(spec("OnFailure")), &failed, &Health::default())), [("i", 3)]);
-    assert!(plan(&pod(spec("Never")), &failed, &Health::default()).start.is_empty());
+    assert_eq!(names(&plan(&pod(spec("OnFailure")), &failed, &ProbeResults::default())), [("i", 3)]);
+    assert!(plan(&pod(spec("Never")), &failed, &ProbeResults::default()).start.is_empty());
 }
 
 #[test]
@@ -89,8 +100,9 @@ fn restart_policy_decides_about_ended_containers() {
         [("Always", 0, true), ("Always", 1, true), ("OnFailure", 0, false), ("OnFailure", 1, true), ("Never", 1, false)]
     {
         let pod = pod(json!({"restartPolicy": policy, "containers": [{"name": "c"}]}));
-        let seen = observed(vec![sandbox("s", 0, true)], vec![instance("1", "c", "s", 0, State::Exited, code)]);
-        let plan = plan(&pod, &seen, &Health::default());
+        let seen =
+            observed(vec![sandbox("s", 0, true)], vec![instance("1", "c", "s", 0, ContainerState::Exited, code)]);
+        let plan = plan(&pod, &seen, &ProbeResults::default());
         assert_eq!(!plan.start.is_empty(), restarted, "{policy} {code}");
         if restarted {
             assert_eq!(plan.start[0].ended_at, Some(20));
@@ -103,9 +115,12 @@ fn a_lost_sandbox_is_replaced_and_everything_starts_again_in_it() {
     let pod = pod(json!({"initContainers": [{"name": "i"}], "containers": [{"name": "c"}]}));
     let seen = observed(
         vec![sandbox("s", 0, false)],
-        vec![instance("1", "i", "s", 0, State::Exited, 0), instance("2", "c", "s", 4, State::Running, 0)],
+        vec![
+            instance("1", "i", "s", 0, ContainerState::Exited, 0),
+            instance("2", "c", "s", 4, ContainerState::Running, 0),
+        ],
     );
-    let plan = plan(&pod, &seen, &Health::default());
+    let plan = plan(&pod, &seen, &ProbeResults::default());
     assert_eq!(plan.new_sandbox, Some(1));
     assert_eq!(names(&plan), [("i", 1)]);
     assert_eq!(plan.kill.len(), 1);
@@ -114,23 +129,23 @@ fn a_lost_sandbox_is_replaced_and_everything_starts_again_in_it() {
 #[test]
 fn a_never_pod_ends_with_its_sandbox() {
     let pod = pod(json!({"restartPolicy": "Never", "containers": [{"name": "c"}, {"name": "d"}]}));
-    let seen = observed(vec![sandbox("s", 0, false)], vec![instance("2", "c", "s", 0, State::Exited, 255)]);
-    let plan = plan(&pod, &seen, &Health::default());
+    let seen = observed(vec![sandbox("s", 0, false)], vec![instance("2", "c", "s", 0, ContainerState::Exited, 255)]);
+    let plan = plan(&pod, &seen, &ProbeResults::default());
     assert_eq!((plan.new_sandbox, plan.start.len()), (None, 0));
 }
 
 #[test]
-fn condemned_and_changed_containers_are_killed_and_restarted() {
+fn unhealthy_and_changed_containers_are_restarted() {
     let pod = pod(json!({"containers": [{"name": "c", "image": "v2"}]}));
-    let mut running = instance("1", "c", "s", 0, State::Running, 0);
-    let mut health = Health::default();
-    health.failed.insert("1".into(), FailedProbe::Liveness);
+    let mut running = instance("1", "c", "s", 0, ContainerState::Running, 0);
+    let mut probe_results = ProbeResults::default();
+    probe_results.failed.insert("1".into(), FailedProbe::Liveness);
     let seen = observed(vec![sandbox("s", 0, true)], vec![running.clone()]);
-    let probe = plan(&pod, &seen, &health);
+    let probe = plan(&pod, &seen, &probe_results);
     assert_eq!(probe.kill[0].reason, KillReason::Probe(FailedProbe::Liveness));
     assert_eq!(names(&probe), [("c", 1)]);
     running.hash = "older".into();
-    let changed = plan(&pod, &observed(vec![sandbox("s", 0, true)], vec![running]), &Health::default());
+    let changed = plan(&pod, &observed(vec![sandbox("s", 0, true)], vec![running]), &ProbeResults::default());
     assert_eq!(changed.kill[0].reason, KillReason::Changed);
 }
 
@@ -139,21 +154,21 @@ fn a_sidecar_holds_back_the_rest_until_it_has_started() {
     let pod = pod(json!({
         "initContainers": [{"name": "side", "restartPolicy": "Always"}, {"name": "i"}], "containers": [{"name": "c"}]
     }));
-    let seen = observed(vec![sandbox("s", 0, true)], vec![instance("1", "side", "s", 0, State::Running, 0)]);
-    assert!(plan(&pod, &seen, &Health::default()).start.is_empty());
-    let mut health = Health::default();
-    health.started.insert("1".into());
-    assert_eq!(names(&plan(&pod, &seen, &health)), [("i", 0)]);
-    // It is restarted while the main container runs, which does not stop for it.
+    let seen = observed(vec![sandbox("s", 0, true)], vec![instance("1", "side", "s", 0, ContainerState::Running, 0)]);
+    assert!(plan(&pod, &seen, &ProbeResults::default()).start.is_empty());
+    let mut probe_results = ProbeResults::default();
+    probe_results.started.insert("1".into());
+    assert_eq!(names(&plan(&pod, &seen, &probe_results)), [("i", 0)]);
+    // The sidecar restarts without affecting the main container.
     let ended = observed(
         vec![sandbox("s", 0, true)],
         vec![
-            instance("1", "side", "s", 0, State::Exited, 1),
-            instance("2", "i", "s", 0, State::Exited, 0),
-            instance("3", "c", "s", 0, State::Running, 0),
+            instance("1", "side", "s", 0, ContainerState::Exited, 1),
+            instance("2", "i", "s", 0, ContainerState::Exited, 0),
+            instance("3", "c", "s", 0, ContainerState::Running, 0),
         ],
     );
-    let again = plan(&pod, &ended, &Health::default());
+    let again = plan(&pod, &ended, &ProbeResults::default());
     assert_eq!(names(&again), [("side", 1)]);
     assert!(again.initialized);
 }
@@ -164,12 +179,12 @@ fn old_instances_and_empty_sandboxes_are_collected() {
     let seen = observed(
         vec![sandbox("old", 0, false), sandbox("s", 1, true)],
         vec![
-            instance("0", "c", "old", 0, State::Exited, 1),
-            instance("1", "c", "s", 1, State::Exited, 1),
-            instance("2", "c", "s", 2, State::Running, 0),
+            instance("0", "c", "old", 0, ContainerState::Exited, 1),
+            instance("1", "c", "s", 1, ContainerState::Exited, 1),
+            instance("2", "c", "s", 2, ContainerState::Running, 0),
         ],
     );
-    let plan = plan(&pod, &seen, &Health::default());
+    let plan = plan(&pod, &seen, &ProbeResults::default());
     assert_eq!(plan.remove, ["0"]);
     assert_eq!(plan.remove_sandboxes, ["old"]);
 }
@@ -178,22 +193,23 @@ fn old_instances_and_empty_sandboxes_are_collected() {
 fn counts_go_on_from_the_published_status_when_records_are_lost() {
     let mut pod = pod(json!({"containers": [{"name": "c"}]}));
     pod.status = json!({"containerStatuses": [{"name": "c", "restartCount": 3, "containerID": "containerd://x"}]});
-    assert_eq!(names(&plan(&pod, &Observed::default(), &Health::default())), [("c", 4)]);
+    assert_eq!(names(&plan(&pod, &RuntimePod::default(), &ProbeResults::default())), [("c", 4)]);
 }
 
 #[test]
 fn ephemeral_containers_start_once_in_a_pod_that_runs() {
     let mut pod =
         pod(json!({"containers": [{"name": "c"}], "ephemeralContainers": [{"name": "e", "targetContainerName": "c"}]}));
-    assert_eq!(names(&plan(&pod, &Observed::default(), &Health::default())), [("c", 0)]);
-    let running = instance("1", "c", "s", 0, State::Running, 0);
+    assert_eq!(names(&plan(&pod, &RuntimePod::default(), &ProbeResults::default())), [("c", 0)]);
+    let running = instance("1", "c", "s", 0, ContainerState::Running, 0);
     let seen = observed(vec![sandbox("s", 0, true)], vec![running.clone()]);
-    let first = plan(&pod, &seen, &Health::default());
+    let first = plan(&pod, &seen, &ProbeResults::default());
     assert_eq!((names(&first), first.start[0].target.as_deref()), (vec![("e", 0)], Some("1")));
-    let ended = observed(vec![sandbox("s", 0, true)], vec![running, instance("2", "e", "s", 0, State::Exited, 1)]);
-    assert!(plan(&pod, &ended, &Health::default()).start.is_empty());
+    let ended =
+        observed(vec![sandbox("s", 0, true)], vec![running, instance("2", "e", "s", 0, ContainerState::Exited, 1)]);
+    assert!(plan(&pod, &ended, &ProbeResults::default()).start.is_empty());
     pod.status = json!({"ephemeralContainerStatuses": [{"name": "e", "containerID": "containerd://2"}]});
-    assert!(plan(&pod, &seen, &Health::default()).start.is_empty(), "its record is lost, not its history");
+    assert!(plan(&pod, &seen, &ProbeResults::default()).start.is_empty(), "its record is lost, not its history");
 }
 
 #[test]
@@ -213,13 +229,13 @@ fn a_containers_own_rules_come_before_the_pods_policy() {
 }
 
 #[test]
-fn other_amounts_are_given_while_running_unless_the_container_wants_a_restart() {
+fn resize_is_in_place_unless_the_policy_requires_a_restart() {
     let resources = json!({"limits": {"memory": "2Mi"}});
     let with = |policy: serde_json::Value| {
         let pod = pod(json!({"containers": [{"name": "c", "resources": resources, "resizePolicy": policy}]}));
-        let mut running = instance("1", "c", "s", 0, State::Running, 0);
-        running.resources = Some(crate::observed::Amounts { shares: 2, quota: 0, memory: 1 << 20 });
-        plan(&pod, &observed(vec![sandbox("s", 0, true)], vec![running]), &Health::default())
+        let mut running = instance("1", "c", "s", 0, ContainerState::Running, 0);
+        running.resources = Some(crate::observed::CgroupResources { shares: 2, quota: 0, memory: 1 << 20 });
+        plan(&pod, &observed(vec![sandbox("s", 0, true)], vec![running]), &ProbeResults::default())
     };
     let live = with(json!([]));
     assert_eq!((live.resize, live.kill.len()), (vec!["1".to_owned()], 0));
@@ -229,7 +245,7 @@ fn other_amounts_are_given_while_running_unless_the_container_wants_a_restart() 
 }
 
 #[test]
-fn what_may_end_at_once_is_told_when_it_has_run_for_a_moment() {
+fn status_is_delayed_for_new_run_once_containers() {
     let spec = |policy: &str| {
         json!({"restartPolicy": policy, "initContainers": [{"name": "i"}], "containers": [{"name": "c"}],
             "ephemeralContainers": [{"name": "e"}]})
@@ -238,17 +254,24 @@ fn what_may_end_at_once_is_told_when_it_has_run_for_a_moment() {
     let (fresh, later) = (10 + 100_000_000, 10 + 1_000_000_000);
     let left = Some(Duration::from_millis(900));
     for (policy, name, life, now, wanted) in [
-        ("Never", "c", State::Running, fresh, left),
-        ("OnFailure", "c", State::Running, fresh, left),
-        ("Always", "c", State::Running, fresh, None),
-        ("Always", "e", State::Running, fresh, left),
-        ("Never", "i", State::Running, fresh, None),
-        ("Never", "c", State::Running, later, None),
-        ("Never", "c", State::Exited, fresh, None),
-        // The clock was put back.
-        ("Never", "c", State::Running, 0, None),
+        ("Never", "c", ContainerState::Running, fresh, left),
+        ("OnFailure", "c", ContainerState::Running, fresh, left),
+        ("Always", "c", ContainerState::Running, fresh, None),
+        ("Always", "e", ContainerState::Running, fresh, left),
+        ("Never", "i", ContainerState::Running, fresh, None),
+        ("Never", "c", ContainerState::Running, later, None),
+        ("Never", "c", ContainerState::Exited, fresh, None),
+        // The clock jumped backwards.
+        ("Never", "c", ContainerState::Running, 0, None),
     ] {
-        let found = settles_in(&pod(spec(policy)), &state(name, life), now);
+        let found = status_delay(&pod(spec(policy)), &state(name, life), now);
         assert_eq!(found, wanted, "{policy}, {name}, {life:?} at {now}");
     }
+}
+
+/// A different hash would restart every container when the kubelet is upgraded.
+#[test]
+fn spec_hash_is_stable() {
+    let container = Container { name: "c".into(), image: "i".into(), ..Container::default() };
+    assert_eq!(spec_hash(&container), "1d62bac4");
 }

@@ -1,4 +1,4 @@
-//! The CRI configuration of a pod's sandbox. Pure.
+//! Builds the CRI pod sandbox configuration. Pure.
 
 use std::collections::HashMap;
 
@@ -10,18 +10,16 @@ use crate::admission;
 use crate::observed::labels;
 use crate::pod::Pod;
 
-/// What the node adds to a sandbox.
+/// Inputs to the sandbox configuration besides the spec.
 #[derive(Clone, Debug, Default)]
-pub struct Surroundings {
-    /// Host name of the pod.
+pub struct SandboxInput {
     pub host_name: String,
-    /// Its resolver.
     pub resolver: Resolver,
-    /// Its cgroup, if pods have cgroups of their own.
+    /// Empty if `cgroupsPerQOS` is off.
     pub cgroup_parent: String,
 }
 
-/// Labels that tie a sandbox to its pod; the pod's own come along.
+/// Returns the pod's labels plus those that identify the pod.
 pub fn labels(pod: &Pod) -> HashMap<String, String> {
     let mut all: HashMap<String, String> = pod.metadata.labels.clone().into_iter().collect();
     all.insert(labels::POD_NAME.into(), pod.metadata.name.clone());
@@ -30,13 +28,12 @@ pub fn labels(pod: &Pod) -> HashMap<String, String> {
     all
 }
 
-/// The configuration.
-pub fn config(pod: &Pod, attempt: u32, around: &Surroundings) -> v1::PodSandboxConfig {
-    let privileged = pod.all_containers().any(|c| c.security_context.privileged == Some(true));
+pub fn config(pod: &Pod, attempt: u32, input: &SandboxInput) -> v1::PodSandboxConfig {
+    let privileged = pod.init_and_main_containers().any(|c| c.security_context.privileged == Some(true));
     let context = &pod.spec.security_context;
     let mut sysctls: HashMap<String, String> = HashMap::new();
     for sysctl in &context.sysctls {
-        sysctls.insert(admission::dotted(&sysctl.name), sysctl.value.clone());
+        sysctls.insert(admission::normalize_sysctl(&sysctl.name), sysctl.value.clone());
     }
     v1::PodSandboxConfig {
         metadata: Some(v1::PodSandboxMetadata {
@@ -45,21 +42,21 @@ pub fn config(pod: &Pod, attempt: u32, around: &Surroundings) -> v1::PodSandboxC
             namespace: pod.metadata.namespace.clone(),
             attempt,
         }),
-        hostname: if pod.spec.host_network { String::new() } else { around.host_name.clone() },
+        hostname: if pod.spec.host_network { String::new() } else { input.host_name.clone() },
         log_directory: pod.log_directory(),
         dns_config: Some(v1::DnsConfig {
-            servers: around.resolver.servers.clone(),
-            searches: around.resolver.searches.clone(),
-            options: around.resolver.options.clone(),
+            servers: input.resolver.servers.clone(),
+            searches: input.resolver.searches.clone(),
+            options: input.resolver.options.clone(),
         }),
         port_mappings: if pod.spec.host_network { Vec::new() } else { port_mappings(pod) },
         labels: labels(pod),
         annotations: pod.metadata.annotations.clone().into_iter().collect(),
         linux: Some(v1::LinuxPodSandboxConfig {
-            cgroup_parent: around.cgroup_parent.clone(),
+            cgroup_parent: input.cgroup_parent.clone(),
             security_context: Some(v1::LinuxSandboxSecurityContext {
                 namespace_options: Some(security::namespaces(pod)),
-                // A runtime refuses a group without a user; nothing but the pause process would be in it.
+                // Runtimes reject a group without a user. It would only affect the pause process.
                 run_as_user: context.run_as_user.map(|value| v1::Int64Value { value }),
                 run_as_group: context.run_as_user.and(context.run_as_group).map(|value| v1::Int64Value { value }),
                 supplemental_groups: security::groups(pod),
@@ -77,7 +74,7 @@ pub fn config(pod: &Pod, attempt: u32, around: &Surroundings) -> v1::PodSandboxC
 }
 
 fn port_mappings(pod: &Pod) -> Vec<v1::PortMapping> {
-    let ports = pod.all_containers().flat_map(|c| &c.ports);
+    let ports = pod.init_and_main_containers().flat_map(|c| &c.ports);
     ports
         .map(|p| v1::PortMapping {
             protocol: match p.protocol.as_str() {

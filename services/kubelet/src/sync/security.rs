@@ -1,11 +1,11 @@
-//! Security settings of pods and containers in CRI's terms. Pure.
+//! Converts pod and container security contexts to CRI. Pure.
 
 use cri_api::v1;
 
+use super::error::{ContainerConfigError, NonRootError};
 use crate::pod::{Container, Pod, SeLinuxOptions, SeccompProfile};
 
-/// Parts of /proc and /sys that containers must not read, and those they must not write. The container ecosystem's
-/// common list.
+/// The conventional list of /proc and /sys paths hidden from containers.
 const MASKED: &[&str] = &[
     "/proc/asound",
     "/proc/acpi",
@@ -22,7 +22,6 @@ const MASKED: &[&str] = &[
 ];
 const READ_ONLY: &[&str] = &["/proc/bus", "/proc/fs", "/proc/irq", "/proc/sys", "/proc/sysrq-trigger"];
 
-/// Which namespaces a pod shares with the node.
 pub fn namespaces(pod: &Pod) -> v1::NamespaceOption {
     let node_or = |node: bool, other: v1::NamespaceMode| if node { v1::NamespaceMode::Node } else { other };
     let pid = if pod.spec.share_process_namespace == Some(true) {
@@ -44,12 +43,11 @@ pub fn groups(pod: &Pod) -> Vec<i64> {
     context.supplemental_groups.iter().copied().chain(context.fs_group).collect()
 }
 
-/// A profile without a file.
 pub fn profile(kind: v1::security_profile::ProfileType) -> v1::SecurityProfile {
     v1::SecurityProfile { profile_type: kind.into(), localhost_ref: String::new() }
 }
 
-/// The seccomp profile of a container: its own, the pod's, or the node's default. Privileged containers have none.
+/// Picks the container's seccomp profile, then the pod's, then the node default, which privileged containers skip.
 fn seccomp(pod: &Pod, container: &Container, node: &NodeSecurity) -> v1::SecurityProfile {
     use v1::security_profile::ProfileType;
     let own: Option<&SeccompProfile> =
@@ -58,7 +56,7 @@ fn seccomp(pod: &Pod, container: &Container, node: &NodeSecurity) -> v1::Securit
         Some("RuntimeDefault") => profile(ProfileType::RuntimeDefault),
         Some("Localhost") => {
             let file = own.and_then(|p| p.localhost_profile.as_deref()).unwrap_or_default();
-            let path = node.seccomp_folder.join(file).to_string_lossy().into_owned();
+            let path = node.seccomp_dir.join(file).to_string_lossy().into_owned();
             v1::SecurityProfile { profile_type: ProfileType::Localhost.into(), localhost_ref: path }
         }
         None if node.seccomp_default && container.security_context.privileged != Some(true) => {
@@ -68,16 +66,15 @@ fn seccomp(pod: &Pod, container: &Container, node: &NodeSecurity) -> v1::Securit
     }
 }
 
-/// What the node decides about security.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct NodeSecurity {
-    /// Whether containers without a profile get the runtime's.
+    /// Use `RuntimeDefault` for containers without a profile.
     pub seccomp_default: bool,
-    /// Where the profiles of the node are.
-    pub seccomp_folder: std::path::PathBuf,
+    /// Base directory of `Localhost` profiles.
+    pub seccomp_dir: std::path::PathBuf,
 }
 
-/// The AppArmor profile: the container's, the pod's, or the runtime's choice. Localhost profiles are named, not files.
+/// Picks the container's AppArmor profile, then the pod's. `Localhost` refers to a profile name, not a file.
 fn apparmor(pod: &Pod, container: &Container) -> Option<v1::SecurityProfile> {
     use v1::security_profile::ProfileType;
     let own = container.security_context.app_armor_profile.as_ref().or(pod
@@ -95,7 +92,6 @@ fn apparmor(pod: &Pod, container: &Container) -> Option<v1::SecurityProfile> {
     })
 }
 
-/// A SELinux label in CRI's terms.
 pub fn selinux(options: Option<&SeLinuxOptions>) -> Option<v1::SeLinuxOption> {
     options.map(|o| v1::SeLinuxOption {
         user: o.user.clone(),
@@ -105,7 +101,6 @@ pub fn selinux(options: Option<&SeLinuxOptions>) -> Option<v1::SeLinuxOption> {
     })
 }
 
-/// How image groups join the pod's.
 pub fn groups_policy(pod: &Pod) -> v1::SupplementalGroupsPolicy {
     match pod.spec.security_context.supplemental_groups_policy.as_deref() {
         Some("Strict") => v1::SupplementalGroupsPolicy::Strict,
@@ -113,37 +108,35 @@ pub fn groups_policy(pod: &Pod) -> v1::SupplementalGroupsPolicy {
     }
 }
 
-/// The image's own user, by number or by name.
+/// The image's default user, as either a UID or a name.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ImageUser {
-    /// Number, if the image names one.
     pub uid: Option<i64>,
-    /// Name, if it does not.
     pub name: String,
 }
 
-/// Refuses a container that may not run as root but would.
-///
-/// # Errors
-/// The text for the container's status.
-pub fn check_non_root(pod: &Pod, container: &Container, image: &ImageUser) -> Result<(), String> {
+/// Rejects a container that would violate `runAsNonRoot`.
+pub fn check_non_root(pod: &Pod, container: &Container, image: &ImageUser) -> Result<(), ContainerConfigError> {
     let (own, shared) = (&container.security_context, &pod.spec.security_context);
     if own.run_as_non_root.or(shared.run_as_non_root) != Some(true) {
         return Ok(());
     }
-    let refused = |text: &str| Err(format!("{text} (pod: {:?}, container: {})", pod.full_name(), container.name));
+    let refused = |violation| {
+        Err(ContainerConfigError::NonRoot {
+            source: violation,
+            pod: pod.full_name(),
+            container: container.name.clone(),
+        })
+    };
     match (own.run_as_user.or(shared.run_as_user), image.uid) {
-        (Some(0), _) => refused("container's runAsUser breaks non-root policy"),
+        (Some(0), _) => refused(NonRootError::RootUser),
         (Some(_), _) | (None, Some(1..)) => Ok(()),
-        (None, None) if !image.name.is_empty() => refused(&format!(
-            "container has runAsNonRoot and image has non-numeric user ({}), cannot verify user is non-root",
-            image.name
-        )),
-        (None, _) => refused("container has runAsNonRoot and image will run as root"),
+        (None, None) if !image.name.is_empty() => refused(NonRootError::NonNumericUser { name: image.name.clone() }),
+        (None, _) => refused(NonRootError::RootImage),
     }
 }
 
-/// A container's security context. An ephemeral container joins the processes of `target`, a container id, if it has one.
+/// Builds the security context. An ephemeral container joins the PID namespace of the container ID `target`.
 pub fn context(
     pod: &Pod,
     container: &Container,
@@ -165,7 +158,7 @@ pub fn context(
             paths.iter().map(|p| (*p).to_owned()).collect()
         }
     };
-    // Without a user of the pod's it is the image's, and root if that names none: a runtime takes no group alone.
+    // Fall back to the image's user, then root, because runtimes reject a group without a user.
     let named = own.run_as_user.or(shared.run_as_user);
     let user = named.or(image.uid).or(image.name.is_empty().then_some(0));
     v1::LinuxContainerSecurityContext {
@@ -233,7 +226,7 @@ mod tests {
     #[test]
     fn profiles_come_from_the_container_then_the_pod_then_the_node() {
         use v1::security_profile::ProfileType;
-        let node = NodeSecurity { seccomp_default: true, seccomp_folder: "/s".into() };
+        let node = NodeSecurity { seccomp_default: true, seccomp_dir: "/s".into() };
         let pick = |container, shared| {
             let pod = pod(container, shared);
             let context = context(&pod, &pod.spec.containers[0], &ImageUser::default(), &node, None);
@@ -269,7 +262,7 @@ mod tests {
     }
 
     #[test]
-    fn root_is_refused_where_it_is_forbidden() {
+    fn root_is_rejected_where_it_is_forbidden() {
         let check = |container, image: ImageUser| {
             let pod = pod(container, json!({"runAsNonRoot": true}));
             check_non_root(&pod, &pod.spec.containers[0], &image).is_ok()

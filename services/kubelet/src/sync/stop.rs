@@ -1,4 +1,5 @@
-//! Ends containers and pods, and removes what is left of them.
+//! Stops containers and pods and cleans up after them. The runtime sends `lifecycle.stopSignal` if it supports that;
+//! otherwise the kubelet sends it through a pidfd.
 
 use std::collections::BTreeSet;
 use std::path::Path;
@@ -10,32 +11,33 @@ use linux::process::PidFd;
 use tokio::sync::watch;
 
 use super::PodSync;
-use super::cancel::Error;
-use super::start::anything_left;
+use super::error::SyncError;
+use super::start::is_anything_running;
 use crate::actions;
 use crate::log_links;
-use crate::observed::State;
+use crate::observed::ContainerState;
+use crate::path_error::PathError;
 use crate::pod::{Container, Pod};
 use crate::shared::Shared;
 use crate::signal;
 use crate::volumes;
 
-/// A container gets at least this much, whatever was asked for and whatever its hook took.
+/// Minimum grace period in seconds, regardless of the spec and of time spent in preStop.
 const MINIMUM_GRACE: i64 = 2;
 
-/// Which containers of a pod that ends still run: sidecars are asked to end after those that they serve.
-struct Turns(watch::Sender<BTreeSet<String>>);
+/// Tracks the running containers of a terminating pod, so that sidecars stop last.
+struct TerminationOrder(watch::Sender<BTreeSet<String>>);
 
-impl Turns {
+impl TerminationOrder {
     fn new(running: impl Iterator<Item = String>) -> Self {
-        Turns(watch::Sender::new(running.collect()))
+        TerminationOrder(watch::Sender::new(running.collect()))
     }
 
-    /// Waits until nobody runs whom `name` must outlive, or until `limit` is over.
+    /// Waits up to `limit` for the containers that must exit before `name`.
     async fn wait(&self, pod: &Pod, name: &str, limit: Duration) {
-        let served = served(pod, name);
+        let prerequisites = prerequisites(pod, name);
         let mut running = self.0.subscribe();
-        let over = running.wait_for(|running| !served.iter().any(|other| running.contains(*other)));
+        let over = running.wait_for(|running| !prerequisites.iter().any(|other| running.contains(*other)));
         let _ = tokio::time::timeout(limit, over).await;
     }
 
@@ -44,8 +46,8 @@ impl Turns {
     }
 }
 
-/// The containers that end before this one: for a sidecar the main ones and the sidecars after it (KEP-753).
-fn served<'a>(pod: &'a Pod, name: &str) -> Vec<&'a str> {
+/// Lists the containers that must exit before a sidecar: the main containers and later sidecars (KEP-753).
+fn prerequisites<'a>(pod: &'a Pod, name: &str) -> Vec<&'a str> {
     let early = &pod.spec.init_containers;
     let Some(at) = early.iter().position(|c| c.name == name && c.is_sidecar()) else { return Vec::new() };
     let later = early[at + 1..].iter().filter(|c| c.is_sidecar());
@@ -53,7 +55,7 @@ fn served<'a>(pod: &'a Pod, name: &str) -> Vec<&'a str> {
 }
 
 impl PodSync {
-    /// Runs the hook and ends one container.
+    /// Runs the preStop hook and stops one container.
     pub(super) async fn stop_container(
         &mut self,
         pod: &Arc<Pod>,
@@ -61,15 +63,15 @@ impl PodSync {
         name: &str,
         grace: i64,
         message: &str,
-    ) -> Result<(), Error> {
+    ) -> Result<(), SyncError> {
         let hook_due = self.pre_stopped.insert(id.to_owned());
         if hook_due {
             self.shared.container_event(pod, name, false, "Killing", message);
         }
         let ips = self.sandbox_ips(pod).await;
-        let turns = Turns::new(std::iter::empty());
-        let ender = Ender { shared: Arc::clone(&self.shared), pod: Arc::clone(pod), ips, turns };
-        self.cancel.or(ender.end(id, name, grace, hook_due)).await?
+        let order = TerminationOrder::new(std::iter::empty());
+        let stopper = ContainerStopper { shared: Arc::clone(&self.shared), pod: Arc::clone(pod), ips, order };
+        self.cancel.or_cancelled(stopper.stop(id, name, grace, hook_due)).await?
     }
 
     async fn sandbox_ips(&self, pod: &Pod) -> Vec<String> {
@@ -77,18 +79,20 @@ impl PodSync {
         observed.sandboxes.first().map(|s| s.ips.clone()).unwrap_or_default()
     }
 
-    /// Ends everything of a pod within `grace` seconds. All hooks run at once; the containers are asked to end side by
-    /// side, then the sidecars from the last to the first; the sandbox with its network goes last.
+    /// Stops a pod within `grace` seconds. All preStop hooks run concurrently. Main containers stop in parallel, then
+    /// sidecars in reverse order, then the sandbox.
     ///
     /// # Errors
-    /// Cancelled if less time has been given meanwhile; anything else is to be tried again.
-    pub async fn stop(&mut self, pod: &Arc<Pod>, grace: i64) -> Result<(), Error> {
-        self.probes.end();
+    /// Cancelled if the grace period was shortened. Other errors should be retried.
+    pub async fn stop(&mut self, pod: &Arc<Pod>, grace: i64) -> Result<(), SyncError> {
+        self.probes.stop_liveness_and_startup();
         self.waiting.clear();
         let observed = self.shared.cri.observe(&pod.metadata.uid).await?;
         self.publish(pod, &observed, false);
         let ips = observed.sandboxes.first().map(|s| s.ips.clone()).unwrap_or_default();
-        let running = || observed.containers.iter().filter(|c| matches!(c.state, State::Running | State::Unknown));
+        let running = || {
+            observed.containers.iter().filter(|c| matches!(c.state, ContainerState::Running | ContainerState::Unknown))
+        };
         let mut due = Vec::new();
         for instance in running() {
             let hook_due = self.pre_stopped.insert(instance.id.clone());
@@ -98,27 +102,31 @@ impl PodSync {
             }
             due.push((instance, hook_due));
         }
-        let turns = Turns::new(running().map(|c| c.name.clone()));
-        let ender = Ender { shared: Arc::clone(&self.shared), pod: Arc::clone(pod), ips, turns };
-        let work = join_all(due.iter().map(|(c, hook)| ender.end(&c.id, &c.name, grace, *hook)));
+        let order = TerminationOrder::new(running().map(|c| c.name.clone()));
+        let stopper = ContainerStopper { shared: Arc::clone(&self.shared), pod: Arc::clone(pod), ips, order };
+        let work = join_all(due.iter().map(|(c, hook)| stopper.stop(&c.id, &c.name, grace, *hook)));
         let cancel = self.cancel.clone();
-        cancel.or(self.tell_meanwhile(pod, work)).await?.into_iter().collect::<Result<Vec<()>, Error>>()?;
+        cancel
+            .or_cancelled(self.publish_readiness_during(pod, work))
+            .await?
+            .into_iter()
+            .collect::<Result<Vec<()>, SyncError>>()?;
         for sandbox in &observed.sandboxes {
             self.shared.cri.stop_sandbox(&sandbox.id).await?;
         }
         let after = self.shared.cri.observe(&pod.metadata.uid).await?;
-        if anything_left(&after) {
-            return Err(Error::Failed("containers are still running".into()));
+        if is_anything_running(&after) {
+            return Err(SyncError::StillRunning);
         }
         self.probes.stop_all();
         self.read_messages(&after);
-        // Before the pod is said to have ended: then its claims may go to another node.
+        // Unprepare before the pod is reported terminal, after which its claims may move to another node.
         Ok(self.shared.claims.release(&pod.metadata.uid).await?)
     }
 
-    /// Publishes what the readiness probes say while `work` goes on: traffic is to leave a pod before its end does.
-    async fn tell_meanwhile<T>(&mut self, pod: &Pod, work: impl Future<Output = T>) -> T {
-        let news = self.probes.news();
+    /// Publishes readiness changes while `work` runs, so that traffic drains before the pod exits.
+    async fn publish_readiness_during<T>(&mut self, pod: &Pod, work: impl Future<Output = T>) -> T {
+        let news = self.probes.changed();
         tokio::pin!(work);
         loop {
             tokio::select! {
@@ -132,30 +140,30 @@ impl PodSync {
         }
     }
 
-    /// Gives back what a pod no longer needs once nothing of it runs; its records and logs stay.
-    pub async fn release(&mut self, pod: &Arc<Pod>) -> Result<(), Error> {
+    /// Releases the resources of a stopped pod. Exited containers and logs are kept.
+    pub async fn release(&mut self, pod: &Arc<Pod>) -> Result<(), SyncError> {
         let observed = self.shared.cri.observe(&pod.metadata.uid).await?;
         self.read_messages(&observed);
         self.publish(pod, &observed, true);
         let uid = &pod.metadata.uid;
-        self.shared.objects.refer(uid, &std::collections::BTreeSet::new());
+        self.shared.objects.set_references(uid, &std::collections::BTreeSet::new());
         self.shared.tokens.forget(uid);
         self.shared.trust_bundles.forget(uid);
         self.shared.allocation.forget(uid);
-        self.shared.admitted.forget(uid);
-        self.shared.csi.release(uid).await.map_err(|e| format!("volumes not removed: {e}"))?;
+        self.shared.pod_allocations.remove(uid);
+        self.shared.csi.release(uid).await.map_err(SyncError::ReleaseCsiVolumes)?;
         let (root, gone) = (self.shared.root.clone(), uid.clone());
         let removed = tokio::task::spawn_blocking(move || volumes::teardown(&root, &gone)).await;
-        removed.map_err(|e| e.to_string())?.map_err(|e| format!("volumes not removed: {e}"))?;
+        removed?.map_err(SyncError::RemoveVolumes)?;
         self.mounted = None;
         if let Some(cgroups) = &self.shared.cgroups {
-            cgroups.remove(uid).map_err(|e| format!("cgroup not removed: {e}"))?;
+            cgroups.remove(uid).map_err(SyncError::RemoveCgroup)?;
         }
         Ok(())
     }
 
-    /// Removes records and logs.
-    pub async fn remove(&mut self, pod: &Arc<Pod>) -> Result<(), Error> {
+    /// Removes the pod's containers, sandboxes and logs.
+    pub async fn remove(&mut self, pod: &Arc<Pod>) -> Result<(), SyncError> {
         let observed = self.shared.cri.observe(&pod.metadata.uid).await?;
         for container in &observed.containers {
             self.shared.cri.remove(&container.id).await?;
@@ -167,74 +175,72 @@ impl PodSync {
         let logs = pod.log_directory();
         match std::fs::remove_dir_all(&logs) {
             Err(error) if error.kind() != std::io::ErrorKind::NotFound => {
-                return Err(format!("{logs}: {error}").into());
+                return Err(PathError::new(Path::new(&logs), error).into());
             }
-            _ => log_links::drop_dead(Path::new(log_links::FOLDER), Path::new(&logs)),
+            _ => log_links::remove_dangling(Path::new(log_links::LOG_DIR), Path::new(&logs)),
         }
         Ok(())
     }
 
-    /// Has the API server remove the object once it has the final status.
-    pub fn report(&self, pod: &Pod) {
+    /// Queues the final status, followed by deletion of the API object.
+    pub fn finalize(&self, pod: &Pod) {
         let status = self.published.clone().unwrap_or_default();
-        self.shared.publisher.finish(pod, status);
+        self.shared.status_manager.finish(pod, status);
     }
 }
 
-/// Ends the containers of a pod.
-struct Ender {
+struct ContainerStopper {
     shared: Arc<Shared>,
     pod: Arc<Pod>,
     ips: Vec<String>,
-    turns: Turns,
+    order: TerminationOrder,
 }
 
-impl Ender {
-    /// Runs the hook, if it is due, and ends one container when its turn has come. Whoever gives less time may drop
-    /// this and call it again: a container that was asked to end is only waited for.
-    async fn end(&self, id: &str, name: &str, grace: i64, hook_due: bool) -> Result<(), Error> {
+impl ContainerStopper {
+    /// Runs the preStop hook if due, waits for the container's turn and stops it. Safe to drop and call again with a
+    /// shorter grace period.
+    async fn stop(&self, id: &str, name: &str, grace: i64, hook_due: bool) -> Result<(), SyncError> {
         let (pod, clock) = (&self.pod, Instant::now());
         let hook = pod.container(name).and_then(|c| c.lifecycle.as_ref()?.pre_stop.as_ref().map(|h| (c, h)));
         if let Some((container, hook)) = hook.filter(|_| hook_due && grace > 0) {
             let limit = Duration::from_secs(u64::try_from(grace).unwrap_or(0));
             let target = self.shared.target(pod, id, &self.ips);
-            // The answer may come later than the command's end.
-            let done = actions::hook(&self.shared.cri, container, hook, &target, limit);
+            // The runtime may respond long after the command timed out.
+            let done = actions::run_hook(&self.shared.cri, container, hook, &target, limit);
             match tokio::time::timeout(limit, done).await {
                 Ok(Ok(None)) => {}
                 Ok(Ok(Some(unencrypted))) => self.shared.event(pod, true, "LifecycleHTTPFallback", unencrypted),
-                Err(_) => tracing::info!(pod = %pod.full_name(), container = name, "hook took the whole grace period"),
+                Err(_) => tracing::info!(pod = %pod.full_name(), container = name, "preStop hook timed out"),
                 Ok(Err(error)) => {
-                    tracing::info!(pod = %pod.full_name(), container = name, %error, "hook before the end failed");
+                    tracing::info!(pod = %pod.full_name(), container = name, %error, "preStop hook failed");
                     self.shared.container_event(pod, name, true, "FailedPreStopHook", "PreStopHook failed");
                 }
             }
         }
         let left = || grace - i64::try_from(clock.elapsed().as_secs()).unwrap_or(0);
-        let patience = Duration::from_secs(u64::try_from(left()).unwrap_or(0));
-        self.turns.wait(pod, name, patience).await;
+        let max_wait = Duration::from_secs(u64::try_from(left()).unwrap_or(0));
+        self.order.wait(pod, name, max_wait).await;
         let left = left().max(MINIMUM_GRACE);
         match pod.container(name).and_then(Container::stop_signal) {
-            Some(signal) => self.end_by(id, signal, left).await?,
+            Some(signal) => self.stop_with_signal(id, signal, left).await?,
             None => self.shared.cri.stop(id, left).await?,
         }
-        self.turns.ended(name);
+        self.order.ended(name);
         Ok(())
     }
 
-    /// Ends a container by its own signal. A runtime that says that it knows the signal sends it (containerd from 2.2);
-    /// an older one would send the image's, so the kubelet sends this one itself and leaves only the killing to the
-    /// runtime.
-    async fn end_by(&self, id: &str, signal: &str, grace: i64) -> Result<(), Error> {
+    /// Stops a container with a custom signal. Runtimes that report the signal (containerd 2.2 and later) send it.
+    /// Older ones would send the image's, so the kubelet sends it and leaves only SIGKILL to the runtime.
+    async fn stop_with_signal(&self, id: &str, signal: &str, grace: i64) -> Result<(), SyncError> {
         let cri = &self.shared.cri;
         let Some((pid, known)) = cri.process(id).await? else { return Ok(cri.stop(id, grace).await?) };
-        let number = signal::of_kernel(signal).filter(|_| known.as_deref() != Some(signal));
+        let number = signal::to_kernel(signal).filter(|_| known.as_deref() != Some(signal));
         let (Some(number), Ok(process)) = (number, PidFd::open(pid)) else { return Ok(cri.stop(id, grace).await?) };
-        // The number may have gone to another process before the descriptor was opened, but not after.
+        // The PID may have been reused before the pidfd was opened, but not after.
         if cri.process(id).await?.is_some_and(|(now, _)| now == pid) {
-            process.signal_number(number).map_err(|e| e.to_string())?;
+            process.signal_number(number)?;
             let limit = Duration::from_secs(u64::try_from(grace).unwrap_or(0));
-            // The process has ended, or its time has.
+            // Continue whether the process exited or the grace period expired.
             let _ = tokio::time::timeout(limit, daemon::process::ended(&process)).await;
         }
         Ok(cri.stop(id, 0).await?)
@@ -255,21 +261,21 @@ mod tests {
     #[test]
     fn sidecars_outlive_what_they_serve() {
         for (name, before) in [("s1", &["s2", "a", "b"][..]), ("s2", &["a", "b"]), ("i", &[]), ("a", &[]), ("b", &[])] {
-            assert_eq!(served(&pod(), name), before, "{name}");
+            assert_eq!(prerequisites(&pod(), name), before, "{name}");
         }
     }
 
     #[tokio::test]
-    async fn a_turn_comes_when_the_last_has_ended_or_time_is_over() {
-        let turns = Turns::new(["s1", "s2", "a"].map(str::to_owned).into_iter());
+    async fn a_sidecar_waits_for_its_prerequisites_or_the_timeout() {
+        let order = TerminationOrder::new(["s1", "s2", "a"].map(str::to_owned).into_iter());
         let pod = pod();
-        turns.wait(&pod, "a", Duration::MAX).await;
-        turns.wait(&pod, "s2", Duration::ZERO).await;
-        let mut waiting = std::pin::pin!(turns.wait(&pod, "s1", Duration::MAX));
+        order.wait(&pod, "a", Duration::MAX).await;
+        order.wait(&pod, "s2", Duration::ZERO).await;
+        let mut waiting = std::pin::pin!(order.wait(&pod, "s1", Duration::MAX));
         assert!(futures_util::poll!(&mut waiting).is_pending());
-        turns.ended("a");
+        order.ended("a");
         assert!(futures_util::poll!(&mut waiting).is_pending());
-        turns.ended("s2");
+        order.ended("s2");
         waiting.await;
     }
 }

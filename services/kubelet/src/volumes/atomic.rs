@@ -14,12 +14,9 @@ use std::path::{Component, Path, PathBuf};
 
 use super::ownership;
 
-/// One file.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct File {
-    /// Content.
     pub data: Vec<u8>,
-    /// Permission bits.
     pub mode: u32,
     /// Owner, if not root.
     pub uid: Option<u32>,
@@ -28,7 +25,7 @@ pub struct File {
 /// Files by relative path.
 pub type Payload = BTreeMap<String, File>;
 
-/// Whether a path stays inside the volume: relative, without `..`.
+/// Checks that a path is relative and cannot escape the volume.
 pub fn is_safe(path: &str) -> bool {
     !path.is_empty()
         && !path.starts_with("..")
@@ -36,9 +33,6 @@ pub fn is_safe(path: &str) -> bool {
 }
 
 /// Makes `volume` hold exactly `payload`, readable for `group`. Returns whether anything changed.
-///
-/// # Errors
-/// The file system's.
 pub fn write(volume: &Path, payload: &Payload, group: Option<u32>, stamp: &str) -> io::Result<bool> {
     fs::create_dir_all(volume)?;
     let data = volume.join("..data");
@@ -49,14 +43,14 @@ pub fn write(volume: &Path, payload: &Payload, group: Option<u32>, stamp: &str) 
         return Ok(false);
     }
     let name = format!("..{stamp}");
-    let folder = volume.join(&name);
-    fs::create_dir(&folder)?;
-    fs::set_permissions(&folder, fs::Permissions::from_mode(0o755))?;
+    let dir = volume.join(&name);
+    fs::create_dir(&dir)?;
+    fs::set_permissions(&dir, fs::Permissions::from_mode(0o755))?;
     for (path, file) in payload {
-        write_file(&folder, path, file)?;
+        write_file(&dir, path, file)?;
     }
     if let Some(group) = group {
-        ownership::share(volume, group, ownership::READ_ONLY)?;
+        ownership::set_ownership(volume, group, ownership::READ_ONLY)?;
     }
     let fresh = volume.join("..data_tmp");
     let _ = fs::remove_file(&fresh);
@@ -69,8 +63,8 @@ pub fn write(volume: &Path, payload: &Payload, group: Option<u32>, stamp: &str) 
     Ok(true)
 }
 
-fn write_file(folder: &Path, path: &str, file: &File) -> io::Result<()> {
-    let target = folder.join(path);
+fn write_file(dir: &Path, path: &str, file: &File) -> io::Result<()> {
+    let target = dir.join(path);
     if let Some(parent) = target.parent() {
         fs::create_dir_all(parent)?;
     }
@@ -80,7 +74,7 @@ fn write_file(folder: &Path, path: &str, file: &File) -> io::Result<()> {
     file.uid.map_or(Ok(()), |owner| fchown(&handle, Some(owner), None))
 }
 
-/// The visible names are links through `..data`; names that are gone lose theirs.
+/// Links each top-level name through `..data` and removes stale links.
 fn link_top_level(volume: &Path, payload: &Payload) -> io::Result<()> {
     let wanted: BTreeSet<PathBuf> = payload
         .keys()
@@ -96,7 +90,7 @@ fn link_top_level(volume: &Path, payload: &Payload) -> io::Result<()> {
     for entry in fs::read_dir(volume)? {
         let entry = entry?;
         let name = PathBuf::from(entry.file_name());
-        // Folders are places for other volumes.
+        // Directories are mount points of nested volumes.
         let ours = entry.file_type()?.is_symlink() && !name.to_string_lossy().starts_with("..");
         if ours && !wanted.contains(&name) {
             fs::remove_file(entry.path())?;
@@ -105,26 +99,26 @@ fn link_top_level(volume: &Path, payload: &Payload) -> io::Result<()> {
     Ok(())
 }
 
-fn same(folder: &Path, payload: &Payload) -> bool {
+fn same(dir: &Path, payload: &Payload) -> bool {
     let mut found = 0;
     for (path, file) in payload {
-        match fs::read(folder.join(path)) {
+        match fs::read(dir.join(path)) {
             Ok(data) if data == file.data => found += 1,
             _ => return false,
         }
     }
-    found == count_files(folder)
+    found == count_files(dir)
 }
 
-fn count_files(folder: &Path) -> usize {
-    let Ok(entries) = fs::read_dir(folder) else { return usize::MAX };
+fn count_files(dir: &Path) -> usize {
+    let Ok(entries) = fs::read_dir(dir) else { return usize::MAX };
     entries
         .flatten()
         .map(|e| if e.file_type().is_ok_and(|t| t.is_dir()) { count_files(&e.path()) } else { 1 })
         .fold(0, usize::saturating_add)
 }
 
-/// A name for the folder of this moment.
+/// Returns a unique, timestamped directory name.
 pub fn stamp() -> String {
     let now = jiff::Timestamp::now().to_string();
     let digits: String = now.chars().map(|c| if c.is_ascii_digit() { c } else { '_' }).collect();
@@ -135,7 +129,7 @@ pub fn stamp() -> String {
 mod tests {
     use super::*;
 
-    fn folder(name: &str) -> PathBuf {
+    fn dir(name: &str) -> PathBuf {
         let path = std::env::temp_dir().join(format!("kubelet-atomic-{name}-{}", std::process::id()));
         let _ = fs::remove_dir_all(&path);
         path
@@ -150,7 +144,7 @@ mod tests {
 
     #[test]
     fn a_change_swaps_all_files_and_removes_what_is_gone() {
-        let volume = folder("swap");
+        let volume = dir("swap");
         assert!(write(&volume, &payload(&[("a", "1"), ("d/b", "2")]), None, "one").unwrap());
         assert_eq!(fs::read_to_string(volume.join("d/b")).unwrap(), "2");
         assert!(!write(&volume, &payload(&[("a", "1"), ("d/b", "2")]), None, "same").unwrap());
@@ -163,7 +157,7 @@ mod tests {
 
     #[test]
     fn modes_are_exact() {
-        let volume = folder("mode");
+        let volume = dir("mode");
         let files = Payload::from([("k".to_owned(), File { data: vec![], mode: 0o400, uid: None })]);
         write(&volume, &files, None, "m").unwrap();
         assert_eq!(fs::metadata(volume.join("k")).unwrap().permissions().mode() & 0o777, 0o400);
@@ -171,9 +165,9 @@ mod tests {
     }
 
     #[test]
-    fn the_group_reads_everything_and_places_for_other_volumes_stay() {
+    fn fs_group_can_read_and_nested_mount_points_survive() {
         use std::os::unix::fs::MetadataExt as _;
-        let volume = folder("group");
+        let volume = dir("group");
         fs::create_dir_all(volume.join("place")).unwrap();
         let group = fs::metadata(&volume).unwrap().gid();
         let files = Payload::from([("d/k".to_owned(), File { data: vec![], mode: 0o400, uid: None })]);

@@ -1,15 +1,16 @@
-//! persistentVolumeClaim and ephemeral: what stands behind a bound claim. Pure but for ownership.
+//! persistentVolumeClaim and generic ephemeral volumes: validates the binding and sets up hostPath and local PVs.
 
 use std::path::{Path, PathBuf};
 
 use serde::Deserialize;
 use serde_json::Value;
 
+use super::error::{ClaimError, VolumeError};
 use super::{Source, host_path, ownership};
 use crate::admission::{self, Node};
 use crate::pod::{HostPath, NodeSelector, Pod, Volume};
 
-/// The name of the claim behind a volume, if it has one. That of an ephemeral volume bears the pod's name.
+/// Returns the volume's PVC name, which is `<pod>-<volume>` for an ephemeral volume.
 pub fn name(pod: &Pod, volume: &Volume) -> Option<String> {
     match (&volume.persistent_volume_claim, &volume.ephemeral) {
         (Some(claim), _) => Some(claim.claim_name.clone()),
@@ -18,68 +19,62 @@ pub fn name(pod: &Pod, volume: &Volume) -> Option<String> {
     }
 }
 
-/// The name of the persistent volume that a claim is bound to.
-///
-/// # Errors
-/// The claim cannot be used by this pod now.
-pub fn bound(pod: &Pod, volume: &Volume, claim: &Value) -> Result<String, String> {
+/// Returns the name of the bound PV, if the pod may use the claim.
+pub fn bound(pod: &Pod, volume: &Volume, claim: &Value) -> Result<String, ClaimError> {
     let metadata = &claim["metadata"];
     let full = format!("{}/{}", pod.metadata.namespace, metadata["name"].as_str().unwrap_or_default());
     if !metadata["deletionTimestamp"].is_null() {
-        return Err(format!("error processing PVC {full}: PVC is being deleted"));
+        return Err(ClaimError::Deleting { claim: full });
     }
     let owners = metadata["ownerReferences"].as_array().into_iter().flatten();
     let mine = owners.filter(|o| o["controller"] == true).any(|o| o["uid"] == pod.metadata.uid.as_str());
     if volume.ephemeral.is_some() && !mine {
-        return Err(format!("PVC {full} was not created for pod {} (pod is not owner)", pod.metadata.name));
+        return Err(ClaimError::NotOwned { claim: full, pod: pod.metadata.name.clone() });
     }
     match claim["spec"]["volumeName"].as_str().filter(|n| !n.is_empty() && claim["status"]["phase"] == "Bound") {
         Some(name) => Ok(name.to_owned()),
-        None => Err(format!("error processing PVC {full}: PVC is not bound")),
+        None => Err(ClaimError::Unbound { claim: full }),
     }
 }
 
-/// Whether the persistent volume belongs to this claim and can be used on this node.
-///
-/// # Errors
-/// Why not.
-pub fn check(claim: &Value, pv: &Value, node: &Node) -> Result<(), String> {
+/// Checks the PV's `claimRef` and node affinity.
+pub fn check(claim: &Value, pv: &Value, node: &Node) -> Result<(), ClaimError> {
     let name = pv["metadata"]["name"].as_str().unwrap_or_default();
     let bound_to = &pv["spec"]["claimRef"]["uid"];
     if *bound_to != claim["metadata"]["uid"] {
-        return Err(format!("error processing PVC: PV {name:?} is bound to another claim ({bound_to})"));
+        return Err(ClaimError::BoundElsewhere { volume: name.to_owned(), claim_uid: bound_to.clone() });
     }
     let required = &pv["spec"]["nodeAffinity"]["required"];
     if required.is_null() {
         return Ok(());
     }
-    let selector = NodeSelector::deserialize(required).map_err(|e| format!("PV {name:?}: nodeAffinity: {e}"))?;
+    let selector = NodeSelector::deserialize(required)
+        .map_err(|source| ClaimError::InvalidNodeAffinity { volume: name.to_owned(), source })?;
     if selector.node_selector_terms.iter().any(|term| admission::term_matches(term, node)) {
         Ok(())
     } else {
-        Err(format!("NodeAffinity check failed for volume {name:?}: no matching NodeSelectorTerms"))
+        Err(ClaimError::NodeAffinityMismatch { volume: name.to_owned() })
     }
 }
 
-/// Makes a persistent volume usable. Of a local one the folder `given` shows that its files belong to the pod's group:
-/// what the pod does with them later is its own business.
-///
-/// # Errors
-/// Its kind is not supported, or the path is not there.
-pub fn setup(pod: &Pod, volume: &Volume, pv: &Value, group: Option<u32>, given: &Path) -> Result<Source, String> {
+/// Sets up a hostPath or local PV. The last argument is a marker directory that ensures fsGroup is applied only once,
+/// preserving the pod's later changes.
+pub fn setup(pod: &Pod, volume: &Volume, pv: &Value, group: Option<u32>, marker: &Path) -> Result<Source, VolumeError> {
     let spec = &pv["spec"];
     let block = spec["volumeMode"] == "Block";
     if spec["hostPath"].is_object() {
-        let path = HostPath::deserialize(&spec["hostPath"]).map_err(|e| format!("hostPath: {e}"))?;
+        let path = HostPath::deserialize(&spec["hostPath"]).map_err(VolumeError::InvalidHostPath)?;
         return host_path::setup(&path).map(|path| if block { Source::Device(path) } else { Source::Path(path) });
     }
     if let Some(path) = spec["local"]["path"].as_str() {
         let read_only = volume.persistent_volume_claim.as_ref().is_some_and(|claim| claim.read_only);
         let source = local(Path::new(path), block)?;
-        if let (Some(group), Source::Path(path), false) = (group, &source, read_only || given.exists()) {
-            let lazily = pod.spec.security_context.fs_group_change_policy.as_deref() == Some("OnRootMismatch");
-            let shared = ownership::give(path, group, lazily).and_then(|()| std::fs::create_dir_all(given));
-            shared.map_err(|e| format!("fsGroup of {}: {e}", path.display()))?;
+        if let (Some(group), Source::Path(path), false) = (group, &source, read_only || marker.exists()) {
+            let on_root_mismatch =
+                pod.spec.security_context.fs_group_change_policy.as_deref() == Some("OnRootMismatch");
+            let shared =
+                ownership::apply_fs_group(path, group, on_root_mismatch).and_then(|()| std::fs::create_dir_all(marker));
+            shared.map_err(|source| VolumeError::FsGroup { path: path.to_owned(), source })?;
         }
         return Ok(source);
     }
@@ -87,16 +82,17 @@ pub fn setup(pod: &Pod, volume: &Volume, pv: &Value, group: Option<u32>, given: 
     Err(super::unsupported(kind.map_or("unknown", |k| k)))
 }
 
-/// Kinds of persistent volumes that others know.
+/// Other PV source types, listed for error messages.
 const KINDS: &[&str] = &["csi", "iscsi", "fc", "rbd", "cephfs", "azureFile", "portworxVolume", "flexVolume"];
 
-fn local(path: &Path, block: bool) -> Result<Source, String> {
-    let meta = std::fs::metadata(path).map_err(|e| format!("path {:?} does not exist: {e}", path.display()))?;
+fn local(path: &Path, block: bool) -> Result<Source, VolumeError> {
+    let meta =
+        std::fs::metadata(path).map_err(|source| VolumeError::LocalPathMissing { path: path.to_owned(), source })?;
     let path = PathBuf::from(path);
     match (block, meta.is_dir()) {
         (true, false) => Ok(Source::Device(path)),
-        (true, true) => Err(format!("local volume {} is a folder, not a block device", path.display())),
-        (false, false) => Err(format!("local volume {} is not a folder", path.display())),
+        (true, true) => Err(VolumeError::LocalNotBlockDevice { path }),
+        (false, false) => Err(VolumeError::LocalNotDirectory { path }),
         (false, true) => Ok(Source::Path(path)),
     }
 }
@@ -118,13 +114,13 @@ mod tests {
         let plain = pod(json!({"name": "v", "persistentVolumeClaim": {"claimName": "c"}}));
         assert_eq!(name(&plain, &plain.spec.volumes[0]).unwrap(), "c");
         let mut claim = json!({"metadata": {"name": "c"}, "spec": {}, "status": {"phase": "Pending"}});
-        assert!(bound(&plain, &plain.spec.volumes[0], &claim).unwrap_err().ends_with("PVC is not bound"));
+        assert!(bound(&plain, &plain.spec.volumes[0], &claim).unwrap_err().to_string().ends_with("PVC is not bound"));
         claim["spec"]["volumeName"] = "pv".into();
         claim["status"]["phase"] = "Bound".into();
         assert_eq!(bound(&plain, &plain.spec.volumes[0], &claim).unwrap(), "pv");
         let own = pod(json!({"name": "v", "ephemeral": {}}));
         assert_eq!(name(&own, &own.spec.volumes[0]).unwrap(), "p-v");
-        assert!(bound(&own, &own.spec.volumes[0], &claim).unwrap_err().contains("not owner"));
+        assert!(bound(&own, &own.spec.volumes[0], &claim).unwrap_err().to_string().contains("not owner"));
         claim["metadata"]["ownerReferences"] = json!([{"uid": "u", "controller": true}]);
         assert_eq!(bound(&own, &own.spec.volumes[0], &claim).unwrap(), "pv");
     }
@@ -136,19 +132,19 @@ mod tests {
         let pv = json!({"metadata": {"name": "pv"}, "spec": {"claimRef": {"uid": "c"},
             "nodeAffinity": {"required": {"nodeSelectorTerms": [{"matchExpressions": [expression]}]}}}});
         let mut node = Node::default();
-        assert!(check(&claim, &pv, &node).unwrap_err().contains("NodeAffinity"));
+        assert!(check(&claim, &pv, &node).unwrap_err().to_string().contains("NodeAffinity"));
         node.labels.insert("zone".into(), "a".into());
-        assert_eq!(check(&claim, &pv, &node), Ok(()));
+        check(&claim, &pv, &node).unwrap();
         assert!(check(&json!({"metadata": {"uid": "d"}}), &pv, &node).is_err());
     }
 
     #[test]
-    fn what_is_not_supported_is_named() {
+    fn unsupported_pv_types_are_reported() {
         let pod = pod(json!({"name": "v"}));
         let setup = |pv: Value| setup(&pod, &pod.spec.volumes[0], &pv, None, Path::new("/nonexistent"));
-        let error = setup(json!({"spec": {"capacity": {}, "csi": {"driver": "d"}}})).unwrap_err();
+        let error = setup(json!({"spec": {"capacity": {}, "csi": {"driver": "d"}}})).unwrap_err().to_string();
         assert!(error.contains("kind csi"), "{error}");
-        let error = setup(json!({"spec": {"iscsi": {"targetPortal": "s"}}})).unwrap_err();
+        let error = setup(json!({"spec": {"iscsi": {"targetPortal": "s"}}})).unwrap_err().to_string();
         assert_eq!(error, "volume kind iscsi: this node has no iSCSI initiator");
         let here = std::env::temp_dir();
         let local = setup(json!({"spec": {"local": {"path": here}}})).unwrap();
@@ -159,7 +155,7 @@ mod tests {
     fn files_of_a_local_volume_are_given_to_the_group_once_for_each_pod() {
         use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _};
         let base = std::env::temp_dir().join(format!("kubelet-local-{}", std::process::id()));
-        let (path, given) = (base.join("disk"), base.join("given"));
+        let (path, marker) = (base.join("disk"), base.join("given"));
         std::fs::create_dir_all(&path).unwrap();
         let file = path.join("f");
         std::fs::write(&file, "").unwrap();
@@ -168,7 +164,7 @@ mod tests {
         let group = std::fs::metadata(&base).unwrap().gid();
         let modes = [(), ()].map(|()| {
             private();
-            setup(&pod, &pod.spec.volumes[0], &pv, Some(group), &given).unwrap();
+            setup(&pod, &pod.spec.volumes[0], &pv, Some(group), &marker).unwrap();
             std::fs::metadata(&file).unwrap().mode() & 0o777
         });
         std::fs::remove_dir_all(base).unwrap();

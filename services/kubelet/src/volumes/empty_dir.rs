@@ -1,56 +1,49 @@
-//! emptyDir: scratch space on the disk, in memory or in huge pages, for as long as the pod lives. Generated volumes lie
-//! in one.
+//! emptyDir volumes, backed by disk, memory or huge pages. Generated volumes are built on them too.
 
 use std::fs;
 use std::io;
 use std::os::unix::fs::{PermissionsExt, chown};
 use std::path::Path;
 
+use super::error::VolumeError;
 use super::payload::size_limit;
 use super::{mounts, ownership};
 use crate::pod::{EmptyDir, Pod};
-use crate::resources::{Throttling, pod_limits};
+use crate::resources::{CpuQuotaPolicy, pod_limits};
 
-/// The medium of volumes in memory.
 pub const MEMORY: &str = "Memory";
 
-/// Makes it with upstream's modes, group-owned by the pod's fsGroup. `memory` is what all pods together may use, in
-/// bytes.
-///
-/// # Errors
-/// The kernel's, or a medium that does not exist.
-pub fn setup(path: &Path, pod: &Pod, volume: &EmptyDir, group: Option<u32>, memory: i64) -> Result<(), String> {
-    let text = |e: io::Error| e.to_string();
-    // Whoever dies half-way: a volume is there with its owner and mode, or not at all. Later they are the pod's
-    // business.
+/// Creates the volume with upstream's modes and the pod's fsGroup. `memory` is node allocatable in bytes.
+pub fn setup(path: &Path, pod: &Pod, volume: &EmptyDir, group: Option<u32>, memory: i64) -> Result<(), VolumeError> {
+    // Owner and mode are set atomically at creation to survive a crash. The pod may change them afterwards.
     let options = |mode: u32, more: String| {
         let owner = group.map(|id| format!(",gid={id}")).unwrap_or_default();
         format!("mode={:o}{owner}{more}", shared(mode, group))
     };
     match volume.medium.as_str() {
-        "" => folder(path, shared(0o777, group), group).map_err(text),
-        // As tmpfs begins by itself: who may write may not remove what is others'.
+        "" => dir(path, shared(0o777, group), group).map_err(VolumeError::Io),
+        // Keep the sticky bit that tmpfs has by default.
         MEMORY => {
             let size = memory_size(pod, volume, memory);
-            mounts::ensure_tmpfs(path, &options(0o1777, format!(",size={size}"))).map_err(text)
+            mounts::ensure_tmpfs(path, &options(0o1777, format!(",size={size}"))).map_err(VolumeError::Io)
         }
         medium => {
             let size = huge_page_options(medium, volume)?;
-            mounts::ensure(path, "hugetlbfs", Some(&options(0o755, size))).map_err(text)
+            mounts::ensure(path, "hugetlbfs", Some(&options(0o755, size))).map_err(VolumeError::Io)
         }
     }
 }
 
-/// A folder's mode if it belongs to a group, which may write to it and gets what is made in it.
+/// Adds group write access and the setgid bit if there is an fsGroup.
 fn shared(mode: u32, group: Option<u32>) -> u32 {
-    if group.is_some() { mode | ownership::READ_WRITE.folder } else { mode }
+    if group.is_some() { mode | ownership::READ_WRITE.dir } else { mode }
 }
 
-fn folder(path: &Path, mode: u32, group: Option<u32>) -> io::Result<()> {
+fn dir(path: &Path, mode: u32, group: Option<u32>) -> io::Result<()> {
     if path.exists() {
         return Ok(());
     }
-    // No volume has a dot in its name.
+    // Volume names contain no dots, so this cannot collide.
     let making = path.with_extension("new");
     fs::create_dir_all(&making)?;
     chown(&making, None, group)?;
@@ -58,15 +51,15 @@ fn folder(path: &Path, mode: u32, group: Option<u32>) -> io::Result<()> {
     fs::rename(making, path)
 }
 
-/// The smallest of the volume's limit, the pod's and what all pods together may use.
+/// Returns the minimum of `sizeLimit`, the pod's memory limit and node allocatable.
 fn memory_size(pod: &Pod, volume: &EmptyDir, memory: i64) -> i64 {
-    let limits = [pod_limits(pod, Throttling::default()).memory, size_limit(volume.size_limit.as_ref())];
+    let limits = [pod_limits(pod, CpuQuotaPolicy::default()).memory, size_limit(volume.size_limit.as_ref())];
     limits.into_iter().flatten().filter(|bytes| *bytes > 0).fold(memory, i64::min)
 }
 
 /// Mount options for `HugePages` or `HugePages-SIZE`.
-fn huge_page_options(medium: &str, volume: &EmptyDir) -> Result<String, String> {
-    let unknown = || format!("emptyDir medium {medium:?} is unknown");
+fn huge_page_options(medium: &str, volume: &EmptyDir) -> Result<String, VolumeError> {
+    let unknown = || VolumeError::UnknownMedium { medium: medium.to_owned() };
     let size = match medium.strip_prefix("HugePages").ok_or_else(unknown)? {
         "" => "2Mi",
         rest => rest.strip_prefix('-').ok_or_else(unknown)?,
@@ -99,10 +92,10 @@ mod tests {
     }
 
     #[test]
-    fn a_folder_appears_with_its_mode_and_keeps_what_the_pod_made_of_it() {
+    fn the_mode_is_set_only_at_creation() {
         let base = std::env::temp_dir().join(format!("kubelet-emptydir-{}", std::process::id()));
         let (path, pod) = (base.join("scratch"), Pod::default());
-        // What a kubelet left that was killed before.
+        // Left over from a kubelet crash.
         fs::create_dir_all(base.join("scratch.new")).unwrap();
         let mode = || fs::metadata(&path).unwrap().permissions().mode() & 0o7777;
         setup(&path, &pod, &EmptyDir::default(), None, 0).unwrap();

@@ -1,29 +1,27 @@
-//! hostPath: a path of the node as it is, made or checked as its type says.
+//! hostPath volumes.
 
 use std::fs;
 use std::io;
 use std::os::unix::fs::{DirBuilderExt, FileTypeExt, OpenOptionsExt};
 use std::path::PathBuf;
 
+use super::error::VolumeError;
 use crate::pod::HostPath;
 
-/// The path.
-///
-/// # Errors
-/// It is not what its type says, or cannot be made.
-pub fn setup(volume: &HostPath) -> Result<PathBuf, String> {
+/// Creates or checks the path according to its `type`.
+pub fn setup(volume: &HostPath) -> Result<PathBuf, VolumeError> {
     let path = PathBuf::from(&volume.path);
-    let text = |e: io::Error| e.to_string();
+
     let kind = volume.kind.as_deref().unwrap_or_default();
     match kind {
         "DirectoryOrCreate" if !path.exists() => {
-            fs::DirBuilder::new().recursive(true).mode(0o755).create(&path).map_err(text)?;
+            fs::DirBuilder::new().recursive(true).mode(0o755).create(&path)?;
         }
         "FileOrCreate" if !path.exists() => {
-            // Not through a link that another pod has just put there.
+            // `create_new` does not follow a symlink planted by another pod.
             match fs::File::options().write(true).create_new(true).mode(0o644).open(&path) {
                 Err(error) if error.kind() == io::ErrorKind::AlreadyExists => {}
-                made => drop(made.map_err(text)?),
+                made => drop(made?),
             }
         }
         _ => {}
@@ -36,11 +34,11 @@ pub fn setup(volume: &HostPath) -> Result<PathBuf, String> {
         "Socket" => (found.is_ok_and(|t| t.is_socket()), "socket file"),
         "CharDevice" => (found.is_ok_and(|t| t.is_char_device()), "character device"),
         "BlockDevice" => (found.is_ok_and(|t| t.is_block_device()), "block device"),
-        _ => return Err(format!("hostPath type {kind:?} is unknown")),
+        _ => return Err(VolumeError::UnknownHostPathType { kind: kind.to_owned() }),
     };
     match fits {
         (true, _) => Ok(path),
-        (false, what) => Err(format!("hostPath type check failed: {} is not a {what}", path.display())),
+        (false, what) => Err(VolumeError::HostPathTypeMismatch { path, expected: what }),
     }
 }
 
@@ -55,7 +53,7 @@ mod tests {
         let at = |name: &str, kind: &str| {
             setup(&HostPath { path: base.join(name).to_string_lossy().into_owned(), kind: Some(kind.into()) })
         };
-        assert!(at("d", "Directory").unwrap_err().ends_with("/d is not a directory"));
+        assert!(at("d", "Directory").unwrap_err().to_string().ends_with("/d is not a directory"));
         assert!(at("d", "DirectoryOrCreate").unwrap().is_dir());
         assert!(at("f", "FileOrCreate").unwrap().is_file());
         assert!(at("f", "File").is_ok() && at("d", "Directory").is_ok());
@@ -64,7 +62,7 @@ mod tests {
         {
             assert!(at(name, kind).is_err(), "{name} {kind}");
         }
-        assert!(at("f", "Sock").unwrap_err().contains("unknown"));
+        assert!(at("f", "Sock").unwrap_err().to_string().contains("unknown"));
         std::os::unix::net::UnixListener::bind(base.join("s")).unwrap();
         assert!(at("s", "Socket").is_ok());
         assert!(setup(&HostPath { path: "/dev/null".into(), kind: Some("CharDevice".into()) }).is_ok());

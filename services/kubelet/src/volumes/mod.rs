@@ -1,16 +1,29 @@
-//! A pod's volumes on the node: made before its containers, kept current while they run, removed after them.
+//! Pod volumes: set up before containers start, updated while they run and torn down afterwards.
 //!
-//! Each kind is a file: [`payload`] decides the content of generated ones and [`atomic`] writes it; the others are
-//! [`empty_dir`], [`host_path`], [`claim`], [`nfs`] and [`csi`]. A [`sub_path`] is a part of any of them.
+//! Each type has a module: [`empty_dir`], [`host_path`], [`claim`], [`nfs`] and [`csi`]. For generated volumes,
+//! [`payload`] computes the files and [`atomic`] writes them. [`sub_path`] applies to all types.
+//!
+//! # Adding a volume kind
+//!
+//! Put the kind in its own file in this directory ([`host_path`] is the smallest example), then edit three files:
+//!
+//! 1. `pod.rs`: add the source's struct and its field in [`Volume`]. Until then the source lands in `Volume::other`
+//!    and is rejected as unsupported.
+//! 2. `volumes/error.rs`: add its failures to [`VolumeError`]. Their messages appear in `FailedMount` events.
+//! 3. This file: declare the module and add a branch to [`setup_volume`]. It runs on every sync, so it must be
+//!    idempotent. A kind that waits for the network gets its branch in [`mount_remote`] instead, which also sees
+//!    PersistentVolumes, and [`teardown`] must remove its mount points without recursing, as it does for NFS. List a
+//!    kind that containers must never write to in [`is_read_only`].
 
 pub mod atomic;
 pub mod claim;
 pub mod csi;
 mod empty_dir;
+pub mod error;
 mod host_path;
 pub mod mounts;
 mod nested;
-pub mod nfs;
+mod nfs;
 mod ownership;
 pub mod payload;
 pub mod sub_path;
@@ -18,57 +31,84 @@ pub mod trust_bundle;
 
 use std::collections::HashMap;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use serde_json::Value;
 
 use crate::pod::{EmptyDir, Pod, Volume, amount};
+use error::{MountError, VolumeError};
 use payload::Sources;
 
-/// What a container is given of a volume.
+/// The host side of a volume mount.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Source {
-    /// A file or folder of the node.
+    /// A file or directory.
     Path(PathBuf),
-    /// A block device of the node.
     Device(PathBuf),
     /// The files of an image, which the runtime mounts.
     Image(String),
 }
 
-/// Each volume by name.
+/// Sources by volume name.
 pub type Mounted = HashMap<String, Source>;
 
-/// The folder of everything that belongs to a pod.
-pub fn pod_folder(root: &Path, uid: &str) -> PathBuf {
+pub fn pod_dir(root: &Path, uid: &str) -> PathBuf {
     root.join("pods").join(uid)
 }
 
-/// The folder of a pod's volume of a certain kind.
-pub fn folder(root: &Path, uid: &str, kind: &str, name: &str) -> PathBuf {
-    pod_folder(root, uid).join("volumes").join(format!("kubernetes.io~{kind}")).join(name)
+/// Returns `pods/<uid>/volumes/kubernetes.io~<kind>/<name>` under the root.
+pub fn volume_dir(root: &Path, uid: &str, kind: &str, name: &str) -> PathBuf {
+    pod_dir(root, uid).join("volumes").join(format!("kubernetes.io~{kind}")).join(name)
 }
 
-/// Makes or updates all volumes of a pod.
-///
-/// # Errors
-/// The first volume that cannot be made, by name.
-pub fn setup(root: &Path, pod: &Pod, sources: &Sources<'_>) -> Result<Mounted, String> {
+/// Creates or updates all volumes of a pod, stopping at the first failure.
+pub fn setup(root: &Path, pod: &Pod, sources: &Sources<'_>) -> Result<Mounted, MountError> {
     let group = pod.spec.security_context.fs_group.and_then(|g| u32::try_from(g).ok());
     let mut mounted = Mounted::new();
     for volume in &pod.spec.volumes {
-        let source = one(root, volume, group, sources).map_err(|e| failed(volume, &e))?;
+        let source = setup_volume(root, volume, group, sources).map_err(|e| MountError::set_up(volume, e))?;
         mounted.insert(volume.name.clone(), source);
     }
     Ok(mounted)
 }
 
-/// What users are told about a volume that cannot be made.
-pub fn failed(volume: &Volume, error: &str) -> String {
-    format!("MountVolume.SetUp failed for volume {:?} : {error}", volume.name)
+/// Mounts the pod's network file systems. `claims` holds the bound PersistentVolumes by volume name.
+pub async fn mount_remote(root: &Path, pod: &Pod, claims: &HashMap<String, Arc<Value>>) -> Result<Mounted, MountError> {
+    let mut mounted = Mounted::new();
+    for volume in &pod.spec.volumes {
+        let pv = claims.get(&volume.name).map(|pv| &**pv);
+        if let Some(share) = nfs::Share::of(volume, pv) {
+            let target = volume_dir(root, &pod.metadata.uid, "nfs", &volume.name);
+            // Never touch an existing mount: the call would hang if the server is unresponsive.
+            if !linux::mount::is_mount_point(&target)? {
+                std::fs::create_dir_all(&target).map_err(|e| MountError::set_up(volume, e))?;
+                nfs::mount(share, target.clone()).await.map_err(|e| MountError::set_up(volume, e))?;
+            }
+            mounted.insert(volume.name.clone(), Source::Path(target));
+        }
+    }
+    Ok(mounted)
 }
 
-fn one(root: &Path, volume: &Volume, group: Option<u32>, sources: &Sources<'_>) -> Result<Source, String> {
-    let path = |kind: &str| folder(root, &sources.pod.metadata.uid, kind, &volume.name);
-    let text = |e: std::io::Error| e.to_string();
-    let memory = i64::try_from(amount(&sources.around.allocatable, "memory") / 1000).unwrap_or(i64::MAX);
+/// Returns true if the volume is read-only regardless of what its `volumeMount` says.
+pub fn is_read_only(pod: &Pod, name: &str) -> bool {
+    pod.spec.volumes.iter().any(|v| {
+        let generated =
+            v.config_map.is_some() || v.secret.is_some() || v.projected.is_some() || v.downward_api.is_some();
+        let requested = v.persistent_volume_claim.as_ref().is_some_and(|c| c.read_only);
+        v.name == name && (generated || requested)
+    })
+}
+
+fn setup_volume(
+    root: &Path,
+    volume: &Volume,
+    group: Option<u32>,
+    sources: &Sources<'_>,
+) -> Result<Source, VolumeError> {
+    let path = |kind: &str| volume_dir(root, &sources.pod.metadata.uid, kind, &volume.name);
+
+    let memory = i64::try_from(amount(&sources.context.allocatable, "memory") / 1000).unwrap_or(i64::MAX);
     if let Some(v) = &volume.empty_dir {
         let path = path("empty-dir");
         empty_dir::setup(&path, sources.pod, v, group, memory)?;
@@ -98,41 +138,36 @@ fn one(root: &Path, volume: &Volume, group: Option<u32>, sources: &Sources<'_>) 
     let path = path(kind);
     // Secrets and tokens never reach the disk.
     let medium = if kind == "configmap" { "" } else { empty_dir::MEMORY };
-    let around = EmptyDir { medium: medium.to_owned(), size_limit: None };
-    empty_dir::setup(&path, sources.pod, &around, group, memory)?;
-    for place in nested::places(sources.pod, &volume.name) {
-        std::fs::create_dir_all(path.join(place)).map_err(text)?;
+    let backing = EmptyDir { medium: medium.to_owned(), size_limit: None };
+    empty_dir::setup(&path, sources.pod, &backing, group, memory)?;
+    for mount_point in nested::mount_points(sources.pod, &volume.name) {
+        std::fs::create_dir_all(path.join(mount_point))?;
     }
-    atomic::write(&path, &files, group, &atomic::stamp()).map_err(text)?;
+    atomic::write(&path, &files, group, &atomic::stamp())?;
     Ok(Source::Path(path))
 }
 
-/// What is told about a kind of volume that is not built.
-fn unsupported(kind: &str) -> String {
-    let why = if kind == "iscsi" { "this node has no iSCSI initiator" } else { "not supported by this kubelet" };
-    format!("volume kind {kind}: {why}")
+fn unsupported(kind: &str) -> VolumeError {
+    if kind == "iscsi" { VolumeError::NoIscsiInitiator } else { VolumeError::Unsupported { kind: kind.to_owned() } }
 }
 
-/// Unmounts and removes everything of a pod.
-///
-/// # Errors
-/// Something is still in use; it can be tried again.
+/// Unmounts all volumes and removes the pod directory. Safe to retry.
 pub fn teardown(root: &Path, uid: &str) -> std::io::Result<()> {
-    let folder = pod_folder(root, uid);
-    mounts::unmount_below(&folder)?;
-    // A share may still be under way, from before its pod was told to stop. Without its place it cannot arrive, so that
-    // nothing of what is removed then lies on a server.
-    for place in std::fs::read_dir(folder.join("volumes/kubernetes.io~nfs")).into_iter().flatten().flatten() {
-        std::fs::remove_dir(place.path())?;
+    let dir = pod_dir(root, uid);
+    mounts::unmount_below(&dir)?;
+    // An abandoned NFS mount may still be in flight. Removing its mount point first makes it fail, so the recursive
+    // removal below can never reach files on the server.
+    for mount_point in std::fs::read_dir(dir.join("volumes/kubernetes.io~nfs")).into_iter().flatten().flatten() {
+        std::fs::remove_dir(mount_point.path())?;
     }
-    match std::fs::remove_dir_all(&folder) {
+    match std::fs::remove_dir_all(&dir) {
         Err(error) if error.kind() != std::io::ErrorKind::NotFound => Err(error),
         _ => Ok(()),
     }
 }
 
-/// Pods that have a folder on this node.
-pub fn present(root: &Path) -> Vec<String> {
+/// Returns the UIDs of pods that have a directory.
+pub fn pod_uids(root: &Path) -> Vec<String> {
     let Ok(entries) = std::fs::read_dir(root.join("pods")) else { return Vec::new() };
     entries.flatten().filter_map(|e| e.file_name().into_string().ok()).collect()
 }
@@ -152,7 +187,7 @@ mod tests {
 
     /// Runs `work` while another thread repeats `other`.
     pub fn while_repeating(other: impl Fn() + Sync, work: impl FnOnce()) {
-        /// Ends the other thread even if `work` panics.
+        /// Stops the other thread even if `work` panics.
         struct Done<'a>(&'a AtomicBool);
         impl Drop for Done<'_> {
             fn drop(&mut self) {
@@ -172,34 +207,34 @@ mod tests {
     }
 
     #[test]
-    fn what_lies_in_a_share_is_never_removed() {
+    fn teardown_never_deletes_nfs_contents() {
         let root = std::env::temp_dir().join(format!("kubelet-volumes-{}", std::process::id()));
-        let place = folder(&root, "u", "nfs", "v");
-        std::fs::create_dir_all(&place).unwrap();
-        let precious = place.join("precious");
+        let mount_point = volume_dir(&root, "u", "nfs", "v");
+        std::fs::create_dir_all(&mount_point).unwrap();
+        let precious = mount_point.join("precious");
         std::fs::write(&precious, "").unwrap();
         teardown(&root, "u").unwrap_err();
         std::fs::remove_file(precious).unwrap();
         teardown(&root, "u").unwrap();
-        assert!(present(&root).is_empty());
+        assert!(pod_uids(&root).is_empty());
         std::fs::remove_dir_all(root).unwrap();
     }
 
     #[test]
-    fn kinds_that_are_not_built_are_named() {
+    fn unsupported_types_are_reported() {
         let of = |volume: serde_json::Value| {
             let pod = Pod::from_value(&json!({"metadata": {"uid": "u"}, "spec": {"volumes": [volume]}})).unwrap();
             let none = (HashMap::new(), Mounted::new(), HashMap::new());
             let sources = Sources {
                 pod: &pod,
-                around: &Default::default(),
+                context: &Default::default(),
                 lookup: &|_, _| None,
                 volumes: &none.0,
                 prepared: &none.1,
-                anchors: &|_| Err("none".into()),
+                anchors: &|_| Err(error::TrustBundleError::NoMatch),
                 tokens: &none.2,
             };
-            setup(Path::new("/nonexistent"), &pod, &sources).unwrap_err()
+            setup(Path::new("/nonexistent"), &pod, &sources).unwrap_err().to_string()
         };
         assert_eq!(
             of(json!({"name": "v", "iscsi": {"targetPortal": "s"}})),

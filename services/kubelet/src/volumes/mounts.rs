@@ -1,4 +1,4 @@
-//! Mounts that the kubelet makes itself: tmpfs for secrets and memory-backed volumes.
+//! Mount helpers for tmpfs, hugetlbfs, bind mounts and teardown.
 
 use std::io;
 use std::path::Path;
@@ -10,8 +10,8 @@ use linux::path_fd::PathFd;
 use nix::errno::Errno;
 use nix::mount::{MntFlags, MsFlags, mount, umount2};
 
-/// How long a server may take to let go of its folder.
-const PATIENCE: Duration = Duration::from_secs(60);
+/// Time to wait for an NFS unmount before forcing it.
+const NFS_UNMOUNT_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Mounts a file system that needs no device on `path` unless something is mounted there.
 pub fn ensure(path: &Path, kind: &str, options: Option<&str>) -> io::Result<()> {
@@ -22,8 +22,7 @@ pub fn ensure(path: &Path, kind: &str, options: Option<&str>) -> io::Result<()> 
     mount(Some(kind), path, Some(kind), MsFlags::empty(), options).map_err(io::Error::from)
 }
 
-/// As [`ensure`], for a file system in memory, which is never swapped out where the kernel can promise that (Linux
-/// 6.4).
+/// Like [`ensure`] for tmpfs, with `noswap` where supported (Linux 6.4).
 pub fn ensure_tmpfs(path: &Path, options: &str) -> io::Result<()> {
     match ensure(path, "tmpfs", Some(&format!("{options},noswap"))) {
         Err(error) if error.raw_os_error() == Some(Errno::EINVAL as i32) => ensure(path, "tmpfs", Some(options)),
@@ -31,12 +30,12 @@ pub fn ensure_tmpfs(path: &Path, options: &str) -> io::Result<()> {
     }
 }
 
-/// Mounts a file or folder on `target`, in place of what an earlier container was given there.
-pub fn bind(source: &PathFd, target: &Path, folder: bool) -> io::Result<()> {
+/// Bind-mounts a file or directory on `target`, replacing any mount from an earlier container.
+pub fn bind(source: &PathFd, target: &Path, dir: bool) -> io::Result<()> {
     while is_mount_point(target).map_err(|e| e.source)? {
         umount2(target, MntFlags::MNT_DETACH | MntFlags::UMOUNT_NOFOLLOW).map_err(io::Error::from)?;
     }
-    if folder {
+    if dir {
         std::fs::create_dir_all(target)?;
     } else {
         target.parent().map_or(Ok(()), std::fs::create_dir_all)?;
@@ -46,10 +45,10 @@ pub fn bind(source: &PathFd, target: &Path, folder: bool) -> io::Result<()> {
     mount(Some(&source.path()), target, None::<&str>, flags, None::<&str>).map_err(io::Error::from)
 }
 
-/// Unmounts everything at or below `folder`, the deepest first. Blocks while a server is waited for.
-pub fn unmount_below(folder: &Path) -> io::Result<()> {
+/// Unmounts everything at or below a directory, deepest first. May block on an NFS server.
+pub fn unmount_below(dir: &Path) -> io::Result<()> {
     let mut below: Vec<Mounted> =
-        mounted().map_err(|e| e.source)?.into_iter().filter(|m| m.target.starts_with(folder)).collect();
+        mounted().map_err(|e| e.source)?.into_iter().filter(|m| m.target.starts_with(dir)).collect();
     below.sort_by(|a, b| b.target.cmp(&a.target));
     for Mounted { target, fstype, .. } in below {
         if fstype.starts_with("nfs") {
@@ -61,15 +60,15 @@ pub fn unmount_below(folder: &Path) -> io::Result<()> {
     Ok(())
 }
 
-/// What was written goes to the server first; if that does not answer any more, it is lost.
+/// Unmounts cleanly if the server responds in time; otherwise forces it and loses unflushed writes.
 fn unmount_share(target: &Path) -> io::Result<()> {
     let (done, outcome) = mpsc::channel();
     let unmounted = target.to_owned();
     std::thread::spawn(move || done.send(umount2(&unmounted, MntFlags::UMOUNT_NOFOLLOW)));
-    let outcome = outcome.recv_timeout(PATIENCE).unwrap_or_else(|_| {
+    let outcome = outcome.recv_timeout(NFS_UNMOUNT_TIMEOUT).unwrap_or_else(|_| {
         let forced = MntFlags::MNT_FORCE | MntFlags::MNT_DETACH | MntFlags::UMOUNT_NOFOLLOW;
         match umount2(target, forced) {
-            // The server has answered after all.
+            // The regular unmount completed after all.
             Err(Errno::EINVAL) => Ok(()),
             outcome => outcome,
         }

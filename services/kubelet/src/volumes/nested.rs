@@ -1,30 +1,31 @@
-//! Places for volumes that a container mounts inside another one. Generated volumes are read-only for it, so that the
-//! runtime could not make them. Pure.
+//! Mount points for volumes nested inside a generated volume. The runtime cannot create them because the outer volume
+//! is read-only. Pure.
 
 use std::collections::BTreeSet;
 use std::path::PathBuf;
 
 use crate::pod::Pod;
 
-/// The folders that `volume` needs for other volumes of the pod, relative to its own.
-pub fn places(pod: &Pod, volume: &str) -> BTreeSet<PathBuf> {
-    let mut places = BTreeSet::new();
-    for container in pod.all_containers() {
+/// Returns the mount points needed inside `volume`, as relative paths.
+pub fn mount_points(pod: &Pod, volume: &str) -> BTreeSet<PathBuf> {
+    let mut mount_points = BTreeSet::new();
+    for container in pod.init_and_main_containers() {
         let mounts: Vec<(&str, Vec<&str>)> =
             container.volume_mounts.iter().map(|m| (m.name.as_str(), components(&m.mount_path))).collect();
         for (_, own) in mounts.iter().filter(|(name, _)| *name == volume) {
             let inside = mounts.iter().filter_map(|(_, other)| other.strip_prefix(&own[..]));
-            let inside: Vec<&[&str]> = inside.filter(|place| !place.is_empty()).collect();
-            // What lies deeper belongs to the volume that is mounted between.
-            let outermost =
-                inside.iter().filter(|place| !inside.iter().any(|other| other != *place && place.starts_with(other)));
-            places.extend(outermost.map(|place| place.iter().collect::<PathBuf>()));
+            let inside: Vec<&[&str]> = inside.filter(|mount_point| !mount_point.is_empty()).collect();
+            // Deeper mount points belong to the intermediate volume.
+            let outermost = inside.iter().filter(|mount_point| {
+                !inside.iter().any(|other| other != *mount_point && mount_point.starts_with(other))
+            });
+            mount_points.extend(outermost.map(|mount_point| mount_point.iter().collect::<PathBuf>()));
         }
     }
-    places
+    mount_points
 }
 
-/// The parts of an absolute path, without detours.
+/// Splits a path, resolving `.` and `..` lexically.
 fn components(path: &str) -> Vec<&str> {
     let mut parts = Vec::new();
     for part in path.split('/') {
@@ -43,12 +44,12 @@ mod tests {
     use serde_json::json;
 
     #[test]
-    fn volumes_inside_others_have_a_place_there() {
+    fn nested_volumes_get_mount_points() {
         let mounts: Vec<_> = [("a", "/etc/app"), ("b", "/etc/app/tls/"), ("c", "/etc/app/tls/ca"), ("d", "/etc/apps")]
             .map(|(name, path)| json!({"name": name, "mountPath": path}))
             .into();
         let pod = Pod::from_value(&json!({"spec": {"containers": [{"volumeMounts": mounts}]}})).unwrap();
-        let of = |volume: &str| places(&pod, volume).into_iter().collect::<Vec<_>>();
+        let of = |volume: &str| mount_points(&pod, volume).into_iter().collect::<Vec<_>>();
         assert_eq!((of("a"), of("b")), (vec![PathBuf::from("tls")], vec![PathBuf::from("ca")]));
         assert!(of("c").is_empty() && of("d").is_empty());
         assert_eq!(components("/a/../../b/./c"), ["b", "c"]);

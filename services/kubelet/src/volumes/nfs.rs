@@ -1,8 +1,10 @@
-//! nfs: a folder of a server, mounted by the kernel's client without the help of mount.nfs(8), whose part is done here: to find the
-//! server's address, and the newest version of the protocol that both sides know.
+//! NFS volumes. Nodes have no mount.nfs(8), so the kubelet resolves the server and negotiates the version itself. There
+//! is no rpc.statd either, so NFSv3 is rejected without `nolock`. Anything that can hang on an unresponsive server runs
+//! off the async worker threads.
 //!
-//! [`Share`] is what a volume asks for, [`attempts`] with which options it is tried (nfs(5)); only [`mount`] acts.
+//! [`Share`] describes the volume, [`attempts`] lists the options to try (nfs(5)) and only [`mount`] does I/O.
 
+use std::io;
 use std::net::{IpAddr, ToSocketAddrs, UdpSocket};
 use std::path::{Path, PathBuf};
 
@@ -11,14 +13,15 @@ use nix::errno::Errno;
 use serde_json::Value;
 use tokio::sync::oneshot;
 
+use super::error::VolumeError;
 use crate::pod::Volume;
 
 const PORT: u16 = 2049;
-/// What is tried when the options name no version, as mount.nfs(8) does. Version 3 must be asked for: it works only without the locks
-/// of others.
+/// Versions tried if the options specify none. NFSv3 must be requested explicitly because it has no cross-client
+/// locking here.
 const VERSIONS: [&str; 3] = ["4.2", "4.1", "4.0"];
 
-/// Options of mount(8) that are flags of the mount and not the client's.
+/// Generic mount(8) options that map to mount flags.
 const FLAGS: &[(&str, MsFlags)] = &[
     ("defaults", MsFlags::empty()),
     ("_netdev", MsFlags::empty()),
@@ -32,18 +35,33 @@ const FLAGS: &[(&str, MsFlags)] = &[
     ("strictatime", MsFlags::MS_STRICTATIME),
 ];
 
-/// A folder of a server.
+/// The reason that an NFS export could not be mounted.
+#[derive(Debug, thiserror::Error)]
+pub enum NfsError {
+    #[error("versions before 4 need the option nolock: there is no rpc.statd on this node")]
+    LockingUnsupported,
+    #[error("the server has no address")]
+    NoAddress,
+    #[error("this node's kernel has no NFS client")]
+    NoClient,
+    #[error("the server knows no version of the protocol that was tried, or the kernel not an option (nfs(5))")]
+    NegotiationFailed,
+    #[error(transparent)]
+    Io(#[from] io::Error),
+}
+
+/// An NFS export with its mount options.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Share {
     server: String,
     path: String,
     flags: MsFlags,
-    /// The client's, as in nfs(5).
+    /// NFS-specific options, see nfs(5).
     options: Vec<String>,
 }
 
 impl Share {
-    /// What a volume asks for, itself or through its persistent volume, if that is a share.
+    /// Extracts the NFS source from a pod volume or its PV, if any.
     pub fn of(volume: &Volume, pv: Option<&Value>) -> Option<Self> {
         let source = pv.map_or_else(|| volume.other.get("nfs"), |pv| pv["spec"].get("nfs"))?;
         let text = |field: &str| source[field].as_str().unwrap_or_default().to_owned();
@@ -51,29 +69,29 @@ impl Share {
         if source["readOnly"] == true || volume.persistent_volume_claim.as_ref().is_some_and(|claim| claim.read_only) {
             flags |= MsFlags::MS_RDONLY;
         }
-        let wishes = pv.and_then(|pv| pv["spec"]["mountOptions"].as_array()).into_iter().flatten();
+        let mount_options = pv.and_then(|pv| pv["spec"]["mountOptions"].as_array()).into_iter().flatten();
         let mut options = Vec::new();
-        for wish in wishes.filter_map(Value::as_str).flat_map(|wish| wish.split(',')) {
-            match FLAGS.iter().find(|(name, _)| *name == wish) {
+        for option in mount_options.filter_map(Value::as_str).flat_map(|option| option.split(',')) {
+            match FLAGS.iter().find(|(name, _)| *name == option) {
                 Some((_, flag)) => flags |= *flag,
-                None => options.push(wish.to_owned()),
+                None => options.push(option.to_owned()),
             }
         }
         Some(Self { server: text("server"), path: text("path"), flags, options })
     }
 
-    /// As mount(8) names it.
+    /// Formats the source as `server:path`.
     fn name(&self) -> String {
         let Self { server, path, .. } = self;
         if server.contains(':') { format!("[{server}]:{path}") } else { format!("{server}:{path}") }
     }
 }
 
-/// The options of each try, the best first. `address` is the server's, `own` the one it sees of us.
+/// Returns the option strings to try, in order. `address` is the server's and `own` the client's.
 ///
 /// # Errors
-/// Nothing on a node keeps locks of version 3 over a restart of the server.
-fn attempts(options: &[String], address: IpAddr, own: IpAddr) -> Result<Vec<String>, String> {
+/// NFSv3 was requested without `nolock`.
+fn attempts(options: &[String], address: IpAddr, own: IpAddr) -> Result<Vec<String>, NfsError> {
     let value = |name: &str| options.iter().find_map(|option| option.strip_prefix(name)?.strip_prefix('='));
     let version = value("nfsvers").or(value("vers")).or_else(|| {
         options.iter().find_map(|option| option.strip_prefix('v').filter(|rest| rest.starts_with(['2', '3', '4'])))
@@ -82,7 +100,7 @@ fn attempts(options: &[String], address: IpAddr, own: IpAddr) -> Result<Vec<Stri
     given.push(format!("addr={address}"));
     if version.is_some_and(|version| !version.starts_with('4')) {
         if !options.iter().any(|option| option == "nolock") {
-            return Err("versions before 4 need the option nolock: there is no rpc.statd on this node".to_owned());
+            return Err(NfsError::LockingUnsupported);
         }
         return Ok(vec![given.join(",")]);
     }
@@ -94,37 +112,34 @@ fn attempts(options: &[String], address: IpAddr, own: IpAddr) -> Result<Vec<Stri
     })
 }
 
-/// Mounts a share on a folder, on a thread of its own: a silent server holds it for minutes, and the runtime's are few. If the folder is
-/// removed meanwhile, that is an error.
-///
-/// # Errors
-/// In words for the pod's events.
-pub async fn mount(share: Share, target: PathBuf) -> Result<(), String> {
+/// Mounts on a dedicated thread, because an unresponsive server blocks for minutes and tokio's threads are few. Fails
+/// if `target` is removed meanwhile.
+pub async fn mount(share: Share, target: PathBuf) -> Result<(), VolumeError> {
     let (done, result) = oneshot::channel();
     let work = move || done.send(mount_now(&share, &target));
-    std::thread::Builder::new().name("nfs-mount".into()).spawn(work).map_err(|e| e.to_string())?;
-    result.await.map_err(|e| e.to_string())?
+    std::thread::Builder::new().name("nfs-mount".into()).spawn(work)?;
+    result.await?
 }
 
-fn mount_now(share: &Share, target: &Path) -> Result<(), String> {
+fn mount_now(share: &Share, target: &Path) -> Result<(), VolumeError> {
     let name = share.name();
-    let failed = |why: &dyn std::fmt::Display| format!("mounting {name} failed: {why}");
-    let mut found = (share.server.as_str(), PORT).to_socket_addrs().map_err(|e| failed(&e))?;
-    let address = found.next().ok_or_else(|| failed(&"the server has no address"))?.ip();
-    let own = own_address(address).map_err(|e| failed(&e))?;
-    for options in attempts(&share.options, address, own).map_err(|e| failed(&e))? {
+    let failed = |source: NfsError| VolumeError::Nfs { export: name.clone(), source };
+    let mut found = (share.server.as_str(), PORT).to_socket_addrs().map_err(|e| failed(e.into()))?;
+    let address = found.next().ok_or_else(|| failed(NfsError::NoAddress))?.ip();
+    let own = own_address(address).map_err(|e| failed(e.into()))?;
+    for options in attempts(&share.options, address, own).map_err(failed)? {
         match mounts::mount(Some(&name), target, Some("nfs"), share.flags, Some(&options)) {
             Ok(()) => return Ok(()),
-            // The server does not know this version, or the kernel not this one's options.
+            // The server does not support this version, or the kernel rejects its options.
             Err(e) if e.is(Errno::EPROTONOSUPPORT) || e.is(Errno::EINVAL) => {}
-            Err(e) if e.is(Errno::ENODEV) => return Err(failed(&"this node's kernel has no NFS client")),
-            Err(e) => return Err(failed(&e.source)),
+            Err(e) if e.is(Errno::ENODEV) => return Err(failed(NfsError::NoClient)),
+            Err(e) => return Err(failed(e.source.into())),
         }
     }
-    Err(failed(&"the server knows no version of the protocol that was tried, or the kernel not an option (nfs(5))"))
+    Err(failed(NfsError::NegotiationFailed))
 }
 
-/// The address that packets to `server` bear.
+/// Returns the source address used to reach `server`.
 fn own_address(server: IpAddr) -> std::io::Result<IpAddr> {
     let any = if server.is_ipv4() { "0.0.0.0:0" } else { "[::]:0" };
     let socket = UdpSocket::bind(any)?;
@@ -171,6 +186,6 @@ mod tests {
             assert_eq!(try_with(&[named]).unwrap(), [format!("{named},addr=10.0.0.1,clientaddr=10.0.0.2")]);
         }
         assert_eq!(try_with(&["vers=3", "nolock"]).unwrap(), ["vers=3,nolock,addr=10.0.0.1"]);
-        assert!(try_with(&["nfsvers=3"]).unwrap_err().contains("nolock"));
+        assert!(try_with(&["nfsvers=3"]).unwrap_err().to_string().contains("nolock"));
     }
 }

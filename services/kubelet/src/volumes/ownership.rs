@@ -1,5 +1,5 @@
-//! Gives a volume's files to the pod's fsGroup. Another pod may already use the volume and change it at the same time,
-//! so each file is opened once and changed by descriptor: a link that takes its place has no effect.
+//! Applies fsGroup ownership. Another pod may modify the volume concurrently, so each file is opened once and changed
+//! by descriptor, which rules out symlink races.
 
 use std::fs;
 use std::io;
@@ -9,41 +9,33 @@ use std::path::{Path, PathBuf};
 use linux::path_fd::PathFd;
 use nix::errno::Errno;
 
-/// What members of the group may do, as permission bits. New files in a folder belong to the group too.
+/// Permission bits to add. Directories also get setgid, so that new files inherit the group.
 #[derive(Clone, Copy, Debug)]
 pub struct Access {
-    /// Of files.
     pub file: u32,
-    /// Of folders.
-    pub folder: u32,
+    pub dir: u32,
 }
 
 /// For volumes that containers write to.
-pub const READ_WRITE: Access = Access { file: 0o660, folder: 0o2770 };
-/// For those whose files the kubelet writes.
-pub const READ_ONLY: Access = Access { file: 0o440, folder: 0o2550 };
+pub const READ_WRITE: Access = Access { file: 0o660, dir: 0o2770 };
+/// For volumes that the kubelet generates.
+pub const READ_ONLY: Access = Access { file: 0o440, dir: 0o2550 };
 
-/// Makes everything below `path` belong to `group`. With `only_if_root_differs` (`fsGroupChangePolicy: OnRootMismatch`)
-/// a volume whose root is right already is left alone.
-///
-/// # Errors
-/// The file system's.
-pub fn give(path: &Path, group: u32, only_if_root_differs: bool) -> io::Result<()> {
+/// Applies `group` recursively. With `only_if_root_differs` (`fsGroupChangePolicy: OnRootMismatch`), skips a volume
+/// whose root already matches.
+pub fn apply_fs_group(path: &Path, group: u32, only_if_root_differs: bool) -> io::Result<()> {
     let root = fs::metadata(path)?;
-    let enough = READ_WRITE.folder;
+    let enough = READ_WRITE.dir;
     if only_if_root_differs && root.gid() == group && root.mode() & enough == enough {
         return Ok(());
     }
-    share(path, group, READ_WRITE)
+    set_ownership(path, group, READ_WRITE)
 }
 
-/// Makes `path` and everything below it belong to `group`. The root comes last: it shows that all is done.
-///
-/// # Errors
-/// The file system's.
-pub fn share(path: &Path, group: u32, access: Access) -> io::Result<()> {
+/// Sets group and permissions recursively. The root is changed last, marking completion.
+pub fn set_ownership(path: &Path, group: u32, access: Access) -> io::Result<()> {
     let root = PathFd::open(path).map_err(|e| e.source)?;
-    // The folders on the way down. Not recursive: a volume can be deep enough to overflow the stack.
+    // Use an explicit stack: a volume can be deep enough to overflow the call stack.
     let (mut here, mut open) = (PathBuf::new(), vec![root.read_dir().map_err(|e| e.source)?]);
     while let Some(entries) = open.last_mut() {
         let Some(entry) = entries.next() else {
@@ -52,7 +44,7 @@ pub fn share(path: &Path, group: u32, access: Access) -> io::Result<()> {
             continue;
         };
         here.push(entry?.file_name());
-        match share_one(&root, &here, group, access) {
+        match set_entry_ownership(&root, &here, group, access) {
             Ok(Some(below)) => open.push(below),
             Ok(None) => drop(here.pop()),
             // Deleted meanwhile.
@@ -63,8 +55,8 @@ pub fn share(path: &Path, group: u32, access: Access) -> io::Result<()> {
     change(&root, group, access).map_err(|e| e.source)
 }
 
-/// Changes one entry and lists it if it is a folder.
-fn share_one(root: &PathFd, path: &Path, group: u32, access: Access) -> linux::Result<Option<fs::ReadDir>> {
+/// Updates one entry and returns its listing if it is a directory.
+fn set_entry_ownership(root: &PathFd, path: &Path, group: u32, access: Access) -> linux::Result<Option<fs::ReadDir>> {
     let found = root.entry(path)?;
     change(&found, group, access)?;
     if found.metadata()?.is_dir() { found.read_dir().map(Some) } else { Ok(None) }
@@ -76,7 +68,7 @@ fn change(found: &PathFd, group: u32, access: Access) -> linux::Result<()> {
     if meta.is_symlink() {
         return Ok(());
     }
-    let more = if meta.is_dir() { access.folder } else { access.file };
+    let more = if meta.is_dir() { access.dir } else { access.file };
     found.set_mode(meta.mode() & 0o7777 | more)
 }
 
@@ -87,18 +79,18 @@ mod tests {
     use super::*;
 
     #[test]
-    fn everything_below_becomes_the_groups() {
+    fn fs_group_is_applied_recursively() {
         let base = std::env::temp_dir().join(format!("kubelet-owner-{}", std::process::id()));
         fs::create_dir_all(base.join("d")).unwrap();
         fs::write(base.join("d/f"), "").unwrap();
         fs::set_permissions(base.join("d/f"), fs::Permissions::from_mode(0o600)).unwrap();
         std::os::unix::fs::symlink("/etc/passwd", base.join("l")).unwrap();
         let group = fs::metadata(&base).unwrap().gid();
-        give(&base, group, false).unwrap();
+        apply_fs_group(&base, group, false).unwrap();
         assert_eq!(fs::metadata(base.join("d/f")).unwrap().mode() & 0o777, 0o660);
         assert_eq!(fs::metadata(base.join("d")).unwrap().mode() & 0o7770, 0o2770);
         fs::set_permissions(base.join("d/f"), fs::Permissions::from_mode(0o600)).unwrap();
-        give(&base, group, true).unwrap();
+        apply_fs_group(&base, group, true).unwrap();
         assert_eq!(fs::metadata(base.join("d/f")).unwrap().mode() & 0o777, 0o600, "the root was right");
         fs::remove_dir_all(base).unwrap();
     }
@@ -111,12 +103,14 @@ mod tests {
         fs::create_dir_all(&victim).unwrap();
         fs::write(victim.join("secret"), "").unwrap();
         fs::set_permissions(victim.join("secret"), fs::Permissions::from_mode(0o600)).unwrap();
-        let (folder, link) = (volume.join("folder"), volume.join("link"));
-        fs::create_dir(&folder).unwrap();
+        let (dir, link) = (volume.join("folder"), volume.join("link"));
+        fs::create_dir(&dir).unwrap();
         std::os::unix::fs::symlink(&victim, &link).unwrap();
         let group = fs::metadata(&base).unwrap().gid();
-        let swap = || crate::volumes::tests::exchange(&folder, &link);
-        crate::volumes::tests::while_repeating(swap, || (0..10_000).for_each(|_| drop(give(&volume, group, false))));
+        let swap = || crate::volumes::tests::exchange(&dir, &link);
+        crate::volumes::tests::while_repeating(swap, || {
+            (0..10_000).for_each(|_| drop(apply_fs_group(&volume, group, false)))
+        });
         assert_eq!(fs::metadata(victim.join("secret")).unwrap().mode() & 0o777, 0o600);
         fs::remove_dir_all(base).unwrap();
     }

@@ -7,7 +7,8 @@ use serde_json::Value;
 
 use super::Mounted;
 use super::atomic::{File, Payload, is_safe};
-use crate::downward_api::{self, Surroundings};
+use super::error::{TrustBundleError, VolumeError};
+use crate::downward_api::{self, DownwardContext};
 use crate::objects::{Kind, Lookup, data, keys};
 use crate::pod::{
     Container, DownwardVolume, KeyToPath, Pod, ProjectedVolume, TokenProjection, TrustProjection, Volume,
@@ -15,37 +16,29 @@ use crate::pod::{
 
 const DEFAULT_MODE: u32 = 0o644;
 
-/// The content of a file with trust anchors.
-pub type Anchors<'a> = dyn Fn(&TrustProjection) -> Result<Vec<u8>, String> + Sync + 'a;
+/// Resolves a clusterTrustBundle projection to PEM.
+pub type Anchors<'a> = dyn Fn(&TrustProjection) -> Result<Vec<u8>, TrustBundleError> + Sync + 'a;
 
-/// What the files are made from.
+/// Inputs for setting up a pod's volumes.
 pub struct Sources<'a> {
-    /// The pod.
     pub pod: &'a Pod,
-    /// Its node and addresses.
-    pub around: &'a Surroundings,
-    /// ConfigMaps and Secrets.
+    pub context: &'a DownwardContext,
     pub lookup: &'a Lookup<'a>,
-    /// Persistent volumes behind claims, by the name of the pod's volume.
+    /// Bound PVs by pod volume name.
     pub volumes: &'a HashMap<String, Arc<Value>>,
-    /// Volumes that a driver has mounted already, by name.
+    /// CSI and NFS volumes that are already mounted.
     pub prepared: &'a Mounted,
-    /// The certificates of trust bundles.
     pub anchors: &'a Anchors<'a>,
     /// Tokens by audience and lifetime.
     pub tokens: &'a HashMap<(String, i64), String>,
 }
 
-/// The lifetime a token projection asks for.
 pub fn token_seconds(projection: &TokenProjection) -> i64 {
     projection.expiration_seconds.unwrap_or(3600)
 }
 
-/// The files of a volume, or nothing if it is not of a kind that consists of generated files.
-///
-/// # Errors
-/// Something that is not optional is missing, or a path leaves the volume.
-pub fn payload(volume: &Volume, sources: &Sources<'_>) -> Result<Option<Payload>, String> {
+/// Computes a generated volume's files, or returns `None` for other types.
+pub fn payload(volume: &Volume, sources: &Sources<'_>) -> Result<Option<Payload>, VolumeError> {
     let mut files = Payload::new();
     if let Some(v) = &volume.config_map {
         object(&mut files, Kind::ConfigMap, &v.name, &v.items, v.default_mode, v.optional, sources)?;
@@ -59,7 +52,7 @@ pub fn payload(volume: &Volume, sources: &Sources<'_>) -> Result<Option<Payload>
         return Ok(None);
     }
     match files.keys().find(|p| !is_safe(p)) {
-        Some(path) => Err(format!("volume {:?}: path {path:?} is not inside the volume", volume.name)),
+        Some(path) => Err(VolumeError::PathEscapes { volume: volume.name.clone(), path: path.to_owned() }),
         None => Ok(Some(files)),
     }
 }
@@ -72,10 +65,10 @@ fn object(
     mode: Option<u32>,
     optional: bool,
     sources: &Sources<'_>,
-) -> Result<(), String> {
+) -> Result<(), VolumeError> {
     let Some(object) = (sources.lookup)(kind, name) else {
         let what = if kind == Kind::ConfigMap { "configmap" } else { "secret" };
-        return if optional { Ok(()) } else { Err(format!("{what} {name:?} not found")) };
+        return if optional { Ok(()) } else { Err(VolumeError::ObjectNotFound { kind: what, name: name.to_owned() }) };
     };
     let mode = mode.unwrap_or(DEFAULT_MODE);
     if items.is_empty() {
@@ -92,11 +85,10 @@ fn object(
             }
             None if optional => {}
             None => {
-                return Err(format!(
-                    "references non-existent {} key: {}",
-                    if kind == Kind::Secret { "secret" } else { "config" },
-                    item.key
-                ));
+                return Err(VolumeError::KeyNotFound {
+                    kind: if kind == Kind::Secret { "secret" } else { "config" },
+                    key: item.key.clone(),
+                });
             }
         }
     }
@@ -108,11 +100,11 @@ fn downward(
     volume: &DownwardVolume,
     mode: Option<u32>,
     sources: &Sources<'_>,
-) -> Result<(), String> {
+) -> Result<(), VolumeError> {
     for item in &volume.items {
         let text = match (&item.field_ref, &item.resource_field_ref) {
-            (Some(reference), _) => downward_api::field(sources.pod, sources.around, &reference.field_path)?,
-            (_, Some(reference)) => downward_api::resource(sources.pod, None, sources.around, reference)?,
+            (Some(reference), _) => downward_api::field(sources.pod, sources.context, &reference.field_path)?,
+            (_, Some(reference)) => downward_api::resource(sources.pod, None, sources.context, reference)?,
             _ => String::new(),
         };
         let mode = item.mode.or(mode).unwrap_or(DEFAULT_MODE);
@@ -121,10 +113,10 @@ fn downward(
     Ok(())
 }
 
-fn projected(files: &mut Payload, volume: &ProjectedVolume, sources: &Sources<'_>) -> Result<(), String> {
+fn projected(files: &mut Payload, volume: &ProjectedVolume, sources: &Sources<'_>) -> Result<(), VolumeError> {
     for source in &volume.sources {
         if let Some(kind) = source.other.keys().next() {
-            return Err(format!("projected source {kind} is not supported by this kubelet"));
+            return Err(VolumeError::UnsupportedProjection { kind: kind.to_owned() });
         }
         if let Some(v) = &source.config_map {
             object(files, Kind::ConfigMap, &v.name, &v.items, volume.default_mode, v.optional, sources)?;
@@ -137,7 +129,7 @@ fn projected(files: &mut Payload, volume: &ProjectedVolume, sources: &Sources<'_
         }
         if let Some(token) = &source.service_account_token {
             let key = (token.audience.clone(), token_seconds(token));
-            let text = sources.tokens.get(&key).ok_or("no service account token")?;
+            let text = sources.tokens.get(&key).ok_or(VolumeError::NoToken)?;
             let (mode, uid) = owner(sources.pod, volume.default_mode.unwrap_or(DEFAULT_MODE));
             files.insert(token.path.clone(), File { data: text.clone().into_bytes(), mode, uid });
         }
@@ -149,25 +141,25 @@ fn projected(files: &mut Payload, volume: &ProjectedVolume, sources: &Sources<'_
     Ok(())
 }
 
-/// Mode and owner of files that prove or check an identity. They are readable by the pod's user alone where all
-/// containers share one, and by the fsGroup if there is one (which [`super::atomic`] adds); else by all.
+/// Returns mode and owner for tokens and trust bundles. They are private if all containers run as one user or there is
+/// an fsGroup, whose access [`super::atomic`] adds.
 fn owner(pod: &Pod, default_mode: u32) -> (u32, Option<u32>) {
     let user = |c: &Container| c.security_context.run_as_user.or(pod.spec.security_context.run_as_user);
-    let mut users = pod.all_containers().map(user);
+    let mut users = pod.init_and_main_containers().map(user);
     let first = users.next().flatten();
     let owner = first.filter(|first| users.all(|u| u == Some(*first))).and_then(|u| u32::try_from(u).ok());
     let private = owner.is_some() || pod.spec.security_context.fs_group.is_some();
     (if private { 0o600 } else { default_mode }, owner)
 }
 
-/// Reads the sizes and modes that tests compare.
+/// Returns (path, content, mode) for assertions.
 #[cfg(test)]
 fn summary(files: &Payload) -> Vec<(String, String, u32)> {
     files.iter().map(|(p, f)| (p.clone(), String::from_utf8_lossy(&f.data).into_owned(), f.mode)).collect()
 }
 
-/// Every token that the volumes of a pod need.
-pub fn wanted_tokens(pod: &Pod) -> Vec<(String, i64)> {
+/// Lists (audience, lifetime in seconds) for each projected token.
+pub fn token_requests(pod: &Pod) -> Vec<(String, i64)> {
     let projections = pod.spec.volumes.iter().filter_map(|v| v.projected.as_ref()).flat_map(|p| &p.sources);
     projections
         .filter_map(|s| s.service_account_token.as_ref())
@@ -175,7 +167,7 @@ pub fn wanted_tokens(pod: &Pod) -> Vec<(String, i64)> {
         .collect()
 }
 
-/// The size limit of a memory-backed volume in bytes.
+/// Parses a quantity as bytes; `None` unless it is positive.
 pub fn size_limit(value: Option<&Value>) -> Option<i64> {
     match value {
         Some(Value::String(text)) => apimachinery::quantity::Quantity::parse(text).ok().map(|q| q.value()),
@@ -190,7 +182,7 @@ mod tests {
     use super::*;
     use serde_json::json;
 
-    fn files(volume: Value) -> Result<Vec<(String, String, u32)>, String> {
+    fn files(volume: Value) -> Result<Vec<(String, String, u32)>, VolumeError> {
         let pod = Pod::from_value(&json!({
             "metadata": {"name": "p", "namespace": "n", "labels": {"a": "b"}},
             "spec": {"containers": [{"name": "c", "securityContext": {"runAsUser": 1000}}], "volumes": [volume]},
@@ -202,15 +194,15 @@ mod tests {
             _ => None,
         };
         let tokens = HashMap::from([((String::new(), 3600), "TOKEN".to_owned())]);
-        let (around, volumes) = (Surroundings::default(), HashMap::new());
+        let (context, volumes) = (DownwardContext::default(), HashMap::new());
         let prepared = Mounted::new();
         let sources = Sources {
             pod: &pod,
-            around: &around,
+            context: &context,
             lookup: &lookup,
             volumes: &volumes,
             prepared: &prepared,
-            anchors: &|bundle| bundle.name.clone().map(String::into_bytes).ok_or("no such bundle".to_owned()),
+            anchors: &|bundle| bundle.name.clone().map(String::into_bytes).ok_or(TrustBundleError::NoMatch),
             tokens: &tokens,
         };
         payload(&pod.spec.volumes[0], &sources).map(|p| summary(&p.unwrap()))
@@ -225,7 +217,10 @@ mod tests {
         assert_eq!(files(json!({"configMap": {"name": "m"}})).unwrap(), [file("x", "1", 0o644), file("y", "2", 0o644)]);
         let some = json!({"configMap": {"name": "m", "defaultMode": 256, "items": [{"key": "y", "path": "d/z", "mode": 511}]}});
         assert_eq!(files(some).unwrap(), [file("d/z", "2", 0o777)]);
-        assert_eq!(files(json!({"configMap": {"name": "none"}})).unwrap_err(), "configmap \"none\" not found");
+        assert_eq!(
+            files(json!({"configMap": {"name": "none"}})).unwrap_err().to_string(),
+            "configmap \"none\" not found"
+        );
         assert!(files(json!({"configMap": {"name": "none", "optional": true}})).unwrap().is_empty());
     }
 
@@ -265,14 +260,17 @@ mod tests {
     }
 
     #[test]
-    fn sources_that_are_not_built_are_named() {
+    fn unsupported_sources_are_reported() {
         let volume = json!({"projected": {"sources": [{"podCertificate": {"signerName": "b"}}]}});
-        assert_eq!(files(volume).unwrap_err(), "projected source podCertificate is not supported by this kubelet");
+        assert_eq!(
+            files(volume).unwrap_err().to_string(),
+            "projected source podCertificate is not supported by this kubelet"
+        );
     }
 
     #[test]
-    fn paths_that_leave_the_volume_are_refused() {
+    fn paths_that_leave_the_volume_are_rejected() {
         let volume = json!({"name": "v", "configMap": {"name": "m", "items": [{"key": "x", "path": "../x"}]}});
-        assert!(files(volume).unwrap_err().contains("not inside"));
+        assert!(files(volume).unwrap_err().to_string().contains("not inside"));
     }
 }

@@ -1,7 +1,7 @@
-//! A `subPath` of a volume, safe from links that a container makes while it is looked up.
+//! `subPath` mounts that are safe against symlink races.
 //!
-//! The path is opened by the kernel with the rule that it stays below the volume, and what was opened, not its name, is
-//! changed and mounted where the container gets it from. A link that is swapped in between changes nothing.
+//! The kernel resolves the path beneath the volume, and the resulting descriptor, not the name, is bind-mounted.
+//! Swapping in a symlink afterwards has no effect.
 
 use std::fs;
 use std::os::unix::fs::PermissionsExt;
@@ -10,45 +10,40 @@ use std::path::{Path, PathBuf};
 use linux::path_fd::PathFd;
 use nix::errno::Errno;
 
+use super::error::SubPathError;
 use super::mounts;
 
-/// A file of variables is no larger than what a process can be given.
+/// Size limit for env files, in line with what a process can be passed.
 const TEXT_MAX: u64 = 1 << 20;
 
-/// Mounts `sub` of `volume` on `target` and returns it. Missing folders are made with the volume's permissions.
-///
-/// # Errors
-/// It leaves the volume, or cannot be made or mounted.
-pub fn bind(volume: &Path, sub: &str, target: &Path) -> Result<PathBuf, String> {
+/// Bind-mounts `sub` of `volume` on `target` and returns it. Missing directories are created with the volume's mode.
+pub fn bind(volume: &Path, sub: &str, target: &Path) -> Result<PathBuf, SubPathError> {
     let found = open(volume, sub)?;
-    let folder = found.metadata().map_err(|e| refused(sub, &e))?.is_dir();
-    mounts::bind(&found, target, folder).map_err(|e| format!("failed to prepare subPath {sub:?} of volume: {e}"))?;
+    let dir = found.metadata().map_err(|e| refused(sub, e))?.is_dir();
+    mounts::bind(&found, target, dir).map_err(|source| SubPathError::Prepare { sub_path: sub.to_owned(), source })?;
     Ok(target.to_owned())
 }
 
-/// The text of a file below a volume; nothing if there is none.
-///
-/// # Errors
-/// It leaves the volume, is no plain file, is too large for what such files are for, or cannot be read.
-pub fn read(volume: &Path, sub: &str) -> Result<Option<String>, String> {
-    let unread = |e: &dyn std::fmt::Display| format!("file {sub:?} of volume not read: {e}");
-    let found = match PathFd::open(volume).map_err(|e| unread(&e.source))?.beneath(Path::new(sub)) {
+/// Reads a small regular file without leaving the volume. Returns `None` if it does not exist.
+pub fn read(volume: &Path, sub: &str) -> Result<Option<String>, SubPathError> {
+    let unread = |source| SubPathError::Read { sub_path: sub.to_owned(), source };
+    let found = match PathFd::open(volume).map_err(|e| unread(e.source))?.beneath(Path::new(sub)) {
         Err(error) if error.is(Errno::ENOENT) => return Ok(None),
-        found => found.map_err(|e| refused(sub, &e))?,
+        found => found.map_err(|e| refused(sub, e))?,
     };
-    let facts = found.metadata().map_err(|e| unread(&e.source))?;
-    if !facts.is_file() || facts.len() > TEXT_MAX {
-        return Err(format!("file {sub:?} of volume: not a plain file of at most {TEXT_MAX} bytes"));
+    let metadata = found.metadata().map_err(|e| unread(e.source))?;
+    if !metadata.is_file() || metadata.len() > TEXT_MAX {
+        return Err(SubPathError::NotSmallFile { sub_path: sub.to_owned(), limit: TEXT_MAX });
     }
-    fs::read_to_string(found.path()).map(Some).map_err(|e| unread(&e))
+    fs::read_to_string(found.path()).map(Some).map_err(unread)
 }
 
-/// Opens it, made if it is missing.
-fn open(volume: &Path, sub: &str) -> Result<PathFd, String> {
+/// Opens the subPath, creating it if necessary.
+fn open(volume: &Path, sub: &str) -> Result<PathFd, SubPathError> {
     if sub.starts_with('/') || sub.split('/').any(|part| part == "..") {
-        return Err(format!("subPath {sub:?} must be relative and must not contain '..'"));
+        return Err(SubPathError::NotRelative { sub_path: sub.to_owned() });
     }
-    find(volume, Path::new(sub)).map_err(|e| refused(sub, &e))
+    find(volume, Path::new(sub)).map_err(|e| refused(sub, e))
 }
 
 fn find(volume: &Path, sub: &Path) -> linux::Result<PathFd> {
@@ -68,11 +63,11 @@ fn find(volume: &Path, sub: &Path) -> linux::Result<PathFd> {
     Ok(parent)
 }
 
-fn refused(sub: &str, error: &linux::Error) -> String {
+fn refused(sub: &str, error: linux::Error) -> SubPathError {
     if error.is(Errno::EXDEV) {
-        format!("subPath {sub:?} leaves the volume")
+        SubPathError::Escapes { sub_path: sub.to_owned() }
     } else {
-        format!("failed to prepare subPath {sub:?} of volume: {}", error.source)
+        SubPathError::Prepare { sub_path: sub.to_owned(), source: error.source }
     }
 }
 
@@ -101,7 +96,7 @@ mod tests {
     }
 
     #[test]
-    fn a_new_folder_that_becomes_a_link_changes_no_other_file() {
+    fn a_symlink_race_changes_no_other_file() {
         let base = std::env::temp_dir().join(format!("kubelet-subpath-race-{}", std::process::id()));
         let (volume, victim) = (base.join("volume"), base.join("victim"));
         fs::create_dir_all(&volume).unwrap();

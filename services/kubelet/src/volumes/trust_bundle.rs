@@ -1,7 +1,7 @@
-//! Trust anchors for projected volumes (KEP-3257): the certificates of one ClusterTrustBundle, or of all of a signer that
-//! match a selector, each once.
+//! clusterTrustBundle projections (KEP-3257): the deduplicated certificates of one bundle, or of a signer's bundles
+//! that match a selector.
 //!
-//! [`select`] decides (pure). The bundles are followed from the first pod on that wants some.
+//! [`select`] is pure. The informer starts when the first pod needs it.
 
 use std::collections::{BTreeSet, HashSet};
 use std::sync::Arc;
@@ -17,16 +17,16 @@ use rustls::pki_types::pem::PemObject as _;
 use serde_json::Value;
 use tokio::sync::mpsc;
 
+use super::error::TrustBundleError;
 use crate::pod::{Pod, TrustProjection};
 
 const BUNDLES: Resource<'static> =
     Resource::new("certificates.k8s.io", "v1beta1", "clustertrustbundles", "ClusterTrustBundle", false);
-/// How long a pod's start waits for the first list before it tries again later.
-const FIRST_ANSWER: Duration = Duration::from_secs(10);
+const CACHE_SYNC_TIMEOUT: Duration = Duration::from_secs(10);
 /// Characters in a line of PEM (RFC 7468).
 const LINE: usize = 64;
 
-/// The cluster's bundles and the pods that have some of them in a volume.
+/// A cache of ClusterTrustBundles and the pods that project them.
 #[derive(Debug)]
 pub struct TrustBundles {
     client: Client,
@@ -35,24 +35,20 @@ pub struct TrustBundles {
     wake: mpsc::UnboundedSender<String>,
 }
 
-/// The projections of a pod.
-fn wanted(pod: &Pod) -> bool {
+fn projects_bundles(pod: &Pod) -> bool {
     let sources = pod.spec.volumes.iter().filter_map(|v| v.projected.as_ref()).flat_map(|p| &p.sources);
     sources.into_iter().any(|s| s.cluster_trust_bundle.is_some())
 }
 
 impl TrustBundles {
-    /// Follows nothing yet; uids of pods whose anchors may have changed go to `wake`.
+    /// Creates an idle cache. `wake` receives the UIDs of pods whose bundles may have changed.
     pub fn new(client: Client, wake: mpsc::UnboundedSender<String>) -> Self {
         TrustBundles { client, informer: Mutex::default(), users: Arc::default(), wake }
     }
 
-    /// Waits until the bundles are known, if the pod wants some.
-    ///
-    /// # Errors
-    /// The API server does not have the kind, or has not answered.
-    pub async fn ready(&self, pod: &Pod) -> Result<(), String> {
-        if !wanted(pod) {
+    /// Waits for the cache to sync if the pod projects any bundle.
+    pub async fn ready(&self, pod: &Pod) -> Result<(), TrustBundleError> {
+        if !projects_bundles(pod) {
             return Ok(());
         }
         self.users.lock().insert(pod.metadata.uid.clone());
@@ -61,20 +57,18 @@ impl TrustBundles {
             Some(informer) => informer,
             None => self.start().await?,
         };
-        let first = tokio::time::timeout(FIRST_ANSWER, informer.synced()).await;
-        first.map_err(|_| "ClusterTrustBundle informer has not yet synced".to_owned())
+        let first = tokio::time::timeout(CACHE_SYNC_TIMEOUT, informer.synced()).await;
+        first.map_err(|_| TrustBundleError::NotSynced)
     }
 
-    /// An API server without the kind must not be asked for it for ever, and its pods are told.
-    async fn start(&self) -> Result<Informer, String> {
+    /// Starts the informer after checking that the API is served, to fail clearly instead of retrying forever.
+    async fn start(&self) -> Result<Informer, TrustBundleError> {
         let probe = ListParams { limit: 1, ..ListParams::default() };
         match self.client.list(BUNDLES, None, &probe).await {
             Err(error) if error.is_not_found() => {
-                return Err("ClusterTrustBundle projection is not supported: the API server does not serve \
-                            clustertrustbundles in certificates.k8s.io/v1beta1"
-                    .into());
+                return Err(TrustBundleError::NotServed);
             }
-            Err(error) => return Err(format!("while listing ClusterTrustBundles: {error}")),
+            Err(error) => return Err(TrustBundleError::List(error)),
             Ok(_) => {}
         }
         let mut kept = self.informer.lock();
@@ -94,42 +88,36 @@ impl TrustBundles {
         Ok(kept.insert(informer).clone())
     }
 
-    /// What a projection's file holds.
-    ///
-    /// # Errors
-    /// What it names is not there and not optional.
-    pub fn anchors(&self, projection: &TrustProjection) -> Result<Vec<u8>, String> {
+    /// Returns the PEM content for a projection.
+    pub fn anchors(&self, projection: &TrustProjection) -> Result<Vec<u8>, TrustBundleError> {
         let bundles = self.informer.lock().as_ref().map(Informer::list).unwrap_or_default();
         select(&bundles, projection)
     }
 
-    /// A pod that is gone.
     pub fn forget(&self, uid: &str) {
         self.users.lock().remove(uid);
     }
 }
 
-/// The anchors of those bundles that a projection means, in the order of their bundles' names.
-fn select(bundles: &[Arc<Value>], projection: &TrustProjection) -> Result<Vec<u8>, String> {
+/// Concatenates the certificates of the matching bundles, ordered by bundle name.
+fn select(bundles: &[Arc<Value>], projection: &TrustProjection) -> Result<Vec<u8>, TrustBundleError> {
     let name_of = |bundle: &Value| bundle["metadata"]["name"].as_str().unwrap_or_default().to_owned();
     let mut chosen: Vec<&Arc<Value>> = match (&projection.name, &projection.signer_name) {
         (Some(name), None) => bundles.iter().filter(|b| name_of(b) == *name).collect(),
         (None, Some(signer)) => {
             let selector = LabelSelector::from_object(projection.label_selector.as_ref().unwrap_or(&Value::Null));
-            let selector = selector.map_err(|e| format!("while parsing label selector: {e}"))?;
+            let selector = selector.map_err(TrustBundleError::InvalidSelector)?;
             let matches = |b: &&Arc<Value>| {
                 b["spec"]["signerName"] == signer.as_str() && selector.matches(b["metadata"]["labels"].as_object())
             };
             bundles.iter().filter(matches).collect()
         }
-        _ => return Err("clusterTrustBundle: exactly one of name and signerName is required".into()),
+        _ => return Err(TrustBundleError::AmbiguousSource),
     };
     if chosen.is_empty() && !projection.optional {
         return Err(match &projection.name {
-            Some(name) => {
-                format!("while getting ClusterTrustBundle: clustertrustbundles.certificates.k8s.io {name:?} not found")
-            }
-            None => "combination of signerName and labelSelector matched zero ClusterTrustBundles".into(),
+            Some(name) => TrustBundleError::NotFound { name: name.to_owned() },
+            None => TrustBundleError::NoMatch,
         });
     }
     chosen.sort_by_key(|b| name_of(b));
@@ -138,7 +126,8 @@ fn select(bundles: &[Arc<Value>], projection: &TrustProjection) -> Result<Vec<u8
         for certificate in
             CertificateDer::pem_slice_iter(bundle["spec"]["trustBundle"].as_str().unwrap_or_default().as_bytes())
         {
-            let certificate = certificate.map_err(|e| format!("ClusterTrustBundle {:?}: {e}", name_of(bundle)))?;
+            let certificate =
+                certificate.map_err(|source| TrustBundleError::InvalidPem { name: name_of(bundle), source })?;
             if seen.insert(certificate.clone()) {
                 text.push_str(&pem(&certificate));
             }
@@ -183,20 +172,20 @@ mod tests {
             bundle("x", "e.com/s", "tin", &[&c]),
             bundle("plain", "", "gold", &[&b]),
         ];
-        let file = |projection: Value| -> Result<Vec<u8>, String> {
+        let file = |projection: Value| -> Result<Vec<u8>, TrustBundleError> {
             select(&bundles, &serde_json::from_value(projection).unwrap())
         };
         let holds = |certificates: &[&[u8]]| certificates.iter().map(|c| pem(c)).collect::<String>().into_bytes();
-        assert_eq!(file(json!({"name": "plain", "path": "p"})), Ok(holds(&[&b])));
+        assert_eq!(file(json!({"name": "plain", "path": "p"})).unwrap(), holds(&[&b]));
         let gold = json!({"signerName": "e.com/s", "labelSelector": {"matchLabels": {"tier": "gold"}}, "path": "p"});
-        assert_eq!(file(gold), Ok(holds(&[&a, &c, &b])), "each once, bundles in order of their names");
-        assert_eq!(file(json!({"signerName": "e.com/s", "labelSelector": {}})), Ok(holds(&[&c, &a, &b])));
-        // No selector matches nothing.
-        assert!(file(json!({"signerName": "e.com/s"})).unwrap_err().contains("matched zero"));
-        assert_eq!(file(json!({"signerName": "e.com/s", "optional": true})), Ok(Vec::new()));
-        assert!(file(json!({"name": "none"})).unwrap_err().contains("\"none\" not found"));
-        assert_eq!(file(json!({"name": "none", "optional": true})), Ok(Vec::new()));
-        assert!(file(json!({})).unwrap_err().contains("exactly one of name and signerName"));
+        assert_eq!(file(gold).unwrap(), holds(&[&a, &c, &b]), "each once, bundles in order of their names");
+        assert_eq!(file(json!({"signerName": "e.com/s", "labelSelector": {}})).unwrap(), holds(&[&c, &a, &b]));
+        // An absent selector matches nothing.
+        assert!(file(json!({"signerName": "e.com/s"})).unwrap_err().to_string().contains("matched zero"));
+        assert_eq!(file(json!({"signerName": "e.com/s", "optional": true})).unwrap(), b"");
+        assert!(file(json!({"name": "none"})).unwrap_err().to_string().contains("\"none\" not found"));
+        assert_eq!(file(json!({"name": "none", "optional": true})).unwrap(), b"");
+        assert!(file(json!({})).unwrap_err().to_string().contains("exactly one of name and signerName"));
         assert!(pem(&a).lines().all(|line| line.len() <= LINE));
     }
 }

@@ -1,10 +1,8 @@
-//! The gRPC clients of the container runtime: CRI v1 ([`v1`]) and the part of containerd's own API that CRI cannot do
-//! ([`containerd`]: image import); and those of a node's plugins ([`registration`], [`csi`], [`device_plugin`], [`dra`]) and of the
-//! agents that ask the kubelet ([`pod_resources`]).
+//! gRPC bindings for the container runtime: CRI ([`v1`]) and the [`containerd`] APIs needed to import images. Also
+//! covers kubelet plugins ([`registration`], [`csi`], [`device_plugin`], [`dra`]) and [`pod_resources`].
 //!
-//! Owns the messages and one way to connect to a Unix socket. It must never decide anything about pods or images, and it
-//! must never hold state.
-//! Start reading at [`Runtime`].
+//! Owns the messages and one way to connect to a Unix socket. It must never decide anything about pods or images, and
+//! it must never hold state. Start reading at [`Runtime`].
 
 use std::path::{Path, PathBuf};
 
@@ -12,7 +10,7 @@ use hyper_util::rt::TokioIo;
 use tokio::net::UnixStream;
 use tonic::transport::{Channel, Endpoint};
 
-/// CRI v1 as the kubelet speaks it.
+/// The subset of CRI v1 that Corten uses.
 #[allow(missing_docs, clippy::all, clippy::unwrap_used, clippy::expect_used, clippy::too_many_lines)]
 pub mod v1 {
     tonic::include_proto!("runtime.v1");
@@ -24,7 +22,7 @@ pub mod device_plugin {
     tonic::include_proto!("v1beta1");
 }
 
-/// Drivers of dynamic resources, v1.
+/// The DRA driver API v1.
 #[allow(missing_docs, clippy::all, clippy::unwrap_used, clippy::expect_used, clippy::too_many_lines)]
 pub mod dra {
     tonic::include_proto!("k8s.io.kubelet.pkg.apis.dra.v1");
@@ -36,7 +34,7 @@ pub mod pod_resources {
     tonic::include_proto!("v1");
 }
 
-/// containerd's own services.
+/// containerd's native content, image, lease and namespace services.
 #[allow(missing_docs, clippy::all, clippy::unwrap_used, clippy::expect_used, clippy::too_many_lines)]
 pub mod containerd {
     pub mod types {
@@ -72,20 +70,20 @@ pub mod csi {
     tonic::include_proto!("csi.v1");
 }
 
-/// How node plugins register.
+/// The kubelet plugin registration API v1.
 #[allow(missing_docs, clippy::all, clippy::unwrap_used, clippy::expect_used, clippy::too_many_lines)]
 pub mod registration {
     tonic::include_proto!("pluginregistration");
 }
 
-/// The containerd namespace that holds everything Kubernetes.
+/// The containerd namespace used by Kubernetes.
 pub const NAMESPACE: &str = "k8s.io";
 
 /// Image lists and exec output can be far larger than tonic's default of 4 MiB.
 pub const MAX_MESSAGE: usize = 16 * 1024 * 1024;
 
-/// A channel to a gRPC server on a Unix socket. Connects on first use and again after the server restarted, so it can be
-/// made before the server is up; calls made meanwhile fail with `Unavailable`.
+/// Creates a lazy channel to a gRPC server on a Unix socket. It reconnects automatically; calls fail with `Unavailable`
+/// while the server is down.
 pub fn connect_unix(path: impl AsRef<Path>) -> Channel {
     let path: PathBuf = path.as_ref().to_owned();
     // The authority is never resolved: the connector below ignores it.
@@ -100,14 +98,14 @@ pub fn socket_path(endpoint: &str) -> &Path {
     Path::new(endpoint.strip_prefix("unix://").unwrap_or(endpoint))
 }
 
-/// Puts the containerd namespace header on a request to one of containerd's own services.
+/// Adds the namespace header that containerd's native services require.
 pub fn in_namespace<T>(message: T) -> tonic::Request<T> {
     let mut request = tonic::Request::new(message);
     request.metadata_mut().insert("containerd-namespace", tonic::metadata::MetadataValue::from_static(NAMESPACE));
     request
 }
 
-/// The same with a lease, which keeps what the request writes from containerd's garbage collector.
+/// Like [`in_namespace`], plus a lease that protects written content from garbage collection.
 pub fn in_lease<T>(message: T, lease: &str) -> tonic::Request<T> {
     let mut request = in_namespace(message);
     if let Ok(value) = lease.parse() {
@@ -119,16 +117,14 @@ pub fn in_lease<T>(message: T, lease: &str) -> tonic::Request<T> {
 /// Both CRI services on one channel.
 #[derive(Clone, Debug)]
 pub struct Runtime {
-    /// Sandboxes and containers.
     pub runtime: v1::runtime_service_client::RuntimeServiceClient<Channel>,
-    /// Images.
     pub images: v1::image_service_client::ImageServiceClient<Channel>,
     /// The channel itself, for containerd's own services.
     pub channel: Channel,
 }
 
 impl Runtime {
-    /// Makes the clients; see [`connect_unix`] for when the connection is made.
+    /// Creates the clients, which connect lazily (see [`connect_unix`]).
     pub fn connect(path: impl AsRef<Path>) -> Self {
         let channel = connect_unix(path);
         Self {

@@ -1,8 +1,8 @@
-//! Dynamic resources (KEP-4381): a pod's claims are prepared by their drivers before its containers start and given back
-//! after they ended.
+//! Dynamic resource allocation (KEP-4381). Drivers prepare a pod's claims before its containers start, and unprepare
+//! them after the containers exit and before the pod is reported terminal.
 //!
-//! [`plan`] decides (pure), [`state`] is the file that remembers: a claim is written down before its drivers are called, so
-//! what was prepared is given back whoever comes later.
+//! [`plan`] holds the pure decisions and [`state`] the checkpoint. A claim is checkpointed before its drivers are
+//! called, so it is unprepared even after a kubelet restart.
 
 mod plan;
 mod state;
@@ -24,122 +24,114 @@ use serde_json::Value;
 use tokio::sync::mpsc;
 use tonic::transport::Channel;
 
-use crate::plugins::{Handler, Plugin};
+use super::error::DraError;
+use crate::plugins::{Handler, HandlerError, Plugin};
 use crate::pod::Pod;
-use crate::runtime::text;
-use state::{Claim, Device};
+use state::{ClaimInfo, Device};
 
 const CLAIMS: Resource<'static> = Resource::new("resource.k8s.io", "v1", "resourceclaims", "ResourceClaim", true);
-/// The version of the interface, as plugins name it when they register.
+/// API version that plugins advertise when they register.
 const VERSION: &str = "v1.DRAPlugin";
-/// Drivers may have to switch hardware over; upstream waits as long.
-const LIMIT: Duration = Duration::from_secs(45);
+/// Upstream's timeout for driver calls, which may have to reconfigure hardware.
+const RPC_TIMEOUT: Duration = Duration::from_secs(45);
 
 /// Namespace and name of a claim.
 type Key = (String, String);
 
-/// A registered driver.
 #[derive(Clone, Debug)]
 struct Driver {
     endpoint: PathBuf,
     client: DraPluginClient<Channel>,
 }
 
-/// The claims of this node's pods.
+/// Prepares and tracks the ResourceClaims of this node's pods.
 #[derive(Debug)]
-pub struct Claims {
+pub struct DraManager {
     client: client::Client,
     file: PathBuf,
     drivers: Mutex<HashMap<String, Driver>>,
-    known: Mutex<BTreeMap<Key, Claim>>,
-    /// Claims that this process has seen prepared: others are prepared again, which drivers must bear.
+    cache: Mutex<BTreeMap<Key, ClaimInfo>>,
+    /// Claims prepared by this process. Others are prepared again; drivers must be idempotent.
     prepared: Mutex<BTreeSet<Key>>,
-    /// Pods that wait for a driver.
+    /// Pods waiting for a driver to register.
     waiting: Mutex<BTreeSet<String>>,
     wake: mpsc::UnboundedSender<String>,
-    one_at_a_time: tokio::sync::Mutex<()>,
+    allocation_lock: tokio::sync::Mutex<()>,
 }
 
 fn request<T>(message: T) -> tonic::Request<T> {
     let mut request = tonic::Request::new(message);
-    request.set_timeout(LIMIT);
+    request.set_timeout(RPC_TIMEOUT);
     request
 }
 
-fn message(claim: &Claim) -> dra::Claim {
+fn message(claim: &ClaimInfo) -> dra::Claim {
     dra::Claim { namespace: claim.namespace.clone(), uid: claim.uid.clone(), name: claim.name.clone() }
 }
 
-impl Claims {
-    /// Takes up what the file in `root` says; uids of pods that can go on go to `wake`.
-    ///
-    /// # Errors
-    /// The file cannot be read.
-    pub fn restore(root: &Path, client: client::Client, wake: mpsc::UnboundedSender<String>) -> Result<Self, String> {
+impl DraManager {
+    /// Restores the checkpoint in `root`. `wake` receives the UIDs of waiting pods when a driver registers.
+    pub fn restore(root: &Path, client: client::Client, wake: mpsc::UnboundedSender<String>) -> Result<Self, DraError> {
         let file = root.join(state::FILE);
         let claims = match super::checkpoint::read(&file)? {
-            Some(text) => state::decode(&text).map_err(|e| format!("{}: {e}", file.display()))?,
+            Some(text) => {
+                state::decode(&text).map_err(|e| DraError::Restore { file: file.to_owned(), source: Box::new(e) })?
+            }
             None => Vec::new(),
         };
-        let known = claims.into_iter().map(|c| ((c.namespace.clone(), c.name.clone()), c)).collect();
-        Ok(Claims {
+        let cache = claims.into_iter().map(|c| ((c.namespace.clone(), c.name.clone()), c)).collect();
+        Ok(DraManager {
             client,
             file,
             drivers: Mutex::default(),
-            known: Mutex::new(known),
+            cache: Mutex::new(cache),
             prepared: Mutex::default(),
             waiting: Mutex::default(),
             wake,
-            one_at_a_time: tokio::sync::Mutex::default(),
+            allocation_lock: tokio::sync::Mutex::default(),
         })
     }
 
-    fn keep(&self) -> Result<(), String> {
-        super::checkpoint::write(&self.file, &state::encode(self.known.lock().values())?)
+    fn write_checkpoint(&self) -> Result<(), DraError> {
+        Ok(super::checkpoint::write(&self.file, &state::encode(self.cache.lock().values())?)?)
     }
 
-    fn driver(&self, name: &str) -> Result<Driver, String> {
+    fn driver(&self, name: &str) -> Result<Driver, DraError> {
         let found = self.drivers.lock().get(name).cloned();
-        found.ok_or_else(|| format!("DRA driver {name} is not registered"))
+        found.ok_or_else(|| DraError::DriverNotRegistered { name: name.to_owned() })
     }
 
-    /// Has the drivers prepare a pod's claims. May be repeated.
-    ///
-    /// # Errors
-    /// A claim is not there or not for the pod, or a driver refused.
-    pub async fn prepare(&self, pod: &Pod) -> Result<(), String> {
+    /// Prepares all claims of the pod. Idempotent.
+    pub async fn prepare(&self, pod: &Pod) -> Result<(), DraError> {
         if pod.spec.resource_claims.is_empty() {
             return Ok(());
         }
-        let _turn = self.one_at_a_time.lock().await;
+        let _guard = self.allocation_lock.lock().await;
         for (_, name) in plan::names(pod)? {
             let key = (pod.metadata.namespace.clone(), name);
-            let mine = self.known.lock().get(&key).is_some_and(|c| c.pods.contains(&pod.metadata.uid));
+            let mine = self.cache.lock().get(&key).is_some_and(|c| c.pods.contains(&pod.metadata.uid));
             if mine && self.prepared.lock().contains(&key) {
                 continue;
             }
             let object = self.client.get(CLAIMS, Some(&key.0), &key.1).await;
-            let object = object.map_err(|e| format!("fetch ResourceClaim {}: {e}", key.1))?;
+            let object = object.map_err(|source| DraError::Fetch { claim: key.1.clone(), source })?;
             self.prepare_one(pod, key, &object).await?;
         }
         Ok(())
     }
 
-    async fn prepare_one(&self, pod: &Pod, key: Key, object: &Value) -> Result<(), String> {
-        let fresh = plan::wanted(pod, object)?;
+    async fn prepare_one(&self, pod: &Pod, key: Key, object: &Value) -> Result<(), DraError> {
+        let fresh = plan::claim_info(pod, object)?;
         let claim = {
-            let mut known = self.known.lock();
-            let claim = known.entry(key.clone()).or_insert_with(|| fresh.clone());
+            let mut cache = self.cache.lock();
+            let claim = cache.entry(key.clone()).or_insert_with(|| fresh.clone());
             if claim.uid != fresh.uid {
-                return Err(format!(
-                    "old ResourceClaim with same name {} and different UID {} still exists",
-                    key.1, claim.uid
-                ));
+                return Err(DraError::Replaced { claim: key.1.clone(), uid: claim.uid.clone() });
             }
             claim.pods.extend(fresh.pods);
             claim.clone()
         };
-        self.keep()?;
+        self.write_checkpoint()?;
         if self.prepared.lock().contains(&key) {
             return Ok(());
         }
@@ -147,28 +139,28 @@ impl Claims {
             let driver = self.driver(name).inspect_err(|_| {
                 self.waiting.lock().insert(pod.metadata.uid.clone());
             })?;
-            let devices = driver.prepare(&claim).await.map_err(|e| format!("prepare ResourceClaim {}: {e}", key.1))?;
-            if let Some(kept) = self.known.lock().get_mut(&key) {
-                kept.drivers.insert(name.clone(), devices);
+            let devices = driver
+                .prepare(&claim)
+                .await
+                .map_err(|e| DraError::Prepare { claim: key.1.clone(), source: Box::new(e) })?;
+            if let Some(cached) = self.cache.lock().get_mut(&key) {
+                cached.drivers.insert(name.clone(), devices);
             }
         }
         self.prepared.lock().insert(key);
-        self.keep()
+        self.write_checkpoint()
     }
 
-    /// Gives a pod's claims back: those that no other pod uses are unprepared.
-    ///
-    /// # Errors
-    /// A driver is not there or refused; it can be tried again.
-    pub async fn release(&self, uid: &str) -> Result<(), String> {
+    /// Releases the pod's claims and unprepares those that no other pod uses. Safe to retry.
+    pub async fn release(&self, uid: &str) -> Result<(), DraError> {
         self.waiting.lock().remove(uid);
         if !self.uids().contains(uid) {
             return Ok(());
         }
-        let _turn = self.one_at_a_time.lock().await;
-        let mine: Vec<(Key, Claim)> = {
-            let known = self.known.lock();
-            known.iter().filter(|(_, c)| c.pods.contains(uid)).map(|(k, c)| (k.clone(), c.clone())).collect()
+        let _guard = self.allocation_lock.lock().await;
+        let mine: Vec<(Key, ClaimInfo)> = {
+            let cache = self.cache.lock();
+            cache.iter().filter(|(_, c)| c.pods.contains(uid)).map(|(k, c)| (k.clone(), c.clone())).collect()
         };
         for (key, claim) in mine {
             let last = claim.pods.len() == 1;
@@ -176,30 +168,27 @@ impl Claims {
                 self.prepared.lock().remove(&key);
                 for name in claim.drivers.keys() {
                     let done = self.driver(name)?.unprepare(&claim).await;
-                    done.map_err(|e| format!("unprepare ResourceClaim {}: {e}", key.1))?;
+                    done.map_err(|e| DraError::Unprepare { claim: key.1.clone(), source: Box::new(e) })?;
                 }
-                self.known.lock().remove(&key);
-            } else if let Some(kept) = self.known.lock().get_mut(&key) {
-                kept.pods.remove(uid);
+                self.cache.lock().remove(&key);
+            } else if let Some(cached) = self.cache.lock().get_mut(&key) {
+                cached.pods.remove(uid);
             }
-            self.keep()?;
+            self.write_checkpoint()?;
         }
         Ok(())
     }
 
-    /// Pods that have claims here.
+    /// Returns the UIDs of pods that hold claims.
     pub fn uids(&self) -> BTreeSet<String> {
-        self.known.lock().values().flat_map(|c| c.pods.iter().cloned()).collect()
+        self.cache.lock().values().flat_map(|c| c.pods.iter().cloned()).collect()
     }
 
-    /// Adds a container's devices to its configuration, by their CDI names.
-    ///
-    /// # Errors
-    /// A claim is not prepared.
-    pub fn equip(&self, pod: &Pod, name: &str, config: &mut v1::ContainerConfig) -> Result<(), String> {
+    /// Adds the container's CDI devices to its configuration.
+    pub fn configure_container(&self, pod: &Pod, name: &str, config: &mut v1::ContainerConfig) -> Result<(), DraError> {
         let Some(container) = pod.container(name) else { return Ok(()) };
-        let known = self.known.lock();
-        for (_, devices) in plan::given(pod, container, &known)? {
+        let cache = self.cache.lock();
+        for (_, devices) in plan::container_devices(pod, container, &cache)? {
             for id in devices.into_iter().flat_map(|(_, d)| &d.cdi_ids) {
                 if !config.cdi_devices.iter().any(|d| d.name == *id) {
                     config.cdi_devices.push(v1::CdiDevice { name: id.clone() });
@@ -209,12 +198,12 @@ impl Claims {
         Ok(())
     }
 
-    /// What a container has, as agents are told.
-    pub fn described(&self, pod: &Pod, name: &str) -> Vec<cri_api::pod_resources::DynamicResource> {
+    /// Describes the container's claims for the podresources API.
+    pub fn describe(&self, pod: &Pod, name: &str) -> Vec<cri_api::pod_resources::DynamicResource> {
         use cri_api::pod_resources as api;
         let Some(container) = pod.container(name) else { return Vec::new() };
-        let known = self.known.lock();
-        let one = |(claim, devices): plan::Given<'_>| api::DynamicResource {
+        let cache = self.cache.lock();
+        let one = |(claim, devices): plan::ClaimDevices<'_>| api::DynamicResource {
             claim_name: claim.name.clone(),
             claim_namespace: claim.namespace.clone(),
             claim_resources: devices
@@ -228,15 +217,16 @@ impl Claims {
                 .collect(),
             ..Default::default()
         };
-        plan::given(pod, container, &known).unwrap_or_default().into_iter().map(one).collect()
+        plan::container_devices(pod, container, &cache).unwrap_or_default().into_iter().map(one).collect()
     }
 
-    fn register(&self, plugin: &Plugin) -> Result<(), String> {
+    fn register(&self, plugin: &Plugin) -> Result<(), DraError> {
         if !plugin.versions.iter().any(|v| v == VERSION) {
-            return Err(format!(
-                "unsupported version(s) of plugin {}: {:?}, only {VERSION:?} is supported",
-                plugin.name, plugin.versions
-            ));
+            return Err(DraError::UnsupportedVersions {
+                plugin: plugin.name.clone(),
+                versions: plugin.versions.clone(),
+                supported: VERSION,
+            });
         }
         let client = DraPluginClient::new(cri_api::connect_unix(&plugin.endpoint));
         self.drivers.lock().insert(plugin.name.clone(), Driver { endpoint: plugin.endpoint.clone(), client });
@@ -248,13 +238,14 @@ impl Claims {
 }
 
 impl Driver {
-    async fn prepare(&self, claim: &Claim) -> Result<Vec<Device>, String> {
+    async fn prepare(&self, claim: &ClaimInfo) -> Result<Vec<Device>, DraError> {
         let message = dra::NodePrepareResourcesRequest { claims: vec![message(claim)] };
-        let answer = self.client.clone().node_prepare_resources(request(message)).await;
-        let mut answer = answer.map_err(|e| format!("NodePrepareResources failed: {}", text(e)))?.into_inner();
-        let result = answer.claims.remove(&claim.uid).ok_or("NodePrepareResources skipped it")?;
+        let response = self.client.clone().node_prepare_resources(request(message)).await;
+        let mut response =
+            response.map_err(|e| DraError::Rpc { method: "NodePrepareResources", source: e.into() })?.into_inner();
+        let result = response.claims.remove(&claim.uid).ok_or(DraError::Skipped { method: "NodePrepareResources" })?;
         if !result.error.is_empty() {
-            return Err(format!("NodePrepareResources failed: {}", result.error));
+            return Err(DraError::Driver { method: "NodePrepareResources", message: result.error });
         }
         let device = |d: dra::Device| Device {
             pool_name: d.pool_name,
@@ -265,30 +256,36 @@ impl Driver {
         Ok(result.devices.into_iter().map(device).collect())
     }
 
-    async fn unprepare(&self, claim: &Claim) -> Result<(), String> {
+    async fn unprepare(&self, claim: &ClaimInfo) -> Result<(), DraError> {
         let message = dra::NodeUnprepareResourcesRequest { claims: vec![message(claim)] };
-        let answer = self.client.clone().node_unprepare_resources(request(message)).await;
-        let mut answer = answer.map_err(|e| format!("NodeUnprepareResources failed: {}", text(e)))?.into_inner();
-        let result = answer.claims.remove(&claim.uid).ok_or("NodeUnprepareResources skipped it")?;
-        if result.error.is_empty() { Ok(()) } else { Err(format!("NodeUnprepareResources failed: {}", result.error)) }
+        let response = self.client.clone().node_unprepare_resources(request(message)).await;
+        let mut response =
+            response.map_err(|e| DraError::Rpc { method: "NodeUnprepareResources", source: e.into() })?.into_inner();
+        let result =
+            response.claims.remove(&claim.uid).ok_or(DraError::Skipped { method: "NodeUnprepareResources" })?;
+        if result.error.is_empty() {
+            Ok(())
+        } else {
+            Err(DraError::Driver { method: "NodeUnprepareResources", message: result.error })
+        }
     }
 }
 
-/// The table's entry.
-pub struct Registration(pub Arc<Claims>);
+/// Registration handler for DRA plugins.
+pub struct Registration(pub Arc<DraManager>);
 
 impl Handler for Registration {
     fn kind(&self) -> &'static str {
         "DRAPlugin"
     }
 
-    fn register<'a>(&'a self, plugin: &'a Plugin) -> BoxFuture<'a, Result<(), String>> {
-        Box::pin(async { self.0.register(plugin) })
+    fn register<'a>(&'a self, plugin: &'a Plugin) -> BoxFuture<'a, Result<(), HandlerError>> {
+        Box::pin(async { Ok(self.0.register(plugin)?) })
     }
 
     fn deregister<'a>(&'a self, plugin: &'a Plugin) -> BoxFuture<'a, ()> {
         Box::pin(async move {
-            // Another socket may serve it by now.
+            // The driver may have re-registered on another socket.
             let mut drivers = self.0.drivers.lock();
             if drivers.get(&plugin.name).is_some_and(|d| d.endpoint == plugin.endpoint) {
                 drivers.remove(&plugin.name);

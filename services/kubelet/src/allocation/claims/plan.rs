@@ -1,17 +1,18 @@
-//! Which claims a pod has, whether it may use them, and what of them its containers get. Pure.
+//! Resolves a pod's claims, checks their reservation and maps their devices to containers. Pure.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use serde_json::Value;
 
-use super::state::{Claim, Device};
+use super::state::{ClaimInfo, Device};
+use crate::allocation::error::DraError;
 use crate::pod::{Container, Pod};
 
-/// The claims of a pod: its own name for each and the object's. A claim that turned out not to be needed is left out.
+/// Returns (pod claim name, ResourceClaim name) pairs, omitting claims that turned out not to be needed.
 ///
 /// # Errors
-/// The object of a template is not made yet.
-pub fn names(pod: &Pod) -> Result<Vec<(String, String)>, String> {
+/// A claim has not been generated from its template yet.
+pub fn names(pod: &Pod) -> Result<Vec<(String, String)>, DraError> {
     let statuses = || pod.status["resourceClaimStatuses"].as_array().into_iter().flatten();
     let mut all = Vec::new();
     for claim in &pod.spec.resource_claims {
@@ -20,7 +21,7 @@ pub fn names(pod: &Pod) -> Result<Vec<(String, String)>, String> {
             continue;
         }
         let made = statuses().find(|s| s["name"] == claim.name.as_str());
-        let made = made.ok_or_else(|| format!("pod claim {:?}: ResourceClaim not created yet", claim.name))?;
+        let made = made.ok_or_else(|| DraError::NotCreated { name: claim.name.clone() })?;
         if let Some(name) = made["resourceClaimName"].as_str() {
             all.push((claim.name.clone(), name.to_owned()));
         }
@@ -28,24 +29,21 @@ pub fn names(pod: &Pod) -> Result<Vec<(String, String)>, String> {
     Ok(all)
 }
 
-/// The claim as it is to be prepared for the pod.
-///
-/// # Errors
-/// It is not allocated, or not for this pod.
-pub fn wanted(pod: &Pod, object: &Value) -> Result<Claim, String> {
+/// Builds the state for a ResourceClaim, which must be allocated and reserved for the pod.
+pub fn claim_info(pod: &Pod, object: &Value) -> Result<ClaimInfo, DraError> {
     let text = |field: &str| object["metadata"][field].as_str().unwrap_or_default().to_owned();
     let (uid, name) = (text("uid"), text("name"));
     let status = &object["status"];
     let mut holders = status["reservedFor"].as_array().into_iter().flatten();
     if !holders.any(|h| h["resource"] == "pods" && h["uid"] == pod.metadata.uid.as_str()) {
         let m = &pod.metadata;
-        return Err(format!("pod {} ({}) is not allowed to use ResourceClaim {name} ({uid})", m.name, m.uid));
+        return Err(DraError::NotReserved { pod: m.name.clone(), pod_uid: m.uid.clone(), claim: name, claim_uid: uid });
     }
     let Some(results) = status["allocation"]["devices"]["results"].as_array() else {
-        return Err(format!("ResourceClaim {name} ({uid}) is not allocated"));
+        return Err(DraError::NotAllocated { claim: name, uid });
     };
     let drivers = results.iter().filter_map(|r| r["driver"].as_str()).map(|d| (d.to_owned(), Vec::new()));
-    Ok(Claim {
+    Ok(ClaimInfo {
         uid,
         name,
         namespace: text("namespace"),
@@ -54,25 +52,21 @@ pub fn wanted(pod: &Pod, object: &Value) -> Result<Claim, String> {
     })
 }
 
-/// Whether a device is for a container's part of a claim: `request` names one request of it, or all if it is empty. A
-/// device of an alternative (`request/alternative`) is one of its request.
-fn serves(device: &Device, request: &str) -> bool {
+/// Checks whether the device belongs to `request` or one of its subrequests. An empty `request` matches every device.
+fn matches_request(device: &Device, request: &str) -> bool {
     let of = |name: &String| name == request || name.split_once('/').is_some_and(|(parent, _)| parent == request);
     request.is_empty() || device.request_names.is_empty() || device.request_names.iter().any(of)
 }
 
-/// What a container gets of one claim: driver and device.
-pub type Given<'a> = (&'a Claim, Vec<(&'a str, &'a Device)>);
+/// A claim with the (driver, device) pairs that a container gets from it.
+pub type ClaimDevices<'a> = (&'a ClaimInfo, Vec<(&'a str, &'a Device)>);
 
-/// What a container gets of its pod's claims.
-///
-/// # Errors
-/// A claim that it names is not prepared.
-pub fn given<'a>(
+/// Returns the container's devices by claim. All its claims must be prepared.
+pub fn container_devices<'a>(
     pod: &Pod,
     container: &Container,
-    claims: &'a BTreeMap<(String, String), Claim>,
-) -> Result<Vec<Given<'a>>, String> {
+    claims: &'a BTreeMap<(String, String), ClaimInfo>,
+) -> Result<Vec<ClaimDevices<'a>>, DraError> {
     if container.resources.claims.is_empty() {
         return Ok(Vec::new());
     }
@@ -83,9 +77,9 @@ pub fn given<'a>(
             let namespace = &pod.metadata.namespace;
             let claim = claims
                 .get(&(namespace.clone(), name.clone()))
-                .ok_or_else(|| format!("unable to get claim info for claim {name} in namespace {namespace}"))?;
+                .ok_or_else(|| DraError::UnknownClaim { claim: name.to_owned(), namespace: namespace.to_owned() })?;
             let devices = claim.drivers.iter().flat_map(|(driver, d)| d.iter().map(move |d| (driver.as_str(), d)));
-            all.push((claim, devices.filter(|(_, d)| serves(d, &part.request)).collect()));
+            all.push((claim, devices.filter(|(_, d)| matches_request(d, &part.request)).collect()));
         }
     }
     Ok(all)
@@ -126,7 +120,7 @@ mod tests {
         assert_eq!(names(&pod()).unwrap(), [pair("own", "shared"), pair("made", "p-made-x")]);
         let mut early = pod();
         early.status = Value::Null;
-        assert_eq!(names(&early).unwrap_err(), "pod claim \"made\": ResourceClaim not created yet");
+        assert_eq!(names(&early).unwrap_err().to_string(), "pod claim \"made\": ResourceClaim not created yet");
     }
 
     #[test]
@@ -134,31 +128,31 @@ mod tests {
         let claim = |reserved: &str, status: Value| {
             let mut object = json!({"metadata": {"name": "c", "namespace": "n", "uid": "cu"}, "status": status});
             object["status"]["reservedFor"] = json!([{"resource": "pods", "name": "p", "uid": reserved}]);
-            wanted(&pod(), &object)
+            claim_info(&pod(), &object)
         };
         let results = json!([{"driver": "a"}, {"driver": "b"}, {"driver": "a"}]);
         let allocated = json!({"allocation": {"devices": {"results": results}}});
         let drivers: Vec<String> = claim("u", allocated.clone()).unwrap().drivers.into_keys().collect();
         assert_eq!(drivers, ["a", "b"]);
-        assert!(claim("other", allocated).unwrap_err().contains("is not allowed to use ResourceClaim c"));
-        assert!(claim("u", json!({})).unwrap_err().contains("is not allocated"));
+        assert!(claim("other", allocated).unwrap_err().to_string().contains("is not allowed to use ResourceClaim c"));
+        assert!(claim("u", json!({})).unwrap_err().to_string().contains("is not allocated"));
     }
 
     #[test]
     fn containers_get_the_devices_of_their_requests() {
         let devices = vec![device("a", &["gpu/big"]), device("b", &["nic"]), device("c", &[])];
-        let claim = Claim { drivers: [("d".to_owned(), devices)].into(), ..Claim::default() };
+        let claim = ClaimInfo { drivers: [("d".to_owned(), devices)].into(), ..ClaimInfo::default() };
         let claims = BTreeMap::from([(("n".to_owned(), "shared".to_owned()), claim)]);
         let pod = pod();
         let of = |index: usize| -> Vec<String> {
-            let all = given(&pod, &pod.spec.containers[index], &claims).unwrap();
+            let all = container_devices(&pod, &pod.spec.containers[index], &claims).unwrap();
             all.into_iter().flat_map(|(_, d)| d).map(|(_, d)| d.device_name.clone()).collect()
         };
         assert_eq!(
             (of(0), of(1), of(2)),
             (vec!["a".into(), "b".into(), "c".into()], vec!["a".into(), "c".into()], vec![])
         );
-        let error = given(&pod, &pod.spec.containers[0], &BTreeMap::new()).unwrap_err();
+        let error = container_devices(&pod, &pod.spec.containers[0], &BTreeMap::new()).unwrap_err().to_string();
         assert_eq!(error, "unable to get claim info for claim shared in namespace n");
     }
 }

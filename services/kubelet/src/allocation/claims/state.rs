@@ -1,44 +1,39 @@
-//! `dra_manager_state`: the claims that drivers have prepared, in upstream's form.
+//! `dra_manager_state`: the checkpoint of prepared claims, in upstream's format.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
 
-/// The file's name, in the kubelet's folder.
+use crate::allocation::error::CheckpointError;
+
 pub const FILE: &str = "dra_manager_state";
 
 const KIND: &str = "DRACheckpoint";
 const VERSION: &str = "checkpoint.dra.kubelet.k8s.io/v1";
 
-/// A device as its driver described it.
+/// A device as returned by `NodePrepareResources`.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize, Serialize)]
 #[serde(rename_all = "PascalCase")]
 pub struct Device {
-    /// Its pool.
     pub pool_name: String,
-    /// Its name in the pool.
     pub device_name: String,
-    /// The requests it is for; none means all.
+    /// Empty means all requests of the claim.
     #[serde(with = "list")]
     pub request_names: Vec<String>,
-    /// What the runtime knows it by.
     #[serde(rename = "CDIDeviceIDs", with = "list")]
     pub cdi_ids: Vec<String>,
 }
 
-/// A claim of at least one pod here.
+/// A claim used by at least one pod on this node.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Claim {
-    /// Its uid.
+pub struct ClaimInfo {
     pub uid: String,
-    /// Its name.
     pub name: String,
-    /// Its namespace.
     pub namespace: String,
-    /// The pods that use it.
+    /// UIDs of the pods using the claim.
     pub pods: BTreeSet<String>,
-    /// The drivers of its devices, with what each described.
+    /// Prepared devices by driver name.
     pub drivers: BTreeMap<String, Vec<Device>>,
 }
 
@@ -78,7 +73,7 @@ struct Driver {
     devices: Vec<Device>,
 }
 
-/// Go writes a list that was never made as null.
+/// Go serializes a nil slice as null.
 mod list {
     use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
@@ -97,12 +92,8 @@ fn checksum(text: &str) -> u32 {
     crc.sum()
 }
 
-/// The file's text.
-///
-/// # Errors
-/// Never in practice: what was put together here can be encoded.
-pub fn encode<'a>(claims: impl Iterator<Item = &'a Claim>) -> Result<String, String> {
-    let entry = |claim: &Claim| Entry {
+pub fn encode<'a>(claims: impl Iterator<Item = &'a ClaimInfo>) -> Result<String, CheckpointError> {
+    let entry = |claim: &ClaimInfo| Entry {
         uid: claim.uid.clone(),
         name: claim.name.clone(),
         namespace: claim.namespace.clone(),
@@ -110,24 +101,21 @@ pub fn encode<'a>(claims: impl Iterator<Item = &'a Claim>) -> Result<String, Str
         driver_state: claim.drivers.iter().map(|(n, d)| (n.clone(), Driver { devices: d.clone() })).collect(),
     };
     let data = Data { kind: KIND.into(), api_version: VERSION.into(), claims: claims.map(entry).collect() };
-    let data = serde_json::to_string(&data).map_err(|e| e.to_string())?;
-    serde_json::to_string(&File { checksum: checksum(&data), data }).map_err(|e| e.to_string())
+    let data = serde_json::to_string(&data)?;
+    Ok(serde_json::to_string(&File { checksum: checksum(&data), data })?)
 }
 
-/// What the file says.
-///
-/// # Errors
-/// It is not such a file, or its checksum is not that of its content.
-pub fn decode(text: &str) -> Result<Vec<Claim>, String> {
-    let file: File = serde_json::from_str(text).map_err(|e| e.to_string())?;
+/// Parses the checkpoint and verifies its checksum and version.
+pub fn decode(text: &str) -> Result<Vec<ClaimInfo>, CheckpointError> {
+    let file: File = serde_json::from_str(text)?;
     if file.checksum != checksum(&file.data) {
-        return Err("checkpoint is corrupted".into());
+        return Err(CheckpointError::Corrupted);
     }
-    let data: Data = serde_json::from_str(&file.data).map_err(|e| e.to_string())?;
+    let data: Data = serde_json::from_str(&file.data)?;
     if (data.kind.as_str(), data.api_version.as_str()) != (KIND, VERSION) {
-        return Err(format!("checkpoint is of an unknown version {:?}", data.api_version));
+        return Err(CheckpointError::UnknownVersion { api_version: data.api_version.clone() });
     }
-    let claim = |entry: Entry| Claim {
+    let claim = |entry: Entry| ClaimInfo {
         uid: entry.uid,
         name: entry.name,
         namespace: entry.namespace,
@@ -147,6 +135,6 @@ mod tests {
         let claims = decode(text).unwrap();
         assert_eq!((claims.len(), claims[1].drivers["test-driver.cdi.k8s.io"][0].request_names.len()), (2, 0));
         assert_eq!(encode(claims.iter()).unwrap(), text);
-        assert_eq!(decode(&text.replace("dev-1", "dev-3")).unwrap_err(), "checkpoint is corrupted");
+        assert_eq!(decode(&text.replace("dev-1", "dev-3")).unwrap_err().to_string(), "checkpoint is corrupted");
     }
 }

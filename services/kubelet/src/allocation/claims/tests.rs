@@ -1,4 +1,4 @@
-//! The manager against a driver on a real socket.
+//! Tests the DRA manager against a driver on a real socket.
 
 use cri_api::dra::dra_plugin_server::{DraPlugin, DraPluginServer};
 use serde_json::json;
@@ -8,7 +8,7 @@ use tonic::{Request, Response, Status};
 
 use super::*;
 
-/// A driver that writes down its calls and refuses while it is told to.
+/// A driver that records its calls and fails on demand.
 #[derive(Clone, Default)]
 struct Fake(Arc<Mutex<Vec<String>>>, Arc<Mutex<bool>>);
 
@@ -40,8 +40,8 @@ impl DraPlugin for Fake {
             cdi_device_ids: vec!["v.com/c=1".into()],
             ..Default::default()
         };
-        let answer = dra::NodePrepareResourceResponse { devices: vec![device], error: self.error() };
-        let claims = claims.into_iter().map(|c| (c.uid, answer.clone())).collect();
+        let response = dra::NodePrepareResourceResponse { devices: vec![device], error: self.error() };
+        let claims = claims.into_iter().map(|c| (c.uid, response.clone())).collect();
         Ok(Response::new(dra::NodePrepareResourcesResponse { claims }))
     }
 
@@ -51,8 +51,8 @@ impl DraPlugin for Fake {
     ) -> Result<Response<dra::NodeUnprepareResourcesResponse>, Status> {
         let claims = request.into_inner().claims;
         self.note("unprepare", &claims);
-        let answer = dra::NodeUnprepareResourceResponse { error: self.error() };
-        let claims = claims.into_iter().map(|c| (c.uid, answer.clone())).collect();
+        let response = dra::NodeUnprepareResourceResponse { error: self.error() };
+        let claims = claims.into_iter().map(|c| (c.uid, response.clone())).collect();
         Ok(Response::new(dra::NodeUnprepareResourcesResponse { claims }))
     }
 }
@@ -72,12 +72,12 @@ fn object() -> Value {
         "status": {"reservedFor": [holder("a"), holder("b")], "allocation": {"devices": {"results": results}}}})
 }
 
-fn claims(root: &Path) -> Claims {
-    Claims::restore(root, crate::shared::client_of_nobody(root), mpsc::unbounded_channel().0).unwrap()
+fn claims(root: &Path) -> DraManager {
+    DraManager::restore(root, crate::shared::unreachable_client(root), mpsc::unbounded_channel().0).unwrap()
 }
 
 #[tokio::test]
-async fn a_claim_is_prepared_once_and_given_back_after_its_last_pod_by_whoever_comes_later() {
+async fn a_claim_is_prepared_once_and_unprepared_after_its_last_pod() {
     let root = std::env::temp_dir().join(format!("kubelet-claims-{}", std::process::id()));
     std::fs::create_dir_all(&root).unwrap();
     let (fake, endpoint) = (Fake::default(), root.join("dra.sock"));
@@ -88,30 +88,30 @@ async fn a_claim_is_prepared_once_and_given_back_after_its_last_pod_by_whoever_c
     let key = || ("n".to_owned(), "shared".to_owned());
 
     let first = claims(&root);
-    let error = first.prepare_one(&pod("a"), key(), &object()).await.unwrap_err();
+    let error = first.prepare_one(&pod("a"), key(), &object()).await.unwrap_err().to_string();
     assert_eq!(error, "DRA driver d is not registered");
     assert_eq!(first.waiting.lock().len(), 1);
     let old = Plugin { versions: vec!["v1beta1.DRAPlugin".into()], ..plugin.clone() };
-    assert!(first.register(&old).unwrap_err().contains("only \"v1.DRAPlugin\" is supported"));
+    assert!(first.register(&old).unwrap_err().to_string().contains("only \"v1.DRAPlugin\" is supported"));
     first.register(&plugin).unwrap();
     assert!(first.waiting.lock().is_empty(), "woken");
     *fake.1.lock() = true;
-    let error = first.prepare_one(&pod("a"), key(), &object()).await.unwrap_err();
+    let error = first.prepare_one(&pod("a"), key(), &object()).await.unwrap_err().to_string();
     assert_eq!(error, "prepare ResourceClaim shared: NodePrepareResources failed: busy");
     *fake.1.lock() = false;
     first.prepare_one(&pod("a"), key(), &object()).await.unwrap();
     first.prepare_one(&pod("b"), key(), &object()).await.unwrap();
     assert_eq!(fake.calls(), ["prepare shared", "prepare shared"], "the second pod finds it prepared");
     let mut config = v1::ContainerConfig::default();
-    first.equip(&pod("a"), "c", &mut config).unwrap();
+    first.configure_container(&pod("a"), "c", &mut config).unwrap();
     assert_eq!(config.cdi_devices[0].name, "v.com/c=1");
-    assert_eq!(first.described(&pod("a"), "c")[0].claim_resources[0].device_name, "d1");
+    assert_eq!(first.describe(&pod("a"), "c")[0].claim_resources[0].device_name, "d1");
 
     first.release("a").await.unwrap();
     assert!(fake.calls().is_empty());
     let second = claims(&root);
     assert_eq!(second.uids().into_iter().collect::<Vec<_>>(), ["b"]);
-    assert_eq!(second.release("b").await.unwrap_err(), "DRA driver d is not registered");
+    assert_eq!(second.release("b").await.unwrap_err().to_string(), "DRA driver d is not registered");
     second.register(&plugin).unwrap();
     second.release("b").await.unwrap();
     assert_eq!(fake.calls(), ["unprepare shared"]);

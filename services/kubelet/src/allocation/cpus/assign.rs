@@ -1,52 +1,55 @@
-//! Which CPUs a container gets. Pure.
+//! Topology-aware CPU assignment. Pure.
 //!
-//! Whole NUMA nodes and sockets first, then whole cores, then single threads; of several the one that is used most already,
-//! so that large units stay free for those who need them (KEP-3570, and KEP-2902 for spreading).
+//! Takes whole NUMA nodes and sockets first, then whole cores, then single threads. Prefers the fullest unit to limit
+//! fragmentation (KEP-3570; KEP-2902 for distribution across nodes).
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::machine::{Machine, Place};
+use super::topology::{CpuInfo, CpuTopology};
+use crate::allocation::error::AllocationError;
 use crate::cpuset::CpuSet;
 
-/// The policy's options that concern the choice.
+/// The `cpuManagerPolicyOptions` that affect assignment.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Manner {
-    /// `full-pcpus-only`: cores are not shared.
-    pub whole_cores: bool,
-    /// `distribute-cpus-across-numa`: evenly over the nodes that are needed.
+pub struct AssignOptions {
+    /// Never share a physical core between containers.
+    pub full_pcpus_only: bool,
+    /// Spread evenly when more than one NUMA node is needed.
     pub spread: bool,
-    /// `prefer-align-cpus-by-uncorecache`.
-    pub by_cache: bool,
+    /// Prefer CPUs that share a last-level cache.
+    pub align_by_cache: bool,
 }
 
-/// Takes `count` CPUs of those that are free.
-///
-/// # Errors
-/// There are not as many.
-pub fn take(machine: &Machine, free: &CpuSet, count: usize, manner: Manner) -> Result<CpuSet, String> {
+/// Picks `count` CPUs from `free`.
+pub fn take(
+    topology: &CpuTopology,
+    free: &CpuSet,
+    count: usize,
+    options: AssignOptions,
+) -> Result<CpuSet, AllocationError> {
     if free.len() < count {
         let have = free.len();
-        return Err(format!("not enough cpus available to satisfy request: requested={count}, available={have}"));
+        return Err(AllocationError::NotEnoughCpus { requested: count, available: have });
     }
-    let spread = if manner.spread { spread(machine, free, count, manner) } else { None };
-    Ok(spread.unwrap_or_else(|| pack(machine, free, count, manner)))
+    let spread = if options.spread { spread(topology, free, count, options) } else { None };
+    Ok(spread.unwrap_or_else(|| pack(topology, free, count, options)))
 }
 
-type Unit = fn(Place) -> usize;
+type Unit = fn(CpuInfo) -> usize;
 
 const NODE: Unit = |p| p.node;
 const SOCKET: Unit = |p| p.socket;
 const CACHE: Unit = |p| p.cache;
 const CORE: Unit = |p| p.core;
 
-fn pack(machine: &Machine, free: &CpuSet, count: usize, manner: Manner) -> CpuSet {
-    let mut left = Left { machine, free: free.clone(), taken: CpuSet::default(), missing: count };
-    // The larger of the two comes first.
-    let wide = machine.count(SOCKET) >= machine.count(NODE);
+fn pack(topology: &CpuTopology, free: &CpuSet, count: usize, options: AssignOptions) -> CpuSet {
+    let mut left = CpuAccumulator { topology, free: free.clone(), taken: CpuSet::default(), missing: count };
+    // Start with the larger unit.
+    let wide = topology.count(SOCKET) >= topology.count(NODE);
     for unit in if wide { [NODE, SOCKET] } else { [SOCKET, NODE] } {
         left.take_whole(unit);
     }
-    if manner.by_cache {
+    if options.align_by_cache {
         left.take_whole(CACHE);
         left.take_rest_of_one_cache();
     }
@@ -55,23 +58,23 @@ fn pack(machine: &Machine, free: &CpuSet, count: usize, manner: Manner) -> CpuSe
     left.taken
 }
 
-struct Left<'a> {
-    machine: &'a Machine,
+struct CpuAccumulator<'a> {
+    topology: &'a CpuTopology,
     free: CpuSet,
     taken: CpuSet,
     missing: usize,
 }
 
-impl Left<'_> {
+impl CpuAccumulator<'_> {
     fn take(&mut self, cpus: &CpuSet) {
-        self.taken = self.taken.with(cpus);
-        self.free = self.free.without(cpus);
+        self.taken = self.taken.union(cpus);
+        self.free = self.free.difference(cpus);
         self.missing -= cpus.len();
     }
 
-    /// Free CPUs in the order in which they are used up: by how few are free around them.
+    /// Sorts the free CPUs so that those in the fullest units come first.
     fn ordered(&self) -> Vec<usize> {
-        let levels: &[Unit] = if self.machine.count(SOCKET) >= self.machine.count(NODE) {
+        let levels: &[Unit] = if self.topology.count(SOCKET) >= self.topology.count(NODE) {
             &[NODE, SOCKET, CORE]
         } else {
             &[SOCKET, NODE, CORE]
@@ -79,42 +82,43 @@ impl Left<'_> {
         let mut free: Vec<BTreeMap<usize, usize>> = vec![BTreeMap::new(); levels.len()];
         for cpu in &self.free.0 {
             for (level, unit) in levels.iter().enumerate() {
-                *free[level].entry(unit(self.machine.place(*cpu))).or_default() += 1;
+                *free[level].entry(unit(self.topology.cpu_info(*cpu))).or_default() += 1;
             }
         }
         let mut cpus: Vec<usize> = self.free.0.iter().copied().collect();
         cpus.sort_by_cached_key(|cpu| {
-            let place = self.machine.place(*cpu);
-            let key =
-                |(level, unit): (usize, &Unit)| (free[level].get(&unit(place)).copied().unwrap_or(0), unit(place));
+            let cpu_info = self.topology.cpu_info(*cpu);
+            let key = |(level, unit): (usize, &Unit)| {
+                (free[level].get(&unit(cpu_info)).copied().unwrap_or(0), unit(cpu_info))
+            };
             (levels.iter().enumerate().map(key).collect::<Vec<_>>(), *cpu)
         });
         cpus
     }
 
-    /// Units that are free as a whole and not larger than what is missing.
+    /// Takes units that are entirely free and no larger than the remaining need.
     fn take_whole(&mut self, unit: Unit) {
         let mut seen = BTreeSet::new();
         for cpu in self.ordered() {
-            if !seen.insert(unit(self.machine.place(cpu))) {
+            if !seen.insert(unit(self.topology.cpu_info(cpu))) {
                 continue;
             }
-            let all = self.machine.around(&[cpu].into_iter().collect(), unit);
-            if all.len() <= self.missing && all.without(&self.free).is_empty() {
+            let all = self.topology.cpus_sharing(&[cpu].into_iter().collect(), unit);
+            if all.len() <= self.missing && all.difference(&self.free).is_empty() {
                 self.take(&all);
             }
         }
     }
 
-    /// What is missing comes from one cache if one has it: the one with the fewest to spare.
+    /// Takes the remainder from the best-fitting single cache, if there is one.
     fn take_rest_of_one_cache(&mut self) {
         let mut caches: BTreeMap<usize, CpuSet> = BTreeMap::new();
         for cpu in &self.free.0 {
-            caches.entry(self.machine.place(*cpu).cache).or_default().0.insert(*cpu);
+            caches.entry(self.topology.cpu_info(*cpu).cache).or_default().0.insert(*cpu);
         }
         let fits = caches.into_values().filter(|cpus| self.missing > 0 && cpus.len() >= self.missing);
         if let Some(cpus) = fits.min_by_key(CpuSet::len) {
-            let rest = pack(self.machine, &cpus, self.missing, Manner::default());
+            let rest = pack(self.topology, &cpus, self.missing, AssignOptions::default());
             self.take(&rest);
         }
     }
@@ -125,11 +129,11 @@ impl Left<'_> {
     }
 }
 
-/// Evenly over as few nodes as possible; nothing if that cannot be done.
-fn spread(machine: &Machine, free: &CpuSet, count: usize, manner: Manner) -> Option<CpuSet> {
-    let group = if manner.whole_cores { machine.threads() } else { 1 };
-    let nodes: Vec<usize> = machine.0.values().map(|p| p.node).collect::<BTreeSet<_>>().into_iter().collect();
-    let free_of = |node: usize| free.only(|cpu| machine.place(cpu).node == node);
+/// Distributes evenly over as few NUMA nodes as possible, or returns `None` if that is impossible.
+fn spread(topology: &CpuTopology, free: &CpuSet, count: usize, options: AssignOptions) -> Option<CpuSet> {
+    let group = if options.full_pcpus_only { topology.cpus_per_core() } else { 1 };
+    let nodes: Vec<usize> = topology.0.values().map(|p| p.node).collect::<BTreeSet<_>>().into_iter().collect();
+    let free_of = |node: usize| free.filter(|cpu| topology.cpu_info(cpu).node == node);
     for size in 1..=nodes.len() {
         let each = count / size / group * group;
         if each == 0 {
@@ -140,32 +144,32 @@ fn spread(machine: &Machine, free: &CpuSet, count: usize, manner: Manner) -> Opt
                 && set.iter().map(|n| free_of(*n).len()).sum::<usize>() >= count
         };
         let sets = combinations(&nodes, size).into_iter().filter(fits);
-        // The most even use of what is left is best.
+        // Prefer the combination that leaves the free CPUs most balanced.
         let Some(best) = sets.min_by_key(|set| {
             let after = set.iter().map(|n| free_of(*n).len() - each);
             (after.clone().max().unwrap_or(0) - after.min().unwrap_or(0), set.clone())
         }) else {
             continue;
         };
-        return share(machine, free, count, each, group, &best);
+        return share(topology, free, count, each, group, &best);
     }
     None
 }
 
-fn share(m: &Machine, free: &CpuSet, count: usize, each: usize, group: usize, nodes: &[usize]) -> Option<CpuSet> {
+fn share(m: &CpuTopology, free: &CpuSet, count: usize, each: usize, group: usize, nodes: &[usize]) -> Option<CpuSet> {
     let mut rest = count - each * nodes.len();
     let mut shares: Vec<(usize, CpuSet)> =
-        nodes.iter().map(|n| (each, free.only(|cpu| m.place(cpu).node == *n))).collect();
+        nodes.iter().map(|n| (each, free.filter(|cpu| m.cpu_info(cpu).node == *n))).collect();
     while rest > 0 {
-        // What does not divide goes in groups to where most is left.
+        // Hand out the remainder, group by group, to the node with the most free CPUs.
         let step = group.min(rest);
         let open = shares.iter_mut().filter(|(n, cpus)| cpus.len() >= n + step);
         let next = open.min_by_key(|(n, cpus)| std::cmp::Reverse(cpus.len() - n))?;
         next.0 += step;
         rest -= step;
     }
-    let parts = shares.iter().map(|(n, cpus)| pack(m, cpus, *n, Manner::default()));
-    Some(parts.fold(CpuSet::default(), |all, part| all.with(&part)))
+    let parts = shares.iter().map(|(n, cpus)| pack(m, cpus, *n, AssignOptions::default()));
+    Some(parts.fold(CpuSet::default(), |all, part| all.union(&part)))
 }
 
 fn combinations(items: &[usize], size: usize) -> Vec<Vec<usize>> {
@@ -181,17 +185,18 @@ fn combinations(items: &[usize], size: usize) -> Vec<Vec<usize>> {
 
 #[cfg(test)]
 mod tests {
-    use super::super::machine::tests::machine;
+    use super::super::topology::tests::topology;
     use super::*;
 
-    fn run(shape: (usize, usize, usize, usize), free: &str, count: usize, manner: Manner) -> String {
-        let machine = machine(shape.0, shape.1, shape.2, shape.3);
-        take(&machine, &CpuSet::parse(free).unwrap(), count, manner).map_or_else(|e| e, |set| set.to_string())
+    fn run(shape: (usize, usize, usize, usize), free: &str, count: usize, options: AssignOptions) -> String {
+        let topology = topology(shape.0, shape.1, shape.2, shape.3);
+        take(&topology, &CpuSet::parse(free).unwrap(), count, options)
+            .map_or_else(|e| e.to_string(), |set| set.to_string())
     }
 
     #[test]
     fn units_are_taken_whole_and_used_ones_filled_up() {
-        // Two sockets with a node of four cores of two threads each: node 0 is 0-3,8-11, node 1 is 4-7,12-15.
+        // Two sockets, each one NUMA node with four 2-thread cores: node 0 is 0-3,8-11, node 1 is 4-7,12-15.
         let shape = (2, 1, 4, 2);
         for (free, count, expected) in [
             ("0-15", 1, "0"),
@@ -206,31 +211,31 @@ mod tests {
             ("0-15", 16, "0-15"),
             ("0-1", 3, "not enough cpus available to satisfy request: requested=3, available=2"),
         ] {
-            assert_eq!(run(shape, free, count, Manner::default()), expected, "{count} of {free}");
+            assert_eq!(run(shape, free, count, AssignOptions::default()), expected, "{count} of {free}");
         }
     }
 
     #[test]
     fn cpus_are_spread_evenly_over_as_few_nodes_as_needed() {
         let shape = (2, 1, 4, 2);
-        let spread = Manner { spread: true, ..Manner::default() };
-        for (free, count, manner, expected) in [
+        let spread = AssignOptions { spread: true, ..AssignOptions::default() };
+        for (free, count, options, expected) in [
             ("0-15", 8, spread, "0-3,8-11"),
             ("0-15", 10, spread, "0-2,4-6,8-9,12-13"),
             ("1-15", 8, spread, "4-7,12-15"),
             ("1-3,5-7,9-11,13-15", 8, spread, "1-2,5-6,9-10,13-14"),
-            ("0-15", 10, Manner { whole_cores: true, ..spread }, "0-2,4-5,8-10,12-13"),
+            ("0-15", 10, AssignOptions { full_pcpus_only: true, ..spread }, "0-2,4-5,8-10,12-13"),
         ] {
-            assert_eq!(run(shape, free, count, manner), expected, "{count} of {free}");
+            assert_eq!(run(shape, free, count, options), expected, "{count} of {free}");
         }
     }
 
     #[test]
     fn one_cache_is_better_than_two() {
-        let by_cache = Manner { by_cache: true, ..Manner::default() };
-        // Four cores of one thread; 0-1 and 2-3 share a cache.
-        assert_eq!(run((1, 1, 4, 1), "1-3", 2, Manner::default()), "1-2");
-        assert_eq!(run((1, 1, 4, 1), "1-3", 2, by_cache), "2-3");
-        assert_eq!(run((1, 1, 4, 1), "0,2-3", 1, by_cache), "0");
+        let align_by_cache = AssignOptions { align_by_cache: true, ..AssignOptions::default() };
+        // Four single-thread cores; 0-1 and 2-3 share a cache.
+        assert_eq!(run((1, 1, 4, 1), "1-3", 2, AssignOptions::default()), "1-2");
+        assert_eq!(run((1, 1, 4, 1), "1-3", 2, align_by_cache), "2-3");
+        assert_eq!(run((1, 1, 4, 1), "0,2-3", 1, align_by_cache), "0");
     }
 }

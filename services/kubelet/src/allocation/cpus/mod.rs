@@ -1,96 +1,92 @@
-//! CPUs of their own for guaranteed containers that ask for whole ones (the static policy, KEP-3570); everybody else
-//! shares the rest.
+//! The CPU manager (KEP-3570). Under the static policy, Guaranteed containers with integer CPU requests get exclusive
+//! CPUs and all others run in the shared pool.
 //!
-//! [`assign`] chooses (pure), [`state`] is the file that remembers, [`shared`] tells running containers when the rest
-//! changes.
+//! [`assign`] picks CPUs (pure), [`state`] is the checkpoint, and [`reconcile`] updates running containers when the
+//! shared pool changes.
 
 pub mod assign;
-pub mod machine;
-pub mod shared;
+pub mod reconcile;
 mod state;
+pub mod topology;
 
 use std::path::{Path, PathBuf};
 
 use parking_lot::Mutex;
 use tokio::sync::watch;
 
-use super::topology::{Hint, Nodes};
+use super::error::{AllocationError, CheckpointError};
+use super::topology::{NumaMask, TopologyHint};
 use crate::config::KubeletConfiguration;
 use crate::cpuset::CpuSet;
 use crate::pod::{Container, Pod, QosClass, guaranteed_cpus};
-use crate::status::compute::Failure;
-use assign::Manner;
-use machine::Machine;
+use crate::status::compute::PodFailure;
+use assign::AssignOptions;
 use state::State;
+use topology::CpuTopology;
 
-/// The policy that gives CPUs.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-struct Static {
-    machine: Machine,
-    /// CPUs that no container gets for itself.
+struct StaticPolicy {
+    topology: CpuTopology,
+    /// CPUs that are never allocated exclusively.
     reserved: CpuSet,
-    manner: Manner,
-    /// `align-by-socket`.
-    by_socket: bool,
-    /// `strict-cpu-reservation`: nobody runs on reserved CPUs.
+    options: AssignOptions,
+    align_by_socket: bool,
+    /// Excludes reserved CPUs from the shared pool too.
     strict: bool,
 }
 
-/// The manager.
 #[derive(Debug)]
-pub struct Cpus {
-    policy: Option<Static>,
+pub struct CpuManager {
+    policy: Option<StaticPolicy>,
     file: PathBuf,
     state: Mutex<State>,
     changed: watch::Sender<()>,
 }
 
-impl Static {
-    fn new(config: &KubeletConfiguration, machine: Machine) -> Result<Self, String> {
+impl StaticPolicy {
+    fn new(config: &KubeletConfiguration, topology: CpuTopology) -> Result<Self, AllocationError> {
         let is = |name: &str| config.options.cpu_manager_policy_options.get(name).is_some_and(|v| v == "true");
-        let manner = Manner {
-            whole_cores: is("full-pcpus-only"),
+        let options = AssignOptions {
+            full_pcpus_only: is("full-pcpus-only"),
             spread: is("distribute-cpus-across-numa"),
-            by_cache: is("prefer-align-cpus-by-uncorecache"),
+            align_by_cache: is("prefer-align-cpus-by-uncorecache"),
         };
-        let named = CpuSet::parse(&config.reserved_system_cpus).map_err(|e| format!("reservedSystemCPUs: {e}"))?;
+        let named = CpuSet::parse(&config.reserved_system_cpus).map_err(AllocationError::InvalidReservedCpus)?;
         let reserved = if named.is_empty() {
             let milli = config.reserved("cpu");
             if milli <= 0 {
-                return Err("[cpumanager] unable to determine reserved CPU resources for static policy: the static \
-                            policy requires systemReserved.cpu + kubeReserved.cpu or reservedSystemCPUs"
-                    .into());
+                return Err(AllocationError::NoReservedCpus);
             }
             let count = usize::try_from((milli + 999) / 1000).unwrap_or(usize::MAX);
-            assign::take(&machine, &machine.all(), count, Manner::default())
-                .map_err(|e| format!("[cpumanager] CPUs not reserved: {e}"))?
+            assign::take(&topology, &topology.all(), count, AssignOptions::default())
+                .map_err(|e| AllocationError::ReserveCpus(Box::new(e)))?
         } else {
-            let unknown = named.without(&machine.all());
+            let unknown = named.difference(&topology.all());
             if !unknown.is_empty() {
-                return Err(format!("reservedSystemCPUs: the machine has no CPUs {unknown}"));
+                return Err(AllocationError::UnknownReservedCpus { cpus: unknown });
             }
             named
         };
-        let (by_socket, strict) = (is("align-by-socket"), is("strict-cpu-reservation"));
-        Ok(Static { machine, reserved, manner, by_socket, strict })
+        let (align_by_socket, strict) = (is("align-by-socket"), is("strict-cpu-reservation"));
+        Ok(StaticPolicy { topology, reserved, options, align_by_socket, strict })
     }
 
     fn everything(&self) -> CpuSet {
-        if self.strict { self.machine.all().without(&self.reserved) } else { self.machine.all() }
+        if self.strict { self.topology.all().difference(&self.reserved) } else { self.topology.all() }
     }
 
-    /// What can still be given; `reusable` are CPUs that init containers of the pod have done with.
+    /// Returns the assignable CPUs, including the `reusable` ones of the pod's init containers.
     fn free(&self, state: &State, reusable: &CpuSet) -> CpuSet {
-        state.shared.without(&self.reserved).with(reusable)
+        state.shared.difference(&self.reserved).union(reusable)
     }
 
-    fn check_cores(&self, state: &State, count: usize, reusable: &CpuSet) -> Result<(), Failure> {
-        let threads = self.machine.threads();
+    fn check_cores(&self, state: &State, count: usize, reusable: &CpuSet) -> Result<(), PodFailure> {
+        let threads = self.topology.cpus_per_core();
         let text = if !count.is_multiple_of(threads) {
             format!("requested {count} cpus not multiple cpus per core = {threads}")
         } else {
-            let broken = self.machine.around(&self.reserved, |p| p.core);
-            let whole = self.free(state, reusable).without(&broken).len();
+            let broken = self.topology.cpus_sharing(&self.reserved, |p| p.core);
+            let whole = self.free(state, reusable).difference(&broken).len();
             if whole >= count {
                 return Ok(());
             }
@@ -100,114 +96,121 @@ impl Static {
             )
         };
         let message = format!("Pod was rejected: SMT Alignment Error: {text}");
-        Err(Failure { reason: "SMTAlignmentError".into(), message, disruption: false })
+        Err(PodFailure { reason: "SMTAlignmentError".into(), message, disruption: false })
     }
 
-    fn choose(&self, free: &CpuSet, count: usize, nodes: Option<Nodes>) -> Result<CpuSet, String> {
+    fn choose(&self, free: &CpuSet, count: usize, nodes: Option<NumaMask>) -> Result<CpuSet, AllocationError> {
         let mut taken = CpuSet::default();
         if let Some(nodes) = nodes {
-            let mut near = self.machine.all().only(|cpu| nodes.has(self.machine.place(cpu).node));
-            if self.by_socket {
-                near = self.machine.around(&near, |p| p.socket);
+            let mut near = self.topology.all().filter(|cpu| nodes.has(self.topology.cpu_info(cpu).node));
+            if self.align_by_socket {
+                near = self.topology.cpus_sharing(&near, |p| p.socket);
             }
-            let near = free.only(|cpu| near.0.contains(&cpu));
-            taken = assign::take(&self.machine, &near, near.len().min(count), self.manner)?;
+            let near = free.filter(|cpu| near.0.contains(&cpu));
+            taken = assign::take(&self.topology, &near, near.len().min(count), self.options)?;
         }
-        let rest = assign::take(&self.machine, &free.without(&taken), count - taken.len(), self.manner)?;
-        Ok(taken.with(&rest))
+        let rest = assign::take(&self.topology, &free.difference(&taken), count - taken.len(), self.options)?;
+        Ok(taken.union(&rest))
     }
 
-    /// The sets of nodes that could serve, of which those with the fewest nodes are preferred.
-    fn hints(&self, free: &CpuSet, reusable: &CpuSet, count: usize, all: Nodes) -> Vec<Hint> {
-        let inside = |cpus: &CpuSet, set: Nodes| cpus.only(|cpu| set.has(self.machine.place(cpu).node)).len();
-        let enough = |set: &Nodes| inside(&self.machine.all(), *set) >= count;
-        let fewest = all.subsets().into_iter().filter(enough).map(Nodes::count).min().unwrap_or(all.count());
+    /// Lists the NUMA masks that can satisfy the request; the narrowest are preferred.
+    fn hints(&self, free: &CpuSet, reusable: &CpuSet, count: usize, all: NumaMask) -> Vec<TopologyHint> {
+        let inside = |cpus: &CpuSet, set: NumaMask| cpus.filter(|cpu| set.has(self.topology.cpu_info(cpu).node)).len();
+        let enough = |set: &NumaMask| inside(&self.topology.all(), *set) >= count;
+        let fewest = all.subsets().into_iter().filter(enough).map(NumaMask::count).min().unwrap_or(all.count());
         let possible = all.subsets().into_iter().filter(|set| {
             let reused = inside(reusable, *set);
             (reused == reusable.len() || reused >= count) && inside(free, *set) >= count
         });
-        let sockets = |set: Nodes| {
-            let cpus = self.machine.all().only(|cpu| set.has(self.machine.place(cpu).node));
-            cpus.0.iter().map(|cpu| self.machine.place(*cpu).socket).collect::<std::collections::BTreeSet<_>>().len()
+        let sockets = |set: NumaMask| {
+            let cpus = self.topology.all().filter(|cpu| set.has(self.topology.cpu_info(cpu).node));
+            cpus.0
+                .iter()
+                .map(|cpu| self.topology.cpu_info(*cpu).socket)
+                .collect::<std::collections::BTreeSet<_>>()
+                .len()
         };
-        let per_socket = self.machine.count(|p| p.node) / self.machine.count(|p| p.socket).max(1);
+        let per_socket = self.topology.count(|p| p.node) / self.topology.count(|p| p.socket).max(1);
         let sockets_needed = usize::try_from(fewest).unwrap_or(1).div_ceil(per_socket.max(1));
-        let preferred = |set: Nodes| set.count() == fewest || (self.by_socket && sockets(set) == sockets_needed);
-        possible.map(|set| Hint { nodes: Some(set), preferred: preferred(set) }).collect()
+        let preferred =
+            |set: NumaMask| set.count() == fewest || (self.align_by_socket && sockets(set) == sockets_needed);
+        possible.map(|set| TopologyHint { nodes: Some(set), preferred: preferred(set) }).collect()
     }
 }
 
-impl Cpus {
-    /// Takes up what the file in `root` says.
+impl CpuManager {
+    /// Restores the checkpoint in `root`.
     ///
     /// # Errors
-    /// The file is another policy's or does not fit the machine: the administrator must drain the node and delete it.
-    pub fn restore(root: &Path, config: &KubeletConfiguration, system: &Path) -> Result<Self, String> {
+    /// The checkpoint does not match the policy or the hardware. The administrator must drain the node and delete it.
+    pub fn restore(root: &Path, config: &KubeletConfiguration, system: &Path) -> Result<Self, AllocationError> {
         let policy = match config.cpu_manager_policy.as_str() {
-            "static" => Some(Static::new(config, Machine::read(system)?)?),
+            "static" => Some(StaticPolicy::new(config, CpuTopology::read(system)?)?),
             _ => None,
         };
         let file = root.join(state::FILE);
-        let refused = |e: String| {
-            format!(
-                "could not restore state from checkpoint: {e}, please drain this node and delete the CPU manager \
-                 checkpoint file {file:?} before restarting Kubelet"
-            )
-        };
+        let refused = |e| AllocationError::RestoreCpus { source: Box::new(e), file: file.clone() };
         let name = if policy.is_some() { "static" } else { "none" };
         let state = match super::checkpoint::read(&file)? {
             Some(text) => state::decode(&text, name).and_then(|s| check(policy.as_ref(), s)).map_err(refused)?,
-            None => State { shared: policy.as_ref().map(Static::everything).unwrap_or_default(), ..State::default() },
+            None => {
+                State { shared: policy.as_ref().map(StaticPolicy::everything).unwrap_or_default(), ..State::default() }
+            }
         };
-        let cpus = Cpus { policy, file, state: Mutex::new(state), changed: watch::channel(()).0 };
-        cpus.keep()?;
+        let cpus = CpuManager { policy, file, state: Mutex::new(state), changed: watch::channel(()).0 };
+        cpus.write_checkpoint()?;
         Ok(cpus)
     }
 
-    fn keep(&self) -> Result<(), String> {
+    fn write_checkpoint(&self) -> Result<(), CheckpointError> {
         let name = if self.policy.is_some() { "static" } else { "none" };
         super::checkpoint::write(&self.file, &state::encode(name, &self.state.lock())?)
     }
 
-    /// Tells when what containers share may have changed.
+    /// Subscribes to possible changes of the shared pool.
     pub fn changes(&self) -> watch::Receiver<()> {
         self.changed.subscribe()
     }
 
-    /// Has running containers looked at: a new one may have missed a change.
-    pub fn look(&self) {
+    /// Triggers reconciliation, because a new container may have missed an update.
+    pub fn request_reconcile(&self) {
         if self.policy.is_some() {
             self.changed.send_replace(());
         }
     }
 
-    /// Whether the pod's containers have CPUs that cannot change while they run.
-    pub fn fixes(&self, pod: &Pod) -> bool {
+    /// Checks whether the static policy rules out an in-place resize of the pod.
+    pub fn forbids_resize(&self, pod: &Pod) -> bool {
         self.policy.is_some() && pod.qos() == QosClass::Guaranteed
     }
 
-    /// What a container has for itself.
     pub fn exclusive(&self, uid: &str, container: &str) -> CpuSet {
         self.state.lock().entries.get(uid).and_then(|c| c.get(container)).cloned().unwrap_or_default()
     }
 
-    /// Where a container may run; empty means anywhere.
+    /// Returns the container's cpuset; empty means unrestricted.
     pub fn allowed(&self, uid: &str, container: &str) -> CpuSet {
         let own = self.exclusive(uid, container);
         if own.is_empty() { self.state.lock().shared.clone() } else { own }
     }
 
-    /// All that can be given to containers.
     pub fn allocatable(&self) -> CpuSet {
-        self.policy.as_ref().map(|p| p.machine.all().without(&p.reserved)).unwrap_or_default()
+        self.policy.as_ref().map(|p| p.topology.all().difference(&p.reserved)).unwrap_or_default()
     }
 
-    /// The nodes that could serve a container, or the whole pod if none is named; nothing if it shares.
-    pub fn hints(&self, pod: &Pod, of: Option<&Container>, reusable: &CpuSet, all: Nodes) -> Option<Vec<Hint>> {
+    /// Returns topology hints for a container, or for the whole pod if none is given. `None` if it needs no exclusive
+    /// CPUs.
+    pub fn hints(
+        &self,
+        pod: &Pod,
+        of: Option<&Container>,
+        reusable: &CpuSet,
+        all: NumaMask,
+    ) -> Option<Vec<TopologyHint>> {
         let policy = self.policy.as_ref()?;
         let count = match of {
             Some(container) => guaranteed_cpus(pod, container),
-            None => whole(pod),
+            None => pod_guaranteed_cpus(pod),
         };
         if count == 0 {
             return None;
@@ -217,17 +220,14 @@ impl Cpus {
         Some(policy.hints(&free, reusable, count, all))
     }
 
-    /// Gives a container its CPUs. `reusable` is what its pod's earlier init containers had, and is kept up.
-    ///
-    /// # Errors
-    /// Why the pod fails.
+    /// Assigns exclusive CPUs. Reads and updates `reusable`, the CPUs of the pod's earlier init containers.
     pub fn allocate(
         &self,
         pod: &Pod,
         container: &Container,
-        nodes: Option<Nodes>,
+        nodes: Option<NumaMask>,
         reusable: &mut CpuSet,
-    ) -> Result<(), Failure> {
+    ) -> Result<(), PodFailure> {
         let (Some(policy), count) = (&self.policy, guaranteed_cpus(pod, container)) else { return Ok(()) };
         if count == 0 {
             return Ok(());
@@ -236,44 +236,44 @@ impl Cpus {
         let mut own = self.exclusive(uid, &container.name);
         if own.is_empty() {
             let mut state = self.state.lock();
-            if policy.manner.whole_cores {
+            if policy.options.full_pcpus_only {
                 policy.check_cores(&state, count, reusable)?;
             }
             let free = policy.free(&state, reusable);
             own = policy.choose(&free, count, nodes).map_err(|e| super::unexpected(&e))?;
-            state.shared = state.shared.without(&own);
+            state.shared = state.shared.difference(&own);
             state.entries.entry(uid.clone()).or_default().insert(container.name.clone(), own.clone());
             drop(state);
-            self.keep().map_err(|e| super::unexpected(&e))?;
+            self.write_checkpoint().map_err(|e| super::unexpected(&e))?;
             self.changed.send_replace(());
         }
         let runs_once = pod.spec.init_containers.iter().any(|c| c.name == container.name && !c.is_sidecar());
-        *reusable = if runs_once { reusable.with(&own) } else { reusable.without(&own) };
+        *reusable = if runs_once { reusable.union(&own) } else { reusable.difference(&own) };
         Ok(())
     }
 
-    /// Takes back what pods have that are not among the live ones.
-    pub fn keep_only(&self, live: &dyn Fn(&str) -> bool) {
+    /// Releases the CPUs of pods that are no longer `live`.
+    pub fn remove_stale(&self, live: &dyn Fn(&str) -> bool) {
         let mut state = self.state.lock();
         let (kept, gone) = std::mem::take(&mut state.entries).into_iter().partition(|(uid, _)| live(uid));
         state.entries = kept;
         let gone: state::Entries = gone;
         for set in gone.values().flat_map(|containers| containers.values()) {
-            state.shared = state.shared.with(set);
+            state.shared = state.shared.union(set);
         }
         drop(state);
         if gone.is_empty() {
             return;
         }
         self.changed.send_replace(());
-        if let Err(error) = self.keep() {
-            tracing::error!(%error, "CPU checkpoint not written");
+        if let Err(error) = self.write_checkpoint() {
+            tracing::error!(%error, "failed to write the CPU manager checkpoint");
         }
     }
 }
 
-/// What a pod takes at its peak: the larger of its main containers and each init container beside the sidecars.
-fn whole(pod: &Pod) -> usize {
+/// Returns the pod's peak number of exclusive CPUs over the init and main phases, counting sidecars.
+fn pod_guaranteed_cpus(pod: &Pod) -> usize {
     let (mut sidecars, mut peak) = (0, 0);
     for container in &pod.spec.init_containers {
         let count = guaranteed_cpus(pod, container);
@@ -283,23 +283,19 @@ fn whole(pod: &Pod) -> usize {
     peak.max(sidecars + pod.spec.containers.iter().map(|c| guaranteed_cpus(pod, c)).sum::<usize>())
 }
 
-/// Whether the state fits the machine and the reservation.
-fn check(policy: Option<&Static>, state: State) -> Result<State, String> {
+/// Validates a restored state against the topology and the reserved CPUs.
+fn check(policy: Option<&StaticPolicy>, state: State) -> Result<State, CheckpointError> {
     let Some(policy) = policy else { return Ok(state) };
     let (all, shared) = (policy.everything(), &state.shared);
-    if !policy.strict && !policy.reserved.without(shared).is_empty() {
+    if !policy.strict && !policy.reserved.difference(shared).is_empty() {
         let reserved = &policy.reserved;
-        return Err(format!(
-            "not all reserved cpus: {:?} are present in defaultCpuSet: {:?}",
-            reserved.to_string(),
-            shared.to_string()
-        ));
+        return Err(CheckpointError::ReservedCpusMissing { reserved: reserved.clone(), default: shared.clone() });
     }
     let given = state.entries.values().flat_map(|containers| containers.values());
-    let known = given.fold(shared.clone(), |sum, set| sum.with(set));
+    let known = given.fold(shared.clone(), |sum, set| sum.union(set));
     if known != all {
         let (all, known) = (all.to_string(), known.to_string());
-        return Err(format!("current set of available CPUs {all:?} doesn't match with CPUs in state {known:?}"));
+        return Err(CheckpointError::CpusChanged { available: all, stored: known });
     }
     Ok(state)
 }

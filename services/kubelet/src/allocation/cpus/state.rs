@@ -1,30 +1,28 @@
-//! `cpu_manager_state`: which containers have which CPUs, in upstream's form.
+//! `cpu_manager_state`: the CPU manager's checkpoint, in upstream's format.
 
 use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
-use super::super::checkpoint::{self, Kept, map};
+use super::super::checkpoint::{self, Checkpoint, map};
+use crate::allocation::error::CheckpointError;
 use crate::cpuset::CpuSet;
 
-/// The file's name, in the kubelet's folder.
 pub const FILE: &str = "cpu_manager_state";
 
-/// By pod, then by container.
+/// Keyed by pod UID, then container name.
 pub type Entries = BTreeMap<String, BTreeMap<String, CpuSet>>;
 
-/// What is given.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct State {
-    /// What everybody else runs on.
+    /// The shared pool (`defaultCpuSet`).
     pub shared: CpuSet,
-    /// CPUs that containers have for themselves.
     pub entries: Entries,
 }
 
 #[derive(Debug, Deserialize, Serialize)]
 #[serde(rename_all = "camelCase")]
-struct Checkpoint {
+struct CpuManagerCheckpoint {
     policy_name: String,
     default_cpu_set: String,
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
@@ -32,7 +30,7 @@ struct Checkpoint {
     checksum: u32,
 }
 
-impl Kept for Checkpoint {
+impl Checkpoint for CpuManagerCheckpoint {
     const PREFIX: &str = "";
 
     fn policy(&self) -> &str {
@@ -54,14 +52,10 @@ impl Kept for Checkpoint {
     }
 }
 
-/// The file's text.
-///
-/// # Errors
-/// Never in practice: what was put together here can be encoded.
-pub fn encode(policy: &str, state: &State) -> Result<String, String> {
+pub fn encode(policy: &str, state: &State) -> Result<String, CheckpointError> {
     let text =
         |sets: &BTreeMap<String, CpuSet>| sets.iter().map(|(name, set)| (name.clone(), set.to_string())).collect();
-    checkpoint::encode(Checkpoint {
+    checkpoint::encode(CpuManagerCheckpoint {
         policy_name: policy.to_owned(),
         default_cpu_set: state.shared.to_string(),
         entries: state.entries.iter().map(|(uid, sets)| (uid.clone(), text(sets))).collect(),
@@ -69,12 +63,8 @@ pub fn encode(policy: &str, state: &State) -> Result<String, String> {
     })
 }
 
-/// What the file says.
-///
-/// # Errors
-/// It is not such a file, its checksum is not that of its content, or another policy wrote it.
-pub fn decode(text: &str, policy: &str) -> Result<State, String> {
-    let file: Checkpoint = checkpoint::decode(text, policy)?;
+pub fn decode(text: &str, policy: &str) -> Result<State, CheckpointError> {
+    let file: CpuManagerCheckpoint = checkpoint::decode(text, policy)?;
     let mut entries = Entries::new();
     for (uid, containers) in &file.entries {
         for (name, set) in containers {
@@ -103,10 +93,10 @@ mod tests {
     }
 
     #[test]
-    fn other_files_are_refused() {
+    fn other_files_are_rejected() {
         let text = r#"{"policyName":"none","defaultCpuSet":"","checksum":1353318690}"#;
-        let other = decode(text, "static").unwrap_err();
+        let other = decode(text, "static").unwrap_err().to_string();
         assert_eq!(other, r#"configured policy "static" differs from state checkpoint policy "none""#);
-        assert_eq!(decode(&text.replace("\"\"", "\"1\""), "none").unwrap_err(), "checkpoint is corrupted");
+        assert_eq!(decode(&text.replace("\"\"", "\"1\""), "none").unwrap_err().to_string(), "checkpoint is corrupted");
     }
 }

@@ -1,4 +1,4 @@
-use super::machine::tests::machine;
+use super::topology::tests::topology;
 use super::*;
 use crate::config::PolicyOptions;
 use serde_json::{Value, json};
@@ -12,7 +12,7 @@ fn pod(uid: &str, cpu: &str) -> Pod {
     Pod::from_value(&json!({"metadata": {"uid": uid}, "spec": spec})).unwrap()
 }
 
-fn manager(name: &str, options: Value) -> Result<Cpus, String> {
+fn manager(name: &str, options: Value) -> Result<CpuManager, AllocationError> {
     let config = KubeletConfiguration {
         options: PolicyOptions {
             cpu_manager_policy_options: serde_json::from_value(options).unwrap(),
@@ -21,15 +21,15 @@ fn manager(name: &str, options: Value) -> Result<Cpus, String> {
         reserved_system_cpus: "0".into(),
         ..KubeletConfiguration::default()
     };
-    let policy = Static::new(&config, machine(2, 1, 2, 2))?;
+    let policy = StaticPolicy::new(&config, topology(2, 1, 2, 2))?;
     let file = std::env::temp_dir().join(format!("kubelet-cpu-state-{name}-{}", std::process::id()));
     let state = State { shared: policy.everything(), ..State::default() };
-    Ok(Cpus { policy: Some(policy), file, state: Mutex::new(state), changed: watch::channel(()).0 })
+    Ok(CpuManager { policy: Some(policy), file, state: Mutex::new(state), changed: watch::channel(()).0 })
 }
 
-fn give(cpus: &Cpus, pod: &Pod, nodes: Option<Nodes>) -> Result<String, String> {
+fn give(cpus: &CpuManager, pod: &Pod, nodes: Option<NumaMask>) -> Result<String, String> {
     let mut reusable = CpuSet::default();
-    for container in pod.all_containers() {
+    for container in pod.init_and_main_containers() {
         cpus.allocate(pod, container, nodes, &mut reusable).map_err(|f| format!("{}: {}", f.reason, f.message))?;
     }
     Ok(cpus.exclusive(&pod.metadata.uid, "main").to_string())
@@ -37,19 +37,19 @@ fn give(cpus: &Cpus, pod: &Pod, nodes: Option<Nodes>) -> Result<String, String> 
 
 #[test]
 fn whole_cpus_of_guaranteed_pods_are_exclusive() {
-    // Two sockets of two cores of two threads: node 0 is 0-1,4-5, node 1 is 2-3,6-7.
+    // Two sockets with two 2-thread cores each: node 0 is 0-1,4-5, node 1 is 2-3,6-7.
     let cpus = manager("life", json!({})).unwrap();
     assert_eq!(give(&cpus, &pod("a", "2"), None).unwrap(), "1,5");
     assert_eq!(cpus.exclusive("a", "init"), cpus.exclusive("a", "main"), "the init container's CPUs go on");
     assert_eq!(give(&cpus, &pod("b", "1500m"), None).unwrap(), "", "parts of CPUs are shared");
     assert_eq!(cpus.allowed("b", "main").to_string(), "0,2-4,6-7");
-    assert_eq!(give(&cpus, &pod("c", "2"), Some(Nodes::of([1]))).unwrap(), "2,6");
+    assert_eq!(give(&cpus, &pod("c", "2"), Some(NumaMask::of([1]))).unwrap(), "2,6");
     let refused = give(&cpus, &pod("d", "4"), None).unwrap_err();
     assert_eq!(
         refused,
         "UnexpectedAdmissionError: Pod was rejected: Allocate failed due to not enough cpus available to satisfy request: requested=4, available=3, which is unexpected"
     );
-    cpus.keep_only(&|uid| uid == "c");
+    cpus.remove_stale(&|uid| uid == "c");
     assert_eq!(cpus.allowed("x", "y").to_string(), "0-1,3-5,7");
     let kept = std::fs::read_to_string(&cpus.file).unwrap();
     let state = check(cpus.policy.as_ref(), state::decode(&kept, "static").unwrap()).unwrap();
@@ -74,7 +74,7 @@ fn options_narrow_the_choice() {
 #[test]
 fn hints_name_the_nodes_with_room() {
     let cpus = manager("hints", json!({})).unwrap();
-    let all = Nodes::of([0, 1]);
+    let all = NumaMask::of([0, 1]);
     let hints = |cpu: &str| -> Option<Vec<(u64, bool)>> {
         let pod = pod("a", cpu);
         let found = cpus.hints(&pod, Some(&pod.spec.containers[0]), &CpuSet::default(), all)?;
@@ -87,13 +87,18 @@ fn hints_name_the_nodes_with_room() {
 }
 
 #[test]
-fn a_state_of_another_machine_or_reservation_is_refused() {
+fn a_state_of_another_machine_or_reservation_is_rejected() {
     let cpus = manager("check", json!({})).unwrap();
     let with = |shared: &str| {
         let state = State { shared: CpuSet::parse(shared).unwrap(), ..State::default() };
-        check(cpus.policy.as_ref(), state).unwrap_err()
+        check(cpus.policy.as_ref(), state).unwrap_err().to_string()
     };
     assert_eq!(with("1-7"), r#"not all reserved cpus: "0" are present in defaultCpuSet: "1-7""#);
     assert_eq!(with("0-6"), r#"current set of available CPUs "0-7" doesn't match with CPUs in state "0-6""#);
-    assert!(Static::new(&KubeletConfiguration::default(), machine(1, 1, 2, 1)).unwrap_err().contains("reserved CPU"));
+    assert!(
+        StaticPolicy::new(&KubeletConfiguration::default(), topology(1, 1, 2, 1))
+            .unwrap_err()
+            .to_string()
+            .contains("reserved CPU")
+    );
 }

@@ -1,117 +1,104 @@
-//! The devices that plugins offer and who holds them. Pure: what to ask a plugin comes out, its answers come in.
+//! Bookkeeping of advertised and allocated devices. Pure: the caller makes the plugin calls.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use cri_api::device_plugin as api;
 
-use super::super::topology::{Hint, Nodes};
+use super::super::topology::{NumaMask, TopologyHint};
+use crate::allocation::error::DeviceError;
 use crate::pod::Map;
 
-/// Seconds for which a resource without its plugin stays known.
+/// Seconds a resource keeps its capacity after its plugin disconnects.
 pub const GRACE: i64 = 300;
 
-/// Ids of devices.
 pub type Ids = BTreeSet<String>;
 
-/// One device.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Device {
-    /// Whether it can be given to a container.
     pub healthy: bool,
-    /// The NUMA nodes it is near to; none if its plugin does not say.
+    /// NUMA affinity; empty if the plugin reports no topology.
     pub nodes: Vec<i64>,
 }
 
 /// A resource and the state of its plugin.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Resource {
-    /// Its devices by id.
     pub devices: BTreeMap<String, Device>,
-    /// What the plugin wants to be asked.
     pub options: api::DevicePluginOptions,
-    /// Which registration this is: news of an older one do not count.
+    /// Registration counter, used to ignore updates from a replaced plugin.
     pub registration: u64,
-    /// When its plugin went away, in seconds since 1970.
-    pub lost_at: Option<i64>,
+    /// Time the plugin disconnected, in Unix seconds.
+    pub disconnected_at: Option<i64>,
 }
 
-/// What a container holds of one resource.
+/// The devices of one resource that are allocated to a container.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Held {
-    /// The pod.
+pub struct DeviceAllocation {
     pub uid: String,
-    /// The container.
     pub container: String,
-    /// The resource.
     pub resource: String,
-    /// Device ids by NUMA node; -1 stands for devices whose node is not known.
+    /// Device IDs by NUMA node; -1 means unknown.
     pub devices: BTreeMap<i64, Vec<String>>,
-    /// The plugin's answer, as it was encoded.
-    pub answer: Vec<u8>,
+    /// The plugin's protobuf-encoded `ContainerAllocateResponse`.
+    pub response: Vec<u8>,
 }
 
-impl Held {
-    /// The devices, whatever their nodes.
+impl DeviceAllocation {
     pub fn ids(&self) -> Ids {
         self.devices.values().flatten().cloned().collect()
     }
 }
 
-/// What a container asks for.
+/// A container's request for devices of one resource.
 #[derive(Clone, Copy, Debug)]
-pub struct Ask<'a> {
-    /// The pod.
+pub struct DeviceRequest<'a> {
     pub uid: &'a str,
-    /// The container.
     pub container: &'a str,
-    /// The resource.
     pub resource: &'a str,
-    /// How many.
     pub count: usize,
 }
 
-/// Devices to choose from.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Choice {
-    /// Chosen already: devices that an init container of the pod has done with.
-    pub kept: Ids,
-    /// How many are to be chosen beside those.
+pub struct Candidates {
+    /// Devices taken over from the pod's init containers.
+    pub reused: Ids,
+    /// Number of additional devices needed.
     pub missing: usize,
-    /// Free devices on the wanted nodes.
-    pub near: Ids,
+    /// Free devices on the hinted NUMA nodes.
+    pub aligned: Ids,
     /// Free devices on other nodes.
-    pub far: Ids,
+    pub unaligned: Ids,
     /// Free devices whose node is not known.
-    pub anywhere: Ids,
+    pub no_affinity: Ids,
 }
 
-impl Choice {
-    /// What the plugin may be asked to prefer: from which ids, and which of them it must take.
-    pub fn question(&self) -> (Ids, Ids) {
-        let enough = self.missing < self.near.len();
-        let mut must = self.kept.clone();
-        let mut from: Ids = self.kept.union(&self.near).cloned().collect();
+impl Candidates {
+    /// Returns the available and must-include IDs for `GetPreferredAllocation`.
+    pub fn preferred_allocation_args(&self) -> (Ids, Ids) {
+        let enough = self.missing < self.aligned.len();
+        let mut must = self.reused.clone();
+        let mut from: Ids = self.reused.union(&self.aligned).cloned().collect();
         if !enough {
-            must.extend(self.near.iter().cloned());
-            from.extend(self.far.iter().chain(&self.anywhere).cloned());
+            must.extend(self.aligned.iter().cloned());
+            from.extend(self.unaligned.iter().chain(&self.no_affinity).cloned());
         }
         (from, must)
     }
 
-    /// The devices to take, with those that the plugin prefers first among equals.
+    /// Picks devices by NUMA alignment, breaking ties by the plugin's preference.
     pub fn pick(&self, preferred: &Ids) -> Ids {
-        let (near, rest): (Vec<&String>, Vec<&String>) = preferred.iter().partition(|id| self.near.contains(*id));
-        let enough = self.missing < self.near.len();
-        let known = |id: &&String| self.far.contains(*id) || self.anywhere.contains(*id);
+        let (aligned, rest): (Vec<&String>, Vec<&String>) = preferred.iter().partition(|id| self.aligned.contains(*id));
+        let enough = self.missing < self.aligned.len();
+        let known = |id: &&String| self.unaligned.contains(*id) || self.no_affinity.contains(*id);
         let wanted: Vec<&String> = if enough {
-            near.into_iter().chain(&self.near).collect()
+            aligned.into_iter().chain(&self.aligned).collect()
         } else {
             let rest = rest.into_iter().filter(known);
-            self.near.iter().chain(rest).chain(&self.far).chain(&self.anywhere).collect()
+            self.aligned.iter().chain(rest).chain(&self.unaligned).chain(&self.no_affinity).collect()
         };
-        let mut picked = self.kept.clone();
+        let mut picked = self.reused.clone();
         for id in wanted {
-            if picked.len() >= self.kept.len() + self.missing {
+            if picked.len() >= self.reused.len() + self.missing {
                 break;
             }
             picked.insert(id.clone());
@@ -120,17 +107,15 @@ impl Choice {
     }
 }
 
-/// All resources and all that is held.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Pool {
-    /// By name.
     pub resources: BTreeMap<String, Resource>,
     /// In order of allocation.
-    pub held: Vec<Held>,
+    pub allocations: Vec<DeviceAllocation>,
 }
 
 impl Pool {
-    /// Takes in what a plugin lists.
+    /// Applies a `ListAndWatch` update.
     pub fn list(&mut self, resource: &str, registration: u64, devices: Vec<api::Device>) {
         let Some(known) = self.resources.get_mut(resource).filter(|r| r.registration == registration) else { return };
         known.devices = devices
@@ -142,23 +127,22 @@ impl Pool {
             .collect();
     }
 
-    /// A plugin is gone: its devices are there but of no use.
-    pub fn lose(&mut self, resource: &str, registration: u64, now: i64) {
+    /// Marks all devices of a disconnected plugin unhealthy.
+    pub fn mark_disconnected(&mut self, resource: &str, registration: u64, now: i64) {
         let Some(known) = self.resources.get_mut(resource).filter(|r| r.registration == registration) else { return };
         known.devices.values_mut().for_each(|d| d.healthy = false);
-        known.lost_at.get_or_insert(now);
+        known.disconnected_at.get_or_insert(now);
     }
 
-    /// Whether devices of this resource are given out here.
     pub fn manages(&self, resource: &str) -> bool {
-        self.resources.contains_key(resource) || self.held.iter().any(|h| h.resource == resource)
+        self.resources.contains_key(resource) || self.allocations.iter().any(|h| h.resource == resource)
     }
 
-    /// Capacity and allocatable; a resource that has been without its plugin for too long counts zero.
+    /// Returns capacity and allocatable. Both are zero once a disconnected plugin's grace period has expired.
     pub fn amounts(&self, now: i64) -> (Map, Map) {
         let (mut capacity, mut allocatable) = (Map::new(), Map::new());
         for (name, resource) in &self.resources {
-            let expired = resource.lost_at.is_some_and(|at| now - at >= GRACE);
+            let expired = resource.disconnected_at.is_some_and(|at| now - at >= GRACE);
             let all = if expired { 0 } else { resource.devices.len() };
             let healthy = if expired { 0 } else { resource.devices.values().filter(|d| d.healthy).count() };
             capacity.insert(name.clone(), all.to_string());
@@ -167,134 +151,141 @@ impl Pool {
         (capacity, allocatable)
     }
 
-    /// What a container holds of a resource.
-    pub fn holds(&self, uid: &str, container: &str, resource: &str) -> Option<&Held> {
-        self.held.iter().find(|h| h.uid == uid && h.container == container && h.resource == resource)
+    pub fn allocation(&self, uid: &str, container: &str, resource: &str) -> Option<&DeviceAllocation> {
+        self.allocations.iter().find(|h| h.uid == uid && h.container == container && h.resource == resource)
     }
 
-    /// All that a container holds.
-    pub fn held_by<'a>(&'a self, uid: &'a str, container: &'a str) -> impl Iterator<Item = &'a Held> {
-        self.held.iter().filter(move |h| h.uid == uid && h.container == container)
+    pub fn allocations_of<'a>(
+        &'a self,
+        uid: &'a str,
+        container: &'a str,
+    ) -> impl Iterator<Item = &'a DeviceAllocation> {
+        self.allocations.iter().filter(move |h| h.uid == uid && h.container == container)
     }
 
     fn in_use(&self, resource: &str) -> Ids {
-        self.held.iter().filter(|h| h.resource == resource).flat_map(Held::ids).collect()
+        self.allocations.iter().filter(|h| h.resource == resource).flat_map(DeviceAllocation::ids).collect()
     }
 
-    /// Takes back what pods hold that are not among these.
-    pub fn keep_only(&mut self, live: &dyn Fn(&str) -> bool) -> bool {
-        let before = self.held.len();
-        self.held.retain(|h| live(&h.uid));
-        before != self.held.len()
+    /// Releases the devices of pods that are no longer `live`. Returns true if there were any.
+    pub fn remove_stale(&mut self, live: &dyn Fn(&str) -> bool) -> bool {
+        let before = self.allocations.len();
+        self.allocations.retain(|h| live(&h.uid));
+        before != self.allocations.len()
     }
 
-    /// Finds devices for a container; nothing if it has them already.
-    ///
-    /// # Errors
-    /// Upstream's words for what is missing.
-    pub fn choose(&self, ask: &Ask<'_>, reusable: &Ids, nodes: Option<Nodes>) -> Result<Option<Choice>, String> {
-        let Ask { uid, container, resource, count } = *ask;
-        let has = self.holds(uid, container, resource).map(Held::ids);
+    /// Finds candidate devices, or returns `None` if the container already has its allocation.
+    pub fn choose(
+        &self,
+        needed: &DeviceRequest<'_>,
+        reusable: &Ids,
+        nodes: Option<NumaMask>,
+    ) -> Result<Option<Candidates>, DeviceError> {
+        let DeviceRequest { uid, container, resource, count } = *needed;
+        let has = self.allocation(uid, container, resource).map(DeviceAllocation::ids);
         if let Some(has) = has.as_ref().filter(|has| has.len() != count) {
             let old = has.len();
-            return Err(format!(
-                "pod {uid:?} container {container:?} changed request for resource {resource:?} from {old} to {count}"
-            ));
+            return Err(DeviceError::RequestChanged {
+                uid: uid.to_owned(),
+                container: container.to_owned(),
+                resource: resource.to_owned(),
+                old,
+                new: count,
+            });
         }
         let Some(known) = self.resources.get(resource) else {
-            return Err(format!("cannot allocate unregistered device {resource}"));
+            return Err(DeviceError::Unregistered { resource: resource.to_owned() });
         };
         let healthy: Ids = known.devices.iter().filter(|(_, d)| d.healthy).map(|(id, _)| id.clone()).collect();
         if healthy.is_empty() {
-            return Err(format!("no healthy devices present; cannot allocate unhealthy devices {resource}"));
+            return Err(DeviceError::NoneHealthy { resource: resource.to_owned() });
         }
         if let Some(has) = has {
             if !has.is_subset(&healthy) {
-                return Err(format!(
-                    "previously allocated devices are no longer healthy; cannot allocate unhealthy devices {resource}"
-                ));
+                return Err(DeviceError::NoLongerHealthy { resource: resource.to_owned() });
             }
             return Ok(None);
         }
-        let kept: Ids = reusable.iter().take(count).cloned().collect();
-        let missing = count - kept.len();
+        let reused: Ids = reusable.iter().take(count).cloned().collect();
+        let missing = count - reused.len();
         let in_use = self.in_use(resource);
         let free: Ids = healthy.difference(&in_use).cloned().collect();
         if free.len() < missing {
-            return Err(format!(
-                "requested number of devices unavailable for {resource}. Requested: {missing}, Available: {}",
-                free.len()
-            ));
+            return Err(DeviceError::NotEnough {
+                resource: resource.to_owned(),
+                requested: missing,
+                available: free.len(),
+            });
         }
-        let place = |id: &String| known.devices.get(id).map_or(Place::Anywhere, |d| place(d, nodes));
-        let of = |wanted: Place| free.iter().filter(|id| place(id) == wanted).cloned().collect();
-        let (near, far, anywhere) = (of(Place::Near), of(Place::Far), of(Place::Anywhere));
-        Ok(Some(Choice { kept, missing, near, far, anywhere }))
+        let alignment = |id: &String| known.devices.get(id).map_or(Alignment::NoAffinity, |d| alignment(d, nodes));
+        let of = |wanted: Alignment| free.iter().filter(|id| alignment(id) == wanted).cloned().collect();
+        let (aligned, unaligned, no_affinity) =
+            (of(Alignment::Aligned), of(Alignment::Unaligned), of(Alignment::NoAffinity));
+        Ok(Some(Candidates { reused, missing, aligned, unaligned, no_affinity }))
     }
 
-    /// The sets of NUMA nodes that could serve a container; nothing if the plugin does not know of nodes.
-    pub fn hints(&self, ask: &Ask<'_>, reusable: &Ids, all: Nodes) -> Option<Vec<Hint>> {
-        let known = self.resources.get(ask.resource)?;
+    /// Lists the NUMA masks that can satisfy the request, or `None` if the plugin reports no topology.
+    pub fn hints(&self, needed: &DeviceRequest<'_>, reusable: &Ids, all: NumaMask) -> Option<Vec<TopologyHint>> {
+        let known = self.resources.get(needed.resource)?;
         if known.devices.values().all(|d| d.nodes.is_empty()) {
             return None;
         }
-        let count_in = |ids: &mut dyn Iterator<Item = &String>, set: Nodes| {
-            ids.filter(|id| known.devices.get(*id).is_some_and(|d| is_near(d, set))).count()
+        let count_in = |ids: &mut dyn Iterator<Item = &String>, set: NumaMask| {
+            ids.filter(|id| known.devices.get(*id).is_some_and(|d| is_aligned(d, set))).count()
         };
-        // A container that has its devices already can only have their nodes.
-        let has = self.holds(ask.uid, ask.container, ask.resource).map(Held::ids);
-        let in_use = self.in_use(ask.resource);
+        // An existing allocation pins the container to its devices' NUMA nodes.
+        let has = self.allocation(needed.uid, needed.container, needed.resource).map(DeviceAllocation::ids);
+        let in_use = self.in_use(needed.resource);
         let healthy = known.devices.iter().filter(|(_, d)| d.healthy).map(|(id, _)| id);
         let free: Ids = match has {
             Some(has) => has,
             None => healthy.filter(|id| !in_use.contains(*id)).chain(reusable).cloned().collect(),
         };
-        let enough = |set: &Nodes| count_in(&mut known.devices.keys(), *set) >= ask.count;
-        let fewest = all.subsets().into_iter().filter(enough).map(Nodes::count).min().unwrap_or(all.count());
+        let enough = |set: &NumaMask| count_in(&mut known.devices.keys(), *set) >= needed.count;
+        let fewest = all.subsets().into_iter().filter(enough).map(NumaMask::count).min().unwrap_or(all.count());
         let possible = all.subsets().into_iter().filter(|set| {
             let reused = count_in(&mut reusable.iter(), *set);
-            (reused == reusable.len() || reused >= ask.count) && count_in(&mut free.iter(), *set) >= ask.count
+            (reused == reusable.len() || reused >= needed.count) && count_in(&mut free.iter(), *set) >= needed.count
         });
-        Some(possible.map(|set| Hint { nodes: Some(set), preferred: set.count() == fewest }).collect())
+        Some(possible.map(|set| TopologyHint { nodes: Some(set), preferred: set.count() == fewest }).collect())
     }
 
-    /// Notes what a container was given.
-    pub fn give(&mut self, ask: &Ask<'_>, ids: &Ids, answer: Vec<u8>) {
+    pub fn record_allocation(&mut self, needed: &DeviceRequest<'_>, ids: &Ids, response: Vec<u8>) {
         let mut devices: BTreeMap<i64, Vec<String>> = BTreeMap::new();
         for id in ids {
-            let found = self.resources.get(ask.resource).and_then(|r| r.devices.get(id));
+            let found = self.resources.get(needed.resource).and_then(|r| r.devices.get(id));
             let nodes = found.map(|d| d.nodes.clone()).filter(|n| !n.is_empty()).unwrap_or_else(|| vec![-1]);
             for node in nodes {
                 devices.entry(node).or_default().push(id.clone());
             }
         }
-        self.held.push(Held {
-            uid: ask.uid.to_owned(),
-            container: ask.container.to_owned(),
-            resource: ask.resource.to_owned(),
+        self.allocations.push(DeviceAllocation {
+            uid: needed.uid.to_owned(),
+            container: needed.container.to_owned(),
+            resource: needed.resource.to_owned(),
             devices,
-            answer,
+            response,
         });
     }
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Place {
-    Near,
-    Far,
-    Anywhere,
+enum Alignment {
+    Aligned,
+    Unaligned,
+    NoAffinity,
 }
 
-fn place(device: &Device, nodes: Option<Nodes>) -> Place {
+fn alignment(device: &Device, nodes: Option<NumaMask>) -> Alignment {
     match nodes {
-        None => Place::Anywhere,
-        Some(_) if device.nodes.is_empty() => Place::Anywhere,
-        Some(nodes) if is_near(device, nodes) => Place::Near,
-        Some(_) => Place::Far,
+        None => Alignment::NoAffinity,
+        Some(_) if device.nodes.is_empty() => Alignment::NoAffinity,
+        Some(nodes) if is_aligned(device, nodes) => Alignment::Aligned,
+        Some(_) => Alignment::Unaligned,
     }
 }
 
-fn is_near(device: &Device, nodes: Nodes) -> bool {
+fn is_aligned(device: &Device, nodes: NumaMask) -> bool {
     device.nodes.iter().any(|n| usize::try_from(*n).is_ok_and(|n| nodes.has(n)))
 }
 

@@ -1,4 +1,4 @@
-//! The socket at which device plugins register, and the task that follows each of them.
+//! The device plugin registration server and the `ListAndWatch` task of each plugin.
 
 use std::fs;
 use std::io;
@@ -16,40 +16,39 @@ use tokio_stream::wrappers::UnixListenerStream;
 use tonic::transport::Server;
 use tonic::{Request, Response, Status};
 
-use super::{Devices, request, seconds, text};
+use super::{DeviceManager, request, unix_now};
+use crate::allocation::error::{DeviceError, PluginRpcError};
+use crate::path_error::PathError;
 
-/// The socket's name; plugins that run in pods know it.
+/// Well-known name that plugins hard-code.
 const SOCKET: &str = "kubelet.sock";
 const VERSION: &str = "v1beta1";
 
-struct Door(Arc<Devices>);
+struct RegistrationService(Arc<DeviceManager>);
 
-/// Serves until the end.
-///
-/// # Errors
-/// The folder or socket cannot be made.
-pub async fn serve(devices: Arc<Devices>, shutdown: Shutdown) -> daemon::Outcome {
-    let folder = devices.folder.clone();
-    let listener = prepare(&folder).map_err(|e| format!("{}: {e}", folder.display()))?;
+/// Serves registrations until shutdown.
+pub async fn serve(devices: Arc<DeviceManager>, shutdown: Shutdown) -> daemon::Outcome {
+    let dir = devices.dir.clone();
+    let listener = prepare(&dir).map_err(|e| PathError::new(&dir, e))?;
     Server::builder()
-        .add_service(RegistrationServer::new(Door(devices)))
+        .add_service(RegistrationServer::new(RegistrationService(devices)))
         .serve_with_incoming_shutdown(UnixListenerStream::new(listener), shutdown.wait())
         .await?;
     Ok(())
 }
 
-/// Plugins watch the folder and register again when the old sockets vanish and the kubelet's own comes back.
-fn prepare(folder: &Path) -> io::Result<UnixListener> {
-    fs::create_dir_all(folder)?;
-    for entry in fs::read_dir(folder)?.flatten() {
+/// Removes old sockets and binds ours. Plugins watch the directory and take this as the signal to re-register.
+fn prepare(dir: &Path) -> io::Result<UnixListener> {
+    fs::create_dir_all(dir)?;
+    for entry in fs::read_dir(dir)?.flatten() {
         if entry.file_type()?.is_socket() {
             fs::remove_file(entry.path())?;
         }
     }
-    UnixListener::bind(folder.join(SOCKET))
+    UnixListener::bind(dir.join(SOCKET))
 }
 
-/// Whether a name can be one of a plugin's resource: with a domain that is not Kubernetes' own.
+/// Checks for an extended resource name: qualified, with a domain outside `kubernetes.io`.
 fn is_extended(name: &str) -> bool {
     let part = |text: &str| {
         let fits = |c: char| c.is_ascii_alphanumeric() || matches!(c, '-' | '_' | '.');
@@ -62,77 +61,74 @@ fn is_extended(name: &str) -> bool {
 }
 
 #[tonic::async_trait]
-impl Registration for Door {
+impl Registration for RegistrationService {
     async fn register(&self, call: Request<api::RegisterRequest>) -> Result<Response<api::Empty>, Status> {
         let call = call.into_inner();
-        let refuse = |text: String| {
-            tracing::info!(resource = call.resource_name, %text, "device plugin refused");
-            Status::unknown(text)
+        let refuse = |error: DeviceError| {
+            tracing::info!(resource = call.resource_name, %error, "device plugin registration rejected");
+            Status::unknown(error.to_string())
         };
         if call.version != VERSION {
-            return Err(refuse(format!(
-                "requested API version {:?} is not supported by kubelet. Supported version is [{VERSION:?}]",
-                call.version
-            )));
+            return Err(refuse(DeviceError::UnsupportedVersion { version: call.version.clone(), supported: VERSION }));
         }
         if !is_extended(&call.resource_name) {
-            return Err(refuse(format!("the ResourceName {:?} is invalid", call.resource_name)));
+            return Err(refuse(DeviceError::InvalidResourceName { resource_name: call.resource_name.clone() }));
         }
         if Path::new(&call.endpoint).components().count() != 1 || call.endpoint.contains("..") {
-            return Err(refuse(format!("the endpoint {:?} is not a file name", call.endpoint)));
+            return Err(refuse(DeviceError::InvalidEndpoint { endpoint: call.endpoint.clone() }));
         }
         connect(&self.0, &call).await.map_err(refuse)?;
         Ok(Response::new(api::Empty {}))
     }
 }
 
-/// Takes the plugin in and follows it from now on. A plugin that registers again takes the place of the one before.
-async fn connect(devices: &Arc<Devices>, call: &api::RegisterRequest) -> Result<(), String> {
+/// Connects to the plugin and starts watching its devices. Replaces any earlier registration of the resource.
+async fn connect(devices: &Arc<DeviceManager>, call: &api::RegisterRequest) -> Result<(), DeviceError> {
     let name = call.resource_name.clone();
-    let mut plugin = DevicePluginClient::new(cri_api::connect_unix(devices.folder.join(&call.endpoint)));
+    let mut plugin = DevicePluginClient::new(cri_api::connect_unix(devices.dir.join(&call.endpoint)));
     let options = plugin.get_device_plugin_options(request(api::Empty {})).await;
-    let options = options.map_err(|e| format!("failed to get device plugin options: {}", text(&e)))?.into_inner();
+    let options = options.map_err(|e| DeviceError::Options(e.into()))?.into_inner();
     let registration = {
         let mut pool = devices.pool.lock();
         let resource = pool.resources.entry(name.clone()).or_default();
         resource.registration += 1;
         resource.options = options;
-        resource.lost_at = None;
+        resource.disconnected_at = None;
         resource.registration
     };
     devices.plugins.lock().insert(name.clone(), plugin.clone());
     tracing::info!(resource = name, "device plugin registered");
     let devices = Arc::clone(devices);
     tokio::spawn(async move {
-        let end = follow(&devices, plugin, &name, registration).await;
-        devices.pool.lock().lose(&name, registration, seconds());
+        let end = list_and_watch(&devices, plugin, &name, registration).await;
+        devices.pool.lock().mark_disconnected(&name, registration, unix_now());
         devices.changed.send_replace(());
-        tracing::info!(resource = name, %end, "device plugin gone");
+        tracing::info!(resource = name, %end, "device plugin disconnected");
     });
     Ok(())
 }
 
-/// Takes in every list until the plugin ends or another has its place; gives the reason of the end.
-async fn follow(
-    devices: &Devices,
+/// Applies device updates until the plugin disconnects or is replaced, and returns the reason.
+async fn list_and_watch(
+    devices: &DeviceManager,
     mut plugin: DevicePluginClient<tonic::transport::Channel>,
     name: &str,
     registration: u64,
 ) -> String {
     let mut lists = match plugin.list_and_watch(api::Empty {}).await {
-        Ok(answer) => answer.into_inner(),
-        Err(error) => return text(&error),
+        Ok(response) => response.into_inner(),
+        Err(error) => return PluginRpcError::from(error).to_string(),
     };
     loop {
         let list = match lists.next().await {
             Some(Ok(list)) => list,
-            Some(Err(error)) => return text(&error),
+            Some(Err(error)) => return PluginRpcError::from(error).to_string(),
             None => return "it ended its list".into(),
         };
         devices.pool.lock().list(name, registration, list.devices);
         devices.changed.send_replace(());
-        if let Err(error) = devices.keep() {
-            tracing::error!(%error, "device checkpoint not written");
+        if let Err(error) = devices.write_checkpoint() {
+            tracing::error!(%error, "failed to write the device manager checkpoint");
         }
         let current = devices.pool.lock().resources.get(name).map(|r| r.registration);
         if current != Some(registration) {

@@ -1,4 +1,4 @@
-//! A plugin over a real socket: registration, lists, health, allocation, start, loss and restart of the kubelet.
+//! Tests a plugin on a real socket: registration, health, allocation, pre-start, disconnect and kubelet restart.
 
 use std::collections::BTreeMap;
 use std::pin::Pin;
@@ -79,14 +79,14 @@ impl DevicePlugin for Fake {
     }
 }
 
-fn folder(name: &str) -> std::path::PathBuf {
-    let folder = std::env::temp_dir().join(format!("kubelet-devices-{name}-{}", std::process::id()));
-    let _ = fs::remove_dir_all(&folder);
-    fs::create_dir_all(&folder).unwrap();
-    folder
+fn dir(name: &str) -> std::path::PathBuf {
+    let dir = std::env::temp_dir().join(format!("kubelet-devices-{name}-{}", std::process::id()));
+    let _ = fs::remove_dir_all(&dir);
+    fs::create_dir_all(&dir).unwrap();
+    dir
 }
 
-async fn until(devices: &Devices, expected: (&str, &str)) {
+async fn until(devices: &DeviceManager, expected: (&str, &str)) {
     let mut changes = devices.changes();
     loop {
         let (capacity, allocatable) = devices.amounts();
@@ -98,8 +98,8 @@ async fn until(devices: &Devices, expected: (&str, &str)) {
     }
 }
 
-async fn call(folder: &Path, version: &str, resource: &str) -> Result<(), String> {
-    let mut door = RegistrationClient::new(cri_api::connect_unix(folder.join(SOCKET)));
+async fn call(dir: &Path, version: &str, resource: &str) -> Result<(), String> {
+    let mut door = RegistrationClient::new(cri_api::connect_unix(dir.join(SOCKET)));
     let call = api::RegisterRequest {
         version: version.into(),
         endpoint: "fake.sock".into(),
@@ -120,11 +120,11 @@ fn pod(count: u32) -> Pod {
 
 #[tokio::test]
 async fn a_plugin_registers_serves_and_leaves() {
-    let folder = folder("life");
-    let devices = Arc::new(Devices::restore(&folder));
+    let dir = dir("life");
+    let devices = Arc::new(DeviceManager::restore(&dir));
     let (stop, shutdown) = Shutdown::pair();
-    let door = prepare(&folder).unwrap();
-    let serving = Server::builder().add_service(RegistrationServer::new(Door(Arc::clone(&devices))));
+    let door = prepare(&dir).unwrap();
+    let serving = Server::builder().add_service(RegistrationServer::new(RegistrationService(Arc::clone(&devices))));
     let waiting = shutdown.clone();
     tokio::spawn(async move {
         serving.serve_with_incoming_shutdown(UnixListenerStream::new(door), waiting.wait()).await.unwrap();
@@ -132,44 +132,44 @@ async fn a_plugin_registers_serves_and_leaves() {
     let (lists, list) = watch::channel(vec![("a", true), ("b", true), ("c", false)]);
     let fake = Fake { devices: list, asked: Arc::default() };
     let asked = Arc::clone(&fake.asked);
-    let socket = UnixListener::bind(folder.join("fake.sock")).unwrap();
+    let socket = UnixListener::bind(dir.join("fake.sock")).unwrap();
     let plugin = Server::builder().add_service(DevicePluginServer::new(fake));
     tokio::spawn(async move { plugin.serve_with_incoming(UnixListenerStream::new(socket)).await.unwrap() });
-    let refused = call(&folder, "v2", GPU).await.unwrap_err();
+    let refused = call(&dir, "v2", GPU).await.unwrap_err();
     assert_eq!(refused, r#"requested API version "v2" is not supported by kubelet. Supported version is ["v1beta1"]"#);
-    assert_eq!(call(&folder, "v1beta1", "cpu").await.unwrap_err(), r#"the ResourceName "cpu" is invalid"#);
-    call(&folder, "v1beta1", GPU).await.unwrap();
+    assert_eq!(call(&dir, "v1beta1", "cpu").await.unwrap_err(), r#"the ResourceName "cpu" is invalid"#);
+    call(&dir, "v1beta1", GPU).await.unwrap();
     until(&devices, ("3", "2")).await;
 
-    // The init container's device goes on to the main one.
+    // The main container reuses the init container's device.
     let (pod, mut reusable) = (pod(1), Reusable::new());
-    for container in pod.all_containers() {
+    for container in pod.init_and_main_containers() {
         devices.allocate(&pod, container, None, &mut reusable).await.unwrap();
     }
     let mut config = v1::ContainerConfig::default();
-    devices.equip("u", "main", &mut config).await.unwrap();
+    devices.configure_container("u", "main", &mut config).await.unwrap();
     assert_eq!((config.envs[0].key.as_str(), config.envs[0].value.as_str()), ("GPUS", "b"));
     assert_eq!(*asked.lock(), ["allocate b", "allocate b", "start b"]);
     let second = Pod::from_value(&json!({"metadata": {"uid": "v"}, "spec": {"containers": [
         {"name": "c", "resources": {"limits": {GPU: "2"}}}]}}));
     let second = second.unwrap();
     let refused = devices.allocate(&second, &second.spec.containers[0], None, &mut Reusable::new()).await;
-    assert!(refused.unwrap_err().ends_with("Requested: 2, Available: 1"));
+    assert!(refused.unwrap_err().to_string().ends_with("Requested: 2, Available: 1"));
 
-    // Another kubelet knows who holds what, but has no device until the plugin comes.
-    let restarted = Devices::restore(&folder);
-    assert_eq!(restarted.snapshot().held, devices.snapshot().held);
+    // After a restart the allocations are restored, but there are no devices until the plugin re-registers.
+    let restarted = DeviceManager::restore(&dir);
+    assert_eq!(restarted.snapshot().allocations, devices.snapshot().allocations);
     assert_eq!(restarted.amounts().0[GPU], "0");
 
     lists.send(vec![("a", false), ("b", true)]).unwrap();
     until(&devices, ("2", "1")).await;
-    // The list ends with its source, as when the plugin dies.
+    // Closing the stream simulates a plugin crash.
     drop(lists);
     until(&devices, ("2", "0")).await;
-    devices.keep_only(&|_| false);
-    assert!(Devices::restore(&folder).snapshot().held.is_empty());
+    devices.remove_stale(&|_| false);
+    assert!(DeviceManager::restore(&dir).snapshot().allocations.is_empty());
     stop.trigger();
-    fs::remove_dir_all(folder).unwrap();
+    fs::remove_dir_all(dir).unwrap();
 }
 
 #[test]

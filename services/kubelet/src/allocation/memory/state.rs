@@ -1,81 +1,68 @@
-//! `memory_manager_state`: which containers have which memory, in upstream's form.
+//! `memory_manager_state`: the memory manager's checkpoint, in upstream's format.
 
 use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
-use super::super::checkpoint::{self, Kept, list, map};
+use super::super::checkpoint::{self, Checkpoint, list, map};
+use crate::allocation::error::CheckpointError;
 
-/// The file's name, in the kubelet's folder.
 pub const FILE: &str = "memory_manager_state";
 
-/// Bytes of one kind of memory on one NUMA node.
+/// Accounting for one memory type on one NUMA node, in bytes.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize, Serialize)]
 #[serde(rename_all = "camelCase")]
-pub struct Table {
-    /// All there is.
+pub struct MemoryTable {
     pub total: u64,
-    /// What no container gets.
     pub system_reserved: u64,
-    /// What containers can get.
     pub allocatable: u64,
-    /// What they have.
+    /// Currently allocated to containers.
     pub reserved: u64,
-    /// What they can still get.
     pub free: u64,
 }
 
-/// One NUMA node.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize, Serialize)]
 #[serde(rename_all = "camelCase")]
-pub struct Node {
-    /// Blocks that lie on it.
+pub struct NumaNodeState {
     pub number_of_assignments: u64,
-    /// By kind: `memory` and the sizes of huge pages.
-    pub memory_map: BTreeMap<String, Table>,
-    /// The nodes that its blocks lie on, itself among them.
+    /// Keyed by `memory` or `hugepages-<size>`.
+    pub memory_map: BTreeMap<String, MemoryTable>,
+    /// The NUMA nodes in this node's group, including itself.
     pub cells: Vec<usize>,
 }
 
-/// Memory of one kind that a container has, somewhere on these nodes.
+/// An allocation of `size` bytes of one memory type across a set of NUMA nodes.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize, Serialize)]
 pub struct Block {
-    /// The nodes.
     #[serde(rename = "numaAffinity")]
     pub nodes: Vec<usize>,
-    /// The kind.
     #[serde(rename = "type")]
     pub kind: String,
-    /// Bytes.
     pub size: u64,
 }
 
-/// By pod, then by container.
+/// Keyed by pod UID, then container name.
 pub type Entries = BTreeMap<String, BTreeMap<String, Vec<Block>>>;
 
-/// The machine's nodes.
-pub type Nodes = BTreeMap<usize, Node>;
+pub type NumaNodeMap = BTreeMap<usize, NumaNodeState>;
 
-/// What is given.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct State {
-    /// What each node has left.
-    pub nodes: Nodes,
-    /// What containers have.
+    pub nodes: NumaNodeMap,
     pub entries: Entries,
 }
 
 #[derive(Debug, Deserialize, Serialize)]
 #[serde(rename_all = "camelCase")]
-struct Checkpoint {
+struct MemoryManagerCheckpoint {
     policy_name: String,
-    machine_state: Nodes,
+    machine_state: NumaNodeMap,
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     entries: Entries,
     checksum: u32,
 }
 
-impl Kept for Checkpoint {
+impl Checkpoint for MemoryManagerCheckpoint {
     const PREFIX: &str = "[memorymanager] ";
 
     fn policy(&self) -> &str {
@@ -100,7 +87,7 @@ impl Kept for Checkpoint {
     }
 }
 
-fn node_text(node: &Node) -> String {
+fn node_text(node: &NumaNodeState) -> String {
     let tables = map(node.memory_map.iter().map(|(kind, t)| {
         let amounts = format!(
             "TotalMemSize:(uint64){} SystemReserved:(uint64){} Allocatable:(uint64){} Reserved:(uint64){} Free:(uint64){}",
@@ -120,12 +107,8 @@ fn block_text(block: &Block) -> String {
     format!("{{NUMAAffinity:([]int){} Type:(v1.ResourceName){kind} Size:(uint64){size}}}", list(nodes))
 }
 
-/// The file's text.
-///
-/// # Errors
-/// Never in practice: what was put together here can be encoded.
-pub fn encode(policy: &str, state: &State) -> Result<String, String> {
-    checkpoint::encode(Checkpoint {
+pub fn encode(policy: &str, state: &State) -> Result<String, CheckpointError> {
+    checkpoint::encode(MemoryManagerCheckpoint {
         policy_name: policy.to_owned(),
         machine_state: state.nodes.clone(),
         entries: state.entries.clone(),
@@ -133,12 +116,8 @@ pub fn encode(policy: &str, state: &State) -> Result<String, String> {
     })
 }
 
-/// What the file says.
-///
-/// # Errors
-/// It is not such a file, its checksum is not that of its content, or another policy wrote it.
-pub fn decode(text: &str, policy: &str) -> Result<State, String> {
-    let file: Checkpoint = checkpoint::decode(text, policy)?;
+pub fn decode(text: &str, policy: &str) -> Result<State, CheckpointError> {
+    let file: MemoryManagerCheckpoint = checkpoint::decode(text, policy)?;
     Ok(State { nodes: file.machine_state, entries: file.entries })
 }
 
@@ -154,11 +133,14 @@ mod tests {
     }
 
     #[test]
-    fn other_files_are_refused() {
+    fn other_files_are_rejected() {
         assert_eq!(
-            decode(THEIRS, "None").unwrap_err(),
+            decode(THEIRS, "None").unwrap_err().to_string(),
             "[memorymanager] configured policy \"None\" differs from state checkpoint policy \"static\""
         );
-        assert_eq!(decode(&THEIRS.replace("1024", "1025"), "static").unwrap_err(), "checkpoint is corrupted");
+        assert_eq!(
+            decode(&THEIRS.replace("1024", "1025"), "static").unwrap_err().to_string(),
+            "checkpoint is corrupted"
+        );
     }
 }

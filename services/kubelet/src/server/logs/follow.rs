@@ -1,4 +1,4 @@
-//! Reads a log file to its end and, if asked, goes on while the container writes, across rotations.
+//! Streams a container log, optionally following it across rotations.
 
 use std::fs::File;
 use std::io::{self, Read, Seek, SeekFrom};
@@ -14,12 +14,11 @@ use tokio::sync::mpsc;
 
 use super::Options;
 use crate::log_format::{Filter, Formatter, tail_start};
-use crate::observed::State;
+use crate::observed::ContainerState;
 use crate::shared::Shared;
 
 const CHUNK: usize = 64 * 1024;
 
-/// A position in a log.
 pub struct Reader {
     path: PathBuf,
     file: File,
@@ -28,16 +27,15 @@ pub struct Reader {
     budget: Option<u64>,
 }
 
-/// Why reading paused.
-enum Pause {
-    /// The file has no more for now.
+enum ReadEnd {
+    /// Reached the current end of the file.
     End,
-    /// The reader has had enough or is gone.
+    /// Reached `limitBytes`, or the client disconnected.
     Stop,
 }
 
 impl Reader {
-    /// Opens the file where the reader wants to begin.
+    /// Opens the log and seeks according to `tailLines`.
     pub fn open(path: &str, filter: Filter, options: &Options) -> io::Result<Reader> {
         let mut file = File::open(path)?;
         if let Some(count) = options.tail_lines {
@@ -52,16 +50,16 @@ impl Reader {
         })
     }
 
-    /// Sends everything; with `follow` until the container has ended.
+    /// Streams to the end of the file or, with `follow`, until the container exits.
     pub async fn run(mut self, shared: Arc<Shared>, id: String, follow: bool, sender: mpsc::Sender<io::Result<Bytes>>) {
         let watch = if follow { Watch::new(&self.path) } else { None };
         let mut events = shared.container_events.subscribe();
-        // One more pass after the container's end picks up its last words.
+        // Read once more after the container exits to get its final output.
         let mut last_pass = watch.is_none();
         loop {
             match self.drain(&sender).await {
-                Ok(Pause::Stop) => return,
-                Ok(Pause::End) => {}
+                Ok(ReadEnd::Stop) => return,
+                Ok(ReadEnd::End) => {}
                 Err(error) => {
                     let _ = sender.send(Err(error)).await;
                     return;
@@ -79,12 +77,12 @@ impl Reader {
         }
     }
 
-    async fn drain(&mut self, sender: &mpsc::Sender<io::Result<Bytes>>) -> io::Result<Pause> {
+    async fn drain(&mut self, sender: &mpsc::Sender<io::Result<Bytes>>) -> io::Result<ReadEnd> {
         let mut chunk = vec![0; CHUNK];
         loop {
             let read = self.file.read(&mut chunk)?;
             if read == 0 {
-                return Ok(Pause::End);
+                return Ok(ReadEnd::End);
             }
             self.rest.extend_from_slice(&chunk[..read]);
             let Some(end) = self.rest.iter().rposition(|b| *b == b'\n') else { continue };
@@ -99,12 +97,12 @@ impl Reader {
             }
             let spent = self.budget == Some(0);
             if !out.is_empty() && sender.send(Ok(out.into())).await.is_err() || spent {
-                return Ok(Pause::Stop);
+                return Ok(ReadEnd::Stop);
             }
         }
     }
 
-    /// Goes on with the new file if the old one was moved away.
+    /// Switches to the new file if the log was rotated.
     fn reopen_rotated(&mut self) -> bool {
         let (Ok(new), Ok(old)) = (std::fs::metadata(&self.path), self.file.metadata()) else { return false };
         if (new.dev(), new.ino()) == (old.dev(), old.ino()) {
@@ -121,10 +119,10 @@ impl Reader {
 }
 
 async fn has_ended(shared: &Shared, id: &str) -> bool {
-    !matches!(shared.cri.container_state(id).await, Ok(State::Running | State::Created))
+    !matches!(shared.cri.container_state(id).await, Ok(ContainerState::Running | ContainerState::Created))
 }
 
-/// Reads backwards in growing steps until the wanted lines are found.
+/// Seeks to the last `count` lines, reading backwards in growing windows.
 fn seek_tail(file: &mut File, count: usize) -> io::Result<()> {
     let length = file.metadata()?.len();
     let mut window = CHUNK as u64;
@@ -142,7 +140,7 @@ fn seek_tail(file: &mut File, count: usize) -> io::Result<()> {
     }
 }
 
-/// The kernel's word that the log or its folder changed.
+/// An inotify watch on the log's directory.
 struct Watch(AsyncFd<OwnedFd>);
 
 impl Watch {
@@ -150,10 +148,7 @@ impl Watch {
         let inotify = Inotify::init(InitFlags::IN_NONBLOCK | InitFlags::IN_CLOEXEC).ok()?;
         let flags = AddWatchFlags::IN_MODIFY | AddWatchFlags::IN_CREATE | AddWatchFlags::IN_MOVED_FROM;
         inotify.add_watch(path.parent()?, flags).ok()?;
-        #[expect(
-            deprecated,
-            reason = "its successor is unsafe to call; an OwnedFd keeps the promise that one asks for"
-        )]
+        #[expect(deprecated, reason = "the replacement is unsafe, and an OwnedFd already meets its requirement")]
         let descriptor = AsyncFd::new(OwnedFd::from(inotify));
         descriptor.ok().map(Watch)
     }
@@ -163,7 +158,7 @@ impl Watch {
             return std::future::pending().await;
         };
         let mut buffer = [0; 4096];
-        // What happened does not matter, only that something did.
+        // Drain the events; their content is irrelevant.
         while nix::unistd::read(&self.0, &mut buffer).is_ok_and(|n| n > 0) {}
         guard.clear_ready();
     }

@@ -10,12 +10,12 @@ use axum::response::{IntoResponse, Response};
 use serde::Deserialize;
 use tokio_stream::wrappers::ReceiverStream;
 
-use super::{Refusal, find_pod};
+use super::{ErrorResponse, find_pod};
 use crate::log_format::Filter;
-use crate::observed::{Instance, State as Life};
+use crate::observed::{ContainerState, RuntimeContainer};
 use crate::shared::Shared;
 
-/// The query of a log request, with the API's names.
+/// The query parameters of `PodLogOptions`.
 #[derive(Clone, Debug, Default, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 pub struct Options {
@@ -34,13 +34,15 @@ fn flag(value: Option<&String>) -> bool {
 }
 
 impl Options {
-    fn filter(&self, now: jiff::Timestamp) -> Result<Filter, Refusal> {
+    fn filter(&self, now: jiff::Timestamp) -> Result<Filter, ErrorResponse> {
         let since = match (&self.since_time, self.since_seconds) {
-            (Some(time), None) => Some(time.parse().map_err(|e| Refusal::bad_request(format!("sinceTime: {e}")))?),
+            (Some(time), None) => {
+                Some(time.parse().map_err(|e| ErrorResponse::bad_request(format!("sinceTime: {e}")))?)
+            }
             (None, Some(seconds)) if seconds > 0 => jiff::Timestamp::from_second(now.as_second() - seconds).ok(),
             (None, None) => None,
             _ => {
-                return Err(Refusal::bad_request(
+                return Err(ErrorResponse::bad_request(
                     "sinceSeconds must be positive, and at most one of sinceTime and sinceSeconds may be set",
                 ));
             }
@@ -49,57 +51,58 @@ impl Options {
             None | Some("" | "All") => None,
             Some("Stdout") => Some(false),
             Some("Stderr") => Some(true),
-            Some(other) => return Err(Refusal::bad_request(format!("stream: {other:?} is not All, Stdout or Stderr"))),
+            Some(other) => {
+                return Err(ErrorResponse::bad_request(format!("stream: {other:?} is not All, Stdout or Stderr")));
+            }
         };
         Ok(Filter { since, timestamps: flag(self.timestamps.as_ref()), stream })
     }
 }
 
-/// Answers a log request.
 pub async fn serve(
     State(shared): State<Arc<Shared>>,
     Path((namespace, pod, container)): Path<(String, String, String)>,
     Query(options): Query<Options>,
-) -> Result<Response, Refusal> {
+) -> Result<Response, ErrorResponse> {
     let filter = options.filter(jiff::Timestamp::now())?;
     if options.tail_lines.is_some_and(|n| n < 0) {
-        return Err(Refusal::bad_request("tailLines must not be negative"));
+        return Err(ErrorResponse::bad_request("tailLines must not be negative"));
     }
     let instance = find(&shared, &namespace, &pod, &container, flag(options.previous.as_ref())).await?;
     let (sender, receiver) = tokio::sync::mpsc::channel(8);
     let reader = follow::Reader::open(&instance.log_path, filter, &options)
-        .map_err(|e| Refusal::internal(format!("failed to open log file {:?}: {e}", instance.log_path)))?;
-    let follow = flag(options.follow.as_ref()) && instance.state == Life::Running;
+        .map_err(|e| ErrorResponse::internal(format!("failed to open log file {:?}: {e}", instance.log_path)))?;
+    let follow = flag(options.follow.as_ref()) && instance.state == ContainerState::Running;
     tokio::spawn(reader.run(shared, instance.id, follow, sender));
     let body = Body::from_stream(ReceiverStream::new(receiver));
     Ok(([("content-type", "text/plain"), ("transfer-encoding", "chunked")], body).into_response())
 }
 
-/// The container instance whose log is asked for.
+/// Finds the current or previous container instance.
 async fn find(
     shared: &Shared,
     namespace: &str,
     name: &str,
     container: &str,
     previous: bool,
-) -> Result<Instance, Refusal> {
+) -> Result<RuntimeContainer, ErrorResponse> {
     let pod = find_pod(shared, namespace, name)?;
     if pod.container(container).is_none() {
-        return Err(Refusal::not_found(format!("container {container:?} not found in pod {name:?}")));
+        return Err(ErrorResponse::not_found(format!("container {container:?} not found in pod {name:?}")));
     }
-    let observed = shared.cri.observe(&pod.metadata.uid).await.map_err(Refusal::internal)?;
+    let observed = shared.cri.observe(&pod.metadata.uid).await.map_err(ErrorResponse::internal)?;
     let mut instances = observed.instances(container);
     let found = if previous {
-        let ended = |c: &&Instance| c.state == Life::Exited;
+        let ended = |c: &&RuntimeContainer| c.state == ContainerState::Exited;
         match instances.next() {
-            Some(first) if first.state == Life::Exited && waits(&pod.status, container) => Some(first),
+            Some(first) if first.state == ContainerState::Exited && waits(&pod.status, container) => Some(first),
             _ => instances.find(ended),
         }
     } else {
-        instances.find(|c| c.state != Life::Created)
+        instances.find(|c| c.state != ContainerState::Created)
     };
     found.cloned().ok_or_else(|| {
-        Refusal::bad_request(if previous {
+        ErrorResponse::bad_request(if previous {
             format!("previous terminated container {container:?} in pod {name:?} not found")
         } else {
             let reason = waiting_reason(&pod.status, container).unwrap_or("ContainerCreating");
@@ -120,7 +123,7 @@ fn waiting_reason<'a>(status: &'a serde_json::Value, container: &str) -> Option<
     container_status(status, container)?["state"]["waiting"]["reason"].as_str()
 }
 
-/// Between two instances the one that ended last is the previous one.
+/// While a container waits to restart, its latest instance counts as the previous one.
 fn waits(status: &serde_json::Value, container: &str) -> bool {
     waiting_reason(status, container).is_some()
 }

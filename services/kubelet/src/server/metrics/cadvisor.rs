@@ -5,40 +5,35 @@ use std::sync::Arc;
 use axum::extract::State;
 
 use super::Kind::{Counter, Gauge};
-use super::{Answer, Kind, Page, instant, seconds};
-use crate::server::Refusal;
-use crate::server::stats::{self, ContainerUse, PodUse};
+use super::{Kind, MetricsResponse, Page, instant, seconds};
+use crate::server::ErrorResponse;
+use crate::server::stats::{self, ContainerStats, PodStats};
 use crate::shared::Shared;
 
-/// Answers a request.
-///
-/// # Errors
-/// The runtime does not answer.
-pub async fn serve(State(shared): State<Arc<Shared>>) -> Result<Answer, Refusal> {
+pub async fn serve(State(shared): State<Arc<Shared>>) -> Result<MetricsResponse, ErrorResponse> {
     let pods = stats::pods(&shared).await?;
     let mut page = Page::default();
     page.single("machine_cpu_cores", Gauge, "Number of logical CPU cores.", shared.machine.cpus);
     page.single("machine_memory_bytes", Gauge, "Amount of memory installed on the machine.", shared.machine.memory);
     containers(&mut page, &pods);
     networks(&mut page, &pods);
-    Ok(Answer(page))
+    Ok(MetricsResponse(page))
 }
 
-/// A family that every cgroup has a sample of: name, kind, help, how to read it.
-type Family = (&'static str, Kind, &'static str, fn(&ContainerUse) -> Option<f64>);
+/// A per-cgroup metric: name, type, help text and accessor.
+type Family = (&'static str, Kind, &'static str, fn(&ContainerStats) -> Option<f64>);
 
-/// Prometheus has only floating point.
 fn number(value: Option<u64>) -> Option<f64> {
     value.map(|v| v as f64)
 }
 
-/// As above, of a limit; zero where there is none.
+/// Converts a limit, reporting zero for unlimited.
 fn limit(value: Option<i128>) -> f64 {
     value.unwrap_or(0) as f64
 }
 
-/// Of a cgroup that has a quota: periods, those in which it was held up, and the nanoseconds it waited.
-fn throttled(container: &ContainerUse) -> Option<[u64; 3]> {
+/// Returns elapsed periods, throttled periods and throttled nanoseconds if the cgroup has a quota.
+fn throttled(container: &ContainerStats) -> Option<[u64; 3]> {
     container.group.throttled.filter(|_| container.group.quota.is_some())
 }
 
@@ -71,7 +66,7 @@ const FAMILIES: &[Family] = &[
     ("container_memory_rss", Gauge, "Size of RSS in bytes.", |c| number(c.usage.rss)),
     ("container_memory_swap", Gauge, "Container swap usage in bytes.", |c| number(c.usage.swap)),
     ("container_oom_events_total", Counter, "Count of out of memory events observed for the container", |c| {
-        number(c.group.killed)
+        number(c.group.oom_kills)
     }),
     (
         "container_fs_usage_bytes",
@@ -87,7 +82,7 @@ const FAMILIES: &[Family] = &[
     }),
 ];
 
-/// What is counted by device, in the order of [`Group::disks`](crate::cgroups::usage::Group).
+/// Per-device counters, in the order of the cgroup statistics' `disks` arrays.
 const DISKS: [(&str, &str); 4] = [
     ("container_fs_reads_bytes_total", "Cumulative count of bytes read"),
     ("container_fs_writes_bytes_total", "Cumulative count of bytes written"),
@@ -95,24 +90,24 @@ const DISKS: [(&str, &str); 4] = [
     ("container_fs_writes_total", "Cumulative count of writes completed"),
 ];
 
-/// `/dev/sda` for `8:0`.
+/// Resolves `8:0` to `/dev/sda`.
 fn device(numbers: &str) -> String {
     let link = std::fs::read_link(format!("/sys/dev/block/{numbers}")).unwrap_or_default();
     link.file_name().map(|name| format!("/dev/{}", name.to_string_lossy())).unwrap_or_default()
 }
 
-/// Takes a container's labels and what it is.
-type Visit<'a> = &'a mut dyn FnMut(&[(&str, &str)], &ContainerUse);
+/// Callback for a container's labels and statistics.
+type Visit<'a> = &'a mut dyn FnMut(&[(&str, &str)], &ContainerStats);
 
-fn containers(page: &mut Page, pods: &[PodUse]) {
-    // A pod's own cgroup is the container without a name.
-    let whole = |pod: &PodUse| ContainerUse {
+fn containers(page: &mut Page, pods: &[PodStats]) {
+    // The pod cgroup is reported as a container with an empty name.
+    let whole = |pod: &PodStats| ContainerStats {
         id: pod.sandbox.clone(),
         usage: pod.usage,
         group: pod.group.clone(),
-        ..ContainerUse::default()
+        ..ContainerStats::default()
     };
-    let wholes: Vec<ContainerUse> = pods.iter().map(whole).collect();
+    let wholes: Vec<ContainerStats> = pods.iter().map(whole).collect();
     let each = |visit: Visit| {
         for (pod, whole) in pods.iter().zip(&wholes) {
             for container in std::iter::once(whole).chain(&pod.containers) {
@@ -154,7 +149,7 @@ fn containers(page: &mut Page, pods: &[PodUse]) {
     }
 }
 
-fn networks(page: &mut Page, pods: &[PodUse]) {
+fn networks(page: &mut Page, pods: &[PodStats]) {
     type Read = fn(&stats::Interface) -> u64;
     let families: [(&str, &str, Read); 4] = [
         ("container_network_receive_bytes_total", "Cumulative count of bytes received.", |i| i.received.0),
@@ -187,27 +182,27 @@ fn networks(page: &mut Page, pods: &[PodUse]) {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::cgroups::usage::Group;
+    use crate::cgroups::usage::CgroupStats;
     use crate::server::stats::Usage;
 
     #[test]
     fn pods_and_containers_have_samples_of_what_is_known() {
         let usage = Usage { cpu: Some(1_500_000_000), ..Usage::default() };
-        let group = Group {
+        let group = CgroupStats {
             quota: Some(50_000),
             throttled: Some([9, 3, 500_000_000]),
-            killed: Some(1),
+            oom_kills: Some(1),
             disks: [("no:device".to_owned(), [1, 2, 3, 4])].into(),
-            ..Group::default()
+            ..CgroupStats::default()
         };
-        let container = ContainerUse { name: "c".into(), id: "i".into(), usage, group, ..ContainerUse::default() };
+        let container = ContainerStats { name: "c".into(), id: "i".into(), usage, group, ..ContainerStats::default() };
         let interface = stats::Interface { name: "eth0".into(), received: (7, 0), sent: (8, 0) };
-        let pod = PodUse {
+        let pod = PodStats {
             name: "p".into(),
             namespace: "n".into(),
             containers: vec![container],
             interfaces: vec![interface],
-            ..PodUse::default()
+            ..PodStats::default()
         };
         let mut page = Page::default();
         containers(&mut page, std::slice::from_ref(&pod));

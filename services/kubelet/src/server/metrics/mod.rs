@@ -1,8 +1,7 @@
-//! Metrics in Prometheus's text format, under upstream's names: the kubelet's own ([`own`]), its containers' as cAdvisor
-//! names them ([`cadvisor`]), the few that autoscalers read ([`resource`]) and its probes' ([`probes`]).
+//! Prometheus endpoints with upstream's metric names: [`kubelet`], [`cadvisor`], [`resource`] and [`probes`].
 
 pub mod cadvisor;
-pub mod own;
+pub mod kubelet;
 pub mod probes;
 pub mod resource;
 
@@ -11,22 +10,20 @@ use axum::response::{IntoResponse, Response};
 use daemon::metrics;
 pub use daemon::metrics::{Kind, Page};
 
-/// A page as an answer.
 #[derive(Debug)]
-pub struct Answer(Page);
+pub struct MetricsResponse(Page);
 
-impl IntoResponse for Answer {
+impl IntoResponse for MetricsResponse {
     fn into_response(self) -> Response {
         ([(CONTENT_TYPE, metrics::CONTENT_TYPE)], self.0.into_text()).into_response()
     }
 }
 
-/// Nanoseconds as seconds.
 fn seconds(nanoseconds: u64) -> f64 {
     std::time::Duration::from_nanos(nanoseconds).as_secs_f64()
 }
 
-/// A time of an object as seconds since 1970.
+/// Converts a timestamp to Unix seconds.
 fn instant(rfc3339: &str) -> Option<f64> {
     let time: jiff::Timestamp = rfc3339.parse().ok()?;
     Some(time.as_duration().as_secs_f64())

@@ -4,11 +4,10 @@ use std::sync::Arc;
 
 use axum::extract::State;
 
-use super::{Answer, Kind, Page};
+use super::{Kind, MetricsResponse, Page};
 use crate::shared::Shared;
 
-/// Answers a request.
-pub async fn serve(State(shared): State<Arc<Shared>>) -> Answer {
+pub async fn serve(State(shared): State<Arc<Shared>>) -> MetricsResponse {
     let mut page = Page::default();
     let name = "prober_probe_total";
     page.family(
@@ -16,8 +15,8 @@ pub async fn serve(State(shared): State<Arc<Shared>>) -> Answer {
         Kind::Counter,
         "Cumulative number of a liveness, readiness or startup probe for a container by result.",
     );
-    // Pods that are gone are not counted any longer.
-    let counts = shared.probe_tally.of(|namespace, pod| shared.pods.get(namespace, pod).is_some());
+    // Drop the counters of deleted pods.
+    let counts = shared.probe_metrics.of(|namespace, pod| shared.pods.get(namespace, pod).is_some());
     for (probed, count) in counts {
         let labels = [
             ("container", probed.container.as_str()),
@@ -29,5 +28,5 @@ pub async fn serve(State(shared): State<Arc<Shared>>) -> Answer {
         ];
         page.sample(name, &labels, count);
     }
-    Answer(page)
+    MetricsResponse(page)
 }

@@ -1,27 +1,27 @@
-//! `/metrics/resource`: processor and memory of the node, its pods and containers, which autoscalers read.
+//! `/metrics/resource`: CPU and memory usage of the node, pods and containers, used for autoscaling.
 
 use std::sync::Arc;
 
 use axum::extract::State;
 
 use super::Kind::{Counter, Gauge};
-use super::{Answer, Page, instant, seconds};
-use crate::server::stats::{self, Host, PodUse, Usage};
+use super::{MetricsResponse, Page, instant, seconds};
+use crate::server::stats::{self, NodeStats, PodStats, Usage};
 use crate::shared::Shared;
 
-/// Answers a request. A runtime that does not answer is told by `resource_scrape_error`.
-pub async fn serve(State(shared): State<Arc<Shared>>) -> Answer {
+/// Reports runtime failures through `resource_scrape_error` instead of an error status.
+pub async fn serve(State(shared): State<Arc<Shared>>) -> MetricsResponse {
     let mut page = Page::default();
-    let host = Host::read();
+    let host = NodeStats::read();
     node(&mut page, &host);
     let asked = stats::pods(&shared).await;
     let help = "1 if there was an error while getting container metrics, 0 otherwise";
     page.single("resource_scrape_error", Gauge, help, i32::from(asked.is_err()));
     pods(&mut page, &asked.unwrap_or_default());
-    Answer(page)
+    MetricsResponse(page)
 }
 
-fn node(page: &mut Page, host: &Host) {
+fn node(page: &mut Page, host: &NodeStats) {
     let [all, _, available, _] = host.memory;
     let help = "Cumulative cpu time consumed by the node in core-seconds";
     page.single("node_cpu_usage_seconds_total", Counter, help, seconds(host.cpu));
@@ -31,7 +31,7 @@ fn node(page: &mut Page, host: &Host) {
     page.single("node_swap_usage_bytes", Gauge, help, host.swap.0 - host.swap.1.min(host.swap.0));
 }
 
-fn pods(page: &mut Page, pods: &[PodUse]) {
+fn pods(page: &mut Page, pods: &[PodStats]) {
     type Read = fn(&Usage) -> Option<String>;
     let families: [(&str, super::Kind, &str, Read); 3] = [
         ("cpu_usage_seconds_total", Counter, "Cumulative cpu time consumed by the {} in core-seconds", |u| {
@@ -72,16 +72,21 @@ fn pods(page: &mut Page, pods: &[PodUse]) {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::server::stats::ContainerUse;
+    use crate::server::stats::ContainerStats;
 
     #[test]
     fn autoscalers_find_what_they_look_for() {
         let usage = Usage { cpu: Some(2_000_000_000), working_set: Some(5), ..Usage::default() };
-        let container = ContainerUse { name: "c".into(), usage, ..ContainerUse::default() };
-        let pod =
-            PodUse { name: "p".into(), namespace: "n".into(), usage, containers: vec![container], ..PodUse::default() };
+        let container = ContainerStats { name: "c".into(), usage, ..ContainerStats::default() };
+        let pod = PodStats {
+            name: "p".into(),
+            namespace: "n".into(),
+            usage,
+            containers: vec![container],
+            ..PodStats::default()
+        };
         let mut page = Page::default();
-        node(&mut page, &Host { memory: [100, 0, 60, 0], cpu: 1, ..Host::default() });
+        node(&mut page, &NodeStats { memory: [100, 0, 60, 0], cpu: 1, ..NodeStats::default() });
         pods(&mut page, &[pod]);
         let text = page.into_text();
         for line in [

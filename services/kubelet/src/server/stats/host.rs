@@ -1,4 +1,4 @@
-//! What the machine itself uses, read from the kernel.
+//! Node-level resource usage, read from the kernel.
 
 use std::fs;
 use std::os::unix::fs::MetadataExt;
@@ -9,25 +9,21 @@ use nix::sys::statvfs::statvfs;
 use super::Interface;
 use crate::machine_info::available_memory;
 
-/// A file system.
+/// File system capacity and availability, in bytes and inodes.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Disk {
-    /// Bytes.
+pub struct FsStats {
     pub capacity: u64,
-    /// Bytes.
     pub available: u64,
-    /// Files it can hold.
     pub inodes: u64,
-    /// Files it can still hold.
     pub inodes_free: u64,
 }
 
-impl Disk {
-    /// The file system that a path lies on.
-    pub fn of(path: &Path) -> Option<Disk> {
+impl FsStats {
+    /// Queries the file system that contains `path`.
+    pub fn of(path: &Path) -> Option<FsStats> {
         let stat = statvfs(path).ok()?;
         let unit = stat.fragment_size();
-        Some(Disk {
+        Some(FsStats {
             capacity: stat.blocks() * unit,
             available: stat.blocks_available() * unit,
             inodes: stat.files(),
@@ -36,34 +32,32 @@ impl Disk {
     }
 }
 
-/// The machine.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Host {
-    /// Nanoseconds of processor time since boot.
+pub struct NodeStats {
+    /// CPU time since boot in nanoseconds.
     pub cpu: u64,
-    /// Bytes: all, free, available, anonymous.
+    /// Total, free, available and anonymous bytes.
     pub memory: [u64; 4],
-    /// Bytes of swap: all and free.
+    /// Total and free bytes.
     pub swap: (u64, u64),
-    /// Page faults, all and those that read from disk.
+    /// Total and major page faults.
     pub faults: (u64, u64),
-    /// Tasks that exist and may exist.
+    /// Current and maximum number of tasks.
     pub tasks: (u64, u64),
-    /// Seconds since 1970.
+    /// Boot time in Unix seconds.
     pub booted_at: u64,
-    /// Interfaces, the default route's first.
+    /// The default route's interface comes first.
     pub interfaces: Vec<Interface>,
 }
 
-impl Host {
-    /// Reads it now.
-    pub fn read() -> Host {
+impl NodeStats {
+    pub fn read() -> NodeStats {
         let file = |path: &str| fs::read_to_string(path).unwrap_or_default();
         let (stat, memory, vm) = (file("/proc/stat"), file("/proc/meminfo"), file("/proc/vmstat"));
         let kib = |name: &str| field(&memory, &format!("{name}:")) * 1024;
         let available = available_memory().and_then(|bytes| u64::try_from(bytes).ok()).unwrap_or(0);
-        Host {
-            cpu: processor_time(&stat),
+        NodeStats {
+            cpu: cpu_time(&stat),
             memory: [kib("MemTotal"), kib("MemFree"), available, kib("AnonPages")],
             swap: (kib("SwapTotal"), kib("SwapFree")),
             faults: (field(&vm, "pgfault"), field(&vm, "pgmajfault")),
@@ -74,14 +68,14 @@ impl Host {
     }
 }
 
-/// The number after a name at the beginning of a line.
+/// Parses the number on the line that starts with `name`.
 fn field(text: &str, name: &str) -> u64 {
     let line = text.lines().find_map(|l| l.strip_prefix(name)?.strip_prefix([' ', '\t']));
     line.and_then(|l| l.split_whitespace().next()?.parse().ok()).unwrap_or(0)
 }
 
-/// The first line of /proc/stat counts hundredths of seconds; idle and waiting time (fourth and fifth) are no use.
-fn processor_time(stat: &str) -> u64 {
+/// Sums the 10 ms ticks in the first line of /proc/stat, excluding idle and iowait.
+fn cpu_time(stat: &str) -> u64 {
     let line = stat.lines().next().unwrap_or_default();
     let ticks = line.split_whitespace().skip(1).take(8).map(|n| n.parse::<u64>().unwrap_or(0));
     ticks.enumerate().filter(|(at, _)| !matches!(at, 3 | 4)).map(|(_, n)| n).sum::<u64>() * 10_000_000
@@ -106,20 +100,20 @@ fn interface(line: &str) -> Option<Interface> {
     let (name, numbers) = line.split_once(':')?;
     let numbers: Vec<u64> = numbers.split_whitespace().map(|n| n.parse().unwrap_or(0)).collect();
     let name = name.trim();
-    // Pods' ends are counted with the pods.
+    // veth traffic is attributed to the pods.
     if name == "lo" || name.starts_with("veth") || numbers.len() < 11 {
         return None;
     }
     Some(Interface { name: name.to_owned(), received: (numbers[0], numbers[2]), sent: (numbers[8], numbers[10]) })
 }
 
-/// Bytes and inodes of everything below a folder that lies on its own file system. Links are not followed.
-pub fn folder(path: &Path) -> (u64, u64) {
+/// Returns bytes and inodes under `path` without crossing mounts or following symlinks.
+pub fn disk_usage(path: &Path) -> (u64, u64) {
     let Ok(top) = fs::symlink_metadata(path) else { return (0, 0) };
     let (mut bytes, mut inodes) = (top.blocks() * 512, 1);
     let mut waiting = vec![path.to_owned()];
-    while let Some(folder) = waiting.pop() {
-        for entry in fs::read_dir(folder).into_iter().flatten().flatten() {
+    while let Some(dir) = waiting.pop() {
+        for entry in fs::read_dir(dir).into_iter().flatten().flatten() {
             let Ok(meta) = entry.metadata() else { continue };
             if meta.dev() != top.dev() {
                 continue;
@@ -140,7 +134,7 @@ mod tests {
 
     #[test]
     fn the_kernels_files_are_read() {
-        assert_eq!(processor_time("cpu  1 2 3 100 50 4 5 6 7 8\ncpu0 1\n"), 21 * 10_000_000);
+        assert_eq!(cpu_time("cpu  1 2 3 100 50 4 5 6 7 8\ncpu0 1\n"), 21 * 10_000_000);
         assert_eq!(field("MemFree:        7 kB\nMemTotal: 9 kB\n", "MemTotal:"), 9);
         assert_eq!(field("pgfaults 3\npgfault 4\n", "pgfault"), 4);
         assert_eq!(tasks("0.1 0.2 0.3 1/77 9"), 77);
@@ -152,14 +146,14 @@ mod tests {
     }
 
     #[test]
-    fn folders_are_measured_with_what_lies_below() {
+    fn disk_usage_is_recursive() {
         let top = std::env::temp_dir().join(format!("kubelet-folder-{}", std::process::id()));
         fs::create_dir_all(top.join("a/b")).unwrap();
         fs::write(top.join("a/b/c"), vec![1; 100_000]).unwrap();
-        let (bytes, inodes) = folder(&top);
+        let (bytes, inodes) = disk_usage(&top);
         fs::remove_dir_all(&top).unwrap();
         assert!(bytes >= 100_000, "{bytes}");
         assert_eq!(inodes, 4);
-        assert_eq!(folder(&top), (0, 0));
+        assert_eq!(disk_usage(&top), (0, 0));
     }
 }

@@ -1,5 +1,4 @@
-//! What the node, its pods and their containers use: gathered here once for the statistics summary ([`summary`]) and for
-//! the metrics that say the same in another form.
+//! Collects node, pod and container statistics for the [`summary`] API and the metrics endpoints.
 
 mod host;
 pub mod summary;
@@ -11,42 +10,39 @@ use std::sync::Arc;
 use cri_api::v1;
 use serde_json::Value;
 
-use super::Refusal;
-use crate::cgroups::usage::Group;
+use super::ErrorResponse;
+use crate::cgroups::usage::CgroupStats;
 use crate::observed::labels;
 use crate::pod::Pod;
 use crate::shared::Shared;
 use crate::volumes::csi;
 
-pub use host::{Disk, Host};
+pub use host::{FsStats, NodeStats};
 
-/// Processor and memory use of a cgroup. Nothing where the runtime does not know.
+/// CPU and memory usage of a cgroup; `None` where the runtime reports nothing.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Usage {
-    /// When it was measured, in nanoseconds since 1970.
+    /// Sample time in Unix nanoseconds.
     pub time: i64,
-    /// Nanoseconds of processor time since the start.
+    /// Cumulative CPU time in nanoseconds.
     pub cpu: Option<u64>,
-    /// Billionths of a processor, lately.
     pub nano_cores: Option<u64>,
-    /// Bytes, caches that can be given up not counted.
+    /// Bytes in use, excluding reclaimable caches.
     pub working_set: Option<u64>,
-    /// Bytes, everything.
+    /// Bytes in use, including caches.
     pub memory: Option<u64>,
     /// Bytes of anonymous memory.
     pub rss: Option<u64>,
-    /// Bytes below the limit.
+    /// Bytes remaining until the limit.
     pub available: Option<u64>,
-    /// Page faults, all and those that read from disk.
+    /// Total and major page faults.
     pub faults: Option<(u64, u64)>,
-    /// Bytes in swap.
+    /// Swap usage in bytes.
     pub swap: Option<u64>,
 }
 
-/// One network interface.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Interface {
-    /// Its name.
     pub name: String,
     /// Bytes and errors received.
     pub received: (u64, u64),
@@ -54,81 +50,59 @@ pub struct Interface {
     pub sent: (u64, u64),
 }
 
-/// One container.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct ContainerUse {
-    /// Its name in the pod.
+pub struct ContainerStats {
     pub name: String,
-    /// Runtime id.
     pub id: String,
-    /// Image name.
     pub image: String,
     /// RFC 3339; empty if it is not known.
     pub started_at: String,
-    /// Processor and memory.
     pub usage: Usage,
     /// Bytes and inodes of its writable layer.
     pub layer: Option<(u64, u64)>,
     /// Bytes and inodes of its logs.
     pub logs: (u64, u64),
-    /// What its cgroup tells beside.
-    pub group: Group,
+    pub group: CgroupStats,
 }
 
-/// One volume.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct VolumeUse {
-    /// Its name in the pod.
+pub struct VolumeStats {
     pub name: String,
-    /// The claim it is made from.
+    /// Name of the backing PVC.
     pub claim: Option<String>,
-    /// Whether it counts as the pod's ephemeral storage.
+    /// True if it counts towards the pod's ephemeral storage.
     pub ephemeral: bool,
     /// Bytes and inodes of its files.
     pub used: (u64, u64),
-    /// The file system it lies on.
-    pub disk: Disk,
+    pub disk: FsStats,
 }
 
-/// One pod.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct PodUse {
-    /// Pod name.
+pub struct PodStats {
     pub name: String,
-    /// Namespace.
     pub namespace: String,
-    /// Pod uid.
     pub uid: String,
-    /// Runtime id of the sandbox.
     pub sandbox: String,
     /// RFC 3339; empty if it is not known.
     pub started_at: String,
-    /// All of its cgroup.
     pub usage: Usage,
-    /// What the cgroup tells beside.
-    pub group: Group,
-    /// Its interfaces; none with the host's network.
+    pub group: CgroupStats,
+    /// Empty for `hostNetwork` pods.
     pub interfaces: Vec<Interface>,
-    /// Number of processes.
     pub processes: Option<u64>,
-    /// Its containers that run.
-    pub containers: Vec<ContainerUse>,
-    /// Its volumes on disk.
-    pub volumes: Vec<VolumeUse>,
+    pub containers: Vec<ContainerStats>,
+    pub volumes: Vec<VolumeStats>,
 }
 
-/// Asks the runtime about every pod that runs.
-///
-/// # Errors
-/// The runtime does not answer.
-pub async fn pods(shared: &Arc<Shared>) -> Result<Vec<PodUse>, Refusal> {
+/// Collects the statistics of all running pods.
+pub async fn pods(shared: &Arc<Shared>) -> Result<Vec<PodStats>, ErrorResponse> {
     let call = shared.cri.api.runtime.clone().list_pod_sandbox_stats(v1::ListPodSandboxStatsRequest::default()).await;
-    let mut pods: Vec<PodUse> = match call {
-        Ok(answer) => answer.into_inner().stats.into_iter().filter_map(pod).collect(),
-        // A runtime that cannot count a single pod as a whole, as when pods have no cgroup of their own, refuses for all.
+    let mut pods: Vec<PodStats> = match call {
+        Ok(response) => response.into_inner().stats.into_iter().filter_map(pod).collect(),
+        // The whole call fails if any pod lacks its own cgroup, so fall back to container statistics.
         Err(error) => {
-            tracing::debug!(error = error.message(), "the runtime counts no pods, only containers");
-            by_pod(shared.cri.stats().await.map_err(Refusal::internal)?)
+            tracing::debug!(error = error.message(), "no pod sandbox statistics; falling back to container statistics");
+            by_pod(shared.cri.stats().await.map_err(ErrorResponse::internal)?)
         }
     };
     pods.sort_by(|a, b| (&a.namespace, &a.name).cmp(&(&b.namespace, &b.name)));
@@ -137,19 +111,19 @@ pub async fn pods(shared: &Arc<Shared>) -> Result<Vec<PodUse>, Refusal> {
             complete(pod, &object);
         }
     }
-    let mut told = HashMap::new();
+    let mut csi_stats = HashMap::new();
     for pod in &pods {
-        told.insert(pod.uid.clone(), shared.csi.stats(&pod.uid).await);
+        csi_stats.insert(pod.uid.clone(), shared.csi.stats(&pod.uid).await);
     }
     let shared = Arc::clone(shared);
-    // Sizes of folders are found by looking at every file.
+    // Measuring directories walks every file.
     let measured = tokio::task::spawn_blocking(move || {
         for pod in &mut pods {
-            measure(pod, &shared, told.get(&pod.uid).unwrap_or(&HashMap::new()));
+            measure(pod, &shared, csi_stats.get(&pod.uid).unwrap_or(&HashMap::new()));
         }
         pods
     });
-    measured.await.map_err(|e| Refusal::internal(e.to_string()))
+    measured.await.map_err(|e| ErrorResponse::internal(e.to_string()))
 }
 
 fn value(number: Option<v1::UInt64Value>) -> Option<u64> {
@@ -171,13 +145,13 @@ fn usage(cpu: Option<v1::CpuUsage>, memory: Option<v1::MemoryUsage>, swap: Optio
     }
 }
 
-fn pod(stats: v1::PodSandboxStats) -> Option<PodUse> {
+fn pod(stats: v1::PodSandboxStats) -> Option<PodStats> {
     let attributes = stats.attributes?;
     let metadata = attributes.metadata?;
     let linux = stats.linux.unwrap_or_default();
     let network = linux.network.unwrap_or_default();
     let interfaces = network.default_interface.into_iter().chain(network.interfaces);
-    Some(PodUse {
+    Some(PodStats {
         name: metadata.name,
         namespace: metadata.namespace,
         uid: metadata.uid,
@@ -186,21 +160,21 @@ fn pod(stats: v1::PodSandboxStats) -> Option<PodUse> {
         interfaces: interfaces.map(interface).collect(),
         processes: linux.process.and_then(|p| value(p.process_count)),
         containers: linux.containers.into_iter().filter_map(container).collect(),
-        ..PodUse::default()
+        ..PodStats::default()
     })
 }
 
-/// Containers put together by the pods they say they belong to.
-fn by_pod(stats: Vec<v1::ContainerStats>) -> Vec<PodUse> {
-    let mut pods: HashMap<String, PodUse> = HashMap::new();
+/// Groups container statistics by their pod labels.
+fn by_pod(stats: Vec<v1::ContainerStats>) -> Vec<PodStats> {
+    let mut pods: HashMap<String, PodStats> = HashMap::new();
     for one in stats {
         let Some(attributes) = &one.attributes else { continue };
         let label = |name: &str| attributes.labels.get(name).cloned().unwrap_or_default();
-        let pod = pods.entry(label(labels::POD_UID)).or_insert_with(|| PodUse {
+        let pod = pods.entry(label(labels::POD_UID)).or_insert_with(|| PodStats {
             name: label(labels::POD_NAME),
             namespace: label(labels::POD_NAMESPACE),
             uid: label(labels::POD_UID),
-            ..PodUse::default()
+            ..PodStats::default()
         });
         pod.containers.extend(container(one));
     }
@@ -216,20 +190,20 @@ fn interface(i: v1::NetworkInterfaceUsage) -> Interface {
     }
 }
 
-fn container(stats: v1::ContainerStats) -> Option<ContainerUse> {
+fn container(stats: v1::ContainerStats) -> Option<ContainerStats> {
     let attributes = stats.attributes?;
     let layer = stats.writable_layer.map(|l| (value(l.used_bytes).unwrap_or(0), value(l.inodes_used).unwrap_or(0)));
-    Some(ContainerUse {
+    Some(ContainerStats {
         name: attributes.labels.get(labels::CONTAINER_NAME)?.clone(),
         id: attributes.id,
         usage: usage(stats.cpu, stats.memory, stats.swap),
         layer,
-        ..ContainerUse::default()
+        ..ContainerStats::default()
     })
 }
 
-/// Adds what only the pod's object knows.
-fn complete(pod: &mut PodUse, object: &Value) {
+/// Adds start times, images and volumes from the API object.
+fn complete(pod: &mut PodStats, object: &Value) {
     let text = |v: &Value| v.as_str().unwrap_or_default().to_owned();
     let status = &object["status"];
     pod.started_at = text(&status["startTime"]);
@@ -252,19 +226,19 @@ fn complete(pod: &mut PodUse, object: &Value) {
         let ephemeral =
             ephemeral.iter().any(|kind| volume.get(kind).is_some()) && volume["emptyDir"]["medium"] != "Memory";
         if ephemeral || claim.is_some() || volume.get("csi").is_some() {
-            pod.volumes.push(VolumeUse { name: text(&volume["name"]), claim, ephemeral, ..VolumeUse::default() });
+            pod.volumes.push(VolumeStats { name: text(&volume["name"]), claim, ephemeral, ..VolumeStats::default() });
         }
     }
 }
 
-/// Adds the sizes of logs and volumes; volumes that are neither mounted here nor known by their drivers drop out.
-fn measure(pod: &mut PodUse, shared: &Shared, told: &HashMap<String, csi::Stats>) {
+/// Adds log, cgroup and volume usage. Drops volumes that are neither mounted nor reported by a CSI driver.
+fn measure(pod: &mut PodStats, shared: &Shared, csi_stats: &HashMap<String, csi::Stats>) {
     if let Some(object) = shared.pods.get(&pod.namespace, &pod.name)
         && let Ok(typed) = Pod::from_value(&object)
     {
         let logs = typed.log_directory();
         for container in &mut pod.containers {
-            container.logs = host::folder(&Path::new(&logs).join(&container.name));
+            container.logs = host::disk_usage(&Path::new(&logs).join(&container.name));
         }
         if let Some(cgroups) = &shared.cgroups {
             pod.group = cgroups.usage(&typed, None);
@@ -273,19 +247,20 @@ fn measure(pod: &mut PodUse, shared: &Shared, told: &HashMap<String, csi::Stats>
             }
         }
     }
-    let folder = shared.root.join("pods").join(&pod.uid).join("volumes");
-    // Below the folder of the volume's kind. What lies on a server is left out: it may be large, and silent.
-    let kinds = std::fs::read_dir(folder).into_iter().flatten().flatten().map(|e| e.path());
+    let dir = shared.root.join("pods").join(&pod.uid).join("volumes");
+    // Volumes are grouped by plugin directory. Skip NFS, which may be huge or unresponsive.
+    let kinds = std::fs::read_dir(dir).into_iter().flatten().flatten().map(|e| e.path());
     let kinds: Vec<_> = kinds.filter(|kind| !kind.ends_with("kubernetes.io~nfs")).collect();
     pod.volumes.retain_mut(|volume| {
-        if let Some(csi::Stats { bytes, inodes }) = told.get(&volume.name) {
+        if let Some(csi::Stats { bytes, inodes }) = csi_stats.get(&volume.name) {
             volume.used = (bytes[2], inodes[2]);
-            volume.disk = Disk { capacity: bytes[0], available: bytes[1], inodes: inodes[0], inodes_free: inodes[1] };
+            volume.disk =
+                FsStats { capacity: bytes[0], available: bytes[1], inodes: inodes[0], inodes_free: inodes[1] };
             return true;
         }
         let Some(path) = kinds.iter().map(|k| k.join(&volume.name)).find(|p| p.exists()) else { return false };
-        volume.used = host::folder(&path);
-        volume.disk = Disk::of(&path).unwrap_or_default();
+        volume.used = host::disk_usage(&path);
+        volume.disk = FsStats::of(&path).unwrap_or_default();
         true
     });
 }

@@ -6,24 +6,20 @@ use axum::extract::State;
 use axum::response::Json;
 use serde_json::{Value, json};
 
-use super::{ContainerUse, Disk, Host, Interface, PodUse, Usage, VolumeUse};
-use crate::server::Refusal;
+use super::{ContainerStats, FsStats, Interface, NodeStats, PodStats, Usage, VolumeStats};
+use crate::server::ErrorResponse;
 use crate::shared::Shared;
 
-/// Answers a request.
-///
-/// # Errors
-/// The runtime does not answer.
-pub async fn serve(State(shared): State<Arc<Shared>>) -> Result<Json<Value>, Refusal> {
+pub async fn serve(State(shared): State<Arc<Shared>>) -> Result<Json<Value>, ErrorResponse> {
     let pods = super::pods(&shared).await?;
     let now = apimachinery::time::now_rfc3339();
-    let disk = Disk::of(&shared.root).unwrap_or_default();
-    let node = node(&shared.node_name, &Host::read(), disk, &now);
+    let disk = FsStats::of(&shared.root).unwrap_or_default();
+    let node = node(&shared.node_name, &NodeStats::read(), disk, &now);
     let pods: Vec<Value> = pods.iter().map(|p| pod(p, disk, &now)).collect();
     Ok(Json(json!({"node": node, "pods": pods})))
 }
 
-fn node(name: &str, host: &Host, disk: Disk, now: &str) -> Value {
+fn node(name: &str, host: &NodeStats, disk: FsStats, now: &str) -> Value {
     let [all, free, available, anonymous] = host.memory;
     let started =
         jiff::Timestamp::from_second(i64::try_from(host.booted_at).unwrap_or(0)).map(apimachinery::time::rfc3339);
@@ -43,8 +39,8 @@ fn node(name: &str, host: &Host, disk: Disk, now: &str) -> Value {
     })
 }
 
-/// A file system with everything on it.
-fn whole(disk: Disk, now: &str) -> Value {
+/// Reports the usage of an entire file system.
+fn whole(disk: FsStats, now: &str) -> Value {
     file_system(
         disk,
         (disk.capacity - disk.available.min(disk.capacity), disk.inodes - disk.inodes_free.min(disk.inodes)),
@@ -52,7 +48,7 @@ fn whole(disk: Disk, now: &str) -> Value {
     )
 }
 
-fn file_system(disk: Disk, used: (u64, u64), now: &str) -> Value {
+fn file_system(disk: FsStats, used: (u64, u64), now: &str) -> Value {
     json!({
         "time": now, "availableBytes": disk.available, "capacityBytes": disk.capacity, "usedBytes": used.0,
         "inodesFree": disk.inodes_free, "inodes": disk.inodes, "inodesUsed": used.1,
@@ -72,7 +68,7 @@ fn time(nanoseconds: i64) -> String {
     jiff::Timestamp::from_nanosecond(i128::from(nanoseconds)).map(apimachinery::time::rfc3339).unwrap_or_default()
 }
 
-/// Sets processor, memory and swap of an entry, leaving out what is not known.
+/// Sets the `cpu`, `memory` and `swap` fields, omitting unknown values.
 fn set_usage(entry: &mut Value, usage: &Usage) {
     let time = time(usage.time);
     let mut part = |name: &str, fields: &[(&str, Option<u64>)]| {
@@ -98,7 +94,7 @@ fn set_usage(entry: &mut Value, usage: &Usage) {
     part("swap", &[("swapUsageBytes", usage.swap)]);
 }
 
-fn pod(pod: &PodUse, disk: Disk, now: &str) -> Value {
+fn pod(pod: &PodStats, disk: FsStats, now: &str) -> Value {
     let mut entry = json!({
         "podRef": {"name": pod.name, "namespace": pod.namespace, "uid": pod.uid},
         "startTime": pod.started_at,
@@ -119,15 +115,15 @@ fn pod(pod: &PodUse, disk: Disk, now: &str) -> Value {
     entry
 }
 
-/// Writable layers, logs and volumes that live and die with the pod.
-fn ephemeral(pod: &PodUse) -> (u64, u64) {
+/// Sums the bytes and inodes of writable layers, logs and ephemeral volumes.
+fn ephemeral(pod: &PodStats) -> (u64, u64) {
     let layers = pod.containers.iter().filter_map(|c| c.layer);
     let logs = pod.containers.iter().map(|c| c.logs);
     let volumes = pod.volumes.iter().filter(|v| v.ephemeral).map(|v| v.used);
     layers.chain(logs).chain(volumes).fold((0, 0), |sum, one| (sum.0 + one.0, sum.1 + one.1))
 }
 
-fn container(container: &ContainerUse, disk: Disk, now: &str) -> Value {
+fn container(container: &ContainerStats, disk: FsStats, now: &str) -> Value {
     let mut entry = json!({
         "name": container.name, "startTime": container.started_at, "logs": file_system(disk, container.logs, now),
     });
@@ -138,7 +134,7 @@ fn container(container: &ContainerUse, disk: Disk, now: &str) -> Value {
     entry
 }
 
-fn volume(volume: &VolumeUse, namespace: &str, now: &str) -> Value {
+fn volume(volume: &VolumeStats, namespace: &str, now: &str) -> Value {
     let mut entry = file_system(volume.disk, volume.used, now);
     entry["name"] = json!(volume.name);
     if let Some(claim) = &volume.claim {
@@ -152,21 +148,27 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_not_known_is_left_out() {
+    fn unknown_values_are_omitted() {
         let usage = Usage { cpu: Some(5), ..Usage::default() };
-        let container =
-            ContainerUse { name: "c".into(), layer: Some((10, 1)), logs: (20, 2), usage, ..ContainerUse::default() };
-        let volume = VolumeUse { name: "v".into(), ephemeral: true, used: (30, 3), ..VolumeUse::default() };
-        let data = VolumeUse { name: "d".into(), claim: Some("data".into()), used: (99, 9), ..VolumeUse::default() };
+        let container = ContainerStats {
+            name: "c".into(),
+            layer: Some((10, 1)),
+            logs: (20, 2),
+            usage,
+            ..ContainerStats::default()
+        };
+        let volume = VolumeStats { name: "v".into(), ephemeral: true, used: (30, 3), ..VolumeStats::default() };
+        let data =
+            VolumeStats { name: "d".into(), claim: Some("data".into()), used: (99, 9), ..VolumeStats::default() };
         let entry = pod(
-            &PodUse {
+            &PodStats {
                 name: "p".into(),
                 namespace: "n".into(),
                 containers: vec![container],
                 volumes: vec![volume, data],
-                ..PodUse::default()
+                ..PodStats::default()
             },
-            Disk { capacity: 100, available: 40, inodes: 9, inodes_free: 5 },
+            FsStats { capacity: 100, available: 40, inodes: 9, inodes_free: 5 },
             "now",
         );
         assert_eq!(entry["containers"][0]["cpu"]["usageCoreNanoSeconds"], 5);
@@ -180,8 +182,8 @@ mod tests {
 
     #[test]
     fn the_node_counts_what_is_in_use() {
-        let host = Host { memory: [100, 20, 60, 30], swap: (10, 4), ..Host::default() };
-        let entry = node("n", &host, Disk { capacity: 100, available: 40, inodes: 9, inodes_free: 5 }, "now");
+        let host = NodeStats { memory: [100, 20, 60, 30], swap: (10, 4), ..NodeStats::default() };
+        let entry = node("n", &host, FsStats { capacity: 100, available: 40, inodes: 9, inodes_free: 5 }, "now");
         assert_eq!((&entry["memory"]["workingSetBytes"], &entry["memory"]["usageBytes"]), (&json!(40), &json!(80)));
         assert_eq!((&entry["fs"]["usedBytes"], &entry["swap"]["swapUsageBytes"]), (&json!(60), &json!(6)));
     }

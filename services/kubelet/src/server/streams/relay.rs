@@ -1,4 +1,4 @@
-//! A client's connection passed on to the runtime's streaming server, byte for byte.
+//! Proxies an upgraded client connection to the runtime's streaming server.
 
 use axum::body::Body;
 use axum::extract::Request;
@@ -8,14 +8,15 @@ use http_body_util::Empty;
 use hyper_util::rt::TokioIo;
 use tokio::net::TcpStream;
 
-use super::Refusal;
+use super::ErrorResponse;
 
-/// Sends the client's handshake to `url`; if the runtime switches protocols, joins both connections until either ends.
-pub async fn pass(mut request: Request, url: &str) -> Result<Response, Refusal> {
+/// Forwards the handshake to `url` and, after an upgrade, copies bytes in both directions.
+pub async fn proxy(mut request: Request, url: &str) -> Result<Response, ErrorResponse> {
     if !request.headers().contains_key(header::UPGRADE) {
-        return Err(Refusal::bad_request("Upgrade request required"));
+        return Err(ErrorResponse::bad_request("Upgrade request required"));
     }
-    let failed = |why: &dyn std::fmt::Display| Refusal::internal(format!("the runtime's streaming server: {why}"));
+    let failed =
+        |why: &dyn std::fmt::Display| ErrorResponse::internal(format!("the runtime's streaming server: {why}"));
     let url: Uri = url.parse().map_err(|e| failed(&e))?;
     let authority = url.authority().ok_or_else(|| failed(&"its address is missing"))?.to_string();
     let client = hyper::upgrade::on(&mut request);
@@ -32,24 +33,24 @@ pub async fn pass(mut request: Request, url: &str) -> Result<Response, Refusal> 
         .body(Empty::<bytes::Bytes>::new())
         .map_err(|e| failed(&e))?;
     *onward.headers_mut() = request.headers().clone();
-    // Who asked was settled here; credentials go no further.
+    // The client is already authenticated; do not forward its credentials.
     onward.headers_mut().remove(header::AUTHORIZATION);
     onward.headers_mut().insert(header::HOST, authority.parse().map_err(|e| failed(&e))?);
-    let mut answer = sender.send_request(onward).await.map_err(|e| failed(&e))?;
-    if answer.status() == StatusCode::SWITCHING_PROTOCOLS {
-        let server = hyper::upgrade::on(&mut answer);
+    let mut response = sender.send_request(onward).await.map_err(|e| failed(&e))?;
+    if response.status() == StatusCode::SWITCHING_PROTOCOLS {
+        let server = hyper::upgrade::on(&mut response);
         tokio::spawn(async move {
             match tokio::try_join!(client, server) {
                 Ok((client, server)) => {
                     let (mut client, mut server) = (TokioIo::new(client), TokioIo::new(server));
                     if let Err(error) = tokio::io::copy_bidirectional(&mut client, &mut server).await {
-                        tracing::debug!(%error, "a stream ended");
+                        tracing::debug!(%error, "stream closed with an error");
                     }
                 }
-                Err(error) => tracing::debug!(%error, "an upgrade did not complete"),
+                Err(error) => tracing::debug!(%error, "connection upgrade failed"),
             }
         });
     }
-    let (parts, body) = answer.into_parts();
+    let (parts, body) = response.into_parts();
     Ok(Response::from_parts(parts, Body::new(body)))
 }

@@ -1,51 +1,46 @@
-//! What a client wants to be connected to, read from the query. Pure.
+//! Parses the query parameters of streaming requests. Pure.
 
-use crate::server::query::pairs;
+use url::form_urlencoded;
 
-/// The streams of exec and attach, in the kubelet's own names (`input`, `output`, `error`) or the API's.
+use crate::server::error::QueryError;
+
+/// Options of exec and attach. Accepts both the kubelet's names (`input`, `output`, `error`) and the API's.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Streams {
     /// Program and arguments; empty for attach.
     pub command: Vec<String>,
-    /// Which streams are wanted.
     pub stdin: bool,
-    /// As above.
     pub stdout: bool,
-    /// As above.
     pub stderr: bool,
-    /// On a terminal.
     pub tty: bool,
 }
 
-/// The command of `/run`, which stands in one parameter.
+/// Splits the `cmd` parameter of `/run` at spaces.
 pub fn command(query: &str) -> Vec<String> {
-    let text = pairs(query).find(|(key, _)| *key == "cmd").map(|(_, value)| value).unwrap_or_default();
+    let text = form_urlencoded::parse(query.as_bytes())
+        .into_owned()
+        .find(|(key, _)| *key == "cmd")
+        .map(|(_, value)| value)
+        .unwrap_or_default();
     text.split(' ').map(str::to_owned).collect()
 }
 
 impl Streams {
-    /// Reads a query.
-    ///
-    /// # Errors
-    /// No stream is wanted.
-    pub fn parse(query: &str) -> Result<Streams, String> {
-        let mut wanted = Streams::default();
-        for (key, value) in pairs(query) {
+    /// Parses a query, which must request at least one stream.
+    pub fn parse(query: &str) -> Result<Streams, QueryError> {
+        let mut options = Streams::default();
+        for (key, value) in form_urlencoded::parse(query.as_bytes()).into_owned() {
             let on = matches!(value.as_str(), "1" | "true");
-            match key {
-                "command" => wanted.command.push(value),
-                "input" | "stdin" => wanted.stdin |= on,
-                "output" | "stdout" => wanted.stdout |= on,
-                "error" | "stderr" => wanted.stderr |= on,
-                "tty" => wanted.tty |= on,
+            match key.as_str() {
+                "command" => options.command.push(value),
+                "input" | "stdin" => options.stdin |= on,
+                "output" | "stdout" => options.stdout |= on,
+                "error" | "stderr" => options.stderr |= on,
+                "tty" => options.tty |= on,
                 _ => {}
             }
         }
-        if wanted.stdin || wanted.stdout || wanted.stderr {
-            Ok(wanted)
-        } else {
-            Err("you must specify at least 1 of stdin, stdout, stderr".into())
-        }
+        if options.stdin || options.stdout || options.stderr { Ok(options) } else { Err(QueryError::NoStreams) }
     }
 }
 
@@ -55,16 +50,15 @@ pub struct Ports(pub Vec<i32>);
 
 impl Ports {
     /// Reads a query: `port` may repeat and may be a list.
-    ///
-    /// # Errors
-    /// Something that is not a port.
-    pub fn parse(query: &str) -> Result<Ports, String> {
-        let values = pairs(query).filter(|(key, _)| matches!(*key, "port" | "ports"));
+    pub fn parse(query: &str) -> Result<Ports, QueryError> {
+        let values = form_urlencoded::parse(query.as_bytes())
+            .into_owned()
+            .filter(|(key, _)| matches!(key.as_str(), "port" | "ports"));
         let texts: Vec<String> =
             values.flat_map(|(_, v)| v.split(',').map(str::to_owned).collect::<Vec<_>>()).collect();
         let port = |text: &String| match text.parse::<u16>() {
             Ok(port) if port > 0 => Ok(i32::from(port)),
-            _ => Err(format!("unable to parse {text:?} as a port")),
+            _ => Err(QueryError::InvalidPort { value: text.to_owned() }),
         };
         texts.iter().map(port).collect::<Result<_, _>>().map(Ports)
     }
@@ -75,16 +69,23 @@ mod tests {
     use super::*;
 
     #[test]
+    fn values_are_decoded() {
+        let streams = Streams::parse("command=x+y%26&command&command=%zz&stdout=1").unwrap();
+        assert_eq!(streams.command, ["x y&", "", "%zz"]);
+    }
+
+    #[test]
     fn queries_are_read_in_both_spellings() {
-        let wanted = Streams::parse("command=sh&command=-c&command=echo+a%20b%26&input=1&output=true&error=1").unwrap();
-        assert_eq!(wanted.command, ["sh", "-c", "echo a b&"]);
-        assert!(wanted.stdin && wanted.stdout && wanted.stderr && !wanted.tty);
+        let options =
+            Streams::parse("command=sh&command=-c&command=echo+a%20b%26&input=1&output=true&error=1").unwrap();
+        assert_eq!(options.command, ["sh", "-c", "echo a b&"]);
+        assert!(options.stdin && options.stdout && options.stderr && !options.tty);
         assert!(Streams::parse("stdout=true").unwrap().command.is_empty());
         assert!(Streams::parse("command=ls&stdout=false").is_err());
     }
 
     #[test]
-    fn a_command_stands_in_one_parameter() {
+    fn the_run_command_is_one_parameter() {
         assert_eq!(command("cmd=ls+-l%20/&timeout=1"), ["ls", "-l", "/"]);
         assert_eq!(command(""), [""], "which no runtime starts");
     }

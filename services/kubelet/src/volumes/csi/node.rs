@@ -1,5 +1,4 @@
-//! What the cluster knows of the node's drivers: the CSINode object, and on the Node the drivers' name for it and its
-//! topology labels.
+//! Publishes driver info: the CSINode object, and the node ID annotation and topology labels on the Node.
 
 use std::collections::HashMap;
 
@@ -8,16 +7,15 @@ use client::{Client, Patch};
 use cri_api::csi::NodeGetInfoResponse;
 use serde_json::{Value, json};
 
+use super::error::CsiError;
+
 const CSI_NODES: Resource<'static> = Resource::new("storage.k8s.io", "v1", "csinodes", "CSINode", false);
-/// On the Node: JSON, the drivers' names for it.
+/// Node annotation with a JSON map from driver name to node ID.
 const NODE_ID: &str = "csi.volume.kubernetes.io/nodeid";
-/// A conflict means that somebody else wrote; it is tried this often.
+/// Maximum number of attempts on update conflicts.
 const ATTEMPTS: usize = 5;
 
-/// Makes the object of a node that has no driver yet.
-///
-/// # Errors
-/// The API server's.
+/// Creates an empty CSINode unless one exists.
 pub async fn ensure(client: &Client, node: &str) -> Result<(), client::Error> {
     let owner = client.get(resource::NODES, None, node).await?;
     match client.create(CSI_NODES, None, &empty(&owner)).await {
@@ -26,35 +24,27 @@ pub async fn ensure(client: &Client, node: &str) -> Result<(), client::Error> {
     }
 }
 
-/// Enters a driver.
-///
-/// # Errors
-/// The API server's, or topology labels that contradict the node's.
-pub async fn add(client: &Client, node: &str, driver: &str, info: &NodeGetInfoResponse) -> Result<(), String> {
-    let text = |e: client::Error| format!("error updating Node object with CSI driver node info: {e}");
-    let object = client.get(resource::NODES, None, node).await.map_err(text)?;
+/// Adds a driver to the Node and CSINode. Fails if its topology conflicts with existing labels.
+pub async fn add(client: &Client, node: &str, driver: &str, info: &NodeGetInfoResponse) -> Result<(), CsiError> {
+    let object = client.get(resource::NODES, None, node).await.map_err(CsiError::UpdateNode)?;
     if let Some(patch) = node_patch(&object, driver, Some(info))? {
-        client.patch(resource::NODES, None, node, None, &Patch::Merge(patch)).await.map_err(text)?;
+        client.patch(resource::NODES, None, node, None, &Patch::Merge(patch)).await.map_err(CsiError::UpdateNode)?;
     }
-    let text = |e: client::Error| format!("error updating CSINode object with CSI driver node info: {e}");
-    change(client, node, |drivers| with(drivers, driver, Some(info))).await.map_err(text)
+
+    change(client, node, |drivers| with(drivers, driver, Some(info))).await.map_err(CsiError::UpdateCsiNode)
 }
 
-/// Strikes a driver out.
-///
-/// # Errors
-/// The API server's.
-pub async fn remove(client: &Client, node: &str, driver: &str) -> Result<(), String> {
-    change(client, node, |drivers| with(drivers, driver, None)).await.map_err(|e| e.to_string())?;
-    let object = client.get(resource::NODES, None, node).await.map_err(|e| e.to_string())?;
+/// Removes a driver from the CSINode and the Node annotation.
+pub async fn remove(client: &Client, node: &str, driver: &str) -> Result<(), CsiError> {
+    change(client, node, |drivers| with(drivers, driver, None)).await?;
+    let object = client.get(resource::NODES, None, node).await?;
     if let Some(patch) = node_patch(&object, driver, None)? {
-        let patched = client.patch(resource::NODES, None, node, None, &Patch::Merge(patch)).await;
-        patched.map_err(|e| e.to_string())?;
+        client.patch(resource::NODES, None, node, None, &Patch::Merge(patch)).await?;
     }
     Ok(())
 }
 
-async fn change(client: &Client, node: &str, wanted: impl Fn(&Value) -> Value) -> Result<(), client::Error> {
+async fn change(client: &Client, node: &str, volume_spec: impl Fn(&Value) -> Value) -> Result<(), client::Error> {
     let mut left = ATTEMPTS;
     loop {
         let mut object = match client.get(CSI_NODES, None, node).await {
@@ -64,7 +54,7 @@ async fn change(client: &Client, node: &str, wanted: impl Fn(&Value) -> Value) -
             }
             other => other?,
         };
-        let drivers = wanted(&object["spec"]["drivers"]);
+        let drivers = volume_spec(&object["spec"]["drivers"]);
         if object["spec"]["drivers"] == drivers {
             return Ok(());
         }
@@ -88,7 +78,7 @@ fn empty(node: &Value) -> Value {
     })
 }
 
-/// The list of drivers with what one says, or without it.
+/// Upserts a driver in the list, or removes it if `info` is `None`.
 fn with(drivers: &Value, name: &str, info: Option<&NodeGetInfoResponse>) -> Value {
     let others = drivers.as_array().into_iter().flatten().filter(|d| d["name"] != name).cloned();
     let mut all: Vec<Value> = others.collect();
@@ -102,15 +92,16 @@ fn with(drivers: &Value, name: &str, info: Option<&NodeGetInfoResponse>) -> Valu
         if info.max_volumes_per_node > 0 {
             driver["allocatable"] = json!({"count": info.max_volumes_per_node.min(i64::from(i32::MAX))});
         }
-        // A driver that was there keeps its place, so that nothing changes if nothing has changed.
+        // Preserve the order to avoid needless updates.
         let place = drivers.as_array().and_then(|list| list.iter().position(|d| d["name"] == name));
         all.insert(place.unwrap_or(all.len()), driver);
     }
     all.into()
 }
 
-/// What changes on the Node when a driver comes or goes, if anything does. Topology labels stay: pods may rely on them.
-fn node_patch(node: &Value, driver: &str, info: Option<&NodeGetInfoResponse>) -> Result<Option<Value>, String> {
+/// Builds the Node patch for an added or removed driver. Topology labels are never removed, since pods may rely on
+/// them.
+fn node_patch(node: &Value, driver: &str, info: Option<&NodeGetInfoResponse>) -> Result<Option<Value>, CsiError> {
     let metadata = &node["metadata"];
     let before = metadata["annotations"][NODE_ID].as_str().unwrap_or("{}");
     let mut ids: serde_json::Map<String, Value> = serde_json::from_str(before).unwrap_or_default();
@@ -129,9 +120,11 @@ fn node_patch(node: &Value, driver: &str, info: Option<&NodeGetInfoResponse>) ->
     for (key, value) in segments {
         match metadata["labels"][key].as_str() {
             Some(old) if old != value => {
-                return Err(format!(
-                    "detected topology value collision: driver reported {key:?}:{value:?} but existing label is {key:?}:{old:?}"
-                ));
+                return Err(CsiError::TopologyCollision {
+                    key: key.to_owned(),
+                    reported: value.to_owned(),
+                    existing: old.to_owned(),
+                });
             }
             Some(_) => {}
             None => drop(labels.insert(key.clone(), value.as_str().into())),
@@ -158,7 +151,7 @@ mod tests {
     }
 
     #[test]
-    fn drivers_come_go_and_keep_their_places() {
+    fn driver_updates_preserve_order() {
         let one = with(&json!([]), "a", Some(&info(&[("zone", "z"), ("rack", "r")], 3)));
         assert_eq!(
             one,
@@ -171,14 +164,16 @@ mod tests {
     }
 
     #[test]
-    fn the_node_bears_ids_and_labels_that_must_not_collide() {
+    fn node_ids_and_topology_labels_must_not_collide() {
         let mut node = json!({"metadata": {"labels": {"zone": "z"}, "annotations": {NODE_ID: "{\"o\":\"x\"}"}}});
         let patch = node_patch(&node, "a", Some(&info(&[("zone", "z"), ("rack", "r")], 0))).unwrap().unwrap();
         assert_eq!(patch["metadata"]["labels"], json!({"rack": "r"}));
         assert_eq!(patch["metadata"]["annotations"][NODE_ID], "{\"a\":\"id\",\"o\":\"x\"}");
         node["metadata"]["annotations"][NODE_ID] = "{\"a\":\"id\"}".into();
-        assert_eq!(node_patch(&node, "a", Some(&info(&[("zone", "z")], 0))), Ok(None));
-        assert!(node_patch(&node, "a", Some(&info(&[("zone", "y")], 0))).unwrap_err().contains("collision"));
+        assert_eq!(node_patch(&node, "a", Some(&info(&[("zone", "z")], 0))).unwrap(), None);
+        assert!(
+            node_patch(&node, "a", Some(&info(&[("zone", "y")], 0))).unwrap_err().to_string().contains("collision")
+        );
         let patch = node_patch(&node, "a", None).unwrap().unwrap();
         assert_eq!(patch["metadata"]["annotations"][NODE_ID], Value::Null);
     }

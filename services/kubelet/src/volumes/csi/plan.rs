@@ -1,65 +1,53 @@
-//! What is asked of a CSI driver, from the volume, the driver's object and its abilities; and where everything lies. Pure.
+//! Derives CSI requests and paths from the volume, the CSIDriver object and the driver's capabilities. Pure.
 
 use std::collections::HashMap;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use cri_api::csi::VolumeCapability;
-use cri_api::csi::node_service_capability::rpc::Type as Ability;
+use cri_api::csi::node_service_capability::rpc::Type as NodeCapability;
 use cri_api::csi::volume_capability::access_mode::Mode;
 use cri_api::csi::volume_capability::{AccessMode, AccessType, BlockVolume, MountVolume};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 use sha2::{Digest as _, Sha256};
 
+use super::error::CsiError;
 use crate::pod::{Map, Pod, Volume};
 
-/// A volume as its driver is asked for it.
+/// A persistent or inline CSI volume.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Wanted {
-    /// The driver.
+pub struct VolumeSpec {
     pub driver: String,
-    /// The driver's own name of the volume.
     pub handle: String,
-    /// The persistent volume, or the pod's volume if it is inline: names the folder.
+    /// Name of the PV or inline volume, used as the directory name.
     pub name: String,
-    /// The file system, if the user chose one.
     pub fs_type: String,
-    /// Options for mount(8).
     pub flags: Vec<String>,
-    /// Access modes of the persistent volume.
     pub modes: Vec<String>,
-    /// Whether the pod asked for it read-only.
     pub read_only: bool,
-    /// A block device instead of a file system.
     pub block: bool,
-    /// It lives and dies with the pod.
+    /// True for an inline ephemeral volume.
     pub inline: bool,
-    /// What the driver told about the volume when it made it, or what the pod says.
     pub attributes: Map,
-    /// Namespace and name of the secrets for staging, publishing and growing.
+    /// Namespace and name of the stage, publish and expand secrets.
     pub secrets: [Option<(String, String)>; 3],
-    /// Bytes.
+    /// PV capacity in bytes.
     pub capacity: i64,
 }
 
-/// Indexes of [`Wanted::secrets`].
+/// Indexes into a volume's `secrets`.
 pub const STAGE: usize = 0;
-/// See [`STAGE`].
 pub const PUBLISH: usize = 1;
-/// See [`STAGE`].
 pub const EXPAND: usize = 2;
 
-/// What a volume of a pod wants of a CSI driver, if it is one's; with the persistent volume behind it if it has one.
-///
-/// # Errors
-/// A field that is required is missing, by name.
-pub fn wanted(pod: &Pod, volume: &Volume, pv: Option<&Value>) -> Option<Result<Wanted, String>> {
+/// Extracts the CSI source from a pod volume or its PV. Returns `None` for other volume types.
+pub fn volume_spec(pod: &Pod, volume: &Volume, pv: Option<&Value>) -> Option<Result<VolumeSpec, CsiError>> {
     if let Some(inline) = &volume.csi {
         let digest = Sha256::digest(format!("{}{}", pod.metadata.uid, volume.name));
         let secret = |name: &String| (pod.metadata.namespace.clone(), name.clone());
         let publish = inline.node_publish_secret_ref.as_ref().map(|s| secret(&s.name));
-        return Some(Ok(Wanted {
+        return Some(Ok(VolumeSpec {
             driver: inline.driver.clone(),
             handle: format!("csi-{digest:x}"),
             name: volume.name.clone(),
@@ -69,21 +57,21 @@ pub fn wanted(pod: &Pod, volume: &Volume, pv: Option<&Value>) -> Option<Result<W
             inline: true,
             attributes: inline.volume_attributes.clone(),
             secrets: [None, publish, None],
-            ..Wanted::default()
+            ..VolumeSpec::default()
         }));
     }
     let pv = pv?;
     let spec = &pv["spec"];
-    let wanted = || persistent(volume, pv, spec).ok_or_else(|| "csi: driver and volumeHandle are required".to_owned());
-    spec["csi"].is_object().then(wanted)
+    let volume_spec = || persistent(volume, pv, spec).ok_or(CsiError::IncompleteSource);
+    spec["csi"].is_object().then(volume_spec)
 }
 
-fn persistent(volume: &Volume, pv: &Value, spec: &Value) -> Option<Wanted> {
+fn persistent(volume: &Volume, pv: &Value, spec: &Value) -> Option<VolumeSpec> {
     let csi = &spec["csi"];
     let text = |v: &Value| v.as_str().filter(|t| !t.is_empty()).map(str::to_owned);
     let texts = |v: &Value| v.as_array().into_iter().flatten().filter_map(text).collect();
     let secret = |field: &str| text(&csi[field]["namespace"]).zip(text(&csi[field]["name"]));
-    Some(Wanted {
+    Some(VolumeSpec {
         driver: text(&csi["driver"])?,
         handle: text(&csi["volumeHandle"])?,
         name: text(&pv["metadata"]["name"])?,
@@ -99,40 +87,35 @@ fn persistent(volume: &Volume, pv: &Value, spec: &Value) -> Option<Wanted> {
     })
 }
 
-/// What the CSIDriver object says; the defaults are those of a driver without one.
+/// The CSIDriver spec, with defaults for drivers that have no such object.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Rules {
-    /// A controller attaches volumes to the node first.
-    pub attach: bool,
-    /// The driver is told about the pod.
+pub struct DriverSpec {
+    pub attach_required: bool,
     pub pod_info: bool,
-    /// Published volumes are published again now and then.
     pub republish: bool,
     /// `None`, `File` or `ReadWriteOnceWithFSType`.
-    pub group_policy: String,
+    pub fs_group_policy: String,
     /// Audience and lifetime of the service-account tokens that the driver gets.
     pub tokens: Vec<(String, i64)>,
-    /// Tokens go with the secrets (KEP-5538).
+    /// Pass tokens in the secrets instead of the volume context (KEP-5538).
     pub tokens_in_secrets: bool,
-    /// `Persistent`, `Ephemeral`.
-    pub lifecycles: Vec<String>,
-    /// How often the driver is asked how many volumes it takes on this node, if it wants that.
+    pub lifecycle_modes: Vec<String>,
+    /// Interval for refreshing the attachment limit, if the driver opts in.
     pub limit_period: Option<Duration>,
 }
 
-impl Rules {
-    /// Reads the object.
-    pub fn of(object: Option<&Value>) -> Rules {
+impl DriverSpec {
+    pub fn of(object: Option<&Value>) -> DriverSpec {
         let none = Value::Null;
         let spec = object.map_or(&none, |o| &o["spec"]);
         let list = |field: &str| spec[field].as_array().into_iter().flatten();
-        let lifecycles: Vec<String> =
+        let lifecycle_modes: Vec<String> =
             list("volumeLifecycleModes").filter_map(Value::as_str).map(str::to_owned).collect();
-        Rules {
-            attach: spec["attachRequired"] != false,
+        DriverSpec {
+            attach_required: spec["attachRequired"] != false,
             pod_info: spec["podInfoOnMount"] == true,
             republish: spec["requiresRepublish"] == true,
-            group_policy: spec["fsGroupPolicy"].as_str().unwrap_or("ReadWriteOnceWithFSType").to_owned(),
+            fs_group_policy: spec["fsGroupPolicy"].as_str().unwrap_or("ReadWriteOnceWithFSType").to_owned(),
             tokens: list("tokenRequests")
                 .map(|t| {
                     let audience = t["audience"].as_str().unwrap_or_default().to_owned();
@@ -140,61 +123,58 @@ impl Rules {
                 })
                 .collect(),
             tokens_in_secrets: spec["serviceAccountTokenInSecrets"] == true,
-            lifecycles: if lifecycles.is_empty() { vec!["Persistent".into()] } else { lifecycles },
+            lifecycle_modes: if lifecycle_modes.is_empty() { vec!["Persistent".into()] } else { lifecycle_modes },
             limit_period: spec["nodeAllocatableUpdatePeriodSeconds"].as_u64().map(Duration::from_secs),
         }
     }
 
-    /// Whether the driver does volumes of this life.
-    ///
-    /// # Errors
-    /// It does not.
-    pub fn check(&self, wanted: &Wanted) -> Result<(), String> {
-        let mode = lifecycle(wanted);
-        if self.lifecycles.iter().any(|m| m == mode) {
+    /// Checks that the driver supports the volume's lifecycle mode.
+    pub fn check(&self, volume_spec: &VolumeSpec) -> Result<(), CsiError> {
+        let mode = lifecycle(volume_spec);
+        if self.lifecycle_modes.iter().any(|m| m == mode) {
             return Ok(());
         }
-        let only = self.lifecycles.iter().map(|m| format!("{m:?}")).collect::<Vec<_>>().join(", ");
-        Err(format!("volume mode {mode:?} not supported by driver {} (only supports [{only}])", wanted.driver))
+        let only = self.lifecycle_modes.iter().map(|m| format!("{m:?}")).collect::<Vec<_>>().join(", ");
+        Err(CsiError::UnsupportedLifecycle { mode, driver: volume_spec.driver.clone(), supported: only })
     }
 }
 
-fn lifecycle(wanted: &Wanted) -> &'static str {
-    if wanted.inline { "Ephemeral" } else { "Persistent" }
+fn lifecycle(volume_spec: &VolumeSpec) -> &'static str {
+    if volume_spec.inline { "Ephemeral" } else { "Persistent" }
 }
 
-/// Whether the kubelet gives the volume's files to the pod's group.
-pub fn takes_group(wanted: &Wanted, rules: &Rules) -> bool {
-    if wanted.read_only || wanted.block {
+/// Decides by `fsGroupPolicy` whether the kubelet applies fsGroup.
+pub fn applies_fs_group(volume_spec: &VolumeSpec, driver_spec: &DriverSpec) -> bool {
+    if volume_spec.read_only || volume_spec.block {
         return false;
     }
-    match rules.group_policy.as_str() {
+    match driver_spec.fs_group_policy.as_str() {
         "None" => false,
         "File" => true,
         _ => {
             let one_node = |m: &String| m == "ReadWriteOnce" || m == "ReadWriteOncePod";
-            !wanted.fs_type.is_empty() && wanted.modes.iter().any(one_node)
+            !volume_spec.fs_type.is_empty() && volume_spec.modes.iter().any(one_node)
         }
     }
 }
 
-/// How the volume is to be mounted; with the group if the driver itself gives files to it.
-pub fn capability(wanted: &Wanted, abilities: &[Ability], group: Option<u32>) -> VolumeCapability {
-    let split = abilities.contains(&Ability::SingleNodeMultiWriter);
-    let mode = match wanted.modes.first().map(String::as_str) {
+/// Builds the volume capability, delegating fsGroup to drivers that support it.
+pub fn capability(volume_spec: &VolumeSpec, capabilities: &[NodeCapability], group: Option<u32>) -> VolumeCapability {
+    let split = capabilities.contains(&NodeCapability::SingleNodeMultiWriter);
+    let mode = match volume_spec.modes.first().map(String::as_str) {
         Some("ReadOnlyMany") => Mode::MultiNodeReaderOnly,
         Some("ReadWriteMany") => Mode::MultiNodeMultiWriter,
         Some("ReadWriteOncePod") if split => Mode::SingleNodeSingleWriter,
         Some("ReadWriteOnce") if split => Mode::SingleNodeMultiWriter,
         _ => Mode::SingleNodeWriter,
     };
-    let does_groups = abilities.contains(&Ability::VolumeMountGroup);
-    let access = if wanted.block {
+    let does_groups = capabilities.contains(&NodeCapability::VolumeMountGroup);
+    let access = if volume_spec.block {
         AccessType::Block(BlockVolume {})
     } else {
         AccessType::Mount(MountVolume {
-            fs_type: wanted.fs_type.clone(),
-            mount_flags: wanted.flags.clone(),
+            fs_type: volume_spec.fs_type.clone(),
+            mount_flags: volume_spec.flags.clone(),
             volume_mount_group: group.filter(|_| does_groups).map(|g| g.to_string()).unwrap_or_default(),
         })
     };
@@ -204,10 +184,10 @@ pub fn capability(wanted: &Wanted, abilities: &[Ability], group: Option<u32>) ->
 /// The key under which a driver finds service-account tokens.
 pub const TOKENS: &str = "csi.storage.k8s.io/serviceAccount.tokens";
 
-/// The volume's attributes with what the driver wants to know of the pod.
-pub fn context(pod: &Pod, wanted: &Wanted, rules: &Rules) -> HashMap<String, String> {
-    let mut all: HashMap<String, String> = wanted.attributes.clone().into_iter().collect();
-    if rules.pod_info {
+/// Returns the volume attributes, plus pod info if `podInfoOnMount` is set.
+pub fn context(pod: &Pod, volume_spec: &VolumeSpec, driver_spec: &DriverSpec) -> HashMap<String, String> {
+    let mut all: HashMap<String, String> = volume_spec.attributes.clone().into_iter().collect();
+    if driver_spec.pod_info {
         let m = &pod.metadata;
         let account = if pod.spec.service_account_name.is_empty() { "default" } else { &pod.spec.service_account_name };
         for (key, value) in [
@@ -215,7 +195,7 @@ pub fn context(pod: &Pod, wanted: &Wanted, rules: &Rules) -> HashMap<String, Str
             ("pod.namespace", &m.namespace),
             ("pod.uid", &m.uid),
             ("serviceAccount.name", account),
-            ("ephemeral", if wanted.inline { "true" } else { "false" }),
+            ("ephemeral", if volume_spec.inline { "true" } else { "false" }),
         ] {
             all.insert(format!("csi.storage.k8s.io/{key}"), value.to_owned());
         }
@@ -223,7 +203,7 @@ pub fn context(pod: &Pod, wanted: &Wanted, rules: &Rules) -> HashMap<String, Str
     all
 }
 
-/// The tokens by audience, as drivers read them; text and end of each in seconds since 1970.
+/// Encodes (audience, token, expiry in Unix seconds) as the JSON that drivers expect.
 pub fn tokens(all: &[(String, String, i64)]) -> String {
     let one = |(audience, token, expires): &(String, String, i64)| {
         let end = jiff::Timestamp::from_second(*expires).map(apimachinery::time::rfc3339).unwrap_or_default();
@@ -233,93 +213,82 @@ pub fn tokens(all: &[(String, String, i64)]) -> String {
 }
 
 /// The name of the VolumeAttachment of a volume and a node.
-pub fn attachment(wanted: &Wanted, node: &str) -> String {
-    format!("csi-{:x}", Sha256::digest(format!("{}{}{node}", wanted.handle, wanted.driver)))
+pub fn attachment(volume_spec: &VolumeSpec, node: &str) -> String {
+    format!("csi-{:x}", Sha256::digest(format!("{}{}{node}", volume_spec.handle, volume_spec.driver)))
 }
 
-/// What is written down about a volume before its driver is asked for it, under upstream's names, so that whoever comes
-/// after this process can give it back.
+/// Contents of upstream's `vol_data.json`, which allow teardown after a restart.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
-pub struct Record {
-    /// See [`Wanted::name`].
+pub struct VolumeData {
     #[serde(rename = "specVolID")]
     pub name: String,
-    /// See [`Wanted::handle`].
     #[serde(rename = "volumeHandle")]
     pub handle: String,
-    /// See [`Wanted::driver`].
     #[serde(rename = "driverName")]
     pub driver: String,
-    /// The node.
     pub node_name: String,
     /// Name of the VolumeAttachment.
     #[serde(rename = "attachmentID")]
     pub attachment: String,
-    /// `Persistent` or `Ephemeral`.
+    /// Either `Persistent` or `Ephemeral`.
     pub volume_lifecycle_mode: String,
 }
 
-/// The record of a volume.
-pub fn record(wanted: &Wanted, node: &str) -> Record {
-    Record {
-        name: wanted.name.clone(),
-        handle: wanted.handle.clone(),
-        driver: wanted.driver.clone(),
+pub fn record(volume_spec: &VolumeSpec, node: &str) -> VolumeData {
+    VolumeData {
+        name: volume_spec.name.clone(),
+        handle: volume_spec.handle.clone(),
+        driver: volume_spec.driver.clone(),
         node_name: node.to_owned(),
-        attachment: if wanted.inline { String::new() } else { attachment(wanted, node) },
-        volume_lifecycle_mode: lifecycle(wanted).to_owned(),
+        attachment: if volume_spec.inline { String::new() } else { attachment(volume_spec, node) },
+        volume_lifecycle_mode: lifecycle(volume_spec).to_owned(),
     }
 }
 
-/// Where a volume of a pod lies. The paths are upstream's: drivers know them.
+/// Paths of a pod's volume. They match upstream's because drivers depend on them.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Places {
-    /// The record.
+pub struct VolumePaths {
+    /// Path of the `vol_data.json` file.
     pub record: PathBuf,
-    /// Where the driver publishes it for the pod.
     pub target: PathBuf,
-    /// Where the driver stages it for the node.
     pub staging: PathBuf,
-    /// A link to the target in the pod's folder: block volumes are published elsewhere.
+    /// Symlink from the pod directory to the target of a block volume.
     pub link: Option<PathBuf>,
 }
 
-/// The file name of records.
-pub const RECORD: &str = "vol_data.json";
+pub const VOLUME_DATA_FILE: &str = "vol_data.json";
 
-/// The folder of everything that belongs to CSI on the node.
 pub fn base(root: &Path) -> PathBuf {
     root.join("plugins/kubernetes.io/csi")
 }
 
-/// A pod's folder of CSI volumes with file systems.
+/// Returns the pod's directory for file system volumes.
 pub fn pod_volumes(root: &Path, uid: &str) -> PathBuf {
-    super::super::pod_folder(root, uid).join("volumes/kubernetes.io~csi")
+    super::super::pod_dir(root, uid).join("volumes/kubernetes.io~csi")
 }
 
-/// A pod's folder of links to CSI block volumes.
+/// Returns the pod's directory for block volume symlinks.
 pub fn pod_devices(root: &Path, uid: &str) -> PathBuf {
-    super::super::pod_folder(root, uid).join("volumeDevices/kubernetes.io~csi")
+    super::super::pod_dir(root, uid).join("volumeDevices/kubernetes.io~csi")
 }
 
-/// Finds the places of a volume.
-pub fn places(root: &Path, uid: &str, record: &Record, block: bool) -> Places {
+pub fn paths(root: &Path, uid: &str, record: &VolumeData, block: bool) -> VolumePaths {
     let name = &record.name;
     if block {
         let devices = base(root).join("volumeDevices");
-        return Places {
-            record: devices.join(name).join("data").join(RECORD),
+        return VolumePaths {
+            record: devices.join(name).join("data").join(VOLUME_DATA_FILE),
             target: devices.join("publish").join(name).join(uid),
             staging: devices.join("staging").join(name),
             link: Some(pod_devices(root, uid).join(name)),
         };
     }
-    let folder = pod_volumes(root, uid).join(name);
+    let dir = pod_volumes(root, uid).join(name);
     let digest = format!("{:x}", Sha256::digest(&record.handle));
-    Places {
-        record: folder.join(RECORD),
-        target: folder.join("mount"),
+    VolumePaths {
+        record: dir.join(VOLUME_DATA_FILE),
+        target: dir.join("mount"),
         staging: base(root).join(&record.driver).join(digest).join("globalmount"),
         link: None,
     }

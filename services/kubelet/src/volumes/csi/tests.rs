@@ -1,10 +1,10 @@
-//! Tables for the plan; the node's side against a driver on a real socket.
+//! Table tests for the plan, and mounter tests against a driver on a real socket.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use cri_api::csi::node_server::{Node, NodeServer};
-use cri_api::csi::node_service_capability::{self, Rpc, rpc::Type as Ability};
+use cri_api::csi::node_service_capability::{self, Rpc, rpc::Type as NodeCapability};
 use cri_api::csi::volume_capability::AccessType;
 use cri_api::csi::volume_capability::access_mode::Mode;
 use cri_api::csi::*;
@@ -15,8 +15,8 @@ use tokio_stream::wrappers::UnixListenerStream;
 use tonic::{Request, Response, Status};
 
 use super::driver::Driver;
-use super::local::{Local, Order};
-use super::plan::{self, Rules, Wanted};
+use super::mounter::{MountArgs, Mounter};
+use super::plan::{self, DriverSpec, VolumeSpec};
 use crate::plugins::Plugin;
 use crate::pod::Pod;
 
@@ -25,71 +25,74 @@ fn pod(volume: Value) -> Pod {
     Pod::from_value(&json!({"metadata": metadata, "spec": {"serviceAccountName": "sa", "volumes": [volume]}})).unwrap()
 }
 
-fn persistent() -> Wanted {
+fn persistent() -> VolumeSpec {
     let pod = pod(json!({"name": "v", "persistentVolumeClaim": {"claimName": "c", "readOnly": true}}));
     let pv = json!({"metadata": {"name": "pv1"}, "spec": {
         "capacity": {"storage": "1Gi"}, "accessModes": ["ReadWriteOnce"], "mountOptions": ["noatime"],
         "csi": {"driver": "d", "volumeHandle": "h", "fsType": "xfs", "volumeAttributes": {"a": "b"},
             "nodeStageSecretRef": {"name": "s", "namespace": "x"}}}});
-    plan::wanted(&pod, &pod.spec.volumes[0], Some(&pv)).unwrap().unwrap()
+    plan::volume_spec(&pod, &pod.spec.volumes[0], Some(&pv)).unwrap().unwrap()
 }
 
 #[test]
-fn volumes_say_what_they_want() {
-    let wanted = persistent();
-    assert_eq!((wanted.name.as_str(), wanted.fs_type.as_str(), wanted.capacity), ("pv1", "xfs", 1 << 30));
-    assert!(wanted.read_only && !wanted.inline && !wanted.block);
-    assert_eq!(wanted.secrets[plan::STAGE], Some(("x".into(), "s".into())));
+fn volume_specs_are_extracted() {
+    let volume_spec = persistent();
+    assert_eq!(
+        (volume_spec.name.as_str(), volume_spec.fs_type.as_str(), volume_spec.capacity),
+        ("pv1", "xfs", 1 << 30)
+    );
+    assert!(volume_spec.read_only && !volume_spec.inline && !volume_spec.block);
+    assert_eq!(volume_spec.secrets[plan::STAGE], Some(("x".into(), "s".into())));
     let pod = pod(json!({"name": "v", "csi": {"driver": "d", "nodePublishSecretRef": {"name": "k"}}}));
-    let inline = plan::wanted(&pod, &pod.spec.volumes[0], None).unwrap().unwrap();
+    let inline = plan::volume_spec(&pod, &pod.spec.volumes[0], None).unwrap().unwrap();
     // sha256("u1v")
     assert!(inline.handle.starts_with("csi-") && inline.handle.len() == 68 && inline.inline);
     assert_eq!(inline.secrets[plan::PUBLISH], Some(("n".into(), "k".into())));
     let other = json!({"metadata": {"name": "pv"}, "spec": {"hostPath": {"path": "/"}}});
-    assert!(plan::wanted(&crate::pod::Pod::default(), &crate::pod::Volume::default(), Some(&other)).is_none());
+    assert!(plan::volume_spec(&crate::pod::Pod::default(), &crate::pod::Volume::default(), Some(&other)).is_none());
     let bad = json!({"metadata": {"name": "pv"}, "spec": {"csi": {"driver": "d"}}});
-    let said = plan::wanted(&pod, &crate::pod::Volume::default(), Some(&bad)).unwrap();
-    assert_eq!(said.unwrap_err(), "csi: driver and volumeHandle are required");
+    let said = plan::volume_spec(&pod, &crate::pod::Volume::default(), Some(&bad)).unwrap();
+    assert_eq!(said.unwrap_err().to_string(), "csi: driver and volumeHandle are required");
 }
 
 #[test]
 fn rules_have_the_defaults_of_a_driver_without_an_object() {
-    let rules = Rules::of(None);
-    assert!(rules.attach && !rules.pod_info && !rules.republish);
-    assert_eq!(rules.check(&persistent()), Ok(()));
-    let inline = Wanted { inline: true, driver: "d".into(), ..Wanted::default() };
+    let driver_spec = DriverSpec::of(None);
+    assert!(driver_spec.attach_required && !driver_spec.pod_info && !driver_spec.republish);
+    driver_spec.check(&persistent()).unwrap();
+    let inline = VolumeSpec { inline: true, driver: "d".into(), ..VolumeSpec::default() };
     assert_eq!(
-        rules.check(&inline).unwrap_err(),
+        driver_spec.check(&inline).unwrap_err().to_string(),
         "volume mode \"Ephemeral\" not supported by driver d (only supports [\"Persistent\"])"
     );
-    let rules = Rules::of(Some(&json!({"spec": {
+    let driver_spec = DriverSpec::of(Some(&json!({"spec": {
         "attachRequired": false, "volumeLifecycleModes": ["Ephemeral"], "tokenRequests": [{"audience": "a"}]}})));
-    assert!(!rules.attach && rules.check(&inline).is_ok());
-    assert_eq!(rules.tokens, [("a".to_owned(), 3600)]);
+    assert!(!driver_spec.attach_required && driver_spec.check(&inline).is_ok());
+    assert_eq!(driver_spec.tokens, [("a".to_owned(), 3600)]);
 }
 
 #[test]
-fn the_group_gets_the_files_as_the_policy_says() {
-    let free = Wanted { modes: vec!["ReadWriteOnce".into()], fs_type: "ext4".into(), ..Wanted::default() };
+fn fs_group_follows_the_driver_policy() {
+    let free = VolumeSpec { modes: vec!["ReadWriteOnce".into()], fs_type: "ext4".into(), ..VolumeSpec::default() };
     let rows = [
         ("ReadWriteOnceWithFSType", free.clone(), true),
-        ("ReadWriteOnceWithFSType", Wanted { fs_type: String::new(), ..free.clone() }, false),
-        ("ReadWriteOnceWithFSType", Wanted { modes: vec!["ReadWriteMany".into()], ..free.clone() }, false),
-        ("File", Wanted { modes: vec!["ReadWriteMany".into()], fs_type: String::new(), ..free.clone() }, true),
-        ("File", Wanted { read_only: true, ..free.clone() }, false),
-        ("File", Wanted { block: true, ..free.clone() }, false),
+        ("ReadWriteOnceWithFSType", VolumeSpec { fs_type: String::new(), ..free.clone() }, false),
+        ("ReadWriteOnceWithFSType", VolumeSpec { modes: vec!["ReadWriteMany".into()], ..free.clone() }, false),
+        ("File", VolumeSpec { modes: vec!["ReadWriteMany".into()], fs_type: String::new(), ..free.clone() }, true),
+        ("File", VolumeSpec { read_only: true, ..free.clone() }, false),
+        ("File", VolumeSpec { block: true, ..free.clone() }, false),
         ("None", free, false),
     ];
-    for (policy, wanted, given) in rows {
-        let rules = Rules::of(Some(&json!({"spec": {"fsGroupPolicy": policy}})));
-        assert_eq!(plan::takes_group(&wanted, &rules), given, "{policy} {wanted:?}");
+    for (policy, volume_spec, given) in rows {
+        let driver_spec = DriverSpec::of(Some(&json!({"spec": {"fsGroupPolicy": policy}})));
+        assert_eq!(plan::applies_fs_group(&volume_spec, &driver_spec), given, "{policy} {volume_spec:?}");
     }
 }
 
 #[test]
-fn access_modes_depend_on_what_the_driver_tells_apart() {
-    let split = [Ability::SingleNodeMultiWriter];
-    for (mode, abilities, expected) in [
+fn access_modes_depend_on_driver_capabilities() {
+    let split = [NodeCapability::SingleNodeMultiWriter];
+    for (mode, capabilities, expected) in [
         ("ReadWriteOnce", &[][..], Mode::SingleNodeWriter),
         ("ReadWriteOnce", &split, Mode::SingleNodeMultiWriter),
         ("ReadWriteOncePod", &[], Mode::SingleNodeWriter),
@@ -97,31 +100,32 @@ fn access_modes_depend_on_what_the_driver_tells_apart() {
         ("ReadOnlyMany", &split, Mode::MultiNodeReaderOnly),
         ("ReadWriteMany", &[], Mode::MultiNodeMultiWriter),
     ] {
-        let wanted = Wanted { modes: vec![mode.into()], ..Wanted::default() };
-        let capability = plan::capability(&wanted, abilities, None);
+        let volume_spec = VolumeSpec { modes: vec![mode.into()], ..VolumeSpec::default() };
+        let capability = plan::capability(&volume_spec, capabilities, None);
         assert_eq!(capability.access_mode.unwrap().mode(), expected, "{mode}");
     }
-    let group = |abilities: &[Ability]| match plan::capability(&persistent(), abilities, Some(7)).access_type {
-        Some(AccessType::Mount(mount)) => (mount.volume_mount_group, mount.mount_flags),
-        other => panic!("{other:?}"),
-    };
+    let group =
+        |capabilities: &[NodeCapability]| match plan::capability(&persistent(), capabilities, Some(7)).access_type {
+            Some(AccessType::Mount(mount)) => (mount.volume_mount_group, mount.mount_flags),
+            other => panic!("{other:?}"),
+        };
     assert_eq!(group(&[]), (String::new(), vec!["noatime".to_owned()]));
-    assert_eq!(group(&[Ability::VolumeMountGroup]).0, "7");
+    assert_eq!(group(&[NodeCapability::VolumeMountGroup]).0, "7");
 }
 
 #[test]
-fn drivers_are_told_about_pods_where_they_ask() {
-    let rules = Rules::of(Some(&json!({"spec": {"podInfoOnMount": true}})));
-    let context = plan::context(&pod(json!({"name": "v"})), &persistent(), &rules);
+fn pod_info_is_passed_on_request() {
+    let driver_spec = DriverSpec::of(Some(&json!({"spec": {"podInfoOnMount": true}})));
+    let context = plan::context(&pod(json!({"name": "v"})), &persistent(), &driver_spec);
     assert_eq!((context["a"].as_str(), context["csi.storage.k8s.io/pod.name"].as_str()), ("b", "p"));
     assert_eq!(context["csi.storage.k8s.io/serviceAccount.name"], "sa");
     assert_eq!(context["csi.storage.k8s.io/ephemeral"], "false");
-    assert_eq!(plan::context(&pod(json!({"name": "v"})), &persistent(), &Rules::of(None)).len(), 1);
+    assert_eq!(plan::context(&pod(json!({"name": "v"})), &persistent(), &DriverSpec::of(None)).len(), 1);
     let tokens: Value = serde_json::from_str(&plan::tokens(&[("a".into(), "T".into(), 0)])).unwrap();
     assert_eq!(tokens["a"], json!({"token": "T", "expirationTimestamp": "1970-01-01T00:00:00Z"}));
 }
 
-/// A driver that writes down its calls, and refuses once to unstage if it is told so. Publishing makes the target, as the specification has it.
+/// A driver that records its calls and can fail one unstage. Publishing creates the target, as the spec requires.
 #[derive(Clone, Default)]
 struct Fake(Arc<Mutex<Vec<String>>>, Arc<Mutex<bool>>);
 
@@ -201,10 +205,10 @@ impl Node for Fake {
         &self,
         _: Request<NodeGetCapabilitiesRequest>,
     ) -> Result<Response<NodeGetCapabilitiesResponse>, Status> {
-        let one = |ability: Ability| NodeServiceCapability {
+        let one = |ability: NodeCapability| NodeServiceCapability {
             r#type: Some(node_service_capability::Type::Rpc(Rpc { r#type: ability.into() })),
         };
-        let capabilities = vec![one(Ability::StageUnstageVolume), one(Ability::GetVolumeStats)];
+        let capabilities = vec![one(NodeCapability::StageUnstageVolume), one(NodeCapability::GetVolumeStats)];
         Ok(Response::new(NodeGetCapabilitiesResponse { capabilities }))
     }
 
@@ -232,20 +236,20 @@ impl World {
         let (driver, info) = Driver::connect(&plugin).await.unwrap();
         assert_eq!(info.node_id, "id");
         let old = Plugin { versions: vec!["0.3.0".into()], ..plugin };
-        assert!(Driver::connect(&old).await.unwrap_err().contains("not supported"));
+        assert!(Driver::connect(&old).await.unwrap_err().to_string().contains("not supported"));
         World { root, fake, driver }
     }
 
-    fn local(&self) -> Local {
-        let local = Local::new(self.root.clone());
-        local.add(self.driver.clone());
-        local
+    fn mounter(&self) -> Mounter {
+        let mounter = Mounter::new(self.root.clone());
+        mounter.add(self.driver.clone());
+        mounter
     }
 
-    /// What is left below the folders of pods and plugins, but for the folders that stay.
+    /// Lists leftovers under the pod and plugin directories, ignoring permanent directories.
     fn left(&self) -> Vec<PathBuf> {
-        fn files(folder: &Path, all: &mut Vec<PathBuf>) {
-            for entry in std::fs::read_dir(folder).into_iter().flatten().flatten() {
+        fn files(dir: &Path, all: &mut Vec<PathBuf>) {
+            for entry in std::fs::read_dir(dir).into_iter().flatten().flatten() {
                 let path = entry.path();
                 if path.is_dir() && !path.is_symlink() {
                     files(&path, all);
@@ -272,41 +276,41 @@ impl World {
     }
 }
 
-fn order(wanted: &Wanted) -> Order {
-    Order {
-        record: plan::record(wanted, "node"),
-        block: wanted.block,
+fn mount_args(volume_spec: &VolumeSpec) -> MountArgs {
+    MountArgs {
+        record: plan::record(volume_spec, "node"),
+        block: volume_spec.block,
         read_only: false,
-        capability: plan::capability(wanted, &[], None),
+        capability: plan::capability(volume_spec, &[], None),
         publish_context: Default::default(),
         attributes: Default::default(),
-        context: wanted.attributes.clone().into_iter().collect(),
+        context: volume_spec.attributes.clone().into_iter().collect(),
         stage_secrets: Default::default(),
         publish_secrets: Default::default(),
-        inline: wanted.inline,
+        inline: volume_spec.inline,
     }
 }
 
 #[tokio::test]
-async fn a_volume_is_staged_once_and_given_back_by_whoever_comes_later() {
+async fn a_volume_is_staged_once_and_unstaged_after_a_restart() {
     let world = World::new("shared").await;
-    let (local, wanted) = (world.local(), persistent());
-    let places = local.mount(&world.driver, "u1", order(&wanted)).await.unwrap();
-    local.mount(&world.driver, "u2", order(&wanted)).await.unwrap();
+    let (mounter, volume_spec) = (world.mounter(), persistent());
+    let paths = mounter.mount(&world.driver, "u1", mount_args(&volume_spec)).await.unwrap();
+    mounter.mount(&world.driver, "u2", mount_args(&volume_spec)).await.unwrap();
     assert_eq!(world.fake.calls(), ["stage h", "publish h", "publish h"]);
-    assert!(places.target.ends_with("pods/u1/volumes/kubernetes.io~csi/pv1/mount"), "{places:?}");
-    assert!(places.staging.ends_with("globalmount"));
-    let record: Value = serde_json::from_slice(&std::fs::read(&places.record).unwrap()).unwrap();
+    assert!(paths.target.ends_with("pods/u1/volumes/kubernetes.io~csi/pv1/mount"), "{paths:?}");
+    assert!(paths.staging.ends_with("globalmount"));
+    let record: Value = serde_json::from_slice(&std::fs::read(&paths.record).unwrap()).unwrap();
     assert_eq!(
         (&record["specVolID"], &record["driverName"], &record["volumeHandle"]),
         (&json!("pv1"), &json!("d"), &json!("h"))
     );
-    let stats = world.driver.stats("h", &places.target, &places.staging).await.unwrap();
+    let stats = world.driver.stats("h", &paths.target, &paths.staging).await.unwrap();
     assert_eq!(stats.bytes, [10, 4, 6]);
-    local.release("u1").await.unwrap();
+    mounter.release("u1").await.unwrap();
     assert_eq!(world.fake.calls(), ["unpublish h"]);
-    // Another process knows all that from the disk.
-    let later = world.local();
+    // A restarted kubelet reconstructs the state from disk.
+    let later = world.mounter();
     later.release("u2").await.unwrap();
     assert_eq!(world.fake.calls(), ["unpublish h", "unstage h"]);
     assert_eq!(world.left(), Vec::<PathBuf>::new());
@@ -318,51 +322,51 @@ async fn a_volume_is_staged_once_and_given_back_by_whoever_comes_later() {
 #[tokio::test]
 async fn inline_and_block_volumes_leave_nothing_behind() {
     let world = World::new("kinds").await;
-    let local = world.local();
-    let inline = Wanted { inline: true, ..persistent() };
-    local.mount(&world.driver, "u1", order(&inline)).await.unwrap();
+    let mounter = world.mounter();
+    let inline = VolumeSpec { inline: true, ..persistent() };
+    mounter.mount(&world.driver, "u1", mount_args(&inline)).await.unwrap();
     assert_eq!(world.fake.calls(), ["publish h"]);
-    local.release("u1").await.unwrap();
+    mounter.release("u1").await.unwrap();
     assert_eq!(world.fake.calls(), ["unpublish h"]);
-    let block = Wanted { block: true, ..persistent() };
-    let places = local.mount(&world.driver, "u1", order(&block)).await.unwrap();
-    assert!(places.target.is_file() && places.link.as_ref().is_some_and(|l| l.is_symlink()));
-    local.release("u1").await.unwrap();
+    let block = VolumeSpec { block: true, ..persistent() };
+    let paths = mounter.mount(&world.driver, "u1", mount_args(&block)).await.unwrap();
+    assert!(paths.target.is_file() && paths.link.as_ref().is_some_and(|l| l.is_symlink()));
+    mounter.release("u1").await.unwrap();
     assert_eq!(world.fake.calls(), ["stage h", "publish h", "unpublish h", "unstage h"]);
     assert_eq!(world.left(), Vec::<PathBuf>::new());
     std::fs::remove_dir_all(&world.root).unwrap();
 }
 
 #[tokio::test]
-async fn a_driver_that_refuses_or_is_gone_is_named_and_nothing_is_forgotten() {
+async fn driver_failures_are_reported_and_leak_nothing() {
     let world = World::new("refuses").await;
-    let (local, mut wanted) = (world.local(), persistent());
-    wanted.attributes.insert("refuse".into(), "yes".into());
-    let error = local.mount(&world.driver, "u1", order(&wanted)).await.unwrap_err();
+    let (mounter, mut volume_spec) = (world.mounter(), persistent());
+    volume_spec.attributes.insert("refuse".into(), "yes".into());
+    let error = mounter.mount(&world.driver, "u1", mount_args(&volume_spec)).await.unwrap_err().to_string();
     assert_eq!(error, "rpc error: code = Internal desc = not now");
-    assert!(!local.remove("d", Path::new("/another/socket")) && local.remove("d", &world.driver.endpoint));
-    let error = local.release("u1").await.unwrap_err();
+    assert!(!mounter.remove("d", Path::new("/another/socket")) && mounter.remove("d", &world.driver.endpoint));
+    let error = mounter.release("u1").await.unwrap_err().to_string();
     assert_eq!(error, "driver name d not found in the list of registered CSI drivers");
-    // What was staged for a pod that never ran is given back with it, however often that takes.
-    local.add(world.driver.clone());
+    // A volume staged for a pod that never ran is still unstaged, even if that takes retries.
+    mounter.add(world.driver.clone());
     *world.fake.1.lock() = true;
-    assert!(local.release("u1").await.unwrap_err().contains("busy"));
-    local.release("u1").await.unwrap();
+    assert!(mounter.release("u1").await.unwrap_err().to_string().contains("busy"));
+    mounter.release("u1").await.unwrap();
     assert_eq!(world.fake.calls(), ["stage h", "unpublish h", "unpublish h", "unstage h"]);
     assert_eq!(world.left(), Vec::<PathBuf>::new());
     std::fs::remove_dir_all(&world.root).unwrap();
 }
 
 #[tokio::test]
-async fn what_an_earlier_process_staged_for_nobody_is_unstaged() {
+async fn orphaned_volumes_are_unstaged() {
     let world = World::new("tidy").await;
-    let local = world.local();
-    let places = local.mount(&world.driver, "u1", order(&persistent())).await.unwrap();
-    local.tidy(&world.driver).await;
+    let mounter = world.mounter();
+    let paths = mounter.mount(&world.driver, "u1", mount_args(&persistent())).await.unwrap();
+    mounter.unstage_orphans(&world.driver).await;
     assert_eq!(world.fake.calls(), ["stage h", "publish h"], "in use");
     std::fs::remove_dir_all(world.root.join("pods")).unwrap();
-    world.local().tidy(&world.driver).await;
+    world.mounter().unstage_orphans(&world.driver).await;
     assert_eq!(world.fake.calls(), ["unstage h"]);
-    assert!(!places.staging.exists());
+    assert!(!paths.staging.exists());
     std::fs::remove_dir_all(&world.root).unwrap();
 }

@@ -1,4 +1,4 @@
-//! What a server says first is kept beside the connection: when a library refuses it, users still read what it was.
+//! Records the first bytes a server sends, so that an error can quote a response that the HTTP or TLS library rejected.
 
 use std::io;
 use std::pin::Pin;
@@ -8,40 +8,38 @@ use std::task::{Context, Poll, ready};
 use parking_lot::Mutex;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
-/// Bytes that are kept: room for an answer's headers.
-const KEPT_MAX: usize = 4096;
+/// Maximum number of bytes recorded; enough for the response headers.
+const MAX_RECORDED: usize = 4096;
 
-/// The first bytes that came over a connection.
+/// The first bytes received on a connection.
 #[derive(Clone, Debug, Default)]
-pub struct Beginning(Arc<Mutex<Vec<u8>>>);
+pub struct RecordedPrefix(Arc<Mutex<Vec<u8>>>);
 
-impl Beginning {
-    /// A copy of the bytes so far.
+impl RecordedPrefix {
     pub fn bytes(&self) -> Vec<u8> {
         self.0.lock().clone()
     }
 
-    /// Whether the server speaks HTTP/2: its first frame is always SETTINGS (RFC 9113, section 3.4).
+    /// Detects an HTTP/2 server, whose first frame is always SETTINGS (RFC 9113, section 3.4).
     pub fn is_http2(&self) -> bool {
         matches!(self.0.lock()[..], [_, _, _, 4, _, 0, 0, 0, 0, ..])
     }
 }
 
-/// A connection whose beginning is kept.
+/// A stream that records the first bytes read from it.
 #[derive(Debug)]
-pub struct Recorded<S> {
+pub struct RecordingStream<S> {
     stream: S,
-    beginning: Beginning,
+    prefix: RecordedPrefix,
 }
 
-impl<S> Recorded<S> {
-    /// Keeps what comes over `stream` first in `beginning`.
-    pub fn new(stream: S, beginning: &Beginning) -> Self {
-        Recorded { stream, beginning: beginning.clone() }
+impl<S> RecordingStream<S> {
+    pub fn new(stream: S, prefix: &RecordedPrefix) -> Self {
+        RecordingStream { stream, prefix: prefix.clone() }
     }
 }
 
-impl<S: AsyncRead + Unpin> AsyncRead for Recorded<S> {
+impl<S: AsyncRead + Unpin> AsyncRead for RecordingStream<S> {
     fn poll_read(
         mut self: Pin<&mut Self>,
         context: &mut Context<'_>,
@@ -49,14 +47,14 @@ impl<S: AsyncRead + Unpin> AsyncRead for Recorded<S> {
     ) -> Poll<io::Result<()>> {
         let before = buffer.filled().len();
         ready!(Pin::new(&mut self.stream).poll_read(context, buffer))?;
-        let mut kept = self.beginning.0.lock();
-        let room = KEPT_MAX.saturating_sub(kept.len());
-        kept.extend(buffer.filled()[before..].iter().take(room));
+        let mut recorded = self.prefix.0.lock();
+        let room = MAX_RECORDED.saturating_sub(recorded.len());
+        recorded.extend(buffer.filled()[before..].iter().take(room));
         Poll::Ready(Ok(()))
     }
 }
 
-impl<S: AsyncWrite + Unpin> AsyncWrite for Recorded<S> {
+impl<S: AsyncWrite + Unpin> AsyncWrite for RecordingStream<S> {
     fn poll_write(mut self: Pin<&mut Self>, context: &mut Context<'_>, data: &[u8]) -> Poll<io::Result<usize>> {
         Pin::new(&mut self.stream).poll_write(context, data)
     }

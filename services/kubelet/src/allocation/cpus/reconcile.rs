@@ -1,4 +1,4 @@
-//! Tells the runtime where running containers may run whenever that changes. [`due`] decides (pure).
+//! Updates the cpusets of running containers when the shared pool changes.
 
 use std::collections::HashMap;
 
@@ -6,16 +6,16 @@ use cri_api::v1;
 use daemon::Shutdown;
 use daemon::backoff::Backoff;
 
-use super::Cpus;
+use super::CpuManager;
 use crate::cpuset::CpuSet;
-use crate::runtime::Cri;
+use crate::runtime::{self, Cri};
 
-/// Follows the changes until the end.
-pub async fn run(cpus: &Cpus, cri: &Cri, shutdown: Shutdown) {
+/// Reconciles on every change until shutdown.
+pub async fn run(cpus: &CpuManager, cri: &Cri, shutdown: Shutdown) {
     let mut changes = cpus.changes();
-    let mut told: HashMap<String, CpuSet> = HashMap::new();
+    let mut applied: HashMap<String, CpuSet> = HashMap::new();
     let mut retry = Backoff::default();
-    // What runs already may have missed a change while no kubelet ran.
+    // Running containers may have missed an update while the kubelet was down.
     let mut missed = true;
     loop {
         let pause =
@@ -25,10 +25,10 @@ pub async fn run(cpus: &Cpus, cri: &Cri, shutdown: Shutdown) {
             changed = changes.changed() => if changed.is_err() { return },
             () = pause => {}
         }
-        missed = match tell(cpus, cri, &mut told).await {
+        missed = match reconcile(cpus, cri, &mut applied).await {
             Ok(()) => false,
             Err(error) => {
-                tracing::warn!(%error, "containers not told which CPUs they share");
+                tracing::warn!(%error, "failed to update container cpusets");
                 true
             }
         };
@@ -38,26 +38,26 @@ pub async fn run(cpus: &Cpus, cri: &Cri, shutdown: Shutdown) {
     }
 }
 
-async fn tell(cpus: &Cpus, cri: &Cri, told: &mut HashMap<String, CpuSet>) -> Result<(), String> {
+async fn reconcile(cpus: &CpuManager, cri: &Cri, applied: &mut HashMap<String, CpuSet>) -> Result<(), runtime::Error> {
     let running = cri.running().await?;
-    told.retain(|id, _| running.iter().any(|c| c.0 == *id));
+    applied.retain(|id, _| running.iter().any(|c| c.0 == *id));
     let allowed = |uid: &str, name: &str| cpus.allowed(uid, name);
-    for (id, set) in due(&running, told, &allowed) {
+    for (id, set) in outdated(&running, applied, &allowed) {
         let resources = v1::LinuxContainerResources { cpuset_cpus: set.to_string(), ..Default::default() };
         cri.update(&id, resources).await?;
-        told.insert(id, set);
+        applied.insert(id, set);
     }
     Ok(())
 }
 
-/// Containers, as id, pod and name, that run elsewhere than they may.
-fn due(
+/// Returns the containers whose cpuset is out of date. `running` holds (ID, pod UID, name).
+fn outdated(
     running: &[(String, String, String)],
-    told: &HashMap<String, CpuSet>,
+    applied: &HashMap<String, CpuSet>,
     allowed: &dyn Fn(&str, &str) -> CpuSet,
 ) -> Vec<(String, CpuSet)> {
     let set = |(id, uid, name): &(String, String, String)| (id.clone(), allowed(uid, name));
-    running.iter().map(set).filter(|(id, set)| !set.is_empty() && told.get(id) != Some(set)).collect()
+    running.iter().map(set).filter(|(id, set)| !set.is_empty() && applied.get(id) != Some(set)).collect()
 }
 
 #[cfg(test)]
@@ -65,11 +65,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_changes_are_told() {
+    fn only_outdated_cpusets_are_updated() {
         let running = ["a", "b", "c"].map(|id| (id.to_owned(), "u".to_owned(), id.to_owned()));
         let set = |text: &str| CpuSet::parse(text).unwrap();
-        let told = HashMap::from([("a".to_owned(), set("0-3")), ("b".to_owned(), set("0-1"))]);
+        let applied = HashMap::from([("a".to_owned(), set("0-3")), ("b".to_owned(), set("0-1"))]);
         let allowed = |_: &str, name: &str| if name == "c" { CpuSet::default() } else { set("0-1") };
-        assert_eq!(due(&running, &told, &allowed), [("a".to_owned(), set("0-1"))]);
+        assert_eq!(outdated(&running, &applied, &allowed), [("a".to_owned(), set("0-1"))]);
     }
 }

@@ -1,39 +1,37 @@
-//! What values the fields may have. Pure; the text of a refusal begins with the field's path.
+//! Validates the KubeletConfiguration. Pure. Error messages start with the field path.
 
 use std::time::Duration;
 
 use apimachinery::quantity::Quantity;
 
 use super::KubeletConfiguration;
-use crate::config::thresholds;
+use super::error::ValidationError;
+use super::thresholds;
 use crate::cpuset::CpuSet;
 use crate::image_reference;
 use crate::pod::Map;
 
-/// Refuses what cannot be kept.
-///
-/// # Errors
-/// The field and what is wrong with it.
-pub fn check(config: &KubeletConfiguration) -> Result<(), String> {
+/// Rejects invalid and unsupported values.
+pub fn check(config: &KubeletConfiguration) -> Result<(), ValidationError> {
     config.fixed.check()?;
-    only("cgroupDriver", &config.cgroup_driver, &["cgroupfs"])?;
-    only("authorization.mode", &config.authorization.mode, &["", "Webhook"])?;
-    only("memorySwap.swapBehavior", &config.memory_swap.swap_behavior, &["", "NoSwap", "LimitedSwap"])?;
+    one_of("cgroupDriver", &config.cgroup_driver, &["cgroupfs"])?;
+    one_of("authorization.mode", &config.authorization.mode, &["", "Webhook"])?;
+    one_of("memorySwap.swapBehavior", &config.memory_swap.swap_behavior, &["", "NoSwap", "LimitedSwap"])?;
     cpu_manager(config)?;
     memory_manager(config)?;
     let policies = ["", "none", "best-effort", "restricted", "single-numa-node"];
-    only("topologyManagerPolicy", &config.topology_manager_policy, &policies)?;
-    only("topologyManagerScope", &config.topology_manager_scope, &["", "container", "pod"])?;
+    one_of("topologyManagerPolicy", &config.topology_manager_policy, &policies)?;
+    one_of("topologyManagerScope", &config.topology_manager_scope, &["", "container", "pod"])?;
     topology_options(config)?;
     if config.read_only_port != 0 {
-        return Err("readOnlyPort: an unauthenticated port is not supported, only 0".into());
+        return Err(ValidationError::ReadOnlyPort);
     }
     let restart = config.options.crash_loop_back_off.max_container_restart_period.map(|p| p.0);
     if restart.is_some_and(|p| p < Duration::from_secs(1) || p > Duration::from_secs(300)) {
-        return Err("crashLoopBackOff.maxContainerRestartPeriod: must be between 1s and 300s".into());
+        return Err(ValidationError::RestartPeriodOutOfRange);
     }
     for (index, value) in config.enforce_node_allocatable.iter().enumerate() {
-        only(&format!("enforceNodeAllocatable[{index}]"), value, &["pods", "none"])?;
+        one_of(&format!("enforceNodeAllocatable[{index}]"), value, &["pods", "none"])?;
     }
     reservation("systemReserved", &config.system_reserved)?;
     reservation("kubeReserved", &config.kube_reserved)?;
@@ -41,24 +39,24 @@ pub fn check(config: &KubeletConfiguration) -> Result<(), String> {
     thresholds::parse(config).map(drop)?;
     shutdown(config)?;
     if config.max_parallel_image_pulls.is_some_and(|n| n > 1) && config.serialize_image_pulls {
-        return Err("maxParallelImagePulls: must not be larger than 1 unless serializeImagePulls is false".into());
+        return Err(ValidationError::ParallelPullsWhileSerialized);
     }
     if config.container_log_max_files < 2 {
-        return Err("containerLogMaxFiles: must be at least 2".into());
+        return Err(ValidationError::TooFewLogFiles);
     }
     match Quantity::parse(&config.container_log_max_size) {
         Ok(size) if size.value() > 0 => Ok(()),
-        _ => Err(format!("containerLogMaxSize: {:?} is not a size", config.container_log_max_size)),
+        _ => Err(ValidationError::InvalidLogSize { value: config.container_log_max_size.clone() }),
     }
 }
 
-fn shutdown(config: &KubeletConfiguration) -> Result<(), String> {
+fn shutdown(config: &KubeletConfiguration) -> Result<(), ValidationError> {
     let by_priority = &config.options.shutdown_grace_period_by_pod_priority;
     if config.shutdown_grace_period_critical_pods > config.shutdown_grace_period {
-        return Err("shutdownGracePeriodCriticalPods: must not be longer than shutdownGracePeriod".into());
+        return Err(ValidationError::CriticalGracePeriodTooLong);
     }
     if !by_priority.is_empty() && !config.shutdown_grace_period.is_zero() {
-        return Err("shutdownGracePeriodByPodPriority: cannot be set together with shutdownGracePeriod".into());
+        return Err(ValidationError::ConflictingGracePeriods);
     }
     Ok(())
 }
@@ -71,117 +69,122 @@ const CPU_OPTIONS: &[&str] = &[
     "prefer-align-cpus-by-uncorecache",
 ];
 
-fn cpu_manager(config: &KubeletConfiguration) -> Result<(), String> {
-    only("cpuManagerPolicy", &config.cpu_manager_policy, &["", "none", "static"])?;
-    CpuSet::parse(&config.reserved_system_cpus).map_err(|e| format!("reservedSystemCPUs: {e}"))?;
+fn cpu_manager(config: &KubeletConfiguration) -> Result<(), ValidationError> {
+    one_of("cpuManagerPolicy", &config.cpu_manager_policy, &["", "none", "static"])?;
+    CpuSet::parse(&config.reserved_system_cpus).map_err(ValidationError::InvalidReservedCpus)?;
     let options = &config.options.cpu_manager_policy_options;
     let is_static = config.cpu_manager_policy == "static";
     for (name, value) in options {
         let field = format!("cpuManagerPolicyOptions[{name}]");
         if !CPU_OPTIONS.contains(&name.as_str()) {
-            return Err(format!("{field}: unknown option, only {}", CPU_OPTIONS.join(", ")));
+            return Err(ValidationError::UnknownCpuOption { field, supported: CPU_OPTIONS.join(", ") });
         }
-        only(&field, value, &["true", "false"])?;
+        one_of(&field, value, &["true", "false"])?;
         if !is_static {
-            return Err(format!("{field}: only with cpuManagerPolicy static"));
+            return Err(ValidationError::RequiresStaticPolicy { field });
         }
     }
     let is = |name: &str| options.get(name).is_some_and(|v| v == "true");
     if is("prefer-align-cpus-by-uncorecache") && is("distribute-cpus-across-numa") {
-        return Err("cpuManagerPolicyOptions: prefer-align-cpus-by-uncorecache and distribute-cpus-across-numa exclude each other".into());
+        return Err(ValidationError::ConflictingCpuOptions);
     }
     if is("align-by-socket") && config.topology_manager_policy == "single-numa-node" {
-        return Err("cpuManagerPolicyOptions[align-by-socket]: not with topologyManagerPolicy single-numa-node".into());
+        return Err(ValidationError::AlignBySocketOnSingleNode);
     }
     if is_static && config.reserved_system_cpus.is_empty() && config.reserved("cpu") <= 0 {
-        return Err(
-            "cpuManagerPolicy: static needs reservedSystemCPUs, or cpu in systemReserved or kubeReserved".into()
-        );
+        return Err(ValidationError::NoReservedCpus);
     }
     Ok(())
 }
 
-/// Whether the amounts fit the machine is known only there.
-fn memory_manager(config: &KubeletConfiguration) -> Result<(), String> {
-    only("memoryManagerPolicy", &config.memory_manager_policy, &["", "None", "Static"])?;
+/// Checks syntax only; the memory manager checks the amounts against the hardware.
+fn memory_manager(config: &KubeletConfiguration) -> Result<(), ValidationError> {
+    one_of("memoryManagerPolicy", &config.memory_manager_policy, &["", "None", "Static"])?;
     for (index, entry) in config.options.reserved_memory.iter().enumerate() {
         for (kind, text) in &entry.limits {
             let field = format!("reservedMemory[{index}].limits.{kind}");
             if kind != "memory" && !kind.starts_with("hugepages-") {
-                return Err(format!("{field}: only memory and hugepages-<size> can be reserved"));
+                return Err(ValidationError::NotMemory { field });
             }
             if !Quantity::parse(text).is_ok_and(|q| q.value() > 0) {
-                return Err(format!("{field}: {text:?} is not an amount above zero"));
+                return Err(ValidationError::NotPositive { field, value: text.to_owned() });
             }
         }
     }
     if config.memory_manager_policy == "Static" && config.options.reserved_memory.is_empty() {
-        return Err("reservedMemory: memoryManagerPolicy Static needs it".into());
+        return Err(ValidationError::NoReservedMemory);
     }
     Ok(())
 }
 
-fn topology_options(config: &KubeletConfiguration) -> Result<(), String> {
+fn topology_options(config: &KubeletConfiguration) -> Result<(), ValidationError> {
     for (name, value) in &config.options.topology_manager_policy_options {
         let field = format!("topologyManagerPolicyOptions[{name}]");
         match name.as_str() {
-            "prefer-closest-numa-nodes" => only(&field, value, &["true", "false"])?,
+            "prefer-closest-numa-nodes" => one_of(&field, value, &["true", "false"])?,
             "max-allowable-numa-nodes" => {
                 let least = super::NUMA_NODES_MAX;
                 if value.parse::<u32>().map_or(true, |n| n < least || n > 16) {
-                    return Err(format!("{field}: {value:?} is not a number from {least} to 16"));
+                    return Err(ValidationError::NumaLimitOutOfRange { field, value: value.to_owned(), min: least });
                 }
             }
-            _ => return Err(format!("{field}: unknown option")),
+            _ => return Err(ValidationError::UnknownOption { field }),
         }
     }
     Ok(())
 }
 
-fn only(field: &str, value: &str, allowed: &[&str]) -> Result<(), String> {
+fn one_of(field: &str, value: &str, allowed: &[&str]) -> Result<(), ValidationError> {
     if allowed.contains(&value) {
         return Ok(());
     }
     let known: Vec<String> = allowed.iter().filter(|a| !a.is_empty()).map(|a| format!("{a:?}")).collect();
     let known = if known.is_empty() { "no value".to_owned() } else { known.join(", ") };
-    Err(format!("{field}: {value:?} is not supported, only {known}"))
+    Err(ValidationError::Unsupported { field: field.to_owned(), value: value.to_owned(), supported: known })
 }
 
-fn reservation(field: &str, amounts: &Map) -> Result<(), String> {
+fn reservation(field: &str, amounts: &Map) -> Result<(), ValidationError> {
     for (resource, text) in amounts {
         if !matches!(resource.as_str(), "cpu" | "memory" | "ephemeral-storage" | "pid") {
-            return Err(format!("{field}.{resource}: only cpu, memory, ephemeral-storage and pid can be reserved"));
+            return Err(ValidationError::NotReservable { field: field.to_owned(), resource: resource.to_owned() });
         }
-        Quantity::parse(text).map_err(|_| format!("{field}.{resource}: {text:?} is not a quantity"))?;
+        Quantity::parse(text).map_err(|_| ValidationError::InvalidQuantity {
+            field: field.to_owned(),
+            resource: resource.to_owned(),
+            value: text.to_owned(),
+        })?;
     }
     Ok(())
 }
 
-fn images(config: &KubeletConfiguration) -> Result<(), String> {
+fn images(config: &KubeletConfiguration) -> Result<(), ValidationError> {
     let percent = [
         ("imageGCHighThresholdPercent", config.image_gc_high_threshold_percent),
         ("imageGCLowThresholdPercent", config.image_gc_low_threshold_percent),
     ];
     for (field, value) in percent {
         if !(0..=100).contains(&value) {
-            return Err(format!("{field}: {value} is not a percentage"));
+            return Err(ValidationError::InvalidPercentage { field, value });
         }
     }
     if config.image_gc_low_threshold_percent >= config.image_gc_high_threshold_percent {
-        return Err("imageGCLowThresholdPercent: must be below imageGCHighThresholdPercent".into());
+        return Err(ValidationError::GcThresholdsInverted);
     }
     let (policy, list) = (
         &config.options.image_pull_credentials_verification_policy,
         &config.options.preloaded_images_verification_allowlist,
     );
     let policies = ["", "NeverVerify", "NeverVerifyPreloadedImages", "NeverVerifyAllowlistedImages", "AlwaysVerify"];
-    only("imagePullCredentialsVerificationPolicy", policy, &policies)?;
+    one_of("imagePullCredentialsVerificationPolicy", policy, &policies)?;
     if !list.is_empty() && policy != "NeverVerifyAllowlistedImages" {
-        return Err("preloadedImagesVerificationAllowlist: only with imagePullCredentialsVerificationPolicy NeverVerifyAllowlistedImages".into());
+        return Err(ValidationError::AllowlistWithoutPolicy);
     }
     for (index, pattern) in list.iter().enumerate() {
-        image_reference::check_pattern(pattern)
-            .map_err(|e| format!("preloadedImagesVerificationAllowlist[{index}]: {pattern:?} {e}"))?;
+        image_reference::check_pattern(pattern).map_err(|source| ValidationError::InvalidPattern {
+            index,
+            pattern: pattern.to_owned(),
+            source,
+        })?;
     }
     Ok(())
 }

@@ -1,4 +1,4 @@
-//! The memory of the machine's NUMA nodes, read from the kernel, and the books of a node on which nothing is given yet.
+//! Discovers the memory of each NUMA node and builds the memory manager's initial state.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -6,26 +6,25 @@ use std::path::Path;
 
 use super::super::numa;
 use super::Sizes;
-use super::state::{Node, Nodes, Table};
+use super::state::{MemoryTable, NumaNodeMap, NumaNodeState};
+use crate::allocation::error::AllocationError;
 use crate::config::KubeletConfiguration;
 use crate::machine_info::{huge_pages, huge_resource};
+use crate::path_error::PathError;
 use crate::pod::amount;
 
-/// Reads what each node under `system` (`/sys/devices/system`) has: all memory, and of it the huge pages.
-///
-/// # Errors
-/// The kernel does not say.
-pub fn read(system: &Path) -> Result<Sizes, String> {
-    let folder = system.join("node");
+/// Reads total memory and huge pages per NUMA node from `system`, normally `/sys/devices/system`.
+pub fn read(system: &Path) -> Result<Sizes, AllocationError> {
+    let dir = system.join("node");
     let mut sizes = Sizes::new();
-    for id in numa::read(&folder, false).all.ids() {
-        let node = folder.join(format!("node{id}"));
+    for id in numa::read(&dir, false).all.ids() {
+        let node = dir.join(format!("node{id}"));
         let (file, pages) = (node.join("meminfo"), node.join("hugepages"));
-        // A kernel without NUMA has one node and no folder for it.
+        // A kernel without NUMA support has no per-node directory.
         let (file, pages) =
             if file.exists() { (file, pages) } else { ("/proc/meminfo".into(), "/sys/kernel/mm/hugepages".into()) };
-        let text = fs::read_to_string(&file).map_err(|e| format!("{}: {e}", file.display()))?;
-        let total = total(&text).ok_or_else(|| format!("{}: no line MemTotal", file.display()))?;
+        let text = fs::read_to_string(&file).map_err(|e| PathError::new(&file, e))?;
+        let total = total(&text).ok_or_else(|| AllocationError::NoMemTotal { file: file.to_owned() })?;
         let mut kinds = BTreeMap::from([("memory".to_owned(), total)]);
         for (kibibytes, bytes) in huge_pages(&pages) {
             kinds.insert(huge_resource(kibibytes), u64::try_from(bytes).unwrap_or(0));
@@ -35,44 +34,44 @@ pub fn read(system: &Path) -> Result<Sizes, String> {
     Ok(sizes)
 }
 
-/// Bytes of `MemTotal`, which a node's file has behind the node's number.
+/// Parses `MemTotal` into bytes. Per-node files prefix the line with the node number.
 fn total(text: &str) -> Option<u64> {
     let line = text.lines().find_map(|line| line.split_once("MemTotal:"))?.1;
     line.split_whitespace().next()?.parse::<u64>().ok().map(|kibibytes| kibibytes * 1024)
 }
 
-/// The books of a node on which nothing is given yet.
+/// Builds the per-node state with nothing allocated.
 ///
 /// # Errors
-/// `reservedMemory` names a node that does not exist, more than one has, or not as much as node allocatable keeps.
-pub fn books(sizes: &Sizes, config: &KubeletConfiguration, reserved: i128) -> Result<Nodes, String> {
+/// `reservedMemory` names an unknown NUMA node, exceeds a node's memory or does not add up to the node allocatable
+/// reservation.
+pub fn initial_state(
+    sizes: &Sizes,
+    config: &KubeletConfiguration,
+    reserved: i128,
+) -> Result<NumaNodeMap, AllocationError> {
     let mut kept = Sizes::new();
     for entry in &config.options.reserved_memory {
-        let kinds = sizes.get(&entry.numa_node).ok_or_else(|| {
-            format!(
-                "the reserved memory configuration references a NUMA node {} that does not exist on this machine",
-                entry.numa_node
-            )
-        })?;
+        let kinds =
+            sizes.get(&entry.numa_node).ok_or(AllocationError::UnknownNumaNode { numa_node: entry.numa_node })?;
         for kind in entry.limits.keys() {
             let bytes = u64::try_from(amount(&entry.limits, kind) / 1000).unwrap_or(0);
             if kinds.get(kind).is_none_or(|all| bytes > *all) {
-                return Err(format!(
-                    "reservedMemory: NUMA node {} does not have {bytes} bytes of {kind}",
-                    entry.numa_node
-                ));
+                return Err(AllocationError::ReservationTooLarge {
+                    numa_node: entry.numa_node,
+                    bytes,
+                    kind: kind.to_owned(),
+                });
             }
             kept.entry(entry.numa_node).or_default().insert(kind.clone(), bytes);
         }
     }
     let total: u64 = kept.values().filter_map(|kinds| kinds.get("memory")).sum();
     if total == 0 {
-        return Err("[memorymanager] you should specify the system reserved memory".into());
+        return Err(AllocationError::NoReservedMemory);
     }
     if i128::from(total) != reserved {
-        return Err(format!(
-            "the total amount {total:?} of type \"memory\" is not equal to the value {reserved:?} determined by Node Allocatable feature"
-        ));
+        return Err(AllocationError::ReservationMismatch { total, reserved });
     }
     let one = |(id, kinds): (&usize, &BTreeMap<String, u64>)| {
         let huge: u64 = kinds.iter().filter(|(kind, _)| *kind != "memory").map(|(_, bytes)| bytes).sum();
@@ -80,9 +79,12 @@ pub fn books(sizes: &Sizes, config: &KubeletConfiguration, reserved: i128) -> Re
             let system_reserved = kept.get(id).and_then(|k| k.get(kind)).copied().unwrap_or(0);
             let taken = system_reserved + if kind == "memory" { huge } else { 0 };
             let allocatable = total.saturating_sub(taken);
-            (kind.clone(), Table { total: *total, system_reserved, allocatable, reserved: 0, free: allocatable })
+            (kind.clone(), MemoryTable { total: *total, system_reserved, allocatable, reserved: 0, free: allocatable })
         };
-        (*id, Node { number_of_assignments: 0, memory_map: kinds.iter().map(table).collect(), cells: vec![*id] })
+        (
+            *id,
+            NumaNodeState { number_of_assignments: 0, memory_map: kinds.iter().map(table).collect(), cells: vec![*id] },
+        )
     };
     Ok(sizes.iter().map(one).collect())
 }
@@ -113,7 +115,7 @@ mod tests {
             let options = PolicyOptions { reserved_memory, ..PolicyOptions::default() };
             KubeletConfiguration { options, ..KubeletConfiguration::default() }
         };
-        let table = books(&sizes, &config(0, "200"), 200).unwrap()[&0].memory_map["memory"].clone();
+        let table = initial_state(&sizes, &config(0, "200"), 200).unwrap()[&0].memory_map["memory"].clone();
         assert_eq!((table.total, table.system_reserved, table.allocatable, table.free), (1000, 200, 700, 700));
         for (config, says) in [
             (config(0, "201"), "is not equal to the value 200 determined by Node Allocatable"),
@@ -121,7 +123,7 @@ mod tests {
             (config(0, "2000"), "does not have 2000 bytes"),
             (KubeletConfiguration::default(), "you should specify the system reserved memory"),
         ] {
-            let error = books(&sizes, &config, 200).unwrap_err();
+            let error = initial_state(&sizes, &config, 200).unwrap_err().to_string();
             assert!(error.contains(says), "{error}");
         }
     }

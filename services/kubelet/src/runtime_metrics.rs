@@ -1,4 +1,4 @@
-//! How long calls of the runtime took, for the metrics.
+//! Latency and error metrics for CRI calls.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
@@ -6,27 +6,25 @@ use std::time::{Duration, Instant};
 use daemon::metrics::Histogram;
 use parking_lot::Mutex;
 
-/// One kind of call.
 #[derive(Clone, Debug)]
-pub struct Calls {
-    /// Those that failed.
+pub struct OperationMetrics {
     pub errors: u64,
-    /// How long all of them took, in seconds.
+    /// Call latency in seconds.
     pub durations: Histogram,
 }
 
-impl Default for Calls {
+impl Default for OperationMetrics {
     fn default() -> Self {
-        Calls { errors: 0, durations: Histogram::exponential(0.005, 2.5, 14) }
+        OperationMetrics { errors: 0, durations: Histogram::exponential(0.005, 2.5, 14) }
     }
 }
 
-/// Counts since the kubelet's start, by upstream's names of the operations.
+/// Metrics keyed by upstream's operation names.
 #[derive(Debug, Default)]
-pub struct Tally(Mutex<BTreeMap<&'static str, Calls>>);
+pub struct RuntimeMetrics(Mutex<BTreeMap<&'static str, OperationMetrics>>);
 
-impl Tally {
-    /// Waits for a call and counts it.
+impl RuntimeMetrics {
+    /// Awaits a call and records its latency and result.
     pub async fn count<T, E>(&self, operation: &'static str, call: impl Future<Output = Result<T, E>>) -> Result<T, E> {
         let start = Instant::now();
         let outcome = call.await;
@@ -41,8 +39,7 @@ impl Tally {
         calls.durations.observe(time.as_secs_f64());
     }
 
-    /// What was counted.
-    pub fn all(&self) -> BTreeMap<&'static str, Calls> {
+    pub fn all(&self) -> BTreeMap<&'static str, OperationMetrics> {
         self.0.lock().clone()
     }
 }
@@ -53,10 +50,10 @@ mod tests {
 
     #[test]
     fn calls_are_counted_by_their_time() {
-        let tally = Tally::default();
-        tally.add("version", Duration::from_millis(6), false);
-        tally.add("version", Duration::from_millis(1), true);
-        let calls = &tally.all()["version"];
+        let metrics = RuntimeMetrics::default();
+        metrics.add("version", Duration::from_millis(6), false);
+        metrics.add("version", Duration::from_millis(1), true);
+        let calls = &metrics.all()["version"];
         assert_eq!((calls.durations.count(), calls.errors), (2, 1));
     }
 }

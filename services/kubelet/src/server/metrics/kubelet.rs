@@ -1,4 +1,4 @@
-//! `/metrics`: the kubelet about itself.
+//! `/metrics`: the kubelet's own metrics.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -6,18 +6,14 @@ use std::sync::Arc;
 use axum::extract::State;
 
 use super::Kind::{Counter, Gauge, Histogram};
-use super::{Answer, Page};
-use crate::runtime_tally::Calls;
-use crate::server::Refusal;
-use crate::server::stats::{self, PodUse};
+use super::{MetricsResponse, Page};
+use crate::runtime_metrics::OperationMetrics;
+use crate::server::ErrorResponse;
+use crate::server::stats::{self, PodStats};
 use crate::shared::Shared;
 
-/// Answers a request.
-///
-/// # Errors
-/// The runtime does not answer.
-pub async fn serve(State(shared): State<Arc<Shared>>) -> Result<Answer, Refusal> {
-    let listed = shared.cri.list().await.map_err(Refusal::internal)?;
+pub async fn serve(State(shared): State<Arc<Shared>>) -> Result<MetricsResponse, ErrorResponse> {
+    let listed = shared.cri.list().await.map_err(ErrorResponse::internal)?;
     let running: Vec<_> = listed.values().filter(|l| l.running).collect();
     let pods: std::collections::BTreeSet<&str> = running.iter().map(|l| l.uid.as_str()).collect();
     let mut page = Page::default();
@@ -27,20 +23,19 @@ pub async fn serve(State(shared): State<Arc<Shared>>) -> Result<Answer, Refusal>
     page.sample("kubernetes_build_info", &[("git_version", crate::node_status::object::VERSION)], 1);
     page.single("kubelet_running_pods", Gauge, "Number of pods that have a running pod sandbox", pods.len());
     page.family("kubelet_running_containers", Gauge, "Number of containers currently running");
-    // Every pod has its sandbox besides its containers.
+    // The list includes one sandbox per pod.
     let containers = running.len().saturating_sub(pods.len());
     page.sample("kubelet_running_containers", &[("container_state", "running")], containers);
     page.process();
     runtime(&mut page, &shared.cri.calls.all());
     volumes(&mut page, &stats::pods(&shared).await?);
-    Ok(Answer(page))
+    Ok(MetricsResponse(page))
 }
 
-/// What one counter reads of an operation's calls.
-type Read = fn(&Calls) -> u64;
+type Read = fn(&OperationMetrics) -> u64;
 
-/// Calls of the runtime by operation.
-fn runtime(page: &mut Page, calls: &BTreeMap<&'static str, Calls>) {
+/// Writes the CRI operation metrics.
+fn runtime(page: &mut Page, calls: &BTreeMap<&'static str, OperationMetrics>) {
     let counts: [(&str, &str, Read); 2] = [
         ("kubelet_runtime_operations_total", "Cumulative number of runtime operations by operation type.", |c| {
             c.durations.count()
@@ -64,9 +59,9 @@ fn runtime(page: &mut Page, calls: &BTreeMap<&'static str, Calls>) {
     }
 }
 
-/// Volumes made from claims.
-fn volumes(page: &mut Page, pods: &[PodUse]) {
-    type Read = fn(&stats::VolumeUse) -> u64;
+/// Writes the statistics of PVC-backed volumes.
+fn volumes(page: &mut Page, pods: &[PodStats]) {
+    type Read = fn(&stats::VolumeStats) -> u64;
     let families: [(&str, &str, Read); 6] = [
         ("capacity_bytes", "Capacity in bytes of the volume", |v| v.disk.capacity),
         ("available_bytes", "Number of available bytes in the volume", |v| v.disk.available),

@@ -1,0 +1,304 @@
+//! Stages CSI volumes once per node, publishes them per pod and tears them down in reverse order. `vol_data.json`
+//! ([`plan::VolumeData`]) is written before the driver is called and removed only after teardown, so mounts can always be
+//! reconstructed from disk.
+
+use std::collections::{BTreeMap, HashMap, HashSet};
+use std::fs;
+use std::io::{self, Write as _};
+use std::os::unix::fs::DirBuilderExt;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use cri_api::csi::node_service_capability::rpc::Type as NodeCapability;
+use cri_api::csi::{NodePublishVolumeRequest, NodeStageVolumeRequest, VolumeCapability};
+use parking_lot::Mutex;
+
+use super::driver::{Driver, path};
+use super::error::CsiError;
+use super::plan::{self, VOLUME_DATA_FILE, VolumeData, VolumePaths};
+use crate::path_error::PathError;
+
+type Strings = HashMap<String, String>;
+
+/// Arguments for staging and publishing a volume.
+#[derive(Clone, Debug)]
+pub struct MountArgs {
+    pub record: VolumeData,
+    pub block: bool,
+    pub read_only: bool,
+    pub capability: VolumeCapability,
+    /// Attachment metadata from the VolumeAttachment.
+    pub publish_context: Strings,
+    /// Volume context for staging.
+    pub attributes: Strings,
+    /// Volume context for publishing, including pod info.
+    pub context: Strings,
+    pub stage_secrets: Strings,
+    pub publish_secrets: Strings,
+    /// Inline ephemeral volumes are never staged.
+    pub inline: bool,
+}
+
+/// Driver name and volume handle.
+type VolumeKey = (String, String);
+
+/// The registered drivers and their mounts on this node.
+#[derive(Debug)]
+pub struct Mounter {
+    root: PathBuf,
+    drivers: Mutex<BTreeMap<String, Driver>>,
+    /// Volumes that this process has staged.
+    staged: Mutex<HashSet<VolumeKey>>,
+    /// Serializes operations per volume.
+    locks: Mutex<HashMap<VolumeKey, Arc<tokio::sync::Mutex<()>>>>,
+}
+
+impl Mounter {
+    pub fn new(root: PathBuf) -> Mounter {
+        Mounter { root, drivers: Mutex::default(), staged: Mutex::default(), locks: Mutex::default() }
+    }
+
+    /// Adds or replaces a driver.
+    pub fn add(&self, driver: Driver) {
+        // A restarted driver may have lost its state, so stage again.
+        self.staged.lock().retain(|(name, _)| *name != driver.name);
+        self.drivers.lock().insert(driver.name.clone(), driver);
+    }
+
+    /// Removes a driver unless it has re-registered on another socket.
+    pub fn remove(&self, name: &str, endpoint: &Path) -> bool {
+        let mut drivers = self.drivers.lock();
+        let same = drivers.get(name).is_some_and(|d| d.endpoint == endpoint);
+        if same {
+            drivers.remove(name);
+        }
+        same
+    }
+
+    pub fn driver(&self, name: &str) -> Result<Driver, CsiError> {
+        let found = self.drivers.lock().get(name).cloned();
+        found.ok_or_else(|| CsiError::DriverNotRegistered { name: name.to_owned() })
+    }
+
+    pub fn drivers(&self) -> Vec<Driver> {
+        self.drivers.lock().values().cloned().collect()
+    }
+
+    async fn lock(&self, record: &VolumeData) -> tokio::sync::OwnedMutexGuard<()> {
+        let lock = {
+            let mut locks = self.locks.lock();
+            locks.retain(|_, lock| Arc::strong_count(lock) > 1);
+            Arc::clone(locks.entry((record.driver.clone(), record.handle.clone())).or_default())
+        };
+        lock.lock_owned().await
+    }
+
+    pub fn paths(&self, uid: &str, record: &VolumeData, block: bool) -> VolumePaths {
+        plan::paths(&self.root, uid, record, block)
+    }
+
+    /// Stages and publishes a volume for a pod. Idempotent.
+    pub async fn mount(&self, driver: &Driver, uid: &str, mount_args: MountArgs) -> Result<VolumePaths, CsiError> {
+        let _guard = self.lock(&mount_args.record).await;
+        let paths = self.paths(uid, &mount_args.record, mount_args.block);
+        let io = |e: io::Error| PathError::new(&paths.record, e);
+        // Persist first, or a crash could leak the mount.
+        write(&paths.record, &mount_args.record).map_err(io)?;
+        make_parent(&paths.target).map_err(io)?;
+        if let Some(link) = &paths.link {
+            make_parent(link).map_err(io)?;
+            let _ = fs::remove_file(link);
+            std::os::unix::fs::symlink(&paths.target, link).map_err(io)?;
+        }
+        let staging = if mount_args.inline { String::new() } else { driver.staging(&paths.staging) };
+        if !staging.is_empty() {
+            self.stage(driver, &paths, &mount_args, &staging).await?;
+        }
+        let request = NodePublishVolumeRequest {
+            volume_id: mount_args.record.handle,
+            publish_context: mount_args.publish_context,
+            staging_target_path: staging,
+            target_path: path(&paths.target),
+            volume_capability: Some(mount_args.capability),
+            readonly: mount_args.read_only,
+            secrets: mount_args.publish_secrets,
+            volume_context: mount_args.context,
+        };
+        driver.publish(request).await?;
+        Ok(paths)
+    }
+
+    async fn stage(
+        &self,
+        driver: &Driver,
+        paths: &VolumePaths,
+        mount_args: &MountArgs,
+        staging: &str,
+    ) -> Result<(), CsiError> {
+        let key = (driver.name.clone(), mount_args.record.handle.clone());
+        if self.staged.lock().contains(&key) {
+            return Ok(());
+        }
+        let io = |e: io::Error| PathError::new(&paths.staging, e);
+        if !mount_args.block {
+            write(&staging_record(&paths.staging), &mount_args.record).map_err(io)?;
+        }
+        make(&paths.staging).map_err(io)?;
+        let request = NodeStageVolumeRequest {
+            volume_id: mount_args.record.handle.clone(),
+            publish_context: mount_args.publish_context.clone(),
+            staging_target_path: staging.to_owned(),
+            volume_capability: Some(mount_args.capability.clone()),
+            secrets: mount_args.stage_secrets.clone(),
+            volume_context: mount_args.attributes.clone(),
+        };
+        driver.stage(request).await?;
+        self.staged.lock().insert(key);
+        Ok(())
+    }
+
+    /// Tears down all CSI volumes of a pod. Stops at the first error and is safe to retry.
+    pub async fn release(&self, uid: &str) -> Result<(), CsiError> {
+        let links = plan::pod_devices(&self.root, uid);
+        for name in names(&links) {
+            let file = plan::base(&self.root).join("volumeDevices").join(&name).join("data").join(VOLUME_DATA_FILE);
+            if file.exists() {
+                self.unmount(uid, &read(&file)?, true).await?;
+            } else {
+                ignore_not_found(fs::remove_file(links.join(&name))).map_err(|e| PathError::new(&links, e))?;
+            }
+        }
+        let dir = plan::pod_volumes(&self.root, uid);
+        for name in names(&dir) {
+            let file = dir.join(&name).join(VOLUME_DATA_FILE);
+            if !file.exists() {
+                // Left over from a crash during setup or teardown.
+                ignore_not_found(fs::remove_file(file.with_extension("new"))).map_err(|e| PathError::new(&dir, e))?;
+                fs::remove_dir(dir.join(&name)).map_err(|e| PathError::new(&dir, e))?;
+                continue;
+            }
+            self.unmount(uid, &read(&file)?, false).await?;
+        }
+        Ok(())
+    }
+
+    async fn unmount(&self, uid: &str, record: &VolumeData, block: bool) -> Result<(), CsiError> {
+        let driver = self.driver(&record.driver)?;
+        let _guard = self.lock(record).await;
+        let paths = self.paths(uid, record, block);
+        let io = |e: io::Error| PathError::new(&paths.target, e);
+        driver.unpublish(&record.handle, &paths.target).await?;
+        // The driver should have removed the target. Never remove it recursively: it may still be mounted.
+        ignore_not_found(if block { fs::remove_file(&paths.target) } else { fs::remove_dir(&paths.target) })
+            .map_err(io)?;
+        match &paths.link {
+            Some(link) => {
+                if paths.target.parent().is_some_and(|p| names(p).is_empty()) {
+                    self.unstage(&driver, record, &paths, true).await?;
+                }
+                ignore_not_found(fs::remove_file(link)).map_err(io)?;
+            }
+            None => {
+                if !self.used(record, Some(uid)) {
+                    self.unstage(&driver, record, &paths, false).await?;
+                }
+                // Remove this last, so that a retry still finds the volume.
+                ignore_not_found(fs::remove_file(&paths.record)).map_err(io)?;
+                paths.record.parent().map_or(Ok(()), fs::remove_dir).map_err(io)?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Checks whether any other pod uses the volume.
+    fn used(&self, record: &VolumeData, but: Option<&str>) -> bool {
+        let pods = super::super::pod_uids(&self.root);
+        pods.iter().filter(|uid| Some(uid.as_str()) != but).any(|uid| {
+            let dir = plan::pod_volumes(&self.root, uid);
+            let same = |r: VolumeData| r.driver == record.driver && r.handle == record.handle;
+            names(&dir).iter().any(|name| read(&dir.join(name).join(VOLUME_DATA_FILE)).is_ok_and(same))
+        })
+    }
+
+    async fn unstage(
+        &self,
+        driver: &Driver,
+        record: &VolumeData,
+        paths: &VolumePaths,
+        block: bool,
+    ) -> Result<(), CsiError> {
+        let io = |e: io::Error| PathError::new(&paths.staging, e);
+        if paths.staging.exists() && driver.supports(NodeCapability::StageUnstageVolume) {
+            driver.unstage(&record.handle, &paths.staging).await?;
+        }
+        self.staged.lock().remove(&(driver.name.clone(), record.handle.clone()));
+        ignore_not_found(fs::remove_dir(&paths.staging)).map_err(io)?;
+        if block {
+            let own = paths.record.parent().and_then(Path::parent);
+            ignore_not_found(fs::remove_file(&paths.record)).map_err(io)?;
+            for dir in [paths.record.parent(), own, paths.target.parent()].into_iter().flatten() {
+                ignore_not_found(fs::remove_dir(dir)).map_err(io)?;
+            }
+            return Ok(());
+        }
+        ignore_not_found(fs::remove_file(staging_record(&paths.staging))).map_err(io)?;
+        Ok(paths.staging.parent().map_or(Ok(()), |dir| ignore_not_found(fs::remove_dir(dir))).map_err(io)?)
+    }
+
+    /// Unstages unused volumes left by an earlier kubelet process.
+    pub async fn unstage_orphans(&self, driver: &Driver) {
+        let dir = plan::base(&self.root).join(&driver.name);
+        for name in names(&dir) {
+            let Ok(record) = read(&dir.join(name).join(VOLUME_DATA_FILE)) else { continue };
+            let _guard = self.lock(&record).await;
+            if self.used(&record, None) {
+                continue;
+            }
+            let paths = self.paths("", &record, false);
+            if let Err(error) = self.unstage(driver, &record, &paths, false).await {
+                tracing::warn!(driver = driver.name, volume = record.handle, %error, "failed to unstage volume");
+            }
+        }
+    }
+}
+
+/// Returns the `vol_data.json` next to the staging mount point.
+fn staging_record(staging: &Path) -> PathBuf {
+    staging.with_file_name(VOLUME_DATA_FILE)
+}
+
+fn names(dir: &Path) -> Vec<std::ffi::OsString> {
+    fs::read_dir(dir).into_iter().flatten().flatten().map(|e| e.file_name()).collect()
+}
+
+fn ignore_not_found(outcome: io::Result<()>) -> io::Result<()> {
+    outcome.or_else(|e| if e.kind() == io::ErrorKind::NotFound { Ok(()) } else { Err(e) })
+}
+
+fn make(dir: &Path) -> io::Result<()> {
+    fs::DirBuilder::new().recursive(true).mode(0o750).create(dir)
+}
+
+fn make_parent(path: &Path) -> io::Result<()> {
+    path.parent().map_or(Ok(()), make)
+}
+
+fn read(path: &Path) -> Result<VolumeData, CsiError> {
+    let text = fs::read(path).map_err(|e| PathError::new(path, e))?;
+    serde_json::from_slice(&text).map_err(|e| PathError::new(path, e).into())
+}
+
+/// Writes atomically to survive a crash.
+fn write(path: &Path, record: &VolumeData) -> io::Result<()> {
+    let text = serde_json::to_vec(record)?;
+    if fs::read(path).is_ok_and(|old| old == text) {
+        return Ok(());
+    }
+    make_parent(path)?;
+    let fresh = path.with_extension("new");
+    let mut file = fs::File::create(&fresh)?;
+    file.write_all(&text)?;
+    // Without a sync, a power failure could leave the file empty.
+    file.sync_data()?;
+    fs::rename(fresh, path)
+}
