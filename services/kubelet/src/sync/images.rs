@@ -1,0 +1,247 @@
+//! Ensures that an image is present, honoring the pull policy and backing off after failed pulls.
+
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use cri_api::v1;
+
+use crate::backoff::now;
+use crate::image_reference;
+use crate::images::ImageManager;
+use crate::images::access::Secret;
+use crate::images::keyring::{self, Credential};
+use crate::images::records::InspectError;
+use crate::objects::Kind;
+use crate::pod::Pod;
+use crate::runtime::Error;
+use crate::shared::Shared;
+use crate::status::compute::Waiting;
+use crate::sync::security::ImageUser;
+
+#[derive(Clone, Debug)]
+pub struct LocalImage {
+    /// The runtime's image ID.
+    pub id: String,
+    pub user: ImageUser,
+}
+
+#[derive(Clone, Debug)]
+pub struct ImageUnavailable {
+    pub waiting: Waiting,
+    /// Retry delay in nanoseconds.
+    pub retry_in: Option<i64>,
+}
+
+/// Defaults an empty pull policy: `Always` for `latest`, otherwise `IfNotPresent`.
+pub fn effective_policy<'a>(image: &str, policy: &'a str) -> &'a str {
+    if !policy.is_empty() {
+        return policy;
+    }
+    let name = image.rsplit('/').next().unwrap_or_default();
+    if name.contains('@') {
+        return "IfNotPresent";
+    }
+    match name.split_once(':') {
+        None | Some((_, "latest")) => "Always",
+        Some(_) => "IfNotPresent",
+    }
+}
+
+/// The object that pull events refer to.
+#[derive(Clone, Copy, Debug)]
+pub struct EventTarget<'a> {
+    pub pod: &'a Pod,
+    /// `None` for an image volume.
+    pub container: Option<&'a str>,
+}
+
+impl EventTarget<'_> {
+    fn event(self, shared: &Arc<Shared>, warning: bool, reason: &str, message: impl Into<String>) {
+        match self.container {
+            Some(name) => shared.container_event(self.pod, name, warning, reason, message),
+            None => shared.event(self.pod, warning, reason, message),
+        }
+    }
+}
+
+/// Finds or pulls the image of a container or volume. The error carries the container's waiting state.
+pub async fn ensure(
+    shared: &Arc<Shared>,
+    target: EventTarget<'_>,
+    image: &str,
+    policy: &str,
+    sandbox: &v1::PodSandboxConfig,
+) -> Result<LocalImage, ImageUnavailable> {
+    let unseen = |reason: &str, message: String| {
+        target.event(shared, true, "InspectFailed", message.clone());
+        unavailable(reason, message, None)
+    };
+    image_reference::check(image).map_err(|e| {
+        let message = format!("Failed to apply default image tag {image:?}: couldn't parse image name {image:?}: {e}");
+        unseen("InvalidImageName", message)
+    })?;
+    let (policy, records) = (effective_policy(image, policy), &shared.images.records);
+    let uninspected = |e: InspectError| unseen("ImageInspectError", format!("Failed to inspect image {image:?}: {e}"));
+    records.recover_intents(&shared.cri).await.map_err(uninspected)?;
+    let found = shared.cri.image(image).await.map_err(|e| uninspected(e.into()))?;
+    let credentials = credentials(shared, target.pod, image);
+    let secrets: Vec<Secret> = credentials.iter().map(|c| c.secret.clone()).collect();
+    if let Some(found) = found.filter(|i| policy != "Always" && records.may_use(image, &i.id, &secrets)) {
+        let text = format!("Container image {image:?} already present on machine and can be accessed by the pod");
+        target.event(shared, false, "Pulled", text);
+        return Ok(local_image(found));
+    }
+    if policy == "Never" {
+        // Do not reveal that the image is present to a pod that may not use it.
+        let message = format!("Container image {image:?} is not present with pull policy of Never");
+        target.event(shared, true, "ErrImageNeverPull", message.clone());
+        return Err(unavailable("ErrImageNeverPull", message, None));
+    }
+    let intent = records.begin(image).map_err(|e| {
+        let message = format!("Failed to record image pull intent for container image {image:?}: {e}");
+        unavailable("ErrImagePull", message, None)
+    })?;
+    let (took, secret) = pull(shared, target, image, credentials, sandbox).await?;
+    match shared.cri.image(image).await {
+        Ok(Some(found)) => {
+            intent.done(&found.id, secret.as_ref());
+            target.event(shared, false, "Pulled", pulled_message(image, took, found.size));
+            Ok(local_image(found))
+        }
+        Ok(None) => Err(unavailable("ErrImagePull", format!("image {image:?} is not there after its pull"), None)),
+        Err(error) => Err(unavailable("ImageInspectError", error.to_string(), None)),
+    }
+}
+
+/// Pull duration excluding and including time spent queued.
+type PullTimes = (Duration, Duration);
+
+fn pulled_message(image: &str, (alone, all): PullTimes, size: u64) -> String {
+    let text = |time: Duration| {
+        let whole = Duration::from_millis(u64::try_from(time.as_millis()).unwrap_or(u64::MAX));
+        apimachinery::duration::to_text(whole)
+    };
+    let (alone, all) = (text(alone), text(all));
+    format!("Successfully pulled image {image:?} in {alone} ({all} including waiting). Image size: {size} bytes.")
+}
+
+/// Pulls the image unless in back-off. Also returns the secret that was used, if any.
+async fn pull(
+    shared: &Arc<Shared>,
+    target: EventTarget<'_>,
+    image: &str,
+    credentials: Vec<Credential>,
+    sandbox: &v1::PodSandboxConfig,
+) -> Result<(PullTimes, Option<Secret>), ImageUnavailable> {
+    let key = format!("{}_{image}", target.pod.metadata.uid);
+    let images = &shared.images;
+    let started = now();
+    let failed = last_failure(images, &key, started);
+    let pause = images.backoffs.lock().remaining(&key, failed, started);
+    if let Some((left, _)) = pause {
+        let message = format!("Back-off pulling image {image:?}");
+        target.event(shared, false, "BackOff", message.clone());
+        return Err(unavailable("ImagePullBackOff", message, Some(left)));
+    }
+    target.event(shared, false, "Pulling", format!("Pulling image {image:?}"));
+    let waiting = Instant::now();
+    // The semaphore is never closed, so this cannot fail.
+    let _slot = images.slots.acquire().await.ok();
+    let clock = Instant::now();
+    match pull_with_any(shared, image, credentials, sandbox).await {
+        Ok(secret) => {
+            images.backoffs.lock().reset(&key);
+            Ok(((clock.elapsed(), waiting.elapsed()), secret))
+        }
+        Err(error) => {
+            let error = error.brief();
+            let failed = now();
+            images.backoffs.lock().next(&key, failed, failed);
+            let message = format!("failed to pull image {image:?}: {error}");
+            target.event(shared, true, "Failed", format!("Failed to pull image {image:?}: {error}"));
+            let left = images.backoffs.lock().remaining(&key, failed, failed).map(|(left, _)| left);
+            Err(unavailable("ErrImagePull", message, left))
+        }
+    }
+}
+
+/// Looks up credentials for the image in the pod's pull secrets.
+fn credentials(shared: &Arc<Shared>, pod: &Pod, image: &str) -> Vec<Credential> {
+    let (mut secrets, mut unavailable) = (Vec::new(), Vec::new());
+    for reference in &pod.spec.image_pull_secrets {
+        match shared.objects.get(Kind::Secret, &pod.metadata.namespace, &reference.name) {
+            Some(secret) => secrets.push(secret),
+            None => unavailable.push(reference.name.as_str()),
+        }
+    }
+    if !unavailable.is_empty() {
+        let message = format!(
+            "Unable to retrieve some image pull secrets ({}); attempting to pull the image may not succeed.",
+            unavailable.join(", ")
+        );
+        shared.event(pod, true, "FailedToRetrieveImagePullSecret", message);
+    }
+    keyring::credentials(image, &secrets)
+}
+
+/// Tries each credential in turn, or pulls anonymously if there are none.
+async fn pull_with_any(
+    shared: &Arc<Shared>,
+    image: &str,
+    credentials: Vec<Credential>,
+    sandbox: &v1::PodSandboxConfig,
+) -> Result<Option<Secret>, Error> {
+    let mut last = None;
+    for Credential { auth, secret } in credentials {
+        match shared.cri.pull(image, Some(auth), sandbox.clone()).await {
+            Ok(()) => return Ok(Some(secret)),
+            Err(error) => last = Some(error),
+        }
+    }
+    match last {
+        Some(error) => Err(error),
+        // There are no credentials, so pull anonymously.
+        None => shared.cri.pull(image, None, sandbox.clone()).await.map(|()| None),
+    }
+}
+
+/// The runtime does not record pull failures, so the back-off counts from its last update.
+fn last_failure(images: &ImageManager, key: &str, now: i64) -> i64 {
+    images.backoffs.lock().updated(key).unwrap_or(now)
+}
+
+fn local_image(image: v1::Image) -> LocalImage {
+    LocalImage { id: image.id, user: ImageUser { uid: image.uid.map(|v| v.value), name: image.username } }
+}
+
+fn unavailable(reason: &str, message: String, retry_in: Option<i64>) -> ImageUnavailable {
+    ImageUnavailable { waiting: Waiting { reason: reason.to_owned(), message }, retry_in }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_pulled_event_matches_upstream() {
+        let took = (Duration::from_micros(1_661_900), Duration::from_secs(2));
+        assert_eq!(
+            pulled_message("nginx", took, 7),
+            r#"Successfully pulled image "nginx" in 1.661s (2s including waiting). Image size: 7 bytes."#
+        );
+    }
+
+    #[test]
+    fn the_tag_decides_the_default_policy() {
+        for (image, policy) in [
+            ("nginx", "Always"),
+            ("nginx:latest", "Always"),
+            ("nginx:1.27", "IfNotPresent"),
+            ("host:5000/nginx", "Always"),
+            ("nginx@sha256:00", "IfNotPresent"),
+        ] {
+            assert_eq!(effective_policy(image, ""), policy, "{image}");
+        }
+        assert_eq!(effective_policy("nginx", "Never"), "Never");
+    }
+}
