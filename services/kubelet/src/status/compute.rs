@@ -59,11 +59,14 @@ pub fn status(input: &Input<'_>) -> Value {
     let pod = input.pod;
     let mut status = Map::new();
     let init: Vec<Value> = pod.spec.init_containers.iter().map(|c| container_status(input, c, true)).collect();
-    let main: Vec<Value> = pod.spec.containers.iter().map(|c| container_status(input, c, false)).collect();
+    let mut main: Vec<Value> = pod.spec.containers.iter().map(|c| container_status(input, c, false)).collect();
     let extra: Vec<Value> = pod.spec.ephemeral_containers.iter().map(|c| ephemeral_status(input, c)).collect();
     let phase = sticky_phase(input, &init, &main);
     status.insert("phase".into(), phase.into());
     status.insert("conditions".into(), conditions(input, phase, &init, &main));
+    if input.terminal {
+        terminate_waiting(&init, &mut main);
+    }
     addresses(input, &mut status);
     let start_time = pod.status["startTime"].as_str().unwrap_or(input.now);
     status.insert("startTime".into(), start_time.into());
@@ -267,11 +270,7 @@ fn without_instance(
             status["ready"] = known["ready"].clone();
             return status;
         }
-        let lost = json!({"terminated": {
-            "exitCode": 137, "reason": "ContainerStatusUnknown",
-            "message": "The container could not be located when the pod was terminated",
-            "startedAt": Value::Null, "finishedAt": Value::Null,
-        }});
+        let lost = status_unknown();
         if input.terminal {
             status["state"] = lost;
             return status;
@@ -285,6 +284,23 @@ fn without_instance(
         None => waiting(creating(input), ""),
     };
     status
+}
+
+fn status_unknown() -> Value {
+    json!({"terminated": {
+        "exitCode": 137, "reason": "ContainerStatusUnknown",
+        "message": "The container could not be located when the pod was terminated",
+        "startedAt": Value::Null, "finishedAt": Value::Null,
+    }})
+}
+
+/// Marks containers that will never start as terminated, like upstream's `TerminatePod`. Those of a pod that never
+/// finished initializing keep waiting.
+fn terminate_waiting(init: &[Value], main: &mut [Value]) {
+    let waits = |status: &Value| status["state"]["waiting"].is_object();
+    if init.last().is_none_or(|last| last["state"]["terminated"]["exitCode"] == 0) || !main.iter().all(waits) {
+        main.iter_mut().filter(|status| waits(status)).for_each(|status| status["state"] = status_unknown());
+    }
 }
 
 /// Upstream uses one reason for init containers and for those waiting on them.

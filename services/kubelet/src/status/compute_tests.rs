@@ -331,3 +331,15 @@ fn mounts_and_user_are_shown() {
     assert_eq!(shown(&case)["user"], json!({"linux": {"uid": 1, "gid": 2, "supplementalGroups": [3]}}));
     assert_eq!(shown(&case)["volumeMounts"], all);
 }
+
+#[test]
+fn containers_of_a_pod_that_ends_before_they_start_stop_waiting() {
+    for (init, state, reason) in [
+        (json!([]), "terminated", "ContainerStatusUnknown"),
+        (json!([{"name": "init", "image": "img"}]), "waiting", "PodInitializing"),
+    ] {
+        let spec = json!({"initContainers": init, "containers": [{"name": "main", "image": "img"}]});
+        let status = Case { terminal: true, ..Case::new(spec) }.status();
+        assert_eq!(status["containerStatuses"][0]["state"][state]["reason"], reason, "{status}");
+    }
+}
