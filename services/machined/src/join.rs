@@ -112,13 +112,9 @@ async fn request_certificates(paths: &Paths, config: &Config, node: &Node) -> Re
     Ok(issued)
 }
 
-/// Deletes this machine's Node. Must precede a reset, which destroys the credentials for it.
-pub(crate) async fn leave(paths: &Paths, config: &Config) -> Result<(), JoinError> {
-    let machine_csr = pki::csr(&machine_key(paths)?, "")?;
-    let mut request = tonic::Request::new(LeaveRequest { machine_csr });
-    request.set_timeout(RPC_TIMEOUT);
-    let response = connect(paths, config).await?.leave(request).await;
-    response.map(drop).map_err(|status| JoinError::Rejected(status.message().to_owned()))
+/// Builds the request with which an administrator deletes this machine's Node after a reset.
+pub(crate) fn leave_request(paths: &Paths, hostname: &str) -> Result<LeaveRequest, JoinError> {
+    Ok(LeaveRequest { machine_csr: pki::csr(&machine_key(paths)?, "")?, hostname: hostname.to_owned() })
 }
 
 fn time(seconds: i64) -> String {

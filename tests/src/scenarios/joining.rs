@@ -5,7 +5,7 @@ use std::fs;
 use std::path::PathBuf;
 
 use anyhow::{Context as _, Result, bail, ensure};
-use machine_api::v1::{JoinRequest, ServiceListRequest};
+use machine_api::v1::{JoinRequest, LeaveRequest, ServiceListRequest};
 use pki::KeyPair;
 use qemu::Node;
 use serde_json::Value;
@@ -64,8 +64,10 @@ pub fn first_token(context: &Context, node: &Node) -> Result<String> {
     let config: Value = serde_json::from_slice(&fs::read(context.cluster.machine_config(node))?)?;
     let token = config["machine"]["token"].as_str().context("machine.token")?.to_owned();
     let listed: Value = serde_json::from_str(&context.cortenctl(&["token", "list", "-o", "json"])?)?;
-    let ends = listed.as_array().is_some_and(|all| all.iter().any(|t| t["token"] == *token && t["expires"] != ""));
-    ensure!(ends, "the configuration's token has no expiry: {listed}");
+    let entry = listed.as_array().into_iter().flatten().find(|entry| entry["token"] == *token);
+    let expires = entry.and_then(|entry| apimachinery::time::parse_rfc3339(entry["expires"].as_str()?).ok());
+    let hours = expires.map(|expires| (expires.as_second() - pki::now()) / 3600);
+    ensure!(matches!(hours, Some(23 | 24)), "the configuration's token does not expire in a day: {listed}");
     Ok(token)
 }
 
@@ -173,6 +175,9 @@ impl Compromised<'_> {
         let address = self.pair.node().address.to_string();
         let mut client = machine_client::open(&address, (*tls).clone()).await?;
         if certificate {
+            let leave =
+                LeaveRequest { machine_csr: request.csrs["machine"].clone(), hostname: self.worker.name.clone() };
+            ensure!(client.leave(leave).await.is_err(), "a worker deleted its own Node");
             let other = client.service_list(ServiceListRequest {}).await;
             ensure!(other.is_err(), "a machine's certificate lists services");
         }

@@ -1,10 +1,10 @@
 //! reboot, shutdown and reset.
 
-use anyhow::bail;
-use machine_api::v1::{RebootRequest, ResetRequest, ShutdownRequest};
+use anyhow::{Context as _, bail};
+use machine_api::v1::{LeaveRequest, RebootRequest, ResetRequest, ShutdownRequest};
 
 use crate::Global;
-use crate::connect::Client;
+use crate::connect::{self, Client};
 use crate::machines::Machines;
 
 #[derive(Debug, clap::Args)]
@@ -43,9 +43,17 @@ pub(crate) async fn reset(args: &Reset, global: &Global) -> anyhow::Result<()> {
         bail!("reset erases a machine: specify it with -n");
     }
     let work = async |node: &str, mut client: Client| {
-        client.reset(ResetRequest { destroy_cluster: args.destroy_cluster }).await?;
+        let response = client.reset(ResetRequest { destroy_cluster: args.destroy_cluster }).await?;
         println!("{node}: rebooting with an empty disk");
-        Ok(())
+        let Some(request) = response.into_inner().leave else { return Ok(()) };
+        delete_node(request, global).await.context("reset, but its Node remains (remove it with kubectl delete node)")
     };
     Machines::find(global).await?.each(work).await.1
+}
+
+/// Asks the control plane to delete the Node of a reset worker, which has no permission to do so itself.
+async fn delete_node(request: LeaveRequest, global: &Global) -> anyhow::Result<()> {
+    let cluster = Global { nodes: Vec::new(), ..global.clone() };
+    connect::control_plane(&cluster).await?.leave(request).await?;
+    Ok(())
 }

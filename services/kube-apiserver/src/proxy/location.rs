@@ -182,7 +182,7 @@ mod tests {
     const OWN: &str = "192.0.2.1";
 
     fn machine() -> Machine {
-        Machine { name: "cp".into(), addresses: vec![OWN.parse().expect("address")] }
+        Machine { name: "cp".into(), addresses: vec![OWN.parse().expect("address")], ..Machine::default() }
     }
 
     fn requested(id: &str) -> SchemeNamePort<'_> {

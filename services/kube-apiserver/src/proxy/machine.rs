@@ -3,6 +3,7 @@
 
 use std::net::IpAddr;
 
+use ipnet::IpNet;
 use nix::ifaddrs::getifaddrs;
 
 /// The machine that this server runs on.
@@ -12,25 +13,29 @@ pub struct Machine {
     pub name: String,
     /// The addresses of its interfaces.
     pub addresses: Vec<IpAddr>,
+    /// Ranges of cluster IPs, one of which leads back to this server.
+    pub service_ranges: Vec<IpNet>,
 }
 
 impl Machine {
     /// Reads hostname and addresses from the kernel. Either is empty if the call fails.
-    pub fn current() -> Self {
+    pub fn current(service_ranges: &[IpNet]) -> Self {
         let name = nix::unistd::gethostname().map(|name| name.to_string_lossy().into_owned()).unwrap_or_default();
         let addresses = getifaddrs().into_iter().flatten().filter_map(|interface| {
             let address = interface.address?;
             let v4 = address.as_sockaddr_in().map(|address| IpAddr::V4(address.ip()));
             v4.or_else(|| address.as_sockaddr_in6().map(|address| IpAddr::V6(address.ip())))
         });
-        Self { name, addresses: addresses.collect() }
+        Self { name, addresses: addresses.collect(), service_ranges: service_ranges.to_vec() }
     }
 
-    /// Returns true if a Node, or a pod on it, may use the address. It must be routable, and this machine's addresses
-    /// are reserved for its own Node.
+    /// Returns true if a Node, or a pod on it, may use the address. It must be routable and no cluster IP, and this
+    /// machine's addresses are reserved for its own Node.
     pub fn admits(&self, node: &str, address: IpAddr) -> bool {
         let address = address.to_canonical();
-        is_reachable(address) && (node == self.name || !self.addresses.contains(&address))
+        is_reachable(address)
+            && !self.service_ranges.iter().any(|range| range.contains(&address))
+            && (node == self.name || !self.addresses.contains(&address))
     }
 }
 
@@ -50,7 +55,7 @@ mod tests {
     #[test]
     fn local_addresses_are_reserved_for_the_local_node() {
         let own = "192.0.2.1".parse().expect("an address");
-        let machine = Machine { name: "cp".into(), addresses: vec![own] };
+        let machine = Machine { name: "cp".into(), addresses: vec![own], ..Machine::default() };
         let table = [
             ("n1", "192.0.2.2", true),
             ("n1", "fd00::2", true),
@@ -70,6 +75,6 @@ mod tests {
         for (node, address, want) in table {
             assert_eq!(machine.admits(node, address.parse().expect("an address")), want, "{node} at {address}");
         }
-        assert!(Machine::current().addresses.iter().any(IpAddr::is_loopback));
+        assert!(Machine::current(&[]).addresses.iter().any(IpAddr::is_loopback));
     }
 }

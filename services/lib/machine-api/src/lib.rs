@@ -15,7 +15,7 @@ pub const PORT: u16 = 50000;
 /// The subject organization of administrators' client certificates.
 pub const ADMIN: &str = "os:admin";
 
-/// The subject organization of machine certificates. Authorizes only Join and Leave, for the machine's own name.
+/// The subject organization of machine certificates. Authorizes only Join, for the machine's own name.
 pub const MACHINE: &str = "os:machine";
 
 /// Maximum request size in bytes, well above [`CHUNK`].

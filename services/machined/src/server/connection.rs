@@ -5,7 +5,7 @@ use std::net::SocketAddr;
 use std::pin::Pin;
 use std::task::{Context, Poll};
 
-use pki::PeerIdentity;
+use pki::CertInfo;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tonic::transport::server::Connected;
 
@@ -13,7 +13,7 @@ use tonic::transport::server::Connected;
 pub(super) struct Peer {
     pub(super) address: SocketAddr,
     /// The subject of the verified client certificate, if one was presented.
-    pub(super) identity: Option<PeerIdentity>,
+    pub(super) identity: Option<CertInfo>,
 }
 
 pub(super) struct Connection {
@@ -25,7 +25,7 @@ impl Connection {
     pub(super) fn new(stream: daemon::accept::Connection, mut address: SocketAddr) -> Self {
         // An IPv4 peer of a dual-stack socket.
         address.set_ip(address.ip().to_canonical());
-        let identity = daemon::accept::peer_certificate(&stream).and_then(|der| pki::peer_identity(&der).ok());
+        let identity = daemon::accept::peer_certificate(&stream).and_then(|der| CertInfo::from_der(&der).ok());
         Self { stream, peer: Peer { address, identity } }
     }
 }

@@ -167,12 +167,14 @@ impl MachineService for Api {
                 "this machine holds the cluster's store: a reset destroys the cluster and requires --destroy-cluster",
             ));
         }
-        if matches!(running.config.role, Role::Worker)
-            && let Err(error) = crate::join::leave(&self.machine.paths, &running.config).await
-        {
-            self.machine.console_warn(&format!("failed to delete Node {}: {error}", running.node.hostname));
-        }
-        power::call(&self.machine, init_api::Request::Reset).await.map(|()| Response::new(ResetResponse {}))
+        let leave = match running.config.role {
+            // A machine whose key is unreadable must still be able to reset.
+            Role::Worker => crate::join::leave_request(&self.machine.paths, &running.node.hostname)
+                .inspect_err(|error| self.machine.console_warn(&format!("the Node will not be deleted: {error}")))
+                .ok(),
+            Role::ControlPlane(_) => None,
+        };
+        power::call(&self.machine, init_api::Request::Reset).await.map(|()| Response::new(ResetResponse { leave }))
     }
 
     async fn kubeconfig(&self, request: Request<KubeconfigRequest>) -> Result<Response<KubeconfigResponse>, Status> {
@@ -201,9 +203,7 @@ impl MachineService for Api {
     }
 
     async fn leave(&self, request: Request<LeaveRequest>) -> Result<Response<LeaveResponse>, Status> {
-        let running = self.configured()?;
-        let peer = request.extensions().get::<Peer>().cloned();
-        join::leave(&self.machine, running, peer.as_ref(), request.get_ref()).await.map(Response::new)
+        join::leave(&self.machine, self.admin(&request)?, request.get_ref()).await.map(Response::new)
     }
 
     async fn token_create(

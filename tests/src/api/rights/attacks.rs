@@ -36,10 +36,12 @@ pub async fn run(stack: &Stack, admin: &mut Session) -> Result<()> {
 fn on_nodes() -> Vec<Attempt> {
     let patch = |part: serde_json::Value| part.to_string();
     let address = |ip: &str| patch(json!({"status": {"addresses": [{"type": "InternalIP", "address": ip}]}}));
-    let owner = json!([{"apiVersion": "storage.k8s.io/v1", "kind": "CSINode", "name": "n1", "uid": "u"}]);
+    let owner = json!([{"apiVersion": "v1", "kind": "Namespace", "name": "default", "uid": "u"}]);
     let tainted = json!({"spec": {"taints": [{"key": "a", "effect": "NoSchedule"}]}});
     let role = json!({"metadata": {"labels": {"node-role.kubernetes.io/control-plane": ""}}});
     let pods = json!({"spec": {"podCIDR": "10.244.0.0/16", "podCIDRs": ["10.244.0.0/16"]}});
+    let held = json!({"metadata": {"finalizers": ["example.com/hold"]}});
+    let renamed = json!({"metadata": {"labels": {"kubernetes.io/hostname": "unused"}}});
     let none = String::new;
     vec![
         (KUBELET, Method::GET, ITS_NODE, none(), ""),
@@ -62,6 +64,10 @@ fn on_nodes() -> Vec<Attempt> {
             "modify ownerReferences",
         ),
         (KUBELET, Method::PATCH, ITS_NODE, patch(pods), "not allowed to modify podCIDRs"),
+        (KUBELET, Method::PATCH, ITS_NODE, patch(held), "not allowed to modify finalizers"),
+        (KUBELET, Method::PATCH, ITS_NODE, patch(renamed), "by another hostname"),
+        (KUBELET, Method::PATCH, ITS_NODE, patch(json!({"spec": {"unschedulable": true}})), "modify unschedulable"),
+        (KUBELET, Method::PATCH, "/api/v1/nodes/n1/status", address("10.96.0.99"), "to have the address 10.96.0.99"),
         (KUBELET, Method::PATCH, "/api/v1/nodes/n1/status", address("127.0.0.1"), "to have the address 127.0.0.1"),
         (KUBELET, Method::PATCH, "/api/v1/nodes/n1/status", address("169.254.169.254"), "the address 169.254.169.254"),
         (KUBELET, Method::PATCH, "/api/v1/nodes/n1/status", address("192.0.2.77"), ""),

@@ -42,9 +42,9 @@ impl Plugin for NodeRestriction {
                     pods::check_create(cx, node, request.object).await?
                 }
                 ("", "pods", Some("eviction")) => pods::check_eviction(cx, node, request).await?,
-                ("", "nodes", _) => {
-                    check_request(node, request).or_else(|| check_addresses(node, request, Machine::current))
-                }
+                ("", "nodes", _) => check_request(node, request).or_else(|| {
+                    check_addresses(node, request, || Machine::current(&cx.state.config.service_cluster_ip_range))
+                }),
                 _ => check_request(node, request),
             };
             refusal.map_or(Ok(()), |why| Err(request.forbidden(&why)))
@@ -96,8 +96,10 @@ fn check_node(node: &str, request: &AdmissionRequest<'_>) -> Option<String> {
         (created && configures, "create pods with a non-nil configSource"),
         (configures, "update configSource to a new non-nil configSource"),
         (!created && changes(&["spec", "taints"]), "modify taints"),
+        // Only an administrator decides when a Node is deleted.
         (changes(&["metadata", "ownerReferences"]), "modify ownerReferences"),
-        // The node could attract pods meant for another machine, and read their Secrets.
+        (changes(&["metadata", "finalizers"]), "modify finalizers"),
+        // Pods select nodes by this label.
         (changes(HOSTNAME) && str_at(new, HOSTNAME) != node, "be called by another hostname"),
         // A node must not uncordon itself.
         (!created && changes(&["spec", "unschedulable"]), "modify unschedulable"),
@@ -116,7 +118,7 @@ fn check_node(node: &str, request: &AdmissionRequest<'_>) -> Option<String> {
 }
 
 /// Returns the reason for rejection if a node reports a new address that it must not have.
-fn check_addresses(node: &str, request: &AdmissionRequest<'_>, machine: fn() -> Machine) -> Option<String> {
+fn check_addresses(node: &str, request: &AdmissionRequest<'_>, machine: impl Fn() -> Machine) -> Option<String> {
     let path = &["status", "addresses"];
     if request.operation == Operation::Delete
         || same(at(request.object, path), request.old.and_then(|old| at(old, path)))

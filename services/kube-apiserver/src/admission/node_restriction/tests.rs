@@ -187,7 +187,7 @@ fn nodes_keep_to_themselves() {
 
 #[test]
 fn a_node_does_not_claim_the_api_servers_addresses() {
-    let machine = || Machine { name: "cp".into(), addresses: vec![[192, 0, 2, 1].into()] };
+    let machine = || Machine { name: "cp".into(), addresses: vec![[192, 0, 2, 1].into()], ..Machine::default() };
     let at = |ip: &str| json!({"status": {"addresses": [{"type": "Hostname", "address": "n1"}, {"type": "InternalIP", "address": ip}]}});
     let table = [
         ("n1", "192.0.2.2", Value::Null, ""),

@@ -119,7 +119,7 @@ async fn kubelet_of(state: &State, pod: &Value) -> Result<Endpoint, ApiError> {
         return Err(ApiError::bad_request(format!("pod {} does not have a host assigned", meta::name(pod))));
     }
     let node = object(state, "nodes", "", node).await?;
-    location::kubelet(&node, &Machine::current())
+    location::kubelet(&node, &Machine::current(&state.config.service_cluster_ip_range))
 }
 
 /// Reads a core/v1 object; 404 if it does not exist.

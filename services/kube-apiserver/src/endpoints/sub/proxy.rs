@@ -77,7 +77,7 @@ fn redirect_with_slash(path: &str, query: Option<&str>) -> Result<Response, ApiE
 
 async fn locate(call: &Call, target: &Target) -> Result<Endpoint, ApiError> {
     let (id, namespace, state) = (target.name.as_str(), target.namespace.as_str(), &call.state);
-    let machine = Machine::current();
+    let machine = Machine::current(&state.config.service_cluster_ip_range);
     match target.res.plural() {
         "pods" => {
             let requested = SchemeNamePort::parse("pod", id)?;

@@ -3,8 +3,8 @@
 //! name and addresses, using the same templates as on control-plane machines.
 //!
 //! The Lease `kube-system/machine-NAME` records which machine key holds a name. The Node owns the Lease once it
-//! registers, so deleting the Node frees the name. A machine does that itself before a reset, while it can still
-//! authenticate.
+//! registers, so deleting the Node frees the name. Only an administrator may do that: the Node carries the taints
+//! and the cordon that confine its machine.
 
 mod plan;
 
@@ -79,25 +79,24 @@ pub(super) async fn call(
     Ok(JoinResponse { certificates })
 }
 
-/// Deletes the Node of a machine that is about to be reset, which also frees its name.
+/// Deletes the Node of a machine that was reset, which also frees its name.
 pub(super) async fn leave(
     machine: &Machine,
     running: &Running,
-    peer: Option<&Peer>,
     request: &LeaveRequest,
 ) -> Result<LeaveResponse, Status> {
     if running.config.role == Role::Worker {
         return Err(Status::failed_precondition("a worker cannot remove Nodes: ask a control-plane machine"));
     }
-    let identity = peer.and_then(|peer| peer.identity.as_ref());
-    let Some(identity) = identity.filter(|one| one.organizations.iter().any(|o| o == machine_api::MACHINE)) else {
-        return Err(Status::unauthenticated("a machine certificate is required"));
-    };
-    let name = &identity.common_name;
+    let name = &request.hostname;
     plan::check_host_name(name)?;
     let key = pki::csr_key_fingerprint(&request.machine_csr);
     let key = key.map_err(|error| Status::invalid_argument(format!("machine_csr: {error}")))?;
     let api = api_client(machine, running)?;
+    if nodes(&api).await.map_err(api_status)?.iter().all(|node| node.name != *name) {
+        // The administrator deleted it before the reset.
+        return Ok(LeaveResponse {});
+    }
     let holder = lease(&api, name).await.map_err(api_status)?.as_ref().and_then(holder);
     let Some(uid) = holder.filter(|holder| holder.key == key).and_then(|holder| holder.node) else {
         return Err(Status::permission_denied(format!("Node {name} does not belong to this machine")));
@@ -137,6 +136,7 @@ fn applicant(peer: &Peer, request: &JoinRequest, token: Token) -> Result<Applica
         has_certificate: peer.identity.as_ref().is_some_and(|identity| {
             identity.common_name == request.hostname && identity.organizations.iter().any(|o| o == machine_api::MACHINE)
         }),
+        certified_addresses: peer.identity.as_ref().map(|identity| identity.ips.clone()).unwrap_or_default(),
         token,
     })
 }

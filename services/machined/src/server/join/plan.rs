@@ -22,6 +22,8 @@ pub(super) struct Applicant {
     pub(super) key: String,
     /// True if it presented a machine certificate for this name.
     pub(super) has_certificate: bool,
+    /// The addresses in that certificate.
+    pub(super) certified_addresses: Vec<IpAddr>,
     pub(super) token: Token,
 }
 
@@ -118,9 +120,15 @@ pub(super) fn decide(applicant: &Applicant, in_use: &InUse, now: Timestamp) -> R
     let node = in_use.nodes.iter().find(|node| node.name == applicant.name);
     let holder = in_use.holder.as_ref().filter(|holder| holder.holds(node, now));
     let is_holder = holder.is_some_and(|holder| holder.key == applicant.key);
-    if is_holder && applicant.has_certificate {
+    let renews = is_holder && applicant.has_certificate;
+    // Nodes report their own addresses, so their claims must not take away what a machine was already granted.
+    for ip in applicant.addresses.iter().filter(|ip| !(renews && applicant.certified_addresses.contains(ip))) {
+        check_unused(&ip.to_string(), &applicant.name, in_use)?;
+    }
+    if renews {
         return Ok(Grant::Renewal);
     }
+    check_unused(&applicant.name, &applicant.name, in_use)?;
     match applicant.token {
         Token::Missing => return Err(Rejection::TokenMissing),
         Token::Rejected => return Err(Rejection::TokenRefused),
@@ -161,8 +169,7 @@ fn check_name(name: &str, in_use: &InUse) -> Result<(), Rejection> {
     if in_use.control_plane.0.iter().any(|other| other == name) || in_use.nodes.iter().any(is_control_plane) {
         return Err(Rejection::ControlPlaneName(name.to_owned()));
     }
-    // Another Node may list this name among its addresses.
-    check_unused(name, name, in_use)
+    Ok(())
 }
 
 fn check_addresses(applicant: &Applicant, in_use: &InUse) -> Result<(), Rejection> {
@@ -183,7 +190,6 @@ fn check_addresses(applicant: &Applicant, in_use: &InUse) -> Result<(), Rejectio
         if let Some(network) = in_use.networks.iter().find(|network| network.contains(&ip)) {
             return Err(Rejection::ClusterNetwork(ip, *network));
         }
-        check_unused(&ip.to_string(), &applicant.name, in_use)?;
     }
     Ok(())
 }
@@ -234,6 +240,7 @@ mod tests {
             peer: own,
             key: "new".into(),
             has_certificate: false,
+            certified_addresses: vec![own],
             token: Token::Valid,
         }
     }
@@ -280,6 +287,17 @@ mod tests {
         }
         let elsewhere = Applicant { peer: ip("10.0.0.14"), ..applicant("w3") };
         assert_eq!(decide(&elsewhere, &in_use(), now()), Err(Rejection::Peer(ip("10.0.0.14"))));
+    }
+
+    #[test]
+    fn another_nodes_claims_do_not_block_a_renewal() {
+        let mut in_use = in_use();
+        in_use.nodes[2].addresses.extend(["w1".to_owned(), "10.0.0.11".to_owned()]);
+        let mut holder = Applicant { key: "old".into(), has_certificate: true, ..applicant("w1") };
+        assert_eq!(decide(&holder, &in_use, now()), Ok(Grant::Renewal));
+        holder.addresses.push(ip("10.0.0.12"));
+        let taken = Rejection::AddressInUse { address: "10.0.0.12".into(), node: "w2".into() };
+        assert_eq!(decide(&holder, &in_use, now()), Err(taken));
     }
 
     #[test]
