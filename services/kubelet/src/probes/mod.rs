@@ -1,5 +1,5 @@
-//! The prober: one task per running container with probes. Results are stored in [`ProbeResults`], and a change wakes the pod
-//! worker.
+//! The prober: one task per running container with probes. Results are stored in [`ProbeResults`], and a change wakes
+//! the pod worker.
 //!
 //! ```text
 //! container runs ─▶ startup probe (if any) ──ok──▶ started ─▶ readiness and liveness in parallel

@@ -1,6 +1,6 @@
 //! Stages CSI volumes once per node, publishes them per pod and tears them down in reverse order. `vol_data.json`
-//! ([`plan::VolumeData`]) is written before the driver is called and removed only after teardown, so mounts can always be
-//! reconstructed from disk.
+//! ([`plan::VolumeData`]) is written before the driver is called and removed only after teardown, so mounts can always
+//! be reconstructed from disk.
 
 use std::collections::{BTreeMap, HashMap, HashSet};
 use std::fs;
