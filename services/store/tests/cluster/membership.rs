@@ -141,7 +141,7 @@ async fn a_member_without_its_data_comes_back_only_as_a_new_one() {
     cluster.network.cut(&[victim], &others);
     cluster.start_member(victim);
     let deadline = std::time::Instant::now() + LIMIT;
-    while cluster.log(victim).matches("serving other members").count() < 2 {
+    while cluster.log(victim).matches("serving peer traffic").count() < 2 {
         assert!(std::time::Instant::now() < deadline, "{}", cluster.log(victim));
         tokio::time::sleep(std::time::Duration::from_millis(20)).await;
     }
