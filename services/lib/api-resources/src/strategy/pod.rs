@@ -71,7 +71,7 @@ fn prepare_for_update(_: &Context<'_>, sub: Option<&str>, new: &mut Value, old: 
             let mut spec = old["spec"].clone();
             keep(&mut spec, &new["spec"], "ephemeralContainers");
             set(new, "spec", spec);
-            keep(new, old, "status");
+            restore_all_but_spec(new, old);
             pod_defaults::set_defaults_pod(new);
         }
         Some("resize") => drop_non_resize_changes(new, old),
@@ -95,9 +95,15 @@ fn drop_non_resize_changes(new: &mut Value, old: &Value) {
         });
     }
     set(new, "spec", spec);
+    restore_all_but_spec(new, old);
+}
+
+/// Permission to resize or debug a pod does not extend to its status or metadata.
+fn restore_all_but_spec(new: &mut Value, old: &Value) {
     keep(new, old, "status");
-    keep(&mut new["metadata"], &old["metadata"], "labels");
-    keep(&mut new["metadata"], &old["metadata"], "annotations");
+    for field in Strategy::CLIENT_METADATA {
+        keep(&mut new["metadata"], &old["metadata"], field);
+    }
 }
 
 fn validate(errors: &mut Vec<FieldError>, pod: &Value) {
