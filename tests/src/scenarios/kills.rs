@@ -2,7 +2,7 @@
 
 use anyhow::{Result, ensure};
 
-use super::machine::SERVICES;
+use super::machine::service_names;
 use super::{restarts, workload};
 use crate::context::Context;
 use crate::inspector;
@@ -11,7 +11,7 @@ pub fn run(context: &Context) -> Result<()> {
     inspector::with_inspector(context, || {
         workload::bring_up(context)?;
         let before = restarts::identities(context)?;
-        for service in SERVICES.iter().chain(&["machined"]) {
+        for service in service_names().chain(["machined"]) {
             kill(context, service)?;
             // Killing the next victim needs a working exec.
             context.eventually(&format!("exec after {service}'s death"), || {

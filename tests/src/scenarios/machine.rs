@@ -5,26 +5,17 @@ use anyhow::{Result, ensure};
 use crate::context::Context;
 use crate::docker_save;
 
-/// Services that every control-plane node runs.
-pub const SERVICES: &[&str] = &[
-    "containerd",
-    "store",
-    "kube-apiserver",
-    "kube-controller-manager",
-    "kube-scheduler",
-    "metal-controller-manager",
-    "kubelet",
-    "kube-proxy",
-    "pod-network",
-    "cluster-dns",
-];
+/// Lists the services of a control-plane node, except machined.
+pub fn service_names() -> impl Iterator<Item = &'static str> {
+    node_services::SERVICES.iter().map(|service| service.name).filter(|name| *name != "machined")
+}
 
 pub fn run(context: &Context) -> Result<()> {
     let version = context.cortenctl(&["version"])?;
     ensure!(version.contains(env!("CARGO_PKG_VERSION")), "version: {version}");
     let services = context.cortenctl(&["services"])?;
-    for service in SERVICES {
-        let line = services.lines().find(|line| line.split_whitespace().any(|word| word == *service));
+    for service in service_names() {
+        let line = services.lines().find(|line| line.split_whitespace().any(|word| word == service));
         ensure!(line.is_some_and(|line| line.contains("Running")), "{service} does not run:\n{services}");
     }
     let log = context.cortenctl(&["logs", "kube-apiserver", "--tail", "5"])?;

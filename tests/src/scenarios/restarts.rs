@@ -2,14 +2,14 @@
 
 use anyhow::{Result, ensure};
 
-use super::machine::SERVICES;
+use super::machine::service_names;
 use super::workload;
 use crate::context::Context;
 
 pub fn run(context: &Context) -> Result<()> {
     workload::bring_up(context)?;
     let before = identities(context)?;
-    for service in SERVICES {
+    for service in service_names() {
         context.cortenctl(&["services", "restart", service])?;
         context.eventually(&format!("{service} after its restart"), || {
             let services = context.cortenctl(&["services"])?;
