@@ -16,7 +16,7 @@ pub async fn run(stack: Stack) -> Result<()> {
     let mut wrong = Vec::new();
     for line in TABLE.lines() {
         let Some((request, expected)) = line.split_once(" => ").filter(|_| !line.starts_with('#')) else { continue };
-        if let Err(error) = one(&mut session, request, expected).await {
+        if let Err(error) = check_case(&mut session, request, expected).await {
             wrong.push(format!("{request}: {error:#}"));
         }
     }
@@ -24,7 +24,7 @@ pub async fn run(stack: Stack) -> Result<()> {
     Ok(())
 }
 
-async fn one(session: &mut Session, request: &str, expected: &str) -> Result<()> {
+async fn check_case(session: &mut Session, request: &str, expected: &str) -> Result<()> {
     let mut words = request.splitn(4, ' ');
     let method: Method = words.next().unwrap_or_default().parse()?;
     let path = words.next().context("missing path")?;

@@ -25,13 +25,13 @@ rules:
 pub const ARGUMENTS: &[&str] =
     &["--audit-policy-file={folder}/audit.yaml", "--audit-log-path={folder}/log/audit.log", "--audit-log-maxsize=1"];
 const CLIENTS: usize = 4;
-const EACH: usize = 40;
+const WRITES_PER_CLIENT: usize = 40;
 /// Object size in bytes, chosen to fill several one-megabyte files.
 const SIZE: usize = 40_000;
 const MEGABYTE: u64 = 1 << 20;
-const OLD: &str = "audit-2020-01-01T00-00-00.000.log";
-const MAPS: &str = "/api/v1/namespaces/default/configmaps";
-const FOREIGN: &str = "audit-notes.log";
+const OLD_BACKUP: &str = "audit-2020-01-01T00-00-00.000.log";
+const CONFIGMAPS: &str = "/api/v1/namespaces/default/configmaps";
+const UNRELATED_FILE: &str = "audit-notes.log";
 
 pub async fn run(mut stack: Stack) -> Result<()> {
     let folder = stack.path("log");
@@ -51,21 +51,21 @@ pub async fn run(mut stack: Stack) -> Result<()> {
     }
     ensure!(found == sent, "{} events of {} are in the log", found.len(), sent.len());
     println!("  {} events in {} files", found.len(), names.len() + 1);
-    ensure!(names.len() >= CLIENTS * EACH * SIZE / MEGABYTE as usize, "only {names:?}");
+    ensure!(names.len() >= CLIENTS * WRITES_PER_CLIENT * SIZE / MEGABYTE as usize, "only {names:?}");
 
     // Pruning by count. The log is appended to, and unrelated files are kept.
     let before = fs::read(folder.join("audit.log"))?;
-    fs::write(folder.join(FOREIGN), "mine")?;
+    fs::write(folder.join(UNRELATED_FILE), "mine")?;
     start(&mut stack, &["--audit-log-maxbackup=2"]).await?;
     ensure!(backups(&folder)? == names[names.len() - 2..], "expected two backups: {:?}", backups(&folder)?);
     ensure!(fs::read(folder.join("audit.log"))? == before, "the log was not appended to");
     flood(&stack).await?;
     let later = backups(&folder)?;
     ensure!(later.len() == 2 && later.iter().all(|name| *name > names[names.len() - 1]), "the two newest: {later:?}");
-    ensure!(folder.join(FOREIGN).exists(), "an unrelated file was deleted");
+    ensure!(folder.join(UNRELATED_FILE).exists(), "an unrelated file was deleted");
 
     // Pruning by age, with the other log format.
-    fs::write(folder.join(OLD), "")?;
+    fs::write(folder.join(OLD_BACKUP), "")?;
     stop(&mut stack)?;
     start(&mut stack, &["--audit-log-maxage=1", "--audit-log-format=legacy"]).await?;
     ensure!(
@@ -74,7 +74,7 @@ pub async fn run(mut stack: Stack) -> Result<()> {
         backups(&folder)?
     );
     let mut session = Session::open(stack.api_address(), &stack.tls_of("root", &["system:masters"])?).await?;
-    session.create(MAPS, &json!({"metadata": {"name": "last"}})).await?;
+    session.create(CONFIGMAPS, &json!({"metadata": {"name": "last"}})).await?;
     stop(&mut stack)?;
     let text = fs::read_to_string(folder.join("audit.log"))?;
     let line = text.lines().last().unwrap_or_default();
@@ -97,10 +97,10 @@ async fn flood(stack: &Stack) -> Result<BTreeSet<String>> {
         let mut session = Session::open(stack.api_address(), &tls).await?;
         clients.spawn(async move {
             let mut names = Vec::new();
-            for i in 0..EACH {
+            for i in 0..WRITES_PER_CLIENT {
                 let name = format!("m-{client}-{i}");
                 let map = json!({"metadata": {"name": name}, "data": {"text": "x".repeat(SIZE)}});
-                let path = format!("{MAPS}?dryRun=All");
+                let path = format!("{CONFIGMAPS}?dryRun=All");
                 let answer = session.request(Method::POST, &path, "application/json", map.to_string().into()).await?;
                 ensure!(answer.status == 201, "{}", answer.json());
                 names.push(name);
@@ -117,7 +117,7 @@ fn backups(folder: &Path) -> Result<Vec<String>> {
     let mut names = Vec::new();
     for entry in fs::read_dir(folder)? {
         let name = entry?.file_name().to_string_lossy().into_owned();
-        if name == "audit.log" || name == FOREIGN {
+        if name == "audit.log" || name == UNRELATED_FILE {
             continue;
         }
         let pattern = "audit-0000-00-00T00-00-00.000.log";

@@ -39,9 +39,9 @@ pub async fn run(mut stack: Stack) -> Result<()> {
     let address = stack.api_address();
     let tls = stack.tls_of("root", &["system:masters"])?;
     let mut admin = Session::open(address, &tls).await?;
-    let before = resident(&stack);
-    let resting = resting(&stack).await?;
-    let stalled = stalled(&stack, &mut admin).await?;
+    let before = resident_mib(&stack);
+    let resting = open_idle(&stack).await?;
+    let stalled = open_stalled_watches(&stack, &mut admin).await?;
     let all = CONNECTIONS.min(open_files()?.saturating_sub(RESERVE));
     let (mut mute, mut slow) = (Vec::new(), Vec::new());
     for _ in 0..all - all / SLOW_SHARE {
@@ -55,24 +55,24 @@ pub async fn run(mut stack: Stack) -> Result<()> {
         }
         slow.push(stream);
     }
-    let begun = Instant::now();
+    let started = Instant::now();
     ensure!(Session::open(address, &tls).await?.get("/api/v1/namespaces").await?.status == 200, "a new client");
     ensure!(admin.get("/api/v1/namespaces").await?.status == 200, "an old client");
-    let took = begun.elapsed();
+    let took = started.elapsed();
     println!(
         "  beside {all} idle and slow connections: {took:.1?}; resident {before} MiB, then {} MiB",
-        resident(&stack)
+        resident_mib(&stack)
     );
     ensure!(took < MAX_LATENCY, "two requests took {took:?}");
     // Those without TLS are closed after ten seconds, the others after half a minute.
     for stream in mute.iter_mut().step_by(all / 2) {
-        closed(stream, Duration::from_secs(20)).await.context("a connection without TLS")?;
+        wait_for_close(stream, Duration::from_secs(20)).await.context("a connection without TLS")?;
     }
     for stream in &mut slow[..2] {
-        closed(stream, Duration::from_secs(50)).await.context("a connection without a request")?;
+        wait_for_close(stream, Duration::from_secs(50)).await.context("a connection without a request")?;
     }
     drop((mute, slow));
-    dropped(&mut admin, stalled).await?;
+    expect_disconnected(&mut admin, stalled).await?;
     for rest in resting {
         let stayed = rest.ended.await?;
         ensure!(
@@ -81,7 +81,7 @@ pub async fn run(mut stack: Stack) -> Result<()> {
             rest.protocol
         );
     }
-    drained(&mut stack, &mut admin).await
+    check_graceful_shutdown(&mut stack, &mut admin).await
 }
 
 /// A connection that is idle after one request.
@@ -90,11 +90,11 @@ struct IdleConnection {
     /// Time until the server closed the connection.
     ended: JoinHandle<Duration>,
     /// Keeps the client side open.
-    _asker: Box<dyn Any + Send>,
+    _sender: Box<dyn Any + Send>,
 }
 
 /// Opens one idle connection per HTTP version.
-async fn resting(stack: &Stack) -> Result<[IdleConnection; 2]> {
+async fn open_idle(stack: &Stack) -> Result<[IdleConnection; 2]> {
     let (address, tls) = (stack.api_address(), stack.tls_of("root", &["system:masters"])?);
     let request = |uri: String| Request::get(uri).header("host", address.to_string()).body(Empty::<Bytes>::new());
     let (mut one, connection) = http1::handshake(TokioIo::new(connect(address, &tls).await?)).await?;
@@ -106,22 +106,22 @@ async fn resting(stack: &Stack) -> Result<[IdleConnection; 2]> {
     let uri = format!("https://{address}/livez");
     ensure!(two.send_request(request(uri)?).await?.collect().await.is_ok(), "HTTP/2");
     Ok([
-        IdleConnection { protocol: "HTTP/1.1", ended: first, _asker: Box::new(one) },
-        IdleConnection { protocol: "HTTP/2", ended: second, _asker: Box::new(two) },
+        IdleConnection { protocol: "HTTP/1.1", ended: first, _sender: Box::new(one) },
+        IdleConnection { protocol: "HTTP/2", ended: second, _sender: Box::new(two) },
     ])
 }
 
 /// Measures how long a future takes, ignoring its result.
 async fn timed(what: impl Future) -> Duration {
-    let begun = Instant::now();
+    let started = Instant::now();
     what.await;
-    begun.elapsed()
+    started.elapsed()
 }
 
 /// Opens watches that are never read, and overflows their socket buffers.
-async fn stalled(stack: &Stack, admin: &mut Session) -> Result<Vec<TlsStream<TcpStream>>> {
+async fn open_stalled_watches(stack: &Stack, admin: &mut Session) -> Result<Vec<TlsStream<TcpStream>>> {
     let tls = stack.tls_of("root", &["system:masters"])?;
-    let before = watches(admin).await?;
+    let before = watch_count(admin).await?;
     let mut stalled = Vec::new();
     for _ in 0..STALLED {
         let mut stream = connect(stack.api_address(), &tls).await?;
@@ -129,8 +129,8 @@ async fn stalled(stack: &Stack, admin: &mut Session) -> Result<Vec<TlsStream<Tcp
         stream.flush().await?;
         stalled.push(stream);
     }
-    until(admin, before + STALLED, Duration::from_secs(10)).await.context("watches begin")?;
-    let resident_before = resident(stack);
+    wait_for_watches(admin, before + STALLED, Duration::from_secs(10)).await.context("watches begin")?;
+    let resident_before = resident_mib(stack);
     let maps = "/api/v1/namespaces/default/configmaps";
     let mut object = json!({"metadata": {"name": "loud"}, "data": {"text": "x".repeat(EVENT_BYTES)}});
     admin.create(maps, &object).await?;
@@ -140,7 +140,7 @@ async fn stalled(stack: &Stack, admin: &mut Session) -> Result<Vec<TlsStream<Tcp
         let answer = admin.request(Method::PUT, &format!("{maps}/loud"), "application/json", body).await?;
         ensure!(answer.status == 200, "a write with stalled watchers: {}", answer.status);
     }
-    let grown = resident(stack).saturating_sub(resident_before);
+    let grown = resident_mib(stack).saturating_sub(resident_before);
     println!("  {STALLED} stalled watchers and {ROUNDS} events of {} KiB: grew by {grown} MiB", EVENT_BYTES / 1024);
     // The cache keeps every event once as an object and once as a frame; it must not keep them for every watcher.
     let once = ROUNDS * EVENT_BYTES * 2 / (1 << 20);
@@ -149,31 +149,31 @@ async fn stalled(stack: &Stack, admin: &mut Session) -> Result<Vec<TlsStream<Tcp
 }
 
 /// Stalled watchers are disconnected and their backlog is freed.
-async fn dropped(admin: &mut Session, mut stalled: Vec<TlsStream<TcpStream>>) -> Result<()> {
-    let begun = Instant::now();
-    until(admin, 0, Duration::from_secs(90)).await.context("stalled watchers are still connected")?;
-    println!("  stalled watchers were dropped after another {:.1?}", begun.elapsed());
+async fn expect_disconnected(admin: &mut Session, mut stalled: Vec<TlsStream<TcpStream>>) -> Result<()> {
+    let started = Instant::now();
+    wait_for_watches(admin, 0, Duration::from_secs(90)).await.context("stalled watchers are still connected")?;
+    println!("  stalled watchers were dropped after another {:.1?}", started.elapsed());
     for stream in &mut stalled {
-        closed(stream, Duration::from_secs(10)).await.context("a stalled watcher")?;
+        wait_for_close(stream, Duration::from_secs(10)).await.context("a stalled watcher")?;
     }
     Ok(())
 }
 
 /// Waits until the server's metrics report exactly `wanted` watches.
-async fn until(admin: &mut Session, wanted: usize, timeout: Duration) -> Result<()> {
+async fn wait_for_watches(admin: &mut Session, wanted: usize, timeout: Duration) -> Result<()> {
     let deadline = Instant::now() + timeout;
     let mut tick = tokio::time::interval(Duration::from_millis(500));
     loop {
         tick.tick().await;
-        let found = watches(admin).await?;
+        let found = watch_count(admin).await?;
         if found == wanted {
             return Ok(());
         }
-        ensure!(Instant::now() < deadline, "{found} watches run, not {wanted}");
+        ensure!(Instant::now() < deadline, "expected {wanted} watches, found {found}");
     }
 }
 
-async fn watches(admin: &mut Session) -> Result<usize> {
+async fn watch_count(admin: &mut Session) -> Result<usize> {
     let metrics = admin.get("/metrics").await?;
     let text = String::from_utf8_lossy(&metrics.body).into_owned();
     let lines = text.lines().filter(|line| line.starts_with("apiserver_longrunning_requests{"));
@@ -188,7 +188,7 @@ fn open_files() -> Result<usize> {
     Ok(line.split_whitespace().next().and_then(|soft| soft.parse().ok()).unwrap_or(usize::MAX))
 }
 
-async fn closed(stream: &mut (impl AsyncReadExt + Unpin), timeout: Duration) -> Result<()> {
+async fn wait_for_close(stream: &mut (impl AsyncReadExt + Unpin), timeout: Duration) -> Result<()> {
     let mut rest = [0; 1024];
     let end = async { while stream.read(&mut rest).await.is_ok_and(|n| n > 0) {} };
     tokio::time::timeout(timeout, end).await.context("is still open")
@@ -196,7 +196,7 @@ async fn closed(stream: &mut (impl AsyncReadExt + Unpin), timeout: Duration) -> 
 
 /// After SIGTERM, /readyz fails while requests are still served, watches end with a final chunk, and the process exits
 /// cleanly.
-async fn drained(stack: &mut Stack, admin: &mut Session) -> Result<()> {
+async fn check_graceful_shutdown(stack: &mut Stack, admin: &mut Session) -> Result<()> {
     let tls = stack.tls_of("root", &["system:masters"])?;
     let mut watcher = Session::open(stack.api_address(), &tls).await?;
     let watch = watcher.send(Method::GET, "/api/v1/configmaps?watch=true", &[], Bytes::new()).await?;
@@ -204,17 +204,17 @@ async fn drained(stack: &mut Stack, admin: &mut Session) -> Result<()> {
     admin.create("/api/v1/namespaces/default/configmaps", &json!({"metadata": {"name": "last"}})).await?;
     let first = events.frame().await.context("no event")??;
     ensure!(first.data_ref().is_some_and(|d| d.starts_with(b"{\"type\":")), "an event");
-    let begun = Instant::now();
+    let started = Instant::now();
     let ended = tokio::task::block_in_place(|| stack.stop_api());
     ensure!(ended?.success(), "the API server did not exit cleanly");
     // A body that is cut off ends in an error instead.
     while let Some(frame) = events.frame().await {
         frame.context("the watch was cut off")?;
     }
-    println!("  drained and ended after {:.1?}", begun.elapsed());
+    println!("  drained and ended after {:.1?}", started.elapsed());
     Ok(())
 }
 
-fn resident(stack: &Stack) -> u64 {
+fn resident_mib(stack: &Stack) -> u64 {
     stack.memory().iter().find(|(name, _)| *name == "kube-apiserver").map_or(0, |(_, mib)| *mib)
 }

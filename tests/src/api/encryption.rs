@@ -43,9 +43,9 @@ resources:
   - identity: {}
 ";
 /// Timeout for a changed configuration to take effect.
-const RELOAD: Duration = Duration::from_secs(60);
+const RELOAD_TIMEOUT: Duration = Duration::from_secs(60);
 const SECRETS: &str = "/api/v1/namespaces/default/secrets";
-const MAPS: &str = "/api/v1/namespaces/default/configmaps";
+const CONFIGMAPS: &str = "/api/v1/namespaces/default/configmaps";
 
 pub async fn run(mut stack: Stack) -> Result<()> {
     let (mut session, tls) = {
@@ -53,11 +53,14 @@ pub async fn run(mut stack: Stack) -> Result<()> {
         (Session::open(stack.api_address(), &tls).await?, tls)
     };
     session.create(SECRETS, &json!({"metadata": {"name": "s"}, "stringData": {"k": "v"}, "type": "marker.example.com/secret-in-the-clear"})).await?;
-    session.create(MAPS, &json!({"metadata": {"name": "m"}, "data": {"k": "marker-of-a-map"}})).await?;
+    session.create(CONFIGMAPS, &json!({"metadata": {"name": "m"}, "data": {"k": "marker-of-a-map"}})).await?;
     let files = stack.store_folder();
-    ensure!(holds(&files, b"marker-of-a-map")?, "the unencrypted control value was not found in the store's files");
-    ensure!(!holds(&files, b"secret-in-the-clear")?, "the store's files contain a secret in plain text");
-    ensure!(holds(&files, b"k8s:enc:secretbox:v1:one:")?, "no value has the prefix");
+    ensure!(
+        files_contain(&files, b"marker-of-a-map")?,
+        "the unencrypted control value was not found in the store's files"
+    );
+    ensure!(!files_contain(&files, b"secret-in-the-clear")?, "the store's files contain a secret in plain text");
+    ensure!(files_contain(&files, b"k8s:enc:secretbox:v1:one:")?, "no value has the prefix");
 
     stack.write("encryption.yaml", SECOND)?;
     let one = format!("{SECRETS}/s");
@@ -65,21 +68,21 @@ pub async fn run(mut stack: Stack) -> Result<()> {
     ensure!(found.status == 200 && found.json()["data"]["k"] == "dg==", "{} {}", found.status, found.json());
     let version = |v: &serde_json::Value| v["metadata"]["resourceVersion"].clone();
     // Once the file is reloaded, a no-op update rewrites an object that was encrypted with an old key.
-    let (deadline, mut written) = (Instant::now() + RELOAD, session.get(&one).await?);
+    let (deadline, mut written) = (Instant::now() + RELOAD_TIMEOUT, session.get(&one).await?);
     while version(&written.json()) == version(&found.json()) {
         ensure!(Instant::now() < deadline, "the file was not reloaded");
         written = session.request(Method::PUT, &one, "application/json", found.body.clone()).await?;
     }
-    ensure!(holds(&files, b"k8s:enc:aesgcm:v1:two:")?, "no value has the new prefix");
+    ensure!(files_contain(&files, b"k8s:enc:aesgcm:v1:two:")?, "no value has the new prefix");
     let still = session.request(Method::PUT, &one, "application/json", written.body.clone()).await?;
     ensure!(version(&still.json()) == version(&written.json()), "it was written twice");
-    let list = session.get(MAPS).await?.json();
+    let list = session.get(CONFIGMAPS).await?.json();
     ensure!(
         list["items"].as_array().is_some_and(|l| l.iter().any(|m| m["data"]["k"] == "marker-of-a-map")),
         "plain text is still read"
     );
 
-    again(&mut stack, THIRD).await?;
+    restart_api(&mut stack, THIRD).await?;
     session = Session::open(stack.api_address(), &tls).await?;
     let lost = session.get(&one).await?;
     ensure!(
@@ -88,11 +91,11 @@ pub async fn run(mut stack: Stack) -> Result<()> {
         lost.json()
     );
     session.create(SECRETS, &json!({"metadata": {"name": "t"}})).await?;
-    listed_no_more(&mut session).await
+    check_list_fails(&mut session).await
 }
 
 /// An undecryptable object is not skipped: a paginated list names it, and requests that need the watch cache must wait.
-async fn listed_no_more(session: &mut Session) -> Result<()> {
+async fn check_list_fails(session: &mut Session) -> Result<()> {
     let page = session.get(&format!("{SECRETS}?limit=500")).await?;
     let key = r#"unable to transform key "/registry/secrets/default/s": no matching prefix found"#;
     let names_it = page.json()["message"].as_str().is_some_and(|m| m == format!("Internal error occurred: {key}"));
@@ -102,11 +105,11 @@ async fn listed_no_more(session: &mut Session) -> Result<()> {
         let waits = answer.json()["message"] == "storage is (re)initializing: secrets";
         ensure!(answer.status == 429 && waits, "{query}: {} {}", answer.status, answer.json());
     }
-    ensure!(session.get(MAPS).await?.status == 200, "other resources");
+    ensure!(session.get(CONFIGMAPS).await?.status == 200, "other resources");
     Ok(())
 }
 
-async fn again(stack: &mut Stack, configuration: &str) -> Result<()> {
+async fn restart_api(stack: &mut Stack, configuration: &str) -> Result<()> {
     let ended = tokio::task::block_in_place(|| stack.stop_api())?;
     ensure!(ended.success(), "the API server did not exit cleanly: {ended}");
     stack.write("encryption.yaml", configuration)?;
@@ -114,11 +117,11 @@ async fn again(stack: &mut Stack, configuration: &str) -> Result<()> {
 }
 
 /// Tells whether any file below `folder` contains `marker`.
-pub fn holds(folder: &Path, marker: &[u8]) -> Result<bool> {
+pub fn files_contain(folder: &Path, marker: &[u8]) -> Result<bool> {
     for entry in fs::read_dir(folder).with_context(|| folder.display().to_string())? {
         let path = entry?.path();
         let found = if path.is_dir() {
-            holds(&path, marker)?
+            files_contain(&path, marker)?
         } else {
             fs::read(&path).unwrap_or_default().windows(marker.len()).any(|piece| piece == marker)
         };

@@ -17,9 +17,9 @@ use crate::bench::stack::Stack;
 /// Flood requests in flight.
 const CONNECTIONS: usize = 400;
 /// Requests of the other user.
-const POLITE: usize = 100;
+const PROBE_WRITES: usize = 100;
 /// Maximum latency for the other user. Generous for slow machines; a starved request would wait forever.
-const LONGEST: Duration = Duration::from_secs(5);
+const MAX_LATENCY: Duration = Duration::from_secs(5);
 const PATH: &str = "/api/v1/namespaces/default/configmaps";
 
 pub async fn run(stack: Stack) -> Result<()> {
@@ -34,16 +34,16 @@ pub async fn run(stack: Stack) -> Result<()> {
         // The authorizer has not seen the binding yet.
         tokio::task::yield_now().await;
     }
-    let alone = politely(&mut polite, "alone").await?;
+    let alone = measure_writes(&mut polite, "alone").await?;
     let counts = Arc::new(Counts::default());
-    let flood = pour(address, stack.tls_of("flooder", &[])?, counts.clone()).await?;
+    let flood = start_flood(address, stack.tls_of("flooder", &[])?, counts.clone()).await?;
     // The first rejection shows that the priority level is saturated.
-    let begun = Instant::now();
+    let started = Instant::now();
     while counts.refused.load(Ordering::Relaxed) == 0 {
-        ensure!(begun.elapsed() < Duration::from_secs(60), "no request of the flood is refused");
+        ensure!(started.elapsed() < Duration::from_secs(60), "no request of the flood is refused");
         tokio::task::yield_now().await;
     }
-    let beside = politely(&mut polite, "beside").await?;
+    let beside = measure_writes(&mut polite, "beside").await?;
     let metrics = admin.get("/metrics").await.context("superusers are exempt")?;
     counts.stop.store(true, Ordering::Relaxed);
     flood.join_all().await.into_iter().collect::<Result<Vec<()>>>()?;
@@ -55,7 +55,7 @@ pub async fn run(stack: Stack) -> Result<()> {
     let refusals = "apiserver_flowcontrol_rejected_requests_total{flow_schema=\"global-default\",priority_level=\"global-default\",reason=\"queue-full\"}";
     ensure!(text.contains(refusals), "the metrics do not show {refusals}");
     ensure!(counts.marked.load(Ordering::Relaxed), "a refusal lacks Retry-After or the uids of schema and level");
-    ensure!(beside < LONGEST, "the other user's write took {beside:?}");
+    ensure!(beside < MAX_LATENCY, "the other user's write took {beside:?}");
     Ok(())
 }
 
@@ -68,18 +68,22 @@ struct Counts {
 }
 
 /// Writes sequentially, expects no rejection, and returns the p99 latency.
-async fn politely(session: &mut Session, name: &str) -> Result<Duration> {
-    let mut times = Vec::with_capacity(POLITE);
-    for i in 0..POLITE {
-        let begun = Instant::now();
+async fn measure_writes(session: &mut Session, name: &str) -> Result<Duration> {
+    let mut times = Vec::with_capacity(PROBE_WRITES);
+    for i in 0..PROBE_WRITES {
+        let started = Instant::now();
         session.create(PATH, &json!({"metadata": {"name": format!("{name}-{i}")}})).await?;
-        times.push(begun.elapsed());
+        times.push(started.elapsed());
     }
     times.sort_unstable();
-    times.get(POLITE * 99 / 100).copied().context("no times")
+    times.get(PROBE_WRITES * 99 / 100).copied().context("no times")
 }
 
-async fn pour(address: SocketAddr, tls: Arc<rustls::ClientConfig>, counts: Arc<Counts>) -> Result<JoinSet<Result<()>>> {
+async fn start_flood(
+    address: SocketAddr,
+    tls: Arc<rustls::ClientConfig>,
+    counts: Arc<Counts>,
+) -> Result<JoinSet<Result<()>>> {
     let mut sessions = Vec::with_capacity(CONNECTIONS);
     for _ in 0..CONNECTIONS {
         sessions.push(Session::open(address, &tls).await?);
@@ -99,7 +103,9 @@ async fn pour(address: SocketAddr, tls: Arc<rustls::ClientConfig>, counts: Arc<C
                         counts.marked.store(names.iter().all(|n| answer.headers.contains_key(*n)), Ordering::Relaxed);
                         counts.refused.fetch_add(1, Ordering::Relaxed)
                     }
-                    other => anyhow::bail!("the flood is answered {other}: {}", String::from_utf8_lossy(&answer.body)),
+                    other => {
+                        anyhow::bail!("a flood request got status {other}: {}", String::from_utf8_lossy(&answer.body))
+                    }
                 };
             }
             Ok(())

@@ -27,36 +27,36 @@ use tokio_rustls::TlsAcceptor;
 use super::session::{Events, Server, Session};
 use crate::bench::stack::{Stack, Store};
 
-const MAPS: &str = "/api/v1/namespaces/default/configmaps";
+const CONFIGMAPS: &str = "/api/v1/namespaces/default/configmaps";
 /// Object size in bytes, close to the store's limit.
 const SIZE: usize = 900_000;
 /// Enough to overflow the history, yet quick enough for every run.
 const UPDATES: usize = 100;
 /// Allowed growth of the API server's memory, in MiB.
-const GROWTH: u64 = 64;
+const MAX_GROWTH_MIB: u64 = 64;
 /// Objects of that size that do not change, to make lists slow.
-const OTHERS: usize = 40;
+const STATIC_OBJECTS: usize = 40;
 /// Updates during a list: fewer than the history keeps.
-const MEANWHILE: usize = 20;
+const UPDATES_DURING_LIST: usize = 20;
 /// More updates than the history keeps.
-const TOO_MANY: usize = 40;
+const UPDATES_TO_EXPIRE: usize = 40;
 /// Time for the server to release transient request memory.
-const SETTLED: Duration = Duration::from_secs(10);
+const SETTLE_TIMEOUT: Duration = Duration::from_secs(10);
 
 pub async fn run(stack: Stack) -> Result<()> {
     let updates = match std::env::var("HISTORY_UPDATES") {
         Ok(number) => number.parse().context("HISTORY_UPDATES")?,
         Err(_) => UPDATES,
     };
-    let grown = grown(&stack, updates).await?;
+    let grown = memory_growth(&stack, updates).await?;
     println!("  {grown} MiB more after {updates} updates of {SIZE} bytes");
-    ensure!(grown <= GROWTH, "more than {GROWTH} MiB");
-    gets_on(&stack).await?;
-    pauses(&stack).await.context("relist back-off")?;
+    ensure!(grown <= MAX_GROWTH_MIB, "more than {MAX_GROWTH_MIB} MiB");
+    check_list_then_watch(&stack).await?;
+    check_relist_backoff(&stack).await.context("relist back-off")?;
     if let Some(program) = std::env::var_os("HISTORY_PEER") {
         let program = Path::new(&program);
         let peer = Stack::start_api_on(Store::of(program), program, &[], &[]).await?;
-        let more = self::grown(&peer, updates / 10).await?;
+        let more = self::memory_growth(&peer, updates / 10).await?;
         println!("  {more} MiB more after a tenth of them in {}", program.display());
         ensure!(grown * 10 <= more, "more than a tenth of that");
     }
@@ -64,19 +64,20 @@ pub async fn run(stack: Stack) -> Result<()> {
 }
 
 /// Returns the API server's growth in MiB after `updates` updates, with one active and one stalled watcher.
-async fn grown(stack: &Stack, updates: usize) -> Result<u64> {
+async fn memory_growth(stack: &Stack, updates: usize) -> Result<u64> {
     let server = Server { address: stack.api_address(), tls: stack.tls_of("root", &["system:masters"])? };
     let mut session = server.open().await?;
-    let version = version(&session.create(MAPS, &serde_json::from_slice(&named("chatty", 0))?).await?)?;
+    let version =
+        version(&session.create(CONFIGMAPS, &serde_json::from_slice(&large_config_map("chatty", 0))?).await?)?;
     let before = memory(stack);
-    let path = format!("{MAPS}?watch=1&resourceVersion={version}");
+    let path = format!("{CONFIGMAPS}?watch=1&resourceVersion={version}");
     let reader = tokio::spawn(follow(server.open().await?.watch(&path).await?));
     let late = server.open().await?.watch(&path).await?;
     for turn in 1..=updates {
         write(&mut session, turn).await?;
     }
-    let begun = Instant::now();
-    while memory(stack) > before + GROWTH && begun.elapsed() < SETTLED {
+    let started = Instant::now();
+    while memory(stack) > before + MAX_GROWTH_MIB && started.elapsed() < SETTLE_TIMEOUT {
         tokio::time::sleep(Duration::from_millis(50)).await;
     }
     let grown = memory(stack).saturating_sub(before);
@@ -87,22 +88,22 @@ async fn grown(stack: &Stack, updates: usize) -> Result<u64> {
 }
 
 /// A list taken during updates can be followed by a watch.
-async fn gets_on(stack: &Stack) -> Result<()> {
+async fn check_list_then_watch(stack: &Stack) -> Result<()> {
     let server = Server { address: stack.api_address(), tls: stack.tls_of("root", &["system:masters"])? };
     let mut session = server.open().await?;
-    for other in 0..OTHERS {
-        session.create(MAPS, &serde_json::from_slice(&named(&format!("other-{other}"), 0))?).await?;
+    for other in 0..STATIC_OBJECTS {
+        session.create(CONFIGMAPS, &serde_json::from_slice(&large_config_map(&format!("other-{other}"), 0))?).await?;
     }
-    streams(&server, &mut session).await.context("streaming list")?;
-    pages(&server, &mut session).await.context("paginated list")?;
-    begins_anew(&server, &mut session).await.context("expired watch")
+    check_streaming_list(&server, &mut session).await.context("streaming list")?;
+    check_paginated_list(&server, &mut session).await.context("paginated list")?;
+    check_watch_expiry(&server, &mut session).await.context("expired watch")
 }
 
 /// An informer backs off between relists if its versions keep expiring.
-async fn pauses(stack: &Stack) -> Result<()> {
+async fn check_relist_backoff(stack: &Stack) -> Result<()> {
     const LISTS: usize = 4;
     /// 100, 200 and 400 ms, jitter aside.
-    const PAUSES: Duration = Duration::from_millis(700);
+    const MIN_BACKOFF: Duration = Duration::from_millis(700);
     let [certificate, key] = ["server.crt", "server.key"].map(|name| stack.path(name));
     let tls = daemon::tls::server_config(&certificate, &key, None, daemon::tls::ClientAuth::None, &[b"http/1.1"])?;
     let (tls, listener) = (TlsAcceptor::from(tls), TcpListener::bind("127.0.0.1:0").await?);
@@ -127,14 +128,14 @@ async fn pauses(stack: &Stack) -> Result<()> {
             });
         }
     });
-    let begun = Instant::now();
+    let started = Instant::now();
     let informer = Informer::start(client, CONFIGMAPS, InformerParams::default());
     let all = lists.acquire_many(u32::try_from(LISTS)?);
     drop(tokio::time::timeout(Duration::from_secs(60), all).await.context("no more lists")??);
-    let waited = begun.elapsed();
+    let waited = started.elapsed();
     drop(informer);
     server.abort();
-    ensure!(waited >= PAUSES, "{LISTS} lists within {waited:?}");
+    ensure!(waited >= MIN_BACKOFF, "{LISTS} lists within {waited:?}");
     Ok(())
 }
 
@@ -149,11 +150,11 @@ async fn until(events: &mut Events, version_sought: &str) -> Result<()> {
     }
 }
 
-async fn streams(server: &Server, session: &mut Session) -> Result<()> {
+async fn check_streaming_list(server: &Server, session: &mut Session) -> Result<()> {
     let query = "watch=1&sendInitialEvents=true&resourceVersionMatch=NotOlderThan&allowWatchBookmarks=true";
-    let mut events = server.open().await?.watch(&format!("{MAPS}?{query}")).await?;
+    let mut events = server.open().await?.watch(&format!("{CONFIGMAPS}?{query}")).await?;
     events.next().await?;
-    let last = updates(session, MEANWHILE).await?;
+    let last = updates(session, UPDATES_DURING_LIST).await?;
     let (mut seen, mut ended) = (1, false);
     while !ended {
         let event = events.next().await?;
@@ -161,38 +162,43 @@ async fn streams(server: &Server, session: &mut Session) -> Result<()> {
         ended = event["object"]["metadata"]["annotations"]["k8s.io/initial-events-end"] == "true";
         seen += usize::from(!ended);
     }
-    ensure!(seen == OTHERS + 1, "{seen} initial events");
+    ensure!(seen == STATIC_OBJECTS + 1, "{seen} initial events");
     until(&mut events, &last).await
 }
 
-async fn pages(server: &Server, session: &mut Session) -> Result<()> {
+async fn check_paginated_list(server: &Server, session: &mut Session) -> Result<()> {
     let (mut next, mut seen, mut last) = (String::new(), 0, String::new());
     let list = loop {
-        let page = server.open().await?.get(&format!("{MAPS}?limit=30&continue={next}")).await?.json();
+        let page = server.open().await?.get(&format!("{CONFIGMAPS}?limit=30&continue={next}")).await?.json();
         seen += page["items"].as_array().map_or(0, Vec::len);
         match page["metadata"]["continue"].as_str() {
             Some(token) => token.clone_into(&mut next),
             None => break page,
         }
-        last = updates(session, MEANWHILE).await?;
+        last = updates(session, UPDATES_DURING_LIST).await?;
     };
-    ensure!(seen == OTHERS + 1, "{seen} objects on all pages");
-    let path = format!("{MAPS}?watch=1&resourceVersion={}", version(&list)?);
+    ensure!(seen == STATIC_OBJECTS + 1, "{seen} objects on all pages");
+    let path = format!("{CONFIGMAPS}?watch=1&resourceVersion={}", version(&list)?);
     until(&mut server.open().await?.watch(&path).await?, &last).await?;
     // With resourceVersion=0, as informers send it, the limit is ignored.
-    let whole = server.open().await?.get(&format!("{MAPS}?limit=1&resourceVersion=0")).await?.json();
-    ensure!(whole["items"].as_array().is_some_and(|items| items.len() == OTHERS + 1), "{:.200}", whole["metadata"]);
+    let whole = server.open().await?.get(&format!("{CONFIGMAPS}?limit=1&resourceVersion=0")).await?.json();
+    ensure!(
+        whole["items"].as_array().is_some_and(|items| items.len() == STATIC_OBJECTS + 1),
+        "{:.200}",
+        whole["metadata"]
+    );
     Ok(())
 }
 
 /// A watch from before the history expires, even if all it missed are updates of one object.
-async fn begins_anew(server: &Server, session: &mut Session) -> Result<()> {
+async fn check_watch_expiry(server: &Server, session: &mut Session) -> Result<()> {
     let before = write(session, 0).await?;
-    let last = updates(session, TOO_MANY).await?;
+    let last = updates(session, UPDATES_TO_EXPIRE).await?;
     let expired = |event: &Value| event["object"]["code"] == 410 && event["object"]["reason"] == "Expired";
-    let event = server.open().await?.watch(&format!("{MAPS}?watch=1&resourceVersion={before}")).await?.next().await?;
+    let event =
+        server.open().await?.watch(&format!("{CONFIGMAPS}?watch=1&resourceVersion={before}")).await?.next().await?;
     ensure!(expired(&event), "after {before} came {event:.200}");
-    let mut events = server.open().await?.watch(&format!("{MAPS}?watch=1&resourceVersion={last}")).await?;
+    let mut events = server.open().await?.watch(&format!("{CONFIGMAPS}?watch=1&resourceVersion={last}")).await?;
     let newest = write(session, 0).await?;
     until(&mut events, &newest).await
 }
@@ -214,16 +220,16 @@ async fn follow(mut events: Events) -> Result<()> {
 
 /// Updates the object and returns its version.
 async fn write(session: &mut Session, turn: usize) -> Result<String> {
-    put(session, named("chatty", turn)).await
+    put(session, large_config_map("chatty", turn)).await
 }
 
 async fn put(session: &mut Session, object: Bytes) -> Result<String> {
-    let answer = session.request(Method::PUT, &format!("{MAPS}/chatty"), "application/json", object).await?;
+    let answer = session.request(Method::PUT, &format!("{CONFIGMAPS}/chatty"), "application/json", object).await?;
     ensure!(answer.status == 200, "{} {:.200}", answer.status, answer.json());
     version(&answer.json())
 }
 
-fn named(name: &str, turn: usize) -> Bytes {
+fn large_config_map(name: &str, turn: usize) -> Bytes {
     let data = json!({"turn": turn.to_string(), "text": "x".repeat(SIZE)});
     json!({"metadata": {"name": name}, "data": data}).to_string().into()
 }

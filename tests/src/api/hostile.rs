@@ -17,10 +17,10 @@ const MUTANTS: u64 = 500;
 /// Allowed growth of the server's memory.
 const GROWTH_MIB: u64 = 150;
 const PATH: &str = "/api/v1/namespaces/default/configmaps";
-const ONE: &str = "/api/v1/namespaces/default/configmaps/seed";
+const SEED_PATH: &str = "/api/v1/namespaces/default/configmaps/seed";
 /// Errors for which upstream also returns 500: applying unknown fields, and strategic merge patches that do not fit the
 /// schema.
-const UPSTREAMS: &[&str] = &[
+const UPSTREAM_500_ERRORS: &[&str] = &[
     "failed to create typed patch object",
     "unknown patch type: ",
     "does not contain declared merge key",
@@ -36,11 +36,11 @@ pub async fn run(stack: Stack) -> Result<()> {
     let mut session = server.open().await?;
     let object = json!({"metadata": {"name": "seed", "labels": {"a": "b"}, "annotations": {"x": "y"}}, "data": {"k": "v", "n": "1e3"}});
     session.create(PATH, &object).await?;
-    let before = resident(&stack);
-    by_hand(&server).await?;
+    let before = resident_mib(&stack);
+    handwritten_cases(&server).await?;
     ssrf(&mut session).await?;
-    let (refused, slowest) = at_random(&server).await?;
-    let after = resident(&stack);
+    let (refused, slowest) = fuzz(&server).await?;
+    let after = resident_mib(&stack);
     println!(
         "  {MUTANTS} mutants, {refused} of them refused, the slowest answer after {slowest:.1?}; resident {before} MiB, then {after} MiB"
     );
@@ -49,14 +49,14 @@ pub async fn run(stack: Stack) -> Result<()> {
     Ok(())
 }
 
-fn resident(stack: &Stack) -> u64 {
+fn resident_mib(stack: &Stack) -> u64 {
     stack.memory().iter().find(|(name, _)| *name == "kube-apiserver").map_or(0, |(_, mib)| *mib)
 }
 
 /// Method, path, media type, body.
 type Case = (Method, String, &'static str, Vec<u8>);
 
-async fn by_hand(server: &Server) -> Result<()> {
+async fn handwritten_cases(server: &Server) -> Result<()> {
     let deep = |open: &str, n: usize| open.repeat(n).into_bytes();
     let bomb = (1..9).fold("a0: &a0 [x,x,x,x,x,x,x,x,x]\n".to_owned(), |text, i| {
         let alias = vec![format!("*a{}", i - 1); 9].join(",");
@@ -69,7 +69,7 @@ async fn by_hand(server: &Server) -> Result<()> {
     let merge_patch = "application/merge-patch+json";
     let query = |q: &str| format!("{PATH}?{q}");
     let post = |media, body| (Method::POST, PATH.to_owned(), media, body);
-    let patch = |media, body: &str| (Method::PATCH, ONE.to_owned(), media, body.as_bytes().to_vec());
+    let patch = |media, body: &str| (Method::PATCH, SEED_PATH.to_owned(), media, body.as_bytes().to_vec());
     let get = |path: String| (Method::GET, path, "application/json", Vec::new());
     let cases: Vec<Case> = vec![
         post("application/json", deep("[", 1_000_000)),
@@ -88,7 +88,7 @@ async fn by_hand(server: &Server) -> Result<()> {
         post(PROTOBUF, [b"k8s\0".as_slice(), &[0x0a, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0x7f]].concat()),
         post(PROTOBUF, [b"k8s\0".as_slice(), &[0xff; 1000]].concat()),
         post("text/html", b"<html>".to_vec()),
-        (Method::PATCH, ONE.to_owned(), json_patch, many.to_string().into_bytes()),
+        (Method::PATCH, SEED_PATH.to_owned(), json_patch, many.to_string().into_bytes()),
         patch(json_patch, r#"[{"op":"copy","from":"","path":"/data/x"}]"#),
         patch(json_patch, r#"[{"op":"move","from":"/data","path":"/data/x"}]"#),
         patch(json_patch, r#"[{"op":"add","path":"/data/18446744073709551616/x","value":1}]"#),
@@ -113,16 +113,16 @@ async fn by_hand(server: &Server) -> Result<()> {
         // The server closes the connection if it rejects a body without reading it.
         let mut session = server.open().await?;
         let answer = session.request(method, &path, media, body.into()).await.with_context(|| what.clone())?;
-        let refused = (400..500).contains(&answer.status) || is_upstreams(&answer);
+        let refused = (400..500).contains(&answer.status) || is_upstream_500(&answer);
         ensure!(refused, "{what}: {} {}", answer.status, shortened(&answer.body));
         ensure!(answer.json()["kind"] == "Status", "{what}: no Status but {}", shortened(&answer.body));
     }
     Ok(())
 }
 
-fn is_upstreams(answer: &Reply) -> bool {
+fn is_upstream_500(answer: &Reply) -> bool {
     let said = String::from_utf8_lossy(&answer.body);
-    answer.status == 500 && UPSTREAMS.iter().any(|text| said.contains(text))
+    answer.status == 500 && UPSTREAM_500_ERRORS.iter().any(|text| said.contains(text))
 }
 
 /// SSRF: objects with loopback or cloud metadata addresses must not make the server connect to them.
@@ -170,7 +170,7 @@ fn shortened(bytes: &[u8]) -> String {
 }
 
 /// Returns the number of rejected requests and the highest latency.
-async fn at_random(server: &Server) -> Result<(u64, Duration)> {
+async fn fuzz(server: &Server) -> Result<(u64, Duration)> {
     let mut session = server.open().await?;
     let seeds = seeds(&mut session).await?;
     let mut random = Random(0x5eed);
@@ -200,11 +200,11 @@ async fn at_random(server: &Server) -> Result<(u64, Duration)> {
         if session.is_closed() {
             session = server.open().await?;
         }
-        let begun = Instant::now();
+        let started = Instant::now();
         let answer = session.request(method.clone(), &path, media, body.clone().into()).await.with_context(what)?;
-        slowest = slowest.max(begun.elapsed());
+        slowest = slowest.max(started.elapsed());
         ensure!(
-            answer.status < 500 || is_upstreams(&answer),
+            answer.status < 500 || is_upstream_500(&answer),
             "{}: {} {}",
             what(),
             answer.status,
@@ -221,17 +221,17 @@ async fn seeds(session: &mut Session) -> Result<Vec<Case>> {
     let map = json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"generateName": "m-"}, "data": {"k": "v"}});
     let yaml = "apiVersion: v1\nkind: ConfigMap\nmetadata:\n  generateName: y-\n  labels: {a: &x b, c: *x}\ndata:\n  k: |\n    text\n";
     let headers = [("accept", PROTOBUF)];
-    let binary = session.request_with(Method::GET, ONE, &headers, Bytes::new()).await?.body.to_vec();
+    let binary = session.request_with(Method::GET, SEED_PATH, &headers, Bytes::new()).await?.body.to_vec();
     ensure!(binary.starts_with(b"k8s\0"), "protobuf");
     let dry = |path: &str| format!("{path}?dryRun=All");
-    let patch = |media, body: &str| (Method::PATCH, dry(ONE), media, body.as_bytes().to_vec());
+    let patch = |media, body: &str| (Method::PATCH, dry(SEED_PATH), media, body.as_bytes().to_vec());
     let strategic = r#"{"metadata":{"labels":{"$patch":"replace","c":"d"},"finalizers":["a.b/c"],"$setElementOrder/finalizers":["a.b/c"]}}"#;
     Ok(vec![
         (Method::POST, dry("/api/v1/namespaces/default/pods"), "application/json", pod.to_string().into_bytes()),
         (Method::POST, dry(PATH), "application/json", map.to_string().into_bytes()),
         (Method::POST, dry(PATH), "application/yaml", yaml.as_bytes().to_vec()),
         (Method::POST, dry(PATH), PROTOBUF, binary.clone()),
-        (Method::PUT, dry(ONE), PROTOBUF, binary),
+        (Method::PUT, dry(SEED_PATH), PROTOBUF, binary),
         patch(
             "application/json-patch+json",
             r#"[{"op":"test","path":"/data/k","value":"v"},{"op":"replace","path":"/data/k","value":"w"}]"#,
@@ -240,7 +240,7 @@ async fn seeds(session: &mut Session) -> Result<Vec<Case>> {
         patch("application/strategic-merge-patch+json", strategic),
         (
             Method::PATCH,
-            format!("{ONE}?dryRun=All&fieldManager=f"),
+            format!("{SEED_PATH}?dryRun=All&fieldManager=f"),
             "application/apply-patch+yaml",
             yaml.replace("generateName: y-", "name: seed").into_bytes(),
         ),

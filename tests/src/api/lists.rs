@@ -17,10 +17,10 @@ use crate::bench::stack::Stack;
 /// Makes continue tokens expire quickly.
 pub const ARGUMENTS: &[&str] = &["--etcd-compaction-interval=1s"];
 
-const MAPS: &str = "/api/v1/namespaces/default/configmaps";
+const CONFIGMAPS: &str = "/api/v1/namespaces/default/configmaps";
 const MERGE: &str = "application/merge-patch+json";
 /// Timeout for a page's version to be compacted.
-const FORGOTTEN: Duration = Duration::from_secs(30);
+const COMPACTION_TIMEOUT: Duration = Duration::from_secs(30);
 /// Number of concurrent writers.
 const WRITERS: usize = 8;
 const ROUNDS: usize = 100;
@@ -31,30 +31,31 @@ pub async fn run(stack: Stack) -> Result<()> {
     let server = Server { address: stack.api_address(), tls: stack.tls_of("root", &["system:masters"])? };
     let mut session = server.open().await?;
     for name in ["a", "b", "c", "d"] {
-        session.create(MAPS, &map(name)).await?;
+        session.create(CONFIGMAPS, &map(name)).await?;
     }
-    expired(&mut session).await.context("expired continue token")?;
-    selected(&server, &mut session).await.context("watch with a selector")?;
-    by_socket(&server).await.context("a watch over a WebSocket")?;
-    packed(&mut session).await.context("compressed response")?;
-    let writers = (0..WRITERS).map(|writer| own_writes(&server, writer));
+    check_expired_token(&mut session).await.context("expired continue token")?;
+    check_selector_watch(&server, &mut session).await.context("watch with a selector")?;
+    check_websocket_watch(&server).await.context("a watch over a WebSocket")?;
+    check_gzip(&mut session).await.context("compressed response")?;
+    let writers = (0..WRITERS).map(|writer| read_your_writes(&server, writer));
     futures_util::future::try_join_all(writers).await.context("read-your-writes")?;
     Ok(())
 }
 
 /// Lists are read-your-writes consistent under concurrent writes.
-async fn own_writes(server: &Server, writer: usize) -> Result<()> {
+async fn read_your_writes(server: &Server, writer: usize) -> Result<()> {
     let mut session = server.open().await?;
-    let list = format!("{MAPS}?labelSelector=by%3D{writer}");
+    let list = format!("{CONFIGMAPS}?labelSelector=by%3D{writer}");
     for round in 0..ROUNDS {
         let name = format!("by-{writer}-{round}");
-        session.create(MAPS, &json!({"metadata": {"name": name, "labels": {"by": format!("{writer}")}}})).await?;
+        session.create(CONFIGMAPS, &json!({"metadata": {"name": name, "labels": {"by": format!("{writer}")}}})).await?;
         let found = session.get(&list).await?.json();
-        ensure!(names(&found) == [name.as_str()], "{name} was made, listed are {:?}", names(&found));
-        let gone = session.request(Method::DELETE, &format!("{MAPS}/{name}"), "application/json", Bytes::new()).await?;
+        ensure!(names(&found) == [name.as_str()], "{name} was created, but the list has {:?}", names(&found));
+        let gone =
+            session.request(Method::DELETE, &format!("{CONFIGMAPS}/{name}"), "application/json", Bytes::new()).await?;
         ensure!(gone.status == 200, "removing {name}: {}", gone.json());
         let found = session.get(&list).await?.json();
-        ensure!(names(&found).is_empty(), "{name} was removed, listed are {:?}", names(&found));
+        ensure!(names(&found).is_empty(), "{name} was deleted, but the list has {:?}", names(&found));
     }
     Ok(())
 }
@@ -64,10 +65,10 @@ fn map(name: &str) -> Value {
 }
 
 /// An expired continue token gets an error with a new token that resumes at the current version.
-async fn expired(session: &mut Session) -> Result<()> {
-    let page = |token: &str| format!("{MAPS}?labelSelector=of%3Dlists&limit=1&continue={token}");
+async fn check_expired_token(session: &mut Session) -> Result<()> {
+    let page = |token: &str| format!("{CONFIGMAPS}?labelSelector=of%3Dlists&limit=1&continue={token}");
     let first = session.get(&page("")).await?.json();
-    let deadline = Instant::now() + FORGOTTEN;
+    let deadline = Instant::now() + COMPACTION_TIMEOUT;
     let late = loop {
         // Compaction needs newer revisions.
         label(session, "d", "turn", json!(format!("{}", deadline.duration_since(Instant::now()).as_nanos()))).await?;
@@ -89,9 +90,9 @@ async fn expired(session: &mut Session) -> Result<()> {
 }
 
 /// Watchers see leaving a selector as DELETED and entering it as ADDED.
-async fn selected(server: &Server, session: &mut Session) -> Result<()> {
-    let now = version(&session.get(MAPS).await?.json())?;
-    let path = format!("{MAPS}?watch=1&labelSelector=colour%3Dred&resourceVersion={now}");
+async fn check_selector_watch(server: &Server, session: &mut Session) -> Result<()> {
+    let now = version(&session.get(CONFIGMAPS).await?.json())?;
+    let path = format!("{CONFIGMAPS}?watch=1&labelSelector=colour%3Dred&resourceVersion={now}");
     let mut events = server.open().await?.watch(&path).await?;
     for (colour, want) in [("red", "ADDED"), ("blue", "DELETED"), ("red", "ADDED"), ("red", "MODIFIED")] {
         let changed = label(session, "a", "colour", json!(colour)).await?;
@@ -99,19 +100,19 @@ async fn selected(server: &Server, session: &mut Session) -> Result<()> {
         let event = events.next().await?;
         ensure!(event["type"] == want, "{event} instead of {want}");
         let [seen, made] = [&event["object"], &changed].map(|object| &object["metadata"]["resourceVersion"]);
-        ensure!(seen == made, "{want} at version {seen} of a change that made {made}");
+        ensure!(seen == made, "{want} has version {seen}, expected {made}");
     }
     Ok(())
 }
 
-async fn by_socket(server: &Server) -> Result<()> {
+async fn check_websocket_watch(server: &Server) -> Result<()> {
     let headers = [
         ("connection", "Upgrade"),
         ("upgrade", "websocket"),
         ("sec-websocket-version", "13"),
         ("sec-websocket-key", "dGhlIHNhbXBsZSBub25jZQ=="),
     ];
-    let path = format!("{MAPS}?watch=1&fieldSelector=metadata.name%3Da");
+    let path = format!("{CONFIGMAPS}?watch=1&fieldSelector=metadata.name%3Da");
     let answer = server.open().await?.send(Method::GET, &path, &headers, Bytes::new()).await?;
     ensure!(answer.status() == 101, "{}", answer.status());
     // The example key and response from RFC 6455.
@@ -131,10 +132,10 @@ async fn message(socket: Upgraded) -> Result<Vec<u8>> {
     Ok(text)
 }
 
-async fn packed(session: &mut Session) -> Result<()> {
+async fn check_gzip(session: &mut Session) -> Result<()> {
     let large = json!({"metadata": {"name": "large"}, "data": {"k": "x".repeat(LARGE)}});
-    session.create(MAPS, &large).await?;
-    let path = format!("{MAPS}/large");
+    session.create(CONFIGMAPS, &large).await?;
+    let path = format!("{CONFIGMAPS}/large");
     let plain = session.get(&path).await?;
     let small = session.request_with(Method::GET, &path, &[("accept-encoding", "gzip")], Bytes::new()).await?;
     ensure!(small.headers["content-encoding"] == "gzip" && plain.headers.get("content-encoding").is_none());
@@ -151,7 +152,7 @@ async fn packed(session: &mut Session) -> Result<()> {
 async fn label(session: &mut Session, name: &str, key: &str, value: Value) -> Result<Value> {
     let patch = json!({"metadata": {"labels": {key: value}}});
     let answer: Reply =
-        session.request(Method::PATCH, &format!("{MAPS}/{name}"), MERGE, patch.to_string().into()).await?;
+        session.request(Method::PATCH, &format!("{CONFIGMAPS}/{name}"), MERGE, patch.to_string().into()).await?;
     ensure!(answer.status == 200, "a label of {name}: {} {}", answer.status, answer.json());
     Ok(answer.json())
 }

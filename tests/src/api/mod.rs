@@ -164,14 +164,14 @@ pub fn run(names: &[String], peer: Option<&Path>) -> Result<()> {
     for check in CHECKS.iter().filter(|c| names.is_empty() || names.iter().any(|name| name == c.name)) {
         let start = Instant::now();
         runtime
-            .block_on(one(check, peer.unwrap_or(&corten)))
+            .block_on(run_check(check, peer.unwrap_or(&corten)))
             .with_context(|| format!("the API server's check {}", check.name))?;
         println!("check {} ... {:.1} s", check.name, start.elapsed().as_secs_f64());
     }
     Ok(())
 }
 
-async fn one(check: &Check, programs: &Path) -> Result<()> {
+async fn run_check(check: &Check, programs: &Path) -> Result<()> {
     let arguments: Vec<String> = check.arguments.iter().map(|a| (*a).to_owned()).collect();
     let store = if programs.is_dir() { Store::Etcd } else { check.store };
     (check.run)(Stack::start_api_on(store, programs, &arguments, check.files).await?).await

@@ -32,22 +32,22 @@ rules:
 - {level: None}
 ";
 /// Timeout for a changed file to take effect.
-const RELOAD: Duration = Duration::from_secs(60);
+const RELOAD_TIMEOUT: Duration = Duration::from_secs(60);
 /// Number of objects that the quota allows.
 const ALLOWED: usize = 40;
 const CLIENTS: usize = 8;
 const TRIES: usize = 15;
 const DEFAULT: &str = "/api/v1/namespaces/default";
-const SCALERS: &str = "/apis/autoscaling/v2/namespaces/default/horizontalpodautoscalers";
-const OLD_SCALERS: &str = "/apis/autoscaling/v1/namespaces/default/horizontalpodautoscalers";
+const HPAS_V2: &str = "/apis/autoscaling/v2/namespaces/default/horizontalpodautoscalers";
+const HPAS_V1: &str = "/apis/autoscaling/v1/namespaces/default/horizontalpodautoscalers";
 const PROTOBUF: &str = "application/com.github.proto-openapi.spec.v3.v1.0+protobuf";
 
 pub async fn run(stack: Stack) -> Result<()> {
     let tls = stack.tls_of("root", &["system:masters"])?;
     let mut session = Session::open(stack.api_address(), &tls).await?;
     quota(&stack, &tls, &mut session).await?;
-    audited(&stack, &mut session).await?;
-    owners(&mut session).await?;
+    check_audit_log(&stack, &mut session).await?;
+    field_managers(&mut session).await?;
     yaml(&mut session).await?;
     health(&mut session).await?;
     let document =
@@ -57,36 +57,36 @@ pub async fn run(stack: Stack) -> Result<()> {
         "OpenAPI 3.0 as protobuf: {}",
         document.status
     );
-    let mut nobody = Session::open(stack.api_address(), &stack.tls_anonymous()?).await?;
+    let mut anonymous = Session::open(stack.api_address(), &stack.tls_anonymous()?).await?;
     for (path, status) in [("/livez", 200), ("/readyz", 401), ("/version", 401), ("/api", 401)] {
-        let answer = nobody.get(path).await?;
+        let answer = anonymous.get(path).await?;
         ensure!(answer.status == status, "{path} without credentials: {}", answer.status);
     }
-    admitted(&stack, &mut nobody).await
+    check_auth_reload(&stack, &mut anonymous).await
 }
 
 /// A changed authentication file is reloaded, and an invalid one is ignored.
-async fn admitted(stack: &Stack, nobody: &mut Session) -> Result<()> {
+async fn check_auth_reload(stack: &Stack, anonymous: &mut Session) -> Result<()> {
     for (file, path) in [(AUTHENTICATION.replace("/livez", "/version"), "/version"), ("kind: Pod".into(), "/version")] {
         stack.write("authentication.yaml", &file)?;
-        let deadline = Instant::now() + RELOAD;
-        while nobody.get(path).await?.status != 200 {
+        let deadline = Instant::now() + RELOAD_TIMEOUT;
+        while anonymous.get(path).await?.status != 200 {
             ensure!(Instant::now() < deadline, "the file was not reloaded");
         }
     }
     stack.write("authentication.yaml", AUTHENTICATION)?;
-    let deadline = Instant::now() + RELOAD;
-    while nobody.get("/livez").await?.status != 200 {
+    let deadline = Instant::now() + RELOAD_TIMEOUT;
+    while anonymous.get("/livez").await?.status != 200 {
         ensure!(Instant::now() < deadline, "the file was not reloaded after an invalid version");
     }
-    ensure!(nobody.get("/version").await?.status == 401, "a path that was removed from the file");
+    ensure!(anonymous.get("/version").await?.status == 401, "a path that was removed from the file");
     Ok(())
 }
 
 /// The audit log records exactly what its policy demands for the requests of [`quota`].
-async fn audited(stack: &Stack, session: &mut Session) -> Result<()> {
-    let mut nobody = Session::open(stack.api_address(), &stack.tls_anonymous()?).await?;
-    is(&nobody.get("/metrics").await?, 401, "figures for nobody")?;
+async fn check_audit_log(stack: &Stack, session: &mut Session) -> Result<()> {
+    let mut anonymous = Session::open(stack.api_address(), &stack.tls_anonymous()?).await?;
+    expect_status(&anonymous.get("/metrics").await?, 401, "anonymous metrics request")?;
     session.create(&format!("{DEFAULT}/secrets"), &json!({"metadata": {"name": "s"}, "data": {"k": "dg=="}})).await?;
     session.get("/livez").await?;
     let log = std::fs::read_to_string(stack.path("audit.log")).context("the audit log")?;
@@ -94,7 +94,10 @@ async fn audited(stack: &Stack, session: &mut Session) -> Result<()> {
     let (unknown, lines): (Vec<_>, Vec<_>) = lines.into_iter().partition(|line| line["requestURI"] == "/metrics");
     let [unknown] = unknown.as_slice() else { anyhow::bail!("a refused client leaves {} events", unknown.len()) };
     let refused = unknown["user"] == json!({}) && unknown["responseStatus"]["reason"] == "Unauthorized";
-    ensure!(refused && unknown["stage"] == "ResponseStarted", "of a refused client the audit log says {unknown}");
+    ensure!(
+        refused && unknown["stage"] == "ResponseStarted",
+        "unexpected audit event for a rejected client: {unknown}"
+    );
     for line in &lines {
         let said = |pointer: &str| line.pointer(pointer).and_then(Value::as_str).unwrap_or_default();
         let same = said("/apiVersion") == "audit.k8s.io/v1"
@@ -125,7 +128,7 @@ async fn quota(stack: &Stack, tls: &Arc<rustls::ClientConfig>, session: &mut Ses
         let path = format!("{quotas}/{name}/status");
         let answer =
             session.request(Method::PATCH, &path, "application/merge-patch+json", status.to_string().into()).await?;
-        is(&answer, 200, "the quota's status")?;
+        expect_status(&answer, 200, "the quota's status")?;
     }
     let mut clients = JoinSet::new();
     for client in 0..CLIENTS {
@@ -162,7 +165,7 @@ async fn quota(stack: &Stack, tls: &Arc<rustls::ClientConfig>, session: &mut Ses
     Ok(())
 }
 
-async fn owners(session: &mut Session) -> Result<()> {
+async fn field_managers(session: &mut Session) -> Result<()> {
     let target = json!({"apiVersion": "apps/v1", "kind": "Deployment", "name": "d"});
     let of = |version: &str, spec: Value| {
         let object = json!({"apiVersion": format!("autoscaling/{version}"), "kind": "HorizontalPodAutoscaler", "metadata": {"name": "h"}, "spec": spec});
@@ -172,15 +175,15 @@ async fn owners(session: &mut Session) -> Result<()> {
     let cpu = json!({"type": "Resource", "resource": {"name": "cpu", "target": {"type": "Utilization", "averageUtilization": 60}}});
     let new = of("v2", json!({"maxReplicas": 5, "scaleTargetRef": target, "metrics": [cpu]}));
     let apply = "application/apply-patch+yaml";
-    let made = session.request(Method::PATCH, &format!("{OLD_SCALERS}/h?fieldManager=old"), apply, old.clone()).await?;
-    is(&made, 201, "an apply in v1")?;
-    let path = format!("{SCALERS}/h?fieldManager=new");
+    let made = session.request(Method::PATCH, &format!("{HPAS_V1}/h?fieldManager=old"), apply, old.clone()).await?;
+    expect_status(&made, 201, "an apply in v1")?;
+    let path = format!("{HPAS_V2}/h?fieldManager=new");
     let conflict = session.request(Method::PATCH, &path, apply, new.clone()).await?;
-    says(&conflict, 409, "conflict with \"old\": .spec.targetCPUUtilizationPercentage")?;
+    expect_error(&conflict, 409, "conflict with \"old\": .spec.targetCPUUtilizationPercentage")?;
     let forced = session.request(Method::PATCH, &format!("{path}&force=true"), apply, new).await?;
-    is(&forced, 200, "by force")?;
-    let conflict = session.request(Method::PATCH, &format!("{OLD_SCALERS}/h?fieldManager=old"), apply, old).await?;
-    says(&conflict, 409, "conflict with \"new\": .spec.metrics")
+    expect_status(&forced, 200, "by force")?;
+    let conflict = session.request(Method::PATCH, &format!("{HPAS_V1}/h?fieldManager=old"), apply, old).await?;
+    expect_error(&conflict, 409, "conflict with \"new\": .spec.metrics")
 }
 
 async fn yaml(session: &mut Session) -> Result<()> {
@@ -194,7 +197,7 @@ stringData: {<<: {k: v}, mode: '0777'}
 kind: Rubbish
 ";
     let made = session.request(Method::POST, &format!("{DEFAULT}/secrets"), "application/yaml", text.into()).await?;
-    is(&made, 201, "YAML")?;
+    expect_status(&made, 201, "YAML")?;
     ensure!(made.json()["immutable"] == true && made.json()["data"]["k"] == "dg==", "{}", made.json());
     let wrong = text.replace("name: conf", "name: other").replace("'yes'", "yes");
     let refused =
@@ -221,15 +224,15 @@ async fn health(session: &mut Session) -> Result<()> {
         let right = answer.status == 200 && said.starts_with(&begin) && said.ends_with(end);
         ensure!(right, "{path}: {} {said:?}", answer.status);
     }
-    is(&session.get("/readyz/nothing").await?, 404, "a check that does not exist")
+    expect_status(&session.get("/readyz/nothing").await?, 404, "a check that does not exist")
 }
 
-fn is(answer: &Reply, status: u16, what: &str) -> Result<()> {
+fn expect_status(answer: &Reply, status: u16, what: &str) -> Result<()> {
     ensure!(answer.status == status, "{what}: {} {}", answer.status, String::from_utf8_lossy(&answer.body));
     Ok(())
 }
 
-fn says(answer: &Reply, status: u16, part: &str) -> Result<()> {
+fn expect_error(answer: &Reply, status: u16, part: &str) -> Result<()> {
     let body = answer.json();
     let message = body["message"].as_str().context("no message")?;
     ensure!(answer.status == status && message.contains(part), "{} {message:?}, not {part:?}", answer.status);

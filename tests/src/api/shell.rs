@@ -15,8 +15,8 @@ use crate::bench::stack::Stack;
 struct Step {
     command: String,
     fails: bool,
-    says: Vec<String>,
-    says_not: Vec<String>,
+    expected: Vec<String>,
+    forbidden: Vec<String>,
 }
 
 /// Runs a script as the cluster administrator in the stack's directory. `more` is added to PATH. Fails with the output
@@ -29,10 +29,10 @@ pub fn run(stack: &Stack, session: &str, more: Option<&Path>) -> Result<()> {
     println!("  {} commands", steps.len());
     let own = std::env::var("PATH").unwrap_or_default();
     let programs = more.map_or_else(|| own.clone(), |more| format!("{}:{own}", more.display()));
-    tokio::task::block_in_place(|| steps.iter().try_for_each(|step| one(step, &folder, &programs)))
+    tokio::task::block_in_place(|| steps.iter().try_for_each(|step| run_step(step, &folder, &programs)))
 }
 
-fn one(step: &Step, folder: &Path, programs: &str) -> Result<()> {
+fn run_step(step: &Step, folder: &Path, programs: &str) -> Result<()> {
     let output = Command::new("sh")
         .arg("-c")
         .arg(format!("{{ {}\n}} 2>&1", step.command))
@@ -46,11 +46,11 @@ fn one(step: &Step, folder: &Path, programs: &str) -> Result<()> {
     let said = String::from_utf8_lossy(&output.stdout);
     let what = || format!("{}\n{}{}", step.command, said, String::from_utf8_lossy(&output.stderr));
     ensure!(output.status.success() != step.fails, "{}: {}", output.status, what());
-    for part in &step.says {
+    for part in &step.expected {
         ensure!(said.contains(part), "output lacks {part:?}: {}", what());
     }
-    for part in &step.says_not {
-        ensure!(!said.contains(part), "says {part:?}: {}", what());
+    for part in &step.forbidden {
+        ensure!(!said.contains(part), "output contains {part:?}: {}", what());
     }
     Ok(())
 }
@@ -65,8 +65,8 @@ fn parse(text: &str) -> Vec<Step> {
                 steps.push(Step { command: rest.to_owned(), fails: mark == "! ", ..Step::default() });
             }
             ("  ", Some(step)) => step.command.extend(["\n", rest]),
-            ("> ", Some(step)) => step.says.push(rest.to_owned()),
-            ("- ", Some(step)) => step.says_not.push(rest.to_owned()),
+            ("> ", Some(step)) => step.expected.push(rest.to_owned()),
+            ("- ", Some(step)) => step.forbidden.push(rest.to_owned()),
             _ => {}
         }
     }
@@ -78,13 +78,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_session() {
+    fn parses_a_script() {
         let text = "About it\n$ one <<E\n  a: b\n  E\n> yes\n- no\n\n! two\n";
         let one = Step {
             command: "one <<E\na: b\nE".into(),
             fails: false,
-            says: vec!["yes".into()],
-            says_not: vec!["no".into()],
+            expected: vec!["yes".into()],
+            forbidden: vec!["no".into()],
         };
         assert_eq!(parse(text), [one, Step { command: "two".into(), fails: true, ..Step::default() }]);
     }

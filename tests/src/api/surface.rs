@@ -21,25 +21,25 @@ type Surface = BTreeMap<(String, String), [String; COLUMNS.len()]>;
 pub async fn run(stack: Stack) -> Result<()> {
     let tls = stack.tls_of("root", &["system:masters"])?;
     let mut session = Session::open(stack.api_address(), &tls).await?;
-    let wanted = wanted();
+    let wanted = expected_surface();
     let mut wrong = Vec::new();
     for (document, said) in
         [("aggregated", aggregated(&mut session).await?), ("legacy", legacy(&mut session, &wanted).await?)]
     {
         wrong.extend(differences(&wanted, &said).into_iter().map(|d| format!("{document} discovery: {d}")));
     }
-    wrong.extend(selected(&mut session).await?);
-    wrong.extend(negotiated(&mut session).await?);
-    kept(&mut session).await?;
-    refused(&mut session).await?;
-    counted(&mut session).await?;
+    wrong.extend(check_field_selectors(&mut session).await?);
+    wrong.extend(check_negotiation(&mut session).await?);
+    check_etags(&mut session).await?;
+    check_body_limit(&mut session).await?;
+    check_metrics(&mut session).await?;
     println!("  {} resources, {} requests", wanted.len(), session.requests());
     ensure!(wrong.is_empty(), "{}", wrong.join("\n"));
     Ok(())
 }
 
 /// Checks content negotiation of the documents.
-async fn negotiated(session: &mut Session) -> Result<Vec<String>> {
+async fn check_negotiation(session: &mut Session) -> Result<Vec<String>> {
     const PROTOBUF: &str = "application/vnd.kubernetes.protobuf";
     let table = [
         ("/api", "application/yaml", 200, "application/yaml"),
@@ -66,7 +66,7 @@ async fn negotiated(session: &mut Session) -> Result<Vec<String>> {
 }
 
 /// A conditional request for an unchanged document returns no body.
-async fn kept(session: &mut Session) -> Result<()> {
+async fn check_etags(session: &mut Session) -> Result<()> {
     for path in ["/api", "/apis"] {
         let first = session.request_with(Method::GET, path, &[("accept", AGGREGATED)], Bytes::new()).await?;
         let header = |name: &str| first.headers.get(name).and_then(|v| v.to_str().ok()).unwrap_or_default();
@@ -80,7 +80,7 @@ async fn kept(session: &mut Session) -> Result<()> {
 }
 
 /// A client that sends too large a body gets the error, however late it reads.
-async fn refused(session: &mut Session) -> Result<()> {
+async fn check_body_limit(session: &mut Session) -> Result<()> {
     let body = Bytes::from(vec![b' '; 5 << 20]);
     let headers = [("content-type", "application/json")];
     let path = "/api/v1/namespaces/default/configmaps";
@@ -113,7 +113,7 @@ const METRICS: &[&str] = &[
     "process_start_time_seconds",
 ];
 
-async fn counted(session: &mut Session) -> Result<()> {
+async fn check_metrics(session: &mut Session) -> Result<()> {
     let endpoints = session.get("/api/v1/endpoints").await?;
     let warned = endpoints.headers.get("warning").and_then(|v| v.to_str().ok()).unwrap_or_default();
     ensure!(warned.starts_with("299 - \"v1 Endpoints is deprecated in v1.33+"), "no warning: {warned:?}");
@@ -136,7 +136,7 @@ fn rows() -> impl Iterator<Item = [&'static str; 9]> {
     })
 }
 
-fn wanted() -> Surface {
+fn expected_surface() -> Surface {
     let row = |[version, plural, kind, scope, verbs, short, categories, _, subs]: [&str; 9]| {
         let cells = [kind, scope, verbs, short, categories, subs].map(str::to_owned);
         let [kind, scope, verbs, short, categories, subs] = cells;
@@ -157,7 +157,7 @@ fn differences(wanted: &Surface, said: &Surface) -> Vec<String> {
                     format!("{version} {plural}: the {column} are {said:?}, not {wanted:?}")
                 }));
             }
-            (None, _) => found.push(format!("{version} {plural} is too much")),
+            (None, _) => found.push(format!("{version} {plural} is unexpected")),
             (_, None) => found.push(format!("{version} {plural} is missing")),
         }
     }
@@ -178,7 +178,7 @@ async fn aggregated(session: &mut Session) -> Result<Surface> {
                 ensure!(version["freshness"] == "Current", "{name}/{version_name} is {}", version["freshness"]);
                 for resource in list(&version["resources"]) {
                     let row = aggregated_row(resource, name, version_name);
-                    surface.insert((joined(name, version_name), text(&resource["resource"]).to_owned()), row);
+                    surface.insert((group_version(name, version_name), text(&resource["resource"]).to_owned()), row);
                 }
             }
         }
@@ -215,7 +215,7 @@ async fn legacy(session: &mut Session, wanted: &Surface) -> Result<Surface> {
     let known: BTreeSet<&String> = wanted.keys().map(|(version, _)| version).collect();
     ensure!(versions.iter().collect::<BTreeSet<_>>() == known, "the versions {versions:?}");
     for version in versions {
-        let document = session.get(&place(&version)).await?.json();
+        let document = session.get(&api_path(&version)).await?.json();
         ensure!(document["groupVersion"] == version.as_str(), "{version}: {document}");
         let (all, mut subs) = (list(&document["resources"]), BTreeMap::<&str, Vec<String>>::new());
         let (group, number) = version.rsplit_once('/').unwrap_or(("", &version));
@@ -249,7 +249,7 @@ async fn legacy(session: &mut Session, wanted: &Surface) -> Result<Surface> {
 }
 
 /// Lists with each supported field selector and with an unsupported one.
-async fn selected(session: &mut Session) -> Result<Vec<String>> {
+async fn check_field_selectors(session: &mut Session) -> Result<Vec<String>> {
     let mut wrong = Vec::new();
     for [version, plural, _, scope, verbs, _, _, fields, _] in rows().filter(|row| row[4].contains('l')) {
         let own = ["metadata.name"].into_iter().chain((scope == "namespaced").then_some("metadata.namespace"));
@@ -257,7 +257,7 @@ async fn selected(session: &mut Session) -> Result<Vec<String>> {
         let wanted = own.chain(fields.split(',').filter(|f| !f.is_empty())).map(|field| (field, 200));
         let none = verbs.contains('w').then_some(("spec.nothing", 400));
         for (field, status) in wanted.chain(none) {
-            let path = format!("{}/{plural}?fieldSelector={field}%3D{}", place(version), value(field));
+            let path = format!("{}/{plural}?fieldSelector={field}%3D{}", api_path(version), value(field));
             let answer = session.get(&path).await.context("a list")?;
             if answer.status != status {
                 wrong.push(format!("GET {path}: {}, not {status}: {}", answer.status, answer.json()["message"]));
@@ -272,17 +272,17 @@ fn value(field: &str) -> &'static str {
     if field.ends_with("unschedulable") || field.ends_with("hostNetwork") { "true" } else { "0" }
 }
 
-fn place(version: &str) -> String {
+fn api_path(version: &str) -> String {
     if version == "v1" { "/api/v1".to_owned() } else { format!("/apis/{version}") }
 }
 
-fn joined(group: &str, version: &str) -> String {
+fn group_version(group: &str, version: &str) -> String {
     if group.is_empty() { version.to_owned() } else { format!("{group}/{version}") }
 }
 
 /// Formats a kind, qualified if its group or version differs from the resource's.
 fn kind_of(its: (&str, &str), own: (&str, &str), kind: &str) -> String {
-    if its == own { kind.to_owned() } else { format!("{}.{kind}", joined(its.0, its.1)) }
+    if its == own { kind.to_owned() } else { format!("{}.{kind}", group_version(its.0, its.1)) }
 }
 
 fn letters(verbs: &Value) -> String {
@@ -321,7 +321,7 @@ mod tests {
 
     #[test]
     fn a_difference_names_its_row_and_column() {
-        let wanted = wanted();
+        let wanted = expected_surface();
         assert!(differences(&wanted, &wanted).is_empty());
         let mut said = wanted.clone();
         let scale = json!({"resource": "deployments", "singularResource": "deployment", "scope": "Namespaced",

@@ -70,30 +70,30 @@ pub async fn run() -> Result<()> {
     let client = stack.client()?;
     let proxy = Proxy::start(&stack, Component::ControllerManager.user()).await?;
     let mut child = stack.spawn_component(Component::ControllerManager, proxy.port(), &["--leader-elect=false"])?;
-    let outcome = told(&client, &proxy).await;
+    let outcome = check_reports(&client, &proxy).await;
     // The process may have exited already.
     let _ = child.kill();
     child.wait()?;
     outcome
 }
 
-async fn told(client: &Client, proxy: &Proxy) -> Result<()> {
+async fn check_reports(client: &Client, proxy: &Proxy) -> Result<()> {
     let namespace = |name: &str| json!({"apiVersion": "v1", "kind": "Namespace", "metadata": {"name": name}});
     for name in ["odd", "full"] {
         client.create(resource::NAMESPACES, None, &namespace(name)).await?;
     }
-    refused(client).await?;
+    check_rejected(client).await?;
     create(client).await?;
     for (resource, name, condition) in CONDITIONS {
         eventually(&format!("{} {name}: {condition:?}", resource.kind), async || {
-            condition_of(client, *resource, name, condition).await
+            expect_condition(client, *resource, name, condition).await
         })
         .await?;
     }
     for event in EVENTS {
         eventually(&format!("event {event:?}"), async || has_event(client, event).await).await?;
     }
-    overlapping(client).await?;
+    check_overlapping_selectors(client).await?;
     let never = client.list(JOBS, Some("odd"), &ListParams::default()).await?.items;
     ensure!(never.is_empty(), "a CronJob for February 30 was scheduled: {never:?}");
     tokio::time::sleep(SETTLE).await;
@@ -107,7 +107,7 @@ async fn told(client: &Client, proxy: &Proxy) -> Result<()> {
 }
 
 /// Checks input that the API server rejects.
-async fn refused(client: &Client) -> Result<()> {
+async fn check_rejected(client: &Client) -> Result<()> {
     for (change, expected) in [
         (json!({"schedule": "61 * * * *"}), "spec.schedule: Invalid value: \"61 * * * *\""),
         (
@@ -184,7 +184,7 @@ fn deployment(name: &str) -> Value {
 }
 
 /// Selectors that overlap: each Deployment has pods of its own and leaves the other's alone.
-async fn overlapping(client: &Client) -> Result<()> {
+async fn check_overlapping_selectors(client: &Client) -> Result<()> {
     eventually("two Deployments with one selector have two pods each", async || {
         let pods = client.list(resource::PODS, Some("odd"), &ListParams::default()).await?.items;
         let of = |name: &str| pods.iter().filter(|pod| pod["spec"]["containers"][0]["name"] == name).count();
@@ -198,7 +198,12 @@ async fn overlapping(client: &Client) -> Result<()> {
     .await
 }
 
-async fn condition_of(client: &Client, resource: Resource<'static>, name: &str, expected: &[&str; 4]) -> Result<()> {
+async fn expect_condition(
+    client: &Client,
+    resource: Resource<'static>,
+    name: &str,
+    expected: &[&str; 4],
+) -> Result<()> {
     let namespace = if name == "refused" { "full" } else { "odd" };
     let object = client.get(resource, Some(namespace), name).await?;
     let [kind, status, reason, message] = expected;

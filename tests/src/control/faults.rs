@@ -17,17 +17,17 @@ use crate::bench::hollow;
 use crate::bench::stack::{Component, Stack, Store};
 
 /// Default numbers of writes between kills, one per round.
-pub const EVERY: &[usize] = &[3];
+pub const KILL_INTERVALS: &[usize] = &[3];
 /// There is only one candidate, and it would have to wait for its killed predecessor's Lease.
-const ALONE: &[&str] = &["--leader-elect=false"];
+const NO_LEADER_ELECTION: &[&str] = &["--leader-elect=false"];
 pub const NODES: usize = 3;
 /// Simulated delay from binding to Running.
-pub const START: Duration = Duration::from_millis(20);
-const LOOK: Duration = Duration::from_millis(100);
+pub const POD_START_DELAY: Duration = Duration::from_millis(20);
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// Number of identical consecutive polls after which a state counts as stable.
-const STILL: usize = 15;
-/// Like [`STILL`], for a state that matches the expectation.
-const STAYS: usize = 4;
+const STABLE_POLLS: usize = 15;
+/// Like [`STABLE_POLLS`], for a state that matches the expectation.
+const MATCHING_POLLS: usize = 4;
 const TIMEOUT: Duration = Duration::from_secs(120);
 
 /// Resources that the story or the controllers create.
@@ -58,16 +58,16 @@ struct Reference {
 /// Runs the check for both components.
 pub async fn run(every: &[usize]) -> Result<()> {
     for victim in [Component::ControllerManager, Component::Scheduler] {
-        let reference = reference(victim).await.with_context(|| format!("{}, unharmed", victim.name()))?;
+        let reference = reference(victim).await.with_context(|| format!("{}, without faults", victim.name()))?;
         let name = victim.name();
         println!("  {name}: {} writes in {} phases", reference.writes, PHASES.len());
-        let unharmed = replayed(Store::Etcd, victim, None, &reference).await;
+        let unharmed = replay(Store::Etcd, victim, None, &reference).await;
         unharmed.with_context(|| format!("{name}, with an API server on etcd"))?;
         for n in every {
-            let begun = Instant::now();
-            let kills = replayed(Store::Corten, victim, Some(*n), &reference).await;
+            let started = Instant::now();
+            let kills = replay(Store::Corten, victim, Some(*n), &reference).await;
             let kills = kills.with_context(|| format!("{name}, killed after every {n} writes"))?;
-            let took = begun.elapsed().as_secs_f64();
+            let took = started.elapsed().as_secs_f64();
             println!("  {name}: killed {kills} times, after every {n} writes ... {took:.1} s");
             ensure!(kills > 0, "the process was never killed");
         }
@@ -80,18 +80,18 @@ async fn reference(victim: Component) -> Result<Reference> {
     let mut snapshots = Vec::new();
     for phase in PHASES {
         story::play(&round.client, phase).await?;
-        let settled = settled(phase.effects, async || look(&round.client).await).await;
+        let settled = wait_until_stable(phase.effects, async || take_snapshot(&round.client).await).await;
         snapshots.push(settled.with_context(|| format!("phase {}", phase.name))?);
     }
     Ok(Reference { snapshots, writes: round.proxy.writes() })
 }
 
 /// Replays the story, killing the victim after `every` writes. Returns the number of kills.
-async fn replayed(store: Store, victim: Component, every: Option<usize>, reference: &Reference) -> Result<usize> {
+async fn replay(store: Store, victim: Component, every: Option<usize>, reference: &Reference) -> Result<usize> {
     let mut round = Round::start(store, victim, every).await?;
     for (phase, expected) in PHASES.iter().zip(&reference.snapshots) {
         story::play(&round.client, phase).await?;
-        round.becomes(expected).await.with_context(|| format!("phase {}", phase.name))?;
+        round.wait_for_state(expected).await.with_context(|| format!("phase {}", phase.name))?;
     }
     Ok(round.kills)
 }
@@ -116,32 +116,32 @@ impl Round {
         stack.start_component(bystander)?;
         let client = stack.client()?;
         hollow::register(std::slice::from_ref(&client), NODES).await?;
-        let hollow = tokio::spawn(hollow::live(stack.client()?, NODES, START));
+        let hollow = tokio::spawn(hollow::live(stack.client()?, NODES, POD_START_DELAY));
         let proxy = Proxy::start(&stack, victim.user()).await?;
-        let child = stack.spawn_component(victim, proxy.port(), ALONE)?;
+        let child = stack.spawn_component(victim, proxy.port(), NO_LEADER_ELECTION)?;
         proxy.watch(child.id(), every)?;
         Ok(Round { child, kills: 0, every, victim, client, proxy, hollow, stack })
     }
 
-    async fn again(&mut self) -> Result<()> {
+    async fn restart(&mut self) -> Result<()> {
         self.child.wait()?;
         self.kills += 1;
-        self.child = self.stack.spawn_component(self.victim, self.proxy.port(), ALONE)?;
+        self.child = self.stack.spawn_component(self.victim, self.proxy.port(), NO_LEADER_ELECTION)?;
         self.proxy.watch(self.child.id(), self.every)
     }
 
     /// Waits for a state, restarting the process whenever it is killed.
-    async fn becomes(&mut self, expected: &Snapshot) -> Result<()> {
+    async fn wait_for_state(&mut self, expected: &Snapshot) -> Result<()> {
         let (deadline, mut ticks) = (Instant::now() + TIMEOUT, ticks());
         let mut same = 0;
-        while same < STAYS {
+        while same < MATCHING_POLLS {
             tokio::select! {
-                () = self.proxy.ended() => self.again().await?,
+                () = self.proxy.wait_for_kill() => self.restart().await?,
                 _ = ticks.tick() => {
                     if let Some(status) = self.child.try_wait()?.filter(|_| !self.proxy.has_killed()) {
                         anyhow::bail!("the process exited unexpectedly: {status}");
                     }
-                    let now = look(&self.client).await?;
+                    let now = take_snapshot(&self.client).await?;
                     same = if now == *expected { same + 1 } else { 0 };
                     if Instant::now() > deadline {
                         let log = self.stack.log_tail(self.victim);
@@ -163,20 +163,23 @@ impl Drop for Round {
     }
 }
 
-async fn look(client: &Client) -> Result<Snapshot> {
+async fn take_snapshot(client: &Client) -> Result<Snapshot> {
     snapshot::take(client, RESOURCES, NAMESPACES, Detail::State).await
 }
 
 /// Returns the state once it is stable and all effects hold.
-pub async fn settled(effects: &[Effect], look: impl AsyncFn() -> Result<Snapshot>) -> Result<Snapshot> {
+pub async fn wait_until_stable(
+    effects: &[Effect],
+    take_snapshot: impl AsyncFn() -> Result<Snapshot>,
+) -> Result<Snapshot> {
     let (deadline, mut ticks) = (Instant::now() + TIMEOUT, ticks());
     let (mut last, mut same) = (Snapshot::new(), 0);
     loop {
         ticks.tick().await;
-        let now = look().await?;
+        let now = take_snapshot().await?;
         let unmet = effects.iter().find(|effect| !effect.is_in(&now));
         same = if unmet.is_none() && now == last { same + 1 } else { 0 };
-        if same == STILL {
+        if same == STABLE_POLLS {
             return Ok(now);
         }
         ensure!(
@@ -189,7 +192,7 @@ pub async fn settled(effects: &[Effect], look: impl AsyncFn() -> Result<Snapshot
 }
 
 fn ticks() -> tokio::time::Interval {
-    let mut ticks = tokio::time::interval(LOOK);
+    let mut ticks = tokio::time::interval(POLL_INTERVAL);
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
     ticks
 }

@@ -45,7 +45,7 @@ pub fn run(names: &[String], every: &[usize]) -> Result<()> {
     if let Some(unknown) = names.iter().find(|name| CHECKS.iter().all(|c| c.name != **name)) {
         bail!("unknown check {unknown}; available: {}", known());
     }
-    let every = if every.is_empty() { faults::EVERY } else { every };
+    let every = if every.is_empty() { faults::KILL_INTERVALS } else { every };
     let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build()?;
     for check in CHECKS.iter().filter(|c| names.is_empty() || names.iter().any(|name| name == c.name)) {
         let start = Instant::now();

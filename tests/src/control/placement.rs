@@ -21,36 +21,36 @@ use crate::bench::hollow;
 use crate::bench::stack::{Component, Stack};
 
 const NAMESPACE: &str = "placed";
-const HOLLOW: usize = 3;
+const HOLLOW_NODES: usize = 3;
 /// Simulated delay from binding to Running.
-const START: std::time::Duration = std::time::Duration::from_millis(20);
+const POD_START_DELAY: std::time::Duration = std::time::Duration::from_millis(20);
 const CLASSES: Resource<'static> = Resource::new("storage.k8s.io", "v1", "storageclasses", "StorageClass", false);
 const PRIORITIES: Resource<'static> =
     Resource::new("scheduling.k8s.io", "v1", "priorityclasses", "PriorityClass", false);
 /// An extended resource that the extender manages.
 const LICENCE: &str = "example.com/licence";
 const BOUND_BY: &str = "example.com/bound-by";
-const REFUSED: &str = "bench-node-0";
+const FILTERED_NODE: &str = "bench-node-0";
 const PREFERRED: &str = "bench-node-2";
 
 pub async fn run() -> Result<()> {
     let mut stack = Stack::start_api(&Stack::corten()?, &[], &[]).await?;
     stack.start_component(Component::ControllerManager)?;
     let client = stack.client()?;
-    hollow::register(std::slice::from_ref(&client), HOLLOW).await?;
-    let living = tokio::spawn(hollow::live(stack.client()?, HOLLOW, START));
+    hollow::register(std::slice::from_ref(&client), HOLLOW_NODES).await?;
+    let hollow_nodes = tokio::spawn(hollow::live(stack.client()?, HOLLOW_NODES, POD_START_DELAY));
     let listener = TcpListener::bind("127.0.0.1:0").await?;
     stack.write("scheduler.yaml", &configuration(listener.local_addr()?.port()))?;
-    let extender = tokio::spawn(extend(listener, client.clone()));
+    let extender = tokio::spawn(serve_extender(listener, client.clone()));
     let config = format!("--config={}", stack.path("scheduler.yaml").display());
     let port = stack.api_address().port();
     let mut scheduler = stack.spawn_component(Component::Scheduler, port, &["--leader-elect=false", &config])?;
-    let outcome = placed(&client).await.with_context(|| stack.log_tail(Component::Scheduler));
+    let outcome = check_placement(&client).await.with_context(|| stack.log_tail(Component::Scheduler));
     // The process may have exited already.
     let _ = scheduler.kill();
     scheduler.wait()?;
     extender.abort();
-    living.abort();
+    hollow_nodes.abort();
     outcome
 }
 
@@ -78,7 +78,7 @@ extenders:
 }
 
 /// Serves an extender that filters out one node, prefers another and binds pods itself.
-async fn extend(listener: TcpListener, client: Client) {
+async fn serve_extender(listener: TcpListener, client: Client) {
     while let Ok((stream, _)) = listener.accept().await {
         let client = client.clone();
         tokio::spawn(async move {
@@ -97,8 +97,9 @@ async fn answer(client: Client, request: Request<Incoming>) -> Result<Response<F
     let asked: Value = serde_json::from_slice(&body).unwrap_or_default();
     let names = || asked["nodenames"].as_array().into_iter().flatten().filter_map(Value::as_str);
     let answer = if path == "/filter" {
-        let refused = names().filter(|name| *name == REFUSED).map(|name| (name.to_owned(), json!("no licence here")));
-        json!({"nodenames": names().filter(|name| *name != REFUSED).collect::<Vec<_>>(),
+        let refused =
+            names().filter(|name| *name == FILTERED_NODE).map(|name| (name.to_owned(), json!("no licence here")));
+        json!({"nodenames": names().filter(|name| *name != FILTERED_NODE).collect::<Vec<_>>(),
                "failedNodes": refused.collect::<serde_json::Map<_, _>>()})
     } else if path == "/bind" {
         json!({"Error": bind(&client, &asked).await.err().map(|error| format!("{error:#}")).unwrap_or_default()})
@@ -118,10 +119,10 @@ async fn bind(client: &Client, asked: &Value) -> Result<()> {
     Ok(())
 }
 
-async fn placed(client: &Client) -> Result<()> {
+async fn check_placement(client: &Client) -> Result<()> {
     let namespace = json!({"apiVersion": "v1", "kind": "Namespace", "metadata": {"name": NAMESPACE}});
     client.create(NAMESPACES, None, &namespace).await?;
-    for number in 0..HOLLOW {
+    for number in 0..HOLLOW_NODES {
         let amounts = json!({LICENCE: "9"});
         let patch = Patch::Merge(json!({"status": {"capacity": amounts, "allocatable": amounts}}));
         client.patch(NODES, None, &format!("bench-node-{number}"), Some("status"), &patch).await?;
@@ -153,10 +154,10 @@ async fn node_of(client: &Client, name: &str) -> Result<String> {
 
 /// One profile spreads, the other one packs.
 async fn profiles(client: &Client) -> Result<()> {
-    for (scheduler, expected) in [("default-scheduler", HOLLOW), ("packer", 1)] {
+    for (scheduler, expected) in [("default-scheduler", HOLLOW_NODES), ("packer", 1)] {
         let name = |number: usize| format!("{scheduler}-{number}");
         let mut nodes = BTreeSet::new();
-        for number in 0..HOLLOW {
+        for number in 0..HOLLOW_NODES {
             let mut pod = pod(&name(number), "500m");
             pod["spec"]["schedulerName"] = scheduler.into();
             create(client, &pod).await?;
@@ -187,7 +188,7 @@ async fn extender(client: &Client) -> Result<()> {
     })
     .await?;
     let mut astray = licensed("astray");
-    astray["spec"]["nodeSelector"] = json!({"kubernetes.io/hostname": REFUSED});
+    astray["spec"]["nodeSelector"] = json!({"kubernetes.io/hostname": FILTERED_NODE});
     create(client, &astray).await?;
     eventually("the extender's refusal", async || {
         let pod = client.get(PODS, Some(NAMESPACE), "astray").await?;

@@ -51,12 +51,12 @@ struct State {
     /// Permits for the remaining writes, so that none passes after the last.
     allowed: Option<Arc<Semaphore>>,
     /// Set once the victim is killed; its in-flight requests are dropped.
-    cut: bool,
+    killed: bool,
     writes: usize,
     /// Path that is reported as not found.
     hidden: Option<&'static str>,
     /// Request counts, keyed by `VERB path`.
-    asked: BTreeMap<String, usize>,
+    request_counts: BTreeMap<String, usize>,
 }
 
 impl Proxy {
@@ -85,7 +85,7 @@ impl Proxy {
         let mut state = self.shared.state();
         state.victim = writes.map(|writes| (pid, writes));
         state.allowed = writes.map(|writes| Arc::new(Semaphore::new(writes)));
-        state.cut = false;
+        state.killed = false;
         Ok(())
     }
 
@@ -95,13 +95,13 @@ impl Proxy {
     }
 
     /// Waits until the process has been killed.
-    pub async fn ended(&self) {
+    pub async fn wait_for_kill(&self) {
         self.shared.ended.notified().await;
     }
 
     /// Tells whether the process was killed and not yet replaced.
     pub fn has_killed(&self) -> bool {
-        self.shared.state().cut
+        self.shared.state().killed
     }
 
     pub fn writes(&self) -> usize {
@@ -110,7 +110,7 @@ impl Proxy {
 
     /// Returns and resets the request counts.
     pub fn take_request_counts(&self) -> BTreeMap<String, usize> {
-        std::mem::take(&mut self.shared.state().asked)
+        std::mem::take(&mut self.shared.state().request_counts)
     }
 }
 
@@ -156,19 +156,19 @@ async fn accept(listener: TcpListener, tls: TlsAcceptor, shared: Arc<Shared>) {
         tokio::spawn(async move {
             // A killed process may leave a handshake incomplete.
             let Ok(stream) = tls.accept(tcp).await else { return };
-            let service = service_fn(move |request| pass(Arc::clone(&shared), request));
+            let service = service_fn(move |request| forward(Arc::clone(&shared), request));
             let _ = auto::Builder::new(TokioExecutor::new()).serve_connection(TokioIo::new(stream), service).await;
         });
     }
 }
 
 /// Forwards one request; an error closes the connection.
-async fn pass(shared: Arc<Shared>, request: Request<Incoming>) -> Result<Response<Incoming>> {
+async fn forward(shared: Arc<Shared>, request: Request<Incoming>) -> Result<Response<Incoming>> {
     let (mut head, body) = request.into_parts();
     let body = body.collect().await?.to_bytes();
     let path = head.uri.path_and_query().map_or("/", |path| path.as_str()).to_owned();
     let is_write = is_write(&head.method, head.uri.path());
-    shared.asked(&head.method, &path)?;
+    shared.record_request(&head.method, &path)?;
     let allowed = shared.state().allowed.clone().filter(|_| is_write);
     let permit = match &allowed {
         Some(allowed) => Some(allowed.acquire().await?),
@@ -183,7 +183,7 @@ async fn pass(shared: Arc<Shared>, request: Request<Incoming>) -> Result<Respons
     if is_write && answer.status().is_success() {
         // Only successful writes consume a permit.
         permit.into_iter().for_each(|permit| permit.forget());
-        shared.wrote()?;
+        shared.record_write()?;
     }
     Ok(answer)
 }
@@ -199,18 +199,18 @@ impl Shared {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    fn asked(&self, method: &Method, path: &str) -> Result<()> {
+    fn record_request(&self, method: &Method, path: &str) -> Result<()> {
         let mut state = self.state();
-        if state.cut {
+        if state.killed {
             bail!("the process was killed");
         }
         let verb = if path.contains("watch=true") || path.contains("watch=1") { "WATCH" } else { method.as_str() };
         let path = path.split('?').next().unwrap_or_default();
-        *state.asked.entry(format!("{verb} {path}")).or_default() += 1;
+        *state.request_counts.entry(format!("{verb} {path}")).or_default() += 1;
         Ok(())
     }
 
-    fn wrote(&self) -> Result<()> {
+    fn record_write(&self) -> Result<()> {
         let mut state = self.state();
         state.writes += 1;
         let Some((pid, left)) = &mut state.victim else { return Ok(()) };
@@ -221,7 +221,7 @@ impl Shared {
         kill(*pid, Signal::SIGKILL)?;
         state.victim = None;
         state.allowed.take().into_iter().for_each(|allowed| allowed.close());
-        state.cut = true;
+        state.killed = true;
         self.ended.notify_one();
         bail!("the process was killed");
     }
@@ -232,7 +232,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn writes_are_what_changes_the_cluster() {
+    fn only_state_changes_count_as_writes() {
         for (method, path, expected) in [
             (Method::POST, "/api/v1/namespaces/a/pods", true),
             (Method::PATCH, "/api/v1/namespaces/a/pods/p/status", true),

@@ -11,7 +11,7 @@ use crate::bench::stack::{Component, Stack, anonymous_mib, resident_mib};
 /// Maximum idle requests per process and minute. A Lease is renewed every two seconds, as upstream.
 const PER_MINUTE_MAX: usize = 60;
 /// The measurement lasts a minute divided by this.
-const WINDOWS_A_MINUTE: usize = 2;
+const WINDOWS_PER_MINUTE: usize = 2;
 /// Startup time for discovery, tokens, default objects and initial lists.
 const SETTLE: Duration = Duration::from_secs(15);
 const WINDOW: Duration = Duration::from_secs(30);
@@ -32,11 +32,11 @@ pub async fn run() -> Result<()> {
     tokio::time::sleep(WINDOW).await;
     for (component, proxy, child) in &watched {
         let asked = proxy.take_request_counts();
-        let sum = asked.values().sum::<usize>() * WINDOWS_A_MINUTE;
+        let sum = asked.values().sum::<usize>() * WINDOWS_PER_MINUTE;
         let (mib, own) = (resident_mib(child.0.id()), anonymous_mib(child.0.id()));
         println!("  {}: {mib} MiB resident, {own} MiB anonymous", component.name());
         println!("  {}: {sum} requests a minute at rest; in half a minute:", component.name());
-        most(&asked).into_iter().for_each(|(what, count)| println!("    {count:5}  {what}"));
+        most_frequent(&asked).into_iter().for_each(|(what, count)| println!("    {count:5}  {what}"));
         ensure!(sum > 0, "{} does not even renew its Lease", component.name());
         ensure!(
             sum <= PER_MINUTE_MAX,
@@ -47,7 +47,7 @@ pub async fn run() -> Result<()> {
     Ok(())
 }
 
-fn most(asked: &BTreeMap<String, usize>) -> Vec<(&String, &usize)> {
+fn most_frequent(asked: &BTreeMap<String, usize>) -> Vec<(&String, &usize)> {
     let mut all: Vec<_> = asked.iter().collect();
     all.sort_by_key(|(_, count)| std::cmp::Reverse(**count));
     all.truncate(8);

@@ -21,9 +21,9 @@ const PROPAGATION_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Behaviour of the new template's pods.
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum New {
-    Runs,
-    Waits,
+enum NewPods {
+    Running,
+    Pending,
 }
 
 /// A workload whose template changes.
@@ -32,21 +32,21 @@ struct Rollout {
     name: &'static str,
     /// The parameters of its rolling update, as JSON.
     parameters: &'static str,
-    new: New,
+    new: NewPods,
     /// Numbers of old and new pods once the rollout stops progressing.
     pods: [usize; 2],
     /// Prefix of kubectl's expected output.
-    says: &'static str,
+    expected: &'static str,
 }
 
 const fn rollout(
     (resource, name): (Resource<'static>, &'static str),
     parameters: &'static str,
-    new: New,
+    new: NewPods,
     pods: [usize; 2],
-    says: &'static str,
+    expected: &'static str,
 ) -> Rollout {
-    Rollout { resource, name, parameters, new, pods, says }
+    Rollout { resource, name, parameters, new, pods, expected }
 }
 
 const SURGE: &str = r#"{"maxSurge": 1, "maxUnavailable": 0}"#;
@@ -59,34 +59,58 @@ const PARTITION: &str = r#"{"partition": 2}"#;
 const PAUSED: &str = "paused";
 
 const ROLLOUTS: &[Rollout] = &[
-    rollout((DEPLOYMENTS, "surge"), SURGE, New::Waits, [3, 1], "1 out of 3 new replicas have been updated..."),
-    rollout((DEPLOYMENTS, "surge-all"), SURGE_ALL, New::Waits, [3, 3], "3 old replicas are pending termination..."),
-    rollout((DEPLOYMENTS, "replace"), REPLACE, New::Waits, [2, 1], "1 out of 3 new replicas have been updated..."),
-    rollout((DEPLOYMENTS, "replace-all"), REPLACE_ALL, New::Waits, [0, 3], "0 of 3 updated replicas are available..."),
-    rollout((DEPLOYMENTS, PAUSED), SURGE, New::Runs, [3, 0], "0 out of 3 new replicas have been updated..."),
-    rollout((DEPLOYMENTS, "good"), SURGE, New::Runs, [0, 3], "deployment \"good\" successfully rolled out"),
-    rollout((DAEMONSETS, "surge"), SURGE, New::Waits, [3, 1], "0 out of 3 new pods have been updated..."),
-    rollout((DAEMONSETS, "surge-all"), SURGE_ALL, New::Waits, [3, 3], "0 out of 3 new pods have been updated..."),
-    rollout((DAEMONSETS, "replace"), REPLACE, New::Waits, [2, 1], "1 out of 3 new pods have been updated..."),
-    rollout((DAEMONSETS, "replace-all"), REPLACE_ALL, New::Waits, [0, 3], "0 of 3 updated pods are available..."),
-    rollout((DAEMONSETS, "good"), SURGE, New::Runs, [0, 3], "daemon set \"good\" successfully rolled out"),
-    rollout((STATEFULSETS, "all"), "{}", New::Waits, [2, 1], "Waiting for 1 pods to be ready..."),
-    rollout((STATEFULSETS, "part"), PARTITION, New::Waits, [2, 1], "Waiting for 1 pods to be ready..."),
-    rollout((STATEFULSETS, "good-part"), PARTITION, New::Runs, [2, 1], "partitioned roll out complete: 1 new pods"),
-    rollout((STATEFULSETS, "good"), "{}", New::Runs, [0, 3], "partitioned roll out complete: 3 new pods"),
+    rollout((DEPLOYMENTS, "surge"), SURGE, NewPods::Pending, [3, 1], "1 out of 3 new replicas have been updated..."),
+    rollout(
+        (DEPLOYMENTS, "surge-all"),
+        SURGE_ALL,
+        NewPods::Pending,
+        [3, 3],
+        "3 old replicas are pending termination...",
+    ),
+    rollout(
+        (DEPLOYMENTS, "replace"),
+        REPLACE,
+        NewPods::Pending,
+        [2, 1],
+        "1 out of 3 new replicas have been updated...",
+    ),
+    rollout(
+        (DEPLOYMENTS, "replace-all"),
+        REPLACE_ALL,
+        NewPods::Pending,
+        [0, 3],
+        "0 of 3 updated replicas are available...",
+    ),
+    rollout((DEPLOYMENTS, PAUSED), SURGE, NewPods::Running, [3, 0], "0 out of 3 new replicas have been updated..."),
+    rollout((DEPLOYMENTS, "good"), SURGE, NewPods::Running, [0, 3], "deployment \"good\" successfully rolled out"),
+    rollout((DAEMONSETS, "surge"), SURGE, NewPods::Pending, [3, 1], "0 out of 3 new pods have been updated..."),
+    rollout((DAEMONSETS, "surge-all"), SURGE_ALL, NewPods::Pending, [3, 3], "0 out of 3 new pods have been updated..."),
+    rollout((DAEMONSETS, "replace"), REPLACE, NewPods::Pending, [2, 1], "1 out of 3 new pods have been updated..."),
+    rollout((DAEMONSETS, "replace-all"), REPLACE_ALL, NewPods::Pending, [0, 3], "0 of 3 updated pods are available..."),
+    rollout((DAEMONSETS, "good"), SURGE, NewPods::Running, [0, 3], "daemon set \"good\" successfully rolled out"),
+    rollout((STATEFULSETS, "all"), "{}", NewPods::Pending, [2, 1], "Waiting for 1 pods to be ready..."),
+    rollout((STATEFULSETS, "part"), PARTITION, NewPods::Pending, [2, 1], "Waiting for 1 pods to be ready..."),
+    rollout(
+        (STATEFULSETS, "good-part"),
+        PARTITION,
+        NewPods::Running,
+        [2, 1],
+        "partitioned roll out complete: 1 new pods",
+    ),
+    rollout((STATEFULSETS, "good"), "{}", NewPods::Running, [0, 3], "partitioned roll out complete: 3 new pods"),
 ];
 
 /// Waits for a new namespace's service account, without which pods are rejected.
-pub async fn account(client: &Client, namespace: &str) -> Result<()> {
+pub async fn wait_for_service_account(client: &Client, namespace: &str) -> Result<()> {
     let get = async || anyhow::Ok(client.get(resource::SERVICEACCOUNTS, Some(namespace), "default").await?);
     within(PROPAGATION_TIMEOUT, "the namespace's service account", get).await.map(drop)
 }
 
 /// Starts all rollouts concurrently and checks their status once they have settled.
-pub async fn told(client: &Client, kubeconfig: &Path, namespace: &str) -> Result<()> {
+pub async fn check_all(client: &Client, kubeconfig: &Path, namespace: &str) -> Result<()> {
     let all = ROLLOUTS.iter().map(async |rollout| {
-        let stage = Stage { client, kubeconfig, namespace, rollout };
-        stage.tell().await.with_context(|| format!("rollout of {} {}", rollout.resource.kind, rollout.name))
+        let stage = RolloutTest { client, kubeconfig, namespace, rollout };
+        stage.run().await.with_context(|| format!("rollout of {} {}", rollout.resource.kind, rollout.name))
     });
     try_join_all(all).await.map(drop)
 }
@@ -99,23 +123,23 @@ pub fn kubectl(kubeconfig: &Path, namespace: &str) -> Command {
     command
 }
 
-struct Stage<'a> {
+struct RolloutTest<'a> {
     client: &'a Client,
     kubeconfig: &'a Path,
     namespace: &'a str,
     rollout: &'a Rollout,
 }
 
-impl Stage<'_> {
+impl RolloutTest<'_> {
     /// The label of its pods: names are unique only within a kind.
     fn app(&self) -> String {
         format!("{}-{}", self.rollout.resource.plural, self.rollout.name)
     }
 
-    async fn tell(&self) -> Result<()> {
+    async fn run(&self) -> Result<()> {
         let made = self.client.create(self.rollout.resource, Some(self.namespace), &self.object()?).await?;
         let count = if self.rollout.resource == DAEMONSETS { "numberAvailable" } else { "availableReplicas" };
-        within(PROPAGATION_TIMEOUT, "it runs", async || {
+        within(PROPAGATION_TIMEOUT, "all pods are available", async || {
             let status = self.get().await?["status"].clone();
             ensure!(status[count] == PODS, "{status}");
             Ok(())
@@ -126,20 +150,20 @@ impl Stage<'_> {
             ensure!(metadata["generation"] == made["metadata"]["generation"], "only users change its spec: {metadata}");
         }
         let mut template = json!({"metadata": {"labels": {"new": "yes"}}});
-        if self.rollout.new == New::Waits {
+        if self.rollout.new == NewPods::Pending {
             template["spec"]["schedulerName"] = "nobody".into();
         }
         self.merge(json!({"template": template, "paused": (self.rollout.name == PAUSED).then_some(true)})).await?;
         within(PROPAGATION_TIMEOUT, "old and new pods", || self.check_pods()).await?;
         // An irrelevant change triggers another sync, now that all pods exist.
         let generation = self.merge(json!({"revisionHistoryLimit": 5})).await?["metadata"]["generation"].clone();
-        within(PROPAGATION_TIMEOUT, "the controller has looked", async || {
+        within(PROPAGATION_TIMEOUT, "observedGeneration is current", async || {
             let status = self.get().await?["status"].clone();
             ensure!(status["observedGeneration"] == generation, "{status}");
             Ok(())
         })
         .await?;
-        within(PROPAGATION_TIMEOUT, "kubectl rollout status", || self.ask()).await
+        within(PROPAGATION_TIMEOUT, "kubectl rollout status", || self.check_status()).await
     }
 
     fn object(&self) -> Result<Value> {
@@ -178,13 +202,13 @@ impl Stage<'_> {
         Ok(())
     }
 
-    async fn ask(&self) -> Result<()> {
+    async fn check_status(&self) -> Result<()> {
         let what = format!("{}/{}", self.rollout.resource.plural, self.rollout.name);
         let mut kubectl = kubectl(self.kubeconfig, self.namespace);
         let output = kubectl.args(["rollout", "status", &what, "--watch=false"]).output().await.context("kubectl")?;
         let text = String::from_utf8_lossy(&output.stdout);
         let said = text.trim().rsplit(" rollout to finish: ").next().unwrap_or_default();
-        ensure!(said.starts_with(self.rollout.says), "{text}{}", String::from_utf8_lossy(&output.stderr));
+        ensure!(said.starts_with(self.rollout.expected), "{text}{}", String::from_utf8_lossy(&output.stderr));
         Ok(())
     }
 }

@@ -38,7 +38,7 @@ const VOLATILE: &[&str] = &[
 ];
 
 /// Fields that depend on the number of writes.
-const STEPS: &[&str] = &["generation", "observedGeneration"];
+const GENERATION_FIELDS: &[&str] = &["generation", "observedGeneration"];
 
 /// Labels whose value is a hash, or ends in one. Upstream's controllers have other hashes than ours.
 const HASHES: [&str; 3] = ["pod-template-hash", "controller-revision-hash", "controller.kubernetes.io/hash"];
@@ -72,11 +72,11 @@ pub async fn take(
             object["metadata"][name].as_str().is_some_and(|name| namespaces.contains(&name))
         }));
     }
-    Ok(normal(objects, detail))
+    Ok(normalize(objects, detail))
 }
 
 /// The normal form of a set of objects.
-fn normal(objects: Vec<Value>, detail: Detail) -> Snapshot {
+fn normalize(objects: Vec<Value>, detail: Detail) -> Snapshot {
     let names = objects.iter().filter_map(|object| {
         let prefix = object["metadata"]["generateName"].as_str()?;
         Some((object["metadata"]["name"].as_str()?.to_owned(), format!("{prefix}*")))
@@ -93,7 +93,7 @@ fn normal(objects: Vec<Value>, detail: Detail) -> Snapshot {
         if detail == Detail::History {
             object["metadata"]["managers"] = managers(&object);
         } else {
-            without(&mut object, STEPS);
+            remove_fields(&mut object, GENERATION_FIELDS);
         }
         clean(&mut object, &random);
         let text = |pointer: &str| object.pointer(pointer).and_then(Value::as_str).unwrap_or_default().to_owned();
@@ -119,13 +119,13 @@ fn managers(object: &Value) -> Value {
     Value::Object(named.collect())
 }
 
-fn without(value: &mut Value, names: &[&str]) {
+fn remove_fields(value: &mut Value, names: &[&str]) {
     match value {
         Value::Object(fields) => {
             fields.retain(|key, _| !names.contains(&key.as_str()));
-            fields.values_mut().for_each(|field| without(field, names));
+            fields.values_mut().for_each(|field| remove_fields(field, names));
         }
-        Value::Array(items) => items.iter_mut().for_each(|item| without(item, names)),
+        Value::Array(items) => items.iter_mut().for_each(|item| remove_fields(item, names)),
         _ => {}
     }
 }
@@ -192,7 +192,7 @@ pub fn differences(expected: &Snapshot, found: &Snapshot) -> Vec<(String, String
                 compare(one, other, String::new(), &mut |at, a, b| note(format!("{at} is {b}, not {a}")));
             }
             (Some(_), None) => note(" is missing".to_owned()),
-            _ => note(" is too much".to_owned()),
+            _ => note(" is unexpected".to_owned()),
         }
     }
     all
@@ -227,13 +227,13 @@ mod tests {
     }
 
     #[test]
-    fn random_names_and_uids_do_not_count_but_states_do() {
-        let normal = |pods| normal(pods, Detail::State);
-        let one = normal(pods(["a", "b"], ["Running", "Pending"]));
-        assert_eq!(one, normal(pods(["x", "c"], ["Pending", "Running"])));
-        let other = normal(pods(["a", "b"], ["Running", "Running"]));
+    fn ignores_random_names_and_uids_but_not_state() {
+        let normalize = |pods| normalize(pods, Detail::State);
+        let one = normalize(pods(["a", "b"], ["Running", "Pending"]));
+        assert_eq!(one, normalize(pods(["x", "c"], ["Pending", "Running"])));
+        let other = normalize(pods(["a", "b"], ["Running", "Running"]));
         assert_eq!(difference(&one, &other), "Pod n/web-* #0.status.phase is \"Running\", not \"Pending\"");
-        let fewer = normal(pods(["a", "b"], ["Running", "Pending"]).split_off(1));
+        let fewer = normalize(pods(["a", "b"], ["Running", "Pending"]).split_off(1));
         assert!(difference(&one, &fewer).contains("Pod n/web-* #1 is missing"));
     }
 }

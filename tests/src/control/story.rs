@@ -37,7 +37,7 @@ pub const fn effect(of: &'static str, at: &'static str, is: &'static str) -> Eff
 pub const PHASES: &[Phase] = &[
     Phase {
         name: "made",
-        steps: made,
+        steps: create_steps,
         effects: &[
             effect("Deployment shop/web", "/status/availableReplicas", "3"),
             effect("StatefulSet shop/db", "/status/availableReplicas", "2"),
@@ -51,7 +51,7 @@ pub const PHASES: &[Phase] = &[
     },
     Phase {
         name: "changed",
-        steps: changed,
+        steps: update_steps,
         effects: &[
             effect("Deployment shop/web", "/status/updatedReplicas", "4"),
             effect("Deployment shop/web", "/status/replicas", "4"),
@@ -70,7 +70,7 @@ pub const PHASES: &[Phase] = &[
     },
     Phase {
         name: "removed",
-        steps: removed,
+        steps: delete_steps,
         effects: &[
             effect("Deployment", "", "null"),
             effect("ReplicaSet", "", "null"),
@@ -83,7 +83,7 @@ pub const PHASES: &[Phase] = &[
     },
 ];
 
-fn made() -> Vec<Step> {
+fn create_steps() -> Vec<Step> {
     let namespace = |name: &str| json!({"apiVersion": "v1", "kind": "Namespace", "metadata": {"name": name}});
     let map =
         |name: &str| json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": name}, "data": {"a": "b"}});
@@ -123,7 +123,7 @@ fn made() -> Vec<Step> {
     ]
 }
 
-fn changed() -> Vec<Step> {
+fn update_steps() -> Vec<Step> {
     let version = json!({"spec": {"template": {"metadata": {"labels": {"version": "2"}}}}});
     let scaled = |replicas: u32| {
         let mut patch = version.clone();
@@ -140,7 +140,7 @@ fn changed() -> Vec<Step> {
     ]
 }
 
-fn removed() -> Vec<Step> {
+fn delete_steps() -> Vec<Step> {
     vec![
         Step::Delete(resource::DEPLOYMENTS, "web", "Foreground"),
         Step::Delete(STATEFULSETS, "db", "Background"),

@@ -8,26 +8,26 @@ use client::{ListParams, Patch, Resource};
 use http::Method;
 use serde_json::{Value, json};
 
-use super::ground::{Fixture, must_have};
+use super::ground::{Fixture, expect_subset};
 use super::{Test, life, table};
 
 pub const TESTS: &[Test] = table! {
-    "[sig-auth] ServiceAccounts should allow opting out of API token automount" => mounted(),
-    "[sig-auth] ServiceAccounts should create a serviceAccountToken and ensure a successful TokenReview" => reviewed(),
-    "[sig-auth] ServiceAccounts should guarantee kube-root-ca.crt exist in any namespace" => authority(),
-    "[sig-auth] SubjectReview should support SubjectReview API operations" => allowed(),
-    "[sig-auth] Certificates API [Privileged:ClusterAdmin] should support CSR API operations" => approved(),
+    "[sig-auth] ServiceAccounts should allow opting out of API token automount" => token_automount(),
+    "[sig-auth] ServiceAccounts should create a serviceAccountToken and ensure a successful TokenReview" => token_review(),
+    "[sig-auth] ServiceAccounts should guarantee kube-root-ca.crt exist in any namespace" => root_ca_is_restored(),
+    "[sig-auth] SubjectReview should support SubjectReview API operations" => access_review(),
+    "[sig-auth] Certificates API [Privileged:ClusterAdmin] should support CSR API operations" => csr_approval(),
 };
 
 const MOUNT: &str = "/var/run/secrets/kubernetes.io/serviceaccount";
-const AUTHORITY: &str = "kube-root-ca.crt";
+const ROOT_CA: &str = "kube-root-ca.crt";
 const LOCAL_REVIEWS: Resource =
     Resource::new("authorization.k8s.io", "v1", "localsubjectaccessreviews", "LocalSubjectAccessReview", true);
-const REQUESTS: Resource =
+const CSRS: Resource =
     Resource::new("certificates.k8s.io", "v1", "certificatesigningrequests", "CertificateSigningRequest", false);
 
 /// The pod's automount setting overrides the service account's; the default is to mount.
-async fn mounted(fixture: Fixture) -> Result<()> {
+async fn token_automount(fixture: Fixture) -> Result<()> {
     let accounts = [("default", None), ("mount", Some(true)), ("nomount", Some(false))];
     for (name, mounts) in &accounts[1..] {
         let account = json!({"metadata": {"name": name}, "automountServiceAccountToken": mounts});
@@ -50,10 +50,10 @@ async fn mounted(fixture: Fixture) -> Result<()> {
     Ok(())
 }
 
-async fn reviewed(fixture: Fixture) -> Result<()> {
+async fn token_review(fixture: Fixture) -> Result<()> {
     fixture.create(SERVICEACCOUNTS, &json!({"metadata": {"name": "robot"}})).await?;
     let request = json!({"apiVersion": "authentication.k8s.io/v1", "kind": "TokenRequest"});
-    let answer = fixture.client.create_sub(SERVICEACCOUNTS, fixture.here(), "robot", "token", &request).await?;
+    let answer = fixture.client.create_sub(SERVICEACCOUNTS, fixture.scope(), "robot", "token", &request).await?;
     let token = answer["status"]["token"].as_str().filter(|token| !token.is_empty()).context("no token")?;
     let review = fixture.create(TOKENREVIEWS, &json!({"spec": {"token": token}})).await?;
     ensure!(review["status"]["authenticated"] == true && review["status"].get("error").is_none(), "{review}");
@@ -61,18 +61,18 @@ async fn reviewed(fixture: Fixture) -> Result<()> {
 }
 
 /// The root CA ConfigMap is restored after deletion or modification.
-async fn authority(fixture: Fixture) -> Result<()> {
-    let first = fixture.get(CONFIGMAPS, AUTHORITY).await?;
-    fixture.delete(CONFIGMAPS, AUTHORITY).await?;
+async fn root_ca_is_restored(fixture: Fixture) -> Result<()> {
+    let first = fixture.get(CONFIGMAPS, ROOT_CA).await?;
+    fixture.delete(CONFIGMAPS, ROOT_CA).await?;
     let is_new = |map: &Value| map.is_object() && meta::uid(map) != meta::uid(&first);
-    fixture.until(CONFIGMAPS, AUTHORITY, is_new).await?;
-    let empty = json!({"metadata": {"name": AUTHORITY}, "data": {"ca.crt": ""}});
-    fixture.client.update(CONFIGMAPS, fixture.here(), AUTHORITY, &empty).await?;
-    fixture.until(CONFIGMAPS, AUTHORITY, |map| map["data"] == first["data"]).await.map(drop)
+    fixture.until(CONFIGMAPS, ROOT_CA, is_new).await?;
+    let empty = json!({"metadata": {"name": ROOT_CA}, "data": {"ca.crt": ""}});
+    fixture.client.update(CONFIGMAPS, fixture.scope(), ROOT_CA, &empty).await?;
+    fixture.until(CONFIGMAPS, ROOT_CA, |map| map["data"] == first["data"]).await.map(drop)
 }
 
 /// An access review agrees with the outcome of the actual request.
-async fn allowed(fixture: Fixture) -> Result<()> {
+async fn access_review(fixture: Fixture) -> Result<()> {
     let here = &fixture.namespace;
     let account = fixture.create(SERVICEACCOUNTS, &json!({"metadata": {"name": "e2e"}})).await?;
     let user = format!("system:serviceaccount:{here}:e2e");
@@ -81,7 +81,7 @@ async fn allowed(fixture: Fixture) -> Result<()> {
     let spec = json!({"resourceAttributes": what, "user": user, "groups": groups, "uid": meta::uid(&account)});
     let mut headers = vec![("impersonate-user", user.as_str()), ("impersonate-uid", meta::uid(&account))];
     headers.extend(groups.iter().map(|group| ("impersonate-group", *group)));
-    let path = CONFIGMAPS.path(fixture.here(), None, None);
+    let path = CONFIGMAPS.path(fixture.scope(), None, None);
     let answer = fixture.server.open().await?.request_with(Method::GET, &path, &headers, Bytes::new()).await?;
     ensure!([200, 403].contains(&answer.status), "{}: {}", answer.status, answer.json());
     for (resource, metadata) in [(SUBJECTACCESSREVIEWS, json!({})), (LOCAL_REVIEWS, json!({"namespace": here}))] {
@@ -92,33 +92,33 @@ async fn allowed(fixture: Fixture) -> Result<()> {
 }
 
 /// Covers the approval subresource and the signer field selector of CSRs.
-async fn approved(fixture: Fixture) -> Result<()> {
+async fn csr_approval(fixture: Fixture) -> Result<()> {
     let (name, signer) = (&fixture.namespace, format!("example.com/{}", fixture.namespace));
-    let mut request = life::object_of(REQUESTS.plural)?;
+    let mut request = life::object_of(CSRS.plural)?;
     request["metadata"] = json!({"name": name});
     request["spec"]["signerName"] = json!(signer);
-    let made = fixture.create(REQUESTS, &request).await?;
+    let made = fixture.create(CSRS, &request).await?;
     let of_signer = ListParams { field_selector: format!("spec.signerName={signer}"), ..ListParams::default() };
     ensure!(
-        fixture.client.list(REQUESTS, None, &of_signer).await?.items.len() == 1,
+        fixture.client.list(CSRS, None, &of_signer).await?.items.len() == 1,
         "unexpected result of listing by signer"
     );
-    let approval = REQUESTS.path(None, Some(name), Some("approval"));
+    let approval = CSRS.path(None, Some(name), Some("approval"));
     let read = fixture.client.get_raw(&approval).await?;
-    must_have(&read, &json!({"kind": REQUESTS.kind, "metadata": {"uid": meta::uid(&made)}}))?;
+    expect_subset(&read, &json!({"kind": CSRS.kind, "metadata": {"uid": meta::uid(&made)}}))?;
     let condition = |kind: &str| json!({"type": kind, "status": "True", "reason": "E2E", "message": "Set by a test"});
     let wanted = json!({"metadata": {"annotations": {"patchedapproval": "true"}},
                         "status": {"conditions": [condition("ApprovalPatch")]}});
-    let patched = fixture.patch(REQUESTS, name, Some("approval"), Patch::Merge(wanted.clone())).await?;
-    must_have(&patched, &wanted)?;
+    let patched = fixture.patch(CSRS, name, Some("approval"), Patch::Merge(wanted.clone())).await?;
+    expect_subset(&patched, &wanted)?;
     let both = json!([condition("ApprovalPatch"), condition("Approved")]);
     let approve = |request: &mut Value| request["status"]["conditions"] = both.clone();
-    let updated = fixture.change(REQUESTS, name, Some("approval"), approve).await?;
-    must_have(&updated, &json!({"status": {"conditions": both}}))?;
-    let collection = format!("{}?fieldSelector=spec.signerName%3D{signer}", REQUESTS.path(None, None, None));
+    let updated = fixture.change(CSRS, name, Some("approval"), approve).await?;
+    expect_subset(&updated, &json!({"status": {"conditions": both}}))?;
+    let collection = format!("{}?fieldSelector=spec.signerName%3D{signer}", CSRS.path(None, None, None));
     let deleted =
         fixture.server.open().await?.request(Method::DELETE, &collection, "application/json", Bytes::new()).await?;
     ensure!(deleted.status == 200, "{}: {}", deleted.status, deleted.json());
-    ensure!(fixture.client.list(REQUESTS, None, &of_signer).await?.items.is_empty(), "CSRs of the signer remain");
+    ensure!(fixture.client.list(CSRS, None, &of_signer).await?.items.is_empty(), "CSRs of the signer remain");
     Ok(())
 }

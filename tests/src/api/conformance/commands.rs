@@ -14,12 +14,12 @@ use super::ground::Fixture;
 use super::{Test, table};
 
 pub const TESTS: &[Test] = table! {
-    "[sig-cli] Kubectl client Kubectl api-versions should check if v1 is in available api versions" => says(&["api-versions"], &["\nv1\n"]),
-    "[sig-cli] Kubectl client Kubectl cluster-info should check if Kubernetes control plane services is included in cluster-info" => says(&["cluster-info"], &["Kubernetes control plane", "is running at"]),
-    "[sig-cli] Kubectl client Kubectl version should check is all data is printed" => says(&["version", "--output=yaml"], &["clientVersion:", "serverVersion:", "gitVersion: v1.35", "gitCommit:", "major: \"1\"", "minor: \"35\""]),
-    "[sig-cli] Kubectl client Kubectl diff should check if kubectl diff finds a difference for Deployments" => differs(),
-    "[sig-cli] Kubectl client Proxy server should support proxy with --port 0" => proxied("--port=0"),
-    "[sig-cli] Kubectl client Proxy server should support --unix-socket=/path" => proxied("--unix-socket=kubectl.sock"),
+    "[sig-cli] Kubectl client Kubectl api-versions should check if v1 is in available api versions" => expect_output(&["api-versions"], &["\nv1\n"]),
+    "[sig-cli] Kubectl client Kubectl cluster-info should check if Kubernetes control plane services is included in cluster-info" => expect_output(&["cluster-info"], &["Kubernetes control plane", "is running at"]),
+    "[sig-cli] Kubectl client Kubectl version should check is all data is printed" => expect_output(&["version", "--output=yaml"], &["clientVersion:", "serverVersion:", "gitVersion: v1.35", "gitCommit:", "major: \"1\"", "minor: \"35\""]),
+    "[sig-cli] Kubectl client Kubectl diff should check if kubectl diff finds a difference for Deployments" => kubectl_diff(),
+    "[sig-cli] Kubectl client Proxy server should support proxy with --port 0" => kubectl_proxy("--port=0"),
+    "[sig-cli] Kubectl client Proxy server should support --unix-socket=/path" => kubectl_proxy("--unix-socket=kubectl.sock"),
 };
 
 const TIMEOUT: Duration = Duration::from_secs(30);
@@ -32,7 +32,7 @@ fn kubectl(fixture: &Fixture) -> Command {
     command
 }
 
-async fn says(fixture: Fixture, arguments: &[&str], parts: &[&str]) -> Result<()> {
+async fn expect_output(fixture: Fixture, arguments: &[&str], parts: &[&str]) -> Result<()> {
     let output = kubectl(&fixture).args(arguments).output().await.context("kubectl")?;
     let said = String::from_utf8_lossy(&output.stdout);
     ensure!(output.status.success(), "{}: {said}{}", output.status, String::from_utf8_lossy(&output.stderr));
@@ -42,7 +42,7 @@ async fn says(fixture: Fixture, arguments: &[&str], parts: &[&str]) -> Result<()
     Ok(())
 }
 
-async fn differs(fixture: Fixture) -> Result<()> {
+async fn kubectl_diff(fixture: Fixture) -> Result<()> {
     let deployment = |image: &str| -> Value {
         let template = json!({"metadata": {"labels": {"app": "httpd"}}, "spec": {"containers": [{"name": "httpd", "image": image}]}});
         json!({"apiVersion": "apps/v1", "kind": "Deployment", "metadata": {"name": "httpd", "namespace": fixture.namespace},
@@ -68,7 +68,7 @@ trait Stream: AsyncRead + AsyncWrite + Unpin + Send {}
 impl<T: AsyncRead + AsyncWrite + Unpin + Send> Stream for T {}
 
 /// Sends a request to the address that `kubectl proxy` prints.
-async fn proxied(fixture: Fixture, listen: &str) -> Result<()> {
+async fn kubectl_proxy(fixture: Fixture, listen: &str) -> Result<()> {
     let mut child = kubectl(&fixture).args(["proxy", listen]).stdout(Stdio::piped()).spawn().context("kubectl")?;
     let mut lines = BufReader::new(child.stdout.take().context("no stdout")?).lines();
     let line = tokio::time::timeout(TIMEOUT, lines.next_line()).await.context("timed out waiting for output")??;

@@ -12,17 +12,17 @@ use super::{Test, table};
 
 pub const TESTS: &[Test] = table! {
     "[sig-api-machinery] AggregatedDiscovery should support raw aggregated discovery endpoint Accept headers" => aggregated(AGGREGATED),
-    "[sig-api-machinery] AggregatedDiscovery should support aggregated discovery interface" => aggregated(AS_CLIENTS_ASK),
-    "[sig-api-machinery] Discovery should locate the groupVersion and a resource within each APIGroup" => located(),
-    "[sig-api-machinery] Discovery should validate PreferredVersion for each APIGroup" => preferred(),
-    "[sig-api-machinery] CustomResourceDefinition resources [Privileged:ClusterAdmin] should include custom resource definition resources in discovery documents" => definitions(),
+    "[sig-api-machinery] AggregatedDiscovery should support aggregated discovery interface" => aggregated(CLIENT_GO_ACCEPT),
+    "[sig-api-machinery] Discovery should locate the groupVersion and a resource within each APIGroup" => resources_are_listed(),
+    "[sig-api-machinery] Discovery should validate PreferredVersion for each APIGroup" => preferred_versions(),
+    "[sig-api-machinery] CustomResourceDefinition resources [Privileged:ClusterAdmin] should include custom resource definition resources in discovery documents" => crd_discovery(),
     "[sig-api-machinery] server version should find the server version" => version(),
-    "[sig-api-machinery] FieldValidation should detect unknown and duplicate fields of a typed object" => strict(
+    "[sig-api-machinery] FieldValidation should detect unknown and duplicate fields of a typed object" => strict_validation(
         r#""name": "my-dep""#,
         r#""unknownField": "foo", "replicas": 2, "replicas": 3,"#,
         r#"strict decoding error: unknown field "spec.unknownField", duplicate field "spec.replicas""#
     ),
-    "[sig-api-machinery] FieldValidation should detect unknown metadata fields of a typed object" => strict(
+    "[sig-api-machinery] FieldValidation should detect unknown metadata fields of a typed object" => strict_validation(
         r#""name": "my-dep", "unknownMeta": "foo""#,
         "",
         r#"strict decoding error: unknown field "metadata.unknownMeta""#
@@ -31,7 +31,7 @@ pub const TESTS: &[Test] = table! {
 };
 
 const AGGREGATED: &str = "application/json;g=apidiscovery.k8s.io;v=v2;as=APIGroupDiscoveryList";
-const AS_CLIENTS_ASK: &str = "application/json;g=apidiscovery.k8s.io;v=v2;as=APIGroupDiscoveryList,application/json;g=apidiscovery.k8s.io;v=v2beta1;as=APIGroupDiscoveryList,application/json";
+const CLIENT_GO_ACCEPT: &str = "application/json;g=apidiscovery.k8s.io;v=v2;as=APIGroupDiscoveryList,application/json;g=apidiscovery.k8s.io;v=v2beta1;as=APIGroupDiscoveryList,application/json";
 
 /// One resource of each group that every cluster has.
 const EXPECTED: &[[&str; 3]] = &[
@@ -80,7 +80,7 @@ async fn aggregated(fixture: Fixture, accept: &str) -> Result<()> {
     Ok(())
 }
 
-async fn located(fixture: Fixture) -> Result<()> {
+async fn resources_are_listed(fixture: Fixture) -> Result<()> {
     for [group, version, plural] in EXPECTED {
         let resource = Resource::new(group, version, "", "", false);
         let path = resource.path(None, None, None);
@@ -91,7 +91,7 @@ async fn located(fixture: Fixture) -> Result<()> {
     Ok(())
 }
 
-async fn preferred(fixture: Fixture) -> Result<()> {
+async fn preferred_versions(fixture: Fixture) -> Result<()> {
     let list = fixture.client.get_raw("/apis/").await?;
     let groups = list["groups"].as_array().filter(|groups| !groups.is_empty()).context("no groups")?;
     for name in groups.iter().filter_map(|group| group["name"].as_str()) {
@@ -102,7 +102,7 @@ async fn preferred(fixture: Fixture) -> Result<()> {
     Ok(())
 }
 
-async fn definitions(fixture: Fixture) -> Result<()> {
+async fn crd_discovery(fixture: Fixture) -> Result<()> {
     let name = "apiextensions.k8s.io";
     let all = fixture.client.get_raw("/apis").await?;
     let own = fixture.client.get_raw(&format!("/apis/{name}")).await?;
@@ -124,7 +124,7 @@ async fn version(fixture: Fixture) -> Result<()> {
 }
 
 /// Sends a Deployment with bad metadata or spec under strict field validation.
-async fn strict(fixture: Fixture, metadata: &str, spec: &str, says: &str) -> Result<()> {
+async fn strict_validation(fixture: Fixture, metadata: &str, spec: &str, says: &str) -> Result<()> {
     let body = format!(
         r#"{{"apiVersion": "apps/v1", "kind": "Deployment", "metadata": {{{metadata}, "labels": {{"app": "nginx"}}}},
             "spec": {{{spec} "selector": {{"matchLabels": {{"app": "nginx"}}}}, "template": {{
@@ -132,7 +132,7 @@ async fn strict(fixture: Fixture, metadata: &str, spec: &str, says: &str) -> Res
                 "spec": {{"containers": [{{"name": "nginx", "image": "nginx:latest"}}]}}}}}}}}"#
     );
     let query = "?fieldManager=field_validation_mgr&fieldValidation=Strict";
-    let path = DEPLOYMENTS.path(fixture.here(), None, None) + query;
+    let path = DEPLOYMENTS.path(fixture.scope(), None, None) + query;
     let answer = fixture.server.open().await?.request(Method::POST, &path, "application/json", body.into()).await?;
     let status = answer.json();
     ensure!(status["message"].as_str().is_some_and(|message| message.contains(says)), "{status}");
@@ -149,7 +149,7 @@ async fn events(fixture: Fixture) -> Result<()> {
     for (resource, field) in [(EVENTS, "source"), (new, "reportingController")] {
         let field_selector = format!("{field}=test-controller");
         let params = client::ListParams { field_selector, ..client::ListParams::default() };
-        let found = fixture.client.list(resource, fixture.here(), &params).await?.items;
+        let found = fixture.client.list(resource, fixture.scope(), &params).await?.items;
         ensure!(found.len() == 1 && found[0]["metadata"]["name"] == "event-test", "by {field}: {found:?}");
     }
     Ok(())

@@ -27,27 +27,33 @@ pub struct Fixture {
 }
 
 impl Fixture {
-    pub fn here(&self) -> Option<&str> {
+    pub fn scope(&self) -> Option<&str> {
         Some(&self.namespace)
     }
 
     pub async fn create(&self, resource: Resource<'_>, object: &Value) -> Result<Value> {
-        self.client.create(resource, self.here(), object).await.with_context(|| format!("creating {object}"))
+        self.client.create(resource, self.scope(), object).await.with_context(|| format!("creating {object}"))
     }
 
     pub async fn get(&self, resource: Resource<'_>, name: &str) -> Result<Value> {
-        self.client.get(resource, self.here(), name).await.with_context(|| format!("reading {} {name}", resource.kind))
+        self.client.get(resource, self.scope(), name).await.with_context(|| format!("reading {} {name}", resource.kind))
     }
 
     /// The objects that a label selector matches.
     pub async fn list(&self, resource: Resource<'_>, selector: &str) -> Result<Vec<Value>> {
         let params = ListParams { label_selector: selector.to_owned(), ..ListParams::default() };
-        Ok(self.client.list(resource, self.here(), &params).await.context("listing")?.items)
+        Ok(self.client.list(resource, self.scope(), &params).await.context("listing")?.items)
     }
 
     /// Patches an object, or one of its subresources.
-    pub async fn patch(&self, resource: Resource<'_>, name: &str, below: Option<&str>, patch: Patch) -> Result<Value> {
-        let patched = self.client.patch(resource, self.here(), name, below, &patch).await;
+    pub async fn patch(
+        &self,
+        resource: Resource<'_>,
+        name: &str,
+        subresource: Option<&str>,
+        patch: Patch,
+    ) -> Result<Value> {
+        let patched = self.client.patch(resource, self.scope(), name, subresource, &patch).await;
         patched.with_context(|| format!("patching {} {name} with {patch:?}", resource.kind))
     }
 
@@ -56,15 +62,15 @@ impl Fixture {
         &self,
         resource: Resource<'_>,
         name: &str,
-        below: Option<&str>,
+        subresource: Option<&str>,
         change: impl Fn(&mut Value),
     ) -> Result<Value> {
         for _ in 0..TRIES {
             let mut object = self.get(resource, name).await?;
             change(&mut object);
-            let put = match below {
-                Some(below) => self.client.update_sub(resource, self.here(), name, below, &object).await,
-                None => self.client.update(resource, self.here(), name, &object).await,
+            let put = match subresource {
+                Some(subresource) => self.client.update_sub(resource, self.scope(), name, subresource, &object).await,
+                None => self.client.update(resource, self.scope(), name, &object).await,
             };
             match put {
                 Err(error) if error.is_conflict() => {}
@@ -85,13 +91,13 @@ impl Fixture {
     }
 
     pub async fn delete_with(&self, resource: Resource<'_>, name: &str, params: &DeleteParams) -> Result<()> {
-        let deleted = self.client.delete(resource, self.here(), name, params).await;
+        let deleted = self.client.delete(resource, self.scope(), name, params).await;
         deleted.map(drop).with_context(|| format!("deleting {} {name}", resource.kind))
     }
 
     /// Deletes what a label selector matches.
     pub async fn delete_all(&self, resource: Resource<'_>, selector: &str) -> Result<()> {
-        let deleted = self.client.delete_collection(resource, self.here(), selector, &DeleteParams::default()).await;
+        let deleted = self.client.delete_collection(resource, self.scope(), selector, &DeleteParams::default()).await;
         deleted.map(drop).with_context(|| format!("deleting every {} with {selector}", resource.kind))
     }
 
@@ -112,7 +118,7 @@ impl Fixture {
         let mut found = Vec::new();
         let waiting = async {
             loop {
-                let list = self.client.list(resource, self.here(), &params).await?;
+                let list = self.client.list(resource, self.scope(), &params).await?;
                 found = list.items;
                 if fits(&found) {
                     return Ok::<(), Error>(());
@@ -122,7 +128,7 @@ impl Fixture {
                     field_selector: params.field_selector.clone(),
                     resource_version: list.resource_version,
                 };
-                let mut events = self.client.watch(resource, self.here(), &since).await?;
+                let mut events = self.client.watch(resource, self.scope(), &since).await?;
                 while let Some(Ok(WatchEvent { kind: WatchKind::Bookmark, .. })) = events.next().await {}
             }
         };
@@ -133,7 +139,7 @@ impl Fixture {
 
     /// Watches this namespace with a label selector, starting at `version`.
     pub async fn watch(&self, resource: Resource<'_>, selector: &str, version: &str) -> Result<Watch> {
-        Watch::start(&self.client, resource, self.here(), selector, version).await
+        Watch::start(&self.client, resource, self.scope(), selector, version).await
     }
 }
 
@@ -190,7 +196,7 @@ impl Watch {
 }
 
 /// Asserts that a request failed with `code` and returns the server's message.
-pub fn refused(answer: Result<Value>, code: u16) -> Result<String> {
+pub fn expect_rejected(answer: Result<Value>, code: u16) -> Result<String> {
     let error = match answer {
         Ok(answer) => bail!("this was allowed: {answer}"),
         Err(error) => error,
@@ -201,31 +207,31 @@ pub fn refused(answer: Result<Value>, code: u16) -> Result<String> {
 }
 
 /// Tells whether `part` is a subset of `whole`. Lists must have equal length.
-pub fn has(whole: &Value, part: &Value) -> bool {
+pub fn has_subset(whole: &Value, part: &Value) -> bool {
     match (whole, part) {
         (Value::Object(whole), Value::Object(part)) => {
-            part.iter().all(|(key, part)| whole.get(key).is_some_and(|whole| has(whole, part)))
+            part.iter().all(|(key, part)| whole.get(key).is_some_and(|whole| has_subset(whole, part)))
         }
         (Value::Array(whole), Value::Array(part)) => {
-            whole.len() == part.len() && whole.iter().zip(part).all(|(whole, part)| has(whole, part))
+            whole.len() == part.len() && whole.iter().zip(part).all(|(whole, part)| has_subset(whole, part))
         }
         _ => whole == part,
     }
 }
 
 /// Fails unless [`has`] holds.
-pub fn must_have(object: &Value, part: &Value) -> Result<()> {
-    ensure!(has(object, part), "{object} lacks {part}");
+pub fn expect_subset(object: &Value, part: &Value) -> Result<()> {
+    ensure!(has_subset(object, part), "{object} lacks {part}");
     Ok(())
 }
 
 /// Asserts that the resource version has increased numerically.
-pub fn newer(old: &Value, new: &Value) -> Result<()> {
+pub fn expect_newer(old: &Value, new: &Value) -> Result<()> {
     let version = |object: &Value| {
         let text = meta::resource_version(object);
         text.parse::<u128>().ok().filter(|_| !text.starts_with('0')).with_context(|| format!("the version {text:?}"))
     };
     let (old, new) = (version(old)?, version(new)?);
-    ensure!(new > old, "after version {old} came {new}");
+    ensure!(new > old, "version {new} is not newer than {old}");
     Ok(())
 }

@@ -1,6 +1,6 @@
 //! Conformance tests that cannot run yet, with reasons.
 
-pub const LEFT_OUT: &[(&str, &[&str])] = &[
+pub const SKIPPED: &[(&str, &[&str])] = &[
     (
         "custom resources are not served",
         &[

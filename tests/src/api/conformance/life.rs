@@ -9,7 +9,7 @@ use client::{Client, ListParams, Patch, Resource, WatchKind};
 use serde::Deserialize;
 use serde_json::{Value, json};
 
-use super::ground::{Fixture, Watch, must_have, newer, refused};
+use super::ground::{Fixture, Watch, expect_newer, expect_rejected, expect_subset};
 
 const TABLE: &str = include_str!("lives.json");
 const VERBS: [&str; 8] = ["create", "delete", "deletecollection", "get", "list", "patch", "update", "watch"];
@@ -69,36 +69,30 @@ pub async fn play(fixture: &Fixture, row: &Row) -> Result<()> {
     let [group_version, plural] = &row.resource;
     let (group, version) = meta::group_version(group_version);
     let (kind, namespaced) =
-        discovered(fixture, group, version, plural, row.status.is_some()).await.context("discovery")?;
+        discover(fixture, group, version, plural, row.status.is_some()).await.context("discovery")?;
     let resource = Resource { group, version, plural, kind: &kind, namespaced };
     let mut life = Lifecycle { fixture, row, resource, names: Vec::new(), answers: BTreeMap::new() };
-    let before = fixture.client.list(resource, fixture.here(), &ListParams::default()).await?.resource_version;
+    let before = fixture.client.list(resource, fixture.scope(), &ListParams::default()).await?.resource_version;
     let mut watches = Vec::new();
-    for namespace in [fixture.here(), None] {
+    for namespace in [fixture.scope(), None] {
         // An unread watch would block other requests on its connection.
         let client = Client::from_kubeconfig(&fixture.kubeconfig)?;
         watches.push(Watch::start(&client, resource, namespace, &life.all(), &before).await?);
     }
-    life.made().await.context("creating it")?;
-    life.changed().await.context("changing it")?;
+    life.check_create().await.context("create")?;
+    life.check_update().await.context("update")?;
     if let Some(status) = &row.status {
-        life.status(status).await.context("its status")?;
+        life.status(status).await.context("status subresource")?;
     }
-    life.ended().await.context("deleting it")?;
+    life.check_delete().await.context("delete")?;
     for mut watch in watches {
-        life.watched(&mut watch).await.context("watching it")?;
+        life.check_watch(&mut watch).await.context("watch")?;
     }
     Ok(())
 }
 
 /// Returns a resource's kind and whether it is namespaced, checking that three discovery documents agree.
-async fn discovered(
-    fixture: &Fixture,
-    group: &str,
-    version: &str,
-    plural: &str,
-    status: bool,
-) -> Result<(String, bool)> {
+async fn discover(fixture: &Fixture, group: &str, version: &str, plural: &str, status: bool) -> Result<(String, bool)> {
     let mut path = format!("/api/{version}");
     if !group.is_empty() {
         let groups = fixture.client.get_raw("/apis").await?;
@@ -138,20 +132,20 @@ impl Lifecycle<'_> {
     }
 
     /// Records the response to a write.
-    fn wrote(&mut self, answer: Value) {
+    fn record_write(&mut self, answer: Value) {
         self.answers.insert(meta::resource_version(&answer).to_owned(), answer);
     }
 
-    async fn made(&mut self) -> Result<()> {
+    async fn check_create(&mut self) -> Result<()> {
         for number in 0..3 {
             let made = self.fixture.create(self.resource, &self.object(number)?).await?;
-            must_have(&made, &json!({"apiVersion": self.resource.api_version(), "kind": self.resource.kind}))?;
-            newer(&json!({"metadata": {"resourceVersion": "1"}}), &made)?;
+            expect_subset(&made, &json!({"apiVersion": self.resource.api_version(), "kind": self.resource.kind}))?;
+            expect_newer(&json!({"metadata": {"resourceVersion": "1"}}), &made)?;
             self.names.push(meta::name(&made).to_owned());
-            self.wrote(made);
+            self.record_write(made);
         }
         let again = self.fixture.create(self.resource, &self.object(0)?).await;
-        let said = refused(again, 409)?;
+        let said = expect_rejected(again, 409)?;
         ensure!(said.contains("already exists"), "{said}");
         let found = self.fixture.get(self.resource, &self.names[0]).await?;
         ensure!(
@@ -161,31 +155,34 @@ impl Lifecycle<'_> {
         let everywhere = ListParams { label_selector: self.all(), ..ListParams::default() };
         let everywhere = self.fixture.client.list(self.resource, None, &everywhere).await?.items;
         ensure!(everywhere.len() == 3, "{} in all namespaces", everywhere.len());
-        self.left(3).await
+        self.expect_remaining(3).await
     }
 
-    async fn changed(&mut self) -> Result<()> {
+    async fn check_update(&mut self) -> Result<()> {
         let (fixture, resource, name) = (self.fixture, self.resource, self.names[0].clone());
         let before = fixture.get(resource, &name).await?;
-        let wanted = patch::merge(json!({"metadata": {"labels": {"patched": "true"}}}), &or_nothing(&self.row.patch))?;
+        let wanted = patch::merge(json!({"metadata": {"labels": {"patched": "true"}}}), &or_empty(&self.row.patch))?;
         let patched = fixture.patch(resource, &name, None, Patch::Strategic(wanted.clone())).await?;
-        must_have(&patched, &wanted)?;
-        newer(&before, &patched)?;
+        expect_subset(&patched, &wanted)?;
+        expect_newer(&before, &patched)?;
         let wanted = json!({"metadata": {"annotations": {"patched": "true"}}});
         let merged = fixture.patch(resource, &name, None, Patch::Merge(wanted.clone())).await?;
-        must_have(&merged, &wanted)?;
-        newer(&patched, &merged)?;
+        expect_subset(&merged, &wanted)?;
+        expect_newer(&patched, &merged)?;
         let wanted =
-            patch::merge(json!({"metadata": {"annotations": {"updated": "true"}}}), &or_nothing(&self.row.update))?;
+            patch::merge(json!({"metadata": {"annotations": {"updated": "true"}}}), &or_empty(&self.row.update))?;
         let updated = fixture.change(resource, &name, None, |object| merge_into(object, &wanted)).await?;
-        must_have(&updated, &wanted)?;
-        newer(&merged, &updated)?;
+        expect_subset(&updated, &wanted)?;
+        expect_newer(&merged, &updated)?;
         if !self.row.fixed.is_null() {
-            refused(fixture.patch(resource, &name, None, Patch::Strategic(self.row.fixed.clone())).await, 422)?;
-            refused(fixture.change(resource, &name, None, |object| merge_into(object, &self.row.fixed)).await, 422)?;
+            expect_rejected(fixture.patch(resource, &name, None, Patch::Strategic(self.row.fixed.clone())).await, 422)?;
+            expect_rejected(
+                fixture.change(resource, &name, None, |object| merge_into(object, &self.row.fixed)).await,
+                422,
+            )?;
         }
         for answer in [patched, merged, updated] {
-            self.wrote(answer);
+            self.record_write(answer);
         }
         Ok(())
     }
@@ -193,38 +190,38 @@ impl Lifecycle<'_> {
     async fn status(&mut self, [first, second]: &[Value; 2]) -> Result<()> {
         let (fixture, resource, name) = (self.fixture, self.resource, self.names[0].clone());
         let whole = fixture.get(resource, &name).await?;
-        let read = fixture.client.get_raw(&resource.path(fixture.here(), Some(&name), Some("status"))).await?;
+        let read = fixture.client.get_raw(&resource.path(fixture.scope(), Some(&name), Some("status"))).await?;
         let same = json!({"kind": resource.kind, "metadata": {"uid": meta::uid(&whole)}});
-        must_have(&read, &same)?;
+        expect_subset(&read, &same)?;
         let wanted = json!({"status": first});
         let patched = fixture.patch(resource, &name, Some("status"), Patch::Merge(wanted.clone())).await?;
-        must_have(&patched, &wanted)?;
+        expect_subset(&patched, &wanted)?;
         let wanted = json!({"status": second});
         let updated = fixture.change(resource, &name, Some("status"), |object| merge_into(object, &wanted)).await?;
-        must_have(&updated, &wanted)?;
+        expect_subset(&updated, &wanted)?;
         ensure!(updated["spec"] == whole["spec"], "the spec has changed: {updated}");
         for answer in [patched, updated] {
-            self.wrote(answer);
+            self.record_write(answer);
         }
         Ok(())
     }
 
-    async fn ended(&self) -> Result<()> {
+    async fn check_delete(&self) -> Result<()> {
         let first = &self.names[0];
         self.fixture.delete(self.resource, first).await?;
         if self.row.lingers {
             self.fixture.until(self.resource, first, Value::is_null).await?;
         }
-        refused(self.fixture.get(self.resource, first).await, 404)?;
-        self.left(2).await?;
+        expect_rejected(self.fixture.get(self.resource, first).await, 404)?;
+        self.expect_remaining(2).await?;
         self.fixture.delete_all(self.resource, &format!("{},number=1", self.all())).await?;
-        self.left(1).await?;
+        self.expect_remaining(1).await?;
         self.fixture.delete_all(self.resource, &self.all()).await?;
-        self.left(0).await
+        self.expect_remaining(0).await
     }
 
     /// Asserts that `count` objects remain.
-    async fn left(&self, count: usize) -> Result<()> {
+    async fn expect_remaining(&self, count: usize) -> Result<()> {
         if self.row.lingers {
             let all = ListParams { label_selector: self.all(), ..ListParams::default() };
             return self.fixture.until_listed(self.resource, all, |found| found.len() == count).await.map(drop);
@@ -235,11 +232,11 @@ impl Lifecycle<'_> {
     }
 
     /// A watch delivers each change once, in order, with the object that the write returned.
-    async fn watched(&self, watch: &mut Watch) -> Result<()> {
+    async fn check_watch(&self, watch: &mut Watch) -> Result<()> {
         let (mut last, mut seen, mut ends) = (json!({"metadata": {"resourceVersion": "1"}}), BTreeMap::new(), 0);
         while ends < 3 {
             let event = watch.next().await?;
-            newer(&last, &event.object)?;
+            expect_newer(&last, &event.object)?;
             let name = meta::name(&event.object).to_owned();
             let before = seen.insert(name, event.kind);
             let fits = match event.kind {
@@ -257,7 +254,7 @@ impl Lifecycle<'_> {
     }
 }
 
-fn or_nothing(change: &Value) -> Value {
+fn or_empty(change: &Value) -> Value {
     if change.is_null() { json!({}) } else { change.clone() }
 }
 

@@ -12,16 +12,16 @@ use super::ground::Fixture;
 use super::{Test, table};
 
 pub const TESTS: &[Test] = table! {
-    "[sig-api-machinery] Servers with support for API chunking should support continue listing from the last key if the original version has been compacted away, though the list is inconsistent [Slow]" => expired(),
-    "[sig-api-machinery] Servers with support for API chunking should return chunks of results for list calls" => paged(),
-    "[sig-api-machinery] Servers with support for Table transformation should return a 406 for a backend which does not implement metadata" => no_table(),
+    "[sig-api-machinery] Servers with support for API chunking should support continue listing from the last key if the original version has been compacted away, though the list is inconsistent [Slow]" => expired_continue_token(),
+    "[sig-api-machinery] Servers with support for API chunking should return chunks of results for list calls" => pagination(),
+    "[sig-api-machinery] Servers with support for Table transformation should return a 406 for a backend which does not implement metadata" => table_not_acceptable(),
 };
 
 const TEMPLATES: Resource = Resource::new("", "v1", "podtemplates", "PodTemplate", true);
 const COUNT: usize = 400;
 /// Maximum requests in flight.
 const CONCURRENCY: usize = 20;
-const LOOK: Duration = Duration::from_secs(1);
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Reads pages one after the other.
 struct Pages<'a> {
@@ -39,7 +39,7 @@ impl<'a> Pages<'a> {
     }
 
     fn path(&self) -> String {
-        let path = TEMPLATES.path(self.fixture.here(), None, None);
+        let path = TEMPLATES.path(self.fixture.scope(), None, None);
         let token = if self.token.is_empty() { String::new() } else { format!("&continue={}", self.token) };
         format!("{path}?limit={}{token}", self.limit)
     }
@@ -74,7 +74,7 @@ fn name(number: usize) -> String {
     format!("template-{number:04}")
 }
 
-async fn filled(fixture: &Fixture) -> Result<()> {
+async fn create_templates(fixture: &Fixture) -> Result<()> {
     let template = |number| {
         json!({"metadata": {"name": name(number)},
                "template": {"spec": {"containers": [{"name": "test", "image": "example.com/c:1"}]}}})
@@ -83,8 +83,8 @@ async fn filled(fixture: &Fixture) -> Result<()> {
     made.buffer_unordered(CONCURRENCY).try_collect().await
 }
 
-async fn paged(fixture: Fixture) -> Result<()> {
-    filled(&fixture).await?;
+async fn pagination(fixture: Fixture) -> Result<()> {
+    create_templates(&fixture).await?;
     for _ in 0..3 {
         Pages::new(&fixture, 17).read_all().await?;
     }
@@ -92,12 +92,12 @@ async fn paged(fixture: Fixture) -> Result<()> {
     Ok(())
 }
 
-async fn expired(fixture: Fixture) -> Result<()> {
-    filled(&fixture).await?;
+async fn expired_continue_token(fixture: Fixture) -> Result<()> {
+    create_templates(&fixture).await?;
     let mut pages = Pages::new(&fixture, COUNT / 10);
     pages.next().await?;
     let mut session = fixture.server.open().await?;
-    let mut looks = interval(LOOK);
+    let mut looks = interval(POLL_INTERVAL);
     let status = loop {
         looks.tick().await;
         let answer = session.get(&pages.path()).await?;
@@ -114,7 +114,7 @@ async fn expired(fixture: Fixture) -> Result<()> {
     pages.read_all().await
 }
 
-async fn no_table(fixture: Fixture) -> Result<()> {
+async fn table_not_acceptable(fixture: Fixture) -> Result<()> {
     let review = json!({"apiVersion": "authorization.k8s.io/v1", "kind": "SelfSubjectAccessReview",
                         "spec": {"nonResourceAttributes": {"path": "/", "verb": "get"}}});
     let headers = [("content-type", "application/json"), ("accept", "application/json;as=Table;v=v1;g=meta.k8s.io")];

@@ -25,7 +25,7 @@ use futures_util::{StreamExt as _, stream};
 use serde_json::{Value, json};
 
 use self::ground::Fixture;
-use self::left_out::LEFT_OUT;
+use self::left_out::SKIPPED;
 use super::session::Server;
 use crate::bench::hollow;
 use crate::bench::stack::Stack;
@@ -33,8 +33,8 @@ use crate::bench::stack::Stack;
 /// One test asks for two nodes.
 const NODES: usize = 2;
 /// Simulated delay from binding to Running.
-const START: Duration = Duration::from_millis(100);
-const SIDE_BY_SIDE: usize = 16;
+const POD_START_DELAY: Duration = Duration::from_millis(100);
+const CONCURRENCY: usize = 16;
 const TIMEOUT: Duration = Duration::from_secs(80);
 /// Short enough that a test can wait for a continue token to expire, long enough for one in use to stay valid.
 pub const ARGUMENTS: &[&str] = &["--etcd-compaction-interval=10s"];
@@ -84,7 +84,7 @@ impl Case {
         }
     }
 
-    async fn on(&self, fixture: Fixture) -> Result<()> {
+    async fn execute(&self, fixture: Fixture) -> Result<()> {
         match self {
             Case::One(test) => (test.play)(fixture).await,
             Case::Lifecycle(row) => life::play(&fixture, row).await.with_context(|| row.plural().to_owned()),
@@ -92,29 +92,29 @@ impl Case {
     }
 }
 
-fn plays() -> Result<Vec<Case>> {
+fn cases() -> Result<Vec<Case>> {
     let particular = TESTS.iter().copied().flatten().map(Case::One);
     Ok(particular.chain(life::rows()?.into_iter().map(|row| Case::Lifecycle(Box::new(row)))).collect())
 }
 
 pub async fn run(mut stack: Stack) -> Result<()> {
-    let living = hollow::start_with_controllers(&mut stack, NODES, START).await?;
+    let hollow_nodes = hollow::start_with_controllers(&mut stack, NODES, POD_START_DELAY).await?;
     let kubeconfig = stack.path("conformance.conf");
     std::fs::copy(stack.path("admin.conf"), &kubeconfig)?;
-    let plays = plays()?;
-    let numbered = plays.iter().enumerate();
-    let all: Vec<_> = numbered.map(|(number, play)| one(&stack, &kubeconfig, number, play)).collect();
-    let ended: Vec<(usize, Result<()>)> = stream::iter(all).buffer_unordered(SIDE_BY_SIDE).collect().await;
-    living.abort();
-    report(&plays, &ended)
+    let cases = cases()?;
+    let numbered = cases.iter().enumerate();
+    let all: Vec<_> = numbered.map(|(number, play)| run_indexed(&stack, &kubeconfig, number, play)).collect();
+    let ended: Vec<(usize, Result<()>)> = stream::iter(all).buffer_unordered(CONCURRENCY).collect().await;
+    hollow_nodes.abort();
+    report(&cases, &ended)
 }
 
 /// Runs one case and returns its index and result.
-async fn one(stack: &Stack, kubeconfig: &Path, number: usize, play: &Case) -> (usize, Result<()>) {
-    (number, played(stack, kubeconfig, number, play).await)
+async fn run_indexed(stack: &Stack, kubeconfig: &Path, number: usize, play: &Case) -> (usize, Result<()>) {
+    (number, run_case(stack, kubeconfig, number, play).await)
 }
 
-async fn played(stack: &Stack, kubeconfig: &Path, number: usize, play: &Case) -> Result<()> {
+async fn run_case(stack: &Stack, kubeconfig: &Path, number: usize, play: &Case) -> Result<()> {
     let fixture = Fixture {
         client: stack.client()?,
         server: Server { address: stack.api_address(), tls: stack.tls_of("root", &["system:masters"])? },
@@ -126,16 +126,16 @@ async fn played(stack: &Stack, kubeconfig: &Path, number: usize, play: &Case) ->
         // Pods need the default service account.
         fixture.until(SERVICEACCOUNTS, "default", Value::is_object).await?;
         fixture.until(CONFIGMAPS, "kube-root-ca.crt", Value::is_object).await?;
-        play.on(fixture).await
+        play.execute(fixture).await
     };
     tokio::time::timeout(TIMEOUT, playing).await.context("timed out")?
 }
 
 /// Prints a line per SIG, the failed and skipped tests, and the total.
-fn report(plays: &[Case], ended: &[(usize, Result<()>)]) -> Result<()> {
+fn report(cases: &[Case], ended: &[(usize, Result<()>)]) -> Result<()> {
     let mut wrong: BTreeMap<&str, Vec<String>> = BTreeMap::new();
     for (number, result) in ended {
-        for name in plays[*number].names() {
+        for name in cases[*number].names() {
             let wrong = wrong.entry(name).or_default();
             wrong.extend(result.as_ref().err().map(|error| format!("{error:#}")));
         }
@@ -147,7 +147,7 @@ fn report(plays: &[Case], ended: &[(usize, Result<()>)]) -> Result<()> {
     for (family, [passed, failed]) in &families {
         println!("  {family}: {passed} passed, {failed} failed");
     }
-    for (reason, names) in LEFT_OUT {
+    for (reason, names) in SKIPPED {
         println!("  skipped, since {reason}:");
         names.iter().for_each(|name| println!("    {name}"));
     }
@@ -155,7 +155,7 @@ fn report(plays: &[Case], ended: &[(usize, Result<()>)]) -> Result<()> {
         wrong.iter().for_each(|wrong| println!("  FAILED {name}: {wrong}"));
     }
     let [passed, failed] = families.values().fold([0, 0], |[p, f], [passed, failed]| [p + passed, f + failed]);
-    let left_out: usize = LEFT_OUT.iter().map(|(_, names)| names.len()).sum();
+    let left_out: usize = SKIPPED.iter().map(|(_, names)| names.len()).sum();
     println!("  {passed} passed, {failed} failed, {left_out} skipped");
     ensure!(failed == 0, "{failed} of upstream's conformance tests fail");
     Ok(())
@@ -174,10 +174,10 @@ mod tests {
 
     /// Upstream's suite for v1.35 has 426 tests; 127 start no container.
     #[test]
-    fn every_test_is_played_or_left_out() {
-        let plays = plays().unwrap();
-        let played: BTreeSet<&str> = plays.iter().flat_map(Case::names).collect();
-        let left_out: BTreeSet<&str> = LEFT_OUT.iter().flat_map(|(_, names)| names.iter().copied()).collect();
+    fn every_test_is_run_or_skipped() {
+        let cases = cases().unwrap();
+        let played: BTreeSet<&str> = cases.iter().flat_map(Case::names).collect();
+        let left_out: BTreeSet<&str> = SKIPPED.iter().flat_map(|(_, names)| names.iter().copied()).collect();
         assert!(played.is_disjoint(&left_out));
         assert_eq!(played.len() + left_out.len(), 127);
         assert_eq!(family("[sig-apps] CronJob should"), "sig-apps");

@@ -5,25 +5,25 @@ use client::Patch;
 use client::resource::{NAMESPACES, SERVICES};
 use serde_json::{Value, json};
 
-use super::ground::{Fixture, must_have, newer, refused};
+use super::ground::{Fixture, expect_newer, expect_rejected, expect_subset};
 use super::{Test, table};
 
 pub const TESTS: &[Test] = table! {
-    "[sig-api-machinery] Namespaces [Serial] should ensure that all services are removed when a namespace is deleted" => emptied(),
+    "[sig-api-machinery] Namespaces [Serial] should ensure that all services are removed when a namespace is deleted" => deletion_removes_services(),
     "[sig-api-machinery] Namespaces [Serial] should apply a finalizer to a Namespace" => finalizer(),
     "[sig-api-machinery] Namespaces [Serial] should apply changes to a namespace status" => status(),
-    "[sig-api-machinery] Namespaces [Serial] should apply an update to a Namespace" => labelled(),
-    "[sig-api-machinery] Namespaces [Serial] should patch a Namespace" => labelled(),
+    "[sig-api-machinery] Namespaces [Serial] should apply an update to a Namespace" => update_and_patch(),
+    "[sig-api-machinery] Namespaces [Serial] should patch a Namespace" => update_and_patch(),
 };
 
-async fn emptied(fixture: Fixture) -> Result<()> {
+async fn deletion_removes_services(fixture: Fixture) -> Result<()> {
     let service = json!({"metadata": {"name": "test-service"},
                          "spec": {"selector": {"foo": "bar"}, "ports": [{"port": 80, "targetPort": 80}]}});
     fixture.create(SERVICES, &service).await?;
     fixture.delete(NAMESPACES, &fixture.namespace).await?;
     fixture.until(NAMESPACES, &fixture.namespace, Value::is_null).await?;
     fixture.create(NAMESPACES, &json!({"metadata": {"name": fixture.namespace}})).await?;
-    refused(fixture.get(SERVICES, "test-service").await, 404).map(drop)
+    expect_rejected(fixture.get(SERVICES, "test-service").await, 404).map(drop)
 }
 
 async fn finalizer(fixture: Fixture) -> Result<()> {
@@ -40,26 +40,26 @@ async fn finalizer(fixture: Fixture) -> Result<()> {
 async fn status(fixture: Fixture) -> Result<()> {
     let name = &fixture.namespace;
     let read = fixture.client.get_raw(&NAMESPACES.path(None, Some(name), Some("status"))).await?;
-    must_have(&read, &json!({"kind": "Namespace", "status": {"phase": "Active"}}))?;
+    expect_subset(&read, &json!({"kind": "Namespace", "status": {"phase": "Active"}}))?;
     let condition = |kind: &str| json!({"type": kind, "status": "True", "reason": "E2E", "message": "Set by a test"});
     let wanted = json!({"metadata": {"annotations": {"e2e-patched-ns-status": name}},
                         "status": {"conditions": [condition("StatusPatch")]}});
     let patched = fixture.patch(NAMESPACES, name, Some("status"), Patch::Merge(wanted.clone())).await?;
-    must_have(&patched, &wanted)?;
+    expect_subset(&patched, &wanted)?;
     let both = json!([condition("StatusPatch"), condition("StatusUpdate")]);
     let updated =
         fixture.change(NAMESPACES, name, Some("status"), |object| object["status"]["conditions"] = both.clone());
-    must_have(&updated.await?, &json!({"status": {"phase": "Active", "conditions": both}}))
+    expect_subset(&updated.await?, &json!({"status": {"phase": "Active", "conditions": both}}))
 }
 
-async fn labelled(fixture: Fixture) -> Result<()> {
+async fn update_and_patch(fixture: Fixture) -> Result<()> {
     let (name, before) = (&fixture.namespace, fixture.get(NAMESPACES, &fixture.namespace).await?);
     let wanted = json!({"metadata": {"labels": {"test": "patched"}}});
     let patched = fixture.patch(NAMESPACES, name, None, Patch::Strategic(wanted.clone())).await?;
-    must_have(&patched, &wanted)?;
-    newer(&before, &patched)?;
+    expect_subset(&patched, &wanted)?;
+    expect_newer(&before, &patched)?;
     let updated =
         fixture.change(NAMESPACES, name, None, |object| object["metadata"]["labels"]["test"] = json!("updated"));
-    must_have(&updated.await?, &json!({"metadata": {"labels": {"test": "updated"}}}))?;
-    must_have(&fixture.get(NAMESPACES, name).await?, &json!({"metadata": {"labels": {"test": "updated"}}}))
+    expect_subset(&updated.await?, &json!({"metadata": {"labels": {"test": "updated"}}}))?;
+    expect_subset(&fixture.get(NAMESPACES, name).await?, &json!({"metadata": {"labels": {"test": "updated"}}}))
 }

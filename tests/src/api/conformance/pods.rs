@@ -5,7 +5,7 @@ use client::resource::{CONFIGMAPS, NODES, PODS, SECRETS};
 use client::{ListParams, Resource};
 use serde_json::{Value, json};
 
-use super::ground::{Fixture, must_have, refused};
+use super::ground::{Fixture, expect_rejected, expect_subset};
 use super::{Test, table};
 
 pub const TESTS: &[Test] = table! {
@@ -43,7 +43,7 @@ async fn nodes(fixture: Fixture) -> Result<()> {
 async fn guaranteed(fixture: Fixture) -> Result<()> {
     let same = json!({"cpu": "100m", "memory": "100Mi"});
     fixture.create(PODS, &pod("pod", json!({"requests": same, "limits": same}))).await?;
-    must_have(&fixture.get(PODS, "pod").await?, &json!({"status": {"qosClass": "Guaranteed"}}))
+    expect_subset(&fixture.get(PODS, "pod").await?, &json!({"status": {"qosClass": "Guaranteed"}}))
 }
 
 async fn sysctls(fixture: Fixture) -> Result<()> {
@@ -51,7 +51,7 @@ async fn sysctls(fixture: Fixture) -> Result<()> {
     let sysctl = |name: &str| json!({"name": name, "value": "1"});
     let names = ["foo-", "kernel.shmmax", "safe-and-unsafe", "bar.."];
     pod["spec"]["securityContext"] = json!({"sysctls": names.map(sysctl)});
-    let said = refused(fixture.create(PODS, &pod).await, 422)?;
+    let said = expect_rejected(fixture.create(PODS, &pod).await, 422)?;
     for (name, wrong) in names.iter().zip([true, false, false, true]) {
         ensure!(said.contains(&format!("Invalid value: \"{name}\"")) == wrong, "about {name}: {said}");
     }
@@ -66,7 +66,7 @@ fn pod_with_runtime_class(fixture: &Fixture) -> Value {
 }
 
 async fn no_class(fixture: Fixture) -> Result<()> {
-    refused(fixture.create(PODS, &pod_with_runtime_class(&fixture)).await, 403).map(drop)
+    expect_rejected(fixture.create(PODS, &pod_with_runtime_class(&fixture)).await, 403).map(drop)
 }
 
 async fn deleted_class(fixture: Fixture) -> Result<()> {
@@ -105,7 +105,7 @@ async fn limits(fixture: Fixture) -> Result<()> {
                        "defaultRequest": usual});
     let made = fixture.create(LIMITS, &json!({"metadata": {"name": "range"}, "spec": {"limits": [limit]}})).await?;
     watch.expect_event(client::WatchKind::Added, &made).await?;
-    must_have(&fixture.get(LIMITS, "range").await?, &json!({"spec": {"limits": [limit]}}))?;
+    expect_subset(&fixture.get(LIMITS, "range").await?, &json!({"spec": {"limits": [limit]}}))?;
     let resources = |pod: &Value| pod["spec"]["containers"][0]["resources"].clone();
     let plain = fixture.create(PODS, &pod("no-resources", json!({}))).await?;
     ensure!(resources(&plain) == json!({"requests": usual, "limits": most}), "{plain}");
@@ -117,20 +117,23 @@ async fn limits(fixture: Fixture) -> Result<()> {
     ensure!(resources(&partial) == merged, "{partial}");
     let little = pod("little", json!({"requests": amounts(["10m", "50Mi", "50Gi"])}));
     let much = pod("much", json!({"requests": amounts(["600m", "600Mi", "600Gi"])}));
-    refused(fixture.create(PODS, &little).await, 403)?;
-    refused(fixture.create(PODS, &much).await, 422)?;
+    expect_rejected(fixture.create(PODS, &little).await, 403)?;
+    expect_rejected(fixture.create(PODS, &much).await, 422)?;
     let less = amounts(["9m", "49Mi", "49Gi"]);
     fixture.change(LIMITS, "range", None, |range| range["spec"]["limits"][0]["min"] = less.clone()).await?;
     fixture.create(PODS, &little).await?;
-    refused(fixture.create(PODS, &much).await, 422)?;
+    expect_rejected(fixture.create(PODS, &much).await, 422)?;
     fixture.delete(LIMITS, "range").await?;
-    ensure!(fixture.list(LIMITS, "").await?.is_empty(), "it is still there");
+    ensure!(fixture.list(LIMITS, "").await?.is_empty(), "the object still exists");
     fixture.create(PODS, &much).await.map(drop)
 }
 
 async fn empty_key(fixture: Fixture, resource: Resource<'_>) -> Result<()> {
-    refused(fixture.create(resource, &json!({"metadata": {"name": "empty"}, "data": {"": "dmFsdWU="}})).await, 422)
-        .map(drop)
+    expect_rejected(
+        fixture.create(resource, &json!({"metadata": {"name": "empty"}, "data": {"": "dmFsdWU="}})).await,
+        422,
+    )
+    .map(drop)
 }
 
 async fn immutable(fixture: Fixture, resource: Resource<'_>) -> Result<()> {
@@ -140,10 +143,10 @@ async fn immutable(fixture: Fixture, resource: Resource<'_>) -> Result<()> {
     fixture.create(resource, &json!({"metadata": {"name": "fixed"}, "data": {"a": "dmFsdWU="}})).await?;
     set("data", json!({"a": "dmFsdWUy"})).await?;
     set("immutable", json!(true)).await?;
-    refused(set("data", json!({"a": "dmFsdWUz"})).await, 422)?;
-    refused(set("immutable", json!(false)).await, 422)?;
-    refused(set("immutable", Value::Null).await, 422)?;
+    expect_rejected(set("data", json!({"a": "dmFsdWUz"})).await, 422)?;
+    expect_rejected(set("immutable", json!(false)).await, 422)?;
+    expect_rejected(set("immutable", Value::Null).await, 422)?;
     let labelled = fixture.change(resource, "fixed", None, |object| object["metadata"]["labels"] = json!({"a": "b"}));
-    must_have(&labelled.await?, &json!({"metadata": {"labels": {"a": "b"}}, "data": {"a": "dmFsdWUy"}}))?;
+    expect_subset(&labelled.await?, &json!({"metadata": {"labels": {"a": "b"}}, "data": {"a": "dmFsdWUy"}}))?;
     fixture.delete(resource, "fixed").await
 }

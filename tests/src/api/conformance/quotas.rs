@@ -5,21 +5,21 @@ use client::resource::{CONFIGMAPS, PODS, REPLICASETS, SECRETS, SERVICES};
 use client::{Patch, Resource};
 use serde_json::{Value, json};
 
-use super::ground::{Fixture, has, must_have, refused};
+use super::ground::{Fixture, expect_rejected, expect_subset, has_subset};
 use super::{Test, table};
 
 pub const TESTS: &[Test] = table! {
-    "[sig-api-machinery] ResourceQuota should create a ResourceQuota and ensure its status is promptly calculated." => counted(QUOTAS, "resourcequotas"),
-    "[sig-api-machinery] ResourceQuota should create a ResourceQuota and capture the life of a secret." => counted(SECRETS, "secrets"),
-    "[sig-api-machinery] ResourceQuota should create a ResourceQuota and capture the life of a configMap." => counted(CONFIGMAPS, "configmaps"),
-    "[sig-api-machinery] ResourceQuota should create a ResourceQuota and capture the life of a replication controller." => counted(CONTROLLERS, "replicationcontrollers"),
-    "[sig-api-machinery] ResourceQuota should create a ResourceQuota and capture the life of a replica set." => counted(REPLICASETS, "count/replicasets.apps"),
+    "[sig-api-machinery] ResourceQuota should create a ResourceQuota and ensure its status is promptly calculated." => object_count(QUOTAS, "resourcequotas"),
+    "[sig-api-machinery] ResourceQuota should create a ResourceQuota and capture the life of a secret." => object_count(SECRETS, "secrets"),
+    "[sig-api-machinery] ResourceQuota should create a ResourceQuota and capture the life of a configMap." => object_count(CONFIGMAPS, "configmaps"),
+    "[sig-api-machinery] ResourceQuota should create a ResourceQuota and capture the life of a replication controller." => object_count(CONTROLLERS, "replicationcontrollers"),
+    "[sig-api-machinery] ResourceQuota should create a ResourceQuota and capture the life of a replica set." => object_count(REPLICASETS, "count/replicasets.apps"),
     "[sig-api-machinery] ResourceQuota should create a ResourceQuota and capture the life of a service." => services(),
     "[sig-api-machinery] ResourceQuota should create a ResourceQuota and capture the life of a pod." => pod(),
-    "[sig-api-machinery] ResourceQuota should verify ResourceQuota with best effort scope." => scoped(["BestEffort", "NotBestEffort"], [best_effort, burstable]),
-    "[sig-api-machinery] ResourceQuota should verify ResourceQuota with terminating scopes." => scoped(["NotTerminating", "Terminating"], [burstable, terminating]),
+    "[sig-api-machinery] ResourceQuota should verify ResourceQuota with best effort scope." => quota_scopes(["BestEffort", "NotBestEffort"], [best_effort, burstable]),
+    "[sig-api-machinery] ResourceQuota should verify ResourceQuota with terminating scopes." => quota_scopes(["NotTerminating", "Terminating"], [burstable, terminating]),
     "[sig-api-machinery] ResourceQuota should apply changes to a resourcequota status" => status(),
-    "[sig-apps] ReplicationController should surface a failure condition on a common issue like exceeded quota" => exceeded(),
+    "[sig-apps] ReplicationController should surface a failure condition on a common issue like exceeded quota" => exceeded_quota_condition(),
 };
 
 const QUOTAS: Resource = Resource::new("", "v1", "resourcequotas", "ResourceQuota", true);
@@ -41,13 +41,13 @@ async fn full_quota(fixture: &Fixture) -> Result<()> {
 }
 
 /// Waits until this much of a quota is used.
-async fn used(fixture: &Fixture, quota: &str, what: Value) -> Result<()> {
-    let found = fixture.until(QUOTAS, quota, |quota| has(&quota["status"]["used"], &what)).await;
-    found.map(drop).with_context(|| format!("{quota} should say {what}"))
+async fn wait_for_usage(fixture: &Fixture, quota: &str, what: Value) -> Result<()> {
+    let found = fixture.until(QUOTAS, quota, |quota| has_subset(&quota["status"]["used"], &what)).await;
+    found.map(drop).with_context(|| format!("expected usage {what} in {quota}"))
 }
 
 /// Builds a minimal object without dependencies.
-fn plain(resource: Resource<'_>, name: &str) -> Value {
+fn minimal_object(resource: Resource<'_>, name: &str) -> Value {
     let template = json!({"metadata": {"labels": {"name": name}}, "spec": {"containers": [{"name": "c", "image": "example.com/c:1"}]}});
     let spec = match resource.plural {
         "replicasets" => json!({"replicas": 0, "selector": {"matchLabels": {"name": name}}, "template": template}),
@@ -58,31 +58,35 @@ fn plain(resource: Resource<'_>, name: &str) -> Value {
     json!({"metadata": {"name": name}, "spec": spec})
 }
 
-async fn counted(fixture: Fixture, resource: Resource<'_>, key: &str) -> Result<()> {
+async fn object_count(fixture: Fixture, resource: Resource<'_>, key: &str) -> Result<()> {
     full_quota(&fixture).await?;
     let before = fixture.list(resource, "").await?.len();
     let count = |count: usize| json!({"resourcequotas": "1", key: count.to_string()});
-    used(&fixture, "test-quota", count(before)).await?;
+    wait_for_usage(&fixture, "test-quota", count(before)).await?;
     let one_more = json!({key: (before + 1).to_string()});
-    fixture.create(resource, &plain(resource, "counted")).await?;
-    used(&fixture, "test-quota", one_more).await?;
+    fixture.create(resource, &minimal_object(resource, "counted")).await?;
+    wait_for_usage(&fixture, "test-quota", one_more).await?;
     fixture.delete(resource, "counted").await?;
-    used(&fixture, "test-quota", count(before)).await
+    wait_for_usage(&fixture, "test-quota", count(before)).await
 }
 
 async fn services(fixture: Fixture) -> Result<()> {
     full_quota(&fixture).await?;
-    used(&fixture, "test-quota", json!({"services": "0"})).await?;
+    wait_for_usage(&fixture, "test-quota", json!({"services": "0"})).await?;
     let service = |kind: &str| json!({"metadata": {"name": kind.to_lowercase()}, "spec": {"type": kind, "ports": [{"port": 80}]}});
     fixture.create(SERVICES, &service("ClusterIP")).await?;
     fixture.create(SERVICES, &service("NodePort")).await?;
     // It would need a second node port.
-    refused(fixture.create(SERVICES, &service("LoadBalancer")).await, 403)?;
-    used(&fixture, "test-quota", json!({"services": "2", "services.nodeports": "1", "services.loadbalancers": "0"}))
-        .await?;
+    expect_rejected(fixture.create(SERVICES, &service("LoadBalancer")).await, 403)?;
+    wait_for_usage(
+        &fixture,
+        "test-quota",
+        json!({"services": "2", "services.nodeports": "1", "services.loadbalancers": "0"}),
+    )
+    .await?;
     fixture.delete(SERVICES, "clusterip").await?;
     fixture.delete(SERVICES, "nodeport").await?;
-    used(&fixture, "test-quota", json!({"services": "0", "services.nodeports": "0"})).await
+    wait_for_usage(&fixture, "test-quota", json!({"services": "0", "services.nodeports": "0"})).await
 }
 
 fn pod_with(name: &str, resources: Value) -> Value {
@@ -93,7 +97,7 @@ fn pod_with(name: &str, resources: Value) -> Value {
 async fn pod(fixture: Fixture) -> Result<()> {
     const DONGLE: &str = "example.com/dongle";
     full_quota(&fixture).await?;
-    used(&fixture, "test-quota", json!({"pods": "0"})).await?;
+    wait_for_usage(&fixture, "test-quota", json!({"pods": "0"})).await?;
     let resources = |cpu: &str, memory: &str, dongles: &str| {
         json!({"requests": {"cpu": cpu, "memory": memory, "ephemeral-storage": "30Gi", DONGLE: dongles},
                "limits": {DONGLE: dongles}})
@@ -101,16 +105,16 @@ async fn pod(fixture: Fixture) -> Result<()> {
     fixture.create(PODS, &pod_with("test-pod", resources("500m", "252Mi", "2"))).await?;
     let usage = json!({"pods": "1", "cpu": "500m", "memory": "252Mi", "requests.ephemeral-storage": "30Gi",
                        "requests.example.com/dongle": "2"});
-    used(&fixture, "test-quota", usage.clone()).await?;
+    wait_for_usage(&fixture, "test-quota", usage.clone()).await?;
     let too_much = json!({"requests": {"cpu": "600m", "memory": "100Mi", "ephemeral-storage": "1Gi"}});
-    refused(fixture.create(PODS, &pod_with("fail-pod", too_much)).await, 403)?;
-    refused(fixture.create(PODS, &pod_with("fail-pod", resources("500m", "100Mi", "2"))).await, 403)?;
+    expect_rejected(fixture.create(PODS, &pod_with("fail-pod", too_much)).await, 403)?;
+    expect_rejected(fixture.create(PODS, &pod_with("fail-pod", resources("500m", "100Mi", "2"))).await, 403)?;
     let requests = json!({"cpu": "100m", "memory": "100Mi", "ephemeral-storage": "10Gi"});
     let less = |pod: &mut Value| pod["spec"]["containers"][0]["resources"]["requests"] = requests.clone();
-    refused(fixture.change(PODS, "test-pod", None, less).await, 422)?;
-    used(&fixture, "test-quota", usage).await?;
+    expect_rejected(fixture.change(PODS, "test-pod", None, less).await, 422)?;
+    wait_for_usage(&fixture, "test-quota", usage).await?;
     fixture.kill(PODS, "test-pod").await?;
-    used(
+    wait_for_usage(
         &fixture,
         "test-quota",
         json!({"pods": "0", "cpu": "0", "memory": "0", "requests.ephemeral-storage": "0",
@@ -137,7 +141,7 @@ fn terminating() -> Value {
 }
 
 /// Of two quotas, each counts one of two pods.
-async fn scoped(fixture: Fixture, scopes: [&str; 2], pods: [fn() -> Value; 2]) -> Result<()> {
+async fn quota_scopes(fixture: Fixture, scopes: [&str; 2], pods: [fn() -> Value; 2]) -> Result<()> {
     let names = ["first", "second"];
     for (name, scope) in names.iter().zip(scopes) {
         // The BestEffort scope can only limit the pod count; other scopes also track requests.
@@ -148,7 +152,7 @@ async fn scoped(fixture: Fixture, scopes: [&str; 2], pods: [fn() -> Value; 2]) -
             }
         };
         quota(&fixture, name, json!({"hard": hard, "scopes": [scope]})).await?;
-        used(&fixture, name, json!({"pods": "0"})).await?;
+        wait_for_usage(&fixture, name, json!({"pods": "0"})).await?;
     }
     for (own, pod) in pods.iter().enumerate() {
         let made = fixture.create(PODS, &pod()).await?;
@@ -158,10 +162,10 @@ async fn scoped(fixture: Fixture, scopes: [&str; 2], pods: [fn() -> Value; 2]) -
                 json!({"pods": "1", "requests.cpu": "500m", "requests.memory": "200Mi", "limits.cpu": "1", "limits.memory": "400Mi"})
             }
         };
-        used(&fixture, names[own], usage).await?;
-        used(&fixture, names[1 - own], json!({"pods": "0"})).await?;
+        wait_for_usage(&fixture, names[own], usage).await?;
+        wait_for_usage(&fixture, names[1 - own], json!({"pods": "0"})).await?;
         fixture.kill(PODS, made["metadata"]["name"].as_str().unwrap_or_default()).await?;
-        used(&fixture, names[own], json!({"pods": "0"})).await?;
+        wait_for_usage(&fixture, names[own], json!({"pods": "0"})).await?;
     }
     Ok(())
 }
@@ -174,26 +178,26 @@ async fn status(fixture: Fixture) -> Result<()> {
     let first = json!({"spec": hard("500m", "500Mi"), "status": hard("500m", "500Mi")});
     let written =
         fixture.change(QUOTAS, "test", Some("status"), |quota| quota["status"] = hard("500m", "500Mi")).await?;
-    must_have(&written, &first)?;
-    watch.until(|event| has(&event.object, &first)).await?;
+    expect_subset(&written, &first)?;
+    watch.until(|event| has_subset(&event.object, &first)).await?;
     let second = json!({"spec": hard("1", "1Gi"), "status": hard("1", "1Gi")});
     fixture.patch(QUOTAS, "test", None, Patch::Strategic(json!({"spec": hard("1", "1Gi")}))).await?;
     fixture.patch(QUOTAS, "test", Some("status"), Patch::Strategic(json!({"status": hard("1", "1Gi")}))).await?;
-    watch.until(|event| has(&event.object, &second)).await?;
-    let read = fixture.client.get_raw(&QUOTAS.path(fixture.here(), Some("test"), Some("status"))).await?;
-    must_have(&read, &second)?;
+    watch.until(|event| has_subset(&event.object, &second)).await?;
+    let read = fixture.client.get_raw(&QUOTAS.path(fixture.scope(), Some("test"), Some("status"))).await?;
+    expect_subset(&read, &second)?;
     let wrong = json!({"spec": hard("1", "1Gi"), "status": hard("2", "2Gi")});
     let written =
         fixture.patch(QUOTAS, "test", Some("status"), Patch::Strategic(json!({"status": hard("2", "2Gi")}))).await?;
-    must_have(&written, &wrong)?;
-    watch.until(|event| has(&event.object, &wrong)).await?;
-    fixture.until(QUOTAS, "test", |quota| has(quota, &second)).await.map(drop)
+    expect_subset(&written, &wrong)?;
+    watch.until(|event| has_subset(&event.object, &wrong)).await?;
+    fixture.until(QUOTAS, "test", |quota| has_subset(quota, &second)).await.map(drop)
 }
 
-async fn exceeded(fixture: Fixture) -> Result<()> {
+async fn exceeded_quota_condition(fixture: Fixture) -> Result<()> {
     quota(&fixture, "condition-test", json!({"hard": {"pods": "2"}})).await?;
-    used(&fixture, "condition-test", json!({"pods": "0"})).await?;
-    let mut controller = plain(CONTROLLERS, "condition-test");
+    wait_for_usage(&fixture, "condition-test", json!({"pods": "0"})).await?;
+    let mut controller = minimal_object(CONTROLLERS, "condition-test");
     controller["spec"]["replicas"] = json!(3);
     fixture.create(CONTROLLERS, &controller).await?;
     let fails = |controller: &Value| apimachinery::meta::condition(controller, "ReplicaFailure").is_some();

@@ -6,47 +6,47 @@ use client::resource::{ENDPOINTS, ENDPOINTSLICES, SERVICES};
 use client::{ListParams, Resource};
 use serde_json::{Value, json};
 
-use super::ground::{Fixture, Watch, must_have};
+use super::ground::{Fixture, Watch, expect_subset};
 use super::{Test, table};
 
 pub const TESTS: &[Test] = table! {
-    "[sig-network] EndpointSlice should create and delete Endpoints and EndpointSlices for a Service with a selector specified" => selecting(),
-    "[sig-network] EndpointSlice should have Endpoints and EndpointSlices pointing to API Server" => of_the_server(),
-    "[sig-network] EndpointSliceMirroring should mirror a custom Endpoints resource through create update and delete" => mirrored(),
-    "[sig-network] ServiceCIDR and IPAddress API should support ServiceCIDR API operations" => ranges(),
-    "[sig-network] Services should provide secure master service" => of_the_server(),
-    "[sig-network] Services should find a service from listing all namespaces" => of_the_server(),
+    "[sig-network] EndpointSlice should create and delete Endpoints and EndpointSlices for a Service with a selector specified" => selector_creates_endpoints(),
+    "[sig-network] EndpointSlice should have Endpoints and EndpointSlices pointing to API Server" => api_server_endpoints(),
+    "[sig-network] EndpointSliceMirroring should mirror a custom Endpoints resource through create update and delete" => endpoint_mirroring(),
+    "[sig-network] ServiceCIDR and IPAddress API should support ServiceCIDR API operations" => service_cidrs(),
+    "[sig-network] Services should provide secure master service" => api_server_endpoints(),
+    "[sig-network] Services should find a service from listing all namespaces" => api_server_endpoints(),
 };
 
-const RANGES: Resource = Resource::new("networking.k8s.io", "v1", "servicecidrs", "ServiceCIDR", false);
+const SERVICE_CIDRS: Resource = Resource::new("networking.k8s.io", "v1", "servicecidrs", "ServiceCIDR", false);
 
 /// Selects the slices of a Service.
-fn of(service: &str) -> ListParams {
+fn slices_of(service: &str) -> ListParams {
     ListParams { label_selector: format!("kubernetes.io/service-name={service}"), ..ListParams::default() }
 }
 
-async fn selecting(fixture: Fixture) -> Result<()> {
+async fn selector_creates_endpoints(fixture: Fixture) -> Result<()> {
     let service = json!({"metadata": {"name": "empty"},
                          "spec": {"selector": {"matches": "nothing"}, "ports": [{"name": "example", "port": 80}]}});
     fixture.create(SERVICES, &service).await?;
     fixture.until(ENDPOINTS, "empty", Value::is_object).await?;
-    let slices = fixture.until_listed(ENDPOINTSLICES, of("empty"), |slices| !slices.is_empty()).await?;
+    let slices = fixture.until_listed(ENDPOINTSLICES, slices_of("empty"), |slices| !slices.is_empty()).await?;
     let managed = meta::label(&slices[0], "endpointslice.kubernetes.io/managed-by");
     ensure!(managed == Some("endpointslice-controller.k8s.io"), "{}", slices[0]);
     ensure!(slices[0]["endpoints"].as_array().is_none_or(Vec::is_empty), "{}", slices[0]);
     fixture.delete(SERVICES, "empty").await?;
     fixture.until(ENDPOINTS, "empty", Value::is_null).await?;
-    fixture.until_listed(ENDPOINTSLICES, of("empty"), <[Value]>::is_empty).await.map(drop)
+    fixture.until_listed(ENDPOINTSLICES, slices_of("empty"), <[Value]>::is_empty).await.map(drop)
 }
 
-async fn of_the_server(fixture: Fixture) -> Result<()> {
+async fn api_server_endpoints(fixture: Fixture) -> Result<()> {
     let (client, default) = (&fixture.client, Some("default"));
     let everywhere = client.list(SERVICES, None, &ListParams::default()).await?.items;
     let is_it = |service: &Value| meta::key(service) == "default/kubernetes";
     ensure!(everywhere.iter().any(is_it), "{} Services, none of them of the server", everywhere.len());
     client.get(SERVICES, default, "kubernetes").await?;
     let endpoints = client.get(ENDPOINTS, default, "kubernetes").await?;
-    let slices = client.list(ENDPOINTSLICES, default, &of("kubernetes")).await?.items;
+    let slices = client.list(ENDPOINTSLICES, default, &slices_of("kubernetes")).await?.items;
     let (subset, slice) = (&endpoints["subsets"][0], slices.first().context("no slice")?);
     ensure!(subset["addresses"][0]["ip"].is_string(), "{endpoints}");
     ensure!(subset["addresses"][0]["ip"] == slice["endpoints"][0]["addresses"][0], "{endpoints} but {slice}");
@@ -54,7 +54,7 @@ async fn of_the_server(fixture: Fixture) -> Result<()> {
     Ok(())
 }
 
-async fn mirrored(fixture: Fixture) -> Result<()> {
+async fn endpoint_mirroring(fixture: Fixture) -> Result<()> {
     let ports = json!([{"name": "example", "port": 80, "protocol": "TCP"}]);
     fixture.create(SERVICES, &json!({"metadata": {"name": "own"}, "spec": {"ports": ports}})).await?;
     let endpoints = |ip: &str| json!({"metadata": {"name": "own"}, "subsets": [{"ports": [{"port": 80}], "addresses": [{"ip": ip}]}]});
@@ -65,20 +65,20 @@ async fn mirrored(fixture: Fixture) -> Result<()> {
         }
     };
     fixture.create(ENDPOINTS, &endpoints("10.1.2.3")).await?;
-    fixture.until_listed(ENDPOINTSLICES, of("own"), shows("10.1.2.3")).await?;
+    fixture.until_listed(ENDPOINTSLICES, slices_of("own"), shows("10.1.2.3")).await?;
     // No resource version, so the update is unconditional.
-    fixture.client.update(ENDPOINTS, fixture.here(), "own", &endpoints("10.2.3.4")).await?;
-    fixture.until_listed(ENDPOINTSLICES, of("own"), shows("10.2.3.4")).await?;
+    fixture.client.update(ENDPOINTS, fixture.scope(), "own", &endpoints("10.2.3.4")).await?;
+    fixture.until_listed(ENDPOINTSLICES, slices_of("own"), shows("10.2.3.4")).await?;
     fixture.delete(ENDPOINTS, "own").await?;
-    fixture.until_listed(ENDPOINTSLICES, of("own"), <[Value]>::is_empty).await.map(drop)
+    fixture.until_listed(ENDPOINTSLICES, slices_of("own"), <[Value]>::is_empty).await.map(drop)
 }
 
-async fn ranges(fixture: Fixture) -> Result<()> {
-    let default = fixture.get(RANGES, "kubernetes").await?;
-    let status = fixture.client.get_raw(&RANGES.path(None, Some("kubernetes"), Some("status"))).await?;
-    must_have(&status, &json!({"kind": "ServiceCIDR", "metadata": {"uid": meta::uid(&default)}}))?;
-    ensure!(!fixture.list(RANGES, "").await?.is_empty(), "none is listed");
-    let told = Watch::start(&fixture.client, RANGES, None, "", "").await?.next().await?;
+async fn service_cidrs(fixture: Fixture) -> Result<()> {
+    let default = fixture.get(SERVICE_CIDRS, "kubernetes").await?;
+    let status = fixture.client.get_raw(&SERVICE_CIDRS.path(None, Some("kubernetes"), Some("status"))).await?;
+    expect_subset(&status, &json!({"kind": "ServiceCIDR", "metadata": {"uid": meta::uid(&default)}}))?;
+    ensure!(!fixture.list(SERVICE_CIDRS, "").await?.is_empty(), "none is listed");
+    let told = Watch::start(&fixture.client, SERVICE_CIDRS, None, "", "").await?.next().await?;
     ensure!(told.object["kind"] == "ServiceCIDR", "{told:?}");
     Ok(())
 }

@@ -12,11 +12,11 @@ use super::ground::Fixture;
 use super::{Test, table};
 
 pub const TESTS: &[Test] = table! {
-    "[sig-api-machinery] Watchers should receive events on concurrent watches in same order" => ordered(),
-    "[sig-api-machinery] Watchers should observe add, update, and delete watch notifications on configmaps" => selected(),
-    "[sig-api-machinery] Watchers should be able to start watching from a specific resource version" => from_a_version(),
-    "[sig-api-machinery] Watchers should be able to restart watching from the last resource version observed by the previous watch" => restarted(),
-    "[sig-api-machinery] Watchers should observe an object deletion if it stops meeting the requirements of the selector" => unselected(),
+    "[sig-api-machinery] Watchers should receive events on concurrent watches in same order" => same_order(),
+    "[sig-api-machinery] Watchers should observe add, update, and delete watch notifications on configmaps" => label_selectors(),
+    "[sig-api-machinery] Watchers should be able to start watching from a specific resource version" => from_resource_version(),
+    "[sig-api-machinery] Watchers should be able to restart watching from the last resource version observed by the previous watch" => resume_watch(),
+    "[sig-api-machinery] Watchers should observe an object deletion if it stops meeting the requirements of the selector" => leaving_selector(),
 };
 
 const WATCHES: usize = 100;
@@ -38,7 +38,7 @@ impl Fixture {
     }
 }
 
-async fn selected(fixture: Fixture) -> Result<()> {
+async fn label_selectors(fixture: Fixture) -> Result<()> {
     let mut one = fixture.watch(CONFIGMAPS, "watched=a", "").await?;
     let mut other = fixture.watch(CONFIGMAPS, "watched=b", "").await?;
     let mut both = fixture.watch(CONFIGMAPS, "watched in (a,b)", "").await?;
@@ -58,7 +58,7 @@ async fn selected(fixture: Fixture) -> Result<()> {
     one.expect_event(Added, &last).await
 }
 
-async fn from_a_version(fixture: Fixture) -> Result<()> {
+async fn from_resource_version(fixture: Fixture) -> Result<()> {
     fixture.create(CONFIGMAPS, &map("a")).await?;
     let first = fixture.mutate("a", 1).await?;
     let second = fixture.mutate("a", 2).await?;
@@ -68,7 +68,7 @@ async fn from_a_version(fixture: Fixture) -> Result<()> {
     watch.expect_deleted("a").await
 }
 
-async fn restarted(fixture: Fixture) -> Result<()> {
+async fn resume_watch(fixture: Fixture) -> Result<()> {
     let mut watch = fixture.watch(CONFIGMAPS, "watched=a", "").await?;
     let made = fixture.create(CONFIGMAPS, &map("a")).await?;
     fixture.mutate("a", 1).await?;
@@ -83,7 +83,7 @@ async fn restarted(fixture: Fixture) -> Result<()> {
     watch.expect_deleted("a").await
 }
 
-async fn unselected(fixture: Fixture) -> Result<()> {
+async fn leaving_selector(fixture: Fixture) -> Result<()> {
     let mut watch = fixture.watch(CONFIGMAPS, "watched=a", "").await?;
     let made = fixture.create(CONFIGMAPS, &map("a")).await?;
     let changed = fixture.mutate("a", 1).await?;
@@ -101,7 +101,7 @@ async fn unselected(fixture: Fixture) -> Result<()> {
 }
 
 /// Watches started at each version of the first watch deliver the same subsequent events.
-async fn ordered(fixture: Fixture) -> Result<()> {
+async fn same_order(fixture: Fixture) -> Result<()> {
     let watching = async {
         let (mut watches, mut version) = (Vec::new(), "0".to_owned());
         for _ in 0..WATCHES {
@@ -119,12 +119,12 @@ async fn ordered(fixture: Fixture) -> Result<()> {
     };
     tokio::select! {
         watched = watching => watched,
-        error = written(&fixture) => bail!("writing: {error}"),
+        error = write_forever(&fixture) => bail!("writing: {error}"),
     }
 }
 
 /// Creates, updates and deletes ConfigMaps until dropped or a request fails.
-async fn written(fixture: &Fixture) -> Error {
+async fn write_forever(fixture: &Fixture) -> Error {
     let (mut pace, client) = (interval(PACE), &fixture.client);
     for number in 0.. {
         let name = format!("map-{number}");
@@ -132,9 +132,9 @@ async fn written(fixture: &Fixture) -> Error {
         for step in 0..3 {
             pace.tick().await;
             let done = match step {
-                0 => client.create(CONFIGMAPS, fixture.here(), &map(&name)).await,
-                1 => client.update(CONFIGMAPS, fixture.here(), &name, &changed).await,
-                _ => client.delete(CONFIGMAPS, fixture.here(), &name, &DeleteParams::default()).await,
+                0 => client.create(CONFIGMAPS, fixture.scope(), &map(&name)).await,
+                1 => client.update(CONFIGMAPS, fixture.scope(), &name, &changed).await,
+                _ => client.delete(CONFIGMAPS, fixture.scope(), &name, &DeleteParams::default()).await,
             };
             if let Err(error) = done {
                 return error;

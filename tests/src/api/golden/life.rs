@@ -8,14 +8,17 @@ use http::Method;
 use serde_json::{Value, json};
 
 use super::super::session::{Reply, Server, Session};
-use super::{JSON, Known, Row, expected, invalid, is, merge, refused, says, shown, text};
+use super::{
+    ApiResource, JSON, Row, check_validation, expect_error, expect_fields, expect_invalid, expect_status, merge, shown,
+    text,
+};
 
 pub const MERGE: &str = "application/merge-patch+json";
 const APPLY: &str = "application/apply-patch+yaml";
 const TIMEOUT: Duration = Duration::from_secs(10);
 /// Resources whose delete answers with the object that is gone, as upstream's OpenAPI document has it; the others
 /// answer with a Status.
-const RETURNED: &[&str] = &[
+const DELETE_RETURNS_OBJECT: &[&str] = &[
     "csidrivers.storage.k8s.io",
     "csinodes.storage.k8s.io",
     "deviceclasses.resource.k8s.io",
@@ -38,21 +41,21 @@ const RETURNED: &[&str] = &[
 pub struct Lifecycle<'a> {
     pub session: &'a mut Session,
     pub row: &'a Row,
-    pub known: &'a Known,
+    pub known: &'a ApiResource,
     /// Resource name as `plural.group`.
     pub resource: String,
     pub name: String,
     /// The path of the object.
-    pub own: String,
+    pub object_path: String,
     /// Expected owner of a label set by the field manager `first`.
-    pub labeller: &'static str,
+    pub label_manager: &'static str,
     /// A second object, created by apply.
     pub other: Value,
-    pub other_own: String,
+    pub other_path: String,
 }
 
 /// Runs the whole lifecycle.
-pub async fn whole(server: &Server, session: &mut Session, row: &Row, known: &Known) -> Result<()> {
+pub async fn check_lifecycle(server: &Server, session: &mut Session, row: &Row, known: &ApiResource) -> Result<()> {
     let name = row.object["metadata"]["name"].as_str().context("a name")?.to_owned();
     let plural = row.at.rsplit('/').next().unwrap_or_default();
     let resource = if known.group.is_empty() { plural.to_owned() } else { format!("{plural}.{}", known.group) };
@@ -62,25 +65,26 @@ pub async fn whole(server: &Server, session: &mut Session, row: &Row, known: &Kn
         &mut other,
         &json!({"apiVersion": known.group_version, "kind": known.kind, "metadata": {"labels": {"part": "golden"}}}),
     );
-    let other_own = format!("{}/{}", row.at, other["metadata"]["name"].as_str().unwrap_or_default());
-    let own = format!("{}/{name}", row.at);
+    let other_path = format!("{}/{}", row.at, other["metadata"]["name"].as_str().unwrap_or_default());
+    let object_path = format!("{}/{name}", row.at);
     let before = session.get(&row.at).await?.json()["metadata"]["resourceVersion"].clone();
-    let mut life = Lifecycle { session, row, known, resource, name, own, labeller: "first", other, other_own };
-    life.made().await.context("creating it")?;
-    let at = life.own.clone();
-    life.settled(&at).await?;
-    refused(life.session, row, known, "wrong").await?;
-    life.replaced().await.context("replacing it")?;
-    life.patched().await.context("patching it")?;
-    life.applied().await.context("applying it")?;
-    shown::all(&mut life).await.context("showing it")?;
-    life.status().await.context("its status")?;
-    life.below().await?;
-    life.ended().await.context("deleting it")?;
-    life.collected().await.context("deleting the collection")?;
+    let mut life =
+        Lifecycle { session, row, known, resource, name, object_path, label_manager: "first", other, other_path };
+    life.check_create().await.context("create")?;
+    let at = life.object_path.clone();
+    life.wait_until_settled(&at).await?;
+    check_validation(life.session, row, known, "wrong").await?;
+    life.check_update().await.context("update")?;
+    life.check_patch().await.context("patch")?;
+    life.check_apply().await.context("apply")?;
+    shown::all(&mut life).await.context("response formats")?;
+    life.status().await.context("status subresource")?;
+    life.check_subresources().await?;
+    life.check_delete().await.context("delete")?;
+    life.check_delete_collection().await.context("deleting the collection")?;
     let from = before.as_str().context("the list had no version")?;
-    let watching = watched(server, &life, from);
-    tokio::time::timeout(TIMEOUT, watching).await.context("the watch does not end")?.context("watching it")
+    let watching = check_watch(server, &life, from);
+    tokio::time::timeout(TIMEOUT, watching).await.context("the watch does not end")?.context("watch")
 }
 
 impl Lifecycle<'_> {
@@ -92,16 +96,16 @@ impl Lifecycle<'_> {
         self.session.request(Method::DELETE, path, JSON, Bytes::from(options.to_string())).await
     }
 
-    async fn made(&mut self) -> Result<()> {
+    async fn check_create(&mut self) -> Result<()> {
         let (at, body) = (&self.row.at, Bytes::from(self.row.object.to_string()));
-        is(
+        expect_status(
             &self.session.request(Method::POST, &format!("{at}?dryRun=All"), JSON, body.clone()).await?,
             201,
             "a dry run",
         )?;
-        is(&self.session.get(&self.own).await?, 404, "after a dry run")?;
+        expect_status(&self.session.get(&self.object_path).await?, 404, "after a dry run")?;
         let made = self.session.request(Method::POST, &format!("{at}?fieldManager=maker"), JSON, body.clone()).await?;
-        is(&made, 201, "creation")?;
+        expect_status(&made, 201, "creation")?;
         let object = made.json();
         ensure!(object["kind"] == self.known.kind.as_str(), "the kind of {object}");
         ensure!(object["apiVersion"] == self.known.group_version.as_str(), "the version of {object}");
@@ -113,42 +117,43 @@ impl Lifecycle<'_> {
         ensure!(managed.is_null() || managed[0]["manager"] == "maker", "managed by {managed}");
         if managed.is_null() {
             // An object created without managed fields is tracked only from its first apply.
-            self.labeller = "before-first-apply";
+            self.label_manager = "before-first-apply";
         }
-        expected(&object, &self.row.expect)?;
+        expect_fields(&object, &self.row.expect)?;
         let again = self.session.request(Method::POST, at, JSON, body).await?;
-        says(&again, 409, &format!("{} \"{}\" already exists", self.resource, self.name))?;
+        expect_error(&again, 409, &format!("{} \"{}\" already exists", self.resource, self.name))?;
         let missing = self.session.get(&format!("{at}/missing")).await?;
-        says(&missing, 404, &format!("{} \"missing\" not found", self.resource))
+        expect_error(&missing, 404, &format!("{} \"missing\" not found", self.resource))
     }
 
     /// Waits until the API server's own controllers have processed the object.
-    async fn settled(&mut self, own: &str) -> Result<()> {
+    async fn wait_until_settled(&mut self, object_path: &str) -> Result<()> {
         let Some(pointer) = &self.row.settled else { return Ok(()) };
         let deadline = Instant::now() + TIMEOUT;
-        while self.session.get(own).await?.json().pointer(pointer).is_none() {
+        while self.session.get(object_path).await?.json().pointer(pointer).is_none() {
             ensure!(Instant::now() < deadline, "timed out waiting for {pointer}");
             tokio::time::sleep(Duration::from_millis(20)).await;
         }
         Ok(())
     }
 
-    async fn replaced(&mut self) -> Result<()> {
-        let found = self.session.get(&self.own).await?;
-        let same = self.session.request(Method::PUT, &self.own, JSON, found.body.clone()).await?;
-        is(&same, 200, "an update without a change")?;
-        ensure!(version(&same) == version(&found), "an update without a change made a new version");
+    async fn check_update(&mut self) -> Result<()> {
+        let found = self.session.get(&self.object_path).await?;
+        let same = self.session.request(Method::PUT, &self.object_path, JSON, found.body.clone()).await?;
+        expect_status(&same, 200, "an update without a change")?;
+        ensure!(version(&same) == version(&found), "a no-op update changed the resource version");
         let mut changed = found.json();
         changed["metadata"]["annotations"] = json!({"a": "b"});
         let body = Bytes::from(changed.to_string());
-        let dry = self.session.request(Method::PUT, &format!("{}?dryRun=All", self.own), JSON, body.clone()).await?;
-        is(&dry, 200, "a dry run")?;
-        ensure!(version(&self.session.get(&self.own).await?) == version(&found), "a dry run changed it");
-        let answer = self.session.request(Method::PUT, &self.own, JSON, body.clone()).await?;
-        is(&answer, 200, "an update")?;
-        ensure!(version(&answer) != version(&found), "a change made no new version");
-        let late = self.session.request(Method::PUT, &self.own, JSON, body.clone()).await?;
-        says(
+        let dry =
+            self.session.request(Method::PUT, &format!("{}?dryRun=All", self.object_path), JSON, body.clone()).await?;
+        expect_status(&dry, 200, "a dry run")?;
+        ensure!(version(&self.session.get(&self.object_path).await?) == version(&found), "a dry run changed it");
+        let answer = self.session.request(Method::PUT, &self.object_path, JSON, body.clone()).await?;
+        expect_status(&answer, 200, "an update")?;
+        ensure!(version(&answer) != version(&found), "an update did not change the resource version");
+        let late = self.session.request(Method::PUT, &self.object_path, JSON, body.clone()).await?;
+        expect_error(
             &late,
             409,
             &format!(
@@ -157,74 +162,82 @@ impl Lifecycle<'_> {
             ),
         )?;
         let elsewhere = self.session.request(Method::PUT, &format!("{}/elsewhere", self.row.at), JSON, body).await?;
-        says(
+        expect_error(
             &elsewhere,
             400,
             &format!("the name of the object ({}) does not match the name on the URL (elsewhere)", self.name),
         )
     }
 
-    async fn patched(&mut self) -> Result<()> {
-        let own = format!("{}?fieldManager=first", self.own);
+    async fn check_patch(&mut self) -> Result<()> {
+        let object_path = format!("{}?fieldManager=first", self.object_path);
         let labels = json!({"metadata": {"labels": {"golden": "yes", "part": "golden"}, "annotations": {"a": null}}});
-        let merged = self.patch(&own, MERGE, &labels).await?;
-        is(&merged, 200, "a merge patch")?;
+        let merged = self.patch(&object_path, MERGE, &labels).await?;
+        expect_status(&merged, 200, "a merge patch")?;
         ensure!(merged.json().pointer("/metadata/annotations/a").is_none(), "the annotation is still there");
         let ops = json!([
             {"op": "test", "path": "/metadata/labels/golden", "value": "yes"},
             {"op": "add", "path": "/metadata/labels/json", "value": "patch"},
         ]);
-        let patched = self.patch(&own, "application/json-patch+json", &ops).await?;
-        is(&patched, 200, "a JSON patch")?;
+        let patched = self.patch(&object_path, "application/json-patch+json", &ops).await?;
+        expect_status(&patched, 200, "a JSON patch")?;
         ensure!(patched.json()["metadata"]["labels"]["json"] == "patch", "{}", text(&patched));
         let ops = json!([{"op": "test", "path": "/metadata/labels/golden", "value": "no"}]);
-        says(&self.patch(&own, "application/json-patch+json", &ops).await?, 422, "the server rejected our request")?;
+        expect_error(
+            &self.patch(&object_path, "application/json-patch+json", &ops).await?,
+            422,
+            "the server rejected our request",
+        )?;
         let replace = json!({"metadata": {"labels": {"$patch": "replace", "golden": "yes", "part": "golden"}}});
-        let strategic = self.patch(&own, "application/strategic-merge-patch+json", &replace).await?;
-        is(&strategic, 200, "a strategic merge patch")?;
+        let strategic = self.patch(&object_path, "application/strategic-merge-patch+json", &replace).await?;
+        expect_status(&strategic, 200, "a strategic merge patch")?;
         ensure!(strategic.json()["metadata"]["labels"].get("json").is_none(), "{}", text(&strategic));
         let unknown = json!({"metadata": {"labels": {"x": "y"}}, "noSuchField": 1});
-        let strict = self.patch(&format!("{own}&fieldValidation=Strict"), MERGE, &unknown).await?;
-        says(&strict, 422, "unknown field \"noSuchField\"")?;
+        let strict = self.patch(&format!("{object_path}&fieldValidation=Strict"), MERGE, &unknown).await?;
+        expect_error(&strict, 422, "unknown field \"noSuchField\"")?;
         if let Some(fixed) = &self.row.fixed {
-            let answer = self.patch(&own, MERGE, fixed).await?;
-            invalid(&answer, &self.known.group_kind(), &self.name, &self.row.fixed_says)
+            let answer = self.patch(&object_path, MERGE, fixed).await?;
+            expect_invalid(&answer, &self.known.group_kind(), &self.name, &self.row.fixed_says)
                 .context("changing an immutable field")?;
         }
         Ok(())
     }
 
-    async fn applied(&mut self) -> Result<()> {
-        let (own, second) = (self.own.clone(), format!("{}?fieldManager=second", self.own));
+    async fn check_apply(&mut self) -> Result<()> {
+        let (object_path, second) = (self.object_path.clone(), format!("{}?fieldManager=second", self.object_path));
         let mut config = json!({"apiVersion": self.known.group_version, "kind": self.known.kind,
             "metadata": {"name": self.name, "labels": {"golden": "no"}}});
-        says(
-            &self.patch(&own, APPLY, &config).await?,
+        expect_error(
+            &self.patch(&object_path, APPLY, &config).await?,
             422,
             "fieldManager: Required value: is required for apply patch",
         )?;
         let lost = self.patch(&second, APPLY, &config).await?;
-        says(&lost, 409, &format!("Apply failed with 1 conflict: conflict with \"{}\" using", self.labeller))?;
+        expect_error(
+            &lost,
+            409,
+            &format!("Apply failed with 1 conflict: conflict with \"{}\" using", self.label_manager),
+        )?;
         let cause = &lost.json()["details"]["causes"][0];
         let field = (&cause["reason"], &cause["field"]);
         ensure!(field == (&json!("FieldManagerConflict"), &json!(".metadata.labels.golden")), "the cause {cause}");
         let forced = self.patch(&format!("{second}&force=true"), APPLY, &config).await?;
-        is(&forced, 200, "with force")?;
+        expect_status(&forced, 200, "with force")?;
         ensure!(forced.json()["metadata"]["labels"]["golden"] == "no", "{}", text(&forced));
         config["metadata"]["labels"] = json!({});
         let without = self.patch(&second, APPLY, &config).await?;
-        is(&without, 200, "an apply of nothing")?;
+        expect_status(&without, 200, "an empty apply")?;
         let labels = &without.json()["metadata"]["labels"];
         ensure!(labels.get("golden").is_none() && labels["part"] == "golden", "labels {labels}");
-        let (other, path) = (self.other.clone(), format!("{}?fieldManager=second", self.other_own));
+        let (other, path) = (self.other.clone(), format!("{}?fieldManager=second", self.other_path));
         let made = self.patch(&path, APPLY, &other).await?;
-        is(&made, 201, "an apply that makes it")?;
-        let own = self.other_own.clone();
-        self.settled(&own).await?;
-        let found = self.session.get(&own).await?;
+        expect_status(&made, 201, "create by apply")?;
+        let object_path = self.other_path.clone();
+        self.wait_until_settled(&object_path).await?;
+        let found = self.session.get(&object_path).await?;
         let again = self.patch(&path, APPLY, &other).await?;
-        is(&again, 200, "the same apply")?;
-        ensure!(version(&again) == version(&found), "the same apply made a new version");
+        expect_status(&again, 200, "the same apply")?;
+        ensure!(version(&again) == version(&found), "a repeated apply changed the resource version");
         let managed = &again.json()["metadata"]["managedFields"];
         ensure!(managed[0]["operation"] == "Apply" && managed[0]["manager"] == "second", "managed by {managed}");
         Ok(())
@@ -233,24 +246,24 @@ impl Lifecycle<'_> {
     /// Only the status subresource changes the status, and it changes nothing else.
     async fn status(&mut self) -> Result<()> {
         let Some(status) = &self.row.status else {
-            ensure!(!self.known.subresources.contains("status"), "the corpus has none");
+            ensure!(!self.known.subresources.contains("status"), "the corpus has no status for this resource");
             return Ok(());
         };
-        let before = self.session.get(&self.own).await?;
-        let path = format!("{}/status", self.own);
+        let before = self.session.get(&self.object_path).await?;
+        let path = format!("{}/status", self.object_path);
         let below = self.session.get(&path).await?;
         ensure!(below.json() == before.json(), "reading it: {}", text(&below));
         let change = json!({"status": status});
-        let own = self.own.clone();
-        let above = self.patch(&own, MERGE, &change).await?;
-        is(&above, 200, "in an update of the object")?;
+        let object_path = self.object_path.clone();
+        let above = self.patch(&object_path, MERGE, &change).await?;
+        expect_status(&above, 200, "in an update of the object")?;
         ensure!(
             above.json()["status"] == before.json()["status"],
             "an update of the object changed it: {}",
             text(&above)
         );
         let changed = self.patch(&path, MERGE, &change).await?;
-        is(&changed, 200, "a change")?;
+        expect_status(&changed, 200, "a change")?;
         let changed = changed.json();
         ensure!(contains(&changed["status"], status), "{} lacks {status}", changed["status"]);
         for same in ["/spec", "/metadata/generation", "/metadata/labels"] {
@@ -265,24 +278,28 @@ impl Lifecycle<'_> {
                 // The server's own controllers write it too.
                 continue;
             }
-            is(&again, 200, "a replacement by the same")?;
+            expect_status(&again, 200, "a no-op status update")?;
             ensure!(version(&again) == version(&read), "a no-op status update changed the version");
             return Ok(());
         }
     }
 
     /// Checks the remaining subresources.
-    async fn below(&mut self) -> Result<()> {
+    async fn check_subresources(&mut self) -> Result<()> {
         for step in &self.row.steps {
-            let path = if step.sub.is_empty() { self.own.clone() } else { format!("{}/{}", self.own, step.sub) };
+            let path = if step.sub.is_empty() {
+                self.object_path.clone()
+            } else {
+                format!("{}/{}", self.object_path, step.sub)
+            };
             let media = step.media.as_deref().unwrap_or(if step.method == "PATCH" { MERGE } else { JSON });
             let body = if step.body.is_null() { Bytes::new() } else { Bytes::from(step.body.to_string()) };
             let what = format!("{} {}", step.method, step.sub);
             let answer = self.session.request(step.method.parse()?, &path, media, body).await?;
-            is(&answer, step.status, &what)?;
-            expected(&answer.json(), &step.expect).with_context(|| what.clone())?;
+            expect_status(&answer, step.status, &what)?;
+            expect_fields(&answer.json(), &step.expect).with_context(|| what.clone())?;
             if !step.says.is_empty() {
-                says(&answer, step.status, &step.says).context(what)?;
+                expect_error(&answer, step.status, &step.says).context(what)?;
             }
         }
         for sub in self.known.subresources.iter().filter(|sub| *sub != "status") {
@@ -292,11 +309,11 @@ impl Lifecycle<'_> {
         Ok(())
     }
 
-    async fn ended(&mut self) -> Result<()> {
-        let own = self.own.clone();
-        let uid = self.session.get(&own).await?.json()["metadata"]["uid"].clone();
-        let pinned = self.delete(&own, &json!({"preconditions": {"uid": "other"}})).await?;
-        says(
+    async fn check_delete(&mut self) -> Result<()> {
+        let object_path = self.object_path.clone();
+        let uid = self.session.get(&object_path).await?.json()["metadata"]["uid"].clone();
+        let pinned = self.delete(&object_path, &json!({"preconditions": {"uid": "other"}})).await?;
+        expect_error(
             &pinned,
             409,
             &format!(
@@ -305,16 +322,16 @@ impl Lifecycle<'_> {
                 uid.as_str().unwrap_or_default()
             ),
         )?;
-        is(&self.delete(&own, &json!({"dryRun": ["All"]})).await?, 200, "a dry run")?;
-        let left = self.session.get(&own).await?;
+        expect_status(&self.delete(&object_path, &json!({"dryRun": ["All"]})).await?, 200, "a dry run")?;
+        let left = self.session.get(&object_path).await?;
         ensure!(
             left.status == 200 && left.json()["metadata"].get("deletionTimestamp").is_none(),
             "a dry run deleted it"
         );
-        let gone = self.delete(&own, &json!({"gracePeriodSeconds": 0})).await?;
-        is(&gone, 200, "a delete")?;
+        let gone = self.delete(&object_path, &json!({"gracePeriodSeconds": 0})).await?;
+        expect_status(&gone, 200, "a delete")?;
         let answer = gone.json();
-        if self.finished(&own).await? && !RETURNED.contains(&self.resource.as_str()) {
+        if self.finalize(&object_path).await? && !DELETE_RETURNS_OBJECT.contains(&self.resource.as_str()) {
             let (plural, details) = (self.row.at.rsplit('/').next().unwrap_or_default(), &answer["details"]);
             ensure!(answer["kind"] == "Status" && answer["status"] == "Success", "{answer}");
             ensure!(
@@ -324,45 +341,53 @@ impl Lifecycle<'_> {
         } else {
             ensure!(answer["kind"] == self.known.kind.as_str() && answer["metadata"]["uid"] == uid, "{answer}");
         }
-        let missing = self.delete(&own, &json!({})).await?;
-        says(&missing, 404, &format!("{} \"{}\" not found", self.resource, self.name))
+        let missing = self.delete(&object_path, &json!({})).await?;
+        expect_error(&missing, 404, &format!("{} \"{}\" not found", self.resource, self.name))
     }
 
     /// Returns whether a deleted object is gone. If not, finalizes it as a controller would.
-    async fn finished(&mut self, own: &str) -> Result<bool> {
-        let found = self.session.get(own).await?;
+    async fn finalize(&mut self, object_path: &str) -> Result<bool> {
+        let found = self.session.get(object_path).await?;
         if found.status == 404 {
             return Ok(true);
         }
         ensure!(found.json()["metadata"]["deletionTimestamp"].is_string(), "it is still there: {}", text(&found));
         if found.json()["metadata"]["finalizers"].is_array() {
-            is(&self.patch(own, MERGE, &json!({"metadata": {"finalizers": null}})).await?, 200, "its finalizers")?;
+            expect_status(
+                &self.patch(object_path, MERGE, &json!({"metadata": {"finalizers": null}})).await?,
+                200,
+                "removing finalizers",
+            )?;
         }
         if self.known.subresources.contains("finalize") {
             let mut object = found.json();
             object["spec"] = json!({});
             let body = Bytes::from(object.to_string());
-            is(&self.session.request(Method::PUT, &format!("{own}/finalize"), JSON, body).await?, 200, "its end")?;
+            expect_status(
+                &self.session.request(Method::PUT, &format!("{object_path}/finalize"), JSON, body).await?,
+                200,
+                "finalize",
+            )?;
         }
-        is(&self.session.get(own).await?, 404, "when everything is finished")?;
+        expect_status(&self.session.get(object_path).await?, 404, "after finalization")?;
         Ok(false)
     }
 
-    async fn collected(&mut self) -> Result<()> {
-        let (at, other) = (format!("{}?labelSelector=part%3Dgolden", self.row.at), self.other_own.clone());
+    async fn check_delete_collection(&mut self) -> Result<()> {
+        let (at, other) = (format!("{}?labelSelector=part%3Dgolden", self.row.at), self.other_path.clone());
         if !self.known.can("deletecollection") {
-            is(&self.delete(&at, &json!({})).await?, 405, "without the verb")?;
-            is(&self.delete(&other, &json!({})).await?, 200, "one by one")?;
-            return self.finished(&other).await.map(drop);
+            expect_status(&self.delete(&at, &json!({})).await?, 405, "without the verb")?;
+            expect_status(&self.delete(&other, &json!({})).await?, 200, "one by one")?;
+            return self.finalize(&other).await.map(drop);
         }
-        is(&self.delete(&at, &json!({"dryRun": ["All"]})).await?, 200, "a dry run")?;
-        is(&self.session.get(&other).await?, 200, "after a dry run")?;
+        expect_status(&self.delete(&at, &json!({"dryRun": ["All"]})).await?, 200, "a dry run")?;
+        expect_status(&self.session.get(&other).await?, 200, "after a dry run")?;
         let answer = self.delete(&at, &json!({"gracePeriodSeconds": 0})).await?;
-        is(&answer, 200, "all")?;
+        expect_status(&answer, 200, "all")?;
         let list = answer.json();
         ensure!(list["kind"] == format!("{}List", self.known.kind), "the kind of {list}");
         ensure!(list["items"][0]["metadata"]["name"] == self.other["metadata"]["name"], "{list}");
-        self.finished(&other).await.map(drop)
+        self.finalize(&other).await.map(drop)
     }
 }
 
@@ -384,7 +409,7 @@ fn contains(whole: &Value, part: &Value) -> bool {
 }
 
 /// A watch started before the creation delivers all events in order.
-async fn watched(server: &Server, life: &Lifecycle<'_>, from: &str) -> Result<()> {
+async fn check_watch(server: &Server, life: &Lifecycle<'_>, from: &str) -> Result<()> {
     let selector = format!("fieldSelector=metadata.name%3D{}", life.name);
     let path = format!("{}?watch=true&resourceVersion={from}&{selector}", life.row.at);
     let mut watcher = server.open().await?;

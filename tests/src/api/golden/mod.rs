@@ -52,14 +52,14 @@ struct Row {
     /// Expected values in the response, by JSON pointer.
     expect: BTreeMap<String, Value>,
     /// Status code of a create that persists nothing.
-    #[serde(default = "created")]
+    #[serde(default = "status_created")]
     answer: u16,
     /// Field that the server fills in asynchronously.
     settled: Option<String>,
     /// Merge patch that makes the object invalid.
     wrong: Option<Value>,
     /// Status code for the invalid object.
-    #[serde(default = "refused_as_invalid")]
+    #[serde(default = "status_invalid")]
     refused: u16,
     /// Substring of the expected error message.
     #[serde(default)]
@@ -88,7 +88,7 @@ struct Step {
     media: Option<String>,
     #[serde(default)]
     body: Value,
-    #[serde(default = "fine")]
+    #[serde(default = "status_ok")]
     status: u16,
     #[serde(default)]
     expect: BTreeMap<String, Value>,
@@ -96,21 +96,21 @@ struct Step {
     says: String,
 }
 
-fn created() -> u16 {
+fn status_created() -> u16 {
     201
 }
 
-fn refused_as_invalid() -> u16 {
+fn status_invalid() -> u16 {
     422
 }
 
-fn fine() -> u16 {
+fn status_ok() -> u16 {
     200
 }
 
 /// A resource's entry in discovery.
 #[derive(Default)]
-struct Known {
+struct ApiResource {
     group: String,
     group_version: String,
     kind: String,
@@ -118,7 +118,7 @@ struct Known {
     subresources: BTreeSet<String>,
 }
 
-impl Known {
+impl ApiResource {
     fn can(&self, verb: &str) -> bool {
         self.verbs.contains(verb)
     }
@@ -135,8 +135,8 @@ fn rows() -> Result<Vec<Row>> {
 }
 
 /// Returns the corpus objects that are persisted, with their collection paths.
-pub fn kept() -> Result<Vec<(String, Value)>> {
-    let kept = |row: &Row| row.answer == created() && row.object["metadata"]["name"].is_string();
+pub fn persisted_objects() -> Result<Vec<(String, Value)>> {
+    let kept = |row: &Row| row.answer == status_created() && row.object["metadata"]["name"].is_string();
     Ok(rows()?.into_iter().filter(kept).map(|row| (row.at, row.object)).collect())
 }
 
@@ -146,17 +146,17 @@ pub async fn run(stack: Stack) -> Result<()> {
     // Pods need the default service account, and no controller runs here.
     session.create("/api/v1/namespaces/default/serviceaccounts", &json!({"metadata": {"name": "default"}})).await?;
     let rows = rows()?;
-    let mut surface = surface(&mut session).await?;
+    let mut surface = discover(&mut session).await?;
     let (mut wrong, mut requests) = (Vec::new(), 0);
     for row in &rows {
-        let (path, plural) = place(&row.at);
+        let (path, plural) = split_path(&row.at);
         let Some(known) = surface.remove(&(path.to_owned(), plural.to_owned())) else {
-            wrong.push(format!("{}: discovery does not know it", row.at));
+            wrong.push(format!("{}: missing from discovery", row.at));
             continue;
         };
         // A failed request may leave the connection unusable.
         let mut session = server.open().await?;
-        if let Err(error) = one(&server, &mut session, row, &known).await {
+        if let Err(error) = check_resource(&server, &mut session, row, &known).await {
             wrong.push(format!("{}: {error:#}", row.at));
         }
         requests += session.requests();
@@ -167,32 +167,32 @@ pub async fn run(stack: Stack) -> Result<()> {
     Ok(())
 }
 
-async fn one(server: &Server, session: &mut Session, row: &Row, known: &Known) -> Result<()> {
+async fn check_resource(server: &Server, session: &mut Session, row: &Row, known: &ApiResource) -> Result<()> {
     if row.object.is_null() {
         let list = session.get(&row.at).await?;
-        is(&list, 200, "a list")?;
-        expected(&list.json(), &row.expect)
+        expect_status(&list, 200, "a list")?;
+        expect_fields(&list.json(), &row.expect)
     } else if known.can("get") {
-        life::whole(server, session, row, known).await
+        life::check_lifecycle(server, session, row, known).await
     } else {
-        asked(session, row, known).await
+        check_unpersisted(session, row, known).await
     }
 }
 
 /// Checks a resource that is not persisted, such as a review.
-async fn asked(session: &mut Session, row: &Row, known: &Known) -> Result<()> {
+async fn check_unpersisted(session: &mut Session, row: &Row, known: &ApiResource) -> Result<()> {
     let answer = session.request(Method::POST, &row.at, JSON, Bytes::from(row.object.to_string())).await?;
-    is(&answer, row.answer, "creation")?;
-    if row.answer == created() {
+    expect_status(&answer, row.answer, "creation")?;
+    if row.answer == status_created() {
         ensure!(answer.json()["kind"] == known.kind.as_str(), "the kind of {}", text(&answer));
     }
-    expected(&answer.json(), &row.expect)?;
-    is(&session.get(&row.at).await?, 405, "a list of what is not kept")?;
-    refused(session, row, known, "").await
+    expect_fields(&answer.json(), &row.expect)?;
+    expect_status(&session.get(&row.at).await?, 405, "listing an unpersisted resource")?;
+    check_validation(session, row, known, "").await
 }
 
 /// An invalid object gets a 422 with all the details that tools read.
-async fn refused(session: &mut Session, row: &Row, known: &Known, name: &str) -> Result<()> {
+async fn check_validation(session: &mut Session, row: &Row, known: &ApiResource, name: &str) -> Result<()> {
     let Some(patch) = &row.wrong else { return Ok(()) };
     let mut object = row.object.clone();
     if !name.is_empty() {
@@ -200,20 +200,20 @@ async fn refused(session: &mut Session, row: &Row, known: &Known, name: &str) ->
     }
     merge(&mut object, patch);
     let answer = session.request(Method::POST, &row.at, JSON, Bytes::from(object.to_string())).await?;
-    if row.refused != refused_as_invalid() {
-        return says(&answer, row.refused, &row.says);
+    if row.refused != status_invalid() {
+        return expect_error(&answer, row.refused, &row.says);
     }
     let name = object["metadata"]["name"].as_str().unwrap_or_default();
     let group_kind = known.group_kind();
     // Upstream omits the kind for these.
     let unnamed = group_kind.find("SubjectAccessReview.").and_then(|_| group_kind.find('.'));
-    invalid(&answer, &group_kind[unnamed.unwrap_or(0)..], name, &row.says).context("an invalid object")
+    expect_invalid(&answer, &group_kind[unnamed.unwrap_or(0)..], name, &row.says).context("an invalid object")
 }
 
 /// Expects a Status with reason Invalid whose causes match its message.
-fn invalid(answer: &Reply, group_kind: &str, name: &str, part: &str) -> Result<()> {
+fn expect_invalid(answer: &Reply, group_kind: &str, name: &str, part: &str) -> Result<()> {
     let status = answer.json();
-    says(answer, 422, part)?;
+    expect_error(answer, 422, part)?;
     let message = status["message"].as_str().unwrap_or_default();
     ensure!(status["reason"] == "Invalid" && status["status"] == "Failure", "the reason of {status}");
     let start = format!("{group_kind} {name:?} is invalid: ");
@@ -229,20 +229,20 @@ fn invalid(answer: &Reply, group_kind: &str, name: &str, part: &str) -> Result<(
 }
 
 /// Splits a collection path into group-version path and resource.
-fn place(at: &str) -> (&str, &str) {
+fn split_path(at: &str) -> (&str, &str) {
     let parts = if at.starts_with("/api/") { 3 } else { 4 };
     let end = at.match_indices('/').nth(parts - 1).map_or(at.len(), |(i, _)| i);
     (&at[..end], at.rsplit('/').next().unwrap_or_default())
 }
 
 /// Reads discovery, keyed by path and plural name.
-async fn surface(session: &mut Session) -> Result<BTreeMap<(String, String), Known>> {
+async fn discover(session: &mut Session) -> Result<BTreeMap<(String, String), ApiResource>> {
     let groups = session.get("/apis").await?.json();
     let mut paths = vec!["/api/v1".to_owned()];
     for version in groups["groups"].as_array().into_iter().flatten().flat_map(|g| g["versions"].as_array()).flatten() {
         paths.push(format!("/apis/{}", version["groupVersion"].as_str().unwrap_or_default()));
     }
-    let mut surface: BTreeMap<(String, String), Known> = BTreeMap::new();
+    let mut surface: BTreeMap<(String, String), ApiResource> = BTreeMap::new();
     for path in paths {
         let found = session.get(&path).await?.json();
         let group_version = found["groupVersion"].as_str().unwrap_or_default();
@@ -269,7 +269,7 @@ async fn surface(session: &mut Session) -> Result<BTreeMap<(String, String), Kno
     Ok(surface)
 }
 
-fn expected(object: &Value, expect: &BTreeMap<String, Value>) -> Result<()> {
+fn expect_fields(object: &Value, expect: &BTreeMap<String, Value>) -> Result<()> {
     for (pointer, want) in expect {
         let got = object.pointer(pointer).unwrap_or(&Value::Null);
         ensure!(got == want, "{pointer} is {got}, not {want}");
@@ -277,12 +277,12 @@ fn expected(object: &Value, expect: &BTreeMap<String, Value>) -> Result<()> {
     Ok(())
 }
 
-fn is(answer: &Reply, status: u16, what: &str) -> Result<()> {
+fn expect_status(answer: &Reply, status: u16, what: &str) -> Result<()> {
     ensure!(answer.status == status, "{what}: {} {}", answer.status, text(answer));
     Ok(())
 }
 
-fn says(answer: &Reply, status: u16, part: &str) -> Result<()> {
+fn expect_error(answer: &Reply, status: u16, part: &str) -> Result<()> {
     let message = answer.json()["message"].as_str().unwrap_or_default().to_owned();
     ensure!(
         answer.status == status && message.contains(part),

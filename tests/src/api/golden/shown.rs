@@ -7,7 +7,7 @@ use serde_json::Value;
 
 use super::super::session::Reply;
 use super::life::{Lifecycle, version};
-use super::{is, text};
+use super::{expect_status, text};
 
 const TABLE: &str = "application/json;as=Table;v=v1;g=meta.k8s.io";
 const METADATA: &str = "application/json;as=PartialObjectMetadata;v=v1;g=meta.k8s.io";
@@ -18,10 +18,10 @@ const PROTOBUF: &str = "application/vnd.kubernetes.protobuf";
 pub async fn all(life: &mut Lifecycle<'_>) -> Result<()> {
     lists(life).await?;
     tables(life).await?;
-    binary(life).await
+    protobuf_round_trip(life).await
 }
 
-async fn accepting(life: &mut Lifecycle<'_>, path: &str, accept: &str) -> Result<Reply> {
+async fn get_as(life: &mut Lifecycle<'_>, path: &str, accept: &str) -> Result<Reply> {
     life.session.request_with(Method::GET, path, &[("accept", accept)], Bytes::new()).await
 }
 
@@ -59,10 +59,10 @@ async fn lists(life: &mut Lifecycle<'_>) -> Result<()> {
 }
 
 async fn tables(life: &mut Lifecycle<'_>) -> Result<()> {
-    let (own, at) = (life.own.clone(), format!("{}?labelSelector=part%3Dgolden", life.row.at));
-    for (path, rows) in [(&own, 1), (&at, 2)] {
-        let table = accepting(life, path, TABLE).await?;
-        is(&table, 200, "a table")?;
+    let (object_path, at) = (life.object_path.clone(), format!("{}?labelSelector=part%3Dgolden", life.row.at));
+    for (path, rows) in [(&object_path, 1), (&at, 2)] {
+        let table = get_as(life, path, TABLE).await?;
+        expect_status(&table, 200, "a table")?;
         let table = table.json();
         let columns = table["columnDefinitions"].as_array().map_or(0, Vec::len);
         ensure!(table["kind"] == "Table" && table["apiVersion"] == "meta.k8s.io/v1", "no table: {table}");
@@ -73,31 +73,31 @@ async fn tables(life: &mut Lifecycle<'_>) -> Result<()> {
             ensure!(row["object"]["kind"] == "PartialObjectMetadata", "a row's object: {row}");
         }
     }
-    let metadata = accepting(life, &own, METADATA).await?;
-    is(&metadata, 200, "its metadata")?;
+    let metadata = get_as(life, &object_path, METADATA).await?;
+    expect_status(&metadata, 200, "its metadata")?;
     let metadata = metadata.json();
     ensure!(
         metadata["kind"] == "PartialObjectMetadata" && metadata["metadata"]["name"] == life.name.as_str(),
         "{metadata}"
     );
     ensure!(metadata.as_object().is_some_and(|m| m.len() == 3), "more than metadata: {metadata}");
-    let list = accepting(life, &at, METADATA_LIST).await?.json();
+    let list = get_as(life, &at, METADATA_LIST).await?.json();
     ensure!(list["kind"] == "PartialObjectMetadataList" && names(&list).len() == 2, "{list}");
-    is(&accepting(life, &own, "text/html").await?, 406, "a form that there is not")
+    expect_status(&get_as(life, &object_path, "text/html").await?, 406, "an unsupported media type")
 }
 
 /// A protobuf round trip changes nothing.
-async fn binary(life: &mut Lifecycle<'_>) -> Result<()> {
-    let own = life.own.clone();
-    let found = life.session.get(&own).await?;
-    let bytes = accepting(life, &own, PROTOBUF).await?;
-    is(&bytes, 200, "as protobuf")?;
+async fn protobuf_round_trip(life: &mut Lifecycle<'_>) -> Result<()> {
+    let object_path = life.object_path.clone();
+    let found = life.session.get(&object_path).await?;
+    let bytes = get_as(life, &object_path, PROTOBUF).await?;
+    expect_status(&bytes, 200, "as protobuf")?;
     ensure!(bytes.body.starts_with(b"k8s\0"), "no protobuf: {}", text(&bytes));
-    let again = life.session.request(Method::PUT, &own, PROTOBUF, bytes.body).await?;
-    is(&again, 200, "an update in protobuf")?;
+    let again = life.session.request(Method::PUT, &object_path, PROTOBUF, bytes.body).await?;
+    expect_status(&again, 200, "an update in protobuf")?;
     ensure!(version(&again) == version(&found), "a protobuf round trip changed {} to {}", text(&found), text(&again));
     let at = format!("{}?labelSelector=part%3Dgolden", life.row.at);
-    let list = accepting(life, &at, PROTOBUF).await?;
+    let list = get_as(life, &at, PROTOBUF).await?;
     ensure!(list.status == 200 && list.body.starts_with(b"k8s\0"), "a list as protobuf: {}", text(&list));
     Ok(())
 }

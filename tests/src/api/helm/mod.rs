@@ -14,13 +14,13 @@ use crate::packages;
 const HELM: &str = "kubernetes-helm=4.2.0";
 const NODES: usize = 2;
 /// Simulated delay from binding to Running.
-const START: Duration = Duration::from_millis(20);
+const POD_START_DELAY: Duration = Duration::from_millis(20);
 
 pub async fn run(mut stack: Stack) -> Result<()> {
     let Some(helm) = packages::programs(&[HELM])? else { return Ok(()) };
-    let living = hollow::start_with_controllers(&mut stack, NODES, START).await?;
+    let hollow_nodes = hollow::start_with_controllers(&mut stack, NODES, POD_START_DELAY).await?;
     symlink(qemu::cluster::workspace().join("tests/src/api/helm/chart"), stack.path("chart"))?;
     let said = shell::run(&stack, include_str!("session.txt"), Some(&helm));
-    living.abort();
+    hollow_nodes.abort();
     said
 }

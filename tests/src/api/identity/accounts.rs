@@ -7,14 +7,14 @@ use http::Method;
 use serde_json::{Value, json};
 
 use super::super::session::Reply;
-use super::{BOOTSTRAP, Client, TOKEN, is, jwt};
+use super::{BOOTSTRAP, Client, TOKEN, expect_user, jwt};
 use crate::bench::stack::Stack;
 
 const DEFAULT: &str = "/api/v1/namespaces/default";
 const GROUPS: [&str; 2] = ["system:serviceaccounts", "system:serviceaccounts:default"];
 const ROBOT: &str = "system:serviceaccount:default:robot";
 
-async fn requested(admin: &mut Client, account: &str, spec: &Value) -> Result<Reply> {
+async fn request_token(admin: &mut Client, account: &str, spec: &Value) -> Result<Reply> {
     let path = format!("{DEFAULT}/serviceaccounts/{account}/token");
     let request = json!({"apiVersion": "authentication.k8s.io/v1", "kind": "TokenRequest", "spec": spec});
     admin.0.request(Method::POST, &path, "application/json", request.to_string().into()).await
@@ -26,30 +26,30 @@ async fn token(admin: &mut Client, spec: &Value) -> Result<String> {
 
 /// Requests a token of an account in the namespace `default`.
 pub async fn token_of(admin: &mut Client, account: &str, spec: &Value) -> Result<String> {
-    let answer = requested(admin, account, spec).await?;
+    let answer = request_token(admin, account, spec).await?;
     let made = answer.json();
     ensure!(answer.status == 201, "{spec}: {} {made}", answer.status);
     Ok(made["status"]["token"].as_str().unwrap_or_default().to_owned())
 }
 
-pub async fn run(stack: &Stack, admin: &mut Client, nobody: &mut Client) -> Result<()> {
+pub async fn run(stack: &Stack, admin: &mut Client, anonymous: &mut Client) -> Result<()> {
     admin.0.create(&format!("{DEFAULT}/serviceaccounts"), &json!({"metadata": {"name": "robot"}})).await?;
     let plain = token(admin, &json!({})).await?;
-    let user = nobody.bearer(&plain).await?;
-    is(&user, ROBOT, &GROUPS)?;
+    let user = anonymous.bearer(&plain).await?;
+    expect_user(&user, ROBOT, &GROUPS)?;
     let id = jwt::claims(&plain)?["jti"].as_str().unwrap_or_default().to_owned();
     ensure!(user["extra"]["authentication.kubernetes.io/credential-id"] == json!([format!("JTI={id}")]), "{user}");
-    refused(admin).await?;
-    forged(stack, nobody, &plain).await?;
-    audiences(admin, nobody).await?;
-    bound(admin, nobody).await?;
+    check_invalid_requests(admin).await?;
+    check_forged_tokens(stack, anonymous, &plain).await?;
+    audiences(admin, anonymous).await?;
+    check_bound_tokens(admin, anonymous).await?;
     admin.delete(&format!("{DEFAULT}/serviceaccounts/robot")).await?;
-    nobody.wait_until_rejected(&plain, "has lost its account").await?;
+    anonymous.wait_until_rejected(&plain, "belongs to a deleted account").await?;
     admin.0.create(&format!("{DEFAULT}/serviceaccounts"), &json!({"metadata": {"name": "robot"}})).await?;
-    nobody.wait_until_rejected(&plain, "is of an account that was made anew").await
+    anonymous.wait_until_rejected(&plain, "belongs to a recreated account").await
 }
 
-async fn refused(admin: &mut Client) -> Result<()> {
+async fn check_invalid_requests(admin: &mut Client) -> Result<()> {
     let pod = |uid: &str| json!({"boundObjectRef": {"kind": "Pod", "apiVersion": "v1", "name": "none", "uid": uid}});
     for (spec, status, part) in [
         (json!({"expirationSeconds": 599}), 422, "may not specify a duration less than 10 minutes"),
@@ -57,7 +57,7 @@ async fn refused(admin: &mut Client) -> Result<()> {
         (json!({"boundObjectRef": {"kind": "ConfigMap", "name": "x"}}), 400, "cannot bind token to object of type"),
         (pod(""), 404, "pods \"none\" not found"),
     ] {
-        let answer = requested(admin, "robot", &spec).await?;
+        let answer = request_token(admin, "robot", &spec).await?;
         let message = answer.json()["message"].as_str().unwrap_or_default().to_owned();
         ensure!(answer.status == status && message.contains(part), "{spec}: {} {message}", answer.status);
     }
@@ -65,7 +65,7 @@ async fn refused(admin: &mut Client) -> Result<()> {
 }
 
 /// Tries tokens with one altered claim, signed with the cluster's key or a foreign one.
-async fn forged(stack: &Stack, nobody: &mut Client, good: &str) -> Result<()> {
+async fn check_forged_tokens(stack: &Stack, anonymous: &mut Client, good: &str) -> Result<()> {
     let own = fs::read_to_string(stack.path("sa.key"))?;
     let stranger = pki::service_account_key()?;
     let kid = jwt::kid(good)?;
@@ -75,7 +75,7 @@ async fn forged(stack: &Stack, nobody: &mut Client, good: &str) -> Result<()> {
         jwt::sign(key, &kid, &claims)
     };
     let again = signed(&own, "iat", json!(jwt::now()))?;
-    is(&nobody.bearer(&again).await?, ROBOT, &GROUPS)?;
+    expect_user(&anonymous.bearer(&again).await?, ROBOT, &GROUPS)?;
     for (claim, value) in [
         ("exp", json!(jwt::now() - 120)),
         ("nbf", json!(jwt::now() + 600)),
@@ -84,16 +84,16 @@ async fn forged(stack: &Stack, nobody: &mut Client, good: &str) -> Result<()> {
         ("sub", json!("system:serviceaccount:kube-system:robot")),
     ] {
         let why = format!("has {claim} {value}");
-        nobody.wait_until_rejected(&signed(&own, claim, value)?, &why).await?;
+        anonymous.wait_until_rejected(&signed(&own, claim, value)?, &why).await?;
     }
     let theirs = signed(stranger.private_pem(), "iat", json!(jwt::now()))?;
-    nobody.wait_until_rejected(&theirs, "was signed by somebody else").await
+    anonymous.wait_until_rejected(&theirs, "was signed by an unknown key").await
 }
 
 /// A token for another audience is rejected; a TokenReview reports its audiences.
-async fn audiences(admin: &mut Client, nobody: &mut Client) -> Result<()> {
+async fn audiences(admin: &mut Client, anonymous: &mut Client) -> Result<()> {
     let vault = token(admin, &json!({"audiences": ["vault"], "expirationSeconds": 600})).await?;
-    nobody.wait_until_rejected(&vault, "is for somebody else").await?;
+    anonymous.wait_until_rejected(&vault, "has another audience").await?;
     let claims = jwt::claims(&vault)?;
     let life = claims["exp"].as_i64().unwrap_or_default() - claims["iat"].as_i64().unwrap_or_default();
     ensure!(claims["aud"] == json!(["vault"]) && life == 600, "{claims}");
@@ -113,7 +113,7 @@ async fn audiences(admin: &mut Client, nobody: &mut Client) -> Result<()> {
 }
 
 /// A token is invalid once its bound object is deleted, even if the name is reused.
-async fn bound(admin: &mut Client, nobody: &mut Client) -> Result<()> {
+async fn check_bound_tokens(admin: &mut Client, anonymous: &mut Client) -> Result<()> {
     let pod = json!({"metadata": {"name": "b"}, "spec": {"serviceAccountName": "robot", "containers": [{"name": "c", "image": "i"}]}});
     let plain = json!({"metadata": {"name": "b"}});
     for (kind, path, object) in [
@@ -125,16 +125,16 @@ async fn bound(admin: &mut Client, nobody: &mut Client) -> Result<()> {
         let spec =
             json!({"boundObjectRef": {"kind": kind, "apiVersion": "v1", "name": "b", "uid": made["metadata"]["uid"]}});
         let token = token(admin, &spec).await?;
-        let user = nobody.bearer(&token).await?;
-        is(&user, ROBOT, &GROUPS)?;
+        let user = anonymous.bearer(&token).await?;
+        expect_user(&user, ROBOT, &GROUPS)?;
         let key = format!("authentication.kubernetes.io/{}-uid", kind.to_lowercase());
         let told = kind == "Secret" || user["extra"][key] == json!([made["metadata"]["uid"]]);
-        ensure!(told, "the user does not say the {kind} that its token is bound to: {user}");
+        ensure!(told, "the user info lacks the bound {kind}: {user}");
         admin.delete(&format!("{path}/b")).await?;
-        nobody.wait_until_rejected(&token, &format!("has lost its {kind}")).await?;
+        anonymous.wait_until_rejected(&token, &format!("is bound to a deleted {kind}")).await?;
         admin.0.create(&path, object).await?;
-        nobody.wait_until_rejected(&token, &format!("is bound to a {kind} that was made anew")).await?;
-        let answer = requested(admin, "robot", &spec).await?;
+        anonymous.wait_until_rejected(&token, &format!("is bound to a recreated {kind}")).await?;
+        let answer = request_token(admin, "robot", &spec).await?;
         ensure!(answer.status == 409, "a {kind} of another uid: {}", answer.status);
         admin.delete(&format!("{path}/b")).await?;
     }
@@ -145,45 +145,45 @@ async fn bound(admin: &mut Client, nobody: &mut Client) -> Result<()> {
 pub async fn rotation(stack: &mut Stack) -> Result<()> {
     let (mut admin, _) = open(stack).await?;
     let old = token(&mut admin, &json!({})).await?;
-    ensure!(published(&mut admin).await? == [jwt::kid(&old)?], "one key is published");
+    ensure!(published_key_ids(&mut admin).await? == [jwt::kid(&old)?], "one key is published");
     let [old_file, new_key, new_file] = ["old.pub", "sa.key", "sa.pub"].map(|name| stack.path(name));
     fs::rename(&new_file, &old_file)?;
     let key = pki::service_account_key()?;
     fs::write(new_key, key.private_pem())?;
     fs::write(new_file, key.public_pem())?;
     let flag = format!("--service-account-key-file={}", old_file.display());
-    again(stack, |arguments| {
+    restart_api(stack, |arguments| {
         arguments.push(flag.clone());
         arguments.retain(|argument| argument != BOOTSTRAP);
     })
     .await?;
-    let (mut admin, mut nobody) = open(stack).await?;
+    let (mut admin, mut anonymous) = open(stack).await?;
     let new = token(&mut admin, &json!({})).await?;
-    let kids = published(&mut admin).await?;
+    let kids = published_key_ids(&mut admin).await?;
     let wanted = [jwt::kid(&new)?, jwt::kid(&old)?];
     ensure!(wanted[0] != wanted[1] && kids == wanted, "{kids:?} are published, not {wanted:?}");
     for token in [&old, &new] {
-        is(&nobody.bearer(token).await?, ROBOT, &GROUPS)?;
+        expect_user(&anonymous.bearer(token).await?, ROBOT, &GROUPS)?;
     }
-    nobody.wait_until_rejected(TOKEN, "is a bootstrap token where those do not count").await?;
+    anonymous.wait_until_rejected(TOKEN, "needs the disabled bootstrap authenticator").await?;
     let configuration = admin.0.get("/.well-known/openid-configuration").await?.json();
     let issuer = jwt::claims(&new)?["iss"].as_str().unwrap_or_default().to_owned();
     let right =
         configuration["issuer"] == issuer.as_str() && configuration["jwks_uri"] == format!("{issuer}/openid/v1/jwks");
     ensure!(right, "{configuration}");
-    again(stack, |arguments| arguments.retain(|argument| *argument != flag)).await?;
-    let (mut admin, mut nobody) = open(stack).await?;
-    ensure!(published(&mut admin).await? == [jwt::kid(&new)?], "the old key is still published");
-    nobody.wait_until_rejected(&old, "was signed by a key that was taken away").await?;
-    is(&nobody.bearer(&new).await?, ROBOT, &GROUPS)
+    restart_api(stack, |arguments| arguments.retain(|argument| *argument != flag)).await?;
+    let (mut admin, mut anonymous) = open(stack).await?;
+    ensure!(published_key_ids(&mut admin).await? == [jwt::kid(&new)?], "the old key is still published");
+    anonymous.wait_until_rejected(&old, "was signed by a removed key").await?;
+    expect_user(&anonymous.bearer(&new).await?, ROBOT, &GROUPS)
 }
 
 async fn open(stack: &Stack) -> Result<(Client, Client)> {
-    let nobody = super::Session::open(stack.api_address(), &stack.tls_anonymous()?).await?;
-    Ok((Client::of(stack, "root", &["system:masters"]).await?, Client(nobody)))
+    let anonymous = super::Session::open(stack.api_address(), &stack.tls_anonymous()?).await?;
+    Ok((Client::of(stack, "root", &["system:masters"]).await?, Client(anonymous)))
 }
 
-async fn again(stack: &mut Stack, change: impl FnOnce(&mut Vec<String>)) -> Result<()> {
+async fn restart_api(stack: &mut Stack, change: impl FnOnce(&mut Vec<String>)) -> Result<()> {
     let ended = tokio::task::block_in_place(|| stack.stop_api())?;
     ensure!(ended.success(), "the API server did not exit cleanly: {ended}");
     change(stack.api_arguments());
@@ -191,7 +191,7 @@ async fn again(stack: &mut Stack, change: impl FnOnce(&mut Vec<String>)) -> Resu
 }
 
 /// Returns the published key IDs, the signing key first.
-async fn published(admin: &mut Client) -> Result<Vec<String>> {
+async fn published_key_ids(admin: &mut Client) -> Result<Vec<String>> {
     let keys = admin.0.get("/openid/v1/jwks").await?.json();
     let names = keys["keys"].as_array().into_iter().flatten().filter_map(|key| key["kid"].as_str());
     Ok(names.map(str::to_owned).collect())

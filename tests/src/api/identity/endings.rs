@@ -23,7 +23,7 @@ const WATCH: &str = "/api/v1/namespaces/default/configmaps?watch=1";
 /// Timeout for all of them to be closed.
 const PROPAGATION_TIMEOUT: Duration = Duration::from_secs(5);
 /// Certificate lifetime, long enough to connect on a slow machine.
-const LIFE: Duration = Duration::from_secs(6);
+const CERT_LIFETIME: Duration = Duration::from_secs(6);
 const SECRET: &str = "bootstrap-token-endend";
 const BOOTSTRAP: &str = "endend.0123456789abcdef";
 
@@ -37,13 +37,13 @@ pub async fn run(stack: &Stack, admin: &mut Client) -> Result<()> {
 }
 
 async fn certificate(stack: &Stack) -> Result<()> {
-    let end = Instant::now() + LIFE;
-    let tls = stack.tls_expiring("root", &["system:masters"], LIFE)?;
+    let end = Instant::now() + CERT_LIFETIME;
+    let tls = stack.tls_expiring("root", &["system:masters"], CERT_LIFETIME)?;
     let open = || Session::open(stack.api_address(), &tls);
     let (mut resting, mut watching) = (open().await?, open().await?);
     ensure!(resting.get(DEFAULT).await?.status == 200, "a certificate that is still good");
     let events = watching.watch(WATCH).await?;
-    timeout_at(end + PROPAGATION_TIMEOUT, ended(events)).await.context("a watch outlives its certificate")?;
+    timeout_at(end + PROPAGATION_TIMEOUT, wait_for_end(events)).await.context("a watch outlives its certificate")?;
     ensure!(resting.get(DEFAULT).await.is_err(), "a connection outlives its certificate");
     // The session could be resumed without the certificate.
     let again = async { open().await?.get(DEFAULT).await };
@@ -52,7 +52,7 @@ async fn certificate(stack: &Stack) -> Result<()> {
 }
 
 /// The token of a pod stuck in Terminating stays valid for a minute. Runs only if `TERMINATING_POD` is set.
-pub async fn terminating(admin: &mut Client, nobody: &mut Client) -> Result<()> {
+pub async fn terminating(admin: &mut Client, anonymous: &mut Client) -> Result<()> {
     if std::env::var_os("TERMINATING_POD").is_none() {
         return Ok(());
     }
@@ -65,7 +65,7 @@ pub async fn terminating(admin: &mut Client, nobody: &mut Client) -> Result<()> 
     admin.delete(&format!("{DEFAULT}/pods/hangs")).await?;
     let deleted = Instant::now();
     let bearer = format!("Bearer {token}");
-    while nobody.asked(&[("authorization", &bearer)]).await?.status == 201 {
+    while anonymous.self_review(&[("authorization", &bearer)]).await?.status == 201 {
         ensure!(deleted.elapsed() < Duration::from_secs(75), "the token of a terminating pod is still valid");
         tokio::time::sleep(Duration::from_secs(1)).await;
     }
@@ -77,7 +77,7 @@ pub async fn terminating(admin: &mut Client, nobody: &mut Client) -> Result<()> 
     Ok(())
 }
 
-async fn ended(mut events: Events) {
+async fn wait_for_end(mut events: Events) {
     while events.next().await.is_ok() {}
 }
 
@@ -128,26 +128,26 @@ async fn tokens(stack: &Stack, admin: &mut Client) -> Result<()> {
     Ok(())
 }
 
-type Open = futures_util::future::BoxFuture<'static, ()>;
+type OpenWatch = futures_util::future::BoxFuture<'static, ()>;
 
 /// Opens a watch; the returned future resolves when it ends.
-async fn watch(stack: &Stack, token: &str) -> Result<Open> {
-    let (session, answer) = begin(stack, token, &[], 200).await?;
+async fn watch(stack: &Stack, token: &str) -> Result<OpenWatch> {
+    let (session, answer) = start_watch(stack, token, &[], 200).await?;
     Ok(Box::pin(async move {
-        ended(Events::of(answer.into_body())).await;
+        wait_for_end(Events::of(answer.into_body())).await;
         drop(session);
     }))
 }
 
 /// Opens a watch on an upgraded connection, as used by exec and port-forward.
-async fn socket(stack: &Stack, token: &str) -> Result<Open> {
+async fn socket(stack: &Stack, token: &str) -> Result<OpenWatch> {
     let headers = [
         ("connection", "Upgrade"),
         ("upgrade", "websocket"),
         ("sec-websocket-version", "13"),
         ("sec-websocket-key", "dGhlIHNhbXBsZSBub25jZQ=="),
     ];
-    let (_, answer) = begin(stack, token, &headers, 101).await?;
+    let (_, answer) = start_watch(stack, token, &headers, 101).await?;
     let mut stream = TokioIo::new(hyper::upgrade::on(answer).await?);
     Ok(Box::pin(async move {
         let mut bytes = [0; 4096];
@@ -156,7 +156,7 @@ async fn socket(stack: &Stack, token: &str) -> Result<Open> {
 }
 
 /// Starts a watch as soon as the role binding has taken effect.
-async fn begin(
+async fn start_watch(
     stack: &Stack,
     token: &str,
     headers: &[(&str, &str)],

@@ -17,7 +17,7 @@ use tokio::net::TcpListener;
 use tokio_rustls::TlsAcceptor;
 
 use super::super::requests::AUTHENTICATION;
-use super::{Client, is, jwt};
+use super::{Client, expect_user, jwt};
 use crate::bench::stack::Stack;
 
 /// A running provider, stopped on drop.
@@ -32,7 +32,7 @@ pub struct Issuer {
 #[derive(Default)]
 struct Published {
     keys: Vec<Value>,
-    asked: usize,
+    fetches: usize,
 }
 
 impl Drop for Issuer {
@@ -62,7 +62,7 @@ impl Issuer {
     /// Replaces the published keys with a new one.
     fn rotate(&self, kid: &str) -> Result<()> {
         let key = KeyPair::generate()?;
-        lock(&self.published).keys = vec![jwt::published(&key, kid)?];
+        lock(&self.published).keys = vec![jwt::to_jwk(&key, kid)?];
         lock(&self.keys).push(key);
         Ok(())
     }
@@ -78,10 +78,10 @@ impl Issuer {
     }
 
     /// The server discovers the provider, fetches its keys and trusts no others.
-    pub async fn is_accepted(&self, stack: &Stack, nobody: &mut Client) -> Result<()> {
+    pub async fn check_tokens(&self, stack: &Stack, anonymous: &mut Client) -> Result<()> {
         let token = self.token(0, "one", &json!({}))?;
-        nobody.wait_until_rejected(&token, "is of a provider that is not known").await?;
-        ensure!(lock(&self.published).asked == 0, "a provider that is not known was asked");
+        anonymous.wait_until_rejected(&token, "has an unknown issuer").await?;
+        ensure!(lock(&self.published).fetches == 0, "keys were fetched from an unknown issuer");
         let authority = std::fs::read_to_string(stack.path("ca.crt"))?.replace('\n', "\n      ");
         let jwt = format!(
             "jwt:\n- issuer:\n    url: {}\n    audiences: [corten]\n    certificateAuthority: |\n      {authority}\n  claimMappings:\n    \
@@ -89,32 +89,32 @@ impl Issuer {
             self.url
         );
         stack.write("authentication.yaml", &format!("{AUTHENTICATION}{jwt}"))?;
-        nobody.until(201, &[("authorization", &format!("Bearer {token}"))]).await?;
-        is(&nobody.bearer(&token).await?, "oidc:jane", &["oidc:dev"])?;
+        anonymous.until(201, &[("authorization", &format!("Bearer {token}"))]).await?;
+        expect_user(&anonymous.bearer(&token).await?, "oidc:jane", &["oidc:dev"])?;
         let stranger = KeyPair::generate()?;
         let forged = jwt::sign(stranger.private_pem(), "one", &jwt::claims(&token)?)?;
         for (wrong, why) in [
-            (self.token(0, "one", &json!({"aud": "other"}))?, "is for somebody else"),
+            (self.token(0, "one", &json!({"aud": "other"}))?, "has another audience"),
             (self.token(0, "one", &json!({"exp": jwt::now() - 600}))?, "has expired"),
             (self.token(0, "one", &json!({"sub": null}))?, "has no subject"),
-            (forged, "was signed by somebody else"),
+            (forged, "was signed by an unknown key"),
         ] {
-            nobody.wait_until_rejected(&wrong, why).await?;
+            anonymous.wait_until_rejected(&wrong, why).await?;
         }
         Ok(())
     }
 
     /// An unknown key ID triggers a refetch, and a withdrawn key is no longer trusted.
-    pub async fn rotates(&self, nobody: &mut Client) -> Result<()> {
+    pub async fn check_rotation(&self, anonymous: &mut Client) -> Result<()> {
         self.rotate("two")?;
         let (old, new) = (self.token(0, "one", &json!({}))?, self.token(1, "two", &json!({}))?);
-        nobody.bearer(&old).await?;
-        let before = lock(&self.published).asked;
-        nobody.until(201, &[("authorization", &format!("Bearer {new}"))]).await?;
-        is(&nobody.bearer(&new).await?, "oidc:jane", &["oidc:dev"])?;
-        let asked = lock(&self.published).asked - before;
-        ensure!(asked == 1, "one new key was asked for {asked} times");
-        nobody.wait_until_rejected(&old, "was signed by a key that is no longer published").await
+        anonymous.bearer(&old).await?;
+        let before = lock(&self.published).fetches;
+        anonymous.until(201, &[("authorization", &format!("Bearer {new}"))]).await?;
+        expect_user(&anonymous.bearer(&new).await?, "oidc:jane", &["oidc:dev"])?;
+        let fetches = lock(&self.published).fetches - before;
+        ensure!(fetches == 1, "one new key was asked for {fetches} times");
+        anonymous.wait_until_rejected(&old, "was signed by a key that is no longer published").await
     }
 }
 
@@ -138,6 +138,6 @@ fn answer(path: &str, url: &str, published: &Mutex<Published>) -> Value {
         return json!({"issuer": url, "jwks_uri": format!("{url}/keys")});
     }
     let mut published = lock(published);
-    published.asked += 1;
+    published.fetches += 1;
     json!({"keys": published.keys})
 }

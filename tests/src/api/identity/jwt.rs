@@ -28,7 +28,7 @@ pub fn kid(token: &str) -> Result<String> {
 }
 
 /// Formats an ECDSA key as a JWK.
-pub fn published(key: &KeyPair, kid: &str) -> Result<Value> {
+pub fn to_jwk(key: &KeyPair, kid: &str) -> Result<Value> {
     let public = DecodingKey::from_ec_pem(key.public_pem().as_bytes())?;
     let mut jwk = serde_json::to_value(Jwk::from_decoding_key(&public, Some(Algorithm::ES256))?)?;
     jwk["kid"] = json!(kid);

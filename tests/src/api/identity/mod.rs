@@ -33,18 +33,18 @@ const TOKEN: &str = "abcdef.0123456789abcdef";
 
 pub async fn run(mut stack: Stack) -> Result<()> {
     let mut admin = Client::of(&stack, "root", &["system:masters"]).await?;
-    let mut nobody = Client(Session::open(stack.api_address(), &stack.tls_anonymous()?).await?);
+    let mut anonymous = Client(Session::open(stack.api_address(), &stack.tls_anonymous()?).await?);
     let issuer = Issuer::start(&stack).await?;
-    issuer.is_accepted(&stack, &mut nobody).await.context("OpenID Connect")?;
+    issuer.check_tokens(&stack, &mut anonymous).await.context("OpenID Connect")?;
     certificates(&stack).await.context("certificates")?;
-    front(&stack, &mut nobody).await.context("front proxy")?;
+    front_proxy(&stack, &mut anonymous).await.context("front proxy")?;
     impersonation(&stack, &mut admin).await.context("impersonation")?;
-    bootstrap(&mut admin, &mut nobody).await.context("bootstrap tokens")?;
-    accounts::run(&stack, &mut admin, &mut nobody).await.context("tokens of service accounts")?;
+    bootstrap(&mut admin, &mut anonymous).await.context("bootstrap tokens")?;
+    accounts::run(&stack, &mut admin, &mut anonymous).await.context("tokens of service accounts")?;
     endings::run(&stack, &mut admin).await.context("credential expiry on open connections")?;
-    endings::terminating(&mut admin, &mut nobody).await.context("a pod that hangs in Terminating")?;
+    endings::terminating(&mut admin, &mut anonymous).await.context("a pod that hangs in Terminating")?;
     signing(&stack, &mut admin).await.context("certificate signing requests")?;
-    issuer.rotates(&mut nobody).await.context("OpenID Connect key rotation")?;
+    issuer.check_rotation(&mut anonymous).await.context("OpenID Connect key rotation")?;
     accounts::rotation(&mut stack).await.context("service account key rotation")
 }
 
@@ -57,7 +57,7 @@ impl Client {
         Ok(Self(Session::open(stack.api_address(), &stack.tls_of(user, groups)?).await?))
     }
 
-    async fn asked(&mut self, headers: &[(&str, &str)]) -> Result<Reply> {
+    async fn self_review(&mut self, headers: &[(&str, &str)]) -> Result<Reply> {
         let body = json!({"apiVersion": "authentication.k8s.io/v1", "kind": "SelfSubjectReview"});
         let mut all = vec![("content-type", "application/json")];
         all.extend(headers);
@@ -65,8 +65,8 @@ impl Client {
     }
 
     /// Returns the user that these headers authenticate as.
-    async fn who(&mut self, headers: &[(&str, &str)]) -> Result<Value> {
-        let answer = self.asked(headers).await?;
+    async fn user_info(&mut self, headers: &[(&str, &str)]) -> Result<Value> {
+        let answer = self.self_review(headers).await?;
         let text = || String::from_utf8_lossy(&answer.body).into_owned();
         ensure!(answer.status == 201, "{headers:?}: {} {}", answer.status, text());
         Ok(answer.json()["status"]["userInfo"].clone())
@@ -74,7 +74,7 @@ impl Client {
 
     /// Returns the user that this token authenticates as.
     async fn bearer(&mut self, token: &str) -> Result<Value> {
-        self.who(&[("authorization", &format!("Bearer {token}"))]).await
+        self.user_info(&[("authorization", &format!("Bearer {token}"))]).await
     }
 
     /// Waits until the token is rejected.
@@ -82,11 +82,11 @@ impl Client {
         let header = format!("Bearer {token}");
         let deadline = Instant::now() + PROPAGATION_TIMEOUT;
         loop {
-            let status = self.asked(&[("authorization", &header)]).await?.status;
+            let status = self.self_review(&[("authorization", &header)]).await?.status;
             if status == 401 {
                 return Ok(());
             }
-            ensure!(Instant::now() < deadline, "a token that {why} is answered {status}");
+            ensure!(Instant::now() < deadline, "a token that {why} got status {status}");
         }
     }
 
@@ -94,7 +94,7 @@ impl Client {
     async fn until(&mut self, status: u16, headers: &[(&str, &str)]) -> Result<()> {
         let deadline = Instant::now() + PROPAGATION_TIMEOUT;
         loop {
-            let answer = self.asked(headers).await?;
+            let answer = self.self_review(headers).await?;
             if answer.status == status {
                 return Ok(());
             }
@@ -121,7 +121,7 @@ impl Client {
 }
 
 /// Asserts the user's name and groups, allowing for groups that the server adds.
-fn is(user: &Value, name: &str, groups: &[&str]) -> Result<()> {
+fn expect_user(user: &Value, name: &str, groups: &[&str]) -> Result<()> {
     let found: Vec<&str> = user["groups"].as_array().into_iter().flatten().filter_map(Value::as_str).collect();
     let all = [groups, &["system:authenticated"]].concat();
     ensure!(user["username"] == name && found == all, "{name} of {all:?} was authenticated as {user}");
@@ -130,8 +130,8 @@ fn is(user: &Value, name: &str, groups: &[&str]) -> Result<()> {
 
 /// The common name becomes the user, organizations become groups, and the certificate is the credential ID.
 async fn certificates(stack: &Stack) -> Result<()> {
-    let user = Client::of(stack, "jane", &["dev"]).await?.who(&[]).await?;
-    is(&user, "jane", &["dev"])?;
+    let user = Client::of(stack, "jane", &["dev"]).await?.user_info(&[]).await?;
+    expect_user(&user, "jane", &["dev"])?;
     let pem = std::fs::read_to_string(stack.path("jane.crt"))?;
     let der = pki::certificates_from_pem(&pem)?.into_iter().next().context("a certificate")?;
     let id = json!([format!("X509SHA256={}", pki::fingerprint(&der))]);
@@ -139,7 +139,7 @@ async fn certificates(stack: &Stack) -> Result<()> {
     // A certificate from another CA is rejected, either in the handshake or on the first request.
     let strange = stack.tls_untrusted("root", &["system:masters"])?;
     let status = match Session::open(stack.api_address(), &strange).await {
-        Ok(session) => Client(session).asked(&[]).await.map_or(401, |answer| answer.status),
+        Ok(session) => Client(session).self_review(&[]).await.map_or(401, |answer| answer.status),
         Err(_) => 401,
     };
     ensure!(status == 401, "a certificate of another authority: {status}");
@@ -187,7 +187,7 @@ async fn signing(stack: &Stack, admin: &mut Client) -> Result<()> {
 }
 
 /// Front proxy headers are trusted only together with the proxy's certificate.
-async fn front(stack: &Stack, nobody: &mut Client) -> Result<()> {
+async fn front_proxy(stack: &Stack, anonymous: &mut Client) -> Result<()> {
     let word = [
         ("x-remote-user", "jane"),
         ("x-remote-uid", "7"),
@@ -196,15 +196,15 @@ async fn front(stack: &Stack, nobody: &mut Client) -> Result<()> {
         ("x-remote-extra-example.org%2fteam", "blue"),
     ];
     let mut front = Client(Session::open(stack.api_address(), &stack.tls_front_proxy("front")?).await?);
-    let user = front.who(&word).await?;
-    is(&user, "jane", &["dev", "ops"])?;
+    let user = front.user_info(&word).await?;
+    expect_user(&user, "jane", &["dev", "ops"])?;
     ensure!(user["uid"] == "7" && user["extra"] == json!({"example.org/team": ["blue"]}), "{user}");
-    ensure!(front.asked(&[]).await?.status == 401, "a front proxy request without a user must be rejected");
+    ensure!(front.self_review(&[]).await?.status == 401, "a front proxy request without a user must be rejected");
     let mut other = Client(Session::open(stack.api_address(), &stack.tls_front_proxy("other")?).await?);
-    ensure!(other.asked(&word).await?.status == 401, "a proxy of another name");
-    ensure!(nobody.asked(&word).await?.status == 401, "headers without a certificate");
-    let user = Client::of(stack, "jim", &[]).await?.who(&word).await?;
-    is(&user, "jim", &[])
+    ensure!(other.self_review(&word).await?.status == 401, "a proxy of another name");
+    ensure!(anonymous.self_review(&word).await?.status == 401, "headers without a certificate");
+    let user = Client::of(stack, "jim", &[]).await?.user_info(&word).await?;
+    expect_user(&user, "jim", &[])
 }
 
 /// Each impersonation header needs its own permission.
@@ -233,27 +233,31 @@ async fn impersonation(stack: &Stack, admin: &mut Client) -> Result<()> {
     admin.0.create("/apis/rbac.authorization.k8s.io/v1/clusterrolebindings", &binding).await?;
     let mut jim = Client::of(stack, "jim", &[]).await?;
     for (i, (group, resource, name)) in rights.iter().enumerate() {
-        let answer = jim.asked(&headers[..=i]).await?;
+        let answer = jim.self_review(&headers[..=i]).await?;
         let message = answer.json()["message"].as_str().unwrap_or_default().to_owned();
         let wanted = format!("cannot impersonate resource \"{resource}\" in API group \"{group}\"");
         ensure!(answer.status == 403 && message.contains(&wanted), "{name}: {} {message}, not {wanted}", answer.status);
         admin.patch(&format!("{roles}/act"), &role(&rights[..=i])).await?;
         jim.until(201, &headers[..=i]).await?;
     }
-    let user = jim.who(&headers).await?;
-    is(&user, "jane", &["dev"])?;
+    let user = jim.user_info(&headers).await?;
+    expect_user(&user, "jane", &["dev"])?;
     ensure!(user["uid"] == "7" && user["extra"] == json!({"example.org/team": ["blue"]}), "{user}");
     let masters = [headers[0], ("impersonate-group", "system:masters")];
-    ensure!(jim.asked(&masters).await?.status == 403, "a group that was not granted");
-    let user = admin.who(&[("impersonate-user", "system:serviceaccount:default:robot")]).await?;
-    is(&user, "system:serviceaccount:default:robot", &["system:serviceaccounts", "system:serviceaccounts:default"])?;
-    let alone = admin.asked(&headers[2..3]).await?;
+    ensure!(jim.self_review(&masters).await?.status == 403, "a group that was not granted");
+    let user = admin.user_info(&[("impersonate-user", "system:serviceaccount:default:robot")]).await?;
+    expect_user(
+        &user,
+        "system:serviceaccount:default:robot",
+        &["system:serviceaccounts", "system:serviceaccounts:default"],
+    )?;
+    let alone = admin.self_review(&headers[2..3]).await?;
     ensure!(alone.status == 500, "a group without a user: {}", alone.status);
-    on_every_path(&mut jim, admin).await
+    impersonation_on_public_paths(&mut jim, admin).await
 }
 
 /// Impersonation also applies to public paths.
-async fn on_every_path(jim: &mut Client, admin: &mut Client) -> Result<()> {
+async fn impersonation_on_public_paths(jim: &mut Client, admin: &mut Client) -> Result<()> {
     let get = async |client: &mut Client, path: &str, user: &str| {
         let headers = [("impersonate-user", user)];
         client.0.request_with(Method::GET, path, if user.is_empty() { &[] } else { &headers }, Bytes::new()).await
@@ -272,16 +276,16 @@ async fn on_every_path(jim: &mut Client, admin: &mut Client) -> Result<()> {
 }
 
 /// A bootstrap token needs its Secret, and each field of the Secret can invalidate it.
-async fn bootstrap(admin: &mut Client, nobody: &mut Client) -> Result<()> {
+async fn bootstrap(admin: &mut Client, anonymous: &mut Client) -> Result<()> {
     let secrets = "/api/v1/namespaces/kube-system/secrets";
     let good = json!({"token-id": "abcdef", "token-secret": "0123456789abcdef", "usage-bootstrap-authentication": "true",
         "expiration": "2999-01-01T00:00:00Z", "auth-extra-groups": "system:bootstrappers:worker,system:bootstrappers:rack-1"});
     let secret = json!({"metadata": {"name": "bootstrap-token-abcdef"}, "type": "bootstrap.kubernetes.io/token", "stringData": good});
-    nobody.wait_until_rejected(TOKEN, "has no secret yet").await?;
+    anonymous.wait_until_rejected(TOKEN, "has no secret yet").await?;
     admin.0.create(secrets, &secret).await?;
     let groups = ["system:bootstrappers", "system:bootstrappers:worker", "system:bootstrappers:rack-1"];
-    is(&nobody.bearer(TOKEN).await?, "system:bootstrap:abcdef", &groups)?;
-    nobody.wait_until_rejected("abcdef.0123456789abcdee", "has another secret").await?;
+    expect_user(&anonymous.bearer(TOKEN).await?, "system:bootstrap:abcdef", &groups)?;
+    anonymous.wait_until_rejected("abcdef.0123456789abcdee", "has another secret").await?;
     let own = format!("{secrets}/bootstrap-token-abcdef");
     for (key, value) in [
         ("expiration", "2020-01-01T00:00:00Z"),
@@ -290,9 +294,9 @@ async fn bootstrap(admin: &mut Client, nobody: &mut Client) -> Result<()> {
         ("token-id", "ghijkl"),
     ] {
         admin.patch(&own, &json!({"stringData": {key: value}})).await?;
-        nobody.wait_until_rejected(TOKEN, &format!("has {key} {value}")).await?;
+        anonymous.wait_until_rejected(TOKEN, &format!("has {key} {value}")).await?;
         admin.patch(&own, &json!({"stringData": {key: good[key]}})).await?;
-        nobody.until(201, &[("authorization", &format!("Bearer {TOKEN}"))]).await?;
+        anonymous.until(201, &[("authorization", &format!("Bearer {TOKEN}"))]).await?;
     }
     Ok(())
 }

@@ -19,7 +19,7 @@ use tokio::net::UnixListener;
 use tokio::task::JoinHandle;
 
 /// Error message for a destroyed key.
-pub const FORGOTTEN: &str = "this key has been destroyed";
+pub const KEY_DESTROYED: &str = "this key has been destroyed";
 /// Annotation returned by Encrypt and required by Decrypt.
 const ANNOTATION: (&str, &[u8]) = ("place.example.com", b"here");
 /// The gRPC status code for success.
@@ -123,7 +123,7 @@ impl Service {
     }
 
     /// Destroys a key, so that decrypting with it fails.
-    pub fn forget(&self, id: &str) {
+    pub fn destroy_key(&self, id: &str) {
         lock(&self.state).keys.remove(id);
     }
 
@@ -164,7 +164,7 @@ impl State {
     }
 
     fn encrypt(&self, mut text: Vec<u8>) -> Result<Encrypted, &'static str> {
-        let key = self.keys.get(&self.current).ok_or(FORGOTTEN)?;
+        let key = self.keys.get(&self.current).ok_or(KEY_DESTROYED)?;
         let mut nonce = [0; NONCE_LEN];
         rand::fill(&mut nonce).map_err(|_| "no random numbers")?;
         let sealed = key.seal_in_place_append_tag(Nonce::assume_unique_for_key(nonce), Aad::empty(), &mut text);
@@ -175,13 +175,13 @@ impl State {
 
     fn decrypt(&self, asked: Decrypt) -> Result<Vec<u8>, &'static str> {
         if asked.annotations.get(ANNOTATION.0).map(Vec::as_slice) != Some(ANNOTATION.1) {
-            return Err("the annotations are not those that came with it");
+            return Err("annotation mismatch");
         }
-        let key = self.keys.get(&asked.key_id).ok_or(FORGOTTEN)?;
+        let key = self.keys.get(&asked.key_id).ok_or(KEY_DESTROYED)?;
         let (nonce, sealed) = asked.ciphertext.split_first_chunk::<NONCE_LEN>().ok_or("too short")?;
         let mut text = sealed.to_vec();
         let opened = key.open_in_place(Nonce::assume_unique_for_key(*nonce), Aad::empty(), &mut text);
-        opened.map(|text| text.to_vec()).map_err(|_| "not what this key has encrypted")
+        opened.map(|text| text.to_vec()).map_err(|_| "decryption failed")
     }
 }
 

@@ -12,12 +12,12 @@ const MERGE: &str = "application/merge-patch+json";
 type Attempt = (&'static str, Method, &'static str, String, &'static str);
 
 const KUBELET: &str = "system:nodes";
-const ITS_NODE: &str = "/api/v1/nodes/n1";
+const OWN_NODE: &str = "/api/v1/nodes/n1";
 const OTHER_NODE: &str = "/api/v1/nodes/other";
 
 /// The machine is n1, and has a certificate for each of its services.
 pub async fn run(stack: &Stack, admin: &mut Session) -> Result<()> {
-    let attempts: Vec<Attempt> = [on_nodes(), by_services()].concat();
+    let attempts: Vec<Attempt> = [kubelet_attempts(), service_attempts()].concat();
     let number = attempts.len();
     for (group, method, path, patch, refusal) in attempts {
         let user = if group == KUBELET { "system:node:n1".to_owned() } else { format!("{group}:n1") };
@@ -30,10 +30,10 @@ pub async fn run(stack: &Stack, admin: &mut Session) -> Result<()> {
         ensure!(expected, "{what}: {} {message}", answer.status);
     }
     println!("  {number} requests from a compromised node got the expected response");
-    nameless(stack, admin).await
+    check_empty_node_name(stack, admin).await
 }
 
-fn on_nodes() -> Vec<Attempt> {
+fn kubelet_attempts() -> Vec<Attempt> {
     let patch = |part: serde_json::Value| part.to_string();
     let address = |ip: &str| patch(json!({"status": {"addresses": [{"type": "InternalIP", "address": ip}]}}));
     let owner = json!([{"apiVersion": "v1", "kind": "Namespace", "name": "default", "uid": "u"}]);
@@ -44,9 +44,9 @@ fn on_nodes() -> Vec<Attempt> {
     let renamed = json!({"metadata": {"labels": {"kubernetes.io/hostname": "unused"}}});
     let none = String::new;
     vec![
-        (KUBELET, Method::GET, ITS_NODE, none(), ""),
+        (KUBELET, Method::GET, OWN_NODE, none(), ""),
         (KUBELET, Method::GET, OTHER_NODE, none(), "cannot read 'other', only its own Node object"),
-        (KUBELET, Method::DELETE, ITS_NODE, none(), "at the cluster scope"),
+        (KUBELET, Method::DELETE, OWN_NODE, none(), "at the cluster scope"),
         (
             KUBELET,
             Method::PATCH,
@@ -54,19 +54,19 @@ fn on_nodes() -> Vec<Attempt> {
             patch(json!({"spec": {"unschedulable": true}})),
             "to modify node \"other\"",
         ),
-        (KUBELET, Method::PATCH, ITS_NODE, patch(tainted), "not allowed to modify taints"),
-        (KUBELET, Method::PATCH, ITS_NODE, patch(role), "labels: node-role.kubernetes.io/control-plane"),
+        (KUBELET, Method::PATCH, OWN_NODE, patch(tainted), "not allowed to modify taints"),
+        (KUBELET, Method::PATCH, OWN_NODE, patch(role), "labels: node-role.kubernetes.io/control-plane"),
         (
             KUBELET,
             Method::PATCH,
-            ITS_NODE,
+            OWN_NODE,
             patch(json!({"metadata": {"ownerReferences": owner}})),
             "modify ownerReferences",
         ),
-        (KUBELET, Method::PATCH, ITS_NODE, patch(pods), "not allowed to modify podCIDRs"),
-        (KUBELET, Method::PATCH, ITS_NODE, patch(held), "not allowed to modify finalizers"),
-        (KUBELET, Method::PATCH, ITS_NODE, patch(renamed), "by another hostname"),
-        (KUBELET, Method::PATCH, ITS_NODE, patch(json!({"spec": {"unschedulable": true}})), "modify unschedulable"),
+        (KUBELET, Method::PATCH, OWN_NODE, patch(pods), "not allowed to modify podCIDRs"),
+        (KUBELET, Method::PATCH, OWN_NODE, patch(held), "not allowed to modify finalizers"),
+        (KUBELET, Method::PATCH, OWN_NODE, patch(renamed), "by another hostname"),
+        (KUBELET, Method::PATCH, OWN_NODE, patch(json!({"spec": {"unschedulable": true}})), "modify unschedulable"),
         (KUBELET, Method::PATCH, "/api/v1/nodes/n1/status", address("10.96.0.99"), "to have the address 10.96.0.99"),
         (KUBELET, Method::PATCH, "/api/v1/nodes/n1/status", address("127.0.0.1"), "to have the address 127.0.0.1"),
         (KUBELET, Method::PATCH, "/api/v1/nodes/n1/status", address("169.254.169.254"), "the address 169.254.169.254"),
@@ -83,19 +83,19 @@ fn on_nodes() -> Vec<Attempt> {
     ]
 }
 
-fn by_services() -> Vec<Attempt> {
+fn service_attempts() -> Vec<Attempt> {
     let label = || json!({"metadata": {"labels": {"a": "b"}}}).to_string();
     let (get, none) = (Method::GET, String::new);
     let refused = "at the cluster scope";
     vec![
         ("system:pod-network", get.clone(), "/api/v1/nodes", none(), ""),
         ("system:pod-network", get.clone(), "/api/v1/pods", none(), refused),
-        ("system:pod-network", Method::PATCH, ITS_NODE, label(), refused),
+        ("system:pod-network", Method::PATCH, OWN_NODE, label(), refused),
         ("system:pod-network", Method::PATCH, OTHER_NODE, label(), refused),
         ("system:pod-network", Method::PATCH, "/api/v1/nodes/other/status", label(), refused),
         ("system:cluster-dns", get.clone(), "/api/v1/services", none(), ""),
         ("system:cluster-dns", get.clone(), "/api/v1/pods", none(), refused),
-        ("system:cluster-dns", get.clone(), ITS_NODE, none(), refused),
+        ("system:cluster-dns", get.clone(), OWN_NODE, none(), refused),
         ("system:kube-proxy", get.clone(), "/api/v1/nodes?fieldSelector=metadata.name%3Dn1", none(), ""),
         ("system:kube-proxy", get.clone(), OTHER_NODE, none(), "only its own Node object"),
         ("system:announcer", get.clone(), "/api/v1/nodes?fieldSelector=metadata.name%3Dn1", none(), ""),
@@ -104,7 +104,7 @@ fn by_services() -> Vec<Attempt> {
 }
 
 /// A node identity with an empty name must not gain access to unscheduled pods.
-async fn nameless(stack: &Stack, admin: &mut Session) -> Result<()> {
+async fn check_empty_node_name(stack: &Stack, admin: &mut Session) -> Result<()> {
     let pod = json!({"metadata": {"name": "waits"}, "spec": {"serviceAccountName": "n1", "containers": [{"name": "c", "image": "i"}]}});
     admin.create("/api/v1/namespaces/default/pods", &pod).await?;
     let mut nobody = Session::open(stack.api_address(), &stack.tls_of("system:node:", &[KUBELET])?).await?;

@@ -33,27 +33,27 @@ const VERBS: [&str; 8] = ["create", "delete", "deletecollection", "get", "list",
 const AUTHORIZATION: &str = "/apis/authorization.k8s.io/v1";
 
 /// Allowed verbs by resource.
-type Rights = BTreeMap<String, BTreeSet<String>>;
+type Permissions = BTreeMap<String, BTreeSet<String>>;
 
 pub async fn run(stack: Stack) -> Result<()> {
     let mut admin = Session::open(stack.api_address(), &stack.tls_of("root", &["system:masters"])?).await?;
     for node in ["n1", "other"] {
-        machine(&mut admin, node).await.with_context(|| format!("what is on {node}"))?;
+        create_node_objects(&mut admin, node).await.with_context(|| format!("creating the objects of {node}"))?;
     }
     let resources = resources(&mut admin).await?;
     let mut found = BTreeSet::new();
-    let mut everybodys = Rights::new();
+    let mut baseline = Permissions::new();
     for (user, groups) in IDENTITIES {
-        let mut rights = by_rules(&mut admin, user, groups).await?;
+        let mut rights = rbac_permissions(&mut admin, user, groups).await?;
         if user.ends_with(":n1") {
-            by_node(&mut admin, user, groups, &resources, &mut rights).await?;
+            add_node_permissions(&mut admin, user, groups, &resources, &mut rights).await?;
         }
-        lessen(&mut rights, &everybodys);
+        remove_implied(&mut rights, &baseline);
         for (what, verbs) in &rights {
             found.insert(format!("{user}  {what}: {}", verbs.iter().map(String::as_str).collect::<Vec<_>>().join(" ")));
         }
-        if everybodys.is_empty() {
-            everybodys = rights;
+        if baseline.is_empty() {
+            baseline = rights;
         }
     }
     compare(&found)?;
@@ -79,10 +79,10 @@ fn compare(found: &BTreeSet<String>) -> Result<()> {
 }
 
 /// Removes permissions that a wildcard covers or that every user has.
-fn lessen(rights: &mut Rights, everybodys: &Rights) {
+fn remove_implied(rights: &mut Permissions, baseline: &Permissions) {
     let everything = rights.get("*").cloned().unwrap_or_default();
     for (what, verbs) in rights.iter_mut() {
-        let common = everybodys.get(what);
+        let common = baseline.get(what);
         let is_path = what.starts_with('/');
         verbs.retain(|verb| {
             let covered = what != "*" && !is_path && (everything.contains(verb) || everything.contains("*"));
@@ -93,7 +93,7 @@ fn lessen(rights: &mut Rights, everybodys: &Rights) {
 }
 
 /// Lists the RBAC permissions that the server reports. Namespaced ones include their namespace.
-async fn by_rules(admin: &mut Session, user: &str, groups: &[&str]) -> Result<Rights> {
+async fn rbac_permissions(admin: &mut Session, user: &str, groups: &[&str]) -> Result<Permissions> {
     let mut headers = vec![("content-type", "application/json"), ("impersonate-user", user)];
     headers.extend(groups.iter().map(|group| ("impersonate-group", *group)));
     let mut places: BTreeMap<(String, String), Vec<&str>> = BTreeMap::new();
@@ -109,7 +109,7 @@ async fn by_rules(admin: &mut Session, user: &str, groups: &[&str]) -> Result<Ri
             places.entry(right).or_default().push(namespace);
         }
     }
-    let mut rights = Rights::new();
+    let mut rights = Permissions::new();
     for ((what, verb), namespaces) in places {
         let place =
             if namespaces.len() == NAMESPACES.len() { String::new() } else { format!(" in {}", namespaces.join(", ")) };
@@ -119,14 +119,14 @@ async fn by_rules(admin: &mut Session, user: &str, groups: &[&str]) -> Result<Ri
 }
 
 /// Expands a rule into pairs of resource and verb.
-fn rights_of(rule: &Value) -> Vec<(String, String)> {
+fn expand_rule(rule: &Value) -> Vec<(String, String)> {
     let texts = |field: &str| list(&rule[field]).filter_map(Value::as_str).collect::<Vec<_>>();
     let names = texts("resourceNames");
     let names = if names.is_empty() { String::new() } else { format!(" called {}", names.join(", ")) };
     let mut targets: Vec<String> =
         texts("nonResourceURLs").into_iter().map(|path| format!("/{}", path.trim_start_matches('/'))).collect();
     for group in texts("apiGroups") {
-        targets.extend(texts("resources").into_iter().map(|resource| named(group, resource) + &names));
+        targets.extend(texts("resources").into_iter().map(|resource| qualified_name(group, resource) + &names));
     }
     let verbs = texts("verbs");
     targets.iter().flat_map(|what| verbs.iter().map(|verb| (what.clone(), (*verb).to_owned()))).collect()
@@ -137,7 +137,7 @@ fn list(value: &Value) -> impl Iterator<Item = &Value> {
 }
 
 /// A resource as kubectl writes it: `deployments.apps/scale`.
-fn named(group: &str, resource: &str) -> String {
+fn qualified_name(group: &str, resource: &str) -> String {
     let (plural, sub) = resource.split_once('/').unwrap_or((resource, ""));
     let group = if matches!(group, "" | "*") { String::new() } else { format!(".{group}") };
     if sub.is_empty() { format!("{plural}{group}") } else { format!("{plural}{group}/{sub}") }
@@ -163,24 +163,24 @@ async fn resources(admin: &mut Session) -> Result<BTreeMap<(String, String), boo
 
 /// Adds what the Node authorizer allows. It cannot list its rules, so every verb and resource is probed, first for
 /// another node's objects, then for those of n1.
-async fn by_node(
+async fn add_node_permissions(
     admin: &mut Session,
     user: &str,
     groups: &[&str],
     resources: &BTreeMap<(String, String), bool>,
-    rights: &mut Rights,
+    rights: &mut Permissions,
 ) -> Result<()> {
     for ((group, resource), namespaced) in resources {
         for verb in VERBS {
             for (name, kind) in [("other", ""), ("n1", " of its own")] {
-                let asked = question(group, resource, *namespaced, verb, name);
+                let asked = resource_attributes(group, resource, *namespaced, verb, name);
                 let groups = [groups, &["system:authenticated"]].concat();
                 let spec = json!({"user": user, "groups": groups, "resourceAttributes": asked});
                 let review =
                     json!({"apiVersion": "authorization.k8s.io/v1", "kind": "SubjectAccessReview", "spec": spec});
                 let answer = admin.create(&format!("{AUTHORIZATION}/subjectaccessreviews"), &review).await?;
                 if answer["status"]["allowed"] == true {
-                    rights.entry(named(group, resource) + kind).or_default().insert(verb.to_owned());
+                    rights.entry(qualified_name(group, resource) + kind).or_default().insert(verb.to_owned());
                     break;
                 }
             }
@@ -191,7 +191,7 @@ async fn by_node(
 
 /// The attributes of a request for an object that belongs to the node `name`, or for a collection: all of it for the
 /// other node, and what is selected by name or `spec.nodeName` for n1.
-fn question(group: &str, resource: &str, namespaced: bool, verb: &str, name: &str) -> Value {
+fn resource_attributes(group: &str, resource: &str, namespaced: bool, verb: &str, name: &str) -> Value {
     let (plural, sub) = resource.split_once('/').unwrap_or((resource, ""));
     let mut asked = json!({"group": group, "version": "v1", "resource": plural, "subresource": sub, "verb": verb});
     let (own, collection) = (name == "n1", matches!(verb, "list" | "watch" | "deletecollection"));
@@ -208,7 +208,7 @@ fn question(group: &str, resource: &str, namespaced: bool, verb: &str, name: &st
 }
 
 /// Creates a Node, a pod on it and the objects that a pod can reference, all with the same name.
-async fn machine(admin: &mut Session, node: &str) -> Result<()> {
+async fn create_node_objects(admin: &mut Session, node: &str) -> Result<()> {
     let core = "/api/v1/namespaces/default";
     let meta = json!({"name": node});
     admin.create("/api/v1/nodes", &json!({"metadata": meta})).await?;

@@ -13,15 +13,15 @@ use crate::packages;
 /// Packages of Terraform and its Kubernetes provider.
 const TERRAFORM: &[&str] = &["terraform=1.15.5", "terraform-provider-kubernetes=3.1.0"];
 /// Simulated delay from binding to Running.
-const START: Duration = Duration::from_millis(20);
+const POD_START_DELAY: Duration = Duration::from_millis(20);
 
 pub async fn run(mut stack: Stack) -> Result<()> {
     let Some(programs) = packages::programs(TERRAFORM)? else { return Ok(()) };
     let own = qemu::cluster::workspace().join("tests/src/api/terraform/main.tf");
     symlink(own, stack.path("main.tf"))?;
     symlink(programs.with_file_name("plugins"), stack.path("plugins"))?;
-    let living = hollow::start_with_controllers(&mut stack, 1, START).await?;
+    let hollow_nodes = hollow::start_with_controllers(&mut stack, 1, POD_START_DELAY).await?;
     let said = shell::run(&stack, include_str!("session.txt"), Some(&programs));
-    living.abort();
+    hollow_nodes.abort();
     said
 }

@@ -33,7 +33,7 @@ pub fn fixture(folder: &Path, typed: &Value) -> Result<Value> {
 pub fn all(object: &Value, fixture: &Value) -> Vec<Case> {
     let mut cases = Vec::new();
     for (steps, value) in nodes(fixture) {
-        if !is_asked(&steps) {
+        if !should_mutate(&steps) {
             continue;
         }
         for value in [value.clone()].into_iter().chain(invalid_value(&value)) {
@@ -91,7 +91,7 @@ fn invalid_value(value: &Value) -> Option<Value> {
 }
 
 /// Selects desired state only, skipping pod templates (validated like pods) and the common metadata.
-fn is_asked(steps: &[Step]) -> bool {
+fn should_mutate(steps: &[Step]) -> bool {
     let keys: Vec<&str> =
         steps.iter().filter_map(|s| if let Step::Key(key) = s { Some(key.as_str()) } else { None }).collect();
     let template = keys.iter().position(|key| *key == "template").is_some_and(|at| keys.len() > at + 2);

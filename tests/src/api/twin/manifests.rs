@@ -41,12 +41,12 @@ pub async fn without_each_field(both: &mut ServerPair, found: &mut Differences) 
         }
         objects.push((at, object));
     }
-    for (at, object) in objects.into_iter().chain(golden::kept()?) {
+    for (at, object) in objects.into_iter().chain(golden::persisted_objects()?) {
         let name = object["metadata"]["name"].as_str().unwrap_or_default();
         for Case { path, object } in cases::without_each_field(&object) {
             let tried = is_thorough() || random.below(SAMPLE) == 0;
             if tried && path != "metadata.name" {
-                sent(both, found, (&at, name), &path, object).await?;
+                send_variant(both, found, (&at, name), &path, object).await?;
             }
         }
     }
@@ -54,7 +54,7 @@ pub async fn without_each_field(both: &mut ServerPair, found: &mut Differences) 
 }
 
 /// Sends a variant both as a new object and as an update of the existing one.
-async fn sent(
+async fn send_variant(
     both: &mut ServerPair,
     found: &mut Differences,
     (at, name): (&str, &str),
@@ -89,7 +89,7 @@ fn has_null(value: &Value) -> bool {
 }
 
 /// Creates the manifests unchanged, then resends them with each update method.
-pub async fn habits(both: &mut ServerPair, found: &mut Differences) -> Result<()> {
+pub async fn quirky_manifests(both: &mut ServerPair, found: &mut Differences) -> Result<()> {
     for object in read(include_str!("habits.yaml"))? {
         let at = collection(both.ours(), &object).await?;
         let resource = at.rsplit('/').next().unwrap_or_default();

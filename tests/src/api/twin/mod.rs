@@ -33,20 +33,20 @@ pub async fn run(stack: Stack) -> Result<()> {
     let fixtures = tokio::task::block_in_place(|| {
         image::package_folder("golang-k8s-api-dev", "usr/share/gocode/src/k8s.io/api/testdata/HEAD")
     })?;
-    let mut both = ServerPair([side(&stack).await?, side(&twin).await?]);
+    let mut both = ServerPair([open_session(&stack).await?, open_session(&twin).await?]);
     let mut found = Differences::default();
     fields(&mut both, &fixtures, &mut found).await?;
     refused::run(&mut both, &mut found).await?;
     manifests::without_each_field(&mut both, &mut found).await?;
     // Last, because objects such as a LimitRange would affect the other cases.
-    manifests::habits(&mut both, &mut found).await?;
+    manifests::quirky_manifests(&mut both, &mut found).await?;
     both.metrics().await?;
-    found.judge()
+    found.verify()
 }
 
 /// Creates and updates the golden objects with mutated fields.
 async fn fields(both: &mut ServerPair, fixtures: &Path, found: &mut Differences) -> Result<()> {
-    for (at, object) in golden::kept()? {
+    for (at, object) in golden::persisted_objects()? {
         let resource = at.rsplit('/').next().unwrap_or_default();
         let name = object["metadata"]["name"].as_str().unwrap_or_default();
         let own = format!("{at}/{name}");
@@ -81,8 +81,8 @@ impl Differences {
     }
 
     /// Fails on an unknown difference, or if a known one has disappeared.
-    fn judge(self) -> Result<()> {
-        let known = known()?;
+    fn verify(self) -> Result<()> {
+        let known = known_differences()?;
         let reason = |case: &str| known.iter().copied().find(|beginning| case.starts_with(beginning));
         let used: BTreeSet<&str> = self.found.keys().filter_map(|case| reason(case)).collect();
         let new = self.found.iter().filter(|(case, _)| reason(case).is_none());
@@ -97,14 +97,14 @@ impl Differences {
 }
 
 /// Parses the prefixes of known differences: resource, operation and field path. A reason follows after two spaces.
-fn known() -> Result<Vec<&'static str>> {
+fn known_differences() -> Result<Vec<&'static str>> {
     let lines = include_str!("known.txt").lines().filter(|line| !line.is_empty() && !line.starts_with('#'));
     lines
         .map(|line| line.split_once("  ").map(|(case, _)| case).with_context(|| format!("no reason: {line}")))
         .collect()
 }
 
-async fn side(stack: &Stack) -> Result<Session> {
+async fn open_session(stack: &Stack) -> Result<Session> {
     let server = Server { address: stack.api_address(), tls: stack.tls_of("root", &["system:masters"])? };
     let mut session = server.open().await?;
     // Pods need the default service account, and no controller runs here.
@@ -157,7 +157,7 @@ impl ServerPair {
 
 /// Removes values that differ between any two servers.
 fn comparable(value: Value) -> Value {
-    const OWN: &[&str] = &[
+    const SERVER_SPECIFIC: &[&str] = &[
         "uid",
         "clusterIP",
         "clusterIPs",
@@ -178,8 +178,9 @@ fn comparable(value: Value) -> Value {
             }
             // Clients treat null like an absent field.
             map.retain(|_, value| !value.is_null());
-            let own =
-                |key: &String, value: Value| if OWN.contains(&key.as_str()) { json!("own") } else { comparable(value) };
+            let own = |key: &String, value: Value| {
+                if SERVER_SPECIFIC.contains(&key.as_str()) { json!("own") } else { comparable(value) }
+            };
             Value::Object(map.into_iter().map(|(key, value)| (key.clone(), own(&key, value))).collect())
         }
         Value::Array(list) => list.into_iter().map(comparable).collect(),

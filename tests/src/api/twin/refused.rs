@@ -23,7 +23,7 @@ pub async fn run(both: &mut ServerPair, found: &mut Differences) -> Result<()> {
             _ => "application/json",
         };
         let ask = async |session: &mut Session| {
-            session.request(method.clone(), path, media, body.clone()).await.map(|answer| told(&answer))
+            session.request(method.clone(), path, media, body.clone()).await.map(|answer| summarize(&answer))
         };
         let [ours, theirs] = &mut both.0;
         let (ours, theirs) = (ask(ours).await?, ask(theirs).await?);
@@ -35,7 +35,7 @@ pub async fn run(both: &mut ServerPair, found: &mut Differences) -> Result<()> {
 }
 
 /// Extracts normalized status, message, details and warnings, ignoring a created object.
-fn told(answer: &Reply) -> Vec<String> {
+fn summarize(answer: &Reply) -> Vec<String> {
     let body = answer.json();
     // Upstream reports some client errors as 500.
     let status = if answer.status == 500 { 400 } else { answer.status };
@@ -51,7 +51,7 @@ fn told(answer: &Reply) -> Vec<String> {
                 }
             });
         }
-        told.extend([&body["message"], &details].map(|part| without_own(&text(part))));
+        told.extend([&body["message"], &details].map(|part| mask_generated(&text(part))));
     }
     let warnings = answer.headers.get_all("warning").iter().filter_map(|warning| warning.to_str().ok());
     told.extend(warnings.map(str::to_owned));
@@ -63,7 +63,7 @@ fn text(value: &Value) -> String {
 }
 
 /// Removes UIDs and generated volume names.
-fn without_own(text: &str) -> String {
+fn mask_generated(text: &str) -> String {
     let words = text.split_inclusive(|c: char| !c.is_ascii_alphanumeric() && c != '-');
     let own = |word: &str| {
         let bare = word.trim_end_matches(|c: char| !c.is_ascii_alphanumeric());

@@ -37,7 +37,7 @@ async fn end_index(fixture: &Fixture, pods: &[Value], index: &str, exit_code: i6
 pub(super) async fn failure_policy(fixture: &Fixture) -> Result<()> {
     let rule = json!({"action": "FailJob", "onExitCodes": {"operator": "In", "values": [42]}});
     let spec = json!({"parallelism": 2, "completions": 2, "backoffLimit": 6, "podFailurePolicy": {"rules": [rule]}});
-    fixture.make(JOBS, job(&spec)).await?;
+    fixture.create(JOBS, job(&spec)).await?;
     let pods = fixture.until_pods(2).await?;
     fixture.end_pod(&pods[0], 42).await?;
     fixture.condition(JOBS, "sum", ["FailureTarget", "True", "PodFailurePolicy"]).await?;
@@ -48,7 +48,7 @@ pub(super) async fn failure_policy(fixture: &Fixture) -> Result<()> {
 }
 
 pub(super) async fn index_backoff(fixture: &Fixture) -> Result<()> {
-    fixture.make(JOBS, indexed(2, json!({"backoffLimitPerIndex": 0}))).await?;
+    fixture.create(JOBS, indexed(2, json!({"backoffLimitPerIndex": 0}))).await?;
     let pods = fixture.until_pods(2).await?;
     end_index(fixture, &pods, "1", 1).await?;
     fixture.until(JOBS, "sum", &[("/status/failedIndexes", "1".into()), ("/status/active", 1.into())]).await?;
@@ -60,7 +60,7 @@ pub(super) async fn index_backoff(fixture: &Fixture) -> Result<()> {
 
 pub(super) async fn success_policy(fixture: &Fixture) -> Result<()> {
     let policy = json!({"rules": [{"succeededIndexes": "0"}]});
-    fixture.make(JOBS, indexed(3, json!({"successPolicy": policy}))).await?;
+    fixture.create(JOBS, indexed(3, json!({"successPolicy": policy}))).await?;
     let pods = fixture.until_pods(3).await?;
     end_index(fixture, &pods, "0", 0).await?;
     fixture.condition(JOBS, "sum", ["SuccessCriteriaMet", "True", "SuccessPolicy"]).await?;
@@ -70,7 +70,7 @@ pub(super) async fn success_policy(fixture: &Fixture) -> Result<()> {
 }
 
 pub(super) async fn suspension(fixture: &Fixture) -> Result<()> {
-    fixture.make(JOBS, job(&json!({"suspend": true}))).await?;
+    fixture.create(JOBS, job(&json!({"suspend": true}))).await?;
     let waiting = fixture.condition(JOBS, "sum", ["Suspended", "True", "JobSuspended"]).await?;
     ensure!(waiting["status"]["startTime"].is_null() && fixture.list(PODS).await?.is_empty(), "{}", waiting["status"]);
     fixture.merge(JOBS, "sum", json!({"spec": {"suspend": false}})).await?;
@@ -82,17 +82,17 @@ pub(super) async fn suspension(fixture: &Fixture) -> Result<()> {
 }
 
 /// A CronJob that is due while its last Job still runs.
-async fn overdue(fixture: &Fixture, schedule: &str, policy: &str) -> Result<()> {
+async fn create_overdue_cronjob(fixture: &Fixture, schedule: &str, policy: &str) -> Result<()> {
     let template = job(&json!({}))["spec"]["template"].clone();
     let spec = json!({"schedule": schedule, "suspend": true, "concurrencyPolicy": policy,
                       "jobTemplate": {"spec": {"template": template}}});
-    let cron = fixture.make(CRONJOBS, json!({"metadata": {"name": "tick"}, "spec": spec})).await?;
+    let cron = fixture.create(CRONJOBS, json!({"metadata": {"name": "tick"}, "spec": spec})).await?;
     let mut running = job(&json!({}));
     running["metadata"]["name"] = "tick-before".into();
     running["metadata"]["ownerReferences"] = json!([{
         "apiVersion": "batch/v1", "kind": "CronJob", "name": "tick", "uid": cron["metadata"]["uid"], "controller": true,
     }]);
-    let running = fixture.make(JOBS, running).await?;
+    let running = fixture.create(JOBS, running).await?;
     let reference = json!({"apiVersion": "batch/v1", "kind": "Job", "namespace": fixture.namespace, "name": "tick-before",
                            "uid": running["metadata"]["uid"]});
     let before = from_now(-7200)?;
@@ -107,8 +107,8 @@ pub(super) async fn cron_forbids(fixture: &Fixture) -> Result<()> {
     let (day, weekday) = today.split_once(' ').context("day and weekday")?;
     let day: u8 = day.parse()?;
     let step = [5, 7, 9].into_iter().find(|step: &u8| !(day - 1).is_multiple_of(*step)).unwrap_or(2);
-    overdue(fixture, &format!("* * */{step} * {weekday}"), "Forbid").await?;
-    within(PROPAGATION_TIMEOUT, "the schedule says that it waits", async || {
+    create_overdue_cronjob(fixture, &format!("* * */{step} * {weekday}"), "Forbid").await?;
+    within(PROPAGATION_TIMEOUT, "a JobAlreadyActive event", async || {
         let events = fixture.list(EVENTS).await?;
         let said = events.iter().any(|e| e["reason"] == "JobAlreadyActive" && e["involvedObject"]["name"] == "tick");
         ensure!(said, "{:?}", events.iter().map(|e| &e["reason"]).collect::<Vec<_>>());
@@ -121,7 +121,7 @@ pub(super) async fn cron_forbids(fixture: &Fixture) -> Result<()> {
 }
 
 pub(super) async fn cron_replaces(fixture: &Fixture) -> Result<()> {
-    overdue(fixture, "@every 1.5h", "Replace").await?;
+    create_overdue_cronjob(fixture, "@every 1.5h", "Replace").await?;
     fixture.until_gone(JOBS, "tick-before").await?;
     within(PROPAGATION_TIMEOUT, "another Job", async || {
         let jobs = fixture.list(JOBS).await?;

@@ -20,9 +20,9 @@ fn map(name: &str, owners: &[&Value]) -> Value {
 }
 
 pub(super) async fn ring_of_owners(fixture: &Fixture) -> Result<()> {
-    let first = fixture.make(CONFIGMAPS, map("first", &[])).await?;
-    let second = fixture.make(CONFIGMAPS, map("second", &[&first])).await?;
-    let third = fixture.make(CONFIGMAPS, map("third", &[&second])).await?;
+    let first = fixture.create(CONFIGMAPS, map("first", &[])).await?;
+    let second = fixture.create(CONFIGMAPS, map("second", &[&first])).await?;
+    let third = fixture.create(CONFIGMAPS, map("third", &[&second])).await?;
     let closed = json!({"metadata": {"ownerReferences": map("", &[&third])["metadata"]["ownerReferences"]}});
     fixture.merge(CONFIGMAPS, "first", closed).await?;
     fixture.delete(CONFIGMAPS, "first", "Foreground").await?;
@@ -33,9 +33,9 @@ pub(super) async fn ring_of_owners(fixture: &Fixture) -> Result<()> {
 }
 
 pub(super) async fn one_owner_stays(fixture: &Fixture) -> Result<()> {
-    let stays = fixture.make(CONFIGMAPS, map("stays", &[])).await?;
-    let goes = fixture.make(CONFIGMAPS, map("goes", &[])).await?;
-    fixture.make(CONFIGMAPS, map("owned", &[&goes, &stays])).await?;
+    let stays = fixture.create(CONFIGMAPS, map("stays", &[])).await?;
+    let goes = fixture.create(CONFIGMAPS, map("goes", &[])).await?;
+    fixture.create(CONFIGMAPS, map("owned", &[&goes, &stays])).await?;
     fixture.delete(CONFIGMAPS, "goes", "Foreground").await?;
     fixture.until_gone(CONFIGMAPS, "goes").await?;
     let left = map("", &[&stays])["metadata"]["ownerReferences"].clone();
@@ -49,20 +49,20 @@ pub(super) async fn one_owner_stays(fixture: &Fixture) -> Result<()> {
 pub(super) async fn wrong_owners(fixture: &Fixture) -> Result<()> {
     let elsewhere = json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": "owner"}});
     let elsewhere = fixture.client.create(CONFIGMAPS, Some("default"), &elsewhere).await?;
-    let owner = fixture.make(CONFIGMAPS, map("owner", &[])).await?;
+    let owner = fixture.create(CONFIGMAPS, map("owner", &[])).await?;
     let wrong = |field: &str, value: &str| {
         let mut object = map(field, &[&owner]);
         object["metadata"]["ownerReferences"][0][field] = value.into();
         object
     };
-    fixture.make(CONFIGMAPS, map("right", &[&owner])).await?;
-    fixture.make(CONFIGMAPS, map("far", &[&elsewhere])).await?;
-    fixture.make(CONFIGMAPS, wrong("name", "another")).await?;
-    fixture.make(CONFIGMAPS, wrong("kind", "Secret")).await?;
-    fixture.make(CONFIGMAPS, wrong("uid", "0b6d5a8e-7a4e-4b43-93a8-6a3f0c0d1e2f")).await?;
+    fixture.create(CONFIGMAPS, map("right", &[&owner])).await?;
+    fixture.create(CONFIGMAPS, map("far", &[&elsewhere])).await?;
+    fixture.create(CONFIGMAPS, wrong("name", "another")).await?;
+    fixture.create(CONFIGMAPS, wrong("kind", "Secret")).await?;
+    fixture.create(CONFIGMAPS, wrong("uid", "0b6d5a8e-7a4e-4b43-93a8-6a3f0c0d1e2f")).await?;
     let mut global = map("wrong-owner", &[&owner]);
     global["value"] = 1.into();
-    fixture.make(PRIORITYCLASSES, global).await?;
+    fixture.create(PRIORITYCLASSES, global).await?;
     for name in ["far", "name", "kind", "uid"] {
         fixture.until_gone(CONFIGMAPS, name).await?;
     }
@@ -94,8 +94,8 @@ pub(super) async fn namespace_order(fixture: &Fixture) -> Result<()> {
     let mut held = idle_template("held");
     held["metadata"]["name"] = "held".into();
     held["metadata"]["finalizers"] = json!(["example.com/held"]);
-    fixture.make(PODS, held).await?;
-    fixture.make(CONFIGMAPS, map("needed", &[])).await?;
+    fixture.create(PODS, held).await?;
+    fixture.create(CONFIGMAPS, map("needed", &[])).await?;
     fixture.delete(NAMESPACES, &fixture.namespace, "Background").await?;
     let failure = ["NamespaceDeletionContentFailure", "True", "ContentDeletionFailed"];
     fixture.condition(NAMESPACES, &fixture.namespace, failure).await?;
@@ -107,7 +107,7 @@ pub(super) async fn namespace_order(fixture: &Fixture) -> Result<()> {
 /// A namespace is not finalized while discovery of a group fails.
 pub(super) async fn unanswered_group(fixture: &Fixture) -> Result<()> {
     fixture.proxy.hide(Some("/apis/scheduling.k8s.io/v1"));
-    fixture.make(CONFIGMAPS, map("known", &[])).await?;
+    fixture.create(CONFIGMAPS, map("known", &[])).await?;
     fixture.delete(NAMESPACES, &fixture.namespace, "Background").await?;
     fixture.until_gone(CONFIGMAPS, "known").await?;
     let failure = ["NamespaceDeletionDiscoveryFailure", "True", "DiscoveryFailed"];
@@ -146,7 +146,7 @@ pub(super) async fn bootstrap_tokens(fixture: &Fixture) -> Result<()> {
         anyhow::Ok(info["data"]["jws-kubeconfig-abcdef"].is_string())
     };
     within(PROPAGATION_TIMEOUT, "a signature", async || {
-        ensure!(signed().await?, "there is none");
+        ensure!(signed().await?, "cluster-info is not signed");
         Ok(())
     })
     .await?;

@@ -25,21 +25,21 @@ use crate::bench::hollow;
 use crate::bench::stack::{Component, Stack};
 
 /// Nodes reserved for pods that name them: the first stops responding, the second is tainted.
-const APART: usize = 2;
-const HOLLOW: usize = APART + rollouts::PODS;
+const RESERVED_NODES: usize = 2;
+const HOLLOW_NODES: usize = RESERVED_NODES + rollouts::PODS;
 /// Simulated delay from binding to Running.
-const START: Duration = Duration::from_millis(20);
+const POD_START_DELAY: Duration = Duration::from_millis(20);
 /// Timeout for effects that should be immediate, allowing for slow machines.
 const PROPAGATION_TIMEOUT: Duration = Duration::from_secs(60);
 
 struct Story {
     name: &'static str,
-    tell: fn(Fixture) -> LocalBoxFuture<'static, Result<()>>,
+    run_story: fn(Fixture) -> LocalBoxFuture<'static, Result<()>>,
 }
 
 macro_rules! stories {
     ($($module:ident: $($name:ident)*;)*) => {
-        &[$($(Story { name: stringify!($name), tell: |fixture| Box::pin(async move { $module::$name(&fixture).await }) },)*)*]
+        &[$($(Story { name: stringify!($name), run_story: |fixture| Box::pin(async move { $module::$name(&fixture).await }) },)*)*]
     };
 }
 
@@ -55,14 +55,15 @@ const STORIES: &[Story] = stories! {
 pub async fn run() -> Result<()> {
     let stack = Stack::start_api(&Stack::corten()?, &[], &[]).await?;
     let client = stack.client()?;
-    hollow::register(std::slice::from_ref(&client), HOLLOW).await?;
-    for number in 0..APART {
+    hollow::register(std::slice::from_ref(&client), HOLLOW_NODES).await?;
+    for number in 0..RESERVED_NODES {
         let taints = json!([{"key": "example.com/apart", "effect": "NoSchedule"}]);
         let patch = Patch::Merge(json!({"spec": {"taints": taints}}));
         client.patch(NODES, None, &node(number), None, &patch).await?;
     }
     let lost = Arc::new(AtomicUsize::new(0));
-    let living = tokio::spawn(hollow::simulate_with_failures(stack.client()?, HOLLOW, START, Arc::clone(&lost)));
+    let hollow_nodes =
+        tokio::spawn(hollow::simulate_with_failures(stack.client()?, HOLLOW_NODES, POD_START_DELAY, Arc::clone(&lost)));
     let proxy = Arc::new(Proxy::start(&stack, Component::ControllerManager.user()).await?);
     let grace = "--node-monitor-grace-period=20s";
     let mut children = vec![
@@ -76,8 +77,8 @@ pub async fn run() -> Result<()> {
         lost: Arc::clone(&lost),
         proxy: Arc::clone(&proxy),
     };
-    let told = join_all(STORIES.iter().map(|story| tell(story, fixture(story.name)))).await;
-    living.abort();
+    let told = join_all(STORIES.iter().map(|story| run_story(story, fixture(story.name)))).await;
+    hollow_nodes.abort();
     for child in &mut children {
         // The process may have exited already.
         let _ = child.kill();
@@ -89,12 +90,12 @@ pub async fn run() -> Result<()> {
     Ok(())
 }
 
-async fn tell(story: &Story, fixture: Fixture) -> Result<()> {
+async fn run_story(story: &Story, fixture: Fixture) -> Result<()> {
     let start = Instant::now();
     let namespace = json!({"apiVersion": "v1", "kind": "Namespace", "metadata": {"name": fixture.namespace}});
     fixture.client.create(NAMESPACES, None, &namespace).await?;
-    rollouts::account(&fixture.client, &fixture.namespace).await?;
-    let told = (story.tell)(fixture).await;
+    rollouts::wait_for_service_account(&fixture.client, &fixture.namespace).await?;
+    let told = (story.run_story)(fixture).await;
     println!("  {:5.1} s  {}", start.elapsed().as_secs_f64(), story.name);
     told.with_context(|| format!("story {}", story.name))
 }
@@ -116,7 +117,7 @@ struct Fixture {
 }
 
 impl Fixture {
-    async fn make(&self, resource: Resource<'static>, mut object: Value) -> Result<Value> {
+    async fn create(&self, resource: Resource<'static>, mut object: Value) -> Result<Value> {
         object["apiVersion"] = resource.api_version().into();
         object["kind"] = resource.kind.into();
         let made = self.client.create(resource, Some(&self.namespace), &object).await;

@@ -16,17 +16,17 @@ const QUOTAS: Resource<'static> = Resource::new("", "v1", "resourcequotas", "Res
 const PRIORITIES: Resource<'static> =
     Resource::new("scheduling.k8s.io", "v1", "priorityclasses", "PriorityClass", false);
 /// A vanished node may come back for 40 seconds.
-const ORPHANED: Duration = Duration::from_secs(80);
+const ORPHAN_TIMEOUT: Duration = Duration::from_secs(80);
 
 /// A node fails. Pods without a toleration become terminating and release their quota. They are removed when the node
 /// is marked out of service, the others when the Node is deleted.
 pub(super) async fn silent_node(fixture: &Fixture) -> Result<()> {
-    fixture.make(QUOTAS, json!({"metadata": {"name": "all"}, "spec": {"hard": {"pods": "9"}}})).await?;
+    fixture.create(QUOTAS, json!({"metadata": {"name": "all"}, "spec": {"hard": {"pods": "9"}}})).await?;
     let unreachable = json!({"key": "node.kubernetes.io/unreachable", "operator": "Exists", "effect": "NoExecute", "tolerationSeconds": 1});
     let mut brief = pod_on(0, "brief", json!([unreachable]));
     brief["spec"]["terminationGracePeriodSeconds"] = 1.into();
-    fixture.make(PODS, brief).await?;
-    fixture.make(PODS, pod_on(0, "firm", json!([{"operator": "Exists"}]))).await?;
+    fixture.create(PODS, brief).await?;
+    fixture.create(PODS, pod_on(0, "firm", json!([{"operator": "Exists"}]))).await?;
     for name in ["brief", "firm"] {
         fixture.until(PODS, name, &[("/status/phase", "Running".into())]).await?;
     }
@@ -51,8 +51,8 @@ pub(super) async fn silent_node(fixture: &Fixture) -> Result<()> {
         "the pod should tolerate all taints"
     );
     fixture.delete(NODES, &node(0), "Background").await?;
-    within(ORPHANED, "a pod of no node is gone", async || {
-        ensure!(fixture.list(PODS).await?.is_empty(), "it is there");
+    within(ORPHAN_TIMEOUT, "deletion of the orphaned pod", async || {
+        ensure!(fixture.list(PODS).await?.is_empty(), "the pod still exists");
         Ok(())
     })
     .await
@@ -69,8 +69,8 @@ pub(super) async fn late_taint(fixture: &Fixture) -> Result<()> {
         |seconds: u32| json!([{"key": key, "operator": "Exists", "effect": "NoExecute", "tolerationSeconds": seconds}]);
     let mut brief = pod_on(1, "brief", bears(3));
     brief["metadata"]["finalizers"] = json!(["example.com/to-be-read"]);
-    fixture.make(PODS, brief).await?;
-    fixture.make(PODS, pod_on(1, "patient", bears(600))).await?;
+    fixture.create(PODS, brief).await?;
+    fixture.create(PODS, pod_on(1, "patient", bears(600))).await?;
     let gone = fixture.condition(PODS, "brief", ["DisruptionTarget", "True", "DeletionByTaintManager"]).await?;
     ensure_current(&gone, "DisruptionTarget")?;
     let at = |object: &Value, field: &str| {
@@ -87,10 +87,10 @@ pub(super) async fn late_taint(fixture: &Fixture) -> Result<()> {
     ensure!(stayed >= 2, "the pod should have stayed for 3 s, not {stayed}");
     fixture.merge(PODS, "brief", json!({"metadata": {"finalizers": null}})).await?;
     fixture.merge(NODES, &node(1), json!({"spec": {"taints": apart}})).await?;
-    within(PROPAGATION_TIMEOUT, "the other one may stay", async || {
+    within(PROPAGATION_TIMEOUT, "cancellation of the other eviction", async || {
         let events = fixture.list(EVENTS).await?;
         let said = |e: &Value| e["message"].as_str().is_some_and(|m| m.starts_with("Cancelling deletion of Pod"));
-        ensure!(events.iter().any(said), "nobody says so");
+        ensure!(events.iter().any(said), "no cancellation event");
         Ok(())
     })
     .await?;
@@ -112,27 +112,28 @@ fn ensure_current(pod: &Value, kind: &str) -> Result<()> {
 
 /// Preemption is minimal and not repeated: two of three ReplicaSets lose their pod and create one replacement each.
 pub(super) async fn exact_preemption(fixture: &Fixture) -> Result<()> {
-    const ROOM: &str = "example.com/room";
-    let amounts = json!({ROOM: "1000"});
+    const EXTENDED_RESOURCE: &str = "example.com/room";
+    let amounts = json!({EXTENDED_RESOURCE: "1000"});
     fixture.merge_status(NODES, &node(2), json!({"capacity": amounts, "allocatable": amounts})).await?;
     for (name, value) in [("p1", 1), ("p2", 2), ("p3", 3), ("p4", 4)] {
-        fixture.make(PRIORITIES, json!({"metadata": {"name": name}, "value": value})).await?;
+        fixture.create(PRIORITIES, json!({"metadata": {"name": name}, "value": value})).await?;
     }
     let asks = |name: &str, class: &str, amount: &str| {
         let mut template = template(name);
         template["spec"]["priorityClassName"] = class.into();
-        template["spec"]["containers"][0]["resources"] = json!({"requests": {ROOM: amount}, "limits": {ROOM: amount}});
+        template["spec"]["containers"][0]["resources"] =
+            json!({"requests": {EXTENDED_RESOURCE: amount}, "limits": {EXTENDED_RESOURCE: amount}});
         template
     };
     let pods = Informer::start(fixture.client.clone(), PODS, InformerParams::default());
     let mut changes = pods.subscribe();
     for (name, class, amount) in [("one", "p1", "200"), ("two", "p2", "300"), ("three", "p3", "450")] {
-        fixture.make(REPLICASETS, workload(name, 1, asks(name, class, amount))).await?;
+        fixture.create(REPLICASETS, workload(name, 1, asks(name, class, amount))).await?;
         fixture.until(REPLICASETS, name, &[("/status/readyReplicas", 1.into())]).await?;
     }
     let mut important = asks("important", "p4", "500");
     important["metadata"]["name"] = "important".into();
-    fixture.make(PODS, important).await?;
+    fixture.create(PODS, important).await?;
     fixture.until(PODS, "important", &[("/status/phase", "Running".into())]).await?;
     let mut made: BTreeMap<String, BTreeSet<String>> = BTreeMap::new();
     let settled = async {

@@ -8,10 +8,10 @@ use serde_json::{Value, json};
 use super::{Fixture, PROPAGATION_TIMEOUT};
 use crate::control::bad_input::within;
 
-const RANGES: Resource<'static> = Resource::new("networking.k8s.io", "v1", "servicecidrs", "ServiceCIDR", false);
+const SERVICE_CIDRS: Resource<'static> = Resource::new("networking.k8s.io", "v1", "servicecidrs", "ServiceCIDR", false);
 
 /// Waits until the Service's slices have exactly these addresses.
-async fn addresses(fixture: &Fixture, expected: &[&str]) -> Result<()> {
+async fn wait_for_addresses(fixture: &Fixture, expected: &[&str]) -> Result<()> {
     within(PROPAGATION_TIMEOUT, &format!("slices with {expected:?}"), async || {
         let slices = fixture.list(ENDPOINTSLICES).await?;
         let all = slices.iter().flat_map(|slice| slice["endpoints"].as_array().into_iter().flatten());
@@ -25,27 +25,27 @@ async fn addresses(fixture: &Fixture, expected: &[&str]) -> Result<()> {
 pub(super) async fn mirrored_endpoints(fixture: &Fixture) -> Result<()> {
     let of = |address: &str| json!([{"addresses": [{"ip": address}], "ports": [{"port": 5432}]}]);
     // Created before the Service; they must not be mistaken for leftovers of an earlier one.
-    fixture.make(ENDPOINTS, json!({"metadata": {"name": "db"}, "subsets": of("192.0.2.7")})).await?;
-    fixture.make(SERVICES, json!({"metadata": {"name": "db"}, "spec": {"ports": [{"port": 5432}]}})).await?;
-    addresses(fixture, &["192.0.2.7"]).await?;
+    fixture.create(ENDPOINTS, json!({"metadata": {"name": "db"}, "subsets": of("192.0.2.7")})).await?;
+    fixture.create(SERVICES, json!({"metadata": {"name": "db"}, "spec": {"ports": [{"port": 5432}]}})).await?;
+    wait_for_addresses(fixture, &["192.0.2.7"]).await?;
     fixture.merge(ENDPOINTS, "db", json!({"subsets": of("192.0.2.8")})).await?;
-    addresses(fixture, &["192.0.2.8"]).await?;
+    wait_for_addresses(fixture, &["192.0.2.8"]).await?;
     fixture.delete(SERVICES, "db", "Background").await?;
     fixture.until_gone(ENDPOINTS, "db").await?;
-    addresses(fixture, &[]).await
+    wait_for_addresses(fixture, &[]).await
 }
 
 /// A ServiceCIDR stays while an address is in use that no other range covers.
 pub(super) async fn address_ranges(fixture: &Fixture) -> Result<()> {
-    fixture.make(RANGES, json!({"metadata": {"name": "more"}, "spec": {"cidrs": ["10.77.0.0/24"]}})).await?;
-    fixture.condition(RANGES, "more", ["Ready", "True", ""]).await?;
+    fixture.create(SERVICE_CIDRS, json!({"metadata": {"name": "more"}, "spec": {"cidrs": ["10.77.0.0/24"]}})).await?;
+    fixture.condition(SERVICE_CIDRS, "more", ["Ready", "True", ""]).await?;
     let spec = json!({"clusterIP": "10.77.0.5", "ports": [{"port": 80}]});
     within(PROPAGATION_TIMEOUT, "a Service with an address of the new range", async || {
-        fixture.make(SERVICES, json!({"metadata": {"name": "web"}, "spec": spec})).await
+        fixture.create(SERVICES, json!({"metadata": {"name": "web"}, "spec": spec})).await
     })
     .await?;
-    fixture.delete(RANGES, "more", "Background").await?;
-    fixture.condition(RANGES, "more", ["Ready", "False", "Terminating"]).await?;
+    fixture.delete(SERVICE_CIDRS, "more", "Background").await?;
+    fixture.condition(SERVICE_CIDRS, "more", ["Ready", "False", "Terminating"]).await?;
     fixture.delete(SERVICES, "web", "Background").await?;
-    fixture.until_gone(RANGES, "more").await
+    fixture.until_gone(SERVICE_CIDRS, "more").await
 }

@@ -28,13 +28,13 @@ pub(super) async fn volumes_in_use(fixture: &Fixture) -> Result<()> {
     let volume = json!({"metadata": {"name": "used"}, "spec": {
         "capacity": {"storage": "1Gi"}, "accessModes": ["ReadWriteOnce"], "storageClassName": "by-hand",
         "hostPath": {"path": "/srv"}, "persistentVolumeReclaimPolicy": "Retain"}});
-    fixture.make(PERSISTENTVOLUMES, volume).await?;
+    fixture.create(PERSISTENTVOLUMES, volume).await?;
     fixture
-        .make(PERSISTENTVOLUMECLAIMS, json!({"metadata": {"name": "data"}, "spec": claim("by-hand".into())}))
+        .create(PERSISTENTVOLUMECLAIMS, json!({"metadata": {"name": "data"}, "spec": claim("by-hand".into())}))
         .await?;
     fixture.until(PERSISTENTVOLUMECLAIMS, "data", &[("/status/phase", "Bound".into())]).await?;
     let volume = json!({"name": "data", "persistentVolumeClaim": {"claimName": "data"}});
-    fixture.make(PODS, pod(template("user"), volume)).await?;
+    fixture.create(PODS, pod(template("user"), volume)).await?;
     fixture.until(PODS, "user", &[("/status/phase", "Running".into())]).await?;
     fixture.delete(PERSISTENTVOLUMECLAIMS, "data", "Background").await?;
     fixture.delete(PERSISTENTVOLUMES, "used", "Background").await?;
@@ -53,7 +53,7 @@ pub(super) async fn volumes_in_use(fixture: &Fixture) -> Result<()> {
 
 pub(super) async fn ephemeral_volumes(fixture: &Fixture) -> Result<()> {
     let volume = json!({"name": "scratch", "ephemeral": {"volumeClaimTemplate": {"spec": claim("nowhere".into())}}});
-    let user = fixture.make(PODS, pod(idle_template("user"), volume)).await?;
+    let user = fixture.create(PODS, pod(idle_template("user"), volume)).await?;
     let claim = within(PROPAGATION_TIMEOUT, "the pod's claim", async || {
         fixture.get(PERSISTENTVOLUMECLAIMS, "user-scratch").await
     })
@@ -66,12 +66,12 @@ pub(super) async fn ephemeral_volumes(fixture: &Fixture) -> Result<()> {
 /// Claims without a class get a default class retroactively, unless they opt out. All other stories name their class.
 pub(super) async fn late_default_class(fixture: &Fixture) -> Result<()> {
     for (name, class) in [("any", Value::Null), ("none", "".into())] {
-        fixture.make(PERSISTENTVOLUMECLAIMS, json!({"metadata": {"name": name}, "spec": claim(class)})).await?;
+        fixture.create(PERSISTENTVOLUMECLAIMS, json!({"metadata": {"name": name}, "spec": claim(class)})).await?;
         fixture.until(PERSISTENTVOLUMECLAIMS, name, &[("/status/phase", "Pending".into())]).await?;
     }
     let annotations = json!({"storageclass.kubernetes.io/is-default-class": "true"});
     let class = json!({"metadata": {"name": "usual", "annotations": annotations}, "provisioner": "example.com/disks"});
-    fixture.make(CLASSES, class).await?;
+    fixture.create(CLASSES, class).await?;
     fixture.until(PERSISTENTVOLUMECLAIMS, "any", &[("/spec/storageClassName", "usual".into())]).await?;
     let provisioner = "/metadata/annotations/volume.kubernetes.io~1storage-provisioner";
     fixture.until(PERSISTENTVOLUMECLAIMS, "any", &[(provisioner, "example.com/disks".into())]).await?;
@@ -83,11 +83,11 @@ pub(super) async fn late_default_class(fixture: &Fixture) -> Result<()> {
 pub(super) async fn device_claims(fixture: &Fixture) -> Result<()> {
     let request = json!({"name": "one", "exactly": {"deviceClassName": "example.com"}});
     let spec = json!({"spec": {"devices": {"requests": [request]}}});
-    fixture.make(DEVICE_TEMPLATES, json!({"metadata": {"name": "card"}, "spec": spec})).await?;
+    fixture.create(DEVICE_TEMPLATES, json!({"metadata": {"name": "card"}, "spec": spec})).await?;
     let mut user = idle_template("user");
     user["metadata"]["name"] = "user".into();
     user["spec"]["resourceClaims"] = json!([{"name": "card", "resourceClaimTemplateName": "card"}]);
-    let user = fixture.make(PODS, user).await?;
+    let user = fixture.create(PODS, user).await?;
     let claim = within(PROPAGATION_TIMEOUT, "a claim of the template", async || {
         let claims = fixture.list(DEVICE_CLAIMS).await?;
         ensure!(claims.len() == 1, "there are {}", claims.len());

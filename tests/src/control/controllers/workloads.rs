@@ -21,7 +21,7 @@ fn controller(name: &str, replicas: u32) -> Value {
 
 /// Creates a quota and waits until its usage is `counted`; it is not enforced before that.
 async fn quota(fixture: &Fixture, what: &str, hard: &str, counted: &str) -> Result<()> {
-    fixture.make(QUOTAS, json!({"metadata": {"name": "few"}, "spec": {"hard": {what: hard}}})).await?;
+    fixture.create(QUOTAS, json!({"metadata": {"name": "few"}, "spec": {"hard": {what: hard}}})).await?;
     let used = format!("/status/used/{}", what.replace('/', "~1"));
     fixture.until(QUOTAS, "few", &[(&used, counted.into())]).await?;
     Ok(())
@@ -29,7 +29,7 @@ async fn quota(fixture: &Fixture, what: &str, hard: &str, counted: &str) -> Resu
 
 pub(super) async fn replication_refused(fixture: &Fixture) -> Result<()> {
     quota(fixture, "pods", "2", "0").await?;
-    fixture.make(CONTROLLERS, controller("web", 3)).await?;
+    fixture.create(CONTROLLERS, controller("web", 3)).await?;
     fixture.condition(CONTROLLERS, "web", ["ReplicaFailure", "True", "FailedCreate"]).await?;
     fixture.until(CONTROLLERS, "web", &[("/status/replicas", 2.into())]).await?;
     fixture.merge(CONTROLLERS, "web", json!({"spec": {"replicas": 2}})).await?;
@@ -42,12 +42,12 @@ pub(super) async fn replication_refused(fixture: &Fixture) -> Result<()> {
 pub(super) async fn replication_claims(fixture: &Fixture) -> Result<()> {
     let mut orphan = template("web");
     orphan["metadata"]["name"] = "orphan".into();
-    fixture.make(PODS, orphan).await?;
+    fixture.create(PODS, orphan).await?;
     fixture.until(PODS, "orphan", &[("/status/phase", "Running".into())]).await?;
     // The controllers share a pod informer, so once the quota counts the pod, all have seen it. Otherwise one could
     // create a surplus pod and then delete this one.
     quota(fixture, "pods", "9", "1").await?;
-    let owner = fixture.make(CONTROLLERS, controller("web", 1)).await?;
+    let owner = fixture.create(CONTROLLERS, controller("web", 1)).await?;
     fixture.until(PODS, "orphan", &[("/metadata/ownerReferences/0/uid", owner["metadata"]["uid"].clone())]).await?;
     fixture.merge(PODS, "orphan", json!({"metadata": {"labels": {"app": "other"}}})).await?;
     fixture.until(PODS, "orphan", &[("/metadata/ownerReferences", Value::Null)]).await?;
@@ -62,7 +62,7 @@ pub(super) async fn stateful_revisions(fixture: &Fixture) -> Result<()> {
     let mut set = workload("db", 3, template("db"));
     set["spec"]["serviceName"] = "db".into();
     set["spec"]["updateStrategy"] = json!({"type": "RollingUpdate", "rollingUpdate": {"partition": 2}});
-    fixture.make(STATEFULSETS, set).await?;
+    fixture.create(STATEFULSETS, set).await?;
     let first = fixture.until(STATEFULSETS, "db", &[("/status/availableReplicas", 3.into())]).await?;
     let first = first["status"]["updateRevision"].clone();
     let version = |version: Value| json!({"spec": {"template": {"metadata": {"labels": {"version": version}}}}});
@@ -93,16 +93,16 @@ pub(super) async fn stateful_revisions(fixture: &Fixture) -> Result<()> {
 pub(super) async fn proportional_scaling(fixture: &Fixture) -> Result<()> {
     let mut web = workload("web", 10, template("web"));
     web["spec"]["strategy"] = json!({"rollingUpdate": {"maxSurge": 3, "maxUnavailable": 2}});
-    fixture.make(DEPLOYMENTS, web).await?;
+    fixture.create(DEPLOYMENTS, web).await?;
     fixture.until(DEPLOYMENTS, "web", &[("/status/availableReplicas", 10.into())]).await?;
     fixture.merge(DEPLOYMENTS, "web", json!({"spec": {"template": idle_template("web")}})).await?;
-    sizes(fixture, [8, 5]).await?;
+    wait_for_sizes(fixture, [8, 5]).await?;
     fixture.merge(DEPLOYMENTS, "web", json!({"spec": {"replicas": 30}})).await?;
-    sizes(fixture, [20, 13]).await
+    wait_for_sizes(fixture, [20, 13]).await
 }
 
 /// Waits for the sizes of the old and the new set.
-async fn sizes(fixture: &Fixture, expected: [i64; 2]) -> Result<()> {
+async fn wait_for_sizes(fixture: &Fixture, expected: [i64; 2]) -> Result<()> {
     within(PROPAGATION_TIMEOUT, &format!("old and new sets have {expected:?} replicas"), async || {
         let sets = fixture.list(REPLICASETS).await?;
         let size = |idle: bool| {
@@ -118,7 +118,7 @@ async fn sizes(fixture: &Fixture, expected: [i64; 2]) -> Result<()> {
 
 pub(super) async fn refused_set(fixture: &Fixture) -> Result<()> {
     quota(fixture, "count/replicasets.apps", "0", "0").await?;
-    fixture.make(DEPLOYMENTS, workload("web", 1, template("web"))).await?;
+    fixture.create(DEPLOYMENTS, workload("web", 1, template("web"))).await?;
     let told = fixture.condition(DEPLOYMENTS, "web", ["Progressing", "False", "ReplicaSetCreateError"]).await?;
     ensure!(name_of(&told) == "web" && fixture.list(REPLICASETS).await?.is_empty(), "{told}");
     fixture.merge(QUOTAS, "few", json!({"spec": {"hard": {"count/replicasets.apps": "1"}}})).await?;
@@ -127,5 +127,5 @@ pub(super) async fn refused_set(fixture: &Fixture) -> Result<()> {
 }
 
 pub(super) async fn rollout_status(fixture: &Fixture) -> Result<()> {
-    rollouts::told(&fixture.client, &fixture.kubeconfig, &fixture.namespace).await
+    rollouts::check_all(&fixture.client, &fixture.kubeconfig, &fixture.namespace).await
 }

@@ -8,7 +8,7 @@ use client::{Client, Patch, Resource};
 use serde_json::json;
 use tokio::io::AsyncWriteExt as _;
 
-use crate::control::faults::{Effect, RESOURCES, settled};
+use crate::control::faults::{Effect, RESOURCES, wait_until_stable};
 use crate::control::rollouts;
 use crate::control::snapshot::{self, Detail, Snapshot};
 use crate::control::story::effect;
@@ -17,7 +17,7 @@ pub(super) const NAMESPACE: &str = "kinds";
 const OBJECTS: &str = include_str!("objects.yaml");
 const CRONJOBS: Resource<'static> = Resource::new("batch", "v1", "cronjobs", "CronJob", true);
 
-const MORE: &[Resource<'static>] = &[
+const EXTRA_RESOURCES: &[Resource<'static>] = &[
     CRONJOBS,
     Resource::new("", "v1", "replicationcontrollers", "ReplicationController", true),
     Resource::new("", "v1", "persistentvolumeclaims", "PersistentVolumeClaim", true),
@@ -41,7 +41,7 @@ const EFFECTS: &[Effect] = &[
 ];
 
 /// Creates the objects and returns their settled state.
-pub(super) async fn made(client: &Client, kubeconfig: &Path) -> Result<Snapshot> {
+pub(super) async fn create_and_snapshot(client: &Client, kubeconfig: &Path) -> Result<Snapshot> {
     let mut kubectl = rollouts::kubectl(kubeconfig, NAMESPACE);
     let mut kubectl =
         kubectl.args(["create", "-f", "-"]).stdin(Stdio::piped()).stdout(Stdio::null()).spawn().context("kubectl")?;
@@ -50,6 +50,6 @@ pub(super) async fn made(client: &Client, kubeconfig: &Path) -> Result<Snapshot>
     // A scheduled run has been missed since then.
     let before = Patch::Merge(json!({"status": {"lastScheduleTime": "2025-06-01T00:00:00Z"}}));
     client.patch(CRONJOBS, Some(NAMESPACE), "yearly", Some("status"), &before).await?;
-    let resources = [RESOURCES, MORE].concat();
-    settled(EFFECTS, async || snapshot::take(client, &resources, &[NAMESPACE], Detail::History).await).await
+    let resources = [RESOURCES, EXTRA_RESOURCES].concat();
+    wait_until_stable(EFFECTS, async || snapshot::take(client, &resources, &[NAMESPACE], Detail::History).await).await
 }

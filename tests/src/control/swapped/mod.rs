@@ -11,7 +11,7 @@ use anyhow::{Context as _, Result, ensure};
 use client::{Client, Resource, resource};
 use serde_json::json;
 
-use super::faults::{NODES, START, settled};
+use super::faults::{NODES, POD_START_DELAY, wait_until_stable};
 use super::snapshot::{self, Detail, Snapshot};
 use super::story::{self, NAMESPACES, PHASES};
 use super::{faults, rollouts};
@@ -45,7 +45,7 @@ const KNOWN: &[(&str, &str)] = &[
 
 /// The workload to run on a mixed control plane.
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Play {
+enum Workload {
     /// The phases of the fault injection story.
     Story,
     /// An object of each kind, and rollouts.
@@ -62,16 +62,21 @@ pub async fn run() -> Result<()> {
         symlink(&corten, ours.path().join(component.name()))?;
     }
     let plays = [
-        ("the story: our controllers and scheduler, upstream's API server", &*upstream, ours.path(), Play::Story),
-        ("the story: upstream's controllers and scheduler, our API server", &*corten, &*upstream, Play::Story),
-        ("each kind: our controllers and scheduler, upstream's API server", &*upstream, ours.path(), Play::Kinds),
-        ("each kind: upstream's controllers and scheduler, upstream's API server", &*upstream, &*upstream, Play::Kinds),
+        ("the story: our controllers and scheduler, upstream's API server", &*upstream, ours.path(), Workload::Story),
+        ("the story: upstream's controllers and scheduler, our API server", &*corten, &*upstream, Workload::Story),
+        ("each kind: our controllers and scheduler, upstream's API server", &*upstream, ours.path(), Workload::Kinds),
+        (
+            "each kind: upstream's controllers and scheduler, upstream's API server",
+            &*upstream,
+            &*upstream,
+            Workload::Kinds,
+        ),
     ];
     let mut kinds = Vec::new();
     for (what, api, components, play) in plays {
-        let begun = Instant::now();
-        kinds.extend(together(api, components, play).await.context(what)?);
-        println!("  {what} ... {:.1} s", begun.elapsed().as_secs_f64());
+        let started = Instant::now();
+        kinds.extend(run_combination(api, components, play).await.context(what)?);
+        println!("  {what} ... {:.1} s", started.elapsed().as_secs_f64());
     }
     let [ours, upstreams] = kinds.as_slice() else { return Ok(()) };
     let new = |(object, what): &(String, String)| {
@@ -84,7 +89,7 @@ pub async fn run() -> Result<()> {
 }
 
 /// Runs one combination. Returns a snapshot if the workload is `Kinds`.
-async fn together(api: &Path, components: &Path, play: Play) -> Result<Option<Snapshot>> {
+async fn run_combination(api: &Path, components: &Path, play: Workload) -> Result<Option<Snapshot>> {
     let mut stack = Stack::start_api_on(Store::of(api), api, &KUBEADM.map(str::to_owned), &[]).await?;
     components.clone_into(&mut stack.components);
     let client = stack.client()?;
@@ -95,31 +100,33 @@ async fn together(api: &Path, components: &Path, play: Play) -> Result<Option<Sn
         stack.start_component(component)?;
     }
     hollow::register(std::slice::from_ref(&client), NODES).await?;
-    let hollow = tokio::spawn(hollow::live(stack.client()?, NODES, START));
+    let hollow = tokio::spawn(hollow::live(stack.client()?, NODES, POD_START_DELAY));
     let played = match play {
-        Play::Story => played(&client).await.map(|()| None),
-        Play::Kinds => compared(&client, &stack.path("admin.conf")).await.map(Some),
+        Workload::Story => run_story(&client).await.map(|()| None),
+        Workload::Kinds => run_kinds(&client, &stack.path("admin.conf")).await.map(Some),
     };
     hollow.abort();
     played.with_context(|| [Component::ControllerManager, Component::Scheduler].map(|s| stack.log_tail(s)).join("\n"))
 }
 
-async fn played(client: &Client) -> Result<()> {
+async fn run_story(client: &Client) -> Result<()> {
     for phase in PHASES {
         story::play(client, phase).await?;
         let look = async || snapshot::take(client, faults::RESOURCES, NAMESPACES, Detail::State).await;
-        settled(phase.effects, look).await.with_context(|| format!("phase {}", phase.name))?;
+        wait_until_stable(phase.effects, look).await.with_context(|| format!("phase {}", phase.name))?;
     }
     Ok(())
 }
 
-async fn compared(client: &Client, kubeconfig: &Path) -> Result<Snapshot> {
+async fn run_kinds(client: &Client, kubeconfig: &Path) -> Result<Snapshot> {
     for name in [kinds::NAMESPACE, "rollouts"] {
         let namespace = json!({"apiVersion": "v1", "kind": "Namespace", "metadata": {"name": name}});
         client.create(resource::NAMESPACES, None, &namespace).await?;
-        rollouts::account(client, name).await?;
+        rollouts::wait_for_service_account(client, name).await?;
     }
-    let (kinds, ()) =
-        tokio::try_join!(kinds::made(client, kubeconfig), rollouts::told(client, kubeconfig, "rollouts"))?;
+    let (kinds, ()) = tokio::try_join!(
+        kinds::create_and_snapshot(client, kubeconfig),
+        rollouts::check_all(client, kubeconfig, "rollouts")
+    )?;
     Ok(kinds)
 }

@@ -19,16 +19,16 @@ where
     let before = api.list(&ListParams::default()).await.context("list")?.metadata.resource_version.unwrap_or_default();
     let made = api.create(&PostParams::default(), &object).await.context("create")?;
     ensure!(made.uid().is_some() && made.name_any() == name, "{made:?}");
-    changed(&api, &name).await?;
+    check_updates(&api, &name).await?;
     let marked = ListParams::default().labels("kube=rs");
     let listed = api.list(&marked).await.context("list by label")?;
     ensure!(listed.items.iter().map(|o| o.name_any()).eq([name.clone()]), "{listed:?}");
-    ended(&api, &name).await?;
-    watched(&api, &name, &before).await
+    delete_and_finalize(&api, &name).await?;
+    check_watch(&api, &name, &before).await
 }
 
 /// Exercises update and every patch type.
-async fn changed<K>(api: &Api<K>, name: &str) -> Result<()>
+async fn check_updates<K>(api: &Api<K>, name: &str) -> Result<()>
 where
     K: Resource<DynamicType = ()> + Clone + Debug + Serialize + DeserializeOwned,
 {
@@ -63,7 +63,7 @@ where
 }
 
 /// Deletes the object and finalizes it as a controller would.
-async fn ended<K>(api: &Api<K>, name: &str) -> Result<()>
+async fn delete_and_finalize<K>(api: &Api<K>, name: &str) -> Result<()>
 where
     K: Resource<DynamicType = ()> + Clone + Debug + DeserializeOwned,
 {
@@ -76,7 +76,7 @@ where
     Ok(())
 }
 
-async fn watched<K>(api: &Api<K>, name: &str, since: &str) -> Result<()>
+async fn check_watch<K>(api: &Api<K>, name: &str, since: &str) -> Result<()>
 where
     K: Resource<DynamicType = ()> + Clone + Debug + DeserializeOwned,
 {

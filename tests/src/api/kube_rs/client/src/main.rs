@@ -34,8 +34,8 @@ async fn main() -> Result<()> {
     let (kinds, mut wrong) = kinds::all(&client, &corpus).await;
     let special = [
         ("pods", pods::run(&client).await),
-        ("watcher", pods::watched(&client).await),
-        ("discovery", discovered(&client).await),
+        ("watcher", pods::check_watch(&client).await),
+        ("discovery", check_discovery(&client).await),
     ];
     wrong.extend(special.into_iter().filter_map(|(name, result)| Some(format!("{name}: {:#}", result.err()?))));
     let version = client.apiserver_version().await?;
@@ -72,7 +72,7 @@ fn read(folder: &str) -> Result<BTreeMap<String, Value>> {
 }
 
 /// The client's discovery finds every group and resource with its verbs.
-async fn discovered(client: &Client) -> Result<()> {
+async fn check_discovery(client: &Client) -> Result<()> {
     let found = Discovery::new(client.clone()).run_aggregated().await?;
     let one_by_one = Discovery::new(client.clone()).run().await?;
     for all in [&found, &one_by_one] {

@@ -48,7 +48,7 @@ pub async fn run(client: &Client) -> Result<()> {
 }
 
 /// The watcher lists and then sees creations and deletions.
-pub async fn watched(client: &Client) -> Result<()> {
+pub async fn check_watch(client: &Client) -> Result<()> {
     let maps: Api<ConfigMap> = Api::namespaced(client.clone(), NAMESPACE);
     let map = |name: &str| -> Result<ConfigMap> {
         Ok(serde_json::from_value(json!({"metadata": {"name": name, "labels": {"watcher": "yes"}}}))?)
