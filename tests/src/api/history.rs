@@ -27,7 +27,7 @@ use tokio_rustls::TlsAcceptor;
 use super::session::{Events, Server, Session};
 use crate::bench::stack::{Stack, Store};
 
-const CONFIGMAPS: &str = "/api/v1/namespaces/default/configmaps";
+const CONFIGMAPS_PATH: &str = "/api/v1/namespaces/default/configmaps";
 /// Object size in bytes, close to the store's limit.
 const SIZE: usize = 900_000;
 /// Enough to overflow the history, yet quick enough for every run.
@@ -68,9 +68,9 @@ async fn memory_growth(stack: &Stack, updates: usize) -> Result<u64> {
     let server = Server { address: stack.api_address(), tls: stack.tls_of("root", &["system:masters"])? };
     let mut session = server.open().await?;
     let version =
-        version(&session.create(CONFIGMAPS, &serde_json::from_slice(&large_config_map("chatty", 0))?).await?)?;
+        version(&session.create(CONFIGMAPS_PATH, &serde_json::from_slice(&large_config_map("chatty", 0))?).await?)?;
     let before = memory(stack);
-    let path = format!("{CONFIGMAPS}?watch=1&resourceVersion={version}");
+    let path = format!("{CONFIGMAPS_PATH}?watch=1&resourceVersion={version}");
     let reader = tokio::spawn(follow(server.open().await?.watch(&path).await?));
     let late = server.open().await?.watch(&path).await?;
     for turn in 1..=updates {
@@ -92,7 +92,9 @@ async fn check_list_then_watch(stack: &Stack) -> Result<()> {
     let server = Server { address: stack.api_address(), tls: stack.tls_of("root", &["system:masters"])? };
     let mut session = server.open().await?;
     for other in 0..STATIC_OBJECTS {
-        session.create(CONFIGMAPS, &serde_json::from_slice(&large_config_map(&format!("other-{other}"), 0))?).await?;
+        session
+            .create(CONFIGMAPS_PATH, &serde_json::from_slice(&large_config_map(&format!("other-{other}"), 0))?)
+            .await?;
     }
     check_streaming_list(&server, &mut session).await.context("streaming list")?;
     check_paginated_list(&server, &mut session).await.context("paginated list")?;
@@ -152,7 +154,7 @@ async fn until(events: &mut Events, version_sought: &str) -> Result<()> {
 
 async fn check_streaming_list(server: &Server, session: &mut Session) -> Result<()> {
     let query = "watch=1&sendInitialEvents=true&resourceVersionMatch=NotOlderThan&allowWatchBookmarks=true";
-    let mut events = server.open().await?.watch(&format!("{CONFIGMAPS}?{query}")).await?;
+    let mut events = server.open().await?.watch(&format!("{CONFIGMAPS_PATH}?{query}")).await?;
     events.next().await?;
     let last = updates(session, UPDATES_DURING_LIST).await?;
     let (mut seen, mut ended) = (1, false);
@@ -169,7 +171,7 @@ async fn check_streaming_list(server: &Server, session: &mut Session) -> Result<
 async fn check_paginated_list(server: &Server, session: &mut Session) -> Result<()> {
     let (mut next, mut seen, mut last) = (String::new(), 0, String::new());
     let list = loop {
-        let page = server.open().await?.get(&format!("{CONFIGMAPS}?limit=30&continue={next}")).await?.json();
+        let page = server.open().await?.get(&format!("{CONFIGMAPS_PATH}?limit=30&continue={next}")).await?.json();
         seen += page["items"].as_array().map_or(0, Vec::len);
         match page["metadata"]["continue"].as_str() {
             Some(token) => token.clone_into(&mut next),
@@ -178,10 +180,10 @@ async fn check_paginated_list(server: &Server, session: &mut Session) -> Result<
         last = updates(session, UPDATES_DURING_LIST).await?;
     };
     ensure!(seen == STATIC_OBJECTS + 1, "{seen} objects on all pages");
-    let path = format!("{CONFIGMAPS}?watch=1&resourceVersion={}", version(&list)?);
+    let path = format!("{CONFIGMAPS_PATH}?watch=1&resourceVersion={}", version(&list)?);
     until(&mut server.open().await?.watch(&path).await?, &last).await?;
     // With resourceVersion=0, as informers send it, the limit is ignored.
-    let whole = server.open().await?.get(&format!("{CONFIGMAPS}?limit=1&resourceVersion=0")).await?.json();
+    let whole = server.open().await?.get(&format!("{CONFIGMAPS_PATH}?limit=1&resourceVersion=0")).await?.json();
     ensure!(
         whole["items"].as_array().is_some_and(|items| items.len() == STATIC_OBJECTS + 1),
         "{:.200}",
@@ -195,10 +197,15 @@ async fn check_watch_expiry(server: &Server, session: &mut Session) -> Result<()
     let before = write(session, 0).await?;
     let last = updates(session, UPDATES_TO_EXPIRE).await?;
     let expired = |event: &Value| event["object"]["code"] == 410 && event["object"]["reason"] == "Expired";
-    let event =
-        server.open().await?.watch(&format!("{CONFIGMAPS}?watch=1&resourceVersion={before}")).await?.next().await?;
+    let event = server
+        .open()
+        .await?
+        .watch(&format!("{CONFIGMAPS_PATH}?watch=1&resourceVersion={before}"))
+        .await?
+        .next()
+        .await?;
     ensure!(expired(&event), "after {before} came {event:.200}");
-    let mut events = server.open().await?.watch(&format!("{CONFIGMAPS}?watch=1&resourceVersion={last}")).await?;
+    let mut events = server.open().await?.watch(&format!("{CONFIGMAPS_PATH}?watch=1&resourceVersion={last}")).await?;
     let newest = write(session, 0).await?;
     until(&mut events, &newest).await
 }
@@ -224,7 +231,7 @@ async fn write(session: &mut Session, turn: usize) -> Result<String> {
 }
 
 async fn put(session: &mut Session, object: Bytes) -> Result<String> {
-    let answer = session.request(Method::PUT, &format!("{CONFIGMAPS}/chatty"), "application/json", object).await?;
+    let answer = session.request(Method::PUT, &format!("{CONFIGMAPS_PATH}/chatty"), "application/json", object).await?;
     ensure!(answer.status == 200, "{} {:.200}", answer.status, answer.json());
     version(&answer.json())
 }

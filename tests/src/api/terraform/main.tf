@@ -76,7 +76,7 @@ resource "kubernetes_role_binding_v1" "reader" {
   }
 }
 
-# Terraform waits until its pods are there.
+# Terraform waits for the pods to be ready.
 resource "kubernetes_deployment_v1" "web" {
   metadata {
     name      = "web"

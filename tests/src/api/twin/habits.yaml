@@ -1,5 +1,5 @@
-# Manifests as they are found: exported objects that are sent again, fields of older versions, types that are nearly right. Some are refused, and then
-# by both servers.
+# Quirky real-world manifests: re-applied exports, obsolete fields and slightly wrong types. If one server rejects a
+# manifest, the other must too.
 --- # exported with everything that the server had filled in
 apiVersion: v1
 kind: ConfigMap

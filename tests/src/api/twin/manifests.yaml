@@ -613,7 +613,7 @@ webhooks:
   namespaceSelector: {matchLabels: {a: b}}
   objectSelector: {matchLabels: {a: b}}
   clientConfig: {service: {name: s, namespace: default, path: /x, port: 8443}, caBundle: Cg==}
-  # Of a group that nobody serves: upstream would wait for them.
+  # Uses an unserved group; otherwise upstream would wait for these objects.
   rules: [{apiGroups: [twin.example.com], apiVersions: [v1], operations: [CREATE], resources: [pods], scope: Namespaced}]
 ---
 apiVersion: admissionregistration.k8s.io/v1

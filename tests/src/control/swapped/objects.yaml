@@ -142,7 +142,7 @@ kind: Endpoints
 metadata: {name: outside, labels: {example.com/why: copied}}
 subsets: [{addresses: [{ip: 192.0.2.7}], ports: [{port: 5432}]}]
 ---
-# Objects of no namespace are found by its name.
+# Cluster-scoped objects are named after the namespace so that snapshots include them.
 apiVersion: v1
 kind: PersistentVolume
 metadata: {name: kinds}
