@@ -135,7 +135,7 @@ mod tests {
     }
 
     #[test]
-    fn mistakes_are_named() {
+    fn invalid_boards_are_rejected() {
         let boards = [
             ("typo", "descripton = 'x'"),
             ("bare", "description = 'x'"),

@@ -69,7 +69,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_layout_is_the_kernels() {
+    fn layout_matches_kernel_format() {
         let mut tree = Tree::default();
         tree.bytes("a/bc", 0o755, "hello");
         tree.char("dev/console", 0o600, 5, 1);

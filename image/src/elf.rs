@@ -113,7 +113,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_test_itself_needs_the_c_library() {
+    fn test_binary_depends_on_libc() {
         let own = std::env::current_exe().unwrap();
         let bytes = std::fs::read(&own).unwrap();
         let elf = Elf::parse(&bytes).unwrap();

@@ -114,7 +114,7 @@ mod tests {
     }
 
     #[test]
-    fn every_reference_leads_to_its_bytes() {
+    fn every_digest_resolves_to_its_blob() {
         let files = unpack(&assemble(&image(), b"program").unwrap());
         let parse = |bytes: &[u8]| serde_json::from_slice::<Value>(bytes).unwrap();
         let blob = |descriptor: &Value| {
@@ -135,7 +135,7 @@ mod tests {
     }
 
     #[test]
-    fn the_same_program_gives_the_same_bytes() {
+    fn oci_image_is_reproducible() {
         let make = || assemble(&image(), b"program").unwrap();
         assert_eq!(make(), make());
         assert_ne!(make(), assemble(&image(), b"another").unwrap());

@@ -41,7 +41,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_same_tree_gives_the_same_bytes() {
+    fn output_is_reproducible() {
         let base = std::env::temp_dir().join(format!("corten-erofs-{}", std::process::id()));
         let make = |name: &str| {
             let mut tree = Tree::default();

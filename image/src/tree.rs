@@ -133,7 +133,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn folders_come_by_themselves_and_first() {
+    fn parent_directories_are_added_first() {
         let mut tree = Tree::default();
         tree.bytes("/a/b/c", 0o600, "x");
         tree.dir("a", 0o700);
@@ -142,7 +142,7 @@ mod tests {
     }
 
     #[test]
-    fn the_digest_sees_every_difference() {
+    fn digest_changes_with_any_difference() {
         let make = |mode, content: &str| {
             let mut tree = Tree::default();
             tree.bytes("f", mode, content);

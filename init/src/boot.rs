@@ -145,7 +145,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_report_survives_the_change_of_root() {
+    fn report_survives_switch_root() {
         let stage = stage_from_line("drivers\t812\t1\t12 modules").unwrap();
         assert_eq!(stage, Stage { name: "drivers".into(), done_ms: 812, detail: "12 modules".into(), ok: true });
         assert_eq!(stage_from_line("nonsense"), None);

@@ -40,7 +40,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn known_words_are_read_and_others_ignored() {
+    fn unknown_parameters_are_ignored() {
         let got = parse("console=ttyS0 corten.log=debug,h2=info corten.console=all corten.config=/x quiet\n");
         assert_eq!(got, Cmdline { in_namespace: false, echo_all: true, log: Some("debug,h2=info".into()) });
         assert_eq!(parse("corten.console=none corten.log="), Cmdline::default());

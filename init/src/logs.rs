@@ -104,7 +104,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn lines_are_put_together_from_pieces() {
+    fn partial_lines_are_reassembled() {
         let mut partial = Vec::new();
         assert_eq!(complete_lines(&mut partial, b"one\ntw"), ["one"]);
         assert_eq!(complete_lines(&mut partial, b"o\n\nthree"), ["two", ""]);

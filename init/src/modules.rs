@@ -94,7 +94,7 @@ mod tests {
     use super::files;
 
     #[test]
-    fn requests_are_found_by_their_whole_name() {
+    fn requests_match_by_full_name() {
         let list = "fs-nfs sunrpc.ko nfs.ko\nfs-nfs4 nfsv4.ko\n";
         let found = |name: &str| files(list, name).map(|files| files.collect::<Vec<_>>());
         assert_eq!(found("fs-nfs"), Some(vec!["sunrpc.ko", "nfs.ko"]));

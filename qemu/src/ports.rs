@@ -28,7 +28,7 @@ pub fn free() -> Result<u16, Error> {
 #[cfg(test)]
 mod tests {
     #[test]
-    fn nobody_gets_a_port_twice() {
+    fn allocated_ports_are_unique() {
         let mut ports: Vec<u16> = (0..100).map(|_| super::free().unwrap()).collect();
         ports.sort_unstable();
         ports.dedup();

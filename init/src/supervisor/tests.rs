@@ -99,7 +99,7 @@ fn a_stop_persists_and_escalates_to_sigkill() {
 }
 
 #[test]
-fn an_administrator_may_stop_what_others_need() {
+fn admin_can_stop_a_dependency() {
     let supervisor = history(&[
         (0, Event::Target(Target::Worker), &[Spawn(A)]),
         (1, Event::Started(A, 1), &[Spawn(B)]),
@@ -123,7 +123,7 @@ fn a_stop_during_the_start_is_not_lost() {
 }
 
 #[test]
-fn a_missing_program_fails_until_somebody_asks() {
+fn missing_binary_is_not_retried_automatically() {
     let missing = Event::NotStarted { row: A, reason: "no such file".into(), permanent: true };
     let supervisor = history(&[
         (0, Event::Tick, &[Spawn(A)]),
@@ -166,7 +166,7 @@ fn a_restart_waits_for_a_stopped_dependency() {
 }
 
 #[test]
-fn a_service_that_needs_longer_gets_it() {
+fn per_service_timeout_is_honored() {
     history(&[
         (0, Event::Tick, &[Spawn(A)]),
         (0, Event::Started(A, 1), &[]),

@@ -113,7 +113,7 @@ mod tests {
     }
 
     #[test]
-    fn what_was_not_flushed_is_lost_with_the_power() {
+    fn power_loss_drops_unflushed_writes() {
         let folder = tempfile::tempdir().unwrap();
         let disk = Disk::new(folder.path(), "n1");
         disk.power_on().unwrap();

@@ -244,7 +244,7 @@ mod tests {
     }
 
     #[test]
-    fn addresses_follow_their_slices() {
+    fn records_track_endpoint_slices() {
         let mut zone = Zone::new("cluster.local", IpAddr::from([10, 96, 0, 10]));
         let at = |zone: &Zone, last: u8| {
             let found = zone.endpoints_at(IpAddr::from([10, 244, 0, last]));
@@ -259,7 +259,7 @@ mod tests {
     }
 
     #[test]
-    fn an_address_belongs_to_the_service_that_has_it_now() {
+    fn reused_ip_resolves_to_current_service() {
         let mut zone = Zone::new("cluster.local", IpAddr::from([10, 96, 0, 10]));
         let address = IpAddr::from([10, 96, 0, 9]);
         let service = |name: &str| json!({"metadata": {"namespace": "n", "name": name}, "spec": {"clusterIP": address.to_string()}});

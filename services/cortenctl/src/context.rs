@@ -100,7 +100,7 @@ mod tests {
     use super::{parse, render};
 
     #[test]
-    fn what_is_written_can_be_read() {
+    fn context_round_trips() {
         let identity = pki::Issued { cert_pem: "C".into(), key_pem: "K".into() };
         let context = parse(&render("demo", "10.0.2.15", "CA", &identity), None).unwrap();
         assert_eq!(

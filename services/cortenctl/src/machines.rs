@@ -203,7 +203,7 @@ mod tests {
     }
 
     #[test]
-    fn flags_go_before_the_context_and_nodes_before_endpoints() {
+    fn flags_override_context_and_nodes_override_endpoints() {
         let pem = String::new;
         for (flags, context, expected) in [
             (("a b", "c"), ("d", "e"), ("named", "a b")),
@@ -245,7 +245,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn what_is_for_one_machine_says_which_there_are() {
+    async fn single_machine_commands_list_candidates() {
         connect::install_provider();
         let machines = |names: &[&str], is_explicit| Machines {
             list: names

@@ -148,7 +148,7 @@ mod tests {
     }
 
     #[test]
-    fn causes_are_said_once() {
+    fn error_causes_are_deduplicated() {
         let error = anyhow::anyhow!("connection refused").context("transport error").context("cannot connect to h");
         assert_eq!(one_line(&error), "cannot connect to h: connection refused");
     }

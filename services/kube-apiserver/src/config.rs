@@ -261,7 +261,7 @@ mod tests {
     use std::time::Duration;
 
     #[test]
-    fn durations_read_like_go() {
+    fn durations_parse_like_go() {
         for (text, want) in [("5m0s", 300_000), ("1h30m", 5_400_000), ("250ms", 250), ("0", 0), ("1.5s", 1500)] {
             assert_eq!(duration(text), Ok(Duration::from_millis(want)), "{text}");
         }

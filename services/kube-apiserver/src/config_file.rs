@@ -73,7 +73,7 @@ mod tests {
     }
 
     #[test]
-    fn wrong_fields_have_their_line() {
+    fn field_errors_include_line_number() {
         let (_, lines) = parse::<One>("apiVersion: v1\nkind: One\n\nname: x\n", &["v1"], "One").expect("valid");
         let errors = [FieldError::required("name", "twice"), FieldError::required("other", "never there")];
         assert_eq!(

@@ -340,7 +340,7 @@ mod tests {
     }
 
     #[test]
-    fn signers_have_authorities_of_their_own() {
+    fn per_signer_cas() {
         let folder = tempfile::tempdir().unwrap();
         let file = |name: &str, text: &str| {
             let path = folder.path().join(name);

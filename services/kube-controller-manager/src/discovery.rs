@@ -129,7 +129,7 @@ mod tests {
     }
 
     #[test]
-    fn kinds_count_once_and_in_the_preferred_version_if_it_has_them() {
+    fn kinds_are_deduplicated_by_preferred_version() {
         let group = json!({"name": "x.io", "preferredVersion": {"version": "v1"},
             "versions": [{"version": "v2beta1"}, {"version": "v1"}, {"version": "v1alpha1"}]});
         assert_eq!(versions(&group), [("x.io", "v1"), ("x.io", "v2beta1"), ("x.io", "v1alpha1")]);

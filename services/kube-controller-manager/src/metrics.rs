@@ -96,7 +96,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn queues_are_shown_as_upstream_shows_them() {
+    async fn workqueue_metrics_match_upstream() {
         let queue = WorkQueue::new();
         ["a", "a", "b"].into_iter().for_each(|key| queue.add(key));
         let key = queue.next().await.unwrap();

@@ -102,7 +102,7 @@ mod tests {
     }
 
     #[test]
-    fn claims_what_matches_and_lets_go_of_the_rest() {
+    fn adopts_matching_and_releases_others() {
         let owner = json!({"metadata": {"name": "o", "uid": "me"}});
         let pods = || {
             [

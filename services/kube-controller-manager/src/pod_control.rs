@@ -235,7 +235,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn events_in_upstreams_words() {
+    fn event_messages_match_upstream() {
         let owner = |kind: &str| json!({"kind": kind, "metadata": {"name": "web"}});
         let (set, other) = (owner("StatefulSet"), owner("ReplicaSet"));
         let cases = [

@@ -40,7 +40,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_finalizer_comes_at_once_and_goes_last() {
+    fn finalizer_is_added_early_and_removed_last() {
         let object = |finalizers: &[&str], going: bool| {
             let mut object = json!({"metadata": {"finalizers": finalizers}});
             if going {

@@ -193,7 +193,7 @@ mod tests {
     }
 
     #[test]
-    fn content_finds_its_old_revision() {
+    fn equal_content_reuses_revision() {
         let history = [revision("a", 1), revision("b", 2)];
         assert_eq!(choose(&owner("b"), &history), Choice::Keep(Arc::clone(&history[1])));
         assert_eq!(choose(&owner("a"), &history), Choice::Renumber(Arc::clone(&history[0]), 3));
@@ -203,7 +203,7 @@ mod tests {
     }
 
     #[test]
-    fn names_follow_content_and_collisions() {
+    fn names_hash_content_and_collision_count() {
         let (first, other) = (revision("a", 1), revision("a", 7));
         assert_eq!(meta::name(&first), meta::name(&other));
         assert_eq!(meta::name(&first), meta::name(&new(&owner("a"), 1, Some(0))));
@@ -212,7 +212,7 @@ mod tests {
     }
 
     #[test]
-    fn history_keeps_the_live_and_the_newest_dead() {
+    fn truncation_keeps_live_and_newest_revisions() {
         let history: Vec<_> = ["a", "b", "c", "d"].iter().zip(1..).map(|(i, n)| revision(i, n)).collect();
         let live = BTreeSet::from([meta::name(&history[3]).to_owned(), hash_of(&history[0]).to_owned()]);
         let names: Vec<_> = surplus(&owner("d"), &history, &live).iter().map(|r| meta::name(r).to_owned()).collect();

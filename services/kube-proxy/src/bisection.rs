@@ -42,7 +42,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn one_that_is_refused_leaves_the_others() {
+    fn rejected_item_does_not_block_others() {
         for (all, bad) in [(0..0, vec![]), (0..1, vec![0]), (0..9, vec![]), (0..9, vec![0, 5]), (0..9, vec![7, 8])] {
             let good: Vec<i32> = all.clone().filter(|one| !bad.contains(one)).collect();
             let mut bisection = Bisection::new(all.collect());

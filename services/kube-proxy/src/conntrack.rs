@@ -82,7 +82,7 @@ mod tests {
     }
 
     #[test]
-    fn flows_to_endpoints_that_serve_no_more_are_stale() {
+    fn flows_to_non_serving_endpoints_are_stale() {
         let dns = ServicePort {
             protocol: Protocol::Udp,
             node_port: Some(30053),

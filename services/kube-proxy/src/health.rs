@@ -107,7 +107,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_node_says_whether_it_has_ready_endpoints() {
+    fn health_check_reports_local_ready_endpoints() {
         let service = |policy: &str| {
             Arc::new(json!({"metadata": {"namespace": "n", "name": "web"},
                 "spec": {"type": "LoadBalancer", "externalTrafficPolicy": policy, "healthCheckNodePort": 32000}}))

@@ -360,7 +360,7 @@ pub mod tests {
     }
 
     #[test]
-    fn packets_to_each_address_go_where_policies_and_endpoints_say() {
+    fn packets_are_routed_by_traffic_policy_and_endpoints() {
         let open = ServicePort {
             node_port: Some(30080),
             load_balancer_ips: vec![[192, 0, 2, 8].into()],
@@ -415,7 +415,7 @@ pub mod tests {
     }
 
     #[test]
-    fn external_policy_local_keeps_sources_and_does_not_bind_the_cluster() {
+    fn external_policy_local_preserves_source_and_exempts_cluster_traffic() {
         let local = |last: &[u8]| {
             let port = ServicePort { external_policy_local: true, local_endpoints: endpoints(last), ..port(&[2, 3]) };
             body(&rules(port), "chain external-0").into_iter().map(str::to_owned).collect::<Vec<_>>()
@@ -442,7 +442,7 @@ pub mod tests {
     }
 
     #[test]
-    fn clients_of_a_service_with_affinity_are_kept() {
+    fn session_affinity_pins_clients() {
         let sticky = ServicePort { affinity_seconds: Some(60), ..port(&[2, 3]) };
         let first = "clients-60s-10.96.0.9/tcp/80-10.244.0.2/8080";
         let listing = format!(
@@ -463,7 +463,7 @@ pub mod tests {
     }
 
     #[test]
-    fn long_names_are_cut_to_what_the_kernel_takes() {
+    fn long_names_are_truncated_to_kernel_limit() {
         let text = rules(ServicePort { name: "n".repeat(189), ..port(&[2]) });
         assert_eq!(body(&text, "chain service-0")[0], format!("comment \"{}\"", "n".repeat(128)));
     }

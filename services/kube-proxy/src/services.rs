@@ -240,7 +240,7 @@ mod tests {
     }
 
     #[test]
-    fn endpoints_are_chosen_for_the_cluster_and_for_the_node() {
+    fn selects_cluster_and_local_endpoints() {
         let none = Value::Null;
         let near = json!({"forNodes": [{"name": "here"}], "forZones": [{"name": "a"}]});
         let zone = json!({"forNodes": [{"name": "there"}], "forZones": [{"name": "a"}]});
@@ -287,7 +287,7 @@ mod tests {
     }
 
     #[test]
-    fn a_service_says_how_it_is_reached() {
+    fn parses_service_frontends() {
         let spec = json!({"externalIPs": ["192.0.2.9"], "externalTrafficPolicy": "Local", "sessionAffinity": "ClientIP",
                           "loadBalancerSourceRanges": [" 192.0.2.0/24", "192.0.2.128/25", "fd00::/8"]});
         let mut balanced = Value::clone(&service(&spec));

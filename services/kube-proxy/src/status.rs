@@ -176,7 +176,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn health_depends_on_late_rules_and_on_the_node() {
+    fn health_reflects_sync_delay_and_node_state() {
         let late = Instant::now().checked_sub(SYNC_TIMEOUT).unwrap();
         for (name, pending, node_eligible, healthz, livez) in [
             ("up to date", None, true, 200, 200),

@@ -376,7 +376,7 @@ mod tests {
     }
 
     #[test]
-    fn zones_take_turns() {
+    fn nodes_are_interleaved_by_zone() {
         let mut cache = Cache::default();
         for (name, zone) in [("a1", "a"), ("a2", "a"), ("a3", "a"), ("b1", "b")] {
             let labels = json!({"topology.kubernetes.io/zone": zone}).as_object().unwrap().clone();

@@ -14,7 +14,7 @@ fn spread(max_skew: i64, key: &str, when: &str) -> Value {
 }
 
 #[test]
-fn messages_are_upstreams() {
+fn failure_messages_match_upstream() {
     type Change = fn(&mut Value);
     let cases: &[(Change, Change, &str)] = &[
         (|_| {}, |p| request_cpu(p, "3"), "0/1 nodes are available: 1 Insufficient cpu."),

@@ -49,7 +49,7 @@ fn app(name: &str) -> impl Fn(&mut Value) {
 }
 
 #[test]
-fn victims_are_few_and_unimportant() {
+fn selects_fewest_lowest_priority_victims() {
     // Pods on a node with four cores as (name, priority, cpu, started), the cpu request of a pod with priority 100, and
     // the expected victims.
     type Assigned = (&'static str, i64, &'static str, i64);
@@ -135,7 +135,7 @@ fn anti_affinity_selects_the_victim() {
 }
 
 #[test]
-fn messages_are_upstreams() {
+fn preemption_messages_match_upstream() {
     let taint = |n: &mut Value| n["spec"]["taints"] = json!([{"key": "k", "effect": "NoSchedule"}]);
     let mut cache = cluster(&[node("n1", "2", |_| {}), node("n2", "2", taint), node("n3", "1", |_| {})]);
     assign(&mut cache, &prioritized("equal", 100, "2", 1, |_| {}), "n1");

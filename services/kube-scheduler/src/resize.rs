@@ -46,7 +46,7 @@ mod tests {
     use serde_json::json;
 
     #[test]
-    fn a_container_counts_with_the_most_that_it_may_hold() {
+    fn resizing_container_counts_its_maximum() {
         let cases = [
             ("before the kubelet says anything", "1", json!({}), 1000),
             (

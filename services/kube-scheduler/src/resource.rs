@@ -128,7 +128,7 @@ mod tests {
     use serde_json::json;
 
     #[test]
-    fn a_pod_needs_the_larger_of_starting_and_running() {
+    fn pod_request_is_max_of_init_and_running() {
         let ask = |cpu: &str| json!({"resources": {"requests": {"cpu": cpu}}});
         let sidecar = |cpu: &str| json!({"restartPolicy": "Always", "resources": {"requests": {"cpu": cpu}}});
         let read = |spec: &Value| requests(&serde_json::from_value(spec.clone()).unwrap());

@@ -66,7 +66,7 @@ fn message(cache: &mut Cache, claim: &str) -> String {
 }
 
 #[test]
-fn messages_are_upstreams() {
+fn volume_messages_match_upstream() {
     let mut cache = storage();
     let head = "0/2 nodes are available:";
     assert_eq!(message(&mut cache, "none"), format!("{head} persistentvolumeclaim \"none\" not found."));

@@ -34,7 +34,7 @@ fn cpu(amount: &str) -> Value {
 }
 
 #[test]
-fn resources_must_suffice_beside_the_others() {
+fn insufficient_resources_are_rejected() {
     assert_eq!(verdict(cpu("2"), &[]), "ok");
     assert_eq!(verdict(cpu("1500m"), &[pod(cpu("600m"))]), "OutOfcpu");
     let failure = admit(&pod(cpu("1500m")), &[&pod(cpu("600m"))], &node()).unwrap_err();
@@ -69,7 +69,7 @@ fn a_pods_request_is_its_peak() {
 }
 
 #[test]
-fn the_node_must_be_the_right_one() {
+fn mismatched_node_is_rejected() {
     assert_eq!(verdict(json!({"nodeSelector": {"zone": "a"}}), &[]), "ok");
     assert_eq!(verdict(json!({"nodeSelector": {"zone": "b"}}), &[]), "NodeAffinity");
     let affinity = |terms: Value| json!({"affinity": {"nodeAffinity": {"requiredDuringSchedulingIgnoredDuringExecution": {"nodeSelectorTerms": terms}}}});
@@ -91,7 +91,7 @@ fn the_node_must_be_the_right_one() {
 }
 
 #[test]
-fn ports_of_the_node_are_taken_once() {
+fn host_port_conflicts_are_rejected() {
     let port = |ip: &str, protocol: &str, number: i32| json!({"containers": [{"ports": [{"containerPort": 80, "hostPort": number, "hostIP": ip, "protocol": protocol}]}]});
     let other = [pod(port("127.0.0.1", "TCP", 54321))];
     assert_eq!(verdict(port("127.0.0.2", "TCP", 54321), &other), "ok");
@@ -102,7 +102,7 @@ fn ports_of_the_node_are_taken_once() {
 }
 
 #[test]
-fn only_taints_that_end_pods_count_and_static_pods_ignore_them() {
+fn only_no_execute_taints_apply_and_static_pods_are_exempt() {
     let judge = |spec: Value, annotations: Value| {
         let pod = Pod::from_value(&json!({"metadata": {"annotations": annotations}, "spec": spec})).unwrap();
         admit(&pod, &[], &node()).map_or_else(|f| f.reason, |()| "ok".into())
@@ -116,7 +116,7 @@ fn only_taints_that_end_pods_count_and_static_pods_ignore_them() {
 }
 
 #[test]
-fn sysctls_need_permission() {
+fn sysctls_must_be_allowlisted() {
     let with = |name: &str, host: bool| json!({"hostNetwork": host, "securityContext": {"sysctls": [{"name": name, "value": "1"}]}});
     assert_eq!(verdict(with("kernel.shm_rmid_forced", false), &[]), "ok");
     assert_eq!(verdict(with("kernel/shm_rmid_forced", false), &[]), "ok");

@@ -77,7 +77,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_first_restart_is_immediate_and_pauses_double() {
+    fn first_restart_is_immediate_then_backoff_doubles() {
         let mut backoffs = Backoffs::default();
         let mut now = 1000 * SECOND;
         assert_eq!(backoffs.remaining("c", now, now), None);
@@ -94,7 +94,7 @@ mod tests {
     }
 
     #[test]
-    fn the_node_can_shorten_the_longest_pause() {
+    fn max_backoff_is_configurable() {
         let mut backoffs = Backoffs::with_max(15 * SECOND);
         let mut backoff = Vec::new();
         for _ in 0..3 {
@@ -105,7 +105,7 @@ mod tests {
     }
 
     #[test]
-    fn a_long_good_run_starts_afresh() {
+    fn backoff_resets_after_stable_run() {
         let mut backoffs = Backoffs::default();
         backoffs.next("c", 0, 0);
         backoffs.next("c", 0, 0);

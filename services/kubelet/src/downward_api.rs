@@ -113,7 +113,7 @@ mod tests {
     }
 
     #[test]
-    fn fields_are_text() {
+    fn field_refs_render_as_strings() {
         let context = DownwardContext { pod_ips: vec!["1.2.3.4".into(), "::1".into()], ..DownwardContext::default() };
         let get = |path: &str| field(&pod(), &context, path);
         assert_eq!(get("metadata.name").unwrap(), "p");
@@ -125,7 +125,7 @@ mod tests {
     }
 
     #[test]
-    fn amounts_are_divided_and_rounded_up() {
+    fn resources_round_up_by_divisor() {
         let context =
             DownwardContext { allocatable: Map::from([("memory".into(), "2Gi".into())]), ..DownwardContext::default() };
         let pod = pod();

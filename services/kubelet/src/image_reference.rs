@@ -198,7 +198,7 @@ mod tests {
     }
 
     #[test]
-    fn names_are_completed() {
+    fn image_names_are_normalized() {
         for (image, full) in [
             ("nginx", "docker.io/library/nginx"),
             ("nginx:1.27", "docker.io/library/nginx"),

@@ -48,7 +48,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn links_come_and_go_with_their_logs() {
+    fn symlinks_track_log_files() {
         let dir = std::env::temp_dir().join(format!("kubelet-links-{}", std::process::id()));
         let logs = dir.join("pods");
         fs::create_dir_all(&logs).unwrap();

@@ -141,7 +141,7 @@ mod tests {
     use std::io::Read as _;
 
     #[test]
-    fn the_oldest_parts_go_first() {
+    fn oldest_rotated_logs_are_removed_first() {
         let parts = ["a.1", "a.2", "a.3"].map(PathBuf::from).to_vec();
         assert_eq!(surplus(parts.clone(), 4), [PathBuf::from("a.1")]);
         assert!(surplus(parts, 5).is_empty());

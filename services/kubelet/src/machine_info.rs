@@ -198,14 +198,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn files_of_the_kernel_are_read() {
+    fn parses_kernel_files() {
         assert_eq!(tasks("0.00 0.01 0.05 1/123 4567"), Some(123));
         assert_eq!(os_image("ID=x\nPRETTY_NAME=\"Corten 0.1\"\n"), "Corten 0.1");
         assert_eq!(os_image(""), "Linux");
     }
 
     #[test]
-    fn pods_get_less_than_the_machine_has() {
+    fn allocatable_is_below_capacity() {
         let huge_pages = vec![(2048, 0), (1 << 20, 0)];
         let machine = MachineInfo { cpus: 2, memory: 1 << 30, disk: 1000, huge_pages, ..MachineInfo::default() };
         let mut config = KubeletConfiguration::default();

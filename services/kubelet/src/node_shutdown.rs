@@ -124,7 +124,7 @@ mod tests {
     }
 
     #[test]
-    fn critical_pods_end_last() {
+    fn critical_pods_terminate_last() {
         let pods = [("dns", 2_000_001_000), ("web", 0), ("batch", -5)];
         let config = "{shutdownGracePeriod: 25s, shutdownGracePeriodCriticalPods: 10s}";
         let (web, dns) = (vec!["web".to_owned(), "batch".to_owned()], vec!["dns".to_owned()]);
@@ -133,7 +133,7 @@ mod tests {
     }
 
     #[test]
-    fn pods_end_in_the_order_of_their_priorities() {
+    fn pods_terminate_in_priority_order() {
         let pods = [("high", 9000), ("edge", 1000), ("low", 5), ("none", 0), ("between", 999)];
         let period =
             |priority: i32, seconds: u64| format!("{{priority: {priority}, shutdownGracePeriodSeconds: {seconds}}}");

@@ -233,7 +233,7 @@ mod tests {
     }
 
     #[test]
-    fn only_pods_that_differ_are_woken() {
+    fn only_changed_pods_are_synced() {
         let listed =
             |uid: &str, running| ListEntry { uid: uid.into(), name: String::new(), namespace: String::new(), running };
         let before = HashMap::from([

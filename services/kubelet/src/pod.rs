@@ -421,7 +421,7 @@ mod tests {
     }
 
     #[test]
-    fn events_name_containers_by_their_list() {
+    fn events_use_container_field_path() {
         let container = |name: &str| Container { name: name.into(), ..Container::default() };
         let mut pod = Pod::default();
         (pod.spec.containers, pod.spec.init_containers) = (vec![container("a")], vec![container("b")]);

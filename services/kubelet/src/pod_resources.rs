@@ -196,7 +196,7 @@ mod tests {
     }
 
     #[test]
-    fn only_healthy_devices_can_be_given() {
+    fn only_healthy_devices_are_allocatable() {
         let device = |healthy| Device { healthy, nodes: vec![0] };
         let both = [("a".to_owned(), device(true)), ("b".to_owned(), device(false))].into();
         let resource = Resource { devices: both, ..Resource::default() };

@@ -37,7 +37,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn pods_that_are_gone_are_forgotten() {
+    fn metrics_of_removed_pods_are_dropped() {
         let probed = |pod: &str, result| ProbeLabels {
             namespace: "n".into(),
             pod: pod.into(),

@@ -292,7 +292,7 @@ mod tests {
     }
 
     #[test]
-    fn a_container_with_cpus_of_its_own_is_not_throttled() {
+    fn exclusive_cpus_disable_cfs_quota() {
         let of = |cpu: &str| json!({"name": cpu, "resources": {"limits": {"cpu": cpu, "memory": "1Gi"}}});
         let static_policy = CpuQuotaPolicy { exempts_exclusive: true, ..ALL };
         let quotas = |pod: &Pod, quota_policy| {

@@ -378,7 +378,7 @@ mod tests {
     }
 
     #[test]
-    fn errors_are_shown_as_clients_know_them() {
+    fn error_format_matches_upstream() {
         let error = |code| Error { code, message: "m".into() };
         assert_eq!(error(Code::Cancelled).to_string(), "rpc error: code = Canceled desc = m");
         assert_eq!(error(Code::NotFound).brief(), "rpc error: code = NotFound desc = m");

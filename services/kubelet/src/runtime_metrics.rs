@@ -49,7 +49,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn calls_are_counted_by_their_time() {
+    fn call_latency_is_recorded() {
         let metrics = RuntimeMetrics::default();
         metrics.add("version", Duration::from_millis(6), false);
         metrics.add("version", Duration::from_millis(1), true);

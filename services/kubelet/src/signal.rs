@@ -65,7 +65,7 @@ mod tests {
     }
 
     #[test]
-    fn names_are_those_of_the_api() {
+    fn signal_names_match_api() {
         for (name, runtime, kernel) in [
             ("SIGTERM", 23, 15),
             ("SIGUSR1", 29, 10),

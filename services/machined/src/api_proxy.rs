@@ -138,7 +138,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_connection_reaches_the_member_that_answers() {
+    async fn connection_fails_over_to_live_member() {
         let dead = TcpListener::bind("127.0.0.1:0").await.unwrap().local_addr().unwrap().port();
         let server = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let alive = server.local_addr().unwrap().port();

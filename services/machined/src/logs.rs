@@ -223,7 +223,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn following_goes_on_after_a_rotation() {
+    async fn follow_continues_after_rotation() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("x.log");
         std::fs::write(&path, "one\n").unwrap();

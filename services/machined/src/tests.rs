@@ -75,7 +75,7 @@ fn all_files(config: &Config) -> BTreeMap<String, String> {
 }
 
 #[test]
-fn every_file_of_the_contract_is_there_with_its_identity() {
+fn required_files_exist_with_correct_identity() {
     let config = config::check("c", &document().0).unwrap();
     let files = all_files(&config);
     for (path, name, group) in [
@@ -364,7 +364,7 @@ async fn only_administrators_of_this_cluster_may_call() {
 }
 
 #[tokio::test]
-async fn an_administrator_sees_and_changes_the_machine() {
+async fn admin_can_inspect_and_modify_machine() {
     let served = serve().await;
     let mut admin = served.connect(Some(served.client("os:admin"))).await;
     let services = admin.service_list(ServiceListRequest {}).await.unwrap().into_inner().services;
@@ -405,7 +405,7 @@ async fn logs_and_configurations() {
 }
 
 #[test]
-fn a_workers_certificates_say_its_own_name_and_addresses() {
+fn worker_certificates_carry_own_name_and_addresses() {
     let config = configuration();
     let csr = pki::csr(&KeyPair::generate().unwrap(), "system:admin").unwrap();
     let mut csrs: HashMap<String, String> = credentials::node_requests("", &[], &[])
@@ -432,7 +432,7 @@ fn a_workers_certificates_say_its_own_name_and_addresses() {
 }
 
 #[tokio::test]
-async fn a_machines_certificate_opens_no_other_call() {
+async fn machine_certificate_authorizes_no_other_rpc() {
     let served = serve().await;
     let mut worker = served.connect(Some(served.client(machine_api::MACHINE))).await;
     let refused = worker.service_list(ServiceListRequest {}).await.unwrap_err();
@@ -442,7 +442,7 @@ async fn a_machines_certificate_opens_no_other_call() {
 }
 
 #[tokio::test]
-async fn maintenance_takes_a_configuration_and_nothing_else() {
+async fn maintenance_mode_accepts_only_configuration() {
     daemon::tls::install_provider();
     let dir = tempfile::tempdir().unwrap();
     let machine = Arc::new(Machine::new(dir.path().to_owned()));

@@ -106,7 +106,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_secret_says_what_upstream_reads() {
+    fn token_secret_matches_upstream_format() {
         let end = "2026-01-02T00:00:00Z".parse().unwrap();
         let made = secret("abcdef.0123456789abcdef", Some(end), "rack 4");
         assert_eq!(made["metadata"]["name"], "bootstrap-token-abcdef");

@@ -108,7 +108,7 @@ mod tests {
     }
 
     #[test]
-    fn time_and_revisions_are_kept() {
+    fn periodic_and_revision_retention() {
         let start = Instant::now();
         let at = |seconds| start + Duration::from_secs(seconds);
         let mut periodic = Compactor::new(Retention::Time(Duration::from_secs(100)));

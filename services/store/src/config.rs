@@ -249,7 +249,7 @@ mod tests {
     }
 
     #[test]
-    fn flags_are_etcds() {
+    fn flags_match_etcd() {
         let config = parse(&[
             "--listen-client-urls=https://127.0.0.1:2379,https://[::1]:2379",
             "--cert-file=c",
@@ -265,7 +265,7 @@ mod tests {
     }
 
     #[test]
-    fn values_are_read_as_etcd_reads_them() {
+    fn values_parse_like_etcd() {
         type Read = fn(&Config) -> String;
         let retention: Read = |c| format!("{:?}", c.retention().unwrap());
         let (quota, ttl): (Read, Read) = (|c| c.quota().to_string(), |c| c.min_lease_ttl().to_string());
@@ -294,7 +294,7 @@ mod tests {
     }
 
     #[test]
-    fn contradictions_are_named() {
+    fn conflicting_flags_are_reported() {
         let cases = [
             ("--no-such-flag", "unexpected argument"),
             ("--listen-client-urls=https://127.0.0.1:1", "needs --cert-file"),

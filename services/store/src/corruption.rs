@@ -120,7 +120,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_minority_is_wrong() {
+    fn minority_hash_is_flagged_corrupt() {
         let sums = |list: &[(u64, u32, i64)]| -> BTreeMap<u64, Checksum> {
             list.iter().map(|(id, hash, compacted)| (*id, Checksum { hash: *hash, compacted: *compacted })).collect()
         };

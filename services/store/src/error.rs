@@ -217,7 +217,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_refusal_has_its_own_row() {
+    fn every_error_has_a_unique_table_entry() {
         for (place, row) in REJECTIONS.iter().enumerate() {
             assert_eq!(row.0 as usize, place + 1, "{:?} is out of order", row.0);
             assert_eq!(Rejection::from_number(row.0 as u32), Some(row.0));

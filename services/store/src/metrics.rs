@@ -102,7 +102,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn transactions_are_counted_by_what_they_did() {
+    fn txn_metrics_count_executed_operations() {
         let op = |response| pb::ResponseOp { response: Some(response) };
         let put = || op(Response::ResponsePut(pb::PutResponse::default()));
         let txn = |responses| pb::TxnResponse { responses, ..pb::TxnResponse::default() };

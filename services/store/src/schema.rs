@@ -267,7 +267,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_flipped_bit_and_a_moved_value_are_found_and_named() {
+    fn bit_flips_and_misplaced_values_are_reported() {
         let kv = KeyValue { key: "a".into(), value: "b".into(), mod_revision: 7, ..Default::default() };
         let revision = Revision { main: 7, sub: 1 };
         let value = encode_record(revision, false, &kv);
@@ -291,7 +291,7 @@ mod tests {
     }
 
     #[test]
-    fn applied_and_log_records_come_back() {
+    fn applied_and_log_records_round_trip() {
         for applied in [Applied { log: None, revision: 1 }, Applied { log: Some((3, 9)), revision: 12 }] {
             assert_eq!(Applied::decode(&applied.encode()), Some(applied));
         }

@@ -78,7 +78,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_quota_comes_before_the_disk() {
+    fn quota_is_checked_before_disk_space() {
         let cases = [
             (10, 100, RESERVE, SpaceStatus::Enough),
             (100, 100, u64::MAX, SpaceStatus::Enough),
@@ -93,7 +93,7 @@ mod tests {
     }
 
     #[test]
-    fn a_look_is_used_for_a_while() {
+    fn space_measurement_is_cached() {
         let space = Space::new(Path::new("/"), 10);
         assert_eq!(space.status(|| 11), SpaceStatus::QuotaExceeded);
         assert_eq!(space.status(|| panic!("looked again")), SpaceStatus::QuotaExceeded);

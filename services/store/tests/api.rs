@@ -245,7 +245,7 @@ async fn watches_resume_filter_and_end_at_compaction() {
 }
 
 #[tokio::test]
-async fn compaction_ends_only_watchers_that_ask_for_what_is_gone() {
+async fn compaction_cancels_only_compacted_watchers() {
     let folder = tempfile::tempdir().unwrap();
     let store = Store::start(folder.path());
     let channel = connect(&store.url).await;
@@ -295,7 +295,7 @@ async fn a_watcher_that_lags_reads_history_in_order() {
 }
 
 #[tokio::test]
-async fn leases_expire_and_take_their_keys_along() {
+async fn lease_expiry_deletes_attached_keys() {
     let folder = tempfile::tempdir().unwrap();
     let store = Store::start(folder.path());
     let channel = connect(&store.url).await;
@@ -366,7 +366,7 @@ async fn snapshots_carry_their_digest() {
 }
 
 #[tokio::test]
-async fn the_quota_stops_puts_and_nothing_else() {
+async fn quota_rejects_only_puts() {
     let folder = tempfile::tempdir().unwrap();
     let (port, (trigger, shutdown)) = (free_port(), Shutdown::pair());
     let mut args = arguments(folder.path(), port);
@@ -436,7 +436,7 @@ async fn http(url: &str, path: &str) -> String {
 }
 
 #[tokio::test]
-async fn old_history_goes_by_itself_and_the_figures_tell() {
+async fn auto_compaction_drops_history_and_updates_metrics() {
     let folder = tempfile::tempdir().unwrap();
     let (port, (trigger, shutdown)) = (free_port(), Shutdown::pair());
     let mut args = arguments(folder.path(), port);
@@ -515,7 +515,7 @@ impl Drop for Tmpfs {
 }
 
 #[tokio::test]
-async fn a_nearly_full_disk_refuses_puts_and_a_full_one_ends_the_member() {
+async fn low_disk_rejects_puts_and_full_disk_is_fatal() {
     let Some(disk) = Tmpfs::new("160m") else { return };
     let folder = disk.0.path().join("data");
     let store = Store::start(&folder);
@@ -571,7 +571,7 @@ async fn a_nearly_full_disk_refuses_puts_and_a_full_one_ends_the_member() {
 }
 
 #[tokio::test]
-async fn a_failed_sync_ends_the_member_and_acknowledges_nothing() {
+async fn failed_fsync_is_fatal_and_never_acknowledged() {
     let folder = tempfile::tempdir().unwrap();
     let port = free_port();
     let (_trigger, shutdown) = Shutdown::pair();
@@ -586,7 +586,7 @@ async fn a_failed_sync_ends_the_member_and_acknowledges_nothing() {
 }
 
 #[tokio::test]
-async fn a_damaged_record_is_named_and_never_served() {
+async fn corrupt_record_is_reported_and_never_served() {
     let folder = tempfile::tempdir().unwrap();
     let store = Store::start(folder.path());
     KvClient::new(connect(&store.url).await).put(put("/d", "precious")).await.unwrap();

@@ -285,7 +285,7 @@ fn left_out() -> bool {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn etcdctl_prints_the_same() {
+async fn etcdctl_output_matches_etcd() {
     if left_out() {
         return;
     }
@@ -318,7 +318,7 @@ const BY_CERTIFICATE: &[(&str, &str)] = &[
 ];
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn certificates_name_users() {
+async fn client_certificates_identify_users() {
     if left_out() {
         return;
     }
@@ -364,7 +364,7 @@ async fn certificates_name_users() {
 }
 
 #[test]
-fn ids_terms_and_log_lines_do_not_count() {
+fn comparison_ignores_ids_terms_and_log_lines() {
     let cases = [
         ("{\"cluster_id\":1234567890123456789,\"raft_term\":3}", "{\"cluster_id\":N,\"raft_term\":N}\n"),
         ("\"RaftTerm\" : 12\n{\"level\":\"warn\"}", "\"RaftTerm\" : N\n"),

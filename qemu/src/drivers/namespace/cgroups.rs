@@ -132,7 +132,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn both_generations_are_found() {
+    fn detects_cgroup_v1_and_v2() {
         let text = "9:name=systemd:/\n4:memory:/some/group\n0::/\n";
         let mounted = |name: &str| match name {
             "systemd" | "memory" => Some("cgroup".to_owned()),
@@ -145,7 +145,7 @@ mod tests {
     }
 
     #[test]
-    fn a_host_with_only_v2_has_one() {
+    fn v2_only_host_has_one_hierarchy() {
         let found = parse("0::/user.slice\n", |name| name.is_empty().then(|| "cgroup2".to_owned()));
         assert_eq!(found.len(), 1);
         assert_eq!(found[0].node_group("n"), Path::new("/sys/fs/cgroup/user.slice/n"));

@@ -166,7 +166,7 @@ const NAMES: &[(&str, RecordType, &str)] = &[
 ];
 
 #[test]
-fn names_of_the_zone() {
+fn resolves_cluster_zone_names() {
     let zone = zone();
     for (name, kind, expected) in NAMES {
         assert_eq!(ask(&zone, name, *kind), *expected, "{name} {kind}");
@@ -180,7 +180,7 @@ fn endpoints_have_reverse_names_in_both_families() {
 }
 
 #[test]
-fn negative_answers_say_how_long_they_hold() {
+fn negative_responses_carry_a_ttl() {
     let query = Query::query(Name::from_ascii("nope.n.svc.cluster.local.").unwrap(), RecordType::A);
     let Answer::Authoritative(sections) = answer(&zone(), &query) else { panic!("not ours") };
     assert_eq!(

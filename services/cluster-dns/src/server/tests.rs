@@ -43,7 +43,7 @@ async fn ask(resolver: &Resolver, question: &[u8], transport: Transport) -> (Mes
 }
 
 #[tokio::test]
-async fn answers_are_as_long_as_the_client_can_take() {
+async fn responses_fit_client_size_limit() {
     let resolver = resolver(Path::new("/nonexistent"), 0, 200, true);
     for (transport, payload, room, answers) in [
         (Transport::Udp, None, 512, 29),
@@ -59,7 +59,7 @@ async fn answers_are_as_long_as_the_client_can_take() {
 }
 
 #[test]
-fn addresses_begin_anywhere_and_stay_behind_their_alias() {
+fn addresses_rotate_after_cname() {
     let record = |data| Record::from_rdata(Name::root(), 5, data);
     let address = |last| record(RData::A(A::new(10, 0, 0, last)));
     let alias = record(RData::CNAME(hickory_proto::rr::rdata::CNAME(Name::root())));

@@ -89,7 +89,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_new_cluster_has_three_files_once() {
+    fn generates_three_files_without_overwriting() {
         let dir = tempfile::tempdir().unwrap();
         let args = |name: &str, force| {
             Gen::Config(Config {

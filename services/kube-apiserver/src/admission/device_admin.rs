@@ -52,7 +52,7 @@ mod tests {
     use serde_json::json;
 
     #[test]
-    fn one_request_is_enough() {
+    fn detects_admin_access_in_any_request() {
         for (requests, wanted) in [
             (json!([]), None),
             (json!([{"name": "a", "exactly": {"adminAccess": false}}]), None),

@@ -38,7 +38,7 @@ mod tests {
     use serde_json::json;
 
     #[test]
-    fn only_addresses_that_were_there_may_stay() {
+    fn new_external_ips_are_denied() {
         let service = |addresses: &[&str]| json!({"spec": {"externalIPs": addresses}});
         for (old, new, expected) in [
             (None, service(&[]), false),

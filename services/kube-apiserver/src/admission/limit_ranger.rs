@@ -219,7 +219,7 @@ mod tests {
     use serde_json::json;
 
     #[test]
-    fn defaults_fill_and_say_so() {
+    fn defaults_are_applied_and_annotated() {
         let range = json!({"spec": {"limits": [{"type": "Container", "default": {"cpu": "1"}, "defaultRequest": {"cpu": "100m", "memory": "10Mi"}}]}});
         let mut pod =
             json!({"metadata": {}, "spec": {"containers": [{"name": "a", "resources": {"requests": {"cpu": "5"}}}]}});
@@ -233,7 +233,7 @@ mod tests {
     }
 
     #[test]
-    fn bounds_are_named() {
+    fn errors_report_violated_limits() {
         let pod = |resources: Value| json!({"spec": {"containers": [{"name": "a", "resources": resources}]}});
         let rule =
             |kind: &str, field: &str, cpu: &str| json!({"spec": {"limits": [{"type": kind, (field): {"cpu": cpu}}]}});

@@ -67,7 +67,7 @@ mod tests {
     use serde_json::json;
 
     #[test]
-    fn only_what_the_account_names() {
+    fn only_service_account_secrets_are_allowed() {
         let account = |value: &str| {
             json!({"metadata": {"name": "lim", "annotations": {ENFORCED: value}},
             "secrets": [{"name": "s"}], "imagePullSecrets": [{"name": "p"}]})

@@ -53,7 +53,7 @@ mod tests {
     use serde_json::json;
 
     #[test]
-    fn a_pod_is_where_its_node_is() {
+    fn pod_inherits_node_topology_labels() {
         let node = json!({"topology.kubernetes.io/zone": "a", "kubernetes.io/hostname": "n"});
         let mut pod = json!({"metadata": {"labels": {"app": "x", "topology.kubernetes.io/zone": "b"}}});
         copy_topology_labels(&mut pod, node.as_object());

@@ -233,7 +233,7 @@ mod tests {
     }
 
     #[test]
-    fn spending_is_counted_and_bounded() {
+    fn usage_is_charged_and_limited() {
         let pod = |cpu: &str| {
             let object = json!({"spec": {"containers": [{"name": "a", "resources": {"requests": {"cpu": cpu}}}]}});
             let mut usage = object_usage("", "pods", &object);
@@ -357,7 +357,7 @@ mod tests {
     }
 
     #[test]
-    fn containers_must_say_what_they_ask_for_when_they_are_counted() {
+    fn containers_must_specify_quota_tracked_resources() {
         let quota = quota(json!({"requests.cpu": "1"}), json!({"requests.cpu": "0"}));
         let resource = crate::testing::lookup("", "v1", "pods").expect("in the table");
         let old = json!({"spec": {"containers": [{"name": "a"}]}});
@@ -381,7 +381,7 @@ mod tests {
     }
 
     #[test]
-    fn scopes_choose() {
+    fn scope_matching() {
         let scoped = |scope: &str| json!({"spec": {"scopes": [scope]}});
         let best = json!({"spec": {"containers": [{"name": "a"}]}});
         let ends = json!({"spec": {"activeDeadlineSeconds": 5, "containers": [{"name": "a", "resources": {"limits": {"cpu": "1"}}}]}});
@@ -402,7 +402,7 @@ mod tests {
     }
 
     #[test]
-    fn kinds_count_what_they_use() {
+    fn usage_per_kind() {
         let names = |group: &str, plural: &str, o: Value| -> Vec<String> {
             object_usage(group, plural, &o)
                 .into_iter()

@@ -232,7 +232,7 @@ mod tests {
     use serde_json::json;
 
     #[test]
-    fn pods_that_should_be_gone_use_nothing() {
+    fn pods_past_grace_period_use_no_quota() {
         let now = "2026-01-02T00:00:00Z".parse().expect("a time");
         let deleted = |at: &str| json!({"metadata": {"deletionTimestamp": at, "deletionGracePeriodSeconds": 30}});
         for (pod, expected) in [

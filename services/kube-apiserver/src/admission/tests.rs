@@ -41,7 +41,7 @@ fn rules(role: &Value) -> Vec<Rule> {
 }
 
 #[test]
-fn nobody_grants_what_they_lack() {
+fn privilege_escalation_is_denied() {
     let rule = |verbs: Value, groups: Value, resources: Value, names: Value| json!({"verbs": verbs, "apiGroups": groups, "resources": resources, "resourceNames": names});
     let own = rules(&json!({"rules": [
         rule(json!(["get", "list"]), json!([""]), json!(["pods", "*/status"]), json!([])),
@@ -69,7 +69,7 @@ fn nobody_grants_what_they_lack() {
 }
 
 #[test]
-fn what_is_lacking_is_said_in_few_lines() {
+fn missing_permissions_are_compacted() {
     let wanted = rules(&json!({"rules": [
         {"verbs": ["get", "list"], "apiGroups": [""], "resources": ["pods", "bindings"]},
         {"verbs": ["watch"], "apiGroups": [""], "resources": ["bindings"]},

@@ -210,7 +210,7 @@ mod tests {
     use serde_json::json;
 
     #[test]
-    fn addresses_come_from_ranges_that_stay() {
+    fn terminating_cidrs_are_not_allocated_from() {
         let range = |net: &str| Range::new(net.parse().expect("a network"));
         let flags = [range("10.96.0.0/16"), range("fd00::/112")];
         let object = |net: &str, ready: &str| json!({"metadata": {}, "spec": {"cidrs": [net]}, "status": {"conditions": [{"type": "Ready", "status": ready}]}});

@@ -285,7 +285,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_bitmap_survives_its_record() {
+    fn bitmap_round_trips() {
         let mut map = Bitmap::new((30000, 32767));
         map.taken.extend([30000, 30007, 30008, 32767]);
         let mut record = json!({});
@@ -296,7 +296,7 @@ mod tests {
     }
 
     #[test]
-    fn a_service_asks_for_what_it_lacks() {
+    fn service_requests_only_missing_ports() {
         let balancer = |policy: &str, ports: Value| json!({"spec": {"type": "LoadBalancer", "externalTrafficPolicy": policy, "ports": ports}});
         let range = (30000, 32767);
         let requests_of = |svc: &Value, held: &[u16]| PortRequests::of(svc, held, range).expect("in range");
@@ -320,7 +320,7 @@ mod tests {
     }
 
     #[test]
-    fn free_ports_run_out_one_by_one() {
+    fn allocates_until_ports_are_exhausted() {
         let mut map = Bitmap::new((30000, 30099));
         for i in 0..100 {
             let port = map.free(7).expect("one is left");

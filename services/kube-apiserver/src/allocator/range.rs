@@ -86,7 +86,7 @@ mod tests {
     use std::collections::BTreeSet;
 
     #[test]
-    fn sizes_and_ends() {
+    fn range_sizes_and_bounds() {
         for (net, size, first) in [
             ("10.96.0.0/12", (1u128 << 20) - 2, "10.96.0.1"),
             ("10.0.0.0/30", 2, "10.0.0.1"),
@@ -116,7 +116,7 @@ mod tests {
     }
 
     #[test]
-    fn every_address_once_and_the_reserved_ones_last() {
+    fn visits_each_address_once_with_reserved_last() {
         let range = Range::new("10.96.0.0/24".parse().expect("net"));
         for random in [0, 7, u128::MAX] {
             let order: Vec<IpAddr> = range.order(random).collect();

@@ -40,7 +40,7 @@ mod tests {
     use serde_json::json;
 
     #[test]
-    fn lines() {
+    fn legacy_line_format() {
         let mut event = json!({"auditID": "1", "stage": "RequestReceived", "verb": "get", "requestURI": "/livez", "userAgent": "curl",
             "sourceIPs": ["10.0.0.1"], "user": {"username": "jane", "groups": ["a", "b"]}, "requestReceivedTimestamp": "2026-01-02T03:04:05.000006Z"});
         let first = r#"2026-01-02T03:04:05.000006Z AUDIT: id="1" stage="RequestReceived" ip="10.0.0.1" method="get" user="jane" groups="\"a\",\"b\"" as="<self>" asgroups="<lookup>" user-agent="curl" namespace="<none>" uri="/livez" response="<deferred>""#;

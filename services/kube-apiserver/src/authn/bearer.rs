@@ -183,7 +183,7 @@ mod tests {
     use serde_json::json;
 
     #[test]
-    fn marked_tokens_are_refused() {
+    fn invalidated_tokens_are_rejected() {
         let secret = |kind: &str, labels: Value| json!({"type": kind, "metadata": {"namespace": "n", "name": "s", "labels": labels}});
         let token = "kubernetes.io/service-account-token";
         let refusal = invalidation_message(&secret(token, json!({INVALID_SINCE: "2026-01-01"})), "n/a").unwrap();
@@ -237,7 +237,7 @@ mod tests {
     }
 
     #[test]
-    fn browsers_have_no_headers_of_their_own() {
+    fn token_from_websocket_subprotocol() {
         let mut headers = http::HeaderMap::new();
         let protocols = "base64url.bearer.authorization.k8s.io.YWJj, v4.channel.k8s.io";
         headers.insert("sec-websocket-protocol", protocols.parse().expect("header"));

@@ -73,7 +73,7 @@ mod tests {
     }
 
     #[test]
-    fn tokens_have_one_form() {
+    fn token_format_is_validated() {
         assert_eq!(parse("abcdef.0123456789abcdef"), Some(("abcdef", "0123456789abcdef")));
         for bad in ["abcde.0123456789abcdef", "ABCDEF.0123456789abcdef", "abcdef.0123456789abcde", "a.b.c", ""] {
             assert_eq!(parse(bad), None, "{bad}");
@@ -81,7 +81,7 @@ mod tests {
     }
 
     #[test]
-    fn secrets_make_tokens_good() {
+    fn tokens_are_validated_against_secrets() {
         let now: jiff::Timestamp = "2026-01-01T00:00:00Z".parse().expect("time");
         let judge = |changes: &[(&str, &str)]| authenticate(&secret(changes), "abcdef", "0123456789abcdef", now);
         let user = judge(&[("auth-extra-groups", "system:bootstrappers:workers")]).expect("good");

@@ -112,7 +112,7 @@ mod tests {
     }
 
     #[test]
-    fn who_says_nothing_of_themselves() {
+    fn anonymous_requests() {
         let file = |anonymous: &str| {
             format!("apiVersion: apiserver.config.k8s.io/v1\nkind: AuthenticationConfiguration\n{anonymous}")
         };

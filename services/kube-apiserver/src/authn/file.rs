@@ -333,7 +333,7 @@ anonymous:
 ";
 
     #[test]
-    fn a_file_names_providers() {
+    fn parses_providers_from_config_file() {
         let read = parse(GOOD, &[]).expect("valid");
         let want = Provider {
             required: vec![("hd".into(), "x.org".into())],
@@ -353,7 +353,7 @@ anonymous:
     }
 
     #[test]
-    fn what_is_wrong_is_named() {
+    fn invalid_config_is_reported() {
         let table = [
             ("url: 'https://i'", "url: ''", "jwt[0].issuer.url: Required value: URL is required"),
             (

@@ -74,7 +74,7 @@ mod tests {
     }
 
     #[test]
-    fn headers_name_a_user() {
+    fn user_is_extracted_from_headers() {
         let all = headers(&[
             ("x-remote-user", "jane"),
             ("x-remote-uid", "7"),
@@ -93,13 +93,13 @@ mod tests {
     }
 
     #[test]
-    fn groups_without_a_user_are_nobody() {
+    fn groups_without_user_are_unauthenticated() {
         assert_eq!(user(&headers(&[("x-remote-group", "system:masters")]), &config()), None);
         assert_eq!(user(&headers(&[("x-remote-user", " ")]), &config()), None);
     }
 
     #[test]
-    fn names_of_proxies_may_be_limited() {
+    fn allowed_proxy_names_are_enforced() {
         assert!(is_allowed(&config(), "any"));
         let limited = FrontProxy { requestheader_allowed_names: vec!["front".into()], ..config() };
         assert!(is_allowed(&limited, "front") && !is_allowed(&limited, "any"));

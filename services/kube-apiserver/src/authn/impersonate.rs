@@ -105,7 +105,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn headers_become_a_user() {
+    fn parses_impersonation_headers() {
         let mut headers = HeaderMap::new();
         assert_eq!(requested(&headers), Ok(None));
         headers.append("Impersonate-Group", "g".parse().expect("value"));
@@ -121,7 +121,7 @@ mod tests {
     }
 
     #[test]
-    fn everybody_is_known_or_a_stranger() {
+    fn adds_authenticated_or_unauthenticated_group() {
         let table = [
             ("jane", &[][..], &["system:authenticated"][..]),
             ("jane", &["dev"], &["dev", "system:authenticated"]),

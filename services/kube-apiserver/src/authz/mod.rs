@@ -182,7 +182,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn message_reads_as_upstreams() {
+    fn message_matches_upstream() {
         let user = UserInfo::authenticated("x", []);
         let a =
             Attributes { verb: "list".into(), resource: "pods".into(), namespace: "y".into(), ..Default::default() };

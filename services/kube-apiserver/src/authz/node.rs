@@ -382,7 +382,7 @@ mod tests {
     }
 
     #[test]
-    fn a_refusal_says_why() {
+    fn denial_includes_reason() {
         const UNRELATED: &str = "no relationship found between node 'n1' and this object";
         let table = [
             ("get", "", "secrets", "d", "env", UNRELATED),

@@ -32,7 +32,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn name_and_group_make_a_node() {
+    fn node_identity_requires_name_and_group() {
         let table = [
             ("system:node:n1", "system:nodes", Some(("n1", None))),
             ("system:node:", "system:nodes", Some(("", None))),

@@ -159,7 +159,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_review_asks_about_one_thing() {
+    fn review_requires_exactly_one_attribute_set() {
         let one = json!({"resourceAttributes": {"verb": "get", "resource": "pods", "namespace": "a"}});
         let a = attributes(&one);
         assert_eq!((a.verb.as_str(), a.resource.as_str(), a.namespace.as_str()), ("get", "pods", "a"));

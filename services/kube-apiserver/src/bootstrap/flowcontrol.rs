@@ -213,7 +213,7 @@ mod tests {
     }
 
     #[test]
-    fn suggested_objects_follow_until_they_are_edited() {
+    fn suggested_objects_auto_update_until_edited() {
         let wanted: Vec<Value> = flow_defaults::priority_levels();
         let system = wanted.iter().find(|o| o["metadata"]["name"] == "system").expect("one").clone();
         let name = || "system".to_owned();
@@ -232,7 +232,7 @@ mod tests {
     }
 
     #[test]
-    fn mandatory_objects_are_put_right_and_missing_ones_made() {
+    fn mandatory_objects_are_repaired_and_created() {
         let wanted: Vec<Value> = flow_defaults::priority_levels();
         let fixed = wanted.iter().find(|o| o["metadata"]["name"] == "catch-all").expect("one").clone();
         let got = plan(KIND, &[stored("catch-all", Some("false"), 4, 99)], std::slice::from_ref(&fixed));

@@ -107,14 +107,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn names_are_made_of_the_machines() {
+    fn names_derive_from_hostname() {
         assert_eq!(base32(b"foobar"), "mzxw6ytboi");
         let name = lease_name("node-1");
         assert!(name.len() == "apiserver-".len() + 26 && name == lease_name("node-1") && name != lease_name("node-2"));
     }
 
     #[test]
-    fn leases_end() {
+    fn identity_leases_expire() {
         let now = time::parse_rfc3339("2026-01-02T04:00:00Z").expect("a time");
         let lease = |component: &str, renewed: &str| json!({"metadata": {"labels": {LABEL: component}}, "spec": {"renewTime": renewed, "leaseDurationSeconds": 3600}});
         for (lease, want) in [

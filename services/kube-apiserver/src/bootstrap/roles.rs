@@ -216,7 +216,7 @@ mod tests {
     }
 
     #[test]
-    fn an_earlier_release_leaves_no_right_behind() {
+    fn upgrade_removes_obsolete_permissions() {
         let all = service_roles();
         let wanted = all.iter().find(|r| r["metadata"]["name"] == "system:pod-network").expect("role");
         let mut earlier = wanted.clone();
@@ -231,7 +231,7 @@ mod tests {
     }
 
     #[test]
-    fn the_ladder_grows() {
+    fn view_edit_admin_are_cumulative() {
         let roles = cluster_roles();
         let count =
             |name: &str| roles.iter().find(|r| r["metadata"]["name"] == name).map_or(0, |r| items(r, &["rules"]).len());

@@ -198,7 +198,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn strictness_is_the_clients_choice() {
+    fn client_selects_field_validation() {
         let text = br#"{"apiVersion":"v1","kind":"ConfigMap","metadata":{"name":"a"},"dat":{}}"#;
         let run = |validation| {
             let decoded = decode(text, Content::Json, builtin().kind("", "v1", "ConfigMap")).expect("typed");
@@ -227,7 +227,7 @@ mod tests {
     }
 
     #[test]
-    fn a_body_that_ends_too_soon_is_shown() {
+    fn truncated_body_is_reported() {
         for (text, shown) in [
             ("", "<empty>"),
             ("{", "{"),
@@ -240,7 +240,7 @@ mod tests {
     }
 
     #[test]
-    fn the_kind_must_be_the_paths() {
+    fn kind_must_match_request_path() {
         let check = |text: &[u8]| {
             let decoded = decode(text, Content::Yaml, None).expect("yaml");
             finish(decoded, FieldValidation::Ignore, "apps", "v1", "Deployment", |strict| ApiError::bad_request(strict))

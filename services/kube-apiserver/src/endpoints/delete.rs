@@ -314,7 +314,7 @@ mod tests {
     }
 
     #[test]
-    fn finalizers_keep_an_object() {
+    fn finalizers_block_deletion() {
         let generic = Strategy::BASE;
         let object = json!({"metadata": {"name": "d", "generation": 3}});
         assert_eq!(plan(&generic, &object, &with(None, "Background"), NOW), Plan::Remove);
@@ -331,7 +331,7 @@ mod tests {
     }
 
     #[test]
-    fn dependents_are_treated_as_their_kind_is_used_to() {
+    fn default_propagation_policy_depends_on_kind() {
         let finalizers = |dependents, own: &[&str], asked: &str| {
             let mut object = json!({"metadata": {"finalizers": own}});
             set_finalizers(&mut object, asked, dependents);

@@ -202,7 +202,7 @@ mod tests {
     }
 
     #[test]
-    fn managers_speak_different_versions() {
+    fn managers_use_different_api_versions() {
         let target = json!({"kind": "Deployment", "name": "d"});
         let v1 = |percent: i64| json!({"maxReplicas": 5, "scaleTargetRef": target, "targetCPUUtilizationPercentage": percent});
         let v2 = |percent: i64| json!({"maxReplicas": 5, "scaleTargetRef": target, "metrics": [cpu(percent)]});

@@ -133,7 +133,7 @@ fn known_attacks_are_rejected_or_stay_small() {
 }
 
 #[test]
-fn patches_do_not_multiply() {
+fn patch_amplification_is_bounded() {
     let copies = |n: usize| Value::Array(vec![json!({"op": "copy", "from": "", "path": "/metadata/annotations"}); n]);
     let begun = Instant::now();
     for n in [10, 30, 100, 1000] {

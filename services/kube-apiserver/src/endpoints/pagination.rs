@@ -90,7 +90,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn tokens_survive_the_trip() {
+    fn continue_tokens_round_trip() {
         let token = ContinueToken::after("ns/name", 7);
         assert_eq!(ContinueToken::decode(&token.encode()), Ok(token.clone()));
         for bad in ["", "x", "e30", &URL_SAFE_NO_PAD.encode(r#"{"v":"meta.k8s.io/v1","rv":1,"start":"/etc"}"#)] {
@@ -101,7 +101,7 @@ mod tests {
     }
 
     #[test]
-    fn a_page_knows_whether_more_follows() {
+    fn page_reports_remaining_items() {
         let fill = |limit: usize, candidates: &[(&str, bool)]| {
             let mut page = Page::new(limit);
             for (key, matches) in candidates {

@@ -267,7 +267,7 @@ mod tests {
     }
 
     #[test]
-    fn flows_are_told_apart() {
+    fn flows_are_distinguished() {
         let by = |kind: &str| {
             FlowSchema::from_object(
                 &serde_json::json!({"metadata": {"name": "f"}, "spec": {"distinguisherMethod": {"type": kind}}}),

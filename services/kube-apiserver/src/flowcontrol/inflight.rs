@@ -34,7 +34,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn reads_and_writes_are_counted_apart() {
+    fn reads_and_writes_have_separate_limits() {
         let limits = InFlight::new(1, 0);
         let joe = UserInfo::authenticated("joe", []);
         let held = limits.acquire(&joe, true).expect("free");

@@ -433,7 +433,7 @@ mod tests {
     }
 
     #[test]
-    fn hands_are_different_queues_and_all_are_used() {
+    fn shuffle_sharding_deals_distinct_queues_and_covers_all() {
         let mut used = [0u32; 16];
         for flow in 0..5000u64 {
             let flow = flow.wrapping_mul(0x9e37_79b9_7f4a_7c15);
@@ -470,7 +470,7 @@ mod tests {
     }
 
     #[test]
-    fn wide_requests_are_waited_for_and_run_alone_if_they_must() {
+    fn wide_requests_wait_for_seats_or_run_alone() {
         // A single queue is FIFO, even for narrow requests.
         let mut q: QueueSet<u32> = QueueSet::new(Queuing { queues: 1, hand: 1, length: 10 }, 4);
         let narrow = run(q.arrive(ms(0), 1, 2, || 1));

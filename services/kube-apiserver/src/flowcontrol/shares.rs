@@ -126,7 +126,7 @@ mod tests {
     }
 
     #[test]
-    fn idle_seats_are_lent_and_come_back() {
+    fn idle_seats_are_lent_and_reclaimed() {
         let claim = |nominal, min, max, high: f64| Claim {
             bounds: Bounds { nominal, min, max },
             exempt: false,

@@ -17,7 +17,7 @@ fn user(name: &str) -> UserInfo {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_full_level_makes_others_wait_and_frees_itself() {
+async fn saturated_level_queues_until_seats_are_released() {
     // One seat for global-default: nominal 20 of 245 shares of 12 seats, rounded up, and nobody lends.
     let control = FlowControl::new(1);
     let a = attributes("get");
@@ -65,7 +65,7 @@ async fn queued_requests_time_out() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_write_keeps_its_seats_while_watchers_are_told() {
+async fn write_holds_seats_during_watch_notification() {
     let control = FlowControl::new(600);
     let a = attributes("update");
     let class = control.classify(&user("joe"), &a).expect("global-default");

@@ -86,7 +86,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn lists_are_as_wide_as_what_they_load() {
+    fn list_seats_scale_with_objects_loaded() {
         let of = |count, bytes| Stats { count, bytes };
         // stats, limit, single, selective, cached, seats
         let table = [
@@ -113,7 +113,7 @@ mod tests {
     }
 
     #[test]
-    fn writes_pay_for_their_watchers_when_they_have_ended() {
+    fn write_final_seats_scale_with_watchers() {
         for (watchers, max_seats, seats, additional_latency) in [
             (0, 10, 1, 0),
             (9, 10, 1, 0),

@@ -173,7 +173,7 @@ mod tests {
     use std::time::Duration;
 
     #[test]
-    fn requests_are_counted_once_and_shown_in_many_ways() {
+    fn one_request_feeds_all_request_metrics() {
         let metrics = Metrics::default();
         let get = Labels { verb: "GET", ..Labels::default() };
         for (code, millis) in [(200, 1), (200, 30), (404, 70_000)] {

@@ -142,7 +142,7 @@ mod tests {
     }
 
     #[test]
-    fn mistakes_are_named() {
+    fn invalid_configuration_is_reported() {
         for (text, why) in [
             (
                 format!("{HEAD}    defaults:\n      enforce: tight\n"),

@@ -149,7 +149,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn errors_of_the_system_read_as_go_writes_them() {
+    fn os_errors_match_go_messages() {
         for (number, want) in [(111, "connection refused"), (113, "no route to host"), (101, "network is unreachable")]
         {
             assert_eq!(errno(&std::io::Error::from_raw_os_error(number)), want);
@@ -157,7 +157,7 @@ mod tests {
     }
 
     #[test]
-    fn a_kubelet_is_known_by_its_name() {
+    fn kubelet_is_verified_by_node_name() {
         let of = |name: &str| {
             let request = pki::IssueRequest { common_name: name.into(), valid_for_days: 1, ..Default::default() };
             let issued = pki::Ca::generate("ca").and_then(|ca| ca.issue(request)).expect("a certificate");

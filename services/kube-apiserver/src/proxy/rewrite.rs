@@ -293,7 +293,7 @@ mod tests {
     }
 
     #[test]
-    fn a_tag_without_end_is_not_kept_for_ever() {
+    fn unterminated_tag_buffering_is_bounded() {
         let document = format!("<a href=\"/x\" {}", "x".repeat(2 * TAG_LIMIT));
         let mut rewriter = Rewriter::new(mount());
         let out = rewriter.push(document.as_bytes());

@@ -172,7 +172,7 @@ mod tests {
     }
 
     #[test]
-    fn admission_sees_what_is_asked_for() {
+    fn admission_receives_connect_options() {
         let query = Query::parse(Some("command=sh&command=-c&stdin=true&tty=false&container=c"));
         let want = json!({"apiVersion": "v1", "kind": "PodExecOptions", "stdin": true, "container": "c", "command": ["sh", "-c"]});
         assert_eq!(options("exec", &query), want);

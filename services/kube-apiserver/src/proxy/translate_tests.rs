@@ -9,7 +9,7 @@ fn data(stream: u32, fin: bool, text: &'static str) -> Frame {
 }
 
 #[test]
-fn streams_are_those_that_were_asked_for() {
+fn only_requested_streams_are_opened() {
     let kinds = |streams| Channels::new(streams).all.iter().map(|c| (c.stream, c.kind)).collect::<Vec<_>>();
     assert_eq!(kinds(SHELL), [(1, "error"), (3, "stdin"), (5, "stdout"), (7, "stderr")]);
     let terminal = StreamOptions { tty: true, ..SHELL };
@@ -75,7 +75,7 @@ async fn next(kubelet: &mut tokio::io::DuplexStream, decoder: &mut Decoder) -> F
 }
 
 #[tokio::test]
-async fn a_command_runs_with_its_input_closed_and_its_exit_code_told() {
+async fn exec_closes_stdin_and_reports_exit_code() {
     let (mut client, mut kubelet) = pair(SHELL).await;
     let (mut decoder, mut encoder) = (Decoder::default(), Encoder::default());
     client.send(Message::Binary(Bytes::from_static(b"\x00early"))).await.expect("send");
@@ -101,7 +101,7 @@ async fn a_command_runs_with_its_input_closed_and_its_exit_code_told() {
 }
 
 #[tokio::test]
-async fn a_lost_kubelet_is_an_error_and_not_a_success() {
+async fn kubelet_disconnect_is_an_error() {
     let (mut client, kubelet) = pair(SHELL).await;
     drop(kubelet);
     let Some(Ok(Message::Binary(received))) = client.next().await else { panic!("nothing was told") };
@@ -110,7 +110,7 @@ async fn a_lost_kubelet_is_an_error_and_not_a_success() {
 }
 
 #[tokio::test]
-async fn a_client_that_leaves_ends_the_kubelets_connection() {
+async fn client_disconnect_closes_kubelet_connection() {
     let (client, mut kubelet) = pair(SHELL).await;
     let (mut decoder, mut encoder) = (Decoder::default(), Encoder::default());
     for stream in [1, 3, 5, 7] {

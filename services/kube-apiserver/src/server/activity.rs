@@ -177,7 +177,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn bytes_belong_to_headers_between_requests_of_http_1() {
+    async fn bytes_between_http1_requests_count_as_headers() {
         let activity = Activity::opened();
         assert_eq!(activity.next(), Some(0));
         let running = activity.begin(http::Version::HTTP_11);

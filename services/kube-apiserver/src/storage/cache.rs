@@ -390,7 +390,7 @@ mod tests {
     }
 
     #[test]
-    fn history_has_a_budget_and_an_age() {
+    fn history_is_bounded_by_size_and_age() {
         let now = Instant::now();
         // writes, object size, events retained while fresh, events retained afterwards
         for (times, size, fresh, old) in [(100, 1 << 20, 31, 1), (10_000, 100, 10_000, 1_760), (100, 100, 100, 100)] {
@@ -410,7 +410,7 @@ mod tests {
     }
 
     #[test]
-    fn the_history_of_many_large_objects_may_be_larger() {
+    fn history_budget_scales_with_cache_size() {
         let now = Instant::now();
         let mut cache = Cache::default();
         let large = codec::encode(
@@ -428,7 +428,7 @@ mod tests {
     }
 
     #[test]
-    fn frames_count_as_long_as_their_events_live() {
+    fn frames_are_accounted_until_events_are_dropped() {
         let mut cache = written(3, 10_000, Instant::now());
         let held = |cache: &Cache| cache.held.load(Ordering::Relaxed);
         let before = held(&cache);

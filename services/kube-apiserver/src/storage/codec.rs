@@ -191,7 +191,7 @@ mod tests {
     use crate::testing::lookup;
 
     #[test]
-    fn every_uid_is_kept_as_it_was_written() {
+    fn uids_round_trip_verbatim() {
         let res = lookup("", "v1", "configmaps").expect("a built-in resource");
         for uid in
             ["", "u1", "6ba7b810-9dad-11d1-80b4-00c04fd430c8", "6BA7B810-9dad-11d1-80b4-00c04fd430c8", &"a".repeat(32)]

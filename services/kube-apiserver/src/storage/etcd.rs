@@ -373,7 +373,7 @@ mod tests {
     use super::progress_is_ordered;
 
     #[test]
-    fn versions_whose_progress_can_be_relied_on() {
+    fn versions_with_reliable_progress_notify() {
         for version in ["3.4.31", "3.5.13", "3.5.21", "3.6.0", "3.6.0-rc.1", "4.0.0"] {
             assert!(progress_is_ordered(version), "{version}");
         }

@@ -29,7 +29,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn ends_of_ranges() {
+    fn prefix_range_ends() {
         assert_eq!(range_end(b"/a/"), b"/a0");
         assert_eq!(range_end(b"a\xff"), b"b");
         assert_eq!(range_end(b"\xff\xff"), b"\0");

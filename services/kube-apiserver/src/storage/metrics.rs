@@ -48,7 +48,7 @@ mod tests {
     use crate::testing::lookup;
 
     #[test]
-    fn failures_take_time_too() {
+    fn failed_requests_record_latency() {
         let metrics = EtcdMetrics::default();
         let pods = lookup("", "v1", "pods").expect("a built-in resource");
         metrics.record("get", pods, Duration::from_millis(1), false);

@@ -81,7 +81,7 @@ mod tests {
     use crate::testing::lookup;
 
     #[test]
-    fn only_the_value_that_was_sent_last_is_known() {
+    fn only_latest_pending_write_is_tracked() {
         let res = lookup("", "v1", "configmaps").expect("a built-in resource");
         let pending = PendingWrites::default();
         let send = |value: &'static str| {

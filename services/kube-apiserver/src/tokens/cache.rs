@@ -62,7 +62,7 @@ mod tests {
     use serde_json::json;
 
     #[test]
-    fn a_token_is_verified_once_and_forgotten_when_it_is_not_used() {
+    fn verified_tokens_are_cached_and_evicted_when_idle() {
         let cache = SignatureCache::default();
         let verified = |token: &str| {
             let mut asked = false;

@@ -57,7 +57,7 @@ fn both_kinds_of_key_sign_and_verify() {
 }
 
 #[test]
-fn claims_are_judged() {
+fn claims_are_validated() {
     let issuers = [ISSUER.to_owned()];
     let api = ["api".to_owned()];
     let life = Lifetime { seconds: 600, now: 1000, extend: true };

@@ -145,7 +145,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn accepts() {
+    fn accept_header_negotiation() {
         use Encoding::{Json, Protobuf, Yaml};
         let tables = "application/json;as=Table;v=v1;g=meta.k8s.io,application/json;as=Table;v=v1beta1;g=meta.k8s.io,application/json";
         let metadata = "application/vnd.kubernetes.protobuf;as=PartialObjectMetadata;g=meta.k8s.io;v=v1,application/json;as=PartialObjectMetadata;g=meta.k8s.io;v=v1,application/json";
@@ -177,7 +177,7 @@ mod tests {
     }
 
     #[test]
-    fn contents() {
+    fn content_type_negotiation() {
         assert_eq!(content(Some("application/json; charset=utf-8")), Ok(Content::Json));
         assert_eq!(content(Some("application/yaml")), Ok(Content::Yaml));
         assert_eq!(content(Some("application/vnd.kubernetes.protobuf")), Ok(Content::Protobuf));

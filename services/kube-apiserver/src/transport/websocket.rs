@@ -119,7 +119,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn handshakes_are_told_apart() {
+    fn handshakes_are_classified() {
         let mut headers = HeaderMap::new();
         headers.insert("connection", HeaderValue::from_static("keep-alive, Upgrade"));
         headers.insert("upgrade", HeaderValue::from_static("WebSocket"));

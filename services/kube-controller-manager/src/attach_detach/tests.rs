@@ -41,7 +41,7 @@ fn attach(node: &str) -> Action {
 }
 
 #[test]
-fn a_volume_goes_where_its_pods_are() {
+fn volume_attaches_to_nodes_of_its_pods() {
     let here = || Some(node(true, false, false));
     let (a, b) = (user("a", "p"), user("b", "q"));
     assert_eq!(decide(&["ReadWriteOnce"], &[a, user("a", "r")], &[], here(), 0), [attach("a")]);
@@ -53,7 +53,7 @@ fn a_volume_goes_where_its_pods_are() {
 }
 
 #[test]
-fn one_node_at_a_time_for_volumes_of_one_node() {
+fn single_node_volumes_are_not_multi_attached() {
     let here = || Some(node(true, false, false));
     let (a, b) = (user("a", "p"), user("b", "q"));
     let multi_attach_reported =
@@ -71,7 +71,7 @@ fn one_node_at_a_time_for_volumes_of_one_node() {
 }
 
 #[test]
-fn a_node_that_is_lost_keeps_a_mounted_volume_for_six_minutes() {
+fn force_detach_from_lost_node_after_six_minutes() {
     let wait = |seconds| vec![Action::Wait(Duration::from_secs(seconds))];
     let detach = || vec![Action::Detach { attachment: attached_to("a") }];
     let cases = [
@@ -89,7 +89,7 @@ fn a_node_that_is_lost_keeps_a_mounted_volume_for_six_minutes() {
 }
 
 #[test]
-fn attachments_of_others_and_those_that_go_are_left_alone() {
+fn foreign_and_terminating_attachments_are_ignored() {
     let mut foreign = Value::clone(&attached_to("a"));
     foreign["metadata"]["name"] = "by-hand".into();
     let mut going = Value::clone(&attached_to("a"));
@@ -126,7 +126,7 @@ fn pods_hold_volumes_until_their_containers_end() {
 }
 
 #[test]
-fn names_are_those_that_kubelets_compute() {
+fn names_match_kubelet() {
     // printf %s hda | sha256sum
     let name = attachment_name(&volume(&[]), "a");
     assert_eq!(name, "csi-c7e15073db8a31851603fca8ebbbef87d485d00357b279084c86b1900878603f");
@@ -135,7 +135,7 @@ fn names_are_those_that_kubelets_compute() {
 }
 
 #[test]
-fn pods_hear_of_success_and_of_each_failure_once() {
+fn attach_events_are_emitted_once() {
     let status = |status: Value| json!({"spec": {"source": {"persistentVolumeName": "pv"}}, "status": status});
     let (fresh, done) = (status(json!({"attached": false})), status(json!({"attached": true})));
     let failed = status(json!({"attached": false, "attachError": {"message": "no"}}));

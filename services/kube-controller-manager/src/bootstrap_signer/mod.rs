@@ -86,7 +86,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn signatures_come_and_go_with_tokens() {
+    fn signatures_track_tokens() {
         let mut info = json!({"data": {"kubeconfig": "x", "jws-kubeconfig-old": "y"}});
         let tokens = BTreeMap::from([("abcdef".to_owned(), "0123456789abcdef".to_owned())]);
         let changes = plan(&info, &tokens).unwrap();

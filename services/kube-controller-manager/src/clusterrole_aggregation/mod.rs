@@ -64,7 +64,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn rules_are_gathered_once() {
+    fn aggregated_rules_are_deduplicated() {
         let role = |name: &str, label: &str, rules: Value| {
             Arc::new(json!({"metadata": {"name": name, "labels": {"to": label}}, "rules": rules}))
         };

@@ -39,7 +39,7 @@ fn reasons(plan: &Plan) -> Vec<&str> {
 }
 
 #[test]
-fn jobs_come_by_schedule_and_policy() {
+fn jobs_follow_schedule_and_concurrency_policy() {
     let running = || vec![job("10", None)];
     let busy = |policy: &str| {
         let mut cron = cron(json!({"concurrencyPolicy": policy}));
@@ -99,7 +99,7 @@ fn jobs_come_by_schedule_and_policy() {
 }
 
 #[test]
-fn the_time_is_in_the_name() {
+fn job_name_encodes_scheduled_time() {
     let plan = plan(&cron(json!({"timeZone": "Europe/Berlin"})), &[], time("00:25:00"));
     let (created, due) = plan.create.unwrap();
     assert_eq!(created["metadata"]["name"], format!("c-{}", due.as_second() / 60));
@@ -130,7 +130,7 @@ fn active_jobs_are_tracked() {
 }
 
 #[test]
-fn the_oldest_finished_jobs_go() {
+fn oldest_finished_jobs_are_pruned() {
     let mut jobs: Vec<_> = ["14", "11", "13", "12"].iter().map(|name| job(name, Some("Complete"))).collect();
     jobs.extend(["22", "21"].iter().map(|name| job(name, Some("Failed"))));
     let plan = plan(&cron(json!({})), &jobs, time("00:15:00"));
@@ -150,7 +150,7 @@ fn every_schedules_do_not_drift() {
 }
 
 #[test]
-fn many_missed_times_are_one_run_and_a_warning() {
+fn many_missed_schedules_run_once_and_warn() {
     let mut old = cron(json!({"schedule": "* * * * *"}));
     old["status"]["lastScheduleTime"] = "2025-12-01T00:00:00Z".into();
     let plan = plan(&old, &[], time("00:15:30"));

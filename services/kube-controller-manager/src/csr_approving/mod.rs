@@ -95,7 +95,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn nodes_may_renew_and_others_may_ask() {
+    fn recognizes_renewal_and_bootstrap_csrs() {
         let requested = Requested { common_name: "system:node:a".to_owned(), ..Requested::default() };
         let csr = |user: &str| json!({"spec": {"username": user, "signerName": KUBELET_CLIENT}});
         let names = |user: &str| permissions(&csr(user), &requested).into_iter().map(|p| p.0).collect::<Vec<_>>();

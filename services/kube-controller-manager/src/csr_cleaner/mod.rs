@@ -62,7 +62,7 @@ mod tests {
     use serde_json::json;
 
     #[test]
-    fn decided_requests_go_sooner() {
+    fn decided_csrs_are_cleaned_up_sooner() {
         let created = "2026-01-01T00:00:00Z";
         let at = |hours: i64| Some(clock::plus(created.parse().unwrap(), hours * 3600));
         let mut csr = json!({"metadata": {"creationTimestamp": created}, "status": {}});

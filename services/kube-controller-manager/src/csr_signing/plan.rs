@@ -135,7 +135,7 @@ mod tests {
     }
 
     #[test]
-    fn only_approved_requests_and_only_once() {
+    fn signs_only_approved_csrs_once() {
         let csr = |conditions: &[&str], certificate: &str| {
             let conditions: Vec<Value> = conditions.iter().map(|kind| json!({"type": kind})).collect();
             json!({"spec": {"signerName": CLIENT, "expirationSeconds": 10},

@@ -236,7 +236,7 @@ fn recreate_waits_for_the_last_old_pod() {
 }
 
 #[test]
-fn a_pause_holds_the_template_but_not_the_size() {
+fn paused_deployment_scales_without_rollout() {
     let mut web = deployment(4);
     web["spec"]["paused"] = true.into();
     web["spec"]["template"] = template("v2");
@@ -249,7 +249,7 @@ fn a_pause_holds_the_template_but_not_the_size() {
 }
 
 #[test]
-fn a_rollout_that_stands_still_is_reported() {
+fn stalled_rollout_is_reported() {
     let mut web = deployment(2);
     let sets = [with_sizes(set("a", "v1", 2, 1), 2, 3)];
     web["status"] = json!({"replicas": 2, "updatedReplicas": 2, "readyReplicas": 1, "availableReplicas": 1,
@@ -265,7 +265,7 @@ fn a_rollout_that_stands_still_is_reported() {
 }
 
 #[test]
-fn a_refused_set_is_a_failed_rollout() {
+fn rejected_replica_set_fails_rollout() {
     let mut web = deployment(2);
     let told = super::status::after_create_error(&web, "no", now()).unwrap();
     let condition = &told["conditions"][0];

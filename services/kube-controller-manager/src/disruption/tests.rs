@@ -57,7 +57,7 @@ fn allowed_disruptions() {
 }
 
 #[test]
-fn evictions_under_way_are_not_forgotten() {
+fn in_flight_evictions_are_counted() {
     let mut budget = budget(json!({"minAvailable": 1}));
     budget["status"]["disruptedPods"] = json!({
         "p0": "2026-01-01T23:59:30Z", "p1": "2026-01-01T23:50:00Z", "p2": "2026-01-01T23:59:30Z", "gone": "2026-01-01T23:59:30Z",

@@ -209,7 +209,7 @@ mod tests {
     }
 
     #[test]
-    fn ready_addresses_come_first_where_there_are_too_many() {
+    fn truncation_prefers_ready_addresses() {
         let group = |ready: usize, unready: usize| Group {
             ports: Vec::new(),
             ready: vec![json!({}); ready],
@@ -231,7 +231,7 @@ mod tests {
     }
 
     #[test]
-    fn says_that_addresses_are_missing() {
+    fn truncation_sets_over_capacity_annotation() {
         let service = json!({"metadata": {"name": "web", "namespace": "n"},
             "spec": {"selector": {"app": "web"}, "ports": [{"port": 80}]}});
         let pods: Vec<_> = (0..=ADDRESSES_MAX).map(|n| pod(&n.to_string(), true, 80)).collect();

@@ -62,7 +62,7 @@ fn pods_may_share_an_address() {
 }
 
 #[test]
-fn slices_hold_a_hundred_and_little_moves() {
+fn slices_cap_at_100_endpoints_with_minimal_churn() {
     let (service, mut slices) = (service(), Vec::new());
     let mut pods: Vec<_> = (0..150).map(|n| pod(n, true)).collect();
     apply(&mut slices, decide(&service, &pods, &[]));

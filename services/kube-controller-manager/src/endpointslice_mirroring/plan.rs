@@ -145,7 +145,7 @@ mod tests {
     }
 
     #[test]
-    fn subsets_become_slices_and_stay_what_they_are() {
+    fn subsets_are_mirrored_idempotently() {
         let subset = json!({"addresses": [{"ip": "10.0.0.1"}, {"ip": "fd00::1"}],
             "notReadyAddresses": [{"ip": "10.0.0.2", "hostname": "h"}], "ports": [{"port": 5432}]});
         let (ours, service) = (endpoints(json!([subset])), json!({"spec": {}}));

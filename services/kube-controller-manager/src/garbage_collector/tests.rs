@@ -23,7 +23,7 @@ fn delete(uid: &str) -> Work {
 }
 
 #[test]
-fn a_named_but_unseen_owner_is_looked_at_and_its_absence_frees_dependents() {
+fn absent_virtual_owner_releases_dependents() {
     let mut graph = Graph::default();
     assert_eq!(graph.observe(&object("pod", &["set"])), [delete("set")]);
     assert!(!graph.node("set").unwrap().seen);
@@ -84,7 +84,7 @@ fn background_deletion_reaches_dependents_when_the_owner_is_gone() {
 }
 
 #[test]
-fn foreground_deletion_looks_at_dependents_then_at_the_owner() {
+fn foreground_deletion_processes_dependents_before_owner() {
     let mut graph = Graph::default();
     graph.observe(&object("set", &[]));
     graph.observe(&object("pod", &["set"]));
@@ -97,7 +97,7 @@ fn foreground_deletion_looks_at_dependents_then_at_the_owner() {
 }
 
 #[test]
-fn a_reference_that_goes_frees_a_waiting_owner() {
+fn removed_reference_unblocks_owner() {
     let mut graph = Graph::default();
     graph.observe(&object("pod", &["set"]));
     graph.observe(&being_deleted(object("set", &[]), "foregroundDeletion"));

@@ -99,7 +99,7 @@ mod tests {
     use serde_json::json;
 
     #[test]
-    fn paths_and_answers() {
+    fn metric_paths_and_responses() {
         assert_eq!(
             resource_path("n", "a in (b)"),
             "/apis/metrics.k8s.io/v1beta1/namespaces/n/pods?labelSelector=a%20in%20%28b%29"

@@ -125,7 +125,7 @@ fn bounds_windows_and_policies() {
 }
 
 #[test]
-fn shrinking_waits_for_the_window() {
+fn scale_down_waits_for_stabilization_window() {
     let (hpa, mut history) = (hpa(1, 10, json!({})), history());
     assert_eq!(history.limit(&hpa, 8, 8, now()).replicas, 8);
     let held = history.limit(&hpa, 8, 3, after(15));
@@ -144,7 +144,7 @@ fn stabilization_survives_a_restart() {
 }
 
 #[test]
-fn tolerances_of_its_own() {
+fn per_hpa_tolerances() {
     let own = json!({"scaleUp": {"tolerance": "500m"}, "scaleDown": {"tolerance": "0"}});
     let of = |behavior: Value, value| {
         for_single_value((10, 10), value, 1000, false, &plan::parameters(&hpa(1, 99, behavior), &SETTINGS, now()))
@@ -157,7 +157,7 @@ fn tolerances_of_its_own() {
 }
 
 #[test]
-fn a_period_is_not_spent_twice() {
+fn scaling_policy_counts_earlier_changes_in_period() {
     let slowly = json!({"scaleUp": {"policies": [{"type": "Pods", "value": 2, "periodSeconds": 60}]}});
     let (hpa, mut history) = (hpa(1, 100, slowly), history());
     assert_eq!(history.limit(&hpa, 10, 50, now()).replicas, 12);
@@ -167,7 +167,7 @@ fn a_period_is_not_spent_twice() {
 }
 
 #[test]
-fn decisions_and_what_they_say() {
+fn decisions_and_conditions() {
     let proposal = |replicas| {
         let proposal = Proposal { replicas, utilization: Some(80), average: 800 };
         let metric = json!({"type": "Resource", "resource": {"name": "cpu"}});

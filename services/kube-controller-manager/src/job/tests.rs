@@ -84,7 +84,7 @@ fn with_status(mut job: Value, status: Value) -> Value {
 }
 
 #[test]
-fn as_many_pods_as_are_wanted() {
+fn runs_desired_number_of_pods() {
     let cases = [
         ("fresh", job(json!({})), "", 2, ""),
         ("enough", job(json!({})), "a+ b+", 0, ""),
@@ -244,7 +244,7 @@ fn indexes_are_run_once_each() {
 }
 
 #[test]
-fn failures_per_index_are_carried_on() {
+fn per_index_failure_counts_carry_over() {
     let job = indexed(json!({"backoffLimitPerIndex": 1, "completions": 2}));
     let first = decide(&job, "a/0f b/1+");
     // The finalizer stays until the replacement has the failure count.
@@ -263,7 +263,7 @@ fn failures_per_index_are_carried_on() {
 }
 
 #[test]
-fn failures_slow_the_next_pods_down() {
+fn failures_back_off_pod_creation() {
     let ended = |ago: i64| {
         let at = apimachinery::time::rfc3339(now().checked_sub(jiff::SignedDuration::from_secs(ago)).unwrap());
         json!([{"state": {"terminated": {"finishedAt": at, "exitCode": 1}}}])
@@ -286,7 +286,7 @@ fn failures_slow_the_next_pods_down() {
 }
 
 #[test]
-fn a_pause_stops_and_starts_the_clock() {
+fn suspend_and_resume_reset_start_time() {
     let suspended = decide(&job(json!({"suspend": true})), "a+").status.unwrap();
     let stands = condition(&suspended, "Suspended").unwrap();
     assert_eq!((&stands["status"], &stands["reason"]), (&json!("True"), &json!("JobSuspended")));
@@ -300,7 +300,7 @@ fn a_pause_stops_and_starts_the_clock() {
 }
 
 #[test]
-fn a_job_whose_pods_ended_unseen_has_a_start() {
+fn start_time_is_set_if_pods_finished_unobserved() {
     let status = decide(&job(json!({})), "as bs cs").status.unwrap();
     assert!(condition(&status, "SuccessCriteriaMet").is_some());
     assert_eq!(status["startTime"], "2026-01-02T00:00:00Z");

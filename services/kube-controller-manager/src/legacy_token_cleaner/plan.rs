@@ -99,7 +99,7 @@ mod tests {
     }
 
     #[test]
-    fn tokens_that_nobody_uses_are_marked_and_then_go() {
+    fn unused_tokens_are_invalidated_then_deleted() {
         let account = json!({"metadata": {"name": "a", "uid": "u"}, "secrets": [{"name": "a-token"}]});
         let tracking = json!({"data": {"since": "2025-01-01"}});
         let now = "2025-12-31T12:00:00Z";
@@ -130,7 +130,7 @@ mod tests {
     }
 
     #[test]
-    fn pods_keep_what_they_mount() {
+    fn mounted_tokens_are_kept() {
         let pod = json!({"spec": {"volumes": [{"name": "v", "secret": {"secretName": "a-token"}}]}});
         assert!(mounts(&pod, "a-token") && !mounts(&pod, "b"));
         assert_eq!(date(clock::parse("2025-12-31T23:59:59Z").unwrap()), "2025-12-31");

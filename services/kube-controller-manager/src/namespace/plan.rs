@@ -141,7 +141,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn conditions_tell_what_is_left() {
+    fn conditions_report_remaining_content() {
         let namespace = json!({"metadata": {"deletionTimestamp": "2026-01-01T00:00:00Z"},
             "spec": {"finalizers": ["kubernetes", "mine"]}, "status": {"phase": "Terminating"}});
         assert!(needs_finalization(&namespace) && !is_active(&namespace));

@@ -35,7 +35,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn gives_the_lowest_free_range() {
+    fn allocates_lowest_free_cidr() {
         let cases: &[(&str, &[&str], Option<&str>)] = &[
             ("10.244.0.0/16", &[], Some("10.244.0.0/24")),
             ("10.244.0.0/16", &["10.244.0.0/24", "10.244.2.0/24"], Some("10.244.1.0/24")),

@@ -131,7 +131,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn nodes_come_and_go() {
+    fn node_additions_and_removals() {
         let node = Arc::new(json!({"metadata": {"name": "a"}}));
         let applied = |old: Option<&Arc<Value>>| Change::Applied { old: old.cloned(), new: Arc::clone(&node) };
         let said = |change: &Change| registration_event(change).map(|(reason, what)| format!("{reason}: {what}"));
@@ -193,7 +193,7 @@ mod tests {
     }
 
     #[test]
-    fn silence_makes_everything_unknown_once() {
+    fn missed_heartbeats_set_conditions_unknown_once() {
         let not_ready = node(&[("Ready", "True"), ("DiskPressure", "Unknown")]);
         let conditions = unknown_conditions(&not_ready, Timestamp::UNIX_EPOCH).unwrap();
         let kinds: Vec<_> =

@@ -156,7 +156,7 @@ mod tests {
     }
 
     #[test]
-    fn one_at_a_time_and_none_when_all_are_silent() {
+    fn eviction_is_rate_limited_and_stops_on_full_disruption() {
         let (start, not_ready) = (Instant::now(), node("a", "Unknown"));
         let cases = [
             ("one of two", zones(&[("a", 1, 1)]), Eviction::Now),

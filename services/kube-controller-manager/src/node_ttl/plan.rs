@@ -31,7 +31,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn steps_overlap() {
+    fn ttl_boundaries_have_hysteresis() {
         let mut step = Step::default();
         let cases = [(1, 0), (100, 0), (101, 15), (95, 15), (89, 0), (5000, 300), (1800, 300), (1799, 60), (0, 0)];
         for (nodes, seconds) in cases {

@@ -36,7 +36,7 @@ mod tests {
     use serde_json::json;
 
     #[test]
-    fn evicted_ones_go_first_and_then_the_oldest() {
+    fn deletes_evicted_pods_first_then_oldest() {
         let pod = |name: &str, phase: &str, reason: &str| {
             let status = json!({"phase": phase, "reason": reason});
             Arc::new(json!({"metadata": {"name": name, "creationTimestamp": name}, "status": status}))
@@ -58,7 +58,7 @@ mod tests {
     }
 
     #[test]
-    fn a_node_is_out_of_service_if_it_is_silent_and_said_to_be() {
+    fn out_of_service_requires_not_ready_and_taint() {
         let node = |ready: &str, key: &str| {
             json!({"spec": {"taints": [{"key": format!("node.kubernetes.io/{key}"), "effect": "NoExecute"}]},
                    "status": {"conditions": [{"type": "Ready", "status": ready}]}})

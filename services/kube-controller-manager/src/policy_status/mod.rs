@@ -108,7 +108,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_generation_is_noted_once_and_nothing_is_claimed() {
+    fn only_observed_generation_is_recorded_once() {
         let mut policy = json!({"metadata": {"name": "p", "generation": 2}});
         let first = status(&policy, "2026-01-01T00:00:00Z").unwrap();
         assert_eq!(first["observedGeneration"], 2);
@@ -121,7 +121,7 @@ mod tests {
     }
 
     #[test]
-    fn expressions_that_do_not_compile_are_named() {
+    fn compile_errors_are_reported() {
         let validation = |text: &str| json!({"spec": {"validations": [{"expression": text}]}});
         let cases = [
             (

@@ -42,7 +42,7 @@ fn outcome(steps: &[Step]) -> String {
 }
 
 #[test]
-fn the_smallest_volume_that_suits() {
+fn selects_smallest_matching_volume() {
     let held = |uid: &'static str| {
         move |v: &mut Value| v["spec"]["claimRef"] = json!({"name": "c", "namespace": "n", "uid": uid})
     };
@@ -68,7 +68,7 @@ fn the_smallest_volume_that_suits() {
 }
 
 #[test]
-fn classes_wait_and_provision() {
+fn delayed_binding_and_provisioning() {
     let waits = json!({"provisioner": "kubernetes.io/no-provisioner", "volumeBindingMode": "WaitForFirstConsumer"});
     let here =
         json!({"nodeSelectorTerms": [{"matchFields": [{"key": "metadata.name", "operator": "In", "values": ["a"]}]}]});
@@ -90,7 +90,7 @@ fn classes_wait_and_provision() {
 }
 
 #[test]
-fn bindings_are_completed_from_any_point() {
+fn partial_bindings_are_completed() {
     let mut volumes = vec![a_volume("v", "2Gi", |_| {})];
     let mut pvc = a_claim(|_| {});
     let class = json!({"provisioner": "kubernetes.io/no-provisioner"});
@@ -148,7 +148,7 @@ fn volumes_follow_their_claims() {
 }
 
 #[test]
-fn claims_get_the_default_class_that_came_after_them() {
+fn default_class_is_assigned_retroactively() {
     let class = |name: &str, made: &str, default: &str| {
         let annotations = json!({"storageclass.kubernetes.io/is-default-class": default});
         Arc::new(json!({"metadata": {"name": name, "creationTimestamp": made, "annotations": annotations}}))

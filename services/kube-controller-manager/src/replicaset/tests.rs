@@ -33,7 +33,7 @@ fn set(replicas: i64) -> Value {
 }
 
 #[test]
-fn the_least_valuable_pod_goes_first() {
+fn scale_down_deletion_order() {
     // Each case makes the first pod rank before an ordinary one for deletion.
     type Change = fn(&mut Value);
     let cases: &[(&str, Change)] = &[
@@ -79,7 +79,7 @@ fn counts_only_active_pods() {
 }
 
 #[test]
-fn status_counts_and_wakes_for_availability() {
+fn status_counts_replicas_and_requeues_for_availability() {
     let mut web = set(3);
     web["spec"]["minReadySeconds"] = 60.into();
     let pods = [

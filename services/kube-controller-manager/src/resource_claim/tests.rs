@@ -52,7 +52,7 @@ fn claim(reserved: bool, allocated: bool, protected: bool) -> Value {
 }
 
 #[test]
-fn devices_come_back_with_the_last_pod() {
+fn devices_are_deallocated_after_last_pod() {
     let running = pod("Running", "a", false);
     let ended = pod("Succeeded", "a", false);
     let unborn = pod("Pending", "", true);
@@ -76,7 +76,7 @@ fn devices_come_back_with_the_last_pod() {
 }
 
 #[test]
-fn a_generated_claim_goes_when_its_pod_has_ended() {
+fn generated_claim_is_deleted_when_pod_terminates() {
     let mut own = claim(false, false, false);
     own["metadata"]["ownerReferences"] = json!([{"kind": "Pod", "name": "p", "uid": "u", "controller": true}]);
     for (phase, expected) in [("Running", None), ("Failed", Some(Step::Delete))] {

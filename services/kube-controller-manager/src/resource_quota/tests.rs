@@ -16,7 +16,7 @@ fn text(usage: &usage::Usage) -> String {
 }
 
 #[test]
-fn objects_use_what_they_ask_for() {
+fn usage_reflects_requests() {
     let container =
         |cpu: &str| json!({"resources": {"requests": {"cpu": cpu, "example.com/x": "2"}, "limits": {"cpu": "1"}}});
     let mut sidecar = container("100m");
@@ -79,7 +79,7 @@ fn claims_use_devices_of_their_classes() {
 }
 
 #[test]
-fn scopes_choose_pods() {
+fn scopes_match_pods() {
     let ending = json!({"spec": {"activeDeadlineSeconds": 5, "containers": []}});
     let busy =
         json!({"spec": {"priorityClassName": "high", "containers": [{"resources": {"requests": {"cpu": "1"}}}]}});
@@ -105,7 +105,7 @@ fn scopes_choose_pods() {
 }
 
 #[test]
-fn status_follows_the_objects_and_undoes_what_users_write() {
+fn status_is_recomputed_and_overrides_user_edits() {
     let mut quota =
         json!({"spec": {"hard": {"pods": "5", "count/deployments.apps": "1", "services": "2", "configmaps": "3"}}});
     let found: Vec<String> = kinds(&quota).iter().map(|(group, plural)| format!("{group}/{plural}")).collect();
@@ -154,7 +154,7 @@ fn pending_charges_are_kept() {
 }
 
 #[test]
-fn pods_that_should_be_gone_use_nothing() {
+fn pods_past_grace_period_use_no_quota() {
     let quota = json!({"spec": {"hard": {"pods": "5", "count/pods": "5"}}});
     let pod = |deleted: &str| json!({"metadata": {"deletionTimestamp": deleted, "deletionGracePeriodSeconds": 30}});
     let cases = [
@@ -171,7 +171,7 @@ fn pods_that_should_be_gone_use_nothing() {
 }
 
 #[test]
-fn scopes_choose_claims() {
+fn scopes_match_claims() {
     let quota = |operator: &str, values: Value| {
         json!({"spec": {"scopeSelector": {"matchExpressions": [
             {"scopeName": "VolumeAttributesClass", "operator": operator, "values": values}]}}})

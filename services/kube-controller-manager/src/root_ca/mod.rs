@@ -77,7 +77,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn writes_what_is_missing_or_altered() {
+    fn restores_missing_or_modified_config_map() {
         let fresh = plan(None, "n", "PEM").unwrap();
         assert_eq!(fresh["data"]["ca.crt"], "PEM");
         assert!(plan(Some(&fresh), "n", "PEM").is_none());

@@ -62,7 +62,7 @@ mod tests {
     use serde_json::json;
 
     #[test]
-    fn a_secret_is_filled_or_goes_with_its_account() {
+    fn secret_is_populated_or_deleted_with_its_account() {
         let account = json!({"metadata": {"name": "robot", "namespace": "n", "uid": "u"}});
         let secret = |uid: &str, data: Value| json!({"type": KIND, "metadata": {"name": "s", "namespace": "n", "annotations": {NAME: "robot", UID: uid}}, "data": data});
         let namespace = || ("namespace", STANDARD.encode("n"));

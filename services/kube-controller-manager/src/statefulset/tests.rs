@@ -122,7 +122,7 @@ fn parallel_sets_ignore_health() {
 }
 
 #[test]
-fn rollouts_go_down_to_the_partition() {
+fn rollout_stops_at_partition() {
     let partition = |p: i64| set(3, move |s| s["spec"]["updateStrategy"]["rollingUpdate"]["partition"] = p.into());
     let unavailable = |n: Value| {
         set(4, move |s| {
@@ -179,7 +179,7 @@ fn status_counts_and_completes() {
 }
 
 #[test]
-fn pods_have_names_and_storage_of_their_own() {
+fn pods_have_stable_identity_and_storage() {
     let made = pod::build(&set(1, |_| {}), 3, &revision("r"));
     assert_eq!(made["metadata"]["name"], "web-3");
     assert_eq!(made["metadata"]["labels"]["apps.kubernetes.io/pod-index"], "3");

@@ -58,7 +58,7 @@ mod tests {
     use serde_json::json;
 
     #[test]
-    fn only_bound_claims_that_have_grown() {
+    fn expands_only_bound_claims_with_larger_request() {
         let claim = |phase: &str, asked: &str, has: &str| {
             json!({"spec": {"resources": {"requests": {"storage": asked}}},
                    "status": {"phase": phase, "capacity": {"storage": has}}})

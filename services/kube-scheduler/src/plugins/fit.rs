@@ -240,7 +240,7 @@ mod tests {
     }
 
     #[test]
-    fn wrong_arguments_are_named() {
+    fn invalid_arguments_are_reported() {
         let cases = [
             (json!({"ignored": []}), "unknown field \"ignored\""),
             (strategy("Best", json!({})), "scoringStrategy.type: Unsupported value: \"Best\""),

@@ -80,7 +80,7 @@ mod tests {
     use serde_json::json;
 
     #[test]
-    fn services_and_the_controller_select() {
+    fn selector_combines_services_and_controller() {
         let mut workloads = Workloads::default();
         let object = |name: &str, selector: Value| {
             let object = json!({"metadata": {"namespace": "n", "name": name}, "spec": {"selector": selector}});

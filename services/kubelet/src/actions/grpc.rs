@@ -99,7 +99,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_a_service_that_serves_is_healthy() {
+    fn only_serving_status_is_healthy() {
         to_result(1).unwrap();
         assert_eq!(to_result(2).unwrap_err().to_string(), r#"service unhealthy (responded with "NOT_SERVING")"#);
         assert_eq!(to_result(7).unwrap_err().to_string(), r#"service unhealthy (responded with "7")"#);

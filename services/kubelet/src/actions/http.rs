@@ -425,7 +425,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn headers_are_upstreams_unless_the_probe_has_its_own() {
+    async fn probe_headers_override_upstream_defaults() {
         // The server echoes the request in the body of a redirect.
         let port = server(|request| {
             let length = request.len();

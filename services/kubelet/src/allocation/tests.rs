@@ -67,7 +67,7 @@ async fn outcome(allocated: &ResourceManagers, pod: &Pod) -> String {
 type Row = (&'static str, &'static str, &'static [(&'static [(u32, u32)], &'static str)]);
 
 #[tokio::test]
-async fn cpus_and_memory_come_from_nodes_that_fit_together() {
+async fn cpus_and_memory_are_numa_aligned() {
     const REFUSED: &str = "TopologyAffinityError";
     let rows: &[Row] = &[
         ("best-effort", "container", &[(&[(4, 1)], "4-7 on 1"), (&[(3, 1)], "1-3 on 0")]),

@@ -206,7 +206,7 @@ mod tests {
     }
 
     #[test]
-    fn the_best_common_set_is_found() {
+    fn merge_selects_best_hint() {
         let either = || Some(vec![hint(&[0], true), hint(&[1], true), hint(&[0, 1], false)]);
         let second = || Some(vec![hint(&[1], true), hint(&[0, 1], false)]);
         let both = || Some(vec![hint(&[0, 1], true)]);
@@ -231,7 +231,7 @@ mod tests {
     }
 
     #[test]
-    fn near_nodes_are_better_if_that_counts() {
+    fn prefers_closest_numa_nodes_when_enabled() {
         let far = |a: usize, b: usize| {
             if a == b {
                 10
@@ -250,7 +250,7 @@ mod tests {
     }
 
     #[test]
-    fn subsets_are_all_of_them() {
+    fn enumerates_all_subsets() {
         assert_eq!(NumaMask::of([1, 3]).subsets(), [NumaMask::of([1]), NumaMask::of([3]), NumaMask::of([1, 3])]);
     }
 }

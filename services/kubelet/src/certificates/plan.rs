@@ -140,7 +140,7 @@ mod tests {
     }
 
     #[test]
-    fn requests_are_of_the_signers_the_cluster_knows() {
+    fn csrs_use_well_known_signers() {
         let client = object(Role::Client, "R");
         assert_eq!(client["spec"]["signerName"], "kubernetes.io/kube-apiserver-client-kubelet");
         assert_eq!(client["spec"]["usages"], json!(["digital signature", "client auth"]));

@@ -39,7 +39,7 @@ mod tests {
     use std::os::unix::fs::PermissionsExt;
 
     #[test]
-    fn the_link_follows_the_newest_and_expired_ones_do_not_count() {
+    fn symlink_tracks_newest_and_expired_certs_are_ignored() {
         let dir = std::env::temp_dir().join(format!("kubelet-pki-{}", std::process::id()));
         let request = pki::IssueRequest { common_name: "n".into(), valid_for_days: 1, ..Default::default() };
         let pair = pki::self_signed(&request).unwrap();

@@ -303,7 +303,7 @@ mod tests {
     }
 
     #[test]
-    fn the_tree_follows_the_classes() {
+    fn hierarchy_follows_qos_classes() {
         let root = root("classes", &["kubepods/burstable/cpu.weight", "kubepods/besteffort/cpu.weight"]);
         let cgroups = of(Version::V2, vec![root.clone()]);
         assert_eq!(cgroups.parent(&pod(json!({}))), "/kubepods/besteffort/podu");
@@ -320,7 +320,7 @@ mod tests {
     }
 
     #[test]
-    fn version_one_has_a_tree_in_every_hierarchy() {
+    fn v1_creates_cgroups_in_every_hierarchy() {
         let files = ["cpu,cpuacct/cgroup.procs", "memory/cgroup.procs", "pids/cgroup.procs", "none/file"];
         let root = root("hierarchies", &files);
         std::os::unix::fs::symlink("cpu,cpuacct", root.join("cpu")).unwrap();
@@ -353,7 +353,7 @@ mod tests {
     }
 
     #[test]
-    fn a_new_cpuset_gets_its_parents_processors() {
+    fn new_cpuset_inherits_parent_cpus() {
         let root = root("cpuset", &["a/cpuset.cpus", "a/cpuset.mems", "a/b/cpuset.cpus", "a/b/cpuset.mems"]);
         for (file, value) in [("a/cpuset.cpus", "0-3\n"), ("a/cpuset.mems", "0\n"), ("a/b/cpuset.cpus", "2\n")] {
             fs::write(root.join(file), value).unwrap();
@@ -365,7 +365,7 @@ mod tests {
     }
 
     #[test]
-    fn what_runs_in_a_removed_cgroup_is_killed_in_every_tree() {
+    fn removal_kills_processes_in_every_hierarchy() {
         let mut sleeper = std::process::Command::new("sleep").arg("600").spawn().unwrap();
         let root = root("kill", &["one/kubepods/podu/c/cgroup.procs", "two/kubepods/besteffort/podu/c/x"]);
         let procs = root.join("one/kubepods/podu/c/cgroup.procs");

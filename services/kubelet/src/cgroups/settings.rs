@@ -140,7 +140,7 @@ mod tests {
     type Row<'a> = (Version, &'a PodLimits, Option<i64>, &'a [(String, i128)], &'a [&'a str]);
 
     #[test]
-    fn a_pods_limits_become_files() {
+    fn pod_limits_map_to_cgroup_files() {
         let none = PodLimits { shares: 2, quota: None, memory: None };
         let all = PodLimits { shares: 1024, quota: Some(50_000), memory: Some(1 << 20) };
         let huge = [("2MB".to_owned(), 4 << 20)];
@@ -180,7 +180,7 @@ mod tests {
     }
 
     #[test]
-    fn all_pods_together_leave_what_is_reserved() {
+    fn kubepods_limit_excludes_reserved_resources() {
         let capacity = Map::from([("cpu".into(), "2".into()), ("memory".into(), "1048576Ki".into())]);
         let reserved = [("cpu", "1"), ("memory", "24Mi"), ("pid", "1000")];
         let system_reserved = reserved.map(|(name, amount)| (name.to_owned(), amount.to_owned())).into();

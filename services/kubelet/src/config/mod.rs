@@ -496,7 +496,7 @@ mod tests {
     const ALL: &str = include_str!("upstream.yaml");
 
     #[test]
-    fn every_field_of_upstreams_is_known() {
+    fn all_upstream_fields_are_recognized() {
         let config = KubeletConfiguration::parse(&format!("{HEAD}{ALL}")).unwrap();
         assert!(config.options.enable_debugging_handlers == Some(true));
     }

@@ -186,7 +186,7 @@ mod tests {
     }
 
     #[test]
-    fn soft_thresholds_need_their_grace_and_names_must_be_known() {
+    fn soft_thresholds_need_grace_period_and_known_signals() {
         let eviction_soft = map(&[("nodefs.available", "20%")]);
         let mut config = KubeletConfiguration { eviction_soft, ..KubeletConfiguration::default() };
         assert!(parse(&config).unwrap_err().to_string().starts_with("evictionSoftGracePeriod.nodefs.available"));

@@ -107,7 +107,7 @@ mod tests {
     }
 
     #[test]
-    fn the_machine_has_memory_space_and_process_ids() {
+    fn observes_memory_disk_and_pids() {
         let observed = observe(Path::new("/"), None);
         for signal in [Signal::Memory, Signal::NodeFsAvailable, Signal::ImageFsAvailable, Signal::Pids] {
             let (available, all) = observed[&signal];

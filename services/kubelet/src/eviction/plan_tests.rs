@@ -75,7 +75,7 @@ fn pods_are_ranked_by_excess_usage_then_priority() {
 }
 
 #[test]
-fn the_message_says_what_was_low_and_who_used_it() {
+fn message_reports_starved_resource_and_usage() {
     let pod = pod("p", 0, "1Mi");
     let usage = Usage { pod: &pod, memory: 4 << 20, disk: 0, inodes: 0, pids: 0 };
     let text = message(&threshold(Signal::Memory, 100 << 20, None), 50 << 20, 1 << 30, &usage);
@@ -98,7 +98,7 @@ fn pods_with_negligible_disk_usage_are_spared() {
 }
 
 #[test]
-fn limits_on_local_storage_are_kept() {
+fn local_storage_limits_are_enforced() {
     let pod = |spec: Value| Pod::from_value(&json!({"spec": spec})).unwrap();
     let used = |name: &str, bytes: i128| BTreeMap::from([(name.to_owned(), bytes)]);
     let none = BTreeMap::new();

@@ -102,7 +102,7 @@ mod tests {
     }
 
     #[test]
-    fn the_longest_unused_go_first_and_what_is_used_new_or_pinned_stays() {
+    fn evicts_lru_but_keeps_used_new_and_pinned_images() {
         let start = Instant::now();
         let second = Duration::from_secs(1);
         let all = [image("old", 10), image("older", 10), image("used", 10), image("pinned", 10)];

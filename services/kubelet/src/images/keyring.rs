@@ -191,7 +191,7 @@ mod tests {
     }
 
     #[test]
-    fn the_older_form_is_read_too() {
+    fn parses_legacy_dockercfg() {
         let old = json!({"data": {".dockercfg": encode(&json!({"host.io": {"username": "u"}}).to_string())}});
         assert_eq!(credentials("host.io/a", &[Arc::new(old)])[0].auth.username, "u");
         assert!(credentials("host.io/a", &[Arc::new(json!({"data": {}}))]).is_empty());

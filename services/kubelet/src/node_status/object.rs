@@ -332,7 +332,7 @@ mod tests {
     }
 
     #[test]
-    fn times_alone_are_no_difference_and_transitions_are_kept() {
+    fn heartbeats_are_not_changes_and_transition_times_are_kept() {
         let old = status(&snapshot());
         let mut later = snapshot();
         later.now = "2026-01-02T00:00:00Z".into();

@@ -69,7 +69,7 @@ impl Handler for RecordingHandler {
 }
 
 #[tokio::test]
-async fn sockets_register_and_deregister_as_they_come_and_go() {
+async fn plugin_registration_tracks_sockets() {
     let dir = std::env::temp_dir().join(format!("kubelet-plugins-{}", std::process::id()));
     std::fs::create_dir_all(&dir).unwrap();
     let (book, mut lines) = mpsc::unbounded_channel();

@@ -137,7 +137,7 @@ mod tests {
     }
 
     #[test]
-    fn a_more_urgent_deletion_replaces_the_first() {
+    fn shorter_grace_period_overrides_earlier_deletion() {
         let (_, actions) =
             run(&[Event::Updated(Some(30)), Event::Updated(Some(60)), Event::Woken, Event::Updated(Some(0))]);
         assert_eq!(actions, [Some(Action::Stop(30)), None, None, Some(Action::Stop(0))]);
@@ -154,7 +154,7 @@ mod tests {
     }
 
     #[test]
-    fn a_pod_whose_object_vanished_leaves_without_a_report() {
+    fn orphaned_pod_is_removed_without_status_update() {
         let (state, actions) = run(&[Event::Updated(None), Event::Removed(1), Event::Done, Event::Done, Event::Done]);
         assert_eq!(actions.last(), Some(&Some(Action::Exit)));
         assert_eq!(state.stage, Stage::Gone);

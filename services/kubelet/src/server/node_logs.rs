@@ -150,7 +150,7 @@ mod tests {
     }
 
     #[test]
-    fn lines_are_chosen_by_time_pattern_and_number() {
+    fn filters_by_time_pattern_and_line_count() {
         assert_eq!(select("query=x").len(), 4);
         let later = select("query=x&sinceTime=2026-01-01T00:00:01Z");
         assert_eq!(later.len(), 3);
@@ -161,7 +161,7 @@ mod tests {
     }
 
     #[test]
-    fn wrong_options_are_named() {
+    fn invalid_options_are_reported() {
         for (query, name) in [
             ("query=../x", "query"),
             ("query=", "query"),

@@ -95,7 +95,7 @@ mod tests {
     }
 
     #[test]
-    fn the_object_names_its_pod_and_its_node() {
+    fn mirror_pod_references_static_pod_and_node() {
         let pod = json!({"metadata": {"name": "p", "uid": "1", "annotations": {HASH_ANNOTATION: "1"}}, "spec": {}});
         let object = object(&pod, &json!({"metadata": {"name": "n1", "uid": "nu"}}));
         assert_eq!(object["metadata"]["annotations"][MIRROR_ANNOTATION], "1");

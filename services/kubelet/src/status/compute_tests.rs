@@ -92,7 +92,7 @@ fn condition_status<'a>(status: &'a Value, kind: &str) -> &'a str {
 }
 
 #[test]
-fn a_fresh_pod_is_pending_and_says_what_it_waits_for() {
+fn new_pod_is_pending_with_waiting_reason() {
     let status = Case::new(json!({"initContainers": [{"name": "i"}], "containers": [{"name": "c"}]})).status();
     assert_eq!(status["phase"], "Pending");
     assert_eq!(status["initContainerStatuses"][0]["state"]["waiting"]["reason"], "PodInitializing");
@@ -120,7 +120,7 @@ fn a_running_healthy_pod_is_ready() {
 }
 
 #[test]
-fn the_containers_of_a_pod_share_the_room_for_messages() {
+fn containers_share_termination_message_budget() {
     let containers: Vec<Value> = (0..4).map(|n| json!({"name": format!("c{n}")})).collect();
     let mut case = Case::new(json!({"containers": containers})).container("c0", 0, ContainerState::Exited, 1);
     // A two-byte character straddles the size limit.
@@ -208,7 +208,7 @@ fn a_failed_init_container_fails_a_never_pod() {
 }
 
 #[test]
-fn a_deleted_pod_ends_failed_or_succeeded_and_never_returns() {
+fn deleted_pod_reaches_final_terminal_phase() {
     let mut case =
         Case::new(json!({"containers": [{"name": "c"}]})).sandbox().container("c", 0, ContainerState::Exited, 137);
     case.terminal = true;
@@ -236,7 +236,7 @@ fn transition_times_change_only_with_the_status() {
 }
 
 #[test]
-fn a_lost_record_keeps_its_history() {
+fn lost_container_keeps_previous_status() {
     let mut case = Case::new(json!({"containers": [{"name": "c"}]}));
     case.pod.status = json!({"containerStatuses": [
         {"name": "c", "restartCount": 2, "containerID": "containerd://x", "state": {"running": {}}, "image": "img", "imageID": "i"}
@@ -249,7 +249,7 @@ fn a_lost_record_keeps_its_history() {
 }
 
 #[test]
-fn a_pod_is_not_over_while_its_sidecar_runs() {
+fn pod_is_not_terminal_while_sidecar_runs() {
     let spec = json!({"restartPolicy": "Never", "containers": [{"name": "c"}],
         "initContainers": [{"name": "side", "restartPolicy": "Always"}]});
     let mut case = Case::new(spec).sandbox().container("side", 0, ContainerState::Running, 0).container(

@@ -53,7 +53,7 @@ mod tests {
     use cri_api::v1;
 
     #[test]
-    fn a_message_is_the_end_of_the_file_or_of_the_log_after_the_runtimes_words() {
+    fn termination_message_appends_file_or_log_tail() {
         let base = std::env::temp_dir().join(format!("kubelet-messages-{}", std::process::id()));
         std::fs::create_dir_all(&base).unwrap();
         let file = |name: &str, text: &str| {

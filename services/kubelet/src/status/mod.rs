@@ -249,7 +249,7 @@ mod tests {
     use serde_json::json;
 
     #[tokio::test]
-    async fn a_mirror_may_be_there_before_its_pod_has_a_status() {
+    async fn mirror_pod_may_precede_first_status() {
         let pod = json!({"metadata": {"name": "p", "namespace": "n", "uid": "static", "annotations":
             {"kubernetes.io/config.source": "file"}}, "spec": {"containers": []}, "status": {}});
         let mirror =
@@ -268,7 +268,7 @@ mod tests {
     }
 
     #[test]
-    fn the_published_status_wins_but_for_others_conditions_and_ends() {
+    fn merge_preserves_foreign_conditions_and_terminal_states() {
         let published = json!({"phase": "Running", "podIP": "1", "conditions": [{"type": "Ready", "status": "True"}]});
         let server = json!({"phase": "Pending", "conditions": [{"type": "Ready", "status": "False"}, {"type": "x/y", "status": "True"}]});
         let merged = overlay(&server, Some(&published));

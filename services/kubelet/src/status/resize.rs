@@ -57,7 +57,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_status_shows_the_old_amounts_until_the_runtime_has_the_new() {
+    fn status_reports_old_resources_until_resize_is_applied() {
         let container: Container = serde_json::from_value(json!({"resources": {"requests": {"cpu": "2"}}})).unwrap();
         let before = json!({"resources": {"requests": {"cpu": "1"}}});
         assert_eq!(

@@ -267,7 +267,7 @@ mod tests {
     }
 
     #[test]
-    fn the_runtime_is_told_of_a_signal_and_an_unknown_one_is_rejected() {
+    fn stop_signal_is_passed_to_runtime_or_rejected() {
         let with = |signal: &str| build(json!({"name": "c", "lifecycle": {"stopSignal": signal}}));
         assert_eq!(with("SIGUSR1").unwrap().stop_signal, v1::Signal::Sigusr1 as i32);
         assert!(with("SIGNOPE").unwrap_err().to_string().starts_with("lifecycle.stopSignal"));

@@ -182,7 +182,7 @@ mod tests {
     }
 
     #[test]
-    fn policies_choose_servers_and_searches() {
+    fn dns_policy_selects_nameservers_and_searches() {
         let node = parse("# c\nnameserver 10.0.2.3\nsearch lan\noptions edns0\n");
         let dns = ["10.96.0.10".to_owned()];
         let first = resolver(&pod(json!({"dnsPolicy": "ClusterFirst"})), &node, &dns, "cluster.local");

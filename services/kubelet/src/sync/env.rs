@@ -258,7 +258,7 @@ mod tests {
     }
 
     #[test]
-    fn files_of_volumes_have_variables() {
+    fn env_is_read_from_volume_files() {
         let none = BTreeMap::new();
         let of = |reference: Value| run(json!({"env": [{"name": "A", "valueFrom": {"fileKeyRef": reference}}]}), &none);
         let found = of(json!({"volumeName": "v", "path": "vars", "key": "F"})).unwrap();
@@ -297,7 +297,7 @@ mod tests {
     }
 
     #[test]
-    fn services_are_announced_in_link_form() {
+    fn service_link_variables() {
         let service = |name: &str, namespace: &str, ip: &str| {
             Arc::new(json!({"metadata": {"name": name, "namespace": namespace},
                 "spec": {"clusterIP": ip, "ports": [{"name": "http", "port": 80, "protocol": "TCP"}]}}))

@@ -95,7 +95,7 @@ fn a_failed_init_container_restarts_unless_the_policy_is_never() {
 }
 
 #[test]
-fn restart_policy_decides_about_ended_containers() {
+fn restart_policy_applies_to_exited_containers() {
     for (policy, code, restarted) in
         [("Always", 0, true), ("Always", 1, true), ("OnFailure", 0, false), ("OnFailure", 1, true), ("Never", 1, false)]
     {
@@ -127,7 +127,7 @@ fn a_lost_sandbox_is_replaced_and_everything_starts_again_in_it() {
 }
 
 #[test]
-fn a_never_pod_ends_with_its_sandbox() {
+fn restart_never_pod_terminates_with_its_sandbox() {
     let pod = pod(json!({"restartPolicy": "Never", "containers": [{"name": "c"}, {"name": "d"}]}));
     let seen = observed(vec![sandbox("s", 0, false)], vec![instance("2", "c", "s", 0, ContainerState::Exited, 255)]);
     let plan = plan(&pod, &seen, &ProbeResults::default());
@@ -190,7 +190,7 @@ fn old_instances_and_empty_sandboxes_are_collected() {
 }
 
 #[test]
-fn counts_go_on_from_the_published_status_when_records_are_lost() {
+fn restart_counts_are_recovered_from_status() {
     let mut pod = pod(json!({"containers": [{"name": "c"}]}));
     pod.status = json!({"containerStatuses": [{"name": "c", "restartCount": 3, "containerID": "containerd://x"}]});
     assert_eq!(names(&plan(&pod, &RuntimePod::default(), &ProbeResults::default())), [("c", 4)]);
@@ -213,7 +213,7 @@ fn ephemeral_containers_start_once_in_a_pod_that_runs() {
 }
 
 #[test]
-fn a_containers_own_rules_come_before_the_pods_policy() {
+fn container_restart_rules_override_pod_policy() {
     let rule = |operator: &str| json!([{"action": "Restart", "exitCodes": {"operator": operator, "values": [42]}}]);
     for (container, code, restarted) in [
         (json!({"restartPolicy": "Never", "restartPolicyRules": rule("In")}), 42, true),

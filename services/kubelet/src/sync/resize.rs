@@ -172,7 +172,7 @@ mod tests {
     }
 
     #[test]
-    fn a_resize_waits_fails_or_takes_place() {
+    fn resize_is_deferred_infeasible_or_applied() {
         let allocatable = [("cpu".to_owned(), "2".to_owned()), ("pods".to_owned(), "9".to_owned())];
         let node = admission::Node { allocatable: allocatable.into(), ..admission::Node::default() };
         assert_eq!(decide(&pod("1"), &node, || Ok(())), None);
@@ -192,7 +192,7 @@ mod tests {
     }
 
     #[test]
-    fn memory_in_use_is_not_taken_away() {
+    fn memory_limit_is_not_lowered_below_usage() {
         let lowered = |of: &str, used| MemoryDecrease { of: of.into(), to: 100, used };
         check_decreases(&[lowered("pod", Some(99))]).unwrap();
         let one = check_decreases(&[lowered("pod", Some(99)), lowered(r#"container "c""#, Some(100))])

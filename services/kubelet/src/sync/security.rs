@@ -210,7 +210,7 @@ mod tests {
     }
 
     #[test]
-    fn a_group_joins_the_images_user() {
+    fn run_as_group_combines_with_image_user() {
         let pod = pod(json!({"runAsGroup": 7}), json!({}));
         let who = |uid: Option<i64>, name: &str| {
             let image = ImageUser { uid, name: name.into() };
@@ -246,7 +246,7 @@ mod tests {
     }
 
     #[test]
-    fn an_ephemeral_container_can_join_anothers_processes() {
+    fn ephemeral_container_joins_target_pid_namespace() {
         let pod = pod(json!({}), json!({}));
         let context =
             context(&pod, &pod.spec.containers[0], &ImageUser::default(), &NodeSecurity::default(), Some("id"));
@@ -255,14 +255,14 @@ mod tests {
     }
 
     #[test]
-    fn privileged_containers_see_everything() {
+    fn privileged_containers_are_unmasked() {
         let pod = pod(json!({"privileged": true}), json!({}));
         let context = context(&pod, &pod.spec.containers[0], &ImageUser::default(), &NodeSecurity::default(), None);
         assert!(context.privileged && context.masked_paths.is_empty() && context.readonly_paths.is_empty());
     }
 
     #[test]
-    fn root_is_rejected_where_it_is_forbidden() {
+    fn run_as_non_root_is_enforced() {
         let check = |container, image: ImageUser| {
             let pod = pod(container, json!({"runAsNonRoot": true}));
             check_non_root(&pod, &pod.spec.containers[0], &image).is_ok()

@@ -259,7 +259,7 @@ mod tests {
     }
 
     #[test]
-    fn sidecars_outlive_what_they_serve() {
+    fn sidecars_stop_after_main_containers() {
         for (name, before) in [("s1", &["s2", "a", "b"][..]), ("s2", &["a", "b"]), ("i", &[]), ("a", &[]), ("b", &[])] {
             assert_eq!(prerequisites(&pod(), name), before, "{name}");
         }

@@ -129,7 +129,7 @@ mod tests {
     use serde_json::json;
 
     #[test]
-    fn every_pod_keeps_users_of_its_own() {
+    fn pods_get_distinct_stable_id_ranges() {
         let root = std::env::temp_dir().join(format!("kubelet-users-{}", std::process::id()));
         let of = |uid: &str, host_users: bool| {
             fs::create_dir_all(volumes::pod_dir(&root, uid)).unwrap();

@@ -143,7 +143,7 @@ mod tests {
     }
 
     #[test]
-    fn a_change_swaps_all_files_and_removes_what_is_gone() {
+    fn update_swaps_files_and_removes_stale_ones() {
         let volume = dir("swap");
         assert!(write(&volume, &payload(&[("a", "1"), ("d/b", "2")]), None, "one").unwrap());
         assert_eq!(fs::read_to_string(volume.join("d/b")).unwrap(), "2");

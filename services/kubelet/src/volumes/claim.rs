@@ -110,7 +110,7 @@ mod tests {
     }
 
     #[test]
-    fn a_claim_must_be_bound_and_an_ephemeral_one_the_pods_own() {
+    fn claim_must_be_bound_and_owned_if_ephemeral() {
         let plain = pod(json!({"name": "v", "persistentVolumeClaim": {"claimName": "c"}}));
         assert_eq!(name(&plain, &plain.spec.volumes[0]).unwrap(), "c");
         let mut claim = json!({"metadata": {"name": "c"}, "spec": {}, "status": {"phase": "Pending"}});
@@ -152,7 +152,7 @@ mod tests {
     }
 
     #[test]
-    fn files_of_a_local_volume_are_given_to_the_group_once_for_each_pod() {
+    fn fs_group_is_applied_to_local_volume_once_per_pod() {
         use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _};
         let base = std::env::temp_dir().join(format!("kubelet-local-{}", std::process::id()));
         let (path, marker) = (base.join("disk"), base.join("given"));

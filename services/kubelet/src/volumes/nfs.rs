@@ -157,7 +157,7 @@ mod tests {
     }
 
     #[test]
-    fn shares_come_from_volumes_and_from_persistent_ones() {
+    fn supports_inline_and_persistent_nfs_volumes() {
         let inline = volume(json!({"name": "v", "nfs": {"server": "files", "path": "/a", "readOnly": true}}));
         let share = Share::of(&inline, None).unwrap();
         assert_eq!((share.name().as_str(), share.flags), ("files:/a", MsFlags::MS_RDONLY));
@@ -174,7 +174,7 @@ mod tests {
     }
 
     #[test]
-    fn versions_are_tried_unless_one_is_named() {
+    fn nfs_version_falls_back_unless_specified() {
         let try_with = |options: &[&str]| {
             let options: Vec<String> = options.iter().map(|option| (*option).to_owned()).collect();
             attempts(&options, "10.0.0.1".parse().unwrap(), "10.0.0.2".parse().unwrap())

@@ -96,7 +96,7 @@ mod tests {
     }
 
     #[test]
-    fn a_file_that_becomes_a_link_changes_no_other_file() {
+    fn ownership_change_is_safe_from_symlink_race() {
         let base = std::env::temp_dir().join(format!("kubelet-owner-race-{}", std::process::id()));
         let (volume, victim) = (base.join("volume"), base.join("victim"));
         fs::create_dir_all(&volume).unwrap();

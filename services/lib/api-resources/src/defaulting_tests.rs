@@ -26,7 +26,7 @@ fn samples(shape: Shape<'_>, depth: usize) -> Vec<Value> {
 }
 
 #[test]
-fn defaulting_a_second_time_changes_nothing() {
+fn defaulting_is_idempotent() {
     let mut differences = Vec::new();
     for res in table::builtin().iter().filter(|res| !res.is_virtual()) {
         // Otherwise the status that is reset would show up in managedFields.

@@ -245,7 +245,7 @@ mod tests {
     }
 
     #[test]
-    fn the_aggregated_document_has_every_row() {
+    fn aggregated_discovery_lists_every_resource() {
         let served = &crate::table::builtin();
         let count = |core| {
             let doc = aggregated(served, core);

@@ -449,7 +449,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn wording_is_what_clients_know() {
+    fn error_messages_match_upstream() {
         let table = [
             (FieldError::required("spec.containers", ""), "spec.containers: Required value"),
             (

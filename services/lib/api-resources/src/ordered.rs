@@ -118,7 +118,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_order_is_that_of_upstream() {
+    fn field_order_matches_upstream() {
         let selector = json!({"spec": {"matchLabels": {"x": "1", "a": "2"}, "kind": "Any"}});
         assert_eq!(compact(&selector), br#"{"spec":{"kind":"Any","matchLabels":{"a":"2","x":"1"}}}"#);
         let version = json!({"minor": "35", "gitVersion": "<v1>", "major": "1", "zone": [], "data": {}});

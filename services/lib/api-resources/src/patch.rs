@@ -137,7 +137,7 @@ mod tests {
     }
 
     #[test]
-    fn what_does_not_fit_is_said_as_upstream_says_it() {
+    fn patch_errors_match_upstream() {
         let patch = Patch::parse(Kind::Json, br#"[{"op": "test", "path": "/a", "value": 1}]"#, "", "v1", "ConfigMap");
         let error = patch.expect("a patch").apply(&serde_json::json!({"a": 2})).expect_err("it does not fit");
         let want = serde_json::json!({"kind": "Status", "apiVersion": "v1", "metadata": {}, "status": "Failure", "code": 422,

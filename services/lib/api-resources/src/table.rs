@@ -456,7 +456,7 @@ mod tests {
     }
 
     #[test]
-    fn short_names_mean_one_resource() {
+    fn short_names_are_unique() {
         let mut names = BTreeSet::new();
         let resources = builtin();
         for r in &resources {
@@ -511,7 +511,7 @@ mod tests {
 
     /// Compares resources, verbs, subresources and selectable fields with upstream's.
     #[test]
-    fn the_surface_is_upstreams() {
+    fn api_surface_matches_upstream() {
         let wanted: BTreeSet<&str> =
             include_str!("../tests/surface.tsv").lines().filter(|l| !l.starts_with('#')).collect();
         let ours = ours();

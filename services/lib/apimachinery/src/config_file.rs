@@ -90,7 +90,7 @@ mod tests {
     }
 
     #[test]
-    fn mistakes_are_told_by_line_and_field() {
+    fn errors_include_line_and_field() {
         for (text, wanted) in [
             ("parts:\n- name: a\n  size: 1\n", Ok("a")),
             ("parts:\n- name: a\n  siz: 1\n", Err("line 3: parts[0].siz: unknown field `siz`")),
@@ -113,7 +113,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_found_later_is_placed_as_well() {
+    fn validation_errors_include_position() {
         let (tree, lines) = parse::<Value>("a:\n  b:\n  - c: 1\n  - d: {e: 2}\n").expect("valid");
         for (message, wanted) in [
             ("a.b[1].d.e: too small", "line 4: a.b[1].d.e: too small"),

@@ -96,7 +96,7 @@ mod tests {
     use serde_json::json;
 
     #[test]
-    fn fills_what_is_absent_and_nothing_else() {
+    fn defaults_only_absent_fields() {
         let cases = [
             (
                 json!({"spec": {"containers": [{"ports": [{"containerPort": 1}, {"containerPort": 2, "protocol": "UDP"}, {"protocol": ""}]}]}}),
@@ -118,7 +118,7 @@ mod tests {
         }
     }
     #[test]
-    fn writes_what_upstream_writes_of_unset_fields() {
+    fn unset_fields_serialize_like_upstream() {
         let mut pod = json!({"metadata": {}, "spec": {"containers": [{"name": "c", "env": [{"valueFrom": {"resourceFieldRef": {}}}]}]}});
         complete(builtin().of("v1", "Pod").unwrap(), &mut pod);
         let container = json!({"name": "c", "resources": {}, "env": [{"name": "", "valueFrom": {"resourceFieldRef": {"resource": "", "divisor": "0"}}}]});

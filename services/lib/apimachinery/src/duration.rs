@@ -151,7 +151,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn forms() {
+    fn valid_durations() {
         for (text, nanos, back) in [
             ("0", 0, "0s"),
             ("0s", 0, "0s"),
@@ -176,7 +176,7 @@ mod tests {
     }
 
     #[test]
-    fn refused() {
+    fn invalid_durations() {
         for (text, want) in [
             ("", "time: invalid duration \"\""),
             ("s", "time: invalid duration \"s\""),
@@ -195,7 +195,7 @@ mod tests {
     }
 
     #[test]
-    fn below_zero() {
+    fn negative_durations() {
         for (text, nanos) in [("-1.5s", -1_500_000_000), ("-0", 0), ("-9223372036854775808ns", i64::MIN), ("+1ns", 1)] {
             assert_eq!(parse_signed(text), Ok(SignedDuration::from_nanos(nanos)), "{text}");
         }

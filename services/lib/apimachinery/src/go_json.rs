@@ -47,7 +47,7 @@ mod tests {
     use super::text;
 
     #[test]
-    fn the_text_differs_and_the_value_does_not() {
+    fn go_encoding_preserves_value() {
         let value = json!({"a": ["a && b > c", 1, "<", "", "ü>", null, 1.5], "<&": "\"\n<"});
         let want =
             r#"{"\u003c\u0026":"\"\n\u003c","a":["a \u0026\u0026 b \u003e c",1,"\u003c","","ü\u003e",null,1.5]}"#;

@@ -330,7 +330,7 @@ mod tests {
     }
 
     #[test]
-    fn refused() {
+    fn invalid_quantities() {
         use QuantityError::*;
         for (text, want) in [
             ("", Format),

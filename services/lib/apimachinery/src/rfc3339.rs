@@ -145,7 +145,7 @@ mod tests {
 
     /// The expected results are those of Go's parser.
     #[test]
-    fn times_are_read_as_go_reads_them() {
+    fn times_parse_like_go() {
         let unfit = |rest: &str, element: &str| format!("LAYOUT: cannot parse {rest:?} as {element:?}");
         let table = [
             ("2026-01-02T03:04:05Z", Ok("03:04:05.000000"), Err(unfit("Z", ".000000"))),
@@ -178,7 +178,7 @@ mod tests {
     }
 
     #[test]
-    fn times_that_do_not_exist_are_named() {
+    fn out_of_range_times_are_reported() {
         for (text, why) in [
             ("2026-13-02T03:04:05Z", "month out of range"),
             ("2026-02-30T03:04:05Z", "day out of range"),

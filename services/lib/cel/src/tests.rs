@@ -31,7 +31,7 @@ fn run(text: &str) -> String {
 }
 
 #[test]
-fn expressions_mean_what_the_specification_says() {
+fn expressions_conform_to_spec() {
     let cases = [
         // Literals and operators.
         ("1 + 2 * 3 - 4 / 2", "5"),
@@ -85,7 +85,7 @@ fn expressions_mean_what_the_specification_says() {
 }
 
 #[test]
-fn libraries_do_what_upstreams_do() {
+fn libraries_match_upstream() {
     let cases = [
         ("'hello'.contains('ell') && 'hello'.startsWith('he') && 'hello'.matches('^h.*o$')", "true"),
         ("'a,b,c'.split(',').join('-') + 'x'.upperAscii()", "a-b-cX"),
@@ -115,7 +115,7 @@ fn libraries_do_what_upstreams_do() {
 }
 
 #[test]
-fn what_is_wrong_is_named() {
+fn invalid_expressions_are_reported() {
     let cases = [
         ("", "Syntax error: mismatched input '<EOF>' expecting an expression"),
         ("1 +", "Syntax error: mismatched input '<EOF>' expecting an expression"),
@@ -147,7 +147,7 @@ fn what_is_wrong_is_named() {
 }
 
 #[test]
-fn nothing_takes_the_stack_or_the_processor() {
+fn recursion_and_cost_are_bounded() {
     let deep = [
         format!("{}1{}", "(".repeat(5000), ")".repeat(5000)),
         format!("{}1{}", "[".repeat(5000), "]".repeat(5000)),
@@ -207,7 +207,7 @@ fn devices_are_selected() {
 }
 
 #[test]
-fn what_cannot_select_is_refused() {
+fn invalid_selectors_are_rejected() {
     let list = format!("[{}]", (0..120).map(|n| n.to_string()).collect::<Vec<_>>().join(","));
     let cases = [
         ("device.driver".to_owned(), "must evaluate to bool or the unknown type, not string"),

@@ -155,7 +155,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_name_that_was_used_again_is_two_objects() {
+    fn reused_name_is_a_distinct_object() {
         let id = |uid: &str| Identity { name: "a".into(), uid: uid.into(), ..Identity::default() };
         let mut known = Known::default();
         assert_eq!(known.applied(id("1")), None);

@@ -435,7 +435,7 @@ mod tests {
     }
 
     #[test]
-    fn a_name_taken_by_another_object_is_a_deletion_and_a_creation() {
+    fn uid_change_emits_delete_and_add() {
         for compact in [false, true] {
             let shared = copy(compact);
             let with_uid = |version: &str, uid: &str| {
@@ -457,7 +457,7 @@ mod tests {
     }
 
     #[test]
-    fn deleting_an_unknown_object_says_nothing() {
+    fn deleting_unknown_object_emits_no_event() {
         let shared = Shared::default();
         let mut changes = subscribe(&shared);
         shared.remove(Arc::new(object("a", "1", "x")));
@@ -465,7 +465,7 @@ mod tests {
     }
 
     #[test]
-    fn text_is_searched_before_it_is_read() {
+    fn raw_json_is_filtered_before_parsing() {
         let object = Arc::new(json!({"metadata": {"name": "a"}, "spec": {"nodeName": "n\"1"}}));
         for (needle, is_there) in [(r#""nodeName":"n\"1""#, true), (r#""nodeName":"n""#, false)] {
             assert_eq!(CachedObject::new(&object, true).may_contain(needle), is_there, "{needle}");
@@ -474,7 +474,7 @@ mod tests {
     }
 
     #[test]
-    fn text_is_read_back_as_it_was() {
+    fn raw_json_round_trips() {
         let object =
             Arc::new(json!({"a": [1, -2, 1.5, 18446744073709551615_u64], "ü": "\u{0}\"\n", "n": null, "o": {}}));
         assert_eq!(CachedObject::new(&object, true).object(), object);

@@ -158,7 +158,7 @@ mod tests {
     }
 
     #[test]
-    fn names_what_is_missing() {
+    fn missing_entries_are_reported() {
         let error = load_text("missing", "current-context: nope\n").unwrap_err();
         assert!(error.to_string().contains("current-context \"nope\" is not defined"), "{error}");
     }

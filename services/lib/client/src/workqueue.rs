@@ -199,7 +199,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn a_key_waits_once_and_never_runs_twice_at_a_time() {
+    async fn keys_are_deduplicated_and_never_run_concurrently() {
         let queue = WorkQueue::new();
         queue.add("a");
         queue.add("a");
@@ -229,7 +229,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn counts_what_client_go_counts() {
+    async fn metrics_match_client_go() {
         let queue = WorkQueue::new();
         for key in ["a", "a", "b"] {
             queue.add(key);

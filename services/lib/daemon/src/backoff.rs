@@ -96,7 +96,7 @@ mod tests {
     }
 
     #[test]
-    fn impossible_values_are_refused() {
+    fn invalid_parameters_are_rejected() {
         let second = Duration::from_secs(1);
         for (first, limit, factor) in [
             (Duration::ZERO, second, 0.5),
@@ -125,7 +125,7 @@ mod tests {
     }
 
     #[test]
-    fn machines_do_not_keep_step() {
+    fn jitter_desynchronizes_machines() {
         let delays: std::collections::BTreeSet<Duration> = (0..100).map(|_| Backoff::default().next_delay()).collect();
         assert!(delays.len() > 90, "{delays:?}");
     }

@@ -180,7 +180,7 @@ mod tests {
     }
 
     #[test]
-    fn bounds_are_written_as_go_writes_them() {
+    fn bucket_bounds_format_like_go() {
         for (value, text) in [
             (0.0, "0"),
             (1e-8, "1e-08"),

@@ -23,7 +23,7 @@ mod tests {
     use std::time::Duration;
 
     #[tokio::test]
-    async fn the_end_of_a_process_is_seen() {
+    async fn process_exit_is_detected() {
         let mut sleeper = std::process::Command::new("sleep").arg("600").spawn().unwrap();
         let process = PidFd::open(sleeper.id().cast_signed()).unwrap();
         assert!(tokio::time::timeout(Duration::from_millis(20), ended(&process)).await.is_err(), "it still runs");

@@ -72,7 +72,7 @@ fn unwritten(line: &str) -> Option<(usize, usize)> {
 #[cfg(test)]
 mod tests {
     #[test]
-    fn code_can_be_forgotten_and_runs_on() {
+    fn process_survives_dropping_code_pages() {
         let maps = "10-20 r--p 00000000 08:01 7 /bin/x\n20-40 r-xp 00001000 08:01 7 /bin/x\n40-50 r--p 00003000 08:01 7 /bin/x\n\
                     50-60 rw-p 00004000 08:01 7 /bin/x\n60-70 rw-p 00000000 00:00 0 \n80-90 r-xp 00000000 00:00 0 [vdso]\n\
                     a0-b0 r--p 00000000 00:00 0 \nb0-c0 r-xp 00001000 08:01 9 /lib/a b";

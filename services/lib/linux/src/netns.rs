@@ -55,7 +55,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_caller_stays_where_it_was() {
+    fn caller_namespace_is_unchanged() {
         if !nix::unistd::geteuid().is_root() {
             eprintln!("skipped: needs root");
             return;

@@ -105,7 +105,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_socket_hears_its_protocol_and_nothing_else() {
+    fn socket_receives_only_its_protocol() {
         if !nix::unistd::geteuid().is_root() {
             eprintln!("skipped: needs root");
             return;

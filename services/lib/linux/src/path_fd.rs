@@ -102,7 +102,7 @@ mod tests {
     use std::os::unix::fs::{MetadataExt, symlink};
 
     #[test]
-    fn nothing_leads_out_of_the_folder() {
+    fn paths_cannot_escape_directory() {
         let base = std::env::temp_dir().join(format!("linux-path-fd-{}", std::process::id()));
         std::fs::create_dir_all(base.join("in/deep")).unwrap();
         symlink("/etc", base.join("out")).unwrap();

@@ -295,7 +295,7 @@ mod tests {
     }
 
     #[test]
-    fn the_pidfd_tells_the_end() {
+    fn pidfd_signals_exit() {
         assert_eq!(wait(&start(&["/bin/sh", "-c", "exit 7"])), Exit::Code(7));
         let sleeper = start(&["/bin/sleep", "1000"]);
         assert_eq!(sleeper.try_wait().unwrap(), None);
@@ -312,7 +312,7 @@ mod tests {
     }
 
     #[test]
-    fn tools_answer_with_output() {
+    fn command_output_is_captured() {
         let (exit, text) = run_tool(&["/bin/sh", "-c", "echo out; echo err >&2; exit 3"]).unwrap();
         assert_eq!((exit, text.as_str()), (Exit::Code(3), "out\nerr\n"));
     }

@@ -324,7 +324,7 @@ mod tests {
 
     /// Learns the parser's fields from its "unknown field" errors, which list the known ones.
     #[test]
-    fn every_field_that_is_read_has_a_row() {
+    fn every_field_is_documented() {
         let mut text = "unknown: 1\n".to_owned();
         let whole = everything();
         let lines: Vec<&str> = whole.lines().collect();
@@ -353,7 +353,7 @@ mod tests {
     }
 
     #[test]
-    fn the_page_is_current() {
+    fn reference_page_is_up_to_date() {
         let page = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../../docs/configuration.md");
         if std::env::var_os("WRITE_DOCS").is_some() {
             std::fs::write(&page, reference()).unwrap();

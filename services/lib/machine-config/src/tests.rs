@@ -125,7 +125,7 @@ fn problems_name_line_and_path() {
 }
 
 #[test]
-fn settings_of_the_api_server_are_passed_on_but_for_their_form() {
+fn api_server_settings_pass_through_after_shape_check() {
     for (settings, expected) in [
         ("auditPolicy: [Metadata]", "auditPolicy: expected a mapping, found a list"),
         ("admissionControl: {}", "admissionControl: expected a list, found a mapping"),
@@ -137,7 +137,7 @@ fn settings_of_the_api_server_are_passed_on_but_for_their_form() {
 }
 
 #[test]
-fn numbers_and_booleans_are_those_of_go_readers() {
+fn numbers_and_booleans_parse_like_go() {
     let text = worker(
         "    interfaces: [{interface: eth0, dhcp: yes, mtu: 0x5dc}]\n  kubelet: {extraConfig: {a: 0644, b: 0o644, c: off}}\n",
         "",
@@ -189,7 +189,7 @@ fn single_values() {
 }
 
 #[test]
-fn a_control_plane_needs_its_keys_and_all_problems_are_told() {
+fn control_plane_requires_keys_and_reports_all_errors() {
     let text = worker("", "").replace("type: worker", "type: controlplane");
     let found = parse("c", &text).unwrap_err();
     let paths: Vec<_> = found.list.iter().map(|p| p.path.as_str()).collect();

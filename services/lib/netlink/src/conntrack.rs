@@ -229,7 +229,7 @@ mod tests {
     }
 
     #[test]
-    fn flows_are_read_with_both_ends_and_what_names_them() {
+    fn parses_flow_tuples_and_identifiers() {
         let (client, service, pod) = (([10, 244, 0, 9], 5353), ([10, 96, 0, 7], 53), ([10, 244, 1, 2], 8053));
         let status = attribute(3, &[0, 0, 1, 0x8a]);
         let id = attribute(12, &[1, 2, 3, 4]);

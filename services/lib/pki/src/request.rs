@@ -171,7 +171,7 @@ mod tests {
     }
 
     #[test]
-    fn what_was_read_is_granted() {
+    fn parsed_csr_fields_are_signed() {
         let ca = Ca::generate("authority").unwrap();
         let requested = Requested::from_pem(&request(|_| {})).unwrap();
         assert_eq!((requested.common_name.as_str(), requested.emails.len()), ("system:node:a", 0));
@@ -208,7 +208,7 @@ mod tests {
     }
 
     #[test]
-    fn nothing_is_signed_that_was_not_read() {
+    fn unparsed_csr_content_is_never_signed() {
         let ca = Ca::generate("authority").unwrap();
         let uid = [1, 3, 6, 1, 4, 1, 57683, 2];
         let csr = request(|params| {
@@ -233,7 +233,7 @@ mod tests {
     }
 
     #[test]
-    fn requests_that_can_be_read_in_two_ways_are_refused() {
+    fn ambiguous_csrs_are_rejected() {
         let alternative = [2, 5, 29, 17];
         let twice = request(|params| {
             params

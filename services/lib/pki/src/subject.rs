@@ -65,7 +65,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn lengths_are_written_as_short_as_can_be() {
+    fn der_lengths_are_minimal() {
         for (size, head) in [
             (0, &[4, 0][..]),
             (127, &[4, 127]),

@@ -15,7 +15,7 @@ fn request() -> IssueRequest {
 }
 
 #[test]
-fn an_issued_certificate_says_what_was_asked() {
+fn issued_certificate_matches_request() {
     let ca = Ca::from_pem(Ca::generate("kubernetes").unwrap().cert_pem(), "").err().map(|e| matches!(e, Error::Key(_)));
     assert_eq!(ca, Some(true), "an authority without its key is refused");
 
@@ -46,7 +46,7 @@ fn renewal_is_due_in_the_last_third() {
 }
 
 #[test]
-fn a_signing_request_gives_only_its_key() {
+fn only_public_key_is_taken_from_csr() {
     let (ca, key) = (Ca::generate("ca").unwrap(), KeyPair::generate().unwrap());
     let cert = ca.sign_csr(&csr(&key, "system:admin").unwrap(), &request()).unwrap();
     assert_eq!(CertInfo::from_pem(&cert).unwrap().common_name, "system:node:n1");
@@ -54,7 +54,7 @@ fn a_signing_request_gives_only_its_key() {
 }
 
 #[test]
-fn halves_that_do_not_fit_are_refused() {
+fn mismatched_key_pairs_are_rejected() {
     let (a, b) = (Ca::generate("a").unwrap(), Ca::generate("b").unwrap());
     assert!(matches!(Ca::from_pem(a.cert_pem(), b.key_pem()), Err(Error::Mismatch(n)) if n == "a"));
     let leaf = a.issue(request()).unwrap();
@@ -64,7 +64,7 @@ fn halves_that_do_not_fit_are_refused() {
 }
 
 #[test]
-fn the_service_account_key_has_a_public_half() {
+fn service_account_public_key_is_derived() {
     let key = service_account_key().unwrap();
     assert!(key.private_pem().contains("BEGIN PRIVATE KEY"));
     assert!(key.public_pem().contains("BEGIN PUBLIC KEY"));

@@ -21,7 +21,7 @@ pub fn bootstrap_token() -> String {
 #[cfg(test)]
 mod tests {
     #[test]
-    fn tokens_have_upstreams_form() {
+    fn token_format_matches_upstream() {
         let token = super::bootstrap_token();
         let (id, secret) = token.split_once('.').unwrap();
         assert_eq!((id.len(), secret.len()), (6, 16), "{token}");

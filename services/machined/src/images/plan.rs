@@ -309,7 +309,7 @@ mod tests {
     }
 
     #[test]
-    fn names_are_completed_as_the_runtime_does() {
+    fn names_are_normalized_like_containerd() {
         for (name, full) in [
             ("nginx", "docker.io/library/nginx:latest"),
             ("library/nginx:1", "docker.io/library/nginx:1"),
@@ -339,7 +339,7 @@ mod tests {
     }
 
     #[test]
-    fn a_layout_is_taken_as_it_is_and_checked() {
+    fn oci_layout_is_verified_and_kept_as_is() {
         let (config, layer) = (b"{}".as_slice(), b"layer".as_slice());
         let manifest = format!(
             r#"{{"config":{{"digest":"{}","size":2}},"layers":[{{"digest":"{}","size":5}}]}}"#,

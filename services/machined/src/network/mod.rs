@@ -182,7 +182,7 @@ mod tests {
     use super::{Desired, Observed, node};
 
     #[test]
-    fn the_first_ipv4_address_is_the_nodes_unless_configured() {
+    fn node_ip_defaults_to_first_ipv4_address() {
         let observed = Observed {
             addresses: vec![(2, "fd00::5/64".parse().unwrap()), (3, "10.0.2.15/24".parse().unwrap())],
             ..Observed::default()

@@ -249,7 +249,7 @@ mod tests {
     use std::time::{Duration, SystemTime};
 
     #[test]
-    fn only_namespaces_of_earlier_runtimes_that_nobody_is_in_are_removed() {
+    fn removes_only_unused_namespaces_of_previous_runtimes() {
         let dir = std::env::temp_dir().join(format!("namespaces-{}", std::process::id()));
         fs::create_dir_all(&dir).unwrap();
         let left = |started, in_use: Option<&BTreeSet<u64>>| {

@@ -80,7 +80,7 @@ mod tests {
     }
 
     #[test]
-    fn a_socket_that_no_process_has_is_dead() {
+    fn unowned_socket_is_stale() {
         let bound = "Num       RefCount Protocol Flags    Type St Inode Path\n\
             ffff888004a3b000: 00000002 00000000 00010000 0001 01 25261 /run/containerd/s/4f2a\n\
             ffff888004a3b400: 00000003 00000000 00000000 0001 03 25262\n";
@@ -89,7 +89,7 @@ mod tests {
     }
 
     #[test]
-    fn a_shim_without_bundle_and_without_children_is_lost() {
+    fn shim_without_bundle_or_children_is_orphaned() {
         let process = |pid, name: &str, line: &str, has_children| Process {
             pid,
             name: name.to_owned(),

@@ -211,7 +211,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn folders_change_their_places_or_stay_where_they_are() {
+    fn directory_swap_is_all_or_nothing() {
         let dir = tempfile::tempdir().unwrap();
         let (one, other) = (dir.path().join("one"), dir.path().join("other"));
         for path in [&one, &other] {

@@ -206,7 +206,7 @@ mod tests {
     }
 
     #[test]
-    fn every_address_has_one_announcer_and_all_have_some() {
+    fn addresses_are_spread_with_one_announcer_each() {
         let mut net = Net::new(3, 100);
         net.pass(900);
         assert!(net.machines.iter().all(|(election, _)| election.ours().is_empty()), "they listen first");
@@ -269,7 +269,7 @@ mod tests {
     }
 
     #[test]
-    fn an_address_that_is_no_longer_served_here_is_let_go() {
+    fn unserved_address_is_released() {
         let (start, mut election) = (Instant::now(), Election::new());
         election.set_candidacies(&BTreeMap::from([(ip(1), mac(1)), (ip(2), mac(1))]), start);
         assert_eq!(election.take(start + FAILOVER_TIMEOUT + MAX_TAKEOVER_DELAY).len(), 2);

@@ -132,7 +132,7 @@ mod tests {
     const THEM: Mac = [2, 0, 0, 0, 0, 9];
 
     #[test]
-    fn an_arp_request_is_answered_to_its_asker() {
+    fn arp_reply_targets_requester() {
         let request = arp(BROADCAST, THEM, REQUEST, Ipv4Addr::new(192, 0, 2, 9), [0; 6], Ipv4Addr::new(192, 0, 2, 1));
         let query = parse_request(&request).unwrap();
         assert_eq!(query.target, IpAddr::from([192, 0, 2, 1]));

@@ -228,7 +228,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_address_is_announced_where_its_network_is() {
+    fn address_is_announced_on_matching_subnet() {
         let interface =
             |index, net: &str, default| Interface { index, mac: [0; 6], nets: vec![net.parse().unwrap()], default };
         let interfaces = [interface(1, "10.0.0.5/24", false), interface(2, "192.0.2.5/24", true)];

@@ -55,7 +55,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_node_is_given_what_it_lacks() {
+    fn missing_node_fields_are_populated() {
         let node = json!({"metadata": {"name": "n1", "uid": "u", "resourceVersion": "7"}, "spec": {},
             "status": {"nodeInfo": {"systemUUID": "AB-1", "machineID": "cd"}}});
         let metadata = json!({"uid": "u", "resourceVersion": "7"});
@@ -69,7 +69,7 @@ mod tests {
     }
 
     #[test]
-    fn a_waiting_kubelet_gets_addresses_before_its_taint_goes() {
+    fn addresses_are_set_before_taint_removal() {
         let node = json!({"metadata": {"name": "n1", "uid": "u", "annotations": {NODE_IP: "192.0.2.5"}},
             "spec": {"providerID": "x", "taints": [{"key": UNINITIALIZED, "effect": "NoSchedule"}, {"key": "k"}]}});
         let patches = plan(&node);

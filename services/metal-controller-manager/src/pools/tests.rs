@@ -52,7 +52,7 @@ fn the_oldest_service_gets_the_first_free_address() {
 }
 
 #[test]
-fn what_is_wrong_at_the_start_is_repaired() {
+fn invalid_initial_state_is_repaired() {
     let plain = |name, has: &[&str]| service(name, &json!({}), &json!({}), has);
     let pool = ["a=192.0.2.0/30"];
     assert_eq!(decide(&[plain("1", &["192.0.2.0"]), plain("2", &["192.0.2.0"])], &pool), ["2 192.0.2.1"], "twice");
@@ -71,7 +71,7 @@ fn what_is_wrong_at_the_start_is_repaired() {
 }
 
 #[test]
-fn requests_are_honoured_or_refused_with_the_field_that_asks() {
+fn requested_ips_are_granted_or_rejected_by_field() {
     let from = ["a=192.0.2.1", "b=198.51.100.0/29,2001:db8::/126"];
     let cases = [
         (json!({"loadBalancerIP": "198.51.100.3"}), json!({}), "1 198.51.100.3"),

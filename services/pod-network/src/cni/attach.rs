@@ -260,7 +260,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn interface_names_fit_the_kernel_and_differ() {
+    fn interface_names_are_unique_and_fit_kernel_limit() {
         let names = [host_interface("a eth0"), host_interface("b eth0"), host_interface("a eth1")];
         assert!(names.iter().all(|name| name.len() < 16));
         assert!(names[0] != names[1] && names[0] != names[2]);

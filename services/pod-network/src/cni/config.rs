@@ -137,7 +137,7 @@ mod tests {
     }
 
     #[test]
-    fn wrong_input_has_the_specified_code() {
+    fn invalid_input_returns_cni_error_code() {
         assert_eq!(parse(environment("EAT", "/x"), b"{}").unwrap_err().code, code::INVALID_ENVIRONMENT);
         assert_eq!(parse(environment("ADD", "/x"), b"{").unwrap_err().code, code::DECODE);
     }

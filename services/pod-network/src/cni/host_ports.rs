@@ -166,7 +166,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn ports_lead_to_the_youngest_pod_that_asks() {
+    fn newest_pod_wins_host_port() {
         let mapping = |host_ip: &str, host_port| PortMapping {
             host_port,
             container_port: 80,

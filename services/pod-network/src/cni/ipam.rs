@@ -115,7 +115,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn addresses_rotate_are_kept_by_their_owner_and_run_out() {
+    fn address_rotation_ownership_and_exhaustion() {
         let dir = std::env::temp_dir().join(format!("ipam-{}", std::process::id()));
         let addresses = Allocator::open(&dir).unwrap();
         let subnet: Ipv4Net = "10.0.0.0/29".parse().unwrap();

@@ -81,7 +81,7 @@ mod tests {
     }
 
     #[test]
-    fn a_refused_route_waits_and_stops_no_other() {
+    fn failed_route_is_retried_without_blocking_others() {
         let (good, bad, start) = (route(1, 1), route(2, 2), Instant::now());
         let after = |seconds| start + Duration::from_secs(seconds);
         let mut routes = Routes::default();

@@ -41,7 +41,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_the_password_fits_what_was_kept_of_it() {
+    fn hash_verifies_only_correct_password() {
         let kept = hash("secret");
         assert!(verify(&kept, "secret") && !verify(&kept, "Secret") && !verify(&kept, ""));
         assert_ne!(kept, hash("secret"), "salted");

@@ -73,7 +73,7 @@ fn calling(auth_store: &AuthStore, name: &str) -> Option<Caller> {
 }
 
 #[test]
-fn ranges_are_covered_by_all_roles_together() {
+fn range_permissions_merge_across_roles() {
     let auth_store = example();
     let ann = calling(&auth_store, "ann");
     let reads = [
@@ -107,7 +107,7 @@ fn ranges_are_covered_by_all_roles_together() {
 }
 
 #[test]
-fn who_asks_decides() {
+fn authorization_depends_on_caller() {
     let auth_store = example();
     let ask = |caller: Option<Caller>| {
         let caller = caller.as_ref();
@@ -136,7 +136,7 @@ fn who_asks_decides() {
 }
 
 #[test]
-fn changes_are_refused_as_in_etcd() {
+fn auth_change_errors_match_etcd() {
     let revoke = |role: &str, key: &'static str| {
         let (role, key) = (role.into(), Bytes::from_static(key.as_bytes()));
         ChangeKind::RoleRevokePermission(pb::AuthRoleRevokePermissionRequest { role, key, range_end: Bytes::new() })
@@ -174,7 +174,7 @@ fn changes_are_refused_as_in_etcd() {
 }
 
 #[test]
-fn the_revision_counts_what_callers_have_to_notice() {
+fn auth_revision_tracks_visible_changes() {
     let mut auth_store = example();
     let before = auth_store.revision();
     assert_eq!(auth_store.apply(&give("ann", "r")), Ok(Vec::new()), "she has it");
@@ -189,7 +189,7 @@ fn the_revision_counts_what_callers_have_to_notice() {
 }
 
 #[test]
-fn every_part_of_a_change_is_checked() {
+fn every_operation_is_authorized() {
     let auth_store = example();
     let ann = calling(&auth_store, "ann");
     let put =
@@ -239,7 +239,7 @@ fn every_part_of_a_change_is_checked() {
 }
 
 #[test]
-fn tokens_end_with_what_they_were_given_for() {
+fn auth_changes_invalidate_tokens() {
     let auth = Auth::new(example());
     let with = |token: &str| Credentials { token: Some(token.into()), ..Default::default() };
     let login = |name: &str, token: &str| {

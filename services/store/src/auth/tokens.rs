@@ -45,7 +45,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_token_lives_as_long_as_it_is_used() {
+    fn token_ttl_is_refreshed_on_use() {
         let (mut tokens, start) = (Tokens::default(), Instant::now());
         tokens.insert("t", "ann", start);
         tokens.insert("u", "bob", start);

@@ -236,7 +236,7 @@ mod tests {
     }
 
     #[test]
-    fn versions_count_from_each_creation() {
+    fn version_resets_on_recreate() {
         let mut index = Index::default();
         let at = Revision::first;
         assert_eq!(index.put(b"k", at(2)), Written { create_revision: 2, version: 1, previous: None });
@@ -247,7 +247,7 @@ mod tests {
     }
 
     #[test]
-    fn a_tombstone_goes_one_compaction_later() {
+    fn tombstone_is_removed_by_next_compaction() {
         let mut index = Index::default();
         index.put(b"k", Revision::first(2));
         index.delete(b"k", Revision::first(3));

@@ -121,7 +121,7 @@ fn filled() -> Store {
 }
 
 #[test]
-fn counters_are_etcds() {
+fn revisions_and_versions_match_etcd() {
     let store = filled();
     let response = store.range(&all()).unwrap();
     let rows: Vec<_> =
@@ -149,7 +149,7 @@ fn keys_at(store: &Store, revision: i64) -> Vec<String> {
 }
 
 #[test]
-fn compaction_keeps_the_present() {
+fn compaction_keeps_latest_values() {
     let mut store = filled();
     store.compacted = 6;
     let (removed, next) = store.index.compact(6, None, 100);
@@ -189,7 +189,7 @@ fn ranges_limit_sort_and_filter() {
 }
 
 #[test]
-fn ranges_alone_need_no_transaction() {
+fn read_only_txn_needs_no_write_transaction() {
     let op = |request| pb::RequestOp { request: Some(request) };
     let range = || op(Request::RequestRange(all()));
     let table = [
@@ -242,7 +242,7 @@ fn compares_cover_every_target() {
 }
 
 #[test]
-fn a_transaction_is_one_revision_and_sees_itself() {
+fn txn_uses_one_revision_and_reads_own_writes() {
     let mut store = filled();
     let request = pb::TxnRequest {
         success: vec![put_op("n", "1"), range_op("n"), delete_op("a", "c"), range_op("a")],
@@ -267,7 +267,7 @@ fn a_transaction_is_one_revision_and_sees_itself() {
 }
 
 #[test]
-fn nested_comparisons_see_the_store_before() {
+fn nested_compares_see_pre_txn_state() {
     let mut store = Store::new();
     let absent = pb::Compare { key: "k".into(), target: CompareTarget::Version.into(), ..Default::default() };
     let nested = pb::TxnRequest { compare: vec![absent], success: vec![put_op("inner", "1")], failure: vec![] };
@@ -298,7 +298,7 @@ fn refused_transactions_change_nothing() {
 }
 
 #[test]
-fn puts_keep_what_they_are_told_to_keep() {
+fn put_honors_ignore_value_and_ignore_lease() {
     let mut store = Store::new();
     store.leases.grant(7, 60, Instant::now()).unwrap();
     store.run(|t| t.put(&pb::PutRequest { lease: 7, ..put("k", "v1") })).unwrap();
@@ -312,7 +312,7 @@ fn puts_keep_what_they_are_told_to_keep() {
 }
 
 #[test]
-fn requests_are_checked_before_anything_happens() {
+fn requests_are_validated_before_execution() {
     let txn =
         |success: Vec<pb::RequestOp>, failure| check::txn(&pb::TxnRequest { compare: vec![], success, failure }, 4);
     let nested = |success, failure| op(Request::RequestTxn(pb::TxnRequest { compare: vec![], success, failure }));

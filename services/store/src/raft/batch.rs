@@ -179,7 +179,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn what_waits_goes_into_the_next_entry_and_everyone_gets_his_own_answer() {
+    async fn pending_proposals_are_batched_with_separate_responses() {
         let sizes = Arc::new(Mutex::new(Vec::new()));
         let (gate, seen) = (Arc::new(tokio::sync::Semaphore::new(0)), sizes.clone());
         let opened = gate.clone();
@@ -219,7 +219,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn entries_overlap_where_there_are_other_members() {
+    async fn entries_are_pipelined_in_multi_member_clusters() {
         for (alone, overlapping) in [(true, 1), (false, MAX_IN_FLIGHT)] {
             let entries = Arc::new(Mutex::new(Vec::new()));
             let seen = entries.clone();
@@ -270,7 +270,7 @@ mod tests {
     }
 
     #[test]
-    fn changes_of_one_caller_stay_together_and_count() {
+    fn proposals_of_one_caller_stay_together_and_count_toward_limit() {
         let mut receivers = Vec::new();
         let mut proposed = |ids: std::ops::Range<i64>| {
             let (answer, waiting) = oneshot::channel();

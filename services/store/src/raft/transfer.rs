@@ -318,7 +318,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn content_moves_and_what_is_each_members_own_stays() {
+    async fn snapshot_transfers_data_and_keeps_member_local_state() {
         let folders = [tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap()];
         let [from, to] = [engine(&folders[0].path().join("db"), 0..50), engine(&folders[1].path().join("db"), 40..90)];
         let received = transfer(&from, folders[1].path(), |_| true).await.unwrap();
@@ -332,7 +332,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn an_interrupted_installation_goes_on() {
+    async fn interrupted_install_resumes() {
         let folders = [tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap()];
         let [from, to] = [engine(&folders[0].path().join("db"), 0..50), engine(&folders[1].path().join("db"), 40..90)];
         let received = transfer(&from, folders[1].path(), |_| true).await.unwrap();
@@ -348,7 +348,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_damaged_or_cut_stream_leaves_nothing() {
+    async fn corrupt_or_truncated_stream_is_cleaned_up() {
         let folders = [tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap()];
         let from = engine(&folders[0].path().join("db"), 0..50);
         let flip = |chunk: &mut pb::SnapshotChunk| {

@@ -285,7 +285,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn strangers_the_removed_and_the_forgetful_are_refused() {
+    fn rejects_foreign_removed_and_wiped_members() {
         let config = Config::try_parse_from(["store", "--data-dir=/d"]).unwrap();
         let removed = Arc::new(Mutex::new(BTreeSet::from([9])));
         let fatal = Fatal::new();

@@ -153,7 +153,7 @@ mod tests {
     }
 
     #[test]
-    fn messages_come_back() {
+    fn messages_round_trip() {
         let sent = append();
         let got = to_append(from_append(&sent, pb::Route::default()).unwrap()).unwrap();
         assert_eq!(format!("{got:?}"), format!("{sent:?}"));
@@ -173,7 +173,7 @@ mod tests {
     }
 
     #[test]
-    fn damage_on_the_way_is_found() {
+    fn corruption_in_transit_is_detected() {
         let good = from_append(&append(), pb::Route::default()).unwrap();
         let mut flipped = good.clone();
         let mut record = flipped.entries[1].record.to_vec();

@@ -378,7 +378,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn what_is_not_http2_passes() {
+    async fn non_http2_traffic_passes_through() {
         let request = b"GET http://a/ HTTP/1.1\r\nHost: http://a\r\n\r\n".to_vec();
         assert_eq!(through(request.clone(), 7).await, request);
         // A connection that ends within a frame.
@@ -392,7 +392,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn nothing_changes_its_size(bytes in prop::collection::vec(any::<u8>(), 0..200), flags in any::<u8>()) {
+        fn rewrite_preserves_length(bytes in prop::collection::vec(any::<u8>(), 0..200), flags in any::<u8>()) {
             let mut payload = bytes.clone();
             correct(&mut payload, flags);
             prop_assert_eq!(payload.len(), bytes.len());

@@ -182,7 +182,7 @@ mod tests {
     }
 
     #[test]
-    fn frames_come_back_in_order() {
+    fn frames_round_trip_in_order() {
         for size in [0, 1, 7, 8, 500, 512, 5000] {
             let (bytes, starts) = file(size);
             assert_eq!(read(&bytes), (vec![1, 2, 3], End::Clean(starts[3])), "{size}");
@@ -192,7 +192,7 @@ mod tests {
     }
 
     #[test]
-    fn every_flipped_bit_is_found_and_none_passes_for_an_interrupted_write() {
+    fn bit_flips_are_never_mistaken_for_torn_writes() {
         let (bytes, starts) = file(600);
         for place in 0..starts[3] {
             for bit in [0, 7] {
@@ -205,7 +205,7 @@ mod tests {
     }
 
     #[test]
-    fn missing_sectors_are_an_interrupted_write_unless_they_were_synced() {
+    fn missing_sectors_are_torn_write_unless_synced() {
         let (bytes, starts) = file(2000);
         let lose = |from: usize, to: usize| {
             let mut lost = bytes.clone();
@@ -222,7 +222,7 @@ mod tests {
     }
 
     #[test]
-    fn a_file_cut_short_is_an_interrupted_write() {
+    fn truncated_file_is_torn_write() {
         let (bytes, starts) = file(2000);
         assert_eq!(read(&bytes[..starts[2] + 100]).1, End::Torn(starts[2]));
         assert_eq!(read(&bytes[..starts[2] + 3]).1, End::Torn(starts[2]), "not even a header");

@@ -115,7 +115,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_spare_file_that_was_not_made_is_wanted_again() {
+    fn failed_preallocation_is_retried() {
         let dir = tempfile::tempdir().unwrap();
         let (spare, log) = (Spare::default(), dir.path().join("log"));
         drop(spare.wanted(dir.path(), 4096).unwrap());
@@ -132,7 +132,7 @@ mod tests {
     }
 
     #[test]
-    fn a_full_disk_is_not_filled_further_by_half_a_spare_file() {
+    fn partial_spare_file_is_removed_on_full_disk() {
         let dir = tempfile::tempdir().unwrap();
         // No disk has room for this one.
         Spare::default().wanted(dir.path(), usize::MAX / 4).unwrap().make();

@@ -95,7 +95,7 @@ proptest! {
 }
 
 #[test]
-fn a_spare_file_becomes_the_next_one_and_an_unused_one_is_left_alone() {
+fn rotation_uses_spare_file_and_unused_spare_is_ignored() {
     let dir = tempfile::tempdir().unwrap();
     let mut log = open(dir.path());
     assert!(log.wal.start_preallocation().is_none(), "there is time");
@@ -120,7 +120,7 @@ fn a_spare_file_becomes_the_next_one_and_an_unused_one_is_left_alone() {
 }
 
 #[test]
-fn files_go_when_nothing_in_them_is_needed() {
+fn obsolete_segments_are_purged() {
     let dir = tempfile::tempdir().unwrap();
     let mut log = open(dir.path());
     log.wal.vote(b"me".to_vec()).unwrap();
@@ -139,7 +139,7 @@ fn files_go_when_nothing_in_them_is_needed() {
 }
 
 #[test]
-fn an_interrupted_write_is_cut_off_and_the_log_goes_on() {
+fn torn_write_is_truncated_and_appends_resume() {
     let dir = tempfile::tempdir().unwrap();
     let mut log = open(dir.path());
     log.wal.append(&[(0, b"kept".to_vec())]).unwrap().sync().unwrap();
@@ -161,7 +161,7 @@ fn an_interrupted_write_is_cut_off_and_the_log_goes_on() {
 }
 
 #[test]
-fn damage_is_named_by_file_and_offset() {
+fn corruption_reports_file_and_offset() {
     let dir = tempfile::tempdir().unwrap();
     let mut log = open(dir.path());
     let mut starts = Vec::new();
@@ -200,7 +200,7 @@ fn damage_is_named_by_file_and_offset() {
 }
 
 #[test]
-fn missing_files_and_entries_are_found() {
+fn missing_segments_and_entries_are_detected() {
     let dir = tempfile::tempdir().unwrap();
     let mut log = open(dir.path());
     for index in 0..3 {

@@ -154,7 +154,7 @@ mod tests {
     }
 
     #[test]
-    fn answers_only_what_it_holds_completely() {
+    fn serves_only_fully_buffered_revisions() {
         let hub = WatchHub::new(5);
         assert!(hub.recent(5, 100).is_none(), "5 happened before the hub began");
         let none = hub.recent(6, 100).unwrap();
@@ -167,7 +167,7 @@ mod tests {
     }
 
     #[test]
-    fn forgets_the_oldest_when_it_grows() {
+    fn evicts_oldest_events_when_full() {
         let hub = WatchHub::new(0);
         hub.publish((1..=4).map(|r| batch(r, RING_BYTES / 3)).collect());
         assert!(hub.recent(1, usize::MAX).is_none());

@@ -24,7 +24,7 @@ fn watch_from(key: &str, start_revision: i64) -> pb::WatchCreateRequest {
 /// 18089 and 19179: a compaction at the revision of a delete took the delete away from who watches from that revision
 /// on.
 #[tokio::test]
-async fn a_delete_at_the_compacted_revision_is_still_told() {
+async fn delete_at_compact_revision_is_delivered() {
     let mut cluster = Cluster::start(1, 0, &[]).await;
     let mut clients = cluster.clients(0);
     clients.kv.put(put("/k", "v")).await.unwrap();
@@ -47,7 +47,7 @@ async fn a_delete_at_the_compacted_revision_is_still_told() {
 
 /// 17780: when all that was written last had been deleted and compacted, a restart took the revision back.
 #[tokio::test]
-async fn the_revision_never_goes_back() {
+async fn revision_is_monotonic() {
     let mut cluster = Cluster::start(1, 0, &[]).await;
     let mut kv = cluster.clients(0).kv;
     for _ in 0..3 {
@@ -111,7 +111,7 @@ async fn progress_does_not_overtake_events() {
 /// 14370: a member that is alone acknowledged a write before it was on the disk. And stale reads: a member that was
 /// restarted answered from what it had applied before.
 #[tokio::test]
-async fn what_was_acknowledged_is_read_after_a_restart() {
+async fn acknowledged_writes_survive_restart() {
     for size in [1, 3] {
         let mut cluster = Cluster::start(size, 0, &[]).await;
         for turn in 0..5 {

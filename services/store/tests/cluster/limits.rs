@@ -39,7 +39,7 @@ async fn send(sender: &mpsc::Sender<pb::WatchRequest>, request: RequestUnion) {
 }
 
 #[tokio::test]
-async fn a_stream_has_so_many_watchers_and_a_connection_so_many_streams() {
+async fn watchers_per_stream_and_streams_per_connection_are_limited() {
     let cluster = Cluster::start(1, 0, &["--max-watchers-per-stream=2", "--max-concurrent-streams=2"]).await;
     let clients = cluster.clients(0);
     let (sender, mut responses) = open(clients.clone(), "/k").await;
@@ -63,7 +63,7 @@ async fn a_stream_has_so_many_watchers_and_a_connection_so_many_streams() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn ten_thousand_watchers_cost_little() {
+async fn ten_thousand_watchers_use_bounded_memory() {
     let cluster = Cluster::start(1, 0, &[]).await;
     let mut kv = cluster.clients(0).kv;
     let before = cluster.memory(0, "VmRSS");
@@ -88,7 +88,7 @@ async fn ten_thousand_watchers_cost_little() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn who_never_reads_costs_little_and_keeps_nobody_waiting() {
+async fn stalled_client_uses_bounded_memory_and_blocks_nobody() {
     let cluster = Cluster::start(1, 0, &[]).await;
     let mut kv = cluster.clients(0).kv;
     let value = "v".repeat(512 << 10);

@@ -69,7 +69,7 @@ async fn every_member_serves_everything() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn the_leader_dies_and_another_takes_over() {
+async fn leader_failover() {
     let mut cluster = Cluster::start(3, 0, &[]).await;
     let mut took = Vec::new();
     for turn in 0..3 {
@@ -88,7 +88,7 @@ async fn the_leader_dies_and_another_takes_over() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn five_members_survive_two() {
+async fn five_members_tolerate_two_failures() {
     let mut cluster = Cluster::start(5, 0, &[]).await;
     let leader = cluster.leader().await;
     cluster.kill(leader);
@@ -141,7 +141,7 @@ async fn a_member_that_missed_the_log_gets_a_snapshot() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn the_majority_goes_on_without_a_cut_off_leader() {
+async fn majority_progresses_with_partitioned_leader() {
     let cluster = Cluster::start(3, 0, &[]).await;
     let old = cluster.leader().await;
     let others = [(old + 1) % 3, (old + 2) % 3];
@@ -192,7 +192,7 @@ async fn slow_lossy_and_one_way_networks() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn leases_outlive_their_leader_and_still_end() {
+async fn leases_survive_failover_and_still_expire() {
     let mut cluster = Cluster::start(3, 0, &[]).await;
     let leader = cluster.leader().await;
     let others = [(leader + 1) % 3, (leader + 2) % 3];
@@ -227,7 +227,7 @@ async fn leases_outlive_their_leader_and_still_end() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn members_know_each_other_by_certificate() {
+async fn peers_authenticate_with_mutual_tls() {
     let folder = tempfile::tempdir().unwrap();
     let write = |name: &str, text: &str| {
         let path = folder.path().join(name);

@@ -62,7 +62,7 @@ async fn votes(cluster: &Cluster, through: usize, member: usize) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn one_member_becomes_three_and_one_again() {
+async fn scales_from_one_member_to_three_and_back() {
     let mut cluster = Cluster::start(1, 2, &[]).await;
     cluster.clients(0).kv.put(put("/k", "v")).await.unwrap();
     let first = cluster.id(0).await;
@@ -124,7 +124,7 @@ async fn one_member_becomes_three_and_one_again() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_member_without_its_data_comes_back_only_as_a_new_one() {
+async fn wiped_member_must_rejoin_as_new_member() {
     let mut cluster = Cluster::start(3, 0, &[]).await;
     cluster.clients(0).kv.put(put("/k", "v")).await.unwrap();
     let victim = (cluster.leader().await + 1) % 3;
@@ -160,7 +160,7 @@ async fn a_member_without_its_data_comes_back_only_as_a_new_one() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn different_contents_raise_the_alarm() {
+async fn hash_mismatch_raises_corrupt_alarm() {
     let mut cluster = Cluster::start(3, 0, &["--corrupt-check-time=1s"]).await;
     cluster.clients(0).kv.put(put("/k", "good")).await.unwrap();
     let victim = (cluster.leader().await + 1) % 3;
@@ -201,7 +201,7 @@ fn falsify(folder: &std::path::Path) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn three_members_start_from_one_snapshot_and_a_fourth_gets_it() {
+async fn three_members_restore_from_snapshot_and_fourth_joins() {
     let folder = tempfile::tempdir().unwrap();
     let file = folder.path().join("snapshot.db");
     let revision = {

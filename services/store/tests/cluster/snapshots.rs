@@ -67,7 +67,7 @@ async fn hash(cluster: &Cluster) -> (u32, i64) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_large_store_is_saved_restored_and_handed_on_with_flat_memory() {
+async fn large_snapshot_save_restore_and_transfer_use_bounded_memory() {
     let megabytes = std::env::var("STORE_SNAPSHOT_MB").map_or(96, |text| text.parse().expect("STORE_SNAPSHOT_MB"));
     let folder = tempfile::tempdir().unwrap();
     let file = folder.path().join("snapshot.db");

@@ -168,7 +168,7 @@ fn other_rows() -> Vec<Row> {
 }
 
 #[test]
-fn nodes_keep_to_themselves() {
+fn nodes_modify_only_their_own_objects() {
     for (what, name, operation, mut object, old, want) in [node_rows(), pod_rows(), other_rows()].concat() {
         let mut parts = what.split('/');
         let (group, plural) = (parts.next().unwrap_or_default(), parts.next().unwrap_or_default());
@@ -212,7 +212,7 @@ fn a_node_does_not_claim_the_api_servers_addresses() {
 }
 
 #[test]
-fn labels_that_steer_workloads_are_not_the_nodes() {
+fn nodes_cannot_set_restricted_labels() {
     let node = |labels: Value| json!({"metadata": {"labels": labels}});
     let old = node(json!({"node-restriction.kubernetes.io/a": "1", "example.com/b": "1", "kubernetes.io/os": "linux"}));
     let table = [
@@ -237,7 +237,7 @@ fn labels_that_steer_workloads_are_not_the_nodes() {
 }
 
 #[test]
-fn a_mirror_pod_is_its_nodes_and_reads_nothing() {
+fn mirror_pods_need_own_node_and_no_references() {
     let pod = |owner: Value, spec: Value| {
         let mut pod = json!({"metadata": {"annotations": {"kubernetes.io/config.mirror": "x"}, "ownerReferences": owner}, "spec": spec});
         pod["spec"]["nodeName"] = json!("n1");
@@ -289,7 +289,7 @@ fn a_mirror_pod_is_its_nodes_and_reads_nothing() {
 }
 
 #[test]
-fn tokens_are_for_whom_the_pod_wants_them() {
+fn token_audiences_must_match_pod_spec() {
     let pod = json!({"spec": {"volumes": [{"emptyDir": {}}, {"projected": {"sources": [
         {"configMap": {"name": "c"}}, {"serviceAccountToken": {"path": "t"}}, {"serviceAccountToken": {"audience": "vault"}}]}}]}});
     let without = json!({"spec": {"volumes": [{"projected": {"sources": [{"configMap": {"name": "c"}}]}}]}});

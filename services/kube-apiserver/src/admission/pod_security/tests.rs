@@ -18,7 +18,7 @@ fn compliant() -> Value {
 }
 
 #[test]
-fn baseline_closes_the_ways_to_the_host() {
+fn baseline_forbids_host_access() {
     let table = [
         (json!({"hostNetwork": true, "hostPID": true}), "host namespaces (hostNetwork=true, hostPID=true)"),
         (
@@ -64,7 +64,7 @@ fn baseline_closes_the_ways_to_the_host() {
 }
 
 #[test]
-fn restricted_says_what_is_missing() {
+fn restricted_reports_missing_settings() {
     assert_eq!(said(Level::Restricted, Version::Latest, compliant()), "");
     assert_eq!(
         said(Level::Restricted, Version::Latest, container(json!({}))),
@@ -87,7 +87,7 @@ fn restricted_says_what_is_missing() {
 }
 
 #[test]
-fn rules_are_those_of_the_version() {
+fn checks_depend_on_policy_version() {
     let probe = json!({"containers": [{"name": "a", "livenessProbe": {"httpGet": {"host": "h"}}}]});
     assert_eq!(said(Level::Baseline, Version::Minor(33), probe), "");
     let sysctl = |name: &str| json!({"securityContext": {"sysctls": [{"name": name}]}});
@@ -109,7 +109,7 @@ fn rules_are_those_of_the_version() {
 }
 
 #[test]
-fn labels_are_read_or_refused() {
+fn namespace_labels_are_validated() {
     let namespace = |labels: Value| json!({"metadata": {"labels": labels}});
     let open = Policies::defaults(&Configuration::default());
     let labels = json!({"pod-security.kubernetes.io/enforce": "baseline", "pod-security.kubernetes.io/enforce-version": "v1.30",
@@ -128,7 +128,7 @@ fn labels_are_read_or_refused() {
 }
 
 #[test]
-fn only_some_changes_of_a_pod_are_judged() {
+fn only_significant_pod_updates_are_evaluated() {
     let pod = json!({"metadata": {"labels": {"a": "b"}}, "spec": {"containers": [{"name": "a", "image": "i"}]}});
     let mut label = pod.clone();
     label["metadata"]["labels"]["a"] = json!("c");

@@ -97,7 +97,7 @@ mod tests {
     }
 
     #[test]
-    fn claims_name_a_user() {
+    fn claims_map_to_user() {
         let got = user_of(&claims(), &flags(), 50).expect("good");
         assert_eq!(
             (got.name.as_str(), got.groups.as_slice()),
@@ -110,7 +110,7 @@ mod tests {
     }
 
     #[test]
-    fn other_claims_name_nobody() {
+    fn invalid_claims_are_rejected() {
         let table = [
             ("iss", json!("https://j")),
             ("aud", json!("d")),

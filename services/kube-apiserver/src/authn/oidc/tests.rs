@@ -99,7 +99,7 @@ fn answer(
 }
 
 #[tokio::test]
-async fn keys_are_fetched_when_they_are_needed_and_not_more_often() {
+async fn key_fetches_are_lazy_and_rate_limited() {
     let provider = Server::start("rotation").await;
     let oidc = provider.verifier();
     let token = provider.token(&provider.newest.lock());
@@ -127,7 +127,7 @@ async fn keys_are_fetched_when_they_are_needed_and_not_more_often() {
 }
 
 #[tokio::test]
-async fn a_provider_of_the_file_is_asked_like_any_other() {
+async fn provider_from_config_file_authenticates() {
     let server = Server::start("file").await;
     let ca = std::fs::read_to_string(server.folder.join("ca")).expect("file").replace('\n', "\n      ");
     let text = format!(

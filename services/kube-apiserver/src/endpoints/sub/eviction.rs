@@ -215,7 +215,7 @@ mod tests {
     }
 
     #[test]
-    fn a_budget_is_spent() {
+    fn eviction_decrements_disruption_budget() {
         let budget = json!({"metadata": {"name": "b", "generation": 2}, "status": {"observedGeneration": 2, "disruptionsAllowed": 1}});
         let spent = disrupt(budget, "p", "t").expect("one left");
         assert_eq!(spent["status"]["disruptedPods"], json!({"p": "t"}));

@@ -219,7 +219,7 @@ mod tests {
     }
 
     #[test]
-    fn frames_survive_the_wire() {
+    fn frames_round_trip() {
         let mut encoder = Encoder::default();
         let bytes = [
             encoder.open(1, &[("streamType", "error")]),
@@ -247,13 +247,13 @@ mod tests {
     }
 
     #[test]
-    fn the_last_piece_of_a_frame_carries_its_end() {
+    fn only_last_chunk_carries_fin() {
         let bytes = Encoder::data(5, b"xyz", true);
         assert_eq!(decode(&bytes, 10), Ok(vec![data(5, "xy", false), data(5, "z", true)]));
     }
 
     #[test]
-    fn resets_and_frames_nobody_needs_are_told_apart() {
+    fn resets_are_distinguished_from_ignored_frames() {
         let reset = control(kind::RST_STREAM, &[0, 0, 0, 5, 0, 0, 0, 2]);
         let bytes = [reset, control(kind::GOAWAY, &[0; 8]), control(4, &[0; 4]), control(9, &[0; 8])].concat();
         let want = vec![Frame::Reset { stream: 5, status: 2 }, Frame::GoAway, Frame::Other(4), Frame::Other(9)];

@@ -247,7 +247,7 @@ mod tests {
     }
 
     #[test]
-    fn zlibs_own_output_is_read_over_several_frames() {
+    fn decodes_zlib_output_across_frames() {
         // Python: zlib.compressobj(9, DEFLATED, 15, 8, 0, dictionary), a Z_SYNC_FLUSH after each block.
         let mut reader = Reader::default();
         let first =
@@ -259,7 +259,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_written_can_be_read() {
+    fn header_blocks_round_trip() {
         let (mut writer, mut reader) = (Writer::default(), Reader::default());
         for headers in [&[("streamType", "stdin")][..], &[], &[("a", ""), ("b", "c")]] {
             let mut out = Vec::new();
@@ -271,7 +271,7 @@ mod tests {
     }
 
     #[test]
-    fn the_dictionary_is_the_one_its_name_says() {
+    fn dictionary_matches_its_checksum() {
         let (mut a, mut b) = (1u32, 0u32);
         for byte in dictionary() {
             a = (a + u32::from(byte)) % 65521;

@@ -60,7 +60,7 @@ fn keys(cipher: Cipher, keys: &[(&str, Vec<u8>)]) -> Keys {
 }
 
 #[test]
-fn values_of_others_can_be_read() {
+fn decrypts_values_from_other_implementations() {
     for (cipher, vectors) in [(Cipher::AesGcm, GCM), (Cipher::AesCbc, CBC)] {
         for (size, hex) in vectors {
             let keys = keys(cipher, &[("k", counting(size))]);
@@ -73,7 +73,7 @@ fn values_of_others_can_be_read() {
 
 /// The vector of NaCl's own tests.
 #[test]
-fn secretbox_is_that_of_nacl() {
+fn secretbox_matches_nacl() {
     let key = bytes_of("1b27556473e985d462cd51197a9a46c76009549eac6474f206c4ee0844f68389");
     let nonce = "69696ee955b62b73cd62bda875fc73d68219e0036b7a0b37";
     let sealed = "f3ffc7703f9400e52a7dfb4b3d3305d98e993b9f48681273c29650ba32fc76ce48332ea7164d96a4476fb8c531a1186ac0dfc17c98dce87b4da7f011ec48c97271d2c20f9b928fe2270d6fb863d51738b48eeee314a7cc8ab932164548e526ae90224368517acfeabd6bb3732bc0e9da99832b61ca01b6de56244a9e88d5f9b37973f622a43d14a6599b1f654cb45a74e355a5";
@@ -84,7 +84,7 @@ fn secretbox_is_that_of_nacl() {
 }
 
 #[test]
-fn what_is_sealed_opens_and_nothing_else_does() {
+fn encryption_round_trips_and_rejects_tampering() {
     for cipher in [Cipher::AesGcm, Cipher::AesCbc, Cipher::Secretbox] {
         let old = keys(cipher, &[("a", vec![1; 32])]);
         let rotated = keys(cipher, &[("b", vec![2; 32]), ("a", vec![1; 32])]);
@@ -197,7 +197,7 @@ impl Service {
 }
 
 #[tokio::test]
-async fn a_key_service_encrypts_seeds() {
+async fn kms_encrypts_seeds() {
     let folder = tempfile::tempdir().expect("a folder");
     let socket = folder.path().join("kms.sock");
     let service = Service { key: Arc::new(Mutex::new("one".into())), ..Service::default() };
@@ -236,7 +236,7 @@ async fn a_key_service_encrypts_seeds() {
 }
 
 #[tokio::test]
-async fn a_key_service_that_is_not_there_is_an_error() {
+async fn unavailable_kms_is_an_error() {
     let config = config::KmsConfig {
         name: "gone".into(),
         socket: "/nonexistent/kms.sock".into(),

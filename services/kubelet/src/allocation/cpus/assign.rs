@@ -195,7 +195,7 @@ mod tests {
     }
 
     #[test]
-    fn units_are_taken_whole_and_used_ones_filled_up() {
+    fn takes_whole_units_and_packs_partial_ones() {
         // Two sockets, each one NUMA node with four 2-thread cores: node 0 is 0-3,8-11, node 1 is 4-7,12-15.
         let shape = (2, 1, 4, 2);
         for (free, count, expected) in [
@@ -231,7 +231,7 @@ mod tests {
     }
 
     #[test]
-    fn one_cache_is_better_than_two() {
+    fn prefers_single_uncore_cache() {
         let align_by_cache = AssignOptions { align_by_cache: true, ..AssignOptions::default() };
         // Four single-thread cores; 0-1 and 2-3 share a cache.
         assert_eq!(run((1, 1, 4, 1), "1-3", 2, AssignOptions::default()), "1-2");

@@ -79,7 +79,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn upstreams_files_are_read_and_written() {
+    fn upstream_cpu_checkpoint_round_trips() {
         for (policy, text) in [
             ("none", r#"{"policyName":"none","defaultCpuSet":"","checksum":1353318690}"#),
             ("none", r#"{"policyName":"none","defaultCpuSet":"4-6","checksum":354655845}"#),
@@ -93,7 +93,7 @@ mod tests {
     }
 
     #[test]
-    fn other_files_are_rejected() {
+    fn invalid_cpu_checkpoint_is_rejected() {
         let text = r#"{"policyName":"none","defaultCpuSet":"","checksum":1353318690}"#;
         let other = decode(text, "static").unwrap_err().to_string();
         assert_eq!(other, r#"configured policy "static" differs from state checkpoint policy "none""#);

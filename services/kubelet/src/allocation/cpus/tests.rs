@@ -58,7 +58,7 @@ fn whole_cpus_of_guaranteed_pods_are_exclusive() {
 }
 
 #[test]
-fn options_narrow_the_choice() {
+fn policy_options_restrict_allocation() {
     let cpus = manager("cores", json!({"full-pcpus-only": "true", "strict-cpu-reservation": "true"})).unwrap();
     assert_eq!(cpus.allowed("x", "y").to_string(), "1-7");
     let refused = |cpu| give(&cpus, &pod("a", cpu), None).unwrap_err();
@@ -72,7 +72,7 @@ fn options_narrow_the_choice() {
 }
 
 #[test]
-fn hints_name_the_nodes_with_room() {
+fn hints_list_numa_nodes_with_free_cpus() {
     let cpus = manager("hints", json!({})).unwrap();
     let all = NumaMask::of([0, 1]);
     let hints = |cpu: &str| -> Option<Vec<(u64, bool)>> {

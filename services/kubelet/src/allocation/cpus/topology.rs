@@ -87,7 +87,7 @@ pub mod tests {
     }
 
     #[test]
-    fn the_kernels_files_are_read() {
+    fn discovers_topology_from_sysfs() {
         let base = std::env::temp_dir().join(format!("kubelet-cpus-{}", std::process::id()));
         let write = |name: &str, text: &str| {
             let path = base.join(name);

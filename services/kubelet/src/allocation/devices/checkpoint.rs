@@ -112,7 +112,7 @@ mod tests {
     const HELD: &str = r#"{"Data":{"PodDeviceEntries":[{"PodUID":"bf52b2cd-b611-4e79-86b1-280b283185c3","ContainerName":"check","ResourceName":"nvidia.com/gpu","DeviceIDs":{"-1":["tegra"]},"AllocResp":"Ch8KFk5WSURJQV9WSVNJQkxFX0RFVklDRVMSBXRlZ3Jh"}],"RegisteredDevices":{"nvidia.com/gpu":["tegra"]}},"Checksum":3660592824}"#;
 
     #[test]
-    fn upstreams_files_are_read_and_written() {
+    fn upstream_device_checkpoint_round_trips() {
         let pool = decode(HELD, 5).unwrap();
         assert_eq!(pool.allocations[0].ids().into_iter().collect::<Vec<_>>(), ["tegra"]);
         assert_eq!(pool.resources["nvidia.com/gpu"].disconnected_at, Some(5));
@@ -127,7 +127,7 @@ mod tests {
     }
 
     #[test]
-    fn a_changed_file_is_rejected() {
+    fn corrupt_checkpoint_is_rejected() {
         assert_eq!(decode(&HELD.replace("tegra", "other"), 0).unwrap_err().to_string(), "checkpoint is corrupted");
         assert!(decode("{", 0).is_err());
     }

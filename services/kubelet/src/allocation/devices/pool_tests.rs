@@ -23,7 +23,7 @@ fn ids(text: &str) -> Ids {
 }
 
 #[test]
-fn amounts_follow_health_and_the_plugins_presence() {
+fn capacity_tracks_health_and_plugin_registration() {
     let mut pool = listed(&[("a", true, None), ("b", false, None)]);
     let numbers = |pool: &Pool, now| {
         let (capacity, allocatable) = pool.amounts(now);
@@ -80,7 +80,7 @@ fn devices_are_picked_by_alignment_then_preference() {
 }
 
 #[test]
-fn a_plugin_is_asked_within_the_nodes_if_they_have_enough() {
+fn preferred_allocation_uses_aligned_devices_if_sufficient() {
     let pool = listed(&[("a", true, Some(0)), ("b", true, Some(1)), ("c", true, Some(1))]);
     let question = |count| {
         pool.choose(&needed("x", count), &Ids::new(), Some(NumaMask::of([1])))
@@ -93,7 +93,7 @@ fn a_plugin_is_asked_within_the_nodes_if_they_have_enough() {
 }
 
 #[test]
-fn hints_name_the_nodes_that_have_enough() {
+fn hints_list_numa_nodes_with_enough_devices() {
     let mut pool = listed(&[("a", true, Some(0)), ("b", true, Some(1)), ("c", true, Some(1))]);
     let all = NumaMask::of([0, 1]);
     let hints = |pool: &Pool, container: &str, count| -> Vec<(u64, bool)> {

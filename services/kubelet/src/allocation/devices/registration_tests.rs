@@ -173,7 +173,7 @@ async fn a_plugin_registers_serves_and_leaves() {
 }
 
 #[test]
-fn names_of_resources_have_a_domain_of_their_own() {
+fn resource_names_must_be_extended_resources() {
     for (name, fits) in [
         ("example.com/gpu", true),
         ("cpu", false),

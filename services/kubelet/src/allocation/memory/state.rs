@@ -128,12 +128,12 @@ mod tests {
     const THEIRS: &str = r#"{"policyName":"static","machineState":{"0":{"numberOfAssignments":0,"memoryMap":{"memory":{"total":2048,"systemReserved":512,"allocatable":1536,"reserved":512,"free":1024}},"cells":[]}},"entries":{"pod":{"container1":[{"numaAffinity":[0],"type":"memory","size":512}]}},"checksum":4215593881}"#;
 
     #[test]
-    fn upstreams_files_are_read_and_written() {
+    fn upstream_memory_checkpoint_round_trips() {
         assert_eq!(encode("static", &decode(THEIRS, "static").unwrap()).unwrap(), THEIRS);
     }
 
     #[test]
-    fn other_files_are_rejected() {
+    fn invalid_memory_checkpoint_is_rejected() {
         assert_eq!(
             decode(THEIRS, "None").unwrap_err().to_string(),
             "[memorymanager] configured policy \"None\" differs from state checkpoint policy \"static\""

@@ -47,7 +47,7 @@ fn left(memory: &MemoryManager) -> Vec<u64> {
 }
 
 #[test]
-fn memory_is_set_aside_once_for_containers_that_follow_each_other() {
+fn init_container_memory_is_reused() {
     let memory = manager("once");
     assert_eq!(give(&memory, &pod("a", "60"), ANY).unwrap(), [0]);
     assert_eq!(left(&memory), [40, 100]);
@@ -61,7 +61,7 @@ fn memory_is_set_aside_once_for_containers_that_follow_each_other() {
 }
 
 #[test]
-fn a_node_serves_single_or_always_the_same_group() {
+fn numa_groups_do_not_overlap() {
     let memory = manager("groups");
     assert_eq!(give(&memory, &pod("wide", "150"), ANY).unwrap(), [0, 1]);
     assert_eq!(left(&memory), [0, 50]);
@@ -76,7 +76,7 @@ fn a_node_serves_single_or_always_the_same_group() {
 }
 
 #[test]
-fn the_topology_policys_choice_is_followed_and_widened() {
+fn topology_hint_is_honored_and_extended() {
     let memory = manager("choice");
     let on = |node: usize, preferred| TopologyHint { nodes: Some(NumaMask::of([node])), preferred };
     assert_eq!(give(&memory, &pod("a", "60"), on(1, true)).unwrap(), [1]);
@@ -85,7 +85,7 @@ fn the_topology_policys_choice_is_followed_and_widened() {
 }
 
 #[test]
-fn hints_name_what_could_serve_and_what_is_best() {
+fn hints_list_feasible_and_preferred_nodes() {
     let memory = manager("hints");
     let of = |pod: &Pod| {
         let hints = memory.hints(pod, Some(&pod.spec.containers[0]), &Reusable::new());

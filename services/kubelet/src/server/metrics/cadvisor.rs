@@ -186,7 +186,7 @@ mod tests {
     use crate::server::stats::Usage;
 
     #[test]
-    fn pods_and_containers_have_samples_of_what_is_known() {
+    fn only_available_stats_are_exported() {
         let usage = Usage { cpu: Some(1_500_000_000), ..Usage::default() };
         let group = CgroupStats {
             quota: Some(50_000),

@@ -75,7 +75,7 @@ mod tests {
     use crate::server::stats::ContainerStats;
 
     #[test]
-    fn autoscalers_find_what_they_look_for() {
+    fn exposes_metrics_used_by_autoscalers() {
         let usage = Usage { cpu: Some(2_000_000_000), working_set: Some(5), ..Usage::default() };
         let container = ContainerStats { name: "c".into(), usage, ..ContainerStats::default() };
         let pod = PodStats {

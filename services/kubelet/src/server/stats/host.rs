@@ -133,7 +133,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_kernels_files_are_read() {
+    fn parses_host_stats() {
         assert_eq!(cpu_time("cpu  1 2 3 100 50 4 5 6 7 8\ncpu0 1\n"), 21 * 10_000_000);
         assert_eq!(field("MemFree:        7 kB\nMemTotal: 9 kB\n", "MemTotal:"), 9);
         assert_eq!(field("pgfaults 3\npgfault 4\n", "pgfault"), 4);

@@ -271,7 +271,7 @@ mod tests {
     use serde_json::json;
 
     #[test]
-    fn a_pods_object_completes_what_the_runtime_knows() {
+    fn runtime_stats_are_merged_with_pod_spec() {
         let number = |value| Some(v1::UInt64Value { value });
         let attributes = v1::ContainerAttributes {
             id: "id".into(),
@@ -305,7 +305,7 @@ mod tests {
     }
 
     #[test]
-    fn containers_find_their_pods() {
+    fn containers_are_matched_to_pods() {
         let of = |pod: &str, name: &str| {
             let pairs = [(labels::POD_UID, pod), (labels::POD_NAME, pod), (labels::CONTAINER_NAME, name)];
             let labels = pairs.iter().map(|(k, v)| ((*k).to_owned(), (*v).to_owned())).collect();

@@ -179,7 +179,7 @@ mod tests {
     }
 
     #[test]
-    fn an_empty_object_belongs_to_its_node() {
+    fn new_csi_node_is_owned_by_node() {
         let object = empty(&json!({"metadata": {"name": "n", "uid": "u"}}));
         assert_eq!(object["metadata"]["ownerReferences"][0]["uid"], "u");
     }

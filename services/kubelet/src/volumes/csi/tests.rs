@@ -56,7 +56,7 @@ fn volume_specs_are_extracted() {
 }
 
 #[test]
-fn rules_have_the_defaults_of_a_driver_without_an_object() {
+fn defaults_apply_without_csi_driver_object() {
     let driver_spec = DriverSpec::of(None);
     assert!(driver_spec.attach_required && !driver_spec.pod_info && !driver_spec.republish);
     driver_spec.check(&persistent()).unwrap();

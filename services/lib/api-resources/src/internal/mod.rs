@@ -136,7 +136,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_type_is_one_of_the_api() {
+    fn every_type_exists_in_api_schema() {
         for line in TYPES.lines().filter(|line| !line.starts_with('#')) {
             let (name, fields) = line.split_once(' ').expect("fields");
             if name == "core.v1.PersistentVolumeSource" {
@@ -192,7 +192,7 @@ mod tests {
     }
 
     #[test]
-    fn a_changed_pod_shows_where() {
+    fn pod_diff_shows_changed_fields() {
         let pod =
             |network: bool| json!({"containers": [{"name": "c"}], "dnsPolicy": "Default", "hostNetwork": network});
         let want = concat!(

@@ -201,7 +201,7 @@ mod tests {
     }
 
     #[test]
-    fn parameters_know_their_place() {
+    fn parameters_are_encoded_by_location() {
         let write = |place: &str| {
             let mut out = Writer::default();
             parameter(&mut out, &json!({"name": "n", "in": place, "type": "string", "schema": {}}));

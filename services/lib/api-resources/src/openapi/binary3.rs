@@ -161,7 +161,7 @@ mod tests {
     }
 
     #[test]
-    fn schemas_are_whole_or_refer() {
+    fn schemas_are_inline_or_refs() {
         let table = [
             (json!({"$ref": "#/a"}), &b"\x12\x05\x0a\x03#/a"[..]),
             (json!({"type": "b"}), b"\x0a\x04\xca\x01\x01b"),

@@ -60,7 +60,7 @@ fn assert_closed(document: &Value) {
 }
 
 #[test]
-fn kubectl_finds_what_it_looks_for_in_v3() {
+fn v3_has_what_kubectl_requires() {
     let documents = documents();
     assert_eq!(documents.keys().collect::<Vec<_>>(), ["api/v1", "apis/apps/v1", "apis/authorization.k8s.io/v1"]);
     documents.values().for_each(assert_closed);
@@ -100,7 +100,7 @@ fn kubectl_finds_what_it_looks_for_in_v3() {
 }
 
 #[test]
-fn v2_is_closed_and_has_the_operations() {
+fn v2_resolves_all_refs_and_lists_operations() {
     let document = swagger(builtin(), &sample());
     assert_closed(&document);
     assert_eq!(document["swagger"], "2.0");
@@ -137,7 +137,7 @@ fn every_type_and_field_is_described() {
 }
 
 #[test]
-fn a_description_does_not_stand_beside_a_reference() {
+fn refs_have_no_sibling_description() {
     // OpenAPI 3.0 ignores siblings of a `$ref`.
     let documents = documents();
     let spec =
@@ -157,7 +157,7 @@ fn a_union_names_its_discriminator() {
 }
 
 #[test]
-fn a_document_is_kept_packed() {
+fn documents_are_cached_compressed() {
     let text = "{}".repeat(1000);
     let document = Document::new(text.as_bytes());
     assert!(document.packed.len() < 100);

@@ -80,7 +80,7 @@ fn check(table: Vec<Case>) {
 }
 
 #[test]
-fn pods_that_start() {
+fn starting_pods() {
     let gated = json!([{"type": "PodScheduled", "status": "False", "reason": "SchedulingGated"}]);
     let init = |state: Value| json!({"phase": "Pending", "initContainerStatuses": [{"name": "i", "restartCount": 3, "state": state}]});
     let mut second = initialized();
@@ -96,7 +96,7 @@ fn pods_that_start() {
 }
 
 #[test]
-fn pods_that_run_or_ran() {
+fn running_and_finished_pods() {
     let running = json!({"ready": true, "restartCount": 0, "state": {"running": {}}});
     let crashing = json!({"restartCount": 3, "state": {"waiting": {"reason": "CrashLoopBackOff"}},
         "lastState": {"terminated": {"finishedAt": "2026-01-02T03:03:35Z"}}});
@@ -122,7 +122,7 @@ fn pods_that_run_or_ran() {
 }
 
 #[test]
-fn deleted_pods_say_so() {
+fn deleted_pods_show_terminating() {
     let running = json!({"ready": true, "restartCount": 0, "state": {"running": {}}});
     let mut leaving = pod(json!({"phase": "Running", "containerStatuses": [running]}));
     leaving["metadata"]["deletionTimestamp"] = json!(NOW);
@@ -150,7 +150,7 @@ fn services() {
 }
 
 #[test]
-fn the_rest() {
+fn remaining_kinds() {
     let addresses: Vec<Value> = (1..=4).map(|i| json!({"ip": format!("10.0.0.{i}")})).collect();
     let endpoints = json!({"metadata": {"name": "e"}, "subsets": [{"addresses": addresses, "ports": [{"port": 80}]}]});
     assert_eq!(cells("", "endpoints", endpoints)[1], "10.0.0.1:80,10.0.0.2:80,10.0.0.3:80 + 1 more...");
@@ -182,7 +182,7 @@ fn the_rest() {
 }
 
 #[test]
-fn autoscalers_show_what_they_aim_at() {
+fn autoscalers_show_targets() {
     let metric = |name: &str, percent: i64| json!({"type": "Resource", "resource": {"name": name, "target": {"type": "Utilization", "averageUtilization": percent}}});
     let current = json!({"type": "Resource", "resource": {"name": "cpu", "current": {"averageUtilization": 12, "averageValue": "120m"}}});
     let pods = json!({"type": "Pods", "pods": {"metric": {"name": "m"}, "target": {"type": "AverageValue", "averageValue": "5"}}});

@@ -33,7 +33,7 @@ fn read(group: &str, kind: &str, raw: &[u8]) -> Result<Value, Error> {
 }
 
 #[test]
-fn a_deployment_with_everything_that_is_special() {
+fn deployment_with_special_encodings() {
     let creation = b(8, b"");
     let metadata = [b(1, b"web"), b(2, b""), creation, v(7, 0), b(11, &[b(1, b"app"), b(2, b"web")].concat())].concat();
     let request = b(2, &[b(1, b"cpu"), b(2, &b(1, b"100m"))].concat());
@@ -86,7 +86,7 @@ fn a_secret_and_a_lease() {
 }
 
 #[test]
-fn delete_options_and_nonsense() {
+fn delete_options_and_malformed_input() {
     let raw = [v(1, 0), b(4, b"Foreground")].concat();
     let got = delete_options(&envelope("v1", "DeleteOptions", &raw)).expect("decodes");
     assert_eq!(
@@ -171,7 +171,7 @@ fn lists_and_watch_frames() {
 }
 
 #[test]
-fn no_time_has_its_place_in_a_map() {
+fn null_time_in_map_is_preserved() {
     let budget =
         json!({"apiVersion": "policy/v1", "kind": "PodDisruptionBudget", "status": {"disruptedPods": {"p": null}}});
     let bytes = super::object(&budget).expect("encodes");
@@ -180,7 +180,7 @@ fn no_time_has_its_place_in_a_map() {
 }
 
 #[test]
-fn a_schema_or_something_else() {
+fn schema_union_types() {
     let schema = json!({"type": "object", "$ref": "r", "maximum": 0.5, "default": {"a": [null]}, "enum": [1, "x", null],
         "x-kubernetes-preserve-unknown-fields": true, "x-kubernetes-validations": [{"rule": "true", "message": "m"}],
         "items": {"type": "string"}, "additionalItems": {"minLength": 0}, "additionalProperties": false,
@@ -204,7 +204,7 @@ fn a_schema_or_something_else() {
 }
 
 #[test]
-fn schemas_in_schemas_end_somewhere() {
+fn schema_nesting_is_bounded() {
     let deep = |levels| (0..levels).fold(b(5, b"string"), |inner, _| b(28, &inner));
     let crd = |levels| b(2, &b(7, &b(4, &b(1, &deep(levels)))));
     let kind = |levels| read("apiextensions.k8s.io", "CustomResourceDefinition", &crd(levels));
@@ -214,14 +214,14 @@ fn schemas_in_schemas_end_somewhere() {
 }
 
 #[test]
-fn the_verbs_of_a_resource_are_a_message_of_their_own() {
+fn resource_verbs_use_wrapper_message() {
     let list = json!({"apiVersion": "v1", "kind": "APIResourceList", "resources": [{"verbs": ["get", "list"]}]});
     let verbs = [b(1, b"get"), b(1, b"list")].concat();
     assert_eq!(super::object(&list), Ok(envelope("v1", "APIResourceList", &b(2, &b(4, &verbs)))));
 }
 
 #[test]
-fn embedded_json_is_the_text_that_go_writes() {
+fn embedded_json_matches_go() {
     let revision =
         json!({"apiVersion": "apps/v1", "kind": "ControllerRevision", "data": {"a": "b && c"}, "revision": 1});
     let bytes = super::object(&revision).expect("encodes");

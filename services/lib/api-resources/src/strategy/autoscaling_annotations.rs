@@ -127,7 +127,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn both_versions_say_the_same() {
+    fn versions_are_equivalent() {
         let cases = [
             (
                 List::Target,

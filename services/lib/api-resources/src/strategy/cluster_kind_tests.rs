@@ -421,7 +421,7 @@ fn definitions_and_api_services() {
 }
 
 #[test]
-fn fairness_and_devices() {
+fn flow_control_and_devices() {
     let schema = json!({"metadata": {"name": "f"}, "spec": {"priorityLevelConfiguration": {"name": "p"}}});
     check(
         &flow::FLOW_SCHEMA,

@@ -209,7 +209,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn ends_are_consistent_and_final() {
+    fn terminal_conditions_are_consistent_and_immutable() {
         let condition = |kind: &str| json!({"type": kind, "status": "True"});
         let job = |status: Value| json!({"spec": {"completions": 5, "completionMode": "Indexed", "backoffLimitPerIndex": 1}, "status": status});
         let running = job(json!({"startTime": "2026-01-01T00:00:00Z", "active": 2, "failed": 1}));

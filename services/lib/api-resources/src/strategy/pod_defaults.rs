@@ -325,7 +325,7 @@ mod tests {
     }
 
     #[test]
-    fn a_pod_may_say_what_it_needs_as_a_whole() {
+    fn pod_level_resources() {
         let container =
             json!({"resources": {"requests": {"cpu": "100m"}, "limits": {"cpu": "1", "hugepages-2Mi": "4Mi"}}});
         for (own, want, class) in [

@@ -180,7 +180,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn containers_that_ended_for_good_stay_so() {
+    fn terminated_containers_cannot_restart() {
         let ended = |code: i64| json!({"terminated": {"exitCode": code}});
         let running = json!({"running": {}});
         let pod = |policy: &str, own: Option<&str>, state: &Value| {

@@ -94,7 +94,7 @@ fn run_row(kind: &Strategy, valid: &Value, row: &str) -> Option<String> {
 }
 
 #[test]
-fn every_row_holds() {
+fn validation_rule_table() {
     let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("src/strategy/rules");
     let (mut rows, mut wrong) = (0, String::new());
     for file in std::fs::read_dir(folder).expect("the tables") {

@@ -585,7 +585,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn one_family_is_left_of_two() {
+    fn dual_stack_downgrades_to_single_stack() {
         let service = |policy: &str| json!({"spec": {"ipFamilyPolicy": policy, "clusterIPs": ["10.0.0.1", "fd00::1"], "ipFamilies": ["IPv4", "IPv6"]}});
         let (both, mut one) = (service("PreferDualStack"), service("SingleStack"));
         keep_first_family(&mut one, &both);

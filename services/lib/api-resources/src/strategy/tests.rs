@@ -144,7 +144,7 @@ fn pod_rules() {
 }
 
 #[test]
-fn pods_hardly_change() {
+fn pod_spec_is_mostly_immutable() {
     let p = a_pod();
     type Change = fn(&mut Value);
     let table: [(Change, &str); 6] = [
@@ -172,7 +172,7 @@ fn pods_hardly_change() {
 }
 
 #[test]
-fn pods_known_to_a_kubelet_wait() {
+fn scheduled_pods_are_deleted_gracefully() {
     let pod = |node: &str, phase: &str| json!({"spec": {"nodeName": node, "terminationGracePeriodSeconds": 10}, "status": {"phase": phase}});
     for (object, requested, want) in [
         (pod("n", "Running"), None, Some(10)),
@@ -332,7 +332,7 @@ fn other_kinds() {
 }
 
 #[test]
-fn events_are_one_thing_in_two_shapes() {
+fn events_convert_between_api_groups() {
     let core = defaulted(
         &event::EVENT,
         json!({"apiVersion": "v1", "kind": "Event", "metadata": {"name": "e", "namespace": "n"},

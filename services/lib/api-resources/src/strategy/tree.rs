@@ -112,7 +112,7 @@ mod tests {
     }
 
     #[test]
-    fn default_respects_what_is_there() {
+    fn defaulting_preserves_set_values() {
         let mut v = json!({"a": "", "b": "x", "c": null});
         default(&mut v, "a", "d");
         default(&mut v, "b", "d");

@@ -14,7 +14,7 @@ fn every_row_is_a_resource() {
 }
 
 #[test]
-fn what_is_stored_without_effect_says_so_once() {
+fn ineffective_objects_warn_once() {
     for (group, plural, missing) in without_effect::TABLE {
         let warnings = said(group, plural, &json!({}), None);
         assert!(warnings.iter().any(|text| text.ends_with(missing)), "{plural}: {warnings:?}");
@@ -23,7 +23,7 @@ fn what_is_stored_without_effect_says_so_once() {
 }
 
 #[test]
-fn pods_are_told_what_they_do_not_get() {
+fn unsupported_pod_features_warn() {
     let cases = [
         (
             json!({"containers": [{"name": "a", "env": [{"name": "A", "value": "1"}, {"name": "A", "value": "2"}]}]}),
@@ -98,7 +98,7 @@ fn terms_without_a_selector_match_nothing() {
 }
 
 #[test]
-fn annotations_that_nobody_reads_are_named() {
+fn ignored_annotations_warn() {
     let annotated = json!({"metadata": {"name": "p", "annotations": {"scheduler.alpha.kubernetes.io/critical-pod": "",
         "container.seccomp.security.alpha.kubernetes.io/c": "x"}}, "spec": {"containers": [{"name": "c"}]}});
     assert_eq!(
@@ -111,7 +111,7 @@ fn annotations_that_nobody_reads_are_named() {
 }
 
 #[test]
-fn templates_name_profiles_in_their_field() {
+fn template_profile_annotations_warn() {
     let set = |name: &str, fields: Value| {
         let annotations = json!({"container.apparmor.security.beta.kubernetes.io/c": "unconfined"});
         let mut spec = json!({"containers": [{"name": name}]});
@@ -128,7 +128,7 @@ fn templates_name_profiles_in_their_field() {
 const REQUIRED: &str = "requiredDuringSchedulingIgnoredDuringExecution";
 
 #[test]
-fn templates_are_looked_at_when_they_change() {
+fn templates_warn_only_on_change() {
     let web = |generation: i64| json!({"metadata": {"name": "web", "generation": generation}, "spec": {"template": {"spec": {"terminationGracePeriodSeconds": -1}}}});
     let want = "spec.template.spec.terminationGracePeriodSeconds: must be >= 0; negative values are invalid and will be treated as 1";
     assert_eq!(said("apps", "deployments", &web(1), None), [want]);
@@ -143,7 +143,7 @@ fn templates_are_looked_at_when_they_change() {
 }
 
 #[test]
-fn others_have_theirs() {
+fn warnings_for_other_kinds() {
     let cases = [
         (
             "networking.k8s.io",

@@ -6,7 +6,7 @@ use super::*;
 const UPSTREAM: &[u8] = include_bytes!("upstream.tsv.gz");
 
 #[test]
-fn ten_thousand_schedules_are_read_as_upstream_reads_them() {
+fn ten_thousand_schedules_parse_like_upstream() {
     let mut text = String::new();
     flate2::read::GzDecoder::new(UPSTREAM).read_to_string(&mut text).unwrap();
     let mut wrong = Vec::new();
@@ -48,7 +48,7 @@ fn time_zones_of_schedules() {
 }
 
 #[test]
-fn the_last_time_is_found_however_long_ago() {
+fn finds_most_recent_time_after_long_gap() {
     for (text, after, expected) in [
         ("* * * * *", "2001-01-01T00:00:00Z", Some("2026-01-01T12:00:00Z")),
         ("0 0 29 2 *", "2001-01-01T00:00:00Z", Some("2024-02-29T00:00:00Z")),

@@ -11,7 +11,7 @@ fn set(value: Value) -> FieldSet {
 }
 
 #[test]
-fn sets_keep_their_form_and_obey_their_algebra() {
+fn field_set_round_trip_and_operations() {
     let a = json!({"f:a": {}, "f:b": {".": {}, "f:c": {}}, "f:l": {"k:{\"name\":\"x\"}": {"f:v": {}}}});
     assert_eq!(set(a.clone()).to_value(), a);
     let b = set(json!({"f:b": {"f:c": {}}, "f:z": {}}));
@@ -51,7 +51,7 @@ fn fields_of_a_pod() {
 }
 
 #[test]
-fn lists_must_tell_their_elements_apart() {
+fn list_elements_need_unique_keys() {
     let error =
         |containers: Value| of(ty("v1", "Pod"), &json!({"spec": {"containers": containers}})).unwrap_err().to_string();
     assert_eq!(

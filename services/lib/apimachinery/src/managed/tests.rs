@@ -54,7 +54,7 @@ fn owner_of(object: &Value, path: &str) -> Vec<String> {
 }
 
 #[test]
-fn updates_are_followed() {
+fn updates_track_ownership() {
     let mut first = deployment(Some(1), json!([{"name": "c", "image": "i"}]));
     update(&writer("alice", "t1"), &json!({}), &mut first);
     assert_eq!(owner_of(&first, ".spec.replicas"), ["alice/Update"]);
@@ -92,7 +92,7 @@ fn meta_remove(object: &mut Value) {
 }
 
 #[test]
-fn many_updaters_are_folded() {
+fn excess_update_managers_are_merged() {
     let mut object = stored(deployment(Some(1), json!([{"name": "c"}])));
     update(&writer("m0", "t00"), &json!({}), &mut object);
     for i in 1..15 {
@@ -108,7 +108,7 @@ fn many_updaters_are_folded() {
 }
 
 #[test]
-fn applying_creates_shares_and_gives_up() {
+fn apply_takes_shares_and_releases_ownership() {
     let config = deployment(Some(3), json!([{"name": "c", "image": "i"}, {"name": "d"}]));
     let live = stored(apply(&writer("ci", "t1"), &json!({}), &config, false).unwrap());
     assert_eq!(
@@ -131,7 +131,7 @@ fn applying_creates_shares_and_gives_up() {
 }
 
 #[test]
-fn giving_up_a_label_keeps_those_that_others_wrote() {
+fn dropping_label_keeps_labels_of_other_managers() {
     let config =
         |labels| json!({"apiVersion": "apps/v1", "kind": "Deployment", "metadata": {"name": "d", "labels": labels}});
     let live = stored(apply(&writer("ci", "t1"), &json!({}), &config(json!({"a": "1"})), false).unwrap());
@@ -147,7 +147,7 @@ fn giving_up_a_label_keeps_those_that_others_wrote() {
 }
 
 #[test]
-fn an_empty_struct_does_not_lose_what_others_put_into_it() {
+fn empty_struct_keeps_fields_of_other_managers() {
     let config =
         json!({"apiVersion": "apps/v1", "kind": "Deployment", "metadata": {"name": "d"}, "spec": {"strategy": {}}});
     let mut live = stored(apply(&writer("ci", "t1"), &json!({}), &config, false).unwrap());
@@ -157,7 +157,7 @@ fn an_empty_struct_does_not_lose_what_others_put_into_it() {
 }
 
 #[test]
-fn giving_up_an_element_keeps_what_others_put_in_it() {
+fn dropping_element_keeps_fields_of_other_managers() {
     let live = stored(
         apply(&writer("ci", "t1"), &json!({}), &deployment(None, json!([{"name": "c"}, {"name": "d"}])), false)
             .unwrap(),
@@ -200,7 +200,7 @@ fn conflicts_name_managers_and_fields() {
 }
 
 #[test]
-fn users_of_client_side_apply_may_go_on() {
+fn upgrade_from_client_side_apply() {
     let config = deployment(Some(3), json!([{"name": "c", "image": "i"}]));
     let mut live = config.clone();
     crate::meta::set_annotation(&mut live, "kubectl.kubernetes.io/last-applied-configuration", &config.to_string());
@@ -221,7 +221,7 @@ fn users_of_client_side_apply_may_go_on() {
 }
 
 #[test]
-fn unmanaged_objects_have_a_past() {
+fn unmanaged_objects_get_before_first_apply_manager() {
     let live = stored(deployment(Some(1), json!([{"name": "c", "image": "i"}])));
     let refused = apply(&writer("ci", "t"), &live, &deployment(Some(2), json!([{"name": "c"}])), false).unwrap_err();
     assert_eq!(

@@ -73,7 +73,7 @@ fn drop_empty(value: &mut Value) {
 }
 
 #[test]
-fn applying_again_changes_nothing() {
+fn apply_is_idempotent() {
     times(TRIES, |random| {
         let Some((ty, version, first, _)) = configurations(random) else { return };
         let live =
@@ -90,7 +90,7 @@ fn applying_again_changes_nothing() {
 }
 
 #[test]
-fn what_its_only_owner_leaves_out_goes() {
+fn field_omitted_by_sole_owner_is_removed() {
     let mut tried = 0;
     for seed in 0..TRIES {
         tried += u64::from(configurations(&mut Random(Random(seed).next())).is_some());
@@ -106,7 +106,7 @@ fn what_its_only_owner_leaves_out_goes() {
 }
 
 #[test]
-fn what_another_owns_stays() {
+fn fields_of_other_managers_are_kept() {
     times(TRIES, |random| {
         let Some((ty, version, first, second)) = configurations(random) else { return };
         let live =

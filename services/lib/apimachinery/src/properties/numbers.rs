@@ -185,7 +185,7 @@ fn quantities_compare_and_add_as_numbers() {
 }
 
 #[test]
-fn durations_are_read_as_they_were_printed() {
+fn durations_round_trip() {
     times(TRIES, |random| {
         let bits = random.below(64) as u32;
         let wanted = Duration::from_nanos(random.next() >> 1 >> bits);
@@ -207,7 +207,7 @@ fn days(year: u64, month: u64, day: u64) -> i64 {
 }
 
 #[test]
-fn times_are_read_in_any_zone_and_printed_in_ours() {
+fn times_normalize_to_utc() {
     times(TRIES, |random| {
         let mut below = |n: usize| random.below(n) as u64;
         let (year, month, day) = (1900 + below(300), 1 + below(12), 1 + below(28));

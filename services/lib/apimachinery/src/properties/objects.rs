@@ -173,7 +173,7 @@ fn change_list(random: &mut Random, field: Field<'_>, items: &mut Vec<Value>, de
 }
 
 #[test]
-fn pairs_are_worth_trying() {
+fn generated_pairs_are_nontrivial() {
     let (mut differ, mut leaves) = (0, 0);
     times(200, |random| {
         let (_, from, to) = pair(random);

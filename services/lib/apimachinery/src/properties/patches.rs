@@ -126,7 +126,7 @@ fn strategic(ty: TypeRef<'_>, from: &Value, to: &Value) -> Value {
 }
 
 #[test]
-fn json_patches_lead_there() {
+fn json_patch_produces_target() {
     times(TRIES, |random| {
         let (_, from, to) = pair(random);
         let mut operations = Vec::new();
@@ -141,7 +141,7 @@ fn json_patches_lead_there() {
 }
 
 #[test]
-fn merge_patches_lead_there_and_stay() {
+fn merge_patch_produces_target_idempotently() {
     times(TRIES, |random| {
         let (_, from, to) = pair(random);
         let patch = merge_difference(&from, &to);
@@ -152,7 +152,7 @@ fn merge_patches_lead_there_and_stay() {
 }
 
 #[test]
-fn strategic_patches_lead_there_and_stay() {
+fn strategic_patch_produces_target_idempotently() {
     times(TRIES, |random| {
         let (ty, from, to) = pair(random);
         let patch = strategic(ty, &from, &to);

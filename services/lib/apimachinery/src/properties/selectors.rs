@@ -128,7 +128,7 @@ fn field_selectors() {
 
 /// Everything that the parser accepts must keep its meaning when it is formatted.
 #[test]
-fn accepted_rubbish_is_printed_as_it_was_meant() {
+fn accepted_random_input_round_trips() {
     let mut accepted = 0;
     let mut random = Random(4);
     for _ in 0..20_000 {

@@ -181,7 +181,7 @@ mod tests {
 
     /// The expected messages are those of Go's decoder.
     #[test]
-    fn malformed_texts_are_named_as_go_names_them() {
+    fn syntax_errors_match_go() {
         let end = "unexpected end of JSON input";
         for (text, want) in [
             ("", end),
@@ -215,7 +215,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_json_is_not_objected_to() {
+    fn valid_json_is_accepted() {
         for text in
             [r#" {"a": [1, -0.5e+10, 0, true, false, null, "\u00e9\n", {}, [ ]], "b": {"c": []}} "#, "5", "\"\""]
         {

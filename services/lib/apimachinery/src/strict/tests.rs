@@ -7,7 +7,7 @@ fn deployment(text: &str) -> Result<Decoded, DecodeError> {
 }
 
 #[test]
-fn complaints_come_in_the_order_of_the_text() {
+fn errors_are_reported_in_document_order() {
     let text = r#"{"spec": {"unknown": 1, "dup": 1, "dup": 2, "paused": true, "paused": false, "template": {"spec": {"containers": [
         {"name": "c", "nested": {"a": 1, "a": 2}, "imagePullPolicy": "Always", "imagePullPolicy": "Never"}]}}},
         "metadata": {"labels": {"a": "1", "a": "2"}, "Name": "x"}, "spec": {"replicas": null, "replicas": 1}}"#;
@@ -36,7 +36,7 @@ fn complaints_come_in_the_order_of_the_text() {
 }
 
 #[test]
-fn wrong_types_are_named_as_go_names_them() {
+fn type_errors_match_go() {
     let cases = [
         (
             r#"{"spec": {"replicas": "1"}}"#,

@@ -234,7 +234,7 @@ mod tests {
     use serde_json::json;
 
     #[test]
-    fn texts_are_read_as_upstream_reads_them() {
+    fn yaml_parses_like_upstream() {
         let table = [
             ("a: y", json!({"a": true})),
             ("a: [yes, On, TRUE, n, No, off, False]", json!({"a": [true, true, true, false, false, false, false]})),
@@ -272,14 +272,14 @@ mod tests {
     }
 
     #[test]
-    fn keys_that_stand_twice() {
+    fn duplicate_mapping_keys() {
         let (tree, complaints) = parse(b"\na: 1\nb:\n  c: x\n  c: z\na: 2\n").expect("a tree");
         let said = ["line 5: key \"c\" already set in map", "line 6: key \"a\" already set in map"];
         assert_eq!((tree, complaints), (json!({"a": 2, "b": {"c": "z"}}), said.map(String::from).to_vec()));
     }
 
     #[test]
-    fn what_cannot_be_read() {
+    fn invalid_yaml_is_rejected() {
         let bomb = (1..9).fold("a0: &a0 [x,x,x,x,x,x,x,x,x]\n".to_owned(), |text, i| {
             let alias = vec![format!("*a{}", i - 1); 9].join(",");
             format!("{text}a{i}: &a{i} [{alias}]\n")

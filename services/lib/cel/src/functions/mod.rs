@@ -67,7 +67,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_row_is_read() {
+    fn every_declaration_parses() {
         for (declaration, call) in TABLES.into_iter().flatten() {
             assert!(parse_declaration(declaration, *call).is_some(), "{declaration}");
         }

@@ -162,7 +162,7 @@ mod tests {
     }
 
     #[test]
-    fn many_similar_events_become_one() {
+    fn similar_events_are_aggregated() {
         let mut correlator = Correlator::default();
         let mut said = |message: &str, seconds| {
             let series = correlator.correlate(&Occurrence { message, ..EVENT }, at(seconds)).unwrap();
@@ -189,7 +189,7 @@ mod tests {
     }
 
     #[test]
-    fn the_events_used_last_are_remembered() {
+    fn cache_keeps_most_recently_used_events() {
         let mut recent = LruCache::default();
         for key in 0..10_000 {
             recent.put(7, 7);

@@ -24,7 +24,7 @@ fn bound() -> Client {
 }
 
 #[test]
-fn discovery_is_repeated_with_growing_pauses() {
+fn discover_retries_with_backoff() {
     let (mut client, actions) = Client::start(0);
     assert_eq!(actions, [Action::Send(Outgoing::Discover)]);
     let mut now = 0;
@@ -36,7 +36,7 @@ fn discovery_is_repeated_with_growing_pauses() {
 }
 
 #[test]
-fn an_offer_is_requested_a_few_times_and_then_given_up() {
+fn request_retries_are_bounded() {
     let (mut client, _) = Client::start(0);
     let select =
         Action::Send(Outgoing::Select { address: "10.0.2.15".parse().unwrap(), server: "10.0.2.2".parse().unwrap() });
@@ -50,14 +50,14 @@ fn an_offer_is_requested_a_few_times_and_then_given_up() {
 }
 
 #[test]
-fn a_refusal_starts_again() {
+fn nak_restarts_discovery() {
     let (mut client, _) = Client::start(0);
     client.step(Event::Received(Incoming::Offer(lease("10.0.2.15/24"))), 5);
     assert_eq!(client.step(Event::Received(Incoming::Nak), 6), [Action::Send(Outgoing::Discover)]);
 }
 
 #[test]
-fn a_lease_is_renewed_from_its_server_then_from_anybody_then_lost() {
+fn lease_renews_then_rebinds_then_expires() {
     let mut client = bound();
     let address = "10.0.2.15".parse().unwrap();
     let renew = Action::Send(Outgoing::Extend { address, server: Some("10.0.2.2".parse().unwrap()) });
@@ -80,7 +80,7 @@ fn a_lease_is_renewed_from_its_server_then_from_anybody_then_lost() {
 }
 
 #[test]
-fn an_extension_keeps_or_changes_the_address() {
+fn renewal_keeps_or_changes_address() {
     let mut client = bound();
     let at = client.deadline();
     client.step(Event::Timer, at);

@@ -145,7 +145,7 @@ mod tests {
     }
 
     #[test]
-    fn an_offer_becomes_a_lease_with_the_defaults_of_the_standard() {
+    fn offer_becomes_lease_with_rfc_defaults() {
         let gateway: Ipv4Addr = "10.0.2.2".parse().unwrap();
         let bytes = reply(
             MessageType::Offer,
@@ -160,7 +160,7 @@ mod tests {
     }
 
     #[test]
-    fn others_and_nonsense_are_dropped() {
+    fn foreign_and_malformed_packets_are_dropped() {
         let bytes = reply(MessageType::Offer, vec![]).to_vec().unwrap();
         assert_eq!(decode(&bytes, Identity { xid: 8, ..WHO }), None);
         assert_eq!(decode(&bytes, Identity { mac: [9; 6], ..WHO }), None);
@@ -169,7 +169,7 @@ mod tests {
     }
 
     #[test]
-    fn requests_say_what_the_standard_wants() {
+    fn requests_conform_to_rfc() {
         let select = Outgoing::Select { address: "10.0.2.15".parse().unwrap(), server: "10.0.2.2".parse().unwrap() };
         let packet = Message::from_bytes(&encode(&select, WHO).unwrap()).unwrap();
         assert!(packet.ciaddr().is_unspecified() && packet.flags().broadcast());

@@ -246,7 +246,7 @@ mod tests {
     }
 
     #[test]
-    fn names_of_others_are_refused() {
+    fn foreign_names_are_rejected() {
         let nobody = InUse { holder: None, ..in_use() };
         assert_eq!(decide(&applicant("w3"), &nobody, now()), Ok(Grant::Joining));
         for (name, rejection) in [
@@ -267,7 +267,7 @@ mod tests {
     }
 
     #[test]
-    fn addresses_of_others_are_refused() {
+    fn foreign_addresses_are_rejected() {
         let network = |text: &str| text.parse().unwrap();
         for (address, rejection) in [
             ("127.0.0.1", Rejection::ReservedAddress(ip("127.0.0.1"))),
@@ -301,7 +301,7 @@ mod tests {
     }
 
     #[test]
-    fn a_name_is_its_holders() {
+    fn name_is_reserved_for_its_holder() {
         let in_use = in_use();
         let ask = |key: &str, has_certificate, token, in_use: &InUse| {
             decide(&Applicant { key: key.into(), has_certificate, token, ..applicant("w1") }, in_use, now())

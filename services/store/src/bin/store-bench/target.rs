@@ -273,7 +273,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn members_of_one_cluster_know_each_other() {
+    fn members_share_initial_cluster() {
         let commands = commands("etcd", Path::new("/d"), &[(1, 2), (3, 4)]);
         let (command, url) = &commands[1];
         assert_eq!(url, "http://127.0.0.1:3");

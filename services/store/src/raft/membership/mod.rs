@@ -144,7 +144,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn identity_and_removed_members_come_back() {
+    fn identity_and_removed_members_persist() {
         let dir = tempfile::tempdir().unwrap();
         let (engine, _) = Engine::open(dir.path()).unwrap();
         assert_eq!(Identity::read(&engine).unwrap(), None);

@@ -248,7 +248,7 @@ mod tests {
     }
 
     #[test]
-    fn founders_agree_on_ids_without_having_met() {
+    fn initial_members_derive_identical_ids() {
         let (cluster, members) = initial_members(&config("a", "t")).unwrap();
         assert_eq!(initial_members(&config("b", "t")).unwrap(), (cluster, members.clone()));
         assert_eq!(members.len(), 3);

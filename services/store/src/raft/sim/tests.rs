@@ -146,7 +146,7 @@ fn clusters_keep_their_promises() {
 }
 
 #[test]
-fn the_same_seed_is_the_same_run() {
+fn same_seed_is_deterministic() {
     for seed in [7, 8] {
         let (one, other) = (run_faults(seed, None, &ALL), run_faults(seed, None, &ALL));
         let different = one.trace.iter().zip(&other.trace).position(|(one, other)| one != other);
@@ -159,7 +159,7 @@ fn the_same_seed_is_the_same_run() {
 }
 
 #[test]
-fn defects_are_found() {
+fn injected_defects_are_detected() {
     const CRASHES: [Fault; 4] = [Fault::CrashAll, Fault::CrashVoters, Fault::CrashLeader, Fault::IsolateLeader];
     for defect in [Defect::LosesSyncs, Defect::ForgetsVotes, Defect::AppliesTwice] {
         let found =
@@ -170,7 +170,7 @@ fn defects_are_found() {
 }
 
 #[test]
-fn a_removed_learner_ends() {
+fn removed_learner_exits() {
     let report = run(1, |world, dir| async move {
         let cluster = found(&world, &dir, 3, None).await;
         Fault::AddLearner.run(&cluster).await;
@@ -185,7 +185,7 @@ fn a_removed_learner_ends() {
 }
 
 #[test]
-fn a_member_waits_for_a_majority_without_haste() {
+fn member_waits_for_quorum_without_spinning() {
     let report = run(1, |world, dir| async move {
         let cluster = found(&world, &dir, 3, None).await;
         let names = cluster.names();
@@ -204,7 +204,7 @@ fn a_member_waits_for_a_majority_without_haste() {
 }
 
 #[test]
-fn changes_of_the_membership_bear_changes_of_the_leader() {
+fn membership_changes_survive_leader_changes() {
     for seed in 1..6 {
         let report = run(seed, |world, dir| async move {
             let cluster = found(&world, &dir, 3, None).await;

@@ -53,7 +53,7 @@ pub async fn jump(cluster: &Cluster, member: usize, random: &mut SmallRng) {
 
 /// The library does what is expected of it: a process's wall clock jumps while it runs, its monotonic one does not.
 #[tokio::test]
-async fn a_members_clock_follows_its_file() {
+async fn member_clock_follows_faketime_file() {
     if library().is_none() {
         println!("left out: no libfaketime (package faketime)");
         return;

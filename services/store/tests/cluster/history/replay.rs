@@ -49,7 +49,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn old_is_right_and_never_was_is_not() {
+    fn stale_reads_pass_and_phantom_states_fail() {
         let event = |modified, version| Event {
             key: "k".into(),
             value: format!("v{modified}"),

@@ -239,7 +239,7 @@ mod tests {
     }
 
     #[test]
-    fn every_broken_guarantee_is_named() {
+    fn every_violated_guarantee_is_reported() {
         let events = |list: Vec<Event>| Response::Events(list);
         let swapped = {
             let mut r = all();

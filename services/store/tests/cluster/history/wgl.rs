@@ -199,7 +199,7 @@ mod tests {
     }
 
     #[test]
-    fn good_histories_pass() {
+    fn linearizable_histories_pass() {
         // One after the other.
         assert!(fits(&[put(0, 1, "a", 2), get(2, 3, "a", 2, 1, 2), put(4, 5, "b", 3), get(6, 7, "b", 3, 2, 3)]));
         // At the same time, in either order.
@@ -223,7 +223,7 @@ mod tests {
     }
 
     #[test]
-    fn bad_histories_do_not() {
+    fn non_linearizable_histories_fail() {
         let cases: [(&str, Vec<Recorded>); 7] = [
             ("a stale read", vec![put(0, 1, "a", 2), put(2, 3, "b", 3), get(4, 5, "a", 2, 1, 2)]),
             ("a lost write", vec![put(0, 1, "a", 2), get(2, 3, "", 0, 0, 1)]),
@@ -247,7 +247,7 @@ mod tests {
     }
 
     #[test]
-    fn many_lost_answers_stay_cheap_with_what_watchers_saw() {
+    fn watch_events_prune_search_over_lost_responses() {
         use std::sync::Arc;
 
         use super::super::watch::Event;

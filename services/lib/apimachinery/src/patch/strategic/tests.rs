@@ -132,7 +132,7 @@ fn lists_of_scalars() {
 }
 
 #[test]
-fn refused() {
+fn invalid_patches_are_rejected() {
     let one = json!({"containers": [{"name": "a"}]});
     for patch in [
         json!({"containers": [{"image": "x"}]}),
