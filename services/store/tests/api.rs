@@ -1,4 +1,4 @@
-//! The store through its API: in this process, and in a child process that is killed.
+//! API tests against an in-process store, and crash tests against a child process.
 #![expect(clippy::unwrap_used, clippy::expect_used, reason = "a test that cannot go on has failed")]
 
 mod ports;
@@ -63,7 +63,7 @@ async fn connect(url: &str) -> Channel {
         loop {
             match endpoint.connect().await {
                 Ok(channel) => return channel,
-                // There is no event for "a process listens now".
+                // Poll, since there is no readiness notification.
                 Err(_) => tokio::time::sleep(Duration::from_millis(20)).await,
             }
         }
@@ -186,7 +186,7 @@ async fn keys_transactions_and_restart() {
     }
     store.stop().await;
 
-    // The log was purged behind snapshots meanwhile; nothing may depend on it.
+    // The Raft log has been purged after snapshots; recovery must not depend on it.
     let store = Store::start(folder.path());
     let mut kv = KvClient::new(connect(&store.url).await);
     let response = kv.range(prefix("/")).await.unwrap().into_inner();
@@ -215,7 +215,7 @@ async fn watches_resume_filter_and_end_at_compaction() {
     assert!(created.created && !created.canceled);
     assert_eq!(watch.events(4).await, ["PUT /w/a@2<", "PUT /w/a@4<1", "PUT /w/b@5<", "PUT /w/c@5<"]);
 
-    // Live, with the replaced values.
+    // Live events, with previous values.
     kv.delete_range(pb::DeleteRangeRequest { key: "/w/a".into(), ..Default::default() }).await.unwrap();
     assert_eq!(watch.events(1).await, ["DELETE /w/a@6<2"]);
     kv.put(put("/elsewhere", "x")).await.unwrap();
@@ -226,7 +226,7 @@ async fn watches_resume_filter_and_end_at_compaction() {
     watch.send(RequestUnion::CancelRequest(pb::WatchCancelRequest { watch_id: created.watch_id })).await;
     assert!(watch.next().await.canceled);
 
-    // History before the compacted revision is gone, and the watcher is told where it begins.
+    // A watch below the compact revision is cancelled and reports that revision.
     kv.compact(pb::CompactionRequest { revision: 5, physical: true }).await.unwrap();
     let again = kv.compact(pb::CompactionRequest { revision: 5, physical: true }).await.unwrap_err();
     assert!(again.message().contains("has been compacted"), "{again:?}");
@@ -257,7 +257,7 @@ async fn compaction_cancels_only_compacted_watchers() {
     }
     kv.compact(pb::CompactionRequest { revision: 7, physical: true }).await.unwrap();
 
-    // All of it is still in memory; without replaced values nothing but the compaction stands in the way.
+    // The events are still buffered, so without `prev_kv` only the compaction check can reject the watch.
     let mut late = Watch::open(&channel).await;
     let create = |start_revision| {
         let range = prefix("/c/");
@@ -271,7 +271,7 @@ async fn compaction_cancels_only_compacted_watchers() {
     late.send(create(7)).await;
     assert!(late.next().await.created);
     assert_eq!(late.events(3).await, ["PUT /c/k@7<", "PUT /c/k@8<", "PUT /c/k@9<"]);
-    // Whoever was there all the time misses nothing.
+    // A watcher that stayed connected misses no events.
     assert_eq!(live.events(8).await[7], "PUT /c/k@9<6");
     store.stop().await;
 }
@@ -370,7 +370,7 @@ async fn quota_rejects_only_puts() {
     let folder = tempfile::tempdir().unwrap();
     let (port, (trigger, shutdown)) = (free_port(), Shutdown::pair());
     let mut args = arguments(folder.path(), port);
-    // Above what empty memory tables take, or an empty store would be full.
+    // Must exceed the size of empty memtables, or an empty store would be over quota.
     args.push("--quota-backend-bytes=24000000".into());
     let task = tokio::spawn(store::run(args, shutdown));
     let channel = connect(&format!("http://127.0.0.1:{port}")).await;
@@ -413,7 +413,7 @@ async fn quota_rejects_only_puts() {
     task.await.unwrap().unwrap();
 }
 
-/// 64 KiB that no compression makes smaller than half.
+/// Returns 64 KiB that compress by at most half.
 fn noise(seed: u64) -> String {
     let mut state = seed.wrapping_mul(2).wrapping_add(1);
     let mut next = || {
@@ -451,11 +451,11 @@ async fn auto_compaction_drops_history_and_updates_metrics() {
     tokio::time::timeout(LIMIT, async { while kv.range(old.clone()).await.is_ok() {} }).await.expect("a compaction");
     assert_eq!(kv.range(get("/h")).await.unwrap().into_inner().kvs[0].value, "9");
 
-    // Such elections are over within a second, so a lease may be as short.
+    // The short election timeout allows a lease TTL of one second.
     let grant = pb::LeaseGrantRequest { ttl: 1, id: 0 };
     assert_eq!(LeaseClient::new(connect(&url).await).lease_grant(grant).await.unwrap().into_inner().ttl, 1);
 
-    // Kubernetes writes within transactions; what counts is what they do.
+    // Kubernetes writes through transactions, so the metrics count their operations.
     let write = pb::RequestOp { request: Some(Request::RequestPut(put("/h", "10"))) };
     kv.txn(pb::TxnRequest { success: vec![write], ..Default::default() }).await.unwrap();
     let figures = http(&url, "/metrics").await;
@@ -480,7 +480,7 @@ async fn refusal(folder: &Path) -> String {
     store::run(arguments(folder, free_port()), shutdown).await.unwrap_err().to_string()
 }
 
-/// A small file system of its own; only root can have one.
+/// A small dedicated file system; mounting it requires root.
 struct Tmpfs(tempfile::TempDir);
 
 impl Tmpfs {
@@ -495,7 +495,7 @@ impl Tmpfs {
         None
     }
 
-    /// Leaves about so many bytes for others.
+    /// Fills the file system, leaving roughly the given number of bytes free.
     fn fill(&self, leave: u64) {
         let stat = nix::sys::statvfs::statvfs(self.0.path()).unwrap();
         let free = stat.blocks_available() * stat.fragment_size();
@@ -529,7 +529,7 @@ async fn low_disk_rejects_puts_and_full_disk_is_fatal() {
     disk.fill(40 << 20);
     let refused = tokio::time::timeout(LIMIT, async {
         loop {
-            // A look at the file system is used for some milliseconds.
+            // The free-space measurement is cached for a few milliseconds.
             if let Err(status) = kv.put(put("/s/more", "x")).await {
                 return status;
             }
@@ -547,7 +547,7 @@ async fn low_disk_rejects_puts_and_full_disk_is_fatal() {
     std::fs::remove_file(disk.filler()).unwrap();
     tokio::time::timeout(LIMIT, async { while kv.put(put("/s/more", "x")).await.is_err() {} }).await.unwrap();
 
-    // No room at all: the next flush of the database fails, and the member ends instead of going on.
+    // On a full disk the next memtable flush fails and the member exits.
     disk.fill(0);
     let mut gone = Vec::new();
     for turn in 1..300 {
@@ -678,7 +678,7 @@ async fn nothing_acknowledged_is_lost() {
             newest = newest.max(revision);
             seen += 1;
             if seen == 400 {
-                // In the middle of everything; acknowledgements on their way still count.
+                // Kill under load; in-flight acknowledgements still count.
                 child.kill().unwrap();
             }
         }

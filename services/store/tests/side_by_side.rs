@@ -1,5 +1,5 @@
-//! `etcdctl` against this store and against etcd: the same commands in the same order must print the same, but for ids,
-//! terms and times. Left out where etcd is not installed (Debian: etcd-server, etcd-client).
+//! Differential test: `etcdctl` must print the same output for this store and for etcd, except for ids, terms and
+//! times. Skipped if etcd is not installed (Debian: etcd-server, etcd-client).
 #![expect(clippy::unwrap_used, clippy::expect_used, reason = "a test that cannot go on has failed")]
 
 mod ports;
@@ -61,7 +61,7 @@ const COMMANDS: &[(&str, &str)] = &[
     ("compaction 8", ""),
     ("compaction 800", ""),
     ("get h --rev 3", ""),
-    // Compacted: the watch ends by itself.
+    // The revision is compacted, so the server cancels the watch.
     ("watch h --rev 3", ""),
     ("alarm list", ""),
     ("alarm disarm", ""),
@@ -150,7 +150,7 @@ const COMMANDS: &[(&str, &str)] = &[
     ("auth disable --user root:r", ""),
     ("auth disable", ""),
     ("get a", ""),
-    // Dials the endpoint with its whole URL as the name of the server.
+    // Uses the full endpoint URL as the authority.
     ("defrag", ""),
     ("move-leader 1234", ""),
     ("version", ""),
@@ -160,7 +160,7 @@ fn installed(program: &str) -> bool {
     Command::new(program).arg("--help").stdout(Stdio::null()).stderr(Stdio::null()).status().is_ok()
 }
 
-/// etcd; killed at the end.
+/// An etcd process, killed on drop.
 struct Etcd(Child);
 
 impl Etcd {
@@ -205,11 +205,11 @@ fn etcdctl(url: &str, command: &str, input: &str) -> String {
     normal(&String::from_utf8_lossy(&text).replace(url, "URL"))
 }
 
-/// The text without what differs between any two clusters: ids (long numbers), terms and log lines.
+/// Strips cluster-specific output: ids (long numbers), terms and log lines.
 fn normal(text: &str) -> String {
     let mut out = String::new();
     for line in text.lines().filter(|line| !line.starts_with("{\"level\"")) {
-        // A table is as wide as the numbers in it, and not every number has all its digits.
+        // Column widths depend on the ids, whose length varies.
         if line.starts_with('+') {
             continue;
         }
@@ -230,14 +230,14 @@ fn normal(text: &str) -> String {
 async fn wait_ready(url: &str, flags: &str) {
     let ready = async {
         while !etcdctl(url, &format!("get ready{flags}"), "").is_empty() {
-            // There is no event for "a process answers now".
+            // Poll, since there is no readiness notification.
             tokio::time::sleep(Duration::from_millis(50)).await;
         }
     };
     tokio::time::timeout(LIMIT, ready).await.expect("the server answers");
 }
 
-/// Both servers, one after the other asked the same.
+/// Both servers, which receive the same commands in turn.
 struct Both {
     urls: [String; 2],
     trigger: ShutdownTrigger,
@@ -246,7 +246,7 @@ struct Both {
 }
 
 impl Both {
-    /// Starts both; `client` is what etcdctl needs to be let in.
+    /// Starts both servers; `client` holds etcdctl's credentials.
     async fn start(folder: &Path, scheme: &str, flags: &[String], client: &str) -> Both {
         let urls = [(); 2].map(|()| format!("{scheme}://127.0.0.1:{}", free_port()));
         let (trigger, shutdown) = Shutdown::pair();

@@ -1,4 +1,4 @@
-//! Histograms for openraft's statistics, in the place of the published crate of this name.
+//! Minimal replacement for the published crate of this name, which openraft uses for statistics.
 //!
 //! openraft counts batch sizes in a dozen histograms that nobody reads unless its `runtime-stats` feature is on. The
 //! published crate pays for them with 25 MB of lookup tables per process, more than the rest of an idle store. This one
@@ -8,7 +8,7 @@
 use std::fmt;
 use std::marker::PhantomData;
 
-/// Values 0, 1, 2..3, 4..7 and so on up to the largest number.
+/// One bucket per power of two: 0, 1, 2..3, 4..7 and so on.
 const BUCKETS: usize = 65;
 
 /// Counts of recorded values by magnitude.
@@ -44,7 +44,7 @@ impl<T> Histogram<T> {
         self.counts.iter().sum()
     }
 
-    /// The largest value of the magnitude at which `share` (0 to 1) of all values are reached; 0 if there are none.
+    /// Returns the upper bound of the bucket containing quantile `share` (0 to 1), or 0 if the histogram is empty.
     pub fn percentile(&self, share: f64) -> u64 {
         #[expect(
             clippy::cast_precision_loss,

@@ -1,4 +1,4 @@
-//! Clients of one member, and short forms of requests.
+//! Per-member clients and request helpers.
 
 use store_api::etcdserverpb as pb;
 use store_api::etcdserverpb::cluster_client::ClusterClient;

@@ -1,6 +1,5 @@
-//! The defects that etcd's own robustness tests have found, each as a scenario by its issue's number. Those that need
-//! luck or many clients (lost and repeated writes under faults, members that differ) are what [`crate::faults`] looks
-//! for.
+//! Regression scenarios for bugs found by etcd's robustness tests, by etcd issue number. [`crate::faults`] covers those
+//! that depend on timing or concurrency (lost or duplicated writes, diverging members).
 
 use std::time::Duration;
 
@@ -21,8 +20,7 @@ fn watch_from(key: &str, start_revision: i64) -> pb::WatchCreateRequest {
     pb::WatchCreateRequest { key: key.to_owned().into(), start_revision, ..Default::default() }
 }
 
-/// 18089 and 19179: a compaction at the revision of a delete took the delete away from who watches from that revision
-/// on.
+/// 18089 and 19179: compacting at the revision of a delete hid the event from watchers starting at that revision.
 #[tokio::test]
 async fn delete_at_compact_revision_is_delivered() {
     let mut cluster = Cluster::start(1, 0, &[]).await;
@@ -45,7 +43,7 @@ async fn delete_at_compact_revision_is_delivered() {
     }
 }
 
-/// 17780: when all that was written last had been deleted and compacted, a restart took the revision back.
+/// 17780: the revision decreased on restart if the latest writes had been deleted and compacted.
 #[tokio::test]
 async fn revision_is_monotonic() {
     let mut cluster = Cluster::start(1, 0, &[]).await;
@@ -67,7 +65,7 @@ async fn revision_is_monotonic() {
     assert_eq!(written.header.unwrap().revision, 6);
 }
 
-/// 15220: a progress notification that was asked for overtook events that were on their way to the same watcher.
+/// 15220: a requested progress notification overtook pending events of the same watcher.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn progress_does_not_overtake_events() {
     const WRITES: i64 = 400;
@@ -84,7 +82,7 @@ async fn progress_does_not_overtake_events() {
     let asking = tokio::spawn(async move {
         let ask =
             || pb::WatchRequest { request_union: Some(RequestUnion::ProgressRequest(pb::WatchProgressRequest {})) };
-        // Until the watcher has seen enough and hangs up.
+        // Runs until the watcher disconnects.
         while open.send(ask()).await.is_ok() {
             tokio::time::sleep(Duration::from_millis(2)).await;
         }
@@ -108,8 +106,8 @@ async fn progress_does_not_overtake_events() {
     asking.abort();
 }
 
-/// 14370: a member that is alone acknowledged a write before it was on the disk. And stale reads: a member that was
-/// restarted answered from what it had applied before.
+/// 14370: a single-member cluster acknowledged a write before it was durable. Also covers stale reads from a restarted
+/// member.
 #[tokio::test]
 async fn acknowledged_writes_survive_restart() {
     for size in [1, 3] {

@@ -9,7 +9,7 @@ fn etcdctl(cluster: &Cluster, member: usize, arguments: &[&str]) -> (String, boo
     let output = Command::new("etcdctl")
         .env("ETCDCTL_API", "3")
         .arg(format!("--endpoints={}", cluster.nodes[member].client_url))
-        // A password is slow to check by design, and slower beside other tests.
+        // Password hashing is deliberately slow, more so alongside other tests.
         .args(["--dial-timeout=60s", "--command-timeout=60s"])
         .args(arguments)
         .output()
@@ -44,7 +44,7 @@ async fn etcdctl_administers_the_cluster() {
         (leader, &["member", "add", "m3", &new_peer, "--learner"], "added to cluster", true),
         (leader, &["member", "promote", &ids[0]], "can only promote a learner member", false),
         (leader, &["alarm", "list"], "", true),
-        // These dial each endpoint with its whole URL as the name of the server.
+        // These commands use the full endpoint URL as the authority.
         (follower, &["endpoint", "status", "--cluster", "-w", "json"], "\"raftIndex\"", true),
         (follower, &["endpoint", "hashkv", "--cluster", "-w", "json"], "\"hash\"", true),
         (follower, &["defrag"], "Finished defragmenting", true),

@@ -1,4 +1,4 @@
-//! A cluster of member processes in a temporary folder.
+//! A cluster of member processes in a temporary directory.
 
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
@@ -23,12 +23,12 @@ use crate::proxy::Network;
 pub const LIMIT: Duration = Duration::from_secs(60);
 const ARGUMENTS: &str = "STORE_TEST_ARGUMENTS";
 
-/// Not a test by itself: the process of a member.
+/// Entry point of a member process; not a real test.
 #[test]
 fn child_process() {
     let Ok(arguments) = std::env::var(ARGUMENTS) else { return };
     daemon::start_logging();
-    // Its end of the pipe closes with the test's process, however that ends.
+    // The pipe closes when the test process exits, even if it is killed.
     std::thread::spawn(|| {
         let _ = std::io::copy(&mut std::io::stdin(), &mut std::io::sink());
         std::process::exit(3);
@@ -47,9 +47,9 @@ fn child_process() {
     std::process::exit(0);
 }
 
-/// Lets every sync of a member's log fail from now on.
+/// Makes all subsequent WAL fsyncs of a member fail.
 pub const FAIL_SYNCS: Signal = Signal::SIGUSR1;
-/// Lets every write to a member's log fail from now on, as on a full disk.
+/// Makes all subsequent WAL writes of a member fail, as on a full disk.
 pub const FILL_DISK: Signal = Signal::SIGUSR2;
 
 async fn fail_on_signals(faults: Faults) {
@@ -66,7 +66,7 @@ pub struct Node {
     pub name: String,
     pub folder: PathBuf,
     pub client_url: String,
-    /// As other members see it: the proxy.
+    /// Advertised peer URL, which points at the proxy.
     pub peer_url: String,
     listen: String,
     flags: Vec<String>,
@@ -79,7 +79,7 @@ impl Node {
         self.flags[0].clone()
     }
 
-    /// Makes the data directory of a snapshot, for a cluster of these founders.
+    /// Restores a snapshot into the data directory, with the given initial members.
     pub fn restore(
         &self,
         snapshot: &Path,
@@ -113,7 +113,7 @@ pub struct Cluster {
 }
 
 impl Cluster {
-    /// `first` members that found a cluster, and room for `later` ones.
+    /// Bootstraps a cluster of `first` members and prepares `later` more.
     pub async fn start(first: usize, later: usize, flags: &[&str]) -> Cluster {
         let mut cluster = Cluster::prepare(first, later, flags).await;
         for member in 0..first {
@@ -125,7 +125,7 @@ impl Cluster {
         cluster
     }
 
-    /// Members that were never started.
+    /// Prepares members without starting them.
     pub async fn prepare(first: usize, later: usize, flags: &[&str]) -> Cluster {
         let folder = tempfile::tempdir().unwrap();
         let network = Network::new(first + later);
@@ -159,7 +159,7 @@ impl Cluster {
         vec![format!("--initial-cluster={}", pairs.join(",")), format!("--initial-cluster-state={state}")]
     }
 
-    /// Lets a later member join these ones at its next start.
+    /// Configures a member to join the given members on its next start.
     pub fn will_join(&mut self, member: usize, others: &[usize]) {
         let all: Vec<usize> = others.iter().copied().chain([member]).collect();
         self.nodes[member].flags = self.membership_flags(&all, "existing");
@@ -194,12 +194,12 @@ impl Cluster {
         node.child = Some(child);
     }
 
-    /// The file that a member's wall clock follows.
+    /// Returns the path of a member's libfaketime offset file.
     pub fn clock(&self, member: usize) -> PathBuf {
         clock_path(self.folder.path(), &self.nodes[member].name)
     }
 
-    /// Kills a member's process without warning.
+    /// Kills a member with SIGKILL.
     pub fn kill(&mut self, member: usize) {
         if let Some(mut child) = self.nodes[member].child.take() {
             child.kill().unwrap();
@@ -219,14 +219,14 @@ impl Cluster {
         PathBuf::from(format!("/proc/{}/{name}", child.id()))
     }
 
-    /// A figure of the member's /proc/PID/status, in bytes.
+    /// Reads a field of the member's /proc/PID/status, in bytes.
     pub fn memory(&self, member: usize, name: &str) -> u64 {
         let status = std::fs::read_to_string(self.process_file(member, "status")).unwrap();
         let line = status.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(':')).unwrap();
         line.split_ascii_whitespace().next().unwrap().parse::<u64>().unwrap() << 10
     }
 
-    /// Lets the peak of its memory (VmHWM) begin anew: proc_pid_clear_refs(5).
+    /// Resets the member's peak RSS (VmHWM); see proc_pid_clear_refs(5).
     pub fn forget_peak(&self, member: usize) {
         std::fs::write(self.process_file(member, "clear_refs"), "5").unwrap();
     }
@@ -236,7 +236,7 @@ impl Cluster {
         self.nodes[member].child.is_some()
     }
 
-    /// Waits for the process's own end and returns whether it succeeded.
+    /// Waits for the process to exit and returns whether it succeeded.
     pub async fn ended(&mut self, member: usize) -> bool {
         let mut child = self.nodes[member].child.take().expect("a running member");
         let deadline = Instant::now() + LIMIT;
@@ -246,7 +246,7 @@ impl Cluster {
                 return status.success();
             }
             assert!(Instant::now() < deadline, "{} does not end:\n{}", self.nodes[member].name, self.log(member));
-            // There is no event for a child's end without giving up the handle.
+            // Poll, since waiting for the exit would give up the child handle.
             tokio::time::sleep(Duration::from_millis(20)).await;
         }
     }
@@ -257,7 +257,7 @@ impl Cluster {
         assert!(serves, "{} ended:\n{}", self.nodes[member].name, self.log(member));
     }
 
-    /// Waits until a member that was started serves clients, or ends by itself; returns whether it serves.
+    /// Waits until a started member is ready or exits; returns whether it is ready.
     pub async fn serves_or_ends(&mut self, member: usize) -> bool {
         let deadline = Instant::now() + LIMIT;
         let mut clients = self.clients(member);
@@ -278,7 +278,7 @@ impl Cluster {
         Clients::new(self.channel(member))
     }
 
-    /// A connection to a member, made when it is used.
+    /// Returns a lazily connected channel to a member.
     pub fn channel(&self, member: usize) -> Channel {
         Endpoint::from_shared(self.nodes[member].client_url.clone()).unwrap().connect_lazy()
     }
@@ -288,7 +288,7 @@ impl Cluster {
         std::fs::read_to_string(log_path(self.folder.path(), &self.nodes[member].name)).unwrap_or_default()
     }
 
-    /// The place of the leader among the members that answer.
+    /// Returns the leader's index, according to the reachable members.
     pub async fn leader(&self) -> usize {
         let deadline = Instant::now() + LIMIT;
         loop {
@@ -307,7 +307,7 @@ impl Cluster {
         }
     }
 
-    /// Waits until all running members hold the same at the same revision, and returns the revision.
+    /// Waits until all running members converge on the same data and revision, and returns the revision.
     pub async fn agree(&self) -> i64 {
         let running: Vec<usize> = (0..self.nodes.len()).filter(|m| self.runs(*m)).collect();
         let mut kv = self.clients(running[0]).kv;
@@ -321,7 +321,7 @@ impl Cluster {
                 sums.push(hash.map(|answer| (answer.get_ref().hash, answer.get_ref().compact_revision)).ok());
             }
             let same = sums.iter().all(|sum| sum.is_some() && *sum == sums[0]);
-            // A member may still be behind with a compaction.
+            // A member may still be compacting.
             let compacting = sums.iter().any(|sum| sum.map(|s| s.1) != sums[0].map(|s| s.1));
             if same {
                 return revision;
@@ -349,7 +349,7 @@ impl Drop for Cluster {
                 tail.iter().rev().for_each(|line| eprintln!("{line}"));
             }
             if let Some(mut child) = self.nodes[member].child.take() {
-                // It may have ended by itself.
+                // The process may have exited already.
                 let _ = child.kill();
                 let _ = child.wait();
             }

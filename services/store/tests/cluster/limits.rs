@@ -1,4 +1,4 @@
-//! What one client may ask of a member, and what it costs the member when it asks for much or never listens.
+//! Per-client limits, and the memory cost of demanding or stalled clients.
 
 use std::time::Duration;
 
@@ -97,7 +97,7 @@ async fn stalled_client_uses_bounded_memory_and_blocks_nobody() {
             kv.put(put("/k", &value)).await.unwrap();
         }
     };
-    // What writing itself costs.
+    // Baseline memory usage of the writes alone.
     write(&mut kv, 200).await;
     let before = cluster.memory(0, "VmRSS");
     let mut deaf = Vec::new();

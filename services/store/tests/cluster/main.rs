@@ -1,4 +1,4 @@
-//! Clusters of several members as processes of their own, with a network between them that the test controls.
+//! Multi-process cluster tests over a fault-injecting network.
 #![expect(clippy::unwrap_used, clippy::expect_used, reason = "a test that cannot go on has failed")]
 
 mod client;

@@ -1,4 +1,4 @@
-//! Three and five members under ordinary failures: every member serves, one may die, a late one catches up.
+//! Three- and five-member clusters under ordinary failures: replication, failover and catch-up.
 
 use std::time::{Duration, Instant};
 
@@ -10,7 +10,7 @@ use crate::client::{get, prefix, put};
 use crate::harness::{Cluster, LIMIT};
 use crate::proxy::Rule;
 
-/// Writes through any of these members until one takes it.
+/// Retries a write across these members until it succeeds.
 async fn write_somewhere(cluster: &Cluster, members: &[usize], key: &str) -> Duration {
     let start = Instant::now();
     for turn in 0.. {
@@ -31,7 +31,7 @@ async fn every_member_serves_everything() {
         let mut clients = cluster.clients(member);
         let header = clients.kv.put(put(&format!("/k{member}"), "v")).await.unwrap().into_inner().header.unwrap();
         assert_eq!((header.revision, header.member_id), (member as i64 + 2, cluster.id(member).await));
-        // The writer's own member shows it at once, and so does every other to a default read.
+        // The write is immediately visible on the same member, and to linearizable reads on all others.
         let local = pb::RangeRequest { serializable: true, ..get(&format!("/k{member}")) };
         assert_eq!(clients.kv.range(local).await.unwrap().into_inner().count, 1);
         for other in 0..3 {
@@ -44,7 +44,7 @@ async fn every_member_serves_everything() {
     names.sort();
     assert_eq!(names, [("m0".into(), 1), ("m1".into(), 1), ("m2".into(), 1)]);
 
-    // Leases are kept by the leader, from whichever member they are renewed.
+    // The leader tracks leases; any member forwards keep-alives to it.
     let follower = (cluster.leader().await + 1) % 3;
     let mut lease = cluster.clients(follower).lease;
     let id = lease.lease_grant(pb::LeaseGrantRequest { ttl: 3600, id: 0 }).await.unwrap().into_inner().id;
@@ -53,7 +53,7 @@ async fn every_member_serves_everything() {
     let left = lease.lease_time_to_live(pb::LeaseTimeToLiveRequest { id, keys: true }).await.unwrap().into_inner();
     assert!(left.ttl > 3500 && left.granted_ttl == 3600, "{left:?}");
 
-    // The leadership moves to whom it is given, and only by the leader.
+    // Leadership transfers to the requested member, and only the leader accepts the request.
     let leader = cluster.leader().await;
     let (to, other) = ((leader + 1) % 3, (leader + 2) % 3);
     let target_id = cluster.id(to).await;
@@ -110,7 +110,7 @@ async fn a_member_that_missed_the_log_gets_a_snapshot() {
     let lease = cluster.clients((late + 1) % 3).lease.lease_grant(pb::LeaseGrantRequest { ttl: 3600, id: 7 }).await;
     lease.unwrap();
     kv.put(put("/k0", "old")).await.unwrap();
-    // A watch on the late member sees everything, whether it comes as entries or in the snapshot.
+    // A watch on the lagging member sees all events, whether from log entries or the snapshot.
     let create = pb::WatchCreateRequest { key: "/k0".into(), start_revision: 1, ..Default::default() };
     cluster.kill(late);
     for turn in 0..2000 {
@@ -130,7 +130,7 @@ async fn a_member_that_missed_the_log_gets_a_snapshot() {
     while events < 21 {
         events += responses.message().await.unwrap().unwrap().events.len();
     }
-    // It goes on as a member like any other, also behind a restart.
+    // The member then works normally, including after a restart.
     clients.kv.put(put("/last", "v")).await.unwrap();
     cluster.kill(late);
     cluster.start_member(late);
@@ -150,7 +150,7 @@ async fn majority_progresses_with_partitioned_leader() {
     let (_open, mut responses) = watched.watch(create).await.unwrap();
     assert!(responses.message().await.unwrap().unwrap().created);
     cluster.network.cut(&[old], &others);
-    // Its clients get no answer that could be wrong.
+    // The partitioned leader must not serve stale responses.
     let mut kv = cluster.clients(old).kv;
     let stale = tokio::spawn(async move { (kv.range(get("/k")).await, kv.put(put("/k", "lost")).await) });
     write_somewhere(&cluster, &others, "/k").await;
@@ -172,7 +172,7 @@ async fn slow_lossy_and_one_way_networks() {
         write_somewhere(&cluster, &[turn % 3], &format!("/slow{turn}")).await;
     }
     cluster.network.all(Rule::default());
-    // A follower that hears the leader but is not heard, and one that is heard but hears nothing.
+    // One-way partitions: a follower that can only receive, and one that can only send.
     for heard in [false, true] {
         let leader = cluster.leader().await;
         let follower = (leader + 1) % 3;
@@ -201,7 +201,7 @@ async fn leases_survive_failover_and_still_expire() {
         clients.lease.lease_grant(pb::LeaseGrantRequest { ttl, id }).await.unwrap();
         clients.kv.put(pb::PutRequest { lease: id, ..put(&format!("/l{id}"), "v") }).await.unwrap();
     }
-    // A paused leader must not end leases when it wakes up: another one keeps them by then.
+    // A paused leader must not expire leases when it resumes, since the new leader owns them.
     cluster.signal(leader, Signal::SIGSTOP);
     write_somewhere(&cluster, &others, "/during").await;
     let alive = clients.lease.lease_keep_alive(tokio_stream::once(pb::LeaseKeepAliveRequest { id: 1 })).await.unwrap();
@@ -257,7 +257,7 @@ async fn peers_authenticate_with_mutual_tls() {
     cluster.agree().await;
     for member in 0..3 {
         let log = cluster.log(member);
-        // One that gave up for want of time has judged no certificate.
+        // A timeout is not a certificate rejection.
         let judged = |line: &str| line.contains("handshake refused") && !line.contains("handshake eof");
         assert!(!log.lines().any(judged), "{log}");
     }

@@ -1,4 +1,4 @@
-//! The membership changes, and what must not become a member does not.
+//! Membership changes and rejection of invalid members.
 
 use store_api::etcdserverpb as pb;
 use tonic::Code;
@@ -42,7 +42,7 @@ async fn remove(cluster: &Cluster, through: usize, id: u64) {
     }
 }
 
-/// Waits until a member is known to vote: then the others may go.
+/// Waits until a member is a voter, so that the others can be removed.
 async fn votes(cluster: &Cluster, through: usize, member: usize) {
     let leader_id = cluster.id(member).await;
     let deadline = std::time::Instant::now() + LIMIT;
@@ -67,7 +67,7 @@ async fn scales_from_one_member_to_three_and_back() {
     cluster.clients(0).kv.put(put("/k", "v")).await.unwrap();
     let first = cluster.id(0).await;
 
-    // A learner follows, answers only for itself, and votes when it is told to.
+    // A learner replicates, serves only local requests, and votes once promoted.
     let learner = add(&cluster, 0, 1, true).await.unwrap();
     assert!(learner.is_learner && learner.name.is_empty());
     let refused = add(&cluster, 0, 2, true).await.unwrap_err();
@@ -94,7 +94,7 @@ async fn scales_from_one_member_to_three_and_back() {
     let refused = cluster.clients(1).cluster.member_promote(promote).await.unwrap_err();
     assert_eq!(refused.message(), "etcdserver: can only promote a learner member");
 
-    // A voter that was never started costs nothing: it votes when it has caught up.
+    // An unstarted voter does not affect quorum: it only votes once it has caught up.
     let third = add(&cluster, 1, 2, false).await.unwrap();
     assert!(!third.is_learner);
     cluster.clients(1).kv.put(put("/k", "w")).await.unwrap();
@@ -104,7 +104,7 @@ async fn scales_from_one_member_to_three_and_back() {
     votes(&cluster, 2, 2).await;
     cluster.agree().await;
 
-    // Removed members end, and their data directory is of no use any more.
+    // Removed members exit, and their data directories cannot be reused.
     for member in [0, 1] {
         let id = if member == 0 { first } else { learner.id };
         remove(&cluster, 2, id).await;
@@ -136,7 +136,7 @@ async fn wiped_member_must_rejoin_as_new_member() {
     assert!(!cluster.ended(victim).await);
     assert!(cluster.log(victim).contains("already been bootstrapped"), "{}", cluster.log(victim));
 
-    // Also if nobody could be asked: the others do not take its word, nor it theirs.
+    // Even if no peer was reachable at startup, the member and its peers reject each other.
     let others = [other, (victim + 2) % 3];
     cluster.network.cut(&[victim], &others);
     cluster.start_member(victim);
@@ -166,11 +166,11 @@ async fn hash_mismatch_raises_corrupt_alarm() {
     let victim = (cluster.leader().await + 1) % 3;
     let id = cluster.id(victim).await;
     cluster.agree().await;
-    // Until tables are written the record is in the log alone.
+    // Until the memtable is flushed to an SST, the record is durable only in the WAL.
     cluster.clients(victim).maintenance.defragment(pb::DefragmentRequest {}).await.unwrap();
     cluster.kill(victim);
     falsify(&cluster.nodes[victim].folder.join("member"));
-    // The alarm may come before the member has answered anyone, and from then on it refuses reads.
+    // The alarm may be raised before the member serves its first request, after which it rejects reads.
     cluster.start_member(victim);
     let mut healthy = cluster.clients((victim + 1) % 3);
     let list = pb::AlarmRequest { action: pb::alarm_request::AlarmAction::Get.into(), ..Default::default() };
@@ -189,7 +189,7 @@ async fn hash_mismatch_raises_corrupt_alarm() {
     assert_eq!(healthy.kv.range(get("/k")).await.unwrap_err().code(), Code::DataLoss);
 }
 
-/// Changes a value on disk as a fault in memory would: with a checksum that fits.
+/// Alters a stored value but keeps its checksum valid, as memory corruption would.
 fn falsify(folder: &std::path::Path) {
     let db = rocksdb::DB::open_cf(&rocksdb::Options::default(), folder, store::schema::FAMILIES).unwrap();
     let family = db.cf_handle(store::schema::MVCC).unwrap();
@@ -234,7 +234,7 @@ async fn three_members_restore_from_snapshot_and_fourth_joins() {
         let found = cluster.clients(member).kv.range(crate::client::prefix("/k")).await.unwrap().into_inner();
         assert_eq!((found.count, found.header.unwrap().revision), (7, revision + 1000));
     }
-    // Its log does not hold what the cluster started with.
+    // The restored data is not in the Raft log.
     add(&cluster, 0, 3, false).await.unwrap();
     cluster.will_join(3, &[0, 1, 2]);
     cluster.start_member(3);
@@ -243,7 +243,7 @@ async fn three_members_restore_from_snapshot_and_fourth_joins() {
     cluster.clients(3).kv.put(put("/k", "v")).await.unwrap();
     cluster.agree().await;
 
-    // A changed snapshot is told apart.
+    // A modified snapshot is detected.
     let mut bytes = std::fs::read(&file).unwrap();
     bytes[1000] ^= 1;
     std::fs::write(&file, bytes).unwrap();

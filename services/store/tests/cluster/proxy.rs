@@ -1,7 +1,7 @@
 //! The network between members: one proxy in front of each member's peer listener, and a rule per direction and pair.
 //!
-//! A rule holds bytes back as a lossy or cut network does: TCP delivers them late or never, but never others. The proxy
-//! finds out who connects by the socket's owner, because every member shows all others the same address.
+//! Rules emulate loss and partitions as seen through TCP: bytes arrive late or never, but are not corrupted. The proxy
+//! identifies the sender by socket owner, because a member advertises the same address to all peers.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -19,9 +19,9 @@ use tokio::sync::watch;
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
 pub struct Rule {
     pub cut: bool,
-    /// Everything is late by this much.
+    /// Latency added to every chunk.
     pub delay: Duration,
-    /// The share of pieces that have to be sent again, which takes a retransmission timeout.
+    /// Fraction of chunks delayed by a retransmission timeout.
     pub loss: f64,
 }
 
@@ -35,7 +35,7 @@ pub struct Network {
 }
 
 impl Network {
-    /// Passes all bytes on.
+    /// Creates a network without faults.
     pub fn new(members: usize) -> Self {
         let row = || (0..members).map(|_| watch::Sender::new(Rule::default())).collect();
         Network {
@@ -44,17 +44,17 @@ impl Network {
         }
     }
 
-    /// The process of a member.
+    /// Registers a member's process.
     pub fn process(&self, member: usize, pid: Option<u32>) {
         self.pids.lock()[member] = pid;
     }
 
-    /// From now on, bytes from one member to another obey this.
+    /// Sets the rule for traffic from one member to another.
     pub fn rule(&self, from: usize, to: usize, rule: Rule) {
         self.rules[from][to].send_replace(rule);
     }
 
-    /// Cuts or mends both directions between two groups.
+    /// Partitions two groups in both directions, or heals the partition.
     pub fn cut(&self, one: &[usize], other: &[usize]) {
         for a in one {
             for b in other {
@@ -64,21 +64,21 @@ impl Network {
         }
     }
 
-    /// The same rule everywhere.
+    /// Applies a rule to all pairs.
     pub fn all(&self, rule: Rule) {
         self.rules.iter().flatten().for_each(|sender| {
             sender.send_replace(rule);
         });
     }
 
-    /// Serves `listener` as the way to `member`, whose own listener is at `port`.
+    /// Proxies connections from `listener` to `member`, which listens on `port`.
     pub async fn serve(self, listener: TcpListener, member: usize, port: u16, seed: u64) {
         let mut random = SmallRng::seed_from_u64(seed);
         let proxy = listener.local_addr().unwrap().port();
         while let Ok((incoming, from)) = listener.accept().await {
             let (network, seed) = (self.clone(), random.random());
             tokio::spawn(async move {
-                // A process that was just killed owns nothing any more.
+                // A process that was just killed no longer owns the socket.
                 let Some(source) = network.owner(from.port(), proxy) else { return };
                 let Ok(outgoing) = TcpStream::connect(("127.0.0.1", port)).await else { return };
                 let (Ok(()), Ok(())) = (incoming.set_nodelay(true), outgoing.set_nodelay(true)) else { return };

@@ -1,6 +1,6 @@
-//! Snapshots of large stores: streamed with flat memory, restored, and handed to a new member.
+//! Large snapshots: streaming with bounded memory, restore, and transfer to a new member.
 //!
-//! `STORE_SNAPSHOT_MB=1024` makes the store as large as the long mode wants it.
+//! `STORE_SNAPSHOT_MB=1024` sets the store size for long runs.
 
 use std::path::Path;
 use std::time::{Duration, Instant};
@@ -19,7 +19,7 @@ const VALUES_PER_TXN: usize = 32;
 /// Memory limit for streaming a snapshot, however large the store is.
 const EXTRA_BYTES: u64 = 48 << 20;
 
-/// Puts so many megabytes that cannot be compressed.
+/// Writes the given number of megabytes of incompressible data.
 async fn fill(cluster: &Cluster, megabytes: usize) {
     let mut random = SmallRng::seed_from_u64(1);
     let mut kv = cluster.clients(0).kv;
@@ -36,7 +36,7 @@ async fn fill(cluster: &Cluster, megabytes: usize) {
     }
 }
 
-/// Runs `work` and checks how far a member's memory rose meanwhile.
+/// Runs `work` and checks the growth of a member's peak memory.
 async fn flat<T>(cluster: &Cluster, what: &str, work: impl Future<Output = T>) -> T {
     let before = cluster.memory(0, "VmRSS");
     cluster.forget_peak(0);

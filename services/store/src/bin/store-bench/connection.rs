@@ -1,6 +1,6 @@
-//! A connection to a server that costs little: whoever measures shares the machine with what is measured.
+//! Low-overhead gRPC connection, since the benchmark shares its CPUs with the server.
 //!
-//! For calls with one request and one answer. tonic's channel hands each of them through two more tasks.
+//! Unary calls only. tonic's channel would pass each call through two extra tasks.
 
 use std::future::Future;
 use std::pin::Pin;
@@ -18,7 +18,7 @@ use tonic::codegen::{Body, Service};
 
 use crate::Failure;
 
-/// As much as a server may send before it is told that there is room: more than any answer.
+/// HTTP/2 flow-control window, larger than any response.
 const WINDOW: u32 = 16 << 20;
 
 /// An HTTP/2 connection. Clones share it.
@@ -32,7 +32,7 @@ impl Connection {
     /// Connects to a URL without TLS.
     ///
     /// # Errors
-    /// Nobody listens there.
+    /// Fails if a connection cannot be established.
     pub async fn open(url: &str) -> Result<Self, Failure> {
         let authority = url.parse::<Uri>()?.into_parts().authority.ok_or("a URL without a host")?;
         let stream = TcpStream::connect(authority.as_str()).await?;
@@ -40,7 +40,7 @@ impl Connection {
         let mut builder = h2::client::Builder::new();
         builder.initial_window_size(WINDOW).initial_connection_window_size(WINDOW);
         let (requests, connection) = builder.handshake(stream).await?;
-        // Its end shows in the calls.
+        // Connection errors surface in the calls.
         tokio::spawn(connection);
         Ok(Connection { requests, authority })
     }
@@ -85,13 +85,13 @@ where
     }
 
     fn call(&mut self, request: Request<B>) -> Self::Future {
-        // The one that was found ready must be the one that is used.
+        // Send on the same handle that was polled for readiness.
         let fresh = self.clone();
         Box::pin(std::mem::replace(self, fresh).ask(request))
     }
 }
 
-/// The body of an answer.
+/// Body of a gRPC response.
 pub struct Answer(RecvStream);
 
 impl Body for Answer {

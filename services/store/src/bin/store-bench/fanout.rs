@@ -1,4 +1,4 @@
-//! One put, a thousand watchers: how long until each has heard of it.
+//! Watch fan-out benchmark: latency from one put to each of a thousand watchers.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -20,14 +20,14 @@ use crate::target::Target;
 pub const NAME: &str = "watch-fan-out";
 const STREAMS: usize = 10;
 const WATCHERS_PER_STREAM: usize = 100;
-/// Between two puts, so that every fan-out starts on an idle server.
+/// Delay between puts, so that every fan-out starts on an idle server.
 const PAUSE: Duration = Duration::from_millis(20);
 const KEY: &[u8] = b"/fan-out";
 
 /// Measures the time from a put's start to each watcher's event.
 ///
 /// # Errors
-/// The server refused something, or an event never came.
+/// Fails if a request is rejected or an event is not delivered.
 pub async fn run(target: &Target, time: Duration) -> Result<Measurement, Failure> {
     let connections = target.streams(STREAMS + 1).await?;
     let (heard, mut events) = mpsc::unbounded_channel();

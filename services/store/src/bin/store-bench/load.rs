@@ -1,4 +1,4 @@
-//! Closed-loop load: every client asks, waits for the answer and asks again.
+//! Closed-loop load generator: each client has one request in flight.
 
 use std::fmt;
 use std::time::{Duration, Instant};
@@ -20,7 +20,7 @@ pub struct Measurement {
     pub p99: Duration,
     pub max: Duration,
     pub cpu_micros_per_operation: Option<f64>,
-    /// Of the server's log.
+    /// WAL fsync rate of the server.
     pub syncs_per_second: Option<f64>,
 }
 
@@ -33,7 +33,7 @@ impl Measurement {
         )
     }
 
-    /// Makes a row of the times of single operations.
+    /// Builds a row from per-operation latencies.
     pub fn new(name: String, mut times: Vec<Duration>, took: Duration) -> Self {
         times.sort_unstable();
         let at = |percent: usize| times.get(times.len().saturating_sub(1) * percent / 100).copied().unwrap_or_default();

@@ -1,4 +1,4 @@
-//! Rows that are no load for a while, but a course of events: many puts with compaction, and leaders that die.
+//! Scenario benchmarks: bulk puts with compaction, and leader failover.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -21,13 +21,13 @@ pub const FAIL_OVER: &str = "leader-kill";
 const KEYS: u64 = 10_000;
 const VALUE_BYTES: usize = 256;
 const CLIENTS: usize = 100;
-/// After so many puts everything but the newest values is compacted away.
+/// Number of puts between compactions.
 const COMPACT_EVERY: u64 = 50_000;
 
-/// Puts `count` values on [`KEYS`] keys, compacting now and then; the members' memory afterwards is what counts.
+/// Puts `count` values on [`KEYS`] keys with periodic compaction, to measure the members' memory afterwards.
 ///
 /// # Errors
-/// The server refused something.
+/// Fails if a request is rejected.
 pub async fn puts(target: &Target, count: u64) -> Result<Measurement, Failure> {
     let connections = target.connect(CLIENTS).await?;
     let (next, start) = (Arc::new(AtomicU64::new(0)), Instant::now());
@@ -64,10 +64,10 @@ async fn put_share(channel: Connection, next: Arc<AtomicU64>, count: u64) -> Res
     }
 }
 
-/// Kills the leader `count` times; each time is from the kill to the first write that succeeds.
+/// Kills the leader `count` times, measuring the time from each kill to the first successful write.
 ///
 /// # Errors
-/// The members were not started here, or nobody takes over.
+/// Fails if the cluster is external or no new leader is elected.
 pub async fn fail_over(target: &mut Target, count: usize) -> Result<Measurement, Failure> {
     let (mut times, start) = (Vec::new(), Instant::now());
     for _ in 0..count {

@@ -1,9 +1,9 @@
-//! Measures any server of the etcd v3 API, and two of them in turn: throughput, latency, memory, CPU and syncs.
+//! Benchmarks one etcd v3 server or compares two: throughput, latency, memory, CPU and fsyncs.
 //!
 //!     store-bench --pid 123 http://127.0.0.1:2379 --peer-pid 456 http://127.0.0.1:22379
 //!     store-bench --members 3 start:target/release/store start:etcd
 //!
-//! The second form starts clusters itself; only such members can be killed, so only then there is the row leader-kill.
+//! The second form starts its own clusters, which the leader-kill benchmark requires.
 //!
 //! Every row runs against the first endpoint, then against the second, and prints the ratio of the two; absolute
 //! figures change from machine to machine. Keys have 8 bytes and values 256, as in etcd's own published figures.

@@ -1,4 +1,4 @@
-//! What the kernel knows about a server's process.
+//! Memory and CPU usage of a server process, read from procfs.
 
 use std::fmt;
 use std::fs;

@@ -1,4 +1,4 @@
-//! What is measured: the members of one cluster, started here or elsewhere.
+//! The cluster under test, either external or started by the benchmark.
 
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
@@ -15,13 +15,13 @@ use crate::Failure;
 use crate::connection::Connection;
 use crate::process::{Memory, Process};
 
-/// A program's name begins with this where a URL could stand.
+/// Prefix that marks an endpoint as a program to start instead of a URL.
 const START: &str = "start:";
-/// Until a started member must answer.
+/// Timeout for a started member to become ready.
 const LIMIT: Duration = Duration::from_secs(60);
 const PAUSE: Duration = Duration::from_millis(5);
 
-/// A cluster that is measured.
+/// A cluster under test.
 pub struct Target {
     /// Name of the cluster in the output.
     pub name: String,
@@ -30,12 +30,12 @@ pub struct Target {
 }
 
 enum Members {
-    /// Started elsewhere, on this machine if the process is known.
+    /// An external cluster, with a process id if it is local.
     Others(Option<Process>),
     Own(Vec<Own>),
 }
 
-/// A member that was started here; killed at the end.
+/// A member started by the benchmark; killed on drop.
 struct Own {
     command: Vec<String>,
     child: Child,
@@ -43,7 +43,7 @@ struct Own {
 
 impl Drop for Own {
     fn drop(&mut self) {
-        // It may have ended by itself.
+        // The process may have exited already.
         let _ = self.child.kill();
         let _ = self.child.wait();
     }
@@ -56,7 +56,7 @@ fn spawn(command: &[String]) -> Result<Child, Failure> {
     command.spawn().map_err(|e| format!("{program}: {e}").into())
 }
 
-/// A port that nobody listens on at the moment.
+/// Returns a currently unused port.
 fn free_port() -> Result<u16, Failure> {
     Ok(std::net::TcpListener::bind("127.0.0.1:0")?.local_addr()?.port())
 }
@@ -82,11 +82,11 @@ fn commands(program: &str, dir: &Path, ports: &[(u16, u16)]) -> Vec<(Vec<String>
 }
 
 impl Target {
-    /// Reads an endpoint: URLs of one cluster with commas between them, or `start:PROGRAM` for `members` new members
-    /// with their data in `dir`.
+    /// Parses an endpoint: comma-separated URLs of one cluster, or `start:PROGRAM` to start `members` members with
+    /// their data in `dir`.
     ///
     /// # Errors
-    /// The program does not start or does not answer.
+    /// Fails if the program does not start or become ready.
     pub async fn new(endpoint: &str, pid: Option<u32>, members: usize, dir: &Path) -> Result<Self, Failure> {
         let Some(program) = endpoint.strip_prefix(START) else {
             let urls = endpoint.split(',').map(str::to_owned).collect();
@@ -109,10 +109,10 @@ impl Target {
         Ok(target)
     }
 
-    /// Opens connections, to the members in turn.
+    /// Opens connections to the members, round-robin.
     ///
     /// # Errors
-    /// Nobody listens there.
+    /// Fails if a connection cannot be established.
     pub async fn connect(&self, count: usize) -> Result<Vec<Connection>, Failure> {
         let mut connections = Vec::new();
         for url in self.urls.iter().cycle().take(count.max(1)) {
@@ -121,10 +121,10 @@ impl Target {
         Ok(connections)
     }
 
-    /// Opens connections on which both sides may go on sending, to the members in turn.
+    /// Opens connections for bidirectional streaming to the members, round-robin.
     ///
     /// # Errors
-    /// Nobody listens there.
+    /// Fails if a connection cannot be established.
     pub async fn streams(&self, count: usize) -> Result<Vec<Channel>, Failure> {
         let mut connections = Vec::new();
         for url in self.urls.iter().cycle().take(count.max(1)) {
@@ -143,7 +143,7 @@ impl Target {
     /// CPU time used so far by all members, in seconds, if their processes are known.
     ///
     /// # Errors
-    /// One of them is gone.
+    /// Fails if a member has exited.
     pub fn cpu_seconds(&self) -> Result<Option<f64>, Failure> {
         let all: Vec<f64> = self.processes().iter().map(|process| process.cpu_seconds()).collect::<Result<_, _>>()?;
         Ok(if all.is_empty() { None } else { Some(all.iter().sum()) })
@@ -152,12 +152,12 @@ impl Target {
     /// Each member's memory.
     ///
     /// # Errors
-    /// One of them is gone.
+    /// Fails if a member has exited.
     pub fn memory(&self) -> Result<Vec<Memory>, Failure> {
         self.processes().iter().map(|process| process.memory()).collect()
     }
 
-    /// Sums up how often the members have synced their logs, if their metrics tell.
+    /// Returns the total WAL fsync count of all members, if their metrics expose it.
     pub async fn syncs(&self) -> Option<f64> {
         let mut sum = 0.0;
         for url in &self.urls {
@@ -169,7 +169,7 @@ impl Target {
     /// Kills the leader, and returns how long it took until a write succeeded; then starts it again.
     ///
     /// # Errors
-    /// The members were not started here, there is one only, or no other takes over.
+    /// Fails if the cluster is external, has a single member, or elects no new leader.
     pub async fn fail_over(&mut self) -> Result<Duration, Failure> {
         let leader = self.leader().await?;
         let Members::Own(own) = &mut self.members else { return Err(format!("needs {START}PROGRAM").into()) };
@@ -182,7 +182,7 @@ impl Target {
         own[leader].child.kill()?;
         own[leader].child.wait()?;
         let put = || pb::PutRequest { key: "/failover".into(), value: "v".into(), ..Default::default() };
-        // A request may wait for an answer that never comes, so it is repeated.
+        // A request may hang, so time out and retry.
         while !tokio::time::timeout(Duration::from_millis(200), kv.put(put())).await.is_ok_and(|put| put.is_ok()) {
             if start.elapsed() > LIMIT {
                 return Err("no new leader was elected".into());
@@ -195,7 +195,7 @@ impl Target {
         Ok(took)
     }
 
-    /// The place of the leader.
+    /// Returns the leader's index.
     async fn leader(&self) -> Result<usize, Failure> {
         let start = Instant::now();
         while start.elapsed() < LIMIT {
@@ -212,7 +212,7 @@ impl Target {
     }
 }
 
-/// Waits until a member answers reads that ask for a quorum.
+/// Waits until a member serves linearizable reads.
 async fn answers(url: &str) -> Result<(), Failure> {
     let start = Instant::now();
     let channel = Channel::from_shared(url.to_owned())?.connect_lazy();
@@ -226,7 +226,7 @@ async fn answers(url: &str) -> Result<(), Failure> {
     Ok(())
 }
 
-/// Reads how often a member has synced its log, if its metrics tell.
+/// Returns a member's WAL fsync count, if its metrics expose it.
 async fn syncs(url: &str) -> Option<f64> {
     let address = url.split_once("://").map_or(url, |(_, rest)| rest);
     let mut stream = TcpStream::connect(address).await.ok()?;
@@ -240,14 +240,14 @@ async fn syncs(url: &str) -> Option<f64> {
         .and_then(|count| count.trim().parse().ok())
 }
 
-/// A folder of this process's own, removed at the end.
+/// A per-process temporary directory, removed on drop.
 pub struct Folder(PathBuf);
 
 impl Folder {
-    /// Makes it inside another one.
+    /// Creates the directory under the given parent.
     ///
     /// # Errors
-    /// It cannot be made.
+    /// Fails if the directory cannot be created.
     pub fn new(parent: &Path) -> Result<Self, Failure> {
         let path = parent.join(format!("store-bench-{}", std::process::id()));
         std::fs::create_dir_all(&path).map_err(|e| format!("{}: {e}", path.display()))?;

@@ -1,4 +1,4 @@
-//! What clients do: one row of the table per workload.
+//! Benchmark workloads, one per output row.
 
 use std::pin::Pin;
 
@@ -16,7 +16,7 @@ use crate::connection::Connection;
 /// Keys that are written and read.
 const KEYS: u32 = 10_000;
 const VALUE_BYTES: usize = 256;
-/// Objects that each client of the Kubernetes profile looks after.
+/// Number of objects per client in the Kubernetes profile.
 const OBJECTS: usize = 20;
 
 type Step<'c> = Pin<Box<dyn Future<Output = Result<(), Failure>> + Send + 'c>>;
@@ -44,7 +44,7 @@ pub const WORKLOADS: [Workload; 5] = [
     },
 ];
 
-/// A client and what it remembers.
+/// State that a client keeps between operations.
 pub struct Client {
     kv: KvClient<Connection>,
     id: usize,
@@ -80,7 +80,7 @@ fn fill(channel: Connection) -> Step<'static> {
 }
 
 impl Client {
-    /// A client with its own random numbers.
+    /// Creates a client with its own random number generator.
     pub fn new(channel: Connection, id: usize, random: SmallRng) -> Self {
         let value = vec![b'v'; VALUE_BYTES].into();
         Client { kv: KvClient::new(channel), id, random, turn: 0, value, objects: Vec::new() }
@@ -102,7 +102,7 @@ impl Client {
         Ok(())
     }
 
-    /// Reads and writes in turn, both as transactions.
+    /// Alternates read and write transactions.
     async fn txn(&mut self) -> Result<(), Failure> {
         self.turn += 1;
         let (key, value) = (self.any_key(), self.value.clone());
@@ -145,7 +145,7 @@ impl Client {
         Ok(())
     }
 
-    /// Changes a key if it was last changed at `revision`; returns the new revision.
+    /// Modifies a key if its mod revision equals `revision`; returns the new revision.
     async fn change(&mut self, key: Bytes, revision: i64, change: Request) -> Result<i64, Failure> {
         let compare = pb::Compare {
             key: key.clone(),

@@ -1,4 +1,4 @@
-//! What must be true of every cluster at every moment.
+//! Safety invariants, checked throughout a simulation.
 
 use std::collections::BTreeMap;
 
@@ -14,17 +14,17 @@ use crate::schema::{self, Applied as Mark, state};
 #[derive(Debug)]
 pub struct Applied {
     pub member: u64,
-    /// The last entry in it.
+    /// Index of the last applied entry.
     pub index: Option<u64>,
-    /// Of everything that members must have in common; not while a compaction is half done.
+    /// Hash of the replicated state; `None` while a compaction is in progress.
     pub digest: Option<u32>,
 }
 
 impl Applied {
-    /// Reads it.
+    /// Reads the current state of a state machine.
     ///
     /// # Errors
-    /// It is damaged.
+    /// Fails if the database is corrupt.
     pub fn look(engine: &Engine, settled: bool) -> Result<Self, String> {
         let text = |error: crate::error::Error| error.to_string();
         let identity = Identity::read(engine).map_err(text)?.ok_or("a member without an identity")?;
@@ -53,7 +53,7 @@ fn digest(engine: &Engine) -> Result<u32, crate::error::Error> {
 /// Observations of the run so far.
 #[derive(Default)]
 pub struct Checks {
-    /// The first thing that must not be.
+    /// First invariant violation of the run.
     pub violation: Option<String>,
     /// Terms and checksums of committed entries, from the first on.
     committed: Vec<(u64, u32)>,
@@ -62,14 +62,14 @@ pub struct Checks {
     states: BTreeMap<Option<u64>, u32>,
     leaders: BTreeMap<u64, u64>,
     votes: BTreeMap<(String, u64), u64>,
-    /// Last vote of each member.
+    /// Candidate that received the most recent vote.
     pub last_candidate: u64,
     /// Removed members with the term of their removal.
     removed: BTreeMap<u64, u64>,
     members: Vec<u64>,
-    /// At or behind every revision that some client knows of.
+    /// Upper bound on the revisions that clients have observed.
     pub known: i64,
-    /// Requests that were answered.
+    /// Number of completed requests.
     pub answered: u64,
 }
 
@@ -106,14 +106,14 @@ impl Checks {
         Ok(())
     }
 
-    /// A member's state.
+    /// Records a member's state.
     ///
     /// # Errors
-    /// Another member had another one behind the same entry.
+    /// Fails if another member had a different state at the same index.
     pub fn state(&mut self, seen: &Applied) -> Result<(), String> {
         let Some(digest) = seen.digest else { return Ok(()) };
         let known = *self.states.entry(seen.index).or_insert(digest);
-        // Before the first entry there is nothing but what a member stores about itself.
+        // Before the first entry, there is only member-local metadata.
         if known == digest || seen.index.is_none() {
             return Ok(());
         }
@@ -134,10 +134,10 @@ impl Checks {
         }
     }
 
-    /// A member leads in a term.
+    /// Records the leader of a term.
     ///
     /// # Errors
-    /// Another one does, or it was removed.
+    /// Fails if the term has another leader or the member was removed.
     pub fn leads(&mut self, term: u64, leader: u64) -> Result<(), String> {
         let known = *self.leaders.entry(term).or_insert(leader);
         if known != leader {
@@ -151,10 +151,10 @@ impl Checks {
         }
     }
 
-    /// A member gave its vote.
+    /// Records a granted vote.
     ///
     /// # Errors
-    /// It had given it to another candidate.
+    /// Fails if the member already voted for another candidate in this term.
     pub fn votes(&mut self, voter: &str, term: u64, candidate: u64) -> Result<(), String> {
         self.last_candidate = candidate;
         let known = *self.votes.entry((voter.to_owned(), term)).or_insert(candidate);
@@ -164,10 +164,10 @@ impl Checks {
         Err(format!("{voter} votes for {known:x} and for {candidate:x} in term {term}"))
     }
 
-    /// A client was told that its request `number`, which it sent when `known` was known, made `revision`.
+    /// Checks that request `number`, sent after revision `known` was observed, was committed at `revision`.
     ///
     /// # Errors
-    /// It did not, or what was known before came later.
+    /// Fails if the model disagrees or real-time order is violated.
     pub fn acknowledged(&mut self, number: u64, known: i64, revision: i64, succeeded: bool) -> Result<(), String> {
         let done = self.model.done(number.to_string().as_bytes());
         let done = done.ok_or_else(|| format!("request {number} is acknowledged, but never happened"))?;
@@ -182,10 +182,10 @@ impl Checks {
         Ok(())
     }
 
-    /// A client read a key, when `known` was known.
+    /// Checks a read that started after revision `known` was observed.
     ///
     /// # Errors
-    /// It saw something else than the key held, or not the newest.
+    /// Fails if the value is wrong or stale.
     pub fn read(&mut self, known: i64, key: &str, at: i64, found: Option<(i64, &[u8])>) -> Result<(), String> {
         if at < known {
             return Err(format!("a read of {key} sees revision {at}, but {known} was known before it"));
@@ -212,10 +212,10 @@ impl Checks {
         self.committed.get(usize::try_from(index).ok()?).map(|(term, _)| *term)
     }
 
-    /// A client was told that a member is removed.
+    /// Checks an acknowledged member removal.
     ///
     /// # Errors
-    /// It is not.
+    /// Fails if the member was not removed.
     pub fn told_of_removal(&mut self, member: u64) -> Result<(), String> {
         match self.members.contains(&member) {
             true => Err(format!("the removal of {member:x} is acknowledged, but never happened")),

@@ -1,4 +1,4 @@
-//! What simulated clients do, and what they may conclude from the answers.
+//! Simulated clients and the checks on their responses.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -13,7 +13,7 @@ use crate::command::{Operation, Outcome};
 
 const KEYS: u64 = 6;
 
-/// Sends requests one after the other until it is told to stop.
+/// Sends requests sequentially until stopped.
 pub async fn client(cluster: Arc<Cluster>) {
     while !cluster.stop.load(Ordering::Relaxed) {
         tokio::time::sleep(Duration::from_millis(cluster.world.below(120))).await;
@@ -21,7 +21,7 @@ pub async fn client(cluster: Arc<Cluster>) {
     }
 }
 
-/// Sends a request; whether it was answered.
+/// Sends one request and returns whether it got a response.
 pub async fn once(cluster: &Cluster) -> bool {
     let world = &cluster.world;
     let serving = cluster.serving();
@@ -92,7 +92,7 @@ async fn write(cluster: &Cluster, at: Serving, operation: impl FnOnce(u64) -> Op
             world.fail(format!("request {number} is answered with {other:?}"));
             return false;
         }
-        // It may have happened, or may still happen.
+        // Unknown outcome: the request may have been applied, or may be applied later.
         Err(_) => return false,
     };
     world.check(|checks| checks.acknowledged(number, known, revision, succeeded)).is_some()

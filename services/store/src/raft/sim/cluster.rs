@@ -1,4 +1,4 @@
-//! The members of a simulated cluster: their processes start, crash and end.
+//! Member lifecycle in a simulated cluster: start, crash and exit.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -62,7 +62,7 @@ pub struct Serving {
 }
 
 impl Serving {
-    /// A client of it.
+    /// Returns a Cluster API client for this member.
     pub fn cluster_client(&self) -> ClusterClient<Link> {
         ClusterClient::new(Link::Local(self.server.clone()))
     }
@@ -80,7 +80,7 @@ fn standing(member: &Member) -> String {
 }
 
 impl Cluster {
-    /// Starts the first members; `dir` must outlive the runtime.
+    /// Bootstraps the initial members; `dir` must outlive the runtime.
     pub fn found(world: Arc<World>, dir: &Path, initial_members: usize, defect: Option<Defect>) -> Arc<Self> {
         let cluster = Arc::new(Cluster {
             world,
@@ -98,7 +98,7 @@ impl Cluster {
         cluster
     }
 
-    /// A number that was never used.
+    /// Returns a unique number.
     pub fn number(&self) -> u64 {
         self.counter.fetch_add(1, Ordering::Relaxed) + 1
     }
@@ -160,7 +160,7 @@ impl Cluster {
             match Member::open(config, fatal.clone(), Faults::default()).await {
                 Ok(opened) => break opened,
                 Err(error) if error.to_string().contains(REMOVED) => return self.gone(&name),
-                // Those that would know are away.
+                // The peers that know the membership are unreachable.
                 Err(error) if error.to_string().contains("cannot join") => {
                     self.world.note(|| format!("{name}: {error}"));
                 }
@@ -200,7 +200,7 @@ impl Cluster {
         }
     }
 
-    /// A member ends for good.
+    /// Marks a member as permanently stopped.
     fn gone(&self, name: &str) {
         self.world.note(|| format!("{name} ends"));
         self.world.network.lock().stop(name);
@@ -209,7 +209,7 @@ impl Cluster {
         }
     }
 
-    /// Cuts a member's power.
+    /// Simulates a power failure on a member.
     pub fn crash(&self, name: &str) {
         let image = self.new_dir();
         let up = match self.nodes.lock().get_mut(name) {
@@ -237,7 +237,7 @@ impl Cluster {
         self.start(name, image);
     }
 
-    /// Starts all that crashed.
+    /// Restarts all crashed members.
     pub fn restart_all(self: &Arc<Self>) {
         let names: Vec<String> = self.nodes.lock().keys().cloned().collect();
         names.iter().for_each(|name| self.restart(name));
@@ -248,7 +248,7 @@ impl Cluster {
         self.nodes.lock().iter().filter(|(_, node)| matches!(node, Node::Up(_))).map(|(name, _)| name.clone()).collect()
     }
 
-    /// All members that ever were.
+    /// Lists all members, including removed ones.
     pub fn names(&self) -> Vec<String> {
         self.nodes.lock().keys().cloned().collect()
     }
@@ -276,21 +276,21 @@ impl Cluster {
         self.nodes.lock().iter().filter_map(serving).collect()
     }
 
-    /// The members' states, as far as they can be compared.
+    /// Returns the members' comparable states.
     pub fn states(&self) -> Result<Vec<Applied>, String> {
         self.serving().iter().map(|serving| Applied::look(&serving.member.engine, true)).collect()
     }
 }
 
 impl Up {
-    /// Waits for the tasks of a stopped process, which cannot do anything any more.
+    /// Aborts the remaining tasks of a stopped process, which no longer have any effect.
     fn end(self) {
         self.tasks.iter().for_each(JoinHandle::abort);
         tokio::spawn(self.closing.close());
     }
 }
 
-/// Waits until something holds, for as long as a cluster may take to recover.
+/// Waits for a condition, up to the cluster recovery timeout.
 pub async fn until(world: &World, what: &str, holds: impl Fn() -> bool) -> bool {
     for _ in 0..1200 {
         if holds() {

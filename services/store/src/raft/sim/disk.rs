@@ -1,7 +1,7 @@
-//! What a power cut leaves on a disk: everything that was synced, and of the rest any sectors.
+//! Power failure model: synced data survives, along with an arbitrary subset of unsynced sectors.
 //!
-//! The log is written in order, so its synced part is a beginning of the newest file. The database has no log of its
-//! own: what it flushed last is there, the rest is gone.
+//! The WAL is append-only, so the synced part of its newest segment is a prefix. RocksDB runs without its own WAL:
+//! flushed SSTs survive and memtables are lost.
 
 use std::fs;
 use std::io;
@@ -19,31 +19,31 @@ use crate::wal::Wal;
 const SECTOR: usize = 512;
 const BLOCK: usize = 4096;
 
-/// Something that is wrong with members, to see that it is found.
+/// A deliberately injected bug that the checker must detect.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Defect {
-    /// The disk says that something is synced, and forgets it with the power.
+    /// The disk acknowledges fsync but loses the data on power failure.
     LosesSyncs,
-    /// A member that restarts does not know for whom it voted.
+    /// A member loses its vote on restart.
     ForgetsVotes,
     /// A member that restarts applies its last entry again.
     AppliesTwice,
 }
 
-/// A member's disk, and how much of the log is synced: the number of the newest file and bytes of it.
+/// A member's disk and its synced WAL position (newest segment number and offset).
 pub struct Disk<'d> {
     pub dir: &'d Path,
     pub engine: &'d Engine,
     pub synced: (u64, usize),
-    /// Simulated time at which the member started.
+    /// Synced WAL position when the member started.
     pub synced_before: (u64, usize),
 }
 
 impl Disk<'_> {
-    /// Makes a data directory of what is left; `terms` knows the term of an entry.
+    /// Builds the data directory that survives a power failure; `terms` looks up the term of an entry.
     ///
     /// # Errors
-    /// The disk of this machine failed.
+    /// Fails on I/O errors of the host.
     pub fn cut_power(
         &self,
         world: &World,
@@ -75,7 +75,7 @@ impl Disk<'_> {
             let mut bytes = fs::read(entry.path())?;
             trim(&mut bytes);
             if number == newest && lying {
-                // The first frame of a file begins it, and has always been there.
+                // The first frame is the segment header, which is always durable.
                 let first = crate::wal::frame::decode(&bytes, number, 0).map_or(0, |frame| frame.end);
                 synced = if self.synced_before.0 == number { self.synced_before.1 } else { first };
                 bytes.truncate(synced);
@@ -95,7 +95,7 @@ fn failed(error: io::Error) -> Error {
     Error::Layout(error.to_string())
 }
 
-/// Removes zeros at the end.
+/// Strips trailing zero bytes.
 fn trim(bytes: &mut Vec<u8>) {
     let used = bytes.chunks(BLOCK).rposition(|block| *block != [0; BLOCK][..block.len()]).map_or(0, |last| last + 1);
     bytes.truncate(used * BLOCK);
@@ -103,7 +103,7 @@ fn trim(bytes: &mut Vec<u8>) {
     bytes.truncate(used);
 }
 
-/// Takes away some of what was not synced.
+/// Simulates a torn write by dropping part of the unsynced data.
 fn tear(world: &World, bytes: &mut Vec<u8>, synced: usize) {
     let end = bytes.len();
     let sectors = || (synced / SECTOR * SECTOR..end).step_by(SECTOR);
@@ -121,7 +121,7 @@ fn tear(world: &World, bytes: &mut Vec<u8>, synced: usize) {
     }
 }
 
-/// Lets the database believe that its last entry was not applied.
+/// Rewinds the applied index by one entry.
 fn set_back(database: &Path, term: impl Fn(u64) -> Option<u64>) -> Result<(), Error> {
     let (engine, _) = Engine::open(database)?;
     let mark = engine.get(schema::STATE, state::APPLIED)?.and_then(|mark| Applied::decode(&mark));

@@ -1,4 +1,4 @@
-//! What happens to simulated clusters, drawn from a table.
+//! Fault injection for simulated clusters.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -10,7 +10,7 @@ use super::clients::once;
 use super::cluster::{Cluster, Serving};
 use super::{Delay, World};
 
-/// Faults, and changes that are none.
+/// A fault or a regular cluster operation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Fault {
     CrashOne,
@@ -34,7 +34,7 @@ pub enum Fault {
     Remove,
 }
 
-/// All of them; some more often.
+/// Faults to draw from, weighted by repetition.
 pub const ALL: [Fault; 23] = [
     Fault::CrashOne,
     Fault::CrashLeader,
@@ -65,7 +65,7 @@ pub const ALL: [Fault; 23] = [
 const MEMBERS: usize = 6;
 
 impl Fault {
-    /// Begins it, lets it last, and mends it.
+    /// Injects the fault, waits, and heals it.
     pub async fn run(self, cluster: &Arc<Cluster>) {
         let world = &cluster.world;
         world.note(|| format!("== {self:?}"));
@@ -124,8 +124,7 @@ async fn crash(cluster: &Arc<Cluster>, names: &[String]) {
     }
 }
 
-/// Makes the members vote, crashes all of them as soon as one has given its vote, and lets them vote again without the
-/// candidate.
+/// Forces an election, crashes all members once a vote is granted, and holds another election without the candidate.
 async fn crash_voters(cluster: &Arc<Cluster>, leader: &Serving) {
     let before = cluster.world.checks.lock().given();
     let vote = async {
@@ -169,7 +168,7 @@ async fn slow(cluster: &Cluster, delay: Delay) {
     cluster.world.slow.lock().clear();
 }
 
-/// Writes so much while a member is away that only a snapshot brings it back, and disturbs that.
+/// Writes until an offline member needs a snapshot to catch up, then disrupts the transfer.
 async fn far_behind(cluster: &Arc<Cluster>, one: Serving, leader: Serving) {
     let write = async {
         let writes = async {
@@ -177,7 +176,7 @@ async fn far_behind(cluster: &Arc<Cluster>, one: Serving, leader: Serving) {
                 once(cluster).await;
             }
         };
-        // Without a leader it takes too long.
+        // The writes would take too long without a leader.
         let _ = tokio::time::timeout(Duration::from_secs(4), writes).await;
     };
     cut_while(cluster, |from, to| (from == one.name) != (to == one.name), write).await;

@@ -1,19 +1,18 @@
-//! Simulation: whole clusters on one thread, in virtual time, with one seed for everything that is random.
+//! Deterministic simulation: whole clusters on one thread, in virtual time, driven by a single seed.
 //!
-//! What runs is the member itself: openraft, the log and its files, the state machine in RocksDB, snapshots, the
-//! protocol between members with its client and server, changes of the membership. Only five things are replaced, and
-//! only in this crate's own tests, so that there is nothing of it in a program:
+//! The real member code runs: openraft, the WAL, the RocksDB state machine, snapshots, the peer client and server, and
+//! membership changes. Five things are replaced, in this crate's test builds only:
 //!
-//! - threads: [`super::thread`] makes tasks of them,
-//! - the network: a [`Link`] carries each call as two messages, which may be late, lost, doubled or overtaken
+//! - threads: [`super::thread`] runs them as tasks,
+//! - the network: a [`Link`] carries each call as two messages, which may be delayed, lost, duplicated or reordered
 //!   ([`network`]),
-//! - the power: a crash leaves of the disk what was synced, and a random part of the rest ([`disk`]),
+//! - power failures: a crash keeps synced data and a random part of the rest ([`disk`]),
 //! - openraft's random numbers and its `watch` channel, whose waiters tokio wakes in a random order ([`runtime`]),
 //! - ids of members, which come from the seed.
 //!
-//! [`check`] watches all members and knows from the committed log what clients must see. The same seed gives the same
-//! trace, to the byte. `STORE_SIM_SEED=n` repeats one, and prints its trace if it fails; `STORE_SIM_SEEDS=1000` makes
-//! the short run long.
+//! [`check`] observes all members and derives the expected responses from the committed log. The same seed yields an
+//! identical trace. `STORE_SIM_SEED=n` replays one seed and prints its trace on failure; `STORE_SIM_SEEDS=1000` runs
+//! more seeds.
 //!
 //! To stay deterministic, Raft code must not start threads except through [`super::thread`], use an unbiased `select!`,
 //! or call `rand` directly. Run the simulation with `cargo nextest run -E 'test(clusters_keep_their_promises)'`.
@@ -52,7 +51,7 @@ thread_local! {
     static WORLD: RefCell<Option<Arc<World>>> = const { RefCell::new(None) };
 }
 
-/// Everything that simulated members share, on one thread.
+/// Thread-local state shared by all simulated members.
 struct World {
     random: Mutex<SmallRng>,
     born: Instant,
@@ -70,18 +69,18 @@ struct Trace {
     hasher: DefaultHasher,
 }
 
-/// Things that take time.
+/// Operations with simulated latency.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Delay {
-    /// Reading, and whatever else waits for the disk.
+    /// Reads and other blocking disk I/O.
     Disk,
-    /// A sync of the log.
+    /// An fsync of the WAL.
     Sync,
     Apply,
 }
 
 impl World {
-    /// Makes the world of this thread; it needs a runtime whose clock is paused.
+    /// Creates this thread's world. Requires a runtime with a paused clock.
     fn begin(seed: u64) -> Arc<Self> {
         let world = Arc::new(World {
             random: Mutex::new(SmallRng::seed_from_u64(seed)),
@@ -119,7 +118,7 @@ impl World {
         trace.lines.push(line);
     }
 
-    /// Judges what was seen; the first violation ends the simulation.
+    /// Runs an invariant check; the first violation ends the simulation.
     fn check<T>(&self, look: impl FnOnce(&mut Checks) -> Result<T, String>) -> Option<T> {
         let result = look(&mut self.checks.lock());
         result.map_err(|violation| self.fail(violation)).ok()
@@ -153,7 +152,7 @@ pub fn active() -> bool {
     WORLD.with(|slot| slot.borrow().is_some())
 }
 
-/// A random number of the simulation, if this is one.
+/// Returns a seeded random number, or `None` outside a simulation.
 pub fn number() -> Option<u64> {
     world().map(|world| world.random.lock().random())
 }
@@ -168,7 +167,7 @@ pub async fn pause(delay: Delay) {
     }
 }
 
-/// Does the work of a worker thread. `wake` is notified of every item and of the end of the queue.
+/// Stands in for a worker thread. `wake` is notified for every item and when the queue closes.
 pub async fn worker<T>(wake: Arc<Notify>, waiting: Receiver<T>, mut round: impl FnMut(T, &Receiver<T>) -> bool) {
     loop {
         wake.notified().await;
@@ -184,7 +183,7 @@ pub async fn worker<T>(wake: Arc<Notify>, waiting: Receiver<T>, mut round: impl 
     }
 }
 
-/// A member is about to apply these entries; `settled` if no compaction is half done.
+/// Reports entries that a member is about to apply; `settled` means that no compaction is in progress.
 pub fn applying(engine: &Engine, settled: bool, entries: &[(Entry, Option<ApplyResponder<Types>>)]) {
     let Some(world) = world() else { return };
     let Some(seen) = world.check(|_| check::Applied::look(engine, settled)) else { return };

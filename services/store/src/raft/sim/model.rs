@@ -1,7 +1,6 @@
-//! What the committed log means, told independently of the state machine: a map, a revision, and what came of each
-//! request.
+//! Reference model, independent of the state machine: a map, a revision, and the result of each committed request.
 //!
-//! Each request of a simulated client writes its own number somewhere, whatever else it does, so it is known by that.
+//! Every simulated request writes its unique number, which identifies it in the log.
 
 use std::collections::BTreeMap;
 
@@ -14,19 +13,19 @@ use crate::command::{Command, Operation};
 /// Result of a request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Done {
-    /// The revision it made.
+    /// Revision created by the request.
     pub revision: i64,
     /// Set if the comparisons succeeded.
     pub succeeded: bool,
 }
 
-/// A revision, and what a key held from then on.
+/// A key's value as of a revision.
 type Version = (i64, Option<Vec<u8>>);
 
-/// The content after the committed entries so far.
+/// Key-value state after all entries committed so far.
 #[derive(Default)]
 pub struct Model {
-    /// The newest revision, without the first that every store begins with.
+    /// Number of revisions created, excluding the initial one.
     made: i64,
     /// Values by key and revision.
     keys: BTreeMap<Vec<u8>, Vec<Version>>,
@@ -49,10 +48,10 @@ impl Model {
         value.as_deref().map(|value| (*revision, value))
     }
 
-    /// The next committed entry.
+    /// Applies the next committed entry.
     ///
     /// # Errors
-    /// A request is there twice.
+    /// Fails if a request was committed twice.
     pub fn execute(&mut self, command: &Command) -> Result<(), String> {
         for proposal in command.proposals() {
             match &proposal.operation {
@@ -63,7 +62,7 @@ impl Model {
                     let requests: Vec<Request> = branch.iter().filter_map(|op| op.request.clone()).collect();
                     self.change(succeeded, &requests)?;
                 }
-                // Nothing else that simulated clients do changes a key.
+                // No other simulated request modifies keys.
                 _ => {}
             }
         }

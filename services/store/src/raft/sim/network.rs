@@ -1,10 +1,9 @@
-//! The simulated network: each call between members is one message there and one back.
+//! Simulated network: each peer RPC is a request message and a response message.
 //!
-//! A message is late by a random time, so calls overtake each other; it may be lost, as when its connection breaks, and
-//! then the caller learns so later, without knowing how far it came. Raft's own messages, which must bear it, may
-//! arrive twice. Who gives a call up may thereby cancel it at the other end, in the middle of whatever that does. The
-//! pieces of a stream keep their order, and when one is lost the stream breaks for both ends, though not at the same
-//! time.
+//! Random delays reorder messages. A message may be dropped, as on a broken connection; the caller later gets an error
+//! and cannot tell whether it was delivered. Raft messages, which must be idempotent, may be duplicated. Dropping a
+//! call may cancel its handler at any point. Stream chunks stay in order, and losing one breaks the stream at both
+//! ends, though not simultaneously.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -32,14 +31,14 @@ use crate::raft::transport::NotConnected;
 use crate::raft::wire::pb;
 use crate::server::Server;
 
-/// Without an answer for so long a dead connection is noticed.
+/// Timeout for detecting a dead connection.
 const DEAD_CONNECTION_MS: u64 = 1500;
-/// Tells whether a message may be delivered twice.
+/// RPCs that may be delivered twice.
 const DUPLICABLE: [&str; 6] = ["Append", "Vote", "PreVote", "TransferLeader", "ReadIndex", "Describe"];
 
-/// Calls that are streams of pieces.
+/// RPCs that stream their messages.
 const STREAMS: [&str; 2] = ["AppendStream", "Install"];
-/// Pieces of a stream that are on their way in one direction.
+/// Maximum number of in-flight chunks per stream direction.
 const WINDOW: usize = 16;
 
 /// The listening members, and the faults that messages are subject to.
@@ -48,14 +47,14 @@ pub struct Network {
     listening: BTreeMap<String, (String, Server)>,
     running: BTreeMap<String, u64>,
     started: u64,
-    /// Pairs of sender and receiver between which nothing passes.
+    /// Partitioned (sender, receiver) pairs.
     pub cuts: BTreeSet<(String, String)>,
-    /// Messages are much later than usual, and some are lost or come twice.
+    /// Enables long delays, message loss and duplication.
     pub lossy: bool,
 }
 
 impl Network {
-    /// A member's process starts; the number tells it from those before it.
+    /// Registers a new process of a member and returns its incarnation number.
     pub fn start(&mut self, name: &str) -> u64 {
         self.started += 1;
         self.running.insert(name.to_owned(), self.started);
@@ -67,7 +66,7 @@ impl Network {
         self.listening.insert(url.to_owned(), (name.to_owned(), server));
     }
 
-    /// A member's process is gone.
+    /// Unregisters a member's process.
     pub fn stop(&mut self, name: &str) {
         self.running.remove(name);
         self.listening.retain(|_, (other, _)| other != name);
@@ -96,19 +95,19 @@ pub struct End {
     process: u64,
 }
 
-/// The way to a member.
+/// Transport to a member.
 #[derive(Clone)]
 pub enum Link {
-    /// A real one, outside of simulations.
+    /// A real connection, used outside simulations.
     Wire(Channel),
-    /// To whoever listens there.
+    /// A simulated connection to the member listening at the address.
     Simulated(End, Vec<String>),
-    /// From a client that stands beside the member.
+    /// A direct connection from a client co-located with the member.
     Local(Server),
 }
 
 impl Link {
-    /// The way from a member to these URLs, if this is a simulation.
+    /// Returns a link from a member to these URLs, or `None` outside a simulation.
     pub fn simulated(from: &str, urls: &[String]) -> Option<Self> {
         let process = world()?.network.lock().running.get(from).copied().unwrap_or_default();
         Some(Link::Simulated(End { name: from.to_owned(), process }, urls.to_vec()))
@@ -179,7 +178,7 @@ async fn call(from: End, urls: Vec<String>, request: Request<Body>) -> Result<Re
     let found = world.network.lock().find(&urls);
     let reachable = found.as_ref().is_some_and(|(to, _)| world.network.lock().passes(&from, to));
     let Some((to, server)) = found.filter(|_| reachable || world.chance(50)) else {
-        // Refused at once where nothing listens; without a trace where the network is cut.
+        // Without a listener the connection is refused immediately; a partition drops it silently.
         let wait = if world.chance(60) { world.below(3) } else { DEAD_CONNECTION_MS };
         tokio::time::sleep(Duration::from_millis(wait)).await;
         return Err(not_connected("nobody listens there"));
@@ -206,7 +205,7 @@ async fn call(from: End, urls: Vec<String>, request: Request<Body>) -> Result<Re
             response = work => response,
         };
         if let Some(response) = response {
-            // Who asked may have given up.
+            // The caller may have cancelled.
             let _ = answer.send(response);
         }
     });
@@ -219,7 +218,7 @@ async fn call(from: End, urls: Vec<String>, request: Request<Body>) -> Result<Re
     }
 }
 
-/// One message on its way.
+/// A message in flight between two members.
 #[derive(Clone)]
 struct Delivery {
     world: Arc<World>,
@@ -228,12 +227,12 @@ struct Delivery {
     server: Server,
     kind: String,
     head: request::Parts,
-    /// The pieces of a stream go from the one who was called to the one who called.
+    /// Set if the chunks flow from server to client.
     turned: bool,
 }
 
 impl Delivery {
-    /// A message in one piece, and its answer.
+    /// Performs a unary call.
     async fn message(self, body: Bytes) -> Option<Response<Body>> {
         self.note("->", &body);
         self.travel(&self.from, &self.to).await?;
@@ -243,7 +242,7 @@ impl Delivery {
         self.back(response, &body).await
     }
 
-    /// Messages in both directions; each may be lost, and then nothing more passes in either.
+    /// Performs a bidirectional streaming call; losing a message breaks both directions.
     async fn stream(self, body: Body) -> Option<Response<Body>> {
         let broken = Arc::new(Notify::new());
         let (there, back) = (self.clone(), self.clone().turned());
@@ -257,18 +256,18 @@ impl Delivery {
         Some(Response::from_parts(head, Body::new(StreamBody::new(ReceiverStream::new(pieces)))))
     }
 
-    /// The same call, seen from the other end.
+    /// Returns the same call with its direction reversed.
     fn turned(self) -> Self {
         Delivery { from: self.to, to: self.from, turned: true, ..self }
     }
 
-    /// Carries the pieces of one direction until they end, or one is lost, or nobody wants them.
+    /// Forwards chunks in one direction until the stream ends, a chunk is lost, or the receiver is dropped.
     async fn pump(self, mut body: Body, forward: mpsc::Sender<Result<Frame<Bytes>, Status>>, broken: Arc<Notify>) {
         let (send, mut under_way) = mpsc::channel::<(Instant, bool, Frame<Bytes>)>(WINDOW);
         let sending = async {
             let mut last = Instant::now();
             while let Some(Ok(piece)) = body.frame().await {
-                // What is left of a process that crashed may go on, but nobody hears it.
+                // Tasks of a crashed process may still run, but their messages are dropped.
                 let runs = self.world.network.lock().runs(&self.from.name, self.from.process);
                 let fate = self.world.fate();
                 last = last.max(Instant::now() + fate.late);
@@ -303,7 +302,7 @@ impl Delivery {
         if lost {
             broken.notify_one();
             tokio::time::sleep(Duration::from_millis(self.world.below(DEAD_CONNECTION_MS))).await;
-            // Who waits for it may be gone.
+            // The caller may have cancelled.
             let _ = forward.send(Err(Status::unavailable("the connection broke"))).await;
         }
     }
@@ -314,7 +313,7 @@ impl Delivery {
         let trailers = body.trailers().cloned();
         let bytes = body.to_bytes();
         self.note("<-", &bytes);
-        // What is left of a process that crashed may go on, but nobody hears it.
+        // Tasks of a crashed process may still run, but their messages are dropped.
         if !self.world.network.lock().runs(&self.to.name, self.to.process) {
             return None;
         }
@@ -337,7 +336,7 @@ impl Delivery {
         self.world.note(|| format!("{from} {way} {to} {kind} {} {sum:08x}", body.len()));
     }
 
-    /// Only the leader sends entries.
+    /// Checks that only the leader sends entries.
     fn look(&self, body: &Bytes) {
         if !["Append", "AppendStream"].contains(&self.kind.as_str()) || self.turned {
             return;
@@ -347,7 +346,7 @@ impl Delivery {
         }
     }
 
-    /// Nobody gives his vote twice.
+    /// Checks that no member votes twice in a term.
     fn granted(&self, request: &Bytes, response: &Bytes) {
         if self.kind != "Vote" {
             return;
@@ -360,7 +359,7 @@ impl Delivery {
     }
 }
 
-/// The messages of a body, each behind five bytes that end with its length.
+/// Splits a gRPC body into messages, each prefixed by a flag byte and a four-byte length.
 fn messages<M: Message + Default>(mut body: &[u8]) -> impl Iterator<Item = M> {
     std::iter::from_fn(move || {
         let (head, rest) = body.split_first_chunk::<5>()?;

@@ -1,4 +1,4 @@
-//! Runs.
+//! Simulation scenarios.
 
 use std::hash::Hasher;
 use std::path::{Path, PathBuf};
@@ -30,7 +30,7 @@ struct Report {
 
 /// Runs a simulation on this thread.
 fn run<F: Future<Output = ()>>(seed: u64, tell: impl FnOnce(Arc<World>, PathBuf) -> F) -> Report {
-    // In memory where there is such a place: what is durable, the simulation decides.
+    // Prefer tmpfs, since durability is simulated.
     let memory = Path::new("/dev/shm");
     let dir = if memory.is_dir() { tempfile::tempdir_in(memory) } else { tempfile::tempdir() }.unwrap();
     let runtime = Builder::new_current_thread().enable_time().start_paused(true).build().unwrap();
@@ -52,7 +52,7 @@ fn run<F: Future<Output = ()>>(seed: u64, tell: impl FnOnce(Arc<World>, PathBuf)
             seconds: world.born.elapsed().as_secs(),
         }
     });
-    // Closes the databases, which write to the folder.
+    // Closes the databases, which write to the directory.
     drop(runtime);
     World::end();
     report
@@ -191,7 +191,7 @@ fn member_waits_for_quorum_without_spinning() {
         let names = cluster.names();
         names.iter().for_each(|name| cluster.crash(name));
         cluster.restart(&names[0]);
-        // Whoever asked again at once, where nobody is to be asked, would keep this clock from going on.
+        // A retry loop without backoff would keep virtual time from advancing.
         let lines = || world.trace.lock().lines.len();
         let before = lines();
         tokio::time::sleep(Duration::from_secs(20)).await;

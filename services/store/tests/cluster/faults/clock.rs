@@ -1,4 +1,4 @@
-//! Wall clocks that jump, by libfaketime where it is installed. Only the wall clock: the monotonic one never jumps.
+//! Wall clock jumps through libfaketime, if installed. The monotonic clock is unaffected.
 
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
@@ -10,10 +10,10 @@ use store_api::etcdserverpb as pb;
 
 use crate::harness::{Cluster, LIMIT};
 
-/// The library looks at the file this often.
+/// Interval at which libfaketime rereads the file.
 const LOOKS: Duration = Duration::from_secs(1);
 
-/// Debian's place for it.
+/// Locates libfaketime at its Debian path.
 fn library() -> Option<PathBuf> {
     let path = format!("/usr/lib/{}-linux-gnu/faketime/libfaketime.so.1", std::env::consts::ARCH);
     Some(PathBuf::from(path)).filter(|path| path.exists())
@@ -32,13 +32,13 @@ pub fn environment(file: &Path) -> Vec<(&'static str, String)> {
 }
 
 fn set(file: &Path, offset: i64) {
-    // As a whole: a half-written offset is one, too.
+    // Replace atomically: a partially written offset would still parse.
     let new = file.with_extension("new");
     std::fs::write(&new, format!("{offset:+}\n")).unwrap();
     std::fs::rename(&new, file).unwrap();
 }
 
-/// A member's clock jumps by up to two days in either direction, and back.
+/// Shifts a member's clock by up to two days in either direction, then restores it.
 pub async fn jump(cluster: &Cluster, member: usize, random: &mut SmallRng) {
     if library().is_none() {
         println!("left out: no libfaketime (package faketime)");
@@ -51,7 +51,7 @@ pub async fn jump(cluster: &Cluster, member: usize, random: &mut SmallRng) {
     tokio::time::sleep(LOOKS).await;
 }
 
-/// The library does what is expected of it: a process's wall clock jumps while it runs, its monotonic one does not.
+/// Verifies that libfaketime shifts the wall clock of a running process, but not its monotonic clock.
 #[tokio::test]
 async fn member_clock_follows_faketime_file() {
     if library().is_none() {
@@ -63,7 +63,7 @@ async fn member_clock_follows_faketime_file() {
     tokio::time::sleep(2 * LOOKS).await;
     let mut kv = cluster.clients(0).kv;
     kv.put(crate::client::put("/k", "v")).await.unwrap();
-    // A member tells of it, with the time.
+    // The member logs this with a timestamp.
     kv.compact(pb::CompactionRequest { revision: 2, ..Default::default() }).await.unwrap();
     let deadline = Instant::now() + LIMIT;
     while !cluster.log(0).contains("compacted") {

@@ -1,4 +1,4 @@
-//! Disks that fail, and members that come and go: what an administrator has to do about the one is the other.
+//! Disk faults, and the membership changes needed to recover from them.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -36,7 +36,7 @@ impl Disk {
         }
     }
 
-    /// The member must end by itself at the next write; on a mended disk it comes back with everything.
+    /// Injects a disk failure. The member must exit on its next write and recover all data once the disk is healthy.
     pub async fn fail(self, cluster: &mut Cluster, member: usize) {
         cluster.signal(member, self.signal());
         assert!(!cluster.ended(member).await, "a failed disk is no orderly end");
@@ -46,7 +46,7 @@ impl Disk {
     }
 }
 
-/// One more member joins, takes part, and leaves for good.
+/// Adds a member, lets it participate, and removes it.
 pub async fn come_and_go(cluster: &mut Cluster, voters: usize, long: Duration) {
     let guest = voters;
     let id = admit(cluster, guest).await;
@@ -59,8 +59,7 @@ pub async fn come_and_go(cluster: &mut Cluster, voters: usize, long: Duration) {
     fs::remove_dir_all(&cluster.nodes[guest].folder).unwrap();
 }
 
-/// One bit in a table of a stopped member flips. Either nobody needs it, or the member refuses to start, and a new one
-/// takes its place.
+/// Flips a bit in an SST of a stopped member. Either it is harmless, or the member fails to start and is replaced.
 pub async fn flip_bit(cluster: &mut Cluster, voters: usize, member: usize, random: &mut SmallRng) {
     let id = cluster.id(member).await;
     cluster.kill(member);
@@ -99,7 +98,7 @@ fn flip(folder: &Path, random: &mut SmallRng) -> Option<(PathBuf, usize)> {
     Some((table, offset))
 }
 
-/// Makes a member part of the cluster, and returns its id.
+/// Adds a member to the cluster and returns its id.
 async fn admit(cluster: &Cluster, member: usize) -> u64 {
     let peer_urls = vec![cluster.nodes[member].peer_url.clone()];
     let deadline = Instant::now() + LIMIT;
@@ -107,7 +106,7 @@ async fn admit(cluster: &Cluster, member: usize) -> u64 {
         let leader = cluster.leader().await;
         let add = pb::MemberAddRequest { peer_urls: peer_urls.clone(), is_learner: false };
         let added = cluster.clients(leader).cluster.member_add(add).await;
-        // What went wrong may have happened all the same.
+        // A failed request may still have been applied.
         let list = cluster.clients(leader).cluster.member_list(pb::MemberListRequest { linearizable: true }).await;
         let members = list.map(|list| list.into_inner().members).unwrap_or_default();
         if let Some(member) = members.into_iter().find(|member| member.peer_urls == peer_urls) {

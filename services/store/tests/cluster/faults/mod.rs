@@ -1,7 +1,7 @@
-//! Seeded rounds of faults under load, and the check of everything that was recorded meanwhile.
+//! Seeded fault injection under load, followed by validation of the recorded history.
 //!
-//! The short run belongs to the tests. `STORE_FAULT_ROUNDS=200` makes it a long one, in runs of ten rounds with a
-//! cluster of their own each; `STORE_FAULT_SEED` repeats one.
+//! The default run is short. `STORE_FAULT_ROUNDS=200` extends it, with a new cluster every ten rounds;
+//! `STORE_FAULT_SEED` replays a seed.
 
 pub mod clock;
 mod disk;
@@ -71,7 +71,7 @@ const FAULTS: [Fault; 18] = [
 ];
 
 impl Fault {
-    /// Lets it happen for a while, and mends everything.
+    /// Injects the fault, waits, and heals the cluster.
     async fn run(self, cluster: &mut Cluster, size: usize, random: &mut SmallRng) {
         let leader = cluster.leader().await;
         let one = random.random_range(0..size);
@@ -167,11 +167,11 @@ impl Load {
         load
     }
 
-    /// Ends the clients, lets the collectors see everything, and checks it all.
+    /// Stops the clients, waits for the collectors to catch up, and validates the history.
     async fn finish(mut self, cluster: &Cluster, seed: u64) {
         self.stop_clients.send_replace(true);
         while self.clients.join_next().await.is_some() {}
-        // The last change, so that collectors know when they have seen all.
+        // A final write marks the end of the history for the collectors.
         let end = last_write(cluster).await;
         for got in &mut self.got {
             let seen = tokio::time::timeout(LIMIT, got.wait_for(|got| *got >= end)).await;
@@ -199,7 +199,7 @@ async fn last_write(cluster: &Cluster) -> i64 {
 fn check(record: &Record, end: i64, seed: u64) {
     let started = Instant::now();
     let (watches, operations) = (record.watches.lock(), record.operations.lock());
-    // Who watches a single key sees only a part of a revision that changes several.
+    // A single-key watcher sees only part of a multi-key revision.
     let collectors: Vec<_> = watches.iter().filter(|watch| watch.prefix.is_empty()).cloned().collect();
     let mut history = guarantees::merge(&collectors).unwrap_or_else(|error| panic!("seed {seed}: {error}"));
     let missing: Vec<i64> = (2..=end).filter(|revision| !history.contains_key(revision)).collect();
@@ -261,7 +261,7 @@ async fn histories_under_faults() {
     let seed = number("STORE_FAULT_SEED", rand::random::<u64>() >> 1);
     for first in (0..rounds).step_by(ROUNDS_PER_RUN) {
         let turn = first / ROUNDS_PER_RUN;
-        // Every third run of a long mode is with five members.
+        // In long mode, every third run uses five members.
         let size = if turn % 3 == 2 { 5 } else { 3 };
         run(size, ROUNDS_PER_RUN.min(rounds - first), seed.wrapping_add(turn as u64)).await;
     }

@@ -1,8 +1,7 @@
-//! Recorded histories of concurrent clients and what must be true of them.
+//! Recording and validation of concurrent client histories.
 //!
-//! [`model`] says what one request does to the store, [`wgl`] whether the recorded answers fit to some order of the
-//! requests that agrees with real time, [`watch`] whether each watcher saw what happened, [`replay`] whether reads of
-//! one member's own state show a state that existed. [`workload`] makes the requests.
+//! [`model`] specifies each request, [`wgl`] checks linearizability, [`watch`] checks watch guarantees, and [`replay`]
+//! checks serializable reads. [`workload`] generates the requests.
 
 pub mod model;
 pub mod replay;

@@ -1,4 +1,4 @@
-//! The store as a pure function: a state, a request, the next state and the answer.
+//! The store as a pure function from state and request to next state and response.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -45,7 +45,7 @@ pub enum Call {
     Delete {
         key: String,
     },
-    /// A transaction: put if the key was last changed at `expected` (0: if it does not exist), else read it.
+    /// A transaction: put if the key's mod revision is `expected` (0 if absent), else get.
     Update {
         key: String,
         expected: i64,
@@ -69,7 +69,7 @@ impl Call {
     }
 }
 
-/// An answer. All but [`Answer::Unknown`] come with the revision in the header.
+/// A response. All but [`Answer::Unknown`] carry the header revision.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Answer {
     Values {
@@ -91,11 +91,11 @@ pub enum Answer {
         found: Option<Value>,
     },
     Refused(Reason),
-    /// The connection broke or time ran out: it may have happened, may still happen, or never will.
+    /// Connection failure or timeout: the request may take effect at any time, or never.
     Unknown,
 }
 
-/// Error of a request that certainly did nothing.
+/// Error of a request that is known to have had no effect.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Reason {
     Compacted,
@@ -117,7 +117,7 @@ impl State {
         self.keys.iter().filter(|(key, _)| key.starts_with(prefix)).map(|(k, v)| (k.clone(), v.clone())).collect()
     }
 
-    /// Does what a request asks for.
+    /// Applies a request to the state.
     pub fn apply(&mut self, call: &Call) -> Answer {
         match call {
             Call::List { prefix } => Answer::Values { revision: self.revision, values: self.list(prefix) },
@@ -159,8 +159,8 @@ impl State {
     }
 }
 
-/// The model for [`wgl`]. With what watchers saw, a request whose answer got lost is tried only where its effect was
-/// seen: without that, every lost answer doubles the orders to try.
+/// The model for [`wgl`]. A request with a lost response is linearized only where watchers saw its effect; otherwise
+/// each lost response would double the search space.
 #[derive(Clone, Default)]
 pub struct Store {
     pub seen: Option<Arc<History>>,
@@ -192,7 +192,7 @@ impl wgl::Model for Store {
     fn step(&self, state: &State, call: &Call, answer: &Answer) -> Option<State> {
         let mut next = state.clone();
         let expected = next.apply(call);
-        // A request without an answer and without an effect need not be put anywhere.
+        // A request with no response and no effect needs no linearization point.
         let fits = if *answer == Answer::Unknown { next != *state } else { *answer == expected };
         (fits && self.was_seen(state, &next)).then_some(next)
     }

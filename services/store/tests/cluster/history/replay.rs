@@ -1,11 +1,11 @@
-//! Reads of one member's own state: they may be old, but must show a state that existed.
+//! Validation of serializable reads: they may be stale, but must return a state that existed.
 
 use std::collections::BTreeMap;
 
 use super::model::Value;
 use super::watch::History;
 
-/// State that a member reported about itself.
+/// Result of a serializable read.
 #[derive(Clone, Debug)]
 pub struct LocalRead {
     pub prefix: String,
@@ -13,10 +13,10 @@ pub struct LocalRead {
     pub values: Vec<(String, Value)>,
 }
 
-/// Checks reads against everything that happened; leases are left out, because the history does not say them.
+/// Checks reads against the event history. Leases are ignored because the history does not record them.
 ///
 /// # Errors
-/// The first read that shows what never was.
+/// Reports the first read of a state that never existed.
 pub fn check(reads: &[LocalRead], history: &History) -> Result<(), String> {
     let mut reads: Vec<&LocalRead> = reads.iter().collect();
     reads.sort_by_key(|read| read.revision);

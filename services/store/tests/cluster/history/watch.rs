@@ -1,4 +1,4 @@
-//! What a watch guarantees, checked against everything that happened.
+//! Validation of watch guarantees against the event history.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -11,7 +11,7 @@ pub struct Event {
     pub modified: i64,
     pub create: i64,
     pub version: i64,
-    /// The value before, if the watcher asked for it.
+    /// Previous value, if requested.
     pub previous: Option<String>,
 }
 
@@ -30,16 +30,16 @@ pub enum Response {
 #[derive(Clone, Debug, Default)]
 pub struct Watch {
     pub prefix: String,
-    /// The first revision it wanted.
+    /// Start revision of the watch request.
     pub start: i64,
     pub previous: bool,
     pub responses: Vec<Response>,
 }
 
-/// Puts together what collectors on several members saw.
+/// Merges the events collected from several members.
 ///
 /// # Errors
-/// Two of them saw different changes at the same revision.
+/// Fails if two collectors saw different events at the same revision.
 pub fn merge(watches: &[Watch]) -> Result<History, String> {
     let mut all = History::new();
     for watch in watches {
@@ -69,10 +69,10 @@ fn events(watch: &Watch) -> impl Iterator<Item = &Event> {
     })
 }
 
-/// Checks one watcher against everything that happened.
+/// Checks one watcher against the event history.
 ///
 /// # Errors
-/// The first guarantee that was broken, and where.
+/// Reports the first violated guarantee and its position.
 pub fn check(watch: &Watch, history: &History) -> Result<(), String> {
     filter(watch)?;
     ordered(watch)?;
@@ -84,7 +84,7 @@ pub fn check(watch: &Watch, history: &History) -> Result<(), String> {
     created(watch)
 }
 
-/// Only what was asked for.
+/// Events match the watch request.
 fn filter(watch: &Watch) -> Result<(), String> {
     match events(watch).find(|e| !e.key.starts_with(&watch.prefix) || e.modified < watch.start) {
         Some(event) => Err(format!("filter: {event:?} was not asked for")),
@@ -92,7 +92,7 @@ fn filter(watch: &Watch) -> Result<(), String> {
     }
 }
 
-/// Revisions never go back.
+/// Events are ordered by revision.
 fn ordered(watch: &Watch) -> Result<(), String> {
     let mut last = 0;
     for event in events(watch) {
@@ -113,7 +113,7 @@ fn unique(watch: &Watch) -> Result<(), String> {
     }
 }
 
-/// A revision is never cut between two responses.
+/// A revision is never split across responses.
 fn atomic(watch: &Watch) -> Result<(), String> {
     let mut last = 0;
     for response in &watch.responses {
@@ -126,7 +126,7 @@ fn atomic(watch: &Watch) -> Result<(), String> {
     Ok(())
 }
 
-/// After a progress notification nothing older comes, and the notifications never go back.
+/// Progress notifications are monotonic and never followed by older events.
 fn bookmarkable(watch: &Watch) -> Result<(), String> {
     let mut mark = 0;
     for response in &watch.responses {
@@ -146,7 +146,7 @@ fn bookmarkable(watch: &Watch) -> Result<(), String> {
     Ok(())
 }
 
-/// Nothing is missing: not at the start (resumable), and not between (reliable).
+/// No events are missing at the start (resumable) or in between (reliable).
 fn complete(watch: &Watch, history: &History) -> Result<(), String> {
     let through = watch.responses.iter().map(|response| match response {
         Response::Progress(revision) => *revision,
@@ -169,7 +169,7 @@ fn complete(watch: &Watch, history: &History) -> Result<(), String> {
     Ok(())
 }
 
-/// The value before is the one before.
+/// Previous values match the history.
 fn previous(watch: &Watch, history: &History) -> Result<(), String> {
     if !watch.previous {
         return Ok(());
@@ -192,7 +192,7 @@ fn previous(watch: &Watch, history: &History) -> Result<(), String> {
     Ok(())
 }
 
-/// A key's first version is created by the change itself.
+/// A key's first version has equal create and mod revisions.
 fn created(watch: &Watch) -> Result<(), String> {
     let wrong = |e: &&Event| !e.deleted && ((e.version == 1) != (e.create == e.modified) || e.create > e.modified);
     match events(watch).find(wrong) {

@@ -1,27 +1,27 @@
-//! Linearizability by the algorithm of Wing and Gong with Lowe's memory of what was tried.
+//! Linearizability checker: the Wing and Gong algorithm with Lowe's memoization.
 //!
-//! Walk the calls and returns in time order. Any call before the first return may come next: if the model accepts it,
-//! take it out of the list and start over; at a return whose call was not taken, go back to the last choice. Remember
-//! every set of calls taken together with the state reached: coming there again cannot help.
+//! Walk the calls and returns in time order. Any call before the first return may be linearized next: if the model
+//! accepts it, unlink it and start over. Backtrack at the return of a call that is not yet linearized. Cache each pair
+//! of linearized set and state, so that it is explored only once.
 
 use std::collections::HashSet;
 use std::fmt::Debug;
 use std::hash::{DefaultHasher, Hash, Hasher};
 
-/// The effect of a call.
+/// Sequential specification of the system under test.
 pub trait Model {
     type State: Clone + Hash + Default;
     type Call: Debug;
     type Answer: Debug;
 
-    /// The state after a call in `state` that got `answer`; `None` if it cannot have got it.
+    /// Returns the state after a call in `state`, or `None` if `answer` is impossible.
     fn step(&self, state: &Self::State, call: &Self::Call, answer: &Self::Answer) -> Option<Self::State>;
 
     /// Set if the response was lost: the call may take effect at any time after its start, or never.
     fn lost(&self, answer: &Self::Answer) -> bool;
 }
 
-/// One recorded call: nanoseconds of its start and end.
+/// A recorded call, with start and end times in nanoseconds.
 #[derive(Clone, Debug)]
 pub struct Operation<C, A> {
     pub client: usize,
@@ -31,20 +31,20 @@ pub struct Operation<C, A> {
     pub end: u64,
 }
 
-/// A history that no order explains: how far one gets, and the calls of which one had to be next.
+/// A non-linearizable history: the longest prefix found and the candidates for the next call.
 #[derive(Debug)]
 pub struct Violation {
     pub explained: usize,
     pub stuck: Vec<String>,
 }
 
-/// The calls and returns as a doubly linked list, in time order. Place 0 is before the first.
+/// Calls and returns as a doubly linked list in time order. Index 0 is the head sentinel.
 struct List {
     next: Vec<usize>,
     previous: Vec<usize>,
     /// Operation, and whether this is its return.
     entry: Vec<(usize, bool)>,
-    /// The place of an operation's return, if it has one.
+    /// Index of each operation's return, if any.
     returned: Vec<Option<usize>>,
 }
 
@@ -57,7 +57,7 @@ impl List {
                 events.push((operation.end, true, number));
             }
         }
-        // At the same moment a call comes before a return: they may have overlapped.
+        // On ties, calls sort before returns, since they may have overlapped.
         events.sort_unstable();
         let count = events.len() + 1;
         let mut list = List {
@@ -115,7 +115,7 @@ fn key<S: Hash>(taken: &[u64], state: &S) -> (Box<[u64]>, u64) {
 /// Looks for an order of the operations that the model accepts and that agrees with real time.
 ///
 /// # Errors
-/// There is none.
+/// Fails if the history is not linearizable.
 pub fn check<M: Model>(model: &M, operations: &[Operation<M::Call, M::Answer>]) -> Result<(), Violation> {
     let mut list = List::new(model, operations);
     let mut taken = vec![0u64; operations.len().div_ceil(64)];
@@ -153,7 +153,7 @@ pub fn check<M: Model>(model: &M, operations: &[Operation<M::Call, M::Answer>]) 
     Ok(())
 }
 
-/// The calls before the return at `place`, of which none could be next.
+/// Lists the pending calls before the return at `place`, none of which could be linearized.
 fn waiting<C: Debug, A: Debug>(list: &List, operations: &[Operation<C, A>], place: usize) -> Vec<String> {
     let mut found = Vec::new();
     let mut at = list.next[0];
@@ -200,12 +200,12 @@ mod tests {
 
     #[test]
     fn linearizable_histories_pass() {
-        // One after the other.
+        // Sequential.
         assert!(fits(&[put(0, 1, "a", 2), get(2, 3, "a", 2, 1, 2), put(4, 5, "b", 3), get(6, 7, "b", 3, 2, 3)]));
-        // At the same time, in either order.
+        // Concurrent, in either order.
         assert!(fits(&[put(0, 9, "a", 3), put(0, 9, "b", 2), get(10, 11, "a", 3, 2, 3)]));
         assert!(fits(&[put(0, 9, "a", 2), get(0, 9, "", 0, 0, 1), get(0, 9, "a", 2, 1, 2)]));
-        // A lost answer: it happened late, or never.
+        // Lost response: applied late or never.
         assert!(fits(&[put(0, 1, "a", 0), get(2, 3, "", 0, 0, 1), get(4, 5, "a", 2, 1, 2)]));
         assert!(fits(&[put(0, 1, "a", 0), get(2, 3, "", 0, 0, 1)]));
         // Conditions, leases, compaction.

@@ -24,9 +24,9 @@ use crate::client::{Clients, prefix, put};
 
 const KEYS: usize = 8;
 const LEASES: i64 = 4;
-/// A client gives up on an answer after this long and goes on.
+/// Timeout for a single client request.
 const PATIENCE: Duration = Duration::from_secs(3);
-/// Compactions leave this many revisions, so that watchers that lag can go on.
+/// Revisions retained by compaction, so that slow watchers can resume.
 const KEPT_REVISIONS: i64 = 1500;
 
 /// Recorded calls and events.
@@ -35,7 +35,7 @@ pub struct Record {
     pub operations: Mutex<Vec<Operation<Call, Answer>>>,
     pub local: Mutex<Vec<LocalRead>>,
     pub watches: Mutex<Vec<Watch>>,
-    /// The newest revision anyone was told.
+    /// Highest revision observed by any client.
     pub newest: watch::Sender<i64>,
 }
 
@@ -165,7 +165,7 @@ async fn run(clients: &mut Clients, call: &Call) -> Result<Answer, Status> {
     })
 }
 
-/// The next request; `seen` is what the client read last.
+/// Picks the next request; `seen` is the client's last read.
 fn choose(random: &mut SmallRng, text: String, seen: &[(String, Value)], newest: i64) -> Call {
     let name = format!("/k{}", random.random_range(0..KEYS));
     let known = seen.iter().find(|(key, _)| *key == name).map_or(0, |(_, held)| held.modified);
@@ -183,7 +183,7 @@ fn choose(random: &mut SmallRng, text: String, seen: &[(String, Value)], newest:
     }
 }
 
-/// One client that goes from member to member until `stop`.
+/// Runs a client that switches between members until `stop`.
 pub async fn client(
     number: usize,
     seed: u64,
@@ -226,11 +226,11 @@ pub async fn client(
             }
             _ => {}
         }
-        // A read without an answer says nothing.
+        // A read without a response does not constrain the history.
         if call.writes() || answer != Answer::Unknown {
             record.operations.lock().push(Operation { client: number, call, answer, start, end });
         }
-        // A fault must last for many requests, but not for so many that checking them takes longer than making them.
+        // Throttle, so that a fault spans many requests but the history stays cheap to check.
         tokio::time::sleep(pace).await;
     }
 }
@@ -291,7 +291,7 @@ async fn watch_once(
             () = tokio::time::sleep_until(deadline) => return seen,
             _ = progress.tick() => {
                 let request = RequestUnion::ProgressRequest(pb::WatchProgressRequest {});
-                // A stream that is closing answers on the other side.
+                // If the stream is closing, the error surfaces on the receiving side.
                 let _ = requests.try_send(pb::WatchRequest { request_union: Some(request) });
                 continue;
             }
@@ -308,12 +308,12 @@ async fn watch_once(
     }
 }
 
-/// Watches everything on one member, again and again, until `stop`; `until` reports how far it got.
+/// Watches all keys on one member, reconnecting until `stop`; `until` reports its progress.
 pub async fn collector(mut member: Clients, record: Arc<Record>, stop: watch::Receiver<bool>, got: watch::Sender<i64>) {
     let mut next = 1;
     while !*stop.borrow() {
         let all = pb::RangeRequest { key: vec![0].into(), range_end: vec![0].into(), ..Default::default() };
-        // In slices, so that how far it got is known and resuming is tried all the time.
+        // Short watches publish progress regularly and exercise resumption.
         let slice = Duration::from_millis(1500);
         let seen = watch_once(&mut member, all, next, &mut stop.clone(), slice).await;
         let events = seen.responses.iter().flat_map(|response| match response {
@@ -325,7 +325,7 @@ pub async fn collector(mut member: Clients, record: Arc<Record>, stop: watch::Re
             got.send_replace(last);
         }
         if seen.responses.is_empty() {
-            // The member is away; there is no event for its return.
+            // The member is down; poll until it is back.
             tokio::time::sleep(Duration::from_millis(50)).await;
         }
         record.watches.lock().push(seen);
