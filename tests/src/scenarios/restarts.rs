@@ -13,7 +13,7 @@ pub fn run(context: &Context) -> Result<()> {
         context.cortenctl(&["services", "restart", service])?;
         context.eventually(&format!("{service} after its restart"), || {
             let services = context.cortenctl(&["services"])?;
-            let line = services.lines().find(|line| line.split_whitespace().any(|word| word == *service));
+            let line = services.lines().find(|line| line.split_whitespace().any(|word| word == service));
             ensure!(line.is_some_and(|line| line.contains("Running")), "{}", line.unwrap_or_default());
             context.kubectl("get --raw /readyz --request-timeout=5s")?;
             Ok(())

@@ -125,7 +125,7 @@ const CASES: &[Case] = &[
         "",
         Event(
             "FailedMount",
-            r#"MountVolume.SetUp failed for volume "v" : volume kind iscsi: this node has no iSCSI initiator"#,
+            r#"MountVolume.SetUp failed for volume "v" : volume type iscsi: this node has no iSCSI initiator"#,
         ),
     ),
     (

@@ -145,7 +145,7 @@ mod tests {
         let error = setup(json!({"spec": {"capacity": {}, "csi": {"driver": "d"}}})).unwrap_err().to_string();
         assert!(error.contains("kind csi"), "{error}");
         let error = setup(json!({"spec": {"iscsi": {"targetPortal": "s"}}})).unwrap_err().to_string();
-        assert_eq!(error, "volume kind iscsi: this node has no iSCSI initiator");
+        assert_eq!(error, "volume type iscsi: this node has no iSCSI initiator");
         let here = std::env::temp_dir();
         let local = setup(json!({"spec": {"local": {"path": here}}})).unwrap();
         assert_eq!(local, Source::Path(here));

@@ -48,9 +48,9 @@ pub enum ClaimError {
 /// A failure to set up one volume.
 #[derive(Debug, thiserror::Error)]
 pub enum VolumeError {
-    #[error("volume kind {kind}: not supported by this kubelet")]
+    #[error("volume type {kind}: not supported by this kubelet")]
     Unsupported { kind: String },
-    #[error("volume kind iscsi: this node has no iSCSI initiator")]
+    #[error("volume type iscsi: this node has no iSCSI initiator")]
     NoIscsiInitiator,
     #[error("mounting {export} failed: {source}")]
     Nfs { export: String, source: NfsError },
@@ -60,9 +60,9 @@ pub enum VolumeError {
     FsGroup { path: PathBuf, source: io::Error },
     #[error("path {path:?} does not exist: {source}")]
     LocalPathMissing { path: PathBuf, source: io::Error },
-    #[error("local volume {path} is a folder, not a block device")]
+    #[error("local volume {path} is a directory, not a block device")]
     LocalNotBlockDevice { path: PathBuf },
-    #[error("local volume {path} is not a folder")]
+    #[error("local volume {path} is not a directory")]
     LocalNotDirectory { path: PathBuf },
     #[error("emptyDir medium {medium:?} is unknown")]
     UnknownMedium { medium: String },

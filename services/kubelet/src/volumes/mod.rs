@@ -3,7 +3,7 @@
 //! Each type has a module: [`empty_dir`], [`host_path`], [`claim`], [`nfs`] and [`csi`]. For generated volumes,
 //! [`payload`] computes the files and [`atomic`] writes them. [`sub_path`] applies to all types.
 //!
-//! # Adding a volume kind
+//! # Adding a volume type
 //!
 //! Put the kind in its own file in this directory ([`host_path`] is the smallest example), then edit three files:
 //!
@@ -238,8 +238,8 @@ mod tests {
         };
         assert_eq!(
             of(json!({"name": "v", "iscsi": {"targetPortal": "s"}})),
-            "MountVolume.SetUp failed for volume \"v\" : volume kind iscsi: this node has no iSCSI initiator"
+            "MountVolume.SetUp failed for volume \"v\" : volume type iscsi: this node has no iSCSI initiator"
         );
-        assert!(of(json!({"name": "v", "fc": {}})).ends_with("volume kind fc: not supported by this kubelet"));
+        assert!(of(json!({"name": "v", "fc": {}})).ends_with("volume type fc: not supported by this kubelet"));
     }
 }
