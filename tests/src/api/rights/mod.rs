@@ -104,7 +104,7 @@ async fn rbac_permissions(admin: &mut Session, user: &str, groups: &[&str]) -> R
         ensure!(answer.status == 201, "the rules of {user}: {} {}", answer.status, answer.json());
         let status = &answer.json()["status"];
         let rules = ["resourceRules", "nonResourceRules"].into_iter().flat_map(|kind| list(&status[kind]));
-        let rights: BTreeSet<(String, String)> = rules.flat_map(rights_of).collect();
+        let rights: BTreeSet<(String, String)> = rules.flat_map(expand_rule).collect();
         for right in rights {
             places.entry(right).or_default().push(namespace);
         }
