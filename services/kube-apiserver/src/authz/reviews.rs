@@ -34,6 +34,7 @@ pub async fn evaluate(
             // Upstream omits the kind from this error.
             return Err(ApiError::invalid(res.group(), "", "", &errors));
         }
+        res.canonicalize(&mut review);
     }
     let status = match res.kind() {
         "SubjectAccessReview" | "LocalSubjectAccessReview" => {

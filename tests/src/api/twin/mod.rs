@@ -26,6 +26,9 @@ const GATES: &str = "--feature-gates=ContainerRestartRules=true,DRAConsumableCap
     DRAPartitionableDevices=true,DeploymentReplicaSetTerminatingReplicas=true,EnvFiles=true,HPAConfigurableTolerance=true,HostnameOverride=true,\
     ImageVolume=true,MaxUnavailableStatefulSet=true,MutableCSINodeAllocatableCount=true";
 
+/// Subresources that take the whole object.
+const SUBRESOURCES: [&str; 4] = ["status", "approval", "resize", "ephemeralcontainers"];
+
 pub async fn run(stack: Stack) -> Result<()> {
     let Some(upstream) = packages::programs(packages::KUBERNETES)? else { return Ok(()) };
     let arguments = [GATES.to_owned(), "--allow-privileged=true".to_owned(), "--authorization-mode=RBAC".to_owned()];
@@ -46,11 +49,21 @@ pub async fn run(stack: Stack) -> Result<()> {
 
 /// Creates and updates the golden objects with mutated fields.
 async fn fields(both: &mut ServerPair, fixtures: &Path, found: &mut Differences) -> Result<()> {
+    // Each subresource decides which of these it lets a client write.
+    let metadata = json!({"metadata": {
+        "labels": {"added": "yes"}, "annotations": {"added": "yes"}, "finalizers": ["example.com/added"],
+    }});
     for (at, object) in golden::persisted_objects()? {
         let resource = at.rsplit('/').next().unwrap_or_default();
         let name = object["metadata"]["name"].as_str().unwrap_or_default();
         let own = format!("{at}/{name}");
         let fixture = cases::fixture(fixtures, &both.create(&at, &object).await?)?;
+        // Upstream's server writes a FlowSchema's status in the background.
+        for subresource in SUBRESOURCES.into_iter().filter(|_| resource != "flowschemas") {
+            let path = format!("{own}/{subresource}?dryRun=All");
+            let outcome = both.send(Method::PATCH, &path, "application/merge-patch+json", &metadata).await?;
+            found.note(format!("{resource} {subresource} metadata"), outcome);
+        }
         for Case { path, object } in cases::all(&object, &fixture) {
             for (operation, method, at) in [("create", Method::POST, &at), ("replace", Method::PUT, &own)] {
                 let mut object = object.clone();

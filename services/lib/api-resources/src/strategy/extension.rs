@@ -33,6 +33,7 @@ pub static MUTATING_WEBHOOKS: Strategy = Strategy {
 };
 
 pub static ADMISSION_POLICY: Strategy = Strategy {
+    status_reset_metadata: Strategy::CLIENT_METADATA,
     defaults: |p| {
         let spec = object(p, "spec");
         default(spec, "failurePolicy", "Fail");
@@ -627,7 +628,7 @@ fn validate_versions(errors: &mut Vec<FieldError>, spec: &Value) {
 
 /// An APIService without a service is local and always available.
 pub static API_SERVICE: Strategy = Strategy {
-    status_reset_metadata: &["ownerReferences", "labels"],
+    status_reset_metadata: Strategy::CLIENT_METADATA,
     validate_name: path_segment,
     tracks_generation: false,
     defaults: |a| within(object(a, "spec"), "service", |s| default(s, "port", 443)),

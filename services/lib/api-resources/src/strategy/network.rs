@@ -341,6 +341,7 @@ pub static IP_ADDRESS: Strategy = Strategy {
 };
 
 pub static SERVICE_CIDR: Strategy = Strategy {
+    status_reset_metadata: Strategy::CLIENT_METADATA,
     validate: |errors, c| {
         let list = items(c, &["spec", "cidrs"]);
         match list.len() {
