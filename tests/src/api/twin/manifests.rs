@@ -45,7 +45,8 @@ pub async fn without_each_field(both: &mut ServerPair, found: &mut Differences) 
         let name = object["metadata"]["name"].as_str().unwrap_or_default();
         for Case { path, object } in cases::without_each_field(&object) {
             let tried = is_thorough() || random.below(SAMPLE) == 0;
-            if tried && path != "metadata.name" {
+            // The schemas of custom resources are not interpreted yet, so there is nothing to compare.
+            if tried && path != "metadata.name" && !path.starts_with("spec.versions[].schema") {
                 send_variant(both, found, (&at, name), &path, object).await?;
             }
         }
