@@ -23,11 +23,11 @@ const UNTYPED_ERRORS: &[(&str, usize)] = &[
     ("cel", 51),
     ("cortenctl", 2),
     ("kube-apiserver", 60),
-    ("kube-controller-manager", 20),
+    ("kube-controller-manager", 19),
     ("machine-config", 14),
     ("metal-controller-manager", 2),
     ("qemu", 1),
-    ("store", 20),
+    ("store", 11),
     ("test-web", 32),
 ];
 
@@ -368,7 +368,7 @@ fn faults(files: &[File<'_>], test_modules: &[String]) -> [Vec<String>; 5] {
         }
         let long = |line: &str| line.trim_start().starts_with("//") && line.chars().count() > 120;
         found[2].extend((1..).zip(text.lines()).filter(|(_, l)| long(l)).map(|(number, _)| format!("{name}:{number}")));
-        if !test_modules.iter().any(|module| name.starts_with(module)) {
+        if !name.ends_with("tests.rs") && !test_modules.iter().any(|module| name.starts_with(module)) {
             let text = text.split_once("#[cfg(test)]\nmod tests {").map_or(text, |(before, _)| before);
             production.push((name, text));
             let untyped = (1..).zip(text.lines()).filter(|(_, line)| returns_text_as_error(line));

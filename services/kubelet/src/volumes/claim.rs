@@ -143,7 +143,7 @@ mod tests {
         let pod = pod(json!({"name": "v"}));
         let setup = |pv: Value| setup(&pod, &pod.spec.volumes[0], &pv, None, Path::new("/nonexistent"));
         let error = setup(json!({"spec": {"capacity": {}, "csi": {"driver": "d"}}})).unwrap_err().to_string();
-        assert!(error.contains("kind csi"), "{error}");
+        assert!(error.contains("type csi"), "{error}");
         let error = setup(json!({"spec": {"iscsi": {"targetPortal": "s"}}})).unwrap_err().to_string();
         assert_eq!(error, "volume type iscsi: this node has no iSCSI initiator");
         let here = std::env::temp_dir();
