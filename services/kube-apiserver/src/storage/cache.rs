@@ -19,8 +19,10 @@ use std::time::{Duration, Instant};
 pub const FRESH_DURATION: Duration = Duration::from_secs(75);
 /// Memory budget of a resource's history in bytes.
 pub const BUDGET: usize = 32 << 20;
-/// A large resource gets its own size divided by this instead of [`BUDGET`]: the history has to outlast a list.
-const SHARE: u64 = 4;
+/// Number of events in a history, so that a burst of small objects does not fill the whole [`BUDGET`].
+const CAPACITY: usize = 4096;
+/// A large resource gets its own size and count divided by this as limits: the history has to outlast a list.
+const SHARE: usize = 4;
 /// Budget in bytes once the oldest event is older than [`FRESH_DURATION`]: a few hundred typical events.
 const OLD_BUDGET: usize = 2 << 20;
 /// Approximate size of an event in bytes, excluding its objects.
@@ -228,10 +230,12 @@ impl Cache {
 
     /// Drops the oldest events until the others are within the budget.
     pub fn trim(&mut self, now: Instant) {
-        let budget = BUDGET.max(usize::try_from(self.bytes / SHARE).unwrap_or(usize::MAX));
+        let budget = BUDGET.max(usize::try_from(self.bytes).unwrap_or(usize::MAX) / SHARE);
+        let capacity = CAPACITY.max(self.items.len() / SHARE);
         while let Some(oldest) = self.history.front() {
             let fresh = now.saturating_duration_since(oldest.at) < FRESH_DURATION;
-            if self.held.load(Ordering::Relaxed) <= if fresh { budget } else { OLD_BUDGET } {
+            let budget = if fresh { budget } else { OLD_BUDGET };
+            if self.history.len() <= capacity && self.held.load(Ordering::Relaxed) <= budget {
                 return;
             }
             self.floor = oldest.revision;
@@ -393,7 +397,7 @@ mod tests {
     fn history_is_bounded_by_size_and_age() {
         let now = Instant::now();
         // writes, object size, events retained while fresh, events retained afterwards
-        for (times, size, fresh, old) in [(100, 1 << 20, 31, 1), (10_000, 100, 10_000, 1_760), (100, 100, 100, 100)] {
+        for (times, size, fresh, old) in [(100, 1 << 20, 31, 1), (10_000, 100, 4_096, 1_760), (100, 100, 100, 100)] {
             let mut cache = written(times, size, now);
             let left = |cache: &Cache| {
                 cache.end_cursor() - cache.cursor_after(cache.oldest_revision()).expect("where it begins")
