@@ -147,6 +147,12 @@ pub fn process_ids() -> Option<(i128, i128)> {
     Some((all - i128::from(running), all))
 }
 
+/// Returns true while less than half of the tasks that the kernel allows exist.
+pub fn has_tasks_to_spare() -> bool {
+    let threads = fs::read_to_string("/proc/sys/kernel/threads-max").ok().and_then(|text| text.trim().parse().ok());
+    process_ids().is_some_and(|(available, all)| all - available < all.min(threads.unwrap_or(all)) / 2)
+}
+
 fn disk(root: &Path) -> Option<(u128, u128)> {
     let stat = statvfs(root).ok()?;
     let unit = u128::from(stat.fragment_size());

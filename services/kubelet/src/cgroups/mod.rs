@@ -1,6 +1,5 @@
 //! Manages pod cgroups through cgroupfs. The kubelet owns each pod's cgroup, so anything that a killed runtime leaves
-//! there is removed with the pod. `podPidsLimit` caps its tasks; unreaped zombies are allowed on top, up to the same
-//! number again.
+//! there is removed with the pod. `podPidsLimit` caps its tasks; unreaped zombies are allowed on top.
 //!
 //! ```text
 //! kubepods/pod<uid>              guaranteed
@@ -111,13 +110,13 @@ impl Cgroups {
 
     /// Raises the pod's PID limit by its number of zombies, which the kernel counts too. Children of a killed exec
     /// probe are reparented to the container's PID 1, which often does not reap them.
-    pub fn allow_for_zombies(&self, pod: &Pod) -> io::Result<()> {
+    pub fn allow_for_zombies(&self, pod: &Pod, node_has_room: bool) -> io::Result<()> {
         let path = relative(pod.qos(), &pod.metadata.uid);
         let counting = self.trees.iter().map(|tree| tree.join(&path)).find(|path| path.join("pids.current").exists());
         let (Some(limit), Some(dir), Some(all)) = (self.pids, counting, self.tasks(pod)) else { return Ok(()) };
         let dead = i64::try_from(all).unwrap_or(0) - live_tasks(&dir, self.version.task_file());
-        // Cap at twice the limit, or a pod could evade it by creating zombies.
-        write(&dir, &[settings::tasks(limit + dead.clamp(0, limit))])
+        let current = self.read(&path, "pids.max").and_then(|text| text.trim().parse().ok()).unwrap_or(limit);
+        write(&dir, &[settings::tasks(limit_with_zombies(limit, dead, current, node_has_room))])
     }
 
     /// Reads the cgroup statistics of the pod, or of one container by ID.
@@ -277,6 +276,14 @@ fn processes(path: &Path) -> Vec<i32> {
     list.lines().filter_map(|line| line.parse().ok()).filter(|pid| *pid > 0).collect()
 }
 
+/// Returns a pod's next `pids.max` after a failed exec probe. Beyond twice the configured limit it grows only by as
+/// much as one probe can leave behind, and only while the node has tasks to spare, so a fork bomb is still contained.
+fn limit_with_zombies(limit: i64, zombies: i64, current: i64, node_has_room: bool) -> i64 {
+    const ZOMBIES_PER_PROBE: i64 = 8;
+    let ceiling = current + if node_has_room { ZOMBIES_PER_PROBE } else { 0 };
+    (limit + zombies.max(0)).min(ceiling.max(2 * limit))
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -347,9 +354,18 @@ mod tests {
             fs::write(file, text).unwrap();
         }
         assert_eq!((cgroups.tasks(&limited), cgroups.usage(&limited, None).shares), (Some(7), Some(1024)));
-        cgroups.allow_for_zombies(&limited).unwrap();
+        cgroups.allow_for_zombies(&limited, true).unwrap();
         assert_eq!(read("pids/kubepods/podu/pids.max").as_deref(), Some("68"), "four of the seven are dead");
         fs::remove_dir_all(root).unwrap();
+    }
+
+    #[test]
+    fn zombies_of_probes_do_not_use_up_the_pid_limit() {
+        let after_a_week = (1..=60_000).fold(4096, |current, zombies| limit_with_zombies(4096, zombies, current, true));
+        assert_eq!(after_a_week, 4096 + 60_000);
+        for (zombies, node_has_room, expected) in [(9_000, true, 10_008), (9_000, false, 10_000), (0, true, 4096)] {
+            assert_eq!(limit_with_zombies(4096, zombies, 10_000, node_has_room), expected, "{zombies}");
+        }
     }
 
     #[test]

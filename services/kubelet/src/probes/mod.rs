@@ -258,7 +258,7 @@ impl ProbeWorker {
     /// A timed-out exec probe may leave children that are never reaped.
     fn allow_for_zombies(&self) {
         if let Some(cgroups) = &self.shared.cgroups
-            && let Err(error) = cgroups.allow_for_zombies(&self.pod)
+            && let Err(error) = cgroups.allow_for_zombies(&self.pod, crate::machine_info::has_tasks_to_spare())
         {
             tracing::debug!(pod = %self.pod.full_name(), %error, "failed to raise the PID limit");
         }
