@@ -40,7 +40,7 @@ fn defaulting_is_idempotent() {
 
             res.set_defaults(&mut twice);
             res.strategy.reset_status(&mut twice);
-            (res.strategy.defaults)(&mut twice);
+            res.set_defaults(&mut twice);
             res.canonicalize(&mut twice);
             if once != twice {
                 differences.push(format!("{res:?} {sample}\n  once:  {once}\n  twice: {twice}"));
@@ -48,4 +48,15 @@ fn defaulting_is_idempotent() {
         }
     }
     assert!(differences.is_empty(), "{}", differences.join("\n"));
+}
+
+#[test]
+fn canonicalize_applies_no_defaults() {
+    let table = table::builtin();
+    let services = table.iter().find(|res| res.kind() == "Service").expect("in the table");
+    let mut service = json!({"spec": {"ports": [{"port": 80}]}});
+    services.canonicalize(&mut service);
+    assert_eq!(service["spec"]["ports"][0].get("protocol"), None);
+    services.set_defaults(&mut service);
+    assert_eq!(service["spec"]["ports"][0]["protocol"], "TCP");
 }

@@ -238,7 +238,7 @@ impl Resource {
     /// partial structs. Objects stored by earlier releases may differ in the same way.
     pub fn canonicalize(&self, object: &mut Value) {
         if let Some(ty) = self.schema() {
-            defaults::apply(ty, object);
+            defaults::omit_empty(ty, object);
             defaults::complete(ty, object);
         }
     }

@@ -3,22 +3,13 @@
 //! to the form that is stored and served.
 
 use crate::schema::{Field, Shape, TypeRef, Unset};
-use serde_json::{Value, json};
+use serde_json::{Map, Value, json};
 use std::sync::LazyLock;
 
 /// Removes fields that equal an unset field, and fills in declared defaults. A default never creates its parent object.
 pub fn apply(ty: TypeRef<'_>, object: &mut Value) {
     let Value::Object(map) = object else { return };
-    map.retain(|name, value| {
-        let Some(field) = ty.field(name) else { return true };
-        below(field.shape(), value, apply);
-        let pointer = match field.unset() {
-            Unset::Absent => true,
-            Unset::Omitted | Unset::Empty => false,
-            Unset::Null => !matches!(field.shape(), Shape::List(_) | Shape::Map(_)),
-        };
-        pointer || !is_empty(field.shape(), value)
-    });
+    retain_set(ty, map, apply);
     for field in ty.fields() {
         if let Some(default) = field.default()
             && !map.contains_key(field.name())
@@ -26,6 +17,27 @@ pub fn apply(ty: TypeRef<'_>, object: &mut Value) {
             map.insert(field.name().to_string(), default.clone());
         }
     }
+}
+
+/// Removes fields that equal an unset field, like Go's `omitempty`.
+pub fn omit_empty(ty: TypeRef<'_>, object: &mut Value) {
+    if let Value::Object(map) = object {
+        retain_set(ty, map, omit_empty);
+    }
+}
+
+/// Keeps the fields that differ from an unset field after `act` has visited the structs below them.
+fn retain_set(ty: TypeRef<'_>, map: &mut Map<String, Value>, act: fn(TypeRef<'_>, &mut Value)) {
+    map.retain(|name, value| {
+        let Some(field) = ty.field(name) else { return true };
+        below(field.shape(), value, act);
+        let pointer = match field.unset() {
+            Unset::Absent => true,
+            Unset::Omitted | Unset::Empty => false,
+            Unset::Null => !matches!(field.shape(), Shape::List(_) | Shape::Map(_)),
+        };
+        pointer || !is_empty(field.shape(), value)
+    });
 }
 
 /// Adds the fields that are serialized even if they are not set. Those that upstream serializes as null are omitted,
