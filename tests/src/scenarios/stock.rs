@@ -15,15 +15,8 @@ const CLUSTER: &str = "e2estock";
 /// Environment variable that names a directory with any subset of upstream's binaries.
 const FOLDER: &str = "STOCK_KUBERNETES";
 const PROGRAMS: &[&str] = &["kube-apiserver", "kube-controller-manager", "kube-scheduler", "kube-proxy", "kubelet"];
-/// Roles of services that only Corten has, or whose users upstream names differently.
-const OURS: &[&str] = &[
-    "system:pod-network",
-    "system:cluster-dns",
-    "system:kube-proxy",
-    "system:metal-controller-manager",
-    "system:machined",
-    "system:kubelet-api-admin",
-];
+/// Roles of control-plane services that only Corten has, or whose users upstream names differently.
+const OURS: [&str; 3] = ["system:metal-controller-manager", "system:machined", "system:kubelet-api-admin"];
 /// Upstream's Node authorizer covers only the kubelet, so kube-proxy needs a role to read its Node.
 const OWN_NODE: &str = r#"[
   {"apiVersion": "rbac.authorization.k8s.io/v1", "kind": "ClusterRole", "metadata": {"name": "own-node"},
@@ -64,7 +57,7 @@ pub fn run(context: &Context) -> Result<()> {
 fn rights(context: &Context) -> Result<String> {
     let mut items: Vec<Value> = serde_json::from_str(OWN_NODE)?;
     for kind in ["clusterrole", "clusterrolebinding"] {
-        for name in OURS {
+        for name in node_services::node_clients().map(|client| client.group).chain(OURS) {
             let mut object = context.get(&format!("{kind} {name}"))?;
             object["metadata"] = json!({"name": name});
             items.push(object);

@@ -10,7 +10,7 @@ use qemu::Node;
 use qemu::kubectl::output;
 use serde_json::Value;
 
-use crate::api::rights::IDENTITIES;
+use crate::api::rights::identities;
 use crate::context::Context;
 
 /// API server address used by a machine's services.
@@ -76,7 +76,7 @@ fn is_listed(node: &Node, file: &Path) -> Result<()> {
     let name = user["username"].as_str().unwrap_or_default().replace(&format!(":{}", node.name), ":n1");
     let groups = user["groups"].as_array().into_iter().flatten().filter_map(Value::as_str);
     let groups: Vec<&str> = groups.filter(|group| *group != "system:authenticated").collect();
-    ensure!(IDENTITIES.contains(&(name.as_str(), groups.as_slice())), "{user} is not listed in rights.txt");
+    ensure!(identities().any(|known| known.0 == name && known.1 == groups), "{user} is not listed in rights.txt");
     Ok(())
 }
 

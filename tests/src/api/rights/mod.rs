@@ -13,13 +13,9 @@ use super::session::Session;
 use crate::bench::stack::Stack;
 
 /// Users and their groups, for a node named n1. The first user's permissions are subtracted from all others.
-pub const IDENTITIES: &[(&str, &[&str])] = &[
+const USERS: &[(&str, &[&str])] = &[
     ("somebody", &[]),
     ("system:node:n1", &["system:nodes"]),
-    ("system:announcer:n1", &["system:announcer"]),
-    ("system:cluster-dns:n1", &["system:cluster-dns"]),
-    ("system:kube-proxy:n1", &["system:kube-proxy"]),
-    ("system:pod-network:n1", &["system:pod-network"]),
     ("system:serviceaccount:default:default", &["system:serviceaccounts", "system:serviceaccounts:default"]),
     ("kube-apiserver-kubelet-client", &[]),
     ("system:kube-controller-manager", &[]),
@@ -35,6 +31,13 @@ const AUTHORIZATION: &str = "/apis/authorization.k8s.io/v1";
 /// Allowed verbs by resource.
 type Permissions = BTreeMap<String, BTreeSet<String>>;
 
+/// Lists [`USERS`] and the identities of the node services.
+pub fn identities() -> impl Iterator<Item = (String, &'static [&'static str])> {
+    let services = node_services::node_clients();
+    let services = services.map(|client| (format!("{}:n1", client.group), std::slice::from_ref(&client.group)));
+    USERS.iter().map(|(user, groups)| ((*user).to_owned(), *groups)).chain(services)
+}
+
 pub async fn run(stack: Stack) -> Result<()> {
     let mut admin = Session::open(stack.api_address(), &stack.tls_of("root", &["system:masters"])?).await?;
     for node in ["n1", "other"] {
@@ -43,7 +46,7 @@ pub async fn run(stack: Stack) -> Result<()> {
     let resources = resources(&mut admin).await?;
     let mut found = BTreeSet::new();
     let mut baseline = Permissions::new();
-    for (user, groups) in IDENTITIES {
+    for (ref user, groups) in identities() {
         let mut rights = rbac_permissions(&mut admin, user, groups).await?;
         if user.ends_with(":n1") {
             add_node_permissions(&mut admin, user, groups, &resources, &mut rights).await?;
@@ -57,7 +60,7 @@ pub async fn run(stack: Stack) -> Result<()> {
         }
     }
     compare(&found)?;
-    println!("  {} identities have {} rights", IDENTITIES.len(), found.len());
+    println!("  {} identities have {} rights", identities().count(), found.len());
     attacks::run(&stack, &mut admin).await
 }
 
