@@ -1,7 +1,6 @@
 //! The multi-call binary for all of a node's Rust processes except PID 1.
 //!
-//! Owns the applet table and dispatches on the program name or the first argument. Must never contain behaviour of its
-//! own.
+//! Owns the dispatch on the program name or the first argument. Must never contain behaviour of its own.
 //!
 //! jemalloc is selected here rather than in the libraries, because it deadlocks with libfaketime, which tests use to
 //! shift the clocks of store members.
@@ -21,23 +20,8 @@ static ALLOCATOR: Jemalloc = Jemalloc;
 /// A service's number of worker threads and its entry point.
 struct Service(usize, fn(Vec<String>, Shutdown) -> Running);
 
-const SERVICES: &[(&str, Service)] = &[
-    ("machined", Service(2, machined::run)),
-    ("store", Service(4, store::run)),
-    ("kube-apiserver", Service(4, kube_apiserver::run)),
-    ("kube-controller-manager", Service(2, kube_controller_manager::run)),
-    ("kube-scheduler", Service(1, kube_scheduler::run)),
-    ("metal-controller-manager", Service(1, metal_controller_manager::run)),
-    ("kubelet", Service(2, kubelet::run)),
-    ("pod-network", Service(1, pod_network::run)),
-    ("kube-proxy", Service(1, kube_proxy::run)),
-    ("cluster-dns", Service(1, cluster_dns::run)),
-];
-
-const _: () = assert!(
-    node_services::matches_applets(SERVICES),
-    "SERVICES must list the applets of services/lib/node-services/src/table.rs, in the same order"
-);
+/// The applets of the table of node services, listed by `build.rs`.
+const SERVICES: &[(&str, Service)] = &include!(concat!(env!("OUT_DIR"), "/applets.rs"));
 
 /// Short-lived applets, which follow the CNI conventions for input, output and exit codes.
 const CNI_PLUGINS: [&str; 2] = ["corten-cni", "loopback"];

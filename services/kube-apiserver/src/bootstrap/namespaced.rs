@@ -3,11 +3,12 @@
 
 use serde_json::{Value, json};
 
-use super::rules::{EVENTS, Rule, named, r};
+use super::rules::{EVENTS, named, r};
 use super::{Writer, roles};
 use crate::config::Config;
 use api_resources::errors::ApiError;
 use api_resources::strategy::tree::set;
+use node_services::PolicyRule;
 
 const RBAC: &str = "rbac.authorization.k8s.io";
 const CORE: &[&str] = &[""];
@@ -17,7 +18,7 @@ const AUTHENTICATION: &str = "extension-apiserver-authentication";
 struct Role {
     namespace: &'static str,
     name: &'static str,
-    rules: &'static [Rule],
+    rules: &'static [PolicyRule],
     users: &'static [&'static str],
     /// Service accounts of kube-system.
     accounts: &'static [&'static str],
@@ -30,7 +31,7 @@ const MANAGER: &str = "system:kube-controller-manager";
 const SCHEDULER: &str = "system:kube-scheduler";
 const SIGNER: &str = "system:controller:bootstrap-signer";
 
-const fn role(namespace: &'static str, name: &'static str, rules: &'static [Rule]) -> Role {
+const fn role(namespace: &'static str, name: &'static str, rules: &'static [PolicyRule]) -> Role {
     Role { namespace, name, rules, users: &[], accounts: &[] }
 }
 

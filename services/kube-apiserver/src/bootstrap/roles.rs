@@ -1,8 +1,9 @@
 //! Builds and reconciles the default ClusterRoles and ClusterRoleBindings.
 
+use node_services::{PolicyRule, node_clients};
 use serde_json::{Value, json};
 
-use super::rules::{CONTROLLERS, ROLES, Role, Rule, SERVICES};
+use super::rules::{CONTROLLERS, ROLES, Role, SERVICES};
 use api_resources::strategy::tree::{items, set, str_at};
 
 const GROUP: &str = "rbac.authorization.k8s.io";
@@ -12,11 +13,13 @@ const AUTO_UPDATE: &str = "rbac.authorization.kubernetes.io/autoupdate";
 const USER_FACING_ROLES: [&str; 3] = ["view", "edit", "admin"];
 
 pub fn service_roles() -> Vec<Value> {
-    SERVICES.iter().map(cluster_role).collect()
+    let per_node = node_clients().map(|c| object("ClusterRole", c.group, json!({}), json!({"rules": list(c.rules)})));
+    per_node.chain(SERVICES.iter().map(cluster_role)).collect()
 }
 
 pub fn service_role_bindings() -> Vec<Value> {
-    SERVICES.iter().filter_map(binding).collect()
+    let per_node = node_clients().map(|client| bind(client.group, vec![subject("Group", client.group)]));
+    per_node.chain(SERVICES.iter().filter_map(binding)).collect()
 }
 
 pub fn cluster_roles() -> Vec<Value> {
@@ -78,11 +81,11 @@ fn aggregated_role(name: &str) -> Value {
     object("ClusterRole", name, labels, json!({"rules": rules, "aggregationRule": selector}))
 }
 
-pub(super) fn list(rules: &[Rule]) -> Value {
+pub(super) fn list(rules: &[PolicyRule]) -> Value {
     rules.iter().map(rule).collect()
 }
 
-fn rule(rule: &Rule) -> Value {
+fn rule(rule: &PolicyRule) -> Value {
     if rule.groups.is_empty() {
         return json!({"verbs": rule.verbs, "nonResourceURLs": rule.resources});
     }
@@ -223,7 +226,7 @@ mod tests {
         earlier["rules"] = json!([{"verbs": ["patch"], "apiGroups": [""], "resources": ["nodes"]}]);
         replace_rules(&mut earlier, wanted);
         assert_eq!(&earlier, wanted);
-        for service in node_services::node_clients() {
+        for service in node_clients() {
             let binding = service_role_bindings().into_iter().find(|b| b["metadata"]["name"] == service.group);
             let subjects = binding.expect("a binding")["subjects"].clone();
             assert_eq!(subjects, json!([subject("Group", service.group)]), "the group alone, for each node's own user");

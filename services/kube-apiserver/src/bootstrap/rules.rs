@@ -1,21 +1,13 @@
 //! The rules of the default roles, as data.
 
-pub struct Rule {
-    pub verbs: &'static [&'static str],
-    /// API groups; empty for a non-resource rule.
-    pub groups: &'static [&'static str],
-    /// Resources, or non-resource URLs if `groups` is empty.
-    pub resources: &'static [&'static str],
-    /// Resource names; empty for all objects.
-    pub names: &'static [&'static str],
-}
+use node_services::PolicyRule;
 
 /// A ClusterRole and the subjects bound to it.
 pub struct Role {
     pub name: &'static str,
     /// The role that this one is aggregated into.
     pub part_of: Option<&'static str>,
-    pub rules: &'static [Rule],
+    pub rules: &'static [PolicyRule],
     /// Users bound to it.
     pub users: &'static [&'static str],
     /// Groups bound to it.
@@ -27,8 +19,8 @@ pub const fn r(
     verbs: &'static [&'static str],
     groups: &'static [&'static str],
     resources: &'static [&'static str],
-) -> Rule {
-    Rule { verbs, groups, resources, names: &[] }
+) -> PolicyRule {
+    PolicyRule { verbs, groups, resources, names: &[] }
 }
 
 /// Builds a rule restricted to resource names.
@@ -37,15 +29,15 @@ pub const fn named(
     groups: &'static [&'static str],
     resources: &'static [&'static str],
     names: &'static [&'static str],
-) -> Rule {
-    Rule { verbs, groups, resources, names }
+) -> PolicyRule {
+    PolicyRule { verbs, groups, resources, names }
 }
 
-const fn paths(paths: &'static [&'static str]) -> Rule {
+const fn paths(paths: &'static [&'static str]) -> PolicyRule {
     r(&["get"], &[], paths)
 }
 
-const fn role(name: &'static str, rules: &'static [Rule]) -> Role {
+const fn role(name: &'static str, rules: &'static [PolicyRule]) -> Role {
     Role { name, part_of: None, rules, users: &[], groups: &[] }
 }
 
@@ -89,9 +81,9 @@ const CREATE: &[&str] = &["create"];
 const APPROVE: &[&str] = &["approve"];
 const CHANGE: &[&str] = &["patch", "update"];
 
-pub const EVENTS: Rule = r(&["create", "patch", "update"], &["", "events.k8s.io"], &["events"]);
-const TOKEN_REVIEW: Rule = r(CREATE, AUTHN, &["tokenreviews"]);
-const ACCESS_REVIEW: Rule = r(CREATE, AUTHZ, &["subjectaccessreviews"]);
+pub const EVENTS: PolicyRule = r(&["create", "patch", "update"], &["", "events.k8s.io"], &["events"]);
+const TOKEN_REVIEW: PolicyRule = r(CREATE, AUTHN, &["tokenreviews"]);
+const ACCESS_REVIEW: PolicyRule = r(CREATE, AUTHZ, &["subjectaccessreviews"]);
 
 /// Paths that `system:public-info-viewer` grants to everyone.
 pub const HEALTH: &[&str] = &["/healthz", "/livez", "/readyz", "/version", "/version/"];
@@ -233,28 +225,9 @@ pub const ROLES: &[Role] = &[
     role("system:aggregate-to-view", VIEW).in_role("view"),
 ];
 
-/// Least-privilege roles of Corten's own services. Those that run on every node are bound by group; the Node authorizer
-/// lets them read their own Node ([`crate::authz::node_identity`]).
+/// Least-privilege roles of Corten's own control-plane services. Those of the services on every node stand in
+/// [`node_services::SERVICES`].
 pub const SERVICES: &[Role] = &[
-    role("system:announcer", &[r(LIST_WATCH, CORE, &["services"]), r(LIST_WATCH, SLICES, &["endpointslices"])])
-        .bound_to_groups(&["system:announcer"]),
-    role(
-        "system:cluster-dns",
-        &[r(LIST_WATCH, CORE, &["namespaces", "services"]), r(LIST_WATCH, SLICES, &["endpointslices"])],
-    )
-    .bound_to_groups(&["system:cluster-dns"]),
-    role(
-        "system:kube-proxy",
-        &[
-            r(LIST_WATCH, CORE, &["services"]),
-            r(LIST_WATCH, SLICES, &["endpointslices"]),
-            r(LIST_WATCH, NET, &["servicecidrs"]),
-        ],
-    )
-    .bound_to_groups(&["system:kube-proxy"]),
-    // Routes to other nodes' pods are derived from the Node objects.
-    role("system:pod-network", &[r(LIST_WATCH, CORE, &["nodes"]), r(&["create", "patch"], CORE, &["events"])])
-        .bound_to_groups(&["system:pod-network"]),
     role("system:machined", &[r(&["delete", "list", "watch"], CORE, &["nodes"])]).bound_to_users(&["system:machined"]),
     role(
         "system:metal-controller-manager",
@@ -272,7 +245,7 @@ pub const SERVICES: &[Role] = &[
     .bound_to_users(&["system:metal-controller-manager"]),
 ];
 
-const NODE: &[Rule] = &[
+const NODE: &[PolicyRule] = &[
     TOKEN_REVIEW,
     r(CREATE, AUTHZ, &["localsubjectaccessreviews", "subjectaccessreviews"]),
     r(READ, CORE, &["services"]),
@@ -295,7 +268,7 @@ const NODE: &[Rule] = &[
     r(READ, &["node.k8s.io"], &["runtimeclasses"]),
 ];
 
-const PROXY: &[Rule] = &[
+const PROXY: &[PolicyRule] = &[
     r(LIST_WATCH, CORE, &["endpoints", "services"]),
     r(READ, CORE, &["nodes"]),
     EVENTS,
@@ -303,7 +276,7 @@ const PROXY: &[Rule] = &[
     r(LIST_WATCH, NET, &["servicecidrs"]),
 ];
 
-const SCHEDULER: &[Rule] = &[
+const SCHEDULER: &[PolicyRule] = &[
     EVENTS,
     r(CREATE, LEASES, &["leases"]),
     named(&["get", "list", "update", "watch"], LEASES, &["leases"], &["kube-scheduler"]),
@@ -322,7 +295,7 @@ const SCHEDULER: &[Rule] = &[
     r(CHANGE, RESOURCE, &["resourceclaims", "resourceclaims/status"]),
 ];
 
-const MANAGER: &[Rule] = &[
+const MANAGER: &[PolicyRule] = &[
     EVENTS,
     r(CREATE, LEASES, &["leases"]),
     named(&["get", "update"], LEASES, &["leases"], &["kube-controller-manager"]),
@@ -335,10 +308,10 @@ const MANAGER: &[Rule] = &[
     r(LIST_WATCH, ANY, ANY),
 ];
 
-const ADMIN: &[Rule] =
+const ADMIN: &[PolicyRule] =
     &[r(CREATE, AUTHZ, &["localsubjectaccessreviews"]), r(READ_WRITE, RBAC, &["rolebindings", "roles"])];
 
-const EDIT: &[Rule] = &[
+const EDIT: &[PolicyRule] = &[
     r(READ, CORE, &["pods/attach", "pods/exec", "pods/portforward", "pods/proxy", "secrets", "services/proxy"]),
     r(&["impersonate"], CORE, &["serviceaccounts"]),
     r(WRITE, CORE, &["pods", "pods/attach", "pods/exec", "pods/portforward", "pods/proxy"]),
@@ -380,7 +353,7 @@ const EDIT: &[Rule] = &[
     r(WRITE, RESOURCE, &["resourceclaims", "resourceclaimtemplates"]),
 ];
 
-const VIEW: &[Rule] = &[
+const VIEW: &[PolicyRule] = &[
     r(
         READ,
         CORE,
@@ -441,7 +414,7 @@ const VIEW: &[Rule] = &[
 
 /// Rules of the roles `system:controller:<name>`, each bound to the service account `<name>` in kube-system that the
 /// controller runs as. Includes upstream's default roles for controllers that Corten does not run.
-pub const CONTROLLERS: &[(&str, &[Rule])] = &[
+pub const CONTROLLERS: &[(&str, &[PolicyRule])] = &[
     (
         "namespace-controller",
         &[

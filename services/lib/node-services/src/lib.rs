@@ -1,11 +1,8 @@
 //! The table of the services that run on a node.
 //!
 //! init supervises its rows, the image links their programs, machined issues their certificates and writes their
-//! arguments, and the API server's Node authorizer recognizes their identities. Must never do I/O or depend on a
-//! serialization framework or an async runtime, because PID 1 links it. Start reading at `table.rs`.
-//!
-//! To add a service, add a row to `table.rs`, its `run` function to `services/corten/src/main.rs` and, if it uses the
-//! Kubernetes API, its role to `services/kube-apiserver/src/bootstrap/rules.rs`.
+//! arguments, and the API server grants their permissions. Must never do I/O or depend on a serialization framework or
+//! an async runtime, because PID 1 links it. Start reading at `table.rs`.
 
 mod table;
 #[cfg(test)]
@@ -19,8 +16,11 @@ pub use table::SERVICES;
 pub struct Spec {
     /// Also names its program in /usr/bin, its cgroup under /system, its log file and its argument file.
     pub name: &'static str,
-    /// True if the program is a link to the multi-call binary, false if it comes from a package.
+    /// True if the program is a link to the multi-call binary, which calls `run` in the crate of the same name. False
+    /// if it comes from a package.
     pub is_applet: bool,
+    /// Worker threads of an applet's async runtime.
+    pub threads: usize,
     /// The lowest target that runs it.
     pub target: Target,
     /// Services that start before it and stop after it. Every service must still tolerate unavailable peers.
@@ -46,6 +46,7 @@ impl Spec {
         Spec {
             name,
             is_applet: true,
+            threads: 1,
             target: Target::Worker,
             after: &["machined"],
             outlives: &[],
@@ -99,8 +100,10 @@ pub enum Capability {
 /// kubeconfig `/etc/kubernetes/NAME.conf`.
 #[derive(Debug, PartialEq, Eq)]
 pub struct NodeClient {
-    /// `system:NAME`. RBAC grants this group the permissions that are the same on all nodes.
+    /// `system:NAME`, which also names its ClusterRole and ClusterRoleBinding.
     pub group: &'static str,
+    /// The permissions that are the same on all nodes.
+    pub rules: &'static [PolicyRule],
     /// Makes the Node authorizer allow reading the Node that the service runs on.
     pub reads_node: bool,
 }
@@ -110,6 +113,18 @@ impl NodeClient {
     pub fn name(&self) -> &'static str {
         self.group.strip_prefix("system:").unwrap_or(self.group)
     }
+}
+
+/// A rule of an RBAC role.
+#[derive(Debug, PartialEq, Eq)]
+pub struct PolicyRule {
+    pub verbs: &'static [&'static str],
+    /// API groups; empty for a non-resource rule.
+    pub groups: &'static [&'static str],
+    /// Resources, or non-resource URLs if `groups` is empty.
+    pub resources: &'static [&'static str],
+    /// Resource names; empty for all objects.
+    pub names: &'static [&'static str],
 }
 
 /// The source of a service's command line.
@@ -142,27 +157,4 @@ pub fn position(specs: &[Spec], name: &str) -> Option<usize> {
 /// Iterates over the per-node identities. The kubelet, which has upstream's `system:node:NODE`, is not among them.
 pub fn node_clients() -> impl Iterator<Item = &'static NodeClient> {
     SERVICES.iter().filter_map(|spec| spec.node_client.as_ref())
-}
-
-/// Checks that `entries` are named exactly like the table's applets, in order. The multi-call binary asserts this at
-/// compile time.
-pub const fn matches_applets<T>(mut entries: &[(&str, T)]) -> bool {
-    let mut specs = SERVICES;
-    while let [spec, rest @ ..] = specs {
-        specs = rest;
-        match entries {
-            _ if !spec.is_applet => {}
-            [(name, _), rest @ ..] if equal(name.as_bytes(), spec.name.as_bytes()) => entries = rest,
-            _ => return false,
-        }
-    }
-    entries.is_empty()
-}
-
-/// Stands in for `==`, which is not const for slices.
-const fn equal(a: &[u8], b: &[u8]) -> bool {
-    match (a, b) {
-        ([x, a @ ..], [y, b @ ..]) => *x == *y && equal(a, b),
-        _ => a.is_empty() && b.is_empty(),
-    }
 }

@@ -26,17 +26,6 @@ fn each_kubeconfig_is_issued_once_and_wherever_its_service_runs() {
 }
 
 #[test]
-fn missing_extra_and_misnamed_applets_are_detected() {
-    let all: Vec<_> = SERVICES.iter().filter(|spec| spec.is_applet).map(|spec| (spec.name, ())).collect();
-    assert!(matches_applets(&all));
-    assert!(!matches_applets(&all[..all.len() - 1]));
-    assert!(!matches_applets(&[&all[..], &[("extra", ())]].concat()));
-    for name in ["machine", "machines", "machined2"] {
-        assert!(!matches_applets(&[&[(name, ())], &all[1..]].concat()), "{name}");
-    }
-}
-
-#[test]
 fn privileges_become_capability_masks() {
     assert_eq!(Privileges::All.mask(), None);
     assert_eq!(Privileges::Only(&[]).mask(), Some(0));
