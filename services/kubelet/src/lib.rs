@@ -99,9 +99,9 @@ async fn run_process(args: Vec<String>, shutdown: Shutdown) -> Outcome {
     tasks.spawn(allocation::devices::registration::serve(Arc::clone(&shared.allocation.devices), shutdown.clone()));
     spawn(&mut tasks, reconcile_cpusets(Arc::clone(&shared), shutdown.clone()));
     tasks.spawn(pod_resources::serve(Arc::clone(&shared), shutdown.clone()));
-    spawn(&mut tasks, node_status::run(Arc::clone(&shared), flags, network, shutdown.clone()));
+    spawn(&mut tasks, node_status::run(Arc::clone(&shared), flags, network));
     spawn(&mut tasks, node_shutdown::extend_stop_timeout(Arc::clone(&shared)));
-    spawn(&mut tasks, node_status::renew(Arc::clone(&shared), shutdown.clone()));
+    spawn(&mut tasks, node_status::renew(Arc::clone(&shared)));
     spawn(&mut tasks, pleg::Pleg::new(Arc::clone(&shared), workers.clone()).run(shutdown.clone()));
     spawn(&mut tasks, eviction::run(Arc::clone(&shared), workers.clone(), pressure, shutdown.clone()));
     for role in certificates::roles(&shared.config) {
@@ -223,7 +223,7 @@ fn build(
         node_labels: flags.node_labels.clone(),
         handlers: parking_lot::Mutex::default(),
         static_pods_read: AtomicBool::new(false),
-        shutting_down: AtomicBool::new(false),
+        shutting_down: watch::Sender::new(false),
         pressure,
         recorder: EventRecorder::new(client.clone(), "kubelet", Some(&node_name)),
         events: EventQueue::start(),

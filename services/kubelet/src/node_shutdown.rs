@@ -5,7 +5,6 @@
 
 use std::path::Path;
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use tokio::time::{Instant, timeout_at};
@@ -19,19 +18,24 @@ use crate::status::compute::PodFailure;
 /// A priority group and its grace period in seconds.
 type PriorityGroup = (Vec<Arc<Pod>>, u64);
 
-/// Terminates all pods if the node is shutting down and a grace period is configured.
+/// Marks the Node as not ready and terminates all pods, if the node is shutting down and a grace period is configured.
 pub async fn run(shared: &Arc<Shared>, workers: &PodWorkers) {
     let periods = periods(&shared.config);
     if periods.is_empty() || !Path::new(init_api::ENDING).exists() {
         return;
     }
-    shared.shutting_down.store(true, Ordering::Relaxed);
+    shared.shutting_down.send_replace(true);
     shared.node_event(false, "NodeShutdown", "Shutdown manager detected shutdown event");
     for (pods, seconds) in stages(shared.pod_allocations.pods(), &periods) {
         terminate_group(shared, workers, &pods, seconds).await;
     }
     // Give the final status updates a moment to be sent.
-    shared.status_manager.flush(Instant::now() + STATUS_FLUSH_TIMEOUT).await;
+    let deadline = Instant::now() + STATUS_FLUSH_TIMEOUT;
+    shared.status_manager.flush(deadline).await;
+    // The Node's reporter drops the only receiver after its last update.
+    if timeout_at(deadline, shared.shutting_down.closed()).await.is_err() {
+        tracing::warn!("failed to report the shutdown in the node status");
+    }
 }
 
 const STATUS_FLUSH_TIMEOUT: Duration = Duration::from_secs(2);

@@ -2,7 +2,7 @@
 
 use std::path::PathBuf;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::AtomicBool;
 
 use client::{Client, EventQueue, EventRecorder, Informer};
 use cri_api::v1;
@@ -68,7 +68,7 @@ pub struct Shared {
     /// Set once static pods are loaded. Until then, no pod may be treated as an orphan.
     pub static_pods_read: AtomicBool,
     /// Set during node shutdown, when new pods are rejected.
-    pub shutting_down: AtomicBool,
+    pub shutting_down: watch::Sender<bool>,
     pub machine: MachineInfo,
     /// `None` if `cgroupsPerQOS` is off.
     pub cgroups: Option<Cgroups>,
@@ -156,7 +156,7 @@ impl Shared {
             unsafe_sysctls: self.config.allowed_unsafe_sysctls.clone(),
             apparmor: self.machine.apparmor,
             pressure: *self.pressure.borrow(),
-            shutting_down: self.shutting_down.load(Ordering::Relaxed),
+            shutting_down: *self.shutting_down.borrow(),
             ..admission::Node::default()
         };
         let Some(object) = object else { return Ok(view) };

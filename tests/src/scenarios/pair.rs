@@ -8,13 +8,13 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, ensure};
 use qemu::kubectl::output;
-use qemu::{Cluster, down, up};
+use qemu::{Cluster, Node, down, up};
 use serde_json::{Value, json};
 
 use super::joining;
 use super::load_balancer::{TIMEOUT, address, ask};
 use super::{taken, workload};
-use crate::context::Context;
+use crate::context::{Context, condition};
 
 const CLUSTER: &str = "e2epair";
 /// Addresses with endpoints on both machines. The chance that one machine announces all of them is one in 2,000.
@@ -34,11 +34,20 @@ const ELSEWHERE_ADDRESS: &str = r#"{"status":{"addresses":[{"type":"InternalIP",
 /// Runs on a separate cluster.
 pub fn run(context: &Context) -> Result<()> {
     down::down(CLUSTER)?;
-    let cluster = up::start(CLUSTER, context.cluster.driver, 2, &context.artifacts)?;
+    let cluster = up::configure(CLUSTER, context.cluster.driver, 2, &context.artifacts)?;
+    enable_graceful_shutdown(&cluster)?;
+    up::boot(&cluster, &context.artifacts, Instant::now())?;
     let pair = Context { cluster, artifacts: context.artifacts.clone() };
     let outcome = on_both(&pair);
     down::down(CLUSTER)?;
     outcome
+}
+
+fn enable_graceful_shutdown(cluster: &Cluster) -> Result<()> {
+    let file = cluster.machine_config(cluster.nodes.last().context("a second machine")?);
+    let mut config: Value = serde_json::from_slice(&std::fs::read(&file)?)?;
+    config["machine"]["kubelet"]["extraConfig"]["shutdownGracePeriod"] = json!("2s");
+    Ok(std::fs::write(&file, serde_json::to_vec_pretty(&config)?)?)
 }
 
 fn on_both(pair: &Context) -> Result<()> {
@@ -65,6 +74,7 @@ fn on_both(pair: &Context) -> Result<()> {
     taken::run(pair)?;
     announced(pair)?;
     workload::take_down(pair)?;
+    shutdown_is_reported(pair)?;
     pair.apply(ELSEWHERE)?;
     pair.kubectl(&format!("patch node elsewhere --subresource=status --patch={ELSEWHERE_ADDRESS}"))?;
     reset(pair)?;
@@ -126,6 +136,27 @@ fn announced(pair: &Context) -> Result<()> {
     pair.kubectl("delete pod/far --timeout=60s").map(drop)
 }
 
+/// A worker that shuts down says so on its Node, so that the scheduler stops placing pods there at once.
+fn shutdown_is_reported(pair: &Context) -> Result<()> {
+    let worker = pair.cluster.nodes.last().context("a second machine")?;
+    pair.cortenctl(&["-n", &format!("127.0.0.1:{}", worker.machine_port), "shutdown"])?;
+    wait_until_off(pair, worker)?;
+    let node = pair.get(&format!("node {}", worker.name))?;
+    let ready = condition(&node, "Ready").context("the Ready condition")?;
+    let message = ready["message"].as_str().unwrap_or_default();
+    ensure!(ready["status"] == "False" && message.contains("node is shutting down"), "{ready}");
+    pair.driver().power_on(&pair.cluster, worker, &pair.artifacts)?;
+    pair.kubectl(&format!("wait --for=condition=Ready node/{} --timeout=120s", worker.name)).map(drop)
+}
+
+fn wait_until_off(pair: &Context, node: &Node) -> Result<()> {
+    let off = pair.eventually("the machine to power off", || {
+        ensure!(!pair.driver().is_on(&pair.cluster, node), "it is on");
+        Ok(())
+    });
+    off.map(drop)
+}
+
 /// A reset worker waits for a configuration and its Node is deleted automatically. Once configured, it joins as a new
 /// machine.
 fn reset(pair: &Context) -> Result<()> {
@@ -133,10 +164,7 @@ fn reset(pair: &Context) -> Result<()> {
     let uid = || pair.kubectl(&format!("get node {} -o jsonpath={{.metadata.uid}}", worker.name));
     let (first, machine) = (uid()?, format!("127.0.0.1:{}", worker.machine_port));
     pair.cortenctl(&["-n", &machine, "reset"])?;
-    pair.eventually("the machine to power off", || {
-        ensure!(!pair.driver().is_on(&pair.cluster, worker), "it is on");
-        Ok(())
-    })?;
+    wait_until_off(pair, worker)?;
     // Unlike on the first boot, pass no configuration: the machine has only what it has stored.
     let alone = Cluster { config_argument: Some(String::new()), ..pair.cluster.clone() };
     pair.driver().power_on(&alone, worker, &pair.artifacts)?;

@@ -4,7 +4,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use client::resource;
-use daemon::Shutdown;
 use daemon::backoff::{Backoff, jitter};
 use serde_json::{Value, json};
 
@@ -16,8 +15,8 @@ const PERIOD: Duration = Duration::from_secs(10);
 /// Matches upstream's lease controller.
 const RETRY: Backoff = Backoff::new(Duration::from_millis(100), Duration::from_secs(7));
 
-/// Renews the Lease until shutdown.
-pub async fn renew(shared: Arc<Shared>, shutdown: Shutdown) {
+/// Renews the Lease until the kubelet exits, so that the node does not look lost while it terminates its pods.
+pub async fn renew(shared: Arc<Shared>) {
     let (mut held, mut retry): (Option<Value>, _) = (None, RETRY);
     loop {
         let pause = match renew_once(&shared, held.take()).await {
@@ -31,10 +30,7 @@ pub async fn renew(shared: Arc<Shared>, shutdown: Shutdown) {
                 retry.next_delay()
             }
         };
-        tokio::select! {
-            () = shutdown.wait() => return,
-            () = tokio::time::sleep(pause) => {}
-        }
+        tokio::time::sleep(pause).await;
     }
 }
 

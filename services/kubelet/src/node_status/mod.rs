@@ -9,7 +9,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use client::{Patch, resource};
-use daemon::Shutdown;
 use daemon::backoff::{Backoff, jitter};
 use serde_json::{Value, json};
 use tokio::sync::watch;
@@ -26,18 +25,21 @@ const MAX_RETRY_DELAY: Duration = Duration::from_secs(10);
 /// Upstream's jitter factor, which desynchronizes nodes that started together.
 const JITTER: f64 = 0.04;
 
-/// Updates the node status until shutdown.
-pub async fn run(shared: Arc<Shared>, flags: Flags, network: watch::Sender<bool>, shutdown: Shutdown) {
+/// Updates the node status until it has reported a node shutdown, or until the kubelet exits.
+pub async fn run(shared: Arc<Shared>, flags: Flags, network: watch::Sender<bool>) {
     shared.node_event(false, "Starting", "Starting kubelet.");
     if shared.cgroups.is_some() && shared.config.enforce_node_allocatable.iter().any(|what| what == "pods") {
         shared.node_event(false, "NodeAllocatableEnforced", "Updated Node Allocatable limit across pods");
     }
     let mut pressure = shared.pressure.clone();
     let mut devices = shared.allocation.devices.changes();
+    let mut shutting_down = shared.shutting_down.subscribe();
     let mut node = Reporter { shared, flags, network, registered: false, cordoned: false, sent: None };
     let mut failures = Backoff::new(NOT_READY_INTERVAL, MAX_RETRY_DELAY);
     loop {
+        let is_last = *shutting_down.borrow_and_update();
         let pause = match node.sync().await {
+            Ok(_) if is_last => return,
             Ok(ready) => {
                 failures.reset();
                 if ready {
@@ -52,7 +54,7 @@ pub async fn run(shared: Arc<Shared>, flags: Flags, network: watch::Sender<bool>
             }
         };
         tokio::select! {
-            () = shutdown.wait() => return,
+            Ok(()) = shutting_down.changed() => {}
             () = tokio::time::sleep(pause) => {}
             Ok(()) = pressure.changed() => {}
             Ok(()) = devices.changed() => {}
@@ -172,7 +174,7 @@ impl Reporter {
             machine: self.shared.machine.clone(),
             pressure,
             volumes_in_use: self.shared.csi.in_use(),
-            shutting_down: self.shared.shutting_down.load(std::sync::atomic::Ordering::Relaxed),
+            shutting_down: *self.shared.shutting_down.borrow(),
             port: config.port,
             runtime_version: cri.version().await.unwrap_or_default(),
             handlers: response.runtime_handlers,
