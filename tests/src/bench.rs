@@ -24,7 +24,7 @@ const TARGET_READY_SECONDS: f64 = 25.0;
 const TARGET_MEMORY_MB: f64 = 120.0;
 const TARGET_IMAGE_MB: f64 = 90.0;
 
-/// Prints the figures of the running cluster and writes them to `report.json` beside the image.
+/// Prints the figures of the running cluster and writes them to `report-CLUSTER.json` beside the image.
 pub fn report(context: &Context, ready: Duration) -> Result<()> {
     let boot: Value =
         serde_json::from_str(&context.cortenctl(&["boot-report", "-o", "json"])?).context("boot-report")?;
@@ -56,7 +56,7 @@ pub fn report(context: &Context, ready: Duration) -> Result<()> {
         "secondsToReady": ready.as_secs_f64(), "rustProcessesMB": proportional, "rustProcessesPrivateMB": private, "rustProcessesRssMB": resident, "imageMB": image,
         "boot": boot, "processes": processes,
     });
-    let file = context.artifacts.image.kernel.with_file_name("report.json");
+    let file = context.artifacts.image.kernel.with_file_name(format!("report-{}.json", context.cluster.name));
     fs::write(&file, serde_json::to_vec_pretty(&report)?).with_context(|| file.display().to_string())?;
     println!("  all figures: {}", file.display());
     Ok(())

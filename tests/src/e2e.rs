@@ -9,20 +9,28 @@ use crate::bench;
 use crate::context::Context;
 use crate::scenarios::{SCENARIOS, Scenario};
 
-const CLUSTER: &str = "e2e";
-
 /// Runs the named scenarios, or all, on a fresh cluster.
 ///
 /// # Errors
 /// An unknown name, or the first scenario that fails.
 pub fn run(driver: DriverName, keep: bool, names: &[String]) -> Result<()> {
-    let chosen = choose(names)?;
+    // A mistyped name should not cost a build.
+    choose(names)?;
     image::host_binaries(&[])?;
-    let artifacts = Artifacts::build()?;
-    down::down(CLUSTER)?;
+    run_with(&Artifacts::build()?, driver, keep, names)
+}
+
+/// Like [`run`] with an image that is already built. The two drivers can run at the same time.
+pub fn run_with(artifacts: &Artifacts, driver: DriverName, keep: bool, names: &[String]) -> Result<()> {
+    let chosen = choose(names)?;
+    let name = match driver {
+        DriverName::Qemu => "e2eqemu",
+        DriverName::Namespace => "e2e",
+    };
+    down::down(name)?;
     let started = Instant::now();
-    let cluster = up::start(CLUSTER, driver, 1, &artifacts)?;
-    let context = Context { cluster, artifacts };
+    let cluster = up::start(name, driver, 1, artifacts)?;
+    let context = Context { cluster, artifacts: artifacts.clone() };
     let ready = started.elapsed();
     let outcome = context.prepare().and_then(|()| run_all(&context, &chosen, driver));
     let reported = outcome.and_then(|()| bench::report(&context, ready));
@@ -33,10 +41,10 @@ pub fn run(driver: DriverName, keep: bool, names: &[String]) -> Result<()> {
         }
         Err(error) => {
             explain(&context);
-            down::down(CLUSTER).context("removing the cluster")?;
+            down::down(name).context("removing the cluster")?;
             Err(error)
         }
-        Ok(()) => down::down(CLUSTER).map(drop),
+        Ok(()) => down::down(name).map(drop),
     }
 }
 
@@ -56,14 +64,15 @@ fn run_all(context: &Context, scenarios: &[&Scenario], driver: DriverName) -> Re
             continue;
         }
         let start = Instant::now();
-        println!("scenario {} ...", scenario.name);
+        let title = format!("scenario {} ({driver:?}) ...", scenario.name);
+        println!("{title}");
         if let Err(error) = (scenario.run)(context) {
-            println!("scenario {} ... FAILED", scenario.name);
+            println!("{title} FAILED");
             println!("{passed} passed, 1 failed");
             return Err(error.context(format!("scenario {}", scenario.name)));
         }
         passed += 1;
-        println!("scenario {} ... ok ({:.1} s)", scenario.name, start.elapsed().as_secs_f64());
+        println!("{title} ok ({:.1} s)", start.elapsed().as_secs_f64());
     }
     println!("{passed} passed, 0 failed");
     Ok(())

@@ -1,13 +1,16 @@
 //! Everything that continuous integration runs, cheapest first.
 
 use std::fs;
+use std::panic::resume_unwind;
 use std::path::PathBuf;
 use std::thread;
 use std::time::Instant;
 
-use anyhow::{Context, Result, bail};
+use anyhow::{Context, Result, bail, ensure};
 use image::Tool;
 use qemu::{Artifacts, DriverName};
+
+use crate::scenarios::PROVED_IN_QEMU;
 
 /// Host tools for the checks: git lists the files, etcd is the store's peer, faketime moves clocks, nbdkit drops
 /// unflushed writes, and pip installs the official Python client. The package names are the same in Debian 12 and 13.
@@ -26,7 +29,7 @@ const CARGO_CHECKS: &[(&str, &[&str])] = &[
     ("lints", &["clippy", "--workspace", "--all-targets", "--quiet", "--", "--deny", "warnings"]),
 ];
 
-/// Runs all checks; stops at the first that fails.
+/// Runs all checks; stops after the first step that fails.
 pub fn run() -> Result<()> {
     let start = Instant::now();
     image::ensure_tools(TOOLS)?;
@@ -44,28 +47,41 @@ pub fn run() -> Result<()> {
     step(start, "the same image twice");
     image::host_binaries(&[])?;
     same_bytes()?;
-    step(start, "the API server alone, beside it controllers and scheduler alone");
-    // Each has its own processes, and both mostly wait: for timeouts, leases and clients.
-    thread::scope(|both| {
-        let api = both.spawn(|| crate::api::run(&[], None));
-        let control = crate::control::run(&crate::control::busy(), &[]);
-        api.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic)).and(control)
-    })?;
-    step(start, "controllers and scheduler at rest");
-    crate::control::run(&[crate::control::QUIET.to_owned()], &[])?;
-    let mut emulated = Vec::new();
-    step(start, "end-to-end tests in namespaces");
-    if is_root()? {
-        crate::e2e::run(DriverName::Namespace, false, &[])?;
-        emulated = crate::scenarios::PROVED_IN_QEMU.iter().map(|name| (*name).to_owned()).collect();
-    } else {
-        println!("skipped: the namespace driver needs root; QEMU does all that it can instead");
-    }
-    step(start, "end-to-end tests in QEMU");
-    crate::e2e::run(DriverName::Qemu, false, &emulated)?;
+    step(start, "API server, controllers, and scenarios in namespaces and QEMU");
+    integration_tests(start, &Artifacts::build()?)?;
     step(start, "all checks passed");
     Ok(())
 }
+
+/// Runs the suites side by side. Each has its own processes, and all mostly wait: for timeouts, leases and clients.
+fn integration_tests(start: Instant, artifacts: &Artifacts) -> Result<()> {
+    let api = || crate::api::run(&[], None);
+    let control = || crate::control::run(&[], &[]);
+    let namespace = || crate::e2e::run_with(artifacts, DriverName::Namespace, false, &[]);
+    let is_root = is_root()?;
+    let emulated = if is_root { PROVED_IN_QEMU.iter().map(|name| (*name).to_owned()).collect() } else { Vec::new() };
+    let qemu = || crate::e2e::run_with(artifacts, DriverName::Qemu, false, &emulated);
+    let mut suites: Vec<Suite<'_>> = vec![("cargo api", &api), ("cargo control", &control), ("cargo e2e", &qemu)];
+    if is_root {
+        suites.push(("cargo e2e --driver namespace", &namespace));
+    } else {
+        println!("skipped: the namespace driver needs root; QEMU does all that it can instead");
+    }
+    let run = |(name, suite): Suite<'_>| {
+        let outcome = suite();
+        step(start, &format!("{name}: {}", if outcome.is_ok() { "passed" } else { "FAILED" }));
+        outcome.err().map(|error| format!("{name}: {error:#}"))
+    };
+    let failures: Vec<String> = thread::scope(|scope| {
+        let threads: Vec<_> = suites.into_iter().map(|suite| scope.spawn(move || run(suite))).collect();
+        threads.into_iter().filter_map(|thread| thread.join().unwrap_or_else(|panic| resume_unwind(panic))).collect()
+    });
+    ensure!(failures.is_empty(), "{}", failures.join("\n"));
+    Ok(())
+}
+
+/// The command that runs a suite by itself, and the suite.
+type Suite<'a> = (&'static str, &'a (dyn Fn() -> Result<()> + Sync));
 
 /// Runs the unit tests, including the one that round-trips upstream's wire fixtures. There are no doctests.
 fn unit_tests() -> Result<()> {

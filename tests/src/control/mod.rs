@@ -28,16 +28,8 @@ const CHECKS: &[Check] = &[
     Check { name: "bad_input", run: |_| Box::pin(bad_input::run()) },
     Check { name: "placement", run: |_| Box::pin(placement::run()) },
     Check { name: "swapped", run: |_| Box::pin(swapped::run()) },
-    Check { name: QUIET, run: |_| Box::pin(rest::run()) },
+    Check { name: "rest", run: |_| Box::pin(rest::run()) },
 ];
-
-/// The check that counts idle requests; nothing should run concurrently with it.
-pub const QUIET: &str = "rest";
-
-/// Returns the names of all checks except [`QUIET`].
-pub fn busy() -> Vec<String> {
-    CHECKS.iter().filter(|check| check.name != QUIET).map(|check| check.name.to_owned()).collect()
-}
 
 /// Runs the named checks, or all, until one fails. `every` overrides the numbers of writes between kills.
 pub fn run(names: &[String], every: &[usize]) -> Result<()> {
