@@ -61,7 +61,7 @@ impl Context {
     /// Runs kubectl, expects it to fail and returns the error output.
     pub fn kubectl_fails(&self, words: &str) -> Result<String> {
         match self.kubectl(words) {
-            Ok(answer) => bail!("kubectl {words} should have failed but said: {answer}"),
+            Ok(output) => bail!("kubectl {words} should have failed but said: {output}"),
             Err(error) => Ok(format!("{error:#}")),
         }
     }
@@ -99,19 +99,19 @@ impl Context {
     }
 
     /// Retries `look` until it succeeds. The timeout error includes its last failure.
-    pub fn eventually(&self, what: &str, mut look: impl FnMut() -> Result<()>) -> Result<Duration> {
+    pub fn eventually(&self, description: &str, mut check: impl FnMut() -> Result<()>) -> Result<Duration> {
         let start = Instant::now();
-        let mut complaint = None;
-        let waited = Deadline::after(TIMEOUT).until(what, || match look() {
+        let mut last_error = None;
+        let waited = Deadline::after(TIMEOUT).until(description, || match check() {
             Ok(()) => Ok(Some(())),
             Err(error) => {
-                complaint = Some(error);
+                last_error = Some(error);
                 Ok(None)
             }
         });
-        match (waited, complaint) {
+        match (waited, last_error) {
             (Ok(()), _) => Ok(start.elapsed()),
-            (Err(timeout), Some(complaint)) => Err(complaint.context(timeout)),
+            (Err(timeout), Some(last_error)) => Err(last_error.context(timeout)),
             (Err(timeout), None) => Err(timeout),
         }
     }

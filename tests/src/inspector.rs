@@ -28,10 +28,10 @@ spec:
 "#;
 
 /// Runs `look` with the pod in place, and removes it.
-pub fn with_inspector(context: &Context, look: impl FnOnce() -> Result<()>) -> Result<()> {
+pub fn with_inspector(context: &Context, inspect: impl FnOnce() -> Result<()>) -> Result<()> {
     context.apply(MANIFEST)?;
     context.kubectl("wait --for=condition=Ready pod/inspector -n kube-system --timeout=300s")?;
-    look()?;
+    inspect()?;
     context.kubectl("delete pod/inspector -n kube-system --timeout=120s").map(drop)
 }
 
@@ -45,21 +45,21 @@ pub fn content(context: &Context) -> Result<BTreeSet<String>> {
 /// containerd's garbage collector (gc/scheduler) misses a deletion that arrives during a collection and handles it with
 /// the next one. This function therefore triggers a few more deletions.
 pub fn wait_for_cleanup(context: &Context, before: &BTreeSet<String>) -> Result<()> {
-    let look = || {
+    let check = || {
         let now = content(context)?;
         let left: Vec<&String> = now.difference(before).collect();
         ensure!(left.is_empty(), "left behind: {left:?}");
         Ok(())
     };
     for _ in 0..5 {
-        if Deadline::after(Duration::from_secs(30)).until("the state before", || Ok(look().ok())).is_ok() {
+        if Deadline::after(Duration::from_secs(30)).until("the state before", || Ok(check().ok())).is_ok() {
             return Ok(());
         }
         context.kubectl("run next --image=corten.local/test-web:v1 --restart=Never -- exit 0")?;
         context.kubectl("wait --for=jsonpath={.status.phase}=Succeeded pod/next --timeout=120s")?;
         context.kubectl("delete pod/next --timeout=60s")?;
     }
-    context.eventually("the state before", look).map(drop)
+    context.eventually("the state before", check).map(drop)
 }
 
 /// Kills the node's processes of this name (cut after 15 bytes, as proc(5) does).

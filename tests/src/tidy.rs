@@ -102,11 +102,11 @@ fn crates_depend_only_downwards() {
             layer_of.insert(member, layer.as_str());
         }
     }
-    let mut wrong = Vec::new();
+    let mut violations = Vec::new();
     for package in metadata["packages"].as_array().into_iter().flatten() {
         let name = package["name"].as_str().unwrap_or_default();
         let Some(layer) = layer_of.get(name) else {
-            wrong.push(format!("{name} stands in no layer of the root manifest"));
+            violations.push(format!("{name} stands in no layer of the root manifest"));
             continue;
         };
         for dependency in package["dependencies"].as_array().into_iter().flatten() {
@@ -114,11 +114,11 @@ fn crates_depend_only_downwards() {
             let Some(below) = layer_of.get(dependency) else { continue };
             let same_allowed = *layer != "L3";
             if below > layer || (below == layer && !same_allowed) {
-                wrong.push(format!("{name} ({layer}) uses {dependency} ({below})"));
+                violations.push(format!("{name} ({layer}) uses {dependency} ({below})"));
             }
         }
     }
-    assert!(wrong.is_empty(), "{}", wrong.join("\n"));
+    assert!(violations.is_empty(), "{}", violations.join("\n"));
 }
 
 #[test]
@@ -134,18 +134,18 @@ fn unit_tests_of_every_crate_have_the_checks_of_a_debug_build() {
 #[test]
 fn exclusive_rights_are_kept() {
     let metadata = metadata();
-    let rights = metadata["metadata"]["rights"].as_object().expect("[workspace.metadata.rights]");
-    let mut wrong = Vec::new();
+    let restricted = metadata["metadata"]["rights"].as_object().expect("[workspace.metadata.rights]");
+    let mut violations = Vec::new();
     for package in metadata["packages"].as_array().into_iter().flatten() {
         let name = package["name"].as_str().unwrap_or_default();
         for dependency in package["dependencies"].as_array().into_iter().flatten() {
             let dependency = dependency["name"].as_str().unwrap_or_default();
-            if rights.get(dependency).is_some_and(|owners| !names(owners).contains(name)) {
-                wrong.push(format!("{name} must not use {dependency}"));
+            if restricted.get(dependency).is_some_and(|owners| !names(owners).contains(name)) {
+                violations.push(format!("{name} must not use {dependency}"));
             }
         }
     }
-    assert!(wrong.is_empty(), "{}", wrong.join("\n"));
+    assert!(violations.is_empty(), "{}", violations.join("\n"));
 }
 
 #[test]
@@ -171,7 +171,7 @@ fn unsafe_stays_on_its_island() {
         concat!("unsafe", " impl"),
         concat!("allow(unsafe", "_code)"),
     ];
-    let wrong: Vec<String> = sources()
+    let violations: Vec<String> = sources()
         .iter()
         .filter(|(name, _)| !UNSAFE_ALLOWED.iter().any(|folder| name.starts_with(folder)))
         .filter(|(_, text)| {
@@ -179,7 +179,7 @@ fn unsafe_stays_on_its_island() {
         })
         .map(|(name, _)| name.clone())
         .collect();
-    assert!(wrong.is_empty(), "unsafe outside its crates:\n{}", wrong.join("\n"));
+    assert!(violations.is_empty(), "unsafe outside its crates:\n{}", violations.join("\n"));
 }
 
 #[test]
@@ -196,22 +196,22 @@ fn files_are_short() {
 #[test]
 fn functions_are_short() {
     let mut found = BTreeSet::new();
-    let mut wrong = Vec::new();
+    let mut violations = Vec::new();
     for (name, text) in sources() {
         for (function, lines) in long_functions(&text) {
             let entry = format!("{name}: {function}");
             if !LONG_FUNCTIONS.contains(&entry.as_str()) {
-                wrong.push(format!("{entry} has {lines} lines, {FUNCTION_LINES_MAX} allowed"));
+                violations.push(format!("{entry} has {lines} lines, {FUNCTION_LINES_MAX} allowed"));
             }
             found.insert(entry);
         }
     }
     for exception in LONG_FUNCTIONS {
         if !found.contains(exception) {
-            wrong.push(format!("{exception} is short now: remove its exception"));
+            violations.push(format!("{exception} is short now: remove its exception"));
         }
     }
-    assert!(wrong.is_empty(), "{}", wrong.join("\n"));
+    assert!(violations.is_empty(), "{}", violations.join("\n"));
 }
 
 /// Functions over the limit. Relies on rustfmt: a function ends at the first `}` in the column where it began.
@@ -271,16 +271,16 @@ fn every_crate_says_what_it_is() {
 fn no_merge_is_half_done() {
     let marks = ["<".repeat(7) + " ", ">".repeat(7) + " "];
     let all = files(&["*.rs", "*.md", "*.toml", "*.json", "*.yaml", "*.proto", "*.txt"]);
-    let wrong = lines_where(&all, |line| marks.iter().any(|mark| line.starts_with(mark)));
-    assert!(wrong.is_empty(), "marks of a merge:\n{}", wrong.join("\n"));
+    let violations = lines_where(&all, |line| marks.iter().any(|mark| line.starts_with(mark)));
+    assert!(violations.is_empty(), "marks of a merge:\n{}", violations.join("\n"));
 }
 
 #[test]
 fn nothing_is_left_for_later() {
     // Split so that this file does not find itself.
     let needles = [concat!("todo", "!("), concat!("unimplemented", "!("), concat!("dbg", "!(")];
-    let wrong = lines_where(&sources(), |line| needles.iter().any(|needle| line.contains(needle)));
-    assert!(wrong.is_empty(), "unfinished places:\n{}", wrong.join("\n"));
+    let violations = lines_where(&sources(), |line| needles.iter().any(|needle| line.contains(needle)));
+    assert!(violations.is_empty(), "unfinished places:\n{}", violations.join("\n"));
 }
 
 #[test]
@@ -298,8 +298,8 @@ fn programs_that_are_not_tested_hold_no_tests() {
     let root = root();
     let tested = |name: &str| programs.iter().any(|program| root.join(name).starts_with(program));
     let files: Vec<_> = sources().into_iter().filter(|(name, _)| tested(name)).collect();
-    let wrong = lines_where(&files, |line| line.trim() == concat!("#[", "test]"));
-    assert!(wrong.is_empty(), "their manifest says `test = false`:\n{}", wrong.join("\n"));
+    let violations = lines_where(&files, |line| line.trim() == concat!("#[", "test]"));
+    assert!(violations.is_empty(), "their manifest says `test = false`:\n{}", violations.join("\n"));
 }
 
 #[test]
@@ -335,7 +335,7 @@ fn wording_and_structure_only_improve() {
             files.push((name, text));
         }
     }
-    let mut wrong = Vec::new();
+    let mut violations = Vec::new();
     for (name, files) in crates.values() {
         let untyped = UNTYPED_ERRORS.iter().find(|(listed, _)| listed == name).map_or(0, |(_, count)| *count);
         let found = faults(files, &test_modules);
@@ -343,13 +343,13 @@ fn wording_and_structure_only_improve() {
         for ((fault, places), allowed) in FAULTS.iter().zip(&found).zip(allowed) {
             if places.len() > allowed {
                 let first = places.iter().take(20).map(String::as_str).collect::<Vec<_>>().join("\n  ");
-                wrong.push(format!("{name}: {} {fault}, {allowed} allowed:\n  {first}", places.len()));
+                violations.push(format!("{name}: {} {fault}, {allowed} allowed:\n  {first}", places.len()));
             } else if places.len() < allowed {
-                wrong.push(format!("{name}: only {} {fault} are left: lower its allowance", places.len()));
+                violations.push(format!("{name}: only {} {fault} are left: lower its allowance", places.len()));
             }
         }
     }
-    assert!(wrong.is_empty(), "{}", wrong.join("\n"));
+    assert!(violations.is_empty(), "{}", violations.join("\n"));
 }
 
 /// Finds the places of each of the [`FAULTS`] in the files of a crate. The last two do not count in tests.

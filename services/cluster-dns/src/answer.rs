@@ -210,11 +210,11 @@ fn endpoints(zone: &Zone, key: (&str, &str), label: Option<&str>, kind: RecordTy
 }
 
 /// Builds SRV records for the matching ports of the Service or, if it is headless, of its endpoints.
-fn srv(zone: &Zone, key: (&str, &str), service: &Service, fits: impl Fn(&Port) -> bool) -> Node {
+fn srv(zone: &Zone, key: (&str, &str), service: &Service, matches: impl Fn(&Port) -> bool) -> Node {
     let record = |port: &Port, target: &Name| RData::SRV(SRV::new(0, 100, port.number, target.clone()));
     if let Service::ClusterIp { addresses, ports } = service {
         let target = zone_name(zone, &[key.1, key.0, "svc"]);
-        let answers = ports.iter().filter(|port| fits(port)).map(|port| record(port, &target)).collect();
+        let answers = ports.iter().filter(|port| matches(port)).map(|port| record(port, &target)).collect();
         return Node::if_any(answers, addresses.iter().map(|address| host(target.clone(), *address)).collect());
     }
     let (mut answers, mut additionals, mut seen) = (Vec::new(), Vec::new(), HashSet::new());
@@ -222,7 +222,7 @@ fn srv(zone: &Zone, key: (&str, &str), service: &Service, fits: impl Fn(&Port) -
         for endpoint in endpoints {
             let target = zone_name(zone, &[&endpoint.label, key.1, key.0, "svc"]);
             // A dual-stack endpoint appears in two slices.
-            let new = ports.iter().filter(|port| fits(port) && seen.insert((&endpoint.label, port.number)));
+            let new = ports.iter().filter(|port| matches(port) && seen.insert((&endpoint.label, port.number)));
             answers.extend(new.map(|port| record(port, &target)));
             additionals.push(host(target, endpoint.address));
         }

@@ -28,8 +28,8 @@ pub fn parse_embedded<T: DeserializeOwned>(
     let mut take = |key: &str| tree.remove(key).as_ref().and_then(Value::as_str).unwrap_or_default().to_owned();
     let (actual_version, actual_kind) = (take("apiVersion"), take("kind"));
     if !versions.contains(&actual_version.as_str()) || actual_kind != kind {
-        let why = format!("expected {} {kind}, got {actual_version} {actual_kind}", versions.first().unwrap_or(&""));
-        return Err(if at.is_empty() { why } else { lines.place(&format!("{at}: {why}")) });
+        let reason = format!("expected {} {kind}, got {actual_version} {actual_kind}", versions.first().unwrap_or(&""));
+        return Err(if at.is_empty() { reason } else { lines.place(&format!("{at}: {reason}")) });
     }
     lines.typed(Value::Object(tree), at)
 }
@@ -55,7 +55,7 @@ mod tests {
     #[test]
     fn files() {
         let head = "apiVersion: apiserver.config.k8s.io/v1\nkind: One\n";
-        for (text, wanted) in [
+        for (text, expected) in [
             (format!("{head}name: x\n"), Ok("x")),
             (format!("{head}nme: x\n"), Err("line 3: nme: unknown field `nme`, expected `name`")),
             (format!("{head}name: [x]\n"), Err("line 3: name: invalid type: sequence, expected a string")),
@@ -65,7 +65,7 @@ mod tests {
             ("- name\n".to_owned(), Err("invalid type: sequence")),
         ] {
             let read = parse::<One>(&text, &[V1], "One").map(|(one, _)| one);
-            match wanted {
+            match expected {
                 Ok(name) => assert_eq!(read, Ok(One { name: name.to_owned() })),
                 Err(part) => assert!(read.as_ref().is_err_and(|e| e.starts_with(part)), "{text}: {read:?}"),
             }

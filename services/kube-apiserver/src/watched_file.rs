@@ -16,13 +16,13 @@ const POLL_INTERVAL: Duration = Duration::from_secs(60);
 #[derive(Clone, Debug)]
 pub struct WatchedFile {
     path: PathBuf,
-    what: &'static str,
+    description: &'static str,
 }
 
 impl WatchedFile {
-    /// Takes a name for the configuration, `what`, to use in log messages.
-    pub fn new(path: PathBuf, what: &'static str) -> Self {
-        Self { path, what }
+    /// Takes a name for the configuration, `description`, to use in log messages.
+    pub fn new(path: PathBuf, description: &'static str) -> Self {
+        Self { path, description }
     }
 
     pub fn name(&self) -> String {
@@ -35,7 +35,7 @@ impl WatchedFile {
 
     /// Calls `load` whenever the content changes, until `shutdown`.
     pub async fn watch<E: Display>(self, shutdown: daemon::Shutdown, load: impl Fn(&str) -> Result<(), E>) {
-        let what = self.what;
+        let description = self.description;
         let directory = self.path.parent().and_then(|directory| DirectoryWatch::watch(directory).ok());
         let mut last = self.read().ok();
         loop {
@@ -48,12 +48,12 @@ impl WatchedFile {
                 Ok(text) if Some(&text) == last.as_ref() => {}
                 Ok(text) => {
                     match load(&text) {
-                        Ok(()) => tracing::info!("reloaded the {what} configuration"),
-                        Err(error) => tracing::error!(%error, "ignoring invalid {what} configuration"),
+                        Ok(()) => tracing::info!("reloaded the {description} configuration"),
+                        Err(error) => tracing::error!(%error, "ignoring invalid {description} configuration"),
                     }
                     last = Some(text);
                 }
-                Err(error) => tracing::warn!(%error, "failed to read the {what} configuration"),
+                Err(error) => tracing::warn!(%error, "failed to read the {description} configuration"),
             }
         }
     }

@@ -331,11 +331,11 @@ mod tests {
         assert_eq!(config.node_monitor_grace_period, Duration::from_millis(90_500));
         let config = parse(&["--horizontal-pod-autoscaler-initial-readiness-delay=0s"]);
         assert_eq!(config.autoscaling.settings().readiness_delay, 0);
-        for (wrong, why) in [("5", "missing unit"), ("0s", "greater than 0"), ("1d", "unknown unit")] {
-            let flag = format!("--node-monitor-grace-period={wrong}");
+        for (invalid, expected) in [("5", "missing unit"), ("0s", "greater than 0"), ("1d", "unknown unit")] {
+            let flag = format!("--node-monitor-grace-period={invalid}");
             let error = Config::try_parse_from(["kube-controller-manager", "--kubeconfig=x", &flag]).unwrap_err();
             let text = error.to_string();
-            assert!(text.contains("--node-monitor-grace-period") && text.contains(why), "{text}");
+            assert!(text.contains("--node-monitor-grace-period") && text.contains(expected), "{text}");
         }
     }
 
@@ -369,8 +369,8 @@ mod tests {
         assert_eq!(signers(&two), [crate::signers::CLIENT, crate::signers::KUBELET_CLIENT]);
         assert!(parse(&[pair(""), pair("-legacy-unknown")].concat()).is_err(), "one for all, or one for each");
         assert!(parse(&pair("-legacy-unknown")[..1]).is_err(), "a certificate without its key");
-        let wrong = file("wrong", "x");
-        let args = [format!("--cluster-signing-cert-file={wrong}"), format!("--cluster-signing-key-file={key}")];
+        let invalid = file("wrong", "x");
+        let args = [format!("--cluster-signing-cert-file={invalid}"), format!("--cluster-signing-key-file={key}")];
         let error = parse(&args).unwrap().read_signing().err().unwrap().to_string();
         assert!(error.starts_with("--cluster-signing-*-file") && error.contains("wrong"), "{error}");
     }

@@ -115,7 +115,7 @@ mod tests {
         json!({"name": name, "kind": kind, "namespaced": true, "verbs": ["get", "list"]})
     }
 
-    fn shown(found: &[Discovered]) -> Vec<String> {
+    fn summarize(found: &[Discovered]) -> Vec<String> {
         found.iter().map(|d| format!("{} {}", d.resource.api_version(), d.resource.plural)).collect()
     }
 
@@ -138,7 +138,7 @@ mod tests {
         for (version, names) in [("v1", &["a"][..]), ("v2beta1", &["a", "b"]), ("v1alpha1", &["b", "c"])] {
             discovery.add(parse("x.io", version, &document(names)));
         }
-        assert_eq!(shown(&discovery.resources), ["x.io/v1 a", "x.io/v2beta1 b", "x.io/v1alpha1 c"]);
+        assert_eq!(summarize(&discovery.resources), ["x.io/v1 a", "x.io/v2beta1 b", "x.io/v1alpha1 c"]);
     }
 
     #[test]
@@ -150,6 +150,6 @@ mod tests {
         let before = [known("silent", &["a"]), known("gone", &["b"]), known("here", &["c", "d"])].concat();
         let mut discovery = Discovery { resources: known("here", &["c"]), ..Discovery::default() };
         discovery.failures.insert("silent/v1".to_owned(), "503".to_owned());
-        assert_eq!(shown(&discovery.merged_with(&before)), ["silent/v1 a", "here/v1 c"]);
+        assert_eq!(summarize(&discovery.merged_with(&before)), ["silent/v1 a", "here/v1 c"]);
     }
 }

@@ -29,9 +29,9 @@ pub fn has_untolerated_taint(node: &Value, tolerations: &[Value], effects: &[&st
 /// Tells whether the node matches a pod's nodeSelector and required node affinity.
 pub fn matches_node_affinity(pod_spec: &Value, node: &Value) -> bool {
     let labels = meta::labels(node);
-    let wanted = tree::map_at(pod_spec, &["nodeSelector"]).into_iter().flatten();
-    let mut wanted = wanted.map(|(key, value)| labels.is_some_and(|l| l.get(key) == Some(value)));
-    if !wanted.all(|found| found) {
+    let node_selector = tree::map_at(pod_spec, &["nodeSelector"]).into_iter().flatten();
+    let mut node_selector = node_selector.map(|(key, value)| labels.is_some_and(|l| l.get(key) == Some(value)));
+    if !node_selector.all(|found| found) {
         return false;
     }
     match tree::at(pod_spec, &["affinity", "nodeAffinity", "requiredDuringSchedulingIgnoredDuringExecution"]) {
@@ -99,8 +99,8 @@ mod tests {
                 false,
             ),
         ];
-        for (what, spec, expected) in cases {
-            assert_eq!(matches_node_affinity(&spec, &node), expected, "{what}");
+        for (case, spec, expected) in cases {
+            assert_eq!(matches_node_affinity(&spec, &node), expected, "{case}");
         }
     }
 }

@@ -202,14 +202,14 @@ impl EventVerb {
 
     fn succeeded(&self, owner: &Value, pod: &str) -> String {
         match self.of_set(owner, pod) {
-            Some(what) => format!("{what} successful"),
+            Some(action) => format!("{action} successful"),
             None => format!("{} pod: {pod}", self.done),
         }
     }
 
     fn failed(&self, owner: &Value, pod: &str, error: &str) -> String {
         match self.of_set(owner, pod) {
-            Some(what) => format!("{what} failed error: {error}"),
+            Some(action) => format!("{action} failed error: {error}"),
             None => format!("Error {}: {error}", self.doing),
         }
     }
@@ -247,8 +247,8 @@ mod tests {
             (DELETE.succeeded(&other, "web-x"), "Deleted pod: web-x"),
             (DELETE.failed(&other, "web-x", "no"), "Error deleting: no"),
         ];
-        for (said, expected) in cases {
-            assert_eq!(said, expected);
+        for (message, expected) in cases {
+            assert_eq!(message, expected);
         }
     }
 }

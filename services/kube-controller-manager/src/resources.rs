@@ -64,15 +64,15 @@ impl Resources {
         let discovery = discovery::discover(&self.client).await?;
         let mut state = self.state.lock();
         state.known = discovery.merged_with(&state.known).into();
-        let wanted: Vec<_> = state.known.iter().filter(|d| is_collectable(d)).map(|d| d.resource).collect();
-        for resource in &wanted {
+        let collectable: Vec<_> = state.known.iter().filter(|d| is_collectable(d)).map(|d| d.resource).collect();
+        for resource in &collectable {
             if !state.watched.contains_key(resource) {
                 let subscribers = state.subscribers.clone();
                 let tasks = subscribers.into_iter().map(|to| forward(&self.informers, *resource, to)).collect();
                 state.watched.insert(*resource, tasks);
             }
         }
-        let gone: Vec<_> = state.watched.keys().filter(|resource| !wanted.contains(resource)).copied().collect();
+        let gone: Vec<_> = state.watched.keys().filter(|resource| !collectable.contains(resource)).copied().collect();
         for resource in gone {
             info!(resource = resource.plural, group = resource.group, "resource is no longer served");
             state.watched.remove(&resource).into_iter().flatten().for_each(|task| task.abort());

@@ -63,9 +63,9 @@ pub enum Choice {
 
 /// Finds the owner's template among its revisions, which are sorted.
 pub fn choose(owner: &Value, revisions: &[Arc<Value>]) -> Choice {
-    let wanted = data(owner);
+    let desired = data(owner);
     let next = revisions.last().map_or(0, |r| number(r)) + 1;
-    match revisions.iter().rev().find(|r| r["data"] == wanted) {
+    match revisions.iter().rev().find(|r| r["data"] == desired) {
         Some(found) if number(found) == next - 1 => Choice::Keep(Arc::clone(found)),
         Some(found) => Choice::Renumber(Arc::clone(found), next),
         None => Choice::Create(next),
@@ -143,13 +143,13 @@ impl History {
             Choice::Create(number) => number,
         };
         loop {
-            let wanted = new(owner, number, collisions);
+            let desired = new(owner, number, collisions);
             let namespace = Some(meta::namespace(owner));
-            match self.client.create(CONTROLLERREVISIONS, namespace, &wanted).await {
+            match self.client.create(CONTROLLERREVISIONS, namespace, &desired).await {
                 Ok(created) => return Ok((Arc::new(created), collisions)),
                 Err(error) if error.is_already_exists() => {
-                    let found = self.client.get(CONTROLLERREVISIONS, namespace, meta::name(&wanted)).await?;
-                    if found["data"] == wanted["data"] && meta::is_controlled_by(&found, owner) {
+                    let found = self.client.get(CONTROLLERREVISIONS, namespace, meta::name(&desired)).await?;
+                    if found["data"] == desired["data"] && meta::is_controlled_by(&found, owner) {
                         return Ok((Arc::new(found), collisions));
                     }
                     collisions = Some(collisions.unwrap_or(0) + 1);

@@ -64,7 +64,7 @@ pub fn watch(services: &Informer, pods: &Informer, queue: &WorkQueue<String>) {
 
 /// Tells whether a pod update leaves its endpoint and its Service membership unchanged.
 fn is_endpoint_unchanged(old: &Value, new: &Value) -> bool {
-    let shown = |pod: &Value| {
+    let relevant_fields = |pod: &Value| {
         let fields = [
             tree::at(pod, &["metadata", "labels"]).cloned(),
             tree::at(pod, &["status", "podIPs"]).cloned(),
@@ -74,7 +74,7 @@ fn is_endpoint_unchanged(old: &Value, new: &Value) -> bool {
         ];
         (fields, pods::is_terminating(pod), pods::is_ready(pod), meta::uid(pod).to_owned())
     };
-    shown(old) == shown(new)
+    relevant_fields(old) == relevant_fields(new)
 }
 
 /// Resolves the Service's target ports for a pod and sorts them. Skips named ports that the pod lacks.

@@ -22,9 +22,9 @@ const TIMEOUTS: [(&str, &str); 2] = [("established", "86400"), ("close_wait", "3
 /// namespace.
 pub fn tune() {
     let cpus = std::thread::available_parallelism().map_or(1, usize::from);
-    let (most, wanted) = ("net.netfilter.nf_conntrack_max", FLOWS_MIN.max(FLOWS_PER_CPU * cpus));
-    let enough = linux::sysctl::get(most).is_ok_and(|now| now.parse().is_ok_and(|now: usize| now >= wanted));
-    let more = (!enough).then(|| linux::sysctl::set(most, &wanted.to_string()));
+    let (most, desired) = ("net.netfilter.nf_conntrack_max", FLOWS_MIN.max(FLOWS_PER_CPU * cpus));
+    let enough = linux::sysctl::get(most).is_ok_and(|now| now.parse().is_ok_and(|now: usize| now >= desired));
+    let more = (!enough).then(|| linux::sysctl::set(most, &desired.to_string()));
     let timeouts = TIMEOUTS.map(|(state, seconds)| {
         linux::sysctl::set(&format!("net.netfilter.nf_conntrack_tcp_timeout_{state}"), seconds)
     });

@@ -24,7 +24,7 @@ pub struct Health {
 }
 
 /// Computes the listen addresses and the state to report on each. Pure.
-pub fn wanted(services: &[Arc<Value>], slices: &[Arc<Value>], node: &Node) -> BTreeMap<SocketAddr, Health> {
+pub fn desired_checks(services: &[Arc<Value>], slices: &[Arc<Value>], node: &Node) -> BTreeMap<SocketAddr, Health> {
     let one = |service: &Arc<Value>| {
         let (metadata, spec) = (&service["metadata"], &service["spec"]);
         let text = |field: &str| metadata[field].as_str().unwrap_or_default().to_owned();
@@ -74,15 +74,15 @@ impl Servers {
     }
 
     /// Starts, updates and stops servers to match `wanted`.
-    pub fn set(&mut self, wanted: BTreeMap<SocketAddr, Health>) {
+    pub fn set(&mut self, desired: BTreeMap<SocketAddr, Health>) {
         self.running.retain(|address, (_, task)| {
-            let stays = wanted.contains_key(address);
+            let stays = desired.contains_key(address);
             if !stays {
                 task.abort();
             }
             stays
         });
-        for (address, health) in wanted {
+        for (address, health) in desired {
             match self.running.get(&address) {
                 Some((sender, _)) => drop(sender.send_replace(health)),
                 None => {
@@ -123,7 +123,7 @@ mod tests {
             [("Local", "here", Some((1, 200))), ("Local", "nowhere", Some((0, 503))), ("Cluster", "here", None)]
         {
             let node = Node { name: node.to_owned(), address, ..Node::default() };
-            let checks = wanted(&[service(policy)], &[Arc::clone(&slice)], &node);
+            let checks = desired_checks(&[service(policy)], &[Arc::clone(&slice)], &node);
             let checks = checks.get(&"192.0.2.1:32000".parse().unwrap());
             let got = checks.map(|health| (health.endpoints, health.response(true).status().as_u16()));
             assert_eq!(got, expected, "{policy} {node:?}");

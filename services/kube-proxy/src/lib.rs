@@ -92,7 +92,7 @@ async fn run_process(args: Vec<String>, shutdown: Shutdown) -> Outcome {
             node_address: node.address,
         };
         proxy.status.set_node_eligible(node.eligible);
-        checks.set(health::wanted(&services, &slices, &node));
+        checks.set(health::desired_checks(&services, &slices, &node));
         let is_done = proxy.reconcile(services::ports(&services, &slices, &node), network).await;
         tokio::select! {
             () = shutdown.wait() => return Ok(()),
@@ -164,22 +164,22 @@ struct Proxy {
 impl Proxy {
     /// Syncs the rules and deletes stale conntrack entries. Returns true on success.
     async fn reconcile(&mut self, ports: Vec<ServicePort>, network: Network) -> bool {
-        let wanted = (ports, network);
-        if self.applied.as_ref() != Some(&wanted) {
+        let desired = (ports, network);
+        if self.applied.as_ref() != Some(&desired) {
             self.status.queued();
             let start = Instant::now();
-            if let Err(error) = apply(&wanted.0, &wanted.1).await {
+            if let Err(error) = apply(&desired.0, &desired.1).await {
                 warn!(%error, "failed to apply service rules");
                 self.status.sync_failed();
                 return false;
             }
-            info!(ports = wanted.0.len(), "service rules applied");
+            info!(ports = desired.0.len(), "service rules applied");
             if self.applied.is_none() {
                 // The first sync has loaded the conntrack module.
                 conntrack::tune();
             }
             self.status.updated(start.elapsed());
-            self.applied = Some(wanted);
+            self.applied = Some(desired);
         }
         // Must follow the sync, or the old rules would recreate the deleted entries.
         self.delete_stale_flows().await

@@ -164,9 +164,9 @@ fn scores_decide_between_feasible_nodes() {
             },
         ),
     ];
-    for (what, worse, change_pod) in cases {
+    for (case, worse, change_pod) in cases {
         let mut cache = cluster(&[node("good", "4", |_| {}), node("worse", "4", worse)]);
-        assert_eq!(schedule(&mut cache, &pod("p", change_pod), &[]).as_deref(), Ok("good"), "{what}");
+        assert_eq!(schedule(&mut cache, &pod("p", change_pod), &[]).as_deref(), Ok("good"), "{case}");
     }
 }
 

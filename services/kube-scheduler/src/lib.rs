@@ -120,7 +120,7 @@ async fn run_process(args: Vec<String>, shutdown: Shutdown) -> daemon::Outcome {
     tokio::select! {
         () = shutdown.wait() => Ok(()),
         served = serving => served,
-        why = scheduling => Err(why.into()),
+        error = scheduling => Err(error.into()),
     }
 }
 

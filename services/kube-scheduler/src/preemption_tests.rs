@@ -63,12 +63,12 @@ fn selects_fewest_lowest_priority_victims() {
         // Pods of equal priority are never victims.
         (&[("equal", 100, "2", 1), ("low", 0, "2", 1)], "2", &["low"]),
     ];
-    for (assigned, asked, expected) in cases {
+    for (assigned, requested, expected) in cases {
         let mut cache = cluster(&[node("n1", "4", |_| {})]);
         for (name, priority, cpu, started) in *assigned {
             assign(&mut cache, &prioritized(name, *priority, cpu, *started, |_| {}), "n1");
         }
-        let candidate = preempt(&mut cache, &prioritized("p", 100, asked, 0, |_| {})).unwrap();
+        let candidate = preempt(&mut cache, &prioritized("p", 100, requested, 0, |_| {})).unwrap();
         assert_eq!(victims(&candidate), *expected, "{assigned:?}");
     }
 }
@@ -87,13 +87,13 @@ fn the_node_with_least_harm_is_selected() {
         ("fewer", &[("a", "n1", 3, "1", 1), ("b", "n1", 3, "1", 1), ("c", "n2", 3, "2", 1)], "n2"),
         ("started later", &[("a", "n1", 3, "2", 1), ("b", "n2", 3, "2", 9)], "n2"),
     ];
-    for (what, assigned, expected) in cases {
+    for (case, assigned, expected) in cases {
         let mut cache = cluster(&[node("n1", "2", |_| {}), node("n2", "2", |_| {})]);
         for (name, node, priority, cpu, started) in *assigned {
             assign(&mut cache, &prioritized(name, *priority, cpu, *started, |_| {}), node);
         }
         let candidate = preempt(&mut cache, &prioritized("p", 100, "2", 0, |_| {})).unwrap();
-        assert_eq!(&*candidate.node, *expected, "{what}");
+        assert_eq!(&*candidate.node, *expected, "{case}");
     }
 }
 

@@ -74,13 +74,13 @@ mod tests {
                 4000,
             ),
         ];
-        for (what, asked, mut status, expected) in cases {
+        for (case, requested, mut status, expected) in cases {
             status["name"] = json!("a");
             let object = |conditions| {
-                json!({"spec": {"nodeName": "n", "containers": [{"name": "a", "resources": {"requests": {"cpu": asked}}}]},
+                json!({"spec": {"nodeName": "n", "containers": [{"name": "a", "resources": {"requests": {"cpu": requested}}}]},
                        "status": {"containerStatuses": [status], "conditions": conditions}})
             };
-            assert_eq!(from_json(object(json!([]))).spec.requests.milli_cpu, expected, "{what}");
+            assert_eq!(from_json(object(json!([]))).spec.requests.milli_cpu, expected, "{case}");
         }
         let infeasible = json!({"spec": {"containers": [{"name": "a", "resources": {"requests": {"cpu": "100"}}}]}, "status": {
             "containerStatuses": [{"name": "a", "allocatedResources": {"cpu": "1"}, "resources": {"requests": {"cpu": "1"}}}],

@@ -143,8 +143,8 @@ mod tests {
         for (spec, expected) in cases {
             assert_eq!(read(&spec).0.milli_cpu, expected, "{spec}");
         }
-        let (asked, non_zero) = read(&json!({"containers": [{}, ask("1")]}));
-        assert_eq!((asked.milli_cpu, asked.memory), (1000, 0));
+        let (requested, non_zero) = read(&json!({"containers": [{}, ask("1")]}));
+        assert_eq!((requested.milli_cpu, requested.memory), (1000, 0));
         assert_eq!((non_zero.milli_cpu, non_zero.memory), (1100, 2 * DEFAULT_MEMORY_REQUEST));
     }
 }

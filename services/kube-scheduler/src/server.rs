@@ -134,8 +134,8 @@ async fn user(client: &Client, certificate: &Certificate, headers: &HeaderMap) -
     }
     let token = headers.get(header::AUTHORIZATION)?.to_str().ok()?.strip_prefix("Bearer ")?;
     let review = json!({"apiVersion": "authentication.k8s.io/v1", "kind": "TokenReview", "spec": {"token": token}});
-    let answer = client.create(resource::TOKENREVIEWS, None, &review).await;
-    let status = answer.map_err(|error| tracing::warn!(%error, "cannot review a token")).ok()?["status"].take();
+    let response = client.create(resource::TOKENREVIEWS, None, &review).await;
+    let status = response.map_err(|error| tracing::warn!(%error, "cannot review a token")).ok()?["status"].take();
     let user = &status["user"];
     (status["authenticated"] == true)
         .then(|| json!({"user": user["username"], "uid": user["uid"], "groups": user["groups"]}))
@@ -145,6 +145,6 @@ async fn may_read(client: &Client, user: &Value) -> Result<bool, client::Error> 
     let mut spec = user.clone();
     spec["nonResourceAttributes"] = json!({"path": "/metrics", "verb": "get"});
     let review = json!({"apiVersion": "authorization.k8s.io/v1", "kind": "SubjectAccessReview", "spec": spec});
-    let answer = client.create(resource::SUBJECTACCESSREVIEWS, None, &review).await?;
-    Ok(answer["status"]["allowed"] == true)
+    let response = client.create(resource::SUBJECTACCESSREVIEWS, None, &review).await?;
+    Ok(response["status"]["allowed"] == true)
 }

@@ -103,16 +103,16 @@ fn host_port_conflicts_are_rejected() {
 
 #[test]
 fn only_no_execute_taints_apply_and_static_pods_are_exempt() {
-    let judge = |spec: Value, annotations: Value| {
+    let evaluate = |spec: Value, annotations: Value| {
         let pod = Pod::from_value(&json!({"metadata": {"annotations": annotations}, "spec": spec})).unwrap();
         admit(&pod, &[], &node()).map_or_else(|f| f.reason, |()| "ok".into())
     };
-    assert_eq!(judge(json!({}), json!({})), "TaintToleration");
-    assert_eq!(judge(json!({}), json!({"kubernetes.io/config.source": "file"})), "ok");
+    assert_eq!(evaluate(json!({}), json!({})), "TaintToleration");
+    assert_eq!(evaluate(json!({}), json!({"kubernetes.io/config.source": "file"})), "ok");
     for toleration in [json!({"operator": "Exists"}), json!({"key": "gone", "value": "x", "effect": "NoExecute"})] {
-        assert_eq!(judge(json!({"tolerations": [toleration]}), json!({})), "ok");
+        assert_eq!(evaluate(json!({"tolerations": [toleration]}), json!({})), "ok");
     }
-    assert_eq!(judge(json!({"tolerations": [{"key": "gone", "value": "y"}]}), json!({})), "TaintToleration");
+    assert_eq!(evaluate(json!({"tolerations": [{"key": "gone", "value": "y"}]}), json!({})), "TaintToleration");
 }
 
 #[test]
@@ -127,7 +127,7 @@ fn sysctls_must_be_allowlisted() {
 
 #[test]
 fn node_pressure_restricts_admission() {
-    let judge = |pressure: Pressure, spec: Value| {
+    let evaluate = |pressure: Pressure, spec: Value| {
         let mut node = Node { pressure, ..node() };
         node.taints.clear();
         admit(&pod(spec), &[], &node).map_or_else(|f| f.reason, |()| "ok".into())
@@ -135,17 +135,17 @@ fn node_pressure_restricts_admission() {
     let memory = Pressure { memory: true, ..Pressure::default() };
     let disk = Pressure { disk: true, ..Pressure::default() };
     let burstable = || json!({"containers": [{"resources": {"requests": {"memory": "1Mi"}}}]});
-    assert_eq!(judge(memory, json!({})), "Evicted");
-    assert_eq!(judge(memory, burstable()), "ok");
-    assert_eq!(judge(memory, json!({"tolerations": [{"operator": "Exists"}]})), "ok");
-    assert_eq!(judge(disk, burstable()), "Evicted");
-    assert_eq!(judge(disk, json!({"priority": 2_000_000_000})), "ok");
+    assert_eq!(evaluate(memory, json!({})), "Evicted");
+    assert_eq!(evaluate(memory, burstable()), "ok");
+    assert_eq!(evaluate(memory, json!({"tolerations": [{"operator": "Exists"}]})), "ok");
+    assert_eq!(evaluate(disk, burstable()), "Evicted");
+    assert_eq!(evaluate(disk, json!({"priority": 2_000_000_000})), "ok");
 }
 
 #[test]
 fn rejection_order_and_messages_match_upstream() {
     let node = Node { lacks_strict_groups: true, ..node() };
-    let judge = |labels: Value, spec: Value| {
+    let evaluate = |labels: Value, spec: Value| {
         let pod = Pod::from_value(&json!({"metadata": {"labels": labels}, "spec": spec})).unwrap();
         admit(&pod, &[], &node).map_or_else(|f| format!("{}: {}", f.reason, f.message), |()| "ok".into())
     };
@@ -154,7 +154,7 @@ fn rejection_order_and_messages_match_upstream() {
     let strict = json!({"supplementalGroupsPolicy": "Strict"});
     let sysctl = json!({"sysctls": [{"name": "net/core/somaxconn", "value": "1"}]});
     let critical = 2_000_000_000;
-    for (labels, spec, wanted) in [
+    for (labels, spec, expected) in [
         (
             json!({"kubernetes.io/os": "windows"}),
             json!({"os": windows, "containers": large()}),
@@ -202,7 +202,7 @@ fn rejection_order_and_messages_match_upstream() {
             "OutOfhugepages-32Mi: Pod was rejected: Node didn't have enough resource: hugepages-32Mi, requested: 33554432, used: 0, capacity: 0",
         ),
     ] {
-        assert_eq!(judge(labels, spec.clone()), wanted, "{spec}");
+        assert_eq!(evaluate(labels, spec.clone()), expected, "{spec}");
     }
 }
 
@@ -210,7 +210,7 @@ fn rejection_order_and_messages_match_upstream() {
 fn interfaces_keep_their_dots_in_sysctls() {
     let table =
         [("a.b/c", "a.b/c"), ("net/ipv4/conf/eth0.5/forwarding", "net.ipv4.conf.eth0/5.forwarding"), ("a", "a")];
-    for (name, wanted) in table {
-        assert_eq!(normalize_sysctl(name), wanted);
+    for (name, expected) in table {
+        assert_eq!(normalize_sysctl(name), expected);
     }
 }

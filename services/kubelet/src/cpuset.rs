@@ -15,14 +15,14 @@ pub struct CpuSet(pub BTreeSet<usize>);
 
 impl CpuSet {
     pub fn parse(text: &str) -> Result<Self, CpuSetError> {
-        let wrong = || CpuSetError::Syntax { text: text.to_owned() };
+        let invalid = || CpuSetError::Syntax { text: text.to_owned() };
         let mut set = BTreeSet::new();
         for part in text.trim().split(',').filter(|_| !text.trim().is_empty()) {
             let (first, last) = part.split_once('-').unwrap_or((part, part));
             let (first, last): (usize, usize) =
-                (first.parse().map_err(|_| wrong())?, last.parse().map_err(|_| wrong())?);
+                (first.parse().map_err(|_| invalid())?, last.parse().map_err(|_| invalid())?);
             if first > last || last - first > 1 << 16 {
-                return Err(wrong());
+                return Err(invalid());
             }
             set.extend(first..=last);
         }
@@ -81,8 +81,8 @@ mod tests {
         for (text, back) in [("", ""), ("3", "3"), ("0-2,4", "0-2,4"), ("4,1,2,0\n", "0-2,4")] {
             assert_eq!(CpuSet::parse(text).unwrap().to_string(), back);
         }
-        for wrong in ["a", "3-1", "1,,2", "-1"] {
-            assert!(CpuSet::parse(wrong).is_err(), "{wrong}");
+        for invalid in ["a", "3-1", "1,,2", "-1"] {
+            assert!(CpuSet::parse(invalid).is_err(), "{invalid}");
         }
     }
 }

@@ -192,8 +192,8 @@ mod tests {
         for good in ["host.io/a", "host.io/*", "docker.io/library/nginx"] {
             assert_eq!(check_pattern(good), Ok(()), "{good}");
         }
-        for wrong in ["", "/*", "*", "host.io/a*", "host.*/a/*", "nginx", "host.io/a:v1", "host.io/a@sha256:00"] {
-            assert!(check_pattern(wrong).is_err(), "{wrong}");
+        for invalid in ["", "/*", "*", "host.io/a*", "host.*/a/*", "nginx", "host.io/a:v1", "host.io/a@sha256:00"] {
+            assert!(check_pattern(invalid).is_err(), "{invalid}");
         }
     }
 

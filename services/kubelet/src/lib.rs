@@ -168,8 +168,8 @@ fn plugin_table(shared: &Arc<Shared>) -> plugins::Handlers {
 
 fn cgroups(config: &KubeletConfiguration, machine: &MachineInfo) -> Result<Cgroups, daemon::Failure> {
     let tasks = machine_info::process_ids().map(|(_, all)| all);
-    let made = Cgroups::new(Path::new(CGROUP_ROOT), config, &machine.capacity(config), tasks);
-    Ok(made.map_err(|e| format!("{CGROUP_ROOT}: {e}"))?)
+    let cgroups = Cgroups::new(Path::new(CGROUP_ROOT), config, &machine.capacity(config), tasks);
+    Ok(cgroups.map_err(|e| format!("{CGROUP_ROOT}: {e}"))?)
 }
 
 fn build(

@@ -187,9 +187,9 @@ fn events(
     stream::once(connect).try_flatten()
 }
 
-fn log_cleanup_error(uid: &str, what: &str, outcome: Result<(), impl std::fmt::Display>) {
+fn log_cleanup_error(uid: &str, target: &str, outcome: Result<(), impl std::fmt::Display>) {
     if let Err(error) = outcome {
-        tracing::warn!(uid, %error, "failed to remove the {what} of an orphaned pod");
+        tracing::warn!(uid, %error, "failed to remove the {target} of an orphaned pod");
     }
 }
 

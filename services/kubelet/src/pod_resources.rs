@@ -182,14 +182,14 @@ mod tests {
             "main" => (CpuSet::parse("2-3").unwrap(), vec![block.clone()], Vec::new()),
             _ => (CpuSet::default(), Vec::new(), Vec::new()),
         };
-        let told = describe(&pod.unwrap(), &Pool { allocations: vec![allocations], ..Pool::default() }, &given);
-        assert_eq!((told.containers[0].cpu_ids.len(), &told.containers[1].cpu_ids), (0, &vec![2, 3]));
-        let names: Vec<&str> = told.containers.iter().map(|c| c.name.as_str()).collect();
-        assert_eq!((told.name.as_str(), names), ("p", vec!["side", "main"]));
-        let memory = &told.containers[1].memory[0];
+        let described = describe(&pod.unwrap(), &Pool { allocations: vec![allocations], ..Pool::default() }, &given);
+        assert_eq!((described.containers[0].cpu_ids.len(), &described.containers[1].cpu_ids), (0, &vec![2, 3]));
+        let names: Vec<&str> = described.containers.iter().map(|c| c.name.as_str()).collect();
+        assert_eq!((described.name.as_str(), names), ("p", vec!["side", "main"]));
+        let memory = &described.containers[1].memory[0];
         assert_eq!((memory.memory_type.as_str(), memory.size), ("memory", 5));
         assert_eq!(memory.topology.as_ref().map(|t| t.nodes.len()), Some(2));
-        let main = &told.containers[1].devices;
+        let main = &described.containers[1].devices;
         let at: Vec<usize> = main.iter().map(|d| d.topology.as_ref().map_or(0, |t| t.nodes.len())).collect();
         assert_eq!(at, [2, 0]);
         assert_eq!(main[0].device_ids, ["a"]);

@@ -77,10 +77,10 @@ mod tests {
         ] {
             assert_eq!((to_cri(name), to_kernel(name)), (Ok(runtime), Some(kernel)), "{name}");
         }
-        for wrong in ["RUNTIME_DEFAULT", "TERM", ""] {
+        for invalid in ["RUNTIME_DEFAULT", "TERM", ""] {
             assert_eq!(
-                to_cri(wrong).unwrap_err().to_string(),
-                format!("lifecycle.stopSignal: unknown signal {wrong:?}")
+                to_cri(invalid).unwrap_err().to_string(),
+                format!("lifecycle.stopSignal: unknown signal {invalid:?}")
             );
         }
     }

@@ -37,8 +37,8 @@ struct Token {
 
 impl Token {
     fn renew_at(&self) -> i64 {
-        let life = self.expires - self.issued;
-        self.issued + (life * RENEW_AFTER_PERCENT / 100).min(RENEW_AFTER_SECONDS)
+        let lifetime = self.expires - self.issued;
+        self.issued + (lifetime * RENEW_AFTER_PERCENT / 100).min(RENEW_AFTER_SECONDS)
     }
 }
 
@@ -127,7 +127,7 @@ mod tests {
 
     #[test]
     fn tokens_are_renewed_well_before_they_expire() {
-        let token = |life: i64| Token { text: String::new(), issued: 1000, expires: 1000 + life };
+        let token = |lifetime: i64| Token { text: String::new(), issued: 1000, expires: 1000 + lifetime };
         assert_eq!(token(3600).renew_at(), 1000 + 2880);
         assert_eq!(token(365 * 86400).renew_at(), 1000 + 86400);
     }

@@ -60,9 +60,9 @@ async fn check(member: &Arc<Member>) -> Result<(), Error> {
         }
         let mut peer = MaintenanceClient::new(member.consensus.transport().channel(id, TrafficClass::Snapshots)?);
         match tokio::time::timeout(member.consensus.limit(), peer.hash_kv(pb::HashKvRequest { revision })).await {
-            Ok(Ok(answer)) => {
-                let answer = answer.into_inner();
-                sums.insert(id, Checksum { hash: answer.hash, compacted: answer.compact_revision });
+            Ok(Ok(response)) => {
+                let response = response.into_inner();
+                sums.insert(id, Checksum { hash: response.hash, compacted: response.compact_revision });
             }
             // The member is down or behind; a later check covers it.
             Ok(Err(error)) => tracing::debug!(member = %format!("{id:x}"), %error, "failed to get the member's hash"),

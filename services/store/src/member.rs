@@ -141,12 +141,12 @@ impl Member {
         };
         let there = self.consensus.on_leader(async |leader, channel| {
             let route = self.consensus.transport().route(leader);
-            let answer = PeerClient::new(channel).announce(request(route)).await;
-            answer.map_err(|status| self.consensus.transport().stop_if_removed(status))
+            let response = PeerClient::new(channel).announce(request(route)).await;
+            response.map_err(|status| self.consensus.transport().stop_if_removed(status))
         });
         match there.await {
             Ok(None) => self.changes.announce(&self.consensus, self.identity.member, own.clone()).await,
-            Ok(Some(answer)) if !answer.get_ref().not_leader => Ok(()),
+            Ok(Some(response)) if !response.get_ref().not_leader => Ok(()),
             Ok(Some(_)) => Err(Rejection::NotLeader.into()),
             Err(status) => {
                 tracing::debug!(%status, "failed to publish the member's attributes to the leader");
@@ -168,7 +168,7 @@ impl Member {
         }
         tokio::spawn(async move {
             let mut metrics = consensus.raft().metrics();
-            let (mut seen, mut asked) = (None, Instant::now());
+            let (mut seen, mut last_check) = (None, Instant::now());
             loop {
                 // The metrics change with every write and tick, the membership rarely.
                 let now = {
@@ -181,11 +181,11 @@ impl Member {
                     }
                     // A removed voter learns of its removal when it asks for votes. A learner never does, so it has to
                     // ask.
-                    if now.1.is_learner() && asked.elapsed() > REMOVAL_CHECK_INTERVAL {
+                    if now.1.is_learner() && last_check.elapsed() > REMOVAL_CHECK_INTERVAL {
                         // Before its first entry it only knows the members that it was told about when it joined.
                         let others = others(&consensus);
                         consensus.probe_removal(if others.is_empty() { &discovered_ids } else { &others }).await;
-                        asked = Instant::now();
+                        last_check = Instant::now();
                     }
                     continue;
                 }

@@ -86,12 +86,12 @@ impl Connection {
 
     /// Sends a request and reads the response, which must be successful.
     pub async fn call(&mut self, method: Method, path: &str, media: &str, body: String) -> Result<Bytes> {
-        let what = format!("{method} {path}");
-        let response = self.send(method, path, media, body).await.with_context(|| what.clone())?;
+        let description = format!("{method} {path}");
+        let response = self.send(method, path, media, body).await.with_context(|| description.clone())?;
         let status = response.status();
         let text = response.into_body().collect().await?.to_bytes();
         if !status.is_success() {
-            bail!("{what}: {status}: {}", String::from_utf8_lossy(&text));
+            bail!("{description}: {status}: {}", String::from_utf8_lossy(&text));
         }
         Ok(text)
     }

@@ -13,14 +13,14 @@ const TABLE: &str = include_str!("answers.txt");
 pub async fn run(stack: Stack) -> Result<()> {
     let tls = stack.tls_of("root", &["system:masters"])?;
     let mut session = Session::open(stack.api_address(), &tls).await?;
-    let mut wrong = Vec::new();
+    let mut failures = Vec::new();
     for line in TABLE.lines() {
         let Some((request, expected)) = line.split_once(" => ").filter(|_| !line.starts_with('#')) else { continue };
         if let Err(error) = check_case(&mut session, request, expected).await {
-            wrong.push(format!("{request}: {error:#}"));
+            failures.push(format!("{request}: {error:#}"));
         }
     }
-    ensure!(wrong.is_empty(), "{} cases failed:\n{}", wrong.len(), wrong.join("\n"));
+    ensure!(failures.is_empty(), "{} cases failed:\n{}", failures.len(), failures.join("\n"));
     Ok(())
 }
 
@@ -33,14 +33,14 @@ async fn check_case(session: &mut Session, request: &str, expected: &str) -> Res
     // For a GET, the media type goes into Accept.
     let header = if method == Method::GET { "accept" } else { "content-type" };
     let body = Bytes::copy_from_slice(body.as_bytes());
-    let answer = session.request_with(method, path, &[(header, media)], body).await?;
-    let warnings = answer.headers.get_all("warning").iter().filter_map(|warning| warning.to_str().ok());
+    let response = session.request_with(method, path, &[(header, media)], body).await?;
+    let warnings = response.headers.get_all("warning").iter().filter_map(|warning| warning.to_str().ok());
     let warnings: String = warnings.collect();
-    let said = String::from_utf8_lossy(&answer.body) + warnings.as_str();
-    let fits = match text.strip_prefix('!') {
-        Some(absent) => !said.contains(absent),
-        None => said.contains(text),
+    let actual = String::from_utf8_lossy(&response.body) + warnings.as_str();
+    let matches = match text.strip_prefix('!') {
+        Some(absent) => !actual.contains(absent),
+        None => actual.contains(text),
     };
-    ensure!(answer.status.to_string() == status && fits, "{} {said} instead of {expected}", answer.status);
+    ensure!(response.status.to_string() == status && matches, "{} {actual} instead of {expected}", response.status);
     Ok(())
 }

@@ -101,8 +101,8 @@ async fn flood(stack: &Stack) -> Result<BTreeSet<String>> {
                 let name = format!("m-{client}-{i}");
                 let map = json!({"metadata": {"name": name}, "data": {"text": "x".repeat(SIZE)}});
                 let path = format!("{CONFIGMAPS}?dryRun=All");
-                let answer = session.request(Method::POST, &path, "application/json", map.to_string().into()).await?;
-                ensure!(answer.status == 201, "{}", answer.json());
+                let response = session.request(Method::POST, &path, "application/json", map.to_string().into()).await?;
+                ensure!(response.status == 201, "{}", response.json());
                 names.push(name);
             }
             Ok(names)
@@ -121,9 +121,9 @@ fn backups(folder: &Path) -> Result<Vec<String>> {
             continue;
         }
         let pattern = "audit-0000-00-00T00-00-00.000.log";
-        let fits = |(p, c): (char, char)| if p == '0' { c.is_ascii_digit() } else { p == c };
+        let matches = |(p, c): (char, char)| if p == '0' { c.is_ascii_digit() } else { p == c };
         ensure!(
-            name.len() == pattern.len() && pattern.chars().zip(name.chars()).all(fits),
+            name.len() == pattern.len() && pattern.chars().zip(name.chars()).all(matches),
             "unexpected backup name {name}"
         );
         names.push(name);

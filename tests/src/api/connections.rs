@@ -112,9 +112,9 @@ async fn open_idle(stack: &Stack) -> Result<[IdleConnection; 2]> {
 }
 
 /// Measures how long a future takes, ignoring its result.
-async fn timed(what: impl Future) -> Duration {
+async fn timed(future: impl Future) -> Duration {
     let started = Instant::now();
-    what.await;
+    future.await;
     started.elapsed()
 }
 
@@ -137,8 +137,8 @@ async fn open_stalled_watches(stack: &Stack, admin: &mut Session) -> Result<Vec<
     for round in 0..ROUNDS {
         object["data"]["round"] = json!(round.to_string());
         let body = Bytes::from(object.to_string());
-        let answer = admin.request(Method::PUT, &format!("{maps}/loud"), "application/json", body).await?;
-        ensure!(answer.status == 200, "a write with stalled watchers: {}", answer.status);
+        let response = admin.request(Method::PUT, &format!("{maps}/loud"), "application/json", body).await?;
+        ensure!(response.status == 200, "a write with stalled watchers: {}", response.status);
     }
     let grown = resident_mib(stack).saturating_sub(resident_before);
     println!("  {STALLED} stalled watchers and {ROUNDS} events of {} KiB: grew by {grown} MiB", EVENT_BYTES / 1024);
@@ -160,16 +160,16 @@ async fn expect_disconnected(admin: &mut Session, mut stalled: Vec<TlsStream<Tcp
 }
 
 /// Waits until the server's metrics report exactly `wanted` watches.
-async fn wait_for_watches(admin: &mut Session, wanted: usize, timeout: Duration) -> Result<()> {
+async fn wait_for_watches(admin: &mut Session, expected: usize, timeout: Duration) -> Result<()> {
     let deadline = Instant::now() + timeout;
     let mut tick = tokio::time::interval(Duration::from_millis(500));
     loop {
         tick.tick().await;
         let found = watch_count(admin).await?;
-        if found == wanted {
+        if found == expected {
             return Ok(());
         }
-        ensure!(Instant::now() < deadline, "expected {wanted} watches, found {found}");
+        ensure!(Instant::now() < deadline, "expected {expected} watches, found {found}");
     }
 }
 

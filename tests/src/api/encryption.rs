@@ -101,9 +101,9 @@ async fn check_list_fails(session: &mut Session) -> Result<()> {
     let names_it = page.json()["message"].as_str().is_some_and(|m| m == format!("Internal error occurred: {key}"));
     ensure!(page.status == 500 && names_it, "a page: {} {}", page.status, page.json());
     for query in ["", "?watch=true", "?limit=500&labelSelector=a"] {
-        let answer = session.get(&format!("{SECRETS}{query}")).await?;
-        let waits = answer.json()["message"] == "storage is (re)initializing: secrets";
-        ensure!(answer.status == 429 && waits, "{query}: {} {}", answer.status, answer.json());
+        let response = session.get(&format!("{SECRETS}{query}")).await?;
+        let waits = response.json()["message"] == "storage is (re)initializing: secrets";
+        ensure!(response.status == 429 && waits, "{query}: {} {}", response.status, response.json());
     }
     ensure!(session.get(CONFIGMAPS).await?.status == 200, "other resources");
     Ok(())

@@ -94,17 +94,17 @@ async fn start_flood(
         flood.spawn(async move {
             let body = json!({"metadata": {"generateName": "flood-"}}).to_string();
             while !counts.stop.load(Ordering::Relaxed) {
-                let answer = session.request(Method::POST, PATH, "application/json", body.clone().into()).await?;
-                match answer.status {
+                let response = session.request(Method::POST, PATH, "application/json", body.clone().into()).await?;
+                match response.status {
                     201 => counts.served.fetch_add(1, Ordering::Relaxed),
                     429 => {
                         let names =
                             ["retry-after", "x-kubernetes-pf-flowschema-uid", "x-kubernetes-pf-prioritylevel-uid"];
-                        counts.marked.store(names.iter().all(|n| answer.headers.contains_key(*n)), Ordering::Relaxed);
+                        counts.marked.store(names.iter().all(|n| response.headers.contains_key(*n)), Ordering::Relaxed);
                         counts.refused.fetch_add(1, Ordering::Relaxed)
                     }
                     other => {
-                        anyhow::bail!("a flood request got status {other}: {}", String::from_utf8_lossy(&answer.body))
+                        anyhow::bail!("a flood request got status {other}: {}", String::from_utf8_lossy(&response.body))
                     }
                 };
             }

@@ -111,10 +111,10 @@ async fn check_relist_backoff(stack: &Stack) -> Result<()> {
     let (tls, listener) = (TlsAcceptor::from(tls), TcpListener::bind("127.0.0.1:0").await?);
     let client = stack.client_of(listener.local_addr()?.port(), "forgetful.conf")?;
     let lists = Arc::new(Semaphore::new(0));
-    let told = Arc::clone(&lists);
-    let answer = move |request: Request<Incoming>| {
+    let counter = Arc::clone(&lists);
+    let handler = move |request: Request<Incoming>| {
         let is_watch = request.uri().query().is_some_and(|query| query.contains("watch"));
-        told.add_permits(usize::from(!is_watch));
+        counter.add_permits(usize::from(!is_watch));
         let body = match is_watch {
             true => json!({"type": "ERROR", "object": {"kind": "Status", "code": 410, "reason": "Expired"}}),
             false => json!({"metadata": {"resourceVersion": "1"}, "items": []}),
@@ -123,10 +123,10 @@ async fn check_relist_backoff(stack: &Stack) -> Result<()> {
     };
     let server = tokio::spawn(async move {
         while let Ok((tcp, _)) = listener.accept().await {
-            let (tls, answer) = (tls.clone(), answer.clone());
+            let (tls, handler) = (tls.clone(), handler.clone());
             tokio::spawn(async move {
                 let Ok(stream) = tls.accept(tcp).await else { return };
-                let _ = http1::Builder::new().serve_connection(TokioIo::new(stream), service_fn(answer)).await;
+                let _ = http1::Builder::new().serve_connection(TokioIo::new(stream), service_fn(handler)).await;
             });
         }
     });
@@ -231,9 +231,9 @@ async fn write(session: &mut Session, turn: usize) -> Result<String> {
 }
 
 async fn put(session: &mut Session, object: Bytes) -> Result<String> {
-    let answer = session.request(Method::PUT, &format!("{CONFIGMAPS_PATH}/chatty"), "application/json", object).await?;
-    ensure!(answer.status == 200, "{} {:.200}", answer.status, answer.json());
-    version(&answer.json())
+    let response = session.request(Method::PUT, &format!("{CONFIGMAPS_PATH}/chatty"), "application/json", object).await?;
+    ensure!(response.status == 200, "{} {:.200}", response.status, response.json());
+    version(&response.json())
 }
 
 fn large_config_map(name: &str, turn: usize) -> Bytes {

@@ -109,20 +109,20 @@ async fn handwritten_cases(server: &Server) -> Result<()> {
         get("/api/v1/namespaces/%2e%2e%2fx/configmaps/a%2f..%2fb".to_owned()),
     ];
     for (method, path, media, body) in cases {
-        let what = format!("{method} {} {media} {}", shortened(path.as_bytes()), shortened(&body));
+        let description = format!("{method} {} {media} {}", shortened(path.as_bytes()), shortened(&body));
         // The server closes the connection if it rejects a body without reading it.
         let mut session = server.open().await?;
-        let answer = session.request(method, &path, media, body.into()).await.with_context(|| what.clone())?;
-        let refused = (400..500).contains(&answer.status) || is_upstream_500(&answer);
-        ensure!(refused, "{what}: {} {}", answer.status, shortened(&answer.body));
-        ensure!(answer.json()["kind"] == "Status", "{what}: no Status but {}", shortened(&answer.body));
+        let response = session.request(method, &path, media, body.into()).await.with_context(|| description.clone())?;
+        let refused = (400..500).contains(&response.status) || is_upstream_500(&response);
+        ensure!(refused, "{description}: {} {}", response.status, shortened(&response.body));
+        ensure!(response.json()["kind"] == "Status", "{description}: no Status but {}", shortened(&response.body));
     }
     Ok(())
 }
 
-fn is_upstream_500(answer: &Reply) -> bool {
-    let said = String::from_utf8_lossy(&answer.body);
-    answer.status == 500 && UPSTREAM_500_ERRORS.iter().any(|text| said.contains(text))
+fn is_upstream_500(response: &Reply) -> bool {
+    let body = String::from_utf8_lossy(&response.body);
+    response.status == 500 && UPSTREAM_500_ERRORS.iter().any(|text| body.contains(text))
 }
 
 /// SSRF: objects with loopback or cloud metadata addresses must not make the server connect to them.
@@ -133,35 +133,35 @@ async fn ssrf(session: &mut Session) -> Result<()> {
     session.create(&format!("{core}/serviceaccounts"), &json!({"metadata": {"name": "default"}})).await?;
     let status = |status: serde_json::Value| Bytes::from(json!({"status": status}).to_string());
     let merge = "application/merge-patch+json";
-    let mut asked = Vec::new();
+    let mut requests = Vec::new();
     for (i, ip) in ["127.0.0.1", "169.254.169.254", "::1", "fe80::1", "::ffff:127.0.0.1"].iter().enumerate() {
         let (node, pod) = (format!("n{i}"), format!("p{i}"));
         session.create("/api/v1/nodes", &json!({"metadata": {"name": node}})).await?;
-        let told = status(json!({"addresses": [{"type": "InternalIP", "address": ip}],
+        let node_status = status(json!({"addresses": [{"type": "InternalIP", "address": ip}],
             "daemonEndpoints": {"kubeletEndpoint": {"Port": port}}}));
-        let answer = session.request(Method::PATCH, &format!("/api/v1/nodes/{node}/status"), merge, told).await?;
-        ensure!(answer.status == 200, "a node at {ip}: {}", answer.json());
+        let response = session.request(Method::PATCH, &format!("/api/v1/nodes/{node}/status"), merge, node_status).await?;
+        ensure!(response.status == 200, "a node at {ip}: {}", response.json());
         let spec = json!({"containers": [{"name": "c", "image": "i"}]});
         session.create(&format!("{core}/pods"), &json!({"metadata": {"name": pod}, "spec": spec})).await?;
-        let told = status(json!({"podIP": ip, "podIPs": [{"ip": ip}], "phase": "Running"}));
-        let answer = session.request(Method::PATCH, &format!("{core}/pods/{pod}/status"), merge, told).await?;
+        let node_status = status(json!({"podIP": ip, "podIPs": [{"ip": ip}], "phase": "Running"}));
+        let response = session.request(Method::PATCH, &format!("{core}/pods/{pod}/status"), merge, node_status).await?;
         // Validation already rejects some addresses.
-        ensure!(matches!(answer.status, 200 | 422), "a pod at {ip}: {}", answer.json());
-        asked.push(format!("/api/v1/nodes/{node}:22/proxy/latest/meta-data"));
+        ensure!(matches!(response.status, 200 | 422), "a pod at {ip}: {}", response.json());
+        requests.push(format!("/api/v1/nodes/{node}:22/proxy/latest/meta-data"));
         // This request would carry the server's kubelet client certificate.
-        asked.push(format!("/api/v1/nodes/{node}/proxy/latest/meta-data"));
-        if answer.status == 200 {
-            asked.push(format!("{core}/pods/{pod}:{port}/proxy/latest/meta-data"));
+        requests.push(format!("/api/v1/nodes/{node}/proxy/latest/meta-data"));
+        if response.status == 200 {
+            requests.push(format!("{core}/pods/{pod}:{port}/proxy/latest/meta-data"));
         }
     }
-    for path in &asked {
-        let answer = session.get(path).await?;
-        let refused = answer.status == 400 && answer.json()["message"] == "address not allowed";
-        ensure!(refused, "{path}: {} {}", answer.status, shortened(&answer.body));
+    for path in &requests {
+        let response = session.get(path).await?;
+        let refused = response.status == 400 && response.json()["message"] == "address not allowed";
+        ensure!(refused, "{path}: {} {}", response.status, shortened(&response.body));
     }
     let visitor = tokio::time::timeout(Duration::from_millis(200), listener.accept()).await;
     ensure!(visitor.is_err(), "the server connected to a forbidden address");
-    println!("  {} SSRF attempts were blocked", asked.len());
+    println!("  {} SSRF attempts were blocked", requests.len());
     Ok(())
 }
 
@@ -196,21 +196,21 @@ async fn fuzz(server: &Server) -> Result<(u64, Duration)> {
         } else {
             random.mutate(&mut body);
         }
-        let what = || format!("{method} {path} {media} {:?}", String::from_utf8_lossy(&body));
+        let description = || format!("{method} {path} {media} {:?}", String::from_utf8_lossy(&body));
         if session.is_closed() {
             session = server.open().await?;
         }
         let started = Instant::now();
-        let answer = session.request(method.clone(), &path, media, body.clone().into()).await.with_context(what)?;
+        let response = session.request(method.clone(), &path, media, body.clone().into()).await.with_context(description)?;
         slowest = slowest.max(started.elapsed());
         ensure!(
-            answer.status < 500 || is_upstream_500(&answer),
+            response.status < 500 || is_upstream_500(&response),
             "{}: {} {}",
-            what(),
-            answer.status,
-            shortened(&answer.body)
+            description(),
+            response.status,
+            shortened(&response.body)
         );
-        refused += u64::from(answer.status >= 400);
+        refused += u64::from(response.status >= 400);
     }
     Ok((refused, slowest))
 }

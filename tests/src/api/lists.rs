@@ -99,8 +99,8 @@ async fn check_selector_watch(server: &Server, session: &mut Session) -> Result<
         let changed = if want == "MODIFIED" { label(session, "a", "more", json!("yes")).await? } else { changed };
         let event = events.next().await?;
         ensure!(event["type"] == want, "{event} instead of {want}");
-        let [seen, made] = [&event["object"], &changed].map(|object| &object["metadata"]["resourceVersion"]);
-        ensure!(seen == made, "{want} has version {seen}, expected {made}");
+        let [seen, written] = [&event["object"], &changed].map(|object| &object["metadata"]["resourceVersion"]);
+        ensure!(seen == written, "{want} has version {seen}, expected {written}");
     }
     Ok(())
 }
@@ -113,11 +113,11 @@ async fn check_websocket_watch(server: &Server) -> Result<()> {
         ("sec-websocket-key", "dGhlIHNhbXBsZSBub25jZQ=="),
     ];
     let path = format!("{CONFIGMAPS}?watch=1&fieldSelector=metadata.name%3Da");
-    let answer = server.open().await?.send(Method::GET, &path, &headers, Bytes::new()).await?;
-    ensure!(answer.status() == 101, "{}", answer.status());
+    let response = server.open().await?.send(Method::GET, &path, &headers, Bytes::new()).await?;
+    ensure!(response.status() == 101, "{}", response.status());
     // The example key and response from RFC 6455.
-    ensure!(answer.headers()["sec-websocket-accept"] == "s3pPLMBiTxaQ9kYGzzhZRbK+xOo=", "{:?}", answer.headers());
-    let event: Value = serde_json::from_slice(&message(hyper::upgrade::on(answer).await?).await?)?;
+    ensure!(response.headers()["sec-websocket-accept"] == "s3pPLMBiTxaQ9kYGzzhZRbK+xOo=", "{:?}", response.headers());
+    let event: Value = serde_json::from_slice(&message(hyper::upgrade::on(response).await?).await?)?;
     ensure!(event["type"] == "ADDED" && event["object"]["metadata"]["name"] == "a", "{event}");
     Ok(())
 }
@@ -151,10 +151,10 @@ async fn check_gzip(session: &mut Session) -> Result<()> {
 
 async fn label(session: &mut Session, name: &str, key: &str, value: Value) -> Result<Value> {
     let patch = json!({"metadata": {"labels": {key: value}}});
-    let answer: Reply =
+    let response: Reply =
         session.request(Method::PATCH, &format!("{CONFIGMAPS}/{name}"), MERGE, patch.to_string().into()).await?;
-    ensure!(answer.status == 200, "a label of {name}: {} {}", answer.status, answer.json());
-    Ok(answer.json())
+    ensure!(response.status == 200, "a label of {name}: {} {}", response.status, response.json());
+    Ok(response.json())
 }
 
 fn token(list: &Value) -> Result<String> {

@@ -59,8 +59,8 @@ pub async fn run(stack: Stack) -> Result<()> {
     );
     let mut anonymous = Session::open(stack.api_address(), &stack.tls_anonymous()?).await?;
     for (path, status) in [("/livez", 200), ("/readyz", 401), ("/version", 401), ("/api", 401)] {
-        let answer = anonymous.get(path).await?;
-        ensure!(answer.status == status, "{path} without credentials: {}", answer.status);
+        let response = anonymous.get(path).await?;
+        ensure!(response.status == status, "{path} without credentials: {}", response.status);
     }
     check_auth_reload(&stack, &mut anonymous).await
 }
@@ -99,17 +99,17 @@ async fn check_audit_log(stack: &Stack, session: &mut Session) -> Result<()> {
         "unexpected audit event for a rejected client: {unknown}"
     );
     for line in &lines {
-        let said = |pointer: &str| line.pointer(pointer).and_then(Value::as_str).unwrap_or_default();
-        let same = said("/apiVersion") == "audit.k8s.io/v1"
-            && (said("/verb"), said("/stage"), said("/user/username")) == ("create", "ResponseComplete", "root")
+        let field = |pointer: &str| line.pointer(pointer).and_then(Value::as_str).unwrap_or_default();
+        let same = field("/apiVersion") == "audit.k8s.io/v1"
+            && (field("/verb"), field("/stage"), field("/user/username")) == ("create", "ResponseComplete", "root")
             && line["responseStatus"]["code"] == 201
-            && !said("/auditID").is_empty();
+            && !field("/auditID").is_empty();
         let bodies = [&line["requestObject"], &line["responseObject"]];
-        let whole = match said("/objectRef/resource") {
+        let whole = match field("/objectRef/resource") {
             "resourcequotas" => {
-                said("/level") == "RequestResponse" && bodies.iter().all(|b| b["spec"]["hard"].is_object())
+                field("/level") == "RequestResponse" && bodies.iter().all(|b| b["spec"]["hard"].is_object())
             }
-            "secrets" => said("/level") == "Metadata" && bodies.iter().all(|b| b.is_null()),
+            "secrets" => field("/level") == "Metadata" && bodies.iter().all(|b| b.is_null()),
             _ => false,
         };
         ensure!(same && whole, "the audit log says {line}");
@@ -126,9 +126,9 @@ async fn quota(stack: &Stack, tls: &Arc<rustls::ClientConfig>, session: &mut Ses
         session.create(&quotas, &json!({"metadata": {"name": name}, "spec": {"hard": hard}})).await?;
         let status = json!({"status": {"hard": hard, "used": {"configmaps": "0", "count/configmaps": "0"}}});
         let path = format!("{quotas}/{name}/status");
-        let answer =
+        let response =
             session.request(Method::PATCH, &path, "application/merge-patch+json", status.to_string().into()).await?;
-        expect_status(&answer, 200, "the quota's status")?;
+        expect_status(&response, 200, "the quota's status")?;
     }
     let mut clients = JoinSet::new();
     for client in 0..CLIENTS {
@@ -138,29 +138,29 @@ async fn quota(stack: &Stack, tls: &Arc<rustls::ClientConfig>, session: &mut Ses
             for i in 0..TRIES {
                 let map = json!({"metadata": {"name": format!("m-{}-{i}", client / 2)}});
                 let path = format!("{DEFAULT}/configmaps");
-                let answer = session.request(Method::POST, &path, "application/json", map.to_string().into()).await?;
-                match (answer.status, answer.json()["reason"].as_str()) {
+                let response = session.request(Method::POST, &path, "application/json", map.to_string().into()).await?;
+                match (response.status, response.json()["reason"].as_str()) {
                     (201, _) => counts[0] += 1,
                     (409, Some("AlreadyExists")) => counts[1] += 1,
                     (403, _) => counts[2] += 1,
-                    _ => anyhow::bail!("a write within a quota: {} {}", answer.status, answer.json()),
+                    _ => anyhow::bail!("a write within a quota: {} {}", response.status, response.json()),
                 }
             }
             Ok(counts)
         });
     }
-    let mut made = 0;
+    let mut created = 0;
     let (mut twice, mut refused) = (0, 0);
     for counts in clients.join_all().await {
         let [m, t, r] = counts?;
-        (made, twice, refused) = (made + m, twice + t, refused + r);
+        (created, twice, refused) = (created + m, twice + t, refused + r);
     }
-    println!("  under two quotas: {made} created, {twice} already existed, {refused} rejected");
-    ensure!(made <= ALLOWED && made > ALLOWED / 2, "{made} made of {ALLOWED} allowed");
+    println!("  under two quotas: {created} created, {twice} already existed, {refused} rejected");
+    ensure!(created <= ALLOWED && created > ALLOWED / 2, "{created} made of {ALLOWED} allowed");
     for name in ["one", "two"] {
         let found = session.get(&format!("{quotas}/{name}")).await?.json();
-        let used = json!({"configmaps": made.to_string(), "count/configmaps": made.to_string()});
-        ensure!(found["status"]["used"] == used, "{name} counts {} where {made} were made", found["status"]["used"]);
+        let used = json!({"configmaps": created.to_string(), "count/configmaps": created.to_string()});
+        ensure!(found["status"]["used"] == used, "{name} counts {} where {created} were made", found["status"]["used"]);
     }
     Ok(())
 }
@@ -175,8 +175,8 @@ async fn field_managers(session: &mut Session) -> Result<()> {
     let cpu = json!({"type": "Resource", "resource": {"name": "cpu", "target": {"type": "Utilization", "averageUtilization": 60}}});
     let new = of("v2", json!({"maxReplicas": 5, "scaleTargetRef": target, "metrics": [cpu]}));
     let apply = "application/apply-patch+yaml";
-    let made = session.request(Method::PATCH, &format!("{HPAS_V1}/h?fieldManager=old"), apply, old.clone()).await?;
-    expect_status(&made, 201, "an apply in v1")?;
+    let created = session.request(Method::PATCH, &format!("{HPAS_V1}/h?fieldManager=old"), apply, old.clone()).await?;
+    expect_status(&created, 201, "an apply in v1")?;
     let path = format!("{HPAS_V2}/h?fieldManager=new");
     let conflict = session.request(Method::PATCH, &path, apply, new.clone()).await?;
     expect_error(&conflict, 409, "conflict with \"old\": .spec.targetCPUUtilizationPercentage")?;
@@ -196,9 +196,9 @@ stringData: {<<: {k: v}, mode: '0777'}
 ---
 kind: Rubbish
 ";
-    let made = session.request(Method::POST, &format!("{DEFAULT}/secrets"), "application/yaml", text.into()).await?;
-    expect_status(&made, 201, "YAML")?;
-    ensure!(made.json()["immutable"] == true && made.json()["data"]["k"] == "dg==", "{}", made.json());
+    let created = session.request(Method::POST, &format!("{DEFAULT}/secrets"), "application/yaml", text.into()).await?;
+    expect_status(&created, 201, "YAML")?;
+    ensure!(created.json()["immutable"] == true && created.json()["data"]["k"] == "dg==", "{}", created.json());
     let wrong = text.replace("name: conf", "name: other").replace("'yes'", "yes");
     let refused =
         session.request(Method::POST, &format!("{DEFAULT}/secrets"), "application/yaml", wrong.into()).await?;
@@ -219,22 +219,22 @@ async fn health(session: &mut Session) -> Result<()> {
         ),
     ];
     for (path, begin, end) in table {
-        let answer = session.get(path).await?;
-        let said = String::from_utf8_lossy(&answer.body);
-        let right = answer.status == 200 && said.starts_with(&begin) && said.ends_with(end);
-        ensure!(right, "{path}: {} {said:?}", answer.status);
+        let response = session.get(path).await?;
+        let body = String::from_utf8_lossy(&response.body);
+        let right = response.status == 200 && body.starts_with(&begin) && body.ends_with(end);
+        ensure!(right, "{path}: {} {body:?}", response.status);
     }
     expect_status(&session.get("/readyz/nothing").await?, 404, "a check that does not exist")
 }
 
-fn expect_status(answer: &Reply, status: u16, what: &str) -> Result<()> {
-    ensure!(answer.status == status, "{what}: {} {}", answer.status, String::from_utf8_lossy(&answer.body));
+fn expect_status(response: &Reply, status: u16, description: &str) -> Result<()> {
+    ensure!(response.status == status, "{description}: {} {}", response.status, String::from_utf8_lossy(&response.body));
     Ok(())
 }
 
-fn expect_error(answer: &Reply, status: u16, part: &str) -> Result<()> {
-    let body = answer.json();
+fn expect_error(response: &Reply, status: u16, part: &str) -> Result<()> {
+    let body = response.json();
     let message = body["message"].as_str().context("no message")?;
-    ensure!(answer.status == status && message.contains(part), "{} {message:?}, not {part:?}", answer.status);
+    ensure!(response.status == status && message.contains(part), "{} {message:?}, not {part:?}", response.status);
     Ok(())
 }

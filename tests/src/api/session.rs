@@ -121,10 +121,10 @@ impl Session {
         headers: &[(&str, &str)],
         body: Bytes,
     ) -> Result<Reply> {
-        let what = format!("{method} {path}");
-        let response = self.send(method, path, headers, body).await.with_context(|| what.clone())?;
+        let description = format!("{method} {path}");
+        let response = self.send(method, path, headers, body).await.with_context(|| description.clone())?;
         let (head, body) = response.into_parts();
-        let body = body.collect().await.context(what)?.to_bytes();
+        let body = body.collect().await.context(description)?.to_bytes();
         Ok(Reply { status: head.status.as_u16(), headers: head.headers, body })
     }
 
@@ -139,15 +139,15 @@ impl Session {
 
     /// Starts a watch, which occupies the connection.
     pub async fn watch(&mut self, path: &str) -> Result<Events> {
-        let answer = self.send(Method::GET, path, &[], Bytes::new()).await?;
-        ensure!(answer.status() == 200, "GET {path}: {}", answer.status());
-        Ok(Events::of(answer.into_body()))
+        let response = self.send(Method::GET, path, &[], Bytes::new()).await?;
+        ensure!(response.status() == 200, "GET {path}: {}", response.status());
+        Ok(Events::of(response.into_body()))
     }
 
     /// Creates an object and expects success.
     pub async fn create(&mut self, path: &str, object: &Value) -> Result<Value> {
-        let answer = self.request(Method::POST, path, "application/json", object.to_string().into()).await?;
-        ensure!(answer.status == 201, "POST {path}: {}: {}", answer.status, String::from_utf8_lossy(&answer.body));
-        Ok(answer.json())
+        let response = self.request(Method::POST, path, "application/json", object.to_string().into()).await?;
+        ensure!(response.status == 201, "POST {path}: {}: {}", response.status, String::from_utf8_lossy(&response.body));
+        Ok(response.json())
     }
 }

@@ -43,14 +43,14 @@ fn run_step(step: &Step, folder: &Path, programs: &str) -> Result<()> {
         .env("KUBECONFIG", folder.join("admin.conf"))
         .output()
         .context("sh")?;
-    let said = String::from_utf8_lossy(&output.stdout);
-    let what = || format!("{}\n{}{}", step.command, said, String::from_utf8_lossy(&output.stderr));
-    ensure!(output.status.success() != step.fails, "{}: {}", output.status, what());
+    let stdout = String::from_utf8_lossy(&output.stdout);
+    let description = || format!("{}\n{}{}", step.command, stdout, String::from_utf8_lossy(&output.stderr));
+    ensure!(output.status.success() != step.fails, "{}: {}", output.status, description());
     for part in &step.expected {
-        ensure!(said.contains(part), "output lacks {part:?}: {}", what());
+        ensure!(stdout.contains(part), "output lacks {part:?}: {}", description());
     }
     for part in &step.forbidden {
-        ensure!(!said.contains(part), "output contains {part:?}: {}", what());
+        ensure!(!stdout.contains(part), "output contains {part:?}: {}", description());
     }
     Ok(())
 }

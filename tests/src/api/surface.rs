@@ -21,20 +21,20 @@ type Surface = BTreeMap<(String, String), [String; COLUMNS.len()]>;
 pub async fn run(stack: Stack) -> Result<()> {
     let tls = stack.tls_of("root", &["system:masters"])?;
     let mut session = Session::open(stack.api_address(), &tls).await?;
-    let wanted = expected_surface();
-    let mut wrong = Vec::new();
-    for (document, said) in
-        [("aggregated", aggregated(&mut session).await?), ("legacy", legacy(&mut session, &wanted).await?)]
+    let expected = expected_surface();
+    let mut failures = Vec::new();
+    for (document, actual) in
+        [("aggregated", aggregated(&mut session).await?), ("legacy", legacy(&mut session, &expected).await?)]
     {
-        wrong.extend(differences(&wanted, &said).into_iter().map(|d| format!("{document} discovery: {d}")));
+        failures.extend(differences(&expected, &actual).into_iter().map(|d| format!("{document} discovery: {d}")));
     }
-    wrong.extend(check_field_selectors(&mut session).await?);
-    wrong.extend(check_negotiation(&mut session).await?);
+    failures.extend(check_field_selectors(&mut session).await?);
+    failures.extend(check_negotiation(&mut session).await?);
     check_etags(&mut session).await?;
     check_body_limit(&mut session).await?;
     check_metrics(&mut session).await?;
-    println!("  {} resources, {} requests", wanted.len(), session.requests());
-    ensure!(wrong.is_empty(), "{}", wrong.join("\n"));
+    println!("  {} resources, {} requests", expected.len(), session.requests());
+    ensure!(failures.is_empty(), "{}", failures.join("\n"));
     Ok(())
 }
 
@@ -52,17 +52,17 @@ async fn check_negotiation(session: &mut Session) -> Result<Vec<String>> {
         ("/api/v1/pods?timeout=abc", "application/json", 400, "application/json"),
         ("/api/v1/pods?timeout=5s", "application/json", 200, "application/json"),
     ];
-    let mut wrong = Vec::new();
+    let mut failures = Vec::new();
     for (path, accept, status, media) in table {
         let headers = [("accept", accept), ("audit-id", "of the client")];
-        let answer = session.request_with(Method::GET, path, &headers, Bytes::new()).await?;
-        let header = |name: &str| answer.headers.get(name).and_then(|v| v.to_str().ok()).unwrap_or_default();
-        let got = (answer.status, header("content-type"), header("audit-id"));
+        let response = session.request_with(Method::GET, path, &headers, Bytes::new()).await?;
+        let header = |name: &str| response.headers.get(name).and_then(|v| v.to_str().ok()).unwrap_or_default();
+        let got = (response.status, header("content-type"), header("audit-id"));
         if got != (status, media, "of the client") {
-            wrong.push(format!("{path} as {accept}: {got:?}"));
+            failures.push(format!("{path} as {accept}: {got:?}"));
         }
     }
-    Ok(wrong)
+    Ok(failures)
 }
 
 /// A conditional request for an unchanged document returns no body.
@@ -84,12 +84,12 @@ async fn check_body_limit(session: &mut Session) -> Result<()> {
     let body = Bytes::from(vec![b' '; 5 << 20]);
     let headers = [("content-type", "application/json")];
     let path = "/api/v1/namespaces/default/configmaps";
-    let answer = session.request_with(Method::POST, path, &headers, body).await?;
-    let said = answer.json()["message"].clone();
+    let response = session.request_with(Method::POST, path, &headers, body).await?;
+    let message = response.json()["message"].clone();
     ensure!(
-        answer.status == 413 && said == "Request entity too large: limit is 3145728",
-        "5 MiB: {} {said}",
-        answer.status
+        response.status == 413 && message == "Request entity too large: limit is 3145728",
+        "5 MiB: {} {message}",
+        response.status
     );
     Ok(())
 }
@@ -120,8 +120,8 @@ async fn check_metrics(session: &mut Session) -> Result<()> {
     session.get("/readyz").await?;
     let text = session.get("/metrics").await?.body;
     let text = String::from_utf8_lossy(&text);
-    let shown = |name: &str| text.lines().any(|l| l.strip_prefix(name).is_some_and(|l| l.starts_with(['{', ' '])));
-    let missing: Vec<_> = METRICS.iter().filter(|name| !shown(name)).collect();
+    let is_listed = |name: &str| text.lines().any(|l| l.strip_prefix(name).is_some_and(|l| l.starts_with(['{', ' '])));
+    let missing: Vec<_> = METRICS.iter().filter(|name| !is_listed(name)).collect();
     let slis = session.get("/metrics/slis").await?.body;
     let healthy = String::from_utf8_lossy(&slis).contains("kubernetes_healthcheck{name=\"etcd\",type=\"readyz\"} 1");
     ensure!(missing.is_empty() && healthy, "no {missing:?}; the store's health is shown: {healthy}");
@@ -146,15 +146,15 @@ fn expected_surface() -> Surface {
     rows().map(row).collect()
 }
 
-fn differences(wanted: &Surface, said: &Surface) -> Vec<String> {
-    let keys: BTreeSet<_> = wanted.keys().chain(said.keys()).collect();
+fn differences(expected: &Surface, actual: &Surface) -> Vec<String> {
+    let keys: BTreeSet<_> = expected.keys().chain(actual.keys()).collect();
     let mut found = Vec::new();
     for key @ (version, plural) in keys {
-        match (wanted.get(key), said.get(key)) {
-            (Some(wanted), Some(said)) => {
-                let cells = COLUMNS.iter().zip(wanted.iter().zip(said)).filter(|(_, (wanted, said))| wanted != said);
-                found.extend(cells.map(|(column, (wanted, said))| {
-                    format!("{version} {plural}: the {column} are {said:?}, not {wanted:?}")
+        match (expected.get(key), actual.get(key)) {
+            (Some(expected), Some(actual)) => {
+                let cells = COLUMNS.iter().zip(expected.iter().zip(actual)).filter(|(_, (expected, actual))| expected != actual);
+                found.extend(cells.map(|(column, (expected, actual))| {
+                    format!("{version} {plural}: the {column} are {actual:?}, not {expected:?}")
                 }));
             }
             (None, _) => found.push(format!("{version} {plural} is unexpected")),
@@ -168,8 +168,8 @@ fn differences(wanted: &Surface, said: &Surface) -> Vec<String> {
 async fn aggregated(session: &mut Session) -> Result<Surface> {
     let mut surface = Surface::new();
     for path in ["/api", "/apis"] {
-        let answer = session.request_with(Method::GET, path, &[("accept", AGGREGATED)], Bytes::new()).await?;
-        let document = answer.json();
+        let response = session.request_with(Method::GET, path, &[("accept", AGGREGATED)], Bytes::new()).await?;
+        let document = response.json();
         ensure!(document["kind"] == "APIGroupDiscoveryList", "{path} is {document}");
         for group in list(&document["items"]) {
             let name = text(&group["metadata"]["name"]);
@@ -204,7 +204,7 @@ fn aggregated_row(resource: &Value, group: &str, version: &str) -> [String; COLU
 }
 
 /// Reads the legacy discovery document of each group-version.
-async fn legacy(session: &mut Session, wanted: &Surface) -> Result<Surface> {
+async fn legacy(session: &mut Session, expected: &Surface) -> Result<Surface> {
     let mut surface = Surface::new();
     let mut versions = vec!["v1".to_owned()];
     for group in list(&session.get("/apis").await?.json()["groups"]) {
@@ -212,7 +212,7 @@ async fn legacy(session: &mut Session, wanted: &Surface) -> Result<Surface> {
         let alone = session.get(&format!("/apis/{}", text(&group["name"]))).await?.json();
         ensure!(alone["versions"] == group["versions"], "two answers for {}", group["name"]);
     }
-    let known: BTreeSet<&String> = wanted.keys().map(|(version, _)| version).collect();
+    let known: BTreeSet<&String> = expected.keys().map(|(version, _)| version).collect();
     ensure!(versions.iter().collect::<BTreeSet<_>>() == known, "the versions {versions:?}");
     for version in versions {
         let document = session.get(&api_path(&version)).await?.json();
@@ -250,21 +250,21 @@ async fn legacy(session: &mut Session, wanted: &Surface) -> Result<Surface> {
 
 /// Lists with each supported field selector and with an unsupported one.
 async fn check_field_selectors(session: &mut Session) -> Result<Vec<String>> {
-    let mut wrong = Vec::new();
+    let mut failures = Vec::new();
     for [version, plural, _, scope, verbs, _, _, fields, _] in rows().filter(|row| row[4].contains('l')) {
         let own = ["metadata.name"].into_iter().chain((scope == "namespaced").then_some("metadata.namespace"));
         // ComponentStatus lists are synthesized on request.
-        let wanted = own.chain(fields.split(',').filter(|f| !f.is_empty())).map(|field| (field, 200));
+        let expected = own.chain(fields.split(',').filter(|f| !f.is_empty())).map(|field| (field, 200));
         let none = verbs.contains('w').then_some(("spec.nothing", 400));
-        for (field, status) in wanted.chain(none) {
+        for (field, status) in expected.chain(none) {
             let path = format!("{}/{plural}?fieldSelector={field}%3D{}", api_path(version), value(field));
-            let answer = session.get(&path).await.context("a list")?;
-            if answer.status != status {
-                wrong.push(format!("GET {path}: {}, not {status}: {}", answer.status, answer.json()["message"]));
+            let response = session.get(&path).await.context("a list")?;
+            if response.status != status {
+                failures.push(format!("GET {path}: {}, not {status}: {}", response.status, response.json()["message"]));
             }
         }
     }
-    Ok(wrong)
+    Ok(failures)
 }
 
 /// Returns a valid value for the field's type.
@@ -321,16 +321,16 @@ mod tests {
 
     #[test]
     fn a_difference_names_its_row_and_column() {
-        let wanted = expected_surface();
-        assert!(differences(&wanted, &wanted).is_empty());
-        let mut said = wanted.clone();
+        let expected = expected_surface();
+        assert!(differences(&expected, &expected).is_empty());
+        let mut actual = expected.clone();
         let scale = json!({"resource": "deployments", "singularResource": "deployment", "scope": "Namespaced",
             "responseKind": {"group": "apps", "version": "v1", "kind": "Deployment"}, "verbs": ["get", "list"],
             "subresources": [{"subresource": "scale", "verbs": ["update"],
                 "responseKind": {"group": "autoscaling", "version": "v1", "kind": "Scale"}}]});
-        said.insert(("apps/v1".into(), "deployments".into()), aggregated_row(&scale, "apps", "v1"));
-        said.remove(&("v1".to_owned(), "pods".to_owned()));
-        let found = differences(&wanted, &said);
+        actual.insert(("apps/v1".into(), "deployments".into()), aggregated_row(&scale, "apps", "v1"));
+        actual.remove(&("v1".to_owned(), "pods".to_owned()));
+        let found = differences(&expected, &actual);
         assert_eq!(found.len(), 5, "{found:#?}");
         assert!(found.iter().any(|d| d.contains("the subresources are \"scale:autoscaling/v1.Scale:u\", not")));
         assert!(found.contains(&"v1 pods is missing".to_owned()));

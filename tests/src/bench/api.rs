@@ -57,8 +57,8 @@ async fn measured(apibench: &Path, stack: Stack, arguments: &[String]) -> Result
         "subjects": [{"kind": "ServiceAccount", "name": "bench", "namespace": "default"}],
     });
     client.create(BINDINGS, None, &binding).await?;
-    let wish = json!({"apiVersion": "authentication.k8s.io/v1", "kind": "TokenRequest", "spec": {}});
-    let reply = client.create_sub(ACCOUNTS, Some("default"), "bench", "token", &wish).await?;
+    let token_request = json!({"apiVersion": "authentication.k8s.io/v1", "kind": "TokenRequest", "spec": {}});
+    let reply = client.create_sub(ACCOUNTS, Some("default"), "bench", "token", &token_request).await?;
     let token = reply["status"]["token"].as_str().context("the server gave no token")?;
     let mut apibench = Command::new(apibench);
     apibench.arg(format!("--server=https://{}", stack.api_address())).arg("--ca").arg(stack.path("ca.crt"));

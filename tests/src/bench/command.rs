@@ -141,8 +141,8 @@ pub fn run(bench: Bench) -> Result<()> {
             runtime.block_on(controllers::run(&Stack::corten()?, nodes, pods, deployments))
         }
         Bench::Churn { nodes, rate, seconds, life_seconds } => {
-            let [seconds, life] = [seconds, life_seconds].map(Duration::from_secs);
-            runtime.block_on(endurance::churn(&Stack::corten()?, nodes, rate, seconds, life))
+            let [seconds, lifetime] = [seconds, life_seconds].map(Duration::from_secs);
+            runtime.block_on(endurance::churn(&Stack::corten()?, nodes, rate, seconds, lifetime))
         }
         Bench::Loss { nodes, pods, percent } => {
             runtime.block_on(endurance::loss(&Stack::corten()?, nodes, pods, percent))

@@ -65,17 +65,17 @@ pub fn deployment(number: usize, replicas: usize) -> serde_json::Value {
 }
 
 /// Waits until `wanted` replicas exist and are available.
-pub async fn until_available(client: &Client, wanted: usize, begun: Instant) -> Result<()> {
+pub async fn until_available(client: &Client, expected: usize, begun: Instant) -> Result<()> {
     let mut ticks = tokio::time::interval(LOOK);
     loop {
         ticks.tick().await;
         let all = client.list(DEPLOYMENTS, Some(NAMESPACE), &ListParams::default()).await?.items;
         let sum = |field: &str| all.iter().filter_map(|d| d["status"][field].as_u64()).sum::<u64>();
         let (there, available) = (sum("replicas"), sum("availableReplicas"));
-        if there == wanted as u64 && available == there {
+        if there == expected as u64 && available == there {
             return Ok(());
         }
-        ensure!(begun.elapsed() < TIMEOUT, "{there} replicas, {available} available, not {wanted}");
+        ensure!(begun.elapsed() < TIMEOUT, "{there} replicas, {available} available, not {expected}");
     }
 }
 

@@ -46,19 +46,19 @@ async fn start(corten: &Path, nodes: usize) -> Result<(Stack, Client)> {
 }
 
 /// Creates `rate` pods per second for `length` and deletes each after `life`.
-pub async fn churn(corten: &Path, nodes: usize, rate: u32, length: Duration, life: Duration) -> Result<()> {
+pub async fn churn(corten: &Path, nodes: usize, rate: u32, length: Duration, lifetime: Duration) -> Result<()> {
     let (stack, client) = start(corten, nodes).await?;
     let mut tasks = JoinSet::new();
     tasks.spawn(hollow::live(stack.client()?, nodes, START));
-    let (sender, mut news) = mpsc::channel(256);
-    tasks.spawn(follow(stack.client()?, PODS, "spec.nodeName!=", sender, |news: Delta<Bound>| news));
-    println!("{nodes} nodes, {rate} pods in a second for {} s, each lives {} s", length.as_secs(), life.as_secs());
+    let (sender, mut deltas) = mpsc::channel(256);
+    tasks.spawn(follow(stack.client()?, PODS, "spec.nodeName!=", sender, |delta: Delta<Bound>| delta));
+    println!("{nodes} nodes, {rate} pods in a second for {} s, each lives {} s", length.as_secs(), lifetime.as_secs());
     println!(
         "  from creation until a pod is seen Running, which includes {} ms of a hollow kubelet",
         START.as_millis()
     );
     let failed = Arc::new(AtomicUsize::new(0));
-    let (mut made, mut ran, mut number) = (HashMap::new(), Vec::new(), 0_usize);
+    let (mut created, mut ran, mut number) = (HashMap::new(), Vec::new(), 0_usize);
     let mut turns = tokio::time::interval(Duration::from_secs(1) / rate.max(1));
     let mut lines = tokio::time::interval(LINE);
     lines.tick().await;
@@ -69,19 +69,19 @@ pub async fn churn(corten: &Path, nodes: usize, rate: u32, length: Duration, lif
             _ = turns.tick() => {
                 let name = format!("churn-{number}");
                 number += 1;
-                made.insert(name.clone(), Instant::now());
-                tasks.spawn(one(client.clone(), name, life, Arc::clone(&failed)));
+                created.insert(name.clone(), Instant::now());
+                tasks.spawn(one(client.clone(), name, lifetime, Arc::clone(&failed)));
                 while tasks.try_join_next().is_some() {}
             }
-            told = news.recv() => if let Some(Delta::Applied(pod)) = told
+            delta = deltas.recv() => if let Some(Delta::Applied(pod)) = delta
                 && &*pod.status.phase == "Running"
-                && let Some(since) = made.remove(&*pod.metadata.name)
+                && let Some(since) = created.remove(&*pod.metadata.name)
             {
                 ran.push(since.elapsed());
             },
             _ = lines.tick() => {
                 let memory = stack.memory_in_detail();
-                line(begun.elapsed(), number, made.len(), &mut ran, &memory);
+                line(begun.elapsed(), number, created.len(), &mut ran, &memory);
                 samples.push((begun.elapsed().as_secs_f64() / 60.0, memory));
             }
         }
@@ -92,26 +92,26 @@ pub async fn churn(corten: &Path, nodes: usize, rate: u32, length: Duration, lif
     flat(&samples)
 }
 
-async fn one(client: Client, name: String, life: Duration, failed: Arc<AtomicUsize>) {
+async fn one(client: Client, name: String, lifetime: Duration, failed: Arc<AtomicUsize>) {
     let container =
         json!({"name": "c", "image": "example.com/c:1", "resources": {"requests": {"cpu": "1m", "memory": "1Mi"}}});
     let pod = json!({"apiVersion": "v1", "kind": "Pod", "metadata": {"name": name, "labels": {"app": "churn"}},
                      "spec": {"containers": [container]}});
-    let made = client.create(PODS, Some(NAMESPACE), &pod).await;
-    tokio::time::sleep(life).await;
+    let created = client.create(PODS, Some(NAMESPACE), &pod).await;
+    tokio::time::sleep(lifetime).await;
     let gone = client.delete(PODS, Some(NAMESPACE), &name, &DeleteParams::default()).await;
-    for error in [made.err(), gone.err()].into_iter().flatten() {
+    for error in [created.err(), gone.err()].into_iter().flatten() {
         eprintln!("{name}: {error}");
         failed.fetch_add(1, Ordering::Relaxed);
     }
 }
 
-fn line(at: Duration, made: usize, waiting: usize, ran: &mut Vec<Duration>, memory: &[(&'static str, [u64; 2])]) {
+fn line(at: Duration, created: usize, waiting: usize, ran: &mut Vec<Duration>, memory: &[(&'static str, [u64; 2])]) {
     ran.sort();
     let part = |percent: usize| ran.get(ran.len() * percent / 100).map_or(0, Duration::as_millis);
     let memory: Vec<String> = memory.iter().map(|(name, [resident, own])| format!("{name} {resident}/{own}")).collect();
     println!(
-        "  {:>4} s: {made} made, {waiting} not yet Running; {} ran: p50 {} ms, p99 {} ms; MiB resident/own: {}",
+        "  {:>4} s: {created} made, {waiting} not yet Running; {} ran: p50 {} ms, p99 {} ms; MiB resident/own: {}",
         at.as_secs(),
         ran.len(),
         part(50),
@@ -125,16 +125,16 @@ fn line(at: Duration, made: usize, waiting: usize, ran: &mut Vec<Duration>, memo
 fn flat(samples: &[(f64, Memory)]) -> Result<()> {
     let half = &samples[samples.len() / 2..];
     let Some((_, processes)) = half.first() else { return Ok(()) };
-    let mut wrong = Vec::new();
+    let mut failures = Vec::new();
     for (i, (name, _)) in processes.iter().enumerate() {
         let points: Vec<(f64, f64)> = half.iter().map(|(at, all)| (*at, all[i].1[1] as f64)).collect();
         let slope = slope(&points);
         println!("  {name}: {slope:+.1} MiB of anonymous memory per minute");
         if slope > SLOPE_MAX {
-            wrong.push(format!("{name} grows by {slope:.1} MiB in a minute"));
+            failures.push(format!("{name} grows by {slope:.1} MiB in a minute"));
         }
     }
-    ensure!(wrong.is_empty(), "{}", wrong.join("; "));
+    ensure!(failures.is_empty(), "{}", failures.join("; "));
     Ok(())
 }
 
@@ -152,12 +152,12 @@ pub async fn loss(corten: &Path, nodes: usize, pods: usize, percent: usize) -> R
     let (stack, client) = start(corten, nodes).await?;
     let lost = Arc::new(AtomicUsize::new(0));
     let living = tokio::spawn(hollow::simulate_with_failures(stack.client()?, nodes, START, Arc::clone(&lost)));
-    let mut wanted = deployment(0, pods);
-    let tolerations = ["not-ready", "unreachable"].map(|why| {
-        json!({"key": format!("node.kubernetes.io/{why}"), "operator": "Exists", "effect": "NoExecute", "tolerationSeconds": TOLERATED})
+    let mut desired = deployment(0, pods);
+    let tolerations = ["not-ready", "unreachable"].map(|condition| {
+        json!({"key": format!("node.kubernetes.io/{condition}"), "operator": "Exists", "effect": "NoExecute", "tolerationSeconds": TOLERATED})
     });
-    wanted["spec"]["template"]["spec"]["tolerations"] = json!(tolerations);
-    client.create(DEPLOYMENTS, Some(NAMESPACE), &wanted).await?;
+    desired["spec"]["template"]["spec"]["tolerations"] = json!(tolerations);
+    client.create(DEPLOYMENTS, Some(NAMESPACE), &desired).await?;
     let begun = Instant::now();
     until_available(&client, pods, begun).await?;
     println!("{nodes} nodes, {pods} pods available after {:.1} s", begun.elapsed().as_secs_f64());

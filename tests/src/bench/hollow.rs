@@ -136,17 +136,17 @@ pub async fn live(client: Client, nodes: usize, delay: Duration) {
 /// Like [`live`], but the first `lost` nodes have failed and do nothing.
 pub async fn simulate_with_failures(client: Client, nodes: usize, delay: Duration, lost: Arc<AtomicUsize>) {
     let requests = Arc::new(Semaphore::new(CONCURRENCY));
-    let (sender, mut news) = mpsc::channel(256);
+    let (sender, mut deltas) = mpsc::channel(256);
     let mut tasks = JoinSet::new();
-    tasks.spawn(follow(client.clone(), PODS, "spec.nodeName!=", sender, |news: Delta<Bound>| news));
+    tasks.spawn(follow(client.clone(), PODS, "spec.nodeName!=", sender, |delta: Delta<Bound>| delta));
     tasks.spawn(renew(client.clone(), nodes, Arc::clone(&lost)));
     let dead = |node: &str| {
         let number = node.rsplit_once('-').and_then(|(_, number)| number.parse::<usize>().ok());
         number.is_some_and(|number| number < lost.load(Ordering::Relaxed))
     };
     let mut started = HashSet::new();
-    while let Some(told) = news.recv().await {
-        match told {
+    while let Some(delta) = deltas.recv().await {
+        match delta {
             Delta::Applied(pod) if dead(&pod.spec.node_name) => {}
             Delta::Applied(pod) if pod.metadata.deletion_timestamp.is_some() => {
                 tasks.spawn(remove(client.clone(), pod, Arc::clone(&requests)));

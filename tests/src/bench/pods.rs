@@ -24,7 +24,7 @@ const OWN_SHARE_MS: f64 = 50.0;
 /// Timestamps of a pod's startup stages.
 #[derive(Clone, Copy, Debug)]
 struct Times {
-    asked: Instant,
+    requested: Instant,
     answered: Instant,
     bound: Option<Instant>,
     running: Option<Instant>,
@@ -36,7 +36,7 @@ struct Stage {
     node: String,
     changes: Changes,
     _informer: Informer,
-    made: usize,
+    created: usize,
     /// UIDs of the existing pods.
     alive: HashSet<String>,
 }
@@ -51,7 +51,7 @@ pub async fn run(kubeconfig: &Path, sequential: usize, parallel: usize, counts: 
     informer.synced().await;
     let changes = informer.subscribe();
     let mut stage =
-        Stage { node: node.to_owned(), changes, _informer: informer, client, made: 0, alive: HashSet::new() };
+        Stage { node: node.to_owned(), changes, _informer: informer, client, created: 0, alive: HashSet::new() };
     stage.rest(0).await?;
     println!(
         "{:<20} {:>8} {:>8} {:>8} {:>8} {:>10} {:>8} {:>8} {:>8}   own share: target {OWN_SHARE_MS}",
@@ -85,21 +85,21 @@ fn pod(number: usize) -> Value {
 impl Stage {
     /// Starts pods and waits until they run.
     async fn start(&mut self, count: usize) -> Result<Vec<Times>> {
-        let numbers: Vec<usize> = (self.made..self.made + count).collect();
-        self.made += count;
+        let numbers: Vec<usize> = (self.created..self.created + count).collect();
+        self.created += count;
         let one = |number: usize| {
             let client = self.client.clone();
             async move {
-                let asked = Instant::now();
+                let requested = Instant::now();
                 let object = client.create(PODS, Some("default"), &pod(number)).await?;
                 let uid = object["metadata"]["uid"].as_str().unwrap_or_default().to_owned();
-                anyhow::Ok((uid, Times { asked, answered: Instant::now(), bound: None, running: None }))
+                anyhow::Ok((uid, Times { requested, answered: Instant::now(), bound: None, running: None }))
             }
         };
         // Read events while requests are in flight, because their arrival time is measured.
-        let asked = try_join_all(numbers.into_iter().map(one));
+        let creations = try_join_all(numbers.into_iter().map(one));
         let mut seen: HashMap<String, (Option<Instant>, Option<Instant>)> = HashMap::new();
-        tokio::pin!(asked);
+        tokio::pin!(creations);
         let mut times: Option<HashMap<String, Times>> = None;
         let deadline = tokio::time::Instant::now() + TIMEOUT;
         loop {
@@ -109,7 +109,7 @@ impl Stage {
                 break;
             }
             tokio::select! {
-                answer = &mut asked, if times.is_none() => times = Some(answer?.into_iter().collect()),
+                response = &mut creations, if times.is_none() => times = Some(response?.into_iter().collect()),
                 change = self.changes.recv() => note(&mut seen, change.context("the watch ended")?.object()),
                 () = tokio::time::sleep_until(deadline) => anyhow::bail!("not every pod runs after {TIMEOUT:?}"),
             }
@@ -212,17 +212,17 @@ fn report(title: &str, rows: &[Times], before: &HashMap<String, f64>, after: &Ha
         mine.map(|(operation, sum)| sum - before.get(operation).unwrap_or(&0.0)).sum::<f64>() * 1000.0 / pods
     };
     let mut totals: Vec<f64> =
-        rows.iter().filter_map(|t| Some((t.running? - t.asked).as_secs_f64() * 1000.0)).collect();
+        rows.iter().filter_map(|t| Some((t.running? - t.requested).as_secs_f64() * 1000.0)).collect();
     totals.sort_by(f64::total_cmp);
     let p99 = totals.get((totals.len() * 99).div_ceil(100).saturating_sub(1)).copied().unwrap_or(f64::NAN);
-    let api = mean(&|t| Some(t.answered - t.asked));
+    let api = mean(&|t| Some(t.answered - t.requested));
     let scheduler = mean(&|t| Some(t.bound?.saturating_duration_since(t.answered)));
     let node = mean(&|t| Some(t.running? - t.bound?));
     let (runtime, looks) = (spent(true), spent(false));
     let kubelet = node - runtime;
     println!(
         "{title:<20} {:>8.1} {p99:>8.1} {runtime:>8.1} {api:>8.1} {scheduler:>10.1} {kubelet:>8.1} {looks:>8.1} {:>8.1}",
-        mean(&|t| Some(t.running? - t.asked)),
+        mean(&|t| Some(t.running? - t.requested)),
         api + scheduler + kubelet
     );
 }

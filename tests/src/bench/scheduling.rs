@@ -84,14 +84,14 @@ pub async fn run(shape: &Shape, sizes: &Sizes, kubeconfig: Option<&Path>, progra
         (PRIORITYCLASSES, None, class)
     })
     .await?;
-    let (sender, mut news) = mpsc::channel(256);
+    let (sender, mut deltas) = mpsc::channel(256);
     let watching =
-        tokio::spawn(follow(client()?, PODS, "metadata.namespace=bench", sender, |news: Delta<Placed>| news));
+        tokio::spawn(follow(client()?, PODS, "metadata.namespace=bench", sender, |delta: Delta<Placed>| delta));
     let (before_pod, measured_pod) = (shape.before_pod, shape.pod);
     let bound_before = if shape.name == "Unschedulable" { 0 } else { before };
     let creating =
         create_all(&clients, before, move |n| (PODS, Some("bench"), without_uid(pod("before", n, before_pod))));
-    tokio::try_join!(creating, until_bound(&mut news, "before-", bound_before))?;
+    tokio::try_join!(creating, until_bound(&mut deltas, "before-", bound_before))?;
 
     let used = stack.as_ref().map(Stack::cpu_usage);
     let start = Instant::now();
@@ -101,7 +101,7 @@ pub async fn run(shape: &Shape, sizes: &Sizes, kubeconfig: Option<&Path>, progra
         });
         done.await.map(|()| start.elapsed())
     };
-    let (created, bound) = tokio::try_join!(creating, until_bound(&mut news, "measured-", measured))?;
+    let (created, bound) = tokio::try_join!(creating, until_bound(&mut deltas, "measured-", measured))?;
     let elapsed = start.elapsed();
     watching.abort();
     report(shape, (nodes, before, measured), (created, elapsed), &bound);
@@ -120,13 +120,13 @@ fn without_uid(mut pod: serde_json::Value) -> serde_json::Value {
 }
 
 /// Waits until `count` pods of a kind are bound and returns the binding times.
-async fn until_bound(news: &mut mpsc::Receiver<Delta<Placed>>, kind: &str, count: usize) -> Result<Vec<Instant>> {
+async fn until_bound(deltas: &mut mpsc::Receiver<Delta<Placed>>, kind: &str, count: usize) -> Result<Vec<Instant>> {
     let mut bound = std::collections::HashSet::new();
     let mut times = Vec::new();
     let waiting = async {
         while times.len() < count {
-            let Some(told) = news.recv().await else { break };
-            if let Delta::Applied(pod) = told
+            let Some(delta) = deltas.recv().await else { break };
+            if let Delta::Applied(pod) = delta
                 && pod.metadata.name.starts_with(kind)
                 && !pod.spec.node_name.is_empty()
                 && bound.insert(pod.metadata.uid)

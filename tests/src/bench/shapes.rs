@@ -112,13 +112,13 @@ fn near(pod: &mut Value, _: usize) {
 }
 
 fn rather_near(pod: &mut Value, _: usize) {
-    let wish = json!([{"weight": 1, "podAffinityTerm": term(HOSTNAME)}]);
-    colored(pod, "podAffinity")["preferredDuringSchedulingIgnoredDuringExecution"] = wish;
+    let preferred = json!([{"weight": 1, "podAffinityTerm": term(HOSTNAME)}]);
+    colored(pod, "podAffinity")["preferredDuringSchedulingIgnoredDuringExecution"] = preferred;
 }
 
 fn rather_away(pod: &mut Value, _: usize) {
-    let wish = json!([{"weight": 1, "podAffinityTerm": term(HOSTNAME)}]);
-    colored(pod, "podAntiAffinity")["preferredDuringSchedulingIgnoredDuringExecution"] = wish;
+    let preferred = json!([{"weight": 1, "podAffinityTerm": term(HOSTNAME)}]);
+    colored(pod, "podAntiAffinity")["preferredDuringSchedulingIgnoredDuringExecution"] = preferred;
 }
 
 fn in_zone(pod: &mut Value, _: usize) {

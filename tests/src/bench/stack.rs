@@ -235,16 +235,16 @@ impl Stack {
     }
 
     /// Like [`Self::tls_of`], with a certificate that expires after `life`.
-    pub fn tls_expiring(&self, user: &str, groups: &[&str], life: Duration) -> Result<Arc<rustls::ClientConfig>> {
+    pub fn tls_expiring(&self, user: &str, groups: &[&str], lifetime: Duration) -> Result<Arc<rustls::ClientConfig>> {
         let key = pki::KeyPair::generate()?;
-        let wanted = IssueRequest {
+        let issue_request = IssueRequest {
             common_name: user.to_owned(),
             organizations: groups.iter().map(|g| (*g).to_owned()).collect(),
             ..IssueRequest::default()
         };
-        let requested = pki::Requested::from_pem(&pki::csr_for(&key, &wanted)?)?;
+        let requested = pki::Requested::from_pem(&pki::csr_for(&key, &issue_request)?)?;
         let uses = pki::Uses { digital_signature: true, client_auth: true, ..pki::Uses::default() };
-        let certificate = self.ca.grant(&requested, uses, pki::now() + i64::try_from(life.as_secs())?)?;
+        let certificate = self.ca.grant(&requested, uses, pki::now() + i64::try_from(lifetime.as_secs())?)?;
         self.write("ending.crt", &certificate)?;
         self.write("ending.key", key.private_pem())?;
         let [certificate, key] = ["ending.crt", "ending.key"].map(|name| self.path(name));

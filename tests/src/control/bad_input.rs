@@ -99,10 +99,10 @@ async fn check_reports(client: &Client, proxy: &Proxy) -> Result<()> {
     tokio::time::sleep(SETTLE).await;
     proxy.take_request_counts();
     tokio::time::sleep(WINDOW).await;
-    let asked = proxy.take_request_counts();
-    let sum: usize = asked.values().sum();
+    let requests = proxy.take_request_counts();
+    let sum: usize = requests.values().sum();
     println!("  {sum} requests in {} s with all of it in place", WINDOW.as_secs());
-    ensure!(sum <= REQUESTS_MAX, "{sum} requests in {} s: {asked:#?}", WINDOW.as_secs());
+    ensure!(sum <= REQUESTS_MAX, "{sum} requests in {} s: {requests:#?}", WINDOW.as_secs());
     Ok(())
 }
 
@@ -210,8 +210,8 @@ async fn expect_condition(
     let conditions = object["status"]["conditions"].as_array().cloned().unwrap_or_default();
     let found =
         conditions.iter().find(|c| c["type"] == *kind).with_context(|| format!("conditions: {conditions:?}"))?;
-    let says = found["message"].as_str().unwrap_or_default();
-    ensure!(found["status"] == *status && found["reason"] == *reason && says.starts_with(message), "{found}");
+    let actual = found["message"].as_str().unwrap_or_default();
+    ensure!(found["status"] == *status && found["reason"] == *reason && actual.starts_with(message), "{found}");
     Ok(())
 }
 
@@ -220,25 +220,25 @@ async fn has_event(client: &Client, [about, reason, message]: &[&str; 3]) -> Res
     let text =
         |event: &Value, pointer: &str| event.pointer(pointer).and_then(Value::as_str).unwrap_or_default().to_owned();
     let of: Vec<&Value> = events.iter().filter(|e| text(e, "/involvedObject/name").starts_with(about)).collect();
-    let says = |e: &&&Value| text(e, "/reason") == *reason && text(e, "/message").contains(message);
-    ensure!(of.iter().any(|e| says(&e)), "{:?}", of.iter().map(|e| text(e, "/message")).collect::<Vec<_>>());
+    let matches = |e: &&&Value| text(e, "/reason") == *reason && text(e, "/message").contains(message);
+    ensure!(of.iter().any(|e| matches(&e)), "{:?}", of.iter().map(|e| text(e, "/message")).collect::<Vec<_>>());
     Ok(())
 }
 
 /// Retries a check until it succeeds or the default timeout expires.
-pub(super) async fn eventually(what: &str, check: impl AsyncFn() -> Result<()>) -> Result<()> {
-    within(TIMEOUT, what, check).await
+pub(super) async fn eventually(description: &str, check: impl AsyncFn() -> Result<()>) -> Result<()> {
+    within(TIMEOUT, description, check).await
 }
 
 /// Retries a check until it succeeds, with an explicit timeout, and returns its value.
-pub(super) async fn within<T>(timeout: Duration, what: &str, check: impl AsyncFn() -> Result<T>) -> Result<T> {
+pub(super) async fn within<T>(timeout: Duration, description: &str, check: impl AsyncFn() -> Result<T>) -> Result<T> {
     let deadline = Instant::now() + timeout;
     let mut ticks = tokio::time::interval(Duration::from_millis(200));
     loop {
         ticks.tick().await;
         match check().await {
             Ok(found) => return Ok(found),
-            Err(error) if Instant::now() > deadline => return Err(error.context(what.to_owned())),
+            Err(error) if Instant::now() > deadline => return Err(error.context(description.to_owned())),
             Err(_) => {}
         }
     }

@@ -94,28 +94,28 @@ async fn serve_extender(listener: TcpListener, client: Client) {
 async fn answer(client: Client, request: Request<Incoming>) -> Result<Response<Full<Bytes>>, Infallible> {
     let path = request.uri().path().to_owned();
     let body = request.into_body().collect().await.map(|body| body.to_bytes()).unwrap_or_default();
-    let asked: Value = serde_json::from_slice(&body).unwrap_or_default();
-    let names = || asked["nodenames"].as_array().into_iter().flatten().filter_map(Value::as_str);
-    let answer = if path == "/filter" {
+    let args: Value = serde_json::from_slice(&body).unwrap_or_default();
+    let names = || args["nodenames"].as_array().into_iter().flatten().filter_map(Value::as_str);
+    let response = if path == "/filter" {
         let refused =
             names().filter(|name| *name == FILTERED_NODE).map(|name| (name.to_owned(), json!("no licence here")));
         json!({"nodenames": names().filter(|name| *name != FILTERED_NODE).collect::<Vec<_>>(),
                "failedNodes": refused.collect::<serde_json::Map<_, _>>()})
     } else if path == "/bind" {
-        json!({"Error": bind(&client, &asked).await.err().map(|error| format!("{error:#}")).unwrap_or_default()})
+        json!({"Error": bind(&client, &args).await.err().map(|error| format!("{error:#}")).unwrap_or_default()})
     } else {
         names().map(|name| json!({"host": name, "score": if name == PREFERRED { 10 } else { 0 }})).collect()
     };
-    Ok(Response::new(Full::new(Bytes::from(answer.to_string()))))
+    Ok(Response::new(Full::new(Bytes::from(response.to_string()))))
 }
 
 /// Binds a pod, with an annotation that identifies the binder.
-async fn bind(client: &Client, asked: &Value) -> Result<()> {
-    let name = asked["PodName"].as_str().context("PodName")?;
+async fn bind(client: &Client, args: &Value) -> Result<()> {
+    let name = args["PodName"].as_str().context("PodName")?;
     let binding = json!({"apiVersion": "v1", "kind": "Binding",
-        "metadata": {"name": name, "uid": asked["PodUID"], "annotations": {BOUND_BY: "extender"}},
-        "target": {"apiVersion": "v1", "kind": "Node", "name": asked["Node"]}});
-    client.create_sub(PODS, asked["PodNamespace"].as_str(), name, "binding", &binding).await?;
+        "metadata": {"name": name, "uid": args["PodUID"], "annotations": {BOUND_BY: "extender"}},
+        "target": {"apiVersion": "v1", "kind": "Node", "name": args["Node"]}});
+    client.create_sub(PODS, args["PodNamespace"].as_str(), name, "binding", &binding).await?;
     Ok(())
 }
 
@@ -193,8 +193,8 @@ async fn extender(client: &Client) -> Result<()> {
     eventually("the extender's refusal", async || {
         let pod = client.get(PODS, Some(NAMESPACE), "astray").await?;
         let conditions = pod["status"]["conditions"].as_array().cloned().unwrap_or_default();
-        let told = conditions.iter().any(|c| c["message"].as_str().is_some_and(|m| m.contains("1 no licence here")));
-        ensure!(told, "{conditions:?}");
+        let is_reported = conditions.iter().any(|c| c["message"].as_str().is_some_and(|m| m.contains("1 no licence here")));
+        ensure!(is_reported, "{conditions:?}");
         Ok(())
     })
     .await
@@ -265,7 +265,7 @@ async fn preemption(client: &Client) -> Result<()> {
 
 async fn has_event(client: &Client, about: &str, reason: &str) -> Result<()> {
     let events = client.list(resource::EVENTS, Some(NAMESPACE), &ListParams::default()).await?.items;
-    let told = events.iter().any(|e| e["involvedObject"]["name"] == about && e["reason"] == reason);
-    ensure!(told, "no event {reason} of {about}");
+    let is_reported = events.iter().any(|e| e["involvedObject"]["name"] == about && e["reason"] == reason);
+    ensure!(is_reported, "no event {reason} of {about}");
     Ok(())
 }

@@ -179,13 +179,13 @@ async fn forward(shared: Arc<Shared>, request: Request<Incoming>) -> Result<Resp
     head.headers.remove(HOST);
     head.version = http::Version::HTTP_2;
     let upstream = if head.headers.contains_key(AUTHORIZATION) { &shared.bare } else { &shared.certified };
-    let answer = upstream.get().await?.send_request(Request::from_parts(head, Full::new(body))).await?;
-    if is_write && answer.status().is_success() {
+    let response = upstream.get().await?.send_request(Request::from_parts(head, Full::new(body))).await?;
+    if is_write && response.status().is_success() {
         // Only successful writes consume a permit.
         permit.into_iter().for_each(|permit| permit.forget());
         shared.record_write()?;
     }
-    Ok(answer)
+    Ok(response)
 }
 
 /// Tells whether a request changes cluster state. Events, Leases and reviews do not count.

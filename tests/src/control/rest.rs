@@ -31,12 +31,12 @@ pub async fn run() -> Result<()> {
     }
     tokio::time::sleep(WINDOW).await;
     for (component, proxy, child) in &watched {
-        let asked = proxy.take_request_counts();
-        let sum = asked.values().sum::<usize>() * WINDOWS_PER_MINUTE;
+        let requests = proxy.take_request_counts();
+        let sum = requests.values().sum::<usize>() * WINDOWS_PER_MINUTE;
         let (mib, own) = (resident_mib(child.0.id()), anonymous_mib(child.0.id()));
         println!("  {}: {mib} MiB resident, {own} MiB anonymous", component.name());
         println!("  {}: {sum} requests a minute at rest; in half a minute:", component.name());
-        most_frequent(&asked).into_iter().for_each(|(what, count)| println!("    {count:5}  {what}"));
+        most_frequent(&requests).into_iter().for_each(|(request, count)| println!("    {count:5}  {request}"));
         ensure!(sum > 0, "{} does not even renew its Lease", component.name());
         ensure!(
             sum <= PER_MINUTE_MAX,
@@ -47,8 +47,8 @@ pub async fn run() -> Result<()> {
     Ok(())
 }
 
-fn most_frequent(asked: &BTreeMap<String, usize>) -> Vec<(&String, &usize)> {
-    let mut all: Vec<_> = asked.iter().collect();
+fn most_frequent(requests: &BTreeMap<String, usize>) -> Vec<(&String, &usize)> {
+    let mut all: Vec<_> = requests.iter().collect();
     all.sort_by_key(|(_, count)| std::cmp::Reverse(**count));
     all.truncate(8);
     all

@@ -137,7 +137,7 @@ impl RolloutTest<'_> {
     }
 
     async fn run(&self) -> Result<()> {
-        let made = self.client.create(self.rollout.resource, Some(self.namespace), &self.object()?).await?;
+        let created = self.client.create(self.rollout.resource, Some(self.namespace), &self.object()?).await?;
         let count = if self.rollout.resource == DAEMONSETS { "numberAvailable" } else { "availableReplicas" };
         within(PROPAGATION_TIMEOUT, "all pods are available", async || {
             let status = self.get().await?["status"].clone();
@@ -147,7 +147,7 @@ impl RolloutTest<'_> {
         .await?;
         if self.rollout.resource == DEPLOYMENTS {
             let metadata = self.get().await?["metadata"].clone();
-            ensure!(metadata["generation"] == made["metadata"]["generation"], "only users change its spec: {metadata}");
+            ensure!(metadata["generation"] == created["metadata"]["generation"], "only users change its spec: {metadata}");
         }
         let mut template = json!({"metadata": {"labels": {"new": "yes"}}});
         if self.rollout.new == NewPods::Pending {
@@ -203,12 +203,12 @@ impl RolloutTest<'_> {
     }
 
     async fn check_status(&self) -> Result<()> {
-        let what = format!("{}/{}", self.rollout.resource.plural, self.rollout.name);
+        let target = format!("{}/{}", self.rollout.resource.plural, self.rollout.name);
         let mut kubectl = kubectl(self.kubeconfig, self.namespace);
-        let output = kubectl.args(["rollout", "status", &what, "--watch=false"]).output().await.context("kubectl")?;
+        let output = kubectl.args(["rollout", "status", &target, "--watch=false"]).output().await.context("kubectl")?;
         let text = String::from_utf8_lossy(&output.stdout);
-        let said = text.trim().rsplit(" rollout to finish: ").next().unwrap_or_default();
-        ensure!(said.starts_with(self.rollout.expected), "{text}{}", String::from_utf8_lossy(&output.stderr));
+        let progress = text.trim().rsplit(" rollout to finish: ").next().unwrap_or_default();
+        ensure!(progress.starts_with(self.rollout.expected), "{text}{}", String::from_utf8_lossy(&output.stderr));
         Ok(())
     }
 }

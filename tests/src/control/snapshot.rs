@@ -178,7 +178,7 @@ fn is_uid(text: &str) -> bool {
 pub fn difference(expected: &Snapshot, found: &Snapshot) -> String {
     let mut all = differences(expected, found);
     all.dedup_by(|next, first| next.0 == first.0);
-    all.into_iter().map(|(object, what)| format!("{object}{what}")).collect::<Vec<_>>().join("\n")
+    all.into_iter().map(|(object, difference)| format!("{object}{difference}")).collect::<Vec<_>>().join("\n")
 }
 
 /// Lists all differences as object name and description.
@@ -186,7 +186,7 @@ pub fn differences(expected: &Snapshot, found: &Snapshot) -> Vec<(String, String
     let names: BTreeSet<&String> = expected.keys().chain(found.keys()).collect();
     let mut all = Vec::new();
     for name in names {
-        let mut note = |what: String| all.push((name.clone(), what));
+        let mut note = |difference: String| all.push((name.clone(), difference));
         match (expected.get(name), found.get(name)) {
             (Some(one), Some(other)) => {
                 compare(one, other, String::new(), &mut |at, a, b| note(format!("{at} is {b}, not {a}")));

@@ -69,8 +69,8 @@ fn affinity(context: &Context) -> Result<()> {
         if number == ANSWERS / 2 {
             expose("other", "None")?;
         }
-        let answer = ask("sticky")?;
-        ensure!(answer == first, "answer {number} came from {answer:?}, the first from {first:?}");
+        let response = ask("sticky")?;
+        ensure!(response == first, "answer {number} came from {response:?}, the first from {first:?}");
     }
     // The kernel rejects entries whose remaining time exceeds a shortened timeout.
     let shorter = r#"{"spec":{"sessionAffinityConfig":{"clientIP":{"timeoutSeconds":60}}}}"#;
@@ -90,8 +90,8 @@ fn datagrams(context: &Context) -> Result<()> {
     })?;
     context.kubectl(&format!("delete pod {} --timeout=120s", first.trim()))?;
     context.eventually("an answer of another replica", || {
-        let answer = ask()?;
-        ensure!(answer != first, "{first} still answers");
+        let response = ask()?;
+        ensure!(response != first, "{first} still answers");
         Ok(())
     })?;
     context.kubectl("delete service datagrams").map(drop)
@@ -105,18 +105,18 @@ fn host_ports(context: &Context) -> Result<()> {
     context.kubectl_fails(&name_service)?;
     context.apply(HOST_PORTS)?;
     context.kubectl("wait --for=condition=Ready pod/doors pod/host --timeout=120s")?;
-    let answer = context.kubectl(&name_service)?;
-    ensure!(answer.trim() == "doors", "port 53 of the node answers {answer:?}");
+    let response = context.kubectl(&name_service)?;
+    ensure!(response.trim() == "doors", "port 53 of the node answers {response:?}");
     context.kubectl("exec client -- /test-web resolve web")?;
     health(context, &host)?;
     forgeries(context, &host)?;
     let outer = format!("http://{host}:18080/");
     // Includes hairpin traffic from the pod to its own host port.
-    for (from, door) in
+    for (from, address) in
         [("client", outer.as_str()), ("host", &outer), ("doors", &outer), ("host", "http://127.0.0.1:18081/")]
     {
-        let answer = context.kubectl(&format!("exec {from} -- /test-web get {door}"))?;
-        ensure!(answer.trim() == "doors", "{from} at {door} gets {answer:?}");
+        let response = context.kubectl(&format!("exec {from} -- /test-web get {address}"))?;
+        ensure!(response.trim() == "doors", "{from} at {address} gets {response:?}");
     }
     context.kubectl_fails(&format!("exec client -- /test-web get http://{host}:18081/"))?;
     context.kubectl("delete pod doors --timeout=60s")?;
@@ -135,14 +135,14 @@ fn forgeries(context: &Context, host: &str) -> Result<()> {
     let doors = address("doors")?;
     for victim in ["client", "host"] {
         let forge = format!("exec forger -- /test-web forge {} 7007 {doors} {host} 198.51.100.9", address(victim)?);
-        let heard = std::thread::scope(|scope| {
+        let received = std::thread::scope(|scope| {
             let listening = scope.spawn(|| context.kubectl(&format!("exec {victim} -- /test-web hear 7007")));
             while !listening.is_finished() {
                 context.kubectl(&forge)?;
             }
             listening.join().unwrap_or_else(|_| bail!("the listener has ended"))
         })?;
-        ensure!(heard.is_empty(), "{victim} received a spoofed datagram: {heard}");
+        ensure!(received.is_empty(), "{victim} received a spoofed datagram: {received}");
     }
     context.kubectl("delete pod forger --timeout=60s").map(drop)
 }
@@ -153,13 +153,13 @@ fn health(context: &Context, host: &str) -> Result<()> {
     ensure!(mode == "nftables", "proxyMode: {mode:?}");
     let get = |path: &str| format!("exec client -- /test-web get http://{host}:10256/{path}");
     context.kubectl(&get("healthz"))?;
-    let taint = |what: &str| {
-        context.kubectl(&format!("taint node {} ToBeDeletedByClusterAutoscaler{what}", context.node().name))
+    let taint = |argument: &str| {
+        context.kubectl(&format!("taint node {} ToBeDeletedByClusterAutoscaler{argument}", context.node().name))
     };
     taint("=1:PreferNoSchedule")?;
     context.eventually("the health check of a node being removed", || {
-        let answer = context.kubectl_fails(&get("healthz"))?;
-        ensure!(answer.contains("status 503"), "{answer}");
+        let response = context.kubectl_fails(&get("healthz"))?;
+        ensure!(response.contains("status 503"), "{response}");
         Ok(())
     })?;
     context.kubectl(&get("livez"))?;

@@ -9,18 +9,18 @@ use crate::context::Context;
 
 pub fn run(context: &Context) -> Result<()> {
     let before = context.kubectl("get nodes -o name")?;
-    let said = run_program(context, &["up", "--name", &context.cluster.name])?;
-    for wanted in [&context.node().name, "running", &context.cluster.kubeconfig().display().to_string()] {
-        ensure!(said.contains(wanted), "a second cargo up does not say {wanted:?}: {said}");
+    let output = run_program(context, &["up", "--name", &context.cluster.name])?;
+    for expected in [&context.node().name, "running", &context.cluster.kubeconfig().display().to_string()] {
+        ensure!(output.contains(expected), "a second cargo up does not say {expected:?}: {output}");
     }
     ensure!(context.kubectl("get nodes -o name")? == before, "a second cargo up changed the cluster");
-    let said = run_program(context, &["down", "--name", "nosuchcluster"])?;
-    ensure!(said.contains("no cluster nosuchcluster"), "unexpected output of cargo down without a cluster: {said}");
-    let said = match run_program(context, &["up", "--name", "Not_A_Name"]) {
-        Ok(said) => said,
+    let output = run_program(context, &["down", "--name", "nosuchcluster"])?;
+    ensure!(output.contains("no cluster nosuchcluster"), "unexpected output of cargo down without a cluster: {output}");
+    let output = match run_program(context, &["up", "--name", "Not_A_Name"]) {
+        Ok(output) => output,
         Err(error) => format!("{error:#}"),
     };
-    ensure!(said.contains("--name Not_A_Name"), "a wrong name is answered by: {said}");
+    ensure!(output.contains("--name Not_A_Name"), "a wrong name is answered by: {output}");
     Ok(())
 }
 

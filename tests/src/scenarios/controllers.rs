@@ -165,8 +165,8 @@ fn daemon_set(context: &Context) -> Result<()> {
         ensure!(pods.any(|pod| ["ErrImagePull", "ImagePullBackOff"].iter().any(|r| reason(pod) == *r)), "not yet");
         Ok(())
     })?;
-    let told = context.kubectl("rollout status daemonset/agent --watch=false")?;
-    ensure!(told.contains(" 0 out of "), "{told}");
+    let output = context.kubectl("rollout status daemonset/agent --watch=false")?;
+    ensure!(output.contains(" 0 out of "), "{output}");
     Ok(())
 }
 

@@ -179,8 +179,8 @@ fn claims(context: &Context) -> Result<()> {
         ["patch", "resourceclaim", "claimed", "--subresource=status", "--type=merge", "-p", &status.to_string()];
     context.kubectl_args(&patch)?;
     context.kubectl("wait --for=condition=Ready pod/claimer --timeout=120s")?;
-    let told = context.kubectl("exec claimer -- /test-web env CLAIM")?;
-    ensure!(told.trim() == "claimed", "the device's variable is {told:?}");
+    let output = context.kubectl("exec claimer -- /test-web env CLAIM")?;
+    ensure!(output.trim() == "claimed", "the device's variable is {output:?}");
     inspector::with_inspector(context, || kills::kill(context, "kubelet"))?;
     context.kubectl("delete pod/claimer --timeout=60s")?;
     let specifications = driver.root.join("run/cdi");
@@ -198,8 +198,8 @@ fn selected(context: &Context) -> Result<()> {
     let device = &claim["status"]["allocation"]["devices"]["results"][0]["device"];
     ensure!(device == "large", "the claim has {device}");
     let refused = context.apply(WRONG).err().map(|e| format!("{e:#}"));
-    let why = refused.context("a class with an invalid expression was accepted")?;
-    ensure!(why.contains("spec.selectors[0].cel.expression") && why.contains("undefined field 'name'"), "{why}");
+    let reason = refused.context("a class with an invalid expression was accepted")?;
+    ensure!(reason.contains("spec.selectors[0].cel.expression") && reason.contains("undefined field 'name'"), "{reason}");
     context.kubectl("delete pod/selector --timeout=60s")?;
     context.kubectl("delete resourceclaim/selected deviceclass/selected.corten.local resourceslice/selected").map(drop)
 }
@@ -230,10 +230,10 @@ fn amounts(context: &Context, capacity: &str, allocatable: &str) -> Result<()> {
 fn allocated(plugin: &Plugin) -> Result<Vec<(String, Vec<String>)>> {
     let socket = plugin.root.join("var/lib/kubelet/pod-resources/kubelet.sock");
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
-    let answer = runtime.block_on(async {
+    let response = runtime.block_on(async {
         PodResourcesListerClient::new(cri_api::connect_unix(&socket)).list(ListPodResourcesRequest {}).await
     });
-    let pods = answer.with_context(|| socket.display().to_string())?.into_inner().pod_resources;
+    let pods = response.with_context(|| socket.display().to_string())?.into_inner().pod_resources;
     let ids = |pod: cri_api::pod_resources::PodResources| {
         let devices = pod.containers.into_iter().flat_map(|container| container.devices);
         let mut ids: Vec<String> = devices.flat_map(|device| device.device_ids).collect();

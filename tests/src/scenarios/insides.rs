@@ -222,24 +222,24 @@ const CLOSED: &[(&str, &str)] = &[
 pub fn run(context: &Context) -> Result<()> {
     context.apply(PODS)?;
     context.kubectl("wait --for=condition=Ready pod/box pod/guest pod/reader --timeout=120s")?;
-    for (pod, files, wanted) in FILES {
+    for (pod, files, expected) in FILES {
         let found = cat(context, pod, files)?;
-        for text in *wanted {
+        for text in *expected {
             ensure!(found.contains(text), "{files:?} of {pod} say {found:?}, which has no {text:?}");
         }
     }
-    names(context)?;
+    dns(context)?;
     volumes(context)?;
-    rights(context)?;
+    access_and_variables(context)?;
     updates(context)?;
-    beside(context)?;
-    asked(context)?;
-    brief(context)?;
+    ephemeral_container(context)?;
+    probes(context)?;
+    short_lived_containers(context)?;
     inspector::with_inspector(context, || {
         log_links(context)?;
         static_pod(context)
     })?;
-    beginning(context)?;
+    startup_events(context)?;
     context
         .kubectl("delete service/shelf service/library configmap/news secret/news --timeout=60s")
         .and_then(|_| context.kubectl("delete pod/box pod/guest pod/reader pod/asked pod/brief --timeout=60s"))
@@ -251,12 +251,12 @@ fn cat(context: &Context, pod: &str, files: &[&str]) -> Result<String> {
 }
 
 /// Checks DNS from a regular pod and from a host-network pod.
-fn names(context: &Context) -> Result<()> {
+fn dns(context: &Context) -> Result<()> {
     let text = |object: Value, path: &str| object.pointer(path).and_then(Value::as_str).unwrap_or_default().to_owned();
     let server = text(context.get("service kube-dns -n kube-system")?, "/spec/clusterIP");
     context.kubectl("delete service kube-dns -n kube-system")?;
     let address = text(context.get("pod box")?, "/status/podIP");
-    for (question, answer) in [
+    for (question, expected) in [
         ("kube-dns.kube-system", server.as_str()),
         ("box.shelf", &address),
         ("library", &address),
@@ -265,8 +265,8 @@ fn names(context: &Context) -> Result<()> {
         for pod in ["reader", "guest"] {
             // The pod's endpoint may not exist yet.
             context.eventually(&format!("the answer to {pod}"), || {
-                let said = context.kubectl(&format!("exec {pod} -- /test-web resolve {question}"))?;
-                ensure!(said.trim() == answer, "{question} is {said:?}, not {answer}");
+                let output = context.kubectl(&format!("exec {pod} -- /test-web resolve {question}"))?;
+                ensure!(output.trim() == expected, "{question} is {output:?}, not {expected}");
                 Ok(())
             })?;
         }
@@ -276,10 +276,10 @@ fn names(context: &Context) -> Result<()> {
 
 /// Checks volume ownership and the size of memory-backed volumes.
 fn volumes(context: &Context) -> Result<()> {
-    for (pod, wanted) in MODES {
-        let places: Vec<&str> = wanted.iter().filter_map(|line| line.split(' ').next()).collect();
+    for (pod, expected) in MODES {
+        let places: Vec<&str> = expected.iter().filter_map(|line| line.split(' ').next()).collect();
         let found = context.kubectl(&format!("exec {pod} -c c -- /test-web stat {}", places.join(" ")))?;
-        ensure!(found.lines().eq(wanted.iter().copied()), "{pod} has {found}");
+        ensure!(found.lines().eq(expected.iter().copied()), "{pod} has {found}");
     }
     let node = context.get(&format!("node {}", context.node().name))?;
     let all = node["status"]["allocatable"]["memory"].as_str().and_then(|text| text.strip_suffix("Ki"));
@@ -293,16 +293,16 @@ fn volumes(context: &Context) -> Result<()> {
     Ok(())
 }
 
-fn rights(context: &Context) -> Result<()> {
-    for (place, why) in CLOSED {
-        let said = context.kubectl_fails(&format!("exec box -c c -- /test-web write {place} x"))?;
-        ensure!(said.contains(why), "{place}: {said}");
+fn access_and_variables(context: &Context) -> Result<()> {
+    for (place, expected) in CLOSED {
+        let output = context.kubectl_fails(&format!("exec box -c c -- /test-web write {place} x"))?;
+        ensure!(output.contains(expected), "{place}: {output}");
     }
     // Writable through the volume's fsGroup.
     context.kubectl("exec box -c c -- /test-web write /part/more x")?;
     let greeting = context.kubectl("exec box -c c -- /test-web env GREETING")?;
-    let wanted = format!("from {}, not $(WHERE) or $(NOWHERE)", context.node().name);
-    ensure!(greeting.trim() == wanted, "the variable is {greeting:?}");
+    let expected_greeting = format!("from {}, not $(WHERE) or $(NOWHERE)", context.node().name);
+    ensure!(greeting.trim() == expected_greeting, "the variable is {greeting:?}");
     let variables = context.kubectl("exec reader -- /test-web env")?;
     ensure!(variables.contains("text=old map\n") && !variables.contains("bytes="), "variables: {variables}");
     let status = context.get("pod guest")?["status"].clone();
@@ -325,7 +325,7 @@ fn updates(context: &Context) -> Result<()> {
 }
 
 /// An ephemeral container shares the process namespace of its target.
-fn beside(context: &Context) -> Result<()> {
+fn ephemeral_container(context: &Context) -> Result<()> {
     let container = r#"{"name":"later","image":"corten.local/test-web:v1","args":["cat","/proc/1/comm"],"targetContainerName":"c"}"#;
     let patch = format!(r#"{{"spec":{{"ephemeralContainers":[{container}]}}}}"#);
     context.kubectl_args(&["patch", "pod", "reader", "--subresource=ephemeralcontainers", "-p", &patch])?;
@@ -336,19 +336,19 @@ fn beside(context: &Context) -> Result<()> {
         ensure!(status["containerStatuses"][0]["ready"] == true, "{status}");
         Ok(())
     })?;
-    let said = context.kubectl("logs reader -c later")?;
-    ensure!(said == "test-web\n", "its first process is {said:?}");
+    let output = context.kubectl("logs reader -c later")?;
+    ensure!(output == "test-web\n", "its first process is {output:?}");
     Ok(())
 }
 
 /// Probes: a healthy and an unhealthy gRPC service; HTTP redirects within the host, to a missing path and to another
 /// host.
-fn asked(context: &Context) -> Result<()> {
+fn probes(context: &Context) -> Result<()> {
     context.eventually("three containers of five are ready", || {
         let status = context.get("pod asked")?["status"]["containerStatuses"].clone();
-        for (name, wanted) in [("well", true), ("ill", false), ("sent", true), ("astray", false), ("away", true)] {
+        for (name, expected) in [("well", true), ("ill", false), ("sent", true), ("astray", false), ("away", true)] {
             let container = status.as_array().into_iter().flatten().find(|s| s["name"] == name);
-            ensure!(container.is_some_and(|c| c["ready"] == wanted), "{name}: {status}");
+            ensure!(container.is_some_and(|c| c["ready"] == expected), "{name}: {status}");
         }
         let events = context.get("events --field-selector=involvedObject.name=asked")?;
         for (reason, message) in [
@@ -356,8 +356,8 @@ fn asked(context: &Context) -> Result<()> {
             ("Unhealthy", "Readiness probe failed: HTTP probe failed with statuscode: 404"),
             ("ProbeWarning", "Readiness probe warning: Probe terminated redirects, Response body: not found\n"),
         ] {
-            let told = |event: &Value| event["reason"] == reason && event["message"] == message;
-            ensure!(events["items"].as_array().is_some_and(|all| all.iter().any(told)), "{message}: {events}");
+            let is_expected = |event: &Value| event["reason"] == reason && event["message"] == message;
+            ensure!(events["items"].as_array().is_some_and(|all| all.iter().any(is_expected)), "{message}: {events}");
         }
         Ok(())
     })?;
@@ -365,14 +365,14 @@ fn asked(context: &Context) -> Result<()> {
 }
 
 /// Short-lived containers: attach carries input and output, and each leaves a termination message.
-fn brief(context: &Context) -> Result<()> {
+fn short_lived_containers(context: &Context) -> Result<()> {
     context.eventually("the container to wait for input", || {
         let status = container(context, "attached")?;
         ensure!(status["state"]["running"].is_object(), "{status}");
         Ok(())
     })?;
-    let heard = context.kubectl_with_stdin(&["attach", "-i", "brief", "-c", "attached"], "is anybody there?\n")?;
-    ensure!(heard.contains("is anybody there?"), "attached: {heard:?}");
+    let received = context.kubectl_with_stdin(&["attach", "-i", "brief", "-c", "attached"], "is anybody there?\n")?;
+    ensure!(received.contains("is anybody there?"), "attached: {received:?}");
     for (name, code, words) in [("said", 0, "farewell"), ("logged", 1, "/none: No such file"), ("attached", 0, "")] {
         context.eventually(&format!("the termination message of {name}"), || {
             let status = container(context, name)?;
@@ -414,12 +414,12 @@ spec:
 "#;
 
 /// A starting kubelet emits events about itself and the node's conditions.
-fn beginning(context: &Context) -> Result<()> {
+fn startup_events(context: &Context) -> Result<()> {
     context.eventually("the events of a kubelet that started", || {
-        let told = context.kubectl(&format!("describe node {}", context.node().name))?;
+        let output = context.kubectl(&format!("describe node {}", context.node().name))?;
         for reason in ["Starting kubelet.", "NodeHasSufficientMemory", "NodeHasNoDiskPressure", "NodeHasSufficientPID"]
         {
-            ensure!(told.contains(reason), "no {reason}: {told}");
+            ensure!(output.contains(reason), "no {reason}: {output}");
         }
         Ok(())
     })?;

@@ -31,10 +31,10 @@ pub fn run(context: &Context) -> Result<()> {
 pub(super) fn kill(context: &Context, service: &str) -> Result<()> {
     let before = line(context, service)?;
     // The victim may be relaying this exec, so rely on the PID instead of the result.
-    let said = inspector::kill(context, service);
+    let output = inspector::kill(context, service);
     context.eventually(&format!("{service} after its death"), || {
         let now = line(context, service)?;
-        ensure!(now.contains("Running") && now != before, "{now}; the killer said {said:?}");
+        ensure!(now.contains("Running") && now != before, "{now}; the killer said {output:?}");
         context.kubectl("get --raw /readyz --request-timeout=5s").map(drop)
     })?;
     Ok(())

@@ -118,8 +118,8 @@ pub fn run(context: &Context) -> Result<()> {
         {
             let selector = format!("events --field-selector=involvedObject.name={pod},reason={reason}");
             let events = context.get(&selector)?;
-            let told = |event: &Value| event["message"].as_str().is_some_and(|message| message.contains(text));
-            ensure!(events["items"].as_array().is_some_and(|e| e.iter().any(told)), "{pod}, {reason}: {events}");
+            let is_expected = |event: &Value| event["message"].as_str().is_some_and(|message| message.contains(text));
+            ensure!(events["items"].as_array().is_some_and(|e| e.iter().any(is_expected)), "{pod}, {reason}: {events}");
         }
         Ok(())
     })?;

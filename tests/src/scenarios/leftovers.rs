@@ -51,7 +51,7 @@ fn compare(context: &Context) -> Result<()> {
         Err(_) => FEW,
     };
     let start = Instant::now();
-    tokio::runtime::Builder::new_current_thread().enable_all().build()?.block_on(fleeting(context, pods))?;
+    tokio::runtime::Builder::new_current_thread().enable_all().build()?.block_on(short_lived_pods(context, pods))?;
     println!("  {pods} pods came and went in {:.0} s", start.elapsed().as_secs_f64());
     let start = Instant::now();
     inspector::wait_for_cleanup(context, &before)?;
@@ -60,19 +60,19 @@ fn compare(context: &Context) -> Result<()> {
 }
 
 /// Creates pods and deletes each at a random point of its startup.
-async fn fleeting(context: &Context, pods: usize) -> Result<()> {
+async fn short_lived_pods(context: &Context, pods: usize) -> Result<()> {
     let client = Client::from_kubeconfig(&context.cluster.kubeconfig())?;
     let selected = InformerParams { label_selector: "app=fleeting".into(), ..InformerParams::default() };
     let seen = Informer::start(client.clone(), PODS, selected);
     seen.synced().await;
     let mut random = Random(1);
     let lives: Vec<_> = (0..pods).map(|n| (n, Duration::from_millis(random.below(LATEST_MS) as u64))).collect();
-    let all = stream::iter(lives).map(|(n, life)| {
+    let all = stream::iter(lives).map(|(n, lifetime)| {
         let pod = pod(&format!("fleeting-{n}"), &context.node().name);
         let (client, seen) = (&client, &seen);
         async move {
-            let gone = tokio::time::timeout(TIMEOUT, live(client, seen, &pod, life)).await;
-            gone.context("the pod is still there").and_then(|lived| lived).with_context(|| format!("{pod}, {life:?}"))
+            let gone = tokio::time::timeout(TIMEOUT, live(client, seen, &pod, lifetime)).await;
+            gone.context("the pod is still there").and_then(|lived| lived).with_context(|| format!("{pod}, {lifetime:?}"))
         }
     });
     all.buffer_unordered(AT_A_TIME).try_collect().await
@@ -89,10 +89,10 @@ fn pod(name: &str, node: &str) -> Value {
 }
 
 /// Creates and deletes one pod and waits until it is gone. The deletion must not abort an operation in progress.
-async fn live(client: &Client, seen: &Informer, pod: &Value, life: Duration) -> Result<()> {
+async fn live(client: &Client, seen: &Informer, pod: &Value, lifetime: Duration) -> Result<()> {
     let mut changes = seen.subscribe();
     client.create(PODS, Some("default"), pod).await?;
-    tokio::time::sleep(life).await;
+    tokio::time::sleep(lifetime).await;
     let name = &pod["metadata"]["name"];
     client.delete(PODS, Some("default"), name.as_str().unwrap_or_default(), &DeleteParams::default()).await?;
     while let Some(change) = changes.recv().await {

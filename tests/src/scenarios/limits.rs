@@ -50,12 +50,12 @@ spec:
 pub fn run(context: &Context) -> Result<()> {
     // First, because only the kubelet's periodic checks notice these pods.
     context.apply(GREEDY)?;
-    crowd(context)?;
+    pid_limit(context)?;
     volumes(context)?;
     updates(context)?;
     many(context)?;
     full(context)?;
-    loud(context)?;
+    log_rotation(context)?;
     context.kubectl("delete pod/loud pod/full pod/crowd pod/volumes --timeout=60s").map(drop)
 }
 
@@ -78,8 +78,8 @@ fn volumes(context: &Context) -> Result<()> {
         &json!({"apiVersion": "v1", "kind": "Pod", "metadata": {"name": "volumes"}, "spec": spec}).to_string(),
     )?;
     context.kubectl("wait --for=condition=Ready pod/volumes --timeout=120s")?;
-    let told = context.kubectl("exec volumes -- /test-web cat /v/49/name")?;
-    ensure!(told == "volumes", "the last volume says {told:?}");
+    let output = context.kubectl("exec volumes -- /test-web cat /v/49/name")?;
+    ensure!(output == "volumes", "the last volume says {output:?}");
     Ok(())
 }
 
@@ -141,10 +141,10 @@ fn many(context: &Context) -> Result<()> {
 }
 
 /// A pod hits its PID limit without affecting other pods.
-fn crowd(context: &Context) -> Result<()> {
+fn pid_limit(context: &Context) -> Result<()> {
     context.eventually("the pod to reach its PID limit", || {
-        let said = context.kubectl("logs crowd")?;
-        let tasks: usize = said.trim().parse().with_context(|| format!("the pod says {said:?}"))?;
+        let output = context.kubectl("logs crowd")?;
+        let tasks: usize = output.trim().parse().with_context(|| format!("the pod says {output:?}"))?;
         ensure!(tasks < TASKS && tasks > TASKS - RUNTIMES_OWN, "{tasks} tasks");
         Ok(())
     })?;
@@ -165,7 +165,7 @@ fn full(context: &Context) -> Result<()> {
 }
 
 /// The log is rotated and pruned, and its tail has no gaps.
-fn loud(context: &Context) -> Result<()> {
+fn log_rotation(context: &Context) -> Result<()> {
     let folder = context.cluster.folder.join(format!("{}.var/log/pods", context.node().name));
     let uid = context.get("pod loud")?["metadata"]["uid"].as_str().unwrap_or_default().to_owned();
     let folder = folder.join(format!("default_loud_{uid}/main"));

@@ -91,8 +91,8 @@ pub fn run(context: &Context) -> Result<()> {
     for name in ["outside", "any", "near"] {
         context.eventually("an answer from outside", || {
             let ip: IpAddr = address(context, name)?.parse()?;
-            let answer = ask(context, SocketAddr::new(ip, 80), TIMEOUT)?;
-            ensure!(answer.contains("200 OK"), "{ip}: {answer}");
+            let response = ask(context, SocketAddr::new(ip, 80), TIMEOUT)?;
+            ensure!(response.contains("200 OK"), "{ip}: {response}");
             Ok(())
         })?;
     }
@@ -102,8 +102,8 @@ pub fn run(context: &Context) -> Result<()> {
     forgeries(context)?;
     readdress(context)?;
     context.eventually("an answer after the node has its address again", || {
-        let answer = ask(context, SocketAddr::new(address(context, "near")?.parse()?, 80), TIMEOUT)?;
-        ensure!(answer.contains("200 OK"), "{answer}");
+        let response = ask(context, SocketAddr::new(address(context, "near")?.parse()?, 80), TIMEOUT)?;
+        ensure!(response.contains("200 OK"), "{response}");
         Ok(())
     })?;
     // External load balancers use the health check node port.
@@ -164,8 +164,8 @@ fn guarded(context: &Context, node: IpAddr) -> Result<()> {
     let node_port =
         u16::try_from(service["spec"]["ports"][0]["nodePort"].as_u64().context("guarded has no nodePort")?)?;
     context.eventually("an answer of the node port", || {
-        let answer = ask(context, SocketAddr::new(node, node_port), TIMEOUT)?;
-        ensure!(answer.contains("200 OK"), "{answer}");
+        let response = ask(context, SocketAddr::new(node, node_port), TIMEOUT)?;
+        ensure!(response.contains("200 OK"), "{response}");
         Ok(())
     })?;
     let address = SocketAddr::new(address(context, "guarded")?.parse()?, 80);
@@ -185,8 +185,8 @@ pub(super) fn ask(context: &Context, address: SocketAddr, timeout: Duration) -> 
         let mut stream = TcpStream::connect_timeout(&address, timeout).context("connect")?;
         stream.set_read_timeout(Some(timeout))?;
         stream.write_all(b"GET / HTTP/1.0\r\nHost: outside\r\n\r\n")?;
-        let mut answer = String::new();
-        stream.read_to_string(&mut answer).context("read")?;
-        Ok(answer)
+        let mut response = String::new();
+        stream.read_to_string(&mut response).context("read")?;
+        Ok(response)
     })?
 }

@@ -110,8 +110,8 @@ fn during(context: &Context, random: &mut Random, work: impl FnOnce() -> Result<
         // The victim may be relaying this exec, so only the node's recovery is checked.
         let killer = scope.spawn(|| inspector::strike(context, victim, delay, which));
         let done = work();
-        if let Ok(Ok(said)) = killer.join() {
-            println!("  {victim} after {delay} ms: {}", said.trim());
+        if let Ok(Ok(output)) = killer.join() {
+            println!("  {victim} after {delay} ms: {}", output.trim());
         } else {
             println!("  {victim} after {delay} ms, which also broke the exec");
         }

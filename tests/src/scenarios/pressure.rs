@@ -115,10 +115,10 @@ fn on_node(node: &Context) -> Result<()> {
 
 /// A pod that requests a whole CPU gets the unreserved one exclusively, with memory from the same socket.
 fn pinned(node: &Context) -> Result<()> {
-    let allowed = |pod: &str, what: &str| -> Result<String> {
+    let allowed = |pod: &str, field: &str| -> Result<String> {
         let status = node.kubectl(&format!("exec {pod} -- /test-web cat /proc/self/status"))?;
-        let line = status.lines().find_map(|line| line.strip_prefix(what)?.strip_prefix("_allowed_list:"));
-        Ok(line.with_context(|| format!("no list of {what}"))?.trim().to_owned())
+        let line = status.lines().find_map(|line| line.strip_prefix(field)?.strip_prefix("_allowed_list:"));
+        Ok(line.with_context(|| format!("no list of {field}"))?.trim().to_owned())
     };
     let (pinned, shared) = (allowed("pinned", "Cpus")?, allowed("shared", "Cpus")?);
     ensure!((pinned.as_str(), shared.as_str()) == ("1", "0"), "pinned runs on {pinned}, shared on {shared}");

@@ -33,8 +33,8 @@ pub fn run(context: &Context) -> Result<()> {
     damaged(context, &fs::read(&file)?)?;
     context.kubectl("get configmap after")?;
 
-    let said = context.cortenctl(&["store", "restore", &name])?;
-    ensure!(said.contains("restored"), "store restore says: {said}");
+    let output = context.cortenctl(&["store", "restore", &name])?;
+    ensure!(output.contains("restored"), "store restore says: {output}");
     context.eventually("the state of the snapshot", || {
         let state = context.kubectl("get configmap before -o jsonpath={.data.state} --request-timeout=10s")?;
         ensure!(state == "kept", "configmap before: {state}");
@@ -74,7 +74,7 @@ fn damaged(context: &Context, snapshot: &[u8]) -> Result<()> {
     let mut command = qemu::kubectl::cortenctl(&context.cluster, &context.artifacts.cortenctl());
     let output = command.args(["store", "restore", &file.display().to_string()]).output()?;
     fs::remove_file(&file)?;
-    let said = String::from_utf8_lossy(&output.stderr);
-    ensure!(!output.status.success() && said.contains("sha256"), "a damaged snapshot: {said}");
+    let stderr = String::from_utf8_lossy(&output.stderr);
+    ensure!(!output.status.success() && stderr.contains("sha256"), "a damaged snapshot: {stderr}");
     Ok(())
 }

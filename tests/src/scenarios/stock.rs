@@ -37,24 +37,24 @@ pub fn run(context: &Context) -> Result<()> {
     artifacts.replaced = programs.filter(|(_, program)| program.exists()).collect();
     ensure!(!artifacts.replaced.is_empty(), "{} has none of {PROGRAMS:?}", folder.display());
     println!("  using upstream's {:?}", artifacts.replaced);
-    let rights = rights(context)?;
+    let rbac = export_rbac(context)?;
     down::down(CLUSTER)?;
     let cluster = up::configure(CLUSTER, context.cluster.driver, 1, &artifacts)?;
-    let stock = Context { cluster, artifacts };
+    let upstream = Context { cluster, artifacts };
     let outcome = std::thread::scope(|scope| {
         // The node does not get Ready without them.
         let granted =
-            scope.spawn(|| stock.eventually("the rights of our own services", || stock.apply(&rights).map(drop)));
-        up::boot(&stock.cluster, &stock.artifacts, Instant::now())?;
+            scope.spawn(|| upstream.eventually("the rights of our own services", || upstream.apply(&rbac).map(drop)));
+        up::boot(&upstream.cluster, &upstream.artifacts, Instant::now())?;
         granted.join().map_err(|_| anyhow!("panicked"))??;
-        on_it(&stock)
+        check_workload(&upstream)
     });
     down::down(CLUSTER)?;
     outcome
 }
 
 /// Exports our bootstrap RBAC objects for users that upstream does not know.
-fn rights(context: &Context) -> Result<String> {
+fn export_rbac(context: &Context) -> Result<String> {
     let mut items: Vec<Value> = serde_json::from_str(OWN_NODE)?;
     for kind in ["clusterrole", "clusterrolebinding"] {
         for name in node_services::node_clients().map(|client| client.group).chain(OURS) {
@@ -66,17 +66,17 @@ fn rights(context: &Context) -> Result<String> {
     Ok(json!({"apiVersion": "v1", "kind": "List", "items": items}).to_string())
 }
 
-fn on_it(stock: &Context) -> Result<()> {
-    stock.prepare()?;
-    println!("  {}", stock.kubectl("version")?.lines().last().unwrap_or_default());
-    if stock.kubectl("api-versions")?.contains("discovery.k8s.io/v1\n") {
-        return workload::run(stock);
+fn check_workload(upstream: &Context) -> Result<()> {
+    upstream.prepare()?;
+    println!("  {}", upstream.kubectl("version")?.lines().last().unwrap_or_default());
+    if upstream.kubectl("api-versions")?.contains("discovery.k8s.io/v1\n") {
+        return workload::run(upstream);
     }
     println!("  without Services: this level of Kubernetes has no EndpointSlices of v1");
-    workload::bring_up(stock)?;
-    let file = stock.kubectl("exec client -- /test-web cat /etc/greeting/text")?;
+    workload::bring_up(upstream)?;
+    let file = upstream.kubectl("exec client -- /test-web cat /etc/greeting/text")?;
     ensure!(file.contains("hello from a file"), "the ConfigMap's file holds {file:?}");
-    workload::scaling(stock)?;
-    workload::replacement(stock)?;
-    workload::take_down(stock)
+    workload::scaling(upstream)?;
+    workload::replacement(upstream)?;
+    workload::take_down(upstream)
 }

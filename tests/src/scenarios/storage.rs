@@ -142,9 +142,9 @@ pub fn run(context: &Context) -> Result<()> {
     attach(context)?;
     context.kubectl("wait --for=condition=Ready pod/storage --timeout=120s")?;
     content(context)?;
-    figures(context)?;
-    growth(context)?;
-    surplus(context)?;
+    volume_stats(context)?;
+    expansion(context)?;
+    volume_limit(context)?;
     inspector::with_inspector(context, || restart_and_removal(context))?;
     // Simulate a graceful exit of the driver's pod.
     let socket = driver.root.join("var/lib/kubelet/plugins_registry").join(format!("{DRIVER}-reg.sock"));
@@ -188,7 +188,7 @@ fn attach(context: &Context) -> Result<()> {
 }
 
 fn content(context: &Context) -> Result<()> {
-    for (file, wanted) in [
+    for (file, expected) in [
         ("/claimed/greeting", "hello"),
         ("/claimed/attached.slot", "7"),
         ("/claimed/stage.key", "sesame"),
@@ -198,12 +198,12 @@ fn content(context: &Context) -> Result<()> {
         ("/inline/csi.storage.k8s.io_pod.name", "storage"),
     ] {
         let found = context.kubectl(&format!("exec storage -- /test-web cat {file}"))?;
-        ensure!(found.trim_end_matches('\0') == wanted, "{file} holds {found:?}");
+        ensure!(found.trim_end_matches('\0') == expected, "{file} holds {found:?}");
     }
     Ok(())
 }
 
-fn figures(context: &Context) -> Result<()> {
+fn volume_stats(context: &Context) -> Result<()> {
     let node = &context.node().name;
     let summary = context.kubectl(&format!("get --raw /api/v1/nodes/{node}/proxy/stats/summary"))?;
     let summary: serde_json::Value = serde_json::from_str(&summary)?;
@@ -215,7 +215,7 @@ fn figures(context: &Context) -> Result<()> {
 }
 
 /// The node completes a volume expansion after the controller's part.
-fn growth(context: &Context) -> Result<()> {
+fn expansion(context: &Context) -> Result<()> {
     context.kubectl_args(&["patch", "pv", "storage-csi", "-p", r#"{"spec":{"capacity":{"storage":"32Mi"}}}"#])?;
     let status = r#"{"status":{"conditions":[{"type":"FileSystemResizePending","status":"True"}]}}"#;
     context.kubectl_args(&["patch", "pvc", "storage-csi", "--subresource=status", "--type=merge", "-p", status])?;
@@ -228,7 +228,7 @@ fn growth(context: &Context) -> Result<()> {
 }
 
 /// A pod over the volume limit fails, and the CSINode's limit is updated.
-fn surplus(context: &Context) -> Result<()> {
+fn volume_limit(context: &Context) -> Result<()> {
     context.apply(SURPLUS)?;
     let status = r#"{"status":{"attached":false,"attachError":{"message":"the node is full","errorCode":8}}}"#;
     context.eventually("a VolumeAttachment for the volume", || {

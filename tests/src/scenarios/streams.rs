@@ -57,9 +57,9 @@ fn forwarding(context: &Context, websockets: &str) -> Result<()> {
     for port in ports.iter().chain(&ports) {
         let mut stream = TcpStream::connect(("127.0.0.1", *port))?;
         stream.write_all(b"GET / HTTP/1.1\r\nHost: web\r\nConnection: close\r\n\r\n")?;
-        let mut answer = String::new();
-        stream.read_to_string(&mut answer)?;
-        ensure!(answer.contains(" 200 ") && answer.contains("web-"), "port {port} answers {answer:?}");
+        let mut response = String::new();
+        stream.read_to_string(&mut response)?;
+        ensure!(response.contains(" 200 ") && response.contains("web-"), "port {port} answers {response:?}");
     }
     Ok(())
 }
@@ -85,8 +85,8 @@ fn proxying(context: &Context) -> Result<()> {
         format!("{namespace}/services/web:http/proxy/"),
         format!("{namespace}/services/web:80/proxy/"),
     ] {
-        let answer = context.kubectl(&format!("get --raw {path}"))?;
-        ensure!(answer.starts_with("web-"), "{path} answers {answer:?}");
+        let response = context.kubectl(&format!("get --raw {path}"))?;
+        ensure!(response.starts_with("web-"), "{path} answers {response:?}");
     }
     let missing = context.kubectl_fails(&format!("get --raw {namespace}/services/web:nothing/proxy/"))?;
     ensure!(missing.contains("no endpoints available for service \"web:nothing\""), "{missing}");
@@ -98,7 +98,7 @@ fn proxying(context: &Context) -> Result<()> {
 fn node(context: &Context) -> Result<()> {
     let node = format!("/api/v1/nodes/{}/proxy", context.node().name);
     let raw = |path: &str| context.kubectl(&format!("get --raw {node}{path}"));
-    for (path, wanted) in [
+    for (path, expected) in [
         ("/healthz", "ok"),
         ("/configz", "\"kubeletconfig\""),
         ("/pods", "\"client\""),
@@ -110,8 +110,8 @@ fn node(context: &Context) -> Result<()> {
         ("/metrics/probes", "probe_type=\"Readiness\""),
         ("/logs/?query=kubelet&tailLines=5", "\n"),
     ] {
-        let answer = raw(path)?;
-        ensure!(answer.contains(wanted), "{path} answers {answer:?}");
+        let response = raw(path)?;
+        ensure!(response.contains(expected), "{path} answers {response:?}");
     }
     let command = "/test-web+cat+/etc/greeting/text";
     let output = context.create_raw(&format!("{node}/run/default/client/client?cmd={command}"), "{}")?;

@@ -42,7 +42,7 @@ pub fn run(context: &Context) -> Result<()> {
     for (service, words, refusal) in &attempts {
         let file = taken.get(*service).with_context(|| format!("{service} has no credentials"))?;
         match kubectl(file, words) {
-            Ok(answer) => bail!("{service} of a compromised worker may {words}: {answer}"),
+            Ok(response) => bail!("{service} of a compromised worker may {words}: {response}"),
             Err(error) => ensure!(format!("{error:#}").contains(refusal), "{service}: {words}: {error:#}"),
         }
     }

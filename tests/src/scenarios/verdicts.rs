@@ -163,8 +163,8 @@ pub fn run(context: &Context) -> Result<()> {
     context.kubectl("wait --for=condition=Ready pod/holder --timeout=60s")?;
     let all: Vec<String> = CASES.iter().map(|case| manifest(case, &context.node().name)).collect();
     context.apply(&all.join("---\n"))?;
-    for (name, _, _, said) in CASES {
-        context.eventually(&format!("the expected failure of {name}"), || check(context, name, said))?;
+    for (name, _, _, expected) in CASES {
+        context.eventually(&format!("the expected failure of {name}"), || check(context, name, expected))?;
     }
     context.kubectl("delete pod -l app=verdict --timeout=60s").map(drop)
 }
@@ -181,10 +181,10 @@ fn manifest((name, pod, container, _): &Case, node: &str) -> String {
     )
 }
 
-fn check(context: &Context, name: &str, said: &Expected) -> Result<()> {
+fn check(context: &Context, name: &str, expected: &Expected) -> Result<()> {
     let status = context.get(&format!("pod {name}"))?["status"].clone();
     let state = &status["containerStatuses"][0]["state"];
-    let (found, reason, message) = match said {
+    let (found, reason, message) = match expected {
         Waits(reason, message) => (state["waiting"].clone(), reason, message),
         Ended(reason, message) => (state["terminated"].clone(), reason, message),
         Failed(reason, message) => (json!({"reason": status["reason"], "message": status["message"]}), reason, message),
@@ -195,6 +195,6 @@ fn check(context: &Context, name: &str, said: &Expected) -> Result<()> {
     };
     let text = |key: &str| found[key].as_str().unwrap_or_default().to_owned();
     ensure!(text("reason") == **reason && text("message").contains(message), "{found}, the pod's status: {status}");
-    ensure!(!matches!(said, Failed(..)) || status["phase"] == "Failed", "the pod's status: {status}");
+    ensure!(!matches!(expected, Failed(..)) || status["phase"] == "Failed", "the pod's status: {status}");
     Ok(())
 }

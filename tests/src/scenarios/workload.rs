@@ -91,8 +91,8 @@ pub fn comes_back(context: &Context) -> Result<()> {
 pub fn reachable(context: &Context) -> Result<()> {
     let mut seen = BTreeSet::new();
     context.eventually("answers of both replicas", || {
-        let answer = context.kubectl("exec client -- /test-web get http://web/")?;
-        seen.insert(answer.trim().to_owned());
+        let response = context.kubectl("exec client -- /test-web get http://web/")?;
+        seen.insert(response.trim().to_owned());
         ensure!(seen.len() >= 2, "answers so far: {seen:?}");
         Ok(())
     })?;
@@ -130,8 +130,8 @@ fn inspection(context: &Context) -> Result<()> {
     let described = context.kubectl("describe deployment web")?;
     ensure!(described.contains("2 desired | 2 updated | 2 total | 2 available"), "describe: {described}");
     let described = context.kubectl("describe pod client")?;
-    for wanted in ["Ready:          True", "Scheduled", "Started"] {
-        ensure!(described.contains(wanted), "describe pod lacks {wanted:?}: {described}");
+    for expected in ["Ready:          True", "Scheduled", "Started"] {
+        ensure!(described.contains(expected), "describe pod lacks {expected:?}: {described}");
     }
     let file = context.kubectl("exec client -- /test-web cat /etc/greeting/text")?;
     ensure!(file.contains("hello from a file"), "the ConfigMap's file holds {file:?}");

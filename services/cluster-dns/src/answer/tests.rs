@@ -49,17 +49,17 @@ fn alias(target: &str) -> Value {
 
 /// The response code and the answers, in the form of a zone file without the class.
 fn ask(zone: &Zone, name: &str, kind: RecordType) -> String {
-    let shown = |records: &[Record]| {
+    let render = |records: &[Record]| {
         let one = |r: &Record| format!("{} {} {} {}", r.name, r.ttl, r.record_type(), r.data);
         records.iter().map(one).collect::<Vec<_>>().join(", ")
     };
     match answer(zone, &Query::query(Name::from_ascii(name).unwrap(), kind)) {
         Answer::Forward => "somebody else's".to_owned(),
-        Answer::Alias { aliases, target } => format!("{} and what is said of {target}", shown(&aliases)),
+        Answer::Alias { aliases, target } => format!("{} and what is said of {target}", render(&aliases)),
         Answer::Authoritative(sections) => {
             let negative = !sections.answers.iter().any(|record| record.record_type() == kind);
             assert_eq!(negative, !sections.authorities.is_empty(), "{name} {kind}: a negative answer needs its SOA");
-            let answers = shown(&sections.answers);
+            let answers = render(&sections.answers);
             match (sections.code, answers.is_empty()) {
                 (ResponseCode::NoError, true) => "no data".to_owned(),
                 (ResponseCode::NoError, false) => answers,

@@ -52,8 +52,8 @@ async fn responses_fit_client_size_limit() {
         (Transport::Tcp, None, 65_535, 200),
     ] {
         let (answer, length) = ask(&resolver, &question("many.n.svc.cluster.local.", payload), transport).await;
-        let shown = (answer.answers.len(), answer.metadata.truncation);
-        assert_eq!(shown, (answers, answers < 200), "{transport:?} {payload:?}");
+        let actual = (answer.answers.len(), answer.metadata.truncation);
+        assert_eq!(actual, (answers, answers < 200), "{transport:?} {payload:?}");
         assert!(length <= room && answer.edns.is_some() == payload.is_some(), "{transport:?} {payload:?}: {length}");
     }
 }
@@ -82,12 +82,12 @@ async fn upstream(ip: Ipv4Addr, port: u16, code: ResponseCode) -> u16 {
     tokio::spawn(async move {
         let mut buffer = [0; 512];
         while let Ok((length, peer)) = socket.recv_from(&mut buffer).await {
-            let asked = Message::from_vec(&buffer[..length]).unwrap();
-            let mut answer = Message::response(asked.metadata.id, OpCode::Query);
+            let query = Message::from_vec(&buffer[..length]).unwrap();
+            let mut answer = Message::response(query.metadata.id, OpCode::Query);
             answer.metadata.response_code = code;
-            answer.add_queries(asked.queries.clone());
+            answer.add_queries(query.queries.clone());
             if code == ResponseCode::NoError {
-                let name = asked.queries[0].name().clone();
+                let name = query.queries[0].name().clone();
                 answer.add_answer(Record::from_rdata(name, 60, RData::A(A::new(192, 0, 2, 1))));
             }
             socket.send_to(&answer.to_vec().unwrap(), peer).await.unwrap();

@@ -99,9 +99,9 @@ fn validate_subject(request: &AdmissionRequest<'_>) -> Result<(), ApiError> {
     if !new || str_at(request.object, &["spec", "signerName"]) != CLIENT_SIGNER {
         return Ok(());
     }
-    if parse_csr(request.object).is_ok_and(|asked| asked.organizations.iter().any(|o| o == MASTERS)) {
-        let why = format!("use of {CLIENT_SIGNER} signer with {MASTERS} group is not allowed");
-        return Err(request.forbidden(&why));
+    if parse_csr(request.object).is_ok_and(|csr| csr.organizations.iter().any(|o| o == MASTERS)) {
+        let reason = format!("use of {CLIENT_SIGNER} signer with {MASTERS} group is not allowed");
+        return Err(request.forbidden(&reason));
     }
     Ok(())
 }

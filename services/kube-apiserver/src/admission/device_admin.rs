@@ -34,8 +34,8 @@ impl Plugin for DeviceAdminAccess {
             if allowed {
                 return Ok(());
             }
-            let why = format!("admin access to devices requires the `{LABEL}: true` label on the containing namespace");
-            let error = FieldError::forbidden(format!("spec.devices.requests[{asking}].adminAccess"), why);
+            let reason = format!("admin access to devices requires the `{LABEL}: true` label on the containing namespace");
+            let error = FieldError::forbidden(format!("spec.devices.requests[{asking}].adminAccess"), reason);
             Err(ApiError::invalid("resource.k8s.io", kind, apimachinery::meta::name(request.object), &[error]))
         })
     }
@@ -53,12 +53,12 @@ mod tests {
 
     #[test]
     fn detects_admin_access_in_any_request() {
-        for (requests, wanted) in [
+        for (requests, expected) in [
             (json!([]), None),
             (json!([{"name": "a", "exactly": {"adminAccess": false}}]), None),
             (json!([{"name": "a", "exactly": {}}, {"name": "b", "exactly": {"adminAccess": true}}]), Some(1)),
         ] {
-            assert_eq!(first_admin_request(&json!({"devices": {"requests": requests}})), wanted, "{requests}");
+            assert_eq!(first_admin_request(&json!({"devices": {"requests": requests}})), expected, "{requests}");
         }
     }
 }

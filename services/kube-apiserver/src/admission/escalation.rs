@@ -107,25 +107,25 @@ fn is_authorized(cx: &Context<'_>, request: &AdmissionRequest<'_>, verb: &str, p
     cx.state.authorizer.authorize(cx.user, &attributes).is_allowed()
 }
 
-fn confirm_no_escalation(cx: &Context<'_>, request: &AdmissionRequest<'_>, wanted: &[Rule]) -> Result<(), ApiError> {
+fn confirm_no_escalation(cx: &Context<'_>, request: &AdmissionRequest<'_>, requested: &[Rule]) -> Result<(), ApiError> {
     let own = cx.state.authorizer.rules().1.all_for(cx.user, request.namespace);
-    let missing = uncovered_rules(&own, wanted);
+    let missing = uncovered_rules(&own, requested);
     if missing.is_empty() {
         return Ok(());
     }
     let texts: BTreeSet<String> = compact(missing).iter().map(Rule::to_string).collect();
-    let why = format!(
+    let reason = format!(
         "user {:?} (groups={}) is attempting to grant RBAC permissions not currently held:\n{}",
         cx.user.name,
         quoted(&cx.user.groups),
         texts.into_iter().collect::<Vec<_>>().join("\n")
     );
-    Err(request.forbidden(&why))
+    Err(request.forbidden(&reason))
 }
 
 /// Returns the atomic rules of `wanted` that no rule of `own` covers.
-pub fn uncovered_rules(own: &[Rule], wanted: &[Rule]) -> Vec<Rule> {
-    wanted.iter().flat_map(break_down).filter(|piece| !own.iter().any(|o| covers(o, piece))).collect()
+pub fn uncovered_rules(own: &[Rule], requested: &[Rule]) -> Vec<Rule> {
+    requested.iter().flat_map(break_down).filter(|piece| !own.iter().any(|o| covers(o, piece))).collect()
 }
 
 /// Splits a rule into atomic rules, each with one verb and one resource or URL.
@@ -179,13 +179,13 @@ fn has(list: &[String], value: &str) -> bool {
     list.iter().any(|v| v == "*" || v == value)
 }
 
-fn covers_path(own: &str, wanted: &str) -> bool {
-    own == wanted || own.strip_suffix('*').is_some_and(|prefix| wanted.starts_with(prefix))
+fn covers_path(own: &str, requested: &str) -> bool {
+    own == requested || own.strip_suffix('*').is_some_and(|prefix| requested.starts_with(prefix))
 }
 
-fn covers_resource(own: &Rule, wanted: &str) -> bool {
+fn covers_resource(own: &Rule, requested: &str) -> bool {
     own.resources.iter().any(|r| {
-        let any_parent = || Some(r.strip_prefix("*/")? == wanted.split_once('/')?.1);
-        r == "*" || r == wanted || any_parent().unwrap_or(false)
+        let any_parent = || Some(r.strip_prefix("*/")? == requested.split_once('/')?.1);
+        r == "*" || r == requested || any_parent().unwrap_or(false)
     })
 }

@@ -20,8 +20,8 @@ impl Plugin for DenyServiceExternalIPs {
         let denied = request.is("", "services")
             && adds_addresses(request.object, request.old)
             && enabled.iter().any(|name| name == self.name());
-        let why = "Use of external IPs is denied by admission control.";
-        Box::pin(std::future::ready(if denied { Err(request.forbidden(why)) } else { Ok(()) }))
+        let reason = "Use of external IPs is denied by admission control.";
+        Box::pin(std::future::ready(if denied { Err(request.forbidden(reason)) } else { Ok(()) }))
     }
 }
 

@@ -66,7 +66,7 @@ pub fn apply_defaults(pod: &mut Value, range: &Value) {
     let rules = items(range, &["spec", "limits"]).iter();
     let Some(rule) = rules.into_iter().find(|r| str_at(r, &["type"]) == "Container") else { return };
     let mut notes = Vec::new();
-    for (list, what) in [("containers", "container"), ("initContainers", "init container")] {
+    for (list, container_type) in [("containers", "container"), ("initContainers", "init container")] {
         each(object(pod, "spec"), list, |c| {
             for (kind, source, word) in [("requests", "defaultRequest", "request"), ("limits", "default", "limit")] {
                 let mut names = Vec::new();
@@ -78,7 +78,7 @@ pub fn apply_defaults(pod: &mut Value, range: &Value) {
                     }
                 }
                 if !names.is_empty() {
-                    notes.push(format!("{} {word} for {what} {}", names.join(", "), str_at(c, &["name"])));
+                    notes.push(format!("{} {word} for {container_type} {}", names.join(", "), str_at(c, &["name"])));
                 }
             }
         });
@@ -208,8 +208,8 @@ impl Constraint<'_> {
         };
         // limit / request > most, without dividing
         let over = l.milli().saturating_mul(1000) > r.milli().saturating_mul(max.milli());
-        let shown = l.milli().saturating_mul(1_000_000) / r.milli();
-        over.then(|| format!("{head} provided ratio is {}.{:06}", shown / 1_000_000, shown % 1_000_000))
+        let micro_ratio = l.milli().saturating_mul(1_000_000) / r.milli();
+        over.then(|| format!("{head} provided ratio is {}.{:06}", micro_ratio / 1_000_000, micro_ratio % 1_000_000))
     }
 }
 

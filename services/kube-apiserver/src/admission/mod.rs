@@ -65,8 +65,8 @@ impl AdmissionRequest<'_> {
     }
 
     /// Builds the 403 error that rejects this request.
-    pub fn forbidden(&self, why: &str) -> ApiError {
-        ApiError::forbidden(self.resource.group(), self.resource.plural(), self.name, why)
+    pub fn forbidden(&self, reason: &str) -> ApiError {
+        ApiError::forbidden(self.resource.group(), self.resource.plural(), self.name, reason)
     }
 }
 

@@ -26,28 +26,28 @@ pub fn forbidden_reference(pod: &Value, account: &Value, lists: &[(&str, &str)])
         items(account, &[list]).iter().map(|s| str_at(s, &["name"]).to_owned()).collect()
     };
     let (secrets, pulls, owner) = (named("secrets"), named("imagePullSecrets"), meta::name(account));
-    let not = |what: String, kind: &str| {
-        Some(format!("{what} is not allowed because service account {owner} does not reference that {kind}"))
+    let not = |subject: String, kind: &str| {
+        Some(format!("{subject} is not allowed because service account {owner} does not reference that {kind}"))
     };
-    let made = lists == ON_CREATE;
-    let volumes = items(pod, &["spec", "volumes"]).iter().filter(|_| made);
+    let is_create = lists == ON_CREATE;
+    let volumes = items(pod, &["spec", "volumes"]).iter().filter(|_| is_create);
     for secret in volumes.filter_map(|v| Some(str_at(at(v, &["secret"])?, &["secretName"]))) {
         if !secrets.contains(secret) {
             return not(format!("volume with secret.secretName={secret:?}"), "secret");
         }
     }
-    for (list, what) in lists {
+    for (list, subject) in lists {
         for container in items(pod, &["spec", list]) {
             if let Some((by, secret)) =
                 env_secrets(container).into_iter().find(|(_, secret)| !secrets.contains(*secret))
             {
                 let name = str_at(container, &["name"]);
-                return not(format!("{what} {name} with {by} referencing secret.secretName={secret:?}"), "secret");
+                return not(format!("{subject} {name} with {by} referencing secret.secretName={secret:?}"), "secret");
             }
         }
     }
-    let mut wanted = items(pod, &["spec", "imagePullSecrets"]).iter().filter(|_| made).enumerate();
-    let (i, pull) = wanted.find(|(_, pull)| !pulls.contains(str_at(pull, &["name"])))?;
+    let mut requested = items(pod, &["spec", "imagePullSecrets"]).iter().filter(|_| is_create).enumerate();
+    let (i, pull) = requested.find(|(_, pull)| !pulls.contains(str_at(pull, &["name"])))?;
     not(format!("imagePullSecrets[{i}].name={:?}", str_at(pull, &["name"])), "imagePullSecret")
 }
 

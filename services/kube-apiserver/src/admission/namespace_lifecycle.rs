@@ -38,9 +38,9 @@ async fn require_active(cx: &Context<'_>, request: &AdmissionRequest<'_>) -> Res
     if found.terminating || found.fields.iter().any(|(field, value)| *field == "status.phase" && value == "Terminating")
     {
         let ns = request.namespace;
-        let why = format!("unable to create new content in namespace {ns} because it is being terminated");
+        let reason = format!("unable to create new content in namespace {ns} because it is being terminated");
         let cause = format!("namespace {ns} is being terminated");
-        return Err(request.forbidden(&why).with_cause("NamespaceTerminating", cause, "metadata.namespace"));
+        return Err(request.forbidden(&reason).with_cause("NamespaceTerminating", cause, "metadata.namespace"));
     }
     Ok(())
 }

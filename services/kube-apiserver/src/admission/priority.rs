@@ -47,13 +47,13 @@ impl Plugin for Priority {
 /// Rejects deletion of a system class. Upstream does this in the PriorityClass registry.
 fn protect_system_class(request: &AdmissionRequest<'_>) -> Result<(), ApiError> {
     let system = SYSTEM_PRIORITIES.iter().any(|(name, _, _)| *name == request.name);
-    let why = "this is a system priority class and cannot be deleted";
-    if system { Err(request.forbidden(why)) } else { Ok(()) }
+    let reason = "this is a system priority class and cannot be deleted";
+    if system { Err(request.forbidden(reason)) } else { Ok(()) }
 }
 
 async fn resolve(cx: &Context<'_>, request: &mut AdmissionRequest<'_>) -> Result<(), ApiError> {
-    let wanted = str_at(request.object, &["spec", "priorityClassName"]).to_owned();
-    let class = if wanted.is_empty() { default_class(cx) } else { class_by_name(cx, request, &wanted).await? };
+    let requested = str_at(request.object, &["spec", "priorityClassName"]).to_owned();
+    let class = if requested.is_empty() { default_class(cx) } else { class_by_name(cx, request, &requested).await? };
     let spec = object(request.object, "spec");
     let value = int_at(&class, &["value"]).unwrap_or(0);
     let policy = match str_at(&class, &["preemptionPolicy"]) {
@@ -68,7 +68,7 @@ async fn resolve(cx: &Context<'_>, request: &mut AdmissionRequest<'_>) -> Result
         return Err(request.forbidden(&format!("the string value of PreemptionPolicy ({given}) must not be provided in pod spec; priority admission controller computed {policy} from the given PriorityClass name")));
     }
     let spec = object(request.object, "spec");
-    if wanted.is_empty()
+    if requested.is_empty()
         && let Some(name) = at(&class, &["metadata", "name"]).cloned()
     {
         set(spec, "priorityClassName", name);

@@ -97,11 +97,11 @@ fn add_usage(quota: &Value, delta: &ResourceList, enforced: bool) -> Result<Valu
         next.insert(resource.clone(), sum);
     }
     if !over.is_empty() {
-        let shown = |map: &ResourceList| {
+        let render = |map: &ResourceList| {
             let parts: Vec<String> = over.iter().filter_map(|n| Some(format!("{n}={}", map.get(*n)?))).collect();
             parts.join(",")
         };
-        let (requested, used, limited) = (shown(delta), shown(&used), shown(&hard));
+        let (requested, used, limited) = (render(delta), render(&used), render(&hard));
         return Err(format!("exceeded quota: {name}, requested: {requested}, used: {used}, limited: {limited}"));
     }
     let next: serde_json::Map<String, Value> = next.into_iter().map(|(n, q)| (n, json!(q.to_string()))).collect();
@@ -128,7 +128,7 @@ async fn charge(cx: &Context<'_>, request: &AdmissionRequest<'_>) -> Result<(), 
                 cached = false;
                 continue;
             }
-            Err(why) => return Err(request.forbidden(&why)),
+            Err(reason) => return Err(request.forbidden(&reason)),
         };
         pending = Vec::new();
         for (stored, delta, changed) in changes {
@@ -191,9 +191,9 @@ fn uncharged_delta(
         && row.plural() == "pods"
         && counted(request.object)
         && !stays
-        && let Some(why) = missing_requirements(&hard, request.object)
+        && let Some(reason) = missing_requirements(&hard, request.object)
     {
-        return Err(format!("failed quota: {}: {why}", str_at(quota, &["metadata", "name"])));
+        return Err(format!("failed quota: {}: {reason}", str_at(quota, &["metadata", "name"])));
     }
     let mut delta = sum(&usage_delta(request, quota), charged, Quantity::sub);
     delta.retain(|name, amount| hard.contains_key(name) && amount.sign() != 0);
@@ -277,14 +277,14 @@ mod tests {
             object: &mut new,
             old: Some(&old),
         };
-        let shown = |delta: ResourceList| delta.iter().map(|(n, q)| format!("{n}={q}")).collect::<Vec<_>>();
+        let render = |delta: ResourceList| delta.iter().map(|(n, q)| format!("{n}={q}")).collect::<Vec<_>>();
         let first = uncharged_delta(&request, &q, &ResourceList::new()).expect("known");
-        assert_eq!(shown(first.clone()), ["services.nodeports=2"]);
+        assert_eq!(render(first.clone()), ["services.nodeports=2"]);
         assert!(uncharged_delta(&request, &q, &first).expect("known").is_empty(), "the same again");
         let meanwhile = service(3);
         request.old = Some(&meanwhile);
         let less = uncharged_delta(&request, &q, &first).expect("known");
-        assert_eq!(shown(less.clone()), ["services.nodeports=-1"], "another write has come between");
+        assert_eq!(render(less.clone()), ["services.nodeports=-1"], "another write has come between");
         let spent = add_usage(&add_usage(&q, &first, true).expect("fits"), &less, true).expect("gives back");
         assert_eq!(spent["status"]["used"], json!({"services.nodeports": "3", "services": "1"}));
         let back = sum(&ResourceList::new(), &sum(&first, &less, Quantity::add), Quantity::sub);
@@ -315,7 +315,7 @@ mod tests {
             )
         };
         let pod = |deadline: Value| json!({"spec": {"activeDeadlineSeconds": deadline, "containers": [{"name": "a"}]}});
-        let claim = |wanted: &str, current: &str| json!({"spec": {"volumeAttributesClassName": wanted}, "status": {"currentVolumeAttributesClassName": current}});
+        let claim = |requested: &str, current: &str| json!({"spec": {"volumeAttributesClassName": requested}, "status": {"currentVolumeAttributesClassName": current}});
         let ends = pod(json!(5));
         let endless = pod(Value::Null);
         let table = [

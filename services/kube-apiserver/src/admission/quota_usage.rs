@@ -78,10 +78,10 @@ fn add_service_usage(used: &mut ResourceList, svc: &Value) {
     let (node_ports, balancers) = match str_at(svc, &["spec", "type"]) {
         "NodePort" => (ports, 0),
         "LoadBalancer" => {
-            let wanted = at(svc, &["spec", "allocateLoadBalancerNodePorts"]).is_none_or(|v| v == true);
+            let allocates = at(svc, &["spec", "allocateLoadBalancerNodePorts"]).is_none_or(|v| v == true);
             let given =
                 items(svc, &["spec", "ports"]).iter().filter(|p| int_at(p, &["nodePort"]).unwrap_or(0) != 0).count();
-            (if wanted { ports } else { i64::try_from(given).unwrap_or(0) }, 1)
+            (if allocates { ports } else { i64::try_from(given).unwrap_or(0) }, 1)
         }
         _ => (0, 0),
     };
@@ -93,8 +93,8 @@ fn add_service_usage(used: &mut ResourceList, svc: &Value) {
 fn add_pvc_usage(used: &mut ResourceList, claim: &Value) {
     let annotated = str_at(claim, &["metadata", "annotations", "volume.beta.kubernetes.io/storage-class"]);
     let class = if annotated.is_empty() { str_at(claim, &["spec", "storageClassName"]) } else { annotated };
-    let asked = at(claim, &["spec", "resources", "requests", "storage"]).and_then(quantity);
-    let size = asked.max(at(claim, &["status", "allocatedResources", "storage"]).and_then(quantity));
+    let requested = at(claim, &["spec", "resources", "requests", "storage"]).and_then(quantity);
+    let size = requested.max(at(claim, &["status", "allocatedResources", "storage"]).and_then(quantity));
     if let Some(size) = size {
         used.insert("requests.storage".into(), size);
     }

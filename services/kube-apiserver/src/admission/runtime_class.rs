@@ -20,7 +20,7 @@ impl Plugin for RuntimeClass {
                 return Ok(());
             }
             let class = class(cx, request).await?;
-            apply(request.object, &class).map_err(|why| request.forbidden(&why))
+            apply(request.object, &class).map_err(|reason| request.forbidden(&reason))
         })
     }
 
@@ -30,12 +30,12 @@ impl Plugin for RuntimeClass {
                 return Ok(());
             }
             let class = class(cx, request).await?;
-            let (wanted, given) = (at(&class, &["overhead", "podFixed"]), at(request.object, &["spec", "overhead"]));
-            if wanted.is_none() && given.is_some() {
+            let (expected, given) = (at(&class, &["overhead", "podFixed"]), at(request.object, &["spec", "overhead"]));
+            if expected.is_none() && given.is_some() {
                 return Err(request
                     .forbidden("pod rejected: Pod Overhead set without corresponding RuntimeClass defined Overhead"));
             }
-            if wanted.is_some() && !same(wanted, given) {
+            if expected.is_some() && !same(expected, given) {
                 return Err(
                     request.forbidden("pod rejected: Pod's Overhead doesn't match RuntimeClass's defined Overhead")
                 );

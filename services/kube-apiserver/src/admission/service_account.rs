@@ -44,11 +44,11 @@ impl Plugin for ServiceAccount {
             }
             let name = str_at(spec, &["serviceAccountName"]).to_owned();
             let Some(account) = wait_for_account(cx, request.namespace, &name).await? else {
-                let why = format!(
+                let reason = format!(
                     "error looking up service account {}/{name}: serviceaccount {name:?} not found",
                     request.namespace
                 );
-                return Err(request.forbidden(&why));
+                return Err(request.forbidden(&reason));
             };
             apply(request.object, &account.object());
             Ok(())
@@ -64,14 +64,14 @@ impl Plugin for ServiceAccount {
                 _ => return Ok(()),
             };
             if request.subresource.is_none() && meta::annotation(request.object, MIRROR).is_some() {
-                return check_mirror_pod(request.object).map_or(Ok(()), |why| Err(request.forbidden(why)));
+                return check_mirror_pod(request.object).map_or(Ok(()), |reason| Err(request.forbidden(reason)));
             }
             let name = str_at(request.object, &["spec", "serviceAccountName"]);
             let Some(account) = wait_for_account(cx, request.namespace, name).await?.map(|a| a.object()) else {
                 return Ok(());
             };
             match mountable_secrets::forbidden_reference(request.object, &account, lists) {
-                Some(why) => Err(request.forbidden(&why)),
+                Some(reason) => Err(request.forbidden(&reason)),
                 None => Ok(()),
             }
         })

@@ -62,15 +62,15 @@ fn privilege_escalation_is_denied() {
         (json!({"verbs": ["get"], "nonResourceURLs": ["/healthz/x"]}), true),
         (json!({"verbs": ["get"], "nonResourceURLs": ["/metrics"]}), false),
     ];
-    for (wanted, ok) in table {
-        let missing = escalation::uncovered_rules(&own, &rules(&json!({"rules": [wanted]})));
-        assert_eq!(missing.is_empty(), ok, "{wanted}: {missing:?}");
+    for (requested, ok) in table {
+        let missing = escalation::uncovered_rules(&own, &rules(&json!({"rules": [requested]})));
+        assert_eq!(missing.is_empty(), ok, "{requested}: {missing:?}");
     }
 }
 
 #[test]
 fn missing_permissions_are_compacted() {
-    let wanted = rules(&json!({"rules": [
+    let requested = rules(&json!({"rules": [
         {"verbs": ["get", "list"], "apiGroups": [""], "resources": ["pods", "bindings"]},
         {"verbs": ["watch"], "apiGroups": [""], "resources": ["bindings"]},
         {"verbs": ["get"], "apiGroups": [""], "resources": ["secrets"], "resourceNames": ["a", "b"]},
@@ -79,7 +79,7 @@ fn missing_permissions_are_compacted() {
         {"verbs": ["get"], "apiGroups": [""], "resources": ["pods"]},
         {"verbs": ["get"], "apiGroups": [""], "resources": ["secrets"], "resourceNames": ["a"]}]}));
     let texts: Vec<String> =
-        escalation::compact(escalation::uncovered_rules(&own, &wanted)).iter().map(ToString::to_string).collect();
+        escalation::compact(escalation::uncovered_rules(&own, &requested)).iter().map(ToString::to_string).collect();
     let want = [
         r#"{APIGroups:[""], Resources:["pods"], Verbs:["list"]}"#,
         r#"{APIGroups:[""], Resources:["bindings"], Verbs:["get" "list" "watch"]}"#,

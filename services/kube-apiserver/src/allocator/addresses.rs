@@ -19,9 +19,9 @@ const IN_FLIGHT_SECONDS: i64 = 60;
 
 /// Claims the address a client asked for.
 pub async fn claim(cx: &Context<'_>, svc: &Value, ranges: &[Range], text: &str) -> Result<Value, ApiError> {
-    let fail = |why: String| {
+    let fail = |reason: String| {
         let list = svc["spec"]["clusterIPs"].clone();
-        invalid(svc, &[FieldError::invalid("spec.clusterIPs", list, format!("failed to allocate IP {text}: {why}"))])
+        invalid(svc, &[FieldError::invalid("spec.clusterIPs", list, format!("failed to allocate IP {text}: {reason}"))])
     };
     let ip: IpAddr = text.parse().map_err(|_| fail("it is not an address".into()))?;
     if !ranges.iter().any(|range| range.contains(ip)) {

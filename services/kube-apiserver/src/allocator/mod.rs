@@ -137,8 +137,8 @@ async fn assign_addresses(cx: &Context<'_>, svc: &mut Value, old: Option<&Value>
     let mut given: Vec<Value> = Vec::new();
     for (i, family) in families.iter().enumerate() {
         let ranges: Vec<Range> = open.iter().filter(|r| family_of(r.first()) == family).cloned().collect();
-        let wanted = requested.get(i).filter(|w| **w != "");
-        let result = match wanted {
+        let requested_ip = requested.get(i).filter(|w| **w != "");
+        let result = match requested_ip {
             Some(ip) if held.contains(ip) => Ok(ip.clone()),
             Some(ip) => addresses::claim(cx, svc, &ranges, ip.as_str().unwrap_or_default()).await,
             None => addresses::any(cx, svc, &ranges).await,

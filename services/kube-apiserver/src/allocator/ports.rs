@@ -312,8 +312,8 @@ mod tests {
         local["spec"]["allocateLoadBalancerNodePorts"] = json!(false);
         assert_eq!(requests_of(&local, &[]).chosen, [(Field::HealthCheck, 30005)]);
         assert_eq!(requests_of(&balancer("Cluster", json!([])), &[]), PortRequests::default());
-        for wrong in [80, 70_000, -1] {
-            local["spec"]["healthCheckNodePort"] = json!(wrong);
+        for invalid in [80, 70_000, -1] {
+            local["spec"]["healthCheckNodePort"] = json!(invalid);
             let error = PortRequests::of(&local, &[], range).expect_err("out of range").to_string();
             assert!(error.contains("The range of valid ports is 30000-32767"), "{error}");
         }

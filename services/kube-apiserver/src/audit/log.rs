@@ -175,8 +175,8 @@ mod tests {
             std::fs::write(directory.path().join(name), "x").expect("writes");
         }
         log.prune(now).expect("forgets");
-        let mut wanted: Vec<&str> = kept.iter().copied().chain(["audit.log"]).collect();
-        wanted.sort_unstable();
-        assert_eq!(names(directory.path()), wanted);
+        let mut expected: Vec<&str> = kept.iter().copied().chain(["audit.log"]).collect();
+        expected.sort_unstable();
+        assert_eq!(names(directory.path()), expected);
     }
 }

@@ -264,7 +264,7 @@ mod tests {
             format: AuditFormat::Json,
             events: AtomicU64::new(0),
         });
-        let (who, what) = (
+        let (who, attributes) = (
             UserInfo::authenticated("alice", []),
             Attributes {
                 verb: "create".into(),
@@ -274,14 +274,14 @@ mod tests {
                 ..Attributes::default()
             },
         );
-        let asked = RequestMetadata {
+        let request = RequestMetadata {
             id: "1",
-            attributes: &what,
+            attributes: &attributes,
             uri: "/api/v1/namespaces/n/pods".into(),
             source: "10.0.0.1".into(),
             agent: "kubectl",
         };
-        let record = auditor.begin(&asked, Some(&who)).expect("is recorded");
+        let record = auditor.begin(&request, Some(&who)).expect("is recorded");
         record.set_request_object(&json!({"metadata": {"name": "p", "managedFields": []}}));
         record.set_response_object(b"{\"kind\":\"Pod\"}");
         record.response_started(201, false);
@@ -303,7 +303,7 @@ mod tests {
             (&json!(201), &json!("Pod"))
         );
 
-        let record = auditor.begin(&asked, None).expect("is recorded");
+        let record = auditor.begin(&request, None).expect("is recorded");
         record.set_error(&ApiError::unauthorized());
         record.response_started(401, false);
         drop(record);

@@ -146,11 +146,11 @@ impl Rule {
 
     fn matches_path(&self, path: &str) -> bool {
         let limited = !self.resources.is_empty() || !self.namespaces.is_empty();
-        let fits = |url: &String| match url.strip_suffix('*') {
+        let matches = |url: &String| match url.strip_suffix('*') {
             Some(start) => path.starts_with(start),
             None => url == path,
         };
-        if self.non_resource_urls.is_empty() { !limited } else { self.non_resource_urls.iter().any(fits) }
+        if self.non_resource_urls.is_empty() { !limited } else { self.non_resource_urls.iter().any(matches) }
     }
 
     fn matches_resource(&self, a: &Attributes) -> bool {
@@ -169,16 +169,16 @@ impl Resources {
     fn matches(&self, a: &Attributes) -> bool {
         let named = self.resource_names.is_empty() || self.resource_names.contains(&a.name);
         let full = a.full_resource();
-        let fits = |wanted: &String| match wanted.as_str() {
+        let matches = |pattern: &String| match pattern.as_str() {
             "*" => true,
-            wanted if wanted == full => true,
-            wanted => match wanted.split_once('/') {
+            pattern if pattern == full => true,
+            pattern => match pattern.split_once('/') {
                 Some(("*", sub)) => !a.subresource.is_empty() && sub == a.subresource,
                 Some((resource, "*")) => resource == a.resource,
                 _ => false,
             },
         };
-        named && (self.resources.is_empty() || self.resources.iter().any(fits))
+        named && (self.resources.is_empty() || self.resources.iter().any(matches))
     }
 }
 
@@ -233,7 +233,7 @@ rules:
         assert!(Policy::parse(b"apiVersion: v1\nkind: Policy\nrules: [{level: None}]").is_err());
         let loud = b"apiVersion: audit.k8s.io/v1\nkind: Policy\nrules:\n- {level: None}\n- {level: Loud}";
         assert!(
-            Policy::parse(loud).is_err_and(|why| why.starts_with("line 5: rules[1].level: unknown variant `Loud`"))
+            Policy::parse(loud).is_err_and(|reason| reason.starts_with("line 5: rules[1].level: unknown variant `Loud`"))
         );
     }
 }

@@ -24,8 +24,8 @@ pub enum TokenError {
 }
 
 impl From<String> for TokenError {
-    fn from(why: String) -> Self {
-        TokenError::Invalid(why)
+    fn from(reason: String) -> Self {
+        TokenError::Invalid(reason)
     }
 }
 

@@ -83,11 +83,11 @@ mod tests {
     #[test]
     fn tokens_are_validated_against_secrets() {
         let now: jiff::Timestamp = "2026-01-01T00:00:00Z".parse().expect("time");
-        let judge = |changes: &[(&str, &str)]| authenticate(&secret(changes), "abcdef", "0123456789abcdef", now);
-        let user = judge(&[("auth-extra-groups", "system:bootstrappers:workers")]).expect("good");
+        let evaluate = |changes: &[(&str, &str)]| authenticate(&secret(changes), "abcdef", "0123456789abcdef", now);
+        let user = evaluate(&[("auth-extra-groups", "system:bootstrappers:workers")]).expect("good");
         assert_eq!(user.name, "system:bootstrap:abcdef");
         assert_eq!(user.groups, [GROUP, "system:bootstrappers:workers", "system:authenticated"]);
-        assert!(judge(&[("expiration", "2026-01-01T00:00:01Z")]).is_ok());
+        assert!(evaluate(&[("expiration", "2026-01-01T00:00:01Z")]).is_ok());
         for bad in [
             ("expiration", "2026-01-01T00:00:00Z"),
             ("expiration", "soon"),
@@ -97,7 +97,7 @@ mod tests {
             ("auth-extra-groups", "system:masters"),
             ("auth-extra-groups", "system:bootstrappers:"),
         ] {
-            assert!(judge(&[bad]).is_err(), "{bad:?}");
+            assert!(evaluate(&[bad]).is_err(), "{bad:?}");
         }
         let mut other = secret(&[]);
         other["type"] = json!("Opaque");

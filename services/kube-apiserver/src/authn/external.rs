@@ -80,7 +80,7 @@ impl ExternalAuthenticators {
 
     fn load(&self, text: &str) -> Result<(), Error> {
         let name = || self.file.as_ref().map(WatchedFile::name).unwrap_or_default();
-        let read = file::parse(text, &self.own).map_err(|why| Error::Invalid(name(), why))?;
+        let read = file::parse(text, &self.own).map_err(|reason| Error::Invalid(name(), reason))?;
         let anonymous = match (read.anonymous, self.flag) {
             (Some(_), Some(_)) => return Err(Error::Anonymous),
             (Some(anonymous), None) => anonymous,

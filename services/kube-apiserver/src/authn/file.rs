@@ -132,8 +132,8 @@ pub fn parse(text: &str, own: &[String]) -> Result<Configuration, String> {
         let path = format!("jwt[{i}]");
         check_url(&mut errors, &format!("{path}.issuer.url"), &jwt.issuer.url);
         if own.contains(&jwt.issuer.url) {
-            let why = format!("URL must not overlap with disallowed issuers: [{}]", own.join(" "));
-            errors.push(FieldError::invalid(format!("{path}.issuer.url"), jwt.issuer.url.as_str(), why));
+            let detail = format!("URL must not overlap with disallowed issuers: [{}]", own.join(" "));
+            errors.push(FieldError::invalid(format!("{path}.issuer.url"), jwt.issuer.url.as_str(), detail));
         }
         for url in [Some(&jwt.issuer.url), jwt.issuer.discovery_url.as_ref()].into_iter().flatten() {
             if !url.is_empty() && !urls.insert(url.clone()) {
@@ -151,8 +151,8 @@ fn parse_anonymous(errors: &mut Vec<FieldError>, file: AnonymousFile) -> Anonymo
     let paths: Vec<String> = file.conditions.into_iter().map(|c| c.path).collect();
     match (file.enabled, paths.is_empty()) {
         (false, false) => {
-            let why = "enabled should be set to true when conditions are defined";
-            errors.push(FieldError::invalid("anonymous.conditions", serde_json::json!(paths), why));
+            let detail = "enabled should be set to true when conditions are defined";
+            errors.push(FieldError::invalid("anonymous.conditions", serde_json::json!(paths), detail));
             Anonymous::Disabled
         }
         (false, true) => Anonymous::Disabled,
@@ -171,14 +171,14 @@ fn check_url(errors: &mut Vec<FieldError>, path: &str, url: &str) {
         errors.push(FieldError::invalid(path, url, "is not a URL"));
         return;
     };
-    for (wrong, why) in [
+    for (invalid, detail) in [
         (parsed.scheme_str() != Some("https"), "URL scheme must be https"),
         (parsed.authority().is_some_and(|a| a.as_str().contains('@')), "URL must not contain a username or password"),
         (parsed.query().is_some(), "URL must not contain a query"),
         (url.contains('#'), "URL must not contain a fragment"),
     ] {
-        if wrong {
-            errors.push(FieldError::invalid(path, url, why));
+        if invalid {
+            errors.push(FieldError::invalid(path, url, detail));
         }
     }
 }
@@ -197,8 +197,8 @@ fn parse_provider(errors: &mut Vec<FieldError>, path: &str, jwt: Jwt) -> Provide
         unsupported(errors, &format!("{at}.egressSelectorType"), "egress selectors");
     }
     if !issuer.certificate_authority.is_empty() && !holds_certificate(&issuer.certificate_authority) {
-        let why = "data does not contain any valid RSA or ECDSA certificates";
-        errors.push(FieldError::invalid(format!("{at}.certificateAuthority"), "<omitted>", why));
+        let detail = "data does not contain any valid RSA or ECDSA certificates";
+        errors.push(FieldError::invalid(format!("{at}.certificateAuthority"), "<omitted>", detail));
     }
     let required = required_claims(errors, &format!("{path}.claimValidationRules"), jwt.claim_validation_rules);
     if !jwt.user_validation_rules.is_empty() {
@@ -241,8 +241,8 @@ fn check_audiences(errors: &mut Vec<FieldError>, path: &str, issuer: &Issuer) {
     if issuer.audiences.len() > 1 && policy != "MatchAny" {
         errors.push(FieldError::invalid(at, policy, "audienceMatchPolicy must be MatchAny for multiple audiences"));
     } else if !matches!(policy, "" | "MatchAny") {
-        let why = "audienceMatchPolicy must be empty or MatchAny for single audience";
-        errors.push(FieldError::invalid(at, policy, why));
+        let detail = "audienceMatchPolicy must be empty or MatchAny for single audience";
+        errors.push(FieldError::invalid(at, policy, detail));
     }
 }
 
@@ -264,8 +264,8 @@ fn required_claims(errors: &mut Vec<FieldError>, path: &str, rules: Vec<ClaimRul
             (true, false) => reject_expression(errors, &format!("{at}.expression")),
             (false, true) => {
                 if !rule.message.is_empty() {
-                    let why = "message can't be set when claim is set";
-                    errors.push(FieldError::invalid(format!("{at}.message"), rule.message.as_str(), why));
+                    let detail = "message can't be set when claim is set";
+                    errors.push(FieldError::invalid(format!("{at}.message"), rule.message.as_str(), detail));
                 }
                 if !seen.insert(rule.claim.clone()) {
                     errors.push(FieldError::duplicate(format!("{at}.claim"), rule.claim.as_str()));
@@ -286,18 +286,18 @@ fn parse_mapping(errors: &mut Vec<FieldError>, path: &str, file: &MappingFile, n
         (true, true) if needed => errors.push(FieldError::required(path, "claim or expression is required")),
         (true, true) => {
             if file.prefix.as_deref().is_some_and(|p| !p.is_empty()) {
-                let why = "prefix can't be set when claim is not set";
+                let detail = "prefix can't be set when claim is not set";
                 errors.push(FieldError::invalid(
                     format!("{path}.prefix"),
                     file.prefix.clone().unwrap_or_default(),
-                    why,
+                    detail,
                 ));
             }
         }
         (false, true) => match &file.prefix {
             None => {
-                let why = "prefix is required when claim is set. It can be set to an empty string to disable prefixing";
-                errors.push(FieldError::required(format!("{path}.prefix"), why));
+                let detail = "prefix is required when claim is set. It can be set to an empty string to disable prefixing";
+                errors.push(FieldError::required(format!("{path}.prefix"), detail));
             }
             Some(prefix) => return Some(Mapping { claim: file.claim.clone(), prefix: prefix.clone() }),
         },
@@ -309,8 +309,8 @@ fn reject_expression(errors: &mut Vec<FieldError>, path: &str) {
     unsupported(errors, path, "CEL expressions");
 }
 
-fn unsupported(errors: &mut Vec<FieldError>, path: &str, what: &str) {
-    errors.push(FieldError::forbidden(path, format!("this server does not support {what} here")));
+fn unsupported(errors: &mut Vec<FieldError>, path: &str, subject: &str) {
+    errors.push(FieldError::forbidden(path, format!("this server does not support {subject} here")));
 }
 
 #[cfg(test)]

@@ -26,9 +26,9 @@ pub fn requested(headers: &HeaderMap) -> Result<Option<Impersonation>, String> {
         })
         .collect();
     if user.is_empty() {
-        let wanted = references(&uid, &groups, &extras);
-        let alone = || Err(format!("requested [{}] without impersonating a user", wanted.join(" ")));
-        return if wanted.is_empty() { Ok(None) } else { alone() };
+        let requested = references(&uid, &groups, &extras);
+        let alone = || Err(format!("requested [{}] without impersonating a user", requested.join(" ")));
+        return if requested.is_empty() { Ok(None) } else { alone() };
     }
     let mut needs = vec![user_attributes(&user)];
     needs.extend(groups.iter().map(|g| attributes("", "groups", "", g)));

@@ -119,17 +119,17 @@ impl Authorizer {
             Some(own) if own.node.is_empty() => format!("unknown node for user {:?}", user.name),
             Some(own) => match node::authorize(&own, attributes, self) {
                 Ok(()) => return Decision::Allow(String::new()),
-                Err(why) => why,
+                Err(reason) => reason,
             },
             None => String::new(),
         };
         let rules = self.rules();
         match rules.1.find(user, attributes) {
-            Some(why) => Decision::Allow(why),
+            Some(reason) => Decision::Allow(reason),
             // One line for each authorizer that gave a reason.
             None => {
                 let unresolved = rules.1.unresolved(user, &attributes.namespace);
-                let reasons = [node_reason, unresolved].into_iter().filter(|why| !why.is_empty());
+                let reasons = [node_reason, unresolved].into_iter().filter(|reason| !reason.is_empty());
                 Decision::Deny(reasons.collect::<Vec<_>>().join("\n"))
             }
         }
@@ -158,8 +158,8 @@ impl node::Cluster for Authorizer {
 }
 
 /// Builds the 403 error for a denied request.
-pub fn forbidden(user: &UserInfo, a: &Attributes, why: &str) -> ApiError {
-    let suffix = if why.is_empty() { String::new() } else { format!(": {why}") };
+pub fn forbidden(user: &UserInfo, a: &Attributes, reason: &str) -> ApiError {
+    let suffix = if reason.is_empty() { String::new() } else { format!(": {reason}") };
     if let Some(path) = &a.path {
         let message = format!("forbidden: User {:?} cannot {} path {path:?}{suffix}", user.name, a.verb);
         return ApiError::new(403, "Forbidden", message);
@@ -170,11 +170,11 @@ pub fn forbidden(user: &UserInfo, a: &Attributes, why: &str) -> ApiError {
         format!("in the namespace {:?}", a.namespace)
     };
     let resource = a.full_resource();
-    let why = format!(
+    let reason = format!(
         "User {:?} cannot {} resource {resource:?} in API group {:?} {place}{suffix}",
         user.name, a.verb, a.group
     );
-    ApiError::forbidden(&a.group, &a.resource, &a.name, &why)
+    ApiError::forbidden(&a.group, &a.resource, &a.name, &reason)
 }
 
 #[cfg(test)]

@@ -90,8 +90,8 @@ fn authorize_kubelet(node: &str, a: &Attributes, cluster: &impl Cluster) -> Resu
     }
 }
 
-fn require(holds: bool, why: &str) -> Result<(), String> {
-    if holds { Ok(()) } else { Err(why.to_owned()) }
+fn require(holds: bool, reason: &str) -> Result<(), String> {
+    if holds { Ok(()) } else { Err(reason.to_owned()) }
 }
 
 fn verb(a: &Attributes) -> &str {
@@ -124,8 +124,8 @@ fn authorize_slices(node: &str, a: &Attributes, cluster: &impl Cluster) -> Resul
         "create" => Ok(()),
         "get" | "update" | "patch" | "delete" => require_related(node, a, cluster),
         "list" | "watch" | "deletecollection" => {
-            let why = "can only list/watch/deletecollection resourceslices with spec.nodeName field selector";
-            require(a.field_selector.exact("spec.nodeName") == Some(node), why)
+            let reason = "can only list/watch/deletecollection resourceslices with spec.nodeName field selector";
+            require(a.field_selector.exact("spec.nodeName") == Some(node), reason)
         }
         _ => require(
             false,
@@ -140,8 +140,8 @@ fn authorize_nodes(node: &str, a: &Attributes) -> Result<(), String> {
         // A list or watch gets its name from a `metadata.name` field selector.
         ("", "get" | "list" | "watch") if a.name == node => Ok(()),
         ("", "get" | "list" | "watch") => {
-            let what = if a.name.is_empty() { "all nodes".to_owned() } else { format!("'{}'", a.name) };
-            Err(format!("node '{node}' cannot read {what}, only its own Node object"))
+            let target = if a.name.is_empty() { "all nodes".to_owned() } else { format!("'{}'", a.name) };
+            Err(format!("node '{node}' cannot read {target}, only its own Node object"))
         }
         _ => Err(String::new()),
     }

@@ -99,7 +99,7 @@ mod tests {
 
     #[test]
     fn invalid_reviews_are_reported() {
-        let asked = |extra: Value| {
+        let review_with = |extra: Value| {
             let mut spec =
                 json!({"user": "u", "resourceAttributes": {"verb": "get", "resource": "pods", "namespace": "a"}});
             for (key, value) in extra.as_object().expect("an object") {
@@ -107,17 +107,17 @@ mod tests {
             }
             json!({"metadata": {"creationTimestamp": null}, "spec": spec})
         };
-        let fields = |field: Value| asked(json!({"fieldSelector": field}));
-        let labels = |field: Value| asked(json!({"labelSelector": field}));
-        let mut both = asked(json!({}));
+        let fields = |field: Value| review_with(json!({"fieldSelector": field}));
+        let labels = |field: Value| review_with(json!({"labelSelector": field}));
+        let mut both = review_with(json!({}));
         both["spec"]["nonResourceAttributes"] = json!({"path": "/x"});
         let path =
             json!({"metadata": {"namespace": "a"}, "spec": {"user": "u", "nonResourceAttributes": {"path": "/x"}}});
-        let mut called = asked(json!({}));
+        let mut called = review_with(json!({}));
         called["metadata"]["name"] = json!("n");
         let (any, local, own) = ("SubjectAccessReview", "LocalSubjectAccessReview", "SelfSubjectAccessReview");
         let table = [
-            (any, asked(json!({})), &[][..]),
+            (any, review_with(json!({})), &[][..]),
             (any, labels(json!({"requirements": [{"key": "k", "operator": "new", "values": ["v"]}]})), &[]),
             (any, json!({"spec": {}}), &["spec.resourceAttributes", "spec.user"]),
             (own, json!({"spec": {}}), &["spec.resourceAttributes"]),
@@ -125,7 +125,7 @@ mod tests {
             (any, called.clone(), &["metadata"]),
             (local, called, &["metadata"]),
             (local, path, &["spec.nonResourceAttributes"]),
-            (local, asked(json!({"namespace": "b"})), &["spec.resourceAttributes.namespace"]),
+            (local, review_with(json!({"namespace": "b"})), &["spec.resourceAttributes.namespace"]),
             (any, fields(json!({})), &["spec.resourceAttributes.fieldSelector.requirements"]),
             (
                 any,
@@ -143,8 +143,8 @@ mod tests {
         ];
         for (kind, review, want) in table {
             let errors = validate_review(kind, "a", &review);
-            let said: Vec<&str> = errors.iter().map(|e| e.field.as_str()).collect();
-            assert_eq!(said, want, "{kind} {review}");
+            let actual: Vec<&str> = errors.iter().map(|e| e.field.as_str()).collect();
+            assert_eq!(actual, want, "{kind} {review}");
         }
     }
 }

@@ -102,10 +102,10 @@ fn field_selector(selector: &Value) -> FieldSelector {
 
 fn access_review(reviewer: &Reviewer<'_>, user: &UserInfo, spec: &Value) -> Value {
     match reviewer.authorizer.authorize(user, &attributes(spec)) {
-        Decision::Allow(why) if why.is_empty() => json!({"allowed": true}),
-        Decision::Allow(why) => json!({"allowed": true, "reason": why}),
-        Decision::Deny(why) if why.is_empty() => json!({"allowed": false}),
-        Decision::Deny(why) => json!({"allowed": false, "reason": why}),
+        Decision::Allow(reason) if reason.is_empty() => json!({"allowed": true}),
+        Decision::Allow(reason) => json!({"allowed": true, "reason": reason}),
+        Decision::Deny(reason) if reason.is_empty() => json!({"allowed": false}),
+        Decision::Deny(reason) => json!({"allowed": false, "reason": reason}),
     }
 }
 
@@ -137,10 +137,10 @@ async fn token_review(reviewer: &Reviewer<'_>, spec: &Value) -> Result<Value, Ap
         return Err(ApiError::bad_request("token is required for TokenReview in authentication"));
     }
     let audiences = list(&spec["audiences"]);
-    let wanted = if audiences.is_empty() { reviewer.authenticator.config.audiences() } else { &audiences };
-    Ok(match bearer::verify(&reviewer.authenticator, &token, wanted).await {
+    let requested = if audiences.is_empty() { reviewer.authenticator.config.audiences() } else { &audiences };
+    Ok(match bearer::verify(&reviewer.authenticator, &token, requested).await {
         Ok((user, audiences)) => json!({"authenticated": true, "user": user_value(&user), "audiences": audiences}),
-        Err(why) => json!({"authenticated": false, "user": {}, "error": why.to_string()}),
+        Err(reason) => json!({"authenticated": false, "user": {}, "error": reason.to_string()}),
     })
 }
 

@@ -49,9 +49,9 @@ fn service(ip: IpAddr) -> Value {
 
 /// Reconciles only the labels. A selector means that the administrator runs custom DNS servers, which kube-proxy must
 /// route to.
-fn merge(found: &mut Value, wanted: &Value) {
+fn merge(found: &mut Value, desired: &Value) {
     if found["spec"]["selector"].as_object().is_none_or(serde_json::Map::is_empty) {
-        for (key, value) in wanted["metadata"]["labels"].as_object().into_iter().flatten() {
+        for (key, value) in desired["metadata"]["labels"].as_object().into_iter().flatten() {
             set(object(object(found, "metadata"), "labels"), key, value.clone());
         }
     } else if str_at(found, &["metadata", "labels", PROXY]) == SERVER {
@@ -65,17 +65,17 @@ mod tests {
 
     #[test]
     fn labels_stay_until_there_are_other_servers() {
-        let wanted = service(IpAddr::from([10, 96, 0, 10]));
+        let desired = service(IpAddr::from([10, 96, 0, 10]));
         let with = |selector: Value, labels: Value| {
-            let mut service = wanted.clone();
+            let mut service = desired.clone();
             service["spec"]["selector"] = selector;
             service["metadata"]["labels"] = labels;
             service
         };
-        let all = wanted["metadata"]["labels"].clone();
+        let all = desired["metadata"]["labels"].clone();
         let core_dns = json!({"k8s-app": "kube-dns"});
         for (found, expected) in [
-            (wanted.clone(), all.clone()),
+            (desired.clone(), all.clone()),
             (with(Value::Null, json!({"k8s-app": "x", "a": "b"})), {
                 let mut more = all.clone();
                 more["a"] = "b".into();
@@ -86,7 +86,7 @@ mod tests {
             (with(core_dns, Value::Null), Value::Null),
         ] {
             let mut merged = found.clone();
-            merge(&mut merged, &wanted);
+            merge(&mut merged, &desired);
             assert_eq!(merged["metadata"]["labels"], expected, "{found}");
             assert_eq!(is_reconciled(&found), merged == found);
             assert!(is_reconciled(&merged));

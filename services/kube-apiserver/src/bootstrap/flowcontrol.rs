@@ -38,15 +38,15 @@ pub enum Action {
 /// Returns the writes that reconcile `objects` with `defaults`.
 pub fn plan(kind: &str, objects: &[Value], defaults: &[Value]) -> Vec<Action> {
     let mut actions = Vec::new();
-    for wanted in defaults {
-        let name = str_at(wanted, &["metadata", "name"]);
+    for desired in defaults {
+        let name = str_at(desired, &["metadata", "name"]);
         match objects.iter().find(|o| str_at(o, &["metadata", "name"]) == name) {
             None => {
-                let mut object = wanted.clone();
+                let mut object = desired.clone();
                 object["metadata"]["annotations"] = json!({ANNOTATION: "true"});
                 actions.push(Action::Create(object));
             }
-            Some(found) => actions.extend(reconcile_object(kind, name, found, wanted)),
+            Some(found) => actions.extend(reconcile_object(kind, name, found, desired)),
         }
     }
     let is_default = |name: &str| defaults.iter().any(|d| str_at(d, &["metadata", "name"]) == name);
@@ -56,15 +56,15 @@ pub fn plan(kind: &str, objects: &[Value], defaults: &[Value]) -> Vec<Action> {
     actions
 }
 
-fn reconcile_object(kind: &str, name: &str, found: &Value, wanted: &Value) -> Option<Action> {
+fn reconcile_object(kind: &str, name: &str, found: &Value, desired: &Value) -> Option<Action> {
     let spec = &found["spec"];
     let fixed = flow_defaults::fixed_spec(kind, name, spec);
     // Without the annotation, only a never-edited object is updated.
     let auto_update = fixed.is_some()
         || auto_updates(found).unwrap_or_else(|| int_at(found, &["metadata", "generation"]).unwrap_or(1) == 1);
-    let wanted = fixed.unwrap_or_else(|| wanted["spec"].clone());
-    match (auto_update && *spec != wanted, auto_updates(found) != Some(auto_update)) {
-        (true, _) => Some(Action::Update(name.to_owned(), wanted, auto_update)),
+    let desired = fixed.unwrap_or_else(|| desired["spec"].clone());
+    match (auto_update && *spec != desired, auto_updates(found) != Some(auto_update)) {
+        (true, _) => Some(Action::Update(name.to_owned(), desired, auto_update)),
         (false, true) => Some(Action::Annotate(name.to_owned(), auto_update)),
         (false, false) => None,
     }
@@ -214,8 +214,8 @@ mod tests {
 
     #[test]
     fn suggested_objects_auto_update_until_edited() {
-        let wanted: Vec<Value> = flow_defaults::priority_levels();
-        let system = wanted.iter().find(|o| o["metadata"]["name"] == "system").expect("one").clone();
+        let desired: Vec<Value> = flow_defaults::priority_levels();
+        let system = desired.iter().find(|o| o["metadata"]["name"] == "system").expect("one").clone();
         let name = || "system".to_owned();
         let update = |auto_update| vec![Action::Update(name(), system["spec"].clone(), auto_update)];
         let table = [
@@ -226,20 +226,20 @@ mod tests {
             ("edited, not said", stored("system", None, 2, 7), vec![Action::Annotate(name(), false)]),
             ("nonsense", stored("system", Some("maybe"), 1, 0), vec![Action::Annotate(name(), true)]),
         ];
-        for (what, object, want) in table {
-            assert_eq!(plan(KIND, &[object], std::slice::from_ref(&system)), want, "{what}");
+        for (case, object, want) in table {
+            assert_eq!(plan(KIND, &[object], std::slice::from_ref(&system)), want, "{case}");
         }
     }
 
     #[test]
     fn mandatory_objects_are_repaired_and_created() {
-        let wanted: Vec<Value> = flow_defaults::priority_levels();
-        let fixed = wanted.iter().find(|o| o["metadata"]["name"] == "catch-all").expect("one").clone();
+        let desired: Vec<Value> = flow_defaults::priority_levels();
+        let fixed = desired.iter().find(|o| o["metadata"]["name"] == "catch-all").expect("one").clone();
         let got = plan(KIND, &[stored("catch-all", Some("false"), 4, 99)], std::slice::from_ref(&fixed));
         assert_eq!(got, [Action::Update("catch-all".into(), fixed["spec"].clone(), true)]);
-        let made = plan(KIND, &[], &wanted);
-        assert_eq!(made.len(), 8);
-        assert!(made.iter().all(|a| matches!(a, Action::Create(o) if auto_updates(o) == Some(true))));
+        let actions = plan(KIND, &[], &desired);
+        assert_eq!(actions.len(), 8);
+        assert!(actions.iter().all(|a| matches!(a, Action::Create(o) if auto_updates(o) == Some(true))));
         let mut old = stored("system", Some("true"), 1, 0);
         old["metadata"]["name"] = json!("gone");
         let mut own = old.clone();

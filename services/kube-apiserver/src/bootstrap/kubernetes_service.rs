@@ -26,14 +26,14 @@ pub async fn reconcile(writer: &Writer<'_>) -> Result<(), ApiError> {
         return Ok(());
     };
     writer
-        .reconcile("", "endpoints", endpoints(address, port), |object, wanted| {
-            copy_fields(object, wanted, &["subsets"])
+        .reconcile("", "endpoints", endpoints(address, port), |object, desired| {
+            copy_fields(object, desired, &["subsets"])
         })
         .await?;
     let slice = slice(address, port);
     writer
-        .reconcile("discovery.k8s.io", "endpointslices", slice, |object, wanted| {
-            copy_fields(object, wanted, &["endpoints", "ports"])
+        .reconcile("discovery.k8s.io", "endpointslices", slice, |object, desired| {
+            copy_fields(object, desired, &["endpoints", "ports"])
         })
         .await
 }
@@ -43,9 +43,9 @@ pub fn address(config: &Config) -> Option<IpAddr> {
     config.address().map(|address| address.ip()).filter(|ip| !ip.is_loopback())
 }
 
-fn copy_fields(object: &mut Value, wanted: &Value, fields: &[&str]) {
+fn copy_fields(object: &mut Value, desired: &Value, fields: &[&str]) {
     for field in fields {
-        set(object, field, wanted[*field].clone());
+        set(object, field, desired[*field].clone());
     }
 }
 

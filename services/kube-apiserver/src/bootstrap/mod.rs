@@ -139,15 +139,15 @@ impl<'a> Writer<'a> {
         &self,
         group: &str,
         plural: &str,
-        wanted: Value,
+        desired: Value,
         merge: fn(&mut Value, &Value),
     ) -> Result<(), ApiError> {
         let res = self.state.storage.require(group, plural)?;
-        let found = self.ensure(group, plural, wanted.clone()).await?;
+        let found = self.ensure(group, plural, desired.clone()).await?;
         let cx = self.context();
         let change = |old: Value| {
             let mut new = old.clone();
-            merge(&mut new, &wanted);
+            merge(&mut new, &desired);
             if new != old {
                 res.strategy.prepare_for_update(&cx.for_strategy(), None, &mut new, &old)?;
             }

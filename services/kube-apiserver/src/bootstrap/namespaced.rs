@@ -111,11 +111,11 @@ pub async fn reconcile(writer: &Writer<'_>) -> Result<(), ApiError> {
         writer.reconcile(RBAC, "roles", role.object(), roles::merge_role).await?;
         writer.reconcile(RBAC, "rolebindings", role.binding(), roles::merge_binding).await?;
     }
-    let wanted = authentication(&writer.state.config)?;
+    let desired = authentication(&writer.state.config)?;
     // Preserve keys added by others.
     writer
-        .reconcile("", "configmaps", wanted, |object, wanted| {
-            for (key, value) in wanted["data"].as_object().into_iter().flatten() {
+        .reconcile("", "configmaps", desired, |object, desired| {
+            for (key, value) in desired["data"].as_object().into_iter().flatten() {
                 set(&mut object["data"], key, value.clone());
             }
         })

@@ -85,7 +85,7 @@ async fn service_cidr(writer: &Writer<'_>) -> Result<(), ApiError> {
     let cidrs: Vec<String> =
         writer.state.config.service_cluster_ip_range.iter().map(|n| n.trunc().to_string()).collect();
     let object = json!({"apiVersion": "networking.k8s.io/v1", "kind": "ServiceCIDR", "metadata": {"name": "kubernetes"}, "spec": {"cidrs": cidrs}});
-    let made = writer.ensure("networking.k8s.io", "servicecidrs", object).await?;
+    let created = writer.ensure("networking.k8s.io", "servicecidrs", object).await?;
     let res = writer.state.storage.require("networking.k8s.io", "servicecidrs")?;
     let now = writer.now.clone();
     let ready = |mut object: Value| {
@@ -95,7 +95,7 @@ async fn service_cidr(writer: &Writer<'_>) -> Result<(), ApiError> {
         }
         Ok(object)
     };
-    writer.state.storage.guaranteed_update(res, "", &made.name, &Preconditions::default(), ready).await?;
+    writer.state.storage.guaranteed_update(res, "", &created.name, &Preconditions::default(), ready).await?;
     Ok(())
 }
 
@@ -111,7 +111,7 @@ mod tests {
         assert!(
             services.iter().any(|s| s["metadata"]["name"] == "v2.autoscaling" && s["spec"]["versionPriority"] == 30)
         );
-        let classes = SYSTEM_PRIORITIES.map(|(name, value, why)| priority_class(name, value, why));
+        let classes = SYSTEM_PRIORITIES.map(|(name, value, description)| priority_class(name, value, description));
         let rows = [(AGGREGATOR, "apiservices", services), ("scheduling.k8s.io", "priorityclasses", classes.to_vec())];
         for (group, plural, objects) in rows {
             let row = lookup(group, "v1", plural).expect("in the table");

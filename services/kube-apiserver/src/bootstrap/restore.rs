@@ -20,7 +20,7 @@ pub async fn run(state: Shared) {
     for res in rows {
         state.storage.cache(res).synced().await;
     }
-    let (mut backoff, mut told) = (Backoff::default(), String::new());
+    let (mut backoff, mut last_error) = (Backoff::default(), String::new());
     loop {
         let outcome = restore(&state, rows).await;
         let mut retry = None;
@@ -28,9 +28,9 @@ pub async fn run(state: Shared) {
             Ok(()) => backoff.reset(),
             Err(error) => {
                 let text = error.to_string();
-                if told != text {
+                if last_error != text {
                     tracing::warn!(%error, "failed to restore the default Services");
-                    told = text;
+                    last_error = text;
                 }
                 // 422 means that another Service holds the address. Its deletion wakes this loop, so no timer is
                 // needed.

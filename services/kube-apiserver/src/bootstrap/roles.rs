@@ -118,10 +118,10 @@ fn auto_updates(existing: &Value) -> bool {
     str_at(existing, &["metadata", "annotations", AUTO_UPDATE]) != "false"
 }
 
-fn add_missing(existing: &mut Value, wanted: &Value, field: &str) {
+fn add_missing(existing: &mut Value, desired: &Value, field: &str) {
     let mut list = items(existing, &[field]).to_vec();
     let before = list.len();
-    for item in items(wanted, &[field]) {
+    for item in items(desired, &[field]) {
         if !list.contains(item) {
             list.push(item.clone());
         }
@@ -131,10 +131,10 @@ fn add_missing(existing: &mut Value, wanted: &Value, field: &str) {
     }
 }
 
-fn add_labels(existing: &mut Value, wanted: &Value) {
+fn add_labels(existing: &mut Value, desired: &Value) {
     for field in ["labels", "annotations"] {
         let mut map = existing["metadata"][field].as_object().cloned().unwrap_or_default();
-        for (k, v) in wanted["metadata"][field].as_object().into_iter().flatten() {
+        for (k, v) in desired["metadata"][field].as_object().into_iter().flatten() {
             map.entry(k.clone()).or_insert_with(|| v.clone());
         }
         set(&mut existing["metadata"], field, map);
@@ -142,38 +142,38 @@ fn add_labels(existing: &mut Value, wanted: &Value) {
 }
 
 /// Adds missing rules to an existing role; never removes any.
-pub fn merge_role(existing: &mut Value, wanted: &Value) {
+pub fn merge_role(existing: &mut Value, desired: &Value) {
     if auto_updates(existing) {
-        add_missing(existing, wanted, "rules");
-        add_labels(existing, wanted);
-        if existing.get("aggregationRule").is_none() && wanted.get("aggregationRule").is_some() {
-            set(existing, "aggregationRule", wanted["aggregationRule"].clone());
+        add_missing(existing, desired, "rules");
+        add_labels(existing, desired);
+        if existing.get("aggregationRule").is_none() && desired.get("aggregationRule").is_some() {
+            set(existing, "aggregationRule", desired["aggregationRule"].clone());
         }
     }
 }
 
 /// Adds the subjects an existing binding lacks.
-pub fn merge_binding(existing: &mut Value, wanted: &Value) {
+pub fn merge_binding(existing: &mut Value, desired: &Value) {
     if auto_updates(existing) {
-        add_missing(existing, wanted, "subjects");
-        add_labels(existing, wanted);
+        add_missing(existing, desired, "subjects");
+        add_labels(existing, desired);
     }
 }
 
 /// Replaces the rules of a role of Corten's own services, so that no permission of an earlier release remains.
-pub fn replace_rules(existing: &mut Value, wanted: &Value) {
-    replace(existing, wanted, "rules");
+pub fn replace_rules(existing: &mut Value, desired: &Value) {
+    replace(existing, desired, "rules");
 }
 
 /// Replaces the subjects of a binding of Corten's own services.
-pub fn replace_subjects(existing: &mut Value, wanted: &Value) {
-    replace(existing, wanted, "subjects");
+pub fn replace_subjects(existing: &mut Value, desired: &Value) {
+    replace(existing, desired, "subjects");
 }
 
-fn replace(existing: &mut Value, wanted: &Value, field: &str) {
+fn replace(existing: &mut Value, desired: &Value, field: &str) {
     if auto_updates(existing) {
-        set(existing, field, wanted[field].clone());
-        add_labels(existing, wanted);
+        set(existing, field, desired[field].clone());
+        add_labels(existing, desired);
     }
 }
 
@@ -204,28 +204,28 @@ mod tests {
     #[test]
     fn merging_only_adds() {
         let roles = cluster_roles();
-        let wanted = roles.iter().find(|r| r["metadata"]["name"] == "system:kube-scheduler").expect("role");
-        let mut same = wanted.clone();
-        merge_role(&mut same, wanted);
-        assert_eq!(&same, wanted);
-        let mut less = wanted.clone();
+        let desired = roles.iter().find(|r| r["metadata"]["name"] == "system:kube-scheduler").expect("role");
+        let mut same = desired.clone();
+        merge_role(&mut same, desired);
+        assert_eq!(&same, desired);
+        let mut less = desired.clone();
         less["rules"] = json!([{"verbs": ["own"], "apiGroups": [""], "resources": ["x"]}]);
-        merge_role(&mut less, wanted);
-        assert_eq!(items(&less, &["rules"]).len(), items(wanted, &["rules"]).len() + 1);
+        merge_role(&mut less, desired);
+        assert_eq!(items(&less, &["rules"]).len(), items(desired, &["rules"]).len() + 1);
         less["metadata"]["annotations"][AUTO_UPDATE] = json!("false");
         less["rules"] = json!([]);
-        merge_role(&mut less, wanted);
+        merge_role(&mut less, desired);
         assert!(items(&less, &["rules"]).is_empty());
     }
 
     #[test]
     fn upgrade_removes_obsolete_permissions() {
         let all = service_roles();
-        let wanted = all.iter().find(|r| r["metadata"]["name"] == "system:pod-network").expect("role");
-        let mut earlier = wanted.clone();
+        let desired = all.iter().find(|r| r["metadata"]["name"] == "system:pod-network").expect("role");
+        let mut earlier = desired.clone();
         earlier["rules"] = json!([{"verbs": ["patch"], "apiGroups": [""], "resources": ["nodes"]}]);
-        replace_rules(&mut earlier, wanted);
-        assert_eq!(&earlier, wanted);
+        replace_rules(&mut earlier, desired);
+        assert_eq!(&earlier, desired);
         for service in node_clients() {
             let binding = service_role_bindings().into_iter().find(|b| b["metadata"]["name"] == service.group);
             let subjects = binding.expect("a binding")["subjects"].clone();

@@ -48,9 +48,9 @@ pub async fn apply(call: &Call, target: &Target, text: &[u8]) -> Result<Response
         authorize_create(call)?;
         let uid = meta::uid(&object);
         if !uid.is_empty() {
-            let why =
+            let reason =
                 format!("uid mismatch: the provided object specified uid {uid}, and no existing object was found");
-            return Err(ApiError::conflict(res.group(), res.plural(), &target.name, &why));
+            return Err(ApiError::conflict(res.group(), res.plural(), &target.name, &reason));
         }
         meta::metadata_mut(&mut object).remove("resourceVersion");
         let new = field_manager::apply(call, res, sub, &manager, &json!({}), &object)?;
@@ -68,7 +68,7 @@ pub fn authorize_create(call: &Call) -> Result<(), ApiError> {
     let create = Attributes { verb: "create".into(), ..call.attributes().clone() };
     match call.state.authorizer.authorize(&call.user, &create) {
         Decision::Allow(_) => Ok(()),
-        Decision::Deny(why) => Err(authz::forbidden(&call.user, &create, &why)),
+        Decision::Deny(reason) => Err(authz::forbidden(&call.user, &create, &reason)),
     }
 }
 
@@ -80,24 +80,24 @@ pub fn configuration(
     kind: &str,
     text: &[u8],
 ) -> Result<Configuration, ApiError> {
-    let (tree, complaints) = parse(text).map_err(|why| ApiError::bad_request(format!("error decoding YAML: {why}")))?;
+    let (tree, complaints) = parse(text).map_err(|reason| ApiError::bad_request(format!("error decoding YAML: {reason}")))?;
     let warnings = match decode::validation(call)? {
         FieldValidation::Strict if !complaints.is_empty() => {
-            let why = format!("error converting YAML to JSON: yaml: unmarshal errors:\n  {}", complaints.join("\n  "));
-            return Err(ApiError::bad_request(format!("error strict decoding YAML: {why}")));
+            let reason = format!("error converting YAML to JSON: yaml: unmarshal errors:\n  {}", complaints.join("\n  "));
+            return Err(ApiError::bad_request(format!("error strict decoding YAML: {reason}")));
         }
         FieldValidation::Warn => complaints,
         _ => Vec::new(),
     };
-    let wanted = if group.is_empty() { version.to_string() } else { format!("{group}/{version}") };
-    if (meta::api_version(&tree), meta::kind(&tree)) != (wanted.as_str(), kind) {
+    let expected = if group.is_empty() { version.to_string() } else { format!("{group}/{version}") };
+    if (meta::api_version(&tree), meta::kind(&tree)) != (expected.as_str(), kind) {
         return Err(ApiError::bad_request(format!("invalid object type: {}", field_manager::type_of(&tree))));
     }
     if tree["metadata"].get("managedFields").is_some_and(|m| !m.is_null()) {
         return Err(ApiError::bad_request("metadata.managedFields must be nil"));
     }
     let object = match builtin().kind(group, version, kind) {
-        Some(ty) => typed(ty, tree.clone()).map_err(|why| field_manager::schema_error(&tree, &why))?,
+        Some(ty) => typed(ty, tree.clone()).map_err(|reason| field_manager::schema_error(&tree, &reason))?,
         None => tree,
     };
     Ok(Configuration { object, warnings })
@@ -110,14 +110,14 @@ fn parse(text: &[u8]) -> Result<(Value, Vec<String>), String> {
     {
         return Ok((decoded.object, decoded.complaints));
     }
-    let (tree, complaints) = yaml::parse(text).map_err(|why| format!("error converting YAML to JSON: {why}"))?;
+    let (tree, complaints) = yaml::parse(text).map_err(|reason| format!("error converting YAML to JSON: {reason}"))?;
     match tree {
         Value::Object(_) => Ok((tree, complaints)),
         Value::Null => Ok((json!({}), complaints)),
         other => {
             let into = "into Go value of type map[string]interface {}";
-            let why = format!("json: cannot unmarshal {} {into}", strict::json_kind(&other));
-            Err(format!("error unmarshaling JSON: while decoding JSON: {why}"))
+            let reason = format!("json: cannot unmarshal {} {into}", strict::json_kind(&other));
+            Err(format!("error unmarshaling JSON: while decoding JSON: {reason}"))
         }
     }
 }

@@ -79,10 +79,10 @@ async fn process(backends: &Backends, port: u16) -> Health {
     match probe.await {
         Ok((status, text)) if status.is_success() => Health::Healthy(text),
         Ok((status, text)) => {
-            let why = format!("unhealthy http status code: {} ({text})", status.as_u16());
-            Health::Unhealthy(text, why)
+            let reason = format!("unhealthy http status code: {} ({text})", status.as_u16());
+            Health::Unhealthy(text, reason)
         }
-        Err(why) => Health::Unknown(format!("Get \"https://{address}:{port}/healthz\": {why}")),
+        Err(reason) => Health::Unknown(format!("Get \"https://{address}:{port}/healthz\": {reason}")),
     }
 }
 
@@ -93,7 +93,7 @@ async fn member(config: &Config, index: usize) -> Health {
     let probe = async { Store::connect(&alone)?.revision().await.map_err(|e| e.to_string()) };
     match probe.await {
         Ok(_) => Health::Healthy("ok".into()),
-        Err(why) => Health::Unhealthy(String::new(), why),
+        Err(reason) => Health::Unhealthy(String::new(), reason),
     }
 }
 

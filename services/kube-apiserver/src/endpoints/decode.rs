@@ -58,7 +58,7 @@ async fn read(
     let mut decoded = match decode(&text, content, ty) {
         Ok(decoded) if content != Content::Json || !is_blank(&text) => decoded,
         Ok(_) => return Err(unrecognized(kind, &text, "unexpected end of JSON input")),
-        Err(DecodeError::Syntax(why)) if content == Content::Json => return Err(unrecognized(kind, &text, &why)),
+        Err(DecodeError::Syntax(reason)) if content == Content::Json => return Err(unrecognized(kind, &text, &reason)),
         Err(error) => return Err(cannot_be_handled(version, kind, &error.to_string())),
     };
     if let Some(record) = &call.audit {
@@ -125,7 +125,7 @@ fn decode(text: &[u8], content: Content, ty: Option<TypeRef<'_>>) -> Result<stri
         };
     }
     let (tree, mut complaints) =
-        yaml::parse(text).map_err(|why| DecodeError::Syntax(format!("error converting YAML to JSON: {why}")))?;
+        yaml::parse(text).map_err(|reason| DecodeError::Syntax(format!("error converting YAML to JSON: {reason}")))?;
     let decoded = match ty {
         Some(ty) => strict::decode_value(tree, ty)?,
         None => strict::Decoded { object: tree, complaints: Vec::new() },
@@ -139,24 +139,24 @@ fn is_blank(text: &[u8]) -> bool {
 }
 
 /// Returns upstream's error for a body whose kind cannot be determined, which quotes the start of the body.
-fn unrecognized(kind: &str, text: &[u8], why: &str) -> ApiError {
+fn unrecognized(kind: &str, text: &[u8], reason: &str) -> ApiError {
     const SHOWN: usize = 30;
     let beginning = &text[..text.len().min(SHOWN)];
     // Text that looks like a JSON object is quoted verbatim, anything else as hex.
-    let shown = match text.first() {
+    let formatted = match text.first() {
         None => "<empty>".to_owned(),
         Some(b'{') => String::from_utf8_lossy(beginning).into_owned(),
         Some(_) => format!("{:x}", bytes::Bytes::copy_from_slice(beginning)),
     };
-    let summary = if text.len() > SHOWN { format!("{shown} ...") } else { shown };
+    let summary = if text.len() > SHOWN { format!("{formatted} ...") } else { formatted };
     ApiError::bad_request(format!(
         "the object provided is unrecognized (must be of type {kind}): couldn't get version/kind; json parse error: \
-         {why} ({summary})"
+         {reason} ({summary})"
     ))
 }
 
-fn cannot_be_handled(version: &str, kind: &str, why: &str) -> ApiError {
-    ApiError::bad_request(format!("{kind} in version {version:?} cannot be handled as a {kind}: {why}"))
+fn cannot_be_handled(version: &str, kind: &str, reason: &str) -> ApiError {
+    ApiError::bad_request(format!("{kind} in version {version:?} cannot be handled as a {kind}: {reason}"))
 }
 
 fn finish(
@@ -228,14 +228,14 @@ mod tests {
 
     #[test]
     fn truncated_body_is_reported() {
-        for (text, shown) in [
+        for (text, expected) in [
             ("", "<empty>"),
             ("{", "{"),
             ("[1,", "5b312c"),
             ("{\"a\":\"0123456789012345678901234567890", "{\"a\":\"012345678901234567890123 ..."),
         ] {
-            let said = unrecognized("ConfigMap", text.as_bytes(), "why").to_string();
-            assert!(said.ends_with(&format!("why ({shown})")), "{said}");
+            let message = unrecognized("ConfigMap", text.as_bytes(), "why").to_string();
+            assert!(message.ends_with(&format!("why ({expected})")), "{message}");
         }
     }
 

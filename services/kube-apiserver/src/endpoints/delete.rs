@@ -232,7 +232,7 @@ fn mark(strategy: &Strategy, object: &mut Value, seconds: i64, now: &str, pendin
 fn set_finalizers(object: &mut Value, propagation: &str, dependents: GarbageCollectionPolicy) {
     let (own, others): (Vec<&str>, Vec<&str>) =
         meta::finalizers(object).into_iter().partition(|f| matches!(*f, ORPHAN | FOREGROUND));
-    let wanted = match (dependents, propagation) {
+    let requested = match (dependents, propagation) {
         (GarbageCollectionPolicy::Unsupported, _) | (_, "Background") => None,
         (_, "Orphan") => Some(ORPHAN),
         (_, "Foreground") => Some(FOREGROUND),
@@ -241,10 +241,10 @@ fn set_finalizers(object: &mut Value, propagation: &str, dependents: GarbageColl
         (GarbageCollectionPolicy::OrphanDependents, _) => Some(ORPHAN),
         (GarbageCollectionPolicy::DeleteDependents, _) => None,
     };
-    if own.iter().copied().eq(wanted) {
+    if own.iter().copied().eq(requested) {
         return;
     }
-    let list: Vec<Value> = others.into_iter().chain(wanted).map(Value::from).collect();
+    let list: Vec<Value> = others.into_iter().chain(requested).map(Value::from).collect();
     let metadata = meta::metadata_mut(object);
     if list.is_empty() {
         metadata.remove("finalizers");
@@ -268,8 +268,8 @@ pub async fn collection(call: &Call, target: &Target, request: Request) -> Resul
     if let Some(text) = warnings::on_delete(&target.res, &options.propagation) {
         call.context(false).warn(text);
     }
-    let wanted = ListOptions::parse(&target.res, &call.query)?;
-    let (items, meta) = list::read(call, target, &wanted).await?;
+    let list_options = ListOptions::parse(&target.res, &call.query)?;
+    let (items, meta) = list::read(call, target, &list_options).await?;
     let deletions = items.into_iter().map(|item| {
         let options = &options;
         async move {
@@ -332,12 +332,12 @@ mod tests {
 
     #[test]
     fn default_propagation_policy_depends_on_kind() {
-        let finalizers = |dependents, own: &[&str], asked: &str| {
+        let finalizers = |dependents, own: &[&str], requested: &str| {
             let mut object = json!({"metadata": {"finalizers": own}});
-            set_finalizers(&mut object, asked, dependents);
+            set_finalizers(&mut object, requested, dependents);
             object["metadata"]["finalizers"].clone()
         };
-        for (dependents, own, asked, want) in [
+        for (dependents, own, requested, want) in [
             (GarbageCollectionPolicy::DeleteDependents, &["x"][..], "", json!(["x"])),
             (GarbageCollectionPolicy::OrphanDependents, &["x"], "", json!(["x", ORPHAN])),
             (GarbageCollectionPolicy::OrphanDependents, &[], "Background", json!([])),
@@ -347,7 +347,7 @@ mod tests {
             (GarbageCollectionPolicy::Unsupported, &["x"], "Foreground", json!(["x"])),
             (GarbageCollectionPolicy::Unsupported, &[ORPHAN], "", Value::Null),
         ] {
-            assert_eq!(finalizers(dependents, own, asked), want, "{dependents:?} {own:?} {asked:?}");
+            assert_eq!(finalizers(dependents, own, requested), want, "{dependents:?} {own:?} {requested:?}");
         }
     }
 }

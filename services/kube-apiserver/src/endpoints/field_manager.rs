@@ -146,10 +146,10 @@ pub fn apply(
 }
 
 /// Returns upstream's error for a configuration that violates the schema: a 500 without a reason.
-pub fn schema_error(config: &Value, why: &str) -> ApiError {
+pub fn schema_error(config: &Value, reason: &str) -> ApiError {
     let (namespace, name) = (meta::namespace(config), meta::name(config));
     let ty = type_of(config);
-    ApiError::new(500, "", format!("failed to create typed patch object ({namespace}/{name}; {ty}): {why}"))
+    ApiError::new(500, "", format!("failed to create typed patch object ({namespace}/{name}; {ty}): {reason}"))
 }
 
 /// Formats a configuration's type like a Go GroupVersionKind.
@@ -165,8 +165,8 @@ fn conflict(mut conflicts: Vec<Conflict>, sub: Option<&str>) -> ApiError {
         conflict.version = "autoscaling/v1".into();
     }
     let message = ApplyError::Conflicts(conflicts.clone()).to_string();
-    conflicts.into_iter().fold(ApiError::new(409, "Conflict", message), |answer, conflict| {
-        answer.with_cause("FieldManagerConflict", format!("conflict with {}", conflict.who()), conflict.field)
+    conflicts.into_iter().fold(ApiError::new(409, "Conflict", message), |error, conflict| {
+        error.with_cause("FieldManagerConflict", format!("conflict with {}", conflict.describe_manager()), conflict.field)
     })
 }
 

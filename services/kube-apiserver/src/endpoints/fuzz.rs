@@ -92,9 +92,9 @@ fn mutated_inputs_are_handled() {
             Ok(body) => patched(&pod(), &body.object, ty).saturating_sub(values(&pod()) * 8),
             Err(_) => 0,
         });
-        let what = String::from_utf8_lossy(&bytes);
-        assert!(begun.elapsed() < LONGEST, "{:?} for {what}", begun.elapsed());
-        assert!(most <= GROWTH * bytes.len() + 10, "{most} values of {} bytes: {what}", bytes.len());
+        let input = String::from_utf8_lossy(&bytes);
+        assert!(begun.elapsed() < LONGEST, "{:?} for {input}", begun.elapsed());
+        assert!(most <= GROWTH * bytes.len() + 10, "{most} values of {} bytes: {input}", bytes.len());
     }
 }
 
@@ -126,9 +126,9 @@ fn known_attacks_are_rejected_or_stay_small() {
     for bytes in inputs {
         let begun = Instant::now();
         let most = parsed(&bytes, ty);
-        let what = String::from_utf8_lossy(&bytes[..bytes.len().min(40)]).into_owned();
-        assert!(begun.elapsed() < LONGEST * 5, "{:?} for {what}", begun.elapsed());
-        assert!(most <= GROWTH * bytes.len() + 10, "{most} values of {what}");
+        let input = String::from_utf8_lossy(&bytes[..bytes.len().min(40)]).into_owned();
+        assert!(begun.elapsed() < LONGEST * 5, "{:?} for {input}", begun.elapsed());
+        assert!(most <= GROWTH * bytes.len() + 10, "{most} values of {input}");
     }
 }
 

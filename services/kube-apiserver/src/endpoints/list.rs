@@ -83,12 +83,12 @@ fn version_match(version: &str, matching: &str, limited: bool, continued: bool) 
         };
     }
     let revision = read::parse_resource_version(version)
-        .map_err(|why| ApiError::bad_request(format!("invalid resource version: {why}")))?;
+        .map_err(|reason| ApiError::bad_request(format!("invalid resource version: {reason}")))?;
     match matching {
         "NotOlderThan" => Ok(VersionMatch::NotOlderThan(revision)),
         "Exact" if revision == 0 => {
-            let why = "resourceVersionMatch \"exact\" is forbidden for resourceVersion \"0\"";
-            reject(FieldError::forbidden("resourceVersionMatch", why))
+            let reason = "resourceVersionMatch \"exact\" is forbidden for resourceVersion \"0\"";
+            reject(FieldError::forbidden("resourceVersionMatch", reason))
         }
         "Exact" => Ok(VersionMatch::Exact(revision)),
         // Legacy semantics: a limit together with a resourceVersion implies Exact.

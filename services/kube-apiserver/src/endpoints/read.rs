@@ -30,7 +30,7 @@ pub async fn find(call: &Call, target: &Target) -> Result<Arc<Stored>, ApiError>
 
 /// Parses a resourceVersion. The error text is upstream's.
 pub fn parse_resource_version(text: &str) -> Result<i64, String> {
-    let wrong =
+    let invalid =
         || format!("resourceVersion: Invalid value: {text:?}: strconv.ParseUint: parsing {text:?}: invalid syntax");
-    text.parse().ok().filter(|revision| *revision >= 0).ok_or_else(wrong)
+    text.parse().ok().filter(|revision| *revision >= 0).ok_or_else(invalid)
 }

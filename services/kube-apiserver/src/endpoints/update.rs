@@ -195,9 +195,9 @@ impl<'a> Change<'a> {
         self.preconditions.check(self.res, stored)?;
         let mut old = stored.object();
         self.res.canonicalize(&mut old);
-        let wanted = compute(&old)?;
-        let pinned = self.check_version(&wanted, &old)?;
-        let new = self.prepare(wanted, &old).await?;
+        let desired = compute(&old)?;
+        let pinned = self.check_version(&desired, &old)?;
+        let new = self.prepare(desired, &old).await?;
         Ok(Planned { old, new, pinned })
     }
 

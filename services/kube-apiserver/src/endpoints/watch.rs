@@ -356,11 +356,11 @@ impl Watcher {
         let object: Value = serde_json::from_slice(&text).unwrap_or_default();
         let revision = apimachinery::meta::resource_version(&object).parse().unwrap_or_default();
         let meta = ListMeta { revision, ..ListMeta::default() };
-        let mut shown = encode::transformed(&self.call, &self.target.res, self.form, &object, &meta);
+        let mut transformed = encode::transformed(&self.call, &self.target.res, self.form, &object, &meta);
         if matches!(self.form, Form::Table(_)) && self.columns_sent.swap(true, Ordering::Relaxed) {
-            shown["columnDefinitions"] = Value::Null;
+            transformed["columnDefinitions"] = Value::Null;
         }
-        self.line(kind.name(), &shown)
+        self.line(kind.name(), &transformed)
     }
 
     fn bookmark(&self, end_of_initial: bool) -> Frame {

@@ -125,7 +125,7 @@ pub struct QueueSet<T> {
     queues: Vec<Queue<T>>,
     used: u32,
     running: u32,
-    wanted: u32,
+    seats_waiting: u32,
     waiting: u32,
     active: u32,
     virtual_now: f64,
@@ -145,7 +145,7 @@ impl<T> QueueSet<T> {
             queues,
             used: 0,
             running: 0,
-            wanted: 0,
+            seats_waiting: 0,
             waiting: 0,
             active: 0,
             virtual_now: 0.0,
@@ -222,7 +222,7 @@ impl<T> QueueSet<T> {
         let number = self.numbers;
         self.active += u32::from(self.is_idle(queue));
         self.queues[queue].waiting.push_back(Waiting { number, seats, token: token() });
-        self.wanted += seats;
+        self.seats_waiting += seats;
         self.waiting += 1;
         self.record_demand();
         Arrival::Wait(Position { queue, number })
@@ -253,7 +253,7 @@ impl<T> QueueSet<T> {
             return (false, Vec::new());
         };
         if let Some(gone) = queue.waiting.remove(index) {
-            self.wanted -= gone.seats;
+            self.seats_waiting -= gone.seats;
             self.waiting -= 1;
         }
         self.active -= u32::from(self.is_idle(position.queue));
@@ -265,7 +265,7 @@ impl<T> QueueSet<T> {
     /// Returns the seat demand since the last call.
     pub fn take_demand(&mut self, now: Duration) -> DemandStats {
         self.advance(now);
-        self.demand.take(f64::from(self.used + self.wanted))
+        self.demand.take(f64::from(self.used + self.seats_waiting))
     }
 
     fn is_idle(&self, queue: usize) -> bool {
@@ -301,7 +301,7 @@ impl<T> QueueSet<T> {
                 break;
             }
             let Some(next) = self.queues[queue].waiting.pop_front() else { break };
-            self.wanted -= seats;
+            self.seats_waiting -= seats;
             self.waiting -= 1;
             // The queue may be idle for a moment, and `begin` would count it twice.
             self.active -= u32::from(self.is_idle(queue));
@@ -335,7 +335,7 @@ impl<T> QueueSet<T> {
     fn advance(&mut self, now: Duration) {
         let passed = now.saturating_sub(self.now).as_secs_f64();
         self.now = self.now.max(now);
-        let serving = (self.used + self.wanted).min(self.limit.max(1));
+        let serving = (self.used + self.seats_waiting).min(self.limit.max(1));
         if self.active > 0 {
             self.virtual_now += passed * f64::from(serving) / f64::from(self.active);
         }
@@ -343,7 +343,7 @@ impl<T> QueueSet<T> {
     }
 
     fn record_demand(&mut self) {
-        self.demand.set(f64::from(self.used + self.wanted));
+        self.demand.set(f64::from(self.used + self.seats_waiting));
     }
 }
 

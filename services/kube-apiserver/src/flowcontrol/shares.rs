@@ -121,8 +121,8 @@ mod tests {
             (Share { exempt: true, ..Share::default() }, Bounds { nominal: 0, min: 0, max: 600 }),
         ];
         let levels: Vec<Share> = table.iter().map(|(s, _)| *s).collect();
-        let wanted: Vec<Bounds> = table.iter().map(|(_, b)| *b).collect();
-        assert_eq!(bounds(600, &levels), wanted);
+        let expected: Vec<Bounds> = table.iter().map(|(_, b)| *b).collect();
+        assert_eq!(bounds(600, &levels), expected);
     }
 
     #[test]
@@ -140,11 +140,11 @@ mod tests {
             ("both ask: each has its own", [400.0, 400.0], [50, 50]),
             ("a small want is met in full", [90.0, 30.0], [70, 30]),
         ];
-        for (what, high, want) in table {
+        for (case, high, want) in table {
             let claims = [claim(50, 20, 80, high[0]), claim(50, 20, 80, high[1])];
             let (_, got) = divide(100, &claims);
             let close = got.iter().zip(want).all(|(g, w)| g.abs_diff(w) <= 5);
-            assert!(close && got.iter().sum::<u32>() <= 101, "{what}: {got:?}, not {want:?}");
+            assert!(close && got.iter().sum::<u32>() <= 101, "{case}: {got:?}, not {want:?}");
         }
         let exempt = Claim { exempt: true, high: 30.0, ..claim(0, 0, 100, 0.0) };
         assert_eq!(divide(100, &[exempt, claim(100, 0, 100, 100.0)]).1, [30, 70]);

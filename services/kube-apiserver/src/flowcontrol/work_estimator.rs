@@ -66,10 +66,10 @@ impl Work {
                 }
             }
             Work::Write(watchers) if watchers >= WATCHERS_PER_SEAT => {
-                let wanted = u32::try_from(watchers.div_ceil(WATCHERS_PER_SEAT)).unwrap_or(u32::MAX);
-                let seats = wanted.clamp(1, max_seats.min(MAX_WRITE_SEATS));
+                let needed = u32::try_from(watchers.div_ceil(WATCHERS_PER_SEAT)).unwrap_or(u32::MAX);
+                let seats = needed.clamp(1, max_seats.min(MAX_WRITE_SEATS));
                 // The same work on fewer seats takes longer.
-                WorkEstimate { seats, additional_latency: EVENT_LATENCY.mul_f64(f64::from(wanted) / f64::from(seats)) }
+                WorkEstimate { seats, additional_latency: EVENT_LATENCY.mul_f64(f64::from(needed) / f64::from(seats)) }
             }
             Work::Write(_) => WorkEstimate { seats: 1, additional_latency: Duration::ZERO },
         }

@@ -186,7 +186,7 @@ mod tests {
         let series =
             "component=\"apiserver\",group=\"\",resource=\"\",scope=\"\",subresource=\"\",verb=\"GET\",version=\"\"";
         let with_dry_run = series.replacen(',', ",dry_run=\"\",", 1);
-        let wanted = [
+        let expected = [
             "apiserver_request_total{code=\"200\",component=\"apiserver\",dry_run=\"\",group=\"\",resource=\"\",scope=\"\",subresource=\"\",verb=\"GET\",version=\"\"} 2".to_string(),
             format!("apiserver_request_duration_seconds_bucket{{{with_dry_run},le=\"0.005\"}} 1"),
             format!("apiserver_request_sli_duration_seconds_bucket{{{series},le=\"0.05\"}} 2"),
@@ -196,7 +196,7 @@ mod tests {
             format!("apiserver_response_sizes_bucket{{{series},le=\"1e+06\"}} 3"),
             "apiserver_requested_deprecated_apis{group=\"\",removed_release=\"\",resource=\"endpoints\",subresource=\"\",version=\"v1\"} 1".to_string(),
         ];
-        for part in wanted {
+        for part in expected {
             assert!(out.contains(&part), "{part} in {out}");
         }
         assert!(!out.contains("sli_duration_seconds_count{component=\"apiserver\",group=\"\",resource=\"endpoints\""));

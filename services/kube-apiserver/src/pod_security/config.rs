@@ -83,9 +83,9 @@ impl Configuration {
     /// Reads the file, or returns the defaults if no path is given.
     pub fn read(path: Option<&Path>) -> Result<Self, Error> {
         let Some(path) = path else { return Ok(Self::default()) };
-        let shown = path.display().to_string();
-        let text = std::fs::read_to_string(path).map_err(|e| Error::Read(shown.clone(), e))?;
-        Self::parse(&text).map_err(|why| Error::Form(shown, why))
+        let file_name = path.display().to_string();
+        let text = std::fs::read_to_string(path).map_err(|e| Error::Read(file_name.clone(), e))?;
+        Self::parse(&text).map_err(|reason| Error::Form(file_name, reason))
     }
 
     fn parse(text: &str) -> Result<Self, String> {
@@ -100,7 +100,7 @@ impl Configuration {
             let inner: PodSecurityFile =
                 config_file::parse_embedded(plugin.configuration, &[POD_SECURITY], kind, &lines, &at)?;
             let policy =
-                |mode, level, version| policy(mode, level, version).map_err(|why| lines.place(&format!("{at}.{why}")));
+                |mode, level, version| policy(mode, level, version).map_err(|reason| lines.place(&format!("{at}.{reason}")));
             let defaults = inner.defaults;
             read.enforce = policy("enforce", defaults.enforce, defaults.enforce_version)?;
             read.warn = policy("warn", defaults.warn, defaults.warn_version)?;
@@ -114,10 +114,10 @@ impl Configuration {
 fn policy(mode: &str, level: Option<String>, version: Option<String>) -> Result<Policy, String> {
     let mut policy = Policy::PRIVILEGED;
     if let Some(text) = level {
-        policy.level = Level::parse(&text).map_err(|why| format!("defaults.{mode}: {why}"))?;
+        policy.level = Level::parse(&text).map_err(|reason| format!("defaults.{mode}: {reason}"))?;
     }
     if let Some(text) = version {
-        policy.version = Version::parse(&text).map_err(|why| format!("defaults.{mode}-version: {why}"))?;
+        policy.version = Version::parse(&text).map_err(|reason| format!("defaults.{mode}-version: {reason}"))?;
     }
     Ok(policy)
 }
@@ -143,7 +143,7 @@ mod tests {
 
     #[test]
     fn invalid_configuration_is_reported() {
-        for (text, why) in [
+        for (text, expected) in [
             (
                 format!("{HEAD}    defaults:\n      enforce: tight\n"),
                 "line 9: plugins[0].configuration.defaults.enforce: must be one of privileged, baseline, restricted",
@@ -152,8 +152,8 @@ mod tests {
             (HEAD.replace("- name: PodSecurity", "- name: Other"), "line 4: plugins[0].name: Other is not supported"),
             ("apiVersion: v1\nkind: Pod\n".to_owned(), "expected apiserver.config.k8s.io/v1 AdmissionConfiguration"),
         ] {
-            let said = Configuration::parse(&text).expect_err("wrong");
-            assert!(said.contains(why), "{said}");
+            let message = Configuration::parse(&text).expect_err("wrong");
+            assert!(message.contains(expected), "{message}");
         }
     }
 }

@@ -101,9 +101,9 @@ fn run_as_non_root(_: &Value, spec: &Value, version: Version) -> Option<Violatio
     if version.since(35) && uses_user_namespace(spec) {
         return None;
     }
-    let says = |o: &Value| at(o, &["securityContext", "runAsNonRoot"]).and_then(Value::as_bool);
-    let pod = says(spec);
-    let explicit = containers_where(spec, |c| says(c) == Some(false));
+    let run_as_non_root = |o: &Value| at(o, &["securityContext", "runAsNonRoot"]).and_then(Value::as_bool);
+    let pod = run_as_non_root(spec);
+    let explicit = containers_where(spec, |c| run_as_non_root(c) == Some(false));
     if pod == Some(false) || !explicit.is_empty() {
         let mut setters = Vec::new();
         if pod == Some(false) {
@@ -115,7 +115,7 @@ fn run_as_non_root(_: &Value, spec: &Value, version: Version) -> Option<Violatio
         let detail = format!("{} must not set securityContext.runAsNonRoot=false", setters.join(" and "));
         return Some(Violation::new("runAsNonRoot != true", detail));
     }
-    let silent = containers_where(spec, |c| pod != Some(true) && says(c).is_none());
+    let silent = containers_where(spec, |c| pod != Some(true) && run_as_non_root(c).is_none());
     let detail = || format!("pod or {} must set securityContext.runAsNonRoot=true", format_containers(&silent));
     (!silent.is_empty()).then(|| Violation::new("runAsNonRoot != true", detail()))
 }
@@ -143,17 +143,17 @@ fn seccomp(_: &Value, spec: &Value, version: Version) -> Option<Violation> {
     }
     let kind = |o: &Value| str_at(o, &["securityContext", "seccompProfile", "type"]).to_owned();
     let fine = |k: &str| matches!(k, "RuntimeDefault" | "Localhost");
-    let wrong = |o: &Value| !kind(o).is_empty() && !fine(&kind(o));
+    let is_forbidden = |o: &Value| !kind(o).is_empty() && !fine(&kind(o));
     let mut setters = Vec::new();
-    if wrong(spec) {
+    if is_forbidden(spec) {
         setters.push("pod".to_owned());
     }
-    let list = containers_where(spec, wrong);
+    let list = containers_where(spec, is_forbidden);
     if !list.is_empty() {
         setters.push(format_containers(&list));
     }
     if !setters.is_empty() {
-        let kinds: Vec<String> = std::iter::once(spec).chain(containers(spec)).filter(|o| wrong(o)).map(kind).collect();
+        let kinds: Vec<String> = std::iter::once(spec).chain(containers(spec)).filter(|o| is_forbidden(o)).map(kind).collect();
         let kinds = sorted_unique(kinds.iter().map(String::as_str).collect());
         let who = setters.join(" and ");
         let detail = format!("{who} must not set securityContext.seccompProfile.type to {}", quoted(&kinds));

@@ -94,7 +94,7 @@ impl Backends {
 
     /// Dials a kubelet; 500 on failure.
     pub async fn kubelet(&self, endpoint: &Endpoint) -> Result<Connection, ApiError> {
-        self.connect(endpoint).await.map_err(|why| ApiError::internal(format!("error dialing backend: {why}")))
+        self.connect(endpoint).await.map_err(|error| ApiError::internal(format!("error dialing backend: {error}")))
     }
 }
 
@@ -102,8 +102,8 @@ impl Backends {
 /// nodes report their own addresses, and every machine has a valid certificate for its own.
 fn check_kubelet(certificate: &[u8], node: &str) -> Result<(), String> {
     let name = pki::peer_identity(certificate).map_err(|e| e.to_string())?.common_name;
-    let wanted = format!("system:node:{node}");
-    if name == wanted { Ok(()) } else { Err(format!("the certificate is of {name:?}, not of {wanted:?}")) }
+    let expected = format!("system:node:{node}");
+    if name == expected { Ok(()) } else { Err(format!("the certificate is of {name:?}, not of {expected:?}")) }
 }
 
 /// Formats an OS error as Go does, such as `connection refused`, since users search for that text.
@@ -166,7 +166,7 @@ mod tests {
         };
         assert_eq!(of("system:node:n1"), Ok(()));
         for other in ["system:node:n2", "kube-apiserver"] {
-            assert!(of(other).is_err_and(|why| why.contains(other)), "{other}");
+            assert!(of(other).is_err_and(|error| error.contains(other)), "{other}");
         }
         assert!(check_kubelet(&[], "n1").is_err());
     }

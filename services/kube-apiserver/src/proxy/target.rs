@@ -15,18 +15,18 @@ const LOG_OPTIONS: &[&str] =
     &["follow", "previous", "timestamps", "sinceSeconds", "sinceTime", "tailLines", "limitBytes", "stream"];
 
 /// Selects the named container, or else the pod's default or only one.
-pub fn container<'a>(pod: &'a Value, wanted: &'a str) -> Result<&'a str, ApiError> {
+pub fn container<'a>(pod: &'a Value, requested: &'a str) -> Result<&'a str, ApiError> {
     let names = |field: &str| -> Vec<&'a str> {
         pod["spec"][field].as_array().into_iter().flatten().filter_map(|c| c["name"].as_str()).collect()
     };
     let (main, init, ephemeral) = (names("containers"), names("initContainers"), names("ephemeralContainers"));
     let pod_name = meta::name(pod);
-    if !wanted.is_empty() {
-        let known = main.iter().chain(&init).chain(&ephemeral).any(|n| *n == wanted);
+    if !requested.is_empty() {
+        let known = main.iter().chain(&init).chain(&ephemeral).any(|n| *n == requested);
         return if known {
-            Ok(wanted)
+            Ok(requested)
         } else {
-            Err(ApiError::bad_request(format!("container {wanted} is not valid for pod {pod_name}")))
+            Err(ApiError::bad_request(format!("container {requested} is not valid for pod {pod_name}")))
         };
     }
     match main.as_slice() {
@@ -59,10 +59,10 @@ pub fn check_log_options(query: &Query) -> Result<Vec<FieldError>, ApiError> {
         if text.is_empty() {
             continue;
         }
-        let number: i64 = text.parse().map_err(|why: ParseIntError| {
-            let long = matches!(why.kind(), IntErrorKind::PosOverflow | IntErrorKind::NegOverflow);
-            let why = if long { "value out of range" } else { "invalid syntax" };
-            ApiError::bad_request(format!("strconv.ParseInt: parsing {text:?}: {why}"))
+        let number: i64 = text.parse().map_err(|error: ParseIntError| {
+            let long = matches!(error.kind(), IntErrorKind::PosOverflow | IntErrorKind::NegOverflow);
+            let error = if long { "value out of range" } else { "invalid syntax" };
+            ApiError::bad_request(format!("strconv.ParseInt: parsing {text:?}: {error}"))
         })?;
         if number < least {
             let detail = if least == 0 { "must be greater than or equal to 0" } else { "must be greater than 0" };
@@ -83,8 +83,8 @@ pub fn log_path(namespace: &str, pod: &str, container: &str, query: &Query) -> S
 /// Builds `/<sub>/<namespace>/<pod>/<container>?…` for exec or attach, with the kubelet's names for the streams.
 pub fn stream_path(sub: &str, namespace: &str, pod: &str, container: &str, query: &Query) -> String {
     let streams = [("stdin", "input"), ("stdout", "output"), ("stderr", "error"), ("tty", "tty")];
-    let wanted = streams.iter().filter(|(option, _)| query.flag(option)).map(|(_, theirs)| (*theirs, "1"));
-    let options: Vec<(&str, &str)> = wanted.chain(query.all("command").map(|c| ("command", c))).collect();
+    let requested = streams.iter().filter(|(option, _)| query.flag(option)).map(|(_, theirs)| (*theirs, "1"));
+    let options: Vec<(&str, &str)> = requested.chain(query.all("command").map(|c| ("command", c))).collect();
     with_query(format!("/{sub}/{namespace}/{pod}/{container}"), options.into_iter())
 }
 

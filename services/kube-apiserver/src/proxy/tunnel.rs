@@ -74,11 +74,11 @@ mod tests {
         assert_eq!(&question, b"question");
         kubelet.write_all(b"answer").await.expect("write");
         drop(kubelet);
-        let mut told = Vec::new();
+        let mut received = Vec::new();
         while let Some(Ok(message)) = client.next().await {
-            told.push(message);
+            received.push(message);
         }
-        assert_eq!(told, [Message::Binary(Bytes::from_static(b"answer")), websocket::close_message()]);
+        assert_eq!(received, [Message::Binary(Bytes::from_static(b"answer")), websocket::close_message()]);
         task.await.expect("ends");
     }
 }

@@ -81,7 +81,7 @@ pub async fn spdy(
         .header(STREAM_PROTOCOL, protocol)
         .body(full(bytes::Bytes::new()))
         .map_err(ApiError::internal)?;
-    let failed = |why: &dyn std::fmt::Display| ApiError::internal(format!("unable to upgrade connection: {why}"));
+    let failed = |error: &dyn std::fmt::Display| ApiError::internal(format!("unable to upgrade connection: {error}"));
     let mut response = kubelet.send(request).await.map_err(|e| failed(&e))?;
     if response.status() != StatusCode::SWITCHING_PROTOCOLS {
         let text = body::read(response.into_body()).await.unwrap_or_default();

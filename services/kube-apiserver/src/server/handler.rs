@@ -126,7 +126,7 @@ fn request_timeout(attributes: &Attributes, query: &Query) -> Result<Option<Dura
         "" => return Ok(Some(REQUEST_TIMEOUT)),
         // A negative timeout is treated as unset.
         text => config::duration(text.strip_prefix('-').unwrap_or(text))
-            .map_err(|why| ApiError::bad_request(format!("invalid timeout specified in the request URL - {why}")))?,
+            .map_err(|reason| ApiError::bad_request(format!("invalid timeout specified in the request URL - {reason}")))?,
     };
     let none = requested.is_zero() || query.get("timeout").starts_with('-');
     Ok(Some(if none { REQUEST_TIMEOUT } else { requested.min(REQUEST_TIMEOUT) }))
@@ -256,8 +256,8 @@ async fn authenticate(state: &Shared, peer: &Peer, headers: &HeaderMap, path: &s
             (AuthenticationResult::Success, Ok(UserInfo::anonymous().into()))
         }
         Ok(None) => (AuthenticationResult::Failure, Err(ApiError::unauthorized())),
-        Err(why) => {
-            tracing::debug!(peer = %peer.address, %why, "rejected a bearer token");
+        Err(reason) => {
+            tracing::debug!(peer = %peer.address, why = %reason, "rejected a bearer token");
             (AuthenticationResult::Error, Err(ApiError::unauthorized()))
         }
     };
@@ -291,7 +291,7 @@ fn begin_audit(
 /// Authorizes and applies the impersonation headers. Returns whether the request needs authorization, which is false
 /// only for health probes that arrive before the RBAC bootstrap policy is loaded.
 async fn impersonate(call: &mut Call) -> Result<bool, ApiError> {
-    let other = impersonate::requested(&call.headers).map_err(|why| ApiError::impersonation(&call.path, &why))?;
+    let other = impersonate::requested(&call.headers).map_err(|reason| ApiError::impersonation(&call.path, &reason))?;
     let authorizer = &call.state.authorizer;
     // Superusers need no rules.
     if !authorizer.is_ready() && (other.is_some() || !call.user.in_group("system:masters")) {
@@ -304,8 +304,8 @@ async fn impersonate(call: &mut Call) -> Result<bool, ApiError> {
     }
     let Some(other) = other else { return Ok(true) };
     for needed in &other.needs {
-        if let Decision::Deny(why) = authorizer.authorize(&call.user, needed) {
-            return Err(authz::forbidden(&call.user, needed, &why));
+        if let Decision::Deny(reason) = authorizer.authorize(&call.user, needed) {
+            return Err(authz::forbidden(&call.user, needed, &reason));
         }
     }
     call.user = other.user;
@@ -320,12 +320,12 @@ fn authorize(call: &Call, request: &Request) -> Result<(), ApiError> {
     let decision = call.state.authorizer.authorize(&call.user, attributes);
     if let Some(record) = &call.audit {
         match &decision {
-            Decision::Allow(why) => record.set_decision("allow", why),
-            Decision::Deny(why) => record.set_decision("forbid", why),
+            Decision::Allow(reason) => record.set_decision("allow", reason),
+            Decision::Deny(reason) => record.set_decision("forbid", reason),
         }
     }
-    if let Decision::Deny(why) = decision {
-        return Err(authz::forbidden(&call.user, attributes, &why));
+    if let Decision::Deny(reason) = decision {
+        return Err(authz::forbidden(&call.user, attributes, &reason));
     }
     // A WebSocket handshake is a GET, but running a command must require more than read access.
     let upgrade = request.headers().contains_key(http::header::UPGRADE);
@@ -334,8 +334,8 @@ fn authorize(call: &Call, request: &Request) -> Result<(), ApiError> {
         && matches!(attributes.subresource.as_str(), "exec" | "attach" | "portforward")
     {
         let create = Attributes { verb: "create".into(), ..attributes.clone() };
-        if let Decision::Deny(why) = call.state.authorizer.authorize(&call.user, &create) {
-            return Err(authz::forbidden(&call.user, &create, &why));
+        if let Decision::Deny(reason) = call.state.authorizer.authorize(&call.user, &create) {
+            return Err(authz::forbidden(&call.user, &create, &reason));
         }
     }
     Ok(())

@@ -51,7 +51,7 @@ pub async fn serve(call: &Call, which: &'static str, single: &str) -> Result<Res
         let (_, result) = checks.iter().find(|(name, _)| *name == single).ok_or_else(ApiError::no_such_path)?;
         return Ok(match result {
             Ok(()) => respond::text(200, "ok"),
-            Err(why) => respond::text(500, format!("internal server error: {why}\n")),
+            Err(reason) => respond::text(500, format!("internal server error: {reason}\n")),
         });
     }
     let (status, text) = report(which, &checks, call.query.all("exclude").collect(), call.query.has("verbose"));
@@ -64,8 +64,8 @@ async fn checks(call: &Call, which: &str) -> Vec<Check> {
         Ok(reply) => reply.map(drop).map_err(|e| e.to_string()),
         Err(_) => Err("the store does not answer in time".into()),
     };
-    let started = |what: &str| {
-        if state.is_started() { Ok(()) } else { Err(format!("{what} is not finished")) }
+    let started = |hook_name: &str| {
+        if state.is_started() { Ok(()) } else { Err(format!("{hook_name} is not finished")) }
     };
     let mut checks: Vec<Check> = vec![("ping", Ok(())), ("log", Ok(())), ("etcd", store.clone())];
     if which == "readyz" {

@@ -57,11 +57,11 @@ pub async fn run(state: Shared, long_running: Arc<LongRunning>) {
         }
         for token in long_running.tokens() {
             // An unreachable store or token issuer does not make a token invalid.
-            if let Err(TokenError::Invalid(why)) =
+            if let Err(TokenError::Invalid(reason)) =
                 bearer::verify(&state.authenticator(), &token, state.config.audiences()).await
             {
                 let requests = long_running.abort(&token);
-                tracing::info!(requests, why, "aborted long-running requests whose token is no longer valid");
+                tracing::info!(requests, why = reason, "aborted long-running requests whose token is no longer valid");
             }
         }
     }

@@ -137,9 +137,9 @@ impl Event {
     }
 
     /// Concatenates and caches a frame, unless its object is large.
-    fn joined(&self, made: &OnceLock<Bytes>, make: impl FnOnce() -> Option<Frame>) -> Option<Frame> {
+    fn joined(&self, cached: &OnceLock<Bytes>, make: impl FnOnce() -> Option<Frame>) -> Option<Frame> {
         let whole = |frame: &Bytes| [frame.clone(), Bytes::new(), Bytes::new()];
-        if let Some(frame) = made.get() {
+        if let Some(frame) = cached.get() {
             return Some(whole(frame));
         }
         let parts = make()?;
@@ -151,7 +151,7 @@ impl Event {
             self.charge(joined.len());
             joined
         };
-        Some(whole(made.get_or_init(join)))
+        Some(whole(cached.get_or_init(join)))
     }
 }
 
@@ -310,9 +310,9 @@ impl Cache {
         let skip = usize::try_from(cursor.checked_sub(self.first).ok_or(TooOld)?).map_err(|_| TooOld)?;
         let mut size = 0;
         let has_room = |event: &&Arc<Event>| {
-            let shown = event.object.as_ref().or(event.previous.as_ref());
+            let latest = event.object.as_ref().or(event.previous.as_ref());
             let before = size;
-            size += shown.map_or(0, |object| object.json.len());
+            size += latest.map_or(0, |object| object.json.len());
             before < BATCH
         };
         let events: Vec<_> = self.history.iter().skip(skip).take(limit).take_while(has_room).cloned().collect();
@@ -499,13 +499,13 @@ mod tests {
                 }
                 states.push(next);
             }
-            let shown = |cache: &Cache| cache.range("").map(|o| (o.name.clone(), o.revision)).collect::<Vec<_>>();
+            let contents = |cache: &Cache| cache.range("").map(|o| (o.name.clone(), o.revision)).collect::<Vec<_>>();
             for (store, now) in (0..).zip(&states) {
                 let newest = now.range("").map(|o| o.revision).max().unwrap_or_default();
                 let summary = RangeSummary { store, newest, count: now.len() };
                 assert!(now.covers(summary));
                 for earlier in &states[..states.len().min(store as usize)] {
-                    assert!(!earlier.covers(summary) || shown(earlier) == shown(now), "history {history}: {summary:?}");
+                    assert!(!earlier.covers(summary) || contents(earlier) == contents(now), "history {history}: {summary:?}");
                 }
             }
         }

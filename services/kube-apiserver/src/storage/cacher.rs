@@ -360,8 +360,8 @@ async fn list_and_watch(cacher: Weak<Cacher>) {
         match result {
             Ok(()) => backoff.reset(),
             Err(StoreError::Compacted) => position = None,
-            Err(StoreError::Unreadable(why)) => {
-                tracing::error!(resource = ?strong.res, why, "failed to decode an object; lists and watches are unavailable");
+            Err(StoreError::Unreadable(reason)) => {
+                tracing::error!(resource = ?strong.res, why = reason, "failed to decode an object; lists and watches are unavailable");
                 position = None;
                 strong.stop_serving();
                 drop(strong);

@@ -270,8 +270,8 @@ impl Store {
 
     /// A lease that lasts at least `ttl` seconds, shared for a minute.
     pub async fn lease(&self, ttl: i64) -> Result<i64, StoreError> {
-        if let Some((id, made)) = *self.lease.lock()
-            && made.elapsed() < LEASE_REUSE
+        if let Some((id, granted_at)) = *self.lease.lock()
+            && granted_at.elapsed() < LEASE_REUSE
         {
             return Ok(id);
         }

@@ -49,21 +49,21 @@ impl Preconditions {
         if let Some(want) = &self.uid
             && *want != uid
         {
-            let why = format!(
+            let reason = format!(
                 "the UID in the precondition ({want}) does not match the UID in record ({uid}). \
                  The object might have been deleted and then recreated"
             );
-            return Err(ApiError::conflict(res.group(), res.kind(), &object.name, &why));
+            return Err(ApiError::conflict(res.group(), res.kind(), &object.name, &reason));
         }
         if let Some(want) = &self.resource_version
             && *want != object.revision.to_string()
         {
-            let why = format!(
+            let reason = format!(
                 "the ResourceVersion in the precondition ({want}) does not match the ResourceVersion in record ({}). \
                  The object might have been modified",
                 object.revision
             );
-            return Err(ApiError::conflict(res.group(), res.kind(), &object.name, &why));
+            return Err(ApiError::conflict(res.group(), res.kind(), &object.name, &reason));
         }
         Ok(())
     }
@@ -73,12 +73,12 @@ impl Preconditions {
 pub fn precondition_failed(res: &Resource, object: &Value, field: &str, want: &str, have: &str) -> ApiError {
     let (namespace, name) = (meta::namespace(object), meta::name(object));
     let place = if namespace.is_empty() { String::new() } else { format!("{namespace}/") };
-    let why = format!(
+    let reason = format!(
         "StorageError: invalid object, Code: 4, Key: /registry/{}/{place}{name}, ResourceVersion: 0, AdditionalErrorMsg: \
          Precondition failed: {field} in precondition: {want}, {field} in object meta: {have}",
         res.storage
     );
-    ApiError::conflict(res.group(), res.plural(), name, &why)
+    ApiError::conflict(res.group(), res.plural(), name, &reason)
 }
 
 /// Result of a compare-and-swap.
@@ -341,9 +341,9 @@ async fn decode(encryption: &Encryption, res: &Resource, entry: &etcd::Entry) ->
 
 /// Formats a decoding error with the entry's key, to identify the object in a list.
 pub fn describe_unreadable(entry: &etcd::Entry, error: &ApiError) -> String {
-    let why = error.to_string();
-    let why = why.strip_prefix("Internal error occurred: ").unwrap_or(&why);
-    format!("unable to transform key {:?}: {why}", String::from_utf8_lossy(&entry.key))
+    let reason = error.to_string();
+    let reason = reason.strip_prefix("Internal error occurred: ").unwrap_or(&reason);
+    format!("unable to transform key {:?}: {reason}", String::from_utf8_lossy(&entry.key))
 }
 
 impl From<encryption::EncryptionError> for ApiError {
@@ -360,10 +360,10 @@ impl From<StoreError> for ApiError {
         match error {
             StoreError::Compacted => ApiError::expired("The provided resource version is too old."),
             StoreError::FutureRevision => ApiError::internal(error),
-            StoreError::Unavailable(why) => ApiError::unavailable(format!("the store cannot be reached: {why}")),
+            StoreError::Unavailable(reason) => ApiError::unavailable(format!("the store cannot be reached: {reason}")),
             StoreError::Timeout => ApiError::timeout("the store did not answer in time", 1),
             StoreError::TooLarge => ApiError::too_large("the object is larger than the store accepts"),
-            StoreError::Unreadable(why) | StoreError::Other(why) => ApiError::internal(why),
+            StoreError::Unreadable(reason) | StoreError::Other(reason) => ApiError::internal(reason),
         }
     }
 }

@@ -88,14 +88,14 @@ mod tests {
             let object = codec::draft(res, &mut json!({"metadata": {"name": "m", "uid": value}}));
             pending.0.lock().insert(b"k".to_vec(), (value.into(), Arc::new(object)));
         };
-        let told = |value: &'static str| {
+        let observe = |value: &'static str| {
             let entry = Entry { key: "k".into(), value: value.into(), mod_revision: 7, ..Entry::default() };
             pending.take(&entry).map(|object| (object.uid(), object.revision))
         };
-        assert_eq!(told("a"), None);
+        assert_eq!(observe("a"), None);
         send("a");
         send("b");
-        assert_eq!((told("a"), told("b")), (None, Some(("b".to_owned(), 7))));
-        assert_eq!(told("b"), None, "another write of the same bytes is read");
+        assert_eq!((observe("a"), observe("b")), (None, Some(("b".to_owned(), 7))));
+        assert_eq!(observe("b"), None, "another write of the same bytes is read");
     }
 }

@@ -65,13 +65,13 @@ mod tests {
     fn verified_tokens_are_cached_and_evicted_when_idle() {
         let cache = SignatureCache::default();
         let verified = |token: &str| {
-            let mut asked = false;
+            let mut called = false;
             let verify = || {
-                asked = true;
+                called = true;
                 Ok::<_, ()>(json!(token))
             };
             assert_eq!(cache.claims(token, verify).map(|c| c.as_str() == Some(token)), Ok(true));
-            asked
+            called
         };
         assert!(verified("a") && !verified("a"));
         for i in 0..3 * GENERATION {

@@ -60,7 +60,7 @@ pub struct VerifiedToken {
 }
 
 /// Builds the claims of a new token.
-pub fn build(issuer: &str, bound: &Bound, audiences: &[String], life: Lifetime) -> Value {
+pub fn build(issuer: &str, bound: &Bound, audiences: &[String], lifetime: Lifetime) -> Value {
     let object = |(name, uid): &Ref| json!({"name": name, "uid": uid});
     let mut private = json!({"namespace": bound.namespace, "serviceaccount": object(&bound.service_account)});
     for (key, target) in [("pod", &bound.pod), ("node", &bound.node), ("secret", &bound.secret)] {
@@ -68,17 +68,17 @@ pub fn build(issuer: &str, bound: &Bound, audiences: &[String], life: Lifetime) 
             private[key] = object(target);
         }
     }
-    let mut expiry = life.now + life.seconds;
-    if life.extend && life.seconds == INJECTED_SECONDS && bound.pod.is_some() {
+    let mut expiry = lifetime.now + lifetime.seconds;
+    if lifetime.extend && lifetime.seconds == INJECTED_SECONDS && bound.pod.is_some() {
         private["warnafter"] = json!(expiry);
-        expiry = life.now + YEAR;
+        expiry = lifetime.now + YEAR;
     }
     json!({
         "iss": issuer,
         "sub": user_name(&bound.namespace, &bound.service_account.0),
         "aud": audiences,
-        "iat": life.now,
-        "nbf": life.now,
+        "iat": lifetime.now,
+        "nbf": lifetime.now,
         "exp": expiry,
         "jti": uuid::Uuid::new_v4().to_string(),
         "kubernetes.io": private,

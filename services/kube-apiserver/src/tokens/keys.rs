@@ -37,7 +37,7 @@ impl Signer {
     /// Reads the private key from a PEM file.
     pub fn load(path: &Path) -> Result<Self, Error> {
         let text = std::fs::read_to_string(path).map_err(|e| Error::Read(path.into(), e))?;
-        Self::from_pem(&text).map_err(|why| Error::Key(path.into(), why))
+        Self::from_pem(&text).map_err(|reason| Error::Key(path.into(), reason))
     }
 
     /// Parses a PEM-encoded private key.
@@ -65,7 +65,7 @@ impl Verifier {
     /// Reads all keys from a PEM file.
     pub fn load(path: &Path) -> Result<Vec<Self>, Error> {
         let text = std::fs::read_to_string(path).map_err(|e| Error::Read(path.into(), e))?;
-        Self::from_pem(&text).map_err(|why| Error::Key(path.into(), why))
+        Self::from_pem(&text).map_err(|reason| Error::Key(path.into(), reason))
     }
 
     /// Parses all keys in a PEM text, deriving public keys from private ones.

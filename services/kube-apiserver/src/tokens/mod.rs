@@ -82,8 +82,8 @@ impl Tokens {
     /// Runs all checks that do not need the store. Empty `audiences` default to this server's.
     pub fn verify(&self, token: &str, audiences: &[String]) -> Result<VerifiedToken, String> {
         let claims = self.cache.claims(token, || self.verify_signature(token))?;
-        let wanted = if audiences.is_empty() { &self.audiences } else { audiences };
-        claims::check(&claims, &self.issuers, wanted, jsonwebtoken::get_current_timestamp().cast_signed())
+        let requested = if audiences.is_empty() { &self.audiences } else { audiences };
+        claims::check(&claims, &self.issuers, requested, jsonwebtoken::get_current_timestamp().cast_signed())
     }
 
     /// Returns the claims if one of the keys verifies the signature.

@@ -60,8 +60,8 @@ fn both_kinds_of_key_sign_and_verify() {
 fn claims_are_validated() {
     let issuers = [ISSUER.to_owned()];
     let api = ["api".to_owned()];
-    let life = Lifetime { seconds: 600, now: 1000, extend: true };
-    let good = build(ISSUER, &bound(), &api, life);
+    let lifetime = Lifetime { seconds: 600, now: 1000, extend: true };
+    let good = build(ISSUER, &bound(), &api, lifetime);
     type Change = fn(&mut Value);
     let table: [(&str, Change, i64, bool); 7] = [
         ("as issued", |_| {}, 1000, true),

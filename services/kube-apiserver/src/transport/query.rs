@@ -26,8 +26,8 @@ impl Query {
     /// Parses an optional integer. Fails with 400 and the message of Go's strconv, as upstream does.
     pub fn number(&self, key: &str) -> Result<Option<i64>, ApiError> {
         let text = self.get(key);
-        let wrong = |_| ApiError::bad_request(format!("strconv.ParseInt: parsing {text:?}: invalid syntax"));
-        if text.is_empty() { Ok(None) } else { text.parse().map(Some).map_err(wrong) }
+        let invalid = |_| ApiError::bad_request(format!("strconv.ParseInt: parsing {text:?}: invalid syntax"));
+        if text.is_empty() { Ok(None) } else { text.parse().map(Some).map_err(invalid) }
     }
 
     pub fn all<'a>(&'a self, key: &'a str) -> impl Iterator<Item = &'a str> {

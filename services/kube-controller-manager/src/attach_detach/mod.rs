@@ -160,11 +160,11 @@ impl Controller {
         let attachments: Vec<Arc<Value>> =
             self.attachments.list().into_iter().filter(|a| plan::volume_of(a) == name).collect();
         let driver = self.drivers.get("", tree::str_at(&volume, &["spec", "csi", "driver"]));
-        let wanted = !driver.is_some_and(|driver| driver["spec"]["attachRequired"] == false);
-        if !wanted && attachments.is_empty() {
+        let requires_attach = !driver.is_some_and(|driver| driver["spec"]["attachRequired"] == false);
+        if !requires_attach && attachments.is_empty() {
             return Ok(Next::Done);
         }
-        let pods = if wanted { self.users(&volume) } else { Vec::new() };
+        let pods = if requires_attach { self.users(&volume) } else { Vec::new() };
         let users: Vec<User<'_>> = pods.iter().map(|pod| User::of(pod)).collect();
         let actions = {
             let mut state = self.state.lock();
@@ -262,17 +262,17 @@ impl Controller {
     async fn update_node_status(&self, name: &str) -> Result<(), Error> {
         let Some(node) = self.nodes.get("", name) else { return Ok(()) };
         let attachments = self.attachments.list();
-        let wanted = {
+        let desired = {
             let state = self.state.lock();
             let here = attachments
                 .iter()
                 .filter(|a| tree::str_at(a, &["spec", "nodeName"]) == name && !state.detaching.contains(meta::uid(a)));
             plan::attached(here, |volume| self.volumes.get("", volume))
         };
-        if tree::items(&node, &["status", "volumesAttached"]) == wanted {
+        if tree::items(&node, &["status", "volumesAttached"]) == desired {
             return Ok(());
         }
-        let list = if wanted.is_empty() { Value::Null } else { Value::Array(wanted) };
+        let list = if desired.is_empty() { Value::Null } else { Value::Array(desired) };
         let patch = Patch::Merge(json!({"status": {"volumesAttached": list}}));
         ignore_not_found(self.client.patch(NODES, None, name, Some("status"), &patch).await)?;
         Ok(())

@@ -73,13 +73,13 @@ pub(super) fn plan(
         }
     }
     let shared = allows_multi_attach(volume);
-    let mut wanted: Vec<&str> = Vec::new();
+    let mut desired: Vec<&str> = Vec::new();
     for user in users.iter().filter(|user| !held.contains(&user.node)) {
-        if !wanted.contains(&user.node) && node(user.node).is_some() {
-            wanted.push(user.node);
+        if !desired.contains(&user.node) && node(user.node).is_some() {
+            desired.push(user.node);
         }
     }
-    for name in wanted {
+    for name in desired {
         if shared || held.is_empty() {
             held.push(name);
             actions.push(Action::Attach { node: name.to_owned() });

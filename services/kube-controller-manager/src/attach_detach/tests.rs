@@ -83,8 +83,8 @@ fn force_detach_from_lost_node_after_six_minutes() {
         (None, 0, wait(360), "deleted"),
         (None, 400, detach(), "deleted long ago"),
     ];
-    for (node, idle, expected, why) in cases {
-        assert_eq!(decide(&["ReadWriteOnce"], &[], &["a"], node, idle), expected, "{why}");
+    for (node, idle, expected, case) in cases {
+        assert_eq!(decide(&["ReadWriteOnce"], &[], &["a"], node, idle), expected, "{case}");
     }
 }
 

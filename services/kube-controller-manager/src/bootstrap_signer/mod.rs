@@ -67,13 +67,13 @@ fn signing_token(secret: &Value, now: Timestamp) -> Option<(String, String)> {
 fn plan(info: &Value, tokens: &BTreeMap<String, String>) -> Option<Map<String, Value>> {
     let content = info["data"]["kubeconfig"].as_str()?;
     let data = tree::map_at(info, &["data"])?;
-    let wanted: BTreeMap<String, String> = tokens
+    let desired: BTreeMap<String, String> = tokens
         .iter()
         .map(|(id, secret)| (format!("{SIGNATURE}{id}"), jws::detached(content, id, &format!("{id}.{secret}"))))
         .collect();
-    let stale = data.keys().filter(|key| key.starts_with(SIGNATURE) && !wanted.contains_key(*key));
+    let stale = data.keys().filter(|key| key.starts_with(SIGNATURE) && !desired.contains_key(*key));
     let mut changes: Map<String, Value> = stale.map(|key| (key.clone(), Value::Null)).collect();
-    for (key, signature) in wanted {
+    for (key, signature) in desired {
         if data.get(&key).and_then(Value::as_str) != Some(&signature) {
             changes.insert(key, signature.into());
         }

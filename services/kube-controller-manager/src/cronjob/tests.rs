@@ -91,10 +91,10 @@ fn jobs_follow_schedule_and_concurrency_policy() {
             &[],
         ),
     ];
-    for (what, cron, jobs, now, creates, deletes, events) in cases {
+    for (case, cron, jobs, now, creates, deletes, events) in cases {
         let plan = plan(&cron, &jobs, time(now));
-        assert_eq!((plan.create.is_some(), plan.delete.len()), (creates, deletes), "{what}");
-        assert_eq!(reasons(&plan), events, "{what}");
+        assert_eq!((plan.create.is_some(), plan.delete.len()), (creates, deletes), "{case}");
+        assert_eq!(reasons(&plan), events, "{case}");
     }
 }
 

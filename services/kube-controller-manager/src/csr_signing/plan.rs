@@ -19,7 +19,7 @@ pub(super) fn needs_signing(csr: &Value) -> bool {
 
 /// Returns the requested lifetime in seconds, clamped to the signer's limits.
 pub(super) fn lifetime(csr: &Value, limit: i64) -> i64 {
-    tree::int_at(csr, &["spec", "expirationSeconds"]).map_or(limit, |asked| asked.max(MIN_DURATION).min(limit))
+    tree::int_at(csr, &["spec", "expirationSeconds"]).map_or(limit, |requested| requested.max(MIN_DURATION).min(limit))
 }
 
 /// Validates a request against its signer's policy and returns the key usages.

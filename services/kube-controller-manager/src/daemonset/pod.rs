@@ -32,9 +32,9 @@ pub(super) fn tolerations(spec: &Value) -> Vec<Value> {
 
 /// Adds a toleration, or replaces those that differ from it only in tolerationSeconds.
 fn set(all: &mut Vec<Value>, toleration: &Value) {
-    let what = |t: &Value| ["key", "operator", "value", "effect"].map(|field| tree::str_at(t, &[field]).to_owned());
+    let identity = |t: &Value| ["key", "operator", "value", "effect"].map(|field| tree::str_at(t, &[field]).to_owned());
     let mut found = false;
-    for old in all.iter_mut().filter(|old| what(old) == what(toleration)) {
+    for old in all.iter_mut().filter(|old| identity(old) == identity(toleration)) {
         old.clone_from(toleration);
         found = true;
     }

@@ -76,8 +76,8 @@ fn nodes_fit_by_labels_names_and_taints() {
         ("cordoned", fit_of(taint("node.kubernetes.io/unschedulable", "NoSchedule"), linux.clone()), (true, true)),
         ("not ready", fit_of(taint("node.kubernetes.io/not-ready", "NoExecute"), linux), (true, true)),
     ];
-    for (what, got, (should_run, should_continue_running)) in cases {
-        assert_eq!(got, Fit { should_run, should_continue_running }, "{what}");
+    for (case, got, (should_run, should_continue_running)) in cases {
+        assert_eq!(got, Fit { should_run, should_continue_running }, "{case}");
     }
 }
 
@@ -92,8 +92,8 @@ fn one_pod_per_fitting_node() {
         ("after the old one is gone", "a:newt b:new+", ""),
         ("one is enough", "a:new+ a:new- b:new+", "-a:new-"),
     ];
-    for (what, pods, expected) in cases {
-        assert_eq!(text(&decide(&set(json!({})), &two, pods)), expected, "{what}");
+    for (case, pods, expected) in cases {
+        assert_eq!(text(&decide(&set(json!({})), &two, pods)), expected, "{case}");
     }
 }
 
@@ -115,8 +115,8 @@ fn rollouts_respect_surge_and_unavailable() {
         ("surge does not wait for what ends", surge(json!(1)), "a:oldt b:new+ c:new+", "+a"),
         ("back to what still runs", unavailable(json!(1)), "a:new+ b:new+ c:old-", "-c:old-"),
     ];
-    for (what, set, pods, expected) in cases {
-        assert_eq!(text(&decide(&set, &nodes("a b c"), pods)), expected, "{what}");
+    for (case, set, pods, expected) in cases {
+        assert_eq!(text(&decide(&set, &nodes("a b c"), pods)), expected, "{case}");
     }
 }
 
@@ -152,10 +152,10 @@ fn a_node_is_updated_when_its_old_pod_is_gone() {
         ("all are new", "a:new+ b:new+", [2, 2, 2]),
         ("all are new and broken", "a:new- b:new-", [2, 0, 0]),
     ];
-    for (what, pods, expected) in cases {
+    for (case, pods, expected) in cases {
         let status = decide(&set(json!({"maxSurge": 1})), &nodes("a b"), pods).status.unwrap();
         let got = ["updatedNumberScheduled", "numberReady", "numberAvailable"].map(|field| status[field].clone());
-        assert_eq!(json!(got), json!(expected), "{what}");
+        assert_eq!(json!(got), json!(expected), "{case}");
     }
 }
 
@@ -164,12 +164,12 @@ fn pods_are_bound_by_name() {
     let mut with_affinity = set(json!({}));
     with_affinity["spec"]["template"]["spec"]["affinity"]["nodeAffinity"]["preferredDuringSchedulingIgnoredDuringExecution"] =
         json!([1]);
-    let made = pod::build(&with_affinity, "a", "h");
-    assert_eq!(pod::node_of(&made), "a");
-    assert_eq!(made["metadata"]["labels"], json!({"app": "d", "controller-revision-hash": "h"}));
-    let affinity = &made["spec"]["affinity"]["nodeAffinity"];
+    let built = pod::build(&with_affinity, "a", "h");
+    assert_eq!(pod::node_of(&built), "a");
+    assert_eq!(built["metadata"]["labels"], json!({"app": "d", "controller-revision-hash": "h"}));
+    let affinity = &built["spec"]["affinity"]["nodeAffinity"];
     assert_eq!(affinity["preferredDuringSchedulingIgnoredDuringExecution"], json!([1]));
-    assert_eq!(made["spec"]["tolerations"].as_array().unwrap().len(), 6);
+    assert_eq!(built["spec"]["tolerations"].as_array().unwrap().len(), 6);
 }
 
 #[test]

@@ -109,8 +109,8 @@ impl<'a> Rollout<'a> {
 
     /// Detects a scaling event: an active ReplicaSet's desired-replicas annotation differs from `spec.replicas`.
     fn is_scaling(&self) -> bool {
-        let wanted = self.deployment.replicas();
-        self.active().any(|i| self.sets[i].desired().is_some_and(|desired| desired != wanted))
+        let desired_replicas = self.deployment.replicas();
+        self.active().any(|i| self.sets[i].desired().is_some_and(|desired| desired != desired_replicas))
     }
 
     pub(super) fn active(&self) -> impl Iterator<Item = usize> + '_ {
@@ -173,13 +173,13 @@ impl<'a> Rollout<'a> {
 
     /// Returns the number of replicas that the new ReplicaSet can have now.
     pub(super) fn size_of_new(&self) -> i64 {
-        let wanted = self.deployment.replicas();
+        let desired = self.deployment.replicas();
         let current = self.new.map_or(0, |i| self.sets[i].replicas());
         if !self.deployment.is_rolling() {
-            return wanted;
+            return desired;
         }
-        let room = wanted + self.deployment.max_surge() - self.total();
-        if room <= 0 { current } else { current + room.min(wanted - current) }
+        let room = desired + self.deployment.max_surge() - self.total();
+        if room <= 0 { current } else { current + room.min(desired - current) }
     }
 
     /// Scales the old ReplicaSets to zero, and scales up the new one once all old pods have terminated.
@@ -200,9 +200,9 @@ impl<'a> Rollout<'a> {
             return;
         }
         let index = self.ensure_new();
-        let wanted = self.deployment.replicas();
-        if self.sets[index].replicas() != wanted {
-            self.set_replicas(index, wanted);
+        let desired = self.deployment.replicas();
+        if self.sets[index].replicas() != desired {
+            self.set_replicas(index, desired);
         }
     }
 

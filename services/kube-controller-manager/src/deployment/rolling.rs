@@ -11,9 +11,9 @@ impl Rollout<'_> {
         if self.sets[new].fresh {
             return;
         }
-        let wanted = self.deployment.replicas();
+        let desired = self.deployment.replicas();
         let current = self.sets[new].replicas();
-        let target = if current > wanted { wanted } else { self.size_of_new() };
+        let target = if current > desired { desired } else { self.size_of_new() };
         if target != current {
             self.set_replicas(new, target);
             return;
@@ -65,7 +65,7 @@ impl Rollout<'_> {
 
     /// Scales a resized or paused Deployment. Several active ReplicaSets are scaled in proportion to their sizes.
     pub(super) fn scale_proportionally(&mut self) {
-        let wanted = self.deployment.replicas();
+        let desired = self.deployment.replicas();
         let active: Vec<usize> = self.active().collect();
         let single = match active.as_slice() {
             [] => self.new.or_else(|| self.sets.len().checked_sub(1)),
@@ -73,8 +73,8 @@ impl Rollout<'_> {
             _ => None,
         };
         if let Some(index) = single {
-            if self.sets[index].replicas() != wanted {
-                self.set_replicas(index, wanted);
+            if self.sets[index].replicas() != desired {
+                self.set_replicas(index, desired);
             }
             return;
         }
@@ -95,8 +95,8 @@ impl Rollout<'_> {
 
     /// Distributes the change in replicas proportionally. The largest ReplicaSet gets the remainder.
     fn distribute(&mut self, mut active: Vec<usize>) {
-        let wanted = self.deployment.replicas();
-        let allowed = if wanted > 0 { wanted + self.deployment.max_surge() } else { 0 };
+        let desired = self.deployment.replicas();
+        let allowed = if desired > 0 { desired + self.deployment.max_surge() } else { 0 };
         let difference = allowed - active.iter().map(|i| self.sets[*i].replicas()).sum::<i64>();
         // Largest first. On a tie, scale up the newer one first and scale down the older one first.
         active.sort_by(|a, b| {

@@ -141,8 +141,8 @@ impl ReplicaSet {
 
     /// Tells whether this ReplicaSet has all of the Deployment's replicas and all are available.
     pub(super) fn is_saturated(&self, deployment: &Deployment<'_>) -> bool {
-        let wanted = deployment.replicas();
-        self.replicas() == wanted && self.desired() == Some(wanted) && self.available() == wanted
+        let desired = deployment.replicas();
+        self.replicas() == desired && self.desired() == Some(desired) && self.available() == desired
     }
 
     /// Sets `spec.replicas` and the desired-replicas and max-replicas annotations.
@@ -198,8 +198,8 @@ pub(super) fn by_creation(a: &ReplicaSet, b: &ReplicaSet) -> Ordering {
 
 /// Finds the oldest ReplicaSet whose template equals the Deployment's, ignoring the hash label.
 pub(super) fn position_of_new(deployment: &Value, sets: &[ReplicaSet]) -> Option<usize> {
-    let wanted = without_hash(&deployment["spec"]["template"]);
-    sets.iter().position(|set| without_hash(&set.object["spec"]["template"]) == wanted)
+    let desired = without_hash(&deployment["spec"]["template"]);
+    sets.iter().position(|set| without_hash(&set.object["spec"]["template"]) == desired)
 }
 
 /// Removes the pod-template-hash label and empty metadata, for comparison and hashing.

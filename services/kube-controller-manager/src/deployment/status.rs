@@ -36,8 +36,8 @@ pub(super) fn counts(rollout: &Rollout<'_>) -> Counts {
 
 /// Tells whether all replicas are updated and available.
 pub(super) fn is_complete(deployment: &Deployment<'_>, counts: &Counts) -> bool {
-    let wanted = deployment.replicas();
-    counts.updated == wanted && counts.replicas == wanted && counts.available == wanted
+    let desired = deployment.replicas();
+    counts.updated == desired && counts.replicas == desired && counts.available == desired
 }
 
 /// Updates the conditions and returns the time until the progress deadline.
@@ -72,18 +72,18 @@ fn update_progressing(rollout: &mut Rollout<'_>, counts: &Counts) {
     if counts.replicas == counts.updated && reason == "NewReplicaSetAvailable" {
         return;
     }
-    let what = match rollout.new {
+    let subject = match rollout.new {
         Some(new) => format!("ReplicaSet {:?}", rollout.sets[new].name()),
         None => format!("Deployment {:?}", meta::name(rollout.deployment.0)),
     };
     if is_complete(&rollout.deployment, counts) {
-        rollout.progress("True", "NewReplicaSetAvailable", format!("{what} has successfully progressed."));
+        rollout.progress("True", "NewReplicaSetAvailable", format!("{subject} has successfully progressed."));
     } else if is_progressing(&rollout.deployment.0["status"], counts) {
         rollout.conditions.retain(|c| c["type"] != "Progressing");
-        rollout.progress("True", "ReplicaSetUpdated", format!("{what} is progressing."));
+        rollout.progress("True", "ReplicaSetUpdated", format!("{subject} is progressing."));
         keep_transition(&mut rollout.conditions, current.as_ref());
     } else if current.is_some_and(|c| is_timed_out(&c, limit, rollout.now)) {
-        rollout.progress("False", "ProgressDeadlineExceeded", format!("{what} has timed out progressing."));
+        rollout.progress("False", "ProgressDeadlineExceeded", format!("{subject} has timed out progressing."));
     }
 }
 

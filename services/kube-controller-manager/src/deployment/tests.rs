@@ -267,10 +267,10 @@ fn stalled_rollout_is_reported() {
 #[test]
 fn rejected_replica_set_fails_rollout() {
     let mut web = deployment(2);
-    let told = super::status::after_create_error(&web, "no", now()).unwrap();
-    let condition = &told["conditions"][0];
+    let status = super::status::after_create_error(&web, "no", now()).unwrap();
+    let condition = &status["conditions"][0];
     assert_eq!((&condition["status"], &condition["reason"]), (&json!("False"), &json!("ReplicaSetCreateError")));
-    web["status"] = told;
+    web["status"] = status;
     assert!(super::status::after_create_error(&web, "no", now()).is_none(), "said already");
     web["status"] = json!({});
     web["spec"]["progressDeadlineSeconds"] = i32::MAX.into();

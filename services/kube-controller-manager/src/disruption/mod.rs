@@ -140,8 +140,8 @@ async fn sync(controller: &Controller, key: String) -> Result<Next, Error> {
         controller.events.record(&budget, "Warning", "UnmanagedPods", plan::unmanaged(&budget));
     }
     let plan = plan::plan(&budget, &pods, &scale, Timestamp::now());
-    if let Some(why) = plan.failure.as_ref().filter(|_| plan.status.is_some()) {
-        let message = format!("Failed to calculate the number of expected pods: {why}");
+    if let Some(reason) = plan.failure.as_ref().filter(|_| plan.status.is_some()) {
+        let message = format!("Failed to calculate the number of expected pods: {reason}");
         controller.events.record(&budget, "Warning", "CalculateExpectedPodCountFailed", message);
     }
     for pod in plan.not_deleted.iter().filter_map(|name| controller.pods.get(namespace, name)) {

@@ -47,13 +47,13 @@ pub(super) fn plan(budget: &Value, pods: &[Arc<Value>], scale: &Scale, now: Time
     let disrupted = plan.still_disrupted(budget, pods, now);
     let counted = match expected_pod_count(budget, pods, scale) {
         Ok(counted) => counted,
-        Err(why) => {
-            plan.failure = Some(why.clone());
+        Err(reason) => {
+            plan.failure = Some(reason.clone());
             let mut status = tree::map_at(budget, &["status"]).cloned().unwrap_or_default();
             // Fail safe: allow no disruptions if the pods cannot be counted.
             status.insert("disruptionsAllowed".to_owned(), json!(0));
             let seen = status.get("observedGeneration").cloned().unwrap_or(json!(0));
-            plan.finish(budget, status.into(), &disrupted, ("False", "SyncFailed", why), (seen, now));
+            plan.finish(budget, status.into(), &disrupted, ("False", "SyncFailed", reason), (seen, now));
             return plan;
         }
     };
@@ -103,7 +103,7 @@ fn expected_pod_count(budget: &Value, pods: &[Arc<Value>], scale: &Scale) -> Res
     let of_scale = |field: &str| {
         let total = match scale {
             Scale::Known(total) => *total,
-            Scale::Unknown(why) => return Err(why.clone()),
+            Scale::Unknown(reason) => return Err(reason.clone()),
         };
         let scaled = intstr::scaled_value(&spec[field], total, Round::Up).map_err(|e| format!("{field}: {e}"))?;
         Ok((total, scaled))

@@ -45,13 +45,13 @@ fn allowed_disruptions() {
         ("nothing selected", json!({"maxUnavailable": 1}), "", 0, (0, 0, 0, 0)),
         ("nothing said", json!({}), "++", 0, (2, 1, 2, 1)),
     ];
-    for (what, spec, all, scale, (expected, desired, healthy, allowed)) in cases {
+    for (case, spec, all, scale, (expected, desired, healthy, allowed)) in cases {
         let status = plan(&budget(spec), &pods(all), &Scale::Known(scale), now()).status.unwrap();
         let got = ["expectedPods", "desiredHealthy", "currentHealthy", "disruptionsAllowed"].map(|f| status[f].clone());
-        assert_eq!(got, [expected, desired, healthy, allowed].map(Value::from), "{what}");
+        assert_eq!(got, [expected, desired, healthy, allowed].map(Value::from), "{case}");
         assert_eq!(status["observedGeneration"], 3);
         let reason = if allowed > 0 { "SufficientPods" } else { "InsufficientPods" };
-        assert_eq!(status["conditions"][0]["reason"], reason, "{what}");
+        assert_eq!(status["conditions"][0]["reason"], reason, "{case}");
     }
     assert!(needs_scale(&budget(json!({"minAvailable": "1%"}))) && !needs_scale(&budget(json!({"minAvailable": 1}))));
 }
@@ -115,8 +115,8 @@ fn stale_disruption_conditions() {
         ("going", pod("True", "PreemptionByScheduler", long_ago, going), None),
         ("never", json!({"status": {}}), None),
     ];
-    for (what, pod, expected) in cases {
-        assert_eq!(stale_in(&pod, now()), expected.map(Duration::from_secs), "{what}");
+    for (case, pod, expected) in cases {
+        assert_eq!(stale_in(&pod, now()), expected.map(Duration::from_secs), "{case}");
     }
     let mut done = pod("True", "EvictionByEvictionAPI", long_ago, json!({}));
     done["status"]["phase"] = "Succeeded".into();

@@ -44,14 +44,14 @@ pub async fn run(context: Context) {
             return Ok(Next::Done);
         }
         let now = time::rfc3339(Timestamp::now());
-        let wanted = plan::endpoints(&service, &services::pods_of(&service, &pods), found.as_deref(), &now);
-        match (wanted, found) {
+        let desired = plan::endpoints(&service, &services::pods_of(&service, &pods), found.as_deref(), &now);
+        match (desired, found) {
             (None, _) => {}
-            (Some(wanted), None) => {
-                context.client.create(ENDPOINTS, Some(namespace), &wanted).await?;
+            (Some(desired), None) => {
+                context.client.create(ENDPOINTS, Some(namespace), &desired).await?;
             }
-            (Some(wanted), Some(_)) => {
-                context.client.update(ENDPOINTS, Some(namespace), name, &wanted).await?;
+            (Some(desired), Some(_)) => {
+                context.client.update(ENDPOINTS, Some(namespace), name, &desired).await?;
             }
         }
         Ok(Next::Done)

@@ -32,24 +32,24 @@ pub fn endpoints(service: &Value, pods: &[Arc<Value>], found: Option<&Value>, no
     let truncated = truncate(&mut groups, ADDRESSES_MAX).then_some("truncated");
     let (subsets, labels) = (groups.into_iter().map(subset).collect::<Vec<_>>(), labels(service));
     let is_new = found.is_none();
-    let mut wanted = found.cloned().unwrap_or_else(|| {
+    let mut desired = found.cloned().unwrap_or_else(|| {
         json!({"apiVersion": "v1", "kind": "Endpoints",
                "metadata": {"name": meta::name(service), "namespace": meta::namespace(service)}})
     });
-    let settled = tree::items(&wanted, &["subsets"]) == subsets.as_slice()
-        && meta::labels(&wanted) == Some(&labels)
-        && meta::annotation(&wanted, OVER_CAPACITY) == truncated;
+    let settled = tree::items(&desired, &["subsets"]) == subsets.as_slice()
+        && meta::labels(&desired) == Some(&labels)
+        && meta::annotation(&desired, OVER_CAPACITY) == truncated;
     if settled && !is_new {
         return None;
     }
-    wanted["subsets"] = subsets.into();
-    wanted["metadata"]["labels"] = labels.into();
-    meta::set_annotation(&mut wanted, TRIGGER_TIME, now);
+    desired["subsets"] = subsets.into();
+    desired["metadata"]["labels"] = labels.into();
+    meta::set_annotation(&mut desired, TRIGGER_TIME, now);
     match truncated {
-        Some(value) => meta::set_annotation(&mut wanted, OVER_CAPACITY, value),
-        None => object::remove_annotation(&mut wanted, OVER_CAPACITY),
+        Some(value) => meta::set_annotation(&mut desired, OVER_CAPACITY, value),
+        None => object::remove_annotation(&mut desired, OVER_CAPACITY),
     }
-    Some(wanted)
+    Some(desired)
 }
 
 fn labels(service: &Value) -> Map<String, Value> {
@@ -176,17 +176,17 @@ mod tests {
         let mut service = json!({"metadata": {"name": "web", "namespace": "n", "labels": {"a": "b"}},
             "spec": {"selector": {"app": "web"}, "ports": [{"port": 80, "targetPort": "http"}]}});
         let pods = [pod("1", true, 8080), pod("2", false, 8080), pod("3", true, 9090)];
-        let made = endpoints(&service, &pods, None, "now").unwrap();
-        let subsets = made["subsets"].as_array().unwrap();
+        let actual = endpoints(&service, &pods, None, "now").unwrap();
+        let subsets = actual["subsets"].as_array().unwrap();
         assert_eq!(subsets.len(), 2);
         assert_eq!(subsets[0]["addresses"].as_array().unwrap().len(), 1);
         assert_eq!(subsets[0]["notReadyAddresses"][0]["ip"], "2");
         assert_eq!(subsets[0]["ports"], json!([{"port": 8080, "protocol": "TCP"}]));
-        assert!(is_managed(&made));
-        assert!(endpoints(&service, &pods, Some(&made), "now").is_none(), "settled");
+        assert!(is_managed(&actual));
+        assert!(endpoints(&service, &pods, Some(&actual), "now").is_none(), "settled");
 
         service["spec"]["publishNotReadyAddresses"] = true.into();
-        let all = endpoints(&service, &pods, Some(&made), "now").unwrap();
+        let all = endpoints(&service, &pods, Some(&actual), "now").unwrap();
         assert_eq!(all["subsets"][0]["addresses"].as_array().unwrap().len(), 2);
         assert_eq!(endpoints(&service, &[], None, "now").unwrap()["subsets"], json!([]), "no pods, still an object");
     }
@@ -197,14 +197,14 @@ mod tests {
             {"name": "a", "port": 80, "targetPort": "http"}, {"name": "b", "port": 81}, {"name": "c", "port": 82}]}});
         // The input is unsorted. IPs sort as text, so 10 comes before 9.
         let pods = [pod("10.0.0.9", true, 8080), pod("10.0.0.2", true, 9090), pod("10.0.0.10", true, 8080)];
-        let made = endpoints(&service, &pods, None, "now").unwrap();
+        let actual = endpoints(&service, &pods, None, "now").unwrap();
         let subset = |subset: &Value| {
             let texts = |list: &str, field: &str| -> Vec<String> {
                 tree::items(subset, &[list]).iter().map(|item| item[field].to_string().replace('"', "")).collect()
             };
             format!("{} at {}", texts("addresses", "ip").join(" "), texts("ports", "port").join(" "))
         };
-        let subsets: Vec<String> = tree::items(&made, &["subsets"]).iter().map(subset).collect();
+        let subsets: Vec<String> = tree::items(&actual, &["subsets"]).iter().map(subset).collect();
         assert_eq!(subsets, ["10.0.0.10 10.0.0.9 at 8080", "10.0.0.2 at 9090", "10.0.0.10 10.0.0.2 10.0.0.9 at 81 82"]);
     }
 

@@ -134,17 +134,17 @@ fn reconcile_family(
     changes: &mut Vec<Change>,
 ) {
     let mut unused: BTreeSet<usize> = (0..slices.len()).collect();
-    for (_, (ports, mut wanted)) in groups {
-        let empty = wanted.is_empty();
+    for (_, (ports, mut desired)) in groups {
+        let empty = desired.is_empty();
         let mut kept: Vec<(usize, Vec<Value>)> = Vec::new();
         for (index, slice) in slices.iter().enumerate() {
             if !same_ports(slice, &ports) || !unused.remove(&index) {
                 continue;
             }
-            let stay = tree::items(slice, &["endpoints"]).iter().filter_map(|e| wanted.remove(&identity(e)));
+            let stay = tree::items(slice, &["endpoints"]).iter().filter_map(|e| desired.remove(&identity(e)));
             kept.push((index, stay.collect()));
         }
-        let mut rest = wanted.into_values();
+        let mut rest = desired.into_values();
         for (_, endpoints) in &mut kept {
             let room = ENDPOINTS_MAX.saturating_sub(endpoints.len());
             endpoints.extend(rest.by_ref().take(room));

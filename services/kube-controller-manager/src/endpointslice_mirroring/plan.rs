@@ -38,10 +38,10 @@ pub(super) fn service_of(slice: &Value) -> Option<String> {
 /// has a selector.
 pub(super) fn plan(endpoints: Option<&Value>, service: Option<&Value>, existing: &[Arc<Value>]) -> Vec<Change> {
     let mirrored = endpoints.filter(|e| is_mirrored(e)).filter(|_| service.is_some_and(has_no_selector));
-    let mut wanted: BTreeMap<String, Value> = mirrored.map(slices).unwrap_or_default();
+    let mut desired: BTreeMap<String, Value> = mirrored.map(slices).unwrap_or_default();
     let mut changes = Vec::new();
     for slice in existing {
-        match wanted.remove(meta::name(slice)) {
+        match desired.remove(meta::name(slice)) {
             None => changes.push(Change::Delete(Arc::clone(slice))),
             Some(new) if same(slice, &new) => {}
             Some(mut new) => {
@@ -50,7 +50,7 @@ pub(super) fn plan(endpoints: Option<&Value>, service: Option<&Value>, existing:
             }
         }
     }
-    changes.extend(wanted.into_values().map(Change::Create));
+    changes.extend(desired.into_values().map(Change::Create));
     changes
 }
 
@@ -94,12 +94,12 @@ fn slices(endpoints: &Value) -> BTreeMap<String, Value> {
 }
 
 fn port(port: &Value) -> Value {
-    let mut made = json!({"name": tree::str_at(port, &["name"]), "port": port["port"],
+    let mut mirrored = json!({"name": tree::str_at(port, &["name"]), "port": port["port"],
                           "protocol": port["protocol"].as_str().unwrap_or("TCP")});
     if let Some(application) = port["appProtocol"].as_str() {
-        made["appProtocol"] = application.into();
+        mirrored["appProtocol"] = application.into();
     }
-    made
+    mirrored
 }
 
 fn addresses(subset: &Value, family: &str) -> Vec<Value> {
@@ -150,15 +150,15 @@ mod tests {
             "notReadyAddresses": [{"ip": "10.0.0.2", "hostname": "h"}], "ports": [{"port": 5432}]});
         let (ours, service) = (endpoints(json!([subset])), json!({"spec": {}}));
         let changes = plan(Some(&ours), Some(&service), &[]);
-        let made: Vec<Arc<Value>> = changes
+        let created: Vec<Arc<Value>> = changes
             .into_iter()
             .map(|change| match change {
                 Change::Create(slice) => Arc::new(slice),
                 other => panic!("{other:?}"),
             })
             .collect();
-        assert_eq!(made.len(), 2);
-        let four = made.iter().find(|slice| slice["addressType"] == "IPv4").unwrap();
+        assert_eq!(created.len(), 2);
+        let four = created.iter().find(|slice| slice["addressType"] == "IPv4").unwrap();
         assert_eq!(
             four["endpoints"],
             json!([
@@ -168,10 +168,10 @@ mod tests {
         );
         assert_eq!(four["ports"], json!([{"name": "", "port": 5432, "protocol": "TCP"}]));
         assert_eq!(service_of(four).as_deref(), Some("n/db"));
-        assert!(plan(Some(&ours), Some(&service), &made).is_empty(), "settled");
+        assert!(plan(Some(&ours), Some(&service), &created).is_empty(), "settled");
 
         let moved = endpoints(json!([{"addresses": [{"ip": "10.0.0.9"}], "ports": [{"port": 5432}]}]));
-        let changes = plan(Some(&moved), Some(&service), &made);
+        let changes = plan(Some(&moved), Some(&service), &created);
         assert!(
             changes.iter().any(|c| matches!(c, Change::Update(s) if s["endpoints"][0]["addresses"][0] == "10.0.0.9"))
         );
@@ -182,7 +182,7 @@ mod tests {
             (Some(ours.clone()), None),
             (Some(ours.clone()), Some(json!({"spec": {"selector": {"a": "b"}}}))),
         ] {
-            let changes = plan(endpoints.as_ref(), service.as_ref(), &made);
+            let changes = plan(endpoints.as_ref(), service.as_ref(), &created);
             assert!(changes.len() == 2 && changes.iter().all(|c| matches!(c, Change::Delete(_))));
         }
         let mut skipped = ours;

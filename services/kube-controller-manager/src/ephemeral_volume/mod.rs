@@ -18,7 +18,7 @@ pub async fn run(context: Context) {
     let to = queue.clone();
     worker::on_change(&all, move |change| {
         if let Change::Applied { old: None, new } = &change
-            && !wanted(new).is_empty()
+            && !desired_claims(new).is_empty()
         {
             to.add(meta::key(new));
         }
@@ -34,7 +34,7 @@ pub async fn run(context: Context) {
     let sync = async |key: String| -> Result<Next, Error> {
         let (namespace, name) = meta::split_key(&key);
         let Some(pod) = all.get(namespace, name).filter(|pod| pods::is_active(pod)) else { return Ok(Next::Done) };
-        for claim in wanted(&pod) {
+        for claim in desired_claims(&pod) {
             match claims.get(namespace, meta::name(&claim)) {
                 Some(found) if meta::is_controlled_by(&found, &pod) => {}
                 Some(_) => {
@@ -63,7 +63,7 @@ pub async fn run(context: Context) {
 }
 
 /// Builds the PVCs for a pod's ephemeral volumes.
-fn wanted(pod: &Value) -> Vec<Value> {
+fn desired_claims(pod: &Value) -> Vec<Value> {
     let ephemeral = tree::items(pod, &["spec", "volumes"]).iter().filter(|v| v["ephemeral"].is_object());
     ephemeral
         .map(|volume| {
@@ -86,7 +86,7 @@ mod tests {
         let template = json!({"metadata": {"labels": {"a": "b"}}, "spec": {"x": 1}});
         let pod = json!({"apiVersion": "v1", "kind": "Pod", "metadata": {"name": "p", "namespace": "n", "uid": "u"},
             "spec": {"volumes": [{"name": "v", "ephemeral": {"volumeClaimTemplate": template}}, {"name": "w", "emptyDir": {}}]}});
-        let claims = wanted(&pod);
+        let claims = desired_claims(&pod);
         assert_eq!(claims.len(), 1);
         assert_eq!((meta::key(&claims[0]).as_str(), &claims[0]["spec"]), ("n/p-v", &json!({"x": 1})));
         assert!(meta::is_controlled_by(&claims[0], &pod));

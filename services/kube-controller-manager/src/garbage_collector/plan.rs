@@ -33,7 +33,7 @@ pub(super) enum Decision {
 
 /// Decides what to do with `live`, given the states of its owners and its own dependents.
 pub(super) fn decide(live: &Value, states: &[(Owner, OwnerState)], dependents: &[&Node]) -> Decision {
-    let of = |wanted: OwnerState| states.iter().filter(move |(_, state)| *state == wanted);
+    let of = |filter: OwnerState| states.iter().filter(move |(_, state)| *state == filter);
     if states.is_empty() || of(OwnerState::Unresolvable).next().is_some() {
         return Decision::Keep;
     }

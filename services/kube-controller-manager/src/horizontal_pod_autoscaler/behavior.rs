@@ -111,7 +111,7 @@ impl History {
     ) -> (i64, (&'static str, &'static str, String)) {
         let max_replicas = tree::int_at(hpa, &["spec", "maxReplicas"]).unwrap_or(i64::MAX);
         let min_replicas = tree::int_at(hpa, &["spec", "minReplicas"]).unwrap_or(1);
-        let limited = |replicas, reason, why: &str| (replicas, ("True", reason, why.to_owned()));
+        let limited = |replicas, reason, message: &str| (replicas, ("True", reason, message.to_owned()));
         let too_many = || {
             limited(max_replicas, "TooManyReplicas", "the desired replica count is more than the maximum replica count")
         };
@@ -121,14 +121,14 @@ impl History {
         if stable > current {
             let allowed = self.bound(up, current, true, now).max(current);
             if stable > allowed.min(max_replicas) {
-                let why = "the desired replica count is increasing faster than the maximum scale rate";
-                return if allowed < max_replicas { limited(allowed, "ScaleUpLimit", why) } else { too_many() };
+                let message = "the desired replica count is increasing faster than the maximum scale rate";
+                return if allowed < max_replicas { limited(allowed, "ScaleUpLimit", message) } else { too_many() };
             }
         } else if stable < current {
             let allowed = self.bound(down, current, false, now).min(current);
             if stable < allowed.max(min_replicas) {
-                let why = "the desired replica count is decreasing faster than the maximum scale rate";
-                return if allowed > min_replicas { limited(allowed, "ScaleDownLimit", why) } else { too_few() };
+                let message = "the desired replica count is decreasing faster than the maximum scale rate";
+                return if allowed > min_replicas { limited(allowed, "ScaleDownLimit", message) } else { too_few() };
             }
         }
         if stable > max_replicas {

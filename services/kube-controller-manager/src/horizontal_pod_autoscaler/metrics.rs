@@ -22,13 +22,13 @@ pub(super) fn request_error(error: &client::Error, resource: &str) -> String {
 
 /// Formats an error of the custom metrics API as upstream does.
 pub(super) fn custom_metrics_error(error: &client::Error) -> String {
-    let why = match error.status() {
+    let reason = match error.status() {
         Some(status) if status.code == 404 && status.reason.is_empty() => {
             "no custom metrics API (custom.metrics.k8s.io) registered".to_owned()
         }
         _ => error.to_string(),
     };
-    format!("unable to fetch metrics from custom metrics API: {why}")
+    format!("unable to fetch metrics from custom metrics API: {reason}")
 }
 
 /// Builds the path for the resource metrics of the selected pods.

@@ -72,9 +72,9 @@ async fn sync(controller: &Controller, key: String) -> Result<Next, Error> {
     let now = Timestamp::now();
     let (decision, current) = match controller.scale(&hpa).await {
         Ok((resource, scale)) => controller.decide(&hpa, resource, &scale, now).await?,
-        Err(why) => {
-            let message = format!("the HPA controller was unable to get the target's current scale: {why}");
-            controller.events.record(&hpa, "Warning", "FailedGetScale", why);
+        Err(cause) => {
+            let message = format!("the HPA controller was unable to get the target's current scale: {cause}");
+            controller.events.record(&hpa, "Warning", "FailedGetScale", cause);
             let condition = plan::condition("AbleToScale", "False", "FailedGetScale", &message);
             let desired = tree::int_at(&hpa, &["status", "desiredReplicas"]).unwrap_or(0);
             let conditions = vec![condition];
@@ -126,7 +126,7 @@ impl Controller {
             let history = histories.entry(meta::uid(hpa).to_owned()).or_insert_with(begin);
             plan::decide(hpa, current, outcomes, history, now)
         };
-        if let Some((desired, why)) = &decision.rescale {
+        if let Some((desired, cause)) = &decision.rescale {
             let mut new = scale.clone();
             new["spec"]["replicas"] = (*desired).into();
             let (namespace, name) = (Some(meta::namespace(hpa)), meta::name(scale));
@@ -134,7 +134,7 @@ impl Controller {
             if let Some(history) = self.histories.lock().get_mut(meta::uid(hpa)) {
                 history.changed(now, desired - current);
             }
-            let message = format!("New size: {desired}; reason: {why}");
+            let message = format!("New size: {desired}; reason: {cause}");
             self.events.record(hpa, "Normal", "SuccessfulRescale", message);
         }
         Ok((decision, Some(current)))
@@ -156,23 +156,23 @@ impl Controller {
             "Object" => ("object", "FailedGetObjectMetric"),
             "External" => ("external", "FailedGetExternalMetric"),
             other => {
-                let why = format!("unknown metric source type {other:?}");
-                return Err(Failure { reason: "InvalidMetricSourceType", why, what: "metric value".to_owned() });
+                let cause = format!("unknown metric source type {other:?}");
+                return Err(Failure { reason: "InvalidMetricSourceType", cause, subject: "metric value".to_owned() });
             }
         };
         let source = &metric[field];
         let name = tree::str_at(source, &["name"]);
-        let what = plan::failure_subject(field, source);
+        let subject = plan::failure_subject(field, source);
         let selector = tree::str_at(scale, &["status", "selector"]);
         if selector.is_empty() {
-            let why = "the HPA target's scale is missing a selector".to_owned();
-            return Err(Failure { reason: "InvalidSelector", why, what });
+            let cause = "the HPA target's scale is missing a selector".to_owned();
+            return Err(Failure { reason: "InvalidSelector", cause, subject });
         }
         let found = match field {
             "resource" | "containerResource" => {
                 let aim = if source["target"]["averageUtilization"].is_i64() { "utilization" } else { "usage" };
                 let found = self.by_resource(hpa, selector, source, current, parameters).await;
-                found.map_err(|why| format!("failed to get {name} {aim}: {why}"))
+                found.map_err(|cause| format!("failed to get {name} {aim}: {cause}"))
             }
             "pods" => self.by_pods(hpa, selector, source, current, parameters).await,
             "object" => self.by_object(hpa, selector, source, current, parameters).await,
@@ -184,7 +184,7 @@ impl Controller {
                 let status = plan::metric_status(metric, field, &proposal, whole);
                 Ok((proposal, status))
             }
-            Err(why) => Err(Failure { reason, why, what }),
+            Err(cause) => Err(Failure { reason, cause, subject }),
         }
     }
 
@@ -260,8 +260,8 @@ impl Controller {
         let name = tree::str_at(about, &["name"]);
         let path = metrics::object_path(meta::namespace(hpa), &plural, name, metric, &selector_of(source)?);
         let list = self.client.get_raw(&path).await.map_err(|e| {
-            let why = metrics::custom_metrics_error(&e);
-            format!("unable to get metric {metric}: {kind} on {} {name}/{why}", meta::namespace(hpa))
+            let cause = metrics::custom_metrics_error(&e);
+            format!("unable to get metric {metric}: {kind} on {} {name}/{cause}", meta::namespace(hpa))
         })?;
         let samples = metrics::custom_samples(&list, Timestamp::UNIX_EPOCH);
         let value = samples.values().next().map(|sample| sample.milli);
@@ -280,13 +280,13 @@ impl Controller {
         let metric = tree::str_at(source, &["metric", "name"]);
         let (namespace, labels) = (meta::namespace(hpa), selector_of(source)?);
         let path = metrics::external_path(namespace, metric, &labels);
-        let failed_to_compute = |why: String| {
+        let failed_to_compute = |cause: String| {
             let selector = object::selector_go_string(&source["metric"]["selector"]);
-            format!("unable to get external metric {namespace}/{metric}/{selector}: {why}")
+            format!("unable to get external metric {namespace}/{metric}/{selector}: {cause}")
         };
         let list = self.client.get_raw(&path).await.map_err(|e| {
-            let why = metrics::request_error(&e, &format!("{metric}.external.metrics.k8s.io"));
-            failed_to_compute(format!("unable to fetch metrics from external metrics API: {why}"))
+            let cause = metrics::request_error(&e, &format!("{metric}.external.metrics.k8s.io"));
+            failed_to_compute(format!("unable to fetch metrics from external metrics API: {cause}"))
         })?;
         let value = metrics::external_sum(&list)
             .ok_or_else(|| failed_to_compute("no metrics returned from external metrics API".to_owned()))?;
@@ -303,11 +303,11 @@ impl Controller {
     ) -> Result<Proposal, String> {
         let target = &source["target"];
         let average = target["averageValue"].is_string();
-        let wanted = plan::amount(&target[if average { "averageValue" } else { "value" }]);
-        let wanted = wanted.filter(|milli| *milli > 0).ok_or("invalid metric target")?;
+        let target_value = plan::amount(&target[if average { "averageValue" } else { "value" }]);
+        let target_value = target_value.filter(|milli| *milli > 0).ok_or("invalid metric target")?;
         let ready = self.pods_of(hpa, selector)?.iter().filter(|pod| pods::is_running_and_ready(pod)).count();
         let ready = i64::try_from(ready).unwrap_or(i64::MAX);
-        Ok(replicas::for_single_value((current, ready), value, wanted, average, parameters))
+        Ok(replicas::for_single_value((current, ready), value, target_value, average, parameters))
     }
 }
 

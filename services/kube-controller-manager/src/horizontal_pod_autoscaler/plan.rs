@@ -17,9 +17,9 @@ pub(super) type Outcome = Result<(Proposal, Value), Failure>;
 #[derive(Clone, Debug, PartialEq)]
 pub(super) struct Failure {
     pub(super) reason: &'static str,
-    pub(super) why: String,
+    pub(super) cause: String,
     /// The text after `failed to get` in the summary event. See [`failure_subject`].
-    pub(super) what: String,
+    pub(super) subject: String,
 }
 
 /// Describes a metric source as upstream's FailedComputeMetricsReplicas event does.
@@ -104,17 +104,17 @@ pub(super) fn decide(
         };
     }
     if is_out_of_bounds(hpa, current) {
-        let (desired, why) = if current > max_replicas {
+        let (desired, cause) = if current > max_replicas {
             (max_replicas, "Current number of replicas above Spec.MaxReplicas")
         } else {
             (min_replicas, "Current number of replicas below Spec.MinReplicas")
         };
-        return rescaled(desired, why.to_owned(), Vec::new(), Vec::new());
+        return rescaled(desired, cause.to_owned(), Vec::new(), Vec::new());
     }
     let (metrics, failures): (usize, Vec<Failure>) =
         (outcomes.len(), outcomes.iter().filter_map(|o| o.as_ref().err()).cloned().collect());
     let failed = failures.first();
-    let warnings: Vec<_> = failures.iter().map(|failure| (failure.reason, failure.why.clone())).collect();
+    let warnings: Vec<_> = failures.iter().map(|failure| (failure.reason, failure.cause.clone())).collect();
     let proposed = outcomes.iter().enumerate().filter_map(|(at, found)| Some((at, found.as_ref().ok()?.0.replicas)));
     // On a tie, the first metric wins.
     let best = proposed.rev().max_by_key(|(_, replicas)| *replicas);
@@ -147,13 +147,13 @@ fn failed_to_compute(
     mut warnings: Vec<(&'static str, String)>,
 ) -> Decision {
     let failed = failures.first();
-    let (reason, why) =
-        failed.map_or(("InvalidMetricSourceType", "no metrics"), |failure| (failure.reason, failure.why.as_str()));
-    let message = format!("the HPA was unable to compute the replica count: {why}");
+    let (reason, cause) =
+        failed.map_or(("InvalidMetricSourceType", "no metrics"), |failure| (failure.reason, failure.cause.as_str()));
+    let message = format!("the HPA was unable to compute the replica count: {cause}");
     let conditions = vec![able, condition("ScalingActive", "False", reason, &message)];
-    let (invalid, what) = (failures.len(), failed.map_or("metric value", |failure| failure.what.as_str()));
+    let (invalid, subject) = (failures.len(), failed.map_or("metric value", |failure| failure.subject.as_str()));
     let all =
-        format!("invalid metrics ({invalid} invalid out of {metrics}), first error is: failed to get {what}: {why}");
+        format!("invalid metrics ({invalid} invalid out of {metrics}), first error is: failed to get {subject}: {cause}");
     warnings.push(("FailedComputeMetricsReplicas", all));
     Decision { rescale: None, desired, conditions, current_metrics, warnings }
 }
@@ -162,12 +162,12 @@ fn finish(limited: Limited, current: i64, name: &str, active: Value, current_met
     let (status, reason, message) = &limited.limit;
     let limit = condition("ScalingLimited", status, reason, message);
     if limited.replicas != current {
-        let why = if limited.replicas > current {
+        let cause = if limited.replicas > current {
             format!("{name} above target")
         } else {
             "All metrics below target".to_owned()
         };
-        return rescaled(limited.replicas, why, vec![active, limit], current_metrics);
+        return rescaled(limited.replicas, cause, vec![active, limit], current_metrics);
     }
     let (reason, message) = limited.stabilized.unwrap_or(("ReadyForNewScale", "recommended size matches current size"));
     let able = condition("AbleToScale", "True", reason, message);
@@ -180,10 +180,10 @@ fn finish(limited: Limited, current: i64, name: &str, active: Value, current_met
     }
 }
 
-fn rescaled(desired: i64, why: String, mut conditions: Vec<Value>, current_metrics: Vec<Value>) -> Decision {
+fn rescaled(desired: i64, cause: String, mut conditions: Vec<Value>, current_metrics: Vec<Value>) -> Decision {
     let message = format!("the HPA controller was able to update the target scale to {desired}");
     conditions.insert(0, condition("AbleToScale", "True", "SucceededRescale", &message));
-    Decision { rescale: Some((desired, why)), desired, conditions, current_metrics, warnings: Vec::new() }
+    Decision { rescale: Some((desired, cause)), desired, conditions, current_metrics, warnings: Vec::new() }
 }
 
 fn metric_name(entry: &Value) -> String {

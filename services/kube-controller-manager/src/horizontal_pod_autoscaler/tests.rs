@@ -72,12 +72,12 @@ fn replicas_by_utilization() {
         ("missing ones count as idle when growing", "+++", &[1000, 1000, -1], 4),
         ("missing ones count as busy when shrinking", "+++", &[100, 100, -1], 3),
     ];
-    for (what, states, used, expected) in cases {
+    for (case, states, used, expected) in cases {
         let all = pods(states);
         let current = i64::try_from(all.len()).unwrap();
         let got = per_pod(current, Target::Utilization(50), &all, &samples(used), Some(("cpu", None)), &parameters())
             .unwrap();
-        assert_eq!(got.replicas, *expected, "{what}");
+        assert_eq!(got.replicas, *expected, "{case}");
     }
     let got = per_pod(2, Target::Average(100), &pods("++"), &samples(&[300, 100]), None, &parameters()).unwrap();
     assert_eq!((got.replicas, got.average, got.utilization), (4, 200, None));
@@ -118,9 +118,9 @@ fn bounds_windows_and_policies() {
         ("never down", hpa(1, 100, never_down), 10, 2, 10, "ScaleDownLimit"),
         ("too few", hpa(3, 100, quick_down), 10, 1, 3, "TooFewReplicas"),
     ];
-    for (what, hpa, current, proposed, expected, reason) in cases {
+    for (case, hpa, current, proposed, expected, reason) in cases {
         let limited = history().limit(&hpa, current, proposed, now());
-        assert_eq!((limited.replicas, limited.limit.1), (expected, reason), "{what}");
+        assert_eq!((limited.replicas, limited.limit.1), (expected, reason), "{case}");
     }
 }
 
@@ -174,9 +174,9 @@ fn decisions_and_conditions() {
         Ok((proposal, plan::metric_status(&metric, "resource", &proposal, false)))
     };
     let missing = || {
-        let (reason, why, what) =
+        let (reason, cause, subject) =
             ("FailedGetResourceMetric", "no metrics API".to_owned(), "cpu resource metric value".to_owned());
-        Err(plan::Failure { reason, why, what })
+        Err(plan::Failure { reason, cause, subject })
     };
     let reason = |decision: &plan::Decision, kind: &str| {
         let found = decision.conditions.iter().find(|c| c["type"] == kind);
@@ -199,13 +199,13 @@ fn decisions_and_conditions() {
         ("switched off", 0, vec![], None, "SucceededGetScale", "ScalingDisabled"),
         ("above", 20, vec![], Some(10), "SucceededRescale", ""),
     ];
-    for (what, current, outcomes, expected, able, active) in cases {
+    for (case, current, outcomes, expected, able, active) in cases {
         let decision = decide(&hpa(1, 10, json!({})), current, outcomes, &mut history(), now());
-        assert_eq!(decision.rescale.as_ref().map(|r| r.0), expected, "{what}");
+        assert_eq!(decision.rescale.as_ref().map(|r| r.0), expected, "{case}");
         assert_eq!(
             (reason(&decision, "AbleToScale").as_str(), reason(&decision, "ScalingActive").as_str()),
             (able, active),
-            "{what}"
+            "{case}"
         );
     }
     let mut settled = hpa(1, 10, json!({}));

@@ -32,17 +32,17 @@ pub(super) fn manage(count: &SyncState<'_>, plan: &mut Plan) {
 fn by_number(count: &SyncState<'_>, parallelism: i64, plan: &mut Plan) {
     let active = i64::try_from(count.active.len()).unwrap_or(i64::MAX);
     let succeeded = count.all_succeeded();
-    let wanted = match count.completions {
+    let desired = match count.completions {
         Some(completions) => (completions - succeeded).clamp(0, parallelism),
         None if succeeded > 0 => active.min(parallelism),
         None => parallelism,
     };
-    if active > wanted {
-        let surplus = usize::try_from(active - wanted).unwrap_or(0);
+    if active > desired {
+        let surplus = usize::try_from(active - desired).unwrap_or(0);
         plan.delete.extend(pods_to_delete(&count.active, surplus));
         return;
     }
-    let room = usize::try_from(wanted - active - waiting(count)).unwrap_or(0);
+    let room = usize::try_from(desired - active - waiting(count)).unwrap_or(0);
     if room == 0 {
         return;
     }
@@ -78,10 +78,10 @@ fn by_index(count: &SyncState<'_>, parallelism: i64, plan: &mut Plan) {
         }
     }
     let open = (0..completions).filter(|index| !done(index));
-    let wanted = open.clone().count().min(usize::try_from(parallelism).unwrap_or(0));
-    if running.len() > wanted {
+    let desired = open.clone().count().min(usize::try_from(parallelism).unwrap_or(0));
+    if running.len() > desired {
         let active: Vec<Arc<Value>> = running.values().cloned().collect();
-        plan.delete.extend(pods_to_delete(&active, running.len() - wanted));
+        plan.delete.extend(pods_to_delete(&active, running.len() - desired));
         return;
     }
     let terminating: BTreeSet<i64> = if pod::replaces_only_failed(count.job) {
@@ -90,7 +90,7 @@ fn by_index(count: &SyncState<'_>, parallelism: i64, plan: &mut Plan) {
     } else {
         BTreeSet::new()
     };
-    let room = (wanted - running.len()).saturating_sub(terminating.len()).min(BURST);
+    let room = (desired - running.len()).saturating_sub(terminating.len()).min(BURST);
     let per_index = tree::has(&count.job["spec"], "backoffLimitPerIndex");
     let common = if per_index { Duration::ZERO } else { backoff(count.all, count.job, count.now) };
     let mut wait = common;

@@ -196,8 +196,8 @@ impl<'a> SyncState<'a> {
         }
         let uid = meta::uid(pod).to_owned();
         let verdict = policy::match_failure_policy(self.job, pod);
-        if let FailureAction::FailJob(why) = &verdict {
-            self.fail_job.get_or_insert_with(|| why.clone());
+        if let FailureAction::FailJob(reason) = &verdict {
+            self.fail_job.get_or_insert_with(|| reason.clone());
         }
         if let Some(index) = pod::index(pod).filter(|_| is_indexed(self.job)) {
             if Some(index) >= self.completions {
@@ -240,8 +240,8 @@ impl<'a> SyncState<'a> {
         let conclusion = |reason: &str, message: &str| {
             Some(Conclusion { succeeded: false, reason: reason.to_owned(), message: message.to_owned() })
         };
-        if let Some(why) = &self.fail_job {
-            return conclusion("PodFailurePolicy", why);
+        if let Some(cause) = &self.fail_job {
+            return conclusion("PodFailurePolicy", cause);
         }
         let limit = tree::int_at(self.job, &["spec", "backoffLimit"]).unwrap_or(6);
         if self.all_failed() > limit || self.restarted_too_often(limit) {
@@ -284,7 +284,7 @@ impl<'a> SyncState<'a> {
             return conclusion("SuccessPolicy", message);
         }
         let done = match self.completions {
-            Some(wanted) => self.all_succeeded() >= wanted,
+            Some(required) => self.all_succeeded() >= required,
             None => self.all_succeeded() > 0 && self.active.is_empty(),
         };
         if done && !self.is_suspended() {

@@ -21,10 +21,10 @@ pub(super) enum FailureAction {
 /// Returns the action of the first matching rule, or `Count`.
 pub(super) fn match_failure_policy(job: &Value, pod: &Value) -> FailureAction {
     for (index, rule) in tree::items(job, &["spec", "podFailurePolicy", "rules"]).iter().enumerate() {
-        let Some(why) = by_exit_code(rule, pod).or_else(|| by_condition(rule, pod)) else { continue };
+        let Some(reason) = by_exit_code(rule, pod).or_else(|| by_condition(rule, pod)) else { continue };
         let action = tree::str_at(rule, &["action"]);
         return match action {
-            "FailJob" => FailureAction::FailJob(format!("{why} matching {action} rule at index {index}")),
+            "FailJob" => FailureAction::FailJob(format!("{reason} matching {action} rule at index {index}")),
             "FailIndex" => FailureAction::FailIndex,
             "Ignore" => FailureAction::Ignore,
             _ => FailureAction::Count,
@@ -34,9 +34,9 @@ pub(super) fn match_failure_policy(job: &Value, pod: &Value) -> FailureAction {
 }
 
 fn by_exit_code(rule: &Value, pod: &Value) -> Option<String> {
-    let wanted = rule.get("onExitCodes").filter(|w| !w.is_null())?;
-    let name = wanted["containerName"].as_str();
-    let values = tree::items(wanted, &["values"]);
+    let required = rule.get("onExitCodes").filter(|w| !w.is_null())?;
+    let name = required["containerName"].as_str();
+    let values = tree::items(required, &["values"]);
     for status in pods::container_statuses(pod) {
         let Some(code) = tree::int_at(status, &["state", "terminated", "exitCode"]).filter(|code| *code != 0) else {
             continue;
@@ -44,7 +44,7 @@ fn by_exit_code(rule: &Value, pod: &Value) -> Option<String> {
         if name.is_some_and(|name| status["name"] != name) {
             continue;
         }
-        if values.contains(&code.into()) == (tree::str_at(wanted, &["operator"]) == "In") {
+        if values.contains(&code.into()) == (tree::str_at(required, &["operator"]) == "In") {
             let container = tree::str_at(status, &["name"]);
             return Some(format!("Container {container} for pod {} failed with exit code {code}", meta::key(pod)));
         }
@@ -53,12 +53,12 @@ fn by_exit_code(rule: &Value, pod: &Value) -> Option<String> {
 }
 
 fn by_condition(rule: &Value, pod: &Value) -> Option<String> {
-    let wanted = tree::items(rule, &["onPodConditions"]).iter();
+    let required = tree::items(rule, &["onPodConditions"]).iter();
     let holds = |w: &&Value| {
         let status = w["status"].as_str().unwrap_or("True");
         meta::condition(pod, tree::str_at(w, &["type"])).is_some_and(|c| c["status"] == status)
     };
-    let found = wanted.clone().find(holds)?;
+    let found = required.clone().find(holds)?;
     Some(format!("Pod {} has condition {}", meta::key(pod), tree::str_at(found, &["type"])))
 }
 
@@ -71,8 +71,8 @@ pub(super) fn success(job: &Value, succeeded: &Indexes, completions: i64) -> Opt
             Some(among) => succeeded.intersection(among).count(),
             None => succeeded.len(),
         };
-        let wanted = tree::int_at(rule, &["succeededCount"]).and_then(|n| usize::try_from(n).ok());
-        wanted.or(among.map(|among| among.len())).is_some_and(|wanted| count >= wanted)
+        let required = tree::int_at(rule, &["succeededCount"]).and_then(|n| usize::try_from(n).ok());
+        required.or(among.map(|among| among.len())).is_some_and(|required| count >= required)
     };
     let (index, _) = rules.into_iter().find(|(_, rule)| satisfied(rule))?;
     Some(format!("Matched rules at index {index}"))

@@ -99,9 +99,9 @@ fn runs_desired_number_of_pods() {
         ("suspended", job(json!({"suspend": true})), "a+ b+", 0, "a b"),
         ("somebody else's", job(json!({"managedBy": "example.com/me"})), "", 0, ""),
     ];
-    for (what, job, pods, create, delete) in cases {
+    for (case, job, pods, create, delete) in cases {
         let plan = decide(&job, pods);
-        assert_eq!((plan.create.len(), names(&plan.delete).as_str()), (create, delete), "{what}");
+        assert_eq!((plan.create.len(), names(&plan.delete).as_str()), (create, delete), "{case}");
     }
 }
 
@@ -205,18 +205,18 @@ fn the_interim_condition_precedes_the_terminal_one() {
         ("a queue", job(json!({"completions": null})), "as bs", "Complete", "CompletionsReached", 2, 0),
         ("no rule matches", with_status(job(exit(3)), json!({})), "as bs cs", "Complete", "CompletionsReached", 3, 0),
     ];
-    for (what, job, pods, end, reason, succeeded, failed) in cases {
+    for (case, job, pods, end, reason, succeeded, failed) in cases {
         let (status, seen) = settle(job, pods);
         let interim = if end == "Complete" { "SuccessCriteriaMet" } else { "FailureTarget" };
-        assert_eq!(seen, [interim, end], "{what}");
+        assert_eq!(seen, [interim, end], "{case}");
         let last = condition(&status, end).unwrap();
-        assert_eq!((&last["reason"], &last["status"]), (&json!(reason), &json!("True")), "{what}");
+        assert_eq!((&last["reason"], &last["status"]), (&json!(reason), &json!("True")), "{case}");
         for (field, expected) in
             [("succeeded", succeeded), ("failed", failed), ("active", 0), ("ready", 0), ("terminating", 0)]
         {
-            assert_eq!(status[field], expected, "{what}: {field}");
+            assert_eq!(status[field], expected, "{case}: {field}");
         }
-        assert_eq!(status.get("completionTime").is_some(), end == "Complete", "{what}");
+        assert_eq!(status.get("completionTime").is_some(), end == "Complete", "{case}");
     }
 }
 
@@ -231,16 +231,16 @@ fn indexes_are_run_once_each() {
         ("out of range goes", three(), "a/7+ b/0+", "1", "a/7"),
         ("failed comes again", three(), "a/0f", "0 1", ""),
     ];
-    for (what, job, pods, create, delete) in cases {
+    for (case, job, pods, create, delete) in cases {
         let plan = decide(&job, pods);
-        assert_eq!((indexes(&plan).as_str(), names(&plan.delete).as_str()), (create, delete), "{what}");
+        assert_eq!((indexes(&plan).as_str(), names(&plan.delete).as_str()), (create, delete), "{case}");
     }
     let done = decide(&indexed(json!({"completions": 3})), "a/0s b/2s").status.unwrap();
     assert_eq!((&done["completedIndexes"], &done["succeeded"]), (&json!("0,2"), &json!(2)));
-    let made = pod::build(&three(), Some(1), None);
-    assert_eq!(made["spec"]["hostname"], "j-1");
-    assert_eq!(made["metadata"]["generateName"], "j-1-");
-    assert_eq!(made["spec"]["containers"][0]["env"][0]["name"], "JOB_COMPLETION_INDEX");
+    let built = pod::build(&three(), Some(1), None);
+    assert_eq!(built["spec"]["hostname"], "j-1");
+    assert_eq!(built["metadata"]["generateName"], "j-1-");
+    assert_eq!(built["spec"]["containers"][0]["env"][0]["name"], "JOB_COMPLETION_INDEX");
 }
 
 #[test]
@@ -270,13 +270,13 @@ fn failures_back_off_pod_creation() {
     };
     let job = job(json!({"parallelism": 1}));
     let decide = |all: &[(&str, i64)]| {
-        let mut made = Vec::new();
+        let mut created = Vec::new();
         for (text, ago) in all {
             let mut pod = Value::clone(&pods(&job, text)[0]);
             pod["status"]["containerStatuses"] = ended(*ago);
-            made.push(Arc::new(pod));
+            created.push(Arc::new(pod));
         }
-        let plan = plan(&job, &made, now());
+        let plan = plan(&job, &created, now());
         (plan.create.len(), plan.next)
     };
     assert_eq!(decide(&[("af", 4)]), (0, Some(Duration::from_secs(6))));

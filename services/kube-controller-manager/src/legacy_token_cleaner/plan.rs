@@ -115,8 +115,8 @@ mod tests {
             ("marked with nonsense", json!({INVALID_SINCE: "x"}), Step::Invalidate),
         ];
         let at = |now: &str| clock::parse(now).unwrap();
-        for (what, labels, expected) in cases {
-            assert_eq!(plan(&secret(labels), Some(&account), &tracking, PERIOD, at(now)), expected, "{what}");
+        for (case, labels, expected) in cases {
+            assert_eq!(plan(&secret(labels), Some(&account), &tracking, PERIOD, at(now)), expected, "{case}");
         }
         let others = json!({"metadata": {"name": "a", "uid": "another"}, "secrets": [{"name": "a-token"}]});
         let by_hand = json!({"metadata": {"name": "a", "uid": "u"}});

@@ -91,7 +91,7 @@ impl Controller {
     /// need them to shut down.
     async fn delete_content(&self, namespace: &str) -> Result<DeletionResult, Error> {
         let discovery = self.resources.refresh().await?;
-        let undiscovered = discovery.failures.iter().map(|(path, why)| format!("{path}: {why}")).collect();
+        let undiscovered = discovery.failures.iter().map(|(path, reason)| format!("{path}: {reason}")).collect();
         let mut found = DeletionResult { undiscovered, ..DeletionResult::default() };
         self.delete_resource(PODS, true, namespace, &mut found).await;
         if !found.is_clean() {

@@ -81,8 +81,8 @@ fn conditions_of(found: &DeletionResult) -> [Value; 5] {
     };
     let undiscovered = (!found.undiscovered.is_empty()).then(|| {
         let (count, groups) = (found.undiscovered.len(), found.undiscovered.join(", "));
-        let why = format!("unable to retrieve the complete list of server APIs: {groups}");
-        ("DiscoveryFailed", format!("Discovery failed for some groups, {count} failing: {why}"))
+        let cause = format!("unable to retrieve the complete list of server APIs: {groups}");
+        ("DiscoveryFailed", format!("Discovery failed for some groups, {count} failing: {cause}"))
     });
     let mut failures = found.failures.clone();
     // A finalizer can hold a pod indefinitely, so report what blocks the namespace.

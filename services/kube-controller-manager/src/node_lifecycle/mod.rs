@@ -63,8 +63,8 @@ pub async fn run(context: Context) {
     let (this, to) = (Arc::clone(&controller), queue.clone());
     worker::on_change(&controller.nodes, move |change| {
         let name = meta::name(change.object()).to_owned();
-        if let Some((reason, what)) = plan::registration_event(&change) {
-            let message = format!("Node {name} event: {what} Controller");
+        if let Some((reason, text)) = plan::registration_event(&change) {
+            let message = format!("Node {name} event: {text} Controller");
             this.events.record(change.object(), "Normal", reason, message);
         }
         if plan::is_heartbeat(&change) {

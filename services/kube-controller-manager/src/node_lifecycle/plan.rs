@@ -73,16 +73,16 @@ pub fn unknown_conditions(node: &Value, now: Timestamp) -> Option<Vec<Value>> {
 
 /// Returns `None` if the node needs no NoExecute taint, or else whether it already has that taint.
 pub fn eviction_taint_state(node: &Value) -> Option<bool> {
-    let (key, effect) = wanted(node).into_iter().find(|(_, effect)| *effect == "NoExecute")?;
+    let (key, effect) = desired_taints(node).into_iter().find(|(_, effect)| *effect == "NoExecute")?;
     Some(tree::items(node, &["spec", "taints"]).iter().any(|taint| taint["key"] == key && taint["effect"] == effect))
 }
 
 /// Reconciles a node's taints with its conditions. Returns `None` if they are unchanged. NoExecute taints are included
 /// only if `eviction` allows them now.
 pub fn taints(node: &Value, eviction: Eviction, now: Timestamp) -> Option<Vec<Value>> {
-    let mut wanted = wanted(node);
+    let mut desired = desired_taints(node);
     if eviction != Eviction::Now {
-        wanted.retain(|(_, effect)| *effect != "NoExecute");
+        desired.retain(|(_, effect)| *effect != "NoExecute");
     }
     let old = tree::items(node, &["spec", "taints"]);
     let is = |taint: &Value, key: &str, effect: &str| taint["key"] == key && taint["effect"] == effect;
@@ -92,8 +92,8 @@ pub fn taints(node: &Value, eviction: Eviction, now: Timestamp) -> Option<Vec<Va
         executes || (taint["effect"] == "NoSchedule" && keys.into_iter().any(|key| taint["key"] == key))
     };
     let mut new: Vec<Value> = old.to_vec();
-    new.retain(|taint| !managed(taint) || wanted.iter().any(|(key, effect)| is(taint, key, effect)));
-    for (key, effect) in &wanted {
+    new.retain(|taint| !managed(taint) || desired.iter().any(|(key, effect)| is(taint, key, effect)));
+    for (key, effect) in &desired {
         if !new.iter().any(|taint| is(taint, key, effect)) {
             let mut taint = json!({"key": key, "effect": effect});
             if *effect == "NoExecute" {
@@ -105,8 +105,8 @@ pub fn taints(node: &Value, eviction: Eviction, now: Timestamp) -> Option<Vec<Va
     (new != old).then_some(new)
 }
 
-fn wanted(node: &Value) -> Vec<(&'static str, &'static str)> {
-    let mut wanted = Vec::new();
+fn desired_taints(node: &Value) -> Vec<(&'static str, &'static str)> {
+    let mut desired = Vec::new();
     let state = |kind: &str| meta::condition(node, kind).and_then(|c| c["status"].as_str());
     let key = match state("Ready") {
         Some("False") => Some(NOT_READY),
@@ -114,14 +114,14 @@ fn wanted(node: &Value) -> Vec<(&'static str, &'static str)> {
         _ => None,
     };
     if let Some(key) = key {
-        wanted.extend([(key, "NoSchedule"), (key, "NoExecute")]);
+        desired.extend([(key, "NoSchedule"), (key, "NoExecute")]);
     }
-    wanted
+    desired
         .extend(PRESSURES.iter().filter(|(kind, _)| state(kind) == Some("True")).map(|(_, key)| (*key, "NoSchedule")));
     if node["spec"]["unschedulable"] == true {
-        wanted.push((UNSCHEDULABLE, "NoSchedule"));
+        desired.push((UNSCHEDULABLE, "NoSchedule"));
     }
-    wanted
+    desired
 }
 
 #[cfg(test)]
@@ -134,10 +134,10 @@ mod tests {
     fn node_additions_and_removals() {
         let node = Arc::new(json!({"metadata": {"name": "a"}}));
         let applied = |old: Option<&Arc<Value>>| Change::Applied { old: old.cloned(), new: Arc::clone(&node) };
-        let said = |change: &Change| registration_event(change).map(|(reason, what)| format!("{reason}: {what}"));
-        assert_eq!(said(&applied(None)).as_deref(), Some("RegisteredNode: Registered Node a in"));
-        assert_eq!(said(&applied(Some(&node))), None);
-        assert_eq!(said(&Change::Deleted(node)).as_deref(), Some("RemovingNode: Removing Node a from"));
+        let describe = |change: &Change| registration_event(change).map(|(reason, message)| format!("{reason}: {message}"));
+        assert_eq!(describe(&applied(None)).as_deref(), Some("RegisteredNode: Registered Node a in"));
+        assert_eq!(describe(&applied(Some(&node))), None);
+        assert_eq!(describe(&Change::Deleted(node)).as_deref(), Some("RemovingNode: Removing Node a from"));
     }
 
     fn node(conditions: &[(&str, &str)]) -> Value {

@@ -166,8 +166,8 @@ mod tests {
             ("most of a large zone", zones(&[("a", 20, 40)]), Eviction::Now),
             ("a whole zone", zones(&[("a", 0, 5), ("b", 1, 0)]), Eviction::Now),
         ];
-        for (what, mut zones, expected) in cases {
-            assert_eq!(zones.try_evict(&not_ready, false, start), expected, "{what}");
+        for (case, mut zones, expected) in cases {
+            assert_eq!(zones.try_evict(&not_ready, false, start), expected, "{case}");
         }
         let mut zones = zones(&[("a", 10, 2)]);
         assert_eq!(zones.try_evict(&not_ready, false, start), Eviction::Now);

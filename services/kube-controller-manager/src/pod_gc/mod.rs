@@ -98,8 +98,8 @@ async fn sync(controller: &Controller, key: String) -> Result<Next, Error> {
         return Ok(Next::Done);
     }
     info!(pod = %key, node, "deleting pod whose node no longer exists");
-    let why = "PodGC: node no longer exists";
-    let lost = pods::disruption_target(&pod, "DeletionByPodGC", why, Timestamp::now());
+    let message = "PodGC: node no longer exists";
+    let lost = pods::disruption_target(&pod, "DeletionByPodGC", message, Timestamp::now());
     controller.fail(&pod, vec![lost]).await?;
     controller.remove(&pod).await?;
     Ok(Next::Done)

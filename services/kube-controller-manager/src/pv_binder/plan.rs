@@ -147,9 +147,9 @@ fn prebound_claim(claim: &Value, named: &str, observed: &Observed<'_>) -> Vec<St
     let pending = || with_phase(claim, "Pending").map(Step::ClaimStatus).into_iter().collect::<Vec<_>>();
     let Some(volume) = observed.volumes.iter().find(|v| meta::name(v) == named) else { return pending() };
     let free = volume["spec"]["claimRef"].is_null();
-    if free && let Err(why) = check_satisfies(volume, claim) {
+    if free && let Err(reason) = check_satisfies(volume, claim) {
         let mut steps = pending();
-        let message = format!("Cannot bind to requested volume {named:?}: {why}");
+        let message = format!("Cannot bind to requested volume {named:?}: {reason}");
         steps.push(Step::ClaimEvent("Warning", "VolumeMismatch", message));
         return steps;
     }
@@ -201,7 +201,7 @@ fn mode(object: &Value) -> &str {
 
 /// Checks capacity, class, volume mode and access modes. The error is upstream's message.
 fn check_satisfies(volume: &Value, claim: &Value) -> Result<(), &'static str> {
-    let asked = tree::items(claim, &["spec", "accessModes"]);
+    let requested = tree::items(claim, &["spec", "accessModes"]);
     let offered = tree::items(volume, &["spec", "accessModes"]);
     if capacity(volume) < requested_storage(claim) {
         return Err("requested PV is too small");
@@ -212,7 +212,7 @@ fn check_satisfies(volume: &Value, claim: &Value) -> Result<(), &'static str> {
     if mode(volume) != mode(claim) {
         return Err("incompatible volumeMode");
     }
-    if !asked.iter().all(|mode| offered.contains(mode)) {
+    if !requested.iter().all(|mode| offered.contains(mode)) {
         return Err("incompatible accessMode");
     }
     Ok(())

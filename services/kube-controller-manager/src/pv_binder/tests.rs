@@ -60,8 +60,8 @@ fn selects_smallest_matching_volume() {
         ("going", one(a_volume("v", "2Gi", |v| v["metadata"]["deletionTimestamp"] = "t".into())), "FailedBinding"),
     ];
     let class = json!({"provisioner": "kubernetes.io/no-provisioner"});
-    for (what, volumes, expected) in cases {
-        assert_eq!(outcome(&decide(&a_claim(|_| {}), &volumes, Some(class.clone()), None)), expected, "{what}");
+    for (case, volumes, expected) in cases {
+        assert_eq!(outcome(&decide(&a_claim(|_| {}), &volumes, Some(class.clone()), None)), expected, "{case}");
     }
     let picky = a_claim(|c| c["spec"]["selector"] = json!({"matchLabels": {"disk": "ssd"}}));
     assert_eq!(outcome(&decide(&picky, &[a_volume("v", "2Gi", |_| {})], Some(class), None)), "FailedBinding");
@@ -149,9 +149,9 @@ fn volumes_follow_their_claims() {
 
 #[test]
 fn default_class_is_assigned_retroactively() {
-    let class = |name: &str, made: &str, default: &str| {
+    let class = |name: &str, created: &str, default: &str| {
         let annotations = json!({"storageclass.kubernetes.io/is-default-class": default});
-        Arc::new(json!({"metadata": {"name": name, "creationTimestamp": made, "annotations": annotations}}))
+        Arc::new(json!({"metadata": {"name": name, "creationTimestamp": created, "annotations": annotations}}))
     };
     let all =
         [class("old", "1", "true"), class("b", "2", "true"), class("a", "2", "true"), class("none", "3", "false")];

@@ -25,12 +25,12 @@ pub(super) enum Action {
 
 /// Compares `spec.replicas` with the number of active pods.
 pub(super) fn manage(set: &Value, owned: &[Arc<Value>]) -> Action {
-    let wanted = usize::try_from(replicas(set)).unwrap_or(0);
+    let desired = usize::try_from(replicas(set)).unwrap_or(0);
     let active = owned.iter().filter(|pod| pods::is_active(pod)).count();
-    match wanted.checked_sub(active) {
+    match desired.checked_sub(active) {
         Some(0) => Action::Nothing,
         Some(missing) => Action::Create(missing.min(BURST)),
-        None => Action::Delete((active - wanted).min(BURST)),
+        None => Action::Delete((active - desired).min(BURST)),
     }
 }
 

@@ -48,12 +48,12 @@ fn scale_down_deletion_order() {
         ("younger", |p| p["metadata"]["creationTimestamp"] = "2026-01-01T23:00:00Z".into()),
         ("smaller uid", |p| p["metadata"]["uid"] = "a".into()),
     ];
-    for (what, change) in cases {
+    for (case, change) in cases {
         let pods = [pod("z-ordinary", |_| {}), pod("victim", change), pod("zz-ordinary", |_| {})];
         let mut related = pods.to_vec();
         related.extend((0..5).map(|i| pod(&format!("c{i}"), |p| p["spec"]["nodeName"] = "crowded".into())));
         let victims = ranking::victims(&pods, &related, 1, now());
-        assert_eq!(victims[0]["metadata"]["name"], "victim", "{what}");
+        assert_eq!(victims[0]["metadata"]["name"], "victim", "{case}");
     }
 }
 

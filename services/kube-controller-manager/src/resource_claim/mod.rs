@@ -92,9 +92,9 @@ impl Controller {
             return Ok(());
         }
         let owned = self.claims.by_owner_uid(meta::uid(&pod));
-        let wanted = plan::claims(&pod, &owned, |template| self.templates.get(namespace, template));
-        let mut made = Vec::new();
-        for (entry, claim) in wanted {
+        let desired = plan::claims(&pod, &owned, |template| self.templates.get(namespace, template));
+        let mut statuses = Vec::new();
+        for (entry, claim) in desired {
             let name = match claim {
                 Ok(Claim::Exists(name)) => name,
                 Ok(Claim::Create(claim)) => match self.client.create(RESOURCECLAIMS, Some(namespace), &claim).await {
@@ -107,11 +107,11 @@ impl Controller {
                     continue;
                 }
             };
-            made.push(json!({"name": entry, "resourceClaimName": name}));
+            statuses.push(json!({"name": entry, "resourceClaimName": name}));
         }
         let known = tree::items(&pod, &["status", "resourceClaimStatuses"]);
-        if made.iter().any(|status| !known.contains(status)) {
-            let patch = json!({"metadata": {"uid": meta::uid(&pod)}, "status": {"resourceClaimStatuses": made}});
+        if statuses.iter().any(|status| !known.contains(status)) {
+            let patch = json!({"metadata": {"uid": meta::uid(&pod)}, "status": {"resourceClaimStatuses": statuses}});
             let response =
                 self.client.patch(PODS, Some(namespace), name, Some("status"), &Patch::Strategic(patch)).await;
             ignore_not_found(response)?;
@@ -119,8 +119,8 @@ impl Controller {
         Ok(())
     }
 
-    fn failed(&self, pod: &Value, entry: &str, why: &str) -> Error {
-        let message = format!("PodResourceClaim {entry}: {why}");
+    fn failed(&self, pod: &Value, entry: &str, reason: &str) -> Error {
+        let message = format!("PodResourceClaim {entry}: {reason}");
         self.events.record(pod, "Warning", "FailedResourceClaimCreation", message.clone());
         Error::Object(message)
     }

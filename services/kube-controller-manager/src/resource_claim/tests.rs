@@ -23,14 +23,14 @@ fn pod(phase: &str, node: &str, going: bool) -> Arc<Value> {
 fn a_claim_is_made_once() {
     let pod = pod("Pending", "", false);
     let template = Arc::new(json!({"spec": {"metadata": {"labels": {"a": "b"}}, "spec": {"devices": {}}}}));
-    let wanted = claims(&pod, &[], |_| Some(Arc::clone(&template)));
-    let [(entry, Ok(Claim::Create(claim)))] = wanted.as_slice() else { panic!("{wanted:?}") };
+    let desired = claims(&pod, &[], |_| Some(Arc::clone(&template)));
+    let [(entry, Ok(Claim::Create(claim)))] = desired.as_slice() else { panic!("{desired:?}") };
     assert_eq!((entry.as_str(), meta::generate_name(claim)), ("gpu", "p-gpu-"));
     assert_eq!(claim["metadata"]["labels"], json!({"a": "b"}));
     assert!(meta::is_controlled_by(claim, &pod));
-    let mut made = claim.clone();
-    made["metadata"]["name"] = "p-gpu-x".into();
-    let again = claims(&pod, &[Arc::new(made)], |_| None);
+    let mut created = claim.clone();
+    created["metadata"]["name"] = "p-gpu-x".into();
+    let again = claims(&pod, &[Arc::new(created)], |_| None);
     assert_eq!(again, [("gpu".to_owned(), Ok(Claim::Exists("p-gpu-x".to_owned())))]);
     let missing = "resourceclaimtemplate.resource.k8s.io \"one\" not found".to_owned();
     assert_eq!(claims(&pod, &[], |_| None), [("gpu".to_owned(), Err(missing))]);
@@ -69,9 +69,9 @@ fn devices_are_deallocated_after_last_pod() {
         (claim(false, true, true), Some(&running), Some(Step::Status(reserved)), "bound past the scheduler"),
         (claim(false, false, false), None, None, "new"),
     ];
-    for (claim, pod, expected, why) in cases {
+    for (claim, pod, expected, case) in cases {
         let candidates: Vec<Arc<Value>> = pod.into_iter().cloned().collect();
-        assert_eq!(step(&claim, |_| pod.cloned(), &candidates), expected, "{why}");
+        assert_eq!(step(&claim, |_| pod.cloned(), &candidates), expected, "{case}");
     }
 }
 

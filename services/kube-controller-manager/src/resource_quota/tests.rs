@@ -143,13 +143,13 @@ fn pending_charges_are_kept() {
         ("one has left by itself", vec![pod.clone(), leaving("2026-01-01T23:59:30Z")], 0, Some("2"), true),
         ("that was known before", vec![pod, leaving("2026-01-01T23:58:30Z")], 0, None, true),
     ];
-    for (what, pods, released, used, has_pending_charges) in cases {
+    for (case, pods, released, used, has_pending_charges) in cases {
         let released = usage::Usage::from([("pods".to_owned(), Quantity::from_value(released))]);
         let charged = Charged { released, counted: counted.parse().unwrap() };
         let pods = ((String::new(), "pods".to_owned()), pods.into_iter().map(Arc::new).collect::<Vec<_>>());
         let found = count(&quota, [pods], Some(charged), now());
         let status = found.status.map(|status| status["used"]["pods"].clone());
-        assert_eq!((status, found.has_pending_charges), (used.map(Value::from), has_pending_charges), "{what}");
+        assert_eq!((status, found.has_pending_charges), (used.map(Value::from), has_pending_charges), "{case}");
     }
 }
 
@@ -163,10 +163,10 @@ fn pods_past_grace_period_use_no_quota() {
         ("may still end", pod("2026-01-01T23:59:30Z"), "1", Some("2026-01-02T00:00:00Z")),
         ("is stuck", pod("2026-01-01T23:59:29Z"), "0", None),
     ];
-    for (what, pod, used, next) in cases {
+    for (case, pod, used, next) in cases {
         let found = count(&quota, [((String::new(), "pods".to_owned()), [Arc::new(pod)])], None, now());
-        assert_eq!(found.status.unwrap()["used"], json!({"pods": used, "count/pods": "1"}), "{what}");
-        assert_eq!(found.next, next.map(|then| then.parse().unwrap()), "{what}");
+        assert_eq!(found.status.unwrap()["used"], json!({"pods": used, "count/pods": "1"}), "{case}");
+        assert_eq!(found.next, next.map(|then| then.parse().unwrap()), "{case}");
     }
 }
 

@@ -148,9 +148,9 @@ fn of_service(service: &Value) -> Usage {
 
 fn of_claim(claim: &Value) -> Usage {
     let mut usage = Usage::from([one("persistentvolumeclaims")]);
-    let asked = read(&claim["spec"]["resources"]["requests"]).remove("storage");
+    let requested = read(&claim["spec"]["resources"]["requests"]).remove("storage");
     let granted = read(&claim["status"]["allocatedResources"]).remove("storage");
-    let storage = asked.max(granted);
+    let storage = requested.max(granted);
     let annotated = meta::annotation(claim, "volume.beta.kubernetes.io/storage-class");
     let class = annotated.or(claim["spec"]["storageClassName"].as_str()).unwrap_or_default();
     if !class.is_empty() {

@@ -39,10 +39,10 @@ pub async fn run(context: Context) {
             return Ok(Next::Done);
         }
         let found = maps.get(&namespace, NAME);
-        let Some(wanted) = plan(found.as_deref(), &namespace, &context.root_ca) else { return Ok(Next::Done) };
+        let Some(desired) = plan(found.as_deref(), &namespace, &context.root_ca) else { return Ok(Next::Done) };
         let written = match found {
-            None => context.client.create(CONFIGMAPS, Some(&namespace), &wanted).await,
-            Some(_) => context.client.update(CONFIGMAPS, Some(&namespace), NAME, &wanted).await,
+            None => context.client.create(CONFIGMAPS, Some(&namespace), &desired).await,
+            Some(_) => context.client.update(CONFIGMAPS, Some(&namespace), NAME, &desired).await,
         };
         match written {
             Ok(_) => Ok(Next::Done),
@@ -66,10 +66,10 @@ fn plan(found: Option<&Value>, namespace: &str, bundle: &str) -> Option<Value> {
     if found["data"] == data && found["metadata"]["annotations"].get(annotation).is_some() {
         return None;
     }
-    let mut wanted = found.clone();
-    wanted["data"] = data;
-    wanted["metadata"]["annotations"][annotation] = DESCRIPTION.into();
-    Some(wanted)
+    let mut desired = found.clone();
+    desired["data"] = data;
+    desired["metadata"]["annotations"][annotation] = DESCRIPTION.into();
+    Some(desired)
 }
 
 #[cfg(test)]

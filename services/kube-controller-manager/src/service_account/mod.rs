@@ -28,8 +28,8 @@ pub async fn run(context: Context) {
         }
     });
     let sync = async |namespace: String| -> Result<Next, Error> {
-        let wanted = namespaces.get("", &namespace).is_some_and(|ns| is_active(&ns));
-        if !wanted || accounts.get(&namespace, NAME).is_some() {
+        let is_needed = namespaces.get("", &namespace).is_some_and(|ns| is_active(&ns));
+        if !is_needed || accounts.get(&namespace, NAME).is_some() {
             return Ok(Next::Done);
         }
         let account =

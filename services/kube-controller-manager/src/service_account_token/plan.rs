@@ -79,8 +79,8 @@ mod tests {
             ("the account is gone", secret("u", whole.clone()), None, Step::Delete),
             ("another account of that name", secret("v", whole), Some(&account), Step::Delete),
         ];
-        for (what, secret, account, expected) in cases {
-            assert_eq!(plan(&secret, account, "CA"), expected, "{what}");
+        for (case, secret, account, expected) in cases {
+            assert_eq!(plan(&secret, account, "CA"), expected, "{case}");
         }
         let mut nobody = secret("", json!(null));
         nobody["metadata"]["annotations"] = json!({});

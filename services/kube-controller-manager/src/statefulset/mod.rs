@@ -156,8 +156,8 @@ impl Controller {
         let terminating = meta::deletion_timestamp(set).is_some();
         for pod in pods {
             let Some(ordinal) = pod::ordinal(meta::name(set), meta::name(pod)) else { continue };
-            for wanted in pod::claims(set, meta::name(pod)) {
-                let Some(claim) = self.claims.get(meta::namespace(set), meta::name(&wanted)) else { continue };
+            for desired in pod::claims(set, meta::name(pod)) {
+                let Some(claim) = self.claims.get(meta::namespace(set), meta::name(&desired)) else { continue };
                 let scaled_down = !terminating && !spec.wants(ordinal);
                 let Some(owners) = pod::claim_owners(set, &claim, pod, scaled_down) else { continue };
                 let mut new = Value::clone(&claim);

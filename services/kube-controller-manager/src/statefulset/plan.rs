@@ -181,14 +181,14 @@ impl Planner<'_> {
         if !self.spec.rolls {
             return;
         }
-        let wanted: Vec<(i64, Arc<Value>)> = self.by_ordinal.iter().map(|(o, pod)| (*o, Arc::clone(pod))).collect();
-        let wanted: Vec<_> = wanted.into_iter().filter(|(ordinal, _)| self.spec.wants(*ordinal)).collect();
+        let desired: Vec<(i64, Arc<Value>)> = self.by_ordinal.iter().map(|(o, pod)| (*o, Arc::clone(pod))).collect();
+        let desired: Vec<_> = desired.into_iter().filter(|(ordinal, _)| self.spec.wants(*ordinal)).collect();
         let mut room = self.spec.max_unavailable;
         if room > 1 {
-            room -= i64::try_from(wanted.iter().filter(|(_, pod)| !self.is_healthy(pod)).count()).unwrap_or(room);
+            room -= i64::try_from(desired.iter().filter(|(_, pod)| !self.is_healthy(pod)).count()).unwrap_or(room);
         }
         let update = meta::name(self.observed.update);
-        for (ordinal, pod) in wanted.iter().rev() {
+        for (ordinal, pod) in desired.iter().rev() {
             if *ordinal < self.spec.start + self.spec.partition || room <= 0 && self.spec.max_unavailable == 1 {
                 break;
             }

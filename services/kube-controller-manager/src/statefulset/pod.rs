@@ -36,10 +36,10 @@ pub(super) fn build(set: &Value, ordinal: i64, revision: &Value) -> Value {
         // A volume claim template overrides a template volume of the same name.
         let kept = tree::items(&pod, &["spec", "volumes"]).iter();
         let kept = kept.filter(|v| !claims.iter().any(|claim| v["name"] == meta::name(claim))).cloned();
-        let made = claims.iter().map(|claim| {
+        let built = claims.iter().map(|claim| {
             json!({"name": meta::name(claim), "persistentVolumeClaim": {"claimName": claim_name(claim, &name)}})
         });
-        let volumes: Vec<Value> = kept.chain(made).collect();
+        let volumes: Vec<Value> = kept.chain(built).collect();
         pod["spec"]["volumes"] = volumes.into();
     }
     pod

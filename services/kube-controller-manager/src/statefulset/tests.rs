@@ -29,15 +29,15 @@ fn set(replicas: i64, change: impl Fn(&mut Value)) -> Value {
 
 /// A revision whose name is all that matters here.
 fn revision(name: &str) -> Value {
-    let mut made = revisions::new(&set(1, |_| {}), 1, None);
-    made["metadata"]["name"] = name.into();
-    made
+    let mut built = revisions::new(&set(1, |_| {}), 1, None);
+    built["metadata"]["name"] = name.into();
+    built
 }
 
 /// `what` is the pod's revision and its state: `+` healthy, `-` unready, `x` failed, `p` pending, `t` terminating.
 fn pods(all: &[(i64, &str)]) -> Vec<Arc<Value>> {
-    let one = |(ordinal, what): &(i64, &str)| {
-        let (revision, state) = what.split_at(what.len() - 1);
+    let one = |(ordinal, description): &(i64, &str)| {
+        let (revision, state) = description.split_at(description.len() - 1);
         let mut pod = pod::build(&set(1, |_| {}), *ordinal, &self::revision(revision));
         pod["metadata"]["uid"] = ordinal.to_string().into();
         let (phase, ready) = match state {
@@ -79,8 +79,8 @@ fn text(plan: &Plan) -> Vec<String> {
 type Case = (&'static str, Value, &'static [(i64, &'static str)], &'static [&'static str]);
 
 fn check(cases: Vec<Case>) {
-    for (what, set, pods, expected) in cases {
-        assert_eq!(text(&decide(&set, pods)), expected, "{what}");
+    for (case, set, pods, expected) in cases {
+        assert_eq!(text(&decide(&set, pods)), expected, "{case}");
     }
 }
 
@@ -180,13 +180,13 @@ fn status_counts_and_completes() {
 
 #[test]
 fn pods_have_stable_identity_and_storage() {
-    let made = pod::build(&set(1, |_| {}), 3, &revision("r"));
-    assert_eq!(made["metadata"]["name"], "web-3");
-    assert_eq!(made["metadata"]["labels"]["apps.kubernetes.io/pod-index"], "3");
-    assert_eq!(made["metadata"]["labels"]["statefulset.kubernetes.io/pod-name"], "web-3");
-    assert_eq!((&made["spec"]["hostname"], &made["spec"]["subdomain"]), (&json!("web-3"), &json!("svc")));
+    let built = pod::build(&set(1, |_| {}), 3, &revision("r"));
+    assert_eq!(built["metadata"]["name"], "web-3");
+    assert_eq!(built["metadata"]["labels"]["apps.kubernetes.io/pod-index"], "3");
+    assert_eq!(built["metadata"]["labels"]["statefulset.kubernetes.io/pod-name"], "web-3");
+    assert_eq!((&built["spec"]["hostname"], &built["spec"]["subdomain"]), (&json!("web-3"), &json!("svc")));
     let volumes = json!([{"name": "data", "persistentVolumeClaim": {"claimName": "data-web-3"}}]);
-    assert_eq!(made["spec"]["volumes"], volumes);
+    assert_eq!(built["spec"]["volumes"], volumes);
     let claims = pod::claims(&set(1, |_| {}), "web-3");
     assert_eq!(
         (&claims[0]["metadata"]["name"], &claims[0]["metadata"]["labels"]["app"]),

@@ -98,8 +98,8 @@ impl Controller {
         let (namespace, name) = (meta::namespace(pod), meta::name(pod));
         let message = format!("Marking for deletion Pod {namespace}/{name}");
         self.events.record(pod, "Normal", "TaintManagerEviction", message);
-        let why = "Taint manager: deleting due to NoExecute taint";
-        let condition = pods::disruption_target(pod, "DeletionByTaintManager", why, now);
+        let detail = "Taint manager: deleting due to NoExecute taint";
+        let condition = pods::disruption_target(pod, "DeletionByTaintManager", detail, now);
         let patch =
             Patch::Strategic(json!({"metadata": {"uid": meta::uid(pod)}, "status": {"conditions": [condition]}}));
         ignore_not_found(self.client.patch(PODS, Some(namespace), name, Some("status"), &patch).await)?;

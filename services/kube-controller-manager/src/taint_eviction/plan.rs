@@ -55,8 +55,8 @@ mod tests {
             ("wrong effect", vec![taint("a")], json!([{"operator": "Exists", "effect": "NoSchedule"}]), Some(0)),
             ("negative", vec![taint("a")], json!([{"operator": "Exists", "tolerationSeconds": -1}]), Some(0)),
         ];
-        for (what, taints, tolerations, expected) in cases {
-            assert_eq!(min_toleration_seconds(&taints, tolerations.as_array().unwrap()), expected, "{what}");
+        for (case, taints, tolerations, expected) in cases {
+            assert_eq!(min_toleration_seconds(&taints, tolerations.as_array().unwrap()), expected, "{case}");
         }
     }
 }

@@ -59,8 +59,8 @@ mod tests {
 
     #[test]
     fn expands_only_bound_claims_with_larger_request() {
-        let claim = |phase: &str, asked: &str, has: &str| {
-            json!({"spec": {"resources": {"requests": {"storage": asked}}},
+        let claim = |phase: &str, requested: &str, has: &str| {
+            json!({"spec": {"resources": {"requests": {"storage": requested}}},
                    "status": {"phase": phase, "capacity": {"storage": has}}})
         };
         assert!(needs_expansion(&claim("Bound", "2Gi", "1Gi")));

@@ -90,13 +90,13 @@ fn requests_and_constraints() {
         ("of an attribute that nobody has", matched(1, "other.example.com/numa"), None),
         ("the second choice", either, Some(&["gpu-0"])),
     ];
-    for (what, devices_of, expected) in cases {
+    for (case, devices_of, expected) in cases {
         let mut cache = devices();
         cache.devices.set_claim(claim("c", devices_of, json!({})));
         let expected = expected.map(|names| vec![names.iter().map(|n| (*n).to_owned()).collect::<Vec<_>>()]);
-        assert_eq!(on_a(&cache, &["c"]), expected, "{what}");
+        assert_eq!(on_a(&cache, &["c"]), expected, "{case}");
         let placed = schedule(&mut cache, &user(&["c"]), &[]).ok();
-        assert_eq!(placed.as_deref(), expected.map(|_| "a"), "{what}");
+        assert_eq!(placed.as_deref(), expected.map(|_| "a"), "{case}");
     }
 }
 
@@ -187,12 +187,12 @@ fn accessible_devices() {
         ("one is tainted", |s| s["spec"]["devices"][0]["taints"] = json!([{"key": "hot", "effect": "NoSchedule"}]), 2),
         ("one shares counters", |s| s["spec"]["devices"][0]["consumesCounters"] = json!([{"counterSet": "x"}]), 2),
     ];
-    for (what, change, expected) in cases {
+    for (case, change, expected) in cases {
         let mut cache = devices();
         set(&mut cache, slice("a", change));
         let node = node_a(&cache);
         let count = cache.devices.accessible_devices(&node).iter().filter(|device| device.is_tolerated_by(&[])).count();
-        assert_eq!(count, expected, "{what}");
+        assert_eq!(count, expected, "{case}");
     }
     let mut cache = devices();
     let (_, newer) = slice("a", |s| {
@@ -209,9 +209,9 @@ fn configuration_of_class_and_claim() {
     let mut cache = devices();
     let class = json!({"spec": {"config": [{"opaque": {"driver": "gpu.example.com", "parameters": {"a": 1}}}]}});
     cache.devices.set_class("gpu", Some(serde_json::from_value(class).unwrap()));
-    let mut wanted = exactly(json!({"count": 2}));
-    wanted["config"] = json!([{"requests": ["r"], "opaque": {"driver": "gpu.example.com", "parameters": {"b": 2}}}]);
-    cache.devices.set_claim(claim("c", wanted, json!({})));
+    let mut requested = exactly(json!({"count": 2}));
+    requested["config"] = json!([{"requests": ["r"], "opaque": {"driver": "gpu.example.com", "parameters": {"b": 2}}}]);
+    cache.devices.set_claim(claim("c", requested, json!({})));
     let node = node_a(&cache);
     let allocation = cache.devices.reservations(&user(&["c"]), &node).unwrap().remove(0).allocation.unwrap();
     let entries: Vec<_> = tree::items(&allocation.status, &["devices", "config"])
@@ -278,7 +278,7 @@ fn cel_selectors() {
     /// Names of the allocated devices, or part of the error message.
     type Expected<'a> = Result<&'a [&'a str], &'a str>;
     let by = |expression: &str| exactly(json!({"selectors": [{"cel": {"expression": expression}}]}));
-    let attribute = |what: &str| format!("device.attributes[\"gpu.example.com\"].{what}");
+    let attribute = |key: &str| format!("device.attributes[\"gpu.example.com\"].{key}");
     let cases: [(&str, String, &str, Expected<'_>); 8] = [
         ("a value", attribute("model == \"b\""), "true", Ok(&["gpu-2"])),
         ("by its full name", attribute("numa == 1"), "true", Ok(&["gpu-1"])),
@@ -299,7 +299,7 @@ fn cel_selectors() {
         ),
         ("an answer without the attribute", attribute("?size.orValue(2) > 1"), "true", Ok(&["gpu-0"])),
     ];
-    for (what, of_claim, of_class, expected) in cases {
+    for (key, of_claim, of_class, expected) in cases {
         let mut cache = devices();
         let class = json!({"metadata": {"name": "gpu"}, "spec": {"selectors": [{"cel": {"expression": of_class}}]}});
         cache.devices.set_class("gpu", Some(serde_json::from_value(class).unwrap()));
@@ -307,11 +307,11 @@ fn cel_selectors() {
         match expected {
             Ok(names) => {
                 let names = names.iter().map(|name| (*name).to_owned()).collect();
-                assert_eq!(on_a(&cache, &["c"]), Some(vec![names]), "{what}");
+                assert_eq!(on_a(&cache, &["c"]), Some(vec![names]), "{key}");
             }
             Err(reason) => {
                 let error = schedule(&mut cache, &user(&["c"]), &[]).unwrap_err().message();
-                assert!(error.contains(reason), "{what}: {error}");
+                assert!(error.contains(reason), "{key}: {error}");
             }
         }
     }

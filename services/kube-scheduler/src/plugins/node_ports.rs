@@ -14,13 +14,13 @@ impl Plugin for NodePorts {
     }
 
     fn filter<'a>(&'a self, cycle: &Cycle<'a>) -> Option<Filter<'a>> {
-        let wanted = &cycle.pod.spec.host_ports;
-        if wanted.is_empty() {
+        let requested = &cycle.pod.spec.host_ports;
+        if requested.is_empty() {
             return None;
         }
         Some(Box::new(move |info| {
             let reason = "node(s) didn't have free ports for the requested pod ports";
-            have_conflict(wanted, &info.used_ports).then(|| Status::unschedulable(reason))
+            have_conflict(requested, &info.used_ports).then(|| Status::unschedulable(reason))
         }))
     }
 
@@ -40,6 +40,6 @@ impl Plugin for NodePorts {
     }
 }
 
-fn have_conflict(wanted: &[HostPort], used: &[HostPort]) -> bool {
-    used.iter().any(|used| wanted.iter().any(|wanted| wanted.conflicts(used)))
+fn have_conflict(requested: &[HostPort], used: &[HostPort]) -> bool {
+    used.iter().any(|used| requested.iter().any(|requested| requested.conflicts(used)))
 }

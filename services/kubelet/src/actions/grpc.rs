@@ -117,10 +117,10 @@ mod tests {
             }
         });
         for address in [closed, other] {
-            let told = check("127.0.0.1", address.port(), "", limit).await.unwrap_err().to_string();
-            let wanted =
+            let result = check("127.0.0.1", address.port(), "", limit).await.unwrap_err().to_string();
+            let expected =
                 format!(r#"timeout: failed to connect service "{address}" within 50ms: context deadline exceeded"#);
-            assert_eq!(told, wanted);
+            assert_eq!(result, expected);
         }
     }
 }

@@ -239,9 +239,9 @@ async fn tls_handshake(
 fn headers(action: &HttpGet, agent: &'static str) -> Result<HeaderMap, HttpError> {
     let mut headers = HeaderMap::new();
     for header in &action.http_headers {
-        let wrong = |e: http::Error| HttpError::InvalidHeader { name: header.name.clone(), source: e };
-        let name = header.name.parse::<HeaderName>().map_err(|e| wrong(e.into()))?;
-        headers.append(name, HeaderValue::from_str(&header.value).map_err(|e| wrong(e.into()))?);
+        let invalid = |e: http::Error| HttpError::InvalidHeader { name: header.name.clone(), source: e };
+        let name = header.name.parse::<HeaderName>().map_err(|e| invalid(e.into()))?;
+        headers.append(name, HeaderValue::from_str(&header.value).map_err(|e| invalid(e.into()))?);
     }
     for (name, value) in [(USER_AGENT, agent), (ACCEPT, "*/*")] {
         if headers.entry(&name).or_insert(HeaderValue::from_static(value)).is_empty() {
@@ -362,7 +362,7 @@ mod tests {
         let failure =
             |text: &str| Err(HandlerFailure::Failed(text.replace("HERE", &format!("http://127.0.0.1:{port}"))));
         let bad = "HTTP probe failed with statuscode: 500";
-        for (path, wanted) in [
+        for (path, expected) in [
             ("ok?x=1", Ok(None)),
             ("/a b", Ok(None)),
             ("/a/relative", Ok(None)),
@@ -374,7 +374,7 @@ mod tests {
             ("/nowhere", warning("")),
             ("/round", failure(r#"Get "HERE/round?again": stopped after 10 redirects"#)),
         ] {
-            assert_eq!(probe(&action(path), "127.0.0.1", port, LIMIT).await, wanted, "{path}");
+            assert_eq!(probe(&action(path), "127.0.0.1", port, LIMIT).await, expected, "{path}");
         }
         let closed = std::net::TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap().port();
         let text =
@@ -408,17 +408,17 @@ mod tests {
         .await;
         let secret = HttpGet { scheme: "HTTPS".into(), ..action("/tls") };
         let transport = "net/http: HTTP/1.x transport connection broken";
-        for (action, wanted) in [
+        for (action, expected) in [
             (action("/hello"), Err(format!(r#"{transport}: malformed HTTP response "hello""#))),
             (action("/silent"), Err("EOF".to_owned())),
             (action("/old"), Ok(None)),
             (secret, Err("tls: first record does not look like a TLS handshake".to_owned())),
         ] {
-            let wanted = wanted.map_err(|text| {
+            let expected = expected.map_err(|text| {
                 let scheme = if action.scheme.is_empty() { "http" } else { "https" };
                 HandlerFailure::Failed(format!(r#"Get "{scheme}://127.0.0.1:{port}{}": {text}"#, action.path))
             });
-            assert_eq!(probe(&action, "127.0.0.1", port, LIMIT).await, wanted, "{}", action.path);
+            assert_eq!(probe(&action, "127.0.0.1", port, LIMIT).await, expected, "{}", action.path);
         }
         let short = probe(&action("/short"), "127.0.0.1", port, LIMIT).await;
         assert_eq!(short, Err(HandlerFailure::Truncated("unexpected EOF".into())));
@@ -463,8 +463,8 @@ mod tests {
             http_headers: vec![header("Authorization", "x"), header("X-A", "x")],
             ..action("told")
         };
-        let told = run_hook(&secret, "127.0.0.1", port).await;
-        assert_eq!(told.unwrap(), Some(format!("127.0.0.1:{port}")));
+        let result = run_hook(&secret, "127.0.0.1", port).await;
+        assert_eq!(result.unwrap(), Some(format!("127.0.0.1:{port}")));
         let text = format!(r#"Get "https://127.0.0.1:{port}/told": http: server gave HTTP response to HTTPS client"#);
         assert_eq!(probe(&secret, "127.0.0.1", port, LIMIT).await, Err(HandlerFailure::Failed(text)));
         let nobody = run_hook(&secret, "127.0.0.1", 1).await;

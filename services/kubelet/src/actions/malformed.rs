@@ -9,8 +9,8 @@ pub fn explain(response: &[u8]) -> Option<String> {
         return Some("EOF".to_owned());
     }
     let mut lines = response.split(|byte| *byte == b'\n').map(|line| line.strip_suffix(b"\r").unwrap_or(line));
-    let wrong = status_line(lines.next().unwrap_or_default()).or_else(|| headers(lines))?;
-    Some(format!("net/http: HTTP/1.x transport connection broken: {wrong}"))
+    let invalid = status_line(lines.next().unwrap_or_default()).or_else(|| headers(lines))?;
+    Some(format!("net/http: HTTP/1.x transport connection broken: {invalid}"))
 }
 
 fn status_line(line: &[u8]) -> Option<String> {
@@ -103,7 +103,7 @@ mod tests {
     #[test]
     fn malformed_responses_use_go_messages() {
         assert_eq!(explain(b"").unwrap(), "EOF");
-        for (response, wanted) in [
+        for (response, expected) in [
             (&b"hello\r\n"[..], r#"malformed HTTP response "hello""#),
             (b"hello", r#"malformed HTTP response "hello""#),
             (b"HTTP/1.1\r\n\r\n", r#"malformed HTTP response "HTTP/1.1""#),
@@ -121,8 +121,8 @@ mod tests {
             (b"HTTP/1.1 200 OK\r\n: bar\r\n\r\n", "malformed MIME header line: : bar"),
             (b"HTTP/1.1 200 OK\r\nContent-Length: x\r\n\r\n", r#"bad Content-Length "x""#),
         ] {
-            let wanted = format!("net/http: HTTP/1.x transport connection broken: {wanted}");
-            assert_eq!(explain(response), Some(wanted), "{}", String::from_utf8_lossy(response));
+            let expected = format!("net/http: HTTP/1.x transport connection broken: {expected}");
+            assert_eq!(explain(response), Some(expected), "{}", String::from_utf8_lossy(response));
         }
         assert_eq!(explain(b"HTTP/1.1 200 OK\r\nA : b\r\n c\r\n\r\nbody"), None);
     }

@@ -186,7 +186,7 @@ mod tests {
     fn invalid_ports_use_go_messages() {
         let container = Container::default();
         assert_eq!(port(&container, &Value::from("8080")), Ok(8080));
-        let result = |wrong: Value| port(&container, &wrong).unwrap_err().to_string();
+        let result = |invalid: Value| port(&container, &invalid).unwrap_err().to_string();
         assert_eq!(result("nope".into()), r#"strconv.Atoi: parsing "nope": invalid syntax"#);
         assert_eq!(
             [result("70000".into()), result(0.into())],

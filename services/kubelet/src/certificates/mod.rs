@@ -44,11 +44,11 @@ pub struct ServingCertificate(RwLock<Option<Arc<CertifiedKey>>>);
 
 impl ResolvesServerCert for ServingCertificate {
     fn resolve(&self, _: ClientHello<'_>) -> Option<Arc<CertifiedKey>> {
-        let shown = self.0.read().clone();
-        if shown.is_none() {
+        let current = self.0.read().clone();
+        if current.is_none() {
             tracing::warn!("no serving certificate available for the kubelet");
         }
-        shown
+        current
     }
 }
 
@@ -99,7 +99,7 @@ fn write_private(path: &Path, text: &str) -> std::io::Result<()> {
 /// Lists the certificates for which rotation is enabled.
 pub fn roles(config: &KubeletConfiguration) -> impl Iterator<Item = Role> {
     let all = [(config.rotate_certificates, Role::Client), (config.server_tls_bootstrap, Role::Server)];
-    all.into_iter().filter_map(|(wanted, role)| wanted.then_some(role))
+    all.into_iter().filter_map(|(is_enabled, role)| is_enabled.then_some(role))
 }
 
 /// Rotates one certificate until shutdown.
@@ -161,8 +161,8 @@ impl CertificateManager {
         let key = pki::KeyPair::generate()?;
         let request = pki::csr_for(&key, &self.role.names(&self.node, &self.ips))?;
         let object = plan::object(self.role, &STANDARD.encode(request));
-        let made = self.client.create(REQUESTS, None, &object).await?;
-        let name = made["metadata"]["name"].as_str().unwrap_or_default();
+        let created = self.client.create(REQUESTS, None, &object).await?;
+        let name = created["metadata"]["name"].as_str().unwrap_or_default();
         let response = tokio::time::timeout(CSR_TIMEOUT, self.wait_for_certificate(name)).await;
         let certificate = response.map_err(|_| CertificateError::Timeout { name: name.to_owned() })??;
         let pem = format!("{certificate}{}", key.private_pem());

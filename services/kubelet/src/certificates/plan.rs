@@ -105,8 +105,8 @@ pub fn csr_status(csr: &Value) -> CsrStatus {
     reason = "lifetimes are far below 2^53 seconds"
 )]
 pub fn renew_at(not_before: i64, not_after: i64, jitter: f64) -> i64 {
-    let life = (not_after - not_before) as f64;
-    not_before + (life * (0.7 + 0.2 * jitter)).round() as i64
+    let lifetime = (not_after - not_before) as f64;
+    not_before + (lifetime * (0.7 + 0.2 * jitter)).round() as i64
 }
 
 /// Builds the node's kubeconfig from the bootstrap kubeconfig's current cluster and the certificate file `pem`.

@@ -74,12 +74,12 @@ fn disks_v1(bytes: &str, counts: &str) -> BTreeMap<String, [u64; 4]> {
     for (text, first) in [(bytes, 0), (counts, 2)] {
         for line in text.lines() {
             let mut words = line.split(' ');
-            let (Some(device), Some(what), Some(Ok(amount))) =
+            let (Some(device), Some(operation), Some(Ok(amount))) =
                 (words.next(), words.next(), words.next().map(str::parse))
             else {
                 continue;
             };
-            let at = match what {
+            let at = match operation {
                 "Read" => first,
                 "Write" => first + 1,
                 _ => continue,
@@ -128,7 +128,7 @@ mod tests {
             "io.stat" => Some("254:0 rbytes=10 wbytes=20 rios=1 wios=2 dbytes=0 dios=0\n"),
             _ => None,
         };
-        let wanted = CgroupStats {
+        let expected = CgroupStats {
             shares: Some(1024),
             period: Some(100_000),
             quota: Some(50_000),
@@ -137,10 +137,10 @@ mod tests {
             oom_kills: Some(2),
             disks: BTreeMap::from([("254:0".to_owned(), [10, 20, 1, 2])]),
         };
-        assert_eq!(read(Version::V1, &|name| one(name).map(str::to_owned)), wanted);
+        assert_eq!(read(Version::V1, &|name| one(name).map(str::to_owned)), expected);
         // A weight is coarser than shares.
         let shares = Some(2 + 38 * 262_142 / 9999);
-        assert_eq!(read(Version::V2, &|name| two(name).map(str::to_owned)), CgroupStats { shares, ..wanted });
+        assert_eq!(read(Version::V2, &|name| two(name).map(str::to_owned)), CgroupStats { shares, ..expected });
         assert_eq!(read(Version::V2, &|_| None), CgroupStats::default());
     }
 }

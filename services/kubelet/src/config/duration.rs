@@ -56,8 +56,8 @@ mod tests {
             let duration = GoDuration::parse(text).unwrap();
             assert_eq!((duration.0.as_millis(), duration.to_string().as_str()), (millis, back), "{text}");
         }
-        for wrong in ["", "5", "s", "1x", "-1s", "1m 2s"] {
-            assert!(GoDuration::parse(wrong).is_err(), "{wrong}");
+        for invalid in ["", "5", "s", "1x", "-1s", "1m 2s"] {
+            assert!(GoDuration::parse(invalid).is_err(), "{invalid}");
         }
     }
 }

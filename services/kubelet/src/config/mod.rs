@@ -377,9 +377,9 @@ impl KubeletConfiguration {
     pub fn override_by(&mut self, flags: &Flags) -> Result<(), FlagError> {
         let Some(text) = &flags.eviction_hard else { return Ok(()) };
         let pair = |part: &str| part.split_once('<').map(|(signal, value)| (signal.to_owned(), value.to_owned()));
-        let wrong = || FlagError::EvictionSyntax { value: text.to_owned() };
+        let invalid = || FlagError::EvictionSyntax { value: text.to_owned() };
         let pairs: Option<Map> = text.split(',').filter(|part| !part.is_empty()).map(pair).collect();
-        self.eviction_hard = Some(pairs.ok_or_else(wrong)?);
+        self.eviction_hard = Some(pairs.ok_or_else(invalid)?);
         validation::check(self).map_err(FlagError::EvictionValue)
     }
 

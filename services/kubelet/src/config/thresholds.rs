@@ -149,17 +149,17 @@ fn parse_threshold(
     min_reclaim: &Map,
 ) -> Result<Option<Threshold>, ThresholdError> {
     let signal = signal(field, name)?;
-    let wrong = |text: &str| ThresholdError::InvalidAmount {
+    let invalid = |text: &str| ThresholdError::InvalidAmount {
         field: field.to_owned(),
         signal: name.to_owned(),
         value: text.to_owned(),
     };
-    let value = ThresholdValue::parse(text).ok_or_else(|| wrong(text))?;
+    let value = ThresholdValue::parse(text).ok_or_else(|| invalid(text))?;
     if matches!(value, ThresholdValue::Quantity(0) | ThresholdValue::Fraction(0.0)) || text == "100%" {
         return Ok(None);
     }
     let min_reclaim = match min_reclaim.get(name) {
-        Some(text) => ThresholdValue::parse(text).ok_or_else(|| wrong(text))?,
+        Some(text) => ThresholdValue::parse(text).ok_or_else(|| invalid(text))?,
         None => ThresholdValue::Quantity(0),
     };
     Ok(Some(Threshold { signal, value, grace, min_reclaim }))

@@ -115,7 +115,7 @@ impl Manager {
         let over = observations
             .get(&Signal::ImageFsAvailable)
             .and_then(|(free, all)| gc::bytes_to_free(*free, *all, high, low));
-        let wanted = if all { u64::MAX } else { over.unwrap_or(0) };
+        let bytes_to_free = if all { u64::MAX } else { over.unwrap_or(0) };
         let rules = GcPolicy { minimum_age: config.image_minimum_gc_age.0, maximum_age: config.image_maximum_gc_age.0 };
         let start = jiff::Timestamp::now();
         let (images, in_use) = match self.images().await {
@@ -125,7 +125,7 @@ impl Manager {
         let now = Instant::now();
         self.history.note(&images, &in_use, now);
         let mut remaining: BTreeSet<String> = images.iter().map(|i| i.id.clone()).collect();
-        for id in self.history.victims(&images, &in_use, wanted, &rules, now) {
+        for id in self.history.victims(&images, &in_use, bytes_to_free, &rules, now) {
             match self.shared.cri.remove_image(&id).await {
                 Ok(()) => {
                     tracing::info!(image = id, "unused image removed");
@@ -136,9 +136,9 @@ impl Manager {
         }
         self.shared.images.records.prune(&remaining, start);
         let freed: u64 = images.iter().filter(|i| !remaining.contains(&i.id)).map(|i| i.size).sum();
-        if let Some(wanted) = over.filter(|wanted| freed < *wanted) {
+        if let Some(bytes_to_free) = over.filter(|bytes_to_free| freed < *bytes_to_free) {
             let message = format!(
-                "Failed to garbage collect required amount of images. Attempted to free {wanted} bytes, but only found \
+                "Failed to garbage collect required amount of images. Attempted to free {bytes_to_free} bytes, but only found \
                  {freed} bytes eligible to free."
             );
             self.shared.node_event(true, "FreeDiskSpaceFailed", message);

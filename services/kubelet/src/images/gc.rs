@@ -47,7 +47,7 @@ impl History {
         &self,
         images: &[Image],
         in_use: &BTreeSet<String>,
-        wanted: u64,
+        bytes_to_free: u64,
         rules: &GcPolicy,
         now: Instant,
     ) -> Vec<String> {
@@ -63,7 +63,7 @@ impl History {
             let idle = now.duration_since(record.used.unwrap_or(record.detected));
             let too_old = !rules.maximum_age.is_zero() && idle > rules.maximum_age;
             let may_go = now.duration_since(record.detected) >= rules.minimum_age;
-            if too_old || (may_go && freed < wanted) {
+            if too_old || (may_go && freed < bytes_to_free) {
                 freed += image.size;
                 victims.push(image.id.clone());
             }
@@ -112,8 +112,8 @@ mod tests {
         history.note(&all, &set(&["old"]), start + second * 10);
         let in_use = set(&["used"]);
         let rules = GcPolicy { minimum_age: second * 60, maximum_age: Duration::ZERO };
-        let at = |seconds: u32, wanted: u64, rules: &GcPolicy| {
-            history.victims(&all, &in_use, wanted, rules, start + second * seconds)
+        let at = |seconds: u32, bytes_to_free: u64, rules: &GcPolicy| {
+            history.victims(&all, &in_use, bytes_to_free, rules, start + second * seconds)
         };
         assert!(at(30, 100, &rules).is_empty(), "all are too new");
         assert_eq!(at(90, 5, &rules), ["older"]);

@@ -97,11 +97,11 @@ fn matches(pattern: &str, image: &str) -> bool {
     let parts = |host: &str| -> Vec<String> {
         host.split(':').next().unwrap_or_default().split('.').map(str::to_owned).collect()
     };
-    let (wanted, given) = (parts(&host), parts(&image_host));
+    let (pattern_parts, given) = (parts(&host), parts(&image_host));
     let path_fits = path.is_empty() || image_path == path || image_path.starts_with(&format!("{path}/"));
     port(&host) == port(&image_host)
-        && wanted.len() == given.len()
-        && wanted.iter().zip(&given).all(|(w, g)| glob(w.as_bytes(), g.as_bytes()))
+        && pattern_parts.len() == given.len()
+        && pattern_parts.iter().zip(&given).all(|(w, g)| glob(w.as_bytes(), g.as_bytes()))
         && path_fits
 }
 
@@ -150,7 +150,7 @@ mod tests {
 
     #[test]
     fn registries_match_by_host_port_and_path() {
-        for (key, image, fits) in [
+        for (key, image, expected) in [
             ("https://index.docker.io/v1/", "nginx", true),
             ("registry.k8s.io", "registry.k8s.io/pause:3", true),
             ("*.k8s.io", "registry.k8s.io/pause", true),
@@ -160,7 +160,7 @@ mod tests {
             ("host.io/team", "host.io/team/a", true),
             ("host.io/team", "host.io/teams/a", false),
         ] {
-            assert_eq!(matches(&pattern(key), &normalize(image)), fits, "{key} {image}");
+            assert_eq!(matches(&pattern(key), &normalize(image)), expected, "{key} {image}");
         }
     }
 

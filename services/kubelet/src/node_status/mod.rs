@@ -28,7 +28,7 @@ const JITTER: f64 = 0.04;
 /// Updates the node status until it has reported a node shutdown, or until the kubelet exits.
 pub async fn run(shared: Arc<Shared>, flags: Flags, network: watch::Sender<bool>) {
     shared.node_event(false, "Starting", "Starting kubelet.");
-    if shared.cgroups.is_some() && shared.config.enforce_node_allocatable.iter().any(|what| what == "pods") {
+    if shared.cgroups.is_some() && shared.config.enforce_node_allocatable.iter().any(|level| level == "pods") {
         shared.node_event(false, "NodeAllocatableEnforced", "Updated Node Allocatable limit across pods");
     }
     let mut pressure = shared.pressure.clone();

@@ -33,7 +33,7 @@ impl Registration for Fake {
 }
 
 fn serve(socket: &Path, kind: &str, endpoint: &str) -> mpsc::UnboundedReceiver<RegistrationStatus> {
-    let (notified, hears) = mpsc::unbounded_channel();
+    let (notified, notifications) = mpsc::unbounded_channel();
     let info = PluginInfo {
         r#type: kind.into(),
         name: "fake".into(),
@@ -43,7 +43,7 @@ fn serve(socket: &Path, kind: &str, endpoint: &str) -> mpsc::UnboundedReceiver<R
     let listener = UnixListenerStream::new(UnixListener::bind(socket).unwrap());
     let server = RegistrationServer::new(Fake { info, notified });
     tokio::spawn(tonic::transport::Server::builder().add_service(server).serve_with_incoming(listener));
-    hears
+    notifications
 }
 
 /// Records registrations and deregistrations, and rejects the endpoint `/refused`.

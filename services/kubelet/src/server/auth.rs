@@ -228,7 +228,7 @@ pub async fn check(
         return ErrorResponse(StatusCode::UNAUTHORIZED, "Unauthorized".into()).into_response();
     };
     let (verb, subresources) = (verb(request.method()), subresources(request.uri().path()));
-    let asked =
+    let attributes =
         format!("(user={}, verb={verb}, resource=nodes, subresource(s)=[{}])", user.name, subresources.join(" "));
     match webhook_auth.authorize(&user, verb, subresources).await {
         Ok(true) => {
@@ -238,9 +238,9 @@ pub async fn check(
                 None => response,
             }
         }
-        Ok(false) => ErrorResponse(StatusCode::FORBIDDEN, format!("Forbidden {asked}")).into_response(),
+        Ok(false) => ErrorResponse(StatusCode::FORBIDDEN, format!("Forbidden {attributes}")).into_response(),
         Err(error) => {
-            let text = format!("Authorization error {asked}: {error}");
+            let text = format!("Authorization error {attributes}: {error}");
             ErrorResponse(StatusCode::INTERNAL_SERVER_ERROR, text).into_response()
         }
     }

@@ -135,7 +135,7 @@ fn routes(shared: Arc<Shared>, webhook_auth: auth::WebhookAuth) -> Router {
 /// Rejects requests to endpoints that the configuration disables.
 async fn only_enabled(State(shared): State<Arc<Shared>>, request: Request, next: Next) -> Response {
     match disabled(&shared.config.options, request.uri()) {
-        Some(why) => ErrorResponse(StatusCode::METHOD_NOT_ALLOWED, why.to_owned()).into_response(),
+        Some(reason) => ErrorResponse(StatusCode::METHOD_NOT_ALLOWED, reason.to_owned()).into_response(),
         None => next.run(request).await,
     }
 }

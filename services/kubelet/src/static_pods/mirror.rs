@@ -24,10 +24,10 @@ pub fn plan(pods: &Manifests, mirrors: &BTreeMap<String, Arc<Value>>) -> Plan {
     let mut plan = Plan::default();
     for (name, mirror) in mirrors {
         let uid = mirror["metadata"]["uid"].as_str().unwrap_or_default().to_owned();
-        let shown = &mirror["metadata"]["annotations"][MIRROR_ANNOTATION];
+        let mirrored_uid = &mirror["metadata"]["annotations"][MIRROR_ANNOTATION];
         match pods.get(name) {
-            Some(pod) if pod["metadata"]["uid"] == *shown && mirror["metadata"]["deletionTimestamp"].is_null() => {
-                plan.up_to_date.push((shown.as_str().unwrap_or_default().to_owned(), uid));
+            Some(pod) if pod["metadata"]["uid"] == *mirrored_uid && mirror["metadata"]["deletionTimestamp"].is_null() => {
+                plan.up_to_date.push((mirrored_uid.as_str().unwrap_or_default().to_owned(), uid));
             }
             _ => plan.delete.push((name.clone(), uid)),
         }

@@ -125,8 +125,8 @@ impl StaticPods {
     fn reconcile_workers(&self) {
         let running = self.workers.static_pods();
         for (uid, name, grace) in &running {
-            let wanted = self.pods.get(name).is_some_and(|p| p["metadata"]["uid"] == uid.as_str());
-            if !wanted {
+            let is_desired = self.pods.get(name).is_some_and(|p| p["metadata"]["uid"] == uid.as_str());
+            if !is_desired {
                 self.workers.remove(uid, *grace);
             }
         }

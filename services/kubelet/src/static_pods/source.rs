@@ -155,7 +155,7 @@ mod tests {
         assert!(read.spec.host_network);
         let resources = &read.spec.containers[0].resources;
         assert_eq!((resources.limits["cpu"].as_str(), &resources.requests), ("2", &resources.limits));
-        let wrong = pod(&text.replace("hostNetwork: yes", "hostNetwork: 1"), Path::new("/m/web.yaml"), "n");
-        assert!(wrong.as_ref().is_err_and(|e| e.to_string().contains("hostNetwork")), "{wrong:?}");
+        let invalid = pod(&text.replace("hostNetwork: yes", "hostNetwork: 1"), Path::new("/m/web.yaml"), "n");
+        assert!(invalid.as_ref().is_err_and(|e| e.to_string().contains("hostNetwork")), "{invalid:?}");
     }
 }

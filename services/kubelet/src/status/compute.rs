@@ -545,9 +545,9 @@ fn ready(pod: &Pod, containers: &ConditionState) -> ConditionState {
     ConditionState::yes("")
 }
 
-fn named<'a>(what: &str, containers: impl Iterator<Item = &'a Container>) -> String {
+fn named<'a>(prefix: &str, containers: impl Iterator<Item = &'a Container>) -> String {
     let names: Vec<&str> = containers.map(|c| c.name.as_str()).collect();
-    format!("containers with {what} status: [{}]", names.join(" "))
+    format!("containers with {prefix} status: [{}]", names.join(" "))
 }
 
 /// Keeps the transition time unless the status flips.

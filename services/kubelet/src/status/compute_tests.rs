@@ -321,15 +321,15 @@ fn mounts_and_user_are_shown() {
     let mounts = json!([{"name": "a", "mountPath": "/a"}, {"name": "b", "mountPath": "/b", "readOnly": true},
         {"name": "c", "mountPath": "/c", "readOnly": true, "recursiveReadOnly": "IfPossible"}]);
     let mut case = Case::new(json!({"containers": [{"name": "c", "volumeMounts": mounts}]})).sandbox();
-    let shown = |case: &Case| case.status()["containerStatuses"][0].clone();
+    let container_status = |case: &Case| case.status()["containerStatuses"][0].clone();
     let all = json!([{"name": "a", "mountPath": "/a"},
         {"name": "b", "mountPath": "/b", "readOnly": true, "recursiveReadOnly": "Disabled"},
         {"name": "c", "mountPath": "/c", "readOnly": true, "recursiveReadOnly": "Enabled"}]);
-    assert_eq!(shown(&case)["volumeMounts"], all);
+    assert_eq!(container_status(&case)["volumeMounts"], all);
     case = case.container("c", 0, ContainerState::Running, 0);
     case.observed.containers[0].user = Some(User { uid: 1, gid: 2, supplemental_groups: vec![3] });
-    assert_eq!(shown(&case)["user"], json!({"linux": {"uid": 1, "gid": 2, "supplementalGroups": [3]}}));
-    assert_eq!(shown(&case)["volumeMounts"], all);
+    assert_eq!(container_status(&case)["user"], json!({"linux": {"uid": 1, "gid": 2, "supplementalGroups": [3]}}));
+    assert_eq!(container_status(&case)["volumeMounts"], all);
 }
 
 #[test]

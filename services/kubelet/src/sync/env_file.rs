@@ -22,14 +22,14 @@ pub fn find(text: &str, key: &str) -> Result<Option<String>, EnvFileError> {
             (rest, line) = (after, line + 1);
             continue;
         }
-        let wrong = || EnvFileError::Syntax { line };
-        let (name, value) = rest.split_once('=').filter(|(name, _)| !name.contains('\n')).ok_or_else(wrong)?;
+        let invalid = || EnvFileError::Syntax { line };
+        let (name, value) = rest.split_once('=').filter(|(name, _)| !name.contains('\n')).ok_or_else(invalid)?;
         let name = name.trim();
-        let value = value.trim_start_matches([' ', '\t']).strip_prefix('\'').ok_or_else(wrong)?;
-        let (value, tail) = value.split_once('\'').ok_or_else(wrong)?;
+        let value = value.trim_start_matches([' ', '\t']).strip_prefix('\'').ok_or_else(invalid)?;
+        let (value, tail) = value.split_once('\'').ok_or_else(invalid)?;
         let (end, after) = tail.split_once('\n').unwrap_or((tail, ""));
         if name.is_empty() || !(end.trim().is_empty() || end.trim_start().starts_with('#')) {
-            return Err(wrong());
+            return Err(invalid());
         }
         if name == key {
             found = Some(value.to_owned());

@@ -253,7 +253,7 @@ fn status_is_delayed_for_new_run_once_containers() {
     let state = |name, state| observed(vec![sandbox("s", 0, true)], vec![instance("1", name, "s", 0, state, 0)]);
     let (fresh, later) = (10 + 100_000_000, 10 + 1_000_000_000);
     let left = Some(Duration::from_millis(900));
-    for (policy, name, life, now, wanted) in [
+    for (policy, name, life, now, expected) in [
         ("Never", "c", ContainerState::Running, fresh, left),
         ("OnFailure", "c", ContainerState::Running, fresh, left),
         ("Always", "c", ContainerState::Running, fresh, None),
@@ -265,7 +265,7 @@ fn status_is_delayed_for_new_run_once_containers() {
         ("Never", "c", ContainerState::Running, 0, None),
     ] {
         let found = status_delay(&pod(spec(policy)), &state(name, life), now);
-        assert_eq!(found, wanted, "{policy}, {name}, {life:?} at {now}");
+        assert_eq!(found, expected, "{policy}, {name}, {life:?} at {now}");
     }
 }
 

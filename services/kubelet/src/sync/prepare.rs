@@ -27,9 +27,9 @@ impl PodSync {
             std::fs::create_dir_all(&path).map_err(|e| PathError::new(&path, e))?;
         }
         if let Some(cgroups) = &self.shared.cgroups {
-            let made =
+            let result =
                 cgroups.ensure(pod).and_then(|()| cgroups.update_qos_shares(&self.shared.pod_allocations.pods()));
-            made.map_err(|e| self.failed(pod, "FailedCreatePodContainer", SyncError::CreateCgroup(e)))?;
+            result.map_err(|e| self.failed(pod, "FailedCreatePodContainer", SyncError::CreateCgroup(e)))?;
         }
         self.shared.claims.prepare(pod).await.map_err(|e| {
             let error = SyncError::PrepareResources(e);
@@ -37,11 +37,11 @@ impl PodSync {
         })?;
         let referenced = objects::references(pod);
         self.shared.objects.set_references(&pod.metadata.uid, &referenced);
-        let made = match self.cancel.or_cancelled(self.shared.objects.ready(&referenced)).await? {
+        let result = match self.cancel.or_cancelled(self.shared.objects.ready(&referenced)).await? {
             Ok(()) => self.setup_volumes(pod).await,
             Err(error) => Err(error.into()),
         };
-        match (made, &self.mounted) {
+        match (result, &self.mounted) {
             (Ok(mounted), _) => {
                 self.mounted = Some(mounted);
                 Ok(())

@@ -146,10 +146,10 @@ impl PodSync {
         }
         let node = self.shared.node_resources();
         for (instance, container) in resized(pod, observed, plan) {
-            let wanted = resources::resources(pod, container, &node);
+            let desired = resources::resources(pod, container, &node);
             self.shared
                 .cri
-                .update(&instance.id, wanted)
+                .update(&instance.id, desired)
                 .await
                 .map_err(|source| ResizeError::Container { name: container.name.clone(), source })?;
         }

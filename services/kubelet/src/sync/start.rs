@@ -76,8 +76,8 @@ impl PodSync {
             users::supported(&self.shared.handlers.lock(), &handler).map_err(|e| refused(self, e))?;
         }
         let config = self.sandbox_config(pod, attempt).map_err(|e| refused(self, e))?;
-        let made = self.shared.cri.run_sandbox(config.clone(), handler).await;
-        let id = made.map_err(|e| refused(self, e.into()))?;
+        let result = self.shared.cri.run_sandbox(config.clone(), handler).await;
+        let id = result.map_err(|e| refused(self, e.into()))?;
         let fresh = self.shared.cri.observe(&pod.metadata.uid).await?;
         let ips = fresh.sandboxes.iter().find(|s| s.id == id).map(|s| s.ips.clone()).unwrap_or_default();
         // Report the pod IP before the potentially slow image pulls.
@@ -163,20 +163,20 @@ impl PodSync {
             shared.container_event(pod, name, true, "Failed", format!("Error: {text}"));
             NotStarted::new(reason, text)
         };
-        let wrong = |shared: &Arc<crate::shared::Shared>, error: ContainerConfigError| {
+        let fail = |shared: &Arc<crate::shared::Shared>, error: ContainerConfigError| {
             failed(shared, "CreateContainerConfigError", error.to_string())
         };
-        security::check_non_root(pod, container, &image.user).map_err(|e| wrong(&self.shared, e))?;
+        security::check_non_root(pod, container, &image.user).map_err(|e| fail(&self.shared, e))?;
         if !container.target_container_name.is_empty() && start.target.is_none() {
             let error = ContainerConfigError::UnknownTarget { name: container.target_container_name.clone() };
-            return Err(wrong(&self.shared, error));
+            return Err(fail(&self.shared, error));
         }
         self.image_volumes(pod, container, config).await?;
-        let made = self.container_config(pod, container, start, &image, ips).await;
-        let made = made.map_err(|e| wrong(&self.shared, e))?;
-        let log = Path::new(&config.log_directory).join(&made.log_path);
+        let container_config = self.container_config(pod, container, start, &image, ips).await;
+        let container_config = container_config.map_err(|e| fail(&self.shared, e))?;
+        let log = Path::new(&config.log_directory).join(&container_config.log_path);
         self.cancel.check()?;
-        let id = self.shared.cri.create(sandbox, made, config.clone()).await;
+        let id = self.shared.cri.create(sandbox, container_config, config.clone()).await;
         let id = id.map_err(|e| failed(&self.shared, "CreateContainerError", e.message))?;
         self.shared.container_event(pod, name, false, "Created", "Container created");
         self.cancel.check()?;

@@ -126,12 +126,12 @@ impl PodSync {
 
     /// Publishes readiness changes while `work` runs, so that traffic drains before the pod exits.
     async fn publish_readiness_during<T>(&mut self, pod: &Pod, work: impl Future<Output = T>) -> T {
-        let news = self.probes.changed();
+        let probe_changed = self.probes.changed();
         tokio::pin!(work);
         loop {
             tokio::select! {
                 done = &mut work => return done,
-                () = news.notified() => {
+                () = probe_changed.notified() => {
                     if let Ok(observed) = self.shared.cri.observe(&pod.metadata.uid).await {
                         self.publish(pod, &observed, false);
                     }

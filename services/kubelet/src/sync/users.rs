@@ -166,12 +166,12 @@ mod tests {
         };
         let all = [handler("", true), handler("gvisor", false)];
         supported(&all, "").unwrap();
-        for (handlers, name, says) in [
+        for (handlers, name, expected) in [
             (&all[..0], "", "can't set `spec.hostUsers: false`, runtime does not support user namespaces"),
             (&all, "gvisor", "RuntimeClass handler \"gvisor\" does not support user namespaces"),
             (&all, "kata", "the handler \"kata\" is not known"),
         ] {
-            assert_eq!(supported(handlers, name).unwrap_err().to_string(), says);
+            assert_eq!(supported(handlers, name).unwrap_err().to_string(), expected);
         }
     }
 }

@@ -76,12 +76,12 @@ fn write_file(dir: &Path, path: &str, file: &File) -> io::Result<()> {
 
 /// Links each top-level name through `..data` and removes stale links.
 fn link_top_level(volume: &Path, payload: &Payload) -> io::Result<()> {
-    let wanted: BTreeSet<PathBuf> = payload
+    let desired: BTreeSet<PathBuf> = payload
         .keys()
         .filter_map(|p| Path::new(p).components().find(|c| matches!(c, Component::Normal(_))))
         .map(|c| PathBuf::from(c.as_os_str()))
         .collect();
-    for name in &wanted {
+    for name in &desired {
         match symlink(Path::new("..data").join(name), volume.join(name)) {
             Err(error) if error.kind() == io::ErrorKind::AlreadyExists => {}
             other => other?,
@@ -92,7 +92,7 @@ fn link_top_level(volume: &Path, payload: &Payload) -> io::Result<()> {
         let name = PathBuf::from(entry.file_name());
         // Directories are mount points of nested volumes.
         let ours = entry.file_type()?.is_symlink() && !name.to_string_lossy().starts_with("..");
-        if ours && !wanted.contains(&name) {
+        if ours && !desired.contains(&name) {
             fs::remove_file(entry.path())?;
         }
     }

@@ -44,11 +44,11 @@ fn dir(path: &Path, mode: u32, group: Option<u32>) -> io::Result<()> {
         return Ok(());
     }
     // Volume names contain no dots, so this cannot collide.
-    let making = path.with_extension("new");
-    fs::create_dir_all(&making)?;
-    chown(&making, None, group)?;
-    fs::set_permissions(&making, fs::Permissions::from_mode(mode))?;
-    fs::rename(making, path)
+    let staging = path.with_extension("new");
+    fs::create_dir_all(&staging)?;
+    chown(&staging, None, group)?;
+    fs::set_permissions(&staging, fs::Permissions::from_mode(mode))?;
+    fs::rename(staging, path)
 }
 
 /// Returns the minimum of `sizeLimit`, the pod's memory limit and node allocatable.

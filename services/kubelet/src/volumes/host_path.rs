@@ -21,13 +21,13 @@ pub fn setup(volume: &HostPath) -> Result<PathBuf, VolumeError> {
             // `create_new` does not follow a symlink planted by another pod.
             match fs::File::options().write(true).create_new(true).mode(0o644).open(&path) {
                 Err(error) if error.kind() == io::ErrorKind::AlreadyExists => {}
-                made => drop(made?),
+                result => drop(result?),
             }
         }
         _ => {}
     }
     let found = fs::metadata(&path).map(|m| m.file_type());
-    let fits = match kind {
+    let type_check = match kind {
         "" => return Ok(path),
         "Directory" | "DirectoryOrCreate" => (found.is_ok_and(|t| t.is_dir()), "directory"),
         "File" | "FileOrCreate" => (found.is_ok_and(|t| t.is_file()), "file"),
@@ -36,9 +36,9 @@ pub fn setup(volume: &HostPath) -> Result<PathBuf, VolumeError> {
         "BlockDevice" => (found.is_ok_and(|t| t.is_block_device()), "block device"),
         _ => return Err(VolumeError::UnknownHostPathType { kind: kind.to_owned() }),
     };
-    match fits {
+    match type_check {
         (true, _) => Ok(path),
-        (false, what) => Err(VolumeError::HostPathTypeMismatch { path, expected: what }),
+        (false, expected) => Err(VolumeError::HostPathTypeMismatch { path, expected }),
     }
 }
 

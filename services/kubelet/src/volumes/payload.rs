@@ -67,8 +67,8 @@ fn object(
     sources: &Sources<'_>,
 ) -> Result<(), VolumeError> {
     let Some(object) = (sources.lookup)(kind, name) else {
-        let what = if kind == Kind::ConfigMap { "configmap" } else { "secret" };
-        return if optional { Ok(()) } else { Err(VolumeError::ObjectNotFound { kind: what, name: name.to_owned() }) };
+        let kind_name = if kind == Kind::ConfigMap { "configmap" } else { "secret" };
+        return if optional { Ok(()) } else { Err(VolumeError::ObjectNotFound { kind: kind_name, name: name.to_owned() }) };
     };
     let mode = mode.unwrap_or(DEFAULT_MODE);
     if items.is_empty() {

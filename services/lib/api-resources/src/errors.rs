@@ -249,8 +249,8 @@ impl ApiError {
     }
 
     /// Plain-text 500 for impersonation of groups or extras without a user.
-    pub fn impersonation(path: &str, why: &str) -> Self {
-        Self::new(500, PLAIN, format!("Internal Server Error: {path:?}: {why}"))
+    pub fn impersonation(path: &str, reason: &str) -> Self {
+        Self::new(500, PLAIN, format!("Internal Server Error: {path:?}: {reason}"))
     }
 
     /// Returns true if the error is sent as plain text instead of a Status.
@@ -266,9 +266,9 @@ impl ApiError {
     }
 
     /// 409 with `why` appended to upstream's message.
-    pub fn conflict(group: &str, plural: &str, name: &str, why: &str) -> Self {
+    pub fn conflict(group: &str, plural: &str, name: &str, reason: &str) -> Self {
         let gr = group_resource(group, plural);
-        Self::new(409, "Conflict", format!("Operation cannot be fulfilled on {gr} {name:?}: {why}"))
+        Self::new(409, "Conflict", format!("Operation cannot be fulfilled on {gr} {name:?}: {reason}"))
             .about(group, plural, name)
     }
 
@@ -283,12 +283,12 @@ impl ApiError {
     }
 
     /// 403 by admission or a registry rule.
-    pub fn forbidden(group: &str, plural: &str, name: &str, why: &str) -> Self {
+    pub fn forbidden(group: &str, plural: &str, name: &str, reason: &str) -> Self {
         let gr = group_resource(group, plural);
         let message = if name.is_empty() {
-            format!("{gr} is forbidden: {why}")
+            format!("{gr} is forbidden: {reason}")
         } else {
-            format!("{gr} {name:?} is forbidden: {why}")
+            format!("{gr} {name:?} is forbidden: {reason}")
         };
         Self::new(403, "Forbidden", message).about(group, plural, name)
     }
@@ -369,8 +369,8 @@ impl ApiError {
         if retry_after > 0 { error.retry_after(retry_after) } else { error }
     }
 
-    pub fn internal(why: impl fmt::Display) -> Self {
-        Self::new(500, "InternalError", format!("Internal error occurred: {why}")).with_cause("", why.to_string(), "")
+    pub fn internal(reason: impl fmt::Display) -> Self {
+        Self::new(500, "InternalError", format!("Internal error occurred: {reason}")).with_cause("", reason.to_string(), "")
     }
 
     /// 501 for features that this server lacks.

@@ -52,11 +52,11 @@ impl Patch {
     pub fn parse(kind: Kind, text: &[u8], group: &str, version: &str, object_kind: &str) -> Result<Self, ApiError> {
         // Upstream omits the prefix for strategic merge patches.
         let head = if kind == Kind::Strategic { "" } else { "error decoding patch: " };
-        let malformed = |why: String| ApiError::bad_request(format!("{head}{why}"));
+        let malformed = |reason: String| ApiError::bad_request(format!("{head}{reason}"));
         let decoded = strict::parse(text).map_err(|e| malformed(e.to_string()))?;
         let (body, complaints) = (decoded.object, decoded.complaints);
-        if let Some(why) = type_mismatch(kind, &body) {
-            return Err(malformed(why));
+        if let Some(reason) = type_mismatch(kind, &body) {
+            return Err(malformed(reason));
         }
         let ty = builtin().kind(group, version, object_kind);
         if kind == Kind::Strategic && ty.is_none() {
@@ -78,17 +78,17 @@ impl Patch {
     }
 
     /// Builds the 422 for a patch whose result cannot be decoded as its kind.
-    pub fn refused(&self, object: &Value, why: &str) -> ApiError {
-        let shown = match self.kind {
+    pub fn refused(&self, object: &Value, reason: &str) -> ApiError {
+        let bad_value = match self.kind {
             Kind::Strategic => patch::go_text(&self.body),
             _ => self.apply(object).map(|patched| patched.to_string()).unwrap_or_default(),
         };
-        ApiError::invalid("", "", "", &[FieldError::invalid("patch", shown, why)])
+        ApiError::invalid("", "", "", &[FieldError::invalid("patch", bad_value, reason)])
     }
 
     /// Builds the 422 for a patch that fails strict field validation.
-    pub fn invalid(&self, why: &str) -> ApiError {
-        ApiError::invalid("", "", "", &[FieldError::invalid("patch", self.body.to_string(), why)])
+    pub fn invalid(&self, reason: &str) -> ApiError {
+        ApiError::invalid("", "", "", &[FieldError::invalid("patch", self.body.to_string(), reason)])
     }
 }
 
@@ -116,10 +116,10 @@ fn type_mismatch(kind: Kind, body: &Value) -> Option<String> {
 
 fn to_api_error(error: &PatchError) -> ApiError {
     match error {
-        PatchError::Malformed(why) => ApiError::bad_request(why.clone()),
+        PatchError::Malformed(reason) => ApiError::bad_request(reason.clone()),
         PatchError::Unprocessable(_) => ApiError::unprocessable(),
-        PatchError::Meaningless(why) => ApiError::new(500, "", why.clone()),
-        PatchError::TooLarge(why) => ApiError::too_large(why.clone()),
+        PatchError::Meaningless(reason) => ApiError::new(500, "", reason.clone()),
+        PatchError::TooLarge(reason) => ApiError::too_large(reason.clone()),
     }
 }
 

@@ -512,12 +512,12 @@ mod tests {
     /// Compares resources, verbs, subresources and selectable fields with upstream's.
     #[test]
     fn api_surface_matches_upstream() {
-        let wanted: BTreeSet<&str> =
+        let expected: BTreeSet<&str> =
             include_str!("../tests/surface.tsv").lines().filter(|l| !l.starts_with('#')).collect();
         let ours = ours();
         let ours: BTreeSet<&str> = ours.iter().map(String::as_str).collect();
-        let missing: Vec<_> = wanted.difference(&ours).collect();
-        let surplus: Vec<_> = ours.difference(&wanted).collect();
+        let missing: Vec<_> = expected.difference(&ours).collect();
+        let surplus: Vec<_> = ours.difference(&expected).collect();
         assert!(missing.is_empty() && surplus.is_empty(), "missing: {missing:#?}\nsurplus: {surplus:#?}");
     }
 

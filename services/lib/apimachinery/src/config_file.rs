@@ -54,16 +54,16 @@ impl Lines {
     pub fn typed<T: DeserializeOwned>(&self, tree: Value, at: &str) -> Result<T, String> {
         serde_path_to_error::deserialize(tree).map_err(|error| {
             let path = error.path().to_string();
-            let why = error.into_inner().to_string();
+            let reason = error.into_inner().to_string();
             // serde reports unknown fields of a struct with flattened members only after it has read all fields.
-            let unknown = why.strip_prefix("unknown field `").and_then(|rest| rest.split('`').next());
+            let unknown = reason.strip_prefix("unknown field `").and_then(|rest| rest.split('`').next());
             let path = if path == "." { unknown.unwrap_or_default() } else { &path };
             let path = match (at, path) {
                 (at, "") => at.to_owned(),
                 ("", path) => path.to_owned(),
                 (at, path) => format!("{at}.{path}"),
             };
-            if path.is_empty() { why } else { self.place(&format!("{path}: {why}")) }
+            if path.is_empty() { reason } else { self.place(&format!("{path}: {reason}")) }
         })
     }
 }
@@ -91,7 +91,7 @@ mod tests {
 
     #[test]
     fn errors_include_line_and_field() {
-        for (text, wanted) in [
+        for (text, expected) in [
             ("parts:\n- name: a\n  size: 1\n", Ok("a")),
             ("parts:\n- name: a\n  siz: 1\n", Err("line 3: parts[0].siz: unknown field `siz`")),
             ("\nparts: []\nparst: []\n", Err("line 3: parst: unknown field `parst`")),
@@ -103,7 +103,7 @@ mod tests {
             ("- name\n", Err("line 1: ")),
         ] {
             let read = parse::<Outer>(text).map(|(outer, _)| outer.parts[0].name.clone());
-            match wanted {
+            match expected {
                 Ok(name) => assert_eq!(read.as_deref(), Ok(name)),
                 Err(part) => {
                     assert!(read.as_ref().is_err_and(|e| e.starts_with(part) && !e.contains('\n')), "{text}: {read:?}")
@@ -115,13 +115,13 @@ mod tests {
     #[test]
     fn validation_errors_include_position() {
         let (tree, lines) = parse::<Value>("a:\n  b:\n  - c: 1\n  - d: {e: 2}\n").expect("valid");
-        for (message, wanted) in [
+        for (message, expected) in [
             ("a.b[1].d.e: too small", "line 4: a.b[1].d.e: too small"),
             ("a.b[1].f: Required value", "line 4: a.b[1].f: Required value"),
             ("a.x.y[3]: Required value", "line 1: a.x.y[3]: Required value"),
             ("nothing of that kind", "nothing of that kind"),
         ] {
-            assert_eq!(lines.place(message), wanted);
+            assert_eq!(lines.place(message), expected);
         }
         let part = lines.typed::<Inner>(tree["a"]["b"][0].clone(), "a.b[0]");
         assert_eq!(part.map_err(|e| e.starts_with("line 3: a.b[0].c: unknown field `c`")), Err(true));

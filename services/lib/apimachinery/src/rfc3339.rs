@@ -103,12 +103,12 @@ impl Reader<'_> {
         Ok(if *sign == b'-' { -east } else { east })
     }
 
-    fn within(&self, range: std::ops::RangeInclusive<i8>, number: i8, what: &str) -> Result<(), TimeError> {
-        if range.contains(&number) { Ok(()) } else { Err(self.out_of_range(what)) }
+    fn within(&self, range: std::ops::RangeInclusive<i8>, number: i8, field: &str) -> Result<(), TimeError> {
+        if range.contains(&number) { Ok(()) } else { Err(self.out_of_range(field)) }
     }
 
-    fn out_of_range(&self, what: &str) -> TimeError {
-        TimeError(format!("{}: {what} out of range", quote(self.text.as_bytes())))
+    fn out_of_range(&self, field: &str) -> TimeError {
+        TimeError(format!("{}: {field} out of range", quote(self.text.as_bytes())))
     }
 
     fn unfit(&self, element: &str) -> TimeError {
@@ -162,24 +162,24 @@ mod tests {
             ("", Err(unfit("", "2006")), Err(unfit("", "2006"))),
             ("2026-01-02T03:04:05.Z", Err(unfit(".Z", "Z07:00")), Err(unfit(".Z", ".000000"))),
         ];
-        let shown = |result: Result<Timestamp, TimeError>, layout: &str| match result {
+        let render = |result: Result<Timestamp, TimeError>, layout: &str| match result {
             Ok(time) => Ok(rfc3339_micro(time)[11..26].to_owned()),
             Err(error) => Err(error
                 .to_string()
                 .split_once(" as ")
-                .map_or_else(String::new, |(_, why)| why.replacen(&format!("{layout:?}"), "LAYOUT", 1))),
+                .map_or_else(String::new, |(_, reason)| reason.replacen(&format!("{layout:?}"), "LAYOUT", 1))),
         };
         for (text, time, micro) in table {
-            let got = shown(parse_rfc3339(text), "2006-01-02T15:04:05Z07:00");
+            let got = render(parse_rfc3339(text), "2006-01-02T15:04:05Z07:00");
             assert_eq!(got, time.map(str::to_owned), "{text}");
-            let got = shown(parse_rfc3339_micro(text), "2006-01-02T15:04:05.000000Z07:00");
+            let got = render(parse_rfc3339_micro(text), "2006-01-02T15:04:05.000000Z07:00");
             assert_eq!(got, micro.map(str::to_owned), "{text} to the microsecond");
         }
     }
 
     #[test]
     fn out_of_range_times_are_reported() {
-        for (text, why) in [
+        for (text, expected) in [
             ("2026-13-02T03:04:05Z", "month out of range"),
             ("2026-02-30T03:04:05Z", "day out of range"),
             ("2026-01-00T03:04:05Z", "day out of range"),
@@ -190,8 +190,8 @@ mod tests {
             ("2026-01-02T03:04:05+14:61", "time zone offset minute out of range"),
             ("2026-01-02T03:04:05Zé", "extra text: \"\\xc3\\xa9\""),
         ] {
-            let said = parse_rfc3339(text).expect_err(text).to_string();
-            assert!(said.starts_with("parsing time \"2026-") && said.ends_with(&format!("\": {why}")), "{said}");
+            let message = parse_rfc3339(text).expect_err(text).to_string();
+            assert!(message.starts_with("parsing time \"2026-") && message.ends_with(&format!("\": {expected}")), "{message}");
         }
         assert_eq!(parse_rfc3339("2026-01-02T03:04:05+24:00").map(rfc3339), Ok("2026-01-01T03:04:05Z".into()));
     }

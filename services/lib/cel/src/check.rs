@@ -205,13 +205,13 @@ impl Checker<'_> {
             }
         }
         let Some(result) = results.pop() else {
-            let shown: Vec<String> = types.iter().map(Type::to_string).collect();
-            let applied = match shown.split_first().filter(|_| *member) {
+            let formatted: Vec<String> = types.iter().map(Type::to_string).collect();
+            let applied = match formatted.split_first().filter(|_| *member) {
                 Some((of, rest)) => format!("{of}.({})", rest.join(", ")),
-                None => format!("({})", shown.join(", ")),
+                None => format!("({})", formatted.join(", ")),
             };
-            let what = format!("found no matching overload for '{name}' applied to '{applied}'");
-            return (Vec::new(), self.wrong(at, what));
+            let message = format!("found no matching overload for '{name}' applied to '{applied}'");
+            return (Vec::new(), self.wrong(at, message));
         };
         let result = if results.iter().all(|other| *other == result) { result } else { Type::Dyn };
         (found, result)

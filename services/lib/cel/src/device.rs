@@ -59,7 +59,7 @@ impl Selector {
     /// The evaluation failed, for example because the device lacks an attribute.
     pub fn matches(&self, device: &Value) -> Result<bool, RunError> {
         match self.0.run(&[("device", device.clone())], COST_MAX)? {
-            Value::Bool(answer) => Ok(answer),
+            Value::Bool(result) => Ok(result),
             other => Err(RunError::Failed(format!("expression returned {}, expected bool", other.type_name()))),
         }
     }

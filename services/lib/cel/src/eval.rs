@@ -23,8 +23,8 @@ struct Interpreter<'a> {
     left: u64,
 }
 
-fn failed<T>(what: impl Into<String>) -> EvalResult<T> {
-    Err(RunError::Failed(what.into()))
+fn failed<T>(message: impl Into<String>) -> EvalResult<T> {
+    Err(RunError::Failed(message.into()))
 }
 
 impl<'a> Interpreter<'a> {
@@ -104,8 +104,8 @@ impl<'a> Interpreter<'a> {
         let args = args.iter().map(|arg| self.expr(arg)).collect::<EvalResult<Vec<Value>>>()?;
         let size: usize = args.iter().map(Value::size).sum();
         self.spend(u64::try_from(size).unwrap_or(u64::MAX) / LETTERS)?;
-        let fits = |overload: &&&Overload| overload.params.iter().zip(&args).all(|(param, arg)| arg.is(param));
-        match overloads.iter().find(fits) {
+        let matches = |overload: &&&Overload| overload.params.iter().zip(&args).all(|(param, arg)| arg.is(param));
+        match overloads.iter().find(matches) {
             Some(overload) => Ok((overload.call)(&args)?),
             None => failed(format!("no such overload: {name}")),
         }

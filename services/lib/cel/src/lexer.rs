@@ -48,8 +48,8 @@ impl<'a> Lexer<'a> {
         &self.text[self.at..]
     }
 
-    fn wrong(&self, at: usize, what: impl Into<String>) -> Issue {
-        Issue::new(at, what)
+    fn wrong(&self, at: usize, message: impl Into<String>) -> Issue {
+        Issue::new(at, message)
     }
 
     fn skip_blanks(&mut self) {
@@ -191,8 +191,8 @@ impl<'a> Lexer<'a> {
 fn escape(rest: &str, bytes: bool) -> Option<(Vec<u8>, usize)> {
     let code = |from: usize, len: usize, radix: u32| {
         let digits = rest.get(from..from + len)?;
-        let fits = digits.chars().all(|c| c.is_digit(radix));
-        u32::from_str_radix(digits, radix).ok().filter(|_| fits)
+        let is_valid = digits.chars().all(|c| c.is_digit(radix));
+        u32::from_str_radix(digits, radix).ok().filter(|_| is_valid)
     };
     let letter = |code: u32| Some(char::from_u32(code)?.to_string().into_bytes());
     let byte_or_letter = |code: u32| if bytes { Some(vec![u8::try_from(code).ok()?]) } else { letter(code) };

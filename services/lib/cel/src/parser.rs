@@ -61,14 +61,14 @@ impl Parser {
         self.tokens.get(self.next).or(self.tokens.last()).map_or(0, |(at, _)| *at)
     }
 
-    fn unexpected(&self, wanted: &str) -> Issue {
+    fn unexpected(&self, expected: &str) -> Issue {
         let found = match self.peek() {
             Token::Name(name, _) => name.clone(),
             Token::Literal(value) => value.to_string(),
             Token::Symbol(symbol) => (*symbol).to_owned(),
             Token::End => "<EOF>".to_owned(),
         };
-        Issue::new(self.at(), format!("Syntax error: mismatched input '{found}' expecting {wanted}"))
+        Issue::new(self.at(), format!("Syntax error: mismatched input '{found}' expecting {expected}"))
     }
 
     /// Consumes the next token if it is this operator or bracket. Tells whether it was.
@@ -82,7 +82,7 @@ impl Parser {
         if self.accept(symbol) { Ok(()) } else { Err(self.unexpected(&format!("'{symbol}'"))) }
     }
 
-    fn made(&self, at: usize, node: Node) -> Result<Expr, Issue> {
+    fn new_expr(&self, at: usize, node: Node) -> Result<Expr, Issue> {
         limited(Expr::new(at, node))
     }
 
@@ -98,7 +98,7 @@ impl Parser {
             let yes = self.any_of()?;
             self.expect(":")?;
             let no = self.expression()?;
-            self.made(at, Node::If(Box::new([condition, yes, no])))
+            self.new_expr(at, Node::If(Box::new([condition, yes, no])))
         } else {
             Ok(condition)
         };
@@ -131,7 +131,7 @@ impl Parser {
             Some(only) if parts.is_empty() => Ok(only),
             Some(last) => {
                 parts.push(last);
-                self.made(at, node(parts))
+                self.new_expr(at, node(parts))
             }
             None => Err(self.unexpected("an expression")),
         }
@@ -169,8 +169,8 @@ impl Parser {
             return match of.node {
                 _ if !odd => Ok(of),
                 Node::Literal(Value::Int(i64::MIN)) if symbol == "-" => Ok(of),
-                Node::Literal(Value::Int(n)) if symbol == "-" => self.made(at, Node::Literal(Value::Int(-n))),
-                Node::Literal(Value::Double(n)) if symbol == "-" => self.made(at, Node::Literal(Value::Double(-n))),
+                Node::Literal(Value::Int(n)) if symbol == "-" => self.new_expr(at, Node::Literal(Value::Int(-n))),
+                Node::Literal(Value::Double(n)) if symbol == "-" => self.new_expr(at, Node::Literal(Value::Double(-n))),
                 _ => limited(Expr::operator(at, name, vec![of])),
             };
         }
@@ -189,7 +189,7 @@ impl Parser {
                     let args = self.list(")", Parser::expression)?;
                     limited(macros::member(open, of, field, args)?)?
                 } else {
-                    self.made(at, Node::Select { of: Box::new(of), field: field.into(), optional })?
+                    self.new_expr(at, Node::Select { of: Box::new(of), field: field.into(), optional })?
                 };
             } else if self.accept("[") {
                 let name = if self.accept("?") { "_[?_]" } else { "_[_]" };
@@ -231,7 +231,7 @@ impl Parser {
         match self.peek().clone() {
             Token::Literal(value) => {
                 self.next += 1;
-                self.made(at, Node::Literal(value))
+                self.new_expr(at, Node::Literal(value))
             }
             Token::Symbol("(") => {
                 self.next += 1;
@@ -242,7 +242,7 @@ impl Parser {
             Token::Symbol("[") => {
                 self.next += 1;
                 let parts = self.list("]", |parser| Ok((parser.accept("?"), parser.expression()?)))?;
-                self.made(at, Node::List(parts))
+                self.new_expr(at, Node::List(parts))
             }
             Token::Symbol("{") => {
                 self.next += 1;
@@ -252,7 +252,7 @@ impl Parser {
                     parser.expect(":")?;
                     Ok((optional, key, parser.expression()?))
                 })?;
-                self.made(at, Node::Map(parts))
+                self.new_expr(at, Node::Map(parts))
             }
             Token::Name(_, false) => self.named(),
             // A leading dot refers to the root container. There is no other one.
@@ -277,7 +277,7 @@ impl Parser {
         };
         self.next += 1;
         if let Some(value) = word {
-            return self.made(at, Node::Literal(value));
+            return self.new_expr(at, Node::Literal(value));
         }
         if RESERVED.contains(&&*name) {
             return Err(Issue::new(at, format!("reserved identifier: {name}")));
@@ -287,7 +287,7 @@ impl Parser {
             let args = self.list(")", Parser::expression)?;
             return limited(macros::global(open, name, args)?);
         }
-        self.made(at, Node::Name(name))
+        self.new_expr(at, Node::Name(name))
     }
 }
 
@@ -295,6 +295,6 @@ fn too_deep(at: usize) -> Issue {
     Issue::new(at, format!("expression recursion limit exceeded: {DEPTH_MAX}"))
 }
 
-fn limited(made: Expr) -> Result<Expr, Issue> {
-    if made.depth > DEPTH_MAX { Err(too_deep(made.at)) } else { Ok(made) }
+fn limited(expr: Expr) -> Result<Expr, Issue> {
+    if expr.depth > DEPTH_MAX { Err(too_deep(expr.at)) } else { Ok(expr) }
 }

@@ -142,8 +142,8 @@ fn invalid_expressions_are_reported() {
         assert_eq!(run(text), expected, "{text}");
     }
     let error = env().compile("n == 1 &&\n  foo").unwrap_err();
-    let shown = "ERROR: <input>:2:3: undeclared reference to 'foo' (in container '')\n |   foo\n | ..^";
-    assert_eq!(error.to_string(), shown);
+    let expected_text = "ERROR: <input>:2:3: undeclared reference to 'foo' (in container '')\n |   foo\n | ..^";
+    assert_eq!(error.to_string(), expected_text);
 }
 
 #[test]
@@ -201,8 +201,8 @@ fn devices_are_selected() {
     ];
     for (text, expected) in cases {
         let selector = device::Selector::compile(text).unwrap();
-        let answer = selector.matches(&gpu()).map_err(|error| error.to_string());
-        assert_eq!(answer, expected.map_err(str::to_owned), "{text}");
+        let result = selector.matches(&gpu()).map_err(|error| error.to_string());
+        assert_eq!(result, expected.map_err(str::to_owned), "{text}");
     }
 }
 

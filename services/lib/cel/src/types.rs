@@ -156,8 +156,8 @@ impl fmt::Display for Type {
             Type::Object(of) => f.write_str(of.name),
             Type::Param(letter) => write!(f, "{letter}"),
             plain => {
-                let shown = PLAIN.iter().find(|(.., known)| known == plain).map(|(_, shown, _)| *shown);
-                f.write_str(shown.unwrap_or("dyn"))
+                let entry = PLAIN.iter().find(|(.., known)| known == plain).map(|(_, entry, _)| *entry);
+                f.write_str(entry.unwrap_or("dyn"))
             }
         }
     }

@@ -88,7 +88,7 @@ pub(crate) fn load(path: &Path) -> Result<Access, KubeconfigError> {
     let content = |reason: String| KubeconfigError::Content { path: path.to_owned(), reason };
     let text = String::from_utf8(text).map_err(|e| content(e.to_string()))?;
     let config: Kubeconfig = config_file::parse_lenient(&text).map_err(content)?;
-    let missing = |what: &str, name: &str| content(format!("{what} {name:?} is not defined"));
+    let missing = |description: &str, name: &str| content(format!("{description} {name:?} is not defined"));
     let context = config
         .contexts
         .into_iter()

@@ -251,10 +251,10 @@ mod tests {
         assert_eq!(from_slice::<Box<RawValue>>(text.as_bytes()).unwrap().get(), text);
         for bad in [r#"{"count": "1"}"#, r#"{"name": 1}"#, r#"{"drivers": {}}"#, "{} x", "{"] {
             // The reported position can differ slightly.
-            let why = |e: serde_json::Error| e.to_string().split(" at line").next().map(str::to_owned);
+            let reason = |e: serde_json::Error| e.to_string().split(" at line").next().map(str::to_owned);
             assert_eq!(
-                from_slice::<Node>(bad.as_bytes()).map_err(why),
-                serde_json::from_str::<Node>(bad).map_err(why),
+                from_slice::<Node>(bad.as_bytes()).map_err(reason),
+                serde_json::from_str::<Node>(bad).map_err(reason),
                 "{bad}"
             );
         }

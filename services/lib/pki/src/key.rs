@@ -53,18 +53,18 @@ pub fn csr(key: &KeyPair, common_name: &str) -> Result<String, Error> {
 }
 
 /// Creates a CSR with the subject and SANs of `wanted`. The signer decides lifetime and usages.
-pub fn csr_for(key: &KeyPair, wanted: &IssueRequest) -> Result<String, Error> {
+pub fn csr_for(key: &KeyPair, requested: &IssueRequest) -> Result<String, Error> {
     let mut params = CertificateParams::default();
     params.distinguished_name = rcgen::DistinguishedName::new();
-    for organization in &wanted.organizations {
+    for organization in &requested.organizations {
         params.distinguished_name.push(DnType::OrganizationName, organization);
     }
-    params.distinguished_name.push(DnType::CommonName, &wanted.common_name);
-    for name in &wanted.dns_names {
+    params.distinguished_name.push(DnType::CommonName, &requested.common_name);
+    for name in &requested.dns_names {
         let name = name.as_str().try_into().map_err(|_| Error::Name(name.clone()))?;
         params.subject_alt_names.push(SanType::DnsName(name));
     }
-    params.subject_alt_names.extend(wanted.ips.iter().copied().map(SanType::IpAddress));
+    params.subject_alt_names.extend(requested.ips.iter().copied().map(SanType::IpAddress));
     Ok(params.serialize_request(&parse(key.private_pem())?)?.pem()?)
 }
 

@@ -62,8 +62,8 @@ impl Requested {
         }
         let mut seen = Vec::new();
         for attribute in info.iter_attributes() {
-            let ParsedCriAttribute::ExtensionRequest(asked) = attribute.parsed_attribute() else { continue };
-            for extension in &asked.extensions {
+            let ParsedCriAttribute::ExtensionRequest(extensions) = attribute.parsed_attribute() else { continue };
+            for extension in &extensions.extensions {
                 if seen.contains(&&extension.oid) {
                     return Err(bad(&"it contains duplicate requested extensions"));
                 }
@@ -104,8 +104,8 @@ impl Requested {
     }
 }
 
-fn text(name: &AttributeTypeAndValue<'_>, what: &str) -> Result<String, Error> {
-    name.as_str().map(str::to_owned).map_err(|e| Error::Request(format!("its {what} is no text: {e}")))
+fn text(name: &AttributeTypeAndValue<'_>, label: &str) -> Result<String, Error> {
+    name.as_str().map(str::to_owned).map_err(|e| Error::Request(format!("its {label} is no text: {e}")))
 }
 
 fn address(bytes: &[u8]) -> Option<IpAddr> {
@@ -127,13 +127,13 @@ impl Ca {
             (uses.digital_signature, KeyUsagePurpose::DigitalSignature),
             (uses.key_encipherment, KeyUsagePurpose::KeyEncipherment),
         ];
-        params.key_usages = known.into_iter().filter(|(wanted, _)| *wanted).map(|(_, purpose)| purpose).collect();
+        params.key_usages = known.into_iter().filter(|(is_set, _)| *is_set).map(|(_, purpose)| purpose).collect();
         let known = [
             (uses.server_auth, ExtendedKeyUsagePurpose::ServerAuth),
             (uses.client_auth, ExtendedKeyUsagePurpose::ClientAuth),
         ];
         params.extended_key_usages =
-            known.into_iter().filter(|(wanted, _)| *wanted).map(|(_, purpose)| purpose).collect();
+            known.into_iter().filter(|(is_set, _)| *is_set).map(|(_, purpose)| purpose).collect();
         params.is_ca = IsCa::ExplicitNoCa;
         params.use_authority_key_identifier_extension = true;
         params.serial_number = Some(authority::serial());

@@ -84,8 +84,8 @@ mod tests {
         let message = Message { from: [2, 0, 0, 0, 0, 1], claim: Claim::Released, addresses: many };
         let wire: Vec<Vec<u8>> = frames(&message).collect();
         assert!(wire.iter().all(|frame| frame.len() <= 1514));
-        let heard: Vec<IpAddr> = wire.iter().flat_map(|frame| read(frame).unwrap().addresses).collect();
-        assert_eq!(heard, message.addresses);
+        let received: Vec<IpAddr> = wire.iter().flat_map(|frame| read(frame).unwrap().addresses).collect();
+        assert_eq!(received, message.addresses);
     }
 
     #[test]

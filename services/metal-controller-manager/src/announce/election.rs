@@ -61,9 +61,9 @@ impl Election {
     }
 
     /// Sets the addresses for which this machine is a candidate, each with its interface's MAC address.
-    pub fn set_candidacies(&mut self, wanted: &BTreeMap<IpAddr, Mac>, now: Instant) {
-        self.candidacies.retain(|ip, candidacy| wanted.get(ip) == Some(&candidacy.mac));
-        for (ip, mac) in wanted {
+    pub fn set_candidacies(&mut self, desired: &BTreeMap<IpAddr, Mac>, now: Instant) {
+        self.candidacies.retain(|ip, candidacy| desired.get(ip) == Some(&candidacy.mac));
+        for (ip, mac) in desired {
             // An existing announcer will claim the address before this deadline.
             self.candidacies
                 .entry(*ip)
@@ -152,10 +152,10 @@ mod tests {
     impl Net {
         fn new(count: u8, addresses: u8) -> Self {
             let start = Instant::now();
-            let wanted = |number| (0..addresses).map(|last| (ip(last), mac(number))).collect();
+            let desired = |number| (0..addresses).map(|last| (ip(last), mac(number))).collect();
             let machine = |number| {
                 let mut election = Election::new();
-                election.set_candidacies(&wanted(number), start);
+                election.set_candidacies(&desired(number), start);
                 (election, true)
             };
             Net { machines: (0..count).map(machine).collect(), start, ms: 0 }

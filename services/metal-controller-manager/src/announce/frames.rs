@@ -166,9 +166,9 @@ mod tests {
             frame.extend(target.octets());
             frame
         };
-        let asked = parse_request(&solicit(from, 255)).unwrap();
-        assert_eq!(asked.target, IpAddr::from(target));
-        let reply = build_reply(&asked, US).unwrap();
+        let request = parse_request(&solicit(from, 255)).unwrap();
+        assert_eq!(request.target, IpAddr::from(target));
+        let reply = build_reply(&request, US).unwrap();
         assert_eq!((&reply[..6], reply[58], reply.len()), (THEM.as_slice(), SOLICITED | OVERRIDE, 86));
         // A message with its checksum in place sums up to zero.
         assert_eq!(checksum(target, from, &reply[54..]), 0);

@@ -107,21 +107,21 @@ impl Sockets {
     /// Opens and closes sockets to receive claims on all given interfaces and to answer requests for `ours`. Returns
     /// false if a socket could not be opened.
     pub fn set(&mut self, bindings: &BTreeMap<IpAddr, Binding>, ours: &BTreeSet<IpAddr>) -> bool {
-        let mut wanted: BTreeMap<(u32, Protocol), (Mac, BTreeSet<IpAddr>)> = BTreeMap::new();
+        let mut desired: BTreeMap<(u32, Protocol), (Mac, BTreeSet<IpAddr>)> = BTreeMap::new();
         for (ip, binding) in bindings {
             let answers = if ip.is_ipv4() { Protocol::Arp } else { Protocol::Ndp };
-            wanted.entry((binding.index, Protocol::Claims)).or_insert((binding.mac, BTreeSet::new()));
+            desired.entry((binding.index, Protocol::Claims)).or_insert((binding.mac, BTreeSet::new()));
             if ours.contains(ip) {
                 for protocol in [Protocol::Claims, answers] {
-                    wanted.entry((binding.index, protocol)).or_insert((binding.mac, BTreeSet::new())).1.insert(*ip);
+                    desired.entry((binding.index, protocol)).or_insert((binding.mac, BTreeSet::new())).1.insert(*ip);
                 }
             }
         }
         self.open.retain(|key, entry| {
-            wanted.get(key).is_some_and(|(mac, _)| *mac == entry.mac) && !entry.task.is_finished()
+            desired.get(key).is_some_and(|(mac, _)| *mac == entry.mac) && !entry.task.is_finished()
         });
         let mut fine = true;
-        for (key, (mac, addresses)) in wanted {
+        for (key, (mac, addresses)) in desired {
             if !self.open.contains_key(&key) {
                 match start(key, mac, self.events.clone()) {
                     Ok(entry) => drop(self.open.insert(key, entry)),
@@ -205,9 +205,9 @@ async fn respond(socket: &UdpSocket, mac: Mac, owned: &Owned) -> std::io::Result
         if !owned.read().contains(&query.target) {
             continue;
         }
-        if let Some(answer) = frames::build_reply(&query, mac) {
+        if let Some(response) = frames::build_reply(&query, mac) {
             // The requester retries if the reply is lost.
-            let _ = socket.send(&answer).await;
+            let _ = socket.send(&response).await;
         }
     }
 }

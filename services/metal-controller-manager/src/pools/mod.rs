@@ -42,15 +42,15 @@ pub async fn run(client: &Client, pools: &[Pool], services: &Informer) {
                     failed |= !assign(client, &events, &service, &ips).await;
                 }
                 Action::Release => failed |= !write(client, &service, None).await,
-                Action::Reject(why) => {
+                Action::Reject(reason) => {
                     // Leave addresses that another controller assigned.
                     if plan::is_assigned(&service) {
                         failed |= !write(client, &service, None).await;
                     }
-                    if refused.get(&uid) != Some(&why) {
-                        let message = format!("Error syncing load balancer: failed to ensure load balancer: {why}");
+                    if refused.get(&uid) != Some(&reason) {
+                        let message = format!("Error syncing load balancer: failed to ensure load balancer: {reason}");
                         events.event(&service, "Warning", "SyncLoadBalancerFailed", &message).await;
-                        refused.insert(uid, why);
+                        refused.insert(uid, reason);
                     }
                 }
             }

@@ -92,7 +92,7 @@ pub fn plan(services: &[Arc<Value>], pools: &[Pool]) -> Vec<(Arc<Value>, Action)
                 taken.extend(&ips);
                 Action::Assign(ips)
             }
-            Err(why) => Action::Reject(why),
+            Err(reason) => Action::Reject(reason),
         };
         actions.push((Arc::clone(service), action));
     }
@@ -135,8 +135,8 @@ impl Request<'_> {
             return self.fixed == has;
         }
         let inside = |ip: &IpAddr| self.pools.iter().any(|pool| pool.contains(*ip));
-        let wanted = self.families.iter().filter(|v4| has.iter().any(|ip| ip.is_ipv4() == **v4)).count();
-        !has.is_empty() && has.iter().all(inside) && wanted == has.len() && (!self.all || wanted == self.families.len())
+        let desired = self.families.iter().filter(|v4| has.iter().any(|ip| ip.is_ipv4() == **v4)).count();
+        !has.is_empty() && has.iter().all(inside) && desired == has.len() && (!self.all || desired == self.families.len())
     }
 
     fn choose(&self, taken: &BTreeSet<IpAddr>) -> Result<Vec<IpAddr>, String> {

@@ -29,15 +29,15 @@ fn service(name: &str, spec: &Value, annotations: &Value, has: &[&str]) -> Arc<V
 }
 
 fn decide(services: &[Arc<Value>], from: &[&str]) -> Vec<String> {
-    let shown = |(service, action): (Arc<Value>, Action)| {
+    let render = |(service, action): (Arc<Value>, Action)| {
         let name = service["metadata"]["name"].as_str().unwrap().to_owned();
         match action {
             Action::Assign(ips) => ips.iter().fold(name, |text, ip| format!("{text} {ip}")),
             Action::Release => format!("{name} -"),
-            Action::Reject(why) => format!("{name}: {why}"),
+            Action::Reject(reason) => format!("{name}: {reason}"),
         }
     };
-    plan(services, &pools(from)).into_iter().map(shown).collect()
+    plan(services, &pools(from)).into_iter().map(render).collect()
 }
 
 #[test]

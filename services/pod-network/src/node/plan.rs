@@ -60,12 +60,12 @@ impl Plan {
 /// Selects gateway routes inside the cluster CIDR that the plan does not contain. This includes the old route to a node
 /// that changed its address, if the kernel rejects the new one.
 pub fn stale_routes(present: &[RouteEntry], plan: &Plan, cluster: Ipv4Net) -> Vec<Route> {
-    let wanted: HashSet<_> = plan.routes.iter().map(|route| (route.route.destination, route.route.gateway)).collect();
+    let desired: HashSet<_> = plan.routes.iter().map(|route| (route.route.destination, route.route.gateway)).collect();
     let ours = |entry: &&RouteEntry| match entry.destination {
         IpNet::V4(destination) => entry.gateway.is_some() && cluster.contains(&destination),
         IpNet::V6(_) => false,
     };
-    let stale = present.iter().filter(ours).filter(|entry| !wanted.contains(&(entry.destination, entry.gateway)));
+    let stale = present.iter().filter(ours).filter(|entry| !desired.contains(&(entry.destination, entry.gateway)));
     stale.map(|entry| Route::new(entry.destination, entry.gateway, entry.interface)).collect()
 }
 

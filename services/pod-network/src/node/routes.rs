@@ -35,9 +35,9 @@ impl Routes {
     /// Replaces the desired routes. Unchanged routes keep their state.
     pub fn set_desired(&mut self, routes: &[NodeRoute], now: Instant) {
         self.0.retain(|_, attempts| routes.contains(&attempts.wanted));
-        for wanted in routes {
-            self.0.entry(wanted.route.destination).or_insert_with(|| Attempts {
-                wanted: wanted.clone(),
+        for desired in routes {
+            self.0.entry(desired.route.destination).or_insert_with(|| Attempts {
+                wanted: desired.clone(),
                 backoff: Backoff::new(FIRST_DELAY, MAX_DELAY),
                 due: Some(now),
             });

@@ -268,11 +268,11 @@ impl Mvcc {
             (ranges.iter().map(select).collect::<Result<Vec<_>, Rejection>>()?, snapshot(), current)
         };
         let header = Some(pb::ResponseHeader { revision: current, ..Default::default() });
-        let answer = |(selected, request): (read::Selected, &&pb::RangeRequest)| {
+        let respond = |(selected, request): (read::Selected, &&pb::RangeRequest)| {
             let response = pb::RangeResponse { header, ..read::answer(selected, request, &records)? };
             Ok(pb::ResponseOp { response: Some(pb::response_op::Response::ResponseRange(response)) })
         };
-        let responses = selected.into_iter().zip(ranges).map(answer).collect::<Result<_, Error>>()?;
+        let responses = selected.into_iter().zip(ranges).map(respond).collect::<Result<_, Error>>()?;
         Ok(pb::TxnResponse { header, succeeded: true, responses })
     }
 }

@@ -14,11 +14,11 @@ use crate::schema::Revision;
 ///
 /// # Errors
 /// The revision is in the future or compacted.
-pub fn read_at(wanted: i64, current: i64, compacted: i64) -> Result<i64, Rejection> {
-    if wanted > current {
+pub fn read_at(requested: i64, current: i64, compacted: i64) -> Result<i64, Rejection> {
+    if requested > current {
         return Err(Rejection::FutureRevision);
     }
-    let at = if wanted > 0 { wanted } else { current };
+    let at = if requested > 0 { requested } else { current };
     if at < compacted { Err(Rejection::Compacted) } else { Ok(at) }
 }
 

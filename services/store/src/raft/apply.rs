@@ -389,9 +389,9 @@ impl Applier {
 
     fn alarm(&mut self, round: &mut ApplyBatch, request: &pb::AlarmRequest) -> pb::AlarmResponse {
         let mut alarms = self.state.alarms.lock();
-        let answer = change_alarms(&mut alarms.alarms, request);
+        let response = change_alarms(&mut alarms.alarms, request);
         self.engine.put(&mut round.batch, schema::STATE, state::ALARMS, &alarms.encode_to_vec());
-        pb::AlarmResponse { header: header(round.revision), alarms: answer }
+        pb::AlarmResponse { header: header(round.revision), alarms: response }
     }
 
     fn auth(&mut self, round: &mut ApplyBatch, request: &auth::Change) -> Result<pb::AuthEnableResponse, Error> {

@@ -49,11 +49,11 @@ pub struct Consensus {
 impl Consensus {
     /// Wraps a running Raft. `limit` is the time limit of a request. Background tasks run on the current runtime.
     pub fn new(raft: openraft::Raft<Types, StateMachine>, transport: Transport, id: u64, limit: Duration) -> Self {
-        let (reads, asked) = mpsc::unbounded_channel();
+        let (reads, waiters) = mpsc::unbounded_channel();
         let (proposer, proposed) = batch::queue();
         let metrics = raft.metrics();
         let consensus = Consensus { raft, transport, id, limit, reads, proposer, metrics };
-        tokio::spawn(consensus.clone().coalesce_reads(asked));
+        tokio::spawn(consensus.clone().coalesce_reads(waiters));
         let proposing = consensus.clone();
         let submit = move |command, committed| proposing.clone().submit(command, committed);
         let transport = consensus.transport.clone();
@@ -176,13 +176,13 @@ impl Consensus {
             pb::ProposeRequest { route: Some(self.transport.route(leader)), proposal: command.encode().into() };
         match tokio::time::timeout_at(deadline, peer.propose(request)).await {
             Err(_) => Err(Rejection::Timeout.into()),
-            Ok(Ok(answer)) => {
-                let answer = answer.into_inner();
-                if answer.not_leader {
+            Ok(Ok(response)) => {
+                let response = response.into_inner();
+                if response.not_leader {
                     return Ok(LeaderResult::NotLeader);
                 }
-                let reply = prost::Message::decode(answer.reply).map_err(|e| Error::Consensus(e.to_string()))?;
-                Ok(LeaderResult::Done((reply, answer.index)))
+                let reply = prost::Message::decode(response.reply).map_err(|e| Error::Consensus(e.to_string()))?;
+                Ok(LeaderResult::Done((reply, response.index)))
             }
             Ok(Err(status)) if never_sent(&status) => Ok(LeaderResult::NotLeader),
             Ok(Err(status)) => {
@@ -228,10 +228,10 @@ impl Consensus {
     }
 
     /// Coalesces concurrent ReadIndex requests: all that arrive during one round trip share the next.
-    async fn coalesce_reads(self, mut asked: mpsc::UnboundedReceiver<ReadWaiter>) {
-        while let Some(first) = asked.recv().await {
+    async fn coalesce_reads(self, mut waiters: mpsc::UnboundedReceiver<ReadWaiter>) {
+        while let Some(first) = waiters.recv().await {
             let mut all = vec![first];
-            while let Ok(next) = asked.try_recv() {
+            while let Ok(next) = waiters.try_recv() {
                 all.push(next);
             }
             let index = self.read_index(Instant::now() + self.limit).await;
@@ -253,7 +253,7 @@ impl Consensus {
             {
                 let request = pb::ReadIndexRequest { route: Some(self.transport.route(leader)) };
                 match tokio::time::timeout_at(deadline, peer.read_index(request)).await {
-                    Ok(Ok(answer)) if !answer.get_ref().not_leader => return Ok(answer.get_ref().index),
+                    Ok(Ok(response)) if !response.get_ref().not_leader => return Ok(response.get_ref().index),
                     Ok(Err(status)) => {
                         tracing::debug!(status = %self.transport.stop_if_removed(status), "ReadIndex request failed")
                     }
@@ -352,7 +352,7 @@ impl Consensus {
         };
         tokio::select! {
             biased;
-            answer = call => answer,
+            response = call => response,
             () = other => Err(Error::from(Rejection::LeaderFailed).into()),
         }
     }
@@ -372,7 +372,7 @@ impl Consensus {
                     tracing::debug!(%status, "no answer from a leader yet");
                     self.wait_for_change(deadline).await?;
                 }
-                answer => return answer,
+                response => return response,
             }
         }
     }

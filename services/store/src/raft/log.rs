@@ -171,11 +171,11 @@ pub fn open(dir: &Path, applied: Option<LogId>) -> Result<(Wal, Tail), Error> {
     Ok((wal, Tail { purged, last, vote, written, ..Tail::default() }))
 }
 
-fn json<T: serde::de::DeserializeOwned>(what: &str, bytes: &[u8]) -> Result<Option<T>, Error> {
+fn json<T: serde::de::DeserializeOwned>(description: &str, bytes: &[u8]) -> Result<Option<T>, Error> {
     if bytes.is_empty() {
         return Ok(None);
     }
-    serde_json::from_slice(bytes).map(Some).map_err(|e| Error::Layout(format!("log: the {what} is unreadable: {e}")))
+    serde_json::from_slice(bytes).map(Some).map_err(|e| Error::Layout(format!("log: the {description} is unreadable: {e}")))
 }
 
 pub(super) fn encode(entry: &Entry) -> io::Result<Vec<u8>> {

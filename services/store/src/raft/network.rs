@@ -57,7 +57,7 @@ impl Peer {
         call: impl Future<Output = Result<T, Error>>,
     ) -> Result<T, RPCError<Types>> {
         match tokio::time::timeout(limit, call).await {
-            Ok(Ok(answer)) => Ok(answer),
+            Ok(Ok(response)) => Ok(response),
             Ok(Err(error)) => Err(Unreachable::from_string(format!("member {:x}: {error}", self.id)).into()),
             Err(_) => Err(NetworkError::from_string(format!("member {:x} does not answer", self.id)).into()),
         }
@@ -69,8 +69,8 @@ impl Peer {
 
     async fn send_append(&self, rpc: AppendEntriesRequest<Types>) -> Result<AppendEntriesResponse<Types>, Error> {
         let request = wire::from_append(&rpc, self.transport.route(self.id))?;
-        let answer = self.transport.peer(self.id, TrafficClass::Consensus)?.append(request).await;
-        wire::to_append_response(answer.map_err(|status| self.failed(status))?.into_inner())
+        let response = self.transport.peer(self.id, TrafficClass::Consensus)?.append(request).await;
+        wire::to_append_response(response.map_err(|status| self.failed(status))?.into_inner())
     }
 
     async fn open_stream(
@@ -84,8 +84,8 @@ impl Peer {
     async fn send_vote(&self, rpc: VoteRequest<Types>, pre: bool) -> Result<VoteResponse<Types>, Error> {
         let request = wire::from_vote_request(&rpc, self.transport.route(self.id));
         let mut peer = self.transport.peer(self.id, TrafficClass::Consensus)?;
-        let answer = if pre { peer.pre_vote(request).await } else { peer.vote(request).await };
-        wire::to_vote_response(answer.map_err(|status| self.failed(status))?.into_inner())
+        let response = if pre { peer.pre_vote(request).await } else { peer.vote(request).await };
+        wire::to_vote_response(response.map_err(|status| self.failed(status))?.into_inner())
     }
 
     async fn send_transfer(&self, req: TransferLeaderRequest<Types>) -> Result<String, Error> {
@@ -95,8 +95,8 @@ impl Peer {
             to: *req.to_node_id(),
             last: req.last_log_id().map(wire::from_log_id),
         };
-        let answer = self.transport.peer(self.id, TrafficClass::Consensus)?.transfer_leader(request).await;
-        Ok(answer.map_err(|status| self.failed(status))?.into_inner().refusal)
+        let response = self.transport.peer(self.id, TrafficClass::Consensus)?.transfer_leader(request).await;
+        Ok(response.map_err(|status| self.failed(status))?.into_inner().refusal)
     }
 
     async fn send_snapshot(&self, vote: Vote) -> Result<SnapshotResponse<Types>, Error> {
@@ -106,9 +106,9 @@ impl Peer {
             ..Default::default()
         };
         let chunks = transfer::send(self.engine.clone(), first);
-        let answer = self.transport.peer(self.id, TrafficClass::Snapshots)?.install(chunks).await;
-        let answer = answer.map_err(|status| self.failed(status))?.into_inner();
-        Ok(SnapshotResponse::new(wire::to_vote(answer.vote)?))
+        let response = self.transport.peer(self.id, TrafficClass::Snapshots)?.install(chunks).await;
+        let response = response.map_err(|status| self.failed(status))?.into_inner();
+        Ok(SnapshotResponse::new(wire::to_vote(response.vote)?))
     }
 }
 

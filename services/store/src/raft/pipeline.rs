@@ -83,7 +83,7 @@ where
     async fn next(&mut self) -> Option<Outcome> {
         loop {
             match self.event().await {
-                Event::Response(Ok(Some(answer))) => return Some(self.handle_response(answer)),
+                Event::Response(Ok(Some(response))) => return Some(self.handle_response(response)),
                 Event::Response(Ok(None)) if self.open.is_none() && self.in_flight.is_empty() => return None,
                 Event::Response(Ok(None)) => return Some(Err(self.unreachable("the stream ended"))),
                 Event::Response(Err(status)) => {
@@ -109,7 +109,7 @@ where
         let free = self.in_flight.len() < MAX_IN_FLIGHT;
         tokio::select! {
             biased;
-            answer = self.responses.message() => Event::Response(answer),
+            response = self.responses.message() => Event::Response(response),
             request = async { self.open.as_mut()?.0.next().await }, if free && self.open.is_some() => Event::Request(request),
             () = async { tokio::time::sleep_until(deadline.unwrap_or_else(Instant::now)).await }, if deadline.is_some() => Event::TimedOut,
         }
@@ -126,15 +126,15 @@ where
         Ok(())
     }
 
-    fn handle_response(&mut self, answer: pb::AppendResponse) -> Outcome {
+    fn handle_response(&mut self, response: pb::AppendResponse) -> Outcome {
         let Some(oldest) = self.in_flight.pop_front() else {
             return Err(self.unreachable("received a response without a pending request"));
         };
-        let answer = wire::to_append_response(answer).map_err(|error| self.unreachable(error))?;
-        if answer.is_conflict() && oldest.previous.is_none() {
+        let response = wire::to_append_response(response).map_err(|error| self.unreachable(error))?;
+        if response.is_conflict() && oldest.previous.is_none() {
             return Err(self.unreachable("a conflict before the first entry"));
         }
-        Ok(answer.into_stream_result(oldest.previous, oldest.last))
+        Ok(response.into_stream_result(oldest.previous, oldest.last))
     }
 
     fn unreachable(&self, error: impl std::fmt::Display) -> RPCError<Types> {

@@ -157,19 +157,19 @@ mod tests {
         let sent = append();
         let got = to_append(from_append(&sent, pb::Route::default()).unwrap()).unwrap();
         assert_eq!(format!("{got:?}"), format!("{sent:?}"));
-        for answer in [
+        for response in [
             or::AppendEntriesResponse::Success,
             or::AppendEntriesResponse::PartialSuccess(Some(log_id(1, 2))),
             or::AppendEntriesResponse::Conflict,
             or::AppendEntriesResponse::HigherVote(Vote::new(4, 9)),
         ] {
-            assert_eq!(to_append_response(from_append_response(&answer)).unwrap(), answer);
+            assert_eq!(to_append_response(from_append_response(&response)).unwrap(), response);
         }
         let mut ask = or::VoteRequest::new(Vote::new(4, 9), None);
         ask.leadership_transfer = true;
         assert_eq!(to_vote_request(from_vote_request(&ask, pb::Route::default())).unwrap(), ask);
-        let answer = or::VoteResponse::new(Vote::new(4, 9), Some(log_id(1, 2)), true);
-        assert_eq!(to_vote_response(from_vote_response(&answer)).unwrap(), answer);
+        let response = or::VoteResponse::new(Vote::new(4, 9), Some(log_id(1, 2)), true);
+        assert_eq!(to_vote_response(from_vote_response(&response)).unwrap(), response);
     }
 
     #[test]

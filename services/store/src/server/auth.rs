@@ -95,11 +95,11 @@ impl Auth {
         &self,
         request: &Request<T>,
         allowed: impl FnOnce(&AuthStore, Option<&Caller>) -> Result<(), Rejection>,
-        look: impl FnOnce(&AuthStore) -> Result<R, Rejection>,
+        read: impl FnOnce(&AuthStore) -> Result<R, Rejection>,
     ) -> Result<R, Status> {
         self.member.consensus.read_barrier().await?;
         check(&self.member, request, allowed).await?;
-        Ok(look(&self.member.state.auth.store()).map_err(Error::from)?)
+        Ok(read(&self.member.state.auth.store()).map_err(Error::from)?)
     }
 
     /// Runs a password operation on a blocking thread, within the limit of concurrent ones.

@@ -198,8 +198,8 @@ fn correct(payload: &mut [u8], flags: u8) {
     first[..count].copy_from_slice(&value[..count]);
     let bits = u64::from_be_bytes(first);
     let mask = |bits: u32| u64::MAX << (64 - bits);
-    let fits = |r: &&Rewrite| r.huffman == huffman && r.bits as usize <= 8 * count;
-    let known = REWRITES.iter().filter(fits).find(|r| bits & mask(r.bits) == r.from);
+    let matches = |r: &&Rewrite| r.huffman == huffman && r.bits as usize <= 8 * count;
+    let known = REWRITES.iter().filter(matches).find(|r| bits & mask(r.bits) == r.from);
     if let Some(Rewrite { bits: length, to, .. }) = known {
         let corrected = (bits & !mask(*length)) | to;
         value[..count].copy_from_slice(&corrected.to_be_bytes()[..count]);

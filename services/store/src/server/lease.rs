@@ -36,14 +36,14 @@ async fn keep_alive_locally(member: &Member, id: i64) -> Result<pb::LeaseKeepAli
 async fn keep_alive(member: &Member, id: i64) -> Result<pb::LeaseKeepAliveResponse, Status> {
     let there = member.consensus.on_leader(async |leader, channel| {
         let one = tokio_stream::once(pb::LeaseKeepAliveRequest { id });
-        let answer = async {
+        let response = async {
             let mut answers = LeaseClient::new(channel).lease_keep_alive(super::forwarded(one)).await?.into_inner();
             answers.message().await?.ok_or_else(|| Error::from(Rejection::NoLeader).into())
         };
-        member.consensus.while_led_by(leader, answer).await
+        member.consensus.while_led_by(leader, response).await
     });
     match there.await? {
-        Some(answer) => Ok(pb::LeaseKeepAliveResponse { header: member.complete_header(None), ..answer }),
+        Some(response) => Ok(pb::LeaseKeepAliveResponse { header: member.complete_header(None), ..response }),
         None => Ok(keep_alive_locally(member, id).await?),
     }
 }
@@ -122,14 +122,14 @@ impl lease_server::Lease for Lease {
         let request = request.into_inner();
         if !forwarded {
             let there = self.0.consensus.on_leader(async |_, channel| {
-                let answer = LeaseClient::new(channel).lease_time_to_live(super::forwarded(request)).await;
-                answer.map(Response::into_inner)
+                let reply = LeaseClient::new(channel).lease_time_to_live(super::forwarded(request)).await;
+                reply.map(Response::into_inner)
             });
-            if let Some(answer) = there.await? {
-                readable(&answer.keys)?;
+            if let Some(reply) = there.await? {
+                readable(&reply.keys)?;
                 return Ok(Response::new(pb::LeaseTimeToLiveResponse {
                     header: self.0.complete_header(None),
-                    ..answer
+                    ..reply
                 }));
             }
         }

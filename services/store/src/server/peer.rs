@@ -88,8 +88,8 @@ impl pb::peer_server::Peer for Peer {
     async fn append(&self, request: Request<pb::AppendRequest>) -> Result<Response<pb::AppendResponse>, Status> {
         let request = request.into_inner();
         self.check(request.route)?;
-        let answer = self.raft().append_entries(wire::to_append(request)?).await.map_err(stopped)?;
-        Ok(Response::new(wire::from_append_response(&answer)))
+        let response = self.raft().append_entries(wire::to_append(request)?).await.map_err(stopped)?;
+        Ok(Response::new(wire::from_append_response(&response)))
     }
 
     type AppendStreamStream = BoxStream<'static, Result<pb::AppendResponse, Status>>;
@@ -100,8 +100,8 @@ impl pb::peer_server::Peer for Peer {
     ) -> Result<Response<Self::AppendStreamStream>, Status> {
         let (refuse, refused) = oneshot::channel();
         let taken = valid_requests(self.0.consensus.transport().clone(), request.into_inner(), refuse);
-        let answers = self.raft().stream_append(taken).map(|answer| match answer {
-            Ok(answer) => Ok(wire::from_append_response(&AppendEntriesResponse::from(answer))),
+        let answers = self.raft().stream_append(taken).map(|response| match response {
+            Ok(response) => Ok(wire::from_append_response(&AppendEntriesResponse::from(response))),
             Err(fatal) => Err(stopped(fatal)),
         });
         // openraft drops the requests before its answers end, unless the last answer is not a success.
@@ -112,15 +112,15 @@ impl pb::peer_server::Peer for Peer {
     async fn vote(&self, request: Request<pb::VoteRequest>) -> Result<Response<pb::VoteResponse>, Status> {
         let request = request.into_inner();
         self.check(request.route)?;
-        let answer = self.raft().vote(wire::to_vote_request(request)?).await.map_err(stopped)?;
-        Ok(Response::new(wire::from_vote_response(&answer)))
+        let response = self.raft().vote(wire::to_vote_request(request)?).await.map_err(stopped)?;
+        Ok(Response::new(wire::from_vote_response(&response)))
     }
 
     async fn pre_vote(&self, request: Request<pb::VoteRequest>) -> Result<Response<pb::VoteResponse>, Status> {
         let request = request.into_inner();
         self.check(request.route)?;
-        let answer = self.raft().pre_vote(wire::to_vote_request(request)?).await.map_err(stopped)?;
-        Ok(Response::new(wire::from_vote_response(&answer)))
+        let response = self.raft().pre_vote(wire::to_vote_request(request)?).await.map_err(stopped)?;
+        Ok(Response::new(wire::from_vote_response(&response)))
     }
 
     async fn transfer_leader(
@@ -131,8 +131,8 @@ impl pb::peer_server::Peer for Peer {
         self.check(request.route)?;
         let last = request.last.map(wire::to_log_id);
         let message = TransferLeaderRequest::new(wire::to_vote(request.leader)?, request.to, last);
-        let answer = self.raft().handle_transfer_leader(message).await.map_err(stopped)?;
-        let refusal = answer.err().map(|error| error.to_string()).unwrap_or_default();
+        let response = self.raft().handle_transfer_leader(message).await.map_err(stopped)?;
+        let refusal = response.err().map(|error| error.to_string()).unwrap_or_default();
         Ok(Response::new(pb::TransferLeaderResponse { refusal }))
     }
 
@@ -145,8 +145,8 @@ impl pb::peer_server::Peer for Peer {
         self.check(first.route)?;
         let vote = wire::to_vote(first.vote)?;
         let snapshot = self.receive(&mut chunks).await?;
-        let answer = self.raft().install_full_snapshot(vote, snapshot).await.map_err(stopped)?;
-        Ok(Response::new(pb::InstallResponse { vote: Some(wire::from_vote(&answer.vote)) }))
+        let response = self.raft().install_full_snapshot(vote, snapshot).await.map_err(stopped)?;
+        Ok(Response::new(pb::InstallResponse { vote: Some(wire::from_vote(&response.vote)) }))
     }
 
     async fn propose(&self, request: Request<pb::ProposeRequest>) -> Result<Response<pb::ProposeResponse>, Status> {

@@ -304,7 +304,7 @@ impl Wal {
         if self.offset < self.file_bytes / 4 {
             return None;
         }
-        self.spare.wanted(&self.dir, self.file_bytes)
+        self.spare.preallocation(&self.dir, self.file_bytes)
     }
 
     fn begin(&mut self, number: u64) -> Result<(), WalError> {

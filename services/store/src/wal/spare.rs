@@ -38,7 +38,7 @@ pub struct Preallocation {
 
 impl Spare {
     /// Returns a preparation, unless a spare file exists or is being prepared.
-    pub(super) fn wanted(&self, dir: &Path, bytes: usize) -> Option<Preallocation> {
+    pub(super) fn preallocation(&self, dir: &Path, bytes: usize) -> Option<Preallocation> {
         let mut state = self.0.lock();
         if !matches!(*state, State::None) {
             return None;
@@ -118,14 +118,14 @@ mod tests {
     fn failed_preallocation_is_retried() {
         let dir = tempfile::tempdir().unwrap();
         let (spare, log) = (Spare::default(), dir.path().join("log"));
-        drop(spare.wanted(dir.path(), 4096).unwrap());
-        let lost = spare.wanted(&dir.path().join("missing"), 4096).unwrap();
-        assert!(spare.wanted(dir.path(), 4096).is_none(), "one is being made");
+        drop(spare.preallocation(dir.path(), 4096).unwrap());
+        let lost = spare.preallocation(&dir.path().join("missing"), 4096).unwrap();
+        assert!(spare.preallocation(dir.path(), 4096).is_none(), "one is being made");
         lost.make();
         assert!(spare.take(dir.path(), &log).unwrap().is_none());
 
-        spare.wanted(dir.path(), 4096).unwrap().make();
-        assert!(spare.wanted(dir.path(), 4096).is_none(), "one is ready");
+        spare.preallocation(dir.path(), 4096).unwrap().make();
+        assert!(spare.preallocation(dir.path(), 4096).is_none(), "one is ready");
         assert_eq!(spare.take(dir.path(), &log).unwrap().unwrap().metadata().unwrap().len(), 4096);
         assert!(log.exists() && !dir.path().join(NAME).exists());
         assert!(spare.take(dir.path(), &log).unwrap().is_none());
@@ -135,7 +135,7 @@ mod tests {
     fn partial_spare_file_is_removed_on_full_disk() {
         let dir = tempfile::tempdir().unwrap();
         // No disk has room for this one.
-        Spare::default().wanted(dir.path(), usize::MAX / 4).unwrap().make();
+        Spare::default().preallocation(dir.path(), usize::MAX / 4).unwrap().make();
         assert_eq!(fs::read_dir(dir.path()).unwrap().count(), 0);
     }
 }

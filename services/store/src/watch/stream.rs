@@ -171,7 +171,7 @@ impl Session {
         };
         let header = self.header(current);
         if let Some(cancel_reason) = rejection {
-            let answer = pb::WatchResponse {
+            let response = pb::WatchResponse {
                 header,
                 watch_id: NO_WATCHER,
                 created: true,
@@ -179,7 +179,7 @@ impl Session {
                 cancel_reason,
                 ..Default::default()
             };
-            return self.send(answer).await;
+            return self.send(response).await;
         }
         let id = self.take_id(request.watch_id);
         let next = if request.start_revision > 0 { request.start_revision } else { current + 1 };
@@ -201,9 +201,9 @@ impl Session {
         self.sync_watchers().await.map(|_| ())
     }
 
-    fn take_id(&mut self, wanted: i64) -> i64 {
-        if wanted != 0 {
-            return wanted;
+    fn take_id(&mut self, requested: i64) -> i64 {
+        if requested != 0 {
+            return requested;
         }
         while self.watchers.contains_key(&self.next_id) {
             self.next_id += 1;

@@ -37,8 +37,8 @@ async fn delete_at_compact_revision_is_delivered() {
         }
         let (_open, mut responses) = cluster.clients(0).watch(watch_from("/k", 3)).await.unwrap();
         assert!(next(&mut responses).await.created);
-        let told = next(&mut responses).await;
-        let event = told.events.first().unwrap_or_else(|| panic!("{told:?}"));
+        let response = next(&mut responses).await;
+        let event = response.events.first().unwrap_or_else(|| panic!("{response:?}"));
         assert_eq!((event.r#type(), event.kv.as_ref().unwrap().mod_revision), (EventType::Delete, 3));
     }
 }
@@ -58,8 +58,8 @@ async fn revision_is_monotonic() {
         cluster.kill(0);
         cluster.start_member(0);
         cluster.wait_ready(0).await;
-        let answer = cluster.clients(0).kv.range(get("/k")).await.unwrap().into_inner();
-        assert_eq!((answer.header.unwrap().revision, answer.count), (5, 0));
+        let response = cluster.clients(0).kv.range(get("/k")).await.unwrap().into_inner();
+        assert_eq!((response.header.unwrap().revision, response.count), (5, 0));
     }
     let written = cluster.clients(0).kv.put(put("/k", "again")).await.unwrap().into_inner();
     assert_eq!(written.header.unwrap().revision, 6);

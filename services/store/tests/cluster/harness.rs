@@ -318,7 +318,7 @@ impl Cluster {
             let mut sums = Vec::new();
             for member in &running {
                 let hash = self.clients(*member).maintenance.hash_kv(pb::HashKvRequest { revision }).await;
-                sums.push(hash.map(|answer| (answer.get_ref().hash, answer.get_ref().compact_revision)).ok());
+                sums.push(hash.map(|response| (response.get_ref().hash, response.get_ref().compact_revision)).ok());
             }
             let same = sums.iter().all(|sum| sum.is_some() && *sum == sums[0]);
             // A member may still be compacting.

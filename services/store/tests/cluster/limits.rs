@@ -74,13 +74,13 @@ async fn ten_thousand_watchers_use_bounded_memory() {
     }
     for turn in 0..3 {
         kv.put(put("/k", &turn.to_string())).await.unwrap();
-        let mut told = vec![false; WATCHERS];
+        let mut notified = vec![false; WATCHERS];
         for _ in 0..WATCHERS {
             let response = next(&mut responses).await;
             assert_eq!((response.events.len(), response.events[0].r#type()), (1, EventType::Put));
-            told[usize::try_from(response.watch_id).unwrap()] = true;
+            notified[usize::try_from(response.watch_id).unwrap()] = true;
         }
-        assert!(told.iter().all(|told| *told), "everyone is told once");
+        assert!(notified.iter().all(|notified| *notified), "everyone is told once");
     }
     let rise = cluster.memory(0, "VmRSS").saturating_sub(before);
     println!("{WATCHERS} watchers: {} KiB", rise >> 10);

@@ -13,8 +13,8 @@ pub async fn add(
     is_learner: bool,
 ) -> Result<pb::Member, tonic::Status> {
     let peer_urls = vec![cluster.nodes[member].peer_url.clone()];
-    let answer = cluster.clients(through).cluster.member_add(pb::MemberAddRequest { peer_urls, is_learner }).await?;
-    Ok(answer.into_inner().member.unwrap())
+    let response = cluster.clients(through).cluster.member_add(pb::MemberAddRequest { peer_urls, is_learner }).await?;
+    Ok(response.into_inner().member.unwrap())
 }
 
 /// Learners by name as a member sees them.

@@ -37,15 +37,15 @@ async fn fill(cluster: &Cluster, megabytes: usize) {
 }
 
 /// Runs `work` and checks the growth of a member's peak memory.
-async fn flat<T>(cluster: &Cluster, what: &str, work: impl Future<Output = T>) -> T {
+async fn flat<T>(cluster: &Cluster, description: &str, work: impl Future<Output = T>) -> T {
     let before = cluster.memory(0, "VmRSS");
     cluster.forget_peak(0);
     let started = Instant::now();
     let done = work.await;
     let peak = cluster.memory(0, "VmHWM");
     let rise = peak.saturating_sub(before);
-    println!("{what}: {:?}, {} MiB before, {} MiB more at the peak", started.elapsed(), before >> 20, rise >> 20);
-    assert!(rise < EXTRA_BYTES, "{what} costs {rise} bytes");
+    println!("{description}: {:?}, {} MiB before, {} MiB more at the peak", started.elapsed(), before >> 20, rise >> 20);
+    assert!(rise < EXTRA_BYTES, "{description} costs {rise} bytes");
     done
 }
 

@@ -80,13 +80,13 @@ fn forged(source: &str) -> io::Result<UdpSocket> {
 pub fn hear(port: u16) -> Result<BTreeSet<String>, String> {
     let socket = listen(port)?;
     socket.set_read_timeout(Some(30 * TIMEOUT)).map_err(|e| e.to_string())?;
-    let (mut heard, mut begun, mut text) = (BTreeSet::new(), false, [0; 512]);
+    let (mut received, mut begun, mut text) = (BTreeSet::new(), false, [0; 512]);
     loop {
         let length = socket.recv(&mut text).map_err(|e| format!("UDP port {port}: {e}"))?;
         if &text[..length] != END {
-            heard.insert(String::from_utf8_lossy(&text[..length]).into_owned());
+            received.insert(String::from_utf8_lossy(&text[..length]).into_owned());
         } else if begun {
-            return Ok(heard);
+            return Ok(received);
         } else {
             begun = true;
         }

@@ -85,11 +85,11 @@ fn socket(line: &str, state: &str) -> Option<(SocketAddr, u64)> {
 /// Lists a file, or a directory recursively. Missing paths are skipped.
 fn files(path: &Path, lines: &mut Vec<String>) -> Result<(), String> {
     let Ok(facts) = fs::symlink_metadata(path) else { return Ok(()) };
-    let shown = path.strip_prefix(ROOT).unwrap_or(path).display();
+    let relative = path.strip_prefix(ROOT).unwrap_or(path).display();
     let kind = if facts.is_dir() { "folder" } else { "file" };
-    lines.push(format!("{kind} {:o} {} {} /{shown}", facts.mode() & 0o7777, facts.uid(), facts.gid()));
+    lines.push(format!("{kind} {:o} {} {} /{relative}", facts.mode() & 0o7777, facts.uid(), facts.gid()));
     if facts.is_dir() {
-        for entry in fs::read_dir(path).map_err(|e| format!("{shown}: {e}"))?.flatten() {
+        for entry in fs::read_dir(path).map_err(|e| format!("{relative}: {e}"))?.flatten() {
             files(&entry.path(), lines)?;
         }
     }
@@ -106,9 +106,9 @@ mod tests {
             "   3: 0100007F:1D15 00000000:0000 0A 00000000:00000000 00:00000000 00000000     0        0 4711 1 0 100 0";
         let v6 =
             "   0: 00000000000000000000000000000000:C350 00000000000000000000000000000000:0000 0A 0:0 00:0 0 0 0 12 1";
-        let shown = |line, state| socket(line, state).map(|(address, inode)| format!("{address} {inode}"));
-        assert_eq!(shown(v4, "0A").as_deref(), Some("127.0.0.1:7445 4711"));
-        assert_eq!(shown(v6, "0A").as_deref(), Some("[::]:50000 12"));
-        assert_eq!(shown(v4, "07"), None);
+        let render = |line, state| socket(line, state).map(|(address, inode)| format!("{address} {inode}"));
+        assert_eq!(render(v4, "0A").as_deref(), Some("127.0.0.1:7445 4711"));
+        assert_eq!(render(v6, "0A").as_deref(), Some("[::]:50000 12"));
+        assert_eq!(render(v4, "07"), None);
     }
 }

@@ -76,13 +76,13 @@ mod tests {
         let mut client = TcpStream::connect(listener.local_addr().unwrap()).unwrap();
         let server = std::thread::spawn(move || answer(&listener.accept().unwrap().0));
         client.write_all(b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n").unwrap();
-        let mut said = vec![0; 9];
-        client.read_exact(&mut said).unwrap();
+        let mut response = vec![0; 9];
+        client.read_exact(&mut response).unwrap();
         for (id, question, status) in [(1, &b"\0\0\0\0\0"[..], SERVING), (3, b"\0\0\0\0\x05\x0a\x03ill", NOT_SERVING)] {
             send(&client, DATA, END_STREAM, id, question).unwrap();
-            said.resize(9 + HEAD.len() + 9 + 7 + 9 + TRAILERS.len(), 0);
-            client.read_exact(&mut said).unwrap();
-            assert_eq!(said[9 + HEAD.len() + 9 + 6], status);
+            response.resize(9 + HEAD.len() + 9 + 7 + 9 + TRAILERS.len(), 0);
+            client.read_exact(&mut response).unwrap();
+            assert_eq!(response[9 + HEAD.len() + 9 + 6], status);
         }
         client.shutdown(std::net::Shutdown::Both).unwrap();
         assert!(server.join().unwrap().is_err());

@@ -48,8 +48,8 @@ fn main() -> ExitCode {
     let ready = if patient { exit_on_sigterm() } else { Ok(()) };
     match ready.and_then(|()| run(&words)) {
         Ok(code) => code,
-        Err(why) => {
-            eprintln!("test-web: {why}");
+        Err(error) => {
+            eprintln!("test-web: {error}");
             ExitCode::FAILURE
         }
     }
@@ -58,10 +58,10 @@ fn main() -> ExitCode {
 /// Exits on SIGTERM. PID 1 of a container does not receive unhandled signals, so it would otherwise run until the grace
 /// period ends.
 fn exit_on_sigterm() -> Result<(), String> {
-    let asked = nix::sys::signal::SigSet::from(nix::sys::signal::Signal::SIGTERM);
-    asked.thread_block().map_err(|e| e.to_string())?;
+    let signals = nix::sys::signal::SigSet::from(nix::sys::signal::Signal::SIGTERM);
+    signals.thread_block().map_err(|e| e.to_string())?;
     std::thread::spawn(move || {
-        if asked.wait().is_ok() {
+        if signals.wait().is_ok() {
             std::process::exit(0);
         }
     });
@@ -130,12 +130,12 @@ fn run(words: &[&str]) -> Result<ExitCode, String> {
         }
         ["exit", code] => code.parse::<u8>().map(ExitCode::from).map_err(|e| format!("{code}: {e}")),
         ["node", words @ ..] => node(words).map(|()| ExitCode::SUCCESS),
-        _ => look(words).map(|()| ExitCode::SUCCESS),
+        _ => inspect(words).map(|()| ExitCode::SUCCESS),
     }
 }
 
 /// Runs the commands that access environment variables, files and standard input.
-fn look(words: &[&str]) -> Result<(), String> {
+fn inspect(words: &[&str]) -> Result<(), String> {
     match words {
         ["env"] => {
             std::env::vars().for_each(|(name, value)| println!("{name}={value}"));

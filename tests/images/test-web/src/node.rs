@@ -126,9 +126,9 @@ pub fn fill(folder: &str, seconds: &str) -> Result<(), String> {
     filler.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::null());
     let mut child = filler.spawn().map_err(|e| e.to_string())?;
     let output = child.stdout.take().ok_or("no output")?;
-    let mut said = String::new();
-    BufReader::new(output).read_line(&mut said).map_err(|e| e.to_string())?;
-    if said.trim() == FULL { Ok(()) } else { Err(format!("{folder}: {}", said.trim())) }
+    let mut stdout = String::new();
+    BufReader::new(output).read_line(&mut stdout).map_err(|e| e.to_string())?;
+    if stdout.trim() == FULL { Ok(()) } else { Err(format!("{folder}: {}", stdout.trim())) }
 }
 
 /// The process behind [`fill`].

@@ -53,8 +53,8 @@ async fn token_automount(fixture: Fixture) -> Result<()> {
 async fn token_review(fixture: Fixture) -> Result<()> {
     fixture.create(SERVICEACCOUNTS, &json!({"metadata": {"name": "robot"}})).await?;
     let request = json!({"apiVersion": "authentication.k8s.io/v1", "kind": "TokenRequest"});
-    let answer = fixture.client.create_sub(SERVICEACCOUNTS, fixture.scope(), "robot", "token", &request).await?;
-    let token = answer["status"]["token"].as_str().filter(|token| !token.is_empty()).context("no token")?;
+    let response = fixture.client.create_sub(SERVICEACCOUNTS, fixture.scope(), "robot", "token", &request).await?;
+    let token = response["status"]["token"].as_str().filter(|token| !token.is_empty()).context("no token")?;
     let review = fixture.create(TOKENREVIEWS, &json!({"spec": {"token": token}})).await?;
     ensure!(review["status"]["authenticated"] == true && review["status"].get("error").is_none(), "{review}");
     Ok(())
@@ -77,16 +77,16 @@ async fn access_review(fixture: Fixture) -> Result<()> {
     let account = fixture.create(SERVICEACCOUNTS, &json!({"metadata": {"name": "e2e"}})).await?;
     let user = format!("system:serviceaccount:{here}:e2e");
     let groups = ["system:authenticated", "system:serviceaccounts", &format!("system:serviceaccounts:{here}")];
-    let what = json!({"verb": "list", "resource": "configmaps", "namespace": here, "version": "v1"});
-    let spec = json!({"resourceAttributes": what, "user": user, "groups": groups, "uid": meta::uid(&account)});
+    let attributes = json!({"verb": "list", "resource": "configmaps", "namespace": here, "version": "v1"});
+    let spec = json!({"resourceAttributes": attributes, "user": user, "groups": groups, "uid": meta::uid(&account)});
     let mut headers = vec![("impersonate-user", user.as_str()), ("impersonate-uid", meta::uid(&account))];
     headers.extend(groups.iter().map(|group| ("impersonate-group", *group)));
     let path = CONFIGMAPS.path(fixture.scope(), None, None);
-    let answer = fixture.server.open().await?.request_with(Method::GET, &path, &headers, Bytes::new()).await?;
-    ensure!([200, 403].contains(&answer.status), "{}: {}", answer.status, answer.json());
+    let response = fixture.server.open().await?.request_with(Method::GET, &path, &headers, Bytes::new()).await?;
+    ensure!([200, 403].contains(&response.status), "{}: {}", response.status, response.json());
     for (resource, metadata) in [(SUBJECTACCESSREVIEWS, json!({})), (LOCAL_REVIEWS, json!({"namespace": here}))] {
         let review = fixture.create(resource, &json!({"metadata": metadata, "spec": spec})).await?;
-        ensure!(review["status"]["allowed"] == (answer.status == 200), "{}, but {review}", answer.status);
+        ensure!(review["status"]["allowed"] == (response.status == 200), "{}, but {review}", response.status);
     }
     Ok(())
 }
@@ -97,7 +97,7 @@ async fn csr_approval(fixture: Fixture) -> Result<()> {
     let mut request = life::object_of(CSRS.plural)?;
     request["metadata"] = json!({"name": name});
     request["spec"]["signerName"] = json!(signer);
-    let made = fixture.create(CSRS, &request).await?;
+    let created = fixture.create(CSRS, &request).await?;
     let of_signer = ListParams { field_selector: format!("spec.signerName={signer}"), ..ListParams::default() };
     ensure!(
         fixture.client.list(CSRS, None, &of_signer).await?.items.len() == 1,
@@ -105,12 +105,12 @@ async fn csr_approval(fixture: Fixture) -> Result<()> {
     );
     let approval = CSRS.path(None, Some(name), Some("approval"));
     let read = fixture.client.get_raw(&approval).await?;
-    expect_subset(&read, &json!({"kind": CSRS.kind, "metadata": {"uid": meta::uid(&made)}}))?;
+    expect_subset(&read, &json!({"kind": CSRS.kind, "metadata": {"uid": meta::uid(&created)}}))?;
     let condition = |kind: &str| json!({"type": kind, "status": "True", "reason": "E2E", "message": "Set by a test"});
-    let wanted = json!({"metadata": {"annotations": {"patchedapproval": "true"}},
+    let expected = json!({"metadata": {"annotations": {"patchedapproval": "true"}},
                         "status": {"conditions": [condition("ApprovalPatch")]}});
-    let patched = fixture.patch(CSRS, name, Some("approval"), Patch::Merge(wanted.clone())).await?;
-    expect_subset(&patched, &wanted)?;
+    let patched = fixture.patch(CSRS, name, Some("approval"), Patch::Merge(expected.clone())).await?;
+    expect_subset(&patched, &expected)?;
     let both = json!([condition("ApprovalPatch"), condition("Approved")]);
     let approve = |request: &mut Value| request["status"]["conditions"] = both.clone();
     let updated = fixture.change(CSRS, name, Some("approval"), approve).await?;

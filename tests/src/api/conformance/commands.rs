@@ -34,10 +34,10 @@ fn kubectl(fixture: &Fixture) -> Command {
 
 async fn expect_output(fixture: Fixture, arguments: &[&str], parts: &[&str]) -> Result<()> {
     let output = kubectl(&fixture).args(arguments).output().await.context("kubectl")?;
-    let said = String::from_utf8_lossy(&output.stdout);
-    ensure!(output.status.success(), "{}: {said}{}", output.status, String::from_utf8_lossy(&output.stderr));
+    let stdout = String::from_utf8_lossy(&output.stdout);
+    ensure!(output.status.success(), "{}: {stdout}{}", output.status, String::from_utf8_lossy(&output.stderr));
     for part in parts {
-        ensure!(said.contains(part), "{part:?} is not in {said}");
+        ensure!(stdout.contains(part), "{part:?} is not in {stdout}");
     }
     Ok(())
 }
@@ -55,11 +55,11 @@ async fn kubectl_diff(fixture: Fixture) -> Result<()> {
     input.write_all(deployment("example.com/busybox:1").to_string().as_bytes()).await?;
     drop(input);
     let output = child.wait_with_output().await?;
-    let said = String::from_utf8_lossy(&output.stdout);
-    ensure!(output.status.code() == Some(1), "{}: {said}", output.status);
+    let stdout = String::from_utf8_lossy(&output.stdout);
+    ensure!(output.status.code() == Some(1), "{}: {stdout}", output.status);
     for (sign, image) in [("-", "example.com/httpd:1"), ("+", "example.com/busybox:1")] {
         let line = |line: &str| line.starts_with(sign) && line.ends_with(&format!("image: {image}"));
-        ensure!(said.lines().any(line), "no {image} in {said}");
+        ensure!(stdout.lines().any(line), "no {image} in {stdout}");
     }
     Ok(())
 }
@@ -79,10 +79,10 @@ async fn kubectl_proxy(fixture: Fixture, listen: &str) -> Result<()> {
         Err(_) => Box::new(UnixStream::connect(fixture.kubeconfig.with_file_name(at)).await?),
     };
     stream.write_all(b"GET /api/ HTTP/1.0\r\nHost: localhost\r\n\r\n").await?;
-    let mut answer = String::new();
-    stream.read_to_string(&mut answer).await?;
-    let (_, body) = answer.split_once("\r\n\r\n").context("no answer")?;
-    let versions: Value = serde_json::from_str(body).with_context(|| answer.clone())?;
-    ensure!(versions["versions"][0].is_string(), "{answer}");
+    let mut response = String::new();
+    stream.read_to_string(&mut response).await?;
+    let (_, body) = response.split_once("\r\n\r\n").context("no answer")?;
+    let versions: Value = serde_json::from_str(body).with_context(|| response.clone())?;
+    ensure!(versions["versions"][0].is_string(), "{response}");
     Ok(())
 }

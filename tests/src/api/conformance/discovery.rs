@@ -65,9 +65,9 @@ async fn aggregated(fixture: Fixture, accept: &str) -> Result<()> {
     let mut session = fixture.server.open().await?;
     let mut groups = Vec::new();
     for path in ["/api", "/apis"] {
-        let answer = session.request_with(Method::GET, path, &[("accept", accept)], Bytes::new()).await?;
-        let list = answer.json();
-        ensure!(answer.status == 200 && list["kind"] == "APIGroupDiscoveryList", "{path}: {}", answer.status);
+        let response = session.request_with(Method::GET, path, &[("accept", accept)], Bytes::new()).await?;
+        let list = response.json();
+        ensure!(response.status == 200 && list["kind"] == "APIGroupDiscoveryList", "{path}: {}", response.status);
         groups.extend(list["items"].as_array().context("no groups")?.iter().cloned());
     }
     for [group, version, resource] in EXPECTED {
@@ -124,7 +124,7 @@ async fn version(fixture: Fixture) -> Result<()> {
 }
 
 /// Sends a Deployment with bad metadata or spec under strict field validation.
-async fn strict_validation(fixture: Fixture, metadata: &str, spec: &str, says: &str) -> Result<()> {
+async fn strict_validation(fixture: Fixture, metadata: &str, spec: &str, expected: &str) -> Result<()> {
     let body = format!(
         r#"{{"apiVersion": "apps/v1", "kind": "Deployment", "metadata": {{{metadata}, "labels": {{"app": "nginx"}}}},
             "spec": {{{spec} "selector": {{"matchLabels": {{"app": "nginx"}}}}, "template": {{
@@ -133,9 +133,9 @@ async fn strict_validation(fixture: Fixture, metadata: &str, spec: &str, says: &
     );
     let query = "?fieldManager=field_validation_mgr&fieldValidation=Strict";
     let path = DEPLOYMENTS.path(fixture.scope(), None, None) + query;
-    let answer = fixture.server.open().await?.request(Method::POST, &path, "application/json", body.into()).await?;
-    let status = answer.json();
-    ensure!(status["message"].as_str().is_some_and(|message| message.contains(says)), "{status}");
+    let response = fixture.server.open().await?.request(Method::POST, &path, "application/json", body.into()).await?;
+    let status = response.json();
+    ensure!(status["message"].as_str().is_some_and(|message| message.contains(expected)), "{status}");
     Ok(())
 }
 

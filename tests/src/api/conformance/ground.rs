@@ -102,9 +102,9 @@ impl Fixture {
     }
 
     /// Waits until an object satisfies `fits`. A missing object is passed as null.
-    pub async fn until(&self, resource: Resource<'_>, name: &str, fits: impl Fn(&Value) -> bool) -> Result<Value> {
+    pub async fn until(&self, resource: Resource<'_>, name: &str, predicate: impl Fn(&Value) -> bool) -> Result<Value> {
         let one = ListParams { field_selector: format!("metadata.name={name}"), ..ListParams::default() };
-        let found = self.until_listed(resource, one, |found| fits(found.first().unwrap_or(&Value::Null))).await;
+        let found = self.until_listed(resource, one, |found| predicate(found.first().unwrap_or(&Value::Null))).await;
         Ok(found.with_context(|| name.to_owned())?.into_iter().next().unwrap_or_default())
     }
 
@@ -113,14 +113,14 @@ impl Fixture {
         &self,
         resource: Resource<'_>,
         params: ListParams,
-        fits: impl Fn(&[Value]) -> bool,
+        predicate: impl Fn(&[Value]) -> bool,
     ) -> Result<Vec<Value>> {
         let mut found = Vec::new();
         let waiting = async {
             loop {
                 let list = self.client.list(resource, self.scope(), &params).await?;
                 found = list.items;
-                if fits(&found) {
+                if predicate(&found) {
                     return Ok::<(), Error>(());
                 }
                 let since = WatchParams {
@@ -189,16 +189,16 @@ impl Watch {
     }
 
     /// Skips events until one satisfies `fits`.
-    pub async fn until(&mut self, fits: impl Fn(&WatchEvent) -> bool) -> Result<()> {
-        while !fits(&self.next().await?) {}
+    pub async fn until(&mut self, predicate: impl Fn(&WatchEvent) -> bool) -> Result<()> {
+        while !predicate(&self.next().await?) {}
         Ok(())
     }
 }
 
 /// Asserts that a request failed with `code` and returns the server's message.
-pub fn expect_rejected(answer: Result<Value>, code: u16) -> Result<String> {
-    let error = match answer {
-        Ok(answer) => bail!("this was allowed: {answer}"),
+pub fn expect_rejected(result: Result<Value>, code: u16) -> Result<String> {
+    let error = match result {
+        Ok(object) => bail!("this was allowed: {object}"),
         Err(error) => error,
     };
     let status = error.downcast_ref::<Error>().and_then(Error::status).with_context(|| format!("{error:#}"))?;

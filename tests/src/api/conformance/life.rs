@@ -62,7 +62,7 @@ struct Lifecycle<'a> {
     resource: Resource<'a>,
     names: Vec<String>,
     /// Responses to writes, by resource version.
-    answers: BTreeMap<String, Value>,
+    responses: BTreeMap<String, Value>,
 }
 
 pub async fn play(fixture: &Fixture, row: &Row) -> Result<()> {
@@ -71,22 +71,22 @@ pub async fn play(fixture: &Fixture, row: &Row) -> Result<()> {
     let (kind, namespaced) =
         discover(fixture, group, version, plural, row.status.is_some()).await.context("discovery")?;
     let resource = Resource { group, version, plural, kind: &kind, namespaced };
-    let mut life = Lifecycle { fixture, row, resource, names: Vec::new(), answers: BTreeMap::new() };
+    let mut lifecycle = Lifecycle { fixture, row, resource, names: Vec::new(), responses: BTreeMap::new() };
     let before = fixture.client.list(resource, fixture.scope(), &ListParams::default()).await?.resource_version;
     let mut watches = Vec::new();
     for namespace in [fixture.scope(), None] {
         // An unread watch would block other requests on its connection.
         let client = Client::from_kubeconfig(&fixture.kubeconfig)?;
-        watches.push(Watch::start(&client, resource, namespace, &life.all(), &before).await?);
+        watches.push(Watch::start(&client, resource, namespace, &lifecycle.all(), &before).await?);
     }
-    life.check_create().await.context("create")?;
-    life.check_update().await.context("update")?;
+    lifecycle.check_create().await.context("create")?;
+    lifecycle.check_update().await.context("update")?;
     if let Some(status) = &row.status {
-        life.status(status).await.context("status subresource")?;
+        lifecycle.status(status).await.context("status subresource")?;
     }
-    life.check_delete().await.context("delete")?;
+    lifecycle.check_delete().await.context("delete")?;
     for mut watch in watches {
-        life.check_watch(&mut watch).await.context("watch")?;
+        lifecycle.check_watch(&mut watch).await.context("watch")?;
     }
     Ok(())
 }
@@ -132,24 +132,24 @@ impl Lifecycle<'_> {
     }
 
     /// Records the response to a write.
-    fn record_write(&mut self, answer: Value) {
-        self.answers.insert(meta::resource_version(&answer).to_owned(), answer);
+    fn record_write(&mut self, response: Value) {
+        self.responses.insert(meta::resource_version(&response).to_owned(), response);
     }
 
     async fn check_create(&mut self) -> Result<()> {
         for number in 0..3 {
-            let made = self.fixture.create(self.resource, &self.object(number)?).await?;
-            expect_subset(&made, &json!({"apiVersion": self.resource.api_version(), "kind": self.resource.kind}))?;
-            expect_newer(&json!({"metadata": {"resourceVersion": "1"}}), &made)?;
-            self.names.push(meta::name(&made).to_owned());
-            self.record_write(made);
+            let created = self.fixture.create(self.resource, &self.object(number)?).await?;
+            expect_subset(&created, &json!({"apiVersion": self.resource.api_version(), "kind": self.resource.kind}))?;
+            expect_newer(&json!({"metadata": {"resourceVersion": "1"}}), &created)?;
+            self.names.push(meta::name(&created).to_owned());
+            self.record_write(created);
         }
         let again = self.fixture.create(self.resource, &self.object(0)?).await;
-        let said = expect_rejected(again, 409)?;
-        ensure!(said.contains("already exists"), "{said}");
+        let message = expect_rejected(again, 409)?;
+        ensure!(message.contains("already exists"), "{message}");
         let found = self.fixture.get(self.resource, &self.names[0]).await?;
         ensure!(
-            self.answers.values().any(|made| meta::uid(made) == meta::uid(&found)),
+            self.responses.values().any(|created| meta::uid(created) == meta::uid(&found)),
             "got a different object: {found}"
         );
         let everywhere = ListParams { label_selector: self.all(), ..ListParams::default() };
@@ -161,18 +161,18 @@ impl Lifecycle<'_> {
     async fn check_update(&mut self) -> Result<()> {
         let (fixture, resource, name) = (self.fixture, self.resource, self.names[0].clone());
         let before = fixture.get(resource, &name).await?;
-        let wanted = patch::merge(json!({"metadata": {"labels": {"patched": "true"}}}), &or_empty(&self.row.patch))?;
-        let patched = fixture.patch(resource, &name, None, Patch::Strategic(wanted.clone())).await?;
-        expect_subset(&patched, &wanted)?;
+        let expected = patch::merge(json!({"metadata": {"labels": {"patched": "true"}}}), &or_empty(&self.row.patch))?;
+        let patched = fixture.patch(resource, &name, None, Patch::Strategic(expected.clone())).await?;
+        expect_subset(&patched, &expected)?;
         expect_newer(&before, &patched)?;
-        let wanted = json!({"metadata": {"annotations": {"patched": "true"}}});
-        let merged = fixture.patch(resource, &name, None, Patch::Merge(wanted.clone())).await?;
-        expect_subset(&merged, &wanted)?;
+        let expected = json!({"metadata": {"annotations": {"patched": "true"}}});
+        let merged = fixture.patch(resource, &name, None, Patch::Merge(expected.clone())).await?;
+        expect_subset(&merged, &expected)?;
         expect_newer(&patched, &merged)?;
-        let wanted =
+        let expected =
             patch::merge(json!({"metadata": {"annotations": {"updated": "true"}}}), &or_empty(&self.row.update))?;
-        let updated = fixture.change(resource, &name, None, |object| merge_into(object, &wanted)).await?;
-        expect_subset(&updated, &wanted)?;
+        let updated = fixture.change(resource, &name, None, |object| merge_into(object, &expected)).await?;
+        expect_subset(&updated, &expected)?;
         expect_newer(&merged, &updated)?;
         if !self.row.fixed.is_null() {
             expect_rejected(fixture.patch(resource, &name, None, Patch::Strategic(self.row.fixed.clone())).await, 422)?;
@@ -181,8 +181,8 @@ impl Lifecycle<'_> {
                 422,
             )?;
         }
-        for answer in [patched, merged, updated] {
-            self.record_write(answer);
+        for response in [patched, merged, updated] {
+            self.record_write(response);
         }
         Ok(())
     }
@@ -193,15 +193,15 @@ impl Lifecycle<'_> {
         let read = fixture.client.get_raw(&resource.path(fixture.scope(), Some(&name), Some("status"))).await?;
         let same = json!({"kind": resource.kind, "metadata": {"uid": meta::uid(&whole)}});
         expect_subset(&read, &same)?;
-        let wanted = json!({"status": first});
-        let patched = fixture.patch(resource, &name, Some("status"), Patch::Merge(wanted.clone())).await?;
-        expect_subset(&patched, &wanted)?;
-        let wanted = json!({"status": second});
-        let updated = fixture.change(resource, &name, Some("status"), |object| merge_into(object, &wanted)).await?;
-        expect_subset(&updated, &wanted)?;
+        let expected = json!({"status": first});
+        let patched = fixture.patch(resource, &name, Some("status"), Patch::Merge(expected.clone())).await?;
+        expect_subset(&patched, &expected)?;
+        let expected = json!({"status": second});
+        let updated = fixture.change(resource, &name, Some("status"), |object| merge_into(object, &expected)).await?;
+        expect_subset(&updated, &expected)?;
         ensure!(updated["spec"] == whole["spec"], "the spec has changed: {updated}");
-        for answer in [patched, updated] {
-            self.record_write(answer);
+        for response in [patched, updated] {
+            self.record_write(response);
         }
         Ok(())
     }
@@ -239,12 +239,12 @@ impl Lifecycle<'_> {
             expect_newer(&last, &event.object)?;
             let name = meta::name(&event.object).to_owned();
             let before = seen.insert(name, event.kind);
-            let fits = match event.kind {
+            let matches = match event.kind {
                 WatchKind::Added => before.is_none(),
                 _ => before.is_some_and(|kind| kind != WatchKind::Deleted),
             };
-            ensure!(fits, "{:?} after {before:?}: {}", event.kind, event.object);
-            let written = self.answers.get(meta::resource_version(&event.object));
+            ensure!(matches, "{:?} after {before:?}: {}", event.kind, event.object);
+            let written = self.responses.get(meta::resource_version(&event.object));
             let same = event.kind == WatchKind::Deleted || written.is_none_or(|written| *written == event.object);
             ensure!(same, "{} instead of {written:?}", event.object);
             ends += usize::from(event.kind == WatchKind::Deleted);

@@ -79,8 +79,8 @@ async fn create_templates(fixture: &Fixture) -> Result<()> {
         json!({"metadata": {"name": name(number)},
                "template": {"spec": {"containers": [{"name": "test", "image": "example.com/c:1"}]}}})
     };
-    let made = stream::iter(0..COUNT).map(async |number| fixture.create(TEMPLATES, &template(number)).await.map(drop));
-    made.buffer_unordered(CONCURRENCY).try_collect().await
+    let created = stream::iter(0..COUNT).map(async |number| fixture.create(TEMPLATES, &template(number)).await.map(drop));
+    created.buffer_unordered(CONCURRENCY).try_collect().await
 }
 
 async fn pagination(fixture: Fixture) -> Result<()> {
@@ -100,9 +100,9 @@ async fn expired_continue_token(fixture: Fixture) -> Result<()> {
     let mut looks = interval(POLL_INTERVAL);
     let status = loop {
         looks.tick().await;
-        let answer = session.get(&pages.path()).await?;
-        if answer.status != 200 {
-            break answer.json();
+        let response = session.get(&pages.path()).await?;
+        if response.status != 200 {
+            break response.json();
         }
     };
     ensure!(status["code"] == 410 && status["reason"] == "Expired", "{status}");
@@ -120,7 +120,7 @@ async fn table_not_acceptable(fixture: Fixture) -> Result<()> {
     let headers = [("content-type", "application/json"), ("accept", "application/json;as=Table;v=v1;g=meta.k8s.io")];
     let path = "/apis/authorization.k8s.io/v1/selfsubjectaccessreviews";
     let mut session = fixture.server.open().await?;
-    let answer = session.request_with(Method::POST, path, &headers, Bytes::from(review.to_string())).await?;
-    ensure!(answer.status == 406, "{}: {}", answer.status, answer.json());
+    let response = session.request_with(Method::POST, path, &headers, Bytes::from(review.to_string())).await?;
+    ensure!(response.status == 406, "{}: {}", response.status, response.json());
     Ok(())
 }

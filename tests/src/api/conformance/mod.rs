@@ -133,16 +133,16 @@ async fn run_case(stack: &Stack, kubeconfig: &Path, number: usize, play: &Case) 
 
 /// Prints a line per SIG, the failed and skipped tests, and the total.
 fn report(cases: &[Case], ended: &[(usize, Result<()>)]) -> Result<()> {
-    let mut wrong: BTreeMap<&str, Vec<String>> = BTreeMap::new();
+    let mut failures: BTreeMap<&str, Vec<String>> = BTreeMap::new();
     for (number, result) in ended {
         for name in cases[*number].names() {
-            let wrong = wrong.entry(name).or_default();
-            wrong.extend(result.as_ref().err().map(|error| format!("{error:#}")));
+            let failures = failures.entry(name).or_default();
+            failures.extend(result.as_ref().err().map(|error| format!("{error:#}")));
         }
     }
     let mut families: BTreeMap<&str, [usize; 2]> = BTreeMap::new();
-    for (name, wrong) in &wrong {
-        families.entry(family(name)).or_default()[usize::from(!wrong.is_empty())] += 1;
+    for (name, failures) in &failures {
+        families.entry(family(name)).or_default()[usize::from(!failures.is_empty())] += 1;
     }
     for (family, [passed, failed]) in &families {
         println!("  {family}: {passed} passed, {failed} failed");
@@ -151,8 +151,8 @@ fn report(cases: &[Case], ended: &[(usize, Result<()>)]) -> Result<()> {
         println!("  skipped, since {reason}:");
         names.iter().for_each(|name| println!("    {name}"));
     }
-    for (name, wrong) in &wrong {
-        wrong.iter().for_each(|wrong| println!("  FAILED {name}: {wrong}"));
+    for (name, failures) in &failures {
+        failures.iter().for_each(|failure| println!("  FAILED {name}: {failure}"));
     }
     let [passed, failed] = families.values().fold([0, 0], |[p, f], [passed, failed]| [p + passed, f + failed]);
     let left_out: usize = SKIPPED.iter().map(|(_, names)| names.len()).sum();

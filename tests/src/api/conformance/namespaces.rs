@@ -28,9 +28,9 @@ async fn deletion_removes_services(fixture: Fixture) -> Result<()> {
 
 async fn finalizer(fixture: Fixture) -> Result<()> {
     for finalizers in [json!(["kubernetes", "e2e.example.com/fakeFinalizer"]), json!(["kubernetes"])] {
-        let wanted = |namespace: &mut Value| namespace["spec"]["finalizers"] = finalizers.clone();
-        let answer = fixture.change(NAMESPACES, &fixture.namespace, Some("finalize"), wanted).await?;
-        ensure!(answer["spec"]["finalizers"] == finalizers, "{answer}");
+        let change = |namespace: &mut Value| namespace["spec"]["finalizers"] = finalizers.clone();
+        let response = fixture.change(NAMESPACES, &fixture.namespace, Some("finalize"), change).await?;
+        ensure!(response["spec"]["finalizers"] == finalizers, "{response}");
         let found = fixture.get(NAMESPACES, &fixture.namespace).await?;
         ensure!(found["spec"]["finalizers"] == finalizers, "{found}");
     }
@@ -42,10 +42,10 @@ async fn status(fixture: Fixture) -> Result<()> {
     let read = fixture.client.get_raw(&NAMESPACES.path(None, Some(name), Some("status"))).await?;
     expect_subset(&read, &json!({"kind": "Namespace", "status": {"phase": "Active"}}))?;
     let condition = |kind: &str| json!({"type": kind, "status": "True", "reason": "E2E", "message": "Set by a test"});
-    let wanted = json!({"metadata": {"annotations": {"e2e-patched-ns-status": name}},
+    let expected = json!({"metadata": {"annotations": {"e2e-patched-ns-status": name}},
                         "status": {"conditions": [condition("StatusPatch")]}});
-    let patched = fixture.patch(NAMESPACES, name, Some("status"), Patch::Merge(wanted.clone())).await?;
-    expect_subset(&patched, &wanted)?;
+    let patched = fixture.patch(NAMESPACES, name, Some("status"), Patch::Merge(expected.clone())).await?;
+    expect_subset(&patched, &expected)?;
     let both = json!([condition("StatusPatch"), condition("StatusUpdate")]);
     let updated =
         fixture.change(NAMESPACES, name, Some("status"), |object| object["status"]["conditions"] = both.clone());
@@ -54,9 +54,9 @@ async fn status(fixture: Fixture) -> Result<()> {
 
 async fn update_and_patch(fixture: Fixture) -> Result<()> {
     let (name, before) = (&fixture.namespace, fixture.get(NAMESPACES, &fixture.namespace).await?);
-    let wanted = json!({"metadata": {"labels": {"test": "patched"}}});
-    let patched = fixture.patch(NAMESPACES, name, None, Patch::Strategic(wanted.clone())).await?;
-    expect_subset(&patched, &wanted)?;
+    let expected = json!({"metadata": {"labels": {"test": "patched"}}});
+    let patched = fixture.patch(NAMESPACES, name, None, Patch::Strategic(expected.clone())).await?;
+    expect_subset(&patched, &expected)?;
     expect_newer(&before, &patched)?;
     let updated =
         fixture.change(NAMESPACES, name, None, |object| object["metadata"]["labels"]["test"] = json!("updated"));

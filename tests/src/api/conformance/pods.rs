@@ -51,9 +51,9 @@ async fn sysctls(fixture: Fixture) -> Result<()> {
     let sysctl = |name: &str| json!({"name": name, "value": "1"});
     let names = ["foo-", "kernel.shmmax", "safe-and-unsafe", "bar.."];
     pod["spec"]["securityContext"] = json!({"sysctls": names.map(sysctl)});
-    let said = expect_rejected(fixture.create(PODS, &pod).await, 422)?;
+    let message = expect_rejected(fixture.create(PODS, &pod).await, 422)?;
     for (name, wrong) in names.iter().zip([true, false, false, true]) {
-        ensure!(said.contains(&format!("Invalid value: \"{name}\"")) == wrong, "about {name}: {said}");
+        ensure!(message.contains(&format!("Invalid value: \"{name}\"")) == wrong, "about {name}: {message}");
     }
     Ok(())
 }
@@ -103,8 +103,8 @@ async fn limits(fixture: Fixture) -> Result<()> {
     let mut watch = fixture.watch(LIMITS, "", "").await?;
     let limit = json!({"type": "Container", "min": amounts(["50m", "100Mi", "100Gi"]), "max": most, "default": most,
                        "defaultRequest": usual});
-    let made = fixture.create(LIMITS, &json!({"metadata": {"name": "range"}, "spec": {"limits": [limit]}})).await?;
-    watch.expect_event(client::WatchKind::Added, &made).await?;
+    let created = fixture.create(LIMITS, &json!({"metadata": {"name": "range"}, "spec": {"limits": [limit]}})).await?;
+    watch.expect_event(client::WatchKind::Added, &created).await?;
     expect_subset(&fixture.get(LIMITS, "range").await?, &json!({"spec": {"limits": [limit]}}))?;
     let resources = |pod: &Value| pod["spec"]["containers"][0]["resources"].clone();
     let plain = fixture.create(PODS, &pod("no-resources", json!({}))).await?;

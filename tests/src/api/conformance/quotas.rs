@@ -41,9 +41,9 @@ async fn full_quota(fixture: &Fixture) -> Result<()> {
 }
 
 /// Waits until this much of a quota is used.
-async fn wait_for_usage(fixture: &Fixture, quota: &str, what: Value) -> Result<()> {
-    let found = fixture.until(QUOTAS, quota, |quota| has_subset(&quota["status"]["used"], &what)).await;
-    found.map(drop).with_context(|| format!("expected usage {what} in {quota}"))
+async fn wait_for_usage(fixture: &Fixture, quota: &str, expected: Value) -> Result<()> {
+    let found = fixture.until(QUOTAS, quota, |quota| has_subset(&quota["status"]["used"], &expected)).await;
+    found.map(drop).with_context(|| format!("expected usage {expected} in {quota}"))
 }
 
 /// Builds a minimal object without dependencies.
@@ -155,7 +155,7 @@ async fn quota_scopes(fixture: Fixture, scopes: [&str; 2], pods: [fn() -> Value;
         wait_for_usage(&fixture, name, json!({"pods": "0"})).await?;
     }
     for (own, pod) in pods.iter().enumerate() {
-        let made = fixture.create(PODS, &pod()).await?;
+        let created = fixture.create(PODS, &pod()).await?;
         let usage = match scopes[0] {
             "BestEffort" => json!({"pods": "1"}),
             _ => {
@@ -164,7 +164,7 @@ async fn quota_scopes(fixture: Fixture, scopes: [&str; 2], pods: [fn() -> Value;
         };
         wait_for_usage(&fixture, names[own], usage).await?;
         wait_for_usage(&fixture, names[1 - own], json!({"pods": "0"})).await?;
-        fixture.kill(PODS, made["metadata"]["name"].as_str().unwrap_or_default()).await?;
+        fixture.kill(PODS, created["metadata"]["name"].as_str().unwrap_or_default()).await?;
         wait_for_usage(&fixture, names[own], json!({"pods": "0"})).await?;
     }
     Ok(())

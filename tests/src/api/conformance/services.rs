@@ -78,7 +78,7 @@ async fn service_cidrs(fixture: Fixture) -> Result<()> {
     let status = fixture.client.get_raw(&SERVICE_CIDRS.path(None, Some("kubernetes"), Some("status"))).await?;
     expect_subset(&status, &json!({"kind": "ServiceCIDR", "metadata": {"uid": meta::uid(&default)}}))?;
     ensure!(!fixture.list(SERVICE_CIDRS, "").await?.is_empty(), "none is listed");
-    let told = Watch::start(&fixture.client, SERVICE_CIDRS, None, "", "").await?.next().await?;
-    ensure!(told.object["kind"] == "ServiceCIDR", "{told:?}");
+    let first_event = Watch::start(&fixture.client, SERVICE_CIDRS, None, "", "").await?.next().await?;
+    ensure!(first_event.object["kind"] == "ServiceCIDR", "{first_event:?}");
     Ok(())
 }

@@ -43,11 +43,11 @@ async fn label_selectors(fixture: Fixture) -> Result<()> {
     let mut other = fixture.watch(CONFIGMAPS, "watched=b", "").await?;
     let mut both = fixture.watch(CONFIGMAPS, "watched in (a,b)", "").await?;
     for (name, watch) in [("a", &mut one), ("b", &mut other)] {
-        let made = fixture.create(CONFIGMAPS, &map(name)).await?;
+        let created = fixture.create(CONFIGMAPS, &map(name)).await?;
         let changed = [fixture.mutate(name, 1).await?, fixture.mutate(name, 2).await?];
         fixture.delete(CONFIGMAPS, name).await?;
         for watch in [watch, &mut both] {
-            watch.expect_event(Added, &made).await?;
+            watch.expect_event(Added, &created).await?;
             watch.expect_event(Modified, &changed[0]).await?;
             watch.expect_event(Modified, &changed[1]).await?;
             watch.expect_deleted(name).await?;
@@ -70,9 +70,9 @@ async fn from_resource_version(fixture: Fixture) -> Result<()> {
 
 async fn resume_watch(fixture: Fixture) -> Result<()> {
     let mut watch = fixture.watch(CONFIGMAPS, "watched=a", "").await?;
-    let made = fixture.create(CONFIGMAPS, &map("a")).await?;
+    let created = fixture.create(CONFIGMAPS, &map("a")).await?;
     fixture.mutate("a", 1).await?;
-    watch.expect_event(Added, &made).await?;
+    watch.expect_event(Added, &created).await?;
     let last = watch.next().await?;
     ensure!(last.kind == Modified, "{last:?}");
     drop(watch);
@@ -85,14 +85,14 @@ async fn resume_watch(fixture: Fixture) -> Result<()> {
 
 async fn leaving_selector(fixture: Fixture) -> Result<()> {
     let mut watch = fixture.watch(CONFIGMAPS, "watched=a", "").await?;
-    let made = fixture.create(CONFIGMAPS, &map("a")).await?;
+    let created = fixture.create(CONFIGMAPS, &map("a")).await?;
     let changed = fixture.mutate("a", 1).await?;
     fixture.label("a", "wrong").await?;
     fixture.mutate("a", 2).await?;
     let restored = fixture.label("a", "a").await?;
     let again = fixture.mutate("a", 3).await?;
     fixture.delete(CONFIGMAPS, "a").await?;
-    watch.expect_event(Added, &made).await?;
+    watch.expect_event(Added, &created).await?;
     watch.expect_event(Modified, &changed).await?;
     watch.expect_deleted("a").await?;
     watch.expect_event(Added, &restored).await?;
@@ -106,14 +106,14 @@ async fn same_order(fixture: Fixture) -> Result<()> {
         let (mut watches, mut version) = (Vec::new(), "0".to_owned());
         for _ in 0..WATCHES {
             watches.push(fixture.watch(CONFIGMAPS, "", &version).await?);
-            let mut told = None;
+            let mut first_seen = None;
             for (number, watch) in watches.iter_mut().enumerate() {
                 let event = watch.next().await.with_context(|| format!("watch {number} of {version}"))?;
                 let at = meta::resource_version(&event.object).to_owned();
-                let first = told.get_or_insert_with(|| at.clone());
+                let first = first_seen.get_or_insert_with(|| at.clone());
                 ensure!(*first == at, "watch {number} delivered {at}, the first watch {first}");
             }
-            version = told.unwrap_or_default();
+            version = first_seen.unwrap_or_default();
         }
         Ok::<(), anyhow::Error>(())
     };

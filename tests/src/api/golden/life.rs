@@ -68,22 +68,22 @@ pub async fn check_lifecycle(server: &Server, session: &mut Session, row: &Row, 
     let other_path = format!("{}/{}", row.at, other["metadata"]["name"].as_str().unwrap_or_default());
     let object_path = format!("{}/{name}", row.at);
     let before = session.get(&row.at).await?.json()["metadata"]["resourceVersion"].clone();
-    let mut life =
+    let mut lifecycle =
         Lifecycle { session, row, known, resource, name, object_path, label_manager: "first", other, other_path };
-    life.check_create().await.context("create")?;
-    let at = life.object_path.clone();
-    life.wait_until_settled(&at).await?;
-    check_validation(life.session, row, known, "wrong").await?;
-    life.check_update().await.context("update")?;
-    life.check_patch().await.context("patch")?;
-    life.check_apply().await.context("apply")?;
-    shown::all(&mut life).await.context("response formats")?;
-    life.status().await.context("status subresource")?;
-    life.check_subresources().await?;
-    life.check_delete().await.context("delete")?;
-    life.check_delete_collection().await.context("deleting the collection")?;
+    lifecycle.check_create().await.context("create")?;
+    let at = lifecycle.object_path.clone();
+    lifecycle.wait_until_settled(&at).await?;
+    check_validation(lifecycle.session, row, known, "wrong").await?;
+    lifecycle.check_update().await.context("update")?;
+    lifecycle.check_patch().await.context("patch")?;
+    lifecycle.check_apply().await.context("apply")?;
+    shown::all(&mut lifecycle).await.context("response formats")?;
+    lifecycle.status().await.context("status subresource")?;
+    lifecycle.check_subresources().await?;
+    lifecycle.check_delete().await.context("delete")?;
+    lifecycle.check_delete_collection().await.context("deleting the collection")?;
     let from = before.as_str().context("the list had no version")?;
-    let watching = check_watch(server, &life, from);
+    let watching = check_watch(server, &lifecycle, from);
     tokio::time::timeout(TIMEOUT, watching).await.context("the watch does not end")?.context("watch")
 }
 
@@ -104,9 +104,9 @@ impl Lifecycle<'_> {
             "a dry run",
         )?;
         expect_status(&self.session.get(&self.object_path).await?, 404, "after a dry run")?;
-        let made = self.session.request(Method::POST, &format!("{at}?fieldManager=maker"), JSON, body.clone()).await?;
-        expect_status(&made, 201, "creation")?;
-        let object = made.json();
+        let created = self.session.request(Method::POST, &format!("{at}?fieldManager=maker"), JSON, body.clone()).await?;
+        expect_status(&created, 201, "creation")?;
+        let object = created.json();
         ensure!(object["kind"] == self.known.kind.as_str(), "the kind of {object}");
         ensure!(object["apiVersion"] == self.known.group_version.as_str(), "the version of {object}");
         let metadata = &object["metadata"];
@@ -149,9 +149,9 @@ impl Lifecycle<'_> {
             self.session.request(Method::PUT, &format!("{}?dryRun=All", self.object_path), JSON, body.clone()).await?;
         expect_status(&dry, 200, "a dry run")?;
         ensure!(version(&self.session.get(&self.object_path).await?) == version(&found), "a dry run changed it");
-        let answer = self.session.request(Method::PUT, &self.object_path, JSON, body.clone()).await?;
-        expect_status(&answer, 200, "an update")?;
-        ensure!(version(&answer) != version(&found), "an update did not change the resource version");
+        let response = self.session.request(Method::PUT, &self.object_path, JSON, body.clone()).await?;
+        expect_status(&response, 200, "an update")?;
+        ensure!(version(&response) != version(&found), "an update did not change the resource version");
         let late = self.session.request(Method::PUT, &self.object_path, JSON, body.clone()).await?;
         expect_error(
             &late,
@@ -196,8 +196,8 @@ impl Lifecycle<'_> {
         let strict = self.patch(&format!("{object_path}&fieldValidation=Strict"), MERGE, &unknown).await?;
         expect_error(&strict, 422, "unknown field \"noSuchField\"")?;
         if let Some(fixed) = &self.row.fixed {
-            let answer = self.patch(&object_path, MERGE, fixed).await?;
-            expect_invalid(&answer, &self.known.group_kind(), &self.name, &self.row.fixed_says)
+            let response = self.patch(&object_path, MERGE, fixed).await?;
+            expect_invalid(&response, &self.known.group_kind(), &self.name, &self.row.fixed_says)
                 .context("changing an immutable field")?;
         }
         Ok(())
@@ -230,8 +230,8 @@ impl Lifecycle<'_> {
         let labels = &without.json()["metadata"]["labels"];
         ensure!(labels.get("golden").is_none() && labels["part"] == "golden", "labels {labels}");
         let (other, path) = (self.other.clone(), format!("{}?fieldManager=second", self.other_path));
-        let made = self.patch(&path, APPLY, &other).await?;
-        expect_status(&made, 201, "create by apply")?;
+        let created = self.patch(&path, APPLY, &other).await?;
+        expect_status(&created, 201, "create by apply")?;
         let object_path = self.other_path.clone();
         self.wait_until_settled(&object_path).await?;
         let found = self.session.get(&object_path).await?;
@@ -294,17 +294,17 @@ impl Lifecycle<'_> {
             };
             let media = step.media.as_deref().unwrap_or(if step.method == "PATCH" { MERGE } else { JSON });
             let body = if step.body.is_null() { Bytes::new() } else { Bytes::from(step.body.to_string()) };
-            let what = format!("{} {}", step.method, step.sub);
-            let answer = self.session.request(step.method.parse()?, &path, media, body).await?;
-            expect_status(&answer, step.status, &what)?;
-            expect_fields(&answer.json(), &step.expect).with_context(|| what.clone())?;
+            let description = format!("{} {}", step.method, step.sub);
+            let response = self.session.request(step.method.parse()?, &path, media, body).await?;
+            expect_status(&response, step.status, &description)?;
+            expect_fields(&response.json(), &step.expect).with_context(|| description.clone())?;
             if !step.says.is_empty() {
-                expect_error(&answer, step.status, &step.says).context(what)?;
+                expect_error(&response, step.status, &step.says).context(description)?;
             }
         }
         for sub in self.known.subresources.iter().filter(|sub| *sub != "status") {
-            let shown = self.row.steps.iter().any(|s| s.sub.split(['?', '/']).next() == Some(sub));
-            ensure!(shown, "the corpus has nothing for {sub}");
+            let is_covered = self.row.steps.iter().any(|s| s.sub.split(['?', '/']).next() == Some(sub));
+            ensure!(is_covered, "the corpus has nothing for {sub}");
         }
         Ok(())
     }
@@ -330,16 +330,16 @@ impl Lifecycle<'_> {
         );
         let gone = self.delete(&object_path, &json!({"gracePeriodSeconds": 0})).await?;
         expect_status(&gone, 200, "a delete")?;
-        let answer = gone.json();
+        let response = gone.json();
         if self.finalize(&object_path).await? && !DELETE_RETURNS_OBJECT.contains(&self.resource.as_str()) {
-            let (plural, details) = (self.row.at.rsplit('/').next().unwrap_or_default(), &answer["details"]);
-            ensure!(answer["kind"] == "Status" && answer["status"] == "Success", "{answer}");
+            let (plural, details) = (self.row.at.rsplit('/').next().unwrap_or_default(), &response["details"]);
+            ensure!(response["kind"] == "Status" && response["status"] == "Success", "{response}");
             ensure!(
                 details["name"] == self.name.as_str() && details["kind"] == plural && details["uid"] == uid,
-                "{answer}"
+                "{response}"
             );
         } else {
-            ensure!(answer["kind"] == self.known.kind.as_str() && answer["metadata"]["uid"] == uid, "{answer}");
+            ensure!(response["kind"] == self.known.kind.as_str() && response["metadata"]["uid"] == uid, "{response}");
         }
         let missing = self.delete(&object_path, &json!({})).await?;
         expect_error(&missing, 404, &format!("{} \"{}\" not found", self.resource, self.name))
@@ -382,17 +382,17 @@ impl Lifecycle<'_> {
         }
         expect_status(&self.delete(&at, &json!({"dryRun": ["All"]})).await?, 200, "a dry run")?;
         expect_status(&self.session.get(&other).await?, 200, "after a dry run")?;
-        let answer = self.delete(&at, &json!({"gracePeriodSeconds": 0})).await?;
-        expect_status(&answer, 200, "all")?;
-        let list = answer.json();
+        let response = self.delete(&at, &json!({"gracePeriodSeconds": 0})).await?;
+        expect_status(&response, 200, "all")?;
+        let list = response.json();
         ensure!(list["kind"] == format!("{}List", self.known.kind), "the kind of {list}");
         ensure!(list["items"][0]["metadata"]["name"] == self.other["metadata"]["name"], "{list}");
         self.finalize(&other).await.map(drop)
     }
 }
 
-pub fn version(answer: &Reply) -> Value {
-    answer.json()["metadata"]["resourceVersion"].clone()
+pub fn version(response: &Reply) -> Value {
+    response.json()["metadata"]["resourceVersion"].clone()
 }
 
 /// Tells whether `part` is a subset of `whole`.
@@ -409,9 +409,9 @@ fn contains(whole: &Value, part: &Value) -> bool {
 }
 
 /// A watch started before the creation delivers all events in order.
-async fn check_watch(server: &Server, life: &Lifecycle<'_>, from: &str) -> Result<()> {
-    let selector = format!("fieldSelector=metadata.name%3D{}", life.name);
-    let path = format!("{}?watch=true&resourceVersion={from}&{selector}", life.row.at);
+async fn check_watch(server: &Server, lifecycle: &Lifecycle<'_>, from: &str) -> Result<()> {
+    let selector = format!("fieldSelector=metadata.name%3D{}", lifecycle.name);
+    let path = format!("{}?watch=true&resourceVersion={from}&{selector}", lifecycle.row.at);
     let mut watcher = server.open().await?;
     let (mut events, mut last) = (watcher.watch(&path).await?, 0);
     let mut seen: Vec<String> = Vec::new();
@@ -419,7 +419,7 @@ async fn check_watch(server: &Server, life: &Lifecycle<'_>, from: &str) -> Resul
         let event = events.next().await?;
         let object = &event["object"];
         ensure!(
-            object["kind"] == life.known.kind.as_str() && object["metadata"]["name"] == life.name.as_str(),
+            object["kind"] == lifecycle.known.kind.as_str() && object["metadata"]["name"] == lifecycle.name.as_str(),
             "{event}"
         );
         let version: u64 = object["metadata"]["resourceVersion"].as_str().unwrap_or_default().parse()?;

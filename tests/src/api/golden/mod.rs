@@ -147,23 +147,23 @@ pub async fn run(stack: Stack) -> Result<()> {
     session.create("/api/v1/namespaces/default/serviceaccounts", &json!({"metadata": {"name": "default"}})).await?;
     let rows = rows()?;
     let mut surface = discover(&mut session).await?;
-    let (mut wrong, mut requests) = (Vec::new(), 0);
+    let (mut failures, mut requests) = (Vec::new(), 0);
     for row in &rows {
         let (path, plural) = split_path(&row.at);
         let Some(known) = surface.remove(&(path.to_owned(), plural.to_owned())) else {
-            wrong.push(format!("{}: missing from discovery", row.at));
+            failures.push(format!("{}: missing from discovery", row.at));
             continue;
         };
         // A failed request may leave the connection unusable.
         let mut session = server.open().await?;
         if let Err(error) = check_resource(&server, &mut session, row, &known).await {
-            wrong.push(format!("{}: {error:#}", row.at));
+            failures.push(format!("{}: {error:#}", row.at));
         }
         requests += session.requests();
     }
-    wrong.extend(surface.keys().map(|(path, plural)| format!("{path} {plural} is not in the corpus")));
+    failures.extend(surface.keys().map(|(path, plural)| format!("{path} {plural} is not in the corpus")));
     println!("  {} resources, {requests} requests", rows.len());
-    ensure!(wrong.is_empty(), "{} cases failed:\n{}", wrong.len(), wrong.join("\n"));
+    ensure!(failures.is_empty(), "{} cases failed:\n{}", failures.len(), failures.join("\n"));
     Ok(())
 }
 
@@ -181,12 +181,12 @@ async fn check_resource(server: &Server, session: &mut Session, row: &Row, known
 
 /// Checks a resource that is not persisted, such as a review.
 async fn check_unpersisted(session: &mut Session, row: &Row, known: &ApiResource) -> Result<()> {
-    let answer = session.request(Method::POST, &row.at, JSON, Bytes::from(row.object.to_string())).await?;
-    expect_status(&answer, row.answer, "creation")?;
+    let response = session.request(Method::POST, &row.at, JSON, Bytes::from(row.object.to_string())).await?;
+    expect_status(&response, row.answer, "creation")?;
     if row.answer == status_created() {
-        ensure!(answer.json()["kind"] == known.kind.as_str(), "the kind of {}", text(&answer));
+        ensure!(response.json()["kind"] == known.kind.as_str(), "the kind of {}", text(&response));
     }
-    expect_fields(&answer.json(), &row.expect)?;
+    expect_fields(&response.json(), &row.expect)?;
     expect_status(&session.get(&row.at).await?, 405, "listing an unpersisted resource")?;
     check_validation(session, row, known, "").await
 }
@@ -199,21 +199,21 @@ async fn check_validation(session: &mut Session, row: &Row, known: &ApiResource,
         object["metadata"]["name"] = json!(name);
     }
     merge(&mut object, patch);
-    let answer = session.request(Method::POST, &row.at, JSON, Bytes::from(object.to_string())).await?;
+    let response = session.request(Method::POST, &row.at, JSON, Bytes::from(object.to_string())).await?;
     if row.refused != status_invalid() {
-        return expect_error(&answer, row.refused, &row.says);
+        return expect_error(&response, row.refused, &row.says);
     }
     let name = object["metadata"]["name"].as_str().unwrap_or_default();
     let group_kind = known.group_kind();
     // Upstream omits the kind for these.
     let unnamed = group_kind.find("SubjectAccessReview.").and_then(|_| group_kind.find('.'));
-    expect_invalid(&answer, &group_kind[unnamed.unwrap_or(0)..], name, &row.says).context("an invalid object")
+    expect_invalid(&response, &group_kind[unnamed.unwrap_or(0)..], name, &row.says).context("an invalid object")
 }
 
 /// Expects a Status with reason Invalid whose causes match its message.
-fn expect_invalid(answer: &Reply, group_kind: &str, name: &str, part: &str) -> Result<()> {
-    let status = answer.json();
-    expect_error(answer, 422, part)?;
+fn expect_invalid(response: &Reply, group_kind: &str, name: &str, part: &str) -> Result<()> {
+    let status = response.json();
+    expect_error(response, 422, part)?;
     let message = status["message"].as_str().unwrap_or_default();
     ensure!(status["reason"] == "Invalid" && status["status"] == "Failure", "the reason of {status}");
     let start = format!("{group_kind} {name:?} is invalid: ");
@@ -277,23 +277,23 @@ fn expect_fields(object: &Value, expect: &BTreeMap<String, Value>) -> Result<()>
     Ok(())
 }
 
-fn expect_status(answer: &Reply, status: u16, what: &str) -> Result<()> {
-    ensure!(answer.status == status, "{what}: {} {}", answer.status, text(answer));
+fn expect_status(response: &Reply, status: u16, description: &str) -> Result<()> {
+    ensure!(response.status == status, "{description}: {} {}", response.status, text(response));
     Ok(())
 }
 
-fn expect_error(answer: &Reply, status: u16, part: &str) -> Result<()> {
-    let message = answer.json()["message"].as_str().unwrap_or_default().to_owned();
+fn expect_error(response: &Reply, status: u16, part: &str) -> Result<()> {
+    let message = response.json()["message"].as_str().unwrap_or_default().to_owned();
     ensure!(
-        answer.status == status && message.contains(part),
+        response.status == status && message.contains(part),
         "{} {message:?} instead of {status} {part:?}",
-        answer.status
+        response.status
     );
     Ok(())
 }
 
-fn text(answer: &Reply) -> String {
-    String::from_utf8_lossy(&answer.body).chars().take(600).collect()
+fn text(response: &Reply) -> String {
+    String::from_utf8_lossy(&response.body).chars().take(600).collect()
 }
 
 /// Applies a JSON merge patch (RFC 7396).

@@ -15,53 +15,53 @@ const METADATA_LIST: &str = "application/json;as=PartialObjectMetadataList;v=v1;
 const PROTOBUF: &str = "application/vnd.kubernetes.protobuf";
 
 /// Expects the object and the second, applied one to have the same label.
-pub async fn all(life: &mut Lifecycle<'_>) -> Result<()> {
-    lists(life).await?;
-    tables(life).await?;
-    protobuf_round_trip(life).await
+pub async fn all(lifecycle: &mut Lifecycle<'_>) -> Result<()> {
+    lists(lifecycle).await?;
+    tables(lifecycle).await?;
+    protobuf_round_trip(lifecycle).await
 }
 
-async fn get_as(life: &mut Lifecycle<'_>, path: &str, accept: &str) -> Result<Reply> {
-    life.session.request_with(Method::GET, path, &[("accept", accept)], Bytes::new()).await
+async fn get_as(lifecycle: &mut Lifecycle<'_>, path: &str, accept: &str) -> Result<Reply> {
+    lifecycle.session.request_with(Method::GET, path, &[("accept", accept)], Bytes::new()).await
 }
 
 fn names(list: &Value) -> Vec<&str> {
     list["items"].as_array().into_iter().flatten().filter_map(|item| item["metadata"]["name"].as_str()).collect()
 }
 
-async fn lists(life: &mut Lifecycle<'_>) -> Result<()> {
-    let by_label = format!("{}?labelSelector=part%3Dgolden", life.row.at);
-    let list = life.session.get(&by_label).await?.json();
-    ensure!(list["kind"] == format!("{}List", life.known.kind), "the list's kind: {}", list["kind"]);
-    ensure!(list["apiVersion"] == life.known.group_version.as_str(), "the list's version: {}", list["apiVersion"]);
+async fn lists(lifecycle: &mut Lifecycle<'_>) -> Result<()> {
+    let by_label = format!("{}?labelSelector=part%3Dgolden", lifecycle.row.at);
+    let list = lifecycle.session.get(&by_label).await?.json();
+    ensure!(list["kind"] == format!("{}List", lifecycle.known.kind), "the list's kind: {}", list["kind"]);
+    ensure!(list["apiVersion"] == lifecycle.known.group_version.as_str(), "the list's version: {}", list["apiVersion"]);
     ensure!(names(&list).len() == 2, "by label: {:?}", names(&list));
     let by_name =
-        life.session.get(&format!("{}?fieldSelector=metadata.name%3D{}", life.row.at, life.name)).await?.json();
-    ensure!(names(&by_name) == [life.name.as_str()], "by name: {:?}", names(&by_name));
-    let first = life.session.get(&format!("{by_label}&limit=1")).await?.json();
+        lifecycle.session.get(&format!("{}?fieldSelector=metadata.name%3D{}", lifecycle.row.at, lifecycle.name)).await?.json();
+    ensure!(names(&by_name) == [lifecycle.name.as_str()], "by name: {:?}", names(&by_name));
+    let first = lifecycle.session.get(&format!("{by_label}&limit=1")).await?.json();
     let token = first["metadata"]["continue"].as_str().unwrap_or_default().to_owned();
     ensure!(names(&first).len() == 1 && !token.is_empty(), "the first page: {first}");
-    let rest = life.session.get(&format!("{by_label}&limit=1&continue={token}")).await?.json();
+    let rest = lifecycle.session.get(&format!("{by_label}&limit=1&continue={token}")).await?.json();
     ensure!(names(&rest).len() == 1 && names(&rest) != names(&first), "the second page: {rest}");
     if let Some(token) = rest["metadata"]["continue"].as_str() {
         // Only non-matching objects remain, which the server finds out on the next page.
-        let last = life.session.get(&format!("{by_label}&limit=1&continue={token}")).await?.json();
+        let last = lifecycle.session.get(&format!("{by_label}&limit=1&continue={token}")).await?.json();
         ensure!(names(&last).is_empty() && last["metadata"].get("continue").is_none(), "the third page: {last}");
     }
     ensure!(rest["metadata"]["resourceVersion"] == first["metadata"]["resourceVersion"], "pages of different versions");
-    let (everywhere, _) = life.row.at.split_once("namespaces/default/").unwrap_or((&life.row.at, ""));
-    let plural = life.row.at.rsplit('/').next().unwrap_or_default();
+    let (everywhere, _) = lifecycle.row.at.split_once("namespaces/default/").unwrap_or((&lifecycle.row.at, ""));
+    let plural = lifecycle.row.at.rsplit('/').next().unwrap_or_default();
     let all =
         format!("{}/{plural}?labelSelector=part%3Dgolden", everywhere.trim_end_matches(plural).trim_end_matches('/'));
-    let all = life.session.get(&all).await?.json();
+    let all = lifecycle.session.get(&all).await?.json();
     ensure!(names(&all).len() == 2, "of all namespaces: {all}");
     Ok(())
 }
 
-async fn tables(life: &mut Lifecycle<'_>) -> Result<()> {
-    let (object_path, at) = (life.object_path.clone(), format!("{}?labelSelector=part%3Dgolden", life.row.at));
+async fn tables(lifecycle: &mut Lifecycle<'_>) -> Result<()> {
+    let (object_path, at) = (lifecycle.object_path.clone(), format!("{}?labelSelector=part%3Dgolden", lifecycle.row.at));
     for (path, rows) in [(&object_path, 1), (&at, 2)] {
-        let table = get_as(life, path, TABLE).await?;
+        let table = get_as(lifecycle, path, TABLE).await?;
         expect_status(&table, 200, "a table")?;
         let table = table.json();
         let columns = table["columnDefinitions"].as_array().map_or(0, Vec::len);
@@ -73,31 +73,31 @@ async fn tables(life: &mut Lifecycle<'_>) -> Result<()> {
             ensure!(row["object"]["kind"] == "PartialObjectMetadata", "a row's object: {row}");
         }
     }
-    let metadata = get_as(life, &object_path, METADATA).await?;
+    let metadata = get_as(lifecycle, &object_path, METADATA).await?;
     expect_status(&metadata, 200, "its metadata")?;
     let metadata = metadata.json();
     ensure!(
-        metadata["kind"] == "PartialObjectMetadata" && metadata["metadata"]["name"] == life.name.as_str(),
+        metadata["kind"] == "PartialObjectMetadata" && metadata["metadata"]["name"] == lifecycle.name.as_str(),
         "{metadata}"
     );
     ensure!(metadata.as_object().is_some_and(|m| m.len() == 3), "more than metadata: {metadata}");
-    let list = get_as(life, &at, METADATA_LIST).await?.json();
+    let list = get_as(lifecycle, &at, METADATA_LIST).await?.json();
     ensure!(list["kind"] == "PartialObjectMetadataList" && names(&list).len() == 2, "{list}");
-    expect_status(&get_as(life, &object_path, "text/html").await?, 406, "an unsupported media type")
+    expect_status(&get_as(lifecycle, &object_path, "text/html").await?, 406, "an unsupported media type")
 }
 
 /// A protobuf round trip changes nothing.
-async fn protobuf_round_trip(life: &mut Lifecycle<'_>) -> Result<()> {
-    let object_path = life.object_path.clone();
-    let found = life.session.get(&object_path).await?;
-    let bytes = get_as(life, &object_path, PROTOBUF).await?;
+async fn protobuf_round_trip(lifecycle: &mut Lifecycle<'_>) -> Result<()> {
+    let object_path = lifecycle.object_path.clone();
+    let found = lifecycle.session.get(&object_path).await?;
+    let bytes = get_as(lifecycle, &object_path, PROTOBUF).await?;
     expect_status(&bytes, 200, "as protobuf")?;
     ensure!(bytes.body.starts_with(b"k8s\0"), "no protobuf: {}", text(&bytes));
-    let again = life.session.request(Method::PUT, &object_path, PROTOBUF, bytes.body).await?;
+    let again = lifecycle.session.request(Method::PUT, &object_path, PROTOBUF, bytes.body).await?;
     expect_status(&again, 200, "an update in protobuf")?;
     ensure!(version(&again) == version(&found), "a protobuf round trip changed {} to {}", text(&found), text(&again));
-    let at = format!("{}?labelSelector=part%3Dgolden", life.row.at);
-    let list = get_as(life, &at, PROTOBUF).await?;
+    let at = format!("{}?labelSelector=part%3Dgolden", lifecycle.row.at);
+    let list = get_as(lifecycle, &at, PROTOBUF).await?;
     ensure!(list.status == 200 && list.body.starts_with(b"k8s\0"), "a list as protobuf: {}", text(&list));
     Ok(())
 }

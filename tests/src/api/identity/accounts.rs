@@ -26,10 +26,10 @@ async fn token(admin: &mut Client, spec: &Value) -> Result<String> {
 
 /// Requests a token of an account in the namespace `default`.
 pub async fn token_of(admin: &mut Client, account: &str, spec: &Value) -> Result<String> {
-    let answer = request_token(admin, account, spec).await?;
-    let made = answer.json();
-    ensure!(answer.status == 201, "{spec}: {} {made}", answer.status);
-    Ok(made["status"]["token"].as_str().unwrap_or_default().to_owned())
+    let response = request_token(admin, account, spec).await?;
+    let created = response.json();
+    ensure!(response.status == 201, "{spec}: {} {created}", response.status);
+    Ok(created["status"]["token"].as_str().unwrap_or_default().to_owned())
 }
 
 pub async fn run(stack: &Stack, admin: &mut Client, anonymous: &mut Client) -> Result<()> {
@@ -57,9 +57,9 @@ async fn check_invalid_requests(admin: &mut Client) -> Result<()> {
         (json!({"boundObjectRef": {"kind": "ConfigMap", "name": "x"}}), 400, "cannot bind token to object of type"),
         (pod(""), 404, "pods \"none\" not found"),
     ] {
-        let answer = request_token(admin, "robot", &spec).await?;
-        let message = answer.json()["message"].as_str().unwrap_or_default().to_owned();
-        ensure!(answer.status == status && message.contains(part), "{spec}: {} {message}", answer.status);
+        let response = request_token(admin, "robot", &spec).await?;
+        let message = response.json()["message"].as_str().unwrap_or_default().to_owned();
+        ensure!(response.status == status && message.contains(part), "{spec}: {} {message}", response.status);
     }
     Ok(())
 }
@@ -83,8 +83,8 @@ async fn check_forged_tokens(stack: &Stack, anonymous: &mut Client, good: &str) 
         ("iss", json!("https://elsewhere.example.com")),
         ("sub", json!("system:serviceaccount:kube-system:robot")),
     ] {
-        let why = format!("has {claim} {value}");
-        anonymous.wait_until_rejected(&signed(&own, claim, value)?, &why).await?;
+        let reason = format!("has {claim} {value}");
+        anonymous.wait_until_rejected(&signed(&own, claim, value)?, &reason).await?;
     }
     let theirs = signed(stranger.private_pem(), "iat", json!(jwt::now()))?;
     anonymous.wait_until_rejected(&theirs, "was signed by an unknown key").await
@@ -95,8 +95,8 @@ async fn audiences(admin: &mut Client, anonymous: &mut Client) -> Result<()> {
     let vault = token(admin, &json!({"audiences": ["vault"], "expirationSeconds": 600})).await?;
     anonymous.wait_until_rejected(&vault, "has another audience").await?;
     let claims = jwt::claims(&vault)?;
-    let life = claims["exp"].as_i64().unwrap_or_default() - claims["iat"].as_i64().unwrap_or_default();
-    ensure!(claims["aud"] == json!(["vault"]) && life == 600, "{claims}");
+    let lifetime = claims["exp"].as_i64().unwrap_or_default() - claims["iat"].as_i64().unwrap_or_default();
+    ensure!(claims["aud"] == json!(["vault"]) && lifetime == 600, "{claims}");
     for (audiences, good) in [(json!(["vault", "other"]), true), (json!(["other"]), false), (Value::Null, false)] {
         let review = json!({"spec": {"token": vault, "audiences": audiences}});
         let status = admin.0.create("/apis/authentication.k8s.io/v1/tokenreviews", &review).await?["status"].clone();
@@ -121,21 +121,21 @@ async fn check_bound_tokens(admin: &mut Client, anonymous: &mut Client) -> Resul
         ("Secret", format!("{DEFAULT}/secrets"), &plain),
         ("Node", "/api/v1/nodes".to_owned(), &plain),
     ] {
-        let made = admin.0.create(&path, object).await?;
+        let created = admin.0.create(&path, object).await?;
         let spec =
-            json!({"boundObjectRef": {"kind": kind, "apiVersion": "v1", "name": "b", "uid": made["metadata"]["uid"]}});
+            json!({"boundObjectRef": {"kind": kind, "apiVersion": "v1", "name": "b", "uid": created["metadata"]["uid"]}});
         let token = token(admin, &spec).await?;
         let user = anonymous.bearer(&token).await?;
         expect_user(&user, ROBOT, &GROUPS)?;
         let key = format!("authentication.kubernetes.io/{}-uid", kind.to_lowercase());
-        let told = kind == "Secret" || user["extra"][key] == json!([made["metadata"]["uid"]]);
-        ensure!(told, "the user info lacks the bound {kind}: {user}");
+        let is_reported = kind == "Secret" || user["extra"][key] == json!([created["metadata"]["uid"]]);
+        ensure!(is_reported, "the user info lacks the bound {kind}: {user}");
         admin.delete(&format!("{path}/b")).await?;
         anonymous.wait_until_rejected(&token, &format!("is bound to a deleted {kind}")).await?;
         admin.0.create(&path, object).await?;
         anonymous.wait_until_rejected(&token, &format!("is bound to a recreated {kind}")).await?;
-        let answer = request_token(admin, "robot", &spec).await?;
-        ensure!(answer.status == 409, "a {kind} of another uid: {}", answer.status);
+        let response = request_token(admin, "robot", &spec).await?;
+        ensure!(response.status == 409, "a {kind} of another uid: {}", response.status);
         admin.delete(&format!("{path}/b")).await?;
     }
     Ok(())
@@ -160,8 +160,8 @@ pub async fn rotation(stack: &mut Stack) -> Result<()> {
     let (mut admin, mut anonymous) = open(stack).await?;
     let new = token(&mut admin, &json!({})).await?;
     let kids = published_key_ids(&mut admin).await?;
-    let wanted = [jwt::kid(&new)?, jwt::kid(&old)?];
-    ensure!(wanted[0] != wanted[1] && kids == wanted, "{kids:?} are published, not {wanted:?}");
+    let expected = [jwt::kid(&new)?, jwt::kid(&old)?];
+    ensure!(expected[0] != expected[1] && kids == expected, "{kids:?} are published, not {expected:?}");
     for token in [&old, &new] {
         expect_user(&anonymous.bearer(token).await?, ROBOT, &GROUPS)?;
     }

@@ -132,9 +132,9 @@ type OpenWatch = futures_util::future::BoxFuture<'static, ()>;
 
 /// Opens a watch; the returned future resolves when it ends.
 async fn watch(stack: &Stack, token: &str) -> Result<OpenWatch> {
-    let (session, answer) = start_watch(stack, token, &[], 200).await?;
+    let (session, response) = start_watch(stack, token, &[], 200).await?;
     Ok(Box::pin(async move {
-        wait_for_end(Events::of(answer.into_body())).await;
+        wait_for_end(Events::of(response.into_body())).await;
         drop(session);
     }))
 }
@@ -147,8 +147,8 @@ async fn socket(stack: &Stack, token: &str) -> Result<OpenWatch> {
         ("sec-websocket-version", "13"),
         ("sec-websocket-key", "dGhlIHNhbXBsZSBub25jZQ=="),
     ];
-    let (_, answer) = start_watch(stack, token, &headers, 101).await?;
-    let mut stream = TokioIo::new(hyper::upgrade::on(answer).await?);
+    let (_, response) = start_watch(stack, token, &headers, 101).await?;
+    let mut stream = TokioIo::new(hyper::upgrade::on(response).await?);
     Ok(Box::pin(async move {
         let mut bytes = [0; 4096];
         while matches!(stream.read(&mut bytes).await, Ok(read) if read > 0) {}
@@ -167,10 +167,10 @@ async fn start_watch(
     let deadline = Instant::now() + PROPAGATION_TIMEOUT;
     loop {
         let mut session = Session::open(stack.api_address(), &stack.tls_anonymous()?).await?;
-        let answer = session.send(Method::GET, WATCH, &headers, Bytes::new()).await?;
-        if answer.status() == status {
-            return Ok((session, answer));
+        let response = session.send(Method::GET, WATCH, &headers, Bytes::new()).await?;
+        if response.status() == status {
+            return Ok((session, response));
         }
-        ensure!(answer.status() == 403 && Instant::now() < deadline, "a watch: {}, not {status}", answer.status());
+        ensure!(response.status() == 403 && Instant::now() < deadline, "a watch: {}, not {status}", response.status());
     }
 }

@@ -93,13 +93,13 @@ impl Issuer {
         expect_user(&anonymous.bearer(&token).await?, "oidc:jane", &["oidc:dev"])?;
         let stranger = KeyPair::generate()?;
         let forged = jwt::sign(stranger.private_pem(), "one", &jwt::claims(&token)?)?;
-        for (wrong, why) in [
+        for (wrong, reason) in [
             (self.token(0, "one", &json!({"aud": "other"}))?, "has another audience"),
             (self.token(0, "one", &json!({"exp": jwt::now() - 600}))?, "has expired"),
             (self.token(0, "one", &json!({"sub": null}))?, "has no subject"),
             (forged, "was signed by an unknown key"),
         ] {
-            anonymous.wait_until_rejected(&wrong, why).await?;
+            anonymous.wait_until_rejected(&wrong, reason).await?;
         }
         Ok(())
     }
@@ -124,8 +124,8 @@ async fn serve(listener: TcpListener, tls: TlsAcceptor, url: String, published: 
         tokio::spawn(async move {
             let Ok(stream) = tls.accept(tcp).await else { return };
             let service = service_fn(move |request: Request<Incoming>| {
-                let answer = answer(request.uri().path(), &url, &published);
-                std::future::ready(Ok::<_, Infallible>(Response::new(Full::new(Bytes::from(answer.to_string())))))
+                let body = answer(request.uri().path(), &url, &published);
+                std::future::ready(Ok::<_, Infallible>(Response::new(Full::new(Bytes::from(body.to_string())))))
             });
             // The server closes a connection as soon as it has its answer.
             let _ = hyper::server::conn::http1::Builder::new().serve_connection(TokioIo::new(stream), service).await;

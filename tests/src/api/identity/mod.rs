@@ -66,10 +66,10 @@ impl Client {
 
     /// Returns the user that these headers authenticate as.
     async fn user_info(&mut self, headers: &[(&str, &str)]) -> Result<Value> {
-        let answer = self.self_review(headers).await?;
-        let text = || String::from_utf8_lossy(&answer.body).into_owned();
-        ensure!(answer.status == 201, "{headers:?}: {} {}", answer.status, text());
-        Ok(answer.json()["status"]["userInfo"].clone())
+        let response = self.self_review(headers).await?;
+        let text = || String::from_utf8_lossy(&response.body).into_owned();
+        ensure!(response.status == 201, "{headers:?}: {} {}", response.status, text());
+        Ok(response.json()["status"]["userInfo"].clone())
     }
 
     /// Returns the user that this token authenticates as.
@@ -78,7 +78,7 @@ impl Client {
     }
 
     /// Waits until the token is rejected.
-    async fn wait_until_rejected(&mut self, token: &str, why: &str) -> Result<()> {
+    async fn wait_until_rejected(&mut self, token: &str, reason: &str) -> Result<()> {
         let header = format!("Bearer {token}");
         let deadline = Instant::now() + PROPAGATION_TIMEOUT;
         loop {
@@ -86,7 +86,7 @@ impl Client {
             if status == 401 {
                 return Ok(());
             }
-            ensure!(Instant::now() < deadline, "a token that {why} got status {status}");
+            ensure!(Instant::now() < deadline, "a token that {reason} got status {status}");
         }
     }
 
@@ -94,28 +94,28 @@ impl Client {
     async fn until(&mut self, status: u16, headers: &[(&str, &str)]) -> Result<()> {
         let deadline = Instant::now() + PROPAGATION_TIMEOUT;
         loop {
-            let answer = self.self_review(headers).await?;
-            if answer.status == status {
+            let response = self.self_review(headers).await?;
+            if response.status == status {
                 return Ok(());
             }
-            ensure!(Instant::now() < deadline, "{headers:?}: {} {}, not {status}", answer.status, answer.json());
+            ensure!(Instant::now() < deadline, "{headers:?}: {} {}, not {status}", response.status, response.json());
         }
     }
 
     async fn patch(&mut self, path: &str, patch: &Value) -> Result<()> {
         let media = "application/merge-patch+json";
-        let answer = self.0.request(Method::PATCH, path, media, patch.to_string().into()).await?;
-        ensure!(answer.status == 200, "PATCH {path}: {} {}", answer.status, answer.json());
+        let response = self.0.request(Method::PATCH, path, media, patch.to_string().into()).await?;
+        ensure!(response.status == 200, "PATCH {path}: {} {}", response.status, response.json());
         Ok(())
     }
 
     /// Deletes at once, which must succeed.
     async fn delete(&mut self, path: &str) -> Result<()> {
-        let answer = self
+        let response = self
             .0
             .request(Method::DELETE, &format!("{path}?gracePeriodSeconds=0"), "application/json", Bytes::new())
             .await?;
-        ensure!(answer.status == 200, "DELETE {path}: {} {}", answer.status, answer.json());
+        ensure!(response.status == 200, "DELETE {path}: {} {}", response.status, response.json());
         Ok(())
     }
 }
@@ -139,7 +139,7 @@ async fn certificates(stack: &Stack) -> Result<()> {
     // A certificate from another CA is rejected, either in the handshake or on the first request.
     let strange = stack.tls_untrusted("root", &["system:masters"])?;
     let status = match Session::open(stack.api_address(), &strange).await {
-        Ok(session) => Client(session).self_review(&[]).await.map_or(401, |answer| answer.status),
+        Ok(session) => Client(session).self_review(&[]).await.map_or(401, |response| response.status),
         Err(_) => 401,
     };
     ensure!(status == 401, "a certificate of another authority: {status}");
@@ -151,9 +151,9 @@ async fn signing(stack: &Stack, admin: &mut Client) -> Result<()> {
     let path = "/apis/certificates.k8s.io/v1/certificatesigningrequests";
     let request = |subject: &str, signer: &str| -> Result<Bytes> {
         let make = r#"openssl req -new -subj "$0" -key "$1" | base64 -w0"#;
-        let made = Command::new("sh").args(["-c", make, subject]).arg(stack.path("admin.key")).output()?;
-        ensure!(!made.stdout.is_empty(), "openssl: {}", String::from_utf8_lossy(&made.stderr));
-        let request = String::from_utf8(made.stdout)?;
+        let generated = Command::new("sh").args(["-c", make, subject]).arg(stack.path("admin.key")).output()?;
+        ensure!(!generated.stdout.is_empty(), "openssl: {}", String::from_utf8_lossy(&generated.stderr));
+        let request = String::from_utf8(generated.stdout)?;
         let spec = json!({"signerName": signer, "usages": ["digital signature", "client auth"], "request": request});
         Ok(json!({"metadata": {"generateName": "signing-"}, "spec": spec}).to_string().into())
     };
@@ -179,9 +179,9 @@ async fn signing(stack: &Stack, admin: &mut Client) -> Result<()> {
         (true, "/O=system:nodes/CN=system:node:b/CN=system:node:a", kubelet, 201, ""),
     ] {
         let who = if is_node { &mut node } else { &mut *admin };
-        let answer = who.0.request(Method::POST, path, "application/json", request(subject, signer)?).await?;
-        let said = String::from_utf8_lossy(&answer.body);
-        ensure!(answer.status == status && said.contains(part), "{subject} for {signer}: {} {said}", answer.status);
+        let response = who.0.request(Method::POST, path, "application/json", request(subject, signer)?).await?;
+        let body = String::from_utf8_lossy(&response.body);
+        ensure!(response.status == status && body.contains(part), "{subject} for {signer}: {} {body}", response.status);
     }
     Ok(())
 }
@@ -215,7 +215,7 @@ async fn impersonation(stack: &Stack, admin: &mut Client) -> Result<()> {
         ("impersonate-group", "dev"),
         ("impersonate-extra-example.org%2fteam", "blue"),
     ];
-    let rights = [
+    let permissions = [
         ("", "users", "jane"),
         ("authentication.k8s.io", "uids", "7"),
         ("", "groups", "dev"),
@@ -232,12 +232,12 @@ async fn impersonation(stack: &Stack, admin: &mut Client) -> Result<()> {
         "subjects": [{"apiGroup": group, "kind": "User", "name": "jim"}]});
     admin.0.create("/apis/rbac.authorization.k8s.io/v1/clusterrolebindings", &binding).await?;
     let mut jim = Client::of(stack, "jim", &[]).await?;
-    for (i, (group, resource, name)) in rights.iter().enumerate() {
-        let answer = jim.self_review(&headers[..=i]).await?;
-        let message = answer.json()["message"].as_str().unwrap_or_default().to_owned();
-        let wanted = format!("cannot impersonate resource \"{resource}\" in API group \"{group}\"");
-        ensure!(answer.status == 403 && message.contains(&wanted), "{name}: {} {message}, not {wanted}", answer.status);
-        admin.patch(&format!("{roles}/act"), &role(&rights[..=i])).await?;
+    for (i, (group, resource, name)) in permissions.iter().enumerate() {
+        let response = jim.self_review(&headers[..=i]).await?;
+        let message = response.json()["message"].as_str().unwrap_or_default().to_owned();
+        let expected = format!("cannot impersonate resource \"{resource}\" in API group \"{group}\"");
+        ensure!(response.status == 403 && message.contains(&expected), "{name}: {} {message}, not {expected}", response.status);
+        admin.patch(&format!("{roles}/act"), &role(&permissions[..=i])).await?;
         jim.until(201, &headers[..=i]).await?;
     }
     let user = jim.user_info(&headers).await?;
@@ -266,7 +266,7 @@ async fn impersonation_on_public_paths(jim: &mut Client, admin: &mut Client) -> 
         let refused = get(jim, path, "root").await?;
         ensure!(refused.status == 403, "{path} as a user that jim may not impersonate: {}", refused.status);
         let (own, others) = (get(admin, path, "").await?, get(admin, path, "jane").await?);
-        let schema = |answer: &Reply| answer.headers.get("x-kubernetes-pf-flowschema-uid").cloned();
+        let schema = |response: &Reply| response.headers.get("x-kubernetes-pf-flowschema-uid").cloned();
         ensure!((own.status, others.status) == (200, 200), "{path}: {}, as jane {}", own.status, others.status);
         ensure!(schema(&own) != schema(&others), "{path} as jane counts as the administrator's request");
     }

@@ -38,11 +38,11 @@ pub async fn run(mut stack: Stack) -> Result<()> {
     stack.write("encryption.yaml", &PLAIN.replace("  - identity", &format!("{provider}  - identity")))?;
     let files = stack.store_folder();
     // Keep writing until the configuration has been reloaded.
-    let (deadline, mut made) = (Instant::now() + RELOAD_TIMEOUT, 0);
+    let (deadline, mut created) = (Instant::now() + RELOAD_TIMEOUT, 0);
     while !files_contain(&files, b"k8s:enc:kms:v2:vault:")? {
         ensure!(Instant::now() < deadline, "no value has the prefix of the key service");
-        made += 1;
-        session.create(SECRETS, &secret(&format!("first-{made}"), "early")).await?;
+        created += 1;
+        session.create(SECRETS, &secret(&format!("first-{created}"), "early")).await?;
     }
     session.create(SECRETS, &secret("s", "marker-of-a-secret")).await?;
     session.create(CONFIGMAPS, &json!({"metadata": {"name": "m"}, "data": {"k": "marker-of-a-map"}})).await?;
@@ -104,9 +104,9 @@ fn secret(name: &str, text: &str) -> Value {
 
 /// The marker in a secret.
 async fn read_marker(session: &mut Session, name: &str) -> Result<String> {
-    let answer = session.get(&format!("{SECRETS}/{name}")).await?;
-    ensure!(answer.status == 200, "{name}: {} {}", answer.status, answer.json());
-    Ok(answer.json()["type"].as_str().unwrap_or_default().trim_start_matches("example.com/").to_owned())
+    let response = session.get(&format!("{SECRETS}/{name}")).await?;
+    ensure!(response.status == 200, "{name}: {} {}", response.status, response.json());
+    Ok(response.json()["type"].as_str().unwrap_or_default().trim_start_matches("example.com/").to_owned())
 }
 
 /// Waits until the KMS health check returns `status`.

@@ -116,9 +116,9 @@ impl Service {
     pub fn rotate(&self) {
         let mut state = lock(&self.state);
         let mut key = [0; 32];
-        let made = rand::fill(&mut key).and_then(|()| UnboundKey::new(&AES_256_GCM, &key));
+        let generated = rand::fill(&mut key).and_then(|()| UnboundKey::new(&AES_256_GCM, &key));
         let id = format!("marker-of-key-{}", state.keys.len() + 1);
-        state.keys.extend(made.ok().map(|key| (id.clone(), LessSafeKey::new(key))));
+        state.keys.extend(generated.ok().map(|key| (id.clone(), LessSafeKey::new(key))));
         state.current = id;
     }
 
@@ -144,7 +144,7 @@ impl Service {
 
 impl State {
     fn answer(&mut self, path: &str, message: &[u8]) -> Result<Vec<u8>, &'static str> {
-        let wrong = |_| "not a message of this method";
+        let invalid = |_| "not a message of this method";
         match path {
             "/v2.KeyManagementService/Status" => {
                 let key_id = self.current.clone();
@@ -152,11 +152,11 @@ impl State {
             }
             "/v2.KeyManagementService/Encrypt" => {
                 self.encrypted += 1;
-                self.encrypt(Encrypt::decode(message).map_err(wrong)?.plaintext).map(|made| made.encode_to_vec())
+                self.encrypt(Encrypt::decode(message).map_err(invalid)?.plaintext).map(|response| response.encode_to_vec())
             }
             "/v2.KeyManagementService/Decrypt" => {
                 self.decrypted += 1;
-                let plaintext = self.decrypt(Decrypt::decode(message).map_err(wrong)?)?;
+                let plaintext = self.decrypt(Decrypt::decode(message).map_err(invalid)?)?;
                 Ok(Decrypted { plaintext }.encode_to_vec())
             }
             _ => Err("no such method"),
@@ -173,12 +173,12 @@ impl State {
         Ok(Encrypted { ciphertext: [nonce.as_slice(), &text].concat(), key_id: self.current.clone(), annotations })
     }
 
-    fn decrypt(&self, asked: Decrypt) -> Result<Vec<u8>, &'static str> {
-        if asked.annotations.get(ANNOTATION.0).map(Vec::as_slice) != Some(ANNOTATION.1) {
+    fn decrypt(&self, request: Decrypt) -> Result<Vec<u8>, &'static str> {
+        if request.annotations.get(ANNOTATION.0).map(Vec::as_slice) != Some(ANNOTATION.1) {
             return Err("annotation mismatch");
         }
-        let key = self.keys.get(&asked.key_id).ok_or(KEY_DESTROYED)?;
-        let (nonce, sealed) = asked.ciphertext.split_first_chunk::<NONCE_LEN>().ok_or("too short")?;
+        let key = self.keys.get(&request.key_id).ok_or(KEY_DESTROYED)?;
+        let (nonce, sealed) = request.ciphertext.split_first_chunk::<NONCE_LEN>().ok_or("too short")?;
         let mut text = sealed.to_vec();
         let opened = key.open_in_place(Nonce::assume_unique_for_key(*nonce), Aad::empty(), &mut text);
         opened.map(|text| text.to_vec()).map_err(|_| "decryption failed")
@@ -206,10 +206,10 @@ async fn call(
 ) -> Result<Response<StreamBody<Frames>>, hyper::Error> {
     let path = request.uri().path().to_owned();
     let body = request.into_body().collect().await?.to_bytes();
-    let answer = lock(&state).answer(&path, body.get(5..).unwrap_or_default());
+    let reply = lock(&state).answer(&path, body.get(5..).unwrap_or_default());
     let mut frames = Vec::new();
     let mut trailers = HeaderMap::new();
-    match answer {
+    match reply {
         Ok(message) => {
             let mut framed = BytesMut::new();
             framed.put_u8(0);
@@ -218,9 +218,9 @@ async fn call(
             frames.push(Ok(Frame::data(framed.freeze())));
             trailers.insert("grpc-status", HeaderValue::from_static(OK));
         }
-        Err(why) => {
+        Err(reason) => {
             trailers.insert("grpc-status", HeaderValue::from_static(FAILED));
-            trailers.insert("grpc-message", HeaderValue::from_static(why));
+            trailers.insert("grpc-message", HeaderValue::from_static(reason));
         }
     }
     frames.push(Ok(Frame::trailers(trailers)));

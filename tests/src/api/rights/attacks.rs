@@ -22,12 +22,12 @@ pub async fn run(stack: &Stack, admin: &mut Session) -> Result<()> {
     for (group, method, path, patch, refusal) in attempts {
         let user = if group == KUBELET { "system:node:n1".to_owned() } else { format!("{group}:n1") };
         let mut session = Session::open(stack.api_address(), &stack.tls_of(&user, &[group])?).await?;
-        let what = format!("{user}: {method} {path} {patch}");
-        let answer = session.request(method, path, MERGE, patch.into()).await?;
-        let message = answer.json()["message"].as_str().unwrap_or_default().to_owned();
+        let description = format!("{user}: {method} {path} {patch}");
+        let response = session.request(method, path, MERGE, patch.into()).await?;
+        let message = response.json()["message"].as_str().unwrap_or_default().to_owned();
         let expected =
-            if refusal.is_empty() { answer.status == 200 } else { answer.status == 403 && message.ends_with(refusal) };
-        ensure!(expected, "{what}: {} {message}", answer.status);
+            if refusal.is_empty() { response.status == 200 } else { response.status == 403 && message.ends_with(refusal) };
+        ensure!(expected, "{description}: {} {message}", response.status);
     }
     println!("  {number} requests from a compromised node got the expected response");
     check_empty_node_name(stack, admin).await
@@ -109,8 +109,8 @@ async fn check_empty_node_name(stack: &Stack, admin: &mut Session) -> Result<()>
     admin.create("/api/v1/namespaces/default/pods", &pod).await?;
     let mut nobody = Session::open(stack.api_address(), &stack.tls_of("system:node:", &[KUBELET])?).await?;
     for path in ["/api/v1/pods?fieldSelector=spec.nodeName%3D", "/api/v1/namespaces/default/pods/waits"] {
-        let answer = nobody.get(path).await?;
-        ensure!(answer.status == 403, "GET {path} as a node without a name: {}", answer.status);
+        let response = nobody.get(path).await?;
+        ensure!(response.status == 403, "GET {path} as a node without a name: {}", response.status);
     }
     Ok(())
 }

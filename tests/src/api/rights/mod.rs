@@ -47,16 +47,16 @@ pub async fn run(stack: Stack) -> Result<()> {
     let mut found = BTreeSet::new();
     let mut baseline = Permissions::new();
     for (ref user, groups) in identities() {
-        let mut rights = rbac_permissions(&mut admin, user, groups).await?;
+        let mut permissions = rbac_permissions(&mut admin, user, groups).await?;
         if user.ends_with(":n1") {
-            add_node_permissions(&mut admin, user, groups, &resources, &mut rights).await?;
+            add_node_permissions(&mut admin, user, groups, &resources, &mut permissions).await?;
         }
-        remove_implied(&mut rights, &baseline);
-        for (what, verbs) in &rights {
-            found.insert(format!("{user}  {what}: {}", verbs.iter().map(String::as_str).collect::<Vec<_>>().join(" ")));
+        remove_implied(&mut permissions, &baseline);
+        for (target, verbs) in &permissions {
+            found.insert(format!("{user}  {target}: {}", verbs.iter().map(String::as_str).collect::<Vec<_>>().join(" ")));
         }
         if baseline.is_empty() {
-            baseline = rights;
+            baseline = permissions;
         }
     }
     compare(&found)?;
@@ -70,7 +70,7 @@ fn compare(found: &BTreeSet<String>) -> Result<()> {
     let mut listed = BTreeSet::new();
     for line in include_str!("rights.txt").lines().filter(|line| !line.is_empty() && !line.starts_with('#')) {
         match line.strip_prefix("  ") {
-            Some(right) => drop(listed.insert(format!("{user}  {right}"))),
+            Some(permission) => drop(listed.insert(format!("{user}  {permission}"))),
             None => user = line,
         }
     }
@@ -82,17 +82,17 @@ fn compare(found: &BTreeSet<String>) -> Result<()> {
 }
 
 /// Removes permissions that a wildcard covers or that every user has.
-fn remove_implied(rights: &mut Permissions, baseline: &Permissions) {
-    let everything = rights.get("*").cloned().unwrap_or_default();
-    for (what, verbs) in rights.iter_mut() {
-        let common = baseline.get(what);
-        let is_path = what.starts_with('/');
+fn remove_implied(permissions: &mut Permissions, baseline: &Permissions) {
+    let everything = permissions.get("*").cloned().unwrap_or_default();
+    for (target, verbs) in permissions.iter_mut() {
+        let common = baseline.get(target);
+        let is_path = target.starts_with('/');
         verbs.retain(|verb| {
-            let covered = what != "*" && !is_path && (everything.contains(verb) || everything.contains("*"));
+            let covered = target != "*" && !is_path && (everything.contains(verb) || everything.contains("*"));
             !covered && common.is_none_or(|common| !common.contains(verb))
         });
     }
-    rights.retain(|_, verbs| !verbs.is_empty());
+    permissions.retain(|_, verbs| !verbs.is_empty());
 }
 
 /// Lists the RBAC permissions that the server reports. Namespaced ones include their namespace.
@@ -103,22 +103,22 @@ async fn rbac_permissions(admin: &mut Session, user: &str, groups: &[&str]) -> R
     for namespace in NAMESPACES {
         let body = json!({"apiVersion": "authorization.k8s.io/v1", "kind": "SelfSubjectRulesReview", "spec": {"namespace": namespace}});
         let path = format!("{AUTHORIZATION}/selfsubjectrulesreviews");
-        let answer = admin.request_with(Method::POST, &path, &headers, body.to_string().into()).await?;
-        ensure!(answer.status == 201, "the rules of {user}: {} {}", answer.status, answer.json());
-        let status = &answer.json()["status"];
+        let response = admin.request_with(Method::POST, &path, &headers, body.to_string().into()).await?;
+        ensure!(response.status == 201, "the rules of {user}: {} {}", response.status, response.json());
+        let status = &response.json()["status"];
         let rules = ["resourceRules", "nonResourceRules"].into_iter().flat_map(|kind| list(&status[kind]));
-        let rights: BTreeSet<(String, String)> = rules.flat_map(expand_rule).collect();
-        for right in rights {
-            places.entry(right).or_default().push(namespace);
+        let permissions: BTreeSet<(String, String)> = rules.flat_map(expand_rule).collect();
+        for permission in permissions {
+            places.entry(permission).or_default().push(namespace);
         }
     }
-    let mut rights = Permissions::new();
-    for ((what, verb), namespaces) in places {
+    let mut permissions = Permissions::new();
+    for ((target, verb), namespaces) in places {
         let place =
             if namespaces.len() == NAMESPACES.len() { String::new() } else { format!(" in {}", namespaces.join(", ")) };
-        rights.entry(what + &place).or_default().insert(verb);
+        permissions.entry(target + &place).or_default().insert(verb);
     }
-    Ok(rights)
+    Ok(permissions)
 }
 
 /// Expands a rule into pairs of resource and verb.
@@ -132,7 +132,7 @@ fn expand_rule(rule: &Value) -> Vec<(String, String)> {
         targets.extend(texts("resources").into_iter().map(|resource| qualified_name(group, resource) + &names));
     }
     let verbs = texts("verbs");
-    targets.iter().flat_map(|what| verbs.iter().map(|verb| (what.clone(), (*verb).to_owned()))).collect()
+    targets.iter().flat_map(|target| verbs.iter().map(|verb| (target.clone(), (*verb).to_owned()))).collect()
 }
 
 fn list(value: &Value) -> impl Iterator<Item = &Value> {
@@ -171,19 +171,19 @@ async fn add_node_permissions(
     user: &str,
     groups: &[&str],
     resources: &BTreeMap<(String, String), bool>,
-    rights: &mut Permissions,
+    permissions: &mut Permissions,
 ) -> Result<()> {
     for ((group, resource), namespaced) in resources {
         for verb in VERBS {
             for (name, kind) in [("other", ""), ("n1", " of its own")] {
-                let asked = resource_attributes(group, resource, *namespaced, verb, name);
+                let attributes = resource_attributes(group, resource, *namespaced, verb, name);
                 let groups = [groups, &["system:authenticated"]].concat();
-                let spec = json!({"user": user, "groups": groups, "resourceAttributes": asked});
+                let spec = json!({"user": user, "groups": groups, "resourceAttributes": attributes});
                 let review =
                     json!({"apiVersion": "authorization.k8s.io/v1", "kind": "SubjectAccessReview", "spec": spec});
-                let answer = admin.create(&format!("{AUTHORIZATION}/subjectaccessreviews"), &review).await?;
-                if answer["status"]["allowed"] == true {
-                    rights.entry(qualified_name(group, resource) + kind).or_default().insert(verb.to_owned());
+                let response = admin.create(&format!("{AUTHORIZATION}/subjectaccessreviews"), &review).await?;
+                if response["status"]["allowed"] == true {
+                    permissions.entry(qualified_name(group, resource) + kind).or_default().insert(verb.to_owned());
                     break;
                 }
             }
@@ -196,18 +196,18 @@ async fn add_node_permissions(
 /// other node, and what is selected by name or `spec.nodeName` for n1.
 fn resource_attributes(group: &str, resource: &str, namespaced: bool, verb: &str, name: &str) -> Value {
     let (plural, sub) = resource.split_once('/').unwrap_or((resource, ""));
-    let mut asked = json!({"group": group, "version": "v1", "resource": plural, "subresource": sub, "verb": verb});
+    let mut attributes = json!({"group": group, "version": "v1", "resource": plural, "subresource": sub, "verb": verb});
     let (own, collection) = (name == "n1", matches!(verb, "list" | "watch" | "deletecollection"));
     if namespaced && (own || !collection) {
-        asked["namespace"] = if plural == "leases" { "kube-node-lease" } else { "default" }.into();
+        attributes["namespace"] = if plural == "leases" { "kube-node-lease" } else { "default" }.into();
     }
     if own && collection && matches!(plural, "pods" | "resourceslices") {
         let requirement = json!({"key": "spec.nodeName", "operator": "In", "values": [name]});
-        asked["fieldSelector"] = json!({"requirements": [requirement]});
+        attributes["fieldSelector"] = json!({"requirements": [requirement]});
     } else if (own || !collection) && (verb != "create" || !sub.is_empty()) {
-        asked["name"] = name.into();
+        attributes["name"] = name.into();
     }
-    asked
+    attributes
 }
 
 /// Creates a Node, a pod on it and the objects that a pod can reference, all with the same name.

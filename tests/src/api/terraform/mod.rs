@@ -21,7 +21,7 @@ pub async fn run(mut stack: Stack) -> Result<()> {
     symlink(own, stack.path("main.tf"))?;
     symlink(programs.with_file_name("plugins"), stack.path("plugins"))?;
     let hollow_nodes = hollow::start_with_controllers(&mut stack, 1, POD_START_DELAY).await?;
-    let said = shell::run(&stack, include_str!("session.txt"), Some(&programs));
+    let output = shell::run(&stack, include_str!("session.txt"), Some(&programs));
     hollow_nodes.abort();
-    said
+    output
 }

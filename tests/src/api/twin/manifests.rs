@@ -63,13 +63,13 @@ async fn send_variant(
     mut object: Value,
 ) -> Result<()> {
     let resource = at.rsplit('/').next().unwrap_or_default();
-    for (way, method, media, query) in UPDATES.into_iter().filter(|_| !name.is_empty()) {
+    for (update_name, method, media, query) in UPDATES.into_iter().filter(|_| !name.is_empty()) {
         // Upstream treats an applied null as taking the field from its owner; we treat it as absent.
-        if way == "apply" && has_null(&object) {
+        if update_name == "apply" && has_null(&object) {
             continue;
         }
         let outcome = both.send(method, &format!("{at}/{name}?dryRun=All&{query}"), media, &object).await?;
-        found.note(format!("{resource} {way} {path}"), outcome);
+        found.note(format!("{resource} {update_name} {path}"), outcome);
     }
     // The names of these objects must match their content.
     if !name.is_empty() && object["metadata"].is_object() && !name.contains(".example.com") {
@@ -96,9 +96,9 @@ pub async fn quirky_manifests(both: &mut ServerPair, found: &mut Differences) ->
         let resource = at.rsplit('/').next().unwrap_or_default();
         let name = object["metadata"]["name"].as_str().unwrap_or_default();
         found.note(format!("{resource} create {name}"), both.send(Method::POST, &at, JSON, &object).await?);
-        for (way, method, media, query) in UPDATES {
+        for (update_name, method, media, query) in UPDATES {
             let outcome = both.send(method, &format!("{at}/{name}?{query}"), media, &object).await?;
-            found.note(format!("{resource} {way} {name}"), outcome);
+            found.note(format!("{resource} {update_name} {name}"), outcome);
         }
     }
     Ok(())

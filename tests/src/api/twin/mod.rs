@@ -99,7 +99,7 @@ impl Differences {
         let reason = |case: &str| known.iter().copied().find(|beginning| case.starts_with(beginning));
         let used: BTreeSet<&str> = self.found.keys().filter_map(|case| reason(case)).collect();
         let new = self.found.iter().filter(|(case, _)| reason(case).is_none());
-        let lines: Vec<String> = new.map(|(case, why)| format!("{case}: {why}")).collect();
+        let lines: Vec<String> = new.map(|(case, message)| format!("{case}: {message}")).collect();
         println!("  {} requests got the same response, except for {} known differences", self.requests, known.len());
         ensure!(lines.is_empty(), "{} differ:\n{}", lines.len(), lines.join("\n"));
         let gone: Vec<&&str> = known.iter().filter(|beginning| !used.contains(**beginning)).collect();

@@ -23,7 +23,7 @@ pub async fn run(both: &mut ServerPair, found: &mut Differences) -> Result<()> {
             _ => "application/json",
         };
         let ask = async |session: &mut Session| {
-            session.request(method.clone(), path, media, body.clone()).await.map(|answer| summarize(&answer))
+            session.request(method.clone(), path, media, body.clone()).await.map(|response| summarize(&response))
         };
         let [ours, theirs] = &mut both.0;
         let (ours, theirs) = (ask(ours).await?, ask(theirs).await?);
@@ -35,11 +35,11 @@ pub async fn run(both: &mut ServerPair, found: &mut Differences) -> Result<()> {
 }
 
 /// Extracts normalized status, message, details and warnings, ignoring a created object.
-fn summarize(answer: &Reply) -> Vec<String> {
-    let body = answer.json();
+fn summarize(response: &Reply) -> Vec<String> {
+    let body = response.json();
     // Upstream reports some client errors as 500.
-    let status = if answer.status == 500 { 400 } else { answer.status };
-    let mut told = vec![status.to_string()];
+    let status = if response.status == 500 { 400 } else { response.status };
+    let mut summary = vec![status.to_string()];
     if status >= 400 {
         let mut details = body["details"].clone();
         // Upstream checks some objects twice.
@@ -51,11 +51,11 @@ fn summarize(answer: &Reply) -> Vec<String> {
                 }
             });
         }
-        told.extend([&body["message"], &details].map(|part| mask_generated(&text(part))));
+        summary.extend([&body["message"], &details].map(|part| mask_generated(&text(part))));
     }
-    let warnings = answer.headers.get_all("warning").iter().filter_map(|warning| warning.to_str().ok());
-    told.extend(warnings.map(str::to_owned));
-    told
+    let warnings = response.headers.get_all("warning").iter().filter_map(|warning| warning.to_str().ok());
+    summary.extend(warnings.map(str::to_owned));
+    summary
 }
 
 fn text(value: &Value) -> String {

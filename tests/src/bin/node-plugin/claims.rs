@@ -52,11 +52,11 @@ impl DraPlugin for Driver {
         request: Request<NodePrepareResourcesRequest>,
     ) -> Result<Response<NodePrepareResourcesResponse>, Status> {
         let one = |claim: Claim| {
-            let answer = match write(&claim) {
+            let response = match write(&claim) {
                 Ok(device) => NodePrepareResourceResponse { devices: vec![device], error: String::new() },
                 Err(error) => NodePrepareResourceResponse { devices: Vec::new(), error: error.to_string() },
             };
-            (claim.uid, answer)
+            (claim.uid, response)
         };
         let claims = request.into_inner().claims.into_iter().map(one).collect();
         Ok(Response::new(NodePrepareResourcesResponse { claims }))

@@ -70,19 +70,19 @@ impl DevicePlugin for Widgets {
     }
 
     async fn allocate(&self, request: Request<AllocateRequest>) -> Result<Response<AllocateResponse>, Status> {
-        let answer = |asked: ContainerAllocateRequest| {
+        let respond = |container: ContainerAllocateRequest| {
             let device = |id: &String| DeviceSpec {
                 container_path: format!("/dev/{id}"),
                 host_path: "/dev/zero".into(),
                 permissions: "r".into(),
             };
             ContainerAllocateResponse {
-                devices: asked.devices_ids.iter().map(device).collect(),
-                envs: [("WIDGETS".to_owned(), asked.devices_ids.join(","))].into(),
+                devices: container.devices_ids.iter().map(device).collect(),
+                envs: [("WIDGETS".to_owned(), container.devices_ids.join(","))].into(),
                 ..Default::default()
             }
         };
-        let container_responses = request.into_inner().container_requests.into_iter().map(answer).collect();
+        let container_responses = request.into_inner().container_requests.into_iter().map(respond).collect();
         Ok(Response::new(AllocateResponse { container_responses }))
     }
 

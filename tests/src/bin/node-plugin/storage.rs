@@ -62,14 +62,14 @@ struct Driver {
 }
 
 /// Unwraps a request and logs it with its volume.
-fn heard<T>(call: &str, request: Request<T>, volume: impl Fn(&T) -> &String) -> T {
+fn log_call<T>(call: &str, request: Request<T>, volume: impl Fn(&T) -> &String) -> T {
     let request = request.into_inner();
     println!("{call} {}", volume(&request));
     request
 }
 
 /// Builds a volume's files from its attributes and from other maps, whose keys get a prefix.
-fn told(context: &HashMap<String, String>, others: &[(&str, &HashMap<String, String>)]) -> HashMap<String, String> {
+fn attributes(context: &HashMap<String, String>, others: &[(&str, &HashMap<String, String>)]) -> HashMap<String, String> {
     let named = others.iter().flat_map(|(from, all)| all.iter().map(move |(k, v)| (format!("{from}.{k}"), v.clone())));
     context.clone().into_iter().chain(named).collect()
 }
@@ -89,13 +89,13 @@ fn mounted(path: &str) -> bool {
 }
 
 /// Mounts a tmpfs with one file per entry.
-fn make(path: &str, told: &HashMap<String, String>) -> Result<(), Status> {
+fn make(path: &str, attributes: &HashMap<String, String>) -> Result<(), Status> {
     if mounted(path) {
         return Ok(());
     }
     std::fs::create_dir_all(path).map_err(failed)?;
     mount(Some("tmpfs"), path, Some("tmpfs"), MsFlags::empty(), Some("size=16m,mode=0755")).map_err(failed)?;
-    for (key, value) in told {
+    for (key, value) in attributes {
         let file = Path::new(path).join(key.replace('/', "_"));
         std::fs::write(&file, value).map_err(failed)?;
         std::fs::set_permissions(file, std::fs::Permissions::from_mode(0o644)).map_err(failed)?;
@@ -116,13 +116,13 @@ impl Node for Driver {
         &self,
         request: Request<NodeStageVolumeRequest>,
     ) -> Result<Response<NodeStageVolumeResponse>, Status> {
-        let request = heard("stage", request, |r| &r.volume_id);
+        let request = log_call("stage", request, |r| &r.volume_id);
         self.staged.lock().unwrap_or_else(PoisonError::into_inner).insert(request.volume_id.clone());
-        let told =
-            told(&request.volume_context, &[("attached", &request.publish_context), ("stage", &request.secrets)]);
+        let attributes =
+            attributes(&request.volume_context, &[("attached", &request.publish_context), ("stage", &request.secrets)]);
         match is_block(request.volume_capability.as_ref()) {
             true => Ok(Response::new(Default::default())),
-            false => make(&request.staging_target_path, &told).map(|()| Response::new(Default::default())),
+            false => make(&request.staging_target_path, &attributes).map(|()| Response::new(Default::default())),
         }
     }
 
@@ -130,7 +130,7 @@ impl Node for Driver {
         &self,
         request: Request<NodeUnstageVolumeRequest>,
     ) -> Result<Response<NodeUnstageVolumeResponse>, Status> {
-        let request = heard("unstage", request, |r| &r.volume_id);
+        let request = log_call("unstage", request, |r| &r.volume_id);
         unmount(&request.staging_target_path).map(|()| Response::new(Default::default()))
     }
 
@@ -138,7 +138,7 @@ impl Node for Driver {
         &self,
         request: Request<NodePublishVolumeRequest>,
     ) -> Result<Response<NodePublishVolumeResponse>, Status> {
-        let request = heard("publish", request, |r| &r.volume_id);
+        let request = log_call("publish", request, |r| &r.volume_id);
         let target = request.target_path.as_str();
         let inline = request.volume_context.get("csi.storage.k8s.io/ephemeral").is_some_and(|e| e == "true");
         if is_block(request.volume_capability.as_ref()) {
@@ -148,7 +148,7 @@ impl Node for Driver {
                 other => other.map_err(failed)?,
             }
         } else if inline {
-            make(target, &told(&request.volume_context, &[("publish", &request.secrets)]))?;
+            make(target, &attributes(&request.volume_context, &[("publish", &request.secrets)]))?;
         } else if !mounted(target) {
             std::fs::create_dir_all(target).map_err(failed)?;
             let staging = Some(request.staging_target_path.as_str());
@@ -161,7 +161,7 @@ impl Node for Driver {
         &self,
         request: Request<NodeUnpublishVolumeRequest>,
     ) -> Result<Response<NodeUnpublishVolumeResponse>, Status> {
-        let request = heard("unpublish", request, |r| &r.volume_id);
+        let request = log_call("unpublish", request, |r| &r.volume_id);
         unmount(&request.target_path)?;
         let _ = std::fs::remove_dir(&request.target_path).or_else(|_| std::fs::remove_file(&request.target_path));
         Ok(Response::new(Default::default()))
@@ -185,7 +185,7 @@ impl Node for Driver {
         &self,
         request: Request<NodeExpandVolumeRequest>,
     ) -> Result<Response<NodeExpandVolumeResponse>, Status> {
-        let request = heard("expand", request, |r| &r.volume_id);
+        let request = log_call("expand", request, |r| &r.volume_id);
         let capacity_bytes = request.capacity_range.map_or(0, |r| r.required_bytes);
         Ok(Response::new(NodeExpandVolumeResponse { capacity_bytes }))
     }

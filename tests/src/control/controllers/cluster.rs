@@ -66,18 +66,18 @@ pub(super) async fn wrong_owners(fixture: &Fixture) -> Result<()> {
     for name in ["far", "name", "kind", "uid"] {
         fixture.until_gone(CONFIGMAPS, name).await?;
     }
-    for (namespace, about, told) in [
+    for (namespace, about, expected) in [
         (fixture.namespace.as_str(), "far", format!("does not exist in namespace {:?}", fixture.namespace)),
         ("default", "wrong-owner", "does not exist in namespace \"\"".to_owned()),
     ] {
         within(PROPAGATION_TIMEOUT, &format!("an event about {about}"), async || {
             let events = fixture.client.list(EVENTS, Some(namespace), &ListParams::default()).await?.items;
-            let said = |e: &Value| {
+            let is_expected = |e: &Value| {
                 e["reason"] == "OwnerRefInvalidNamespace"
                     && e["involvedObject"]["name"] == about
-                    && e["message"].as_str().is_some_and(|message| message.ends_with(&told))
+                    && e["message"].as_str().is_some_and(|message| message.ends_with(&expected))
             };
-            ensure!(events.iter().any(said), "{:?}", events.iter().map(|e| &e["message"]).collect::<Vec<_>>());
+            ensure!(events.iter().any(is_expected), "{:?}", events.iter().map(|e| &e["message"]).collect::<Vec<_>>());
             Ok(())
         })
         .await?;

@@ -77,14 +77,14 @@ pub async fn run() -> Result<()> {
         lost: Arc::clone(&lost),
         proxy: Arc::clone(&proxy),
     };
-    let told = join_all(STORIES.iter().map(|story| run_story(story, fixture(story.name)))).await;
+    let results = join_all(STORIES.iter().map(|story| run_story(story, fixture(story.name)))).await;
     hollow_nodes.abort();
     for child in &mut children {
         // The process may have exited already.
         let _ = child.kill();
         child.wait()?;
     }
-    let failed: Vec<String> = told.into_iter().filter_map(Result::err).map(|error| format!("{error:#}")).collect();
+    let failed: Vec<String> = results.into_iter().filter_map(Result::err).map(|error| format!("{error:#}")).collect();
     let log = || stack.log_tail(Component::ControllerManager);
     ensure!(failed.is_empty(), "{}\n{}", failed.join("\n"), log());
     Ok(())
@@ -95,9 +95,9 @@ async fn run_story(story: &Story, fixture: Fixture) -> Result<()> {
     let namespace = json!({"apiVersion": "v1", "kind": "Namespace", "metadata": {"name": fixture.namespace}});
     fixture.client.create(NAMESPACES, None, &namespace).await?;
     rollouts::wait_for_service_account(&fixture.client, &fixture.namespace).await?;
-    let told = (story.run_story)(fixture).await;
+    let result = (story.run_story)(fixture).await;
     println!("  {:5.1} s  {}", start.elapsed().as_secs_f64(), story.name);
-    told.with_context(|| format!("story {}", story.name))
+    result.with_context(|| format!("story {}", story.name))
 }
 
 fn node(number: usize) -> String {
@@ -120,8 +120,8 @@ impl Fixture {
     async fn create(&self, resource: Resource<'static>, mut object: Value) -> Result<Value> {
         object["apiVersion"] = resource.api_version().into();
         object["kind"] = resource.kind.into();
-        let made = self.client.create(resource, Some(&self.namespace), &object).await;
-        made.with_context(|| format!("creating {object}"))
+        let created = self.client.create(resource, Some(&self.namespace), &object).await;
+        created.with_context(|| format!("creating {object}"))
     }
 
     async fn merge(&self, resource: Resource<'static>, name: &str, change: Value) -> Result<Value> {

@@ -89,8 +89,8 @@ pub(super) async fn late_taint(fixture: &Fixture) -> Result<()> {
     fixture.merge(NODES, &node(1), json!({"spec": {"taints": apart}})).await?;
     within(PROPAGATION_TIMEOUT, "cancellation of the other eviction", async || {
         let events = fixture.list(EVENTS).await?;
-        let said = |e: &Value| e["message"].as_str().is_some_and(|m| m.starts_with("Cancelling deletion of Pod"));
-        ensure!(events.iter().any(said), "no cancellation event");
+        let is_cancellation = |e: &Value| e["message"].as_str().is_some_and(|m| m.starts_with("Cancelling deletion of Pod"));
+        ensure!(events.iter().any(is_cancellation), "no cancellation event");
         Ok(())
     })
     .await?;
@@ -135,14 +135,14 @@ pub(super) async fn exact_preemption(fixture: &Fixture) -> Result<()> {
     important["metadata"]["name"] = "important".into();
     fixture.create(PODS, important).await?;
     fixture.until(PODS, "important", &[("/status/phase", "Running".into())]).await?;
-    let mut made: BTreeMap<String, BTreeSet<String>> = BTreeMap::new();
+    let mut created: BTreeMap<String, BTreeSet<String>> = BTreeMap::new();
     let settled = async {
-        while made.values().map(BTreeSet::len).sum::<usize>() < 6 {
+        while created.values().map(BTreeSet::len).sum::<usize>() < 6 {
             let Some(change) = changes.recv().await else { return };
             let pod = change.object();
             if pod["metadata"]["namespace"] == fixture.namespace.as_str() {
                 let text = |value: &Value| value.as_str().unwrap_or_default().to_owned();
-                let of = made.entry(text(&pod["metadata"]["labels"]["app"])).or_default();
+                let of = created.entry(text(&pod["metadata"]["labels"]["app"])).or_default();
                 of.insert(text(&pod["metadata"]["uid"]));
             }
         }
@@ -158,7 +158,7 @@ pub(super) async fn exact_preemption(fixture: &Fixture) -> Result<()> {
         let pod = fixture.condition(PODS, super::name_of(pod), ["PodScheduled", "False", "Unschedulable"]).await?;
         ensure_current(&pod, "PodScheduled")?;
     }
-    let counts: BTreeMap<&str, usize> = made.iter().map(|(name, pods)| (name.as_str(), pods.len())).collect();
+    let counts: BTreeMap<&str, usize> = created.iter().map(|(name, pods)| (name.as_str(), pods.len())).collect();
     ensure!(counts == BTreeMap::from([("one", 2), ("two", 2), ("three", 1), ("important", 1)]), "{counts:?}");
     Ok(())
 }

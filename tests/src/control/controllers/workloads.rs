@@ -20,9 +20,9 @@ fn controller(name: &str, replicas: u32) -> Value {
 }
 
 /// Creates a quota and waits until its usage is `counted`; it is not enforced before that.
-async fn quota(fixture: &Fixture, what: &str, hard: &str, counted: &str) -> Result<()> {
-    fixture.create(QUOTAS, json!({"metadata": {"name": "few"}, "spec": {"hard": {what: hard}}})).await?;
-    let used = format!("/status/used/{}", what.replace('/', "~1"));
+async fn quota(fixture: &Fixture, resource: &str, hard: &str, counted: &str) -> Result<()> {
+    fixture.create(QUOTAS, json!({"metadata": {"name": "few"}, "spec": {"hard": {resource: hard}}})).await?;
+    let used = format!("/status/used/{}", resource.replace('/', "~1"));
     fixture.until(QUOTAS, "few", &[(&used, counted.into())]).await?;
     Ok(())
 }
@@ -119,8 +119,8 @@ async fn wait_for_sizes(fixture: &Fixture, expected: [i64; 2]) -> Result<()> {
 pub(super) async fn refused_set(fixture: &Fixture) -> Result<()> {
     quota(fixture, "count/replicasets.apps", "0", "0").await?;
     fixture.create(DEPLOYMENTS, workload("web", 1, template("web"))).await?;
-    let told = fixture.condition(DEPLOYMENTS, "web", ["Progressing", "False", "ReplicaSetCreateError"]).await?;
-    ensure!(name_of(&told) == "web" && fixture.list(REPLICASETS).await?.is_empty(), "{told}");
+    let condition = fixture.condition(DEPLOYMENTS, "web", ["Progressing", "False", "ReplicaSetCreateError"]).await?;
+    ensure!(name_of(&condition) == "web" && fixture.list(REPLICASETS).await?.is_empty(), "{condition}");
     fixture.merge(QUOTAS, "few", json!({"spec": {"hard": {"count/replicasets.apps": "1"}}})).await?;
     fixture.condition(DEPLOYMENTS, "web", ["Progressing", "True", "NewReplicaSetAvailable"]).await?;
     Ok(())

@@ -73,17 +73,17 @@ pub async fn run() -> Result<()> {
         ),
     ];
     let mut kinds = Vec::new();
-    for (what, api, components, play) in plays {
+    for (description, api, components, play) in plays {
         let started = Instant::now();
-        kinds.extend(run_combination(api, components, play).await.context(what)?);
-        println!("  {what} ... {:.1} s", started.elapsed().as_secs_f64());
+        kinds.extend(run_combination(api, components, play).await.context(description)?);
+        println!("  {description} ... {:.1} s", started.elapsed().as_secs_f64());
     }
     let [ours, upstreams] = kinds.as_slice() else { return Ok(()) };
-    let new = |(object, what): &(String, String)| {
-        !KNOWN.iter().any(|(of, part)| object.starts_with(of) && what.contains(part))
+    let new = |(object, description): &(String, String)| {
+        !KNOWN.iter().any(|(of, part)| object.starts_with(of) && description.contains(part))
     };
     let differ = snapshot::differences(upstreams, ours).into_iter().filter(new);
-    let differ: Vec<String> = differ.map(|(object, what)| format!("{object}{what}")).collect();
+    let differ: Vec<String> = differ.map(|(object, description)| format!("{object}{description}")).collect();
     ensure!(differ.is_empty(), "our controllers' results differ from upstream's:\n{}", differ.join("\n"));
     Ok(())
 }
@@ -112,8 +112,8 @@ async fn run_combination(api: &Path, components: &Path, play: Workload) -> Resul
 async fn run_story(client: &Client) -> Result<()> {
     for phase in PHASES {
         story::play(client, phase).await?;
-        let look = async || snapshot::take(client, faults::RESOURCES, NAMESPACES, Detail::State).await;
-        wait_until_stable(phase.effects, look).await.with_context(|| format!("phase {}", phase.name))?;
+        let take_snapshot = async || snapshot::take(client, faults::RESOURCES, NAMESPACES, Detail::State).await;
+        wait_until_stable(phase.effects, take_snapshot).await.with_context(|| format!("phase {}", phase.name))?;
     }
     Ok(())
 }

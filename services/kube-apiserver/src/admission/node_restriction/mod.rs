@@ -47,7 +47,7 @@ impl Plugin for NodeRestriction {
                 }),
                 _ => check_request(node, request),
             };
-            refusal.map_or(Ok(()), |why| Err(request.forbidden(&why)))
+            refusal.map_or(Ok(()), |reason| Err(request.forbidden(&reason)))
         })
     }
 }
@@ -106,8 +106,8 @@ fn check_node(node: &str, request: &AdmissionRequest<'_>) -> Option<String> {
         // All other nodes route these ranges to this node.
         (changes(&["spec", "podCIDR"]) || changes(&["spec", "podCIDRs"]), "modify podCIDRs"),
     ];
-    if let Some((_, what)) = table.into_iter().find(|(refused, _)| *refused) {
-        return Some(format!("node {node:?} is not allowed to {what}"));
+    if let Some((_, subject)) = table.into_iter().find(|(refused, _)| *refused) {
+        return Some(format!("node {node:?} is not allowed to {subject}"));
     }
     let labels = forbidden_labels(new, old)?;
     Some(if created {
@@ -186,8 +186,8 @@ fn check_pvc_status(node: &str, request: &AdmissionRequest<'_>) -> Option<String
         }
         claim
     };
-    let why = format!("node {node:?} is not allowed to update fields other than status.quantity and status.conditions");
-    (!same(Some(&rest(request.object)), Some(&rest(old)))).then_some(why)
+    let reason = format!("node {node:?} is not allowed to update fields other than status.quantity and status.conditions");
+    (!same(Some(&rest(request.object)), Some(&rest(old)))).then_some(reason)
 }
 
 /// Allows a node to request kubelet certificates only in its own name.
@@ -196,7 +196,7 @@ fn check_csr(node: &str, request: &Value) -> Option<String> {
     if !matches!(signer, "kubernetes.io/kubelet-serving" | "kubernetes.io/kube-apiserver-client-kubelet") {
         return None;
     }
-    let own = parse_csr(request).is_ok_and(|asked| asked.common_name.strip_prefix("system:node:") == Some(node));
+    let own = parse_csr(request).is_ok_and(|csr| csr.common_name.strip_prefix("system:node:") == Some(node));
     (!own).then(|| format!("can only create a node CSR with CN=system:node:{node}"))
 }
 
@@ -206,6 +206,6 @@ fn check_resource_slice(node: &str, request: &AdmissionRequest<'_>) -> Option<St
         Operation::Delete => ("delete", request.old?),
         _ => return None,
     };
-    let why = || format!("can only {verb} ResourceSlice with the same NodeName as the requesting node");
-    (str_at(slice, &["spec", "nodeName"]) != node).then(why)
+    let reason = || format!("can only {verb} ResourceSlice with the same NodeName as the requesting node");
+    (str_at(slice, &["spec", "nodeName"]) != node).then(reason)
 }

@@ -44,8 +44,8 @@ fn check_status(node: &str, new: &Value, old: &Value) -> Option<String> {
 
 /// Allows only mirror pods that this Node owns and that reference no API objects.
 pub async fn check_create(cx: &Context<'_>, node: &str, pod: &Value) -> Result<Option<String>, ApiError> {
-    if let Some(why) = check_mirror(node, pod) {
-        return Ok(Some(why));
+    if let Some(reason) = check_mirror(node, pod) {
+        return Ok(Some(reason));
     }
     let own = get_object(cx, "", "nodes", "", node).await?.ok_or_else(|| ApiError::not_found("", "nodes", node))?.uid();
     let owner = items(pod, &["metadata", "ownerReferences"]).first().map_or("", |owner| str_at(owner, &["uid"]));
@@ -60,7 +60,7 @@ pub fn check_mirror(node: &str, pod: &Value) -> Option<String> {
     if at(pod, &["metadata", "annotations", MIRROR]).is_none() {
         return Some(format!("pod does not have {MIRROR:?} annotation, node {node:?} can only create mirror pods"));
     }
-    let only = |what: &str| Some(format!("node {node:?} can only create pods with {what} set to itself"));
+    let only = |subject: &str| Some(format!("node {node:?} can only create pods with {subject} set to itself"));
     if str_at(pod, &["spec", "nodeName"]) != node {
         return only("spec.nodeName");
     }
@@ -69,8 +69,8 @@ pub fn check_mirror(node: &str, pod: &Value) -> Option<String> {
         [owner] => owner,
         _ => return only("a single owner reference"),
     };
-    let says = |field: &str| str_at(owner, &[field]);
-    if (says("apiVersion"), says("kind"), says("name")) != ("v1", "Node", node) {
+    let field_of = |field: &str| str_at(owner, &[field]);
+    if (field_of("apiVersion"), field_of("kind"), field_of("name")) != ("v1", "Node", node) {
         return only("an owner reference");
     }
     if !bool_at(owner, &["controller"]) {
@@ -92,8 +92,8 @@ pub fn check_references(node: &str, pod: &Value) -> Option<String> {
         ("persistentvolumeclaims", names("persistentvolumeclaims")),
         ("resourceclaims", !items(pod, &["spec", "resourceClaims"]).is_empty()),
     ];
-    let (what, _) = table.into_iter().find(|(_, named)| *named)?;
-    Some(format!("node {node:?} can not create pods that reference {what}"))
+    let (subject, _) = table.into_iter().find(|(_, named)| *named)?;
+    Some(format!("node {node:?} can not create pods that reference {subject}"))
 }
 
 /// Looks the pod up, since an Eviction does not name the node.

@@ -169,8 +169,8 @@ fn other_rows() -> Vec<Row> {
 
 #[test]
 fn nodes_modify_only_their_own_objects() {
-    for (what, name, operation, mut object, old, want) in [node_rows(), pod_rows(), other_rows()].concat() {
-        let mut parts = what.split('/');
+    for (case, name, operation, mut object, old, want) in [node_rows(), pod_rows(), other_rows()].concat() {
+        let mut parts = case.split('/');
         let (group, plural) = (parts.next().unwrap_or_default(), parts.next().unwrap_or_default());
         let request = AdmissionRequest {
             operation,
@@ -181,7 +181,7 @@ fn nodes_modify_only_their_own_objects() {
             object: &mut object,
             old: Some(&old),
         };
-        assert_eq!(check_request("n1", &request).unwrap_or_default(), want, "{what} {name}");
+        assert_eq!(check_request("n1", &request).unwrap_or_default(), want, "{case} {name}");
     }
 }
 
@@ -259,13 +259,13 @@ fn mirror_pods_need_own_node_and_no_references() {
         (with("controller", Value::Null), "a controller owner reference set to itself"),
     ];
     for (owner, want) in owners {
-        let said = pods::check_mirror("n1", &pod(owner.clone(), json!({}))).unwrap_or_default();
-        assert_eq!(said.strip_prefix(refused).unwrap_or(&said), want, "{owner}");
+        let message = pods::check_mirror("n1", &pod(owner.clone(), json!({}))).unwrap_or_default();
+        assert_eq!(message.strip_prefix(refused).unwrap_or(&message), want, "{owner}");
     }
     let blocking = pods::check_mirror("n1", &pod(with("blockOwnerDeletion", json!(true)), json!({})));
     assert_eq!(blocking.as_deref(), Some("node \"n1\" must not set blockOwnerDeletion on an owner reference"));
     let plain = json!({"metadata": {}, "spec": {"nodeName": "n1"}});
-    assert!(pods::check_mirror("n1", &plain).is_some_and(|why| why.ends_with("can only create mirror pods")));
+    assert!(pods::check_mirror("n1", &plain).is_some_and(|reason| reason.ends_with("can only create mirror pods")));
 
     let refused = "node \"n1\" can not create pods that reference ";
     let specs = [
@@ -283,8 +283,8 @@ fn mirror_pods_need_own_node_and_no_references() {
         (json!({"resourceClaims": [{"name": "r"}]}), "resourceclaims"),
     ];
     for (spec, want) in specs {
-        let said = pods::check_references("n1", &pod(json!([]), spec.clone())).unwrap_or_default();
-        assert_eq!(said.strip_prefix(refused).unwrap_or(&said), want, "{spec}");
+        let message = pods::check_references("n1", &pod(json!([]), spec.clone())).unwrap_or_default();
+        assert_eq!(message.strip_prefix(refused).unwrap_or(&message), want, "{spec}");
     }
 }
 

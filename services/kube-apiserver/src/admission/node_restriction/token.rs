@@ -15,11 +15,11 @@ pub async fn check_token_request(
     request: &AdmissionRequest<'_>,
 ) -> Result<Option<String>, ApiError> {
     let reference = at(request.object, &["spec", "boundObjectRef"]).unwrap_or(&Value::Null);
-    let says = |field: &str| str_at(reference, &[field]);
-    if (says("apiVersion"), says("kind")) != ("v1", "Pod") || says("name").is_empty() {
+    let field_of = |field: &str| str_at(reference, &[field]);
+    if (field_of("apiVersion"), field_of("kind")) != ("v1", "Pod") || field_of("name").is_empty() {
         return Ok(Some("node requested token not bound to a pod".into()));
     }
-    let (name, uid) = (says("name"), says("uid"));
+    let (name, uid) = (field_of("name"), field_of("uid"));
     if uid.is_empty() {
         return Ok(Some("node requested token with a pod binding without a uid".into()));
     }
@@ -86,8 +86,8 @@ async fn driver_requests_audience(cx: &Context<'_>, pod: &Value, audience: &str)
             continue;
         }
         let found = get_object(cx, "storage.k8s.io", "csidrivers", "", &driver).await?.map(|d| d.object());
-        let wanted = found.as_ref().map_or(&[][..], |d| items(d, &["spec", "tokenRequests"]));
-        if wanted.iter().any(|t| str_at(t, &["audience"]) == audience) {
+        let requested = found.as_ref().map_or(&[][..], |d| items(d, &["spec", "tokenRequests"]));
+        if requested.iter().any(|t| str_at(t, &["audience"]) == audience) {
             return Ok(true);
         }
     }

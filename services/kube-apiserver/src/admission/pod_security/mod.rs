@@ -83,14 +83,14 @@ impl Policies {
             if let Some(text) = label(namespace, &level) {
                 match Level::parse(text) {
                     Ok(l) => policy.level = l,
-                    Err(why) => errors.push(FieldError::invalid(path(&level), text, why)),
+                    Err(reason) => errors.push(FieldError::invalid(path(&level), text, reason)),
                 }
             }
             let version = format!("{LABEL}{mode}-version");
             if let Some(text) = label(namespace, &version) {
                 match Version::parse(text) {
                     Ok(v) => policy.version = v,
-                    Err(why) => errors.push(FieldError::invalid(path(&version), text, why)),
+                    Err(reason) => errors.push(FieldError::invalid(path(&version), text, reason)),
                 }
             }
             policy
@@ -156,8 +156,8 @@ fn evaluate_pod(
     if is_pod {
         let violations = evaluate(policies.enforce, metadata, spec);
         if !violations.is_empty() {
-            let why = format!("violates PodSecurity \"{}\": {}", policies.enforce, join_violations(&violations));
-            return Err(request.forbidden(&why));
+            let reason = format!("violates PodSecurity \"{}\": {}", policies.enforce, join_violations(&violations));
+            return Err(request.forbidden(&reason));
         }
     }
     let violations = evaluate(policies.warn, metadata, spec);
@@ -206,14 +206,14 @@ async fn validate_namespace(cx: &Context<'_>, request: &AdmissionRequest<'_>) ->
         request.name,
         new.enforce.to_string()
     ));
-    for (why, mut names) in by_reasons {
+    for (reason, mut names) in by_reasons {
         names.sort();
         let more = match names.len() {
             1 => String::new(),
             2 => " (and 1 other pod)".to_owned(),
             n => format!(" (and {} other pods)", n - 1),
         };
-        cx.warn(format!("{}{more}: {why}", names[0]));
+        cx.warn(format!("{}{more}: {reason}", names[0]));
     }
     Ok(())
 }

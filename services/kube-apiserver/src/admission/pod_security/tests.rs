@@ -3,7 +3,7 @@ use serde_json::{Value, json};
 use super::{Configuration, Policies, is_significant_update};
 use crate::pod_security::policy::{Level, Policy, Version, evaluate, join_violations};
 
-fn said(level: Level, version: Version, spec: Value) -> String {
+fn violations_of(level: Level, version: Version, spec: Value) -> String {
     join_violations(&evaluate(Policy { level, version }, &json!({}), &spec))
 }
 
@@ -58,16 +58,16 @@ fn baseline_forbids_host_access() {
         (compliant(), ""),
     ];
     for (spec, want) in table {
-        assert_eq!(said(Level::Baseline, Version::Latest, spec.clone()), want, "{spec}");
-        assert_eq!(said(Level::Privileged, Version::Latest, spec), "");
+        assert_eq!(violations_of(Level::Baseline, Version::Latest, spec.clone()), want, "{spec}");
+        assert_eq!(violations_of(Level::Privileged, Version::Latest, spec), "");
     }
 }
 
 #[test]
 fn restricted_reports_missing_settings() {
-    assert_eq!(said(Level::Restricted, Version::Latest, compliant()), "");
+    assert_eq!(violations_of(Level::Restricted, Version::Latest, compliant()), "");
     assert_eq!(
-        said(Level::Restricted, Version::Latest, container(json!({}))),
+        violations_of(Level::Restricted, Version::Latest, container(json!({}))),
         "allowPrivilegeEscalation != false (container \"a\" must set securityContext.allowPrivilegeEscalation=false), \
          unrestricted capabilities (container \"a\" must set securityContext.capabilities.drop=[\"ALL\"]), \
          runAsNonRoot != true (pod or container \"a\" must set securityContext.runAsNonRoot=true), \
@@ -77,11 +77,11 @@ fn restricted_reports_missing_settings() {
     volume["volumes"] = json!([{"name": "v", "hostPath": {"path": "/"}}]);
     // The overridden baseline check is not reported as well.
     let want = "restricted volume types (volume \"v\" uses restricted volume type \"hostPath\")";
-    assert_eq!(said(Level::Restricted, Version::Latest, volume), want);
+    assert_eq!(violations_of(Level::Restricted, Version::Latest, volume), want);
     let mut root = compliant();
     root["containers"][0]["securityContext"]["runAsUser"] = json!(0);
     assert_eq!(
-        said(Level::Restricted, Version::Latest, root),
+        violations_of(Level::Restricted, Version::Latest, root),
         "runAsUser=0 (container \"a\" must not set runAsUser=0)"
     );
 }
@@ -89,14 +89,14 @@ fn restricted_reports_missing_settings() {
 #[test]
 fn checks_depend_on_policy_version() {
     let probe = json!({"containers": [{"name": "a", "livenessProbe": {"httpGet": {"host": "h"}}}]});
-    assert_eq!(said(Level::Baseline, Version::Minor(33), probe), "");
+    assert_eq!(violations_of(Level::Baseline, Version::Minor(33), probe), "");
     let sysctl = |name: &str| json!({"securityContext": {"sysctls": [{"name": name}]}});
     for (version, fine) in [(26, false), (27, true)] {
-        let said = said(Level::Baseline, Version::Minor(version), sysctl("net.ipv4.ip_local_reserved_ports"));
-        assert_eq!(said.is_empty(), fine, "{version}");
+        let actual = violations_of(Level::Baseline, Version::Minor(version), sysctl("net.ipv4.ip_local_reserved_ports"));
+        assert_eq!(actual.is_empty(), fine, "{version}");
     }
     // Before 1.22 nothing had to be dropped.
-    let old = said(Level::Restricted, Version::Minor(18), container(json!({"runAsNonRoot": true})));
+    let old = violations_of(Level::Restricted, Version::Minor(18), container(json!({"runAsNonRoot": true})));
     assert_eq!(
         old,
         "allowPrivilegeEscalation != false (container \"a\" must set securityContext.allowPrivilegeEscalation=false)"

@@ -44,7 +44,7 @@ pub struct Oidc {
 #[derive(Default)]
 struct Keys {
     set: Arc<Vec<(Option<String>, DecodingKey)>>,
-    asked: Option<Instant>,
+    last_refresh: Option<Instant>,
 }
 
 impl Oidc {
@@ -98,9 +98,9 @@ impl Oidc {
         validation.validate_aud = false;
         validation.required_spec_claims.clear();
         let keys = self.keys.lock().set.clone();
-        let fits = |kid: &Option<String>| kid.is_none() || header.kid.is_none() || *kid == header.kid;
+        let matches = |kid: &Option<String>| kid.is_none() || header.kid.is_none() || *kid == header.kid;
         keys.iter()
-            .filter(|(kid, _)| fits(kid))
+            .filter(|(kid, _)| matches(kid))
             .find_map(|(_, key)| jsonwebtoken::decode::<Value>(token, key, &validation).ok())
             .map(|data| data.claims)
     }
@@ -110,10 +110,10 @@ impl Oidc {
         let begun = Instant::now();
         let _one = self.fetching.lock().await;
         // Concurrent refreshes are coalesced.
-        if self.keys.lock().asked.is_some_and(|asked| asked >= begun || asked.elapsed() < MIN_REFRESH_INTERVAL) {
+        if self.keys.lock().last_refresh.is_some_and(|last| last >= begun || last.elapsed() < MIN_REFRESH_INTERVAL) {
             return Ok(());
         }
-        self.keys.lock().asked = Some(Instant::now());
+        self.keys.lock().last_refresh = Some(Instant::now());
         let issuer = self.provider.issuer.as_str();
         let below = || format!("{}/.well-known/openid-configuration", issuer.trim_end_matches('/'));
         let configuration = self.provider.discovery.clone().unwrap_or_else(below);
@@ -132,7 +132,7 @@ impl Oidc {
     }
 
     async fn get(&self, url: &str) -> Result<Value, String> {
-        let failed = |why: &dyn std::fmt::Display| format!("oidc: {url}: {why}");
+        let failed = |error: &dyn std::fmt::Display| format!("oidc: {url}: {error}");
         match tokio::time::timeout(FETCH_TIMEOUT, self.fetch(url)).await {
             Ok(result) => result.map_err(|e| failed(&e)),
             Err(_) => Err(failed(&"timed out")),
@@ -154,21 +154,21 @@ impl Oidc {
             .header(http::header::HOST, authority.as_str())
             .header(http::header::ACCEPT, "application/json")
             .body(full(bytes::Bytes::new()))?;
-        let answer = sender.send_request(request).await?;
-        if !answer.status().is_success() {
-            return Err(format!("unexpected status {}", answer.status()).into());
+        let response = sender.send_request(request).await?;
+        if !response.status().is_success() {
+            return Err(format!("unexpected status {}", response.status()).into());
         }
-        Ok(serde_json::from_slice(&body::read(answer.into_body()).await?)?)
+        Ok(serde_json::from_slice(&body::read(response.into_body()).await?)?)
     }
 }
 
 /// Builds a TLS configuration that trusts only the CAs in `pem`.
 fn tls_config(pem: &str) -> Result<Arc<rustls::ClientConfig>, daemon::tls::TlsError> {
-    let wrong = |why: String| daemon::tls::TlsError::Config(format!("certificateAuthority: {why}"));
+    let invalid = |error: String| daemon::tls::TlsError::Config(format!("certificateAuthority: {error}"));
     daemon::tls::install_provider();
     let mut roots = rustls::RootCertStore::empty();
     for certificate in CertificateDer::pem_slice_iter(pem.as_bytes()) {
-        roots.add(certificate.map_err(|e| wrong(e.to_string()))?).map_err(|e| wrong(e.to_string()))?;
+        roots.add(certificate.map_err(|e| invalid(e.to_string()))?).map_err(|e| invalid(e.to_string()))?;
     }
     Ok(Arc::new(rustls::ClientConfig::builder().with_root_certificates(roots).with_no_client_auth()))
 }

@@ -13,7 +13,7 @@ use tokio::net::TcpListener;
 struct Server {
     issuer: String,
     newest: Arc<Mutex<Signer>>,
-    asked: Arc<AtomicUsize>,
+    fetches: Arc<AtomicUsize>,
     folder: PathBuf,
     _shutdown: daemon::ShutdownTrigger,
 }
@@ -47,9 +47,9 @@ impl Server {
         );
         let listener = TcpListener::bind("127.0.0.1:0").await.expect("port");
         let issuer = format!("https://{}", listener.local_addr().expect("address"));
-        let (newest, asked) = (Arc::new(Mutex::new(signer())), Arc::new(AtomicUsize::new(0)));
+        let (newest, fetches) = (Arc::new(Mutex::new(signer())), Arc::new(AtomicUsize::new(0)));
         let (trigger, shutdown) = daemon::Shutdown::pair();
-        let state = (issuer.clone(), newest.clone(), asked.clone());
+        let state = (issuer.clone(), newest.clone(), fetches.clone());
         tokio::spawn(daemon::accept::tls(listener, tls.expect("tls"), shutdown, move |stream, _| {
             let state = state.clone();
             async move {
@@ -58,7 +58,7 @@ impl Server {
                 let _ = hyper::server::conn::http1::Builder::new().serve_connection(io, service).await;
             }
         }));
-        Self { issuer, newest, asked, folder, _shutdown: trigger }
+        Self { issuer, newest, fetches, folder, _shutdown: trigger }
     }
 
     fn verifier(&self) -> Oidc {
@@ -85,13 +85,13 @@ impl Server {
 type Served = (String, Arc<Mutex<Signer>>, Arc<AtomicUsize>);
 
 fn answer(
-    (issuer, newest, asked): &Served,
+    (issuer, newest, fetches): &Served,
     request: &http::Request<hyper::body::Incoming>,
 ) -> Result<http::Response<body::Body>, Infallible> {
     let document = match request.uri().path() {
         "/.well-known/openid-configuration" => json!({"issuer": issuer, "jwks_uri": format!("{issuer}/keys")}),
         _ => {
-            asked.fetch_add(1, Ordering::Relaxed);
+            fetches.fetch_add(1, Ordering::Relaxed);
             json!({"keys": [newest.lock().verifier().jwk]})
         }
     };
@@ -107,22 +107,22 @@ async fn key_fetches_are_lazy_and_rate_limited() {
     for _ in 0..3 {
         assert_eq!(oidc.verify(&token).await.map(|u| u.name), Ok("jane".into()));
     }
-    assert_eq!(provider.asked.load(Ordering::Relaxed), 1, "known keys are not asked for again");
+    assert_eq!(provider.fetches.load(Ordering::Relaxed), 1, "known keys are not asked for again");
 
     // After a key rotation, new tokens are rejected until the refresh interval has passed.
     *provider.newest.lock() = signer();
     let newer = provider.token(&provider.newest.lock());
     assert!(oidc.verify(&newer).await.is_err());
-    oidc.keys.lock().asked = Instant::now().checked_sub(MIN_REFRESH_INTERVAL);
+    oidc.keys.lock().fetches = Instant::now().checked_sub(MIN_REFRESH_INTERVAL);
     assert!(oidc.verify(&newer).await.is_ok());
-    assert_eq!(provider.asked.load(Ordering::Relaxed), 2);
+    assert_eq!(provider.fetches.load(Ordering::Relaxed), 2);
     assert!(oidc.verify(&token).await.is_err(), "the old key is gone");
 
     let unauthenticated = provider.token(&signer());
     for _ in 0..3 {
         assert!(oidc.verify(&unauthenticated).await.is_err());
     }
-    assert_eq!(provider.asked.load(Ordering::Relaxed), 2, "invented keys are no load");
+    assert_eq!(provider.fetches.load(Ordering::Relaxed), 2, "invented keys are no load");
     std::fs::remove_dir_all(&provider.folder).expect("removed");
 }
 

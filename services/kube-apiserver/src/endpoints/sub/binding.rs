@@ -76,14 +76,14 @@ fn node_of(binding: &Value) -> Result<String, ApiError> {
 
 /// Assigns the pod to the node; 409 if it is already bound, terminating or gated.
 fn bound(res: &Resource, mut pod: Value, binding: &Value, node: &str, now: &str) -> Result<Value, ApiError> {
-    for (field, shown) in [("uid", "UID"), ("resourceVersion", "ResourceVersion")] {
+    for (field, label) in [("uid", "UID"), ("resourceVersion", "ResourceVersion")] {
         let (want, have) = (str_at(binding, &["metadata", field]), str_at(&pod, &["metadata", field]));
         if !want.is_empty() && want != have {
-            return Err(storage::precondition_failed(res, &pod, shown, want, have));
+            return Err(storage::precondition_failed(res, &pod, label, want, have));
         }
     }
     let name = meta::name(&pod).to_string();
-    let conflict = |why: String| Err(ApiError::conflict(res.group(), "pods/binding", &name, &why));
+    let conflict = |reason: String| Err(ApiError::conflict(res.group(), "pods/binding", &name, &reason));
     if meta::deletion_timestamp(&pod).is_some() {
         return conflict(format!("pod {name} is being deleted, cannot be assigned to a host"));
     }

@@ -13,24 +13,24 @@ use serde_json::{Value, json};
 pub async fn put(call: &Call, target: &Target, request: Request) -> Result<Response, ApiError> {
     let res = &target.res;
     let decoded = decode::object(call, request, res.group(), res.version(), res.kind()).await?;
-    let wanted = decoded.object;
-    check_name(&wanted, target)?;
+    let desired = decoded.object;
+    check_name(&desired, target)?;
     let field_manager = FieldManager::of(call, "UpdateOptions")?;
     let change = Change { field_manager, ..Change::new(call, target, call.dry_run()?) };
-    let stored = change.apply(|current| Ok(with_finalizers(current, &wanted))).await?;
+    let stored = change.apply(|current| Ok(with_finalizers(current, &desired))).await?;
     encode::one(call, res, 200, &stored, &decoded.warnings)
 }
 
-fn with_finalizers(current: &Value, wanted: &Value) -> Value {
+fn with_finalizers(current: &Value, desired: &Value) -> Value {
     let mut new = current.clone();
-    let finalizers = wanted["spec"]["finalizers"].as_array().cloned().unwrap_or_default();
+    let finalizers = desired["spec"]["finalizers"].as_array().cloned().unwrap_or_default();
     if finalizers.is_empty() {
         meta::child_mut(&mut new, "spec").remove("finalizers");
     } else {
         meta::child_mut(&mut new, "spec").insert("finalizers".into(), json!(finalizers));
     }
     for field in ["resourceVersion", "uid"] {
-        if let Some(value) = wanted["metadata"].get(field) {
+        if let Some(value) = desired["metadata"].get(field) {
             meta::metadata_mut(&mut new).insert(field.into(), value.clone());
         }
     }

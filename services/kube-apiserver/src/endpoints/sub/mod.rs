@@ -41,7 +41,7 @@ pub async fn dispatch(
 async fn token(call: &Call, target: &Target, sub: &Subresource, request: Request) -> Result<Response, ApiError> {
     let decoded = decode::subresource_object(call, request, &target.res, sub).await?;
     update::check_namespace(&decoded.object, target)?;
-    let answer =
+    let response =
         token::token_request(&call.context(call.dry_run()?), &target.namespace, &target.name, decoded.object).await?;
-    encode::value(call, 201, &answer)
+    encode::value(call, 201, &response)
 }

@@ -44,7 +44,7 @@ pub async fn serve(call: &Call, target: &Target, mut request: Request) -> Result
     if path.is_empty() && matches!(call.method, Method::GET | Method::HEAD) {
         return redirect_with_slash(&call.path, request.uri().query());
     }
-    let failed = |why: String| ApiError::unavailable(format!("error trying to reach service: {why}"));
+    let failed = |reason: String| ApiError::unavailable(format!("error trying to reach service: {reason}"));
     let mut backend = call.state.backends.connect(&endpoint).await.map_err(failed)?;
     let own = SocketAddr::new(endpoint.address, endpoint.port).to_string();
     let hosts = host(&request).into_iter().chain([own]).collect();

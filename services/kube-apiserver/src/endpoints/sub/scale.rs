@@ -69,9 +69,9 @@ async fn write(
     };
     let stored = change
         .apply(|object| {
-            let wanted = compute(&scale_of(object))?;
-            check_name(&wanted, target)?;
-            with_scale(object, &wanted, target)
+            let desired = compute(&scale_of(object))?;
+            check_name(&desired, target)?;
+            with_scale(object, &desired, target)
         })
         .await?;
     encode::value(call, 200, &scale_of(&stored.object()))

@@ -29,8 +29,8 @@ pub async fn token_request(
     let account = get_object(cx, "serviceaccounts", namespace, name).await?;
     let (uid, own) = (str_at(&request, &["metadata", "uid"]), meta::uid(&account));
     if !uid.is_empty() && uid != own {
-        let why = format!("the UID in the token request ({uid}) does not match the UID of the service account ({own})");
-        return Err(ApiError::conflict("authentication.k8s.io", "TokenRequest", name, &why));
+        let reason = format!("the UID in the token request ({uid}) does not match the UID of the service account ({own})");
+        return Err(ApiError::conflict("authentication.k8s.io", "TokenRequest", name, &reason));
     }
     admit(cx, namespace, name, &mut request).await?;
     let seconds = int_at(&request, &["spec", "expirationSeconds"]).unwrap_or(DEFAULT_SECONDS);
@@ -116,31 +116,31 @@ async fn bind(
     request: &Value,
     bound: &mut Bound,
 ) -> Result<(), ApiError> {
-    let Some(wanted) = at(request, &["spec", "boundObjectRef"]) else { return Ok(()) };
-    let (kind, name, uid) = (str_at(wanted, &["kind"]), str_at(wanted, &["name"]), str_at(wanted, &["uid"]));
-    let api_version = str_at(wanted, &["apiVersion"]);
+    let Some(requested) = at(request, &["spec", "boundObjectRef"]) else { return Ok(()) };
+    let (kind, name, uid) = (str_at(requested, &["kind"]), str_at(requested, &["name"]), str_at(requested, &["uid"]));
+    let api_version = str_at(requested, &["apiVersion"]);
     let (group, version) = api_version.split_once('/').unwrap_or(("", api_version));
     let (plural, home) = match kind {
         "Pod" if group.is_empty() => ("pods", namespace),
         "Secret" if group.is_empty() => ("secrets", namespace),
         "Node" if group.is_empty() => ("nodes", ""),
         _ => {
-            let why = format!("cannot bind token to object of type {group}/{version}, Kind={kind}");
-            return Err(ApiError::bad_request(why));
+            let reason = format!("cannot bind token to object of type {group}/{version}, Kind={kind}");
+            return Err(ApiError::bad_request(reason));
         }
     };
     let object = get_object(cx, plural, home, name).await?;
     if kind == "Pod" && str_at(&object, &["spec", "serviceAccountName"]) != account {
-        let why = format!(
+        let reason = format!(
             "cannot bind token for serviceaccount {account:?} to pod running with different serviceaccount name."
         );
-        return Err(ApiError::bad_request(why));
+        return Err(ApiError::bad_request(reason));
     }
     if !uid.is_empty() && meta::uid(&object) != uid {
-        let why = format!(
+        let reason = format!(
             "the UID in the bound object reference ({uid}) does not match the UID in record. The object might have been deleted and then recreated"
         );
-        return Err(ApiError::conflict("", kind, name, &why));
+        return Err(ApiError::conflict("", kind, name, &reason));
     }
     match kind {
         "Pod" => {

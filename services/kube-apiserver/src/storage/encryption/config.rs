@@ -159,9 +159,9 @@ fn validate_rule(errors: &mut Vec<FieldError>, services: &mut BTreeSet<String>, 
 fn overlap(errors: &mut Vec<FieldError>, path: &str, resources: &[String]) {
     let patterns: Vec<Pattern> = resources.iter().map(|r| Pattern::parse(r)).collect();
     let pairs = || patterns.iter().enumerate().flat_map(|(i, a)| patterns.iter().skip(i + 1).map(move |b| (a, b)));
-    let shown = || serde_json::json!(resources);
+    let bad_value = || serde_json::json!(resources);
     if pairs().any(|(a, b)| a == b) {
-        errors.push(FieldError::invalid(path, shown(), "the same resource cannot be specified multiple times"));
+        errors.push(FieldError::invalid(path, bad_value(), "the same resource cannot be specified multiple times"));
     }
     let any = |p: &Pattern| p.group == "*" && p.resource == "*";
     let masks = |(a, b): (&Pattern, &Pattern)| {
@@ -169,7 +169,7 @@ fn overlap(errors: &mut Vec<FieldError>, path: &str, resources: &[String]) {
     };
     if pairs().any(masks) {
         let detail = "using overlapping resources such as 'secrets' and '*.' in the same resource list is not allowed as they will be masked";
-        errors.push(FieldError::invalid(path, shown(), detail));
+        errors.push(FieldError::invalid(path, bad_value(), detail));
     }
 }
 
@@ -258,18 +258,18 @@ fn validate_keys(
 }
 
 fn validate_kms(errors: &mut Vec<FieldError>, services: &mut BTreeSet<String>, path: &str, kms: KmsFile) -> KmsConfig {
-    let mut wrong = |field: &str, value: &str, detail: String| {
+    let mut invalid = |field: &str, value: &str, detail: String| {
         errors.push(FieldError::invalid(format!("{path}.{field}"), value, detail));
     };
     match kms.api_version.as_deref().unwrap_or("v1") {
         "v2" => {}
-        "v1" => wrong(
+        "v1" => invalid(
             "apiVersion",
             "v1",
             "KMSv1 is deprecated and will only receive security updates going forward. Use KMSv2 instead.".into(),
         ),
         other => {
-            wrong(
+            invalid(
                 "apiVersion",
                 other,
                 "unsupported apiVersion apiVersion for KMS provider, only v1 and v2 are supported".into(),
@@ -277,18 +277,18 @@ fn validate_kms(errors: &mut Vec<FieldError>, services: &mut BTreeSet<String>, p
         }
     }
     if kms.name.contains(':') {
-        wrong("name", &kms.name, format!("invalid KMS provider name {}, must not contain ':'", kms.name));
+        invalid("name", &kms.name, format!("invalid KMS provider name {}, must not contain ':'", kms.name));
     }
     if !services.insert(kms.name.clone()) {
-        wrong("name", &kms.name, format!("duplicate KMS provider name {}, names must be unique", kms.name));
+        invalid("name", &kms.name, format!("duplicate KMS provider name {}, names must be unique", kms.name));
     }
     if let Some(size) = kms.cachesize {
-        wrong("cachesize", &size.to_string(), "cachesize is not supported in v2".into());
+        invalid("cachesize", &size.to_string(), "cachesize is not supported in v2".into());
     }
     let scheme = kms.endpoint.split_once("://").map_or("", |(scheme, _)| scheme);
     match kms.endpoint.strip_prefix("unix://") {
-        _ if kms.endpoint.is_empty() => wrong("endpoint", "", "endpoint is a mandatory field for a kms".into()),
-        None => wrong(
+        _ if kms.endpoint.is_empty() => invalid("endpoint", "", "endpoint is a mandatory field for a kms".into()),
+        None => invalid(
             "endpoint",
             &kms.endpoint,
             format!("unsupported scheme {scheme:?} for KMS provider, only unix is supported"),
@@ -298,7 +298,7 @@ fn validate_kms(errors: &mut Vec<FieldError>, services: &mut BTreeSet<String>, p
     let timeout = kms.timeout.as_deref().map_or(Ok(KMS_TIMEOUT), crate::config::duration);
     match &timeout {
         Ok(time) if !time.is_zero() => {}
-        _ => wrong("timeout", kms.timeout.as_deref().unwrap_or_default(), "timeout should be a positive value".into()),
+        _ => invalid("timeout", kms.timeout.as_deref().unwrap_or_default(), "timeout should be a positive value".into()),
     }
     if kms.name.is_empty() {
         errors.push(FieldError::required(format!("{path}.name"), "name is a mandatory field for a provider"));

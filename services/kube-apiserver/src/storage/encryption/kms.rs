@@ -143,17 +143,17 @@ impl Kms {
         if reply.ciphertext.is_empty() || reply.key_id.is_empty() {
             return Err(self.failed("the response lacks ciphertext or key_id"));
         }
-        let made = ActiveSeed {
+        let active = ActiveSeed {
             seed: seed.to_vec().into(),
             source: reply.ciphertext,
             key_id: reply.key_id,
             annotations: reply.annotations,
             until: Instant::now() + SEED_TTL,
         };
-        self.key_id.lock().clone_from(&made.key_id);
-        self.cache_seed(identity(&made.source, &made.key_id, &made.annotations), made.seed.clone());
-        *current = Some(made.clone());
-        Ok(made)
+        self.key_id.lock().clone_from(&active.key_id);
+        self.cache_seed(identity(&active.source, &active.key_id, &active.annotations), active.seed.clone());
+        *current = Some(active.clone());
+        Ok(active)
     }
 
     async fn seed(&self, object: &EncryptedObject) -> Result<Arc<[u8]>, EncryptionError> {
@@ -230,13 +230,13 @@ impl Kms {
             reply.map(tonic::Response::into_inner).map_err(|e| daemon::chain(&e))
         };
         match tokio::time::timeout(self.config.timeout, call).await {
-            Ok(reply) => reply.map_err(|why| self.failed(why)),
+            Ok(reply) => reply.map_err(|reason| self.failed(reason)),
             Err(_) => Err(self.failed("the call timed out")),
         }
     }
 
-    fn failed(&self, why: impl Into<String>) -> EncryptionError {
-        EncryptionError::Kms(self.config.name.clone(), why.into())
+    fn failed(&self, reason: impl Into<String>) -> EncryptionError {
+        EncryptionError::Kms(self.config.name.clone(), reason.into())
     }
 }
 

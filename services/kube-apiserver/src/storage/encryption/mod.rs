@@ -108,9 +108,9 @@ impl Encryption {
 
     fn load(&self, text: &str) -> Result<(), FileError> {
         let name = || self.file.as_ref().map(WatchedFile::name).unwrap_or_default();
-        let configuration = Configuration::parse(text).map_err(|why| FileError::Invalid(name(), why))?;
+        let configuration = Configuration::parse(text).map_err(|reason| FileError::Invalid(name(), reason))?;
         let rules: Result<Vec<Rule>, String> = configuration.rules.into_iter().map(Rule::new).collect();
-        self.rules.store(Arc::new(rules.map_err(|why| FileError::Invalid(name(), why))?));
+        self.rules.store(Arc::new(rules.map_err(|reason| FileError::Invalid(name(), reason))?));
         Ok(())
     }
 

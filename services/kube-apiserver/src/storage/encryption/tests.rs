@@ -143,14 +143,14 @@ async fn rules_decide_by_resource_and_providers_are_tried_in_turn() {
 #[derive(Clone, Default)]
 struct Service {
     key: Arc<Mutex<String>>,
-    asked: Arc<Mutex<Vec<String>>>,
+    calls: Arc<Mutex<Vec<String>>>,
 }
 
 impl Service {
     fn answer(&self, path: &str, message: &[u8]) -> Vec<u8> {
         let turn = |bytes: Vec<u8>| bytes.into_iter().map(|b| !b).collect::<Vec<u8>>();
         let key_id = self.key.lock().clone();
-        self.asked.lock().push(path.rsplit('/').next().unwrap_or_default().to_owned());
+        self.calls.lock().push(path.rsplit('/').next().unwrap_or_default().to_owned());
         match path {
             "/v2.KeyManagementService/Status" => {
                 StatusResponse { version: "v2".into(), healthz: "ok".into(), key_id }.encode_to_vec()
@@ -212,7 +212,7 @@ async fn kms_encrypts_seeds() {
     let opened = |stale| Ok(Decrypted { text: Bytes::from_static(TEXT), stale });
     assert_eq!(kms.open(PATH, &value).await, opened(false));
     assert!(kms.open(b"/registry/secrets/default/two", &value).await.is_err(), "a value cannot be moved");
-    let count = |what: &str| service.asked.lock().iter().filter(|asked| *asked == what).count();
+    let count = |method: &str| service.calls.lock().iter().filter(|call| *call == method).count();
     assert_eq!((count("Encrypt"), count("Decrypt")), (1, 0), "once per seed");
     // Another server must decrypt the seed. Values under a rotated KMS key are stale.
     let other = start();

@@ -20,9 +20,9 @@ pub fn names(pod: &Pod) -> Result<Vec<(String, String)>, DraError> {
             all.push((claim.name.clone(), name.clone()));
             continue;
         }
-        let made = statuses().find(|s| s["name"] == claim.name.as_str());
-        let made = made.ok_or_else(|| DraError::NotCreated { name: claim.name.clone() })?;
-        if let Some(name) = made["resourceClaimName"].as_str() {
+        let generated = statuses().find(|s| s["name"] == claim.name.as_str());
+        let generated = generated.ok_or_else(|| DraError::NotCreated { name: claim.name.clone() })?;
+        if let Some(name) = generated["resourceClaimName"].as_str() {
             all.push((claim.name.clone(), name.to_owned()));
         }
     }

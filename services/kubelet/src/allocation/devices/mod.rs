@@ -233,8 +233,8 @@ impl DeviceManager {
                 self.pool.lock().resources.get(&h.resource).is_some_and(|r: &Resource| r.options.pre_start_required);
             if wants {
                 let call = request(api::PreStartContainerRequest { devices_ids: h.ids().into_iter().collect() });
-                let told = self.plugin(&h.resource)?.pre_start_container(call).await;
-                told.map_err(|e| DeviceError::PreStart(e.into()))?;
+                let result = self.plugin(&h.resource)?.pre_start_container(call).await;
+                result.map_err(|e| DeviceError::PreStart(e.into()))?;
             }
             responses.push(
                 api::ContainerAllocateResponse::decode(h.response.as_slice())

@@ -51,9 +51,9 @@ fn prepare(dir: &Path) -> io::Result<UnixListener> {
 /// Checks for an extended resource name: qualified, with a domain outside `kubernetes.io`.
 fn is_extended(name: &str) -> bool {
     let part = |text: &str| {
-        let fits = |c: char| c.is_ascii_alphanumeric() || matches!(c, '-' | '_' | '.');
+        let is_allowed = |c: char| c.is_ascii_alphanumeric() || matches!(c, '-' | '_' | '.');
         let ends = |c: Option<char>| c.is_some_and(|c| c.is_ascii_alphanumeric());
-        text.len() <= 63 && text.chars().all(fits) && ends(text.chars().next()) && ends(text.chars().last())
+        text.len() <= 63 && text.chars().all(is_allowed) && ends(text.chars().next()) && ends(text.chars().last())
     };
     let Some((domain, rest)) = name.split_once('/') else { return false };
     let native = name.contains("kubernetes.io/") || name.starts_with("requests.");

@@ -21,7 +21,7 @@ const GPU: &str = "example.com/gpu";
 #[derive(Clone)]
 struct Fake {
     devices: watch::Receiver<Vec<(&'static str, bool)>>,
-    asked: Arc<Mutex<Vec<String>>>,
+    calls: Arc<Mutex<Vec<String>>>,
 }
 
 #[tonic::async_trait]
@@ -54,17 +54,17 @@ impl DevicePlugin for Fake {
         &self,
         call: Request<api::PreferredAllocationRequest>,
     ) -> Result<Response<api::PreferredAllocationResponse>, Status> {
-        let asked = call.into_inner().container_requests.remove(0);
-        let mut ids = asked.available_device_i_ds;
+        let request = call.into_inner().container_requests.remove(0);
+        let mut ids = request.available_device_i_ds;
         ids.sort_by(|a, b| b.cmp(a));
-        ids.truncate(usize::try_from(asked.allocation_size).unwrap());
+        ids.truncate(usize::try_from(request.allocation_size).unwrap());
         let one = api::ContainerPreferredAllocationResponse { device_i_ds: ids };
         Ok(Response::new(api::PreferredAllocationResponse { container_responses: vec![one] }))
     }
 
     async fn allocate(&self, call: Request<api::AllocateRequest>) -> Result<Response<api::AllocateResponse>, Status> {
         let ids = call.into_inner().container_requests.remove(0).devices_ids.join(",");
-        self.asked.lock().push(format!("allocate {ids}"));
+        self.calls.lock().push(format!("allocate {ids}"));
         let envs = [("GPUS".to_owned(), ids)].into();
         let one = api::ContainerAllocateResponse { envs, ..Default::default() };
         Ok(Response::new(api::AllocateResponse { container_responses: vec![one] }))
@@ -74,7 +74,7 @@ impl DevicePlugin for Fake {
         &self,
         call: Request<api::PreStartContainerRequest>,
     ) -> Result<Response<api::PreStartContainerResponse>, Status> {
-        self.asked.lock().push(format!("start {}", call.into_inner().devices_ids.join(",")));
+        self.calls.lock().push(format!("start {}", call.into_inner().devices_ids.join(",")));
         Ok(Response::new(api::PreStartContainerResponse {}))
     }
 }
@@ -99,14 +99,14 @@ async fn until(devices: &DeviceManager, expected: (&str, &str)) {
 }
 
 async fn call(dir: &Path, version: &str, resource: &str) -> Result<(), String> {
-    let mut door = RegistrationClient::new(cri_api::connect_unix(dir.join(SOCKET)));
+    let mut client = RegistrationClient::new(cri_api::connect_unix(dir.join(SOCKET)));
     let call = api::RegisterRequest {
         version: version.into(),
         endpoint: "fake.sock".into(),
         resource_name: resource.into(),
         options: None,
     };
-    door.register(call).await.map(drop).map_err(|e| e.message().to_owned())
+    client.register(call).await.map(drop).map_err(|e| e.message().to_owned())
 }
 
 fn pod(count: u32) -> Pod {
@@ -123,15 +123,15 @@ async fn a_plugin_registers_serves_and_leaves() {
     let dir = dir("life");
     let devices = Arc::new(DeviceManager::restore(&dir));
     let (stop, shutdown) = Shutdown::pair();
-    let door = prepare(&dir).unwrap();
+    let listener = prepare(&dir).unwrap();
     let serving = Server::builder().add_service(RegistrationServer::new(RegistrationService(Arc::clone(&devices))));
     let waiting = shutdown.clone();
     tokio::spawn(async move {
-        serving.serve_with_incoming_shutdown(UnixListenerStream::new(door), waiting.wait()).await.unwrap();
+        serving.serve_with_incoming_shutdown(UnixListenerStream::new(listener), waiting.wait()).await.unwrap();
     });
     let (lists, list) = watch::channel(vec![("a", true), ("b", true), ("c", false)]);
-    let fake = Fake { devices: list, asked: Arc::default() };
-    let asked = Arc::clone(&fake.asked);
+    let fake = Fake { devices: list, calls: Arc::default() };
+    let calls = Arc::clone(&fake.calls);
     let socket = UnixListener::bind(dir.join("fake.sock")).unwrap();
     let plugin = Server::builder().add_service(DevicePluginServer::new(fake));
     tokio::spawn(async move { plugin.serve_with_incoming(UnixListenerStream::new(socket)).await.unwrap() });
@@ -149,7 +149,7 @@ async fn a_plugin_registers_serves_and_leaves() {
     let mut config = v1::ContainerConfig::default();
     devices.configure_container("u", "main", &mut config).await.unwrap();
     assert_eq!((config.envs[0].key.as_str(), config.envs[0].value.as_str()), ("GPUS", "b"));
-    assert_eq!(*asked.lock(), ["allocate b", "allocate b", "start b"]);
+    assert_eq!(*calls.lock(), ["allocate b", "allocate b", "start b"]);
     let second = Pod::from_value(&json!({"metadata": {"uid": "v"}, "spec": {"containers": [
         {"name": "c", "resources": {"limits": {GPU: "2"}}}]}}));
     let second = second.unwrap();
@@ -174,13 +174,13 @@ async fn a_plugin_registers_serves_and_leaves() {
 
 #[test]
 fn resource_names_must_be_extended_resources() {
-    for (name, fits) in [
+    for (name, is_valid) in [
         ("example.com/gpu", true),
         ("cpu", false),
         ("kubernetes.io/x", false),
         ("requests.x/y", false),
         ("a.b/", false),
     ] {
-        assert_eq!(is_extended(name), fits, "{name}");
+        assert_eq!(is_extended(name), is_valid, "{name}");
     }
 }

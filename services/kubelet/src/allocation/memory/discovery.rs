@@ -117,14 +117,14 @@ mod tests {
         };
         let table = initial_state(&sizes, &config(0, "200"), 200).unwrap()[&0].memory_map["memory"].clone();
         assert_eq!((table.total, table.system_reserved, table.allocatable, table.free), (1000, 200, 700, 700));
-        for (config, says) in [
+        for (config, expected) in [
             (config(0, "201"), "is not equal to the value 200 determined by Node Allocatable"),
             (config(3, "200"), "NUMA node 3 that does not exist"),
             (config(0, "2000"), "does not have 2000 bytes"),
             (KubeletConfiguration::default(), "you should specify the system reserved memory"),
         ] {
             let error = initial_state(&sizes, &config, 200).unwrap_err().to_string();
-            assert!(error.contains(says), "{error}");
+            assert!(error.contains(expected), "{error}");
         }
     }
 }

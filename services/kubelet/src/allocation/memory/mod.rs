@@ -51,8 +51,8 @@ fn container_requests(container: &Container) -> MemoryRequests {
 /// Returns the pod's peak requests over the init and main phases, counting sidecars.
 fn pod_requests(pod: &Pod) -> MemoryRequests {
     let (mut peak, mut lasting) = (MemoryRequests::new(), MemoryRequests::new());
-    let add = |to: &mut MemoryRequests, what: MemoryRequests| {
-        what.into_iter().for_each(|(kind, size)| *to.entry(kind).or_default() += size)
+    let add = |to: &mut MemoryRequests, requests: MemoryRequests| {
+        requests.into_iter().for_each(|(kind, size)| *to.entry(kind).or_default() += size)
     };
     for container in &pod.spec.init_containers {
         let mut beside = lasting.clone();

@@ -145,15 +145,15 @@ pub fn check(fresh: &NumaNodeMap, state: State) -> Result<State, CheckpointError
     for (pod, containers) in &state.entries {
         for (name, blocks) in containers {
             for block in blocks {
-                let wrong = |what: &'static str| CheckpointError::StaleAssignment {
+                let invalid = |detail: &'static str| CheckpointError::StaleAssignment {
                     pod: pod.clone(),
                     container: name.clone(),
-                    missing: what,
+                    missing: detail,
                 };
                 for id in &block.nodes {
-                    let node = expected.get(id).ok_or_else(|| wrong("the NUMA that does not exist"))?;
+                    let node = expected.get(id).ok_or_else(|| invalid("the NUMA that does not exist"))?;
                     if !node.memory_map.contains_key(&block.kind) {
-                        return Err(wrong("memory resource that does not exist"));
+                        return Err(invalid("memory resource that does not exist"));
                     }
                 }
                 reserve(&mut expected, &block.nodes, &block.kind, block.size);

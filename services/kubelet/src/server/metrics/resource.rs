@@ -14,10 +14,10 @@ pub async fn serve(State(shared): State<Arc<Shared>>) -> MetricsResponse {
     let mut page = Page::default();
     let host = NodeStats::read();
     node(&mut page, &host);
-    let asked = stats::pods(&shared).await;
+    let pod_stats = stats::pods(&shared).await;
     let help = "1 if there was an error while getting container metrics, 0 otherwise";
-    page.single("resource_scrape_error", Gauge, help, i32::from(asked.is_err()));
-    pods(&mut page, &asked.unwrap_or_default());
+    page.single("resource_scrape_error", Gauge, help, i32::from(pod_stats.is_err()));
+    pods(&mut page, &pod_stats.unwrap_or_default());
     MetricsResponse(page)
 }
 

@@ -16,7 +16,7 @@ pub async fn proxy(mut request: Request, url: &str) -> Result<Response, ErrorRes
         return Err(ErrorResponse::bad_request("Upgrade request required"));
     }
     let failed =
-        |why: &dyn std::fmt::Display| ErrorResponse::internal(format!("the runtime's streaming server: {why}"));
+        |cause: &dyn std::fmt::Display| ErrorResponse::internal(format!("the runtime's streaming server: {cause}"));
     let url: Uri = url.parse().map_err(|e| failed(&e))?;
     let authority = url.authority().ok_or_else(|| failed(&"its address is missing"))?.to_string();
     let client = hyper::upgrade::on(&mut request);

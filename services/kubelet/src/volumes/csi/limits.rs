@@ -18,14 +18,14 @@ impl CsiManager {
     /// Keeps the limits in the CSINode up to date until shutdown.
     pub async fn refresh_limits(&self, shutdown: Shutdown) {
         let mut changes = self.objects.subscribe();
-        let mut asked: HashMap<String, Instant> = HashMap::new();
+        let mut last_queried: HashMap<String, Instant> = HashMap::new();
         loop {
             let mut next: Option<Instant> = None;
             for driver in self.mounter.drivers() {
                 let period = DriverSpec::of(self.objects.get("", &driver.name).as_deref()).limit_period;
                 let Some(period) = period else { continue };
                 // Registration has just fetched the limit.
-                let last = asked.entry(driver.name.clone()).or_insert_with(Instant::now);
+                let last = last_queried.entry(driver.name.clone()).or_insert_with(Instant::now);
                 if last.elapsed() >= period {
                     self.refresh_limit(&driver).await;
                     *last = Instant::now();

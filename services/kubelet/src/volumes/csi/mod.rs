@@ -187,8 +187,8 @@ impl CsiManager {
         let found = found.map_err(|source| CsiError::GetAttachment { handle: volume_spec.handle.clone(), source })?;
         let status = &found["status"];
         if status["attached"] != true {
-            let why = status["attachError"]["message"].as_str().unwrap_or("it is not attached yet");
-            return Err(CsiError::NotAttached { name, message: why.to_owned() });
+            let reason = status["attachError"]["message"].as_str().unwrap_or("it is not attached yet");
+            return Err(CsiError::NotAttached { name, message: reason.to_owned() });
         }
         let metadata = status["attachmentMetadata"].as_object().into_iter().flatten();
         Ok(metadata.filter_map(|(k, v)| Some((k.clone(), v.as_str()?.to_owned()))).collect())
@@ -196,20 +196,20 @@ impl CsiManager {
 
     async fn secret(&self, volume_spec: &VolumeSpec, which: usize) -> Result<HashMap<String, String>, CsiError> {
         let Some((namespace, name)) = &volume_spec.secrets[which] else { return Ok(HashMap::new()) };
-        let wrong = |why: SecretError| CsiError::Secret {
+        let secret_error = |cause: SecretError| CsiError::Secret {
             name: name.to_owned(),
             namespace: namespace.to_owned(),
-            source: Box::new(why),
+            source: Box::new(cause),
         };
         let secret = self.client.get(resource::SECRETS, Some(namespace), name).await;
-        let secret = secret.map_err(|e| wrong(e.into()))?;
+        let secret = secret.map_err(|e| secret_error(e.into()))?;
         let mut all = HashMap::new();
         for (key, value) in secret["data"].as_object().into_iter().flatten() {
             let bytes = base64::engine::general_purpose::STANDARD.decode(value.as_str().unwrap_or_default());
-            let bytes = bytes.map_err(|source| wrong(SecretError::NotBase64 { key: key.clone(), source }))?;
+            let bytes = bytes.map_err(|source| secret_error(SecretError::NotBase64 { key: key.clone(), source }))?;
             let text =
                 String::from_utf8(bytes).map_err(|e| SecretError::NotUtf8 { key: key.clone(), source: e.utf8_error() });
-            all.insert(key.clone(), text.map_err(wrong)?);
+            all.insert(key.clone(), text.map_err(secret_error)?);
         }
         Ok(all)
     }
@@ -281,10 +281,10 @@ impl CsiManager {
 
 async fn apply_fs_group(pod: &Pod, target: PathBuf, group: u32) -> Result<(), CsiError> {
     let on_root_mismatch = pod.spec.security_context.fs_group_change_policy.as_deref() == Some("OnRootMismatch");
-    let shown = path(&target);
+    let target_path = path(&target);
     let given =
         tokio::task::spawn_blocking(move || ownership::apply_fs_group(&target, group, on_root_mismatch)).await?;
-    given.map_err(|source| CsiError::FsGroup { path: shown, source })
+    given.map_err(|source| CsiError::FsGroup { path: target_path, source })
 }
 
 /// Registration handler for CSI plugins.

@@ -51,8 +51,8 @@ fn volume_specs_are_extracted() {
     let other = json!({"metadata": {"name": "pv"}, "spec": {"hostPath": {"path": "/"}}});
     assert!(plan::volume_spec(&crate::pod::Pod::default(), &crate::pod::Volume::default(), Some(&other)).is_none());
     let bad = json!({"metadata": {"name": "pv"}, "spec": {"csi": {"driver": "d"}}});
-    let said = plan::volume_spec(&pod, &crate::pod::Volume::default(), Some(&bad)).unwrap();
-    assert_eq!(said.unwrap_err().to_string(), "csi: driver and volumeHandle are required");
+    let actual = plan::volume_spec(&pod, &crate::pod::Volume::default(), Some(&bad)).unwrap();
+    assert_eq!(actual.unwrap_err().to_string(), "csi: driver and volumeHandle are required");
 }
 
 #[test]

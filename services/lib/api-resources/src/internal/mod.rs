@@ -30,11 +30,11 @@ pub fn text(group: &str, kind: &str, path: &str, value: &Value) -> String {
     go_json::text(&Internal { shape, value })
 }
 
-/// Returns a unified diff of two values. `shown` is the type's name in `types.txt`; `name` is an API type that has all
+/// Returns a unified diff of two values. `type_name` is the type's name in `types.txt`; `name` is an API type that has all
 /// of its fields.
-pub fn diff(shown: &str, name: &str, old: &Value, new: &Value) -> String {
+pub fn diff(type_name: &str, name: &str, old: &Value, new: &Value) -> String {
     let Some(ty) = builtin().named(&format!("io.k8s.api.{name}")) else { return String::new() };
-    let lines = |value| String::from_utf8(ordered::indented(&Struct { shown, ty, value }, b" ")).unwrap_or_default();
+    let lines = |value| String::from_utf8(ordered::indented(&Struct { type_name, ty, value }, b" ")).unwrap_or_default();
     diff::unified(&lines(old), &lines(new))
 }
 
@@ -61,7 +61,7 @@ impl Serialize for Internal<'_> {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
         match (self.shape, self.value) {
             (Shape::Struct(ty), value @ Value::Object(_)) => {
-                Struct { shown: ty.name().strip_prefix("io.k8s.api.").unwrap_or_default(), ty, value }
+                Struct { type_name: ty.name().strip_prefix("io.k8s.api.").unwrap_or_default(), ty, value }
                     .serialize(serializer)
             }
             (Shape::List(element), Value::Array(list)) => {
@@ -76,19 +76,19 @@ impl Serialize for Internal<'_> {
 }
 
 struct Struct<'a> {
-    shown: &'a str,
+    type_name: &'a str,
     ty: TypeRef<'a>,
     value: &'a Value,
 }
 
 impl Serialize for Struct<'_> {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-        let fields = TYPES.lines().find_map(|line| line.strip_prefix(self.shown)?.strip_prefix(' '));
+        let fields = TYPES.lines().find_map(|line| line.strip_prefix(self.type_name)?.strip_prefix(' '));
         let (Some(fields), Some(members)) = (fields, self.value.as_object()) else {
             return ordered::Inner(self.value).serialize(serializer);
         };
         let own;
-        let members = if self.shown == "core.v1.PodSpec" {
+        let members = if self.type_name == "core.v1.PodSpec" {
             own = with_security_context(members);
             &own
         } else {

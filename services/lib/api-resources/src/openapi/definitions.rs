@@ -34,12 +34,12 @@ pub(super) struct Definitions<'a> {
     schemas: &'a Schemas,
     texts: &'a Descriptions,
     dialect: Dialect,
-    wanted: BTreeMap<&'a str, TypeRef<'a>>,
+    pending: BTreeMap<&'a str, TypeRef<'a>>,
 }
 
 impl<'a> Definitions<'a> {
     pub(super) fn new(schemas: &'a Schemas, texts: &'a Descriptions, dialect: Dialect) -> Self {
-        Self { schemas, texts, dialect, wanted: BTreeMap::new() }
+        Self { schemas, texts, dialect, pending: BTreeMap::new() }
     }
 
     pub(super) fn dialect(&self) -> Dialect {
@@ -61,7 +61,7 @@ impl<'a> Definitions<'a> {
     /// Builds the definitions of all queued types and of those they reference.
     pub(super) fn finish(mut self) -> Value {
         let mut written: BTreeMap<&'a str, Value> = BTreeMap::new();
-        while let Some((name, ty)) = self.wanted.pop_first() {
+        while let Some((name, ty)) = self.pending.pop_first() {
             // `refer` may queue a type that is already written.
             if !written.contains_key(name) {
                 let definition = self.definition(ty);
@@ -72,7 +72,7 @@ impl<'a> Definitions<'a> {
     }
 
     fn refer(&mut self, ty: TypeRef<'a>) -> Value {
-        self.wanted.insert(ty.name(), ty);
+        self.pending.insert(ty.name(), ty);
         self.dialect.reference(ty.name())
     }
 
@@ -105,7 +105,7 @@ impl<'a> Definitions<'a> {
             out["x-kubernetes-map-type"] = "atomic".into();
         }
         if let Some((_, by, fields)) = UNIONS.iter().find(|(name, ..)| *name == ty.name()) {
-            let fields: Map<_, _> = fields.iter().map(|(field, said)| ((*field).into(), (*said).into())).collect();
+            let fields: Map<_, _> = fields.iter().map(|(field, description)| ((*field).into(), (*description).into())).collect();
             out["x-kubernetes-unions"] = json!([{"discriminator": by, "fields-to-discriminateBy": fields}]);
         }
         if let Some(gvk) = ty.gvk() {

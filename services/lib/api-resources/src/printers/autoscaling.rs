@@ -39,10 +39,10 @@ fn targets(specs: &[Value], statuses: &[Value]) -> String {
     if specs.is_empty() {
         return NONE.to_owned();
     }
-    let shown: Vec<String> = specs.iter().enumerate().take(SHOWN).map(|(i, s)| target(s, statuses.get(i))).collect();
+    let formatted: Vec<String> = specs.iter().enumerate().take(SHOWN).map(|(i, s)| target(s, statuses.get(i))).collect();
     let rest = specs.len().saturating_sub(SHOWN);
     let more = if rest > 0 { format!(" + {rest} more...") } else { String::new() };
-    format!("{}{more}", shown.join(", "))
+    format!("{}{more}", formatted.join(", "))
 }
 
 /// Formats one metric as `current/target`.
@@ -54,15 +54,15 @@ fn target(spec: &Value, status: Option<&Value>) -> String {
         "Pods" => "pods",
         _ => "resource",
     };
-    let (wanted, current) = (at(spec, &[source, "target"]), status.and_then(|s| at(s, &[source, "current"])));
+    let (target, current) = (at(spec, &[source, "target"]), status.and_then(|s| at(s, &[source, "current"])));
     let read = |v: Option<&Value>, field: &str| v.map_or("", |v| str_at(v, &[field])).to_owned();
     let percent = |v: Option<&Value>| v.and_then(|v| int_at(v, &["averageUtilization"])).map(|n| format!("{n}%"));
-    let field = if read(wanted, "averageValue").is_empty() { "value" } else { "averageValue" };
-    let (is, should) = match percent(wanted) {
+    let field = if read(target, "averageValue").is_empty() { "value" } else { "averageValue" };
+    let (is, should) = match percent(target) {
         Some(should) => (percent(current).unwrap_or_default(), should),
-        None => (read(current, field), read(wanted, field)),
+        None => (read(current, field), read(target, field)),
     };
-    let average = if percent(wanted).is_none() && field == "averageValue" && source != "pods" && source != "resource" {
+    let average = if percent(target).is_none() && field == "averageValue" && source != "pods" && source != "resource" {
         " (avg)"
     } else {
         ""

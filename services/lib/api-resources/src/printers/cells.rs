@@ -106,6 +106,6 @@ pub fn first_few(list: &[String], max: usize, empty: &str) -> String {
     if list.is_empty() {
         return empty.to_owned();
     }
-    let shown = list[..list.len().min(max)].join(",");
-    if list.len() > max { format!("{shown} + {} more...", list.len() - max) } else { shown }
+    let formatted = list[..list.len().min(max)].join(",");
+    if list.len() > max { format!("{formatted} + {} more...", list.len() - max) } else { formatted }
 }

@@ -118,14 +118,14 @@ pub static PRINTERS: &[Printer] = &[
 
 fn balancer(object: &Value) -> String {
     let list = items(object, &["status", "loadBalancer", "ingress"]);
-    let shown: Vec<&str> = list
+    let formatted: Vec<&str> = list
         .iter()
         .map(|i| match str_at(i, &["ip"]) {
             "" => str_at(i, &["hostname"]),
             ip => ip,
         })
         .collect();
-    shown.join(",")
+    formatted.join(",")
 }
 
 fn external(s: &Value) -> String {

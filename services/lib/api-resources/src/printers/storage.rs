@@ -109,6 +109,6 @@ fn or_unset(text: &str) -> &str {
 fn modes(modes: &[Value]) -> Value {
     let short =
         [("ReadWriteOnce", "RWO"), ("ReadOnlyMany", "ROX"), ("ReadWriteMany", "RWX"), ("ReadWriteOncePod", "RWOP")];
-    let shown: Vec<&str> = short.iter().filter(|(long, _)| modes.iter().any(|m| m == long)).map(|(_, s)| *s).collect();
-    json!(shown.join(","))
+    let formatted: Vec<&str> = short.iter().filter(|(long, _)| modes.iter().any(|m| m == long)).map(|(_, s)| *s).collect();
+    json!(formatted.join(","))
 }

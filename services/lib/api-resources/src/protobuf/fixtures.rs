@@ -34,13 +34,13 @@ fn check_kind(stem: &Path) -> Option<Result<(), String>> {
         return None;
     }
     let ty = builtin().of(meta::api_version(&want), meta::kind(&want))?;
-    let differs = |what: &str, got: &Value| {
-        Err(format!("{}: {what} differs at {}", stem.display(), difference(got, &want, "").unwrap_or_default()))
+    let differs = |description: &str, got: &Value| {
+        Err(format!("{}: {description} differs at {}", stem.display(), difference(got, &want, "").unwrap_or_default()))
     };
     Some((|| {
         let decoded = apimachinery::strict::decode(&file("json"), ty).map_err(|e| e.to_string())?;
-        if let Some(complaint) = decoded.strict_error() {
-            return Err(format!("{}: {complaint}", stem.display()));
+        if let Some(error) = decoded.strict_error() {
+            return Err(format!("{}: {error}", stem.display()));
         }
         let (yaml, _) = apimachinery::yaml::parse(&file("yaml"))?;
         if yaml != want {
@@ -82,18 +82,18 @@ fn wire_fixtures() {
         let name = entry.expect("an entry").file_name().into_string().expect("a name");
         stems.extend(name.strip_suffix(".pb").filter(|n| !n.ends_with("after_roundtrip")).map(str::to_owned));
     }
-    let (mut seen, mut wrong) = (0, Vec::new());
+    let (mut seen, mut failures) = (0, Vec::new());
     for outcome in stems.iter().filter_map(|stem| check_kind(&folder.join(stem))) {
         seen += 1;
-        wrong.extend(outcome.err());
+        failures.extend(outcome.err());
     }
     for row in crate::table::builtin().iter().filter(|row| !GROUPS_WITHOUT_FIXTURES.contains(&row.group())) {
         let group = if row.group().is_empty() { "core" } else { row.group() };
         let stem = format!("{group}.{}.{}", row.version(), row.kind());
         if !stems.contains(&stem) && !NEWER_KINDS.contains(&row.kind()) {
-            wrong.push(format!("there is no fixture {stem}"));
+            failures.push(format!("there is no fixture {stem}"));
         }
     }
     println!("{seen} kinds");
-    assert!(wrong.is_empty(), "{} of {seen} kinds:\n{}", wrong.len(), wrong.join("\n"));
+    assert!(failures.is_empty(), "{} of {seen} kinds:\n{}", failures.len(), failures.join("\n"));
 }

@@ -188,11 +188,11 @@ fn schema_union_types() {
         "properties": {"p": {"items": [{"type": "string"}, {"type": "integer"}], "additionalProperties": true}}});
     let version = json!({"name": "v1", "served": true, "storage": false, "schema": {"openAPIV3Schema": schema},
         "subresources": {"status": {}, "scale": {"specReplicasPath": ".a", "statusReplicasPath": ".b"}}});
-    let wanted = json!({"apiVersion": "apiextensions.k8s.io/v1", "kind": "CustomResourceDefinition",
+    let expected = json!({"apiVersion": "apiextensions.k8s.io/v1", "kind": "CustomResourceDefinition",
         "spec": {"group": "g", "scope": "Cluster", "names": {"plural": "p", "kind": "K"}, "versions": [version]}});
-    let bytes = super::object(&wanted).expect("encodes");
+    let bytes = super::object(&expected).expect("encodes");
     let ty = builtin().kind("apiextensions.k8s.io", "v1", "CustomResourceDefinition").expect("a kind");
-    assert_eq!(decode(&bytes, ty), Ok(wanted));
+    assert_eq!(decode(&bytes, ty), Ok(expected));
     // Go also sets `allows` when `additionalProperties` has a schema.
     let allowed = b(30, &[v(1, 1), b(2, &b(5, b"string"))].concat());
     let raw = b(2, &b(7, &b(4, &b(1, &allowed))));

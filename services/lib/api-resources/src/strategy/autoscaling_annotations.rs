@@ -77,7 +77,7 @@ const SOURCES: [(&str, &str, [&str; 2], Fields); 5] = [
 
 /// Converts a v2 metric to v1. Unknown types are left unchanged.
 pub fn to_v1(metric: &Value, list: List) -> Value {
-    let Some((kind, source, shown, fields)) = SOURCES.iter().find(|s| metric["type"] == s.0) else {
+    let Some((kind, source, displayed, fields)) = SOURCES.iter().find(|s| metric["type"] == s.0) else {
         return metric.clone();
     };
     let mut flat = Map::new();
@@ -87,9 +87,9 @@ pub fn to_v1(metric: &Value, list: List) -> Value {
             flat.insert(name.replace('@', list.word()), value.clone());
         }
     }
-    let shown = shown[usize::from(list == List::Current)];
-    if !shown.is_empty() && !flat.contains_key(shown) {
-        flat.insert(shown.into(), "0".into());
+    let displayed = displayed[usize::from(list == List::Current)];
+    if !displayed.is_empty() && !flat.contains_key(displayed) {
+        flat.insert(displayed.into(), "0".into());
     }
     serde_json::json!({"type": kind, *source: flat})
 }
@@ -161,7 +161,7 @@ mod tests {
             assert_eq!(to_v2(&older, list), newer);
             assert_eq!(to_v1(&newer, list), older);
         }
-        let shown = to_v1(&json!({"type": "External", "external": {"metric": {"name": "m"}}}), List::Current);
-        assert_eq!(shown["external"], json!({"metricName": "m", "currentValue": "0"}));
+        let displayed = to_v1(&json!({"type": "External", "external": {"metric": {"name": "m"}}}), List::Current);
+        assert_eq!(displayed["external"], json!({"metricName": "m", "currentValue": "0"}));
     }
 }

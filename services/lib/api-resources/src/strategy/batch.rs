@@ -358,8 +358,8 @@ fn validate_success_policy(errors: &mut Vec<FieldError>, path: &str, policy: &Va
             if text.len() > INDEXES_MAX {
                 errors.push(FieldError::too_long(path.clone(), INDEXES_MAX));
             }
-            named = Some(count_indexes(text, completions).unwrap_or_else(|why| {
-                errors.push(FieldError::invalid(path, text, format!("error parsing succeededIndexes: {why}")));
+            named = Some(count_indexes(text, completions).unwrap_or_else(|reason| {
+                errors.push(FieldError::invalid(path, text, format!("error parsing succeededIndexes: {reason}")));
                 0
             }));
         }
@@ -492,8 +492,8 @@ fn validate_cron_job(errors: &mut Vec<FieldError>, c: &Value) {
     match str_at(spec, &["schedule"]) {
         "" => errors.push(FieldError::required("spec.schedule", "")),
         text => {
-            if let Err(why) = cron::parse(text) {
-                errors.push(FieldError::invalid("spec.schedule", text, why.to_string()));
+            if let Err(reason) = cron::parse(text) {
+                errors.push(FieldError::invalid("spec.schedule", text, reason.to_string()));
             }
         }
     }
@@ -567,8 +567,8 @@ fn validate_time_zone(errors: &mut Vec<FieldError>, zone: &str) {
             let detail = "timeZone must be an explicit time zone as defined in https://www.iana.org/time-zones";
             errors.push(FieldError::invalid(path, zone, detail));
         }
-        if let Err(why) = load_location(zone) {
-            errors.push(FieldError::invalid(path, zone, why.to_string()));
+        if let Err(reason) = load_location(zone) {
+            errors.push(FieldError::invalid(path, zone, reason.to_string()));
         }
     }
 }
@@ -580,10 +580,10 @@ mod tests {
     #[test]
     fn index_lists() {
         assert_eq!(count_indexes("0,2-4", 5), Ok(4));
-        for (text, why) in
+        for (text, expected) in
             [("1,1", "non-increasing"), ("5", "too large"), ("a", "cannot convert"), ("3-2", "non-increasing")]
         {
-            assert!(count_indexes(text, 5).is_err_and(|e| e.contains(why)), "{text}");
+            assert!(count_indexes(text, 5).is_err_and(|e| e.contains(expected)), "{text}");
         }
     }
 }

@@ -134,18 +134,18 @@ pub fn parse_csr(request: &Value) -> Result<pki::Requested, String> {
         STANDARD.decode(str_at(request, &["spec", "request"])).ok().and_then(|bytes| String::from_utf8(bytes).ok());
     let is_request = |pem: &String| pem.contains("-----BEGIN CERTIFICATE REQUEST-----");
     let pem = pem.filter(is_request).ok_or("PEM block type must be CERTIFICATE REQUEST")?;
-    pki::Requested::from_pem(&pem).map_err(|why| format!("x509: {why}"))
+    pki::Requested::from_pem(&pem).map_err(|detail| format!("x509: {detail}"))
 }
 
 /// Checks the immutable part only on creation, so that objects accepted by earlier versions can still be updated.
 fn validate_create(errors: &mut Vec<FieldError>, c: &Value) {
-    if let Err(why) = parse_csr(c) {
-        errors.push(FieldError::invalid("spec.request", str_at(c, &["spec", "request"]), why));
+    if let Err(detail) = parse_csr(c) {
+        errors.push(FieldError::invalid("spec.request", str_at(c, &["spec", "request"]), detail));
     }
     let signer = str_at(c, &["spec", "signerName"]);
     if signer == "kubernetes.io/legacy-unknown" {
-        let why = "the legacy signerName is not allowed via this API version";
-        errors.push(FieldError::invalid("spec.signerName", signer, why));
+        let detail = "the legacy signerName is not allowed via this API version";
+        errors.push(FieldError::invalid("spec.signerName", signer, detail));
     }
 }
 
@@ -162,8 +162,8 @@ pub fn validate_signer_name(errors: &mut Vec<FieldError>, path: &str, name: &str
         return;
     };
     let problems = dns_subdomain(domain);
-    for what in &problems {
-        errors.push(FieldError::invalid(path, *domain, format!("validating label {domain:?}: {what}")));
+    for problem in &problems {
+        errors.push(FieldError::invalid(path, *domain, format!("validating label {domain:?}: {problem}")));
     }
     if problems.is_empty() && domain.split('.').count() < 2 {
         errors.push(FieldError::invalid(
@@ -180,8 +180,8 @@ pub fn validate_signer_name(errors: &mut Vec<FieldError>, path: &str, name: &str
         ));
     }
     for label in rest.split('.').filter(|l| !l.is_empty()) {
-        for what in dns_label(label) {
-            errors.push(FieldError::invalid(path, label, format!("validating label {label:?}: {what}")));
+        for problem in dns_label(label) {
+            errors.push(FieldError::invalid(path, label, format!("validating label {label:?}: {problem}")));
         }
     }
 }
@@ -244,7 +244,7 @@ fn validate_update(errors: &mut Vec<FieldError>, sub: Option<&str>, new: &Value,
     let issued = certificate(new);
     if sub == Some("status") && !issued.is_empty() && issued != certificate(old) {
         errors.extend(
-            certificate_error(&issued).map(|why| FieldError::invalid("status.certificate", "<certificate data>", why)),
+            certificate_error(&issued).map(|detail| FieldError::invalid("status.certificate", "<certificate data>", detail)),
         );
     }
 }
@@ -258,8 +258,8 @@ fn certificate_error(text: &str) -> Option<String> {
             return Some(format!("only CERTIFICATE PEM blocks are allowed, found {:?}", block.label));
         }
         blocks += 1;
-        if let Err(why) = block.parse_x509() {
-            return Some(format!("x509: malformed certificate: {why}"));
+        if let Err(detail) = block.parse_x509() {
+            return Some(format!("x509: malformed certificate: {detail}"));
         }
     }
     (blocks == 0).then(|| "must contain at least one CERTIFICATE PEM block".to_owned())

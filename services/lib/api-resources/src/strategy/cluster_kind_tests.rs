@@ -293,14 +293,14 @@ fn limits_and_quotas() {
 #[test]
 fn certificates() {
     let request = json!({"metadata": {"name": "c"}, "spec": {"request": "bm90IGEgcGVt", "signerName": "example.com/s", "usages": ["client auth"]}});
-    let said = certificate::CERTIFICATE_SIGNING_REQUEST.validate_create(&request);
+    let errors = certificate::CERTIFICATE_SIGNING_REQUEST.validate_create(&request);
     assert_eq!(
-        said.iter().map(ToString::to_string).collect::<Vec<_>>(),
+        errors.iter().map(ToString::to_string).collect::<Vec<_>>(),
         ["spec.request: Invalid value: \"bm90IGEgcGVt\": PEM block type must be CERTIFICATE REQUEST"]
     );
     let legacy = with(&request, "/spec/signerName", json!("kubernetes.io/legacy-unknown"));
-    let said = certificate::CERTIFICATE_SIGNING_REQUEST.validate_create(&legacy);
-    assert!(said.iter().any(|error| error.field == "spec.signerName"), "{said:?}");
+    let errors = certificate::CERTIFICATE_SIGNING_REQUEST.validate_create(&legacy);
+    assert!(errors.iter().any(|error| error.field == "spec.signerName"), "{errors:?}");
     let decided = with(
         &request,
         "/status",

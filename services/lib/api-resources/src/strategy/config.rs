@@ -138,7 +138,7 @@ fn validate_secret(errors: &mut Vec<FieldError>, s: &Value) {
 /// Requires a JSON object. Errors never include the secret's content.
 fn validate_docker_config(errors: &mut Vec<FieldError>, path: String, text: &str) {
     let bytes = STANDARD.decode(text).unwrap_or_default();
-    let why = match serde_json::from_slice::<Value>(&bytes) {
+    let detail = match serde_json::from_slice::<Value>(&bytes) {
         Ok(Value::Object(_) | Value::Null) => return,
         Ok(other) => {
             let kind = match other {
@@ -150,10 +150,10 @@ fn validate_docker_config(errors: &mut Vec<FieldError>, path: String, text: &str
             format!("json: cannot unmarshal {kind} into Go value of type map[string]interface {{}}")
         }
         Err(_) if bytes.is_empty() => "unexpected end of JSON input".to_owned(),
-        Err(why) if why.is_eof() => "unexpected end of JSON input".to_owned(),
-        Err(why) => why.to_string(),
+        Err(error) if error.is_eof() => "unexpected end of JSON input".to_owned(),
+        Err(error) => error.to_string(),
     };
-    errors.push(FieldError::invalid(path, "<secret contents redacted>", why));
+    errors.push(FieldError::invalid(path, "<secret contents redacted>", detail));
 }
 
 fn validate_secret_update(errors: &mut Vec<FieldError>, sub: Option<&str>, new: &Value, old: &Value) {

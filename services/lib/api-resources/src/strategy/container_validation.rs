@@ -118,9 +118,9 @@ fn validate_ports(errors: &mut Vec<FieldError>, path: &str, c: &Value, host_netw
         let path = format!("{path}.ports[{i}]");
         let name = str_at(p, &["name"]);
         if !name.is_empty() {
-            let wrong = errors.len();
+            let errors_before = errors.len();
             validate_format(errors, &format!("{path}.name"), name, port_name);
-            if errors.len() == wrong && !names.insert(name) {
+            if errors.len() == errors_before && !names.insert(name) {
                 errors.push(FieldError::duplicate(format!("{path}.name"), name));
             }
         }
@@ -239,22 +239,22 @@ pub fn validate_resource_ref(errors: &mut Vec<FieldError>, path: &str, r: &Value
     let divisor = at(r, &["divisor"]).and_then(crate::strategy::pod_resources::quantity);
     let Some(divisor) = divisor.filter(|d| !d.is_zero()).map(|d| d.to_string()) else { return };
     let which = name.split_once('.').map_or("", |(_, n)| n);
-    let (fits, words) = match which {
+    let (is_valid, words) = match which {
         "cpu" => (["1m", "1"].contains(&divisor.as_str()), "1m and 1 are supported with the cpu resource".to_owned()),
         _ if huge || matches!(which, "memory" | "ephemeral-storage") => {
-            let what = match which {
+            let subject = match which {
                 "memory" => "memory",
                 "ephemeral-storage" => "local ephemeral storage",
                 _ => "hugepages",
             };
             (
                 BYTE_DIVISORS.contains(&divisor.as_str()),
-                format!("{} are supported with the {what} resource", BYTE_DIVISORS.join(", ")),
+                format!("{} are supported with the {subject} resource", BYTE_DIVISORS.join(", ")),
             )
         }
         _ => return,
     };
-    if !fits {
+    if !is_valid {
         errors.push(FieldError::invalid(format!("{path}.divisor"), name, format!("only divisor's values {words}")));
     }
 }
@@ -345,11 +345,11 @@ pub fn validate_resources(errors: &mut Vec<FieldError>, path: &str, r: &Value, n
                 errors.push(FieldError::required(format!("{path}.limits"), detail));
                 continue;
             }
-            Some((_, limit, shown)) if request != limit && !is_overcommit_allowed(name) => {
-                format!("must be equal to {name} limit of {shown}")
+            Some((_, limit, limit_text)) if request != limit && !is_overcommit_allowed(name) => {
+                format!("must be equal to {name} limit of {limit_text}")
             }
-            Some((_, limit, shown)) if request > limit => {
-                format!("must be less than or equal to {name} limit of {shown}")
+            Some((_, limit, limit_text)) if request > limit => {
+                format!("must be less than or equal to {name} limit of {limit_text}")
             }
             Some(_) => continue,
         };

@@ -127,7 +127,7 @@ fn validate_node(errors: &mut Vec<FieldError>, n: &Value) {
                 errors.push(FieldError::duplicate(path.clone(), key));
             }
             let problems = qualified_name(key).into_iter();
-            errors.extend(problems.map(|why| FieldError::invalid(path.clone(), d["topologyKeys"].clone(), why)));
+            errors.extend(problems.map(|reason| FieldError::invalid(path.clone(), d["topologyKeys"].clone(), reason)));
         }
     }
 }

@@ -80,17 +80,17 @@ mod tests {
 
     #[test]
     fn schemas_say_the_type_of_every_field() {
-        let said = |schema: Value| {
+        let errors_of = |schema: Value| {
             let mut errors = Vec::new();
             validate_version(&mut errors, "spec.versions[0]", true, &json!({"schema": {"openAPIV3Schema": schema}}));
             errors.iter().map(|e| e.to_string().replace("spec.validation.openAPIV3Schema", "")).collect::<Vec<_>>()
         };
         let open = json!({"x-kubernetes-preserve-unknown-fields": true});
         let either = json!({"x-kubernetes-int-or-string": true});
-        assert_eq!(said(json!({"type": "object", "properties": {"a": open, "b": either}})), [""; 0]);
-        assert_eq!(said(open), [".type: Required value: must not be empty at the root"]);
+        assert_eq!(errors_of(json!({"type": "object", "properties": {"a": open, "b": either}})), [""; 0]);
+        assert_eq!(errors_of(open), [".type: Required value: must not be empty at the root"]);
         assert_eq!(
-            said(json!({"type": "object", "properties": {"a": {"type": "array"}, "b": {}}})),
+            errors_of(json!({"type": "object", "properties": {"a": {"type": "array"}, "b": {}}})),
             [
                 ".properties[a].items: Required value: must be specified",
                 ".properties[b].type: Required value: must not be empty for specified object fields"

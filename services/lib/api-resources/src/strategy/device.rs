@@ -296,9 +296,9 @@ fn validate_node_selection(errors: &mut Vec<FieldError>, spec: &Value) {
             errors.push(FieldError::invalid("spec.nodeSelector.nodeSelectorTerms", terms.to_vec(), detail));
         }
     }
-    for (field, shown) in [("allNodes", "`allNodes`"), ("perDeviceNodeSelection", "`perDeviceNodeSelection`")] {
+    for (field, label) in [("allNodes", "`allNodes`"), ("perDeviceNodeSelection", "`perDeviceNodeSelection`")] {
         if bool_at(spec, &[field]) {
-            given.push(shown);
+            given.push(label);
         } else if has(spec, field) {
             let detail = "must be either unset or set to true";
             errors.push(FieldError::invalid(format!("spec.{field}"), false, detail));

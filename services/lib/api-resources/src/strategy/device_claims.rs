@@ -253,8 +253,8 @@ fn validate_device_statuses(errors: &mut Vec<FieldError>, claim: &Value, allocat
         validate_share_id(errors, &path, d);
         if !given.contains(&id(d)) {
             let detail = "must be an allocated device in the claim";
-            let shown = serde_json::json!({"driver": d["driver"], "pool": d["pool"], "device": d["device"]});
-            errors.push(FieldError::invalid(path.clone(), shown, detail));
+            let bad_value = serde_json::json!({"driver": d["driver"], "pool": d["pool"], "device": d["device"]});
+            errors.push(FieldError::invalid(path.clone(), bad_value, detail));
         }
         validate_conditions(errors, &format!("{path}.conditions"), items(d, &["conditions"]));
         if let Some(data) = at(d, &["data"]) {

@@ -66,9 +66,9 @@ pub fn validate_capacity(errors: &mut Vec<FieldError>, path: &str, capacity: &Va
     }
     let (values, range) = (items(policy, &["validValues"]), at(policy, &["validRange"]));
     if !values.is_empty() && range.is_some() {
-        let why =
+        let detail =
             "exactly one policy can be specified, cannot specify \"validValues\" and \"validRange\" at the same time";
-        errors.push(FieldError::forbidden(path, why));
+        errors.push(FieldError::forbidden(path, detail));
         return;
     }
     let most = amount(capacity, "value").unwrap_or(Quantity::ZERO);
@@ -100,21 +100,21 @@ fn validate_valid_values(
     let read = |v: &Value| v.as_str().and_then(|text| text.parse::<Quantity>().ok()).unwrap_or(Quantity::ZERO);
     for (i, pair) in values.windows(2).enumerate() {
         if read(&pair[0]) > read(&pair[1]) {
-            let shown = read(&pair[1]).to_string();
-            let why = "values must be sorted in ascending order";
-            errors.push(FieldError::invalid(format!("{path}[{}]", i + 1), shown, why));
+            let bad_value = read(&pair[1]).to_string();
+            let detail = "values must be sorted in ascending order";
+            errors.push(FieldError::invalid(format!("{path}[{}]", i + 1), bad_value, detail));
         }
     }
     let key = |v: &Value| read(v).value().to_string();
     validate_set(errors, path, values, OPTIONS_MAX, key, |errors, path, value| {
         if read(value) > most {
-            let why = format!("option is larger than capacity value: {most}");
-            errors.push(FieldError::invalid(path, read(value).to_string(), why));
+            let detail = format!("option is larger than capacity value: {most}");
+            errors.push(FieldError::invalid(path, read(value).to_string(), detail));
         }
     });
     if values.len() > OPTIONS_MAX || values.iter().all(|v| read(v) != default) {
-        let why = "default value is not valid according to the requestPolicy";
-        errors.push(FieldError::invalid(path, default.to_string(), why));
+        let detail = "default value is not valid according to the requestPolicy";
+        errors.push(FieldError::invalid(path, default.to_string(), detail));
     }
 }
 
@@ -138,28 +138,28 @@ impl Range {
             errors.push(FieldError::required(format!("{path}.min"), "required when validRange is defined"));
             return;
         };
-        let mut wrong = |broken: bool, field: &str, value: Quantity, why: String| {
+        let mut reject_if = |broken: bool, field: &str, value: Quantity, detail: String| {
             if broken {
-                errors.push(FieldError::invalid(format!("{path}.{field}"), value.to_string(), why));
+                errors.push(FieldError::invalid(format!("{path}.{field}"), value.to_string(), detail));
             }
         };
-        wrong(min > most, "min", min, format!("min is larger than capacity value: {most}"));
-        wrong(default < min, "default", default, format!("default is less than min: {min}"));
+        reject_if(min > most, "min", min, format!("min is larger than capacity value: {most}"));
+        reject_if(default < min, "default", default, format!("default is less than min: {min}"));
         if let Some(max) = self.max {
-            wrong(min > max, "max", min, format!("min is larger than max: {max}"));
-            wrong(max > most, "max", max, format!("max is larger than capacity value: {most}"));
-            wrong(default > max, "default", default, format!("default is more than max: {max}"));
+            reject_if(min > max, "max", min, format!("min is larger than max: {max}"));
+            reject_if(max > most, "max", max, format!("max is larger than capacity value: {most}"));
+            reject_if(default > max, "default", default, format!("default is more than max: {max}"));
         }
         let Some(step) = self.step else { return };
         if step.sign() <= 0 {
-            wrong(true, "step", step, "must be greater than zero".into());
+            reject_if(true, "step", step, "must be greater than zero".into());
             return;
         }
         let first = min.add(step);
-        wrong(first > most, "step", step, format!("one step {first} is larger than capacity value: {most}"));
+        reject_if(first > most, "step", step, format!("one step {first} is larger than capacity value: {most}"));
         for value in [Some(default), self.max].into_iter().flatten() {
             let off = value.value().wrapping_sub(min.value()).checked_rem(step.value()) != Some(0);
-            wrong(off, "step", value, format!("value is not a multiple of a given step ({step}) from ({min})"));
+            reject_if(off, "step", value, format!("value is not a multiple of a given step ({step}) from ({min})"));
         }
     }
 }
@@ -167,8 +167,8 @@ impl Range {
 /// Validates `bindingConditions` and `bindingFailureConditions`.
 pub fn validate_binding_conditions(errors: &mut Vec<FieldError>, path: &str, of: &Value) {
     let fields = ["bindingConditions", "bindingFailureConditions"];
-    let [wanted, failures] = fields.map(|field| items(of, &[field]));
-    for (field, list) in fields.into_iter().zip([wanted, failures]) {
+    let [conditions, failures] = fields.map(|field| items(of, &[field]));
+    for (field, list) in fields.into_iter().zip([conditions, failures]) {
         let path = format!("{path}.{field}");
         if list.len() > CONDITIONS_MAX {
             errors.push(FieldError::too_many(path, list.len(), CONDITIONS_MAX));
@@ -186,18 +186,18 @@ pub fn validate_binding_conditions(errors: &mut Vec<FieldError>, path: &str, of:
             }
         }
     };
-    twice(wanted, fields[0], errors);
+    twice(conditions, fields[0], errors);
     twice(failures, fields[1], errors);
-    for (i, name) in failures.iter().enumerate().filter(|(_, name)| wanted.contains(name)) {
-        let why = "bindingFailureConditions must not overlap with bindingConditions";
-        errors.push(FieldError::invalid(format!("{path}.{}[{i}]", fields[1]), name.clone(), why));
+    for (i, name) in failures.iter().enumerate().filter(|(_, name)| conditions.contains(name)) {
+        let detail = "bindingFailureConditions must not overlap with bindingConditions";
+        errors.push(FieldError::invalid(format!("{path}.{}[{i}]", fields[1]), name.clone(), detail));
     }
     for (missing, there, lists) in
-        [(fields[0], fields[1], (wanted, failures)), (fields[1], fields[0], (failures, wanted))]
+        [(fields[0], fields[1], (conditions, failures)), (fields[1], fields[0], (failures, conditions))]
     {
         if lists.0.is_empty() && !lists.1.is_empty() {
-            let why = format!("{missing} are required to use {there}");
-            errors.push(FieldError::invalid(format!("{path}.{missing}"), Value::Array(vec![]), why));
+            let detail = format!("{missing} are required to use {there}");
+            errors.push(FieldError::invalid(format!("{path}.{missing}"), Value::Array(vec![]), detail));
         }
     }
 }

@@ -181,7 +181,7 @@ fn validate_endpoint(errors: &mut Vec<FieldError>, path: &str, kind: &str, ep: &
 }
 
 fn validate_hints(errors: &mut Vec<FieldError>, path: &str, ep: &Value) {
-    for (field, what) in [("forZones", "zone"), ("forNodes", "node")] {
+    for (field, noun) in [("forZones", "zone"), ("forNodes", "node")] {
         let list = items(ep, &["hints", field]);
         let path = format!("{path}.{field}");
         if list.len() > HINTS_MAX {
@@ -194,7 +194,7 @@ fn validate_hints(errors: &mut Vec<FieldError>, path: &str, ep: &Value) {
             if !seen.insert(name) {
                 errors.push(FieldError::duplicate(path.clone(), name));
             }
-            let rule: super::validation::Rule = if what == "zone" { label_value } else { dns_subdomain };
+            let rule: super::validation::Rule = if noun == "zone" { label_value } else { dns_subdomain };
             validate_format(errors, &path, name, rule);
         }
     }

@@ -129,8 +129,8 @@ fn validate_v1_update(errors: &mut Vec<FieldError>, new: &Value, old: &Value) {
         ("reportingComponent", "reportingController"),
         ("reportingInstance", "reportingInstance"),
     ];
-    for (field, shown) in fields {
-        super::validation::immutable(errors, shown, n.get(field), o.get(field));
+    for (field, displayed) in fields {
+        super::validation::immutable(errors, displayed, n.get(field), o.get(field));
     }
 }
 
@@ -158,12 +158,12 @@ fn validate_common(errors: &mut Vec<FieldError>, e: &Value, controller: &str) {
     let (own, about) = (str_at(e, &["metadata", "namespace"]), str_at(e, &["involvedObject", "namespace"]));
     let newer = at(e, &["eventTime"]).is_some();
     // Events about cluster-scoped objects belong in default; those with `eventTime` may also be in kube-system.
-    let fits = match (about.is_empty(), newer) {
+    let is_valid = match (about.is_empty(), newer) {
         (true, newer) => own == "default" || (newer && own == "kube-system"),
         (false, false) => own == about,
         (false, true) => true,
     };
-    if !fits {
+    if !is_valid {
         errors.push(FieldError::invalid("involvedObject.namespace", about, "does not match event.namespace"));
     }
     if !newer {

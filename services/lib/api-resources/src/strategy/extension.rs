@@ -208,11 +208,11 @@ fn validate_service(errors: &mut Vec<FieldError>, path: &str, s: &Value) {
     }
 }
 
-fn validate_wildcard_list(errors: &mut Vec<FieldError>, path: &str, list: &[Value], what: &str) {
+fn validate_wildcard_list(errors: &mut Vec<FieldError>, path: &str, list: &[Value], noun: &str) {
     if list.is_empty() {
         errors.push(FieldError::required(path, ""));
     } else if list.len() > 1 && list.iter().any(|v| v == "*") {
-        let detail = format!("if '*' is present, must not specify other {what}");
+        let detail = format!("if '*' is present, must not specify other {noun}");
         errors.push(FieldError::invalid(path, list.to_vec(), detail));
     }
 }
@@ -647,9 +647,9 @@ pub static API_SERVICE: Strategy = Strategy {
 fn validate_api_service(errors: &mut Vec<FieldError>, a: &Value) {
     let spec = at(a, &["spec"]).unwrap_or(&Value::Null);
     let (group, version) = (str_at(spec, &["group"]), str_at(spec, &["version"]));
-    let (name, wanted) = (str_at(a, &["metadata", "name"]), format!("{version}.{group}"));
-    if name != wanted {
-        let detail = format!("must be `spec.version+\".\"+spec.group`: {wanted:?}");
+    let (name, expected) = (str_at(a, &["metadata", "name"]), format!("{version}.{group}"));
+    if name != expected {
+        let detail = format!("must be `spec.version+\".\"+spec.group`: {expected:?}");
         errors.push(FieldError::invalid("metadata.name", name, detail));
     }
     if group.is_empty() && version != "v1" {

@@ -136,13 +136,13 @@ fn validate_policy(errors: &mut Vec<FieldError>, path: &str, rule: &Value) {
 }
 
 fn validate_resource_rule(errors: &mut Vec<FieldError>, path: &str, r: &Value) {
-    for (field, what) in [
+    for (field, noun) in [
         ("verbs", "verbs must contain at least one value"),
         ("apiGroups", "resource rules must supply at least one api group"),
         ("resources", "resource rules must supply at least one resource"),
     ] {
         if items(r, &[field]).is_empty() {
-            errors.push(FieldError::required(format!("{path}.{field}"), what));
+            errors.push(FieldError::required(format!("{path}.{field}"), noun));
         }
     }
     validate_verbs(errors, path, r);
@@ -159,12 +159,12 @@ fn validate_resource_rule(errors: &mut Vec<FieldError>, path: &str, r: &Value) {
 }
 
 fn validate_url_rule(errors: &mut Vec<FieldError>, path: &str, r: &Value) {
-    for (field, what) in [
+    for (field, noun) in [
         ("verbs", "verbs must contain at least one value"),
         ("nonResourceURLs", "nonResourceURLs must contain at least one value"),
     ] {
         if items(r, &[field]).is_empty() {
-            errors.push(FieldError::required(format!("{path}.{field}"), what));
+            errors.push(FieldError::required(format!("{path}.{field}"), noun));
         }
     }
     validate_verbs(errors, path, r);

@@ -168,8 +168,8 @@ fn validate_indexes(errors: &mut Vec<FieldError>, new: &Value, old: &Value) {
         if value == text(old, field) || !has(&new["status"], field) {
             continue;
         }
-        if let Some(why) = completions.filter(|_| applies).and_then(|n| count_indexes(&value, n).err()) {
-            errors.push(FieldError::invalid(path.clone(), value.as_str(), format!("error parsing {field}: {why}")));
+        if let Some(reason) = completions.filter(|_| applies).and_then(|n| count_indexes(&value, n).err()) {
+            errors.push(FieldError::invalid(path.clone(), value.as_str(), format!("error parsing {field}: {reason}")));
         }
         let detail = match field {
             "completedIndexes" => "cannot set non-empty completedIndexes when non-indexed completion mode",
@@ -220,12 +220,12 @@ mod tests {
             status[field] = value;
             job(status)
         };
-        let said = |new: &Value, old: &Value| -> Vec<String> {
+        let errors_of = |new: &Value, old: &Value| -> Vec<String> {
             let mut errors = Vec::new();
             validate(&mut errors, new, old);
             errors.iter().map(ToString::to_string).collect()
         };
-        assert_eq!(said(&job(done.clone()), &running), [""; 0]);
+        assert_eq!(errors_of(&job(done.clone()), &running), [""; 0]);
         let table = [
             (
                 with("completionTime", Value::Null),
@@ -248,17 +248,17 @@ mod tests {
             ),
         ];
         for (new, want) in table {
-            assert!(said(&new, &running).iter().any(|e| e == want), "{:#?} instead of {want}", said(&new, &running));
+            assert!(errors_of(&new, &running).iter().any(|e| e == want), "{:#?} instead of {want}", errors_of(&new, &running));
         }
         let mut both = done.clone();
         both["completedIndexes"] = json!("0,2-3");
         both["failedIndexes"] = json!("3-4");
         assert_eq!(
-            said(&job(both), &running),
+            errors_of(&job(both), &running),
             ["status.failedIndexes: Invalid value: \"3-4\": failedIndexes and completedIndexes overlap at index: 3"]
         );
         assert!(
-            said(&running, &job(done))
+            errors_of(&running, &job(done))
                 .iter()
                 .any(|e| e.ends_with("cannot disable the terminal Complete=True condition"))
         );

@@ -42,15 +42,15 @@ pub fn changes(kind: &Strategy, old: Value, sub: Option<&str>, table: Vec<(&str,
 fn all(table: Vec<(&str, Value, &str)>, errors: impl Fn(&str, Value) -> Vec<String>) {
     let differs = |(pointer, value, want): (&str, Value, &str)| {
         let found = errors(pointer, value.clone());
-        let fits = if want.is_empty() {
+        let matches = if want.is_empty() {
             found.is_empty()
         } else {
             found.iter().any(|e| e == want || e.lines().next() == Some(want))
         };
-        (!fits).then(|| format!("{pointer} = {value}:\n  found {found:#?}\n  want  {want:?}\n"))
+        (!matches).then(|| format!("{pointer} = {value}:\n  found {found:#?}\n  want  {want:?}\n"))
     };
-    let wrong: String = table.into_iter().filter_map(differs).collect();
-    assert!(wrong.is_empty(), "{wrong}");
+    let failures: String = table.into_iter().filter_map(differs).collect();
+    assert!(failures.is_empty(), "{failures}");
 }
 
 fn template() -> Value {

@@ -71,11 +71,11 @@ fn validate_priority(errors: &mut Vec<FieldError>, p: &Value) {
         let known = SYSTEM_PRIORITIES.iter().any(|(n, v, _)| *n == name && *v == value);
         if !known {
             let detail = "priority class names with 'system-' prefix are reserved for system use only. error: ";
-            let why = match SYSTEM_PRIORITIES.iter().find(|(n, _, _)| *n == name) {
+            let reason = match SYSTEM_PRIORITIES.iter().find(|(n, _, _)| *n == name) {
                 Some((_, v, _)) => format!("value of {name} PriorityClass must be {v}"),
                 None => format!("{name} is not a known system priority class"),
             };
-            errors.push(FieldError::forbidden("metadata.name", format!("{detail}{why}")));
+            errors.push(FieldError::forbidden("metadata.name", format!("{detail}{reason}")));
         }
     } else if value > MAX_USER_PRIORITY {
         let detail = format!("maximum allowed value of a user defined priority is {MAX_USER_PRIORITY}");

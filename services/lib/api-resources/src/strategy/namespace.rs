@@ -79,9 +79,9 @@ fn validate_update(errors: &mut Vec<FieldError>, sub: Option<&str>, new: &Value,
         }
         Some("status") => {
             let (phase, deleting) = (str_at(new, &["status", "phase"]), has(&new["metadata"], "deletionTimestamp"));
-            let (fits, when) = if deleting { ("Terminating", "not empty") } else { ("Active", "empty") };
-            if phase != fits {
-                let detail = format!("may only be '{fits}' if `deletionTimestamp` is {when}");
+            let (expected, when) = if deleting { ("Terminating", "not empty") } else { ("Active", "empty") };
+            if phase != expected {
+                let detail = format!("may only be '{expected}' if `deletionTimestamp` is {when}");
                 errors.push(FieldError::invalid("status.Phase", phase, detail));
             }
         }

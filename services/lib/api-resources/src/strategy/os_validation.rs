@@ -79,20 +79,20 @@ fn contexts(spec: &Value) -> impl Iterator<Item = (String, &Value)> {
 
 fn validate_windows(errors: &mut Vec<FieldError>, path: &str, spec: &Value, context: &Value) {
     // `hostPID: false` and `hostIPC: false` count as unset.
-    let asked = |v: &Value, field: &str| match v.get(field) {
+    let is_set = |v: &Value, field: &str| match v.get(field) {
         None | Some(Value::Null) => false,
         Some(Value::Bool(on)) => *on || !matches!(field, "hostPID" | "hostIPC"),
         Some(Value::Array(list)) => !list.is_empty(),
         Some(_) => true,
     };
-    for field in LINUX_POD.into_iter().filter(|f| asked(spec, f)) {
+    for field in LINUX_POD.into_iter().filter(|f| is_set(spec, f)) {
         errors.push(FieldError::forbidden(format!("{path}.{field}"), NOT_ON_WINDOWS));
     }
-    for field in LINUX_POD_CONTEXT.into_iter().filter(|f| asked(context, f)) {
+    for field in LINUX_POD_CONTEXT.into_iter().filter(|f| is_set(context, f)) {
         errors.push(FieldError::forbidden(format!("{path}.securityContext.{field}"), NOT_ON_WINDOWS));
     }
     for (place, own) in contexts(spec) {
-        for field in LINUX_CONTEXT.into_iter().filter(|f| asked(own, f)) {
+        for field in LINUX_CONTEXT.into_iter().filter(|f| is_set(own, f)) {
             errors.push(FieldError::forbidden(format!("{path}.{place}.{field}"), NOT_ON_WINDOWS));
         }
     }
@@ -201,7 +201,7 @@ mod tests {
         for good in ["Administrator", r"DOM\user", r"corp.example.com\user name"] {
             assert_eq!(user_name_errors(good), [""; 0], "{good}");
         }
-        for (bad, why) in [
+        for (bad, detail) in [
             ("", "cannot be an empty string"),
             (r"a\b\c", "more than one backslash"),
             (r".x\u", "NetBios"),
@@ -209,7 +209,7 @@ mod tests {
             ("a@b", "following characters"),
             (r"d\", "User cannot be empty"),
         ] {
-            assert!(user_name_errors(bad).iter().any(|d| d.contains(why)), "{bad}");
+            assert!(user_name_errors(bad).iter().any(|d| d.contains(detail)), "{bad}");
         }
     }
 }

@@ -84,10 +84,10 @@ fn prepare_for_update(_: &Context<'_>, sub: Option<&str>, new: &mut Value, old: 
 fn drop_non_resize_changes(new: &mut Value, old: &Value) {
     let mut spec = old["spec"].clone();
     for list in ["containers", "initContainers"] {
-        let wanted = items(new, &["spec", list]).to_vec();
+        let requested = items(new, &["spec", list]).to_vec();
         each(&mut spec, list, |c| {
             let name = str_at(c, &["name"]).to_owned();
-            if let Some(w) = wanted.iter().find(|w| str_at(w, &["name"]) == name) {
+            if let Some(w) = requested.iter().find(|w| str_at(w, &["name"]) == name) {
                 for field in ["resources", "resizePolicy"] {
                     keep(c, w, field);
                 }

@@ -134,21 +134,21 @@ pub fn validate_profiles_match(errors: &mut Vec<FieldError>, path: &str, metadat
     }
 }
 
-fn validate_profile_match(errors: &mut Vec<FieldError>, path: &str, profile: &Value, annotation: &str, what: &str) {
-    let fits = match str_at(profile, &["type"]) {
+fn validate_profile_match(errors: &mut Vec<FieldError>, path: &str, profile: &Value, annotation: &str, subject: &str) {
+    let matches = match str_at(profile, &["type"]) {
         "Unconfined" => annotation == "unconfined",
-        "RuntimeDefault" => annotation == "runtime/default" || (what == "seccomp" && annotation == "docker/default"),
+        "RuntimeDefault" => annotation == "runtime/default" || (subject == "seccomp" && annotation == "docker/default"),
         "Localhost" => annotation.starts_with(LOCALHOST),
         _ => true,
     };
-    if !fits {
-        let detail = format!("{what} type in annotation and field must match");
+    if !matches {
+        let detail = format!("{subject} type in annotation and field must match");
         errors.push(FieldError::forbidden(format!("{path}.type"), detail));
     } else if let Some(file) = annotation.strip_prefix(LOCALHOST)
         && str_at(profile, &["type"]) == "Localhost"
         && file != str_at(profile, &["localhostProfile"])
     {
-        let detail = format!("{what} profile in annotation and field must match");
+        let detail = format!("{subject} profile in annotation and field must match");
         errors.push(FieldError::forbidden(format!("{path}.localhostProfile"), detail));
     }
 }
@@ -162,14 +162,14 @@ pub fn validate_update(errors: &mut Vec<FieldError>, new: &Value, old: &Value) {
         _ => None,
     };
     for (key, before) in was.as_object().into_iter().flatten().filter(|(k, v)| is.get(k.as_str()) != Some(*v)) {
-        if let Some(what) = fixed(key).filter(|_| before.is_string()) {
-            let detail = format!("may not remove or update {what}");
+        if let Some(subject) = fixed(key).filter(|_| before.is_string()) {
+            let detail = format!("may not remove or update {subject}");
             errors.push(FieldError::forbidden(format!("metadata.annotations[{key}]"), detail));
         }
     }
     for (key, _) in is.as_object().into_iter().flatten().filter(|(k, _)| !has(was, k)) {
-        if let Some(what) = fixed(key) {
-            errors.push(FieldError::forbidden(format!("metadata.annotations[{key}]"), format!("may not add {what}")));
+        if let Some(subject) = fixed(key) {
+            errors.push(FieldError::forbidden(format!("metadata.annotations[{key}]"), format!("may not add {subject}")));
         }
     }
     validate(errors, "metadata.annotations", &new["metadata"], &new["spec"]);

@@ -124,8 +124,8 @@ fn validate_scopes(errors: &mut Vec<FieldError>, q: &Value) {
             errors.push(FieldError::invalid(format!("{path}.scopeName"), scope, "unsupported scope"));
         }
         for _ in names.iter().filter(|name| !is_scope_valid_for(scope, name)) {
-            let shown = q["spec"]["scopeSelector"].clone();
-            errors.push(FieldError::invalid(path, shown, "unsupported scope applied to resource"));
+            let bad_value = q["spec"]["scopeSelector"].clone();
+            errors.push(FieldError::invalid(path, bad_value, "unsupported scope applied to resource"));
         }
         let bare = SCOPES.contains(&scope) && !matches!(scope, "PriorityClass" | "VolumeAttributesClass");
         if bare && operator != "Exists" {
@@ -152,10 +152,10 @@ fn validate_scopes(errors: &mut Vec<FieldError>, q: &Value) {
 }
 
 /// Rejects mutually exclusive scopes.
-fn validate_scope_conflicts(errors: &mut Vec<FieldError>, list: &[Value], shown: &[Value]) {
+fn validate_scope_conflicts(errors: &mut Vec<FieldError>, list: &[Value], bad_value: &[Value]) {
     for pair in [["BestEffort", "NotBestEffort"], ["Terminating", "NotTerminating"]] {
         if pair.iter().all(|s| list.iter().any(|l| l == s)) {
-            errors.push(FieldError::invalid("spec.scopes", shown.to_vec(), "conflicting scopes"));
+            errors.push(FieldError::invalid("spec.scopes", bad_value.to_vec(), "conflicting scopes"));
         }
     }
 }
@@ -279,12 +279,12 @@ fn validate_order(errors: &mut Vec<FieldError>, path: &str, item: &Value) {
     names.sort();
     names.dedup();
     for name in names {
-        for (blamed, shown, low, high, text) in ORDER {
+        for (blamed, displayed, low, high, text) in ORDER {
             if let (Some(l), Some(h)) = (of(low, name), of(high, name))
                 && l.milli() > h.milli()
             {
                 let detail = text.replacen("{}", &l.to_string(), 1).replacen("{}", &h.to_string(), 1);
-                let value = of(shown, name).map(|q| q.to_string()).unwrap_or_default();
+                let value = of(displayed, name).map(|q| q.to_string()).unwrap_or_default();
                 errors.push(FieldError::invalid(format!("{path}.{blamed}[{name}]"), value, detail));
             }
         }

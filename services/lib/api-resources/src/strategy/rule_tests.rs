@@ -74,8 +74,8 @@ fn put(object: &mut Value, pointer: &str, value: Value) {
 
 /// Runs a row and describes its failure, if any.
 fn run_row(kind: &Strategy, valid: &Value, row: &str) -> Option<String> {
-    let (what, want) = row.split_once(" => ").expect("an arrow");
-    let mut parts = what.splitn(3, ' ');
+    let (case, want) = row.split_once(" => ").expect("an arrow");
+    let mut parts = case.splitn(3, ' ');
     let (verb, pointer, value) = (parts.next()?, parts.next()?, parts.next()?.trim());
     let mut object = valid.clone();
     if pointer != "-" {
@@ -89,14 +89,14 @@ fn run_row(kind: &Strategy, valid: &Value, row: &str) -> Option<String> {
     // A diff may follow the first line.
     let first = |e: &FieldError| e.to_string().lines().next().unwrap_or_default().to_owned();
     let found: Vec<String> = errors.iter().map(first).collect();
-    let fits = if want == "ok" { found.is_empty() } else { found.iter().any(|e| e == want) };
-    (!fits).then(|| format!("{row}\n    found {found:#?}\n"))
+    let matches = if want == "ok" { found.is_empty() } else { found.iter().any(|e| e == want) };
+    (!matches).then(|| format!("{row}\n    found {found:#?}\n"))
 }
 
 #[test]
 fn validation_rule_table() {
     let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("src/strategy/rules");
-    let (mut rows, mut wrong) = (0, String::new());
+    let (mut rows, mut failures) = (0, String::new());
     for file in std::fs::read_dir(folder).expect("the tables") {
         let path = file.expect("a file").path();
         let (mut of, mut valid) = (&pod::POD, Value::Null);
@@ -111,14 +111,14 @@ fn validation_rule_table() {
                 (of.defaults)(&mut valid);
                 let errors: Vec<String> = of.validate_create(&valid).iter().map(ToString::to_string).collect();
                 if !errors.is_empty() {
-                    let _ = writeln!(wrong, "{}: not valid: {line}\n    {errors:#?}", path.display());
+                    let _ = writeln!(failures, "{}: not valid: {line}\n    {errors:#?}", path.display());
                 }
             } else {
                 rows += 1;
-                wrong.extend(run_row(of, &valid, line));
+                failures.extend(run_row(of, &valid, line));
             }
         }
     }
-    assert!(wrong.is_empty(), "{wrong}");
+    assert!(failures.is_empty(), "{failures}");
     assert!(rows > 100, "{rows} rows");
 }

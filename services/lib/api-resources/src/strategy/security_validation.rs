@@ -110,9 +110,9 @@ fn validate_profiles(errors: &mut Vec<FieldError>, path: &str, context: &Value) 
             }
             // For an unknown AppArmor type, only the type is reported.
             (_, true) if other == "seccomp" || known.contains(&kind) => {
-                let shown = if other == "seccomp" { profile.clone() } else { file.into() };
+                let bad_value = if other == "seccomp" { profile.clone() } else { file.into() };
                 let detail = format!("can only be set when {other} type is Localhost");
-                errors.push(FieldError::invalid(path, shown, detail));
+                errors.push(FieldError::invalid(path, bad_value, detail));
             }
             _ => {}
         }

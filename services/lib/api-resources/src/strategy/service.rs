@@ -450,19 +450,19 @@ fn validate_dual_stack_update(
         return;
     }
     let path = |i: usize| format!("spec.{field}[{i}]");
-    let shown = is.to_vec();
+    let bad_value = is.to_vec();
     if was.len() == is.len() {
         for (i, _) in was.iter().zip(is).enumerate().filter(|(_, (w, n))| w != n && **w != "") {
             let place = if field == "ipFamilies" { 0 } else { i };
-            errors.push(FieldError::invalid(path(place), shown.clone(), "may not change once set"));
+            errors.push(FieldError::invalid(path(place), bad_value.clone(), "may not change once set"));
         }
         return;
     }
     if was.len() > is.len() && is.is_empty() {
-        errors.push(FieldError::invalid(path(0), shown.clone(), format!("primary {one} can not be unset")));
+        errors.push(FieldError::invalid(path(0), bad_value.clone(), format!("primary {one} can not be unset")));
     }
     if !was.is_empty() && !is.is_empty() && was[0] != is[0] {
-        errors.push(FieldError::invalid(path(0), shown, "may not change once set"));
+        errors.push(FieldError::invalid(path(0), bad_value, "may not change once set"));
     }
     let policy = at(new, &["spec", "ipFamilyPolicy"]).cloned().unwrap_or(Value::Null);
     if was.len() > is.len() && is.len() == 1 && policy != "SingleStack" {

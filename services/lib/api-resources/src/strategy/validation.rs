@@ -266,8 +266,8 @@ pub fn validate_domain_prefixed_path(errors: &mut Vec<FieldError>, path: &str, v
         errors.push(FieldError::invalid(path, v, detail));
         return;
     };
-    for what in dns_subdomain(domain) {
-        errors.push(FieldError::invalid(path, domain, format!("prefix part {what}")));
+    for problem in dns_subdomain(domain) {
+        errors.push(FieldError::invalid(path, domain, format!("prefix part {problem}")));
     }
     let good = |c: char| c.is_ascii_alphanumeric() || "/_-.~%!$&'()*+,;=:".contains(c);
     if !rest.chars().all(good) {
@@ -327,15 +327,15 @@ mod tests {
 
     #[test]
     fn generated_names_and_finalizers() {
-        let said = |metadata: Value| {
+        let errors_of = |metadata: Value| {
             let errors = metadata_of(metadata);
             errors.iter().map(ToString::to_string).collect::<Vec<_>>()
         };
         fn metadata_of(metadata: Value) -> Vec<FieldError> {
             super::validate_metadata(&json!({"metadata": metadata}), dns_label)
         }
-        assert!(said(json!({"name": "x-1", "generateName": "x-", "finalizers": ["orphan", "a.b/c"]})).is_empty());
-        let bad = said(json!({"name": "x-1", "generateName": "X-", "finalizers": ["mine", "a b/c"]}));
+        assert!(errors_of(json!({"name": "x-1", "generateName": "x-", "finalizers": ["orphan", "a.b/c"]})).is_empty());
+        let bad = errors_of(json!({"name": "x-1", "generateName": "X-", "finalizers": ["mine", "a b/c"]}));
         assert!(
             bad[0].starts_with("metadata.generateName: Invalid value: \"X-\": a lowercase RFC 1123 label"),
             "{bad:?}"
@@ -345,7 +345,7 @@ mod tests {
             "metadata.finalizers[0]: Invalid value: \"mine\": name is neither a standard finalizer name nor is it fully qualified"
         );
         assert!(bad[2].starts_with("metadata.finalizers: Invalid value: \"a b/c\""), "{bad:?}");
-        let both = said(json!({"name": "x", "finalizers": ["orphan", "foregroundDeletion"]}));
+        let both = errors_of(json!({"name": "x", "finalizers": ["orphan", "foregroundDeletion"]}));
         assert_eq!(
             both,
             [

@@ -396,12 +396,12 @@ pub fn validate_claim_spec(errors: &mut Vec<FieldError>, path: &str, spec: &Valu
         }
     }
     let (old, new) = (at(spec, &["dataSource"]), at(spec, &["dataSourceRef"]));
-    let shown = format!("{path}.dataSource");
+    let source_path = format!("{path}.dataSource");
     let cross_namespace = new.is_some_and(|r| !str_at(r, &["namespace"]).is_empty());
     if old.is_some() && cross_namespace {
-        errors.push(FieldError::invalid(path, shown, "may not be specified when dataSourceRef.namespace is specified"));
+        errors.push(FieldError::invalid(path, source_path, "may not be specified when dataSourceRef.namespace is specified"));
     } else if old.is_some() && new.is_some() && !same(old, new) {
-        errors.push(FieldError::invalid(path, shown, "must match dataSourceRef"));
+        errors.push(FieldError::invalid(path, source_path, "must match dataSourceRef"));
     }
     let class = str_at(spec, &["volumeAttributesClassName"]);
     optional_format(errors, &format!("{path}.volumeAttributesClassName"), class, dns_subdomain);
@@ -487,9 +487,9 @@ fn validate_claim_update(errors: &mut Vec<FieldError>, sub: Option<&str>, new: &
     }
     let amount = |v: &Value, path: &[&str]| at(v, path).and_then(Value::as_str).and_then(|t| Quantity::parse(t).ok());
     let storage = ["spec", "resources", "requests", "storage"];
-    if let (Some(wanted), Some(had)) = (amount(new, &storage), amount(old, &storage)) {
+    if let (Some(requested), Some(had)) = (amount(new, &storage), amount(old, &storage)) {
         let capacity = amount(old, &["status", "capacity", "storage"]).map_or(0, |q| q.milli());
-        if wanted.milli() < had.milli() && wanted.milli() <= capacity {
+        if requested.milli() < had.milli() && requested.milli() <= capacity {
             let path = "spec.resources.requests.storage";
             errors.push(FieldError::forbidden(path, "field can not be less than status.capacity"));
         }

@@ -26,7 +26,7 @@ pub fn validate_volumes<'a>(
 ) -> Volumes<'a> {
     let mut known = Volumes::new();
     let pod_name = pod.map_or("", |metadata| str_at(metadata, &["name"]));
-    let made: Vec<String> = items(spec, &["volumes"])
+    let generated: Vec<String> = items(spec, &["volumes"])
         .iter()
         .filter(|v| has(v, "ephemeral") && !pod_name.is_empty())
         .map(|v| format!("{pod_name}-{}", str_at(v, &["name"])))
@@ -47,7 +47,7 @@ pub fn validate_volumes<'a>(
             known.insert(name, has(v, "persistentVolumeClaim") || has(v, "ephemeral"));
         }
         let claim = str_at(v, &["persistentVolumeClaim", "claimName"]);
-        if made.iter().any(|m| m == claim) {
+        if generated.iter().any(|m| m == claim) {
             let detail = "must not reference a PVC that gets created for an ephemeral volume";
             errors.push(FieldError::invalid(format!("{path}.persistentVolumeClaim.claimName"), claim, detail));
         }
@@ -146,9 +146,9 @@ pub fn validate_template_metadata(errors: &mut Vec<FieldError>, path: &str, meta
 /// Validates a projected volume. Its sources share a directory, so their paths must be unique.
 fn validate_projected(errors: &mut Vec<FieldError>, path: &str, volume: &Value) {
     let mut taken = BTreeSet::new();
-    let mut take = |errors: &mut Vec<FieldError>, file: &str, shown: &str| {
+    let mut take = |errors: &mut Vec<FieldError>, file: &str, displayed: &str| {
         if !file.is_empty() && !taken.insert(file.to_owned()) {
-            errors.push(FieldError::invalid(path, shown, "conflicting duplicate paths"));
+            errors.push(FieldError::invalid(path, displayed, "conflicting duplicate paths"));
         }
     };
     for (i, s) in items(volume, &["sources"]).iter().enumerate() {

@@ -370,7 +370,7 @@ fn validate_selector(errors: &mut Vec<FieldError>, spec: &Value, empty: &str) ->
     };
     let before = errors.len();
     validate_label_selector(errors, "spec.selector", chosen);
-    let wrong = errors.len() > before;
+    let has_errors = errors.len() > before;
     if map_at(chosen, &["matchLabels"]).is_none_or(serde_json::Map::is_empty)
         && items(chosen, &["matchExpressions"]).is_empty()
     {
@@ -381,7 +381,7 @@ fn validate_selector(errors: &mut Vec<FieldError>, spec: &Value, empty: &str) ->
         Ok(s) if !s.matches(map_at(spec, &["template", "metadata", "labels"])) => {
             reject_selector_mismatch(errors, spec)
         }
-        Err(_) if wrong => errors.push(FieldError::invalid("spec.selector", chosen.clone(), "invalid label selector")),
+        Err(_) if has_errors => errors.push(FieldError::invalid("spec.selector", chosen.clone(), "invalid label selector")),
         _ => {}
     }
     read.is_ok()
@@ -459,10 +459,10 @@ fn stateful_template(spec: &Value) -> Value {
     let claims: Vec<&str> =
         items(spec, &["volumeClaimTemplates"]).iter().map(|c| str_at(c, &["metadata", "name"])).collect();
     if !claims.is_empty() {
-        let made =
+        let generated =
             claims.iter().map(|name| serde_json::json!({"name": name, "persistentVolumeClaim": {"claimName": name}}));
         let own = items(pod, &["volumes"]).iter().filter(|v| !claims.contains(&str_at(v, &["name"]))).cloned();
-        let volumes: Vec<Value> = made.chain(own).collect();
+        let volumes: Vec<Value> = generated.chain(own).collect();
         set(pod, "volumes", volumes);
     }
     out

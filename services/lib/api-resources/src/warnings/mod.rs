@@ -125,11 +125,11 @@ pub fn on_delete(res: &Resource, propagation: &str) -> Option<String> {
 
 /// Warns if a name that is used in hostnames is not a DNS label.
 fn hostname(out: &mut Vec<String>, object: &Value, used_in: &str) {
-    let wrong = names::dns1123_label(str_at(object, &["metadata", "name"]));
-    if !wrong.is_empty() {
+    let problems = names::dns1123_label(str_at(object, &["metadata", "name"]));
+    if !problems.is_empty() {
         out.push(format!(
             "metadata.name: this is used in {used_in}, which can result in surprising behavior; a DNS label is recommended: [{}]",
-            wrong.join(" ")
+            problems.join(" ")
         ));
     }
 }

@@ -43,7 +43,7 @@ pub fn warn(out: &mut Vec<String>, prefix: &str, pod: &Value) {
     let annotations = map_at(pod, &["metadata", "annotations"]);
     let annotated = |key: &str| annotations.is_some_and(|a| a.contains_key(key));
     let found = ANNOTATIONS.iter().filter(|(key, _)| annotated(key));
-    out.extend(found.map(|(key, why)| format!("{prefix}metadata.annotations[{key}]: {why}")));
+    out.extend(found.map(|(key, message)| format!("{prefix}metadata.annotations[{key}]: {message}")));
     volumes(out, &path, spec);
     duplicates(out, &path, spec, "hostAliases", "ip");
     duplicates(out, &path, spec, "imagePullSecrets", "name");
@@ -94,13 +94,13 @@ fn containers<'a>(path: &str, spec: &'a Value) -> Vec<(String, &'a Value)> {
 /// Warns about deprecated node labels and spread constraints without a selector.
 fn nodes(out: &mut Vec<String>, path: &str, spec: &Value) {
     for key in map_at(spec, &["nodeSelector"]).into_iter().flat_map(|m| m.keys()) {
-        out.extend(node_label_deprecation(key).map(|why| format!("{path}.nodeSelector[{key}]: {why}")));
+        out.extend(node_label_deprecation(key).map(|message| format!("{path}.nodeSelector[{key}]: {message}")));
     }
     let terms = |out: &mut Vec<String>, path: String, term: &Value| {
         for (i, expression) in items(term, &["matchExpressions"]).iter().enumerate() {
             let key = str_at(expression, &["key"]);
             out.extend(
-                node_label_deprecation(key).map(|why| format!("{path}.matchExpressions[{i}].key: {key} is {why}")),
+                node_label_deprecation(key).map(|message| format!("{path}.matchExpressions[{i}].key: {key} is {message}")),
             );
         }
     };
@@ -113,7 +113,7 @@ fn nodes(out: &mut Vec<String>, path: &str, spec: &Value) {
     }
     for (i, spread) in items(spec, &["topologySpreadConstraints"]).iter().enumerate() {
         let (path, key) = (format!("{path}.topologySpreadConstraints[{i}]"), str_at(spread, &["topologyKey"]));
-        out.extend(node_label_deprecation(key).map(|why| format!("{path}.topologyKey: {key} is {why}")));
+        out.extend(node_label_deprecation(key).map(|message| format!("{path}.topologyKey: {key} is {message}")));
         if at(spread, &["labelSelector"]).is_none() {
             out.push(format!("{path}.labelSelector: {NO_MATCH}"));
         }
@@ -141,9 +141,9 @@ fn volumes(out: &mut Vec<String>, path: &str, spec: &Value) {
         let path = format!("{path}.volumes[{i}]");
         let found = VOLUMES.iter().filter(|(kind, _)| at(volume, &[kind]).is_some());
         // Upstream uses its internal field name here.
-        out.extend(found.map(|(kind, why)| {
+        out.extend(found.map(|(kind, message)| {
             let field = if *kind == "storageos" { "storageOS" } else { *kind };
-            format!("{path}.{field}: {why}")
+            format!("{path}.{field}: {message}")
         }));
         if let Some(claim) = at(volume, &["ephemeral", "volumeClaimTemplate", "spec"]) {
             storage(out, &format!("{path}.ephemeral.volumeClaimTemplate.spec"), claim);
@@ -193,13 +193,13 @@ fn ports(out: &mut Vec<String>, path: &str, spec: &Value) {
             let others = known.entry((number(port, "containerPort"), str_at(port, &["protocol"]))).or_default();
             for (there, other) in others.iter() {
                 let (other_ip, other_host) = (str_at(other, &["hostIP"]), number(other, "hostPort"));
-                let what = match () {
+                let description = match () {
                     () if ip == other_ip && host == other_host => "duplicate",
                     () if host == 0 || other_host == 0 => "overlapping",
                     () if host == other_host && ip.is_empty() != other_ip.is_empty() => "dangerously ambiguous",
                     () => continue,
                 };
-                out.push(format!("{here}: {what} port definition with {there}"));
+                out.push(format!("{here}: {description} port definition with {there}"));
             }
             others.push((here, port));
         }

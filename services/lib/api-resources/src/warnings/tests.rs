@@ -2,7 +2,7 @@ use super::*;
 use crate::registry::Registry;
 use serde_json::json;
 
-fn said(group: &str, plural: &str, object: &Value, old: Option<&Value>) -> Vec<String> {
+fn warnings_of(group: &str, plural: &str, object: &Value, old: Option<&Value>) -> Vec<String> {
     on_write(Registry::builtin().lookup(group, "v1", plural).expect("a row"), None, object, old)
 }
 
@@ -16,9 +16,9 @@ fn every_row_is_a_resource() {
 #[test]
 fn ineffective_objects_warn_once() {
     for (group, plural, missing) in without_effect::TABLE {
-        let warnings = said(group, plural, &json!({}), None);
+        let warnings = warnings_of(group, plural, &json!({}), None);
         assert!(warnings.iter().any(|text| text.ends_with(missing)), "{plural}: {warnings:?}");
-        assert_eq!(said(group, plural, &json!({}), Some(&json!({}))), [""; 0], "{plural}, when it is updated");
+        assert_eq!(warnings_of(group, plural, &json!({}), Some(&json!({}))), [""; 0], "{plural}, when it is updated");
     }
 }
 
@@ -84,8 +84,8 @@ fn unsupported_pod_features_warn() {
     ];
     for (spec, want) in cases {
         let pod = json!({"metadata": {"name": "p"}, "spec": spec});
-        assert_eq!(said("", "pods", &pod, None), want);
-        assert!(said("", "pods", &pod, Some(&pod)).is_empty(), "not when it changes");
+        assert_eq!(warnings_of("", "pods", &pod, None), want);
+        assert!(warnings_of("", "pods", &pod, Some(&pod)).is_empty(), "not when it changes");
     }
 }
 
@@ -94,7 +94,7 @@ fn terms_without_a_selector_match_nothing() {
     let pod =
         json!({"metadata": {"name": "p"}, "spec": {"affinity": {"podAffinity": {REQUIRED: [{"topologyKey": "a"}]}}}});
     let want = "spec.affinity.podAffinity.requiredDuringSchedulingIgnoredDuringExecution[0].labelSelector: a null labelSelector results in matching no pod";
-    assert_eq!(said("", "pods", &pod, None), [want]);
+    assert_eq!(warnings_of("", "pods", &pod, None), [want]);
 }
 
 #[test]
@@ -102,7 +102,7 @@ fn ignored_annotations_warn() {
     let annotated = json!({"metadata": {"name": "p", "annotations": {"scheduler.alpha.kubernetes.io/critical-pod": "",
         "container.seccomp.security.alpha.kubernetes.io/c": "x"}}, "spec": {"containers": [{"name": "c"}]}});
     assert_eq!(
-        said("", "pods", &annotated, None),
+        warnings_of("", "pods", &annotated, None),
         [
             r#"metadata.annotations[scheduler.alpha.kubernetes.io/critical-pod]: non-functional in v1.16+; use the "priorityClassName" field instead"#,
             r#"metadata.annotations[container.seccomp.security.alpha.kubernetes.io/c]: non-functional in v1.27+; use the "seccompProfile" field instead"#,
@@ -120,9 +120,9 @@ fn template_profile_annotations_warn() {
     };
     let common = json!({"securityContext": {"appArmorProfile": {"type": "RuntimeDefault"}}});
     let want = r#"spec.template.metadata.annotations[container.apparmor.security.beta.kubernetes.io/c]: deprecated since v1.30; use the "appArmorProfile" field instead"#;
-    assert_eq!(said("apps", "deployments", &set("c", json!({})), None), [want]);
-    assert!(said("apps", "deployments", &set("other", json!({})), None).is_empty());
-    assert!(said("apps", "deployments", &set("c", common), None).is_empty());
+    assert_eq!(warnings_of("apps", "deployments", &set("c", json!({})), None), [want]);
+    assert!(warnings_of("apps", "deployments", &set("other", json!({})), None).is_empty());
+    assert!(warnings_of("apps", "deployments", &set("c", common), None).is_empty());
 }
 
 const REQUIRED: &str = "requiredDuringSchedulingIgnoredDuringExecution";
@@ -131,12 +131,12 @@ const REQUIRED: &str = "requiredDuringSchedulingIgnoredDuringExecution";
 fn templates_warn_only_on_change() {
     let web = |generation: i64| json!({"metadata": {"name": "web", "generation": generation}, "spec": {"template": {"spec": {"terminationGracePeriodSeconds": -1}}}});
     let want = "spec.template.spec.terminationGracePeriodSeconds: must be >= 0; negative values are invalid and will be treated as 1";
-    assert_eq!(said("apps", "deployments", &web(1), None), [want]);
-    assert_eq!(said("apps", "deployments", &web(2), Some(&web(1))), [want]);
-    assert!(said("apps", "deployments", &web(1), Some(&web(1))).is_empty());
+    assert_eq!(warnings_of("apps", "deployments", &web(1), None), [want]);
+    assert_eq!(warnings_of("apps", "deployments", &web(2), Some(&web(1))), [want]);
+    assert!(warnings_of("apps", "deployments", &web(1), Some(&web(1))).is_empty());
     let name = json!({"metadata": {"name": "a.b"}, "spec": {}});
     let start = "metadata.name: this is used in Pod names and hostnames, which can result in surprising behavior; a DNS label is recommended: [";
-    assert!(said("batch", "cronjobs", &name, None)[0].starts_with(start));
+    assert!(warnings_of("batch", "cronjobs", &name, None)[0].starts_with(start));
     let registry = Registry::builtin();
     let res = registry.lookup("apps", "v1", "deployments").expect("a row");
     assert!(on_write(res, Some("status"), &web(1), None).is_empty(), "not by the status");
@@ -196,6 +196,6 @@ fn warnings_for_other_kinds() {
         ("", "configmaps", json!({}), vec![]),
     ];
     for (group, plural, object, want) in cases {
-        assert_eq!(said(group, plural, &object, None), want, "{plural}");
+        assert_eq!(warnings_of(group, plural, &object, None), want, "{plural}");
     }
 }

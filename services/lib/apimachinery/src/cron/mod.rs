@@ -175,11 +175,11 @@ impl Bounds {
 
 fn integer(text: &str) -> Result<i64, CronError> {
     let number: i64 = text.parse().map_err(|error: std::num::ParseIntError| {
-        let why = match error.kind() {
+        let reason = match error.kind() {
             IntErrorKind::PosOverflow | IntErrorKind::NegOverflow => "value out of range",
             _ => "invalid syntax",
         };
-        CronError(format!("failed to parse int from {text}: strconv.Atoi: parsing {}: {why}", quote(text)))
+        CronError(format!("failed to parse int from {text}: strconv.Atoi: parsing {}: {reason}", quote(text)))
     })?;
     if number < 0 {
         return Err(CronError(format!("negative number ({number}) not allowed: {text}")));

@@ -9,7 +9,7 @@ const UPSTREAM: &[u8] = include_bytes!("upstream.tsv.gz");
 fn ten_thousand_schedules_parse_like_upstream() {
     let mut text = String::new();
     flate2::read::GzDecoder::new(UPSTREAM).read_to_string(&mut text).unwrap();
-    let mut wrong = Vec::new();
+    let mut failures = Vec::new();
     for line in text.lines() {
         let [schedule, zone, after, expected] = line.split('\t').collect::<Vec<_>>().try_into().unwrap();
         let after: Timestamp = after.parse().unwrap();
@@ -21,11 +21,11 @@ fn ten_thousand_schedules_parse_like_upstream() {
             },
         };
         if found != expected {
-            wrong.push(format!("{line}, here {found}"));
+            failures.push(format!("{line}, here {found}"));
         }
     }
     assert_eq!(text.lines().count(), 10_000);
-    assert!(wrong.is_empty(), "{} differ:\n{}", wrong.len(), wrong.join("\n"));
+    assert!(failures.is_empty(), "{} differ:\n{}", failures.len(), failures.join("\n"));
 }
 
 #[test]

@@ -19,10 +19,10 @@ pub use walk::{Comparison, compare, observed, of};
 
 /// A list whose elements are not unique by their keys.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("{path}: {why}")]
+#[error("{path}: {reason}")]
 pub struct ListError {
     /// Path of the list, such as `.spec.ports`.
     pub path: String,
     /// The reason, which follows the path in messages.
-    pub why: String,
+    pub reason: String,
 }

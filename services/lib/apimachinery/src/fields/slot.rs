@@ -104,8 +104,8 @@ impl List<'_> {
             .filter_map(|name| Some((name.to_string(), item.get(name).or_else(|| default(name))?.clone())))
             .collect();
         if keys.is_empty() {
-            let why = "(and doesn't have default values for any key fields)";
-            return Err(format!("associative list with keys has an element that omits all key fields {names:?} {why}"));
+            let reason = "(and doesn't have default values for any key fields)";
+            return Err(format!("associative list with keys has an element that omits all key fields {names:?} {reason}"));
         }
         Ok(format!("k:{}", Value::Object(keys)))
     }
@@ -125,10 +125,10 @@ impl List<'_> {
         if lenient {
             return Ok(self.steps(items));
         }
-        let refuse = |why: String| ListError { path: path.to_string(), why };
+        let refuse = |reason: String| ListError { path: path.to_string(), reason };
         let mut out: Vec<(String, &'v Value)> = Vec::with_capacity(items.len());
         for (index, item) in items.iter().enumerate() {
-            let step = self.step(item).map_err(|why| refuse(format!("element {index}: {why}")))?;
+            let step = self.step(item).map_err(|reason| refuse(format!("element {index}: {reason}")))?;
             if out.iter().any(|(known, _)| *known == step) {
                 return Err(refuse(format!("duplicate entries for key {}", path_text(&step))));
             }

@@ -74,14 +74,14 @@ fn before(writer: &Writer<'_>, live: &Value) -> Managers {
 /// Removes the fields that the manager applied last time but not now, unless another manager owns them. Fields are
 /// compared in the version of each owner.
 fn prune(writer: &Writer<'_>, merged: &Value, others: &Managers, last: &Entry, own: &FieldSet) -> Value {
-    let Some((ty, shown)) = writer.shown(merged, &last.api_version) else { return merged.clone() };
+    let Some((ty, converted)) = writer.in_version(merged, &last.api_version) else { return merged.clone() };
     let mut claims: BTreeMap<&str, FieldSet> = BTreeMap::from([(writer.api_version, own.clone())]);
     for entry in &others.0 {
         let claimed = claims.remove(entry.api_version.as_str()).unwrap_or_default();
         claims.insert(&entry.api_version, claimed.union(&entry.fields));
     }
     let named = fields::named_members(ty, &last.fields);
-    let mut pruned = fields::hollow_out(ty, &shown, &named);
+    let mut pruned = fields::hollow_out(ty, &converted, &named);
     // Starts with the version of the removed fields, because the other versions are computed from it and may need what
     // is restored there.
     let mut versions: Vec<&str> = claims.keys().copied().collect();
@@ -92,8 +92,8 @@ fn prune(writer: &Writer<'_>, merged: &Value, others: &Managers, last: &Entry, o
         }
     }
     // The removal of a list element or struct must not remove fields that others own below it.
-    let gone = members(ty, &shown).difference(&members(ty, &pruned)).intersection(&named);
-    let pruned = fields::remove(ty, &shown, &gone);
+    let gone = members(ty, &converted).difference(&members(ty, &pruned)).intersection(&named);
+    let pruned = fields::remove(ty, &converted, &gone);
     if last.api_version == writer.api_version {
         return pruned;
     }
@@ -112,7 +112,7 @@ fn give_back(
     version: &str,
     claimed: &FieldSet,
 ) -> Option<Value> {
-    let (ty, merged) = writer.shown(merged, version)?;
+    let (ty, merged) = writer.in_version(merged, version)?;
     let convert = |object: &Value, from: &str, to: &str| {
         if from == to { Some(object.clone()) } else { writer.versions.convert(object, from, to) }
     };
@@ -153,7 +153,7 @@ fn keep_last_applied(writer: &Writer<'_>, config: &Value, new: &mut Value) {
 
 fn conflict_text(conflicts: &[Conflict]) -> String {
     if let [one] = conflicts {
-        return format!("Apply failed with 1 conflict: conflict with {}: {}", one.who(), one.field);
+        return format!("Apply failed with 1 conflict: conflict with {}: {}", one.describe_manager(), one.field);
     }
     let mut managers: Vec<String> = conflicts.iter().map(Conflict::who).collect();
     managers.sort_unstable();
@@ -161,7 +161,7 @@ fn conflict_text(conflicts: &[Conflict]) -> String {
     let mut lines = Vec::new();
     for manager in managers {
         lines.push(format!("conflicts with {manager}:"));
-        lines.extend(conflicts.iter().filter(|c| c.who() == manager).map(|c| format!("- {}", c.field)));
+        lines.extend(conflicts.iter().filter(|c| c.describe_manager() == manager).map(|c| format!("- {}", c.field)));
     }
     format!("Apply failed with {} conflicts: {}", conflicts.len(), lines.join("\n"))
 }

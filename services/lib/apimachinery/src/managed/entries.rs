@@ -49,7 +49,7 @@ pub struct Conflict {
 
 impl Conflict {
     /// Describes the other manager and its operation.
-    pub fn who(&self) -> String {
+    pub fn describe_manager(&self) -> String {
         if self.version.is_empty() { self.manager.clone() } else { format!("{} using {}", self.manager, self.version) }
     }
 }

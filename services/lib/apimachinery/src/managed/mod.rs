@@ -71,7 +71,7 @@ const UNOWNED: &[&[&str]] = &[
 
 impl<'a> Writer<'a> {
     /// Converts an object from the writer's version, and returns it with its type.
-    fn shown<'o>(&self, object: &'o Value, version: &str) -> Option<(TypeRef<'a>, Cow<'o, Value>)> {
+    fn in_version<'o>(&self, object: &'o Value, version: &str) -> Option<(TypeRef<'a>, Cow<'o, Value>)> {
         if version == self.api_version {
             return Some((self.ty, Cow::Borrowed(object)));
         }

@@ -66,7 +66,7 @@ fn apply(object: &mut Value, operation: Operation, cost: &mut Cost) -> Result<()
     let path = operation.path.ok_or_else(|| format!("{op} operation failed to decode path: missing value"))?;
     let from = || operation.from.ok_or_else(|| format!("{op} operation failed to decode from: missing value"));
     let missing =
-        |what: &str, path: &str| format!("{op} operation does not apply: doc is missing {what}: {path}: missing value");
+        |missing_part: &str, path: &str| format!("{op} operation does not apply: doc is missing {missing_part}: {path}: missing value");
     match op.as_str() {
         "add" => add(object, &path, operation.value.unwrap_or(Value::Null), cost),
         "remove" => remove(object, &path, cost).map(drop),
@@ -76,8 +76,8 @@ fn apply(object: &mut Value, operation: Operation, cost: &mut Cost) -> Result<()
                 // No object is valid after this. Upstream ignores it.
                 return Ok(());
             }
-            if let Some(why) = too_deep(&path, &value) {
-                return Err(why);
+            if let Some(reason) = too_deep(&path, &value) {
+                return Err(reason);
             }
             match lookup(object, &path) {
                 Some(slot) => *slot = value,
@@ -103,9 +103,9 @@ fn apply(object: &mut Value, operation: Operation, cost: &mut Cost) -> Result<()
             add(object, &path, value, cost)
         }
         "test" => {
-            let wanted = operation.value.unwrap_or(Value::Null);
+            let expected = operation.value.unwrap_or(Value::Null);
             let found = lookup(object, &path).map_or(&Value::Null, |v| &*v);
-            if same(found, &wanted) { Ok(()) } else { Err(format!("testing value {path} failed: test failed")) }
+            if same(found, &expected) { Ok(()) } else { Err(format!("testing value {path} failed: test failed")) }
         }
         other => Err(format!("Unexpected kind: {other}")),
     }
@@ -173,8 +173,8 @@ fn depth(value: &Value) -> usize {
 }
 
 fn add(object: &mut Value, path: &str, value: Value, cost: &mut Cost) -> Result<(), String> {
-    if let Some(why) = too_deep(path, &value) {
-        return Err(why);
+    if let Some(reason) = too_deep(path, &value) {
+        return Err(reason);
     }
     if path.is_empty() {
         *object = value;

@@ -14,7 +14,7 @@ mod random;
 use random::Random;
 
 /// Runs a test with `count` seeds, and reports the seed of a failure.
-fn times(count: u64, what: impl Fn(&mut Random)) {
+fn times(count: u64, property: impl Fn(&mut Random)) {
     struct Seed(u64);
     impl Drop for Seed {
         fn drop(&mut self) {
@@ -26,7 +26,7 @@ fn times(count: u64, what: impl Fn(&mut Random)) {
     for seed in 0..count {
         let _named_on_failure = Seed(seed);
         // Adjacent seeds would otherwise produce similar first numbers.
-        what(&mut Random(Random(seed).next()));
+        property(&mut Random(Random(seed).next()));
     }
 }
 

@@ -68,8 +68,8 @@ fn of_field(random: &mut Random, field: Field<'_>, depth: usize) -> Value {
 }
 
 fn item(random: &mut Random, field: Field<'_>, shape: Shape<'_>, depth: usize) -> Value {
-    let mut made = value(random, shape, depth);
-    if let (Shape::Struct(ty), Value::Object(map)) = (shape, &mut made) {
+    let mut generated = value(random, shape, depth);
+    if let (Shape::Struct(ty), Value::Object(map)) = (shape, &mut generated) {
         for key in keys_of(field) {
             if let Some(key_field) = ty.field(key) {
                 let key_value = value(random, key_field.shape(), 0);
@@ -77,7 +77,7 @@ fn item(random: &mut Random, field: Field<'_>, shape: Shape<'_>, depth: usize) -
             }
         }
     }
-    made
+    generated
 }
 
 /// Removes duplicate elements, which API objects do not have.

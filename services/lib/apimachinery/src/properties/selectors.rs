@@ -94,10 +94,10 @@ fn label_selectors() {
         for _ in 0..4 {
             let set = labels(random);
             let map: Map = set.iter().map(|(k, v)| ((*k).to_owned(), json!(v))).collect();
-            let wanted = terms.iter().all(|t| t.matches(&set));
-            assert_eq!(selector.matches(Some(&map)), wanted, "{text:?} on {set:?}");
+            let expected = terms.iter().all(|t| t.matches(&set));
+            assert_eq!(selector.matches(Some(&map)), expected, "{text:?} on {set:?}");
             assert!(
-                object.as_ref().is_none_or(|o| o.matches(Some(&map)) == wanted),
+                object.as_ref().is_none_or(|o| o.matches(Some(&map)) == expected),
                 "{text:?} as an object on {set:?}"
             );
             let own = json!({"matchLabels": map});
@@ -121,8 +121,8 @@ fn field_selectors() {
         let object: BTreeMap<&str, &str> =
             (0..random.below(4)).map(|_| (*one(random, &FIELDS), *one(random, &FIELD_VALUES))).collect();
         let has = |field: &str| object.get(field).copied().unwrap_or_default();
-        let wanted = terms.iter().all(|(field, operator, value)| (has(field) == *value) == (*operator != "!="));
-        assert_eq!(selector.matches(|f| object.get(f).copied()), wanted, "{text:?} on {object:?}");
+        let expected = terms.iter().all(|(field, operator, value)| (has(field) == *value) == (*operator != "!="));
+        assert_eq!(selector.matches(|f| object.get(f).copied()), expected, "{text:?} on {object:?}");
     });
 }
 

@@ -42,7 +42,7 @@ impl Requirement {
         check_key(key)?;
         values.sort();
         values.dedup();
-        let complaint = match operator {
+        let problem = match operator {
             Operator::In | Operator::NotIn if values.is_empty() => {
                 Some("for 'in', 'notin' operators, values set can't be empty")
             }
@@ -60,7 +60,7 @@ impl Requirement {
             }
             _ => None,
         };
-        if let Some(message) = complaint {
+        if let Some(message) = problem {
             return Err(SelectorError::Invalid {
                 field: "values".into(),
                 value: values.join(","),

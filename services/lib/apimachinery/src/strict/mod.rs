@@ -84,9 +84,9 @@ struct Findings {
 }
 
 impl Findings {
-    fn complain(&mut self, complaint: String) {
-        if self.complaints.len() < MAX_COMPLAINTS && !self.complaints.contains(&complaint) {
-            self.complaints.push(complaint);
+    fn complain(&mut self, error: String) {
+        if self.complaints.len() < MAX_COMPLAINTS && !self.complaints.contains(&error) {
+            self.complaints.push(error);
         }
     }
 }
@@ -163,7 +163,7 @@ fn null_is_empty<'de, D: serde::Deserializer<'de>>(deserializer: D) -> Result<St
 /// Reads only `apiVersion` and `kind` of a JSON text.
 pub fn type_meta(text: &[u8]) -> Result<TypeMeta, DecodeError> {
     serde_json::from_slice(text).map_err(|own| {
-        let why = syntax::error(text).unwrap_or_else(|| own.to_string());
-        DecodeError::Syntax(format!("couldn't get version/kind; json parse error: {why}"))
+        let reason = syntax::error(text).unwrap_or_else(|| own.to_string());
+        DecodeError::Syntax(format!("couldn't get version/kind; json parse error: {reason}"))
     })
 }

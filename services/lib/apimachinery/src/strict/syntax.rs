@@ -138,14 +138,14 @@ impl Scanner<'_> {
         Ok(())
     }
 
-    fn one_of(&mut self, fits: impl Fn(u8) -> bool, context: &str) -> Result<u8, String> {
+    fn one_of(&mut self, accepts: impl Fn(u8) -> bool, context: &str) -> Result<u8, String> {
         let byte = self.next()?;
-        if fits(byte) { Ok(byte) } else { Err(unexpected(byte, context)) }
+        if accepts(byte) { Ok(byte) } else { Err(unexpected(byte, context)) }
     }
 
     /// Consumes the next character if it matches.
-    fn follows(&mut self, fits: impl Fn(u8) -> bool) -> bool {
-        let found = self.rest.as_slice().first().is_some_and(|byte| fits(*byte));
+    fn follows(&mut self, accepts: impl Fn(u8) -> bool) -> bool {
+        let found = self.rest.as_slice().first().is_some_and(|byte| accepts(*byte));
         if found {
             self.rest.next();
         }
@@ -167,12 +167,12 @@ impl Scanner<'_> {
 }
 
 fn unexpected(byte: u8, context: &str) -> String {
-    let shown = match byte {
+    let formatted = match byte {
         b'\'' => "\\'".to_owned(),
         b'"' => "\"".to_owned(),
         _ => quote(&char::from(byte).to_string()).trim_matches('"').to_owned(),
     };
-    format!("invalid character '{shown}' {context}")
+    format!("invalid character '{formatted}' {context}")
 }
 
 #[cfg(test)]

@@ -42,7 +42,7 @@ impl<'p, 'a> Seed<'p, 'a> {
     }
 
     fn mismatch<E: Error>(self, found: &str) -> E {
-        let wanted = match (self.path.go_type(), self.shape) {
+        let expected = match (self.path.go_type(), self.shape) {
             // A value that is not a string is rejected before it is parsed as a time.
             (_, Some(Shape::Time | Shape::MicroTime)) => "string".to_owned(),
             (Some(name), _) => name.to_string(),
@@ -50,8 +50,8 @@ impl<'p, 'a> Seed<'p, 'a> {
             (None, None) => "interface {}".into(),
         };
         let message = match self.path.struct_field() {
-            Some(field) => format!("json: cannot unmarshal {found} into Go struct field {field} of type {wanted}"),
-            None => format!("json: cannot unmarshal {found} into Go value of type {wanted}"),
+            Some(field) => format!("json: cannot unmarshal {found} into Go struct field {field} of type {expected}"),
+            None => format!("json: cannot unmarshal {found} into Go value of type {expected}"),
         };
         self.fail(message)
     }

@@ -47,7 +47,7 @@ pub struct Composed<'t> {
 
 /// Composes the nodes of a text. Fails if they are nested deeper than `depth`.
 pub fn compose(text: &str, depth: usize) -> Result<Composed<'_>, YamlError> {
-    let mut composer = Composer { made: Composed::default(), open: Vec::new(), anchors: HashMap::new(), depth };
+    let mut composer = Composer { composed: Composed::default(), open: Vec::new(), anchors: HashMap::new(), depth };
     let mut parser = Parser::new_from_str(text);
     while let Some(event) = parser.next_event() {
         let (event, span) =
@@ -56,11 +56,11 @@ pub fn compose(text: &str, depth: usize) -> Result<Composed<'_>, YamlError> {
             break;
         }
     }
-    Ok(composer.made)
+    Ok(composer.composed)
 }
 
 struct Composer<'t> {
-    made: Composed<'t>,
+    composed: Composed<'t>,
     /// Open lists and maps. For maps, also the key whose value comes next.
     open: Vec<(Id, Option<Id>)>,
     anchors: HashMap<usize, Id>,
@@ -98,17 +98,17 @@ impl<'t> Composer<'t> {
     }
 
     fn add(&mut self, node: Node<'t>, anchor: usize, span: Span) -> Id {
-        let id = self.made.nodes.len();
-        self.made.nodes.push(node);
-        self.made.lines.push(span.start.line());
+        let id = self.composed.nodes.len();
+        self.composed.nodes.push(node);
+        self.composed.lines.push(span.start.line());
         if anchor > 0 {
             self.anchors.insert(anchor, id);
         }
         let Some((parent, key)) = self.open.last_mut() else {
-            self.made.root = Some(id);
+            self.composed.root = Some(id);
             return id;
         };
-        match (&mut self.made.nodes[*parent], key.take()) {
+        match (&mut self.composed.nodes[*parent], key.take()) {
             (Node::Map(entries), Some(key)) => entries.push((key, id)),
             (Node::Map(_), None) => *key = Some(id),
             (Node::List(items), _) => items.push(id),

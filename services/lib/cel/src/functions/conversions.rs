@@ -29,12 +29,12 @@ pub const ROWS: &[Row] = &[
     ("double(uint): double", double),
     ("double(string): double", double),
     ("string(string): string", same),
-    ("string(bool): string", shown),
-    ("string(int): string", shown),
-    ("string(uint): string", shown),
-    ("string(double): string", shown),
-    ("string(duration): string", shown),
-    ("string(timestamp): string", shown),
+    ("string(bool): string", stringify),
+    ("string(int): string", stringify),
+    ("string(uint): string", stringify),
+    ("string(double): string", stringify),
+    ("string(duration): string", stringify),
+    ("string(timestamp): string", stringify),
     ("string(bytes): string", |v| match &v[0] {
         Value::Bytes(b) => std::str::from_utf8(b)
             .map(Value::from)
@@ -60,7 +60,7 @@ fn same(v: &[Value]) -> Result<Value, String> {
     Ok(v[0].clone())
 }
 
-fn shown(v: &[Value]) -> Result<Value, String> {
+fn stringify(v: &[Value]) -> Result<Value, String> {
     Ok(v[0].to_string().into())
 }
 

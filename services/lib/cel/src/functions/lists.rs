@@ -64,8 +64,8 @@ fn sum(v: &[Value], zero: Value) -> Result<Value, String> {
     list.iter().try_fold(zero, |sum, part| {
         let args = [sum, part.clone()];
         let overloads = super::overloads("_+_", false);
-        let fits = |overload: &&super::Overload| overload.params.iter().zip(&args).all(|(param, arg)| arg.is(param));
-        overloads.iter().find(fits).map_or_else(no_such_overload, |overload| (overload.call)(&args))
+        let matches = |overload: &&super::Overload| overload.params.iter().zip(&args).all(|(param, arg)| arg.is(param));
+        overloads.iter().find(matches).map_or_else(no_such_overload, |overload| (overload.call)(&args))
     })
 }
 

@@ -45,9 +45,9 @@ fn quantity(value: &Value) -> Result<Quantity, String> {
     }
 }
 
-fn of(v: &[Value], what: fn(&Quantity) -> Value) -> Result<Value, String> {
+fn of(v: &[Value], operation: fn(&Quantity) -> Value) -> Result<Value, String> {
     match &v[0] {
-        Value::Quantity(q) => Ok(what(q)),
+        Value::Quantity(q) => Ok(operation(q)),
         _ => no_such_overload(),
     }
 }
@@ -61,16 +61,16 @@ fn approximate(q: &Quantity) -> f64 {
     q.milli() as f64 / 1000.0
 }
 
-fn both(v: &[Value], what: fn(Quantity, Quantity) -> Quantity) -> Result<Value, String> {
+fn both(v: &[Value], operation: fn(Quantity, Quantity) -> Quantity) -> Result<Value, String> {
     match (&v[0], &v[1]) {
-        (Value::Quantity(a), Value::Quantity(b)) => Ok(Value::Quantity(what(*a, *b))),
-        (Value::Quantity(a), Value::Int(b)) => Ok(Value::Quantity(what(*a, Quantity::from_value(*b)))),
+        (Value::Quantity(a), Value::Quantity(b)) => Ok(Value::Quantity(operation(*a, *b))),
+        (Value::Quantity(a), Value::Int(b)) => Ok(Value::Quantity(operation(*a, Quantity::from_value(*b)))),
         _ => no_such_overload(),
     }
 }
 
-fn compared(v: &[Value], what: fn(Ordering) -> Value) -> Result<Value, String> {
-    v[0].compare(&v[1]).map_or_else(no_such_overload, |order| Ok(what(order)))
+fn compared(v: &[Value], operation: fn(Ordering) -> Value) -> Result<Value, String> {
+    v[0].compare(&v[1]).map_or_else(no_such_overload, |order| Ok(operation(order)))
 }
 
 fn semver(v: &[Value]) -> Result<Semver, String> {

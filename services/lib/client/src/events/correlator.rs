@@ -149,14 +149,14 @@ mod tests {
         let first = correlator.correlate(&EVENT, at(0)).unwrap();
         assert_eq!((first.count, first.first, first.combined), (1, at(0), false));
         assert_eq!(correlator.correlate(&EVENT, at(0)), Some(Series { count: 2, ..first }), "in the same moment");
-        for (what, other) in [
+        for (case, other) in [
             ("object", Occurrence { object: "b", ..EVENT }),
             ("container", Occurrence { field_path: "spec.containers{c}", ..EVENT }),
             ("type", Occurrence { kind: "Normal", ..EVENT }),
             ("reason", Occurrence { reason: "Killing", ..EVENT }),
             ("message", Occurrence { message: "yes", ..EVENT }),
         ] {
-            assert_eq!(correlator.correlate(&other, at(1)).unwrap().count, 1, "another {what}");
+            assert_eq!(correlator.correlate(&other, at(1)).unwrap().count, 1, "another {case}");
         }
         assert_eq!(correlator.correlate(&EVENT, at(86_400)), Some(Series { count: 3, ..first }), "a day later");
     }
@@ -164,25 +164,25 @@ mod tests {
     #[test]
     fn similar_events_are_aggregated() {
         let mut correlator = Correlator::default();
-        let mut said = |message: &str, seconds| {
+        let mut emit = |message: &str, seconds| {
             let series = correlator.correlate(&Occurrence { message, ..EVENT }, at(seconds)).unwrap();
             (series.combined, series.count)
         };
         for n in 0..9 {
-            assert_eq!(said(&n.to_string(), n), (false, 1), "message {n}");
+            assert_eq!(emit(&n.to_string(), n), (false, 1), "message {n}");
         }
-        assert_eq!(said("9", 9), (true, 1));
-        assert_eq!(said("10", 10), (true, 2));
-        assert_eq!(said("10", 11), (false, 1), "one that came just before is not new");
-        assert_eq!(said("11", 11 + 600), (true, 3));
-        assert_eq!(said("12", 12 + 1200), (false, 1), "after a pause");
+        assert_eq!(emit("9", 9), (true, 1));
+        assert_eq!(emit("10", 10), (true, 2));
+        assert_eq!(emit("10", 11), (false, 1), "one that came just before is not new");
+        assert_eq!(emit("11", 11 + 600), (true, 3));
+        assert_eq!(emit("12", 12 + 1200), (false, 1), "after a pause");
     }
 
     #[test]
     fn events_are_rate_limited_per_object() {
         let mut correlator = Correlator::default();
-        let mut said = |seconds| (0..100).filter(|_| correlator.correlate(&EVENT, at(seconds)).is_some()).count();
-        assert_eq!([0, 299, 301, 86_400].map(&mut said), [25, 0, 1, 25]);
+        let mut emit = |seconds| (0..100).filter(|_| correlator.correlate(&EVENT, at(seconds)).is_some()).count();
+        assert_eq!([0, 299, 301, 86_400].map(&mut emit), [25, 0, 1, 25]);
         let last = correlator.correlate(&EVENT, at(86_400 + 300)).unwrap();
         assert_eq!(last.count, 401, "what was left out is counted");
         assert!(correlator.correlate(&Occurrence { object: "b", ..EVENT }, at(0)).is_some(), "another object");

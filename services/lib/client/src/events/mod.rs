@@ -208,7 +208,7 @@ mod tests {
     fn only_the_object_reference_is_queued() {
         let object = json!({"kind": "Pod", "metadata": {"name": "p", "uid": "u", "namespace": "", "labels": {"a": "b"}},
             "fieldPath": "spec.containers{c}", "spec": {}});
-        let wanted = json!({"kind": "Pod", "name": "p", "uid": "u", "fieldPath": "spec.containers{c}"});
-        assert_eq!(reference(&object), wanted);
+        let expected = json!({"kind": "Pod", "name": "p", "uid": "u", "fieldPath": "spec.containers{c}"});
+        assert_eq!(reference(&object), expected);
     }
 }

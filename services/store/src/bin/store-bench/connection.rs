@@ -57,7 +57,7 @@ impl Connection {
             .authority(self.authority.clone())
             .path_and_query(path.unwrap_or_else(|| PathAndQuery::from_static("/")))
             .build()?;
-        let (answer, mut stream) = self.requests.send_request(Request::from_parts(parts, ()), false)?;
+        let (response, mut stream) = self.requests.send_request(Request::from_parts(parts, ()), false)?;
         let mut last = Bytes::new();
         while let Some(frame) = poll_fn(|cx| Pin::new(&mut body).poll_frame(cx)).await {
             let Ok(data) = frame.map_err(Into::into)?.into_data() else { continue };
@@ -67,7 +67,7 @@ impl Connection {
             last = data;
         }
         stream.send_data(last, true)?;
-        Ok(answer.await?.map(Answer))
+        Ok(response.await?.map(Answer))
     }
 }
 

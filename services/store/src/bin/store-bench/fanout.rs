@@ -30,10 +30,10 @@ const KEY: &[u8] = b"/fan-out";
 /// Fails if a request is rejected or an event is not delivered.
 pub async fn run(target: &Target, time: Duration) -> Result<Measurement, Failure> {
     let connections = target.streams(STREAMS + 1).await?;
-    let (heard, mut events) = mpsc::unbounded_channel();
+    let (arrivals, mut events) = mpsc::unbounded_channel();
     let mut streams = Vec::new();
     for channel in &connections[1..] {
-        streams.push(watch(channel, heard.clone()).await?);
+        streams.push(watch(channel, arrivals.clone()).await?);
     }
     let mut kv = KvClient::new(connections[0].clone());
     let times = Arc::new(Mutex::new(Vec::new()));
@@ -56,7 +56,7 @@ pub async fn run(target: &Target, time: Duration) -> Result<Measurement, Failure
 /// Opens one stream with its watchers; the result keeps it open.
 async fn watch(
     channel: &Channel,
-    heard: mpsc::UnboundedSender<Instant>,
+    arrivals: mpsc::UnboundedSender<Instant>,
 ) -> Result<mpsc::Sender<pb::WatchRequest>, Failure> {
     let (requests, receiver) = mpsc::channel(WATCHERS_PER_STREAM);
     for _ in 0..WATCHERS_PER_STREAM {
@@ -74,7 +74,7 @@ async fn watch(
         while let Ok(Some(response)) = responses.message().await {
             let now = Instant::now();
             for _ in &response.events {
-                if heard.send(now).is_err() {
+                if arrivals.send(now).is_err() {
                     return;
                 }
             }

@@ -77,19 +77,19 @@ async fn main() -> Result<(), Failure> {
     for (place, (endpoint, pid)) in arguments.endpoints.iter().zip([arguments.pid, arguments.peer_pid]).enumerate() {
         targets.push(Target::new(endpoint, pid, arguments.members, &dir.of(place)).await?);
     }
-    let wanted = |name: &str| arguments.only.is_empty() || arguments.only.iter().any(|only| only == name);
+    let is_selected = |name: &str| arguments.only.is_empty() || arguments.only.iter().any(|only| only == name);
     if let Some(unknown) = arguments.only.iter().find(|only| !names().any(|name| name == *only)) {
         return Err(
             format!("unknown benchmark {unknown:?}; available: {}", names().collect::<Vec<_>>().join(", ")).into()
         );
     }
     println!("{}", Measurement::heading());
-    for workload in WORKLOADS.iter().filter(|workload| wanted(workload.name)) {
+    for workload in WORKLOADS.iter().filter(|workload| is_selected(workload.name)) {
         for clients in &arguments.clients {
             compare(&arguments, &targets, workload, *clients).await?;
         }
     }
-    if wanted(fanout::NAME) {
+    if is_selected(fanout::NAME) {
         let mut rows = Vec::new();
         for target in &targets {
             rows.push(fanout::run(target, Duration::from_secs(arguments.seconds)).await?);
@@ -97,7 +97,7 @@ async fn main() -> Result<(), Failure> {
         }
         ratio(&rows);
     }
-    if wanted(longer::PUTS) {
+    if is_selected(longer::PUTS) {
         let mut rows = Vec::new();
         for target in &targets {
             rows.push(longer::puts(target, arguments.puts).await?);
@@ -108,7 +108,7 @@ async fn main() -> Result<(), Failure> {
     }
     // Runs only if requested by name or if members can be killed.
     let can_kill = arguments.members >= 3 && arguments.endpoints.iter().all(|e| e.starts_with("start:"));
-    if wanted(longer::FAIL_OVER) && (can_kill || !arguments.only.is_empty()) {
+    if is_selected(longer::FAIL_OVER) && (can_kill || !arguments.only.is_empty()) {
         let mut rows = Vec::new();
         for target in &mut targets {
             rows.push(longer::fail_over(target, arguments.kills).await?);

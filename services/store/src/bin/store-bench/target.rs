@@ -232,9 +232,9 @@ async fn syncs(url: &str) -> Option<f64> {
     let mut stream = TcpStream::connect(address).await.ok()?;
     let request = format!("GET /metrics HTTP/1.1\r\nHost: {address}\r\nConnection: close\r\n\r\n");
     stream.write_all(request.as_bytes()).await.ok()?;
-    let mut answer = Vec::new();
-    stream.read_to_end(&mut answer).await.ok()?;
-    let text = String::from_utf8_lossy(&answer).into_owned();
+    let mut response = Vec::new();
+    stream.read_to_end(&mut response).await.ok()?;
+    let text = String::from_utf8_lossy(&response).into_owned();
     text.lines()
         .find_map(|line| line.strip_prefix("etcd_disk_wal_fsync_duration_seconds_count "))
         .and_then(|count| count.trim().parse().ok())

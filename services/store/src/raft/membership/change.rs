@@ -40,7 +40,7 @@ impl ConfChanges {
         let metrics = metrics.borrow_watched();
         let membership = metrics.membership_config.membership();
         let learners: BTreeSet<u64> = membership.learner_ids().collect();
-        let heard = |id: &u64| {
+        let is_active = |id: &u64| {
             let at = metrics.heartbeat.as_ref().and_then(|all| all.get(id)).and_then(Option::as_ref);
             at.is_some_and(|at| at.elapsed() < self.active)
         };
@@ -48,7 +48,7 @@ impl ConfChanges {
             id: *id,
             node: node.clone(),
             learner: learners.contains(id) && !node.to_vote,
-            active: *id == metrics.id || heard(id),
+            active: *id == metrics.id || is_active(id),
             matched: metrics
                 .replication
                 .as_ref()

@@ -122,9 +122,9 @@ pub async fn decide(
     let own: Vec<String> = config.initial_advertise_peer_urls.iter().map(Url::to_string).collect();
     let me = initial_members.iter().find(|(_, node)| node.name == config.name).map(|(id, _)| *id);
     let member = me.ok_or_else(|| Error::Layout("--initial-cluster does not name this member".into()))?;
-    for answer in query_peers(config, transport, &own).await {
-        let known = answer.members.iter().find(|m| m.id == member);
-        if answer.cluster == cluster && known.is_some_and(|m| m.incarnation != 0) {
+    for response in query_peers(config, transport, &own).await {
+        let known = response.members.iter().find(|m| m.id == member);
+        if response.cluster == cluster && known.is_some_and(|m| m.incarnation != 0) {
             return Err(Error::Layout(format!(
                 "member {member:x} has already been bootstrapped: with an empty data directory it can only come back as a new member"
             )));
@@ -140,9 +140,9 @@ async fn query_peers(config: &Config, transport: &Transport, own: &[String]) -> 
     let calls = others.filter(|url| !own.iter().any(|o| o == url)).map(|url| {
         let mut peer = PeerClient::new(transport.connect(&[url.to_owned()]));
         async move {
-            let answer = tokio::time::timeout(DISCOVERY_TIMEOUT, peer.describe(pb::DescribeRequest {})).await;
-            match answer {
-                Ok(Ok(answer)) => Some(answer.into_inner()),
+            let response = tokio::time::timeout(DISCOVERY_TIMEOUT, peer.describe(pb::DescribeRequest {})).await;
+            match response {
+                Ok(Ok(response)) => Some(response.into_inner()),
                 Ok(Err(error)) => {
                     tracing::info!(url, %error, "a member of --initial-cluster does not answer");
                     None
@@ -164,17 +164,17 @@ async fn join(config: &Config, transport: &Transport, incarnation: u64) -> Resul
     loop {
         let mut started = None;
         let answers = query_peers(config, transport, &own).await;
-        for answer in &answers {
+        for response in &answers {
             let mine = |m: &&pb::Member| {
                 let mut urls = m.peer_urls.clone();
                 urls.sort();
                 urls == own
             };
-            match answer.members.iter().find(mine) {
+            match response.members.iter().find(mine) {
                 Some(found) if found.incarnation == 0 => {
                     let identity =
-                        Identity { cluster: answer.cluster, member: found.id, incarnation, is_initial_member: false };
-                    return Ok(Start { identity, initial_members: BTreeMap::new(), discovered: discovered(answer) });
+                        Identity { cluster: response.cluster, member: found.id, incarnation, is_initial_member: false };
+                    return Ok(Start { identity, initial_members: BTreeMap::new(), discovered: discovered(response) });
                 }
                 Some(found) => started = Some(found.id),
                 None => {}
@@ -208,7 +208,7 @@ async fn rediscover_members(
         let answers = query_peers(config, transport, &own).await;
         match answers
             .iter()
-            .filter(|answer| answer.cluster == cluster)
+            .filter(|response| response.cluster == cluster)
             .map(discovered)
             .find(|members| !members.is_empty())
         {
@@ -221,13 +221,13 @@ async fn rediscover_members(
     }
 }
 
-fn discovered(answer: &pb::DescribeResponse) -> BTreeMap<u64, MemberNode> {
+fn discovered(response: &pb::DescribeResponse) -> BTreeMap<u64, MemberNode> {
     let node = |m: &pb::Member| MemberNode {
         peer_urls: m.peer_urls.clone(),
         incarnation: m.incarnation,
         ..MemberNode::default()
     };
-    answer.members.iter().map(|m| (m.id, node(m))).collect()
+    response.members.iter().map(|m| (m.id, node(m))).collect()
 }
 
 #[cfg(test)]

@@ -25,7 +25,7 @@ impl Applied {
     ///
     /// # Errors
     /// Fails if the database is corrupt.
-    pub fn look(engine: &Engine, settled: bool) -> Result<Self, String> {
+    pub fn read(engine: &Engine, settled: bool) -> Result<Self, String> {
         let text = |error: crate::error::Error| error.to_string();
         let identity = Identity::read(engine).map_err(text)?.ok_or("a member without an identity")?;
         let mark = engine.get(schema::STATE, state::APPLIED).map_err(text)?;

@@ -86,8 +86,8 @@ async fn write(cluster: &Cluster, at: Serving, operation: impl FnOnce(u64) -> Op
     world.note(|| format!("request {number}: {outcome:?}"));
     let header = |header: Option<pb::ResponseHeader>| header.map_or(0, |header| header.revision);
     let (revision, succeeded) = match outcome {
-        Ok(Outcome::Put(answer)) => (header(answer.header), true),
-        Ok(Outcome::Txn(answer)) => (header(answer.header), answer.succeeded),
+        Ok(Outcome::Put(response)) => (header(response.header), true),
+        Ok(Outcome::Txn(response)) => (header(response.header), response.succeeded),
         Ok(other) => {
             world.fail(format!("request {number} is answered with {other:?}"));
             return false;
@@ -113,9 +113,9 @@ async fn read(cluster: &Cluster, at: Serving, key: &str) -> bool {
     }
     let request = pb::RangeRequest { key: key.to_owned().into(), ..Default::default() };
     match at.member.state.mvcc.range(&request) {
-        Ok(answer) => {
-            let revision = answer.header.map_or(0, |header| header.revision);
-            let found = answer.kvs.first().map(|kv| (kv.mod_revision, kv.value.as_ref()));
+        Ok(response) => {
+            let revision = response.header.map_or(0, |header| header.revision);
+            let found = response.kvs.first().map(|kv| (kv.mod_revision, kv.value.as_ref()));
             world.note(|| format!("{} reads {key} at {revision}: {found:?}", at.name));
             world.check(|checks| checks.read(known, key, revision, found)).is_some()
         }

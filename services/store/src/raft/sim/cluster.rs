@@ -278,7 +278,7 @@ impl Cluster {
 
     /// Returns the members' comparable states.
     pub fn states(&self) -> Result<Vec<Applied>, String> {
-        self.serving().iter().map(|serving| Applied::look(&serving.member.engine, true)).collect()
+        self.serving().iter().map(|serving| Applied::read(&serving.member.engine, true)).collect()
     }
 }
 
@@ -291,13 +291,13 @@ impl Up {
 }
 
 /// Waits for a condition, up to the cluster recovery timeout.
-pub async fn until(world: &World, what: &str, holds: impl Fn() -> bool) -> bool {
+pub async fn until(world: &World, description: &str, holds: impl Fn() -> bool) -> bool {
     for _ in 0..1200 {
         if holds() {
             return true;
         }
         tokio::time::sleep(Duration::from_millis(50)).await;
     }
-    world.fail(format!("not within a minute: {what}"));
+    world.fail(format!("not within a minute: {description}"));
     false
 }

@@ -195,11 +195,11 @@ async fn add(cluster: &Arc<Cluster>, at: Serving, is_learner: bool) {
     }
     let name = cluster.new_name();
     let request = pb::MemberAddRequest { peer_urls: vec![Cluster::url(&name)], is_learner };
-    let answer = at.cluster_client().member_add(request).await;
-    cluster.world.note(|| format!("added {name}: {answer:?}"));
-    match answer {
+    let response = at.cluster_client().member_add(request).await;
+    cluster.world.note(|| format!("added {name}: {response:?}"));
+    match response {
         Ok(_) => cluster.start_new(&name),
-        Err(status) => judge(&cluster.world, "an addition", &status),
+        Err(status) => check_rejection(&cluster.world, "an addition", &status),
     }
 }
 
@@ -207,29 +207,29 @@ async fn promote(cluster: &Cluster, at: Serving) {
     let learners: Vec<u64> =
         at.member.consensus.members().into_iter().filter(|(.., learner)| *learner).map(|(id, ..)| id).collect();
     let Some(id) = cluster.world.pick(&learners).copied() else { return };
-    let answer = at.cluster_client().member_promote(pb::MemberPromoteRequest { id }).await;
-    cluster.world.note(|| format!("promoted {id:x}: {answer:?}"));
-    if let Err(status) = answer {
-        judge(&cluster.world, "a promotion", &status);
+    let response = at.cluster_client().member_promote(pb::MemberPromoteRequest { id }).await;
+    cluster.world.note(|| format!("promoted {id:x}: {response:?}"));
+    if let Err(status) = response {
+        check_rejection(&cluster.world, "a promotion", &status);
     }
 }
 
 async fn remove(cluster: &Cluster, at: Serving) {
     let all: Vec<u64> = at.member.consensus.members().into_iter().map(|(id, ..)| id).collect();
     let Some(id) = cluster.world.pick(&all).copied().filter(|_| all.len() > 2) else { return };
-    let answer = at.cluster_client().member_remove(pb::MemberRemoveRequest { id }).await;
-    cluster.world.note(|| format!("removed {id:x}: {answer:?}"));
-    match answer {
+    let response = at.cluster_client().member_remove(pb::MemberRemoveRequest { id }).await;
+    cluster.world.note(|| format!("removed {id:x}: {response:?}"));
+    match response {
         Ok(_) => {
             cluster.world.check(|checks| checks.told_of_removal(id));
         }
-        Err(status) => judge(&cluster.world, "a removal", &status),
+        Err(status) => check_rejection(&cluster.world, "a removal", &status),
     }
 }
 
 /// Membership changes are forwarded by the member that is asked, so the client never has to try another one.
-pub fn judge(world: &World, what: &str, status: &Status) {
+pub fn check_rejection(world: &World, description: &str, status: &Status) {
     if status.code() == Code::FailedPrecondition && status.message() == "etcdserver: not leader" {
-        world.fail(format!("{what} is answered with {status:?}"));
+        world.fail(format!("{description} is answered with {status:?}"));
     }
 }

@@ -119,8 +119,8 @@ impl World {
     }
 
     /// Runs an invariant check; the first violation ends the simulation.
-    fn check<T>(&self, look: impl FnOnce(&mut Checks) -> Result<T, String>) -> Option<T> {
-        let result = look(&mut self.checks.lock());
+    fn check<T>(&self, inspect: impl FnOnce(&mut Checks) -> Result<T, String>) -> Option<T> {
+        let result = check(&mut self.checks.lock());
         result.map_err(|violation| self.fail(violation)).ok()
     }
 
@@ -186,7 +186,7 @@ pub async fn worker<T>(wake: Arc<Notify>, waiting: Receiver<T>, mut round: impl 
 /// Reports entries that a member is about to apply; `settled` means that no compaction is in progress.
 pub fn applying(engine: &Engine, settled: bool, entries: &[(Entry, Option<ApplyResponder<Types>>)]) {
     let Some(world) = world() else { return };
-    let Some(seen) = world.check(|_| check::Applied::look(engine, settled)) else { return };
+    let Some(seen) = world.check(|_| check::Applied::read(engine, settled)) else { return };
     let count = entries.len();
     world.note(|| format!("{:x} applies {count} behind {:?}, digest {:x?}", seen.member, seen.index, seen.digest));
     world.check(|checks| checks.applying(&seen, entries.iter().map(|(entry, _)| entry)));

@@ -26,7 +26,7 @@ type Version = (i64, Option<Vec<u8>>);
 #[derive(Default)]
 pub struct Model {
     /// Number of revisions created, excluding the initial one.
-    made: i64,
+    writes: i64,
     /// Values by key and revision.
     keys: BTreeMap<Vec<u8>, Vec<Version>>,
     done: BTreeMap<Vec<u8>, Done>,
@@ -34,7 +34,7 @@ pub struct Model {
 
 impl Model {
     pub fn revision(&self) -> i64 {
-        self.made + 1
+        self.writes + 1
     }
 
     /// Result of a request.
@@ -83,11 +83,11 @@ impl Model {
                     if self.done.insert(put.value.to_vec(), Done { revision, succeeded }).is_some() {
                         return Err(format!("request {} happened twice", String::from_utf8_lossy(&put.value)));
                     }
-                    self.made = revision - 1;
+                    self.writes = revision - 1;
                 }
                 Request::RequestDeleteRange(delete) if self.value(&delete.key, i64::MAX).is_some() => {
                     self.write(&delete.key, revision, None);
-                    self.made = revision - 1;
+                    self.writes = revision - 1;
                 }
                 _ => {}
             }

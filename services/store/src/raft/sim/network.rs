@@ -129,8 +129,8 @@ impl Service<Request<Body>> for Link {
     fn call(&mut self, request: Request<Body>) -> Self::Future {
         match self {
             Link::Wire(channel) => {
-                let answer = channel.call(request);
-                Box::pin(async { Ok(answer.await?) })
+                let response = channel.call(request);
+                Box::pin(async { Ok(response.await?) })
             }
             Link::Simulated(from, urls) => Box::pin(call(from.clone(), urls.clone(), request)),
             Link::Local(server) => {
@@ -186,7 +186,7 @@ async fn call(from: End, urls: Vec<String>, request: Request<Body>) -> Result<Re
     let (head, body) = request.into_parts();
     let kind = head.uri.path().rsplit('/').next().unwrap_or_default().to_owned();
     let delivery = Delivery { world: world.clone(), from, to, server, kind, head, turned: false };
-    let (mut answer, answered) = oneshot::channel();
+    let (mut reply, answered) = oneshot::channel();
     let cancelled = world.chance(50);
     let work: Pin<Box<dyn Future<Output = Option<Response<Body>>> + Send>> =
         if STREAMS.contains(&delivery.kind.as_str()) {
@@ -201,12 +201,12 @@ async fn call(from: End, urls: Vec<String>, request: Request<Body>) -> Result<Re
     tokio::spawn(async move {
         let response = tokio::select! {
             biased;
-            () = answer.closed(), if cancelled => None,
+            () = reply.closed(), if cancelled => None,
             response = work => response,
         };
         if let Some(response) = response {
             // The caller may have cancelled.
-            let _ = answer.send(response);
+            let _ = reply.send(response);
         }
     });
     match answered.await {
@@ -237,7 +237,7 @@ impl Delivery {
         self.note("->", &body);
         self.travel(&self.from, &self.to).await?;
         let request = Request::from_parts(self.head.clone(), Body::new(Full::new(body.clone())));
-        self.look(&body);
+        self.check_sender(&body);
         let response = self.server.clone().handle_peer_request(request).await;
         self.back(response, &body).await
     }
@@ -286,7 +286,7 @@ impl Delivery {
                     return true;
                 }
                 self.note("->", &bytes);
-                self.look(&bytes);
+                self.check_sender(&bytes);
                 if forward.send(Ok(piece)).await.is_err() {
                     return false;
                 }
@@ -337,7 +337,7 @@ impl Delivery {
     }
 
     /// Checks that only the leader sends entries.
-    fn look(&self, body: &Bytes) {
+    fn check_sender(&self, body: &Bytes) {
         if !["Append", "AppendStream"].contains(&self.kind.as_str()) || self.turned {
             return;
         }

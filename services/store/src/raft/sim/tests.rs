@@ -13,7 +13,7 @@ use super::World;
 use super::clients::{client, once};
 use super::cluster::{Cluster, until};
 use super::disk::Defect;
-use super::faults::{ALL, Fault, judge};
+use super::faults::{ALL, Fault, check_rejection};
 
 const CLIENTS: usize = 3;
 const FAULTS: usize = 8;
@@ -195,8 +195,8 @@ fn member_waits_for_quorum_without_spinning() {
         let lines = || world.trace.lock().lines.len();
         let before = lines();
         tokio::time::sleep(Duration::from_secs(20)).await;
-        let said = lines() - before;
-        assert!((1..2000).contains(&said), "{said} lines in 20 s");
+        let logged = lines() - before;
+        assert!((1..2000).contains(&logged), "{logged} lines in 20 s");
         cluster.restart_all();
         assert!(until(&world, "all members are back", || cluster.complete()).await);
     });
@@ -217,17 +217,17 @@ fn membership_changes_survive_leader_changes() {
                 let transfer = tokio::spawn(async move { leader.member.consensus.transfer(id).await });
                 tokio::time::sleep(Duration::from_millis(world.below(12))).await;
                 let request = pb::MemberUpdateRequest { id, peer_urls: vec![Cluster::url(name)] };
-                let answer = at.cluster_client().member_update(request).await;
-                world.note(|| format!("{answer:?}"));
-                if let Err(status) = answer {
-                    judge(&world, "an update", &status);
+                let response = at.cluster_client().member_update(request).await;
+                world.note(|| format!("{response:?}"));
+                if let Err(status) = response {
+                    check_rejection(&world, "an update", &status);
                 }
                 transfer.abort();
             }
             let leader = serving.iter().find(|serving| serving.member.consensus.is_leader()).unwrap_or(&serving[0]);
             let id = leader.member.identity.member;
             if let Err(status) = leader.cluster_client().member_remove(pb::MemberRemoveRequest { id }).await {
-                judge(&world, "the removal of the leader", &status);
+                check_rejection(&world, "the removal of the leader", &status);
             }
         });
         show(seed, &report);

@@ -29,7 +29,7 @@ impl Disk {
     }
 
     /// Expected last message of the member.
-    fn complaint(self) -> &'static str {
+    fn expected_log(self) -> &'static str {
         match self {
             Disk::SyncFails => "cannot sync the log",
             Disk::Full => "cannot write the log",
@@ -40,7 +40,7 @@ impl Disk {
     pub async fn fail(self, cluster: &mut Cluster, member: usize) {
         cluster.signal(member, self.signal());
         assert!(!cluster.ended(member).await, "a failed disk is no orderly end");
-        assert!(cluster.log(member).contains(self.complaint()), "{}", cluster.log(member));
+        assert!(cluster.log(member).contains(self.expected_log()), "{}", cluster.log(member));
         cluster.start_member(member);
         cluster.wait_ready(member).await;
     }

@@ -188,8 +188,8 @@ async fn last_write(cluster: &Cluster) -> i64 {
     let deadline = Instant::now() + LIMIT;
     for turn in 0.. {
         let mut kv = cluster.clients(turn % cluster.nodes.len()).kv;
-        if let Ok(answer) = kv.put(put("/end", "end")).await {
-            return answer.into_inner().header.unwrap().revision;
+        if let Ok(response) = kv.put(put("/end", "end")).await {
+            return response.into_inner().header.unwrap().revision;
         }
         assert!(Instant::now() < deadline, "nobody takes the last write");
     }

@@ -193,8 +193,8 @@ impl wgl::Model for Store {
         let mut next = state.clone();
         let expected = next.apply(call);
         // A request with no response and no effect needs no linearization point.
-        let fits = if *answer == Answer::Unknown { next != *state } else { *answer == expected };
-        (fits && self.was_seen(state, &next)).then_some(next)
+        let is_legal = if *answer == Answer::Unknown { next != *state } else { *answer == expected };
+        (is_legal && self.was_seen(state, &next)).then_some(next)
     }
 
     fn lost(&self, answer: &Answer) -> bool {

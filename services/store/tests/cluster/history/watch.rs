@@ -161,8 +161,8 @@ fn complete(watch: &Watch, history: &History) -> Result<(), String> {
             (None, None) => break,
             (expected, got) if expected == got.as_ref() => {}
             (expected, got) => {
-                let what = if place == 0 { "resumable" } else { "reliable" };
-                return Err(format!("{what}: {got:?} where {expected:?} was due"));
+                let guarantee = if place == 0 { "resumable" } else { "reliable" };
+                return Err(format!("{guarantee}: {got:?} where {expected:?} was due"));
             }
         }
     }

@@ -236,8 +236,8 @@ mod tests {
             ),
             ("a lost answer whose write came before its call", vec![get(0, 1, "a", 2, 1, 2), put(2, 3, "a", 0)]),
         ];
-        for (what, operations) in cases {
-            assert!(!fits(&operations), "{what} was accepted");
+        for (case, operations) in cases {
+            assert!(!fits(&operations), "{case} was accepted");
         }
         let update = |start, end| {
             let call = Call::Update { key: "k".into(), expected: 0, value: "u".into() };

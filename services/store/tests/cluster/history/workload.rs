@@ -54,7 +54,7 @@ impl Record {
         u64::try_from(self.base.elapsed().as_nanos()).unwrap()
     }
 
-    fn told(&self, revision: i64) {
+    fn observe_revision(&self, revision: i64) {
         self.newest.send_if_modified(|newest| {
             let more = revision > *newest;
             *newest = revision.max(*newest);
@@ -219,10 +219,10 @@ pub async fn client(
         match &answer {
             Answer::Values { values, revision } => {
                 seen.clone_from(values);
-                record.told(*revision);
+                record.observe_revision(*revision);
             }
             Answer::Done { revision } | Answer::Updated { revision } | Answer::Deleted { revision, .. } => {
-                record.told(*revision);
+                record.observe_revision(*revision);
             }
             _ => {}
         }

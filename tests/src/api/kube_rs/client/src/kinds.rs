@@ -38,8 +38,8 @@ pub async fn all(client: &Client, corpus: &BTreeMap<String, Value>) -> (usize, V
         node::v1 as node, policy::v1 as policy, rbac::v1 as rbac, resource::v1 as resource,
         scheduling::v1 as scheduling, storage::v1 as storage,
     };
-    let (mut made, mut wrong) = (0, Vec::new());
-    each! { client, corpus, made, wrong;
+    let (mut created, mut failures) = (0, Vec::new());
+    each! { client, corpus, created, failures;
         cluster admission::MutatingWebhookConfiguration, cluster admission::ValidatingWebhookConfiguration,
         cluster admission::ValidatingAdmissionPolicy, cluster admission::ValidatingAdmissionPolicyBinding,
         within apps::ControllerRevision, within apps::DaemonSet, within apps::Deployment, within apps::ReplicaSet,
@@ -47,7 +47,7 @@ pub async fn all(client: &Client, corpus: &BTreeMap<String, Value>) -> (usize, V
         within autoscaling::v2::HorizontalPodAutoscaler, within batch::CronJob, within batch::Job,
         cluster certificates::CertificateSigningRequest, within coordination::Lease,
     }
-    each! { client, corpus, made, wrong;
+    each! { client, corpus, created, failures;
         within core::ConfigMap, within core::Endpoints, within core::Event, within core::LimitRange,
         cluster core::Namespace, cluster core::Node, cluster core::PersistentVolume,
         within core::PersistentVolumeClaim, within core::Pod, within core::PodTemplate,
@@ -55,7 +55,7 @@ pub async fn all(client: &Client, corpus: &BTreeMap<String, Value>) -> (usize, V
         within core::ServiceAccount, within discovery::EndpointSlice, within events::Event,
         cluster flowcontrol::FlowSchema, cluster flowcontrol::PriorityLevelConfiguration,
     }
-    each! { client, corpus, made, wrong;
+    each! { client, corpus, created, failures;
         within networking::Ingress, cluster networking::IngressClass, within networking::NetworkPolicy,
         cluster networking::IPAddress, cluster networking::ServiceCIDR, cluster node::RuntimeClass,
         within policy::PodDisruptionBudget, within rbac::Role, within rbac::RoleBinding, cluster rbac::ClusterRole,
@@ -64,5 +64,5 @@ pub async fn all(client: &Client, corpus: &BTreeMap<String, Value>) -> (usize, V
         cluster storage::CSIDriver, cluster storage::CSINode, within storage::CSIStorageCapacity,
         cluster storage::StorageClass, cluster storage::VolumeAttachment, cluster storage::VolumeAttributesClass,
     }
-    (made, wrong)
+    (created, failures)
 }

@@ -17,8 +17,8 @@ where
     let object: K = serde_json::from_value(object.clone()).context("the corpus's object")?;
     let name = object.name_any();
     let before = api.list(&ListParams::default()).await.context("list")?.metadata.resource_version.unwrap_or_default();
-    let made = api.create(&PostParams::default(), &object).await.context("create")?;
-    ensure!(made.uid().is_some() && made.name_any() == name, "{made:?}");
+    let created = api.create(&PostParams::default(), &object).await.context("create")?;
+    ensure!(created.uid().is_some() && created.name_any() == name, "{created:?}");
     check_updates(&api, &name).await?;
     let marked = ListParams::default().labels("kube=rs");
     let listed = api.list(&marked).await.context("list by label")?;

@@ -31,16 +31,16 @@ async fn main() -> Result<()> {
     let account = serde_json::from_value(json!({"metadata": {"name": "default"}}))?;
     // An earlier run may have created it.
     let _ = Api::<ServiceAccount>::namespaced(client.clone(), NAMESPACE).create(&Default::default(), &account).await;
-    let (kinds, mut wrong) = kinds::all(&client, &corpus).await;
+    let (kinds, mut failures) = kinds::all(&client, &corpus).await;
     let special = [
         ("pods", pods::run(&client).await),
         ("watcher", pods::check_watch(&client).await),
         ("discovery", check_discovery(&client).await),
     ];
-    wrong.extend(special.into_iter().filter_map(|(name, result)| Some(format!("{name}: {:#}", result.err()?))));
+    failures.extend(special.into_iter().filter_map(|(name, result)| Some(format!("{name}: {:#}", result.err()?))));
     let version = client.apiserver_version().await?;
     println!("  {kinds} typed kinds of {} resources, of a server of {}.{}", corpus.len(), version.major, version.minor);
-    ensure!(wrong.is_empty(), "{}", wrong.join("\n"));
+    ensure!(failures.is_empty(), "{}", failures.join("\n"));
     Ok(())
 }
 
