@@ -16,7 +16,7 @@ pub fn is_finished(pod: &Value) -> bool {
 
 /// Iterates over the pods bound to a node, without decoding the others.
 pub fn on_node(pods: &Informer, node: &str) -> impl Iterator<Item = Arc<Value>> {
-    pods.each_with_field("nodeName", node).filter(move |pod| tree::str_at(pod, &["spec", "nodeName"]) == node)
+    pods.iter_with_field("nodeName", node).filter(move |pod| tree::str_at(pod, &["spec", "nodeName"]) == node)
 }
 
 /// Tells whether the pod has a deletion timestamp.

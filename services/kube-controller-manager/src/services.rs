@@ -36,7 +36,7 @@ pub fn pods_of(service: &Value, all: &Informer) -> Vec<Arc<Value>> {
     let serves = |pod: &Arc<Value>| {
         selects(service, pod) && !pods::is_finished(pod) && !tree::str_at(pod, &["status", "podIP"]).is_empty()
     };
-    let mut chosen: Vec<Arc<Value>> = all.each_in(meta::namespace(service)).filter(serves).collect();
+    let mut chosen: Vec<Arc<Value>> = all.iter_namespace(meta::namespace(service)).filter(serves).collect();
     chosen.sort_by(|a, b| meta::name(a).cmp(meta::name(b)));
     chosen
 }

@@ -4,7 +4,7 @@
 //! back in an update: patch them, or read them from the server first.
 //!
 //! The resources in [`COMPACT`] are cached as JSON text, and every read decodes a tree. Search them with
-//! `Informer::each` or `each_in`, so that only the matches are in memory as trees at the same time.
+//! `Informer::iter` or `iter_namespace`, so that only the matches are in memory as trees at once.
 
 use apimachinery::tree;
 use client::Resource;

@@ -142,7 +142,7 @@ async fn charge(cx: &Context<'_>, request: &AdmissionRequest<'_>) -> Result<(), 
                     *charged = sum(charged, &delta, Quantity::add);
                 }
                 // A quota that was deleted meanwhile drops out.
-                Swap::Lost(found) => pending.extend(found),
+                Swap::Conflict(found) => pending.extend(found),
             }
         }
     }

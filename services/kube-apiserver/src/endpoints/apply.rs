@@ -39,7 +39,7 @@ pub async fn apply(call: &Call, target: &Target, text: &[u8]) -> Result<Response
     let mut change = Change::new(call, target, call.dry_run()?);
     change.field_manager = FieldManager::Skip;
     loop {
-        let applied = change.apply(|live| field_manager::apply(call, res, sub, &manager, live, &object)).await;
+        let applied = change.guaranteed_update(|live| field_manager::apply(call, res, sub, &manager, live, &object)).await;
         match applied {
             Err(error) if sub.is_none() && error.reason() == "NotFound" => {}
             Err(error) => return Err(error),
@@ -80,13 +80,13 @@ pub fn configuration(
     kind: &str,
     text: &[u8],
 ) -> Result<Configuration, ApiError> {
-    let (tree, complaints) = parse(text).map_err(|reason| ApiError::bad_request(format!("error decoding YAML: {reason}")))?;
+    let (tree, strict_errors) = parse(text).map_err(|reason| ApiError::bad_request(format!("error decoding YAML: {reason}")))?;
     let warnings = match decode::validation(call)? {
-        FieldValidation::Strict if !complaints.is_empty() => {
-            let reason = format!("error converting YAML to JSON: yaml: unmarshal errors:\n  {}", complaints.join("\n  "));
+        FieldValidation::Strict if !strict_errors.is_empty() => {
+            let reason = format!("error converting YAML to JSON: yaml: unmarshal errors:\n  {}", strict_errors.join("\n  "));
             return Err(ApiError::bad_request(format!("error strict decoding YAML: {reason}")));
         }
-        FieldValidation::Warn => complaints,
+        FieldValidation::Warn => strict_errors,
         _ => Vec::new(),
     };
     let expected = if group.is_empty() { version.to_string() } else { format!("{group}/{version}") };
@@ -108,12 +108,12 @@ fn parse(text: &[u8]) -> Result<(Value, Vec<String>), String> {
     if text.trim_ascii_start().first() == Some(&b'{')
         && let Ok(decoded) = strict::parse(text)
     {
-        return Ok((decoded.object, decoded.complaints));
+        return Ok((decoded.object, decoded.strict_errors));
     }
-    let (tree, complaints) = yaml::parse(text).map_err(|reason| format!("error converting YAML to JSON: {reason}"))?;
+    let (tree, strict_errors) = yaml::parse(text).map_err(|reason| format!("error converting YAML to JSON: {reason}"))?;
     match tree {
-        Value::Object(_) => Ok((tree, complaints)),
-        Value::Null => Ok((json!({}), complaints)),
+        Value::Object(_) => Ok((tree, strict_errors)),
+        Value::Null => Ok((json!({}), strict_errors)),
         other => {
             let into = "into Go value of type map[string]interface {}";
             let reason = format!("json: cannot unmarshal {} {into}", strict::json_kind(&other));
@@ -126,7 +126,7 @@ fn parse(text: &[u8]) -> Result<(Value, Vec<String>), String> {
 fn typed(ty: TypeRef<'_>, tree: Value) -> Result<Value, String> {
     let decoded = strict::decode_value(tree, ty).map_err(|e| e.to_string())?;
     let unknown: Vec<String> = decoded
-        .complaints
+        .strict_errors
         .iter()
         .filter_map(|c| c.strip_prefix("unknown field \"")?.strip_suffix('"'))
         .map(|path| format!(".{path}: field not declared in schema"))

@@ -40,7 +40,7 @@ pub async fn subresource_object(
     sub: &Subresource,
 ) -> Result<Decoded, ApiError> {
     let (group, version, kind) = sub.gvk(parent);
-    read(call, request, group, version, kind, sub.older).await
+    read(call, request, group, version, kind, sub.legacy_versions).await
 }
 
 async fn read(
@@ -49,7 +49,7 @@ async fn read(
     group: &str,
     version: &str,
     kind: &str,
-    older: &[&str],
+    legacy_versions: &[&str],
 ) -> Result<Decoded, ApiError> {
     let content = negotiate::content(call.header(http::header::CONTENT_TYPE))?;
     let validation = validation(call)?;
@@ -64,7 +64,7 @@ async fn read(
     if let Some(record) = &call.audit {
         record.set_request_object(&decoded.object);
     }
-    if older.contains(&meta::api_version(&decoded.object))
+    if legacy_versions.contains(&meta::api_version(&decoded.object))
         && let Some(object) = decoded.object.as_object_mut()
     {
         object.remove("apiVersion");
@@ -83,10 +83,10 @@ pub fn patched(
 ) -> Result<(Value, Vec<String>), ApiError> {
     let validation = validation(call)?;
     let tree = patch.apply(object)?;
-    let Some(ty) = builtin().kind(group, version, kind) else { return Ok((tree, patch.complaints.clone())) };
+    let Some(ty) = builtin().kind(group, version, kind) else { return Ok((tree, patch.strict_errors.clone())) };
     let decoded = strict::decode_value(tree, ty).map_err(|e| patch.refused(object, &e.to_string()))?;
-    let complaints = patch.complaints.iter().chain(&decoded.complaints).cloned().collect();
-    let decoded = strict::Decoded { complaints, ..decoded };
+    let strict_errors = patch.strict_errors.iter().chain(&decoded.strict_errors).cloned().collect();
+    let decoded = strict::Decoded { strict_errors, ..decoded };
     finish(decoded, validation, group, version, kind, |strict| patch.invalid(strict)).map(|d| (d.object, d.warnings))
 }
 
@@ -111,7 +111,7 @@ pub fn validation(call: &Call) -> Result<FieldValidation, ApiError> {
 
 fn decode(text: &[u8], content: Content, ty: Option<TypeRef<'_>>) -> Result<strict::Decoded, DecodeError> {
     if content != Content::Protobuf && is_blank(text) {
-        return Ok(strict::Decoded { object: json!({}), complaints: Vec::new() });
+        return Ok(strict::Decoded { object: json!({}), strict_errors: Vec::new() });
     }
     if content == Content::Protobuf {
         let ty = ty.ok_or_else(|| DecodeError::Syntax("a body of this kind cannot be protobuf".into()))?;
@@ -124,14 +124,14 @@ fn decode(text: &[u8], content: Content, ty: Option<TypeRef<'_>>) -> Result<stri
             None => strict::parse(text),
         };
     }
-    let (tree, mut complaints) =
+    let (tree, mut strict_errors) =
         yaml::parse(text).map_err(|reason| DecodeError::Syntax(format!("error converting YAML to JSON: {reason}")))?;
     let decoded = match ty {
         Some(ty) => strict::decode_value(tree, ty)?,
-        None => strict::Decoded { object: tree, complaints: Vec::new() },
+        None => strict::Decoded { object: tree, strict_errors: Vec::new() },
     };
-    complaints.extend(decoded.complaints);
-    Ok(strict::Decoded { complaints, ..decoded })
+    strict_errors.extend(decoded.strict_errors);
+    Ok(strict::Decoded { strict_errors, ..decoded })
 }
 
 fn is_blank(text: &[u8]) -> bool {
@@ -172,7 +172,7 @@ fn finish(
     {
         return Err(reject(&error));
     }
-    let warnings = if validation == FieldValidation::Warn { decoded.complaints } else { Vec::new() };
+    let warnings = if validation == FieldValidation::Warn { decoded.strict_errors } else { Vec::new() };
     let mut object = decoded.object;
     if !object.is_object() {
         return Err(cannot_be_handled(version, kind, "the body is not an object"));

@@ -179,8 +179,8 @@ pub async fn remove(
             },
         };
         current = match swap {
-            Swap::Done(stored) | Swap::Lost(Some(stored)) => Some(stored),
-            Swap::Lost(None) => None,
+            Swap::Done(stored) | Swap::Conflict(Some(stored)) => Some(stored),
+            Swap::Conflict(None) => None,
         };
     }
 }

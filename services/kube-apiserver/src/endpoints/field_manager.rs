@@ -1,10 +1,10 @@
-//! Maintains managedFields: determines a request's field manager and scope, and reports apply conflicts.
+//! Maintains managedFields: determines a request's field manager and reset fields, and reports apply conflicts.
 
 use crate::context::Call;
 use api_resources::errors::group_resource;
 use api_resources::errors::{ApiError, FieldError};
 use api_resources::resource::Resource;
-use apimachinery::managed::{self, ApplyError, Conflict, Scope, Versions, Writer};
+use apimachinery::managed::{self, ApplyError, Conflict, ResetFields, Versions, Writer};
 use apimachinery::meta;
 use apimachinery::schema::{TypeRef, builtin};
 use serde_json::Value;
@@ -69,11 +69,11 @@ fn user_agent_prefix(call: &Call) -> String {
 }
 
 /// Returns the fields that a write to this subresource can own; the server resets the others.
-fn scope(res: &Resource, sub: Option<&str>) -> Scope<'static> {
+fn reset_fields(res: &Resource, sub: Option<&str>) -> ResetFields<'static> {
     match sub {
-        Some("status") => Scope::Only(&["metadata", "status"]),
-        None if res.subresource("status").is_some() => Scope::Except(&["status"]),
-        _ => Scope::Except(&[]),
+        Some("status") => ResetFields::AllExcept(&["metadata", "status"]),
+        None if res.subresource("status").is_some() => ResetFields::Only(&["status"]),
+        _ => ResetFields::Only(&[]),
     }
 }
 
@@ -119,7 +119,7 @@ fn with_writer<T>(
         api_version: &api_version,
         subresource: sub.unwrap_or_default(),
         now: &call.now,
-        scope: scope(res, sub),
+        reset_fields: reset_fields(res, sub),
     };
     Some(act(&writer))
 }
@@ -187,7 +187,7 @@ mod tests {
             api_version: &api_version,
             subresource: "",
             now: "2026-01-01T00:00:00Z",
-            scope: Scope::Except(&["status"]),
+            reset_fields: ResetFields::Only(&["status"]),
         };
         let config = json!({"apiVersion": api_version, "kind": "HorizontalPodAutoscaler", "metadata": {"name": "h"}, "spec": spec});
         let live = versions.convert(live, "autoscaling/v2", &api_version).expect("served");

@@ -40,7 +40,7 @@ pub async fn put(call: &Call, target: &Target, request: Request) -> Result<Respo
     let change =
         Change { field_manager: FieldManager::of(call, "UpdateOptions")?, ..Change::new(call, target, dry_run) };
     loop {
-        match change.apply(|_| Ok(object.clone())).await {
+        match change.guaranteed_update(|_| Ok(object.clone())).await {
             Err(error) if error.reason() == "NotFound" && creates(target, &object) => {}
             Err(error) => return Err(error),
             Ok(stored) => return encode::one(call, res, 200, &stored, &decoded.warnings),
@@ -107,7 +107,7 @@ pub async fn patch(call: &Call, target: &Target, request: Request) -> Result<Res
     let mut warnings = Vec::new();
     let change = Change { field_manager, ..Change::new(call, target, dry_run) };
     let stored = change
-        .apply(|current| {
+        .guaranteed_update(|current| {
             let (object, patch_warnings) =
                 decode::patched(call, &patch, current, res.group(), res.version(), res.kind())?;
             warnings = patch_warnings;
@@ -155,7 +155,7 @@ impl<'a> Change<'a> {
     ///
     /// The first attempt may start from the watch cache. If that was stale the write fails, and errors and no-op
     /// updates are always re-evaluated against the store.
-    pub async fn apply(
+    pub async fn guaranteed_update(
         &self,
         mut compute: impl FnMut(&Value) -> Result<Value, ApiError>,
     ) -> Result<Arc<Stored>, ApiError> {
@@ -163,7 +163,7 @@ impl<'a> Change<'a> {
         let cached = storage.peek(self.res, self.namespace, self.name).filter(|_| !self.dry_run);
         if let Some(stored) = cached
             && let Ok(Planned { old, new, .. }) = self.plan(&stored, &mut compute).await
-            && (stored.stale || !managed::same_but_for_times(&old, &new))
+            && (stored.stale || !managed::equal_ignoring_timestamps(&old, &new))
             && let Swap::Done(written) = self.write(&stored, &old, new).await?
         {
             return Ok(written);
@@ -172,7 +172,7 @@ impl<'a> Change<'a> {
         loop {
             let Some(stored) = current else { return Err(self.not_found()) };
             let Planned { old, new, pinned } = self.plan(&stored, &mut compute).await?;
-            if !stored.stale && managed::same_but_for_times(&old, &new) {
+            if !stored.stale && managed::equal_ignoring_timestamps(&old, &new) {
                 return Ok(stored);
             }
             if self.dry_run {
@@ -181,8 +181,8 @@ impl<'a> Change<'a> {
             match self.write(&stored, &old, new).await? {
                 Swap::Done(stored) => return Ok(stored),
                 // The client's resourceVersion is no longer current.
-                Swap::Lost(_) if pinned => return Err(ApiError::stale(self.res.group(), self.res.plural(), self.name)),
-                Swap::Lost(found) => current = found,
+                Swap::Conflict(_) if pinned => return Err(ApiError::stale(self.res.group(), self.res.plural(), self.name)),
+                Swap::Conflict(found) => current = found,
             }
         }
     }

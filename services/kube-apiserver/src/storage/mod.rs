@@ -87,7 +87,7 @@ pub enum Swap {
     /// The write went through.
     Done(Arc<Stored>),
     /// Another writer won the race. Holds the current object, unless it was deleted.
-    Lost(Option<Arc<Stored>>),
+    Conflict(Option<Arc<Stored>>),
 }
 
 /// Number of objects of a resource and the total size of their JSON.
@@ -202,7 +202,7 @@ impl Storage {
         let swapped = self.0.store.swap(&write.key, write.value.clone(), revision, lease);
         match self.0.store.timed("update", res, swapped).await? {
             Ok(written) => Ok(Swap::Done(write.commit(written))),
-            Err(found) => self.read(res, found).await.map(Swap::Lost),
+            Err(found) => self.read(res, found).await.map(Swap::Conflict),
         }
     }
 
@@ -227,7 +227,7 @@ impl Storage {
         let key = self.0.store.key(res, &object.namespace, &object.name);
         match self.0.store.timed("delete", res, self.0.store.remove(&key, object.revision)).await? {
             Ok(removed) => Ok(Swap::Done(Arc::new(object.clone().with_revision(removed)))),
-            Err(found) => self.read(res, found).await.map(Swap::Lost),
+            Err(found) => self.read(res, found).await.map(Swap::Conflict),
         }
     }
 
@@ -255,7 +255,7 @@ impl Storage {
             }
             match self.swap(res, new, stored.revision).await? {
                 Swap::Done(stored) => return Ok(stored),
-                Swap::Lost(found) => current = found,
+                Swap::Conflict(found) => current = found,
             }
         }
     }
@@ -274,7 +274,7 @@ impl Storage {
             preconditions.check(res, &stored)?;
             match self.remove(res, &stored).await? {
                 Swap::Done(stored) => return Ok(stored),
-                Swap::Lost(found) => current = found,
+                Swap::Conflict(found) => current = found,
             }
         }
     }

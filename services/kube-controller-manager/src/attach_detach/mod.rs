@@ -203,7 +203,7 @@ impl Controller {
             return Vec::new();
         }
         let uses = |pod: &Arc<Value>| plan::needs_volumes(pod) && pods::claims(pod).any(|claim| claim == name);
-        let mut users: Vec<Arc<Value>> = self.pods.each_in(namespace).filter(uses).collect();
+        let mut users: Vec<Arc<Value>> = self.pods.iter_namespace(namespace).filter(uses).collect();
         users.sort_by_cached_key(|pod| (meta::creation_timestamp(pod).to_owned(), meta::name(pod).to_owned()));
         users
     }

@@ -130,7 +130,7 @@ async fn sync(controller: &Controller, key: String) -> Result<Next, Error> {
     }
     let selector = selector(&budget)?;
     let selected = |pod: &Arc<Value>| selector.matches(meta::labels(pod)) && !pods::is_finished(pod);
-    let pods: Vec<Arc<Value>> = controller.pods.each_in(namespace).filter(selected).collect();
+    let pods: Vec<Arc<Value>> = controller.pods.iter_namespace(namespace).filter(selected).collect();
     if pods.is_empty() {
         controller.events.record(&budget, "Normal", "NoPods", "No matching pods found".to_owned());
     }

@@ -22,7 +22,7 @@ pub async fn run(context: Context) {
     services::watch(&all, &pods, &queue);
     // Clean up after Services deleted while the controller was down. Do this only at startup, because users can create
     // Endpoints before their Service.
-    endpoints.each().filter(|found| !plan::is_lock(found)).for_each(|found| queue.add(meta::key(&found)));
+    endpoints.iter().filter(|found| !plan::is_lock(found)).for_each(|found| queue.add(meta::key(&found)));
     let (services, to) = (all.clone(), queue.clone());
     worker::on_change(&endpoints, move |change| {
         let found = change.object();

@@ -84,7 +84,7 @@ pub async fn run(context: Context) {
     });
     for informer in collector.resources.watched() {
         informer.synced().await;
-        informer.each().for_each(|object| collector.observe(&object));
+        informer.iter().for_each(|object| collector.observe(&object));
     }
     info!("all resources are synced");
     worker::run("garbage-collector", collector.queue.clone(), WORKERS, |work| collector.process(work)).await;

@@ -190,7 +190,7 @@ impl Controller {
 
     fn pods_of(&self, hpa: &Value, selector: &str) -> Result<Vec<Arc<Value>>, String> {
         let selector = LabelSelector::parse(selector).map_err(|e| format!("selector of the target: {e}"))?;
-        let all = self.pods.each_in(meta::namespace(hpa));
+        let all = self.pods.iter_namespace(meta::namespace(hpa));
         Ok(all.filter(|pod| selector.matches(meta::labels(pod))).collect())
     }
 

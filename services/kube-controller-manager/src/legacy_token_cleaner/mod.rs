@@ -51,7 +51,7 @@ pub async fn run(context: Context) {
     let (this, to) = (Arc::clone(&controller), queue.clone());
     worker::on_change(&controller.config_maps, move |change| {
         if meta::name(change.object()) == LEGACY_TOKEN_TRACKING && meta::namespace(change.object()) == plan::NAMESPACE {
-            this.secrets.each().filter(|secret| plan::is_token(secret)).for_each(|secret| to.add(meta::key(&secret)));
+            this.secrets.iter().filter(|secret| plan::is_token(secret)).for_each(|secret| to.add(meta::key(&secret)));
         }
     });
     worker::run("legacy-service-account-token-cleaner", queue, 1, |key| sync(&controller, key)).await;

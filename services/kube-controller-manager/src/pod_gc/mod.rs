@@ -74,7 +74,7 @@ pub async fn run(context: Context) {
 
 async fn sync(controller: &Controller, key: String) -> Result<Next, Error> {
     if key == FINISHED {
-        for pod in plan::surplus(controller.pods.each(), controller.threshold) {
+        for pod in plan::surplus(controller.pods.iter(), controller.threshold) {
             controller.remove(&pod).await?;
         }
         return Ok(Next::Done);

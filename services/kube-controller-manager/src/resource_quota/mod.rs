@@ -148,7 +148,7 @@ async fn sync(controller: &Controller, key: String) -> Result<Next, Error> {
         let Some(resource) = controller.resources.of_plural(&group, &plural) else { continue };
         let informer = controller.informers.get(resource);
         informer.synced().await;
-        objects.push(((group, plural), informer.each_in(namespace)));
+        objects.push(((group, plural), informer.iter_namespace(namespace)));
     }
     let now = Timestamp::now();
     let (released, counted, charged) = {

@@ -33,7 +33,7 @@ pub async fn run(context: Context) {
         if let Change::Deleted(lease) = &change
             && plan::is_identity(lease)
         {
-            all.each().for_each(|version| to.add(meta::name(&version).to_owned()));
+            all.iter().for_each(|version| to.add(meta::name(&version).to_owned()));
         }
     });
     let sync = async |name: String| -> Result<Next, Error> {

@@ -72,18 +72,18 @@ pub fn setup(pod: &Pod, volume: &Volume, pv: &Value, group: Option<u32>, marker:
         if let (Some(group), Source::Path(path), false) = (group, &source, read_only || marker.exists()) {
             let on_root_mismatch =
                 pod.spec.security_context.fs_group_change_policy.as_deref() == Some("OnRootMismatch");
-            let shared =
+            let applied =
                 ownership::apply_fs_group(path, group, on_root_mismatch).and_then(|()| std::fs::create_dir_all(marker));
-            shared.map_err(|source| VolumeError::FsGroup { path: path.to_owned(), source })?;
+            applied.map_err(|source| VolumeError::FsGroup { path: path.to_owned(), source })?;
         }
         return Ok(source);
     }
-    let kind = spec.as_object().into_iter().flat_map(|fields| fields.keys()).find(|k| KINDS.contains(&k.as_str()));
-    Err(super::unsupported(kind.map_or("unknown", |k| k)))
+    let volume_type = spec.as_object().into_iter().flat_map(|fields| fields.keys()).find(|k| OTHER_TYPES.contains(&k.as_str()));
+    Err(super::unsupported(volume_type.map_or("unknown", |k| k)))
 }
 
 /// Other PV source types, listed for error messages.
-const KINDS: &[&str] = &["csi", "iscsi", "fc", "rbd", "cephfs", "azureFile", "portworxVolume", "flexVolume"];
+const OTHER_TYPES: &[&str] = &["csi", "iscsi", "fc", "rbd", "cephfs", "azureFile", "portworxVolume", "flexVolume"];
 
 fn local(path: &Path, block: bool) -> Result<Source, VolumeError> {
     let meta =

@@ -18,10 +18,10 @@ pub fn setup(path: &Path, pod: &Pod, volume: &EmptyDir, group: Option<u32>, memo
     // Owner and mode are set atomically at creation to survive a crash. The pod may change them afterwards.
     let options = |mode: u32, more: String| {
         let owner = group.map(|id| format!(",gid={id}")).unwrap_or_default();
-        format!("mode={:o}{owner}{more}", shared(mode, group))
+        format!("mode={:o}{owner}{more}", mode_with_fs_group(mode, group))
     };
     match volume.medium.as_str() {
-        "" => dir(path, shared(0o777, group), group).map_err(VolumeError::Io),
+        "" => create_dir(path, mode_with_fs_group(0o777, group), group).map_err(VolumeError::Io),
         // Keep the sticky bit that tmpfs has by default.
         MEMORY => {
             let size = memory_size(pod, volume, memory);
@@ -35,11 +35,11 @@ pub fn setup(path: &Path, pod: &Pod, volume: &EmptyDir, group: Option<u32>, memo
 }
 
 /// Adds group write access and the setgid bit if there is an fsGroup.
-fn shared(mode: u32, group: Option<u32>) -> u32 {
+fn mode_with_fs_group(mode: u32, group: Option<u32>) -> u32 {
     if group.is_some() { mode | ownership::READ_WRITE.dir } else { mode }
 }
 
-fn dir(path: &Path, mode: u32, group: Option<u32>) -> io::Result<()> {
+fn create_dir(path: &Path, mode: u32, group: Option<u32>) -> io::Result<()> {
     if path.exists() {
         return Ok(());
     }

@@ -48,8 +48,8 @@ pub enum ClaimError {
 /// A failure to set up one volume.
 #[derive(Debug, thiserror::Error)]
 pub enum VolumeError {
-    #[error("volume type {kind}: not supported by this kubelet")]
-    Unsupported { kind: String },
+    #[error("volume type {volume_type}: not supported by this kubelet")]
+    Unsupported { volume_type: String },
     #[error("volume type iscsi: this node has no iSCSI initiator")]
     NoIscsiInitiator,
     #[error("mounting {export} failed: {source}")]
@@ -66,8 +66,8 @@ pub enum VolumeError {
     LocalNotDirectory { path: PathBuf },
     #[error("emptyDir medium {medium:?} is unknown")]
     UnknownMedium { medium: String },
-    #[error("hostPath type {kind:?} is unknown")]
-    UnknownHostPathType { kind: String },
+    #[error("hostPath type {path_type:?} is unknown")]
+    UnknownHostPathType { path_type: String },
     #[error("hostPath type check failed: {path} is not a {expected}")]
     HostPathTypeMismatch { path: PathBuf, expected: &'static str },
     #[error("volume {volume:?}: path {path:?} is not inside the volume")]
@@ -76,8 +76,8 @@ pub enum VolumeError {
     ObjectNotFound { kind: &'static str, name: String },
     #[error("references non-existent {kind} key: {key}")]
     KeyNotFound { kind: &'static str, key: String },
-    #[error("projected source {kind} is not supported by this kubelet")]
-    UnsupportedProjection { kind: String },
+    #[error("projected source {source_type} is not supported by this kubelet")]
+    UnsupportedProjection { source_type: String },
     #[error("no service account token")]
     NoToken,
     #[error(transparent)]

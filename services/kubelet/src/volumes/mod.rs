@@ -5,15 +5,22 @@
 //!
 //! # Adding a volume type
 //!
-//! Put the kind in its own file in this directory ([`host_path`] is the smallest example), then edit three files:
+//! Put the type in its own file in this directory ([`host_path`] is the smallest example), then edit three files:
 //!
 //! 1. `pod.rs`: add the source's struct and its field in [`Volume`]. Until then the source lands in `Volume::other`
 //!    and is rejected as unsupported.
 //! 2. `volumes/error.rs`: add its failures to [`VolumeError`]. Their messages appear in `FailedMount` events.
 //! 3. This file: declare the module and add a branch to [`setup_volume`]. It runs on every sync, so it must be
-//!    idempotent. A kind that waits for the network gets its branch in [`mount_remote`] instead, which also sees
+//!    idempotent. A type that waits for the network gets its branch in [`mount_remote`] instead, which also sees
 //!    PersistentVolumes, and [`teardown`] must remove its mount points without recursing, as it does for NFS. List a
-//!    kind that containers must never write to in [`is_read_only`].
+//!    type that containers must never write to in [`is_read_only`].
+//!
+//! Name the type in these places too, if it:
+//!
+//! - has a PersistentVolume form: `setup` in [`claim`], which rejects the types in its `OTHER_TYPES`;
+//! - has statistics in the Summary API: `server/stats/mod.rs`;
+//! - counts towards the pod's ephemeral storage for eviction: `disk` in `eviction/observe.rs`;
+//! - has a `secretRef`: `references` in `objects.rs`, or the kubelet never fetches the Secret.
 
 pub mod atomic;
 pub mod claim;
@@ -56,9 +63,9 @@ pub fn pod_dir(root: &Path, uid: &str) -> PathBuf {
     root.join("pods").join(uid)
 }
 
-/// Returns `pods/<uid>/volumes/kubernetes.io~<kind>/<name>` under the root.
-pub fn volume_dir(root: &Path, uid: &str, kind: &str, name: &str) -> PathBuf {
-    pod_dir(root, uid).join("volumes").join(format!("kubernetes.io~{kind}")).join(name)
+/// Returns `pods/<uid>/volumes/kubernetes.io~<plugin>/<name>` under the root.
+pub fn volume_dir(root: &Path, uid: &str, plugin: &str, name: &str) -> PathBuf {
+    pod_dir(root, uid).join("volumes").join(format!("kubernetes.io~{plugin}")).join(name)
 }
 
 /// Creates or updates all volumes of a pod, stopping at the first failure.
@@ -106,7 +113,7 @@ fn setup_volume(
     group: Option<u32>,
     sources: &Sources<'_>,
 ) -> Result<Source, VolumeError> {
-    let path = |kind: &str| volume_dir(root, &sources.pod.metadata.uid, kind, &volume.name);
+    let path = |plugin: &str| volume_dir(root, &sources.pod.metadata.uid, plugin, &volume.name);
 
     let memory = i64::try_from(amount(&sources.context.allocatable, "memory") / 1000).unwrap_or(i64::MAX);
     if let Some(v) = &volume.empty_dir {
@@ -129,15 +136,15 @@ fn setup_volume(
     let Some(files) = payload::payload(volume, sources)? else {
         return Err(unsupported(volume.other.keys().next().map_or("unknown", String::as_str)));
     };
-    let kind = match volume {
+    let plugin = match volume {
         v if v.config_map.is_some() => "configmap",
         v if v.secret.is_some() => "secret",
         v if v.downward_api.is_some() => "downward-api",
         _ => "projected",
     };
-    let path = path(kind);
+    let path = path(plugin);
     // Secrets and tokens never reach the disk.
-    let medium = if kind == "configmap" { "" } else { empty_dir::MEMORY };
+    let medium = if plugin == "configmap" { "" } else { empty_dir::MEMORY };
     let backing = EmptyDir { medium: medium.to_owned(), size_limit: None };
     empty_dir::setup(&path, sources.pod, &backing, group, memory)?;
     for mount_point in nested::mount_points(sources.pod, &volume.name) {
@@ -147,8 +154,8 @@ fn setup_volume(
     Ok(Source::Path(path))
 }
 
-fn unsupported(kind: &str) -> VolumeError {
-    if kind == "iscsi" { VolumeError::NoIscsiInitiator } else { VolumeError::Unsupported { kind: kind.to_owned() } }
+fn unsupported(volume_type: &str) -> VolumeError {
+    if volume_type == "iscsi" { VolumeError::NoIscsiInitiator } else { VolumeError::Unsupported { volume_type: volume_type.to_owned() } }
 }
 
 /// Unmounts all volumes and removes the pod directory. Safe to retry.

@@ -14,12 +14,12 @@ use nix::mount::{MntFlags, MsFlags, mount, umount2};
 const NFS_UNMOUNT_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Mounts a file system that needs no device on `path` unless something is mounted there.
-pub fn ensure(path: &Path, kind: &str, options: Option<&str>) -> io::Result<()> {
+pub fn ensure(path: &Path, fs_type: &str, options: Option<&str>) -> io::Result<()> {
     std::fs::create_dir_all(path)?;
     if is_mount_point(path).map_err(|e| e.source)? {
         return Ok(());
     }
-    mount(Some(kind), path, Some(kind), MsFlags::empty(), options).map_err(io::Error::from)
+    mount(Some(fs_type), path, Some(fs_type), MsFlags::empty(), options).map_err(io::Error::from)
 }
 
 /// Like [`ensure`] for tmpfs, with `noswap` where supported (Linux 6.4).

@@ -115,8 +115,8 @@ fn downward(
 
 fn projected(files: &mut Payload, volume: &ProjectedVolume, sources: &Sources<'_>) -> Result<(), VolumeError> {
     for source in &volume.sources {
-        if let Some(kind) = source.other.keys().next() {
-            return Err(VolumeError::UnsupportedProjection { kind: kind.to_owned() });
+        if let Some(source_type) = source.other.keys().next() {
+            return Err(VolumeError::UnsupportedProjection { source_type: source_type.to_owned() });
         }
         if let Some(v) = &source.config_map {
             object(files, Kind::ConfigMap, &v.name, &v.items, volume.default_mode, v.optional, sources)?;

@@ -44,7 +44,7 @@ pub struct Patch {
     body: Value,
     ty: Option<TypeRef<'static>>,
     /// Duplicate fields in the body, reported according to `fieldValidation`.
-    pub complaints: Vec<String>,
+    pub strict_errors: Vec<String>,
 }
 
 impl Patch {
@@ -54,7 +54,7 @@ impl Patch {
         let head = if kind == Kind::Strategic { "" } else { "error decoding patch: " };
         let malformed = |reason: String| ApiError::bad_request(format!("{head}{reason}"));
         let decoded = strict::parse(text).map_err(|e| malformed(e.to_string()))?;
-        let (body, complaints) = (decoded.object, decoded.complaints);
+        let (body, strict_errors) = (decoded.object, decoded.strict_errors);
         if let Some(reason) = type_mismatch(kind, &body) {
             return Err(malformed(reason));
         }
@@ -62,7 +62,7 @@ impl Patch {
         if kind == Kind::Strategic && ty.is_none() {
             return Err(ApiError::unsupported_media_type(&[ACCEPTED[0], ACCEPTED[1], ACCEPTED[3]]));
         }
-        Ok(Self { kind, body, ty, complaints })
+        Ok(Self { kind, body, ty, strict_errors })
     }
 
     /// Returns a patched copy of the object.

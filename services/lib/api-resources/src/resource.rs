@@ -62,7 +62,7 @@ pub struct Subresource {
     /// Kind of the request and response bodies, if it is not the parent's.
     pub body: Option<Gvk<'static>>,
     /// Older group versions of that kind that requests may still use.
-    pub older: &'static [&'static str],
+    pub legacy_versions: &'static [&'static str],
     pub verbs: &'static [Verb],
     /// The server has a dedicated handler for it. Otherwise it is read and updated like its parent, and the strategy
     /// decides which fields it may change.
@@ -72,7 +72,7 @@ pub struct Subresource {
 impl Subresource {
     /// Describes a subresource that updates part of its parent through the generic GET, PUT and PATCH.
     pub const fn part(name: &'static str) -> Self {
-        Self { name, body: None, older: &[], verbs: &[Verb::Get, Verb::Patch, Verb::Update], has_handler: false }
+        Self { name, body: None, legacy_versions: &[], verbs: &[Verb::Get, Verb::Patch, Verb::Update], has_handler: false }
     }
 
     /// Describes a subresource with a dedicated handler in the server.

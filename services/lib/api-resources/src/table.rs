@@ -44,7 +44,7 @@ const SCHED: Gv = Gv("scheduling.k8s.io", "v1");
 const STORAGE: Gv = Gv("storage.k8s.io", "v1");
 
 const STATUS: Subresource = Subresource::part("status");
-/// Accepts no older versions: upstream rejects a Scale of `apps/v1beta1`, `apps/v1beta2` or `extensions/v1beta1`.
+/// Accepts no legacy versions: upstream rejects a Scale of `apps/v1beta1`, `apps/v1beta2` or `extensions/v1beta1`.
 const SCALE: Subresource = AUTOSCALING_V1.handler("scale", "Scale", &[Get, Patch, Update]);
 const NAMESPACE_SUBS: &[Subresource] = &[Subresource::handler("finalize", &[Update]), STATUS];
 const NODE_SUBS: &[Subresource] = &[CORE.handler("proxy", "NodeProxyOptions", PROXY), STATUS];
@@ -55,7 +55,7 @@ const POD_SUBS: &[Subresource] = &[
     CORE.handler("attach", "PodAttachOptions", CONNECT),
     CORE.handler("binding", "Binding", CREATE),
     Subresource::part("ephemeralcontainers"),
-    Subresource { older: &["policy/v1beta1"], ..POLICY.handler("eviction", "Eviction", CREATE) },
+    Subresource { legacy_versions: &["policy/v1beta1"], ..POLICY.handler("eviction", "Eviction", CREATE) },
     CORE.handler("exec", "PodExecOptions", CONNECT),
     Subresource::handler("log", GET),
     CORE.handler("portforward", "PodPortForwardOptions", CONNECT),

@@ -144,22 +144,22 @@ impl Informer {
     }
 
     /// Iterates over a snapshot in arbitrary order. Compact objects are decoded one at a time.
-    pub fn each(&self) -> impl Iterator<Item = Arc<Value>> + use<> {
+    pub fn iter(&self) -> impl Iterator<Item = Arc<Value>> + use<> {
         let now: Vec<CachedObject> = self.shared.0.read().all().cloned().collect();
         now.into_iter().map(|cached| cached.object())
     }
 
-    /// Like [`Informer::each`], for one namespace.
-    pub fn each_in(&self, namespace: &str) -> impl Iterator<Item = Arc<Value>> + use<> {
+    /// Like [`Informer::iter`], for one namespace.
+    pub fn iter_namespace(&self, namespace: &str) -> impl Iterator<Item = Arc<Value>> + use<> {
         let cache = self.shared.0.read();
         let now: Vec<CachedObject> =
             cache.objects.get(namespace).into_iter().flat_map(HashMap::values).cloned().collect();
         now.into_iter().map(|cached| cached.object())
     }
 
-    /// Like [`Informer::each`], but skips compact objects whose JSON lacks `"field":"value"` without decoding them.
+    /// Like [`Informer::iter`], but skips compact objects whose JSON lacks `"field":"value"` without decoding them.
     /// Callers must still filter the result.
-    pub fn each_with_field(&self, field: &str, value: &str) -> impl Iterator<Item = Arc<Value>> + use<> {
+    pub fn iter_with_field(&self, field: &str, value: &str) -> impl Iterator<Item = Arc<Value>> + use<> {
         let needle = format!("{}:{}", Value::from(field), Value::from(value));
         let now: Vec<CachedObject> = self.shared.0.read().all().cloned().collect();
         now.into_iter().filter(move |cached| cached.may_contain(&needle)).map(|cached| cached.object())
@@ -167,12 +167,12 @@ impl Informer {
 
     /// Returns all objects in arbitrary order.
     pub fn list(&self) -> Vec<Arc<Value>> {
-        self.each().collect()
+        self.iter().collect()
     }
 
     /// Returns the objects of a namespace in arbitrary order.
     pub fn list_namespace(&self, namespace: &str) -> Vec<Arc<Value>> {
-        self.each_in(namespace).collect()
+        self.iter_namespace(namespace).collect()
     }
 
     /// Returns the objects with an owner reference to this UID, in arbitrary order.

@@ -166,7 +166,7 @@ impl Announcer<'_> {
         self.election.healthy =
             self.api_probe.is_reachable() && node.as_ref().is_some_and(|node| servable::is_ready(node));
         let slices = self.slices.as_ref().map(|subscription| &subscription.informer);
-        let near = |namespace: &str| slices.map(|slices| slices.each_in(namespace)).into_iter().flatten();
+        let near = |namespace: &str| slices.map(|slices| slices.iter_namespace(namespace)).into_iter().flatten();
         let servable = match node {
             Some(node) if !servable::is_excluded(&node) => servable::addresses(&self.services.list(), self.node, near),
             _ => BTreeSet::new(),

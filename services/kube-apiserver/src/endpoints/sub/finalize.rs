@@ -17,7 +17,7 @@ pub async fn put(call: &Call, target: &Target, request: Request) -> Result<Respo
     check_name(&desired, target)?;
     let field_manager = FieldManager::of(call, "UpdateOptions")?;
     let change = Change { field_manager, ..Change::new(call, target, call.dry_run()?) };
-    let stored = change.apply(|current| Ok(with_finalizers(current, &desired))).await?;
+    let stored = change.guaranteed_update(|current| Ok(with_finalizers(current, &desired))).await?;
     encode::one(call, res, 200, &stored, &decoded.warnings)
 }
 

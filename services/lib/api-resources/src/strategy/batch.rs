@@ -8,7 +8,7 @@ use serde_json::{Value, json};
 use super::GarbageCollectionPolicy;
 use super::hooks::Strategy;
 use super::pod_defaults;
-use super::tree::{at, bool_at, default, has, int_at, items, keep, map_at, object, remove, same, set, str_at};
+use super::tree::{at, bool_at, default, has, int_at, items, restore, map_at, object, remove, same, set, str_at};
 use super::validation::{
     IMMUTABLE, dns_label, immutable, non_negative, one_of, optional_one_of, qualified_name, required_one_of,
     validate_label_selector,
@@ -469,10 +469,10 @@ fn validate_template_update(errors: &mut Vec<FieldError>, new: &Value, old: &Val
     let before = &old["spec"]["template"];
     if suspended && at(old, &["status", "startTime"]).is_none() {
         for field in SCHEDULING_DIRECTIVES {
-            keep(&mut template["spec"], &before["spec"], field);
+            restore(&mut template["spec"], &before["spec"], field);
         }
         for field in ["labels", "annotations"] {
-            keep(&mut template["metadata"], &before["metadata"], field);
+            restore(&mut template["metadata"], &before["metadata"], field);
         }
         let node = at(before, &["spec", "affinity", "nodeAffinity"]).cloned();
         match node {

@@ -7,7 +7,7 @@ use serde_json::{Value, json};
 
 use super::Context;
 use super::hooks::Strategy;
-use super::tree::{at, default, each, has, int_at, items, keep, object, remove, same, set, str_at, within};
+use super::tree::{at, default, each, has, int_at, items, restore, object, remove, same, set, str_at, within};
 use super::validation::{dns_label, dns_subdomain, one_of, path_segment};
 use crate::errors::{ApiError, FieldError};
 
@@ -73,7 +73,7 @@ fn is_decision(condition: &Value) -> bool {
 }
 
 fn prepare_for_update(cx: &Context<'_>, sub: Option<&str>, new: &mut Value, old: &Value) -> Result<(), ApiError> {
-    keep(new, old, "spec");
+    restore(new, old, "spec");
     let pick = |v: &Value, decisions: bool| -> Vec<Value> {
         items(v, &["status", "conditions"]).iter().filter(|c| is_decision(c) == decisions).cloned().collect()
     };

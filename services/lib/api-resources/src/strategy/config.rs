@@ -6,7 +6,7 @@ use serde_json::Value;
 
 use super::Context;
 use super::hooks::{Fields, Strategy};
-use super::tree::{at, bool_at, default, has, keep, map_at, object, remove, same, set, str_at};
+use super::tree::{at, bool_at, default, has, restore, map_at, object, remove, same, set, str_at};
 use super::validation::{config_key, immutable, validate_format};
 use crate::errors::{ApiError, FieldError};
 
@@ -91,7 +91,7 @@ fn set_defaults_secret(s: &mut Value) {
 
 fn prepare_secret_update(_: &Context<'_>, _: Option<&str>, new: &mut Value, old: &Value) -> Result<(), ApiError> {
     if !has(new, "type") {
-        keep(new, old, "type");
+        restore(new, old, "type");
     }
     Ok(())
 }

@@ -6,7 +6,7 @@ use apimachinery::meta;
 use parking_lot::Mutex;
 use serde_json::{Value, json};
 
-use super::tree::{has, int_at, keep, same, set};
+use super::tree::{has, int_at, restore, same, set};
 use super::validation::{self, Rule, dns_subdomain};
 use crate::errors::{ApiError, FieldError};
 
@@ -143,7 +143,7 @@ impl Strategy {
         old: &Value,
     ) -> Result<(), ApiError> {
         match sub {
-            None if self.has_status => keep(new, old, "status"),
+            None if self.has_status => restore(new, old, "status"),
             Some("status") => isolate_status(new, old, self.status_reset_metadata),
             _ => {}
         }
@@ -192,11 +192,20 @@ fn isolate_status(new: &mut Value, old: &Value, metadata: &[&str]) {
         old.as_object().into_iter().chain(new.as_object()).flatten().map(|(k, _)| k.clone()).collect();
     for field in fields {
         if field != "status" && field != "metadata" {
-            keep(new, old, &field);
+            restore(new, old, &field);
         }
     }
     for field in metadata {
-        keep(&mut new["metadata"], &old["metadata"], field);
+        restore(&mut new["metadata"], &old["metadata"], field);
+    }
+}
+
+/// Restores the status and [`Strategy::CLIENT_METADATA`]. For subresources that write part of the spec: permission to
+/// resize a pod, for example, does not extend to its status or labels.
+pub fn restore_all_but_spec(new: &mut Value, old: &Value) {
+    restore(new, old, "status");
+    for field in Strategy::CLIENT_METADATA {
+        restore(&mut new["metadata"], &old["metadata"], field);
     }
 }
 

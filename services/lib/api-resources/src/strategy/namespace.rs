@@ -4,7 +4,7 @@ use serde_json::{Value, json};
 
 use super::Context;
 use super::hooks::{Fields, Strategy};
-use super::tree::{default, has, items, keep, object, set, str_at};
+use super::tree::{default, has, items, restore, object, set, str_at};
 use super::validation::{STANDARD_FINALIZERS, dns_label, qualified_name, validate_format};
 use crate::errors::{ApiError, FieldError};
 
@@ -47,10 +47,10 @@ fn prepare_for_create(_: &Context<'_>, ns: &mut Value) -> Result<(), ApiError> {
 
 fn prepare_for_update(_: &Context<'_>, sub: Option<&str>, new: &mut Value, old: &Value) -> Result<(), ApiError> {
     match sub {
-        None => keep(new, old, "spec"),
+        None => restore(new, old, "spec"),
         Some("finalize") => {
-            keep(new, old, "status");
-            keep(new, old, "metadata");
+            restore(new, old, "status");
+            restore(new, old, "metadata");
         }
         _ => {}
     }

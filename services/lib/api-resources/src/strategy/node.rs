@@ -7,7 +7,7 @@ use serde_json::{Value, json};
 use super::Context;
 use super::container_validation::validate_quantity;
 use super::hooks::{Fields, Strategy};
-use super::tree::{at, bool_at, has, items, keep, map_at, object, remove, same, set, str_at};
+use super::tree::{at, bool_at, has, items, restore, map_at, object, remove, same, set, str_at};
 use super::validation::{label_value, qualified_name, required_one_of, validate_cidr, validate_format};
 use crate::errors::{ApiError, FieldError};
 
@@ -36,7 +36,7 @@ fn defaults(node: &mut Value) {
 
 fn prepare_for_update(_: &Context<'_>, sub: Option<&str>, new: &mut Value, old: &Value) -> Result<(), ApiError> {
     if sub.is_none() {
-        keep(new, old, "status");
+        restore(new, old, "status");
     }
     Ok(())
 }

@@ -4,8 +4,8 @@
 use serde_json::{Value, json};
 
 use super::Context;
-use super::hooks::{Fields, Strategy};
-use super::tree::{at, bool_at, each, has, int_at, items, keep, map_at, object, same, set, str_at, within};
+use super::hooks::{Fields, Strategy, restore_all_but_spec};
+use super::tree::{at, bool_at, each, has, int_at, items, restore, map_at, object, same, set, str_at, within};
 use super::{pod_annotations, pod_defaults, pod_status_validation, pod_validation};
 use crate::errors::{ApiError, FieldError};
 use crate::internal;
@@ -69,7 +69,7 @@ fn prepare_for_update(_: &Context<'_>, sub: Option<&str>, new: &mut Value, old: 
         }
         Some("ephemeralcontainers") => {
             let mut spec = old["spec"].clone();
-            keep(&mut spec, &new["spec"], "ephemeralContainers");
+            restore(&mut spec, &new["spec"], "ephemeralContainers");
             set(new, "spec", spec);
             restore_all_but_spec(new, old);
             pod_defaults::set_defaults_pod(new);
@@ -89,21 +89,13 @@ fn drop_non_resize_changes(new: &mut Value, old: &Value) {
             let name = str_at(c, &["name"]).to_owned();
             if let Some(w) = requested.iter().find(|w| str_at(w, &["name"]) == name) {
                 for field in ["resources", "resizePolicy"] {
-                    keep(c, w, field);
+                    restore(c, w, field);
                 }
             }
         });
     }
     set(new, "spec", spec);
     restore_all_but_spec(new, old);
-}
-
-/// Permission to resize or debug a pod does not extend to its status or metadata.
-fn restore_all_but_spec(new: &mut Value, old: &Value) {
-    keep(new, old, "status");
-    for field in Strategy::CLIENT_METADATA {
-        keep(&mut new["metadata"], &old["metadata"], field);
-    }
 }
 
 fn validate(errors: &mut Vec<FieldError>, pod: &Value) {
@@ -218,15 +210,15 @@ fn validate_spec_update(errors: &mut Vec<FieldError>, new: &Value, old: &Value) 
     let before = &old["spec"];
     for list in LISTS {
         let old_list = items(before, &[list]);
-        super::tree::each_indexed(&mut rest, list, |i, c| keep(c, &old_list[i], "image"));
+        super::tree::each_indexed(&mut rest, list, |i, c| restore(c, &old_list[i], "image"));
     }
     for field in ["activeDeadlineSeconds", "tolerations"] {
-        keep(&mut rest, before, field);
+        restore(&mut rest, before, field);
     }
     if int_at(before, &["terminationGracePeriodSeconds"]).is_some_and(|n| n < 0)
         && int_at(&rest, &["terminationGracePeriodSeconds"]) == Some(1)
     {
-        keep(&mut rest, before, "terminationGracePeriodSeconds");
+        restore(&mut rest, before, "terminationGracePeriodSeconds");
     }
     if !items(before, &["schedulingGates"]).is_empty() {
         validate_gated_update(errors, &mut rest, before);
@@ -237,7 +229,7 @@ fn validate_spec_update(errors: &mut Vec<FieldError>, new: &Value, old: &Value) 
         let detail = format!("only deletion is allowed, but found new scheduling gate '{name}'");
         errors.push(FieldError::forbidden(format!("spec.schedulingGates[{i}].name"), detail));
     }
-    keep(&mut rest, before, "schedulingGates");
+    restore(&mut rest, before, "schedulingGates");
     if !same(Some(&rest), Some(before)) {
         let difference = internal::diff("core.v1.PodSpec", "core.v1.PodSpec", before, &rest);
         errors.push(FieldError::forbidden("spec", format!("{IMMUTABLE_SPEC}\n{difference}")));
@@ -252,7 +244,7 @@ fn validate_gated_update(errors: &mut Vec<FieldError>, rest: &mut Value, before:
         let detail = "only additions to spec.nodeSelector are allowed (no mutations or deletions)";
         errors.push(FieldError::invalid("spec.nodeSelector", Value::Object(is), detail));
     }
-    keep(rest, before, "nodeSelector");
+    restore(rest, before, "nodeSelector");
     let terms = ["affinity", "nodeAffinity", "requiredDuringSchedulingIgnoredDuringExecution", "nodeSelectorTerms"];
     let (mine, theirs) = (items(rest, &terms), items(before, &terms));
     let path = format!("spec.{}", terms.join("."));
@@ -273,9 +265,9 @@ fn validate_gated_update(errors: &mut Vec<FieldError>, rest: &mut Value, before:
     let others =
         at(rest, &["affinity"]).and_then(Value::as_object).is_some_and(|a| a.keys().any(|k| k != "nodeAffinity"));
     if at(before, &["affinity"]).is_none() && !others {
-        keep(rest, before, "affinity");
+        restore(rest, before, "affinity");
     } else {
-        keep(object(rest, "affinity"), before.get("affinity").unwrap_or(&Value::Null), "nodeAffinity");
+        restore(object(rest, "affinity"), before.get("affinity").unwrap_or(&Value::Null), "nodeAffinity");
     }
 }
 

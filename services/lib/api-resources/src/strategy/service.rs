@@ -125,12 +125,12 @@ fn keep_allocated(new: &mut Value, old: &Value) {
             && (same(many, None) || same(many, at(old, &["spec", "clusterIPs"])));
         if unset {
             for field in ["clusterIP", "clusterIPs"] {
-                super::tree::keep(&mut new["spec"], &old["spec"], field);
+                super::tree::restore(&mut new["spec"], &old["spec"], field);
             }
         }
         for field in ["ipFamilies", "ipFamilyPolicy"] {
             if !has(&new["spec"], field) {
-                super::tree::keep(&mut new["spec"], &old["spec"], field);
+                super::tree::restore(&mut new["spec"], &old["spec"], field);
             }
         }
         // A client that knows only clusterIP implicitly changes clusterIPs too.
@@ -158,7 +158,7 @@ fn keep_allocated(new: &mut Value, old: &Value) {
     let unset = int_at(new, &["spec", "healthCheckNodePort"]).unwrap_or(0) == 0;
     if unset && needs_health_port(new) && needs_health_port(old) {
         remove(&mut new["spec"], "healthCheckNodePort");
-        super::tree::keep(&mut new["spec"], &old["spec"], "healthCheckNodePort");
+        super::tree::restore(&mut new["spec"], &old["spec"], "healthCheckNodePort");
     }
 }
 

@@ -44,7 +44,7 @@ pub fn remove(v: &mut Value, key: &str) -> Option<Value> {
 }
 
 /// Resets `key` in `new` to its value in `old`, for fields that the request must not change.
-pub fn keep(new: &mut Value, old: &Value, key: &str) {
+pub fn restore(new: &mut Value, old: &Value, key: &str) {
     match old.get(key) {
         Some(value) => set(new, key, value.clone()),
         None => {

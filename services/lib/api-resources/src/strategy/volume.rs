@@ -9,7 +9,7 @@ use super::container_validation::is_native_resource;
 use super::hooks::Strategy;
 use super::scheduling_validation::validate_node_selector;
 use super::source_validation::{validate_iscsi_names, validate_single_source, validate_source};
-use super::tree::{at, default, each, has, items, keep, map_at, object, remove, same, set, str_at, within};
+use super::tree::{at, default, each, has, items, restore, map_at, object, remove, same, set, str_at, within};
 use super::validation::{
     IMMUTABLE, dns_label, dns_subdomain, immutable, one_of, optional_format, qualified_name, required, validate_format,
     validate_label_selector,
@@ -459,7 +459,7 @@ fn validate_claim_update(errors: &mut Vec<FieldError>, sub: Option<&str>, new: &
     let mut rest = new["spec"].clone();
     // Binding may set the volume name, and a class that was unset or given by the beta annotation.
     if str_at(old, &["spec", "volumeName"]).is_empty() {
-        keep(&mut rest, &old["spec"], "volumeName");
+        restore(&mut rest, &old["spec"], "volumeName");
     }
     let fills = !has(&old["spec"], "storageClassName") && has(&new["spec"], "storageClassName");
     let moved = fills && !was.is_empty() && is == was && (annotation(new).is_empty() || annotation(new) == was);
@@ -467,14 +467,14 @@ fn validate_claim_update(errors: &mut Vec<FieldError>, sub: Option<&str>, new: &
         errors.push(FieldError::invalid(format!("metadata.annotations.{BETA_CLASS}"), annotation(new), IMMUTABLE));
     }
     if fills && (was.is_empty() || is == was) {
-        keep(&mut rest, &old["spec"], "storageClassName");
+        restore(&mut rest, &old["spec"], "storageClassName");
     }
     if str_at(new, &["status", "phase"]) == "Bound" {
         if let Some(had) = at(old, &["spec", "resources", "requests", "storage"]).cloned() {
             set(object(object(&mut rest, "resources"), "requests"), "storage", had);
         }
         if has(&rest, "volumeAttributesClassName") {
-            keep(&mut rest, &old["spec"], "volumeAttributesClassName");
+            restore(&mut rest, &old["spec"], "volumeAttributesClassName");
         }
     }
     if !same(Some(&rest), old.get("spec")) {

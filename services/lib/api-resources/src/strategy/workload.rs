@@ -6,7 +6,7 @@ use serde_json::Value;
 use super::GarbageCollectionPolicy;
 use super::hooks::Strategy;
 use super::pod_validation::validate_pod_spec;
-use super::tree::{at, default, has, int_at, items, keep, map_at, object, same, set, str_at, within};
+use super::tree::{at, default, has, int_at, items, restore, map_at, object, same, set, str_at, within};
 use super::validation::{
     at_most_100_percent, dns_label, immutable, non_negative, one_of, optional_format, validate_int_or_percent,
     validate_label_selector, validate_labels,
@@ -551,7 +551,7 @@ fn validate_stateful_set_update(errors: &mut Vec<FieldError>, sub: Option<&str>,
     }
     let mut rest = new["spec"].clone();
     for field in STATEFUL_MUTABLE {
-        keep(&mut rest, &old["spec"], field);
+        restore(&mut rest, &old["spec"], field);
     }
     if !same(Some(&rest), old.get("spec")) {
         errors.push(FieldError::forbidden("spec", "updates to statefulset spec for fields other than 'replicas', 'ordinals', 'template', 'updateStrategy', 'revisionHistoryLimit', 'persistentVolumeClaimRetentionPolicy' and 'minReadySeconds' are forbidden"));

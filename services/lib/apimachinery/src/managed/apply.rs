@@ -3,7 +3,7 @@
 
 use super::entries::{Conflict, Entry, Managers, Operation};
 use super::update::{Changes, update};
-use super::{Scope, Writer};
+use super::{ResetFields, Writer};
 use crate::fields::{self, FieldSet, ListError};
 use crate::meta;
 use crate::schema::TypeRef;
@@ -31,7 +31,7 @@ pub enum ApplyError {
 /// Applies `config` and returns the object with its new managedFields. `live` is an empty object for a creation.
 pub fn apply(writer: &Writer<'_>, live: &Value, config: &Value, force: bool) -> Result<Value, ApplyError> {
     let mut own = fields::of(writer.ty, config)?;
-    writer.limit_scope(&mut own);
+    writer.remove_reset_fields(&mut own);
     let mut managers = Managers::of(live).unwrap_or_default();
     if managers.0.is_empty() && !meta::uid(live).is_empty() {
         managers = before(writer, live);
@@ -65,7 +65,7 @@ pub fn apply(writer: &Writer<'_>, live: &Value, config: &Value, force: bool) -> 
 
 /// Creates an owner for the fields of an object without managedFields.
 fn before(writer: &Writer<'_>, live: &Value) -> Managers {
-    let writer = Writer { manager: BEFORE, subresource: "", scope: Scope::Except(&[]), ..writer.clone() };
+    let writer = Writer { manager: BEFORE, subresource: "", reset_fields: ResetFields::Only(&[]), ..writer.clone() };
     let mut copy = live.clone();
     update(&writer, &json!({}), &mut copy);
     Managers::of(&copy).unwrap_or_default()

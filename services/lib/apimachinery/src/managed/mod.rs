@@ -11,7 +11,7 @@ mod update;
 
 pub use apply::{ApplyError, apply};
 pub use entries::{Conflict, Entry, Managers, Operation};
-pub use update::{same_but_for_times, update};
+pub use update::{equal_ignoring_timestamps, update};
 
 use crate::fields::FieldSet;
 use crate::schema::TypeRef;
@@ -42,16 +42,15 @@ pub struct Writer<'a> {
     pub subresource: &'a str,
     /// The current time in RFC 3339, without fractions.
     pub now: &'a str,
-    /// The top-level fields that this request can change.
-    pub scope: Scope<'a>,
+    /// The top-level fields that this request cannot change.
+    pub reset_fields: ResetFields<'a>,
 }
 
-/// The top-level fields that a request can change. The server resets the others.
+/// The top-level fields that the server resets, so that a request cannot change or own them.
 #[derive(Clone, Copy, Debug)]
-pub enum Scope<'a> {
-    /// All fields except for these.
-    Except(&'a [&'a str]),
+pub enum ResetFields<'a> {
     Only(&'a [&'a str]),
+    AllExcept(&'a [&'a str]),
 }
 
 /// Fields without owners: identity, and what the server maintains.
@@ -84,17 +83,17 @@ impl<'a> Writer<'a> {
         for path in UNOWNED {
             set.without(path);
         }
-        self.limit_scope(set);
+        self.remove_reset_fields(set);
     }
 
-    fn limit_scope(&self, set: &mut FieldSet) {
-        match self.scope {
-            Scope::Except(fields) => {
+    fn remove_reset_fields(&self, set: &mut FieldSet) {
+        match self.reset_fields {
+            ResetFields::Only(fields) => {
                 for field in fields {
                     set.without(&[&format!("f:{field}")]);
                 }
             }
-            Scope::Only(fields) => {
+            ResetFields::AllExcept(fields) => {
                 let steps: Vec<String> = fields.iter().map(|f| format!("f:{f}")).collect();
                 set.keep(&steps.iter().map(String::as_str).collect::<Vec<_>>());
             }

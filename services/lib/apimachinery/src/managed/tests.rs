@@ -24,7 +24,7 @@ fn writer<'a>(manager: &'a str, now: &'a str) -> Writer<'a> {
         api_version: "apps/v1",
         subresource: "",
         now,
-        scope: Scope::Except(&["status"]),
+        reset_fields: ResetFields::Only(&["status"]),
     }
 }
 
@@ -117,7 +117,7 @@ fn apply_takes_shares_and_releases_ownership() {
     );
     // Applying the same configuration again changes only the time.
     let again = apply(&writer("ci", "t2"), &live, &config, false).unwrap();
-    assert!(same_but_for_times(&live, &again) && again != live);
+    assert!(equal_ignoring_timestamps(&live, &again) && again != live);
     // Another manager can apply the same value and a new field.
     let other = deployment(Some(3), json!([{"name": "c", "imagePullPolicy": "Always"}]));
     let shared = apply(&writer("hpa", "t3"), &live, &other, false).unwrap();

@@ -139,7 +139,7 @@ fn fold(managers: &mut Managers) {
 }
 
 /// Tells whether two states differ only in the times of managedFields. Such a change is not written.
-pub fn same_but_for_times(old: &Value, new: &Value) -> bool {
+pub fn equal_ignoring_timestamps(old: &Value, new: &Value) -> bool {
     let (Some(old), Some(new)) = (old.as_object(), new.as_object()) else { return old == new };
     old.len() == new.len()
         && old.iter().all(|(key, a)| match (key.as_str(), new.get(key)) {

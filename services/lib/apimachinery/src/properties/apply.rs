@@ -5,7 +5,7 @@ use super::objects::pair;
 use super::random::Random;
 use super::times;
 use crate::fields;
-use crate::managed::{ApplyError, Managers, Operation, Scope, Versions, Writer, apply, same_but_for_times};
+use crate::managed::{ApplyError, Managers, Operation, ResetFields, Versions, Writer, apply, equal_ignoring_timestamps};
 use crate::schema::TypeRef;
 use serde_json::{Value, json};
 
@@ -26,7 +26,7 @@ impl Versions for Alone {
 }
 
 fn writer<'a>(ty: TypeRef<'a>, version: &'a str, manager: &'a str, now: &'a str) -> Writer<'a> {
-    Writer { ty, versions: &Alone, manager, api_version: version, subresource: "", now, scope: Scope::Except(&[]) }
+    Writer { ty, versions: &Alone, manager, api_version: version, subresource: "", now, reset_fields: ResetFields::Only(&[]) }
 }
 
 /// Creates two configurations of one object in which all lists have unique elements.
@@ -80,7 +80,7 @@ fn apply_is_idempotent() {
             stored(apply(&writer(ty, &version, "one", "t1"), &json!({}), &first, false).expect("nobody contradicts"));
         assert_eq!(content(&live), content(&first));
         let again = apply(&writer(ty, &version, "one", "t2"), &live, &first, false).expect("nobody contradicts");
-        assert!(same_but_for_times(&live, &again), "{live} became {again}");
+        assert!(equal_ignoring_timestamps(&live, &again), "{live} became {again}");
         // Another manager that applies the same shares the ownership and changes nothing.
         let shared = apply(&writer(ty, &version, "two", "t3"), &live, &first, false).expect("the same is no conflict");
         assert_eq!(content(&shared), content(&first));

@@ -17,7 +17,7 @@ use serde_json::Value;
 use std::cell::RefCell;
 
 /// Maximum number of reported fields, as in upstream.
-const MAX_COMPLAINTS: usize = 100;
+const MAX_STRICT_ERRORS: usize = 100;
 
 /// A text that is not an object of the expected type.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -60,33 +60,33 @@ pub struct Decoded {
     /// The object with only the fields that its type has.
     pub object: Value,
     /// The messages `unknown field "…"` and `duplicate field "…"` in the order of the text.
-    pub complaints: Vec<String>,
+    pub strict_errors: Vec<String>,
 }
 
 impl Decoded {
-    /// Returns the error for strict validation, if there are complaints.
+    /// Returns the error for strict validation, if there are unknown or duplicate fields.
     pub fn strict_error(&self) -> Option<String> {
-        strict_error(&self.complaints)
+        strict_error(&self.strict_errors)
     }
 }
 
 /// Formats the error `strict decoding error: …, …`.
-pub fn strict_error(complaints: &[String]) -> Option<String> {
-    if complaints.is_empty() { None } else { Some(format!("strict decoding error: {}", complaints.join(", "))) }
+pub fn strict_error(strict_errors: &[String]) -> Option<String> {
+    if strict_errors.is_empty() { None } else { Some(format!("strict decoding error: {}", strict_errors.join(", "))) }
 }
 
 /// The problems that the decoder has found so far.
 #[derive(Default)]
 struct Findings {
-    complaints: Vec<String>,
+    strict_errors: Vec<String>,
     /// The first value of a wrong type.
     mismatch: Option<String>,
 }
 
 impl Findings {
-    fn complain(&mut self, error: String) {
-        if self.complaints.len() < MAX_COMPLAINTS && !self.complaints.contains(&error) {
-            self.complaints.push(error);
+    fn add_strict_error(&mut self, error: String) {
+        if self.strict_errors.len() < MAX_STRICT_ERRORS && !self.strict_errors.contains(&error) {
+            self.strict_errors.push(error);
         }
     }
 }
@@ -140,7 +140,7 @@ fn in_words_of_go(error: DecodeError, text: &[u8]) -> DecodeError {
 fn finish(result: Result<Value, serde_json::Error>, findings: Findings) -> Result<Decoded, DecodeError> {
     match (result, findings.mismatch) {
         (_, Some(mismatch)) => Err(DecodeError::Value(mismatch)),
-        (Ok(object), None) => Ok(Decoded { object, complaints: findings.complaints }),
+        (Ok(object), None) => Ok(Decoded { object, strict_errors: findings.strict_errors }),
         (Err(error), None) => Err(DecodeError::Syntax(error.to_string())),
     }
 }

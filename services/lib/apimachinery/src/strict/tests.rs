@@ -13,7 +13,7 @@ fn errors_are_reported_in_document_order() {
         "metadata": {"labels": {"a": "1", "a": "2"}, "Name": "x"}, "spec": {"replicas": null, "replicas": 1}}"#;
     let decoded = deployment(text).unwrap();
     assert_eq!(
-        decoded.complaints,
+        decoded.strict_errors,
         [
             r#"unknown field "spec.unknown""#,
             r#"unknown field "spec.dup""#,
@@ -124,7 +124,7 @@ fn values_become_canonical() {
 fn untyped_text_keeps_everything_and_notices_duplicates() {
     let decoded = parse(br#"{"a": 1, "a": null, "b": [{"c": 1, "c": 2}]}"#).unwrap();
     assert_eq!(decoded.object, json!({"a": null, "b": [{"c": 2}]}));
-    assert_eq!(decoded.complaints, [r#"duplicate field "a""#, r#"duplicate field "b[0].c""#]);
+    assert_eq!(decoded.strict_errors, [r#"duplicate field "a""#, r#"duplicate field "b[0].c""#]);
     assert_eq!(
         type_meta(br#"{"kind": "Pod", "apiVersion": "v1", "spec": {}}"#).unwrap(),
         TypeMeta { api_version: "v1".into(), kind: "Pod".into() }

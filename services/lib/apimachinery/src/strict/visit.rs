@@ -101,12 +101,12 @@ impl<'p, 'a> Seed<'p, 'a> {
         let mut nulls: Vec<String> = Vec::new();
         while let Some(key) = access.next_key::<String>()? {
             let Some(field) = ty.field(&key) else {
-                self.findings.borrow_mut().complain(format!("unknown field {:?}", self.path.with(&key)));
+                self.findings.borrow_mut().add_strict_error(format!("unknown field {:?}", self.path.with(&key)));
                 access.next_value::<IgnoredAny>()?;
                 continue;
             };
             if map.contains_key(&key) || nulls.contains(&key) {
-                self.findings.borrow_mut().complain(format!("duplicate field {:?}", self.path.with(&key)));
+                self.findings.borrow_mut().add_strict_error(format!("duplicate field {:?}", self.path.with(&key)));
             }
             let path =
                 Path::Field { parent: self.path, name: field.name(), owner: ty.base_name(), go_type: field.go_type() };
@@ -125,7 +125,7 @@ impl<'p, 'a> Seed<'p, 'a> {
         let mut map = Map::new();
         while let Some(key) = access.next_key::<String>()? {
             if map.contains_key(&key) {
-                self.findings.borrow_mut().complain(format!("duplicate field {:?}", self.path.with(&key)));
+                self.findings.borrow_mut().add_strict_error(format!("duplicate field {:?}", self.path.with(&key)));
             }
             let path = Path::Key { parent: self.path, name: &key };
             let value = access.next_value_seed(Seed { shape: element, path: &path, findings: self.findings })?;

@@ -273,9 +273,9 @@ mod tests {
 
     #[test]
     fn duplicate_mapping_keys() {
-        let (tree, complaints) = parse(b"\na: 1\nb:\n  c: x\n  c: z\na: 2\n").expect("a tree");
+        let (tree, strict_errors) = parse(b"\na: 1\nb:\n  c: x\n  c: z\na: 2\n").expect("a tree");
         let expected = ["line 5: key \"c\" already set in map", "line 6: key \"a\" already set in map"];
-        assert_eq!((tree, complaints), (json!({"a": 2, "b": {"c": "z"}}), expected.map(String::from).to_vec()));
+        assert_eq!((tree, strict_errors), (json!({"a": 2, "b": {"c": "z"}}), expected.map(String::from).to_vec()));
     }
 
     #[test]
