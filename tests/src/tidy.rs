@@ -10,7 +10,7 @@ use serde_json::Value;
 const FILE_LINES_MAX: usize = 800;
 const FUNCTION_LINES_MAX: usize = 70;
 
-/// Functions that are longer than allowed, as `file: function`. Only removals are welcome here.
+/// Functions that are longer than allowed, as `file: function`. Entries may only be removed.
 const LONG_FUNCTIONS: [&str; 0] = [];
 
 /// Crates that may contain `unsafe`, with their folders.
@@ -42,7 +42,7 @@ const FAULTS: [&str; 5] = [
 const QUESTION_WORDS: [&str; 10] = ["how", "what", "when", "where", "whether", "which", "who", "whom", "whose", "why"];
 
 fn root() -> PathBuf {
-    Path::new(env!("CARGO_MANIFEST_DIR")).parent().expect("tests/ lies in the workspace").to_owned()
+    Path::new(env!("CARGO_MANIFEST_DIR")).parent().expect("tests/ is inside the workspace").to_owned()
 }
 
 fn metadata() -> Value {
@@ -106,7 +106,7 @@ fn crates_depend_only_downwards() {
     for package in metadata["packages"].as_array().into_iter().flatten() {
         let name = package["name"].as_str().unwrap_or_default();
         let Some(layer) = layer_of.get(name) else {
-            violations.push(format!("{name} stands in no layer of the root manifest"));
+            violations.push(format!("{name} is missing from [workspace.metadata.layers]"));
             continue;
         };
         for dependency in package["dependencies"].as_array().into_iter().flatten() {
@@ -132,9 +132,9 @@ fn unit_tests_of_every_crate_have_the_checks_of_a_debug_build() {
 }
 
 #[test]
-fn exclusive_rights_are_kept() {
+fn restricted_dependencies_are_used_only_where_allowed() {
     let metadata = metadata();
-    let restricted = metadata["metadata"]["rights"].as_object().expect("[workspace.metadata.rights]");
+    let restricted = metadata["metadata"]["restricted-dependencies"].as_object().expect("[workspace.metadata.restricted-dependencies]");
     let mut violations = Vec::new();
     for package in metadata["packages"].as_array().into_iter().flatten() {
         let name = package["name"].as_str().unwrap_or_default();
@@ -163,7 +163,7 @@ fn init_stays_small() {
 }
 
 #[test]
-fn unsafe_stays_on_its_island() {
+fn unsafe_is_confined_to_allowed_crates() {
     // Split so that this file does not find itself.
     let needles = [
         concat!("unsafe", " {"),
@@ -248,9 +248,9 @@ fn long_functions(text: &str) -> Vec<(String, usize)> {
 }
 
 #[test]
-fn every_crate_says_what_it_is() {
+fn every_crate_root_is_documented() {
     let metadata = metadata();
-    let mut silent = Vec::new();
+    let mut undocumented = Vec::new();
     for package in metadata["packages"].as_array().into_iter().flatten() {
         for target in package["targets"].as_array().into_iter().flatten() {
             let kinds = names(&target["kind"]);
@@ -260,31 +260,31 @@ fn every_crate_says_what_it_is() {
             let path = target["src_path"].as_str().unwrap_or_default();
             let text = std::fs::read_to_string(path).unwrap_or_default();
             if !text.starts_with("//!") {
-                silent.push(path.to_owned());
+                undocumented.push(path.to_owned());
             }
         }
     }
-    assert!(silent.is_empty(), "crate roots without //! documentation:\n{}", silent.join("\n"));
+    assert!(undocumented.is_empty(), "crate roots without //! documentation:\n{}", undocumented.join("\n"));
 }
 
 #[test]
-fn no_merge_is_half_done() {
-    let marks = ["<".repeat(7) + " ", ">".repeat(7) + " "];
+fn no_merge_conflict_markers() {
+    let markers = ["<".repeat(7) + " ", ">".repeat(7) + " "];
     let all = files(&["*.rs", "*.md", "*.toml", "*.json", "*.yaml", "*.proto", "*.txt"]);
-    let violations = lines_where(&all, |line| marks.iter().any(|mark| line.starts_with(mark)));
-    assert!(violations.is_empty(), "marks of a merge:\n{}", violations.join("\n"));
+    let violations = lines_where(&all, |line| markers.iter().any(|marker| line.starts_with(marker)));
+    assert!(violations.is_empty(), "merge conflict markers:\n{}", violations.join("\n"));
 }
 
 #[test]
-fn nothing_is_left_for_later() {
+fn no_todo_or_debug_macros() {
     // Split so that this file does not find itself.
     let needles = [concat!("todo", "!("), concat!("unimplemented", "!("), concat!("dbg", "!(")];
     let violations = lines_where(&sources(), |line| needles.iter().any(|needle| line.contains(needle)));
-    assert!(violations.is_empty(), "unfinished places:\n{}", violations.join("\n"));
+    assert!(violations.is_empty(), "todo, unimplemented or dbg macros:\n{}", violations.join("\n"));
 }
 
 #[test]
-fn programs_that_are_not_tested_hold_no_tests() {
+fn binaries_with_tests_disabled_contain_no_tests() {
     let metadata = metadata();
     let packages = metadata["packages"].as_array().expect("packages");
     let targets = packages.iter().flat_map(|package| package["targets"].as_array().expect("targets"));
@@ -294,7 +294,7 @@ fn programs_that_are_not_tested_hold_no_tests() {
         // A program in src/ shares its folder with a library.
         .map(|main| main.parent().filter(|folder| !folder.ends_with("src")).unwrap_or(main))
         .collect();
-    assert!(!programs.is_empty(), "no manifest says `test = false`: this test can go");
+    assert!(!programs.is_empty(), "no manifest says `test = false`: remove this test");
     let root = root();
     let tested = |name: &str| programs.iter().any(|program| root.join(name).starts_with(program));
     let files: Vec<_> = sources().into_iter().filter(|(name, _)| tested(name)).collect();
@@ -329,7 +329,7 @@ fn wording_and_structure_only_improve() {
         crates.insert(format!("{}/", folder.display()), (package["name"].as_str().unwrap_or_default(), Vec::new()));
     }
     for (name, text) in &sources {
-        // Crates can lie in the folder of another one.
+        // A crate's directory can be nested in another's.
         let owner = crates.iter_mut().filter(|(folder, _)| name.starts_with(*folder)).max_by_key(|(f, _)| f.len());
         if let Some((_, (_, files))) = owner {
             files.push((name, text));

@@ -1,7 +1,7 @@
 //! API server integration tests against a real server and store, run as local processes and reached over TLS. They are
 //! separate from the scenarios because floods and malformed input would disturb a shared cluster.
 
-mod answers;
+mod responses;
 mod audit;
 mod conformance;
 mod connections;
@@ -18,7 +18,7 @@ mod kubectl;
 mod lists;
 mod python;
 mod requests;
-pub mod rights;
+pub mod permissions;
 mod session;
 mod shell;
 mod surface;
@@ -62,11 +62,11 @@ const CHECKS: &[Check] = &[
     },
     plain("surface", Store::Corten, |stack| Box::pin(surface::run(stack))),
     Check {
-        name: "answers",
+        name: "responses",
         store: Store::Corten,
         arguments: &["--service-cluster-ip-range=10.96.0.0/16,fd00:96::/112"],
         files: &[],
-        run: |stack| Box::pin(answers::run(stack)),
+        run: |stack| Box::pin(responses::run(stack)),
     },
     Check {
         name: "lists",
@@ -106,7 +106,7 @@ const CHECKS: &[Check] = &[
         files: &[("authentication.yaml", requests::AUTHENTICATION)],
         run: |stack| Box::pin(identity::run(stack)),
     },
-    plain("rights", Store::Corten, |stack| Box::pin(rights::run(stack))),
+    plain("permissions", Store::Corten, |stack| Box::pin(permissions::run(stack))),
     Check {
         name: "encryption",
         store: Store::Corten,

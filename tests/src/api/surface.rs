@@ -54,11 +54,11 @@ async fn check_negotiation(session: &mut Session) -> Result<Vec<String>> {
     ];
     let mut failures = Vec::new();
     for (path, accept, status, media) in table {
-        let headers = [("accept", accept), ("audit-id", "of the client")];
+        let headers = [("accept", accept), ("audit-id", "client-audit-id")];
         let response = session.request_with(Method::GET, path, &headers, Bytes::new()).await?;
         let header = |name: &str| response.headers.get(name).and_then(|v| v.to_str().ok()).unwrap_or_default();
         let got = (response.status, header("content-type"), header("audit-id"));
-        if got != (status, media, "of the client") {
+        if got != (status, media, "client-audit-id") {
             failures.push(format!("{path} as {accept}: {got:?}"));
         }
     }
@@ -210,7 +210,7 @@ async fn legacy(session: &mut Session, expected: &Surface) -> Result<Surface> {
     for group in list(&session.get("/apis").await?.json()["groups"]) {
         versions.extend(list(&group["versions"]).iter().map(|v| text(&v["groupVersion"]).to_owned()));
         let alone = session.get(&format!("/apis/{}", text(&group["name"]))).await?.json();
-        ensure!(alone["versions"] == group["versions"], "two answers for {}", group["name"]);
+        ensure!(alone["versions"] == group["versions"], "/apis and the group document list different versions of {}", group["name"]);
     }
     let known: BTreeSet<&String> = expected.keys().map(|(version, _)| version).collect();
     ensure!(versions.iter().collect::<BTreeSet<_>>() == known, "the versions {versions:?}");

@@ -12,7 +12,7 @@ use tokio::time::MissedTickBehavior;
 
 use super::proxy::Proxy;
 use super::snapshot::{self, Detail, Snapshot};
-use super::story::{self, NAMESPACES, PHASES};
+use super::script::{self, NAMESPACES, PHASES};
 use crate::bench::hollow;
 use crate::bench::stack::{Component, Stack, Store};
 
@@ -30,7 +30,7 @@ const STABLE_POLLS: usize = 15;
 const MATCHING_POLLS: usize = 4;
 const TIMEOUT: Duration = Duration::from_secs(120);
 
-/// Resources that the story or the controllers create.
+/// Resources that the script or the controllers create.
 pub const RESOURCES: &[Resource<'static>] = &[
     resource::NAMESPACES,
     resource::PODS,
@@ -79,18 +79,18 @@ async fn reference(victim: Component) -> Result<Reference> {
     let round = Round::start(Store::Corten, victim, None).await?;
     let mut snapshots = Vec::new();
     for phase in PHASES {
-        story::play(&round.client, phase).await?;
+        script::run_phase(&round.client, phase).await?;
         let settled = wait_until_stable(phase.effects, async || take_snapshot(&round.client).await).await;
         snapshots.push(settled.with_context(|| format!("phase {}", phase.name))?);
     }
     Ok(Reference { snapshots, writes: round.proxy.writes() })
 }
 
-/// Replays the story, killing the victim after `every` writes. Returns the number of kills.
+/// Replays the script, killing the victim after `every` writes. Returns the number of kills.
 async fn replay(store: Store, victim: Component, every: Option<usize>, reference: &Reference) -> Result<usize> {
     let mut round = Round::start(store, victim, every).await?;
     for (phase, expected) in PHASES.iter().zip(&reference.snapshots) {
-        story::play(&round.client, phase).await?;
+        script::run_phase(&round.client, phase).await?;
         round.wait_for_state(expected).await.with_context(|| format!("phase {}", phase.name))?;
     }
     Ok(round.kills)

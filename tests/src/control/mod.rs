@@ -6,10 +6,10 @@ mod controllers;
 mod faults;
 mod placement;
 mod proxy;
-mod rest;
+mod idle;
 mod rollouts;
 mod snapshot;
-mod story;
+mod script;
 mod swapped;
 
 use std::time::Instant;
@@ -28,7 +28,7 @@ const CHECKS: &[Check] = &[
     Check { name: "bad_input", run: |_| Box::pin(bad_input::run()) },
     Check { name: "placement", run: |_| Box::pin(placement::run()) },
     Check { name: "swapped", run: |_| Box::pin(swapped::run()) },
-    Check { name: "rest", run: |_| Box::pin(rest::run()) },
+    Check { name: "idle", run: |_| Box::pin(idle::run()) },
 ];
 
 /// Runs the named checks, or all, until one fails. `every` overrides the numbers of writes between kills.

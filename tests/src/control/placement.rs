@@ -246,7 +246,7 @@ async fn preemption(client: &Client) -> Result<()> {
     };
     for class in ["low", "middle", "high"] {
         create(client, &important(class)).await?;
-        eventually("a node of its own", async || node_of(client, class).await.map(drop)).await?;
+        eventually("the pod to be scheduled", async || node_of(client, class).await.map(drop)).await?;
     }
     let cleared = node_of(client, "low").await?;
     create(client, &important("urgent")).await?;

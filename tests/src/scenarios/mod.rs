@@ -12,7 +12,7 @@ mod devices;
 mod documents;
 mod full_disk;
 mod hardening;
-mod insides;
+mod pod_environment;
 mod joining;
 mod kills;
 mod kubelet;
@@ -31,12 +31,12 @@ mod reset;
 mod resize;
 mod restarts;
 mod restore;
-mod shares;
-mod stock;
+mod nfs;
+mod upstream_control_plane;
 mod storage;
 mod streams;
-mod taken;
-mod verdicts;
+mod compromised_node;
+mod pod_failures;
 mod workload;
 
 pub struct Scenario {
@@ -67,8 +67,8 @@ pub const SCENARIOS: &[Scenario] = &[
     everywhere("access", access::run),
     everywhere("kubelet", kubelet::run),
     everywhere("resize", resize::run),
-    everywhere("insides", insides::run),
-    everywhere("verdicts", verdicts::run),
+    everywhere("pod_environment", pod_environment::run),
+    everywhere("pod_failures", pod_failures::run),
     everywhere("controllers", controllers::run),
     everywhere("streams", streams::run),
     everywhere("refusals", refusals::run),
@@ -83,7 +83,7 @@ pub const SCENARIOS: &[Scenario] = &[
         why_not: "it looks at log files of the node from this host",
         run: limits::run,
     },
-    Scenario { name: "stock", drivers: NAMESPACE, why_not: "an image has one control plane", run: stock::run },
+    Scenario { name: "upstream_control_plane", drivers: NAMESPACE, why_not: "an image has one control plane", run: upstream_control_plane::run },
     Scenario { name: "next_runtime", drivers: NAMESPACE, why_not: "an image has one runtime", run: next_runtime::run },
     Scenario {
         name: "node_faults",
@@ -94,7 +94,7 @@ pub const SCENARIOS: &[Scenario] = &[
     Scenario {
         name: "load_balancer",
         drivers: NAMESPACE,
-        why_not: "nobody stands beside a virtual machine on its network yet",
+        why_not: "a virtual machine has no other host on its network yet",
         run: load_balancer::run,
     },
     Scenario {
@@ -128,10 +128,10 @@ pub const SCENARIOS: &[Scenario] = &[
         run: pressure::run,
     },
     Scenario {
-        name: "shares",
+        name: "nfs",
         drivers: QEMU,
         why_not: "a node in namespaces has its host's kernel, which may have no NFS client",
-        run: shares::run,
+        run: nfs::run,
     },
     everywhere("power", power::run),
     // Last: for five minutes afterwards the node takes no pods, as with upstream's kubelet (disk pressure).

@@ -3,7 +3,7 @@
 use anyhow::{Result, ensure};
 use qemu::{down, up};
 
-use super::insides;
+use super::pod_environment;
 use crate::context::Context;
 
 const CLUSTER: &str = "e2enext";
@@ -48,7 +48,7 @@ fn on_it(next: &Context) -> Result<()> {
     next.prepare()?;
     let version = next.kubectl("get nodes -o jsonpath={.items[*].status.nodeInfo.containerRuntimeVersion}")?;
     ensure!(version.starts_with("containerd://2."), "the node has {version}");
-    insides::run(next)?;
+    pod_environment::run(next)?;
     next.apply(WORDS)?;
     for pod in APART {
         next.apply(&POD.replace("NAME", pod))?;

@@ -8,8 +8,8 @@ use client::{ListParams, Patch, Resource};
 use http::Method;
 use serde_json::{Value, json};
 
-use super::ground::{Fixture, expect_subset};
-use super::{Test, life, table};
+use super::fixture::{Fixture, expect_subset};
+use super::{Test, lifecycle, table};
 
 pub const TESTS: &[Test] = table! {
     "[sig-auth] ServiceAccounts should allow opting out of API token automount" => token_automount(),
@@ -94,7 +94,7 @@ async fn access_review(fixture: Fixture) -> Result<()> {
 /// Covers the approval subresource and the signer field selector of CSRs.
 async fn csr_approval(fixture: Fixture) -> Result<()> {
     let (name, signer) = (&fixture.namespace, format!("example.com/{}", fixture.namespace));
-    let mut request = life::object_of(CSRS.plural)?;
+    let mut request = lifecycle::object_of(CSRS.plural)?;
     request["metadata"] = json!({"name": name});
     request["spec"]["signerName"] = json!(signer);
     let created = fixture.create(CSRS, &request).await?;

@@ -10,7 +10,7 @@ use tokio::io::{AsyncBufReadExt as _, AsyncRead, AsyncReadExt as _, AsyncWrite, 
 use tokio::net::{TcpStream, UnixStream};
 use tokio::process::Command;
 
-use super::ground::Fixture;
+use super::fixture::Fixture;
 use super::{Test, table};
 
 pub const TESTS: &[Test] = table! {

@@ -7,7 +7,7 @@ use client::resource::{DEPLOYMENTS, EVENTS};
 use http::Method;
 use serde_json::{Value, json};
 
-use super::ground::Fixture;
+use super::fixture::Fixture;
 use super::{Test, table};
 
 pub const TESTS: &[Test] = table! {

@@ -8,7 +8,7 @@ use http::Method;
 use serde_json::{Value, json};
 use tokio::time::{Duration, interval};
 
-use super::ground::Fixture;
+use super::fixture::Fixture;
 use super::{Test, table};
 
 pub const TESTS: &[Test] = table! {

@@ -4,9 +4,9 @@
 mod accounts;
 mod commands;
 mod discovery;
-mod ground;
-mod left_out;
-mod life;
+mod fixture;
+mod skipped;
+mod lifecycle;
 mod lists;
 mod namespaces;
 mod pods;
@@ -24,8 +24,8 @@ use futures_util::future::BoxFuture;
 use futures_util::{StreamExt as _, stream};
 use serde_json::{Value, json};
 
-use self::ground::Fixture;
-use self::left_out::SKIPPED;
+use self::fixture::Fixture;
+use self::skipped::SKIPPED;
 use super::session::Server;
 use crate::bench::hollow;
 use crate::bench::stack::Stack;
@@ -43,7 +43,7 @@ pub const ARGUMENTS: &[&str] = &["--etcd-compaction-interval=10s"];
 struct Test {
     /// Upstream's name, without `[Conformance]` at its end.
     name: &'static str,
-    play: fn(Fixture) -> BoxFuture<'static, Result<()>>,
+    run: fn(Fixture) -> BoxFuture<'static, Result<()>>,
 }
 
 /// Builds a table of names and test functions, which may take arguments after the fixture.
@@ -51,7 +51,7 @@ macro_rules! table {
     ($($name:literal => $function:ident($($argument:expr),*)),* $(,)?) => {
         &[$($crate::api::conformance::Test {
             name: $name,
-            play: |fixture| Box::pin($function(fixture $(, $argument)*)),
+            run: |fixture| Box::pin($function(fixture $(, $argument)*)),
         }),*]
     };
 }
@@ -73,7 +73,7 @@ const TESTS: &[&[Test]] = &[
 /// A unit of execution that covers one or more upstream tests.
 enum Case {
     One(&'static Test),
-    Lifecycle(Box<life::Row>),
+    Lifecycle(Box<lifecycle::Row>),
 }
 
 impl Case {
@@ -86,15 +86,15 @@ impl Case {
 
     async fn execute(&self, fixture: Fixture) -> Result<()> {
         match self {
-            Case::One(test) => (test.play)(fixture).await,
-            Case::Lifecycle(row) => life::play(&fixture, row).await.with_context(|| row.plural().to_owned()),
+            Case::One(test) => (test.run)(fixture).await,
+            Case::Lifecycle(row) => lifecycle::run(&fixture, row).await.with_context(|| row.plural().to_owned()),
         }
     }
 }
 
 fn cases() -> Result<Vec<Case>> {
     let particular = TESTS.iter().copied().flatten().map(Case::One);
-    Ok(particular.chain(life::rows()?.into_iter().map(|row| Case::Lifecycle(Box::new(row)))).collect())
+    Ok(particular.chain(lifecycle::rows()?.into_iter().map(|row| Case::Lifecycle(Box::new(row)))).collect())
 }
 
 pub async fn run(mut stack: Stack) -> Result<()> {
@@ -103,18 +103,18 @@ pub async fn run(mut stack: Stack) -> Result<()> {
     std::fs::copy(stack.path("admin.conf"), &kubeconfig)?;
     let cases = cases()?;
     let numbered = cases.iter().enumerate();
-    let all: Vec<_> = numbered.map(|(number, play)| run_indexed(&stack, &kubeconfig, number, play)).collect();
+    let all: Vec<_> = numbered.map(|(number, case)| run_indexed(&stack, &kubeconfig, number, case)).collect();
     let ended: Vec<(usize, Result<()>)> = stream::iter(all).buffer_unordered(CONCURRENCY).collect().await;
     hollow_nodes.abort();
     report(&cases, &ended)
 }
 
 /// Runs one case and returns its index and result.
-async fn run_indexed(stack: &Stack, kubeconfig: &Path, number: usize, play: &Case) -> (usize, Result<()>) {
-    (number, run_case(stack, kubeconfig, number, play).await)
+async fn run_indexed(stack: &Stack, kubeconfig: &Path, number: usize, case: &Case) -> (usize, Result<()>) {
+    (number, run_case(stack, kubeconfig, number, case).await)
 }
 
-async fn run_case(stack: &Stack, kubeconfig: &Path, number: usize, play: &Case) -> Result<()> {
+async fn run_case(stack: &Stack, kubeconfig: &Path, number: usize, case: &Case) -> Result<()> {
     let fixture = Fixture {
         client: stack.client()?,
         server: Server { address: stack.api_address(), tls: stack.tls_of("root", &["system:masters"])? },
@@ -126,7 +126,7 @@ async fn run_case(stack: &Stack, kubeconfig: &Path, number: usize, play: &Case) 
         // Pods need the default service account.
         fixture.until(SERVICEACCOUNTS, "default", Value::is_object).await?;
         fixture.until(CONFIGMAPS, "kube-root-ca.crt", Value::is_object).await?;
-        play.execute(fixture).await
+        case.execute(fixture).await
     };
     tokio::time::timeout(TIMEOUT, playing).await.context("timed out")?
 }
@@ -155,8 +155,8 @@ fn report(cases: &[Case], ended: &[(usize, Result<()>)]) -> Result<()> {
         failures.iter().for_each(|failure| println!("  FAILED {name}: {failure}"));
     }
     let [passed, failed] = families.values().fold([0, 0], |[p, f], [passed, failed]| [p + passed, f + failed]);
-    let left_out: usize = SKIPPED.iter().map(|(_, names)| names.len()).sum();
-    println!("  {passed} passed, {failed} failed, {left_out} skipped");
+    let skipped: usize = SKIPPED.iter().map(|(_, names)| names.len()).sum();
+    println!("  {passed} passed, {failed} failed, {skipped} skipped");
     ensure!(failed == 0, "{failed} of upstream's conformance tests fail");
     Ok(())
 }
@@ -176,10 +176,10 @@ mod tests {
     #[test]
     fn every_test_is_run_or_skipped() {
         let cases = cases().unwrap();
-        let played: BTreeSet<&str> = cases.iter().flat_map(Case::names).collect();
-        let left_out: BTreeSet<&str> = SKIPPED.iter().flat_map(|(_, names)| names.iter().copied()).collect();
-        assert!(played.is_disjoint(&left_out));
-        assert_eq!(played.len() + left_out.len(), 127);
+        let covered: BTreeSet<&str> = cases.iter().flat_map(Case::names).collect();
+        let skipped: BTreeSet<&str> = SKIPPED.iter().flat_map(|(_, names)| names.iter().copied()).collect();
+        assert!(covered.is_disjoint(&skipped));
+        assert_eq!(covered.len() + skipped.len(), 127);
         assert_eq!(family("[sig-apps] CronJob should"), "sig-apps");
     }
 }

@@ -5,7 +5,7 @@ use client::Patch;
 use client::resource::{NAMESPACES, SERVICES};
 use serde_json::{Value, json};
 
-use super::ground::{Fixture, expect_newer, expect_rejected, expect_subset};
+use super::fixture::{Fixture, expect_newer, expect_rejected, expect_subset};
 use super::{Test, table};
 
 pub const TESTS: &[Test] = table! {

@@ -5,7 +5,7 @@ use client::resource::{CONFIGMAPS, NODES, PODS, SECRETS};
 use client::{ListParams, Resource};
 use serde_json::{Value, json};
 
-use super::ground::{Fixture, expect_rejected, expect_subset};
+use super::fixture::{Fixture, expect_rejected, expect_subset};
 use super::{Test, table};
 
 pub const TESTS: &[Test] = table! {

@@ -5,7 +5,7 @@ use client::resource::{CONFIGMAPS, PODS, REPLICASETS, SECRETS, SERVICES};
 use client::{Patch, Resource};
 use serde_json::{Value, json};
 
-use super::ground::{Fixture, expect_rejected, expect_subset, has_subset};
+use super::fixture::{Fixture, expect_rejected, expect_subset, has_subset};
 use super::{Test, table};
 
 pub const TESTS: &[Test] = table! {

@@ -6,7 +6,7 @@ use client::resource::{ENDPOINTS, ENDPOINTSLICES, SERVICES};
 use client::{ListParams, Resource};
 use serde_json::{Value, json};
 
-use super::ground::{Fixture, Watch, expect_subset};
+use super::fixture::{Fixture, Watch, expect_subset};
 use super::{Test, table};
 
 pub const TESTS: &[Test] = table! {

@@ -1,9 +1,9 @@
 //! The golden corpus, one file per API group. Each resource has a minimal object with its expected defaults, an invalid
-//! object with its error, a forbidden update, and its subresources. [`life`] has the checks common to all resources.
+//! object with its error, a forbidden update, and its subresources. [`lifecycle`] has the common checks.
 //! Expectations come from upstream's documentation, OpenAPI document and clients, never from recording this server.
 
-mod life;
-mod shown;
+mod lifecycle;
+mod representations;
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -46,36 +46,36 @@ const FILES: &[&str] = &[
 #[serde(deny_unknown_fields)]
 struct Row {
     /// Path of the collection.
-    at: String,
+    path: String,
     /// Object to create; null if the resource cannot be created.
     object: Value,
     /// Expected values in the response, by JSON pointer.
     expect: BTreeMap<String, Value>,
     /// Status code of a create that persists nothing.
     #[serde(default = "status_created")]
-    answer: u16,
+    create_status: u16,
     /// Field that the server fills in asynchronously.
-    settled: Option<String>,
+    async_field: Option<String>,
     /// Merge patch that makes the object invalid.
-    wrong: Option<Value>,
+    invalid_patch: Option<Value>,
     /// Status code for the invalid object.
     #[serde(default = "status_invalid")]
-    refused: u16,
+    invalid_status: u16,
     /// Substring of the expected error message.
     #[serde(default)]
-    says: String,
+    error_contains: String,
     /// Merge patch of an immutable field.
-    fixed: Option<Value>,
-    /// Substring of the error expected for `fixed`.
+    immutable_patch: Option<Value>,
+    /// Substring of the error expected for `immutable_patch`.
     #[serde(default)]
-    fixed_says: String,
+    immutable_error_contains: String,
     /// A status as a controller would write it.
     status: Option<Value>,
     /// Subresource requests, in order.
     #[serde(default)]
     steps: Vec<Step>,
     /// Merge patch that derives a second object; by default only the name changes.
-    other: Option<Value>,
+    second_object_patch: Option<Value>,
 }
 
 /// A request to a subresource.
@@ -93,7 +93,7 @@ struct Step {
     #[serde(default)]
     expect: BTreeMap<String, Value>,
     #[serde(default)]
-    says: String,
+    error_contains: String,
 }
 
 fn status_created() -> u16 {
@@ -136,8 +136,8 @@ fn rows() -> Result<Vec<Row>> {
 
 /// Returns the corpus objects that are persisted, with their collection paths.
 pub fn persisted_objects() -> Result<Vec<(String, Value)>> {
-    let kept = |row: &Row| row.answer == status_created() && row.object["metadata"]["name"].is_string();
-    Ok(rows()?.into_iter().filter(kept).map(|row| (row.at, row.object)).collect())
+    let kept = |row: &Row| row.create_status == status_created() && row.object["metadata"]["name"].is_string();
+    Ok(rows()?.into_iter().filter(kept).map(|row| (row.path, row.object)).collect())
 }
 
 pub async fn run(stack: Stack) -> Result<()> {
@@ -149,15 +149,15 @@ pub async fn run(stack: Stack) -> Result<()> {
     let mut surface = discover(&mut session).await?;
     let (mut failures, mut requests) = (Vec::new(), 0);
     for row in &rows {
-        let (path, plural) = split_path(&row.at);
+        let (path, plural) = split_path(&row.path);
         let Some(known) = surface.remove(&(path.to_owned(), plural.to_owned())) else {
-            failures.push(format!("{}: missing from discovery", row.at));
+            failures.push(format!("{}: missing from discovery", row.path));
             continue;
         };
         // A failed request may leave the connection unusable.
         let mut session = server.open().await?;
         if let Err(error) = check_resource(&server, &mut session, row, &known).await {
-            failures.push(format!("{}: {error:#}", row.at));
+            failures.push(format!("{}: {error:#}", row.path));
         }
         requests += session.requests();
     }
@@ -169,11 +169,11 @@ pub async fn run(stack: Stack) -> Result<()> {
 
 async fn check_resource(server: &Server, session: &mut Session, row: &Row, known: &ApiResource) -> Result<()> {
     if row.object.is_null() {
-        let list = session.get(&row.at).await?;
+        let list = session.get(&row.path).await?;
         expect_status(&list, 200, "a list")?;
         expect_fields(&list.json(), &row.expect)
     } else if known.can("get") {
-        life::check_lifecycle(server, session, row, known).await
+        lifecycle::check_lifecycle(server, session, row, known).await
     } else {
         check_unpersisted(session, row, known).await
     }
@@ -181,33 +181,33 @@ async fn check_resource(server: &Server, session: &mut Session, row: &Row, known
 
 /// Checks a resource that is not persisted, such as a review.
 async fn check_unpersisted(session: &mut Session, row: &Row, known: &ApiResource) -> Result<()> {
-    let response = session.request(Method::POST, &row.at, JSON, Bytes::from(row.object.to_string())).await?;
-    expect_status(&response, row.answer, "creation")?;
-    if row.answer == status_created() {
+    let response = session.request(Method::POST, &row.path, JSON, Bytes::from(row.object.to_string())).await?;
+    expect_status(&response, row.create_status, "creation")?;
+    if row.create_status == status_created() {
         ensure!(response.json()["kind"] == known.kind.as_str(), "the kind of {}", text(&response));
     }
     expect_fields(&response.json(), &row.expect)?;
-    expect_status(&session.get(&row.at).await?, 405, "listing an unpersisted resource")?;
+    expect_status(&session.get(&row.path).await?, 405, "listing an unpersisted resource")?;
     check_validation(session, row, known, "").await
 }
 
 /// An invalid object gets a 422 with all the details that tools read.
 async fn check_validation(session: &mut Session, row: &Row, known: &ApiResource, name: &str) -> Result<()> {
-    let Some(patch) = &row.wrong else { return Ok(()) };
+    let Some(patch) = &row.invalid_patch else { return Ok(()) };
     let mut object = row.object.clone();
     if !name.is_empty() {
         object["metadata"]["name"] = json!(name);
     }
     merge(&mut object, patch);
-    let response = session.request(Method::POST, &row.at, JSON, Bytes::from(object.to_string())).await?;
-    if row.refused != status_invalid() {
-        return expect_error(&response, row.refused, &row.says);
+    let response = session.request(Method::POST, &row.path, JSON, Bytes::from(object.to_string())).await?;
+    if row.invalid_status != status_invalid() {
+        return expect_error(&response, row.invalid_status, &row.error_contains);
     }
     let name = object["metadata"]["name"].as_str().unwrap_or_default();
     let group_kind = known.group_kind();
     // Upstream omits the kind for these.
     let unnamed = group_kind.find("SubjectAccessReview.").and_then(|_| group_kind.find('.'));
-    expect_invalid(&response, &group_kind[unnamed.unwrap_or(0)..], name, &row.says).context("an invalid object")
+    expect_invalid(&response, &group_kind[unnamed.unwrap_or(0)..], name, &row.error_contains).context("an invalid object")
 }
 
 /// Expects a Status with reason Invalid whose causes match its message.

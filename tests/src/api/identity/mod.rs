@@ -2,7 +2,7 @@
 //! impersonation. Each method is tested with valid and invalid credentials.
 
 mod accounts;
-mod endings;
+mod expiry;
 mod issuer;
 mod jwt;
 
@@ -41,8 +41,8 @@ pub async fn run(mut stack: Stack) -> Result<()> {
     impersonation(&stack, &mut admin).await.context("impersonation")?;
     bootstrap(&mut admin, &mut anonymous).await.context("bootstrap tokens")?;
     accounts::run(&stack, &mut admin, &mut anonymous).await.context("tokens of service accounts")?;
-    endings::run(&stack, &mut admin).await.context("credential expiry on open connections")?;
-    endings::terminating(&mut admin, &mut anonymous).await.context("a pod that hangs in Terminating")?;
+    expiry::run(&stack, &mut admin).await.context("credential expiry on open connections")?;
+    expiry::terminating(&mut admin, &mut anonymous).await.context("a pod that hangs in Terminating")?;
     signing(&stack, &mut admin).await.context("certificate signing requests")?;
     issuer.check_rotation(&mut anonymous).await.context("OpenID Connect key rotation")?;
     accounts::rotation(&mut stack).await.context("service account key rotation")

@@ -3,7 +3,7 @@
     clients.py URL CA CERTIFICATE KEY CORPUS
 
 The corpus is the folder of golden objects. Every call is found by the path that the client's own code names, so that a resource of the corpus
-which the client cannot reach is an error. The client was generated from upstream's OpenAPI document: an answer that does not fit its models raises.
+which the client cannot reach is an error. The client was generated from upstream's OpenAPI document: a response that does not fit its models raises.
 """
 
 import copy
@@ -39,7 +39,7 @@ class Resource:
 
     def __init__(self, api, calls, dynamic_client, row):
         self.api, self.calls, self.dynamic, self.row = api, calls, dynamic_client, row
-        self.path = row["at"].replace(f"/namespaces/{NAMESPACE}/", "/namespaces/{namespace}/")
+        self.path = row["path"].replace(f"/namespaces/{NAMESPACE}/", "/namespaces/{namespace}/")
         self.where = {"namespace": NAMESPACE} if "{namespace}" in self.path else {}
 
     def call(self, verb, sub="", **arguments):
@@ -52,26 +52,26 @@ class Resource:
         """The corpus's JSON as an object of the model that a create takes and returns."""
         kind = re.search(r":return: (\w+)", inspect.getdoc(self.calls[("POST", self.path)]))[1]
 
-        class Answer:
+        class Response:
             data = json.dumps(value)
 
-        return self.api.deserialize(Answer, kind)
+        return self.api.deserialize(Response, kind)
 
     def review(self):
         try:
-            made = self.call("POST", body=self.model(self.row["object"]))
-            assert self.row.get("answer", 201) == 201, made
+            created = self.call("POST", body=self.model(self.row["object"]))
+            assert self.row.get("create_status", 201) == 201, created
         except ApiException as refused:
-            assert refused.status == self.row.get("answer"), refused
+            assert refused.status == self.row.get("create_status"), refused
 
-    def life(self):
+    def lifecycle(self):
         body = self.model(self.row["object"])
         name = body.metadata.name
         of = {"name": name}
         before = self.call("GET").metadata.resource_version
-        made = self.call("POST", body=body, field_manager="python")
-        kind = type(made)
-        assert kind is type(body) and made.metadata.uid, made
+        created = self.call("POST", body=body, field_manager="python")
+        kind = type(created)
+        assert kind is type(body) and created.metadata.uid, created
         labels = {"metadata": {"labels": {"python": "yes"}}}
         assert self.call("PATCH", "/{name}", body=labels, **of).metadata.labels["python"] == "yes"
         read, replaced = self.put(of, annotate)
@@ -124,7 +124,7 @@ class Resource:
         lists = re.search(r":return: (\w+)List", inspect.getdoc(self.calls[("GET", self.path)]))[1]
         if not hasattr(client, lists):
             # The client derives the model from its list's, which for two kinds of one name in different groups is wrong.
-            assert self.row["at"].endswith("/resourceclaims"), lists
+            assert self.row["path"].endswith("/resourceclaims"), lists
             return
         selector = f"metadata.name={name}"
         of = dict(resource_version=since, field_selector=selector, timeout_seconds=10, **self.where)
@@ -154,27 +154,27 @@ def run(url, ca, certificate, key, corpus):
     api = client.ApiClient(configuration)
     calls, dynamic_client = typed_calls(api), dynamic.DynamicClient(api)
     rows = [row for file in sorted(pathlib.Path(corpus).glob("*.json")) for row in json.loads(file.read_text())]
-    wrong = []
-    made = client.CoreV1Api(api).create_namespaced_service_account(NAMESPACE, {"metadata": {"name": "default"}})
-    assert isinstance(made, client.V1ServiceAccount), made
+    failures = []
+    created = client.CoreV1Api(api).create_namespaced_service_account(NAMESPACE, {"metadata": {"name": "default"}})
+    assert isinstance(created, client.V1ServiceAccount), created
     for row in rows:
         resource = Resource(api, calls, dynamic_client, row)
         try:
             if row["object"] is None:
                 resource.call("GET")
             elif resource.can("GET", "/{name}"):
-                resource.life()
+                resource.lifecycle()
             else:
                 resource.review()
         except Exception as error:
-            wrong.append(f"{row['at']}: {type(error).__name__}: {error}")
+            failures.append(f"{row['path']}: {type(error).__name__}: {error}")
     discovered = len(dynamic_client.resources.search())
     minor = client.VersionApi(api).get_code().minor
     print(f"  {len(rows)} resources by {len(calls)} typed calls, {discovered} by discovery, of a server of 1.{minor}")
-    return wrong
+    return failures
 
 
 if __name__ == "__main__":
-    said = run(*sys.argv[1:])
-    print("\n".join(said), file=sys.stderr)
-    sys.exit(1 if said else 0)
+    failures = run(*sys.argv[1:])
+    print("\n".join(failures), file=sys.stderr)
+    sys.exit(1 if failures else 0)

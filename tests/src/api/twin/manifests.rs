@@ -1,4 +1,4 @@
-//! Realistic manifests. Each field in `manifests.yaml` is omitted, null and empty in turn; `habits.yaml` has quirky
+//! Realistic manifests. Each field in `manifests.yaml` is omitted, null and empty in turn; `quirks.yaml` has quirky
 //! manifests that are sent unchanged.
 
 use anyhow::{Context as _, Result};
@@ -91,7 +91,7 @@ fn has_null(value: &Value) -> bool {
 
 /// Creates the manifests unchanged, then resends them with each update method.
 pub async fn quirky_manifests(both: &mut ServerPair, found: &mut Differences) -> Result<()> {
-    for object in read(include_str!("habits.yaml"))? {
+    for object in read(include_str!("quirks.yaml"))? {
         let at = collection(both.ours(), &object).await?;
         let resource = at.rsplit('/').next().unwrap_or_default();
         let name = object["metadata"]["name"].as_str().unwrap_or_default();

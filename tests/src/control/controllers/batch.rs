@@ -11,7 +11,7 @@ use crate::control::bad_input::within;
 const JOBS: Resource<'static> = Resource::new("batch", "v1", "jobs", "Job", true);
 const CRONJOBS: Resource<'static> = Resource::new("batch", "v1", "cronjobs", "CronJob", true);
 
-/// A Job whose pods run until the story says otherwise.
+/// A Job whose pods run until the case says otherwise.
 fn job(spec: &Value) -> Value {
     let mut template = idle_template("sum");
     template["spec"]["restartPolicy"] = "Never".into();

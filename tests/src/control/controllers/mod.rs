@@ -1,4 +1,4 @@
-//! Black-box tests of each controller: short stories that run concurrently, each in its own namespace.
+//! Black-box tests of each controller: short test cases that run concurrently, each in its own namespace.
 
 mod batch;
 mod cluster;
@@ -32,18 +32,18 @@ const POD_START_DELAY: Duration = Duration::from_millis(20);
 /// Timeout for effects that should be immediate, allowing for slow machines.
 const PROPAGATION_TIMEOUT: Duration = Duration::from_secs(60);
 
-struct Story {
+struct Case {
     name: &'static str,
-    run_story: fn(Fixture) -> LocalBoxFuture<'static, Result<()>>,
+    run: fn(Fixture) -> LocalBoxFuture<'static, Result<()>>,
 }
 
-macro_rules! stories {
+macro_rules! cases {
     ($($module:ident: $($name:ident)*;)*) => {
-        &[$($(Story { name: stringify!($name), run_story: |fixture| Box::pin(async move { $module::$name(&fixture).await }) },)*)*]
+        &[$($(Case { name: stringify!($name), run: |fixture| Box::pin(async move { $module::$name(&fixture).await }) },)*)*]
     };
 }
 
-const STORIES: &[Story] = stories! {
+const CASES: &[Case] = cases! {
     workloads: replication_refused replication_claims stateful_revisions proportional_scaling refused_set rollout_status;
     batch: failure_policy index_backoff success_policy suspension cron_forbids cron_replaces;
     cluster: ring_of_owners one_owner_stays wrong_owners namespace_order unanswered_group root_certificate bootstrap_tokens;
@@ -77,7 +77,7 @@ pub async fn run() -> Result<()> {
         lost: Arc::clone(&lost),
         proxy: Arc::clone(&proxy),
     };
-    let results = join_all(STORIES.iter().map(|story| run_story(story, fixture(story.name)))).await;
+    let results = join_all(CASES.iter().map(|case| run_case(case, fixture(case.name)))).await;
     hollow_nodes.abort();
     for child in &mut children {
         // The process may have exited already.
@@ -90,21 +90,21 @@ pub async fn run() -> Result<()> {
     Ok(())
 }
 
-async fn run_story(story: &Story, fixture: Fixture) -> Result<()> {
+async fn run_case(case: &Case, fixture: Fixture) -> Result<()> {
     let start = Instant::now();
     let namespace = json!({"apiVersion": "v1", "kind": "Namespace", "metadata": {"name": fixture.namespace}});
     fixture.client.create(NAMESPACES, None, &namespace).await?;
     rollouts::wait_for_service_account(&fixture.client, &fixture.namespace).await?;
-    let result = (story.run_story)(fixture).await;
-    println!("  {:5.1} s  {}", start.elapsed().as_secs_f64(), story.name);
-    result.with_context(|| format!("story {}", story.name))
+    let result = (case.run)(fixture).await;
+    println!("  {:5.1} s  {}", start.elapsed().as_secs_f64(), case.name);
+    result.with_context(|| format!("case {}", case.name))
 }
 
 fn node(number: usize) -> String {
     format!("bench-node-{number}")
 }
 
-/// A story's namespace and its access to the cluster.
+/// A test case's namespace and its access to the cluster.
 struct Fixture {
     client: Client,
     namespace: String,

@@ -63,7 +63,7 @@ pub(super) async fn ephemeral_volumes(fixture: &Fixture) -> Result<()> {
     fixture.until_gone(PERSISTENTVOLUMECLAIMS, "user-scratch").await
 }
 
-/// Claims without a class get a default class retroactively, unless they opt out. All other stories name their class.
+/// Claims without a class get a default class retroactively, unless they opt out. All other cases name their class.
 pub(super) async fn late_default_class(fixture: &Fixture) -> Result<()> {
     for (name, class) in [("any", Value::Null), ("none", "".into())] {
         fixture.create(PERSISTENTVOLUMECLAIMS, json!({"metadata": {"name": name}, "spec": claim(class)})).await?;

@@ -1,4 +1,4 @@
-//! One object of each kind that controllers write and that the story does not cover.
+//! One object of each kind that controllers write and that the script does not cover.
 
 use std::path::Path;
 use std::process::Stdio;
@@ -11,7 +11,7 @@ use tokio::io::AsyncWriteExt as _;
 use crate::control::faults::{Effect, RESOURCES, wait_until_stable};
 use crate::control::rollouts;
 use crate::control::snapshot::{self, Detail, Snapshot};
-use crate::control::story::effect;
+use crate::control::script::effect;
 
 pub(super) const NAMESPACE: &str = "kinds";
 const OBJECTS: &str = include_str!("objects.yaml");

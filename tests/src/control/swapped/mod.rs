@@ -13,7 +13,7 @@ use serde_json::json;
 
 use super::faults::{NODES, POD_START_DELAY, wait_until_stable};
 use super::snapshot::{self, Detail, Snapshot};
-use super::story::{self, NAMESPACES, PHASES};
+use super::script::{self, NAMESPACES, PHASES};
 use super::{faults, rollouts};
 use crate::bench::hollow;
 use crate::bench::stack::{Component, Stack, Store};
@@ -46,8 +46,8 @@ const KNOWN: &[(&str, &str)] = &[
 /// The workload to run on a mixed control plane.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Workload {
-    /// The phases of the fault injection story.
-    Story,
+    /// The phases of the fault injection script.
+    Script,
     /// An object of each kind, and rollouts.
     Kinds,
 }
@@ -61,9 +61,9 @@ pub async fn run() -> Result<()> {
     for component in [Component::ControllerManager, Component::Scheduler] {
         symlink(&corten, ours.path().join(component.name()))?;
     }
-    let plays = [
-        ("the story: our controllers and scheduler, upstream's API server", &*upstream, ours.path(), Workload::Story),
-        ("the story: upstream's controllers and scheduler, our API server", &*corten, &*upstream, Workload::Story),
+    let combinations = [
+        ("the script: our controllers and scheduler, upstream's API server", &*upstream, ours.path(), Workload::Script),
+        ("the script: upstream's controllers and scheduler, our API server", &*corten, &*upstream, Workload::Script),
         ("each kind: our controllers and scheduler, upstream's API server", &*upstream, ours.path(), Workload::Kinds),
         (
             "each kind: upstream's controllers and scheduler, upstream's API server",
@@ -73,9 +73,9 @@ pub async fn run() -> Result<()> {
         ),
     ];
     let mut kinds = Vec::new();
-    for (description, api, components, play) in plays {
+    for (description, api, components, workload) in combinations {
         let started = Instant::now();
-        kinds.extend(run_combination(api, components, play).await.context(description)?);
+        kinds.extend(run_combination(api, components, workload).await.context(description)?);
         println!("  {description} ... {:.1} s", started.elapsed().as_secs_f64());
     }
     let [ours, upstreams] = kinds.as_slice() else { return Ok(()) };
@@ -89,7 +89,7 @@ pub async fn run() -> Result<()> {
 }
 
 /// Runs one combination. Returns a snapshot if the workload is `Kinds`.
-async fn run_combination(api: &Path, components: &Path, play: Workload) -> Result<Option<Snapshot>> {
+async fn run_combination(api: &Path, components: &Path, workload: Workload) -> Result<Option<Snapshot>> {
     let mut stack = Stack::start_api_on(Store::of(api), api, &KUBEADM.map(str::to_owned), &[]).await?;
     components.clone_into(&mut stack.components);
     let client = stack.client()?;
@@ -101,17 +101,17 @@ async fn run_combination(api: &Path, components: &Path, play: Workload) -> Resul
     }
     hollow::register(std::slice::from_ref(&client), NODES).await?;
     let hollow = tokio::spawn(hollow::live(stack.client()?, NODES, POD_START_DELAY));
-    let played = match play {
-        Workload::Story => run_story(&client).await.map(|()| None),
+    let result = match workload {
+        Workload::Script => run_script(&client).await.map(|()| None),
         Workload::Kinds => run_kinds(&client, &stack.path("admin.conf")).await.map(Some),
     };
     hollow.abort();
-    played.with_context(|| [Component::ControllerManager, Component::Scheduler].map(|s| stack.log_tail(s)).join("\n"))
+    result.with_context(|| [Component::ControllerManager, Component::Scheduler].map(|s| stack.log_tail(s)).join("\n"))
 }
 
-async fn run_story(client: &Client) -> Result<()> {
+async fn run_script(client: &Client) -> Result<()> {
     for phase in PHASES {
-        story::play(client, phase).await?;
+        script::run_phase(client, phase).await?;
         let take_snapshot = async || snapshot::take(client, faults::RESOURCES, NAMESPACES, Detail::State).await;
         wait_until_stable(phase.effects, take_snapshot).await.with_context(|| format!("phase {}", phase.name))?;
     }

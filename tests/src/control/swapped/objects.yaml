@@ -1,4 +1,4 @@
-# One object of each kind that controllers write to and that the story does not have.
+# One object of each kind that controllers write to and that the script does not have.
 apiVersion: v1
 kind: ReplicationController
 metadata: {name: controller}

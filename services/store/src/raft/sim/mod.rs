@@ -15,7 +15,7 @@
 //! more seeds.
 //!
 //! To stay deterministic, Raft code must not start threads except through [`super::thread`], use an unbiased `select!`,
-//! or call `rand` directly. Run the simulation with `cargo nextest run -E 'test(clusters_keep_their_promises)'`.
+//! or call `rand` directly. Run the simulation with `cargo nextest run -E 'test(raft_safety_holds_under_faults)'`.
 
 mod check;
 mod clients;

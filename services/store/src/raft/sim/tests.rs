@@ -127,7 +127,7 @@ fn show(seed: u64, report: &Report) {
 }
 
 #[test]
-fn clusters_keep_their_promises() {
+fn raft_safety_holds_under_faults() {
     if let Some(seed) = number("STORE_SIM_SEED") {
         return show(seed, &run_faults(seed, None, &ALL));
     }

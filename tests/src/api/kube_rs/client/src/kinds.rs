@@ -6,20 +6,20 @@ use kube::{Api, Client};
 use serde_json::Value;
 
 use crate::NAMESPACE;
-use crate::life;
+use crate::lifecycle;
 
 /// Runs the lifecycle for a list of namespaced or cluster-scoped types.
 macro_rules! each {
-    ($client:ident, $corpus:ident, $made:ident, $wrong:ident; $($place:ident $kind:ty),* $(,)?) => {
+    ($client:ident, $corpus:ident, $created:ident, $failures:ident; $($place:ident $kind:ty),* $(,)?) => {
         $({
             let path = <$kind as kube::Resource>::url_path(&(), each!(@namespace $place));
             if let Some(object) = $corpus.get(&path).filter(|o| !o.is_null()) {
-                $made += 1;
-                if let Err(error) = life::run::<$kind>(each!(@api $place $client), object).await {
-                    $wrong.push(format!("{path}: {error:#}"));
+                $created += 1;
+                if let Err(error) = lifecycle::run::<$kind>(each!(@api $place $client), object).await {
+                    $failures.push(format!("{path}: {error:#}"));
                 }
             } else {
-                $wrong.push(format!("{path}: not in the corpus"));
+                $failures.push(format!("{path}: not in the corpus"));
             }
         })*
     };

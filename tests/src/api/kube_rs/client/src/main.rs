@@ -2,11 +2,11 @@
 //!
 //!     kube-rs-check URL CA CERTIFICATE KEY CORPUS
 //!
-//! The corpus is the directory of golden objects. An answer that does not fit the client's types is an error of its
+//! The corpus is the directory of golden objects. A response that does not fit the client's types is an error of its
 //! own.
 
 mod kinds;
-mod life;
+mod lifecycle;
 mod pods;
 
 use std::collections::BTreeMap;
@@ -65,7 +65,7 @@ fn read(folder: &str) -> Result<BTreeMap<String, Value>> {
         }
         let text = std::fs::read_to_string(&path)?;
         let rows: Vec<Value> = serde_json::from_str(&text).with_context(|| path.display().to_string())?;
-        let named = |row: Value| Some((row["at"].as_str()?.to_owned(), row["object"].clone()));
+        let named = |row: Value| Some((row["path"].as_str()?.to_owned(), row["object"].clone()));
         all.extend(rows.into_iter().filter_map(named));
     }
     Ok(all)

@@ -9,7 +9,7 @@ use serde_json::{Value, json};
 
 use super::super::session::{Reply, Server, Session};
 use super::{
-    ApiResource, JSON, Row, check_validation, expect_error, expect_fields, expect_invalid, expect_status, merge, shown,
+    ApiResource, JSON, Row, check_validation, expect_error, expect_fields, expect_invalid, expect_status, merge, representations,
     text,
 };
 
@@ -57,17 +57,17 @@ pub struct Lifecycle<'a> {
 /// Runs the whole lifecycle.
 pub async fn check_lifecycle(server: &Server, session: &mut Session, row: &Row, known: &ApiResource) -> Result<()> {
     let name = row.object["metadata"]["name"].as_str().context("a name")?.to_owned();
-    let plural = row.at.rsplit('/').next().unwrap_or_default();
+    let plural = row.path.rsplit('/').next().unwrap_or_default();
     let resource = if known.group.is_empty() { plural.to_owned() } else { format!("{plural}.{}", known.group) };
     let mut other = row.object.clone();
-    merge(&mut other, row.other.as_ref().unwrap_or(&json!({"metadata": {"name": "other"}})));
+    merge(&mut other, row.second_object_patch.as_ref().unwrap_or(&json!({"metadata": {"name": "other"}})));
     merge(
         &mut other,
         &json!({"apiVersion": known.group_version, "kind": known.kind, "metadata": {"labels": {"part": "golden"}}}),
     );
-    let other_path = format!("{}/{}", row.at, other["metadata"]["name"].as_str().unwrap_or_default());
-    let object_path = format!("{}/{name}", row.at);
-    let before = session.get(&row.at).await?.json()["metadata"]["resourceVersion"].clone();
+    let other_path = format!("{}/{}", row.path, other["metadata"]["name"].as_str().unwrap_or_default());
+    let object_path = format!("{}/{name}", row.path);
+    let before = session.get(&row.path).await?.json()["metadata"]["resourceVersion"].clone();
     let mut lifecycle =
         Lifecycle { session, row, known, resource, name, object_path, label_manager: "first", other, other_path };
     lifecycle.check_create().await.context("create")?;
@@ -77,7 +77,7 @@ pub async fn check_lifecycle(server: &Server, session: &mut Session, row: &Row, 
     lifecycle.check_update().await.context("update")?;
     lifecycle.check_patch().await.context("patch")?;
     lifecycle.check_apply().await.context("apply")?;
-    shown::all(&mut lifecycle).await.context("response formats")?;
+    representations::all(&mut lifecycle).await.context("response formats")?;
     lifecycle.status().await.context("status subresource")?;
     lifecycle.check_subresources().await?;
     lifecycle.check_delete().await.context("delete")?;
@@ -97,7 +97,7 @@ impl Lifecycle<'_> {
     }
 
     async fn check_create(&mut self) -> Result<()> {
-        let (at, body) = (&self.row.at, Bytes::from(self.row.object.to_string()));
+        let (at, body) = (&self.row.path, Bytes::from(self.row.object.to_string()));
         expect_status(
             &self.session.request(Method::POST, &format!("{at}?dryRun=All"), JSON, body.clone()).await?,
             201,
@@ -128,7 +128,7 @@ impl Lifecycle<'_> {
 
     /// Waits until the API server's own controllers have processed the object.
     async fn wait_until_settled(&mut self, object_path: &str) -> Result<()> {
-        let Some(pointer) = &self.row.settled else { return Ok(()) };
+        let Some(pointer) = &self.row.async_field else { return Ok(()) };
         let deadline = Instant::now() + TIMEOUT;
         while self.session.get(object_path).await?.json().pointer(pointer).is_none() {
             ensure!(Instant::now() < deadline, "timed out waiting for {pointer}");
@@ -161,7 +161,7 @@ impl Lifecycle<'_> {
                 self.resource, self.name
             ),
         )?;
-        let elsewhere = self.session.request(Method::PUT, &format!("{}/elsewhere", self.row.at), JSON, body).await?;
+        let elsewhere = self.session.request(Method::PUT, &format!("{}/elsewhere", self.row.path), JSON, body).await?;
         expect_error(
             &elsewhere,
             400,
@@ -195,9 +195,9 @@ impl Lifecycle<'_> {
         let unknown = json!({"metadata": {"labels": {"x": "y"}}, "noSuchField": 1});
         let strict = self.patch(&format!("{object_path}&fieldValidation=Strict"), MERGE, &unknown).await?;
         expect_error(&strict, 422, "unknown field \"noSuchField\"")?;
-        if let Some(fixed) = &self.row.fixed {
+        if let Some(fixed) = &self.row.immutable_patch {
             let response = self.patch(&object_path, MERGE, fixed).await?;
-            expect_invalid(&response, &self.known.group_kind(), &self.name, &self.row.fixed_says)
+            expect_invalid(&response, &self.known.group_kind(), &self.name, &self.row.immutable_error_contains)
                 .context("changing an immutable field")?;
         }
         Ok(())
@@ -274,7 +274,7 @@ impl Lifecycle<'_> {
         loop {
             let read = self.session.get(&path).await?;
             let again = self.session.request(Method::PUT, &path, JSON, read.body.clone()).await?;
-            if again.status == 409 && self.row.settled.is_some() {
+            if again.status == 409 && self.row.async_field.is_some() {
                 // The server's own controllers write it too.
                 continue;
             }
@@ -298,8 +298,8 @@ impl Lifecycle<'_> {
             let response = self.session.request(step.method.parse()?, &path, media, body).await?;
             expect_status(&response, step.status, &description)?;
             expect_fields(&response.json(), &step.expect).with_context(|| description.clone())?;
-            if !step.says.is_empty() {
-                expect_error(&response, step.status, &step.says).context(description)?;
+            if !step.error_contains.is_empty() {
+                expect_error(&response, step.status, &step.error_contains).context(description)?;
             }
         }
         for sub in self.known.subresources.iter().filter(|sub| *sub != "status") {
@@ -332,7 +332,7 @@ impl Lifecycle<'_> {
         expect_status(&gone, 200, "a delete")?;
         let response = gone.json();
         if self.finalize(&object_path).await? && !DELETE_RETURNS_OBJECT.contains(&self.resource.as_str()) {
-            let (plural, details) = (self.row.at.rsplit('/').next().unwrap_or_default(), &response["details"]);
+            let (plural, details) = (self.row.path.rsplit('/').next().unwrap_or_default(), &response["details"]);
             ensure!(response["kind"] == "Status" && response["status"] == "Success", "{response}");
             ensure!(
                 details["name"] == self.name.as_str() && details["kind"] == plural && details["uid"] == uid,
@@ -374,7 +374,7 @@ impl Lifecycle<'_> {
     }
 
     async fn check_delete_collection(&mut self) -> Result<()> {
-        let (at, other) = (format!("{}?labelSelector=part%3Dgolden", self.row.at), self.other_path.clone());
+        let (at, other) = (format!("{}?labelSelector=part%3Dgolden", self.row.path), self.other_path.clone());
         if !self.known.can("deletecollection") {
             expect_status(&self.delete(&at, &json!({})).await?, 405, "without the verb")?;
             expect_status(&self.delete(&other, &json!({})).await?, 200, "one by one")?;
@@ -411,7 +411,7 @@ fn contains(whole: &Value, part: &Value) -> bool {
 /// A watch started before the creation delivers all events in order.
 async fn check_watch(server: &Server, lifecycle: &Lifecycle<'_>, from: &str) -> Result<()> {
     let selector = format!("fieldSelector=metadata.name%3D{}", lifecycle.name);
-    let path = format!("{}?watch=true&resourceVersion={from}&{selector}", lifecycle.row.at);
+    let path = format!("{}?watch=true&resourceVersion={from}&{selector}", lifecycle.row.path);
     let mut watcher = server.open().await?;
     let (mut events, mut last) = (watcher.watch(&path).await?, 0);
     let mut seen: Vec<String> = Vec::new();

@@ -1,4 +1,4 @@
-//! Compares the permissions of every cluster identity with `rights.txt`, so each new permission needs a line there.
+//! Compares the permissions of every cluster identity with `permissions.txt`, so each new one needs a line there.
 //! Then attempts attacks with the certificates of a worker's services.
 
 mod attacks;
@@ -60,15 +60,15 @@ pub async fn run(stack: Stack) -> Result<()> {
         }
     }
     compare(&found)?;
-    println!("  {} identities have {} rights", identities().count(), found.len());
+    println!("  {} identities have {} permissions", identities().count(), found.len());
     attacks::run(&stack, &mut admin).await
 }
 
-/// Fails with the changes that `rights.txt` needs.
+/// Fails with the changes that `permissions.txt` needs.
 fn compare(found: &BTreeSet<String>) -> Result<()> {
     let mut user = "";
     let mut listed = BTreeSet::new();
-    for line in include_str!("rights.txt").lines().filter(|line| !line.is_empty() && !line.starts_with('#')) {
+    for line in include_str!("permissions.txt").lines().filter(|line| !line.is_empty() && !line.starts_with('#')) {
         match line.strip_prefix("  ") {
             Some(permission) => drop(listed.insert(format!("{user}  {permission}"))),
             None => user = line,
@@ -77,7 +77,7 @@ fn compare(found: &BTreeSet<String>) -> Result<()> {
     let lines = |sign: &str, lines: Vec<&String>| lines.iter().map(|l| format!("{sign} {l}\n")).collect::<String>();
     let (new, gone) = (found.difference(&listed).collect::<Vec<_>>(), listed.difference(found).collect::<Vec<_>>());
     let differ = lines("+", new) + &lines("-", gone);
-    ensure!(differ.is_empty(), "rights.txt does not match the actual permissions:\n{differ}");
+    ensure!(differ.is_empty(), "permissions.txt does not match the actual permissions:\n{differ}");
     Ok(())
 }
 
@@ -125,7 +125,7 @@ async fn rbac_permissions(admin: &mut Session, user: &str, groups: &[&str]) -> R
 fn expand_rule(rule: &Value) -> Vec<(String, String)> {
     let texts = |field: &str| list(&rule[field]).filter_map(Value::as_str).collect::<Vec<_>>();
     let names = texts("resourceNames");
-    let names = if names.is_empty() { String::new() } else { format!(" called {}", names.join(", ")) };
+    let names = if names.is_empty() { String::new() } else { format!(" named {}", names.join(", ")) };
     let mut targets: Vec<String> =
         texts("nonResourceURLs").into_iter().map(|path| format!("/{}", path.trim_start_matches('/'))).collect();
     for group in texts("apiGroups") {
@@ -175,7 +175,7 @@ async fn add_node_permissions(
 ) -> Result<()> {
     for ((group, resource), namespaced) in resources {
         for verb in VERBS {
-            for (name, kind) in [("other", ""), ("n1", " of its own")] {
+            for (name, kind) in [("other", ""), ("n1", " (own)")] {
                 let attributes = resource_attributes(group, resource, *namespaced, verb, name);
                 let groups = [groups, &["system:authenticated"]].concat();
                 let spec = json!({"user": user, "groups": groups, "resourceAttributes": attributes});

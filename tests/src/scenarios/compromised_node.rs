@@ -1,5 +1,5 @@
 //! The credentials on a compromised worker give no access to other machines, and every credential on a machine belongs
-//! to an identity in `rights.txt`.
+//! to an identity in `permissions.txt`.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -10,7 +10,7 @@ use qemu::Node;
 use qemu::kubectl::output;
 use serde_json::Value;
 
-use crate::api::rights::identities;
+use crate::api::permissions::identities;
 use crate::context::Context;
 
 /// API server address used by a machine's services.
@@ -69,14 +69,14 @@ fn credentials(context: &Context, node: &Node) -> Result<BTreeMap<String, PathBu
     Ok(found)
 }
 
-/// Checks that `rights.txt` covers the user and groups of a credential.
+/// Checks that `permissions.txt` covers the user and groups of a credential.
 fn is_listed(node: &Node, file: &Path) -> Result<()> {
     let user: Value = serde_json::from_str(&kubectl(file, "auth whoami -o json")?)?;
     let user = &user["status"]["userInfo"];
     let name = user["username"].as_str().unwrap_or_default().replace(&format!(":{}", node.name), ":n1");
     let groups = user["groups"].as_array().into_iter().flatten().filter_map(Value::as_str);
     let groups: Vec<&str> = groups.filter(|group| *group != "system:authenticated").collect();
-    ensure!(identities().any(|known| known.0 == name && known.1 == groups), "{user} is not listed in rights.txt");
+    ensure!(identities().any(|known| known.0 == name && known.1 == groups), "{user} is not listed in permissions.txt");
     Ok(())
 }
 

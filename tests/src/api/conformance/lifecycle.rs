@@ -1,4 +1,4 @@
-//! The lifecycle that upstream tests for most resources, from discovery to deletecollection. `lives.json` lists the
+//! The lifecycle that upstream tests for most resources, from discovery to deletecollection. `lifecycles.json` lists the
 //! resources and the upstream tests that this covers.
 
 use std::collections::BTreeMap;
@@ -9,9 +9,9 @@ use client::{Client, ListParams, Patch, Resource, WatchKind};
 use serde::Deserialize;
 use serde_json::{Value, json};
 
-use super::ground::{Fixture, Watch, expect_newer, expect_rejected, expect_subset};
+use super::fixture::{Fixture, Watch, expect_newer, expect_rejected, expect_subset};
 
-const TABLE: &str = include_str!("lives.json");
+const TABLE: &str = include_str!("lifecycles.json");
 const VERBS: [&str; 8] = ["create", "delete", "deletecollection", "get", "list", "patch", "update", "watch"];
 
 #[derive(Debug, Deserialize)]
@@ -32,7 +32,7 @@ pub struct Row {
     update: Value,
     /// A change to immutable fields.
     #[serde(default)]
-    fixed: Value,
+    immutable_patch: Value,
     /// Status changes: first by patch, then by update.
     status: Option<[Value; 2]>,
     /// Set if a deleted object remains until a controller releases it.
@@ -47,7 +47,7 @@ impl Row {
 }
 
 pub fn rows() -> Result<Vec<Row>> {
-    serde_json::from_str(TABLE).context("lives.json")
+    serde_json::from_str(TABLE).context("lifecycles.json")
 }
 
 /// Returns the initial object of a resource's lifecycle.
@@ -65,7 +65,7 @@ struct Lifecycle<'a> {
     responses: BTreeMap<String, Value>,
 }
 
-pub async fn play(fixture: &Fixture, row: &Row) -> Result<()> {
+pub async fn run(fixture: &Fixture, row: &Row) -> Result<()> {
     let [group_version, plural] = &row.resource;
     let (group, version) = meta::group_version(group_version);
     let (kind, namespaced) =
@@ -174,10 +174,10 @@ impl Lifecycle<'_> {
         let updated = fixture.change(resource, &name, None, |object| merge_into(object, &expected)).await?;
         expect_subset(&updated, &expected)?;
         expect_newer(&merged, &updated)?;
-        if !self.row.fixed.is_null() {
-            expect_rejected(fixture.patch(resource, &name, None, Patch::Strategic(self.row.fixed.clone())).await, 422)?;
+        if !self.row.immutable_patch.is_null() {
+            expect_rejected(fixture.patch(resource, &name, None, Patch::Strategic(self.row.immutable_patch.clone())).await, 422)?;
             expect_rejected(
-                fixture.change(resource, &name, None, |object| merge_into(object, &self.row.fixed)).await,
+                fixture.change(resource, &name, None, |object| merge_into(object, &self.row.immutable_patch)).await,
                 422,
             )?;
         }

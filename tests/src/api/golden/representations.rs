@@ -6,7 +6,7 @@ use http::Method;
 use serde_json::Value;
 
 use super::super::session::Reply;
-use super::life::{Lifecycle, version};
+use super::lifecycle::{Lifecycle, version};
 use super::{expect_status, text};
 
 const TABLE: &str = "application/json;as=Table;v=v1;g=meta.k8s.io";
@@ -30,13 +30,13 @@ fn names(list: &Value) -> Vec<&str> {
 }
 
 async fn lists(lifecycle: &mut Lifecycle<'_>) -> Result<()> {
-    let by_label = format!("{}?labelSelector=part%3Dgolden", lifecycle.row.at);
+    let by_label = format!("{}?labelSelector=part%3Dgolden", lifecycle.row.path);
     let list = lifecycle.session.get(&by_label).await?.json();
     ensure!(list["kind"] == format!("{}List", lifecycle.known.kind), "the list's kind: {}", list["kind"]);
     ensure!(list["apiVersion"] == lifecycle.known.group_version.as_str(), "the list's version: {}", list["apiVersion"]);
     ensure!(names(&list).len() == 2, "by label: {:?}", names(&list));
     let by_name =
-        lifecycle.session.get(&format!("{}?fieldSelector=metadata.name%3D{}", lifecycle.row.at, lifecycle.name)).await?.json();
+        lifecycle.session.get(&format!("{}?fieldSelector=metadata.name%3D{}", lifecycle.row.path, lifecycle.name)).await?.json();
     ensure!(names(&by_name) == [lifecycle.name.as_str()], "by name: {:?}", names(&by_name));
     let first = lifecycle.session.get(&format!("{by_label}&limit=1")).await?.json();
     let token = first["metadata"]["continue"].as_str().unwrap_or_default().to_owned();
@@ -49,8 +49,8 @@ async fn lists(lifecycle: &mut Lifecycle<'_>) -> Result<()> {
         ensure!(names(&last).is_empty() && last["metadata"].get("continue").is_none(), "the third page: {last}");
     }
     ensure!(rest["metadata"]["resourceVersion"] == first["metadata"]["resourceVersion"], "pages of different versions");
-    let (everywhere, _) = lifecycle.row.at.split_once("namespaces/default/").unwrap_or((&lifecycle.row.at, ""));
-    let plural = lifecycle.row.at.rsplit('/').next().unwrap_or_default();
+    let (everywhere, _) = lifecycle.row.path.split_once("namespaces/default/").unwrap_or((&lifecycle.row.path, ""));
+    let plural = lifecycle.row.path.rsplit('/').next().unwrap_or_default();
     let all =
         format!("{}/{plural}?labelSelector=part%3Dgolden", everywhere.trim_end_matches(plural).trim_end_matches('/'));
     let all = lifecycle.session.get(&all).await?.json();
@@ -59,7 +59,7 @@ async fn lists(lifecycle: &mut Lifecycle<'_>) -> Result<()> {
 }
 
 async fn tables(lifecycle: &mut Lifecycle<'_>) -> Result<()> {
-    let (object_path, at) = (lifecycle.object_path.clone(), format!("{}?labelSelector=part%3Dgolden", lifecycle.row.at));
+    let (object_path, at) = (lifecycle.object_path.clone(), format!("{}?labelSelector=part%3Dgolden", lifecycle.row.path));
     for (path, rows) in [(&object_path, 1), (&at, 2)] {
         let table = get_as(lifecycle, path, TABLE).await?;
         expect_status(&table, 200, "a table")?;
@@ -96,7 +96,7 @@ async fn protobuf_round_trip(lifecycle: &mut Lifecycle<'_>) -> Result<()> {
     let again = lifecycle.session.request(Method::PUT, &object_path, PROTOBUF, bytes.body).await?;
     expect_status(&again, 200, "an update in protobuf")?;
     ensure!(version(&again) == version(&found), "a protobuf round trip changed {} to {}", text(&found), text(&again));
-    let at = format!("{}?labelSelector=part%3Dgolden", lifecycle.row.at);
+    let at = format!("{}?labelSelector=part%3Dgolden", lifecycle.row.path);
     let list = get_as(lifecycle, &at, PROTOBUF).await?;
     ensure!(list.status == 200 && list.body.starts_with(b"k8s\0"), "a list as protobuf: {}", text(&list));
     Ok(())

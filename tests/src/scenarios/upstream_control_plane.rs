@@ -13,7 +13,7 @@ use crate::context::Context;
 
 const CLUSTER: &str = "e2estock";
 /// Environment variable that names a directory with any subset of upstream's binaries.
-const FOLDER: &str = "STOCK_KUBERNETES";
+const FOLDER: &str = "UPSTREAM_KUBERNETES";
 const PROGRAMS: &[&str] = &["kube-apiserver", "kube-controller-manager", "kube-scheduler", "kube-proxy", "kubelet"];
 /// Roles of control-plane services that only Corten has, or whose users upstream names differently.
 const OURS: [&str; 3] = ["system:metal-controller-manager", "system:machined", "system:kubelet-api-admin"];
@@ -44,7 +44,7 @@ pub fn run(context: &Context) -> Result<()> {
     let outcome = std::thread::scope(|scope| {
         // The node does not get Ready without them.
         let granted =
-            scope.spawn(|| upstream.eventually("the rights of our own services", || upstream.apply(&rbac).map(drop)));
+            scope.spawn(|| upstream.eventually("the RBAC objects of our own services", || upstream.apply(&rbac).map(drop)));
         up::boot(&upstream.cluster, &upstream.artifacts, Instant::now())?;
         granted.join().map_err(|_| anyhow!("panicked"))??;
         check_workload(&upstream)

@@ -6,7 +6,7 @@ use serde_json::{Value, json};
 
 use super::faults::Effect;
 
-/// Namespaces of the story, which deletes the second one.
+/// Namespaces of the script, which deletes the second one.
 pub const NAMESPACES: &[&str] = &["shop", "leaving"];
 
 const STATEFULSETS: Resource<'static> = Resource::new("apps", "v1", "statefulsets", "StatefulSet", true);
@@ -15,7 +15,7 @@ const JOBS: Resource<'static> = Resource::new("batch", "v1", "jobs", "Job", true
 const BUDGETS: Resource<'static> = Resource::new("policy", "v1", "poddisruptionbudgets", "PodDisruptionBudget", true);
 const QUOTAS: Resource<'static> = Resource::new("", "v1", "resourcequotas", "ResourceQuota", true);
 
-/// A step of the story and its expected effects.
+/// A step of the script and its expected effects.
 pub struct Phase {
     pub name: &'static str,
     steps: fn() -> Vec<Step>,
@@ -173,7 +173,7 @@ fn service(name: &str, headless: bool) -> Value {
 }
 
 /// Does what a user would do in a phase.
-pub async fn play(client: &Client, phase: &Phase) -> Result<()> {
+pub async fn run_phase(client: &Client, phase: &Phase) -> Result<()> {
     for step in (phase.steps)() {
         match step {
             Step::Create(resource, namespace, object) => {

@@ -1,4 +1,4 @@
-//! Sends the requests in `answers.txt` and expects upstream's responses. Covers malformed requests and responses that
+//! Sends the requests in `responses.txt` and expects upstream's responses. Covers malformed requests and responses that
 //! clients parse.
 
 use anyhow::{Context as _, Result, ensure};
@@ -8,7 +8,7 @@ use http::Method;
 use super::session::Session;
 use crate::bench::stack::Stack;
 
-const TABLE: &str = include_str!("answers.txt");
+const TABLE: &str = include_str!("responses.txt");
 
 pub async fn run(stack: Stack) -> Result<()> {
     let tls = stack.tls_of("root", &["system:masters"])?;
