@@ -61,7 +61,7 @@ impl Context {
     /// Runs kubectl, expects it to fail and returns the error output.
     pub fn kubectl_fails(&self, words: &str) -> Result<String> {
         match self.kubectl(words) {
-            Ok(output) => bail!("kubectl {words} should have failed but said: {output}"),
+            Ok(output) => bail!("kubectl {words} should have failed but printed: {output}"),
             Err(error) => Ok(format!("{error:#}")),
         }
     }

@@ -65,7 +65,7 @@ mod tests {
         let found = frontends(&[api, thief], Some(node));
         let owner = |address, port| found.get(&(address, Protocol::Tcp, port)).copied();
         assert_eq!(owner(ours, 80), Some((0, Traffic::Internal)));
-        assert_eq!(owner(taken, 80), Some((0, Traffic::External)), "the older has it");
+        assert_eq!(owner(taken, 80), Some((0, Traffic::External)), "the older Service keeps the address");
         assert_eq!(owner(node, 80), Some((1, Traffic::External)));
         assert_eq!(owner(node, 30080), Some((1, Traffic::External)));
         assert_eq!(found.len(), 5);

@@ -38,7 +38,7 @@ pub struct Settings {
     /// Factor for the extender's scores.
     pub weight: i64,
     pub http_timeout: Option<Duration>,
-    /// Scheduling goes on without the extender if it fails.
+    /// Scheduling continues without the extender if it fails.
     pub ignorable: bool,
     /// Calls the extender only for pods that request one of these resources; for all pods if empty.
     pub managed_resources: Vec<String>,

@@ -319,6 +319,6 @@ mod tests {
         };
         assert!(differs(&limited, 0, ALL) && differs(&limited, 20_000, ALL));
         assert!(!differs(&limited, 50_000, ALL) && !differs(&limited, 0, CpuQuotaPolicy::default()));
-        assert!(!differs(&free, 50_000, ALL), "no runtime takes a limit away");
+        assert!(!differs(&free, 50_000, ALL), "runtimes cannot remove a limit");
     }
 }

@@ -115,7 +115,7 @@ mod tests {
         assert_eq!(periodic.interval(), Some(Duration::from_secs(10)));
         assert_eq!(periodic.due(at(0), 5), None);
         assert_eq!(periodic.due(at(60), 50), None);
-        assert_eq!(periodic.due(at(100), 90), Some(5), "what was there 100 seconds ago stays readable");
+        assert_eq!(periodic.due(at(100), 90), Some(5), "revisions within the retention period are kept");
         assert_eq!(periodic.due(at(110), 90), None);
         assert_eq!(periodic.due(at(170), 90), Some(50));
         assert_eq!(periodic.due(at(900), 90), Some(90));

@@ -4,7 +4,7 @@
 //!     apibench --server https://127.0.0.1:6443 --ca ca.crt --token T --pid $(pidof kube-apiserver)
 //!     apibench … --objects 100000 --watchers 5000
 //!
-//! It makes namespaces of its own and removes what it put in them. Figures of two servers may be compared only if both
+//! It creates its own namespaces and deletes the objects in them. Results of two servers may be compared only if both
 //! were taken in the same hour on the same machine.
 
 mod connection;

@@ -56,8 +56,8 @@ pub async fn run(mut stack: Stack) -> Result<()> {
         slow.push(stream);
     }
     let started = Instant::now();
-    ensure!(Session::open(address, &tls).await?.get("/api/v1/namespaces").await?.status == 200, "a new client");
-    ensure!(admin.get("/api/v1/namespaces").await?.status == 200, "an old client");
+    ensure!(Session::open(address, &tls).await?.get("/api/v1/namespaces").await?.status == 200, "a new connection was not served");
+    ensure!(admin.get("/api/v1/namespaces").await?.status == 200, "an existing connection was not served");
     let took = started.elapsed();
     println!(
         "  beside {all} idle and slow connections: {took:.1?}; resident {before} MiB, then {} MiB",
@@ -203,7 +203,7 @@ async fn check_graceful_shutdown(stack: &mut Stack, admin: &mut Session) -> Resu
     let mut events = watch.into_body();
     admin.create("/api/v1/namespaces/default/configmaps", &json!({"metadata": {"name": "last"}})).await?;
     let first = events.frame().await.context("no event")??;
-    ensure!(first.data_ref().is_some_and(|d| d.starts_with(b"{\"type\":")), "an event");
+    ensure!(first.data_ref().is_some_and(|d| d.starts_with(b"{\"type\":")), "expected a watch event");
     let started = Instant::now();
     let ended = tokio::task::block_in_place(|| stack.stop_api());
     ensure!(ended?.success(), "the API server did not exit cleanly");

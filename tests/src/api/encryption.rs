@@ -75,7 +75,7 @@ pub async fn run(mut stack: Stack) -> Result<()> {
     }
     ensure!(files_contain(&files, b"k8s:enc:aesgcm:v1:two:")?, "no value has the new prefix");
     let still = session.request(Method::PUT, &one, "application/json", written.body.clone()).await?;
-    ensure!(version(&still.json()) == version(&written.json()), "it was written twice");
+    ensure!(version(&still.json()) == version(&written.json()), "the object was rewritten again");
     let list = session.get(CONFIGMAPS).await?.json();
     ensure!(
         list["items"].as_array().is_some_and(|l| l.iter().any(|m| m["data"]["k"] == "marker-of-a-map")),
@@ -105,7 +105,7 @@ async fn check_list_fails(session: &mut Session) -> Result<()> {
         let waits = response.json()["message"] == "storage is (re)initializing: secrets";
         ensure!(response.status == 429 && waits, "{query}: {} {}", response.status, response.json());
     }
-    ensure!(session.get(CONFIGMAPS).await?.status == 200, "other resources");
+    ensure!(session.get(CONFIGMAPS).await?.status == 200, "unencrypted resources must stay readable");
     Ok(())
 }
 

@@ -40,7 +40,7 @@ pub async fn run(stack: Stack) -> Result<()> {
     // The first rejection shows that the priority level is saturated.
     let started = Instant::now();
     while counts.refused.load(Ordering::Relaxed) == 0 {
-        ensure!(started.elapsed() < Duration::from_secs(60), "no request of the flood is refused");
+        ensure!(started.elapsed() < Duration::from_secs(60), "no request of the flood was rejected");
         tokio::task::yield_now().await;
     }
     let beside = measure_writes(&mut polite, "beside").await?;

@@ -112,7 +112,7 @@ async fn check_audit_log(stack: &Stack, session: &mut Session) -> Result<()> {
             "secrets" => field("/level") == "Metadata" && bodies.iter().all(|b| b.is_null()),
             _ => false,
         };
-        ensure!(same && whole, "the audit log says {line}");
+        ensure!(same && whole, "unexpected audit event {line}");
     }
     ensure!(lines.len() == 3, "the audit log has {} lines", lines.len());
     Ok(())
@@ -156,11 +156,11 @@ async fn quota(stack: &Stack, tls: &Arc<rustls::ClientConfig>, session: &mut Ses
         (created, twice, refused) = (created + m, twice + t, refused + r);
     }
     println!("  under two quotas: {created} created, {twice} already existed, {refused} rejected");
-    ensure!(created <= ALLOWED && created > ALLOWED / 2, "{created} made of {ALLOWED} allowed");
+    ensure!(created <= ALLOWED && created > ALLOWED / 2, "{created} created of {ALLOWED} allowed");
     for name in ["one", "two"] {
         let found = session.get(&format!("{quotas}/{name}")).await?.json();
         let used = json!({"configmaps": created.to_string(), "count/configmaps": created.to_string()});
-        ensure!(found["status"]["used"] == used, "{name} counts {} where {created} were made", found["status"]["used"]);
+        ensure!(found["status"]["used"] == used, "{name} counts {}, but {created} were created", found["status"]["used"]);
     }
     Ok(())
 }

@@ -213,7 +213,7 @@ async fn legacy(session: &mut Session, expected: &Surface) -> Result<Surface> {
         ensure!(alone["versions"] == group["versions"], "/apis and the group document list different versions of {}", group["name"]);
     }
     let known: BTreeSet<&String> = expected.keys().map(|(version, _)| version).collect();
-    ensure!(versions.iter().collect::<BTreeSet<_>>() == known, "the versions {versions:?}");
+    ensure!(versions.iter().collect::<BTreeSet<_>>() == known, "unexpected versions {versions:?}");
     for version in versions {
         let document = session.get(&api_path(&version)).await?.json();
         ensure!(document["groupVersion"] == version.as_str(), "{version}: {document}");

@@ -45,7 +45,7 @@ async fn start(corten: &Path, nodes: usize) -> Result<(Stack, Client)> {
     }
 }
 
-/// Creates `rate` pods per second for `length` and deletes each after `life`.
+/// Creates `rate` pods per second for `length` and deletes each after `lifetime`.
 pub async fn churn(corten: &Path, nodes: usize, rate: u32, length: Duration, lifetime: Duration) -> Result<()> {
     let (stack, client) = start(corten, nodes).await?;
     let mut tasks = JoinSet::new();

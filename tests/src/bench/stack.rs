@@ -234,7 +234,7 @@ impl Stack {
         Ok(daemon::tls::client_config(&self.path("ca.crt"), Some((&certificate, &key)))?)
     }
 
-    /// Like [`Self::tls_of`], with a certificate that expires after `life`.
+    /// Like [`Self::tls_of`], with a certificate that expires after `lifetime`.
     pub fn tls_expiring(&self, user: &str, groups: &[&str], lifetime: Duration) -> Result<Arc<rustls::ClientConfig>> {
         let key = pki::KeyPair::generate()?;
         let issue_request = IssueRequest {

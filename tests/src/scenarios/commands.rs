@@ -20,7 +20,7 @@ pub fn run(context: &Context) -> Result<()> {
         Ok(output) => output,
         Err(error) => format!("{error:#}"),
     };
-    ensure!(output.contains("--name Not_A_Name"), "a wrong name is answered by: {output}");
+    ensure!(output.contains("--name Not_A_Name"), "unexpected error for an invalid name: {output}");
     Ok(())
 }
 

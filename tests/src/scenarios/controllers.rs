@@ -162,7 +162,7 @@ fn daemon_set(context: &Context) -> Result<()> {
         let pods = context.get("pods -l app=agent")?;
         let mut pods = pods["items"].as_array().into_iter().flatten();
         let reason = |pod: &Value| pod["status"]["containerStatuses"][0]["state"]["waiting"]["reason"].clone();
-        ensure!(pods.any(|pod| ["ErrImagePull", "ImagePullBackOff"].iter().any(|r| reason(pod) == *r)), "not yet");
+        ensure!(pods.any(|pod| ["ErrImagePull", "ImagePullBackOff"].iter().any(|r| reason(pod) == *r)), "no pod has failed to pull its image yet");
         Ok(())
     })?;
     let output = context.kubectl("rollout status daemonset/agent --watch=false")?;
@@ -179,7 +179,7 @@ fn jobs(context: &Context) -> Result<()> {
         let (name, index) =
             (&pod["metadata"]["name"], &pod["metadata"]["annotations"]["batch.kubernetes.io/job-completion-index"]);
         let log = context.kubectl(&format!("logs {}", name.as_str().unwrap_or_default()))?;
-        ensure!(*index == log.trim(), "{name} has index {index} but says {log:?}");
+        ensure!(*index == log.trim(), "{name} has index {index} but logged {log:?}");
         ensure!(pod["metadata"]["finalizers"].is_null(), "{name} is still held");
     }
     context.kubectl("wait --for=delete job/failing --timeout=120s")?;

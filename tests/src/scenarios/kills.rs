@@ -34,7 +34,7 @@ pub(super) fn kill(context: &Context, service: &str) -> Result<()> {
     let output = inspector::kill(context, service);
     context.eventually(&format!("{service} after its death"), || {
         let now = line(context, service)?;
-        ensure!(now.contains("Running") && now != before, "{now}; the killer said {output:?}");
+        ensure!(now.contains("Running") && now != before, "{now}; output of the kill: {output:?}");
         context.kubectl("get --raw /readyz --request-timeout=5s").map(drop)
     })?;
     Ok(())

@@ -43,7 +43,7 @@ fn compare(context: &Context) -> Result<()> {
     let during = inspector::content(context)?;
     for kind in ["interface veth", "mount /", "cgroup /", "nftables ", "state run/containerd/s/"] {
         let seen = during.difference(&before).any(|line| line.starts_with(kind));
-        ensure!(seen, "of the workload no {kind:?} is seen: {during:?}");
+        ensure!(seen, "no {kind:?} of the workload was observed: {during:?}");
     }
     workload::take_down(context)?;
     let pods = match std::env::var("LEFTOVERS") {

@@ -79,7 +79,7 @@ fn volumes(context: &Context) -> Result<()> {
     )?;
     context.kubectl("wait --for=condition=Ready pod/volumes --timeout=120s")?;
     let output = context.kubectl("exec volumes -- /test-web cat /v/49/name")?;
-    ensure!(output == "volumes", "the last volume says {output:?}");
+    ensure!(output == "volumes", "the last volume contains {output:?}");
     Ok(())
 }
 

@@ -64,7 +64,7 @@ pub fn run(context: &Context) -> Result<()> {
             let now = inspector::content(context)?;
             let same = now == before;
             before = now;
-            ensure!(same, "it changes");
+            ensure!(same, "the state is not stable yet");
             Ok(())
         })?;
         let identities = steady(context)?;

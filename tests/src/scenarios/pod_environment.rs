@@ -225,7 +225,7 @@ pub fn run(context: &Context) -> Result<()> {
     for (pod, files, expected) in FILES {
         let found = cat(context, pod, files)?;
         for text in *expected {
-            ensure!(found.contains(text), "{files:?} of {pod} say {found:?}, which has no {text:?}");
+            ensure!(found.contains(text), "{files:?} of {pod} lack {text:?}: {found:?}");
         }
     }
     dns(context)?;

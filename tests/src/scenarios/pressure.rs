@@ -130,7 +130,7 @@ fn pinned(node: &Context) -> Result<()> {
 fn out_of_memory(node: &Context) -> Result<()> {
     node.kubectl("wait --for=jsonpath={.status.phase}=Failed pod/greedy --timeout=120s")?;
     let state = &node.get("pod greedy")?["status"]["containerStatuses"][0]["state"]["terminated"];
-    ensure!(state["reason"] == "OOMKilled" && state["exitCode"] == 137, "it ended by {state}");
+    ensure!(state["reason"] == "OOMKilled" && state["exitCode"] == 137, "expected OOMKilled, got {state}");
     node.kubectl("delete pod greedy --timeout=60s").map(drop)
 }
 
@@ -142,7 +142,7 @@ fn evicted(node: &Context) -> Result<()> {
     let message = status["message"].as_str().unwrap_or_default();
     ensure!(status["reason"] == "Evicted" && message.contains("The node was low on resource: memory"), "{status}");
     let events = node.kubectl("get events --field-selector=reason=Evicted -o name")?;
-    ensure!(!events.is_empty(), "no event tells of the eviction");
+    ensure!(!events.is_empty(), "no eviction event");
     let name = &node.node().name;
     node.kubectl(&format!("wait --for=condition=MemoryPressure=False node/{name} --timeout=120s"))?;
     let shared = node.get("pod shared")?;
@@ -182,7 +182,7 @@ fn restarted(node: &Context) -> Result<()> {
         ensure!(status["phase"] == "Failed", "{status}");
         ensure!(status["reason"] == "Terminated", "{status}");
         let container = &status["containerStatuses"][0]["state"]["terminated"];
-        ensure!(container["message"] == "SIGTERM", "the container says {container}");
+        ensure!(container["message"] == "SIGTERM", "expected the termination message SIGTERM: {container}");
         Ok(())
     })
     .map(drop)

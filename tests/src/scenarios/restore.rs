@@ -34,7 +34,7 @@ pub fn run(context: &Context) -> Result<()> {
     context.kubectl("get configmap after")?;
 
     let output = context.cortenctl(&["store", "restore", &name])?;
-    ensure!(output.contains("restored"), "store restore says: {output}");
+    ensure!(output.contains("restored"), "unexpected output of store restore: {output}");
     context.eventually("the state of the snapshot", || {
         let state = context.kubectl("get configmap before -o jsonpath={.data.state} --request-timeout=10s")?;
         ensure!(state == "kept", "configmap before: {state}");

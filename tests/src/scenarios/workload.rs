@@ -148,7 +148,7 @@ fn inspection(context: &Context) -> Result<()> {
     let explained = context.kubectl("explain deployment.spec.replicas")?;
     ensure!(explained.contains("integer") && explained.contains("Number of desired pods."), "explain: {explained}");
     let refused = context.apply(&MANIFEST.replace("replicas: 2", "replicaz: 2")).unwrap_or_else(|e| format!("{e:#}"));
-    ensure!(refused.contains("unknown field \"spec.replicaz\""), "a wrong field is answered by: {refused}");
+    ensure!(refused.contains("unknown field \"spec.replicaz\""), "unexpected error for an invalid field: {refused}");
     let failed = context.kubectl_fails("exec client -- /test-web exit 7")?;
     ensure!(failed.contains("exit code 7"), "exec's exit code: {failed}");
     Ok(())

@@ -284,7 +284,7 @@ mod tests {
         let meanwhile = service(3);
         request.old = Some(&meanwhile);
         let less = uncharged_delta(&request, &q, &first).expect("known");
-        assert_eq!(render(less.clone()), ["services.nodeports=-1"], "another write has come between");
+        assert_eq!(render(less.clone()), ["services.nodeports=-1"], "a concurrent write intervened");
         let spent = add_usage(&add_usage(&q, &first, true).expect("fits"), &less, true).expect("gives back");
         assert_eq!(spent["status"]["used"], json!({"services.nodeports": "3", "services": "1"}));
         let back = sum(&ResourceList::new(), &sum(&first, &less, Quantity::add), Quantity::sub);
@@ -296,7 +296,7 @@ mod tests {
         let taken = quota(json!({"services.nodeports": "5"}), json!({"services.nodeports": "5"}));
         let again = ResourceList::from([("services.nodeports".to_owned(), Quantity::from_value(1))]);
         let used = add_usage(&taken, &again, false).expect("nobody refuses it")["status"]["used"].clone();
-        assert_eq!(used, json!({"services.nodeports": "6"}), "what a refused update had freed is used as before");
+        assert_eq!(used, json!({"services.nodeports": "6"}), "a rejected update must not release quota");
     }
 
     #[test]

@@ -142,9 +142,9 @@ mod tests {
         }
         log.write(b"a line that is longer than a file may be").expect("writes");
         let mode = std::fs::metadata(&path).expect("facts").permissions().mode() & 0o777;
-        assert_eq!(mode, 0o600, "who asked for what concerns only the administrator");
+        assert_eq!(mode, 0o600, "only the owner may read the audit log");
         let names = names(directory.path());
-        assert_eq!(names.len(), 9, "many within one millisecond: {names:?}");
+        assert_eq!(names.len(), 9, "backups within one millisecond need distinct names: {names:?}");
         let all: String =
             names.iter().map(|n| std::fs::read_to_string(directory.path().join(n)).expect("reads")).collect();
         assert!((0..8).all(|n| all.contains(&format!("line number {n}\n"))), "{all}");

@@ -336,7 +336,7 @@ mod tests {
         for name in ["pull", "key", "vol"] {
             assert!(check("get", "", "secrets", "d", name), "{name}");
         }
-        assert!(!check("get", "", "secrets", "d", "env"), "a config map is no secret");
+        assert!(!check("get", "", "secrets", "d", "env"), "access to a ConfigMap does not grant the Secret");
         assert!(!check("get", "", "secrets", "e", "vol"), "another namespace");
         assert!(!check("list", "", "secrets", "d", ""));
         assert!(check("get", "", "secrets", "s", "stage"), "its volume's driver needs it");
@@ -423,7 +423,7 @@ mod tests {
             assert_eq!(decided.err().unwrap_or_default(), want, "{verb} {resource} {name}");
         }
         let other = authorize_kubelet("n1", &request("create", "apps", "deployments", "d", ""), &World);
-        assert_eq!(other, Err(String::new()), "others may still allow it, and say why not");
+        assert_eq!(other, Err(String::new()), "no opinion, so other authorizers decide");
     }
 
     #[test]

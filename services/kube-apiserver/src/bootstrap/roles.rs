@@ -193,7 +193,7 @@ mod tests {
         }
         for mut binding in cluster_role_bindings().into_iter().chain(service_role_bindings()) {
             let role = str_at(&binding, &["roleRef", "name"]).to_owned();
-            assert!(names.contains(&role), "{role} is bound but not made");
+            assert!(names.contains(&role), "{role} is bound but not defined");
             let before = binding.clone();
             (rbac::CLUSTER_ROLE_BINDING.defaults)(&mut binding);
             assert_eq!(binding, before, "as stored, so that a restart writes nothing");

@@ -225,7 +225,7 @@ pub const ROLES: &[Role] = &[
     role("system:aggregate-to-view", VIEW).in_role("view"),
 ];
 
-/// Least-privilege roles of Corten's own control-plane services. Those of the services on every node stand in
+/// Least-privilege roles of Corten's own control-plane services. Those of the per-node services are in
 /// [`node_services::SERVICES`].
 pub const SERVICES: &[Role] = &[
     role("system:machined", &[r(&["delete", "list", "watch"], CORE, &["nodes"])]).bound_to_users(&["system:machined"]),

@@ -464,7 +464,7 @@ mod tests {
         let started = queued.finish(ms(1), &first);
         assert_eq!(started.iter().map(|(t, _)| *t).collect::<Vec<_>>(), [2]);
         assert_eq!(queued.leave(ms(1), third), (true, Vec::new()));
-        assert_eq!(queued.leave(ms(1), third), (false, Vec::new()), "gone already");
+        assert_eq!(queued.leave(ms(1), third), (false, Vec::new()), "the request already left the queue");
         assert!(queued.finish(ms(2), &started[0].1).is_empty());
         assert_eq!((queued.used(), queued.running(), queued.waiting(), queued.active), (0, 0, 0, 0));
     }
@@ -530,9 +530,9 @@ mod tests {
                 }
             }
         }
-        assert!(refused > 10_000, "the flood is held back: {refused}");
+        assert!(refused > 10_000, "the flood is throttled: {refused}");
         assert!(served[0] > 3_000 && served[1] > 300, "{served:?}");
-        assert!(worst <= 60, "a mouse waited {worst} ms");
+        assert!(worst <= 60, "a light flow waited {worst} ms");
     }
 
     #[test]

@@ -37,7 +37,7 @@ async fn saturated_level_queues_until_seats_are_released() {
     assert_eq!(class.level.state.lock().waiting(), 2);
     third.abort();
     assert!(third.await.is_err());
-    assert_eq!(class.level.state.lock().waiting(), 1, "who leaves does not wait");
+    assert_eq!(class.level.state.lock().waiting(), 1, "a cancelled request leaves the queue");
     drop(first);
     assert_eq!(second.await.expect("runs"), Ok(()));
     let state = class.level.state.lock();

@@ -82,6 +82,6 @@ mod tests {
         }
         drop((own, one));
         assert_eq!(watchers.interested(pods, "n", "p"), 2);
-        assert_eq!(watchers.0.lock().len(), 2, "nothing is left of those that ended");
+        assert_eq!(watchers.0.lock().len(), 2, "closed watches are forgotten");
     }
 }

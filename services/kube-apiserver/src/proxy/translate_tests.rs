@@ -34,7 +34,7 @@ fn messages_become_frames() {
         assert_eq!(terminal.on_client_message(message), want, "{message:?}");
     }
     let blind = Channels::new(StreamOptions { stdout: true, ..StreamOptions::default() });
-    assert_eq!(blind.on_client_message(b"\x00abc"), None, "no input was asked for");
+    assert_eq!(blind.on_client_message(b"\x00abc"), None, "stdin was not requested");
 }
 
 #[test]

@@ -155,7 +155,7 @@ mod tests {
         let activity = Activity::opened();
         let started = Instant::now();
         activity.idle().await;
-        assert_eq!(started.elapsed(), IDLE_TIMEOUT, "nothing was ever asked");
+        assert_eq!(started.elapsed(), IDLE_TIMEOUT, "a connection without requests times out");
 
         let activity = Activity::opened();
         let running = activity.begin(http::Version::HTTP_11);

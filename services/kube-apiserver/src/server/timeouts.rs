@@ -144,7 +144,7 @@ mod tests {
         tokio::time::sleep(HEADER_TIMEOUT / 2).await;
         slow.write_u8(b'E').await.expect("open");
         assert_eq!(server.read_u8().await.expect("a byte"), b'E');
-        assert!(server.read_u8().await.is_err() && started.elapsed() == HEADER_TIMEOUT, "one byte after the other");
+        assert!(server.read_u8().await.is_err() && started.elapsed() == HEADER_TIMEOUT, "trickled headers time out");
 
         let (mut client, server) = duplex(64);
         let activity = Activity::opened();
@@ -157,7 +157,7 @@ mod tests {
             assert!(long.is_err(), "an answer may take longer");
             drop(running);
             let idle = tokio::time::timeout(HEADER_TIMEOUT * 2, server.read_u8()).await;
-            assert!(idle.is_err(), "an idle connection is no business of this");
+            assert!(idle.is_err(), "the header timeout does not apply to idle connections");
         }
         client.write_u8(b'G').await.expect("open");
         assert_eq!(server.read_u8().await.expect("a byte"), b'G');

@@ -390,7 +390,7 @@ mod tests {
         assert_eq!(cache.events(cache.end_cursor(), 1).map(|(e, _)| e.len()), Ok(0));
         let end = cache.end_cursor();
         cache.clear_history();
-        assert!(cache.events(end, 1).is_err(), "nobody goes on as if nothing had happened");
+        assert!(cache.events(end, 1).is_err(), "watchers must not resume across the gap");
     }
 
     #[test]
@@ -428,7 +428,7 @@ mod tests {
         for revision in 1..=36 {
             cache.remove(&revision.to_string(), 200 + revision, now);
         }
-        assert!(cache.cursor_after(200).is_ok(), "who has listed 200 MiB is told of 36 that are gone");
+        assert!(cache.cursor_after(200).is_ok(), "a watch from a large list can still resume");
     }
 
     #[test]
@@ -436,12 +436,12 @@ mod tests {
         let mut cache = written(3, 10_000, Instant::now());
         let held = |cache: &Cache| cache.held.load(Ordering::Relaxed);
         let before = held(&cache);
-        assert!((2 * 10_000..3 * 10_000).contains(&before), "two states that are no more: {before}");
+        assert!((2 * 10_000..3 * 10_000).contains(&before), "two superseded versions are retained: {before}");
         let (events, _) = cache.events(0, 100).expect("in the history");
         for event in events.iter().chain(&events) {
-            assert!(event.frame(EventKind::Modified)[1].is_empty(), "in one piece");
+            assert!(event.frame(EventKind::Modified)[1].is_empty(), "the frame is contiguous");
         }
-        assert!((3 * 10_000..4 * 10_000).contains(&(held(&cache) - before)), "each made once");
+        assert!((3 * 10_000..4 * 10_000).contains(&(held(&cache) - before)), "each encoding is cached once");
         drop(events);
         cache.clear_history();
         assert_eq!(held(&cache), 0);

@@ -49,7 +49,7 @@ fn both_kinds_of_key_sign_and_verify() {
         assert_eq!(tokens.openid_configuration()["id_token_signing_alg_values_supported"], json!([algorithm]));
         assert_eq!(tokens.jwks()["keys"][0]["alg"], algorithm);
         let public = Verifier::from_pem(pair.public_pem()).expect("public half");
-        assert_eq!(public[0].kid, tokens.verifiers[0].kid, "both halves have one name");
+        assert_eq!(public[0].kid, tokens.verifiers[0].kid, "public and private key have the same key ID");
     }
     let stranger = tokens(rsa.private_pem());
     let token = tokens(ec.private_pem()).issue(&bound(), &["api".into()], 600, now()).expect("token");

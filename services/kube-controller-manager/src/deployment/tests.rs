@@ -271,8 +271,8 @@ fn rejected_replica_set_fails_rollout() {
     let condition = &status["conditions"][0];
     assert_eq!((&condition["status"], &condition["reason"]), (&json!("False"), &json!("ReplicaSetCreateError")));
     web["status"] = status;
-    assert!(super::status::after_create_error(&web, "no", now()).is_none(), "said already");
+    assert!(super::status::after_create_error(&web, "no", now()).is_none(), "the condition is already set");
     web["status"] = json!({});
     web["spec"]["progressDeadlineSeconds"] = i32::MAX.into();
-    assert!(super::status::after_create_error(&web, "no", now()).is_none(), "nobody wants to know");
+    assert!(super::status::after_create_error(&web, "no", now()).is_none(), "no condition without a progress deadline");
 }

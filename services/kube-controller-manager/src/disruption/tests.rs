@@ -79,7 +79,7 @@ fn an_unknown_scale_allows_no_disruptions() {
     let plan = plan(&budget, &pods("++"), &unknown, now());
     let status = plan.status.unwrap();
     assert_eq!((&status["disruptionsAllowed"], &status["currentHealthy"]), (&json!(0), &json!(2)));
-    assert_eq!(status["observedGeneration"], 2, "it was not looked at");
+    assert_eq!(status["observedGeneration"], 2, "observedGeneration must not advance");
     assert_eq!(status["conditions"][0]["reason"], "SyncFailed");
     assert!(plan.failure.unwrap().contains("p0"));
 }

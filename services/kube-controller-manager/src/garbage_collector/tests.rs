@@ -52,9 +52,9 @@ fn an_invalid_reference_affects_only_its_dependent() {
 
     let mut seen_last = Graph::default();
     assert_eq!(seen_last.observe(&elsewhere("far", &["set"])), [delete("set")]);
-    assert_eq!(seen_last.observe(&object("pod", &["set"])), [delete("pod")], "who is right is not known yet");
+    assert_eq!(seen_last.observe(&object("pod", &["set"])), [delete("pod")], "conflicting owner references are unresolved");
     let next = seen_last.missing(&Identity::of(&elsewhere("set", &[])));
-    assert_eq!(next, [delete("far"), delete("set")], "it is looked for where the other one says");
+    assert_eq!(next, [delete("far"), delete("set")], "the owner is looked up at the other reference's coordinates");
     assert_eq!(*seen_last.node("set").unwrap().identity, Identity::of(&set));
     seen_last.observe(&renamed);
     assert_eq!(seen_last.observe(&set), [delete("far"), delete("renamed")]);
@@ -80,7 +80,7 @@ fn background_deletion_reaches_dependents_when_the_owner_is_gone() {
     assert!(!graph.is_absent(&set));
     assert_eq!(graph.removed("set"), [delete("pod")]);
     assert!(graph.node("pod").unwrap().dependents.is_empty());
-    assert!(graph.is_absent(&set), "the pod need not ask");
+    assert!(graph.is_absent(&set), "the owner is cached as absent");
 }
 
 #[test]

@@ -282,7 +282,7 @@ fn failures_back_off_pod_creation() {
     assert_eq!(decide(&[("af", 4)]), (0, Some(Duration::from_secs(6))));
     assert_eq!(decide(&[("af", 10)]), (1, None));
     assert_eq!(decide(&[("af", 60), ("bf", 15)]), (0, Some(Duration::from_secs(5))));
-    assert_eq!(decide(&[("af", 60), ("bf", 30), ("cs", 20)]), (1, None), "a success starts afresh");
+    assert_eq!(decide(&[("af", 60), ("bf", 30), ("cs", 20)]), (1, None), "a success resets the back-off");
 }
 
 #[test]

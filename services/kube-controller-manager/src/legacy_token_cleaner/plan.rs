@@ -125,7 +125,7 @@ mod tests {
         }
         let young = json!({"data": {"since": "2025-12-01"}});
         let waits = plan(&secret(json!({})), Some(&account), &young, PERIOD, at(now));
-        assert_eq!(waits, wait("2026-03-12T00:00:00Z"), "the server has not looked for long enough");
+        assert_eq!(waits, wait("2026-03-12T00:00:00Z"), "usage has not been tracked for long enough");
         assert_eq!(plan(&secret(json!({})), Some(&account), &json!({}), PERIOD, at(now)), Step::Nothing);
     }
 

@@ -162,7 +162,7 @@ mod tests {
         assert_eq!(find("NamespaceDeletionContentFailure").0, "True");
 
         let again = json!({"metadata": namespace["metadata"], "status": status});
-        assert!(super::status(&again, &found, now).is_none(), "nothing new to say");
+        assert!(super::status(&again, &found, now).is_none(), "the status is unchanged");
         assert_eq!(finalized(&namespace)["spec"]["finalizers"], json!(["mine"]));
     }
 

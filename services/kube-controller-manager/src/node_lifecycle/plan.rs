@@ -188,7 +188,7 @@ mod tests {
         not_ready["spec"]["taints"] = taints(&not_ready, Eviction::Now, Timestamp::UNIX_EPOCH).into();
         assert_eq!(eviction_taint_state(&not_ready), Some(true));
         let taken_back = taints(&not_ready, Eviction::Never, Timestamp::UNIX_EPOCH);
-        assert_eq!(effects(taken_back), ["NoSchedule", "NoSchedule"], "nobody knows anything any more");
+        assert_eq!(effects(taken_back), ["NoSchedule", "NoSchedule"], "only the NoSchedule taints remain");
         assert_eq!(eviction_taint_state(&node(&[("Ready", "True")])), None);
     }
 

@@ -54,7 +54,7 @@ mod tests {
         };
         assert_eq!(names(1), ["4", "1", "2"]);
         assert_eq!(names(3), ["4"]);
-        assert!(names(0).is_empty(), "any number may stay");
+        assert!(names(0).is_empty(), "a threshold of 0 deletes nothing");
     }
 
     #[test]

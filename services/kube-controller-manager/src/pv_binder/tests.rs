@@ -169,7 +169,7 @@ fn default_class_is_assigned_retroactively() {
     };
     let plain = a_volume("plain", "2Gi", |v| v["spec"]["storageClassName"] = "".into());
     assert_eq!(given(&without(Value::Null), &[]), Some(json!("a")));
-    assert_eq!(given(&without(Value::Null), &[plain]), None, "a volume without class is what it waited for");
-    assert_eq!(given(&without(json!("")), &[]), None, "asks for none");
+    assert_eq!(given(&without(Value::Null), &[plain]), None, "a matching volume without a class takes precedence");
+    assert_eq!(given(&without(json!("")), &[]), None, "an empty class opts out of the default");
     assert_eq!(given(&without(json!("slow")), &[]), None);
 }

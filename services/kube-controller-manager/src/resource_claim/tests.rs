@@ -20,7 +20,7 @@ fn pod(phase: &str, node: &str, going: bool) -> Arc<Value> {
 }
 
 #[test]
-fn a_claim_is_made_once() {
+fn a_claim_is_created_once() {
     let pod = pod("Pending", "", false);
     let template = Arc::new(json!({"spec": {"metadata": {"labels": {"a": "b"}}, "spec": {"devices": {}}}}));
     let desired = claims(&pod, &[], |_| Some(Arc::clone(&template)));

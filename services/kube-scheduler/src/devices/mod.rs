@@ -41,7 +41,7 @@ pub struct ResourceClaim {
 pub struct Allocation {
     /// The AllocationResult, as in status.allocation.
     pub status: Value,
-    /// Devices that nobody else may use; those with admin access are left out.
+    /// Exclusively allocated devices; those with admin access are excluded.
     exclusive: Vec<DeviceId>,
 }
 

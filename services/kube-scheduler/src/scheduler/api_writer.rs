@@ -238,7 +238,7 @@ impl ApiWriter {
         futures_util::future::join_all(deletions).await
     }
 
-    /// Returns false if the victim was deleted by somebody else, or could not be deleted.
+    /// Returns false if the victim was deleted by another client, or could not be deleted.
     async fn delete_victim(&self, pod: &Pod, victim: &Pod) -> bool {
         let namespace = Some(victim.spec.namespace.as_str());
         if !victim.terminating {

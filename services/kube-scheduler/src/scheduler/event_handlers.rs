@@ -70,7 +70,7 @@ impl Scheduler {
     }
 
     fn handle_assigned_pod(&mut self, pod: Arc<Pod>) {
-        // An assumed pod stays in the queue until its binding completes; others were bound by somebody else.
+        // An assumed pod stays in the queue until its binding completes; others were bound by another client.
         if !self.cache.is_assumed(&pod.uid) {
             self.queue.remove(&pod.uid);
         }

@@ -42,7 +42,7 @@ impl Scheduler {
         self.requeue_pods(ClusterEvent::Devices);
     }
 
-    /// Assumes the allocations and writes them; the binding goes on in [`Scheduler::claims_written`].
+    /// Assumes the allocations and writes them; the binding continues in [`Scheduler::claims_written`].
     pub(super) fn write_claims(
         &mut self,
         pod: Arc<Pod>,

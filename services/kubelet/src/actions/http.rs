@@ -457,7 +457,7 @@ mod tests {
         })
         .await;
         let plain = run_hook(&action("told"), "127.0.0.1", port).await;
-        assert_eq!(plain.unwrap(), None, "a hook's answer says nothing");
+        assert_eq!(plain.unwrap(), None, "a hook's response is ignored");
         let secret = HttpGet {
             scheme: "HTTPS".into(),
             http_headers: vec![header("Authorization", "x"), header("X-A", "x")],

@@ -345,7 +345,7 @@ mod tests {
         let read = |file: &str| fs::read_to_string(root.join(file)).ok();
         assert_eq!(read("cpu,cpuacct/kubepods/podu/cpu.shares").as_deref(), Some("1024"));
         assert_eq!(read("memory/kubepods/podu/memory.limit_in_bytes").as_deref(), Some("1048576"));
-        assert_eq!(read("memory/kubepods/podu/cpu.shares"), None, "what a hierarchy lacks is not written there");
+        assert_eq!(read("memory/kubepods/podu/cpu.shares"), None, "a file is written only in its own hierarchy");
         fs::write(root.join("memory/kubepods/podu/memory.usage_in_bytes"), "4096\n").unwrap();
         assert_eq!(cgroups.memory(&limited), Some((1 << 20, 4096)));
         for (file, text) in [("pids.current", "7\n"), ("pids.max", "64"), ("tasks", ""), ("c/tasks", "1\n2\n3\n")] {

@@ -254,9 +254,9 @@ mod tests {
     fn a_pulled_image_requires_its_credentials() {
         let (root, records) = records("use");
         let (own, other) = ([secret("own")], [secret("other")]);
-        assert!(records.may_use("host.io/a", "id", &[]), "the machine brought it");
+        assert!(records.may_use("host.io/a", "id", &[]), "preloaded images need no credentials");
         let pull = records.begin("host.io/a").unwrap();
-        assert!(!records.may_use("host.io/a", "id", &other), "nobody knows yet");
+        assert!(!records.may_use("host.io/a", "id", &other), "these credentials are not verified yet");
         let second = records.begin("host.io/a").unwrap();
         pull.done("id", Some(&own[0]));
         drop(second);
@@ -267,7 +267,7 @@ mod tests {
         records.begin("host.io/a").unwrap().done("id", None);
         assert!(records.may_use("host.io/a", "id", &[]), "the registry is open");
         records.prune(&BTreeSet::new(), jiff::Timestamp::UNIX_EPOCH);
-        assert_eq!(list::<PulledRecord>(&records.pulled).len(), 1, "younger than the look at the images");
+        assert_eq!(list::<PulledRecord>(&records.pulled).len(), 1, "records newer than the image list are kept");
         records.prune(&BTreeSet::new(), jiff::Timestamp::MAX);
         assert_eq!(list::<PulledRecord>(&records.pulled).len(), 0);
         fs::remove_dir_all(root).unwrap();
@@ -284,7 +284,7 @@ mod tests {
         fs::write(&path, text).unwrap();
         assert!(records.may_use("a:v1", "id", &[]) && !records.may_use("b:v1", "id", &[]));
         fs::write(&path, "{").unwrap();
-        assert!(!records.may_use("a:v1", "id", &[]), "who cannot read it asks the registry");
+        assert!(!records.may_use("a:v1", "id", &[]), "an unreadable record forces a pull");
         fs::remove_dir_all(root).unwrap();
     }
 }

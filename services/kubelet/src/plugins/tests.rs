@@ -80,7 +80,7 @@ async fn plugin_registration_tracks_sockets() {
     let running = tokio::spawn(registry::run(dir.clone(), table, shutdown));
 
     let (came, plugin) = lines.recv().await.unwrap();
-    assert!(came, "what was there before the kubelet registers too");
+    assert!(came, "a plugin that predates the kubelet is registered");
     assert_eq!(plugin.endpoint, early, "a plugin without an endpoint serves on the same socket");
     assert!(notified.recv().await.unwrap().plugin_registered);
 

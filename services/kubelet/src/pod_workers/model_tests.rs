@@ -178,7 +178,7 @@ impl World {
     }
 
     fn sync(&mut self) {
-        assert!(!self.ending, "a pod that is to end is not brought further");
+        assert!(!self.ending, "a terminating pod must not be started further");
         let over = self.publish(false);
         if over {
             return self.event(Event::Terminal(30));
@@ -263,9 +263,9 @@ impl World {
         compute::delay_terminal_phase(&mut status, &input);
         let (old, new) = (self.pod.phase().to_owned(), status["phase"].as_str().unwrap().to_owned());
         if matches!(old.as_str(), "Succeeded" | "Failed") {
-            assert_eq!(old, new, "an end is final");
+            assert_eq!(old, new, "a terminal state must not change");
         } else if compute::is_terminal(&status) {
-            assert_eq!(self.running(), 0, "an end is published while something runs");
+            assert_eq!(self.running(), 0, "a terminal phase was published while containers run");
         }
         self.pod.status = status;
         over

@@ -312,7 +312,7 @@ fn kubelet_initiated_termination_sets_disruption_target() {
         now: "2026-01-01T00:00:00Z",
     });
     assert_eq!((&status["phase"], &status["reason"]), (&json!("Failed"), &json!("Evicted")));
-    assert!(status.get("containerStatuses").is_none(), "nothing of it ever was");
+    assert!(status.get("containerStatuses").is_none(), "no container was ever created");
     assert_eq!(condition_status(&status, "DisruptionTarget"), "True");
 }
 

@@ -140,12 +140,12 @@ mod tests {
         let all = [of("a", false), of("node", true), of("b", false), of("a", false)];
         assert_eq!(all, [Some(65_536), None, Some(131_072), Some(65_536)]);
         volumes::teardown(&root, "a").unwrap();
-        assert_eq!([of("c", false), of("d", false)], [Some(65_536), Some(196_608)], "the first one's are free again");
+        assert_eq!([of("c", false), of("d", false)], [Some(65_536), Some(196_608)], "the first pod's IDs are released");
         fs::write(volumes::pod_dir(&root, "b").join(FILE), "?").unwrap();
         let pod = Pod::from_value(&json!({"metadata": {"uid": "b"}, "spec": {"hostUsers": false}})).unwrap();
         assert!(
             UserNamespace::of(&root, &pod).unwrap_err().to_string().contains("pods/b/userns: "),
-            "what is damaged is named"
+            "the error names the corrupt file"
         );
         fs::remove_dir_all(root).unwrap();
     }

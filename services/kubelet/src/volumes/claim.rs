@@ -168,6 +168,6 @@ mod tests {
             std::fs::metadata(&file).unwrap().mode() & 0o777
         });
         std::fs::remove_dir_all(base).unwrap();
-        assert_eq!(modes, [0o660, 0o600], "what a pod has changed stays");
+        assert_eq!(modes, [0o660, 0o600], "the pod's own mode changes are preserved");
     }
 }

@@ -55,7 +55,7 @@ mod tests {
     use serde_json::json;
 
     #[test]
-    fn percentages_round_as_asked() {
+    fn percentages_round_in_the_requested_direction() {
         let cases = [
             (json!(3), 10, Ok((3, 3))),
             (json!("25%"), 10, Ok((3, 2))),

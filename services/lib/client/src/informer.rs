@@ -469,7 +469,7 @@ mod tests {
         let object = Arc::new(json!({"metadata": {"name": "a"}, "spec": {"nodeName": "n\"1"}}));
         for (needle, is_there) in [(r#""nodeName":"n\"1""#, true), (r#""nodeName":"n""#, false)] {
             assert_eq!(CachedObject::new(&object, true).may_contain(needle), is_there, "{needle}");
-            assert!(CachedObject::new(&object, false).may_contain(needle), "a tree is looked at by who asks");
+            assert!(CachedObject::new(&object, false).may_contain(needle), "callers filter decoded objects themselves");
         }
     }
 

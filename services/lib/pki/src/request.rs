@@ -220,7 +220,7 @@ mod tests {
             params.custom_extensions.push(CustomExtension::from_oid_content(&uid, vec![5, 0]));
         });
         let requested = Requested::from_pem(&csr).unwrap();
-        assert_eq!(requested.common_name, "system:node:b", "the last counts, for who judges and for who signs");
+        assert_eq!(requested.common_name, "system:node:b", "approver and signer must both use the last common name");
         let pem = ca.grant(&requested, CLIENT, crate::now() + 3600).unwrap();
         let der = &crate::certificates_from_pem(&pem).unwrap()[0];
         let (_, signed) = x509_parser::prelude::X509Certificate::from_der(der).unwrap();

@@ -274,7 +274,7 @@ mod tests {
         election.set_candidacies(&BTreeMap::from([(ip(1), mac(1)), (ip(2), mac(1))]), start);
         assert_eq!(election.take(start + FAILOVER_TIMEOUT + MAX_TAKEOVER_DELAY).len(), 2);
         election.set_candidacies(&BTreeMap::from([(ip(1), mac(1)), (ip(2), mac(9))]), start);
-        assert_eq!(election.ours(), BTreeSet::from([ip(1)]), "other hardware begins anew");
+        assert_eq!(election.ours(), BTreeSet::from([ip(1)]), "a changed MAC address restarts the election");
         assert_eq!(
             election.receive(ip(1), mac(1), Claim::Held { healthy: true }, start),
             Outcome::None,

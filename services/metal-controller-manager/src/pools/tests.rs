@@ -45,7 +45,7 @@ fn the_oldest_service_gets_the_first_free_address() {
     let plain = |name, has: &[&str]| service(name, &json!({}), &json!({}), has);
     let pool = ["a=192.0.2.1-192.0.2.2"];
     assert_eq!(decide(&[plain("2", &[]), plain("1", &[])], &pool), ["1 192.0.2.1", "2 192.0.2.2"]);
-    assert!(decide(&[plain("1", &["192.0.2.2"])], &pool).is_empty(), "what it has stays");
+    assert!(decide(&[plain("1", &["192.0.2.2"])], &pool).is_empty(), "an assigned address is kept");
     assert_eq!(decide(&[plain("1", &[]), plain("2", &["192.0.2.1"])], &pool), ["1 192.0.2.2"]);
     let full = [plain("1", &["192.0.2.1"]), plain("2", &["192.0.2.2"]), plain("3", &[])];
     assert_eq!(decide(&full, &pool), ["3: the address pools have no free IPv4 address"]);
@@ -64,7 +64,7 @@ fn invalid_initial_state_is_repaired() {
         service["status"]["conditions"] = json!([{"type": "Other", "status": "True"}]);
         Arc::new(service)
     };
-    assert_eq!(decide(&[unmarked("192.0.2.2", json!({}))], &pool), ["1 192.0.2.2"], "marked with what it has");
+    assert_eq!(decide(&[unmarked("192.0.2.2", json!({}))], &pool), ["1 192.0.2.2"], "an existing address is recorded");
     assert!(decide(&[unmarked("192.0.2.2", json!({"type": "ClusterIP"}))], &pool).is_empty(), "another's");
     let foreign = service("1", &json!({"loadBalancerClass": "example.com/x"}), &json!({}), &["192.0.2.0"]);
     assert!(decide(&[foreign], &pool).is_empty());

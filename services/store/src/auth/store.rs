@@ -331,7 +331,7 @@ impl AuthStore {
     /// Checks that the caller is this user or an administrator.
     ///
     /// # Errors
-    /// The caller is somebody else, or unknown.
+    /// The caller is another user, or unknown.
     pub fn check_admin_or_self(&self, caller: Option<&Caller>, name: &str) -> Result<(), Rejection> {
         let themselves = self.restricted_user(caller)?.is_none_or(|user| user.name == name);
         if themselves { Ok(()) } else { Err(Rejection::PermissionDenied) }
@@ -340,7 +340,7 @@ impl AuthStore {
     /// Checks that the caller has this role or is an administrator.
     ///
     /// # Errors
-    /// The caller is somebody else, or unknown.
+    /// The caller is another user, or unknown.
     pub fn check_admin_or_role(&self, caller: Option<&Caller>, role: &str) -> Result<(), Rejection> {
         let has = self.restricted_user(caller)?.is_none_or(|user| user.roles.iter().any(|own| own == role));
         if has { Ok(()) } else { Err(Rejection::PermissionDenied) }

@@ -132,7 +132,7 @@ fn authorization_depends_on_caller() {
     assert_eq!(auth_store.check_admin_or_self(ann.as_ref(), "root"), denied);
     assert_eq!(auth_store.check_admin_or_role(ann.as_ref(), "r"), Ok(()));
     assert_eq!(auth_store.check_admin_or_role(ann.as_ref(), "root"), denied);
-    assert_eq!(AuthStore::default().check_admin(None), Ok(()), "nobody asks while it is disabled");
+    assert_eq!(AuthStore::default().check_admin(None), Ok(()), "everything is allowed while auth is disabled");
 }
 
 #[test]
@@ -177,10 +177,10 @@ fn auth_change_errors_match_etcd() {
 fn auth_revision_tracks_visible_changes() {
     let mut auth_store = example();
     let before = auth_store.revision();
-    assert_eq!(auth_store.apply(&give("ann", "r")), Ok(Vec::new()), "she has it");
+    assert_eq!(auth_store.apply(&give("ann", "r")), Ok(Vec::new()), "the user already has the role");
     assert_eq!(auth_store.apply(&enable()), Ok(Vec::new()));
     assert_eq!(auth_store.revision(), before);
-    assert_eq!(auth_store.apply(&delete_role("s")), Ok(vec!["ann".to_owned()]), "her token is not good any more");
+    assert_eq!(auth_store.apply(&delete_role("s")), Ok(vec!["ann".to_owned()]), "the user's token is invalidated");
     assert_eq!(auth_store.revision(), before + 1);
     assert_eq!(auth_store.user("ann").unwrap().roles, ["r"]);
     assert_eq!(auth_store.apply(&permit("r", Type::Readwrite, "c", "e")), Ok(Vec::new()));
@@ -261,5 +261,5 @@ fn auth_changes_invalidate_tokens() {
     auth.apply(&ChangeKind::UserAdd(certified)).unwrap();
     assert_eq!(login("c", "4"), Err(Rejection::AuthFailed));
     auth.apply(&ChangeKind::Disable(pb::AuthDisableRequest {})).unwrap();
-    assert_eq!(auth.caller(&with("2")), Ok(None), "nobody asks");
+    assert_eq!(auth.caller(&with("2")), Ok(None), "there is no caller while auth is disabled");
 }

@@ -308,6 +308,6 @@ mod tests {
         assert!(transport.check(None).is_err() && !fatal.raised());
         assert_eq!(transport.route(3), pb::Route { from: 2, from_incarnation: 20, to: 3, to_incarnation: 30, ..good });
         assert_eq!(transport.check(Some(pb::Route { to_incarnation: 21, ..good })).unwrap_err().message(), DATA_LOST);
-        assert!(fatal.raised(), "a member that lost its data ends itself");
+        assert!(fatal.raised(), "a member that lost its data exits");
     }
 }

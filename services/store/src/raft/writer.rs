@@ -399,7 +399,7 @@ impl Work {
         }
     }
 
-    /// Flushes the database on a thread of its own, since that takes long and delays nobody.
+    /// Flushes the database on a dedicated thread, since that is slow and no caller waits for it.
     fn flush(&self, done: Done) {
         let (engine, fatal, metrics) = (self.engine.clone(), self.fatal.clone(), self.metrics.clone());
         let flush = move || {

@@ -120,12 +120,12 @@ mod tests {
         let (spare, log) = (Spare::default(), dir.path().join("log"));
         drop(spare.preallocation(dir.path(), 4096).unwrap());
         let lost = spare.preallocation(&dir.path().join("missing"), 4096).unwrap();
-        assert!(spare.preallocation(dir.path(), 4096).is_none(), "one is being made");
+        assert!(spare.preallocation(dir.path(), 4096).is_none(), "a preallocation is in progress");
         lost.make();
         assert!(spare.take(dir.path(), &log).unwrap().is_none());
 
         spare.preallocation(dir.path(), 4096).unwrap().make();
-        assert!(spare.preallocation(dir.path(), 4096).is_none(), "one is ready");
+        assert!(spare.preallocation(dir.path(), 4096).is_none(), "a spare file exists");
         assert_eq!(spare.take(dir.path(), &log).unwrap().unwrap().metadata().unwrap().len(), 4096);
         assert!(log.exists() && !dir.path().join(NAME).exists());
         assert!(spare.take(dir.path(), &log).unwrap().is_none());

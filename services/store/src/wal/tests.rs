@@ -102,16 +102,16 @@ fn rotation_uses_spare_file_and_unused_spare_is_ignored() {
     for index in 0..3 {
         log.wal.append(&[(index, vec![1; SMALL / 2 + 1])]).unwrap();
         log.wal.start_preallocation().expect("none is ready").make();
-        assert!(log.wal.start_preallocation().is_none(), "one is enough");
+        assert!(log.wal.start_preallocation().is_none(), "only one spare file is preallocated");
         let lengths: Vec<_> = files(dir.path()).iter().map(|file| fs::metadata(file).unwrap().len()).collect();
-        // The first file was made by the append, the others were spare ones.
+        // The first file was created by the append; the others were preallocated.
         assert_eq!(lengths[1..], vec![SMALL as u64; index as usize + 1]);
     }
     let before = entries(&log.wal);
     drop(log);
     let mut log = open(dir.path());
     assert_eq!(entries(&log.wal), before);
-    // A folder in the way of the spare file: the log goes on without.
+    // A directory blocks the spare file: the log continues without one.
     fs::remove_file(dir.path().join("spare")).unwrap();
     fs::create_dir(dir.path().join("spare")).unwrap();
     log.wal.start_preallocation().expect("none is ready").make();

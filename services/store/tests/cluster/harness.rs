@@ -245,7 +245,7 @@ impl Cluster {
                 self.network.process(member, None);
                 return status.success();
             }
-            assert!(Instant::now() < deadline, "{} does not end:\n{}", self.nodes[member].name, self.log(member));
+            assert!(Instant::now() < deadline, "{} did not exit:\n{}", self.nodes[member].name, self.log(member));
             // Poll, since waiting for the exit would give up the child handle.
             tokio::time::sleep(Duration::from_millis(20)).await;
         }

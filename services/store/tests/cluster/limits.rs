@@ -80,7 +80,7 @@ async fn ten_thousand_watchers_use_bounded_memory() {
             assert_eq!((response.events.len(), response.events[0].r#type()), (1, EventType::Put));
             notified[usize::try_from(response.watch_id).unwrap()] = true;
         }
-        assert!(notified.iter().all(|notified| *notified), "everyone is told once");
+        assert!(notified.iter().all(|notified| *notified), "every watcher is notified once");
     }
     let rise = cluster.memory(0, "VmRSS").saturating_sub(before);
     println!("{WATCHERS} watchers: {} KiB", rise >> 10);
@@ -88,7 +88,7 @@ async fn ten_thousand_watchers_use_bounded_memory() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn stalled_client_uses_bounded_memory_and_blocks_nobody() {
+async fn stalled_client_uses_bounded_memory_and_blocks_no_others() {
     let cluster = Cluster::start(1, 0, &[]).await;
     let mut kv = cluster.clients(0).kv;
     let value = "v".repeat(512 << 10);
@@ -113,5 +113,5 @@ async fn stalled_client_uses_bounded_memory_and_blocks_nobody() {
     }
     let rise = cluster.memory(0, "VmRSS").saturating_sub(before);
     println!("{} who never read: {} KiB", deaf.len(), rise >> 10);
-    assert!(rise < DEAF_BYTES, "{} who never read cost {rise} bytes", deaf.len());
+    assert!(rise < DEAF_BYTES, "{} stalled clients cost {rise} bytes", deaf.len());
 }

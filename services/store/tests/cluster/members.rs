@@ -19,7 +19,7 @@ async fn write_somewhere(cluster: &Cluster, members: &[usize], key: &str) -> Dur
         if kv.put(put(key, "v")).await.is_ok() {
             break;
         }
-        assert!(start.elapsed() < LIMIT, "nobody takes a write");
+        assert!(start.elapsed() < LIMIT, "no member accepted a write");
     }
     start.elapsed()
 }
@@ -81,7 +81,7 @@ async fn leader_failover() {
         cluster.start_member(leader);
         cluster.wait_ready(leader).await;
         let found = cluster.clients(leader).kv.range(prefix("/after")).await.unwrap().into_inner();
-        assert_eq!(found.count, turn + 1, "what was written without it is there");
+        assert_eq!(found.count, turn + 1, "the member caught up on missed writes");
     }
     println!("leader killed to first write: {took:?}");
     cluster.agree().await;
@@ -157,7 +157,7 @@ async fn majority_progresses_with_partitioned_leader() {
     let (read, write) = stale.await.unwrap();
     assert_eq!((read.unwrap_err().code(), write.unwrap_err().code()), (Code::Unavailable, Code::Unavailable));
     let local = pb::RangeRequest { serializable: true, ..get("/k") };
-    assert_eq!(cluster.clients(old).kv.range(local).await.unwrap().into_inner().count, 0, "its own state is old");
+    assert_eq!(cluster.clients(old).kv.range(local).await.unwrap().into_inner().count, 0, "a serializable read is stale");
     cluster.network.all(Rule::default());
     let event = tokio::time::timeout(LIMIT, responses.message()).await.unwrap().unwrap().unwrap();
     assert_eq!(event.events[0].kv.as_ref().unwrap().value, "v", "its watchers see what they missed");

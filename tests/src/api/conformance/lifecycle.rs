@@ -116,7 +116,7 @@ async fn discover(fixture: &Fixture, group: &str, version: &str, plural: &str, s
 impl Lifecycle<'_> {
     /// Selects the objects of this lifecycle in all namespaces.
     fn all(&self) -> String {
-        format!("life={}", self.fixture.namespace)
+        format!("lifecycle={}", self.fixture.namespace)
     }
 
     fn object(&self, number: usize) -> Result<Value> {
@@ -126,7 +126,7 @@ impl Lifecycle<'_> {
             None if number == 1 => json!({"generateName": format!("{own}-")}),
             None => json!({"name": format!("{own}-{number}")}),
         };
-        let labels = json!({"metadata": {"labels": {"life": own, "number": number.to_string()}}});
+        let labels = json!({"metadata": {"labels": {"lifecycle": own, "number": number.to_string()}}});
         let object = serde_json::from_str(&self.row.object.to_string().replace("{here}", own))?;
         Ok(patch::merge(patch::merge(object, &labels)?, &json!({"metadata": name}))?)
     }

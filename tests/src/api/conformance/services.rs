@@ -43,7 +43,7 @@ async fn api_server_endpoints(fixture: Fixture) -> Result<()> {
     let (client, default) = (&fixture.client, Some("default"));
     let everywhere = client.list(SERVICES, None, &ListParams::default()).await?.items;
     let is_it = |service: &Value| meta::key(service) == "default/kubernetes";
-    ensure!(everywhere.iter().any(is_it), "{} Services, none of them of the server", everywhere.len());
+    ensure!(everywhere.iter().any(is_it), "{} Services, but not the kubernetes Service", everywhere.len());
     client.get(SERVICES, default, "kubernetes").await?;
     let endpoints = client.get(ENDPOINTS, default, "kubernetes").await?;
     let slices = client.list(ENDPOINTSLICES, default, &slices_of("kubernetes")).await?.items;
@@ -77,7 +77,7 @@ async fn service_cidrs(fixture: Fixture) -> Result<()> {
     let default = fixture.get(SERVICE_CIDRS, "kubernetes").await?;
     let status = fixture.client.get_raw(&SERVICE_CIDRS.path(None, Some("kubernetes"), Some("status"))).await?;
     expect_subset(&status, &json!({"kind": "ServiceCIDR", "metadata": {"uid": meta::uid(&default)}}))?;
-    ensure!(!fixture.list(SERVICE_CIDRS, "").await?.is_empty(), "none is listed");
+    ensure!(!fixture.list(SERVICE_CIDRS, "").await?.is_empty(), "no ServiceCIDR is listed");
     let first_event = Watch::start(&fixture.client, SERVICE_CIDRS, None, "", "").await?.next().await?;
     ensure!(first_event.object["kind"] == "ServiceCIDR", "{first_event:?}");
     Ok(())

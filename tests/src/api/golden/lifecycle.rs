@@ -107,8 +107,8 @@ impl Lifecycle<'_> {
         let created = self.session.request(Method::POST, &format!("{at}?fieldManager=maker"), JSON, body.clone()).await?;
         expect_status(&created, 201, "creation")?;
         let object = created.json();
-        ensure!(object["kind"] == self.known.kind.as_str(), "the kind of {object}");
-        ensure!(object["apiVersion"] == self.known.group_version.as_str(), "the version of {object}");
+        ensure!(object["kind"] == self.known.kind.as_str(), "unexpected kind in {object}");
+        ensure!(object["apiVersion"] == self.known.group_version.as_str(), "unexpected apiVersion in {object}");
         let metadata = &object["metadata"];
         for field in ["uid", "creationTimestamp", "resourceVersion"] {
             ensure!(metadata[field].is_string(), "{field} in {metadata}");
@@ -220,7 +220,7 @@ impl Lifecycle<'_> {
         )?;
         let cause = &lost.json()["details"]["causes"][0];
         let field = (&cause["reason"], &cause["field"]);
-        ensure!(field == (&json!("FieldManagerConflict"), &json!(".metadata.labels.golden")), "the cause {cause}");
+        ensure!(field == (&json!("FieldManagerConflict"), &json!(".metadata.labels.golden")), "unexpected cause {cause}");
         let forced = self.patch(&format!("{second}&force=true"), APPLY, &config).await?;
         expect_status(&forced, 200, "with force")?;
         ensure!(forced.json()["metadata"]["labels"]["golden"] == "no", "{}", text(&forced));
@@ -252,14 +252,14 @@ impl Lifecycle<'_> {
         let before = self.session.get(&self.object_path).await?;
         let path = format!("{}/status", self.object_path);
         let below = self.session.get(&path).await?;
-        ensure!(below.json() == before.json(), "reading it: {}", text(&below));
+        ensure!(below.json() == before.json(), "GET of the status differs from the object: {}", text(&below));
         let change = json!({"status": status});
         let object_path = self.object_path.clone();
         let above = self.patch(&object_path, MERGE, &change).await?;
         expect_status(&above, 200, "in an update of the object")?;
         ensure!(
             above.json()["status"] == before.json()["status"],
-            "an update of the object changed it: {}",
+            "an update of the main resource changed the status: {}",
             text(&above)
         );
         let changed = self.patch(&path, MERGE, &change).await?;
@@ -267,7 +267,7 @@ impl Lifecycle<'_> {
         let changed = changed.json();
         ensure!(contains(&changed["status"], status), "{} lacks {status}", changed["status"]);
         for same in ["/spec", "/metadata/generation", "/metadata/labels"] {
-            ensure!(changed.pointer(same) == before.json().pointer(same), "it changed {same}");
+            ensure!(changed.pointer(same) == before.json().pointer(same), "a status update changed {same}");
         }
         let managed = changed["metadata"]["managedFields"].as_array().cloned().unwrap_or_default();
         ensure!(managed.iter().any(|m| m["subresource"] == "status"), "managed by {managed:?}");
@@ -351,7 +351,7 @@ impl Lifecycle<'_> {
         if found.status == 404 {
             return Ok(true);
         }
-        ensure!(found.json()["metadata"]["deletionTimestamp"].is_string(), "it is still there: {}", text(&found));
+        ensure!(found.json()["metadata"]["deletionTimestamp"].is_string(), "the object is neither deleted nor terminating: {}", text(&found));
         if found.json()["metadata"]["finalizers"].is_array() {
             expect_status(
                 &self.patch(object_path, MERGE, &json!({"metadata": {"finalizers": null}})).await?,
@@ -385,7 +385,7 @@ impl Lifecycle<'_> {
         let response = self.delete(&at, &json!({"gracePeriodSeconds": 0})).await?;
         expect_status(&response, 200, "all")?;
         let list = response.json();
-        ensure!(list["kind"] == format!("{}List", self.known.kind), "the kind of {list}");
+        ensure!(list["kind"] == format!("{}List", self.known.kind), "unexpected kind in {list}");
         ensure!(list["items"][0]["metadata"]["name"] == self.other["metadata"]["name"], "{list}");
         self.finalize(&other).await.map(drop)
     }

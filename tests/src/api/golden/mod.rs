@@ -184,7 +184,7 @@ async fn check_unpersisted(session: &mut Session, row: &Row, known: &ApiResource
     let response = session.request(Method::POST, &row.path, JSON, Bytes::from(row.object.to_string())).await?;
     expect_status(&response, row.create_status, "creation")?;
     if row.create_status == status_created() {
-        ensure!(response.json()["kind"] == known.kind.as_str(), "the kind of {}", text(&response));
+        ensure!(response.json()["kind"] == known.kind.as_str(), "unexpected kind in {}", text(&response));
     }
     expect_fields(&response.json(), &row.expect)?;
     expect_status(&session.get(&row.path).await?, 405, "listing an unpersisted resource")?;
@@ -215,14 +215,14 @@ fn expect_invalid(response: &Reply, group_kind: &str, name: &str, part: &str) ->
     let status = response.json();
     expect_error(response, 422, part)?;
     let message = status["message"].as_str().unwrap_or_default();
-    ensure!(status["reason"] == "Invalid" && status["status"] == "Failure", "the reason of {status}");
+    ensure!(status["reason"] == "Invalid" && status["status"] == "Failure", "expected a failure with reason Invalid: {status}");
     let start = format!("{group_kind} {name:?} is invalid: ");
     ensure!(message.starts_with(&start), "{message:?} does not start with {start:?}");
     let causes = status["details"]["causes"].as_array().cloned().unwrap_or_default();
     ensure!(!causes.is_empty(), "no cause in {status}");
     for cause in &causes {
         let [reason, field, text] = ["reason", "field", "message"].map(|key| cause[key].as_str().unwrap_or_default());
-        ensure!(reason.starts_with("FieldValue") && !field.is_empty(), "the cause {cause}");
+        ensure!(reason.starts_with("FieldValue") && !field.is_empty(), "unexpected cause {cause}");
         ensure!(message.contains(&format!("{field}: {text}")), "{message:?} lacks the cause {cause}");
     }
     Ok(())

@@ -54,7 +54,7 @@ async fn lists(lifecycle: &mut Lifecycle<'_>) -> Result<()> {
     let all =
         format!("{}/{plural}?labelSelector=part%3Dgolden", everywhere.trim_end_matches(plural).trim_end_matches('/'));
     let all = lifecycle.session.get(&all).await?.json();
-    ensure!(names(&all).len() == 2, "of all namespaces: {all}");
+    ensure!(names(&all).len() == 2, "unexpected list across namespaces: {all}");
     Ok(())
 }
 
@@ -66,11 +66,11 @@ async fn tables(lifecycle: &mut Lifecycle<'_>) -> Result<()> {
         let table = table.json();
         let columns = table["columnDefinitions"].as_array().map_or(0, Vec::len);
         ensure!(table["kind"] == "Table" && table["apiVersion"] == "meta.k8s.io/v1", "no table: {table}");
-        ensure!(table["columnDefinitions"][0]["name"] == "Name" || columns > 1, "the columns of {table}");
-        ensure!(table["rows"].as_array().map_or(0, Vec::len) == rows, "the rows of {table}");
+        ensure!(table["columnDefinitions"][0]["name"] == "Name" || columns > 1, "unexpected columns in {table}");
+        ensure!(table["rows"].as_array().map_or(0, Vec::len) == rows, "unexpected number of rows in {table}");
         for row in table["rows"].as_array().into_iter().flatten() {
-            ensure!(row["cells"].as_array().map_or(0, Vec::len) == columns, "as many cells as columns: {row}");
-            ensure!(row["object"]["kind"] == "PartialObjectMetadata", "a row's object: {row}");
+            ensure!(row["cells"].as_array().map_or(0, Vec::len) == columns, "expected as many cells as columns: {row}");
+            ensure!(row["object"]["kind"] == "PartialObjectMetadata", "expected PartialObjectMetadata in {row}");
         }
     }
     let metadata = get_as(lifecycle, &object_path, METADATA).await?;

@@ -145,7 +145,7 @@ async fn check_bound_tokens(admin: &mut Client, anonymous: &mut Client) -> Resul
 pub async fn rotation(stack: &mut Stack) -> Result<()> {
     let (mut admin, _) = open(stack).await?;
     let old = token(&mut admin, &json!({})).await?;
-    ensure!(published_key_ids(&mut admin).await? == [jwt::kid(&old)?], "one key is published");
+    ensure!(published_key_ids(&mut admin).await? == [jwt::kid(&old)?], "expected only the old key to be published");
     let [old_file, new_key, new_file] = ["old.pub", "sa.key", "sa.pub"].map(|name| stack.path(name));
     fs::rename(&new_file, &old_file)?;
     let key = pki::service_account_key()?;

@@ -85,7 +85,7 @@ async fn wait_for_end(mut events: Events) {
 async fn tokens(stack: &Stack, admin: &mut Client) -> Result<()> {
     let group = "rbac.authorization.k8s.io";
     let subject = |name: &str| json!({"apiGroup": group, "kind": "Group", "name": name});
-    let binding = json!({"metadata": {"name": "endings"}, "roleRef": {"apiGroup": group, "kind": "ClusterRole", "name": "view"},
+    let binding = json!({"metadata": {"name": "expiry"}, "roleRef": {"apiGroup": group, "kind": "ClusterRole", "name": "view"},
         "subjects": [subject("system:serviceaccounts:default"), subject("system:bootstrappers")]});
     admin.0.create("/apis/rbac.authorization.k8s.io/v1/clusterrolebindings", &binding).await?;
     let plain = json!({"metadata": {"name": "ends"}});

@@ -113,7 +113,7 @@ impl Issuer {
         anonymous.until(201, &[("authorization", &format!("Bearer {new}"))]).await?;
         expect_user(&anonymous.bearer(&new).await?, "oidc:jane", &["oidc:dev"])?;
         let fetches = lock(&self.published).fetches - before;
-        ensure!(fetches == 1, "one new key was asked for {fetches} times");
+        ensure!(fetches == 1, "a new key was fetched {fetches} times");
         anonymous.wait_until_rejected(&old, "was signed by a key that is no longer published").await
     }
 }

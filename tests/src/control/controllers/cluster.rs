@@ -154,8 +154,8 @@ pub(super) async fn bootstrap_tokens(fixture: &Fixture) -> Result<()> {
     fixture.client.patch(SECRETS, component, "bootstrap-token-abcdef", None, &expires).await?;
     within(PROPAGATION_TIMEOUT, "the token and its signature are gone", async || {
         let found = fixture.client.get(SECRETS, component, "bootstrap-token-abcdef").await;
-        ensure!(found.is_err_and(|error| error.is_not_found()), "the token is there");
-        ensure!(!signed().await?, "the signature is there");
+        ensure!(found.is_err_and(|error| error.is_not_found()), "the token still exists");
+        ensure!(!signed().await?, "the signature still exists");
         Ok(())
     })
     .await?;

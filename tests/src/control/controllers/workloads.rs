@@ -76,7 +76,7 @@ pub(super) async fn stateful_revisions(fixture: &Fixture) -> Result<()> {
     fixture.delete(PODS, "db-0", "Background").await?;
     within(PROPAGATION_TIMEOUT, "another db-0", async || {
         let pod = fixture.get(PODS, "db-0").await?;
-        ensure!(pod["metadata"]["uid"] != old["metadata"]["uid"], "still the old one");
+        ensure!(pod["metadata"]["uid"] != old["metadata"]["uid"], "the pod has not been replaced");
         ensure!(pod.pointer(revision) == Some(&first), "it is beyond the partition: {}", pod["metadata"]);
         Ok(())
     })
@@ -110,7 +110,7 @@ async fn wait_for_sizes(fixture: &Fixture, expected: [i64; 2]) -> Result<()> {
                 sets.iter().filter(|set| (set["spec"]["template"]["spec"]["schedulerName"] == "nobody") == idle);
             of.next().and_then(|set| set["spec"]["replicas"].as_i64()).unwrap_or(0)
         };
-        ensure!([size(false), size(true)] == expected, "they have {} and {}", size(false), size(true));
+        ensure!([size(false), size(true)] == expected, "unexpected ReplicaSet sizes {} and {}", size(false), size(true));
         Ok(())
     })
     .await

@@ -107,7 +107,7 @@ async fn key_fetches_are_lazy_and_rate_limited() {
     for _ in 0..3 {
         assert_eq!(oidc.verify(&token).await.map(|u| u.name), Ok("jane".into()));
     }
-    assert_eq!(provider.fetches.load(Ordering::Relaxed), 1, "known keys are not asked for again");
+    assert_eq!(provider.fetches.load(Ordering::Relaxed), 1, "cached keys are not fetched again");
 
     // After a key rotation, new tokens are rejected until the refresh interval has passed.
     *provider.newest.lock() = signer();
@@ -122,7 +122,7 @@ async fn key_fetches_are_lazy_and_rate_limited() {
     for _ in 0..3 {
         assert!(oidc.verify(&unauthenticated).await.is_err());
     }
-    assert_eq!(provider.fetches.load(Ordering::Relaxed), 2, "invented keys are no load");
+    assert_eq!(provider.fetches.load(Ordering::Relaxed), 2, "unknown key IDs do not trigger fetches");
     std::fs::remove_dir_all(&provider.folder).expect("removed");
 }
 

@@ -266,7 +266,7 @@ mod tests {
             writer.write(headers, &mut out);
             let want: Headers = headers.iter().map(|(n, v)| (n.to_lowercase(), (*v).to_owned())).collect();
             assert_eq!(reader.read(&out), Ok(want));
-            assert!(out.ends_with(&FLUSH), "Go waits for it");
+            assert!(out.ends_with(&FLUSH), "Go's reader needs the sync flush");
         }
     }
 

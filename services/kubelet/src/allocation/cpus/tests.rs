@@ -40,7 +40,7 @@ fn whole_cpus_of_guaranteed_pods_are_exclusive() {
     // Two sockets with two 2-thread cores each: node 0 is 0-1,4-5, node 1 is 2-3,6-7.
     let cpus = manager("life", json!({})).unwrap();
     assert_eq!(give(&cpus, &pod("a", "2"), None).unwrap(), "1,5");
-    assert_eq!(cpus.exclusive("a", "init"), cpus.exclusive("a", "main"), "the init container's CPUs go on");
+    assert_eq!(cpus.exclusive("a", "init"), cpus.exclusive("a", "main"), "the init container's CPUs are reused");
     assert_eq!(give(&cpus, &pod("b", "1500m"), None).unwrap(), "", "parts of CPUs are shared");
     assert_eq!(cpus.allowed("b", "main").to_string(), "0,2-4,6-7");
     assert_eq!(give(&cpus, &pod("c", "2"), Some(NumaMask::of([1]))).unwrap(), "2,6");

@@ -31,7 +31,7 @@ fn capacity_tracks_health_and_plugin_registration() {
     };
     assert_eq!(numbers(&pool, 0), ("2".into(), "1".into()));
     pool.mark_disconnected(GPU, 7, 100);
-    assert_eq!(numbers(&pool, 100), ("2".into(), "1".into()), "news of another registration");
+    assert_eq!(numbers(&pool, 100), ("2".into(), "1".into()), "updates from a stale registration are ignored");
     pool.mark_disconnected(GPU, 0, 100);
     assert_eq!(numbers(&pool, 100), ("2".into(), "0".into()));
     assert_eq!(numbers(&pool, 100 + GRACE), ("0".into(), "0".into()));
@@ -51,7 +51,7 @@ fn allocation_failures_use_upstream_messages() {
         refusal(&pool, needed("first", 2)),
         r#"pod "u" container "first" changed request for resource "example.com/gpu" from 1 to 2"#
     );
-    assert_eq!(pool.choose(&needed("first", 1), &Ids::new(), None).unwrap(), None, "it has its device");
+    assert_eq!(pool.choose(&needed("first", 1), &Ids::new(), None).unwrap(), None, "the device is already allocated");
     let other = DeviceRequest { resource: "example.com/x", ..needed("second", 1) };
     assert_eq!(refusal(&pool, other), "cannot allocate unregistered device example.com/x");
     pool.mark_disconnected(GPU, 0, 0);
@@ -104,6 +104,6 @@ fn hints_list_numa_nodes_with_enough_devices() {
     assert_eq!(hints(&pool, "x", 2), [(2, true), (3, false)]);
     pool.record_allocation(&needed("y", 1), &ids("b"), Vec::new());
     assert_eq!(hints(&pool, "x", 2), [(3, false)]);
-    assert_eq!(hints(&pool, "y", 1), [(2, true), (3, false)], "its own device alone counts");
+    assert_eq!(hints(&pool, "y", 1), [(2, true), (3, false)], "hints cover only the allocated device");
     assert!(listed(&[("a", true, None)]).hints(&needed("x", 1), &Ids::new(), all).is_none());
 }

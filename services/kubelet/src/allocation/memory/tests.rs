@@ -96,7 +96,7 @@ fn hints_list_feasible_and_preferred_nodes() {
     assert_eq!(of(&pod("a", "150")), [(vec![0, 1], true)]);
     give(&memory, &pod("x", "60"), ANY).unwrap();
     assert_eq!(of(&pod("a", "60")), [(vec![1], true)]);
-    assert_eq!(of(&pod("x", "60")), [(vec![0], true)], "what it has");
+    assert_eq!(of(&pod("x", "60")), [(vec![0], true)], "hints follow the existing allocation");
     assert!(of(&pod("a", "250")).is_empty());
     // Only Guaranteed pods are pinned.
     let burstable = json!({"spec": {"containers": [{"name": "c", "resources": {"requests": {"memory": "60"}}}]}});

@@ -250,7 +250,7 @@ fn measure(pod: &mut PodStats, shared: &Shared, csi_stats: &HashMap<String, csi:
     let dir = shared.root.join("pods").join(&pod.uid).join("volumes");
     // Volumes are grouped by plugin directory. Skip NFS, which may be huge or unresponsive.
     let plugin_dirs = std::fs::read_dir(dir).into_iter().flatten().flatten().map(|e| e.path());
-    let plugin_dirs: Vec<_> = plugin_dirs.filter(|kind| !kind.ends_with("kubernetes.io~nfs")).collect();
+    let plugin_dirs: Vec<_> = plugin_dirs.filter(|dir| !dir.ends_with("kubernetes.io~nfs")).collect();
     pod.volumes.retain_mut(|volume| {
         if let Some(csi::Stats { bytes, inodes }) = csi_stats.get(&volume.name) {
             volume.used = (bytes[2], inodes[2]);
@@ -258,7 +258,7 @@ fn measure(pod: &mut PodStats, shared: &Shared, csi_stats: &HashMap<String, csi:
                 FsStats { capacity: bytes[0], available: bytes[1], inodes: inodes[0], inodes_free: inodes[1] };
             return true;
         }
-        let Some(path) = plugin_dirs.iter().map(|k| k.join(&volume.name)).find(|p| p.exists()) else { return false };
+        let Some(path) = plugin_dirs.iter().map(|dir| dir.join(&volume.name)).find(|p| p.exists()) else { return false };
         volume.used = host::disk_usage(&path);
         volume.disk = FsStats::of(&path).unwrap_or_default();
         true

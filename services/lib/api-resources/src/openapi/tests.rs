@@ -88,7 +88,7 @@ fn v3_has_what_kubectl_requires() {
     let strategy = &schemas["io.k8s.api.apps.v1.DeploymentSpec"]["properties"]["strategy"];
     assert_eq!(strategy["allOf"][0]["$ref"], "#/components/schemas/io.k8s.api.apps.v1.DeploymentStrategy");
     assert_eq!(strategy["x-kubernetes-patch-strategy"], "retainKeys");
-    assert!(schemas.get("io.k8s.api.core.v1.Node").is_none(), "only what is referred to is published");
+    assert!(schemas.get("io.k8s.api.core.v1.Node").is_none(), "only referenced schemas are published");
     let core = &documents["api/v1"];
     assert_eq!(core["paths"]["/api/v1/pods"]["get"]["operationId"], "listCoreV1PodForAllNamespaces");
     assert_eq!(core["paths"]["/api/v1/nodes"]["delete"]["operationId"], "deleteCoreV1CollectionNode");

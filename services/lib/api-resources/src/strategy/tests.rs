@@ -41,7 +41,7 @@ fn deployment_defaults() {
     assert_eq!(defaulted(&workload::DEPLOYMENT, d.clone()), d);
     let mut zero = web();
     zero["spec"]["replicas"] = json!(0);
-    assert_eq!(defaulted(&workload::DEPLOYMENT, zero)["spec"]["replicas"], 0, "zero is a choice");
+    assert_eq!(defaulted(&workload::DEPLOYMENT, zero)["spec"]["replicas"], 0, "an explicit zero is kept");
 }
 
 #[test]
@@ -348,7 +348,7 @@ fn events_convert_between_api_groups() {
     assert_eq!(wrong(&event::EVENT, &core), [""; 0]);
     let unset = |field: &str| format!("{field}: Invalid value: \"\": needs to be unset");
     let new = ["eventTime: Required value".to_owned(), unset("count"), unset("source")];
-    assert_eq!(wrong(&event::EVENT_V1, &v1), new, "what only the old shape may have");
+    assert_eq!(wrong(&event::EVENT_V1, &v1), new, "deprecated fields are rejected in events.k8s.io");
     assert_eq!(event::EVENT_V1.stored_form(&v1), Some(core.clone()));
     assert!((event::EVENT_V1.selectable_fields)(&v1).contains(&("regarding.name", "p".to_owned())));
     assert!((event::EVENT.selectable_fields)(&core).contains(&("involvedObject.name", "p".to_owned())));

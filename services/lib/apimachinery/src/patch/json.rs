@@ -11,7 +11,7 @@ const MAX_COPIED: usize = 3 * 1024 * 1024;
 /// Maximum number of list items that operations in front of them may shift: a quarter of a second's work.
 const MAX_SHIFTED: usize = 100_000_000;
 const TOO_MANY_SHIFTED: &str = "the operations move too many items of lists";
-/// Maximum depth of what operations add to the object. Beyond 128 levels nobody could read it again, and a copy of an
+/// Maximum depth of what operations add to the object. Beyond 128 levels it could not be parsed again, and a copy of an
 /// object into itself can double the depth.
 const MAX_DEPTH: usize = 100;
 

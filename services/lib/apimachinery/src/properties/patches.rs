@@ -159,7 +159,7 @@ fn strategic_patch_produces_target_idempotently() {
         assert_eq!(patch::strategic(ty, from.clone(), patch.clone()).as_ref(), Ok(&to), "{ty:?} {from} by {patch}");
         assert_eq!(patch::strategic(ty, to.clone(), patch.clone()).as_ref(), Ok(&to), "{ty:?} {patch} twice");
         assert_eq!(strategic(ty, &to, &to), json!({}));
-        assert_eq!(patch::strategic(ty, from.clone(), json!({})).as_ref(), Ok(&from), "nothing changes nothing");
+        assert_eq!(patch::strategic(ty, from.clone(), json!({})).as_ref(), Ok(&from), "an empty patch is a no-op");
     });
 }
 

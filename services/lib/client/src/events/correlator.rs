@@ -173,7 +173,7 @@ mod tests {
         }
         assert_eq!(emit("9", 9), (true, 1));
         assert_eq!(emit("10", 10), (true, 2));
-        assert_eq!(emit("10", 11), (false, 1), "one that came just before is not new");
+        assert_eq!(emit("10", 11), (false, 1), "a recent event is deduplicated");
         assert_eq!(emit("11", 11 + 600), (true, 3));
         assert_eq!(emit("12", 12 + 1200), (false, 1), "after a pause");
     }
@@ -184,7 +184,7 @@ mod tests {
         let mut emit = |seconds| (0..100).filter(|_| correlator.correlate(&EVENT, at(seconds)).is_some()).count();
         assert_eq!([0, 299, 301, 86_400].map(&mut emit), [25, 0, 1, 25]);
         let last = correlator.correlate(&EVENT, at(86_400 + 300)).unwrap();
-        assert_eq!(last.count, 401, "what was left out is counted");
+        assert_eq!(last.count, 401, "suppressed events are counted");
         assert!(correlator.correlate(&Occurrence { object: "b", ..EVENT }, at(0)).is_some(), "another object");
     }
 

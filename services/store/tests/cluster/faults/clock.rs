@@ -67,7 +67,7 @@ async fn member_clock_follows_faketime_file() {
     kv.compact(pb::CompactionRequest { revision: 2, ..Default::default() }).await.unwrap();
     let deadline = Instant::now() + LIMIT;
     while !cluster.log(0).contains("compacted") {
-        assert!(Instant::now() < deadline, "nothing is told:\n{}", cluster.log(0));
+        assert!(Instant::now() < deadline, "nothing was logged:\n{}", cluster.log(0));
         tokio::time::sleep(Duration::from_millis(20)).await;
     }
     let years: Vec<i32> = cluster.log(0).lines().filter_map(|line| line.get(..4)?.parse().ok()).collect();

@@ -39,7 +39,7 @@ impl Disk {
     /// Injects a disk failure. The member must exit on its next write and recover all data once the disk is healthy.
     pub async fn fail(self, cluster: &mut Cluster, member: usize) {
         cluster.signal(member, self.signal());
-        assert!(!cluster.ended(member).await, "a failed disk is no orderly end");
+        assert!(!cluster.ended(member).await, "a disk failure must exit with an error");
         assert!(cluster.log(member).contains(self.expected_log()), "{}", cluster.log(member));
         cluster.start_member(member);
         cluster.wait_ready(member).await;

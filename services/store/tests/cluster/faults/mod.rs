@@ -191,7 +191,7 @@ async fn last_write(cluster: &Cluster) -> i64 {
         if let Ok(response) = kv.put(put("/end", "end")).await {
             return response.into_inner().header.unwrap().revision;
         }
-        assert!(Instant::now() < deadline, "nobody takes the last write");
+        assert!(Instant::now() < deadline, "no member accepted the last write");
     }
     unreachable!()
 }
@@ -203,7 +203,7 @@ fn check(record: &Record, end: i64, seed: u64) {
     let collectors: Vec<_> = watches.iter().filter(|watch| watch.prefix.is_empty()).cloned().collect();
     let mut history = guarantees::merge(&collectors).unwrap_or_else(|error| panic!("seed {seed}: {error}"));
     let missing: Vec<i64> = (2..=end).filter(|revision| !history.contains_key(revision)).collect();
-    assert!(missing.is_empty(), "seed {seed}: nobody saw revisions {missing:?} of {end}");
+    assert!(missing.is_empty(), "seed {seed}: no watcher saw revisions {missing:?} of {end}");
     for watch in watches.iter() {
         if let Err(error) = guarantees::check(watch, &history) {
             panic!("seed {seed}: watch of {:?} from {}: {error}", watch.prefix, watch.start);

@@ -23,7 +23,7 @@ pub async fn run(client: &Client) -> Result<()> {
         deployments.patch_scale("kube-rs", &PatchParams::default(), &Patch::Merge(&more)).await.context("scale")?;
     ensure!(scale.spec.and_then(|s| s.replicas) == Some(2), "scaled");
     let scale = deployments.get_scale("kube-rs").await?;
-    ensure!(scale.status.and_then(|s| s.selector).as_deref() == Some("a=b"), "the scale's selector");
+    ensure!(scale.status.and_then(|s| s.selector).as_deref() == Some("a=b"), "unexpected selector in the scale");
     deployments.delete("kube-rs", &DeleteParams::foreground()).await?;
 
     let pods: Api<Pod> = Api::namespaced(client.clone(), NAMESPACE);
@@ -32,7 +32,7 @@ pub async fn run(client: &Client) -> Result<()> {
     let status = json!({"status": {"phase": "Running", "message": "by kube-rs"}});
     let by = PatchParams::default();
     let now = pods.patch_status("kube-rs", &by, &Patch::Strategic(&status)).await.context("status")?;
-    ensure!(now.status.and_then(|s| s.message).as_deref() == Some("by kube-rs"), "the status");
+    ensure!(now.status.and_then(|s| s.message).as_deref() == Some("by kube-rs"), "the status was not updated");
     // The pod is unscheduled, so it has no logs.
     match pods.logs("kube-rs", &LogParams { container: Some("c".into()), ..LogParams::default() }).await {
         Ok(text) => ensure!(text.is_empty(), "logs of a pod on no node: {text}"),
