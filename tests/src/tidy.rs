@@ -134,7 +134,9 @@ fn unit_tests_of_every_crate_have_the_checks_of_a_debug_build() {
 #[test]
 fn restricted_dependencies_are_used_only_where_allowed() {
     let metadata = metadata();
-    let restricted = metadata["metadata"]["restricted-dependencies"].as_object().expect("[workspace.metadata.restricted-dependencies]");
+    let restricted = metadata["metadata"]["restricted-dependencies"]
+        .as_object()
+        .expect("[workspace.metadata.restricted-dependencies]");
     let mut violations = Vec::new();
     for package in metadata["packages"].as_array().into_iter().flatten() {
         let name = package["name"].as_str().unwrap_or_default();

@@ -367,7 +367,10 @@ mod tests {
         assert_eq!(signers(&pair("-kubelet-serving")), [crate::signers::KUBELET_SERVING]);
         let two = [pair("-kubelet-client"), pair("-kube-apiserver-client")].concat();
         assert_eq!(signers(&two), [crate::signers::CLIENT, crate::signers::KUBELET_CLIENT]);
-        assert!(parse(&[pair(""), pair("-legacy-unknown")].concat()).is_err(), "the default and per-signer flags are mutually exclusive");
+        assert!(
+            parse(&[pair(""), pair("-legacy-unknown")].concat()).is_err(),
+            "the default and per-signer flags are mutually exclusive"
+        );
         assert!(parse(&pair("-legacy-unknown")[..1]).is_err(), "a certificate without its key");
         let invalid = file("wrong", "x");
         let args = [format!("--cluster-signing-cert-file={invalid}"), format!("--cluster-signing-key-file={key}")];

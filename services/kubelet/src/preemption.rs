@@ -124,7 +124,11 @@ mod tests {
         assert_eq!(names("cpu", 9000), None);
         let plain = pod("plain", 0, requests("1"));
         let missing = Shortfall::from([("cpu".to_owned(), 50), ("memory".to_owned(), 7_000)]);
-        assert_eq!(victims(&plain, &others, &missing), Err(missing.clone()), "pods of equal priority are not preempted");
+        assert_eq!(
+            victims(&plain, &others, &missing),
+            Err(missing.clone()),
+            "pods of equal priority are not preempted"
+        );
         assert!(rejection(&missing).message.ends_with("reclaim resources: [(res: cpu, q: 50), (res: memory, q: 7), ]"));
     }
 }

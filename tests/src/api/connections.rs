@@ -56,7 +56,10 @@ pub async fn run(mut stack: Stack) -> Result<()> {
         slow.push(stream);
     }
     let started = Instant::now();
-    ensure!(Session::open(address, &tls).await?.get("/api/v1/namespaces").await?.status == 200, "a new connection was not served");
+    ensure!(
+        Session::open(address, &tls).await?.get("/api/v1/namespaces").await?.status == 200,
+        "a new connection was not served"
+    );
     ensure!(admin.get("/api/v1/namespaces").await?.status == 200, "an existing connection was not served");
     let took = started.elapsed();
     println!(

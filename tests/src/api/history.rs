@@ -231,7 +231,8 @@ async fn write(session: &mut Session, turn: usize) -> Result<String> {
 }
 
 async fn put(session: &mut Session, object: Bytes) -> Result<String> {
-    let response = session.request(Method::PUT, &format!("{CONFIGMAPS_PATH}/chatty"), "application/json", object).await?;
+    let response =
+        session.request(Method::PUT, &format!("{CONFIGMAPS_PATH}/chatty"), "application/json", object).await?;
     ensure!(response.status == 200, "{} {:.200}", response.status, response.json());
     version(&response.json())
 }

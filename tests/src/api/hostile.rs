@@ -139,7 +139,8 @@ async fn ssrf(session: &mut Session) -> Result<()> {
         session.create("/api/v1/nodes", &json!({"metadata": {"name": node}})).await?;
         let node_status = status(json!({"addresses": [{"type": "InternalIP", "address": ip}],
             "daemonEndpoints": {"kubeletEndpoint": {"Port": port}}}));
-        let response = session.request(Method::PATCH, &format!("/api/v1/nodes/{node}/status"), merge, node_status).await?;
+        let response =
+            session.request(Method::PATCH, &format!("/api/v1/nodes/{node}/status"), merge, node_status).await?;
         ensure!(response.status == 200, "a node at {ip}: {}", response.json());
         let spec = json!({"containers": [{"name": "c", "image": "i"}]});
         session.create(&format!("{core}/pods"), &json!({"metadata": {"name": pod}, "spec": spec})).await?;
@@ -201,7 +202,8 @@ async fn fuzz(server: &Server) -> Result<(u64, Duration)> {
             session = server.open().await?;
         }
         let started = Instant::now();
-        let response = session.request(method.clone(), &path, media, body.clone().into()).await.with_context(description)?;
+        let response =
+            session.request(method.clone(), &path, media, body.clone().into()).await.with_context(description)?;
         slowest = slowest.max(started.elapsed());
         ensure!(
             response.status < 500 || is_upstream_500(&response),

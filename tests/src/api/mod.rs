@@ -1,7 +1,6 @@
 //! API server integration tests against a real server and store, run as local processes and reached over TLS. They are
 //! separate from the scenarios because floods and malformed input would disturb a shared cluster.
 
-mod responses;
 mod audit;
 mod conformance;
 mod connections;
@@ -16,9 +15,10 @@ mod kms;
 mod kube_rs;
 mod kubectl;
 mod lists;
+pub mod permissions;
 mod python;
 mod requests;
-pub mod permissions;
+mod responses;
 mod session;
 mod shell;
 mod surface;

@@ -160,7 +160,11 @@ async fn quota(stack: &Stack, tls: &Arc<rustls::ClientConfig>, session: &mut Ses
     for name in ["one", "two"] {
         let found = session.get(&format!("{quotas}/{name}")).await?.json();
         let used = json!({"configmaps": created.to_string(), "count/configmaps": created.to_string()});
-        ensure!(found["status"]["used"] == used, "{name} counts {}, but {created} were created", found["status"]["used"]);
+        ensure!(
+            found["status"]["used"] == used,
+            "{name} counts {}, but {created} were created",
+            found["status"]["used"]
+        );
     }
     Ok(())
 }
@@ -228,7 +232,12 @@ async fn health(session: &mut Session) -> Result<()> {
 }
 
 fn expect_status(response: &Reply, status: u16, description: &str) -> Result<()> {
-    ensure!(response.status == status, "{description}: {} {}", response.status, String::from_utf8_lossy(&response.body));
+    ensure!(
+        response.status == status,
+        "{description}: {} {}",
+        response.status,
+        String::from_utf8_lossy(&response.body)
+    );
     Ok(())
 }
 

@@ -147,7 +147,12 @@ impl Session {
     /// Creates an object and expects success.
     pub async fn create(&mut self, path: &str, object: &Value) -> Result<Value> {
         let response = self.request(Method::POST, path, "application/json", object.to_string().into()).await?;
-        ensure!(response.status == 201, "POST {path}: {}: {}", response.status, String::from_utf8_lossy(&response.body));
+        ensure!(
+            response.status == 201,
+            "POST {path}: {}: {}",
+            response.status,
+            String::from_utf8_lossy(&response.body)
+        );
         Ok(response.json())
     }
 }

@@ -152,7 +152,10 @@ fn differences(expected: &Surface, actual: &Surface) -> Vec<String> {
     for key @ (version, plural) in keys {
         match (expected.get(key), actual.get(key)) {
             (Some(expected), Some(actual)) => {
-                let cells = COLUMNS.iter().zip(expected.iter().zip(actual)).filter(|(_, (expected, actual))| expected != actual);
+                let cells = COLUMNS
+                    .iter()
+                    .zip(expected.iter().zip(actual))
+                    .filter(|(_, (expected, actual))| expected != actual);
                 found.extend(cells.map(|(column, (expected, actual))| {
                     format!("{version} {plural}: the {column} are {actual:?}, not {expected:?}")
                 }));
@@ -210,7 +213,11 @@ async fn legacy(session: &mut Session, expected: &Surface) -> Result<Surface> {
     for group in list(&session.get("/apis").await?.json()["groups"]) {
         versions.extend(list(&group["versions"]).iter().map(|v| text(&v["groupVersion"]).to_owned()));
         let alone = session.get(&format!("/apis/{}", text(&group["name"]))).await?.json();
-        ensure!(alone["versions"] == group["versions"], "/apis and the group document list different versions of {}", group["name"]);
+        ensure!(
+            alone["versions"] == group["versions"],
+            "/apis and the group document list different versions of {}",
+            group["name"]
+        );
     }
     let known: BTreeSet<&String> = expected.keys().map(|(version, _)| version).collect();
     ensure!(versions.iter().collect::<BTreeSet<_>>() == known, "unexpected versions {versions:?}");

@@ -11,8 +11,8 @@ use tokio::task::JoinHandle;
 use tokio::time::MissedTickBehavior;
 
 use super::proxy::Proxy;
-use super::snapshot::{self, Detail, Snapshot};
 use super::script::{self, NAMESPACES, PHASES};
+use super::snapshot::{self, Detail, Snapshot};
 use crate::bench::hollow;
 use crate::bench::stack::{Component, Stack, Store};
 

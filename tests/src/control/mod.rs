@@ -4,12 +4,12 @@
 mod bad_input;
 mod controllers;
 mod faults;
+mod idle;
 mod placement;
 mod proxy;
-mod idle;
 mod rollouts;
-mod snapshot;
 mod script;
+mod snapshot;
 mod swapped;
 
 use std::time::Instant;

@@ -193,7 +193,8 @@ async fn extender(client: &Client) -> Result<()> {
     eventually("the extender's refusal", async || {
         let pod = client.get(PODS, Some(NAMESPACE), "astray").await?;
         let conditions = pod["status"]["conditions"].as_array().cloned().unwrap_or_default();
-        let is_reported = conditions.iter().any(|c| c["message"].as_str().is_some_and(|m| m.contains("1 no licence here")));
+        let is_reported =
+            conditions.iter().any(|c| c["message"].as_str().is_some_and(|m| m.contains("1 no licence here")));
         ensure!(is_reported, "{conditions:?}");
         Ok(())
     })

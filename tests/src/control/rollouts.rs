@@ -147,7 +147,10 @@ impl RolloutTest<'_> {
         .await?;
         if self.rollout.resource == DEPLOYMENTS {
             let metadata = self.get().await?["metadata"].clone();
-            ensure!(metadata["generation"] == created["metadata"]["generation"], "only users change its spec: {metadata}");
+            ensure!(
+                metadata["generation"] == created["metadata"]["generation"],
+                "only users change its spec: {metadata}"
+            );
         }
         let mut template = json!({"metadata": {"labels": {"new": "yes"}}});
         if self.rollout.new == NewPods::Pending {

@@ -162,7 +162,10 @@ fn daemon_set(context: &Context) -> Result<()> {
         let pods = context.get("pods -l app=agent")?;
         let mut pods = pods["items"].as_array().into_iter().flatten();
         let reason = |pod: &Value| pod["status"]["containerStatuses"][0]["state"]["waiting"]["reason"].clone();
-        ensure!(pods.any(|pod| ["ErrImagePull", "ImagePullBackOff"].iter().any(|r| reason(pod) == *r)), "no pod has failed to pull its image yet");
+        ensure!(
+            pods.any(|pod| ["ErrImagePull", "ImagePullBackOff"].iter().any(|r| reason(pod) == *r)),
+            "no pod has failed to pull its image yet"
+        );
         Ok(())
     })?;
     let output = context.kubectl("rollout status daemonset/agent --watch=false")?;

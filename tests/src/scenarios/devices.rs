@@ -199,7 +199,10 @@ fn selected(context: &Context) -> Result<()> {
     ensure!(device == "large", "the claim has {device}");
     let refused = context.apply(WRONG).err().map(|e| format!("{e:#}"));
     let reason = refused.context("a class with an invalid expression was accepted")?;
-    ensure!(reason.contains("spec.selectors[0].cel.expression") && reason.contains("undefined field 'name'"), "{reason}");
+    ensure!(
+        reason.contains("spec.selectors[0].cel.expression") && reason.contains("undefined field 'name'"),
+        "{reason}"
+    );
     context.kubectl("delete pod/selector --timeout=60s")?;
     context.kubectl("delete resourceclaim/selected deviceclass/selected.corten.local resourceslice/selected").map(drop)
 }

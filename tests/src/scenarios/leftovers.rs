@@ -72,7 +72,9 @@ async fn short_lived_pods(context: &Context, pods: usize) -> Result<()> {
         let (client, seen) = (&client, &seen);
         async move {
             let gone = tokio::time::timeout(TIMEOUT, live(client, seen, &pod, lifetime)).await;
-            gone.context("the pod is still there").and_then(|lived| lived).with_context(|| format!("{pod}, {lifetime:?}"))
+            gone.context("the pod is still there")
+                .and_then(|lived| lived)
+                .with_context(|| format!("{pod}, {lifetime:?}"))
         }
     });
     all.buffer_unordered(AT_A_TIME).try_collect().await

@@ -6,13 +6,13 @@ use crate::context::Run;
 
 mod access;
 mod commands;
+mod compromised_node;
 mod configuration;
 mod controllers;
 mod devices;
 mod documents;
 mod full_disk;
 mod hardening;
-mod pod_environment;
 mod joining;
 mod kills;
 mod kubelet;
@@ -21,9 +21,12 @@ mod limits;
 mod load_balancer;
 mod machine;
 mod next_runtime;
+mod nfs;
 mod node_faults;
 mod orderly;
 mod pair;
+mod pod_environment;
+mod pod_failures;
 mod power;
 mod pressure;
 mod refusals;
@@ -31,12 +34,9 @@ mod reset;
 mod resize;
 mod restarts;
 mod restore;
-mod nfs;
-mod upstream_control_plane;
 mod storage;
 mod streams;
-mod compromised_node;
-mod pod_failures;
+mod upstream_control_plane;
 mod workload;
 
 pub struct Scenario {
@@ -83,7 +83,12 @@ pub const SCENARIOS: &[Scenario] = &[
         why_not: "it looks at log files of the node from this host",
         run: limits::run,
     },
-    Scenario { name: "upstream_control_plane", drivers: NAMESPACE, why_not: "an image has one control plane", run: upstream_control_plane::run },
+    Scenario {
+        name: "upstream_control_plane",
+        drivers: NAMESPACE,
+        why_not: "an image has one control plane",
+        run: upstream_control_plane::run,
+    },
     Scenario { name: "next_runtime", drivers: NAMESPACE, why_not: "an image has one runtime", run: next_runtime::run },
     Scenario {
         name: "node_faults",

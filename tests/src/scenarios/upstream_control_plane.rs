@@ -43,8 +43,8 @@ pub fn run(context: &Context) -> Result<()> {
     let upstream = Context { cluster, artifacts };
     let outcome = std::thread::scope(|scope| {
         // The node does not get Ready without them.
-        let granted =
-            scope.spawn(|| upstream.eventually("the RBAC objects of our own services", || upstream.apply(&rbac).map(drop)));
+        let granted = scope
+            .spawn(|| upstream.eventually("the RBAC objects of our own services", || upstream.apply(&rbac).map(drop)));
         up::boot(&upstream.cluster, &upstream.artifacts, Instant::now())?;
         granted.join().map_err(|_| anyhow!("panicked"))??;
         check_workload(&upstream)

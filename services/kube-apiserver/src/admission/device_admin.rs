@@ -34,7 +34,8 @@ impl Plugin for DeviceAdminAccess {
             if allowed {
                 return Ok(());
             }
-            let reason = format!("admin access to devices requires the `{LABEL}: true` label on the containing namespace");
+            let reason =
+                format!("admin access to devices requires the `{LABEL}: true` label on the containing namespace");
             let error = FieldError::forbidden(format!("spec.devices.requests[{asking}].adminAccess"), reason);
             Err(ApiError::invalid("resource.k8s.io", kind, apimachinery::meta::name(request.object), &[error]))
         })

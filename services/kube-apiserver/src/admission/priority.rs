@@ -9,7 +9,7 @@ use crate::context::Context;
 use crate::storage::Stored;
 use api_resources::errors::ApiError;
 use api_resources::strategy::misc::SYSTEM_PRIORITIES;
-use api_resources::strategy::tree::{at, bool_at, has, int_at, restore, object, set, str_at};
+use api_resources::strategy::tree::{at, bool_at, has, int_at, object, restore, set, str_at};
 
 const GROUP: &str = "scheduling.k8s.io";
 

@@ -296,7 +296,7 @@ mod tests {
         let taken = quota(json!({"services.nodeports": "5"}), json!({"services.nodeports": "5"}));
         let again = ResourceList::from([("services.nodeports".to_owned(), Quantity::from_value(1))]);
         let used = add_usage(&taken, &again, false).expect("nobody refuses it")["status"]["used"].clone();
-        assert_eq!(used, json!({"services.nodeports": "6"}), "a rejected update must not release quota");
+        assert_eq!(used, json!({"services.nodeports": "6"}), "usage released by a rejected update is restored");
     }
 
     #[test]

@@ -308,7 +308,11 @@ mod tests {
             field.fill(&mut local, if field == Field::HealthCheck { 30005 } else { 30004 });
         }
         assert_eq!(node_ports(&local), [30004, 30001, 30005]);
-        assert_eq!(requests_of(&local, &node_ports(&local)), PortRequests::default(), "allocated ports are not requested again");
+        assert_eq!(
+            requests_of(&local, &node_ports(&local)),
+            PortRequests::default(),
+            "allocated ports are not requested again"
+        );
         local["spec"]["allocateLoadBalancerNodePorts"] = json!(false);
         assert_eq!(requests_of(&local, &[]).chosen, [(Field::HealthCheck, 30005)]);
         assert_eq!(requests_of(&balancer("Cluster", json!([])), &[]), PortRequests::default());

@@ -233,7 +233,8 @@ rules:
         assert!(Policy::parse(b"apiVersion: v1\nkind: Policy\nrules: [{level: None}]").is_err());
         let loud = b"apiVersion: audit.k8s.io/v1\nkind: Policy\nrules:\n- {level: None}\n- {level: Loud}";
         assert!(
-            Policy::parse(loud).is_err_and(|reason| reason.starts_with("line 5: rules[1].level: unknown variant `Loud`"))
+            Policy::parse(loud)
+                .is_err_and(|reason| reason.starts_with("line 5: rules[1].level: unknown variant `Loud`"))
         );
     }
 }

@@ -296,7 +296,8 @@ fn parse_mapping(errors: &mut Vec<FieldError>, path: &str, file: &MappingFile, n
         }
         (false, true) => match &file.prefix {
             None => {
-                let detail = "prefix is required when claim is set. It can be set to an empty string to disable prefixing";
+                let detail =
+                    "prefix is required when claim is set. It can be set to an empty string to disable prefixing";
                 errors.push(FieldError::required(format!("{path}.prefix"), detail));
             }
             Some(prefix) => return Some(Mapping { claim: file.claim.clone(), prefix: prefix.clone() }),

@@ -39,7 +39,8 @@ pub async fn apply(call: &Call, target: &Target, text: &[u8]) -> Result<Response
     let mut change = Change::new(call, target, call.dry_run()?);
     change.field_manager = FieldManager::Skip;
     loop {
-        let applied = change.guaranteed_update(|live| field_manager::apply(call, res, sub, &manager, live, &object)).await;
+        let applied =
+            change.guaranteed_update(|live| field_manager::apply(call, res, sub, &manager, live, &object)).await;
         match applied {
             Err(error) if sub.is_none() && error.reason() == "NotFound" => {}
             Err(error) => return Err(error),
@@ -80,10 +81,12 @@ pub fn configuration(
     kind: &str,
     text: &[u8],
 ) -> Result<Configuration, ApiError> {
-    let (tree, strict_errors) = parse(text).map_err(|reason| ApiError::bad_request(format!("error decoding YAML: {reason}")))?;
+    let (tree, strict_errors) =
+        parse(text).map_err(|reason| ApiError::bad_request(format!("error decoding YAML: {reason}")))?;
     let warnings = match decode::validation(call)? {
         FieldValidation::Strict if !strict_errors.is_empty() => {
-            let reason = format!("error converting YAML to JSON: yaml: unmarshal errors:\n  {}", strict_errors.join("\n  "));
+            let reason =
+                format!("error converting YAML to JSON: yaml: unmarshal errors:\n  {}", strict_errors.join("\n  "));
             return Err(ApiError::bad_request(format!("error strict decoding YAML: {reason}")));
         }
         FieldValidation::Warn => strict_errors,
@@ -110,7 +113,8 @@ fn parse(text: &[u8]) -> Result<(Value, Vec<String>), String> {
     {
         return Ok((decoded.object, decoded.strict_errors));
     }
-    let (tree, strict_errors) = yaml::parse(text).map_err(|reason| format!("error converting YAML to JSON: {reason}"))?;
+    let (tree, strict_errors) =
+        yaml::parse(text).map_err(|reason| format!("error converting YAML to JSON: {reason}"))?;
     match tree {
         Value::Object(_) => Ok((tree, strict_errors)),
         Value::Null => Ok((json!({}), strict_errors)),

@@ -166,7 +166,11 @@ fn conflict(mut conflicts: Vec<Conflict>, sub: Option<&str>) -> ApiError {
     }
     let message = ApplyError::Conflicts(conflicts.clone()).to_string();
     conflicts.into_iter().fold(ApiError::new(409, "Conflict", message), |error, conflict| {
-        error.with_cause("FieldManagerConflict", format!("conflict with {}", conflict.describe_manager()), conflict.field)
+        error.with_cause(
+            "FieldManagerConflict",
+            format!("conflict with {}", conflict.describe_manager()),
+            conflict.field,
+        )
     })
 }
 

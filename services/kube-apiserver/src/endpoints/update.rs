@@ -181,7 +181,9 @@ impl<'a> Change<'a> {
             match self.write(&stored, &old, new).await? {
                 Swap::Done(stored) => return Ok(stored),
                 // The client's resourceVersion is no longer current.
-                Swap::Conflict(_) if pinned => return Err(ApiError::stale(self.res.group(), self.res.plural(), self.name)),
+                Swap::Conflict(_) if pinned => {
+                    return Err(ApiError::stale(self.res.group(), self.res.plural(), self.name));
+                }
                 Swap::Conflict(found) => current = found,
             }
         }

@@ -99,8 +99,9 @@ impl Configuration {
             let kind = "PodSecurityConfiguration";
             let inner: PodSecurityFile =
                 config_file::parse_embedded(plugin.configuration, &[POD_SECURITY], kind, &lines, &at)?;
-            let policy =
-                |mode, level, version| policy(mode, level, version).map_err(|reason| lines.place(&format!("{at}.{reason}")));
+            let policy = |mode, level, version| {
+                policy(mode, level, version).map_err(|reason| lines.place(&format!("{at}.{reason}")))
+            };
             let defaults = inner.defaults;
             read.enforce = policy("enforce", defaults.enforce, defaults.enforce_version)?;
             read.warn = policy("warn", defaults.warn, defaults.warn_version)?;

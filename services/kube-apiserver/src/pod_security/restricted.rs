@@ -153,7 +153,8 @@ fn seccomp(_: &Value, spec: &Value, version: Version) -> Option<Violation> {
         setters.push(format_containers(&list));
     }
     if !setters.is_empty() {
-        let kinds: Vec<String> = std::iter::once(spec).chain(containers(spec)).filter(|o| is_forbidden(o)).map(kind).collect();
+        let kinds: Vec<String> =
+            std::iter::once(spec).chain(containers(spec)).filter(|o| is_forbidden(o)).map(kind).collect();
         let kinds = sorted_unique(kinds.iter().map(String::as_str).collect());
         let who = setters.join(" and ");
         let detail = format!("{who} must not set securityContext.seccompProfile.type to {}", quoted(&kinds));

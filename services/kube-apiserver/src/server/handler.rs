@@ -125,8 +125,9 @@ fn request_timeout(attributes: &Attributes, query: &Query) -> Result<Option<Dura
     let requested = match query.get("timeout") {
         "" => return Ok(Some(REQUEST_TIMEOUT)),
         // A negative timeout is treated as unset.
-        text => config::duration(text.strip_prefix('-').unwrap_or(text))
-            .map_err(|reason| ApiError::bad_request(format!("invalid timeout specified in the request URL - {reason}")))?,
+        text => config::duration(text.strip_prefix('-').unwrap_or(text)).map_err(|reason| {
+            ApiError::bad_request(format!("invalid timeout specified in the request URL - {reason}"))
+        })?,
     };
     let none = requested.is_zero() || query.get("timeout").starts_with('-');
     Ok(Some(if none { REQUEST_TIMEOUT } else { requested.min(REQUEST_TIMEOUT) }))

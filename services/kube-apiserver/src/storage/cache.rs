@@ -505,7 +505,10 @@ mod tests {
                 let summary = RangeSummary { store, newest, count: now.len() };
                 assert!(now.covers(summary));
                 for earlier in &states[..states.len().min(store as usize)] {
-                    assert!(!earlier.covers(summary) || contents(earlier) == contents(now), "history {history}: {summary:?}");
+                    assert!(
+                        !earlier.covers(summary) || contents(earlier) == contents(now),
+                        "history {history}: {summary:?}"
+                    );
                 }
             }
         }

@@ -96,6 +96,6 @@ mod tests {
         send("a");
         send("b");
         assert_eq!((observe("a"), observe("b")), (None, Some(("b".to_owned(), 7))));
-        assert_eq!(observe("b"), None, "an unrelated write is decoded");
+        assert_eq!(observe("b"), None, "a second write of the same bytes is decoded");
     }
 }

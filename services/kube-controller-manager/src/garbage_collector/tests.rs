@@ -52,7 +52,11 @@ fn an_invalid_reference_affects_only_its_dependent() {
 
     let mut seen_last = Graph::default();
     assert_eq!(seen_last.observe(&elsewhere("far", &["set"])), [delete("set")]);
-    assert_eq!(seen_last.observe(&object("pod", &["set"])), [delete("pod")], "conflicting owner references are unresolved");
+    assert_eq!(
+        seen_last.observe(&object("pod", &["set"])),
+        [delete("pod")],
+        "conflicting owner references are unresolved"
+    );
     let next = seen_last.missing(&Identity::of(&elsewhere("set", &[])));
     assert_eq!(next, [delete("far"), delete("set")], "the owner is looked up at the other reference's coordinates");
     assert_eq!(*seen_last.node("set").unwrap().identity, Identity::of(&set));

@@ -152,8 +152,9 @@ fn failed_to_compute(
     let message = format!("the HPA was unable to compute the replica count: {cause}");
     let conditions = vec![able, condition("ScalingActive", "False", reason, &message)];
     let (invalid, subject) = (failures.len(), failed.map_or("metric value", |failure| failure.subject.as_str()));
-    let all =
-        format!("invalid metrics ({invalid} invalid out of {metrics}), first error is: failed to get {subject}: {cause}");
+    let all = format!(
+        "invalid metrics ({invalid} invalid out of {metrics}), first error is: failed to get {subject}: {cause}"
+    );
     warnings.push(("FailedComputeMetricsReplicas", all));
     Decision { rescale: None, desired, conditions, current_metrics, warnings }
 }

@@ -134,7 +134,8 @@ mod tests {
     fn node_additions_and_removals() {
         let node = Arc::new(json!({"metadata": {"name": "a"}}));
         let applied = |old: Option<&Arc<Value>>| Change::Applied { old: old.cloned(), new: Arc::clone(&node) };
-        let describe = |change: &Change| registration_event(change).map(|(reason, message)| format!("{reason}: {message}"));
+        let describe =
+            |change: &Change| registration_event(change).map(|(reason, message)| format!("{reason}: {message}"));
         assert_eq!(describe(&applied(None)).as_deref(), Some("RegisteredNode: Registered Node a in"));
         assert_eq!(describe(&applied(Some(&node))), None);
         assert_eq!(describe(&Change::Deleted(node)).as_deref(), Some("RemovingNode: Removing Node a from"));

@@ -138,8 +138,8 @@ impl Manager {
         let freed: u64 = images.iter().filter(|i| !remaining.contains(&i.id)).map(|i| i.size).sum();
         if let Some(bytes_to_free) = over.filter(|bytes_to_free| freed < *bytes_to_free) {
             let message = format!(
-                "Failed to garbage collect required amount of images. Attempted to free {bytes_to_free} bytes, but only found \
-                 {freed} bytes eligible to free."
+                "Failed to garbage collect required amount of images. Attempted to free {bytes_to_free} bytes, but \
+                 only found {freed} bytes eligible to free."
             );
             self.shared.node_event(true, "FreeDiskSpaceFailed", message);
         }

@@ -26,7 +26,9 @@ pub fn plan(pods: &Manifests, mirrors: &BTreeMap<String, Arc<Value>>) -> Plan {
         let uid = mirror["metadata"]["uid"].as_str().unwrap_or_default().to_owned();
         let mirrored_uid = &mirror["metadata"]["annotations"][MIRROR_ANNOTATION];
         match pods.get(name) {
-            Some(pod) if pod["metadata"]["uid"] == *mirrored_uid && mirror["metadata"]["deletionTimestamp"].is_null() => {
+            Some(pod)
+                if pod["metadata"]["uid"] == *mirrored_uid && mirror["metadata"]["deletionTimestamp"].is_null() =>
+            {
                 plan.up_to_date.push((mirrored_uid.as_str().unwrap_or_default().to_owned(), uid));
             }
             _ => plan.delete.push((name.clone(), uid)),

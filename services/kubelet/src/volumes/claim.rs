@@ -78,7 +78,8 @@ pub fn setup(pod: &Pod, volume: &Volume, pv: &Value, group: Option<u32>, marker:
         }
         return Ok(source);
     }
-    let volume_type = spec.as_object().into_iter().flat_map(|fields| fields.keys()).find(|k| OTHER_TYPES.contains(&k.as_str()));
+    let volume_type =
+        spec.as_object().into_iter().flat_map(|fields| fields.keys()).find(|k| OTHER_TYPES.contains(&k.as_str()));
     Err(super::unsupported(volume_type.map_or("unknown", |k| k)))
 }
 

@@ -155,7 +155,11 @@ fn setup_volume(
 }
 
 fn unsupported(volume_type: &str) -> VolumeError {
-    if volume_type == "iscsi" { VolumeError::NoIscsiInitiator } else { VolumeError::Unsupported { volume_type: volume_type.to_owned() } }
+    if volume_type == "iscsi" {
+        VolumeError::NoIscsiInitiator
+    } else {
+        VolumeError::Unsupported { volume_type: volume_type.to_owned() }
+    }
 }
 
 /// Unmounts all volumes and removes the pod directory. Safe to retry.

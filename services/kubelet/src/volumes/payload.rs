@@ -68,7 +68,11 @@ fn object(
 ) -> Result<(), VolumeError> {
     let Some(object) = (sources.lookup)(kind, name) else {
         let kind_name = if kind == Kind::ConfigMap { "configmap" } else { "secret" };
-        return if optional { Ok(()) } else { Err(VolumeError::ObjectNotFound { kind: kind_name, name: name.to_owned() }) };
+        return if optional {
+            Ok(())
+        } else {
+            Err(VolumeError::ObjectNotFound { kind: kind_name, name: name.to_owned() })
+        };
     };
     let mode = mode.unwrap_or(DEFAULT_MODE);
     if items.is_empty() {

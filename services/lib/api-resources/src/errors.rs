@@ -370,7 +370,11 @@ impl ApiError {
     }
 
     pub fn internal(reason: impl fmt::Display) -> Self {
-        Self::new(500, "InternalError", format!("Internal error occurred: {reason}")).with_cause("", reason.to_string(), "")
+        Self::new(500, "InternalError", format!("Internal error occurred: {reason}")).with_cause(
+            "",
+            reason.to_string(),
+            "",
+        )
     }
 
     /// 501 for features that this server lacks.

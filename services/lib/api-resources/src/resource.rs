@@ -72,7 +72,13 @@ pub struct Subresource {
 impl Subresource {
     /// Describes a subresource that updates part of its parent through the generic GET, PUT and PATCH.
     pub const fn part(name: &'static str) -> Self {
-        Self { name, body: None, legacy_versions: &[], verbs: &[Verb::Get, Verb::Patch, Verb::Update], has_handler: false }
+        Self {
+            name,
+            body: None,
+            legacy_versions: &[],
+            verbs: &[Verb::Get, Verb::Patch, Verb::Update],
+            has_handler: false,
+        }
     }
 
     /// Describes a subresource with a dedicated handler in the server.

@@ -191,7 +191,10 @@ mod tests {
             ("2026-01-02T03:04:05Zé", "extra text: \"\\xc3\\xa9\""),
         ] {
             let message = parse_rfc3339(text).expect_err(text).to_string();
-            assert!(message.starts_with("parsing time \"2026-") && message.ends_with(&format!("\": {expected}")), "{message}");
+            assert!(
+                message.starts_with("parsing time \"2026-") && message.ends_with(&format!("\": {expected}")),
+                "{message}"
+            );
         }
         assert_eq!(parse_rfc3339("2026-01-02T03:04:05+24:00").map(rfc3339), Ok("2026-01-01T03:04:05Z".into()));
     }

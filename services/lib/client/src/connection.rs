@@ -168,7 +168,8 @@ fn bearer(token: &str) -> Result<HeaderValue, Error> {
 }
 
 fn tls_config(access: &Access) -> Result<rustls::ClientConfig, Error> {
-    let bad = |description: &str, reason: String| Error::Request(format!("{description} for {}: {reason}", access.server));
+    let bad =
+        |description: &str, reason: String| Error::Request(format!("{description} for {}: {reason}", access.server));
     let mut roots = RootCertStore::empty();
     for certificate in CertificateDer::pem_slice_iter(&access.ca) {
         let certificate = certificate.map_err(|e| bad("certificate authority", e.to_string()))?;

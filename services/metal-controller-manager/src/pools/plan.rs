@@ -136,7 +136,10 @@ impl Request<'_> {
         }
         let inside = |ip: &IpAddr| self.pools.iter().any(|pool| pool.contains(*ip));
         let desired = self.families.iter().filter(|v4| has.iter().any(|ip| ip.is_ipv4() == **v4)).count();
-        !has.is_empty() && has.iter().all(inside) && desired == has.len() && (!self.all || desired == self.families.len())
+        !has.is_empty()
+            && has.iter().all(inside)
+            && desired == has.len()
+            && (!self.all || desired == self.families.len())
     }
 
     fn choose(&self, taken: &BTreeSet<IpAddr>) -> Result<Vec<IpAddr>, String> {

@@ -175,7 +175,9 @@ fn json<T: serde::de::DeserializeOwned>(description: &str, bytes: &[u8]) -> Resu
     if bytes.is_empty() {
         return Ok(None);
     }
-    serde_json::from_slice(bytes).map(Some).map_err(|e| Error::Layout(format!("log: the {description} is unreadable: {e}")))
+    serde_json::from_slice(bytes)
+        .map(Some)
+        .map_err(|e| Error::Layout(format!("log: the {description} is unreadable: {e}")))
 }
 
 pub(super) fn encode(entry: &Entry) -> io::Result<Vec<u8>> {

@@ -157,7 +157,11 @@ async fn majority_progresses_with_partitioned_leader() {
     let (read, write) = stale.await.unwrap();
     assert_eq!((read.unwrap_err().code(), write.unwrap_err().code()), (Code::Unavailable, Code::Unavailable));
     let local = pb::RangeRequest { serializable: true, ..get("/k") };
-    assert_eq!(cluster.clients(old).kv.range(local).await.unwrap().into_inner().count, 0, "a serializable read is stale");
+    assert_eq!(
+        cluster.clients(old).kv.range(local).await.unwrap().into_inner().count,
+        0,
+        "a serializable read is stale"
+    );
     cluster.network.all(Rule::default());
     let event = tokio::time::timeout(LIMIT, responses.message()).await.unwrap().unwrap().unwrap();
     assert_eq!(event.events[0].kv.as_ref().unwrap().value, "v", "its watchers see what they missed");

@@ -44,7 +44,12 @@ async fn flat<T>(cluster: &Cluster, description: &str, work: impl Future<Output 
     let done = work.await;
     let peak = cluster.memory(0, "VmHWM");
     let rise = peak.saturating_sub(before);
-    println!("{description}: {:?}, {} MiB before, {} MiB more at the peak", started.elapsed(), before >> 20, rise >> 20);
+    println!(
+        "{description}: {:?}, {} MiB before, {} MiB more at the peak",
+        started.elapsed(),
+        before >> 20,
+        rise >> 20
+    );
     assert!(rise < EXTRA_BYTES, "{description} costs {rise} bytes");
     done
 }

@@ -1,5 +1,5 @@
-//! The lifecycle that upstream tests for most resources, from discovery to deletecollection. `lifecycles.json` lists the
-//! resources and the upstream tests that this covers.
+//! The lifecycle that upstream tests for most resources, from discovery to deletecollection. `lifecycles.json` lists
+//! the resources and the upstream tests that this covers.
 
 use std::collections::BTreeMap;
 
@@ -175,7 +175,10 @@ impl Lifecycle<'_> {
         expect_subset(&updated, &expected)?;
         expect_newer(&merged, &updated)?;
         if !self.row.immutable_patch.is_null() {
-            expect_rejected(fixture.patch(resource, &name, None, Patch::Strategic(self.row.immutable_patch.clone())).await, 422)?;
+            expect_rejected(
+                fixture.patch(resource, &name, None, Patch::Strategic(self.row.immutable_patch.clone())).await,
+                422,
+            )?;
             expect_rejected(
                 fixture.change(resource, &name, None, |object| merge_into(object, &self.row.immutable_patch)).await,
                 422,

@@ -79,7 +79,8 @@ async fn create_templates(fixture: &Fixture) -> Result<()> {
         json!({"metadata": {"name": name(number)},
                "template": {"spec": {"containers": [{"name": "test", "image": "example.com/c:1"}]}}})
     };
-    let created = stream::iter(0..COUNT).map(async |number| fixture.create(TEMPLATES, &template(number)).await.map(drop));
+    let created =
+        stream::iter(0..COUNT).map(async |number| fixture.create(TEMPLATES, &template(number)).await.map(drop));
     created.buffer_unordered(CONCURRENCY).try_collect().await
 }
 

@@ -5,13 +5,13 @@ mod accounts;
 mod commands;
 mod discovery;
 mod fixture;
-mod skipped;
 mod lifecycle;
 mod lists;
 mod namespaces;
 mod pods;
 mod quotas;
 mod services;
+mod skipped;
 mod watches;
 
 use std::collections::BTreeMap;

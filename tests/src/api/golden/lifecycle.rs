@@ -9,8 +9,8 @@ use serde_json::{Value, json};
 
 use super::super::session::{Reply, Server, Session};
 use super::{
-    ApiResource, JSON, Row, check_validation, expect_error, expect_fields, expect_invalid, expect_status, merge, representations,
-    text,
+    ApiResource, JSON, Row, check_validation, expect_error, expect_fields, expect_invalid, expect_status, merge,
+    representations, text,
 };
 
 pub const MERGE: &str = "application/merge-patch+json";
@@ -104,7 +104,8 @@ impl Lifecycle<'_> {
             "a dry run",
         )?;
         expect_status(&self.session.get(&self.object_path).await?, 404, "after a dry run")?;
-        let created = self.session.request(Method::POST, &format!("{at}?fieldManager=maker"), JSON, body.clone()).await?;
+        let created =
+            self.session.request(Method::POST, &format!("{at}?fieldManager=maker"), JSON, body.clone()).await?;
         expect_status(&created, 201, "creation")?;
         let object = created.json();
         ensure!(object["kind"] == self.known.kind.as_str(), "unexpected kind in {object}");
@@ -220,7 +221,10 @@ impl Lifecycle<'_> {
         )?;
         let cause = &lost.json()["details"]["causes"][0];
         let field = (&cause["reason"], &cause["field"]);
-        ensure!(field == (&json!("FieldManagerConflict"), &json!(".metadata.labels.golden")), "unexpected cause {cause}");
+        ensure!(
+            field == (&json!("FieldManagerConflict"), &json!(".metadata.labels.golden")),
+            "unexpected cause {cause}"
+        );
         let forced = self.patch(&format!("{second}&force=true"), APPLY, &config).await?;
         expect_status(&forced, 200, "with force")?;
         ensure!(forced.json()["metadata"]["labels"]["golden"] == "no", "{}", text(&forced));
@@ -351,7 +355,11 @@ impl Lifecycle<'_> {
         if found.status == 404 {
             return Ok(true);
         }
-        ensure!(found.json()["metadata"]["deletionTimestamp"].is_string(), "the object is neither deleted nor terminating: {}", text(&found));
+        ensure!(
+            found.json()["metadata"]["deletionTimestamp"].is_string(),
+            "the object is neither deleted nor terminating: {}",
+            text(&found)
+        );
         if found.json()["metadata"]["finalizers"].is_array() {
             expect_status(
                 &self.patch(object_path, MERGE, &json!({"metadata": {"finalizers": null}})).await?,

@@ -207,7 +207,8 @@ async fn check_validation(session: &mut Session, row: &Row, known: &ApiResource,
     let group_kind = known.group_kind();
     // Upstream omits the kind for these.
     let unnamed = group_kind.find("SubjectAccessReview.").and_then(|_| group_kind.find('.'));
-    expect_invalid(&response, &group_kind[unnamed.unwrap_or(0)..], name, &row.error_contains).context("an invalid object")
+    expect_invalid(&response, &group_kind[unnamed.unwrap_or(0)..], name, &row.error_contains)
+        .context("an invalid object")
 }
 
 /// Expects a Status with reason Invalid whose causes match its message.
@@ -215,7 +216,10 @@ fn expect_invalid(response: &Reply, group_kind: &str, name: &str, part: &str) ->
     let status = response.json();
     expect_error(response, 422, part)?;
     let message = status["message"].as_str().unwrap_or_default();
-    ensure!(status["reason"] == "Invalid" && status["status"] == "Failure", "expected a failure with reason Invalid: {status}");
+    ensure!(
+        status["reason"] == "Invalid" && status["status"] == "Failure",
+        "expected a failure with reason Invalid: {status}"
+    );
     let start = format!("{group_kind} {name:?} is invalid: ");
     ensure!(message.starts_with(&start), "{message:?} does not start with {start:?}");
     let causes = status["details"]["causes"].as_array().cloned().unwrap_or_default();

@@ -35,8 +35,11 @@ async fn lists(lifecycle: &mut Lifecycle<'_>) -> Result<()> {
     ensure!(list["kind"] == format!("{}List", lifecycle.known.kind), "the list's kind: {}", list["kind"]);
     ensure!(list["apiVersion"] == lifecycle.known.group_version.as_str(), "the list's version: {}", list["apiVersion"]);
     ensure!(names(&list).len() == 2, "by label: {:?}", names(&list));
-    let by_name =
-        lifecycle.session.get(&format!("{}?fieldSelector=metadata.name%3D{}", lifecycle.row.path, lifecycle.name)).await?.json();
+    let by_name = lifecycle
+        .session
+        .get(&format!("{}?fieldSelector=metadata.name%3D{}", lifecycle.row.path, lifecycle.name))
+        .await?
+        .json();
     ensure!(names(&by_name) == [lifecycle.name.as_str()], "by name: {:?}", names(&by_name));
     let first = lifecycle.session.get(&format!("{by_label}&limit=1")).await?.json();
     let token = first["metadata"]["continue"].as_str().unwrap_or_default().to_owned();
@@ -59,7 +62,8 @@ async fn lists(lifecycle: &mut Lifecycle<'_>) -> Result<()> {
 }
 
 async fn tables(lifecycle: &mut Lifecycle<'_>) -> Result<()> {
-    let (object_path, at) = (lifecycle.object_path.clone(), format!("{}?labelSelector=part%3Dgolden", lifecycle.row.path));
+    let (object_path, at) =
+        (lifecycle.object_path.clone(), format!("{}?labelSelector=part%3Dgolden", lifecycle.row.path));
     for (path, rows) in [(&object_path, 1), (&at, 2)] {
         let table = get_as(lifecycle, path, TABLE).await?;
         expect_status(&table, 200, "a table")?;

@@ -122,8 +122,7 @@ async fn check_bound_tokens(admin: &mut Client, anonymous: &mut Client) -> Resul
         ("Node", "/api/v1/nodes".to_owned(), &plain),
     ] {
         let created = admin.0.create(&path, object).await?;
-        let spec =
-            json!({"boundObjectRef": {"kind": kind, "apiVersion": "v1", "name": "b", "uid": created["metadata"]["uid"]}});
+        let spec = json!({"boundObjectRef": {"kind": kind, "apiVersion": "v1", "name": "b", "uid": created["metadata"]["uid"]}});
         let token = token(admin, &spec).await?;
         let user = anonymous.bearer(&token).await?;
         expect_user(&user, ROBOT, &GROUPS)?;

@@ -236,7 +236,11 @@ async fn impersonation(stack: &Stack, admin: &mut Client) -> Result<()> {
         let response = jim.self_review(&headers[..=i]).await?;
         let message = response.json()["message"].as_str().unwrap_or_default().to_owned();
         let expected = format!("cannot impersonate resource \"{resource}\" in API group \"{group}\"");
-        ensure!(response.status == 403 && message.contains(&expected), "{name}: {} {message}, not {expected}", response.status);
+        ensure!(
+            response.status == 403 && message.contains(&expected),
+            "{name}: {} {message}, not {expected}",
+            response.status
+        );
         admin.patch(&format!("{roles}/act"), &role(&permissions[..=i])).await?;
         jim.until(201, &headers[..=i]).await?;
     }

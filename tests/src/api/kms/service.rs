@@ -152,7 +152,8 @@ impl State {
             }
             "/v2.KeyManagementService/Encrypt" => {
                 self.encrypted += 1;
-                self.encrypt(Encrypt::decode(message).map_err(invalid)?.plaintext).map(|response| response.encode_to_vec())
+                self.encrypt(Encrypt::decode(message).map_err(invalid)?.plaintext)
+                    .map(|response| response.encode_to_vec())
             }
             "/v2.KeyManagementService/Decrypt" => {
                 self.decrypted += 1;

@@ -25,8 +25,11 @@ pub async fn run(stack: &Stack, admin: &mut Session) -> Result<()> {
         let description = format!("{user}: {method} {path} {patch}");
         let response = session.request(method, path, MERGE, patch.into()).await?;
         let message = response.json()["message"].as_str().unwrap_or_default().to_owned();
-        let expected =
-            if refusal.is_empty() { response.status == 200 } else { response.status == 403 && message.ends_with(refusal) };
+        let expected = if refusal.is_empty() {
+            response.status == 200
+        } else {
+            response.status == 403 && message.ends_with(refusal)
+        };
         ensure!(expected, "{description}: {} {message}", response.status);
     }
     println!("  {number} requests from a compromised node got the expected response");

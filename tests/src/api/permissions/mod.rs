@@ -53,7 +53,10 @@ pub async fn run(stack: Stack) -> Result<()> {
         }
         remove_implied(&mut permissions, &baseline);
         for (target, verbs) in &permissions {
-            found.insert(format!("{user}  {target}: {}", verbs.iter().map(String::as_str).collect::<Vec<_>>().join(" ")));
+            found.insert(format!(
+                "{user}  {target}: {}",
+                verbs.iter().map(String::as_str).collect::<Vec<_>>().join(" ")
+            ));
         }
         if baseline.is_empty() {
             baseline = permissions;

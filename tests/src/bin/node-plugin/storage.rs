@@ -69,7 +69,10 @@ fn log_call<T>(call: &str, request: Request<T>, volume: impl Fn(&T) -> &String) 
 }
 
 /// Builds a volume's files from its attributes and from other maps, whose keys get a prefix.
-fn attributes(context: &HashMap<String, String>, others: &[(&str, &HashMap<String, String>)]) -> HashMap<String, String> {
+fn attributes(
+    context: &HashMap<String, String>,
+    others: &[(&str, &HashMap<String, String>)],
+) -> HashMap<String, String> {
     let named = others.iter().flat_map(|(from, all)| all.iter().map(move |(k, v)| (format!("{from}.{k}"), v.clone())));
     context.clone().into_iter().chain(named).collect()
 }

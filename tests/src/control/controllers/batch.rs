@@ -110,7 +110,8 @@ pub(super) async fn cron_forbids(fixture: &Fixture) -> Result<()> {
     create_overdue_cronjob(fixture, &format!("* * */{step} * {weekday}"), "Forbid").await?;
     within(PROPAGATION_TIMEOUT, "a JobAlreadyActive event", async || {
         let events = fixture.list(EVENTS).await?;
-        let has_event = events.iter().any(|e| e["reason"] == "JobAlreadyActive" && e["involvedObject"]["name"] == "tick");
+        let has_event =
+            events.iter().any(|e| e["reason"] == "JobAlreadyActive" && e["involvedObject"]["name"] == "tick");
         ensure!(has_event, "{:?}", events.iter().map(|e| &e["reason"]).collect::<Vec<_>>());
         Ok(())
     })

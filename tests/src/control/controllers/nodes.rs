@@ -89,7 +89,8 @@ pub(super) async fn late_taint(fixture: &Fixture) -> Result<()> {
     fixture.merge(NODES, &node(1), json!({"spec": {"taints": apart}})).await?;
     within(PROPAGATION_TIMEOUT, "cancellation of the other eviction", async || {
         let events = fixture.list(EVENTS).await?;
-        let is_cancellation = |e: &Value| e["message"].as_str().is_some_and(|m| m.starts_with("Cancelling deletion of Pod"));
+        let is_cancellation =
+            |e: &Value| e["message"].as_str().is_some_and(|m| m.starts_with("Cancelling deletion of Pod"));
         ensure!(events.iter().any(is_cancellation), "no cancellation event");
         Ok(())
     })

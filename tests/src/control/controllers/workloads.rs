@@ -110,7 +110,12 @@ async fn wait_for_sizes(fixture: &Fixture, expected: [i64; 2]) -> Result<()> {
                 sets.iter().filter(|set| (set["spec"]["template"]["spec"]["schedulerName"] == "nobody") == idle);
             of.next().and_then(|set| set["spec"]["replicas"].as_i64()).unwrap_or(0)
         };
-        ensure!([size(false), size(true)] == expected, "unexpected ReplicaSet sizes {} and {}", size(false), size(true));
+        ensure!(
+            [size(false), size(true)] == expected,
+            "unexpected ReplicaSet sizes {} and {}",
+            size(false),
+            size(true)
+        );
         Ok(())
     })
     .await

@@ -10,8 +10,8 @@ use tokio::io::AsyncWriteExt as _;
 
 use crate::control::faults::{Effect, RESOURCES, wait_until_stable};
 use crate::control::rollouts;
-use crate::control::snapshot::{self, Detail, Snapshot};
 use crate::control::script::effect;
+use crate::control::snapshot::{self, Detail, Snapshot};
 
 pub(super) const NAMESPACE: &str = "kinds";
 const OBJECTS: &str = include_str!("objects.yaml");

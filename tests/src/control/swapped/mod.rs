@@ -12,8 +12,8 @@ use client::{Client, Resource, resource};
 use serde_json::json;
 
 use super::faults::{NODES, POD_START_DELAY, wait_until_stable};
-use super::snapshot::{self, Detail, Snapshot};
 use super::script::{self, NAMESPACES, PHASES};
+use super::snapshot::{self, Detail, Snapshot};
 use super::{faults, rollouts};
 use crate::bench::hollow;
 use crate::bench::stack::{Component, Stack, Store};

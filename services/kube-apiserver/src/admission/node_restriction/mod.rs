@@ -186,7 +186,8 @@ fn check_pvc_status(node: &str, request: &AdmissionRequest<'_>) -> Option<String
         }
         claim
     };
-    let reason = format!("node {node:?} is not allowed to update fields other than status.quantity and status.conditions");
+    let reason =
+        format!("node {node:?} is not allowed to update fields other than status.quantity and status.conditions");
     (!same(Some(&rest(request.object)), Some(&rest(old)))).then_some(reason)
 }
 

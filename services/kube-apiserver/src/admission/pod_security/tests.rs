@@ -92,7 +92,8 @@ fn checks_depend_on_policy_version() {
     assert_eq!(violations_of(Level::Baseline, Version::Minor(33), probe), "");
     let sysctl = |name: &str| json!({"securityContext": {"sysctls": [{"name": name}]}});
     for (version, fine) in [(26, false), (27, true)] {
-        let actual = violations_of(Level::Baseline, Version::Minor(version), sysctl("net.ipv4.ip_local_reserved_ports"));
+        let actual =
+            violations_of(Level::Baseline, Version::Minor(version), sysctl("net.ipv4.ip_local_reserved_ports"));
         assert_eq!(actual.is_empty(), fine, "{version}");
     }
     // Before 1.22 nothing had to be dropped.

@@ -51,7 +51,9 @@ async fn apply(call: &Call, target: &Target, text: &[u8]) -> Result<Response, Ap
         config["spec"] = json!({"replicas": replicas});
     }
     let change = Change { sub: Some("scale"), ..Change::new(call, target, call.dry_run()?) };
-    let stored = change.guaranteed_update(|live| field_manager::apply(call, res, Some("scale"), &manager, live, &config)).await?;
+    let stored = change
+        .guaranteed_update(|live| field_manager::apply(call, res, Some("scale"), &manager, live, &config))
+        .await?;
     encode::value(call, 200, &scale_of(&stored.object()))
 }
 

@@ -29,7 +29,8 @@ pub async fn token_request(
     let account = get_object(cx, "serviceaccounts", namespace, name).await?;
     let (uid, own) = (str_at(&request, &["metadata", "uid"]), meta::uid(&account));
     if !uid.is_empty() && uid != own {
-        let reason = format!("the UID in the token request ({uid}) does not match the UID of the service account ({own})");
+        let reason =
+            format!("the UID in the token request ({uid}) does not match the UID of the service account ({own})");
         return Err(ApiError::conflict("authentication.k8s.io", "TokenRequest", name, &reason));
     }
     admit(cx, namespace, name, &mut request).await?;

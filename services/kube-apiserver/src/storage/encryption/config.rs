@@ -298,7 +298,9 @@ fn validate_kms(errors: &mut Vec<FieldError>, services: &mut BTreeSet<String>, p
     let timeout = kms.timeout.as_deref().map_or(Ok(KMS_TIMEOUT), crate::config::duration);
     match &timeout {
         Ok(time) if !time.is_zero() => {}
-        _ => invalid("timeout", kms.timeout.as_deref().unwrap_or_default(), "timeout should be a positive value".into()),
+        _ => {
+            invalid("timeout", kms.timeout.as_deref().unwrap_or_default(), "timeout should be a positive value".into())
+        }
     }
     if kms.name.is_empty() {
         errors.push(FieldError::required(format!("{path}.name"), "name is a mandatory field for a provider"));

@@ -258,7 +258,9 @@ fn measure(pod: &mut PodStats, shared: &Shared, csi_stats: &HashMap<String, csi:
                 FsStats { capacity: bytes[0], available: bytes[1], inodes: inodes[0], inodes_free: inodes[1] };
             return true;
         }
-        let Some(path) = plugin_dirs.iter().map(|dir| dir.join(&volume.name)).find(|p| p.exists()) else { return false };
+        let Some(path) = plugin_dirs.iter().map(|dir| dir.join(&volume.name)).find(|p| p.exists()) else {
+            return false;
+        };
         volume.used = host::disk_usage(&path);
         volume.disk = FsStats::of(&path).unwrap_or_default();
         true

@@ -30,11 +30,12 @@ pub fn text(group: &str, kind: &str, path: &str, value: &Value) -> String {
     go_json::text(&Internal { shape, value })
 }
 
-/// Returns a unified diff of two values. `type_name` is the type's name in `types.txt`; `name` is an API type that has all
-/// of its fields.
+/// Returns a unified diff of two values. `type_name` is the type's name in `types.txt`; `name` is an API type that has
+/// all of its fields.
 pub fn diff(type_name: &str, name: &str, old: &Value, new: &Value) -> String {
     let Some(ty) = builtin().named(&format!("io.k8s.api.{name}")) else { return String::new() };
-    let lines = |value| String::from_utf8(ordered::indented(&Struct { type_name, ty, value }, b" ")).unwrap_or_default();
+    let lines =
+        |value| String::from_utf8(ordered::indented(&Struct { type_name, ty, value }, b" ")).unwrap_or_default();
     diff::unified(&lines(old), &lines(new))
 }
 

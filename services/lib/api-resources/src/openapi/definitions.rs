@@ -105,7 +105,8 @@ impl<'a> Definitions<'a> {
             out["x-kubernetes-map-type"] = "atomic".into();
         }
         if let Some((_, by, fields)) = UNIONS.iter().find(|(name, ..)| *name == ty.name()) {
-            let fields: Map<_, _> = fields.iter().map(|(field, description)| ((*field).into(), (*description).into())).collect();
+            let fields: Map<_, _> =
+                fields.iter().map(|(field, description)| ((*field).into(), (*description).into())).collect();
             out["x-kubernetes-unions"] = json!([{"discriminator": by, "fields-to-discriminateBy": fields}]);
         }
         if let Some(gvk) = ty.gvk() {

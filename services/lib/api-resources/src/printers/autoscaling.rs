@@ -39,7 +39,8 @@ fn targets(specs: &[Value], statuses: &[Value]) -> String {
     if specs.is_empty() {
         return NONE.to_owned();
     }
-    let formatted: Vec<String> = specs.iter().enumerate().take(SHOWN).map(|(i, s)| target(s, statuses.get(i))).collect();
+    let formatted: Vec<String> =
+        specs.iter().enumerate().take(SHOWN).map(|(i, s)| target(s, statuses.get(i))).collect();
     let rest = specs.len().saturating_sub(SHOWN);
     let more = if rest > 0 { format!(" + {rest} more...") } else { String::new() };
     format!("{}{more}", formatted.join(", "))

@@ -109,6 +109,7 @@ fn or_unset(text: &str) -> &str {
 fn modes(modes: &[Value]) -> Value {
     let short =
         [("ReadWriteOnce", "RWO"), ("ReadOnlyMany", "ROX"), ("ReadWriteMany", "RWX"), ("ReadWriteOncePod", "RWOP")];
-    let formatted: Vec<&str> = short.iter().filter(|(long, _)| modes.iter().any(|m| m == long)).map(|(_, s)| *s).collect();
+    let formatted: Vec<&str> =
+        short.iter().filter(|(long, _)| modes.iter().any(|m| m == long)).map(|(_, s)| *s).collect();
     json!(formatted.join(","))
 }

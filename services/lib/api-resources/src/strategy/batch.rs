@@ -8,7 +8,7 @@ use serde_json::{Value, json};
 use super::GarbageCollectionPolicy;
 use super::hooks::Strategy;
 use super::pod_defaults;
-use super::tree::{at, bool_at, default, has, int_at, items, restore, map_at, object, remove, same, set, str_at};
+use super::tree::{at, bool_at, default, has, int_at, items, map_at, object, remove, restore, same, set, str_at};
 use super::validation::{
     IMMUTABLE, dns_label, immutable, non_negative, one_of, optional_one_of, qualified_name, required_one_of,
     validate_label_selector,

@@ -7,7 +7,7 @@ use serde_json::{Value, json};
 
 use super::Context;
 use super::hooks::Strategy;
-use super::tree::{at, default, each, has, int_at, items, restore, object, remove, same, set, str_at, within};
+use super::tree::{at, default, each, has, int_at, items, object, remove, restore, same, set, str_at, within};
 use super::validation::{dns_label, dns_subdomain, one_of, path_segment};
 use crate::errors::{ApiError, FieldError};
 
@@ -244,7 +244,8 @@ fn validate_update(errors: &mut Vec<FieldError>, sub: Option<&str>, new: &Value,
     let issued = certificate(new);
     if sub == Some("status") && !issued.is_empty() && issued != certificate(old) {
         errors.extend(
-            certificate_error(&issued).map(|detail| FieldError::invalid("status.certificate", "<certificate data>", detail)),
+            certificate_error(&issued)
+                .map(|detail| FieldError::invalid("status.certificate", "<certificate data>", detail)),
         );
     }
 }

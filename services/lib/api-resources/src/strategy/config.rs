@@ -6,7 +6,7 @@ use serde_json::Value;
 
 use super::Context;
 use super::hooks::{Fields, Strategy};
-use super::tree::{at, bool_at, default, has, restore, map_at, object, remove, same, set, str_at};
+use super::tree::{at, bool_at, default, has, map_at, object, remove, restore, same, set, str_at};
 use super::validation::{config_key, immutable, validate_format};
 use crate::errors::{ApiError, FieldError};
 

@@ -248,7 +248,11 @@ mod tests {
             ),
         ];
         for (new, want) in table {
-            assert!(errors_of(&new, &running).iter().any(|e| e == want), "{:#?} instead of {want}", errors_of(&new, &running));
+            assert!(
+                errors_of(&new, &running).iter().any(|e| e == want),
+                "{:#?} instead of {want}",
+                errors_of(&new, &running)
+            );
         }
         let mut both = done.clone();
         both["completedIndexes"] = json!("0,2-3");

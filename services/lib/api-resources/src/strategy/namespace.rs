@@ -4,7 +4,7 @@ use serde_json::{Value, json};
 
 use super::Context;
 use super::hooks::{Fields, Strategy};
-use super::tree::{default, has, items, restore, object, set, str_at};
+use super::tree::{default, has, items, object, restore, set, str_at};
 use super::validation::{STANDARD_FINALIZERS, dns_label, qualified_name, validate_format};
 use crate::errors::{ApiError, FieldError};
 

@@ -7,7 +7,7 @@ use serde_json::{Value, json};
 use super::Context;
 use super::container_validation::validate_quantity;
 use super::hooks::{Fields, Strategy};
-use super::tree::{at, bool_at, has, items, restore, map_at, object, remove, same, set, str_at};
+use super::tree::{at, bool_at, has, items, map_at, object, remove, restore, same, set, str_at};
 use super::validation::{label_value, qualified_name, required_one_of, validate_cidr, validate_format};
 use crate::errors::{ApiError, FieldError};
 

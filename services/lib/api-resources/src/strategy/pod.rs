@@ -5,7 +5,7 @@ use serde_json::{Value, json};
 
 use super::Context;
 use super::hooks::{Fields, Strategy, restore_all_but_spec};
-use super::tree::{at, bool_at, each, has, int_at, items, restore, map_at, object, same, set, str_at, within};
+use super::tree::{at, bool_at, each, has, int_at, items, map_at, object, restore, same, set, str_at, within};
 use super::{pod_annotations, pod_defaults, pod_status_validation, pod_validation};
 use crate::errors::{ApiError, FieldError};
 use crate::internal;

@@ -169,7 +169,8 @@ pub fn validate_update(errors: &mut Vec<FieldError>, new: &Value, old: &Value) {
     }
     for (key, _) in is.as_object().into_iter().flatten().filter(|(k, _)| !has(was, k)) {
         if let Some(subject) = fixed(key) {
-            errors.push(FieldError::forbidden(format!("metadata.annotations[{key}]"), format!("may not add {subject}")));
+            errors
+                .push(FieldError::forbidden(format!("metadata.annotations[{key}]"), format!("may not add {subject}")));
         }
     }
     validate(errors, "metadata.annotations", &new["metadata"], &new["spec"]);

@@ -9,7 +9,7 @@ use super::container_validation::is_native_resource;
 use super::hooks::Strategy;
 use super::scheduling_validation::validate_node_selector;
 use super::source_validation::{validate_iscsi_names, validate_single_source, validate_source};
-use super::tree::{at, default, each, has, items, restore, map_at, object, remove, same, set, str_at, within};
+use super::tree::{at, default, each, has, items, map_at, object, remove, restore, same, set, str_at, within};
 use super::validation::{
     IMMUTABLE, dns_label, dns_subdomain, immutable, one_of, optional_format, qualified_name, required, validate_format,
     validate_label_selector,
@@ -399,7 +399,11 @@ pub fn validate_claim_spec(errors: &mut Vec<FieldError>, path: &str, spec: &Valu
     let source_path = format!("{path}.dataSource");
     let cross_namespace = new.is_some_and(|r| !str_at(r, &["namespace"]).is_empty());
     if old.is_some() && cross_namespace {
-        errors.push(FieldError::invalid(path, source_path, "may not be specified when dataSourceRef.namespace is specified"));
+        errors.push(FieldError::invalid(
+            path,
+            source_path,
+            "may not be specified when dataSourceRef.namespace is specified",
+        ));
     } else if old.is_some() && new.is_some() && !same(old, new) {
         errors.push(FieldError::invalid(path, source_path, "must match dataSourceRef"));
     }

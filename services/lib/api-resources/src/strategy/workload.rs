@@ -6,7 +6,7 @@ use serde_json::Value;
 use super::GarbageCollectionPolicy;
 use super::hooks::Strategy;
 use super::pod_validation::validate_pod_spec;
-use super::tree::{at, default, has, int_at, items, restore, map_at, object, same, set, str_at, within};
+use super::tree::{at, default, has, int_at, items, map_at, object, restore, same, set, str_at, within};
 use super::validation::{
     at_most_100_percent, dns_label, immutable, non_negative, one_of, optional_format, validate_int_or_percent,
     validate_label_selector, validate_labels,
@@ -381,7 +381,9 @@ fn validate_selector(errors: &mut Vec<FieldError>, spec: &Value, empty: &str) ->
         Ok(s) if !s.matches(map_at(spec, &["template", "metadata", "labels"])) => {
             reject_selector_mismatch(errors, spec)
         }
-        Err(_) if has_errors => errors.push(FieldError::invalid("spec.selector", chosen.clone(), "invalid label selector")),
+        Err(_) if has_errors => {
+            errors.push(FieldError::invalid("spec.selector", chosen.clone(), "invalid label selector"))
+        }
         _ => {}
     }
     read.is_ok()

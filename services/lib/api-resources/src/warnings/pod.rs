@@ -100,7 +100,8 @@ fn nodes(out: &mut Vec<String>, path: &str, spec: &Value) {
         for (i, expression) in items(term, &["matchExpressions"]).iter().enumerate() {
             let key = str_at(expression, &["key"]);
             out.extend(
-                node_label_deprecation(key).map(|message| format!("{path}.matchExpressions[{i}].key: {key} is {message}")),
+                node_label_deprecation(key)
+                    .map(|message| format!("{path}.matchExpressions[{i}].key: {key} is {message}")),
             );
         }
     };

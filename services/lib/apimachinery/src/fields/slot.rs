@@ -105,7 +105,9 @@ impl List<'_> {
             .collect();
         if keys.is_empty() {
             let reason = "(and doesn't have default values for any key fields)";
-            return Err(format!("associative list with keys has an element that omits all key fields {names:?} {reason}"));
+            return Err(format!(
+                "associative list with keys has an element that omits all key fields {names:?} {reason}"
+            ));
         }
         Ok(format!("k:{}", Value::Object(keys)))
     }

@@ -65,8 +65,9 @@ fn apply(object: &mut Value, operation: Operation, cost: &mut Cost) -> Result<()
     let op = operation.op.unwrap_or_default();
     let path = operation.path.ok_or_else(|| format!("{op} operation failed to decode path: missing value"))?;
     let from = || operation.from.ok_or_else(|| format!("{op} operation failed to decode from: missing value"));
-    let missing =
-        |missing_part: &str, path: &str| format!("{op} operation does not apply: doc is missing {missing_part}: {path}: missing value");
+    let missing = |missing_part: &str, path: &str| {
+        format!("{op} operation does not apply: doc is missing {missing_part}: {path}: missing value")
+    };
     match op.as_str() {
         "add" => add(object, &path, operation.value.unwrap_or(Value::Null), cost),
         "remove" => remove(object, &path, cost).map(drop),

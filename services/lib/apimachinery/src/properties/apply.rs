@@ -5,7 +5,9 @@ use super::objects::pair;
 use super::random::Random;
 use super::times;
 use crate::fields;
-use crate::managed::{ApplyError, Managers, Operation, ResetFields, Versions, Writer, apply, equal_ignoring_timestamps};
+use crate::managed::{
+    ApplyError, Managers, Operation, ResetFields, Versions, Writer, apply, equal_ignoring_timestamps,
+};
 use crate::schema::TypeRef;
 use serde_json::{Value, json};
 
@@ -26,7 +28,15 @@ impl Versions for Alone {
 }
 
 fn writer<'a>(ty: TypeRef<'a>, version: &'a str, manager: &'a str, now: &'a str) -> Writer<'a> {
-    Writer { ty, versions: &Alone, manager, api_version: version, subresource: "", now, reset_fields: ResetFields::Only(&[]) }
+    Writer {
+        ty,
+        versions: &Alone,
+        manager,
+        api_version: version,
+        subresource: "",
+        now,
+        reset_fields: ResetFields::Only(&[]),
+    }
 }
 
 /// Creates two configurations of one object in which all lists have unique elements.

@@ -173,7 +173,7 @@ mod tests {
         }
         assert_eq!(emit("9", 9), (true, 1));
         assert_eq!(emit("10", 10), (true, 2));
-        assert_eq!(emit("10", 11), (false, 1), "a recent event is deduplicated");
+        assert_eq!(emit("10", 11), (false, 1), "a repeated message does not count as new");
         assert_eq!(emit("11", 11 + 600), (true, 3));
         assert_eq!(emit("12", 12 + 1200), (false, 1), "after a pause");
     }
