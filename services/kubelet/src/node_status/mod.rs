@@ -162,6 +162,7 @@ impl Reporter {
         self.shared.handlers.lock().clone_from(&response.runtime_handlers);
         let config = &self.shared.config;
         let pressure = *self.shared.pressure.borrow();
+        let shutting_down = *self.shared.shutting_down.borrow();
         let (mut capacity, mut allocatable) = self.shared.allocation.devices.amounts();
         capacity.append(&mut self.shared.machine.capacity(config));
         allocatable.append(&mut self.shared.machine.allocatable(config));
@@ -174,7 +175,7 @@ impl Reporter {
             machine: self.shared.machine.clone(),
             pressure,
             volumes_in_use: self.shared.csi.in_use(),
-            shutting_down: *self.shared.shutting_down.borrow(),
+            shutting_down,
             port: config.port,
             runtime_version: cri.version().await.unwrap_or_default(),
             handlers: response.runtime_handlers,

@@ -25,7 +25,7 @@ pub struct Routes(BTreeMap<IpNet, Attempts>);
 
 #[derive(Debug)]
 struct Attempts {
-    wanted: NodeRoute,
+    desired: NodeRoute,
     backoff: Backoff,
     /// Time of the next attempt; `None` once installed.
     due: Option<Instant>,
@@ -34,10 +34,10 @@ struct Attempts {
 impl Routes {
     /// Replaces the desired routes. Unchanged routes keep their state.
     pub fn set_desired(&mut self, routes: &[NodeRoute], now: Instant) {
-        self.0.retain(|_, attempts| routes.contains(&attempts.wanted));
+        self.0.retain(|_, attempts| routes.contains(&attempts.desired));
         for desired in routes {
             self.0.entry(desired.route.destination).or_insert_with(|| Attempts {
-                wanted: desired.clone(),
+                desired: desired.clone(),
                 backoff: Backoff::new(FIRST_DELAY, MAX_DELAY),
                 due: Some(now),
             });
@@ -54,7 +54,7 @@ impl Routes {
     /// Returns the routes to install now.
     pub fn due(&self, now: Instant) -> Vec<NodeRoute> {
         let due = self.0.values().filter(|attempts| attempts.due.is_some_and(|due| due <= now));
-        due.map(|attempts| attempts.wanted.clone()).collect()
+        due.map(|attempts| attempts.desired.clone()).collect()
     }
 
     /// Records the result of an installation attempt.

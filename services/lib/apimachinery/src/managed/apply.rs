@@ -155,7 +155,7 @@ fn conflict_text(conflicts: &[Conflict]) -> String {
     if let [one] = conflicts {
         return format!("Apply failed with 1 conflict: conflict with {}: {}", one.describe_manager(), one.field);
     }
-    let mut managers: Vec<String> = conflicts.iter().map(Conflict::who).collect();
+    let mut managers: Vec<String> = conflicts.iter().map(Conflict::describe_manager).collect();
     managers.sort_unstable();
     managers.dedup();
     let mut lines = Vec::new();
