@@ -10,7 +10,7 @@ use serde_json::Value;
 const FILE_LINES_MAX: usize = 800;
 const FUNCTION_LINES_MAX: usize = 70;
 
-/// Functions that are longer than allowed, as `file: function`. Only removals are welcome here.
+/// Functions that are longer than allowed, as `file: function`. Entries may only be removed.
 const LONG_FUNCTIONS: [&str; 0] = [];
 
 /// Crates that may contain `unsafe`, with their folders.
@@ -42,7 +42,7 @@ const FAULTS: [&str; 5] = [
 const QUESTION_WORDS: [&str; 10] = ["how", "what", "when", "where", "whether", "which", "who", "whom", "whose", "why"];
 
 fn root() -> PathBuf {
-    Path::new(env!("CARGO_MANIFEST_DIR")).parent().expect("tests/ lies in the workspace").to_owned()
+    Path::new(env!("CARGO_MANIFEST_DIR")).parent().expect("tests/ is inside the workspace").to_owned()
 }
 
 fn metadata() -> Value {
@@ -102,11 +102,11 @@ fn crates_depend_only_downwards() {
             layer_of.insert(member, layer.as_str());
         }
     }
-    let mut wrong = Vec::new();
+    let mut violations = Vec::new();
     for package in metadata["packages"].as_array().into_iter().flatten() {
         let name = package["name"].as_str().unwrap_or_default();
         let Some(layer) = layer_of.get(name) else {
-            wrong.push(format!("{name} stands in no layer of the root manifest"));
+            violations.push(format!("{name} is missing from [workspace.metadata.layers]"));
             continue;
         };
         for dependency in package["dependencies"].as_array().into_iter().flatten() {
@@ -114,11 +114,11 @@ fn crates_depend_only_downwards() {
             let Some(below) = layer_of.get(dependency) else { continue };
             let same_allowed = *layer != "L3";
             if below > layer || (below == layer && !same_allowed) {
-                wrong.push(format!("{name} ({layer}) uses {dependency} ({below})"));
+                violations.push(format!("{name} ({layer}) uses {dependency} ({below})"));
             }
         }
     }
-    assert!(wrong.is_empty(), "{}", wrong.join("\n"));
+    assert!(violations.is_empty(), "{}", violations.join("\n"));
 }
 
 #[test]
@@ -132,20 +132,22 @@ fn unit_tests_of_every_crate_have_the_checks_of_a_debug_build() {
 }
 
 #[test]
-fn exclusive_rights_are_kept() {
+fn restricted_dependencies_are_used_only_where_allowed() {
     let metadata = metadata();
-    let rights = metadata["metadata"]["rights"].as_object().expect("[workspace.metadata.rights]");
-    let mut wrong = Vec::new();
+    let restricted = metadata["metadata"]["restricted-dependencies"]
+        .as_object()
+        .expect("[workspace.metadata.restricted-dependencies]");
+    let mut violations = Vec::new();
     for package in metadata["packages"].as_array().into_iter().flatten() {
         let name = package["name"].as_str().unwrap_or_default();
         for dependency in package["dependencies"].as_array().into_iter().flatten() {
             let dependency = dependency["name"].as_str().unwrap_or_default();
-            if rights.get(dependency).is_some_and(|owners| !names(owners).contains(name)) {
-                wrong.push(format!("{name} must not use {dependency}"));
+            if restricted.get(dependency).is_some_and(|owners| !names(owners).contains(name)) {
+                violations.push(format!("{name} must not use {dependency}"));
             }
         }
     }
-    assert!(wrong.is_empty(), "{}", wrong.join("\n"));
+    assert!(violations.is_empty(), "{}", violations.join("\n"));
 }
 
 #[test]
@@ -163,7 +165,7 @@ fn init_stays_small() {
 }
 
 #[test]
-fn unsafe_stays_on_its_island() {
+fn unsafe_is_confined_to_allowed_crates() {
     // Split so that this file does not find itself.
     let needles = [
         concat!("unsafe", " {"),
@@ -171,7 +173,7 @@ fn unsafe_stays_on_its_island() {
         concat!("unsafe", " impl"),
         concat!("allow(unsafe", "_code)"),
     ];
-    let wrong: Vec<String> = sources()
+    let violations: Vec<String> = sources()
         .iter()
         .filter(|(name, _)| !UNSAFE_ALLOWED.iter().any(|folder| name.starts_with(folder)))
         .filter(|(_, text)| {
@@ -179,7 +181,7 @@ fn unsafe_stays_on_its_island() {
         })
         .map(|(name, _)| name.clone())
         .collect();
-    assert!(wrong.is_empty(), "unsafe outside its crates:\n{}", wrong.join("\n"));
+    assert!(violations.is_empty(), "unsafe outside its crates:\n{}", violations.join("\n"));
 }
 
 #[test]
@@ -196,22 +198,22 @@ fn files_are_short() {
 #[test]
 fn functions_are_short() {
     let mut found = BTreeSet::new();
-    let mut wrong = Vec::new();
+    let mut violations = Vec::new();
     for (name, text) in sources() {
         for (function, lines) in long_functions(&text) {
             let entry = format!("{name}: {function}");
             if !LONG_FUNCTIONS.contains(&entry.as_str()) {
-                wrong.push(format!("{entry} has {lines} lines, {FUNCTION_LINES_MAX} allowed"));
+                violations.push(format!("{entry} has {lines} lines, {FUNCTION_LINES_MAX} allowed"));
             }
             found.insert(entry);
         }
     }
     for exception in LONG_FUNCTIONS {
         if !found.contains(exception) {
-            wrong.push(format!("{exception} is short now: remove its exception"));
+            violations.push(format!("{exception} is short now: remove its exception"));
         }
     }
-    assert!(wrong.is_empty(), "{}", wrong.join("\n"));
+    assert!(violations.is_empty(), "{}", violations.join("\n"));
 }
 
 /// Functions over the limit. Relies on rustfmt: a function ends at the first `}` in the column where it began.
@@ -248,9 +250,9 @@ fn long_functions(text: &str) -> Vec<(String, usize)> {
 }
 
 #[test]
-fn every_crate_says_what_it_is() {
+fn every_crate_root_is_documented() {
     let metadata = metadata();
-    let mut silent = Vec::new();
+    let mut undocumented = Vec::new();
     for package in metadata["packages"].as_array().into_iter().flatten() {
         for target in package["targets"].as_array().into_iter().flatten() {
             let kinds = names(&target["kind"]);
@@ -260,31 +262,31 @@ fn every_crate_says_what_it_is() {
             let path = target["src_path"].as_str().unwrap_or_default();
             let text = std::fs::read_to_string(path).unwrap_or_default();
             if !text.starts_with("//!") {
-                silent.push(path.to_owned());
+                undocumented.push(path.to_owned());
             }
         }
     }
-    assert!(silent.is_empty(), "crate roots without //! documentation:\n{}", silent.join("\n"));
+    assert!(undocumented.is_empty(), "crate roots without //! documentation:\n{}", undocumented.join("\n"));
 }
 
 #[test]
-fn no_merge_is_half_done() {
-    let marks = ["<".repeat(7) + " ", ">".repeat(7) + " "];
+fn no_merge_conflict_markers() {
+    let markers = ["<".repeat(7) + " ", ">".repeat(7) + " "];
     let all = files(&["*.rs", "*.md", "*.toml", "*.json", "*.yaml", "*.proto", "*.txt"]);
-    let wrong = lines_where(&all, |line| marks.iter().any(|mark| line.starts_with(mark)));
-    assert!(wrong.is_empty(), "marks of a merge:\n{}", wrong.join("\n"));
+    let violations = lines_where(&all, |line| markers.iter().any(|marker| line.starts_with(marker)));
+    assert!(violations.is_empty(), "merge conflict markers:\n{}", violations.join("\n"));
 }
 
 #[test]
-fn nothing_is_left_for_later() {
+fn no_todo_or_debug_macros() {
     // Split so that this file does not find itself.
     let needles = [concat!("todo", "!("), concat!("unimplemented", "!("), concat!("dbg", "!(")];
-    let wrong = lines_where(&sources(), |line| needles.iter().any(|needle| line.contains(needle)));
-    assert!(wrong.is_empty(), "unfinished places:\n{}", wrong.join("\n"));
+    let violations = lines_where(&sources(), |line| needles.iter().any(|needle| line.contains(needle)));
+    assert!(violations.is_empty(), "todo, unimplemented or dbg macros:\n{}", violations.join("\n"));
 }
 
 #[test]
-fn programs_that_are_not_tested_hold_no_tests() {
+fn binaries_with_tests_disabled_contain_no_tests() {
     let metadata = metadata();
     let packages = metadata["packages"].as_array().expect("packages");
     let targets = packages.iter().flat_map(|package| package["targets"].as_array().expect("targets"));
@@ -294,12 +296,12 @@ fn programs_that_are_not_tested_hold_no_tests() {
         // A program in src/ shares its folder with a library.
         .map(|main| main.parent().filter(|folder| !folder.ends_with("src")).unwrap_or(main))
         .collect();
-    assert!(!programs.is_empty(), "no manifest says `test = false`: this test can go");
+    assert!(!programs.is_empty(), "no manifest says `test = false`: remove this test");
     let root = root();
     let tested = |name: &str| programs.iter().any(|program| root.join(name).starts_with(program));
     let files: Vec<_> = sources().into_iter().filter(|(name, _)| tested(name)).collect();
-    let wrong = lines_where(&files, |line| line.trim() == concat!("#[", "test]"));
-    assert!(wrong.is_empty(), "their manifest says `test = false`:\n{}", wrong.join("\n"));
+    let violations = lines_where(&files, |line| line.trim() == concat!("#[", "test]"));
+    assert!(violations.is_empty(), "their manifest says `test = false`:\n{}", violations.join("\n"));
 }
 
 #[test]
@@ -329,13 +331,13 @@ fn wording_and_structure_only_improve() {
         crates.insert(format!("{}/", folder.display()), (package["name"].as_str().unwrap_or_default(), Vec::new()));
     }
     for (name, text) in &sources {
-        // Crates can lie in the folder of another one.
+        // A crate's directory can be nested in another's.
         let owner = crates.iter_mut().filter(|(folder, _)| name.starts_with(*folder)).max_by_key(|(f, _)| f.len());
         if let Some((_, (_, files))) = owner {
             files.push((name, text));
         }
     }
-    let mut wrong = Vec::new();
+    let mut violations = Vec::new();
     for (name, files) in crates.values() {
         let untyped = UNTYPED_ERRORS.iter().find(|(listed, _)| listed == name).map_or(0, |(_, count)| *count);
         let found = faults(files, &test_modules);
@@ -343,13 +345,13 @@ fn wording_and_structure_only_improve() {
         for ((fault, places), allowed) in FAULTS.iter().zip(&found).zip(allowed) {
             if places.len() > allowed {
                 let first = places.iter().take(20).map(String::as_str).collect::<Vec<_>>().join("\n  ");
-                wrong.push(format!("{name}: {} {fault}, {allowed} allowed:\n  {first}", places.len()));
+                violations.push(format!("{name}: {} {fault}, {allowed} allowed:\n  {first}", places.len()));
             } else if places.len() < allowed {
-                wrong.push(format!("{name}: only {} {fault} are left: lower its allowance", places.len()));
+                violations.push(format!("{name}: only {} {fault} are left: lower its allowance", places.len()));
             }
         }
     }
-    assert!(wrong.is_empty(), "{}", wrong.join("\n"));
+    assert!(violations.is_empty(), "{}", violations.join("\n"));
 }
 
 /// Finds the places of each of the [`FAULTS`] in the files of a crate. The last two do not count in tests.

@@ -4,12 +4,12 @@
 mod bad_input;
 mod controllers;
 mod faults;
+mod idle;
 mod placement;
 mod proxy;
-mod rest;
 mod rollouts;
+mod script;
 mod snapshot;
-mod story;
 mod swapped;
 
 use std::time::Instant;
@@ -28,7 +28,7 @@ const CHECKS: &[Check] = &[
     Check { name: "bad_input", run: |_| Box::pin(bad_input::run()) },
     Check { name: "placement", run: |_| Box::pin(placement::run()) },
     Check { name: "swapped", run: |_| Box::pin(swapped::run()) },
-    Check { name: "rest", run: |_| Box::pin(rest::run()) },
+    Check { name: "idle", run: |_| Box::pin(idle::run()) },
 ];
 
 /// Runs the named checks, or all, until one fails. `every` overrides the numbers of writes between kills.

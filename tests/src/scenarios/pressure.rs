@@ -115,10 +115,10 @@ fn on_node(node: &Context) -> Result<()> {
 
 /// A pod that requests a whole CPU gets the unreserved one exclusively, with memory from the same socket.
 fn pinned(node: &Context) -> Result<()> {
-    let allowed = |pod: &str, what: &str| -> Result<String> {
+    let allowed = |pod: &str, field: &str| -> Result<String> {
         let status = node.kubectl(&format!("exec {pod} -- /test-web cat /proc/self/status"))?;
-        let line = status.lines().find_map(|line| line.strip_prefix(what)?.strip_prefix("_allowed_list:"));
-        Ok(line.with_context(|| format!("no list of {what}"))?.trim().to_owned())
+        let line = status.lines().find_map(|line| line.strip_prefix(field)?.strip_prefix("_allowed_list:"));
+        Ok(line.with_context(|| format!("no list of {field}"))?.trim().to_owned())
     };
     let (pinned, shared) = (allowed("pinned", "Cpus")?, allowed("shared", "Cpus")?);
     ensure!((pinned.as_str(), shared.as_str()) == ("1", "0"), "pinned runs on {pinned}, shared on {shared}");
@@ -130,7 +130,7 @@ fn pinned(node: &Context) -> Result<()> {
 fn out_of_memory(node: &Context) -> Result<()> {
     node.kubectl("wait --for=jsonpath={.status.phase}=Failed pod/greedy --timeout=120s")?;
     let state = &node.get("pod greedy")?["status"]["containerStatuses"][0]["state"]["terminated"];
-    ensure!(state["reason"] == "OOMKilled" && state["exitCode"] == 137, "it ended by {state}");
+    ensure!(state["reason"] == "OOMKilled" && state["exitCode"] == 137, "expected OOMKilled, got {state}");
     node.kubectl("delete pod greedy --timeout=60s").map(drop)
 }
 
@@ -142,7 +142,7 @@ fn evicted(node: &Context) -> Result<()> {
     let message = status["message"].as_str().unwrap_or_default();
     ensure!(status["reason"] == "Evicted" && message.contains("The node was low on resource: memory"), "{status}");
     let events = node.kubectl("get events --field-selector=reason=Evicted -o name")?;
-    ensure!(!events.is_empty(), "no event tells of the eviction");
+    ensure!(!events.is_empty(), "no eviction event");
     let name = &node.node().name;
     node.kubectl(&format!("wait --for=condition=MemoryPressure=False node/{name} --timeout=120s"))?;
     let shared = node.get("pod shared")?;
@@ -182,7 +182,7 @@ fn restarted(node: &Context) -> Result<()> {
         ensure!(status["phase"] == "Failed", "{status}");
         ensure!(status["reason"] == "Terminated", "{status}");
         let container = &status["containerStatuses"][0]["state"]["terminated"];
-        ensure!(container["message"] == "SIGTERM", "the container says {container}");
+        ensure!(container["message"] == "SIGTERM", "expected the termination message SIGTERM: {container}");
         Ok(())
     })
     .map(drop)

@@ -142,9 +142,9 @@ mod tests {
         }
         log.write(b"a line that is longer than a file may be").expect("writes");
         let mode = std::fs::metadata(&path).expect("facts").permissions().mode() & 0o777;
-        assert_eq!(mode, 0o600, "who asked for what concerns only the administrator");
+        assert_eq!(mode, 0o600, "only the owner may read the audit log");
         let names = names(directory.path());
-        assert_eq!(names.len(), 9, "many within one millisecond: {names:?}");
+        assert_eq!(names.len(), 9, "backups within one millisecond need distinct names: {names:?}");
         let all: String =
             names.iter().map(|n| std::fs::read_to_string(directory.path().join(n)).expect("reads")).collect();
         assert!((0..8).all(|n| all.contains(&format!("line number {n}\n"))), "{all}");
@@ -175,8 +175,8 @@ mod tests {
             std::fs::write(directory.path().join(name), "x").expect("writes");
         }
         log.prune(now).expect("forgets");
-        let mut wanted: Vec<&str> = kept.iter().copied().chain(["audit.log"]).collect();
-        wanted.sort_unstable();
-        assert_eq!(names(directory.path()), wanted);
+        let mut expected: Vec<&str> = kept.iter().copied().chain(["audit.log"]).collect();
+        expected.sort_unstable();
+        assert_eq!(names(directory.path()), expected);
     }
 }

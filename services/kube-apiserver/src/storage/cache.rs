@@ -137,9 +137,9 @@ impl Event {
     }
 
     /// Concatenates and caches a frame, unless its object is large.
-    fn joined(&self, made: &OnceLock<Bytes>, make: impl FnOnce() -> Option<Frame>) -> Option<Frame> {
+    fn joined(&self, cached: &OnceLock<Bytes>, make: impl FnOnce() -> Option<Frame>) -> Option<Frame> {
         let whole = |frame: &Bytes| [frame.clone(), Bytes::new(), Bytes::new()];
-        if let Some(frame) = made.get() {
+        if let Some(frame) = cached.get() {
             return Some(whole(frame));
         }
         let parts = make()?;
@@ -151,7 +151,7 @@ impl Event {
             self.charge(joined.len());
             joined
         };
-        Some(whole(made.get_or_init(join)))
+        Some(whole(cached.get_or_init(join)))
     }
 }
 
@@ -310,9 +310,9 @@ impl Cache {
         let skip = usize::try_from(cursor.checked_sub(self.first).ok_or(TooOld)?).map_err(|_| TooOld)?;
         let mut size = 0;
         let has_room = |event: &&Arc<Event>| {
-            let shown = event.object.as_ref().or(event.previous.as_ref());
+            let latest = event.object.as_ref().or(event.previous.as_ref());
             let before = size;
-            size += shown.map_or(0, |object| object.json.len());
+            size += latest.map_or(0, |object| object.json.len());
             before < BATCH
         };
         let events: Vec<_> = self.history.iter().skip(skip).take(limit).take_while(has_room).cloned().collect();
@@ -390,7 +390,7 @@ mod tests {
         assert_eq!(cache.events(cache.end_cursor(), 1).map(|(e, _)| e.len()), Ok(0));
         let end = cache.end_cursor();
         cache.clear_history();
-        assert!(cache.events(end, 1).is_err(), "nobody goes on as if nothing had happened");
+        assert!(cache.events(end, 1).is_err(), "watchers must not resume across the gap");
     }
 
     #[test]
@@ -428,7 +428,7 @@ mod tests {
         for revision in 1..=36 {
             cache.remove(&revision.to_string(), 200 + revision, now);
         }
-        assert!(cache.cursor_after(200).is_ok(), "who has listed 200 MiB is told of 36 that are gone");
+        assert!(cache.cursor_after(200).is_ok(), "a watch from a large list can still resume");
     }
 
     #[test]
@@ -436,12 +436,12 @@ mod tests {
         let mut cache = written(3, 10_000, Instant::now());
         let held = |cache: &Cache| cache.held.load(Ordering::Relaxed);
         let before = held(&cache);
-        assert!((2 * 10_000..3 * 10_000).contains(&before), "two states that are no more: {before}");
+        assert!((2 * 10_000..3 * 10_000).contains(&before), "two superseded versions are retained: {before}");
         let (events, _) = cache.events(0, 100).expect("in the history");
         for event in events.iter().chain(&events) {
-            assert!(event.frame(EventKind::Modified)[1].is_empty(), "in one piece");
+            assert!(event.frame(EventKind::Modified)[1].is_empty(), "the frame is contiguous");
         }
-        assert!((3 * 10_000..4 * 10_000).contains(&(held(&cache) - before)), "each made once");
+        assert!((3 * 10_000..4 * 10_000).contains(&(held(&cache) - before)), "each encoding is cached once");
         drop(events);
         cache.clear_history();
         assert_eq!(held(&cache), 0);
@@ -499,13 +499,16 @@ mod tests {
                 }
                 states.push(next);
             }
-            let shown = |cache: &Cache| cache.range("").map(|o| (o.name.clone(), o.revision)).collect::<Vec<_>>();
+            let contents = |cache: &Cache| cache.range("").map(|o| (o.name.clone(), o.revision)).collect::<Vec<_>>();
             for (store, now) in (0..).zip(&states) {
                 let newest = now.range("").map(|o| o.revision).max().unwrap_or_default();
                 let summary = RangeSummary { store, newest, count: now.len() };
                 assert!(now.covers(summary));
                 for earlier in &states[..states.len().min(store as usize)] {
-                    assert!(!earlier.covers(summary) || shown(earlier) == shown(now), "history {history}: {summary:?}");
+                    assert!(
+                        !earlier.covers(summary) || contents(earlier) == contents(now),
+                        "history {history}: {summary:?}"
+                    );
                 }
             }
         }

@@ -22,7 +22,7 @@ pub async fn run(context: Context) {
     services::watch(&all, &pods, &queue);
     // Clean up after Services deleted while the controller was down. Do this only at startup, because users can create
     // Endpoints before their Service.
-    endpoints.each().filter(|found| !plan::is_lock(found)).for_each(|found| queue.add(meta::key(&found)));
+    endpoints.iter().filter(|found| !plan::is_lock(found)).for_each(|found| queue.add(meta::key(&found)));
     let (services, to) = (all.clone(), queue.clone());
     worker::on_change(&endpoints, move |change| {
         let found = change.object();
@@ -44,14 +44,14 @@ pub async fn run(context: Context) {
             return Ok(Next::Done);
         }
         let now = time::rfc3339(Timestamp::now());
-        let wanted = plan::endpoints(&service, &services::pods_of(&service, &pods), found.as_deref(), &now);
-        match (wanted, found) {
+        let desired = plan::endpoints(&service, &services::pods_of(&service, &pods), found.as_deref(), &now);
+        match (desired, found) {
             (None, _) => {}
-            (Some(wanted), None) => {
-                context.client.create(ENDPOINTS, Some(namespace), &wanted).await?;
+            (Some(desired), None) => {
+                context.client.create(ENDPOINTS, Some(namespace), &desired).await?;
             }
-            (Some(wanted), Some(_)) => {
-                context.client.update(ENDPOINTS, Some(namespace), name, &wanted).await?;
+            (Some(desired), Some(_)) => {
+                context.client.update(ENDPOINTS, Some(namespace), name, &desired).await?;
             }
         }
         Ok(Next::Done)

@@ -115,8 +115,8 @@ mod tests {
             ("marked with nonsense", json!({INVALID_SINCE: "x"}), Step::Invalidate),
         ];
         let at = |now: &str| clock::parse(now).unwrap();
-        for (what, labels, expected) in cases {
-            assert_eq!(plan(&secret(labels), Some(&account), &tracking, PERIOD, at(now)), expected, "{what}");
+        for (case, labels, expected) in cases {
+            assert_eq!(plan(&secret(labels), Some(&account), &tracking, PERIOD, at(now)), expected, "{case}");
         }
         let others = json!({"metadata": {"name": "a", "uid": "another"}, "secrets": [{"name": "a-token"}]});
         let by_hand = json!({"metadata": {"name": "a", "uid": "u"}});
@@ -125,7 +125,7 @@ mod tests {
         }
         let young = json!({"data": {"since": "2025-12-01"}});
         let waits = plan(&secret(json!({})), Some(&account), &young, PERIOD, at(now));
-        assert_eq!(waits, wait("2026-03-12T00:00:00Z"), "the server has not looked for long enough");
+        assert_eq!(waits, wait("2026-03-12T00:00:00Z"), "usage has not been tracked for long enough");
         assert_eq!(plan(&secret(json!({})), Some(&account), &json!({}), PERIOD, at(now)), Step::Nothing);
     }
 

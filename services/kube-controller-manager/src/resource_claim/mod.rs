@@ -65,7 +65,7 @@ pub async fn run(context: Context) {
     let (this, to) = (Arc::clone(&controller), queue.clone());
     worker::on_change(&controller.templates, move |change| {
         let template = change.object();
-        for pod in this.pods.each_in(meta::namespace(template)) {
+        for pod in this.pods.iter_namespace(meta::namespace(template)) {
             if plan::templates_of(&pod).any(|name| name == meta::name(template)) {
                 to.add(format!("{POD}{}", meta::key(&pod)));
             }
@@ -92,9 +92,9 @@ impl Controller {
             return Ok(());
         }
         let owned = self.claims.by_owner_uid(meta::uid(&pod));
-        let wanted = plan::claims(&pod, &owned, |template| self.templates.get(namespace, template));
-        let mut made = Vec::new();
-        for (entry, claim) in wanted {
+        let desired = plan::claims(&pod, &owned, |template| self.templates.get(namespace, template));
+        let mut statuses = Vec::new();
+        for (entry, claim) in desired {
             let name = match claim {
                 Ok(Claim::Exists(name)) => name,
                 Ok(Claim::Create(claim)) => match self.client.create(RESOURCECLAIMS, Some(namespace), &claim).await {
@@ -107,11 +107,11 @@ impl Controller {
                     continue;
                 }
             };
-            made.push(json!({"name": entry, "resourceClaimName": name}));
+            statuses.push(json!({"name": entry, "resourceClaimName": name}));
         }
         let known = tree::items(&pod, &["status", "resourceClaimStatuses"]);
-        if made.iter().any(|status| !known.contains(status)) {
-            let patch = json!({"metadata": {"uid": meta::uid(&pod)}, "status": {"resourceClaimStatuses": made}});
+        if statuses.iter().any(|status| !known.contains(status)) {
+            let patch = json!({"metadata": {"uid": meta::uid(&pod)}, "status": {"resourceClaimStatuses": statuses}});
             let response =
                 self.client.patch(PODS, Some(namespace), name, Some("status"), &Patch::Strategic(patch)).await;
             ignore_not_found(response)?;
@@ -119,8 +119,8 @@ impl Controller {
         Ok(())
     }
 
-    fn failed(&self, pod: &Value, entry: &str, why: &str) -> Error {
-        let message = format!("PodResourceClaim {entry}: {why}");
+    fn failed(&self, pod: &Value, entry: &str, reason: &str) -> Error {
+        let message = format!("PodResourceClaim {entry}: {reason}");
         self.events.record(pod, "Warning", "FailedResourceClaimCreation", message.clone());
         Error::Object(message)
     }
@@ -128,7 +128,7 @@ impl Controller {
     async fn claim(&self, key: &str) -> Result<(), Error> {
         let (namespace, name) = meta::split_key(key);
         let Some(claim) = self.claims.get(namespace, name) else { return Ok(()) };
-        let users = self.pods.each_in(namespace).filter(|pod| plan::claims_of(pod).next().is_some());
+        let users = self.pods.iter_namespace(namespace).filter(|pod| plan::claims_of(pod).next().is_some());
         match plan::step(&claim, |name| self.pods.get(namespace, name), &users.collect::<Vec<_>>()) {
             None => {}
             Some(Step::Status(status)) => {

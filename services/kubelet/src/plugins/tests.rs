@@ -33,7 +33,7 @@ impl Registration for Fake {
 }
 
 fn serve(socket: &Path, kind: &str, endpoint: &str) -> mpsc::UnboundedReceiver<RegistrationStatus> {
-    let (notified, hears) = mpsc::unbounded_channel();
+    let (notified, notifications) = mpsc::unbounded_channel();
     let info = PluginInfo {
         r#type: kind.into(),
         name: "fake".into(),
@@ -43,7 +43,7 @@ fn serve(socket: &Path, kind: &str, endpoint: &str) -> mpsc::UnboundedReceiver<R
     let listener = UnixListenerStream::new(UnixListener::bind(socket).unwrap());
     let server = RegistrationServer::new(Fake { info, notified });
     tokio::spawn(tonic::transport::Server::builder().add_service(server).serve_with_incoming(listener));
-    hears
+    notifications
 }
 
 /// Records registrations and deregistrations, and rejects the endpoint `/refused`.
@@ -80,7 +80,7 @@ async fn plugin_registration_tracks_sockets() {
     let running = tokio::spawn(registry::run(dir.clone(), table, shutdown));
 
     let (came, plugin) = lines.recv().await.unwrap();
-    assert!(came, "what was there before the kubelet registers too");
+    assert!(came, "a plugin that predates the kubelet is registered");
     assert_eq!(plugin.endpoint, early, "a plugin without an endpoint serves on the same socket");
     assert!(notified.recv().await.unwrap().plugin_registered);
 

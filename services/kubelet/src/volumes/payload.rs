@@ -67,8 +67,12 @@ fn object(
     sources: &Sources<'_>,
 ) -> Result<(), VolumeError> {
     let Some(object) = (sources.lookup)(kind, name) else {
-        let what = if kind == Kind::ConfigMap { "configmap" } else { "secret" };
-        return if optional { Ok(()) } else { Err(VolumeError::ObjectNotFound { kind: what, name: name.to_owned() }) };
+        let kind_name = if kind == Kind::ConfigMap { "configmap" } else { "secret" };
+        return if optional {
+            Ok(())
+        } else {
+            Err(VolumeError::ObjectNotFound { kind: kind_name, name: name.to_owned() })
+        };
     };
     let mode = mode.unwrap_or(DEFAULT_MODE);
     if items.is_empty() {
@@ -115,8 +119,8 @@ fn downward(
 
 fn projected(files: &mut Payload, volume: &ProjectedVolume, sources: &Sources<'_>) -> Result<(), VolumeError> {
     for source in &volume.sources {
-        if let Some(kind) = source.other.keys().next() {
-            return Err(VolumeError::UnsupportedProjection { kind: kind.to_owned() });
+        if let Some(source_type) = source.other.keys().next() {
+            return Err(VolumeError::UnsupportedProjection { source_type: source_type.to_owned() });
         }
         if let Some(v) = &source.config_map {
             object(files, Kind::ConfigMap, &v.name, &v.items, volume.default_mode, v.optional, sources)?;

@@ -11,7 +11,7 @@ use crate::control::bad_input::within;
 const JOBS: Resource<'static> = Resource::new("batch", "v1", "jobs", "Job", true);
 const CRONJOBS: Resource<'static> = Resource::new("batch", "v1", "cronjobs", "CronJob", true);
 
-/// A Job whose pods run until the story says otherwise.
+/// A Job whose pods run until the case says otherwise.
 fn job(spec: &Value) -> Value {
     let mut template = idle_template("sum");
     template["spec"]["restartPolicy"] = "Never".into();
@@ -110,8 +110,9 @@ pub(super) async fn cron_forbids(fixture: &Fixture) -> Result<()> {
     create_overdue_cronjob(fixture, &format!("* * */{step} * {weekday}"), "Forbid").await?;
     within(PROPAGATION_TIMEOUT, "a JobAlreadyActive event", async || {
         let events = fixture.list(EVENTS).await?;
-        let said = events.iter().any(|e| e["reason"] == "JobAlreadyActive" && e["involvedObject"]["name"] == "tick");
-        ensure!(said, "{:?}", events.iter().map(|e| &e["reason"]).collect::<Vec<_>>());
+        let has_event =
+            events.iter().any(|e| e["reason"] == "JobAlreadyActive" && e["involvedObject"]["name"] == "tick");
+        ensure!(has_event, "{:?}", events.iter().map(|e| &e["reason"]).collect::<Vec<_>>());
         Ok(())
     })
     .await?;

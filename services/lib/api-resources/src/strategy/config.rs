@@ -6,7 +6,7 @@ use serde_json::Value;
 
 use super::Context;
 use super::hooks::{Fields, Strategy};
-use super::tree::{at, bool_at, default, has, keep, map_at, object, remove, same, set, str_at};
+use super::tree::{at, bool_at, default, has, map_at, object, remove, restore, same, set, str_at};
 use super::validation::{config_key, immutable, validate_format};
 use crate::errors::{ApiError, FieldError};
 
@@ -91,7 +91,7 @@ fn set_defaults_secret(s: &mut Value) {
 
 fn prepare_secret_update(_: &Context<'_>, _: Option<&str>, new: &mut Value, old: &Value) -> Result<(), ApiError> {
     if !has(new, "type") {
-        keep(new, old, "type");
+        restore(new, old, "type");
     }
     Ok(())
 }
@@ -138,7 +138,7 @@ fn validate_secret(errors: &mut Vec<FieldError>, s: &Value) {
 /// Requires a JSON object. Errors never include the secret's content.
 fn validate_docker_config(errors: &mut Vec<FieldError>, path: String, text: &str) {
     let bytes = STANDARD.decode(text).unwrap_or_default();
-    let why = match serde_json::from_slice::<Value>(&bytes) {
+    let detail = match serde_json::from_slice::<Value>(&bytes) {
         Ok(Value::Object(_) | Value::Null) => return,
         Ok(other) => {
             let kind = match other {
@@ -150,10 +150,10 @@ fn validate_docker_config(errors: &mut Vec<FieldError>, path: String, text: &str
             format!("json: cannot unmarshal {kind} into Go value of type map[string]interface {{}}")
         }
         Err(_) if bytes.is_empty() => "unexpected end of JSON input".to_owned(),
-        Err(why) if why.is_eof() => "unexpected end of JSON input".to_owned(),
-        Err(why) => why.to_string(),
+        Err(error) if error.is_eof() => "unexpected end of JSON input".to_owned(),
+        Err(error) => error.to_string(),
     };
-    errors.push(FieldError::invalid(path, "<secret contents redacted>", why));
+    errors.push(FieldError::invalid(path, "<secret contents redacted>", detail));
 }
 
 fn validate_secret_update(errors: &mut Vec<FieldError>, sub: Option<&str>, new: &Value, old: &Value) {

@@ -4,7 +4,7 @@ use serde_json::{Value, json};
 
 use super::Context;
 use super::hooks::{Fields, Strategy};
-use super::tree::{default, has, items, keep, object, set, str_at};
+use super::tree::{default, has, items, object, restore, set, str_at};
 use super::validation::{STANDARD_FINALIZERS, dns_label, qualified_name, validate_format};
 use crate::errors::{ApiError, FieldError};
 
@@ -47,10 +47,10 @@ fn prepare_for_create(_: &Context<'_>, ns: &mut Value) -> Result<(), ApiError> {
 
 fn prepare_for_update(_: &Context<'_>, sub: Option<&str>, new: &mut Value, old: &Value) -> Result<(), ApiError> {
     match sub {
-        None => keep(new, old, "spec"),
+        None => restore(new, old, "spec"),
         Some("finalize") => {
-            keep(new, old, "status");
-            keep(new, old, "metadata");
+            restore(new, old, "status");
+            restore(new, old, "metadata");
         }
         _ => {}
     }
@@ -79,9 +79,9 @@ fn validate_update(errors: &mut Vec<FieldError>, sub: Option<&str>, new: &Value,
         }
         Some("status") => {
             let (phase, deleting) = (str_at(new, &["status", "phase"]), has(&new["metadata"], "deletionTimestamp"));
-            let (fits, when) = if deleting { ("Terminating", "not empty") } else { ("Active", "empty") };
-            if phase != fits {
-                let detail = format!("may only be '{fits}' if `deletionTimestamp` is {when}");
+            let (expected, when) = if deleting { ("Terminating", "not empty") } else { ("Active", "empty") };
+            if phase != expected {
+                let detail = format!("may only be '{expected}' if `deletionTimestamp` is {when}");
                 errors.push(FieldError::invalid("status.Phase", phase, detail));
             }
         }

@@ -125,12 +125,12 @@ fn keep_allocated(new: &mut Value, old: &Value) {
             && (same(many, None) || same(many, at(old, &["spec", "clusterIPs"])));
         if unset {
             for field in ["clusterIP", "clusterIPs"] {
-                super::tree::keep(&mut new["spec"], &old["spec"], field);
+                super::tree::restore(&mut new["spec"], &old["spec"], field);
             }
         }
         for field in ["ipFamilies", "ipFamilyPolicy"] {
             if !has(&new["spec"], field) {
-                super::tree::keep(&mut new["spec"], &old["spec"], field);
+                super::tree::restore(&mut new["spec"], &old["spec"], field);
             }
         }
         // A client that knows only clusterIP implicitly changes clusterIPs too.
@@ -158,7 +158,7 @@ fn keep_allocated(new: &mut Value, old: &Value) {
     let unset = int_at(new, &["spec", "healthCheckNodePort"]).unwrap_or(0) == 0;
     if unset && needs_health_port(new) && needs_health_port(old) {
         remove(&mut new["spec"], "healthCheckNodePort");
-        super::tree::keep(&mut new["spec"], &old["spec"], "healthCheckNodePort");
+        super::tree::restore(&mut new["spec"], &old["spec"], "healthCheckNodePort");
     }
 }
 
@@ -450,19 +450,19 @@ fn validate_dual_stack_update(
         return;
     }
     let path = |i: usize| format!("spec.{field}[{i}]");
-    let shown = is.to_vec();
+    let bad_value = is.to_vec();
     if was.len() == is.len() {
         for (i, _) in was.iter().zip(is).enumerate().filter(|(_, (w, n))| w != n && **w != "") {
             let place = if field == "ipFamilies" { 0 } else { i };
-            errors.push(FieldError::invalid(path(place), shown.clone(), "may not change once set"));
+            errors.push(FieldError::invalid(path(place), bad_value.clone(), "may not change once set"));
         }
         return;
     }
     if was.len() > is.len() && is.is_empty() {
-        errors.push(FieldError::invalid(path(0), shown.clone(), format!("primary {one} can not be unset")));
+        errors.push(FieldError::invalid(path(0), bad_value.clone(), format!("primary {one} can not be unset")));
     }
     if !was.is_empty() && !is.is_empty() && was[0] != is[0] {
-        errors.push(FieldError::invalid(path(0), shown, "may not change once set"));
+        errors.push(FieldError::invalid(path(0), bad_value, "may not change once set"));
     }
     let policy = at(new, &["spec", "ipFamilyPolicy"]).cloned().unwrap_or(Value::Null);
     if was.len() > is.len() && is.len() == 1 && policy != "SingleStack" {

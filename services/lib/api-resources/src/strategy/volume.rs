@@ -9,7 +9,7 @@ use super::container_validation::is_native_resource;
 use super::hooks::Strategy;
 use super::scheduling_validation::validate_node_selector;
 use super::source_validation::{validate_iscsi_names, validate_single_source, validate_source};
-use super::tree::{at, default, each, has, items, keep, map_at, object, remove, same, set, str_at, within};
+use super::tree::{at, default, each, has, items, map_at, object, remove, restore, same, set, str_at, within};
 use super::validation::{
     IMMUTABLE, dns_label, dns_subdomain, immutable, one_of, optional_format, qualified_name, required, validate_format,
     validate_label_selector,
@@ -396,12 +396,16 @@ pub fn validate_claim_spec(errors: &mut Vec<FieldError>, path: &str, spec: &Valu
         }
     }
     let (old, new) = (at(spec, &["dataSource"]), at(spec, &["dataSourceRef"]));
-    let shown = format!("{path}.dataSource");
+    let source_path = format!("{path}.dataSource");
     let cross_namespace = new.is_some_and(|r| !str_at(r, &["namespace"]).is_empty());
     if old.is_some() && cross_namespace {
-        errors.push(FieldError::invalid(path, shown, "may not be specified when dataSourceRef.namespace is specified"));
+        errors.push(FieldError::invalid(
+            path,
+            source_path,
+            "may not be specified when dataSourceRef.namespace is specified",
+        ));
     } else if old.is_some() && new.is_some() && !same(old, new) {
-        errors.push(FieldError::invalid(path, shown, "must match dataSourceRef"));
+        errors.push(FieldError::invalid(path, source_path, "must match dataSourceRef"));
     }
     let class = str_at(spec, &["volumeAttributesClassName"]);
     optional_format(errors, &format!("{path}.volumeAttributesClassName"), class, dns_subdomain);
@@ -459,7 +463,7 @@ fn validate_claim_update(errors: &mut Vec<FieldError>, sub: Option<&str>, new: &
     let mut rest = new["spec"].clone();
     // Binding may set the volume name, and a class that was unset or given by the beta annotation.
     if str_at(old, &["spec", "volumeName"]).is_empty() {
-        keep(&mut rest, &old["spec"], "volumeName");
+        restore(&mut rest, &old["spec"], "volumeName");
     }
     let fills = !has(&old["spec"], "storageClassName") && has(&new["spec"], "storageClassName");
     let moved = fills && !was.is_empty() && is == was && (annotation(new).is_empty() || annotation(new) == was);
@@ -467,14 +471,14 @@ fn validate_claim_update(errors: &mut Vec<FieldError>, sub: Option<&str>, new: &
         errors.push(FieldError::invalid(format!("metadata.annotations.{BETA_CLASS}"), annotation(new), IMMUTABLE));
     }
     if fills && (was.is_empty() || is == was) {
-        keep(&mut rest, &old["spec"], "storageClassName");
+        restore(&mut rest, &old["spec"], "storageClassName");
     }
     if str_at(new, &["status", "phase"]) == "Bound" {
         if let Some(had) = at(old, &["spec", "resources", "requests", "storage"]).cloned() {
             set(object(object(&mut rest, "resources"), "requests"), "storage", had);
         }
         if has(&rest, "volumeAttributesClassName") {
-            keep(&mut rest, &old["spec"], "volumeAttributesClassName");
+            restore(&mut rest, &old["spec"], "volumeAttributesClassName");
         }
     }
     if !same(Some(&rest), old.get("spec")) {
@@ -487,9 +491,9 @@ fn validate_claim_update(errors: &mut Vec<FieldError>, sub: Option<&str>, new: &
     }
     let amount = |v: &Value, path: &[&str]| at(v, path).and_then(Value::as_str).and_then(|t| Quantity::parse(t).ok());
     let storage = ["spec", "resources", "requests", "storage"];
-    if let (Some(wanted), Some(had)) = (amount(new, &storage), amount(old, &storage)) {
+    if let (Some(requested), Some(had)) = (amount(new, &storage), amount(old, &storage)) {
         let capacity = amount(old, &["status", "capacity", "storage"]).map_or(0, |q| q.milli());
-        if wanted.milli() < had.milli() && wanted.milli() <= capacity {
+        if requested.milli() < had.milli() && requested.milli() <= capacity {
             let path = "spec.resources.requests.storage";
             errors.push(FieldError::forbidden(path, "field can not be less than status.capacity"));
         }

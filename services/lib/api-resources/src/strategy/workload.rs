@@ -6,7 +6,7 @@ use serde_json::Value;
 use super::GarbageCollectionPolicy;
 use super::hooks::Strategy;
 use super::pod_validation::validate_pod_spec;
-use super::tree::{at, default, has, int_at, items, keep, map_at, object, same, set, str_at, within};
+use super::tree::{at, default, has, int_at, items, map_at, object, restore, same, set, str_at, within};
 use super::validation::{
     at_most_100_percent, dns_label, immutable, non_negative, one_of, optional_format, validate_int_or_percent,
     validate_label_selector, validate_labels,
@@ -370,7 +370,7 @@ fn validate_selector(errors: &mut Vec<FieldError>, spec: &Value, empty: &str) ->
     };
     let before = errors.len();
     validate_label_selector(errors, "spec.selector", chosen);
-    let wrong = errors.len() > before;
+    let has_errors = errors.len() > before;
     if map_at(chosen, &["matchLabels"]).is_none_or(serde_json::Map::is_empty)
         && items(chosen, &["matchExpressions"]).is_empty()
     {
@@ -381,7 +381,9 @@ fn validate_selector(errors: &mut Vec<FieldError>, spec: &Value, empty: &str) ->
         Ok(s) if !s.matches(map_at(spec, &["template", "metadata", "labels"])) => {
             reject_selector_mismatch(errors, spec)
         }
-        Err(_) if wrong => errors.push(FieldError::invalid("spec.selector", chosen.clone(), "invalid label selector")),
+        Err(_) if has_errors => {
+            errors.push(FieldError::invalid("spec.selector", chosen.clone(), "invalid label selector"))
+        }
         _ => {}
     }
     read.is_ok()
@@ -459,10 +461,10 @@ fn stateful_template(spec: &Value) -> Value {
     let claims: Vec<&str> =
         items(spec, &["volumeClaimTemplates"]).iter().map(|c| str_at(c, &["metadata", "name"])).collect();
     if !claims.is_empty() {
-        let made =
+        let generated =
             claims.iter().map(|name| serde_json::json!({"name": name, "persistentVolumeClaim": {"claimName": name}}));
         let own = items(pod, &["volumes"]).iter().filter(|v| !claims.contains(&str_at(v, &["name"]))).cloned();
-        let volumes: Vec<Value> = made.chain(own).collect();
+        let volumes: Vec<Value> = generated.chain(own).collect();
         set(pod, "volumes", volumes);
     }
     out
@@ -551,7 +553,7 @@ fn validate_stateful_set_update(errors: &mut Vec<FieldError>, sub: Option<&str>,
     }
     let mut rest = new["spec"].clone();
     for field in STATEFUL_MUTABLE {
-        keep(&mut rest, &old["spec"], field);
+        restore(&mut rest, &old["spec"], field);
     }
     if !same(Some(&rest), old.get("spec")) {
         errors.push(FieldError::forbidden("spec", "updates to statefulset spec for fields other than 'replicas', 'ordinals', 'template', 'updateStrategy', 'revisionHistoryLimit', 'persistentVolumeClaimRetentionPolicy' and 'minReadySeconds' are forbidden"));

@@ -70,7 +70,7 @@ impl Changes {
     /// interpreted.
     pub fn between(writer: &Writer<'_>, old: &Value, new: &Value, managers: &mut Managers) -> Self {
         let compared = |version: &str| {
-            let ((ty, old), (_, new)) = (writer.shown(old, version)?, writer.shown(new, version)?);
+            let ((ty, old), (_, new)) = (writer.in_version(old, version)?, writer.in_version(new, version)?);
             let mut changes = fields::compare(ty, &old, &new);
             changes.each(|set| writer.limit(set));
             Some(changes)
@@ -139,7 +139,7 @@ fn fold(managers: &mut Managers) {
 }
 
 /// Tells whether two states differ only in the times of managedFields. Such a change is not written.
-pub fn same_but_for_times(old: &Value, new: &Value) -> bool {
+pub fn equal_ignoring_timestamps(old: &Value, new: &Value) -> bool {
     let (Some(old), Some(new)) = (old.as_object(), new.as_object()) else { return old == new };
     old.len() == new.len()
         && old.iter().all(|(key, a)| match (key.as_str(), new.get(key)) {

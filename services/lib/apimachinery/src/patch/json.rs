@@ -11,7 +11,7 @@ const MAX_COPIED: usize = 3 * 1024 * 1024;
 /// Maximum number of list items that operations in front of them may shift: a quarter of a second's work.
 const MAX_SHIFTED: usize = 100_000_000;
 const TOO_MANY_SHIFTED: &str = "the operations move too many items of lists";
-/// Maximum depth of what operations add to the object. Beyond 128 levels nobody could read it again, and a copy of an
+/// Maximum depth of what operations add to the object. Beyond 128 levels it could not be parsed again, and a copy of an
 /// object into itself can double the depth.
 const MAX_DEPTH: usize = 100;
 
@@ -65,8 +65,9 @@ fn apply(object: &mut Value, operation: Operation, cost: &mut Cost) -> Result<()
     let op = operation.op.unwrap_or_default();
     let path = operation.path.ok_or_else(|| format!("{op} operation failed to decode path: missing value"))?;
     let from = || operation.from.ok_or_else(|| format!("{op} operation failed to decode from: missing value"));
-    let missing =
-        |what: &str, path: &str| format!("{op} operation does not apply: doc is missing {what}: {path}: missing value");
+    let missing = |missing_part: &str, path: &str| {
+        format!("{op} operation does not apply: doc is missing {missing_part}: {path}: missing value")
+    };
     match op.as_str() {
         "add" => add(object, &path, operation.value.unwrap_or(Value::Null), cost),
         "remove" => remove(object, &path, cost).map(drop),
@@ -76,8 +77,8 @@ fn apply(object: &mut Value, operation: Operation, cost: &mut Cost) -> Result<()
                 // No object is valid after this. Upstream ignores it.
                 return Ok(());
             }
-            if let Some(why) = too_deep(&path, &value) {
-                return Err(why);
+            if let Some(reason) = too_deep(&path, &value) {
+                return Err(reason);
             }
             match lookup(object, &path) {
                 Some(slot) => *slot = value,
@@ -103,9 +104,9 @@ fn apply(object: &mut Value, operation: Operation, cost: &mut Cost) -> Result<()
             add(object, &path, value, cost)
         }
         "test" => {
-            let wanted = operation.value.unwrap_or(Value::Null);
+            let expected = operation.value.unwrap_or(Value::Null);
             let found = lookup(object, &path).map_or(&Value::Null, |v| &*v);
-            if same(found, &wanted) { Ok(()) } else { Err(format!("testing value {path} failed: test failed")) }
+            if same(found, &expected) { Ok(()) } else { Err(format!("testing value {path} failed: test failed")) }
         }
         other => Err(format!("Unexpected kind: {other}")),
     }
@@ -173,8 +174,8 @@ fn depth(value: &Value) -> usize {
 }
 
 fn add(object: &mut Value, path: &str, value: Value, cost: &mut Cost) -> Result<(), String> {
-    if let Some(why) = too_deep(path, &value) {
-        return Err(why);
+    if let Some(reason) = too_deep(path, &value) {
+        return Err(reason);
     }
     if path.is_empty() {
         *object = value;

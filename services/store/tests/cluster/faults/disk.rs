@@ -29,7 +29,7 @@ impl Disk {
     }
 
     /// Expected last message of the member.
-    fn complaint(self) -> &'static str {
+    fn expected_log(self) -> &'static str {
         match self {
             Disk::SyncFails => "cannot sync the log",
             Disk::Full => "cannot write the log",
@@ -39,8 +39,8 @@ impl Disk {
     /// Injects a disk failure. The member must exit on its next write and recover all data once the disk is healthy.
     pub async fn fail(self, cluster: &mut Cluster, member: usize) {
         cluster.signal(member, self.signal());
-        assert!(!cluster.ended(member).await, "a failed disk is no orderly end");
-        assert!(cluster.log(member).contains(self.complaint()), "{}", cluster.log(member));
+        assert!(!cluster.ended(member).await, "a disk failure must exit with an error");
+        assert!(cluster.log(member).contains(self.expected_log()), "{}", cluster.log(member));
         cluster.start_member(member);
         cluster.wait_ready(member).await;
     }

@@ -6,20 +6,20 @@ use kube::{Api, Client};
 use serde_json::Value;
 
 use crate::NAMESPACE;
-use crate::life;
+use crate::lifecycle;
 
 /// Runs the lifecycle for a list of namespaced or cluster-scoped types.
 macro_rules! each {
-    ($client:ident, $corpus:ident, $made:ident, $wrong:ident; $($place:ident $kind:ty),* $(,)?) => {
+    ($client:ident, $corpus:ident, $created:ident, $failures:ident; $($place:ident $kind:ty),* $(,)?) => {
         $({
             let path = <$kind as kube::Resource>::url_path(&(), each!(@namespace $place));
             if let Some(object) = $corpus.get(&path).filter(|o| !o.is_null()) {
-                $made += 1;
-                if let Err(error) = life::run::<$kind>(each!(@api $place $client), object).await {
-                    $wrong.push(format!("{path}: {error:#}"));
+                $created += 1;
+                if let Err(error) = lifecycle::run::<$kind>(each!(@api $place $client), object).await {
+                    $failures.push(format!("{path}: {error:#}"));
                 }
             } else {
-                $wrong.push(format!("{path}: not in the corpus"));
+                $failures.push(format!("{path}: not in the corpus"));
             }
         })*
     };
@@ -38,8 +38,8 @@ pub async fn all(client: &Client, corpus: &BTreeMap<String, Value>) -> (usize, V
         node::v1 as node, policy::v1 as policy, rbac::v1 as rbac, resource::v1 as resource,
         scheduling::v1 as scheduling, storage::v1 as storage,
     };
-    let (mut made, mut wrong) = (0, Vec::new());
-    each! { client, corpus, made, wrong;
+    let (mut created, mut failures) = (0, Vec::new());
+    each! { client, corpus, created, failures;
         cluster admission::MutatingWebhookConfiguration, cluster admission::ValidatingWebhookConfiguration,
         cluster admission::ValidatingAdmissionPolicy, cluster admission::ValidatingAdmissionPolicyBinding,
         within apps::ControllerRevision, within apps::DaemonSet, within apps::Deployment, within apps::ReplicaSet,
@@ -47,7 +47,7 @@ pub async fn all(client: &Client, corpus: &BTreeMap<String, Value>) -> (usize, V
         within autoscaling::v2::HorizontalPodAutoscaler, within batch::CronJob, within batch::Job,
         cluster certificates::CertificateSigningRequest, within coordination::Lease,
     }
-    each! { client, corpus, made, wrong;
+    each! { client, corpus, created, failures;
         within core::ConfigMap, within core::Endpoints, within core::Event, within core::LimitRange,
         cluster core::Namespace, cluster core::Node, cluster core::PersistentVolume,
         within core::PersistentVolumeClaim, within core::Pod, within core::PodTemplate,
@@ -55,7 +55,7 @@ pub async fn all(client: &Client, corpus: &BTreeMap<String, Value>) -> (usize, V
         within core::ServiceAccount, within discovery::EndpointSlice, within events::Event,
         cluster flowcontrol::FlowSchema, cluster flowcontrol::PriorityLevelConfiguration,
     }
-    each! { client, corpus, made, wrong;
+    each! { client, corpus, created, failures;
         within networking::Ingress, cluster networking::IngressClass, within networking::NetworkPolicy,
         cluster networking::IPAddress, cluster networking::ServiceCIDR, cluster node::RuntimeClass,
         within policy::PodDisruptionBudget, within rbac::Role, within rbac::RoleBinding, cluster rbac::ClusterRole,
@@ -64,5 +64,5 @@ pub async fn all(client: &Client, corpus: &BTreeMap<String, Value>) -> (usize, V
         cluster storage::CSIDriver, cluster storage::CSINode, within storage::CSIStorageCapacity,
         cluster storage::StorageClass, cluster storage::VolumeAttachment, cluster storage::VolumeAttributesClass,
     }
-    (made, wrong)
+    (created, failures)
 }

@@ -2,11 +2,11 @@
 //!
 //!     kube-rs-check URL CA CERTIFICATE KEY CORPUS
 //!
-//! The corpus is the directory of golden objects. An answer that does not fit the client's types is an error of its
+//! The corpus is the directory of golden objects. A response that does not fit the client's types is an error of its
 //! own.
 
 mod kinds;
-mod life;
+mod lifecycle;
 mod pods;
 
 use std::collections::BTreeMap;
@@ -31,16 +31,16 @@ async fn main() -> Result<()> {
     let account = serde_json::from_value(json!({"metadata": {"name": "default"}}))?;
     // An earlier run may have created it.
     let _ = Api::<ServiceAccount>::namespaced(client.clone(), NAMESPACE).create(&Default::default(), &account).await;
-    let (kinds, mut wrong) = kinds::all(&client, &corpus).await;
+    let (kinds, mut failures) = kinds::all(&client, &corpus).await;
     let special = [
         ("pods", pods::run(&client).await),
         ("watcher", pods::check_watch(&client).await),
         ("discovery", check_discovery(&client).await),
     ];
-    wrong.extend(special.into_iter().filter_map(|(name, result)| Some(format!("{name}: {:#}", result.err()?))));
+    failures.extend(special.into_iter().filter_map(|(name, result)| Some(format!("{name}: {:#}", result.err()?))));
     let version = client.apiserver_version().await?;
     println!("  {kinds} typed kinds of {} resources, of a server of {}.{}", corpus.len(), version.major, version.minor);
-    ensure!(wrong.is_empty(), "{}", wrong.join("\n"));
+    ensure!(failures.is_empty(), "{}", failures.join("\n"));
     Ok(())
 }
 
@@ -65,7 +65,7 @@ fn read(folder: &str) -> Result<BTreeMap<String, Value>> {
         }
         let text = std::fs::read_to_string(&path)?;
         let rows: Vec<Value> = serde_json::from_str(&text).with_context(|| path.display().to_string())?;
-        let named = |row: Value| Some((row["at"].as_str()?.to_owned(), row["object"].clone()));
+        let named = |row: Value| Some((row["path"].as_str()?.to_owned(), row["object"].clone()));
         all.extend(rows.into_iter().filter_map(named));
     }
     Ok(all)

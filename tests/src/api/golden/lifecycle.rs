@@ -9,8 +9,8 @@ use serde_json::{Value, json};
 
 use super::super::session::{Reply, Server, Session};
 use super::{
-    ApiResource, JSON, Row, check_validation, expect_error, expect_fields, expect_invalid, expect_status, merge, shown,
-    text,
+    ApiResource, JSON, Row, check_validation, expect_error, expect_fields, expect_invalid, expect_status, merge,
+    representations, text,
 };
 
 pub const MERGE: &str = "application/merge-patch+json";
@@ -57,33 +57,33 @@ pub struct Lifecycle<'a> {
 /// Runs the whole lifecycle.
 pub async fn check_lifecycle(server: &Server, session: &mut Session, row: &Row, known: &ApiResource) -> Result<()> {
     let name = row.object["metadata"]["name"].as_str().context("a name")?.to_owned();
-    let plural = row.at.rsplit('/').next().unwrap_or_default();
+    let plural = row.path.rsplit('/').next().unwrap_or_default();
     let resource = if known.group.is_empty() { plural.to_owned() } else { format!("{plural}.{}", known.group) };
     let mut other = row.object.clone();
-    merge(&mut other, row.other.as_ref().unwrap_or(&json!({"metadata": {"name": "other"}})));
+    merge(&mut other, row.second_object_patch.as_ref().unwrap_or(&json!({"metadata": {"name": "other"}})));
     merge(
         &mut other,
         &json!({"apiVersion": known.group_version, "kind": known.kind, "metadata": {"labels": {"part": "golden"}}}),
     );
-    let other_path = format!("{}/{}", row.at, other["metadata"]["name"].as_str().unwrap_or_default());
-    let object_path = format!("{}/{name}", row.at);
-    let before = session.get(&row.at).await?.json()["metadata"]["resourceVersion"].clone();
-    let mut life =
+    let other_path = format!("{}/{}", row.path, other["metadata"]["name"].as_str().unwrap_or_default());
+    let object_path = format!("{}/{name}", row.path);
+    let before = session.get(&row.path).await?.json()["metadata"]["resourceVersion"].clone();
+    let mut lifecycle =
         Lifecycle { session, row, known, resource, name, object_path, label_manager: "first", other, other_path };
-    life.check_create().await.context("create")?;
-    let at = life.object_path.clone();
-    life.wait_until_settled(&at).await?;
-    check_validation(life.session, row, known, "wrong").await?;
-    life.check_update().await.context("update")?;
-    life.check_patch().await.context("patch")?;
-    life.check_apply().await.context("apply")?;
-    shown::all(&mut life).await.context("response formats")?;
-    life.status().await.context("status subresource")?;
-    life.check_subresources().await?;
-    life.check_delete().await.context("delete")?;
-    life.check_delete_collection().await.context("deleting the collection")?;
+    lifecycle.check_create().await.context("create")?;
+    let at = lifecycle.object_path.clone();
+    lifecycle.wait_until_settled(&at).await?;
+    check_validation(lifecycle.session, row, known, "wrong").await?;
+    lifecycle.check_update().await.context("update")?;
+    lifecycle.check_patch().await.context("patch")?;
+    lifecycle.check_apply().await.context("apply")?;
+    representations::all(&mut lifecycle).await.context("response formats")?;
+    lifecycle.status().await.context("status subresource")?;
+    lifecycle.check_subresources().await?;
+    lifecycle.check_delete().await.context("delete")?;
+    lifecycle.check_delete_collection().await.context("deleting the collection")?;
     let from = before.as_str().context("the list had no version")?;
-    let watching = check_watch(server, &life, from);
+    let watching = check_watch(server, &lifecycle, from);
     tokio::time::timeout(TIMEOUT, watching).await.context("the watch does not end")?.context("watch")
 }
 
@@ -97,18 +97,19 @@ impl Lifecycle<'_> {
     }
 
     async fn check_create(&mut self) -> Result<()> {
-        let (at, body) = (&self.row.at, Bytes::from(self.row.object.to_string()));
+        let (at, body) = (&self.row.path, Bytes::from(self.row.object.to_string()));
         expect_status(
             &self.session.request(Method::POST, &format!("{at}?dryRun=All"), JSON, body.clone()).await?,
             201,
             "a dry run",
         )?;
         expect_status(&self.session.get(&self.object_path).await?, 404, "after a dry run")?;
-        let made = self.session.request(Method::POST, &format!("{at}?fieldManager=maker"), JSON, body.clone()).await?;
-        expect_status(&made, 201, "creation")?;
-        let object = made.json();
-        ensure!(object["kind"] == self.known.kind.as_str(), "the kind of {object}");
-        ensure!(object["apiVersion"] == self.known.group_version.as_str(), "the version of {object}");
+        let created =
+            self.session.request(Method::POST, &format!("{at}?fieldManager=maker"), JSON, body.clone()).await?;
+        expect_status(&created, 201, "creation")?;
+        let object = created.json();
+        ensure!(object["kind"] == self.known.kind.as_str(), "unexpected kind in {object}");
+        ensure!(object["apiVersion"] == self.known.group_version.as_str(), "unexpected apiVersion in {object}");
         let metadata = &object["metadata"];
         for field in ["uid", "creationTimestamp", "resourceVersion"] {
             ensure!(metadata[field].is_string(), "{field} in {metadata}");
@@ -128,7 +129,7 @@ impl Lifecycle<'_> {
 
     /// Waits until the API server's own controllers have processed the object.
     async fn wait_until_settled(&mut self, object_path: &str) -> Result<()> {
-        let Some(pointer) = &self.row.settled else { return Ok(()) };
+        let Some(pointer) = &self.row.async_field else { return Ok(()) };
         let deadline = Instant::now() + TIMEOUT;
         while self.session.get(object_path).await?.json().pointer(pointer).is_none() {
             ensure!(Instant::now() < deadline, "timed out waiting for {pointer}");
@@ -149,9 +150,9 @@ impl Lifecycle<'_> {
             self.session.request(Method::PUT, &format!("{}?dryRun=All", self.object_path), JSON, body.clone()).await?;
         expect_status(&dry, 200, "a dry run")?;
         ensure!(version(&self.session.get(&self.object_path).await?) == version(&found), "a dry run changed it");
-        let answer = self.session.request(Method::PUT, &self.object_path, JSON, body.clone()).await?;
-        expect_status(&answer, 200, "an update")?;
-        ensure!(version(&answer) != version(&found), "an update did not change the resource version");
+        let response = self.session.request(Method::PUT, &self.object_path, JSON, body.clone()).await?;
+        expect_status(&response, 200, "an update")?;
+        ensure!(version(&response) != version(&found), "an update did not change the resource version");
         let late = self.session.request(Method::PUT, &self.object_path, JSON, body.clone()).await?;
         expect_error(
             &late,
@@ -161,7 +162,7 @@ impl Lifecycle<'_> {
                 self.resource, self.name
             ),
         )?;
-        let elsewhere = self.session.request(Method::PUT, &format!("{}/elsewhere", self.row.at), JSON, body).await?;
+        let elsewhere = self.session.request(Method::PUT, &format!("{}/elsewhere", self.row.path), JSON, body).await?;
         expect_error(
             &elsewhere,
             400,
@@ -195,9 +196,9 @@ impl Lifecycle<'_> {
         let unknown = json!({"metadata": {"labels": {"x": "y"}}, "noSuchField": 1});
         let strict = self.patch(&format!("{object_path}&fieldValidation=Strict"), MERGE, &unknown).await?;
         expect_error(&strict, 422, "unknown field \"noSuchField\"")?;
-        if let Some(fixed) = &self.row.fixed {
-            let answer = self.patch(&object_path, MERGE, fixed).await?;
-            expect_invalid(&answer, &self.known.group_kind(), &self.name, &self.row.fixed_says)
+        if let Some(fixed) = &self.row.immutable_patch {
+            let response = self.patch(&object_path, MERGE, fixed).await?;
+            expect_invalid(&response, &self.known.group_kind(), &self.name, &self.row.immutable_error_contains)
                 .context("changing an immutable field")?;
         }
         Ok(())
@@ -220,7 +221,10 @@ impl Lifecycle<'_> {
         )?;
         let cause = &lost.json()["details"]["causes"][0];
         let field = (&cause["reason"], &cause["field"]);
-        ensure!(field == (&json!("FieldManagerConflict"), &json!(".metadata.labels.golden")), "the cause {cause}");
+        ensure!(
+            field == (&json!("FieldManagerConflict"), &json!(".metadata.labels.golden")),
+            "unexpected cause {cause}"
+        );
         let forced = self.patch(&format!("{second}&force=true"), APPLY, &config).await?;
         expect_status(&forced, 200, "with force")?;
         ensure!(forced.json()["metadata"]["labels"]["golden"] == "no", "{}", text(&forced));
@@ -230,8 +234,8 @@ impl Lifecycle<'_> {
         let labels = &without.json()["metadata"]["labels"];
         ensure!(labels.get("golden").is_none() && labels["part"] == "golden", "labels {labels}");
         let (other, path) = (self.other.clone(), format!("{}?fieldManager=second", self.other_path));
-        let made = self.patch(&path, APPLY, &other).await?;
-        expect_status(&made, 201, "create by apply")?;
+        let created = self.patch(&path, APPLY, &other).await?;
+        expect_status(&created, 201, "create by apply")?;
         let object_path = self.other_path.clone();
         self.wait_until_settled(&object_path).await?;
         let found = self.session.get(&object_path).await?;
@@ -252,14 +256,14 @@ impl Lifecycle<'_> {
         let before = self.session.get(&self.object_path).await?;
         let path = format!("{}/status", self.object_path);
         let below = self.session.get(&path).await?;
-        ensure!(below.json() == before.json(), "reading it: {}", text(&below));
+        ensure!(below.json() == before.json(), "GET of the status differs from the object: {}", text(&below));
         let change = json!({"status": status});
         let object_path = self.object_path.clone();
         let above = self.patch(&object_path, MERGE, &change).await?;
         expect_status(&above, 200, "in an update of the object")?;
         ensure!(
             above.json()["status"] == before.json()["status"],
-            "an update of the object changed it: {}",
+            "an update of the main resource changed the status: {}",
             text(&above)
         );
         let changed = self.patch(&path, MERGE, &change).await?;
@@ -267,14 +271,14 @@ impl Lifecycle<'_> {
         let changed = changed.json();
         ensure!(contains(&changed["status"], status), "{} lacks {status}", changed["status"]);
         for same in ["/spec", "/metadata/generation", "/metadata/labels"] {
-            ensure!(changed.pointer(same) == before.json().pointer(same), "it changed {same}");
+            ensure!(changed.pointer(same) == before.json().pointer(same), "a status update changed {same}");
         }
         let managed = changed["metadata"]["managedFields"].as_array().cloned().unwrap_or_default();
         ensure!(managed.iter().any(|m| m["subresource"] == "status"), "managed by {managed:?}");
         loop {
             let read = self.session.get(&path).await?;
             let again = self.session.request(Method::PUT, &path, JSON, read.body.clone()).await?;
-            if again.status == 409 && self.row.settled.is_some() {
+            if again.status == 409 && self.row.async_field.is_some() {
                 // The server's own controllers write it too.
                 continue;
             }
@@ -294,17 +298,17 @@ impl Lifecycle<'_> {
             };
             let media = step.media.as_deref().unwrap_or(if step.method == "PATCH" { MERGE } else { JSON });
             let body = if step.body.is_null() { Bytes::new() } else { Bytes::from(step.body.to_string()) };
-            let what = format!("{} {}", step.method, step.sub);
-            let answer = self.session.request(step.method.parse()?, &path, media, body).await?;
-            expect_status(&answer, step.status, &what)?;
-            expect_fields(&answer.json(), &step.expect).with_context(|| what.clone())?;
-            if !step.says.is_empty() {
-                expect_error(&answer, step.status, &step.says).context(what)?;
+            let description = format!("{} {}", step.method, step.sub);
+            let response = self.session.request(step.method.parse()?, &path, media, body).await?;
+            expect_status(&response, step.status, &description)?;
+            expect_fields(&response.json(), &step.expect).with_context(|| description.clone())?;
+            if !step.error_contains.is_empty() {
+                expect_error(&response, step.status, &step.error_contains).context(description)?;
             }
         }
         for sub in self.known.subresources.iter().filter(|sub| *sub != "status") {
-            let shown = self.row.steps.iter().any(|s| s.sub.split(['?', '/']).next() == Some(sub));
-            ensure!(shown, "the corpus has nothing for {sub}");
+            let is_covered = self.row.steps.iter().any(|s| s.sub.split(['?', '/']).next() == Some(sub));
+            ensure!(is_covered, "the corpus has nothing for {sub}");
         }
         Ok(())
     }
@@ -330,16 +334,16 @@ impl Lifecycle<'_> {
         );
         let gone = self.delete(&object_path, &json!({"gracePeriodSeconds": 0})).await?;
         expect_status(&gone, 200, "a delete")?;
-        let answer = gone.json();
+        let response = gone.json();
         if self.finalize(&object_path).await? && !DELETE_RETURNS_OBJECT.contains(&self.resource.as_str()) {
-            let (plural, details) = (self.row.at.rsplit('/').next().unwrap_or_default(), &answer["details"]);
-            ensure!(answer["kind"] == "Status" && answer["status"] == "Success", "{answer}");
+            let (plural, details) = (self.row.path.rsplit('/').next().unwrap_or_default(), &response["details"]);
+            ensure!(response["kind"] == "Status" && response["status"] == "Success", "{response}");
             ensure!(
                 details["name"] == self.name.as_str() && details["kind"] == plural && details["uid"] == uid,
-                "{answer}"
+                "{response}"
             );
         } else {
-            ensure!(answer["kind"] == self.known.kind.as_str() && answer["metadata"]["uid"] == uid, "{answer}");
+            ensure!(response["kind"] == self.known.kind.as_str() && response["metadata"]["uid"] == uid, "{response}");
         }
         let missing = self.delete(&object_path, &json!({})).await?;
         expect_error(&missing, 404, &format!("{} \"{}\" not found", self.resource, self.name))
@@ -351,7 +355,11 @@ impl Lifecycle<'_> {
         if found.status == 404 {
             return Ok(true);
         }
-        ensure!(found.json()["metadata"]["deletionTimestamp"].is_string(), "it is still there: {}", text(&found));
+        ensure!(
+            found.json()["metadata"]["deletionTimestamp"].is_string(),
+            "the object is neither deleted nor terminating: {}",
+            text(&found)
+        );
         if found.json()["metadata"]["finalizers"].is_array() {
             expect_status(
                 &self.patch(object_path, MERGE, &json!({"metadata": {"finalizers": null}})).await?,
@@ -374,7 +382,7 @@ impl Lifecycle<'_> {
     }
 
     async fn check_delete_collection(&mut self) -> Result<()> {
-        let (at, other) = (format!("{}?labelSelector=part%3Dgolden", self.row.at), self.other_path.clone());
+        let (at, other) = (format!("{}?labelSelector=part%3Dgolden", self.row.path), self.other_path.clone());
         if !self.known.can("deletecollection") {
             expect_status(&self.delete(&at, &json!({})).await?, 405, "without the verb")?;
             expect_status(&self.delete(&other, &json!({})).await?, 200, "one by one")?;
@@ -382,17 +390,17 @@ impl Lifecycle<'_> {
         }
         expect_status(&self.delete(&at, &json!({"dryRun": ["All"]})).await?, 200, "a dry run")?;
         expect_status(&self.session.get(&other).await?, 200, "after a dry run")?;
-        let answer = self.delete(&at, &json!({"gracePeriodSeconds": 0})).await?;
-        expect_status(&answer, 200, "all")?;
-        let list = answer.json();
-        ensure!(list["kind"] == format!("{}List", self.known.kind), "the kind of {list}");
+        let response = self.delete(&at, &json!({"gracePeriodSeconds": 0})).await?;
+        expect_status(&response, 200, "all")?;
+        let list = response.json();
+        ensure!(list["kind"] == format!("{}List", self.known.kind), "unexpected kind in {list}");
         ensure!(list["items"][0]["metadata"]["name"] == self.other["metadata"]["name"], "{list}");
         self.finalize(&other).await.map(drop)
     }
 }
 
-pub fn version(answer: &Reply) -> Value {
-    answer.json()["metadata"]["resourceVersion"].clone()
+pub fn version(response: &Reply) -> Value {
+    response.json()["metadata"]["resourceVersion"].clone()
 }
 
 /// Tells whether `part` is a subset of `whole`.
@@ -409,9 +417,9 @@ fn contains(whole: &Value, part: &Value) -> bool {
 }
 
 /// A watch started before the creation delivers all events in order.
-async fn check_watch(server: &Server, life: &Lifecycle<'_>, from: &str) -> Result<()> {
-    let selector = format!("fieldSelector=metadata.name%3D{}", life.name);
-    let path = format!("{}?watch=true&resourceVersion={from}&{selector}", life.row.at);
+async fn check_watch(server: &Server, lifecycle: &Lifecycle<'_>, from: &str) -> Result<()> {
+    let selector = format!("fieldSelector=metadata.name%3D{}", lifecycle.name);
+    let path = format!("{}?watch=true&resourceVersion={from}&{selector}", lifecycle.row.path);
     let mut watcher = server.open().await?;
     let (mut events, mut last) = (watcher.watch(&path).await?, 0);
     let mut seen: Vec<String> = Vec::new();
@@ -419,7 +427,7 @@ async fn check_watch(server: &Server, life: &Lifecycle<'_>, from: &str) -> Resul
         let event = events.next().await?;
         let object = &event["object"];
         ensure!(
-            object["kind"] == life.known.kind.as_str() && object["metadata"]["name"] == life.name.as_str(),
+            object["kind"] == lifecycle.known.kind.as_str() && object["metadata"]["name"] == lifecycle.name.as_str(),
             "{event}"
         );
         let version: u64 = object["metadata"]["resourceVersion"].as_str().unwrap_or_default().parse()?;
