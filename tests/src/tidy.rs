@@ -24,7 +24,6 @@ const UNTYPED_ERRORS: &[(&str, usize)] = &[
     ("cortenctl", 2),
     ("kube-apiserver", 60),
     ("kube-controller-manager", 19),
-    ("machine-config", 14),
     ("metal-controller-manager", 2),
     ("qemu", 1),
     ("store", 11),

@@ -8,7 +8,7 @@ use base64::engine::general_purpose::STANDARD;
 use crate::config::Authority;
 use crate::problem::{Problem, Problems};
 use crate::read::{self, DOMAIN, PODS, SERVICES};
-use crate::values;
+use crate::values::{self, Invalid};
 
 /// The secrets of a new cluster. Certificates and keys are PEM-encoded.
 #[derive(Debug, Clone)]
@@ -54,7 +54,7 @@ pub fn generate(cluster: &Cluster, secrets: &Secrets) -> Result<Documents, Probl
     Ok(documents)
 }
 
-fn argument(what: &str, value: &str, check: impl Fn(&str) -> Result<(), String>) -> Result<(), Problems> {
+fn argument(what: &str, value: &str, check: impl Fn(&str) -> Result<(), Invalid>) -> Result<(), Problems> {
     check(value).map_err(|phrase| Problems {
         file: what.to_owned(),
         list: vec![Problem { line: 0, path: String::new(), message: format!("{value:?} {phrase}") }],

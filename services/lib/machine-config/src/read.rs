@@ -10,7 +10,7 @@ use crate::config::{
 };
 use crate::problem::{Problem, Problems};
 use crate::reader::{Field, Map, Report};
-use crate::values;
+use crate::values::{self, Invalid};
 
 /// Parses and validates a document. `file` is only used in error messages.
 pub fn parse(file: &str, text: &str) -> Result<Config, Problems> {
@@ -44,7 +44,7 @@ struct Keys {
 fn document(root: Map<'_>) -> Option<Config> {
     let version = root
         .required("version")
-        .and_then(|f| f.parse(|v| if v == "v1" { Ok(()) } else { Err("is not a supported version (v1)".to_owned()) }));
+        .and_then(|f| f.parse(|v| if v == "v1" { Ok(()) } else { Err("is not a supported version (v1)".into()) }));
     let machine_field = root.required("machine");
     let cluster_field = root.required("cluster");
     let machine_map = machine_field.as_ref().map(Field::map);
@@ -71,11 +71,11 @@ fn control_plane_role(keys: Keys) -> Option<ControlPlane> {
     })
 }
 
-fn machine_type(text: &str) -> Result<bool, String> {
+fn machine_type(text: &str) -> Result<bool, Invalid> {
     match text {
         "controlplane" => Ok(true),
         "worker" => Ok(false),
-        _ => Err("is not a machine type (controlplane or worker)".to_owned()),
+        _ => Err("is not a machine type (controlplane or worker)".into()),
     }
 }
 
@@ -179,7 +179,7 @@ fn extra_args(map: &Map<'_>) -> BTreeMap<String, String> {
         if name.is_empty() || name.starts_with('-') || name.contains(['=', '\n']) {
             value.reject("is not a valid flag name (omit the leading dashes)");
         } else if let Some(text) =
-            value.parse(|v| if v.contains('\n') { Err("must be a single line".to_owned()) } else { Ok(v.to_owned()) })
+            value.parse(|v| if v.contains('\n') { Err("must be a single line".into()) } else { Ok(v.to_owned()) })
         {
             flags.insert(name.to_owned(), text);
         }
@@ -304,10 +304,10 @@ fn one_subnet(
     item.parse(|text| {
         let net = values::network(text)?;
         if !net.addr().is_ipv4() {
-            return Err("is not an IPv4 network (IPv6 pods and services are not supported yet)".to_owned());
+            return Err("is not an IPv4 network (IPv6 pods and services are not supported yet)".into());
         }
         if !prefixes.contains(&net.prefix_len()) {
-            return Err(format!("must have a prefix from /{} to /{}", prefixes.start(), prefixes.end()));
+            return Err(format!("must have a prefix from /{} to /{}", prefixes.start(), prefixes.end()).into());
         }
         Ok(net)
     })

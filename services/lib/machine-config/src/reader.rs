@@ -6,6 +6,7 @@ use apimachinery::yaml::Lines;
 use serde_json::{Map as Object, Value};
 
 use crate::problem::Problem;
+use crate::values::Invalid;
 
 /// Collects the validation errors of one document.
 pub(crate) struct Report {
@@ -110,15 +111,15 @@ impl<'a> Field<'a> {
         number
     }
 
-    /// Parses a string with `check`, whose error is a phrase that follows the quoted value ("is not an address").
-    pub(crate) fn parse<T>(&self, check: impl Fn(&str) -> Result<T, String>) -> Option<T> {
+    /// Parses a string with `check`, recording its error after the quoted value.
+    pub(crate) fn parse<T>(&self, check: impl Fn(&str) -> Result<T, Invalid>) -> Option<T> {
         let text = self.text()?;
         check(text).map_err(|phrase| self.reject(format!("{text:?} {phrase}"))).ok()
     }
 
     /// Like [`Field::parse`] for values that must not be repeated in a message.
-    pub(crate) fn parse_secret<T>(&self, check: impl Fn(&str) -> Result<T, String>) -> Option<T> {
-        check(self.text()?).map_err(|phrase| self.reject(phrase)).ok()
+    pub(crate) fn parse_secret<T>(&self, check: impl Fn(&str) -> Result<T, Invalid>) -> Option<T> {
+        check(self.text()?).map_err(|phrase| self.reject(phrase.to_string())).ok()
     }
 
     /// Returns the raw value, for another program to validate.

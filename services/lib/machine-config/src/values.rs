@@ -1,5 +1,6 @@
-//! Validators for single values. An error is a phrase that follows the quoted value.
+//! Validators for single values.
 
+use std::fmt;
 use std::net::IpAddr;
 
 use base64::Engine as _;
@@ -8,24 +9,46 @@ use ipnet::IpNet;
 
 use crate::config::Endpoint;
 
-pub(crate) fn address(text: &str) -> Result<IpAddr, String> {
-    text.parse().map_err(|_| "is not an IP address".to_owned())
+/// The fault in a value, as a phrase that follows the quoted value: "is not an address".
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) struct Invalid(String);
+
+impl From<String> for Invalid {
+    fn from(phrase: String) -> Self {
+        Self(phrase)
+    }
 }
 
-pub(crate) fn address_with_prefix(text: &str) -> Result<IpNet, String> {
-    text.parse().map_err(|_| "is not an address with prefix".to_owned())
+impl From<&str> for Invalid {
+    fn from(phrase: &str) -> Self {
+        Self(phrase.to_owned())
+    }
 }
 
-pub(crate) fn network(text: &str) -> Result<IpNet, String> {
-    let net: IpNet = text.parse().map_err(|_| "is not a network with prefix".to_owned())?;
+impl fmt::Display for Invalid {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(&self.0)
+    }
+}
+
+pub(crate) fn address(text: &str) -> Result<IpAddr, Invalid> {
+    text.parse().map_err(|_| "is not an IP address".into())
+}
+
+pub(crate) fn address_with_prefix(text: &str) -> Result<IpNet, Invalid> {
+    text.parse().map_err(|_| "is not an address with prefix".into())
+}
+
+pub(crate) fn network(text: &str) -> Result<IpNet, Invalid> {
+    let net: IpNet = text.parse().map_err(|_| "is not a network with prefix")?;
     if net.addr() != net.network() {
-        return Err(format!("has host bits set (did you mean {}?)", net.trunc()));
+        return Err(format!("has host bits set (did you mean {}?)", net.trunc()).into());
     }
     Ok(net)
 }
 
 /// Validates a CIDR, a `first-last` range or an address. Returns the string, since its consumer parses it again.
-pub(crate) fn address_range(text: &str) -> Result<String, String> {
+pub(crate) fn address_range(text: &str) -> Result<String, Invalid> {
     let is_valid = if text.contains('/') {
         network(text)?;
         true
@@ -35,26 +58,26 @@ pub(crate) fn address_range(text: &str) -> Result<String, String> {
     } else {
         text.parse::<IpAddr>().is_ok()
     };
-    if is_valid { Ok(text.to_owned()) } else { Err("is not a network, a range first-last or an address".to_owned()) }
+    if is_valid { Ok(text.to_owned()) } else { Err("is not a network, a range first-last or an address".into()) }
 }
 
 /// Validates a lower-case RFC 1123 label, for use as a node name.
-pub(crate) fn host_name(text: &str) -> Result<String, String> {
+pub(crate) fn host_name(text: &str) -> Result<String, Invalid> {
     if text.len() > 63 || text.contains('.') || !is_dns_name(text) {
-        return Err("is not a host name (lower-case letters, digits and dashes, at most 63)".to_owned());
+        return Err("is not a host name (lower-case letters, digits and dashes, at most 63)".into());
     }
     Ok(text.to_owned())
 }
 
-pub(crate) fn dns_name(text: &str) -> Result<String, String> {
-    if is_dns_name(text) { Ok(text.to_owned()) } else { Err("is not a DNS name".to_owned()) }
+pub(crate) fn dns_name(text: &str) -> Result<String, Invalid> {
+    if is_dns_name(text) { Ok(text.to_owned()) } else { Err("is not a DNS name".into()) }
 }
 
-pub(crate) fn name_or_address(text: &str) -> Result<String, String> {
+pub(crate) fn name_or_address(text: &str) -> Result<String, Invalid> {
     if text.parse::<IpAddr>().is_ok() || is_dns_name(text) {
         Ok(text.to_owned())
     } else {
-        Err("is neither a DNS name nor an IP address".to_owned())
+        Err("is neither a DNS name nor an IP address".into())
     }
 }
 
@@ -70,11 +93,11 @@ fn is_dns_name(text: &str) -> bool {
 }
 
 /// Validates a bootstrap token, `ID.SECRET`.
-pub(crate) fn token(text: &str) -> Result<String, String> {
+pub(crate) fn token(text: &str) -> Result<String, Invalid> {
     if is_token(text) {
         return Ok(text.to_owned());
     }
-    Err("must be a bootstrap token from `cortenctl token create` (abcdef.0123456789abcdef)".to_owned())
+    Err("must be a bootstrap token from `cortenctl token create` (abcdef.0123456789abcdef)".into())
 }
 
 /// Checks for the bootstrap token format, `[a-z0-9]{6}.[a-z0-9]{16}`.
@@ -85,16 +108,16 @@ pub fn is_token(text: &str) -> bool {
 }
 
 /// IFNAMSIZ leaves 15 bytes; the kernel refuses slashes and white space.
-pub(crate) fn interface(text: &str) -> Result<String, String> {
+pub(crate) fn interface(text: &str) -> Result<String, Invalid> {
     let is_valid = text.len() <= 15
         && text != "."
         && text != ".."
         && text.bytes().all(|b| b.is_ascii_graphic() && b != b'/' && b != b':');
-    if is_valid { Ok(text.to_owned()) } else { Err("is not an interface name".to_owned()) }
+    if is_valid { Ok(text.to_owned()) } else { Err("is not an interface name".into()) }
 }
 
-pub(crate) fn endpoint(text: &str) -> Result<Endpoint, String> {
-    let form = || "is not of the form https://host:port".to_owned();
+pub(crate) fn endpoint(text: &str) -> Result<Endpoint, Invalid> {
+    let form = || Invalid::from("is not of the form https://host:port");
     let rest = text.strip_prefix("https://").ok_or_else(form)?;
     let rest = rest.strip_suffix('/').unwrap_or(rest);
     let (host, port) = rest.rsplit_once(':').ok_or_else(form)?;
@@ -107,22 +130,22 @@ pub(crate) fn endpoint(text: &str) -> Result<Endpoint, String> {
     Ok(Endpoint { host, port })
 }
 
-pub(crate) fn certificate(text: &str) -> Result<String, String> {
+pub(crate) fn certificate(text: &str) -> Result<String, Invalid> {
     pem(text, "CERTIFICATE")
 }
 
-pub(crate) fn private_key(text: &str) -> Result<String, String> {
+pub(crate) fn private_key(text: &str) -> Result<String, Invalid> {
     pem(text, "PRIVATE KEY")
 }
 
 /// Decodes base64-encoded PEM that has a block whose label ends in `label`, so "EC PRIVATE KEY" counts as a private
 /// key.
-fn pem(text: &str, label: &str) -> Result<String, String> {
+fn pem(text: &str, label: &str) -> Result<String, Invalid> {
     let compact: String = text.split_whitespace().collect();
-    let bytes = STANDARD.decode(compact).map_err(|_| "is not base64".to_owned())?;
-    let pem = String::from_utf8(bytes).map_err(|_| "is not base64-encoded PEM".to_owned())?;
+    let bytes = STANDARD.decode(compact).map_err(|_| "is not base64")?;
+    let pem = String::from_utf8(bytes).map_err(|_| "is not base64-encoded PEM")?;
     let found = pem.lines().any(|l| {
         l.strip_prefix("-----BEGIN ").and_then(|l| l.strip_suffix("-----")).is_some_and(|l| l.ends_with(label))
     });
-    if found { Ok(pem) } else { Err(format!("is not base64-encoded PEM with a {}", label.to_lowercase())) }
+    if found { Ok(pem) } else { Err(format!("is not base64-encoded PEM with a {}", label.to_lowercase()).into()) }
 }
