@@ -10,6 +10,8 @@ use daemon::backoff::Backoff;
 use init_api::{Request, Target};
 use machine_config::{Config, Role};
 use tokio::net::TcpListener;
+use tokio::sync::watch;
+use tokio::task::JoinSet;
 
 use crate::config::ConfigError;
 use crate::credentials::{self, Node};
@@ -87,6 +89,8 @@ async fn print_apply_hint(machine: &Machine, network: Option<&mut Network>) -> s
 }
 
 async fn configured(machine: Arc<Machine>, config: Config, id: &str, shutdown: Shutdown) -> daemon::Outcome {
+    let current = watch::Sender::new(Arc::new(config.clone()));
+    let _subsystems = subsystems(&machine, &current.subscribe());
     let mut network = bring_up(&machine, Desired::from_config(&config.machine), id).await;
     let node = network.wait_for_address().await;
     machine.stages.done("network", format!("{} {}", node.hostname, node.ip));
@@ -103,6 +107,12 @@ async fn configured(machine: Arc<Machine>, config: Config, id: &str, shutdown: S
     files::write_all(&machine.paths, &entries)?;
     machine.stages.done("services", format!("{} files", entries.len()));
     serve(machine, config, node, shutdown).await
+}
+
+/// Starts the tasks that converge on each new configuration. They end when the result is dropped.
+fn subsystems(_machine: &Arc<Machine>, _config: &watch::Receiver<Arc<Config>>) -> JoinSet<()> {
+    // One line each: `tasks.spawn(name::run(machine.clone(), config.clone()));`
+    JoinSet::new()
 }
 
 /// Starts both servers, sets the target, and runs the background tasks until shutdown.
