@@ -1,9 +1,70 @@
-//! The boot-time clock, which continues in suspend.
+//! The boot-time clock, which continues in suspend, and adjustments of the system clock (adjtimex(2)).
+#![allow(unsafe_code)]
 
+use crate::{Error, Result};
 use nix::time::{ClockId, clock_gettime};
 use std::time::Duration;
+
+const NANOS_PER_SECOND: i64 = 1_000_000_000;
 
 /// Returns the time since the kernel started (CLOCK_BOOTTIME). Reading this clock cannot fail.
 pub fn since_boot() -> Duration {
     clock_gettime(ClockId::CLOCK_BOOTTIME).map(Duration::from).unwrap_or_default()
+}
+
+/// A leap second at the end of the current UTC day.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Leap {
+    Insert,
+    Delete,
+}
+
+/// A measurement for the kernel's phase-locked loop.
+#[derive(Debug, Clone, Copy)]
+pub struct Correction {
+    /// Positive if the clock is behind. The kernel limits it to half a second.
+    pub offset_nanos: i64,
+    /// The maximum error of the measurement.
+    pub error: Duration,
+    /// The time until the next measurement, which sets the loop's time constant.
+    pub interval: Duration,
+    pub leap: Option<Leap>,
+}
+
+/// Moves the system clock by this offset at once. The kernel then considers it unsynchronized.
+pub fn step(offset_nanos: i64) -> Result<()> {
+    adjust(|timex| {
+        timex.modes = libc::ADJ_SETOFFSET | libc::ADJ_NANO;
+        timex.time.tv_sec = offset_nanos.div_euclid(NANOS_PER_SECOND);
+        // With ADJ_NANO this field holds nanoseconds. It must not be negative.
+        timex.time.tv_usec = offset_nanos.rem_euclid(NANOS_PER_SECOND);
+    })
+}
+
+/// Slews the system clock and marks it as synchronized, which makes the kernel copy it to the RTC every 11 minutes.
+pub fn discipline(correction: &Correction) -> Result<()> {
+    adjust(|timex| {
+        let errors = libc::ADJ_MAXERROR | libc::ADJ_ESTERROR;
+        timex.modes = libc::ADJ_STATUS | libc::ADJ_NANO | libc::ADJ_OFFSET | libc::ADJ_TIMECONST | errors;
+        timex.status = match correction.leap {
+            Some(Leap::Insert) => libc::STA_PLL | libc::STA_INS,
+            Some(Leap::Delete) => libc::STA_PLL | libc::STA_DEL,
+            None => libc::STA_PLL,
+        };
+        timex.offset = correction.offset_nanos;
+        timex.constant = i64::from(correction.interval.as_secs().max(1).ilog2().saturating_sub(4));
+        timex.maxerror = i64::try_from(correction.error.as_micros()).unwrap_or(i64::MAX);
+        timex.esterror = timex.maxerror;
+    })
+}
+
+fn adjust(fill: impl FnOnce(&mut libc::timex)) -> Result<()> {
+    // SAFETY: the structure consists of integers, for which zero is valid.
+    let mut timex: libc::timex = unsafe { std::mem::zeroed() };
+    fill(&mut timex);
+    // SAFETY: the pointer is valid during the call, which does not keep it.
+    match unsafe { libc::adjtimex(&raw mut timex) } {
+        -1 => Err(Error::last("adjtimex", "CLOCK_REALTIME")),
+        _ => Ok(()),
+    }
 }

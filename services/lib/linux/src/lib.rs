@@ -21,5 +21,6 @@ pub mod path_fd;
 pub mod process;
 pub mod swap;
 pub mod sysctl;
+pub mod watchdog;
 
 pub use error::{Error, Result};

@@ -1,0 +1,50 @@
+//! Watchdog timers, which reset the machine unless they are fed.
+#![allow(unsafe_code)]
+
+use crate::{Error, Result};
+use std::fs::File;
+use std::io::Write;
+use std::os::fd::AsRawFd;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+/// `_IOWR('W', 6, int)` of linux/watchdog.h.
+const WDIOC_SETTIMEOUT: libc::Ioctl = 0xc004_5706;
+
+/// An armed watchdog. It keeps running if it is dropped or its process dies.
+#[derive(Debug)]
+pub struct Watchdog {
+    file: File,
+    path: PathBuf,
+}
+
+impl Watchdog {
+    /// Opens the device, which arms it with the driver's timeout.
+    pub fn arm(path: &Path) -> Result<Watchdog> {
+        let file = File::options().write(true).open(path).map_err(|e| Error::at("open", path, e))?;
+        Ok(Watchdog { file, path: path.to_owned() })
+    }
+
+    /// Sets the timeout in whole seconds and returns the one that the hardware has chosen.
+    pub fn set_timeout(&self, timeout: Duration) -> Result<Duration> {
+        let mut seconds = libc::c_int::try_from(timeout.as_secs()).unwrap_or(libc::c_int::MAX);
+        // SAFETY: the request reads and writes one int, which outlives the call.
+        match unsafe { libc::ioctl(self.file.as_raw_fd(), WDIOC_SETTIMEOUT, &raw mut seconds) } {
+            -1 => Err(Error::last("WDIOC_SETTIMEOUT", self.path.display().to_string())),
+            _ => Ok(Duration::from_secs(seconds.unsigned_abs().into())),
+        }
+    }
+
+    pub fn feed(&self) -> Result<()> {
+        self.write(b"\0")
+    }
+
+    /// Stops the timer with the "magic close", unless its driver was loaded with `nowayout`.
+    pub fn disarm(self) -> Result<()> {
+        self.write(b"V")
+    }
+
+    fn write(&self, bytes: &[u8]) -> Result<()> {
+        (&self.file).write_all(bytes).map_err(|e| Error::at("write", &self.path, e))
+    }
+}
