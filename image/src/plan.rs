@@ -64,7 +64,6 @@ const LINKS: &[(&str, &str)] = &[
 
 /// Static files, as path and content.
 const FILES: &[(&str, &str)] = &[
-    ("etc/containerd/config.toml", include_str!("../files/containerd.toml")),
     ("etc/nsswitch.conf", "passwd: files\ngroup: files\nhosts: files dns\n"),
     ("etc/passwd", "root:x:0:0:root:/root:/sbin/nologin\nnobody:x:65534:65534:nobody:/:/sbin/nologin\n"),
     ("etc/group", "root:x:0:\ntty:x:5:\nnogroup:x:65534:\n"),

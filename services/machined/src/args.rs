@@ -7,6 +7,7 @@ use machine_config::{ApiServer, Config, ControlPlane, Role};
 use node_services::{Arg, Args, SERVICES, Spec};
 use serde_json::{Value, json};
 
+use crate::containerd;
 use crate::credentials::Node;
 use crate::files::Entry;
 
@@ -29,6 +30,7 @@ pub(crate) fn files(config: &Config, node: &Node, cgroup_v2: bool) -> Vec<Entry>
     let services = SERVICES.iter().filter(|spec| spec.target <= target(config));
     let mut files: Vec<Entry> = services.filter_map(|spec| args_file(spec, config, node)).collect();
     files.push(Entry::secret("/etc/kubernetes/kubelet.yaml", kubelet_configuration(config, cgroup_v2)));
+    files.extend(containerd::files());
     if let Role::ControlPlane(own) = &config.role {
         files.extend(api_server_files(&own.api_server));
     }
@@ -64,9 +66,11 @@ fn render(arg: Arg, service: &str, config: &Config, node: &Node) -> String {
 /// Builds the arguments of a service with [`Args::Computed`]. A test checks that none is missing here.
 fn computed(service: &str, config: &Config, node: &Node) -> Option<Vec<String>> {
     Some(match (service, &config.role) {
+        ("containerd", _) => vec![format!("--config={}", containerd::CONFIG)],
         ("store", _) => store(node),
         ("kube-apiserver", Role::ControlPlane(own)) => kube_apiserver(config, own, node),
         ("kube-controller-manager", _) => kube_controller_manager(config),
+        ("kube-scheduler", _) => kube_scheduler(),
         ("metal-controller-manager", _) => metal_controller_manager(config, node),
         ("kubelet", _) => kubelet(config, node),
         _ => return None,
@@ -183,6 +187,14 @@ fn kube_controller_manager(config: &Config) -> Vec<String> {
         format!("--cluster-cidr={}", config.cluster.pod_subnet),
         format!("--service-cluster-ip-range={}", config.cluster.service_subnet),
         "--use-service-account-credentials".to_owned(),
+        "--leader-elect".to_owned(),
+    ]
+}
+
+fn kube_scheduler() -> Vec<String> {
+    vec![
+        "--kubeconfig=/etc/kubernetes/kube-scheduler.conf".to_owned(),
+        "--bind-address=127.0.0.1".to_owned(),
         "--leader-elect".to_owned(),
     ]
 }

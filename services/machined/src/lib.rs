@@ -12,6 +12,7 @@ mod api_proxy;
 mod args;
 mod boot;
 mod config;
+mod containerd;
 mod credentials;
 mod files;
 mod images;

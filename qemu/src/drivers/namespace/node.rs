@@ -96,7 +96,6 @@ pub fn inside(arguments: &Arguments) -> Result<()> {
         CONFIG_INSIDE,
         &fs::read(&arguments.config).with_context(|| arguments.config.display().to_string())?,
     )?;
-    adapt_containerd(root)?;
     mount::pivot_into(root)?;
     let config = arguments.config_argument.clone().unwrap_or_else(|| format!("/{CONFIG_INSIDE}"));
     let error = Command::new("/sbin/init")
@@ -143,15 +142,4 @@ fn give_file(root: &Path, path: &str, content: &[u8]) -> Result<()> {
         fs::create_dir_all(folder).with_context(|| folder.display().to_string())?;
     }
     write_secret(&target, content)
-}
-
-/// Works around hosts that deny negative OOM scores even to root, where runc fails with a misleading message.
-fn adapt_containerd(root: &Path) -> Result<()> {
-    const TABLE: &str = "[plugins.\"io.containerd.grpc.v1.cri\"]";
-    let path = root.join("etc/containerd/config.toml");
-    let text = fs::read_to_string(&path).with_context(|| path.display().to_string())?;
-    let adapted = text.replacen(TABLE, &format!("{TABLE}\n  restrict_oom_score_adj = true"), 1);
-    give_file(root, "run/corten-config/containerd.toml", adapted.as_bytes())?;
-    mount::bind(&root.join("run/corten-config/containerd.toml"), &path)?;
-    Ok(())
 }

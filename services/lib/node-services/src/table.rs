@@ -24,7 +24,13 @@ pub const SERVICES: &[Spec] = &[
         control_plane_client: true,
         ..Spec::new("machined")
     },
-    Spec { is_applet: false, grace_ms: 10_000, privileges: Privileges::All, ..Spec::new("containerd") },
+    Spec {
+        is_applet: false,
+        grace_ms: 10_000,
+        privileges: Privileges::All,
+        args: Args::Computed,
+        ..Spec::new("containerd")
+    },
     Spec { args: Args::Computed, ..control_plane("store") },
     Spec { after: &["store"], outlives: &["kubelet"], args: Args::Computed, ..control_plane("kube-apiserver") },
     Spec {
@@ -36,7 +42,7 @@ pub const SERVICES: &[Spec] = &[
     Spec {
         after: &["kube-apiserver"],
         control_plane_client: true,
-        args: Args::List(&[Arg::Kubeconfig, Arg::Literal("--bind-address=127.0.0.1"), Arg::Literal("--leader-elect")]),
+        args: Args::Computed,
         ..control_plane("kube-scheduler")
     },
     Spec {
