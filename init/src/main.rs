@@ -240,6 +240,7 @@ impl Init {
         let event = match request {
             Request::ServiceList => return Reply::Services(self.supervisor.list()),
             Request::BootReport => return Reply::Boot(self.state.stages.clone()),
+            Request::MountData => return self.state.data_error.clone().map_or(Reply::Done, Reply::Rejected),
             Request::Reboot => return self.begin_shutdown(PowerAction::Reboot),
             Request::Shutdown => return self.begin_shutdown(PowerAction::PowerOff),
             Request::Reset => return self.begin_shutdown(PowerAction::Reset),

@@ -31,6 +31,7 @@ pub fn encode_request(request: &Request) -> Vec<u8> {
             w.tagged(10, name);
             w.u64(*ms);
         }
+        Request::MountData => w.u8(11),
     }
     w.frame()
 }
@@ -54,6 +55,7 @@ pub fn decode_request(bytes: &[u8]) -> Result<Option<(Request, usize)>, Malforme
         8 => Request::BootReport,
         9 => Request::Reset,
         10 => Request::ServiceGrace(r.text()?, r.u64()?),
+        11 => Request::MountData,
         _ => return Err(Malformed("unknown request")),
     };
     r.end()?;
@@ -251,6 +253,7 @@ mod tests {
             Request::Reset,
             Request::ServiceGrace("kubelet".into(), 120_000),
             Request::BootReport,
+            Request::MountData,
         ];
         for request in requests {
             let mut bytes = encode_request(&request);

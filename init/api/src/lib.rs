@@ -52,6 +52,8 @@ pub enum Request {
     Reset,
     /// List the stages of this boot with their completion times.
     BootReport,
+    /// Mount STATE and DATA unless they are mounted. Rejected, with the reason, if that is impossible.
+    MountData,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]

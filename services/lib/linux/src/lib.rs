@@ -8,6 +8,7 @@
 mod cap;
 mod error;
 
+pub mod block;
 pub mod cgroup;
 pub mod clock;
 pub mod kmsg;

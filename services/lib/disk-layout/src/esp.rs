@@ -1,0 +1,30 @@
+//! The contents of the EFI system partition. Paths are relative to its root.
+
+/// Label of the FAT32 file system.
+pub const LABEL: &str = "CORTEN-ESP";
+
+/// Directories, each after its parent.
+pub const DIRECTORIES: [&str; 4] = ["EFI", "EFI/BOOT", "EFI/Linux", "loader"];
+
+/// Path of systemd-boot. Firmware starts this file even without a boot entry.
+pub const LOADER: &str = "EFI/BOOT/BOOTX64.EFI";
+
+/// Absolute path of systemd-boot in the root file system, from which it is installed.
+pub const LOADER_SOURCE: &str = "/usr/lib/systemd/boot/efi/systemd-bootx64.efi";
+
+pub const LOADER_CONF: &str = "loader/loader.conf";
+
+/// Text of [`LOADER_CONF`]. The default is a pattern: an exact name would start even with no tries left.
+pub const LOADER_CONF_TEXT: &str = "default corten-*.efi\ntimeout 0\neditor no\n";
+
+/// The slot that an installation fills with a unified kernel image.
+pub const SLOT_A: &str = "EFI/Linux/corten-a.efi";
+
+/// The other slot. While it is on trial, its name has a boot counter: `corten-b+3.efi`.
+pub const SLOT_B: &str = "EFI/Linux/corten-b.efi";
+
+/// Volume ID of the ISO image.
+pub const ISO_LABEL: &str = "CORTEN";
+
+/// The file in the ISO image that holds a FAT file system laid out like the ESP.
+pub const ISO_IMAGE: &str = "efi.img";

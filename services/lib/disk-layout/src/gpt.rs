@@ -1,0 +1,191 @@
+//! Reads and writes GUID partition tables (UEFI specification, chapter 5).
+
+use std::io::{self, Read, Seek, SeekFrom, Write};
+
+use crate::guid::Guid;
+
+const SIGNATURE: &[u8] = b"EFI PART";
+const HEADER_BYTES: usize = 92;
+const ENTRY_BYTES: usize = 128;
+const ENTRIES: usize = 128;
+const ARRAY_BYTES: u64 = (ENTRIES * ENTRY_BYTES) as u64;
+/// Limit on the entry array of a foreign table, whose header may claim any size.
+const MAX_ARRAY_BYTES: u64 = 1 << 20;
+/// Offset of the four partition records in a master boot record (MBR).
+const MBR_RECORDS: usize = 446;
+const MBR_PROTECTIVE_TYPE: u8 = 0xEE;
+
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Table {
+    /// Logical sector size in bytes.
+    pub sector_size: u64,
+    /// Size of the disk in bytes. The backup table is written at this end.
+    pub disk_size: u64,
+    pub guid: Guid,
+    pub partitions: Vec<Partition>,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Partition {
+    /// Position in the table, from 1, as in the device name.
+    pub number: u32,
+    pub kind: Guid,
+    pub guid: Guid,
+    /// Offset on the disk in bytes.
+    pub start: u64,
+    /// Size of the partition in bytes.
+    pub size: u64,
+    pub attributes: u64,
+    pub name: String,
+}
+
+impl Table {
+    /// Reads the primary table, or the backup if that is damaged. Like the kernel, it ignores both unless there is a
+    /// protective MBR, since other formats often leave an old backup in place.
+    pub fn read(disk: &mut (impl Read + Seek), sector_size: u64, disk_size: u64) -> io::Result<Option<Table>> {
+        if disk_size < 3 * sector_size || !has_protective_mbr(disk)? {
+            return Ok(None);
+        }
+        for sector in [1, disk_size / sector_size - 1] {
+            if let Some(table) = read_copy(disk, sector, sector_size, disk_size)? {
+                return Ok(Some(table));
+            }
+        }
+        Ok(None)
+    }
+
+    /// Writes both copies. If writes are synchronous, a power cut leaves either the old or the new table readable.
+    pub fn write(&self, disk: &mut (impl Read + Write + Seek)) -> io::Result<()> {
+        let last = self.disk_size / self.sector_size - 1;
+        let backup_array = last - ARRAY_BYTES / self.sector_size;
+        let array = self.array();
+        let primary = [self.protective_mbr(), self.header(1, last, 2, &array), array.clone()].concat();
+        let backup = [array.clone(), self.header(last, 1, backup_array, &array)].concat();
+        let mut copies = [(backup_array * self.sector_size, backup), (0, primary)];
+        // On a new disk, a backup alone would be neither a table nor blank.
+        if !has_protective_mbr(disk)? {
+            copies.reverse();
+        }
+        for (offset, bytes) in copies {
+            disk.seek(SeekFrom::Start(offset))?;
+            disk.write_all(&bytes)?;
+        }
+        disk.flush()
+    }
+
+    /// Returns the byte offset at which the backup table begins.
+    pub(crate) fn usable_end(&self) -> u64 {
+        (self.disk_size / self.sector_size - 1) * self.sector_size - ARRAY_BYTES
+    }
+
+    fn protective_mbr(&self) -> Vec<u8> {
+        let sectors = u32::try_from(self.disk_size / self.sector_size - 1).unwrap_or(u32::MAX);
+        let mut sector = vec![0; self.sector_size as usize];
+        put(&mut sector, MBR_RECORDS, &[0, 0, 2, 0, MBR_PROTECTIVE_TYPE, 0xFF, 0xFF, 0xFF, 1, 0, 0, 0]);
+        put(&mut sector, MBR_RECORDS + 12, &sectors.to_le_bytes());
+        put(&mut sector, 510, &[0x55, 0xAA]);
+        sector
+    }
+
+    fn header(&self, own_sector: u64, other_sector: u64, array_sector: u64, array: &[u8]) -> Vec<u8> {
+        let fields: [&[u8]; 13] = [
+            SIGNATURE,
+            &[0, 0, 1, 0],
+            &(HEADER_BYTES as u32).to_le_bytes(),
+            // The checksum, and four reserved bytes.
+            &[0; 8],
+            &own_sector.to_le_bytes(),
+            &other_sector.to_le_bytes(),
+            &(2 + ARRAY_BYTES / self.sector_size).to_le_bytes(),
+            &(self.usable_end() / self.sector_size - 1).to_le_bytes(),
+            &self.guid.to_bytes(),
+            &array_sector.to_le_bytes(),
+            &(ENTRIES as u32).to_le_bytes(),
+            &(ENTRY_BYTES as u32).to_le_bytes(),
+            &crc32fast::hash(array).to_le_bytes(),
+        ];
+        let mut sector = fields.concat();
+        let checksum = crc32fast::hash(&sector);
+        put(&mut sector, 16, &checksum.to_le_bytes());
+        sector.resize(self.sector_size as usize, 0);
+        sector
+    }
+
+    fn array(&self) -> Vec<u8> {
+        let mut array = vec![0; ENTRIES * ENTRY_BYTES];
+        for (number, entry) in (1..).zip(array.chunks_mut(ENTRY_BYTES)) {
+            let Some(partition) = self.partitions.iter().find(|p| p.number == number) else { continue };
+            let name: Vec<u8> = partition.name.encode_utf16().take(36).flat_map(u16::to_le_bytes).collect();
+            let fields: [&[u8]; 6] = [
+                &partition.kind.to_bytes(),
+                &partition.guid.to_bytes(),
+                &(partition.start / self.sector_size).to_le_bytes(),
+                &((partition.start + partition.size) / self.sector_size - 1).to_le_bytes(),
+                &partition.attributes.to_le_bytes(),
+                &name,
+            ];
+            put(entry, 0, &fields.concat());
+        }
+        array
+    }
+}
+
+fn has_protective_mbr(disk: &mut (impl Read + Seek)) -> io::Result<bool> {
+    let mbr = read_at(disk, 0, 512)?;
+    Ok(mbr[510..] == [0x55, 0xAA] && mbr[MBR_RECORDS..510].chunks(16).any(|record| record[4] == MBR_PROTECTIVE_TYPE))
+}
+
+fn read_copy(disk: &mut (impl Read + Seek), sector: u64, sector_size: u64, size: u64) -> io::Result<Option<Table>> {
+    let mut header = read_at(disk, sector * sector_size, sector_size)?;
+    let word = |offset| u32::from_le_bytes(get(&header, offset));
+    let (length, checksum, entries, entry_bytes, array_checksum) = (word(12), word(16), word(80), word(84), word(88));
+    put(&mut header, 16, &[0; 4]);
+    let array_start = u64::from_le_bytes(get(&header, 72)).saturating_mul(sector_size);
+    let array_bytes = u64::from(entries) * u64::from(entry_bytes);
+    let is_valid = header.starts_with(SIGNATURE)
+        && header.get(..length as usize).is_some_and(|covered| crc32fast::hash(covered) == checksum)
+        && entry_bytes as usize >= ENTRY_BYTES
+        && array_bytes <= MAX_ARRAY_BYTES
+        && array_start.saturating_add(array_bytes) <= size;
+    if !is_valid {
+        return Ok(None);
+    }
+    let array = read_at(disk, array_start, array_bytes)?;
+    if crc32fast::hash(&array) != array_checksum {
+        return Ok(None);
+    }
+    let entries = (1..).zip(array.chunks(entry_bytes as usize));
+    let partitions = entries.filter_map(|(number, entry)| partition(number, entry, sector_size)).collect();
+    Ok(Some(Table { sector_size, disk_size: size, guid: Guid::from_bytes(get(&header, 56)), partitions }))
+}
+
+fn partition(number: u32, entry: &[u8], sector_size: u64) -> Option<Partition> {
+    let kind = Some(Guid::from_bytes(get(entry, 0))).filter(|kind| kind.0 != 0)?;
+    let start = u64::from_le_bytes(get(entry, 32)).checked_mul(sector_size)?;
+    let end = u64::from_le_bytes(get(entry, 40)).checked_add(1)?.checked_mul(sector_size)?;
+    let units = (56..ENTRY_BYTES).step_by(2).map(|offset| u16::from_le_bytes(get(entry, offset)));
+    Some(Partition {
+        number,
+        kind,
+        guid: Guid::from_bytes(get(entry, 16)),
+        start,
+        size: end.checked_sub(start)?,
+        attributes: u64::from_le_bytes(get(entry, 48)),
+        name: String::from_utf16_lossy(&units.take_while(|unit| *unit != 0).collect::<Vec<_>>()),
+    })
+}
+
+fn read_at(disk: &mut (impl Read + Seek), offset: u64, length: u64) -> io::Result<Vec<u8>> {
+    let mut bytes = vec![0; length as usize];
+    disk.seek(SeekFrom::Start(offset))?;
+    disk.read_exact(&mut bytes)?;
+    Ok(bytes)
+}
+
+fn get<const N: usize>(bytes: &[u8], offset: usize) -> [u8; N] {
+    std::array::from_fn(|i| bytes[offset + i])
+}
+
+fn put(bytes: &mut [u8], offset: usize, value: &[u8]) {
+    bytes[offset..][..value.len()].copy_from_slice(value);
+}

@@ -1,0 +1,16 @@
+//! The layout of a Corten disk: a GUID partition table (GPT) with an EFI system partition (ESP), STATE and DATA.
+//!
+//! Owns the partition types and sizes, the names on the ESP and the on-disk format of the table. Must never open a
+//! device or use a serialization framework, as PID 1 links it. Start reading at [`Table::new`].
+
+pub mod esp;
+pub mod ext4;
+mod gpt;
+mod guid;
+mod layout;
+#[cfg(test)]
+mod tests;
+
+pub use gpt::{Partition, Table};
+pub use guid::Guid;
+pub use layout::{DATA, ESP, IMAGE_BYTES, MIB, MIN_DISK_BYTES, STATE};

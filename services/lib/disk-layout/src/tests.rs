@@ -1,0 +1,86 @@
+use std::fs::File;
+use std::os::unix::fs::FileExt as _;
+
+use crate::{DATA, ESP, Guid, IMAGE_BYTES, MIB, STATE, Table, ext4};
+
+const SIZE: u64 = (8 << 30) + 3 * 4096;
+
+fn disk(size: u64) -> File {
+    let file = tempfile::tempfile().unwrap();
+    file.set_len(size).unwrap();
+    file
+}
+
+fn written(sector_size: u64) -> (File, Table) {
+    let (mut file, table) = (disk(SIZE), Table::new(sector_size, SIZE, || Guid::from_random(7)));
+    table.write(&mut file).unwrap();
+    (file, table)
+}
+
+#[test]
+fn guids_are_stored_in_mixed_byte_order() {
+    assert_eq!(ESP.to_string(), "c12a7328-f81f-11d2-ba4b-00a0c93ec93b");
+    assert_eq!(ESP.to_bytes(), *b"\x28\x73\x2a\xc1\x1f\xf8\xd2\x11\xba\x4b\x00\xa0\xc9\x3e\xc9\x3b");
+    assert_eq!(Guid::from_random(u128::MAX).to_string(), "ffffffff-ffff-4fff-bfff-ffffffffffff");
+}
+
+#[test]
+fn a_table_is_read_back_with_either_sector_size() {
+    for sector_size in [512, 4096] {
+        let (mut file, table) = written(sector_size);
+        assert_eq!(Table::read(&mut file, sector_size, SIZE).unwrap().as_ref(), Some(&table));
+        assert!(table.partitions.iter().all(|p| p.start % MIB == 0 && p.size % MIB == 0), "{table:?}");
+        assert_eq!([ESP, STATE, DATA].map(|kind| table.is_formatted(kind)), [true, false, false]);
+    }
+}
+
+#[test]
+fn the_backup_replaces_a_torn_primary_but_not_an_erased_one() {
+    for offset in [512 + 60, 1024 + 40] {
+        let (mut file, table) = written(512);
+        file.write_all_at(b"torn", offset).unwrap();
+        assert_eq!(Table::read(&mut file, 512, SIZE).unwrap(), Some(table));
+        file.write_all_at(&[0; 512], 0).unwrap();
+        assert_eq!(Table::read(&mut file, 512, SIZE).unwrap(), None);
+    }
+}
+
+#[test]
+fn a_flashed_image_grows_in_whole_mebibytes() {
+    let mut file = disk(IMAGE_BYTES);
+    Table::image().write(&mut file).unwrap();
+    file.set_len(SIZE).unwrap();
+    let mut table = Table::read(&mut file, 512, SIZE).unwrap().unwrap();
+    assert!(table.is_image() && table.is_corten());
+    assert_eq!(table.find(DATA).unwrap().size, MIB);
+    table.grow();
+    table.write(&mut file).unwrap();
+    let data = table.find(DATA).unwrap();
+    assert_eq!(data.start + data.size, (8 << 30) - MIB);
+    file.write_all_at(b"torn", 512).unwrap();
+    assert_eq!(Table::read(&mut file, 512, SIZE).unwrap(), Some(table), "the backup has moved to the end");
+}
+
+#[test]
+fn data_does_not_grow_over_a_later_partition() {
+    let mut table = Table { disk_size: SIZE, ..Table::image() };
+    table.partitions.push(crate::Partition { number: 4, start: 4 << 30, ..table.partitions[0].clone() });
+    let before = table.clone();
+    table.grow();
+    assert_eq!(table, before);
+}
+
+#[test]
+fn label_and_state_are_read_from_the_superblock() {
+    let mut head = vec![0; 4096];
+    assert_eq!(ext4::label(&head), None);
+    head[1024 + 56..][..2].copy_from_slice(&[0x53, 0xEF]);
+    head[ext4::LABEL_OFFSET..][..4].copy_from_slice(b"home");
+    assert_eq!(ext4::label(&head), Some("home"));
+    assert_eq!(ext4::label(&head[..1500]), None);
+    assert!(!ext4::is_clean(&head));
+    head[1024 + 58] = 1;
+    assert!(ext4::is_clean(&head));
+    head[1024 + 96] = 4;
+    assert!(!ext4::is_clean(&head));
+}
