@@ -59,7 +59,7 @@ pub fn ensure_tools(tools: &[Tool]) -> Result<()> {
     }
 }
 
-fn on_path(program: &str) -> Option<PathBuf> {
+pub fn on_path(program: &str) -> Option<PathBuf> {
     let path = std::env::var_os("PATH").unwrap_or_default();
     // mkfs and friends are not on an ordinary user's path.
     let folders = std::env::split_paths(&path).chain(["/usr/sbin".into(), "/sbin".into()]);

@@ -1,4 +1,4 @@
-//! Builds a board's image: a kernel, an initramfs containing the whole OS, OCI archives and an SBOM.
+//! Builds a board's image: a kernel, an initramfs containing the whole OS, OCI archives, an SBOM and boot media.
 //!
 //! Owns the content and the reproducible layout of an image. Must never need root, put a package manager or a shell on
 //! a node, or produce output that depends on when or by whom it was built. Start reading at [`build`]; [`plan`] lists
@@ -9,6 +9,7 @@ mod cpio;
 mod elf;
 mod host;
 mod kernel;
+mod media;
 mod oci;
 mod packages;
 mod plan;
@@ -20,6 +21,7 @@ mod tree;
 mod workspace;
 
 pub use host::{Tool, ensure_tools};
+pub use media::{Media, UKI_NAME, build as build_media};
 pub use program::{files_of_next, install_program, package_folder};
 pub use workspace::{cargo, host_binaries, root as workspace_root, target_dir};
 
@@ -49,6 +51,14 @@ pub struct Built {
     /// The test web server's OCI archive; it is not part of the OS.
     pub test_web: PathBuf,
     pub sbom: PathBuf,
+    /// systemd-stub, from which [`build_media`] makes the UKI.
+    stub: PathBuf,
+}
+
+impl Built {
+    pub fn files(&self) -> Vec<PathBuf> {
+        [&self.kernel, &self.initramfs, &self.root_image, &self.test_web, &self.sbom].map(PathBuf::clone).into()
+    }
 }
 
 /// Host tools required by [`build`].
@@ -106,7 +116,8 @@ pub fn build(request: &Request) -> Result<Built> {
     std::fs::write(&sbom, sbom::document(&board, &packages, &root_tree, &kernel)?)?;
     size::report(&root_tree, &[("kernel", &kernel_out), ("root image", &root_image), ("initramfs", &initramfs)])?;
     tree::remove(&work)?;
-    Ok(Built { board, kernel: kernel_out, initramfs, root_image, root_folder, test_web, sbom })
+    let stub = packages.file(plan::STUB)?;
+    Ok(Built { board, kernel: kernel_out, initramfs, root_image, root_folder, test_web, sbom, stub })
 }
 
 /// Lists the source packages of an image, without their dependencies.

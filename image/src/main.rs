@@ -33,7 +33,8 @@ fn main() -> ExitCode {
 
 fn build(args: Args) -> Result<()> {
     let built = image::build(&image::Request { board: args.board, corten: args.corten, refresh: args.refresh })?;
-    for path in [&built.kernel, &built.initramfs, &built.root_image, &built.test_web, &built.sbom] {
+    let media = image::build_media(&built)?;
+    for path in built.files().into_iter().chain(media.files()) {
         println!("{}", path.display());
     }
     Ok(())

@@ -11,7 +11,12 @@ use std::path::{Path, PathBuf};
 
 /// The Debian packages files are taken from.
 pub const PACKAGES: &[&str] =
-    &["ca-certificates", "containerd", "e2fsprogs", "libgcc-s1", "libstdc++6", "nftables", "runc"];
+    &["ca-certificates", "containerd", "e2fsprogs", "libgcc-s1", "libstdc++6", "nftables", "runc", "systemd-boot-efi"];
+
+/// The boot loader, without the leading slash. The root file system has it too, for installing to a disk.
+pub const LOADER: &str = disk_layout::esp::LOADER_SOURCE.split_at(1).1;
+/// The UEFI program at the start of a unified kernel image.
+pub const STUB: &str = "usr/lib/systemd/boot/efi/linuxx64.efi.stub";
 
 /// The sandbox image. It has upstream's name, which kubelet and containerd expect by default.
 pub const PAUSE_IMAGE: &str = "registry.k8s.io/pause:3.10.1";
@@ -71,7 +76,7 @@ const FILES: &[(&str, &str)] = &[
 ];
 
 /// Files copied unchanged from packages.
-const COPIED: &[&str] = &["etc/mke2fs.conf"];
+const COPIED: &[&str] = &["etc/mke2fs.conf", LOADER];
 
 const LIBRARIES: &str = "usr/lib/x86_64-linux-gnu";
 const MODULES: &str = "usr/lib/modules/corten";
@@ -199,5 +204,7 @@ fn certificates(packages: &Packages) -> Result<Vec<u8>> {
 
 fn os_release() -> String {
     let version = env!("CARGO_PKG_VERSION");
-    format!("NAME=\"Corten\"\nID=corten\nVERSION_ID={version}\nPRETTY_NAME=\"Corten {version}\"\n")
+    format!(
+        "NAME=\"Corten\"\nID=corten\nVERSION_ID={version}\nIMAGE_VERSION={version}\nPRETTY_NAME=\"Corten {version}\"\n"
+    )
 }

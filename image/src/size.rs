@@ -7,6 +7,9 @@ use std::path::Path;
 /// Files of at least this many bytes are listed individually.
 const LISTED_SIZE: u64 = 4 << 20;
 
+/// Targets for the size of one slot, in megabytes: of a virtual board, and of a board with firmware for real devices.
+const SLOT_TARGETS: (u64, u64) = (80, 200);
+
 /// Prints the parts of the root file system (before compression) and the finished files.
 pub fn report(root: &Tree, files: &[(&str, &Path)]) -> Result<()> {
     let (mut small, mut total) = (0, 0);
@@ -23,6 +26,20 @@ pub fn report(root: &Tree, files: &[(&str, &Path)]) -> Result<()> {
     }
     eprintln!("  {} everything else\n  {} total", mebibytes(small), mebibytes(total));
     eprintln!("image: size of the finished files");
+    report_files(files)
+}
+
+/// Prints the sizes of the boot media, and that of a slot beside its targets.
+pub fn report_media(uki: &Path, others: &[(&str, &Path)]) -> Result<()> {
+    let (virtual_board, metal) = SLOT_TARGETS;
+    let megabytes = std::fs::metadata(uki)?.len().div_ceil(1_000_000);
+    let slot = format!("UKI, one slot: {megabytes} MB (target: {virtual_board} MB virtual, {metal} MB metal)");
+    eprintln!("image: size of the boot media");
+    report_files(&[(&slot, uki)])?;
+    report_files(others)
+}
+
+fn report_files(files: &[(&str, &Path)]) -> Result<()> {
     for (name, path) in files {
         eprintln!("  {} {name}", mebibytes(std::fs::metadata(path)?.len()));
     }

@@ -6,6 +6,8 @@ use std::process::Command;
 use anyhow::{Context, Result, bail};
 use image::Tool;
 
+use crate::hardware::Hardware;
+
 /// Host tools required to run clusters, in addition to those for building an image.
 const TOOLS: &[Tool] = &[
     // QEMU 7.2 corrupts its guests under emulation with two processors.
@@ -21,20 +23,57 @@ pub struct Artifacts {
     pub replaced: Vec<(String, PathBuf)>,
     /// The folder of the host's programs.
     programs: PathBuf,
+    /// Built only for hardware that needs it.
+    uefi: Option<Uefi>,
+}
+
+/// Boot media and the firmware that starts them.
+#[derive(Clone, Debug)]
+pub struct Uefi {
+    pub media: image::Media,
+    pub(crate) firmware: PathBuf,
+    /// Template of a machine's variable store.
+    pub(crate) variables: PathBuf,
+}
+
+impl Uefi {
+    fn build(image: &image::Built) -> Result<Uefi> {
+        // From the image's suite instead of the host's, so that all hosts test the same firmware.
+        let ovmf = image::package_folder("ovmf", "usr/share/OVMF")?;
+        let (firmware, variables) = (ovmf.join("OVMF_CODE_4M.fd"), ovmf.join("OVMF_VARS_4M.fd"));
+        Ok(Uefi { media: image::build_media(image)?, firmware, variables })
+    }
 }
 
 impl Artifacts {
-    /// Installs what the host lacks and builds everything.
+    /// Installs what the host lacks and builds everything that this hardware needs.
     ///
     /// # Errors
     /// A tool is missing and cannot be installed, or a build failed.
-    pub fn build() -> Result<Artifacts> {
+    pub fn build(hardware: &Hardware) -> Result<Artifacts> {
         // Checked together, so that a user without root gets a single install command.
         image::ensure_tools(&[TOOLS, image::COMPILERS, image::TOOLS].concat())?;
         ensure_kubectl()?;
-        let image = image::build(&image::Request { board: "qemu-x86_64".to_owned(), corten: None, refresh: false })?;
+        let image = image::build(&image::Request { board: hardware.board.clone(), corten: None, refresh: false })?;
         let programs = image::host_binaries(&["cortenctl", "qemu"])?;
-        Ok(Artifacts { image, replaced: Vec::new(), programs })
+        Artifacts { image, replaced: Vec::new(), programs, uefi: None }.for_hardware(hardware)
+    }
+
+    /// Returns the artifacts for other hardware, building only what is missing.
+    pub fn for_hardware(&self, hardware: &Hardware) -> Result<Artifacts> {
+        if hardware.board != self.image.board.name {
+            return Artifacts::build(hardware);
+        }
+        let mut artifacts = self.clone();
+        if hardware.boot.is_uefi() && artifacts.uefi.is_none() {
+            artifacts.uefi = Some(Uefi::build(&self.image)?);
+        }
+        Ok(artifacts)
+    }
+
+    /// Returns the boot media and firmware, or an error if these artifacts are for direct kernel boot.
+    pub fn uefi(&self) -> Result<&Uefi> {
+        self.uefi.as_ref().context("the artifacts were built for direct kernel boot and have no boot media")
     }
 
     pub fn cortenctl(&self) -> PathBuf {

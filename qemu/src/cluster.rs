@@ -9,6 +9,7 @@ use std::path::{Path, PathBuf};
 use anyhow::{Context, Result, bail};
 use serde::{Deserialize, Serialize};
 
+use crate::hardware::Hardware;
 use crate::ports;
 
 /// Backend that runs the nodes of a cluster.
@@ -41,6 +42,15 @@ pub struct Node {
     pub kubernetes_port: u16,
     /// Loopback port forwarded to the machine API.
     pub machine_port: u16,
+    #[serde(default)]
+    pub hardware: Hardware,
+}
+
+impl Node {
+    /// Returns the address at which this host reaches the machine API.
+    pub fn machine_endpoint(&self) -> String {
+        format!("127.0.0.1:{}", self.machine_port)
+    }
 }
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -103,11 +113,18 @@ impl Cluster {
                 address: address(driver, index),
                 kubernetes_port,
                 machine_port,
+                hardware: Hardware::default(),
             });
         }
         let cluster = Cluster { name: name.to_owned(), driver, nodes: list, config_argument: None, folder };
         cluster.save()?;
         Ok(cluster)
+    }
+
+    /// Gives all nodes this hardware from their next power-on.
+    pub fn equip(&mut self, hardware: &Hardware) -> Result<()> {
+        self.nodes.iter_mut().for_each(|node| node.hardware = hardware.clone());
+        self.save()
     }
 
     pub fn save(&self) -> Result<()> {
@@ -129,14 +146,24 @@ impl Cluster {
         self.folder.join("cortenctl.yaml")
     }
 
+    /// Returns the path of one of the node's files.
+    pub(crate) fn node_file(&self, node: &Node, extension: &str) -> PathBuf {
+        self.folder.join(format!("{}.{extension}", node.name))
+    }
+
+    /// Returns the image file of the disk at `index` in [`Hardware::disks`].
+    pub fn disk_image(&self, node: &Node, index: usize) -> PathBuf {
+        self.node_file(node, &format!("{index}.disk"))
+    }
+
     /// Returns the path of the node's console log.
     pub fn console_log(&self, node: &Node) -> PathBuf {
-        self.folder.join(format!("{}.console.log", node.name))
+        self.node_file(node, "console.log")
     }
 
     /// The node's machine configuration.
     pub fn machine_config(&self, node: &Node) -> PathBuf {
-        self.folder.join(format!("{}.yaml", node.name))
+        self.node_file(node, "yaml")
     }
 }
 

@@ -10,6 +10,7 @@ pub mod down;
 pub mod driver;
 pub mod drivers;
 pub mod forward;
+pub mod hardware;
 pub mod kubectl;
 pub mod ports;
 pub mod setup;
@@ -18,3 +19,4 @@ pub mod wait;
 
 pub use artifacts::Artifacts;
 pub use cluster::{Cluster, DriverName, Node, Role};
+pub use hardware::Hardware;

@@ -7,6 +7,7 @@ use std::process::ExitCode;
 use clap::{Parser, Subcommand};
 use qemu::DriverName;
 use qemu::drivers::namespace::node;
+use qemu::hardware::{Boot, DEFAULT_BOARD, Hardware};
 
 /// Manage local test clusters.
 #[derive(Parser)]
@@ -29,6 +30,15 @@ enum Command {
         /// Number of nodes to start.
         #[arg(long, default_value_t = 1)]
         nodes: u8,
+        /// Board whose image the nodes boot.
+        #[arg(long, default_value = DEFAULT_BOARD)]
+        board: String,
+        /// Boot the raw disk image with UEFI firmware instead of loading the kernel directly.
+        #[arg(long)]
+        uefi: bool,
+        /// Boot without a configuration and print the command that applies one.
+        #[arg(long)]
+        maintenance: bool,
     },
     /// Stop a cluster and delete its data.
     Down {
@@ -65,7 +75,10 @@ fn parse_forward(text: &str) -> Result<(u16, SocketAddrV4), String> {
 
 fn main() -> ExitCode {
     let outcome = match Arguments::parse().command {
-        Command::Up { name, driver, nodes } => qemu::up::up(&name, driver, nodes).map(drop),
+        Command::Up { name, driver, nodes, board, uefi, maintenance } => {
+            let boot = if uefi { Boot::Disk } else { Boot::Kernel };
+            qemu::up::up(&name, driver, nodes, &Hardware { board, boot, maintenance, ..Hardware::default() }).map(drop)
+        }
         Command::Down { name } => qemu::down::down(&name).map(|removed| {
             println!(
                 "{}",

@@ -72,10 +72,9 @@ fn point_to_loopback(cluster: &Cluster) -> Result<()> {
     let text = fs::read_to_string(&file).with_context(|| file.display().to_string())?;
     let credentials: Result<Value, String> = config_file::parse_lenient(&text);
     let mut credentials = credentials.map_err(Error::msg).with_context(|| file.display().to_string())?;
-    let address = |node: &Node| format!("127.0.0.1:{}", node.machine_port);
     let context = &mut credentials["contexts"][&cluster.name];
-    context["endpoints"] = json!([address(cluster.control_plane())]);
-    context["nodes"] = cluster.nodes.iter().map(address).collect();
-    context["serverNames"] = cluster.nodes.iter().map(|node| (address(node), node.name.clone())).collect();
+    context["endpoints"] = json!([cluster.control_plane().machine_endpoint()]);
+    context["nodes"] = cluster.nodes.iter().map(Node::machine_endpoint).collect();
+    context["serverNames"] = cluster.nodes.iter().map(|node| (node.machine_endpoint(), node.name.clone())).collect();
     write_secret(&file, &serde_json::to_vec_pretty(&credentials)?)
 }

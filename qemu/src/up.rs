@@ -6,8 +6,9 @@ use crate::artifacts::Artifacts;
 use anyhow::{Context, Error, Result, bail};
 use apimachinery::config_file;
 
-use crate::cluster::{self, Cluster, DriverName};
+use crate::cluster::{self, Cluster, DriverName, Node};
 use crate::drivers::driver;
+use crate::hardware::Hardware;
 use crate::kubectl::{cortenctl, kubectl, output};
 use crate::setup;
 use crate::wait::Deadline;
@@ -17,16 +18,29 @@ const MACHINE_API_LIMIT: Duration = Duration::from_secs(240);
 const READY_LIMIT: Duration = Duration::from_secs(600);
 
 /// Starts a cluster, or reports that it is already running.
-pub fn up(name: &str, driver_name: DriverName, nodes: u8) -> Result<Cluster> {
+pub fn up(name: &str, driver_name: DriverName, nodes: u8, hardware: &Hardware) -> Result<Cluster> {
     // Validate before the build, which takes minutes and replaces the image of running clusters.
     cluster::check(name, driver_name, nodes)?;
+    if driver_name != DriverName::Qemu && *hardware != Hardware::default() {
+        bail!("--uefi, --maintenance and --board need --driver qemu");
+    }
     if let Some(running) = already_running(name)? {
         return Ok(running);
     }
-    let image = Artifacts::build()?;
-    let cluster = start(name, driver_name, nodes, &image)?;
-    println!("\ncluster {name} is ready\n  export KUBECONFIG={}", cluster.kubeconfig().display());
-    println!("  export CORTENCONFIG={}", cluster.machine_credentials().display());
+    let image = Artifacts::build(hardware)?;
+    let start = Instant::now();
+    let cluster = configure_with(name, driver_name, nodes, hardware, &image)?;
+    boot(&cluster, &image, start)?;
+    let (kubeconfig, credentials) = (cluster.kubeconfig(), cluster.machine_credentials());
+    let (kubeconfig, credentials) = (kubeconfig.display(), credentials.display());
+    let state = if hardware.maintenance { "waits in maintenance mode" } else { "is ready" };
+    println!("\ncluster {name} {state}\n  export KUBECONFIG={kubeconfig}\n  export CORTENCONFIG={credentials}");
+    if hardware.maintenance {
+        for node in &cluster.nodes {
+            println!("  cortenctl {}", apply_config_arguments(&cluster, node).join(" "));
+        }
+        println!("  cortenctl kubeconfig {kubeconfig}");
+    }
     Ok(cluster)
 }
 
@@ -40,12 +54,24 @@ pub fn start(name: &str, driver: DriverName, nodes: u8, image: &Artifacts) -> Re
 
 /// Creates a cluster's directory and machine configurations without powering on its nodes.
 pub fn configure(name: &str, driver: DriverName, nodes: u8, image: &Artifacts) -> Result<Cluster> {
-    let cluster = Cluster::create(name, driver, nodes)?;
+    configure_with(name, driver, nodes, &Hardware::default(), image)
+}
+
+/// As [`configure`], for nodes with other hardware.
+pub fn configure_with(
+    name: &str,
+    driver: DriverName,
+    nodes: u8,
+    hardware: &Hardware,
+    image: &Artifacts,
+) -> Result<Cluster> {
+    let mut cluster = Cluster::create(name, driver, nodes)?;
+    cluster.equip(hardware)?;
     setup::write_configs(&cluster, &image.cortenctl())?;
     Ok(cluster)
 }
 
-/// Powers on all nodes and waits until they are Ready.
+/// Powers on all nodes and waits until they are Ready, or in maintenance mode if they get no configuration.
 pub fn boot(cluster: &Cluster, image: &Artifacts, start: Instant) -> Result<()> {
     let driver = driver(cluster.driver);
     driver.prepare(cluster, image)?;
@@ -53,34 +79,59 @@ pub fn boot(cluster: &Cluster, image: &Artifacts, start: Instant) -> Result<()> 
         progress(start, &format!("powering on {}; console log: {}", node.name, cluster.console_log(node).display()));
         driver.power_on(cluster, node, image)?;
     }
+    if cluster.control_plane().hardware.maintenance {
+        return wait_for_maintenance(cluster, image, start);
+    }
     wait_until_ready(cluster, image, start)
+}
+
+/// Waits until the machine API of every node reports maintenance mode.
+pub fn wait_for_maintenance(cluster: &Cluster, image: &Artifacts, start: Instant) -> Result<()> {
+    progress(start, "waiting for maintenance mode");
+    let deadline = Deadline::after(MACHINE_API_LIMIT);
+    for node in &cluster.nodes {
+        deadline.until("maintenance mode", || {
+            all_on(cluster)?;
+            let mut version = cortenctl(cluster, &image.cortenctl());
+            version.args(["-n", &node.machine_endpoint(), "version", "--insecure"]);
+            Ok(output(&mut version).is_ok_and(|answer| answer.contains("maintenance")).then_some(()))
+        })?;
+    }
+    progress(start, "all nodes are in maintenance mode");
+    Ok(())
+}
+
+/// Returns the arguments with which cortenctl gives a node in maintenance mode its generated configuration.
+pub fn apply_config_arguments(cluster: &Cluster, node: &Node) -> Vec<String> {
+    let file = cluster.machine_config(node).display().to_string();
+    ["-n", &node.machine_endpoint(), "apply-config", "--insecure", "-f", &file].map(str::to_owned).into()
+}
+
+fn all_on(cluster: &Cluster) -> Result<()> {
+    match cluster.nodes.iter().find(|node| !driver(cluster.driver).is_on(cluster, node)) {
+        Some(node) => bail!("{} powered off unexpectedly; see {}", node.name, cluster.console_log(node).display()),
+        None => Ok(()),
+    }
 }
 
 /// Waits for the machine API, fetches the kubeconfig, waits for the nodes.
 pub fn wait_until_ready(cluster: &Cluster, image: &Artifacts, start: Instant) -> Result<()> {
-    let driver = driver(cluster.driver);
-    let alive = || -> Result<()> {
-        match cluster.nodes.iter().find(|node| !driver.is_on(cluster, node)) {
-            Some(node) => bail!("{} powered off unexpectedly; see {}", node.name, cluster.console_log(node).display()),
-            None => Ok(()),
-        }
-    };
     progress(start, "waiting for the machine API");
     let kubeconfig = Deadline::after(MACHINE_API_LIMIT).until("the machine API", || {
-        alive()?;
+        all_on(cluster)?;
         Ok(output(cortenctl(cluster, &image.cortenctl()).args(["kubeconfig", "-"])).ok())
     })?;
     cluster::write_secret(&cluster.kubeconfig(), on_loopback(&kubeconfig, cluster)?.as_bytes())?;
     progress(start, "waiting for the API server");
     let deadline = Deadline::after(READY_LIMIT);
     deadline.until("the API server", || {
-        alive()?;
+        all_on(cluster)?;
         Ok(output(kubectl(cluster).args(["get", "--raw", "/readyz", "--request-timeout=5s"])).ok())
     })?;
     progress(start, "waiting for Ready nodes");
     let mut names: Vec<String> = cluster.nodes.iter().map(|node| format!("node/{}", node.name)).collect();
     deadline.until("the nodes to register", || {
-        alive()?;
+        all_on(cluster)?;
         Ok(output(kubectl(cluster).arg("get").args(&names)).ok())
     })?;
     let limit = format!("--timeout={}s", READY_LIMIT.as_secs());

@@ -9,7 +9,7 @@ use qemu::driver::Driver;
 use qemu::drivers::driver;
 use qemu::kubectl::output;
 use qemu::wait::Deadline;
-use qemu::{Artifacts, Cluster, Node};
+use qemu::{Artifacts, Cluster, DriverName, Hardware, Node, down, up};
 use serde_json::Value;
 
 /// Default timeout, generous enough for an emulated machine.
@@ -29,7 +29,38 @@ impl Context {
     /// Powers the node on again and waits until it is Ready.
     pub fn boot_again(&self) -> Result<()> {
         self.driver().power_on(&self.cluster, self.node(), &self.artifacts)?;
-        qemu::up::wait_until_ready(&self.cluster, &self.artifacts, Instant::now())
+        up::wait_until_ready(&self.cluster, &self.artifacts, Instant::now())
+    }
+
+    /// Runs `trial` on a new virtual machine, which is configured but still off, and removes the machine afterwards.
+    pub fn on_machine(
+        &self,
+        name: &str,
+        hardware: &Hardware,
+        trial: impl FnOnce(&Context) -> Result<()>,
+    ) -> Result<()> {
+        let artifacts = self.artifacts.for_hardware(hardware)?;
+        down::down(name)?;
+        let cluster = up::configure_with(name, DriverName::Qemu, 1, hardware, &artifacts)?;
+        let machine = Context { cluster, artifacts };
+        let outcome = trial(&machine);
+        if outcome.is_err() {
+            println!("--- console of {name}\n{}", machine.console_tail());
+        }
+        down::down(name)?;
+        outcome
+    }
+
+    /// Returns everything that the node has printed on its console, over all boots.
+    pub fn console(&self) -> String {
+        // Firmware does not stick to UTF-8.
+        String::from_utf8_lossy(&std::fs::read(self.cluster.console_log(self.node())).unwrap_or_default()).into_owned()
+    }
+
+    pub fn console_tail(&self) -> String {
+        let console = self.console();
+        let lines: Vec<&str> = console.lines().collect();
+        lines[lines.len().saturating_sub(60)..].join("\n")
     }
 
     /// The only control-plane node.

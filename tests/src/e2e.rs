@@ -3,7 +3,7 @@
 use std::time::Instant;
 
 use anyhow::{Context as _, Result, bail};
-use qemu::{Artifacts, DriverName, down, up};
+use qemu::{Artifacts, DriverName, Hardware, down, up};
 
 use crate::bench;
 use crate::context::Context;
@@ -18,7 +18,7 @@ const CLUSTER: &str = "e2e";
 pub fn run(driver: DriverName, keep: bool, names: &[String]) -> Result<()> {
     let chosen = choose(names)?;
     image::host_binaries(&[])?;
-    let artifacts = Artifacts::build()?;
+    let artifacts = Artifacts::build(&Hardware::default())?;
     down::down(CLUSTER)?;
     let started = Instant::now();
     let cluster = up::start(CLUSTER, driver, 1, &artifacts)?;
@@ -87,7 +87,5 @@ fn explain(context: &Context) {
             Err(error) => println!("--- {service}: {error:#}"),
         }
     }
-    let console = std::fs::read_to_string(context.cluster.console_log(context.node())).unwrap_or_default();
-    let tail: Vec<&str> = console.lines().rev().take(60).collect();
-    println!("--- console\n{}", tail.into_iter().rev().collect::<Vec<_>>().join("\n"));
+    println!("--- console\n{}", context.console_tail());
 }

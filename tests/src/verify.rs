@@ -7,7 +7,9 @@ use std::time::Instant;
 
 use anyhow::{Context, Result, bail};
 use image::Tool;
-use qemu::{Artifacts, DriverName};
+use qemu::{Artifacts, DriverName, Hardware};
+
+use crate::digest;
 
 /// Host tools for the checks: git lists the files, etcd is the store's peer, faketime moves clocks, nbdkit drops
 /// unflushed writes, and pip installs the official Python client. The package names are the same in Debian 12 and 13.
@@ -82,18 +84,12 @@ fn unit_tests() -> Result<()> {
     Ok(())
 }
 
-/// Builds the image twice from the same input; every file must have the same bytes.
+/// Builds the image and its boot media twice from the same input; every file must have the same bytes.
 fn same_bytes() -> Result<()> {
     let build = || -> Result<Vec<(PathBuf, Vec<u8>)>> {
-        let built = Artifacts::build()?.image;
-        let files = [built.kernel, built.initramfs, built.root_image, built.test_web, built.sbom];
-        files
-            .into_iter()
-            .map(|file| {
-                let bytes = fs::read(&file).with_context(|| file.display().to_string())?;
-                Ok((file, bytes))
-            })
-            .collect()
+        let built = Artifacts::build(&Hardware::default())?.image;
+        let files = built.files().into_iter().chain(image::build_media(&built)?.files());
+        files.map(|file| digest::of_file(&file).map(|digest| (file, digest))).collect()
     };
     let first = build()?;
     for (file, _) in &first {

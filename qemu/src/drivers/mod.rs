@@ -11,13 +11,14 @@ use crate::cluster::DriverName;
 use crate::driver::Driver;
 use crate::wait::{Deadline, EXIT_TIMEOUT, START_TIMEOUT};
 
-mod disk;
 pub mod namespace;
 mod qemu;
 
+pub use self::qemu::Qemu;
+
 pub fn driver(name: DriverName) -> &'static dyn Driver {
     match name {
-        DriverName::Qemu => &qemu::Qemu,
+        DriverName::Qemu => &Qemu,
         DriverName::Namespace => &namespace::Namespace,
     }
 }

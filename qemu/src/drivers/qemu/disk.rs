@@ -8,12 +8,10 @@ use std::fs::{self, File};
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use anyhow::{Context, Result, bail};
+use anyhow::{Context, Result, bail, ensure};
 
-use super::PidFile;
-
-/// Size of the sparse image file.
-const BYTES: u64 = 20 << 30;
+use crate::drivers::PidFile;
+use crate::kubectl::output;
 
 /// A disk: an image file and the process that serves it to QEMU on a socket.
 #[derive(Debug)]
@@ -24,9 +22,21 @@ pub(crate) struct Disk {
 }
 
 impl Disk {
-    pub fn new(folder: &Path, name: &str) -> Self {
-        let file = |suffix: &str| folder.join(format!("{name}.{suffix}"));
-        Disk { image: file("disk"), socket: file("nbd"), pid_file: file("nbd-pid") }
+    pub fn new(image: PathBuf) -> Self {
+        Disk { socket: image.with_extension("nbd"), pid_file: image.with_extension("nbd-pid"), image }
+    }
+
+    /// Creates a sparse image file that begins with a copy of `content`, unless the file exists.
+    pub fn create(&self, bytes: u64, content: Option<&Path>) -> Result<()> {
+        if self.image.exists() {
+            return Ok(());
+        }
+        if let Some(content) = content {
+            ensure!(fs::metadata(content)?.len() <= bytes, "{} does not fit in {bytes} bytes", content.display());
+            output(Command::new("cp").arg("--sparse=always").arg(content).arg(&self.image))?;
+        }
+        let file = File::options().create(true).append(true).open(&self.image);
+        file.and_then(|file| file.set_len(bytes)).with_context(|| self.image.display().to_string())
     }
 
     /// Returns the options with which QEMU opens the disk.
@@ -40,10 +50,6 @@ impl Disk {
 
     /// Starts nbdkit, which serves the disk until its client disconnects.
     pub fn power_on(&self) -> Result<()> {
-        if !self.image.exists() {
-            let file = File::create(&self.image).with_context(|| self.image.display().to_string())?;
-            file.set_len(BYTES).with_context(|| self.image.display().to_string())?;
-        }
         self.power_off()?;
         let output = Command::new("nbdkit")
             .arg("--unix")
@@ -115,7 +121,8 @@ mod tests {
     #[test]
     fn power_loss_drops_unflushed_writes() {
         let folder = tempfile::tempdir().unwrap();
-        let disk = Disk::new(folder.path(), "n1");
+        let disk = Disk::new(folder.path().join("n1.disk"));
+        disk.create(1 << 20, None).unwrap();
         disk.power_on().unwrap();
         let mut client = Client::connect(&disk.socket);
         client.ask(WRITE, &[1; 4096]);

@@ -1,0 +1,129 @@
+//! Boot media for UEFI machines, made from a built image: the UKI, a raw disk image, an ISO and files for network boot.
+
+mod fat;
+mod uki;
+
+use crate::host::{Tool, ensure_tools, on_path};
+use crate::tree::{self, Tree};
+use crate::workspace::source_date_epoch;
+use crate::{Built, plan, run, say, size};
+use anyhow::{Context, Result};
+use disk_layout::{ESP, Table, esp};
+use std::fs::File;
+use std::path::{Path, PathBuf};
+use std::process::Command;
+
+/// File name of the UKI, in the board's directory and in `pxe/`.
+pub const UKI_NAME: &str = "corten.efi";
+/// Files in `pxe/`: the UKI for the firmware's own PXE or HTTP boot, and a script with its two files for iPXE.
+const PXE_FILES: [&str; 4] = [UKI_NAME, "boot.ipxe", "vmlinuz", "initramfs.cpio"];
+
+const TOOLS: &[Tool] = &[
+    Tool::new("objcopy", "binutils"),
+    Tool::new("mkfs.vfat", "dosfstools"),
+    Tool::new("mcopy", "mtools"),
+    Tool::new("xorriso", "xorriso"),
+];
+
+/// FAT has no dates before 1980.
+const FAT_EPOCH: i64 = 315_532_800;
+
+/// Outputs of [`build`], beside those of [`crate::build`].
+#[derive(Debug, Clone)]
+pub struct Media {
+    /// The unified kernel image: the whole OS, as one slot holds it.
+    pub uki: PathBuf,
+    /// A sparse GPT disk image.
+    pub raw: PathBuf,
+    /// An ISO 9660 image that boots from a CD or a USB stick.
+    pub iso: PathBuf,
+    /// The directory to serve over TFTP or HTTP.
+    pub pxe: PathBuf,
+}
+
+impl Media {
+    pub fn files(&self) -> Vec<PathBuf> {
+        let single = [&self.uki, &self.raw, &self.iso].map(PathBuf::clone);
+        single.into_iter().chain(PXE_FILES.map(|name| self.pxe.join(name))).collect()
+    }
+}
+
+/// Builds all boot media of an image, reporting progress on standard error.
+pub fn build(built: &Built) -> Result<Media> {
+    ensure_tools(TOOLS)?;
+    say("building boot media");
+    let beside = |name: &str| built.kernel.with_file_name(name);
+    let media =
+        Media { uki: beside(UKI_NAME), raw: beside("corten.raw"), iso: beside("corten.iso"), pxe: beside("pxe") };
+    // A running machine may have the old files open, so they are replaced instead of overwritten.
+    for file in media.files().iter().filter(|file| file.exists()) {
+        std::fs::remove_file(file).with_context(|| format!("remove {}", file.display()))?;
+    }
+    let work = beside("work");
+    tree::remove(&work)?;
+    std::fs::create_dir_all(&work)?;
+    uki::write(built, &work, &media.uki)?;
+    let esp = esp_files(built, &media.uki);
+    raw(&esp, &work, &media.raw)?;
+    iso(&esp, &work, &media.iso)?;
+    pxe(built, &media)?;
+    tree::remove(&work)?;
+    size::report_media(&media.uki, &[("raw disk image, sparse", &media.raw), ("ISO", &media.iso)])?;
+    Ok(media)
+}
+
+/// Returns the files of a new ESP: the boot loader, and the UKI in the first slot.
+fn esp_files(built: &Built, uki: &Path) -> Tree {
+    let mut tree = Tree::default();
+    tree.file(esp::LOADER, 0o644, &built.root_folder.join(plan::LOADER));
+    tree.bytes(esp::LOADER_CONF, 0o644, esp::LOADER_CONF_TEXT);
+    tree.file(esp::SLOT_A, 0o644, uki);
+    tree
+}
+
+fn raw(esp: &Tree, work: &Path, raw: &Path) -> Result<()> {
+    let table = Table::image();
+    let partition = table.find(ESP).context("the disk layout has no ESP")?;
+    let mut file = File::create_new(raw).with_context(|| format!("create {}", raw.display()))?;
+    file.set_len(table.disk_size)?;
+    fat::write(esp, work, raw, &(partition.start..partition.start + partition.size))?;
+    table.write(&mut file).with_context(|| format!("write {}", raw.display()))
+}
+
+/// The ESP is a file of the ISO. El Torito points to it for CD drives, and a GPT for sticks.
+fn iso(esp: &Tree, work: &Path, iso: &Path) -> Result<()> {
+    let folder = work.join("iso");
+    std::fs::create_dir(&folder)?;
+    let (image, bytes) = (folder.join(esp::ISO_IMAGE), fat::size_for(esp)?);
+    File::create(&image)?.set_len(bytes)?;
+    fat::write(esp, work, &image, &(0..bytes))?;
+    let mut command = tool("xorriso")?;
+    command.args(["-no_rc", "-as", "mkisofs", "-volid", esp::ISO_LABEL, "-rational-rock"]);
+    command.args(["--set_all_file_dates", &format!("@{}", epoch())]);
+    command.args(["--efi-boot", esp::ISO_IMAGE, "-efi-boot-part", "--efi-boot-image", "--protective-msdos-label"]);
+    run(command.arg("-o").arg(iso).arg(folder)).map(drop)
+}
+
+fn pxe(built: &Built, media: &Media) -> Result<()> {
+    let [uki, script, kernel, initramfs] = PXE_FILES;
+    let arguments = built.board.kernel_arguments.join(" ");
+    let mut tree = Tree::default();
+    tree.file(uki, 0o644, &media.uki);
+    tree.file(kernel, 0o644, &built.kernel);
+    tree.file(initramfs, 0o644, &built.initramfs);
+    // Under UEFI, older versions of iPXE pass the initramfs only if `initrd=` names it.
+    let text = format!("#!ipxe\nkernel {kernel} initrd={initramfs} {arguments}\ninitrd {initramfs}\nboot\n");
+    tree.bytes(script, 0o644, text);
+    tree.write_to(&media.pxe)
+}
+
+fn epoch() -> i64 {
+    source_date_epoch().max(FAT_EPOCH)
+}
+
+/// Returns a command whose output does not depend on the clock or the time zone.
+fn tool(program: &str) -> Result<Command> {
+    let mut command = Command::new(on_path(program).with_context(|| format!("{program} is not installed"))?);
+    command.env("SOURCE_DATE_EPOCH", epoch().to_string()).env("TZ", "UTC");
+    Ok(command)
+}

@@ -1,0 +1,140 @@
+//! Translates a node's hardware into QEMU's command line.
+
+use std::path::Path;
+
+use anyhow::Result;
+
+use super::disk::Disk;
+use crate::artifacts::Artifacts;
+use crate::cluster::{Cluster, Node};
+use crate::hardware::{self, Boot, Controller};
+
+/// Two sockets, as most servers have: each with a processor and memory of its own.
+const SOCKETS: u32 = 2;
+const SOCKET_MEMORY_MIB: u32 = 2048;
+/// Path of the fw_cfg file in the guest's sysfs.
+const CONFIG_IN_GUEST: &str = "/sys/firmware/qemu_fw_cfg/by_name/opt/corten/config/raw";
+/// Boot index of a CD, a stick or the network: after all disks.
+const AFTER_DISKS: usize = 100;
+
+/// Options with their values.
+type Options = Vec<(&'static str, String)>;
+
+pub fn of(cluster: &Cluster, node: &Node, image: &Artifacts) -> Result<Vec<String>> {
+    let mut options = machine(cluster, node);
+    options.extend(boot(cluster, node, image)?);
+    for (index, disk) in node.hardware.disks.iter().enumerate() {
+        let file = Disk::new(cluster.disk_image(node, index)).file_options();
+        let name = hardware::serial(index);
+        options.push(("-drive", format!("if=none,id={name},format=raw,discard=unmap,{file}")));
+        options.extend(attach(disk.controller, &name, index));
+    }
+    options.extend(cards(node, image)?);
+    let words = options.into_iter().flat_map(|(option, value)| [option.to_owned(), value]);
+    Ok(words.chain(["-nodefaults", "-daemonize"].map(str::to_owned)).collect())
+}
+
+/// Returns the options that all machines have.
+fn machine(cluster: &Cluster, node: &Node) -> Options {
+    let mut options = vec![
+        ("-name", format!("corten-{}", node.name)),
+        // Emulation on purpose: a /dev/kvm that exists may still not run a kernel.
+        ("-machine", "q35,accel=tcg".to_owned()),
+        ("-cpu", "max".to_owned()),
+        ("-smp", format!("{SOCKETS},sockets={SOCKETS}")),
+        ("-m", (SOCKETS * SOCKET_MEMORY_MIB).to_string()),
+        ("-device", "virtio-rng-pci".to_owned()),
+        // Keep earlier console output: a test compares boots.
+        ("-chardev", format!("file,id=console0,append=on,path={}", cluster.console_log(node).display())),
+        ("-serial", "chardev:console0".to_owned()),
+        ("-display", "none".to_owned()),
+        ("-monitor", "none".to_owned()),
+        ("-qmp", format!("unix:{},server=on,wait=off", cluster.node_file(node, "qmp").display())),
+        ("-pidfile", cluster.node_file(node, "pid").display().to_string()),
+    ];
+    for n in 0..SOCKETS {
+        options.push(("-object", format!("memory-backend-ram,id=memory{n},size={SOCKET_MEMORY_MIB}M")));
+        options.push(("-numa", format!("node,cpus={n},memdev=memory{n}")));
+    }
+    options
+}
+
+/// Returns the options that supply the operating system and its configuration.
+fn boot(cluster: &Cluster, node: &Node, image: &Artifacts) -> Result<Options> {
+    let mut options = Options::new();
+    let config = cluster.config_argument.as_deref().unwrap_or(CONFIG_IN_GUEST);
+    let argument = (!node.hardware.maintenance).then(|| format!("corten.config={config}"));
+    if argument.is_some() {
+        options.push(("-fw_cfg", format!("name=opt/corten/config,file={}", cluster.machine_config(node).display())));
+    }
+    if !node.hardware.boot.is_uefi() {
+        let arguments: Vec<String> = image.image.board.kernel_arguments.iter().cloned().chain(argument).collect();
+        options.push(("-kernel", image.image.kernel.display().to_string()));
+        options.push(("-initrd", image.image.initramfs.display().to_string()));
+        options.push(("-append", arguments.join(" ")));
+        return Ok(options);
+    }
+    let uefi = image.uefi()?;
+    let read_only =
+        |kind: &str, file: &Path| ("-drive", format!("{kind},format=raw,readonly=on,file={}", file.display()));
+    options.push(read_only("if=pflash", &uefi.firmware));
+    options.push(("-drive", format!("if=pflash,format=raw,file={}", cluster.node_file(node, "efivars").display())));
+    // The command line is part of the UKI; systemd-stub appends this string to it.
+    let extra = |argument| ("-smbios", format!("type=11,value=io.systemd.stub.kernel-cmdline-extra={argument}"));
+    options.extend(argument.map(extra));
+    match node.hardware.boot {
+        Boot::Cd => {
+            options.push(read_only("if=none,id=cd,media=cdrom", &uefi.media.iso));
+            options.push(("-device", format!("ide-cd,bus=ide.0,drive=cd,bootindex={AFTER_DISKS}")));
+        }
+        Boot::Usb => {
+            options.push(read_only("if=none,id=stick", &uefi.media.iso));
+            options.extend(attach(Controller::Usb, "stick", AFTER_DISKS));
+        }
+        Boot::Kernel | Boot::Disk | Boot::Network => {}
+    }
+    Ok(options)
+}
+
+/// Connects the drive `name` to a new controller. The name is also its serial number.
+fn attach(controller: Controller, name: &str, boot_index: usize) -> Options {
+    let (adapter, device) = match controller {
+        Controller::Virtio => (None, "virtio-blk-pci"),
+        Controller::Nvme => (None, "nvme"),
+        Controller::Ahci => (Some("ahci"), "ide-hd"),
+        Controller::VirtioScsi => (Some("virtio-scsi-pci"), "scsi-hd"),
+        Controller::Megaraid => (Some("megasas"), "scsi-hd"),
+        Controller::LsiSas => (Some("mptsas1068"), "scsi-hd"),
+        Controller::Usb => (Some("qemu-xhci"), "usb-storage"),
+    };
+    let device = format!("{device},drive={name},serial={name},bootindex={boot_index}");
+    match adapter {
+        Some(adapter) => vec![
+            ("-device", format!("{adapter},id={name}-controller")),
+            ("-device", format!("{device},bus={name}-controller.0")),
+        ],
+        None => vec![("-device", device)],
+    }
+}
+
+/// Gives each card a user-mode network of its own, from 10.0.2.0/24 upwards.
+fn cards(node: &Node, image: &Artifacts) -> Result<Options> {
+    let mut options = Options::new();
+    for (index, model) in node.hardware.cards.iter().enumerate() {
+        let mut network = format!("user,id=net{index},net=10.0.{}.0/24", 2 + index);
+        // Without the card's own ROM, which is iPXE, the firmware boots from the network itself.
+        let mut device = format!("{model},netdev=net{index},romfile=");
+        if index > 0 {
+            network += ",restrict=on";
+        } else {
+            let (kubernetes, machine) = (node.kubernetes_port, node.machine_port);
+            network += &format!(",hostfwd=tcp:127.0.0.1:{kubernetes}-:6443,hostfwd=tcp:127.0.0.1:{machine}-:50000");
+            if node.hardware.boot == Boot::Network {
+                network += &format!(",tftp={},bootfile={}", image.uefi()?.media.pxe.display(), image::UKI_NAME);
+                device += &format!(",bootindex={AFTER_DISKS}");
+            }
+        }
+        options.extend([("-netdev", network), ("-device", device)]);
+    }
+    Ok(options)
+}

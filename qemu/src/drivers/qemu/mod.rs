@@ -1,0 +1,88 @@
+//! Virtual machines under QEMU, without host privileges: a user-mode network, and direct kernel boot or UEFI firmware.
+
+mod arguments;
+mod disk;
+mod qmp;
+
+use std::fs;
+use std::process::{Command, Stdio};
+
+use anyhow::{Context, Result, bail};
+
+use self::disk::Disk;
+use super::PidFile;
+use crate::artifacts::Artifacts;
+use crate::cluster::{Cluster, Node};
+use crate::driver::Driver;
+use crate::hardware::Boot;
+
+#[derive(Debug)]
+pub struct Qemu;
+
+impl Qemu {
+    /// Presses the reset button: the machine restarts without a shutdown, but its disks keep their caches.
+    pub fn reset(cluster: &Cluster, node: &Node) -> Result<()> {
+        qmp::execute(&cluster.node_file(node, "qmp"), "system_reset")
+    }
+
+    /// Presses the power button, which asks the operating system to shut down.
+    pub fn press_power_button(cluster: &Cluster, node: &Node) -> Result<()> {
+        qmp::execute(&cluster.node_file(node, "qmp"), "system_powerdown")
+    }
+
+    /// Creates the disks and the firmware's variable store that a node does not have yet. Powering on does so too.
+    pub fn assemble(cluster: &Cluster, node: &Node, image: &Artifacts) -> Result<()> {
+        for (index, (disk, wanted)) in disks(cluster, node).zip(&node.hardware.disks).enumerate() {
+            let flashed = index == 0 && node.hardware.boot == Boot::Disk;
+            disk.create(wanted.bytes, if flashed { Some(&image.uefi()?.media.raw) } else { None })?;
+        }
+        let variables = cluster.node_file(node, "efivars");
+        if node.hardware.boot.is_uefi() && !variables.exists() {
+            fs::copy(&image.uefi()?.variables, &variables).with_context(|| variables.display().to_string())?;
+        }
+        Ok(())
+    }
+}
+
+fn process(cluster: &Cluster, node: &Node) -> PidFile {
+    let file = cluster.node_file(node, "pid");
+    // The PID file's path appears in QEMU's command line.
+    let mark = file.display().to_string();
+    PidFile::new(file, mark)
+}
+
+fn disks(cluster: &Cluster, node: &Node) -> impl Iterator<Item = Disk> {
+    (0..node.hardware.disks.len()).map(|index| Disk::new(cluster.disk_image(node, index)))
+}
+
+impl Driver for Qemu {
+    fn prepare(&self, _: &Cluster, _: &Artifacts) -> Result<()> {
+        Ok(())
+    }
+
+    fn power_on(&self, cluster: &Cluster, node: &Node, image: &Artifacts) -> Result<()> {
+        Self::assemble(cluster, node, image)?;
+        let arguments = arguments::of(cluster, node, image)?;
+        disks(cluster, node).try_for_each(|disk| disk.power_on())?;
+        let mut command = Command::new("qemu-system-x86_64");
+        let output = command.args(arguments).stdin(Stdio::null()).output().context("qemu-system-x86_64")?;
+        if !output.status.success() {
+            bail!("qemu-system-x86_64: {}", String::from_utf8_lossy(&output.stderr).trim());
+        }
+        Ok(())
+    }
+
+    fn power_off(&self, cluster: &Cluster, node: &Node) -> Result<()> {
+        // Kill the disks first, so that they never see their client disconnect.
+        disks(cluster, node).try_for_each(|disk| disk.power_off())?;
+        process(cluster, node).kill()
+    }
+
+    fn is_on(&self, cluster: &Cluster, node: &Node) -> bool {
+        process(cluster, node).pid().is_some()
+    }
+
+    fn clean_up(&self, _: &Cluster) -> Result<()> {
+        Ok(())
+    }
+}

@@ -1,0 +1,86 @@
+//! The virtual hardware of a node. Only the QEMU driver can vary it.
+
+use serde::{Deserialize, Serialize};
+
+/// The board of a node that asks for no other.
+pub const DEFAULT_BOARD: &str = "qemu-x86_64";
+
+/// A virtual machine's devices, and the image that it boots.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Hardware {
+    pub board: String,
+    pub boot: Boot,
+    /// The firmware tries them in this order.
+    pub disks: Vec<Disk>,
+    /// Network cards as QEMU device models, such as `e1000e`. Only the first has a gateway and the forwarded ports.
+    pub cards: Vec<String>,
+    /// Withholds the machine configuration, so that a machine that has stored none waits in maintenance mode.
+    pub maintenance: bool,
+}
+
+impl Default for Hardware {
+    fn default() -> Self {
+        Hardware {
+            board: DEFAULT_BOARD.to_owned(),
+            boot: Boot::Kernel,
+            disks: vec![Disk::new(Controller::Virtio)],
+            cards: vec!["virtio-net-pci".to_owned()],
+            maintenance: false,
+        }
+    }
+}
+
+/// The source of the operating system. UEFI firmware tries the disks before a CD, a stick or the network, so an
+/// installed system starts even if its installation medium is still there.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub enum Boot {
+    /// QEMU loads the kernel itself, which is fastest.
+    Kernel,
+    /// UEFI from disk. If the first disk does not exist yet, it starts as a copy of the raw image.
+    Disk,
+    /// UEFI from the ISO in a CD drive.
+    Cd,
+    /// UEFI from the ISO on a USB stick.
+    Usb,
+    /// UEFI from the first card's TFTP server. The firmware has a driver only for virtio cards.
+    Network,
+}
+
+impl Boot {
+    pub fn is_uefi(self) -> bool {
+        self != Boot::Kernel
+    }
+}
+
+/// A disk on a controller of its own. Its serial number is [`serial`] of its index.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Disk {
+    pub controller: Controller,
+    /// Size of the sparse image file.
+    pub bytes: u64,
+}
+
+impl Disk {
+    /// Returns a disk of 20 GiB.
+    pub const fn new(controller: Controller) -> Self {
+        Disk { controller, bytes: 20 << 30 }
+    }
+}
+
+/// Returns the serial number of the disk at `index` in [`Hardware::disks`].
+pub fn serial(index: usize) -> String {
+    format!("disk{index}")
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum Controller {
+    Virtio,
+    Nvme,
+    Ahci,
+    VirtioScsi,
+    Megaraid,
+    LsiSas,
+    Usb,
+}
