@@ -11,7 +11,7 @@ use std::path::{Path, PathBuf};
 
 /// The Debian packages files are taken from.
 pub const PACKAGES: &[&str] =
-    &["ca-certificates", "containerd", "e2fsprogs", "libgcc-s1", "libstdc++6", "nftables", "runc", "systemd-boot-efi"];
+    &["ca-certificates", "containerd", "dosfstools", "e2fsprogs", "libgcc-s1", "libstdc++6", "nftables", "runc", "systemd-boot-efi"];
 
 /// The boot loader, without the leading slash. The root file system has it too, for installing to a disk.
 pub const LOADER: &str = disk_layout::esp::LOADER_SOURCE.split_at(1).1;
@@ -31,6 +31,7 @@ const PROGRAMS: &[(&str, &str)] = &[
     ("usr/sbin/nft", "usr/sbin/nft"),
     ("usr/sbin/mke2fs", "usr/sbin/mke2fs"),
     ("usr/sbin/e2fsck", "usr/sbin/e2fsck"),
+    ("usr/sbin/mkfs.fat", "usr/sbin/mkfs.fat"),
 ];
 
 /// Empty directories: mount points, mostly.
