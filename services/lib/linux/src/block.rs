@@ -3,10 +3,12 @@
 
 use crate::{Error, Result};
 use std::fs::File;
+use std::io::{Seek, SeekFrom};
 use std::os::fd::AsRawFd;
 use std::path::{Path, PathBuf};
 
 const BLKRRPART: libc::Ioctl = 0x125F;
+const BLKDISCARD: libc::Ioctl = 0x1277;
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Disk {
@@ -79,6 +81,18 @@ pub fn reread_partitions(disk: &Disk, file: &File) -> Result<()> {
     match unsafe { libc::ioctl(file.as_raw_fd(), BLKRRPART) } {
         0 => Ok(()),
         _ => Err(Error::last("BLKRRPART", &disk.device)),
+    }
+}
+
+/// Tells the device that its contents from byte `start` to the end are no longer needed. Not all devices support it.
+pub fn discard(device: &str, start: u64) -> Result<()> {
+    let failed = |error| Error::new("open", device, error);
+    let mut file = File::options().write(true).open(device).map_err(failed)?;
+    let range = [start, file.seek(SeekFrom::End(0)).map_err(failed)?.saturating_sub(start)];
+    // SAFETY: BLKDISCARD reads two u64, start and length, from `range`, which outlives the call.
+    match unsafe { libc::ioctl(file.as_raw_fd(), BLKDISCARD, range.as_ptr()) } {
+        0 => Ok(()),
+        _ => Err(Error::last("BLKDISCARD", device)),
     }
 }
 
