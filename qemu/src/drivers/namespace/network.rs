@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result, anyhow};
 use ipnet::{IpNet, Ipv4Net};
-use netlink::{Handle, Link};
+use netlink::{Handle, Link, VirtualLink};
 
 const BRIDGE: &str = "br0";
 
@@ -16,8 +16,9 @@ pub fn create_segment(path: &Path, address: Ipv4Addr) -> Result<()> {
     inside(path, async move |handle| {
         let loopback = link(&handle, "lo").await?;
         handle.set_up(loopback.index).await?;
-        handle.add_bridge(BRIDGE).await?;
+        handle.add_link(BRIDGE, VirtualLink::Bridge { stp: false }).await?;
         let bridge = link(&handle, BRIDGE).await?;
+        handle.set_up(bridge.index).await?;
         handle.add_address(bridge.index, IpNet::V4(Ipv4Net::new(address, 24)?)).await?;
         Ok(())
     })
@@ -39,7 +40,7 @@ pub fn attach_node(segment: &Path, node: &Path, address: Ipv4Addr) -> Result<()>
         handle.add_veth(&port, &plug_name).await?;
         let (bridge, port, plug) =
             (link(&handle, BRIDGE).await?, link(&handle, &port).await?, link(&handle, &plug_name).await?);
-        handle.set_bridge(port.index, bridge.index).await?;
+        handle.set_master(port.index, Some(bridge.index)).await?;
         handle.set_up(port.index).await?;
         // Keep the MAC address stable across boots, or the neighbours' ARP entries would be stale.
         handle.set_hardware_address(plug.index, [2, 0, a, b, c, number]).await?;

@@ -2,9 +2,20 @@
 
 use futures_util::TryStreamExt;
 use ipnet::IpNet;
-use netlink_packet_route::address::{AddressAttribute, AddressMessage};
+use netlink_packet_route::address::{AddressAttribute, AddressHeaderFlags, AddressMessage, AddressScope};
 
 use crate::{Error, Handle, failed, finish};
+
+/// An address in the kernel's table.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct AddressEntry {
+    pub interface: u32,
+    pub address: IpNet,
+    /// False for link-local and loopback addresses.
+    pub global: bool,
+    /// True until an IPv6 address has passed duplicate address detection.
+    pub tentative: bool,
+}
 
 impl Handle {
     /// Lists the addresses of an interface with their prefix lengths.
@@ -17,8 +28,13 @@ impl Handle {
 
     /// Lists the addresses of all interfaces with their prefix lengths.
     pub async fn all_addresses(&self) -> Result<Vec<IpNet>, Error> {
+        Ok(self.address_entries().await?.iter().map(|entry| entry.address).collect())
+    }
+
+    /// Lists the addresses of all interfaces with their states.
+    pub async fn address_entries(&self) -> Result<Vec<AddressEntry>, Error> {
         let messages: Result<Vec<AddressMessage>, _> = self.0.address().get().execute().try_collect().await;
-        Ok(messages.map_err(|e| failed("list addresses".to_owned(), e))?.iter().filter_map(prefix).collect())
+        Ok(messages.map_err(|e| failed("list addresses".to_owned(), e))?.iter().filter_map(entry).collect())
     }
 
     /// Adds an address. Succeeds if it exists already.
@@ -46,6 +62,16 @@ impl Handle {
         let request = self.0.address().get().set_link_index_filter(index);
         request.execute().try_collect().await.map_err(|e| failed(format!("addresses of link {index}"), e))
     }
+}
+
+fn entry(message: &AddressMessage) -> Option<AddressEntry> {
+    let header = &message.header;
+    Some(AddressEntry {
+        interface: header.index,
+        address: prefix(message)?,
+        global: matches!(header.scope, AddressScope::Universe | AddressScope::Site),
+        tentative: header.flags.contains(AddressHeaderFlags::Tentative),
+    })
 }
 
 /// Reads the address of a message. IFA_LOCAL is the local end of a point-to-point link and equals IFA_ADDRESS

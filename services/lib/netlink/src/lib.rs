@@ -13,17 +13,20 @@ mod neighbour;
 mod nft;
 mod protocol;
 mod route;
+mod virtual_link;
 
 use std::io;
 
 use netlink_packet_core::ErrorMessage;
 
+pub use address::AddressEntry;
 pub use conntrack::{Flow, delete_flows};
 pub use link::Link;
-pub use monitor::Monitor;
+pub use monitor::{LinkMonitor, Monitor};
 pub use nft::{check_nft, nft};
 pub use protocol::Protocol;
 pub use route::{Route, RouteEntry};
+pub use virtual_link::VirtualLink;
 
 /// An operation that failed, with its object.
 #[derive(Debug, thiserror::Error)]

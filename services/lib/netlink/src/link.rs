@@ -3,18 +3,26 @@
 use std::os::fd::{AsRawFd, BorrowedFd};
 
 use futures_util::TryStreamExt;
-use netlink_packet_route::link::{LinkAttribute, LinkFlags, LinkMessage};
-use rtnetlink::{LinkBridge, LinkUnspec, LinkVeth};
+use netlink_packet_route::link::{InfoBond, InfoData, LinkAttribute, LinkFlags, LinkInfo, LinkMessage};
+use rtnetlink::{LinkUnspec, LinkVeth};
 
 use crate::{Error, Handle, failed, finish, os_code};
 
 /// A network interface and its state.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Link {
     pub index: u32,
     pub name: String,
     /// The hardware address; empty if the interface has none.
     pub address: Vec<u8>,
+    /// The hardware address that the device was made with; empty for virtual interfaces.
+    pub permanent_address: Vec<u8>,
+    /// The type of a virtual interface, such as `bond` or `veth`.
+    pub kind: Option<String>,
+    /// The index of the bond or bridge that it is a member of.
+    pub master: Option<u32>,
+    /// The index of a bond's preferred member.
+    pub primary: Option<u32>,
     /// The maximum transmission unit in bytes.
     pub mtu: u32,
     /// The administrative state (IFF_UP).
@@ -29,22 +37,38 @@ impl From<LinkMessage> for Link {
         let flags = message.header.flags;
         let mut link = Link {
             index: message.header.index,
-            name: String::new(),
-            address: Vec::new(),
-            mtu: 0,
             up: flags.contains(LinkFlags::Up),
             carrier: flags.contains(LinkFlags::LowerUp),
             loopback: flags.contains(LinkFlags::Loopback),
+            ..Link::default()
         };
         for attribute in message.attributes {
             match attribute {
                 LinkAttribute::IfName(name) => link.name = name,
                 LinkAttribute::Address(address) => link.address = address,
                 LinkAttribute::Mtu(mtu) => link.mtu = mtu,
+                LinkAttribute::PermAddress(address) => link.permanent_address = address,
+                LinkAttribute::Controller(index) => link.master = Some(index),
+                LinkAttribute::LinkInfo(infos) => infos.iter().for_each(|info| link.read_info(info)),
                 _ => {}
             }
         }
         link
+    }
+}
+
+impl Link {
+    fn read_info(&mut self, info: &LinkInfo) {
+        match info {
+            LinkInfo::Kind(kind) => self.kind = Some(kind.to_string()),
+            LinkInfo::Data(InfoData::Bond(options)) => {
+                self.primary = options.iter().find_map(|option| match option {
+                    InfoBond::Primary(index) => Some(*index),
+                    _ => None,
+                });
+            }
+            _ => {}
+        }
     }
 }
 
@@ -72,6 +96,12 @@ impl Handle {
     pub async fn set_up(&self, index: u32) -> Result<(), Error> {
         let request = self.0.link().set(LinkUnspec::new_with_index(index).up().build());
         finish(|| format!("set link {index} up"), request.execute().await, &[])
+    }
+
+    /// Sets an interface down, which deletes its routes and IPv6 addresses.
+    pub async fn set_down(&self, index: u32) -> Result<(), Error> {
+        let request = self.0.link().set(LinkUnspec::new_with_index(index).down().build());
+        finish(|| format!("set link {index} down"), request.execute().await, &[])
     }
 
     /// Turns ARP off on an interface, whose neighbours then need permanent entries.
@@ -114,22 +144,5 @@ impl Handle {
     pub async fn delete_link(&self, index: u32) -> Result<(), Error> {
         let result = self.0.link().del(index).execute().await;
         finish(|| format!("delete link {index}"), result, &[nix::libc::ENODEV])
-    }
-}
-
-impl Handle {
-    /// Creates a bridge. Succeeds if the name exists already.
-    ///
-    /// # Errors
-    /// The kernel rejected the request; the same applies to the operation below.
-    pub async fn add_bridge(&self, name: &str) -> Result<(), Error> {
-        let request = self.0.link().add(LinkBridge::new(name).build());
-        finish(|| format!("add bridge {name}"), request.execute().await, &[nix::libc::EEXIST])
-    }
-
-    /// Adds an interface to a bridge as a port.
-    pub async fn set_bridge(&self, index: u32, bridge: u32) -> Result<(), Error> {
-        let request = self.0.link().set(LinkUnspec::new_with_index(index).controller(bridge).build());
-        finish(|| format!("add link {index} to bridge {bridge}"), request.execute().await, &[])
     }
 }

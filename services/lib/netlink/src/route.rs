@@ -7,11 +7,12 @@ use futures_util::TryStreamExt;
 use ipnet::IpNet;
 use netlink_packet_route::route::{RouteAddress, RouteAttribute, RouteHeader, RouteMessage, RouteProtocol, RouteScope};
 use rtnetlink::RouteMessageBuilder;
+use serde::{Deserialize, Serialize};
 
 use crate::{Error, Handle, failed, finish};
 
 /// A route to add or delete.
-#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+#[derive(Clone, Debug, Deserialize, Serialize, PartialEq, Eq, Hash)]
 pub struct Route {
     /// The destination. Prefix length 0 is the default route.
     pub destination: IpNet,
@@ -37,8 +38,16 @@ pub struct RouteEntry {
     pub destination: IpNet,
     pub gateway: Option<IpAddr>,
     pub interface: Option<u32>,
+    pub source: Option<IpAddr>,
+    pub metric: u32,
     /// The origin of the route (rtnetlink(7), rtm_protocol).
     pub protocol: u8,
+}
+
+impl From<RouteEntry> for Route {
+    fn from(RouteEntry { destination, gateway, interface, source, metric, .. }: RouteEntry) -> Self {
+        Route { destination, gateway, interface, source, metric }
+    }
 }
 
 impl Handle {
@@ -111,17 +120,19 @@ fn entry(message: &RouteMessage) -> Option<RouteEntry> {
         netlink_packet_route::AddressFamily::Inet6 => IpAddr::V6(Ipv6Addr::UNSPECIFIED),
         _ => return None,
     };
-    let (mut destination, mut gateway, mut interface) = (unspecified, None, None);
+    let (mut destination, mut gateway, mut interface, mut source, mut metric) = (unspecified, None, None, None, 0);
     for attribute in &message.attributes {
         match attribute {
             RouteAttribute::Destination(address) => destination = ip(address)?,
             RouteAttribute::Gateway(address) => gateway = ip(address),
             RouteAttribute::Oif(index) => interface = Some(*index),
+            RouteAttribute::PrefSource(address) => source = ip(address),
+            RouteAttribute::Priority(priority) => metric = *priority,
             _ => {}
         }
     }
     let destination = IpNet::new(destination, message.header.destination_prefix_length).ok()?;
-    Some(RouteEntry { destination, gateway, interface, protocol: message.header.protocol.into() })
+    Some(RouteEntry { destination, gateway, interface, source, metric, protocol: message.header.protocol.into() })
 }
 
 fn ip(address: &RouteAddress) -> Option<IpAddr> {

@@ -141,6 +141,8 @@ mod tests {
             destination: destination.parse().unwrap(),
             gateway: gateway.map(|g| g.parse().unwrap()),
             interface: Some(2),
+            source: None,
+            metric: 0,
             protocol: 4,
         };
         let present = [
