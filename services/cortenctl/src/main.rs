@@ -70,6 +70,8 @@ enum Command {
     ApplyConfig(commands::apply_config::ApplyConfig),
     /// List processes and their memory usage
     Processes(commands::processes::Processes),
+    /// List network cards, bonds, bridges and VLANs
+    Links(commands::links::Links),
     /// Show the timing of each boot stage
     BootReport(commands::boot_report::BootReport),
     /// Manage bootstrap tokens for joining machines
@@ -129,6 +131,7 @@ async fn dispatch(command: Command, global: &Global) -> anyhow::Result<()> {
         Command::Image(args) => commands::image::run(args, global).await,
         Command::ApplyConfig(args) => commands::apply_config::run(args, global).await,
         Command::Processes(args) => commands::processes::run(args, global).await,
+        Command::Links(args) => commands::links::run(args, global).await,
         Command::BootReport(args) => commands::boot_report::run(args, global).await,
         Command::Token(args) => commands::token::run(args, global).await,
         Command::Store(args) => commands::store::run(args, global).await,

@@ -18,6 +18,8 @@ pub fn run(context: &Context) -> Result<()> {
         let line = services.lines().find(|line| line.split_whitespace().any(|word| word == service));
         ensure!(line.is_some_and(|line| line.contains("Running")), "{service} does not run:\n{services}");
     }
+    let links = context.cortenctl(&["links"])?;
+    ensure!(links.lines().any(|line| line.contains(" ethernet ") && line.contains(" up ")), "no card is up:\n{links}");
     let log = context.cortenctl(&["logs", "kube-apiserver", "--tail", "5"])?;
     ensure!(!log.trim().is_empty(), "the API server's log is empty");
     context.cortenctl(&["services", "restart", "kube-scheduler"])?;

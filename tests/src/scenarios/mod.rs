@@ -18,6 +18,7 @@ mod kills;
 mod kubelet;
 mod leftovers;
 mod limits;
+mod links;
 mod load_balancer;
 mod machine;
 mod next_runtime;
@@ -126,6 +127,12 @@ pub const SCENARIOS: &[Scenario] = &[
         drivers: QEMU,
         why_not: "a node in namespaces has its host's memory and processors",
         run: pressure::run,
+    },
+    Scenario {
+        name: "links",
+        drivers: QEMU,
+        why_not: "this host's kernel may have no bonds or VLANs",
+        run: links::run,
     },
     Scenario {
         name: "shares",

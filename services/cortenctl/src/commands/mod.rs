@@ -6,6 +6,7 @@ pub(crate) mod dmesg;
 pub(crate) mod gen_config;
 pub(crate) mod image;
 pub(crate) mod kubeconfig;
+pub(crate) mod links;
 pub(crate) mod logs;
 pub(crate) mod power;
 pub(crate) mod processes;

@@ -7,6 +7,8 @@ use std::net::IpAddr;
 use ipnet::IpNet;
 use serde_json::Value;
 
+pub mod network;
+
 /// A validated machine configuration.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Config {
@@ -67,32 +69,8 @@ pub struct Machine {
     pub ca_cert: String,
     /// Extra subject alternative names for the machine API and the API server.
     pub cert_sans: Vec<String>,
-    /// Defaults to the name from DHCP, else to one derived from the machine ID.
-    pub hostname: Option<String>,
-    /// If empty, the servers from DHCP are used.
-    pub nameservers: Vec<IpAddr>,
-    /// If empty, every Ethernet link uses DHCP.
-    pub interfaces: Vec<Interface>,
+    pub network: network::Network,
     pub kubelet: Kubelet,
-}
-
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Interface {
-    /// The kernel's name for the link, such as `eth0`.
-    pub name: String,
-    /// Enables DHCP for the address, routes and DNS servers.
-    pub dhcp: bool,
-    pub addresses: Vec<IpNet>,
-    pub routes: Vec<Route>,
-    /// Overrides the driver's default MTU.
-    pub mtu: Option<u32>,
-}
-
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Route {
-    pub network: IpNet,
-    /// The next hop; `None` for an on-link route.
-    pub gateway: Option<IpAddr>,
 }
 
 /// Overrides of the kubelet's defaults.

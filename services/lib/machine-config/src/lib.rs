@@ -16,9 +16,8 @@ mod reference;
 mod tests;
 mod values;
 
-pub use config::{
-    ApiServer, Authority, Cluster, Config, ControlPlane, Endpoint, Interface, Kubelet, Machine, Pool, Role, Route,
-};
+pub use config::network;
+pub use config::{ApiServer, Authority, Cluster, Config, ControlPlane, Endpoint, Kubelet, Machine, Pool, Role};
 pub use generate::{Cluster as NewCluster, Documents, Secrets, generate};
 pub use problem::{Problem, Problems};
 pub use read::parse;

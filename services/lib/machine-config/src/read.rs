@@ -1,13 +1,13 @@
 //! Parses and validates a document into a [`Config`].
 
+mod network;
+
 use std::collections::BTreeMap;
 
 use apimachinery::yaml;
 use ipnet::IpNet;
 
-use crate::config::{
-    ApiServer, Authority, Cluster, Config, ControlPlane, Interface, Kubelet, Machine, Pool, Role, Route,
-};
+use crate::config::{ApiServer, Authority, Cluster, Config, ControlPlane, Kubelet, Machine, Pool, Role};
 use crate::problem::{Problem, Problems};
 use crate::reader::{Field, Map, Report};
 use crate::values::{self, Invalid};
@@ -83,56 +83,11 @@ fn machine(map: Map<'_>, needs_key: bool) -> Option<(Machine, Option<String>)> {
     let token = map.optional("token").and_then(|f| f.parse_secret(values::token));
     let ca = map.required("ca").and_then(|f| authority(f.map(), needs_key));
     let cert_sans = map.items("certSANs").iter().filter_map(|f| f.parse(values::name_or_address)).collect();
-    let network = map.optional("network").map(|f| f.map());
-    let (hostname, nameservers, interfaces) = network.map(network_section).unwrap_or_default();
+    let network = map.optional("network").map(|f| network::read(f.map())).unwrap_or_default();
     let kubelet = map.optional("kubelet").map(|f| kubelet(f.map())).unwrap_or_default();
     map.finish();
     let (ca_cert, ca_key) = ca?;
-    Some((Machine { token, ca_cert, cert_sans, hostname, nameservers, interfaces, kubelet }, ca_key))
-}
-
-type Network = (Option<String>, Vec<std::net::IpAddr>, Vec<Interface>);
-
-fn network_section(map: Map<'_>) -> Network {
-    let hostname = map.optional("hostname").and_then(|f| f.parse(values::host_name));
-    let nameservers = map.items("nameservers").iter().filter_map(|f| f.parse(values::address)).collect();
-    let mut interfaces: Vec<Interface> = Vec::new();
-    for field in map.items("interfaces") {
-        if let Some(one) = interface(&field) {
-            if interfaces.iter().any(|i| i.name == one.name) {
-                field.reject(format!("interface {:?} is listed twice", one.name));
-            }
-            interfaces.push(one);
-        }
-    }
-    map.finish();
-    (hostname, nameservers, interfaces)
-}
-
-fn interface(field: &Field<'_>) -> Option<Interface> {
-    let map = field.map();
-    let name = map.required("interface").and_then(|f| f.parse(values::interface));
-    let dhcp = map.optional("dhcp").and_then(|f| f.boolean()).unwrap_or(false);
-    let addresses = map.items("addresses").iter().filter_map(|f| f.parse(values::address_with_prefix)).collect();
-    let routes = map.items("routes").iter().filter_map(route).collect();
-    let mtu = map.optional("mtu").and_then(|f| f.number(576, 65535));
-    map.finish();
-    Some(Interface { name: name?, dhcp, addresses, routes, mtu })
-}
-
-fn route(field: &Field<'_>) -> Option<Route> {
-    let map = field.map();
-    let network = map.required("network").and_then(|f| f.parse(values::network));
-    let gateway_field = map.optional("gateway");
-    let gateway = gateway_field.as_ref().and_then(|f| f.parse(values::address));
-    map.finish();
-    let network = network?;
-    if let (Some(gateway), Some(field)) = (gateway, gateway_field)
-        && gateway.is_ipv4() != network.addr().is_ipv4()
-    {
-        field.reject(format!("{gateway} and {network} have different address families"));
-    }
-    Some(Route { network, gateway })
+    Some((Machine { token, ca_cert, cert_sans, network, kubelet }, ca_key))
 }
 
 /// KubeletConfiguration fields that other components depend on and that cannot be overridden.

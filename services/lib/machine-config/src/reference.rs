@@ -2,6 +2,8 @@
 //!
 //! Tests check that the table covers the fields of `read.rs` and that the examples parse.
 
+mod network;
+
 use std::fmt::Write as _;
 
 /// Renders the reference page as Markdown.
@@ -28,9 +30,10 @@ fn example<'a>(rows: impl Iterator<Item = &'a Row> + Clone) -> String {
     let mut text = String::new();
     let mut before: Vec<&str> = Vec::new();
     for row in rows.clone() {
-        let has_fields =
-            |other: &Row| other.path.strip_prefix(row.path).is_some_and(|rest| rest.starts_with(['.', '[']));
-        if rows.clone().any(has_fields) {
+        let is_shown_elsewhere = |other: &Row| {
+            (row.has_field(other) && !row.has_block_example()) || (other.has_field(row) && other.has_block_example())
+        };
+        if rows.clone().any(is_shown_elsewhere) {
             continue;
         }
         let names: Vec<&str> = row.path.split('.').collect();
@@ -40,7 +43,7 @@ fn example<'a>(rows: impl Iterator<Item = &'a Row> + Clone) -> String {
             let begins_item = depth > shared && names[depth - 1].ends_with("[]");
             let indent = 2 * (depth + lists) - if begins_item { 2 } else { 0 };
             let dash = if begins_item { "- " } else { "" };
-            let value = if depth + 1 == names.len() { format!(" {}", row.example) } else { String::new() };
+            let value = if depth + 1 == names.len() { row.example_at(indent) } else { String::new() };
             let _ = writeln!(text, "{:indent$}{dash}{}:{value}", "", name.trim_end_matches("[]"));
         }
         before = names;
@@ -57,8 +60,24 @@ struct Row {
     default: Option<&'static str>,
     /// The description, in Markdown.
     about: &'static str,
-    /// An example value as one line of YAML.
+    /// An example value in YAML. One of several lines stands in for the examples of the row's fields.
     example: &'static str,
+}
+
+impl Row {
+    fn has_field(&self, other: &Row) -> bool {
+        other.path.strip_prefix(self.path).is_some_and(|rest| rest.starts_with(['.', '[']))
+    }
+
+    fn has_block_example(&self) -> bool {
+        self.example.contains('\n')
+    }
+
+    /// Formats the example to follow a key that is indented by `indent`.
+    fn example_at(&self, indent: usize) -> String {
+        let separator = if self.has_block_example() { format!("\n{:indent$}  ", "") } else { " ".to_owned() };
+        self.example.lines().flat_map(|line| [separator.as_str(), line]).collect()
+    }
 }
 
 const fn row(
@@ -85,7 +104,7 @@ machine, use `cortenctl -n ADDRESS apply-config -f FILE`. The change takes effec
 
 const SECTIONS: &[(&str, &str, &[Row])] = &[
     ("The machine", "", MACHINE),
-    ("The machine's network", "Without this section, the machine uses DHCP on every Ethernet interface.", NETWORK),
+    ("The machine's network", network::ABOUT, network::ROWS),
     (
         "The kubelet",
         "`extraArgs` and `extraConfig` accept upstream's kubelet settings, except those that Corten manages.",
@@ -124,61 +143,6 @@ const MACHINE: &[Row] = &[
         "Extra certificate names for the machine API and, on control-plane machines, the API server, for example for a\n\
          load balancer or a port-forwarding router.",
         "[k8s.example.com, 203.0.113.7]",
-    ),
-];
-
-const NETWORK: &[Row] = &[
-    row(
-        "machine.network.hostname",
-        "lower-case letters, digits and dashes, at most 63",
-        Some("from DHCP, else derived from the machine ID"),
-        "Name of the machine and of its Node.",
-        "worker-1",
-    ),
-    row("machine.network.nameservers", "list of addresses", Some("from DHCP"), "DNS servers.", "[192.0.2.53]"),
-    row(
-        "machine.network.interfaces",
-        "list",
-        Some("DHCP on every Ethernet interface"),
-        "Interfaces to configure. Unlisted ones are left alone.",
-        "[{interface: eth0, dhcp: true}]",
-    ),
-    row("machine.network.interfaces[].interface", "name", None, "The kernel's name for the interface.", "eth0"),
-    row(
-        "machine.network.interfaces[].dhcp",
-        "boolean",
-        Some("`false`"),
-        "Use DHCP for the address, routes and DNS servers.",
-        "true",
-    ),
-    row(
-        "machine.network.interfaces[].addresses",
-        "list of addresses with prefix",
-        Some("none"),
-        "Static addresses.",
-        "[192.0.2.10/24]",
-    ),
-    row("machine.network.interfaces[].mtu", "576 to 65535", Some("the driver's"), "MTU in bytes.", "9000"),
-    row(
-        "machine.network.interfaces[].routes",
-        "list",
-        Some("none"),
-        "Static routes.",
-        "[{network: 0.0.0.0/0, gateway: 192.0.2.1}]",
-    ),
-    row(
-        "machine.network.interfaces[].routes[].network",
-        "network with prefix",
-        None,
-        "Destination.",
-        "198.51.100.0/24",
-    ),
-    row(
-        "machine.network.interfaces[].routes[].gateway",
-        "address",
-        Some("none: the destination is directly connected"),
-        "Next hop.",
-        "192.0.2.1",
     ),
 ];
 
@@ -317,6 +281,12 @@ mod tests {
         example(SECTIONS.iter().flat_map(|(_, _, rows)| *rows))
     }
 
+    /// Turns the path of a value into that of its row: `a[2].b` becomes `a[].b`.
+    pub(super) fn without_indexes(path: &str) -> String {
+        let parts = path.split('[').map(|part| part.trim_start_matches(|c: char| c.is_ascii_digit()));
+        parts.collect::<Vec<_>>().join("[")
+    }
+
     #[test]
     fn examples_are_valid() {
         parse("examples", &everything()).unwrap();
@@ -340,7 +310,7 @@ mod tests {
         }
         let mut known = BTreeSet::new();
         for problem in parse("x", &text).unwrap_err().list {
-            let mapping = problem.path.strip_suffix("unknown").expect(&problem.path).replace("[0]", "[]");
+            let mapping = without_indexes(problem.path.strip_suffix("unknown").expect(&problem.path));
             let names = problem.message.split_once("known fields: ").expect(&problem.message).1;
             known.extend(names.trim_end_matches(')').split(", ").map(|name| format!("{mapping}{name}")));
         }

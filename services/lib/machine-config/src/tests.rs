@@ -43,7 +43,7 @@ fn generated_documents_are_valid_and_the_worker_has_no_keys() {
 }
 
 /// A valid worker's document with room for a network section: the section starts at line 9.
-fn worker(network: &str, cluster: &str) -> String {
+pub(crate) fn worker(network: &str, cluster: &str) -> String {
     let crt = STANDARD.encode(pem("CERTIFICATE"));
     format!(
         "version: v1\nmachine:\n  type: worker\n  token: abcdef.0123456789abcdef\n  ca:\n    crt: {crt}\n  network:\n    hostname: n1\n{network}cluster:\n  name: demo\n  endpoint: https://h:6443\n  ca: {{crt: {crt}}}\n{cluster}"
@@ -65,7 +65,7 @@ const PROBLEMS: &[(&str, &str, &str)] = &[
     (
         "    interfaces:\n      - interface: eth0\n        dhpc: true\n",
         "",
-        "config.yaml:11: machine.network.interfaces[0].dhpc: unknown field (known fields: interface, dhcp, addresses, routes, mtu)",
+        "config.yaml:11: machine.network.interfaces[0].dhpc: unknown field (known fields: deviceSelector, interface, dhcp, dhcpOptions, slaac, addresses, routes, mtu, vlans, bond, bridge)",
     ),
     (
         "    interfaces:\n      - interface: eth0\n        dhcp: \"yes\"\n",
@@ -143,7 +143,8 @@ fn numbers_and_booleans_parse_like_go() {
         "",
     );
     let machine = parse("c", &text).unwrap().machine;
-    assert_eq!((machine.interfaces[0].dhcp, machine.interfaces[0].mtu), (true, Some(1500)));
+    let settings = &machine.network.interfaces[0].settings;
+    assert_eq!((settings.dhcp.ipv4, settings.mtu), (true, Some(1500)));
     let extra: Vec<String> = machine.kubelet.extra_config.values().map(ToString::to_string).collect();
     assert_eq!(extra, ["420", "420", "false"]);
     let wrong = parse("c", &worker("  kubelet: {extraArgs: {v: 4, quiet: on}}\n", "")).unwrap_err();

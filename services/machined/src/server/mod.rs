@@ -6,6 +6,7 @@ mod connection;
 mod image_import;
 pub(crate) mod join;
 mod kubeconfig;
+mod links;
 mod logs;
 mod machines;
 mod power;
@@ -233,6 +234,13 @@ impl MachineService for Api {
     async fn processes(&self, request: Request<ProcessesRequest>) -> Result<Response<ProcessesResponse>, Status> {
         self.admin(&request)?;
         Ok(Response::new(processes::call()))
+    }
+
+    async fn links(&self, request: Request<LinksRequest>) -> Result<Response<LinksResponse>, Status> {
+        if let State::Running(_) = self.state {
+            self.admin(&request)?;
+        }
+        links::call(&self.machine).await.map(Response::new)
     }
 
     async fn boot_report(&self, request: Request<BootReportRequest>) -> Result<Response<BootReportResponse>, Status> {

@@ -121,13 +121,13 @@ fn ports(context: &Context, exposure: &Exposure) -> Result<()> {
     let listed = listed(SECURITY);
     let unlisted: Vec<_> = open.difference(&listed).collect();
     ensure!(unlisted.is_empty(), "open, and not in docs/security.md: {unlisted:?}");
-    let closed: Vec<_> = listed.difference(&open).filter(|(port, ..)| port != DHCP).collect();
+    let closed: Vec<_> = listed.difference(&open).filter(|(port, ..)| !DHCP.contains(&port.as_str())).collect();
     ensure!(closed.is_empty(), "in docs/security.md, and not open: {closed:?}");
     Ok(())
 }
 
 /// Open only on machines that use DHCP.
-const DHCP: &str = "68/udp";
+const DHCP: [&str; 2] = ["68/udp", "546/udp"];
 
 /// Port, program and address of each row of the table below `## Open ports`.
 fn listed(document: &str) -> BTreeSet<(String, String, String)> {

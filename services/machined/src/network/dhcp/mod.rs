@@ -1,24 +1,49 @@
-//! A DHCPv4 client (RFC 2131) as a pure state machine. `wire.rs` encodes its messages and `socket.rs` drives it.
+//! A DHCP client as a pure state machine, with the names of DHCPv4 (RFC 2131). DHCPv6 (RFC 8415) has the same states.
+//!
+//! `v4.rs` and `v6.rs` encode its messages, and `socket.rs` drives it.
 
-use std::net::Ipv4Addr;
+use std::net::{IpAddr, Ipv4Addr};
 
-use ipnet::Ipv4Net;
+use ipnet::{IpNet, Ipv4Net};
+use serde::{Deserialize, Serialize};
 
-pub(crate) mod socket;
+pub(super) mod clients;
+mod socket;
 #[cfg(test)]
 mod tests;
-mod wire;
+mod v4;
+mod v6;
 
 /// Milliseconds on a monotonic clock.
 pub(crate) type Millis = u64;
 
-#[derive(Debug, Clone, PartialEq, Eq)]
+/// Upper bound for lease times in seconds, including infinite ones.
+const YEAR: u32 = 365 * 24 * 3600;
+
+/// The place where a client runs.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Port {
+    pub(crate) name: String,
+    pub(crate) interface: u32,
+    pub(crate) mac: [u8; 6],
+    pub(crate) version: Version,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) enum Version {
+    V4,
+    V6,
+}
+
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Lease {
-    pub(crate) address: Ipv4Net,
-    pub(crate) server: Ipv4Addr,
+    pub(crate) address: IpNet,
+    /// The server's identifier: its address in DHCPv4, its DUID in DHCPv6.
+    pub(crate) server: Vec<u8>,
     /// Destination and gateway; gateway 0.0.0.0 means on-link.
     pub(crate) routes: Vec<(Ipv4Net, Ipv4Addr)>,
-    pub(crate) nameservers: Vec<Ipv4Addr>,
+    pub(crate) nameservers: Vec<IpAddr>,
+    pub(crate) time_servers: Vec<IpAddr>,
     pub(crate) hostname: Option<String>,
     pub(crate) mtu: Option<u16>,
     /// Seconds until renewal (`t1`), rebinding (`t2`) and expiry (`lifetime`).
@@ -27,18 +52,56 @@ pub(crate) struct Lease {
     pub(crate) lifetime: u32,
 }
 
+/// A lease that a client holds.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Binding {
+    pub(crate) port: Port,
+    pub(crate) lease: Lease,
+    pub(crate) since: Millis,
+}
+
+#[derive(Debug)]
+pub(crate) enum Change {
+    Bound(Box<Binding>),
+    Lost(Port),
+}
+
+impl Change {
+    /// A renewal keeps its place in the list, since the first lease provides the node IP.
+    pub(crate) fn apply(self, bindings: &mut Vec<Binding>) {
+        match self {
+            Change::Bound(new) => match bindings.iter_mut().find(|old| old.port == new.port) {
+                Some(old) => *old = *new,
+                None => bindings.push(*new),
+            },
+            Change::Lost(port) => bindings.retain(|binding| binding.port != port),
+        }
+    }
+}
+
+/// The fields that match a reply to this client.
+#[derive(Debug, Clone, Copy)]
+struct Identity {
+    mac: [u8; 6],
+    xid: u32,
+}
+
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum Outgoing {
     Discover,
-    /// A DHCPREQUEST that accepts an offer.
+    /// A request that accepts an offer.
     Select {
-        address: Ipv4Addr,
-        server: Ipv4Addr,
+        address: IpAddr,
+        server: Vec<u8>,
     },
-    /// A DHCPREQUEST that renews with `server`, or rebinds by broadcast if that is `None`.
+    /// A request that checks whether a lease is still good on this network.
+    Confirm {
+        address: IpAddr,
+    },
+    /// A request that renews with `server`, or rebinds with any if that is `None`.
     Extend {
-        address: Ipv4Addr,
-        server: Option<Ipv4Addr>,
+        address: IpAddr,
+        server: Option<Vec<u8>>,
     },
 }
 
@@ -74,6 +137,11 @@ enum State {
         offer: Lease,
         tries: u32,
     },
+    Rebooting {
+        lease: Lease,
+        since: Millis,
+        tries: u32,
+    },
     Bound {
         lease: Lease,
         since: Millis,
@@ -92,7 +160,7 @@ pub(crate) struct Client {
     deadline: Millis,
 }
 
-/// Requests per offer before discovery starts over.
+/// Transmissions of a request for an offered or earlier address before the client stops waiting for an answer.
 const REQUEST_TRIES: u32 = 4;
 
 impl Client {
@@ -100,6 +168,13 @@ impl Client {
     pub(crate) fn start(now: Millis) -> (Self, Vec<Action>) {
         let mut client = Self { state: State::Selecting { tries: 0 }, deadline: now };
         let actions = client.discover(0, now);
+        (client, actions)
+    }
+
+    /// Continues with a lease acquired at `since`. It stays in use unless a server objects (RFC 2131, 3.2).
+    pub(crate) fn resume(lease: Lease, since: Millis, now: Millis) -> (Self, Vec<Action>) {
+        let mut client = Self { state: State::Rebooting { lease, since, tries: 0 }, deadline: now };
+        let actions = client.step(Event::Timer, now);
         (client, actions)
     }
 
@@ -123,11 +198,16 @@ impl Client {
                 self.request(offer, tries, now)
             }
             (State::Requesting { .. }, Event::Timer) => self.discover(0, now),
+            (State::Rebooting { lease, since, tries }, Event::Timer) => self.confirm(lease, since, tries, now),
             (State::Bound { lease, since } | State::Extending { lease, since }, Event::Timer) => {
                 self.extend(lease, since, now)
             }
-            (State::Extending { lease, .. }, Event::Received(Incoming::Ack(new))) => self.bind(new, Some(lease), now),
-            (State::Extending { lease, .. }, Event::Received(Incoming::Nak)) => self.lost(lease, now),
+            (State::Extending { lease, .. } | State::Rebooting { lease, .. }, Event::Received(Incoming::Ack(new))) => {
+                self.bind(new, Some(lease), now)
+            }
+            (State::Extending { lease, .. } | State::Rebooting { lease, .. }, Event::Received(Incoming::Nak)) => {
+                self.lost(lease, now)
+            }
             // Ignore late and unexpected messages.
             (state, Event::Received(_)) => {
                 self.state = state;
@@ -143,8 +223,23 @@ impl Client {
     }
 
     fn request(&mut self, offer: Lease, tries: u32, now: Millis) -> Vec<Action> {
-        let send = Outgoing::Select { address: offer.address.addr(), server: offer.server };
+        let send = Outgoing::Select { address: offer.address.addr(), server: offer.server.clone() };
         self.state = State::Requesting { offer, tries: tries + 1 };
+        self.deadline = now + retransmit_delay(tries);
+        vec![Action::Send(send)]
+    }
+
+    fn confirm(&mut self, lease: Lease, since: Millis, tries: u32, now: Millis) -> Vec<Action> {
+        if now >= since + seconds(lease.lifetime) {
+            return self.lost(lease, now);
+        }
+        if tries == REQUEST_TRIES {
+            self.deadline = since + seconds(lease.t1);
+            self.state = State::Bound { lease, since };
+            return Vec::new();
+        }
+        let send = Outgoing::Confirm { address: lease.address.addr() };
+        self.state = State::Rebooting { lease, since, tries: tries + 1 };
         self.deadline = now + retransmit_delay(tries);
         vec![Action::Send(send)]
     }
@@ -167,7 +262,7 @@ impl Client {
         if now >= end {
             return self.lost(lease, now);
         }
-        let (server, phase_end) = if now < rebind { (Some(lease.server), rebind) } else { (None, end) };
+        let (server, phase_end) = if now < rebind { (Some(lease.server.clone()), rebind) } else { (None, end) };
         let send = Outgoing::Extend { address: lease.address.addr(), server };
         self.deadline = (now + ((phase_end - now) / 2).max(60_000)).min(phase_end);
         self.state = State::Extending { lease, since };
@@ -184,6 +279,14 @@ impl Client {
 /// Doubles from 1 to 16 seconds. The RFC starts at 4, but the boot is waiting.
 fn retransmit_delay(tries: u32) -> Millis {
     1000 << tries.min(4)
+}
+
+/// Completes the server's renewal and rebinding times with the defaults of RFC 2131, and returns all three times.
+fn timers(t1: Option<u32>, t2: Option<u32>, lifetime: u32) -> (u32, u32, u32) {
+    let lifetime = lifetime.min(YEAR);
+    let t2 = t2.filter(|t| (1..lifetime).contains(t)).unwrap_or(lifetime - lifetime / 8);
+    let t1 = t1.filter(|t| (1..t2).contains(t)).unwrap_or(lifetime / 2).min(t2);
+    (t1, t2, lifetime)
 }
 
 fn seconds(s: u32) -> Millis {

@@ -1,89 +1,115 @@
-//! Runs the DHCP client on a UDP socket that is bound to its interface.
+//! Runs a DHCP client on a UDP socket that is bound to its interface.
 //!
-//! The broadcast flag makes servers answer to 255.255.255.255, which Linux delivers to a bound UDP socket even while
-//! the interface has no address, so no packet socket is needed.
+//! The broadcast flag makes DHCPv4 servers answer to 255.255.255.255, which Linux delivers to a bound UDP socket even
+//! while the interface has no address, so no packet socket is needed.
 
 use std::io;
-use std::net::{Ipv4Addr, SocketAddr, SocketAddrV4};
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::time::Duration;
 
+use nix::time::{ClockId, clock_gettime};
 use socket2::{Domain, Protocol, Socket, Type};
 use tokio::net::UdpSocket;
 use tokio::sync::mpsc::UnboundedSender;
-use tokio::time::Instant;
 
-use super::wire::{self, Identity};
-use super::{Action, Client, Event, Lease, Outgoing};
-
-/// A lease update for the network task.
-#[derive(Debug)]
-pub(crate) struct Change {
-    pub(crate) interface: u32,
-    pub(crate) lease: Box<Lease>,
-    /// True if the lease was acquired or renewed, false if it was lost.
-    pub(crate) active: bool,
-}
+use super::{Action, Binding, Change, Client, Event, Identity, Millis, Outgoing, Port, Version, v4, v6};
 
 /// Runs a client until `changes` closes.
-pub(crate) async fn run(name: String, interface: u32, mac: [u8; 6], changes: UnboundedSender<Change>) {
-    if let Err(error) = serve(&name, interface, mac, &changes).await {
-        tracing::error!("DHCP on {name}: {error}");
+pub(super) async fn run(port: Port, held: Option<Binding>, changes: UnboundedSender<Change>) {
+    if let Err(error) = serve(&port, held, &changes).await {
+        tracing::error!("DHCP on {}: {error}", port.name);
     }
 }
 
-async fn serve(name: &str, interface: u32, mac: [u8; 6], changes: &UnboundedSender<Change>) -> io::Result<()> {
-    let socket = open(name)?;
-    let identity = Identity { mac, xid: rand::random() };
-    let epoch = Instant::now();
-    let now = || u64::try_from(epoch.elapsed().as_millis()).unwrap_or(u64::MAX);
-    let (mut client, mut actions) = Client::start(now());
+async fn serve(port: &Port, held: Option<Binding>, changes: &UnboundedSender<Change>) -> io::Result<()> {
+    let socket = open(port)?;
+    let mut exchange = Exchange { identity: Identity { mac: port.mac, xid: 0 }, last: None, since: 0 };
+    let (mut client, mut actions) = match held {
+        Some(held) => Client::resume(held.lease, held.since, now()?),
+        None => Client::start(now()?),
+    };
+    let decode = match port.version {
+        Version::V4 => v4::decode,
+        Version::V6 => v6::decode,
+    };
     let mut buffer = [0u8; 2048];
     loop {
         for action in actions.drain(..) {
             let change = match action {
                 Action::Send(message) => {
-                    send(&socket, &message, identity).await;
+                    exchange.send(&socket, port, message, now()?).await;
                     continue;
                 }
-                Action::Configure(lease) => Change { interface, lease, active: true },
-                Action::Deconfigure(lease) => Change { interface, lease, active: false },
+                Action::Configure(lease) => {
+                    tracing::info!("{}: DHCP lease of {} for {} s", port.name, lease.address, lease.lifetime);
+                    Change::Bound(Box::new(Binding { port: port.clone(), lease: *lease, since: now()? }))
+                }
+                Action::Deconfigure(lease) => {
+                    tracing::warn!("{}: lost the DHCP lease of {}", port.name, lease.address);
+                    Change::Lost(port.clone())
+                }
             };
+            exchange.last = None;
             if changes.send(change).is_err() {
                 return Ok(());
             }
         }
-        let deadline = epoch + Duration::from_millis(client.deadline());
+        let remaining = Duration::from_millis(client.deadline().saturating_sub(now()?));
         let event = tokio::select! {
-            () = changes.closed() => return Ok(()),
-            received = socket.recv(&mut buffer) => match received.map(|n| wire::decode(&buffer[..n], identity)) {
-                Ok(Some(message)) => Event::Received(message),
-                Ok(None) => continue,
-                Err(error) => return Err(error),
+            received = socket.recv(&mut buffer) => match decode(&buffer[..received?], exchange.identity) {
+                Some(message) => Event::Received(message),
+                None => continue,
             },
-            () = tokio::time::sleep_until(deadline) => Event::Timer,
+            () = tokio::time::sleep(remaining) => Event::Timer,
         };
-        actions = client.step(event, now());
+        actions = client.step(event, now()?);
     }
 }
 
-fn open(name: &str) -> io::Result<UdpSocket> {
-    let socket = Socket::new(Domain::IPV4, Type::DGRAM.nonblocking().cloexec(), Some(Protocol::UDP))?;
-    // Each interface has its own client on port 68.
+/// Reads the time since boot, which a restart of machined does not reset.
+fn now() -> io::Result<Millis> {
+    let uptime = Duration::from(clock_gettime(ClockId::CLOCK_BOOTTIME)?);
+    Ok(uptime.as_millis().try_into().unwrap_or(Millis::MAX))
+}
+
+fn open(port: &Port) -> io::Result<UdpSocket> {
+    let address = match port.version {
+        Version::V4 => SocketAddr::new(IpAddr::V4(Ipv4Addr::UNSPECIFIED), dhcproto::v4::CLIENT_PORT),
+        Version::V6 => SocketAddr::new(IpAddr::V6(Ipv6Addr::UNSPECIFIED), dhcproto::v6::CLIENT_PORT),
+    };
+    let socket = Socket::new(Domain::for_address(address), Type::DGRAM.nonblocking().cloexec(), Some(Protocol::UDP))?;
+    // Each interface has its own client on this port.
     socket.set_reuse_address(true)?;
     socket.set_broadcast(true)?;
-    socket.bind_device(Some(name.as_bytes()))?;
-    socket.bind(&SocketAddr::V4(SocketAddrV4::new(Ipv4Addr::UNSPECIFIED, 68)).into())?;
+    socket.bind_device(Some(port.name.as_bytes()))?;
+    socket.bind(&address.into())?;
     UdpSocket::from_std(socket.into())
 }
 
-/// Treats send errors, such as a link that is down, like packet loss: the timer retransmits.
-async fn send(socket: &UdpSocket, message: &Outgoing, identity: Identity) {
-    let Some(packet) = wire::encode(message, identity) else { return };
-    let to = match message {
-        Outgoing::Extend { server: Some(server), .. } => *server,
-        _ => Ipv4Addr::BROADCAST,
-    };
-    if let Err(error) = socket.send_to(&packet, (to, 67)).await {
-        tracing::debug!("failed to send a DHCP packet to {to}: {error}");
+/// A message and its retransmissions, which share a transaction ID.
+struct Exchange {
+    identity: Identity,
+    last: Option<Outgoing>,
+    since: Millis,
+}
+
+impl Exchange {
+    /// Treats send errors, such as a link-local address that is not usable yet, like packet loss.
+    async fn send(&mut self, socket: &UdpSocket, port: &Port, message: Outgoing, now: Millis) {
+        // DHCPv4 accepts an offer within the transaction that asked for it.
+        let continues = port.version == Version::V4 && matches!(message, Outgoing::Select { .. });
+        if self.last.as_ref() != Some(&message) && !continues {
+            (self.identity.xid, self.since) = (rand::random(), now);
+        }
+        let (packet, to) = match port.version {
+            Version::V4 => (v4::encode(&message, self.identity), v4::destination(&message)),
+            Version::V6 => (v6::encode(&message, self.identity, now - self.since), v6::destination(port.interface)),
+        };
+        self.last = Some(message);
+        if let Some(packet) = packet
+            && let Err(error) = socket.send_to(&packet, to).await
+        {
+            tracing::debug!("failed to send a DHCP packet to {to}: {error}");
+        }
     }
 }

@@ -3,14 +3,11 @@ use super::{Action, Client, Event, Incoming, Lease, Outgoing};
 fn lease(address: &str) -> Lease {
     Lease {
         address: address.parse().unwrap(),
-        server: "10.0.2.2".parse().unwrap(),
-        routes: vec![],
-        nameservers: vec![],
-        hostname: None,
-        mtu: None,
+        server: vec![10, 0, 2, 2],
         t1: 500,
         t2: 875,
         lifetime: 1000,
+        ..Lease::default()
     }
 }
 
@@ -38,8 +35,7 @@ fn discover_retries_with_backoff() {
 #[test]
 fn request_retries_are_bounded() {
     let (mut client, _) = Client::start(0);
-    let select =
-        Action::Send(Outgoing::Select { address: "10.0.2.15".parse().unwrap(), server: "10.0.2.2".parse().unwrap() });
+    let select = Action::Send(Outgoing::Select { address: "10.0.2.15".parse().unwrap(), server: vec![10, 0, 2, 2] });
     assert_eq!(client.step(Event::Received(Incoming::Offer(lease("10.0.2.15/24"))), 5), vec![select.clone()]);
     // A second server's offer changes nothing.
     assert_eq!(client.step(Event::Received(Incoming::Offer(lease("10.0.9.9/24"))), 6), []);
@@ -60,7 +56,7 @@ fn nak_restarts_discovery() {
 fn lease_renews_then_rebinds_then_expires() {
     let mut client = bound();
     let address = "10.0.2.15".parse().unwrap();
-    let renew = Action::Send(Outgoing::Extend { address, server: Some("10.0.2.2".parse().unwrap()) });
+    let renew = Action::Send(Outgoing::Extend { address, server: Some(vec![10, 0, 2, 2]) });
     let rebind = Action::Send(Outgoing::Extend { address, server: None });
     assert_eq!(client.step(Event::Timer, client.deadline()), vec![renew.clone()]);
     // Half of the 375 s until t2, then less, never under a minute.
@@ -102,4 +98,25 @@ fn renewal_keeps_or_changes_address() {
         client.step(Event::Received(Incoming::Nak), at + 5),
         [Action::Deconfigure(Box::new(new)), Action::Send(Outgoing::Discover)]
     );
+}
+
+#[test]
+fn a_resumed_lease_stays_unless_it_has_expired_or_a_server_objects() {
+    for address in ["10.0.2.15/24", "fd00::5/128"] {
+        let held = lease(address);
+        let confirm = [Action::Send(Outgoing::Confirm { address: held.address.addr() })];
+        let lost = [Action::Deconfigure(Box::new(held.clone())), Action::Send(Outgoing::Discover)];
+        let resumed = || Client::resume(held.clone(), 0, 100_000);
+        assert_eq!(resumed().1, confirm);
+        assert_eq!(Client::resume(held.clone(), 0, 1_000_000).1, lost);
+        assert_eq!(resumed().0.step(Event::Received(Incoming::Nak), 100_001), lost);
+        let renewed = resumed().0.step(Event::Received(Incoming::Ack(held.clone())), 100_001);
+        assert_eq!(renewed, [Action::Configure(Box::new(held.clone()))]);
+        let mut unanswered = resumed().0;
+        for _ in 0..3 {
+            assert_eq!(unanswered.step(Event::Timer, unanswered.deadline()), confirm);
+        }
+        assert_eq!(unanswered.step(Event::Timer, unanswered.deadline()), []);
+        assert_eq!(unanswered.deadline(), 500_000, "the renewal is due as before");
+    }
 }

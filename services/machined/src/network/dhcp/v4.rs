@@ -1,21 +1,30 @@
-//! Encodes and decodes DHCP packets.
+//! Encodes and decodes DHCPv4 packets.
 
-use std::net::Ipv4Addr;
+use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 
 use dhcproto::v4::{Decodable as _, DhcpOption, Encodable as _, Flags, Message, MessageType, Opcode, OptionCode};
 use ipnet::Ipv4Net;
 
-use super::{Incoming, Lease, Outgoing};
+use super::{Identity, Incoming, Lease, Outgoing, timers};
 
-/// The fields that match a reply to this client.
-#[derive(Debug, Clone, Copy)]
-pub(super) struct Identity {
-    pub(super) mac: [u8; 6],
-    pub(super) xid: u32,
+pub(super) fn destination(message: &Outgoing) -> SocketAddr {
+    let server = match message {
+        Outgoing::Extend { server: Some(server), .. } => server_address(server),
+        _ => None,
+    };
+    (server.unwrap_or(Ipv4Addr::BROADCAST), dhcproto::v4::SERVER_PORT).into()
 }
 
-/// Upper bound for lease times in seconds, including infinite ones.
-const YEAR: u32 = 365 * 24 * 3600;
+fn server_address(identifier: &[u8]) -> Option<Ipv4Addr> {
+    <[u8; 4]>::try_from(identifier).ok().map(Ipv4Addr::from)
+}
+
+fn ipv4(address: IpAddr) -> Option<Ipv4Addr> {
+    match address {
+        IpAddr::V4(address) => Some(address),
+        IpAddr::V6(_) => None,
+    }
+}
 
 pub(super) fn encode(message: &Outgoing, identity: Identity) -> Option<Vec<u8>> {
     let mut packet = Message::new_with_id(
@@ -37,11 +46,12 @@ pub(super) fn encode(message: &Outgoing, identity: Identity) -> Option<Vec<u8>> 
         OptionCode::DomainNameServer,
         OptionCode::Hostname,
         OptionCode::InterfaceMtu,
+        OptionCode::NtpServers,
         OptionCode::ClasslessStaticRoute,
     ]));
     match message {
         Outgoing::Extend { address, .. } => {
-            packet.set_ciaddr(*address);
+            packet.set_ciaddr(ipv4(*address)?);
         }
         // A client without an address can only receive broadcast replies.
         Outgoing::Discover => {
@@ -49,8 +59,12 @@ pub(super) fn encode(message: &Outgoing, identity: Identity) -> Option<Vec<u8>> 
         }
         Outgoing::Select { address, server } => {
             packet.set_flags(Flags::default().set_broadcast());
-            packet.opts_mut().insert(DhcpOption::RequestedIpAddress(*address));
-            packet.opts_mut().insert(DhcpOption::ServerIdentifier(*server));
+            packet.opts_mut().insert(DhcpOption::RequestedIpAddress(ipv4(*address)?));
+            packet.opts_mut().insert(DhcpOption::ServerIdentifier(server_address(server)?));
+        }
+        Outgoing::Confirm { address } => {
+            packet.set_flags(Flags::default().set_broadcast());
+            packet.opts_mut().insert(DhcpOption::RequestedIpAddress(ipv4(*address)?));
         }
     }
     packet.to_vec().ok()
@@ -76,7 +90,7 @@ fn lease(message: &Message) -> Option<Lease> {
         _ => None,
     };
     let server = match options.get(OptionCode::ServerIdentifier)? {
-        DhcpOption::ServerIdentifier(server) => *server,
+        DhcpOption::ServerIdentifier(server) => server.octets().to_vec(),
         _ => return None,
     };
     let mask = match options.get(OptionCode::SubnetMask) {
@@ -84,9 +98,8 @@ fn lease(message: &Message) -> Option<Lease> {
         _ => Ipv4Addr::new(255, 255, 255, 0),
     };
     let address = Ipv4Net::with_netmask(message.yiaddr(), mask).ok().filter(|_| !message.yiaddr().is_unspecified())?;
-    let lifetime = number(OptionCode::AddressLeaseTime)?.min(YEAR);
-    let t2 = number(OptionCode::Rebinding).filter(|t| *t < lifetime).unwrap_or(lifetime - lifetime / 8);
-    let t1 = number(OptionCode::Renewal).filter(|t| *t < t2).unwrap_or(lifetime / 2).min(t2);
+    let lifetime = number(OptionCode::AddressLeaseTime)?;
+    let (t1, t2, lifetime) = timers(number(OptionCode::Renewal), number(OptionCode::Rebinding), lifetime);
     let hostname = match options.get(OptionCode::Hostname) {
         Some(DhcpOption::Hostname(name)) => Some(name.clone()),
         _ => None,
@@ -95,11 +108,15 @@ fn lease(message: &Message) -> Option<Lease> {
         Some(DhcpOption::InterfaceMtu(mtu)) if *mtu >= 576 => Some(*mtu),
         _ => None,
     };
-    let nameservers = match options.get(OptionCode::DomainNameServer) {
-        Some(DhcpOption::DomainNameServer(list)) => list.clone(),
+    let servers = |code| match options.get(code) {
+        Some(DhcpOption::DomainNameServer(list) | DhcpOption::NtpServers(list)) => {
+            list.iter().copied().map(IpAddr::V4).collect()
+        }
         _ => Vec::new(),
     };
-    Some(Lease { address, server, routes: routes(message), nameservers, hostname, mtu, t1, t2, lifetime })
+    let (nameservers, time_servers) = (servers(OptionCode::DomainNameServer), servers(OptionCode::NtpServers));
+    let (address, routes) = (address.into(), routes(message));
+    Some(Lease { address, server, routes, nameservers, time_servers, hostname, mtu, t1, t2, lifetime })
 }
 
 /// Classless routes replace the router option where a server sends both (RFC 3442).
@@ -170,7 +187,7 @@ mod tests {
 
     #[test]
     fn requests_conform_to_rfc() {
-        let select = Outgoing::Select { address: "10.0.2.15".parse().unwrap(), server: "10.0.2.2".parse().unwrap() };
+        let select = Outgoing::Select { address: "10.0.2.15".parse().unwrap(), server: vec![10, 0, 2, 2] };
         let packet = Message::from_bytes(&encode(&select, WHO).unwrap()).unwrap();
         assert!(packet.ciaddr().is_unspecified() && packet.flags().broadcast());
         assert!(

@@ -1,0 +1,163 @@
+//! The types of the section `machine.network`.
+
+use std::fmt;
+use std::net::IpAddr;
+
+use ipnet::IpNet;
+
+#[derive(Debug, Clone, PartialEq, Eq, Default)]
+pub struct Network {
+    /// Defaults to the name from DHCP, else to one derived from the machine ID.
+    pub hostname: Option<String>,
+    /// If empty, the servers from DHCP are used.
+    pub nameservers: Vec<IpAddr>,
+    pub search_domains: Vec<String>,
+    pub extra_hosts: Vec<HostEntry>,
+    /// If empty, every network card has [`Settings::automatic`].
+    pub interfaces: Vec<Interface>,
+}
+
+/// A line of hosts(5).
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct HostEntry {
+    pub ip: IpAddr,
+    pub aliases: Vec<String>,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Interface {
+    pub device: Device,
+    pub settings: Settings,
+    pub vlans: Vec<Vlan>,
+    /// Present for a bond or bridge, which always has a name.
+    pub master: Option<Master>,
+}
+
+/// A reference to links.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Device {
+    /// The kernel's name for a link, such as `eth0`.
+    Named(String),
+    Selected(Selector),
+}
+
+/// Patterns that a network card must all match. `*` stands for any text.
+#[derive(Debug, Clone, PartialEq, Eq, Default)]
+pub struct Selector {
+    /// The permanent MAC address, in lower case.
+    pub hardware_address: Option<String>,
+    pub driver: Option<String>,
+    /// The address on its bus, such as `0000:03:00.1` for PCI.
+    pub bus_path: Option<String>,
+}
+
+/// The settings that interfaces and VLANs have in common.
+#[derive(Debug, Clone, PartialEq, Eq, Default)]
+pub struct Settings {
+    pub dhcp: Dhcp,
+    /// Enables addresses and routes from IPv6 router advertisements.
+    pub slaac: bool,
+    pub addresses: Vec<IpNet>,
+    pub routes: Vec<Route>,
+    /// Overrides the driver's default MTU.
+    pub mtu: Option<u32>,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Dhcp {
+    pub ipv4: bool,
+    pub ipv6: bool,
+    pub route_metric: u32,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Route {
+    pub network: IpNet,
+    /// The next hop; `None` for an on-link route.
+    pub gateway: Option<IpAddr>,
+    pub source: Option<IpAddr>,
+    /// 0 selects the kernel's default.
+    pub metric: u32,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Vlan {
+    pub id: u16,
+    pub settings: Settings,
+}
+
+/// A bond or bridge with its members.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Master {
+    pub kind: MasterKind,
+    pub members: Vec<Device>,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum MasterKind {
+    Bond(Bond),
+    Bridge { stp: bool },
+}
+
+/// The options of a bond, with the numbers of linux/if_bonding.h.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Bond {
+    pub mode: u8,
+    /// Milliseconds between checks of the members' carriers.
+    pub miimon: u32,
+    pub lacp_rate: Option<u8>,
+    pub xmit_hash_policy: Option<u8>,
+    /// The name of the preferred member.
+    pub primary: Option<String>,
+}
+
+impl Default for Dhcp {
+    /// Off. The metric is higher than that of static routes, so that those take precedence.
+    fn default() -> Self {
+        Self { ipv4: false, ipv6: false, route_metric: 1024 }
+    }
+}
+
+impl Settings {
+    /// Returns the settings that `dhcp: true` stands for.
+    #[must_use]
+    pub fn automatic() -> Self {
+        Self { dhcp: Dhcp { ipv4: true, ..Dhcp::default() }, slaac: true, ..Self::default() }
+    }
+}
+
+impl Vlan {
+    /// Returns the name of its link, such as `bond0.100`.
+    #[must_use]
+    pub fn name(&self, parent: &str) -> String {
+        format!("{parent}.{}", self.id)
+    }
+}
+
+impl Device {
+    #[must_use]
+    pub fn name(&self) -> Option<&str> {
+        match self {
+            Device::Named(name) => Some(name),
+            Device::Selected(_) => None,
+        }
+    }
+}
+
+impl fmt::Display for Device {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Device::Named(name) => write!(f, "interface {name:?}"),
+            Device::Selected(selector) => selector.fmt(f),
+        }
+    }
+}
+
+impl fmt::Display for Selector {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let fields = [("hardwareAddr", &self.hardware_address), ("driver", &self.driver), ("busPath", &self.bus_path)];
+        let given: Vec<String> =
+            fields.iter().filter_map(|(name, value)| Some(format!("{name}: {}", value.as_ref()?))).collect();
+        write!(f, "selector {{{}}}", given.join(", "))
+    }
+}

@@ -1,0 +1,45 @@
+//! The set of running DHCP clients.
+
+use tokio::sync::mpsc;
+use tokio::task::{AbortHandle, JoinSet};
+
+use super::{Binding, Change, Port, socket};
+
+/// Dropping it stops all clients, without giving their leases back.
+pub(crate) struct Clients {
+    tasks: JoinSet<()>,
+    running: Vec<(Port, AbortHandle)>,
+    sender: mpsc::UnboundedSender<Change>,
+    changes: mpsc::UnboundedReceiver<Change>,
+}
+
+impl Clients {
+    pub(crate) fn new() -> Self {
+        let (sender, changes) = mpsc::unbounded_channel();
+        Self { tasks: JoinSet::new(), running: Vec::new(), sender, changes }
+    }
+
+    /// Starts and stops clients. A new one resumes its port's lease from `bindings`.
+    pub(crate) fn run_only(&mut self, ports: &[Port], bindings: &[Binding]) {
+        while self.tasks.try_join_next().is_some() {}
+        for (_, task) in self.running.extract_if(.., |(port, task)| !ports.contains(port) || task.is_finished()) {
+            task.abort();
+        }
+        for port in ports {
+            if self.running.iter().all(|(running, _)| running != port) {
+                let held = bindings.iter().find(|binding| binding.port == *port).cloned();
+                let task = self.tasks.spawn(socket::run(port.clone(), held, self.sender.clone()));
+                self.running.push((port.clone(), task));
+            }
+        }
+    }
+
+    /// Waits until a client has acquired, renewed or lost a lease.
+    pub(crate) async fn changed(&mut self) -> Change {
+        match self.changes.recv().await {
+            Some(change) => change,
+            // We hold a sender ourselves.
+            None => std::future::pending().await,
+        }
+    }
+}

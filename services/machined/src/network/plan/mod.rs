@@ -1,0 +1,82 @@
+//! Decides the steps from the observed network to the desired one. Pure.
+//!
+//! A plan has only the steps that are possible now: a new bond gets its members in the next plan, once it has an index.
+
+mod addressing;
+mod links;
+#[cfg(test)]
+mod tests;
+
+use ipnet::IpNet;
+use machine_config::network::Interface;
+use netlink::{Link, Route, VirtualLink};
+
+use super::dhcp::Port;
+use super::problem::Problem;
+use super::record::Record;
+use super::select::{Wanted, select};
+use super::snapshot::Snapshot;
+
+#[derive(Debug, Default)]
+pub(super) struct Plan {
+    /// The steps in order, each with the name of its link.
+    pub(super) steps: Vec<(String, Step)>,
+    /// The record to store before the first step.
+    pub(super) record: Record,
+    /// The links that the configuration refers to, whether or not they exist.
+    pub(super) wanted: Vec<Wanted>,
+    /// The static and then the leased addresses that the machine has.
+    pub(super) addresses: Vec<IpNet>,
+    /// The DHCP clients that should run.
+    pub(super) clients: Vec<Port>,
+    pub(super) problems: Vec<Problem>,
+}
+
+/// A change of the kernel's state. The first number is the index of the link.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(super) enum Step {
+    Create(VirtualLink),
+    Delete(u32),
+    /// Sets the link down, gives it this master and sets it up.
+    Join(u32, u32),
+    Leave(u32),
+    Up(u32),
+    Down(u32),
+    Mtu(u32, u32),
+    HardwareAddress(u32, [u8; 6]),
+    Primary(u32, Option<u32>),
+    Slaac(bool),
+    AddAddress(u32, IpNet),
+    DeleteAddress(u32, IpNet),
+    AddRoute(Route),
+    DeleteRoute(Route),
+}
+
+/// A link that exists, with its desired state.
+type Managed<'a> = (&'a Link, &'a Wanted);
+
+pub(super) fn plan(interfaces: &[Interface], snapshot: &Snapshot, record: &Record) -> Plan {
+    let (wanted, problems) = select(interfaces, snapshot);
+    let mut planner = Planner { snapshot, old: record, plan: Plan { problems, ..Plan::default() } };
+    let managed = planner.create_and_delete(&wanted);
+    planner.keep_leases(&managed);
+    planner.configure_links(&managed);
+    planner.configure_addresses(&managed);
+    planner.configure_routes(&managed);
+    let plan = planner.plan;
+    Plan { wanted, ..plan }
+}
+
+/// Builds a plan. The new record has what is wanted, and what is ours and not gone yet.
+struct Planner<'a> {
+    snapshot: &'a Snapshot,
+    old: &'a Record,
+    plan: Plan,
+}
+
+impl Planner<'_> {
+    fn step(&mut self, index: u32, step: Step) {
+        let name = self.snapshot.link(index).map(|link| link.name.clone());
+        self.plan.steps.push((name.unwrap_or_default(), step));
+    }
+}

@@ -1,0 +1,116 @@
+//! Observes the kernel's links, addresses and routes, and the network cards behind the links.
+
+use std::collections::BTreeMap;
+use std::fs;
+use std::path::{Path, PathBuf};
+
+use netlink::{AddressEntry, Handle, Link, Route};
+
+use crate::machine::Paths;
+
+/// The state of the network at one moment. Maps are keyed by interface index.
+#[derive(Debug, Clone, Default)]
+pub(crate) struct Snapshot {
+    pub(crate) links: Vec<Link>,
+    pub(crate) cards: BTreeMap<u32, Card>,
+    pub(crate) addresses: Vec<AddressEntry>,
+    pub(super) routes: Vec<Route>,
+    /// Has an entry for each link with IPv6: true if it accepts router advertisements.
+    pub(super) slaac: BTreeMap<u32, bool>,
+}
+
+/// The hardware behind an Ethernet link.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub(crate) struct Card {
+    /// The permanent MAC address. The link's own changes when it joins a bond.
+    pub(crate) hardware_address: String,
+    pub(crate) driver: String,
+    pub(crate) bus_path: String,
+    /// True for an SR-IOV virtual function.
+    pub(super) is_virtual_function: bool,
+}
+
+/// The value of `accept_ra` that takes effect although forwarding is on.
+pub(super) const ACCEPT_RA: &str = "2";
+
+impl Snapshot {
+    pub(crate) async fn read(handle: &Handle, paths: &Paths) -> Result<Self, netlink::Error> {
+        let links = handle.links().await?;
+        let slaac = |link: &Link| linux::sysctl::get(&ipv6_sysctl(&link.name, "accept_ra")).ok();
+        Ok(Self {
+            cards: links.iter().filter_map(|link| Some((link.index, Card::read(link, paths)?))).collect(),
+            slaac: links.iter().filter_map(|link| Some((link.index, slaac(link)? == ACCEPT_RA))).collect(),
+            addresses: handle.address_entries().await?,
+            routes: handle.routes().await?.into_iter().map(Route::from).collect(),
+            links,
+        })
+    }
+
+    pub(super) fn named(&self, name: &str) -> Option<&Link> {
+        self.links.iter().find(|link| link.name == name)
+    }
+
+    pub(crate) fn link(&self, index: u32) -> Option<&Link> {
+        self.links.iter().find(|link| link.index == index)
+    }
+
+    pub(super) fn has_address(&self, address: (u32, ipnet::IpNet)) -> bool {
+        self.addresses.iter().any(|entry| (entry.interface, entry.address) == address)
+    }
+
+    /// Lists the addresses of a link that other machines can reach.
+    pub(crate) fn global_addresses(&self, index: u32) -> impl Iterator<Item = ipnet::IpNet> {
+        let usable = self.addresses.iter().filter(|entry| entry.global && !entry.tentative);
+        usable.filter(move |entry| entry.interface == index).map(|entry| entry.address)
+    }
+}
+
+impl Card {
+    /// Recognizes a card by its device in sysfs. A machine in a container has only the veth `eth0`, which counts too.
+    pub(super) fn read(link: &Link, paths: &Paths) -> Option<Self> {
+        let device = fs::canonicalize(sysfs(link, paths).join("device")).ok();
+        if link.address.len() != 6 || (device.is_none() && link.name != "eth0") {
+            return None;
+        }
+        let address = if link.permanent_address.is_empty() { &link.address } else { &link.permanent_address };
+        let card = Self { hardware_address: mac_text(address), ..Self::default() };
+        let Some(device) = device else { return Some(card) };
+        // A virtio device is the child of the device on the real bus.
+        let on_bus = device.parent().filter(|_| file_name(&device).starts_with("virtio")).unwrap_or(&device);
+        Some(Self {
+            driver: fs::read_link(device.join("driver")).map(|driver| file_name(&driver)).unwrap_or_default(),
+            bus_path: file_name(on_bus),
+            is_virtual_function: device.join("physfn").exists(),
+            ..card
+        })
+    }
+}
+
+/// Reads the speed of a link in Mbit/s; `None` if it is down or the driver does not know.
+pub(crate) fn speed(link: &Link, paths: &Paths) -> Option<u32> {
+    fs::read_to_string(sysfs(link, paths).join("speed")).ok()?.trim().parse().ok()
+}
+
+pub(crate) fn state(link: &Link) -> &'static str {
+    match (link.up, link.carrier) {
+        (false, _) => "down",
+        (true, false) => "no-carrier",
+        (true, true) => "up",
+    }
+}
+
+pub(crate) fn mac_text(address: &[u8]) -> String {
+    address.iter().map(|byte| format!("{byte:02x}")).collect::<Vec<_>>().join(":")
+}
+
+pub(super) fn ipv6_sysctl(link: &str, name: &str) -> String {
+    format!("net.ipv6.conf.{}.{name}", link.replace('.', "/"))
+}
+
+fn sysfs(link: &Link, paths: &Paths) -> PathBuf {
+    paths.at("/sys/class/net").join(&link.name)
+}
+
+fn file_name(path: &Path) -> String {
+    path.file_name().unwrap_or_default().to_string_lossy().into_owned()
+}

@@ -1,0 +1,218 @@
+//! Runs the network against the real kernel, in namespaces of its own. Bonds and VLANs need modules that a build host
+//! may lack; the scenario `links` covers them.
+
+use std::fs::{self, File};
+use std::net::{Ipv6Addr, SocketAddr, SocketAddrV6};
+use std::os::fd::AsFd as _;
+use std::os::unix::fs::symlink;
+use std::time::Duration;
+
+use netlink::{Handle, LinkMonitor, Route, VirtualLink};
+use nix::sched::{CloneFlags, unshare};
+use socket2::{Domain, Protocol, Socket, Type};
+use tokio::net::UdpSocket;
+
+use super::Network;
+use super::fixtures::{desired, dhcpv4_reply, dhcpv6_reply};
+use super::snapshot::Snapshot;
+use crate::machine::{Machine, Paths};
+
+/// A machine in the namespaces of the current thread, and a switch with a router and DHCP servers in another.
+struct Lab {
+    paths: Paths,
+    machine: Handle,
+    switch: Handle,
+    lan: u32,
+}
+
+fn in_lab(test: impl AsyncFnOnce(&Lab) + Send + 'static) {
+    if !nix::unistd::geteuid().is_root() {
+        eprintln!("skipped: needs root");
+        return;
+    }
+    let thread = std::thread::spawn(|| {
+        let root = tempfile::tempdir().unwrap();
+        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
+        runtime.block_on(async {
+            let lab = Lab::new(Machine::new(root.path().to_owned()).paths).await;
+            if tokio::time::timeout(Duration::from_secs(30), test(&lab)).await.is_err() {
+                panic!("timed out with {:#?}", lab.snapshot().await);
+            }
+        });
+    });
+    thread.join().unwrap();
+}
+
+fn new_namespaces() -> Handle {
+    unshare(CloneFlags::CLONE_NEWNET | CloneFlags::CLONE_NEWUTS).unwrap();
+    linux::sysctl::set("net.ipv6.conf.default.accept_dad", "0").unwrap();
+    linux::sysctl::set("net.ipv6.conf.all.forwarding", "1").unwrap();
+    Handle::new().unwrap()
+}
+
+/// Advertises a default route and the prefix fd00:a::/64 for an hour (RFC 4861, 4.2 and 4.6.2).
+fn router_advertisement(solicitation: &[u8]) -> Option<Vec<u8>> {
+    let header = [134, 0, 0, 0, 64, 0, 14, 16, 0, 0, 0, 0, 0, 0, 0, 0];
+    let option = [3, 4, 64, 0xc0, 0, 0, 14, 16, 0, 0, 14, 16, 0, 0, 0, 0];
+    let prefix = "fd00:a::".parse::<Ipv6Addr>().unwrap().octets();
+    (solicitation[0] == 133).then(|| [header, option, prefix].concat())
+}
+
+/// Answers each packet, to its sender unless `to` is given.
+fn serve(socket: Socket, to: Option<SocketAddr>, answer: fn(&[u8]) -> Option<Vec<u8>>) {
+    socket.bind_device(Some(b"lan")).unwrap();
+    socket.set_nonblocking(true).unwrap();
+    let socket = UdpSocket::from_std(socket.into()).unwrap();
+    tokio::spawn(async move {
+        let mut buffer = [0; 2048];
+        while let Ok((length, sender)) = socket.recv_from(&mut buffer).await {
+            if let Some(reply) = answer(&buffer[..length]) {
+                let _ = socket.send_to(&reply, to.unwrap_or(sender)).await;
+            }
+        }
+    });
+}
+
+impl Lab {
+    async fn new(paths: Paths) -> Self {
+        let switch = new_namespaces();
+        switch.add_link("lan", VirtualLink::Bridge { stp: false }).await.unwrap();
+        let lan = switch.link_by_name("lan").await.unwrap().unwrap().index;
+        switch.set_up(lan).await.unwrap();
+        switch.add_address(lan, "10.7.0.1/24".parse().unwrap()).await.unwrap();
+        let udp = |address: &str| Socket::from(std::net::UdpSocket::bind(address).unwrap());
+        let (v4, v6) = (udp("0.0.0.0:67"), udp("[::]:547"));
+        v4.set_broadcast(true).unwrap();
+        serve(v4, "255.255.255.255:68".parse().ok(), dhcpv4_reply);
+        v6.join_multicast_v6(&"ff02::1:2".parse().unwrap(), lan).unwrap();
+        serve(v6, None, |request| dhcpv6_reply(request, 3600));
+        let router = Socket::new(Domain::IPV6, Type::RAW, Some(Protocol::ICMPV6)).unwrap();
+        router.set_multicast_hops_v6(255).unwrap();
+        serve(router, Some(SocketAddrV6::new("ff02::1".parse().unwrap(), 0, 0, lan).into()), router_advertisement);
+        Self { paths, machine: new_namespaces(), switch, lan }
+    }
+
+    /// Adds a card with the driver `igb` to the machine, and connects it to the switch.
+    async fn plug(&self, name: &str, bus_path: &str) {
+        let (device, class) =
+            (self.paths.at("/sys/devices").join(bus_path), self.paths.at("/sys/class/net").join(name));
+        [&device, &class].iter().for_each(|folder| fs::create_dir_all(folder).unwrap());
+        symlink("../drivers/igb", device.join("driver")).unwrap();
+        symlink(device, class.join("device")).unwrap();
+        let port = format!("to-{name}");
+        self.switch.add_veth(&port, name).await.unwrap();
+        let index = async |name| self.switch.link_by_name(name).await.unwrap().unwrap().index;
+        self.switch.set_master(index(&port).await, Some(self.lan)).await.unwrap();
+        self.switch.set_up(index(&port).await).await.unwrap();
+        let namespace = File::open("/proc/thread-self/ns/net").unwrap();
+        self.switch.move_to_namespace(index(name).await, namespace.as_fd()).await.unwrap();
+    }
+
+    async fn start(&self, interfaces: &str) -> Network {
+        Network::bring_up(&self.paths, desired(interfaces), "0123456789").await.unwrap()
+    }
+
+    async fn snapshot(&self) -> Snapshot {
+        Snapshot::read(&self.machine, &self.paths).await.unwrap()
+    }
+
+    /// Describes a link by its MTU, master, addresses and routes through gateways.
+    async fn describe(&self, name: &str) -> String {
+        let snapshot = self.snapshot().await;
+        let Some(link) = snapshot.named(name) else { return "absent".to_owned() };
+        let mut words = vec![format!("mtu {}", link.mtu)];
+        words.extend(link.master.map(|master| format!("in {}", snapshot.link(master).unwrap().name)));
+        words.extend(snapshot.global_addresses(link.index).map(|address| address.to_string()));
+        let routes = snapshot.routes.iter().filter(|r| r.interface == Some(link.index) && r.gateway.is_some());
+        words.extend(routes.map(|route| format!("to {} at {}", route.destination, route.metric)));
+        words.join(", ")
+    }
+
+    async fn wait_for(&self, name: &str, address: &str) {
+        let mut monitor = LinkMonitor::new().unwrap();
+        while !self.describe(name).await.contains(address) {
+            monitor.changed().await;
+        }
+    }
+}
+
+#[test]
+fn a_restarted_network_removes_only_its_own_settings() {
+    in_lab(async |lab| {
+        lab.plug("eth0", "0000:03:00.0").await;
+        let first = "{interface: eth0, mtu: 9000, addresses: [10.7.0.5/24, 10.7.0.6/24, 'fd00:7::5/64'], routes: [\
+                     {network: 10.8.0.0/16, gateway: 10.7.0.1, source: 10.7.0.6, metric: 5}, \
+                     {network: '::/0', gateway: 'fd00:7::1'}]}";
+        let mut network = lab.start(first).await;
+        lab.wait_for("eth0", "fd00:7::5").await;
+        network.reconfigure(desired(first)).await.unwrap();
+        let all = "mtu 9000, 10.7.0.5/24, 10.7.0.6/24, fd00:7::5/64, to 10.8.0.0/16 at 5, to ::/0 at 1024";
+        assert_eq!(lab.describe("eth0").await, all);
+        let pods = Route::new("10.244.1.0/24".parse().unwrap(), "10.7.0.9".parse().ok(), None);
+        lab.machine.replace_route(&pods).await.unwrap();
+        lab.machine.add_address(1, "10.96.0.10/32".parse().unwrap()).await.unwrap();
+        network.take_down().await;
+
+        let mut network = lab.start("{interface: eth0, addresses: [10.7.0.6/24]}").await;
+        assert_eq!(lab.describe("eth0").await, "mtu 1500, 10.7.0.6/24, to 10.244.1.0/24 at 0");
+        assert_eq!(lab.describe("lo").await, "mtu 65536, 10.96.0.10/32");
+        assert_eq!(network.wait_for_address().await.ip.to_string(), "10.7.0.6");
+    });
+}
+
+#[test]
+fn a_refused_item_stops_no_other() {
+    in_lab(async |lab| {
+        lab.plug("eth0", "0000:03:00.0").await;
+        let mut network = lab.start("{interface: eth0}").await;
+        let wrong = "{interface: eth9}, {interface: eth0, addresses: [10.7.0.5/24], routes: [\
+                     {network: 10.8.0.0/16, gateway: 192.0.2.1}, {network: 10.9.0.0/16, gateway: 10.7.0.1}]}";
+        let error = network.reconfigure(desired(wrong)).await.unwrap_err().to_string();
+        assert!(error.starts_with("eth9: there is no such link; eth0: add route to 10.8.0.0/16: "), "{error}");
+        assert_eq!(lab.describe("eth0").await, "mtu 1500, 10.7.0.5/24, to 10.9.0.0/16 at 0");
+    });
+}
+
+#[test]
+fn a_late_card_joins_a_bridge_whose_lease_survives_a_restart() {
+    in_lab(async |lab| {
+        let bridge = |metric: u32| {
+            format!(
+                "{{interface: br0, dhcp: true, slaac: false, dhcpOptions: {{routeMetric: {metric}}}, \
+                 bridge: {{deviceSelectors: [{{driver: igb, busPath: '*:04:*'}}]}}}}"
+            )
+        };
+        lab.plug("ens3", "0000:03:00.0").await;
+        let mut network = lab.start(&bridge(100)).await;
+        lab.plug("ens4", "0000:04:00.0").await;
+        assert_eq!(network.wait_for_address().await.ip.to_string(), "10.7.0.50");
+        assert_eq!(lab.describe("ens3").await, "mtu 1500");
+        assert_eq!(lab.describe("ens4").await, "mtu 1500, in br0");
+        assert_eq!(lab.describe("br0").await, "mtu 1500, 10.7.0.50/24, to 0.0.0.0/0 at 100");
+        assert_eq!(fs::read_to_string(lab.paths.at("/run/resolv.conf")).unwrap(), "nameserver 10.7.0.1\n");
+        network.take_down().await;
+
+        // No server can answer now.
+        lab.switch.set_down(lab.lan).await.unwrap();
+        let mut network = lab.start(&bridge(200)).await;
+        assert_eq!(lab.describe("br0").await, "mtu 1500, 10.7.0.50/24, to 0.0.0.0/0 at 200");
+        network.reconfigure(desired("{interface: ens4, addresses: [10.7.0.5/24]}")).await.unwrap();
+        assert_eq!([lab.describe("br0").await, lab.describe("ens4").await], ["absent", "mtu 1500, 10.7.0.5/24"]);
+    });
+}
+
+#[test]
+fn ipv6_comes_from_dhcp_and_router_advertisements_despite_forwarding() {
+    in_lab(async |lab| {
+        lab.plug("eth0", "0000:03:00.0").await;
+        let mut network = lab.start("{interface: eth0}").await;
+        let ipv6 = "{interface: eth0, dhcp: true, dhcpOptions: {ipv4: false, ipv6: true}}";
+        network.reconfigure(desired(ipv6)).await.unwrap();
+        lab.wait_for("eth0", "fd00:6::50/128").await;
+        lab.wait_for("eth0", "fd00:a::").await;
+        assert!(network.wait_for_address().await.ip.is_ipv6());
+        assert!(lab.describe("eth0").await.ends_with("to ::/0 at 1024"));
+        network.reconfigure(desired("{interface: eth0}")).await.unwrap();
+        assert_eq!(lab.describe("eth0").await, "mtu 1500");
+    });
+}
