@@ -82,6 +82,7 @@ impl Network {
     }
 
     /// Converges on another configuration. Does not wait for carriers or leases.
+    #[cfg_attr(not(test), allow(dead_code))]
     pub(crate) async fn reconfigure(&mut self, desired: Desired) -> Result<(), Error> {
         let (done, finished) = oneshot::channel();
         self.requests.send(Reconfigure { desired, done }).await.map_err(|_| Error::Stopped)?;
