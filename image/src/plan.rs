@@ -11,7 +11,12 @@ use std::path::{Path, PathBuf};
 
 /// The Debian packages files are taken from.
 pub const PACKAGES: &[&str] =
-    &["ca-certificates", "containerd", "e2fsprogs", "libgcc-s1", "libstdc++6", "nftables", "runc"];
+    &["ca-certificates", "containerd", "dosfstools", "e2fsprogs", "libgcc-s1", "libstdc++6", "nftables", "runc", "systemd-boot-efi"];
+
+/// The boot loader, without the leading slash. The root file system has it too, for installing to a disk.
+pub const LOADER: &str = disk_layout::esp::LOADER_SOURCE.split_at(1).1;
+/// The UEFI program at the start of a unified kernel image.
+pub const STUB: &str = "usr/lib/systemd/boot/efi/linuxx64.efi.stub";
 
 /// The sandbox image. It has upstream's name, which kubelet and containerd expect by default.
 pub const PAUSE_IMAGE: &str = "registry.k8s.io/pause:3.10.1";
@@ -26,6 +31,7 @@ const PROGRAMS: &[(&str, &str)] = &[
     ("usr/sbin/nft", "usr/sbin/nft"),
     ("usr/sbin/mke2fs", "usr/sbin/mke2fs"),
     ("usr/sbin/e2fsck", "usr/sbin/e2fsck"),
+    ("usr/sbin/mkfs.fat", "usr/sbin/mkfs.fat"),
 ];
 
 /// Empty directories: mount points, mostly.
@@ -64,7 +70,6 @@ const LINKS: &[(&str, &str)] = &[
 
 /// Static files, as path and content.
 const FILES: &[(&str, &str)] = &[
-    ("etc/containerd/config.toml", include_str!("../files/containerd.toml")),
     ("etc/nsswitch.conf", "passwd: files\ngroup: files\nhosts: files dns\n"),
     ("etc/passwd", "root:x:0:0:root:/root:/sbin/nologin\nnobody:x:65534:65534:nobody:/:/sbin/nologin\n"),
     ("etc/group", "root:x:0:\ntty:x:5:\nnogroup:x:65534:\n"),
@@ -72,7 +77,7 @@ const FILES: &[(&str, &str)] = &[
 ];
 
 /// Files copied unchanged from packages.
-const COPIED: &[&str] = &["etc/mke2fs.conf"];
+const COPIED: &[&str] = &["etc/mke2fs.conf", LOADER];
 
 const LIBRARIES: &str = "usr/lib/x86_64-linux-gnu";
 const MODULES: &str = "usr/lib/modules/corten";
@@ -200,5 +205,7 @@ fn certificates(packages: &Packages) -> Result<Vec<u8>> {
 
 fn os_release() -> String {
     let version = env!("CARGO_PKG_VERSION");
-    format!("NAME=\"Corten\"\nID=corten\nVERSION_ID={version}\nPRETTY_NAME=\"Corten {version}\"\n")
+    format!(
+        "NAME=\"Corten\"\nID=corten\nVERSION_ID={version}\nIMAGE_VERSION={version}\nPRETTY_NAME=\"Corten {version}\"\n"
+    )
 }

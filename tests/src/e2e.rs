@@ -3,7 +3,7 @@
 use std::time::Instant;
 
 use anyhow::{Context as _, Result, bail};
-use qemu::{Artifacts, DriverName, down, up};
+use qemu::{Artifacts, DriverName, Hardware, down, up};
 
 use crate::bench;
 use crate::context::Context;
@@ -17,7 +17,7 @@ pub fn run(driver: DriverName, keep: bool, names: &[String]) -> Result<()> {
     // A mistyped name should not cost a build.
     choose(names)?;
     image::host_binaries(&[])?;
-    run_with(&Artifacts::build()?, driver, keep, names)
+    run_with(&Artifacts::build(&Hardware::default())?, driver, keep, names)
 }
 
 /// Like [`run`] with an image that is already built. The two drivers can run at the same time.
@@ -96,7 +96,5 @@ fn explain(context: &Context) {
             Err(error) => println!("--- {service}: {error:#}"),
         }
     }
-    let console = std::fs::read_to_string(context.cluster.console_log(context.node())).unwrap_or_default();
-    let tail: Vec<&str> = console.lines().rev().take(60).collect();
-    println!("--- console\n{}", tail.into_iter().rev().collect::<Vec<_>>().join("\n"));
+    println!("--- console\n{}", context.console_tail());
 }

@@ -8,6 +8,7 @@
 mod cap;
 mod error;
 
+pub mod block;
 pub mod cgroup;
 pub mod clock;
 pub mod kmsg;
@@ -21,5 +22,6 @@ pub mod path_fd;
 pub mod process;
 pub mod swap;
 pub mod sysctl;
+pub mod watchdog;
 
 pub use error::{Error, Result};
