@@ -10,8 +10,17 @@ use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
 /// The Debian packages files are taken from.
-pub const PACKAGES: &[&str] =
-    &["ca-certificates", "containerd", "dosfstools", "e2fsprogs", "libgcc-s1", "libstdc++6", "nftables", "runc", "systemd-boot-efi"];
+pub const PACKAGES: &[&str] = &[
+    "ca-certificates",
+    "containerd",
+    "dosfstools",
+    "e2fsprogs",
+    "libgcc-s1",
+    "libstdc++6",
+    "nftables",
+    "runc",
+    "systemd-boot-efi",
+];
 
 /// The boot loader, without the leading slash. The root file system has it too, for installing to a disk.
 pub const LOADER: &str = disk_layout::esp::LOADER_SOURCE.split_at(1).1;

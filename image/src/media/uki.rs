@@ -44,7 +44,7 @@ impl Addresses {
         let is_pe32_plus =
             file.get(signature..)?.starts_with(b"PE\0\0") && file.get(optional_header..)?.starts_with(&[0x0b, 0x02]);
         let field = |offset: usize| number(optional_header + offset).map(u64::from);
-        let (base, alignment, size) = (field(28)? << 32 | field(24)?, field(32)?, field(56)?);
+        let (base, alignment, size) = ((field(28)? << 32) | field(24)?, field(32)?, field(56)?);
         is_pe32_plus.then_some(Addresses { next: (base + size).checked_next_multiple_of(alignment)?, alignment })
     }
 

@@ -23,6 +23,7 @@ mod kubeconfig;
 mod logs;
 mod machine;
 mod network;
+mod power_button;
 mod runtime_gc;
 mod server;
 mod stages;
@@ -51,5 +52,7 @@ pub fn run(args: Vec<String>, shutdown: daemon::Shutdown) -> daemon::Running {
 
 async fn run_process(args: Vec<String>, shutdown: daemon::Shutdown) -> daemon::Outcome {
     let options = Options::try_parse_from(args)?;
-    boot::run(Arc::new(machine::Machine::new(options.root)), shutdown).await
+    let machine = Arc::new(machine::Machine::new(options.root));
+    power_button::watch(&machine);
+    boot::run(machine, shutdown).await
 }

@@ -10,6 +10,7 @@ mod configuration;
 mod controllers;
 mod devices;
 mod documents;
+mod flash;
 mod full_disk;
 mod hardening;
 mod insides;
@@ -21,6 +22,7 @@ mod limits;
 mod links;
 mod load_balancer;
 mod machine;
+mod media;
 mod next_runtime;
 mod node_faults;
 mod orderly;
@@ -140,6 +142,8 @@ pub const SCENARIOS: &[Scenario] = &[
         why_not: "a node in namespaces has its host's kernel, which may have no NFS client",
         run: shares::run,
     },
+    Scenario { name: "media", drivers: QEMU, why_not: "a node in namespaces has no firmware", run: media::run },
+    Scenario { name: "flash", drivers: QEMU, why_not: "a node in namespaces has no disks", run: flash::run },
     everywhere("power", power::run),
     // Last: for five minutes afterwards the node takes no pods, as with upstream's kubelet (disk pressure).
     Scenario { name: "full_disk", drivers: QEMU, why_not: "the node's disk is this host's", run: full_disk::run },

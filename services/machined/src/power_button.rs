@@ -1,0 +1,55 @@
+//! Shuts the machine down when its ACPI power button is pressed, by hand or by a BMC or hypervisor.
+
+use std::fs::{self, File};
+use std::io::{self, Read};
+use std::os::unix::fs::OpenOptionsExt;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use init_api::Request;
+use nix::fcntl::OFlag;
+use tokio::io::Interest;
+use tokio::io::unix::AsyncFd;
+
+use crate::machine::{Machine, Paths};
+
+/// A `struct input_event` of a 64-bit kernel: 16 bytes of time, then type, code and value.
+type Event = [u8; 24];
+
+/// Type `EV_KEY`, code `KEY_POWER` and value 1, little-endian.
+const PRESS: [u8; 8] = [1, 0, 116, 0, 1, 0, 0, 0];
+
+/// Spawns a task for each power button; firmware often declares two.
+pub(crate) fn watch(machine: &Arc<Machine>) {
+    for device in buttons(&machine.paths) {
+        let machine = machine.clone();
+        tokio::spawn(async move {
+            if let Err(error) = pressed(&device).await {
+                return tracing::warn!("power button {}: {error}", device.display());
+            }
+            machine.console_info("the power button was pressed; shutting down");
+            if let Err(error) = machine.init.call(Request::Shutdown).await {
+                tracing::error!("{error}");
+            }
+        });
+    }
+}
+
+/// Lists the input devices of ACPI's button driver. A keyboard's power key is too easy to hit by accident.
+fn buttons(paths: &Paths) -> Vec<PathBuf> {
+    let is_button = |device: &fs::DirEntry| {
+        let name = paths.at("/sys/class/input").join(device.file_name()).join("device/name");
+        fs::read_to_string(name).is_ok_and(|name| name.trim() == "Power Button")
+    };
+    let devices = fs::read_dir(paths.at("/dev/input")).into_iter().flatten().flatten();
+    devices.filter(is_button).map(|device| device.path()).collect()
+}
+
+async fn pressed(device: &Path) -> io::Result<()> {
+    let file = AsyncFd::new(File::options().read(true).custom_flags(OFlag::O_NONBLOCK.bits()).open(device)?)?;
+    let mut event = Event::default();
+    while !event.ends_with(&PRESS) {
+        file.async_io(Interest::READABLE, |mut file| file.read_exact(&mut event)).await?;
+    }
+    Ok(())
+}
