@@ -6,8 +6,9 @@
 
 use crate::cmdline::Cmdline;
 use crate::console::Console;
+use crate::disks::Storage;
 use crate::step::Outcome;
-use crate::{disks, hostfiles, modules, mounts, now_ms, root};
+use crate::{hostfiles, modules, mounts, now_ms, root};
 use init_api::Stage;
 
 struct Step {
@@ -36,7 +37,7 @@ const NODE: &[Step] = &[
     machine_only("module loader", BootState::start_module_loader),
     everywhere("kernel parameters", |_| Ok(hostfiles::kernel_parameters())),
     everywhere("control groups", |state| mounts::cgroups(state.cmdline.in_namespace)),
-    machine_only("data disk", |state| disks::mount_data(&mut state.console, &mut state.data_error)),
+    machine_only("data disk", |state| state.storage.mount()),
     everywhere("data directories", |_| mounts::data_dirs()),
     everywhere("host files", |_| hostfiles::write()),
 ];
@@ -49,8 +50,7 @@ pub struct BootState {
     pub console: Console,
     pub cmdline: Cmdline,
     pub stages: Vec<Stage>,
-    /// The reason why no data disk is mounted, if none is.
-    pub data_error: Option<String>,
+    pub storage: Storage,
     /// The background module loader; `None` once it has finished.
     pub loader: Option<modules::Loader>,
 }
@@ -62,7 +62,7 @@ pub fn from_initramfs() -> ! {
         console: Console::open(false),
         cmdline: Cmdline::read(),
         stages: Vec::new(),
-        data_error: None,
+        storage: Storage::default(),
         loader: None,
     };
     state.record("kernel interfaces", interfaces);
@@ -84,7 +84,7 @@ pub fn node() -> BootState {
         console: Console::open(cmdline.in_namespace),
         cmdline,
         stages: load_saved_stages(),
-        data_error: None,
+        storage: Storage::default(),
         loader: None,
     };
     for step in NODE {
@@ -99,6 +99,17 @@ impl BootState {
     fn start_module_loader(&mut self) -> Outcome {
         self.loader = Some(modules::load_in_background()?);
         Ok("started".to_owned())
+    }
+
+    /// Repeats the steps that depend on the data disk, which machined has set up or which has appeared late.
+    pub fn mount_late(&mut self) {
+        let before = self.storage.missing().map(str::to_owned);
+        let mounted = self.storage.mount();
+        // Even a failed attempt may have replaced the tmpfs.
+        let outcome = mounts::data_dirs().and_then(|_| hostfiles::write()).and(mounted);
+        if self.storage.missing() != before.as_deref() {
+            self.record("data disk", outcome);
+        }
     }
 
     fn run_step(&mut self, step: &Step) {

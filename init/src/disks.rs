@@ -1,236 +1,183 @@
-//! Finds the data disk or formats a blank one, checks it, and mounts it on /var.
+//! Finds STATE and DATA by partition type, checks them and mounts them. Formatting is left to machined.
 //!
-//! A disk with foreign data is never formatted. Without a usable data disk, /var is a tmpfs so that machined can report
-//! the problem, and only the Maintenance target is accepted: a store or containers in memory would be silently lost on
-//! reboot.
-//!
-//! A reset relabels the data disk with a single sector write after all processes have exited. The next boot formats it.
+//! Until they are mounted, /var is a tmpfs and only the Maintenance target is accepted: a store or containers in memory
+//! would be silently lost on reboot.
 
-use crate::console::Console;
 use crate::step::{Error, Outcome};
+use disk_layout::{DATA, MIB, STATE, Table, ext4};
+use linux::block::{self, Disk};
 use linux::mount::{self, MsFlags};
 use linux::process::{Exit, run_tool};
 use std::fs::File;
-use std::io::{Read, Seek, SeekFrom};
-use std::os::unix::fs::FileExt;
+use std::io;
+use std::os::unix::fs::{FileExt, OpenOptionsExt};
 use std::path::Path;
 
-const LABEL: &str = "CORTEN-DATA";
-/// Label that marks the disk for formatting at the next boot.
-const RESET_LABEL: &str = "CORTEN-RESET";
-const TARGET: &str = "/var";
-/// Bytes at each end of a disk that must be zero for it to count as blank. This covers partition tables and file system
-/// and RAID signatures.
-const PROBE_BYTES: u64 = 1024 * 1024;
-/// Smaller disks are not formatted, as they have no room for container images.
-const MIN_DISK_BYTES: u64 = 1 << 30;
-/// Byte offset of the volume label in an ext4 file system.
-const LABEL_OFFSET: u64 = 1024 + 120;
+const DATA_TARGET: &str = "/var";
+const STATE_TARGET: &str = "/var/lib/corten";
+const NO_DEVICES: MsFlags = MsFlags::MS_NOSUID.union(MsFlags::MS_NODEV);
 
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Content {
-    /// Our data file system.
-    Data,
-    /// Our data file system, marked for formatting by a reset.
-    Reset,
-    /// All zeroes in the probed ranges.
-    Blank,
-    /// Foreign data, or a device that is busy or unreadable.
-    Other,
-}
-
+/// The file systems of one installation, by device path.
 #[derive(Debug, Clone, PartialEq, Eq)]
-struct Disk {
-    name: String,
-    size: u64,
-    read_only: bool,
-    is_partition: bool,
-    has_partitions: bool,
-    content: Content,
+pub enum Volumes {
+    Partitioned {
+        disk: Disk,
+        state: String,
+        data: String,
+    },
+    /// Made by an earlier version, which kept STATE in a directory of DATA.
+    Legacy {
+        data: String,
+    },
 }
 
-#[derive(Debug, PartialEq, Eq)]
-enum Choice {
-    Use(String),
-    Format(String),
-    None(String),
+/// The outcome of the last attempt to mount the volumes.
+#[derive(Debug, Default)]
+pub enum Storage {
+    /// Under the namespace driver, /var is a directory of the host.
+    #[default]
+    Provided,
+    Mounted(Volumes),
+    /// /var is a tmpfs, for this reason.
+    Missing(String),
 }
 
-/// Mounts the data disk. On failure, stores the reason in `data_error` and mounts a tmpfs instead.
-pub fn mount_data(console: &mut Console, data_error: &mut Option<String>) -> Outcome {
-    let outcome = find_and_mount(console);
-    if let Err(error) = &outcome {
-        *data_error = Some(error.to_string());
-        mount::mount(
-            Some("tmpfs"),
-            Path::new(TARGET),
-            Some("tmpfs"),
-            MsFlags::MS_NOSUID | MsFlags::MS_NODEV,
-            Some("mode=0755"),
-        )?;
-    }
-    outcome
-}
-
-fn find_and_mount(console: &mut Console) -> Outcome {
-    let (name, made) = match choose(&scan()) {
-        Choice::Use(name) => (name, false),
-        Choice::Format(name) => {
-            console.line(&format!("data disk: {name} is blank or was reset, formatting it"));
-            (name, true)
+impl Storage {
+    /// Mounts the volumes, or else a tmpfs. Having none yet is normal for a new machine, and not an error.
+    pub fn mount(&mut self) -> Outcome {
+        const NONE: &str = "none is set up";
+        let (storage, outcome) = match choose(scan()).and_then(|found| found.map(mount_volumes).transpose()) {
+            Ok(Some((volumes, summary))) => (Storage::Mounted(volumes), Ok(summary)),
+            Ok(None) => (Storage::Missing(NONE.to_owned()), Ok(NONE.to_owned())),
+            Err(error) => (Storage::Missing(error.to_string()), Err(error)),
+        };
+        *self = storage;
+        if self.missing().is_some() && !mount::is_mount_point(Path::new(DATA_TARGET))? {
+            mount::mount_dir("tmpfs", Path::new(DATA_TARGET), "tmpfs", NO_DEVICES, Some("mode=0755"))?;
         }
-        Choice::None(reason) => return Err(Error::Other(reason)),
-    };
-    let device = device_of(&name);
-    let checked = if made {
-        format(&device)?;
-        ", new"
-    } else if is_clean(&device) {
-        ""
-    } else {
-        check(&device)?;
-        ", checked"
-    };
-    mount::mount(Some(&device), Path::new(TARGET), Some("ext4"), MsFlags::MS_NOATIME | MsFlags::MS_NODEV, None)?;
-    Ok(format!("{device}{checked}"))
-}
-
-/// Selects the labelled disk, else a reset one, else a blank one. Pure.
-fn choose(disks: &[Disk]) -> Choice {
-    let writable: Vec<&Disk> = disks.iter().filter(|disk| !disk.read_only).collect();
-    let ours: Vec<&str> = writable.iter().filter(|d| d.content == Content::Data).map(|d| d.name.as_str()).collect();
-    match ours[..] {
-        [one] => return Choice::Use(one.to_owned()),
-        [] => {}
-        _ => return Choice::None(format!("{} are all labelled {LABEL}; remove all but one", ours.join(", "))),
+        outcome
     }
-    let reset = |d: &&&Disk| d.content == Content::Reset;
-    let blank =
-        |d: &&&Disk| d.content == Content::Blank && !d.is_partition && !d.has_partitions && d.size >= MIN_DISK_BYTES;
-    match writable.iter().find(reset).or_else(|| writable.iter().find(blank)) {
-        Some(disk) => Choice::Format(disk.name.clone()),
-        None => Choice::None(format!(
-            "no disk is labelled {LABEL} and none of {} is blank and at least {} MiB",
-            if disks.is_empty() {
-                "no disks".to_owned()
-            } else {
-                disks.iter().map(|d| d.name.as_str()).collect::<Vec<_>>().join(", ")
-            },
-            MIN_DISK_BYTES >> 20
-        )),
+
+    /// Returns the reason why /var is a tmpfs, if it is.
+    pub fn missing(&self) -> Option<&str> {
+        match self {
+            Storage::Missing(reason) => Some(reason),
+            Storage::Provided | Storage::Mounted(_) => None,
+        }
     }
 }
 
-fn scan() -> Vec<Disk> {
-    let Ok(entries) = std::fs::read_dir("/sys/class/block") else { return Vec::new() };
-    let mut names: Vec<String> = entries.flatten().filter_map(|e| e.file_name().into_string().ok()).collect();
-    names.sort();
-    names.retain(|name| !["loop", "ram", "zram", "sr", "fd", "nbd"].iter().any(|kind| name.starts_with(kind)));
-    names.iter().filter_map(|name| examine(name)).collect()
-}
-
-fn examine(name: &str) -> Option<Disk> {
-    let dir = Path::new("/sys/class/block").join(name);
-    let number = |file: &str| std::fs::read_to_string(dir.join(file)).ok()?.trim().parse::<u64>().ok();
-    let size = number("size")?.checked_mul(512).filter(|size| *size > 0)?;
-    let children = std::fs::read_dir(&dir).ok()?.flatten();
-    let has_partitions = children.map(|e| e.path()).any(|path| path.join("partition").exists());
-    let in_use = std::fs::read_dir(dir.join("holders")).is_ok_and(|mut holders| holders.next().is_some());
-    let content = if in_use { Content::Other } else { content(&device_of(name), size).unwrap_or(Content::Other) };
-    Some(Disk {
-        name: name.to_owned(),
-        size,
-        read_only: number("ro") == Some(1),
-        is_partition: dir.join("partition").exists(),
-        has_partitions,
-        content,
-    })
-}
-
-fn content(device: &str, size: u64) -> std::io::Result<Content> {
-    let mut file = File::open(device)?;
-    let mut head = Vec::new();
-    (&mut file).take(PROBE_BYTES).read_to_end(&mut head)?;
-    match label(&head) {
-        Some(LABEL) => return Ok(Content::Data),
-        Some(RESET_LABEL) => return Ok(Content::Reset),
-        _ => {}
+impl Volumes {
+    fn data(&self) -> &str {
+        match self {
+            Volumes::Partitioned { data, .. } | Volumes::Legacy { data } => data,
+        }
     }
-    if head.iter().any(|byte| *byte != 0) {
-        return Ok(Content::Other);
+
+    fn state(&self) -> Option<&str> {
+        match self {
+            Volumes::Partitioned { state, .. } => Some(state),
+            Volumes::Legacy { .. } => None,
+        }
     }
-    let mut tail = Vec::new();
-    file.seek(SeekFrom::Start(size.saturating_sub(PROBE_BYTES)))?;
-    file.take(PROBE_BYTES).read_to_end(&mut tail)?;
-    Ok(if tail.iter().all(|byte| *byte == 0) { Content::Blank } else { Content::Other })
+
+    /// Erases the unmounted volumes. The first write marks them as unformatted, so a power cut cannot leave half a
+    /// machine. STATE holds the keys and is overwritten; DATA is too large for that, and is discarded.
+    pub fn erase(&self) -> io::Result<()> {
+        match self {
+            Volumes::Partitioned { disk, state, data } => {
+                let mut file = open_synchronous(&disk.device)?;
+                let mut table = Table::read(&mut file, disk.sector_size, disk.size)?.ok_or(io::ErrorKind::NotFound)?;
+                table.set_formatted(&[STATE, DATA], false);
+                table.write(&mut file)?;
+                let size = table.find(STATE).map_or(0, |partition| partition.size);
+                overwrite(state, size)?;
+                overwrite(data, MIB)?;
+            }
+            Volumes::Legacy { data } => {
+                let label = format!("{:\0<16}", ext4::LEGACY_RESET_LABEL);
+                open_synchronous(data)?.write_all_at(label.as_bytes(), ext4::LABEL_OFFSET as u64)?;
+            }
+        }
+        // Not every disk can discard.
+        let _ = block::discard(self.data(), MIB);
+        Ok(())
+    }
 }
 
-/// Returns the device path of the mounted data disk.
-pub fn mounted() -> Option<String> {
-    let mounts = mount::mounted().ok()?;
-    mounts.into_iter().find(|m| m.target == Path::new(TARGET) && m.fstype == "ext4").map(|m| m.source)
+fn open_synchronous(device: &str) -> io::Result<File> {
+    File::options().read(true).write(true).custom_flags(libc::O_DSYNC).open(device)
 }
 
-/// Marks an unmounted disk for formatting at the next boot. The write touches one sector, so it is atomic on power
-/// loss.
-pub fn mark_for_reset(device: &str) -> std::io::Result<()> {
-    let mut name = [0; 16];
-    name[..RESET_LABEL.len()].copy_from_slice(RESET_LABEL.as_bytes());
-    let file = File::options().write(true).open(device)?;
-    file.write_all_at(&name, LABEL_OFFSET)?;
+fn overwrite(device: &str, length: u64) -> io::Result<()> {
+    let (file, zeroes) = (File::options().write(true).open(device)?, vec![0; MIB as usize]);
+    (0..length / MIB).try_for_each(|n| file.write_all_at(&zeroes, n * MIB))?;
     file.sync_all()
 }
 
-/// Reads the label of the ext4 superblock at byte 1024. The magic is at offset 56, the 16-byte volume name at 120.
-fn label(head: &[u8]) -> Option<&str> {
-    let superblock = head.get(1024..2048)?;
-    if superblock[56..58] != [0x53, 0xEF] {
-        return None;
+/// Accepts at most one installation: guessing could start a machine with another one's identity.
+fn choose(mut found: Vec<Volumes>) -> Result<Option<Volumes>, Error> {
+    if found.len() > 1 {
+        let devices = found.iter().map(Volumes::data).collect::<Vec<_>>().join(" and ");
+        return Err(Error::Other(format!("{devices} each hold the data of a Corten machine; remove all but one")));
     }
-    let name = &superblock[120..136];
-    let end = name.iter().position(|byte| *byte == 0).unwrap_or(name.len());
-    std::str::from_utf8(&name[..end]).ok()
+    Ok(found.pop())
 }
 
-/// Returns true if the file system was cleanly unmounted. This saves running e2fsck, which would check the same two
-/// fields and exit.
-fn is_clean(device: &str) -> bool {
-    let mut head = Vec::new();
-    let read = File::open(device).and_then(|file| file.take(2048).read_to_end(&mut head));
-    read.is_ok() && clean_superblock(&head)
+fn scan() -> Vec<Volumes> {
+    let disks = block::disks(Path::new("/sys/block"));
+    let usable = disks.iter().filter(|disk| !disk.read_only && !disk.is_optical());
+    let table = |disk: &Disk| Table::read(&mut File::open(&disk.device).ok()?, disk.sector_size, disk.size).ok()?;
+    let is_legacy = |device: &str| ext4::label(&head(device)) == Some(ext4::LEGACY_LABEL);
+    usable.flat_map(|disk| volumes_on(disk, table(disk), is_legacy)).collect()
 }
 
-/// The state is at 58 in the superblock (1 is valid), the incompatible features at 96 (4 is "needs recovery").
-fn clean_superblock(head: &[u8]) -> bool {
-    const RECOVER: u8 = 4;
-    head.get(1024..2048).is_some_and(|superblock| superblock[58..60] == [1, 0] && superblock[96] & RECOVER == 0)
-}
-
-/// Converts a sysfs name, in which `!` stands for `/`, to a device path.
-fn device_of(name: &str) -> String {
-    format!("/dev/{}", name.replace('!', "/"))
-}
-
-fn format(device: &str) -> Result<(), Error> {
-    // Lazy initialization of the inode tables and the journal keeps the first boot fast.
-    let argv = [
-        "/usr/sbin/mke2fs",
-        "-q",
-        "-F",
-        "-t",
-        "ext4",
-        "-m",
-        "1",
-        "-L",
-        LABEL,
-        "-E",
-        "lazy_itable_init=1,lazy_journal_init=1",
-        device,
-    ];
-    match run_tool(&argv)? {
-        (Exit::Code(0), _) => Ok(()),
-        (exit, output) => Err(Error::Other(format!("mke2fs {device}: {exit}: {}", output.trim()))),
+fn volumes_on(disk: &Disk, table: Option<Table>, is_legacy: impl Fn(&str) -> bool) -> Vec<Volumes> {
+    if let Some(table) = table.filter(Table::is_corten) {
+        let device = |kind| disk.partition(table.find(kind)?.number).filter(|_| table.is_formatted(kind));
+        let both = device(STATE).zip(device(DATA));
+        let volumes = both.map(|(state, data)| Volumes::Partitioned {
+            disk: disk.clone(),
+            state: state.into(),
+            data: data.into(),
+        });
+        return Vec::from_iter(volumes);
     }
+    let devices = std::iter::once(&disk.device).chain(disk.partitions.iter().map(|partition| &partition.device));
+    devices.filter(|device| is_legacy(device)).map(|data| Volumes::Legacy { data: data.clone() }).collect()
+}
+
+/// Reads the start of a device. An unreadable one has no superblock.
+fn head(device: &str) -> Vec<u8> {
+    let mut head = vec![0; ext4::HEAD_BYTES];
+    File::open(device).and_then(|file| file.read_exact_at(&mut head, 0)).map(|()| head).unwrap_or_default()
+}
+
+/// Mounts both volumes or neither, and returns them with a summary.
+fn mount_volumes(volumes: Volumes) -> Result<(Volumes, String), Error> {
+    let mut checked = "";
+    for device in volumes.state().into_iter().chain([volumes.data()]) {
+        // Saves running e2fsck, which would look at the same fields and exit.
+        if !ext4::is_clean(&head(device)) {
+            check(device)?;
+            checked = ", checked";
+        }
+    }
+    let target = Path::new(DATA_TARGET);
+    if mount::is_mount_point(target)? {
+        // Log files are still open on the tmpfs.
+        mount::unmount(target, true)?;
+    }
+    mount::mount_dir(volumes.data(), target, "ext4", MsFlags::MS_NOATIME | MsFlags::MS_NODEV, None)?;
+    if let Some(state) = volumes.state() {
+        let flags = NO_DEVICES | MsFlags::MS_NOATIME | MsFlags::MS_NOEXEC;
+        if let Err(error) = mount::mount_dir(state, Path::new(STATE_TARGET), "ext4", flags, None) {
+            mount::unmount(target, true)?;
+            return Err(Error::Other(format!("{state}: {error}")));
+        }
+    }
+    let summary = format!("{}{checked}", volumes.data());
+    Ok((volumes, summary))
 }
 
 fn check(device: &str) -> Result<(), Error> {
@@ -246,74 +193,67 @@ fn check(device: &str) -> Result<(), Error> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use disk_layout::{ESP, IMAGE_BYTES};
 
-    fn disk(name: &str, content: Content) -> Disk {
-        Disk { name: name.into(), size: 8 << 30, read_only: false, is_partition: false, has_partitions: false, content }
-    }
-
-    #[test]
-    fn the_labelled_disk_wins_and_data_is_never_formatted() {
-        use Content::{Blank, Data, Other, Reset};
-        let use_ = |name: &str| Choice::Use(name.into());
-        let partition = |name, content| Disk { is_partition: true, ..disk(name, content) };
-        let cases = [
-            (vec![disk("vda", Blank), disk("vdb", Data)], use_("vdb")),
-            (vec![disk("vda", Other), partition("vda2", Data)], use_("vda2")),
-            (vec![disk("vda", Other), disk("vdb", Blank), disk("vdc", Blank)], Choice::Format("vdb".into())),
-            (vec![disk("vda", Blank), partition("vdb1", Reset)], Choice::Format("vdb1".into())),
-            (vec![disk("vda", Reset), disk("vdb", Data)], use_("vdb")),
-        ];
-        for (disks, want) in cases {
-            assert_eq!(choose(&disks), want, "{disks:?}");
-        }
-        let refused = [
-            vec![],
-            vec![disk("vda", Other)],
-            vec![partition("vda1", Blank)],
-            vec![Disk { has_partitions: true, ..disk("vda", Blank) }],
-            vec![Disk { size: MIN_DISK_BYTES - 1, ..disk("vda", Blank) }],
-            vec![Disk { read_only: true, ..disk("vda", Data) }],
-            vec![disk("vda", Data), disk("vdb", Data)],
-        ];
-        for disks in refused {
-            assert!(matches!(choose(&disks), Choice::None(_)), "{disks:?}");
-        }
-    }
-
-    #[test]
-    fn the_label_is_read_from_the_superblock() {
-        let mut head = vec![0; 4096];
-        assert_eq!(label(&head), None);
-        head[1024 + 56..1024 + 58].copy_from_slice(&[0x53, 0xEF]);
-        head[1024 + 120..1024 + 131].copy_from_slice(LABEL.as_bytes());
-        assert_eq!(label(&head), Some(LABEL));
-        assert_eq!(label(&head[..1500]), None);
-        assert!(!clean_superblock(&head));
-        head[1024 + 58] = 1;
-        assert!(clean_superblock(&head));
-        head[1024 + 96] = 4;
-        assert!(!clean_superblock(&head));
-    }
-
-    #[test]
-    fn only_a_disk_with_zero_ends_is_blank() {
-        let path = std::env::temp_dir().join(format!("corten-disk-{}", std::process::id()));
-        let name = path.to_str().unwrap();
-        let size = 8 * PROBE_BYTES;
-        let write = |at: u64, bytes: &[u8]| {
-            let file = File::options().write(true).create(true).truncate(true).open(&path).unwrap();
-            file.set_len(size).unwrap();
-            file.write_all_at(bytes, at).unwrap();
+    fn disk(device: &str) -> Disk {
+        let partition = |number| block::Partition {
+            sysfs: Default::default(),
+            number,
+            device: format!("{device}{number}"),
+            size: MIB,
         };
-        write(0, &[]);
-        assert_eq!(content(name, size).unwrap(), Content::Blank);
-        for at in [0, 510, PROBE_BYTES - 1, size - 1, size - 512] {
-            write(at, &[0x55]);
-            assert_eq!(content(name, size).unwrap(), Content::Other, "{at}");
+        Disk {
+            sysfs: Default::default(),
+            device: device.into(),
+            size: IMAGE_BYTES,
+            sector_size: 512,
+            read_only: false,
+            partitions: (1..=3).map(partition).collect(),
         }
-        write(1024 + 56, &[0x53, 0xEF]);
-        mark_for_reset(name).unwrap();
-        assert_eq!(content(name, size).unwrap(), Content::Reset);
-        std::fs::remove_file(&path).unwrap();
+    }
+
+    fn formatted() -> Table {
+        let mut table = Table::image();
+        table.set_formatted(&[STATE, DATA], true);
+        table
+    }
+
+    #[test]
+    fn only_formatted_volumes_are_found() {
+        let cases = [
+            (Some(formatted()), "", vec!["vda3"]),
+            (Some(Table::image()), "", vec![]),
+            (Some(Table::image()), "vda3", vec![]),
+            (None, "", vec![]),
+            (None, "vda", vec!["vda"]),
+            (Some(Table { partitions: Vec::new(), ..formatted() }), "vda2", vec!["vda2"]),
+        ];
+        for (table, labelled, want) in cases {
+            let found = volumes_on(&disk("vda"), table.clone(), |device| device == labelled);
+            assert_eq!(found.iter().map(Volumes::data).collect::<Vec<_>>(), want, "{table:?} {labelled}");
+        }
+    }
+
+    #[test]
+    fn two_installations_are_refused() {
+        let mut found = volumes_on(&disk("vda"), Some(formatted()), |_| false);
+        assert_eq!(choose(found.clone()).unwrap().unwrap().state(), Some("vda2"));
+        found.push(Volumes::Legacy { data: "vdb".into() });
+        assert!(choose(found).unwrap_err().to_string().starts_with("vda3 and vdb each hold"));
+    }
+
+    #[test]
+    fn erasing_keeps_the_esp() {
+        let dir = tempfile::tempdir().unwrap();
+        let disk = disk(dir.path().join("vda").to_str().unwrap());
+        let mut file = File::create_new(&disk.device).unwrap();
+        file.set_len(disk.size).unwrap();
+        formatted().write(&mut file).unwrap();
+        disk.partitions.iter().for_each(|partition| std::fs::write(&partition.device, "secret").unwrap());
+        volumes_on(&disk, Some(formatted()), |_| false)[0].erase().unwrap();
+        let table = Table::read(&mut file, 512, disk.size).unwrap().unwrap();
+        assert_eq!([ESP, STATE, DATA].map(|kind| table.is_formatted(kind)), [true, false, false]);
+        let kept = disk.partitions.iter().map(|p| std::fs::read(&p.device).unwrap().starts_with(b"secret"));
+        assert_eq!(kept.collect::<Vec<_>>(), [true, false, false]);
     }
 }

@@ -1,6 +1,7 @@
 //! Host setup before the first service starts: sysctls, the targets of the links in /etc, and the machine ID.
 
 use crate::step::{Error, Outcome};
+use std::fs::File;
 use std::path::Path;
 
 /// Includes the values that the kubelet's `protectKernelDefaults` checks.
@@ -28,6 +29,7 @@ const PARAMETERS: &[(&str, &str)] = &[
 ];
 
 const MACHINE_ID: &str = "/var/lib/corten/machine-id";
+const CURRENT_ID: &str = "/run/machine-id";
 
 /// Sets the sysctls and returns a summary. Those that the kernel or namespace lacks are reported but not fatal.
 pub fn kernel_parameters() -> String {
@@ -48,22 +50,27 @@ pub fn write() -> Outcome {
     write_if_missing("/run/hosts", "127.0.0.1 localhost\n::1 localhost\n")?;
     write_if_missing("/run/resolv.conf", "")?;
     let id = machine_id()?;
-    write_file("/run/machine-id", &format!("{id}\n"))?;
+    write_file(CURRENT_ID, &format!("{id}\n"))?;
     Ok(format!("machine id {id}"))
 }
 
-/// Returns the ID stored on the data disk, generating it on first boot. Without a data disk it changes on every boot.
+/// Returns the ID on STATE. A new STATE gets the ID that the machine has had since it booted.
 fn machine_id() -> Result<String, Error> {
-    if let Ok(text) = std::fs::read_to_string(MACHINE_ID)
-        && is_machine_id(text.trim())
-    {
-        return Ok(text.trim().to_owned());
+    let read = |path| std::fs::read_to_string(path).ok().map(|t| t.trim().to_owned()).filter(|id| is_machine_id(id));
+    if let Some(id) = read(MACHINE_ID) {
+        return Ok(id);
     }
+    let id = read(CURRENT_ID).map_or_else(random_id, Ok)?;
+    write_file(MACHINE_ID, &format!("{id}\n"))?;
+    // The default host name derives from it.
+    File::open(MACHINE_ID).and_then(|file| file.sync_all()).map_err(|e| Error::Other(format!("{MACHINE_ID}: {e}")))?;
+    Ok(id)
+}
+
+fn random_id() -> Result<String, Error> {
     let random = "/proc/sys/kernel/random/uuid";
     let uuid = std::fs::read_to_string(random).map_err(|e| Error::Other(format!("{random}: {e}")))?;
-    let id: String = uuid.trim().chars().filter(|c| *c != '-').collect();
-    write_file(MACHINE_ID, &format!("{id}\n"))?;
-    Ok(id)
+    Ok(uuid.trim().replace('-', ""))
 }
 
 /// 32 lower-case hexadecimal digits, as machine-id(5) has it.

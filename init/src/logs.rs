@@ -2,9 +2,10 @@
 //! most [`ROTATE_AT`] bytes are kept per service.
 
 use linux::process;
-use std::fs::{File, OpenOptions};
+use std::fs::{File, Metadata, OpenOptions};
 use std::io::Write;
 use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
+use std::os::unix::fs::{FileExt, MetadataExt};
 use std::path::{Path, PathBuf};
 
 /// A log file is moved to `.log.1` at this size.
@@ -33,6 +34,18 @@ impl Log {
     /// Duplicates the write end of the pipe.
     pub fn writer(&self) -> std::io::Result<OwnedFd> {
         self.write.try_clone()
+    }
+
+    /// Carries the log over if another file system has been mounted in place of the one that holds it.
+    pub fn follow_mount(&mut self) {
+        let device = |metadata: std::io::Result<Metadata>| metadata.map(|metadata| metadata.dev()).ok();
+        let current = device(self.file.path.metadata());
+        if let Some((file, size)) = self.file.open.take_if(|(file, _)| device(file.metadata()) != current) {
+            let mut bytes = vec![0; size as usize];
+            if file.read_exact_at(&mut bytes, 0).is_ok() {
+                self.file.append(&bytes);
+            }
+        }
     }
 
     /// Copies available output to the file and returns the complete lines that match `wanted`.
@@ -85,10 +98,11 @@ impl RotatingFile {
             let _ = std::fs::rename(&self.path, self.path.with_extension("log.1"));
         }
         if self.open.is_none() {
-            self.open = OpenOptions::new().create(true).append(true).open(&self.path).ok().and_then(|file| {
-                let size = file.metadata().ok()?.len();
-                Some((file, size))
-            });
+            self.open =
+                OpenOptions::new().create(true).read(true).append(true).open(&self.path).ok().and_then(|file| {
+                    let size = file.metadata().ok()?.len();
+                    Some((file, size))
+                });
         }
         if let Some((file, size)) = &mut self.open {
             match file.write_all(bytes) {
@@ -110,6 +124,18 @@ mod tests {
         assert_eq!(complete_lines(&mut partial, b"o\n\nthree"), ["two", ""]);
         assert_eq!(complete_lines(&mut partial, &[b'x'; 1000]), Vec::<String>::new());
         assert_eq!(complete_lines(&mut partial, b"\n")[0].len(), MAX_LINE_BYTES);
+    }
+
+    #[test]
+    fn a_log_follows_its_directory() {
+        let dir = tempfile::tempdir().unwrap();
+        let (mut log, path) = (Log::new(dir.path(), "x").unwrap(), dir.path().join("x.log"));
+        log.file.append(b"early\n");
+        log.follow_mount();
+        std::fs::remove_file(&path).unwrap();
+        log.follow_mount();
+        log.file.append(b"late\n");
+        assert_eq!(std::fs::read(path).unwrap(), b"early\nlate\n");
     }
 
     #[test]

@@ -240,11 +240,11 @@ impl Init {
         let event = match request {
             Request::ServiceList => return Reply::Services(self.supervisor.list()),
             Request::BootReport => return Reply::Boot(self.state.stages.clone()),
-            Request::MountData => return self.state.data_error.clone().map_or(Reply::Done, Reply::Rejected),
+            Request::MountData => return self.mount_data(),
             Request::Reboot => return self.begin_shutdown(PowerAction::Reboot),
             Request::Shutdown => return self.begin_shutdown(PowerAction::PowerOff),
             Request::Reset => return self.begin_shutdown(PowerAction::Reset),
-            Request::SetTarget(target) => match &self.state.data_error {
+            Request::SetTarget(target) => match self.state.storage.missing() {
                 Some(reason) if target != Target::Maintenance => {
                     return Reply::Rejected(format!(
                         "only maintenance mode is available without a data disk: {reason}"
@@ -268,6 +268,14 @@ impl Init {
             }
             Err(rejection) => rejection,
         }
+    }
+
+    fn mount_data(&mut self) -> Reply {
+        if self.state.storage.missing().is_some() {
+            self.state.mount_late();
+            self.logs.iter_mut().for_each(logs::Log::follow_mount);
+        }
+        self.state.storage.missing().map_or(Reply::Done, |reason| Reply::Rejected(reason.to_owned()))
     }
 
     fn begin_shutdown(&mut self, power_action: PowerAction) -> Reply {

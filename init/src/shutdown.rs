@@ -2,7 +2,8 @@
 //! powers off or reboots.
 
 use crate::boot::BootState;
-use crate::{disks, now_ms, signals};
+use crate::disks::Storage;
+use crate::{now_ms, signals};
 use linux::mount;
 use nix::errno::Errno;
 use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
@@ -50,13 +51,12 @@ pub fn finish(power_action: PowerAction, state: &mut BootState) -> ! {
         state.console.line(&format!("{power_action} now"));
         std::process::exit(0);
     }
-    let disk = disks::mounted();
     unmount_all(state);
     if power_action == PowerAction::Reset
-        && let Some(disk) = disk
-        && let Err(error) = disks::mark_for_reset(&disk)
+        && let Storage::Mounted(volumes) = &state.storage
+        && let Err(error) = volumes.erase()
     {
-        state.console.line(&format!("failed to mark {disk} for reset: {error}"));
+        state.console.line(&format!("failed to erase the data disk: {error}"));
     }
     state.console.line(&format!("{power_action} now"));
     let mode = match power_action {

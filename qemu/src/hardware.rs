@@ -59,12 +59,14 @@ pub struct Disk {
     pub controller: Controller,
     /// Size of the sparse image file.
     pub bytes: u64,
+    /// Logical sector size in bytes. AHCI supports only 512.
+    pub sector_size: u32,
 }
 
 impl Disk {
     /// Returns a disk of 20 GiB.
     pub const fn new(controller: Controller) -> Self {
-        Disk { controller, bytes: 20 << 30 }
+        Disk { controller, bytes: 20 << 30, sector_size: 512 }
     }
 }
 

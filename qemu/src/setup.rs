@@ -10,6 +10,7 @@ use serde_json::{Value, json};
 
 use crate::cluster::{Cluster, DriverName, Node, Role, write_secret};
 use crate::drivers::namespace::BRIDGE_ADDRESS;
+use crate::hardware::{self, Boot};
 
 /// Unused addresses of the segment, for Services of type LoadBalancer. They are unreachable behind QEMU's user-mode
 /// gateway.
@@ -59,6 +60,9 @@ fn complete(config: &mut Value, driver: DriverName, node: &Node) {
         // The disk is shared with the host, so its usage says nothing about the cluster.
         config["machine"]["kubelet"]["extraArgs"]["eviction-hard"] =
             "memory.available<100Mi,nodefs.available<1Gi".into();
+    }
+    if driver == DriverName::Qemu && node.hardware.boot != Boot::Disk {
+        config["machine"]["install"] = json!({"diskSelector": {"serial": hardware::serial(0)}});
     }
     config["cluster"]["loadBalancerPools"] = json!([{"name": "lan", "addresses": [LOAD_BALANCERS]}]);
     if config["machine"]["certSANs"].is_array() {

@@ -68,6 +68,10 @@ enum Command {
     Image(commands::image::Image),
     /// Apply a configuration to a machine
     ApplyConfig(commands::apply_config::ApplyConfig),
+    /// List disks and their contents
+    Disks(commands::disks::Disks),
+    /// Install Corten on a disk of a machine in maintenance mode
+    Install(commands::install::Install),
     /// List processes and their memory usage
     Processes(commands::processes::Processes),
     /// List network cards, bonds, bridges and VLANs
@@ -130,6 +134,8 @@ async fn dispatch(command: Command, global: &Global) -> anyhow::Result<()> {
         Command::Kubeconfig(args) => commands::kubeconfig::run(args, global).await,
         Command::Image(args) => commands::image::run(args, global).await,
         Command::ApplyConfig(args) => commands::apply_config::run(args, global).await,
+        Command::Disks(args) => commands::disks::run(args, global).await,
+        Command::Install(args) => commands::install::run(args, global).await,
         Command::Processes(args) => commands::processes::run(args, global).await,
         Command::Links(args) => commands::links::run(args, global).await,
         Command::BootReport(args) => commands::boot_report::run(args, global).await,

@@ -86,7 +86,9 @@ fn objects(heading: &[&str], rows: &[Vec<String>]) -> serde_json::Value {
         let first = words.next().unwrap_or_default().to_owned();
         words.fold(first, |all, word| all + &word[..1].to_uppercase() + &word[1..])
     };
-    let value = |cell: &str| cell.parse::<u64>().map_or_else(|_| cell.into(), serde_json::Value::from);
+    // A serial number may have leading zeroes.
+    let number = |cell: &str| cell.parse::<u64>().ok().filter(|number| number.to_string() == cell);
+    let value = |cell: &str| number(cell).map_or_else(|| cell.into(), serde_json::Value::from);
     let object = |row: &Vec<String>| {
         let fields = heading.iter().zip(row).map(|(name, cell)| (field(name), value(cell)));
         serde_json::Value::Object(fields.collect())

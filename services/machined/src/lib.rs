@@ -14,6 +14,7 @@ mod boot;
 mod config;
 mod containerd;
 mod credentials;
+mod disks;
 mod files;
 mod images;
 mod init;

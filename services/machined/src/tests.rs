@@ -44,6 +44,7 @@ fn document() -> (String, Ca) {
         name: "demo".into(),
         endpoint: "https://10.0.2.15:6443".into(),
         cert_sans: vec!["node.example".into()],
+        install_disk: None,
     };
     (machine_config::generate(&new, &secrets).unwrap().controlplane, machine)
 }
@@ -270,6 +271,7 @@ fn fake_init(socket: &Path) {
                     last_exit: "exit code 1".into(),
                 }]),
                 Request::ServiceRestart(name) if name == "store" => Reply::Done,
+                Request::MountData => Reply::Done,
                 Request::BootReport => Reply::Boot(vec![]),
                 other => Reply::Rejected(format!("not {other:?}")),
             };

@@ -14,6 +14,7 @@ mod flash;
 mod full_disk;
 mod hardening;
 mod insides;
+mod install;
 mod joining;
 mod kills;
 mod kubelet;
@@ -56,6 +57,8 @@ const EVERYWHERE: &[DriverName] = &[DriverName::Qemu, DriverName::Namespace];
 
 const QEMU: &[DriverName] = &[DriverName::Qemu];
 const NAMESPACE: &[DriverName] = &[DriverName::Namespace];
+
+const NO_DISKS: &str = "a node in namespaces has no disks";
 
 const fn everywhere(name: &'static str, run: Run) -> Scenario {
     Scenario { name, drivers: EVERYWHERE, why_not: "", run }
@@ -143,7 +146,9 @@ pub const SCENARIOS: &[Scenario] = &[
         run: shares::run,
     },
     Scenario { name: "media", drivers: QEMU, why_not: "a node in namespaces has no firmware", run: media::run },
-    Scenario { name: "flash", drivers: QEMU, why_not: "a node in namespaces has no disks", run: flash::run },
+    Scenario { name: "flash", drivers: QEMU, why_not: NO_DISKS, run: flash::run },
+    Scenario { name: "install", drivers: QEMU, why_not: NO_DISKS, run: install::from_iso },
+    Scenario { name: "network_install", drivers: QEMU, why_not: NO_DISKS, run: install::from_network },
     everywhere("power", power::run),
     // Last: for five minutes afterwards the node takes no pods, as with upstream's kubelet (disk pressure).
     Scenario { name: "full_disk", drivers: QEMU, why_not: "the node's disk is this host's", run: full_disk::run },

@@ -27,7 +27,7 @@ pub fn of(cluster: &Cluster, node: &Node, image: &Artifacts) -> Result<Vec<Strin
         let file = Disk::new(cluster.disk_image(node, index)).file_options();
         let name = hardware::serial(index);
         options.push(("-drive", format!("if=none,id={name},format=raw,discard=unmap,{file}")));
-        options.extend(attach(disk.controller, &name, index));
+        options.extend(attach(*disk, &name, index));
     }
     options.extend(cards(node, image)?);
     let words = options.into_iter().flat_map(|(option, value)| [option.to_owned(), value]);
@@ -89,7 +89,7 @@ fn boot(cluster: &Cluster, node: &Node, image: &Artifacts) -> Result<Options> {
         }
         Boot::Usb => {
             options.push(read_only("if=none,id=stick", &uefi.media.iso));
-            options.extend(attach(Controller::Usb, "stick", AFTER_DISKS));
+            options.extend(attach(hardware::Disk::new(Controller::Usb), "stick", AFTER_DISKS));
         }
         Boot::Kernel | Boot::Disk | Boot::Network => {}
     }
@@ -97,8 +97,8 @@ fn boot(cluster: &Cluster, node: &Node, image: &Artifacts) -> Result<Options> {
 }
 
 /// Connects the drive `name` to a new controller. The name is also its serial number.
-fn attach(controller: Controller, name: &str, boot_index: usize) -> Options {
-    let (adapter, device) = match controller {
+fn attach(disk: hardware::Disk, name: &str, boot_index: usize) -> Options {
+    let (adapter, device) = match disk.controller {
         Controller::Virtio => (None, "virtio-blk-pci"),
         Controller::Nvme => (None, "nvme"),
         Controller::Ahci => (Some("ahci"), "ide-hd"),
@@ -107,7 +107,8 @@ fn attach(controller: Controller, name: &str, boot_index: usize) -> Options {
         Controller::LsiSas => (Some("mptsas1068"), "scsi-hd"),
         Controller::Usb => (Some("qemu-xhci"), "usb-storage"),
     };
-    let device = format!("{device},drive={name},serial={name},bootindex={boot_index}");
+    let sectors = format!("logical_block_size={0},physical_block_size={0}", disk.sector_size);
+    let device = format!("{device},{sectors},drive={name},serial={name},bootindex={boot_index}");
     match adapter {
         Some(adapter) => vec![
             ("-device", format!("{adapter},id={name}-controller")),

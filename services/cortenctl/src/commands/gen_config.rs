@@ -27,6 +27,9 @@ pub(crate) struct Config {
     /// Extra subject alternative names for the machine API and API server certificates
     #[arg(long, value_delimiter = ',', value_name = "NAME")]
     additional_sans: Vec<String>,
+    /// Disk that machines partition if it is blank, such as /dev/sda
+    #[arg(long, value_name = "DEVICE")]
+    install_disk: Option<String>,
     /// Overwrite files that already exist
     #[arg(long)]
     force: bool,
@@ -37,8 +40,12 @@ const ADMIN_DAYS: u32 = 365;
 
 pub(crate) fn run(Gen::Config(args): Gen) -> anyhow::Result<()> {
     let (secrets, machine_ca) = secrets()?;
-    let cluster =
-        NewCluster { name: args.name.clone(), endpoint: args.endpoint.clone(), cert_sans: args.additional_sans };
+    let cluster = NewCluster {
+        name: args.name.clone(),
+        endpoint: args.endpoint.clone(),
+        cert_sans: args.additional_sans,
+        install_disk: args.install_disk,
+    };
     let documents = machine_config::generate(&cluster, &secrets).map_err(|problems| anyhow!("{problems}"))?;
     let endpoint = machine_config::parse("controlplane.yaml", &documents.controlplane)
         .map_err(|p| anyhow!("{p}"))?
@@ -97,6 +104,7 @@ mod tests {
                 endpoint: "https://10.0.2.15:6443".into(),
                 output: dir.path().into(),
                 additional_sans: vec!["127.0.0.1".into()],
+                install_disk: None,
                 force,
             })
         };

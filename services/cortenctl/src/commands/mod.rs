@@ -2,9 +2,11 @@
 
 pub(crate) mod apply_config;
 pub(crate) mod boot_report;
+pub(crate) mod disks;
 pub(crate) mod dmesg;
 pub(crate) mod gen_config;
 pub(crate) mod image;
+pub(crate) mod install;
 pub(crate) mod kubeconfig;
 pub(crate) mod links;
 pub(crate) mod logs;

@@ -90,3 +90,11 @@ impl Table {
         }
     }
 }
+
+/// Formats a size as disks are labelled: in decimal units, with three significant digits.
+pub fn format_size(bytes: u64) -> String {
+    let units = [("TB", 1e12), ("GB", 1e9), ("MB", 1e6)].map(|(unit, scale)| (unit, bytes as f64 / scale));
+    let (unit, value) = units.into_iter().find(|(_, value)| *value >= 0.9995).unwrap_or(units[2]);
+    let decimals = usize::from(value < 99.95) + usize::from(value < 9.995);
+    format!("{value:.decimals$}{unit}")
+}

@@ -84,3 +84,9 @@ fn label_and_state_are_read_from_the_superblock() {
     head[1024 + 96] = 4;
     assert!(!ext4::is_clean(&head));
 }
+
+#[test]
+fn sizes_read_like_labels() {
+    let sizes = [MIB, 20 << 30, 480_103_981_056, 999_999_999_999, 1_920_383_410_176];
+    assert_eq!(sizes.map(crate::format_size), ["1.05MB", "21.5GB", "480GB", "1.00TB", "1.92TB"]);
+}

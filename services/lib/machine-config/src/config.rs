@@ -7,6 +7,8 @@ use std::net::IpAddr;
 use ipnet::IpNet;
 use serde_json::Value;
 
+use crate::install::Install;
+
 pub mod network;
 
 /// A validated machine configuration.
@@ -71,6 +73,7 @@ pub struct Machine {
     pub cert_sans: Vec<String>,
     pub network: network::Network,
     pub kubelet: Kubelet,
+    pub install: Option<Install>,
 }
 
 /// Overrides of the kubelet's defaults.

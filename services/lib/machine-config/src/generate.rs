@@ -6,6 +6,7 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 
 use crate::config::Authority;
+use crate::install;
 use crate::problem::{Problem, Problems};
 use crate::read::{self, DOMAIN, PODS, SERVICES};
 use crate::values::{self, Invalid};
@@ -31,6 +32,8 @@ pub struct Cluster {
     pub endpoint: String,
     /// Extra subject alternative names.
     pub cert_sans: Vec<String>,
+    /// Device path for `machine.install.disk`.
+    pub install_disk: Option<String>,
 }
 
 #[derive(Debug, Clone)]
@@ -46,6 +49,9 @@ pub fn generate(cluster: &Cluster, secrets: &Secrets) -> Result<Documents, Probl
     argument("endpoint", &cluster.endpoint, |v| values::endpoint(v).map(drop))?;
     for san in &cluster.cert_sans {
         argument("certificate name", san, |v| values::name_or_address(v).map(drop))?;
+    }
+    if let Some(disk) = &cluster.install_disk {
+        argument("install disk", disk, |v| install::device(v).map(drop))?;
     }
     let documents =
         Documents { controlplane: document(cluster, secrets, true), worker: document(cluster, secrets, false) };
@@ -102,6 +108,7 @@ fn document(cluster: &Cluster, secrets: &Secrets, control_plane: bool) -> String
             let _ = writeln!(out, "    - {san:?}");
         }
     }
+    out.push_str(&install_section(cluster.install_disk.as_deref()));
     out.push_str(
         "  network:\n    # hostname: node-1\n    # nameservers: [192.0.2.1]\n    # Without interfaces, every Ethernet link uses DHCP.\n    interfaces: []\n    #  - interface: eth0\n    #    addresses: [192.0.2.10/24]\n    #    routes:\n    #      - network: 0.0.0.0/0\n    #        gateway: 192.0.2.1\n",
     );
@@ -129,6 +136,14 @@ fn document(cluster: &Cluster, secrets: &Secrets, control_plane: bool) -> String
     out.push_str("  # Needed for a single-machine cluster. Set it to false once there are workers.\n  allowSchedulingOnControlPlanes: true\n");
     out.push_str("  # Addresses of the machines' network for Services of type LoadBalancer.\n  # loadBalancerPools:\n  #  - name: lan\n  #    addresses: [192.0.2.240-192.0.2.250]\n");
     out
+}
+
+fn install_section(disk: Option<&str>) -> String {
+    let about = "  # The disk to partition on a machine that was neither flashed nor installed; see `cortenctl disks`.";
+    match disk {
+        Some(disk) => format!("{about}\n  install:\n    disk: {disk:?}\n    wipe: false\n"),
+        None => format!("{about}\n  # install: {{disk: /dev/sda, wipe: false}}\n"),
+    }
 }
 
 fn authority(out: &mut String, indent: usize, authority: &Authority, with_key: bool) {

@@ -8,6 +8,7 @@
 
 mod config;
 mod generate;
+mod install;
 mod problem;
 mod read;
 mod reader;
@@ -19,6 +20,7 @@ mod values;
 pub use config::network;
 pub use config::{ApiServer, Authority, Cluster, Config, ControlPlane, Endpoint, Kubelet, Machine, Pool, Role};
 pub use generate::{Cluster as NewCluster, Documents, Secrets, generate};
+pub use install::{DiskSelector, Install, InvalidSize, SizeRange};
 pub use problem::{Problem, Problems};
 pub use read::parse;
 pub use reference::reference;

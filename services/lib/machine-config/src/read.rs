@@ -8,6 +8,7 @@ use apimachinery::yaml;
 use ipnet::IpNet;
 
 use crate::config::{ApiServer, Authority, Cluster, Config, ControlPlane, Kubelet, Machine, Pool, Role};
+use crate::install;
 use crate::problem::{Problem, Problems};
 use crate::reader::{Field, Map, Report};
 use crate::values::{self, Invalid};
@@ -85,9 +86,10 @@ fn machine(map: Map<'_>, needs_key: bool) -> Option<(Machine, Option<String>)> {
     let cert_sans = map.items("certSANs").iter().filter_map(|f| f.parse(values::name_or_address)).collect();
     let network = map.optional("network").map(|f| network::read(f.map())).unwrap_or_default();
     let kubelet = map.optional("kubelet").map(|f| kubelet(f.map())).unwrap_or_default();
+    let install = map.optional("install").and_then(|f| install::read(&f));
     map.finish();
     let (ca_cert, ca_key) = ca?;
-    Some((Machine { token, ca_cert, cert_sans, network, kubelet }, ca_key))
+    Some((Machine { token, ca_cert, cert_sans, network, kubelet, install }, ca_key))
 }
 
 /// KubeletConfiguration fields that other components depend on and that cannot be overridden.

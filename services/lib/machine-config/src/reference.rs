@@ -2,6 +2,7 @@
 //!
 //! Tests check that the table covers the fields of `read.rs` and that the examples parse.
 
+mod install;
 mod network;
 
 use std::fmt::Write as _;
@@ -104,6 +105,7 @@ machine, use `cortenctl -n ADDRESS apply-config -f FILE`. The change takes effec
 
 const SECTIONS: &[(&str, &str, &[Row])] = &[
     ("The machine", "", MACHINE),
+    ("The machine's disk", install::ABOUT, install::ROWS),
     ("The machine's network", network::ABOUT, network::ROWS),
     (
         "The kubelet",

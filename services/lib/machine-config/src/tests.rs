@@ -21,6 +21,7 @@ fn documents() -> Documents {
         name: "demo".into(),
         endpoint: "https://10.0.2.15:6443".into(),
         cert_sans: vec!["127.0.0.1".into()],
+        install_disk: Some("/dev/sda".into()),
     };
     generate(&cluster, &secrets).unwrap()
 }
@@ -39,6 +40,7 @@ fn generated_documents_are_valid_and_the_worker_has_no_keys() {
     assert_eq!(control_plane.cluster.dns_service_ip().to_string(), "10.96.0.10");
     let worker = parse("w", &docs.worker).unwrap();
     assert_eq!(worker.role, Role::Worker);
+    assert_eq!(worker.machine.install.unwrap().disk.device.as_deref(), Some("/dev/sda"));
     assert!(!docs.worker.contains("key:"), "{}", docs.worker);
 }
 
@@ -218,6 +220,7 @@ fn arguments_of_generate_are_checked_by_name() {
         encryption_key: [7; 32],
         token: "abcdef.0123456789abcdef".into(),
     };
-    let cluster = NewCluster { name: "Demo".into(), endpoint: "https://h:1".into(), cert_sans: vec![] };
+    let cluster =
+        NewCluster { name: "Demo".into(), endpoint: "https://h:1".into(), cert_sans: vec![], install_disk: None };
     assert_eq!(generate(&cluster, &secrets).unwrap_err().to_string(), "name: \"Demo\" is not a DNS name");
 }

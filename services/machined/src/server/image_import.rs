@@ -19,7 +19,7 @@ impl Drop for Temporary {
 }
 
 pub(super) async fn call(machine: &Machine, mut chunks: Streaming<Data>) -> Result<ImageImportResponse, Status> {
-    let dir = machine.paths.at("/var/lib/corten/tmp");
+    let dir = machine.paths.at("/var/tmp");
     let file = Temporary(dir.join(format!("import-{:016x}.tar", rand::random::<u64>())));
     let failed = |e: std::io::Error| Status::internal(format!("{}: {e}", file.0.display()));
     tokio::fs::create_dir_all(&dir).await.map_err(failed)?;

@@ -3,6 +3,7 @@
 mod apply_config;
 mod boot_report;
 mod connection;
+mod disks;
 mod image_import;
 pub(crate) mod join;
 mod kubeconfig;
@@ -69,7 +70,7 @@ impl Api {
         match &self.state {
             State::Running(running) => Ok(running),
             State::Maintenance { reason, .. } => Err(Status::failed_precondition(format!(
-                "the machine is in maintenance mode ({reason}): it only accepts apply-config --insecure and version --insecure"
+                "the machine is in maintenance mode ({reason}): it only accepts apply-config, disks, install and version, with --insecure"
             ))),
         }
     }
@@ -112,6 +113,7 @@ type DataStream = ReceiverStream<Result<Data, Status>>;
 impl MachineService for Api {
     type LogsStream = DataStream;
     type DmesgStream = DataStream;
+    type InstallStream = disks::Progress;
     type StoreSnapshotStream = DataStream;
 
     async fn version(&self, _: Request<VersionRequest>) -> Result<Response<VersionResponse>, Status> {
@@ -229,6 +231,20 @@ impl MachineService for Api {
 
     async fn machines(&self, request: Request<MachinesRequest>) -> Result<Response<MachinesResponse>, Status> {
         machines::call(&self.machine, self.admin(&request)?).await.map(Response::new)
+    }
+
+    async fn disks(&self, request: Request<DisksRequest>) -> Result<Response<DisksResponse>, Status> {
+        if let State::Running(_) = self.state {
+            self.admin(&request)?;
+        }
+        disks::list(&self.machine).await.map(Response::new)
+    }
+
+    async fn install(&self, request: Request<Streaming<InstallRequest>>) -> Result<Response<disks::Progress>, Status> {
+        if let State::Running(_) = self.state {
+            return Err(Status::failed_precondition("only a machine in maintenance mode can be installed"));
+        }
+        Ok(Response::new(disks::install(self.machine.clone(), request.into_inner())))
     }
 
     async fn processes(&self, request: Request<ProcessesRequest>) -> Result<Response<ProcessesResponse>, Status> {

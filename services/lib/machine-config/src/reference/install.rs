@@ -1,0 +1,44 @@
+//! The rows of `machine.install`.
+
+use super::{Row, row};
+
+pub(super) const ABOUT: &str = "\
+This section chooses the disk of a machine that has no data disk yet; afterwards it has no effect. Give `disk`,
+`diskSelector` or both: exactly one disk must meet all conditions. `cortenctl disks` shows the values to match. A
+machine that was flashed or set up with `cortenctl install` needs no such section. See [disks](disks.md).";
+
+const ANY: Option<&str> = Some("any");
+
+pub(super) const ROWS: &[Row] = &[
+    row(
+        "machine.install.disk",
+        "device path",
+        ANY,
+        "The kernel's name for the disk. On a machine with several disks, it can differ from boot to boot.",
+        "/dev/nvme0n1",
+    ),
+    row(
+        "machine.install.diskSelector.size",
+        "size or range",
+        ANY,
+        "A size, which matches within 1%, or comparisons separated by commas. Units: MB, GB, TB, MiB, GiB, TiB.",
+        "'>= 400GB, < 2TB'",
+    ),
+    row("machine.install.diskSelector.serial", "string", ANY, "Serial number; `*` matches any text.", "S4EWNX0R123456"),
+    row("machine.install.diskSelector.model", "string", ANY, "Model name; `*` matches any text.", "Samsung*"),
+    row(
+        "machine.install.diskSelector.wwid",
+        "string",
+        ANY,
+        "World Wide Identifier; `*` matches any text.",
+        "eui.0025*",
+    ),
+    row("machine.install.diskSelector.type", "`nvme`, `ssd`, `hdd` or `sd`", ANY, "The kind of disk.", "nvme"),
+    row(
+        "machine.install.wipe",
+        "boolean",
+        Some("`false`"),
+        "Whether to erase the disk if it is not blank. The data of a Corten machine is never erased this way.",
+        "true",
+    ),
+];

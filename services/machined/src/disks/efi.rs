@@ -1,0 +1,117 @@
+//! The firmware's variables: the partition that was booted, and the boot entries (UEFI specification, chapter 3).
+
+use std::fs::{self, File};
+use std::io::Write as _;
+use std::path::PathBuf;
+
+use disk_layout::{Partition, esp};
+use linux::mount::{self, MsFlags};
+
+use super::Error;
+use crate::machine::Paths;
+
+const VARIABLES: &str = "/sys/firmware/efi/efivars";
+/// Vendor GUID of the variables that the specification defines.
+const GLOBAL: &str = "8be4df61-93ca-11d2-aa0d-00e098032b8c";
+/// Vendor GUID of the variables of systemd-boot.
+const LOADER: &str = "4a67b082-0a4c-41cf-b6c7-440b29bb8c4f";
+/// Non-volatile, and visible both before and after the operating system starts.
+const ATTRIBUTES: [u8; 4] = [7, 0, 0, 0];
+const DESCRIPTION: &str = "Corten";
+
+/// The directory of efivarfs, in which a file holds a variable's attributes and then its value.
+pub(super) struct Variables(PathBuf);
+
+/// Returns the GUID of the partition from which systemd-boot started, in lower case.
+pub(super) fn boot_partition(paths: &Paths) -> Option<String> {
+    let variables = Variables::open(paths).inspect_err(|error| tracing::warn!("EFI variables: {error}")).ok()??;
+    let text = String::from_utf16_lossy(&words(&variables.read("LoaderDevicePartUUID", LOADER)?));
+    Some(text.trim_end_matches('\0').to_lowercase())
+}
+
+impl Variables {
+    /// Mounts efivarfs if necessary. Returns `None` unless the machine booted through UEFI.
+    pub(super) fn open(paths: &Paths) -> Result<Option<Variables>, Error> {
+        let dir = paths.at(VARIABLES);
+        if !dir.exists() {
+            return Ok(None);
+        }
+        if !mount::is_mount_point(&dir)? {
+            let flags = MsFlags::MS_NOSUID | MsFlags::MS_NODEV | MsFlags::MS_NOEXEC;
+            mount::mount_dir("efivarfs", &dir, "efivarfs", flags, None)?;
+        }
+        Ok(Some(Variables(dir)))
+    }
+
+    /// Makes the firmware start the loader on `partition` first. An earlier entry of Corten is replaced.
+    pub(super) fn boot_first(&self, partition: &Partition, sector_size: u64) -> Result<(), Error> {
+        let name = |number: u16| format!("Boot{number:04X}");
+        let entry = |number: u16| self.read(&name(number), GLOBAL);
+        let is_ours = |entry: Vec<u8>| entry.get(6..).is_some_and(|rest| rest.starts_with(&ucs2(DESCRIPTION)));
+        let mut order = words(&self.read("BootOrder", GLOBAL).unwrap_or_default());
+        let earlier = order.iter().copied().find(|number| entry(*number).is_some_and(is_ours));
+        let number = earlier.or_else(|| (0..u16::MAX).find(|number| entry(*number).is_none())).unwrap_or(u16::MAX);
+        order.retain(|other| *other != number);
+        order.insert(0, number);
+        self.write(&name(number), &load_option(partition, sector_size))?;
+        self.write("BootOrder", &order.into_iter().flat_map(u16::to_le_bytes).collect::<Vec<_>>())
+    }
+
+    fn read(&self, name: &str, vendor: &str) -> Option<Vec<u8>> {
+        Some(fs::read(self.0.join(format!("{name}-{vendor}"))).ok()?.get(ATTRIBUTES.len()..)?.to_vec())
+    }
+
+    /// Writes a global variable. Unlike a vendor's, the boot variables are never immutable.
+    fn write(&self, name: &str, value: &[u8]) -> Result<(), Error> {
+        let path = self.0.join(format!("{name}-{GLOBAL}"));
+        // Efivarfs replaces the whole variable at each write, so there must be exactly one.
+        let file = File::options().write(true).create(true).truncate(false).open(&path);
+        file.and_then(|mut file| file.write_all(&[&ATTRIBUTES, value].concat())).map_err(Error::at(&path))
+    }
+}
+
+/// Encodes an active boot entry. Its device path starts at the partition, so it holds if the disk moves to another port.
+fn load_option(partition: &Partition, sector_size: u64) -> Vec<u8> {
+    let node = |kind: [u8; 2], data: &[u8]| [&kind, &(4 + data.len() as u16).to_le_bytes(), data].concat();
+    let hard_drive: [&[u8]; 5] = [
+        &partition.number.to_le_bytes(),
+        &(partition.start / sector_size).to_le_bytes(),
+        &(partition.size / sector_size).to_le_bytes(),
+        &partition.guid.to_bytes(),
+        // The table is a GPT, and the signature a GUID.
+        &[2, 2],
+    ];
+    let file = ucs2(&format!("/{}", esp::LOADER).replace('/', "\\"));
+    let path = [node([4, 1], &hard_drive.concat()), node([4, 4], &file), node([0x7F, 0xFF], &[])].concat();
+    [&1u32.to_le_bytes()[..], &(path.len() as u16).to_le_bytes(), &ucs2(DESCRIPTION), &path].concat()
+}
+
+fn ucs2(text: &str) -> Vec<u8> {
+    text.encode_utf16().chain([0]).flat_map(u16::to_le_bytes).collect()
+}
+
+fn words(bytes: &[u8]) -> Vec<u16> {
+    bytes.as_chunks().0.iter().copied().map(u16::from_le_bytes).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn one_entry_is_added_and_put_first() {
+        let dir = tempfile::tempdir().unwrap();
+        let variables = Variables(dir.path().to_owned());
+        variables.write("Boot0000", &[&[0; 6], &ucs2("USB")[..]].concat()).unwrap();
+        variables.write("Boot0001", &[&[0; 6], &ucs2("Corten ISO")[..]].concat()).unwrap();
+        variables.write("BootOrder", &[1, 0, 0, 0]).unwrap();
+        let partition = &disk_layout::Table::image().partitions[0];
+        for _ in 0..2 {
+            variables.boot_first(partition, 4096).unwrap();
+            assert_eq!(words(&variables.read("BootOrder", GLOBAL).unwrap()), [2, 1, 0]);
+        }
+        let entry = variables.read("Boot0002", GLOBAL).unwrap();
+        assert_eq!(usize::from(entry[4]), entry.len() - 20);
+        assert_eq!(entry[20..30], [4, 1, 42, 0, 1, 0, 0, 0, 0, 1], "partition 1 starts at sector 256");
+    }
+}

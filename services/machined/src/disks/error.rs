@@ -1,0 +1,64 @@
+//! The reasons why a disk is refused or cannot be written.
+
+use std::io;
+use std::path::Path;
+
+use disk_layout::{MIN_DISK_BYTES, format_size};
+
+use crate::files::FileError;
+
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum Error {
+    #[error("the machine has no data disk: set machine.install or run `cortenctl install`; its disks: {0}")]
+    NoneChosen(String),
+    #[error("no disk has {selector}; the machine's disks: {disks}")]
+    NoMatch { selector: String, disks: String },
+    #[error("more than one disk has {selector}: {disks}")]
+    SeveralMatch { selector: String, disks: String },
+    #[error("more than one disk could become the data disk; choose one with machine.install: {0}")]
+    SeveralPrepared(String),
+    #[error("the data disk cannot be mounted: {0}")]
+    Unmountable(String),
+    #[error("the data disk has just appeared; the machine continues with the configuration on it")]
+    AppearedLate,
+    #[error("{disk} is not blank; to erase it, {remedy}")]
+    NotBlank { disk: String, remedy: &'static str },
+    #[error("{disk} {fault}")]
+    Unsuitable { disk: String, fault: &'static str },
+    #[error("{0} is too small; the minimum is {minimum}", minimum = format_size(MIN_DISK_BYTES))]
+    TooSmall(String),
+    #[error("the machine has no boot medium to take the image from; pass corten.efi with --image")]
+    NoImage,
+    #[error("the image {0}")]
+    Image(&'static str),
+    #[error("{0} differs from what was written to it; the disk may be faulty")]
+    ReadBack(&'static str),
+    #[error("{program} {device}: {output}")]
+    Tool { program: &'static str, device: String, output: String },
+    #[error(transparent)]
+    File(#[from] FileError),
+    #[error(transparent)]
+    Linux(#[from] linux::Error),
+    #[error(transparent)]
+    Init(#[from] init_api::Error),
+    #[error(transparent)]
+    Panicked(#[from] tokio::task::JoinError),
+}
+
+impl Error {
+    /// Returns a function that adds `path` to an I/O error.
+    pub(super) fn at(path: &Path) -> impl Fn(io::Error) -> Error {
+        move |source| FileError::new(path, source).into()
+    }
+}
+
+impl From<Error> for tonic::Status {
+    fn from(error: Error) -> Self {
+        use Error::{File, Image, Init, Linux, Panicked, ReadBack, Tool};
+        match error {
+            Image(_) => Self::invalid_argument(error.to_string()),
+            ReadBack(_) | Tool { .. } | File(_) | Linux(_) | Init(_) | Panicked(_) => Self::internal(error.to_string()),
+            _ => Self::failed_precondition(error.to_string()),
+        }
+    }
+}

@@ -1,0 +1,82 @@
+//! Reads and writes the files of an EFI system partition (ESP), which is mounted only for that moment.
+
+use std::fs::{self, File};
+use std::io::Write as _;
+use std::path::{Path, PathBuf};
+
+use disk_layout::{ESP, esp};
+use linux::loopdev;
+use linux::mount::{self, MsFlags};
+
+use super::Error;
+use super::inventory::{Contents, Disk};
+use super::uki::Uki;
+use crate::machine::Paths;
+
+/// A mount point whose file system is unmounted on drop.
+struct Mounted(PathBuf);
+
+impl Mounted {
+    fn new(paths: &Paths, device: &Path, fstype: &str, flags: MsFlags) -> Result<Mounted, Error> {
+        let target = paths.at("/run/corten/install").join(fstype);
+        mount::mount_dir(&device.to_string_lossy(), &target, fstype, flags | MsFlags::MS_NOEXEC, None)?;
+        Ok(Mounted(target))
+    }
+
+    fn read(&self, name: &str) -> Result<Vec<u8>, Error> {
+        let path = self.0.join(name);
+        fs::read(&path).map_err(Error::at(&path))
+    }
+
+    /// Creates the file instead of copying it: a copied mode can set FAT's read-only attribute, with which the loader
+    /// cannot count boots.
+    fn write(&self, name: &str, bytes: &[u8]) -> Result<(), Error> {
+        let path = self.0.join(name);
+        let written = File::create(&path).and_then(|mut file| file.write_all(bytes).and_then(|()| file.sync_all()));
+        written.map_err(Error::at(&path))
+    }
+}
+
+impl Drop for Mounted {
+    fn drop(&mut self) {
+        if let Err(error) = mount::unmount(&self.0, false) {
+            tracing::warn!("{error}");
+        }
+    }
+}
+
+/// Reads the image from the boot medium. Returns `None` if there is no medium, as after a network boot.
+pub(super) fn boot_image(paths: &Paths, disks: &[Disk]) -> Result<Option<Uki>, Error> {
+    let slot = |device: &Path| Uki::check(Mounted::new(paths, device, "vfat", MsFlags::MS_RDONLY)?.read(esp::SLOT_A)?);
+    let Some(medium) = disks.iter().find(|disk| disk.is_boot_medium) else { return Ok(None) };
+    if let Contents::Corten(table) = &medium.contents {
+        let device = table.find(ESP).and_then(|partition| medium.block.partition(partition.number));
+        return device.map(|device| slot(&paths.at(device))).transpose();
+    }
+    let iso = Mounted::new(paths, &paths.at(&medium.block.device), "iso9660", MsFlags::MS_RDONLY)?;
+    let image = loopdev::attach_read_only(&iso.0.join(esp::ISO_IMAGE), false)?;
+    slot(&image.path).map(Some)
+}
+
+/// Fills an empty FAT file system, then reads it back.
+pub(super) fn fill(paths: &Paths, device: &Path, image: &Uki) -> Result<(), Error> {
+    let source = paths.at(esp::LOADER_SOURCE);
+    let loader = fs::read(&source).map_err(Error::at(&source))?;
+    // The loader comes last: without it, firmware skips a disk whose installation was interrupted.
+    let files =
+        [(esp::SLOT_A, image.bytes()), (esp::LOADER_CONF, esp::LOADER_CONF_TEXT.as_bytes()), (esp::LOADER, &loader)];
+    let mounted = Mounted::new(paths, device, "vfat", MsFlags::empty())?;
+    for directory in esp::DIRECTORIES.map(|name| mounted.0.join(name)) {
+        fs::create_dir(&directory).map_err(Error::at(&directory))?;
+    }
+    files.iter().try_for_each(|(name, bytes)| mounted.write(name, bytes))?;
+    // Unmounting drops the cached pages, so the comparison reads the disk.
+    drop(mounted);
+    let mounted = Mounted::new(paths, device, "vfat", MsFlags::MS_RDONLY)?;
+    for (name, bytes) in files {
+        if mounted.read(name)? != bytes {
+            return Err(Error::ReadBack(name));
+        }
+    }
+    Ok(())
+}

@@ -1,0 +1,244 @@
+//! Describes the machine's disks from sysfs and from the bytes at their ends. Never writes.
+
+use std::fmt;
+use std::fs::{self, File};
+use std::io;
+use std::os::unix::fs::{FileExt as _, OpenOptionsExt as _};
+use std::path::Path;
+
+use disk_layout::{DATA, MIB, STATE, Table, esp, ext4, format_size};
+use linux::block;
+
+use super::signature::Ends;
+use super::{Error, efi};
+use crate::machine::Paths;
+
+#[derive(Debug, Clone)]
+pub(crate) struct Disk {
+    pub(crate) block: block::Disk,
+    pub(crate) kind: &'static str,
+    pub(crate) transport: &'static str,
+    pub(crate) model: String,
+    pub(crate) serial: String,
+    pub(crate) wwid: String,
+    pub(super) contents: Contents,
+    pub(super) is_boot_medium: bool,
+    /// True if it or a partition is mounted, or is part of another block device.
+    pub(super) is_in_use: bool,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(super) enum Contents {
+    /// The first and the last MiB are zero, which rules out partition tables, file systems and RAID metadata.
+    Blank,
+    Corten(Table),
+    /// The file system of an earlier version, on the disk or one of its partitions.
+    Legacy {
+        device: String,
+        was_reset: bool,
+    },
+    /// Corten's ISO image, on a CD or a stick.
+    Iso,
+    /// Anything else, with a description.
+    Foreign(String),
+    /// The disk cannot be read, for this reason.
+    Unreadable(String),
+}
+
+impl Disk {
+    /// Returns true if the disk holds the STATE or DATA of a machine.
+    pub(super) fn has_data(&self) -> bool {
+        match &self.contents {
+            Contents::Corten(table) => table.is_formatted(STATE) || table.is_formatted(DATA),
+            Contents::Legacy { was_reset, .. } => !was_reset,
+            _ => false,
+        }
+    }
+
+    pub(crate) fn describe_contents(&self) -> String {
+        let contents = match &self.contents {
+            Contents::Blank => "blank".to_owned(),
+            Contents::Corten(_) | Contents::Legacy { .. } if self.has_data() => "Corten with data".to_owned(),
+            Contents::Corten(_) | Contents::Legacy { .. } => "Corten without data".to_owned(),
+            Contents::Iso => "Corten ISO".to_owned(),
+            Contents::Foreign(description) => description.clone(),
+            Contents::Unreadable(reason) => format!("unreadable: {reason}"),
+        };
+        let notes =
+            [(self.is_boot_medium, "boot medium"), (self.is_in_use, "in use"), (self.block.read_only, "read-only")];
+        notes.iter().filter(|(applies, _)| *applies).fold(contents, |text, (_, note)| format!("{text}, {note}"))
+    }
+}
+
+impl fmt::Display for Disk {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let serial = if self.serial.is_empty() { String::new() } else { format!("serial {}", self.serial) };
+        let mut facts = vec![format_size(self.block.size), self.model.clone(), serial, self.describe_contents()];
+        facts.retain(|fact| !fact.is_empty());
+        write!(f, "{} ({})", self.block.device, facts.join(", "))
+    }
+}
+
+pub(super) fn devices(paths: &Paths) -> Vec<block::Disk> {
+    // The disks that such a node can see are its host's.
+    if std::env::var("CORTEN_DRIVER").is_ok_and(|driver| driver == "namespace") {
+        return Vec::new();
+    }
+    block::disks(&paths.at("/sys/block"))
+}
+
+pub(super) fn scan(paths: &Paths) -> Result<Vec<Disk>, Error> {
+    let mounted: Vec<String> = linux::mount::mounted()?.into_iter().map(|mount| mount.source).collect();
+    let booted = efi::boot_partition(paths);
+    let disks = devices(paths).into_iter().map(|block| examine(paths, block, &mounted, booted.as_deref()));
+    // An empty drive reports a made-up size.
+    Ok(disks.filter(|disk| !(disk.block.is_optical() && matches!(disk.contents, Contents::Unreadable(_)))).collect())
+}
+
+fn examine(paths: &Paths, block: block::Disk, mounted: &[String], booted: Option<&str>) -> Disk {
+    let contents = contents(paths, &block).unwrap_or_else(|error| Contents::Unreadable(error.to_string()));
+    let is_boot_medium = match &contents {
+        Contents::Corten(table) => table.partitions.iter().any(|p| booted == Some(&p.guid.to_string())),
+        other => *other == Contents::Iso,
+    };
+    let is_held = |device: &String, sysfs: &Path| {
+        mounted.contains(device) || fs::read_dir(sysfs.join("holders")).is_ok_and(|mut list| list.next().is_some())
+    };
+    let is_in_use =
+        is_held(&block.device, &block.sysfs) || block.partitions.iter().any(|p| is_held(&p.device, &p.sysfs));
+    let location = fs::canonicalize(&block.sysfs).unwrap_or_default();
+    let transport = transport(&location.to_string_lossy());
+    let first = |files: &[&str]| files.iter().find_map(|file| text(&block.sysfs.join(file), 0));
+    let kind = match transport {
+        _ if block.is_optical() => "cd",
+        "nvme" => "nvme",
+        "mmc" => "sd",
+        _ if first(&["queue/rotational"]).as_deref() == Some("1") => "hdd",
+        _ => "ssd",
+    };
+    // SCSI and SATA disks have it in a page of vital product data, after a header; USB sticks on the USB device.
+    let serial = first(&["serial", "device/serial"]).or_else(|| text(&block.sysfs.join("device/vpd_pg80"), 4));
+    let usb_device = || location.ancestors().find(|dir| dir.join("idVendor").exists());
+    let serial = serial.or_else(|| text(&usb_device()?.join("serial"), 0)).unwrap_or_default();
+    let model = first(&["device/model", "device/name"]).unwrap_or_default();
+    let wwid = first(&["wwid", "device/wwid"]).unwrap_or_default();
+    Disk { block, kind, transport, model, serial, wwid, contents, is_boot_medium, is_in_use }
+}
+
+/// Derives the transport from the disk's place in /sys/devices.
+fn transport(location: &str) -> &'static str {
+    let marks = [
+        ("/nvme", "nvme"),
+        ("/usb", "usb"),
+        ("/ata", "sata"),
+        ("/end_device-", "sas"),
+        ("/mmc", "mmc"),
+        ("/target", "scsi"),
+        ("/virtio", "virtio"),
+    ];
+    let below = location.rsplit_once("/devices/").map_or("", |(_, below)| below);
+    marks.into_iter().find(|(mark, _)| below.contains(mark)).map_or("", |(_, transport)| transport)
+}
+
+/// Reads a sysfs file from `offset`. Devices pad their texts, also in the middle.
+fn text(file: &Path, offset: usize) -> Option<String> {
+    let bytes = fs::read(file).ok()?;
+    let text = String::from_utf8_lossy(bytes.get(offset..)?).replace(char::is_control, " ");
+    Some(text.split_whitespace().collect::<Vec<_>>().join(" ")).filter(|text| !text.is_empty())
+}
+
+fn contents(paths: &Paths, disk: &block::Disk) -> io::Result<Contents> {
+    // Without O_NONBLOCK, opening a CD drive closes its tray.
+    let open = |device: &str| File::options().read(true).custom_flags(nix::libc::O_NONBLOCK).open(paths.at(device));
+    let mut file = open(&disk.device)?;
+    // The last sectors of a CD are often unreadable.
+    let ends = read_ends(&file, disk.size, if disk.is_optical() { 0 } else { MIB })?;
+    if ends.is_blank() {
+        return Ok(Contents::Blank);
+    }
+    if ends.iso_label() == Some(esp::ISO_LABEL) {
+        return Ok(Contents::Iso);
+    }
+    let table = Table::read(&mut file, disk.sector_size, disk.size)?;
+    if let Some(table) = table.clone().filter(Table::is_corten) {
+        return Ok(Contents::Corten(table));
+    }
+    let mut partitions = Vec::new();
+    for partition in &disk.partitions {
+        let ends = read_ends(&open(&partition.device)?, partition.size, MIB / 8)?;
+        if let Some(legacy) = legacy(&partition.device, &ends) {
+            return Ok(legacy);
+        }
+        let format = ends.describe().unwrap_or_else(|| "unknown".to_owned());
+        partitions.push(format!("{} {format}", format_size(partition.size)));
+    }
+    let scheme = if table.is_some() { "GPT" } else { "MBR" };
+    let description = match ends.describe() {
+        Some(format) => format,
+        None if !partitions.is_empty() => format!("{scheme}: {}", partitions.join(" + ")),
+        None if table.is_some() => "GPT without partitions".to_owned(),
+        None => "unknown data".to_owned(),
+    };
+    Ok(legacy(&disk.device, &ends).unwrap_or(Contents::Foreign(description)))
+}
+
+fn legacy(device: &str, ends: &Ends) -> Option<Contents> {
+    let label = ext4::label(&ends.head)?;
+    let was_reset = label == ext4::LEGACY_RESET_LABEL;
+    (was_reset || label == ext4::LEGACY_LABEL).then(|| Contents::Legacy { device: device.to_owned(), was_reset })
+}
+
+fn read_ends(file: &File, size: u64, tail_bytes: u64) -> io::Result<Ends> {
+    let mut ends = Ends { head: vec![0; size.min(MIB) as usize], tail: vec![0; size.min(tail_bytes) as usize] };
+    file.read_exact_at(&mut ends.head, 0)?;
+    file.read_exact_at(&mut ends.tail, size.saturating_sub(tail_bytes))?;
+    Ok(ends)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::machine::Machine;
+
+    const SIZE: u64 = 4 << 30;
+
+    /// Adds a blank disk at `location` in /sys/devices, with these files in its directory.
+    fn add(paths: &Paths, location: &str, files: &[(&str, &str)]) -> File {
+        let (dir, name) = (paths.at("/sys/devices/pci0").join(location), location.rsplit('/').next().unwrap());
+        for (file, text) in [("size", "8388608\n"), ("queue/logical_block_size", "512\n")].iter().chain(files) {
+            fs::create_dir_all(dir.join(file).parent().unwrap()).unwrap();
+            fs::write(dir.join(file), text).unwrap();
+        }
+        ["/sys/block", "/dev"].iter().for_each(|dir| fs::create_dir_all(paths.at(dir)).unwrap());
+        std::os::unix::fs::symlink(&dir, paths.at("/sys/block").join(name)).unwrap();
+        let device = File::create_new(paths.at("/dev").join(name)).unwrap();
+        device.set_len(SIZE).unwrap();
+        device
+    }
+
+    #[test]
+    fn disks_are_named_so_that_a_person_can_choose() {
+        let root = tempfile::tempdir().unwrap();
+        let paths = &Machine::new(root.path().to_owned()).paths;
+        let nvme = [("device/serial", "S4EW     \n"), ("device/model", "Fast  One   \n"), ("wwid", "eui.01\n")];
+        add(paths, "nvme-subsys0/nvme8n1", &nvme);
+        add(paths, "nvme/nvme8/nvme8c0n1", &[nvme[0], nvme[1], nvme[2], ("hidden", "1\n")]);
+        add(paths, "virtual/loop0", &[]);
+        let sata = [("device/vpd_pg80", "\0\0\0\x30  WD-1"), ("queue/rotational", "1\n"), ("holders/md0", "")];
+        add(paths, "ata1/host0/target0/sdx", &sata).write_all_at(&[1], SIZE - 1).unwrap();
+        add(paths, "usb1/1-1/host1/target1/sdy", &[("device/model", "Stick\n")]).write_all_at(b"XFSB", 0).unwrap();
+        fs::write(paths.at("/sys/devices/pci0/usb1/1-1/idVendor"), "0781\n").unwrap();
+        fs::write(paths.at("/sys/devices/pci0/usb1/1-1/serial"), "4C53\n").unwrap();
+        let mut flashed = add(paths, "virtio1/vdz", &[("device/status", ""), ("serial", "0f8fad5b-d9cb-469f-a")]);
+        Table::image().write(&mut flashed).unwrap();
+        let disks = scan(paths).unwrap();
+        let lines: Vec<String> = disks.iter().map(|d| format!("{d} {} {} {}", d.kind, d.transport, d.wwid)).collect();
+        let want = [
+            "/dev/nvme8n1 (4.29GB, Fast One, serial S4EW, blank) nvme nvme eui.01",
+            "/dev/sdx (4.29GB, serial WD-1, unknown data, in use) hdd sata ",
+            "/dev/sdy (4.29GB, Stick, serial 4C53, xfs) ssd usb ",
+            "/dev/vdz (4.29GB, serial 0f8fad5b-d9cb-469f-a, Corten without data) ssd virtio ",
+        ];
+        assert_eq!(lines, want);
+    }
+}

@@ -1,0 +1,155 @@
+//! Lists disks, installs the operating system on one, and sets up STATE and DATA for PID 1 to mount.
+//!
+//! A disk is written only for a configuration or an install request. [`plan`] decides from the [`inventory`], and
+//! [`write`] acts.
+
+mod efi;
+mod error;
+mod esp;
+mod inventory;
+mod plan;
+mod signature;
+mod uki;
+mod write;
+
+use std::convert::Infallible;
+use std::sync::{Arc, Mutex, PoisonError};
+
+use init_api::Request;
+use machine_config::{Config, Install};
+
+use crate::inotify::Watcher;
+use crate::machine::{Machine, Paths};
+pub(crate) use error::Error;
+pub(crate) use inventory::Disk;
+use plan::Plan;
+pub(crate) use uki::MAX_BYTES as MAX_IMAGE_BYTES;
+use uki::Uki;
+use write::Writer;
+
+/// Runs blocking work on the disks, one piece at a time. It runs to its end even if the caller goes away.
+async fn exclusively<T: Send + 'static>(
+    machine: &Arc<Machine>,
+    work: impl FnOnce(&Machine) -> Result<T, Error> + Send + 'static,
+) -> Result<T, Error> {
+    static BUSY: Mutex<()> = Mutex::new(());
+    let machine = machine.clone();
+    let locked = move || {
+        let _guard = BUSY.lock().unwrap_or_else(PoisonError::into_inner);
+        work(&machine)
+    };
+    tokio::task::spawn_blocking(locked).await?
+}
+
+pub(crate) async fn list(machine: &Arc<Machine>) -> Result<Vec<Disk>, Error> {
+    exclusively(machine, |machine| inventory::scan(&machine.paths)).await
+}
+
+/// Makes sure that STATE and DATA are mounted, setting up a disk if the configuration allows it.
+pub(crate) async fn ensure(machine: &Arc<Machine>, config: &Config) -> Result<(), Error> {
+    let install = config.machine.install.clone();
+    exclusively(machine, move |machine| {
+        let paths = &machine.paths;
+        let had_config = paths.stored_config().exists();
+        let reason = match mount(paths) {
+            Err(init_api::Error::Rejected(reason)) => reason,
+            Ok(()) if !had_config && paths.stored_config().exists() => {
+                restart(paths)?;
+                return Err(Error::AppearedLate);
+            }
+            mounted => return Ok(mounted?),
+        };
+        let disks = inventory::scan(paths)?;
+        let (disk, plan) = plan::for_configuration(&disks, install.as_ref(), reason)?;
+        let writer = Writer { paths, disk: &disk.block, report: &|step| machine.console_info(step) };
+        match plan {
+            Plan::Partition => {
+                let image = esp::boot_image(paths, &disks)?;
+                let mut table = writer.partition()?;
+                image.map(|image| writer.install(&mut table, &image)).transpose()?;
+                writer.format(&mut table)?;
+            }
+            Plan::Complete(mut table) => {
+                let lacks_system = !table.is_formatted(disk_layout::ESP) && !disk.is_boot_medium;
+                let image = if lacks_system { esp::boot_image(paths, &disks)? } else { None };
+                writer.adopt(&mut table, disk.is_boot_medium)?;
+                image.map(|image| writer.install(&mut table, &image)).transpose()?;
+                writer.format(&mut table)?;
+            }
+            Plan::FormatLegacy(device) => writer.format_legacy(&device)?,
+        }
+        mount(paths)?;
+        machine.stages.done("disk", format!("{}, new", disk.block.device));
+        Ok(())
+    })
+    .await
+}
+
+/// Describes the disk that [`install`] would erase, or returns the reason why it would refuse.
+pub(crate) async fn target(machine: &Arc<Machine>, request: &Install) -> Result<String, Error> {
+    Ok(plan::for_install(&list(machine).await?, request)?.to_string())
+}
+
+/// Installs `image`, or else the boot medium's. STATE and DATA stay unformatted until there is a configuration.
+pub(crate) async fn install(
+    machine: &Arc<Machine>,
+    request: Install,
+    image: Option<Vec<u8>>,
+    report: impl Fn(&str) + Send + 'static,
+) -> Result<(), Error> {
+    exclusively(machine, move |machine| {
+        let paths = &machine.paths;
+        let disks = inventory::scan(paths)?;
+        let disk = plan::for_install(&disks, &request)?;
+        let image = match image {
+            Some(bytes) => Uki::check(bytes)?,
+            None => esp::boot_image(paths, &disks)?.ok_or(Error::NoImage)?,
+        };
+        if let Some(other) = disks.iter().find(|other| other.has_data() && other.block != disk.block) {
+            report(&format!("warning: {other} stays; unless you remove it, the machine runs with that data"));
+        }
+        let writer = Writer { paths, disk: &disk.block, report: &report };
+        writer.install(&mut writer.partition()?, &image)
+    })
+    .await
+}
+
+/// Restarts machined if the machine's data disk appears during maintenance mode, as disks on slow controllers do.
+pub(crate) async fn watch(machine: &Arc<Machine>) -> Infallible {
+    if let Err(error) = wait_for_data(machine).await.and_then(|()| Ok(restart(&machine.paths)?)) {
+        tracing::warn!("no longer watching for disks: {error}");
+    }
+    std::future::pending().await
+}
+
+async fn wait_for_data(machine: &Arc<Machine>) -> Result<(), Error> {
+    let dev = machine.paths.at("/dev");
+    let watcher = Watcher::on(&dev).map_err(Error::at(&dev))?;
+    let mut known = Vec::new();
+    loop {
+        // Every write to a device is an event too, so the disks are read only if the list has changed.
+        let present = inventory::devices(&machine.paths);
+        if present != known {
+            known = present;
+            let mounted_now = |machine: &Machine| {
+                let disks = inventory::scan(&machine.paths)?;
+                let data: Vec<&Disk> = disks.iter().filter(|disk| disk.has_data()).collect();
+                // A timeout means that PID 1 is still checking the file system.
+                Ok(matches!(data[..], [disk] if !disk.is_in_use)
+                    && !matches!(mount(&machine.paths), Err(init_api::Error::Rejected(_))))
+            };
+            if exclusively(machine, mounted_now).await? {
+                return Ok(());
+            }
+        }
+        watcher.wait().await.map_err(Error::at(&dev))?;
+    }
+}
+
+fn mount(paths: &Paths) -> Result<(), init_api::Error> {
+    init_api::call_at(&paths.at(init_api::SOCKET), &Request::MountData).map(drop)
+}
+
+fn restart(paths: &Paths) -> Result<(), init_api::Error> {
+    init_api::call_at(&paths.at(init_api::SOCKET), &Request::ServiceRestart("machined".to_owned())).map(drop)
+}

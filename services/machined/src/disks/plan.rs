@@ -1,0 +1,245 @@
+//! Decides which disk may be written, and how. Pure.
+
+use disk_layout::{MIN_DISK_BYTES, Table};
+use machine_config::{DiskSelector, Install};
+
+use super::Error;
+use super::inventory::{Contents, Disk};
+
+/// The way to give a disk STATE and DATA.
+#[derive(Debug, PartialEq, Eq)]
+pub(super) enum Plan {
+    /// Erase the disk and partition it.
+    Partition,
+    /// Keep the partitions of a disk that was flashed, installed or reset.
+    Complete(Table),
+    /// Format this device again, which an earlier version set up and which was reset.
+    FormatLegacy(String),
+}
+
+/// Plans for a configured machine whose PID 1 has mounted nothing, for the given `reason`.
+pub(super) fn for_configuration<'a>(
+    disks: &'a [Disk],
+    install: Option<&Install>,
+    reason: String,
+) -> Result<(&'a Disk, Plan), Error> {
+    // `wipe: true` may be in force at every boot, and must not turn a failure to mount into a loss.
+    match disks.iter().filter(|disk| disk.has_data()).collect::<Vec<_>>()[..] {
+        [] => {}
+        // The kernel does not fall back to the backup table, so a torn primary one has to be rewritten.
+        [disk @ Disk { contents: Contents::Corten(table), .. }] if disk.block.partitions.is_empty() => {
+            return Ok((disk, Plan::Complete(table.clone())));
+        }
+        _ => return Err(Error::Unmountable(reason)),
+    }
+    let disk = match install {
+        Some(install) => select(disks, &install.disk)?,
+        None => prepared(disks)?,
+    };
+    check(disk)?;
+    let plan = match &disk.contents {
+        Contents::Corten(table) => Plan::Complete(table.clone()),
+        Contents::Legacy { device, .. } => Plan::FormatLegacy(device.clone()),
+        Contents::Unreadable(_) => return Err(unsuitable(disk, "cannot be read")),
+        _ => {
+            check_erasable(disk, install.is_some_and(|install| install.wipe), "set machine.install.wipe")?;
+            Plan::Partition
+        }
+    };
+    Ok((disk, plan))
+}
+
+/// Returns the disk that an install request may erase.
+pub(super) fn for_install<'a>(disks: &'a [Disk], request: &Install) -> Result<&'a Disk, Error> {
+    let disk = select(disks, &request.disk)?;
+    check(disk)?;
+    check_erasable(disk, request.wipe, "add --wipe")?;
+    Ok(disk)
+}
+
+/// Finds the disk that is laid out for Corten; of several, the one that the machine booted from.
+fn prepared(disks: &[Disk]) -> Result<&Disk, Error> {
+    let is_prepared = |disk: &&Disk| matches!(disk.contents, Contents::Corten(_) | Contents::Legacy { .. });
+    let all: Vec<&Disk> = disks.iter().filter(is_prepared).collect();
+    let booted: Vec<&Disk> = all.iter().copied().filter(|disk| disk.is_boot_medium).collect();
+    match (&all[..], &booted[..]) {
+        ([disk], _) | (_, [disk]) => Ok(disk),
+        ([], _) => Err(Error::NoneChosen(listed(disks))),
+        _ => Err(Error::SeveralPrepared(listed(all))),
+    }
+}
+
+fn select<'a>(disks: &'a [Disk], selector: &DiskSelector) -> Result<&'a Disk, Error> {
+    let like = |pattern: &Option<String>, text| pattern.as_ref().is_none_or(|pattern| matches(pattern, text));
+    let fits = |disk: &&'a Disk| {
+        selector.device.as_ref().is_none_or(|device| *device == disk.block.device)
+            && selector.size.as_ref().is_none_or(|range| range.contains(disk.block.size))
+            && like(&selector.kind, disk.kind)
+            && like(&selector.serial, &disk.serial)
+            && like(&selector.model, &disk.model)
+            && like(&selector.wwid, &disk.wwid)
+    };
+    let found: Vec<&Disk> = disks.iter().filter(fits).collect();
+    match found[..] {
+        [disk] => Ok(disk),
+        [] => Err(Error::NoMatch { selector: selector.to_string(), disks: listed(disks) }),
+        _ => Err(Error::SeveralMatch { selector: selector.to_string(), disks: listed(found) }),
+    }
+}
+
+/// Matches a pattern in which `*` stands for any text.
+fn matches(pattern: &str, text: &str) -> bool {
+    let Some((rest, suffix)) = pattern.rsplit_once('*') else { return pattern == text };
+    let mut parts = rest.split('*');
+    let middle = text.strip_prefix(parts.next().unwrap_or_default()).and_then(|text| text.strip_suffix(suffix));
+    middle.and_then(|middle| parts.try_fold(middle, |left, part| Some(left.split_once(part)?.1))).is_some()
+}
+
+fn check(disk: &Disk) -> Result<(), Error> {
+    if disk.is_in_use {
+        Err(unsuitable(disk, "is in use"))
+    } else if disk.block.read_only || disk.block.is_optical() {
+        Err(unsuitable(disk, "cannot be written"))
+    } else if disk.block.size < MIN_DISK_BYTES {
+        Err(Error::TooSmall(disk.to_string()))
+    } else {
+        Ok(())
+    }
+}
+
+fn check_erasable(disk: &Disk, wipe: bool, remedy: &'static str) -> Result<(), Error> {
+    if disk.is_boot_medium {
+        Err(unsuitable(disk, "is the boot medium"))
+    } else if disk.contents != Contents::Blank && !wipe {
+        Err(Error::NotBlank { disk: disk.to_string(), remedy })
+    } else {
+        Ok(())
+    }
+}
+
+fn unsuitable(disk: &Disk, fault: &'static str) -> Error {
+    Error::Unsuitable { disk: disk.to_string(), fault }
+}
+
+fn listed<'a>(disks: impl IntoIterator<Item = &'a Disk>) -> String {
+    disks.into_iter().map(Disk::to_string).reduce(|list, disk| format!("{list}; {disk}")).unwrap_or("none".to_owned())
+}
+
+#[cfg(test)]
+mod tests {
+    use disk_layout::{DATA, STATE};
+    use linux::block;
+
+    use super::*;
+
+    /// Makes a disk whose device and serial are `name`, and whose condition is given by the name's first word.
+    fn disk(name: &str) -> Disk {
+        let condition = name.split('-').next().unwrap();
+        let mut table = Table::image();
+        table.set_formatted(&[STATE, DATA], matches!(condition, "data" | "torn"));
+        let contents = match condition {
+            "flashed" | "booted" | "data" | "torn" => Contents::Corten(table),
+            "legacy" | "reset" => Contents::Legacy { device: name.into(), was_reset: condition == "reset" },
+            "foreign" => Contents::Foreign("xfs".into()),
+            "failing" => Contents::Unreadable("EIO".into()),
+            "stick" => Contents::Iso,
+            _ => Contents::Blank,
+        };
+        let partition = block::Partition { sysfs: Default::default(), number: 1, device: String::new(), size: 0 };
+        let block = block::Disk {
+            sysfs: Default::default(),
+            device: name.into(),
+            size: if condition == "small" { MIN_DISK_BYTES - 1 } else { 480_000_000_000 },
+            sector_size: 512,
+            read_only: condition == "locked",
+            partitions: Vec::from_iter((condition == "data").then_some(partition)),
+        };
+        Disk {
+            block,
+            kind: "ssd",
+            transport: "sata",
+            model: "Fast One".into(),
+            serial: name.into(),
+            wwid: "naa.5".into(),
+            contents,
+            is_boot_medium: matches!(condition, "booted" | "stick"),
+            is_in_use: condition == "held",
+        }
+    }
+
+    fn by_serial(serial: &str, wipe: bool) -> Install {
+        Install { disk: DiskSelector { serial: Some(serial.into()), ..DiskSelector::default() }, wipe }
+    }
+
+    #[test]
+    fn a_configuration_erases_only_what_it_asks_for() {
+        for (names, install, want) in [
+            ("blank", None, "has no data disk"),
+            ("blank foreign flashed", None, "flashed Complete"),
+            ("flashed booted", None, "booted Complete"),
+            ("flashed-1 flashed-2", None, "choose one with machine.install"),
+            ("reset blank", None, "reset FormatLegacy"),
+            ("torn", None, "torn Complete"),
+            ("booted blank", Some(("blank", false)), "blank Partition"),
+            ("booted", Some(("booted", true)), "booted Complete"),
+            ("foreign", Some(("foreign", false)), "xfs) is not blank; to erase it, set machine.install.wipe"),
+            ("foreign", Some(("foreign", true)), "foreign Partition"),
+            ("blank-1 blank-2", Some(("blank*", true)), "more than one disk has serial \"blank*\""),
+            ("", Some(("blank", true)), "no disk has serial \"blank\"; the machine's disks: none"),
+            ("data", Some(("data", true)), "cannot be mounted: e2fsck"),
+            ("legacy blank", Some(("blank", true)), "cannot be mounted"),
+            ("failing", Some(("failing", true)), "cannot be read"),
+            ("stick", Some(("stick", true)), "is the boot medium"),
+        ] {
+            let disks: Vec<Disk> = names.split_whitespace().map(disk).collect();
+            let install = install.map(|(serial, wipe)| by_serial(serial, wipe));
+            let got = for_configuration(&disks, install.as_ref(), "e2fsck".into());
+            let got = got.map_or_else(|e| e.to_string(), |(disk, plan)| format!("{} {plan:?}", disk.serial));
+            assert!(got.contains(want), "{names} {install:?}: {got}");
+        }
+    }
+
+    #[test]
+    fn install_erases_only_what_it_asks_for() {
+        for (name, wipe, want) in [
+            ("blank", false, "accepted"),
+            ("foreign", false, "add --wipe"),
+            ("data", false, "Corten with data) is not blank"),
+            ("data", true, "accepted"),
+            ("booted", true, "is the boot medium"),
+            ("stick", true, "is the boot medium"),
+            ("held", true, "is in use"),
+            ("locked", true, "cannot be written"),
+            ("small", true, "too small; the minimum is 3.22GB"),
+        ] {
+            let got = for_install(&[disk(name)], &by_serial(name, wipe))
+                .map_or_else(|e| e.to_string(), |_| "accepted".into());
+            assert!(got.contains(want), "{name} {wipe}: {got}");
+        }
+    }
+
+    #[test]
+    fn every_condition_of_a_selector_counts() {
+        let some = |text: &str| Some(text.to_owned());
+        let all = DiskSelector {
+            device: some("blank"),
+            size: "480GB".parse().ok(),
+            serial: some("b*a*k"),
+            model: some("Fast*"),
+            wwid: some("*.5"),
+            kind: some("ssd"),
+        };
+        let disks = [disk("blank")];
+        assert!(select(&disks, &all).is_ok());
+        for other in [
+            DiskSelector { device: some("bl*"), ..all.clone() },
+            DiskSelector { size: "> 480GB".parse().ok(), ..all.clone() },
+            DiskSelector { serial: some("blan*ank"), ..all.clone() },
+            DiskSelector { model: some("Fast"), ..all.clone() },
+            DiskSelector { wwid: some("*x*"), ..all.clone() },
+            DiskSelector { kind: some("hdd"), ..all.clone() },
+        ] {
+            assert!(select(&disks, &other).is_err(), "{other}");
+        }
+    }
+}

@@ -1,0 +1,83 @@
+//! Recognises file systems and other formats, so that an administrator sees what a disk holds before erasing it.
+
+use disk_layout::ext4;
+
+/// Name, offset and magic bytes. Containers come first, as their contents may show through.
+const AT_START: &[(&str, usize, &[u8])] = &[
+    (RAID, 0, RAID_MAGIC),
+    (RAID, 4096, RAID_MAGIC),
+    ("LUKS", 0, b"LUKS\xba\xbe"),
+    ("LVM", 512 + 24, b"LVM2 001"),
+    ("Ceph", 0, b"bluestore block device"),
+    ("ZFS", 128 * 1024, b"\x0c\xb1\xba\x00\x00\x00\x00\x00"),
+    (ISO, ISO_DESCRIPTOR + 1, b"CD001"),
+    ("xfs", 0, b"XFSB"),
+    ("btrfs", 0x10040, b"_BHRfS_M"),
+    ("ntfs", 3, b"NTFS    "),
+    ("exfat", 3, b"EXFAT   "),
+    ("vfat", 82, b"FAT32   "),
+    ("vfat", 54, b"FAT1"),
+    ("swap", 4086, b"SWAPSPACE2"),
+    ("ext4", 1024 + 56, b"\x53\xef"),
+];
+
+const RAID: &str = "Linux RAID";
+const RAID_MAGIC: &[u8] = b"\xfc\x4e\x2b\xa9";
+const ISO: &str = "iso9660";
+/// Offset of the primary volume descriptor.
+const ISO_DESCRIPTOR: usize = 16 * 2048;
+
+/// The first and the last bytes of a device.
+#[derive(Debug, Default)]
+pub(super) struct Ends {
+    pub(super) head: Vec<u8>,
+    pub(super) tail: Vec<u8>,
+}
+
+impl Ends {
+    pub(super) fn is_blank(&self) -> bool {
+        self.head.iter().chain(&self.tail).all(|byte| *byte == 0)
+    }
+
+    /// Names the format, with its label if it has one.
+    pub(super) fn describe(&self) -> Option<String> {
+        // RAID metadata 0.90 and 1.0 is on a 4 KiB boundary near the end; the device size is a multiple of 512.
+        if self.tail.chunks(512).any(|sector| sector.starts_with(RAID_MAGIC)) {
+            return Some(RAID.to_owned());
+        }
+        let has = |offset: usize, magic| self.head.get(offset..).is_some_and(|rest| rest.starts_with(magic));
+        let (name, ..) = AT_START.iter().find(|(_, offset, magic)| has(*offset, magic))?;
+        Some(match self.iso_label().or_else(|| ext4::label(&self.head)).filter(|label| !label.is_empty()) {
+            Some(label) => format!("{name} {label:?}"),
+            None => (*name).to_owned(),
+        })
+    }
+
+    pub(super) fn iso_label(&self) -> Option<&str> {
+        let descriptor = self.head.get(ISO_DESCRIPTOR..ISO_DESCRIPTOR + 72).filter(|d| d.starts_with(b"\x01CD001"))?;
+        std::str::from_utf8(&descriptor[40..]).ok().map(str::trim_end)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn formats_are_named() {
+        let ends = |parts: &[(usize, &[u8])]| {
+            let mut head = vec![0; 1 << 18];
+            parts.iter().for_each(|(offset, bytes)| head[*offset..][..bytes.len()].copy_from_slice(bytes));
+            Ends { head, tail: vec![0; 8192] }
+        };
+        assert!(ends(&[]).is_blank());
+        assert_eq!(ends(&[(9, b"x")]).describe(), None);
+        assert_eq!(ends(&[(512, b"LABELONE"), (536, b"LVM2 001")]).describe().unwrap(), "LVM");
+        let mut mirror = ends(&[(1080, b"\x53\xef"), (1144, b"home")]);
+        assert_eq!(mirror.describe().unwrap(), "ext4 \"home\"");
+        mirror.tail[..4].copy_from_slice(RAID_MAGIC);
+        assert_eq!(mirror.describe().unwrap(), "Linux RAID");
+        let label = format!("{:32}", "CORTEN");
+        assert_eq!(ends(&[(32768, b"\x01CD001"), (32808, label.as_bytes())]).iso_label(), Some("CORTEN"));
+    }
+}

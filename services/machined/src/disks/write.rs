@@ -1,0 +1,142 @@
+//! The steps that change a disk. The table marks a partition as formatted only once it is complete, so that the next
+//! attempt repeats a step that a power cut has interrupted.
+
+use std::fs::File;
+use std::os::unix::fs::{FileExt as _, OpenOptionsExt as _};
+use std::path::{Path, PathBuf};
+use std::process::Command;
+
+use disk_layout::{DATA, ESP, Guid, MIB, STATE, Table, ext4, format_size};
+use linux::block;
+use nix::libc::{O_DSYNC, O_EXCL};
+
+use super::efi::Variables;
+use super::uki::Uki;
+use super::{Error, esp};
+use crate::machine::Paths;
+
+pub(super) struct Writer<'a> {
+    pub(super) paths: &'a Paths,
+    pub(super) disk: &'a block::Disk,
+    /// Receives a line of progress before each step.
+    pub(super) report: &'a dyn Fn(&str),
+}
+
+impl Writer<'_> {
+    /// Erases the disk and gives it three unformatted partitions.
+    pub(super) fn partition(&self) -> Result<Table, Error> {
+        (self.report)(&format!("partitioning {}", self.disk.device));
+        let (path, zeroes) = (self.paths.at(&self.disk.device), vec![0; MIB as usize]);
+        let file = self.open()?;
+        // The second MiB is the start of the ESP, where firmware might find an earlier system.
+        for offset in [self.disk.size - MIB, MIB, 0] {
+            file.write_all_at(&zeroes, offset).map_err(Error::at(&path))?;
+        }
+        drop(file);
+        let mut table = Table::new(self.disk.sector_size, self.disk.size, random_guid);
+        table.set_formatted(&[ESP], false);
+        block::reread_partitions(self.disk, &self.store(&table)?)?;
+        Ok(table)
+    }
+
+    /// Fits an existing table to the disk, and replaces the GUIDs that all flashed disks share.
+    pub(super) fn adopt(&self, table: &mut Table, is_boot_medium: bool) -> Result<(), Error> {
+        let was_flashed = table.is_image();
+        if was_flashed {
+            table.guid = random_guid();
+            table.partitions.iter_mut().for_each(|partition| partition.guid = random_guid());
+        }
+        if !table.is_formatted(DATA) {
+            table.grow();
+        }
+        block::reread_partitions(self.disk, &self.store(table)?)?;
+        // An entry that the firmware has made names the old GUID.
+        if was_flashed && is_boot_medium {
+            self.boot_first(table);
+        }
+        Ok(())
+    }
+
+    /// Puts the loader and `image` on the ESP, and makes the firmware start it.
+    pub(super) fn install(&self, table: &mut Table, image: &Uki) -> Result<(), Error> {
+        (self.report)(&format!("writing and verifying the image ({})", format_size(image.bytes().len() as u64)));
+        let device = self.device_of(table, ESP)?;
+        // With 4096-byte sectors, the default cluster size leaves too few clusters for FAT32.
+        let sectors_per_cluster = (4096 / self.disk.sector_size).max(1).to_string();
+        run("/usr/sbin/mkfs.fat", &["-F", "32", "-s", &sectors_per_cluster, "-n", disk_layout::esp::LABEL], &device)?;
+        esp::fill(self.paths, &device, image)?;
+        table.set_formatted(&[ESP], true);
+        self.store(table)?;
+        self.boot_first(table);
+        Ok(())
+    }
+
+    /// Formats STATE and DATA, unless they are formatted.
+    pub(super) fn format(&self, table: &mut Table) -> Result<(), Error> {
+        for (kind, label) in [(STATE, "STATE"), (DATA, "DATA")] {
+            if !table.is_formatted(kind) {
+                let device = self.device_of(table, kind)?;
+                (self.report)(&format!("formatting {} as {label}", device.display()));
+                make_ext4(label, &device)?;
+            }
+        }
+        table.set_formatted(&[STATE, DATA], true);
+        self.store(table).map(drop)
+    }
+
+    pub(super) fn format_legacy(&self, device: &str) -> Result<(), Error> {
+        (self.report)(&format!("formatting {device}, which was reset"));
+        make_ext4(ext4::LEGACY_LABEL, &self.paths.at(device))
+    }
+
+    /// A failure is only reported: the disk is complete, and can be chosen in the firmware's menu.
+    fn boot_first(&self, table: &Table) {
+        let Some(partition) = table.find(ESP) else { return };
+        let entered = Variables::open(self.paths)
+            .and_then(|variables| variables.map(|v| v.boot_first(partition, table.sector_size)).transpose());
+        (self.report)(&match entered {
+            Ok(Some(())) => format!("{} is first in the firmware's boot order", self.disk.device),
+            Ok(None) => "warning: the disk needs UEFI to boot, but the machine did not start through UEFI".to_owned(),
+            Err(error) => format!("warning: failed to change the firmware's boot order: {error}"),
+        });
+    }
+
+    /// Opens the disk for synchronous writes. The kernel refuses if anything has claimed it or a partition.
+    fn open(&self) -> Result<File, Error> {
+        let path = self.paths.at(&self.disk.device);
+        File::options().read(true).write(true).custom_flags(O_EXCL | O_DSYNC).open(&path).map_err(Error::at(&path))
+    }
+
+    /// Writes the table and returns the open disk.
+    fn store(&self, table: &Table) -> Result<File, Error> {
+        let mut file = self.open()?;
+        table.write(&mut file).map_err(Error::at(&self.paths.at(&self.disk.device)))?;
+        Ok(file)
+    }
+
+    fn device_of(&self, table: &Table, kind: Guid) -> Result<PathBuf, Error> {
+        let current = block::Disk::read(&self.disk.sysfs);
+        let device = current.as_ref().zip(table.find(kind)).and_then(|(disk, wanted)| disk.partition(wanted.number));
+        let missing = || Error::Unsuitable { disk: self.disk.device.clone(), fault: "lacks a partition of its table" };
+        device.map(|device| self.paths.at(device)).ok_or_else(missing)
+    }
+}
+
+fn random_guid() -> Guid {
+    Guid::from_random(rand::random())
+}
+
+fn make_ext4(label: &str, device: &Path) -> Result<(), Error> {
+    // Lazy initialization of the inode tables and the journal keeps the first boot fast.
+    let lazy = "lazy_itable_init=1,lazy_journal_init=1";
+    run("/usr/sbin/mke2fs", &["-q", "-F", "-t", "ext4", "-b", "4096", "-m", "1", "-L", label, "-E", lazy], device)
+}
+
+fn run(program: &'static str, arguments: &[&str], device: &Path) -> Result<(), Error> {
+    let output = Command::new(program).args(arguments).arg(device).output().map_err(Error::at(Path::new(program)))?;
+    if output.status.success() {
+        return Ok(());
+    }
+    let output = format!("{}: {}", output.status, String::from_utf8_lossy(&output.stderr).trim());
+    Err(Error::Tool { program, device: device.display().to_string(), output })
+}

@@ -1,0 +1,117 @@
+//! A machine that has booted from the ISO or the network installs itself on the disk it is told to, and on no other.
+
+use std::fs::{self, File};
+use std::path::Path;
+use std::time::Instant;
+
+use anyhow::{Context as _, Result, ensure};
+use qemu::hardware::{Boot, Controller, Disk};
+use qemu::{Hardware, up};
+use serde_json::Value;
+
+use crate::context::Context;
+
+/// The smallest size that Corten accepts, so that a disk is refused for no other reason than its contents.
+const DISK_BYTES: u64 = 3 << 30;
+
+pub fn from_iso(context: &Context) -> Result<()> {
+    let disk = |controller| Disk { bytes: DISK_BYTES, ..Disk::new(controller) };
+    let disks = vec![disk(Controller::Virtio), disk(Controller::Nvme)];
+    let hardware = Hardware { boot: Boot::Cd, disks, maintenance: true, ..Hardware::default() };
+    context.on_machine("e2einstall", &hardware, |machine| {
+        let foreign = machine.cluster.disk_image(machine.node(), 0);
+        make_foreign(&foreign)?;
+        let before = fs::metadata(&foreign)?.modified()?;
+        up::boot(&machine.cluster, &machine.artifacts, Instant::now())?;
+        shows(machine, "disk0", "xfs")?;
+        shows(machine, "disk1", "blank")?;
+        refusals(machine)?;
+        install(machine, &["--serial", "disk1"])?;
+        shows(machine, "disk1", "Corten without data, boot medium")?;
+        // The generated configuration selects the first disk.
+        let config = machine.cluster.machine_config(machine.node());
+        let file = config.display().to_string();
+        refuses(machine, &["apply-config", "-f", &file], "set machine.install.wipe")?;
+        let mut document: Value = serde_json::from_slice(&fs::read(&config)?)?;
+        document["machine"]["install"] = Value::Null;
+        fs::write(&config, document.to_string())?;
+        configure(machine)?;
+        machine.cortenctl(&["shutdown"])?;
+        machine.eventually("a machine that is off", || {
+            ensure!(!machine.driver().is_on(&machine.cluster, machine.node()), "it is on");
+            Ok(())
+        })?;
+        ensure!(fs::metadata(&foreign)?.modified()? == before, "the foreign disk was written to");
+        Ok(())
+    })
+}
+
+/// Also covers 4096-byte sectors, `--wipe`, and the way back from a reset.
+pub fn from_network(context: &Context) -> Result<()> {
+    let disks = vec![Disk { sector_size: 4096, ..Disk::new(Controller::Virtio) }];
+    let hardware = Hardware { boot: Boot::Network, disks, maintenance: true, ..Hardware::default() };
+    context.on_machine("e2einstall", &hardware, |machine| {
+        make_foreign(&machine.cluster.disk_image(machine.node(), 0))?;
+        up::boot(&machine.cluster, &machine.artifacts, Instant::now())?;
+        refuses(machine, &["install", "--disk", "/dev/vda", "--wipe"], "pass corten.efi with --image")?;
+        let image = machine.artifacts.uefi()?.media.pxe.join(image::UKI_NAME).display().to_string();
+        install(machine, &["--disk", "/dev/vda", "--wipe", "--image", &image])?;
+        shows(machine, "disk0", "Corten without data, boot medium")?;
+        configure(machine)?;
+        machine.cortenctl(&["-n", &machine.node().machine_endpoint(), "reset", "--destroy-cluster"])?;
+        up::wait_for_maintenance(&machine.cluster, &machine.artifacts, Instant::now())?;
+        shows(machine, "disk0", "Corten without data, boot medium")?;
+        configure(machine)
+    })
+}
+
+fn make_foreign(image: &Path) -> Result<()> {
+    fs::write(image, b"XFSB".repeat(1 << 20))?;
+    Ok(File::options().write(true).open(image)?.set_len(DISK_BYTES)?)
+}
+
+fn refusals(machine: &Context) -> Result<()> {
+    refuses(machine, &["install", "--serial", "disk0"], "xfs) is not blank")?;
+    refuses(machine, &["install", "--size", "3GiB", "--wipe"], "more than one disk")?;
+    refuses(machine, &["install", "--disk", "/dev/sr0", "--wipe"], "boot medium")?;
+    let not_an_image = machine.cluster.machine_credentials().display().to_string();
+    refuses(machine, &["install", "--serial", "disk0", "--wipe", "--image", &not_an_image], "not an EFI program")
+}
+
+/// Installs, and waits until the machine is in maintenance mode again.
+fn install(machine: &Context, arguments: &[&str]) -> Result<()> {
+    let boots = || machine.console().matches("target is Maintenance").count();
+    let before = boots();
+    let progress = insecure(machine, &[&["install"], arguments].concat())?;
+    ensure!(progress.contains("first in the firmware's boot order"), "install says:\n{progress}");
+    machine.eventually("the next boot", || {
+        ensure!(boots() > before, "still the old one");
+        Ok(())
+    })?;
+    up::wait_for_maintenance(&machine.cluster, &machine.artifacts, Instant::now())
+}
+
+fn configure(machine: &Context) -> Result<()> {
+    insecure(machine, &["apply-config", "-f", &machine.cluster.machine_config(machine.node()).display().to_string()])?;
+    up::wait_until_ready(&machine.cluster, &machine.artifacts, Instant::now())?;
+    let log = machine.cortenctl(&["logs", "machined"])?;
+    ensure!(log.contains("maintenance mode") && log.contains("is a member"), "the log did not move to DATA:\n{log}");
+    Ok(())
+}
+
+fn shows(machine: &Context, serial: &str, contents: &str) -> Result<()> {
+    let disks: Vec<Value> = serde_json::from_str(&insecure(machine, &["disks", "-o", "json"])?)?;
+    let found = disks.iter().any(|disk| disk["serial"] == serial && disk["contents"] == contents);
+    ensure!(found, "{serial} should be {contents:?}: {disks:?}");
+    Ok(())
+}
+
+fn refuses(machine: &Context, arguments: &[&str], reason: &str) -> Result<()> {
+    let error = insecure(machine, arguments).err().with_context(|| format!("{arguments:?} was accepted"))?;
+    ensure!(format!("{error:#}").contains(reason), "expected {reason:?}: {error:#}");
+    Ok(())
+}
+
+fn insecure(machine: &Context, arguments: &[&str]) -> Result<String> {
+    machine.cortenctl(&[&["-n", &machine.node().machine_endpoint()], arguments, &["--insecure"]].concat())
+}
