@@ -19,14 +19,19 @@ use crate::files::Entry;
 use crate::machine::Machine;
 use crate::network::{Desired, Network};
 use crate::server::{self, Api, Running};
-use crate::{api_proxy, args, config, files, images, join, runtime_gc, tokens};
+use crate::{api_proxy, args, config, disks, files, images, join, runtime_gc, tokens};
 
 /// Exists only with the unified cgroup v2 hierarchy (cgroups(7)).
 const CGROUP_V2: &str = "/sys/fs/cgroup/cgroup.controllers";
 
 pub(crate) async fn run(machine: Arc<Machine>, shutdown: Shutdown) -> daemon::Outcome {
     let id = machine_id(&machine)?;
-    let config = match config::load(&machine.paths, &config::command_line()) {
+    let found = async {
+        let config = config::load(&machine.paths, &config::command_line())?;
+        disks::ensure(&machine, &config).await?;
+        Ok::<_, ConfigError>(config)
+    };
+    let config = match found.await {
         Ok(config) => config,
         Err(error) => {
             machine.stages.failed("config", error.to_string());
@@ -68,6 +73,7 @@ async fn maintenance(
     let config = tokio::select! {
         () = shutdown.wait() => None,
         config = applied.recv() => config,
+        never = disks::watch(machine) => match never {},
         never = print_apply_hint(machine, network.as_mut()) => match never {},
     };
     trigger.trigger();

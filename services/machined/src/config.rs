@@ -19,6 +19,8 @@ pub(crate) enum ConfigError {
     #[error("{path}: {source}")]
     Stored { path: PathBuf, source: std::io::Error },
     #[error(transparent)]
+    Disk(#[from] crate::disks::Error),
+    #[error(transparent)]
     Invalid(#[from] machine_config::Problems),
     #[error("{file}: {path}: {source}")]
     Authority { file: String, path: &'static str, source: pki::Error },

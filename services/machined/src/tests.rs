@@ -448,6 +448,7 @@ async fn maintenance_mode_accepts_only_configuration() {
     daemon::tls::install_provider();
     let dir = tempfile::tempdir().unwrap();
     let machine = Arc::new(Machine::new(dir.path().to_owned()));
+    fake_init(&machine.paths.at(init_api::SOCKET));
     let (api, mut applied) = Api::maintenance(machine.clone(), config::ConfigError::None);
     use machine_api::v1::machine_service_server::MachineService as _;
     let refused = api.service_list(tonic::Request::new(ServiceListRequest {})).await.unwrap_err();

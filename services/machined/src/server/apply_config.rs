@@ -10,6 +10,7 @@ pub(super) async fn call(api: &Api, request: ApplyConfigRequest) -> Result<Apply
     let text =
         String::from_utf8(request.config).map_err(|_| Status::invalid_argument("the configuration is not UTF-8"))?;
     let checked = config::check("config", &text).map_err(|e| Status::invalid_argument(e.to_string()))?;
+    crate::disks::ensure(&api.machine, &checked).await?;
     let paths = &api.machine.paths;
     config::store(paths, &text).map_err(|e| Status::internal(format!("failed to store the configuration: {e}")))?;
     let message = match &api.state {
