@@ -9,6 +9,7 @@ use serde::Deserialize;
 /// The name and `board.toml` contents of every board.
 pub const BOARDS: &[(&str, &str)] = &[
     ("generic-x86_64", include_str!("../generic-x86_64/board.toml")),
+    ("metal-x86_64", include_str!("../metal-x86_64/board.toml")),
     ("qemu-x86_64", include_str!("../qemu-x86_64/board.toml")),
 ];
 
@@ -30,6 +31,10 @@ pub enum Error {
 }
 
 /// A machine type with inheritance resolved.
+///
+/// An entry of a module list is a name (`xfs`), a prefix (`dm-*`) or a directory of the kernel's source tree
+/// (`drivers/nvme/host/`). With a leading `!` it removes modules that earlier entries have selected. Dependencies are
+/// added when the image is built.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Board {
     pub name: String,
@@ -42,12 +47,14 @@ pub struct Board {
     pub kernel_arguments: Vec<String>,
     /// Modules needed to mount the root file system.
     pub initramfs_modules: Vec<String>,
-    /// Device drivers, loaded before disks and network interfaces are probed.
-    pub driver_modules: Vec<String>,
     /// Modules for pods and services, loaded in the background during boot.
     pub node_modules: Vec<String>,
-    /// Modules that are loaded when the kernel asks for them.
-    pub requested_modules: Vec<String>,
+    /// Modules that are loaded when a device, the kernel or the machine configuration asks for them.
+    pub on_demand_modules: Vec<String>,
+    /// On-demand modules that most machines load at boot. They are stored decompressed, which is larger but faster.
+    pub common_modules: Vec<String>,
+    /// Debian packages with CPU microcode and with the firmware that the modules name.
+    pub firmware_packages: Vec<String>,
 }
 
 /// One `board.toml`, before inheritance.
@@ -69,6 +76,8 @@ struct RawKernel {
     package: Option<String>,
     #[serde(default)]
     arguments: Vec<String>,
+    #[serde(default)]
+    firmware: Vec<String>,
 }
 
 #[derive(Debug, Default, Deserialize)]
@@ -77,11 +86,11 @@ struct RawModules {
     #[serde(default)]
     initramfs: Vec<String>,
     #[serde(default)]
-    drivers: Vec<String>,
-    #[serde(default)]
     node: Vec<String>,
     #[serde(default)]
-    requested: Vec<String>,
+    on_demand: Vec<String>,
+    #[serde(default)]
+    common: Vec<String>,
 }
 
 /// Looks up a board and resolves its inheritance.
@@ -107,9 +116,10 @@ fn resolve(boards: &[(&str, &str)], name: &str) -> Result<Board, Error> {
         kernel_package: own_first(|raw| &raw.kernel.package).ok_or_else(|| missing("kernel.package"))?,
         kernel_arguments: oldest_first(|raw| &raw.kernel.arguments),
         initramfs_modules: oldest_first(|raw| &raw.modules.initramfs),
-        driver_modules: oldest_first(|raw| &raw.modules.drivers),
         node_modules: oldest_first(|raw| &raw.modules.node),
-        requested_modules: oldest_first(|raw| &raw.modules.requested),
+        on_demand_modules: oldest_first(|raw| &raw.modules.on_demand),
+        common_modules: oldest_first(|raw| &raw.modules.common),
+        firmware_packages: oldest_first(|raw| &raw.kernel.firmware),
     })
 }
 

@@ -66,6 +66,7 @@ pub const TOOLS: &[Tool] = &[
     Tool::new("mmdebstrap", "mmdebstrap"),
     Tool::new("dpkg-deb", "dpkg"),
     Tool::new("xz", "xz-utils"),
+    Tool::new("depmod", "kmod"),
     Tool::new("strip", "binutils"),
     Tool::new("mkfs.erofs", "erofs-utils"),
 ];
@@ -94,9 +95,10 @@ pub fn build(request: &Request) -> Result<Built> {
     let ours = ours.stripped(&work)?;
 
     let kernel = kernel::find(&packages)?;
-    let modules = kernel.modules(&work.join("modules"), &board)?;
+    let modules = kernel.files(&work.join("modules"), &board, &packages)?;
     let pause = oci::archive(&oci::single_binary(plan::PAUSE_IMAGE, "/pause", &ours.pause, &[]))?;
-    let root_tree = plan::root(&plan::Parts { packages: &packages, ours: &ours, modules: &modules, pause: &pause })?;
+    let root_tree =
+        plan::root(&plan::Parts { packages: &packages, ours: &ours, modules: &modules.root, pause: &pause })?;
     let root_folder = out.join("root");
     tree::remove(&root_folder)?;
     root_tree.write_to(&root_folder)?;
@@ -114,7 +116,11 @@ pub fn build(request: &Request) -> Result<Built> {
     std::fs::write(&test_web, oci::archive(&image)?)?;
     let sbom = out.join("sbom.spdx.json");
     std::fs::write(&sbom, sbom::document(&board, &packages, &root_tree, &kernel)?)?;
-    size::report(&root_tree, &[("kernel", &kernel_out), ("root image", &root_image), ("initramfs", &initramfs)])?;
+    size::report(
+        &root_tree,
+        &initramfs_tree,
+        &[("kernel", &kernel_out), ("root image", &root_image), ("initramfs", &initramfs)],
+    )?;
     tree::remove(&work)?;
     let stub = packages.file(plan::STUB)?;
     Ok(Built { board, kernel: kernel_out, initramfs, root_image, root_folder, test_web, sbom, stub })
@@ -124,6 +130,7 @@ pub fn build(request: &Request) -> Result<Built> {
 fn packages_of(board: &boards::Board) -> Vec<String> {
     let mut names: Vec<String> = plan::PACKAGES.iter().map(|name| (*name).to_owned()).collect();
     names.push(board.kernel_package.clone());
+    names.extend_from_slice(&board.firmware_packages);
     names.sort();
     names
 }

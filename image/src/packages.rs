@@ -50,6 +50,7 @@ fn download(folder: &Path, suite: &str, names: &[String]) -> Result<()> {
     let hook = format!("cp \"$1\"/var/cache/apt/archives/*.deb '{}'", folder.display());
     let mut command = Command::new("mmdebstrap");
     command.args(["--variant=extract", "--format=tar"]).arg(format!("--include={}", names.join(",")));
+    command.arg("--components=main,non-free-firmware");
     // A testing suite's signature expires after a week, and mirrors may lag. The image's own suite is always checked.
     if suite == NEXT_SUITE {
         command.arg("--aptopt=Acquire::Check-Valid-Until \"false\"");

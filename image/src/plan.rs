@@ -2,11 +2,9 @@
 
 use crate::binaries::Binaries;
 use crate::elf;
-use crate::kernel::{Module, Modules};
 use crate::packages::Packages;
 use crate::tree::Tree;
 use anyhow::{Context, Result};
-use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
 /// The Debian packages files are taken from.
@@ -68,6 +66,7 @@ const LINKS: &[(&str, &str)] = &[
     ("usr/bin/runc", "../sbin/runc"),
     // The kernel runs it when it lacks a module.
     ("usr/sbin/modprobe", "init"),
+    ("usr/sbin/hotplug", "init"),
     ("etc/resolv.conf", "/run/resolv.conf"),
     ("etc/hosts", "/run/hosts"),
     ("etc/machine-id", "/run/machine-id"),
@@ -89,14 +88,14 @@ const FILES: &[(&str, &str)] = &[
 const COPIED: &[&str] = &["etc/mke2fs.conf", LOADER];
 
 const LIBRARIES: &str = "usr/lib/x86_64-linux-gnu";
-const MODULES: &str = "usr/lib/modules/corten";
 const CERTIFICATES: &str = "usr/share/ca-certificates/mozilla";
 
 /// Inputs of the root file system.
 pub struct Parts<'a> {
     pub packages: &'a Packages,
     pub ours: &'a Binaries,
-    pub modules: &'a Modules,
+    /// Kernel modules and their firmware.
+    pub modules: &'a Tree,
     pub pause: &'a [u8],
 }
 
@@ -126,9 +125,7 @@ pub fn root(parts: &Parts) -> Result<Tree> {
         programs.push(file);
     }
     libraries(&mut tree, parts.packages, &programs)?;
-    modules(&mut tree, "drivers", &parts.modules.drivers);
-    modules(&mut tree, "node", &parts.modules.node);
-    requested_modules(&mut tree, &parts.modules.requested);
+    tree.extend(parts.modules);
     tree.bytes("etc/ssl/certs/ca-certificates.crt", 0o644, certificates(parts.packages)?);
     tree.bytes("usr/share/corten/images/pause.tar", 0o644, parts.pause);
     tree.bytes("etc/os-release", 0o644, os_release());
@@ -136,7 +133,7 @@ pub fn root(parts: &Parts) -> Result<Tree> {
 }
 
 /// The initramfs: init, what it loads, and the root file system as one file.
-pub fn initramfs(init: &Path, early: &[Module], root_image: &Path) -> Tree {
+pub fn initramfs(init: &Path, early: &Tree, root_image: &Path) -> Tree {
     let mut tree = Tree::default();
     for folder in ["dev", "proc", "sys", "run", "newroot"] {
         tree.dir(folder, 0o755);
@@ -144,40 +141,9 @@ pub fn initramfs(init: &Path, early: &[Module], root_image: &Path) -> Tree {
     // The kernel opens it for PID 1 before anything is mounted: without it a first panic would be silent.
     tree.char("dev/console", 0o600, 5, 1);
     tree.file("init", 0o755, init);
-    modules(&mut tree, "drivers", early);
+    tree.extend(early);
     tree.file("root.img", 0o644, root_image);
     tree
-}
-
-/// Adds modules and the list from which init loads them. The path is the same in both file systems.
-fn modules(tree: &mut Tree, list_name: &str, modules: &[Module]) {
-    let mut list = String::new();
-    for module in modules {
-        list.push_str(&add_module(tree, module));
-        list.push('\n');
-    }
-    tree.bytes(&format!("{MODULES}/{list_name}"), 0o644, list);
-}
-
-/// Adds on-demand modules and init's lookup table for them: one line per name, with the modules to load.
-fn requested_modules(tree: &mut Tree, requested: &BTreeMap<String, Vec<Module>>) {
-    let mut list = String::new();
-    for (name, modules) in requested {
-        list.push_str(name);
-        for module in modules {
-            list.push(' ');
-            list.push_str(&add_module(tree, module));
-        }
-        list.push('\n');
-    }
-    tree.bytes(&format!("{MODULES}/requested"), 0o644, list);
-}
-
-/// Adds a module and returns its file name in the image.
-fn add_module(tree: &mut Tree, module: &Module) -> String {
-    let name = module.file.file_name().unwrap_or_default().to_string_lossy().into_owned();
-    tree.file(&format!("{MODULES}/{name}"), 0o644, &module.file);
-    name
 }
 
 /// Adds the libraries that the programs need transitively, and their dynamic linker.

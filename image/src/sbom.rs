@@ -16,7 +16,7 @@ const PROGRAMS: &[&str] = &["corten", "init", "pause"];
 /// Renders the SBOM as JSON.
 pub fn document(board: &Board, packages: &Packages, root: &Tree, kernel: &Kernel) -> Result<Vec<u8>> {
     let created = jiff::Timestamp::from_second(source_date_epoch()).context("SOURCE_DATE_EPOCH")?.to_string();
-    let mut parts: Vec<Value> = debian(packages, root, kernel).into_iter().map(debian_package).collect();
+    let mut parts: Vec<Value> = debian(board, packages, root, kernel).into_iter().map(debian_package).collect();
     parts.extend(crates(&metadata(false)?)?);
     let describes: Vec<Value> = parts.iter().map(|part| relationship("SPDXRef-DOCUMENT", part)).collect();
     let document = json!({
@@ -37,14 +37,14 @@ fn relationship(from: &str, to: &Value) -> Value {
 }
 
 /// Returns the packages that contribute at least one file.
-fn debian<'a>(packages: &'a Packages, root: &Tree, kernel: &Kernel) -> Vec<&'a Package> {
+fn debian<'a>(board: &Board, packages: &'a Packages, root: &Tree, kernel: &Kernel) -> Vec<&'a Package> {
     let from_tree = root.entries().filter_map(|(_, node)| match node {
         Node::File { source: Source::Path(path), .. } => packages.owner(path),
         _ => None,
     });
-    // Two sources are not visible in the tree: the kernel is outside it, and the certificates are concatenated.
-    let hidden =
-        packages.owner(&kernel.image).into_iter().chain(packages.0.iter().filter(|p| p.name == "ca-certificates"));
+    // Some sources are not visible in the tree: kernel and microcode are outside it, the certificates are concatenated.
+    let is_hidden = |p: &&Package| p.name == "ca-certificates" || board.firmware_packages.contains(&p.name);
+    let hidden = packages.owner(&kernel.image).into_iter().chain(packages.0.iter().filter(is_hidden));
     let by_name: BTreeMap<&str, &Package> =
         from_tree.chain(hidden).map(|package| (package.name.as_str(), package)).collect();
     by_name.into_values().collect()

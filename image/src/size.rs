@@ -2,6 +2,7 @@
 
 use crate::tree::{Node, Tree};
 use anyhow::Result;
+use std::collections::BTreeMap;
 use std::path::Path;
 
 /// Files of at least this many bytes are listed individually.
@@ -10,21 +11,32 @@ const LISTED_SIZE: u64 = 4 << 20;
 /// Targets for the size of one slot, in megabytes: of a virtual board, and of a board with firmware for real devices.
 const SLOT_TARGETS: (u64, u64) = (80, 200);
 
-/// Prints the parts of the root file system (before compression) and the finished files.
-pub fn report(root: &Tree, files: &[(&str, &Path)]) -> Result<()> {
-    let (mut small, mut total) = (0, 0);
-    eprintln!("image: size by part, before compression");
-    for (path, node) in root.entries() {
+/// Directories that are listed as one part each, with their names.
+const DIRECTORIES: [(&str, &str); 4] = [
+    ("usr/lib/modules/", "kernel modules"),
+    ("usr/lib/firmware/", "firmware"),
+    ("kernel/x86/microcode/", "microcode"),
+    ("usr/lib/x86_64-linux-gnu/", "libraries"),
+];
+
+/// Prints the parts of both file systems (before compression) and the finished files.
+pub fn report(root: &Tree, initramfs: &Tree, files: &[(&str, &Path)]) -> Result<()> {
+    let mut parts: BTreeMap<String, u64> = BTreeMap::new();
+    for (path, node) in root.entries().chain(initramfs.entries().filter(|(path, _)| *path != "root.img")) {
         let Node::File { source, .. } = node else { continue };
         let size = source.len()?;
-        total += size;
-        if size >= LISTED_SIZE {
-            eprintln!("  {} /{path}", mebibytes(size));
-        } else {
-            small += size;
-        }
+        let part = match DIRECTORIES.iter().find(|(directory, _)| path.starts_with(directory)) {
+            Some((_, name)) => (*name).to_owned(),
+            None if size >= LISTED_SIZE => format!("/{path}"),
+            None => "other files".to_owned(),
+        };
+        *parts.entry(part).or_default() += size;
     }
-    eprintln!("  {} everything else\n  {} total", mebibytes(small), mebibytes(total));
+    eprintln!("image: size by part, before compression");
+    for (part, size) in &parts {
+        eprintln!("  {} {part}", mebibytes(*size));
+    }
+    eprintln!("  {} total", mebibytes(parts.values().sum()));
     eprintln!("image: size of the finished files");
     report_files(files)
 }

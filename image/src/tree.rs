@@ -63,6 +63,11 @@ impl Tree {
         self.insert(path, Node::Char { mode, major, minor });
     }
 
+    /// Adds all entries of another tree.
+    pub fn extend(&mut self, other: &Tree) {
+        self.0.extend(other.0.clone());
+    }
+
     pub fn entries(&self) -> impl Iterator<Item = (&str, &Node)> {
         self.0.iter().map(|(path, node)| (path.as_str(), node))
     }

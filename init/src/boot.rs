@@ -7,7 +7,7 @@
 use crate::cmdline::Cmdline;
 use crate::console::Console;
 use crate::disks::Storage;
-use crate::step::Outcome;
+use crate::step::{Error, Outcome};
 use crate::{hostfiles, modules, mounts, now_ms, root};
 use init_api::Stage;
 
@@ -27,16 +27,19 @@ const fn machine_only(name: &'static str, run: fn(&mut BootState) -> Outcome) ->
 }
 
 /// Steps up to mounting the root file system.
-const INITRAMFS: &[Step] =
-    &[machine_only("drivers", |_| modules::load("drivers")), machine_only("root file system", |_| root::mount_image())];
+const INITRAMFS: &[Step] = &[
+    machine_only("early modules", |_| modules::load("initramfs")),
+    machine_only("root file system", |_| root::mount_image()),
+];
 
 /// Steps between entering the root file system and starting supervision.
 const NODE: &[Step] = &[
     everywhere("file systems", |state| mounts::node(state.cmdline.in_namespace)),
-    machine_only("drivers", |_| modules::load("drivers")),
+    machine_only("hotplug", BootState::start_hotplug),
     machine_only("module loader", BootState::start_module_loader),
     everywhere("kernel parameters", |_| Ok(hostfiles::kernel_parameters())),
     everywhere("control groups", |state| mounts::cgroups(state.cmdline.in_namespace)),
+    machine_only("drivers", BootState::wait_for_drivers),
     machine_only("data disk", |state| state.storage.mount()),
     everywhere("data directories", |_| mounts::data_dirs()),
     everywhere("host files", |_| hostfiles::write()),
@@ -53,6 +56,8 @@ pub struct BootState {
     pub storage: Storage,
     /// The background module loader; `None` once it has finished.
     pub loader: Option<modules::Loader>,
+    /// The process that loads device drivers; `None` if it is not running.
+    pub hotplug: Option<modules::Monitor>,
 }
 
 /// Runs the initramfs steps, then executes init from the root file system.
@@ -64,6 +69,7 @@ pub fn from_initramfs() -> ! {
         stages: Vec::new(),
         storage: Storage::default(),
         loader: None,
+        hotplug: None,
     };
     state.record("kernel interfaces", interfaces);
     for step in INITRAMFS {
@@ -86,6 +92,7 @@ pub fn node() -> BootState {
         stages: load_saved_stages(),
         storage: Storage::default(),
         loader: None,
+        hotplug: None,
     };
     for step in NODE {
         if step.in_namespace || !state.cmdline.in_namespace {
@@ -96,6 +103,16 @@ pub fn node() -> BootState {
 }
 
 impl BootState {
+    fn start_hotplug(&mut self) -> Outcome {
+        self.hotplug = Some(modules::Monitor::start()?);
+        Ok("started".to_owned())
+    }
+
+    fn wait_for_drivers(&mut self) -> Outcome {
+        let monitor = self.hotplug.as_mut().ok_or_else(|| Error::Other("hotplug is not running".to_owned()))?;
+        monitor.settle(&mut self.console)
+    }
+
     fn start_module_loader(&mut self) -> Outcome {
         self.loader = Some(modules::load_in_background()?);
         Ok("started".to_owned())

@@ -5,10 +5,11 @@ use linux::kmsg::{Kmsg, Level};
 use std::fs::{File, OpenOptions};
 use std::io::Write;
 use std::os::fd::AsFd;
+use std::os::unix::fs::OpenOptionsExt;
 
 /// The console and the kernel log. Either may be missing; the namespace driver has no kernel log.
 pub struct Console {
-    screen: Option<File>,
+    screens: Vec<File>,
     kmsg: Option<Kmsg>,
 }
 
@@ -18,14 +19,12 @@ impl Console {
         if in_namespace {
             // Duplicate the descriptor, because /dev/stdout does not exist yet.
             let screen = std::io::stdout().as_fd().try_clone_to_owned().ok().map(File::from);
-            return Console { screen, kmsg: None };
+            return Console { screens: screen.into_iter().collect(), kmsg: None };
         }
-        // O_NOCTTY keeps key presses on a serial line from signalling PID 1.
-        let screen = {
-            use std::os::unix::fs::OpenOptionsExt;
-            OpenOptions::new().write(true).custom_flags(libc::O_NOCTTY).open("/dev/console").ok()
-        };
-        Console { screen, kmsg: Kmsg::open().ok() }
+        // /dev/console is only the last of the kernel's consoles, and a server has both a display and a serial line.
+        let active = std::fs::read_to_string("/sys/class/tty/console/active").unwrap_or_default();
+        let others = active.split_ascii_whitespace().rev().skip(1).map(|name| open(name, libc::O_NONBLOCK));
+        Console { screens: others.chain([open("console", 0)]).flatten().collect(), kmsg: Kmsg::open().ok() }
     }
 
     /// Writes a line to the console and the kernel log.
@@ -43,9 +42,14 @@ impl Console {
     }
 
     fn screen(&mut self, tag: &str, text: &str) {
-        if let Some(screen) = &mut self.screen {
+        for screen in &mut self.screens {
             // There is nowhere to report a console write error.
             let _ = screen.write_all(format!("[{:>7} ms] {tag}: {text}\r\n", crate::now_ms()).as_bytes());
         }
     }
+}
+
+fn open(device: &str, flags: i32) -> Option<File> {
+    // O_NOCTTY keeps key presses on a serial line from signalling PID 1.
+    OpenOptions::new().write(true).custom_flags(libc::O_NOCTTY | flags).open(format!("/dev/{device}")).ok()
 }

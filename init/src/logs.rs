@@ -69,7 +69,8 @@ pub fn is_important(line: &str) -> bool {
     [" WARN ", " ERROR ", " console: ", "panicked at"].iter().any(|mark| line.contains(mark))
 }
 
-fn complete_lines(partial: &mut Vec<u8>, bytes: &[u8]) -> Vec<String> {
+/// Splits output into lines. `partial` carries an unterminated line over to the next call.
+pub fn complete_lines(partial: &mut Vec<u8>, bytes: &[u8]) -> Vec<String> {
     let mut lines = Vec::new();
     for &byte in bytes {
         match byte {

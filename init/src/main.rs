@@ -38,10 +38,9 @@ fn now_ms() -> u64 {
     u64::try_from(linux::clock::since_boot().as_millis()).unwrap_or(u64::MAX)
 }
 
-fn main() {
-    if let Some(outcome) = modules::requested() {
-        // The kernel looks only at the exit code.
-        std::process::exit(i32::from(outcome.is_err()));
+fn main() -> std::process::ExitCode {
+    if let Some(code) = modules::applet() {
+        return code;
     }
     if root::in_initramfs() {
         boot::from_initramfs();
@@ -54,7 +53,7 @@ fn main() {
         Err((mut console, error)) => console.line(&format!("cannot start the supervisor: {error}")),
     }
     // Supervision is impossible. Exiting PID 1 panics the kernel, which then reboots.
-    std::process::exit(1);
+    std::process::ExitCode::FAILURE
 }
 
 /// A failure to set up the event loop.
@@ -87,6 +86,7 @@ enum Source {
     Signals,
     Listener,
     Modules,
+    Hotplug,
     Client(usize),
     Child(usize),
     Log(usize),
@@ -153,6 +153,7 @@ impl Init {
     fn wait(&self) -> Vec<Source> {
         let mut sources = vec![(Source::Signals, self.signals.as_fd()), (Source::Listener, self.control.as_fd())];
         sources.extend(self.state.loader.iter().map(|loader| (Source::Modules, loader.as_fd())));
+        sources.extend(self.state.hotplug.iter().map(|monitor| (Source::Hotplug, monitor.as_fd())));
         sources.extend(self.control.clients().map(|(id, fd)| (Source::Client(id), fd)));
         sources.extend(self.children.iter().map(|(row, child)| (Source::Child(*row), child.as_fd())));
         sources.extend(self.logs.iter().enumerate().map(|(row, log)| (Source::Log(row), log.as_fd())));
@@ -175,6 +176,7 @@ impl Init {
             Source::Signals => self.on_signals(),
             Source::Listener => self.control.accept(),
             Source::Modules => self.on_modules(),
+            Source::Hotplug => self.on_hotplug(),
             Source::Client(id) => self.on_client(id),
             Source::Child(row) => self.on_child(row),
             Source::Log(row) => self.on_log(row),
@@ -197,6 +199,10 @@ impl Init {
         let Some(loader) = self.state.loader.take() else { return };
         let outcome = loader.finish();
         self.state.record("modules", outcome);
+    }
+
+    fn on_hotplug(&mut self) {
+        self.state.hotplug = self.state.hotplug.take().and_then(|monitor| monitor.relay(&mut self.state.console));
     }
 
     fn reap(&self) {

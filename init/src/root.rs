@@ -36,8 +36,9 @@ pub fn enter(last: impl FnOnce()) -> Error {
         for dir in ["dev", "proc", "sys", "run"] {
             mount::move_mount(&Path::new("/").join(dir), &Path::new(NEW_ROOT).join(dir))?;
         }
-        // The loop device keeps the unlinked image alive, and the modules are already loaded.
+        // The loop device keeps the unlinked image alive, and modules and microcode are already loaded.
         let _ = std::fs::remove_dir_all("/usr");
+        let _ = std::fs::remove_dir_all("/kernel");
         let _ = std::fs::remove_file(IMAGE);
         mount::switch_root(Path::new(NEW_ROOT))?;
         last();

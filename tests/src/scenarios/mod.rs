@@ -13,6 +13,7 @@ mod documents;
 mod flash;
 mod full_disk;
 mod hardening;
+mod hardware;
 mod insides;
 mod install;
 mod joining;
@@ -24,6 +25,7 @@ mod links;
 mod load_balancer;
 mod machine;
 mod media;
+mod modules;
 mod next_runtime;
 mod node_faults;
 mod orderly;
@@ -149,6 +151,8 @@ pub const SCENARIOS: &[Scenario] = &[
     Scenario { name: "flash", drivers: QEMU, why_not: NO_DISKS, run: flash::run },
     Scenario { name: "install", drivers: QEMU, why_not: NO_DISKS, run: install::from_iso },
     Scenario { name: "network_install", drivers: QEMU, why_not: NO_DISKS, run: install::from_network },
+    Scenario { name: "modules", drivers: QEMU, why_not: "a node in namespaces loads no modules", run: modules::run },
+    Scenario { name: "hardware", drivers: QEMU, why_not: "it needs emulated devices", run: hardware::run },
     everywhere("power", power::run),
     // Last: for five minutes afterwards the node takes no pods, as with upstream's kubelet (disk pressure).
     Scenario { name: "full_disk", drivers: QEMU, why_not: "the node's disk is this host's", run: full_disk::run },

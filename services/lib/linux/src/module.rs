@@ -1,4 +1,4 @@
-//! Loads kernel modules. Dependencies are resolved when the image is built, so callers load files in order.
+//! Loads kernel modules. Callers resolve dependencies and load the files in order.
 
 use crate::{Error, Result};
 use nix::errno::Errno;
@@ -10,12 +10,13 @@ use std::path::Path;
 /// A flag of linux/module.h that libc does not define yet: the kernel decompresses the file.
 const MODULE_INIT_COMPRESSED_FILE: libc::c_uint = 4;
 
-/// Loads a module file, `.ko` or `.ko.xz`. Succeeds if the module is already loaded.
-pub fn load(path: &Path) -> Result<()> {
+/// Loads a module file, `.ko` or `.ko.xz`, with parameters such as `a=1 b=2`. Succeeds if the module is already loaded.
+pub fn load(path: &Path, parameters: &str) -> Result<()> {
+    let parameters = CString::new(parameters).map_err(|e| Error::at("finit_module", path, e))?;
     let file = File::open(path).map_err(|e| Error::at("open", path, e))?;
     let packed = path.extension().is_some_and(|kind| kind == "xz");
     let flags = ModuleInitFlags::from_bits_retain(if packed { MODULE_INIT_COMPRESSED_FILE } else { 0 });
-    match finit_module(&file, &CString::default(), flags) {
+    match finit_module(&file, &parameters, flags) {
         Ok(()) | Err(Errno::EEXIST) => Ok(()),
         Err(errno) => Err(Error::at("finit_module", path, errno)),
     }

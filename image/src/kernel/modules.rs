@@ -1,0 +1,139 @@
+//! Lays out a board's modules as any distribution does, with depmod's index. Init reads the index, and so does the
+//! `modprobe` of a pod that mounts `/lib/modules`.
+
+use super::{Files, Kernel, select};
+use crate::elf::Elf;
+use crate::tree::Tree;
+use crate::{host, run};
+use anyhow::{Context, Result};
+use boards::Board;
+use std::collections::{BTreeMap, BTreeSet};
+use std::path::Path;
+use std::process::Command;
+
+/// Init's fixed name for the module directory.
+const LINK: &str = "usr/lib/modules/corten";
+/// Files of the kernel package that depmod reads.
+const DEPMOD_INPUTS: [&str; 3] = ["modules.builtin", "modules.builtin.modinfo", "modules.order"];
+
+/// The parts of a module's `.modinfo` that decide what else the image needs.
+struct Info {
+    /// Hard dependencies, and the soft ones that name a module.
+    depends: Vec<String>,
+    firmware: Vec<String>,
+}
+
+/// The modules of one board.
+pub struct Modules<'a> {
+    kernel: &'a Kernel,
+    all: BTreeMap<String, Info>,
+    /// Sorted into load order.
+    initramfs: Vec<String>,
+    /// In load order, without those of the initramfs.
+    node: Vec<String>,
+    /// The modules that are stored decompressed, because loading them is part of nearly every boot.
+    unpacked: BTreeSet<String>,
+}
+
+impl<'a> Modules<'a> {
+    /// Resolves the board's lists and their dependencies.
+    pub fn select(kernel: &'a Kernel, board: &Board) -> Result<Modules<'a>> {
+        let mut all: BTreeMap<String, Info> = BTreeMap::new();
+        let mut resolve = |patterns: &[String]| {
+            select::load_order(&select::expand(patterns, &kernel.modules, &kernel.builtin)?, |name| {
+                if !all.contains_key(name) {
+                    all.insert(name.to_owned(), info(kernel, name).with_context(|| format!("module {name}"))?);
+                }
+                Ok(all[name].depends.clone())
+            })
+        };
+        let initramfs = resolve(&board.initramfs_modules)?;
+        let mut node = resolve(&board.node_modules)?;
+        node.retain(|name| !initramfs.contains(name));
+        let unpacked = resolve(&board.common_modules)?.iter().chain(&initramfs).chain(&node).cloned().collect();
+        resolve(&board.on_demand_modules)?;
+        Ok(Modules { kernel, all, initramfs, node, unpacked })
+    }
+
+    /// Returns the firmware files that the modules may request, as paths below the firmware directory.
+    pub fn firmware(&self) -> BTreeSet<&str> {
+        self.all.values().flat_map(|info| &info.firmware).map(String::as_str).collect()
+    }
+
+    pub fn files(&self, work: &Path) -> Result<Files> {
+        let mut initramfs = self.tree(&self.initramfs)?;
+        self.add_list(&mut initramfs, "initramfs", &self.initramfs);
+        let mut root = self.tree(self.all.keys())?;
+        self.add_index(&mut root, work)?;
+        self.add_list(&mut root, "node", &self.node);
+        Ok(Files { initramfs, root })
+    }
+
+    fn directory(&self) -> String {
+        format!("usr/lib/modules/{}", self.kernel.release)
+    }
+
+    /// Returns a module's path in the image, below the module directory.
+    fn path(&self, name: &str) -> &str {
+        let packed = &self.kernel.modules[name];
+        if self.unpacked.contains(name) { packed.trim_end_matches(".xz") } else { packed }
+    }
+
+    fn tree<'n>(&self, names: impl IntoIterator<Item = &'n String>) -> Result<Tree> {
+        let mut tree = Tree::default();
+        tree.link(LINK, &self.kernel.release);
+        for name in names {
+            let path = format!("{}/{}", self.directory(), self.path(name));
+            if self.unpacked.contains(name) {
+                tree.bytes(&path, 0o644, decompress(self.kernel, name)?);
+            } else {
+                tree.file(&path, 0o644, &self.kernel.folder.join(self.path(name)));
+            }
+        }
+        Ok(tree)
+    }
+
+    /// Adds a list that init loads from top to bottom.
+    fn add_list(&self, tree: &mut Tree, list: &str, names: &[String]) {
+        let text: String = names.iter().flat_map(|name| [self.path(name), "\n"]).collect();
+        tree.bytes(&format!("{}/{list}.load", self.directory()), 0o644, text);
+    }
+
+    /// Runs depmod over the modules in `tree` and adds the files that it writes.
+    fn add_index(&self, tree: &mut Tree, work: &Path) -> Result<()> {
+        let directory = self.directory();
+        let mut staged = tree.clone();
+        // The directory that depmod searches depends on how it was built.
+        staged.link("lib", "usr/lib");
+        for name in DEPMOD_INPUTS {
+            staged.file(&format!("{directory}/{name}"), 0o644, &self.kernel.folder.join(name));
+        }
+        staged.write_to(work)?;
+        let depmod = host::on_path("depmod").context("depmod is not installed")?;
+        run(Command::new(depmod).args(["--config", "/dev/null", "--basedir"]).arg(work).arg(&self.kernel.release))?;
+        for entry in std::fs::read_dir(work.join(&directory))? {
+            let entry = entry?;
+            if entry.file_type()?.is_file() {
+                tree.file(&format!("{directory}/{}", entry.file_name().display()), 0o644, &entry.path());
+            }
+        }
+        Ok(())
+    }
+}
+
+fn info(kernel: &Kernel, name: &str) -> Result<Info> {
+    let bytes = decompress(kernel, name)?;
+    let elf = Elf::parse(&bytes)?;
+    let hard = elf.modinfo("depends").flat_map(|names| names.split(','));
+    let soft = elf.modinfo("softdep").flat_map(str::split_ascii_whitespace);
+    let names = hard.chain(soft).map(|name| name.replace('-', "_"));
+    Ok(Info {
+        depends: names.filter(|name| kernel.modules.contains_key(name)).collect(),
+        firmware: elf.modinfo("firmware").map(str::to_owned).collect(),
+    })
+}
+
+fn decompress(kernel: &Kernel, name: &str) -> Result<Vec<u8>> {
+    // With --force, a module that is not compressed passes through.
+    run(Command::new("xz").args(["--decompress", "--stdout", "--force"]).arg(kernel.folder.join(&kernel.modules[name])))
+}

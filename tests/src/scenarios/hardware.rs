@@ -1,0 +1,87 @@
+//! The image for physical servers finds every disk and network card that QEMU can emulate, without any setting.
+
+use std::time::Instant;
+
+use anyhow::{Result, ensure};
+use qemu::hardware::{Controller, Disk};
+use qemu::{Hardware, up};
+
+use super::modules;
+use crate::context::Context;
+use crate::inspector;
+
+/// Disk controllers, each with its driver.
+const DISKS: [(Controller, &str); 7] = [
+    (Controller::Nvme, "nvme"),
+    (Controller::Ahci, "ahci"),
+    (Controller::Megaraid, "megaraid_sas"),
+    (Controller::LsiSas, "mptsas"),
+    (Controller::Usb, "usb_storage"),
+    (Controller::VirtioScsi, "virtio_scsi"),
+    (Controller::Virtio, "virtio_blk"),
+];
+/// Network cards in the order of their PCI addresses, each with its driver.
+const CARDS: [(&str, &str); 4] =
+    [("e1000e", "e1000e"), ("igb", "igb"), ("vmxnet3", "vmxnet3"), ("virtio-net-pci", "virtio_net")];
+/// The limit for one slot of the ESP.
+const SLOT_BYTES_MAX: u64 = 200_000_000;
+
+pub fn run(context: &Context) -> Result<()> {
+    let hardware = Hardware {
+        board: "metal-x86_64".to_owned(),
+        disks: DISKS.map(|(controller, _)| Disk::new(controller)).into(),
+        cards: CARDS.map(|(model, _)| model.to_owned()).into(),
+        ..Hardware::default()
+    };
+    context.on_machine("hardware", &hardware, |server| {
+        let image = &server.artifacts.image;
+        let size = image.kernel.metadata()?.len() + image.initramfs.metadata()?.len();
+        println!("  kernel and initramfs: {} MB of at most {}", size / 1_000_000, SLOT_BYTES_MAX / 1_000_000);
+        ensure!(size <= SLOT_BYTES_MAX, "the image is too large");
+        up::boot(&server.cluster, &server.artifacts, Instant::now())?;
+        drivers(server)?;
+        devices(server)?;
+        server.prepare()?;
+        hotplug_restarts(server)?;
+        modules::run(server)
+    })
+}
+
+/// All drivers were loaded before init looked for its partitions, those of devices behind a controller too.
+fn drivers(server: &Context) -> Result<()> {
+    let console = server.console();
+    let loaded = console.lines().find_map(|line| line.split_once("init: drivers: ")).map_or("", |(_, names)| names);
+    println!("  drivers: {loaded}");
+    let expected = DISKS.map(|(_, driver)| driver).into_iter().chain(CARDS.map(|(_, driver)| driver));
+    for driver in expected.chain(["sd_mod", "iTCO_wdt"]) {
+        ensure!(loaded.split(' ').any(|name| name == driver), "{driver} was not loaded");
+    }
+    Ok(())
+}
+
+/// Every disk is listed with its serial number, and the interfaces are numbered in the order of their cards.
+fn devices(server: &Context) -> Result<()> {
+    let has_row = |table: &str, cells: &[&str]| {
+        table.lines().any(|row| cells.iter().all(|cell| row.split_whitespace().any(|word| word == *cell)))
+    };
+    let disks = server.cortenctl(&["disks"])?;
+    println!("{disks}");
+    for (index, (controller, _)) in DISKS.iter().enumerate() {
+        ensure!(has_row(&disks, &[&qemu::hardware::serial(index)]), "the {controller:?} disk is missing");
+    }
+    let links = server.cortenctl(&["links"])?;
+    println!("{links}");
+    for (index, (_, driver)) in CARDS.iter().enumerate() {
+        ensure!(has_row(&links, &[&format!("eth{index}"), driver]), "eth{index} does not belong to {driver}");
+    }
+    Ok(())
+}
+
+fn hotplug_restarts(server: &Context) -> Result<()> {
+    inspector::with_inspector(server, || inspector::kill(server, "hotplug"))?;
+    let restarted = || {
+        ensure!(server.console().contains("hotplug: settled"), "the console shows no second scan");
+        Ok(())
+    };
+    server.eventually("the restart of hotplug", restarted).map(drop)
+}
