@@ -6,8 +6,9 @@
 
 use crate::cmdline::Cmdline;
 use crate::console::Console;
-use crate::step::Outcome;
-use crate::{disks, hostfiles, modules, mounts, now_ms, root};
+use crate::disks::Storage;
+use crate::step::{Error, Outcome};
+use crate::{hostfiles, modules, mounts, now_ms, root};
 use init_api::Stage;
 
 struct Step {
@@ -26,17 +27,20 @@ const fn machine_only(name: &'static str, run: fn(&mut BootState) -> Outcome) ->
 }
 
 /// Steps up to mounting the root file system.
-const INITRAMFS: &[Step] =
-    &[machine_only("drivers", |_| modules::load("drivers")), machine_only("root file system", |_| root::mount_image())];
+const INITRAMFS: &[Step] = &[
+    machine_only("early modules", |_| modules::load("initramfs")),
+    machine_only("root file system", |_| root::mount_image()),
+];
 
 /// Steps between entering the root file system and starting supervision.
 const NODE: &[Step] = &[
     everywhere("file systems", |state| mounts::node(state.cmdline.in_namespace)),
-    machine_only("drivers", |_| modules::load("drivers")),
+    machine_only("hotplug", BootState::start_hotplug),
     machine_only("module loader", BootState::start_module_loader),
     everywhere("kernel parameters", |_| Ok(hostfiles::kernel_parameters())),
     everywhere("control groups", |state| mounts::cgroups(state.cmdline.in_namespace)),
-    machine_only("data disk", |state| disks::mount_data(&mut state.console, &mut state.data_error)),
+    machine_only("drivers", BootState::wait_for_drivers),
+    machine_only("data disk", |state| state.storage.mount()),
     everywhere("data directories", |_| mounts::data_dirs()),
     everywhere("host files", |_| hostfiles::write()),
 ];
@@ -49,10 +53,11 @@ pub struct BootState {
     pub console: Console,
     pub cmdline: Cmdline,
     pub stages: Vec<Stage>,
-    /// The reason why no data disk is mounted, if none is.
-    pub data_error: Option<String>,
+    pub storage: Storage,
     /// The background module loader; `None` once it has finished.
     pub loader: Option<modules::Loader>,
+    /// The process that loads device drivers; `None` if it is not running.
+    pub hotplug: Option<modules::Monitor>,
 }
 
 /// Runs the initramfs steps, then executes init from the root file system.
@@ -62,8 +67,9 @@ pub fn from_initramfs() -> ! {
         console: Console::open(false),
         cmdline: Cmdline::read(),
         stages: Vec::new(),
-        data_error: None,
+        storage: Storage::default(),
         loader: None,
+        hotplug: None,
     };
     state.record("kernel interfaces", interfaces);
     for step in INITRAMFS {
@@ -84,8 +90,9 @@ pub fn node() -> BootState {
         console: Console::open(cmdline.in_namespace),
         cmdline,
         stages: load_saved_stages(),
-        data_error: None,
+        storage: Storage::default(),
         loader: None,
+        hotplug: None,
     };
     for step in NODE {
         if step.in_namespace || !state.cmdline.in_namespace {
@@ -96,9 +103,30 @@ pub fn node() -> BootState {
 }
 
 impl BootState {
+    fn start_hotplug(&mut self) -> Outcome {
+        self.hotplug = Some(modules::Monitor::start()?);
+        Ok("started".to_owned())
+    }
+
+    fn wait_for_drivers(&mut self) -> Outcome {
+        let monitor = self.hotplug.as_mut().ok_or_else(|| Error::Other("hotplug is not running".to_owned()))?;
+        monitor.settle(&mut self.console)
+    }
+
     fn start_module_loader(&mut self) -> Outcome {
         self.loader = Some(modules::load_in_background()?);
         Ok("started".to_owned())
+    }
+
+    /// Repeats the steps that depend on the data disk, which machined has set up or which has appeared late.
+    pub fn mount_late(&mut self) {
+        let before = self.storage.missing().map(str::to_owned);
+        let mounted = self.storage.mount();
+        // Even a failed attempt may have replaced the tmpfs.
+        let outcome = mounts::data_dirs().and_then(|_| hostfiles::write()).and(mounted);
+        if self.storage.missing() != before.as_deref() {
+            self.record("data disk", outcome);
+        }
     }
 
     fn run_step(&mut self, step: &Step) {

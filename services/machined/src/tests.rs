@@ -44,6 +44,7 @@ fn document() -> (String, Ca) {
         name: "demo".into(),
         endpoint: "https://10.0.2.15:6443".into(),
         cert_sans: vec!["node.example".into()],
+        install_disk: None,
     };
     (machine_config::generate(&new, &secrets).unwrap().controlplane, machine)
 }
@@ -270,6 +271,7 @@ fn fake_init(socket: &Path) {
                     last_exit: "exit code 1".into(),
                 }]),
                 Request::ServiceRestart(name) if name == "store" => Reply::Done,
+                Request::MountData => Reply::Done,
                 Request::BootReport => Reply::Boot(vec![]),
                 other => Reply::Rejected(format!("not {other:?}")),
             };
@@ -446,6 +448,7 @@ async fn maintenance_mode_accepts_only_configuration() {
     daemon::tls::install_provider();
     let dir = tempfile::tempdir().unwrap();
     let machine = Arc::new(Machine::new(dir.path().to_owned()));
+    fake_init(&machine.paths.at(init_api::SOCKET));
     let (api, mut applied) = Api::maintenance(machine.clone(), config::ConfigError::None);
     use machine_api::v1::machine_service_server::MachineService as _;
     let refused = api.service_list(tonic::Request::new(ServiceListRequest {})).await.unwrap_err();

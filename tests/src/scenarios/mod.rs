@@ -11,8 +11,11 @@ mod configuration;
 mod controllers;
 mod devices;
 mod documents;
+mod flash;
 mod full_disk;
 mod hardening;
+mod hardware;
+mod install;
 mod joining;
 mod kills;
 mod kubelet;
@@ -21,6 +24,8 @@ mod limits;
 mod links;
 mod load_balancer;
 mod machine;
+mod media;
+mod modules;
 mod next_runtime;
 mod nfs;
 mod node_faults;
@@ -54,6 +59,8 @@ const EVERYWHERE: &[DriverName] = &[DriverName::Qemu, DriverName::Namespace];
 
 const QEMU: &[DriverName] = &[DriverName::Qemu];
 const NAMESPACE: &[DriverName] = &[DriverName::Namespace];
+
+const NO_DISKS: &str = "a node in namespaces has no disks";
 
 const fn everywhere(name: &'static str, run: Run) -> Scenario {
     Scenario { name, drivers: EVERYWHERE, why_not: "", run }
@@ -145,6 +152,12 @@ pub const SCENARIOS: &[Scenario] = &[
         why_not: "a node in namespaces has its host's kernel, which may have no NFS client",
         run: nfs::run,
     },
+    Scenario { name: "media", drivers: QEMU, why_not: "a node in namespaces has no firmware", run: media::run },
+    Scenario { name: "flash", drivers: QEMU, why_not: NO_DISKS, run: flash::run },
+    Scenario { name: "install", drivers: QEMU, why_not: NO_DISKS, run: install::from_iso },
+    Scenario { name: "network_install", drivers: QEMU, why_not: NO_DISKS, run: install::from_network },
+    Scenario { name: "modules", drivers: QEMU, why_not: "a node in namespaces loads no modules", run: modules::run },
+    Scenario { name: "hardware", drivers: QEMU, why_not: "it needs emulated devices", run: hardware::run },
     everywhere("power", power::run),
     // Last: for five minutes afterwards the node takes no pods, as with upstream's kubelet (disk pressure).
     Scenario { name: "full_disk", drivers: QEMU, why_not: "the node's disk is this host's", run: full_disk::run },
