@@ -16,6 +16,8 @@ pub struct Hardware {
     pub cards: Vec<String>,
     /// Withholds the machine configuration, so that a machine that has stored none waits in maintenance mode.
     pub maintenance: bool,
+    /// Starts the RTC on January 1 of this year, instead of at the host's time.
+    pub rtc_year: Option<u16>,
 }
 
 impl Default for Hardware {
@@ -26,6 +28,7 @@ impl Default for Hardware {
             disks: vec![Disk::new(Controller::Virtio)],
             cards: vec!["virtio-net-pci".to_owned()],
             maintenance: false,
+            rtc_year: None,
         }
     }
 }

@@ -64,6 +64,8 @@ fn complete(config: &mut Value, driver: DriverName, node: &Node) {
     if driver == DriverName::Qemu && node.hardware.boot != Boot::Disk {
         config["machine"]["install"] = json!({"diskSelector": {"serial": hardware::serial(0)}});
     }
+    // A test cluster sends nothing to the internet.
+    config["machine"]["time"] = json!({"disabled": true});
     config["cluster"]["loadBalancerPools"] = json!([{"name": "lan", "addresses": [LOAD_BALANCERS]}]);
     if config["machine"]["certSANs"].is_array() {
         config["machine"]["certSANs"] = json!(["127.0.0.1"]);

@@ -78,6 +78,8 @@ enum Command {
     Links(commands::links::Links),
     /// Show the timing of each boot stage
     BootReport(commands::boot_report::BootReport),
+    /// Show the clock of each machine and its synchronization
+    Time(commands::time::Time),
     /// Manage bootstrap tokens for joining machines
     #[command(subcommand)]
     Token(commands::token::Token),
@@ -139,6 +141,7 @@ async fn dispatch(command: Command, global: &Global) -> anyhow::Result<()> {
         Command::Processes(args) => commands::processes::run(args, global).await,
         Command::Links(args) => commands::links::run(args, global).await,
         Command::BootReport(args) => commands::boot_report::run(args, global).await,
+        Command::Time(args) => commands::time::run(args, global).await,
         Command::Token(args) => commands::token::run(args, global).await,
         Command::Store(args) => commands::store::run(args, global).await,
     }

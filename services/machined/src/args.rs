@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use init_api::Target;
-use machine_config::{ApiServer, Config, ControlPlane, Role};
+use machine_config::{ApiServer, Config, ControlPlane, Role, Scheduler};
 use node_services::{Arg, Args, SERVICES, Spec};
 use serde_json::{Value, json};
 
@@ -22,6 +22,8 @@ const PKI: &str = "/etc/kubernetes/pki";
 const AUDIT_POLICY: &str = "/etc/kubernetes/audit-policy.yaml";
 const ADMISSION: &str = "/etc/kubernetes/admission.yaml";
 const ENCRYPTION: &str = "/etc/kubernetes/encryption.yaml";
+const AUTHENTICATION: &str = "/etc/kubernetes/authentication.yaml";
+const SCHEDULER: &str = "/etc/kubernetes/kube-scheduler.yaml";
 
 /// Renders each service's argument file, one argument per line, and the configuration files that they refer to.
 ///
@@ -30,9 +32,13 @@ pub(crate) fn files(config: &Config, node: &Node, cgroup_v2: bool) -> Vec<Entry>
     let services = SERVICES.iter().filter(|spec| spec.target <= target(config));
     let mut files: Vec<Entry> = services.filter_map(|spec| args_file(spec, config, node)).collect();
     files.push(Entry::secret("/etc/kubernetes/kubelet.yaml", kubelet_configuration(config, cgroup_v2)));
-    files.extend(containerd::files());
+    files.extend(containerd::files(&config.machine.settings.registries));
     if let Role::ControlPlane(own) = &config.role {
         files.extend(api_server_files(&own.api_server));
+        if let Some(fields) = &own.scheduler.config {
+            let document = typed("kubescheduler.config.k8s.io/v1", "KubeSchedulerConfiguration", fields);
+            files.push(Entry::secret(SCHEDULER, document));
+        }
     }
     files
 }
@@ -69,8 +75,10 @@ fn computed(service: &str, config: &Config, node: &Node) -> Option<Vec<String>> 
         ("containerd", _) => vec![format!("--config={}", containerd::CONFIG)],
         ("store", _) => store(node),
         ("kube-apiserver", Role::ControlPlane(own)) => kube_apiserver(config, own, node),
-        ("kube-controller-manager", _) => kube_controller_manager(config),
-        ("kube-scheduler", _) => kube_scheduler(),
+        ("kube-controller-manager", Role::ControlPlane(own)) => {
+            with_extra(kube_controller_manager(config), &own.controller_manager_args)
+        }
+        ("kube-scheduler", Role::ControlPlane(own)) => kube_scheduler(&own.scheduler),
         ("metal-controller-manager", _) => metal_controller_manager(config, node),
         ("kubelet", _) => kubelet(config, node),
         _ => return None,
@@ -80,9 +88,9 @@ fn computed(service: &str, config: &Config, node: &Node) -> Option<Vec<String>> 
 /// Applies `extraArgs`. They replace our flags of the same name, because a repeated flag is an error.
 fn with_extra(mut args: Vec<String>, extra: &BTreeMap<String, String>) -> Vec<String> {
     for (name, value) in extra {
-        let flag = format!("--{name}=");
-        args.retain(|a| !a.starts_with(&flag));
-        args.push(flag + value);
+        let flag = format!("--{name}");
+        args.retain(|arg| arg.split('=').next() != Some(&flag));
+        args.push(format!("{flag}={value}"));
     }
     args
 }
@@ -144,6 +152,9 @@ fn kube_apiserver(config: &Config, own: &ControlPlane, node: &Node) -> Vec<Strin
     if own.api_server.encryption_configuration.is_some() {
         args.push(format!("--encryption-provider-config={ENCRYPTION}"));
     }
+    if own.api_server.authentication_config.is_some() {
+        args.push(format!("--authentication-config={AUTHENTICATION}"));
+    }
     with_extra(args, &own.api_server.extra_args)
 }
 
@@ -161,6 +172,9 @@ fn api_server_files(settings: &ApiServer) -> Vec<Entry> {
     }
     if let Some(encryption) = &settings.encryption_configuration {
         files.push(Entry::secret(ENCRYPTION, typed(CONFIG, "EncryptionConfiguration", encryption)));
+    }
+    if let Some(authentication) = &settings.authentication_config {
+        files.push(Entry::secret(AUTHENTICATION, typed(CONFIG, "AuthenticationConfiguration", authentication)));
     }
     files
 }
@@ -191,12 +205,16 @@ fn kube_controller_manager(config: &Config) -> Vec<String> {
     ]
 }
 
-fn kube_scheduler() -> Vec<String> {
-    vec![
+fn kube_scheduler(settings: &Scheduler) -> Vec<String> {
+    let mut args = vec![
         "--kubeconfig=/etc/kubernetes/kube-scheduler.conf".to_owned(),
         "--bind-address=127.0.0.1".to_owned(),
         "--leader-elect".to_owned(),
-    ]
+    ];
+    if settings.config.is_some() {
+        args.push(format!("--config={SCHEDULER}"));
+    }
+    with_extra(args, &settings.extra_args)
 }
 
 fn metal_controller_manager(config: &Config, node: &Node) -> Vec<String> {

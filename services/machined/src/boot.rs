@@ -19,7 +19,9 @@ use crate::files::Entry;
 use crate::machine::Machine;
 use crate::network::{Desired, Network};
 use crate::server::{self, Api, Running};
-use crate::{api_proxy, args, config, disks, files, images, join, runtime_gc, tokens};
+use crate::{
+    api_proxy, args, config, disks, files, images, join, kernel, log_shipping, runtime_gc, time, tokens, watchdog,
+};
 
 /// Exists only with the unified cgroup v2 hierarchy (cgroups(7)).
 const CGROUP_V2: &str = "/sys/fs/cgroup/cgroup.controllers";
@@ -44,10 +46,13 @@ pub(crate) async fn run(machine: Arc<Machine>, shutdown: Shutdown) -> daemon::Ou
     };
     let kind = if matches!(config.role, Role::Worker) { "worker" } else { "control plane" };
     machine.stages.done("config", format!("{kind} of {}", config.cluster.name));
+    let current = watch::Sender::new(Arc::new(config.clone()));
+    let watchdog = tokio::spawn(watchdog::run(machine.clone(), current.subscribe(), shutdown.clone()));
     tokio::select! {
-        () = shutdown.wait() => Ok(()),
-        outcome = configured(machine, config, &id, shutdown.clone()) => outcome,
+        () = shutdown.wait() => {}
+        outcome = configured(machine, config, current, &id, shutdown.clone()) => outcome?,
     }
+    Ok(watchdog.await?)
 }
 
 /// Serves the machine API with a self-signed certificate until a configuration is applied.
@@ -94,12 +99,24 @@ async fn print_apply_hint(machine: &Machine, network: Option<&mut Network>) -> s
     std::future::pending().await
 }
 
-async fn configured(machine: Arc<Machine>, config: Config, id: &str, shutdown: Shutdown) -> daemon::Outcome {
-    let current = watch::Sender::new(Arc::new(config.clone()));
-    let _subsystems = subsystems(&machine, &current.subscribe());
+async fn configured(
+    machine: Arc<Machine>,
+    config: Config,
+    current: watch::Sender<Arc<Config>>,
+    id: &str,
+    shutdown: Shutdown,
+) -> daemon::Outcome {
+    let is_clock_plausible = time::raise_to_floor(&machine, &config);
+    let mut tasks = subsystems(&machine, &current.subscribe());
+    kernel::load_modules(&machine, &config).await;
     let mut network = bring_up(&machine, Desired::from_config(&config.machine), id).await;
     let node = network.wait_for_address().await;
     machine.stages.done("network", format!("{} {}", node.hostname, node.ip));
+    kernel::set_sysctls(&machine, &config);
+    tasks.spawn(time::run(machine.clone(), current.subscribe(), watch::channel(Vec::new()).1));
+    if !is_clock_plausible {
+        time::wait_for_sync(&machine, &config).await;
+    }
     let mut entries = match &config.role {
         Role::ControlPlane(keys) => {
             let mut entries = credentials::node_files(&config, &credentials::issue_own(&config, keys, &node)?);
@@ -116,9 +133,11 @@ async fn configured(machine: Arc<Machine>, config: Config, id: &str, shutdown: S
 }
 
 /// Starts the tasks that converge on each new configuration. They end when the result is dropped.
-fn subsystems(_machine: &Arc<Machine>, _config: &watch::Receiver<Arc<Config>>) -> JoinSet<()> {
-    // One line each: `tasks.spawn(name::run(machine.clone(), config.clone()));`
-    JoinSet::new()
+fn subsystems(machine: &Arc<Machine>, config: &watch::Receiver<Arc<Config>>) -> JoinSet<()> {
+    let mut tasks = JoinSet::new();
+    tasks.spawn(kernel::run(machine.clone(), config.clone()));
+    tasks.spawn(log_shipping::run(machine.clone(), config.clone()));
+    tasks
 }
 
 /// Starts both servers, sets the target, and runs the background tasks until shutdown.

@@ -20,7 +20,9 @@ mod images;
 mod init;
 mod inotify;
 mod join;
+mod kernel;
 mod kubeconfig;
+mod log_shipping;
 mod logs;
 mod machine;
 mod network;
@@ -30,7 +32,10 @@ mod server;
 mod stages;
 #[cfg(test)]
 mod tests;
+mod time;
 mod tokens;
+mod udp;
+mod watchdog;
 
 use std::path::PathBuf;
 use std::sync::Arc;

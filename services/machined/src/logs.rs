@@ -39,6 +39,23 @@ async fn file(path: &Path, tail_lines: usize, follow: bool, out: &Out) -> io::Re
         let start = tail_start(&mut current, tail_lines)?;
         current.seek(SeekFrom::Start(start))?;
     }
+    send_rest(path, current, follow, out).await
+}
+
+/// Follows a log from this offset, first waiting for it to exist.
+pub(crate) async fn follow_from(path: PathBuf, offset: u64, out: Out) {
+    let following = async {
+        crate::inotify::wait_until_exists(&path).await?;
+        let mut file = File::open(&path)?;
+        file.seek(SeekFrom::Start(offset))?;
+        send_rest(&path, file, true, &out).await
+    };
+    if let Err(error) = following.await {
+        let _ = out.send(Err(error)).await;
+    }
+}
+
+async fn send_rest(path: &Path, mut current: File, follow: bool, out: &Out) -> io::Result<()> {
     loop {
         // Watch before reading, so that no write is missed.
         let watcher = if follow { Some(Watcher::on(path)?) } else { None };

@@ -2,6 +2,9 @@
 
 use std::path::{Path, PathBuf};
 
+use machine_api::v1::TimeResponse;
+use tokio::sync::watch;
+
 use crate::init::Init;
 use crate::stages::Stages;
 
@@ -10,13 +13,19 @@ pub(crate) struct Machine {
     pub(crate) paths: Paths,
     pub(crate) init: Init,
     pub(crate) stages: Stages,
+    /// The state of the NTP client.
+    pub(crate) time: watch::Sender<TimeResponse>,
+    /// False under the namespace driver and in tests, where the kernel and its clock are those of the host.
+    pub(crate) owns_kernel: bool,
 }
 
 impl Machine {
     pub(crate) fn new(root: PathBuf) -> Self {
+        let in_namespace = std::env::var("CORTEN_DRIVER").is_ok_and(|driver| driver == "namespace");
+        let owns_kernel = root == Path::new("/") && !in_namespace;
         let paths = Paths { root };
         let init = Init::new(paths.at(init_api::SOCKET));
-        Self { paths, init, stages: Stages::default() }
+        Self { paths, init, stages: Stages::default(), time: watch::Sender::default(), owns_kernel }
     }
 
     /// Logs each line as a warning, which PID 1 copies to the console.

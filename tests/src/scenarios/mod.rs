@@ -40,6 +40,7 @@ mod reset;
 mod resize;
 mod restarts;
 mod restore;
+mod settings;
 mod storage;
 mod streams;
 mod upstream_control_plane;
@@ -127,6 +128,13 @@ pub const SCENARIOS: &[Scenario] = &[
         drivers: NAMESPACE,
         why_not: "its device plugin is a process of this host",
         run: devices::run,
+    },
+    Scenario { name: "settings", drivers: NAMESPACE, why_not: "its servers stand on a bridge", run: settings::run },
+    Scenario {
+        name: "clock",
+        drivers: QEMU,
+        why_not: "a node in namespaces has its host's clock",
+        run: settings::clock::run,
     },
     Scenario {
         name: "orderly",

@@ -30,7 +30,11 @@ pub fn run(context: &Context) -> Result<()> {
     context.kubectl("wait --for=condition=Ready pod/late --timeout=300s")?;
     let late = context.kubectl("get pod late -o jsonpath={.metadata.uid}")?;
 
-    damaged(context, &fs::read(&file)?)?;
+    let mut snapshot = fs::read(&file)?;
+    let middle = snapshot.len() / 2;
+    damaged(context, &snapshot[..snapshot.len() - 1], "truncated")?;
+    snapshot[middle] ^= 1;
+    damaged(context, &snapshot, "sha256")?;
     context.kubectl("get configmap after")?;
 
     let output = context.cortenctl(&["store", "restore", &name])?;
@@ -65,16 +69,13 @@ pub fn run(context: &Context) -> Result<()> {
 }
 
 /// A corrupt snapshot is rejected, and the store keeps its data.
-fn damaged(context: &Context, snapshot: &[u8]) -> Result<()> {
+fn damaged(context: &Context, snapshot: &[u8], reason: &str) -> Result<()> {
     let file = context.cluster.folder.join("damaged.snapshot");
-    let mut bytes = snapshot.to_vec();
-    let middle = bytes.len() / 2;
-    bytes[middle] ^= 1;
-    fs::write(&file, bytes)?;
+    fs::write(&file, snapshot)?;
     let mut command = qemu::kubectl::cortenctl(&context.cluster, &context.artifacts.cortenctl());
     let output = command.args(["store", "restore", &file.display().to_string()]).output()?;
     fs::remove_file(&file)?;
     let stderr = String::from_utf8_lossy(&output.stderr);
-    ensure!(!output.status.success() && stderr.contains("sha256"), "a damaged snapshot: {stderr}");
+    ensure!(!output.status.success() && stderr.contains(reason), "a damaged snapshot: {stderr}");
     Ok(())
 }

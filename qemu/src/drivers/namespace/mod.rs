@@ -29,11 +29,12 @@ const MACHINE_PORT: u16 = 50000;
 #[derive(Debug)]
 pub struct Namespace;
 
-fn segment(cluster: &Cluster) -> PathBuf {
+/// Returns the network namespace that holds the cluster's bridge.
+pub fn segment(cluster: &Cluster) -> PathBuf {
     cluster.folder.join("segment.ns")
 }
 
-fn node_namespace(cluster: &Cluster, node: &Node) -> PathBuf {
+pub fn node_namespace(cluster: &Cluster, node: &Node) -> PathBuf {
     cluster.folder.join(format!("{}.ns", node.name))
 }
 

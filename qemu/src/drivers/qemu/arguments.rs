@@ -52,6 +52,7 @@ fn machine(cluster: &Cluster, node: &Node) -> Options {
         ("-qmp", format!("unix:{},server=on,wait=off", cluster.node_file(node, "qmp").display())),
         ("-pidfile", cluster.node_file(node, "pid").display().to_string()),
     ];
+    options.extend(node.hardware.rtc_year.map(|year| ("-rtc", format!("base={year}-01-01"))));
     for n in 0..SOCKETS {
         options.push(("-object", format!("memory-backend-ram,id=memory{n},size={SOCKET_MEMORY_MIB}M")));
         options.push(("-numa", format!("node,cpus={n},memdev=memory{n}")));

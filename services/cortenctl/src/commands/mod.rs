@@ -14,6 +14,7 @@ pub(crate) mod power;
 pub(crate) mod processes;
 pub(crate) mod services;
 pub(crate) mod store;
+pub(crate) mod time;
 pub(crate) mod token;
 pub(crate) mod version;
 

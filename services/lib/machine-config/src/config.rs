@@ -1,13 +1,14 @@
 //! The types of a validated configuration.
 
 use std::collections::BTreeMap;
-use std::fmt;
 use std::net::IpAddr;
 
 use ipnet::IpNet;
 use serde_json::Value;
 
 use crate::install::Install;
+use crate::settings::Settings;
+use crate::values::Endpoint;
 
 pub mod network;
 
@@ -39,6 +40,18 @@ pub struct ControlPlane {
     /// Signs service account tokens.
     pub service_account_key: String,
     pub api_server: ApiServer,
+    /// Flags of the controller manager by name, without the leading dashes.
+    pub controller_manager_args: BTreeMap<String, String>,
+    pub scheduler: Scheduler,
+}
+
+/// Scheduler settings, which the scheduler validates at startup.
+#[derive(Debug, Clone, PartialEq, Eq, Default)]
+pub struct Scheduler {
+    /// Flags by name, without the leading dashes.
+    pub extra_args: BTreeMap<String, String>,
+    /// Fields of a KubeSchedulerConfiguration (`kubescheduler.config.k8s.io/v1`).
+    pub config: Option<Value>,
 }
 
 /// API server settings, which the API server validates at startup.
@@ -53,6 +66,8 @@ pub struct ApiServer {
     /// Fields of an EncryptionConfiguration (`apiserver.config.k8s.io/v1`); without it everything is stored in plain
     /// text.
     pub encryption_configuration: Option<Value>,
+    /// Fields of an AuthenticationConfiguration (`apiserver.config.k8s.io/v1`).
+    pub authentication_config: Option<Value>,
 }
 
 /// A PEM-encoded CA certificate and key.
@@ -74,6 +89,7 @@ pub struct Machine {
     pub network: network::Network,
     pub kubelet: Kubelet,
     pub install: Option<Install>,
+    pub settings: Settings,
 }
 
 /// Overrides of the kubelet's defaults.
@@ -114,24 +130,6 @@ pub struct Pool {
     pub name: String,
     /// CIDRs, `first-last` ranges or single addresses.
     pub addresses: Vec<String>,
-}
-
-/// A URL of the form `https://host:port`.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Endpoint {
-    /// Name or address, without brackets.
-    pub host: String,
-    pub port: u16,
-}
-
-impl fmt::Display for Endpoint {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        if self.host.contains(':') {
-            write!(f, "https://[{}]:{}", self.host, self.port)
-        } else {
-            write!(f, "https://{}:{}", self.host, self.port)
-        }
-    }
 }
 
 impl Cluster {

@@ -13,15 +13,20 @@ mod problem;
 mod read;
 mod reader;
 mod reference;
+mod settings;
 #[cfg(test)]
 mod tests;
 mod values;
 
 pub use config::network;
-pub use config::{ApiServer, Authority, Cluster, Config, ControlPlane, Endpoint, Kubelet, Machine, Pool, Role};
+pub use config::{ApiServer, Authority, Cluster, Config, ControlPlane, Kubelet, Machine, Pool, Role, Scheduler};
 pub use generate::{Cluster as NewCluster, Documents, Secrets, generate};
 pub use install::{DiskSelector, Install, InvalidSize, SizeRange};
 pub use problem::{Problem, Problems};
 pub use read::parse;
 pub use reference::reference;
-pub use values::is_token;
+pub use settings::{
+    ClientIdentity, Credentials, HostPort, Kernel, LogDestination, Mirror, MirrorEndpoint, Module, Registries,
+    Registry, RegistryTls, Settings, Time, Transport, Watchdog,
+};
+pub use values::{Endpoint, is_token};

@@ -7,10 +7,11 @@ use std::collections::BTreeMap;
 use apimachinery::yaml;
 use ipnet::IpNet;
 
-use crate::config::{ApiServer, Authority, Cluster, Config, ControlPlane, Kubelet, Machine, Pool, Role};
+use crate::config::{ApiServer, Authority, Cluster, Config, ControlPlane, Kubelet, Machine, Pool, Role, Scheduler};
 use crate::install;
 use crate::problem::{Problem, Problems};
 use crate::reader::{Field, Map, Report};
+use crate::settings;
 use crate::values::{self, Invalid};
 
 /// Parses and validates a document. `file` is only used in error messages.
@@ -40,6 +41,8 @@ struct Keys {
     etcd_ca: Option<Authority>,
     service_account: Option<String>,
     api_server: ApiServer,
+    controller_manager_args: BTreeMap<String, String>,
+    scheduler: Scheduler,
 }
 
 fn document(root: Map<'_>) -> Option<Config> {
@@ -69,6 +72,8 @@ fn control_plane_role(keys: Keys) -> Option<ControlPlane> {
         etcd_ca: keys.etcd_ca?,
         service_account_key: keys.service_account?,
         api_server: keys.api_server,
+        controller_manager_args: keys.controller_manager_args,
+        scheduler: keys.scheduler,
     })
 }
 
@@ -87,10 +92,13 @@ fn machine(map: Map<'_>, needs_key: bool) -> Option<(Machine, Option<String>)> {
     let network = map.optional("network").map(|f| network::read(f.map())).unwrap_or_default();
     let kubelet = map.optional("kubelet").map(|f| kubelet(f.map())).unwrap_or_default();
     let install = map.optional("install").and_then(|f| install::read(&f));
+    let settings = settings::read(&map);
     map.finish();
     let (ca_cert, ca_key) = ca?;
-    Some((Machine { token, ca_cert, cert_sans, network, kubelet, install }, ca_key))
+    Some((Machine { token, ca_cert, cert_sans, network, kubelet, install, settings }, ca_key))
 }
+
+const MANAGED: &str = "is managed by the system and cannot be set";
 
 /// KubeletConfiguration fields that other components depend on and that cannot be overridden.
 const MANAGED_KUBELET_FIELDS: &[&str] = &[
@@ -113,12 +121,12 @@ const MANAGED_KUBELET_FIELDS: &[&str] = &[
 
 fn kubelet(map: Map<'_>) -> Kubelet {
     let node_ip = map.optional("nodeIP").and_then(|f| f.parse(values::address));
-    let extra_args = extra_args(&map);
+    let extra_args = extra_args(&map, &[]);
     let mut extra_config = BTreeMap::new();
     if let Some(field) = map.optional("extraConfig") {
         for (name, value) in field.map().all() {
             if MANAGED_KUBELET_FIELDS.contains(&name) {
-                value.reject("is managed by the system and cannot be set");
+                value.reject(MANAGED);
             } else {
                 extra_config.insert(name.to_owned(), value.json());
             }
@@ -128,13 +136,15 @@ fn kubelet(map: Map<'_>) -> Kubelet {
     Kubelet { extra_args, extra_config, node_ip }
 }
 
-/// Reads the `extraArgs` mapping of a section.
-fn extra_args(map: &Map<'_>) -> BTreeMap<String, String> {
+/// Reads the `extraArgs` mapping of a section, which must not have any of the `managed` flags.
+fn extra_args(map: &Map<'_>, managed: &[&str]) -> BTreeMap<String, String> {
     let mut flags = BTreeMap::new();
     let Some(field) = map.optional("extraArgs") else { return flags };
     for (name, value) in field.map().all() {
         if name.is_empty() || name.starts_with('-') || name.contains(['=', '\n']) {
             value.reject("is not a valid flag name (omit the leading dashes)");
+        } else if managed.contains(&name) {
+            value.reject(MANAGED);
         } else if let Some(text) =
             value.parse(|v| if v.contains('\n') { Err("must be a single line".into()) } else { Ok(v.to_owned()) })
         {
@@ -147,13 +157,52 @@ fn extra_args(map: &Map<'_>) -> BTreeMap<String, String> {
 fn api_server(map: Map<'_>) -> ApiServer {
     let document = |name| map.optional(name).and_then(|field| field.json_mapping());
     let settings = ApiServer {
-        extra_args: extra_args(&map),
+        extra_args: extra_args(&map, &[]),
         admission_control: map.items("admissionControl").iter().map(Field::json).collect(),
         audit_policy: document("auditPolicy"),
         encryption_configuration: document("encryptionConfiguration"),
+        authentication_config: None,
     };
+    let authentication_config = map.optional("authenticationConfig").and_then(|field| {
+        // The API server would refuse to start.
+        let excluded = |flag: &&String| flag.starts_with("oidc-") || *flag == "authentication-config";
+        if let Some(flag) = settings.extra_args.keys().find(excluded) {
+            field.reject(format!("cannot be combined with the flag {flag}"));
+        }
+        field.json_mapping()
+    });
     map.finish();
-    settings
+    ApiServer { authentication_config, ..settings }
+}
+
+/// Flags of the controller manager that carry its credentials or repeat `cluster.network`.
+const MANAGED_CONTROLLER_MANAGER_FLAGS: &[&str] = &[
+    "cluster-cidr",
+    "cluster-signing-cert-file",
+    "cluster-signing-key-file",
+    "kubeconfig",
+    "root-ca-file",
+    "service-account-private-key-file",
+    "service-cluster-ip-range",
+    "use-service-account-credentials",
+];
+
+fn controller_manager(map: Map<'_>) -> BTreeMap<String, String> {
+    let flags = extra_args(&map, MANAGED_CONTROLLER_MANAGER_FLAGS);
+    map.finish();
+    flags
+}
+
+fn scheduler(map: Map<'_>) -> Scheduler {
+    let extra_args = extra_args(&map, &["config", "kubeconfig"]);
+    let config = map.optional("config").and_then(|field| {
+        if !field.json()["clientConnection"]["kubeconfig"].is_null() {
+            field.reject(format!("clientConnection.kubeconfig {MANAGED}"));
+        }
+        field.json_mapping()
+    });
+    map.finish();
+    Scheduler { extra_args, config }
 }
 
 fn cluster(map: Map<'_>, needs_keys: bool) -> Option<(Cluster, Keys)> {
@@ -172,6 +221,9 @@ fn cluster(map: Map<'_>, needs_keys: bool) -> Option<(Cluster, Keys)> {
         key
     });
     let api_server = map.optional("apiServer").map(|field| api_server(field.map())).unwrap_or_default();
+    let controller_manager_args =
+        map.optional("controllerManager").map(|field| controller_manager(field.map())).unwrap_or_default();
+    let scheduler = map.optional("scheduler").map(|field| scheduler(field.map())).unwrap_or_default();
     let (pod_subnet, service_subnet, dns_domain) = match map.optional("network") {
         Some(field) => subnets(&field),
         None => (default_net(PODS), default_net(SERVICES), DOMAIN.to_owned()),
@@ -191,7 +243,10 @@ fn cluster(map: Map<'_>, needs_keys: bool) -> Option<(Cluster, Keys)> {
         schedule_on_control_planes,
         load_balancer_pools,
     };
-    Some((cluster, Keys { machine_ca: None, cluster_ca, etcd_ca, service_account, api_server }))
+    Some((
+        cluster,
+        Keys { machine_ca: None, cluster_ca, etcd_ca, service_account, api_server, controller_manager_args, scheduler },
+    ))
 }
 
 fn pools(fields: &[Field<'_>]) -> Vec<Pool> {

@@ -4,6 +4,7 @@
 
 mod install;
 mod network;
+mod settings;
 
 use std::fmt::Write as _;
 
@@ -112,6 +113,15 @@ const SECTIONS: &[(&str, &str, &[Row])] = &[
         "`extraArgs` and `extraConfig` accept upstream's kubelet settings, except those that Corten manages.",
         KUBELET,
     ),
+    ("Time", "See [operations](operations.md#time).", settings::TIME),
+    ("Registries", "", settings::REGISTRIES),
+    (
+        "The kernel",
+        "A failure is shown on the console and in `cortenctl boot-report`, and stops nothing.",
+        settings::KERNEL,
+    ),
+    ("The watchdog", "With this section, the machine is reset if its kernel or machined hangs.", settings::WATCHDOG),
+    ("Log destinations", "See [operations](operations.md#sending-logs-to-a-server).", settings::LOGGING),
     ("The cluster", "These fields are the same on all machines of a cluster.", CLUSTER),
     ("The control plane", "Only control-plane machines have these fields.", CONTROL_PLANE),
 ];
@@ -245,7 +255,7 @@ const CONTROL_PLANE: &[Row] = &[
         "flags without leading dashes",
         Some("none"),
         "Extra API server flags.",
-        "{oidc-issuer-url: 'https://login.example.com', oidc-client-id: kubernetes}",
+        "{max-requests-inflight: '800'}",
     ),
     row(
         "cluster.apiServer.admissionControl",
@@ -268,6 +278,35 @@ const CONTROL_PLANE: &[Row] = &[
         "Fields of an EncryptionConfiguration (`apiserver.config.k8s.io/v1`). `cortenctl gen config` writes one for\n\
          Secrets. See [security](security.md#encryption-at-rest).",
         "{resources: [{resources: [secrets], providers: [{secretbox: {keys: [{name: key1, secret: 'MDEyMzQ1Njc4OWFiY2RlZjAxMjM0NTY3ODlhYmNkZWY='}]}}, {identity: {}}]}]}",
+    ),
+    row(
+        "cluster.apiServer.authenticationConfig",
+        "mapping",
+        Some("none"),
+        "Fields of an AuthenticationConfiguration (`apiserver.config.k8s.io/v1`), for OpenID Connect providers. It\n\
+         excludes the `oidc-*` flags.",
+        "{jwt: [{issuer: {url: 'https://login.example.com', audiences: [kubernetes]}, claimMappings: {username: {claim: sub, prefix: 'oidc:'}}}]}",
+    ),
+    row(
+        "cluster.controllerManager.extraArgs",
+        "flags without leading dashes",
+        Some("none"),
+        "Extra controller manager flags, except those for its credentials and the cluster's subnets.",
+        "{node-monitor-grace-period: 30s}",
+    ),
+    row(
+        "cluster.scheduler.extraArgs",
+        "flags without leading dashes",
+        Some("none"),
+        "Extra scheduler flags, except `config` and `kubeconfig`.",
+        "{bind-address: 0.0.0.0}",
+    ),
+    row(
+        "cluster.scheduler.config",
+        "mapping",
+        Some("none"),
+        "Fields of a KubeSchedulerConfiguration (`kubescheduler.config.k8s.io/v1`).",
+        "{percentageOfNodesToScore: 100}",
     ),
 ];
 

@@ -7,8 +7,6 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use ipnet::IpNet;
 
-use crate::config::Endpoint;
-
 /// The fault in a value, as a phrase that follows the quoted value: "is not an address".
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Invalid(String);
@@ -114,6 +112,24 @@ pub(crate) fn interface(text: &str) -> Result<String, Invalid> {
         && text != ".."
         && text.bytes().all(|b| b.is_ascii_graphic() && b != b'/' && b != b':');
     if is_valid { Ok(text.to_owned()) } else { Err("is not an interface name".into()) }
+}
+
+/// A URL of the form `https://host:port`.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Endpoint {
+    /// Name or address, without brackets.
+    pub host: String,
+    pub port: u16,
+}
+
+impl fmt::Display for Endpoint {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        if self.host.contains(':') {
+            write!(f, "https://[{}]:{}", self.host, self.port)
+        } else {
+            write!(f, "https://{}:{}", self.host, self.port)
+        }
+    }
 }
 
 pub(crate) fn endpoint(text: &str) -> Result<Endpoint, Invalid> {

@@ -14,6 +14,7 @@ mod power;
 mod processes;
 mod services;
 mod store;
+mod time;
 pub(crate) mod tls;
 mod tokens;
 mod version;
@@ -262,6 +263,11 @@ impl MachineService for Api {
     async fn boot_report(&self, request: Request<BootReportRequest>) -> Result<Response<BootReportResponse>, Status> {
         self.admin(&request)?;
         boot_report::call(&self.machine).await.map(Response::new)
+    }
+
+    async fn time(&self, request: Request<TimeRequest>) -> Result<Response<TimeResponse>, Status> {
+        self.admin(&request)?;
+        Ok(Response::new(time::call(&self.machine)))
     }
 
     async fn store_members(&self, request: Request<StoreRequest>) -> Result<Response<StoreMembersResponse>, Status> {

@@ -203,7 +203,12 @@ async fn run_restore(machine: &Machine, file: &Path, fresh: &Path) -> Result<(),
     if output.status.success() {
         return Ok(());
     }
-    Err(Status::invalid_argument(String::from_utf8_lossy(&output.stderr).trim().to_owned()))
+    let message = String::from_utf8_lossy(&output.stderr);
+    // The store's text is etcd's, which suggests a flag that cortenctl does not have.
+    if message.contains("--skip-hash-check") {
+        return Err(Status::invalid_argument("the file ends without a checksum: it is truncated, or not a snapshot"));
+    }
+    Err(Status::invalid_argument(message.trim()))
 }
 
 #[cfg(test)]

@@ -1,0 +1,107 @@
+//! The rows for time, registries, kernel, watchdog and logging.
+
+use super::{Row, row};
+
+pub(super) const TIME: &[Row] = &[
+    row("machine.time.disabled", "boolean", Some("`false`"), "Turns the NTP client off.", "false"),
+    row(
+        "machine.time.servers",
+        "list of `host` or `host:port`",
+        Some("from DHCP, else `time.cloudflare.com`"),
+        "NTP servers. A majority of those that answer must agree, so list one, or at least three.",
+        "[ntp1.example.com, ntp2.example.com, 192.0.2.123]",
+    ),
+    row(
+        "machine.time.bootTimeout",
+        "duration up to `1h`",
+        Some("`1m`"),
+        "The longest wait for a server when the machine boots with a clock that is known to be wrong. With a\n\
+         plausible clock it does not wait.",
+        "5m",
+    ),
+];
+
+pub(super) const REGISTRIES: &[Row] = &[
+    row(
+        "machine.registries.mirrors",
+        "mapping",
+        Some("none"),
+        "Mirrors by the registry in an image's name. `*` stands for every registry without an entry.\n\
+         - `endpoints`: `https://` or `http://` URLs, tried in order; required.\n\
+         - `overridePath`: use each URL's path as it is, without appending `/v2`.\n\
+         - `skipFallback`: do not try the registry itself after the endpoints.",
+        "{docker.io: {endpoints: ['https://mirror.example.com'], skipFallback: true}}",
+    ),
+    row(
+        "machine.registries.config",
+        "mapping",
+        Some("none"),
+        "Settings by the `host` or `host:port` that is contacted, written as in the endpoint or the image's name.\n\
+         - `auth.username` and `auth.password`, or `auth.identityToken`: credentials for this host and the token\n  \
+           service that it names. A pod's `imagePullSecrets` take precedence.\n\
+         - `tls.ca`: additional certificate authorities, as PEM in base64.\n\
+         - `tls.clientIdentity.crt` and `tls.clientIdentity.key`: a client certificate, as PEM in base64.\n\
+         - `tls.insecureSkipVerify`: accept any server certificate.",
+        "{mirror.example.com: {auth: {username: nodes, password: secret}}}",
+    ),
+];
+
+pub(super) const KERNEL: &[Row] = &[
+    row(
+        "machine.sysctls",
+        "mapping of strings",
+        Some("none"),
+        "Kernel parameters. A removed one gets its earlier value back. Write a dot in an interface's name as a slash.",
+        "{vm.swappiness: '10', net.ipv4.conf.eth0/7.proxy_arp: '1'}",
+    ),
+    row(
+        "machine.kernel.modules",
+        "list",
+        Some("none"),
+        "Modules to load, in order. A removed one stays loaded until the next boot.",
+        "[{name: nf_conntrack}]",
+    ),
+    row("machine.kernel.modules[].name", "name", None, "A module of the image.", "nbd"),
+    row(
+        "machine.kernel.modules[].parameters",
+        "list of `key=value`",
+        Some("none"),
+        "Its parameters. A module that is already loaded accepts only those that can change at run time.",
+        "[nbds_max=32]",
+    ),
+];
+
+pub(super) const WATCHDOG: &[Row] = &[
+    row("machine.watchdog.device", "path", Some("`/dev/watchdog0`"), "The timer's device.", "/dev/watchdog0"),
+    row(
+        "machine.watchdog.timeout",
+        "duration from `10s` to `1h`",
+        Some("`1m`"),
+        "The time without a sign of life after which the machine is reset. Some hardware takes up to twice as long.",
+        "2m",
+    ),
+];
+
+pub(super) const LOGGING: &[Row] = &[
+    row(
+        "machine.logging.destinations",
+        "list",
+        Some("none"),
+        "Servers that receive the logs of the services and the kernel.",
+        "[{endpoint: 'tcp://logs.example.com:5170'}]",
+    ),
+    row(
+        "machine.logging.destinations[].endpoint",
+        "`tcp://host:port` or `udp://host:port`",
+        None,
+        "The server's address. The connection is not encrypted.",
+        "tcp://logs.example.com:5170",
+    ),
+    row(
+        "machine.logging.destinations[].format",
+        "`json_lines`",
+        Some("`json_lines`"),
+        "One JSON object per line or datagram, with the fields `time`, `host`, `service` and `msg`.",
+        "json_lines",
+    ),
+];

@@ -1,0 +1,70 @@
+//! The sections of `machine` that configure the host: time, registries, kernel, watchdog and logging.
+
+mod address;
+mod kernel;
+mod logging;
+mod registries;
+#[cfg(test)]
+mod tests;
+mod time;
+mod watchdog;
+
+use std::ops::RangeInclusive;
+use std::time::Duration;
+
+use apimachinery::duration;
+
+pub use address::HostPort;
+pub use kernel::{Kernel, Module};
+pub use logging::{LogDestination, Transport};
+pub use registries::{ClientIdentity, Credentials, Mirror, MirrorEndpoint, Registries, Registry, RegistryTls};
+pub use time::Time;
+pub use watchdog::Watchdog;
+
+use crate::reader::{Field, Map};
+
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Settings {
+    pub time: Time,
+    pub registries: Registries,
+    pub kernel: Kernel,
+    pub watchdog: Option<Watchdog>,
+    pub log_destinations: Vec<LogDestination>,
+}
+
+pub(crate) fn read(machine: &Map<'_>) -> Settings {
+    let section = |name| machine.optional(name).map(|field| field.map());
+    Settings {
+        time: section("time").map(time::read).unwrap_or_default(),
+        registries: section("registries").map(registries::read).unwrap_or_default(),
+        kernel: kernel::read(machine),
+        watchdog: section("watchdog").map(watchdog::read),
+        log_destinations: section("logging").map(logging::read).unwrap_or_default(),
+    }
+}
+
+/// Reads a duration such as `90s` whose seconds lie in `range`.
+fn duration(field: &Field<'_>, range: RangeInclusive<u64>) -> Option<Duration> {
+    field.parse(|text| {
+        let value = duration::parse(text).map_err(|_| "is not a duration such as 90s or 5m")?;
+        let [shortest, longest] = [range.start(), range.end()].map(|seconds| Duration::from_secs(*seconds));
+        if !(shortest..=longest).contains(&value) {
+            return Err(
+                format!("must be from {} to {}", duration::to_text(shortest), duration::to_text(longest)).into()
+            );
+        }
+        Ok(value)
+    })
+}
+
+/// Reads each item of a list, rejecting those that repeat an earlier one.
+fn distinct<T: PartialEq>(fields: &[Field<'_>], read: impl Fn(&Field<'_>) -> Option<T>) -> Vec<T> {
+    let mut items = Vec::new();
+    for field in fields {
+        match read(field) {
+            Some(item) if items.contains(&item) => field.reject("is listed twice"),
+            item => items.extend(item),
+        }
+    }
+    items
+}

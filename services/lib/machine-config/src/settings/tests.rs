@@ -1,0 +1,84 @@
+use std::time::Duration;
+
+use super::Settings;
+use crate::{Problems, parse};
+
+const PEM: &str = "LS0tLS1CRUdJTiBDRVJUSUZJQ0FURS0tLS0tCg==";
+
+/// Parses a worker's document with one more line, the fifth, in `machine`, and one more, the tenth, in `cluster`.
+fn with(machine: &str, cluster: &str) -> Result<Settings, Problems> {
+    let text = format!(
+        "version: v1\nmachine:\n  type: worker\n  ca: {{crt: {PEM}}}\n  {machine}\n\
+         cluster:\n  name: demo\n  endpoint: https://h:6443\n  ca: {{crt: {PEM}}}\n  {cluster}\n"
+    );
+    parse("c", &text).map(|config| config.machine.settings)
+}
+
+#[test]
+fn defaults_need_no_section() {
+    let settings = with("", "").unwrap();
+    assert!(!settings.time.disabled && settings.time.servers.is_empty() && settings.watchdog.is_none());
+    let watchdog = with("watchdog: {}", "").unwrap().watchdog.unwrap();
+    assert_eq!((watchdog.device.as_str(), watchdog.timeout), ("/dev/watchdog0", Duration::from_secs(60)));
+}
+
+#[test]
+fn time_servers_may_have_a_port() {
+    let time = with("time: {servers: [a.example, '192.0.2.1:1123', 'fd00::1', '[fd00::1]:5']}", "").unwrap().time;
+    let servers: Vec<String> = time.servers.iter().map(ToString::to_string).collect();
+    assert_eq!(servers, ["a.example:123", "192.0.2.1:1123", "[fd00::1]:123", "[fd00::1]:5"]);
+}
+
+/// A line of `machine`, and the beginning of its error after `machine.`.
+const WRONG: &[(&str, &str)] = &[
+    ("time: {servers: ['ntp://a']}", "time.servers[0]: \"ntp://a\" is not a host or host:port"),
+    ("time: {servers: ['a:0']}", "time.servers[0]: \"a:0\" is not a host"),
+    ("time: {servers: [a, 'a:123']}", "time.servers[1]: is listed twice"),
+    ("time: {bootTimeout: soon}", "time.bootTimeout: \"soon\" is not a duration"),
+    ("time: {bootTimeout: 2h}", "time.bootTimeout: \"2h\" must be from 0s to 1h0m0s"),
+    ("time: {server: a}", "time.server: unknown field"),
+    ("registries: {mirrors: {'https://a': {endpoints: ['https://b']}}}", "registries.mirrors.https://a: is not a reg"),
+    ("registries: {mirrors: {'..': {endpoints: ['https://b']}}}", "registries.mirrors...: is not a registry's"),
+    ("registries: {mirrors: {a.io: {}}}", "registries.mirrors.a.io.endpoints: is required"),
+    ("registries: {mirrors: {a.io: {endpoints: []}}}", "registries.mirrors.a.io.endpoints: must not be empty"),
+    ("registries: {mirrors: {a: {endpoints: [b]}}}", "registries.mirrors.a.endpoints[0]: is not of the form"),
+    ("registries: {mirrors: {a: {endpoints: ['https://u:p@b']}}}", "registries.mirrors.a.endpoints[0]: is not of"),
+    ("registries: {mirrors: {a: {endpoints: ['http://b', 'http://b']}}}", "registries.mirrors.a.endpoints[1]: is list"),
+    ("registries: {config: {'*': {}}}", "registries.config.*: is not a registry's host"),
+    ("registries: {config: {docker.io: {}, registry-1.docker.io: {}}}", "registries.config.registry-1.docker.io: is l"),
+    ("registries: {config: {a: {auth: {username: u}}}}", "registries.config.a.auth: needs either username and"),
+    ("registries: {config: {a: {auth: {identityToken: \"\\e\"}}}}", "registries.config.a.auth.identityToken: must not"),
+    ("registries: {config: {a: {tls: {ca: '!'}}}}", "registries.config.a.tls.ca: is not base64"),
+    ("sysctls: {swappiness: '1'}", "sysctls.swappiness: is not the name of a sysctl"),
+    ("sysctls: {vm.//.x: '1'}", "sysctls.vm.//.x: is not the name of a sysctl"),
+    ("sysctls: {vm.swappiness: 1}", "sysctls.vm.swappiness: expected a string, found the number 1"),
+    ("kernel: {modules: [{name: -r}]}", "kernel.modules[0].name: \"-r\" is not a module name"),
+    ("kernel: {modules: [{name: a, parameters: ['b=1 c=2']}]}", "kernel.modules[0].parameters[0]: \"b=1 c=2\" is not"),
+    ("kernel: {modules: [{name: a-b}, {name: a_b}]}", "kernel.modules[1]: module \"a_b\" is listed twice"),
+    ("watchdog: {device: /dev/sda}", "watchdog.device: \"/dev/sda\" is not a watchdog device"),
+    ("watchdog: {timeout: 1s}", "watchdog.timeout: \"1s\" must be from 10s to 1h0m0s"),
+    ("logging: {destinations: [{endpoint: 'tcp://a'}]}", "logging.destinations[0].endpoint: \"tcp://a\" is not of"),
+    ("logging: {destinations: [{endpoint: 'udp://a:1', format: syslog}]}", "logging.destinations[0].format: \"sys"),
+];
+
+/// A line of `cluster`, and the beginning of its error after `cluster.`.
+const WRONG_IN_CLUSTER: &[(&str, &str)] = &[
+    ("controllerManager: {extraArgs: {cluster-cidr: x}}", "controllerManager.extraArgs.cluster-cidr: is managed by"),
+    ("scheduler: {extraArgs: {config: /x}}", "scheduler.extraArgs.config: is managed by the system"),
+    ("scheduler: {config: []}", "scheduler.config: expected a mapping, found a list"),
+    ("scheduler: {config: {clientConnection: {kubeconfig: /x}}}", "scheduler.config: clientConnection.kubeconfig is"),
+    (
+        "apiServer: {authenticationConfig: {}, extraArgs: {oidc-client-id: x}}",
+        "apiServer.authenticationConfig: cannot be combined with the flag oidc-client-id",
+    ),
+];
+
+#[test]
+fn wrong_values_are_reported_with_line_and_path() {
+    let machine = WRONG.iter().map(|(line, error)| (with(line, ""), format!("c:5: machine.{error}")));
+    let cluster = WRONG_IN_CLUSTER.iter().map(|(line, error)| (with("", line), format!("c:10: cluster.{error}")));
+    for (outcome, expected) in machine.chain(cluster) {
+        let problems = outcome.expect_err(&expected);
+        assert!(problems.list.len() == 1 && problems.to_string().starts_with(&expected), "{problems}\n{expected}");
+    }
+}

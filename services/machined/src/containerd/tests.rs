@@ -1,0 +1,61 @@
+use machine_config::{ClientIdentity, Registry};
+
+use super::*;
+
+fn mirror(hosts: &[&str], skip_fallback: bool) -> Mirror {
+    let endpoint = |host: &&str| MirrorEndpoint { url: format!("https://{host}/x"), host: (*host).to_owned() };
+    Mirror { endpoints: hosts.iter().map(endpoint).collect(), override_path: skip_fallback, skip_fallback }
+}
+
+fn registries() -> Registries {
+    let client_identity = Some(ClientIdentity { cert: "CERT".into(), key: "KEY".into() });
+    let private = Registry {
+        auth: Some(Credentials::Password { username: "u".into(), password: "p\"\\\n".into() }),
+        tls: Some(RegistryTls { ca: Some("CA".into()), client_identity, insecure_skip_verify: false }),
+    };
+    let hub = Registry {
+        auth: Some(Credentials::IdentityToken("t".into())),
+        tls: Some(RegistryTls { ca: None, client_identity: None, insecure_skip_verify: true }),
+    };
+    Registries {
+        mirrors: [("*".into(), mirror(&["all"], false)), ("a.io".into(), mirror(&["one", "two:5000"], true))].into(),
+        config: [("two:5000".into(), private), ("registry-1.docker.io".into(), hub)].into(),
+    }
+}
+
+fn file(path: &str) -> Entry {
+    files(&registries()).into_iter().find(|entry| entry.path == path).expect(path)
+}
+
+#[test]
+fn without_fallback_the_last_endpoint_is_the_server() {
+    let expected = r#"server = "https://two:5000/x"
+capabilities = ["pull", "resolve"]
+override_path = true
+ca = "/run/containerd/tls/two:5000/ca.crt"
+client = [["/run/containerd/tls/two:5000/client.crt", "/run/containerd/tls/two:5000/client.key"]]
+
+[host]
+
+[host."https://one/x"]
+capabilities = ["pull", "resolve"]
+override_path = true
+"#;
+    assert_eq!(file("/run/containerd/certs.d/a.io/hosts.toml").content, expected);
+}
+
+#[test]
+fn tls_settings_do_not_hide_the_mirror_for_all_registries() {
+    let all = "\n[host]\n\n[host.\"https://all/x\"]\ncapabilities = [\"pull\", \"resolve\"]\n";
+    assert_eq!(file("/run/containerd/certs.d/_default/hosts.toml").content, all);
+    assert_eq!(file("/run/containerd/certs.d/docker.io/hosts.toml").content, format!("skip_verify = true\n{all}"));
+}
+
+#[test]
+fn credentials_are_bound_to_their_host_and_kept_secret() {
+    let config = file(CONFIG);
+    assert!(config.secret && file("/run/containerd/tls/two:5000/client.key").secret);
+    assert!(config.content.contains(&format!("config_path = \"{HOSTS}\"")));
+    assert!(config.content.contains("configs.\"registry-1.docker.io\".auth]\nidentitytoken = \"t\"\n"));
+    assert!(config.content.ends_with("configs.\"two:5000\".auth]\nusername = \"u\"\npassword = \"p\\\"\\\\\\n\"\n"));
+}

@@ -1,0 +1,125 @@
+//! Loads the configured kernel modules and sets the sysctls. A failure is reported by name and stops nothing else.
+
+use std::collections::BTreeMap;
+use std::process::Stdio;
+use std::sync::Arc;
+use std::time::Duration;
+
+use machine_config::{Config, Module};
+use tokio::sync::watch;
+
+use crate::files;
+use crate::machine::Machine;
+
+/// The values that the configured sysctls had before. The file outlasts machined but not the kernel.
+const ORIGINALS: &str = "/run/corten/sysctls.json";
+const MODPROBE_TIMEOUT: Duration = Duration::from_secs(60);
+
+#[derive(Debug, thiserror::Error)]
+enum Error {
+    #[error("the machine shares its host's kernel")]
+    SharedKernel,
+    #[error("{0}")]
+    Sysctl(#[from] linux::Error),
+    #[error("modprobe: {0}")]
+    Spawn(#[from] std::io::Error),
+    #[error("modprobe did not finish in time")]
+    Timeout(#[from] tokio::time::error::Elapsed),
+    #[error("{0}")]
+    Modprobe(String),
+}
+
+type Failures = Vec<(String, Error)>;
+
+/// Applies later configurations. The first one is applied by the boot sequence, before the services start.
+pub(crate) async fn run(machine: Arc<Machine>, mut config: watch::Receiver<Arc<Config>>) {
+    while config.changed().await.is_ok() {
+        let config = config.borrow_and_update().clone();
+        load_modules(&machine, &config).await;
+        set_sysctls(&machine, &config);
+    }
+}
+
+pub(crate) async fn load_modules(machine: &Machine, config: &Config) {
+    let modules = &config.machine.settings.kernel.modules;
+    let mut failures = Failures::new();
+    for module in modules {
+        if let Err(error) = load(machine, module).await {
+            failures.push((module.name.clone(), error));
+        }
+    }
+    report(machine, "kernel modules", modules.len(), &failures);
+}
+
+async fn load(machine: &Machine, module: &Module) -> Result<(), Error> {
+    if !machine.owns_kernel {
+        return Err(Error::SharedKernel);
+    }
+    let mut modprobe = tokio::process::Command::new(machine.paths.at("/sbin/modprobe"));
+    modprobe.arg(&module.name).args(&module.parameters).stdin(Stdio::null()).kill_on_drop(true);
+    let output = tokio::time::timeout(MODPROBE_TIMEOUT, modprobe.output()).await??;
+    match String::from_utf8_lossy(&output.stderr).trim() {
+        _ if output.status.success() => Ok(()),
+        "" => Err(Error::Modprobe(format!("modprobe: {}", output.status))),
+        message => Err(Error::Modprobe(message.to_owned())),
+    }
+}
+
+/// Sets the configured sysctls, and restores those that an earlier configuration had set.
+pub(crate) fn set_sysctls(machine: &Machine, config: &Config) {
+    let wanted = &config.machine.settings.kernel.sysctls;
+    let mut originals = read_originals(machine);
+    for name in wanted.keys() {
+        // A sysctl that cannot be read, such as vm.drop_caches, has no value to restore.
+        if let (false, Ok(value)) = (originals.contains_key(name), linux::sysctl::get(name)) {
+            originals.insert(name.clone(), value);
+        }
+    }
+    write_originals(machine, &originals);
+    let removed = originals.iter().filter(|(name, _)| !wanted.contains_key(*name));
+    let failed = |(name, value): (&String, &String)| Some((name.clone(), set(machine, name, value).err()?));
+    let failures: Failures = removed.chain(wanted).filter_map(failed).collect();
+    originals.retain(|name, _| wanted.contains_key(name));
+    write_originals(machine, &originals);
+    report(machine, "sysctls", wanted.len(), &failures);
+}
+
+fn set(machine: &Machine, name: &str, value: &str) -> Result<(), Error> {
+    if linux::sysctl::get(name).is_ok_and(|current| current == value) {
+        return Ok(());
+    }
+    // In a network namespace, the kernel offers only those of `net` for writing that stay within it.
+    if !machine.owns_kernel && !name.starts_with("net.") {
+        return Err(Error::SharedKernel);
+    }
+    // Without the line break, an empty value would not be written at all.
+    Ok(linux::sysctl::set(name, &format!("{value}\n"))?)
+}
+
+/// Shows failures on the console. The first outcome of a stage also goes into the boot report.
+fn report(machine: &Machine, stage: &str, count: usize, failures: &Failures) {
+    let lines: Vec<String> = failures.iter().map(|(name, error)| format!("{name}: {error}")).collect();
+    for line in &lines {
+        machine.console_warn(&format!("{stage}: {line}"));
+    }
+    if count == 0 || machine.stages.list().iter().any(|earlier| earlier.name == stage) {
+        return;
+    }
+    if lines.is_empty() {
+        machine.stages.done(stage, format!("{count} applied"));
+    } else {
+        machine.stages.failed(stage, lines.join("; "));
+    }
+}
+
+fn read_originals(machine: &Machine) -> BTreeMap<String, String> {
+    let json = std::fs::read(machine.paths.at(ORIGINALS)).ok();
+    json.and_then(|json| serde_json::from_slice(&json).ok()).unwrap_or_default()
+}
+
+fn write_originals(machine: &Machine, originals: &BTreeMap<String, String>) {
+    let json = serde_json::json!(originals).to_string();
+    if let Err(error) = files::replace(&machine.paths.at(ORIGINALS), json.as_bytes(), true, false) {
+        tracing::warn!("{error}");
+    }
+}

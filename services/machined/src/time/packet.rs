@@ -1,0 +1,100 @@
+//! NTP packets in client mode (RFC 5905, sections 7 and 8). Pure.
+
+use jiff::{SignedDuration, Timestamp};
+use linux::clock::Leap;
+
+/// The size of a packet without extensions.
+pub(super) const LENGTH: usize = 48;
+/// Seconds from 1900, NTP's epoch, to 1970.
+const UNIX_EPOCH: i128 = 2_208_988_800;
+const NANOS: i128 = 1_000_000_000;
+const CLIENT: u8 = 3;
+const SERVER: u8 = 4;
+/// Offsets of the three timestamps that a client uses.
+const ORIGIN: usize = 24;
+const RECEIVE: usize = 32;
+const TRANSMIT: usize = 40;
+/// A lower bound for the round trip, so that good servers on a fast network do not contradict each other.
+const MIN_DELAY: SignedDuration = SignedDuration::from_millis(10);
+/// A server that may be further off than this is of no use.
+const MAX_DISTANCE: SignedDuration = SignedDuration::from_secs(5);
+
+/// One measurement of the local clock against a server.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) struct Sample {
+    /// Positive if the local clock is behind.
+    pub(super) offset: SignedDuration,
+    /// The root distance, which bounds the error of `offset`.
+    pub(super) distance: SignedDuration,
+    pub(super) stratum: u8,
+    /// A leap second at the end of this month.
+    pub(super) leap: Option<Leap>,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
+pub(super) enum Rejection {
+    /// The packet may be forged or late, so the real reply can still come.
+    #[error("not a reply to the request")]
+    Unrelated,
+    #[error("the server denies access")]
+    Denied,
+    #[error("the server asks for fewer requests")]
+    RateExceeded,
+    #[error("the server is not synchronized")]
+    Unsynchronized,
+    #[error("the server's time is too uncertain")]
+    Distant,
+}
+
+/// Builds a request. A random `nonce` in place of the time hides the local clock and makes replies hard to forge.
+pub(super) fn request(nonce: u64) -> [u8; LENGTH] {
+    let mut packet = [0; LENGTH];
+    packet[0] = (4 << 3) | CLIENT;
+    packet[TRANSMIT..].copy_from_slice(&nonce.to_be_bytes());
+    packet
+}
+
+/// Evaluates the reply to a request that was `sent` at that local time and answered after `round_trip`.
+pub(super) fn evaluate(
+    reply: &[u8; LENGTH],
+    nonce: u64,
+    sent: Timestamp,
+    round_trip: SignedDuration,
+) -> Result<Sample, Rejection> {
+    let number = |at: usize, length: usize| reply[at..at + length].iter().fold(0, |n, b| (n << 8) | u64::from(*b));
+    let (leap, version, mode, stratum) = (reply[0] >> 6, (reply[0] >> 3) & 7, reply[0] & 7, reply[1]);
+    if mode != SERVER || !(3..=4).contains(&version) || number(ORIGIN, 8) != nonce {
+        return Err(Rejection::Unrelated);
+    }
+    let (received, transmitted) = (number(RECEIVE, 8), number(TRANSMIT, 8));
+    // With stratum 0, the reference ID is a kiss code.
+    match (stratum, &reply[12..16]) {
+        (0, b"DENY" | b"RSTR") => return Err(Rejection::Denied),
+        (0, b"RATE") => return Err(Rejection::RateExceeded),
+        (1..=15, _) if leap != 3 && received != 0 && transmitted != 0 => {}
+        _ => return Err(Rejection::Unsynchronized),
+    }
+    let delay = round_trip - between(received, transmitted);
+    let [root_delay, root_dispersion] = [4, 8].map(|at| between(0, number(at, 4) << 16));
+    let distance = (root_delay + delay.abs()).max(MIN_DELAY) / 2 + root_dispersion;
+    if distance > MAX_DISTANCE {
+        return Err(Rejection::Distant);
+    }
+    let leap = match leap {
+        1 => Some(Leap::Insert),
+        2 => Some(Leap::Delete),
+        _ => None,
+    };
+    Ok(Sample { offset: between(timestamp(sent), received) - delay / 2, distance, stratum, leap })
+}
+
+/// Converts to seconds since 1900 in 32.32 fixed point, which wrap around in 2036.
+pub(super) fn timestamp(time: Timestamp) -> u64 {
+    (((time.as_nanosecond() + UNIX_EPOCH * NANOS) << 32) / NANOS) as u64
+}
+
+/// Subtracts two timestamps. The result is right across eras if they are less than 68 years apart.
+fn between(earlier: u64, later: u64) -> SignedDuration {
+    let fixed_point = i128::from(later.wrapping_sub(earlier).cast_signed());
+    SignedDuration::from_nanos(((fixed_point * NANOS) >> 32) as i64)
+}

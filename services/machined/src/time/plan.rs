@@ -1,0 +1,109 @@
+//! Decisions about the clock: its floor at boot, which server to believe, and how to correct it. Pure.
+
+use std::ops::RangeInclusive;
+use std::time::Duration;
+
+use jiff::tz::TimeZone;
+use jiff::{SignedDuration, Timestamp};
+use linux::clock::{Correction, Leap};
+
+use super::packet::Sample;
+
+/// Larger offsets are stepped. The kernel slews at most half a second.
+const STEP_THRESHOLD: SignedDuration = SignedDuration::from_millis(400);
+/// Below this offset the polling interval grows, above it shrinks.
+const STEADY: SignedDuration = SignedDuration::from_millis(25);
+pub(super) const MIN_POLL: Duration = Duration::from_secs(32);
+pub(super) const MAX_POLL: Duration = Duration::from_secs(1024);
+/// Seconds by which `cortenctl gen config` backdates a CA.
+const BACKDATED: i64 = 24 * 3600;
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Plausibility {
+    Plausible,
+    /// The clock is behind, and it is at least this Unix time.
+    Behind(i64),
+    /// The clock is past the end of a CA's life.
+    Ahead,
+}
+
+/// Compares the clock with the period in which all CAs are valid and the last synchronized time, all in Unix seconds.
+pub(super) fn plausibility(now: i64, authorities: RangeInclusive<i64>, stored: Option<i64>) -> Plausibility {
+    let stored = stored.filter(|time| authorities.contains(time));
+    if now < stored.unwrap_or(*authorities.start()) {
+        // Before the CAs were really made, the administrator's certificate is not valid yet.
+        Plausibility::Behind(stored.unwrap_or(authorities.start() + BACKDATED))
+    } else if now > *authorities.end() {
+        Plausibility::Ahead
+    } else {
+        Plausibility::Plausible
+    }
+}
+
+/// Returns the index of the most precise sample among a majority whose error intervals overlap (Marzullo's algorithm).
+pub(super) fn select(samples: &[Sample]) -> Option<usize> {
+    let agreeing = |point: SignedDuration| -> Vec<usize> {
+        (0..samples.len()).filter(|i| (samples[*i].offset - point).abs() <= samples[*i].distance).collect()
+    };
+    // The largest overlap begins at the lower end of some interval.
+    let largest = samples.iter().map(|sample| agreeing(sample.offset - sample.distance)).max_by_key(Vec::len)?;
+    if largest.len() * 2 <= samples.len() {
+        return None;
+    }
+    largest.into_iter().min_by_key(|i| samples[*i].distance)
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Action {
+    Step,
+    Slew,
+    /// Ignore the sample, unless the next one confirms it.
+    Wait,
+}
+
+/// The state of the clock discipline between two polls.
+#[derive(Debug)]
+pub(super) struct Discipline {
+    pub(super) interval: Duration,
+    /// True if the last sample agreed with the clock, or the clock was set by it.
+    is_trusted: bool,
+}
+
+impl Discipline {
+    pub(super) fn new() -> Self {
+        Self { interval: MIN_POLL, is_trusted: false }
+    }
+
+    /// Decides how to correct an offset, and adapts the polling interval.
+    pub(super) fn update(&mut self, offset: SignedDuration) -> Action {
+        if offset.abs() > STEP_THRESHOLD {
+            self.interval = MIN_POLL;
+            self.is_trusted = !self.is_trusted;
+            return if self.is_trusted { Action::Step } else { Action::Wait };
+        }
+        let interval = if self.is_trusted && offset.abs() < STEADY { self.interval * 2 } else { self.interval / 2 };
+        *self = Self { interval: interval.clamp(MIN_POLL, MAX_POLL), is_trusted: true };
+        Action::Slew
+    }
+
+    /// Describes the remaining `offset` to the kernel.
+    pub(super) fn correction(&self, sample: &Sample, offset: SignedDuration, now: Timestamp) -> Correction {
+        Correction {
+            offset_nanos: nanos(offset),
+            error: sample.distance.unsigned_abs(),
+            interval: self.interval,
+            leap: leap_today(sample.leap, now),
+        }
+    }
+}
+
+/// Servers may announce a leap second all month, but the kernel applies it at the next midnight.
+pub(super) fn leap_today(announced: Option<Leap>, now: Timestamp) -> Option<Leap> {
+    let today = now.to_zoned(TimeZone::UTC).date();
+    announced.filter(|_| today == today.last_of_month())
+}
+
+/// Converts to nanoseconds, saturating at 292 years.
+pub(super) fn nanos(offset: SignedDuration) -> i64 {
+    offset.as_nanos().clamp(i64::MIN.into(), i64::MAX.into()) as i64
+}

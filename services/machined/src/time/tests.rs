@@ -1,0 +1,166 @@
+use linux::clock::Leap;
+use tokio::net::UdpSocket;
+
+use super::packet::{LENGTH, Rejection, evaluate, request, timestamp};
+use super::plan::{MAX_POLL, MIN_POLL, Plausibility, leap_today, plausibility, select};
+use super::*;
+
+fn millis(count: i64) -> SignedDuration {
+    SignedDuration::from_millis(count)
+}
+
+/// The reply of a server of stratum 2 that answers at once.
+fn reply(request: &[u8; LENGTH], time: Timestamp) -> [u8; LENGTH] {
+    let mut reply = [0; LENGTH];
+    reply[..2].copy_from_slice(&[0x24, 2]);
+    reply[24..32].copy_from_slice(&request[40..]);
+    reply[32..40].copy_from_slice(&timestamp(time).to_be_bytes());
+    reply.copy_within(32..40, 40);
+    reply
+}
+
+#[test]
+fn the_offset_is_right_in_any_era() {
+    for (local, server) in [
+        ("2026-01-01T00:00:00Z", "2026-01-01T00:00:01.5Z"),
+        ("2000-01-01T00:00:00Z", "2026-01-01T00:00:00Z"),
+        ("2036-02-07T06:28:00Z", "2036-02-07T06:29:00Z"),
+        ("2060-01-01T00:00:00Z", "2026-01-01T00:00:00Z"),
+    ] {
+        let (local, server): (Timestamp, Timestamp) = (local.parse().unwrap(), server.parse().unwrap());
+        let sample = evaluate(&reply(&request(7), server + millis(20)), 7, local, millis(40)).unwrap();
+        let error = sample.offset - server.duration_since(local);
+        assert!(error.abs() < SignedDuration::from_micros(1), "{local} {server}: {error}");
+        assert_eq!(sample.distance, millis(20));
+    }
+}
+
+#[test]
+fn unusable_replies_are_rejected() {
+    let now = Timestamp::now();
+    let kiss = |code: &[u8]| [&[0xe4, 0][..], &[0; 10], code].concat();
+    for (at, bytes, expected) in [
+        (31, vec![8], Rejection::Unrelated),
+        (0, vec![0x23], Rejection::Unrelated),
+        (0, vec![0x0c], Rejection::Unrelated),
+        (0, vec![0xe4], Rejection::Unsynchronized),
+        (1, vec![16], Rejection::Unsynchronized),
+        (40, vec![0; 8], Rejection::Unsynchronized),
+        (0, kiss(b"INIT"), Rejection::Unsynchronized),
+        (0, kiss(b"DENY"), Rejection::Denied),
+        (0, kiss(b"RATE"), Rejection::RateExceeded),
+        (0, [kiss(b"DENY"), vec![0; 16]].concat(), Rejection::Unrelated),
+        (8, vec![0, 6], Rejection::Distant),
+    ] {
+        let mut packet = reply(&request(7), now);
+        packet[at..at + bytes.len()].copy_from_slice(&bytes);
+        assert_eq!(evaluate(&packet, 7, now, millis(1)), Err(expected), "{bytes:?} at {at}");
+    }
+}
+
+#[test]
+fn falsetickers_are_outvoted() {
+    let cases: &[(&[(i64, i64)], Option<usize>)] = &[
+        (&[], None),
+        (&[(900, 5)], Some(0)),
+        (&[(0, 20), (10, 5)], Some(1)),
+        (&[(0, 20), (900, 5)], None),
+        (&[(900, 1), (0, 20), (10, 15)], Some(2)),
+        (&[(0, 5), (1, 5), (900, 5), (901, 5)], None),
+    ];
+    for (intervals, expected) in cases {
+        let sample = |&(offset, distance): &(i64, i64)| Sample {
+            offset: millis(offset),
+            distance: millis(distance),
+            stratum: 2,
+            leap: None,
+        };
+        assert_eq!(select(&intervals.iter().map(sample).collect::<Vec<_>>()), *expected, "{intervals:?}");
+    }
+}
+
+#[test]
+fn a_synchronized_clock_is_stepped_only_after_confirmation() {
+    use Action::{Slew, Step, Wait};
+    let mut discipline = Discipline::new();
+    let actions = [9000, 1, 9000, 1, -9000, -9000, 100].map(|offset| discipline.update(millis(offset)));
+    assert_eq!(actions, [Step, Slew, Wait, Slew, Wait, Step, Slew]);
+    assert_eq!(discipline.interval, MIN_POLL);
+    for _ in 0..9 {
+        discipline.update(millis(1));
+    }
+    assert_eq!(discipline.interval, MAX_POLL);
+}
+
+#[test]
+fn a_leap_second_waits_for_the_last_day_of_the_month() {
+    for (now, expected) in [("2016-12-30T23:59:00Z", None), ("2016-12-31T00:01:00Z", Some(Leap::Insert))] {
+        assert_eq!(leap_today(Some(Leap::Insert), now.parse().unwrap()), expected);
+    }
+}
+
+#[test]
+fn the_floor_comes_from_the_authorities_and_the_stored_time() {
+    use Plausibility::{Ahead, Behind, Plausible};
+    for (now, stored, expected) in [
+        (100_000, None, Plausible),
+        (5, None, Behind(186_400)),
+        (5, Some(500_000), Behind(500_000)),
+        (400_000, Some(500_000), Behind(500_000)),
+        (400_000, Some(2_000_000), Plausible),
+        (2_000_000, None, Ahead),
+    ] {
+        assert_eq!(plausibility(now, 100_000..=900_000, stored), expected, "{now} {stored:?}");
+    }
+}
+
+#[test]
+fn configured_servers_come_before_those_of_dhcp() {
+    let names = |time: &Time, offered: &[IpAddr]| servers(time, offered).iter().map(|s| format!("{s} ")).collect();
+    let offered = ["192.0.2.1".parse().unwrap()];
+    let configured = Time { servers: vec![HostPort { host: "a".into(), port: 5 }], ..Time::default() };
+    let found: [String; 4] = [
+        names(&Time::default(), &[]),
+        names(&Time::default(), &offered),
+        names(&configured, &offered),
+        names(&Time { disabled: true, ..configured.clone() }, &offered),
+    ];
+    assert_eq!(found, ["time.cloudflare.com:123 ", "192.0.2.1:123 ", "a:5 ", ""]);
+}
+
+/// Starts a server that answers one request, after a forged reply that claims the year 1970.
+async fn source(answer: fn(&[u8; LENGTH]) -> [u8; LENGTH]) -> Source {
+    let socket = UdpSocket::bind("127.0.0.1:0").await.unwrap();
+    let port = socket.local_addr().unwrap().port();
+    tokio::spawn(async move {
+        let mut asked = [0; LENGTH];
+        let (_, client) = socket.recv_from(&mut asked).await.unwrap();
+        for packet in [reply(&request(0), Timestamp::UNIX_EPOCH), answer(&asked)] {
+            socket.send_to(&packet, client).await.unwrap();
+        }
+    });
+    Source::new(HostPort { host: "127.0.0.1".into(), port })
+}
+
+#[tokio::test]
+async fn the_majority_of_real_servers_is_believed() {
+    let ahead = |asked: &[u8; LENGTH]| reply(asked, Timestamp::now() + millis(60_000));
+    let wrong = |asked: &[u8; LENGTH]| reply(asked, Timestamp::now() - millis(60_000));
+    let (_, sample) = measure(&mut [source(wrong).await, source(ahead).await, source(ahead).await]).await.unwrap();
+    assert!((sample.offset - millis(60_000)).abs() <= sample.distance, "{sample:?}");
+}
+
+#[tokio::test]
+async fn a_server_that_sends_a_kiss_code_is_left_alone() {
+    fn kiss(asked: &[u8; LENGTH], code: &[u8]) -> [u8; LENGTH] {
+        let mut packet = reply(asked, Timestamp::now());
+        packet[1] = 0;
+        packet[12..16].copy_from_slice(code);
+        packet
+    }
+    let mut sources = [source(|asked| kiss(asked, b"DENY")).await, source(|asked| kiss(asked, b"RATE")).await];
+    let first = measure(&mut sources).await.unwrap_err().to_string();
+    assert!(first.contains("denies access") && first.contains("fewer requests"), "{first}");
+    // The servers are gone by now, so another request would fail in another way.
+    assert_eq!(measure(&mut sources).await.unwrap_err().to_string(), first);
+}

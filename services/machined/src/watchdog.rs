@@ -1,0 +1,73 @@
+//! Feeds the watchdog timer. It is disarmed when machined is asked to stop, but not when it crashes or hangs.
+
+use std::convert::Infallible;
+use std::sync::Arc;
+use std::time::Duration;
+
+use daemon::Shutdown;
+use daemon::backoff::Backoff;
+use linux::watchdog::Watchdog;
+use machine_config::Config;
+use tokio::sync::watch;
+
+use crate::machine::Machine;
+
+/// Runs until `shutdown`. The caller must wait for it, or the timer may reset the machine while it shuts down.
+pub(crate) async fn run(machine: Arc<Machine>, mut config: watch::Receiver<Arc<Config>>, shutdown: Shutdown) {
+    while !shutdown.triggered() {
+        let wanted = config.borrow_and_update().machine.settings.watchdog.clone();
+        let mut armed = None;
+        tokio::select! {
+            () = shutdown.wait() => {}
+            true = async { config.wait_for(|new| new.machine.settings.watchdog != wanted).await.is_ok() } => {}
+            never = keep_fed(&machine, wanted.as_ref(), &mut armed) => match never {},
+        }
+        disarm(&machine, armed);
+    }
+}
+
+async fn keep_fed(
+    machine: &Machine,
+    wanted: Option<&machine_config::Watchdog>,
+    armed: &mut Option<Watchdog>,
+) -> Infallible {
+    let Some(wanted) = wanted else { return std::future::pending().await };
+    if !machine.owns_kernel {
+        machine.console_warn("watchdog: not armed, because the machine shares its host's kernel");
+        return std::future::pending().await;
+    }
+    // The device appears only once its driver is loaded. A timer that a crash has left running must not wait long.
+    let mut backoff = Backoff::new(Duration::from_millis(250), Duration::from_secs(4));
+    let mut last = String::new();
+    loop {
+        let Err(error) = feed(machine, wanted, armed).await;
+        disarm(machine, armed.take());
+        if error.to_string() != last {
+            last = error.to_string();
+            machine.console_warn(&format!("watchdog: {last}"));
+        }
+        tokio::time::sleep(backoff.next_delay()).await;
+    }
+}
+
+async fn feed(
+    machine: &Machine,
+    wanted: &machine_config::Watchdog,
+    armed: &mut Option<Watchdog>,
+) -> linux::Result<Infallible> {
+    let watchdog = armed.insert(Watchdog::arm(&machine.paths.at(&wanted.device))?);
+    let timeout = watchdog.set_timeout(wanted.timeout)?;
+    machine.console_info(&format!("watchdog: armed {} with a timeout of {} s", wanted.device, timeout.as_secs()));
+    loop {
+        watchdog.feed()?;
+        tokio::time::sleep(timeout / 4).await;
+    }
+}
+
+fn disarm(machine: &Machine, armed: Option<Watchdog>) {
+    match armed.map(Watchdog::disarm) {
+        Some(Ok(())) => tracing::info!("watchdog: disarmed"),
+        Some(Err(error)) => machine.console_warn(&format!("watchdog: {error}")),
+        None => {}
+    }
+}

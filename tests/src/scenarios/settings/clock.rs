@@ -1,0 +1,88 @@
+//! A machine whose RTC is years off becomes Ready with the right time. It also loads a module and feeds a watchdog.
+
+use std::fs;
+use std::net::{Ipv4Addr, UdpSocket};
+use std::time::Instant;
+
+use anyhow::{Result, ensure};
+use qemu::{Hardware, down, up};
+use serde_json::json;
+use tokio::runtime::Runtime;
+
+use super::{configure, ntp};
+use crate::context::Context;
+
+const CLUSTER: &str = "e2eclock";
+/// The address under which QEMU's user-mode network offers this host's loopback interface.
+const HOST: &str = "10.0.2.2";
+const SECONDS_PER_YEAR: i64 = 31_556_952;
+
+/// Runs on a separate cluster.
+pub fn run(context: &Context) -> Result<()> {
+    down::down(CLUSTER)?;
+    let cluster = up::configure(CLUSTER, context.cluster.driver, 1, &context.artifacts)?;
+    let outcome = on_it(Context { cluster, artifacts: context.artifacts.clone() });
+    down::down(CLUSTER)?;
+    outcome
+}
+
+fn on_it(mut context: Context) -> Result<()> {
+    // A dead battery: the boot waits for the server.
+    let server = power_on(&mut context, 2000)?;
+    let runtime = Runtime::new()?;
+    runtime.spawn(ntp::serve(server));
+    expect_ready_in_time(&context)?;
+    expect_console(&context, "the clock shows 2000-")?;
+    expect_console(&context, "armed /dev/watchdog0 with a timeout of 30 s")?;
+    let report = context.cortenctl(&["boot-report"])?;
+    for stage in [" time ", " sysctls ", " kernel modules "] {
+        ensure!(report.lines().any(|l| l.contains(stage) && l.contains(" ok ")), "no{stage}in:\n{report}");
+    }
+    context.driver().power_off(&context.cluster, context.node())?;
+    fs::remove_file(context.cluster.console_log(context.node()))?;
+
+    // A plausible but wrong time: the server answers only after the certificates were issued for the future.
+    let server = power_on(&mut context, u16::try_from(1973 + pki::now() / SECONDS_PER_YEAR)?)?;
+    expect_console(&context, "is a member of cluster")?;
+    runtime.spawn(ntp::serve(server));
+    expect_ready_in_time(&context)
+}
+
+/// Starts the machine with its RTC in this year, and returns the socket of its NTP server.
+fn power_on(context: &mut Context, year: u16) -> Result<UdpSocket> {
+    let server = UdpSocket::bind((Ipv4Addr::LOCALHOST, 0))?;
+    let machine = json!({
+        "time": {"disabled": false, "servers": [format!("{HOST}:{}", server.local_addr()?.port())]},
+        "sysctls": {"vm.swappiness": "10"},
+        "kernel": {"modules": [{"name": "softdog", "parameters": ["soft_margin=45"]}]},
+        "watchdog": {"timeout": "30s"},
+    });
+    configure(context, &json!({"machine": machine}))?;
+    context.cluster.equip(&Hardware { rtc_year: Some(year), ..Hardware::default() })?;
+    context.driver().power_on(&context.cluster, context.node(), &context.artifacts)?;
+    Ok(server)
+}
+
+/// Waits until the node is Ready and its kubelet has renewed its Lease with this host's time.
+fn expect_ready_in_time(context: &Context) -> Result<()> {
+    up::wait_until_ready(&context.cluster, &context.artifacts, Instant::now())?;
+    let since = pki::now();
+    context.eventually("a Lease with the right time", || {
+        let lease = context.get(&format!("-n kube-node-lease lease {}", context.node().name))?;
+        let renewed: jiff::Timestamp = lease["spec"]["renewTime"].as_str().unwrap_or_default().parse()?;
+        ensure!((since - 5..=pki::now() + 5).contains(&renewed.as_second()), "it was renewed at {renewed}");
+        Ok(())
+    })?;
+    let time = context.cortenctl(&["time"])?;
+    ensure!(time.contains(" synchronized") && time.contains(HOST), "cortenctl time says:\n{time}");
+    Ok(())
+}
+
+fn expect_console(context: &Context, text: &str) -> Result<()> {
+    let look = || {
+        let console = fs::read_to_string(context.cluster.console_log(context.node()))?;
+        ensure!(console.contains(text), "the console says:\n{console}");
+        Ok(())
+    };
+    context.eventually(&format!("{text:?} on the console"), look).map(drop)
+}

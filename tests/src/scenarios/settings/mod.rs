@@ -1,0 +1,158 @@
+//! The settings of a machine take effect: registries, sysctls, time and log servers, and those of the control plane.
+
+pub mod clock;
+mod ntp;
+mod registry;
+
+use std::fs;
+use std::io::{BufRead as _, BufReader};
+use std::net::{TcpListener, UdpSocket};
+use std::time::Duration;
+
+use anyhow::{Context as _, Result, bail, ensure};
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
+use daemon::tls::{ClientAuth, server_config};
+use pki::{Ca, IssueRequest, Usage};
+use qemu::drivers::namespace::{self, BRIDGE_ADDRESS};
+use qemu::{down, up};
+use serde_json::{Value, json};
+use tokio::runtime::Runtime;
+use tokio::sync::watch;
+use tokio_rustls::TlsAcceptor;
+
+use crate::context::Context;
+use registry::Registry;
+
+const CLUSTER: &str = "e2esettings";
+/// Ports of the test's servers, on the bridge of the cluster's own network.
+const MIRROR: u16 = 5000;
+const STRANGER: u16 = 5001;
+const LOGS: u16 = 5170;
+const NTP: u16 = 123;
+const SYSCTL: &str = "net.ipv4.tcp_keepalive_time";
+/// Only the second scheduler profile takes this pod, and only the mirror has its image.
+const POD: &str = r#"
+apiVersion: v1
+kind: Pod
+metadata: {name: NAME}
+spec:
+  schedulerName: second
+  containers: [{name: c, image: "registry.invalid/web:NAME", args: [sleep]}]
+"#;
+
+/// Runs on a separate cluster.
+pub fn run(context: &Context) -> Result<()> {
+    down::down(CLUSTER)?;
+    let cluster = up::configure(CLUSTER, context.cluster.driver, 1, &context.artifacts)?;
+    let outcome = on_it(&Context { cluster, artifacts: context.artifacts.clone() });
+    down::down(CLUSTER)?;
+    outcome
+}
+
+/// Merges a patch into the node's configuration file, and returns the file's path.
+fn configure(context: &Context, patch: &Value) -> Result<String> {
+    let file = context.cluster.machine_config(context.node());
+    let config = apimachinery::patch::merge(serde_json::from_slice(&fs::read(&file)?)?, patch)?;
+    fs::write(&file, serde_json::to_vec_pretty(&config)?)?;
+    Ok(file.display().to_string())
+}
+
+fn on_it(context: &Context) -> Result<()> {
+    context.driver().prepare(&context.cluster, &context.artifacts)?;
+    let bind = || -> std::io::Result<_> {
+        let (tcp, udp) =
+            (|port| TcpListener::bind((BRIDGE_ADDRESS, port)), |port| UdpSocket::bind((BRIDGE_ADDRESS, port)));
+        Ok((tcp(MIRROR)?, tcp(STRANGER)?, tcp(LOGS)?, udp(NTP)?))
+    };
+    let (mirror, stranger, logs, time) = linux::netns::run_in(&namespace::segment(&context.cluster), bind)??;
+    let runtime = Runtime::new()?;
+    let (tls, acceptor) = certificates(context)?;
+    let registry = Registry::new(format!("https://{BRIDGE_ADDRESS}:{MIRROR}"), &context.artifacts.image.test_web)?;
+    let overheard = watch::Sender::new(Vec::new());
+    runtime.spawn(registry.serve(mirror, acceptor));
+    runtime.spawn(registry::serve_stranger(stranger, overheard.clone()));
+    runtime.spawn(ntp::serve(time));
+    configure(context, &settings(&tls))?;
+    context.boot_again()?;
+
+    pull(context, "first")?;
+    let overheard = overheard.borrow().clone();
+    ensure!(!overheard.is_empty() && !overheard.contains(&true), "the stranger got credentials: {overheard:?}");
+    let lease = context.get("-n kube-system lease kube-controller-manager")?;
+    ensure!(lease["spec"]["leaseDurationSeconds"] == 21, "the controller manager ignores its flag: {lease}");
+    let time = context.cortenctl(&["time"])?;
+    ensure!(time.contains("observing") && time.contains("10.5.0.1:123"), "cortenctl time says:\n{time}");
+    let report = context.cortenctl(&["boot-report"])?;
+    for name in ["vm.no_such_sysctl", "no_such_module"] {
+        ensure!(report.lines().any(|l| l.contains("FAILED") && l.contains(name)), "no {name} in:\n{report}");
+    }
+    ensure!(sysctl(context)? == "611", "{SYSCTL} is not set");
+    expect_log_of(&logs, "kubelet")
+}
+
+fn settings(tls: &Value) -> Value {
+    let at = |port| format!("{BRIDGE_ADDRESS}:{port}");
+    let endpoints = [format!("http://{}/v2", at(STRANGER)), format!("https://{}{}", at(MIRROR), registry::ROOT)];
+    let auth = json!({"username": registry::USERNAME, "password": registry::PASSWORD});
+    json!({
+        "machine": {
+            "registries": {
+                "mirrors": {"*": {"endpoints": endpoints, "overridePath": true, "skipFallback": true}},
+                "config": {at(MIRROR): {"auth": auth, "tls": tls}},
+            },
+            "time": {"disabled": false, "servers": [BRIDGE_ADDRESS]},
+            "sysctls": {SYSCTL: "611", "vm.no_such_sysctl": "1"},
+            "kernel": {"modules": [{"name": "no_such_module"}]},
+            "logging": {"destinations": [{"endpoint": format!("tcp://{}", at(LOGS))}]},
+        },
+        "cluster": {
+            "apiServer": {"authenticationConfig": {"anonymous": {"enabled": false}}},
+            "controllerManager": {"extraArgs": {"leader-elect-lease-duration": "21s"}},
+            "scheduler": {"config": {"profiles": [{"schedulerName": "second"}]}},
+        },
+    })
+}
+
+/// Creates a CA, and returns the TLS settings of the node and of the mirror, which demands a client certificate.
+fn certificates(context: &Context) -> Result<(Value, TlsAcceptor)> {
+    let ca = Ca::generate("mirror")?;
+    let request = IssueRequest { common_name: "mirror".into(), valid_for_days: 1, ..IssueRequest::default() };
+    let server =
+        ca.issue(IssueRequest { ips: vec![BRIDGE_ADDRESS.into()], usage: Usage::Server, ..request.clone() })?;
+    let client = ca.issue(request)?;
+    let [cert, key, authority] = ["mirror.crt", "mirror.key", "ca.crt"].map(|name| context.cluster.folder.join(name));
+    for (path, pem) in [(&cert, server.cert_pem.as_str()), (&key, &server.key_pem), (&authority, ca.cert_pem())] {
+        fs::write(path, pem)?;
+    }
+    daemon::tls::install_provider();
+    let acceptor = server_config(&cert, &key, Some(&authority), ClientAuth::Required, &[b"http/1.1"])?.into();
+    let identity = json!({"crt": STANDARD.encode(client.cert_pem), "key": STANDARD.encode(client.key_pem)});
+    Ok((json!({"ca": STANDARD.encode(ca.cert_pem()), "clientIdentity": identity}), acceptor))
+}
+
+/// Runs a pod whose image has a tag that the node has not seen yet.
+fn pull(context: &Context, name: &str) -> Result<()> {
+    context.eventually("the default service account", || context.apply(&POD.replace("NAME", name)).map(drop))?;
+    let waited = context.kubectl(&format!("wait --for=condition=Ready pod/{name} --timeout=60s"));
+    waited.map(drop).with_context(|| context.kubectl("get events").unwrap_or_default())
+}
+
+fn sysctl(context: &Context) -> Result<String> {
+    let node = namespace::node_namespace(&context.cluster, context.node());
+    Ok(linux::netns::run_in(&node, || linux::sysctl::get(SYSCTL))??)
+}
+
+fn expect_log_of(server: &TcpListener, service: &str) -> Result<()> {
+    // The node has been logging since it booted, so its connection is waiting.
+    server.set_nonblocking(true)?;
+    let (stream, _) = server.accept().context("the log server has no client")?;
+    stream.set_read_timeout(Some(Duration::from_secs(30)))?;
+    for line in BufReader::new(stream).lines() {
+        let record: Value = serde_json::from_str(&line.with_context(|| format!("no log of {service}"))?)?;
+        if record["service"] == service && record["host"] == format!("{CLUSTER}-1") {
+            return Ok(());
+        }
+    }
+    bail!("the node hung up without a log of {service}")
+}
