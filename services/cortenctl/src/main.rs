@@ -6,6 +6,7 @@
 mod commands;
 mod connect;
 mod context;
+mod documents;
 mod machines;
 mod output;
 
@@ -72,6 +73,15 @@ enum Command {
     Disks(commands::disks::Disks),
     /// Install Corten on a disk of a machine in maintenance mode
     Install(commands::install::Install),
+    /// Change some fields of a machine's configuration
+    Patch(commands::apply_config::Patch),
+    /// Print a machine's configuration
+    #[command(subcommand)]
+    Get(commands::get::Get),
+    /// Check a configuration file without contacting a machine
+    Validate(commands::validate::Validate),
+    /// Print a completion script for a shell
+    Completion(commands::completion::Completion),
     /// List processes and their memory usage
     Processes(commands::processes::Processes),
     /// List network cards, bonds, bridges and VLANs
@@ -138,6 +148,10 @@ async fn dispatch(command: Command, global: &Global) -> anyhow::Result<()> {
         Command::ApplyConfig(args) => commands::apply_config::run(args, global).await,
         Command::Disks(args) => commands::disks::run(args, global).await,
         Command::Install(args) => commands::install::run(args, global).await,
+        Command::Patch(args) => commands::apply_config::patch(args, global).await,
+        Command::Get(args) => commands::get::run(args, global).await,
+        Command::Validate(args) => commands::validate::run(&args),
+        Command::Completion(args) => commands::completion::run(&args),
         Command::Processes(args) => commands::processes::run(args, global).await,
         Command::Links(args) => commands::links::run(args, global).await,
         Command::BootReport(args) => commands::boot_report::run(args, global).await,

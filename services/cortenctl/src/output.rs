@@ -119,6 +119,14 @@ fn render(heading: &[&str], rows: &[Vec<String>]) -> String {
     text
 }
 
+/// Prints text to a reader that may close the pipe early.
+pub(crate) fn text(text: &str) -> anyhow::Result<()> {
+    match std::io::stdout().write_all(text.as_bytes()) {
+        Err(error) if error.kind() != std::io::ErrorKind::BrokenPipe => Err(error.into()),
+        _ => Ok(()),
+    }
+}
+
 /// Copies a byte stream to standard output until either is closed.
 pub(crate) async fn copy(mut stream: tonic::Streaming<machine_api::v1::Data>) -> anyhow::Result<()> {
     let mut out = std::io::stdout();

@@ -13,6 +13,7 @@ use machine_config::{Config, Role};
 use socket2::{SockRef, TcpKeepalive};
 use tokio::io::copy_bidirectional;
 use tokio::net::{TcpListener, TcpStream};
+use tokio_stream::{Stream, StreamExt as _};
 
 pub(crate) const ADDRESS: (IpAddr, u16) = (IpAddr::V4(Ipv4Addr::LOCALHOST), 7445);
 
@@ -66,11 +67,21 @@ impl Members {
     }
 }
 
-pub(crate) async fn run(listener: TcpListener, members: Members, shutdown: Shutdown) {
-    let members = Arc::new(Mutex::new(members));
+/// Forwards each connection to one of `members`, or of the latest of `updates`.
+pub(crate) async fn run(
+    listener: TcpListener,
+    members: Members,
+    mut updates: impl Stream<Item = Members> + Unpin,
+    shutdown: Shutdown,
+) {
+    let mut members = Arc::new(Mutex::new(members));
     loop {
         let accepted = tokio::select! {
             () = shutdown.wait() => return,
+            Some(update) = updates.next() => {
+                members = Arc::new(Mutex::new(update));
+                continue;
+            }
             accepted = listener.accept() => accepted,
         };
         match accepted {
@@ -146,7 +157,7 @@ mod tests {
         let address = proxy.local_addr().unwrap();
         let members = Members::new(vec![("127.0.0.1".into(), dead), ("127.0.0.1".into(), alive)]);
         let (_trigger, shutdown) = Shutdown::pair();
-        tokio::spawn(run(proxy, members, shutdown));
+        tokio::spawn(run(proxy, members, tokio_stream::empty(), shutdown));
         tokio::spawn(async move {
             let (mut stream, _) = server.accept().await.unwrap();
             let mut bytes = [0; 4];

@@ -1,4 +1,4 @@
-//! The startup sequence: load the configuration (or wait for one), bring up the network, write certificates and
+//! The startup sequence: find the configuration (or wait for one), bring up the network, write certificates and
 //! arguments, start the machine API and the API proxy, set PID 1's target, and import images.
 
 use std::net::{IpAddr, Ipv6Addr, SocketAddr};
@@ -12,47 +12,57 @@ use machine_config::{Config, Role};
 use tokio::net::TcpListener;
 use tokio::sync::watch;
 use tokio::task::JoinSet;
+use tokio_stream::StreamExt as _;
+use tokio_stream::wrappers::WatchStream;
 
-use crate::config::ConfigError;
-use crate::credentials::{self, Node};
+use crate::api_proxy::Members;
+use crate::apply::Applier;
+use crate::config::{Checked, ConfigError};
 use crate::files::Entry;
 use crate::machine::Machine;
 use crate::network::{Desired, Network};
-use crate::server::{self, Api, Running};
+use crate::server::{self, Api};
 use crate::{
-    api_proxy, args, config, disks, files, images, join, kernel, log_shipping, runtime_gc, time, tokens, watchdog,
+    api_proxy, args, config, converge, disks, files, images, kernel, log_shipping, runtime_gc, sources, time, tokens,
+    watchdog,
 };
-
-/// Exists only with the unified cgroup v2 hierarchy (cgroups(7)).
-const CGROUP_V2: &str = "/sys/fs/cgroup/cgroup.controllers";
 
 pub(crate) async fn run(machine: Arc<Machine>, shutdown: Shutdown) -> daemon::Outcome {
     let id = machine_id(&machine)?;
-    let found = async {
-        let config = config::load(&machine.paths, &config::command_line())?;
-        disks::ensure(&machine, &config).await?;
-        Ok::<_, ConfigError>(config)
+    let found = tokio::select! {
+        () = shutdown.wait() => return Ok(()),
+        found = find(&machine, &id) => found,
     };
-    let config = match found.await {
-        Ok(config) => config,
+    let checked = match found {
+        Ok(checked) => checked,
         Err(error) => {
             machine.stages.failed("config", error.to_string());
             machine.console_warn(&format!("maintenance mode: {error}"));
             match maintenance(&machine, &id, error, &shutdown).await? {
-                Some(config) => config,
+                Some(checked) => checked,
                 None => return Ok(()),
             }
         }
     };
+    let config = &checked.config;
     let kind = if matches!(config.role, Role::Worker) { "worker" } else { "control plane" };
     machine.stages.done("config", format!("{kind} of {}", config.cluster.name));
-    let current = watch::Sender::new(Arc::new(config.clone()));
-    let watchdog = tokio::spawn(watchdog::run(machine.clone(), current.subscribe(), shutdown.clone()));
+    let desired = watch::Sender::new(config.clone());
+    let watchdog = tokio::spawn(watchdog::run(machine.clone(), desired.subscribe(), shutdown.clone()));
     tokio::select! {
         () = shutdown.wait() => {}
-        outcome = configured(machine, config, current, &id, shutdown.clone()) => outcome?,
+        outcome = configured(machine, checked, desired, &id, shutdown.clone()) => outcome?,
     }
     Ok(watchdog.await?)
+}
+
+/// Loads the machine's configuration or, if it has none, takes its first one from a source.
+async fn find(machine: &Arc<Machine>, id: &str) -> Result<Checked, ConfigError> {
+    if let Some(checked) = config::load(&machine.paths)? {
+        config::keep(&machine.paths, &checked)?;
+        return Ok(checked);
+    }
+    config::adopt(machine, sources::find(machine, id).await?).await
 }
 
 /// Serves the machine API with a self-signed certificate until a configuration is applied.
@@ -61,7 +71,7 @@ async fn maintenance(
     id: &str,
     reason: ConfigError,
     shutdown: &Shutdown,
-) -> Result<Option<Config>, daemon::Failure> {
+) -> Result<Option<Checked>, daemon::Failure> {
     let mut network = match Network::bring_up(&machine.paths, Desired::default(), id).await {
         Ok(network) => Some(network),
         Err(error) => {
@@ -71,6 +81,7 @@ async fn maintenance(
     };
     target(machine, Target::Maintenance).await;
     let tls = server::tls::maintenance(&machine.paths)?;
+    let has_no_source = matches!(reason, ConfigError::None);
     let (api, mut applied) = Api::maintenance(machine.clone(), reason);
     let listener = listen(machine_api::PORT).await?;
     let (trigger, stop) = Shutdown::pair();
@@ -79,6 +90,7 @@ async fn maintenance(
         () = shutdown.wait() => None,
         config = applied.recv() => config,
         never = disks::watch(machine) => match never {},
+        Some(checked) = late_volume(machine, id), if has_no_source => Some(checked),
         never = print_apply_hint(machine, network.as_mut()) => match never {},
     };
     trigger.trigger();
@@ -88,6 +100,11 @@ async fn maintenance(
         network.take_down().await;
     }
     Ok(config)
+}
+
+async fn late_volume(machine: &Arc<Machine>, id: &str) -> Option<Checked> {
+    let checked = sources::wait_for_volume(machine, id).await.inspect_err(|e| tracing::error!("/dev: {e}")).ok()?;
+    config::adopt(machine, checked).await.inspect_err(|e| machine.console_warn(&e.to_string())).ok()
 }
 
 /// Prints the apply-config command on the console once the machine has an address.
@@ -101,35 +118,32 @@ async fn print_apply_hint(machine: &Machine, network: Option<&mut Network>) -> s
 
 async fn configured(
     machine: Arc<Machine>,
-    config: Config,
-    current: watch::Sender<Arc<Config>>,
+    checked: Checked,
+    desired: watch::Sender<Arc<Config>>,
     id: &str,
     shutdown: Shutdown,
 ) -> daemon::Outcome {
+    let (config, updates) = (checked.config.clone(), desired.subscribe());
     let is_clock_plausible = time::raise_to_floor(&machine, &config);
-    let mut tasks = subsystems(&machine, &current.subscribe());
+    let mut tasks = subsystems(&machine, &updates);
     kernel::load_modules(&machine, &config).await;
+    let trial = config::interrupted_trial(&machine.paths);
+    if trial.is_some() {
+        machine.console_warn("machined restarted during a trial: reverting the configuration");
+    }
     let mut network = bring_up(&machine, Desired::from_config(&config.machine), id).await;
     let node = network.wait_for_address().await;
     machine.stages.done("network", format!("{} {}", node.hostname, node.ip));
     kernel::set_sysctls(&machine, &config);
-    tasks.spawn(time::run(machine.clone(), current.subscribe(), watch::channel(Vec::new()).1));
+    tasks.spawn(time::run(machine.clone(), updates.clone(), watch::channel(Vec::new()).1));
     if !is_clock_plausible {
         time::wait_for_sync(&machine, &config).await;
     }
-    let mut entries = match &config.role {
-        Role::ControlPlane(keys) => {
-            let mut entries = credentials::node_files(&config, &credentials::issue_own(&config, keys, &node)?);
-            entries.extend(credentials::control_plane_files(&config, keys, &node)?);
-            entries
-        }
-        Role::Worker => credentials::node_files(&config, &join::certificates(&machine, &config, &node).await),
-    };
-    machine.stages.done("pki", format!("{} files", entries.len()));
-    entries.extend(args::files(&config, &node, machine.paths.at(CGROUP_V2).exists()));
-    files::write_all(&machine.paths, &entries)?;
-    machine.stages.done("services", format!("{} files", entries.len()));
-    serve(machine, config, node, shutdown).await
+    let running = converge::start(&machine, config, node, trial.as_deref()).await?;
+    config::end_trial(&machine.paths)?;
+    let (converged, running) = watch::channel(Arc::new(running));
+    tasks.spawn(converge::run(machine.clone(), network, updates.clone(), converged));
+    serve(machine.clone(), Applier::new(machine, checked, desired, running), updates, shutdown).await
 }
 
 /// Starts the tasks that converge on each new configuration. They end when the result is dropped.
@@ -141,15 +155,23 @@ fn subsystems(machine: &Arc<Machine>, config: &watch::Receiver<Arc<Config>>) -> 
 }
 
 /// Starts both servers, sets the target, and runs the background tasks until shutdown.
-async fn serve(machine: Arc<Machine>, config: Config, node: Node, shutdown: Shutdown) -> daemon::Outcome {
-    let wanted = args::target(&config);
+async fn serve(
+    machine: Arc<Machine>,
+    applier: Arc<Applier>,
+    updates: watch::Receiver<Arc<Config>>,
+    shutdown: Shutdown,
+) -> daemon::Outcome {
+    let running = applier.running();
+    let (config, node) = (&running.config, &running.node);
+    let wanted = args::target(config);
     let proxy = TcpListener::bind(api_proxy::ADDRESS).await?;
-    let proxy = tokio::spawn(api_proxy::run(proxy, api_proxy::Members::of(&config), shutdown.clone()));
-    let tls = server::tls::configured(&machine.paths)?;
+    let updates = WatchStream::from_changes(updates).map(|config| Members::of(&config));
+    let proxy = tokio::spawn(api_proxy::run(proxy, Members::of(config), updates, shutdown.clone()));
+    let tls = server::tls::configured(&machine.paths, applier.clone())?;
     let listener = listen(machine_api::PORT).await?;
     let ready = format!("{} ({}) is a member of cluster {}", node.hostname, node.ip, config.cluster.name);
     let first_token = config.machine.token.clone().filter(|_| wanted == Target::ControlPlane);
-    let api = Api::running(machine.clone(), Running { config, node });
+    let api = Api::running(machine.clone(), applier);
     let serving = tokio::spawn(server::serve(listener, tls, api, shutdown.clone()));
     machine.stages.done("machine-api", format!("port {}", machine_api::PORT));
     target(&machine, wanted).await;

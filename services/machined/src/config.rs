@@ -1,92 +1,105 @@
-//! Sources of the machine configuration and their precedence.
+//! The files that hold the machine configuration: the stored one, and two that let machined restart within a boot.
 
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 
-use machine_config::{Config, Role};
-use pki::Ca;
+use machine_config::{Config, Document, Problems};
 
+use crate::disks;
 use crate::files::{self, FileError};
-use crate::machine::Paths;
+use crate::machine::{Machine, Paths};
 
-const ARGUMENT: &str = "corten.config=";
+/// The configuration in effect, unless one is on trial. It differs from the stored one while a change is staged.
+const KEPT: &str = "/run/corten/config.yaml";
+/// The configuration on trial, until it is confirmed or its effects are undone.
+const TRIAL: &str = "/run/corten/trial.yaml";
 
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum ConfigError {
-    #[error("{ARGUMENT}{path}: {source}")]
-    Argument { path: PathBuf, source: std::io::Error },
     #[error("no machine configuration yet")]
     None,
-    #[error("{path}: {source}")]
-    Stored { path: PathBuf, source: std::io::Error },
     #[error(transparent)]
-    Disk(#[from] crate::disks::Error),
+    File(#[from] FileError),
     #[error(transparent)]
-    Invalid(#[from] machine_config::Problems),
-    #[error("{file}: {path}: {source}")]
-    Authority { file: String, path: &'static str, source: pki::Error },
+    Invalid(#[from] Problems),
+    #[error("{0:?} is not a valid kernel argument: expected {1}")]
+    Argument(String, &'static str),
+    #[error(transparent)]
+    Disk(#[from] disks::Error),
 }
 
-/// Loads and validates the configuration: the one applied during this boot, else the file named on the kernel command
-/// line, else the stored one. If the named file is missing or invalid there is no fallback, since the administrator
-/// asked for it explicitly.
-pub(crate) fn load(paths: &Paths, command_line: &str) -> Result<Config, ConfigError> {
-    // Otherwise a restart of machined would put the machine back into maintenance mode.
-    let applied = paths.applied_config();
-    if let Ok(text) = std::fs::read_to_string(&applied) {
-        return check(&applied.display().to_string(), &text);
+/// A valid configuration with its text.
+#[derive(Debug, Clone)]
+pub(crate) struct Checked {
+    pub(crate) document: Document,
+    pub(crate) config: Arc<Config>,
+}
+
+impl Checked {
+    pub(crate) fn new(document: Document) -> Result<Self, Problems> {
+        Ok(Self { config: Arc::new(document.check()?), document })
     }
-    if let Some(path) = argument(command_line) {
-        let text =
-            std::fs::read_to_string(path).map_err(|source| ConfigError::Argument { path: path.into(), source })?;
-        return check(path, &text);
+
+    /// Validates a text. `file` is only used in error messages.
+    pub(crate) fn parse(file: &str, text: &str) -> Result<Self, Problems> {
+        Self::new(Document::read(file, text)?)
     }
-    let path = paths.stored_config();
-    match std::fs::read_to_string(&path) {
-        Ok(text) => check(&path.display().to_string(), &text),
-        Err(e) if e.kind() == std::io::ErrorKind::NotFound => Err(ConfigError::None),
-        Err(source) => Err(ConfigError::Stored { path, source }),
+
+    pub(crate) fn read(path: &Path) -> Result<Self, ConfigError> {
+        let text = std::fs::read_to_string(path).map_err(|source| FileError::new(path, source))?;
+        Ok(Self::parse(&path.display().to_string(), &text)?)
     }
 }
 
-/// Validates a document, including that its keys match its certificates.
-pub(crate) fn check(file: &str, text: &str) -> Result<Config, ConfigError> {
-    let config = machine_config::parse(file, text)?;
-    let wrong = |path| move |source| ConfigError::Authority { file: file.to_owned(), path, source };
-    if let Role::ControlPlane(keys) = &config.role {
-        Ca::from_pem(&config.machine.ca_cert, &keys.machine_ca_key).map_err(wrong("machine.ca"))?;
-        Ca::from_pem(&config.cluster.ca_cert, &keys.cluster_ca_key).map_err(wrong("cluster.ca"))?;
-        Ca::from_pem(&keys.etcd_ca.cert, &keys.etcd_ca.key).map_err(wrong("cluster.etcd.ca"))?;
-        pki::KeyPair::from_pem(&keys.service_account_key).map_err(wrong("cluster.serviceAccount.key"))?;
-    } else {
-        pki::certificates_from_pem(&config.machine.ca_cert).map_err(wrong("machine.ca.crt"))?;
-        pki::certificates_from_pem(&config.cluster.ca_cert).map_err(wrong("cluster.ca.crt"))?;
+/// Loads the configuration that this boot has used so far, else the stored one.
+pub(crate) fn load(paths: &Paths) -> Result<Option<Checked>, ConfigError> {
+    let exists = |path: &PathBuf| path.try_exists().unwrap_or(true);
+    [paths.at(KEPT), paths.stored_config()].into_iter().find(exists).map(|path| Checked::read(&path)).transpose()
+}
+
+/// Durably stores the configuration for the next boot.
+pub(crate) fn store(paths: &Paths, checked: &Checked) -> Result<(), FileError> {
+    files::replace(&paths.stored_config(), checked.document.text().as_bytes(), true, true)
+}
+
+/// Stores the first configuration of a machine, on a data disk that it sets up if necessary.
+pub(crate) async fn store_first(machine: &Arc<Machine>, checked: &Checked) -> Result<(), ConfigError> {
+    disks::ensure(machine, &checked.config).await?;
+    store(&machine.paths, checked)?;
+    Ok(keep(&machine.paths, checked)?)
+}
+
+/// Like [`store_first`], but a stored configuration wins: its disk may have appeared since the boot.
+pub(crate) async fn adopt(machine: &Arc<Machine>, found: Checked) -> Result<Checked, ConfigError> {
+    disks::ensure(machine, &found.config).await?;
+    let stored = load(&machine.paths)?;
+    if stored.is_none() {
+        store(&machine.paths, &found)?;
     }
-    Ok(config)
+    let checked = stored.unwrap_or(found);
+    keep(&machine.paths, &checked)?;
+    Ok(checked)
 }
 
-/// Durably stores a validated configuration.
-pub(crate) fn store(paths: &Paths, text: &str) -> Result<(), FileError> {
-    files::replace(&paths.stored_config(), text.as_bytes(), true, true)
+/// Keeps the configuration for the rest of this boot.
+pub(crate) fn keep(paths: &Paths, checked: &Checked) -> Result<(), FileError> {
+    files::replace(&paths.at(KEPT), checked.document.text().as_bytes(), true, false)
 }
 
-/// Keeps a configuration for the rest of this boot.
-pub(crate) fn keep_applied(paths: &Paths, text: &str) -> Result<(), FileError> {
-    files::replace(&paths.applied_config(), text.as_bytes(), true, false)
+pub(crate) fn begin_trial(paths: &Paths, checked: &Checked) -> Result<(), FileError> {
+    files::replace(&paths.at(TRIAL), checked.document.text().as_bytes(), true, false)
 }
 
-/// Returns the path in `corten.config=`. The last occurrence wins, as usual for kernel arguments.
-pub(crate) fn argument(command_line: &str) -> Option<&str> {
-    command_line
-        .split_ascii_whitespace()
-        .filter_map(|word| word.strip_prefix(ARGUMENT))
-        .next_back()
-        .filter(|p| !p.is_empty())
+pub(crate) fn end_trial(paths: &Paths) -> Result<(), FileError> {
+    files::remove(&paths.at(TRIAL))
 }
 
-/// Reads the kernel command line, or the namespace driver's substitute.
-pub(crate) fn command_line() -> String {
-    if std::env::var("CORTEN_DRIVER").is_ok_and(|d| d == "namespace") {
-        return std::env::var("CORTEN_CMDLINE").unwrap_or_default();
-    }
-    std::fs::read_to_string(Path::new("/proc/cmdline")).unwrap_or_default()
+/// Returns the configuration that was on trial when machined last stopped.
+pub(crate) fn interrupted_trial(paths: &Paths) -> Option<Arc<Config>> {
+    Some(Checked::read(&paths.at(TRIAL)).ok()?.config)
+}
+
+#[cfg(test)]
+pub(crate) fn check(file: &str, text: &str) -> Result<Config, Problems> {
+    Document::read(file, text)?.check()
 }

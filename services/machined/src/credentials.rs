@@ -144,8 +144,13 @@ pub(crate) fn node_files(config: &Config, issued: &PerIdentity<Issued>) -> Vec<E
     files
 }
 
+/// Issues and renders all credentials of a control-plane machine.
+pub(crate) fn own_files(config: &Config, keys: &ControlPlane, node: &Node) -> Result<Vec<Entry>, Error> {
+    Ok([node_files(config, &issue_own(config, keys, node)?), control_plane_files(config, keys, node)?].concat())
+}
+
 /// Issues a control-plane machine's own node certificates.
-pub(crate) fn issue_own(config: &Config, keys: &ControlPlane, node: &Node) -> Result<PerIdentity<Issued>, Error> {
+fn issue_own(config: &Config, keys: &ControlPlane, node: &Node) -> Result<PerIdentity<Issued>, Error> {
     let authorities = Authorities::new(config, keys)?;
     let mut names = config.machine.cert_sans.clone();
     names.push(config.cluster.endpoint.host.clone());
@@ -157,7 +162,7 @@ pub(crate) fn issue_own(config: &Config, keys: &ControlPlane, node: &Node) -> Re
 }
 
 /// Issues the credentials that only control-plane machines have.
-pub(crate) fn control_plane_files(config: &Config, keys: &ControlPlane, node: &Node) -> Result<Vec<Entry>, Error> {
+fn control_plane_files(config: &Config, keys: &ControlPlane, node: &Node) -> Result<Vec<Entry>, Error> {
     let cluster = &config.cluster;
     let ca = Ca::from_pem(&cluster.ca_cert, &keys.cluster_ca_key)?;
     let etcd = Ca::from_pem(&keys.etcd_ca.cert, &keys.etcd_ca.key)?;

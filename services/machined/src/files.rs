@@ -43,6 +43,14 @@ pub(crate) fn write_all(paths: &crate::machine::Paths, entries: &[Entry]) -> Res
     entries.iter().try_for_each(|e| replace(&paths.at(&e.path), e.content.as_bytes(), e.secret, false))
 }
 
+/// Removes a file if it exists.
+pub(crate) fn remove(path: &Path) -> Result<(), FileError> {
+    match fs::remove_file(path) {
+        Err(error) if error.kind() != io::ErrorKind::NotFound => Err(FileError::new(path, error)),
+        _ => Ok(()),
+    }
+}
+
 /// Atomically replaces a file. With `durable`, syncs the file and its directory.
 pub(crate) fn replace(path: &Path, content: &[u8], secret: bool, durable: bool) -> Result<(), FileError> {
     let failed = |source| FileError::new(path, source);

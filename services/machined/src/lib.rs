@@ -5,14 +5,16 @@
 //! Kubernetes API except for an administrator or a joining machine, or lose a working configuration: an invalid new one
 //! leads to maintenance mode and leaves the stored one intact.
 //!
-//! Start reading at `boot.rs`. `credentials.rs` and `args.rs` produce the files that other services read, and `server/`
-//! has one file per RPC.
+//! Start reading at `boot.rs`. `credentials.rs` and `args.rs` produce the files that other services read, `apply/`
+//! accepts changes, `converge/` carries them out, and `server/` has one file per RPC.
 
 mod api_proxy;
+mod apply;
 mod args;
 mod boot;
 mod config;
 mod containerd;
+mod converge;
 mod credentials;
 mod disks;
 mod files;
@@ -29,6 +31,7 @@ mod network;
 mod power_button;
 mod runtime_gc;
 mod server;
+mod sources;
 mod stages;
 #[cfg(test)]
 mod tests;

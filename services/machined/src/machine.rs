@@ -57,11 +57,6 @@ impl Paths {
         self.at("/var/lib/corten/config.yaml")
     }
 
-    /// Path of the configuration applied in maintenance mode, which lasts until reboot.
-    pub(crate) fn applied_config(&self) -> PathBuf {
-        self.at("/run/corten/config.yaml")
-    }
-
     pub(crate) fn containerd(&self) -> PathBuf {
         self.at("/run/containerd/containerd.sock")
     }

@@ -19,16 +19,19 @@ use pki::{Ca, CertInfo, IssueRequest, Issued, KeyPair};
 use rustls_pki_types::ServerName;
 use serde_json::json;
 use tokio::net::{TcpListener, TcpStream};
+use tokio::sync::watch;
 use tokio_rustls::TlsConnector;
 use tonic::Code;
 use tonic::transport::{Channel, Endpoint};
 
+use crate::apply::Applier;
+use crate::config::Checked;
 use crate::credentials::{self, MACHINE_CA, Node};
 use crate::machine::Machine;
-use crate::server::{self, Api, Running};
-use crate::{args, config, files};
+use crate::server::{self, Api};
+use crate::{args, config, converge, files};
 
-fn document() -> (String, Ca) {
+pub(crate) fn document() -> (String, Ca) {
     let (machine, cluster, etcd) =
         (Ca::generate("corten").unwrap(), Ca::generate("kubernetes").unwrap(), Ca::generate("etcd").unwrap());
     let authority = |ca: &Ca| Authority { cert: ca.cert_pem().to_owned(), key: ca.key_pem().to_owned() };
@@ -37,7 +40,7 @@ fn document() -> (String, Ca) {
         cluster_ca: authority(&cluster),
         etcd_ca: authority(&etcd),
         service_account_key: pki::service_account_key().unwrap().private_pem().to_owned(),
-        encryption_key: [7; 32],
+        encryption: Some(Secrets::encryption_with(&[7; 32])),
         token: "abcdef.0123456789abcdef".to_owned(),
     };
     let new = NewCluster {
@@ -65,8 +68,7 @@ pub(crate) fn keys(config: &Config) -> &machine_config::ControlPlane {
 }
 
 fn all_files(config: &Config) -> BTreeMap<String, String> {
-    let mut entries = credentials::node_files(config, &credentials::issue_own(config, keys(config), &node()).unwrap());
-    entries.extend(credentials::control_plane_files(config, keys(config), &node()).unwrap());
+    let mut entries = credentials::own_files(config, keys(config), &node()).unwrap();
     entries.extend(args::files(config, &node(), true));
     for entry in &entries {
         let is_public = [".crt", ".pub"].iter().any(|end| entry.path.ends_with(end));
@@ -238,30 +240,22 @@ fn the_api_server_is_configured_by_files() {
 }
 
 #[test]
-fn the_kernel_argument_wins_and_a_bad_file_never_falls_back() {
+fn a_restart_keeps_the_configuration_of_this_boot_and_a_bad_one_is_an_error() {
     let dir = tempfile::tempdir().unwrap();
-    let machine = Machine::new(dir.path().to_owned());
-    assert_eq!(config::load(&machine.paths, "").unwrap_err().to_string(), "no machine configuration yet");
+    let paths = Machine::new(dir.path().to_owned()).paths;
+    assert!(config::load(&paths).unwrap().is_none());
     let (text, _) = document();
-    config::store(&machine.paths, &text).unwrap();
-    config::load(&machine.paths, "quiet console=ttyS0").unwrap();
-    let gone = config::load(&machine.paths, "corten.config=/nowhere/config").unwrap_err().to_string();
-    assert_eq!(gone, "corten.config=/nowhere/config: No such file or directory (os error 2)");
-    let bad = dir.path().join("bad.yaml");
-    std::fs::write(&bad, text.replace("type: controlplane", "type: king")).unwrap();
-    let wrong = config::load(&machine.paths, &format!("corten.config=/x corten.config={}", bad.display()))
-        .unwrap_err()
-        .to_string();
-    assert!(
-        wrong.ends_with("bad.yaml:3: machine.type: \"king\" is not a machine type (controlplane or worker)"),
-        "{wrong}"
-    );
-    assert_eq!(std::fs::read_to_string(machine.paths.stored_config()).unwrap(), text);
+    files::replace(&paths.stored_config(), text.replace("type: controlplane", "type: king").as_bytes(), true, false)
+        .unwrap();
+    let wrong = config::load(&paths).unwrap_err().to_string();
+    assert!(wrong.contains("config.yaml:3: machine.type: \"king\" is not a machine type"), "{wrong}");
+    config::keep(&paths, &Checked::parse("c", &text).unwrap()).unwrap();
+    assert_eq!(config::load(&paths).unwrap().unwrap().document.text(), text);
     // Keys of one cluster with the certificates of another.
     let other = document().0;
     let key = |t: &str| t.lines().find(|l| l.trim().starts_with("key: ")).unwrap().to_owned();
     let mixed = config::check("c", &text.replacen(&key(&text), &key(&other), 1)).unwrap_err().to_string();
-    assert_eq!(mixed, "c: machine.ca: the key does not belong to the certificate \"corten\"");
+    assert_eq!(mixed, "c:7: machine.ca: the key does not belong to the certificate \"corten\"");
 }
 
 /// Serves a fake of PID 1's control socket on a background thread.
@@ -310,14 +304,16 @@ async fn serve() -> Served {
     let machine = Arc::new(Machine::new(dir.path().to_owned()));
     fake_init(&machine.paths.at(init_api::SOCKET));
     let (text, ca) = document();
-    let config = config::check("c", &text).unwrap();
-    let entries = credentials::node_files(&config, &credentials::issue_own(&config, keys(&config), &node()).unwrap());
-    files::write_all(&machine.paths, &entries).unwrap();
-    let tls = server::tls::configured(&machine.paths).unwrap();
+    let checked = Checked::parse("c", &text).unwrap();
+    config::store(&machine.paths, &checked).unwrap();
+    let running = converge::start(&machine, checked.config.clone(), node(), None).await.unwrap();
+    let (desired, running) = (watch::Sender::new(checked.config.clone()), watch::channel(Arc::new(running)).1);
+    let applier = Applier::new(machine.clone(), checked, desired, running);
+    let tls = server::tls::configured(&machine.paths, applier.clone()).unwrap();
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = listener.local_addr().unwrap();
     let (stop, shutdown) = Shutdown::pair();
-    let api = Api::running(machine.clone(), Running { config, node: node() });
+    let api = Api::running(machine.clone(), applier);
     tokio::spawn(server::serve(listener, tls, api, shutdown));
     Served { address, dir, machine, ca, _stop: stop }
 }
@@ -394,7 +390,6 @@ async fn admin_can_inspect_and_modify_machine() {
         String::from_utf8(admin.kubeconfig(KubeconfigRequest {}).await.unwrap().into_inner().kubeconfig).unwrap();
     assert!(kubeconfig.contains("server: \"https://10.0.2.15:6443\""));
     assert!(!admin.processes(ProcessesRequest {}).await.unwrap().into_inner().processes.is_empty());
-    served.machine.stages.done("pki", "x");
     assert_eq!(admin.boot_report(BootReportRequest {}).await.unwrap().into_inner().stages[0].name, "pki");
 }
 
@@ -414,12 +409,20 @@ async fn logs_and_configurations() {
         let request = LogsRequest { service: name.into(), ..LogsRequest::default() };
         assert_eq!(admin.logs(request).await.unwrap_err().code(), code, "{name}");
     }
-    let bad = admin.apply_config(ApplyConfigRequest { config: b"version: v1\n".to_vec() }).await.unwrap_err();
+    let before = admin.get_config(GetConfigRequest {}).await.unwrap().into_inner();
+    let staged =
+        |text: &str| ApplyConfigRequest { config: text.into(), mode: ApplyMode::Staged.into(), ..Default::default() };
+    let bad = admin.apply_config(staged("version: v1\n")).await.unwrap_err();
     assert!(bad.message().contains("config:1: machine: is required"), "{}", bad.message());
-    assert!(!served.machine.paths.stored_config().exists());
-    let (text, _) = document();
-    admin.apply_config(ApplyConfigRequest { config: text.clone().into_bytes() }).await.unwrap();
-    assert_eq!(std::fs::read_to_string(served.machine.paths.stored_config()).unwrap(), text);
+    let foreign = admin.apply_config(staged(&document().0)).await.unwrap_err();
+    assert!(foreign.message().contains("machine.ca.key cannot change"), "{}", foreign.message());
+    assert_eq!(admin.get_config(GetConfigRequest {}).await.unwrap().into_inner(), before);
+    let stored = format!("{}---\nmachine: {{certSANs: []}}\n", before.running);
+    assert_eq!(admin.apply_config(staged(&stored)).await.unwrap().into_inner().changes, ["machine.certSANs: changed"]);
+    assert_eq!(
+        admin.get_config(GetConfigRequest {}).await.unwrap().into_inner(),
+        GetConfigResponse { stored, ..before }
+    );
 }
 
 #[test]
@@ -456,6 +459,8 @@ async fn machine_certificate_authorizes_no_other_rpc() {
     let refused = worker.service_list(ServiceListRequest {}).await.unwrap_err();
     assert_eq!(refused.message(), "\"someone\" is not in the group os:admin");
     assert_eq!(worker.token_create(TokenCreateRequest::default()).await.unwrap_err().code(), Code::PermissionDenied);
+    assert_eq!(worker.get_config(GetConfigRequest {}).await.unwrap_err().code(), Code::PermissionDenied);
+    assert_eq!(worker.end_trial(EndTrialRequest::default()).await.unwrap_err().code(), Code::PermissionDenied);
     assert_eq!(worker.kubeconfig(KubeconfigRequest {}).await.unwrap_err().code(), Code::PermissionDenied);
 }
 
@@ -474,8 +479,9 @@ async fn maintenance_mode_accepts_only_configuration() {
         "no machine configuration yet"
     );
     let (text, _) = document();
-    api.apply_config(tonic::Request::new(ApplyConfigRequest { config: text.into_bytes() })).await.unwrap();
-    assert_eq!(applied.recv().await.unwrap().cluster.name, "demo");
-    // The daemon may restart: the machine stays out of maintenance mode whatever the kernel argument says.
-    config::load(&machine.paths, "corten.config=/nowhere").unwrap();
+    api.apply_config(tonic::Request::new(ApplyConfigRequest { config: text.into_bytes(), ..Default::default() }))
+        .await
+        .unwrap();
+    assert_eq!(applied.recv().await.unwrap().config.cluster.name, "demo");
+    assert!(config::load(&machine.paths).unwrap().is_some());
 }

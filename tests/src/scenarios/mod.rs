@@ -5,6 +5,7 @@ use qemu::DriverName;
 use crate::context::Run;
 
 mod access;
+mod apply;
 mod commands;
 mod compromised_node;
 mod configuration;
@@ -28,6 +29,7 @@ mod media;
 mod modules;
 mod next_runtime;
 mod nfs;
+mod no_cloud;
 mod node_faults;
 mod orderly;
 mod pair;
@@ -82,6 +84,8 @@ pub const SCENARIOS: &[Scenario] = &[
     everywhere("streams", streams::run),
     everywhere("refusals", refusals::run),
     everywhere("configuration", configuration::run),
+    Scenario { name: "apply", drivers: NAMESPACE, why_not: "it serves a file on the node's network", run: apply::run },
+    Scenario { name: "no_cloud", drivers: QEMU, why_not: "a node in namespaces has no disks", run: no_cloud::run },
     everywhere("restarts", restarts::run),
     everywhere("restore", restore::run),
     everywhere("kills", kills::run),

@@ -69,7 +69,8 @@ impl Driver for Namespace {
     fn power_on(&self, cluster: &Cluster, node: &Node, image: &Artifacts) -> Result<()> {
         let namespace = node_namespace(cluster, node);
         network::attach_node(&segment(cluster), &namespace, node.address)?;
-        if cluster.config_argument.as_deref() == Some("") {
+        // Only a configuration file gives the machine an address from the start.
+        if cluster.config_argument.as_deref().is_some_and(|argument| !argument.starts_with('/')) {
             network::lease(&namespace, node.address)?;
         }
         let console = cluster.console_log(node);

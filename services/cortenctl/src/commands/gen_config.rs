@@ -1,18 +1,22 @@
-//! gen config: a new cluster's secrets, machine configurations and administrator's credentials.
+//! gen: a cluster's secrets, machine configurations and administrator's credentials, and the schema for editors.
 
 use std::path::PathBuf;
 
-use anyhow::{Context as _, anyhow, bail};
-use machine_config::{Authority, NewCluster, Secrets};
+use anyhow::{Context as _, bail};
+use machine_config::{Authority, Document, NewCluster, Secrets};
 use pki::{Ca, IssueRequest};
 
 use super::write_secret;
-use crate::context;
+use crate::{context, documents, output};
 
 #[derive(Debug, clap::Subcommand)]
 pub(crate) enum Gen {
-    /// Generate controlplane.yaml, worker.yaml and cortenctl.yaml for a new cluster
+    /// Generate controlplane.yaml, worker.yaml and cortenctl.yaml for a cluster
     Config(Config),
+    /// Generate a file with a cluster's certificate authorities and keys
+    Secrets(SecretsFile),
+    /// Print the JSON Schema of the machine configuration
+    Schema,
 }
 
 #[derive(Debug, clap::Args)]
@@ -30,7 +34,42 @@ pub(crate) struct Config {
     /// Disk that machines partition if it is blank, such as /dev/sda
     #[arg(long, value_name = "DEVICE")]
     install_disk: Option<String>,
+    /// Use the secrets from `gen secrets` instead of new ones
+    #[arg(long, value_name = "FILE")]
+    with_secrets: Option<PathBuf>,
+    /// Patch for both machine configurations, inline or as @FILE; can be repeated
+    #[arg(long, value_name = "PATCH")]
+    config_patch: Vec<String>,
+    /// Patch for controlplane.yaml only
+    #[arg(long, value_name = "PATCH")]
+    config_patch_control_plane: Vec<String>,
+    /// Patch for worker.yaml only
+    #[arg(long, value_name = "PATCH")]
+    config_patch_worker: Vec<String>,
+    /// Files to write
+    #[arg(short = 't', long, value_delimiter = ',', default_value = "controlplane,worker,cortenctl")]
+    output_types: Vec<OutputType>,
     /// Overwrite files that already exist
+    #[arg(long)]
+    force: bool,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, clap::ValueEnum)]
+enum OutputType {
+    Controlplane,
+    Worker,
+    Cortenctl,
+}
+
+#[derive(Debug, clap::Args)]
+pub(crate) struct SecretsFile {
+    /// File to write
+    #[arg(short, long, default_value = "secrets.yaml", value_name = "FILE")]
+    output: PathBuf,
+    /// Take the secrets of an existing cluster from this configuration instead of generating new ones
+    #[arg(long, value_name = "FILE")]
+    from_controlplane_config: Option<PathBuf>,
+    /// Overwrite the file if it already exists
     #[arg(long)]
     force: bool,
 }
@@ -38,77 +77,123 @@ pub(crate) struct Config {
 /// Lifetime of the admin certificate, the same as upstream's.
 const ADMIN_DAYS: u32 = 365;
 
-pub(crate) fn run(Gen::Config(args): Gen) -> anyhow::Result<()> {
-    let (secrets, machine_ca) = secrets()?;
+pub(crate) fn run(command: Gen) -> anyhow::Result<()> {
+    match command {
+        Gen::Config(args) => config(&args),
+        Gen::Secrets(args) => secrets_file(&args),
+        Gen::Schema => output::text(&format!("{:#}\n", machine_config::json_schema())),
+    }
+}
+
+fn config(args: &Config) -> anyhow::Result<()> {
+    let secrets = match &args.with_secrets {
+        Some(file) => Secrets::parse(&file.display().to_string(), &documents::read(file)?)?,
+        None => new_secrets()?,
+    };
     let cluster = NewCluster {
         name: args.name.clone(),
         endpoint: args.endpoint.clone(),
-        cert_sans: args.additional_sans,
-        install_disk: args.install_disk,
+        cert_sans: args.additional_sans.clone(),
+        install_disk: args.install_disk.clone(),
     };
-    let documents = machine_config::generate(&cluster, &secrets).map_err(|problems| anyhow!("{problems}"))?;
-    let endpoint = machine_config::parse("controlplane.yaml", &documents.controlplane)
-        .map_err(|p| anyhow!("{p}"))?
-        .cluster
-        .endpoint
-        .host;
-    let admin = machine_ca.issue(IssueRequest {
-        common_name: "admin".to_owned(),
-        organizations: vec![machine_api::ADMIN.to_owned()],
-        valid_for_days: ADMIN_DAYS,
-        ..IssueRequest::default()
-    })?;
-    let credentials = context::render(&args.name, &endpoint, machine_ca.cert_pem(), &admin);
-    let files = [
-        ("controlplane.yaml", documents.controlplane),
-        ("worker.yaml", documents.worker),
-        ("cortenctl.yaml", credentials),
+    let generated = machine_config::generate(&cluster, &secrets)?;
+    let patched = |file, text, own: &[String]| {
+        let patches = documents::patches(&[&args.config_patch, own].concat())?;
+        documents::checked(Document::read(file, text)?, &patches)
+    };
+    let controlplane = patched("controlplane.yaml", &generated.controlplane, &args.config_patch_control_plane)?;
+    let worker = patched("worker.yaml", &generated.worker, &args.config_patch_worker)?;
+    let credentials = credentials(&controlplane.check()?.cluster, &secrets.machine_ca)?;
+    let mut files = vec![
+        (OutputType::Controlplane, args.output.join("controlplane.yaml"), controlplane.text()),
+        (OutputType::Worker, args.output.join("worker.yaml"), worker.text()),
+        (OutputType::Cortenctl, args.output.join("cortenctl.yaml"), &credentials),
     ];
+    files.retain(|(kind, ..)| args.output_types.contains(kind));
     std::fs::create_dir_all(&args.output).with_context(|| args.output.display().to_string())?;
     // Check all files first, to avoid mixing the files of two clusters.
-    if let Some((name, _)) = files.iter().find(|(name, _)| !args.force && args.output.join(name).exists()) {
-        bail!("{} already exists (use --force to overwrite it)", args.output.join(name).display());
+    if let Some((_, path, _)) = files.iter().find(|(_, path, _)| !args.force && path.exists()) {
+        bail!("{} already exists (use --force to overwrite it)", path.display());
     }
-    for (name, content) in files {
-        let path = args.output.join(name);
+    for (_, path, content) in files {
         write_secret(&path, content.as_bytes(), args.force)?;
         println!("{}", path.display());
     }
     Ok(())
 }
 
-fn secrets() -> anyhow::Result<(Secrets, Ca)> {
-    let (machine, cluster, etcd) = (Ca::generate("corten")?, Ca::generate("kubernetes")?, Ca::generate("etcd")?);
-    let authority = |ca: &Ca| Authority { cert: ca.cert_pem().to_owned(), key: ca.key_pem().to_owned() };
-    let secrets = Secrets {
-        machine_ca: authority(&machine),
-        cluster_ca: authority(&cluster),
-        etcd_ca: authority(&etcd),
-        service_account_key: pki::service_account_key()?.private_pem().to_owned(),
-        encryption_key: rand::random(),
-        token: pki::bootstrap_token(),
+/// Renders a cortenctl.yaml with a new admin certificate.
+fn credentials(cluster: &machine_config::Cluster, machine_ca: &Authority) -> anyhow::Result<String> {
+    let admin = Ca::from_pem(&machine_ca.cert, &machine_ca.key)?.issue(IssueRequest {
+        common_name: "admin".to_owned(),
+        organizations: vec![machine_api::ADMIN.to_owned()],
+        valid_for_days: ADMIN_DAYS,
+        ..IssueRequest::default()
+    })?;
+    Ok(context::render(&cluster.name, &cluster.endpoint.host, &machine_ca.cert, &admin))
+}
+
+fn secrets_file(args: &SecretsFile) -> anyhow::Result<()> {
+    let secrets = match &args.from_controlplane_config {
+        Some(file) => Secrets::of(documents::load(file, &[])?.check()?)
+            .with_context(|| format!("{}: a worker's configuration holds no keys", file.display()))?,
+        None => new_secrets()?,
     };
-    Ok((secrets, machine))
+    write_secret(&args.output, secrets.to_yaml().as_bytes(), args.force)?;
+    println!("{}", args.output.display());
+    Ok(())
+}
+
+fn new_secrets() -> anyhow::Result<Secrets> {
+    let authority =
+        |name| Ca::generate(name).map(|ca| Authority { cert: ca.cert_pem().to_owned(), key: ca.key_pem().to_owned() });
+    Ok(Secrets {
+        machine_ca: authority("corten")?,
+        cluster_ca: authority("kubernetes")?,
+        etcd_ca: authority("etcd")?,
+        service_account_key: pki::service_account_key()?.private_pem().to_owned(),
+        encryption: Some(Secrets::encryption_with(&rand::random())),
+        token: pki::bootstrap_token(),
+    })
 }
 
 #[cfg(test)]
 mod tests {
+    use clap::Parser as _;
+
     use super::*;
+    use crate::{Cli, Command};
+
+    /// Runs `cortenctl gen`; the words are separated by single spaces.
+    fn generate(words: &str) -> anyhow::Result<()> {
+        let cli = Cli::try_parse_from(["cortenctl", "gen"].into_iter().chain(words.split(' ')))?;
+        let Command::Gen(command) = cli.command else { panic!("another command") };
+        run(command)
+    }
+
+    #[test]
+    fn secrets_of_an_existing_cluster_reproduce_its_files() {
+        let dir = tempfile::tempdir().unwrap();
+        let at = dir.path().display();
+        let read = |name| std::fs::read_to_string(dir.path().join(name)).unwrap();
+        let config = "config demo https://h:6443 --config-patch-worker {\"machine\":{\"certSANs\":[\"w.example\"]}}";
+        generate(&format!("{config} -o {at}/a")).unwrap();
+        generate(&format!("secrets --from-controlplane-config {at}/a/controlplane.yaml -o {at}/s")).unwrap();
+        generate(&format!("{config} --with-secrets {at}/s -t controlplane,cortenctl -o {at}/b")).unwrap();
+        assert_eq!(read("a/controlplane.yaml"), read("b/controlplane.yaml"));
+        assert_ne!(read("a/cortenctl.yaml"), read("b/cortenctl.yaml"));
+        assert!(!dir.path().join("b/worker.yaml").exists());
+        assert!(read("a/worker.yaml").contains("w.example") && !read("a/controlplane.yaml").contains("w.example"));
+        let worker = generate(&format!("secrets --from-controlplane-config {at}/a/worker.yaml -o {at}/t"));
+        assert!(worker.unwrap_err().to_string().ends_with("a worker's configuration holds no keys"));
+    }
 
     #[test]
     fn generates_three_files_without_overwriting() {
         let dir = tempfile::tempdir().unwrap();
-        let args = |name: &str, force| {
-            Gen::Config(Config {
-                name: name.into(),
-                endpoint: "https://10.0.2.15:6443".into(),
-                output: dir.path().into(),
-                additional_sans: vec!["127.0.0.1".into()],
-                install_disk: None,
-                force,
-            })
-        };
-        run(args("demo", false)).unwrap();
+        let config =
+            |rest: &str| generate(&format!("config -o {} {rest} https://10.0.2.15:6443", dir.path().display()));
+        config("demo").unwrap();
         let text = std::fs::read_to_string(dir.path().join("controlplane.yaml")).unwrap();
         let config = machine_config::parse("c", &text).unwrap();
         let machine_config::Role::ControlPlane(keys) = &config.role else { panic!("not a control plane") };
@@ -118,8 +203,8 @@ mod tests {
             use std::os::unix::fs::PermissionsExt as _;
             assert_eq!(entry.metadata().unwrap().permissions().mode() & 0o777, 0o600, "{:?}", entry.path());
         }
-        assert!(run(args("demo", false)).unwrap_err().to_string().contains("already exists"));
-        run(args("demo", true)).unwrap();
-        assert_eq!(run(args("De mo", true)).unwrap_err().to_string(), "name: \"De mo\" is not a DNS name");
+        assert!(config("demo").unwrap_err().to_string().contains("already exists"));
+        config("--force demo").unwrap();
+        assert_eq!(config("--force Demo").unwrap_err().to_string(), "name: \"Demo\" is not a DNS name");
     }
 }

@@ -2,9 +2,11 @@
 
 pub(crate) mod apply_config;
 pub(crate) mod boot_report;
+pub(crate) mod completion;
 pub(crate) mod disks;
 pub(crate) mod dmesg;
 pub(crate) mod gen_config;
+pub(crate) mod get;
 pub(crate) mod image;
 pub(crate) mod install;
 pub(crate) mod kubeconfig;
@@ -16,6 +18,7 @@ pub(crate) mod services;
 pub(crate) mod store;
 pub(crate) mod time;
 pub(crate) mod token;
+pub(crate) mod validate;
 pub(crate) mod version;
 
 use std::fs::{File, OpenOptions};

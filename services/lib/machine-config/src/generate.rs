@@ -6,24 +6,12 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 
 use crate::config::Authority;
+use crate::document::{parse, to_yaml};
 use crate::install;
-use crate::problem::{Problem, Problems};
-use crate::read::{self, DOMAIN, PODS, SERVICES};
+use crate::problem::Problems;
+use crate::read::{DOMAIN, PODS, SERVICES};
+use crate::secrets::Secrets;
 use crate::values::{self, Invalid};
-
-/// The secrets of a new cluster. Certificates and keys are PEM-encoded.
-#[derive(Debug, Clone)]
-pub struct Secrets {
-    pub machine_ca: Authority,
-    pub cluster_ca: Authority,
-    pub etcd_ca: Authority,
-    /// The key that signs service account tokens.
-    pub service_account_key: String,
-    /// Encrypts Secrets in the store.
-    pub encryption_key: [u8; 32],
-    /// The initial bootstrap token, valid for a day.
-    pub token: String,
-}
 
 #[derive(Debug, Clone)]
 pub struct Cluster {
@@ -55,16 +43,13 @@ pub fn generate(cluster: &Cluster, secrets: &Secrets) -> Result<Documents, Probl
     }
     let documents =
         Documents { controlplane: document(cluster, secrets, true), worker: document(cluster, secrets, false) };
-    read::parse("controlplane.yaml", &documents.controlplane)?;
-    read::parse("worker.yaml", &documents.worker)?;
+    parse("controlplane.yaml", &documents.controlplane)?;
+    parse("worker.yaml", &documents.worker)?;
     Ok(documents)
 }
 
 fn argument(what: &str, value: &str, check: impl Fn(&str) -> Result<(), Invalid>) -> Result<(), Problems> {
-    check(value).map_err(|phrase| Problems {
-        file: what.to_owned(),
-        list: vec![Problem { line: 0, path: String::new(), message: format!("{value:?} {phrase}") }],
-    })
+    check(value).map_err(|phrase| Problems::of_file(what, None, format!("{value:?} {phrase}")))
 }
 
 /// API server settings for new clusters. They are written into the document rather than defaulted, so that existing
@@ -79,14 +64,6 @@ const API_SERVER: &str = "  apiServer:
           kind: PodSecurityConfiguration
           defaults: {enforce: privileged, warn: baseline, audit: baseline}
           exemptions: {namespaces: [kube-system]}
-    # Secrets are encrypted in the store with the first key. Without the keys they cannot be recovered.
-    encryptionConfiguration:
-      resources:
-        - resources: [secrets]
-          providers:
-            - secretbox:
-                keys: [{name: key1, secret: $KEY}]
-            - identity: {}
 ";
 
 fn document(cluster: &Cluster, secrets: &Secrets, control_plane: bool) -> String {
@@ -127,7 +104,13 @@ fn document(cluster: &Cluster, secrets: &Secrets, control_plane: bool) -> String
             "  # Signs service account tokens.\n  serviceAccount:\n    key: {}",
             STANDARD.encode(&secrets.service_account_key)
         );
-        out.push_str(&API_SERVER.replace("$KEY", &STANDARD.encode(secrets.encryption_key)));
+        out.push_str(API_SERVER);
+        if let Some(encryption) = &secrets.encryption {
+            out.push_str("    # Secrets are encrypted in the store with the first key. Without the keys they cannot be recovered.\n    encryptionConfiguration:\n");
+            for line in to_yaml(encryption).lines() {
+                let _ = writeln!(out, "      {line}");
+            }
+        }
     }
     let _ = writeln!(
         out,

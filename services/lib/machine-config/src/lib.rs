@@ -1,30 +1,35 @@
-//! The machine configuration: one YAML document that describes a machine and its cluster.
+//! The machine configuration: YAML that describes a machine and its cluster.
 //!
-//! Owns the schema, its validation, and generating a new cluster's documents. Every [`Config`] is valid: [`parse`] does
-//! all checks and reports each problem with its line and path. Must never do I/O, inspect the host, or accept an
-//! unknown field.
+//! Owns the schema, its validation, patches, the rules for changes, and generating a new cluster's documents. Every
+//! [`Config`] is valid: [`parse`] does all checks and reports each problem with its line and path. Must never do I/O,
+//! inspect the host, or accept an unknown field.
 //!
-//! Start reading at [`Config`], then `read.rs` (validation) and [`generate`].
+//! Start reading at [`Config`], then `read.rs` (validation), [`Document`] (patches) and [`changes`].
 
+mod change;
 mod config;
+mod document;
 mod generate;
 mod install;
 mod problem;
 mod read;
 mod reader;
 mod reference;
+mod secrets;
 mod settings;
 #[cfg(test)]
 mod tests;
 mod values;
 
+pub use change::{Change, Effect, changes};
 pub use config::network;
 pub use config::{ApiServer, Authority, Cluster, Config, ControlPlane, Kubelet, Machine, Pool, Role, Scheduler};
-pub use generate::{Cluster as NewCluster, Documents, Secrets, generate};
+pub use document::{Document, parse};
+pub use generate::{Cluster as NewCluster, Documents, generate};
 pub use install::{DiskSelector, Install, InvalidSize, SizeRange};
 pub use problem::{Problem, Problems};
-pub use read::parse;
-pub use reference::reference;
+pub use reference::{json_schema, reference};
+pub use secrets::Secrets;
 pub use settings::{
     ClientIdentity, Credentials, HostPort, Kernel, LogDestination, Mirror, MirrorEndpoint, Module, Registries,
     Registry, RegistryTls, Settings, Time, Transport, Watchdog,

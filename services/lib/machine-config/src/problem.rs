@@ -4,6 +4,8 @@ use std::fmt;
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Problem {
+    /// The name of the file or patch that holds the field.
+    pub file: String,
     /// The 1-based line number; 0 if unknown.
     pub line: u32,
     /// Path of the field, as in `machine.network.interfaces[0].dhcp`; empty for the whole document.
@@ -12,13 +14,25 @@ pub struct Problem {
     pub message: String,
 }
 
+impl Problem {
+    pub(crate) fn new(file: &str, line: Option<usize>, path: String, message: String) -> Self {
+        let line = line.and_then(|line| u32::try_from(line).ok()).unwrap_or(0);
+        Self { file: file.to_owned(), line, path, message }
+    }
+}
+
 /// All validation errors of a document; never empty.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Problems {
-    /// The file's name, for messages.
-    pub file: String,
-    /// Sorted by line number.
+    /// Sorted by file and line number.
     pub list: Vec<Problem>,
+}
+
+impl Problems {
+    /// Creates a single error that concerns no particular field.
+    pub(crate) fn of_file(file: &str, line: Option<usize>, message: String) -> Self {
+        Self { list: vec![Problem::new(file, line, String::new(), message)] }
+    }
 }
 
 impl fmt::Display for Problems {
@@ -27,7 +41,7 @@ impl fmt::Display for Problems {
             if i > 0 {
                 f.write_str("\n")?;
             }
-            f.write_str(&self.file)?;
+            f.write_str(&problem.file)?;
             if problem.line > 0 {
                 write!(f, ":{}", problem.line)?;
             }

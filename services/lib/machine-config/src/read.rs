@@ -1,38 +1,16 @@
-//! Parses and validates a document into a [`Config`].
+//! Validates a document into a [`Config`].
 
 mod network;
 
 use std::collections::BTreeMap;
 
-use apimachinery::yaml;
 use ipnet::IpNet;
 
 use crate::config::{ApiServer, Authority, Cluster, Config, ControlPlane, Kubelet, Machine, Pool, Role, Scheduler};
 use crate::install;
-use crate::problem::{Problem, Problems};
-use crate::reader::{Field, Map, Report};
+use crate::reader::{Field, Map};
 use crate::settings;
 use crate::values::{self, Invalid};
-
-/// Parses and validates a document. `file` is only used in error messages.
-pub fn parse(file: &str, text: &str) -> Result<Config, Problems> {
-    let problems = |list| Problems { file: file.to_owned(), list };
-    let invalid = |line: Option<usize>, reason: &str| {
-        let line = line.and_then(|line| u32::try_from(line).ok()).unwrap_or(0);
-        problems(vec![Problem { line, path: String::new(), message: format!("not valid YAML: {reason}") }])
-    };
-    let yaml = yaml::document(text).map_err(|error| invalid(error.line, &error.message))?;
-    if let Some(twice) = yaml.duplicates.first() {
-        return Err(invalid(Some(twice.line), &format!("key {} already set in map", twice.key)));
-    }
-    let report = Report::new(yaml.lines);
-    let config = document(Field::root(&report, &yaml.tree).map());
-    let list = report.into_list();
-    match config {
-        Some(config) if list.is_empty() => Ok(config),
-        _ => Err(problems(list)),
-    }
-}
 
 /// The fields that only control-plane machines require.
 struct Keys {
@@ -45,7 +23,7 @@ struct Keys {
     scheduler: Scheduler,
 }
 
-fn document(root: Map<'_>) -> Option<Config> {
+pub(crate) fn document(root: Map<'_>) -> Option<Config> {
     let version = root
         .required("version")
         .and_then(|f| f.parse(|v| if v == "v1" { Ok(()) } else { Err("is not a supported version (v1)".into()) }));
@@ -270,7 +248,7 @@ fn section<'a>(map: &Map<'a>, name: &'static str, needed: bool) -> Option<Map<'a
     if needed { map.required(name) } else { map.optional(name) }.map(|f| f.map())
 }
 
-fn authority(map: Map<'_>, needs_key: bool) -> Option<(String, Option<String>)> {
+pub(crate) fn authority(map: Map<'_>, needs_key: bool) -> Option<(String, Option<String>)> {
     let cert = map.required("crt").and_then(|f| f.parse_secret(values::certificate));
     let key = if needs_key { map.required("key") } else { map.optional("key") };
     let key = key.and_then(|f| f.parse_secret(values::private_key));

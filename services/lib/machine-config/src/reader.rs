@@ -1,35 +1,22 @@
-//! Typed access to a YAML document. Errors are collected with their line and path, so that one run reports all of them.
+//! Typed access to a YAML document. Errors are collected with their path, so that one run reports all of them.
 
 use std::cell::RefCell;
 
-use apimachinery::yaml::Lines;
 use serde_json::{Map as Object, Value};
 
-use crate::problem::Problem;
 use crate::values::Invalid;
 
-/// Collects the validation errors of one document.
-pub(crate) struct Report {
-    lines: Lines,
-    problems: RefCell<Vec<Problem>>,
-}
+/// Collects the validation errors of one document, as paths and messages.
+#[derive(Default)]
+pub(crate) struct Report(RefCell<Vec<(String, String)>>);
 
 impl Report {
-    pub(crate) fn new(lines: Lines) -> Self {
-        Self { lines, problems: RefCell::default() }
+    pub(crate) fn add(&self, path: &str, message: impl Into<String>) {
+        self.0.borrow_mut().push((path.to_owned(), message.into()));
     }
 
-    /// Records an error. A missing field is reported at the line of its parent.
-    fn add(&self, path: &str, message: impl Into<String>) {
-        let line = self.lines.line(path).or_else(|| self.lines.line("")).and_then(|line| u32::try_from(line).ok());
-        let problem = Problem { line: line.unwrap_or(0), path: path.to_owned(), message: message.into() };
-        self.problems.borrow_mut().push(problem);
-    }
-
-    pub(crate) fn into_list(self) -> Vec<Problem> {
-        let mut list = self.problems.into_inner();
-        list.sort_by_key(|p| p.line);
-        list
+    pub(crate) fn into_list(self) -> Vec<(String, String)> {
+        self.0.into_inner()
     }
 }
 

@@ -4,9 +4,14 @@
 
 mod install;
 mod network;
+mod schema;
 mod settings;
+#[cfg(test)]
+mod wrong;
 
 use std::fmt::Write as _;
+
+pub use schema::json_schema;
 
 /// Renders the reference page as Markdown.
 #[must_use]
@@ -95,13 +100,13 @@ const fn row(
 const INTRODUCTION: &str = "\
 # Machine configuration
 
-One YAML document describes a machine and the cluster it belongs to. `cortenctl gen config` writes
+One YAML file describes a machine and the cluster it belongs to. `cortenctl gen config` writes
 `controlplane.yaml` and `worker.yaml` for a new cluster; edit them to suit your machines. Anyone with
 `controlplane.yaml` controls the cluster, so protect it like a password.
 
 A machine that boots without a configuration waits for one (`cortenctl apply-config --insecure`). An invalid
-configuration is rejected with the line and path of each error; unknown fields are errors. To update a running
-machine, use `cortenctl -n ADDRESS apply-config -f FILE`. The change takes effect at the next boot.
+configuration is rejected with the line and path of each error; unknown fields are errors. See
+[Configuring machines](configuring.md) for patches and for changing a running machine.
 ";
 
 const SECTIONS: &[(&str, &str, &[Row])] = &[

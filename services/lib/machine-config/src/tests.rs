@@ -7,14 +7,14 @@ fn pem(label: &str) -> String {
     format!("-----BEGIN {label}-----\nAAAA\n-----END {label}-----\n")
 }
 
-fn documents() -> Documents {
+pub(crate) fn documents() -> Documents {
     let ca = Authority { cert: pem("CERTIFICATE"), key: pem("PRIVATE KEY") };
     let secrets = Secrets {
         machine_ca: ca.clone(),
         cluster_ca: ca.clone(),
         etcd_ca: ca,
         service_account_key: pem("RSA PRIVATE KEY"),
-        encryption_key: [7; 32],
+        encryption: Some(Secrets::encryption_with(&[7; 32])),
         token: "abcdef.0123456789abcdef".into(),
     };
     let cluster = NewCluster {
@@ -217,7 +217,7 @@ fn arguments_of_generate_are_checked_by_name() {
         cluster_ca: ca.clone(),
         etcd_ca: ca,
         service_account_key: pem("PRIVATE KEY"),
-        encryption_key: [7; 32],
+        encryption: Some(Secrets::encryption_with(&[7; 32])),
         token: "abcdef.0123456789abcdef".into(),
     };
     let cluster =

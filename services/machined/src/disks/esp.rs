@@ -14,10 +14,10 @@ use super::uki::Uki;
 use crate::machine::Paths;
 
 /// A mount point whose file system is unmounted on drop.
-struct Mounted(PathBuf);
+pub(super) struct Mounted(pub(super) PathBuf);
 
 impl Mounted {
-    fn new(paths: &Paths, device: &Path, fstype: &str, flags: MsFlags) -> Result<Mounted, Error> {
+    pub(super) fn new(paths: &Paths, device: &Path, fstype: &str, flags: MsFlags) -> Result<Mounted, Error> {
         let target = paths.at("/run/corten/install").join(fstype);
         mount::mount_dir(&device.to_string_lossy(), &target, fstype, flags | MsFlags::MS_NOEXEC, None)?;
         Ok(Mounted(target))

@@ -79,7 +79,7 @@ impl fmt::Display for Disk {
     }
 }
 
-pub(super) fn devices(paths: &Paths) -> Vec<block::Disk> {
+pub(crate) fn devices(paths: &Paths) -> Vec<block::Disk> {
     // The disks that such a node can see are its host's.
     if std::env::var("CORTEN_DRIVER").is_ok_and(|driver| driver == "namespace") {
         return Vec::new();
@@ -188,7 +188,7 @@ fn legacy(device: &str, ends: &Ends) -> Option<Contents> {
     (was_reset || label == ext4::LEGACY_LABEL).then(|| Contents::Legacy { device: device.to_owned(), was_reset })
 }
 
-fn read_ends(file: &File, size: u64, tail_bytes: u64) -> io::Result<Ends> {
+pub(super) fn read_ends(file: &File, size: u64, tail_bytes: u64) -> io::Result<Ends> {
     let mut ends = Ends { head: vec![0; size.min(MIB) as usize], tail: vec![0; size.min(tail_bytes) as usize] };
     file.read_exact_at(&mut ends.head, 0)?;
     file.read_exact_at(&mut ends.tail, size.saturating_sub(tail_bytes))?;

@@ -10,6 +10,7 @@ mod inventory;
 mod plan;
 mod signature;
 mod uki;
+mod volume;
 mod write;
 
 use std::convert::Infallible;
@@ -21,7 +22,7 @@ use machine_config::{Config, Install};
 use crate::inotify::Watcher;
 use crate::machine::{Machine, Paths};
 pub(crate) use error::Error;
-pub(crate) use inventory::Disk;
+pub(crate) use inventory::{Disk, devices};
 use plan::Plan;
 pub(crate) use uki::MAX_BYTES as MAX_IMAGE_BYTES;
 use uki::Uki;
@@ -43,6 +44,15 @@ async fn exclusively<T: Send + 'static>(
 
 pub(crate) async fn list(machine: &Arc<Machine>) -> Result<Vec<Disk>, Error> {
     exclusively(machine, |machine| inventory::scan(&machine.paths)).await
+}
+
+/// Reads a file from the volume with this label. Returns a name for the file and its text; `None` without the volume.
+pub(crate) async fn read_labelled(
+    machine: &Arc<Machine>,
+    label: &'static str,
+    file: &'static str,
+) -> Result<Option<(String, String)>, Error> {
+    exclusively(machine, move |machine| volume::read(&machine.paths, label, file)).await
 }
 
 /// Makes sure that STATE and DATA are mounted, setting up a disk if the configuration allows it.

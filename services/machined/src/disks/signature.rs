@@ -53,6 +53,17 @@ impl Ends {
         })
     }
 
+    /// Returns the type and label of an ISO 9660, ext4 or FAT file system.
+    pub(super) fn label(&self) -> Option<(&'static str, &str)> {
+        // The label precedes the type in the boot sector.
+        let fat = |offset: usize| {
+            let (label, _) = self.head.get(offset..offset + 14)?.split_at_checked(11).filter(|(_, t)| *t == b"FAT")?;
+            Some(("vfat", std::str::from_utf8(label).ok()?.trim_end()))
+        };
+        let iso = self.iso_label().map(|label| (ISO, label));
+        iso.or_else(|| Some(("ext4", ext4::label(&self.head)?))).or_else(|| fat(43)).or_else(|| fat(71))
+    }
+
     pub(super) fn iso_label(&self) -> Option<&str> {
         let descriptor = self.head.get(ISO_DESCRIPTOR..ISO_DESCRIPTOR + 72).filter(|d| d.starts_with(b"\x01CD001"))?;
         std::str::from_utf8(&descriptor[40..]).ok().map(str::trim_end)
@@ -77,6 +88,9 @@ mod tests {
         assert_eq!(mirror.describe().unwrap(), "ext4 \"home\"");
         mirror.tail[..4].copy_from_slice(RAID_MAGIC);
         assert_eq!(mirror.describe().unwrap(), "Linux RAID");
+        assert_eq!(ends(&[(43, b"CIDATA     FAT12   ")]).label(), Some(("vfat", "CIDATA")));
+        assert_eq!(ends(&[(71, b"cidata     FAT32   ")]).label(), Some(("vfat", "cidata")));
+        assert_eq!(ends(&[(1080, b"\x53\xef"), (1144, b"corten-config")]).label(), Some(("ext4", "corten-config")));
         let label = format!("{:32}", "CORTEN");
         assert_eq!(ends(&[(32768, b"\x01CD001"), (32808, label.as_bytes())]).iso_label(), Some("CORTEN"));
     }

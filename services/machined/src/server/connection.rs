@@ -7,6 +7,7 @@ use std::task::{Context, Poll};
 
 use pki::CertInfo;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
+use tokio::sync::watch;
 use tonic::transport::server::Connected;
 
 #[derive(Debug, Clone)]
@@ -14,11 +15,20 @@ pub(super) struct Peer {
     pub(super) address: SocketAddr,
     /// The subject of the verified client certificate, if one was presented.
     pub(super) identity: Option<CertInfo>,
+    connected: watch::Receiver<()>,
+}
+
+impl Peer {
+    pub(super) async fn disconnected(mut self) {
+        // Nothing is ever sent, so this ends when the connection drops the sender.
+        let _ = self.connected.changed().await;
+    }
 }
 
 pub(super) struct Connection {
     stream: daemon::accept::Connection,
     peer: Peer,
+    _connected: watch::Sender<()>,
 }
 
 impl Connection {
@@ -26,7 +36,8 @@ impl Connection {
         // An IPv4 peer of a dual-stack socket.
         address.set_ip(address.ip().to_canonical());
         let identity = daemon::accept::peer_certificate(&stream).and_then(|der| CertInfo::from_der(&der).ok());
-        Self { stream, peer: Peer { address, identity } }
+        let (sender, connected) = watch::channel(());
+        Self { stream, peer: Peer { address, identity, connected }, _connected: sender }
     }
 }
 

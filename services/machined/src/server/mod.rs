@@ -24,15 +24,16 @@ use std::sync::Arc;
 use daemon::Shutdown;
 use machine_api::v1::machine_service_server::{MachineService, MachineServiceServer};
 use machine_api::v1::*;
-use machine_config::{Config, Role};
+use machine_config::Role;
 use tokio::net::TcpListener;
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::transport::Server;
 use tonic::{Request, Response, Status, Streaming};
 
-use crate::config::ConfigError;
-use crate::credentials::Node;
+use crate::apply::Applier;
+use crate::config::{Checked, ConfigError};
+use crate::converge::Running;
 use crate::machine::Machine;
 use connection::{Connection, Peer};
 
@@ -45,31 +46,26 @@ enum State {
     /// Waiting for a configuration, which needs no authentication.
     Maintenance {
         reason: ConfigError,
-        apply: mpsc::Sender<Config>,
+        apply: mpsc::Sender<Checked>,
     },
-    Running(Box<Running>),
-}
-
-pub(crate) struct Running {
-    pub(crate) config: Config,
-    pub(crate) node: Node,
+    Running(Arc<Applier>),
 }
 
 impl Api {
     /// Creates the API for maintenance mode, and a receiver for the applied configuration.
-    pub(crate) fn maintenance(machine: Arc<Machine>, reason: ConfigError) -> (Self, mpsc::Receiver<Config>) {
+    pub(crate) fn maintenance(machine: Arc<Machine>, reason: ConfigError) -> (Self, mpsc::Receiver<Checked>) {
         let (apply, applied) = mpsc::channel(1);
         (Self { machine, state: State::Maintenance { reason, apply } }, applied)
     }
 
-    pub(crate) fn running(machine: Arc<Machine>, running: Running) -> Self {
-        Self { machine, state: State::Running(Box::new(running)) }
+    pub(crate) fn running(machine: Arc<Machine>, applier: Arc<Applier>) -> Self {
+        Self { machine, state: State::Running(applier) }
     }
 
     /// Requires that the machine is configured. Does not authenticate the caller.
-    fn configured(&self) -> Result<&Running, Status> {
+    fn configured(&self) -> Result<&Arc<Applier>, Status> {
         match &self.state {
-            State::Running(running) => Ok(running),
+            State::Running(applier) => Ok(applier),
             State::Maintenance { reason, .. } => Err(Status::failed_precondition(format!(
                 "the machine is in maintenance mode ({reason}): it only accepts apply-config, disks, install and version, with --insecure"
             ))),
@@ -77,8 +73,8 @@ impl Api {
     }
 
     /// Requires that the machine is configured and the caller is an administrator.
-    fn admin<T>(&self, request: &Request<T>) -> Result<&Running, Status> {
-        let running = self.configured()?;
+    fn admin<T>(&self, request: &Request<T>) -> Result<Arc<Running>, Status> {
+        let running = self.configured()?.running();
         let identity = request.extensions().get::<Peer>().and_then(|p| p.identity.as_ref());
         let Some(identity) = identity else {
             return Err(Status::unauthenticated("a client certificate signed by the machine CA is required"));
@@ -182,7 +178,7 @@ impl MachineService for Api {
     }
 
     async fn kubeconfig(&self, request: Request<KubeconfigRequest>) -> Result<Response<KubeconfigResponse>, Status> {
-        kubeconfig::call(self.admin(&request)?).map(Response::new)
+        kubeconfig::call(&*self.admin(&request)?).map(Response::new)
     }
 
     async fn image_import(&self, request: Request<Streaming<Data>>) -> Result<Response<ImageImportResponse>, Status> {
@@ -197,17 +193,28 @@ impl MachineService for Api {
         if let State::Running(_) = self.state {
             self.admin(&request)?;
         }
-        apply_config::call(self, request.into_inner()).await.map(Response::new)
+        apply_config::call(self, request.extensions().get().cloned(), request.get_ref()).await.map(Response::new)
+    }
+
+    async fn end_trial(&self, request: Request<EndTrialRequest>) -> Result<Response<EndTrialResponse>, Status> {
+        self.admin(&request)?;
+        let (peer, confirm) = (request.extensions().get().cloned(), request.get_ref().confirm);
+        apply_config::end_trial(self.configured()?, peer, confirm).await.map(|()| Response::new(EndTrialResponse {}))
+    }
+
+    async fn get_config(&self, request: Request<GetConfigRequest>) -> Result<Response<GetConfigResponse>, Status> {
+        self.admin(&request)?;
+        apply_config::get(&self.machine, self.configured()?).map(Response::new)
     }
 
     async fn join(&self, request: Request<JoinRequest>) -> Result<Response<JoinResponse>, Status> {
-        let running = self.configured()?;
+        let running = self.configured()?.running();
         let peer = request.extensions().get::<Peer>().cloned();
-        join::call(&self.machine, running, peer.as_ref(), request.into_inner()).await.map(Response::new)
+        join::call(&self.machine, &running, peer.as_ref(), request.into_inner()).await.map(Response::new)
     }
 
     async fn leave(&self, request: Request<LeaveRequest>) -> Result<Response<LeaveResponse>, Status> {
-        join::leave(&self.machine, self.admin(&request)?, request.get_ref()).await.map(Response::new)
+        join::leave(&self.machine, &*self.admin(&request)?, request.get_ref()).await.map(Response::new)
     }
 
     async fn token_create(
@@ -215,11 +222,11 @@ impl MachineService for Api {
         request: Request<TokenCreateRequest>,
     ) -> Result<Response<TokenCreateResponse>, Status> {
         let running = self.admin(&request)?;
-        tokens::create(&self.machine, running, request.get_ref()).await.map(Response::new)
+        tokens::create(&self.machine, &running, request.get_ref()).await.map(Response::new)
     }
 
     async fn token_list(&self, request: Request<TokenListRequest>) -> Result<Response<TokenListResponse>, Status> {
-        tokens::list(&self.machine, self.admin(&request)?).await.map(Response::new)
+        tokens::list(&self.machine, &*self.admin(&request)?).await.map(Response::new)
     }
 
     async fn token_delete(
@@ -227,11 +234,11 @@ impl MachineService for Api {
         request: Request<TokenDeleteRequest>,
     ) -> Result<Response<TokenDeleteResponse>, Status> {
         let running = self.admin(&request)?;
-        tokens::delete(&self.machine, running, &request.get_ref().id).await.map(Response::new)
+        tokens::delete(&self.machine, &running, &request.get_ref().id).await.map(Response::new)
     }
 
     async fn machines(&self, request: Request<MachinesRequest>) -> Result<Response<MachinesResponse>, Status> {
-        machines::call(&self.machine, self.admin(&request)?).await.map(Response::new)
+        machines::call(&self.machine, &*self.admin(&request)?).await.map(Response::new)
     }
 
     async fn disks(&self, request: Request<DisksRequest>) -> Result<Response<DisksResponse>, Status> {
@@ -272,22 +279,22 @@ impl MachineService for Api {
 
     async fn store_members(&self, request: Request<StoreRequest>) -> Result<Response<StoreMembersResponse>, Status> {
         let running = self.admin(&request)?;
-        store::members(&self.machine, running).await.map(Response::new)
+        store::members(&self.machine, &running).await.map(Response::new)
     }
 
     async fn store_status(&self, request: Request<StoreRequest>) -> Result<Response<StoreStatusResponse>, Status> {
         let running = self.admin(&request)?;
-        store::status(&self.machine, running).await.map(Response::new)
+        store::status(&self.machine, &running).await.map(Response::new)
     }
 
     async fn store_snapshot(&self, request: Request<StoreRequest>) -> Result<Response<DataStream>, Status> {
         let running = self.admin(&request)?;
-        store::snapshot(&self.machine, running).await.map(Response::new)
+        store::snapshot(&self.machine, &running).await.map(Response::new)
     }
 
     async fn store_restore(&self, request: Request<Streaming<Data>>) -> Result<Response<StoreRestoreResponse>, Status> {
         let running = self.admin(&request)?;
-        store::restore(&self.machine, running, request.into_inner()).await.map(Response::new)
+        store::restore(&self.machine, &running, request.into_inner()).await.map(Response::new)
     }
 
     async fn store_defragment(
@@ -295,7 +302,7 @@ impl MachineService for Api {
         request: Request<StoreRequest>,
     ) -> Result<Response<StoreDefragmentResponse>, Status> {
         let running = self.admin(&request)?;
-        store::defragment(&self.machine, running).await.map(Response::new)
+        store::defragment(&self.machine, &running).await.map(Response::new)
     }
 
     async fn store_alarms(
@@ -303,7 +310,7 @@ impl MachineService for Api {
         request: Request<StoreAlarmsRequest>,
     ) -> Result<Response<StoreAlarmsResponse>, Status> {
         let running = self.admin(&request)?;
-        store::alarms(&self.machine, running, request.get_ref().clear).await.map(Response::new)
+        store::alarms(&self.machine, &running, request.get_ref().clear).await.map(Response::new)
     }
 
     async fn store_move_leader(
@@ -311,7 +318,7 @@ impl MachineService for Api {
         request: Request<StoreMoveLeaderRequest>,
     ) -> Result<Response<StoreMoveLeaderResponse>, Status> {
         let running = self.admin(&request)?;
-        store::move_leader(&self.machine, running, request.get_ref().to).await.map(Response::new)
+        store::move_leader(&self.machine, &running, request.get_ref().to).await.map(Response::new)
     }
 }
 

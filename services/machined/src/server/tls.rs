@@ -2,10 +2,13 @@
 
 use std::sync::Arc;
 
-use daemon::tls::{ClientAuth, server_config};
+use daemon::tls::{ClientAuth, server_config, server_config_with};
 use pki::{IssueRequest, Usage};
+use rustls::server::{ClientHello, ResolvesServerCert};
+use rustls::sign::CertifiedKey;
 
-use crate::credentials::{MACHINE_CA, MACHINE_CRT, MACHINE_KEY};
+use crate::apply::Applier;
+use crate::credentials::MACHINE_CA;
 use crate::files::{self, Entry};
 use crate::machine::Paths;
 
@@ -15,14 +18,15 @@ const MAINTENANCE_KEY: &str = "/run/corten/pki/maintenance.key";
 
 /// Client certificates are optional, since a joining machine has none yet, but an invalid one fails the handshake. Each
 /// RPC is authorized separately.
-pub(crate) fn configured(paths: &Paths) -> Result<Arc<rustls::ServerConfig>, daemon::Failure> {
-    Ok(server_config(
-        &paths.at(MACHINE_CRT),
-        &paths.at(MACHINE_KEY),
-        Some(&paths.at(MACHINE_CA)),
-        ClientAuth::Optional,
-        ALPN,
-    )?)
+pub(crate) fn configured(paths: &Paths, applier: Arc<Applier>) -> Result<Arc<rustls::ServerConfig>, daemon::Failure> {
+    Ok(server_config_with(applier, Some(&paths.at(MACHINE_CA)), ClientAuth::Optional, ALPN)?)
+}
+
+/// The certificate follows the machine's names and addresses.
+impl ResolvesServerCert for Applier {
+    fn resolve(&self, _: ClientHello<'_>) -> Option<Arc<CertifiedKey>> {
+        Some(self.running().certificate.clone())
+    }
 }
 
 /// Uses a self-signed certificate, which clients cannot verify.

@@ -11,7 +11,7 @@ const KUBERNETES: &str = "v1.35.0";
 pub(super) fn call(api: &Api) -> VersionResponse {
     let (mode, reason) = match &api.state {
         State::Maintenance { reason, .. } => (Mode::Maintenance, Some(reason)),
-        State::Running(running) if running.config.role == Role::Worker => (Mode::Worker, None),
+        State::Running(applier) if applier.running().config.role == Role::Worker => (Mode::Worker, None),
         State::Running(_) => (Mode::ControlPlane, None),
     };
     VersionResponse {

@@ -1,0 +1,32 @@
+//! Machine configurations and patches that are named on the command line.
+
+use std::path::Path;
+
+use anyhow::Context as _;
+use machine_api::v1::ConfigPatch;
+use machine_config::Document;
+
+pub(crate) fn read(file: &Path) -> anyhow::Result<String> {
+    std::fs::read_to_string(file).with_context(|| file.display().to_string())
+}
+
+/// Reads, patches and validates a configuration file.
+pub(crate) fn load(file: &Path, patches: &[ConfigPatch]) -> anyhow::Result<Document> {
+    checked(Document::read(&file.display().to_string(), &read(file)?)?, patches)
+}
+
+/// Applies patches in order and validates the result.
+pub(crate) fn checked(document: Document, patches: &[ConfigPatch]) -> anyhow::Result<Document> {
+    let document = patches.iter().try_fold(document, |document, patch| document.patch(&patch.name, &patch.text))?;
+    document.check()?;
+    Ok(document)
+}
+
+/// Resolves arguments that are either a patch or `@FILE`.
+pub(crate) fn patches(arguments: &[String]) -> anyhow::Result<Vec<ConfigPatch>> {
+    let patch = |(argument, number): (&String, usize)| match argument.strip_prefix('@') {
+        Some(file) => Ok(ConfigPatch { name: file.to_owned(), text: read(Path::new(file))? }),
+        None => Ok(ConfigPatch { name: format!("patch {number}"), text: argument.clone() }),
+    };
+    arguments.iter().zip(1..).map(patch).collect()
+}

@@ -1,0 +1,179 @@
+//! The differences between two configurations, and what each means for a running machine.
+
+use std::collections::BTreeSet;
+use std::fmt;
+
+use serde_json::{Value, json};
+
+use crate::document::Document;
+use crate::read::{DOMAIN, PODS, SERVICES};
+
+/// The way in which a change of a field takes effect on a member of a cluster.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Effect {
+    /// At once, restarting the services that depend on the field.
+    Live,
+    /// At once, and it may cut off the client that asked for it.
+    Network,
+    /// At the next boot.
+    Reboot,
+    /// Only after a reset.
+    Never,
+}
+
+/// Effects by path; the first match counts. An unlisted field needs a reboot, since every field is read at boot.
+const EFFECTS: &[(&str, Effect)] = &[
+    ("machine.type", Effect::Never),
+    ("machine.ca", Effect::Never),
+    ("machine.token", Effect::Live),
+    ("machine.certSANs", Effect::Live),
+    // It names the Node, and is part of every identity of the machine.
+    ("machine.network.hostname", Effect::Reboot),
+    ("machine.network", Effect::Network),
+    ("machine.kubelet.nodeIP", Effect::Network),
+    ("machine.kubelet", Effect::Live),
+    ("machine.install", Effect::Live),
+    ("machine.time", Effect::Live),
+    ("machine.registries", Effect::Live),
+    ("machine.sysctls", Effect::Live),
+    ("machine.kernel.modules", Effect::Live),
+    ("machine.watchdog", Effect::Live),
+    ("machine.logging", Effect::Live),
+    ("cluster.name", Effect::Live),
+    ("cluster.endpoint", Effect::Live),
+    ("cluster.ca", Effect::Never),
+    ("cluster.etcd.ca", Effect::Never),
+    ("cluster.serviceAccount", Effect::Never),
+    ("cluster.network", Effect::Never),
+    ("cluster.allowSchedulingOnControlPlanes", Effect::Live),
+    ("cluster.loadBalancerPools", Effect::Live),
+    ("cluster.apiServer", Effect::Live),
+    ("cluster.controllerManager", Effect::Live),
+    ("cluster.scheduler", Effect::Live),
+];
+
+/// A field that differs. It carries no values, so it cannot reveal a secret.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Change {
+    /// Path of the field, as in `machine.network.interfaces[0].dhcp`.
+    pub path: String,
+    pub effect: Effect,
+    verb: &'static str,
+}
+
+impl fmt::Display for Change {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}: {}", self.path, self.verb)
+    }
+}
+
+/// Lists the fields that differ, by path. A missing field, null and an empty list are alike.
+///
+/// # Panics
+/// Possibly, if a document is not a valid configuration.
+#[must_use]
+pub fn changes(old: &Document, new: &Document) -> Vec<Change> {
+    let mut changes = Vec::new();
+    compare("", &with_defaults(old), &with_defaults(new), &mut changes);
+    changes
+}
+
+/// Fills in the defaults of fields that can never change, so that spelling one out is not refused.
+fn with_defaults(document: &Document) -> Value {
+    let mut tree = document.tree().clone();
+    let defaults = [("podSubnets", json!([PODS])), ("serviceSubnets", json!([SERVICES])), ("dnsDomain", json!(DOMAIN))];
+    for (name, default) in defaults {
+        let field = &mut tree["cluster"]["network"][name];
+        if field.is_null() {
+            *field = default;
+        }
+    }
+    tree
+}
+
+fn compare(path: &str, old: &Value, new: &Value, changes: &mut Vec<Change>) {
+    if old == new {
+        return;
+    }
+    let before = changes.len();
+    match (old, new) {
+        (Value::Object(_) | Value::Null, Value::Object(_) | Value::Null) => {
+            let keys = [old, new].into_iter().filter_map(Value::as_object).flat_map(|map| map.keys());
+            for key in keys.collect::<BTreeSet<_>>() {
+                let below = if path.is_empty() { key.clone() } else { format!("{path}.{key}") };
+                compare(&below, &old[key], &new[key], changes);
+            }
+        }
+        (Value::Array(old), Value::Array(new)) if old.len() == new.len() && old.iter().all(Value::is_object) => {
+            for (index, (old, new)) in old.iter().zip(new).enumerate() {
+                compare(&format!("{path}[{index}]"), old, new, changes);
+            }
+        }
+        (Value::Null, Value::Array(items)) | (Value::Array(items), Value::Null) if items.is_empty() => {}
+        _ => changes.push(change(path, old, new)),
+    }
+    // An empty mapping can switch something on, as `identity: {}` does.
+    if changes.len() == before && old.is_object() != new.is_object() && effect(path) == Effect::Live {
+        changes.push(change(path, old, new));
+    }
+}
+
+fn change(path: &str, old: &Value, new: &Value) -> Change {
+    let verb = match (old, new) {
+        (Value::Null, _) => "added",
+        (_, Value::Null) => "removed",
+        _ => "changed",
+    };
+    Change { path: path.to_owned(), effect: effect(path), verb }
+}
+
+fn effect(path: &str) -> Effect {
+    let covers = |field: &str| path.strip_prefix(field).is_some_and(|r| r.is_empty() || r.starts_with(['.', '[']));
+    EFFECTS.iter().find(|(field, _)| covers(field)).map_or(Effect::Reboot, |(_, effect)| *effect)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::Effect::{Live, Network, Never, Reboot};
+    use super::*;
+    use crate::tests::documents;
+
+    #[test]
+    fn changes_name_fields_and_effects() {
+        let old = Document::read("c", &documents().controlplane).unwrap();
+        let old = old.patch("p", "machine: {network: {interfaces: [{interface: eth0}]}}").unwrap();
+        let table: &[(&str, &[(&str, Effect)])] = &[
+            ("{}", &[]),
+            ("cluster: {network: null, loadBalancerPools: []}", &[]),
+            ("machine: {kubelet: {extraArgs: {v: '2'}}}", &[("machine.kubelet.extraArgs.v: added", Live)]),
+            ("machine: {kubelet: {nodeIP: 192.0.2.1}}", &[("machine.kubelet.nodeIP: added", Network)]),
+            ("machine: {certSANs: null}", &[("machine.certSANs: removed", Live)]),
+            ("machine: {network: {hostname: a}}", &[("machine.network.hostname: added", Reboot)]),
+            (
+                "machine: {network: {interfaces: [{interface: eth0, mtu: 9000}]}}",
+                &[("machine.network.interfaces[0].mtu: added", Network)],
+            ),
+            ("cluster: {apiServer: {auditPolicy: {}}}", &[("cluster.apiServer.auditPolicy: added", Live)]),
+            ("cluster: {network: {podSubnets: [10.0.0.0/16]}}", &[("cluster.network.podSubnets: changed", Never)]),
+            (
+                "machine: {type: worker, ca: {key: secret}}",
+                &[("machine.ca.key: changed", Never), ("machine.type: changed", Never)],
+            ),
+            ("machine: {cargo: 1}", &[("machine.cargo: added", Reboot)]),
+        ];
+        for (patch, expected) in table {
+            let found = changes(&old, &old.clone().patch("p", patch).unwrap());
+            let found: Vec<_> = found.iter().map(|change| (change.to_string(), change.effect)).collect();
+            let found: Vec<_> = found.iter().map(|(text, effect)| (text.as_str(), *effect)).collect();
+            assert_eq!(found, *expected, "{patch}");
+        }
+    }
+
+    #[test]
+    fn every_rule_names_a_documented_field() {
+        let page = crate::reference();
+        for (path, _) in EFFECTS {
+            assert!(["`", ".", "["].iter().any(|next| page.contains(&format!("**`{path}{next}"))), "{path}");
+        }
+    }
+}

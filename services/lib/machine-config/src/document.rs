@@ -1,0 +1,255 @@
+//! A configuration before validation: YAML documents and patches, merged in order.
+//!
+//! The result of each step is kept, so that an error can name the file and line that last touched its field.
+
+use apimachinery::patch;
+use apimachinery::yaml::{self, Lines};
+use pki::{Ca, KeyPair};
+use serde_json::Value;
+
+use crate::config::{Config, Role};
+use crate::problem::{Problem, Problems};
+use crate::read;
+use crate::reader::{Field, Map, Report};
+
+/// Bounds the memory that the kept results take.
+const MAX_DOCUMENTS: usize = 256;
+
+/// Parses and validates a file. `file` is only used in error messages.
+pub fn parse(file: &str, text: &str) -> Result<Config, Problems> {
+    Document::read(file, text)?.validate(read::document)
+}
+
+/// Valid YAML, but not yet known to be a valid configuration.
+#[derive(Debug, Clone)]
+pub struct Document {
+    first: Layer,
+    later: Vec<Layer>,
+    text: String,
+}
+
+/// One YAML document of a file or patch.
+#[derive(Debug, Clone)]
+struct Layer {
+    file: String,
+    lines: Lines,
+    /// The configuration with this and all earlier layers applied.
+    result: Value,
+}
+
+impl Document {
+    /// Reads a file whose later documents are patches to the first. `file` is only used in error messages.
+    pub fn read(file: &str, text: &str) -> Result<Self, Problems> {
+        let mut documents = documents(file, text)?.into_iter();
+        let (lines, result) = documents.next().map(|first| (first.lines, first.tree)).unwrap_or_default();
+        let first = Layer { file: file.to_owned(), lines, result };
+        let read = Self { first, later: Vec::new(), text: text.to_owned() };
+        documents.try_fold(read, |read, document| read.with(file, document))
+    }
+
+    /// Applies each document of `text`: a mapping as a merge patch (RFC 7386), a list as a JSON patch (RFC 6902).
+    pub fn patch(self, name: &str, text: &str) -> Result<Self, Problems> {
+        let documents = documents(name, text)?;
+        if documents.is_empty() {
+            return Err(Problems::of_file(name, None, "the patch is empty".to_owned()));
+        }
+        let patched = documents.into_iter().try_fold(self, |patched, document| patched.with(name, document))?;
+        Ok(Self { text: to_yaml(patched.tree()), ..patched })
+    }
+
+    fn with(mut self, file: &str, patch: yaml::Document) -> Result<Self, Problems> {
+        let failed = |message| Problems::of_file(file, patch.lines.line(""), message);
+        let result = match &patch.tree {
+            Value::Object(_) => patch::merge(self.tree().clone(), &patch.tree),
+            Value::Array(_) => patch::json(self.tree().clone(), &patch.tree),
+            _ => return Err(failed("a patch must be a mapping or a list of JSON patch operations".to_owned())),
+        };
+        let result = result.map_err(|error| failed(error.to_string()))?;
+        self.later.push(Layer { file: file.to_owned(), lines: patch.lines, result });
+        Ok(self)
+    }
+
+    /// Returns the text as it was read or, once it has been patched, as one document without comments.
+    #[must_use]
+    pub fn text(&self) -> &str {
+        &self.text
+    }
+
+    pub(crate) fn tree(&self) -> &Value {
+        &self.later.last().unwrap_or(&self.first).result
+    }
+
+    /// Validates like [`parse`], and also checks that the keys belong to their certificates.
+    pub fn check(&self) -> Result<Config, Problems> {
+        let config = self.validate(read::document)?;
+        let failures = key_checks(&config).into_iter().filter_map(|(path, result)| Some((path, result.err()?)));
+        let failures: Vec<_> = failures.map(|(path, error)| (path.to_owned(), error.to_string())).collect();
+        if failures.is_empty() { Ok(config) } else { Err(self.locate(failures)) }
+    }
+
+    pub(crate) fn validate<T>(&self, read: impl FnOnce(Map<'_>) -> Option<T>) -> Result<T, Problems> {
+        let report = Report::default();
+        let value = read(Field::root(&report, self.tree()).map());
+        let failures = report.into_list();
+        value.filter(|_| failures.is_empty()).ok_or_else(|| self.locate(failures))
+    }
+
+    /// Adds files and lines to paths and messages. A missing field is reported at the line of its parent.
+    fn locate(&self, failures: Vec<(String, String)>) -> Problems {
+        let locate = |(path, message): (String, String)| {
+            let Layer { file, lines, .. } = self.origin(&path);
+            Problem::new(file, lines.line(&path).or_else(|| lines.line("")), path, message)
+        };
+        let mut list: Vec<Problem> = failures.into_iter().map(locate).collect();
+        list.sort_by(|a, b| (&a.file, a.line).cmp(&(&b.file, b.line)));
+        Problems { list }
+    }
+
+    /// Finds the last layer that changed a field or, if no layer ever had the field, its parent.
+    fn origin(&self, path: &str) -> &Layer {
+        let mut previous = lookup(&self.first.result, path);
+        let mut origin = previous.map(|_| &self.first);
+        for layer in &self.later {
+            let value = lookup(&layer.result, path);
+            if value != previous {
+                (origin, previous) = (Some(layer), value);
+            }
+        }
+        origin.or_else(|| Some(self.origin(&path[..path.rfind(['.', '['])?]))).unwrap_or(&self.first)
+    }
+}
+
+fn key_checks(config: &Config) -> Vec<(&'static str, Result<(), pki::Error>)> {
+    let Role::ControlPlane(keys) = &config.role else {
+        return vec![
+            ("machine.ca.crt", pki::certificates_from_pem(&config.machine.ca_cert).map(drop)),
+            ("cluster.ca.crt", pki::certificates_from_pem(&config.cluster.ca_cert).map(drop)),
+        ];
+    };
+    vec![
+        ("machine.ca", Ca::from_pem(&config.machine.ca_cert, &keys.machine_ca_key).map(drop)),
+        ("cluster.ca", Ca::from_pem(&config.cluster.ca_cert, &keys.cluster_ca_key).map(drop)),
+        ("cluster.etcd.ca", Ca::from_pem(&keys.etcd_ca.cert, &keys.etcd_ca.key).map(drop)),
+        ("cluster.serviceAccount.key", KeyPair::from_pem(&keys.service_account_key).map(drop)),
+    ]
+}
+
+/// Finds a field by a path such as `a.b[0].c`. Keys may contain dots, as the names of sysctls do.
+fn lookup<'a>(value: &'a Value, path: &str) -> Option<&'a Value> {
+    let below = |child: &'a Value, rest: &str| match rest.strip_prefix('.') {
+        Some(rest) => lookup(child, rest),
+        None if rest.starts_with('[') => lookup(child, rest),
+        None => rest.is_empty().then_some(child),
+    };
+    match value {
+        Value::Object(map) => map.iter().find_map(|(key, child)| below(child, path.strip_prefix(key.as_str())?)),
+        Value::Array(items) => {
+            let (index, rest) = path.strip_prefix('[')?.split_once(']')?;
+            below(items.get(index.parse::<usize>().ok()?)?, rest)
+        }
+        _ => None,
+    }
+}
+
+/// Parses the documents of a file, omitting empty ones.
+fn documents(file: &str, text: &str) -> Result<Vec<yaml::Document>, Problems> {
+    let invalid = |line, reason: &str| Problems::of_file(file, line, format!("not valid YAML: {reason}"));
+    let parts = split(text);
+    if parts.len() > MAX_DOCUMENTS {
+        return Err(Problems::of_file(file, None, format!("holds more than {MAX_DOCUMENTS} documents")));
+    }
+    let mut documents = Vec::new();
+    for (lines_before, part) in parts {
+        // Blank lines make the parser count from the top of the file.
+        let padded = "\n".repeat(lines_before) + part;
+        let document = yaml::document(&padded).map_err(|error| invalid(error.line, &error.message))?;
+        if let Some(twice) = document.duplicates.first() {
+            return Err(invalid(Some(twice.line), &format!("key {} already set in map", twice.key)));
+        }
+        documents.push(document);
+    }
+    documents.retain(|document| !document.tree.is_null());
+    Ok(documents)
+}
+
+/// Splits a YAML stream before each `---` and after each `...`, which YAML reserves at the start of a line even inside
+/// strings. Returns each part with the number of lines before it.
+fn split(text: &str) -> Vec<(usize, &str)> {
+    let is_marker = |line: &str, marker: &str| {
+        line.strip_prefix(marker).is_some_and(|rest| rest.chars().next().is_none_or(char::is_whitespace))
+    };
+    let mut parts = Vec::new();
+    let (mut first_line, mut start, mut end) = (0, 0, 0);
+    let (mut has_begun, mut has_ended) = (false, false);
+    for (number, line) in text.split_inclusive('\n').enumerate() {
+        if has_ended || (has_begun && is_marker(line, "---")) {
+            parts.push((first_line, &text[start..end]));
+            (first_line, start, has_begun) = (number, end, false);
+        }
+        // Directives and comments belong to the document that follows them.
+        has_begun |= !(line.starts_with('%') || line.trim_start().starts_with('#') || line.trim().is_empty());
+        has_ended = is_marker(line, "...");
+        end += line.len();
+    }
+    parts.push((first_line, &text[start..]));
+    parts
+}
+
+pub(crate) fn to_yaml(tree: &Value) -> String {
+    // The serializer fails only on types that JSON lacks, and JSON is YAML.
+    serde_saphyr::to_string(tree).unwrap_or_else(|_| format!("{tree:#}\n"))
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    const BASE: &str = "machine:\n  network:\n    hostname: a\n    nameservers: [192.0.2.1]\n";
+
+    #[test]
+    fn later_documents_patch_the_first() {
+        for (text, merged) in [
+            ("a: {b: 1, c: [1]}\n---\na: {c: [2], d: 3}\n", json!({"a": {"b": 1, "c": [2], "d": 3}})),
+            ("a: 1\nb: 2\n--- {a: null}\n", json!({"b": 2})),
+            ("a: [1]\n---\n- {op: add, path: /a/-, value: 2}\n", json!({"a": [1, 2]})),
+            ("# top\n%YAML 1.1\n---\na: 1\n...\nb: 2\n---\n---\n# nothing\n", json!({"a": 1, "b": 2})),
+            ("a: |\n  ---\n---b: 1\n", json!({"a": "---\n", "---b": 1})),
+            ("a: 1\r\n---\r\nb: 2\r\n", json!({"a": 1, "b": 2})),
+        ] {
+            let document = Document::read("c", text).unwrap();
+            assert_eq!((document.tree(), document.text()), (&merged, text));
+        }
+    }
+
+    #[test]
+    fn patched_text_reads_back_unchanged() {
+        let long = "word ".repeat(60);
+        let strings = ["on", "n", "0644", "0o7", "1_000", "1e3", "~", "", "a: b", "# c", " d", "e\n---\nf\n", &long];
+        let tree = json!({"list": strings, "on": {}, "none": [], "<<": 1, "key": "A".repeat(2000)});
+        let patched = Document::read("c", "{}").unwrap().patch("p", &tree.to_string()).unwrap();
+        assert_eq!(Document::read("c", patched.text()).unwrap().tree(), &tree, "{}", patched.text());
+    }
+
+    #[test]
+    fn errors_name_the_layer_that_caused_them() {
+        for (more, patch, place) in [
+            ("---\nmachine:\n  network:\n    hostname: _\n", "{}", "c:8: machine.network.hostname: "),
+            ("  type: king\n---\nmachine: {certSANs: []}\n", "{}", "c:5: machine.type: "),
+            ("  type: king\n", "machine: {certSANs: []}", "c:5: machine.type: "),
+            ("", "machine:\n  network:\n    nameservers:\n    - x\n", "p:4: machine.network.nameservers[0]: "),
+            ("", "machine:\n  network:\n    interfaces:\n    - dhcp: true\n", "p:4: machine.network.interfaces[0]"),
+            ("  type: worker\n", "machine:\n  type: null\n", "p:2: machine.type: is required"),
+            ("", "[{op: add, path: /machine/x.y, value: 1}]", "p:1: machine.x.y: unknown field"),
+            ("", "\n[{op: remove, path: /nothing}]", "p:2: "),
+            ("", "patch.yaml", "p:1: a patch must be a mapping"),
+            ("", "# nothing", "p: the patch is empty"),
+            ("---\na: 1\na: 2\n", "{}", "c:7: not valid YAML"),
+        ] {
+            let patched = Document::read("c", &format!("{BASE}{more}")).and_then(|read| read.patch("p", patch));
+            let found = patched.and_then(|patched| patched.check()).unwrap_err().to_string();
+            assert!(found.lines().any(|line| line.starts_with(place)), "{place} in {found}");
+        }
+    }
+}

@@ -1,0 +1,67 @@
+//! Decides what to do with a new configuration on a running machine. Pure.
+
+use machine_api::v1::ApplyMode;
+use machine_config::{Change, Effect};
+
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) enum Action {
+    /// Store it and put it into effect.
+    Apply,
+    /// Put it into effect without storing it.
+    Try,
+    /// Store it for the next boot.
+    Stage,
+    /// Store it and reboot.
+    Reboot,
+}
+
+#[derive(Debug, PartialEq, Eq, thiserror::Error)]
+pub(crate) enum Refusal {
+    #[error("{0} cannot change on a member of a cluster: reset the machine first")]
+    Never(String),
+    #[error("changing {0} needs a reboot: use --mode reboot or --mode staged")]
+    NeedsReboot(String),
+}
+
+pub(super) fn decide(mode: ApplyMode, changes: &[Change]) -> Result<Action, Refusal> {
+    if let Some(fields) = fields(changes, Effect::Never) {
+        return Err(Refusal::Never(fields));
+    }
+    match (mode, fields(changes, Effect::Reboot)) {
+        (ApplyMode::Reboot, _) => Ok(Action::Reboot),
+        (ApplyMode::Staged, _) | (ApplyMode::Auto, Some(_)) => Ok(Action::Stage),
+        (ApplyMode::NoReboot | ApplyMode::Try, Some(fields)) => Err(Refusal::NeedsReboot(fields)),
+        (ApplyMode::Auto | ApplyMode::NoReboot, None) => Ok(Action::Apply),
+        (ApplyMode::Try, None) => Ok(Action::Try),
+    }
+}
+
+/// Joins the paths of the changes with this effect; `None` if there are none.
+pub(crate) fn fields(changes: &[Change], effect: Effect) -> Option<String> {
+    let paths: Vec<&str> = changes.iter().filter(|c| c.effect == effect).map(|c| c.path.as_str()).collect();
+    (!paths.is_empty()).then(|| paths.join(", "))
+}
+
+#[cfg(test)]
+mod tests {
+    use machine_config::Document;
+
+    use super::*;
+
+    #[test]
+    fn only_mode_reboot_reboots() {
+        let old = Document::read("c", &crate::tests::document().0).unwrap();
+        let modes = [ApplyMode::Auto, ApplyMode::NoReboot, ApplyMode::Try, ApplyMode::Staged, ApplyMode::Reboot];
+        let decisions = |patch| {
+            let changes = machine_config::changes(&old, &old.clone().patch("p", patch).unwrap());
+            modes.map(|mode| decide(mode, &changes))
+        };
+        let live = [Action::Apply, Action::Apply, Action::Try, Action::Stage, Action::Reboot].map(Ok);
+        assert_eq!(decisions("machine: {certSANs: [a], network: {nameservers: [192.0.2.1]}}"), live);
+        let refused = || Err(Refusal::NeedsReboot("machine.network.hostname".into()));
+        let later = [Ok(Action::Stage), refused(), refused(), Ok(Action::Stage), Ok(Action::Reboot)];
+        assert_eq!(decisions("machine: {certSANs: [a], network: {hostname: b}}"), later);
+        let never = modes.map(|_| Err(Refusal::Never("cluster.network.dnsDomain".into())));
+        assert_eq!(decisions("{machine: {network: {hostname: b}}, cluster: {network: {dnsDomain: c}}}"), never);
+    }
+}

@@ -1,0 +1,181 @@
+//! Brings the network, the services' files and the services in line with each new configuration.
+//!
+//! Waiting for an address or for the control plane gives way to the next configuration. Otherwise a configuration that
+//! cuts the machine off could never be reverted.
+
+mod plan;
+
+use std::sync::Arc;
+
+use daemon::Failure;
+use daemon::backoff::Backoff;
+use init_api::{Reply, Request, State};
+use machine_config::{Config, Role};
+use rustls::sign::CertifiedKey;
+use tokio::sync::watch;
+
+use crate::credentials::{self, MACHINE_CRT, MACHINE_KEY, Node};
+use crate::files::{self, Entry};
+use crate::machine::Machine;
+use crate::network::{self, Desired, Network};
+use crate::{args, join};
+
+/// Exists only with the unified cgroup v2 hierarchy (cgroups(7)).
+const CGROUP_V2: &str = "/sys/fs/cgroup/cgroup.controllers";
+
+/// A configuration that has taken effect.
+#[derive(Debug)]
+pub(crate) struct Running {
+    pub(crate) config: Arc<Config>,
+    pub(crate) node: Node,
+    /// The serving certificate of the machine API.
+    pub(crate) certificate: Arc<CertifiedKey>,
+    credentials: Vec<Entry>,
+}
+
+impl Running {
+    fn new(config: Arc<Config>, node: Node, credentials: Vec<Entry>) -> Result<Self, Failure> {
+        let own = credentials.iter().filter(|entry| [MACHINE_CRT, MACHINE_KEY].contains(&entry.path.as_str()));
+        let pem: Vec<&str> = own.map(|entry| entry.content.as_str()).collect();
+        let certificate = Arc::new(daemon::tls::certified_key(&pem.join("\n"))?);
+        Ok(Self { config, node, certificate, credentials })
+    }
+
+    fn files(&self, machine: &Machine) -> Vec<Entry> {
+        [self.credentials.clone(), settings(machine, &self.config, &self.node)].concat()
+    }
+
+    /// Lists the services that `config` would restart, provided that the machine keeps its addresses.
+    pub(crate) fn restarts(&self, machine: &Machine, config: &Config) -> Result<Vec<&'static str>, pki::Error> {
+        let mut files = match &config.role {
+            Role::ControlPlane(keys) => {
+                plan::renew(&self.credentials, &credentials::own_files(config, keys, &self.node)?)
+            }
+            Role::Worker => self.credentials.clone(),
+        };
+        files.extend(settings(machine, config, &self.node));
+        Ok(plan::restarts(&self.files(machine), &files))
+    }
+}
+
+/// Writes the files for the first configuration since machined started. If a `trial` was cut short, services still
+/// run with its files, and are restarted.
+pub(crate) async fn start(
+    machine: &Machine,
+    config: Arc<Config>,
+    node: Node,
+    trial: Option<&Config>,
+) -> Result<Running, Failure> {
+    let credentials = issue(machine, &config, &node).await?;
+    machine.stages.done("pki", format!("{} files", credentials.len()));
+    let running = Running::new(config, node, credentials)?;
+    let files = running.files(machine);
+    match trial {
+        None => files::write_all(&machine.paths, &files)?,
+        Some(trial) => {
+            let on_disk = |entry: Entry| {
+                Some(Entry { content: std::fs::read_to_string(machine.paths.at(&entry.path)).ok()?, ..entry })
+            };
+            let old: Vec<Entry> = settings(machine, trial, &running.node).into_iter().filter_map(on_disk).collect();
+            replace(machine, &old, &files).await?;
+        }
+    }
+    machine.stages.done("services", format!("{} files", files.len()));
+    Ok(running)
+}
+
+/// Follows `config`, and publishes each value on `running` once it has taken effect.
+pub(crate) async fn run(
+    machine: Arc<Machine>,
+    network: Network,
+    config: watch::Receiver<Arc<Config>>,
+    running: watch::Sender<Arc<Running>>,
+) {
+    let mut task = Task { machine, network, config, running, is_network_settled: true };
+    while task.config.changed().await.is_ok() {
+        let wanted = task.config.borrow_and_update().clone();
+        let mut backoff = Backoff::default();
+        while let Err(error) = task.converge(&wanted).await {
+            task.machine.console_warn(&format!("applying the configuration: {error}"));
+            if tokio::time::timeout(backoff.next_delay(), superseded(&task.config)).await.is_ok() {
+                break;
+            }
+        }
+    }
+}
+
+struct Task {
+    machine: Arc<Machine>,
+    network: Network,
+    config: watch::Receiver<Arc<Config>>,
+    running: watch::Sender<Arc<Running>>,
+    /// False if the network may differ from that of the running configuration.
+    is_network_settled: bool,
+}
+
+impl Task {
+    async fn converge(&mut self, wanted: &Arc<Config>) -> Result<(), Failure> {
+        let old = self.running.borrow().clone();
+        let desired = Desired::from_config(&wanted.machine);
+        let is_moving = !self.is_network_settled || desired != Desired::from_config(&old.config.machine);
+        if is_moving {
+            self.is_network_settled = false;
+            match self.network.reconfigure(desired).await {
+                // As at boot, a link that is missing must not hold up everything else.
+                Err(error @ network::Error::Incomplete(_)) => self.machine.console_warn(&format!("network: {error}")),
+                result => result?,
+            }
+        }
+        let prepare = async {
+            let node = if is_moving { self.network.wait_for_address().await } else { old.node.clone() };
+            // A name from DHCP may change with the network, but the Node keeps its name until the next boot.
+            let node = Node { hostname: old.node.hostname.clone(), ..node };
+            let credentials = match wanted.role {
+                Role::Worker if node == old.node => old.credentials.clone(),
+                _ => plan::renew(&old.credentials, &issue(&self.machine, wanted, &node).await?),
+            };
+            Running::new(wanted.clone(), node, credentials)
+        };
+        let new = tokio::select! {
+            () = superseded(&self.config) => return Ok(()),
+            new = prepare => new?,
+        };
+        replace(&self.machine, &old.files(&self.machine), &new.files(&self.machine)).await?;
+        self.is_network_settled = true;
+        self.running.send_replace(Arc::new(new));
+        Ok(())
+    }
+}
+
+/// Waits for a configuration that the receiver has not seen, and leaves it unseen.
+async fn superseded(config: &watch::Receiver<Arc<Config>>) {
+    let _ = config.clone().changed().await;
+}
+
+async fn issue(machine: &Machine, config: &Config, node: &Node) -> Result<Vec<Entry>, pki::Error> {
+    match &config.role {
+        Role::ControlPlane(keys) => credentials::own_files(config, keys, node),
+        Role::Worker => Ok(credentials::node_files(config, &join::certificates(machine, config, node).await)),
+    }
+}
+
+fn settings(machine: &Machine, config: &Config, node: &Node) -> Vec<Entry> {
+    args::files(config, node, machine.paths.at(CGROUP_V2).exists())
+}
+
+/// Replaces one set of files by another and restarts their readers, except those that an administrator has stopped.
+async fn replace(machine: &Machine, old: &[Entry], new: &[Entry]) -> Result<(), Failure> {
+    files::write_all(&machine.paths, new)?;
+    plan::obsolete(old, new).into_iter().try_for_each(|path| files::remove(&machine.paths.at(path)))?;
+    let restarts = plan::restarts(old, new);
+    let Reply::Services(services) = machine.init.call(Request::ServiceList).await? else {
+        return Err("unexpected reply from init to ServiceList".into());
+    };
+    for service in services {
+        if restarts.contains(&service.name.as_str()) && !matches!(service.state, State::Stopped | State::Waiting) {
+            tracing::info!("restarting {} for a new configuration", service.name);
+            machine.init.call(Request::ServiceRestart(service.name)).await?;
+        }
+    }
+    Ok(())
+}
