@@ -67,7 +67,7 @@ impl Api {
         match &self.state {
             State::Running(applier) => Ok(applier),
             State::Maintenance { reason, .. } => Err(Status::failed_precondition(format!(
-                "the machine is in maintenance mode ({reason}): it only accepts apply-config, disks, install and version, with --insecure"
+                "the machine is in maintenance mode ({reason}): it only accepts apply-config, disks, install, links and version, with --insecure"
             ))),
         }
     }
