@@ -1,16 +1,15 @@
 //! Shuts the machine down when its ACPI power button is pressed, by hand or by a BMC or hypervisor.
 
-use std::fs::{self, File};
-use std::io::{self, Read};
-use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::{fs, io};
 
 use init_api::Request;
-use nix::fcntl::OFlag;
+use nix::fcntl::{OFlag, open};
+use nix::sys::stat::Mode;
 use tokio::io::Interest;
-use tokio::io::unix::AsyncFd;
 
+use crate::inotify;
 use crate::machine::{Machine, Paths};
 
 /// A `struct input_event` of a 64-bit kernel: 16 bytes of time, then type, code and value.
@@ -19,7 +18,7 @@ type Event = [u8; 24];
 /// Type `EV_KEY`, code `KEY_POWER` and value 1, little-endian.
 const PRESS: [u8; 8] = [1, 0, 116, 0, 1, 0, 0, 0];
 
-/// Spawns a task for each power button; firmware often declares two.
+/// Spawns a task for each power button; firmware often declares two. PID 1 has loaded their driver by now.
 pub(crate) fn watch(machine: &Arc<Machine>) {
     for device in buttons(&machine.paths) {
         let machine = machine.clone();
@@ -46,10 +45,12 @@ fn buttons(paths: &Paths) -> Vec<PathBuf> {
 }
 
 async fn pressed(device: &Path) -> io::Result<()> {
-    let file = AsyncFd::new(File::options().read(true).custom_flags(OFlag::O_NONBLOCK.bits()).open(device)?)?;
+    let events =
+        inotify::readable(open(device, OFlag::O_RDONLY | OFlag::O_NONBLOCK | OFlag::O_CLOEXEC, Mode::empty())?)?;
     let mut event = Event::default();
     while !event.ends_with(&PRESS) {
-        file.async_io(Interest::READABLE, |mut file| file.read_exact(&mut event)).await?;
+        // The kernel returns only whole events.
+        events.async_io(Interest::READABLE, |events| Ok(nix::unistd::read(events, &mut event)?)).await?;
     }
     Ok(())
 }
