@@ -135,7 +135,7 @@ async fn configured(
     let node = network.wait_for_address().await;
     machine.stages.done("network", format!("{} {}", node.hostname, node.ip));
     kernel::set_sysctls(&machine, &config);
-    tasks.spawn(time::run(machine.clone(), updates.clone(), watch::channel(Vec::new()).1));
+    tasks.spawn(time::run(machine.clone(), updates.clone(), network.status()));
     if !is_clock_plausible {
         time::wait_for_sync(&machine, &config).await;
     }

@@ -11,6 +11,7 @@ use daemon::Failure;
 use daemon::backoff::Backoff;
 use init_api::{Reply, Request, State};
 use machine_config::{Config, Role};
+use pki::CertInfo;
 use rustls::sign::CertifiedKey;
 use tokio::sync::watch;
 
@@ -39,6 +40,13 @@ impl Running {
         let pem: Vec<&str> = own.map(|entry| entry.content.as_str()).collect();
         let certificate = Arc::new(daemon::tls::certified_key(&pem.join("\n"))?);
         Ok(Self { config, node, certificate, credentials })
+    }
+
+    /// Returns true if a step of the clock has left the certificates invalid or close to their end.
+    fn is_outdated(&self, machine: &Machine) -> bool {
+        let own = self.credentials.iter().find(|entry| entry.path == MACHINE_CRT);
+        let info = own.and_then(|entry| CertInfo::from_pem(&entry.content).ok());
+        machine.time.borrow().steps > 0 && info.is_some_and(|info| info.needs_renewal(pki::now()))
     }
 
     fn files(&self, machine: &Machine) -> Vec<Entry> {
@@ -84,7 +92,8 @@ pub(crate) async fn start(
     Ok(running)
 }
 
-/// Follows `config`, and publishes each value on `running` once it has taken effect.
+/// Follows `config`, and publishes each value on `running` once it has taken effect. Also replaces certificates that a
+/// step of the clock has outdated.
 pub(crate) async fn run(
     machine: Arc<Machine>,
     network: Network,
@@ -92,7 +101,17 @@ pub(crate) async fn run(
     running: watch::Sender<Arc<Running>>,
 ) {
     let mut task = Task { machine, network, config, running, is_network_settled: true };
-    while task.config.changed().await.is_ok() {
+    let (mut time, mut steps) = (task.machine.time.subscribe(), 0);
+    loop {
+        tokio::select! {
+            changed = task.config.changed() => if changed.is_err() { return },
+            Ok(now) = async { time.wait_for(|time| time.steps != steps).await.map(|time| time.steps) } => {
+                steps = now;
+                if !task.running.borrow().is_outdated(&task.machine) {
+                    continue;
+                }
+            }
+        }
         let wanted = task.config.borrow_and_update().clone();
         let mut backoff = Backoff::default();
         while let Err(error) = task.converge(&wanted).await {
@@ -131,6 +150,7 @@ impl Task {
             // A name from DHCP may change with the network, but the Node keeps its name until the next boot.
             let node = Node { hostname: old.node.hostname.clone(), ..node };
             let credentials = match wanted.role {
+                _ if old.is_outdated(&self.machine) => issue(&self.machine, wanted, &node).await?,
                 Role::Worker if node == old.node => old.credentials.clone(),
                 _ => plan::renew(&old.credentials, &issue(&self.machine, wanted, &node).await?),
             };
@@ -166,7 +186,13 @@ fn settings(machine: &Machine, config: &Config, node: &Node) -> Vec<Entry> {
 /// Replaces one set of files by another and restarts their readers, except those that an administrator has stopped.
 async fn replace(machine: &Machine, old: &[Entry], new: &[Entry]) -> Result<(), Failure> {
     files::write_all(&machine.paths, new)?;
-    plan::obsolete(old, new).into_iter().try_for_each(|path| files::remove(&machine.paths.at(path)))?;
+    for path in plan::obsolete(old, new) {
+        let path = machine.paths.at(path);
+        files::remove(&path)?;
+        // For containerd, even an empty directory of a registry hides the mirror for all registries. One that still has
+        // files stays.
+        let _ = path.parent().map(std::fs::remove_dir);
+    }
     let restarts = plan::restarts(old, new);
     let Reply::Services(services) = machine.init.call(Request::ServiceList).await? else {
         return Err("unexpected reply from init to ServiceList".into());

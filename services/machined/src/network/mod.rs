@@ -28,7 +28,8 @@ use tokio::task::JoinHandle;
 use crate::credentials::Node;
 use crate::machine::Paths;
 use problem::Problem;
-use task::{Reconfigure, Status, Task};
+pub(crate) use task::Status;
+use task::{Reconfigure, Task};
 
 /// Interval of the warning that the machine has no address.
 const REMINDER: Duration = Duration::from_secs(30);
@@ -82,7 +83,6 @@ impl Network {
     }
 
     /// Converges on another configuration. Does not wait for carriers or leases.
-    #[cfg_attr(not(test), allow(dead_code))]
     pub(crate) async fn reconfigure(&mut self, desired: Desired) -> Result<(), Error> {
         let (done, finished) = oneshot::channel();
         self.requests.send(Reconfigure { desired, done }).await.map_err(|_| Error::Stopped)?;
@@ -94,6 +94,10 @@ impl Network {
     pub(crate) async fn take_down(mut self) {
         self.task.abort();
         let _ = (&mut self.task).await;
+    }
+
+    pub(crate) fn status(&self) -> watch::Receiver<Status> {
+        self.status.clone()
     }
 
     /// Waits for an address, then returns the machine's name and addresses.

@@ -29,10 +29,12 @@ pub(super) struct Reconfigure {
 }
 
 #[derive(Debug, Default, PartialEq, Eq)]
-pub(super) struct Status {
+pub(crate) struct Status {
     pub(super) node: Option<Node>,
     /// The state of the links in words, for someone at the console.
     pub(super) links: String,
+    /// The NTP servers that DHCP offers.
+    pub(crate) time_servers: Vec<std::net::IpAddr>,
 }
 
 pub(super) struct Task {
@@ -180,7 +182,12 @@ impl Task {
                 Err(error) => tracing::error!("{error}"),
             }
         }
-        let status = Status { node, links: self.describe(snapshot) };
+        let mut time_servers: Vec<_> =
+            plan.record.bindings.iter().flat_map(|b| &b.lease.time_servers).copied().collect();
+        // A server that is offered on two links must not get two votes.
+        time_servers.sort();
+        time_servers.dedup();
+        let status = Status { node, links: self.describe(snapshot), time_servers };
         self.status.send_if_modified(|old| std::mem::replace(old, status) != *old);
     }
 

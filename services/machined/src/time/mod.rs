@@ -27,6 +27,7 @@ use plan::{Action, Discipline};
 use source::Source;
 
 use crate::machine::Machine;
+use crate::network;
 
 /// A service that is open to anybody. The NTP Pool asks products not to use its general names as their default.
 const PUBLIC_SERVER: &str = "time.cloudflare.com";
@@ -42,19 +43,22 @@ enum Error {
     Kernel(#[from] linux::Error),
 }
 
-/// Follows the servers of the configuration, else those `offered` by DHCP.
+/// Follows the servers of the configuration, else those that DHCP offers.
 pub(crate) async fn run(
     machine: Arc<Machine>,
     mut config: watch::Receiver<Arc<Config>>,
-    mut offered: watch::Receiver<Vec<IpAddr>>,
+    mut network: watch::Receiver<network::Status>,
 ) {
     loop {
-        let current = servers(&config.borrow_and_update().machine.settings.time, &offered.borrow_and_update());
+        let current =
+            servers(&config.borrow_and_update().machine.settings.time, &network.borrow_and_update().time_servers);
         let changed = async {
-            while servers(&config.borrow_and_update().machine.settings.time, &offered.borrow_and_update()) == current {
+            while servers(&config.borrow_and_update().machine.settings.time, &network.borrow_and_update().time_servers)
+                == current
+            {
                 tokio::select! {
                     Ok(()) = config.changed() => {}
-                    Ok(()) = offered.changed() => {}
+                    Ok(()) = network.changed() => {}
                     else => std::future::pending::<()>().await,
                 }
             }
