@@ -16,7 +16,7 @@ const DISKS: [(Controller, &str); 7] = [
     (Controller::Ahci, "ahci"),
     (Controller::Megaraid, "megaraid_sas"),
     (Controller::LsiSas, "mptsas"),
-    (Controller::Usb, "usb_storage"),
+    (Controller::Usb, "uas"),
     (Controller::VirtioScsi, "virtio_scsi"),
     (Controller::Virtio, "virtio_blk"),
 ];

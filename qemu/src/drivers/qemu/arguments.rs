@@ -36,10 +36,12 @@ pub fn of(cluster: &Cluster, node: &Node, image: &Artifacts) -> Result<Vec<Strin
 
 /// Returns the options that all machines have.
 fn machine(cluster: &Cluster, node: &Node) -> Options {
+    // Only the CD drive uses the chipset's SATA controller, and probing its empty ports delays the boot.
+    let sata = if node.hardware.boot == Boot::Cd { "on" } else { "off" };
     let mut options = vec![
         ("-name", format!("corten-{}", node.name)),
         // Emulation on purpose: a /dev/kvm that exists may still not run a kernel.
-        ("-machine", "q35,accel=tcg".to_owned()),
+        ("-machine", format!("q35,accel=tcg,sata={sata}")),
         ("-cpu", "max".to_owned()),
         ("-smp", format!("{SOCKETS},sockets={SOCKETS}")),
         ("-m", (SOCKETS * SOCKET_MEMORY_MIB).to_string()),
@@ -109,7 +111,11 @@ fn attach(disk: hardware::Disk, name: &str, boot_index: usize) -> Options {
         Controller::Usb => (Some("qemu-xhci"), "usb-storage"),
     };
     let sectors = format!("logical_block_size={0},physical_block_size={0}", disk.sector_size);
-    let device = format!("{device},{sectors},drive={name},serial={name},bootindex={boot_index}");
+    let mut device = format!("{device},{sectors},drive={name},serial={name},bootindex={boot_index}");
+    if disk.controller == Controller::LsiSas {
+        // Linux ignores a disk without a SAS address.
+        device += &format!(",wwn={:#x}", 0x5000_c500_0000_0001 + boot_index);
+    }
     match adapter {
         Some(adapter) => vec![
             ("-device", format!("{adapter},id={name}-controller")),
