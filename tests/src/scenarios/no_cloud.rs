@@ -22,7 +22,7 @@ pub fn run(context: &Context) -> Result<()> {
 }
 
 fn boot_with_volume(context: &Context) -> Result<()> {
-    let disks = vec![Disk::new(Controller::Virtio), Disk { controller: Controller::Virtio, bytes: 1 << 20 }];
+    let disks = vec![Disk::new(Controller::Virtio), Disk { bytes: 1 << 20, ..Disk::new(Controller::Virtio) }];
     let hardware = Hardware { disks, maintenance: true, ..Hardware::default() };
     let cluster = up::configure_with(CLUSTER, context.cluster.driver, 1, &hardware, &context.artifacts)?;
     let (node, user_data) = (cluster.control_plane(), cluster.folder.join("user-data"));

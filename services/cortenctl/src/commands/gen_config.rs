@@ -46,7 +46,7 @@ pub(crate) struct Config {
     /// Patch for worker.yaml only
     #[arg(long, value_name = "PATCH")]
     config_patch_worker: Vec<String>,
-    /// Files to write
+    /// Kinds of file to write, separated by commas
     #[arg(short = 't', long, value_delimiter = ',', default_value = "controlplane,worker,cortenctl")]
     output_types: Vec<OutputType>,
     /// Overwrite files that already exist
@@ -63,7 +63,7 @@ enum OutputType {
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct SecretsFile {
-    /// File to write
+    /// File to write the secrets to
     #[arg(short, long, default_value = "secrets.yaml", value_name = "FILE")]
     output: PathBuf,
     /// Take the secrets of an existing cluster from this configuration instead of generating new ones
@@ -195,9 +195,9 @@ mod tests {
             |rest: &str| generate(&format!("config -o {} {rest} https://10.0.2.15:6443", dir.path().display()));
         config("demo").unwrap();
         let text = std::fs::read_to_string(dir.path().join("controlplane.yaml")).unwrap();
-        let config = machine_config::parse("c", &text).unwrap();
-        let machine_config::Role::ControlPlane(keys) = &config.role else { panic!("not a control plane") };
-        Ca::from_pem(&config.machine.ca_cert, &keys.machine_ca_key).unwrap();
+        let parsed = machine_config::parse("c", &text).unwrap();
+        let machine_config::Role::ControlPlane(keys) = &parsed.role else { panic!("not a control plane") };
+        Ca::from_pem(&parsed.machine.ca_cert, &keys.machine_ca_key).unwrap();
         #[cfg(unix)]
         for entry in std::fs::read_dir(dir.path()).unwrap().flatten() {
             use std::os::unix::fs::PermissionsExt as _;

@@ -19,6 +19,8 @@ pub enum Effect {
     Reboot,
     /// Only after a reset.
     Never,
+    /// Not at all, although the change is accepted.
+    None,
 }
 
 /// Effects by path; the first match counts. An unlisted field needs a reboot, since every field is read at boot.
@@ -32,7 +34,6 @@ const EFFECTS: &[(&str, Effect)] = &[
     ("machine.network", Effect::Network),
     ("machine.kubelet.nodeIP", Effect::Network),
     ("machine.kubelet", Effect::Live),
-    ("machine.install", Effect::Live),
     ("machine.time", Effect::Live),
     ("machine.registries", Effect::Live),
     ("machine.sysctls", Effect::Live),
@@ -45,11 +46,26 @@ const EFFECTS: &[(&str, Effect)] = &[
     ("cluster.etcd.ca", Effect::Never),
     ("cluster.serviceAccount", Effect::Never),
     ("cluster.network", Effect::Never),
-    ("cluster.allowSchedulingOnControlPlanes", Effect::Live),
     ("cluster.loadBalancerPools", Effect::Live),
     ("cluster.apiServer", Effect::Live),
     ("cluster.controllerManager", Effect::Live),
     ("cluster.scheduler", Effect::Live),
+];
+
+/// Fields that a member of a cluster is past using, with the reason.
+const SPENT: &[(&str, &str)] = &[
+    ("machine.install", "the machine already has its disk"),
+    ("cluster.allowSchedulingOnControlPlanes", "it counts only when the Node registers; use kubectl taint"),
+];
+
+/// Fields that workers ignore.
+const CONTROL_PLANE_ONLY: &[&str] = &[
+    "machine.certSANs",
+    "cluster.allowSchedulingOnControlPlanes",
+    "cluster.loadBalancerPools",
+    "cluster.apiServer",
+    "cluster.controllerManager",
+    "cluster.scheduler",
 ];
 
 /// A field that differs. It carries no values, so it cannot reveal a secret.
@@ -59,11 +75,14 @@ pub struct Change {
     pub path: String,
     pub effect: Effect,
     verb: &'static str,
+    /// The reason for [`Effect::None`].
+    reason: Option<&'static str>,
 }
 
 impl fmt::Display for Change {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}: {}", self.path, self.verb)
+        write!(f, "{}: {}", self.path, self.verb)?;
+        self.reason.map_or(Ok(()), |reason| write!(f, " (no effect: {reason})"))
     }
 }
 
@@ -75,7 +94,20 @@ impl fmt::Display for Change {
 pub fn changes(old: &Document, new: &Document) -> Vec<Change> {
     let mut changes = Vec::new();
     compare("", &with_defaults(old), &with_defaults(new), &mut changes);
+    let is_worker = new.tree()["machine"]["type"] == "worker";
+    for change in &mut changes {
+        if let Some(reason) = reason_to_ignore(&change.path, is_worker) {
+            (change.effect, change.reason) = (Effect::None, Some(reason));
+        }
+    }
     changes
+}
+
+fn reason_to_ignore(path: &str, is_worker: bool) -> Option<&'static str> {
+    if is_worker && CONTROL_PLANE_ONLY.iter().any(|field| covers(field, path)) {
+        return Some("only control-plane machines use it");
+    }
+    SPENT.iter().find(|(field, _)| covers(field, path)).map(|(_, reason)| *reason)
 }
 
 /// Fills in the defaults of fields that can never change, so that spelling one out is not refused.
@@ -124,12 +156,15 @@ fn change(path: &str, old: &Value, new: &Value) -> Change {
         (_, Value::Null) => "removed",
         _ => "changed",
     };
-    Change { path: path.to_owned(), effect: effect(path), verb }
+    Change { path: path.to_owned(), effect: effect(path), verb, reason: None }
 }
 
 fn effect(path: &str) -> Effect {
-    let covers = |field: &str| path.strip_prefix(field).is_some_and(|r| r.is_empty() || r.starts_with(['.', '[']));
-    EFFECTS.iter().find(|(field, _)| covers(field)).map_or(Effect::Reboot, |(_, effect)| *effect)
+    EFFECTS.iter().find(|(field, _)| covers(field, path)).map_or(Effect::Reboot, |(_, effect)| *effect)
+}
+
+fn covers(field: &str, path: &str) -> bool {
+    path.strip_prefix(field).is_some_and(|rest| rest.is_empty() || rest.starts_with(['.', '[']))
 }
 
 #[cfg(test)]
@@ -170,9 +205,26 @@ mod tests {
     }
 
     #[test]
+    fn ignored_fields_have_no_effect() {
+        let documents = documents();
+        let (control_plane, worker) = (&documents.controlplane, &documents.worker);
+        for (old, patch, reason) in [
+            (worker, "machine: {certSANs: [other.example]}", "only control-plane machines use it"),
+            (worker, "cluster: {scheduler: {extraArgs: {v: '2'}}}", "only control-plane machines use it"),
+            (worker, "machine: {install: {disk: /dev/sdz}}", "the machine already has its disk"),
+            (control_plane, "cluster: {allowSchedulingOnControlPlanes: null}", "use kubectl taint"),
+        ] {
+            let old = Document::read("c", old).unwrap();
+            let [change] = &changes(&old, &old.clone().patch("p", patch).unwrap())[..] else { panic!("{patch}") };
+            assert!(change.effect == Effect::None && change.to_string().contains(reason), "{change}");
+        }
+    }
+
+    #[test]
     fn every_rule_names_a_documented_field() {
         let page = crate::reference();
-        for (path, _) in EFFECTS {
+        let paths = EFFECTS.iter().map(|(path, _)| path).chain(SPENT.iter().map(|(path, _)| path));
+        for path in paths.chain(CONTROL_PLANE_ONLY) {
             assert!(["`", ".", "["].iter().any(|next| page.contains(&format!("**`{path}{next}"))), "{path}");
         }
     }

@@ -233,6 +233,32 @@ mod tests {
     }
 
     #[test]
+    fn errors_and_changes_never_quote_secrets() {
+        const SECRET: &str = "73519046";
+        let old = Document::read("c", &crate::tests::documents().controlplane).unwrap();
+        let registry = |fields| format!("machine: {{registries: {{config: {{r.example: {fields}}}}}}}");
+        let places = [
+            "machine: {token: VALUE}".to_owned(),
+            "machine: {ca: {key: VALUE}}".to_owned(),
+            "cluster: {ca: {key: VALUE}, etcd: {ca: {key: VALUE}}, serviceAccount: {key: VALUE}}".to_owned(),
+            "cluster: {apiServer: {encryptionConfiguration: VALUE}}".to_owned(),
+            "machine: {registries: {mirrors: {r.example: {endpoints: [VALUE]}}}}".to_owned(),
+            "[{op: test, path: /machine/token, value: VALUE}]".to_owned(),
+            "[{op: add, path: /no/such, value: VALUE}]".to_owned(),
+            registry("{auth: {username: u, password: VALUE}}"),
+            registry("{auth: {identityToken: VALUE}}"),
+            registry("{tls: {clientIdentity: {key: VALUE}}}"),
+        ];
+        let values = ["S", "xS", "[xS]", "{a: xS}", "\"S\\n\\t\"", "'https://u:S@h'", "'S", "*S", "!S x", "@S"];
+        for (place, value) in places.iter().flat_map(|place| values.map(|value| (place, value))) {
+            let patch = place.replace("VALUE", &value.replace('S', SECRET));
+            let changes =
+                old.clone().patch("p", &patch).and_then(|new| new.check().map(|_| crate::changes(&old, &new)));
+            assert!(!format!("{changes:?}").contains(SECRET), "{patch}: {changes:?}");
+        }
+    }
+
+    #[test]
     fn errors_name_the_layer_that_caused_them() {
         for (more, patch, place) in [
             ("---\nmachine:\n  network:\n    hostname: _\n", "{}", "c:8: machine.network.hostname: "),

@@ -77,9 +77,9 @@ fn document(cluster: &Cluster, secrets: &Secrets, control_plane: bool) -> String
     );
     out.push_str("  # Certificate authority of the machine API.\n  ca:\n");
     authority(&mut out, 4, &secrets.machine_ca, control_plane);
-    if cluster.cert_sans.is_empty() {
+    if control_plane && cluster.cert_sans.is_empty() {
         out.push_str("  certSANs: []\n");
-    } else {
+    } else if control_plane {
         out.push_str("  certSANs:\n");
         for san in &cluster.cert_sans {
             let _ = writeln!(out, "    - {san:?}");
@@ -116,7 +116,7 @@ fn document(cluster: &Cluster, secrets: &Secrets, control_plane: bool) -> String
         out,
         "  network:\n    podSubnets: [{PODS}]\n    serviceSubnets: [{SERVICES}]\n    dnsDomain: {DOMAIN}"
     );
-    out.push_str("  # Needed for a single-machine cluster. Set it to false once there are workers.\n  allowSchedulingOnControlPlanes: true\n");
+    out.push_str("  # Needed for a single-machine cluster. It counts only when the Node registers.\n  allowSchedulingOnControlPlanes: true\n");
     out.push_str("  # Addresses of the machines' network for Services of type LoadBalancer.\n  # loadBalancerPools:\n  #  - name: lan\n  #    addresses: [192.0.2.240-192.0.2.250]\n");
     out
 }

@@ -123,10 +123,11 @@ fn extra_args(map: &Map<'_>, managed: &[&str]) -> BTreeMap<String, String> {
             value.reject("is not a valid flag name (omit the leading dashes)");
         } else if managed.contains(&name) {
             value.reject(MANAGED);
-        } else if let Some(text) =
-            value.parse(|v| if v.contains('\n') { Err("must be a single line".into()) } else { Ok(v.to_owned()) })
-        {
-            flags.insert(name.to_owned(), text);
+        } else if let Some(text) = value.text() {
+            if text.contains('\n') {
+                value.reject("must be a single line");
+            }
+            flags.insert(name.to_owned(), text.to_owned());
         }
     }
     flags

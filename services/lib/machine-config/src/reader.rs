@@ -106,6 +106,10 @@ impl<'a> Field<'a> {
 
     /// Like [`Field::parse`] for values that must not be repeated in a message.
     pub(crate) fn parse_secret<T>(&self, check: impl Fn(&str) -> Result<T, Invalid>) -> Option<T> {
+        if self.value.is_number() {
+            self.reject("expected a string, found a number (put it in quotes)");
+            return None;
+        }
         check(self.text()?).map_err(|phrase| self.reject(phrase.to_string())).ok()
     }
 

@@ -157,8 +157,8 @@ const MACHINE: &[Row] = &[
         "machine.certSANs",
         "list of DNS names and addresses",
         Some("none"),
-        "Extra certificate names for the machine API and, on control-plane machines, the API server, for example for a\n\
-         load balancer or a port-forwarding router.",
+        "Extra certificate names for the machine API and the API server, for example for a load balancer or a\n\
+         port-forwarding router. Only control-plane machines look at it.",
         "[k8s.example.com, 203.0.113.7]",
     ),
 ];
@@ -230,7 +230,8 @@ const CLUSTER: &[Row] = &[
         "cluster.allowSchedulingOnControlPlanes",
         "boolean",
         Some("`false`"),
-        "Whether control-plane machines run ordinary pods. Set it to `false` once there are workers.",
+        "Whether control-plane machines run ordinary pods. It counts only when their Node registers; later, use\n\
+         `kubectl taint`.",
         "true",
     ),
     row(

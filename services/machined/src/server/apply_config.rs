@@ -102,8 +102,13 @@ fn message(outcome: &Outcome, request: &apply::Request<'_>) -> String {
     let subject = if request.dry_run { "dry run: the configuration would be" } else { "configuration" };
     let seconds = request.timeout.as_secs();
     let result = match outcome.action {
-        Action::Apply if outcome.changes.is_empty() => "stored, with no change to the running machine".to_owned(),
-        Action::Apply => "stored and applied without a reboot".to_owned(),
+        Action::Apply if outcome.changes.iter().all(|change| change.effect == Effect::None) => {
+            "stored, with no effect on the running machine".to_owned()
+        }
+        Action::Apply => match plan::fields(&outcome.changes, Effect::None) {
+            Some(fields) => format!("stored and, except for {fields}, applied without a reboot"),
+            None => "stored and applied without a reboot".to_owned(),
+        },
         Action::Try => format!("on trial for {seconds}s; keep it with apply-config --confirm"),
         Action::Stage => "stored for the next boot".to_owned(),
         Action::Reboot => "stored, and the machine rebooted".to_owned(),
