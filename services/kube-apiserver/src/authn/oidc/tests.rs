@@ -113,7 +113,7 @@ async fn key_fetches_are_lazy_and_rate_limited() {
     *provider.newest.lock() = signer();
     let newer = provider.token(&provider.newest.lock());
     assert!(oidc.verify(&newer).await.is_err());
-    oidc.keys.lock().fetches = Instant::now().checked_sub(MIN_REFRESH_INTERVAL);
+    oidc.keys.lock().last_refresh = Instant::now().checked_sub(MIN_REFRESH_INTERVAL);
     assert!(oidc.verify(&newer).await.is_ok());
     assert_eq!(provider.fetches.load(Ordering::Relaxed), 2);
     assert!(oidc.verify(&token).await.is_err(), "the old key is gone");

@@ -120,7 +120,7 @@ impl World {
 
     /// Runs an invariant check; the first violation ends the simulation.
     fn check<T>(&self, inspect: impl FnOnce(&mut Checks) -> Result<T, String>) -> Option<T> {
-        let result = check(&mut self.checks.lock());
+        let result = inspect(&mut self.checks.lock());
         result.map_err(|violation| self.fail(violation)).ok()
     }
 
