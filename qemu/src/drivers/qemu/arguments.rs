@@ -27,7 +27,8 @@ pub fn of(cluster: &Cluster, node: &Node, image: &Artifacts) -> Result<Vec<Strin
         let file = Disk::new(cluster.disk_image(node, index)).file_options();
         let name = hardware::serial(index);
         options.push(("-drive", format!("if=none,id={name},format=raw,discard=unmap,{file}")));
-        options.extend(attach(*disk, &name, index));
+        // A directly booted kernel takes index 0.
+        options.extend(attach(*disk, &name, 1 + index));
     }
     options.extend(cards(node, image)?);
     let words = options.into_iter().flat_map(|(option, value)| [option.to_owned(), value]);
