@@ -37,7 +37,7 @@ const NODE: &[Step] = &[
     everywhere("file systems", |state| mounts::node(state.cmdline.in_namespace)),
     machine_only("hotplug", BootState::start_hotplug),
     machine_only("module loader", BootState::start_module_loader),
-    everywhere("kernel parameters", |_| Ok(hostfiles::kernel_parameters())),
+    everywhere("kernel parameters", |state| Ok(hostfiles::kernel_parameters(state.cmdline.in_namespace))),
     everywhere("control groups", |state| mounts::cgroups(state.cmdline.in_namespace)),
     machine_only("drivers", BootState::wait_for_drivers),
     machine_only("data disk", |state| state.storage.mount()),

@@ -32,17 +32,20 @@ const MACHINE_ID: &str = "/var/lib/corten/machine-id";
 const CURRENT_ID: &str = "/run/machine-id";
 
 /// Sets the sysctls and returns a summary. Those that the kernel or namespace lacks are reported but not fatal.
-pub fn kernel_parameters() -> String {
-    let refused: Vec<&str> = PARAMETERS
-        .iter()
-        .filter(|(name, value)| linux::sysctl::set(name, value).is_err())
-        .map(|(name, _)| *name)
-        .collect();
+pub fn kernel_parameters(in_namespace: bool) -> String {
+    let wanted = parameters(in_namespace);
+    let refused: Vec<&str> =
+        wanted.iter().filter(|(name, value)| linux::sysctl::set(name, value).is_err()).map(|(name, _)| *name).collect();
     if refused.is_empty() {
-        format!("{} set", PARAMETERS.len())
+        format!("{} set", wanted.len())
     } else {
-        format!("{} set, unavailable: {}", PARAMETERS.len() - refused.len(), refused.join(" "))
+        format!("{} set, unavailable: {}", wanted.len() - refused.len(), refused.join(" "))
     }
+}
+
+/// Lists the sysctls to set. A node in namespaces has only those of `net` to itself; the others are the host's.
+fn parameters(in_namespace: bool) -> Vec<(&'static str, &'static str)> {
+    PARAMETERS.iter().copied().filter(|(name, _)| !in_namespace || name.starts_with("net.")).collect()
 }
 
 /// Creates the targets of the links in /etc. machined replaces hosts and resolv.conf once the network is up.
@@ -88,6 +91,13 @@ fn write_file(path: &str, text: &str) -> Result<(), Error> {
 
 #[cfg(test)]
 mod tests {
+    #[test]
+    fn a_node_in_namespaces_leaves_the_hosts_sysctls_alone() {
+        let has = |in_namespace, wanted| super::parameters(in_namespace).iter().any(|(name, _)| *name == wanted);
+        assert!(has(false, "kernel.panic") && !has(true, "kernel.panic"));
+        assert!(has(true, "net.ipv4.ip_forward"));
+    }
+
     #[test]
     fn machine_ids() {
         assert!(super::is_machine_id("0123456789abcdef0123456789abcdef"));
