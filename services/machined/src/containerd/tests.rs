@@ -59,3 +59,11 @@ fn credentials_are_bound_to_their_host_and_kept_secret() {
     assert!(config.content.contains("configs.\"registry-1.docker.io\".auth]\nidentitytoken = \"t\"\n"));
     assert!(config.content.ends_with("configs.\"two:5000\".auth]\nusername = \"u\"\npassword = \"p\\\"\\\\\\n\"\n"));
 }
+
+/// Otherwise `restrict_oom_score_adj` would raise the scores of sandboxes and critical pods on real machines.
+#[test]
+fn containerd_has_a_lower_oom_score_than_any_container() {
+    const SANDBOX: i32 = -998;
+    let containerd = node_services::SERVICES.iter().find(|spec| spec.name == "containerd").unwrap();
+    assert!(containerd.oom_score_adj < SANDBOX);
+}

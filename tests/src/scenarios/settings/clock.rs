@@ -5,7 +5,7 @@ use std::net::{Ipv4Addr, UdpSocket};
 use std::time::Instant;
 
 use anyhow::{Result, ensure};
-use qemu::{Hardware, down, up};
+use qemu::{Hardware, up};
 use serde_json::json;
 use tokio::runtime::Runtime;
 
@@ -17,40 +17,13 @@ const CLUSTER: &str = "e2eclock";
 const HOST: &str = "10.0.2.2";
 const SECONDS_PER_YEAR: i64 = 31_556_952;
 
-/// Runs on a separate cluster.
+/// Runs on a separate machine.
 pub fn run(context: &Context) -> Result<()> {
-    down::down(CLUSTER)?;
-    let cluster = up::configure(CLUSTER, context.cluster.driver, 1, &context.artifacts)?;
-    let outcome = on_it(Context { cluster, artifacts: context.artifacts.clone() });
-    down::down(CLUSTER)?;
-    outcome
+    context.on_machine(CLUSTER, &Hardware::default(), on_it)
 }
 
-fn on_it(mut context: Context) -> Result<()> {
-    // A dead battery: the boot waits for the server.
-    let server = power_on(&mut context, 2000)?;
-    let runtime = Runtime::new()?;
-    runtime.spawn(ntp::serve(server));
-    expect_ready_in_time(&context)?;
-    expect_console(&context, "the clock shows 2000-")?;
-    expect_console(&context, "armed /dev/watchdog0 with a timeout of 30 s")?;
-    let report = context.cortenctl(&["boot-report"])?;
-    for stage in [" time ", " sysctls ", " kernel modules "] {
-        ensure!(report.lines().any(|l| l.contains(stage) && l.contains(" ok ")), "no{stage}in:\n{report}");
-    }
-    context.driver().power_off(&context.cluster, context.node())?;
-    fs::remove_file(context.cluster.console_log(context.node()))?;
-
-    // A plausible but wrong time: the server answers only after the certificates were issued for the future.
-    let server = power_on(&mut context, u16::try_from(1973 + pki::now() / SECONDS_PER_YEAR)?)?;
-    expect_console(&context, "is a member of cluster")?;
-    runtime.spawn(ntp::serve(server));
-    expect_ready_in_time(&context)
-}
-
-/// Starts the machine with its RTC in this year, and returns the socket of its NTP server.
-fn power_on(context: &mut Context, year: u16) -> Result<UdpSocket> {
-    let server = UdpSocket::bind((Ipv4Addr::LOCALHOST, 0))?;
+fn on_it(context: &Context) -> Result<()> {
+    let (runtime, server) = (Runtime::new()?, UdpSocket::bind((Ipv4Addr::LOCALHOST, 0))?);
     let machine = json!({
         "time": {"disabled": false, "servers": [format!("{HOST}:{}", server.local_addr()?.port())]},
         "sysctls": {"vm.swappiness": "10"},
@@ -58,9 +31,33 @@ fn power_on(context: &mut Context, year: u16) -> Result<UdpSocket> {
         "watchdog": {"timeout": "30s"},
     });
     configure(context, &json!({"machine": machine}))?;
-    context.cluster.equip(&Hardware { rtc_year: Some(year), ..Hardware::default() })?;
-    context.driver().power_on(&context.cluster, context.node(), &context.artifacts)?;
-    Ok(server)
+
+    // A dead battery: the boot waits for the server.
+    let serving = runtime.spawn(ntp::serve(server.try_clone()?));
+    power_on(context, 2000)?;
+    expect_ready_in_time(context)?;
+    expect_console(context, "the clock shows 2000-")?;
+    expect_console(context, "armed /dev/watchdog0 with a timeout of 30 s")?;
+    let report = context.cortenctl(&["boot-report"])?;
+    for stage in [" time ", " sysctls ", " kernel modules "] {
+        ensure!(report.lines().any(|l| l.contains(stage) && l.contains(" ok ")), "no{stage}in:\n{report}");
+    }
+    serving.abort();
+    context.driver().power_off(&context.cluster, context.node())?;
+    fs::remove_file(context.cluster.console_log(context.node()))?;
+
+    // A plausible but wrong time: the server answers only after the certificates were issued for the future.
+    power_on(context, u16::try_from(1973 + pki::now() / SECONDS_PER_YEAR)?)?;
+    expect_console(context, "is a member of cluster")?;
+    runtime.spawn(ntp::serve(server));
+    expect_ready_in_time(context)
+}
+
+/// Starts the machine with its RTC in this year.
+fn power_on(context: &Context, year: u16) -> Result<()> {
+    let mut cluster = context.cluster.clone();
+    cluster.equip(&Hardware { rtc_year: Some(year), ..Hardware::default() })?;
+    context.driver().power_on(&cluster, cluster.control_plane(), &context.artifacts)
 }
 
 /// Waits until the node is Ready and its kubelet has renewed its Lease with this host's time.
@@ -80,8 +77,7 @@ fn expect_ready_in_time(context: &Context) -> Result<()> {
 
 fn expect_console(context: &Context, text: &str) -> Result<()> {
     let look = || {
-        let console = fs::read_to_string(context.cluster.console_log(context.node()))?;
-        ensure!(console.contains(text), "the console says:\n{console}");
+        ensure!(context.console().contains(text), "it is not there");
         Ok(())
     };
     context.eventually(&format!("{text:?} on the console"), look).map(drop)

@@ -38,7 +38,7 @@ kind: Pod
 metadata: {name: NAME}
 spec:
   schedulerName: second
-  containers: [{name: c, image: "registry.invalid/web:NAME", args: [sleep]}]
+  containers: [{name: c, image: "NAME.invalid/web:1", args: [sleep]}]
 "#;
 
 /// Runs on a separate cluster.
@@ -50,12 +50,11 @@ pub fn run(context: &Context) -> Result<()> {
     outcome
 }
 
-/// Merges a patch into the node's configuration file, and returns the file's path.
-fn configure(context: &Context, patch: &Value) -> Result<String> {
+/// Merges a patch into the node's configuration file, which it reads at its first boot.
+fn configure(context: &Context, patch: &Value) -> Result<()> {
     let file = context.cluster.machine_config(context.node());
     let config = apimachinery::patch::merge(serde_json::from_slice(&fs::read(&file)?)?, patch)?;
-    fs::write(&file, serde_json::to_vec_pretty(&config)?)?;
-    Ok(file.display().to_string())
+    Ok(fs::write(&file, serde_json::to_vec_pretty(&config)?)?)
 }
 
 fn on_it(context: &Context) -> Result<()> {
@@ -88,7 +87,21 @@ fn on_it(context: &Context) -> Result<()> {
         ensure!(report.lines().any(|l| l.contains("FAILED") && l.contains(name)), "no {name} in:\n{report}");
     }
     ensure!(sysctl(context)? == "611", "{SYSCTL} is not set");
-    expect_log_of(&logs, "kubelet")
+    expect_log_of(&logs, "kubelet")?;
+    removed_settings_leave_no_trace(context)
+}
+
+fn removed_settings_leave_no_trace(context: &Context) -> Result<()> {
+    // The bridge's namespace still has the kernel's default.
+    let original = linux::netns::run_in(&namespace::segment(&context.cluster), || linux::sysctl::get(SYSCTL))??;
+    let removal = json!({"machine": {"sysctls": {SYSCTL: null}, "registries": {"mirrors": {"second.invalid": null}}}});
+    context.cortenctl(&["patch", "--patch", &removal.to_string()])?;
+    context.eventually("the sysctl's original value", || {
+        let value = sysctl(context)?;
+        ensure!(value == original, "it is {value} instead of {original}");
+        Ok(())
+    })?;
+    pull(context, "second")
 }
 
 fn settings(tls: &Value) -> Value {
@@ -98,7 +111,10 @@ fn settings(tls: &Value) -> Value {
     json!({
         "machine": {
             "registries": {
-                "mirrors": {"*": {"endpoints": endpoints, "overridePath": true, "skipFallback": true}},
+                "mirrors": {
+                    "*": {"endpoints": endpoints, "overridePath": true, "skipFallback": true},
+                    "second.invalid": {"endpoints": [format!("http://{}", at(STRANGER))], "skipFallback": true},
+                },
                 "config": {at(MIRROR): {"auth": auth, "tls": tls}},
             },
             "time": {"disabled": false, "servers": [BRIDGE_ADDRESS]},
@@ -131,7 +147,7 @@ fn certificates(context: &Context) -> Result<(Value, TlsAcceptor)> {
     Ok((json!({"ca": STANDARD.encode(ca.cert_pem()), "clientIdentity": identity}), acceptor))
 }
 
-/// Runs a pod whose image has a tag that the node has not seen yet.
+/// Runs a pod whose image is from the registry `<name>.invalid`.
 fn pull(context: &Context, name: &str) -> Result<()> {
     context.eventually("the default service account", || context.apply(&POD.replace("NAME", name)).map(drop))?;
     let waited = context.kubectl(&format!("wait --for=condition=Ready pod/{name} --timeout=60s"));
