@@ -62,7 +62,13 @@ async fn find(machine: &Arc<Machine>, id: &str) -> Result<Checked, ConfigError> 
         config::keep(&machine.paths, &checked)?;
         return Ok(checked);
     }
-    config::adopt(machine, sources::find(machine, id).await?).await
+    let found = tokio::select! {
+        biased;
+        found = sources::find(machine, id) => found?,
+        // A URL may never answer, while the machine's own configuration is on a disk that appears late.
+        never = disks::watch(machine) => match never {},
+    };
+    config::adopt(machine, found).await
 }
 
 /// Serves the machine API with a self-signed certificate until a configuration is applied.
@@ -134,6 +140,7 @@ async fn configured(
     let mut network = bring_up(&machine, Desired::from_config(&config.machine), id).await;
     let node = network.wait_for_address().await;
     machine.stages.done("network", format!("{} {}", node.hostname, node.ip));
+    store_hostname(&machine, &node.hostname);
     kernel::set_sysctls(&machine, &config);
     tasks.spawn(time::run(machine.clone(), updates.clone(), network.status()));
     if !is_clock_plausible {
@@ -144,6 +151,15 @@ async fn configured(
     let (converged, running) = watch::channel(Arc::new(running));
     tasks.spawn(converge::run(machine.clone(), network, updates.clone(), converged));
     serve(machine.clone(), Applier::new(machine, checked, desired, running), updates, shutdown).await
+}
+
+fn store_hostname(machine: &Machine, name: &str) {
+    let path = machine.paths.stored_hostname();
+    if !std::fs::read_to_string(&path).is_ok_and(|stored| stored == name)
+        && let Err(error) = files::replace(&path, name.as_bytes(), false, true)
+    {
+        tracing::warn!("failed to store the host name: {error}");
+    }
 }
 
 /// Starts the tasks that converge on each new configuration. They end when the result is dropped.

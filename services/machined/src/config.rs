@@ -64,14 +64,18 @@ pub(crate) fn store(paths: &Paths, checked: &Checked) -> Result<(), FileError> {
 
 /// Stores the first configuration of a machine, on a data disk that it sets up if necessary.
 pub(crate) async fn store_first(machine: &Arc<Machine>, checked: &Checked) -> Result<(), ConfigError> {
-    disks::ensure(machine, &checked.config).await?;
+    disks::ensure(machine, checked.config.machine.install.clone()).await?;
+    // The caller is not authenticated, and must not take over a machine whose disk has been mounted in the meantime.
+    if let Ok(Some(_)) = load(&machine.paths) {
+        return Err(disks::resume(&machine.paths).into());
+    }
     store(&machine.paths, checked)?;
     Ok(keep(&machine.paths, checked)?)
 }
 
 /// Like [`store_first`], but a stored configuration wins: its disk may have appeared since the boot.
 pub(crate) async fn adopt(machine: &Arc<Machine>, found: Checked) -> Result<Checked, ConfigError> {
-    disks::ensure(machine, &found.config).await?;
+    disks::ensure(machine, found.config.machine.install.clone().map(disks::unattended)).await?;
     let stored = load(&machine.paths)?;
     if stored.is_none() {
         store(&machine.paths, &found)?;

@@ -57,6 +57,11 @@ impl Paths {
         self.at("/var/lib/corten/config.yaml")
     }
 
+    /// Path of the name under which the machine has last run as a member.
+    pub(crate) fn stored_hostname(&self) -> PathBuf {
+        self.at("/var/lib/corten/hostname")
+    }
+
     pub(crate) fn containerd(&self) -> PathBuf {
         self.at("/run/containerd/containerd.sock")
     }

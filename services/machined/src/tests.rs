@@ -483,5 +483,9 @@ async fn maintenance_mode_accepts_only_configuration() {
         .await
         .unwrap();
     assert_eq!(applied.recv().await.unwrap().config.cluster.name, "demo");
-    assert!(config::load(&machine.paths).unwrap().is_some());
+    let stored = || std::fs::read_to_string(machine.paths.stored_config()).unwrap();
+    let first = stored();
+    let other = ApplyConfigRequest { config: document().0.into_bytes(), ..Default::default() };
+    api.apply_config(tonic::Request::new(other)).await.unwrap_err();
+    assert_eq!(stored(), first, "a valid configuration on the disk is never replaced without authentication");
 }

@@ -97,6 +97,7 @@ fn staged(node: &Context) -> Result<()> {
     let before = processes(node)?;
     contains(&patch(node, &max_pods(99), &["--mode=staged"])?, "stored for the next boot")?;
     ensure!(processes(node)? == before && !node.cortenctl(&["get", "config"])?.contains("maxPods: 99"), "it applied");
+    refused(patch(node, "machine: {certSANs: [other]}", &[]), "changes are staged")?;
     patch(node, "{}", &["--mode=reboot"])?;
     node.eventually("the machine to power off", || {
         ensure!(!node.driver().is_on(&node.cluster, node.node()), "it is on");

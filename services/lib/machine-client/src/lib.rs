@@ -60,7 +60,10 @@ pub async fn open_as(address: &str, server_name: Option<&str>, mut tls: ClientCo
     let connect = tower::service_fn(move |_| {
         let (connector, name, host) = (connector.clone(), name.clone(), host.clone());
         async move {
-            let stream = TcpStream::connect((host.as_str(), port)).await?;
+            let mut addresses: Vec<_> = tokio::net::lookup_host((host.as_str(), port)).await?.collect();
+            // A joining machine must connect from one of its Node's addresses, which those from SLAAC usually are not.
+            addresses.sort_by_key(std::net::SocketAddr::is_ipv6);
+            let stream = TcpStream::connect(&addresses[..]).await?;
             stream.set_nodelay(true)?;
             let mut stream = connector.connect(name, stream).await?;
             // In TLS 1.3 the server verifies the client certificate after the client's handshake completes. Waiting for

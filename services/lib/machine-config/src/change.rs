@@ -99,6 +99,10 @@ pub fn changes(old: &Document, new: &Document) -> Vec<Change> {
         if let Some(reason) = reason_to_ignore(&change.path, is_worker) {
             (change.effect, change.reason) = (Effect::None, Some(reason));
         }
+        // Under another name, the control plane would refuse the worker, which could then not be reached to undo it.
+        if is_worker && change.path == "machine.network.hostname" {
+            change.effect = Effect::Never;
+        }
     }
     changes
 }
@@ -202,6 +206,13 @@ mod tests {
             let found: Vec<_> = found.iter().map(|(text, effect)| (text.as_str(), *effect)).collect();
             assert_eq!(found, *expected, "{patch}");
         }
+    }
+
+    #[test]
+    fn a_worker_keeps_its_name() {
+        let old = Document::read("c", &documents().worker).unwrap();
+        let new = old.clone().patch("p", "machine: {network: {hostname: a}}").unwrap();
+        assert_eq!(changes(&old, &new)[0].effect, Never);
     }
 
     #[test]

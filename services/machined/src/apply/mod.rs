@@ -25,6 +25,8 @@ pub(crate) enum Error {
     Refused(#[from] Refusal),
     #[error("a configuration is on trial for another {0}s: end the trial with apply-config --confirm or --revert")]
     OnTrial(u64),
+    #[error("changes are staged, and a patch would put them into effect too: reboot first, or use --mode staged")]
+    Staged,
     #[error("no configuration is on trial: it may have been reverted already")]
     NoTrial,
     #[error("failed to read the stored configuration: {0}")]
@@ -104,10 +106,15 @@ impl Applier {
             Some(text) => Document::read("config", text)?,
             None => Checked::read(&paths.stored_config())?.document,
         };
+        let patches_staged =
+            request.text.is_none() && !machine_config::changes(&state.current.document, &document).is_empty();
         let new = patched(document, request.patches)?;
         let changes = machine_config::changes(&state.current.document, &new.document);
         let action = plan::decide(request.mode, &changes)?;
         let is_live = matches!(action, Action::Apply | Action::Try);
+        if is_live && patches_staged {
+            return Err(Error::Staged);
+        }
         let restarts = if is_live { self.running().restarts(&self.machine, &new.config)? } else { Vec::new() };
         match action {
             _ if request.dry_run => {}

@@ -17,13 +17,14 @@ use std::convert::Infallible;
 use std::sync::{Arc, Mutex, PoisonError};
 
 use init_api::Request;
-use machine_config::{Config, Install};
+use machine_config::Install;
 
 use crate::inotify::Watcher;
 use crate::machine::{Machine, Paths};
 pub(crate) use error::Error;
 pub(crate) use inventory::{Disk, devices};
 use plan::Plan;
+pub(crate) use plan::unattended;
 pub(crate) use uki::MAX_BYTES as MAX_IMAGE_BYTES;
 use uki::Uki;
 use write::Writer;
@@ -56,17 +57,13 @@ pub(crate) async fn read_labelled(
 }
 
 /// Makes sure that STATE and DATA are mounted, setting up a disk if the configuration allows it.
-pub(crate) async fn ensure(machine: &Arc<Machine>, config: &Config) -> Result<(), Error> {
-    let install = config.machine.install.clone();
+pub(crate) async fn ensure(machine: &Arc<Machine>, install: Option<Install>) -> Result<(), Error> {
     exclusively(machine, move |machine| {
         let paths = &machine.paths;
         let had_config = paths.stored_config().exists();
         let reason = match mount(paths) {
             Err(init_api::Error::Rejected(reason)) => reason,
-            Ok(()) if !had_config && paths.stored_config().exists() => {
-                restart(paths)?;
-                return Err(Error::AppearedLate);
-            }
+            Ok(()) if !had_config && paths.stored_config().exists() => return Err(resume(paths)),
             mounted => return Ok(mounted?),
         };
         let disks = inventory::scan(paths)?;
@@ -154,6 +151,11 @@ async fn wait_for_data(machine: &Arc<Machine>) -> Result<(), Error> {
         }
         watcher.wait().await.map_err(Error::at(&dev))?;
     }
+}
+
+/// Restarts machined with the configuration on a disk that was mounted late. Returns the error to report meanwhile.
+pub(crate) fn resume(paths: &Paths) -> Error {
+    restart(paths).map_or_else(Error::from, |()| Error::AppearedLate)
 }
 
 fn mount(paths: &Paths) -> Result<(), init_api::Error> {

@@ -36,17 +36,29 @@ pub(super) fn for_configuration<'a>(
         Some(install) => select(disks, &install.disk)?,
         None => prepared(disks)?,
     };
-    check(disk)?;
+    match check(disk) {
+        // Earlier versions accepted smaller disks.
+        Err(Error::TooSmall(_)) if matches!(disk.contents, Contents::Legacy { .. }) => {}
+        checked => checked?,
+    }
     let plan = match &disk.contents {
         Contents::Corten(table) => Plan::Complete(table.clone()),
         Contents::Legacy { device, .. } => Plan::FormatLegacy(device.clone()),
         Contents::Unreadable(_) => return Err(unsuitable(disk, "cannot be read")),
         _ => {
-            check_erasable(disk, install.is_some_and(|install| install.wipe), "set machine.install.wipe")?;
+            let remedy = "set machine.install.wipe and, unless you use apply-config, select it by serial or WWID";
+            check_erasable(disk, install.is_some_and(|install| install.wipe), remedy)?;
             Plan::Partition
         }
     };
     Ok((disk, plan))
+}
+
+/// Restricts the request of a configuration that the machine has fetched by itself. It does so at any boot at which its
+/// own disk is missing, and a device name, size or model may then select another disk.
+pub(crate) fn unattended(install: Install) -> Install {
+    let names_one_disk = install.disk.serial.is_some() || install.disk.wwid.is_some();
+    Install { wipe: install.wipe && names_one_disk, ..install }
 }
 
 /// Returns the disk that an install request may erase.
@@ -197,6 +209,19 @@ mod tests {
             let got = got.map_or_else(|e| e.to_string(), |(disk, plan)| format!("{} {plan:?}", disk.serial));
             assert!(got.contains(want), "{names} {install:?}: {got}");
         }
+    }
+
+    #[test]
+    fn an_unattended_configuration_wipes_only_by_serial_or_wwid() {
+        assert!(unattended(by_serial("a", true)).wipe && !unattended(by_serial("a", false)).wipe);
+        let disk = DiskSelector { device: Some("/dev/sda".into()), ..DiskSelector::default() };
+        assert!(!unattended(Install { disk, wipe: true }).wipe);
+    }
+
+    #[test]
+    fn a_small_disk_of_an_earlier_version_survives_a_reset() {
+        let small = Disk { contents: disk("reset").contents, ..disk("small") };
+        assert!(matches!(for_configuration(&[small], None, String::new()), Ok((_, Plan::FormatLegacy(_)))));
     }
 
     #[test]

@@ -10,9 +10,11 @@ use super::plan::Plan;
 use super::snapshot::Snapshot;
 use crate::credentials::Node;
 
-pub(super) fn hostname(desired: &Desired, plan: &Plan, fallback_name: &str) -> String {
+/// Prefers the name that the machine has had as a member to one from DHCP, since its Node and certificates carry it.
+pub(super) fn hostname(desired: &Desired, stored: Option<&str>, plan: &Plan, fallback_name: &str) -> String {
     let leased = || plan.record.bindings.iter().find_map(|binding| usable_name(binding.lease.hostname.as_ref()?));
-    desired.network.hostname.clone().or_else(leased).unwrap_or_else(|| fallback_name.to_owned())
+    let fixed = desired.network.hostname.clone().or_else(|| usable_name(stored?));
+    fixed.or_else(leased).unwrap_or_else(|| fallback_name.to_owned())
 }
 
 /// Returns `None` while the machine has no address. An IPv6 address, which often comes first, is not enough if the
@@ -56,6 +58,18 @@ mod tests {
     use crate::network::fixtures::{address, desired, machine};
     use crate::network::plan::plan;
     use crate::network::record::Record;
+
+    #[test]
+    fn a_member_keeps_its_name_unless_another_is_configured() {
+        for (configured, stored, expected) in
+            [(None, None, "fallback"), (None, Some("stored"), "stored"), (Some("new"), Some("stored"), "new")]
+        {
+            let mut desired = desired("{interface: eth0}");
+            desired.network.hostname = configured.map(str::to_owned);
+            let plan = plan(&desired.network.interfaces, &machine(1), &Record::default());
+            assert_eq!(hostname(&desired, stored, &plan, "fallback"), expected);
+        }
+    }
 
     #[test]
     fn the_node_ip_is_ipv4_unless_none_is_configured() {

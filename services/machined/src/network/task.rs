@@ -169,7 +169,8 @@ impl Task {
     fn publish(&mut self, plan: &Plan, snapshot: &Snapshot) {
         self.clients.run_only(&plan.clients, &plan.record.bindings);
         self.names = plan.wanted.iter().map(|wanted| wanted.name.clone()).collect();
-        let name = identity::hostname(&self.desired, plan, &self.fallback_name);
+        let stored = std::fs::read_to_string(self.paths.stored_hostname()).ok();
+        let name = identity::hostname(&self.desired, stored.as_deref(), plan, &self.fallback_name);
         let node = identity::node(&self.desired, plan, snapshot, &name);
         let offered: Vec<_> = plan.record.bindings.iter().flat_map(|b| &b.lease.nameservers).copied().collect();
         let entries = resolver::files(&self.desired.network, &offered, &name, node.as_ref().map(|node| node.ip));

@@ -164,7 +164,9 @@ fn status(error: impl Into<Error>) -> Status {
     let error = error.into();
     match error {
         Error::Invalid(_) => Status::invalid_argument(error.to_string()),
-        Error::Refused(_) | Error::OnTrial(_) | Error::NoTrial => Status::failed_precondition(error.to_string()),
+        Error::Refused(_) | Error::OnTrial(_) | Error::NoTrial | Error::Staged => {
+            Status::failed_precondition(error.to_string())
+        }
         Error::Read(_) | Error::Write(_) | Error::Pki(_) => Status::internal(error.to_string()),
     }
 }

@@ -72,7 +72,8 @@ pub(super) fn encode(message: &Outgoing, identity: Identity) -> Option<Vec<u8>> 
 
 pub(super) fn decode(packet: &[u8], identity: Identity) -> Option<Incoming> {
     let message = Message::from_bytes(packet).ok()?;
-    if message.opcode() != Opcode::BootReply || message.xid() != identity.xid || message.chaddr() != identity.mac {
+    let is_ours = usize::from(message.hlen()) == identity.mac.len() && message.chaddr() == identity.mac;
+    if message.opcode() != Opcode::BootReply || message.xid() != identity.xid || !is_ours {
         return None;
     }
     match message.opts().msg_type()? {
