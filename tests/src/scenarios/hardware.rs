@@ -51,10 +51,10 @@ pub fn run(context: &Context) -> Result<()> {
 fn drivers(server: &Context) -> Result<()> {
     let console = server.console();
     let loaded = console.lines().find_map(|line| line.split_once("init: drivers: ")).map_or("", |(_, names)| names);
-    println!("  drivers: {loaded}");
+    println!("  drivers: {}", loaded.trim());
     let expected = DISKS.map(|(_, driver)| driver).into_iter().chain(CARDS.map(|(_, driver)| driver));
     for driver in expected.chain(["sd_mod", "iTCO_wdt"]) {
-        ensure!(loaded.split(' ').any(|name| name == driver), "{driver} was not loaded");
+        ensure!(loaded.split_whitespace().any(|name| name == driver), "{driver} was not loaded");
     }
     Ok(())
 }
