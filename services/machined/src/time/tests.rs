@@ -60,7 +60,8 @@ fn unusable_replies_are_rejected() {
 
 #[test]
 fn falsetickers_are_outvoted() {
-    let cases: &[(&[(i64, i64)], Option<usize>)] = &[
+    type Interval = (i64, i64);
+    let cases: &[(&[Interval], Option<usize>)] = &[
         (&[], None),
         (&[(900, 5)], Some(0)),
         (&[(0, 20), (10, 5)], Some(1)),
@@ -69,7 +70,7 @@ fn falsetickers_are_outvoted() {
         (&[(0, 5), (1, 5), (900, 5), (901, 5)], None),
     ];
     for (intervals, expected) in cases {
-        let sample = |&(offset, distance): &(i64, i64)| Sample {
+        let sample = |&(offset, distance): &Interval| Sample {
             offset: millis(offset),
             distance: millis(distance),
             stratum: 2,
