@@ -70,7 +70,7 @@ impl Variables {
     }
 }
 
-/// Encodes an active boot entry. Its device path starts at the partition, so it holds if the disk moves to another port.
+/// Encodes an active boot entry. Its device path starts at the partition, so it holds if the disk changes ports.
 fn load_option(partition: &Partition, sector_size: u64) -> Vec<u8> {
     let node = |kind: [u8; 2], data: &[u8]| [&kind, &(4 + data.len() as u16).to_le_bytes(), data].concat();
     let hard_drive: [&[u8]; 5] = [
