@@ -190,7 +190,6 @@ fn a_late_card_joins_a_bridge_whose_lease_survives_a_restart() {
         assert_eq!(lab.describe("ens4").await, "mtu 1500, in br0");
         assert_eq!(lab.describe("br0").await, "mtu 1500, 10.7.0.50/24, to 0.0.0.0/0 at 100");
         assert_eq!(fs::read_to_string(lab.paths.at("/run/resolv.conf")).unwrap(), "nameserver 10.7.0.1\n");
-        assert_eq!(network.status().borrow().time_servers, [std::net::Ipv4Addr::new(10, 7, 0, 1)]);
         assert_eq!(network.status().borrow().time_servers, [std::net::IpAddr::from([10, 7, 0, 1])]);
         network.take_down().await;
 
