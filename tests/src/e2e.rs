@@ -22,15 +22,22 @@ pub fn run(driver: DriverName, keep: bool, names: &[String]) -> Result<()> {
 
 /// Like [`run`] with an image that is already built. The two drivers can run at the same time.
 pub fn run_with(artifacts: &Artifacts, driver: DriverName, keep: bool, names: &[String]) -> Result<()> {
-    let chosen = choose(names)?;
+    let (chosen, standalone): (Vec<_>, Vec<_>) = choose(names)?.into_iter().partition(|s| s.needs_cluster);
     let name = match driver {
         DriverName::Qemu => "e2eqemu",
         DriverName::Namespace => "e2e",
     };
     down::down(name)?;
+    let context = Context { cluster: up::configure(name, driver, 1, artifacts)?, artifacts: artifacts.clone() };
+    if !standalone.is_empty() {
+        // These run before the cluster boots, since even an idle emulated machine takes half a processor.
+        let outcome = run_all(&context, &standalone, driver);
+        if outcome.is_err() || chosen.is_empty() {
+            return outcome.and(down::down(name).map(drop));
+        }
+    }
     let started = Instant::now();
-    let cluster = up::start(name, driver, 1, artifacts)?;
-    let context = Context { cluster, artifacts: artifacts.clone() };
+    up::boot(&context.cluster, artifacts, started)?;
     let ready = started.elapsed();
     let outcome = context.prepare().and_then(|()| run_all(&context, &chosen, driver));
     let reported = outcome.and_then(|()| bench::report(&context, ready));

@@ -55,18 +55,27 @@ pub struct Scenario {
     pub drivers: &'static [DriverName],
     /// Reason printed when another driver skips it.
     pub why_not: &'static str,
+    /// False if it boots a virtual machine of its own and never looks at the shared cluster.
+    pub needs_cluster: bool,
     pub run: Run,
 }
-
-const EVERYWHERE: &[DriverName] = &[DriverName::Qemu, DriverName::Namespace];
-
-const QEMU: &[DriverName] = &[DriverName::Qemu];
-const NAMESPACE: &[DriverName] = &[DriverName::Namespace];
 
 const NO_DISKS: &str = "a node in namespaces has no disks";
 
 const fn everywhere(name: &'static str, run: Run) -> Scenario {
-    Scenario { name, drivers: EVERYWHERE, why_not: "", run }
+    Scenario { name, drivers: &[DriverName::Qemu, DriverName::Namespace], why_not: "", needs_cluster: true, run }
+}
+
+const fn namespace_only(name: &'static str, why_not: &'static str, run: Run) -> Scenario {
+    Scenario { drivers: &[DriverName::Namespace], why_not, ..everywhere(name, run) }
+}
+
+const fn qemu_only(name: &'static str, why_not: &'static str, run: Run) -> Scenario {
+    Scenario { drivers: &[DriverName::Qemu], why_not, ..everywhere(name, run) }
+}
+
+const fn own_machine(name: &'static str, why_not: &'static str, run: Run) -> Scenario {
+    Scenario { needs_cluster: false, ..qemu_only(name, why_not, run) }
 }
 
 pub const SCENARIOS: &[Scenario] = &[
@@ -84,97 +93,37 @@ pub const SCENARIOS: &[Scenario] = &[
     everywhere("streams", streams::run),
     everywhere("refusals", refusals::run),
     everywhere("configuration", configuration::run),
-    Scenario { name: "apply", drivers: NAMESPACE, why_not: "it serves a file on the node's network", run: apply::run },
-    Scenario { name: "no_cloud", drivers: QEMU, why_not: "a node in namespaces has no disks", run: no_cloud::run },
+    namespace_only("apply", "it serves a file on the node's network", apply::run),
+    own_machine("no_cloud", NO_DISKS, no_cloud::run),
     everywhere("restarts", restarts::run),
     everywhere("restore", restore::run),
     everywhere("kills", kills::run),
     everywhere("leftovers", leftovers::run),
-    Scenario {
-        name: "limits",
-        drivers: NAMESPACE,
-        why_not: "it looks at log files of the node from this host",
-        run: limits::run,
-    },
-    Scenario {
-        name: "upstream_control_plane",
-        drivers: NAMESPACE,
-        why_not: "an image has one control plane",
-        run: upstream_control_plane::run,
-    },
-    Scenario { name: "next_runtime", drivers: NAMESPACE, why_not: "an image has one runtime", run: next_runtime::run },
-    Scenario {
-        name: "node_faults",
-        drivers: NAMESPACE,
-        why_not: "on an emulated machine it takes half an hour",
-        run: node_faults::run,
-    },
-    Scenario {
-        name: "load_balancer",
-        drivers: NAMESPACE,
-        why_not: "a virtual machine has no other host on its network yet",
-        run: load_balancer::run,
-    },
-    Scenario {
-        name: "pair",
-        drivers: NAMESPACE,
-        why_not: "virtual machines do not share a network yet",
-        run: pair::run,
-    },
-    Scenario {
-        name: "storage",
-        drivers: NAMESPACE,
-        why_not: "its storage driver is a process of this host",
-        run: storage::run,
-    },
-    Scenario {
-        name: "devices",
-        drivers: NAMESPACE,
-        why_not: "its device plugin is a process of this host",
-        run: devices::run,
-    },
-    Scenario { name: "settings", drivers: NAMESPACE, why_not: "its servers stand on a bridge", run: settings::run },
-    Scenario {
-        name: "clock",
-        drivers: QEMU,
-        why_not: "a node in namespaces has its host's clock",
-        run: settings::clock::run,
-    },
-    Scenario {
-        name: "orderly",
-        drivers: QEMU,
-        why_not: "a node in namespaces has its host's kernel",
-        run: orderly::run,
-    },
-    Scenario {
-        name: "pressure",
-        drivers: QEMU,
-        why_not: "a node in namespaces has its host's memory and processors",
-        run: pressure::run,
-    },
-    Scenario {
-        name: "links",
-        drivers: QEMU,
-        why_not: "this host's kernel may have no bonds or VLANs",
-        run: links::run,
-    },
-    Scenario {
-        name: "nfs",
-        drivers: QEMU,
-        why_not: "a node in namespaces has its host's kernel, which may have no NFS client",
-        run: nfs::run,
-    },
-    Scenario { name: "media", drivers: QEMU, why_not: "a node in namespaces has no firmware", run: media::run },
-    Scenario { name: "flash", drivers: QEMU, why_not: NO_DISKS, run: flash::run },
-    Scenario { name: "install", drivers: QEMU, why_not: NO_DISKS, run: install::from_iso },
-    Scenario { name: "network_install", drivers: QEMU, why_not: NO_DISKS, run: install::from_network },
-    Scenario { name: "modules", drivers: QEMU, why_not: "a node in namespaces loads no modules", run: modules::run },
-    Scenario { name: "hardware", drivers: QEMU, why_not: "it needs emulated devices", run: hardware::run },
+    namespace_only("limits", "it looks at log files of the node from this host", limits::run),
+    namespace_only("upstream_control_plane", "an image has one control plane", upstream_control_plane::run),
+    namespace_only("next_runtime", "an image has one runtime", next_runtime::run),
+    namespace_only("node_faults", "on an emulated machine it takes half an hour", node_faults::run),
+    namespace_only("load_balancer", "a virtual machine has no other host on its network yet", load_balancer::run),
+    namespace_only("pair", "virtual machines do not share a network yet", pair::run),
+    namespace_only("storage", "its storage driver is a process of this host", storage::run),
+    namespace_only("devices", "its device plugin is a process of this host", devices::run),
+    namespace_only("settings", "its servers listen on the bridge of the namespaces", settings::run),
+    own_machine("clock", "a node in namespaces has its host's clock", settings::clock::run),
+    qemu_only("orderly", "a node in namespaces has its host's kernel", orderly::run),
+    own_machine("pressure", "a node in namespaces has its host's memory and processors", pressure::run),
+    own_machine("links", "this host's kernel may have no bonds or VLANs", links::run),
+    qemu_only("nfs", "a node in namespaces has its host's kernel, which may have no NFS client", nfs::run),
+    own_machine("media", "a node in namespaces has no firmware", media::run),
+    own_machine("flash", NO_DISKS, flash::run),
+    own_machine("install", NO_DISKS, install::from_iso),
+    own_machine("network_install", NO_DISKS, install::from_network),
+    qemu_only("modules", "a node in namespaces loads no modules", modules::run),
+    own_machine("hardware", "it needs emulated devices", hardware::run),
     everywhere("power", power::run),
     // Last: for five minutes afterwards the node takes no pods, as with upstream's kubelet (disk pressure).
-    Scenario { name: "full_disk", drivers: QEMU, why_not: "the node's disk is this host's", run: full_disk::run },
+    qemu_only("full_disk", "the node's disk is this host's", full_disk::run),
     // Really last: nothing of the cluster is left.
-    Scenario { name: "reset", drivers: QEMU, why_not: "scenario pair resets a worker there", run: reset::run },
+    qemu_only("reset", "scenario pair resets a worker there", reset::run),
 ];
 
 /// Scenarios that `cargo verify` runs in QEMU. Those for both drivers take a tenth of the time in namespaces;
