@@ -27,6 +27,9 @@ use crate::{
     watchdog,
 };
 
+/// Time at shutdown for calls to be answered, such as the one that restarts machined.
+const DRAIN_TIMEOUT: Duration = Duration::from_secs(1);
+
 pub(crate) async fn run(machine: Arc<Machine>, shutdown: Shutdown) -> daemon::Outcome {
     let id = machine_id(&machine)?;
     let found = tokio::select! {
@@ -49,8 +52,12 @@ pub(crate) async fn run(machine: Arc<Machine>, shutdown: Shutdown) -> daemon::Ou
     machine.stages.done("config", format!("{kind} of {}", config.cluster.name));
     let desired = watch::Sender::new(config.clone());
     let watchdog = tokio::spawn(watchdog::run(machine.clone(), desired.subscribe(), shutdown.clone()));
+    let drained = async {
+        shutdown.wait().await;
+        tokio::time::sleep(DRAIN_TIMEOUT).await;
+    };
     tokio::select! {
-        () = shutdown.wait() => {}
+        () = drained => {}
         outcome = configured(machine, checked, desired, &id, shutdown.clone()) => outcome?,
     }
     Ok(watchdog.await?)
