@@ -29,6 +29,20 @@ pub fn run(context: &Context) -> Result<()> {
     outcome.with_context(|| format!("the console says:\n{console}"))
 }
 
+/// A worker takes a change while its pods keep running, and names the field that it ignores.
+pub fn on_worker(pair: &Context) -> Result<()> {
+    let worker = pair.cluster.nodes.last().context("a second machine")?;
+    let containers = || pair.kubectl("get pods -o jsonpath={.items[*].status.containerStatuses[*].containerID}");
+    let before = containers()?;
+    let flags = ["-n", &worker.machine_endpoint(), "--patch", "machine: {certSANs: [worker.example]}"];
+    let answer = patch(pair, &max_pods(77), &flags)?;
+    contains(&answer, "except for machine.certSANs, applied")?;
+    contains(&answer, "restarts: kubelet\n")?;
+    pair.kubectl(&format!("wait --for=jsonpath={{.status.capacity.pods}}=77 node/{} --timeout=60s", worker.name))?;
+    ensure!(containers()? == before, "containers were restarted");
+    Ok(())
+}
+
 /// The machine retries until the server has the file. Later boots must do without the server.
 fn from_url(node: &Context) -> Result<()> {
     node.driver().prepare(&node.cluster, &node.artifacts)?;
@@ -51,6 +65,9 @@ fn live(node: &Context) -> Result<()> {
     let (config, before) = (node.cortenctl(&["get", "config"])?, processes(node)?);
     let expected = "\n  machine.kubelet.extraConfig.maxPods: added\n  restarts: kubelet\n";
     contains(&patch(node, &max_pods(77), &["--dry-run"])?, expected)?;
+    let login = "machine: {registries: {config: {r.example: {auth: {username: u, password: hunter2}}}}}";
+    let answer = patch(node, login, &["--dry-run"])?;
+    ensure!(answer.contains("restarts: containerd") && !answer.contains("hunter2"), "a dry run says {answer:?}");
     refused(patch(node, "cluster: {network: {dnsDomain: other}}", &[]), "cluster.network.dnsDomain cannot change")?;
     refused(patch(node, "machine: {network: {hostname: other}}", &["--mode=no-reboot"]), "hostname needs a reboot")?;
     ensure!(node.cortenctl(&["get", "config", "--stored"])? == config && processes(node)? == before, "it changed");

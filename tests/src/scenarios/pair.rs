@@ -13,7 +13,7 @@ use serde_json::{Value, json};
 
 use super::joining;
 use super::load_balancer::{TIMEOUT, address, ask};
-use super::{compromised_node, workload};
+use super::{apply, compromised_node, workload};
 use crate::context::{Context, condition};
 
 const CLUSTER: &str = "e2epair";
@@ -71,6 +71,7 @@ fn on_both(pair: &Context) -> Result<()> {
         let host = pair.kubectl(&format!("exec {name} -- /test-web env HOSTNAME"))?;
         ensure!(host.trim() == name, "exec on {node}: {host:?}");
     }
+    apply::on_worker(pair)?;
     compromised_node::run(pair)?;
     announced(pair)?;
     workload::take_down(pair)?;
