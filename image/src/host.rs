@@ -37,6 +37,9 @@ impl Tool {
 
 /// Installs missing tools, or fails with the command that would install them.
 pub fn ensure_tools(tools: &[Tool]) -> Result<()> {
+    // Apt fails instead of waiting if another thread is using it.
+    static INSTALLING: std::sync::Mutex<()> = std::sync::Mutex::new(());
+    let _installing = INSTALLING.lock();
     let missing: Vec<Tool> = tools.iter().copied().filter(|tool| !tool.is_there()).collect();
     if missing.is_empty() {
         return Ok(());

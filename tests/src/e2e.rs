@@ -20,7 +20,7 @@ pub fn run(driver: DriverName, keep: bool, names: &[String]) -> Result<()> {
     run_with(&Artifacts::build(&Hardware::default())?, driver, keep, names)
 }
 
-/// Like [`run`] with an image that is already built. The two drivers can run at the same time.
+/// Like [`run`] with an image that is already built.
 pub fn run_with(artifacts: &Artifacts, driver: DriverName, keep: bool, names: &[String]) -> Result<()> {
     let (chosen, standalone): (Vec<_>, Vec<_>) = choose(names)?.into_iter().partition(|s| s.needs_cluster);
     let name = match driver {

@@ -44,46 +44,47 @@ pub fn run() -> Result<()> {
             bail!("{name}: cargo {} failed", arguments.join(" "));
         }
     }
-    step(start, "unit tests");
-    unit_tests()?;
-    step(start, "the same image twice");
     image::host_binaries(&[])?;
-    same_bytes()?;
-    step(start, "API server, controllers, and scenarios in namespaces and QEMU");
-    integration_tests(start, &Artifacts::build(&Hardware::default())?)?;
+    side_by_side(start, &[("unit tests", &unit_tests), ("the same image twice", &same_bytes)])?;
+    // `cargo test` has replaced some binaries with its unoptimized builds.
+    image::host_binaries(&[])?;
+    let artifacts = Artifacts::build(&Hardware::default())?;
+    let e2e = |driver, names: &[String]| crate::e2e::run_with(&artifacts, driver, false, names);
+    let is_root = is_root()?;
+    let in_namespaces = || {
+        if !is_root {
+            println!("skipped: the namespace driver needs root; QEMU does all that it can instead");
+            return Ok(());
+        }
+        e2e(DriverName::Namespace, &[])
+    };
+    let (api, control) = (|| crate::api::run(&[], None), || crate::control::run(&[], &[]));
+    side_by_side(start, &[("API server", &api), ("controllers", &control), ("scenarios", &in_namespaces)])?;
+    // An emulated machine that shares its processors slows down so much that its components lose their leases.
+    step(start, "scenarios in QEMU");
+    let emulated = if is_root { PROVED_IN_QEMU } else { &[] };
+    e2e(DriverName::Qemu, &emulated.iter().map(|name| (*name).to_owned()).collect::<Vec<_>>())?;
     step(start, "all checks passed");
     Ok(())
 }
 
-/// Runs the suites side by side. Each has its own processes, and all mostly wait: for timeouts, leases and clients.
-fn integration_tests(start: Instant, artifacts: &Artifacts) -> Result<()> {
-    let api = || crate::api::run(&[], None);
-    let control = || crate::control::run(&[], &[]);
-    let namespace = || crate::e2e::run_with(artifacts, DriverName::Namespace, false, &[]);
-    let is_root = is_root()?;
-    let emulated = if is_root { PROVED_IN_QEMU.iter().map(|name| (*name).to_owned()).collect() } else { Vec::new() };
-    let qemu = || crate::e2e::run_with(artifacts, DriverName::Qemu, false, &emulated);
-    let mut suites: Vec<Suite<'_>> = vec![("cargo api", &api), ("cargo control", &control), ("cargo e2e", &qemu)];
-    if is_root {
-        suites.push(("cargo e2e --driver namespace", &namespace));
-    } else {
-        println!("skipped: the namespace driver needs root; QEMU does all that it can instead");
-    }
-    let run = |(name, suite): Suite<'_>| {
+type Suite<'a> = (&'static str, &'a (dyn Fn() -> Result<()> + Sync));
+
+/// Runs named suites at the same time. They spend much of it waiting: for timeouts, leases and clients.
+fn side_by_side(start: Instant, suites: &[Suite<'_>]) -> Result<()> {
+    step(start, &suites.iter().map(|(name, _)| *name).collect::<Vec<_>>().join(", "));
+    let run = |(name, suite): &Suite<'_>| {
         let outcome = suite();
         step(start, &format!("{name}: {}", if outcome.is_ok() { "passed" } else { "FAILED" }));
         outcome.err().map(|error| format!("{name}: {error:#}"))
     };
     let failures: Vec<String> = thread::scope(|scope| {
-        let threads: Vec<_> = suites.into_iter().map(|suite| scope.spawn(move || run(suite))).collect();
+        let threads: Vec<_> = suites.iter().map(|suite| scope.spawn(move || run(suite))).collect();
         threads.into_iter().filter_map(|thread| thread.join().unwrap_or_else(|panic| resume_unwind(panic))).collect()
     });
     ensure!(failures.is_empty(), "{}", failures.join("\n"));
     Ok(())
 }
-
-/// The command that runs a suite by itself, and the suite.
-type Suite<'a> = (&'static str, &'a (dyn Fn() -> Result<()> + Sync));
 
 /// Runs the unit tests, including the one that round-trips upstream's wire fixtures. There are no doctests.
 fn unit_tests() -> Result<()> {
