@@ -16,7 +16,7 @@ mod plan;
 mod program;
 mod sbom;
 mod size;
-mod squeeze;
+mod squashfs;
 mod tree;
 mod workspace;
 
@@ -68,7 +68,7 @@ pub const TOOLS: &[Tool] = &[
     Tool::new("xz", "xz-utils"),
     Tool::new("depmod", "kmod"),
     Tool::new("strip", "binutils"),
-    Tool::new("mkfs.erofs", "erofs-utils"),
+    Tool::new("mksquashfs", "squashfs-tools"),
 ];
 
 /// Host tools required to compile the workspace, besides Rust. RocksDB is C++, and libclang generates its bindings.
@@ -103,7 +103,7 @@ pub fn build(request: &Request) -> Result<Built> {
     tree::remove(&root_folder)?;
     root_tree.write_to(&root_folder)?;
     let root_image = out.join("root.img");
-    squeeze::erofs(&root_tree, &root_folder, &root_image)?;
+    squashfs::build(&root_tree, &root_folder, &root_image)?;
 
     let initramfs_tree = plan::initramfs(&ours.init, &modules.initramfs, &root_image);
     let initramfs = out.join("initramfs.cpio");

@@ -110,11 +110,7 @@ pub fn inside(arguments: &Arguments) -> Result<()> {
 fn mount_image(image: &Path, root: &Path) -> Result<()> {
     let device = linux::loopdev::attach_read_only(image, false)?;
     let device_path = device.path.display().to_string();
-    let kind = match image.extension().and_then(|e| e.to_str()) {
-        Some("squashfs") => "squashfs",
-        _ => "erofs",
-    };
-    mount::mount(Some(&device_path), root, Some(kind), MsFlags::MS_RDONLY, None)?;
+    mount::mount(Some(&device_path), root, Some("squashfs"), MsFlags::MS_RDONLY, None)?;
     Ok(())
 }
 

@@ -1,8 +1,7 @@
 //! Compresses the root file system into a read-only image.
 //!
-//! Uses EROFS with lz4hc rather than squashfs with zstd. It is larger (35.6 MB against 27.4 MB for containerd, its shim
-//! and runc), but lz4 decompresses several times faster, which saves seconds per boot under emulation. init detects
-//! either format by its magic number, so a board could choose differently.
+//! Uses squashfs with zstd. EROFS with lz4hc is a fifth larger, which breaks the size limit of a slot, and EROFS with
+//! zstd takes ten times as long to make and needs newer tools than Debian 12 has.
 
 use crate::tree::Tree;
 use crate::workspace::source_date_epoch;
@@ -11,13 +10,12 @@ use anyhow::Result;
 use std::path::Path;
 use std::process::Command;
 
-/// Larger clusters compress better; the gain levels off at 64 KiB. The UUID is fixed for reproducibility.
 const ARGUMENTS: &[&str] =
-    &["--quiet", "-zlz4hc,12", "-C65536", "--all-root", "-x-1", "-U00000000-0000-4000-8000-c0c0c0c0c0c0"];
+    &["-comp", "zstd", "-Xcompression-level", "9", "-b", "128K", "-all-root", "-no-xattrs", "-no-exports", "-quiet"];
 
-/// Builds an EROFS image from a directory written from `tree`. Reuses an existing image of the same tree, because the
-/// output is deterministic and compression is the slowest step.
-pub fn erofs(tree: &Tree, folder: &Path, image: &Path) -> Result<()> {
+/// Builds an image from a directory written from `tree`. Reuses an existing image of the same tree, because the output
+/// is deterministic.
+pub fn build(tree: &Tree, folder: &Path, image: &Path) -> Result<()> {
     let epoch = source_date_epoch();
     let inputs = image.with_extension("inputs");
     let wanted = format!("{} {ARGUMENTS:?} {epoch}\n", tree.digest()?);
@@ -31,7 +29,10 @@ pub fn erofs(tree: &Tree, folder: &Path, image: &Path) -> Result<()> {
     }
     say("compressing the root file system");
     // All files get the same timestamp.
-    run(Command::new("mkfs.erofs").args(ARGUMENTS).arg(format!("-T{epoch}")).arg(image).arg(folder))?;
+    let (mut command, time) = (Command::new("mksquashfs"), epoch.to_string());
+    command.arg(folder).arg(image).args(ARGUMENTS).args(["-all-time", &time, "-mkfs-time", &time]);
+    // mksquashfs refuses to take the time from both.
+    run(command.env_remove("SOURCE_DATE_EPOCH"))?;
     std::fs::write(&inputs, wanted)?;
     Ok(())
 }
@@ -42,7 +43,7 @@ mod tests {
 
     #[test]
     fn output_is_reproducible() {
-        let base = std::env::temp_dir().join(format!("corten-erofs-{}", std::process::id()));
+        let base = std::env::temp_dir().join(format!("corten-squashfs-{}", std::process::id()));
         let make = |name: &str| {
             let mut tree = Tree::default();
             tree.dir("tmp", 0o1777);
@@ -50,13 +51,10 @@ mod tests {
             tree.bytes("usr/bin/program", 0o755, [7; 100_000]);
             let (folder, image) = (base.join(name), base.join(format!("{name}.img")));
             tree.write_to(&folder).unwrap();
-            erofs(&tree, &folder, &image).unwrap();
+            build(&tree, &folder, &image).unwrap();
             std::fs::read(image).unwrap()
         };
-        if Command::new("mkfs.erofs").arg("--help").output().is_err() {
-            eprintln!("skipped: needs mkfs.erofs");
-            return;
-        }
+        crate::ensure_tools(crate::TOOLS).unwrap();
         assert_eq!(make("first"), make("second"));
         std::fs::remove_dir_all(base).unwrap();
     }
