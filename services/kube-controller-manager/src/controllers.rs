@@ -34,7 +34,9 @@ macro_rules! controller {
     };
 }
 
+/// All controllers, in start order. No node is Ready before the first has given it a pod CIDR.
 pub const TABLE: &[Controller] = &[
+    controller!("node-ipam-controller", "node-controller", node_ipam),
     controller!("namespace-controller", "namespace-controller", namespace),
     controller!("serviceaccount-controller", "service-account-controller", service_account),
     controller!("serviceaccount-token-controller", "", service_account_token),
@@ -44,7 +46,6 @@ pub const TABLE: &[Controller] = &[
         legacy_token_cleaner
     ),
     controller!("root-ca-certificate-publisher-controller", "root-ca-cert-publisher", root_ca),
-    controller!("garbage-collector-controller", "generic-garbage-collector", garbage_collector),
     controller!("replicaset-controller", "replicaset-controller", replicaset),
     controller!("deployment-controller", "deployment-controller", deployment),
     controller!("replicationcontroller-controller", "replication-controller", replicationcontroller),
@@ -54,11 +55,9 @@ pub const TABLE: &[Controller] = &[
     controller!("cronjob-controller", "cronjob-controller", cronjob),
     controller!("endpointslice-controller", "endpointslice-controller", endpointslice),
     controller!("endpoints-controller", "endpoint-controller", endpoints),
-    controller!("node-ipam-controller", "node-controller", node_ipam),
     controller!("node-lifecycle-controller", "node-controller", node_lifecycle),
     controller!("taint-eviction-controller", "node-controller", taint_eviction),
     controller!("pod-garbage-collector-controller", "pod-garbage-collector", pod_gc),
-    controller!("resourcequota-controller", "resourcequota-controller", resource_quota),
     controller!("disruption-controller", "disruption-controller", disruption),
     controller!("ttl-after-finished-controller", "ttl-after-finished-controller", ttl_after_finished),
     controller!("clusterrole-aggregation-controller", "clusterrole-aggregation-controller", clusterrole_aggregation),
@@ -89,6 +88,9 @@ pub const TABLE: &[Controller] = &[
         "validatingadmissionpolicy-status-controller",
         policy_status
     ),
+    // Last, because these two list and watch every resource.
+    controller!("resourcequota-controller", "resourcequota-controller", resource_quota),
+    controller!("garbage-collector-controller", "generic-garbage-collector", garbage_collector),
 ];
 
 /// An invalid `--controllers` flag, or a controller that exited unexpectedly.
@@ -179,6 +181,8 @@ pub async fn run(enabled: Vec<&'static Controller>, context: Context) -> Control
             (controller.start)(context).await;
             controller.name
         });
+        // Lets the task take its place in the queue for tokens.
+        tokio::task::yield_now().await;
     }
     match tasks.join_next().await {
         Some(Ok(name)) => ControllersError::Ended(name.to_owned()),

@@ -10,6 +10,7 @@ use client::resource::SERVICEACCOUNTS;
 use client::{Client, EventRecorder};
 use jiff::Timestamp;
 use serde_json::json;
+use tokio::sync::Mutex;
 use tracing::warn;
 
 use crate::clock;
@@ -20,6 +21,10 @@ use crate::events::Events;
 const NAMESPACE: &str = "kube-system";
 /// Requested token lifetime, in seconds.
 const LIFETIME: i64 = 3600;
+
+/// Makes the controllers start one after another, in the order in which they ask. All at once, their requests and
+/// initial lists would crowd out those of a node that is registering.
+static ONE_AT_A_TIME: Mutex<()> = Mutex::const_new(());
 
 struct Token {
     text: String,
@@ -61,7 +66,10 @@ async fn renew(manager: Client, own: Client, account: &'static str, first: Durat
 async fn fetch_with_retry(manager: &Client, account: &str) -> Token {
     let mut backoff = daemon::backoff::Backoff::default();
     loop {
-        match fetch(manager, account, Timestamp::now()).await {
+        let turn = ONE_AT_A_TIME.lock().await;
+        let fetched = fetch(manager, account, Timestamp::now()).await;
+        drop(turn);
+        match fetched {
             Ok(token) => return token,
             Err(error) => {
                 warn!(account, %error, "failed to request token, retrying");

@@ -28,6 +28,9 @@ pub(crate) const MACHINE: &str = "machine";
 
 /// The API server URL for clients on the node, which is machined's proxy.
 pub(crate) const LOCAL_API: &str = "https://127.0.0.1:7445";
+/// The machine's own API server. As with kubeadm, the controller manager and the scheduler use no other, since they
+/// must not be newer than the server.
+const OWN_API: &str = "https://127.0.0.1:6443";
 
 /// This machine's name and addresses.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -264,6 +267,7 @@ fn pair(name: &str, issued: &Issued) -> [Entry; 2] {
 }
 
 fn client_file(cluster: &Cluster, name: &str, identity: &Issued) -> Entry {
-    let text = kubeconfig::render(&cluster.name, name, LOCAL_API, &cluster.ca_cert, identity);
+    let server = if matches!(name, "kube-controller-manager" | "kube-scheduler") { OWN_API } else { LOCAL_API };
+    let text = kubeconfig::render(&cluster.name, name, server, &cluster.ca_cert, identity);
     Entry::secret(format!("/etc/kubernetes/{name}.conf"), text)
 }

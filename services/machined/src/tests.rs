@@ -115,7 +115,9 @@ fn required_files_exist_with_correct_identity() {
         let crt = text.lines().find_map(|l| l.trim().strip_prefix("client-certificate-data: ")).unwrap();
         let info = CertInfo::from_pem(&String::from_utf8(STANDARD.decode(crt).unwrap()).unwrap()).unwrap();
         assert_eq!((info.common_name.as_str(), info.organizations.join(",").as_str()), (user, group), "{name}");
-        assert!(text.contains("server: \"https://127.0.0.1:7445\""));
+        let port =
+            if user == "system:kube-controller-manager" || user == "system:kube-scheduler" { 6443 } else { 7445 };
+        assert!(text.contains(&format!("server: \"https://127.0.0.1:{port}\"")), "{name}");
     }
     for path in ["pki/ca.crt", "pki/ca.key", "pki/sa.key", "pki/sa.pub", "pki/etcd/ca.crt", "kubelet.yaml"] {
         assert!(files.contains_key(&format!("/etc/kubernetes/{path}")), "{path}");

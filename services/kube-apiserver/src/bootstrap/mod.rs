@@ -101,16 +101,20 @@ impl<'a> Writer<'a> {
     /// Returns the stored object, creating it if it is missing.
     pub async fn ensure(&self, group: &str, plural: &str, object: Value) -> Result<Arc<Stored>, ApiError> {
         let res = self.state.storage.require(group, plural)?;
-        let namespace = object["metadata"]["namespace"].as_str().unwrap_or_default().to_owned();
-        let name = object["metadata"]["name"].as_str().unwrap_or_default().to_owned();
+        let (namespace, name) = namespace_and_name(&object);
         if let Some(found) = self.state.storage.get(res, &namespace, &name).await? {
             return Ok(found);
         }
+        self.create_or_get(res, object).await
+    }
+
+    async fn create_or_get(&self, res: &Resource, object: Value) -> Result<Arc<Stored>, ApiError> {
+        let (namespace, name) = namespace_and_name(&object);
         match self.create(res, &namespace, object).await {
             // Lost a race with another server.
             Err(e) if e.reason() == "AlreadyExists" => {
                 let found = self.state.storage.get(res, &namespace, &name).await?;
-                found.ok_or_else(|| ApiError::not_found(group, plural, &name))
+                found.ok_or_else(|| ApiError::not_found(res.group(), res.plural(), &name))
             }
             result => result,
         }
@@ -134,7 +138,10 @@ impl<'a> Writer<'a> {
         self.state.storage.create(res, &mut object).await
     }
 
-    /// Creates the object or merges `wanted` into the existing one.
+    /// Creates the object or merges `desired` into the existing one.
+    ///
+    /// Consults the cache first, so that each of the many default roles costs one call to the store at the first start
+    /// and none later.
     async fn reconcile(
         &self,
         group: &str,
@@ -143,7 +150,19 @@ impl<'a> Writer<'a> {
         merge: fn(&mut Value, &Value),
     ) -> Result<(), ApiError> {
         let res = self.state.storage.require(group, plural)?;
-        let found = self.ensure(group, plural, desired.clone()).await?;
+        let (namespace, name) = namespace_and_name(&desired);
+        let found = match self.state.storage.peek(res, &namespace, &name) {
+            Some(cached) => cached,
+            // The authorizer has synced these caches, so the object is missing.
+            None if group == RBAC => self.create_or_get(res, desired.clone()).await?,
+            None => self.ensure(group, plural, desired.clone()).await?,
+        };
+        let current = found.object();
+        let mut merged = current.clone();
+        merge(&mut merged, &desired);
+        if merged == current {
+            return Ok(());
+        }
         let cx = self.context();
         let change = |old: Value| {
             let mut new = old.clone();
@@ -159,4 +178,9 @@ impl<'a> Writer<'a> {
             .await?;
         Ok(())
     }
+}
+
+fn namespace_and_name(object: &Value) -> (String, String) {
+    let field = |name: &str| object["metadata"][name].as_str().unwrap_or_default().to_owned();
+    (field("namespace"), field("name"))
 }
