@@ -8,7 +8,7 @@ use crate::cmdline::Cmdline;
 use crate::console::Console;
 use crate::disks::Storage;
 use crate::step::{Error, Outcome};
-use crate::{hostfiles, modules, mounts, now_ms, root};
+use crate::{emulation, hostfiles, modules, mounts, now_ms, root};
 use init_api::Stage;
 
 struct Step {
@@ -72,6 +72,11 @@ pub fn from_initramfs() -> ! {
         hotplug: None,
     };
     state.record("kernel interfaces", interfaces);
+    if state.cmdline.is_emulated {
+        // Not a stage, since a failure only costs time.
+        let outcome = emulation::lengthen_time_slices().unwrap_or_else(|error| error.to_string());
+        state.console.line(&format!("emulated processor: {outcome}"));
+    }
     for step in INITRAMFS {
         state.run_step(step);
     }

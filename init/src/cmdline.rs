@@ -6,6 +6,8 @@ pub struct Cmdline {
     pub in_namespace: bool,
     /// `corten.console=all`: copy all service output to the console, for debugging.
     pub echo_all: bool,
+    /// `corten.emulated`: the processor is emulated in software.
+    pub is_emulated: bool,
     /// `corten.log=`: the log filter handed to our own services (RUST_LOG).
     pub log: Option<String>,
 }
@@ -29,6 +31,7 @@ fn parse(text: &str) -> Cmdline {
         match word.split_once('=') {
             Some(("corten.console", "all")) => cmdline.echo_all = true,
             Some(("corten.log", filter)) if !filter.is_empty() => cmdline.log = Some(filter.to_owned()),
+            None if word == "corten.emulated" => cmdline.is_emulated = true,
             _ => {}
         }
     }
@@ -42,7 +45,8 @@ mod tests {
     #[test]
     fn unknown_parameters_are_ignored() {
         let got = parse("console=ttyS0 corten.log=debug,h2=info corten.console=all corten.config=/x quiet\n");
-        assert_eq!(got, Cmdline { in_namespace: false, echo_all: true, log: Some("debug,h2=info".into()) });
+        assert_eq!(got, Cmdline { echo_all: true, log: Some("debug,h2=info".into()), ..Cmdline::default() });
+        assert!(parse("quiet corten.emulated").is_emulated);
         assert_eq!(parse("corten.console=none corten.log="), Cmdline::default());
     }
 }

@@ -10,6 +10,7 @@ mod cmdline;
 mod console;
 mod control;
 mod disks;
+mod emulation;
 mod hostfiles;
 mod logs;
 mod modules;

@@ -13,6 +13,7 @@ const TOOLS: &[Tool] = &[
     // QEMU 7.2 corrupts its guests under emulation with two processors.
     Tool::at_least("qemu-system-x86_64", "qemu-system-x86", 9),
     Tool::new("nbdkit", "nbdkit"),
+    Tool::new("zstd", "zstd"),
 ];
 
 /// An image and the host's programs.

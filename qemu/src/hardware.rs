@@ -10,6 +10,9 @@ pub const DEFAULT_BOARD: &str = "qemu-x86_64";
 pub struct Hardware {
     pub board: String,
     pub boot: Boot,
+    /// Gives each of the two processors a socket and memory of its own.
+    #[serde(default)]
+    pub numa: bool,
     /// The firmware tries them in this order.
     pub disks: Vec<Disk>,
     /// Network cards as QEMU device models, such as `e1000e`. Only the first has a gateway and the forwarded ports.
@@ -25,6 +28,7 @@ impl Default for Hardware {
         Hardware {
             board: DEFAULT_BOARD.to_owned(),
             boot: Boot::Kernel,
+            numa: false,
             disks: vec![Disk::new(Controller::Virtio)],
             cards: vec!["virtio-net-pci".to_owned()],
             maintenance: false,

@@ -13,6 +13,7 @@ pub mod forward;
 pub mod hardware;
 pub mod kubectl;
 pub mod ports;
+mod ready;
 pub mod setup;
 pub mod up;
 pub mod wait;

@@ -10,8 +10,8 @@ use crate::cluster::{self, Cluster, DriverName, Node};
 use crate::drivers::driver;
 use crate::hardware::Hardware;
 use crate::kubectl::{cortenctl, kubectl, output};
-use crate::setup;
 use crate::wait::Deadline;
+use crate::{ready, setup};
 
 /// Emulated machines on a busy host need minutes, not seconds.
 const MACHINE_API_LIMIT: Duration = Duration::from_secs(240);
@@ -122,21 +122,13 @@ pub fn wait_until_ready(cluster: &Cluster, image: &Artifacts, start: Instant) ->
         Ok(output(cortenctl(cluster, &image.cortenctl()).args(["kubeconfig", "-"])).ok())
     })?;
     cluster::write_secret(&cluster.kubeconfig(), on_loopback(&kubeconfig, cluster)?.as_bytes())?;
-    progress(start, "waiting for the API server");
-    let deadline = Deadline::after(READY_LIMIT);
-    deadline.until("the API server", || {
-        all_on(cluster)?;
-        Ok(output(kubectl(cluster).args(["get", "--raw", "/readyz", "--request-timeout=5s"])).ok())
-    })?;
     progress(start, "waiting for Ready nodes");
-    let mut names: Vec<String> = cluster.nodes.iter().map(|node| format!("node/{}", node.name)).collect();
-    deadline.until("the nodes to register", || {
+    Deadline::after(READY_LIMIT).until("Ready nodes", || {
         all_on(cluster)?;
-        Ok(output(kubectl(cluster).arg("get").args(&names)).ok())
+        // After a reboot, the stored Nodes are Ready before the API server is.
+        let is_serving = || output(kubectl(cluster).args(["get", "--raw", "/readyz", "--request-timeout=5s"])).is_ok();
+        Ok((ready::watch_nodes(cluster)? && is_serving()).then_some(()))
     })?;
-    let limit = format!("--timeout={}s", READY_LIMIT.as_secs());
-    names.extend(["--for=condition=Ready".to_owned(), limit]);
-    output(kubectl(cluster).arg("wait").args(&names))?;
     progress(start, "all nodes are Ready");
     Ok(())
 }

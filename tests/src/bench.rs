@@ -1,6 +1,7 @@
 //! Benchmarks, and the report that compares a booted cluster's measurements with their targets.
 
 mod api;
+mod boot;
 pub mod command;
 mod controllers;
 mod decisions;
@@ -20,9 +21,11 @@ use serde_json::{Value, json};
 
 use crate::context::Context;
 
-const TARGET_READY_SECONDS: f64 = 25.0;
+const TARGET_READY_SECONDS: f64 = 20.0;
 const TARGET_MEMORY_MB: f64 = 120.0;
-const TARGET_IMAGE_MB: f64 = 90.0;
+const TARGET_IMAGE_MB: f64 = 80.0;
+/// Resident memory in MB of the processes that have a target of their own.
+const PROCESS_TARGETS: [(&str, f64); 2] = [("init", 2.0), ("machined", 12.0)];
 
 /// Prints the figures of the running cluster and writes them to `report-CLUSTER.json` beside the image.
 pub fn report(context: &Context, ready: Duration) -> Result<()> {
@@ -49,7 +52,10 @@ pub fn report(context: &Context, ready: Duration) -> Result<()> {
     for process in processes.as_array().into_iter().flatten().filter(|process| is_ours(process)) {
         let figure = |name: &str| process[name].as_f64().unwrap_or(0.0) / 1e6;
         let name = process["name"].as_str().unwrap_or_default();
-        println!("    {name:<40} {:8.1}   private {:.1}", figure("pssBytes"), figure("privateBytes"));
+        let target = PROCESS_TARGETS.iter().find(|(process, _)| *process == name);
+        let target = target.map(|(_, megabytes)| format!(", target {megabytes}")).unwrap_or_default();
+        let (pss, private, rss) = (figure("pssBytes"), figure("privateBytes"), figure("rssBytes"));
+        println!("    {name:<40} {pss:8.1}   private {private:.1}, with shared pages {rss:.1}{target}");
     }
     line("kernel and initramfs, MB", image, TARGET_IMAGE_MB);
     let report = json!({

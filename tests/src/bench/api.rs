@@ -40,7 +40,7 @@ pub async fn run(peer: Option<&Path>, rounds: usize, arguments: &[String]) -> Re
 }
 
 /// Returns the lower median of a column.
-fn median(rows: &[[f64; 2]], column: usize) -> f64 {
+pub(super) fn median(rows: &[[f64; 2]], column: usize) -> f64 {
     let mut values: Vec<f64> = rows.iter().map(|row| row[column]).collect();
     values.sort_by(f64::total_cmp);
     values.get(values.len().saturating_sub(1) / 2).copied().unwrap_or(f64::NAN)

@@ -10,7 +10,7 @@ use client::Client;
 use super::shapes::{SHAPES, Shape};
 use super::sizes::Sizes;
 use super::stack::Stack;
-use super::{api, controllers, decisions, endurance, hollow, pods, scheduling};
+use super::{api, boot, controllers, decisions, endurance, hollow, pods, scheduling};
 
 #[derive(Subcommand)]
 pub enum Bench {
@@ -25,6 +25,15 @@ pub enum Bench {
         /// Arguments for apibench; see `apibench --help`.
         #[arg(trailing_var_arg = true, allow_hyphen_values = true)]
         arguments: Vec<String>,
+    },
+    /// Measure the time from power-on to a Ready node in QEMU, booted directly and through UEFI.
+    Boot {
+        /// The program `qemu` of another checkout to compare with.
+        #[arg(long)]
+        peer: Option<PathBuf>,
+        /// Number of alternating rounds. The results are medians.
+        #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u8).range(1..))]
+        rounds: u8,
     },
     /// Measure the scheduling algorithm without an API server.
     Core {
@@ -118,6 +127,7 @@ pub fn run(bench: Bench) -> Result<()> {
     let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build()?;
     match bench {
         Bench::Api { peer, rounds, arguments } => runtime.block_on(api::run(peer.as_deref(), rounds, &arguments)),
+        Bench::Boot { peer, rounds } => boot::run(peer.as_deref(), rounds.into()),
         Bench::Core { sizes, shape } => {
             println!(
                 "{:<38} {:>6} {:>6} {:>7} {:>10} {:>8} {:>8} {:>8} {:>9} {:>6}",

@@ -4,7 +4,7 @@
 use std::time::Instant;
 
 use anyhow::{Context as _, Result, ensure};
-use qemu::{Cluster, down, setup, up};
+use qemu::{Cluster, Hardware, down, setup, up};
 use serde_json::{Value, json};
 
 use crate::context::Context;
@@ -72,7 +72,8 @@ spec:
 /// Runs on a separate cluster with a different kubelet configuration.
 pub fn run(context: &Context) -> Result<()> {
     down::down(CLUSTER)?;
-    let cluster = Cluster::create(CLUSTER, context.cluster.driver, 1)?;
+    let mut cluster = Cluster::create(CLUSTER, context.cluster.driver, 1)?;
+    cluster.equip(&Hardware { numa: true, ..Hardware::default() })?;
     setup::write_configs(&cluster, &context.artifacts.cortenctl())?;
     configure(&cluster)?;
     let node = Context { cluster, artifacts: context.artifacts.clone() };

@@ -5,13 +5,19 @@ use std::path::Path;
 use anyhow::Result;
 
 use super::disk::Disk;
+use super::kernel;
 use crate::artifacts::Artifacts;
 use crate::cluster::{Cluster, Node};
 use crate::hardware::{self, Boot, Controller};
 
-/// Two sockets, as most servers have: each with a processor and memory of its own.
-const SOCKETS: u32 = 2;
-const SOCKET_MEMORY_MIB: u32 = 2048;
+const PROCESSORS: u32 = 2;
+const MEMORY_MIB: u32 = 4096;
+/// Everything that QEMU can emulate, except what slows it down: guests take the string instructions for fast, but they
+/// are emulated byte by byte, and a fifth level of page tables lengthens every lookup.
+const CPU: &str = "max,erms=off,fsrm=off,fzrm=off,fsrs=off,fsrc=off,la57=off";
+/// Kernel arguments for an emulated processor. Linux would distrust its time stamp counter and read the HPET instead,
+/// at the price of a system call and QEMU's global lock.
+const EMULATED: &str = "corten.emulated tsc=reliable";
 /// Path of the fw_cfg file in the guest's sysfs.
 const CONFIG_IN_GUEST: &str = "/sys/firmware/qemu_fw_cfg/by_name/opt/corten/config/raw";
 /// Boot index of a CD, a stick or the network: after all disks.
@@ -43,9 +49,9 @@ fn machine(cluster: &Cluster, node: &Node) -> Options {
         ("-name", format!("corten-{}", node.name)),
         // Emulation on purpose: a /dev/kvm that exists may still not run a kernel.
         ("-machine", format!("q35,accel=tcg,sata={sata}")),
-        ("-cpu", "max".to_owned()),
-        ("-smp", format!("{SOCKETS},sockets={SOCKETS}")),
-        ("-m", (SOCKETS * SOCKET_MEMORY_MIB).to_string()),
+        ("-cpu", CPU.to_owned()),
+        ("-smp", format!("{PROCESSORS},sockets={}", if node.hardware.numa { PROCESSORS } else { 1 })),
+        ("-m", MEMORY_MIB.to_string()),
         ("-device", "virtio-rng-pci".to_owned()),
         // Keep earlier console output: a test compares boots.
         ("-chardev", format!("file,id=console0,append=on,path={}", cluster.console_log(node).display())),
@@ -56,8 +62,8 @@ fn machine(cluster: &Cluster, node: &Node) -> Options {
         ("-pidfile", cluster.node_file(node, "pid").display().to_string()),
     ];
     options.extend(node.hardware.rtc_year.map(|year| ("-rtc", format!("base={year}-01-01"))));
-    for n in 0..SOCKETS {
-        options.push(("-object", format!("memory-backend-ram,id=memory{n},size={SOCKET_MEMORY_MIB}M")));
+    for n in (0..PROCESSORS).filter(|_| node.hardware.numa) {
+        options.push(("-object", format!("memory-backend-ram,id=memory{n},size={}M", MEMORY_MIB / PROCESSORS)));
         options.push(("-numa", format!("node,cpus={n},memdev=memory{n}")));
     }
     options
@@ -67,15 +73,16 @@ fn machine(cluster: &Cluster, node: &Node) -> Options {
 fn boot(cluster: &Cluster, node: &Node, image: &Artifacts) -> Result<Options> {
     let mut options = Options::new();
     let config = cluster.config_argument.as_deref().unwrap_or(CONFIG_IN_GUEST);
-    let argument = (!node.hardware.maintenance).then(|| format!("corten.config={config}"));
-    if argument.is_some() {
+    let mut extra = EMULATED.to_owned();
+    if !node.hardware.maintenance {
+        extra += &format!(" corten.config={config}");
         options.push(("-fw_cfg", format!("name=opt/corten/config,file={}", cluster.machine_config(node).display())));
     }
     if !node.hardware.boot.is_uefi() {
-        let arguments: Vec<String> = image.image.board.kernel_arguments.iter().cloned().chain(argument).collect();
-        options.push(("-kernel", image.image.kernel.display().to_string()));
+        let kernel = kernel::for_direct_boot(&image.image.kernel, cluster.node_file(node, "vmlinux"))?;
+        options.push(("-kernel", kernel.display().to_string()));
         options.push(("-initrd", image.image.initramfs.display().to_string()));
-        options.push(("-append", arguments.join(" ")));
+        options.push(("-append", format!("{} {extra}", image.image.board.kernel_arguments.join(" "))));
         return Ok(options);
     }
     let uefi = image.uefi()?;
@@ -84,8 +91,7 @@ fn boot(cluster: &Cluster, node: &Node, image: &Artifacts) -> Result<Options> {
     options.push(read_only("if=pflash", &uefi.firmware));
     options.push(("-drive", format!("if=pflash,format=raw,file={}", cluster.node_file(node, "efivars").display())));
     // The command line is part of the UKI; systemd-stub appends this string to it.
-    let extra = |argument| ("-smbios", format!("type=11,value=io.systemd.stub.kernel-cmdline-extra={argument}"));
-    options.extend(argument.map(extra));
+    options.push(("-smbios", format!("type=11,value=io.systemd.stub.kernel-cmdline-extra={extra}")));
     match node.hardware.boot {
         Boot::Cd => {
             options.push(read_only("if=none,id=cd,media=cdrom", &uefi.media.iso));

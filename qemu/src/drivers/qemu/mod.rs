@@ -2,6 +2,7 @@
 
 mod arguments;
 mod disk;
+mod kernel;
 mod qmp;
 
 use std::fs;
