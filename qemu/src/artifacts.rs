@@ -39,11 +39,15 @@ pub struct Uefi {
 
 impl Uefi {
     fn build(image: &image::Built) -> Result<Uefi> {
-        // From the image's suite instead of the host's, so that all hosts test the same firmware.
-        let ovmf = image::package_folder("ovmf", "usr/share/OVMF")?;
+        let ovmf = firmware()?;
         let (firmware, variables) = (ovmf.join("OVMF_CODE_4M.fd"), ovmf.join("OVMF_VARS_4M.fd"));
         Ok(Uefi { media: image::build_media(image)?, firmware, variables })
     }
+}
+
+/// Returns the directory of OVMF. It is from the image's suite, so that all hosts test the same firmware.
+pub fn firmware() -> Result<PathBuf> {
+    image::package_folder("ovmf", "usr/share/OVMF")
 }
 
 impl Artifacts {

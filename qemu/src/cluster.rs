@@ -51,6 +51,11 @@ impl Node {
     pub fn machine_endpoint(&self) -> String {
         format!("127.0.0.1:{}", self.machine_port)
     }
+
+    /// Returns the loopback ports of this host, each with the node's port that it leads to.
+    pub fn forwarded_ports(&self) -> [(u16, u16); 2] {
+        [(self.kubernetes_port, 6443), (self.machine_port, 50000)]
+    }
 }
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -68,6 +73,8 @@ pub struct Cluster {
 }
 
 const FILE: &str = "cluster.json";
+/// QEMU's DHCP server has this many leases.
+const QEMU_NODES_MAX: u8 = 16;
 
 /// Returns the root of the Cargo workspace.
 pub fn workspace() -> PathBuf {
@@ -181,16 +188,15 @@ pub fn check(name: &str, driver: DriverName, nodes: u8) -> Result<()> {
     if !usable {
         bail!("--name {name}: a cluster's name has 1 to 20 lower-case letters and digits");
     }
-    if nodes == 0 || (driver == DriverName::Qemu && nodes > 1) {
+    if nodes == 0 || (driver == DriverName::Qemu && nodes > QEMU_NODES_MAX) {
         bail!("--nodes {nodes}: the {driver:?} driver cannot run that many nodes");
     }
     Ok(())
 }
 
-/// QEMU's user-mode network gives every machine the same address; namespaces share one segment.
 fn address(driver: DriverName, index: u8) -> Ipv4Addr {
     match driver {
-        DriverName::Qemu => Ipv4Addr::new(10, 0, 2, 15),
+        DriverName::Qemu => Ipv4Addr::new(10, 0, 2, 14 + index),
         DriverName::Namespace => Ipv4Addr::new(10, 5, 0, 10 + index),
     }
 }

@@ -33,7 +33,7 @@ pub fn run(namespace: &Path, map: &[(u16, SocketAddrV4)]) -> Result<()> {
 }
 
 /// Copies both ways until both sides have finished.
-fn join(client: TcpStream, server: TcpStream) {
+pub fn join(client: TcpStream, server: TcpStream) {
     let (Ok(client_in), Ok(server_in)) = (client.try_clone(), server.try_clone()) else { return };
     let _ = (client.set_nodelay(true), server.set_nodelay(true));
     let up = std::thread::spawn(move || copy(client_in, server));

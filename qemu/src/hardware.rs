@@ -13,10 +13,12 @@ pub struct Hardware {
     /// Gives each of the two processors a socket and memory of its own.
     #[serde(default)]
     pub numa: bool,
+    /// Makes [`Boot::Network`] use HTTP instead of TFTP. A machine reaches this host's loopback at 10.0.2.2.
+    pub boot_url: Option<String>,
     /// The firmware tries them in this order.
     pub disks: Vec<Disk>,
-    /// Network cards as QEMU device models, such as `e1000e`. Only the first has a gateway and the forwarded ports.
-    pub cards: Vec<String>,
+    /// The first is on the main network and gets the node's address.
+    pub cards: Vec<Card>,
     /// Withholds the machine configuration, so that a machine that has stored none waits in maintenance mode.
     pub maintenance: bool,
     /// Starts the RTC on January 1 of this year, instead of at the host's time.
@@ -29,8 +31,9 @@ impl Default for Hardware {
             board: DEFAULT_BOARD.to_owned(),
             boot: Boot::Kernel,
             numa: false,
+            boot_url: None,
             disks: vec![Disk::new(Controller::Virtio)],
-            cards: vec!["virtio-net-pci".to_owned()],
+            cards: vec![Card::new(VIRTIO_CARD)],
             maintenance: false,
             rtc_year: None,
         }
@@ -57,6 +60,30 @@ pub enum Boot {
 impl Boot {
     pub fn is_uefi(self) -> bool {
         self != Boot::Kernel
+    }
+}
+
+/// The model of a card that asks for no other.
+pub const VIRTIO_CARD: &str = "virtio-net-pci";
+/// The network of every machine's first card. Only it has DHCP, a gateway and the forwarded ports.
+pub const MAIN_NETWORK: &str = "main";
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Card {
+    /// A QEMU device model, such as `e1000e`.
+    pub model: String,
+    /// A network on the cluster's switch. Without one, any card but the first is alone with a DHCP server.
+    pub network: Option<String>,
+}
+
+impl Card {
+    pub fn new(model: &str) -> Self {
+        Card { model: model.to_owned(), network: None }
+    }
+
+    /// Connects the card to all others that name this network.
+    pub fn on(self, network: &str) -> Self {
+        Card { network: Some(network.to_owned()), ..self }
     }
 }
 

@@ -1,8 +1,8 @@
 //! Test clusters that run the same image in virtual machines (`qemu`) or in namespaces of this host (`namespace`).
 //!
 //! Owns a cluster's directory `.corten/<name>/`, the processes of its nodes, and its startup until all nodes are Ready.
-//! Must never access a node except through the machine API, the Kubernetes API, the console and the power switch. Start
-//! reading at [`up`], then [`driver`].
+//! Must never access a node except through the machine API, the Kubernetes API, the console, its cables and its
+//! buttons. Start reading at [`up`], then [`driver`].
 
 pub mod artifacts;
 pub mod cluster;
@@ -12,9 +12,11 @@ pub mod drivers;
 pub mod forward;
 pub mod hardware;
 pub mod kubectl;
+pub mod operate;
 pub mod ports;
 mod ready;
 pub mod setup;
+pub mod switch;
 pub mod up;
 pub mod wait;
 

@@ -1,4 +1,4 @@
-//! `cargo up` and `cargo down`, and the helper processes of the namespace driver.
+//! `cargo up`, `down`, `link` and `power`, and the helper processes of the drivers.
 
 use std::net::{Ipv4Addr, SocketAddrV4};
 use std::path::PathBuf;
@@ -8,6 +8,7 @@ use clap::{Parser, Subcommand};
 use qemu::DriverName;
 use qemu::drivers::namespace::node;
 use qemu::hardware::{Boot, DEFAULT_BOARD, Hardware};
+use qemu::operate::{self, Change, Power, Target};
 
 /// Manage local test clusters.
 #[derive(Parser)]
@@ -46,6 +47,25 @@ enum Command {
         #[arg(long, default_value = "dev")]
         name: String,
     },
+    /// Show, cut, degrade or heal the cable between a QEMU machine and the switch.
+    Link {
+        #[command(flatten)]
+        target: Target,
+        /// Index of the network card.
+        #[arg(long, global = true, default_value_t = 0)]
+        card: usize,
+        #[command(subcommand)]
+        change: Option<Change>,
+    },
+    /// Switch a machine on or off, or press one of its buttons.
+    Power {
+        #[command(flatten)]
+        target: Target,
+        action: Power,
+    },
+    /// Run the Ethernet switch of QEMU machines.
+    #[command(hide = true)]
+    Switch(qemu::switch::Arguments),
     /// Run the host-side process of a namespace node.
     #[command(hide = true)]
     NamespaceNode(node::Arguments),
@@ -85,6 +105,9 @@ fn main() -> ExitCode {
                 if removed { format!("cluster {name} is removed") } else { format!("there is no cluster {name}") }
             );
         }),
+        Command::Link { target, card, change } => operate::link(&target, card, change),
+        Command::Power { target, action } => operate::power(&target, action),
+        Command::Switch(arguments) => qemu::switch::run(&arguments),
         Command::NamespaceNode(arguments) => node::host_side(&arguments),
         Command::NamespaceInit(arguments) => node::inside(&arguments),
         Command::Forward { namespace, map } => qemu::forward::run(&namespace, &map),

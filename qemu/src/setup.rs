@@ -12,17 +12,13 @@ use crate::cluster::{Cluster, DriverName, Node, Role, write_secret};
 use crate::drivers::namespace::BRIDGE_ADDRESS;
 use crate::hardware::{self, Boot};
 
-/// Unused addresses of the segment, for Services of type LoadBalancer. They are unreachable behind QEMU's user-mode
-/// gateway.
-const LOAD_BALANCERS: &str = "10.5.0.200-10.5.0.219";
-
 /// Writes cortenctl.yaml and one configuration per node.
 pub fn write_configs(cluster: &Cluster, cortenctl: &Path) -> Result<()> {
-    let port = cluster.control_plane().kubernetes_port;
-    let endpoint = match cluster.driver {
-        // The machine's own address is not reachable from here, its forwarded port is.
-        DriverName::Qemu => format!("https://127.0.0.1:{port}"),
-        DriverName::Namespace => format!("https://{}:6443", cluster.control_plane().address),
+    let first = cluster.control_plane();
+    let endpoint = match (cluster.driver, cluster.nodes.len()) {
+        // Without workers the endpoint can be the forwarded port, so that `cortenctl kubeconfig` works on this host.
+        (DriverName::Qemu, 1) => format!("https://127.0.0.1:{}", first.kubernetes_port),
+        _ => format!("https://{}:6443", first.address),
     };
     let mut command = Command::new(cortenctl);
     command.args(["gen", "config", &cluster.name, &endpoint, "-o"]).arg(&cluster.folder);
@@ -66,7 +62,10 @@ fn complete(config: &mut Value, driver: DriverName, node: &Node) {
     }
     // A test cluster sends nothing to the internet.
     config["machine"]["time"] = json!({"disabled": true});
-    config["cluster"]["loadBalancerPools"] = json!([{"name": "lan", "addresses": [LOAD_BALANCERS]}]);
+    // Unused addresses of the segment, for Services of type LoadBalancer. This host has no route to them.
+    let [a, b, c, _] = node.address.octets();
+    let pool = format!("{a}.{b}.{c}.200-{a}.{b}.{c}.219");
+    config["cluster"]["loadBalancerPools"] = json!([{"name": "lan", "addresses": [pool]}]);
     if config["machine"]["certSANs"].is_array() {
         config["machine"]["certSANs"] = json!(["127.0.0.1"]);
     }

@@ -40,6 +40,10 @@ pub fn up(name: &str, driver_name: DriverName, nodes: u8, hardware: &Hardware) -
             println!("  cortenctl {}", apply_config_arguments(&cluster, node).join(" "));
         }
         println!("  cortenctl kubeconfig {kubeconfig}");
+        if nodes > 1 {
+            let port = cluster.control_plane().kubernetes_port;
+            println!("  kubectl config set-cluster {name} --server=https://127.0.0.1:{port}");
+        }
     }
     Ok(cluster)
 }

@@ -39,13 +39,26 @@ impl Context {
         hardware: &Hardware,
         trial: impl FnOnce(&Context) -> Result<()>,
     ) -> Result<()> {
+        self.on_machines(name, 1, hardware, trial)
+    }
+
+    /// As [`Context::on_machine`], with several machines on a switch.
+    pub fn on_machines(
+        &self,
+        name: &str,
+        count: u8,
+        hardware: &Hardware,
+        trial: impl FnOnce(&Context) -> Result<()>,
+    ) -> Result<()> {
         let artifacts = self.artifacts.for_hardware(hardware)?;
         down::down(name)?;
-        let cluster = up::configure_with(name, DriverName::Qemu, 1, hardware, &artifacts)?;
+        let cluster = up::configure_with(name, DriverName::Qemu, count, hardware, &artifacts)?;
         let machine = Context { cluster, artifacts };
         let outcome = trial(&machine);
         if outcome.is_err() {
-            println!("--- console of {name}\n{}", machine.console_tail());
+            for node in &machine.cluster.nodes {
+                println!("--- console of {}\n{}", node.name, tail(&machine.console_of(node)));
+            }
         }
         down::down(name)?;
         outcome
@@ -53,14 +66,16 @@ impl Context {
 
     /// Returns everything that the node has printed on its console, over all boots.
     pub fn console(&self) -> String {
+        self.console_of(self.node())
+    }
+
+    fn console_of(&self, node: &Node) -> String {
         // Firmware does not stick to UTF-8.
-        String::from_utf8_lossy(&std::fs::read(self.cluster.console_log(self.node())).unwrap_or_default()).into_owned()
+        String::from_utf8_lossy(&std::fs::read(self.cluster.console_log(node)).unwrap_or_default()).into_owned()
     }
 
     pub fn console_tail(&self) -> String {
-        let console = self.console();
-        let lines: Vec<&str> = console.lines().collect();
-        lines[lines.len().saturating_sub(60)..].join("\n")
+        tail(&self.console())
     }
 
     /// The only control-plane node.
@@ -146,6 +161,11 @@ impl Context {
             (Err(timeout), None) => Err(timeout),
         }
     }
+}
+
+fn tail(text: &str) -> String {
+    let lines: Vec<&str> = text.lines().collect();
+    lines[lines.len().saturating_sub(60)..].join("\n")
 }
 
 /// An object's condition of this type.

@@ -1,7 +1,9 @@
 //! Implementations of [`Driver`].
 
 use std::fs;
+use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
+use std::process::{Command, Stdio};
 
 use anyhow::{Context, Result};
 use nix::sys::signal::{Signal, kill};
@@ -25,7 +27,7 @@ pub fn driver(name: DriverName) -> &'static dyn Driver {
 
 /// A background process tracked by a PID file. PIDs are reused, so the command line is checked too.
 #[derive(Debug)]
-pub(crate) struct PidFile {
+pub struct PidFile {
     file: PathBuf,
     mark: String,
 }
@@ -34,6 +36,13 @@ impl PidFile {
     /// `mark` must occur in the process's command line.
     pub fn new(file: PathBuf, mark: impl Into<String>) -> Self {
         PidFile { file, mark: mark.into() }
+    }
+
+    /// Starts a process that outlives this one, with its output in a new file.
+    pub fn spawn(&self, mut command: Command, log: &Path) -> Result<()> {
+        let log = fs::File::create(log).with_context(|| log.display().to_string())?;
+        command.stdin(Stdio::null()).stdout(log.try_clone()?).stderr(log).process_group(0);
+        self.store(command.spawn().with_context(|| format!("{command:?}"))?.id())
     }
 
     /// Records a new process and waits for its command line, which is briefly empty in /proc.

@@ -9,7 +9,7 @@ use qemu::kubectl::output;
 use crate::context::Context;
 
 /// The public image that the pages use, and its offline replacement.
-const IMAGE: (&str, &str) = ("image=nginx", "image=corten.local/test-web:v1");
+pub const IMAGE: (&str, &str) = ("image=nginx", "image=corten.local/test-web:v1");
 const IMAGE_FIELD: (&str, &str) = ("image: nginx", "image: corten.local/test-web:v1");
 
 pub fn run(context: &Context) -> Result<()> {

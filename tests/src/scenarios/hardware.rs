@@ -3,7 +3,7 @@
 use std::time::Instant;
 
 use anyhow::{Result, ensure};
-use qemu::hardware::{Controller, Disk};
+use qemu::hardware::{Card, Controller, Disk};
 use qemu::{Hardware, up};
 
 use super::modules;
@@ -30,7 +30,7 @@ pub fn run(context: &Context) -> Result<()> {
     let hardware = Hardware {
         board: "metal-x86_64".to_owned(),
         disks: DISKS.map(|(controller, _)| Disk::new(controller)).into(),
-        cards: CARDS.map(|(model, _)| model.to_owned()).into(),
+        cards: CARDS.map(|(model, _)| Card::new(model)).into(),
         ..Hardware::default()
     };
     context.on_machine("hardware", &hardware, |server| {

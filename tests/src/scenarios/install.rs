@@ -1,6 +1,8 @@
-//! A machine that has booted from the ISO or the network installs itself on the disk it is told to, and on no other.
+//! A machine that has booted from a CD, a stick or the network installs itself on the disk it is told to, and no other.
 
 use std::fs::{self, File};
+use std::io::{BufRead, BufReader, Write};
+use std::net::{Ipv4Addr, TcpListener, TcpStream};
 use std::path::Path;
 use std::time::Instant;
 
@@ -63,6 +65,49 @@ pub fn from_network(context: &Context) -> Result<()> {
         shows(machine, "disk0", "Corten without data, boot medium")?;
         configure(machine)
     })
+}
+
+/// Only the board for physical servers has USB drivers, without which it could not copy itself from the stick.
+pub fn from_stick(context: &Context) -> Result<()> {
+    let hardware =
+        Hardware { board: "metal-x86_64".to_owned(), boot: Boot::Usb, maintenance: true, ..Hardware::default() };
+    context.on_machine("e2einstall", &hardware, |machine| {
+        up::boot(&machine.cluster, &machine.artifacts, Instant::now())?;
+        refuses(machine, &["install", "--serial", "stick", "--wipe"], "boot medium")?;
+        install(machine, &["--serial", "disk0"])?;
+        shows(machine, "disk0", "Corten without data, boot medium")?;
+        configure(machine)
+    })
+}
+
+/// The firmware has no other source than the URL that it gets from DHCP.
+pub fn from_http(context: &Context) -> Result<()> {
+    let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0))?;
+    let boot_url = Some(format!("http://10.0.2.2:{}/{}", listener.local_addr()?.port(), image::UKI_NAME));
+    let hardware = Hardware { boot: Boot::Network, boot_url, maintenance: true, ..Hardware::default() };
+    context.on_machine("e2einstall", &hardware, |machine| {
+        let image = machine.artifacts.uefi()?.media.pxe.join(image::UKI_NAME);
+        let body = fs::read(&image)?;
+        std::thread::spawn(move || listener.incoming().flatten().for_each(|client| drop(serve(&client, &body))));
+        up::boot(&machine.cluster, &machine.artifacts, Instant::now())?;
+        install(machine, &["--serial", "disk0", "--image", &image.display().to_string()])?;
+        shows(machine, "disk0", "Corten without data, boot medium")
+    })
+}
+
+/// Answers all requests of a connection with one file. The firmware asks for its size first.
+fn serve(mut client: &TcpStream, body: &[u8]) -> Result<()> {
+    let mut lines = BufReader::new(client).lines().map_while(Result::ok);
+    while let Some(request) = lines.next() {
+        lines.find(String::is_empty);
+        let head =
+            format!("HTTP/1.1 200 OK\r\nContent-Type: application/efi\r\nContent-Length: {}\r\n\r\n", body.len());
+        client.write_all(head.as_bytes())?;
+        if request.starts_with("GET ") {
+            client.write_all(body)?;
+        }
+    }
+    Ok(())
 }
 
 fn make_foreign(image: &Path) -> Result<()> {

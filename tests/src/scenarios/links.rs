@@ -5,6 +5,7 @@ use std::fs;
 use std::time::Instant;
 
 use anyhow::{Context as _, Result, ensure};
+use qemu::hardware::{Card, VIRTIO_CARD};
 use qemu::{Hardware, up};
 use serde_json::{Value, json};
 
@@ -13,7 +14,7 @@ use crate::context::Context;
 const CLUSTER: &str = "e2elinks";
 
 pub fn run(context: &Context) -> Result<()> {
-    let hardware = Hardware { cards: vec!["virtio-net-pci".to_owned(); 3], maintenance: true, ..Hardware::default() };
+    let hardware = Hardware { cards: vec![Card::new(VIRTIO_CARD); 3], maintenance: true, ..Hardware::default() };
     context.on_machine(CLUSTER, &hardware, |machine| {
         up::boot(&machine.cluster, &machine.artifacts, Instant::now())?;
         let cards = links(machine, &["--insecure"])?;

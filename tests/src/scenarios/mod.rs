@@ -17,6 +17,7 @@ mod full_disk;
 mod hardening;
 mod hardware;
 mod install;
+mod install_guide;
 mod joining;
 mod kills;
 mod kubelet;
@@ -45,6 +46,7 @@ mod restore;
 mod settings;
 mod storage;
 mod streams;
+mod switch;
 mod upstream_control_plane;
 mod workload;
 
@@ -103,8 +105,9 @@ pub const SCENARIOS: &[Scenario] = &[
     namespace_only("upstream_control_plane", "an image has one control plane", upstream_control_plane::run),
     namespace_only("next_runtime", "an image has one runtime", next_runtime::run),
     namespace_only("node_faults", "on an emulated machine it takes half an hour", node_faults::run),
-    namespace_only("load_balancer", "a virtual machine has no other host on its network yet", load_balancer::run),
-    namespace_only("pair", "virtual machines do not share a network yet", pair::run),
+    namespace_only("load_balancer", "its client is a process on the bridge of the namespaces", load_balancer::run),
+    namespace_only("pair", "it reads a worker's disk and calls from its network namespace", pair::run),
+    own_machine("switch", "nodes in namespaces share a bridge of the kernel", switch::run),
     namespace_only("storage", "its storage driver is a process of this host", storage::run),
     namespace_only("devices", "its device plugin is a process of this host", devices::run),
     namespace_only("settings", "its servers listen on the bridge of the namespaces", settings::run),
@@ -117,6 +120,10 @@ pub const SCENARIOS: &[Scenario] = &[
     own_machine("flash", NO_DISKS, flash::run),
     own_machine("install", NO_DISKS, install::from_iso),
     own_machine("network_install", NO_DISKS, install::from_network),
+    own_machine("usb_install", NO_DISKS, install::from_stick),
+    own_machine("http_install", NO_DISKS, install::from_http),
+    own_machine("guide", NO_DISKS, install_guide::on_virtual_server),
+    own_machine("guide_network", NO_DISKS, install_guide::on_three_servers),
     qemu_only("modules", "a node in namespaces loads no modules", modules::run),
     own_machine("hardware", "it needs emulated devices", hardware::run),
     everywhere("power", power::run),

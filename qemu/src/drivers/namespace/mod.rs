@@ -23,8 +23,6 @@ use crate::driver::Driver;
 
 /// Address of the bridge. It is every node's default gateway but routes nowhere.
 pub const BRIDGE_ADDRESS: Ipv4Addr = Ipv4Addr::new(10, 5, 0, 1);
-const KUBERNETES_PORT: u16 = 6443;
-const MACHINE_PORT: u16 = 50000;
 
 #[derive(Debug)]
 pub struct Namespace;
@@ -130,16 +128,12 @@ fn replaced(cluster: &Cluster, image: &Artifacts) -> Result<PathBuf> {
 }
 
 fn start_forwarder(cluster: &Cluster, image: &Artifacts) -> Result<()> {
-    let log = cluster.folder.join("forward.log");
-    let log = fs::File::create(&log).with_context(|| log.display().to_string())?;
     let mut command = Command::new(image.helper());
     command.arg("forward").arg("--namespace").arg(segment(cluster));
     for node in &cluster.nodes {
-        for (port, target) in [(node.kubernetes_port, KUBERNETES_PORT), (node.machine_port, MACHINE_PORT)] {
+        for (port, target) in node.forwarded_ports() {
             command.arg("--map").arg(format!("{port}={}:{target}", node.address));
         }
     }
-    command.stdin(Stdio::null()).stdout(log.try_clone()?).stderr(log).process_group(0);
-    let child = command.spawn().context("forward")?;
-    forward_process(cluster).store(child.id())
+    forward_process(cluster).spawn(command, &cluster.folder.join("forward.log"))
 }

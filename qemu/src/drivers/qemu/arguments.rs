@@ -6,6 +6,7 @@ use anyhow::Result;
 
 use super::disk::Disk;
 use super::kernel;
+use super::network;
 use crate::artifacts::Artifacts;
 use crate::cluster::{Cluster, Node};
 use crate::hardware::{self, Boot, Controller};
@@ -36,7 +37,7 @@ pub fn of(cluster: &Cluster, node: &Node, image: &Artifacts) -> Result<Vec<Strin
         // A directly booted kernel takes index 0.
         options.extend(attach(*disk, &name, 1 + index));
     }
-    options.extend(cards(node, image)?);
+    options.extend(cards(cluster, node, image)?);
     let words = options.into_iter().flat_map(|(option, value)| [option.to_owned(), value]);
     Ok(words.chain(["-nodefaults", "-daemonize"].map(str::to_owned)).collect())
 }
@@ -132,24 +133,20 @@ fn attach(disk: hardware::Disk, name: &str, boot_index: usize) -> Options {
     }
 }
 
-/// Gives each card a user-mode network of its own, from 10.0.2.0/24 upwards.
-fn cards(node: &Node, image: &Artifacts) -> Result<Options> {
+fn cards(cluster: &Cluster, node: &Node, image: &Artifacts) -> Result<Options> {
     let mut options = Options::new();
-    for (index, model) in node.hardware.cards.iter().enumerate() {
-        let mut network = format!("user,id=net{index},net=10.0.{}.0/24", 2 + index);
+    for (index, card) in node.hardware.cards.iter().enumerate() {
+        let (backend, properties) = network::card(cluster, node, index, image)?;
         // Without the card's own ROM, which is iPXE, the firmware boots from the network itself.
-        let mut device = format!("{model},netdev=net{index},romfile=");
-        if index > 0 {
-            network += ",restrict=on";
-        } else {
-            let (kubernetes, machine) = (node.kubernetes_port, node.machine_port);
-            network += &format!(",hostfwd=tcp:127.0.0.1:{kubernetes}-:6443,hostfwd=tcp:127.0.0.1:{machine}-:50000");
-            if node.hardware.boot == Boot::Network {
-                network += &format!(",tftp={},bootfile={}", image.uefi()?.media.pxe.display(), image::UKI_NAME);
-                device += &format!(",bootindex={AFTER_DISKS}");
-            }
+        let mut device = format!("{},{properties},romfile=", card.model);
+        if index == 0 && node.hardware.boot == Boot::Network {
+            device += &format!(",bootindex={AFTER_DISKS}");
         }
-        options.extend([("-netdev", network), ("-device", device)]);
+        options.extend([("-netdev", backend), ("-device", device)]);
+    }
+    if node.hardware.boot_url.is_some() {
+        // The firmware would try HTTP only after PXE has timed out.
+        options.extend([4, 6].map(|ip| ("-fw_cfg", format!("name=opt/org.tianocore/IPv{ip}PXESupport,string=n"))));
     }
     Ok(options)
 }

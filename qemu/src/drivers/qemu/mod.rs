@@ -3,6 +3,8 @@
 mod arguments;
 mod disk;
 mod kernel;
+mod lease;
+mod network;
 mod qmp;
 
 use std::fs;
@@ -16,6 +18,7 @@ use crate::artifacts::Artifacts;
 use crate::cluster::{Cluster, Node};
 use crate::driver::Driver;
 use crate::hardware::Boot;
+use crate::switch::{Faults, Status};
 
 #[derive(Debug)]
 pub struct Qemu;
@@ -29,6 +32,15 @@ impl Qemu {
     /// Presses the power button, which asks the operating system to shut down.
     pub fn press_power_button(cluster: &Cluster, node: &Node) -> Result<()> {
         qmp::execute(&cluster.node_file(node, "qmp"), "system_powerdown")
+    }
+
+    /// Returns the status of a card's cable to the switch, after replacing its faults if there are new ones.
+    pub fn link(cluster: &Cluster, node: &Node, card: usize, faults: Option<Faults>) -> Result<Status> {
+        let status = network::link(cluster, node, card, faults)?;
+        if faults.is_some() && Qemu.is_on(cluster, node) {
+            network::update_carriers(cluster, node)?;
+        }
+        Ok(status)
     }
 
     /// Creates the disks and the firmware's variable store that a node does not have yet. Powering on does so too.
@@ -45,6 +57,16 @@ impl Qemu {
     }
 }
 
+/// Runs a QEMU that puts itself in the background once it has started.
+fn launch(arguments: &[String]) -> Result<()> {
+    let mut command = Command::new("qemu-system-x86_64");
+    let output = command.args(arguments).stdin(Stdio::null()).output().context("qemu-system-x86_64")?;
+    if !output.status.success() {
+        bail!("qemu-system-x86_64: {}", String::from_utf8_lossy(&output.stderr).trim());
+    }
+    Ok(())
+}
+
 fn process(cluster: &Cluster, node: &Node) -> PidFile {
     let file = cluster.node_file(node, "pid");
     // The PID file's path appears in QEMU's command line.
@@ -57,20 +79,16 @@ fn disks(cluster: &Cluster, node: &Node) -> impl Iterator<Item = Disk> {
 }
 
 impl Driver for Qemu {
-    fn prepare(&self, _: &Cluster, _: &Artifacts) -> Result<()> {
-        Ok(())
+    fn prepare(&self, cluster: &Cluster, image: &Artifacts) -> Result<()> {
+        network::start(cluster, image)
     }
 
     fn power_on(&self, cluster: &Cluster, node: &Node, image: &Artifacts) -> Result<()> {
         Self::assemble(cluster, node, image)?;
         let arguments = arguments::of(cluster, node, image)?;
         disks(cluster, node).try_for_each(|disk| disk.power_on())?;
-        let mut command = Command::new("qemu-system-x86_64");
-        let output = command.args(arguments).stdin(Stdio::null()).output().context("qemu-system-x86_64")?;
-        if !output.status.success() {
-            bail!("qemu-system-x86_64: {}", String::from_utf8_lossy(&output.stderr).trim());
-        }
-        Ok(())
+        launch(&arguments)?;
+        network::update_carriers(cluster, node)
     }
 
     fn power_off(&self, cluster: &Cluster, node: &Node) -> Result<()> {
@@ -83,7 +101,7 @@ impl Driver for Qemu {
         process(cluster, node).pid().is_some()
     }
 
-    fn clean_up(&self, _: &Cluster) -> Result<()> {
-        Ok(())
+    fn clean_up(&self, cluster: &Cluster) -> Result<()> {
+        network::stop(cluster)
     }
 }

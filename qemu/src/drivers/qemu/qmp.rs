@@ -12,13 +12,17 @@ const TIMEOUT: Duration = Duration::from_secs(20);
 
 /// Executes a command that takes no arguments.
 pub fn execute(socket: &Path, command: &str) -> Result<()> {
+    execute_with(socket, command, &json!({}))
+}
+
+pub fn execute_with(socket: &Path, command: &str, arguments: &Value) -> Result<()> {
     let session = || -> Result<()> {
         let stream = UnixStream::connect(socket)?;
         stream.set_read_timeout(Some(TIMEOUT))?;
         let mut messages = BufReader::new(&stream);
         // QEMU accepts nothing else until capabilities are negotiated.
-        for command in ["qmp_capabilities", command] {
-            (&stream).write_all(format!("{}\n", json!({ "execute": command })).as_bytes())?;
+        for request in [json!({"execute": "qmp_capabilities"}), json!({"execute": command, "arguments": arguments})] {
+            (&stream).write_all(format!("{request}\n").as_bytes())?;
             response(&mut messages)?;
         }
         Ok(())
