@@ -4,11 +4,14 @@
 //! what an image contains (crate `image` does). To add a board, add a directory and a line in [`BOARDS`]. Start reading
 //! at [`Board`].
 
+use arch::Arch;
 use serde::Deserialize;
 
-/// The name and `board.toml` contents of every board.
+/// The name and `board.toml` contents of every board. The name of one that has an image ends with its architecture.
 pub const BOARDS: &[(&str, &str)] = &[
-    ("generic-x86_64", include_str!("../generic-x86_64/board.toml")),
+    ("generic", include_str!("../generic/board.toml")),
+    ("metal", include_str!("../metal/board.toml")),
+    ("metal-arm64", include_str!("../metal-arm64/board.toml")),
     ("metal-x86_64", include_str!("../metal-x86_64/board.toml")),
     ("qemu-x86_64", include_str!("../qemu-x86_64/board.toml")),
 ];
@@ -25,6 +28,8 @@ pub enum Error {
     /// Neither the board nor its ancestors set a required field.
     #[error("board {0}: {1} is not set")]
     Missing(String, &'static str),
+    #[error("board {0}: unknown arch {1:?}")]
+    UnknownArch(String, String),
     /// A board inherits itself.
     #[error("board {0}: inheritance cycle")]
     Cycle(String),
@@ -39,8 +44,7 @@ pub enum Error {
 pub struct Board {
     pub name: String,
     pub description: String,
-    /// CPU architecture as the kernel names it, such as `x86_64`.
-    pub arch: String,
+    pub arch: &'static Arch,
     /// The Debian package that provides the kernel.
     pub kernel_package: String,
     /// Kernel arguments, the inherited ones first.
@@ -109,10 +113,12 @@ fn resolve(boards: &[(&str, &str)], name: &str) -> Result<Board, Error> {
     let missing = |field| Error::Missing(name.to_owned(), field);
     let own_first = |get: fn(&Raw) -> &Option<String>| chain.iter().find_map(|raw| get(raw).clone());
     let oldest_first = |get: fn(&Raw) -> &Vec<String>| chain.iter().rev().flat_map(get).cloned().collect();
+    let arch = own_first(|raw| &raw.arch).ok_or_else(|| missing("arch"))?;
+    let known = arch::ALL.into_iter().find(|known| known.name == arch);
     Ok(Board {
         name: name.to_owned(),
         description: own_first(|raw| &raw.description).ok_or_else(|| missing("description"))?,
-        arch: own_first(|raw| &raw.arch).ok_or_else(|| missing("arch"))?,
+        arch: known.ok_or_else(|| Error::UnknownArch(name.to_owned(), arch))?,
         kernel_package: own_first(|raw| &raw.kernel.package).ok_or_else(|| missing("kernel.package"))?,
         kernel_arguments: oldest_first(|raw| &raw.kernel.arguments),
         initramfs_modules: oldest_first(|raw| &raw.modules.initramfs),
@@ -123,8 +129,13 @@ fn resolve(boards: &[(&str, &str)], name: &str) -> Result<Board, Error> {
     })
 }
 
+/// The others exist only to be inherited.
+fn has_image(name: &str) -> bool {
+    arch::ALL.iter().any(|arch| name.ends_with(arch.name))
+}
+
 fn raw(boards: &[(&str, &str)], name: &str) -> Result<Raw, Error> {
-    let names = || boards.iter().map(|(name, _)| *name).collect::<Vec<_>>().join(", ");
+    let names = || boards.iter().map(|(name, _)| *name).filter(|name| has_image(name)).collect::<Vec<_>>().join(", ");
     let (_, text) =
         boards.iter().find(|(known, _)| *known == name).ok_or_else(|| Error::Unknown(name.to_owned(), names()))?;
     toml::from_str(text).map_err(|e| Error::Malformed(name.to_owned(), e))
@@ -136,8 +147,8 @@ mod tests {
 
     #[test]
     fn every_board_is_complete() {
-        for (name, _) in BOARDS {
-            board(name).unwrap();
+        for (name, _) in BOARDS.iter().filter(|(name, _)| has_image(name)) {
+            assert!(name.ends_with(board(name).unwrap().arch.name), "{name}");
         }
         let qemu = board("qemu-x86_64").unwrap();
         assert!(qemu.kernel_arguments.contains(&"console=ttyS0".to_owned()));
@@ -149,15 +160,17 @@ mod tests {
         let boards = [
             ("typo", "descripton = 'x'"),
             ("bare", "description = 'x'"),
+            ("odd-arm64", "description = 'x'\narch = 'vax'"),
             ("loop", "inherit = 'loop'"),
             ("orphan", "inherit = 'nobody'"),
         ];
         for (name, words) in [
             ("typo", "descripton"),
             ("bare", "arch"),
+            ("odd-arm64", "unknown arch \"vax\""),
             ("loop", "inheritance cycle"),
             ("orphan", "nobody"),
-            ("none", "available: typo"),
+            ("none", "available: odd-arm64"),
         ] {
             let error = resolve(&boards, name).unwrap_err().to_string();
             assert!(error.contains(words), "{name}: {error}");

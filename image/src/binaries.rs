@@ -1,13 +1,11 @@
-//! Our own programs: corten (dynamic, with the host's compiler), and init, pause and the test web server (static).
+//! Our own programs: corten (dynamic), and init, pause and the test web server (static).
 
-use crate::workspace::{cargo, host_binaries, root, target_dir};
-use crate::{run, say};
+use crate::workspace::{host_binaries, target_dir};
+use crate::{cross, run, say};
 use anyhow::{Context, Result, ensure};
+use arch::Arch;
 use std::path::{Path, PathBuf};
-use std::process::Command;
 
-/// Naming the target, though it is the host's, keeps these flags away from build scripts.
-const TARGET: &str = "x86_64-unknown-linux-gnu";
 const STATIC: &[&str] = &["init", "pause", "test-web"];
 
 #[derive(Debug, Clone)]
@@ -19,9 +17,11 @@ pub struct Binaries {
 }
 
 /// Builds the programs of an image, and `cortenctl` to manage it. A given `corten` is used instead of a built one.
-pub fn build(corten: Option<&Path>) -> Result<Binaries> {
+pub fn build(arch: &Arch, corten: Option<&Path>) -> Result<Binaries> {
+    cross::ensure_toolchain(arch)?;
     let corten = match corten {
         Some(path) => path.to_owned(),
+        None if arch != arch::NATIVE => cross_corten(arch)?,
         None => {
             say("building corten and cortenctl");
             host_binaries(&["corten", "cortenctl"])?.join("corten")
@@ -30,27 +30,33 @@ pub fn build(corten: Option<&Path>) -> Result<Binaries> {
     say("building init, pause and test-web");
     // A separate target directory: different flags in a shared one would make cargo rebuild everything each time.
     let target = target_dir()?.join("static");
-    let mut command = cargo();
-    command.args(["build", "--target", TARGET]).arg("--target-dir").arg(&target);
-    command
-        .env("RUSTFLAGS", "-C target-feature=+crt-static")
-        .env_remove("CARGO_ENCODED_RUSTFLAGS")
-        .current_dir(root()?);
+    let mut command = cross::cargo_build(arch)?;
+    command.arg("--target-dir").arg(&target);
+    command.env("RUSTFLAGS", "-C target-feature=+crt-static").env_remove("CARGO_ENCODED_RUSTFLAGS");
     for package in STATIC {
         command.args(["-p", package]);
     }
     let status = command.status().context("run cargo")?;
     ensure!(status.success(), "cargo build of the static programs failed");
-    let folder = target.join(TARGET).join("debug");
+    let folder = target.join(arch.rust_target).join("debug");
     Ok(Binaries { corten, init: folder.join("init"), pause: folder.join("pause"), test_web: folder.join("test-web") })
+}
+
+fn cross_corten(arch: &Arch) -> Result<PathBuf> {
+    say(&format!("building cortenctl, and corten for {}", arch.name));
+    host_binaries(&["cortenctl"])?;
+    // The whole workspace is selected for the reason that `host_binaries` gives.
+    let status = cross::cargo_build(arch)?.args(["--workspace", "--bin", "corten"]).status().context("run cargo")?;
+    ensure!(status.success(), "cargo build of corten for {} failed", arch.name);
+    Ok(target_dir()?.join(arch.rust_target).join("debug/corten"))
 }
 
 impl Binaries {
     /// Writes copies without symbols into `work`.
-    pub fn stripped(&self, work: &Path) -> Result<Binaries> {
+    pub fn stripped(&self, arch: &Arch, work: &Path) -> Result<Binaries> {
         let strip = |from: &Path, name: &str| -> Result<PathBuf> {
             let to = work.join(name);
-            run(Command::new("strip").arg("-o").arg(&to).arg(from))?;
+            run(cross::tool(arch, "strip").arg("-o").arg(&to).arg(from))?;
             Ok(to)
         };
         Ok(Binaries {

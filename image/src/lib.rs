@@ -6,6 +6,7 @@
 
 mod binaries;
 mod cpio;
+mod cross;
 mod elf;
 mod host;
 mod kernel;
@@ -31,7 +32,7 @@ use std::path::{Path, PathBuf};
 #[derive(Debug, Clone)]
 pub struct Request {
     pub board: String,
-    /// Use this multi-call binary instead of building one (a release build, a cross build).
+    /// Use this multi-call binary instead of building one, such as a release build.
     pub corten: Option<PathBuf>,
     /// Fetch the packages again even if they are cached.
     pub refresh: bool,
@@ -77,6 +78,7 @@ pub const COMPILERS: &[Tool] = &[Tool::new("g++", "g++"), Tool::new("clang", "cl
 /// Builds an image into `.corten/image/<board>`, reporting progress on standard error.
 pub fn build(request: &Request) -> Result<Built> {
     let board = boards::board(&request.board)?;
+    let arch = board.arch;
     ensure_tools(TOOLS)?;
     let root = workspace_root()?;
     let out = root.join(".corten/image").join(&board.name);
@@ -84,19 +86,20 @@ pub fn build(request: &Request) -> Result<Built> {
     let cache = root.join(".corten/cache/packages");
     // One waits for the network, the other for the compiler.
     let (packages, ours) = std::thread::scope(|scope| {
-        let fetch = scope.spawn(|| packages::fetch(&cache, packages::SUITE, &packages_of(&board), request.refresh));
-        let ours = binaries::build(request.corten.as_deref());
+        let fetch =
+            scope.spawn(|| packages::fetch(&cache, packages::SUITE, arch, &packages_of(&board), request.refresh));
+        let ours = binaries::build(arch, request.corten.as_deref());
         (fetch.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic)), ours)
     });
     let (packages, ours) = (packages?, ours?);
     let work = out.join("work");
     tree::remove(&work)?;
     std::fs::create_dir_all(&work)?;
-    let ours = ours.stripped(&work)?;
+    let ours = ours.stripped(arch, &work)?;
 
     let kernel = kernel::find(&packages)?;
     let modules = kernel.files(&work.join("modules"), &board, &packages)?;
-    let pause = oci::archive(&oci::single_binary(plan::PAUSE_IMAGE, "/pause", &ours.pause, &[]))?;
+    let pause = oci::archive(arch, &oci::single_binary(plan::PAUSE_IMAGE, "/pause", &ours.pause, &[]))?;
     let root_tree =
         plan::root(&plan::Parts { packages: &packages, ours: &ours, modules: &modules.root, pause: &pause })?;
     let root_folder = out.join("root");
@@ -113,16 +116,17 @@ pub fn build(request: &Request) -> Result<Built> {
 
     let test_web = out.join("test-web.tar");
     let image = oci::single_binary(plan::TEST_WEB_IMAGE, "/test-web", &ours.test_web, &["serve"]);
-    std::fs::write(&test_web, oci::archive(&image)?)?;
+    std::fs::write(&test_web, oci::archive(arch, &image)?)?;
     let sbom = out.join("sbom.spdx.json");
     std::fs::write(&sbom, sbom::document(&board, &packages, &root_tree, &kernel)?)?;
     size::report(
+        arch,
         &root_tree,
         &initramfs_tree,
         &[("kernel", &kernel_out), ("root image", &root_image), ("initramfs", &initramfs)],
     )?;
     tree::remove(&work)?;
-    let stub = packages.file(plan::STUB)?;
+    let stub = packages.file(arch.efi.stub)?;
     Ok(Built { board, kernel: kernel_out, initramfs, root_image, root_folder, test_web, sbom, stub })
 }
 

@@ -3,6 +3,7 @@
 
 use crate::workspace::source_date_epoch;
 use anyhow::{Context, Result};
+use arch::Arch;
 use serde_json::{Value, json};
 use sha2::{Digest, Sha256};
 use std::path::{Path, PathBuf};
@@ -20,18 +21,18 @@ pub fn single_binary<'a>(name: &'a str, program_path: &'a str, program: &Path, a
     Image { name, program_path, program: program.to_owned(), arguments }
 }
 
-pub fn archive(image: &Image) -> Result<Vec<u8>> {
+pub fn archive(arch: &Arch, image: &Image) -> Result<Vec<u8>> {
     let program = crate::read(&image.program)?;
-    assemble(image, &program)
+    assemble(arch, image, &program)
 }
 
-fn assemble(image: &Image, program: &[u8]) -> Result<Vec<u8>> {
+fn assemble(arch: &Arch, image: &Image, program: &[u8]) -> Result<Vec<u8>> {
     // Uncompressed: the enclosing root file system is compressed already, and decompressing costs time on the node.
     let layer = tar_of(&[(image.program_path.trim_start_matches('/').to_owned(), 0o755, program.to_vec())])?;
     let layer_digest = digest(&layer);
     let created = jiff::Timestamp::from_second(source_date_epoch()).context("SOURCE_DATE_EPOCH")?.to_string();
     let config = to_bytes(&json!({
-        "architecture": "amd64",
+        "architecture": arch.oci,
         "os": "linux",
         "created": created,
         "config": { "Entrypoint": [image.program_path], "Cmd": image.arguments, "WorkingDir": "/", "User": "65535:65535" },
@@ -45,7 +46,7 @@ fn assemble(image: &Image, program: &[u8]) -> Result<Vec<u8>> {
         "layers": [descriptor("application/vnd.oci.image.layer.v1.tar", &layer)],
     }))?;
     let mut entry = descriptor("application/vnd.oci.image.manifest.v1+json", &manifest);
-    entry["platform"] = json!({ "architecture": "amd64", "os": "linux" });
+    entry["platform"] = json!({ "architecture": arch.oci, "os": "linux" });
     entry["annotations"] = json!({
         "io.containerd.image.name": image.name,
         "org.opencontainers.image.ref.name": image.name.rsplit(':').next().unwrap_or("latest"),
@@ -115,7 +116,7 @@ mod tests {
 
     #[test]
     fn every_digest_resolves_to_its_blob() {
-        let files = unpack(&assemble(&image(), b"program").unwrap());
+        let files = unpack(&assemble(arch::NATIVE, &image(), b"program").unwrap());
         let parse = |bytes: &[u8]| serde_json::from_slice::<Value>(bytes).unwrap();
         let blob = |descriptor: &Value| {
             let name = descriptor["digest"].as_str().unwrap().replace(':', "/");
@@ -136,8 +137,8 @@ mod tests {
 
     #[test]
     fn oci_image_is_reproducible() {
-        let make = || assemble(&image(), b"program").unwrap();
+        let make = || assemble(arch::NATIVE, &image(), b"program").unwrap();
         assert_eq!(make(), make());
-        assert_ne!(make(), assemble(&image(), b"another").unwrap());
+        assert_ne!(make(), assemble(arch::NATIVE, &image(), b"another").unwrap());
     }
 }

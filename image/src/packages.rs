@@ -4,6 +4,7 @@
 
 use crate::{run, say, tree};
 use anyhow::{Context, Result, ensure};
+use arch::Arch;
 use sha2::{Digest, Sha256};
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -26,31 +27,35 @@ pub struct Package {
 
 /// All packages an image can take files from.
 #[derive(Debug, Clone)]
-pub struct Packages(pub Vec<Package>);
+pub struct Packages {
+    pub arch: &'static Arch,
+    pub all: Vec<Package>,
+}
 
 /// Fetches these packages of a suite and their dependencies, or takes them from the cache.
-pub fn fetch(cache: &Path, suite: &str, names: &[String], refresh: bool) -> Result<Packages> {
-    let key = format!("{:x}", Sha256::digest(format!("{suite} {}", names.join(" "))));
+pub fn fetch(cache: &Path, suite: &str, arch: &'static Arch, names: &[String], refresh: bool) -> Result<Packages> {
+    let foreign = if arch == arch::NATIVE { "" } else { arch.debian };
+    let key = format!("{:x}", Sha256::digest(format!("{suite}{foreign} {}", names.join(" "))));
     let folder = cache.join(&key[..16]);
     let complete = folder.join("complete");
     if refresh || !complete.exists() {
         tree::remove(&folder)?;
         std::fs::create_dir_all(&folder)?;
-        download(&folder, suite, names)?;
+        download(&folder, suite, arch, names)?;
         unpack(&folder)?;
         std::fs::write(&complete, names.join("\n"))?;
     }
-    index(&folder)
+    Ok(Packages { arch, all: index(&folder)? })
 }
 
-fn download(folder: &Path, suite: &str, names: &[String]) -> Result<()> {
+fn download(folder: &Path, suite: &str, arch: &Arch, names: &[String]) -> Result<()> {
     say(&format!("fetching {} packages of {suite} and their dependencies", names.len()));
     let folder = std::path::absolute(folder)?;
     // The hook runs once everything is downloaded; mmdebstrap's own output is discarded.
     let hook = format!("cp \"$1\"/var/cache/apt/archives/*.deb '{}'", folder.display());
     let mut command = Command::new("mmdebstrap");
     command.args(["--variant=extract", "--format=tar"]).arg(format!("--include={}", names.join(",")));
-    command.arg("--components=main,non-free-firmware");
+    command.arg("--components=main,non-free-firmware").arg(format!("--architectures={}", arch.debian));
     // A testing suite's signature expires after a week, and mirrors may lag. The image's own suite is always checked.
     if suite == NEXT_SUITE {
         command.arg("--aptopt=Acquire::Check-Valid-Until \"false\"");
@@ -69,7 +74,7 @@ fn unpack(folder: &Path) -> Result<()> {
     Ok(())
 }
 
-fn index(folder: &Path) -> Result<Packages> {
+fn index(folder: &Path) -> Result<Vec<Package>> {
     let mut packages = Vec::new();
     for deb in debs(folder)? {
         let about = String::from_utf8(crate::read(&deb.with_extension("about"))?)?;
@@ -79,7 +84,7 @@ fn index(folder: &Path) -> Result<Packages> {
         packages.push(Package { name: line()?, version: line()?, sha256: line()?, folder: deb.with_extension("") });
     }
     ensure!(!packages.is_empty(), "{} holds no packages; run again with --refresh", folder.display());
-    Ok(Packages(packages))
+    Ok(packages)
 }
 
 fn debs(folder: &Path) -> Result<Vec<PathBuf>> {
@@ -87,6 +92,11 @@ fn debs(folder: &Path) -> Result<Vec<PathBuf>> {
     debs.retain(|path| path.extension().is_some_and(|e| e == "deb"));
     debs.sort();
     Ok(debs)
+}
+
+/// Returns the directory of shared libraries, in packages and in an image.
+pub fn library_folder(arch: &Arch) -> String {
+    format!("usr/lib/{}", arch.triplet)
 }
 
 impl Packages {
@@ -97,12 +107,12 @@ impl Packages {
 
     /// As [`Packages::file`], for a path that may not exist.
     pub fn find(&self, path: &str) -> Option<PathBuf> {
-        self.0.iter().map(|package| package.folder.join(path)).find(|candidate| candidate.is_file())
+        self.all.iter().map(|package| package.folder.join(path)).find(|candidate| candidate.is_file())
     }
 
     /// A shared library by its name.
     pub fn library(&self, name: &str) -> Option<PathBuf> {
-        ["usr/lib/x86_64-linux-gnu", "usr/lib", "usr/lib64"]
+        [library_folder(self.arch).as_str(), "usr/lib", "usr/lib64"]
             .iter()
             .find_map(|folder| self.find(&format!("{folder}/{name}")))
     }
@@ -110,7 +120,7 @@ impl Packages {
     /// All files below a directory, by path.
     pub fn below(&self, folder: &str) -> Result<BTreeMap<String, PathBuf>> {
         let mut files = BTreeMap::new();
-        for package in &self.0 {
+        for package in &self.all {
             collect(&package.folder, &package.folder.join(folder), &mut files)?;
         }
         Ok(files)
@@ -118,7 +128,7 @@ impl Packages {
 
     /// Returns the package that contains a file.
     pub fn owner(&self, file: &Path) -> Option<&Package> {
-        self.0.iter().find(|package| file.starts_with(&package.folder))
+        self.all.iter().find(|package| file.starts_with(&package.folder))
     }
 }
 

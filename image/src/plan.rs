@@ -2,7 +2,7 @@
 
 use crate::binaries::Binaries;
 use crate::elf;
-use crate::packages::Packages;
+use crate::packages::{Packages, library_folder};
 use crate::tree::Tree;
 use anyhow::{Context, Result};
 use std::path::{Path, PathBuf};
@@ -19,11 +19,6 @@ pub const PACKAGES: &[&str] = &[
     "runc",
     "systemd-boot-efi",
 ];
-
-/// The boot loader, without the leading slash. The root file system has it too, for installing to a disk.
-pub const LOADER: &str = disk_layout::esp::LOADER_SOURCE.split_at(1).1;
-/// The UEFI program at the start of a unified kernel image.
-pub const STUB: &str = "usr/lib/systemd/boot/efi/linuxx64.efi.stub";
 
 /// The sandbox image. It has upstream's name, which kubelet and containerd expect by default.
 pub const PAUSE_IMAGE: &str = "registry.k8s.io/pause:3.10.1";
@@ -85,9 +80,8 @@ const FILES: &[(&str, &str)] = &[
 ];
 
 /// Files copied unchanged from packages.
-const COPIED: &[&str] = &["etc/mke2fs.conf", LOADER];
+const COPIED: &[&str] = &["etc/mke2fs.conf"];
 
-const LIBRARIES: &str = "usr/lib/x86_64-linux-gnu";
 const CERTIFICATES: &str = "usr/share/ca-certificates/mozilla";
 
 /// Inputs of the root file system.
@@ -110,7 +104,8 @@ pub fn root(parts: &Parts) -> Result<Tree> {
     for (path, text) in FILES {
         tree.bytes(path, 0o644, *text);
     }
-    for path in COPIED {
+    // The boot loader is needed for installing to a disk.
+    for path in COPIED.iter().chain([&parts.packages.arch.efi.loader_source]) {
         tree.file(path, 0o644, &parts.packages.file(path)?);
     }
     tree.file("usr/sbin/init", 0o755, &parts.ours.init);
@@ -149,6 +144,7 @@ pub fn initramfs(init: &Path, early: &Tree, root_image: &Path) -> Tree {
 /// Adds the libraries that the programs need transitively, and their dynamic linker.
 fn libraries(tree: &mut Tree, packages: &Packages, programs: &[PathBuf]) -> Result<()> {
     let paths: Vec<&Path> = programs.iter().map(PathBuf::as_path).collect();
+    let folder = library_folder(packages.arch);
     let mut linker = None;
     for program in &paths {
         let bytes = crate::read(program)?;
@@ -156,12 +152,12 @@ fn libraries(tree: &mut Tree, packages: &Packages, programs: &[PathBuf]) -> Resu
         linker = linker.or(elf.interpreter()?.map(str::to_owned));
     }
     for (name, file) in elf::closure(&paths, |name| packages.library(name))? {
-        tree.file(&format!("{LIBRARIES}/{name}"), 0o755, &file);
+        tree.file(&format!("{folder}/{name}"), 0o755, &file);
     }
     if let Some(linker) = linker {
         let name = linker.rsplit('/').next().unwrap_or_default();
-        tree.file(&format!("{LIBRARIES}/{name}"), 0o755, &packages.file(&format!("{LIBRARIES}/{name}"))?);
-        tree.link(&format!("usr{linker}"), &format!("../lib/x86_64-linux-gnu/{name}"));
+        tree.file(&format!("{folder}/{name}"), 0o755, &packages.file(&format!("{folder}/{name}"))?);
+        tree.link(&format!("usr{linker}"), &format!("../lib/{}/{name}", packages.arch.triplet));
     }
     Ok(())
 }

@@ -51,5 +51,5 @@ pub fn files_of_next(packages: &[&str], paths: &[&str]) -> Result<Vec<(String, P
 
 fn fetch(suite: &str, names: &[&str]) -> Result<packages::Packages> {
     let names: Vec<String> = names.iter().map(|name| (*name).to_owned()).collect();
-    packages::fetch(&workspace_root()?.join(".corten/cache/programs"), suite, &names, false)
+    packages::fetch(&workspace_root()?.join(".corten/cache/programs"), suite, arch::NATIVE, &names, false)
 }

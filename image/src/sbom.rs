@@ -16,7 +16,8 @@ const PROGRAMS: &[&str] = &["corten", "init", "pause"];
 /// Renders the SBOM as JSON.
 pub fn document(board: &Board, packages: &Packages, root: &Tree, kernel: &Kernel) -> Result<Vec<u8>> {
     let created = jiff::Timestamp::from_second(source_date_epoch()).context("SOURCE_DATE_EPOCH")?.to_string();
-    let mut parts: Vec<Value> = debian(board, packages, root, kernel).into_iter().map(debian_package).collect();
+    let mut parts: Vec<Value> =
+        debian(board, packages, root, kernel).into_iter().map(|p| debian_package(board, p)).collect();
     parts.extend(crates(&metadata(false)?)?);
     let describes: Vec<Value> = parts.iter().map(|part| relationship("SPDXRef-DOCUMENT", part)).collect();
     let document = json!({
@@ -44,13 +45,14 @@ fn debian<'a>(board: &Board, packages: &'a Packages, root: &Tree, kernel: &Kerne
     });
     // Some sources are not visible in the tree: kernel and microcode are outside it, the certificates are concatenated.
     let is_hidden = |p: &&Package| p.name == "ca-certificates" || board.firmware_packages.contains(&p.name);
-    let hidden = packages.owner(&kernel.image).into_iter().chain(packages.0.iter().filter(is_hidden));
+    let hidden = packages.owner(&kernel.image).into_iter().chain(packages.all.iter().filter(is_hidden));
     let by_name: BTreeMap<&str, &Package> =
         from_tree.chain(hidden).map(|package| (package.name.as_str(), package)).collect();
     by_name.into_values().collect()
 }
 
-fn debian_package(package: &Package) -> Value {
+fn debian_package(board: &Board, package: &Package) -> Value {
+    let locator = format!("pkg:deb/debian/{}@{}?arch={}", package.name, package.version, board.arch.debian);
     json!({
         "SPDXID": format!("SPDXRef-deb-{}", spdx_id(&package.name)),
         "name": package.name,
@@ -60,7 +62,7 @@ fn debian_package(package: &Package) -> Value {
         "licenseComments": format!("usr/share/doc/{}/copyright of the package", package.name),
         "filesAnalyzed": false,
         "checksums": [{ "algorithm": "SHA256", "checksumValue": package.sha256 }],
-        "externalRefs": [purl(&format!("pkg:deb/debian/{}@{}?arch=amd64", package.name, package.version))],
+        "externalRefs": [purl(&locator)],
     })
 }
 

@@ -1,7 +1,9 @@
 //! Reports the image size by component on every build, so that growth is noticed.
 
+use crate::packages::library_folder;
 use crate::tree::{Node, Tree};
 use anyhow::Result;
+use arch::Arch;
 use std::collections::BTreeMap;
 use std::path::Path;
 
@@ -12,21 +14,18 @@ const LISTED_SIZE: u64 = 4 << 20;
 const SLOT_TARGETS: (u64, u64) = (80, 200);
 
 /// Directories that are listed as one part each, with their names.
-const DIRECTORIES: [(&str, &str); 4] = [
-    ("usr/lib/modules/", "kernel modules"),
-    ("usr/lib/firmware/", "firmware"),
-    ("kernel/x86/microcode/", "microcode"),
-    ("usr/lib/x86_64-linux-gnu/", "libraries"),
-];
+const DIRECTORIES: [(&str, &str); 3] =
+    [("usr/lib/modules/", "kernel modules"), ("usr/lib/firmware/", "firmware"), ("kernel/x86/microcode/", "microcode")];
 
 /// Prints the parts of both file systems (before compression) and the finished files.
-pub fn report(root: &Tree, initramfs: &Tree, files: &[(&str, &Path)]) -> Result<()> {
+pub fn report(arch: &Arch, root: &Tree, initramfs: &Tree, files: &[(&str, &Path)]) -> Result<()> {
     let mut parts: BTreeMap<String, u64> = BTreeMap::new();
     for (path, node) in root.entries().chain(initramfs.entries().filter(|(path, _)| *path != "root.img")) {
         let Node::File { source, .. } = node else { continue };
         let size = source.len()?;
         let part = match DIRECTORIES.iter().find(|(directory, _)| path.starts_with(directory)) {
             Some((_, name)) => (*name).to_owned(),
+            None if path.starts_with(&library_folder(arch)) => "libraries".to_owned(),
             None if size >= LISTED_SIZE => format!("/{path}"),
             None => "other files".to_owned(),
         };

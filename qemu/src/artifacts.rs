@@ -4,17 +4,17 @@ use std::path::PathBuf;
 use std::process::Command;
 
 use anyhow::{Context, Result, bail};
+use arch::Arch;
 use image::Tool;
 
 use crate::hardware::Hardware;
 
 /// Host tools required to run clusters, in addition to those for building an image.
-const TOOLS: &[Tool] = &[
+fn tools(arch: &Arch) -> [Tool; 3] {
+    let qemu = &arch.qemu.program;
     // QEMU 7.2 corrupts its guests under emulation with two processors.
-    Tool::at_least("qemu-system-x86_64", "qemu-system-x86", 9),
-    Tool::new("nbdkit", "nbdkit"),
-    Tool::new("zstd", "zstd"),
-];
+    [Tool::at_least(qemu.name, qemu.package, 9), Tool::new("nbdkit", "nbdkit"), Tool::new("zstd", "zstd")]
+}
 
 /// An image and the host's programs.
 #[derive(Clone, Debug)]
@@ -39,15 +39,16 @@ pub struct Uefi {
 
 impl Uefi {
     fn build(image: &image::Built) -> Result<Uefi> {
-        let ovmf = firmware()?;
-        let (firmware, variables) = (ovmf.join("OVMF_CODE_4M.fd"), ovmf.join("OVMF_VARS_4M.fd"));
+        let files = &image.board.arch.qemu.firmware;
+        let folder = firmware(image.board.arch)?;
+        let (firmware, variables) = (folder.join(files.code), folder.join(files.variables));
         Ok(Uefi { media: image::build_media(image)?, firmware, variables })
     }
 }
 
 /// Returns the directory of OVMF. It is from the image's suite, so that all hosts test the same firmware.
-pub fn firmware() -> Result<PathBuf> {
-    image::package_folder("ovmf", "usr/share/OVMF")
+pub fn firmware(arch: &Arch) -> Result<PathBuf> {
+    image::package_folder(arch.qemu.firmware.package, arch.qemu.firmware.folder)
 }
 
 impl Artifacts {
@@ -56,8 +57,9 @@ impl Artifacts {
     /// # Errors
     /// A tool is missing and cannot be installed, or a build failed.
     pub fn build(hardware: &Hardware) -> Result<Artifacts> {
+        let tools = tools(boards::board(&hardware.board)?.arch);
         // Checked together, so that a user without root gets a single install command.
-        image::ensure_tools(&[TOOLS, image::COMPILERS, image::TOOLS].concat())?;
+        image::ensure_tools(&[&tools, image::COMPILERS, image::TOOLS].concat())?;
         ensure_kubectl()?;
         let image = image::build(&image::Request { board: hardware.board.clone(), corten: None, refresh: false })?;
         let programs = image::host_binaries(&["cortenctl", "qemu"])?;

@@ -6,7 +6,7 @@ mod uki;
 use crate::host::{Tool, ensure_tools, on_path};
 use crate::tree::{self, Tree};
 use crate::workspace::source_date_epoch;
-use crate::{Built, plan, run, say, size};
+use crate::{Built, run, say, size};
 use anyhow::{Context, Result};
 use disk_layout::{ESP, Table, esp};
 use std::fs::File;
@@ -75,7 +75,8 @@ pub fn build(built: &Built) -> Result<Media> {
 /// Returns the files of a new ESP: the boot loader, and the UKI in the first slot.
 fn esp_files(built: &Built, uki: &Path) -> Tree {
     let mut tree = Tree::default();
-    tree.file(esp::LOADER, 0o644, &built.root_folder.join(plan::LOADER));
+    let efi = &built.board.arch.efi;
+    tree.file(efi.loader, 0o644, &built.root_folder.join(efi.loader_source));
     tree.bytes(esp::LOADER_CONF, 0o644, esp::LOADER_CONF_TEXT);
     tree.file(esp::SLOT_A, 0o644, uki);
     tree

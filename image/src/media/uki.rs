@@ -1,9 +1,8 @@
 //! Assembles a unified kernel image (UKI): systemd-stub with the kernel, initramfs and command line as PE sections.
 
-use crate::{Built, run};
+use crate::{Built, cross, run};
 use anyhow::{Context, Result};
 use std::path::Path;
-use std::process::Command;
 
 pub fn write(built: &Built, work: &Path, uki: &Path) -> Result<()> {
     let command_line = work.join("cmdline");
@@ -18,7 +17,7 @@ pub fn write(built: &Built, work: &Path, uki: &Path) -> Result<()> {
     let stub = crate::read(&built.stub)?;
     let mut addresses =
         Addresses::after(&stub).with_context(|| format!("{} is no PE32+ file", built.stub.display()))?;
-    let mut command = Command::new("objcopy");
+    let mut command = cross::tool(built.board.arch, "objcopy");
     // Otherwise the PE header gets the current time.
     command.arg("--preserve-dates");
     for (name, file) in sections {

@@ -24,7 +24,7 @@ const DISKS: [(Controller, &str); 7] = [
 const CARDS: [(&str, &str); 4] =
     [("e1000e", "e1000e"), ("igb", "igb"), ("vmxnet3", "vmxnet3"), ("virtio-net-pci", "virtio_net")];
 /// The limit for one slot of the ESP.
-const SLOT_BYTES_MAX: u64 = 200_000_000;
+pub(super) const SLOT_BYTES_MAX: u64 = 200_000_000;
 
 pub fn run(context: &Context) -> Result<()> {
     let hardware = Hardware {

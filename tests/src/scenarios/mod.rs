@@ -6,6 +6,7 @@ use crate::context::Run;
 
 mod access;
 mod apply;
+mod arm64;
 mod commands;
 mod compromised_node;
 mod configuration;
@@ -126,6 +127,7 @@ pub const SCENARIOS: &[Scenario] = &[
     own_machine("guide_network", NO_DISKS, install_guide::on_three_servers),
     qemu_only("modules", "a node in namespaces loads no modules", modules::run),
     own_machine("hardware", "it needs emulated devices", hardware::run),
+    own_machine("arm64", "it needs an emulated processor", arm64::run),
     everywhere("power", power::run),
     // Last: for five minutes afterwards the node takes no pods, as with upstream's kubelet (disk pressure).
     qemu_only("full_disk", "the node's disk is this host's", full_disk::run),

@@ -13,9 +13,6 @@ use crate::hardware::{self, Boot, Controller};
 
 const PROCESSORS: u32 = 2;
 const MEMORY_MIB: u32 = 4096;
-/// Everything that QEMU can emulate, except what slows it down: guests take the string instructions for fast, but they
-/// are emulated byte by byte, and a fifth level of page tables lengthens every lookup.
-const CPU: &str = "max,erms=off,fsrm=off,fzrm=off,fsrs=off,fsrc=off,la57=off";
 /// Kernel arguments for an emulated processor. Linux would distrust its time stamp counter and read the HPET instead,
 /// at the price of a system call and QEMU's global lock.
 const EMULATED: &str = "corten.emulated tsc=reliable";
@@ -28,7 +25,7 @@ const AFTER_DISKS: usize = 100;
 type Options = Vec<(&'static str, String)>;
 
 pub fn of(cluster: &Cluster, node: &Node, image: &Artifacts) -> Result<Vec<String>> {
-    let mut options = machine(cluster, node);
+    let mut options = machine(cluster, node, &image.image.board.arch.qemu);
     options.extend(boot(cluster, node, image)?);
     for (index, disk) in node.hardware.disks.iter().enumerate() {
         let file = Disk::new(cluster.disk_image(node, index)).file_options();
@@ -43,14 +40,14 @@ pub fn of(cluster: &Cluster, node: &Node, image: &Artifacts) -> Result<Vec<Strin
 }
 
 /// Returns the options that all machines have.
-fn machine(cluster: &Cluster, node: &Node) -> Options {
+fn machine(cluster: &Cluster, node: &Node, qemu: &arch::Qemu) -> Options {
     // Only the CD drive uses the chipset's SATA controller, and probing its empty ports delays the boot.
-    let sata = if node.hardware.boot == Boot::Cd { "on" } else { "off" };
+    let sata = if qemu.has_sata && node.hardware.boot != Boot::Cd { ",sata=off" } else { "" };
     let mut options = vec![
         ("-name", format!("corten-{}", node.name)),
         // Emulation on purpose: a /dev/kvm that exists may still not run a kernel.
-        ("-machine", format!("q35,accel=tcg,sata={sata}")),
-        ("-cpu", CPU.to_owned()),
+        ("-machine", format!("{},accel=tcg{sata}", qemu.machine)),
+        ("-cpu", qemu.cpu.to_owned()),
         ("-smp", format!("{PROCESSORS},sockets={}", if node.hardware.numa { PROCESSORS } else { 1 })),
         ("-m", MEMORY_MIB.to_string()),
         ("-device", "virtio-rng-pci".to_owned()),
@@ -96,7 +93,13 @@ fn boot(cluster: &Cluster, node: &Node, image: &Artifacts) -> Result<Options> {
     match node.hardware.boot {
         Boot::Cd => {
             options.push(read_only("if=none,id=cd,media=cdrom", &uefi.media.iso));
-            options.push(("-device", format!("ide-cd,bus=ide.0,drive=cd,bootindex={AFTER_DISKS}")));
+            let drive = if image.image.board.arch.qemu.has_sata {
+                "ide-cd,bus=ide.0"
+            } else {
+                options.push(("-device", "virtio-scsi-pci,id=cd-controller".to_owned()));
+                "scsi-cd,bus=cd-controller.0"
+            };
+            options.push(("-device", format!("{drive},drive=cd,bootindex={AFTER_DISKS}")));
         }
         Boot::Usb => {
             options.push(read_only("if=none,id=stick", &uefi.media.iso));

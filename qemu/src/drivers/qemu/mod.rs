@@ -11,6 +11,7 @@ use std::fs;
 use std::process::{Command, Stdio};
 
 use anyhow::{Context, Result, bail};
+use arch::Arch;
 
 use self::disk::Disk;
 use super::PidFile;
@@ -58,11 +59,11 @@ impl Qemu {
 }
 
 /// Runs a QEMU that puts itself in the background once it has started.
-fn launch(arguments: &[String]) -> Result<()> {
-    let mut command = Command::new("qemu-system-x86_64");
-    let output = command.args(arguments).stdin(Stdio::null()).output().context("qemu-system-x86_64")?;
+fn launch(arch: &Arch, arguments: &[String]) -> Result<()> {
+    let program = arch.qemu.program.name;
+    let output = Command::new(program).args(arguments).stdin(Stdio::null()).output().context(program)?;
     if !output.status.success() {
-        bail!("qemu-system-x86_64: {}", String::from_utf8_lossy(&output.stderr).trim());
+        bail!("{program}: {}", String::from_utf8_lossy(&output.stderr).trim());
     }
     Ok(())
 }
@@ -87,7 +88,7 @@ impl Driver for Qemu {
         Self::assemble(cluster, node, image)?;
         let arguments = arguments::of(cluster, node, image)?;
         disks(cluster, node).try_for_each(|disk| disk.power_on())?;
-        launch(&arguments)?;
+        launch(image.image.board.arch, &arguments)?;
         network::update_carriers(cluster, node)
     }
 

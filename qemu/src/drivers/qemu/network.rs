@@ -60,7 +60,7 @@ pub fn start(cluster: &Cluster, image: &Artifacts) -> Result<()> {
         arguments.extend(["-netdev".to_owned(), backend]);
     }
     arguments.extend(["-nodefaults", "-daemonize"].map(str::to_owned));
-    launch(&arguments)?;
+    launch(image.image.board.arch, &arguments)?;
     cluster.nodes.iter().try_for_each(|node| lease::reserve(&port(cluster, node, 0), mac(node, 0), node.address))
 }
 

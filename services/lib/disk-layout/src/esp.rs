@@ -1,16 +1,12 @@
 //! The contents of the EFI system partition. Paths are relative to its root.
+//!
+//! The name of the boot loader depends on the processor, so crate `arch` has it.
 
 /// Label of the FAT32 file system.
 pub const LABEL: &str = "CORTEN-ESP";
 
 /// Directories, each after its parent.
 pub const DIRECTORIES: [&str; 4] = ["EFI", "EFI/BOOT", "EFI/Linux", "loader"];
-
-/// Path of systemd-boot. Firmware starts this file even without a boot entry.
-pub const LOADER: &str = "EFI/BOOT/BOOTX64.EFI";
-
-/// Absolute path of systemd-boot in the root file system, from which it is installed.
-pub const LOADER_SOURCE: &str = "/usr/lib/systemd/boot/efi/systemd-bootx64.efi";
 
 pub const LOADER_CONF: &str = "loader/loader.conf";
 

@@ -4,7 +4,7 @@ use std::fs::{self, File};
 use std::io::Write as _;
 use std::path::PathBuf;
 
-use disk_layout::{Partition, esp};
+use disk_layout::Partition;
 use linux::mount::{self, MsFlags};
 
 use super::Error;
@@ -81,7 +81,7 @@ fn load_option(partition: &Partition, sector_size: u64) -> Vec<u8> {
         // The table is a GPT, and the signature a GUID.
         &[2, 2],
     ];
-    let file = ucs2(&format!("/{}", esp::LOADER).replace('/', "\\"));
+    let file = ucs2(&format!("/{}", arch::NATIVE.efi.loader).replace('/', "\\"));
     let path = [node([4, 1], &hard_drive.concat()), node([4, 4], &file), node([0x7F, 0xFF], &[])].concat();
     [&1u32.to_le_bytes()[..], &(path.len() as u16).to_le_bytes(), &ucs2(DESCRIPTION), &path].concat()
 }

@@ -60,11 +60,12 @@ pub(super) fn boot_image(paths: &Paths, disks: &[Disk]) -> Result<Option<Uki>, E
 
 /// Fills an empty FAT file system, then reads it back.
 pub(super) fn fill(paths: &Paths, device: &Path, image: &Uki) -> Result<(), Error> {
-    let source = paths.at(esp::LOADER_SOURCE);
+    let efi = &arch::NATIVE.efi;
+    let source = paths.at(efi.loader_source);
     let loader = fs::read(&source).map_err(Error::at(&source))?;
     // The loader comes last: without it, firmware skips a disk whose installation was interrupted.
     let files =
-        [(esp::SLOT_A, image.bytes()), (esp::LOADER_CONF, esp::LOADER_CONF_TEXT.as_bytes()), (esp::LOADER, &loader)];
+        [(esp::SLOT_A, image.bytes()), (esp::LOADER_CONF, esp::LOADER_CONF_TEXT.as_bytes()), (efi.loader, &loader)];
     let mounted = Mounted::new(paths, device, "vfat", MsFlags::empty())?;
     for directory in esp::DIRECTORIES.map(|name| mounted.0.join(name)) {
         fs::create_dir(&directory).map_err(Error::at(&directory))?;

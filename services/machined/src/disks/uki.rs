@@ -6,7 +6,7 @@ use super::Error;
 pub(crate) const MAX_BYTES: u64 = 500 * disk_layout::MIB;
 
 /// Machine type in the header of a PE file for this processor.
-const MACHINE: &[u8] = if cfg!(target_arch = "aarch64") { b"\x64\xaa" } else { b"\x64\x86" };
+const MACHINE: &[u8] = &arch::NATIVE.efi.machine.to_le_bytes();
 
 /// A complete image of Corten for this processor.
 #[derive(Debug)]

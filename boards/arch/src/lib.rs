@@ -1,0 +1,127 @@
+//! The processor architectures, and the names that toolchains, Debian, UEFI and QEMU have for them.
+//!
+//! Owns every fact that differs between them. Must never depend on another crate: machined links it, and should not be
+//! rebuilt when a board changes. To add an architecture, add a constant and list it in [`ALL`].
+
+/// A 64-bit little-endian architecture with pages of 4 KiB.
+#[derive(Debug, PartialEq, Eq)]
+pub struct Arch {
+    /// The value of `arch` in a board's file.
+    pub name: &'static str,
+    /// The name in Debian's archive.
+    pub debian: &'static str,
+    /// The name in OCI images and in Kubernetes.
+    pub oci: &'static str,
+    pub rust_target: &'static str,
+    /// The GNU triplet, which names Debian's library directory and begins the names of cross tools.
+    pub triplet: &'static str,
+    /// The C++ cross compiler. Its package depends on the C compiler and on binutils.
+    pub cross_compiler: Program,
+    pub efi: Efi,
+    pub qemu: Qemu,
+}
+
+/// A program for the build host, and the Debian package that provides it.
+#[derive(Debug, PartialEq, Eq)]
+pub struct Program {
+    pub name: &'static str,
+    pub package: &'static str,
+}
+
+/// The programs that UEFI firmware starts. Paths have no leading slash.
+#[derive(Debug, PartialEq, Eq)]
+pub struct Efi {
+    /// Machine type in the header of a PE file.
+    pub machine: u16,
+    /// Path of systemd-boot on the ESP. Firmware starts this file even without a boot entry.
+    pub loader: &'static str,
+    /// Path of systemd-boot in its package, and in the root file system, from which it is installed.
+    pub loader_source: &'static str,
+    /// Path of systemd-stub, the start of a unified kernel image, in its package.
+    pub stub: &'static str,
+}
+
+/// The emulated machine of test clusters.
+#[derive(Debug, PartialEq, Eq)]
+pub struct Qemu {
+    pub program: Program,
+    pub machine: &'static str,
+    pub cpu: &'static str,
+    /// The machine's chipset includes a SATA controller.
+    pub has_sata: bool,
+    pub firmware: Firmware,
+}
+
+/// A build of EDK II: its Debian package, a directory of that, and two files in the directory.
+#[derive(Debug, PartialEq, Eq)]
+pub struct Firmware {
+    pub package: &'static str,
+    pub folder: &'static str,
+    pub code: &'static str,
+    pub variables: &'static str,
+}
+
+pub const ALL: [&Arch; 2] = [&X86_64, &ARM64];
+
+/// The architecture that this program was compiled for.
+pub const NATIVE: &Arch = std::cfg_select! {
+    target_arch = "x86_64" => &X86_64,
+    target_arch = "aarch64" => &ARM64,
+};
+
+const X86_64: Arch = Arch {
+    name: "x86_64",
+    debian: "amd64",
+    oci: "amd64",
+    rust_target: "x86_64-unknown-linux-gnu",
+    triplet: "x86_64-linux-gnu",
+    cross_compiler: Program { name: "x86_64-linux-gnu-g++", package: "g++-x86-64-linux-gnu" },
+    efi: Efi {
+        machine: 0x8664,
+        loader: "EFI/BOOT/BOOTX64.EFI",
+        loader_source: "usr/lib/systemd/boot/efi/systemd-bootx64.efi",
+        stub: "usr/lib/systemd/boot/efi/linuxx64.efi.stub",
+    },
+    qemu: Qemu {
+        program: Program { name: "qemu-system-x86_64", package: "qemu-system-x86" },
+        machine: "q35",
+        // Without what slows QEMU down: guests take the string instructions for fast, but they are emulated byte by
+        // byte, and a fifth level of page tables lengthens every lookup.
+        cpu: "max,erms=off,fsrm=off,fzrm=off,fsrs=off,fsrc=off,la57=off",
+        has_sata: true,
+        firmware: Firmware {
+            package: "ovmf",
+            folder: "usr/share/OVMF",
+            code: "OVMF_CODE_4M.fd",
+            variables: "OVMF_VARS_4M.fd",
+        },
+    },
+};
+
+const ARM64: Arch = Arch {
+    name: "arm64",
+    debian: "arm64",
+    oci: "arm64",
+    rust_target: "aarch64-unknown-linux-gnu",
+    triplet: "aarch64-linux-gnu",
+    cross_compiler: Program { name: "aarch64-linux-gnu-g++", package: "g++-aarch64-linux-gnu" },
+    efi: Efi {
+        machine: 0xaa64,
+        loader: "EFI/BOOT/BOOTAA64.EFI",
+        loader_source: "usr/lib/systemd/boot/efi/systemd-bootaa64.efi",
+        stub: "usr/lib/systemd/boot/efi/linuxaa64.efi.stub",
+    },
+    qemu: Qemu {
+        program: Program { name: "qemu-system-aarch64", package: "qemu-system-arm" },
+        machine: "virt,gic-version=3",
+        // The core of Ampere Altra and Graviton 2. `max` adds pointer authentication, which is slow to emulate.
+        cpu: "neoverse-n1",
+        has_sata: false,
+        firmware: Firmware {
+            package: "qemu-efi-aarch64",
+            folder: "usr/share/AAVMF",
+            code: "AAVMF_CODE.fd",
+            variables: "AAVMF_VARS.fd",
+        },
+    },
+};
