@@ -82,18 +82,18 @@ pub fn complete_lines(partial: &mut Vec<u8>, bytes: &[u8]) -> Vec<String> {
     lines
 }
 
-struct RotatingFile {
+pub struct RotatingFile {
     path: PathBuf,
     open: Option<(File, u64)>,
 }
 
 impl RotatingFile {
-    fn new(path: PathBuf) -> RotatingFile {
+    pub fn new(path: PathBuf) -> RotatingFile {
         RotatingFile { path, open: None }
     }
 
     /// Drops the output if it cannot be written: a full disk must not block a service.
-    fn append(&mut self, bytes: &[u8]) {
+    pub fn append(&mut self, bytes: &[u8]) {
         if self.open.as_ref().is_some_and(|(_, size)| size + bytes.len() as u64 > ROTATE_AT) {
             self.open = None;
             let _ = std::fs::rename(&self.path, self.path.with_extension("log.1"));

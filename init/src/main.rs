@@ -34,6 +34,9 @@ use std::collections::BTreeMap;
 use std::os::fd::AsFd;
 use supervisor::{Action, Event, Supervisor};
 
+/// One line per start and exit of a service: the milliseconds since boot, then the text. machined follows it.
+const SERVICE_EVENTS: &str = "/run/service-events.log";
+
 /// Milliseconds since the kernel started.
 fn now_ms() -> u64 {
     u64::try_from(linux::clock::since_boot().as_millis()).unwrap_or(u64::MAX)
@@ -73,6 +76,7 @@ struct Init {
     supervisor: Supervisor,
     children: BTreeMap<usize, Child>,
     logs: Vec<logs::Log>,
+    service_events: logs::RotatingFile,
     control: Control,
     signals: signals::Signals,
     power_action: Option<PowerAction>,
@@ -113,6 +117,7 @@ impl Init {
                     supervisor,
                     children: BTreeMap::new(),
                     logs,
+                    service_events: logs::RotatingFile::new(SERVICE_EVENTS.into()),
                     control,
                     signals,
                     power_action: None,
@@ -306,10 +311,16 @@ impl Init {
                     Action::Spawn(row) => events.push(self.spawn(row)),
                     Action::Terminate(row) => self.signal(row, Signal::SIGTERM),
                     Action::Kill(row) => self.signal(row, Signal::SIGKILL),
-                    Action::Log(row, text) => self.state.console.line(&format!("{} {text}", SERVICES[row].name)),
+                    Action::Log(row, text) => self.report(row, &text),
                 }
             }
         }
+    }
+
+    fn report(&mut self, row: usize, text: &str) {
+        let line = format!("{} {text}", SERVICES[row].name);
+        self.state.console.line(&line);
+        self.service_events.append(format!("{} {line}\n", now_ms()).as_bytes());
     }
 
     fn spawn(&mut self, row: usize) -> Event {
@@ -321,7 +332,7 @@ impl Init {
         match spawn::start(spec, &self.state.cmdline, output) {
             Ok(child) => {
                 let pid = child.pid;
-                self.state.console.line(&format!("{} started as process {pid}", spec.name));
+                self.report(row, &format!("started as process {pid}"));
                 self.children.insert(row, child);
                 Event::Started(row, pid)
             }

@@ -46,7 +46,7 @@ impl Uefi {
     }
 }
 
-/// Returns the directory of OVMF. It is from the image's suite, so that all hosts test the same firmware.
+/// Returns the directory of the UEFI firmware. It is from the image's suite, so that all hosts test the same firmware.
 pub fn firmware(arch: &Arch) -> Result<PathBuf> {
     image::package_folder(arch.qemu.firmware.package, arch.qemu.firmware.folder)
 }

@@ -1,6 +1,7 @@
 //! Selects a command's target machines: those given with `-n`, else the context's nodes, else the whole cluster.
 
 use anyhow::{anyhow, bail};
+use futures_util::future::join_all;
 use machine_api::v1::MachinesRequest;
 
 use crate::Global;
@@ -15,6 +16,37 @@ pub(crate) struct Machines {
     is_explicit: bool,
     /// The discovery error, if the list may be incomplete.
     incomplete: Option<String>,
+}
+
+/// The outcome of a command on each machine, by address.
+#[derive(Debug)]
+pub(crate) struct Results<T>(pub(crate) Vec<(String, anyhow::Result<T>)>);
+
+impl<T> Results<T> {
+    /// Omits the machines that lack the thing in question, such as a service or an image, if another machine has it.
+    pub(crate) fn where_found(mut self) -> Self {
+        if self.0.iter().any(|(_, result)| result.is_ok()) {
+            self.0.retain(|(_, result)| !result.as_ref().is_err_and(is_not_found));
+        }
+        self
+    }
+
+    /// Returns the values by address, and an error that lists the machines that failed.
+    pub(crate) fn split(self) -> (Vec<(String, T)>, anyhow::Result<()>) {
+        let (mut done, mut failed) = (Vec::new(), Vec::new());
+        for (address, result) in self.0 {
+            match result {
+                Ok(value) => done.push((address, value)),
+                Err(error) => failed.push((address, one_line(&error))),
+            }
+        }
+        let outcome = failure(&failed, failed.len() + done.len());
+        (done, outcome)
+    }
+}
+
+pub(crate) fn is_not_found(error: &anyhow::Error) -> bool {
+    error.downcast_ref::<tonic::Status>().is_some_and(|status| status.code() == tonic::Code::NotFound)
 }
 
 #[derive(Debug)]
@@ -152,24 +184,54 @@ impl Machines {
         self,
         work: impl AsyncFn(&str, Client) -> anyhow::Result<T>,
     ) -> (Vec<(String, T)>, anyhow::Result<()>) {
-        let (mut done, mut failed) = (Vec::new(), Vec::new());
+        self.in_turn(work).await.split()
+    }
+
+    pub(crate) async fn in_turn<T>(self, work: impl AsyncFn(&str, Client) -> anyhow::Result<T>) -> Results<T> {
+        let mut results = Vec::new();
         for machine in self.list {
-            let address = machine.address.clone();
-            let outcome = match machine.connect().await {
-                Ok(client) => work(&address, client).await,
-                Err(error) => Err(error),
-            };
-            match outcome {
-                Ok(result) => done.push((address, result)),
-                Err(error) => failed.push((address, one_line(&error))),
-            }
+            results.push(machine.run(&work).await);
         }
-        let outcome = failure(&failed, failed.len() + done.len());
-        (done, outcome)
+        Results(results)
+    }
+
+    /// Runs `work` on all machines at once, so that those that are down delay the command only once.
+    pub(crate) async fn together<T>(self, work: impl AsyncFn(&str, Client) -> anyhow::Result<T>) -> Results<T> {
+        Results(join_all(self.list.into_iter().map(|machine| machine.run(&work))).await)
+    }
+
+    /// Runs `work`, which prints a stream, on each machine in turn or, if the streams are endless, on all at once.
+    pub(crate) async fn stream(
+        self,
+        is_endless: bool,
+        work: impl AsyncFn(&str, Client) -> anyhow::Result<()>,
+    ) -> anyhow::Result<()> {
+        if !is_endless || !self.are_several() {
+            return self.in_turn(work).await.where_found().split().1;
+        }
+        let follow = async |machine: Machine| {
+            let (address, result) = machine.run(&work).await;
+            // The other streams may go on forever, and the command's own error with them.
+            if let Some(error) = result.as_ref().err().filter(|error| !is_not_found(error)) {
+                eprintln!("cortenctl: {address}: {}", one_line(error));
+            }
+            (address, result)
+        };
+        Results(join_all(self.list.into_iter().map(&follow)).await).where_found().split().1
+    }
+
+    pub(crate) fn are_several(&self) -> bool {
+        self.list.len() > 1
     }
 }
 
 impl Machine {
+    async fn run<T>(self, work: &impl AsyncFn(&str, Client) -> anyhow::Result<T>) -> (String, anyhow::Result<T>) {
+        let address = self.address.clone();
+        let result = async { work(&address, self.connect().await?).await }.await;
+        (address, result)
+    }
+
     async fn connect(self) -> anyhow::Result<Client> {
         match self.client {
             Some(client) => Ok(client),
@@ -242,6 +304,16 @@ mod tests {
             failed(&[("h1", "no"), ("h3", "cannot connect to h3")], 3).unwrap_err(),
             "failed on 2 of 3 machines: h1: no; cannot connect to h3"
         );
+    }
+
+    #[test]
+    fn absence_is_an_error_only_if_no_machine_has_the_thing() {
+        use tonic::Code::{Internal, NotFound, Ok as Found};
+        for (codes, is_ok) in [([Found, NotFound], true), ([NotFound, NotFound], false), ([Found, Internal], false)] {
+            let result = |code| if code == Found { Ok(()) } else { Err(tonic::Status::new(code, "no").into()) };
+            let results = Results(codes.map(|code| (String::new(), result(code))).into());
+            assert_eq!(results.where_found().split().1.is_ok(), is_ok, "{codes:?}");
+        }
     }
 
     #[tokio::test]

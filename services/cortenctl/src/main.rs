@@ -7,6 +7,7 @@ mod commands;
 mod connect;
 mod context;
 mod documents;
+mod listing;
 mod machines;
 mod output;
 
@@ -64,9 +65,9 @@ enum Command {
     Reset(commands::power::Reset),
     /// Download an admin kubeconfig
     Kubeconfig(commands::kubeconfig::Kubeconfig),
-    /// Manage container images on machines
-    #[command(subcommand)]
-    Image(commands::image::Image),
+    /// List, pull, import or remove container images
+    #[command(alias = "image")]
+    Images(commands::images::Images),
     /// Apply a configuration to a machine
     ApplyConfig(commands::apply_config::ApplyConfig),
     /// List disks and their contents
@@ -86,6 +87,18 @@ enum Command {
     Processes(commands::processes::Processes),
     /// List network cards, bonds, bridges and VLANs
     Links(commands::links::Links),
+    /// List mounted file systems and their usage
+    Mounts(commands::mounts::Mounts),
+    /// Show the usage of memory and swap
+    Memory(commands::memory::Memory),
+    /// List TCP and UDP sockets and their processes
+    Netstat(commands::netstat::Netstat),
+    /// List recent events, such as restarts of services and changes of the configuration
+    Events(commands::events::Events),
+    /// Capture the packets of a network link in pcap format
+    Pcap(commands::pcap::Pcap),
+    /// Collect logs and state of all machines in an archive without secrets
+    Support(commands::support::Support),
     /// Show the timing of each boot stage
     BootReport(commands::boot_report::BootReport),
     /// Show the clock of each machine and its synchronization
@@ -144,7 +157,7 @@ async fn dispatch(command: Command, global: &Global) -> anyhow::Result<()> {
         Command::Shutdown(_) => commands::power::shutdown(global).await,
         Command::Reset(args) => commands::power::reset(&args, global).await,
         Command::Kubeconfig(args) => commands::kubeconfig::run(args, global).await,
-        Command::Image(args) => commands::image::run(args, global).await,
+        Command::Images(args) => commands::images::run(args, global).await,
         Command::ApplyConfig(args) => commands::apply_config::run(args, global).await,
         Command::Disks(args) => commands::disks::run(args, global).await,
         Command::Install(args) => commands::install::run(args, global).await,
@@ -154,6 +167,12 @@ async fn dispatch(command: Command, global: &Global) -> anyhow::Result<()> {
         Command::Completion(args) => commands::completion::run(&args),
         Command::Processes(args) => commands::processes::run(args, global).await,
         Command::Links(args) => commands::links::run(args, global).await,
+        Command::Mounts(args) => commands::mounts::run(args, global).await,
+        Command::Memory(args) => commands::memory::run(args, global).await,
+        Command::Netstat(args) => commands::netstat::run(args, global).await,
+        Command::Events(args) => commands::events::run(args, global).await,
+        Command::Pcap(args) => commands::pcap::run(args, global).await,
+        Command::Support(args) => commands::support::run(args, global).await,
         Command::BootReport(args) => commands::boot_report::run(args, global).await,
         Command::Time(args) => commands::time::run(args, global).await,
         Command::Token(args) => commands::token::run(args, global).await,

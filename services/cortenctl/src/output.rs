@@ -1,6 +1,8 @@
-//! Output formatting: one-line errors, tables and JSON.
+//! Output formatting: one-line errors, tables, JSON and YAML.
 
 use std::io::Write as _;
+
+use serde_json::Value;
 
 /// Formats an error chain on one line, omitting repeated causes.
 pub(crate) fn one_line(error: &anyhow::Error) -> String {
@@ -54,32 +56,72 @@ fn status_text(status: &tonic::Status) -> String {
     if text.is_empty() { status.code().to_string() } else { text }
 }
 
+/// The cells of a table, without its heading.
+pub(crate) type Rows = Vec<Vec<String>>;
+
 #[derive(Debug, Clone, Copy, Default, clap::Args)]
 pub(crate) struct Output {
     /// Format of the output
-    #[arg(short = 'o', long = "output", value_enum, default_value_t)]
+    #[arg(short = 'o', long = "output", value_enum, default_value_t, global = true)]
     format: Format,
 }
 
-#[derive(Debug, Clone, Copy, Default, clap::ValueEnum)]
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, clap::ValueEnum)]
 enum Format {
     /// Aligned columns with headings
     #[default]
     Table,
     /// An array with one object per row
     Json,
+    /// A list with one mapping per row
+    Yaml,
+}
+
+impl Output {
+    pub(crate) fn is_table(self) -> bool {
+        self.format == Format::Table
+    }
 }
 
 /// Prints rows in the selected format.
-pub(crate) fn print(output: Output, heading: &[&str], rows: &[Vec<String>]) {
-    match output.format {
-        Format::Table => table(heading, rows),
-        Format::Json => println!("{}", objects(heading, rows)),
+pub(crate) fn print(output: Output, heading: &[&str], rows: &[Vec<String>]) -> anyhow::Result<()> {
+    text(&match output.format {
+        Format::Table => render(heading, rows),
+        Format::Json => format!("{}\n", objects(heading, rows)),
+        Format::Yaml => serde_saphyr::to_string(&objects(heading, rows))?,
+    })
+}
+
+/// Formats rows that arrive one by one. JSON has one object per line, since an array would never end.
+#[derive(Debug)]
+pub(crate) struct Feed<'a> {
+    output: Output,
+    heading: &'a [&'a str],
+    /// The widths of the columns so far; empty before the first row.
+    widths: Vec<usize>,
+}
+
+impl<'a> Feed<'a> {
+    pub(crate) fn new(output: Output, heading: &'a [&'a str]) -> Self {
+        Self { output, heading, widths: Vec::new() }
+    }
+
+    pub(crate) fn format(&mut self, row: Vec<String>) -> anyhow::Result<String> {
+        let rows = [row];
+        Ok(match self.output.format {
+            Format::Table => {
+                let lines = cells(self.heading, &rows);
+                let first = usize::from(!self.widths.is_empty());
+                align(&lines[first..], &mut self.widths)
+            }
+            Format::Json => format!("{}\n", objects(self.heading, &rows)[0]),
+            Format::Yaml => serde_saphyr::to_string(&objects(self.heading, &rows))?,
+        })
     }
 }
 
 /// Converts rows to objects. The heading `RSS BYTES` becomes the key `rssBytes`, and integer cells become numbers.
-fn objects(heading: &[&str], rows: &[Vec<String>]) -> serde_json::Value {
+fn objects(heading: &[&str], rows: &[Vec<String>]) -> Value {
     let field = |name: &str| -> String {
         let words = name.to_lowercase();
         let mut words = words.split(' ');
@@ -88,31 +130,41 @@ fn objects(heading: &[&str], rows: &[Vec<String>]) -> serde_json::Value {
     };
     // A serial number may have leading zeroes.
     let number = |cell: &str| cell.parse::<u64>().ok().filter(|number| number.to_string() == cell);
-    let value = |cell: &str| number(cell).map_or_else(|| cell.into(), serde_json::Value::from);
+    let value = |cell: &str| number(cell).map_or_else(|| cell.into(), Value::from);
     let object = |row: &Vec<String>| {
         let fields = heading.iter().zip(row).map(|(name, cell)| (field(name), value(cell)));
-        serde_json::Value::Object(fields.collect())
+        Value::Object(fields.collect())
     };
     rows.iter().map(object).collect()
 }
 
-/// Prints rows under headings, each column as wide as its widest cell.
-pub(crate) fn table(heading: &[&str], rows: &[Vec<String>]) {
-    // The reader may close the pipe early.
-    let _ = std::io::stdout().write_all(render(heading, rows).as_bytes());
+/// Formats rows under headings, each column as wide as its widest cell.
+pub(crate) fn render(heading: &[&str], rows: &[Vec<String>]) -> String {
+    align(&cells(heading, rows), &mut Vec::new())
 }
 
-fn render(heading: &[&str], rows: &[Vec<String>]) -> String {
-    let mut widths: Vec<usize> = heading.iter().map(|h| h.len()).collect();
-    for row in rows {
-        for (width, cell) in widths.iter_mut().zip(row) {
+/// Prepares a table for people, heading first. A column such as `RSS BYTES` becomes `RSS`, with units in its cells.
+fn cells(heading: &[&str], rows: &[Vec<String>]) -> Rows {
+    let cell = |(name, cell): (&&str, &String)| match cell.parse() {
+        Ok(bytes) if name.ends_with(" BYTES") => disk_layout::format_size(bytes),
+        // A pod chooses the names of its processes, and must not control the terminal with them.
+        _ => cell.replace(char::is_control, " "),
+    };
+    let names = heading.iter().map(|name| name.trim_end_matches(" BYTES").to_owned()).collect();
+    std::iter::once(names).chain(rows.iter().map(|row| heading.iter().zip(row).map(cell).collect())).collect()
+}
+
+/// Pads cells to `widths`, which grow as necessary.
+fn align(lines: &[Vec<String>], widths: &mut Vec<usize>) -> String {
+    for line in lines {
+        widths.resize(widths.len().max(line.len()), 0);
+        for (width, cell) in widths.iter_mut().zip(line) {
             *width = (*width).max(cell.chars().count());
         }
     }
-    let heading: Vec<String> = heading.iter().map(|h| (*h).to_owned()).collect();
     let mut text = String::new();
-    for row in std::iter::once(&heading).chain(rows) {
-        let cells: Vec<String> = row.iter().zip(&widths).map(|(cell, width)| format!("{cell:width$}")).collect();
+    for line in lines {
+        let cells: Vec<String> = line.iter().zip(&*widths).map(|(cell, width)| format!("{cell:width$}")).collect();
         text.push_str(cells.join("   ").trim_end());
         text.push('\n');
     }
@@ -121,21 +173,46 @@ fn render(heading: &[&str], rows: &[Vec<String>]) -> String {
 
 /// Prints text to a reader that may close the pipe early.
 pub(crate) fn text(text: &str) -> anyhow::Result<()> {
-    match std::io::stdout().write_all(text.as_bytes()) {
-        Err(error) if error.kind() != std::io::ErrorKind::BrokenPipe => Err(error.into()),
+    send(text.as_bytes()).map(drop)
+}
+
+/// Writes to standard output at once. Returns false if the reader has closed the pipe.
+pub(crate) fn send(bytes: &[u8]) -> anyhow::Result<bool> {
+    let mut out = std::io::stdout();
+    match out.write_all(bytes).and_then(|()| out.flush()) {
+        Err(error) if error.kind() == std::io::ErrorKind::BrokenPipe => Ok(false),
+        result => Ok(result.map(|()| true)?),
+    }
+}
+
+/// Copies a log to standard output until either is closed. With a `node`, each line begins with it.
+pub(crate) async fn copy(mut log: tonic::Streaming<machine_api::v1::Data>, node: Option<&str>) -> anyhow::Result<()> {
+    let mut partial = Vec::new();
+    while let Some(data) = log.message().await? {
+        let bytes = match node {
+            Some(node) => labelled(node, &mut partial, &data.bytes),
+            None => data.bytes,
+        };
+        if !send(&bytes)? {
+            return Ok(());
+        }
+    }
+    match node {
+        Some(node) if !partial.is_empty() => send(&labelled(node, &mut partial, b"\n")).map(drop),
         _ => Ok(()),
     }
 }
 
-/// Copies a byte stream to standard output until either is closed.
-pub(crate) async fn copy(mut stream: tonic::Streaming<machine_api::v1::Data>) -> anyhow::Result<()> {
-    let mut out = std::io::stdout();
-    while let Some(data) = stream.message().await? {
-        if out.write_all(&data.bytes).and_then(|()| out.flush()).is_err() {
-            break;
+/// Labels the lines that end in `chunk`. The rest waits in `partial`, so that the lines of two machines never mix.
+fn labelled(node: &str, partial: &mut Vec<u8>, chunk: &[u8]) -> Vec<u8> {
+    let mut lines = Vec::new();
+    for part in chunk.split_inclusive(|byte| *byte == b'\n') {
+        partial.extend(part);
+        if part.ends_with(b"\n") {
+            lines.extend(node.bytes().chain(*b": ").chain(partial.drain(..)));
         }
     }
-    Ok(())
+    lines
 }
 
 #[cfg(test)]
@@ -149,6 +226,29 @@ mod tests {
             render(&["NAME", "STATE"], &rows),
             "NAME             STATE\nstore            Running\nkube-apiserver\n"
         );
+    }
+
+    #[test]
+    fn a_feed_prints_its_heading_once_and_stays_readable() {
+        for (format, expected) in [
+            (Format::Table, "NAME    RSS\nstore   2.00MB\na [m    0.00MB\n"),
+            (Format::Json, "{\"name\":\"store\",\"rssBytes\":2000000}\n{\"name\":\"a\\u001b[m\",\"rssBytes\":0}\n"),
+        ] {
+            let mut feed = Feed::new(Output { format }, &["NAME", "RSS BYTES"]);
+            let rows = [["store", "2000000"], ["a\x1b[m", "0"]];
+            assert_eq!(rows.map(|row| feed.format(row.map(str::to_owned).into()).unwrap()).concat(), expected);
+        }
+        let mut feed = Feed::new(Output { format: Format::Yaml }, &["A"]);
+        let text = ["on", "1"].map(|cell| feed.format(vec![cell.to_owned()]).unwrap()).concat();
+        assert_eq!(apimachinery::yaml::document(&text).unwrap().tree, serde_json::json!([{"a": "on"}, {"a": 1}]));
+    }
+
+    #[test]
+    fn only_whole_lines_are_labelled() {
+        let mut partial = Vec::new();
+        for (chunk, expected) in [("a\nb", "n: a\n"), ("c", ""), ("\n\nd\n", "n: bc\nn: \nn: d\n")] {
+            assert_eq!(labelled("n", &mut partial, chunk.as_bytes()), expected.as_bytes());
+        }
     }
 
     #[test]

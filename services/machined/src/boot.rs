@@ -23,8 +23,8 @@ use crate::machine::Machine;
 use crate::network::{Desired, Network};
 use crate::server::{self, Api};
 use crate::{
-    api_proxy, args, config, converge, disks, files, images, kernel, log_shipping, runtime_gc, sources, time, tokens,
-    watchdog,
+    api_proxy, args, config, converge, disks, event_sources, files, images, kernel, log_shipping, runtime_gc, sources,
+    time, tokens, watchdog,
 };
 
 /// Time at shutdown for calls to be answered, such as the one that restarts machined.
@@ -145,6 +145,7 @@ async fn configured(
         machine.console_warn("machined restarted during a trial: reverting the configuration");
     }
     let mut network = bring_up(&machine, Desired::from_config(&config.machine), id).await;
+    tasks.spawn(event_sources::network(machine.clone(), network.status()));
     let node = network.wait_for_address().await;
     machine.stages.done("network", format!("{} {}", node.hostname, node.ip));
     store_hostname(&machine, &node.hostname);

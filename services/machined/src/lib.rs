@@ -17,6 +17,8 @@ mod containerd;
 mod converge;
 mod credentials;
 mod disks;
+mod event_sources;
+mod events;
 mod files;
 mod images;
 mod init;
@@ -63,5 +65,6 @@ async fn run_process(args: Vec<String>, shutdown: daemon::Shutdown) -> daemon::O
     let options = Options::try_parse_from(args)?;
     let machine = Arc::new(machine::Machine::new(options.root));
     power_button::watch(&machine);
+    tokio::spawn(event_sources::services(machine.clone()));
     boot::run(machine, shutdown).await
 }

@@ -81,7 +81,7 @@ async fn encode(service: &str, mut chunks: mpsc::Receiver<io::Result<Vec<u8>>>, 
 }
 
 /// Returns the lines that end in `chunk`, and keeps the beginning of the next one in `partial`.
-fn complete_lines(partial: &mut Vec<u8>, chunk: &[u8]) -> Vec<String> {
+pub(crate) fn complete_lines(partial: &mut Vec<u8>, chunk: &[u8]) -> Vec<String> {
     let mut lines = Vec::new();
     for &byte in chunk {
         match byte {

@@ -1,10 +1,11 @@
-//! State shared by all of machined: file paths, the init client and the boot stages.
+//! State shared by all of machined: file paths, the init client, the boot stages and the events.
 
 use std::path::{Path, PathBuf};
 
 use machine_api::v1::TimeResponse;
 use tokio::sync::watch;
 
+use crate::events::{Events, Kind};
 use crate::init::Init;
 use crate::stages::Stages;
 
@@ -13,6 +14,7 @@ pub(crate) struct Machine {
     pub(crate) paths: Paths,
     pub(crate) init: Init,
     pub(crate) stages: Stages,
+    pub(crate) events: Events,
     /// The state of the NTP client.
     pub(crate) time: watch::Sender<TimeResponse>,
     /// False under the namespace driver and in tests, where the kernel and its clock are those of the host.
@@ -25,19 +27,22 @@ impl Machine {
         let owns_kernel = root == Path::new("/") && !in_namespace;
         let paths = Paths { root };
         let init = Init::new(paths.at(init_api::SOCKET));
-        Self { paths, init, stages: Stages::default(), time: watch::Sender::default(), owns_kernel }
+        let events = Events::default();
+        Self { paths, init, stages: Stages::new(events.clone()), events, time: watch::Sender::default(), owns_kernel }
     }
 
-    /// Logs each line as a warning, which PID 1 copies to the console.
+    /// Logs each line as a warning, which PID 1 copies to the console, and records an event.
     pub(crate) fn console_warn(&self, text: &str) {
         for line in text.lines() {
             tracing::warn!("{line}");
         }
+        self.events.record(Kind::Warning, text);
     }
 
-    /// Logs a message with the tag that makes PID 1 copy it to the console.
+    /// Logs a message with the tag that makes PID 1 copy it to the console, and records an event.
     pub(crate) fn console_info(&self, text: &str) {
         tracing::info!("console: {text}");
+        self.events.record(Kind::Notice, text);
     }
 }
 

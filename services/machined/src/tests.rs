@@ -464,6 +464,17 @@ async fn machine_certificate_authorizes_no_other_rpc() {
     assert_eq!(worker.get_config(GetConfigRequest {}).await.unwrap_err().code(), Code::PermissionDenied);
     assert_eq!(worker.end_trial(EndTrialRequest::default()).await.unwrap_err().code(), Code::PermissionDenied);
     assert_eq!(worker.kubeconfig(KubeconfigRequest {}).await.unwrap_err().code(), Code::PermissionDenied);
+    let refusals = [
+        worker.image_list(ImageListRequest {}).await.unwrap_err(),
+        worker.image_pull(ImageRequest::default()).await.unwrap_err(),
+        worker.image_remove(ImageRequest::default()).await.unwrap_err(),
+        worker.mounts(MountsRequest::default()).await.unwrap_err(),
+        worker.memory(MemoryRequest {}).await.unwrap_err(),
+        worker.netstat(NetstatRequest::default()).await.unwrap_err(),
+        worker.events(EventsRequest::default()).await.unwrap_err(),
+        worker.packet_capture(PacketCaptureRequest::default()).await.unwrap_err(),
+    ];
+    assert_eq!(refusals.map(|status| status.code()), [Code::PermissionDenied; 8]);
 }
 
 #[tokio::test]

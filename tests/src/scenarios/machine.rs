@@ -54,8 +54,8 @@ fn store(context: &Context) -> Result<()> {
         let said = context.cortenctl(arguments)?;
         ensure!(said.contains(expected), "cortenctl {} says: {said}", arguments.join(" "));
     }
-    let alarms = context.cortenctl(&["store", "alarm"])?;
-    ensure!(alarms.trim().is_empty(), "alarms: {alarms}");
+    let alarms = context.cortenctl(&["store", "alarm", "-o", "json"])?;
+    ensure!(alarms.trim() == "[]", "alarms: {alarms}");
     Ok(std::fs::remove_file(&file)?)
 }
 

@@ -17,6 +17,7 @@ mod flash;
 mod full_disk;
 mod hardening;
 mod hardware;
+mod inspect;
 mod install;
 mod install_guide;
 mod joining;
@@ -83,6 +84,7 @@ const fn own_machine(name: &'static str, why_not: &'static str, run: Run) -> Sce
 
 pub const SCENARIOS: &[Scenario] = &[
     everywhere("machine", machine::run),
+    everywhere("inspect", inspect::run),
     everywhere("commands", commands::run),
     everywhere("hardening", hardening::run),
     everywhere("documents", documents::run),

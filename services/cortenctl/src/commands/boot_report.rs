@@ -1,10 +1,10 @@
 //! boot-report: the timing of the boot stages.
 
-use machine_api::v1::BootReportRequest;
+use machine_api::v1::{BootReportRequest, Stage};
 
 use crate::connect::Client;
-use crate::machines::Machines;
-use crate::{Global, output};
+use crate::output::{self, Rows};
+use crate::{Global, listing};
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct BootReport {
@@ -12,26 +12,18 @@ pub(crate) struct BootReport {
     output: output::Output,
 }
 
+pub(super) const HEADING: &[&str] = &["MS", "STEP", "BY", "STAGE", "RESULT", "DETAIL"];
+
 pub(crate) async fn run(args: BootReport, global: &Global) -> anyhow::Result<()> {
-    let mut rows = Vec::new();
-    let work = async |_: &str, mut client: Client| Ok(client.boot_report(BootReportRequest {}).await?.into_inner());
-    let (reports, outcome) = Machines::find(global).await?.each(work).await;
-    for (node, report) in reports {
-        let mut before = 0;
-        for s in report.stages {
-            let result = if s.ok { "ok" } else { "FAILED" };
-            rows.push(vec![
-                node.clone(),
-                s.done_ms.to_string(),
-                format!("+{}", s.done_ms.saturating_sub(before)),
-                s.component,
-                s.name,
-                result.to_owned(),
-                s.detail,
-            ]);
-            before = s.done_ms;
-        }
-    }
-    output::print(args.output, &["NODE", "MS", "STEP", "BY", "STAGE", "RESULT", "DETAIL"], &rows);
-    outcome
+    listing::print(global, args.output, HEADING, rows).await
+}
+
+pub(super) async fn rows(mut client: Client) -> anyhow::Result<Rows> {
+    let mut before = 0;
+    let row = |s: Stage| {
+        let step = format!("+{}", s.done_ms.saturating_sub(std::mem::replace(&mut before, s.done_ms)));
+        let result = if s.ok { "ok" } else { "FAILED" };
+        vec![s.done_ms.to_string(), step, s.component, s.name, result.to_owned(), s.detail]
+    };
+    Ok(client.boot_report(BootReportRequest {}).await?.into_inner().stages.into_iter().map(row).collect())
 }

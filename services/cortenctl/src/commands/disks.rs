@@ -2,9 +2,9 @@
 
 use machine_api::v1::{Disk, DisksRequest};
 
-use crate::connect::{self, Client};
-use crate::machines::Machines;
-use crate::{Global, output};
+use crate::connect::Client;
+use crate::output::{self, Rows};
+use crate::{Global, listing};
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct Disks {
@@ -15,24 +15,18 @@ pub(crate) struct Disks {
     output: output::Output,
 }
 
+pub(super) const HEADING: &[&str] =
+    &["DEVICE", "SIZE BYTES", "TYPE", "TRANSPORT", "MODEL", "SERIAL", "WWID", "CONTENTS"];
+
 pub(crate) async fn run(args: Disks, global: &Global) -> anyhow::Result<()> {
-    let (responses, outcome) = if args.insecure {
-        (vec![(global.nodes.join(","), fetch(connect::insecure(global).await?).await?)], Ok(()))
-    } else {
-        Machines::find(global).await?.each(async |_, client| fetch(client).await).await
-    };
-    let mut rows = Vec::new();
-    for (node, disks) in responses {
-        for d in disks {
-            let size = disk_layout::format_size(d.size_bytes);
-            rows.push(vec![node.clone(), d.device, size, d.kind, d.transport, d.model, d.serial, d.wwid, d.contents]);
-        }
+    if args.insecure {
+        return listing::print_insecure(global, args.output, HEADING, rows).await;
     }
-    let heading = ["NODE", "DEVICE", "SIZE", "TYPE", "TRANSPORT", "MODEL", "SERIAL", "WWID", "CONTENTS"];
-    output::print(args.output, &heading, &rows);
-    outcome
+    listing::print(global, args.output, HEADING, rows).await
 }
 
-async fn fetch(mut client: Client) -> anyhow::Result<Vec<Disk>> {
-    Ok(client.disks(DisksRequest {}).await?.into_inner().disks)
+pub(super) async fn rows(mut client: Client) -> anyhow::Result<Rows> {
+    let row =
+        |d: Disk| vec![d.device, d.size_bytes.to_string(), d.kind, d.transport, d.model, d.serial, d.wwid, d.contents];
+    Ok(client.disks(DisksRequest {}).await?.into_inner().disks.into_iter().map(row).collect())
 }

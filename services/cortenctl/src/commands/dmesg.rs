@@ -2,6 +2,7 @@
 
 use machine_api::v1::DmesgRequest;
 
+use crate::connect::Client;
 use crate::machines::Machines;
 use crate::{Global, output};
 
@@ -13,6 +14,11 @@ pub(crate) struct Dmesg {
 }
 
 pub(crate) async fn run(args: Dmesg, global: &Global) -> anyhow::Result<()> {
-    let mut client = Machines::find(global).await?.one().await?;
-    output::copy(client.dmesg(DmesgRequest { follow: args.follow }).await?.into_inner()).await
+    let machines = Machines::find(global).await?;
+    let is_labelled = machines.are_several();
+    let work = async |node: &str, mut client: Client| {
+        let request = DmesgRequest { follow: args.follow };
+        output::copy(client.dmesg(request).await?.into_inner(), is_labelled.then_some(node)).await
+    };
+    machines.stream(args.follow, work).await
 }

@@ -1,6 +1,7 @@
 //! get config: prints a machine's configuration, including its secrets.
 
 use machine_api::v1::GetConfigRequest;
+use machine_config::Document;
 
 use crate::machines::Machines;
 use crate::{Global, output};
@@ -12,14 +13,30 @@ pub(crate) enum Get {
         /// Print the configuration of the next boot instead
         #[arg(long)]
         stored: bool,
+        /// Format of the output
+        #[arg(short, long, value_enum, default_value_t)]
+        output: Format,
     },
 }
 
-pub(crate) async fn run(Get::Config { stored }: Get, global: &Global) -> anyhow::Result<()> {
+#[derive(Debug, Clone, Copy, Default, clap::ValueEnum)]
+pub(crate) enum Format {
+    /// The text as the machine stores it
+    #[default]
+    Yaml,
+    /// One object, with all documents merged
+    Json,
+}
+
+pub(crate) async fn run(Get::Config { stored, output }: Get, global: &Global) -> anyhow::Result<()> {
     let mut client = Machines::find(global).await?.require_explicit()?.one().await?;
     let response = client.get_config(GetConfigRequest {}).await?.into_inner();
     if !stored && response.stored != response.running {
         eprintln!("cortenctl: the next boot uses another configuration (see --stored)");
     }
-    output::text(if stored { &response.stored } else { &response.running })
+    let text = if stored { &response.stored } else { &response.running };
+    match output {
+        Format::Yaml => output::text(text),
+        Format::Json => output::text(&format!("{}\n", Document::read("config", text)?.tree())),
+    }
 }

@@ -2,6 +2,7 @@
 
 use machine_api::v1::LogsRequest;
 
+use crate::connect::Client;
 use crate::machines::Machines;
 use crate::{Global, output};
 
@@ -18,7 +19,11 @@ pub(crate) struct Logs {
 }
 
 pub(crate) async fn run(args: Logs, global: &Global) -> anyhow::Result<()> {
-    let mut client = Machines::find(global).await?.one().await?;
-    let request = LogsRequest { service: args.service, follow: args.follow, tail_lines: args.tail };
-    output::copy(client.logs(request).await?.into_inner()).await
+    let machines = Machines::find(global).await?;
+    let is_labelled = machines.are_several();
+    let work = async |node: &str, mut client: Client| {
+        let request = LogsRequest { service: args.service.clone(), follow: args.follow, tail_lines: args.tail };
+        output::copy(client.logs(request).await?.into_inner(), is_labelled.then_some(node)).await
+    };
+    machines.stream(args.follow, work).await
 }

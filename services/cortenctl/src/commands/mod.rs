@@ -5,17 +5,23 @@ pub(crate) mod boot_report;
 pub(crate) mod completion;
 pub(crate) mod disks;
 pub(crate) mod dmesg;
+pub(crate) mod events;
 pub(crate) mod gen_config;
 pub(crate) mod get;
-pub(crate) mod image;
+pub(crate) mod images;
 pub(crate) mod install;
 pub(crate) mod kubeconfig;
 pub(crate) mod links;
 pub(crate) mod logs;
+pub(crate) mod memory;
+pub(crate) mod mounts;
+pub(crate) mod netstat;
+pub(crate) mod pcap;
 pub(crate) mod power;
 pub(crate) mod processes;
 pub(crate) mod services;
 pub(crate) mod store;
+pub(crate) mod support;
 pub(crate) mod time;
 pub(crate) mod token;
 pub(crate) mod validate;
@@ -42,6 +48,11 @@ fn create_secret(path: &Path) -> io::Result<File> {
         Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
         _ => {}
     }
+    create_new_secret(path)
+}
+
+/// Creates a file that only its owner can read, and fails if it exists.
+fn create_new_secret(path: &Path) -> io::Result<File> {
     let mut options = OpenOptions::new();
     options.write(true).create_new(true);
     #[cfg(unix)]

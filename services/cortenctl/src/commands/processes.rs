@@ -1,10 +1,10 @@
 //! processes: running processes and their memory usage.
 
-use machine_api::v1::ProcessesRequest;
+use machine_api::v1::{Process, ProcessesRequest};
 
 use crate::connect::Client;
-use crate::machines::Machines;
-use crate::{Global, output};
+use crate::output::{self, Rows};
+use crate::{Global, listing};
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct Processes {
@@ -12,33 +12,16 @@ pub(crate) struct Processes {
     output: output::Output,
 }
 
+pub(super) const HEADING: &[&str] = &["PID", "NAME", "SERVICE", "RSS BYTES", "PSS BYTES", "PRIVATE BYTES"];
+
 pub(crate) async fn run(args: Processes, global: &Global) -> anyhow::Result<()> {
-    let mut rows = Vec::new();
-    let work = async |_: &str, mut client: Client| Ok(client.processes(ProcessesRequest {}).await?.into_inner());
-    let (responses, outcome) = Machines::find(global).await?.each(work).await;
-    for (node, response) in responses {
-        for p in response.processes {
-            rows.push(vec![
-                node.clone(),
-                p.pid.to_string(),
-                p.name,
-                p.service,
-                p.rss_bytes.to_string(),
-                mebibytes(p.rss_bytes),
-                p.pss_bytes.to_string(),
-                p.private_bytes.to_string(),
-            ]);
-        }
-    }
-    output::print(
-        args.output,
-        &["NODE", "PID", "NAME", "SERVICE", "RSS BYTES", "RSS MIB", "PSS BYTES", "PRIVATE BYTES"],
-        &rows,
-    );
-    outcome
+    listing::print(global, args.output, HEADING, rows).await
 }
 
-fn mebibytes(bytes: u64) -> String {
-    let tenths = bytes * 10 / (1024 * 1024);
-    format!("{}.{}", tenths / 10, tenths % 10)
+pub(super) async fn rows(mut client: Client) -> anyhow::Result<Rows> {
+    let row = |p: Process| {
+        let [rss, pss, private] = [p.rss_bytes, p.pss_bytes, p.private_bytes].map(|bytes| bytes.to_string());
+        vec![p.pid.to_string(), p.name, p.service, rss, pss, private]
+    };
+    Ok(client.processes(ProcessesRequest {}).await?.into_inner().processes.into_iter().map(row).collect())
 }

@@ -1,15 +1,18 @@
 //! services: list, start, stop, restart.
 
-use machine_api::v1::{ServiceListRequest, ServiceRequest};
+use machine_api::v1::{Service, ServiceListRequest, ServiceRequest};
 
 use crate::connect::Client;
 use crate::machines::Machines;
-use crate::{Global, output};
+use crate::output::{self, Rows};
+use crate::{Global, listing};
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct Services {
     #[command(subcommand)]
     action: Option<Action>,
+    #[command(flatten)]
+    output: output::Output,
 }
 
 #[derive(Debug, clap::Subcommand)]
@@ -24,19 +27,23 @@ enum Action {
     Restart { name: String },
 }
 
+pub(super) const HEADING: &[&str] = &["SERVICE", "STATE", "PID", "RESTARTS", "LAST EXIT"];
+
 pub(crate) async fn run(args: Services, global: &Global) -> anyhow::Result<()> {
-    let Some((action, name)) = chosen(args.action) else { return list(global).await };
-    let work = async |node: &str, mut client: Client| {
+    let Some((action, name)) = chosen(args.action) else {
+        return listing::print(global, args.output, HEADING, rows).await;
+    };
+    let work = async |_: &str, mut client: Client| {
         let request = ServiceRequest { name: name.clone() };
         match action {
             "started" => client.service_start(request).await?,
             "stopped" => client.service_stop(request).await?,
             _ => client.service_restart(request).await?,
         };
-        println!("{node}: {name} {action}");
-        Ok(())
+        Ok(vec![vec![name.clone(), action.to_owned()]])
     };
-    Machines::find(global).await?.require_explicit()?.each(work).await.1
+    let results = Machines::find(global).await?.require_explicit()?.in_turn(work).await;
+    listing::show(args.output, &["SERVICE", "RESULT"], results)
 }
 
 fn chosen(action: Option<Action>) -> Option<(&'static str, String)> {
@@ -48,16 +55,10 @@ fn chosen(action: Option<Action>) -> Option<(&'static str, String)> {
     }
 }
 
-async fn list(global: &Global) -> anyhow::Result<()> {
-    let mut rows = Vec::new();
-    let work = async |_: &str, mut client: Client| Ok(client.service_list(ServiceListRequest {}).await?.into_inner());
-    let (responses, outcome) = Machines::find(global).await?.each(work).await;
-    for (node, response) in responses {
-        for s in response.services {
-            let pid = if s.pid == 0 { String::new() } else { s.pid.to_string() };
-            rows.push(vec![node.clone(), s.name, s.state, pid, s.restarts.to_string(), s.detail]);
-        }
-    }
-    output::table(&["NODE", "SERVICE", "STATE", "PID", "RESTARTS", "LAST EXIT"], &rows);
-    outcome
+pub(super) async fn rows(mut client: Client) -> anyhow::Result<Rows> {
+    let row = |s: Service| {
+        let pid = if s.pid == 0 { String::new() } else { s.pid.to_string() };
+        vec![s.name, s.state, pid, s.restarts.to_string(), s.detail]
+    };
+    Ok(client.service_list(ServiceListRequest {}).await?.into_inner().services.into_iter().map(row).collect())
 }

@@ -42,6 +42,8 @@ pub(crate) enum Store {
     Alarm {
         #[arg(value_enum, default_value = "list")]
         action: Alarm,
+        #[command(flatten)]
+        output: Output,
     },
     /// Transfer leadership to another member; must be sent to the current leader
     MoveLeader {
@@ -75,12 +77,12 @@ pub(crate) async fn run(args: Store, global: &Global) -> anyhow::Result<()> {
             };
             Machines::of_control_plane(global)?.each(work).await.1
         }
-        Store::Alarm { action } => {
+        Store::Alarm { action, output } => {
             let mut client = connect::control_plane(global).await?;
             let request = StoreAlarmsRequest { clear: action == Alarm::Disarm };
             let alarms = client.store_alarms(request).await?.into_inner().alarms;
-            alarms.iter().for_each(|alarm| println!("{alarm}"));
-            Ok(())
+            let rows: Vec<_> = alarms.iter().map(|alarm| alarm.splitn(2, ' ').map(str::to_owned).collect()).collect();
+            output::print(output, &["ID", "ALARM"], &rows)
         }
         Store::MoveLeader { to } => {
             connect::control_plane(global).await?.store_move_leader(StoreMoveLeaderRequest { to }).await?;
@@ -99,8 +101,7 @@ fn member_row(member: StoreMember) -> Vec<String> {
 async fn members(output: Output, global: &Global) -> anyhow::Result<()> {
     let list = connect::control_plane(global).await?.store_members(StoreRequest {}).await?.into_inner().members;
     let rows: Vec<_> = list.into_iter().map(member_row).collect();
-    output::print(output, &["ID", "NAME", "VOTES", "PEER URLS", "CLIENT URLS"], &rows);
-    Ok(())
+    output::print(output, &["ID", "NAME", "VOTES", "PEER URLS", "CLIENT URLS"], &rows)
 }
 
 async fn status(output: Output, global: &Global) -> anyhow::Result<()> {
@@ -121,7 +122,7 @@ async fn status(output: Output, global: &Global) -> anyhow::Result<()> {
         rows.push(vec![node, format!("{:x}", s.id), role.into(), term, index, revision, size, s.errors.join("; ")]);
     }
     let heading = ["NODE", "ID", "ROLE", "TERM", "APPLIED INDEX", "REVISION", "SIZE BYTES", "ERRORS"];
-    output::print(output, &heading, &rows);
+    output::print(output, &heading, &rows)?;
     outcome
 }
 

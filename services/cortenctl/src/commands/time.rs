@@ -1,10 +1,10 @@
 //! time: each machine's clock and its synchronization.
 
-use machine_api::v1::{TimeRequest, TimeResponse, TimeState};
+use machine_api::v1::{TimeRequest, TimeState};
 
 use crate::connect::Client;
-use crate::machines::Machines;
-use crate::{Global, output};
+use crate::output::{self, Rows};
+use crate::{Global, listing};
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct Time {
@@ -12,15 +12,14 @@ pub(crate) struct Time {
     output: output::Output,
 }
 
+pub(super) const HEADING: &[&str] = &["TIME", "STATE", "SERVER", "STRATUM", "OFFSET", "ERROR"];
+
 pub(crate) async fn run(args: Time, global: &Global) -> anyhow::Result<()> {
-    let work = async |_: &str, mut client: Client| Ok(client.time(TimeRequest {}).await?.into_inner());
-    let (clocks, outcome) = Machines::find(global).await?.each(work).await;
-    let rows: Vec<_> = clocks.into_iter().map(|(node, clock)| row(node, clock)).collect();
-    output::print(args.output, &["NODE", "TIME", "STATE", "SERVER", "STRATUM", "OFFSET", "ERROR"], &rows);
-    outcome
+    listing::print(global, args.output, HEADING, rows).await
 }
 
-fn row(node: String, clock: TimeResponse) -> Vec<String> {
+pub(super) async fn rows(mut client: Client) -> anyhow::Result<Rows> {
+    let clock = client.time(TimeRequest {}).await?.into_inner();
     let state = match clock.state() {
         TimeState::Disabled => "disabled",
         TimeState::Unspecified | TimeState::Unsynchronized => "unsynchronized",
@@ -30,5 +29,5 @@ fn row(node: String, clock: TimeResponse) -> Vec<String> {
     let measured = |text: String| if clock.server.is_empty() { String::new() } else { text };
     let stratum = measured(clock.stratum.to_string());
     let offset = measured(format!("{:+.6}s", clock.offset_nanos as f64 / 1e9));
-    vec![node, clock.time, state.to_owned(), clock.server, stratum, offset, clock.error]
+    Ok(vec![vec![clock.time, state.to_owned(), clock.server, stratum, offset, clock.error]])
 }

@@ -51,7 +51,7 @@ pub(crate) async fn run(args: Token, global: &Global) -> anyhow::Result<()> {
             let expires = |time: String| if time.is_empty() { "never".to_owned() } else { time };
             let row = |one: machine_api::v1::Token| vec![one.token, expires(one.expiration), one.description];
             let rows: Vec<_> = tokens.into_iter().map(row).collect();
-            output::print(output, &["TOKEN", "EXPIRES", "DESCRIPTION"], &rows);
+            output::print(output, &["TOKEN", "EXPIRES", "DESCRIPTION"], &rows)?;
         }
         Token::Delete { tokens } => {
             for token in tokens {

@@ -1,10 +1,10 @@
 //! version: client and machine versions.
 
-use machine_api::v1::{Mode, VersionRequest, VersionResponse};
+use machine_api::v1::{Mode, VersionRequest};
 
-use crate::connect::{self, Client};
-use crate::machines::Machines;
-use crate::{Global, output};
+use crate::connect::Client;
+use crate::output::{self, Rows};
+use crate::{Global, listing};
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct Version {
@@ -14,39 +14,32 @@ pub(crate) struct Version {
     /// Connect without verifying the certificate, for a machine in maintenance mode
     #[arg(short, long)]
     insecure: bool,
+    #[command(flatten)]
+    output: output::Output,
 }
 
+pub(super) const HEADING: &[&str] = &["HOSTNAME", "CORTEN", "KUBERNETES", "KERNEL", "ARCH", "MODE", "REASON"];
+
 pub(crate) async fn run(args: Version, global: &Global) -> anyhow::Result<()> {
-    println!("client: v{}", env!("CARGO_PKG_VERSION"));
+    let client = format!("v{}", env!("CARGO_PKG_VERSION"));
+    if args.output.is_table() {
+        output::text(&format!("client: {client}\n"))?;
+    } else if args.client {
+        output::print(args.output, &["CLIENT"], &[vec![client]])?;
+    }
     if args.client {
         return Ok(());
     }
-    let (responses, outcome) = if args.insecure {
-        (vec![(global.nodes.join(","), fetch(connect::insecure(global).await?).await?)], Ok(()))
-    } else {
-        Machines::find(global).await?.each(async |_, client| fetch(client).await).await
-    };
-    let mut rows = Vec::new();
-    for (node, response) in responses {
-        let mode = mode(response.mode());
-        let note = if response.reason.is_empty() { String::new() } else { response.reason.replace('\n', "; ") };
-        rows.push(vec![
-            node,
-            response.hostname,
-            response.version,
-            response.kubernetes,
-            response.kernel,
-            response.arch,
-            mode.to_owned(),
-            note,
-        ]);
+    if args.insecure {
+        return listing::print_insecure(global, args.output, HEADING, rows).await;
     }
-    output::table(&["NODE", "HOSTNAME", "CORTEN", "KUBERNETES", "KERNEL", "ARCH", "MODE", ""], &rows);
-    outcome
+    listing::print(global, args.output, HEADING, rows).await
 }
 
-async fn fetch(mut client: Client) -> anyhow::Result<VersionResponse> {
-    Ok(client.version(VersionRequest {}).await?.into_inner())
+pub(super) async fn rows(mut client: Client) -> anyhow::Result<Rows> {
+    let v = client.version(VersionRequest {}).await?.into_inner();
+    let (mode, reason) = (mode(v.mode()).to_owned(), v.reason.replace('\n', "; "));
+    Ok(vec![vec![v.hostname, v.version, v.kubernetes, v.kernel, v.arch, mode, reason]])
 }
 
 fn mode(mode: Mode) -> &'static str {

@@ -75,7 +75,9 @@ impl Document {
         &self.text
     }
 
-    pub(crate) fn tree(&self) -> &Value {
+    /// Returns the configuration with all its documents and patches merged.
+    #[must_use]
+    pub fn tree(&self) -> &Value {
         &self.later.last().unwrap_or(&self.first).result
     }
 

@@ -14,6 +14,7 @@ mod install;
 mod problem;
 mod read;
 mod reader;
+mod redact;
 mod reference;
 mod secrets;
 mod settings;
@@ -28,6 +29,7 @@ pub use document::{Document, parse};
 pub use generate::{Cluster as NewCluster, Documents, generate};
 pub use install::{DiskSelector, Install, InvalidSize, SizeRange};
 pub use problem::{Problem, Problems};
+pub use redact::{REDACTED, Redacted};
 pub use reference::{json_schema, reference};
 pub use secrets::Secrets;
 pub use settings::{

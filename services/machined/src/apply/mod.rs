@@ -13,6 +13,7 @@ use tokio::time::Instant;
 
 use crate::config::{self, Checked, ConfigError};
 use crate::converge::Running;
+use crate::events::Kind;
 use crate::files::FileError;
 use crate::machine::Machine;
 use plan::{Action, Refusal};
@@ -157,6 +158,7 @@ impl Applier {
         config::store(paths, &state.current)?;
         config::keep(paths, &state.current)?;
         state.trial = None;
+        self.machine.events.record(Kind::Config, "configuration confirmed and stored");
         Ok(config::end_trial(paths)?)
     }
 
@@ -171,6 +173,7 @@ impl Applier {
     pub(crate) async fn undo(&self) {
         self.publish();
         self.settled().await;
+        self.machine.events.record(Kind::Config, "configuration on trial reverted");
         let state = self.lock();
         if state.trial.is_none()
             && let Err(error) = config::end_trial(&self.machine.paths)

@@ -32,7 +32,7 @@ pub(super) struct Reconfigure {
 pub(crate) struct Status {
     pub(super) node: Option<Node>,
     /// The state of the links in words, for someone at the console.
-    pub(super) links: String,
+    pub(crate) links: String,
     /// The NTP servers that DHCP offers.
     pub(crate) time_servers: Vec<std::net::IpAddr>,
 }

@@ -16,6 +16,7 @@ use super::{Api, State, power};
 use crate::apply::plan::{self, Action};
 use crate::apply::{self, Applier, Error, Outcome};
 use crate::config::{self, Checked};
+use crate::events::Kind;
 use crate::machine::Machine;
 
 /// Time to wait for a change to take effect before answering anyway.
@@ -75,6 +76,10 @@ async fn change(
         return Err(Status::invalid_argument("a trial needs a timeout"));
     }
     let outcome = applier.accept(request).map_err(status)?;
+    if !request.dry_run {
+        let changes = outcome.changes.iter().map(|change| format!("; {change}"));
+        machine.events.record(Kind::Config, &(message(&outcome, request) + &changes.collect::<String>()));
+    }
     match outcome.action {
         _ if request.dry_run => {}
         Action::Stage => {}

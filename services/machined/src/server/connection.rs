@@ -4,11 +4,22 @@ use std::io;
 use std::net::SocketAddr;
 use std::pin::Pin;
 use std::task::{Context, Poll};
+use std::time::Duration;
 
 use pki::CertInfo;
+use socket2::{SockRef, TcpKeepalive};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
+use tokio::net::TcpListener;
 use tokio::sync::watch;
 use tonic::transport::server::Connected;
+
+/// Makes the listener's connections notice a client that has vanished, which would otherwise hold a quiet stream open.
+pub(super) fn keep_alive(listener: &TcpListener) {
+    let probes = TcpKeepalive::new().with_time(Duration::from_secs(30)).with_interval(Duration::from_secs(10));
+    if let Err(error) = SockRef::from(listener).set_tcp_keepalive(&probes) {
+        tracing::warn!("machine API: TCP keep-alive: {error}");
+    }
+}
 
 #[derive(Debug, Clone)]
 pub(super) struct Peer {

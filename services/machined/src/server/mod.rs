@@ -4,12 +4,18 @@ mod apply_config;
 mod boot_report;
 mod connection;
 mod disks;
+mod events;
 mod image_import;
+mod images;
 pub(crate) mod join;
 mod kubeconfig;
 mod links;
 mod logs;
 mod machines;
+mod memory;
+mod mounts;
+mod netstat;
+mod packet_capture;
 mod power;
 mod processes;
 mod services;
@@ -87,6 +93,7 @@ impl Api {
 }
 
 pub(crate) async fn serve(listener: TcpListener, tls: Arc<rustls::ServerConfig>, api: Api, shutdown: Shutdown) {
+    connection::keep_alive(&listener);
     let (sender, receiver) = mpsc::channel(16);
     let accepting = daemon::accept::tls(listener, tls, shutdown.clone(), move |stream, peer| {
         let sender = sender.clone();
@@ -110,6 +117,8 @@ type DataStream = ReceiverStream<Result<Data, Status>>;
 impl MachineService for Api {
     type LogsStream = DataStream;
     type DmesgStream = DataStream;
+    type EventsStream = events::Stream;
+    type PacketCaptureStream = packet_capture::Stream;
     type InstallStream = disks::Progress;
     type StoreSnapshotStream = DataStream;
 
@@ -184,6 +193,50 @@ impl MachineService for Api {
     async fn image_import(&self, request: Request<Streaming<Data>>) -> Result<Response<ImageImportResponse>, Status> {
         self.admin(&request)?;
         image_import::call(&self.machine, request.into_inner()).await.map(Response::new)
+    }
+
+    async fn image_list(&self, request: Request<ImageListRequest>) -> Result<Response<ImageListResponse>, Status> {
+        self.admin(&request)?;
+        images::list(&self.machine).await.map(Response::new)
+    }
+
+    async fn image_pull(&self, request: Request<ImageRequest>) -> Result<Response<Image>, Status> {
+        self.admin(&request)?;
+        images::pull(&self.machine, &request.get_ref().reference).await.map(Response::new)
+    }
+
+    async fn image_remove(&self, request: Request<ImageRequest>) -> Result<Response<Image>, Status> {
+        self.admin(&request)?;
+        images::remove(&self.machine, &request.get_ref().reference).await.map(Response::new)
+    }
+
+    async fn mounts(&self, request: Request<MountsRequest>) -> Result<Response<MountsResponse>, Status> {
+        self.admin(&request)?;
+        mounts::call(request.get_ref().all).await.map(Response::new)
+    }
+
+    async fn memory(&self, request: Request<MemoryRequest>) -> Result<Response<MemoryResponse>, Status> {
+        self.admin(&request)?;
+        memory::call().map(Response::new)
+    }
+
+    async fn netstat(&self, request: Request<NetstatRequest>) -> Result<Response<NetstatResponse>, Status> {
+        self.admin(&request)?;
+        netstat::call(request.get_ref().listening).await.map(Response::new)
+    }
+
+    async fn events(&self, request: Request<EventsRequest>) -> Result<Response<events::Stream>, Status> {
+        self.admin(&request)?;
+        Ok(Response::new(events::call(&self.machine, request.into_inner())))
+    }
+
+    async fn packet_capture(
+        &self,
+        request: Request<PacketCaptureRequest>,
+    ) -> Result<Response<packet_capture::Stream>, Status> {
+        self.admin(&request)?;
+        let peer = request.extensions().get::<Peer>().ok_or_else(|| Status::internal("the caller has no address"))?;
+        packet_capture::call(peer.address, request.get_ref()).await.map(Response::new)
     }
 
     async fn apply_config(

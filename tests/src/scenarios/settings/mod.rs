@@ -21,6 +21,7 @@ use tokio::runtime::Runtime;
 use tokio::sync::watch;
 use tokio_rustls::TlsAcceptor;
 
+use super::inspect;
 use crate::context::Context;
 use registry::Registry;
 
@@ -75,7 +76,10 @@ fn on_it(context: &Context) -> Result<()> {
     configure(context, &settings(&tls))?;
     context.boot_again()?;
 
+    pull_and_remove(context)?;
     pull(context, "first")?;
+    mounts_of_pods(context)?;
+    inspect::support(context)?;
     let overheard = overheard.borrow().clone();
     ensure!(!overheard.is_empty() && !overheard.contains(&true), "the stranger got credentials: {overheard:?}");
     let lease = context.get("-n kube-system lease kube-controller-manager")?;
@@ -152,6 +156,26 @@ fn pull(context: &Context, name: &str) -> Result<()> {
     context.eventually("the default service account", || context.apply(&POD.replace("NAME", name)).map(drop))?;
     let waited = context.kubectl(&format!("wait --for=condition=Ready pod/{name} --timeout=60s"));
     waited.map(drop).with_context(|| context.kubectl("get events").unwrap_or_default())
+}
+
+/// `cortenctl images pull` uses the mirror and its credentials too.
+fn pull_and_remove(context: &Context) -> Result<()> {
+    const IMAGE: &str = "manual.invalid/web:1";
+    for (action, is_present) in [("pull", true), ("remove", false)] {
+        context.cortenctl(&["images", action, IMAGE])?;
+        let images = inspect::rows(context, "images")?;
+        ensure!(images.iter().any(|row| row["image"] == IMAGE) == is_present, "after {action}: {images:?}");
+    }
+    Ok(())
+}
+
+fn mounts_of_pods(context: &Context) -> Result<()> {
+    for (words, is_shown) in [("mounts", false), ("mounts --all", true)] {
+        let mounts = inspect::rows(context, words)?;
+        let is_of_pod = |row: &Value| row["mountPoint"].as_str().is_some_and(|path| path.contains("/kubelet/pods/"));
+        ensure!(mounts.iter().any(is_of_pod) == is_shown, "{words}: {mounts:?}");
+    }
+    Ok(())
 }
 
 fn sysctl(context: &Context) -> Result<String> {

@@ -1,0 +1,108 @@
+//! images: list, pull, import, remove.
+
+use std::path::{Path, PathBuf};
+
+use anyhow::Context as _;
+use machine_api::v1::{Data, Image, ImageListRequest, ImageRequest};
+use tokio::io::AsyncReadExt as _;
+use tokio::sync::mpsc;
+use tokio_stream::wrappers::ReceiverStream;
+
+use crate::connect::Client;
+use crate::machines::{Machines, Results};
+use crate::output::{self, Rows};
+use crate::{Global, listing};
+
+#[derive(Debug, clap::Args)]
+pub(crate) struct Images {
+    #[command(subcommand)]
+    action: Option<Action>,
+    #[command(flatten)]
+    output: output::Output,
+}
+
+#[derive(Debug, clap::Subcommand)]
+enum Action {
+    /// List all images (the default)
+    List,
+    /// Pull an image with the mirrors and credentials of the machine configuration
+    Pull {
+        /// Name of the image, as in a pod
+        image: String,
+    },
+    /// Import the images of an archive (OCI layout or docker-save)
+    Import {
+        /// Path to the tar archive
+        file: PathBuf,
+    },
+    /// Remove an image with all its names
+    Remove {
+        /// Name or ID of the image
+        image: String,
+    },
+}
+
+pub(super) const HEADING: &[&str] = &["IMAGE", "ID", "SIZE BYTES", "PINNED"];
+
+pub(crate) async fn run(args: Images, global: &Global) -> anyhow::Result<()> {
+    let request = |image: &str| ImageRequest { reference: image.to_owned() };
+    match args.action {
+        None | Some(Action::List) => listing::print(global, args.output, HEADING, rows).await,
+        Some(Action::Pull { image }) => {
+            let work = async |_: &str, mut c: Client| Ok(rows_of(c.image_pull(request(&image)).await?.into_inner()));
+            listing::show(args.output, HEADING, targets(global).await?.together(work).await)
+        }
+        Some(Action::Remove { image }) => {
+            let work = async |_: &str, mut c: Client| Ok(rows_of(c.image_remove(request(&image)).await?.into_inner()));
+            listing::show(args.output, HEADING, targets(global).await?.together(work).await.where_found())
+        }
+        Some(Action::Import { file }) => listing::show(args.output, &["IMAGE"], import(&file, global).await?),
+    }
+}
+
+/// Selects the machines for a change, which must not skip one unnoticed.
+async fn targets(global: &Global) -> anyhow::Result<Machines> {
+    let machines = Machines::find(global).await?;
+    machines.require_complete()?;
+    Ok(machines)
+}
+
+pub(super) async fn rows(mut client: Client) -> anyhow::Result<Rows> {
+    Ok(client.image_list(ImageListRequest {}).await?.into_inner().images.into_iter().flat_map(rows_of).collect())
+}
+
+/// Makes one row for each name of an image.
+fn rows_of(image: Image) -> Rows {
+    let names = if image.names.is_empty() { vec![String::new()] } else { image.names };
+    let pinned = if image.pinned { "yes" } else { "no" };
+    names.into_iter().map(|name| vec![name, image.id.clone(), image.size_bytes.to_string(), pinned.into()]).collect()
+}
+
+async fn import(file: &Path, global: &Global) -> anyhow::Result<Results<Rows>> {
+    let open = async || tokio::fs::File::open(file).await.with_context(|| file.display().to_string());
+    // Report a missing file once, not as a failure of each machine.
+    open().await?;
+    let work = async |_: &str, client: Client| {
+        Ok(send(client, open().await?).await?.into_iter().map(|name| vec![name]).collect())
+    };
+    Ok(targets(global).await?.together(work).await)
+}
+
+async fn send(mut client: Client, mut archive: tokio::fs::File) -> anyhow::Result<Vec<String>> {
+    let (sender, receiver) = mpsc::channel(4);
+    let feeding = async move {
+        loop {
+            let mut bytes = vec![0; machine_api::CHUNK];
+            let n = archive.read(&mut bytes).await?;
+            bytes.truncate(n);
+            // A closed channel means that the RPC has failed; its error has the reason.
+            if n == 0 || sender.send(Data { bytes }).await.is_err() {
+                return Ok::<(), std::io::Error>(());
+            }
+        }
+    };
+    let (fed, response) = tokio::join!(feeding, client.image_import(ReceiverStream::new(receiver)));
+    let names = response?.into_inner().names;
+    fed?;
+    Ok(names)
+}

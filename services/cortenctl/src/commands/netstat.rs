@@ -1,0 +1,31 @@
+//! netstat: TCP and UDP sockets and their processes.
+
+use machine_api::v1::{NetstatRequest, Socket};
+
+use crate::connect::Client;
+use crate::output::{self, Rows};
+use crate::{Global, listing};
+
+#[derive(Debug, clap::Args)]
+pub(crate) struct Netstat {
+    /// Show only sockets that wait for clients
+    #[arg(short, long)]
+    listening: bool,
+    #[command(flatten)]
+    output: output::Output,
+}
+
+pub(super) const HEADING: &[&str] = &["PROTOCOL", "LOCAL", "REMOTE", "STATE", "RECV Q", "SEND Q", "PID", "PROCESS"];
+
+pub(crate) async fn run(args: Netstat, global: &Global) -> anyhow::Result<()> {
+    listing::print(global, args.output, HEADING, async |client| rows(client, args.listening).await).await
+}
+
+pub(super) async fn rows(mut client: Client, listening: bool) -> anyhow::Result<Rows> {
+    let row = |s: Socket| {
+        let pid = if s.pid == 0 { String::new() } else { s.pid.to_string() };
+        let [receive, send] = [s.receive_queue, s.send_queue].map(|bytes| bytes.to_string());
+        vec![s.protocol, s.local, s.remote, s.state, receive, send, pid, s.process]
+    };
+    Ok(client.netstat(NetstatRequest { listening }).await?.into_inner().sockets.into_iter().map(row).collect())
+}

@@ -1,0 +1,90 @@
+//! pcap: captures the packets of a machine's link, for tcpdump or Wireshark.
+
+use std::io::{IsTerminal as _, Write as _};
+use std::net::IpAddr;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use anyhow::{Context as _, ensure};
+use machine_api::v1::{PacketCaptureRequest, PacketProtocol};
+
+use super::create_new_secret;
+use crate::machines::Machines;
+use crate::{Global, output};
+
+#[derive(Debug, clap::Args)]
+pub(crate) struct Pcap {
+    /// Name of the link, as shown by `links`
+    #[arg(short, long, value_name = "NAME")]
+    interface: String,
+    /// Stop after this time, such as 30s or 5m
+    #[arg(long, value_parser = apimachinery::duration::parse)]
+    duration: Option<Duration>,
+    /// Stop after this many packets
+    #[arg(short, long)]
+    count: Option<u64>,
+    /// Keep only packets from or to this IP address
+    #[arg(long, value_name = "ADDR")]
+    host: Option<IpAddr>,
+    /// Keep only packets from or to this port
+    #[arg(long)]
+    port: Option<u16>,
+    /// Keep only packets of this protocol
+    #[arg(long, value_enum)]
+    protocol: Option<Protocol>,
+    /// Path to write to, which must not exist, or `-` for standard output
+    #[arg(short, long, default_value = "-", value_name = "FILE")]
+    output: PathBuf,
+}
+
+#[derive(Debug, Clone, Copy, clap::ValueEnum)]
+enum Protocol {
+    Tcp,
+    Udp,
+    Icmp,
+    Arp,
+}
+
+pub(crate) async fn run(args: Pcap, global: &Global) -> anyhow::Result<()> {
+    let path = Some(&args.output).filter(|path| *path != Path::new("-"));
+    ensure!(path.is_some() || !std::io::stdout().is_terminal(), "a capture is binary: use --output FILE or a pipe");
+    let mut client = Machines::find(global).await?.one().await?;
+    let mut stream = client.packet_capture(request(&args)).await?.into_inner();
+    let name = || args.output.display().to_string();
+    let mut file = path.map(|path| create_new_secret(path)).transpose().with_context(name)?;
+    let mut dropped = 0;
+    while let Some(message) = stream.message().await? {
+        // At once, because an interrupt is the usual end of a capture.
+        if dropped == 0 && message.dropped > 0 {
+            eprintln!("cortenctl: the capture cannot keep up, so it lacks some packets");
+        }
+        dropped = message.dropped;
+        match &mut file {
+            Some(file) => file.write_all(&message.bytes).with_context(name)?,
+            None if output::send(&message.bytes)? => {}
+            None => break,
+        }
+    }
+    if dropped > 0 {
+        eprintln!("cortenctl: at least {dropped} packets of the link were dropped");
+    }
+    Ok(())
+}
+
+fn request(args: &Pcap) -> PacketCaptureRequest {
+    let protocol = match args.protocol {
+        None => PacketProtocol::Unspecified,
+        Some(Protocol::Tcp) => PacketProtocol::Tcp,
+        Some(Protocol::Udp) => PacketProtocol::Udp,
+        Some(Protocol::Icmp) => PacketProtocol::Icmp,
+        Some(Protocol::Arp) => PacketProtocol::Arp,
+    };
+    PacketCaptureRequest {
+        interface: args.interface.clone(),
+        duration_ms: args.duration.map(|duration| duration.as_millis().try_into().unwrap_or(u64::MAX)),
+        count: args.count,
+        host: args.host.map(|host| host.to_string()),
+        port: args.port.map(u32::from),
+        protocol: protocol.into(),
+    }
+}

@@ -1,0 +1,46 @@
+//! Tables with rows from several machines, whose first column is the machine's address.
+
+use crate::Global;
+use crate::connect::{self, Client};
+use crate::machines::{Machines, Results};
+use crate::output::{self, Output, Rows};
+
+/// Prints the rows of all target machines.
+pub(crate) async fn print(
+    global: &Global,
+    output: Output,
+    heading: &[&str],
+    rows: impl AsyncFn(Client) -> anyhow::Result<Rows>,
+) -> anyhow::Result<()> {
+    show(output, heading, Machines::find(global).await?.together(async |_, client| rows(client).await).await)
+}
+
+/// Prints the rows of one machine in maintenance mode.
+pub(crate) async fn print_insecure(
+    global: &Global,
+    output: Output,
+    heading: &[&str],
+    rows: impl AsyncFn(Client) -> anyhow::Result<Rows>,
+) -> anyhow::Result<()> {
+    let rows = rows(connect::insecure(global).await?).await?;
+    show(output, heading, Results(vec![(global.nodes.join(","), Ok(rows))]))
+}
+
+/// Prints the rows of the machines that answered, if any did, and returns an error that lists the others.
+pub(crate) fn show(output: Output, heading: &[&str], results: Results<Rows>) -> anyhow::Result<()> {
+    let (answers, outcome) = results.split();
+    if !answers.is_empty() {
+        let rows = answers.into_iter().flat_map(|(node, rows)| rows.into_iter().map(move |row| of_node(&node, row)));
+        output::print(output, &with_node(heading), &rows.collect::<Rows>())?;
+    }
+    outcome
+}
+
+pub(crate) fn with_node<'a>(heading: &[&'a str]) -> Vec<&'a str> {
+    [&["NODE"], heading].concat()
+}
+
+pub(crate) fn of_node(node: &str, mut row: Vec<String>) -> Vec<String> {
+    row.insert(0, node.to_owned());
+    row
+}

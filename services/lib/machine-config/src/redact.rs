@@ -1,0 +1,71 @@
+//! A configuration without its secrets, to show to others.
+//!
+//! Secrets are recognized by the names of their fields at any depth, which also covers the mappings that are passed on
+//! unread, such as `encryptionConfiguration` and `extraArgs`.
+
+use serde_json::Value;
+
+use crate::document::{Document, to_yaml};
+
+/// The text that stands in for a secret.
+pub const REDACTED: &str = "REDACTED";
+
+/// Endings of the names of secret fields, in lower case.
+const SECRET_ENDINGS: [&str; 5] = ["key", "token", "password", "passphrase", "secret"];
+
+#[derive(Debug)]
+pub struct Redacted {
+    /// One YAML document. Comments and values that later documents override are gone, as they may be secret too.
+    pub text: String,
+    /// The strings that were removed.
+    pub secrets: Vec<String>,
+}
+
+impl Document {
+    #[must_use]
+    pub fn redacted(&self) -> Redacted {
+        let (mut tree, mut secrets) = (self.tree().clone(), Vec::new());
+        redact(&mut tree, false, &mut secrets);
+        Redacted { text: to_yaml(&tree), secrets }
+    }
+}
+
+fn redact(value: &mut Value, is_secret: bool, secrets: &mut Vec<String>) {
+    match value {
+        Value::Object(fields) => {
+            for (name, field) in fields {
+                let name = name.to_lowercase();
+                redact(field, SECRET_ENDINGS.iter().any(|ending| name.ends_with(ending)), secrets);
+            }
+        }
+        Value::Array(items) => items.iter_mut().for_each(|item| redact(item, is_secret, secrets)),
+        Value::String(text) if is_secret => secrets.push(std::mem::replace(text, REDACTED.to_owned())),
+        Value::Number(_) if is_secret => secrets.push(std::mem::replace(value, REDACTED.into()).to_string()),
+        _ => {}
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn secrets_are_removed_and_the_rest_stays() {
+        let registry = |fields| format!("machine: {{registries: {{config: {{r.example: {fields}}}}}}}");
+        for (text, is_listed) in [
+            ("machine: {token: x7351}".to_owned(), true),
+            ("cluster: {etcd: {ca: {key: x7351}}}".to_owned(), true),
+            ("cluster: {apiServer: {encryptionConfiguration: {keys: [{name: a, secret: x7351}]}}}".to_owned(), true),
+            ("cluster: {apiServer: {extraArgs: {some-client-secret: x7351}}}".to_owned(), true),
+            (registry("{auth: {username: u, password: 7351}}"), true),
+            (registry("{auth: {identityToken: x7351}}"), true),
+            (registry("{tls: {clientIdentity: {key: x7351}}}"), true),
+            ("# the old token was x7351\nmachine: {}".to_owned(), false),
+            ("machine: {token: x7351}\n---\nmachine: {token: null}".to_owned(), false),
+        ] {
+            let redacted = Document::read("c", &format!("version: v1\n{text}")).unwrap().redacted();
+            assert!(!redacted.text.contains("7351") && redacted.text.contains("version: v1"), "{}", redacted.text);
+            assert_eq!(redacted.secrets.iter().any(|secret| secret.contains("7351")), is_listed, "{text}");
+        }
+    }
+}

@@ -1,0 +1,41 @@
+//! Tasks that turn changes of the services and of the network into events.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use tokio::sync::{mpsc, watch};
+
+use crate::events::Kind;
+use crate::log_shipping::complete_lines;
+use crate::machine::Machine;
+use crate::{logs, network};
+
+/// PID 1 appends a line for each start and exit of a service: the milliseconds since boot, then the text.
+const SERVICE_EVENTS: &str = "/run/service-events.log";
+
+/// Records the starts and exits of services since boot, including those of an earlier machined.
+pub(crate) async fn services(machine: Arc<Machine>) {
+    let (out, mut chunks) = mpsc::channel(1);
+    tokio::spawn(logs::follow_from(machine.paths.at(SERVICE_EVENTS), 0, out));
+    let mut partial = Vec::new();
+    while let Some(chunk) = chunks.recv().await {
+        let Ok(chunk) = chunk.inspect_err(|error| tracing::warn!("{SERVICE_EVENTS}: {error}")) else { return };
+        for (since_boot, text) in complete_lines(&mut partial, &chunk).iter().filter_map(|line| parse(line)) {
+            machine.events.record_at(since_boot, Kind::Service, text);
+        }
+    }
+}
+
+fn parse(line: &str) -> Option<(Duration, &str)> {
+    let (millis, text) = line.split_once(' ')?;
+    Some((Duration::from_millis(millis.parse().ok()?), text))
+}
+
+/// Records the links with their states and addresses whenever one of them changes.
+pub(crate) async fn network(machine: Arc<Machine>, mut status: watch::Receiver<network::Status>) {
+    let mut last = String::new();
+    while let Ok(now) = status.wait_for(|status| status.links != last).await.map(|status| status.links.clone()) {
+        machine.events.record(Kind::Network, &now);
+        last = now;
+    }
+}

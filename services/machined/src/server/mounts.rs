@@ -1,0 +1,127 @@
+//! Mounts: lists the mounted file systems with their usage.
+//!
+//! Measuring a file system whose server is gone blocks indefinitely, so each is measured on a thread of its own.
+
+use std::collections::BTreeMap;
+use std::io;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use futures_util::future::join_all;
+use linux::mount::Mounted;
+use machine_api::v1::{Mount, MountUsage, MountsResponse};
+use tokio::sync::{Mutex, oneshot};
+use tonic::Status;
+
+const TIMEOUT: Duration = Duration::from_secs(2);
+
+/// Directories below which the kubelet and the runtime mount volumes, root file systems and namespaces.
+const OF_PODS: [&str; 5] =
+    ["/var/lib/kubelet", "/var/lib/containerd", "/run/containerd", "/run/netns", "/var/run/netns"];
+
+type Measurement = oneshot::Receiver<io::Result<MountUsage>>;
+
+/// Measurements that have timed out. A later call waits for the same one, so a dead mount costs only one thread.
+static STUCK: Mutex<BTreeMap<PathBuf, Measurement>> = Mutex::const_new(BTreeMap::new());
+
+pub(super) async fn call(all: bool) -> Result<MountsResponse, Status> {
+    let mounted = linux::mount::mounted().map_err(|error| Status::internal(error.to_string()))?;
+    let mounts = tokio::spawn(describe(select(mounted, all), usage, TIMEOUT)).await;
+    Ok(MountsResponse { mounts: mounts.map_err(|error| Status::internal(error.to_string()))? })
+}
+
+/// Sorts by mount point, and keeps only the topmost mount on each, since the others cannot be measured.
+fn select(mounted: Vec<Mounted>, all: bool) -> Vec<Mounted> {
+    let is_of_pod = |path: &Path| path.parent().is_some_and(|parent| OF_PODS.iter().any(|top| parent.starts_with(top)));
+    let wanted = mounted.into_iter().filter(|mount| all || !is_of_pod(&mount.target));
+    let mut topmost = BTreeMap::new();
+    topmost.extend(wanted.map(|mount| (mount.target.clone(), mount)));
+    topmost.into_values().collect()
+}
+
+async fn describe(mounted: Vec<Mounted>, usage: fn(&Path) -> io::Result<MountUsage>, timeout: Duration) -> Vec<Mount> {
+    let mut stuck = STUCK.lock().await;
+    // A result that has arrived since the last call is out of date.
+    stuck.retain(|_, measurement| matches!(measurement.try_recv(), Err(oneshot::error::TryRecvError::Empty)));
+    let start = |mount: &Mounted| stuck.remove(&mount.target).unwrap_or_else(|| measure(mount.target.clone(), usage));
+    let mut measurements: Vec<Measurement> = mounted.iter().map(start).collect();
+    let results = join_all(measurements.iter_mut().map(|one| tokio::time::timeout(timeout, one))).await;
+    let mut mounts = Vec::new();
+    for ((mount, result), measurement) in mounted.into_iter().zip(results).zip(measurements) {
+        let (usage, error) = match result {
+            Ok(Ok(Ok(usage))) => (Some(usage), String::new()),
+            Ok(Ok(Err(error))) => (None, error.to_string()),
+            Ok(Err(_)) => (None, "cannot start a thread".to_owned()),
+            Err(_) => {
+                stuck.insert(mount.target.clone(), measurement);
+                (None, "not responding".to_owned())
+            }
+        };
+        let mount_point = mount.target.display().to_string();
+        mounts.push(Mount { device: mount.source, mount_point, filesystem: mount.fstype, usage, error });
+    }
+    mounts
+}
+
+fn measure(path: PathBuf, usage: fn(&Path) -> io::Result<MountUsage>) -> Measurement {
+    let (sender, receiver) = oneshot::channel();
+    // Not spawn_blocking: the runtime waits for those threads when it shuts down. A failure drops the sender.
+    let _ = std::thread::Builder::new().spawn(move || sender.send(usage(&path)));
+    receiver
+}
+
+fn usage(path: &Path) -> io::Result<MountUsage> {
+    let stat = nix::sys::statvfs::statvfs(path)?;
+    let bytes = |blocks: u64| blocks.saturating_mul(stat.fragment_size());
+    Ok(MountUsage {
+        size_bytes: bytes(stat.blocks()),
+        used_bytes: bytes(stat.blocks().saturating_sub(stat.blocks_free())),
+        available_bytes: bytes(stat.blocks_available()),
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::atomic::{AtomicUsize, Ordering};
+
+    use super::*;
+
+    fn mounted(target: &str, source: &str) -> Mounted {
+        Mounted { target: target.into(), fstype: "nfs".into(), source: source.into() }
+    }
+
+    #[test]
+    fn mounts_of_pods_and_covered_mounts_are_hidden() {
+        for (target, is_shown) in [
+            ("/", true),
+            ("/var/lib/kubelet", true),
+            ("/var/lib/kubelet-data/x", true),
+            ("/var/lib/kubelet/pods/1/volumes/kubernetes.io~nfs/a", false),
+            ("/run/containerd/io.containerd.runtime.v2.task/k8s.io/1/rootfs", false),
+            ("/run/netns/cni-1", false),
+        ] {
+            let both = vec![mounted(target, "below"), mounted(target, "above")];
+            assert_eq!(select(both.clone(), true), [mounted(target, "above")]);
+            assert_eq!(!select(both, false).is_empty(), is_shown, "{target}");
+        }
+    }
+
+    #[tokio::test]
+    async fn a_dead_mount_blocks_one_thread_and_no_call() {
+        static BLOCKED: AtomicUsize = AtomicUsize::new(0);
+        let hanging = |path: &Path| {
+            if path == Path::new("/dead") {
+                BLOCKED.fetch_add(1, Ordering::Relaxed);
+                let _ = std::sync::Barrier::new(2).wait();
+            }
+            usage(path)
+        };
+        for _ in 0..2 {
+            let both = vec![mounted("/dead", "server:/"), mounted("/", "disk")];
+            let mounts = describe(both, hanging, Duration::from_millis(500)).await;
+            assert_eq!((mounts[0].usage, mounts[0].error.as_str()), (None, "not responding"));
+            assert!(mounts[1].usage.is_some(), "{mounts:?}");
+        }
+        assert_eq!(BLOCKED.load(Ordering::Relaxed), 1);
+    }
+}

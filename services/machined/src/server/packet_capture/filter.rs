@@ -1,0 +1,199 @@
+//! Reads the addresses, protocol and ports of a packet, and matches them against a capture's conditions. Pure.
+
+use std::net::{IpAddr, SocketAddr};
+
+use machine_api::v1::{PacketCaptureRequest, PacketProtocol};
+use tonic::Status;
+
+/// The first header of a link's packets, with its number in pcap files.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum LinkType {
+    Ethernet = 1,
+    Ip = 101,
+}
+
+#[derive(Debug, Default)]
+pub(super) struct Filter {
+    host: Option<IpAddr>,
+    port: Option<u16>,
+    protocol: PacketProtocol,
+}
+
+impl Filter {
+    pub(super) fn new(request: &PacketCaptureRequest) -> Result<Self, Status> {
+        let invalid = |field: &str, kind: &str| Status::invalid_argument(format!("{field} is not {kind}"));
+        Ok(Self {
+            host: request.host.as_deref().map(str::parse).transpose().map_err(|_| invalid("host", "an IP address"))?,
+            port: request.port.map(u16::try_from).transpose().map_err(|_| invalid("port", "a port number"))?,
+            protocol: request.protocol.try_into().map_err(|_| invalid("protocol", "known"))?,
+        })
+    }
+
+    pub(super) fn matches(&self, packet: &Summary) -> bool {
+        self.host.is_none_or(|host| packet.hosts.is_some_and(|hosts| hosts.contains(&host)))
+            && self.port.is_none_or(|port| packet.ports.is_some_and(|ports| ports.contains(&port)))
+            && [PacketProtocol::Unspecified, packet.protocol].contains(&self.protocol)
+    }
+}
+
+/// The fields of a packet that conditions refer to. Pairs are source and destination.
+#[derive(Debug, Default)]
+pub(super) struct Summary {
+    protocol: PacketProtocol,
+    hosts: Option<[IpAddr; 2]>,
+    ports: Option<[u16; 2]>,
+}
+
+impl Summary {
+    /// Summarizes a packet. One that is malformed or of another protocol meets no condition.
+    pub(super) fn of(link_type: LinkType, packet: &[u8]) -> Self {
+        let summary = match link_type {
+            LinkType::Ethernet => ethernet(packet),
+            LinkType::Ip => ip(packet),
+        };
+        summary.unwrap_or_default()
+    }
+
+    /// Returns true for a TCP segment from or to this endpoint.
+    pub(super) fn is_tcp_of(&self, endpoint: SocketAddr) -> bool {
+        let (PacketProtocol::Tcp, Some(hosts), Some(ports)) = (self.protocol, self.hosts, self.ports) else {
+            return false;
+        };
+        hosts.into_iter().zip(ports).any(|end| end == (endpoint.ip(), endpoint.port()))
+    }
+}
+
+fn ethernet(frame: &[u8]) -> Option<Summary> {
+    let mut rest = frame.get(12..)?;
+    loop {
+        let payload = rest.get(2..)?;
+        match number(rest, 0)? {
+            // VLAN tags of 802.1Q and 802.1ad.
+            0x8100 | 0x88a8 => rest = payload.get(2..)?,
+            0x0800 | 0x86dd => return ip(payload),
+            0x0806 => {
+                let hosts = [address::<4>(payload, 14)?, address::<4>(payload, 24)?];
+                return Some(Summary { protocol: PacketProtocol::Arp, hosts: Some(hosts), ports: None });
+            }
+            _ => return None,
+        }
+    }
+}
+
+fn ip(packet: &[u8]) -> Option<Summary> {
+    match packet.first()? >> 4 {
+        4 => {
+            let is_first_fragment = number(packet, 6)? & 0x1fff == 0;
+            let payload = packet.get(usize::from(packet[0] & 0xf) * 4..).filter(|_| is_first_fragment);
+            Some(transport([address::<4>(packet, 12)?, address::<4>(packet, 16)?], packet[9], payload))
+        }
+        6 => ipv6(packet),
+        _ => None,
+    }
+}
+
+fn ipv6(packet: &[u8]) -> Option<Summary> {
+    let hosts = [address::<16>(packet, 8)?, address::<16>(packet, 24)?];
+    let (mut next, mut rest) = (packet[6], &packet[40..]);
+    loop {
+        let length = match next {
+            // Hop-by-hop options, routing and destination options.
+            0 | 43 | 60 => (usize::from(*rest.get(1)?) + 1) * 8,
+            // A fragment header. Only the first fragment has ports.
+            44 if number(rest, 2)? >> 3 == 0 => 8,
+            44 => return Some(transport(hosts, rest[0], None)),
+            _ => return Some(transport(hosts, next, Some(rest))),
+        };
+        (next, rest) = (rest[0], rest.get(length..)?);
+    }
+}
+
+fn transport(hosts: [IpAddr; 2], protocol: u8, header: Option<&[u8]>) -> Summary {
+    let ports = header.and_then(|header| Some([number(header, 0)?, number(header, 2)?]));
+    let (protocol, ports) = match protocol {
+        6 => (PacketProtocol::Tcp, ports),
+        17 => (PacketProtocol::Udp, ports),
+        1 | 58 => (PacketProtocol::Icmp, None),
+        // SCTP has its ports in the same place.
+        132 => (PacketProtocol::Unspecified, ports),
+        _ => (PacketProtocol::Unspecified, None),
+    };
+    Summary { protocol, hosts: Some(hosts), ports }
+}
+
+fn number(bytes: &[u8], offset: usize) -> Option<u16> {
+    Some(u16::from_be_bytes(*bytes.get(offset..)?.first_chunk()?))
+}
+
+fn address<const N: usize>(bytes: &[u8], offset: usize) -> Option<IpAddr>
+where
+    IpAddr: From<[u8; N]>,
+{
+    Some(IpAddr::from(*bytes.get(offset..)?.first_chunk::<N>()?))
+}
+
+#[cfg(test)]
+mod tests {
+    use PacketProtocol::{Arp, Icmp, Tcp, Udp, Unspecified};
+
+    use super::*;
+
+    /// Source port 1000 and destination port 53.
+    const PORTS: [u8; 4] = [3, 232, 0, 53];
+
+    fn frame(types: &[u8], payload: &[u8]) -> Vec<u8> {
+        [&[0; 12], types, payload].concat()
+    }
+
+    /// Builds a packet from 10.0.0.1 to 10.0.0.2, with one word of options.
+    fn v4(protocol: u8, offset: u8) -> Vec<u8> {
+        [&[0x46, 0, 0, 0, 0, 0, 0x40, offset, 64, protocol, 0, 0, 10, 0, 0, 1, 10, 0, 0, 2, 1, 1, 1, 0][..], &PORTS]
+            .concat()
+    }
+
+    /// Builds a packet from ::1 to ::2.
+    fn v6(next: u8, extensions: &[u8]) -> Vec<u8> {
+        [&[0x60, 0, 0, 0, 0, 0, next, 64][..], &1u128.to_be_bytes(), &2u128.to_be_bytes(), extensions, &PORTS].concat()
+    }
+
+    #[test]
+    fn conditions_match_either_end_of_any_packet() {
+        let arp = [&[0; 14][..], &[10, 0, 0, 1], &[0; 6], &[10, 0, 0, 2]].concat();
+        for (packet, protocol, host, has_ports) in [
+            (frame(&[8, 0], &v4(6, 0)), Tcp, "10.0.0.1", true),
+            (frame(&[0x88, 0xa8, 0, 7, 0x81, 0, 0, 8, 8, 0], &v4(17, 0)), Udp, "10.0.0.2", true),
+            (frame(&[8, 0], &v4(17, 9)), Udp, "10.0.0.2", false),
+            (frame(&[8, 0], &v4(1, 0)), Icmp, "10.0.0.1", false),
+            (frame(&[8, 6], &arp), Arp, "10.0.0.2", false),
+            (frame(&[0x86, 0xdd], &v6(6, &[])), Tcp, "::1", true),
+            (frame(&[0x86, 0xdd], &v6(0, &[58, 0, 0, 0, 0, 0, 0, 0])), Icmp, "::2", false),
+            (frame(&[0x86, 0xdd], &v6(44, &[17, 0, 0, 1, 0, 0, 0, 0])), Udp, "::2", true),
+            (frame(&[0x86, 0xdd], &v6(44, &[17, 0, 0, 8, 0, 0, 0, 0])), Udp, "::2", false),
+        ] {
+            let summary = Summary::of(LinkType::Ethernet, &packet);
+            let matches =
+                |host: &str, port, protocol| Filter { host: host.parse().ok(), port, protocol }.matches(&summary);
+            assert!(matches("", None, Unspecified) && matches(host, None, protocol), "{summary:?}");
+            assert_eq!([1000, 53, 54].map(|port| matches(host, Some(port), protocol)), [has_ports, has_ports, false]);
+            assert!(
+                !matches("10.0.0.3", None, protocol) && !matches(host, None, if protocol == Tcp { Udp } else { Tcp })
+            );
+            for length in 0..packet.len() {
+                assert!(Filter::default().matches(&Summary::of(LinkType::Ethernet, &packet[..length])));
+            }
+        }
+    }
+
+    #[test]
+    fn a_connection_is_recognized_by_address_and_port_together() {
+        for (protocol, endpoint, expected) in [
+            (6, "10.0.0.1:1000", true),
+            (6, "10.0.0.2:53", true),
+            (6, "10.0.0.1:53", false),
+            (17, "10.0.0.2:53", false),
+        ] {
+            let summary = Summary::of(LinkType::Ip, &v4(protocol, 0));
+            assert_eq!(summary.is_tcp_of(endpoint.parse().unwrap()), expected, "{endpoint}");
+        }
+    }
+}
