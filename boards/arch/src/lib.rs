@@ -39,6 +39,8 @@ pub struct Efi {
     pub loader_source: &'static str,
     /// Path of systemd-stub, the start of a unified kernel image, in its package.
     pub stub: &'static str,
+    /// Path of the empty addon, which carries kernel arguments, in the same package.
+    pub addon_stub: &'static str,
 }
 
 /// The emulated machine of test clusters.
@@ -81,6 +83,7 @@ const X86_64: Arch = Arch {
         loader: "EFI/BOOT/BOOTX64.EFI",
         loader_source: "usr/lib/systemd/boot/efi/systemd-bootx64.efi",
         stub: "usr/lib/systemd/boot/efi/linuxx64.efi.stub",
+        addon_stub: "usr/lib/systemd/boot/efi/addonx64.efi.stub",
     },
     qemu: Qemu {
         program: Program { name: "qemu-system-x86_64", package: "qemu-system-x86" },
@@ -110,6 +113,7 @@ const ARM64: Arch = Arch {
         loader: "EFI/BOOT/BOOTAA64.EFI",
         loader_source: "usr/lib/systemd/boot/efi/systemd-bootaa64.efi",
         stub: "usr/lib/systemd/boot/efi/linuxaa64.efi.stub",
+        addon_stub: "usr/lib/systemd/boot/efi/addonaa64.efi.stub",
     },
     qemu: Qemu {
         program: Program { name: "qemu-system-aarch64", package: "qemu-system-arm" },

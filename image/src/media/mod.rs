@@ -18,12 +18,8 @@ pub const UKI_NAME: &str = "corten.efi";
 /// Files in `pxe/`: the UKI for the firmware's own PXE or HTTP boot, and a script with its two files for iPXE.
 const PXE_FILES: [&str; 4] = [UKI_NAME, "boot.ipxe", "vmlinuz", "initramfs.cpio"];
 
-const TOOLS: &[Tool] = &[
-    Tool::new("objcopy", "binutils"),
-    Tool::new("mkfs.vfat", "dosfstools"),
-    Tool::new("mcopy", "mtools"),
-    Tool::new("xorriso", "xorriso"),
-];
+const TOOLS: &[Tool] =
+    &[Tool::new("mkfs.vfat", "dosfstools"), Tool::new("mcopy", "mtools"), Tool::new("xorriso", "xorriso")];
 
 /// FAT has no dates before 1980.
 const FAT_EPOCH: i64 = 315_532_800;
@@ -62,7 +58,7 @@ pub fn build(built: &Built) -> Result<Media> {
     let work = beside("work");
     tree::remove(&work)?;
     std::fs::create_dir_all(&work)?;
-    uki::write(built, &work, &media.uki)?;
+    uki::write(built, &media.uki)?;
     let esp = esp_files(built, &media.uki);
     raw(&esp, &work, &media.raw)?;
     iso(&esp, &work, &media.iso)?;

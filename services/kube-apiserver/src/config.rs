@@ -1,6 +1,7 @@
 //! Command-line flags, named as upstream's. Unsupported flags and values are rejected.
 
 use clap::Parser;
+use feature_gates::FeatureGates;
 use std::net::{IpAddr, SocketAddr};
 use std::path::PathBuf;
 
@@ -135,6 +136,9 @@ pub struct Config {
     /// Minimum duration in seconds of a watch that sets no timeout.
     #[arg(long, default_value_t = 1800)]
     pub min_request_timeout: u64,
+    /// Comma-separated Name=true|false pairs. A state that is not implemented is rejected.
+    #[arg(long)]
+    pub feature_gates: Vec<FeatureGates>,
 }
 
 #[derive(clap::ValueEnum, Clone, Copy, Debug, PartialEq, Eq)]

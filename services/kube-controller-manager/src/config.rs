@@ -36,6 +36,9 @@ pub struct Config {
     /// Ignored; accepted for compatibility. The API server allocates Service IPs
     #[arg(long)]
     pub service_cluster_ip_range: Option<String>,
+    /// Comma-separated Name=true|false pairs. A state that is not implemented is rejected
+    #[arg(long)]
+    pub feature_gates: Vec<feature_gates::FeatureGates>,
     /// IP address on which to serve health checks and metrics
     #[arg(long, default_value = "127.0.0.1")]
     pub bind_address: IpAddr,

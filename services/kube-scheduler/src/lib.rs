@@ -83,6 +83,9 @@ struct Flags {
     /// File with the certificate authorities of clients
     #[arg(long)]
     client_ca_file: Option<PathBuf>,
+    /// Comma-separated Name=true|false pairs. A state that is not implemented is rejected
+    #[arg(long)]
+    feature_gates: Vec<feature_gates::FeatureGates>,
 }
 
 /// Runs the scheduler until shutdown.
@@ -95,6 +98,7 @@ pub fn run(args: Vec<String>, shutdown: Shutdown) -> daemon::Running {
 
 async fn run_process(args: Vec<String>, shutdown: Shutdown) -> daemon::Outcome {
     let flags = Flags::try_parse_from(args)?;
+    tracing::debug!(gates = ?flags.feature_gates, "no feature gate switches the scheduler");
     let config = config::read(flags.config.as_deref())?;
     let kubeconfig = flags.kubeconfig.as_ref().or(config.client_connection.kubeconfig.as_ref());
     let client = Client::from_kubeconfig(kubeconfig.ok_or("--kubeconfig or clientConnection.kubeconfig is needed")?)?;

@@ -6,8 +6,11 @@ use std::time::Duration;
 use daemon::backoff::Backoff;
 
 const SECOND: i64 = 1_000_000_000;
-pub const INITIAL_DELAY: i64 = 10 * SECOND;
-pub const MAX_DELAY: i64 = 300 * SECOND;
+const INITIAL_DELAY: i64 = 10 * SECOND;
+const MAX_DELAY: i64 = 300 * SECOND;
+/// The first and the longest delay.
+pub const DEFAULT_DELAYS: [Duration; 2] =
+    [Duration::from_nanos(INITIAL_DELAY.unsigned_abs()), Duration::from_nanos(MAX_DELAY.unsigned_abs())];
 
 #[derive(Clone, Copy, Debug)]
 struct Entry {
@@ -24,16 +27,14 @@ pub struct Backoffs {
 
 impl Default for Backoffs {
     fn default() -> Self {
-        Backoffs::with_max(MAX_DELAY)
+        Backoffs::new(DEFAULT_DELAYS)
     }
 }
 
 impl Backoffs {
-    /// Caps the delay at `limit` nanoseconds (at least one).
-    pub fn with_max(limit: i64) -> Self {
-        let [first, limit] =
-            [INITIAL_DELAY.min(limit), limit].map(|nanos| Duration::from_nanos(nanos.max(1).unsigned_abs()));
-        Backoffs { entries: HashMap::new(), backoff: Backoff::new(first, limit) }
+    /// Starts at the first delay and doubles it up to the limit, which also caps the first.
+    pub fn new([first, limit]: [Duration; 2]) -> Self {
+        Backoffs { entries: HashMap::new(), backoff: Backoff::new(first.min(limit), limit) }
     }
 
     /// Adds no jitter, because the delay is shown to users.
@@ -95,7 +96,7 @@ mod tests {
 
     #[test]
     fn max_backoff_is_configurable() {
-        let mut backoffs = Backoffs::with_max(15 * SECOND);
+        let mut backoffs = Backoffs::new([10, 15].map(Duration::from_secs));
         let mut backoff = Vec::new();
         for _ in 0..3 {
             backoffs.next("c", 0, 0);

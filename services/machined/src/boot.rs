@@ -23,7 +23,7 @@ use crate::machine::Machine;
 use crate::network::{Desired, Network};
 use crate::server::{self, Api};
 use crate::{
-    api_proxy, args, config, converge, disks, event_sources, files, images, kernel, log_shipping, runtime_gc, sources,
+    api_proxy, args, config, converge, disks, event_sources, files, images, kernel, kernel_args, log_shipping, runtime_gc, sources,
     time, tokens, watchdog,
 };
 
@@ -140,6 +140,7 @@ async fn configured(
     let is_clock_plausible = time::raise_to_floor(&machine, &config);
     let mut tasks = subsystems(&machine, &updates);
     kernel::load_modules(&machine, &config).await;
+    tasks.spawn(disks::user_volumes::start(machine.clone(), updates.clone()).await);
     let trial = config::interrupted_trial(&machine.paths);
     if trial.is_some() {
         machine.console_warn("machined restarted during a trial: reverting the configuration");
@@ -156,6 +157,7 @@ async fn configured(
     }
     let running = converge::start(&machine, config, node, trial.as_deref()).await?;
     config::end_trial(&machine.paths)?;
+    tasks.spawn(kernel_args::at_boot(machine.clone(), running.config.clone()));
     let (converged, running) = watch::channel(Arc::new(running));
     tasks.spawn(converge::run(machine.clone(), network, updates.clone(), converged));
     serve(machine.clone(), Applier::new(machine, checked, desired, running), updates, shutdown).await

@@ -75,6 +75,7 @@ pub(crate) async fn store_first(machine: &Arc<Machine>, checked: &Checked) -> Re
 
 /// Like [`store_first`], but a stored configuration wins: its disk may have appeared since the boot.
 pub(crate) async fn adopt(machine: &Arc<Machine>, found: Checked) -> Result<Checked, ConfigError> {
+    disks::check_addon(machine, &found.config.machine.settings.kernel.args)?;
     disks::ensure(machine, found.config.machine.install.clone().map(disks::unattended)).await?;
     let stored = load(&machine.paths)?;
     if stored.is_none() {

@@ -25,6 +25,7 @@ mod init;
 mod inotify;
 mod join;
 mod kernel;
+mod kernel_args;
 mod kubeconfig;
 mod log_shipping;
 mod logs;

@@ -27,7 +27,7 @@ const ROUNDS: usize = 100;
 /// A size above the server's compression threshold.
 const LARGE: usize = 200_000;
 
-pub async fn run(stack: Stack) -> Result<()> {
+pub async fn run(mut stack: Stack) -> Result<()> {
     let server = Server { address: stack.api_address(), tls: stack.tls_of("root", &["system:masters"])? };
     let mut session = server.open().await?;
     for name in ["a", "b", "c", "d"] {
@@ -39,7 +39,8 @@ pub async fn run(stack: Stack) -> Result<()> {
     check_gzip(&mut session).await.context("compressed response")?;
     let writers = (0..WRITERS).map(|writer| read_your_writes(&server, writer));
     futures_util::future::try_join_all(writers).await.context("read-your-writes")?;
-    Ok(())
+    drop(session);
+    check_gzip_switched_off(&mut stack, &server).await.context("APIResponseCompression=false")
 }
 
 /// Lists are read-your-writes consistent under concurrent writes.
@@ -146,6 +147,18 @@ async fn check_gzip(session: &mut Session) -> Result<()> {
         "{length:?} of {}",
         plain.body.len()
     );
+    Ok(())
+}
+
+async fn check_gzip_switched_off(stack: &mut Stack, server: &Server) -> Result<()> {
+    tokio::task::block_in_place(|| stack.stop_api())?;
+    stack.api_arguments().push("--feature-gates=APIResponseCompression=false".to_owned());
+    stack.run_api().await?;
+    let mut session = server.open().await?;
+    for path in [CONFIGMAPS.to_owned(), format!("{CONFIGMAPS}/large")] {
+        let reply = session.request_with(Method::GET, &path, &[("accept-encoding", "gzip")], Bytes::new()).await?;
+        ensure!(reply.body.len() > LARGE && !reply.headers.contains_key("content-encoding"), "{path} is compressed");
+    }
     Ok(())
 }
 

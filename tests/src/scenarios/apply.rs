@@ -173,12 +173,12 @@ fn segment(node: &Context) -> PathBuf {
     node.cluster.folder.join("segment.ns")
 }
 
-fn contains(text: &str, part: &str) -> Result<()> {
+pub fn contains(text: &str, part: &str) -> Result<()> {
     ensure!(text.contains(part), "expected {part:?} in {text:?}");
     Ok(())
 }
 
-fn refused(result: Result<String>, reason: &str) -> Result<()> {
+pub fn refused(result: Result<String>, reason: &str) -> Result<()> {
     match result {
         Ok(answer) => bail!("expected {reason:?}, but cortenctl says {answer:?}"),
         Err(error) => contains(&format!("{error:#}"), reason),

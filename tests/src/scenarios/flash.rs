@@ -74,7 +74,7 @@ fn reboot(machine: &Context) -> Result<()> {
 }
 
 /// QEMU flushes all disks when it exits, so any write to them becomes visible.
-fn switch_off(machine: &Context) -> Result<()> {
+pub fn switch_off(machine: &Context) -> Result<()> {
     Qemu::press_power_button(&machine.cluster, machine.node())?;
     let off = machine.eventually("a machine that is off", || {
         ensure!(!machine.driver().is_on(&machine.cluster, machine.node()), "it is on");
@@ -83,6 +83,6 @@ fn switch_off(machine: &Context) -> Result<()> {
     off.map(drop)
 }
 
-fn node_status(machine: &Context, field: &str) -> Result<String> {
+pub fn node_status(machine: &Context, field: &str) -> Result<String> {
     machine.kubectl(&format!("get node {} --request-timeout=10s -o jsonpath={{.status.{field}}}", machine.node().name))
 }

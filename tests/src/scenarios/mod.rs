@@ -50,6 +50,7 @@ mod storage;
 mod streams;
 mod switch;
 mod upstream_control_plane;
+mod volumes;
 mod workload;
 
 pub struct Scenario {
@@ -121,6 +122,7 @@ pub const SCENARIOS: &[Scenario] = &[
     qemu_only("nfs", "a node in namespaces has its host's kernel, which may have no NFS client", nfs::run),
     own_machine("media", "a node in namespaces has no firmware", media::run),
     own_machine("flash", NO_DISKS, flash::run),
+    own_machine("volumes", NO_DISKS, volumes::run),
     own_machine("install", NO_DISKS, install::from_iso),
     own_machine("network_install", NO_DISKS, install::from_network),
     own_machine("usb_install", NO_DISKS, install::from_stick),

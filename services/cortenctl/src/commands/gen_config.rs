@@ -6,7 +6,7 @@ use anyhow::{Context as _, bail};
 use machine_config::{Authority, Document, NewCluster, Secrets};
 use pki::{Ca, IssueRequest};
 
-use super::write_secret;
+use super::{gen_addon, write_secret};
 use crate::{context, documents, output};
 
 #[derive(Debug, clap::Subcommand)]
@@ -17,6 +17,8 @@ pub(crate) enum Gen {
     Secrets(SecretsFile),
     /// Print the JSON Schema of the machine configuration
     Schema,
+    /// Generate the unsigned addon with the kernel arguments of a configuration, to sign it for Secure Boot
+    Addon(gen_addon::Addon),
 }
 
 #[derive(Debug, clap::Args)]
@@ -81,6 +83,7 @@ pub(crate) fn run(command: Gen) -> anyhow::Result<()> {
     match command {
         Gen::Config(args) => config(&args),
         Gen::Secrets(args) => secrets_file(&args),
+        Gen::Addon(args) => gen_addon::run(&args),
         Gen::Schema => output::text(&format!("{:#}\n", machine_config::json_schema())),
     }
 }

@@ -6,6 +6,7 @@ pub(crate) mod completion;
 pub(crate) mod disks;
 pub(crate) mod dmesg;
 pub(crate) mod events;
+mod gen_addon;
 pub(crate) mod gen_config;
 pub(crate) mod get;
 pub(crate) mod images;

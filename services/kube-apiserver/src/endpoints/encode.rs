@@ -126,7 +126,7 @@ fn send(call: &Call, status: u16, media_type: &'static str, body: impl Into<Byte
     if let Some(record) = &call.audit {
         record.set_response_object(&body);
     }
-    let compressed = (body.len() > GZIP_THRESHOLD && accepts_gzip(call)).then(|| gzip(&body)).flatten();
+    let compressed = (body.len() > GZIP_THRESHOLD && may_compress(call)).then(|| gzip(&body)).flatten();
     match compressed {
         Some(compressed) => mark_gzipped(respond::with_type(status, media_type, full(compressed))),
         None => respond::with_type(status, media_type, full(body)),
@@ -142,6 +142,10 @@ fn mark_gzipped(mut response: Response) -> Response {
 
 pub fn accepts_gzip(call: &Call) -> bool {
     call.header(ACCEPT_ENCODING).is_some_and(|list| list.split(',').any(is_gzip))
+}
+
+fn may_compress(call: &Call) -> bool {
+    accepts_gzip(call) && feature_gates::API_RESPONSE_COMPRESSION.is_on(&call.state.config.feature_gates)
 }
 
 fn is_gzip(clause: &str) -> bool {
@@ -182,7 +186,7 @@ fn send_list(call: &Call, text: ListEncoder) -> Response {
     if text.size() <= GZIP_THRESHOLD || call.audit.as_ref().is_some_and(|record| record.logs_response_body()) {
         return send(call, 200, JSON, text.into_vec());
     }
-    if accepts_gzip(call) {
+    if may_compress(call) {
         let chunks = GzipListEncoder::new(text).map(|chunk| chunk.map_err(StreamError::from));
         mark_gzipped(respond::with_type(200, JSON, stream(futures_util::stream::iter(chunks))))
     } else {

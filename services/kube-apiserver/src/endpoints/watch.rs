@@ -68,6 +68,12 @@ impl Options {
                     "resourceVersionMatch is forbidden for watch unless sendInitialEvents is provided",
                 ));
             }
+            Some(_) if !feature_gates::WATCH_LIST.is_on(&call.state.config.feature_gates) => {
+                return reject(FieldError::forbidden(
+                    "sendInitialEvents",
+                    "sendInitialEvents is forbidden for watch unless the WatchList feature gate is enabled",
+                ));
+            }
             Some(_) if matching != "NotOlderThan" => {
                 return reject(FieldError::forbidden(
                     "resourceVersionMatch",

@@ -10,8 +10,10 @@ mod validation;
 
 use std::net::IpAddr;
 use std::path::{Path, PathBuf};
+use std::time::Duration;
 
 use clap::Parser;
+use feature_gates::FeatureGates;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
@@ -68,6 +70,9 @@ pub struct Flags {
     /// Taints to add when registering the node, as comma-separated `key=value:effect` entries.
     #[arg(long, value_delimiter = ',')]
     pub register_with_taints: Vec<String>,
+    /// Comma-separated Name=true|false pairs. They override featureGates in the config file.
+    #[arg(long)]
+    pub feature_gates: Vec<FeatureGates>,
 }
 
 /// The kubelet.config.k8s.io/v1beta1 configuration. [`Fixed`] holds the fields with one supported value and [`Tuning`]
@@ -151,6 +156,7 @@ pub struct KubeletConfiguration {
     pub allowed_unsafe_sysctls: Vec<String>,
     pub shutdown_grace_period: GoDuration,
     pub shutdown_grace_period_critical_pods: GoDuration,
+    pub feature_gates: FeatureGates,
     #[serde(flatten)]
     pub options: PolicyOptions,
     #[serde(flatten)]
@@ -326,6 +332,7 @@ impl Default for KubeletConfiguration {
             allowed_unsafe_sysctls: Vec::new(),
             shutdown_grace_period: GoDuration::seconds(0),
             shutdown_grace_period_critical_pods: GoDuration::seconds(0),
+            feature_gates: FeatureGates::default(),
             options: PolicyOptions::default(),
             fixed: Fixed::default(),
             tuning: Tuning::default(),
@@ -375,12 +382,20 @@ impl KubeletConfiguration {
 
     /// Applies the flags that take precedence over the file.
     pub fn override_by(&mut self, flags: &Flags) -> Result<(), FlagError> {
+        flags.feature_gates.iter().for_each(|gates| self.feature_gates.merge(gates));
         let Some(text) = &flags.eviction_hard else { return Ok(()) };
         let pair = |part: &str| part.split_once('<').map(|(signal, value)| (signal.to_owned(), value.to_owned()));
         let invalid = || FlagError::EvictionSyntax { value: text.to_owned() };
         let pairs: Option<Map> = text.split(',').filter(|part| !part.is_empty()).map(pair).collect();
         self.eviction_hard = Some(pairs.ok_or_else(invalid)?);
         validation::check(self).map_err(FlagError::EvictionValue)
+    }
+
+    /// Returns the first and the longest delay before a container restarts.
+    pub fn restart_delays(&self) -> [Duration; 2] {
+        let is_reduced = feature_gates::REDUCE_DEFAULT_CRASH_LOOP_BACK_OFF_DECAY.is_on([&self.feature_gates]);
+        let [first, longest] = if is_reduced { REDUCED_RESTART_DELAYS } else { crate::backoff::DEFAULT_DELAYS };
+        [first, self.options.crash_loop_back_off.max_container_restart_period.map_or(longest, |period| period.0)]
     }
 
     /// Returns the maximum number of concurrent image pulls.
@@ -407,6 +422,9 @@ impl Flags {
         self.cert_dir.clone().unwrap_or_else(|| self.root_dir.join("pki"))
     }
 }
+
+/// The first and the longest restart delay of KEP-4603.
+const REDUCED_RESTART_DELAYS: [Duration; 2] = [Duration::from_secs(1), Duration::from_secs(60)];
 
 /// Stands in for "unlimited" as a semaphore size.
 const PULLS_MAX: usize = 1000;
@@ -472,6 +490,8 @@ mod tests {
             ("topologyManagerPolicy: strict", "topologyManagerPolicy"),
             ("topologyManagerPolicyOptions: {max-allowable-numa-nodes: '4'}", "max-allowable-numa-nodes"),
             ("memorySwap: {swapBehavior: Always}", "memorySwap.swapBehavior"),
+            ("featureGates: {Fast: true}", "featureGates: unrecognized feature gate: Fast"),
+            ("featureGates: {MemoryQoS: true}", "cannot set feature gate MemoryQoS"),
             ("readOnlyPort: 10255", "readOnlyPort"),
             ("cgroupRoot: /pods", "cgroupRoot"),
             ("imagePullCredentialsVerificationPolicy: Sometimes", "imagePullCredentialsVerificationPolicy"),
@@ -521,6 +541,22 @@ mod tests {
         assert_eq!((map["nodefs.available"].as_str(), map.len()), ("1Gi", 2));
         assert!(flag("nodefs.available=1Gi").unwrap_err().to_string().starts_with("--eviction-hard"));
         assert!(flag("disk<1Gi").unwrap_err().to_string().contains("disk"));
+    }
+
+    #[test]
+    fn a_gate_shortens_restart_delays_and_the_flag_overrides_the_file() {
+        let gate = "featureGates: {ReduceDefaultCrashLoopBackOffDecay: true}\n";
+        for (file, flag, want) in [
+            (String::new(), "", [10, 300]),
+            (gate.to_owned(), "NodeSwap=true", [1, 60]),
+            (gate.to_owned(), "ReduceDefaultCrashLoopBackOffDecay=false", [10, 300]),
+            (format!("{gate}crashLoopBackOff: {{maxContainerRestartPeriod: 100s}}\n"), "", [1, 100]),
+        ] {
+            let mut config = KubeletConfiguration::parse(&format!("{HEAD}{file}")).unwrap();
+            let flags = Flags::try_parse_from(["kubelet", "--kubeconfig=/k", &format!("--feature-gates={flag}")]);
+            config.override_by(&flags.unwrap()).unwrap();
+            assert_eq!(config.restart_delays().map(|delay| delay.as_secs()), want, "{file} {flag}");
+        }
     }
 
     #[test]

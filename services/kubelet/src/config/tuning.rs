@@ -1,5 +1,5 @@
-//! KubeletConfiguration fields for mechanisms this kubelet lacks: polling, iptables chains, client-side rate limits and
-//! feature gates. They are accepted so that stock files load, and logged when set.
+//! KubeletConfiguration fields for mechanisms this kubelet lacks: polling, iptables chains and client-side rate limits.
+//! They are accepted so that stock files load, and logged when set.
 
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
@@ -55,7 +55,6 @@ tuning! {
     event_record_qps = "eventRecordQPS",
     pod_cidr = "podCIDR",
     memory_throttling_factor = "memoryThrottlingFactor",
-    feature_gates = "featureGates",
     logging = "logging",
 }
 

@@ -75,12 +75,11 @@ pub struct SyncResult {
 impl PodSync {
     pub fn new(shared: Arc<Shared>, wake: Wake, kill_pod: KillPod) -> Self {
         let probes = Probes::new(Arc::clone(&shared), wake);
-        let longest = shared.config.options.crash_loop_back_off.max_container_restart_period;
-        let longest = longest.and_then(|p| i64::try_from(p.0.as_nanos()).ok()).unwrap_or(crate::backoff::MAX_DELAY);
+        let backoffs = Backoffs::new(shared.config.restart_delays());
         PodSync {
             shared,
             probes,
-            backoffs: Backoffs::with_max(longest),
+            backoffs,
             waiting: HashMap::new(),
             messages: HashMap::new(),
             mounted: None,

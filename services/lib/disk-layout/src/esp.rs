@@ -19,6 +19,12 @@ pub const SLOT_A: &str = "EFI/Linux/corten-a.efi";
 /// The other slot. While it is on trial, its name has a boot counter: `corten-b+3.efi`.
 pub const SLOT_B: &str = "EFI/Linux/corten-b.efi";
 
+/// The addon with the configured kernel arguments. systemd-stub reads this directory whichever slot has started.
+pub const ADDON: &str = "loader/addons/corten.addon.efi";
+
+/// Absolute path of systemd's empty addon in the root file system, from which [`ADDON`] is made.
+pub const ADDON_STUB: &str = "/usr/share/corten/addon.efi.stub";
+
 /// Volume ID of the ISO image.
 pub const ISO_LABEL: &str = "CORTEN";
 

@@ -14,6 +14,11 @@ pub const ESP: Guid = Guid(0xc12a7328_f81f_11d2_ba4b_00a0c93ec93b);
 pub const STATE: Guid = Guid(0x6f1d3c52_8a47_4be0_9d35_c07e5a1b7e01);
 /// Partition type of DATA, which is mounted on /var.
 pub const DATA: Guid = Guid(0x6f1d3c52_8a47_4be0_9d35_c07e5a1b7e02);
+/// Partition type of a user volume, which has a disk of its own.
+pub const VOLUME: Guid = Guid(0x6f1d3c52_8a47_4be0_9d35_c07e5a1b7e03);
+
+/// Precedes the name of a user volume in the name of its partition.
+const VOLUME_PREFIX: &str = "u-";
 
 const ESP_BYTES: u64 = 1024 * MIB;
 const STATE_BYTES: u64 = 64 * MIB;
@@ -42,6 +47,20 @@ impl Table {
         }
         table.grow();
         table
+    }
+
+    /// Lays out a disk with one user volume, marked as unformatted. The name has at most 34 characters.
+    pub fn for_volume(name: &str, sector_size: u64, disk_size: u64, mut new_guid: impl FnMut() -> Guid) -> Table {
+        let mut table = Table { sector_size, disk_size, guid: new_guid(), partitions: Vec::new() };
+        let (name, size) = (format!("{VOLUME_PREFIX}{name}"), (table.usable_end() / MIB * MIB).saturating_sub(MIB));
+        let (guid, attributes) = (new_guid(), UNFORMATTED);
+        table.partitions.push(Partition { number: 1, kind: VOLUME, guid, start: MIB, size, attributes, name });
+        table
+    }
+
+    /// Returns the name of the user volume on the disk, if it has one.
+    pub fn volume_name(&self) -> Option<&str> {
+        self.find(VOLUME)?.name.strip_prefix(VOLUME_PREFIX)
     }
 
     /// Lays out the raw image, with 512-byte sectors and fixed GUIDs.

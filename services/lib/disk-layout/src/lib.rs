@@ -13,4 +13,4 @@ mod tests;
 
 pub use gpt::{Partition, Table};
 pub use guid::Guid;
-pub use layout::{DATA, ESP, IMAGE_BYTES, MIB, MIN_DISK_BYTES, STATE, format_size};
+pub use layout::{DATA, ESP, IMAGE_BYTES, MIB, MIN_DISK_BYTES, STATE, VOLUME, format_size};

@@ -35,6 +35,15 @@ fn a_table_is_read_back_with_either_sector_size() {
 }
 
 #[test]
+fn a_user_volume_fills_its_disk_and_keeps_its_name() {
+    let (mut file, name) = (disk(SIZE), "n".repeat(34));
+    Table::for_volume(&name, 4096, SIZE, || Guid::from_random(7)).write(&mut file).unwrap();
+    let table = Table::read(&mut file, 4096, SIZE).unwrap().unwrap();
+    assert_eq!((table.volume_name(), table.partitions[0].size), (Some(name.as_str()), (8 << 30) - 2 * MIB));
+    assert!(!table.is_formatted(crate::VOLUME) && !table.is_corten() && Table::image().volume_name().is_none());
+}
+
+#[test]
 fn the_backup_replaces_a_torn_primary_but_not_an_erased_one() {
     for offset in [512 + 60, 1024 + 40] {
         let (mut file, table) = written(512);

@@ -34,6 +34,7 @@ const EFFECTS: &[(&str, Effect)] = &[
     ("machine.network", Effect::Network),
     ("machine.kubelet.nodeIP", Effect::Network),
     ("machine.kubelet", Effect::Live),
+    ("machine.volumes", Effect::Live),
     ("machine.time", Effect::Live),
     ("machine.registries", Effect::Live),
     ("machine.sysctls", Effect::Live),
@@ -198,6 +199,8 @@ mod tests {
                 "machine: {type: worker, ca: {key: secret}}",
                 &[("machine.ca.key: changed", Never), ("machine.type: changed", Never)],
             ),
+            ("machine: {kernel: {args: [nosmt]}}", &[("machine.kernel.args: added", Reboot)]),
+            ("machine: {volumes: [{name: a}]}", &[("machine.volumes: added", Live)]),
             ("machine: {cargo: 1}", &[("machine.cargo: added", Reboot)]),
         ];
         for (patch, expected) in table {

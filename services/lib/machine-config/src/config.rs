@@ -9,6 +9,7 @@ use serde_json::Value;
 use crate::install::Install;
 use crate::settings::Settings;
 use crate::values::Endpoint;
+use crate::volumes::Volume;
 
 pub mod network;
 
@@ -89,6 +90,7 @@ pub struct Machine {
     pub network: network::Network,
     pub kubelet: Kubelet,
     pub install: Option<Install>,
+    pub volumes: Vec<Volume>,
     pub settings: Settings,
 }
 

@@ -87,6 +87,13 @@ fn bytes(text: &str) -> Option<u64> {
     Some((number.trim().parse::<f64>().ok()? * unit as f64).round() as u64)
 }
 
+impl DiskSelector {
+    /// Returns true if no other disk can ever match.
+    pub(crate) fn names_one_disk(&self) -> bool {
+        [&self.serial, &self.wwid].into_iter().flatten().any(|pattern| !pattern.contains('*'))
+    }
+}
+
 impl fmt::Display for DiskSelector {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let conditions = [
@@ -115,7 +122,7 @@ pub(crate) fn read(field: &Field<'_>) -> Option<Install> {
     Some(Install { disk: DiskSelector { device, ..selector }, wipe: wipe? })
 }
 
-fn selector(field: &Field<'_>, map: Map<'_>) -> DiskSelector {
+pub(crate) fn selector(field: &Field<'_>, map: Map<'_>) -> DiskSelector {
     let fields = ["size", "serial", "model", "wwid", "type"].map(|name| map.optional(name));
     if fields.iter().all(Option::is_none) {
         field.reject("needs size, serial, model, wwid or type");

@@ -21,6 +21,7 @@ mod settings;
 #[cfg(test)]
 mod tests;
 mod values;
+mod volumes;
 
 pub use change::{Change, Effect, changes};
 pub use config::network;
@@ -33,7 +34,8 @@ pub use redact::{REDACTED, Redacted};
 pub use reference::{json_schema, reference};
 pub use secrets::Secrets;
 pub use settings::{
-    ClientIdentity, Credentials, HostPort, Kernel, LogDestination, Mirror, MirrorEndpoint, Module, Registries,
-    Registry, RegistryTls, Settings, Time, Transport, Watchdog,
+    ClientIdentity, Credentials, HostPort, Kernel, KernelArgs, LogDestination, Mirror, MirrorEndpoint, Module,
+    Registries, Registry, RegistryTls, Settings, Time, Transport, Watchdog,
 };
 pub use values::{Endpoint, is_token};
+pub use volumes::Volume;

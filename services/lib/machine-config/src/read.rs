@@ -4,6 +4,7 @@ mod network;
 
 use std::collections::BTreeMap;
 
+use feature_gates::FeatureGates;
 use ipnet::IpNet;
 
 use crate::config::{ApiServer, Authority, Cluster, Config, ControlPlane, Kubelet, Machine, Pool, Role, Scheduler};
@@ -11,6 +12,7 @@ use crate::install;
 use crate::reader::{Field, Map};
 use crate::settings;
 use crate::values::{self, Invalid};
+use crate::volumes;
 
 /// The fields that only control-plane machines require.
 struct Keys {
@@ -70,10 +72,11 @@ fn machine(map: Map<'_>, needs_key: bool) -> Option<(Machine, Option<String>)> {
     let network = map.optional("network").map(|f| network::read(f.map())).unwrap_or_default();
     let kubelet = map.optional("kubelet").map(|f| kubelet(f.map())).unwrap_or_default();
     let install = map.optional("install").and_then(|f| install::read(&f));
+    let volumes = volumes::read(&map.items("volumes"));
     let settings = settings::read(&map);
     map.finish();
     let (ca_cert, ca_key) = ca?;
-    Some((Machine { token, ca_cert, cert_sans, network, kubelet, install, settings }, ca_key))
+    Some((Machine { token, ca_cert, cert_sans, network, kubelet, install, volumes, settings }, ca_key))
 }
 
 const MANAGED: &str = "is managed by the system and cannot be set";
@@ -106,12 +109,24 @@ fn kubelet(map: Map<'_>) -> Kubelet {
             if MANAGED_KUBELET_FIELDS.contains(&name) {
                 value.reject(MANAGED);
             } else {
+                if name == "featureGates" && !value.json().is_null() {
+                    check_gates(&value.map());
+                }
                 extra_config.insert(name.to_owned(), value.json());
             }
         }
     }
     map.finish();
     Kubelet { extra_args, extra_config, node_ip }
+}
+
+/// Checks the gates of a KubeletConfiguration, with which the kubelet would otherwise refuse to start.
+fn check_gates(gates: &Map<'_>) {
+    for (name, field) in gates.all() {
+        if let Some(Err(error)) = field.boolean().map(|value| feature_gates::check(name, value)) {
+            field.reject(error.to_string());
+        }
+    }
 }
 
 /// Reads the `extraArgs` mapping of a section, which must not have any of the `managed` flags.
@@ -126,6 +141,10 @@ fn extra_args(map: &Map<'_>, managed: &[&str]) -> BTreeMap<String, String> {
         } else if let Some(text) = value.text() {
             if text.contains('\n') {
                 value.reject("must be a single line");
+            } else if name == "feature-gates"
+                && let Err(error) = text.parse::<FeatureGates>()
+            {
+                value.reject(error.to_string());
             }
             flags.insert(name.to_owned(), text.to_owned());
         }

@@ -6,6 +6,7 @@ mod install;
 mod network;
 mod schema;
 mod settings;
+mod volumes;
 #[cfg(test)]
 mod wrong;
 
@@ -112,10 +113,12 @@ configuration is rejected with the line and path of each error; unknown fields a
 const SECTIONS: &[(&str, &str, &[Row])] = &[
     ("The machine", "", MACHINE),
     ("The machine's disk", install::ABOUT, install::ROWS),
+    ("User volumes", volumes::ABOUT, volumes::ROWS),
     ("The machine's network", network::ABOUT, network::ROWS),
     (
         "The kubelet",
-        "`extraArgs` and `extraConfig` accept upstream's kubelet settings, except those that Corten manages.",
+        "`extraArgs` and `extraConfig` accept upstream's kubelet settings, except those that Corten manages. See also\n\
+         [feature gates](configuring.md#feature-gates).",
         KUBELET,
     ),
     ("Time", "See [operations](operations.md#time).", settings::TIME),
@@ -128,7 +131,11 @@ const SECTIONS: &[(&str, &str, &[Row])] = &[
     ("The watchdog", "With this section, the machine is reset if its kernel or machined hangs.", settings::WATCHDOG),
     ("Log destinations", "See [operations](operations.md#sending-logs-to-a-server).", settings::LOGGING),
     ("The cluster", "These fields are the same on all machines of a cluster.", CLUSTER),
-    ("The control plane", "Only control-plane machines have these fields.", CONTROL_PLANE),
+    (
+        "The control plane",
+        "Only control-plane machines have these fields. See also [feature gates](configuring.md#feature-gates).",
+        CONTROL_PLANE,
+    ),
 ];
 
 const PEM: &str = "LS0tLS1CRUdJTiBDRVJUSUZJQ0FURS0tLS0tCg==";

@@ -154,12 +154,15 @@ pub(crate) fn private_key(text: &str) -> Result<String, Invalid> {
     pem(text, "PRIVATE KEY")
 }
 
+/// Decodes base64, which may be broken into lines.
+pub(crate) fn base64(text: &str) -> Result<Vec<u8>, Invalid> {
+    STANDARD.decode(text.split_whitespace().collect::<String>()).map_err(|_| "is not base64".into())
+}
+
 /// Decodes base64-encoded PEM that has a block whose label ends in `label`, so "EC PRIVATE KEY" counts as a private
 /// key.
 fn pem(text: &str, label: &str) -> Result<String, Invalid> {
-    let compact: String = text.split_whitespace().collect();
-    let bytes = STANDARD.decode(compact).map_err(|_| "is not base64")?;
-    let pem = String::from_utf8(bytes).map_err(|_| "is not base64-encoded PEM")?;
+    let pem = String::from_utf8(base64(text)?).map_err(|_| "is not base64-encoded PEM")?;
     let found = pem.lines().any(|l| {
         l.strip_prefix("-----BEGIN ").and_then(|l| l.strip_suffix("-----")).is_some_and(|l| l.ends_with(label))
     });

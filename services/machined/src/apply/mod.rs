@@ -49,6 +49,7 @@ pub(crate) struct Request<'a> {
 }
 
 pub(crate) struct Outcome {
+    pub(crate) config: Arc<Config>,
     pub(crate) action: Action,
     pub(crate) changes: Vec<Change>,
     pub(crate) restarts: Vec<&'static str>,
@@ -93,6 +94,11 @@ impl Applier {
         self.running.borrow().clone()
     }
 
+    /// Returns the channel on which configurations are published.
+    pub(crate) fn published(&self) -> watch::Receiver<Arc<Config>> {
+        self.desired.subscribe()
+    }
+
     pub(crate) fn current(&self) -> Checked {
         self.lock().current.clone()
     }
@@ -117,6 +123,7 @@ impl Applier {
             return Err(Error::Staged);
         }
         let restarts = if is_live { self.running().restarts(&self.machine, &new.config)? } else { Vec::new() };
+        let config = new.config.clone();
         match action {
             _ if request.dry_run => {}
             Action::Stage | Action::Reboot => config::store(paths, &new)?,
@@ -132,7 +139,7 @@ impl Applier {
                 tokio::spawn(self.clone().expire(deadline));
             }
         }
-        Ok(Outcome { action, changes, restarts })
+        Ok(Outcome { config, action, changes, restarts })
     }
 
     /// Hands the current configuration to the tasks that act on it.

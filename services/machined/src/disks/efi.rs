@@ -43,6 +43,10 @@ impl Variables {
         Ok(Some(Variables(dir)))
     }
 
+    pub(super) fn is_secure_boot(&self) -> bool {
+        self.read("SecureBoot", GLOBAL).is_some_and(|value| value == [1])
+    }
+
     /// Makes the firmware start the loader on `partition` first. An earlier entry of Corten is replaced.
     pub(super) fn boot_first(&self, partition: &Partition, sector_size: u64) -> Result<(), Error> {
         let name = |number: u16| format!("Boot{number:04X}");

@@ -33,6 +33,21 @@ pub(crate) enum Error {
     SameLabel(String, String, String),
     #[error("the image {0}")]
     Image(&'static str),
+    #[error(
+        "Secure Boot is on, so machine.kernel.args needs machine.kernel.signedAddon: run `cortenctl gen addon` and \
+         sign its output"
+    )]
+    UnsignedArguments,
+    #[error("machine.kernel.signedAddon {0}")]
+    SignedAddon(String),
+    #[error("the image's addon stub {0}")]
+    AddonStub(pe::Error),
+    #[error("volume {0}: {1}")]
+    Volume(String, String),
+    #[error("its disk is missing; to start over on another, remove the volume from the configuration and add it again")]
+    VolumeLost,
+    #[error("more than one disk holds it; choose one with diskSelector: {0}")]
+    SameVolume(String),
     #[error("{0} differs from what was written to it; the disk may be faulty")]
     ReadBack(&'static str),
     #[error("{program} {device}: {output}")]

@@ -11,6 +11,7 @@ use linux::mount::{self, MsFlags};
 use super::Error;
 use super::inventory::{Contents, Disk};
 use super::uki::Uki;
+use crate::files;
 use crate::machine::Paths;
 
 /// A mount point whose file system is unmounted on drop.
@@ -26,6 +27,20 @@ impl Mounted {
     fn read(&self, name: &str) -> Result<Vec<u8>, Error> {
         let path = self.0.join(name);
         fs::read(&path).map_err(Error::at(&path))
+    }
+
+    pub(super) fn read_optional(&self, name: &str) -> Result<Option<Vec<u8>>, Error> {
+        let path = self.0.join(name);
+        path.try_exists().map_err(Error::at(&path))?.then(|| self.read(name)).transpose()
+    }
+
+    /// Replaces or removes a file. A power cut cannot leave a part of it under its name.
+    pub(super) fn replace(&self, name: &str, bytes: Option<&[u8]>) -> Result<(), Error> {
+        let path = self.0.join(name);
+        match bytes {
+            Some(bytes) => Ok(files::replace(&path, bytes, false, true)?),
+            None => Ok(files::remove(&path)?),
+        }
     }
 
     /// Creates the file instead of copying it: a copied mode can set FAT's read-only attribute, with which the loader

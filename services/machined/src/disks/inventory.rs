@@ -32,6 +32,8 @@ pub(super) enum Contents {
     /// The first and the last MiB are zero, which rules out partition tables, file systems and RAID metadata.
     Blank,
     Corten(Table),
+    /// A user volume, whose name is in the table.
+    Volume(Table),
     /// The file system of an earlier version, on the disk or one of its partitions.
     Legacy {
         device: String,
@@ -60,6 +62,7 @@ impl Disk {
             Contents::Blank => "blank".to_owned(),
             Contents::Corten(_) | Contents::Legacy { .. } if self.has_data() => "Corten with data".to_owned(),
             Contents::Corten(_) | Contents::Legacy { .. } => "Corten without data".to_owned(),
+            Contents::Volume(table) => format!("volume {}", table.volume_name().unwrap_or_default()),
             Contents::Iso => "Corten ISO".to_owned(),
             Contents::Foreign(description) => description.clone(),
             Contents::Unreadable(reason) => format!("unreadable: {reason}"),
@@ -162,6 +165,9 @@ fn contents(paths: &Paths, disk: &block::Disk) -> io::Result<Contents> {
     let table = Table::read(&mut file, disk.sector_size, disk.size)?;
     if let Some(table) = table.clone().filter(Table::is_corten) {
         return Ok(Contents::Corten(table));
+    }
+    if let Some(table) = table.clone().filter(|table| table.volume_name().is_some()) {
+        return Ok(Contents::Volume(table));
     }
     let mut partitions = Vec::new();
     for partition in &disk.partitions {

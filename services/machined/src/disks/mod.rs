@@ -1,8 +1,9 @@
 //! Lists disks, installs the operating system on one, and sets up STATE and DATA for PID 1 to mount.
 //!
 //! A disk is written only for a configuration or an install request. [`plan`] decides from the [`inventory`], and
-//! [`write`] acts.
+//! [`write`] acts. [`user_volumes`] does the same for the other disks, and [`addon`] keeps kernel arguments on the ESP.
 
+mod addon;
 mod efi;
 mod error;
 mod esp;
@@ -10,6 +11,7 @@ mod inventory;
 mod plan;
 mod signature;
 mod uki;
+pub(crate) mod user_volumes;
 mod volume;
 mod write;
 
@@ -17,10 +19,11 @@ use std::convert::Infallible;
 use std::sync::{Arc, Mutex, PoisonError};
 
 use init_api::Request;
-use machine_config::Install;
+use machine_config::{Install, KernelArgs};
 
 use crate::inotify::Watcher;
 use crate::machine::{Machine, Paths};
+pub(crate) use addon::{Written, check as check_addon};
 pub(crate) use error::Error;
 pub(crate) use inventory::{Disk, devices};
 use plan::Plan;
@@ -90,6 +93,16 @@ pub(crate) async fn ensure(machine: &Arc<Machine>, install: Option<Install>) -> 
         Ok(())
     })
     .await
+}
+
+/// Gives the next boot these kernel arguments.
+pub(crate) async fn write_addon(machine: &Arc<Machine>, args: KernelArgs) -> Result<Written, Error> {
+    exclusively(machine, move |machine| addon::write(machine, &args)).await
+}
+
+/// Returns true if the machine boots from an ESP that can hold kernel arguments.
+pub(crate) async fn has_esp(machine: &Arc<Machine>) -> Result<bool, Error> {
+    exclusively(machine, addon::has_esp).await
 }
 
 /// Describes the disk that [`install`] would erase, or returns the reason why it would refuse.

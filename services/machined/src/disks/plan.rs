@@ -81,17 +81,18 @@ fn prepared(disks: &[Disk]) -> Result<&Disk, Error> {
     }
 }
 
-fn select<'a>(disks: &'a [Disk], selector: &DiskSelector) -> Result<&'a Disk, Error> {
+pub(super) fn fits(disk: &Disk, selector: &DiskSelector) -> bool {
     let like = |pattern: &Option<String>, text| pattern.as_ref().is_none_or(|pattern| matches(pattern, text));
-    let fits = |disk: &&'a Disk| {
-        selector.device.as_ref().is_none_or(|device| *device == disk.block.device)
-            && selector.size.as_ref().is_none_or(|range| range.contains(disk.block.size))
-            && like(&selector.kind, disk.kind)
-            && like(&selector.serial, &disk.serial)
-            && like(&selector.model, &disk.model)
-            && like(&selector.wwid, &disk.wwid)
-    };
-    let found: Vec<&Disk> = disks.iter().filter(fits).collect();
+    selector.device.as_ref().is_none_or(|device| *device == disk.block.device)
+        && selector.size.as_ref().is_none_or(|range| range.contains(disk.block.size))
+        && like(&selector.kind, disk.kind)
+        && like(&selector.serial, &disk.serial)
+        && like(&selector.model, &disk.model)
+        && like(&selector.wwid, &disk.wwid)
+}
+
+pub(super) fn select<'a>(disks: &'a [Disk], selector: &DiskSelector) -> Result<&'a Disk, Error> {
+    let found: Vec<&Disk> = disks.iter().filter(|disk| fits(disk, selector)).collect();
     match found[..] {
         [disk] => Ok(disk),
         [] => Err(Error::NoMatch { selector: selector.to_string(), disks: listed(disks) }),
@@ -108,18 +109,21 @@ fn matches(pattern: &str, text: &str) -> bool {
 }
 
 fn check(disk: &Disk) -> Result<(), Error> {
+    check_writable(disk)?;
+    if disk.block.size < MIN_DISK_BYTES { Err(Error::TooSmall(disk.to_string())) } else { Ok(()) }
+}
+
+pub(super) fn check_writable(disk: &Disk) -> Result<(), Error> {
     if disk.is_in_use {
         Err(unsuitable(disk, "is in use"))
     } else if disk.block.read_only || disk.block.is_optical() {
         Err(unsuitable(disk, "cannot be written"))
-    } else if disk.block.size < MIN_DISK_BYTES {
-        Err(Error::TooSmall(disk.to_string()))
     } else {
         Ok(())
     }
 }
 
-fn check_erasable(disk: &Disk, wipe: bool, remedy: &'static str) -> Result<(), Error> {
+pub(super) fn check_erasable(disk: &Disk, wipe: bool, remedy: &'static str) -> Result<(), Error> {
     if disk.is_boot_medium {
         Err(unsuitable(disk, "is the boot medium"))
     } else if disk.contents != Contents::Blank && !wipe {
@@ -129,29 +133,34 @@ fn check_erasable(disk: &Disk, wipe: bool, remedy: &'static str) -> Result<(), E
     }
 }
 
-fn unsuitable(disk: &Disk, fault: &'static str) -> Error {
+pub(super) fn unsuitable(disk: &Disk, fault: &'static str) -> Error {
     Error::Unsuitable { disk: disk.to_string(), fault }
 }
 
-fn listed<'a>(disks: impl IntoIterator<Item = &'a Disk>) -> String {
+pub(super) fn listed<'a>(disks: impl IntoIterator<Item = &'a Disk>) -> String {
     disks.into_iter().map(Disk::to_string).reduce(|list, disk| format!("{list}; {disk}")).unwrap_or("none".to_owned())
 }
 
 #[cfg(test)]
-mod tests {
-    use disk_layout::{DATA, STATE};
+pub(super) mod tests {
+    use disk_layout::{DATA, Guid, STATE, VOLUME};
     use linux::block;
 
     use super::*;
 
     /// Makes a disk whose device and serial are `name`, and whose condition is given by the name's first word.
-    fn disk(name: &str) -> Disk {
+    pub(crate) fn disk(name: &str) -> Disk {
         let condition = name.split('-').next().unwrap();
         let mut table = Table::image();
         table.set_formatted(&[STATE, DATA], matches!(condition, "data" | "torn"));
         let contents = match condition {
             "flashed" | "booted" | "data" | "torn" => Contents::Corten(table),
             "legacy" | "reset" => Contents::Legacy { device: name.into(), was_reset: condition == "reset" },
+            "volume" | "interrupted" => {
+                let mut table = Table::for_volume(name.split('-').nth(1).unwrap(), 512, 1 << 30, || Guid(1));
+                table.set_formatted(&[VOLUME], condition == "volume");
+                Contents::Volume(table)
+            }
             "foreign" => Contents::Foreign("xfs".into()),
             "failing" => Contents::Unreadable("EIO".into()),
             "stick" => Contents::Iso,
@@ -201,6 +210,7 @@ mod tests {
             ("data", Some(("data", true)), "cannot be mounted: e2fsck"),
             ("legacy blank", Some(("blank", true)), "cannot be mounted"),
             ("failing", Some(("failing", true)), "cannot be read"),
+            ("volume-a", Some(("volume-a", false)), "volume a) is not blank"),
             ("stick", Some(("stick", true)), "is the boot medium"),
         ] {
             let disks: Vec<Disk> = names.split_whitespace().map(disk).collect();

@@ -1,5 +1,7 @@
 //! Checks a unified kernel image (UKI) before a disk is erased for it.
 
+use pe::Program;
+
 use super::Error;
 
 /// Largest image of which the ESP can hold two.
@@ -14,15 +16,14 @@ pub(super) struct Uki(Vec<u8>);
 
 impl Uki {
     pub(super) fn check(bytes: Vec<u8>) -> Result<Uki, Error> {
-        let header = number::<4>(&bytes, 0x3C).and_then(|offset| bytes.get(offset..));
-        let header = header.filter(|header| bytes.starts_with(b"MZ") && header.starts_with(b"PE\0\0"));
-        let header = header.ok_or(Error::Image("is not an EFI program; expected corten.efi"))?;
-        if header.get(4..6) != Some(MACHINE) {
+        let program = Program::parse(&bytes).map_err(|error| match error {
+            pe::Error::Truncated => Error::Image("is truncated"),
+            _ => Error::Image("is not an EFI program; expected corten.efi"),
+        })?;
+        if !is_native(&program) {
             return Err(Error::Image("is for another processor architecture"));
         }
-        let sections = sections(&bytes, header).ok_or(Error::Image("is truncated"))?;
-        let section = |wanted: &str| sections.iter().find(|(name, _)| name.starts_with(wanted.as_bytes()));
-        let (Some(_), Some(_), Some((_, release))) = (section(".linux\0"), section(".initrd"), section(".osrel"))
+        let [Some(_), Some(_), Some(release)] = [".linux", ".initrd", ".osrel"].map(|name| program.section(name))
         else {
             return Err(Error::Image("is not a unified kernel image; expected corten.efi"));
         };
@@ -37,37 +38,30 @@ impl Uki {
     }
 }
 
-/// Returns the name and contents of each section, or `None` if one lies outside the file.
-fn sections<'a>(file: &'a [u8], header: &'a [u8]) -> Option<Vec<(&'a [u8], &'a [u8])>> {
-    const ENTRY_BYTES: usize = 40;
-    let (count, optional_header) = (number::<2>(header, 6)?, number::<2>(header, 20)?);
-    let table = header.get(24 + optional_header..)?.get(..count * ENTRY_BYTES)?;
-    let section = |entry: &'a [u8]| {
-        let (size, offset) = (number::<4>(entry, 16)?, number::<4>(entry, 20)?);
-        Some((&entry[..8], file.get(offset..)?.get(..size)?))
-    };
-    table.chunks(ENTRY_BYTES).map(section).collect()
-}
-
-/// Reads a little-endian number of `N` bytes.
-fn number<const N: usize>(bytes: &[u8], offset: usize) -> Option<usize> {
-    Some(bytes.get(offset..offset + N)?.iter().rev().fold(0, |number, byte| number << 8 | usize::from(*byte)))
+/// Returns true if the program is for this processor.
+pub(super) fn is_native(program: &Program<'_>) -> bool {
+    program.machine() == MACHINE
 }
 
 #[cfg(test)]
-mod tests {
+pub(super) mod tests {
     use super::*;
 
-    fn program(machine: &[u8], sections: &[(&str, &str)]) -> Vec<u8> {
-        let mut file = [&b"MZ"[..], &[0; 58], &[64, 0, 0, 0], b"PE\0\0", machine, &[sections.len() as u8]].concat();
-        file.resize(512, 0);
-        for (index, (name, contents)) in sections.iter().enumerate() {
-            let (entry, place) = (88 + 40 * index, [contents.len(), file.len()].map(|n| (n as u32).to_le_bytes()));
-            file[entry..][..name.len()].copy_from_slice(name.as_bytes());
-            file[entry + 16..][..8].copy_from_slice(place.as_flattened());
-            file.extend(contents.bytes());
+    pub(crate) fn program(machine: &[u8], sections: &[(&str, &str)]) -> Vec<u8> {
+        let mut stub = [&b"MZ"[..], &[0; 58], &[64, 0, 0, 0], b"PE\0\0", machine].concat();
+        stub.resize(512, 0);
+        // The optional header: its size, its magic number, both alignments and the size of all headers.
+        for (offset, byte) in [(84, 240), (88, 0x0B), (89, 2), (120, 1), (124, 1), (149, 2)] {
+            stub[offset] = byte;
         }
-        file
+        let add = |file: Vec<u8>, (name, text): &(&str, &str)| {
+            Program::parse(&file).unwrap().with_section(name, text.as_bytes()).unwrap()
+        };
+        sections.iter().fold(stub, add)
+    }
+
+    pub(crate) fn native(sections: &[(&str, &str)]) -> Vec<u8> {
+        program(MACHINE, sections)
     }
 
     #[test]

@@ -2,11 +2,12 @@
 //! attempt repeats a step that a power cut has interrupted.
 
 use std::fs::File;
+use std::io::ErrorKind;
 use std::os::unix::fs::{FileExt as _, OpenOptionsExt as _};
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use disk_layout::{DATA, ESP, Guid, MIB, STATE, Table, ext4, format_size};
+use disk_layout::{DATA, ESP, Guid, MIB, STATE, Table, VOLUME, ext4, format_size};
 use linux::block;
 use nix::libc::{O_DSYNC, O_EXCL};
 
@@ -25,6 +26,17 @@ pub(super) struct Writer<'a> {
 impl Writer<'_> {
     /// Erases the disk and gives it three unformatted partitions.
     pub(super) fn partition(&self) -> Result<Table, Error> {
+        let mut table = Table::new(self.disk.sector_size, self.disk.size, random_guid);
+        table.set_formatted(&[ESP], false);
+        self.erase_for(table)
+    }
+
+    /// Erases the disk and gives it the unformatted partition of a user volume.
+    pub(super) fn partition_for_volume(&self, name: &str) -> Result<Table, Error> {
+        self.erase_for(Table::for_volume(name, self.disk.sector_size, self.disk.size, random_guid))
+    }
+
+    fn erase_for(&self, table: Table) -> Result<Table, Error> {
         (self.report)(&format!("partitioning {}", self.disk.device));
         let (path, zeroes) = (self.paths.at(&self.disk.device), vec![0; MIB as usize]);
         let file = self.open()?;
@@ -33,8 +45,6 @@ impl Writer<'_> {
             file.write_all_at(&zeroes, offset).map_err(Error::at(&path))?;
         }
         drop(file);
-        let mut table = Table::new(self.disk.sector_size, self.disk.size, random_guid);
-        table.set_formatted(&[ESP], false);
         block::reread_partitions(self.disk, &self.store(&table)?)?;
         Ok(table)
     }
@@ -71,16 +81,20 @@ impl Writer<'_> {
         Ok(())
     }
 
-    /// Formats STATE and DATA, unless they are formatted.
+    /// Formats STATE and DATA, or a user volume, unless they are formatted.
     pub(super) fn format(&self, table: &mut Table) -> Result<(), Error> {
-        for (kind, label) in [(STATE, "STATE"), (DATA, "DATA")] {
+        let volume = table.find(VOLUME).filter(|_| !table.is_corten());
+        let parts =
+            volume.map_or(vec![(STATE, "STATE"), (DATA, "DATA")], |volume| vec![(VOLUME, volume.name.as_str())]);
+        let kinds: Vec<Guid> = parts.iter().map(|(kind, _)| *kind).collect();
+        for (kind, label) in parts {
             if !table.is_formatted(kind) {
                 let device = self.device_of(table, kind)?;
                 (self.report)(&format!("formatting {} as {label}", device.display()));
                 make_ext4(label, &device)?;
             }
         }
-        table.set_formatted(&[STATE, DATA], true);
+        table.set_formatted(&kinds, true);
         self.store(table).map(drop)
     }
 
@@ -114,7 +128,7 @@ impl Writer<'_> {
         Ok(file)
     }
 
-    fn device_of(&self, table: &Table, kind: Guid) -> Result<PathBuf, Error> {
+    pub(super) fn device_of(&self, table: &Table, kind: Guid) -> Result<PathBuf, Error> {
         let current = block::Disk::read(&self.disk.sysfs);
         let device = current.as_ref().zip(table.find(kind)).and_then(|(disk, wanted)| disk.partition(wanted.number));
         let missing = || Error::Unsuitable { disk: self.disk.device.clone(), fault: "lacks a partition of its table" };
@@ -132,9 +146,28 @@ fn make_ext4(label: &str, device: &Path) -> Result<(), Error> {
     run("/usr/sbin/mke2fs", &["-q", "-F", "-t", "ext4", "-b", "4096", "-m", "1", "-L", label, "-E", lazy], device)
 }
 
+/// Runs e2fsck on a file system that was not unmounted cleanly.
+pub(super) fn repair_ext4(device: &Path) -> Result<(), Error> {
+    let mut head = vec![0; ext4::HEAD_BYTES];
+    let file = File::options().read(true).custom_flags(O_EXCL).open(device);
+    match file.and_then(|file| file.read_exact_at(&mut head, 0)) {
+        // A pod still has it mounted.
+        Err(error) if error.kind() == ErrorKind::ResourceBusy => Ok(()),
+        Err(error) => Err(Error::at(device)(error)),
+        Ok(()) if ext4::is_clean(&head) => Ok(()),
+        // Exit codes 1 and 2 report a repair.
+        Ok(()) => run_up_to(2, "/usr/sbin/e2fsck", &["-p"], device),
+    }
+}
+
 fn run(program: &'static str, arguments: &[&str], device: &Path) -> Result<(), Error> {
+    run_up_to(0, program, arguments, device)
+}
+
+/// Runs a program, taking exit codes up to `worst` for success.
+fn run_up_to(worst: i32, program: &'static str, arguments: &[&str], device: &Path) -> Result<(), Error> {
     let output = Command::new(program).args(arguments).arg(device).output().map_err(Error::at(Path::new(program)))?;
-    if output.status.success() {
+    if output.status.code().is_some_and(|code| code <= worst) {
         return Ok(());
     }
     let output = format!("{}: {}", output.status, String::from_utf8_lossy(&output.stderr).trim());

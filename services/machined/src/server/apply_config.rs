@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use machine_api::v1::{ApplyConfigRequest, ApplyConfigResponse, ApplyMode, GetConfigResponse};
-use machine_config::{Document, Effect};
+use machine_config::{Config, Document, Effect};
 use tokio::sync::mpsc;
 use tokio::time::timeout;
 use tonic::Status;
@@ -17,6 +17,9 @@ use crate::apply::plan::{self, Action};
 use crate::apply::{self, Applier, Error, Outcome};
 use crate::config::{self, Checked};
 use crate::events::Kind;
+use crate::disks;
+use crate::disks::user_volumes::{self, Preview};
+use crate::kernel_args;
 use crate::machine::Machine;
 
 /// Time to wait for a change to take effect before answering anyway.
@@ -50,24 +53,40 @@ async fn first(
     apply: &mpsc::Sender<Checked>,
     request: &apply::Request<'_>,
 ) -> Result<ApplyConfigResponse, Status> {
-    let answer = |message: &str| ApplyConfigResponse { message: message.to_owned(), ..ApplyConfigResponse::default() };
+    let answer = |message: &str, notes: &[String]| ApplyConfigResponse {
+        message: with_notes(message, notes),
+        ..ApplyConfigResponse::default()
+    };
     if !matches!(request.mode, ApplyMode::Auto | ApplyMode::NoReboot) {
         return Err(Status::failed_precondition("a first configuration takes effect at once: omit --mode"));
     }
     let document = Document::read("config", request.text.unwrap_or_default());
     let checked = document.and_then(|document| apply::patched(document, request.patches)).map_err(status)?;
+    let args = &checked.config.machine.settings.kernel.args;
+    disks::check_addon(machine, args)?;
+    let mut notes = user_volumes::preview(machine, None, &checked.config).await?.notes;
     if request.dry_run {
-        return Ok(answer("dry run: the configuration is valid, and would be stored and applied at once"));
+        notes.extend((!args.list.is_empty()).then(|| "machine.kernel.args needs a reboot afterwards".to_owned()));
+        return Ok(answer("dry run: the configuration is valid, and would be stored and applied at once", &notes));
     }
     // The channel is full if a concurrent request won the race.
-    let permit = apply.try_reserve().map_err(|_| Status::aborted("another configuration is being applied"))?;
+    let permit =
+        apply.clone().try_reserve_owned().map_err(|_| Status::aborted("another configuration is being applied"))?;
     config::store_first(machine, &checked).await.map_err(|e| Status::failed_precondition(e.to_string()))?;
-    permit.send(checked);
-    Ok(answer("configuration stored; applying it now"))
+    let machine = machine.clone();
+    let finish = tokio::spawn(async move {
+        // A failure stops nothing: the boot sequence tries again.
+        let note = kernel_args::sync(&machine).await;
+        permit.send(checked);
+        note
+    });
+    let note = finish.await.map_err(disks::Error::from)?;
+    notes.extend(note.map_or_else(|error| Some(error.to_string()), |note| note.map(str::to_owned)));
+    Ok(answer("configuration stored; applying it now", &notes))
 }
 
 async fn change(
-    machine: &Machine,
+    machine: &Arc<Machine>,
     applier: &Arc<Applier>,
     peer: Option<Peer>,
     request: &apply::Request<'_>,
@@ -75,15 +94,18 @@ async fn change(
     if request.mode == ApplyMode::Try && request.timeout.is_zero() {
         return Err(Status::invalid_argument("a trial needs a timeout"));
     }
-    let outcome = applier.accept(request).map_err(status)?;
+    let mut outcome = applier.accept(&apply::Request { dry_run: true, ..*request }).map_err(status)?;
+    let mut notes = review(machine, &applier.current().config, &outcome).await?;
+    let mut addon = None;
     if !request.dry_run {
+        outcome = applier.accept(request).map_err(status)?;
         let changes = outcome.changes.iter().map(|change| format!("; {change}"));
         machine.events.record(Kind::Config, &(message(&outcome, request) + &changes.collect::<String>()));
+        addon = Some(tokio::spawn(write_addon(machine.clone(), outcome.action == Action::Reboot)));
     }
     match outcome.action {
         _ if request.dry_run => {}
-        Action::Stage => {}
-        Action::Reboot => power::call(machine, init_api::Request::Reboot).await?,
+        Action::Stage | Action::Reboot => {}
         Action::Apply | Action::Try if plan::fields(&outcome.changes, Effect::Network).is_some() => {
             let applier = applier.clone();
             tokio::spawn(async move {
@@ -94,13 +116,43 @@ async fn change(
         Action::Apply | Action::Try => {
             applier.publish();
             settled(applier).await?;
+            let volumes = timeout(SETTLE_TIMEOUT, user_volumes::converge(machine, applier.published())).await;
+            notes.extend(volumes.map_or_else(|_| vec!["volumes are still being set up".to_owned()], |v| v.failures));
         }
     }
+    if let Some(addon) = addon {
+        addon.await.map_err(disks::Error::from)??;
+    }
     Ok(ApplyConfigResponse {
-        message: message(&outcome, request),
+        message: with_notes(&message(&outcome, request), &notes),
         changes: outcome.changes.iter().map(ToString::to_string).collect(),
         restarts: outcome.restarts.iter().map(ToString::to_string).collect(),
     })
+}
+
+/// Checks a valid configuration against the firmware and the disks, and returns what it would do to them.
+async fn review(machine: &Arc<Machine>, old: &Config, outcome: &Outcome) -> Result<Vec<String>, Status> {
+    let args = &outcome.config.machine.settings.kernel.args;
+    disks::check_addon(machine, args)?;
+    let Preview { mut notes, formats } = user_volumes::preview(machine, Some(old), &outcome.config).await?;
+    if formats && outcome.action == Action::Try {
+        return Err(Status::failed_precondition(with_notes("a trial cannot revert the formatting of a disk:", &notes)));
+    }
+    if *args != old.machine.settings.kernel.args && !args.list.is_empty() && !disks::has_esp(machine).await? {
+        notes.push(kernel_args::NO_ESP.to_owned());
+    }
+    Ok(notes)
+}
+
+/// Gives the next boot the stored kernel arguments, and only then reboots.
+async fn write_addon(machine: Arc<Machine>, reboot: bool) -> Result<(), Status> {
+    let failed = |error| format!("the configuration was accepted, but its kernel arguments were not written: {error}");
+    kernel_args::sync(&machine).await.map_err(|error| Status::internal(failed(error)))?;
+    if reboot { power::call(&machine, init_api::Request::Reboot).await } else { Ok(()) }
+}
+
+fn with_notes(message: &str, notes: &[String]) -> String {
+    notes.iter().fold(message.to_owned(), |text, note| format!("{text}\n  {note}"))
 }
 
 fn message(outcome: &Outcome, request: &apply::Request<'_>) -> String {
@@ -129,7 +181,12 @@ fn message(outcome: &Outcome, request: &apply::Request<'_>) -> String {
     format!("{subject} {result}{note}")
 }
 
-pub(super) async fn end_trial(applier: &Arc<Applier>, peer: Option<Peer>, confirm: bool) -> Result<(), Status> {
+pub(super) async fn end_trial(
+    machine: &Arc<Machine>,
+    applier: &Arc<Applier>,
+    peer: Option<Peer>,
+    confirm: bool,
+) -> Result<(), Status> {
     if !confirm {
         applier.revert().map_err(status)?;
         let applier = applier.clone();
@@ -144,7 +201,9 @@ pub(super) async fn end_trial(applier: &Arc<Applier>, peer: Option<Peer>, confir
         settled(applier).await?;
         return Err(Status::aborted("the configuration has only just taken effect: confirm it again"));
     }
-    applier.confirm().map_err(status)
+    applier.confirm().map_err(status)?;
+    // The confirmed configuration has replaced any that was staged.
+    tokio::spawn(write_addon(machine.clone(), false)).await.map_err(disks::Error::from)?
 }
 
 pub(super) fn get(machine: &Machine, applier: &Applier) -> Result<GetConfigResponse, Status> {

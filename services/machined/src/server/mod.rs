@@ -252,7 +252,9 @@ impl MachineService for Api {
     async fn end_trial(&self, request: Request<EndTrialRequest>) -> Result<Response<EndTrialResponse>, Status> {
         self.admin(&request)?;
         let (peer, confirm) = (request.extensions().get().cloned(), request.get_ref().confirm);
-        apply_config::end_trial(self.configured()?, peer, confirm).await.map(|()| Response::new(EndTrialResponse {}))
+        apply_config::end_trial(&self.machine, self.configured()?, peer, confirm)
+            .await
+            .map(|()| Response::new(EndTrialResponse {}))
     }
 
     async fn get_config(&self, request: Request<GetConfigRequest>) -> Result<Response<GetConfigResponse>, Status> {

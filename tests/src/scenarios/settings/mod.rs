@@ -22,6 +22,7 @@ use tokio::sync::watch;
 use tokio_rustls::TlsAcceptor;
 
 use super::inspect;
+use super::apply::{contains, refused};
 use crate::context::Context;
 use registry::Registry;
 
@@ -32,6 +33,7 @@ const STRANGER: u16 = 5001;
 const LOGS: u16 = 5170;
 const NTP: u16 = 123;
 const SYSCTL: &str = "net.ipv4.tcp_keepalive_time";
+const GATES: &str = "RotateKubeletServerCertificate=true,GangScheduling=false";
 /// Only the second scheduler profile takes this pod, and only the mirror has its image.
 const POD: &str = r#"
 apiVersion: v1
@@ -92,7 +94,26 @@ fn on_it(context: &Context) -> Result<()> {
     }
     ensure!(sysctl(context)? == "611", "{SYSCTL} is not set");
     expect_log_of(&logs, "kubelet")?;
+    feature_gates(context)?;
+    kernel_arguments_need_an_esp(context, &report)?;
     removed_settings_leave_no_trace(context)
+}
+
+/// All four components have started with their gates, or the pod would not have run.
+fn feature_gates(context: &Context) -> Result<()> {
+    let watch = "/api/v1/namespaces?watch=1&sendInitialEvents=true&resourceVersionMatch=NotOlderThan&timeoutSeconds=1";
+    contains(&context.kubectl_fails(&format!("get --raw {watch}"))?, "unless the WatchList feature gate is enabled")?;
+    let kubelet = context.kubectl(&format!("get --raw /api/v1/nodes/{}/proxy/configz", context.node().name))?;
+    contains(&kubelet, r#""featureGates":{"NodeSwap":true,"ReduceDefaultCrashLoopBackOffDecay":true}"#)?;
+    let patch = "cluster:\n  scheduler:\n    extraArgs: {feature-gates: GangScheduling=true}";
+    let reason = "patch 1:3: cluster.scheduler.extraArgs.feature-gates: cannot set feature gate GangScheduling to true";
+    refused(context.cortenctl(&["patch", "--patch", patch]), reason)
+}
+
+fn kernel_arguments_need_an_esp(context: &Context, boot_report: &str) -> Result<()> {
+    const NOTE: &str = "machine.kernel.args has no effect";
+    contains(boot_report, NOTE)?;
+    contains(&context.cortenctl(&["patch", "--dry-run", "--patch", "machine: {kernel: {args: [nosmt]}}"])?, NOTE)
 }
 
 fn removed_settings_leave_no_trace(context: &Context) -> Result<()> {
@@ -123,13 +144,20 @@ fn settings(tls: &Value) -> Value {
             },
             "time": {"disabled": false, "servers": [BRIDGE_ADDRESS]},
             "sysctls": {SYSCTL: "611", "vm.no_such_sysctl": "1"},
-            "kernel": {"modules": [{"name": "no_such_module"}]},
+            "kernel": {"modules": [{"name": "no_such_module"}], "args": ["no_such_argument=1"]},
+            "kubelet": {
+                "extraArgs": {"feature-gates": "NodeSwap=true"},
+                "extraConfig": {"featureGates": {"ReduceDefaultCrashLoopBackOffDecay": true}},
+            },
             "logging": {"destinations": [{"endpoint": format!("tcp://{}", at(LOGS))}]},
         },
         "cluster": {
-            "apiServer": {"authenticationConfig": {"anonymous": {"enabled": false}}},
-            "controllerManager": {"extraArgs": {"leader-elect-lease-duration": "21s"}},
-            "scheduler": {"config": {"profiles": [{"schedulerName": "second"}]}},
+            "apiServer": {
+                "authenticationConfig": {"anonymous": {"enabled": false}},
+                "extraArgs": {"feature-gates": "WatchList=false"},
+            },
+            "controllerManager": {"extraArgs": {"leader-elect-lease-duration": "21s", "feature-gates": GATES}},
+            "scheduler": {"config": {"profiles": [{"schedulerName": "second"}]}, "extraArgs": {"feature-gates": GATES}},
         },
     })
 }

@@ -69,6 +69,21 @@ pub(super) const KERNEL: &[Row] = &[
         "Its parameters. A module that is already loaded accepts only those that can change at run time.",
         "[nbds_max=32]",
     ),
+    row(
+        "machine.kernel.args",
+        "list of `key` or `key=value`",
+        Some("none"),
+        "Arguments to append to the kernel's command line, from the next boot on. See\n\
+         [kernel arguments](configuring.md#kernel-arguments).",
+        "[intel_iommu=on, hugepages=512]",
+    ),
+    row(
+        "machine.kernel.signedAddon",
+        "file in base64",
+        Some("none; required with `args` under Secure Boot"),
+        "The output of `cortenctl gen addon` for these arguments, signed with a key that the firmware trusts.",
+        "TVoAAAAAAAAAAAAA",
+    ),
 ];
 
 pub(super) const WATCHDOG: &[Row] = &[

@@ -1,7 +1,8 @@
-//! `machine.sysctls` and `machine.kernel`: kernel parameters and modules.
+//! `machine.sysctls` and `machine.kernel`: kernel parameters, modules and arguments.
 
 use std::collections::BTreeMap;
 
+use super::kernel_args::{self, KernelArgs};
 use crate::reader::{Field, Map};
 use crate::values::Invalid;
 
@@ -11,6 +12,7 @@ pub struct Kernel {
     pub sysctls: BTreeMap<String, String>,
     /// Listed in the order of loading.
     pub modules: Vec<Module>,
+    pub args: KernelArgs,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -21,10 +23,11 @@ pub struct Module {
 }
 
 pub(super) fn read(machine: &Map<'_>) -> Kernel {
-    Kernel {
-        sysctls: machine.optional("sysctls").map(|f| sysctls(&f.map())).unwrap_or_default(),
-        modules: machine.optional("kernel").map(|f| modules(f.map())).unwrap_or_default(),
-    }
+    let sysctls = machine.optional("sysctls").map(|f| sysctls(&f.map())).unwrap_or_default();
+    let Some(map) = machine.optional("kernel").map(|f| f.map()) else { return Kernel { sysctls, ..Kernel::default() } };
+    let kernel = Kernel { sysctls, modules: modules(&map), args: kernel_args::read(&map) };
+    map.finish();
+    kernel
 }
 
 fn sysctls(map: &Map<'_>) -> BTreeMap<String, String> {
@@ -45,7 +48,7 @@ fn is_sysctl(name: &str) -> bool {
     name.contains('.') && name.split('.').all(is_part)
 }
 
-fn modules(map: Map<'_>) -> Vec<Module> {
+fn modules(map: &Map<'_>) -> Vec<Module> {
     let mut modules: Vec<Module> = Vec::new();
     for field in map.items("modules") {
         let Some(module) = module(&field) else { continue };
@@ -55,7 +58,6 @@ fn modules(map: Map<'_>) -> Vec<Module> {
         }
         modules.push(module);
     }
-    map.finish();
     modules
 }
 

@@ -2,6 +2,7 @@
 
 mod address;
 mod kernel;
+mod kernel_args;
 mod logging;
 mod registries;
 #[cfg(test)]
@@ -16,6 +17,7 @@ use apimachinery::duration;
 
 pub use address::HostPort;
 pub use kernel::{Kernel, Module};
+pub use kernel_args::KernelArgs;
 pub use logging::{LogDestination, Transport};
 pub use registries::{ClientIdentity, Credentials, Mirror, MirrorEndpoint, Registries, Registry, RegistryTls};
 pub use time::Time;

@@ -1,0 +1,37 @@
+//! The rows of `machine.volumes`.
+
+use super::{Row, row};
+
+pub(super) const ABOUT: &str = "See [disks](disks.md#user-volumes).";
+
+pub(super) const ROWS: &[Row] = &[
+    row(
+        "machine.volumes",
+        "list",
+        Some("none"),
+        "Whole disks to format with ext4 and mount for pods. A removed one is unmounted and keeps its data.",
+        "[{name: data, diskSelector: {type: hdd}}]",
+    ),
+    row(
+        "machine.volumes[].name",
+        "up to 34 lower-case letters, digits and dashes",
+        None,
+        "The volume is mounted at `/var/mnt/NAME`, and found again by the partition label `u-NAME`.",
+        "data",
+    ),
+    row(
+        "machine.volumes[].diskSelector",
+        "mapping",
+        None,
+        "The fields of `machine.install.diskSelector`. Apart from the system disk and those of other volumes, exactly\n\
+         one disk must match. It counts only while no disk holds the volume.",
+        "{serial: WD-WX11D1234567}",
+    ),
+    row(
+        "machine.volumes[].wipe",
+        "boolean",
+        Some("`false`"),
+        "Whether to erase the disk, once, if it is not blank. The selector must have an exact `serial` or `wwid`.",
+        "true",
+    ),
+];

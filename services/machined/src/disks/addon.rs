@@ -1,0 +1,146 @@
+//! Keeps the configured kernel arguments in an addon on the ESP, which systemd-stub reads for both slots.
+
+use std::fs;
+
+use disk_layout::{ESP, esp};
+use linux::mount::MsFlags;
+use machine_config::KernelArgs;
+use pe::Program;
+
+use super::esp::Mounted;
+use super::inventory::{self, Contents, Disk};
+use super::{Error, efi, uki};
+use crate::machine::Machine;
+
+/// Sections with which an addon would change more than the command line.
+const OTHER_PAYLOADS: [&str; 5] = [".linux", ".initrd", ".ucode", ".dtb", ".dtbauto"];
+
+/// The file that the ESP should have.
+#[derive(Debug, PartialEq, Eq)]
+enum Addon<'a> {
+    None,
+    /// One that is made here, with this command line.
+    Unsigned(String),
+    Signed(&'a [u8]),
+}
+
+/// The result of [`write`].
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Written {
+    Changed,
+    Unchanged,
+    /// The machine does not boot from an ESP that it can write.
+    Nowhere,
+}
+
+/// Returns the reason why this machine cannot take these arguments, if there is one.
+pub(crate) fn check(machine: &Machine, args: &KernelArgs) -> Result<(), Error> {
+    choose(args, !args.list.is_empty() && is_secure(machine)?).map(drop)
+}
+
+/// Returns false if [`write`] would find no ESP.
+pub(super) fn has_esp(machine: &Machine) -> Result<bool, Error> {
+    Ok(esp_device(machine)?.is_some())
+}
+
+pub(super) fn write(machine: &Machine, args: &KernelArgs) -> Result<Written, Error> {
+    let paths = &machine.paths;
+    let Some(device) = esp_device(machine)? else { return Ok(Written::Nowhere) };
+    let wanted = match choose(args, is_secure(machine)?)? {
+        Addon::None => None,
+        Addon::Signed(file) => Some(file.to_vec()),
+        Addon::Unsigned(command_line) => {
+            let path = paths.at(esp::ADDON_STUB);
+            Some(pe::addon(&fs::read(&path).map_err(Error::at(&path))?, &command_line).map_err(Error::AddonStub)?)
+        }
+    };
+    let mount = |flags| Mounted::new(paths, &paths.at(&device), "vfat", flags);
+    // FAT has no journal, so it is mounted for writing only if there is something to write.
+    if mount(MsFlags::MS_RDONLY)?.read_optional(esp::ADDON)? == wanted {
+        return Ok(Written::Unchanged);
+    }
+    mount(MsFlags::empty())?.replace(esp::ADDON, wanted.as_deref())?;
+    if mount(MsFlags::MS_RDONLY)?.read_optional(esp::ADDON)? != wanted {
+        return Err(Error::ReadBack(esp::ADDON));
+    }
+    Ok(Written::Changed)
+}
+
+fn is_secure(machine: &Machine) -> Result<bool, Error> {
+    Ok(machine.owns_kernel && efi::Variables::open(&machine.paths)?.is_some_and(|all| all.is_secure_boot()))
+}
+
+fn esp_device(machine: &Machine) -> Result<Option<String>, Error> {
+    if !machine.owns_kernel || efi::Variables::open(&machine.paths)?.is_none() {
+        return Ok(None);
+    }
+    Ok(next_boot(&inventory::scan(&machine.paths)?).map(str::to_owned))
+}
+
+/// Finds the ESP of the next boot: that of the data disk, which its installation has put first in the boot order, or
+/// else that of the boot medium.
+fn next_boot(disks: &[Disk]) -> Option<&str> {
+    let mut candidates = disks.iter().filter(|d| d.has_data()).chain(disks.iter().filter(|d| d.is_boot_medium));
+    candidates.find_map(|disk| match &disk.contents {
+        Contents::Corten(table) if table.is_formatted(ESP) => disk.block.partition(table.find(ESP)?.number),
+        _ => None,
+    })
+}
+
+fn choose(args: &KernelArgs, secure_boot: bool) -> Result<Addon<'_>, Error> {
+    let Some(file) = &args.signed_addon else {
+        return match (args.list.is_empty(), secure_boot) {
+            (true, _) => Ok(Addon::None),
+            (false, true) => Err(Error::UnsignedArguments),
+            (false, false) => Ok(Addon::Unsigned(args.command_line())),
+        };
+    };
+    let program = Program::parse(file).map_err(|error| Error::SignedAddon(error.to_string()))?;
+    let held = String::from_utf8_lossy(program.section(pe::CMDLINE).unwrap_or_default());
+    let fault = if !uki::is_native(&program) {
+        "is for another processor architecture".to_owned()
+    } else if held != args.command_line() {
+        format!("holds the arguments {held:?}, which differ from machine.kernel.args")
+    } else if let Some(name) = OTHER_PAYLOADS.iter().find(|name| program.section(name).is_some()) {
+        format!("has a section {name}, but may hold only arguments")
+    } else if !program.is_signed() {
+        "has no signature".to_owned()
+    } else {
+        return Ok(Addon::Signed(file));
+    };
+    Err(Error::SignedAddon(fault))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::disks::uki::tests::{native, program};
+
+    fn signed(mut file: Vec<u8>) -> Option<Vec<u8>> {
+        // The size of the certificate table.
+        file[236] = 8;
+        Some(file)
+    }
+
+    #[test]
+    fn secure_boot_needs_a_signed_addon_with_the_same_arguments() {
+        let same = (".cmdline", "a=1 b");
+        for (list, signed_addon, secure_boot, want) in [
+            ("", None, true, "None"),
+            ("a=1 b", None, false, "Unsigned(\"a=1 b\")"),
+            ("a=1 b", None, true, "Secure Boot is on"),
+            ("a=1 b", signed(native(&[same])), true, "Signed("),
+            ("a=1 b", signed(native(&[same])), false, "Signed("),
+            ("a=1", signed(native(&[same])), true, "holds the arguments \"a=1 b\", which differ"),
+            ("a=1 b", signed(native(&[])), true, "holds the arguments \"\""),
+            ("a=1 b", signed(native(&[same, (".initrd", "files")])), true, "has a section .initrd"),
+            ("a=1 b", signed(program(b"\x4c\x01", &[same])), true, "another processor"),
+            ("a=1 b", Some(native(&[same])), true, "has no signature"),
+            ("a=1 b", Some(b"text".to_vec()), false, "machine.kernel.signedAddon is not an EFI program"),
+        ] {
+            let args = KernelArgs { list: list.split_whitespace().map(str::to_owned).collect(), signed_addon };
+            let got = choose(&args, secure_boot).map_or_else(|error| error.to_string(), |addon| format!("{addon:?}"));
+            assert!(got.contains(want), "{list} {secure_boot}: {got}");
+        }
+    }
+}

@@ -1,0 +1,206 @@
+//! Formats and mounts the disks of `machine.volumes`. PID 1 unmounts them at shutdown, like all of /var.
+//!
+//! The mount points are in a read-only tmpfs, and each exists only while its volume is mounted. A pod that needs a
+//! missing volume therefore waits, instead of writing to DATA.
+
+mod plan;
+
+use std::collections::BTreeSet;
+use std::fs;
+use std::io::ErrorKind;
+use std::path::Path;
+use std::sync::Arc;
+
+use disk_layout::{Table, VOLUME};
+use linux::block;
+use linux::mount::{self, MsFlags};
+use machine_config::{Config, Volume};
+use tokio::sync::watch;
+
+use super::write::{self, Writer};
+use super::{Error, exclusively, inventory};
+use crate::files;
+use crate::inotify::Watcher;
+use crate::machine::{Machine, Paths};
+use plan::{Observed, Step};
+
+const ROOT: &str = "/var/mnt";
+/// The names of the configured volumes that have been mounted at least once, one per line.
+const KNOWN: &str = "/var/lib/corten/volumes";
+const NO_DEVICES: MsFlags = MsFlags::MS_NOSUID.union(MsFlags::MS_NODEV);
+
+/// The result of [`converge`].
+#[derive(Debug, Default)]
+pub(crate) struct Outcome {
+    /// A line for each volume that is not mounted, with the reason.
+    pub(crate) failures: Vec<String>,
+    /// The disks that the machine had at the time.
+    devices: Vec<block::Disk>,
+}
+
+/// The effects that a configuration would have on the volumes.
+#[derive(Debug, Default)]
+pub(crate) struct Preview {
+    pub(crate) notes: Vec<String>,
+    pub(crate) formats: bool,
+}
+
+/// Mounts the volumes before the kubelet starts, and returns a task that follows later configurations and disks.
+pub(crate) async fn start(
+    machine: Arc<Machine>,
+    mut config: watch::Receiver<Arc<Config>>,
+) -> impl Future<Output = ()> + Send + 'static {
+    let count = config.borrow().machine.volumes.len();
+    let mut outcome = converge(&machine, config.clone()).await;
+    if !outcome.failures.is_empty() {
+        machine.stages.failed("volumes", outcome.failures.join("; "));
+    } else if count > 0 {
+        machine.stages.done("volumes", format!("{count} mounted"));
+    }
+    async move {
+        loop {
+            machine.console_warn(&outcome.failures.join("\n"));
+            tokio::select! {
+                changed = config.changed() => if changed.is_err() { return },
+                Ok(()) = other_devices(&machine.paths, &outcome.devices), if !outcome.failures.is_empty() => {}
+            }
+            outcome = converge(&machine, config.clone()).await;
+        }
+    }
+}
+
+async fn other_devices(paths: &Paths, known: &[block::Disk]) -> std::io::Result<()> {
+    let watcher = Watcher::on(&paths.at("/dev")).inspect_err(|e| tracing::warn!("not watching for disks: {e}"))?;
+    while inventory::devices(paths) == known {
+        watcher.wait().await?;
+    }
+    Ok(())
+}
+
+/// Brings the mounts in line with the latest configuration. A volume that fails does not stop the others.
+pub(crate) async fn converge(machine: &Arc<Machine>, config: watch::Receiver<Arc<Config>>) -> Outcome {
+    let devices = inventory::devices(&machine.paths);
+    let work = move |machine: &Machine| {
+        // Read only now, so that a caller that had to wait cannot bring an earlier configuration back.
+        let config = config.borrow().clone();
+        apply(machine, &config.machine.volumes)
+    };
+    let failures = exclusively(machine, work).await.unwrap_or_else(|error| vec![format!("volumes: {error}")]);
+    Outcome { failures, devices }
+}
+
+/// Describes what `new` would do to the volumes that differ from `old`, or refuses it. `old` is `None` for a first
+/// configuration. A disk that is missing is no reason to refuse, as it may be plugged in later.
+pub(crate) async fn preview(machine: &Arc<Machine>, old: Option<&Config>, new: &Config) -> Result<Preview, Error> {
+    let (before, volumes) = (old.map_or(&[][..], |old| &old.machine.volumes), &new.machine.volumes);
+    let removed = before.iter().filter(|old| !volumes.iter().any(|volume| volume.name == old.name));
+    let notes = removed.map(|volume| format!("volume {}: is unmounted and keeps its data", volume.name)).collect();
+    let mut preview = Preview { notes, formats: false };
+    if volumes.iter().all(|volume| before.contains(volume)) {
+        return Ok(preview);
+    }
+    let (disks, known) = (super::list(machine).await?, read_known(&machine.paths)?);
+    let system = super::plan::for_configuration(&disks, new.machine.install.as_ref(), String::new());
+    let observed = Observed { disks: &disks, reserved: system.ok().map(|(disk, _)| disk), known: &known };
+    for (volume, step) in volumes.iter().zip(plan::decide(volumes, &observed)) {
+        preview.formats |= step.as_ref().is_ok_and(|step| step.formats().is_some());
+        let note = match &step {
+            Ok(step @ (Step::Create(disk) | Step::Reuse(disk, _))) if step.formats().is_some() => {
+                format!("formats {disk}")
+            }
+            _ if before.contains(volume) => continue,
+            Ok(Step::Create(disk) | Step::Reuse(disk, _)) => format!("keeps the data on {disk}"),
+            Err(error @ (Error::NoMatch { .. } | Error::VolumeLost)) => format!("waits for its disk: {error}"),
+            Err(error) => return Err(Error::Volume(volume.name.clone(), error.to_string())),
+        };
+        preview.notes.push(format!("volume {}: {note}", volume.name));
+    }
+    Ok(preview)
+}
+
+fn apply(machine: &Machine, volumes: &[Volume]) -> Result<Vec<String>, Error> {
+    let (paths, root) = (&machine.paths, machine.paths.at(ROOT));
+    let mut known = read_known(paths)?;
+    if volumes.is_empty() && known.is_empty() {
+        return Ok(Vec::new());
+    }
+    let mounted: Vec<_> = mount::mounted()?.into_iter().map(|mount| mount.target).collect();
+    if !mounted.contains(&root) {
+        let flags = NO_DEVICES | MsFlags::MS_RDONLY;
+        mount::mount_dir("tmpfs", &root, "tmpfs", flags, Some("mode=0755,size=64k"))?;
+    }
+    for name in known.clone().iter().filter(|name| !volumes.iter().any(|volume| volume.name == **name)) {
+        if mounted.contains(&root.join(name)) {
+            // Pods that use the volume keep it until they end.
+            mount::unmount(&root.join(name), true)?;
+            edit(&root, || fs::remove_dir(root.join(name)))?;
+        }
+        known.remove(name);
+        write_known(paths, &known)?;
+    }
+    let is_mounted = |volume: &Volume| mounted.contains(&root.join(&volume.name));
+    if volumes.iter().all(is_mounted) {
+        return Ok(Vec::new());
+    }
+    let disks = inventory::scan(paths)?;
+    let steps = plan::decide(volumes, &Observed { disks: &disks, reserved: None, known: &known });
+    let mut failures = Vec::new();
+    for (volume, step) in volumes.iter().zip(steps).filter(|(volume, _)| !is_mounted(volume)) {
+        if let Err(error) = step.and_then(|step| set_up(machine, &volume.name, &step, &mut known)) {
+            failures.push(format!("volume {} is not mounted: {error}", volume.name));
+        }
+    }
+    Ok(failures)
+}
+
+fn set_up(machine: &Machine, name: &str, step: &Step<'_>, known: &mut BTreeSet<String>) -> Result<(), Error> {
+    let (paths, root) = (&machine.paths, machine.paths.at(ROOT));
+    let (Step::Create(disk) | Step::Reuse(disk, _)) = step;
+    let writer = Writer { paths, disk: &disk.block, report: &|step| machine.console_info(step) };
+    let mut table = match step {
+        Step::Create(_) => writer.partition_for_volume(name)?,
+        Step::Reuse(_, table) => Table::clone(table),
+    };
+    // The kernel does not fall back to the backup table, so a torn primary one has to be rewritten.
+    if matches!(step, Step::Reuse(..)) && disk.block.partitions.is_empty() {
+        writer.adopt(&mut table, false)?;
+    }
+    if !table.is_formatted(VOLUME) {
+        writer.format(&mut table)?;
+    }
+    if known.insert(name.to_owned()) {
+        write_known(paths, known)?;
+    }
+    let (device, target) = (writer.device_of(&table, VOLUME)?, root.join(name));
+    write::repair_ext4(&device)?;
+    edit(&root, || fs::create_dir_all(&target))?;
+    let flags = NO_DEVICES | MsFlags::MS_NOATIME;
+    if let Err(error) = mount::mount_dir(&device.to_string_lossy(), &target, "ext4", flags, None) {
+        edit(&root, || fs::remove_dir(&target))?;
+        return Err(error.into());
+    }
+    tracing::info!("mounted {} on {}", device.display(), target.display());
+    Ok(())
+}
+
+/// Makes the tmpfs at `root` writable for one change.
+fn edit(root: &Path, change: impl FnOnce() -> std::io::Result<()>) -> Result<(), Error> {
+    let remount = |flags| mount::mount(None, root, None, MsFlags::MS_REMOUNT | NO_DEVICES | flags, None);
+    remount(MsFlags::empty())?;
+    let changed = change();
+    remount(MsFlags::MS_RDONLY)?;
+    changed.map_err(Error::at(root))
+}
+
+fn read_known(paths: &Paths) -> Result<BTreeSet<String>, Error> {
+    let path = paths.at(KNOWN);
+    match fs::read_to_string(&path) {
+        Err(error) if error.kind() == ErrorKind::NotFound => Ok(BTreeSet::new()),
+        text => Ok(text.map_err(Error::at(&path))?.lines().map(str::to_owned).collect()),
+    }
+}
+
+fn write_known(paths: &Paths, names: &BTreeSet<String>) -> Result<(), Error> {
+    let text: String = names.iter().flat_map(|name| [name.as_str(), "\n"]).collect();
+    Ok(files::replace(&paths.at(KNOWN), text.as_bytes(), false, true)?)
+}

@@ -1,0 +1,176 @@
+//! Decides which disk holds each user volume, and whether it may be formatted. Pure.
+
+use std::collections::BTreeSet;
+
+use disk_layout::{Table, VOLUME};
+use machine_config::Volume;
+
+use crate::disks::Error;
+use crate::disks::inventory::{Contents, Disk};
+use crate::disks::plan::{check_erasable, check_writable, fits, listed, select, unsuitable};
+
+/// Room for the partition table and a file system with a journal.
+const MIN_DISK_BYTES: u64 = 64 * disk_layout::MIB;
+
+#[derive(Debug)]
+pub(super) enum Step<'a> {
+    /// Erase the disk, partition it and format it.
+    Create(&'a Disk),
+    /// Use the volume on this disk. If its table says so, an interrupted format is repeated first.
+    Reuse(&'a Disk, &'a Table),
+}
+
+pub(super) struct Observed<'a, 'k> {
+    pub(super) disks: &'a [Disk],
+    /// The disk that is about to become the system disk.
+    pub(super) reserved: Option<&'a Disk>,
+    /// Names of the volumes that this machine has mounted before.
+    pub(super) known: &'k BTreeSet<String>,
+}
+
+/// Returns a step for each volume, in their order.
+pub(super) fn decide<'a>(volumes: &[Volume], observed: &Observed<'a, '_>) -> Vec<Result<Step<'a>, Error>> {
+    let mut claimed: Vec<&Disk> = Vec::new();
+    let mut steps = Vec::new();
+    for volume in volumes {
+        let fault = |disk: &Disk| {
+            let is_in = |list: &[&Disk]| list.iter().any(|other| other.block == disk.block);
+            if disk.has_data() || disk.is_boot_medium || is_in(observed.reserved.as_slice()) {
+                Some("is the system disk")
+            } else if is_in(&claimed) || volumes.iter().any(|other| table_of(disk, other).is_some()) {
+                Some("belongs to another volume")
+            } else {
+                None
+            }
+        };
+        let step = existing(volume, observed).unwrap_or_else(|| new(volume, observed.disks, fault));
+        if let Ok(Step::Create(disk)) = step {
+            claimed.push(disk);
+        }
+        steps.push(step);
+    }
+    steps
+}
+
+/// Returns `None` if the volume has yet to be made.
+fn existing<'a>(volume: &Volume, observed: &Observed<'a, '_>) -> Option<Result<Step<'a>, Error>> {
+    let all: Vec<_> = observed.disks.iter().filter_map(|disk| Some((disk, table_of(disk, volume)?))).collect();
+    let selected: Vec<_> = all.iter().copied().filter(|(disk, _)| fits(disk, &volume.disk)).collect();
+    match (&all[..], &selected[..]) {
+        (&[(disk, _)], _) if observed.reserved.is_some_and(|reserved| reserved.block == disk.block) => {
+            Some(Err(unsuitable(disk, "is the system disk")))
+        }
+        (&[(disk, table)], _) | (_, &[(disk, table)]) => Some(Ok(Step::Reuse(disk, table))),
+        // Another disk in its place would erase something, or pass an empty volume off as the old one.
+        ([], _) => observed.known.contains(&volume.name).then_some(Err(Error::VolumeLost)),
+        _ => Some(Err(Error::SameVolume(listed(all.iter().map(|(disk, _)| *disk))))),
+    }
+}
+
+/// Chooses a disk among those for which `fault` has no objection.
+fn new<'a>(
+    volume: &Volume,
+    disks: &'a [Disk],
+    fault: impl Fn(&Disk) -> Option<&'static str>,
+) -> Result<Step<'a>, Error> {
+    let matching = || disks.iter().filter(|disk| fits(disk, &volume.disk));
+    let free: Vec<&Disk> = matching().filter(|disk| fault(disk).is_none()).collect();
+    let disk = match (&free[..], matching().find_map(|disk| Some(unsuitable(disk, fault(disk)?)))) {
+        (&[disk], _) => disk,
+        ([], Some(objection)) => return Err(objection),
+        ([], None) => select(disks, &volume.disk)?,
+        _ => return Err(Error::SeveralMatch { selector: volume.disk.to_string(), disks: listed(free) }),
+    };
+    check_writable(disk)?;
+    if matches!(disk.contents, Contents::Unreadable(_)) {
+        return Err(unsuitable(disk, "cannot be read"));
+    }
+    if disk.block.size < MIN_DISK_BYTES {
+        return Err(unsuitable(disk, "is too small for a volume"));
+    }
+    check_erasable(disk, volume.wipe, "select it by serial or WWID and set wipe")?;
+    Ok(Step::Create(disk))
+}
+
+fn table_of<'a>(disk: &'a Disk, volume: &Volume) -> Option<&'a Table> {
+    match &disk.contents {
+        Contents::Volume(table) if table.volume_name() == Some(volume.name.as_str()) => Some(table),
+        _ => None,
+    }
+}
+
+impl Step<'_> {
+    /// Returns the disk that this step formats, if it does.
+    pub(super) fn formats(&self) -> Option<&Disk> {
+        match self {
+            Step::Create(disk) => Some(disk),
+            Step::Reuse(disk, table) => (!table.is_formatted(VOLUME)).then_some(*disk),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use machine_config::DiskSelector;
+
+    use super::*;
+    use crate::disks::plan::tests::disk;
+
+    /// Reads `NAME=SERIAL`, where a final `!` stands for `wipe: true`.
+    fn volume(text: &str) -> Volume {
+        let (name, serial) = text.trim_end_matches('!').split_once('=').unwrap();
+        let disk = DiskSelector { serial: Some(serial.into()), ..DiskSelector::default() };
+        Volume { name: name.into(), disk, wipe: text.ends_with('!') }
+    }
+
+    /// The disks, the volumes, the known volumes, and the steps. A disk `volume-a` holds the volume `a`.
+    const CASES: &[(&str, &str, &str, &[&str])] = &[
+        ("data blank", "a=blank", "", &["formats blank"]),
+        ("data booted blank", "a=*", "", &["formats blank"]),
+        ("small", "a=small", "", &["formats small"]),
+        ("foreign blank", "a=foreign", "", &["xfs) is not blank; to erase it, select it by serial"]),
+        ("foreign", "a=foreign!", "", &["formats foreign"]),
+        ("flashed", "a=flashed", "", &["is not blank"]),
+        ("data", "a=data!", "", &["is the system disk"]),
+        ("legacy", "a=legacy!", "", &["is the system disk"]),
+        ("booted", "a=booted!", "", &["is the system disk"]),
+        ("blank-reserved", "a=blank*", "", &["is the system disk"]),
+        ("blank-reserved blank", "a=blank*", "", &["formats blank"]),
+        ("held", "a=held!", "", &["is in use"]),
+        ("locked", "a=locked!", "", &["cannot be written"]),
+        ("failing", "a=failing!", "", &["cannot be read"]),
+        ("blank-1 blank-2", "a=blank*", "", &["more than one disk has"]),
+        ("blank", "a=other", "", &["no disk has serial \"other\""]),
+        ("blank", "a=blank b=blank!", "", &["formats blank", "belongs to another volume"]),
+        ("blank-1 blank-2", "a=blank-1 b=blank*", "", &["formats blank-1", "formats blank-2"]),
+        ("volume-a", "a=volume-a!", "a", &["keeps volume-a"]),
+        ("volume-a foreign", "a=foreign!", "", &["keeps volume-a"]),
+        ("volume-a", "b=volume-a! a=x", "", &["belongs to another volume", "keeps volume-a"]),
+        ("volume-a", "b=volume-a", "a", &["volume a) is not blank"]),
+        ("volume-a", "b=volume-a!", "a", &["formats volume-a"]),
+        ("volume-a-1 volume-a-2", "a=*-2", "a", &["keeps volume-a-2"]),
+        ("volume-a-1 volume-a-2", "a=*", "a", &["more than one disk holds it"]),
+        ("interrupted-a", "a=x", "", &["formats interrupted-a"]),
+        ("blank", "a=blank", "a", &["its disk is missing"]),
+        ("foreign", "a=foreign!", "a", &["its disk is missing"]),
+    ];
+
+    #[test]
+    fn a_volume_erases_only_what_it_asks_for_and_only_once() {
+        for (names, wanted, known, want) in CASES {
+            let disks: Vec<Disk> = names.split(' ').map(disk).collect();
+            let volumes: Vec<Volume> = wanted.split(' ').map(volume).collect();
+            let reserved = disks.iter().find(|disk| disk.serial.ends_with("reserved"));
+            let known = &known.split_whitespace().map(str::to_owned).collect();
+            for (step, want) in decide(&volumes, &Observed { disks: &disks, reserved, known }).iter().zip(*want) {
+                let got = match step {
+                    Ok(step @ (Step::Create(disk) | Step::Reuse(disk, _))) => {
+                        format!("{} {}", if step.formats().is_some() { "formats" } else { "keeps" }, disk.serial)
+                    }
+                    Err(error) => error.to_string(),
+                };
+                assert!(if step.is_ok() { got == *want } else { got.contains(want) }, "{names}, {wanted}: {got}");
+            }
+        }
+    }
+}

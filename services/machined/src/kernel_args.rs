@@ -1,0 +1,74 @@
+//! Keeps the kernel arguments of the next boot equal to those of the stored configuration.
+//!
+//! The addon is written after the configuration is stored, and again at each boot, which makes up for a power cut.
+
+use std::sync::Arc;
+
+use machine_config::Config;
+
+use crate::config::{Checked, ConfigError};
+use crate::disks::{self, Written};
+use crate::machine::Machine;
+
+const STAGE: &str = "kernel arguments";
+pub(crate) const NO_ESP: &str = "machine.kernel.args has no effect: the machine does not boot from an EFI system \
+                                 partition; pass the arguments in the hypervisor or the network boot script";
+const AFTER_REBOOT: &str = "the kernel arguments take effect at the next boot: run cortenctl reboot";
+
+/// Writes or removes the addon. Returns a note if the running kernel's arguments are not the stored ones.
+pub(crate) async fn sync(machine: &Arc<Machine>) -> Result<Option<&'static str>, ConfigError> {
+    // Held from reading to writing, so that the configuration that was stored last is written last.
+    static BUSY: tokio::sync::Mutex<()> = tokio::sync::Mutex::const_new(());
+    let _guard = BUSY.lock().await;
+    let args = Checked::read(&machine.paths.stored_config())?.config.machine.settings.kernel.args.clone();
+    // A command line that cannot be read has none of the arguments.
+    let running = std::fs::read_to_string(machine.paths.at("/proc/cmdline")).unwrap_or_default();
+    Ok(note(disks::write_addon(machine, args.clone()).await?, &args.list, &running))
+}
+
+/// Runs [`sync`], and shows on the console if the machine has booted with other arguments than those of `config`.
+pub(crate) async fn at_boot(machine: Arc<Machine>, config: Arc<Config>) {
+    let count = config.machine.settings.kernel.args.list.len();
+    match sync(&machine).await.map_or_else(|error| Some(error.to_string()), |note| note.map(str::to_owned)) {
+        Some(fault) => {
+            machine.console_warn(&fault);
+            machine.stages.failed(STAGE, fault);
+        }
+        None if count > 0 => machine.stages.done(STAGE, format!("{count} in effect")),
+        None => {}
+    }
+}
+
+fn note(written: Written, wanted: &[String], running: &str) -> Option<&'static str> {
+    let is_in_effect = wanted.iter().all(|argument| running.split_whitespace().any(|word| word == argument));
+    match (written, is_in_effect) {
+        (Written::Changed, _) => Some(AFTER_REBOOT),
+        (_, true) => None,
+        (Written::Nowhere, false) => Some(NO_ESP),
+        (Written::Unchanged, false) => Some(
+            "the running kernel lacks arguments of machine.kernel.args: reboot; if that does not help, the machine \
+             boots from another medium or the firmware rejects the addon's signature",
+        ),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn arguments_that_are_not_in_effect_are_noted() {
+        for (written, wanted, want) in [
+            (Written::Unchanged, "a=1 b", "nothing"),
+            (Written::Unchanged, "a", "the running kernel lacks"),
+            (Written::Changed, "c", "at the next boot"),
+            (Written::Changed, "", "at the next boot"),
+            (Written::Nowhere, "", "nothing"),
+            (Written::Nowhere, "b", "nothing"),
+            (Written::Nowhere, "c", "has no effect"),
+        ] {
+            let list: Vec<String> = wanted.split_whitespace().map(str::to_owned).collect();
+            assert!(note(written, &list, "quiet a=1 b\n").unwrap_or("nothing").contains(want), "{written:?} {wanted}");
+        }
+    }
+}
