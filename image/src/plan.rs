@@ -108,7 +108,6 @@ pub fn root(parts: &Parts) -> Result<Tree> {
     for path in COPIED.iter().chain([&parts.packages.arch.efi.loader_source]) {
         tree.file(path, 0o644, &parts.packages.file(path)?);
     }
-    // The addon stub lies beside the UKI's, and has the same suffix for the processor.
     let addon_stub = parts.packages.file(parts.packages.arch.efi.addon_stub)?;
     tree.file(disk_layout::esp::ADDON_STUB.trim_start_matches('/'), 0o644, &addon_stub);
     tree.file("usr/sbin/init", 0o755, &parts.ours.init);

@@ -44,10 +44,14 @@ pub(crate) async fn control_plane(global: &Global) -> anyhow::Result<Client> {
     }
 }
 
-/// Connects without certificate verification, for a machine in maintenance mode.
-pub(crate) async fn insecure(global: &Global) -> anyhow::Result<Client> {
-    let [node] = global.nodes.as_slice() else { bail!("--insecure requires exactly one machine address in -n") };
-    Ok(machine_client::open(node, pki::unverified_client()).await?)
+/// Skips the verification of machines. It still presents the context's certificate, if there is one, which a worker
+/// that cannot join requires. A false server gains nothing by that, since the signature holds for one handshake only.
+pub(crate) fn insecure(global: &Global) -> anyhow::Result<Credentials> {
+    let mut tls = pki::unverified_client();
+    if context::exists(global) {
+        tls.client_auth_cert_resolver = credentials(&context::load(global)?)?.tls.client_auth_cert_resolver;
+    }
+    Ok(Credentials { tls, server_names: BTreeMap::new() })
 }
 
 /// Connects to the first reachable endpoint.

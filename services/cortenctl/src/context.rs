@@ -52,6 +52,11 @@ pub(crate) fn load(global: &Global) -> anyhow::Result<Context> {
     parse(&text, global.context.as_deref()).with_context(|| path.display().to_string())
 }
 
+/// Returns true if a flag asks for a context, or the default file is there.
+pub(crate) fn exists(global: &Global) -> bool {
+    global.config.is_some() || global.context.is_some() || path(global).is_ok_and(|path| path.exists())
+}
+
 fn path(global: &Global) -> anyhow::Result<PathBuf> {
     if let Some(path) = &global.config {
         return Ok(path.clone());

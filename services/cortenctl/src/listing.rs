@@ -1,7 +1,7 @@
 //! Tables with rows from several machines, whose first column is the machine's address.
 
 use crate::Global;
-use crate::connect::{self, Client};
+use crate::connect::Client;
 use crate::machines::{Machines, Results};
 use crate::output::{self, Output, Rows};
 
@@ -13,17 +13,6 @@ pub(crate) async fn print(
     rows: impl AsyncFn(Client) -> anyhow::Result<Rows>,
 ) -> anyhow::Result<()> {
     show(output, heading, Machines::find(global).await?.together(async |_, client| rows(client).await).await)
-}
-
-/// Prints the rows of one machine in maintenance mode.
-pub(crate) async fn print_insecure(
-    global: &Global,
-    output: Output,
-    heading: &[&str],
-    rows: impl AsyncFn(Client) -> anyhow::Result<Rows>,
-) -> anyhow::Result<()> {
-    let rows = rows(connect::insecure(global).await?).await?;
-    show(output, heading, Results(vec![(global.nodes.join(","), Ok(rows))]))
 }
 
 /// Prints the rows of the machines that answered, if any did, and returns an error that lists the others.

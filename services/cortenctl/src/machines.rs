@@ -84,6 +84,10 @@ impl Machines {
     /// Resolves the targets from flags and context. If the API server is down, falls back to the reachable endpoint and
     /// prints a warning.
     pub(crate) async fn find(global: &Global) -> anyhow::Result<Self> {
+        if global.insecure {
+            anyhow::ensure!(global.nodes.len() == 1, "--insecure requires exactly one machine address in -n");
+            return Ok(Self::known(&global.nodes, &connect::insecure(global)?, true));
+        }
         let context = context::load(global)?;
         let credentials = connect::credentials(&context)?;
         match source(global, &context) {
@@ -273,7 +277,8 @@ mod tests {
             (("", ""), ("d f", "e"), ("context", "d f")),
             (("", ""), ("", "e g"), ("cluster", "e g")),
         ] {
-            let global = Global { config: None, context: None, nodes: list(flags.0), endpoints: list(flags.1) };
+            let global =
+                Global { config: None, context: None, nodes: list(flags.0), endpoints: list(flags.1), insecure: false };
             let context = Context {
                 nodes: list(context.0),
                 endpoints: list(context.1),

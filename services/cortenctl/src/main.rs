@@ -41,6 +41,9 @@ struct Global {
     /// Control-plane machines to discover the cluster from; the first reachable one is used
     #[arg(short, long, global = true, value_delimiter = ',', value_name = "ADDR")]
     endpoints: Vec<String>,
+    /// Do not verify the certificate of the machine given with -n: one in maintenance mode, or one that cannot join
+    #[arg(short, long, global = true)]
+    insecure: bool,
 }
 
 #[derive(Debug, Subcommand)]

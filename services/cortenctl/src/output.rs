@@ -20,6 +20,9 @@ pub(crate) fn one_line(error: &anyhow::Error) -> String {
         }
         text.push_str(&part);
     }
+    if text.contains("alert: CertificateRequired") {
+        return format!("the machine has a configuration, and requires an administrator's certificate: {text}");
+    }
     if is_refused_certificate(&text) {
         return format!(
             "the machine does not accept this client certificate (expired, or from another cluster): {text}"
@@ -29,7 +32,7 @@ pub(crate) fn one_line(error: &anyhow::Error) -> String {
         || text.contains("invalid peer certificate: BadSignature")
     {
         return format!(
-            "the machine's certificate is not from this cluster (wrong machine, or maintenance mode): {text}"
+            "the machine's certificate is not from this cluster (wrong machine, maintenance mode, or not joined): {text}"
         );
     }
     text

@@ -5,21 +5,23 @@ use std::net::{IpAddr, Ipv6Addr, SocketAddr};
 use std::sync::Arc;
 use std::time::Duration;
 
-use daemon::Shutdown;
 use daemon::backoff::Backoff;
+use daemon::{Shutdown, ShutdownTrigger};
 use init_api::{Request, Target};
 use machine_config::{Config, Role};
 use tokio::net::TcpListener;
 use tokio::sync::watch;
-use tokio::task::JoinSet;
+use tokio::task::{JoinHandle, JoinSet};
 use tokio_stream::StreamExt as _;
 use tokio_stream::wrappers::WatchStream;
 
 use crate::api_proxy::Members;
-use crate::apply::Applier;
+use crate::apply::{Applier, Unjoined};
 use crate::config::{Checked, ConfigError};
+use crate::converge::Running;
+use crate::credentials::Node;
 use crate::files::Entry;
-use crate::machine::Machine;
+use crate::machine::{Machine, Phase};
 use crate::network::{Desired, Network};
 use crate::server::{self, Api};
 use crate::{
@@ -41,12 +43,14 @@ pub(crate) async fn run(machine: Arc<Machine>, shutdown: Shutdown) -> daemon::Ou
         Err(error) => {
             machine.stages.failed("config", error.to_string());
             machine.console_warn(&format!("maintenance mode: {error}"));
+            machine.phase.send_replace(Phase::Maintenance(error.to_string()));
             match maintenance(&machine, &id, error, &shutdown).await? {
                 Some(checked) => checked,
                 None => return Ok(()),
             }
         }
     };
+    machine.phase.send_replace(Phase::Booting);
     let config = &checked.config;
     let kind = if matches!(config.role, Role::Worker) { "worker" } else { "control plane" };
     machine.stages.done("config", format!("{kind} of {}", config.cluster.name));
@@ -96,9 +100,7 @@ async fn maintenance(
     let tls = server::tls::maintenance(&machine.paths)?;
     let has_no_source = matches!(reason, ConfigError::None);
     let (api, mut applied) = Api::maintenance(machine.clone(), reason);
-    let listener = listen(machine_api::PORT).await?;
-    let (trigger, stop) = Shutdown::pair();
-    let serving = tokio::spawn(server::serve(listener, tls, api, stop));
+    let server = Interim::start(tls, api).await?;
     let config = tokio::select! {
         () = shutdown.wait() => None,
         config = applied.recv() => config,
@@ -106,13 +108,31 @@ async fn maintenance(
         Some(checked) = late_volume(machine, id), if has_no_source => Some(checked),
         never = print_apply_hint(machine, network.as_mut()) => match never {},
     };
-    trigger.trigger();
-    // Let the response reach the caller, and release the port for the next server.
-    let _ = tokio::time::timeout(Duration::from_secs(5), serving).await;
+    server.stop().await;
     if let Some(network) = network {
         network.take_down().await;
     }
     Ok(config)
+}
+
+/// A server of the machine API for the time until the machine has its certificates.
+struct Interim {
+    trigger: ShutdownTrigger,
+    serving: JoinHandle<()>,
+}
+
+impl Interim {
+    async fn start(tls: Arc<rustls::ServerConfig>, api: Api) -> std::io::Result<Self> {
+        let listener = listen(machine_api::PORT).await?;
+        let (trigger, stop) = Shutdown::pair();
+        Ok(Self { trigger, serving: tokio::spawn(server::serve(listener, tls, api, stop)) })
+    }
+
+    /// Lets responses reach their callers, and releases the port for the next server.
+    async fn stop(self) {
+        self.trigger.trigger();
+        let _ = tokio::time::timeout(Duration::from_secs(5), self.serving).await;
+    }
 }
 
 async fn late_volume(machine: &Arc<Machine>, id: &str) -> Option<Checked> {
@@ -149,18 +169,47 @@ async fn configured(
     tasks.spawn(event_sources::network(machine.clone(), network.status()));
     let node = network.wait_for_address().await;
     machine.stages.done("network", format!("{} {}", node.hostname, node.ip));
-    store_hostname(&machine, &node.hostname);
     kernel::set_sysctls(&machine, &config);
     tasks.spawn(time::run(machine.clone(), updates.clone(), network.status()));
     if !is_clock_plausible {
         time::wait_for_sync(&machine, &config).await;
     }
-    let running = converge::start(&machine, config, node, trial.as_deref()).await?;
+    let Some(running) = start(&machine, &checked, node, trial.as_deref(), &shutdown).await? else { return Ok(()) };
+    store_hostname(&machine, &running.node.hostname);
     config::end_trial(&machine.paths)?;
     tasks.spawn(kernel_args::at_boot(machine.clone(), running.config.clone()));
     let (converged, running) = watch::channel(Arc::new(running));
     tasks.spawn(converge::run(machine.clone(), network, updates.clone(), converged));
     serve(machine.clone(), Applier::new(machine, checked, desired, running), updates, shutdown).await
+}
+
+/// Obtains the certificates and writes the services' files; `None` at shutdown. From a worker's first failure to join
+/// until its success, it serves the machine API to administrators, who may have to correct the configuration.
+async fn start(
+    machine: &Arc<Machine>,
+    checked: &Checked,
+    node: Node,
+    trial: Option<&Config>,
+    shutdown: &Shutdown,
+) -> Result<Option<Running>, daemon::Failure> {
+    let unjoined = Unjoined::new(checked.clone(), node.hostname.clone());
+    let mut starting = std::pin::pin!(async {
+        tokio::select! {
+            biased;
+            () = shutdown.wait() => Ok(None),
+            running = converge::start(machine, checked.config.clone(), node, trial) => running.map(Some),
+        }
+    });
+    let mut phase = machine.phase.subscribe();
+    tokio::select! {
+        running = &mut starting => return running,
+        _ = async { phase.wait_for(|phase| matches!(phase, Phase::Joining(_))).await.map(drop) } => {}
+    }
+    let tls = server::tls::joining(&machine.paths, &checked.config)?;
+    let server = Interim::start(tls, Api::joining(machine.clone(), unjoined)).await?;
+    let running = starting.await;
+    server.stop().await;
+    running
 }
 
 fn store_hostname(machine: &Machine, name: &str) {
@@ -198,6 +247,7 @@ async fn serve(
     let ready = format!("{} ({}) is a member of cluster {}", node.hostname, node.ip, config.cluster.name);
     let first_token = config.machine.token.clone().filter(|_| wanted == Target::ControlPlane);
     let api = Api::running(machine.clone(), applier);
+    machine.phase.send_replace(Phase::Running);
     let serving = tokio::spawn(server::serve(listener, tls, api, shutdown.clone()));
     machine.stages.done("machine-api", format!("port {}", machine_api::PORT));
     target(&machine, wanted).await;

@@ -19,7 +19,7 @@ use pki::{CertInfo, IssueRequest, Issued, KeyPair};
 
 use crate::credentials::{MACHINE, MACHINE_CA, Node, PerIdentity, node_requests};
 use crate::files::{self, Entry};
-use crate::machine::{Machine, Paths};
+use crate::machine::{Machine, Paths, Phase};
 
 const PKI_DIR: &str = "/var/lib/corten/pki";
 
@@ -69,10 +69,14 @@ async fn request_with_retry(machine: &Machine, config: &Config, node: &Node) -> 
         match request_certificates(&machine.paths, config, node).await {
             Ok(issued) => return issued,
             Err(error) => {
-                let text = error.to_string();
+                let text = format!("joining {}: {error}", config.cluster.endpoint);
                 // Don't repeat the same message on every retry.
                 if text != last {
-                    machine.console_warn(&format!("joining {}: {text}", config.cluster.endpoint));
+                    machine.console_warn(&text);
+                    // A running worker that needs certificates for a new address keeps its old ones meanwhile.
+                    if *machine.phase.borrow() != Phase::Running {
+                        machine.phase.send_replace(Phase::Joining(text.clone()));
+                    }
                     last = text;
                 }
             }
@@ -110,6 +114,11 @@ async fn request_certificates(paths: &Paths, config: &Config, node: &Node) -> Re
     }
     save(paths, config, &issued)?;
     Ok(issued)
+}
+
+/// Returns true if a cluster has ever issued certificates to this machine, even if they are of no use now.
+pub(crate) fn has_joined(paths: &Paths) -> bool {
+    file(paths, "ca", "crt").try_exists().unwrap_or(true)
 }
 
 /// Builds the request with which an administrator deletes this machine's Node after a reset.

@@ -15,10 +15,32 @@ pub(crate) struct Machine {
     pub(crate) init: Init,
     pub(crate) stages: Stages,
     pub(crate) events: Events,
+    pub(crate) phase: watch::Sender<Phase>,
     /// The state of the NTP client.
     pub(crate) time: watch::Sender<TimeResponse>,
     /// False under the namespace driver and in tests, where the kernel and its clock are those of the host.
     pub(crate) owns_kernel: bool,
+}
+
+/// The machine's progress towards being a member of a cluster.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) enum Phase {
+    Booting,
+    /// Waiting for a configuration, for this reason.
+    Maintenance(String),
+    /// A worker that keeps trying to get its certificates, with the last error.
+    Joining(String),
+    Running,
+}
+
+impl Phase {
+    /// Returns the reason why the machine is stuck; empty if it is not.
+    pub(crate) fn reason(&self) -> &str {
+        match self {
+            Self::Maintenance(reason) | Self::Joining(reason) => reason,
+            Self::Booting | Self::Running => "",
+        }
+    }
 }
 
 impl Machine {
@@ -27,8 +49,9 @@ impl Machine {
         let owns_kernel = root == Path::new("/") && !in_namespace;
         let paths = Paths { root };
         let init = Init::new(paths.at(init_api::SOCKET));
-        let events = Events::default();
-        Self { paths, init, stages: Stages::new(events.clone()), events, time: watch::Sender::default(), owns_kernel }
+        let (events, phase) = (Events::default(), watch::Sender::new(Phase::Booting));
+        let stages = Stages::new(events.clone());
+        Self { paths, init, stages, events, phase, time: watch::Sender::default(), owns_kernel }
     }
 
     /// Logs each line as a warning, which PID 1 copies to the console, and records an event.

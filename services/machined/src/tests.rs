@@ -24,7 +24,7 @@ use tokio_rustls::TlsConnector;
 use tonic::Code;
 use tonic::transport::{Channel, Endpoint};
 
-use crate::apply::Applier;
+use crate::apply::{Applier, Unjoined};
 use crate::config::Checked;
 use crate::credentials::{self, MACHINE_CA, Node};
 use crate::machine::Machine;
@@ -475,6 +475,26 @@ async fn machine_certificate_authorizes_no_other_rpc() {
         worker.packet_capture(PacketCaptureRequest::default()).await.unwrap_err(),
     ];
     assert_eq!(refusals.map(|status| status.code()), [Code::PermissionDenied; 8]);
+}
+
+#[tokio::test]
+async fn a_worker_that_cannot_join_serves_only_administrators() {
+    use machine_api::v1::machine_service_server::MachineService as _;
+    use tonic::Request as Call;
+    let dir = tempfile::tempdir().unwrap();
+    let unjoined = Unjoined::new(Checked::parse("c", &document().0).unwrap(), "w1".into());
+    let api = Api::joining(Arc::new(Machine::new(dir.path().to_owned())), unjoined);
+    for refused in [
+        api.apply_config(Call::new(ApplyConfigRequest::default())).await.err(),
+        api.get_config(Call::new(GetConfigRequest {})).await.err(),
+        api.reset(Call::new(ResetRequest::default())).await.err(),
+        api.reboot(Call::new(RebootRequest {})).await.err(),
+        api.logs(Call::new(LogsRequest::default())).await.err(),
+        api.disks(Call::new(DisksRequest {})).await.err(),
+        api.links(Call::new(LinksRequest {})).await.err(),
+    ] {
+        assert_eq!(refused.map(|status| status.code()), Some(Code::Unauthenticated));
+    }
 }
 
 #[tokio::test]

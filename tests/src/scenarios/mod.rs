@@ -49,6 +49,7 @@ mod settings;
 mod storage;
 mod streams;
 mod switch;
+mod unjoined;
 mod upstream_control_plane;
 mod volumes;
 mod workload;

@@ -13,7 +13,7 @@ use serde_json::{Value, json};
 
 use super::joining;
 use super::load_balancer::{TIMEOUT, address, ask};
-use super::{apply, compromised_node, workload};
+use super::{apply, compromised_node, unjoined, workload};
 use crate::context::{Context, condition};
 
 const CLUSTER: &str = "e2epair";
@@ -174,9 +174,7 @@ fn reset(pair: &Context) -> Result<()> {
         ensure!(!nodes.contains(&worker.name), "{nodes}");
         Ok(())
     })?;
-    let config = pair.cluster.machine_config(worker).display().to_string();
-    let token = joining::create(pair, &[])?;
-    pair.cortenctl(&["-n", &machine, "apply-config", "--insecure", "-f", &config, "--token", &token])?;
+    unjoined::run(pair, worker)?;
     pair.eventually("the machine's new Node", || {
         pair.kubectl(&format!("wait --for=condition=Ready node/{} --timeout=10s", worker.name)).map(drop)
     })?;

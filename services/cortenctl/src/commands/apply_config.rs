@@ -9,7 +9,7 @@ use machine_api::v1::{ApplyConfigRequest, ApplyConfigResponse, ApplyMode, Config
 use serde_json::json;
 use tonic::Code;
 
-use crate::connect::{self, Client};
+use crate::connect::Client;
 use crate::machines::Machines;
 use crate::{Global, documents};
 
@@ -25,9 +25,6 @@ pub(crate) struct ApplyConfig {
     /// Patch to apply to the file, inline or as @FILE; can be repeated
     #[arg(short = 'p', long, value_name = "PATCH")]
     config_patch: Vec<String>,
-    /// Connect without verifying the certificate, for a machine in maintenance mode
-    #[arg(short, long)]
-    insecure: bool,
     /// Bootstrap token to join with, overriding machine.token in the file
     #[arg(long)]
     token: Option<String>,
@@ -41,7 +38,7 @@ pub(crate) struct ApplyConfig {
     revert: bool,
 }
 
-const APPLYING: [&str; 7] = ["file", "config_patch", "insecure", "token", "mode", "timeout", "dry_run"];
+const APPLYING: [&str; 6] = ["file", "config_patch", "token", "mode", "timeout", "dry_run"];
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct Patch {
@@ -112,7 +109,7 @@ pub(crate) async fn run(args: ApplyConfig, global: &Global) -> anyhow::Result<()
     let token = args.token.map(|token| json!({"machine": {"token": token}}).to_string());
     patches.extend(token.map(|text| ConfigPatch { name: "--token".to_owned(), text }));
     let request = args.options.request(documents::load(file, &patches)?.text(), Vec::new())?;
-    let mut client = if args.insecure { connect::insecure(global).await? } else { connect_to_one(global).await? };
+    let mut client = connect_to_one(global).await?;
     print(&client.apply_config(request).await?.into_inner());
     Ok(())
 }

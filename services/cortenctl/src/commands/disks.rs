@@ -8,9 +8,6 @@ use crate::{Global, listing};
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct Disks {
-    /// Connect without verifying the certificate, for a machine in maintenance mode
-    #[arg(short, long)]
-    insecure: bool,
     #[command(flatten)]
     output: output::Output,
 }
@@ -19,9 +16,6 @@ pub(super) const HEADING: &[&str] =
     &["DEVICE", "SIZE BYTES", "TYPE", "TRANSPORT", "MODEL", "SERIAL", "WWID", "CONTENTS"];
 
 pub(crate) async fn run(args: Disks, global: &Global) -> anyhow::Result<()> {
-    if args.insecure {
-        return listing::print_insecure(global, args.output, HEADING, rows).await;
-    }
     listing::print(global, args.output, HEADING, rows).await
 }
 

@@ -5,7 +5,8 @@ use std::path::PathBuf;
 use anyhow::Context as _;
 use machine_api::v1::{InstallOptions, InstallRequest};
 
-use crate::{Global, connect};
+use crate::Global;
+use crate::machines::Machines;
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct Install {
@@ -20,9 +21,6 @@ pub(crate) struct Install {
     /// Stay in maintenance mode afterwards
     #[arg(long)]
     no_reboot: bool,
-    /// Connect without verifying the certificate, which a machine in maintenance mode requires
-    #[arg(short, long, required = true)]
-    insecure: bool,
 }
 
 /// Conditions that exactly one disk must meet.
@@ -47,6 +45,7 @@ struct Selector {
 }
 
 pub(crate) async fn run(args: Install, global: &Global) -> anyhow::Result<()> {
+    anyhow::ensure!(global.insecure, "only a machine in maintenance mode can be installed, which requires --insecure");
     let read = |file: &PathBuf| std::fs::read(file).with_context(|| file.display().to_string());
     let image = args.image.as_ref().map(read).transpose()?;
     let Selector { disk: device, serial, model, wwid, size } = args.selector;
@@ -56,7 +55,8 @@ pub(crate) async fn run(args: Install, global: &Global) -> anyhow::Result<()> {
     let mut requests = vec![InstallRequest { options: Some(options), image: Vec::new() }];
     let chunks = image.iter().flat_map(|image| image.chunks(machine_api::CHUNK));
     requests.extend(chunks.map(|chunk| InstallRequest { options: None, image: chunk.to_vec() }));
-    let mut progress = connect::insecure(global).await?.install(tokio_stream::iter(requests)).await?.into_inner();
+    let mut progress =
+        Machines::find(global).await?.one().await?.install(tokio_stream::iter(requests)).await?.into_inner();
     while let Some(step) = progress.message().await? {
         println!("{}", step.message);
     }

@@ -8,9 +8,6 @@ use crate::{Global, listing};
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct Links {
-    /// Connect without verifying the certificate, for a machine in maintenance mode
-    #[arg(short, long)]
-    insecure: bool,
     #[command(flatten)]
     output: output::Output,
 }
@@ -19,9 +16,6 @@ pub(super) const HEADING: &[&str] =
     &["NAME", "TYPE", "STATE", "MAC", "DRIVER", "BUS PATH", "SPEED MBPS", "MTU", "MASTER", "ADDRESSES"];
 
 pub(crate) async fn run(args: Links, global: &Global) -> anyhow::Result<()> {
-    if args.insecure {
-        return listing::print_insecure(global, args.output, HEADING, rows).await;
-    }
     listing::print(global, args.output, HEADING, rows).await
 }
 

@@ -11,9 +11,6 @@ pub(crate) struct Version {
     /// Show only the client version, without contacting a machine
     #[arg(long)]
     client: bool,
-    /// Connect without verifying the certificate, for a machine in maintenance mode
-    #[arg(short, long)]
-    insecure: bool,
     #[command(flatten)]
     output: output::Output,
 }
@@ -30,9 +27,6 @@ pub(crate) async fn run(args: Version, global: &Global) -> anyhow::Result<()> {
     if args.client {
         return Ok(());
     }
-    if args.insecure {
-        return listing::print_insecure(global, args.output, HEADING, rows).await;
-    }
     listing::print(global, args.output, HEADING, rows).await
 }
 
@@ -46,6 +40,7 @@ fn mode(mode: Mode) -> &'static str {
     match mode {
         Mode::Unspecified => "unknown",
         Mode::Maintenance => "maintenance",
+        Mode::Joining => "joining",
         Mode::Worker => "worker",
         Mode::ControlPlane => "controlplane",
     }

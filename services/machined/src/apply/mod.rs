@@ -2,6 +2,7 @@
 //! and publishes it to the tasks that act on it.
 
 pub(crate) mod plan;
+mod unjoined;
 
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
@@ -15,8 +16,9 @@ use crate::config::{self, Checked, ConfigError};
 use crate::converge::Running;
 use crate::events::Kind;
 use crate::files::FileError;
-use crate::machine::Machine;
+use crate::machine::{Machine, Paths};
 use plan::{Action, Refusal};
+pub(crate) use unjoined::Unjoined;
 
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum Error {
@@ -46,6 +48,16 @@ pub(crate) struct Request<'a> {
     pub(crate) dry_run: bool,
     /// Length of a trial.
     pub(crate) timeout: Duration,
+}
+
+impl Request<'_> {
+    /// Reads the document that the patches apply to.
+    fn document(&self, paths: &Paths) -> Result<Document, Error> {
+        Ok(match self.text {
+            Some(text) => Document::read("config", text)?,
+            None => Checked::read(&paths.stored_config())?.document,
+        })
+    }
 }
 
 pub(crate) struct Outcome {
@@ -109,10 +121,7 @@ impl Applier {
         if let Some(trial) = &state.trial {
             return Err(Error::OnTrial(trial.deadline.saturating_duration_since(Instant::now()).as_secs()));
         }
-        let document = match request.text {
-            Some(text) => Document::read("config", text)?,
-            None => Checked::read(&paths.stored_config())?.document,
-        };
+        let document = request.document(paths)?;
         let patches_staged =
             request.text.is_none() && !machine_config::changes(&state.current.document, &document).is_empty();
         let new = patched(document, request.patches)?;

@@ -21,6 +21,8 @@ pub(crate) enum Refusal {
     Never(String),
     #[error("changing {0} needs a reboot: use --mode reboot or --mode staged")]
     NeedsReboot(String),
+    #[error("until the machine has joined, a configuration takes effect at once: omit --mode")]
+    NotJoined,
 }
 
 pub(super) fn decide(mode: ApplyMode, changes: &[Change]) -> Result<Action, Refusal> {
@@ -36,6 +38,15 @@ pub(super) fn decide(mode: ApplyMode, changes: &[Change]) -> Result<Action, Refu
     }
 }
 
+/// Judges a change on a worker that cannot join. Only one that has been a member has data that ties it to a cluster.
+pub(super) fn check_correction(mode: ApplyMode, changes: &[Change], has_joined: bool) -> Result<(), Refusal> {
+    match fields(changes, Effect::Never) {
+        Some(fields) if has_joined => Err(Refusal::Never(fields)),
+        _ if matches!(mode, ApplyMode::Auto | ApplyMode::NoReboot) => Ok(()),
+        _ => Err(Refusal::NotJoined),
+    }
+}
+
 /// Joins the paths of the changes with this effect; `None` if there are none.
 pub(crate) fn fields(changes: &[Change], effect: Effect) -> Option<String> {
     let paths: Vec<&str> = changes.iter().filter(|c| c.effect == effect).map(|c| c.path.as_str()).collect();
@@ -47,6 +58,22 @@ mod tests {
     use machine_config::Document;
 
     use super::*;
+
+    #[test]
+    fn only_a_former_member_is_tied_to_its_cluster() {
+        let old = Document::read("c", &crate::tests::document().0).unwrap();
+        let (token, authority) = ("machine: {token: null}", "cluster: {ca: {crt: other}}");
+        for (patch, mode, has_joined, expected) in [
+            (token, ApplyMode::Auto, true, Ok(())),
+            (authority, ApplyMode::NoReboot, false, Ok(())),
+            (authority, ApplyMode::Auto, true, Err(Refusal::Never("cluster.ca.crt".into()))),
+            (token, ApplyMode::Try, false, Err(Refusal::NotJoined)),
+            (token, ApplyMode::Staged, true, Err(Refusal::NotJoined)),
+        ] {
+            let changes = machine_config::changes(&old, &old.clone().patch("p", patch).unwrap());
+            assert_eq!(check_correction(mode, &changes, has_joined), expected, "{patch} {mode:?} {has_joined}");
+        }
+    }
 
     #[test]
     fn only_mode_reboot_reboots() {

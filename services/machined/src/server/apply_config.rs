@@ -14,7 +14,7 @@ use tonic::Status;
 use super::connection::Peer;
 use super::{Api, State, power};
 use crate::apply::plan::{self, Action};
-use crate::apply::{self, Applier, Error, Outcome};
+use crate::apply::{self, Applier, Error, Outcome, Unjoined};
 use crate::config::{self, Checked};
 use crate::events::Kind;
 use crate::disks;
@@ -43,6 +43,7 @@ pub(super) async fn call(
     };
     match &api.state {
         State::Maintenance { apply, .. } => first(&api.machine, apply, &request).await,
+        State::Joining(unjoined) => correct(&api.machine, unjoined, &request).await,
         State::Running(applier) => change(&api.machine, applier, peer, &request).await,
     }
 }
@@ -83,6 +84,26 @@ async fn first(
     let note = finish.await.map_err(disks::Error::from)?;
     notes.extend(note.map_or_else(|error| Some(error.to_string()), |note| note.map(str::to_owned)));
     Ok(answer("configuration stored; applying it now", &notes))
+}
+
+/// Accepts another configuration for a worker that cannot join. Any field may differ, so machined starts over.
+async fn correct(
+    machine: &Machine,
+    unjoined: &Unjoined,
+    request: &apply::Request<'_>,
+) -> Result<ApplyConfigResponse, Status> {
+    let changes = unjoined.accept(&machine.paths, request).map_err(status)?;
+    let message = if request.dry_run {
+        "dry run: the configuration would be stored and applied without a reboot"
+    } else {
+        power::call(machine, init_api::Request::ServiceRestart("machined".to_owned())).await?;
+        "configuration stored; applying it now"
+    };
+    Ok(ApplyConfigResponse {
+        message: message.to_owned(),
+        changes: changes.iter().map(ToString::to_string).collect(),
+        restarts: vec!["machined".to_owned()],
+    })
 }
 
 async fn change(
@@ -206,10 +227,14 @@ pub(super) async fn end_trial(
     tokio::spawn(write_addon(machine.clone(), false)).await.map_err(disks::Error::from)?
 }
 
-pub(super) fn get(machine: &Machine, applier: &Applier) -> Result<GetConfigResponse, Status> {
-    let stored = Checked::read(&machine.paths.stored_config()).map_err(status)?;
+pub(super) fn get(api: &Api) -> Result<GetConfigResponse, Status> {
+    let current = match &api.state {
+        State::Joining(unjoined) => unjoined.current(),
+        State::Maintenance { .. } | State::Running(_) => api.configured()?.current(),
+    };
+    let stored = Checked::read(&api.machine.paths.stored_config()).map_err(status)?;
     let text = |checked: Checked| checked.document.text().to_owned();
-    Ok(GetConfigResponse { running: text(applier.current()), stored: text(stored) })
+    Ok(GetConfigResponse { running: text(current), stored: text(stored) })
 }
 
 async fn settled(applier: &Applier) -> Result<(), Status> {

@@ -37,7 +37,7 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::transport::Server;
 use tonic::{Request, Response, Status, Streaming};
 
-use crate::apply::Applier;
+use crate::apply::{Applier, Unjoined};
 use crate::config::{Checked, ConfigError};
 use crate::converge::Running;
 use crate::machine::Machine;
@@ -54,6 +54,8 @@ enum State {
         reason: ConfigError,
         apply: mpsc::Sender<Checked>,
     },
+    /// A configured worker that has no certificates yet.
+    Joining(Box<Unjoined>),
     Running(Arc<Applier>),
 }
 
@@ -64,32 +66,60 @@ impl Api {
         (Self { machine, state: State::Maintenance { reason, apply } }, applied)
     }
 
+    pub(crate) fn joining(machine: Arc<Machine>, unjoined: Unjoined) -> Self {
+        Self { machine, state: State::Joining(Box::new(unjoined)) }
+    }
+
     pub(crate) fn running(machine: Arc<Machine>, applier: Arc<Applier>) -> Self {
         Self { machine, state: State::Running(applier) }
     }
 
-    /// Requires that the machine is configured. Does not authenticate the caller.
+    /// Requires that the machine is a member of a cluster. Does not authenticate the caller.
     fn configured(&self) -> Result<&Arc<Applier>, Status> {
         match &self.state {
             State::Running(applier) => Ok(applier),
+            State::Joining(_) => Err(Status::failed_precondition(format!(
+                "the machine has not joined its cluster ({})",
+                self.machine.phase.borrow().reason()
+            ))),
             State::Maintenance { reason, .. } => Err(Status::failed_precondition(format!(
                 "the machine is in maintenance mode ({reason}): it only accepts apply-config, disks, install, links and version, with --insecure"
             ))),
         }
     }
 
-    /// Requires that the machine is configured and the caller is an administrator.
+    /// Requires that the machine is a member of a cluster and the caller is an administrator.
     fn admin<T>(&self, request: &Request<T>) -> Result<Arc<Running>, Status> {
         let running = self.configured()?.running();
-        let identity = request.extensions().get::<Peer>().and_then(|p| p.identity.as_ref());
-        let Some(identity) = identity else {
-            return Err(Status::unauthenticated("a client certificate signed by the machine CA is required"));
-        };
-        if identity.organizations.iter().any(|o| o == machine_api::ADMIN) {
-            return Ok(running);
-        }
-        Err(Status::permission_denied(format!("{:?} is not in the group {}", identity.common_name, machine_api::ADMIN)))
+        require_admin(request).map(|()| running)
     }
+
+    /// Like [`Api::admin`], for RPCs that also work on a worker that cannot join.
+    fn admin_even_if_joining<T>(&self, request: &Request<T>) -> Result<(), Status> {
+        match self.state {
+            State::Joining(_) => require_admin(request),
+            State::Maintenance { .. } | State::Running(_) => self.admin(request).map(drop),
+        }
+    }
+
+    /// Requires an administrator as soon as the machine has a configuration.
+    fn admin_unless_maintenance<T>(&self, request: &Request<T>) -> Result<(), Status> {
+        match self.state {
+            State::Maintenance { .. } => Ok(()),
+            State::Joining(_) | State::Running(_) => require_admin(request),
+        }
+    }
+}
+
+fn require_admin<T>(request: &Request<T>) -> Result<(), Status> {
+    let identity = request.extensions().get::<Peer>().and_then(|p| p.identity.as_ref());
+    let Some(identity) = identity else {
+        return Err(Status::unauthenticated("a client certificate signed by the machine CA is required"));
+    };
+    if identity.organizations.iter().any(|o| o == machine_api::ADMIN) {
+        return Ok(());
+    }
+    Err(Status::permission_denied(format!("{:?} is not in the group {}", identity.common_name, machine_api::ADMIN)))
 }
 
 pub(crate) async fn serve(listener: TcpListener, tls: Arc<rustls::ServerConfig>, api: Api, shutdown: Shutdown) {
@@ -130,7 +160,7 @@ impl MachineService for Api {
         &self,
         request: Request<ServiceListRequest>,
     ) -> Result<Response<ServiceListResponse>, Status> {
-        self.admin(&request)?;
+        self.admin_even_if_joining(&request)?;
         services::list(&self.machine).await.map(Response::new)
     }
 
@@ -150,40 +180,28 @@ impl MachineService for Api {
     }
 
     async fn logs(&self, request: Request<LogsRequest>) -> Result<Response<DataStream>, Status> {
-        self.admin(&request)?;
+        self.admin_even_if_joining(&request)?;
         logs::service(&self.machine, request.into_inner()).map(Response::new)
     }
 
     async fn dmesg(&self, request: Request<DmesgRequest>) -> Result<Response<DataStream>, Status> {
-        self.admin(&request)?;
+        self.admin_even_if_joining(&request)?;
         Ok(Response::new(logs::kernel(&request.into_inner())))
     }
 
     async fn reboot(&self, request: Request<RebootRequest>) -> Result<Response<RebootResponse>, Status> {
-        self.admin(&request)?;
+        self.admin_even_if_joining(&request)?;
         power::call(&self.machine, init_api::Request::Reboot).await.map(|()| Response::new(RebootResponse {}))
     }
 
     async fn shutdown(&self, request: Request<ShutdownRequest>) -> Result<Response<ShutdownResponse>, Status> {
-        self.admin(&request)?;
+        self.admin_even_if_joining(&request)?;
         power::call(&self.machine, init_api::Request::Shutdown).await.map(|()| Response::new(ShutdownResponse {}))
     }
 
     async fn reset(&self, request: Request<ResetRequest>) -> Result<Response<ResetResponse>, Status> {
-        let running = self.admin(&request)?;
-        if !matches!(running.config.role, Role::Worker) && !request.get_ref().destroy_cluster {
-            return Err(Status::failed_precondition(
-                "this machine holds the cluster's store: a reset destroys the cluster and requires --destroy-cluster",
-            ));
-        }
-        let leave = match running.config.role {
-            // A machine whose key is unreadable must still be able to reset.
-            Role::Worker => crate::join::leave_request(&self.machine.paths, &running.node.hostname)
-                .inspect_err(|error| self.machine.console_warn(&format!("the Node will not be deleted: {error}")))
-                .ok(),
-            Role::ControlPlane(_) => None,
-        };
-        power::call(&self.machine, init_api::Request::Reset).await.map(|()| Response::new(ResetResponse { leave }))
+        self.admin_even_if_joining(&request)?;
+        power::reset(self, request.get_ref()).await.map(Response::new)
     }
 
     async fn kubeconfig(&self, request: Request<KubeconfigRequest>) -> Result<Response<KubeconfigResponse>, Status> {
@@ -243,9 +261,7 @@ impl MachineService for Api {
         &self,
         request: Request<ApplyConfigRequest>,
     ) -> Result<Response<ApplyConfigResponse>, Status> {
-        if let State::Running(_) = self.state {
-            self.admin(&request)?;
-        }
+        self.admin_unless_maintenance(&request)?;
         apply_config::call(self, request.extensions().get().cloned(), request.get_ref()).await.map(Response::new)
     }
 
@@ -258,8 +274,8 @@ impl MachineService for Api {
     }
 
     async fn get_config(&self, request: Request<GetConfigRequest>) -> Result<Response<GetConfigResponse>, Status> {
-        self.admin(&request)?;
-        apply_config::get(&self.machine, self.configured()?).map(Response::new)
+        self.admin_even_if_joining(&request)?;
+        apply_config::get(self).map(Response::new)
     }
 
     async fn join(&self, request: Request<JoinRequest>) -> Result<Response<JoinResponse>, Status> {
@@ -297,38 +313,34 @@ impl MachineService for Api {
     }
 
     async fn disks(&self, request: Request<DisksRequest>) -> Result<Response<DisksResponse>, Status> {
-        if let State::Running(_) = self.state {
-            self.admin(&request)?;
-        }
+        self.admin_unless_maintenance(&request)?;
         disks::list(&self.machine).await.map(Response::new)
     }
 
     async fn install(&self, request: Request<Streaming<InstallRequest>>) -> Result<Response<disks::Progress>, Status> {
-        if let State::Running(_) = self.state {
+        if !matches!(self.state, State::Maintenance { .. }) {
             return Err(Status::failed_precondition("only a machine in maintenance mode can be installed"));
         }
         Ok(Response::new(disks::install(self.machine.clone(), request.into_inner())))
     }
 
     async fn processes(&self, request: Request<ProcessesRequest>) -> Result<Response<ProcessesResponse>, Status> {
-        self.admin(&request)?;
+        self.admin_even_if_joining(&request)?;
         Ok(Response::new(processes::call()))
     }
 
     async fn links(&self, request: Request<LinksRequest>) -> Result<Response<LinksResponse>, Status> {
-        if let State::Running(_) = self.state {
-            self.admin(&request)?;
-        }
+        self.admin_unless_maintenance(&request)?;
         links::call(&self.machine).await.map(Response::new)
     }
 
     async fn boot_report(&self, request: Request<BootReportRequest>) -> Result<Response<BootReportResponse>, Status> {
-        self.admin(&request)?;
+        self.admin_even_if_joining(&request)?;
         boot_report::call(&self.machine).await.map(Response::new)
     }
 
     async fn time(&self, request: Request<TimeRequest>) -> Result<Response<TimeResponse>, Status> {
-        self.admin(&request)?;
+        self.admin_even_if_joining(&request)?;
         Ok(Response::new(time::call(&self.machine)))
     }
 

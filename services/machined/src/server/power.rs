@@ -1,13 +1,40 @@
 //! Reboot, Shutdown and Reset: forwarded to PID 1, which also stops machined.
 
 use init_api::Request;
+use machine_api::v1::{ResetRequest, ResetResponse};
+use machine_config::Role;
 use tonic::Status;
 
-use super::init_status;
+use super::{Api, State, init_status};
 use crate::events::Kind;
+use crate::join;
 use crate::machine::Machine;
 
 pub(super) async fn call(machine: &Machine, request: Request) -> Result<(), Status> {
     machine.events.record(Kind::Power, &format!("{request:?} requested").to_lowercase());
     machine.init.call(request).await.map(drop).map_err(init_status)
+}
+
+pub(super) async fn reset(api: &Api, request: &ResetRequest) -> Result<ResetResponse, Status> {
+    let machine = &api.machine;
+    let node = if let State::Joining(unjoined) = &api.state {
+        // If it has never joined, a Node of its name belongs to another machine.
+        join::has_joined(&machine.paths).then(|| unjoined.hostname.clone())
+    } else {
+        let running = api.configured()?.running();
+        let is_worker = running.config.role == Role::Worker;
+        if !is_worker && !request.destroy_cluster {
+            return Err(Status::failed_precondition(
+                "this machine holds the cluster's store: a reset destroys the cluster and requires --destroy-cluster",
+            ));
+        }
+        is_worker.then(|| running.node.hostname.clone())
+    };
+    // A machine whose key is unreadable must still be able to reset.
+    let leave = node.and_then(|name| {
+        join::leave_request(&machine.paths, &name)
+            .inspect_err(|error| machine.console_warn(&format!("the Node will not be deleted: {error}")))
+            .ok()
+    });
+    call(machine, Request::Reset).await.map(|()| ResetResponse { leave })
 }

@@ -1,8 +1,10 @@
-//! TLS for the machine API: self-signed in maintenance mode, otherwise under the machine CA.
+//! TLS for the machine API: self-signed until the machine has a certificate from the machine CA.
 
+use std::path::Path;
 use std::sync::Arc;
 
 use daemon::tls::{ClientAuth, server_config, server_config_with};
+use machine_config::Config;
 use pki::{IssueRequest, Usage};
 use rustls::server::{ClientHello, ResolvesServerCert};
 use rustls::sign::CertifiedKey;
@@ -29,8 +31,23 @@ impl ResolvesServerCert for Applier {
     }
 }
 
-/// Uses a self-signed certificate, which clients cannot verify.
+/// Accepts any client.
 pub(crate) fn maintenance(paths: &Paths) -> Result<Arc<rustls::ServerConfig>, daemon::Failure> {
+    self_signed(paths, None, ClientAuth::None)
+}
+
+/// Accepts only clients with a certificate from the configuration's machine CA.
+pub(crate) fn joining(paths: &Paths, config: &Config) -> Result<Arc<rustls::ServerConfig>, daemon::Failure> {
+    files::write_all(paths, &[Entry::public(MACHINE_CA, &config.machine.ca_cert)])?;
+    self_signed(paths, Some(&paths.at(MACHINE_CA)), ClientAuth::Required)
+}
+
+/// Uses a self-signed certificate, which clients cannot verify.
+fn self_signed(
+    paths: &Paths,
+    client_ca: Option<&Path>,
+    auth: ClientAuth,
+) -> Result<Arc<rustls::ServerConfig>, daemon::Failure> {
     let request = IssueRequest {
         common_name: "corten maintenance".to_owned(),
         dns_names: vec!["localhost".to_owned()],
@@ -43,5 +60,5 @@ pub(crate) fn maintenance(paths: &Paths) -> Result<Arc<rustls::ServerConfig>, da
         paths,
         &[Entry::public(MAINTENANCE_CRT, issued.cert_pem), Entry::secret(MAINTENANCE_KEY, issued.key_pem)],
     )?;
-    Ok(server_config(&paths.at(MAINTENANCE_CRT), &paths.at(MAINTENANCE_KEY), None, ClientAuth::None, ALPN)?)
+    Ok(server_config(&paths.at(MAINTENANCE_CRT), &paths.at(MAINTENANCE_KEY), client_ca, auth, ALPN)?)
 }

@@ -10,7 +10,8 @@ const KUBERNETES: &str = "v1.35.0";
 
 pub(super) fn call(api: &Api) -> VersionResponse {
     let (mode, reason) = match &api.state {
-        State::Maintenance { reason, .. } => (Mode::Maintenance, Some(reason)),
+        State::Maintenance { reason, .. } => (Mode::Maintenance, Some(reason.to_string())),
+        State::Joining(_) => (Mode::Joining, Some(api.machine.phase.borrow().reason().to_owned())),
         State::Running(applier) if applier.running().config.role == Role::Worker => (Mode::Worker, None),
         State::Running(_) => (Mode::ControlPlane, None),
     };
@@ -21,6 +22,6 @@ pub(super) fn call(api: &Api) -> VersionResponse {
         arch: std::env::consts::ARCH.to_owned(),
         mode: mode.into(),
         hostname: nix::unistd::gethostname().map(|n| n.to_string_lossy().into_owned()).unwrap_or_default(),
-        reason: reason.map(ToString::to_string).unwrap_or_default(),
+        reason: reason.unwrap_or_default(),
     }
 }

@@ -1,0 +1,45 @@
+//! Accepts corrections to the configuration of a worker that cannot join.
+
+use std::sync::{Mutex, MutexGuard, PoisonError};
+
+use machine_config::Change;
+
+use super::{Error, Request, patched, plan};
+use crate::config::{self, Checked};
+use crate::join;
+use crate::machine::Paths;
+
+#[derive(Debug)]
+pub(crate) struct Unjoined {
+    current: Mutex<Checked>,
+    /// The name under which the worker tries to join.
+    pub(crate) hostname: String,
+}
+
+impl Unjoined {
+    pub(crate) fn new(current: Checked, hostname: String) -> Self {
+        Self { current: Mutex::new(current), hostname }
+    }
+
+    pub(crate) fn current(&self) -> Checked {
+        self.lock().clone()
+    }
+
+    /// Stores the configuration, which takes effect when machined starts again.
+    pub(crate) fn accept(&self, paths: &Paths, request: &Request<'_>) -> Result<Vec<Change>, Error> {
+        let mut current = self.lock();
+        let new = patched(request.document(paths)?, request.patches)?;
+        let changes = machine_config::changes(&current.document, &new.document);
+        plan::check_correction(request.mode, &changes, join::has_joined(paths))?;
+        if !request.dry_run {
+            config::store(paths, &new)?;
+            config::keep(paths, &new)?;
+            *current = new;
+        }
+        Ok(changes)
+    }
+
+    fn lock(&self) -> MutexGuard<'_, Checked> {
+        self.current.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
