@@ -20,6 +20,7 @@ mod disks;
 mod event_sources;
 mod events;
 mod files;
+mod glob;
 mod images;
 mod init;
 mod inotify;

@@ -45,8 +45,7 @@ impl Phase {
 
 impl Machine {
     pub(crate) fn new(root: PathBuf) -> Self {
-        let in_namespace = std::env::var("CORTEN_DRIVER").is_ok_and(|driver| driver == "namespace");
-        let owns_kernel = root == Path::new("/") && !in_namespace;
+        let owns_kernel = root == Path::new("/") && !in_namespace();
         let paths = Paths { root };
         let init = Init::new(paths.at(init_api::SOCKET));
         let (events, phase) = (Events::default(), watch::Sender::new(Phase::Booting));
@@ -67,6 +66,11 @@ impl Machine {
         tracing::info!("console: {text}");
         self.events.record(Kind::Notice, text);
     }
+}
+
+/// Returns true under the namespace driver, where the kernel, its command line and the disks are those of the host.
+pub(crate) fn in_namespace() -> bool {
+    std::env::var("CORTEN_DRIVER").is_ok_and(|driver| driver == "namespace")
 }
 
 /// Resolves paths against a root directory, which tests override.

@@ -51,7 +51,10 @@ fn configure(machine: &Context) -> Result<()> {
     let start = Instant::now();
     up::boot(&machine.cluster, &machine.artifacts, start)?;
     let arguments = up::apply_config_arguments(&machine.cluster, machine.node());
-    machine.cortenctl(&arguments.iter().map(String::as_str).collect::<Vec<_>>())?;
+    let arguments: Vec<&str> = arguments.iter().map(String::as_str).collect();
+    let preview = machine.cortenctl(&[&arguments[..], &["--dry-run"]].concat())?;
+    ensure!(preview.contains("would format STATE and DATA on /dev/vda"), "a dry run says: {preview}");
+    machine.cortenctl(&arguments)?;
     up::wait_until_ready(&machine.cluster, &machine.artifacts, start)?;
     let capacity = node_status(machine, "capacity.ephemeral-storage")?;
     let bytes = capacity.parse::<Quantity>()?.value();

@@ -22,6 +22,7 @@ pub fn run(pair: &Context, worker: &Node) -> Result<()> {
         })
     };
     shows(&["version"], &["maintenance"])?;
+    shows(&["apply-config", "-f", &config, "--dry-run"], &["would erase no disk"])?;
     // The worker itself is no control plane, its name is taken, and the file's token has been deleted.
     let wrong = json!({
         "cluster": {"endpoint": format!("https://{}:6443", worker.address)},

@@ -164,7 +164,7 @@ fn documents(file: &str, text: &str) -> Result<Vec<yaml::Document>, Problems> {
     for (lines_before, part) in parts {
         // Blank lines make the parser count from the top of the file.
         let padded = "\n".repeat(lines_before) + part;
-        let document = yaml::document(&padded).map_err(|error| invalid(error.line, &error.message))?;
+        let document = yaml::document(&padded).map_err(|error| invalid(error.line, &without_value(&error.message)))?;
         if let Some(twice) = document.duplicates.first() {
             return Err(invalid(Some(twice.line), &format!("key {} already set in map", twice.key)));
         }
@@ -172,6 +172,15 @@ fn documents(file: &str, text: &str) -> Result<Vec<yaml::Document>, Problems> {
     }
     documents.retain(|document| !document.tree.is_null());
     Ok(documents)
+}
+
+/// Removes the value, which may be a secret, from upstream's message about a tag that does not fit it.
+fn without_value(message: &str) -> String {
+    let tags = message.strip_prefix("yaml: cannot decode ").and_then(|rest| {
+        let (found, rest) = rest.split_once(" `")?;
+        Some((found, rest.rsplit_once("` as a ")?.1))
+    });
+    tags.map_or_else(|| message.to_owned(), |(found, wanted)| format!("cannot decode a {found} as a {wanted}"))
 }
 
 /// Splits a YAML stream before each `---` and after each `...`, which YAML reserves at the start of a line even inside
@@ -252,7 +261,8 @@ mod tests {
             registry("{tls: {clientIdentity: {key: VALUE}}}"),
         ];
         let values = ["S", "xS", "[xS]", "{a: xS}", "\"S\\n\\t\"", "'https://u:S@h'", "'S", "*S", "!S x", "@S"];
-        for (place, value) in places.iter().flat_map(|place| values.map(|value| (place, value))) {
+        let values = [&values[..], &["!!int xS", "!!bool S", "!!null '` as a S'"]].concat();
+        for (place, value) in places.iter().flat_map(|place| values.iter().map(move |value| (place, value))) {
             let patch = place.replace("VALUE", &value.replace('S', SECRET));
             let changes =
                 old.clone().patch("p", &patch).and_then(|new| new.check().map(|_| crate::changes(&old, &new)));

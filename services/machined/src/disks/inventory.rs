@@ -11,7 +11,7 @@ use linux::block;
 
 use super::signature::Ends;
 use super::{Error, efi};
-use crate::machine::Paths;
+use crate::machine::{Paths, in_namespace};
 
 #[derive(Debug, Clone)]
 pub(crate) struct Disk {
@@ -84,7 +84,7 @@ impl fmt::Display for Disk {
 
 pub(crate) fn devices(paths: &Paths) -> Vec<block::Disk> {
     // The disks that such a node can see are its host's.
-    if std::env::var("CORTEN_DRIVER").is_ok_and(|driver| driver == "namespace") {
+    if in_namespace() {
         return Vec::new();
     }
     block::disks(&paths.at("/sys/block"))

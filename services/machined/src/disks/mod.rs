@@ -63,12 +63,7 @@ pub(crate) async fn read_labelled(
 pub(crate) async fn ensure(machine: &Arc<Machine>, install: Option<Install>) -> Result<(), Error> {
     exclusively(machine, move |machine| {
         let paths = &machine.paths;
-        let had_config = paths.stored_config().exists();
-        let reason = match mount(paths) {
-            Err(init_api::Error::Rejected(reason)) => reason,
-            Ok(()) if !had_config && paths.stored_config().exists() => return Err(resume(paths)),
-            mounted => return Ok(mounted?),
-        };
+        let Some(reason) = try_to_mount(paths)? else { return Ok(()) };
         let disks = inventory::scan(paths)?;
         let (disk, plan) = plan::for_configuration(&disks, install.as_ref(), reason)?;
         let writer = Writer { paths, disk: &disk.block, report: &|step| machine.console_info(step) };
@@ -103,6 +98,28 @@ pub(crate) async fn write_addon(machine: &Arc<Machine>, args: KernelArgs) -> Res
 /// Returns true if the machine boots from an ESP that can hold kernel arguments.
 pub(crate) async fn has_esp(machine: &Arc<Machine>) -> Result<bool, Error> {
     exclusively(machine, addon::has_esp).await
+}
+
+/// Says what [`ensure`] would do to which disk; `None` if the machine has its disk already.
+pub(crate) async fn preview(machine: &Arc<Machine>, install: Option<Install>) -> Result<Option<String>, Error> {
+    exclusively(machine, move |machine| {
+        let Some(reason) = try_to_mount(&machine.paths)? else { return Ok(None) };
+        let disks = inventory::scan(&machine.paths)?;
+        let (disk, plan) = plan::for_configuration(&disks, install.as_ref(), reason)?;
+        Ok(Some(plan.describe(disk)))
+    })
+    .await
+}
+
+/// Has PID 1 mount STATE and DATA as it does at boot. Returns its reason if it cannot.
+fn try_to_mount(paths: &Paths) -> Result<Option<String>, Error> {
+    let had_config = paths.stored_config().exists();
+    match mount(paths) {
+        Err(init_api::Error::Rejected(reason)) => Ok(Some(reason)),
+        Ok(()) if !had_config && paths.stored_config().exists() => Err(resume(paths)),
+        Ok(()) => Ok(None),
+        Err(error) => Err(error.into()),
+    }
 }
 
 /// Describes the disk that [`install`] would erase, or returns the reason why it would refuse.

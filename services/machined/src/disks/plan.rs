@@ -5,6 +5,7 @@ use machine_config::{DiskSelector, Install};
 
 use super::Error;
 use super::inventory::{Contents, Disk};
+use crate::glob;
 
 /// The way to give a disk STATE and DATA.
 #[derive(Debug, PartialEq, Eq)]
@@ -15,6 +16,18 @@ pub(super) enum Plan {
     Complete(Table),
     /// Format this device again, which an earlier version set up and which was reset.
     FormatLegacy(String),
+}
+
+impl Plan {
+    /// Says what happens to the disk, to follow the word "would".
+    pub(super) fn describe(&self, disk: &Disk) -> String {
+        match self {
+            Self::Partition => format!("erase {disk}"),
+            Self::Complete(_) if disk.has_data() => format!("repair the partition table of {disk}"),
+            Self::Complete(_) => format!("format STATE and DATA on {disk}"),
+            Self::FormatLegacy(device) => format!("format {device} on {disk}"),
+        }
+    }
 }
 
 /// Plans for a configured machine whose PID 1 has mounted nothing, for the given `reason`.
@@ -82,7 +95,7 @@ fn prepared(disks: &[Disk]) -> Result<&Disk, Error> {
 }
 
 pub(super) fn fits(disk: &Disk, selector: &DiskSelector) -> bool {
-    let like = |pattern: &Option<String>, text| pattern.as_ref().is_none_or(|pattern| matches(pattern, text));
+    let like = |pattern: &Option<String>, text| pattern.as_ref().is_none_or(|pattern| glob::matches(pattern, text));
     selector.device.as_ref().is_none_or(|device| *device == disk.block.device)
         && selector.size.as_ref().is_none_or(|range| range.contains(disk.block.size))
         && like(&selector.kind, disk.kind)
@@ -98,14 +111,6 @@ pub(super) fn select<'a>(disks: &'a [Disk], selector: &DiskSelector) -> Result<&
         [] => Err(Error::NoMatch { selector: selector.to_string(), disks: listed(disks) }),
         _ => Err(Error::SeveralMatch { selector: selector.to_string(), disks: listed(found) }),
     }
-}
-
-/// Matches a pattern in which `*` stands for any text.
-fn matches(pattern: &str, text: &str) -> bool {
-    let Some((rest, suffix)) = pattern.rsplit_once('*') else { return pattern == text };
-    let mut parts = rest.split('*');
-    let middle = text.strip_prefix(parts.next().unwrap_or_default()).and_then(|text| text.strip_suffix(suffix));
-    middle.and_then(|middle| parts.try_fold(middle, |left, part| Some(left.split_once(part)?.1))).is_some()
 }
 
 fn check(disk: &Disk) -> Result<(), Error> {
@@ -218,6 +223,20 @@ pub(super) mod tests {
             let got = for_configuration(&disks, install.as_ref(), "e2fsck".into());
             let got = got.map_or_else(|e| e.to_string(), |(disk, plan)| format!("{} {plan:?}", disk.serial));
             assert!(got.contains(want), "{names} {install:?}: {got}");
+        }
+    }
+
+    #[test]
+    fn a_dry_run_names_the_disk() {
+        for (name, want) in [
+            ("foreign", "erase foreign (480GB, Fast One, serial foreign, xfs)"),
+            ("flashed", "format STATE and DATA on flashed ("),
+            ("torn", "repair the partition table of torn ("),
+            ("reset", "format reset on reset ("),
+        ] {
+            let disks = [disk("blank"), disk(name)];
+            let (disk, plan) = for_configuration(&disks, Some(&by_serial(name, true)), String::new()).unwrap();
+            assert!(plan.describe(disk).starts_with(want), "{}", plan.describe(disk));
         }
     }
 

@@ -7,6 +7,7 @@ use netlink::{Link, VirtualLink};
 
 use super::problem::Problem;
 use super::snapshot::{Card, Snapshot};
+use crate::glob;
 
 /// The desired state of one link, which may not exist yet.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -117,35 +118,9 @@ impl<'a> Cards<'a> {
 }
 
 fn matches(selector: &Selector, card: &Card) -> bool {
-    let fits = |pattern: &Option<String>, text: &str| pattern.as_ref().is_none_or(|pattern| glob(pattern, text));
+    let fits =
+        |pattern: &Option<String>, text: &str| pattern.as_ref().is_none_or(|pattern| glob::matches(pattern, text));
     fits(&selector.hardware_address, &card.hardware_address)
         && fits(&selector.driver, &card.driver)
         && fits(&selector.bus_path, &card.bus_path)
-}
-
-/// Matches a pattern in which `*` stands for any text.
-fn glob(pattern: &str, text: &str) -> bool {
-    let Some((prefix, rest)) = pattern.split_once('*') else { return pattern == text };
-    let (middle, suffix) = rest.rsplit_once('*').unwrap_or(("", rest));
-    let Some(text) = text.strip_prefix(prefix).and_then(|text| text.strip_suffix(suffix)) else { return false };
-    middle.split('*').try_fold(text, |text, part| Some(text.split_once(part)?.1)).is_some()
-}
-
-#[cfg(test)]
-mod tests {
-    #[test]
-    fn stars_match_any_text() {
-        for (pattern, text, expected) in [
-            ("igb", "igb", true),
-            ("igb", "igbvf", false),
-            ("*", "", true),
-            ("mlx*_core", "mlx5_core", true),
-            ("ab*ba", "aba", false),
-            ("*:03:*.1", "0000:03:00.1", true),
-            ("*:03:*.1", "0000:04:00.1", false),
-            ("*b*a*", "ab", false),
-        ] {
-            assert_eq!(super::glob(pattern, text), expected, "{pattern} {text}");
-        }
-    }
 }

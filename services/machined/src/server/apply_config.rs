@@ -68,7 +68,9 @@ async fn first(
     let mut notes = user_volumes::preview(machine, None, &checked.config).await?.notes;
     if request.dry_run {
         notes.extend((!args.list.is_empty()).then(|| "machine.kernel.args needs a reboot afterwards".to_owned()));
-        return Ok(answer("dry run: the configuration is valid, and would be stored and applied at once", &notes));
+        let disk = disks::preview(machine, checked.config.machine.install.clone()).await?;
+        let disk = disk.unwrap_or_else(|| "erase no disk".to_owned());
+        return Ok(answer(&format!("dry run: the configuration is valid; applying it would {disk}"), &notes));
     }
     // The channel is full if a concurrent request won the race.
     let permit =

@@ -14,7 +14,7 @@ use daemon::backoff::Backoff;
 use crate::config::{Checked, ConfigError};
 use crate::disks;
 use crate::inotify::Watcher;
-use crate::machine::Machine;
+use crate::machine::{Machine, in_namespace};
 use crate::network::{Desired, Network};
 
 const ARGUMENT: &str = "corten.config=";
@@ -73,7 +73,7 @@ fn seed(datasource: &str) -> Option<&str> {
 
 /// Reads the configuration from the first source that is present. A URL is retried until it yields a valid one.
 pub(crate) async fn find(machine: &Arc<Machine>, id: &str) -> Result<Checked, ConfigError> {
-    let command_line = if std::env::var("CORTEN_DRIVER").is_ok_and(|driver| driver == "namespace") {
+    let command_line = if in_namespace() {
         std::env::var("CORTEN_CMDLINE").unwrap_or_default()
     } else {
         std::fs::read_to_string("/proc/cmdline").unwrap_or_default()
