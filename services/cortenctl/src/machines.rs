@@ -172,6 +172,11 @@ impl Machines {
         }
     }
 
+    /// Returns the address and credentials of each machine, for a command that connects again after failures.
+    pub(crate) fn targets(self) -> Vec<(String, Credentials)> {
+        self.list.into_iter().map(|machine| (machine.address, machine.credentials)).collect()
+    }
+
     fn ambiguous(&self) -> anyhow::Error {
         let one = |machine: &Machine| match machine.name.as_str() {
             "" => machine.address.clone(),

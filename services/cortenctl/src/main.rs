@@ -53,6 +53,8 @@ enum Command {
     Gen(commands::gen_config::Gen),
     /// Show the client and machine versions
     Version(commands::version::Version),
+    /// Show the state of all machines, and keep it current
+    Dashboard,
     /// List, start, stop or restart services
     #[command(alias = "service")]
     Services(commands::services::Services),
@@ -153,6 +155,7 @@ async fn dispatch(command: Command, global: &Global) -> anyhow::Result<()> {
     match command {
         Command::Gen(gen_config) => commands::gen_config::run(gen_config),
         Command::Version(args) => commands::version::run(args, global).await,
+        Command::Dashboard => commands::dashboard::run(global).await,
         Command::Services(args) => commands::services::run(args, global).await,
         Command::Logs(args) => commands::logs::run(args, global).await,
         Command::Dmesg(args) => commands::dmesg::run(args, global).await,

@@ -52,7 +52,7 @@ pub(crate) async fn run(machine: Arc<Machine>, shutdown: Shutdown) -> daemon::Ou
     };
     machine.phase.send_replace(Phase::Booting);
     let config = &checked.config;
-    let kind = if matches!(config.role, Role::Worker) { "worker" } else { "control plane" };
+    let kind = machine.role.get_or_init(|| if config.role == Role::Worker { "worker" } else { "control plane" });
     machine.stages.done("config", format!("{kind} of {}", config.cluster.name));
     let desired = watch::Sender::new(config.clone());
     let watchdog = tokio::spawn(watchdog::run(machine.clone(), desired.subscribe(), shutdown.clone()));
@@ -89,7 +89,7 @@ async fn maintenance(
     reason: ConfigError,
     shutdown: &Shutdown,
 ) -> Result<Option<Checked>, daemon::Failure> {
-    let mut network = match Network::bring_up(&machine.paths, Desired::default(), id).await {
+    let mut network = match Network::bring_up(machine, Desired::default(), id).await {
         Ok(network) => Some(network),
         Err(error) => {
             machine.console_warn(&format!("network: {error}"));
@@ -269,7 +269,7 @@ async fn serve(
 async fn bring_up(machine: &Machine, wanted: Desired, id: &str) -> Network {
     let mut backoff = Backoff::default();
     loop {
-        match Network::bring_up(&machine.paths, wanted.clone(), id).await {
+        match Network::bring_up(machine, wanted.clone(), id).await {
             Ok(network) => return network,
             Err(error) => machine.console_warn(&format!("network: {error}")),
         }

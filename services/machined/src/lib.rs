@@ -17,6 +17,7 @@ mod containerd;
 mod converge;
 mod credentials;
 mod disks;
+mod display;
 mod event_sources;
 mod events;
 mod files;
@@ -37,6 +38,7 @@ mod runtime_gc;
 mod server;
 mod sources;
 mod stages;
+mod summary;
 #[cfg(test)]
 mod tests;
 mod time;
@@ -68,5 +70,8 @@ async fn run_process(args: Vec<String>, shutdown: daemon::Shutdown) -> daemon::O
     let machine = Arc::new(machine::Machine::new(options.root));
     power_button::watch(&machine);
     tokio::spawn(event_sources::services(machine.clone()));
-    boot::run(machine, shutdown).await
+    tokio::select! {
+        outcome = boot::run(machine.clone(), shutdown) => outcome,
+        never = display::run(&machine) => match never {},
+    }
 }

@@ -1,8 +1,9 @@
 //! State shared by all of machined: file paths, the init client, the boot stages and the events.
 
 use std::path::{Path, PathBuf};
+use std::sync::OnceLock;
 
-use machine_api::v1::TimeResponse;
+use machine_api::v1::{NetworkSummary, TimeResponse};
 use tokio::sync::watch;
 
 use crate::events::{Events, Kind};
@@ -16,6 +17,9 @@ pub(crate) struct Machine {
     pub(crate) stages: Stages,
     pub(crate) events: Events,
     pub(crate) phase: watch::Sender<Phase>,
+    /// The machine's role in words, once it has a configuration.
+    pub(crate) role: OnceLock<&'static str>,
+    pub(crate) network: watch::Sender<NetworkSummary>,
     /// The state of the NTP client.
     pub(crate) time: watch::Sender<TimeResponse>,
     /// False under the namespace driver and in tests, where the kernel and its clock are those of the host.
@@ -50,7 +54,8 @@ impl Machine {
         let init = Init::new(paths.at(init_api::SOCKET));
         let (events, phase) = (Events::default(), watch::Sender::new(Phase::Booting));
         let stages = Stages::new(events.clone());
-        Self { paths, init, stages, events, phase, time: watch::Sender::default(), owns_kernel }
+        let (network, time) = Default::default();
+        Self { paths, init, stages, events, phase, role: OnceLock::new(), network, time, owns_kernel }
     }
 
     /// Logs each line as a warning, which PID 1 copies to the console, and records an event.

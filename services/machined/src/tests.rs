@@ -361,6 +361,7 @@ async fn only_administrators_of_this_cluster_may_call() {
     let mut nobody = served.connect(None).await;
     assert_eq!(nobody.version(VersionRequest {}).await.unwrap().into_inner().mode(), Mode::ControlPlane);
     assert_eq!(nobody.service_list(ServiceListRequest {}).await.unwrap_err().code(), Code::Unauthenticated);
+    assert_eq!(nobody.summary(SummaryRequest {}).await.unwrap_err().code(), Code::Unauthenticated);
     assert_eq!(nobody.kubeconfig(KubeconfigRequest {}).await.unwrap_err().code(), Code::Unauthenticated);
     let mut reader = served.connect(Some(served.client("os:reader"))).await;
     assert_eq!(
@@ -490,6 +491,7 @@ async fn a_worker_that_cannot_join_serves_only_administrators() {
         api.reset(Call::new(ResetRequest::default())).await.err(),
         api.reboot(Call::new(RebootRequest {})).await.err(),
         api.logs(Call::new(LogsRequest::default())).await.err(),
+        api.summary(Call::new(SummaryRequest {})).await.err(),
         api.disks(Call::new(DisksRequest {})).await.err(),
         api.links(Call::new(LinksRequest {})).await.err(),
     ] {

@@ -11,6 +11,7 @@ mod commands;
 mod compromised_node;
 mod configuration;
 mod controllers;
+mod dashboard;
 mod devices;
 mod documents;
 mod flash;
@@ -87,6 +88,8 @@ const fn own_machine(name: &'static str, why_not: &'static str, run: Run) -> Sce
 pub const SCENARIOS: &[Scenario] = &[
     everywhere("machine", machine::run),
     everywhere("inspect", inspect::run),
+    everywhere("dashboard", dashboard::run),
+    own_machine("display", "a node in namespaces has no virtual terminals", dashboard::on_display),
     everywhere("commands", commands::run),
     everywhere("hardening", hardening::run),
     everywhere("documents", documents::run),

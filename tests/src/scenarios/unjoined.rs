@@ -21,7 +21,7 @@ pub fn run(pair: &Context, worker: &Node) -> Result<()> {
             Ok(())
         })
     };
-    shows(&["version"], &["maintenance"])?;
+    shows(&["dashboard"], &["| maintenance |", "Reason     no machine configuration yet"])?;
     shows(&["apply-config", "-f", &config, "--dry-run"], &["would erase no disk"])?;
     // The worker itself is no control plane, its name is taken, and the file's token has been deleted.
     let wrong = json!({
@@ -31,6 +31,7 @@ pub fn run(pair: &Context, worker: &Node) -> Result<()> {
     admin(&["apply-config", "-f", &config, "-p", &wrong.to_string()])?;
     shows(&["version"], &[" joining ", "cannot connect to"])?;
     shows(&["logs", "machined"], &["cannot connect to"])?;
+    shows(&["dashboard"], &["| worker | joining |", &format!("apply-config --insecure -n {} -f", worker.address)])?;
     shows(&["links"], &["eth0"])?;
     admin(&["disks"])?;
     strangers_are_refused(pair, &address, &config)?;

@@ -1,7 +1,9 @@
 //! The machine API as Rust types, client and server trait.
 //!
-//! Owns the message shapes, the port and the names in certificates that both sides must agree on. Must never gain
-//! behaviour. Start reading at `proto/machine.proto`.
+//! Owns the message shapes, the port and the names in certificates that both sides must agree on, and the [`dashboard`]
+//! that both sides draw. Must never do I/O of its own. Start reading at `proto/machine.proto`.
+
+pub mod dashboard;
 
 /// Code generated from `proto/machine.proto`.
 #[allow(missing_docs, clippy::all, clippy::unwrap_used, clippy::expect_used, clippy::too_many_lines)]

@@ -26,7 +26,7 @@ use tokio::sync::{mpsc, oneshot, watch};
 use tokio::task::JoinHandle;
 
 use crate::credentials::Node;
-use crate::machine::Paths;
+use crate::machine::Machine;
 use problem::Problem;
 pub(crate) use task::Status;
 use task::{Reconfigure, Task};
@@ -75,9 +75,9 @@ impl Drop for Network {
 impl Network {
     /// Applies as much of `desired` as it can, logs the rest and starts the DHCP clients. Takes over from an earlier
     /// `Network`, even of another process. The fallback host name is derived from `machine_id`.
-    pub(crate) async fn bring_up(paths: &Paths, desired: Desired, machine_id: &str) -> Result<Self, Error> {
+    pub(crate) async fn bring_up(machine: &Machine, desired: Desired, machine_id: &str) -> Result<Self, Error> {
         let fallback_name = format!("corten-{}", machine_id.get(..8).unwrap_or("node"));
-        let (task, status) = Task::start(paths.clone(), desired, fallback_name).await?;
+        let (task, status) = Task::start(machine, desired, fallback_name).await?;
         let (requests, received) = mpsc::channel(1);
         Ok(Self { requests, status, task: tokio::spawn(task.run(received)) })
     }

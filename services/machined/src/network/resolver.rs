@@ -10,10 +10,14 @@ use crate::files::Entry;
 /// A resolver reads three servers at most (resolv.conf(5)).
 const MAX_SERVERS: usize = 3;
 
-pub(super) fn files(network: &Network, offered: &[IpAddr], hostname: &str, address: Option<IpAddr>) -> [Entry; 2] {
+pub(super) fn servers<'a>(network: &'a Network, offered: &'a [IpAddr]) -> impl Iterator<Item = &'a IpAddr> {
     let servers = if network.nameservers.is_empty() { offered } else { &network.nameservers };
+    servers.iter().take(MAX_SERVERS)
+}
+
+pub(super) fn files(network: &Network, offered: &[IpAddr], hostname: &str, address: Option<IpAddr>) -> [Entry; 2] {
     let mut resolv = String::new();
-    for server in servers.iter().take(MAX_SERVERS) {
+    for server in servers(network, offered) {
         let _ = writeln!(resolv, "nameserver {server}");
     }
     if !network.search_domains.is_empty() {

@@ -1,7 +1,9 @@
 //! The task that owns the network: it observes, plans and applies whenever something has changed.
 
+use std::net::IpAddr;
 use std::time::Duration;
 
+use machine_api::v1::NetworkSummary;
 use netlink::{Handle, Link, LinkMonitor};
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio::time::Instant;
@@ -14,7 +16,7 @@ use super::snapshot::{self, Card, Snapshot};
 use super::{Desired, apply, identity, resolver};
 use crate::credentials::Node;
 use crate::files::{self, Entry};
-use crate::machine::Paths;
+use crate::machine::{Machine, Paths};
 
 /// More plans than the longest chain needs: replacing a bond under a VLAN under a bridge.
 const MAX_ROUNDS: usize = 10;
@@ -34,7 +36,7 @@ pub(crate) struct Status {
     /// The state of the links in words, for someone at the console.
     pub(crate) links: String,
     /// The NTP servers that DHCP offers.
-    pub(crate) time_servers: Vec<std::net::IpAddr>,
+    pub(crate) time_servers: Vec<IpAddr>,
 }
 
 pub(super) struct Task {
@@ -50,6 +52,7 @@ pub(super) struct Task {
     problems: Vec<Problem>,
     written: Option<[Entry; 2]>,
     status: watch::Sender<Status>,
+    summary: watch::Sender<NetworkSummary>,
     /// True if the kernel's state has changed since the last plan.
     is_stale: bool,
     not_before: Instant,
@@ -57,7 +60,7 @@ pub(super) struct Task {
 
 impl Task {
     pub(super) async fn start(
-        paths: Paths,
+        machine: &Machine,
         desired: Desired,
         fallback_name: String,
     ) -> Result<(Self, watch::Receiver<Status>), netlink::Error> {
@@ -71,8 +74,9 @@ impl Task {
         }
         let (status, receiver) = watch::channel(Status::default());
         let mut task = Self {
-            record: Record::load(&paths),
-            paths,
+            record: Record::load(&machine.paths),
+            paths: machine.paths.clone(),
+            summary: machine.network.clone(),
             desired,
             fallback_name,
             handle,
@@ -188,8 +192,20 @@ impl Task {
         // A server that is offered on two links must not get two votes.
         time_servers.sort();
         time_servers.dedup();
+        self.summary.send_replace(self.summarize(snapshot, node.as_ref(), &offered));
         let status = Status { node, links: self.describe(snapshot), time_servers };
         self.status.send_if_modified(|old| std::mem::replace(old, status) != *old);
+    }
+
+    fn summarize(&self, snapshot: &Snapshot, node: Option<&Node>, offered: &[IpAddr]) -> NetworkSummary {
+        let links = snapshot.links.iter().filter(|link| self.concerns_us(link));
+        let defaults = snapshot.routes.iter().filter(|route| route.destination.prefix_len() == 0);
+        NetworkSummary {
+            node_address: node.map(|node| node.ip.to_string()).unwrap_or_default(),
+            addresses: links.flat_map(|link| snapshot.global_addresses(link.index)).map(|a| a.to_string()).collect(),
+            gateways: defaults.filter_map(|route| Some(route.gateway?.to_string())).collect(),
+            resolvers: resolver::servers(&self.desired.network, offered).map(ToString::to_string).collect(),
+        }
     }
 
     fn describe(&self, snapshot: &Snapshot) -> String {

@@ -109,7 +109,7 @@ impl Lab {
     }
 
     async fn start(&self, interfaces: &str) -> Network {
-        Network::bring_up(&self.paths, desired(interfaces), "0123456789").await.unwrap()
+        Network::bring_up(&Machine::new(self.paths.at("/")), desired(interfaces), "0123456789").await.unwrap()
     }
 
     async fn snapshot(&self) -> Snapshot {

@@ -41,6 +41,7 @@ use crate::apply::{Applier, Unjoined};
 use crate::config::{Checked, ConfigError};
 use crate::converge::Running;
 use crate::machine::Machine;
+use crate::summary::{self, Log};
 use connection::{Connection, Peer};
 
 pub(crate) struct Api {
@@ -83,7 +84,7 @@ impl Api {
                 self.machine.phase.borrow().reason()
             ))),
             State::Maintenance { reason, .. } => Err(Status::failed_precondition(format!(
-                "the machine is in maintenance mode ({reason}): it only accepts apply-config, disks, install, links and version, with --insecure"
+                "the machine is in maintenance mode ({reason}): it only accepts apply-config, dashboard, disks, install, links and version, with --insecure"
             ))),
         }
     }
@@ -154,6 +155,12 @@ impl MachineService for Api {
 
     async fn version(&self, _: Request<VersionRequest>) -> Result<Response<VersionResponse>, Status> {
         Ok(Response::new(version::call(self)))
+    }
+
+    async fn summary(&self, request: Request<SummaryRequest>) -> Result<Response<SummaryResponse>, Status> {
+        self.admin_unless_maintenance(&request)?;
+        let log = if matches!(self.state, State::Maintenance { .. }) { Log::Nothing } else { Log::Everything };
+        summary::collect(&self.machine, log).await.map(Response::new).map_err(init_status)
     }
 
     async fn service_list(

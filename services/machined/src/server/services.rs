@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use init_api::{Reply, Request, State};
 use linux::process::PidFd;
-use machine_api::v1::{Service, ServiceListResponse, ServiceResponse};
+use machine_api::v1::{ServiceListResponse, ServiceResponse};
 use tokio::time::timeout;
 use tonic::{Response, Status};
 
@@ -15,10 +15,7 @@ use crate::machine::Machine;
 const STOP_TIMEOUT: Duration = Duration::from_secs(60);
 
 pub(super) async fn list(machine: &Machine) -> Result<ServiceListResponse, Status> {
-    match machine.init.call(Request::ServiceList).await.map_err(init_status)? {
-        Reply::Services(services) => Ok(ServiceListResponse { services: services.into_iter().map(service).collect() }),
-        other => Err(Status::internal(format!("unexpected reply from init to ServiceList: {other:?}"))),
-    }
+    Ok(ServiceListResponse { services: machine.init.services().await.map_err(init_status)? })
 }
 
 pub(super) async fn change(machine: &Machine, request: Request) -> Result<Response<ServiceResponse>, Status> {
@@ -58,16 +55,6 @@ fn process_of(reply: &Reply, name: &str) -> Option<i32> {
         State::Running { pid, .. } | State::Stopping { pid } => i32::try_from(pid).ok(),
         _ => None,
     }
-}
-
-fn service(service: init_api::Service) -> Service {
-    let state = service.state.name().to_owned();
-    let (pid, since_ms, detail) = match service.state {
-        State::Running { pid, since_ms } => (pid, since_ms, service.last_exit),
-        State::Failed(reason) => (0, 0, reason),
-        _ => (0, 0, service.last_exit),
-    };
-    Service { name: service.name, state, pid, since_ms, restarts: service.restarts, detail }
 }
 
 #[cfg(test)]

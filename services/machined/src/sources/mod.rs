@@ -119,7 +119,7 @@ async fn first_of(machine: &Arc<Machine>, id: &str, sources: &[Source]) -> Resul
 
 /// Uses DHCP for as long as the download takes.
 async fn download(machine: &Machine, id: &str, url: &Uri, sha256: Option<&str>) -> Checked {
-    let network = Network::bring_up(&machine.paths, Desired::default(), id).await;
+    let network = Network::bring_up(machine, Desired::default(), id).await;
     let network = network.inspect_err(|error| machine.console_warn(&format!("network: {error}")));
     let (mut backoff, mut last) = (Backoff::default(), String::new());
     let checked = loop {

@@ -1,0 +1,67 @@
+//! Decodes what a terminal sends: keys, and its answer to the question for its size. Pure.
+
+use machine_api::dashboard::Size;
+
+/// Longer than any sequence that matters here.
+const MAX_SEQUENCE: usize = 16;
+
+#[derive(Debug, PartialEq, Eq)]
+pub(super) enum Input {
+    Quit,
+    Up,
+    Down,
+    Size(Size),
+}
+
+/// Holds the escape sequence that has begun.
+#[derive(Debug, Default)]
+pub(super) struct Decoder(Vec<u8>);
+
+impl Decoder {
+    pub(super) fn push(&mut self, byte: u8) -> Option<Input> {
+        match (self.0.as_slice(), byte) {
+            (_, 0x1b) => self.0 = vec![byte],
+            ([0x1b], b'[' | b'O') => self.0.push(byte),
+            ([_, _, ..], b'0'..=b'9' | b';') if self.0.len() < MAX_SEQUENCE => self.0.push(byte),
+            _ => return decode(std::mem::take(&mut self.0).get(2..), byte),
+        }
+        None
+    }
+}
+
+/// Interprets a key or, given its `parameters`, the last byte of a sequence.
+fn decode(parameters: Option<&[u8]>, byte: u8) -> Option<Input> {
+    match (parameters, byte) {
+        // Raw mode delivers Ctrl-C as a key.
+        (_, b'q' | 0x03) => Some(Input::Quit),
+        (Some(_), b'A') | (None, b'k') => Some(Input::Up),
+        (Some(_), b'B') | (None, b'j') => Some(Input::Down),
+        (Some(position), b'R') => {
+            let (rows, columns) = str::from_utf8(position).ok()?.split_once(';')?;
+            let size = Size { columns: columns.parse::<u16>().ok()?.into(), rows: rows.parse::<u16>().ok()?.into() };
+            // F3 with a modifier looks like a position in the first row.
+            (size.rows > 1).then_some(Input::Size(size))
+        }
+        _ => None,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn keys_and_positions_are_decoded() {
+        let table: &[(&str, &[Input])] = &[
+            ("jkxq\x03", &[Input::Down, Input::Up, Input::Quit, Input::Quit]),
+            ("\x1b[A\x1bOBAB", &[Input::Up, Input::Down]),
+            ("\x1b[50;132Rj", &[Input::Size(Size { columns: 132, rows: 50 }), Input::Down]),
+            ("\x1bq", &[Input::Quit]),
+            ("\x1b[1;2R\x1b[R\x1b[5~\x1b[2;99999999R", &[]),
+        ];
+        for (text, expected) in table {
+            let mut decoder = Decoder::default();
+            assert_eq!(text.bytes().filter_map(|byte| decoder.push(byte)).collect::<Vec<_>>(), *expected, "{text:?}");
+        }
+    }
+}

@@ -1,0 +1,118 @@
+//! The interactive dashboard, on the terminal's alternate screen.
+
+use std::io::{self, IsTerminal as _, Read as _, Write as _};
+use std::time::Duration;
+
+use machine_api::dashboard::{self, Entry, Size};
+use nix::sys::termios::{SetArg, Termios, cfmakeraw, tcgetattr, tcsetattr};
+use tokio::signal::unix::{SignalKind, signal};
+use tokio::sync::mpsc;
+use tokio::task::JoinSet;
+
+use super::Source;
+use super::input::{Decoder, Input};
+
+const INTERVAL: Duration = Duration::from_secs(2);
+/// Switches to the alternate screen and hides the cursor.
+const ENTER: &str = "\x1b[?1049h\x1b[?25l\x1b[2J";
+const LEAVE: &str = "\x1b[?25h\x1b[?1049l";
+const CLEAR: &str = "\x1b[2J";
+/// Moves the cursor as far as it goes and asks for its position, which also works over a serial line.
+const ASK_SIZE: &str = "\x1b[9999;9999H\x1b[6n";
+const HELP: &str = "up/down: select a machine   q: quit";
+
+pub(super) fn is_present() -> bool {
+    io::stdin().is_terminal() && io::stdout().is_terminal()
+}
+
+pub(super) async fn run(sources: Vec<Source>) -> anyhow::Result<()> {
+    let mut resized = signal(SignalKind::window_change())?;
+    let (mut terminated, mut interrupted) = (signal(SignalKind::terminate())?, signal(SignalKind::interrupt())?);
+    let waiting =
+        |source: &Source| Entry { address: source.address.clone(), summary: None, error: "connecting".into() };
+    let mut entries: Vec<Entry> = sources.iter().map(waiting).collect();
+    let (_polling, mut answers) = poll(sources);
+    let _raw = RawMode::enter()?;
+    let mut inputs = read_input();
+    let (mut size, mut selected, mut shown) = (Size { columns: 80, rows: 24 }, 0, Vec::new());
+    write(ASK_SIZE)?;
+    loop {
+        let lines = frame(&entries, selected, size);
+        write(&dashboard::update(&shown, &lines).concat())?;
+        shown = lines;
+        tokio::select! {
+            Some((index, entry)) = answers.recv() => entries[index] = entry,
+            _ = resized.recv() => write(ASK_SIZE)?,
+            _ = terminated.recv() => return Ok(()),
+            _ = interrupted.recv() => return Ok(()),
+            input = inputs.recv() => match input {
+                None | Some(Input::Quit) => return Ok(()),
+                Some(Input::Up) => selected = selected.saturating_sub(1),
+                Some(Input::Down) => selected = (selected + 1).min(entries.len().saturating_sub(1)),
+                Some(Input::Size(new)) => {
+                    write(CLEAR)?;
+                    (size, shown) = (new, Vec::new());
+                }
+            },
+        }
+    }
+}
+
+fn frame(entries: &[Entry], selected: usize, size: Size) -> Vec<String> {
+    let rows = size.rows.saturating_sub(1);
+    let mut lines = dashboard::cluster(entries, selected, (rows / 3).max(1), Size { rows, ..size });
+    lines.resize(rows, String::new());
+    lines.push(HELP.chars().take(size.columns).collect());
+    lines
+}
+
+/// Asks each machine in a task of its own, so that a silent one delays no other. The tasks end with the returned set.
+fn poll(sources: Vec<Source>) -> (JoinSet<()>, mpsc::Receiver<(usize, Entry)>) {
+    let (mut tasks, (sender, receiver)) = (JoinSet::new(), mpsc::channel(1));
+    for (index, mut source) in sources.into_iter().enumerate() {
+        let sender = sender.clone();
+        tasks.spawn(async move {
+            while sender.send((index, source.fetch().await)).await.is_ok() {
+                tokio::time::sleep(INTERVAL).await;
+            }
+        });
+    }
+    (tasks, receiver)
+}
+
+/// Reads on a plain thread, because the runtime would wait for a read of its own before the program could exit.
+fn read_input() -> mpsc::Receiver<Input> {
+    let (sender, receiver) = mpsc::channel(1);
+    std::thread::spawn(move || {
+        let mut decoder = Decoder::default();
+        let mut inputs = io::stdin().lock().bytes().map_while(Result::ok).filter_map(|byte| decoder.push(byte));
+        inputs.try_for_each(|input| sender.blocking_send(input))
+    });
+    receiver
+}
+
+fn write(text: &str) -> io::Result<()> {
+    let mut out = io::stdout().lock();
+    out.write_all(text.as_bytes()).and_then(|()| out.flush())
+}
+
+/// Restores the terminal's settings and screen when it is dropped, so also after an error or a panic.
+struct RawMode(Termios);
+
+impl RawMode {
+    fn enter() -> io::Result<Self> {
+        let saved = Self(tcgetattr(io::stdin())?);
+        let mut raw = saved.0.clone();
+        cfmakeraw(&mut raw);
+        tcsetattr(io::stdin(), SetArg::TCSANOW, &raw)?;
+        write(ENTER).map(|()| saved)
+    }
+}
+
+impl Drop for RawMode {
+    fn drop(&mut self) {
+        // These fail only if the terminal is gone.
+        let _ = write(LEAVE);
+        let _ = tcsetattr(io::stdin(), SetArg::TCSAFLUSH, &self.0);
+    }
+}
