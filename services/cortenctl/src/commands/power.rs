@@ -1,11 +1,16 @@
 //! reboot, shutdown and reset.
 
+use std::time::Duration;
+
 use anyhow::{Context as _, bail};
-use machine_api::v1::{LeaveRequest, RebootRequest, ResetRequest, ShutdownRequest};
+use machine_api::v1::{LeaveRequest, LogsRequest, RebootRequest, ResetRequest, ShutdownRequest};
 
 use crate::Global;
 use crate::connect::{self, Client};
 use crate::machines::Machines;
+
+/// Time for a machine to stop its pods and services.
+const STOP_TIMEOUT: Duration = Duration::from_secs(120);
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct Reboot {}
@@ -46,9 +51,21 @@ pub(crate) async fn reset(args: &Reset, global: &Global) -> anyhow::Result<()> {
         let response = client.reset(ResetRequest { destroy_cluster: args.destroy_cluster }).await?;
         println!("{node}: rebooting with an empty disk");
         let Some(request) = response.into_inner().leave else { return Ok(()) };
+        // A kubelet that is still running would register its Node again.
+        if tokio::time::timeout(STOP_TIMEOUT, stopped(client)).await.is_err() {
+            eprintln!("cortenctl: {node} is still shutting down, so its Node may come back");
+        }
         delete_node(request, global).await.context("reset, but its Node remains (remove it with kubectl delete node)")
     };
     Machines::find(global).await?.each(work).await.1
+}
+
+/// Waits for the end of machined, the last service to stop, which breaks off the stream of its log.
+async fn stopped(mut client: Client) {
+    let request = LogsRequest { service: "machined".to_owned(), follow: true, tail_lines: 1 };
+    if let Ok(mut log) = client.logs(request).await {
+        while let Ok(Some(_)) = log.get_mut().message().await {}
+    }
 }
 
 /// Asks the control plane to delete the Node of a reset worker, which has no permission to do so itself.
