@@ -25,8 +25,8 @@ use crate::machine::{Machine, Phase};
 use crate::network::{Desired, Network};
 use crate::server::{self, Api};
 use crate::{
-    api_proxy, args, config, converge, disks, event_sources, files, images, kernel, kernel_args, log_shipping, runtime_gc, sources,
-    time, tokens, watchdog,
+    api_proxy, args, config, converge, disks, event_sources, files, images, kernel, kernel_args, log_shipping,
+    runtime_gc, sources, time, tokens, watchdog,
 };
 
 /// Time at shutdown for calls to be answered, such as the one that restarts machined.

@@ -16,9 +16,9 @@ use super::{Api, State, power};
 use crate::apply::plan::{self, Action};
 use crate::apply::{self, Applier, Error, Outcome, Unjoined};
 use crate::config::{self, Checked};
-use crate::events::Kind;
 use crate::disks;
 use crate::disks::user_volumes::{self, Preview};
+use crate::events::Kind;
 use crate::kernel_args;
 use crate::machine::Machine;
 

@@ -85,7 +85,10 @@ pub fn on_virtual_server(context: &Context) -> Result<()> {
     stop()?;
     let _ = fs::remove_dir_all(&work);
     fs::create_dir_all(&work)?;
-    let (firmware, directory) = (qemu::artifacts::firmware(context.artifacts.image.board.arch)?.display().to_string(), work.display().to_string());
+    let (firmware, directory) = (
+        qemu::artifacts::firmware(context.artifacts.image.board.arch)?.display().to_string(),
+        work.display().to_string(),
+    );
     let reader = Reader::new(&work, &[BOARD, IMAGE, (WORKING_DIRECTORY, &directory), ("/usr/share/OVMF", &firmware)])?;
     let console = work.join("console.log");
     let outcome = reader::isolated(|| follow(context, &reader, VIRTUAL_SERVER, &[&console]));

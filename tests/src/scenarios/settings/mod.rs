@@ -21,8 +21,8 @@ use tokio::runtime::Runtime;
 use tokio::sync::watch;
 use tokio_rustls::TlsAcceptor;
 
-use super::inspect;
 use super::apply::{contains, refused};
+use super::inspect;
 use crate::context::Context;
 use registry::Registry;
 
