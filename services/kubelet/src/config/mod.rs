@@ -139,7 +139,6 @@ pub struct KubeletConfiguration {
     pub eviction_pressure_transition_period: GoDuration,
     pub eviction_max_pod_grace_period: i64,
     pub eviction_minimum_reclaim: Map,
-    pub merge_default_eviction_settings: Option<bool>,
     pub system_reserved: Map,
     pub kube_reserved: Map,
     #[serde(rename = "reservedSystemCPUs")]
@@ -177,6 +176,7 @@ pub struct PolicyOptions {
     pub image_pull_credentials_verification_policy: String,
     pub preloaded_images_verification_allowlist: Vec<String>,
     pub crash_loop_back_off: CrashLoopBackOff,
+    pub merge_default_eviction_settings: Option<bool>,
     pub enable_debugging_handlers: Option<bool>,
     pub enable_system_log_handler: Option<bool>,
     pub enable_system_log_query: Option<bool>,
@@ -318,7 +318,6 @@ impl Default for KubeletConfiguration {
             eviction_pressure_transition_period: GoDuration::seconds(300),
             eviction_max_pod_grace_period: 0,
             eviction_minimum_reclaim: Map::new(),
-            merge_default_eviction_settings: None,
             system_reserved: Map::new(),
             kube_reserved: Map::new(),
             reserved_system_cpus: String::new(),

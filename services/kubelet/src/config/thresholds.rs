@@ -113,7 +113,7 @@ pub struct Threshold {
 pub fn parse(config: &KubeletConfiguration) -> Result<Vec<Threshold>, ThresholdError> {
     let min_reclaim = &config.eviction_minimum_reclaim;
     let mut hard = Map::new();
-    let merge = config.merge_default_eviction_settings == Some(true);
+    let merge = config.options.merge_default_eviction_settings == Some(true);
     if config.eviction_hard.is_none() || merge {
         hard.extend(DEFAULT_HARD.iter().map(|(name, amount)| ((*name).to_owned(), (*amount).to_owned())));
     }
@@ -181,7 +181,7 @@ mod tests {
         let own = parse(&config).unwrap();
         assert_eq!(own.len(), 1);
         assert_eq!((own[0].signal, own[0].value.of(0)), (Signal::Memory, 1 << 30));
-        config.merge_default_eviction_settings = Some(true);
+        config.options.merge_default_eviction_settings = Some(true);
         assert_eq!(parse(&config).unwrap().len(), 5);
     }
 
