@@ -18,7 +18,7 @@ pub(crate) fn one_line(error: &anyhow::Error) -> String {
         if !text.is_empty() {
             text.push_str(": ");
         }
-        text.push_str(&part);
+        text.push_str(&printable(&part));
     }
     if text.contains("alert: CertificateRequired") {
         return format!("the machine has a configuration, and requires an administrator's certificate: {text}");
@@ -36,6 +36,11 @@ pub(crate) fn one_line(error: &anyhow::Error) -> String {
         );
     }
     text
+}
+
+/// Replaces control characters other than line breaks. With `--insecure`, a text may come from anyone.
+pub(crate) fn printable(text: &str) -> String {
+    text.replace(|c: char| c.is_control() && c != '\n', " ")
 }
 
 /// Detects the TLS alerts with which a server rejects a client certificate.

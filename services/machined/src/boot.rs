@@ -50,7 +50,6 @@ pub(crate) async fn run(machine: Arc<Machine>, shutdown: Shutdown) -> daemon::Ou
             }
         }
     };
-    machine.phase.send_replace(Phase::Booting);
     let config = &checked.config;
     let kind = machine.role.get_or_init(|| if config.role == Role::Worker { "worker" } else { "control plane" });
     machine.stages.done("config", format!("{kind} of {}", config.cluster.name));
@@ -108,6 +107,8 @@ async fn maintenance(
         Some(checked) = late_volume(machine, id), if has_no_source => Some(checked),
         never = print_apply_hint(machine, network.as_mut()) => match never {},
     };
+    // From here on, connections that stay open are refused too.
+    machine.phase.send_replace(Phase::Booting);
     server.stop().await;
     if let Some(network) = network {
         network.take_down().await;
@@ -161,6 +162,8 @@ async fn configured(
     let mut tasks = subsystems(&machine, &updates);
     kernel::load_modules(&machine, &config).await;
     tasks.spawn(disks::user_volumes::start(machine.clone(), updates.clone()).await);
+    // Before joining, which an argument of the previous configuration may prevent.
+    tasks.spawn(kernel_args::at_boot(machine.clone(), config.clone()));
     let trial = config::interrupted_trial(&machine.paths);
     if trial.is_some() {
         machine.console_warn("machined restarted during a trial: reverting the configuration");
@@ -177,7 +180,6 @@ async fn configured(
     let Some(running) = start(&machine, &checked, node, trial.as_deref(), &shutdown).await? else { return Ok(()) };
     store_hostname(&machine, &running.node.hostname);
     config::end_trial(&machine.paths)?;
-    tasks.spawn(kernel_args::at_boot(machine.clone(), running.config.clone()));
     let (converged, running) = watch::channel(Arc::new(running));
     tasks.spawn(converge::run(machine.clone(), network, updates.clone(), converged));
     serve(machine.clone(), Applier::new(machine, checked, desired, running), updates, shutdown).await

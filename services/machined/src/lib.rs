@@ -32,6 +32,7 @@ mod kubeconfig;
 mod log_shipping;
 mod logs;
 mod machine;
+mod meminfo;
 mod network;
 mod power_button;
 mod runtime_gc;

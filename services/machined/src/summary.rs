@@ -60,7 +60,7 @@ pub(crate) async fn collect(machine: &Machine, log: Log) -> Result<SummaryRespon
         cpus: cpus(&stat),
         cpu_percent: cpu.percent,
         load: read("/proc/loadavg").split(' ').take(3).filter_map(|load| load.parse().ok()).collect(),
-        memory: memory(&read("/proc/meminfo")),
+        memory: memory(),
         data: data(&machine.paths.at("/var")),
         services,
         log: log_lines(&tail(&machine.paths.at(LOG)).unwrap_or_default(), log),
@@ -86,13 +86,10 @@ fn cpus(stat: &str) -> u32 {
     stat.lines().skip(1).take_while(|line| line.starts_with("cpu")).count() as u32
 }
 
-fn memory(meminfo: &str) -> Option<Usage> {
-    let bytes = |field: &str| {
-        let line = meminfo.lines().find_map(|line| line.strip_prefix(field))?;
-        Some(line.split_whitespace().next()?.parse::<u64>().ok()? * 1024)
-    };
-    let total_bytes = bytes("MemTotal:")?;
-    Some(Usage { used_bytes: total_bytes.saturating_sub(bytes("MemAvailable:")?), total_bytes })
+fn memory() -> Option<Usage> {
+    let memory = crate::meminfo::read().ok()?;
+    let total_bytes = memory.total_bytes;
+    Some(Usage { used_bytes: total_bytes.saturating_sub(memory.available_bytes), total_bytes })
 }
 
 /// Returns `None` for the tmpfs that stands in until DATA is mounted.
@@ -143,12 +140,6 @@ mod tests {
             sample = sample.next(&format!("cpu  {ticks}\ncpu0 1\ncpu1 1\nintr 5\n"));
             assert_eq!(sample.percent, percent, "{ticks}");
         }
-    }
-
-    #[test]
-    fn reclaimable_memory_is_not_used() {
-        let usage = memory("MemTotal:  100 kB\nMemFree: 1 kB\nMemAvailable:  75 kB\n");
-        assert_eq!(usage, Some(Usage { used_bytes: 25 * 1024, total_bytes: 100 * 1024 }));
     }
 
     #[test]

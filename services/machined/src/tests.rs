@@ -505,6 +505,7 @@ async fn maintenance_mode_accepts_only_configuration() {
     let dir = tempfile::tempdir().unwrap();
     let machine = Arc::new(Machine::new(dir.path().to_owned()));
     fake_init(&machine.paths.at(init_api::SOCKET));
+    machine.phase.send_replace(crate::machine::Phase::Maintenance(String::new()));
     let (api, mut applied) = Api::maintenance(machine.clone(), config::ConfigError::None);
     use machine_api::v1::machine_service_server::MachineService as _;
     let refused = api.service_list(tonic::Request::new(ServiceListRequest {})).await.unwrap_err();
@@ -523,4 +524,7 @@ async fn maintenance_mode_accepts_only_configuration() {
     let other = ApplyConfigRequest { config: document().0.into_bytes(), ..Default::default() };
     api.apply_config(tonic::Request::new(other)).await.unwrap_err();
     assert_eq!(stored(), first, "a valid configuration on the disk is never replaced without authentication");
+    machine.phase.send_replace(crate::machine::Phase::Booting);
+    let late = api.disks(tonic::Request::new(DisksRequest {})).await.unwrap_err();
+    assert_eq!(late.message(), "the machine is not in maintenance mode");
 }

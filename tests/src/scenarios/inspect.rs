@@ -194,7 +194,7 @@ fn capture(context: &Context) -> Result<()> {
     const TLS_DATA: &[u8] = &[0x17, 3, 3];
     let address = context.node().address;
     let (running, mut output) =
-        Streaming::start(context, &format!("pcap -i eth0 --protocol tcp --port 50000 --host {address}"))?;
+        Streaming::start(context, &format!("pcap --interface eth0 --protocol tcp --port 50000 --host {address}"))?;
     header(&mut output)?;
     let next = receive(move || packet(&mut output));
     let mut connection = TcpStream::connect(context.node().machine_endpoint())?;
@@ -212,7 +212,9 @@ fn capture(context: &Context) -> Result<()> {
 
     // The machine allows four captures at a time, so those of clients that are gone must have ended.
     for _ in 0..5 {
-        context.eventually("a free capture", || header(&mut Streaming::start(context, "pcap -i eth0 --port 9")?.1))?;
+        context.eventually("a free capture", || {
+            header(&mut Streaming::start(context, "pcap --interface eth0 --port 9")?.1)
+        })?;
     }
     let file = context.cluster.folder.join("capture.pcap");
     for (flags, count) in [("-i lo --count 3", 3), ("-i lo --port 9 --duration 100ms", 0)] {
@@ -224,7 +226,7 @@ fn capture(context: &Context) -> Result<()> {
         let found = std::iter::from_fn(|| packet(&mut rest)).count();
         ensure!(found == count, "pcap {flags} has {found} packets");
     }
-    refuses(context, "pcap -i nothing0", "not found")
+    refuses(context, "pcap --interface nothing0", "not found")
 }
 
 /// Checks that a support bundle is complete despite a machine that is down, and holds no secret of the configuration.

@@ -147,11 +147,12 @@ async fn connect_to_one(global: &Global) -> anyhow::Result<Client> {
 }
 
 fn print(response: &ApplyConfigResponse) {
-    println!("{}", response.message);
+    let print = |line: &str| println!("{}", crate::output::printable(line));
+    print(&response.message);
     for change in &response.changes {
-        println!("  {change}");
+        print(&format!("  {change}"));
     }
     if !response.restarts.is_empty() {
-        println!("  restarts: {}", response.restarts.join(", "));
+        print(&format!("  restarts: {}", response.restarts.join(", ")));
     }
 }

@@ -58,7 +58,7 @@ pub(crate) async fn run(args: Install, global: &Global) -> anyhow::Result<()> {
     let mut progress =
         Machines::find(global).await?.one().await?.install(tokio_stream::iter(requests)).await?.into_inner();
     while let Some(step) = progress.message().await? {
-        println!("{}", step.message);
+        println!("{}", crate::output::printable(&step.message));
     }
     Ok(())
 }

@@ -15,7 +15,7 @@ use crate::{Global, output};
 #[derive(Debug, clap::Args)]
 pub(crate) struct Pcap {
     /// Name of the link, as shown by `links`
-    #[arg(short, long, value_name = "NAME")]
+    #[arg(long, value_name = "NAME")]
     interface: String,
     /// Stop after this time, such as 30s or 5m
     #[arg(long, value_parser = apimachinery::duration::parse)]

@@ -53,17 +53,20 @@ pub(crate) async fn run(args: Support, global: &Global) -> anyhow::Result<()> {
     output::text(&format!("{}\n", name()))
 }
 
-/// Adds the files of one machine. Fails only if the archive cannot be written.
+/// Adds the files of one machine. Fails if its configuration cannot be read or the archive cannot be written.
 async fn collect(bundle: &Bundle, folder: &str, client: &Client) -> anyhow::Result<()> {
     let (at, c) = (|name: &str| format!("{folder}/{name}"), || client.clone());
     // These two come first, because they tell what to remove from the others.
+    let mut knows_secrets = false;
     let config = async {
         let text = c().get_config(GetConfigRequest {}).await?.into_inner().running;
         let redacted = Document::read("config", &text)?.redacted();
         bundle.conceal(redacted.secrets);
+        knows_secrets = true;
         Ok(redacted.text)
     };
     bundle.add(&at("config.yaml"), config).await?;
+    anyhow::ensure!(knows_secrets, "left out, since its secrets cannot be removed without its configuration");
     let dmesg = async {
         let text = read(c().dmesg(DmesgRequest { follow: false }).await).await?;
         bundle.conceal(config_urls(&text));

@@ -89,7 +89,7 @@ fn bytes(text: &str) -> Option<u64> {
 
 impl DiskSelector {
     /// Returns true if no other disk can ever match.
-    pub(crate) fn names_one_disk(&self) -> bool {
+    pub fn names_one_disk(&self) -> bool {
         [&self.serial, &self.wwid].into_iter().flatten().any(|pattern| !pattern.contains('*'))
     }
 }

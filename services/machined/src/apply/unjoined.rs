@@ -25,10 +25,15 @@ impl Unjoined {
         self.lock().clone()
     }
 
+    /// Returns the configuration that a request asks for, without storing it.
+    pub(crate) fn requested(paths: &Paths, request: &Request<'_>) -> Result<Checked, Error> {
+        Ok(patched(request.document(paths)?, request.patches)?)
+    }
+
     /// Stores the configuration, which takes effect when machined starts again.
     pub(crate) fn accept(&self, paths: &Paths, request: &Request<'_>) -> Result<Vec<Change>, Error> {
         let mut current = self.lock();
-        let new = patched(request.document(paths)?, request.patches)?;
+        let new = Self::requested(paths, request)?;
         let changes = machine_config::changes(&current.document, &new.document);
         plan::check_correction(request.mode, &changes, join::has_joined(paths))?;
         if !request.dry_run {

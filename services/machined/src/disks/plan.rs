@@ -70,8 +70,7 @@ pub(super) fn for_configuration<'a>(
 /// Restricts the request of a configuration that the machine has fetched by itself. It does so at any boot at which its
 /// own disk is missing, and a device name, size or model may then select another disk.
 pub(crate) fn unattended(install: Install) -> Install {
-    let names_one_disk = install.disk.serial.is_some() || install.disk.wwid.is_some();
-    Install { wipe: install.wipe && names_one_disk, ..install }
+    Install { wipe: install.wipe && install.disk.names_one_disk(), ..install }
 }
 
 /// Returns the disk that an install request may erase.
@@ -243,6 +242,7 @@ pub(super) mod tests {
     #[test]
     fn an_unattended_configuration_wipes_only_by_serial_or_wwid() {
         assert!(unattended(by_serial("a", true)).wipe && !unattended(by_serial("a", false)).wipe);
+        assert!(!unattended(by_serial("a*", true)).wipe);
         let disk = DiskSelector { device: Some("/dev/sda".into()), ..DiskSelector::default() };
         assert!(!unattended(Install { disk, wipe: true }).wipe);
     }

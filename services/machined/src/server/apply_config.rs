@@ -90,10 +90,13 @@ async fn first(
 
 /// Accepts another configuration for a worker that cannot join. Any field may differ, so machined starts over.
 async fn correct(
-    machine: &Machine,
+    machine: &Arc<Machine>,
     unjoined: &Unjoined,
     request: &apply::Request<'_>,
 ) -> Result<ApplyConfigResponse, Status> {
+    let new = Unjoined::requested(&machine.paths, request).map_err(status)?.config;
+    disks::check_addon(machine, &new.machine.settings.kernel.args)?;
+    let notes = user_volumes::preview(machine, Some(&unjoined.current().config), &new).await?.notes;
     let changes = unjoined.accept(&machine.paths, request).map_err(status)?;
     let message = if request.dry_run {
         "dry run: the configuration would be stored and applied without a reboot"
@@ -102,7 +105,7 @@ async fn correct(
         "configuration stored; applying it now"
     };
     Ok(ApplyConfigResponse {
-        message: message.to_owned(),
+        message: with_notes(message, &notes),
         changes: changes.iter().map(ToString::to_string).collect(),
         restarts: vec!["machined".to_owned()],
     })
@@ -157,9 +160,13 @@ async fn change(
 async fn review(machine: &Arc<Machine>, old: &Config, outcome: &Outcome) -> Result<Vec<String>, Status> {
     let args = &outcome.config.machine.settings.kernel.args;
     disks::check_addon(machine, args)?;
-    let Preview { mut notes, formats } = user_volumes::preview(machine, Some(old), &outcome.config).await?;
+    let Preview { mut notes, formats, removes } = user_volumes::preview(machine, Some(old), &outcome.config).await?;
     if formats && outcome.action == Action::Try {
         return Err(Status::failed_precondition(with_notes("a trial cannot revert the formatting of a disk:", &notes)));
+    }
+    if removes && outcome.action == Action::Try {
+        // The revert would take the volume for a new one.
+        return Err(Status::failed_precondition("a trial cannot revert the removal of a volume"));
     }
     if *args != old.machine.settings.kernel.args && !args.list.is_empty() && !disks::has_esp(machine).await? {
         notes.push(kernel_args::NO_ESP.to_owned());

@@ -52,6 +52,7 @@ async fn run(
 ) -> Result<(), Status> {
     let options = requests.message().await?.and_then(|first| first.options);
     let options = options.ok_or_else(|| Status::invalid_argument("the first message has no options"))?;
+    super::require_maintenance(machine)?;
     let (image_bytes, reboot) = (options.image_bytes, options.reboot);
     let request = request(options)?;
     // Before the upload, which may take minutes.
@@ -61,6 +62,8 @@ async fn run(
         Some(size) => Some(receive(&mut requests, size).await?),
         None => None,
     };
+    // The client decides how long the upload takes.
+    super::require_maintenance(machine)?;
     disks::install(machine, request, image, report.clone()).await?;
     report(if reboot { "installed; rebooting" } else { "installed" });
     if reboot { power::call(machine, init_api::Request::Reboot).await } else { Ok(()) }

@@ -12,7 +12,6 @@ mod kubeconfig;
 mod links;
 mod logs;
 mod machines;
-mod memory;
 mod mounts;
 mod netstat;
 mod packet_capture;
@@ -40,7 +39,7 @@ use tonic::{Request, Response, Status, Streaming};
 use crate::apply::{Applier, Unjoined};
 use crate::config::{Checked, ConfigError};
 use crate::converge::Running;
-use crate::machine::Machine;
+use crate::machine::{Machine, Phase};
 use crate::summary::{self, Log};
 use connection::{Connection, Peer};
 
@@ -106,9 +105,17 @@ impl Api {
     /// Requires an administrator as soon as the machine has a configuration.
     fn admin_unless_maintenance<T>(&self, request: &Request<T>) -> Result<(), Status> {
         match self.state {
-            State::Maintenance { .. } => Ok(()),
+            State::Maintenance { .. } => require_maintenance(&self.machine),
             State::Joining(_) | State::Running(_) => require_admin(request),
         }
+    }
+}
+
+/// Fails once maintenance mode has ended. A client can keep its unauthenticated connection open beyond that.
+fn require_maintenance(machine: &Machine) -> Result<(), Status> {
+    match *machine.phase.borrow() {
+        Phase::Maintenance(_) => Ok(()),
+        _ => Err(Status::failed_precondition("the machine is not in maintenance mode")),
     }
 }
 
@@ -236,22 +243,22 @@ impl MachineService for Api {
     }
 
     async fn mounts(&self, request: Request<MountsRequest>) -> Result<Response<MountsResponse>, Status> {
-        self.admin(&request)?;
+        self.admin_even_if_joining(&request)?;
         mounts::call(request.get_ref().all).await.map(Response::new)
     }
 
     async fn memory(&self, request: Request<MemoryRequest>) -> Result<Response<MemoryResponse>, Status> {
-        self.admin(&request)?;
-        memory::call().map(Response::new)
+        self.admin_even_if_joining(&request)?;
+        crate::meminfo::read().map(Response::new).map_err(|error| Status::internal(error.to_string()))
     }
 
     async fn netstat(&self, request: Request<NetstatRequest>) -> Result<Response<NetstatResponse>, Status> {
-        self.admin(&request)?;
+        self.admin_even_if_joining(&request)?;
         netstat::call(request.get_ref().listening).await.map(Response::new)
     }
 
     async fn events(&self, request: Request<EventsRequest>) -> Result<Response<events::Stream>, Status> {
-        self.admin(&request)?;
+        self.admin_even_if_joining(&request)?;
         Ok(Response::new(events::call(&self.machine, request.into_inner())))
     }
 
@@ -259,7 +266,7 @@ impl MachineService for Api {
         &self,
         request: Request<PacketCaptureRequest>,
     ) -> Result<Response<packet_capture::Stream>, Status> {
-        self.admin(&request)?;
+        self.admin_even_if_joining(&request)?;
         let peer = request.extensions().get::<Peer>().ok_or_else(|| Status::internal("the caller has no address"))?;
         packet_capture::call(peer.address, request.get_ref()).await.map(Response::new)
     }

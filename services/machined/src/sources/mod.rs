@@ -122,10 +122,13 @@ async fn download(machine: &Machine, id: &str, url: &Uri, sha256: Option<&str>) 
     let network = Network::bring_up(machine, Desired::default(), id).await;
     let network = network.inspect_err(|error| machine.console_warn(&format!("network: {error}")));
     let (mut backoff, mut last) = (Backoff::default(), String::new());
+    // The path and the query may be all that protects the configuration's secrets.
+    let host = url.host().unwrap_or_default();
+    let waiting = |error: &str| format!("waiting for the configuration from {host}: {error}");
     let checked = loop {
         match http::fetch(&machine.paths, url, sha256).await {
             Ok(checked) => break checked,
-            Err(error) => warn_once(machine, &mut last, format!("waiting for {url}: {}", daemon::chain(&*error))),
+            Err(error) => warn_once(machine, &mut last, waiting(&daemon::chain(&*error))),
         }
         tokio::time::sleep(backoff.next_delay()).await;
     };

@@ -10,6 +10,7 @@ use std::fs;
 use std::io::ErrorKind;
 use std::path::Path;
 use std::sync::Arc;
+use std::time::Duration;
 
 use disk_layout::{Table, VOLUME};
 use linux::block;
@@ -27,6 +28,8 @@ use plan::{Observed, Step};
 const ROOT: &str = "/var/mnt";
 /// The names of the configured volumes that have been mounted at least once, one per line.
 const KNOWN: &str = "/var/lib/corten/volumes";
+/// Time after which the boot goes on without the volumes. A file system check may take hours.
+const BOOT_TIMEOUT: Duration = Duration::from_secs(60);
 const NO_DEVICES: MsFlags = MsFlags::MS_NOSUID.union(MsFlags::MS_NODEV);
 
 /// The result of [`converge`].
@@ -43,6 +46,7 @@ pub(crate) struct Outcome {
 pub(crate) struct Preview {
     pub(crate) notes: Vec<String>,
     pub(crate) formats: bool,
+    pub(crate) removes: bool,
 }
 
 /// Mounts the volumes before the kubelet starts, and returns a task that follows later configurations and disks.
@@ -51,7 +55,9 @@ pub(crate) async fn start(
     mut config: watch::Receiver<Arc<Config>>,
 ) -> impl Future<Output = ()> + Send + 'static {
     let count = config.borrow().machine.volumes.len();
-    let mut outcome = converge(&machine, config.clone()).await;
+    let is_slow = |_| Outcome { failures: vec!["volumes are still being checked".to_owned()], devices: Vec::new() };
+    let first = tokio::time::timeout(BOOT_TIMEOUT, converge(&machine, config.clone())).await;
+    let mut outcome = first.unwrap_or_else(is_slow);
     if !outcome.failures.is_empty() {
         machine.stages.failed("volumes", outcome.failures.join("; "));
     } else if count > 0 {
@@ -59,7 +65,7 @@ pub(crate) async fn start(
     }
     async move {
         loop {
-            machine.console_warn(&outcome.failures.join("\n"));
+            outcome.failures.iter().for_each(|failure| machine.console_warn(failure));
             tokio::select! {
                 changed = config.changed() => if changed.is_err() { return },
                 Ok(()) = other_devices(&machine.paths, &outcome.devices), if !outcome.failures.is_empty() => {}
@@ -94,8 +100,9 @@ pub(crate) async fn converge(machine: &Arc<Machine>, config: watch::Receiver<Arc
 pub(crate) async fn preview(machine: &Arc<Machine>, old: Option<&Config>, new: &Config) -> Result<Preview, Error> {
     let (before, volumes) = (old.map_or(&[][..], |old| &old.machine.volumes), &new.machine.volumes);
     let removed = before.iter().filter(|old| !volumes.iter().any(|volume| volume.name == old.name));
-    let notes = removed.map(|volume| format!("volume {}: is unmounted and keeps its data", volume.name)).collect();
-    let mut preview = Preview { notes, formats: false };
+    let notes: Vec<_> =
+        removed.map(|volume| format!("volume {}: is unmounted and keeps its data", volume.name)).collect();
+    let mut preview = Preview { removes: !notes.is_empty(), notes, formats: false };
     if volumes.iter().all(|volume| before.contains(volume)) {
         return Ok(preview);
     }

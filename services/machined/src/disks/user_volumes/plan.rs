@@ -81,6 +81,10 @@ fn new<'a>(
         ([], None) => select(disks, &volume.disk)?,
         _ => return Err(Error::SeveralMatch { selector: volume.disk.to_string(), disks: listed(free) }),
     };
+    // NVMe namespaces and the bays of an enclosure can share a serial number.
+    if volume.wipe && matching().count() > 1 {
+        return Err(Error::SeveralMatch { selector: volume.disk.to_string(), disks: listed(matching()) });
+    }
     check_writable(disk)?;
     if matches!(disk.contents, Contents::Unreadable(_)) {
         return Err(unsuitable(disk, "cannot be read"));
@@ -130,6 +134,7 @@ mod tests {
         ("small", "a=small", "", &["formats small"]),
         ("foreign blank", "a=foreign", "", &["xfs) is not blank; to erase it, select it by serial"]),
         ("foreign", "a=foreign!", "", &["formats foreign"]),
+        ("data foreign", "a=*!", "", &["more than one disk has"]),
         ("flashed", "a=flashed", "", &["is not blank"]),
         ("data", "a=data!", "", &["is the system disk"]),
         ("legacy", "a=legacy!", "", &["is the system disk"]),

@@ -1,19 +1,20 @@
-//! Memory: the usage of memory and swap, from /proc/meminfo (proc_meminfo(5)).
+//! The usage of memory and swap, from /proc/meminfo (proc_meminfo(5)).
+
+use std::io;
 
 use machine_api::v1::MemoryResponse;
-use tonic::Status;
 
 const MEMINFO: &str = "/proc/meminfo";
 
-pub(super) fn call() -> Result<MemoryResponse, Status> {
-    parse(&std::fs::read_to_string(MEMINFO).map_err(|error| Status::internal(format!("{MEMINFO}: {error}")))?)
+pub(crate) fn read() -> io::Result<MemoryResponse> {
+    parse(&std::fs::read_to_string(MEMINFO).map_err(|error| io::Error::other(format!("{MEMINFO}: {error}")))?)
 }
 
-fn parse(text: &str) -> Result<MemoryResponse, Status> {
+fn parse(text: &str) -> io::Result<MemoryResponse> {
     let bytes = |name: &str| {
         let value = text.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(':')?.strip_suffix(" kB"));
         let kibibytes = value.and_then(|value| value.trim().parse::<u64>().ok());
-        kibibytes.map(|number| number * 1024).ok_or_else(|| Status::internal(format!("{MEMINFO} lacks {name}")))
+        kibibytes.map(|number| number * 1024).ok_or_else(|| io::Error::other(format!("{MEMINFO} lacks {name}")))
     };
     Ok(MemoryResponse {
         total_bytes: bytes("MemTotal")?,
@@ -40,7 +41,7 @@ mod tests {
         let found = [m.total_bytes, m.free_bytes, m.available_bytes, m.cache_bytes, m.shared_bytes, m.swap_free_bytes];
         assert_eq!(found, [1000, 200, 600, 330, 5, 40].map(|kibibytes| kibibytes * 1024));
         for (from, to, field) in [("MemFree", "Other", "MemFree"), ("600", "many", "MemAvailable")] {
-            assert_eq!(parse(&TEXT.replace(from, to)).unwrap_err().message(), format!("/proc/meminfo lacks {field}"));
+            assert_eq!(parse(&TEXT.replace(from, to)).unwrap_err().to_string(), format!("/proc/meminfo lacks {field}"));
         }
     }
 }
