@@ -154,9 +154,9 @@ fn events(context: &Context) -> Result<()> {
     expect("cluster-dns started")
 }
 
-/// The node under two names stands in for two machines.
+/// The node, under two spellings of its port, stands in for two machines.
 fn several_machines(context: &Context) -> Result<()> {
-    let nodes = ["127.0.0.1", "localhost"].map(|host| format!("{host}:{}", context.node().machine_port));
+    let nodes = ["", "0"].map(|padding| format!("127.0.0.1:{padding}{}", context.node().machine_port));
     let flag = format!("-n {}", nodes.join(","));
     let answered: Vec<Value> = rows(context, &format!("{flag} memory"))?.iter().map(|r| r["node"].clone()).collect();
     ensure!(answered == nodes, "memory has rows of {answered:?}");
