@@ -13,8 +13,8 @@ use serde_json::Value;
 use crate::api::permissions::identities;
 use crate::context::Context;
 
-/// API server address used by a machine's services.
-const LOCAL_API: &str = "https://127.0.0.1:7445";
+/// The servers in a machine's kubeconfigs: machined's proxy, and the control plane's own API server.
+const LOCAL_APIS: [&str; 2] = ["https://127.0.0.1:7445", "https://127.0.0.1:6443"];
 
 /// Goes through the credentials of all machines, then tries those of the last one, a worker.
 pub fn run(context: &Context) -> Result<()> {
@@ -61,9 +61,10 @@ fn credentials(context: &Context, node: &Node) -> Result<BTreeMap<String, PathBu
         let path = entry?.path();
         let Some(name) = path.file_name().and_then(|name| name.to_str()?.strip_suffix(".conf")) else { continue };
         let text = std::fs::read_to_string(&path)?;
-        ensure!(text.contains(LOCAL_API), "{name}.conf does not name {LOCAL_API}");
+        let local = LOCAL_APIS.iter().find(|url| text.contains(**url));
+        let local = local.with_context(|| format!("{name}.conf names none of {LOCAL_APIS:?}"))?;
         let copy = folder.join(format!("taken-{name}.conf"));
-        std::fs::write(&copy, text.replace(LOCAL_API, server))?;
+        std::fs::write(&copy, text.replace(local, server))?;
         found.insert(name.to_owned(), copy);
     }
     Ok(found)

@@ -217,7 +217,7 @@ fn capture(context: &Context) -> Result<()> {
         })?;
     }
     let file = context.cluster.folder.join("capture.pcap");
-    for (flags, count) in [("-i lo --count 3", 3), ("-i lo --port 9 --duration 100ms", 0)] {
+    for (flags, count) in [("--interface lo --count 3", 3), ("--interface lo --port 9 --duration 100ms", 0)] {
         cortenctl(context, &format!("pcap {flags} --output {}", file.display()))?;
         let bytes = std::fs::read(&file)?;
         std::fs::remove_file(&file)?;
