@@ -145,4 +145,4 @@ pub const SCENARIOS: &[Scenario] = &[
 
 /// Scenarios that `cargo verify` runs in QEMU. Those for both drivers take a tenth of the time in namespaces;
 /// `pressure` needs QEMU but is too slow. Before a release, `cargo e2e --driver qemu` runs them all.
-pub const PROVED_IN_QEMU: &[&str] = &["machine", "resize", "orderly", "power", "full_disk", "reset"];
+pub const PROVED_IN_QEMU: &[&str] = &["flash", "machine", "resize", "power", "full_disk", "reset"];

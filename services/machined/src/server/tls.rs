@@ -31,7 +31,7 @@ impl ResolvesServerCert for Applier {
     }
 }
 
-/// Accepts any client.
+/// Accepts any client, with or without a certificate.
 pub(crate) fn maintenance(paths: &Paths) -> Result<Arc<rustls::ServerConfig>, daemon::Failure> {
     self_signed(paths, None, ClientAuth::None)
 }

@@ -68,8 +68,12 @@ const THREE_SERVERS: &[Step] = &[
     Console(1, 1),
     Section("4. Generate the configuration"),
     Section("5. Apply it"),
+    // Stands in for a token that has expired.
+    Shell(r"sed -i -E '/token:/s/\.[a-z0-9]{16}/.0000000000000000/' my-cluster/worker.yaml"),
     Section("Workers"),
     Section("6. Use the cluster"),
+    Shell("until cortenctl -n $WORKER version --insecure | grep joining; do sleep 5; done"),
+    Section("If a worker does not join"),
     Flash("From the raw image", 2),
     PowerOn(2),
     Console(2, 1),
