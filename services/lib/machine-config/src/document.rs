@@ -62,7 +62,9 @@ impl Document {
         let result = match &patch.tree {
             Value::Object(_) => patch::merge(self.tree().clone(), &patch.tree),
             Value::Array(_) => patch::json(self.tree().clone(), &patch.tree),
-            _ => return Err(failed("a patch must be a mapping or a list of JSON patch operations".to_owned())),
+            _ => {
+                return Err(failed("a patch must be a mapping or a list of JSON patch operations, or @FILE".to_owned()));
+            }
         };
         let result = result.map_err(|error| failed(error.to_string()))?;
         self.later.push(Layer { file: file.to_owned(), lines: patch.lines, result });

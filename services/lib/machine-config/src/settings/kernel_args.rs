@@ -8,7 +8,7 @@ const MAX_BYTES: usize = 1024;
 
 /// Names of arguments that are refused, with the reason. The kernel treats dashes and underscores alike.
 const REFUSED: &[(&[&str], &str)] = &[
-    (&["init", "rdinit", "__"], "would replace or disturb the first process"),
+    (&["init", "rdinit"], "would replace or disturb the first process"),
     (
         &["root", "rootflags", "rootfstype", "nfsroot", "initrd", "initrdmem", "noinitrd"],
         "would replace the root file system",
@@ -56,6 +56,10 @@ fn argument(text: &str) -> Result<String, Invalid> {
     let name = text.split('=').next().unwrap_or_default().replace('-', "_");
     if name.is_empty() || !text.bytes().all(|b| b.is_ascii_graphic() && b != b'"') {
         return Err("is not of the form key or key=value, without spaces and quotes".into());
+    }
+    // Talos removes an argument this way.
+    if text.starts_with('-') {
+        return Err("is not allowed: the image's arguments cannot be removed".into());
     }
     if REFUSED_PREFIXES.iter().any(|prefix| name.starts_with(prefix)) {
         return Err("is not allowed: it would change the environment of the first process".into());

@@ -58,6 +58,7 @@ const WRONG: &[(&str, &str)] = &[
     ("kernel: {args: [quiet, init=/bin/sh]}", "kernel.args[1]: \"init=/bin/sh\" is not allowed: it would replace"),
     ("kernel: {args: [root=/dev/sda]}", "kernel.args[0]: \"root=/dev/sda\" is not allowed"),
     ("kernel: {args: ['--']}", "kernel.args[0]: \"--\" is not allowed"),
+    ("kernel: {args: [-console]}", "kernel.args[0]: \"-console\" is not allowed: the image's arguments"),
     ("kernel: {args: [cgroup-disable=cpu]}", "kernel.args[0]: \"cgroup-disable=cpu\" is not allowed"),
     ("kernel: {args: [corten.config=/x]}", "kernel.args[0]: \"corten.config=/x\" is not allowed"),
     ("kernel: {args: [CORTEN_DRIVER=x]}", "kernel.args[0]: \"CORTEN_DRIVER=x\" is not allowed"),
