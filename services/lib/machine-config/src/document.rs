@@ -63,7 +63,9 @@ impl Document {
             Value::Object(_) => patch::merge(self.tree().clone(), &patch.tree),
             Value::Array(_) => patch::json(self.tree().clone(), &patch.tree),
             _ => {
-                return Err(failed("a patch must be a mapping or a list of JSON patch operations, or @FILE".to_owned()));
+                return Err(failed(
+                    "a patch must be a mapping or a list of JSON patch operations, or @FILE".to_owned(),
+                ));
             }
         };
         let result = result.map_err(|error| failed(error.to_string()))?;
