@@ -5,8 +5,6 @@
 use crate::step::{Error, Outcome};
 use linux::mount::{self, MsFlags};
 use std::ffi::CString;
-use std::fs::File;
-use std::io::Read;
 use std::path::Path;
 
 /// The image; it exists only in the initramfs.
@@ -21,12 +19,11 @@ pub fn in_initramfs() -> bool {
 
 /// Mounts the image read-only at [`NEW_ROOT`].
 pub fn mount_image() -> Outcome {
-    let fstype = file_system(Path::new(IMAGE))?;
     // No direct I/O: initramfs files exist only in the page cache.
     let device = linux::loopdev::attach_read_only(Path::new(IMAGE), false)?;
     let path = device.path.display().to_string();
-    mount::mount_dir(&path, Path::new(NEW_ROOT), fstype, MsFlags::MS_RDONLY | MsFlags::MS_NODEV, None)?;
-    Ok(format!("{fstype} on {path}"))
+    mount::mount_dir(&path, Path::new(NEW_ROOT), "squashfs", MsFlags::MS_RDONLY | MsFlags::MS_NODEV, None)?;
+    Ok(format!("squashfs on {path}"))
 }
 
 /// Moves the kernel file systems to the new root, frees the initramfs, and executes the node's init. `last` runs just
@@ -48,34 +45,4 @@ pub fn enter(last: impl FnOnce()) -> Error {
         Ok(())
     };
     go().err().unwrap_or_else(|| Error::Other("exec returned unexpectedly".to_owned()))
-}
-
-/// Detects the file system type of an image by its magic number.
-fn file_system(path: &Path) -> Result<&'static str, Error> {
-    let mut head = Vec::new();
-    let read = File::open(path).and_then(|file| file.take(2048).read_to_end(&mut head));
-    read.map_err(|e| Error::Other(format!("{}: {e}", path.display())))?;
-    by_magic(&head).ok_or_else(|| Error::Other(format!("{} is neither EROFS nor squashfs", path.display())))
-}
-
-fn by_magic(head: &[u8]) -> Option<&'static str> {
-    if head.starts_with(b"hsqs") {
-        Some("squashfs")
-    } else if head.get(1024..1028) == Some(&0xE0F5_E1E2_u32.to_le_bytes()) {
-        Some("erofs")
-    } else {
-        None
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    #[test]
-    fn magic_numbers() {
-        let mut erofs = vec![0; 1024];
-        erofs.extend_from_slice(&[0xE2, 0xE1, 0xF5, 0xE0]);
-        assert_eq!(super::by_magic(&erofs), Some("erofs"));
-        assert_eq!(super::by_magic(b"hsqs and more"), Some("squashfs"));
-        assert_eq!(super::by_magic(b"hs"), None);
-    }
 }

@@ -12,6 +12,7 @@ use tokio::task::JoinSet;
 use super::Source;
 use super::input::{Decoder, Input};
 
+/// Time between samples. Load and memory change without any event.
 const INTERVAL: Duration = Duration::from_secs(2);
 /// Switches to the alternate screen and hides the cursor.
 const ENTER: &str = "\x1b[?1049h\x1b[?25l\x1b[2J";
