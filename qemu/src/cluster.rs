@@ -31,6 +31,26 @@ pub enum Role {
     Worker,
 }
 
+/// The numbers of a cluster's nodes by role.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Size {
+    pub control_planes: u8,
+    pub workers: u8,
+}
+
+/// A plain number of nodes means one control plane, and workers.
+impl From<u8> for Size {
+    fn from(nodes: u8) -> Self {
+        Size { control_planes: nodes.min(1), workers: nodes.saturating_sub(1) }
+    }
+}
+
+impl Size {
+    fn nodes(self) -> u8 {
+        self.control_planes.saturating_add(self.workers)
+    }
+}
+
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct Node {
     /// Host name and name of the Node object.
@@ -62,7 +82,7 @@ impl Node {
 pub struct Cluster {
     pub name: String,
     pub driver: DriverName,
-    /// The first node runs the control plane.
+    /// Control planes come first.
     pub nodes: Vec<Node>,
     /// Overrides the driver's value of `corten.config=`.
     #[serde(default)]
@@ -102,8 +122,9 @@ impl Cluster {
     }
 
     /// Creates a cluster's directory and allocates its loopback ports, without starting anything.
-    pub fn create(name: &str, driver: DriverName, nodes: u8) -> Result<Cluster> {
-        check(name, driver, nodes)?;
+    pub fn create(name: &str, driver: DriverName, size: impl Into<Size>) -> Result<Cluster> {
+        let size: Size = size.into();
+        check(name, driver, size)?;
         let folder = folder(name);
         // Other users of this host must not read the cluster's keys and disks.
         let only_ours = Permissions::from_mode(0o700);
@@ -111,8 +132,8 @@ impl Cluster {
             .and_then(|()| fs::set_permissions(&folder, only_ours))
             .with_context(|| folder.display().to_string())?;
         let mut list = Vec::new();
-        for index in 1..=nodes {
-            let role = if index == 1 { Role::ControlPlane } else { Role::Worker };
+        for index in 1..=size.nodes() {
+            let role = if index <= size.control_planes { Role::ControlPlane } else { Role::Worker };
             let (kubernetes_port, machine_port) = (ports::free()?, ports::free()?);
             list.push(Node {
                 name: format!("{name}-{index}"),
@@ -139,9 +160,13 @@ impl Cluster {
         fs::write(&file, serde_json::to_vec_pretty(self)?).with_context(|| file.display().to_string())
     }
 
-    /// The node that runs the control plane.
+    /// The first control plane, which founds the cluster and is named by its endpoint.
     pub fn control_plane(&self) -> &Node {
         &self.nodes[0]
+    }
+
+    pub fn control_planes(&self) -> impl Iterator<Item = &Node> {
+        self.nodes.iter().filter(|node| node.role == Role::ControlPlane)
     }
 
     pub fn kubeconfig(&self) -> PathBuf {
@@ -182,11 +207,15 @@ pub fn write_secret(path: &Path, content: &[u8]) -> Result<()> {
 }
 
 /// Validates the options of a new cluster; the error names the invalid one.
-pub fn check(name: &str, driver: DriverName, nodes: u8) -> Result<()> {
+pub fn check(name: &str, driver: DriverName, size: Size) -> Result<()> {
     let usable =
         !name.is_empty() && name.len() <= 20 && name.bytes().all(|b| b.is_ascii_lowercase() || b.is_ascii_digit());
     if !usable {
         bail!("--name {name}: a cluster's name has 1 to 20 lower-case letters and digits");
+    }
+    let nodes = size.nodes();
+    if nodes > 0 && size.control_planes == 0 {
+        bail!("--control-planes 0: a cluster needs at least one");
     }
     if nodes == 0 || (driver == DriverName::Qemu && nodes > QEMU_NODES_MAX) {
         bail!("--nodes {nodes}: the {driver:?} driver cannot run that many nodes");

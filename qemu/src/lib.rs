@@ -21,5 +21,5 @@ pub mod up;
 pub mod wait;
 
 pub use artifacts::Artifacts;
-pub use cluster::{Cluster, DriverName, Node, Role};
+pub use cluster::{Cluster, DriverName, Node, Role, Size};
 pub use hardware::Hardware;

@@ -5,10 +5,10 @@ use std::path::PathBuf;
 use std::process::ExitCode;
 
 use clap::{Parser, Subcommand};
-use qemu::DriverName;
 use qemu::drivers::namespace::node;
 use qemu::hardware::{Boot, DEFAULT_BOARD, Hardware};
 use qemu::operate::{self, Change, Power, Target};
+use qemu::{DriverName, Size};
 
 /// Manage local test clusters.
 #[derive(Parser)]
@@ -28,9 +28,15 @@ enum Command {
         /// Backend that runs the nodes.
         #[arg(long, value_enum, default_value = "qemu")]
         driver: DriverName,
-        /// Number of nodes to start.
+        /// Number of nodes to start: one control plane, and workers.
+        #[arg(long, conflicts_with_all = ["control_planes", "workers"])]
+        nodes: Option<u8>,
+        /// Number of control-plane nodes.
         #[arg(long, default_value_t = 1)]
-        nodes: u8,
+        control_planes: u8,
+        /// Number of nodes that only run pods.
+        #[arg(long, default_value_t = 0)]
+        workers: u8,
         /// Board whose image the nodes boot.
         #[arg(long, default_value = DEFAULT_BOARD)]
         board: String,
@@ -95,9 +101,10 @@ fn parse_forward(text: &str) -> Result<(u16, SocketAddrV4), String> {
 
 fn main() -> ExitCode {
     let outcome = match Arguments::parse().command {
-        Command::Up { name, driver, nodes, board, uefi, maintenance } => {
+        Command::Up { name, driver, nodes, control_planes, workers, board, uefi, maintenance } => {
             let boot = if uefi { Boot::Disk } else { Boot::Kernel };
-            qemu::up::up(&name, driver, nodes, &Hardware { board, boot, maintenance, ..Hardware::default() }).map(drop)
+            let size = nodes.map_or(Size { control_planes, workers }, Size::from);
+            qemu::up::up(&name, driver, size, &Hardware { board, boot, maintenance, ..Hardware::default() }).map(drop)
         }
         Command::Down { name } => qemu::down::down(&name).map(|removed| {
             println!(

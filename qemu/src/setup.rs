@@ -78,7 +78,7 @@ fn point_to_loopback(cluster: &Cluster) -> Result<()> {
     let credentials: Result<Value, String> = config_file::parse_lenient(&text);
     let mut credentials = credentials.map_err(Error::msg).with_context(|| file.display().to_string())?;
     let context = &mut credentials["contexts"][&cluster.name];
-    context["endpoints"] = json!([cluster.control_plane().machine_endpoint()]);
+    context["endpoints"] = cluster.control_planes().map(Node::machine_endpoint).collect();
     context["nodes"] = cluster.nodes.iter().map(Node::machine_endpoint).collect();
     context["serverNames"] = cluster.nodes.iter().map(|node| (node.machine_endpoint(), node.name.clone())).collect();
     write_secret(&file, &serde_json::to_vec_pretty(&credentials)?)

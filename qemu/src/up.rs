@@ -6,7 +6,7 @@ use crate::artifacts::Artifacts;
 use anyhow::{Context, Error, Result, bail};
 use apimachinery::config_file;
 
-use crate::cluster::{self, Cluster, DriverName, Node};
+use crate::cluster::{self, Cluster, DriverName, Node, Size};
 use crate::drivers::driver;
 use crate::hardware::Hardware;
 use crate::kubectl::{cortenctl, kubectl, output};
@@ -18,9 +18,10 @@ const MACHINE_API_LIMIT: Duration = Duration::from_secs(240);
 const READY_LIMIT: Duration = Duration::from_secs(600);
 
 /// Starts a cluster, or reports that it is already running.
-pub fn up(name: &str, driver_name: DriverName, nodes: u8, hardware: &Hardware) -> Result<Cluster> {
+pub fn up(name: &str, driver_name: DriverName, size: impl Into<Size>, hardware: &Hardware) -> Result<Cluster> {
+    let size: Size = size.into();
     // Validate before the build, which takes minutes and replaces the image of running clusters.
-    cluster::check(name, driver_name, nodes)?;
+    cluster::check(name, driver_name, size)?;
     if driver_name != DriverName::Qemu && *hardware != Hardware::default() {
         bail!("--uefi, --maintenance and --board need --driver qemu");
     }
@@ -29,7 +30,7 @@ pub fn up(name: &str, driver_name: DriverName, nodes: u8, hardware: &Hardware) -
     }
     let image = Artifacts::build(hardware)?;
     let start = Instant::now();
-    let cluster = configure_with(name, driver_name, nodes, hardware, &image)?;
+    let cluster = configure_with(name, driver_name, size, hardware, &image)?;
     boot(&cluster, &image, start)?;
     let (kubeconfig, credentials) = (cluster.kubeconfig(), cluster.machine_credentials());
     let (kubeconfig, credentials) = (kubeconfig.display(), credentials.display());
@@ -40,7 +41,7 @@ pub fn up(name: &str, driver_name: DriverName, nodes: u8, hardware: &Hardware) -
             println!("  cortenctl {}", apply_config_arguments(&cluster, node).join(" "));
         }
         println!("  cortenctl kubeconfig {kubeconfig}");
-        if nodes > 1 {
+        if cluster.nodes.len() > 1 {
             let port = cluster.control_plane().kubernetes_port;
             println!("  kubectl config set-cluster {name} --server=https://127.0.0.1:{port}");
         }
@@ -49,27 +50,27 @@ pub fn up(name: &str, driver_name: DriverName, nodes: u8, hardware: &Hardware) -
 }
 
 /// Creates a cluster and waits until its nodes are Ready.
-pub fn start(name: &str, driver: DriverName, nodes: u8, image: &Artifacts) -> Result<Cluster> {
+pub fn start(name: &str, driver: DriverName, size: impl Into<Size>, image: &Artifacts) -> Result<Cluster> {
     let start = Instant::now();
-    let cluster = configure(name, driver, nodes, image)?;
+    let cluster = configure(name, driver, size, image)?;
     boot(&cluster, image, start)?;
     Ok(cluster)
 }
 
 /// Creates a cluster's directory and machine configurations without powering on its nodes.
-pub fn configure(name: &str, driver: DriverName, nodes: u8, image: &Artifacts) -> Result<Cluster> {
-    configure_with(name, driver, nodes, &Hardware::default(), image)
+pub fn configure(name: &str, driver: DriverName, size: impl Into<Size>, image: &Artifacts) -> Result<Cluster> {
+    configure_with(name, driver, size, &Hardware::default(), image)
 }
 
 /// As [`configure`], for nodes with other hardware.
 pub fn configure_with(
     name: &str,
     driver: DriverName,
-    nodes: u8,
+    size: impl Into<Size>,
     hardware: &Hardware,
     image: &Artifacts,
 ) -> Result<Cluster> {
-    let mut cluster = Cluster::create(name, driver, nodes)?;
+    let mut cluster = Cluster::create(name, driver, size)?;
     cluster.equip(hardware)?;
     setup::write_configs(&cluster, &image.cortenctl())?;
     Ok(cluster)

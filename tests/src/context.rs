@@ -9,7 +9,7 @@ use qemu::driver::Driver;
 use qemu::drivers::driver;
 use qemu::kubectl::output;
 use qemu::wait::Deadline;
-use qemu::{Artifacts, Cluster, DriverName, Hardware, Node, down, up};
+use qemu::{Artifacts, Cluster, DriverName, Hardware, Node, Size, down, up};
 use serde_json::Value;
 
 /// Default timeout, generous enough for an emulated machine.
@@ -46,22 +46,39 @@ impl Context {
     pub fn on_machines(
         &self,
         name: &str,
-        count: u8,
+        size: impl Into<Size>,
         hardware: &Hardware,
         trial: impl FnOnce(&Context) -> Result<()>,
     ) -> Result<()> {
         let artifacts = self.artifacts.for_hardware(hardware)?;
         down::down(name)?;
-        let cluster = up::configure_with(name, DriverName::Qemu, count, hardware, &artifacts)?;
-        let machine = Context { cluster, artifacts };
-        let outcome = trial(&machine);
+        let cluster = up::configure_with(name, DriverName::Qemu, size, hardware, &artifacts)?;
+        Context { cluster, artifacts }.run_and_remove(trial)
+    }
+
+    /// Runs `trial` on a new cluster of this one's driver, which is configured but still off, and removes it
+    /// afterwards. [`up::boot`] starts it.
+    pub fn on_cluster(&self, name: &str, size: Size, trial: impl FnOnce(&Context) -> Result<()>) -> Result<()> {
+        down::down(name)?;
+        let cluster = up::configure(name, self.cluster.driver, size, &self.artifacts)?;
+        Context { cluster, artifacts: self.artifacts.clone() }.run_and_remove(trial)
+    }
+
+    fn run_and_remove(self, trial: impl FnOnce(&Context) -> Result<()>) -> Result<()> {
+        let outcome = trial(&self);
         if outcome.is_err() {
-            for node in &machine.cluster.nodes {
-                println!("--- console of {}\n{}", node.name, tail(&machine.console_of(node)));
+            for node in &self.cluster.nodes {
+                println!("--- console of {}\n{}", node.name, tail(&self.console_of(node)));
             }
         }
-        down::down(name)?;
+        down::down(&self.cluster.name)?;
         outcome
+    }
+
+    /// Sends all further calls of kubectl to this control plane instead of the first.
+    pub fn use_api_server_of(&self, node: &Node) -> Result<()> {
+        let (name, port) = (&self.cluster.name, node.kubernetes_port);
+        self.kubectl(&format!("config set-cluster {name} --server=https://127.0.0.1:{port}")).map(drop)
     }
 
     /// Returns everything that the node has printed on its console, over all boots.
@@ -69,7 +86,7 @@ impl Context {
         self.console_of(self.node())
     }
 
-    fn console_of(&self, node: &Node) -> String {
+    pub fn console_of(&self, node: &Node) -> String {
         // Firmware does not stick to UTF-8.
         String::from_utf8_lossy(&std::fs::read(self.cluster.console_log(node)).unwrap_or_default()).into_owned()
     }
@@ -78,7 +95,7 @@ impl Context {
         tail(&self.console())
     }
 
-    /// The only control-plane node.
+    /// The first control-plane node.
     pub fn node(&self) -> &Node {
         self.cluster.control_plane()
     }
@@ -144,11 +161,26 @@ impl Context {
         output(qemu::kubectl::cortenctl(&self.cluster, &self.artifacts.cortenctl()).args(args))
     }
 
+    /// Runs cortenctl against one machine.
+    pub fn cortenctl_on(&self, node: &Node, args: &[&str]) -> Result<String> {
+        self.cortenctl(&[&["-n", node.machine_endpoint().as_str()], args].concat())
+    }
+
     /// Retries `look` until it succeeds. The timeout error includes its last failure.
-    pub fn eventually(&self, description: &str, mut check: impl FnMut() -> Result<()>) -> Result<Duration> {
+    pub fn eventually(&self, description: &str, check: impl FnMut() -> Result<()>) -> Result<Duration> {
+        self.within(TIMEOUT, description, check)
+    }
+
+    /// As [`Context::eventually`], with another timeout.
+    pub fn within(
+        &self,
+        limit: Duration,
+        description: &str,
+        mut check: impl FnMut() -> Result<()>,
+    ) -> Result<Duration> {
         let start = Instant::now();
         let mut last_error = None;
-        let waited = Deadline::after(TIMEOUT).until(description, || match check() {
+        let waited = Deadline::after(limit).until(description, || match check() {
             Ok(()) => Ok(Some(())),
             Err(error) => {
                 last_error = Some(error);
