@@ -55,6 +55,8 @@ enum Command {
     Version(commands::version::Version),
     /// Show the state of all machines, and keep it current
     Dashboard,
+    /// Check all machines, and give the reason for each verdict
+    Health(commands::health::Health),
     /// List, start, stop or restart services
     #[command(alias = "service")]
     Services(commands::services::Services),
@@ -156,6 +158,7 @@ async fn dispatch(command: Command, global: &Global) -> anyhow::Result<()> {
         Command::Gen(gen_config) => commands::gen_config::run(gen_config),
         Command::Version(args) => commands::version::run(args, global).await,
         Command::Dashboard => commands::dashboard::run(global).await,
+        Command::Health(args) => commands::health::run(args, global).await,
         Command::Services(args) => commands::services::run(args, global).await,
         Command::Logs(args) => commands::logs::run(args, global).await,
         Command::Dmesg(args) => commands::dmesg::run(args, global).await,

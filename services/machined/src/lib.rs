@@ -22,6 +22,7 @@ mod event_sources;
 mod events;
 mod files;
 mod glob;
+mod health;
 mod images;
 mod init;
 mod inotify;
@@ -71,6 +72,7 @@ async fn run_process(args: Vec<String>, shutdown: daemon::Shutdown) -> daemon::O
     let machine = Arc::new(machine::Machine::new(options.root));
     power_button::watch(&machine);
     tokio::spawn(event_sources::services(machine.clone()));
+    tokio::spawn(health::clock::watch(machine.clone()));
     tokio::select! {
         outcome = boot::run(machine.clone(), shutdown) => outcome,
         never = display::run(&machine) => match never {},

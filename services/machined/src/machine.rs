@@ -22,8 +22,17 @@ pub(crate) struct Machine {
     pub(crate) network: watch::Sender<NetworkSummary>,
     /// The state of the NTP client.
     pub(crate) time: watch::Sender<TimeResponse>,
+    pub(crate) clock_jump: watch::Sender<Option<ClockJump>>,
     /// False under the namespace driver and in tests, where the kernel and its clock are those of the host.
     pub(crate) owns_kernel: bool,
+}
+
+/// The latest step of the system clock.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct ClockJump {
+    pub(crate) by: jiff::SignedDuration,
+    /// Time since boot.
+    pub(crate) at: std::time::Duration,
 }
 
 /// The machine's progress towards being a member of a cluster.
@@ -54,8 +63,8 @@ impl Machine {
         let init = Init::new(paths.at(init_api::SOCKET));
         let (events, phase) = (Events::default(), watch::Sender::new(Phase::Booting));
         let stages = Stages::new(events.clone());
-        let (network, time) = Default::default();
-        Self { paths, init, stages, events, phase, role: OnceLock::new(), network, time, owns_kernel }
+        let (network, time, clock_jump) = Default::default();
+        Self { paths, init, stages, events, phase, role: OnceLock::new(), network, time, clock_jump, owns_kernel }
     }
 
     /// Logs each line as a warning, which PID 1 copies to the console, and records an event.

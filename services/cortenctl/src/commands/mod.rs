@@ -10,6 +10,7 @@ pub(crate) mod events;
 mod gen_addon;
 pub(crate) mod gen_config;
 pub(crate) mod get;
+pub(crate) mod health;
 pub(crate) mod images;
 pub(crate) mod install;
 pub(crate) mod kubeconfig;

@@ -11,7 +11,7 @@ use machine_api::v1::{Data, DmesgRequest, GetConfigRequest, LogsRequest};
 use machine_config::{Document, REDACTED};
 use tonic::{Response, Status, Streaming};
 
-use super::{boot_report, create_new_secret, disks, events, images, links, memory, mounts, netstat, processes};
+use super::{boot_report, create_new_secret, disks, events, health, images, links, memory, mounts, netstat, processes};
 use super::{services, time, version};
 use crate::Global;
 use crate::connect::Client;
@@ -82,6 +82,7 @@ async fn collect(bundle: &Bundle, folder: &str, client: &Client) -> anyhow::Resu
     bundle.add(&at("memory.txt"), table(memory::HEADING, memory::rows(c()))).await?;
     bundle.add(&at("netstat.txt"), table(netstat::HEADING, netstat::rows(c(), false))).await?;
     bundle.add(&at("processes.txt"), table(processes::HEADING, processes::rows(c()))).await?;
+    bundle.add(&at("health.txt"), table(health::HEADING, health::rows(c()))).await?;
     bundle.add(&at("time.txt"), table(time::HEADING, time::rows(c()))).await?;
     bundle.add(&at("images.txt"), table(images::HEADING, images::rows(c()))).await?;
     let mut names = Vec::new();

@@ -5,6 +5,7 @@ mod boot_report;
 mod connection;
 mod disks;
 mod events;
+mod health;
 mod image_import;
 mod images;
 pub(crate) mod join;
@@ -168,6 +169,11 @@ impl MachineService for Api {
         self.admin_unless_maintenance(&request)?;
         let log = if matches!(self.state, State::Maintenance { .. }) { Log::Nothing } else { Log::Everything };
         summary::collect(&self.machine, log).await.map(Response::new).map_err(init_status)
+    }
+
+    async fn health(&self, request: Request<HealthRequest>) -> Result<Response<HealthResponse>, Status> {
+        self.admin_even_if_joining(&request)?;
+        Ok(Response::new(health::call(self).await))
     }
 
     async fn service_list(

@@ -1,0 +1,114 @@
+//! The data disk: its free space, and the time that a durable write takes.
+
+use std::fs::File;
+use std::io;
+use std::os::unix::fs::FileExt as _;
+use std::path::Path;
+use std::time::{Duration, Instant};
+
+use disk_layout::{MIB, format_size};
+use tokio::sync::Mutex;
+
+use super::{Status, Verdict, worst};
+use crate::machine::Machine;
+
+const DATA: &str = "/var";
+const PROBE: &str = "/var/lib/.latency-probe";
+/// The kubelet evicts pods at 10 %.
+const LOW_PERCENT: u64 = 15;
+/// Too little for an image layer or a compaction of the store.
+const FULL_BYTES: u64 = 128 * MIB;
+/// The store's heartbeat interval. A leader whose writes take longer than that slows every request.
+const SLOW: Duration = Duration::from_millis(100);
+
+#[derive(Debug, Clone, Copy)]
+struct Free {
+    available: u64,
+    total: u64,
+}
+
+pub(super) async fn space(machine: &Machine) -> Option<Verdict> {
+    Some(match nix::sys::statvfs::statvfs(&machine.paths.at(DATA)) {
+        Ok(stat) => {
+            let bytes = |blocks: u64| blocks.saturating_mul(stat.fragment_size());
+            let space = Free { available: bytes(stat.blocks_available()), total: bytes(stat.blocks()) };
+            judge_space(space, Free { available: stat.files_available(), total: stat.files() })
+        }
+        Err(error) => (Status::Failed, format!("{DATA}: {error}")),
+    })
+}
+
+fn judge_space(bytes: Free, inodes: Free) -> Verdict {
+    let is_low = |free: Free| free.available < free.total / 100 * LOW_PERCENT;
+    let free = format!("{} of {} free", format_size(bytes.available), format_size(bytes.total));
+    let of_bytes = match bytes.available {
+        ..FULL_BYTES => Some((Status::Failed, format!("the data disk is full: {free}"))),
+        _ => is_low(bytes).then(|| (Status::Warning, format!("the data disk is nearly full: {free}"))),
+    };
+    let status = if inodes.available == 0 { Status::Failed } else { Status::Warning };
+    let of_inodes = is_low(inodes).then(|| (status, format!("the data disk has {} inodes left", inodes.available)));
+    worst(of_bytes.into_iter().chain(of_inodes), free)
+}
+
+pub(super) async fn latency(machine: &Machine) -> Option<Verdict> {
+    // Held by the thread, so that a disk that hangs costs only one.
+    static PROBING: Mutex<()> = Mutex::const_new(());
+    let (guard, path) = (PROBING.lock().await, machine.paths.at(PROBE));
+    let probing = tokio::task::spawn_blocking(move || {
+        let _guard = guard;
+        probe(&path)
+    });
+    Some(judge_latency(probing.await.unwrap_or_else(|error| Err(error.into()))))
+}
+
+/// Returns the median time of three synced writes.
+fn probe(path: &Path) -> io::Result<Duration> {
+    // The block is kept, since a full disk would have no other.
+    let file = File::options().write(true).create(true).truncate(false).open(path)?;
+    let mut times = [Duration::ZERO; 3];
+    for time in &mut times {
+        let start = Instant::now();
+        file.write_all_at(&[0; 4096], 0)?;
+        file.sync_data()?;
+        *time = start.elapsed();
+    }
+    times.sort();
+    Ok(times[1])
+}
+
+fn judge_latency(measured: io::Result<Duration>) -> Verdict {
+    let takes = |time: Duration| format!("a synced write takes {:.1} ms", time.as_secs_f64() * 1e3);
+    match measured {
+        Ok(time) if time < SLOW => (Status::Ok, takes(time)),
+        Ok(time) => (Status::Warning, format!("the data disk is slow: {}", takes(time))),
+        Err(error) => (Status::Failed, format!("the data disk cannot be written: {error}")),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_lack_of_space_or_inodes_is_named() {
+        for (mebibytes, inodes, status, reason) in [
+            (5000, 500, Status::Ok, "free"),
+            (1000, 500, Status::Warning, "nearly full"),
+            (100, 500, Status::Failed, "is full"),
+            (5000, 20, Status::Warning, "20 inodes"),
+            (1000, 0, Status::Failed, "free; the data disk has 0 inodes"),
+        ] {
+            let bytes = Free { available: mebibytes * MIB, total: 10_000 * MIB };
+            let verdict = judge_space(bytes, Free { available: inodes, total: 1000 });
+            assert!(verdict.0 == status && verdict.1.contains(reason), "{verdict:?}");
+        }
+    }
+
+    #[test]
+    fn a_slow_disk_is_named() {
+        let slow = (Status::Warning, "the data disk is slow: a synced write takes 250.0 ms".to_owned());
+        assert_eq!(judge_latency(Ok(Duration::from_millis(250))), slow);
+        assert_eq!(judge_latency(Ok(Duration::from_millis(2))).0, Status::Ok);
+        assert_eq!(judge_latency(Err(io::ErrorKind::ReadOnlyFilesystem.into())).0, Status::Failed);
+    }
+}

@@ -1,0 +1,53 @@
+//! The machine's health: one file per subject, whose checks each give a verdict with its reason.
+//!
+//! A check only observes, and must work while the things that it looks at are down.
+
+pub(crate) mod clock;
+mod disk;
+mod kubernetes;
+mod services;
+
+use std::time::Duration;
+
+use futures_util::future::{BoxFuture, join_all};
+pub(crate) use machine_api::v1::HealthStatus as Status;
+
+use crate::converge::Running;
+use crate::machine::Machine;
+
+/// Kept short, because a user is waiting at a terminal.
+const TIMEOUT: Duration = Duration::from_secs(5);
+
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) struct Check {
+    pub(crate) name: &'static str,
+    pub(crate) status: Status,
+    pub(crate) reason: String,
+}
+
+/// A status with its reason.
+type Verdict = (Status, String);
+
+/// Runs all checks that apply to the machine, at once.
+pub(crate) async fn check(machine: &Machine, running: &Running) -> Vec<Check> {
+    let checks: Vec<(&'static str, BoxFuture<Option<Verdict>>)> = vec![
+        ("services", Box::pin(services::check(machine, running))),
+        ("clock", Box::pin(clock::check(machine))),
+        ("disk-space", Box::pin(disk::space(machine))),
+        ("disk-latency", Box::pin(disk::latency(machine))),
+        ("kube-apiserver", Box::pin(kubernetes::api_server(machine, running))),
+        ("node", Box::pin(kubernetes::node(machine, running))),
+    ];
+    let in_time = checks.into_iter().map(|(name, check)| async move {
+        let late = |_| Some((Status::Failed, format!("no answer within {} s", TIMEOUT.as_secs())));
+        let (status, reason) = tokio::time::timeout(TIMEOUT, check).await.unwrap_or_else(late)?;
+        Some(Check { name, status, reason })
+    });
+    join_all(in_time).await.into_iter().flatten().collect()
+}
+
+/// Combines problems into the worst status with all reasons. Without any, the verdict is OK for the reason `fine`.
+fn worst(problems: impl IntoIterator<Item = Verdict>, fine: impl Into<String>) -> Verdict {
+    let (statuses, reasons): (Vec<Status>, Vec<String>) = problems.into_iter().unzip();
+    statuses.into_iter().max().map_or_else(|| (Status::Ok, fine.into()), |status| (status, reasons.join("; ")))
+}
