@@ -28,7 +28,7 @@ use crate::apply::{Applier, Unjoined};
 use crate::config::Checked;
 use crate::credentials::{self, MACHINE_CA, Node};
 use crate::machine::Machine;
-use crate::server::{self, Api};
+use crate::server::{self, Api, Guard};
 use crate::{args, config, converge, files};
 
 pub(crate) fn document() -> (String, Ca) {
@@ -364,8 +364,9 @@ async fn only_administrators_of_this_cluster_may_call() {
     assert_eq!(nobody.summary(SummaryRequest {}).await.unwrap_err().code(), Code::Unauthenticated);
     assert_eq!(nobody.kubeconfig(KubeconfigRequest {}).await.unwrap_err().code(), Code::Unauthenticated);
     let mut reader = served.connect(Some(served.client("os:reader"))).await;
+    reader.service_list(ServiceListRequest {}).await.unwrap();
     assert_eq!(
-        reader.service_list(ServiceListRequest {}).await.unwrap_err().message(),
+        reader.get_config(GetConfigRequest {}).await.unwrap_err().message(),
         "\"someone\" is not in the group os:admin"
     );
     let stranger = Ca::generate("other").unwrap().issue(IssueRequest {
@@ -460,7 +461,7 @@ async fn machine_certificate_authorizes_no_other_rpc() {
     let served = serve().await;
     let mut worker = served.connect(Some(served.client(machine_api::MACHINE))).await;
     let refused = worker.service_list(ServiceListRequest {}).await.unwrap_err();
-    assert_eq!(refused.message(), "\"someone\" is not in the group os:admin");
+    assert_eq!(refused.message(), "\"someone\" is not in the group os:admin or os:operator or os:reader");
     assert_eq!(worker.token_create(TokenCreateRequest::default()).await.unwrap_err().code(), Code::PermissionDenied);
     assert_eq!(worker.get_config(GetConfigRequest {}).await.unwrap_err().code(), Code::PermissionDenied);
     assert_eq!(worker.end_trial(EndTrialRequest::default()).await.unwrap_err().code(), Code::PermissionDenied);
@@ -480,11 +481,11 @@ async fn machine_certificate_authorizes_no_other_rpc() {
 
 #[tokio::test]
 async fn a_worker_that_cannot_join_serves_only_administrators() {
-    use machine_api::v1::machine_service_server::MachineService as _;
     use tonic::Request as Call;
     let dir = tempfile::tempdir().unwrap();
     let unjoined = Unjoined::new(Checked::parse("c", &document().0).unwrap(), "w1".into());
     let api = Api::joining(Arc::new(Machine::new(dir.path().to_owned())), unjoined);
+    let mut api = MachineServiceClient::new(Guard::new(api));
     for refused in [
         api.apply_config(Call::new(ApplyConfigRequest::default())).await.err(),
         api.get_config(Call::new(GetConfigRequest {})).await.err(),
@@ -507,7 +508,7 @@ async fn maintenance_mode_accepts_only_configuration() {
     fake_init(&machine.paths.at(init_api::SOCKET));
     machine.phase.send_replace(crate::machine::Phase::Maintenance(String::new()));
     let (api, mut applied) = Api::maintenance(machine.clone(), config::ConfigError::None);
-    use machine_api::v1::machine_service_server::MachineService as _;
+    let mut api = MachineServiceClient::new(Guard::new(api));
     let refused = api.service_list(tonic::Request::new(ServiceListRequest {})).await.unwrap_err();
     assert!(refused.message().contains("maintenance mode (no machine configuration yet)"), "{}", refused.message());
     assert_eq!(
@@ -527,4 +528,22 @@ async fn maintenance_mode_accepts_only_configuration() {
     machine.phase.send_replace(crate::machine::Phase::Booting);
     let late = api.disks(tonic::Request::new(DisksRequest {})).await.unwrap_err();
     assert_eq!(late.message(), "the machine is not in maintenance mode");
+}
+
+#[tokio::test]
+async fn a_request_that_outlasts_maintenance_mode_is_refused() {
+    use tower::Service as _;
+    let dir = tempfile::tempdir().unwrap();
+    let machine = Arc::new(Machine::new(dir.path().to_owned()));
+    machine.phase.send_replace(crate::machine::Phase::Maintenance(String::new()));
+    let mut guard = Guard::new(Api::maintenance(machine.clone(), config::ConfigError::None).0);
+    let request = |rpc: &str| {
+        let empty_message = tonic::body::Body::new("\0".repeat(5));
+        http::Request::post(format!("/corten.machine.v1.MachineService/{rpc}")).body(empty_message).unwrap()
+    };
+    let (admitted, unknown) = (guard.call(request("Links")), guard.call(request("Shell")));
+    machine.phase.send_replace(crate::machine::Phase::Booting);
+    for (call, code) in [(admitted, Code::FailedPrecondition), (unknown, Code::Unimplemented)] {
+        assert_eq!(tonic::Status::from_header_map(call.await.unwrap().headers()).unwrap().code(), code);
+    }
 }

@@ -17,6 +17,15 @@ pub const PORT: u16 = 50000;
 /// The subject organization of administrators' client certificates.
 pub const ADMIN: &str = "os:admin";
 
+/// The organization of those who may also restart services and machines, besides what a [`READER`] may.
+pub const OPERATOR: &str = "os:operator";
+
+/// The organization of those who may see a machine's state and logs, but no secrets.
+pub const READER: &str = "os:reader";
+
+/// The organization of those who may take snapshots of the store.
+pub const BACKUP: &str = "os:etcd:backup";
+
 /// The subject organization of machine certificates. Authorizes only Join, for the machine's own name.
 pub const MACHINE: &str = "os:machine";
 

@@ -1,5 +1,6 @@
-//! The machine API server. This file authorizes RPCs and dispatches them to one module each.
+//! The machine API server. This file dispatches RPCs to one module each, after `access` has authorized them.
 
+mod access;
 mod apply_config;
 mod boot_report;
 mod connection;
@@ -28,7 +29,7 @@ mod version;
 use std::sync::Arc;
 
 use daemon::Shutdown;
-use machine_api::v1::machine_service_server::{MachineService, MachineServiceServer};
+use machine_api::v1::machine_service_server::MachineService;
 use machine_api::v1::*;
 use machine_config::Role;
 use tokio::net::TcpListener;
@@ -42,6 +43,7 @@ use crate::config::{Checked, ConfigError};
 use crate::converge::Running;
 use crate::machine::{Machine, Phase};
 use crate::summary::{self, Log};
+pub(crate) use access::Guard;
 use connection::{Connection, Peer};
 
 pub(crate) struct Api {
@@ -75,40 +77,30 @@ impl Api {
         Self { machine, state: State::Running(applier) }
     }
 
-    /// Requires that the machine is a member of a cluster. Does not authenticate the caller.
+    /// Requires that the machine is a member of a cluster.
     fn configured(&self) -> Result<&Arc<Applier>, Status> {
         match &self.state {
             State::Running(applier) => Ok(applier),
-            State::Joining(_) => Err(Status::failed_precondition(format!(
-                "the machine has not joined its cluster ({})",
-                self.machine.phase.borrow().reason()
-            ))),
-            State::Maintenance { reason, .. } => Err(Status::failed_precondition(format!(
+            State::Joining(_) | State::Maintenance { .. } => Err(self.wrong_state()),
+        }
+    }
+
+    /// Returns what the machine runs as a member of its cluster.
+    fn member(&self) -> Result<Arc<Running>, Status> {
+        Ok(self.configured()?.running())
+    }
+
+    /// Explains why a call is not served in the present state.
+    fn wrong_state(&self) -> Status {
+        Status::failed_precondition(match &self.state {
+            State::Running(_) => "only a machine in maintenance mode accepts this call".to_owned(),
+            State::Joining(_) => {
+                format!("the machine has not joined its cluster ({})", self.machine.phase.borrow().reason())
+            }
+            State::Maintenance { reason, .. } => format!(
                 "the machine is in maintenance mode ({reason}): it only accepts apply-config, dashboard, disks, install, links and version, with --insecure"
-            ))),
-        }
-    }
-
-    /// Requires that the machine is a member of a cluster and the caller is an administrator.
-    fn admin<T>(&self, request: &Request<T>) -> Result<Arc<Running>, Status> {
-        let running = self.configured()?.running();
-        require_admin(request).map(|()| running)
-    }
-
-    /// Like [`Api::admin`], for RPCs that also work on a worker that cannot join.
-    fn admin_even_if_joining<T>(&self, request: &Request<T>) -> Result<(), Status> {
-        match self.state {
-            State::Joining(_) => require_admin(request),
-            State::Maintenance { .. } | State::Running(_) => self.admin(request).map(drop),
-        }
-    }
-
-    /// Requires an administrator as soon as the machine has a configuration.
-    fn admin_unless_maintenance<T>(&self, request: &Request<T>) -> Result<(), Status> {
-        match self.state {
-            State::Maintenance { .. } => require_maintenance(&self.machine),
-            State::Joining(_) | State::Running(_) => require_admin(request),
-        }
+            ),
+        })
     }
 }
 
@@ -120,17 +112,6 @@ fn require_maintenance(machine: &Machine) -> Result<(), Status> {
     }
 }
 
-fn require_admin<T>(request: &Request<T>) -> Result<(), Status> {
-    let identity = request.extensions().get::<Peer>().and_then(|p| p.identity.as_ref());
-    let Some(identity) = identity else {
-        return Err(Status::unauthenticated("a client certificate signed by the machine CA is required"));
-    };
-    if identity.organizations.iter().any(|o| o == machine_api::ADMIN) {
-        return Ok(());
-    }
-    Err(Status::permission_denied(format!("{:?} is not in the group {}", identity.common_name, machine_api::ADMIN)))
-}
-
 pub(crate) async fn serve(listener: TcpListener, tls: Arc<rustls::ServerConfig>, api: Api, shutdown: Shutdown) {
     connection::keep_alive(&listener);
     let (sender, receiver) = mpsc::channel(16);
@@ -140,9 +121,8 @@ pub(crate) async fn serve(listener: TcpListener, tls: Arc<rustls::ServerConfig>,
             let _ = sender.send(Ok::<_, std::io::Error>(Connection::new(stream, peer))).await;
         }
     });
-    let service = MachineServiceServer::new(api).max_decoding_message_size(machine_api::MAX_MESSAGE);
     let serving = Server::builder()
-        .add_service(service)
+        .add_service(Guard::new(api))
         .serve_with_incoming_shutdown(ReceiverStream::new(receiver), shutdown.wait());
     let (result, ()) = tokio::join!(serving, accepting);
     if let Err(error) = result {
@@ -165,106 +145,84 @@ impl MachineService for Api {
         Ok(Response::new(version::call(self)))
     }
 
-    async fn summary(&self, request: Request<SummaryRequest>) -> Result<Response<SummaryResponse>, Status> {
-        self.admin_unless_maintenance(&request)?;
+    async fn summary(&self, _: Request<SummaryRequest>) -> Result<Response<SummaryResponse>, Status> {
         let log = if matches!(self.state, State::Maintenance { .. }) { Log::Nothing } else { Log::Everything };
         summary::collect(&self.machine, log).await.map(Response::new).map_err(init_status)
     }
 
-    async fn health(&self, request: Request<HealthRequest>) -> Result<Response<HealthResponse>, Status> {
-        self.admin_even_if_joining(&request)?;
+    async fn health(&self, _: Request<HealthRequest>) -> Result<Response<HealthResponse>, Status> {
         Ok(Response::new(health::call(self).await))
     }
 
-    async fn service_list(
-        &self,
-        request: Request<ServiceListRequest>,
-    ) -> Result<Response<ServiceListResponse>, Status> {
-        self.admin_even_if_joining(&request)?;
+    async fn service_list(&self, _: Request<ServiceListRequest>) -> Result<Response<ServiceListResponse>, Status> {
         services::list(&self.machine).await.map(Response::new)
     }
 
     async fn service_start(&self, request: Request<ServiceRequest>) -> Result<Response<ServiceResponse>, Status> {
-        self.admin(&request)?;
         services::change(&self.machine, init_api::Request::ServiceStart(request.into_inner().name)).await
     }
 
     async fn service_stop(&self, request: Request<ServiceRequest>) -> Result<Response<ServiceResponse>, Status> {
-        self.admin(&request)?;
         services::change(&self.machine, init_api::Request::ServiceStop(request.into_inner().name)).await
     }
 
     async fn service_restart(&self, request: Request<ServiceRequest>) -> Result<Response<ServiceResponse>, Status> {
-        self.admin(&request)?;
         services::change(&self.machine, init_api::Request::ServiceRestart(request.into_inner().name)).await
     }
 
     async fn logs(&self, request: Request<LogsRequest>) -> Result<Response<DataStream>, Status> {
-        self.admin_even_if_joining(&request)?;
         logs::service(&self.machine, request.into_inner()).map(Response::new)
     }
 
     async fn dmesg(&self, request: Request<DmesgRequest>) -> Result<Response<DataStream>, Status> {
-        self.admin_even_if_joining(&request)?;
         Ok(Response::new(logs::kernel(&request.into_inner())))
     }
 
-    async fn reboot(&self, request: Request<RebootRequest>) -> Result<Response<RebootResponse>, Status> {
-        self.admin_even_if_joining(&request)?;
+    async fn reboot(&self, _: Request<RebootRequest>) -> Result<Response<RebootResponse>, Status> {
         power::call(&self.machine, init_api::Request::Reboot).await.map(|()| Response::new(RebootResponse {}))
     }
 
-    async fn shutdown(&self, request: Request<ShutdownRequest>) -> Result<Response<ShutdownResponse>, Status> {
-        self.admin_even_if_joining(&request)?;
+    async fn shutdown(&self, _: Request<ShutdownRequest>) -> Result<Response<ShutdownResponse>, Status> {
         power::call(&self.machine, init_api::Request::Shutdown).await.map(|()| Response::new(ShutdownResponse {}))
     }
 
     async fn reset(&self, request: Request<ResetRequest>) -> Result<Response<ResetResponse>, Status> {
-        self.admin_even_if_joining(&request)?;
         power::reset(self, request.get_ref()).await.map(Response::new)
     }
 
-    async fn kubeconfig(&self, request: Request<KubeconfigRequest>) -> Result<Response<KubeconfigResponse>, Status> {
-        kubeconfig::call(&*self.admin(&request)?).map(Response::new)
+    async fn kubeconfig(&self, _: Request<KubeconfigRequest>) -> Result<Response<KubeconfigResponse>, Status> {
+        kubeconfig::call(&*self.member()?).map(Response::new)
     }
 
     async fn image_import(&self, request: Request<Streaming<Data>>) -> Result<Response<ImageImportResponse>, Status> {
-        self.admin(&request)?;
         image_import::call(&self.machine, request.into_inner()).await.map(Response::new)
     }
 
-    async fn image_list(&self, request: Request<ImageListRequest>) -> Result<Response<ImageListResponse>, Status> {
-        self.admin(&request)?;
+    async fn image_list(&self, _: Request<ImageListRequest>) -> Result<Response<ImageListResponse>, Status> {
         images::list(&self.machine).await.map(Response::new)
     }
 
     async fn image_pull(&self, request: Request<ImageRequest>) -> Result<Response<Image>, Status> {
-        self.admin(&request)?;
         images::pull(&self.machine, &request.get_ref().reference).await.map(Response::new)
     }
 
     async fn image_remove(&self, request: Request<ImageRequest>) -> Result<Response<Image>, Status> {
-        self.admin(&request)?;
         images::remove(&self.machine, &request.get_ref().reference).await.map(Response::new)
     }
 
     async fn mounts(&self, request: Request<MountsRequest>) -> Result<Response<MountsResponse>, Status> {
-        self.admin_even_if_joining(&request)?;
         mounts::call(request.get_ref().all).await.map(Response::new)
     }
 
-    async fn memory(&self, request: Request<MemoryRequest>) -> Result<Response<MemoryResponse>, Status> {
-        self.admin_even_if_joining(&request)?;
+    async fn memory(&self, _: Request<MemoryRequest>) -> Result<Response<MemoryResponse>, Status> {
         crate::meminfo::read().map(Response::new).map_err(|error| Status::internal(error.to_string()))
     }
 
     async fn netstat(&self, request: Request<NetstatRequest>) -> Result<Response<NetstatResponse>, Status> {
-        self.admin_even_if_joining(&request)?;
         netstat::call(request.get_ref().listening).await.map(Response::new)
     }
 
     async fn events(&self, request: Request<EventsRequest>) -> Result<Response<events::Stream>, Status> {
-        self.admin_even_if_joining(&request)?;
         Ok(Response::new(events::call(&self.machine, request.into_inner())))
     }
 
@@ -272,7 +230,6 @@ impl MachineService for Api {
         &self,
         request: Request<PacketCaptureRequest>,
     ) -> Result<Response<packet_capture::Stream>, Status> {
-        self.admin_even_if_joining(&request)?;
         let peer = request.extensions().get::<Peer>().ok_or_else(|| Status::internal("the caller has no address"))?;
         packet_capture::call(peer.address, request.get_ref()).await.map(Response::new)
     }
@@ -281,131 +238,107 @@ impl MachineService for Api {
         &self,
         request: Request<ApplyConfigRequest>,
     ) -> Result<Response<ApplyConfigResponse>, Status> {
-        self.admin_unless_maintenance(&request)?;
         apply_config::call(self, request.extensions().get().cloned(), request.get_ref()).await.map(Response::new)
     }
 
     async fn end_trial(&self, request: Request<EndTrialRequest>) -> Result<Response<EndTrialResponse>, Status> {
-        self.admin(&request)?;
         let (peer, confirm) = (request.extensions().get().cloned(), request.get_ref().confirm);
         apply_config::end_trial(&self.machine, self.configured()?, peer, confirm)
             .await
             .map(|()| Response::new(EndTrialResponse {}))
     }
 
-    async fn get_config(&self, request: Request<GetConfigRequest>) -> Result<Response<GetConfigResponse>, Status> {
-        self.admin_even_if_joining(&request)?;
+    async fn get_config(&self, _: Request<GetConfigRequest>) -> Result<Response<GetConfigResponse>, Status> {
         apply_config::get(self).map(Response::new)
     }
 
     async fn join(&self, request: Request<JoinRequest>) -> Result<Response<JoinResponse>, Status> {
-        let running = self.configured()?.running();
         let peer = request.extensions().get::<Peer>().cloned();
-        join::call(&self.machine, &running, peer.as_ref(), request.into_inner()).await.map(Response::new)
+        join::call(&self.machine, &*self.member()?, peer.as_ref(), request.into_inner()).await.map(Response::new)
     }
 
     async fn leave(&self, request: Request<LeaveRequest>) -> Result<Response<LeaveResponse>, Status> {
-        join::leave(&self.machine, &*self.admin(&request)?, request.get_ref()).await.map(Response::new)
+        join::leave(&self.machine, &*self.member()?, request.get_ref()).await.map(Response::new)
     }
 
     async fn token_create(
         &self,
         request: Request<TokenCreateRequest>,
     ) -> Result<Response<TokenCreateResponse>, Status> {
-        let running = self.admin(&request)?;
-        tokens::create(&self.machine, &running, request.get_ref()).await.map(Response::new)
+        tokens::create(&self.machine, &*self.member()?, request.get_ref()).await.map(Response::new)
     }
 
-    async fn token_list(&self, request: Request<TokenListRequest>) -> Result<Response<TokenListResponse>, Status> {
-        tokens::list(&self.machine, &*self.admin(&request)?).await.map(Response::new)
+    async fn token_list(&self, _: Request<TokenListRequest>) -> Result<Response<TokenListResponse>, Status> {
+        tokens::list(&self.machine, &*self.member()?).await.map(Response::new)
     }
 
     async fn token_delete(
         &self,
         request: Request<TokenDeleteRequest>,
     ) -> Result<Response<TokenDeleteResponse>, Status> {
-        let running = self.admin(&request)?;
-        tokens::delete(&self.machine, &running, &request.get_ref().id).await.map(Response::new)
+        tokens::delete(&self.machine, &*self.member()?, &request.get_ref().id).await.map(Response::new)
     }
 
-    async fn machines(&self, request: Request<MachinesRequest>) -> Result<Response<MachinesResponse>, Status> {
-        machines::call(&self.machine, &*self.admin(&request)?).await.map(Response::new)
+    async fn machines(&self, _: Request<MachinesRequest>) -> Result<Response<MachinesResponse>, Status> {
+        machines::call(&self.machine, &*self.member()?).await.map(Response::new)
     }
 
-    async fn disks(&self, request: Request<DisksRequest>) -> Result<Response<DisksResponse>, Status> {
-        self.admin_unless_maintenance(&request)?;
+    async fn disks(&self, _: Request<DisksRequest>) -> Result<Response<DisksResponse>, Status> {
         disks::list(&self.machine).await.map(Response::new)
     }
 
     async fn install(&self, request: Request<Streaming<InstallRequest>>) -> Result<Response<disks::Progress>, Status> {
-        if !matches!(self.state, State::Maintenance { .. }) {
-            return Err(Status::failed_precondition("only a machine in maintenance mode can be installed"));
-        }
         Ok(Response::new(disks::install(self.machine.clone(), request.into_inner())))
     }
 
-    async fn processes(&self, request: Request<ProcessesRequest>) -> Result<Response<ProcessesResponse>, Status> {
-        self.admin_even_if_joining(&request)?;
+    async fn processes(&self, _: Request<ProcessesRequest>) -> Result<Response<ProcessesResponse>, Status> {
         Ok(Response::new(processes::call()))
     }
 
-    async fn links(&self, request: Request<LinksRequest>) -> Result<Response<LinksResponse>, Status> {
-        self.admin_unless_maintenance(&request)?;
+    async fn links(&self, _: Request<LinksRequest>) -> Result<Response<LinksResponse>, Status> {
         links::call(&self.machine).await.map(Response::new)
     }
 
-    async fn boot_report(&self, request: Request<BootReportRequest>) -> Result<Response<BootReportResponse>, Status> {
-        self.admin_even_if_joining(&request)?;
+    async fn boot_report(&self, _: Request<BootReportRequest>) -> Result<Response<BootReportResponse>, Status> {
         boot_report::call(&self.machine).await.map(Response::new)
     }
 
-    async fn time(&self, request: Request<TimeRequest>) -> Result<Response<TimeResponse>, Status> {
-        self.admin_even_if_joining(&request)?;
+    async fn time(&self, _: Request<TimeRequest>) -> Result<Response<TimeResponse>, Status> {
         Ok(Response::new(time::call(&self.machine)))
     }
 
-    async fn store_members(&self, request: Request<StoreRequest>) -> Result<Response<StoreMembersResponse>, Status> {
-        let running = self.admin(&request)?;
-        store::members(&self.machine, &running).await.map(Response::new)
+    async fn store_members(&self, _: Request<StoreRequest>) -> Result<Response<StoreMembersResponse>, Status> {
+        store::members(&self.machine, &*self.member()?).await.map(Response::new)
     }
 
-    async fn store_status(&self, request: Request<StoreRequest>) -> Result<Response<StoreStatusResponse>, Status> {
-        let running = self.admin(&request)?;
-        store::status(&self.machine, &running).await.map(Response::new)
+    async fn store_status(&self, _: Request<StoreRequest>) -> Result<Response<StoreStatusResponse>, Status> {
+        store::status(&self.machine, &*self.member()?).await.map(Response::new)
     }
 
-    async fn store_snapshot(&self, request: Request<StoreRequest>) -> Result<Response<DataStream>, Status> {
-        let running = self.admin(&request)?;
-        store::snapshot(&self.machine, &running).await.map(Response::new)
+    async fn store_snapshot(&self, _: Request<StoreRequest>) -> Result<Response<DataStream>, Status> {
+        store::snapshot(&self.machine, &*self.member()?).await.map(Response::new)
     }
 
     async fn store_restore(&self, request: Request<Streaming<Data>>) -> Result<Response<StoreRestoreResponse>, Status> {
-        let running = self.admin(&request)?;
-        store::restore(&self.machine, &running, request.into_inner()).await.map(Response::new)
+        store::restore(&self.machine, &*self.member()?, request.into_inner()).await.map(Response::new)
     }
 
-    async fn store_defragment(
-        &self,
-        request: Request<StoreRequest>,
-    ) -> Result<Response<StoreDefragmentResponse>, Status> {
-        let running = self.admin(&request)?;
-        store::defragment(&self.machine, &running).await.map(Response::new)
+    async fn store_defragment(&self, _: Request<StoreRequest>) -> Result<Response<StoreDefragmentResponse>, Status> {
+        store::defragment(&self.machine, &*self.member()?).await.map(Response::new)
     }
 
     async fn store_alarms(
         &self,
         request: Request<StoreAlarmsRequest>,
     ) -> Result<Response<StoreAlarmsResponse>, Status> {
-        let running = self.admin(&request)?;
-        store::alarms(&self.machine, &running, request.get_ref().clear).await.map(Response::new)
+        store::alarms(&self.machine, &*self.member()?, request.get_ref().clear).await.map(Response::new)
     }
 
     async fn store_move_leader(
         &self,
         request: Request<StoreMoveLeaderRequest>,
     ) -> Result<Response<StoreMoveLeaderResponse>, Status> {
-        let running = self.admin(&request)?;
-        store::move_leader(&self.machine, &running, request.get_ref().to).await.map(Response::new)
+        store::move_leader(&self.machine, &*self.member()?, request.get_ref().to).await.map(Response::new)
     }
 }
 

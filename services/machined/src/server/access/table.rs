@@ -1,0 +1,122 @@
+//! The callers and the states in which each RPC is allowed. An RPC without a row is refused.
+
+use machine_api::{ADMIN, BACKUP, OPERATOR, READER};
+
+/// The callers of an RPC on a machine that has a configuration. Without one, nobody can be authenticated.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Who {
+    /// Also clients without a certificate.
+    Anyone,
+    /// Clients whose certificate has one of these organizations.
+    Groups(&'static [&'static str]),
+}
+
+const ANYONE: Who = Who::Anyone;
+const EVERY_ROLE: Who = Who::Groups(&[ADMIN, OPERATOR, READER, BACKUP]);
+/// For calls that change nothing and reveal no secret.
+const READERS: Who = Who::Groups(&[ADMIN, OPERATOR, READER]);
+/// For calls that can interrupt a machine, but neither reveal a secret nor choose the code that it runs.
+const OPERATORS: Who = Who::Groups(&[ADMIN, OPERATOR]);
+const BACKUPS: Who = Who::Groups(&[ADMIN, BACKUP]);
+const ADMINS: Who = Who::Groups(&[ADMIN]);
+
+/// The state of the machine when a call arrives.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Stage {
+    Maintenance,
+    Joining,
+    Running,
+}
+
+/// Opens a call to everyone while the machine is in maintenance mode.
+const ALWAYS: &[Stage] = &[Stage::Maintenance, Stage::Joining, Stage::Running];
+const MAINTENANCE: &[Stage] = &[Stage::Maintenance];
+const CONFIGURED: &[Stage] = &[Stage::Joining, Stage::Running];
+const RUNNING: &[Stage] = &[Stage::Running];
+
+#[derive(Debug)]
+pub(super) struct Rule {
+    pub(super) rpc: &'static str,
+    pub(super) who: Who,
+    pub(super) when: &'static [Stage],
+    pub(super) is_logged: bool,
+}
+
+const fn quiet(rpc: &'static str, who: Who, when: &'static [Stage]) -> Rule {
+    Rule { rpc, who, when, is_logged: false }
+}
+
+/// Describes a call that changes something or reveals a secret, so that its caller is logged.
+const fn logged(rpc: &'static str, who: Who, when: &'static [Stage]) -> Rule {
+    Rule { rpc, who, when, is_logged: true }
+}
+
+pub(super) const RULES: &[Rule] = &[
+    // State of the machine.
+    quiet("Version", ANYONE, ALWAYS),
+    quiet("Summary", READERS, ALWAYS),
+    quiet("Health", READERS, CONFIGURED),
+    quiet("Disks", READERS, ALWAYS),
+    quiet("Links", READERS, ALWAYS),
+    quiet("Logs", READERS, CONFIGURED),
+    quiet("Dmesg", READERS, CONFIGURED),
+    quiet("Mounts", READERS, CONFIGURED),
+    quiet("Memory", READERS, CONFIGURED),
+    quiet("Netstat", READERS, CONFIGURED),
+    quiet("Events", READERS, CONFIGURED),
+    quiet("Processes", READERS, CONFIGURED),
+    quiet("BootReport", READERS, CONFIGURED),
+    quiet("Time", READERS, CONFIGURED),
+    logged("PacketCapture", ADMINS, CONFIGURED),
+    // Services and power.
+    quiet("ServiceList", READERS, CONFIGURED),
+    logged("ServiceStart", OPERATORS, RUNNING),
+    logged("ServiceStop", OPERATORS, RUNNING),
+    logged("ServiceRestart", OPERATORS, RUNNING),
+    logged("Reboot", OPERATORS, CONFIGURED),
+    logged("Shutdown", OPERATORS, CONFIGURED),
+    logged("Reset", ADMINS, CONFIGURED),
+    // Installation and configuration.
+    logged("Install", ADMINS, MAINTENANCE),
+    logged("ApplyConfig", ADMINS, ALWAYS),
+    logged("EndTrial", ADMINS, RUNNING),
+    logged("GetConfig", ADMINS, CONFIGURED),
+    // Container images.
+    quiet("ImageList", READERS, RUNNING),
+    logged("ImagePull", OPERATORS, RUNNING),
+    logged("ImageRemove", ADMINS, RUNNING),
+    logged("ImageImport", ADMINS, RUNNING),
+    // Membership. Join authenticates its caller itself, by a token or a machine certificate, and logs the result.
+    quiet("Join", ANYONE, RUNNING),
+    logged("Leave", ADMINS, RUNNING),
+    quiet("Machines", EVERY_ROLE, RUNNING),
+    // Credentials.
+    logged("Kubeconfig", ADMINS, RUNNING),
+    logged("TokenCreate", ADMINS, RUNNING),
+    logged("TokenList", ADMINS, RUNNING),
+    logged("TokenDelete", ADMINS, RUNNING),
+    // The store.
+    quiet("StoreMembers", EVERY_ROLE, RUNNING),
+    quiet("StoreStatus", EVERY_ROLE, RUNNING),
+    logged("StoreSnapshot", BACKUPS, RUNNING),
+    logged("StoreRestore", ADMINS, RUNNING),
+    logged("StoreDefragment", OPERATORS, RUNNING),
+    logged("StoreAlarms", OPERATORS, RUNNING),
+    logged("StoreMoveLeader", OPERATORS, RUNNING),
+];
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn every_rpc_has_exactly_one_row() {
+        let proto = include_str!("../../../../lib/machine-api/proto/machine.proto");
+        let mut declared: Vec<_> =
+            proto.lines().filter_map(|line| line.trim().strip_prefix("rpc ")?.split('(').next()).collect();
+        let mut rows: Vec<_> = RULES.iter().map(|rule| rule.rpc).collect();
+        declared.sort_unstable();
+        rows.sort_unstable();
+        assert_eq!(rows, declared);
+    }
+}
