@@ -452,8 +452,11 @@ fn worker_certificates_carry_own_name_and_addresses() {
         assert!(serves, "{name}: {:?} {:?}", info.dns_names, info.ips);
     }
     csrs.remove("pod-network");
+    let older = server::join::sign(&config, keys(&config), "w1", &[own], &csrs).unwrap();
+    assert!(older.len() == csrs.len() && !older.contains_key("pod-network"), "{:?}", older.keys());
+    csrs.remove("machine");
     let refused = server::join::sign(&config, keys(&config), "w1", &[own], &csrs).unwrap_err();
-    assert_eq!(refused.message(), "missing certificate signing request for pod-network");
+    assert_eq!(refused.message(), "missing certificate signing request for machine");
 }
 
 #[tokio::test]

@@ -150,7 +150,10 @@ pub(crate) fn sign(
     csrs: &HashMap<String, String>,
 ) -> Result<HashMap<String, String>, Status> {
     let authorities = Authorities::new(config, keys).map_err(|error| Status::internal(error.to_string()))?;
-    let signed = node_requests(name, addresses, &[]).into_iter().map(|(identity, wanted)| {
+    let mut requests = node_requests(name, addresses, &[]);
+    // An older worker lacks the services that were added since, and must be able to join until it is upgraded.
+    requests.retain(|(identity, _)| identity.name == credentials::MACHINE || csrs.contains_key(identity.name));
+    let signed = requests.into_iter().map(|(identity, wanted)| {
         let name = identity.name;
         let missing = || Status::invalid_argument(format!("missing certificate signing request for {name}"));
         let signed = authorities.of(identity).sign_csr(csrs.get(name).ok_or_else(missing)?, &wanted);
