@@ -77,12 +77,21 @@ pub const COMPILERS: &[Tool] = &[Tool::new("g++", "g++"), Tool::new("clang", "cl
 
 /// Builds an image into `.corten/image/<board>`, reporting progress on standard error.
 pub fn build(request: &Request) -> Result<Built> {
+    build_in(request, &workspace_root()?.join(".corten/image").join(&request.board), &[])
+}
+
+/// Builds only the UKI of an image in whose root file system these programs are replaced, as `out/corten.efi`.
+pub fn build_variant(request: &Request, out: &Path, programs: &[(&str, Vec<u8>)]) -> Result<PathBuf> {
+    let uki = out.join(UKI_NAME);
+    media::uki::write(&build_in(request, out, programs)?, &uki).map(|()| uki)
+}
+
+fn build_in(request: &Request, out: &Path, programs: &[(&str, Vec<u8>)]) -> Result<Built> {
     let board = boards::board(&request.board)?;
     let arch = board.arch;
     ensure_tools(TOOLS)?;
     let root = workspace_root()?;
-    let out = root.join(".corten/image").join(&board.name);
-    std::fs::create_dir_all(&out).with_context(|| format!("make {}", out.display()))?;
+    std::fs::create_dir_all(out).with_context(|| format!("make {}", out.display()))?;
     let cache = root.join(".corten/cache/packages");
     // One waits for the network, the other for the compiler.
     let (packages, ours) = std::thread::scope(|scope| {
@@ -100,8 +109,14 @@ pub fn build(request: &Request) -> Result<Built> {
     let kernel = kernel::find(&packages)?;
     let modules = kernel.files(&work.join("modules"), &board, &packages)?;
     let pause = oci::archive(arch, &oci::single_binary(plan::PAUSE_IMAGE, "/pause", &ours.pause, &[]))?;
-    let root_tree =
-        plan::root(&plan::Parts { packages: &packages, ours: &ours, modules: &modules.root, pause: &pause })?;
+    let mut root_tree = plan::root(&plan::Parts {
+        board: &board.name,
+        packages: &packages,
+        ours: &ours,
+        modules: &modules.root,
+        pause: &pause,
+    })?;
+    programs.iter().for_each(|(path, bytes)| root_tree.bytes(path, 0o755, bytes.clone()));
     let root_folder = out.join("root");
     tree::remove(&root_folder)?;
     root_tree.write_to(&root_folder)?;

@@ -86,6 +86,7 @@ const CERTIFICATES: &str = "usr/share/ca-certificates/mozilla";
 
 /// Inputs of the root file system.
 pub struct Parts<'a> {
+    pub board: &'a str,
     pub packages: &'a Packages,
     pub ours: &'a Binaries,
     /// Kernel modules and their firmware.
@@ -125,7 +126,7 @@ pub fn root(parts: &Parts) -> Result<Tree> {
     tree.extend(parts.modules);
     tree.bytes("etc/ssl/certs/ca-certificates.crt", 0o644, certificates(parts.packages)?);
     tree.bytes("usr/share/corten/images/pause.tar", 0o644, parts.pause);
-    tree.bytes("etc/os-release", 0o644, os_release());
+    tree.bytes("etc/os-release", 0o644, release::Release::of_source(parts.board).to_os_release());
     Ok(tree)
 }
 
@@ -174,11 +175,4 @@ fn certificates(packages: &Packages) -> Result<Vec<u8>> {
         }
     }
     Ok(bundle)
-}
-
-fn os_release() -> String {
-    let version = env!("CARGO_PKG_VERSION");
-    format!(
-        "NAME=\"Corten\"\nID=corten\nVERSION_ID={version}\nIMAGE_VERSION={version}\nPRETTY_NAME=\"Corten {version}\"\n"
-    )
 }

@@ -8,7 +8,7 @@ use crate::cmdline::Cmdline;
 use crate::console::Console;
 use crate::disks::Storage;
 use crate::step::{Error, Outcome};
-use crate::{emulation, hostfiles, modules, mounts, now_ms, root};
+use crate::{emulation, hostfiles, modules, mounts, now_ms, root, trial};
 use init_api::Stage;
 
 struct Step {
@@ -77,6 +77,12 @@ pub fn from_initramfs() -> ! {
         let outcome = emulation::lengthen_time_slices().unwrap_or_else(|error| error.to_string());
         state.console.line(&format!("emulated processor: {outcome}"));
     }
+    match trial::detect() {
+        Ok(Some(length)) => state.record("trial", trial::begin(length)),
+        Ok(None) => {}
+        // A firmware without variables cannot have started a trial.
+        Err(error) => state.console.line(&format!("EFI variables: {error}")),
+    }
     for step in INITRAMFS {
         state.run_step(step);
     }
@@ -115,7 +121,11 @@ impl BootState {
 
     fn wait_for_drivers(&mut self) -> Outcome {
         let monitor = self.hotplug.as_mut().ok_or_else(|| Error::Other("hotplug is not running".to_owned()))?;
-        monitor.settle(&mut self.console)
+        let settled = monitor.settle(&mut self.console);
+        if let Some(outcome) = trial::arm_hardware() {
+            self.record("hardware watchdog", outcome);
+        }
+        settled
     }
 
     fn start_module_loader(&mut self) -> Outcome {

@@ -21,6 +21,7 @@ mod signals;
 mod spawn;
 mod step;
 mod supervisor;
+mod trial;
 
 use console::Console;
 use control::Control;

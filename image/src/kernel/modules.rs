@@ -16,6 +16,9 @@ const LINK: &str = "usr/lib/modules/corten";
 /// Files of the kernel package that depmod reads.
 const DEPMOD_INPUTS: [&str; 3] = ["modules.builtin", "modules.builtin.modinfo", "modules.order"];
 
+/// Lists that init loads in the initramfs only if it needs them: to recognize a trial boot, and to time it.
+const CONDITIONAL: [(&str, &str); 2] = [("uefi", "efivarfs"), ("trial", "softdog")];
+
 /// The parts of a module's `.modinfo` that decide what else the image needs.
 struct Info {
     /// Hard dependencies, and the soft ones that name a module.
@@ -29,6 +32,8 @@ pub struct Modules<'a> {
     all: BTreeMap<String, Info>,
     /// Sorted into load order.
     initramfs: Vec<String>,
+    /// The lists of [`CONDITIONAL`], each in load order.
+    conditional: Vec<(&'static str, Vec<String>)>,
     /// In load order, without those of the initramfs.
     node: Vec<String>,
     /// The modules that are stored decompressed, because loading them is part of nearly every boot.
@@ -50,9 +55,12 @@ impl<'a> Modules<'a> {
         let initramfs = resolve(&board.initramfs_modules)?;
         let mut node = resolve(&board.node_modules)?;
         node.retain(|name| !initramfs.contains(name));
-        let unpacked = resolve(&board.common_modules)?.iter().chain(&initramfs).chain(&node).cloned().collect();
+        let conditional = CONDITIONAL.iter().map(|(list, name)| Ok((*list, resolve(&[(*name).to_owned()])?)));
+        let conditional: Vec<(&str, Vec<String>)> = conditional.collect::<Result<_>>()?;
+        let early = initramfs.iter().chain(conditional.iter().flat_map(|(_, names)| names));
+        let unpacked = resolve(&board.common_modules)?.iter().chain(early).chain(&node).cloned().collect();
         resolve(&board.on_demand_modules)?;
-        Ok(Modules { kernel, all, initramfs, node, unpacked })
+        Ok(Modules { kernel, all, initramfs, conditional, node, unpacked })
     }
 
     /// Returns the firmware files that the modules may request, as paths below the firmware directory.
@@ -63,6 +71,10 @@ impl<'a> Modules<'a> {
     pub fn files(&self, work: &Path) -> Result<Files> {
         let mut initramfs = self.tree(&self.initramfs)?;
         self.add_list(&mut initramfs, "initramfs", &self.initramfs);
+        for (list, names) in &self.conditional {
+            initramfs.extend(&self.tree(names)?);
+            self.add_list(&mut initramfs, list, names);
+        }
         let mut root = self.tree(self.all.keys())?;
         self.add_index(&mut root, work)?;
         self.add_list(&mut root, "node", &self.node);

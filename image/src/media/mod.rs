@@ -1,7 +1,7 @@
 //! Boot media for UEFI machines, made from a built image: the UKI, a raw disk image, an ISO and files for network boot.
 
 mod fat;
-mod uki;
+pub(crate) mod uki;
 
 use crate::host::{Tool, ensure_tools, on_path};
 use crate::tree::{self, Tree};

@@ -5,6 +5,7 @@
 
 mod client;
 mod codec;
+pub mod trial;
 
 pub use client::{Error, call, call_at};
 pub use codec::{MAX_FRAME, Malformed, decode_reply, decode_request, encode_reply, encode_request};

@@ -81,6 +81,10 @@ enum Command {
     Disks(commands::disks::Disks),
     /// Install Corten on a disk of a machine in maintenance mode
     Install(commands::install::Install),
+    /// Write a signed image to a machine's spare slot and boot it; the machine goes back unless it becomes healthy
+    Upgrade(commands::upgrade::Upgrade),
+    /// Return a machine to the system that it ran before
+    Rollback(commands::upgrade::Options),
     /// Change some fields of a machine's configuration
     Patch(commands::apply_config::Patch),
     /// Print a machine's configuration
@@ -170,6 +174,8 @@ async fn dispatch(command: Command, global: &Global) -> anyhow::Result<()> {
         Command::ApplyConfig(args) => commands::apply_config::run(args, global).await,
         Command::Disks(args) => commands::disks::run(args, global).await,
         Command::Install(args) => commands::install::run(args, global).await,
+        Command::Upgrade(args) => commands::upgrade::upgrade(&args, global).await,
+        Command::Rollback(args) => commands::upgrade::rollback(&args, global).await,
         Command::Patch(args) => commands::apply_config::patch(args, global).await,
         Command::Get(args) => commands::get::run(args, global).await,
         Command::Validate(args) => commands::validate::run(&args),

@@ -181,6 +181,7 @@ async fn configured(
     store_hostname(&machine, &running.node.hostname);
     config::end_trial(&machine.paths)?;
     let (converged, running) = watch::channel(Arc::new(running));
+    tasks.spawn(crate::trial::judge(machine.clone(), running.clone()));
     tasks.spawn(converge::run(machine.clone(), network, updates.clone(), converged));
     serve(machine.clone(), Applier::new(machine, checked, desired, running), updates, shutdown).await
 }

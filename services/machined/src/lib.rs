@@ -45,7 +45,9 @@ mod summary;
 mod tests;
 mod time;
 mod tokens;
+mod trial;
 mod udp;
+mod upgrade;
 mod watchdog;
 
 use std::path::PathBuf;
@@ -70,6 +72,7 @@ pub fn run(args: Vec<String>, shutdown: daemon::Shutdown) -> daemon::Running {
 async fn run_process(args: Vec<String>, shutdown: daemon::Shutdown) -> daemon::Outcome {
     let options = Options::try_parse_from(args)?;
     let machine = Arc::new(machine::Machine::new(options.root));
+    tokio::spawn(trial::guard(machine.clone()));
     power_button::watch(&machine);
     tokio::spawn(event_sources::services(machine.clone()));
     tokio::spawn(health::clock::watch(machine.clone()));

@@ -23,6 +23,7 @@ pub(crate) struct Machine {
     /// The state of the NTP client.
     pub(crate) time: watch::Sender<TimeResponse>,
     pub(crate) clock_jump: watch::Sender<Option<ClockJump>>,
+    pub(crate) trial: watch::Sender<Trial>,
     /// False under the namespace driver and in tests, where the kernel and its clock are those of the host.
     pub(crate) owns_kernel: bool,
 }
@@ -33,6 +34,16 @@ pub(crate) struct ClockJump {
     pub(crate) by: jiff::SignedDuration,
     /// Time since boot.
     pub(crate) at: std::time::Duration,
+}
+
+/// The state of this boot's trial, which follows an upgrade.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Trial {
+    /// The boot is no trial, or no longer.
+    None,
+    Running,
+    /// The slot is marked good, but the watchdogs are still armed.
+    Passed,
 }
 
 /// The machine's progress towards being a member of a cluster.
@@ -64,7 +75,21 @@ impl Machine {
         let (events, phase) = (Events::default(), watch::Sender::new(Phase::Booting));
         let stages = Stages::new(events.clone());
         let (network, time, clock_jump) = Default::default();
-        Self { paths, init, stages, events, phase, role: OnceLock::new(), network, time, clock_jump, owns_kernel }
+        let is_trial = paths.at(init_api::trial::MARKER).exists();
+        let trial = watch::Sender::new(if is_trial { Trial::Running } else { Trial::None });
+        Self {
+            paths,
+            init,
+            stages,
+            events,
+            phase,
+            role: OnceLock::new(),
+            network,
+            time,
+            clock_jump,
+            trial,
+            owns_kernel,
+        }
     }
 
     /// Logs each line as a warning, which PID 1 copies to the console, and records an event.

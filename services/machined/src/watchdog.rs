@@ -1,6 +1,7 @@
 //! Feeds the watchdog timer. It is disarmed when machined is asked to stop, but not when it crashes or hangs.
 
 use std::convert::Infallible;
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -10,7 +11,7 @@ use linux::watchdog::Watchdog;
 use machine_config::Config;
 use tokio::sync::watch;
 
-use crate::machine::Machine;
+use crate::machine::{Machine, Trial};
 
 /// Runs until `shutdown`. The caller must wait for it, or the timer may reset the machine while it shuts down.
 pub(crate) async fn run(machine: Arc<Machine>, mut config: watch::Receiver<Arc<Config>>, shutdown: Shutdown) {
@@ -36,6 +37,8 @@ async fn keep_fed(
         machine.console_warn("watchdog: not armed, because the machine shares its host's kernel");
         return std::future::pending().await;
     }
+    // A trial holds the watchdogs itself.
+    drop(machine.trial.subscribe().wait_for(|trial| *trial == Trial::None).await);
     // The device appears only once its driver is loaded. A timer that a crash has left running must not wait long.
     let mut backoff = Backoff::new(Duration::from_millis(250), Duration::from_secs(4));
     let mut last = String::new();
@@ -55,13 +58,22 @@ async fn feed(
     wanted: &machine_config::Watchdog,
     armed: &mut Option<Watchdog>,
 ) -> linux::Result<Infallible> {
-    let watchdog = armed.insert(Watchdog::arm(&machine.paths.at(&wanted.device))?);
+    let watchdog = armed.insert(Watchdog::arm(&device(machine, &wanted.device))?);
     let timeout = watchdog.set_timeout(wanted.timeout)?;
     machine.console_info(&format!("watchdog: armed {} with a timeout of {} s", wanted.device, timeout.as_secs()));
     loop {
         watchdog.feed()?;
         tokio::time::sleep(timeout / 4).await;
     }
+}
+
+/// Finds the configured device. In a boot that began as a trial, the software watchdog has taken the first number.
+fn device(machine: &Machine, configured: &str) -> PathBuf {
+    let first = std::fs::read_to_string(machine.paths.at("/sys/class/watchdog/watchdog0/identity"));
+    let number: u32 = configured.trim_start_matches("/dev/watchdog").parse().unwrap_or_default();
+    let next = machine.paths.at(format!("/dev/watchdog{}", number.saturating_add(1)));
+    let is_shifted = first.is_ok_and(|identity| identity.trim() == "Software Watchdog") && next.exists();
+    if is_shifted { next } else { machine.paths.at(configured) }
 }
 
 fn disarm(machine: &Machine, armed: Option<Watchdog>) {

@@ -6,7 +6,7 @@ use anyhow::{Context as _, bail};
 use machine_config::{Authority, Document, NewCluster, Secrets};
 use pki::{Ca, IssueRequest};
 
-use super::{gen_addon, write_secret};
+use super::{gen_addon, gen_manifest, write_secret};
 use crate::{context, documents, output};
 
 #[derive(Debug, clap::Subcommand)]
@@ -19,6 +19,10 @@ pub(crate) enum Gen {
     Schema,
     /// Generate the unsigned addon with the kernel arguments of a configuration, to sign it for Secure Boot
     Addon(gen_addon::Addon),
+    /// Generate the key that signs upgrades, and print the patch that makes machines trust it
+    UpgradeKey(gen_manifest::UpgradeKey),
+    /// Generate the signed manifest with which machines accept an image as an upgrade
+    Manifest(gen_manifest::Manifest),
 }
 
 #[derive(Debug, clap::Args)]
@@ -84,6 +88,8 @@ pub(crate) fn run(command: Gen) -> anyhow::Result<()> {
         Gen::Config(args) => config(&args),
         Gen::Secrets(args) => secrets_file(&args),
         Gen::Addon(args) => gen_addon::run(&args),
+        Gen::UpgradeKey(args) => gen_manifest::key(&args),
+        Gen::Manifest(args) => gen_manifest::manifest(&args),
         Gen::Schema => output::text(&format!("{:#}\n", machine_config::json_schema())),
     }
 }

@@ -9,6 +9,7 @@ pub(crate) mod dmesg;
 pub(crate) mod events;
 mod gen_addon;
 pub(crate) mod gen_config;
+mod gen_manifest;
 pub(crate) mod get;
 pub(crate) mod health;
 pub(crate) mod images;
@@ -27,6 +28,7 @@ pub(crate) mod store;
 pub(crate) mod support;
 pub(crate) mod time;
 pub(crate) mod token;
+pub(crate) mod upgrade;
 pub(crate) mod validate;
 pub(crate) mod version;
 

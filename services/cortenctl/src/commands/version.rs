@@ -1,6 +1,6 @@
 //! version: client and machine versions.
 
-use machine_api::v1::{Mode, VersionRequest};
+use machine_api::v1::{Mode, UpgradeState, UpgradeStatusRequest, VersionRequest};
 
 use crate::connect::Client;
 use crate::output::{self, Rows};
@@ -32,7 +32,11 @@ pub(crate) async fn run(args: Version, global: &Global) -> anyhow::Result<()> {
 
 pub(super) async fn rows(mut client: Client) -> anyhow::Result<Rows> {
     let v = client.version(VersionRequest {}).await?.into_inner();
-    let (mode, reason) = (mode(v.mode()).to_owned(), v.reason.replace('\n', "; "));
+    // Unlike the version, this is told only by members of a cluster, and not to every role.
+    let upgrade = client.upgrade_status(UpgradeStatusRequest::default()).await.map(tonic::Response::into_inner).ok();
+    let unfinished = upgrade.filter(|it| !matches!(it.state(), UpgradeState::Unspecified | UpgradeState::Passed));
+    let mode = mode(v.mode()).to_owned();
+    let reason = unfinished.map_or(v.reason, |upgrade| upgrade.message).replace('\n', "; ");
     Ok(vec![vec![v.hostname, v.version, v.kubernetes, v.kernel, v.arch, mode, reason]])
 }
 

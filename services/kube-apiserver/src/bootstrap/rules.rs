@@ -228,7 +228,15 @@ pub const ROLES: &[Role] = &[
 /// Least-privilege roles of Corten's own control-plane services. Those of the per-node services are in
 /// [`node_services::SERVICES`].
 pub const SERVICES: &[Role] = &[
-    role("system:machined", &[r(&["delete", "list", "watch"], CORE, &["nodes"])]).bound_to_users(&["system:machined"]),
+    role(
+        "system:machined",
+        &[
+            r(&["delete", "get", "list", "patch", "watch"], CORE, &["nodes"]),
+            r(&["list"], CORE, &["pods"]),
+            r(&["create"], CORE, &["pods/eviction"]),
+        ],
+    )
+    .bound_to_users(&["system:machined"]),
     role(
         "system:metal-controller-manager",
         &[

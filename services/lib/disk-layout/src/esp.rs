@@ -16,7 +16,7 @@ pub const LOADER_CONF_TEXT: &str = "default corten-*.efi\ntimeout 0\neditor no\n
 /// The slot that an installation fills with a unified kernel image.
 pub const SLOT_A: &str = "EFI/Linux/corten-a.efi";
 
-/// The other slot. While it is on trial, its name has a boot counter: `corten-b+3.efi`.
+/// The other slot. A slot that is spare or on trial has a boot counter in its name: `corten-b+0.efi`.
 pub const SLOT_B: &str = "EFI/Linux/corten-b.efi";
 
 /// The addon with the configured kernel arguments. systemd-stub reads this directory whichever slot has started.

@@ -10,6 +10,7 @@ mod guid;
 mod layout;
 #[cfg(test)]
 mod tests;
+pub mod variables;
 
 pub use gpt::{Partition, Table};
 pub use guid::Guid;

@@ -8,6 +8,7 @@
 mod cap;
 mod error;
 
+pub mod attributes;
 pub mod block;
 pub mod cgroup;
 pub mod clock;

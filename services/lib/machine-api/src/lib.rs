@@ -29,6 +29,9 @@ pub const BACKUP: &str = "os:etcd:backup";
 /// The subject organization of machine certificates. Authorizes only Join, for the machine's own name.
 pub const MACHINE: &str = "os:machine";
 
+/// The lengths that an upgrade's trial may have. The software watchdog, which is set to one and a half, ends at 65535.
+pub const TRIAL_SECONDS: std::ops::RangeInclusive<u64> = 10..=12 * 3600;
+
 /// Maximum request size in bytes, well above [`CHUNK`].
 pub const MAX_MESSAGE: usize = 4 * 1024 * 1024;
 

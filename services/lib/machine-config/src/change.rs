@@ -40,6 +40,7 @@ const EFFECTS: &[(&str, Effect)] = &[
     ("machine.sysctls", Effect::Live),
     ("machine.kernel.modules", Effect::Live),
     ("machine.watchdog", Effect::Live),
+    ("machine.upgrade", Effect::Live),
     ("machine.logging", Effect::Live),
     ("cluster.name", Effect::Live),
     ("cluster.endpoint", Effect::Live),

@@ -129,6 +129,7 @@ const SECTIONS: &[(&str, &str, &[Row])] = &[
         settings::KERNEL,
     ),
     ("The watchdog", "With this section, the machine is reset if its kernel or machined hangs.", settings::WATCHDOG),
+    ("Upgrades", "See [upgrading](upgrading.md).", settings::UPGRADE),
     ("Log destinations", "See [operations](operations.md#sending-logs-to-a-server).", settings::LOGGING),
     ("The cluster", "These fields are the same on all machines of a cluster.", CLUSTER),
     (

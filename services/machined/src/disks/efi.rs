@@ -4,13 +4,12 @@ use std::fs::{self, File};
 use std::io::Write as _;
 use std::path::PathBuf;
 
-use disk_layout::Partition;
+use disk_layout::{Partition, variables};
 use linux::mount::{self, MsFlags};
 
 use super::Error;
 use crate::machine::Paths;
 
-const VARIABLES: &str = "/sys/firmware/efi/efivars";
 /// Vendor GUID of the variables that the specification defines.
 const GLOBAL: &str = "8be4df61-93ca-11d2-aa0d-00e098032b8c";
 /// Vendor GUID of the variables of systemd-boot.
@@ -18,6 +17,7 @@ const LOADER: &str = "4a67b082-0a4c-41cf-b6c7-440b29bb8c4f";
 /// Non-volatile, and visible both before and after the operating system starts.
 const ATTRIBUTES: [u8; 4] = [7, 0, 0, 0];
 const DESCRIPTION: &str = "Corten";
+const SECOND_WAY: &str = "Corten, good slot";
 
 /// The directory of efivarfs, in which a file holds a variable's attributes and then its value.
 pub(super) struct Variables(PathBuf);
@@ -32,7 +32,7 @@ pub(super) fn boot_partition(paths: &Paths) -> Option<String> {
 impl Variables {
     /// Mounts efivarfs if necessary. Returns `None` unless the machine booted through UEFI.
     pub(super) fn open(paths: &Paths) -> Result<Option<Variables>, Error> {
-        let dir = paths.at(VARIABLES);
+        let dir = paths.at(variables::DIRECTORY);
         if !dir.exists() {
             return Ok(None);
         }
@@ -49,16 +49,50 @@ impl Variables {
 
     /// Makes the firmware start the loader on `partition` first. An earlier entry of Corten is replaced.
     pub(super) fn boot_first(&self, partition: &Partition, sector_size: u64) -> Result<(), Error> {
-        let name = |number: u16| format!("Boot{number:04X}");
-        let entry = |number: u16| self.read(&name(number), GLOBAL);
-        let is_ours = |entry: Vec<u8>| entry.get(6..).is_some_and(|rest| rest.starts_with(&ucs2(DESCRIPTION)));
-        let mut order = words(&self.read("BootOrder", GLOBAL).unwrap_or_default());
-        let earlier = order.iter().copied().find(|number| entry(*number).is_some_and(is_ours));
-        let number = earlier.or_else(|| (0..u16::MAX).find(|number| entry(*number).is_none())).unwrap_or(u16::MAX);
+        self.enter(DESCRIPTION, &load_option(DESCRIPTION, partition, sector_size, arch::NATIVE.efi.loader), None)
+    }
+
+    /// Makes the firmware start `image` directly if the loader returns, as systemd-boot 257 does when the firmware
+    /// refuses the image that it has chosen.
+    pub(super) fn boot_second(&self, partition: &Partition, sector_size: u64, image: &str) -> Result<(), Error> {
+        if self.find(DESCRIPTION).is_none() {
+            self.boot_first(partition, sector_size)?;
+        }
+        self.enter(SECOND_WAY, &load_option(SECOND_WAY, partition, sector_size, image), self.find(DESCRIPTION))
+    }
+
+    /// Puts an entry into the boot order, first or after another. It replaces the one with the same description.
+    fn enter(&self, description: &str, entry: &[u8], after: Option<u16>) -> Result<(), Error> {
+        let free = || (0..u16::MAX).find(|number| self.read(&entry_name(*number), GLOBAL).is_none());
+        let (number, mut order) = (self.find(description).or_else(free).unwrap_or(u16::MAX), self.order());
         order.retain(|other| *other != number);
-        order.insert(0, number);
-        self.write(&name(number), &load_option(partition, sector_size))?;
+        order.insert(order.iter().position(|other| Some(*other) == after).map_or(0, |at| at + 1), number);
+        self.write(&entry_name(number), entry)?;
         self.write("BootOrder", &order.into_iter().flat_map(u16::to_le_bytes).collect::<Vec<_>>())
+    }
+
+    fn find(&self, description: &str) -> Option<u16> {
+        let is_it = |entry: Vec<u8>| entry.get(6..).is_some_and(|rest| rest.starts_with(&ucs2(description)));
+        self.order().into_iter().find(|number| self.read(&entry_name(*number), GLOBAL).is_some_and(is_it))
+    }
+
+    fn order(&self) -> Vec<u16> {
+        words(&self.read("BootOrder", GLOBAL).unwrap_or_default())
+    }
+
+    /// Reads one of [`variables`].
+    pub(super) fn text(&self, variable: &str) -> Option<String> {
+        Some(variables::text(&fs::read(self.0.join(variable)).ok()?))
+    }
+
+    /// Writes or deletes one of [`variables`].
+    pub(super) fn set_text(&self, variable: &str, text: Option<&str>) -> Result<(), Error> {
+        let path = self.0.join(variable);
+        if path.exists() {
+            linux::attributes::make_mutable(&path)?;
+            fs::remove_file(&path).map_err(Error::at(&path))?;
+        }
+        text.map_or(Ok(()), |text| fs::write(&path, [&ATTRIBUTES[..], &ucs2(text)].concat()).map_err(Error::at(&path)))
     }
 
     fn read(&self, name: &str, vendor: &str) -> Option<Vec<u8>> {
@@ -74,8 +108,12 @@ impl Variables {
     }
 }
 
+fn entry_name(number: u16) -> String {
+    format!("Boot{number:04X}")
+}
+
 /// Encodes an active boot entry. Its device path starts at the partition, so it holds if the disk changes ports.
-fn load_option(partition: &Partition, sector_size: u64) -> Vec<u8> {
+fn load_option(description: &str, partition: &Partition, sector_size: u64, program: &str) -> Vec<u8> {
     let node = |kind: [u8; 2], data: &[u8]| [&kind, &(4 + data.len() as u16).to_le_bytes(), data].concat();
     let hard_drive: [&[u8]; 5] = [
         &partition.number.to_le_bytes(),
@@ -85,9 +123,9 @@ fn load_option(partition: &Partition, sector_size: u64) -> Vec<u8> {
         // The table is a GPT, and the signature a GUID.
         &[2, 2],
     ];
-    let file = ucs2(&format!("/{}", arch::NATIVE.efi.loader).replace('/', "\\"));
+    let file = ucs2(&format!("/{program}").replace('/', "\\"));
     let path = [node([4, 1], &hard_drive.concat()), node([4, 4], &file), node([0x7F, 0xFF], &[])].concat();
-    [&1u32.to_le_bytes()[..], &(path.len() as u16).to_le_bytes(), &ucs2(DESCRIPTION), &path].concat()
+    [&1u32.to_le_bytes()[..], &(path.len() as u16).to_le_bytes(), &ucs2(description), &path].concat()
 }
 
 fn ucs2(text: &str) -> Vec<u8> {
@@ -117,5 +155,11 @@ mod tests {
         let entry = variables.read("Boot0002", GLOBAL).unwrap();
         assert_eq!(usize::from(entry[4]), entry.len() - 20);
         assert_eq!(entry[20..30], [4, 1, 42, 0, 1, 0, 0, 0, 0, 1], "partition 1 starts at sector 256");
+        for image in [disk_layout::esp::SLOT_A, disk_layout::esp::SLOT_B] {
+            variables.boot_second(partition, 4096, image).unwrap();
+            assert_eq!(variables.order(), [2, 3, 1, 0]);
+        }
+        let end = [ucs2(r"\EFI\Linux\corten-b.efi"), vec![0x7F, 0xFF, 4, 0]].concat();
+        assert!(variables.read("Boot0003", GLOBAL).unwrap().ends_with(&end));
     }
 }

@@ -42,6 +42,10 @@ pub(crate) enum Error {
     SignedAddon(String),
     #[error("the image's addon stub {0}")]
     AddonStub(pe::Error),
+    #[error("the machine cannot change slots: {0}")]
+    Slots(&'static str),
+    #[error("the image was not transferred: {0}")]
+    Transfer(io::Error),
     #[error("volume {0}: {1}")]
     Volume(String, String),
     #[error("its disk is missing; to start over on another, remove the volume from the configuration and add it again")]

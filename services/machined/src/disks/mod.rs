@@ -10,6 +10,7 @@ mod esp;
 mod inventory;
 mod plan;
 mod signature;
+pub(crate) mod slots;
 mod uki;
 pub(crate) mod user_volumes;
 mod volume;

@@ -6,6 +6,7 @@ pub(crate) mod clock;
 mod disk;
 mod kubernetes;
 mod services;
+mod upgrade;
 
 use std::time::Duration;
 
@@ -36,6 +37,7 @@ pub(crate) async fn check(machine: &Machine, running: &Running) -> Vec<Check> {
         ("disk-space", Box::pin(disk::space(machine))),
         ("disk-latency", Box::pin(disk::latency(machine))),
         ("kube-apiserver", Box::pin(kubernetes::api_server(machine, running))),
+        ("upgrade", Box::pin(upgrade::check(machine))),
         ("node", Box::pin(kubernetes::node(machine, running))),
     ];
     let in_time = checks.into_iter().map(|(name, check)| async move {

@@ -19,11 +19,13 @@ mod netstat;
 mod packet_capture;
 mod power;
 mod processes;
+mod quorum;
 mod services;
 mod store;
 mod time;
 pub(crate) mod tls;
 mod tokens;
+mod upgrade;
 mod version;
 
 use std::sync::Arc;
@@ -289,6 +291,38 @@ impl MachineService for Api {
 
     async fn install(&self, request: Request<Streaming<InstallRequest>>) -> Result<Response<disks::Progress>, Status> {
         Ok(Response::new(disks::install(self.machine.clone(), request.into_inner())))
+    }
+
+    async fn upgrade_status(
+        &self,
+        request: Request<UpgradeStatusRequest>,
+    ) -> Result<Response<UpgradeStatusResponse>, Status> {
+        upgrade::status(&self.machine, &*self.member()?, request.get_ref()).await.map(Response::new)
+    }
+
+    async fn upgrade_stage(
+        &self,
+        request: Request<Streaming<UpgradeStageRequest>>,
+    ) -> Result<Response<UpgradeStageResponse>, Status> {
+        upgrade::stage(&self.machine, &*self.member()?, request.into_inner()).await.map(Response::new)
+    }
+
+    async fn upgrade_start(
+        &self,
+        request: Request<UpgradeStartRequest>,
+    ) -> Result<Response<UpgradeStartResponse>, Status> {
+        // In a task of its own, so that a client that hangs up cannot leave the trial armed without the reboot.
+        let (machine, running) = (self.machine.clone(), self.member()?);
+        let starting = tokio::spawn(async move { upgrade::start(&machine, &running, request.get_ref()).await });
+        starting.await.map_err(|error| Status::internal(error.to_string()))?.map(Response::new)
+    }
+
+    async fn drain(&self, request: Request<DrainRequest>) -> Result<Response<DrainResponse>, Status> {
+        upgrade::drain(&self.machine, &*self.member()?, request.get_ref()).await.map(Response::new)
+    }
+
+    async fn uncordon(&self, request: Request<UncordonRequest>) -> Result<Response<UncordonResponse>, Status> {
+        upgrade::uncordon(&self.machine, &*self.member()?, &request.get_ref().node).await.map(Response::new)
     }
 
     async fn processes(&self, _: Request<ProcessesRequest>) -> Result<Response<ProcessesResponse>, Status> {

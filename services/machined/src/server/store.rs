@@ -1,5 +1,6 @@
 //! The Store* RPCs, forwarded to the local store member with the API server's client certificate.
 
+use std::net::{IpAddr, Ipv4Addr};
 use std::path::Path;
 use std::process::Stdio;
 
@@ -25,7 +26,7 @@ use super::{DataStream, Running, init_status, services};
 use crate::machine::Machine;
 
 const PKI: &str = "/etc/kubernetes/pki";
-const ADDRESS: (&str, u16) = ("127.0.0.1", 2379);
+const ADDRESS: (IpAddr, u16) = (IpAddr::V4(Ipv4Addr::LOCALHOST), 2379);
 const DATA: &str = "/var/lib/store";
 const SERVICE: &str = "store";
 /// Moves the restored revision past any that clients of the old store have seen.
@@ -40,6 +41,10 @@ async fn connect(machine: &Machine, running: &Running) -> Result<Channel, Status
     if !matches!(running.config.role, Role::ControlPlane(_)) {
         return Err(Status::failed_precondition("a worker has no store: ask a control-plane machine"));
     }
+    connect_to(machine, ADDRESS).await
+}
+
+pub(super) async fn connect_to(machine: &Machine, address: (IpAddr, u16)) -> Result<Channel, Status> {
     let file = |name: &str| machine.paths.at(format!("{PKI}/{name}"));
     let (cert, key) = (file("apiserver-etcd-client.crt"), file("apiserver-etcd-client.key"));
     let tls = daemon::tls::client_config(&file("etcd/ca.crt"), Some((&cert, &key))).map_err(unavailable)?;
@@ -47,8 +52,8 @@ async fn connect(machine: &Machine, running: &Running) -> Result<Channel, Status
     let service = tower::service_fn(move |_: tonic::codegen::http::Uri| {
         let connector = connector.clone();
         async move {
-            let tcp = TcpStream::connect(ADDRESS).await?;
-            let name = ServerName::try_from(ADDRESS.0).map_err(std::io::Error::other)?;
+            let tcp = TcpStream::connect(address).await?;
+            let name = ServerName::from(address.0);
             Ok::<_, std::io::Error>(TokioIo::new(connector.connect(name, tcp).await?))
         }
     });

@@ -1,10 +1,13 @@
-//! Downloads a configuration over HTTP or HTTPS.
+//! Downloads a configuration, or any other file, over HTTP or HTTPS.
 
+use std::io;
 use std::time::Duration;
 
 use daemon::Failure;
+use futures_util::stream::BoxStream;
+use futures_util::{StreamExt as _, TryStreamExt as _};
 use http::{StatusCode, Uri};
-use http_body_util::{BodyExt as _, Empty, Limited};
+use http_body_util::{BodyExt as _, Empty};
 use hyper_rustls::HttpsConnectorBuilder;
 use hyper_util::client::legacy::Client;
 use hyper_util::rt::TokioExecutor;
@@ -17,23 +20,45 @@ const CA_BUNDLE: &str = "/etc/ssl/certs/ca-certificates.crt";
 const MAX_BYTES: usize = 1 << 20;
 const TIMEOUT: Duration = Duration::from_secs(30);
 
-/// Makes one attempt. A `sha256` takes the place of the server's certificate, so that it also works with a private CA
-/// and before the clock is set.
-pub(super) async fn fetch(paths: &Paths, url: &Uri, sha256: Option<&str>) -> Result<Checked, Failure> {
+pub(crate) type Chunks = BoxStream<'static, io::Result<Vec<u8>>>;
+
+/// Returns the chunks of the file at this URL. `verifies` makes an HTTPS server need a certificate from a public CA.
+pub(crate) async fn get(paths: &Paths, url: &Uri, verifies: bool) -> Result<Chunks, Failure> {
     daemon::tls::install_provider();
-    let tls = if sha256.is_none() && url.scheme_str() == Some("https") {
+    let tls = if verifies && url.scheme_str() == Some("https") {
         (*daemon::tls::client_config(&paths.at(CA_BUNDLE), None)?).clone()
     } else {
         pki::unverified_client()
     };
     let connector = HttpsConnectorBuilder::new().with_tls_config(tls).https_or_http().enable_http1().build();
     let client: Client<_, Empty<&[u8]>> = Client::builder(TokioExecutor::new()).build(connector);
-    let download = async {
-        let response = client.get(url.clone()).await?;
-        match response.status() {
-            StatusCode::OK => Ok(Limited::new(response.into_body(), MAX_BYTES).collect().await?.to_bytes()),
-            status => Err(Failure::from(format!("the server answered {status}"))),
+    let response = client.get(url.clone()).await?;
+    match response.status() {
+        StatusCode::OK => {
+            Ok(response.into_body().into_data_stream().map_ok(Vec::from).map_err(io::Error::other).boxed())
         }
+        status => Err(format!("the server answered {status}").into()),
+    }
+}
+
+/// Gathers a small file in memory.
+pub(crate) async fn collect(mut chunks: Chunks, limit: usize) -> io::Result<Vec<u8>> {
+    let mut bytes = Vec::new();
+    while let Some(chunk) = chunks.next().await {
+        bytes.extend(chunk?);
+        if bytes.len() > limit {
+            return Err(io::Error::other("length limit exceeded"));
+        }
+    }
+    Ok(bytes)
+}
+
+/// Makes one attempt. A `sha256` takes the place of the server's certificate, so that it also works with a private CA
+/// and before the clock is set.
+pub(super) async fn fetch(paths: &Paths, url: &Uri, sha256: Option<&str>) -> Result<Checked, Failure> {
+    let download = async {
+        let chunks = get(paths, url, sha256.is_none()).await?;
+        Ok::<_, Failure>(collect(chunks, MAX_BYTES).await?)
     };
     let bytes = tokio::time::timeout(TIMEOUT, download).await.map_err(|_| "timed out")??;
     let found = format!("{:x}", Sha256::digest(&bytes));

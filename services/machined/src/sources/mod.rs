@@ -3,7 +3,7 @@
 //! The first source that is present decides. If its configuration is missing or invalid there is no fallback to a later
 //! one, since the administrator provided it on purpose.
 
-mod http;
+pub(crate) mod http;
 
 use std::path::PathBuf;
 use std::sync::Arc;

@@ -97,6 +97,14 @@ pub(super) const WATCHDOG: &[Row] = &[
     ),
 ];
 
+pub(super) const UPGRADE: &[Row] = &[row(
+    "machine.upgrade.trustedKeys",
+    "list of Ed25519 public keys in base64",
+    Some("none: upgrades are refused"),
+    "The keys whose signature allows an image. `cortenctl gen upgrade-key` makes one.",
+    "['MDEyMzQ1Njc4OWFiY2RlZjAxMjM0NTY3ODlhYmNkZWY=']",
+)];
+
 pub(super) const LOGGING: &[Row] = &[
     row(
         "machine.logging.destinations",

@@ -8,6 +8,7 @@ mod registries;
 #[cfg(test)]
 mod tests;
 mod time;
+mod upgrade;
 mod watchdog;
 
 use std::ops::RangeInclusive;
@@ -31,6 +32,8 @@ pub struct Settings {
     pub registries: Registries,
     pub kernel: Kernel,
     pub watchdog: Option<Watchdog>,
+    /// The Ed25519 public keys of `machine.upgrade.trustedKeys`.
+    pub upgrade_keys: Vec<[u8; 32]>,
     pub log_destinations: Vec<LogDestination>,
 }
 
@@ -41,6 +44,7 @@ pub(crate) fn read(machine: &Map<'_>) -> Settings {
         registries: section("registries").map(registries::read).unwrap_or_default(),
         kernel: kernel::read(machine),
         watchdog: section("watchdog").map(watchdog::read),
+        upgrade_keys: section("upgrade").map(upgrade::trusted_keys).unwrap_or_default(),
         log_destinations: section("logging").map(logging::read).unwrap_or_default(),
     }
 }

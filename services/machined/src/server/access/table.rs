@@ -81,6 +81,12 @@ pub(super) const RULES: &[Rule] = &[
     logged("ApplyConfig", ADMINS, ALWAYS),
     logged("EndTrial", ADMINS, RUNNING),
     logged("GetConfig", ADMINS, CONFIGURED),
+    // Upgrades.
+    quiet("UpgradeStatus", READERS, RUNNING),
+    logged("UpgradeStage", ADMINS, RUNNING),
+    logged("UpgradeStart", ADMINS, RUNNING),
+    logged("Drain", ADMINS, RUNNING),
+    logged("Uncordon", ADMINS, RUNNING),
     // Container images.
     quiet("ImageList", READERS, RUNNING),
     logged("ImagePull", OPERATORS, RUNNING),

@@ -1,0 +1,108 @@
+//! gen upgrade-key and gen manifest: the owner's key, and the signed manifest that lets machines upgrade to an image.
+
+use std::path::{Path, PathBuf};
+
+use anyhow::{Context as _, anyhow};
+use release::{MANIFEST_SUFFIX, OCI_LABEL, Release, SigningKey};
+use serde_json::{Value, json};
+use sha2::{Digest as _, Sha256};
+
+use super::write_secret;
+use crate::{documents, output};
+
+#[derive(Debug, clap::Args)]
+pub(crate) struct UpgradeKey {
+    /// File with the private key; it is created unless it exists
+    #[arg(long, default_value = "upgrade.key", value_name = "FILE")]
+    key: PathBuf,
+}
+
+#[derive(Debug, clap::Args)]
+pub(crate) struct Manifest {
+    /// The unified kernel image, corten.efi; sign it for Secure Boot first
+    image: PathBuf,
+    /// File with the private key
+    #[arg(long, default_value = "upgrade.key", value_name = "FILE")]
+    key: PathBuf,
+    /// Also write image and manifest as an OCI archive, to copy to a registry
+    #[arg(long, value_name = "FILE")]
+    oci: Option<PathBuf>,
+}
+
+/// Prints the patch with which machines trust the key.
+pub(crate) fn key(args: &UpgradeKey) -> anyhow::Result<()> {
+    if !args.key.exists() {
+        write_secret(&args.key, SigningKey::generate()?.as_bytes(), false)?;
+        eprintln!("wrote {}; whoever has it can choose the system that your machines run", args.key.display());
+    }
+    output::text(&format!("machine:\n  upgrade:\n    trustedKeys: [\"{}\"]\n", read_key(&args.key)?.public_base64()))
+}
+
+pub(crate) fn manifest(args: &Manifest) -> anyhow::Result<()> {
+    let (key, name) = (read_key(&args.key)?, args.image.display().to_string());
+    let image = std::fs::read(&args.image).with_context(|| name.clone())?;
+    let program = pe::Program::parse(&image).map_err(|error| anyhow!("{name} {error}"))?;
+    let os_release = String::from_utf8_lossy(program.section(".osrel").unwrap_or_default());
+    let release = Release::from_os_release(&os_release).with_context(|| name.clone())?;
+    let signed = key.sign(&release::Manifest { release, size: image.len() as u64, sha256: sha256(&image) })?;
+    write(Path::new(&format!("{name}{MANIFEST_SUFFIX}")), signed.as_bytes())?;
+    let Some(path) = &args.oci else { return Ok(()) };
+    let architecture = arch_of(program.machine()).with_context(|| format!("{name} is for an unknown processor"))?;
+    write(path, &oci_archive(&image, &signed, architecture)?)
+}
+
+fn read_key(path: &Path) -> anyhow::Result<SigningKey> {
+    SigningKey::from_pem(&documents::read(path)?).map_err(|error| anyhow!("{} {error}", path.display()))
+}
+
+fn write(path: &Path, bytes: &[u8]) -> anyhow::Result<()> {
+    std::fs::write(path, bytes).with_context(|| path.display().to_string())?;
+    output::text(&format!("{}\n", path.display()))
+}
+
+/// Translates the machine type of a PE file into OCI's name for the architecture.
+fn arch_of(machine: &[u8]) -> Option<&'static str> {
+    arch::ALL.iter().find(|arch| arch.efi.machine.to_le_bytes() == machine).map(|arch| arch.oci)
+}
+
+fn sha256(bytes: &[u8]) -> String {
+    format!("{:x}", Sha256::digest(bytes))
+}
+
+fn oci_archive(image: &[u8], signed: &str, architecture: &str) -> anyhow::Result<Vec<u8>> {
+    let media_type = |kind: &str| format!("application/vnd.oci.image.{kind}");
+    let descriptor = |kind: &str, blob: &[u8]| -> Value {
+        json!({"mediaType": media_type(kind), "digest": format!("sha256:{}", sha256(blob)), "size": blob.len()})
+    };
+    let layer = tar_of([("corten.efi".to_owned(), image)])?;
+    let of_layer = descriptor("layer.v1.tar", &layer);
+    let config = serde_json::to_vec(&json!({
+        "architecture": architecture,
+        "os": "linux",
+        "config": {"Labels": {OCI_LABEL: signed}},
+        "rootfs": {"type": "layers", "diff_ids": [of_layer["digest"]]},
+    }))?;
+    let manifest = serde_json::to_vec(&json!({
+        "schemaVersion": 2,
+        "mediaType": media_type("manifest.v1+json"),
+        "config": descriptor("config.v1+json", &config),
+        "layers": [of_layer],
+    }))?;
+    let index = json!({"schemaVersion": 2, "manifests": [descriptor("manifest.v1+json", &manifest)]}).to_string();
+    let files = [("oci-layout", r#"{"imageLayoutVersion":"1.0.0"}"#), ("index.json", index.as_str())];
+    let blobs = [&config, &manifest, &layer].map(|blob| (format!("blobs/sha256/{}", sha256(blob)), blob.as_slice()));
+    tar_of(files.map(|(name, text)| (name.to_owned(), text.as_bytes())).into_iter().chain(blobs))
+}
+
+fn tar_of<'a>(files: impl IntoIterator<Item = (String, &'a [u8])>) -> anyhow::Result<Vec<u8>> {
+    let mut builder = tar::Builder::new(Vec::new());
+    for (path, bytes) in files {
+        let mut header = tar::Header::new_ustar();
+        header.set_mode(0o644);
+        header.set_uid(0);
+        header.set_gid(0);
+        header.set_size(bytes.len() as u64);
+        builder.append_data(&mut header, path, bytes)?;
+    }
+    Ok(builder.into_inner()?)
+}

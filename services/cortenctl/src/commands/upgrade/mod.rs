@@ -1,0 +1,124 @@
+//! upgrade and rollback: leads machines, one at a time, through writing a slot, the drain and the trial boot.
+//!
+//! All state is on the machines and their Nodes, so an interrupted run is resumed by running it again.
+
+mod plan;
+mod step;
+
+use std::path::Path;
+use std::time::Duration;
+
+use anyhow::{Context as _, ensure};
+use apimachinery::duration;
+use machine_api::v1::upgrade_options::Source;
+use machine_api::v1::{UpgradeOptions, UpgradeStageRequest};
+use release::MANIFEST_SUFFIX;
+
+use crate::Global;
+use crate::machines::Machines;
+use plan::Outage;
+use step::Step;
+
+#[derive(Debug, clap::Args)]
+pub(crate) struct Upgrade {
+    /// The signed image: a file or an http(s) URL with its .manifest beside it, or oci://REFERENCE
+    #[arg(long)]
+    image: String,
+    /// Accept an image whose data the running system cannot read
+    #[arg(long)]
+    no_way_back: bool,
+    #[command(flatten)]
+    options: Options,
+}
+
+#[derive(Debug, clap::Args)]
+pub(crate) struct Options {
+    /// Take all machines in turn, and stop at the first that fails
+    #[arg(long)]
+    cluster: bool,
+    /// Check everything and show the order, without changing a machine
+    #[arg(long)]
+    dry_run: bool,
+    /// Time from boot in which the new system must become healthy
+    #[arg(long, default_value = "10m", value_parser = duration::parse, value_name = "DURATION")]
+    health_timeout: Duration,
+    /// Time for the eviction of a machine's pods
+    #[arg(long, default_value = "5m", value_parser = duration::parse, value_name = "DURATION")]
+    drain_timeout: Duration,
+    /// Neither cordon nor drain, which needs the Kubernetes API
+    #[arg(long)]
+    no_drain: bool,
+    /// Reboot a control-plane machine even if the store has no quorum without it
+    #[arg(long)]
+    allow_outage: bool,
+}
+
+/// An image as the machines get it.
+struct Image {
+    source: Source,
+    /// Empty if the machines fetch it themselves.
+    bytes: Vec<u8>,
+    no_way_back: bool,
+}
+
+impl Image {
+    fn open(name: &str, no_way_back: bool) -> anyhow::Result<Self> {
+        let (source, bytes) = match name.split_once("://") {
+            Some(("oci", reference)) => (Source::Reference(reference.to_owned()), Vec::new()),
+            Some(("http" | "https", _)) => (Source::Url(name.to_owned()), Vec::new()),
+            _ => {
+                let bytes = std::fs::read(name).with_context(|| name.to_owned())?;
+                let manifest = crate::documents::read(Path::new(&format!("{name}{MANIFEST_SUFFIX}")));
+                (Source::Manifest(manifest.context("sign the image with `cortenctl gen manifest`")?), bytes)
+            }
+        };
+        Ok(Self { source, bytes, no_way_back })
+    }
+
+    fn requests(&self, dry_run: bool) -> Vec<UpgradeStageRequest> {
+        let options = UpgradeOptions { source: Some(self.source.clone()), no_way_back: self.no_way_back, dry_run };
+        let chunks = self.bytes.chunks(machine_api::CHUNK).take_while(|_| !dry_run);
+        let rest = chunks.map(|chunk| UpgradeStageRequest { options: None, image: chunk.to_vec() });
+        std::iter::once(UpgradeStageRequest { options: Some(options), image: Vec::new() }).chain(rest).collect()
+    }
+}
+
+pub(crate) async fn upgrade(args: &Upgrade, global: &Global) -> anyhow::Result<()> {
+    run(Some(&Image::open(&args.image, args.no_way_back)?), &args.options, global).await
+}
+
+pub(crate) async fn rollback(options: &Options, global: &Global) -> anyhow::Result<()> {
+    // A rollback swaps the slots, so running it again would undo it on the machines that it has reached.
+    ensure!(!options.cluster, "to take a whole cluster back, upgrade it to the earlier image");
+    run(None, options, global).await
+}
+
+/// Without an image, each machine returns to its previous system.
+async fn run(image: Option<&Image>, options: &Options, global: &Global) -> anyhow::Result<()> {
+    ensure!(!options.cluster || global.nodes.is_empty(), "--cluster takes all machines; leave out -n");
+    let seconds = options.health_timeout.as_secs();
+    ensure!(machine_api::TRIAL_SECONDS.contains(&seconds), "--health-timeout must be from 10s to 12h");
+    let machines = Machines::find(global).await?;
+    let machines =
+        if options.cluster { machines.require_complete().map(|()| machines) } else { machines.require_explicit() }?;
+    let outage = match (options.allow_outage, options.cluster) {
+        (true, _) => Outage::Accepted,
+        (false, true) => Outage::Refused,
+        (false, false) => Outage::OfOnlyMember,
+    };
+    // Every machine is checked before the first one is changed.
+    let mut steps = Vec::new();
+    for (address, credentials) in machines.targets() {
+        let step = Step { address, credentials, image, options, outage, global };
+        let plan = step.check().await.with_context(|| step.address.clone())?;
+        steps.push((step, plan));
+    }
+    steps.sort_by_key(|(_, plan)| plan::rank(&plan.status));
+    for (_, plan) in &steps {
+        plan.print();
+    }
+    for (step, plan) in steps.iter().filter(|_| !options.dry_run) {
+        step.perform(plan).await.with_context(|| plan.status.hostname.clone())?;
+    }
+    Ok(())
+}

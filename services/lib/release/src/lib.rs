@@ -1,0 +1,129 @@
+//! The identity of a system image, and the signed manifest with which its owner allows machines to upgrade to it.
+//!
+//! Owns the fields of os-release, the manifest's format and the rules for data formats. Must never do I/O. Start
+//! reading at [`Release`] and [`Manifest`].
+
+mod manifest;
+
+use serde::{Deserialize, Serialize};
+
+pub use manifest::{MANIFEST_SUFFIX, MAX_MANIFEST_BYTES, Manifest, OCI_LABEL, PublicKey, SigningKey};
+
+/// The format of all that this system keeps on STATE and DATA. Raise it with any change to what is stored.
+const DATA_FORMAT: u32 = 1;
+/// The oldest format whose systems can still read what this one writes. Raising it ends rollbacks to earlier ones.
+const OLDEST_READER: u32 = 1;
+
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub enum Error {
+    #[error("its os-release has no valid {0}: it is not an image of Corten that can be upgraded to")]
+    Field(&'static str),
+    #[error("is not an Ed25519 private key in PKCS#8 PEM; `cortenctl gen upgrade-key` makes one")]
+    Key,
+    #[error("the random source failed")]
+    Random,
+    #[error(
+        "the machine trusts no key for upgrades: run `cortenctl gen upgrade-key > trust.yaml`, \
+         `cortenctl patch -p @trust.yaml` and `cortenctl gen manifest IMAGE`"
+    )]
+    NoKeys,
+    #[error("the manifest has no valid signature by a key in machine.upgrade.trustedKeys")]
+    Signature,
+    #[error("the manifest is malformed: {0}")]
+    Malformed(String),
+    #[error("the image is for the board {image}, but the machine runs {machine}")]
+    Board { image: String, machine: String },
+    #[error("version {0} cannot read this machine's data; to run it, install it anew and restore a snapshot")]
+    Unreadable(String),
+    #[error(
+        "there is no way back: the running system cannot read the data that version {0} writes, not even after a \
+         failed trial; take a snapshot, then pass --no-way-back"
+    )]
+    NoWayBack(String),
+}
+
+/// A build of the operating system.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub struct Release {
+    pub version: String,
+    /// The board's name, which also fixes the processor architecture.
+    pub board: String,
+    pub data_format: u32,
+    /// The oldest data format to whose systems this one can be rolled back.
+    pub oldest_reader: u32,
+}
+
+impl Release {
+    /// Describes the system that is built from this source.
+    pub fn of_source(board: &str) -> Self {
+        let version = env!("CARGO_PKG_VERSION").to_owned();
+        Self { version, board: board.to_owned(), data_format: DATA_FORMAT, oldest_reader: OLDEST_READER }
+    }
+
+    /// Renders the text of os-release(5).
+    pub fn to_os_release(&self) -> String {
+        let Self { version, board, data_format, oldest_reader } = self;
+        format!(
+            "NAME=\"Corten\"\nID=corten\nVERSION_ID={version}\nIMAGE_VERSION={version}\n\
+             PRETTY_NAME=\"Corten {version}\"\nCORTEN_BOARD={board}\nCORTEN_DATA_FORMAT={data_format}\n\
+             CORTEN_OLDEST_READER={oldest_reader}\n"
+        )
+    }
+
+    pub fn from_os_release(text: &str) -> Result<Self, Error> {
+        let field = |name: &'static str| {
+            text.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix('=')).ok_or(Error::Field(name))
+        };
+        let number = |name| field(name)?.parse().map_err(|_| Error::Field(name));
+        Ok(Self {
+            version: field("IMAGE_VERSION")?.to_owned(),
+            board: field("CORTEN_BOARD")?.to_owned(),
+            data_format: number("CORTEN_DATA_FORMAT")?,
+            oldest_reader: number("CORTEN_OLDEST_READER")?,
+        })
+    }
+
+    /// Checks that `next` may follow this system on a machine, whether it is newer or older.
+    pub fn admits(&self, next: &Release, needs_way_back: bool) -> Result<(), Error> {
+        if next.board != self.board {
+            Err(Error::Board { image: next.board.clone(), machine: self.board.clone() })
+        } else if next.data_format < self.oldest_reader {
+            Err(Error::Unreadable(next.version.clone()))
+        } else if needs_way_back && self.data_format < next.oldest_reader {
+            Err(Error::NoWayBack(next.version.clone()))
+        } else {
+            Ok(())
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn os_release_round_trips() {
+        let release = Release::of_source("metal-arm64");
+        assert_eq!(Release::from_os_release(&release.to_os_release()), Ok(release));
+        assert_eq!(Release::from_os_release("IMAGE_VERSION=13\n"), Err(Error::Field("CORTEN_BOARD")));
+    }
+
+    #[test]
+    fn data_must_stay_readable_in_both_directions() {
+        let release =
+            |board, data_format, oldest_reader| Release { data_format, oldest_reader, ..Release::of_source(board) };
+        for (next, needs_way_back, want) in [
+            (release("b", 3, 2), true, "Ok"),
+            (release("b", 4, 3), true, "Ok"),
+            (release("b", 2, 1), true, "Ok"),
+            (release("b", 4, 4), true, "NoWayBack"),
+            (release("b", 4, 4), false, "Ok"),
+            (release("b", 1, 1), false, "Unreadable"),
+            (release("other", 3, 2), false, "Board"),
+        ] {
+            let got = format!("{:?}", release("b", 3, 2).admits(&next, needs_way_back));
+            assert!(got.contains(want), "{next:?}: {got}");
+        }
+    }
+}

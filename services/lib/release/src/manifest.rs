@@ -1,0 +1,100 @@
+//! A manifest is two lines: JSON, and the base64 of its Ed25519 signature. Nothing is parsed before it is verified.
+
+use aws_lc_rs::signature::{ED25519, Ed25519KeyPair, KeyPair as _, UnparsedPublicKey};
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
+use serde::{Deserialize, Serialize};
+
+use crate::{Error, Release};
+
+/// The ending that turns the path or URL of an image into that of its manifest.
+pub const MANIFEST_SUFFIX: &str = ".manifest";
+pub const MAX_MANIFEST_BYTES: usize = 16 * 1024;
+/// The label that holds the manifest in an OCI image, whose last layer has the system image as its only file.
+pub const OCI_LABEL: &str = "corten.manifest";
+
+/// Precedes the signed text, so that a signature made for another purpose is of no use here.
+const CONTEXT: &str = "corten upgrade manifest v1\n";
+
+pub type PublicKey = [u8; 32];
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Manifest {
+    #[serde(flatten)]
+    pub release: Release,
+    /// Size of the unified kernel image in bytes.
+    pub size: u64,
+    /// Its SHA-256, in lower-case hexadecimal.
+    pub sha256: String,
+}
+
+impl Manifest {
+    pub fn verify(text: &str, trusted: &[PublicKey]) -> Result<Self, Error> {
+        if trusted.is_empty() {
+            return Err(Error::NoKeys);
+        }
+        let (json, signature) = text.split_once('\n').ok_or(Error::Signature)?;
+        let signature = STANDARD.decode(signature.trim()).map_err(|_| Error::Signature)?;
+        let signed = format!("{CONTEXT}{json}");
+        if !trusted
+            .iter()
+            .any(|key| UnparsedPublicKey::new(&ED25519, key).verify(signed.as_bytes(), &signature).is_ok())
+        {
+            return Err(Error::Signature);
+        }
+        serde_json::from_str(json).map_err(|error| Error::Malformed(error.to_string()))
+    }
+}
+
+pub struct SigningKey(Ed25519KeyPair);
+
+impl SigningKey {
+    /// Returns a new key as PEM.
+    pub fn generate() -> Result<String, Error> {
+        let document = Ed25519KeyPair::generate().and_then(|key| key.to_pkcs8v1()).map_err(|_| Error::Random)?;
+        Ok(pem::encode(&pem::Pem::new("PRIVATE KEY", document.as_ref())))
+    }
+
+    pub fn from_pem(text: &str) -> Result<Self, Error> {
+        let block = pem::parse(text).map_err(|_| Error::Key)?;
+        Ed25519KeyPair::from_pkcs8(block.contents()).map(Self).map_err(|_| Error::Key)
+    }
+
+    /// Returns the public key as `machine.upgrade.trustedKeys` takes it.
+    pub fn public_base64(&self) -> String {
+        STANDARD.encode(self.0.public_key())
+    }
+
+    pub fn sign(&self, manifest: &Manifest) -> Result<String, Error> {
+        let json = serde_json::to_string(manifest).map_err(|error| Error::Malformed(error.to_string()))?;
+        let signature = self.0.sign(format!("{CONTEXT}{json}").as_bytes());
+        Ok(format!("{json}\n{}\n", STANDARD.encode(signature)))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn key() -> (SigningKey, PublicKey) {
+        let key = SigningKey::from_pem(&SigningKey::generate().unwrap()).unwrap();
+        let public = STANDARD.decode(key.public_base64()).unwrap().try_into().unwrap();
+        (key, public)
+    }
+
+    #[test]
+    fn only_an_unchanged_manifest_by_a_trusted_key_verifies() {
+        let ((key, public), (_, other)) = (key(), key());
+        let manifest = Manifest { release: Release::of_source("board"), size: 7, sha256: "ab".repeat(32) };
+        let text = key.sign(&manifest).unwrap();
+        assert_eq!(Manifest::verify(&text, &[other, public]), Ok(manifest));
+        assert_eq!(Manifest::verify(&text, &[other]), Err(Error::Signature));
+        assert_eq!(Manifest::verify(&text, &[]), Err(Error::NoKeys));
+        for at in 0..text.trim_end().len() {
+            let mut changed = text.clone().into_bytes();
+            changed[at] ^= 1;
+            assert_eq!(Manifest::verify(str::from_utf8(&changed).unwrap(), &[public]), Err(Error::Signature), "{at}");
+            assert_eq!(Manifest::verify(&text[..at], &[public]), Err(Error::Signature), "{at}");
+        }
+    }
+}

@@ -1,0 +1,282 @@
+//! The two slots on the ESP.
+//!
+//! One slot is good: its file has no boot counter. The other, the spare, has a counter with no tries left, so the
+//! loader starts it only if a one-shot variable names it. That holds for any two versions, and even if the loader
+//! cannot rename the file.
+//!
+//! FAT has no journal, so a power cut may lose a file that is being renamed, or leave it under both names with shared
+//! clusters. Therefore a slot's file is renamed or removed only while the other slot is good, and even a temporary
+//! file belongs to a slot.
+
+use std::fs::{self, File};
+use std::io::{self, Read as _};
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::Duration;
+
+use disk_layout::{ESP, MIB, Partition, variables};
+use linux::mount::MsFlags;
+use serde::{Deserialize, Serialize};
+use sha2::{Digest as _, Sha256};
+
+use super::efi::Variables;
+use super::esp::Mounted;
+use super::inventory::{self, Contents};
+use super::{Error, exclusively};
+use crate::files;
+use crate::machine::{Machine, Paths};
+
+const DIRECTORY: &str = "EFI/Linux";
+/// Endings of the names of a slot's files.
+const GOOD: &str = ".efi";
+const SPARE: &str = "+0.efi";
+const UNVERIFIED: &str = ".new";
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub(crate) enum Slot {
+    A,
+    B,
+}
+
+impl Slot {
+    pub(crate) fn other(self) -> Slot {
+        if self == Slot::A { Slot::B } else { Slot::A }
+    }
+
+    pub(crate) fn name(self) -> &'static str {
+        if self == Slot::A { "a" } else { "b" }
+    }
+
+    fn file(self, ending: &str) -> String {
+        format!("corten-{}{ending}", self.name())
+    }
+
+    /// Finds the slot that a file belongs to, from its name or its path in UEFI's notation.
+    fn of(path: &str) -> Option<Slot> {
+        let name = path.rsplit(['\\', '/']).next()?.to_lowercase();
+        [Slot::A, Slot::B].into_iter().find(|slot| [".", "+"].iter().any(|next| name.starts_with(&slot.file(next))))
+    }
+
+    /// Selects the slot's image among the files, preferably the good one.
+    fn image(self, files: &[String]) -> Option<&String> {
+        let images = files.iter().filter(|name| Slot::of(name) == Some(self) && name.ends_with(GOOD));
+        images.min_by_key(|name| name.len())
+    }
+}
+
+/// Returns the slot that is running; `None` after a boot from the network or without UEFI.
+pub(crate) fn running(machine: &Machine) -> Option<Slot> {
+    named_by(machine, variables::STARTED)
+}
+
+/// Returns the slot that the loader chose in this boot and the firmware then refused to start.
+pub(crate) fn refused(machine: &Machine) -> Option<Slot> {
+    named_by(machine, variables::COUNTED).filter(|counted| Some(*counted) != running(machine))
+}
+
+fn named_by(machine: &Machine, variable: &str) -> Option<Slot> {
+    Slot::of(&machine.owns_kernel.then(|| Variables::open(&machine.paths))?.ok()??.text(variable)?)
+}
+
+/// Returns the spare slot, or the reason why this machine has none.
+pub(crate) async fn spare(machine: &Arc<Machine>) -> Result<Slot, Error> {
+    exclusively(machine, |machine| Ok(Esp::find(machine)?.running.other())).await
+}
+
+/// Makes the running slot the good one, and cancels any trial.
+pub(crate) async fn keep_running(machine: &Arc<Machine>) -> Result<(), Error> {
+    exclusively(machine, |machine| Esp::find(machine)?.keep_running()).await
+}
+
+/// Fills the spare slot with what `source` writes, which must have this size and SHA-256. If there is room, the slot
+/// keeps its old image until the new one has arrived intact; `replacing` is called before the old one goes.
+pub(crate) async fn write_spare(
+    machine: &Arc<Machine>,
+    size: u64,
+    sha256: String,
+    source: impl FnOnce(&mut File) -> io::Result<()> + Send + 'static,
+    replacing: impl Fn(&Machine) -> Result<(), files::FileError> + Send + 'static,
+) -> Result<(), Error> {
+    exclusively(machine, move |machine| {
+        let esp = Esp::find(machine)?;
+        esp.keep_running()?;
+        let (spare, mut folder) = (esp.running.other(), esp.mount()?);
+        let (name, path) = (spare.file(UNVERIFIED), folder.path(&spare.file(UNVERIFIED)));
+        let remove_old = |folder: &Folder| {
+            replacing(machine)?;
+            let old = folder.files()?.into_iter().filter(|file| Slot::of(file) == Some(spare) && *file != name);
+            old.into_iter().try_for_each(|file| files::remove(&folder.path(&file)).map_err(Error::from))
+        };
+        let is_intact = || hash(&path).map(|found| found == (size, sha256.clone())).map_err(Error::at(&path));
+        files::remove(&path)?;
+        if folder.free_bytes()? < size + MIB {
+            remove_old(&folder)?;
+        }
+        // A new file has no read-only attribute, with which the loader could not count its boots.
+        let mut file = File::create(&path).map_err(Error::at(&path))?;
+        let written = source(&mut file).and_then(|()| file.sync_all()).map_err(Error::Transfer);
+        drop(file);
+        if !written.and_then(|()| is_intact())? {
+            files::remove(&path)?;
+            return Err(Error::Image("does not have the size and SHA-256 that its manifest names"));
+        }
+        remove_old(&folder)?;
+        // Unmounting drops the cached pages, so the second comparison reads the disk.
+        drop(folder);
+        folder = esp.mount()?;
+        if !is_intact()? {
+            return Err(Error::ReadBack("the spare slot"));
+        }
+        folder.rename(&name, &spare.file(SPARE))
+    })
+    .await
+}
+
+/// Makes the next boot, and only that, a trial of the spare slot.
+pub(crate) async fn arm(machine: &Arc<Machine>, length: Duration) -> Result<(), Error> {
+    exclusively(machine, move |machine| {
+        let esp = Esp::find(machine)?;
+        esp.keep_running()?;
+        let spare = esp.running.other();
+        spare.image(&esp.mount()?.files()?).ok_or(Error::Slots("its spare slot is empty"))?;
+        esp.variables.set_text(variables::TRIAL, Some(&length.as_secs().to_string()))?;
+        // The loader's name for an entry leaves out the counter.
+        esp.variables.set_text(variables::ONE_SHOT, Some(&spare.file(GOOD)))
+    })
+    .await
+}
+
+/// Lists the renames after which `running` is the only good slot, in an order that always leaves one that is.
+fn renames(files: &[String], running: Slot) -> Option<[Option<(String, String)>; 2]> {
+    let (image, good, other) = (running.image(files)?, running.file(GOOD), running.other().file(GOOD));
+    let demotion = files.contains(&other).then(|| (other, running.other().file(SPARE)));
+    Some([(*image != good).then(|| (image.clone(), good)), demotion])
+}
+
+/// Returns the size and the SHA-256 of a file.
+fn hash(path: &Path) -> io::Result<(u64, String)> {
+    let (mut file, mut hasher, mut buffer, mut size) = (File::open(path)?, Sha256::new(), vec![0; 1 << 16], 0);
+    loop {
+        match file.read(&mut buffer)? {
+            0 => return Ok((size, format!("{:x}", hasher.finalize()))),
+            count => {
+                hasher.update(&buffer[..count]);
+                size += count as u64;
+            }
+        }
+    }
+}
+
+/// The ESP from which the machine runs.
+struct Esp<'a> {
+    paths: &'a Paths,
+    variables: Variables,
+    running: Slot,
+    device: PathBuf,
+    partition: Partition,
+    sector_size: u64,
+}
+
+impl<'a> Esp<'a> {
+    fn find(machine: &'a Machine) -> Result<Self, Error> {
+        let paths = &machine.paths;
+        let no_slot = || Error::Slots("it did not boot from a slot of an installed disk through UEFI");
+        let running = running(machine).ok_or_else(no_slot)?;
+        let variables = Variables::open(paths)?.ok_or_else(no_slot)?;
+        let disks = inventory::scan(paths)?;
+        let disk = disks.iter().find(|disk| disk.has_data()).ok_or_else(no_slot)?;
+        // No disk is the boot medium in the first boot of a flashed one, whose GUIDs have changed since.
+        if !disk.is_boot_medium && disks.iter().any(|other| other.is_boot_medium) {
+            return Err(Error::Slots("it booted from another medium than its data disk; remove that and reboot"));
+        }
+        let Contents::Corten(table) = &disk.contents else { return Err(no_slot()) };
+        let partition = table.find(ESP).filter(|_| table.is_formatted(ESP)).ok_or_else(no_slot)?.clone();
+        let device = paths.at(disk.block.partition(partition.number).ok_or_else(no_slot)?);
+        Ok(Self { paths, variables, running, device, partition, sector_size: table.sector_size })
+    }
+
+    fn mount(&self) -> Result<Folder, Error> {
+        Mounted::new(self.paths, &self.device, "vfat", MsFlags::MS_NOATIME).map(Folder)
+    }
+
+    fn keep_running(&self) -> Result<(), Error> {
+        let folder = self.mount()?;
+        let renames = renames(&folder.files()?, self.running);
+        let [promotion, demotion] = renames.ok_or(Error::Slots("the image that it runs is no longer on its disk"))?;
+        self.variables.set_text(variables::ONE_SHOT, None)?;
+        promotion.map_or(Ok(()), |(from, to)| folder.rename(&from, &to))?;
+        let good = format!("{DIRECTORY}/{}", self.running.file(GOOD));
+        self.variables.boot_second(&self.partition, self.sector_size, &good)?;
+        demotion.map_or(Ok(()), |(from, to)| folder.rename(&from, &to))?;
+        self.variables.set_text(variables::TRIAL, None)
+    }
+}
+
+/// The directory of the slots, on a mounted ESP.
+struct Folder(Mounted);
+
+impl Folder {
+    fn path(&self, name: &str) -> PathBuf {
+        self.0.0.join(DIRECTORY).join(name)
+    }
+
+    fn files(&self) -> Result<Vec<String>, Error> {
+        let path = self.path("");
+        let name = |entry: io::Result<fs::DirEntry>| Ok(entry?.file_name().to_string_lossy().to_lowercase());
+        fs::read_dir(&path).and_then(|entries| entries.map(name).collect()).map_err(Error::at(&path))
+    }
+
+    fn free_bytes(&self) -> Result<u64, Error> {
+        let stat = nix::sys::statvfs::statvfs(&self.0.0).map_err(|errno| Error::at(&self.0.0)(errno.into()))?;
+        Ok(stat.blocks_available() * stat.fragment_size())
+    }
+
+    fn rename(&self, from: &str, to: &str) -> Result<(), Error> {
+        let to = self.path(to);
+        let sync = |path: &Path| File::open(path)?.sync_all();
+        // The file comes first: until it is synced, its new directory entry says that it is empty.
+        let renamed = fs::rename(self.path(from), &to).and_then(|()| sync(&to)).and_then(|()| sync(&self.path("")));
+        renamed.map_err(Error::at(&to))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn files_belong_to_slots() {
+        for (path, want) in [
+            (r"\EFI\Linux\corten-b+0-1.efi", Some(Slot::B)),
+            (r"\EFI\LINUX/CORTEN-A.EFI", Some(Slot::A)),
+            ("corten-a.new", Some(Slot::A)),
+            ("corten-backup.efi", None),
+            ("corten.efi", None),
+        ] {
+            assert_eq!(Slot::of(path), want, "{path}");
+        }
+        assert_eq!(format!("{DIRECTORY}/{}", Slot::A.file(GOOD)), disk_layout::esp::SLOT_A);
+        assert_eq!(format!("{DIRECTORY}/{}", Slot::B.file(GOOD)), disk_layout::esp::SLOT_B);
+    }
+
+    #[test]
+    fn only_the_running_slot_becomes_good() {
+        for (files, running, want) in [
+            ("a.efi", Slot::A, Some("")),
+            ("a.efi b+0-1.efi", Slot::A, Some("")),
+            ("a.efi b+0-1.efi", Slot::B, Some("b+0-1.efi>b.efi a.efi>a+0.efi")),
+            // Power cuts between the two renames, and within the first.
+            ("a.efi b.efi", Slot::B, Some("a.efi>a+0.efi")),
+            ("a.efi b.efi", Slot::A, Some("b.efi>b+0.efi")),
+            ("a.efi b+0-1.efi b.efi", Slot::B, Some("a.efi>a+0.efi")),
+            ("a.efi b.new", Slot::B, None),
+        ] {
+            let files: Vec<String> = files.split(' ').map(|name| format!("corten-{name}")).collect();
+            let got = renames(&files, running).map(|steps| {
+                let steps: Vec<String> = steps.iter().flatten().map(|(from, to)| format!("{from}>{to}")).collect();
+                steps.join(" ").replace("corten-", "")
+            });
+            assert_eq!(got.as_deref(), want, "{files:?}");
+        }
+    }
+}

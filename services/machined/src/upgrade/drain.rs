@@ -1,0 +1,130 @@
+//! Cordons and drains a Node before its machine reboots. A control plane does it, because no Node may change its own
+//! cordon or evict through the API.
+
+use std::time::Duration;
+
+use client::resource::{NODES, PODS};
+use client::{Client, ListParams, Patch};
+use daemon::backoff::Backoff;
+use serde_json::{Value, json};
+use tokio::time::Instant;
+
+/// Marks a cordon that an upgrade has made, and so may lift. A Node cannot give itself a label with this prefix.
+const LABEL: &str = "node-restriction.kubernetes.io/cordoned-for-upgrade";
+
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum Error {
+    #[error("the API server: {}", daemon::chain(.0))]
+    Api(#[from] client::Error),
+    #[error("the drain timed out: {0}")]
+    Timeout(String),
+}
+
+/// Returns a sentence about what was done.
+pub(crate) async fn drain(api: &Client, name: &str, timeout: Duration) -> Result<String, Error> {
+    let deadline = Instant::now() + timeout;
+    let nodes = api.list(NODES, None, &ListParams::default()).await?.items;
+    let (own, others): (Vec<&Value>, Vec<&Value>) = nodes.iter().partition(|node| node["metadata"]["name"] == name);
+    if !others.into_iter().any(takes_pods) {
+        return Ok("not drained, because no other node can take its pods".to_owned());
+    }
+    if !own.into_iter().any(is_cordoned) {
+        cordon(api, name, Some(true)).await?;
+    }
+    // Only these are awaited: a pod that tolerates the cordon may be replaced on the same node.
+    let mut pods = pods_on(api, name).await?;
+    pods.retain(must_leave);
+    let uids: Vec<Value> = pods.into_iter().map(|mut pod| pod["metadata"]["uid"].take()).collect();
+    let mut backoff = Backoff::new(Duration::from_millis(250), Duration::from_secs(3));
+    loop {
+        let obstacles = evict(api, name, &uids).await.unwrap_or_else(|error| vec![daemon::chain(&error)]);
+        if obstacles.is_empty() {
+            return Ok(format!("cordoned and drained (evicted pods: {})", uids.len()));
+        }
+        if Instant::now() >= deadline {
+            return Err(Error::Timeout(obstacles.join("; ")));
+        }
+        tokio::time::sleep(backoff.next_delay()).await;
+    }
+}
+
+/// Lifts the cordon if an upgrade has made it, and returns true if so.
+pub(crate) async fn uncordon(api: &Client, name: &str) -> Result<bool, Error> {
+    let is_ours = api.get(NODES, None, name).await?["metadata"]["labels"].get(LABEL).is_some();
+    if is_ours {
+        cordon(api, name, None).await?;
+    }
+    Ok(is_ours)
+}
+
+/// Sets the cordon and its label or, with `None`, removes both.
+async fn cordon(api: &Client, name: &str, value: Option<bool>) -> Result<(), client::Error> {
+    let labels = json!({LABEL: value.map(|value| value.to_string())});
+    let patch = Patch::Merge(json!({"metadata": {"labels": labels}, "spec": {"unschedulable": value}}));
+    api.patch(NODES, None, name, None, &patch).await.map(drop)
+}
+
+async fn pods_on(api: &Client, node: &str) -> Result<Vec<Value>, client::Error> {
+    let params = ListParams { field_selector: format!("spec.nodeName={node}"), ..ListParams::default() };
+    Ok(api.list(PODS, None, &params).await?.items)
+}
+
+/// Asks for the eviction of those of the pods that still exist, and returns a phrase about each.
+async fn evict(api: &Client, node: &str, uids: &[Value]) -> Result<Vec<String>, client::Error> {
+    let mut obstacles = Vec::new();
+    for pod in pods_on(api, node).await?.iter().filter(|pod| uids.contains(&pod["metadata"]["uid"])) {
+        let metadata = &pod["metadata"];
+        let [namespace, name] = ["namespace", "name"].map(|field| metadata[field].as_str().unwrap_or_default());
+        let eviction = json!({
+            "apiVersion": "policy/v1",
+            "kind": "Eviction",
+            "metadata": {"namespace": namespace, "name": name},
+            "deleteOptions": {"preconditions": {"uid": metadata["uid"]}},
+        });
+        let mut state = "is terminating".to_owned();
+        if metadata["deletionTimestamp"].is_null()
+            && let Err(refusal) = api.create_sub(PODS, Some(namespace), name, "eviction", &eviction).await
+        {
+            state = format!("stays: {refusal}");
+        }
+        obstacles.push(format!("pod {namespace}/{name} {state}"));
+    }
+    Ok(obstacles)
+}
+
+fn is_cordoned(node: &Value) -> bool {
+    node["spec"]["unschedulable"] == true
+}
+
+fn takes_pods(node: &Value) -> bool {
+    let mut conditions = node["status"]["conditions"].as_array().into_iter().flatten();
+    !is_cordoned(node) && conditions.any(|condition| condition["type"] == "Ready" && condition["status"] == "True")
+}
+
+/// Selects the pods that something will recreate elsewhere. The others start again after the reboot.
+fn must_leave(pod: &Value) -> bool {
+    let mut owners = pod["metadata"]["ownerReferences"].as_array().into_iter().flatten();
+    // A mirror pod's controller is its Node.
+    let moves = |owner: &Value| owner["controller"] == true && owner["kind"] != "DaemonSet" && owner["kind"] != "Node";
+    owners.any(moves) && !matches!(pod["status"]["phase"].as_str(), Some("Succeeded" | "Failed"))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_pods_that_are_recreated_elsewhere_leave() {
+        for (kind, is_controller, phase, want) in [
+            ("ReplicaSet", true, "Running", true),
+            ("Job", true, "Succeeded", false),
+            ("DaemonSet", true, "Running", false),
+            ("Node", true, "Running", false),
+            ("ConfigMap", false, "Running", false),
+        ] {
+            let owners = json!([{"kind": kind, "controller": is_controller}]);
+            let pod = json!({"metadata": {"ownerReferences": owners}, "status": {"phase": phase}});
+            assert_eq!(must_leave(&pod), want, "{kind}");
+        }
+    }
+}

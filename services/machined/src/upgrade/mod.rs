@@ -1,0 +1,144 @@
+//! Upgrades and rollbacks up to the reboot, and the report of their outcome. Module `trial` has the boot between.
+//!
+//! [`source`] fetches an image, [`slots`] stores it, and [`record`] remembers it across boots.
+
+pub(crate) mod drain;
+pub(crate) mod record;
+pub(crate) mod source;
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use machine_api::v1::UpgradeState;
+use release::{Manifest, Release};
+use tokio::sync::{Mutex, MutexGuard};
+
+use crate::disks::slots::{self, Slot};
+use crate::disks::{self, MAX_IMAGE_BYTES};
+use crate::files::FileError;
+use crate::machine::{Machine, Trial};
+use record::{Attempt, Image, Outcome, Record};
+use source::Download;
+
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum Error {
+    #[error("another upgrade is in progress")]
+    Busy,
+    #[error("the running system is still on trial: wait for the outcome, or reboot to return to the previous one")]
+    OnTrial,
+    #[error("the image has {0} bytes, more than a slot holds")]
+    TooLarge(u64),
+    #[error("the spare slot no longer holds this image: run the upgrade again")]
+    NotStaged,
+    #[error("there is nothing to roll back to: the spare slot holds no system that has run on this machine")]
+    NoPrevious,
+    #[error(transparent)]
+    Release(#[from] release::Error),
+    #[error(transparent)]
+    Disks(#[from] disks::Error),
+    #[error(transparent)]
+    File(#[from] FileError),
+}
+
+impl From<Error> for tonic::Status {
+    fn from(error: Error) -> Self {
+        match error {
+            Error::Disks(error) => error.into(),
+            Error::File(error) => Self::internal(error.to_string()),
+            _ => Self::failed_precondition(error.to_string()),
+        }
+    }
+}
+
+/// Describes the running system.
+pub(crate) fn release(machine: &Machine) -> Result<Release, Error> {
+    let path = machine.paths.at("/etc/os-release");
+    Ok(Release::from_os_release(&std::fs::read_to_string(&path).map_err(|e| FileError::new(&path, e))?)?)
+}
+
+/// Returns the state of the last upgrade or rollback, with a sentence about it.
+pub(crate) fn state(machine: &Machine) -> (UpgradeState, String) {
+    let is_on_trial = *machine.trial.borrow() != Trial::None;
+    record::state(Record::load(machine).attempt.as_ref(), &boot_id(machine), is_on_trial)
+}
+
+pub(crate) fn boot_id(machine: &Machine) -> String {
+    std::fs::read_to_string(machine.paths.at("/proc/sys/kernel/random/boot_id")).unwrap_or_default().trim().to_owned()
+}
+
+/// The exclusive right to change the spare slot.
+pub(crate) struct Upgrade<'a> {
+    machine: &'a Arc<Machine>,
+    spare: Slot,
+    release: Release,
+    _busy: MutexGuard<'static, ()>,
+}
+
+impl<'a> Upgrade<'a> {
+    pub(crate) async fn begin(machine: &'a Arc<Machine>) -> Result<Self, Error> {
+        static BUSY: Mutex<()> = Mutex::const_new(());
+        let _busy = BUSY.try_lock().map_err(|_| Error::Busy)?;
+        if state(machine).0 == UpgradeState::Trial {
+            return Err(Error::OnTrial);
+        }
+        Ok(Self { machine, spare: slots::spare(machine).await?, release: release(machine)?, _busy })
+    }
+
+    /// Checks that the machine may run this image. Returns true if it does so already.
+    pub(crate) fn check(&self, manifest: &Manifest, needs_way_back: bool) -> Result<bool, Error> {
+        if manifest.size > MAX_IMAGE_BYTES {
+            return Err(Error::TooLarge(manifest.size));
+        }
+        let record = Record::load(self.machine);
+        if record.slots.get(&self.spare.other()).is_some_and(|image| image.sha256 == manifest.sha256) {
+            return Ok(true);
+        }
+        Ok(self.release.admits(&manifest.release, needs_way_back).map(|()| false)?)
+    }
+
+    /// Writes the image to the spare slot, from which it does not start until [`Upgrade::arm`].
+    pub(crate) async fn stage(&self, manifest: Manifest, download: Download) -> Result<(), Error> {
+        let (Manifest { release, size, sha256 }, spare) = (manifest, self.spare);
+        self.machine.console_info(&format!("upgrade: writing version {} to slot {}", release.version, spare.name()));
+        let forget = move |machine: &Machine| {
+            Record::update(machine, |record| {
+                record.slots.remove(&spare);
+                record.attempt = None;
+            })
+        };
+        let source = move |file: &mut std::fs::File| download.copy_to(file, size);
+        slots::write_spare(self.machine, size, sha256.clone(), source, forget).await?;
+        let image = Image { release, sha256, has_run: false };
+        Ok(Record::update(self.machine, |record| drop(record.slots.insert(spare, image)))?)
+    }
+
+    /// Returns the image in the spare slot if it has this SHA-256 or, without one, if it is the previous system.
+    pub(crate) fn staged(&self, sha256: Option<&str>) -> Result<Image, Error> {
+        let image = Record::load(self.machine).slots.remove(&self.spare);
+        let image = match sha256 {
+            Some(sha256) => image.filter(|image| image.sha256 == sha256).ok_or(Error::NotStaged)?,
+            None => image.filter(|image| image.has_run).ok_or(Error::NoPrevious)?,
+        };
+        self.release.admits(&image.release, false)?;
+        Ok(image)
+    }
+
+    /// Makes the next boot a trial of the spare slot. `excused` names the health checks that are failing already.
+    pub(crate) async fn arm(&self, image: &Image, length: Duration, excused: Vec<String>) -> Result<(), Error> {
+        let (slot, version) = (self.spare, image.release.version.clone());
+        self.machine.console_info(&format!("upgrade: the next boot tries version {version} in slot {}", slot.name()));
+        let boot_id = boot_id(self.machine);
+        let attempt = Attempt { slot, version, boot_id, excused, reason: String::new(), outcome: Outcome::Open };
+        // Recorded first, so that no trial goes without its record.
+        Record::update(self.machine, |record| {
+            let installed = Image { release: self.release.clone(), sha256: String::new(), has_run: true };
+            record.slots.entry(slot.other()).or_insert(installed).has_run = true;
+            record.attempt = Some(attempt);
+        })?;
+        let armed = slots::arm(self.machine, length).await;
+        if armed.is_err() {
+            Record::update(self.machine, |record| record.attempt = None)?;
+        }
+        Ok(armed?)
+    }
+}

@@ -1,0 +1,138 @@
+//! The machine's memory of its slots and of its last upgrade, on STATE.
+//!
+//! An older system reads what a newer one has written, so fields may only be added. No boot depends on the record.
+
+use std::collections::BTreeMap;
+use std::sync::{Mutex, PoisonError};
+
+use machine_api::v1::UpgradeState;
+use release::Release;
+use serde::{Deserialize, Serialize};
+
+use crate::disks::slots::Slot;
+use crate::files::{self, FileError};
+use crate::machine::Machine;
+
+const PATH: &str = "/var/lib/corten/upgrade.json";
+
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
+pub(crate) struct Record {
+    pub(crate) slots: BTreeMap<Slot, Image>,
+    pub(crate) attempt: Option<Attempt>,
+}
+
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+pub(crate) struct Image {
+    pub(crate) release: Release,
+    /// Empty for the image that the machine was installed with.
+    pub(crate) sha256: String,
+    /// True if it has been the good slot, so that the machine can roll back to it.
+    pub(crate) has_run: bool,
+}
+
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+pub(crate) struct Attempt {
+    pub(crate) slot: Slot,
+    pub(crate) version: String,
+    /// The boot in which the trial was armed.
+    pub(crate) boot_id: String,
+    /// The health checks that failed before the upgrade, and so say nothing about the new system.
+    pub(crate) excused: Vec<String>,
+    /// The last thing that kept the trial from passing.
+    pub(crate) reason: String,
+    pub(crate) outcome: Outcome,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) enum Outcome {
+    Open,
+    Passed,
+    RolledBack,
+}
+
+impl Record {
+    pub(crate) fn load(machine: &Machine) -> Record {
+        let Ok(bytes) = std::fs::read(machine.paths.at(PATH)) else { return Record::default() };
+        serde_json::from_slice(&bytes)
+            .inspect_err(|error| tracing::warn!("ignoring {PATH}: {error}"))
+            .unwrap_or_default()
+    }
+
+    pub(crate) fn update(machine: &Machine, change: impl FnOnce(&mut Record)) -> Result<(), FileError> {
+        static WRITING: Mutex<()> = Mutex::new(());
+        let _guard = WRITING.lock().unwrap_or_else(PoisonError::into_inner);
+        let (path, before) = (machine.paths.at(PATH), Record::load(machine));
+        let mut record = before.clone();
+        change(&mut record);
+        if record == before {
+            return Ok(());
+        }
+        let bytes = serde_json::to_vec(&record).map_err(|error| FileError::new(&path, error.into()))?;
+        files::replace(&path, &bytes, false, true)
+    }
+}
+
+impl Attempt {
+    /// Closes the attempt in a boot that is no longer a trial. `refused` is a slot that the firmware would not start.
+    pub(crate) fn close(&mut self, running: Option<Slot>, refused: Option<Slot>) {
+        self.outcome = if running == Some(self.slot) { Outcome::Passed } else { Outcome::RolledBack };
+        if refused == Some(self.slot) {
+            self.reason = "the firmware refused to start it".to_owned();
+        } else if self.reason.is_empty() {
+            self.reason = "it ended before it could report: its kernel panicked, its init ended or hung, its root \
+                           file system is damaged, or the power was cut"
+                .to_owned();
+        }
+    }
+}
+
+pub(super) fn state(attempt: Option<&Attempt>, boot_id: &str, is_on_trial: bool) -> (UpgradeState, String) {
+    let Some(attempt) = attempt else {
+        return if is_on_trial { (UpgradeState::Trial, "on trial".to_owned()) } else { Default::default() };
+    };
+    let (image, reason) = (format!("version {} in slot {}", attempt.version, attempt.slot.name()), &attempt.reason);
+    match attempt.outcome {
+        _ if attempt.boot_id == boot_id => (UpgradeState::Rebooting, format!("rebooting into {image}")),
+        _ if is_on_trial => (UpgradeState::Trial, format!("{image} is on trial: {reason}")),
+        Outcome::Open => (UpgradeState::Trial, format!("the trial of {image} is ending")),
+        Outcome::Passed => (UpgradeState::Passed, format!("{image} is marked good")),
+        Outcome::RolledBack => (UpgradeState::RolledBack, format!("rolled back from {image}: {reason}")),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn attempt(reason: &str) -> Attempt {
+        let (version, boot_id, reason) = ("2".to_owned(), "first".to_owned(), reason.to_owned());
+        Attempt { slot: Slot::B, version, boot_id, excused: Vec::new(), reason, outcome: Outcome::Open }
+    }
+
+    #[test]
+    fn the_running_slot_decides_the_outcome() {
+        for (reason, running, refused, want, text) in [
+            ("node: not Ready", Slot::B, None, UpgradeState::Passed, "version 2 in slot b is marked good"),
+            ("node: not Ready", Slot::A, None, UpgradeState::RolledBack, "slot b: node: not Ready"),
+            ("", Slot::A, None, UpgradeState::RolledBack, "before it could report"),
+            ("", Slot::A, Some(Slot::B), UpgradeState::RolledBack, "the firmware refused"),
+        ] {
+            let mut attempt = attempt(reason);
+            assert_eq!(state(Some(&attempt), "first", false).0, UpgradeState::Rebooting);
+            assert_eq!(state(Some(&attempt), "second", true).0, UpgradeState::Trial);
+            attempt.close(Some(running), refused);
+            let got = state(Some(&attempt), "third", false);
+            assert!(got.0 == want && got.1.contains(text), "{got:?}");
+        }
+    }
+
+    #[test]
+    fn the_record_survives_a_restart() {
+        let root = tempfile::tempdir().unwrap();
+        let machine = Machine::new(root.path().to_owned());
+        let image = Image { release: Release::of_source("board"), sha256: "ab".to_owned(), has_run: true };
+        let record = Record { slots: [(Slot::A, image)].into(), attempt: Some(attempt("slow")) };
+        Record::update(&machine, |stored| *stored = record.clone()).unwrap();
+        assert_eq!(Record::load(&machine), record);
+    }
+}

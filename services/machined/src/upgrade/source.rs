@@ -1,0 +1,137 @@
+//! The places that an image comes from: the client's stream, an HTTP server, or a registry by way of containerd.
+
+use std::io::{self, BufRead as _, BufReader, Cursor, Read, Write};
+use std::time::Duration;
+
+use cri_api::containerd::services::content::v1::ReadContentRequest;
+use cri_api::containerd::services::content::v1::content_client::ContentClient;
+use cri_api::containerd::services::images::v1::GetImageRequest;
+use cri_api::containerd::services::images::v1::images_client::ImagesClient;
+use cri_api::in_namespace;
+use daemon::Failure;
+use futures_util::{Stream, StreamExt as _, TryStreamExt as _};
+use release::{MANIFEST_SUFFIX, MAX_MANIFEST_BYTES, OCI_LABEL};
+use serde_json::Value;
+use tokio::runtime::Handle;
+use tokio::time::timeout;
+use tonic::transport::Channel;
+
+use crate::machine::Machine;
+use crate::sources::http::{self, Chunks, collect};
+
+/// The longest silence of a source. All other work on the disks waits meanwhile.
+const STALL: Duration = Duration::from_secs(30);
+const MAX_JSON_BYTES: usize = 1 << 20;
+const GZIP_MAGIC: u8 = 0x1F;
+
+/// An image on its way, as a blocking reader. It must be read outside the runtime's own threads.
+pub(crate) struct Download {
+    runtime: Handle,
+    chunks: Chunks,
+    current: Cursor<Vec<u8>>,
+    /// True if the image is the first file in a layer of an OCI image.
+    is_layer: bool,
+}
+
+impl Download {
+    pub(crate) fn new(chunks: impl Stream<Item = io::Result<Vec<u8>>> + Send + 'static) -> Self {
+        Self { runtime: Handle::current(), chunks: chunks.fuse().boxed(), current: Cursor::default(), is_layer: false }
+    }
+
+    /// Copies the image, and at most one byte more than `size`.
+    pub(super) fn copy_to(self, file: &mut impl Write, size: u64) -> io::Result<()> {
+        let is_layer = self.is_layer;
+        let mut reader = BufReader::with_capacity(machine_api::CHUNK, self);
+        if !is_layer {
+            return io::copy(&mut reader.take(size + 1), file).map(drop);
+        }
+        // Tools that push an image compress its layers.
+        let is_gzip = reader.fill_buf()?.first() == Some(&GZIP_MAGIC);
+        let layer: Box<dyn Read> =
+            if is_gzip { Box::new(flate2::bufread::MultiGzDecoder::new(reader)) } else { Box::new(reader) };
+        let mut archive = tar::Archive::new(layer);
+        // Raw, because an extended header would be read into memory, whatever its size.
+        let mut entries = archive.entries()?.raw(true);
+        let entry = entries.find(|entry| entry.as_ref().map_or(true, |entry| entry.header().entry_type().is_file()));
+        io::copy(&mut entry.ok_or_else(|| io::Error::other("the layer has no file"))??.take(size + 1), file).map(drop)
+    }
+}
+
+impl Read for Download {
+    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+        while self.current.fill_buf()?.is_empty() {
+            match self.runtime.block_on(async { timeout(STALL, self.chunks.next()).await })? {
+                Some(chunk) => self.current = Cursor::new(chunk?),
+                None => return Ok(0),
+            }
+        }
+        self.current.read(buffer)
+    }
+}
+
+/// Fetches the manifest beside the image at this URL, and starts to download the image.
+pub(crate) async fn from_url(machine: &Machine, url: &str) -> Result<(String, Download), Failure> {
+    let manifest = async {
+        let url = format!("{url}{MANIFEST_SUFFIX}").parse()?;
+        let body = http::get(&machine.paths, &url, true).await?;
+        Ok::<_, Failure>(String::from_utf8(collect(body, MAX_MANIFEST_BYTES).await?)?)
+    };
+    let manifest = timeout(STALL, manifest).await?.map_err(|e| format!("its manifest: {}", daemon::chain(&*e)))?;
+    let url = url.parse()?;
+    Ok((manifest, Download::new(timeout(STALL, http::get(&machine.paths, &url, true)).await??)))
+}
+
+/// Reads the manifest from the container image with this ID, which is the digest of its configuration.
+pub(crate) async fn from_runtime(machine: &Machine, id: &str) -> Result<(String, Download), Failure> {
+    let channel = cri_api::connect_unix(machine.paths.containerd());
+    let config = json(&channel, id).await?;
+    let manifest = config["config"]["Labels"][OCI_LABEL].as_str();
+    let manifest = manifest.ok_or("it has no manifest; make the image with `cortenctl gen manifest --oci`")?;
+    let request = in_namespace(GetImageRequest { name: id.to_owned() });
+    let image = ImagesClient::new(channel.clone()).get(request).await?.into_inner().image;
+    let target = image.and_then(|image| image.target).ok_or("the container runtime has lost it")?;
+    let layers = json(&channel, &target.digest).await?["layers"].take();
+    let layer = layers.as_array().and_then(|layers| layers.last()?["digest"].as_str());
+    let layer = layer.ok_or("it is an index; name the image for this machine's board")?;
+    Ok((manifest.to_owned(), Download { is_layer: true, ..Download::new(blob(&channel, layer).await?) }))
+}
+
+async fn blob(channel: &Channel, digest: &str) -> Result<Chunks, Failure> {
+    let request = in_namespace(ReadContentRequest { digest: digest.to_owned(), offset: 0, size: 0 });
+    let responses = ContentClient::new(channel.clone()).read(request).await?.into_inner();
+    Ok(responses.map_ok(|response| response.data).map_err(io::Error::other).boxed())
+}
+
+async fn json(channel: &Channel, digest: &str) -> Result<Value, Failure> {
+    let chunks = blob(channel, digest).await?;
+    Ok(serde_json::from_slice(&collect(chunks, MAX_JSON_BYTES).await?)?)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn an_image_is_copied_from_a_stream_or_a_layer_up_to_its_size() {
+        let (mut header, mut builder) = (tar::Header::new_ustar(), tar::Builder::new(Vec::new()));
+        header.set_size(9);
+        builder.append_data(&mut header, "corten.efi", &b"the image"[..]).unwrap();
+        let layer = builder.into_inner().unwrap();
+        let mut packed = flate2::write::GzEncoder::new(Vec::new(), flate2::Compression::fast());
+        packed.write_all(&layer).unwrap();
+        for (bytes, is_layer, want) in [
+            (b"the image".to_vec(), false, "the image"),
+            (b"the image, and no end".to_vec(), false, "the image,"),
+            (layer, true, "the image"),
+            (packed.finish().unwrap(), true, "the image"),
+        ] {
+            let chunks: Vec<_> = bytes.chunks(4).flat_map(|chunk| [Ok(Vec::new()), Ok(chunk.to_vec())]).collect();
+            let download = Download { is_layer, ..Download::new(futures_util::stream::iter(chunks)) };
+            let copy = tokio::task::spawn_blocking(move || {
+                let mut file = Vec::new();
+                download.copy_to(&mut file, 9).map(|()| file)
+            });
+            assert_eq!(copy.await.unwrap().unwrap(), want.as_bytes());
+        }
+    }
+}
