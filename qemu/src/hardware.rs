@@ -23,6 +23,9 @@ pub struct Hardware {
     pub maintenance: bool,
     /// Starts the RTC on January 1 of this year, instead of at the host's time.
     pub rtc_year: Option<u16>,
+    /// Adds a hardware watchdog, which resets the machine.
+    #[serde(default)]
+    pub watchdog: bool,
 }
 
 impl Default for Hardware {
@@ -36,6 +39,7 @@ impl Default for Hardware {
             cards: vec![Card::new(VIRTIO_CARD)],
             maintenance: false,
             rtc_year: None,
+            watchdog: false,
         }
     }
 }

@@ -51,6 +51,7 @@ mod storage;
 mod streams;
 mod switch;
 mod unjoined;
+mod upgrade;
 mod upstream_control_plane;
 mod volumes;
 mod workload;
@@ -131,6 +132,10 @@ pub const SCENARIOS: &[Scenario] = &[
     own_machine("network_install", NO_DISKS, install::from_network),
     own_machine("usb_install", NO_DISKS, install::from_stick),
     own_machine("http_install", NO_DISKS, install::from_http),
+    own_machine("upgrade", NO_DISKS, upgrade::run),
+    own_machine("rollback", NO_DISKS, upgrade::rollback::run),
+    own_machine("upgrade_cuts", NO_DISKS, upgrade::cuts::run),
+    own_machine("upgrade_cluster", NO_DISKS, upgrade::cluster::run),
     own_machine("guide", NO_DISKS, install_guide::on_virtual_server),
     own_machine("guide_network", NO_DISKS, install_guide::on_three_servers),
     qemu_only("modules", "a node in namespaces loads no modules", modules::run),

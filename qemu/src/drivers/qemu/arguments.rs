@@ -60,6 +60,7 @@ fn machine(cluster: &Cluster, node: &Node, qemu: &arch::Qemu) -> Options {
         ("-pidfile", cluster.node_file(node, "pid").display().to_string()),
     ];
     options.extend(node.hardware.rtc_year.map(|year| ("-rtc", format!("base={year}-01-01"))));
+    options.extend(node.hardware.watchdog.then(|| ("-device", "i6300esb".to_owned())));
     for n in (0..PROCESSORS).filter(|_| node.hardware.numa) {
         options.push(("-object", format!("memory-backend-ram,id=memory{n},size={}M", MEMORY_MIB / PROCESSORS)));
         options.push(("-numa", format!("node,cpus={n},memdev=memory{n}")));
