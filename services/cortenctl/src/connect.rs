@@ -1,6 +1,8 @@
 //! Connections to machines.
 
 use std::collections::BTreeMap;
+use std::ops::Range;
+use std::sync::Once;
 
 use anyhow::{Context as _, anyhow, bail};
 use rustls::{ClientConfig, RootCertStore};
@@ -11,6 +13,8 @@ use crate::Global;
 use crate::context::{self, Context};
 
 pub(crate) use machine_client::Client;
+
+const DAY: i64 = 24 * 3600;
 
 /// Makes aws-lc-rs the cryptography provider.
 pub(crate) fn install_provider() {
@@ -67,6 +71,11 @@ pub(crate) async fn first(endpoints: &[String], credentials: &Credentials) -> an
 }
 
 pub(crate) fn credentials(context: &Context) -> anyhow::Result<Credentials> {
+    static WARNED: Once = Once::new();
+    let own = pki::CertInfo::from_pem(&context.crt).context("the context's crt")?;
+    if let Some(warning) = expiry_warning(own.not_before..own.not_after, pki::now()) {
+        WARNED.call_once(|| eprintln!("cortenctl: {warning}"));
+    }
     let mut roots = RootCertStore::empty();
     for cert in CertificateDer::pem_slice_iter(context.ca.as_bytes()) {
         roots.add(cert.context("the context's ca")?).context("the context's ca")?;
@@ -77,4 +86,36 @@ pub(crate) fn credentials(context: &Context) -> anyhow::Result<Credentials> {
     let key = PrivateKeyDer::from_pem_slice(context.key.as_bytes()).context("the context's key")?;
     let tls = ClientConfig::builder().with_root_certificates(roots).with_client_auth_cert(chain, key);
     Ok(Credentials { tls: tls.context("the context's crt and key")?, server_names: context.server_names.clone() })
+}
+
+/// Warns in the last third of a certificate's life, but for no more than 30 days.
+fn expiry_warning(life: Range<i64>, now: i64) -> Option<String> {
+    let left = life.end - now;
+    let time = match left {
+        ..0 => return Some("your certificate has expired: ask an administrator for new credentials".to_owned()),
+        _ if left >= ((life.end - life.start) / 3).min(30 * DAY) => return None,
+        0..DAY => format!("{}h{}m", left / 3600, left % 3600 / 60),
+        _ => format!("{}d", left / DAY),
+    };
+    Some(format!("your certificate expires in {time}: run `cortenctl credentials renew`"))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_end_of_a_certificate_is_announced() {
+        for (days, now, part) in [
+            (365, 335 * DAY, None),
+            (365, 336 * DAY, Some("expires in 29d")),
+            (1, DAY / 2, None),
+            (1, DAY - 5400, Some("expires in 1h30m")),
+            (1, DAY + 1, Some("has expired")),
+        ] {
+            let warning = expiry_warning(0..days * DAY, now);
+            assert_eq!(warning.is_some(), part.is_some(), "{days} {now}");
+            assert!(warning.unwrap_or_default().contains(part.unwrap_or_default()), "{days} {now}");
+        }
+    }
 }

@@ -47,9 +47,38 @@ pub(crate) struct Context {
 
 /// Loads the context selected by `--config` and `--context`.
 pub(crate) fn load(global: &Global) -> anyhow::Result<Context> {
+    let (path, text) = read(global)?;
+    parse(&text, global.context.as_deref()).with_context(|| path.display().to_string())
+}
+
+/// Renders a file with the machines of the selected context and someone else's credentials.
+pub(crate) fn for_another(global: &Global, ca: &str, identity: &pki::Issued) -> anyhow::Result<String> {
+    let (name, Entry { endpoints, nodes, server_names, .. }) = select(&read(global)?.1, global.context.as_deref())?;
+    let machines = format!("endpoints: {endpoints:?}\n    nodes: {nodes:?}\n    serverNames: {server_names:?}");
+    Ok(render_with(&name, &machines, ca, identity))
+}
+
+/// Returns the file's path, and its text with new credentials in the selected context.
+pub(crate) fn renewed(global: &Global, ca: &str, identity: &pki::Issued) -> anyhow::Result<(PathBuf, String)> {
+    let (path, text) = read(global)?;
+    let text = with_credentials(text, global.context.as_deref(), ca, identity);
+    Ok((path.clone(), text.with_context(|| path.display().to_string())?))
+}
+
+/// Replaces only the values, to keep the file's comments and other contexts.
+fn with_credentials(mut text: String, name: Option<&str>, ca: &str, new: &pki::Issued) -> anyhow::Result<String> {
+    let (name, old) = select(&text, name)?;
+    for (field, old, new) in [("ca", old.ca, ca), ("crt", old.crt, &new.cert_pem), ("key", old.key, &new.key_pem)] {
+        anyhow::ensure!(text.contains(old.trim()), "contexts.{name}.{field} must be written on one line");
+        text = text.replace(old.trim(), &STANDARD.encode(new));
+    }
+    Ok(text)
+}
+
+fn read(global: &Global) -> anyhow::Result<(PathBuf, String)> {
     let path = path(global)?;
     let text = std::fs::read_to_string(&path).with_context(|| path.display().to_string())?;
-    parse(&text, global.context.as_deref()).with_context(|| path.display().to_string())
+    Ok((path, text))
 }
 
 /// Returns true if a flag asks for a context, or the default file is there.
@@ -72,10 +101,15 @@ fn path(global: &Global) -> anyhow::Result<PathBuf> {
     Ok(path)
 }
 
-fn parse(text: &str, name: Option<&str>) -> anyhow::Result<Context> {
+fn select(text: &str, name: Option<&str>) -> anyhow::Result<(String, Entry)> {
     let (file, _): (File, _) = config_file::parse(text).map_err(Error::msg)?;
     let name = name.unwrap_or(&file.context);
     let entry = file.contexts.get(name).ok_or_else(|| anyhow!("unknown context {name:?}"))?.clone();
+    Ok((name.to_owned(), entry))
+}
+
+fn parse(text: &str, name: Option<&str>) -> anyhow::Result<Context> {
+    let (name, entry) = select(text, name)?;
     let pem = |field: &str, value: &str| {
         let bytes = STANDARD.decode(value.trim()).map_err(|_| anyhow!("contexts.{name}.{field} is not base64"))?;
         String::from_utf8(bytes).map_err(|_| anyhow!("contexts.{name}.{field} is not base64-encoded PEM"))
@@ -92,8 +126,12 @@ fn parse(text: &str, name: Option<&str>) -> anyhow::Result<Context> {
 
 /// Renders a cortenctl.yaml with one context.
 pub(crate) fn render(name: &str, endpoint: &str, ca: &str, identity: &pki::Issued) -> String {
+    render_with(name, &format!("endpoints: [{endpoint:?}]"), ca, identity)
+}
+
+fn render_with(name: &str, machines: &str, ca: &str, identity: &pki::Issued) -> String {
     format!(
-        "context: {name:?}\ncontexts:\n  {name:?}:\n    endpoints: [{endpoint:?}]\n    ca: {}\n    crt: {}\n    key: {}\n",
+        "context: {name:?}\ncontexts:\n  {name:?}:\n    {machines}\n    ca: {}\n    crt: {}\n    key: {}\n",
         STANDARD.encode(ca),
         STANDARD.encode(&identity.cert_pem),
         STANDARD.encode(&identity.key_pem),
@@ -102,7 +140,14 @@ pub(crate) fn render(name: &str, endpoint: &str, ca: &str, identity: &pki::Issue
 
 #[cfg(test)]
 mod tests {
-    use super::{parse, render};
+    use super::{parse, render, with_credentials};
+
+    #[test]
+    fn renewal_changes_only_the_credentials() {
+        let identity = |age: &str| pki::Issued { cert_pem: format!("{age} cert"), key_pem: format!("{age} key") };
+        let file = |age: &str| format!("# mine\n{}", render("demo", "h", &format!("{age} CA"), &identity(age)));
+        assert_eq!(with_credentials(file("old"), None, "new CA", &identity("new")).unwrap(), file("new"));
+    }
 
     #[test]
     fn context_round_trips() {

@@ -70,8 +70,11 @@ enum Command {
     Shutdown(commands::power::Shutdown),
     /// Erase a machine's data and configuration, then reboot it
     Reset(commands::power::Reset),
-    /// Download an admin kubeconfig
+    /// Download a kubeconfig for the administrator or another person
     Kubeconfig(commands::kubeconfig::Kubeconfig),
+    /// Create, renew or revoke people's credentials for the machine API
+    #[command(subcommand)]
+    Credentials(commands::credentials::Credentials),
     /// List, pull, import or remove container images
     #[command(alias = "image")]
     Images(commands::images::Images),
@@ -170,6 +173,7 @@ async fn dispatch(command: Command, global: &Global) -> anyhow::Result<()> {
         Command::Shutdown(_) => commands::power::shutdown(global).await,
         Command::Reset(args) => commands::power::reset(&args, global).await,
         Command::Kubeconfig(args) => commands::kubeconfig::run(args, global).await,
+        Command::Credentials(args) => commands::credentials::run(args, global).await,
         Command::Images(args) => commands::images::run(args, global).await,
         Command::ApplyConfig(args) => commands::apply_config::run(args, global).await,
         Command::Disks(args) => commands::disks::run(args, global).await,

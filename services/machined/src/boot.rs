@@ -26,7 +26,7 @@ use crate::network::{Desired, Network};
 use crate::server::{self, Api};
 use crate::{
     api_proxy, args, config, converge, disks, event_sources, files, images, kernel, kernel_args, log_shipping,
-    runtime_gc, sources, time, tokens, watchdog,
+    revocations, runtime_gc, sources, time, tokens, watchdog,
 };
 
 /// Time at shutdown for calls to be answered, such as the one that restarts machined.
@@ -158,6 +158,7 @@ async fn configured(
     shutdown: Shutdown,
 ) -> daemon::Outcome {
     let (config, updates) = (checked.config.clone(), desired.subscribe());
+    revocations::load(&machine);
     let is_clock_plausible = time::raise_to_floor(&machine, &config);
     let mut tasks = subsystems(&machine, &updates);
     kernel::load_modules(&machine, &config).await;
@@ -249,6 +250,7 @@ async fn serve(
     let listener = listen(machine_api::PORT).await?;
     let ready = format!("{} ({}) is a member of cluster {}", node.hostname, node.ip, config.cluster.name);
     let first_token = config.machine.token.clone().filter(|_| wanted == Target::ControlPlane);
+    revocations::follow(machine.clone(), applier.clone(), shutdown.clone());
     let api = Api::running(machine.clone(), applier);
     machine.phase.send_replace(Phase::Running);
     let serving = tokio::spawn(server::serve(listener, tls, api, shutdown.clone()));

@@ -197,24 +197,6 @@ fn control_plane_files(config: &Config, keys: &ControlPlane, node: &Node) -> Res
     Ok(files)
 }
 
-/// Issues a kubeconfig in the group `system:masters`.
-pub(crate) fn admin_kubeconfig(config: &Config, keys: &ControlPlane) -> Result<String, Error> {
-    let ca = Ca::from_pem(&config.cluster.ca_cert, &keys.cluster_ca_key)?;
-    let identity = ca.issue(IssueRequest {
-        common_name: "admin".to_owned(),
-        organizations: vec!["system:masters".to_owned()],
-        valid_for_days: DAYS,
-        ..IssueRequest::default()
-    })?;
-    Ok(kubeconfig::render(
-        &config.cluster.name,
-        "admin",
-        &config.cluster.endpoint.to_string(),
-        &config.cluster.ca_cert,
-        &identity,
-    ))
-}
-
 /// Builds the template of the API server's serving certificate.
 pub(crate) fn api_server(config: &Config, node: &Node) -> IssueRequest {
     let domain = &config.cluster.dns_domain;

@@ -36,6 +36,7 @@ mod machine;
 mod meminfo;
 mod network;
 mod power_button;
+mod revocations;
 mod runtime_gc;
 mod server;
 mod sources;

@@ -1,5 +1,6 @@
 //! State shared by all of machined: file paths, the init client, the boot stages and the events.
 
+use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 use std::sync::OnceLock;
 
@@ -19,6 +20,9 @@ pub(crate) struct Machine {
     pub(crate) phase: watch::Sender<Phase>,
     /// The machine's role in words, once it has a configuration.
     pub(crate) role: OnceLock<&'static str>,
+    /// The names of the people whose credentials for the machine API are refused.
+    pub(crate) revoked: watch::Sender<BTreeSet<String>>,
+    pub(crate) following: watch::Sender<Following>,
     pub(crate) network: watch::Sender<NetworkSummary>,
     /// The state of the NTP client.
     pub(crate) time: watch::Sender<TimeResponse>,
@@ -44,6 +48,16 @@ pub(crate) enum Trial {
     Running,
     /// The slot is marked good, but the watchdogs are still armed.
     Passed,
+}
+
+/// The state of the task that learns revocations from the control plane.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub(crate) enum Following {
+    #[default]
+    NotStarted,
+    CatchingUp,
+    Current,
+    Stopped,
 }
 
 /// The machine's progress towards being a member of a cluster.
@@ -73,6 +87,7 @@ impl Machine {
         let paths = Paths { root };
         let init = Init::new(paths.at(init_api::SOCKET));
         let (events, phase) = (Events::default(), watch::Sender::new(Phase::Booting));
+        let (revoked, following) = Default::default();
         let stages = Stages::new(events.clone());
         let (network, time, clock_jump) = Default::default();
         let is_trial = paths.at(init_api::trial::MARKER).exists();
@@ -84,6 +99,8 @@ impl Machine {
             events,
             phase,
             role: OnceLock::new(),
+            revoked,
+            following,
             network,
             time,
             clock_jump,

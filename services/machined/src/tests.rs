@@ -362,7 +362,7 @@ async fn only_administrators_of_this_cluster_may_call() {
     assert_eq!(nobody.version(VersionRequest {}).await.unwrap().into_inner().mode(), Mode::ControlPlane);
     assert_eq!(nobody.service_list(ServiceListRequest {}).await.unwrap_err().code(), Code::Unauthenticated);
     assert_eq!(nobody.summary(SummaryRequest {}).await.unwrap_err().code(), Code::Unauthenticated);
-    assert_eq!(nobody.kubeconfig(KubeconfigRequest {}).await.unwrap_err().code(), Code::Unauthenticated);
+    assert_eq!(nobody.kubeconfig(KubeconfigRequest::default()).await.unwrap_err().code(), Code::Unauthenticated);
     let mut reader = served.connect(Some(served.client("os:reader"))).await;
     reader.service_list(ServiceListRequest {}).await.unwrap();
     assert_eq!(
@@ -390,11 +390,27 @@ async fn admin_can_inspect_and_modify_machine() {
     admin.service_restart(ServiceRequest { name: "store".into() }).await.unwrap();
     let refused = admin.service_restart(ServiceRequest { name: "x".into() }).await.unwrap_err();
     assert_eq!((refused.code(), refused.message()), (Code::FailedPrecondition, "not ServiceRestart(\"x\")"));
+    let request = KubeconfigRequest { user: "jane".into(), groups: Vec::new(), ttl_seconds: 60 };
     let kubeconfig =
-        String::from_utf8(admin.kubeconfig(KubeconfigRequest {}).await.unwrap().into_inner().kubeconfig).unwrap();
+        String::from_utf8(admin.kubeconfig(request).await.unwrap().into_inner().kubeconfig).unwrap();
     assert!(kubeconfig.contains("server: \"https://10.0.2.15:6443\""));
     assert!(!admin.processes(ProcessesRequest {}).await.unwrap().into_inner().processes.is_empty());
     assert_eq!(admin.boot_report(BootReportRequest {}).await.unwrap().into_inner().stages[0].name, "pki");
+}
+
+#[tokio::test]
+async fn revocation_ends_open_streams_and_spares_a_machine_of_the_same_name() {
+    let served = serve().await;
+    let mut reader = served.connect(Some(served.client(machine_api::READER))).await;
+    let mut worker = served.connect(Some(served.client(machine_api::MACHINE))).await;
+    let mut stream = reader.revocations(RevocationsRequest {}).await.unwrap().into_inner();
+    assert_eq!(stream.message().await.unwrap(), Some(RevocationsResponse::default()));
+    crate::revocations::add(&served.machine, ["someone".to_owned()]).unwrap();
+    for refused in [stream.message().await.unwrap_err(), reader.memory(MemoryRequest {}).await.unwrap_err()] {
+        assert_eq!(refused.message(), "the credentials of \"someone\" are revoked");
+    }
+    let mut stream = worker.revocations(RevocationsRequest {}).await.unwrap().into_inner();
+    assert_eq!(stream.message().await.unwrap().unwrap().users, ["someone"]);
 }
 
 #[tokio::test]
@@ -468,7 +484,7 @@ async fn machine_certificate_authorizes_no_other_rpc() {
     assert_eq!(worker.token_create(TokenCreateRequest::default()).await.unwrap_err().code(), Code::PermissionDenied);
     assert_eq!(worker.get_config(GetConfigRequest {}).await.unwrap_err().code(), Code::PermissionDenied);
     assert_eq!(worker.end_trial(EndTrialRequest::default()).await.unwrap_err().code(), Code::PermissionDenied);
-    assert_eq!(worker.kubeconfig(KubeconfigRequest {}).await.unwrap_err().code(), Code::PermissionDenied);
+    assert_eq!(worker.kubeconfig(KubeconfigRequest::default()).await.unwrap_err().code(), Code::PermissionDenied);
     let refusals = [
         worker.image_list(ImageListRequest {}).await.unwrap_err(),
         worker.image_pull(ImageRequest::default()).await.unwrap_err(),
@@ -540,12 +556,17 @@ async fn a_request_that_outlasts_maintenance_mode_is_refused() {
     let machine = Arc::new(Machine::new(dir.path().to_owned()));
     machine.phase.send_replace(crate::machine::Phase::Maintenance(String::new()));
     let mut guard = Guard::new(Api::maintenance(machine.clone(), config::ConfigError::None).0);
-    let request = |rpc: &str| {
-        let empty_message = tonic::body::Body::new("\0".repeat(5));
-        http::Request::post(format!("/corten.machine.v1.MachineService/{rpc}")).body(empty_message).unwrap()
+    let (finish, finished) = tokio::sync::oneshot::channel::<()>();
+    // An empty message, after which the client keeps the request open.
+    let body = http_body_util::BodyExt::with_trailers("\0".repeat(5), async { finished.await.ok().and(None) });
+    let request = |rpc: &str, body| {
+        http::Request::post(format!("/corten.machine.v1.MachineService/{rpc}")).body(body).unwrap()
     };
-    let (admitted, unknown) = (guard.call(request("Links")), guard.call(request("Shell")));
+    let mut admitted = guard.call(request("Links", tonic::body::Body::new(body)));
+    let unknown = guard.call(request("Shell", tonic::body::Body::empty()));
+    assert!(futures_util::poll!(&mut admitted).is_pending());
     machine.phase.send_replace(crate::machine::Phase::Booting);
+    drop(finish);
     for (call, code) in [(admitted, Code::FailedPrecondition), (unknown, Code::Unimplemented)] {
         assert_eq!(tonic::Status::from_header_map(call.await.unwrap().headers()).unwrap().code(), code);
     }

@@ -52,6 +52,9 @@ pub(crate) struct Config {
     /// Patch for worker.yaml only
     #[arg(long, value_name = "PATCH")]
     config_patch_worker: Vec<String>,
+    /// Name of the administrator in cortenctl.yaml
+    #[arg(long, default_value = "admin", value_name = "NAME")]
+    user: String,
     /// Kinds of file to write, separated by commas
     #[arg(short = 't', long, value_delimiter = ',', default_value = "controlplane,worker,cortenctl")]
     output_types: Vec<OutputType>,
@@ -112,7 +115,7 @@ fn config(args: &Config) -> anyhow::Result<()> {
     };
     let controlplane = patched("controlplane.yaml", &generated.controlplane, &args.config_patch_control_plane)?;
     let worker = patched("worker.yaml", &generated.worker, &args.config_patch_worker)?;
-    let credentials = credentials(&controlplane.check()?.cluster, &secrets.machine_ca)?;
+    let credentials = credentials(&controlplane.check()?.cluster, &secrets.machine_ca, &args.user)?;
     let mut files = vec![
         (OutputType::Controlplane, args.output.join("controlplane.yaml"), controlplane.text()),
         (OutputType::Worker, args.output.join("worker.yaml"), worker.text()),
@@ -132,9 +135,9 @@ fn config(args: &Config) -> anyhow::Result<()> {
 }
 
 /// Renders a cortenctl.yaml with a new admin certificate.
-fn credentials(cluster: &machine_config::Cluster, machine_ca: &Authority) -> anyhow::Result<String> {
+fn credentials(cluster: &machine_config::Cluster, machine_ca: &Authority, user: &str) -> anyhow::Result<String> {
     let admin = Ca::from_pem(&machine_ca.cert, &machine_ca.key)?.issue(IssueRequest {
-        common_name: "admin".to_owned(),
+        common_name: user.to_owned(),
         organizations: vec![machine_api::ADMIN.to_owned()],
         valid_for_days: ADMIN_DAYS,
         ..IssueRequest::default()

@@ -1,13 +1,19 @@
-//! kubeconfig: fetches a newly issued admin kubeconfig.
+//! kubeconfig: fetches a newly issued kubeconfig.
 
 use std::io::Write as _;
 use std::path::{Path, PathBuf};
+use std::time::Duration;
 
+use apimachinery::duration;
 use machine_api::v1::KubeconfigRequest;
 
 use super::write_secret;
 use crate::Global;
 use crate::connect;
+
+const ADMIN_TTL: Duration = Duration::from_secs(365 * 24 * 3600);
+/// Short, because Kubernetes cannot revoke a certificate.
+const USER_TTL: Duration = Duration::from_secs(24 * 3600);
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct Kubeconfig {
@@ -17,11 +23,25 @@ pub(crate) struct Kubeconfig {
     /// Overwrite an existing file
     #[arg(short, long)]
     force: bool,
+    /// User name in Kubernetes [default: admin, in the group system:masters]
+    #[arg(long, value_name = "NAME")]
+    user: Option<String>,
+    /// Group of the user; can be repeated
+    #[arg(long, requires = "user", value_name = "NAME")]
+    group: Vec<String>,
+    /// Time until the certificate expires, at most 8760h [default: 24h with --user, else 8760h]
+    #[arg(long, value_parser = duration::parse)]
+    ttl: Option<Duration>,
 }
 
 pub(crate) async fn run(args: Kubeconfig, global: &Global) -> anyhow::Result<()> {
+    let (user, groups, ttl) = match args.user {
+        Some(user) => (user, args.group, USER_TTL),
+        None => ("admin".to_owned(), vec!["system:masters".to_owned()], ADMIN_TTL),
+    };
+    let request = KubeconfigRequest { user, groups, ttl_seconds: args.ttl.unwrap_or(ttl).as_secs() };
     let mut client = connect::control_plane(global).await?;
-    let text = client.kubeconfig(KubeconfigRequest {}).await?.into_inner().kubeconfig;
+    let text = client.kubeconfig(request).await?.into_inner().kubeconfig;
     if args.file == Path::new("-") {
         std::io::stdout().write_all(&text)?;
         return Ok(());

@@ -3,6 +3,7 @@
 pub(crate) mod apply_config;
 pub(crate) mod boot_report;
 pub(crate) mod completion;
+pub(crate) mod credentials;
 pub(crate) mod dashboard;
 pub(crate) mod disks;
 pub(crate) mod dmesg;

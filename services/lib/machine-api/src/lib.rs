@@ -26,7 +26,10 @@ pub const READER: &str = "os:reader";
 /// The organization of those who may take snapshots of the store.
 pub const BACKUP: &str = "os:etcd:backup";
 
-/// The subject organization of machine certificates. Authorizes only Join, for the machine's own name.
+/// The organizations that people's certificates can have.
+pub const ROLES: &[&str] = &[ADMIN, OPERATOR, READER, BACKUP];
+
+/// The subject organization of machine certificates. Authorizes only the calls between machines.
 pub const MACHINE: &str = "os:machine";
 
 /// The lengths that an upgrade's trial may have. The software watchdog, which is set to one and a half, ends at 65535.

@@ -17,6 +17,7 @@ mod machines;
 mod mounts;
 mod netstat;
 mod packet_capture;
+mod people;
 mod power;
 mod processes;
 mod quorum;
@@ -140,6 +141,7 @@ impl MachineService for Api {
     type DmesgStream = DataStream;
     type EventsStream = events::Stream;
     type PacketCaptureStream = packet_capture::Stream;
+    type RevocationsStream = people::Stream;
     type InstallStream = disks::Progress;
     type StoreSnapshotStream = DataStream;
 
@@ -173,11 +175,11 @@ impl MachineService for Api {
     }
 
     async fn logs(&self, request: Request<LogsRequest>) -> Result<Response<DataStream>, Status> {
-        logs::service(&self.machine, request.into_inner()).map(Response::new)
+        logs::service(&self.machine, access::is_admin(&request), request.into_inner()).map(Response::new)
     }
 
     async fn dmesg(&self, request: Request<DmesgRequest>) -> Result<Response<DataStream>, Status> {
-        Ok(Response::new(logs::kernel(&request.into_inner())))
+        Ok(Response::new(logs::kernel(access::is_admin(&request), request.get_ref())))
     }
 
     async fn reboot(&self, _: Request<RebootRequest>) -> Result<Response<RebootResponse>, Status> {
@@ -192,8 +194,24 @@ impl MachineService for Api {
         power::reset(self, request.get_ref()).await.map(Response::new)
     }
 
-    async fn kubeconfig(&self, _: Request<KubeconfigRequest>) -> Result<Response<KubeconfigResponse>, Status> {
-        kubeconfig::call(&*self.member()?).map(Response::new)
+    async fn kubeconfig(&self, request: Request<KubeconfigRequest>) -> Result<Response<KubeconfigResponse>, Status> {
+        kubeconfig::call(&*self.member()?, request.get_ref()).map(Response::new)
+    }
+
+    async fn credentials_create(&self, request: Request<CredentialsCreateRequest>) -> Result<Response<CredentialsResponse>, Status> {
+        people::create(&self.machine, &*self.member()?, request.get_ref()).map(Response::new)
+    }
+
+    async fn credentials_renew(&self, request: Request<CredentialsRenewRequest>) -> Result<Response<CredentialsResponse>, Status> {
+        people::renew(&self.machine, &*self.member()?, access::caller(&request)?, &request.get_ref().csr).map(Response::new)
+    }
+
+    async fn credentials_revoke(&self, request: Request<CredentialsRevokeRequest>) -> Result<Response<CredentialsRevokeResponse>, Status> {
+        people::revoke(self, access::caller(&request)?, &request.get_ref().user).map(Response::new)
+    }
+
+    async fn revocations(&self, _: Request<RevocationsRequest>) -> Result<Response<people::Stream>, Status> {
+        Ok(Response::new(people::revoked(&self.machine)))
     }
 
     async fn image_import(&self, request: Request<Streaming<Data>>) -> Result<Response<ImageImportResponse>, Status> {

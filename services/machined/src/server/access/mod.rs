@@ -7,8 +7,8 @@ use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 
 use futures_util::future::BoxFuture;
-use futures_util::{StreamExt as _, stream};
-use http_body_util::{BodyStream, StreamBody};
+use futures_util::{FutureExt as _, StreamExt as _, stream};
+use http_body_util::{BodyExt as _, BodyStream, StreamBody};
 use machine_api::v1::machine_service_server::{MachineServiceServer, SERVICE_NAME};
 use pki::CertInfo;
 use tonic::Status;
@@ -18,6 +18,7 @@ use tower::Service;
 
 use super::connection::Peer;
 use super::{Api, State, require_maintenance};
+use crate::machine::Following;
 use table::{RULES, Rule, Stage, Who};
 
 /// The machine API behind its authorization.
@@ -34,13 +35,22 @@ impl Guard {
         Self { api, handlers }
     }
 
-    fn admit(&self, request: &http::Request<Body>) -> Result<Call, Status> {
+    async fn serve(mut self, request: http::Request<Body>) -> Result<http::Response<Body>, Status> {
         let path = request.uri().path();
         let rule = rule(path).ok_or_else(|| Status::unimplemented(format!("this machine does not serve {path}")))?;
-        let call = Call { api: self.api.clone(), rule, peer: request.extensions().get::<Peer>().cloned() };
+        let call = Arc::new(Call { api: self.api, rule, peer: request.extensions().get::<Peer>().cloned() });
+        if call.person().is_some() {
+            // The person may have been revoked while this machine was off.
+            let mut following = call.api.machine.following.subscribe();
+            let _ = following.wait_for(|state| *state != Following::CatchingUp).await;
+        }
         let verdict = call.authorize();
         call.log(&verdict);
-        verdict.map(|()| call)
+        verdict?;
+        let Ok(response) = self.handlers.call(request.map(|body| call.clone().guard_request(body))).await;
+        // A response that has its status in the headers must not get a body.
+        let is_complete = response.headers().contains_key(Status::GRPC_STATUS);
+        Ok(if is_complete { response } else { response.map(|body| call.guard_response(body)) })
     }
 }
 
@@ -58,10 +68,7 @@ impl Service<http::Request<Body>> for Guard {
     }
 
     fn call(&mut self, request: http::Request<Body>) -> Self::Future {
-        match self.admit(&request) {
-            Ok(call) => self.handlers.call(request.map(|body| call.guard_request(body))),
-            Err(refusal) => Box::pin(std::future::ready(Ok(refusal.into_http()))),
-        }
+        Box::pin(self.clone().serve(request).map(|served| Ok(served.unwrap_or_else(Status::into_http))))
     }
 }
 
@@ -81,6 +88,19 @@ impl Call {
         self.peer.as_ref()?.identity.as_ref()
     }
 
+    /// Returns the caller's name if revocations apply to the call. A machine may have the same name as a person.
+    fn person(&self) -> Option<&str> {
+        let identity = self.identity().filter(|_| self.rule.who != Who::Anyone)?;
+        is_in(identity, machine_api::ROLES).then_some(identity.common_name.as_str())
+    }
+
+    fn require_unrevoked(&self) -> Result<(), Status> {
+        match self.person().filter(|name| self.api.machine.revoked.borrow().contains(*name)) {
+            Some(name) => Err(Status::unauthenticated(format!("the credentials of {name:?} are revoked"))),
+            None => Ok(()),
+        }
+    }
+
     fn authorize(&self) -> Result<(), Status> {
         let stage = match self.api.state {
             State::Maintenance { .. } => Stage::Maintenance,
@@ -93,7 +113,7 @@ impl Call {
         match self.rule.who {
             Who::Anyone => Ok(()),
             Who::Groups(_) if stage == Stage::Maintenance => require_maintenance(&self.api.machine),
-            Who::Groups(groups) => require_group(self.identity(), groups),
+            Who::Groups(groups) => self.require_unrevoked().and_then(|()| require_group(self.identity(), groups)),
         }
     }
 
@@ -113,20 +133,47 @@ impl Call {
     }
 
     /// Authorizes again at each part of the request and at its end, which the client can delay at will.
-    fn guard_request(self, body: Body) -> Body {
+    fn guard_request(self: Arc<Self>, body: Body) -> Body {
         let mut frames = BodyStream::new(body);
         Body::new(StreamBody::new(stream::poll_fn(move |context| {
             let frame = ready!(frames.poll_next_unpin(context));
             Poll::Ready(self.authorize().map_or_else(|refusal| Some(Err(refusal)), |()| frame))
         })))
     }
+
+    /// Ends a response with an error as soon as the caller is revoked.
+    fn guard_response(self: Arc<Self>, body: Body) -> Body {
+        let Some(name) = self.person().map(str::to_owned) else { return body };
+        let mut changes = self.api.machine.revoked.subscribe();
+        let revoked = async move { changes.wait_for(|names| names.contains(&name)).await.map(drop) };
+        let refusal = async move {
+            let mut trailers = http::HeaderMap::new();
+            Some(self.require_unrevoked().err()?.add_header(&mut trailers).map(|()| trailers))
+        };
+        Body::new(StreamBody::new(BodyStream::new(body).take_until(revoked)).with_trailers(refusal))
+    }
+}
+
+/// Returns the certificate of a handler's caller.
+pub(super) fn caller<T>(request: &tonic::Request<T>) -> Result<&CertInfo, Status> {
+    request.extensions().get::<Peer>().and_then(|peer| peer.identity.as_ref()).ok_or_else(anonymous)
+}
+
+pub(super) fn is_admin<T>(request: &tonic::Request<T>) -> bool {
+    caller(request).is_ok_and(|identity| is_in(identity, &[machine_api::ADMIN]))
+}
+
+fn is_in(identity: &CertInfo, groups: &[&str]) -> bool {
+    identity.organizations.iter().any(|group| groups.contains(&group.as_str()))
+}
+
+fn anonymous() -> Status {
+    Status::unauthenticated("a client certificate signed by the machine CA is required")
 }
 
 fn require_group(identity: Option<&CertInfo>, groups: &[&str]) -> Result<(), Status> {
-    let Some(identity) = identity else {
-        return Err(Status::unauthenticated("a client certificate signed by the machine CA is required"));
-    };
-    if identity.organizations.iter().any(|group| groups.contains(&group.as_str())) {
+    let identity = identity.ok_or_else(anonymous)?;
+    if is_in(identity, groups) {
         return Ok(());
     }
     Err(Status::permission_denied(format!("{:?} is not in the group {}", identity.common_name, groups.join(" or "))))

@@ -12,7 +12,7 @@ pub(super) enum Who {
 }
 
 const ANYONE: Who = Who::Anyone;
-const EVERY_ROLE: Who = Who::Groups(&[ADMIN, OPERATOR, READER, BACKUP]);
+const EVERY_ROLE: Who = Who::Groups(machine_api::ROLES);
 /// For calls that change nothing and reveal no secret.
 const READERS: Who = Who::Groups(&[ADMIN, OPERATOR, READER]);
 /// For calls that can interrupt a machine, but neither reveal a secret nor choose the code that it runs.
@@ -58,6 +58,7 @@ pub(super) const RULES: &[Rule] = &[
     quiet("Health", READERS, CONFIGURED),
     quiet("Disks", READERS, ALWAYS),
     quiet("Links", READERS, ALWAYS),
+    // These two withhold the audit log and the URLs in kernel messages from all but administrators.
     quiet("Logs", READERS, CONFIGURED),
     quiet("Dmesg", READERS, CONFIGURED),
     quiet("Mounts", READERS, CONFIGURED),
@@ -98,6 +99,10 @@ pub(super) const RULES: &[Rule] = &[
     quiet("Machines", EVERY_ROLE, RUNNING),
     // Credentials.
     logged("Kubeconfig", ADMINS, RUNNING),
+    logged("CredentialsCreate", ADMINS, RUNNING),
+    logged("CredentialsRenew", EVERY_ROLE, RUNNING),
+    logged("CredentialsRevoke", ADMINS, CONFIGURED),
+    quiet("Revocations", Who::Groups(&[ADMIN, OPERATOR, READER, machine_api::MACHINE]), CONFIGURED),
     logged("TokenCreate", ADMINS, RUNNING),
     logged("TokenList", ADMINS, RUNNING),
     logged("TokenDelete", ADMINS, RUNNING),

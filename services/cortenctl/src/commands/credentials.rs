@@ -1,0 +1,148 @@
+//! credentials: people's certificates for the machine API. Their keys are made here and never leave this computer.
+
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use anyhow::{Context as _, ensure};
+use apimachinery::duration;
+use machine_api::v1::{
+    CredentialsCreateRequest, CredentialsRenewRequest, CredentialsResponse, CredentialsRevokeRequest,
+    RevocationsRequest,
+};
+use pki::{Issued, KeyPair};
+
+use super::{create_secret, write_secret};
+use crate::connect::{self, Client};
+use crate::machines::Machines;
+use crate::output::{self, Output, Rows};
+use crate::{Global, context, listing};
+
+#[derive(Debug, clap::Subcommand)]
+pub(crate) enum Credentials {
+    /// Write a client configuration file for one person
+    Create(Create),
+    /// Replace your own key and certificate, keeping the name, the roles and the length of life
+    Renew,
+    /// Make all machines refuse every certificate with this name, for good
+    Revoke { user: String },
+    /// List the names that each machine refuses
+    Revoked {
+        #[command(flatten)]
+        output: Output,
+    },
+}
+
+#[derive(Debug, clap::Args)]
+pub(crate) struct Create {
+    /// Name of the person, which appears in the machines' logs
+    user: String,
+    /// Path to write to; must not exist
+    file: PathBuf,
+    /// Roles, separated by commas
+    #[arg(long, required = true, value_delimiter = ',')]
+    roles: Vec<Role>,
+    /// Time until the certificate expires, at most 8760h
+    #[arg(long, default_value = "2160h", value_parser = duration::parse)]
+    ttl: Duration,
+    /// Do not let the person renew the certificate
+    #[arg(long)]
+    no_renewal: bool,
+}
+
+#[derive(Debug, Clone, Copy, clap::ValueEnum)]
+enum Role {
+    #[value(alias = machine_api::ADMIN)]
+    Admin,
+    #[value(alias = machine_api::OPERATOR)]
+    Operator,
+    #[value(alias = machine_api::READER)]
+    Reader,
+    #[value(alias = machine_api::BACKUP)]
+    Backup,
+}
+
+impl Role {
+    fn group(self) -> &'static str {
+        match self {
+            Self::Admin => machine_api::ADMIN,
+            Self::Operator => machine_api::OPERATOR,
+            Self::Reader => machine_api::READER,
+            Self::Backup => machine_api::BACKUP,
+        }
+    }
+}
+
+pub(crate) async fn run(args: Credentials, global: &Global) -> anyhow::Result<()> {
+    match args {
+        Credentials::Create(args) => create(args, global).await,
+        Credentials::Renew => renew(global).await,
+        Credentials::Revoke { user } => revoke(&user, global).await,
+        Credentials::Revoked { output } => listing::print(global, output, &["USER"], revoked).await,
+    }
+}
+
+async fn create(args: Create, global: &Global) -> anyhow::Result<()> {
+    ensure!(!args.file.exists(), "{} already exists", args.file.display());
+    let key = KeyPair::generate()?;
+    let request = CredentialsCreateRequest {
+        csr: pki::csr(&key, &args.user)?,
+        user: args.user,
+        roles: args.roles.iter().map(|role| role.group().to_owned()).collect(),
+        ttl_seconds: args.ttl.as_secs(),
+        no_renewal: args.no_renewal,
+    };
+    let response = connect::control_plane(global).await?.credentials_create(request).await?.into_inner();
+    let text = context::for_another(global, &response.ca, &identity(&response, &key)?)?;
+    write_secret(&args.file, text.as_bytes(), false)?;
+    output::text(&format!("{}\n", args.file.display()))
+}
+
+async fn renew(global: &Global) -> anyhow::Result<()> {
+    let key = KeyPair::generate()?;
+    let request = CredentialsRenewRequest { csr: pki::csr(&key, "")? };
+    let response = connect::control_plane(global).await?.credentials_renew(request).await?.into_inner();
+    let (path, text) = context::renewed(global, &response.ca, &identity(&response, &key)?)?;
+    replace(&path, &text).with_context(|| path.display().to_string())?;
+    output::text(&format!("{}\n", path.display()))
+}
+
+fn identity(response: &CredentialsResponse, key: &KeyPair) -> anyhow::Result<Issued> {
+    let identity = Issued { cert_pem: response.certificate.clone(), key_pem: key.private_pem().to_owned() };
+    identity.checked()?;
+    Ok(identity)
+}
+
+/// Replaces a file atomically, since it may hold the only credentials for several clusters.
+fn replace(path: &Path, text: &str) -> std::io::Result<()> {
+    let path = path.canonicalize()?;
+    let temporary = path.with_extension("renewed");
+    let mut file = create_secret(&temporary)?;
+    std::io::Write::write_all(&mut file, text.as_bytes())?;
+    file.sync_all()?;
+    std::fs::rename(temporary, path)
+}
+
+/// Tells each machine, so that nothing depends on the connections between them.
+async fn revoke(user: &str, global: &Global) -> anyhow::Result<()> {
+    let work = async |_: &str, mut client: Client| {
+        let request = CredentialsRevokeRequest { user: user.to_owned() };
+        Ok(client.credentials_revoke(request).await?.into_inner().is_shared)
+    };
+    let (told, outcome) = Machines::find(global).await?.together(work).await.split();
+    for (address, _) in &told {
+        output::text(&format!("{address}: {user} revoked\n"))?;
+    }
+    if !told.iter().any(|(_, is_shared)| *is_shared) {
+        outcome?;
+        anyhow::bail!("no control-plane machine was told, so the other machines will not learn of the revocation");
+    }
+    if let Err(error) = outcome {
+        eprintln!("cortenctl: {}; they will learn of it from the control plane", output::one_line(&error));
+    }
+    Ok(())
+}
+
+async fn revoked(mut client: Client) -> anyhow::Result<Rows> {
+    let first = client.revocations(RevocationsRequest {}).await?.into_inner().message().await?;
+    Ok(first.context("the machine is stopping")?.users.into_iter().map(|user| vec![user]).collect())
+}
