@@ -46,6 +46,7 @@ mod reset;
 mod resize;
 mod restarts;
 mod restore;
+mod roles;
 mod settings;
 mod storage;
 mod streams;
@@ -116,6 +117,7 @@ pub const SCENARIOS: &[Scenario] = &[
     namespace_only("node_faults", "on an emulated machine it takes half an hour", node_faults::run),
     namespace_only("load_balancer", "its client is a process on the bridge of the namespaces", load_balancer::run),
     namespace_only("pair", "it reads a worker's disk and calls from its network namespace", pair::run),
+    namespace_only("roles", "it reads a worker's disk and calls from its network namespace", roles::run),
     own_machine("switch", "nodes in namespaces share a bridge of the kernel", switch::run),
     namespace_only("storage", "its storage driver is a process of this host", storage::run),
     namespace_only("devices", "its device plugin is a process of this host", devices::run),
