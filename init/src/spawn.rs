@@ -27,7 +27,7 @@ pub fn start(spec: &Spec, cmdline: &Cmdline, output: OwnedFd) -> Result<Child, F
     let spawn = Spawn {
         argv: argv(spec, &args),
         env: environment(cmdline),
-        cgroup_procs: cgroup(spec),
+        cgroup_procs: cgroup(spec)?,
         output: Some(output),
         capabilities: spec.privileges.mask(),
         oom_score_adj: spec.oom_score_adj,
@@ -60,9 +60,14 @@ fn environment(cmdline: &Cmdline) -> Vec<(OsString, OsString)> {
 }
 
 /// Creates the service's cgroup. On failure, as on a host without cgroup v2, the service runs without one.
-fn cgroup(spec: &Spec) -> Option<std::path::PathBuf> {
+fn cgroup(spec: &Spec) -> linux::Result<Option<std::path::PathBuf>> {
     let group = Cgroup::new(&format!("system/{}", spec.name));
-    group.create().ok().map(|()| group.procs_file()).filter(|path| path.exists())
+    let procs = group.create().ok().map(|()| group.procs_file()).filter(|path| path.exists());
+    let machine = nix::sys::sysinfo::sysinfo().map_err(|errno| linux::Error::new("sysinfo", "memory", errno))?;
+    if let Some(bytes) = spec.memory_limit(machine.ram_total()) {
+        group.limit_memory(bytes)?;
+    }
+    Ok(procs)
 }
 
 #[cfg(test)]

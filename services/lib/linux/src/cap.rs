@@ -36,10 +36,16 @@ pub fn restrict_to(mask: u64) -> std::io::Result<()> {
             return Err(error);
         }
     }
-    let header = Header { version: VERSION_3, pid: 0 };
+    let mut header = Header { version: VERSION_3, pid: 0 };
+    let mut own = [Data::default(); 2];
+    // SAFETY: header and data have the kernel's version 3 layout (two data blocks) and outlive the call.
+    if unsafe { libc::syscall(libc::SYS_capget, &raw mut header, own.as_mut_ptr()) } != 0 {
+        return Err(std::io::Error::last_os_error());
+    }
     let (low, high) = ((mask & 0xffff_ffff) as u32, (mask >> 32) as u32);
     let set = |bits| Data { effective: bits, permitted: bits, inheritable: bits };
-    let data = [set(low), set(high)];
+    // In a container, this process may lack some, and asking for them would fail.
+    let data = [set(low & own[0].permitted), set(high & own[1].permitted)];
     // SAFETY: header and data have the kernel's version 3 layout (two data blocks) and outlive the call.
     if unsafe { libc::syscall(libc::SYS_capset, &raw const header, data.as_ptr()) } != 0 {
         return Err(std::io::Error::last_os_error());

@@ -46,6 +46,11 @@ impl Cgroup {
         Ok(())
     }
 
+    /// Limits the group's memory. Does nothing to a group without the memory controller, as in some containers.
+    pub fn limit_memory(&self, bytes: u64) -> Result<()> {
+        if self.0.join("memory.max").exists() { self.write("memory.max", &bytes.to_string()) } else { Ok(()) }
+    }
+
     /// Writes a file such as `memory.max` or `cpu.weight`.
     fn write(&self, file: &str, value: &str) -> Result<()> {
         let path = self.0.join(file);

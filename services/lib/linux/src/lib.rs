@@ -1,5 +1,5 @@
 //! Safe wrappers of Linux system calls: mounts, files by descriptor, loop devices, device-mapper, modules, processes
-//! and their pidfds, network namespaces, capabilities, cgroup v2 files, the kernel log, raw frames.
+//! and their pidfds, network namespaces, capabilities, seccomp, cgroup v2 files, the kernel log, raw frames.
 //!
 //! Contains every `unsafe` block of the operating system except for the one in `pause`. Must never know of services,
 //! pods or clusters, open netlink sockets (crate `netlink`), or keep state between calls. Start reading at [`process`]
@@ -7,6 +7,7 @@
 
 mod cap;
 mod error;
+mod seccomp;
 
 pub mod attributes;
 pub mod block;

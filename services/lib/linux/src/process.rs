@@ -1,7 +1,7 @@
 //! Starts processes in their cgroups, supervises them by pidfd, and reaps orphans.
 #![allow(unsafe_code)]
 
-use crate::{Error, Result, cap};
+use crate::{Error, Result, cap, seccomp};
 use nix::sys::signal::Signal;
 use std::ffi::OsString;
 use std::fs::File;
@@ -43,7 +43,8 @@ pub struct Spawn {
     pub cgroup_procs: Option<PathBuf>,
     /// Standard output and error; /dev/null if there is none.
     pub output: Option<OwnedFd>,
-    /// The capabilities to keep, as the kernel's bit mask; `None` keeps all. Implies no_new_privs.
+    /// The capabilities to keep, as the kernel's bit mask; `None` keeps all. Implies no_new_privs and
+    /// a seccomp filter against tracing, namespaces, BPF and the like.
     pub capabilities: Option<u64>,
     /// The out-of-memory score adjustment. Ignored without CAP_SYS_RESOURCE.
     pub oom_score_adj: i32,
@@ -96,11 +97,12 @@ impl Spawn {
                 command.stdout(Stdio::null()).stderr(Stdio::null());
             }
         }
-        let (keep, files, oom) = (self.capabilities, self.open_files, self.oom_score_adj);
-        // SAFETY: between fork and exec, `prepare` only makes system calls with data on the stack and descriptors that
-        // were opened before. It takes no locks and does not allocate, except to return an error.
+        let (files, oom) = (self.open_files, self.oom_score_adj);
+        let confinement = self.capabilities.map(|mask| (mask, seccomp::filter()));
+        // SAFETY: between fork and exec, `prepare` only makes system calls with data and descriptors that were
+        // prepared before. It takes no locks and does not allocate, except to return an error.
         unsafe {
-            command.pre_exec(move || prepare(cgroup.as_ref(), keep, files, oom));
+            command.pre_exec(move || prepare(cgroup.as_ref(), confinement.as_ref(), files, oom));
         }
         let child = command.spawn().map_err(|e| Error::new("start", &subject, e))?;
         let pid = child.id().cast_signed();
@@ -110,7 +112,7 @@ impl Spawn {
     }
 }
 
-fn prepare(cgroup: Option<&File>, keep: Option<u64>, files: Option<(u64, u64)>, oom: i32) -> std::io::Result<()> {
+fn prepare(cgroup: Option<&File>, confinement: Option<&(u64, Vec<libc::sock_filter>)>, files: Option<(u64, u64)>, oom: i32) -> std::io::Result<()> {
     if let Some(mut procs) = cgroup {
         procs.write_all(b"0")?;
     }
@@ -130,9 +132,10 @@ fn prepare(cgroup: Option<&File>, keep: Option<u64>, files: Option<(u64, u64)>, 
     if oom != 0 {
         write_oom_score(oom);
     }
-    if let Some(mask) = keep {
-        cap::restrict_to(mask)?;
+    if let Some((mask, filter)) = confinement {
+        cap::restrict_to(*mask)?;
         cap::no_new_privileges()?;
+        seccomp::install(filter)?;
     }
     Ok(())
 }

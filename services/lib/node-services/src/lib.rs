@@ -11,6 +11,9 @@ mod tests;
 use init_api::Target;
 pub use table::SERVICES;
 
+/// Keeps the limits from hurting on a small machine.
+const MIN_MEMORY_LIMIT: u64 = 512 << 20;
+
 /// A service that PID 1 supervises.
 #[derive(Debug)]
 pub struct Spec {
@@ -30,6 +33,8 @@ pub struct Spec {
     /// Time from SIGTERM to SIGKILL. A service that needs longer sends [`init_api::Request::ServiceGrace`].
     pub grace_ms: u64,
     pub privileges: Privileges,
+    /// The share of the machine's memory at which it is killed, so that a leak does not take the machine down.
+    pub memory_percent: Option<u8>,
     /// From -999, almost never killed, to 0 for a normal process (proc(5)).
     pub oom_score_adj: i32,
     /// The client identity that is issued on every node, to workers when they join.
@@ -52,11 +57,17 @@ impl Spec {
             outlives: &[],
             grace_ms: 5_000,
             privileges: Privileges::Only(&[]),
+            memory_percent: Some(25),
             oom_score_adj: -999,
             node_client: None,
             control_plane_client: false,
             args: Args::None,
         }
+    }
+
+    /// Returns the memory limit in bytes on a machine with `total` bytes.
+    pub fn memory_limit(&self, total: u64) -> Option<u64> {
+        self.memory_percent.map(|percent| (total / 100 * u64::from(percent)).max(MIN_MEMORY_LIMIT))
     }
 
     /// Returns the absolute path of the program.
@@ -74,7 +85,7 @@ impl Spec {
 #[derive(Debug, Clone, Copy)]
 pub enum Privileges {
     All,
-    /// Only these, and it cannot regain others through exec.
+    /// Only these, under a seccomp filter. Its children have the same limits, and cannot regain others through exec.
     Only(&'static [Capability]),
 }
 
@@ -91,9 +102,25 @@ impl Privileges {
 /// A capability with its number in linux/capability.h.
 #[derive(Debug, Clone, Copy)]
 pub enum Capability {
+    Chown = 0,
+    DacOverride = 1,
+    DacReadSearch = 2,
+    Fowner = 3,
+    Fsetid = 4,
+    Kill = 5,
+    LinuxImmutable = 9,
     NetBindService = 10,
     NetAdmin = 12,
     NetRaw = 13,
+    SysModule = 16,
+    SysRawio = 17,
+    SysPtrace = 19,
+    SysAdmin = 21,
+    SysResource = 24,
+    SysTime = 25,
+    SysTtyConfig = 26,
+    Mknod = 27,
+    Syslog = 34,
 }
 
 /// A per-node identity for the Kubernetes API: the user `system:NAME:NODE` in the group `system:NAME`, with the

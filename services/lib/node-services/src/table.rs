@@ -11,8 +11,53 @@ use crate::{Arg, Args, Capability, NodeClient, PolicyRule, Privileges, Spec};
 const CONTROL_PLANE_OOM_SCORE: i32 = -997;
 
 const fn control_plane(name: &'static str) -> Spec {
-    Spec { target: Target::ControlPlane, grace_ms: 10_000, oom_score_adj: CONTROL_PLANE_OOM_SCORE, ..Spec::new(name) }
+    Spec { target: Target::ControlPlane, grace_ms: 10_000, oom_score_adj: CONTROL_PLANE_OOM_SCORE, memory_percent: CLUSTER_SIZED, ..Spec::new(name) }
 }
+
+/// The limit of a service that grows with the cluster. The rest of the memory keeps the machine manageable.
+const CLUSTER_SIZED: Option<u8> = Some(90);
+
+const MACHINED: &[Capability] = &[
+    // User volumes, whose files belong to pods.
+    Capability::Chown,
+    Capability::DacOverride,
+    Capability::DacReadSearch,
+    Capability::Fowner,
+    Capability::Fsetid,
+    // The processes of all users: their memory and sockets, and those that the runtime leaves behind.
+    Capability::SysPtrace,
+    Capability::Kill,
+    // Links, DHCP and packet capture.
+    Capability::NetAdmin,
+    Capability::NetBindService,
+    Capability::NetRaw,
+    // Mounts, partitions and the host name; device nodes; EFI variables.
+    Capability::SysAdmin,
+    Capability::Mknod,
+    Capability::LinuxImmutable,
+    // `machine.kernel.modules`, and those `machine.sysctls` that ask for more.
+    Capability::SysModule,
+    Capability::SysRawio,
+    Capability::SysResource,
+    // The clock, the display and the kernel log.
+    Capability::SysTime,
+    Capability::SysTtyConfig,
+    Capability::Syslog,
+];
+
+const KUBELET: &[Capability] = &[
+    // The contents of volumes, and `fsGroup`.
+    Capability::Chown,
+    Capability::DacOverride,
+    Capability::DacReadSearch,
+    Capability::Fowner,
+    Capability::Fsetid,
+    // Containers' stop signals.
+    Capability::Kill,
+    // Mounts, and the reserved source port of NFS.
+    Capability::SysAdmin,
+    Capability::NetBindService,
+];
 
 const fn watch(groups: &'static [&'static str], resources: &'static [&'static str]) -> PolicyRule {
     PolicyRule { verbs: &["list", "watch"], groups, resources, names: &[] }
@@ -30,14 +75,18 @@ pub const SERVICES: &[Spec] = &[
         target: Target::Maintenance,
         after: &[],
         grace_ms: 10_000,
-        privileges: Privileges::All,
+        privileges: Privileges::Only(MACHINED),
+        // It holds a whole image in memory to install it.
+        memory_percent: Some(75),
         control_plane_client: true,
         ..Spec::new("machined")
     },
     Spec {
         is_applet: false,
         grace_ms: 10_000,
+        // Containers inherit its bounding set and its seccomp filter, and every pod's shim is in its cgroup.
         privileges: Privileges::All,
+        memory_percent: None,
         args: Args::Computed,
         ..Spec::new("containerd")
     },
@@ -79,12 +128,15 @@ pub const SERVICES: &[Spec] = &[
         threads: 2,
         after: &["containerd"],
         grace_ms: 30_000,
-        privileges: Privileges::All,
+        privileges: Privileges::Only(KUBELET),
+        // The files that it writes into pods' memory-backed volumes count too.
+        memory_percent: Some(75),
         args: Args::Computed,
         ..Spec::new("kubelet")
     },
     Spec {
-        privileges: Privileges::All,
+        // The CNI plugin, which enters pods' namespaces, is a child of containerd.
+        privileges: Privileges::Only(&[Capability::NetAdmin]),
         node_client: Some(NodeClient {
             group: "system:pod-network",
             // Routes to other nodes' pods are derived from the Node objects.
@@ -100,7 +152,10 @@ pub const SERVICES: &[Spec] = &[
         ..Spec::new("pod-network")
     },
     Spec {
-        privileges: Privileges::All,
+        // A `healthCheckNodePort` can be any port.
+        privileges: Privileges::Only(&[Capability::NetAdmin, Capability::NetBindService]),
+        // nft needs much memory for the rules of a large cluster.
+        memory_percent: Some(75),
         node_client: Some(NodeClient {
             group: "system:kube-proxy",
             rules: &[

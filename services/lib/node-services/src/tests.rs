@@ -31,3 +31,11 @@ fn privileges_become_capability_masks() {
     assert_eq!(Privileges::Only(&[]).mask(), Some(0));
     assert_eq!(Privileges::Only(&[Capability::NetBindService, Capability::NetAdmin]).mask(), Some(0x1400));
 }
+
+#[test]
+fn memory_limits_grow_with_the_machine() {
+    let limit = |name, total| SERVICES[position(SERVICES, name).unwrap()].memory_limit(total);
+    assert_eq!(limit("kube-apiserver", 100 << 30), Some(90 << 30));
+    assert_eq!(limit("cluster-dns", 1 << 30), Some(512 << 20));
+    assert_eq!(limit("containerd", 1 << 30), None);
+}
