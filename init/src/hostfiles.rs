@@ -28,6 +28,26 @@ const PARAMETERS: &[(&str, &str)] = &[
     ("net.ipv4.neigh.default.gc_thresh3", "8192"),
 ];
 
+/// The recommendations of the Kernel Self-Protection Project, as far as pods tolerate them. No namespace has its own.
+const HARDENING: &[(&str, &str)] = &[
+    ("kernel.kptr_restrict", "1"),
+    ("kernel.dmesg_restrict", "1"),
+    ("kernel.perf_event_paranoid", "3"),
+    ("kernel.kexec_load_disabled", "1"),
+    ("kernel.unprivileged_bpf_disabled", "1"),
+    ("net.core.bpf_jit_harden", "1"),
+    ("kernel.yama.ptrace_scope", "1"),
+    ("kernel.randomize_va_space", "2"),
+    ("kernel.sysrq", "176"),
+    ("vm.unprivileged_userfaultfd", "0"),
+    ("dev.tty.ldisc_autoload", "0"),
+    ("fs.suid_dumpable", "0"),
+    ("fs.protected_symlinks", "1"),
+    ("fs.protected_hardlinks", "1"),
+    ("fs.protected_fifos", "2"),
+    ("fs.protected_regular", "2"),
+];
+
 const MACHINE_ID: &str = "/var/lib/corten/machine-id";
 const CURRENT_ID: &str = "/run/machine-id";
 
@@ -45,7 +65,10 @@ pub fn kernel_parameters(in_namespace: bool) -> String {
 
 /// Lists the sysctls to set. A node in namespaces has only those of `net` to itself; the others are the host's.
 fn parameters(in_namespace: bool) -> Vec<(&'static str, &'static str)> {
-    PARAMETERS.iter().copied().filter(|(name, _)| !in_namespace || name.starts_with("net.")).collect()
+    if in_namespace {
+        return PARAMETERS.iter().copied().filter(|(name, _)| name.starts_with("net.")).collect();
+    }
+    [PARAMETERS, HARDENING].concat()
 }
 
 /// Creates the targets of the links in /etc. machined replaces hosts and resolv.conf once the network is up.
@@ -95,6 +118,7 @@ mod tests {
     fn a_node_in_namespaces_leaves_the_hosts_sysctls_alone() {
         let has = |in_namespace, wanted| super::parameters(in_namespace).iter().any(|(name, _)| *name == wanted);
         assert!(has(false, "kernel.panic") && !has(true, "kernel.panic"));
+        assert!(has(false, "net.core.bpf_jit_harden") && !has(true, "net.core.bpf_jit_harden"));
         assert!(has(true, "net.ipv4.ip_forward"));
     }
 
