@@ -391,8 +391,7 @@ async fn admin_can_inspect_and_modify_machine() {
     let refused = admin.service_restart(ServiceRequest { name: "x".into() }).await.unwrap_err();
     assert_eq!((refused.code(), refused.message()), (Code::FailedPrecondition, "not ServiceRestart(\"x\")"));
     let request = KubeconfigRequest { user: "jane".into(), groups: Vec::new(), ttl_seconds: 60 };
-    let kubeconfig =
-        String::from_utf8(admin.kubeconfig(request).await.unwrap().into_inner().kubeconfig).unwrap();
+    let kubeconfig = String::from_utf8(admin.kubeconfig(request).await.unwrap().into_inner().kubeconfig).unwrap();
     assert!(kubeconfig.contains("server: \"https://10.0.2.15:6443\""));
     assert!(!admin.processes(ProcessesRequest {}).await.unwrap().into_inner().processes.is_empty());
     assert_eq!(admin.boot_report(BootReportRequest {}).await.unwrap().into_inner().stages[0].name, "pki");
@@ -559,9 +558,8 @@ async fn a_request_that_outlasts_maintenance_mode_is_refused() {
     let (finish, finished) = tokio::sync::oneshot::channel::<()>();
     // An empty message, after which the client keeps the request open.
     let body = http_body_util::BodyExt::with_trailers("\0".repeat(5), async { finished.await.ok().and(None) });
-    let request = |rpc: &str, body| {
-        http::Request::post(format!("/corten.machine.v1.MachineService/{rpc}")).body(body).unwrap()
-    };
+    let request =
+        |rpc: &str, body| http::Request::post(format!("/corten.machine.v1.MachineService/{rpc}")).body(body).unwrap();
     let mut admitted = guard.call(request("Links", tonic::body::Body::new(body)));
     let unknown = guard.call(request("Shell", tonic::body::Body::empty()));
     assert!(futures_util::poll!(&mut admitted).is_pending());

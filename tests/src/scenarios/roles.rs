@@ -51,7 +51,8 @@ pub fn run(context: &Context) -> Result<()> {
 fn steps(context: &Context) -> Result<()> {
     let worker = context.cluster.nodes.last().context("a second machine")?;
     let person = |role| Person::create(context, &format!("our-{role}"), &["--roles", role]);
-    let (admin, operator, reader, backup) = (person("admin")?, person("operator")?, person("reader")?, person("backup")?);
+    let (admin, operator, reader, backup) =
+        (person("admin")?, person("operator")?, person("reader")?, person("backup")?);
     let pki = context.cluster.folder.join(format!("{}.var/lib/corten/pki", worker.name));
     let everything = rpcs().collect::<Vec<_>>().join(" ");
     println!("  every role against {} calls", rpcs().count());

@@ -112,7 +112,12 @@ impl Spawn {
     }
 }
 
-fn prepare(cgroup: Option<&File>, confinement: Option<&(u64, Vec<libc::sock_filter>)>, files: Option<(u64, u64)>, oom: i32) -> std::io::Result<()> {
+fn prepare(
+    cgroup: Option<&File>,
+    confinement: Option<&(u64, Vec<libc::sock_filter>)>,
+    files: Option<(u64, u64)>,
+    oom: i32,
+) -> std::io::Result<()> {
     if let Some(mut procs) = cgroup {
         procs.write_all(b"0")?;
     }

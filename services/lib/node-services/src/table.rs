@@ -11,7 +11,13 @@ use crate::{Arg, Args, Capability, NodeClient, PolicyRule, Privileges, Spec};
 const CONTROL_PLANE_OOM_SCORE: i32 = -997;
 
 const fn control_plane(name: &'static str) -> Spec {
-    Spec { target: Target::ControlPlane, grace_ms: 10_000, oom_score_adj: CONTROL_PLANE_OOM_SCORE, memory_percent: CLUSTER_SIZED, ..Spec::new(name) }
+    Spec {
+        target: Target::ControlPlane,
+        grace_ms: 10_000,
+        oom_score_adj: CONTROL_PLANE_OOM_SCORE,
+        memory_percent: CLUSTER_SIZED,
+        ..Spec::new(name)
+    }
 }
 
 /// The limit of a service that grows with the cluster. The rest of the memory keeps the machine manageable.

@@ -198,15 +198,25 @@ impl MachineService for Api {
         kubeconfig::call(&*self.member()?, request.get_ref()).map(Response::new)
     }
 
-    async fn credentials_create(&self, request: Request<CredentialsCreateRequest>) -> Result<Response<CredentialsResponse>, Status> {
+    async fn credentials_create(
+        &self,
+        request: Request<CredentialsCreateRequest>,
+    ) -> Result<Response<CredentialsResponse>, Status> {
         people::create(&self.machine, &*self.member()?, request.get_ref()).map(Response::new)
     }
 
-    async fn credentials_renew(&self, request: Request<CredentialsRenewRequest>) -> Result<Response<CredentialsResponse>, Status> {
-        people::renew(&self.machine, &*self.member()?, access::caller(&request)?, &request.get_ref().csr).map(Response::new)
+    async fn credentials_renew(
+        &self,
+        request: Request<CredentialsRenewRequest>,
+    ) -> Result<Response<CredentialsResponse>, Status> {
+        people::renew(&self.machine, &*self.member()?, access::caller(&request)?, &request.get_ref().csr)
+            .map(Response::new)
     }
 
-    async fn credentials_revoke(&self, request: Request<CredentialsRevokeRequest>) -> Result<Response<CredentialsRevokeResponse>, Status> {
+    async fn credentials_revoke(
+        &self,
+        request: Request<CredentialsRevokeRequest>,
+    ) -> Result<Response<CredentialsRevokeResponse>, Status> {
         people::revoke(self, access::caller(&request)?, &request.get_ref().user).map(Response::new)
     }
 

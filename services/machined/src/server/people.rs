@@ -119,7 +119,9 @@ pub(super) fn revoke(api: &Api, caller: &CertInfo, user: &str) -> Result<Credent
     check_name(user)?;
     // So that an administrator is left.
     if caller.common_name == user {
-        return Err(Status::failed_precondition("you cannot revoke your own name: first create credentials with another"));
+        return Err(Status::failed_precondition(
+            "you cannot revoke your own name: first create credentials with another",
+        ));
     }
     tracing::info!("the credentials of {user:?} are revoked");
     revocations::add(&api.machine, [user.to_owned()])

@@ -1,7 +1,8 @@
-//! Hardening of a fresh machine: CIS benchmark, open ports as listed in `docs/security.md`, encryption at rest and
-//! audit log.
+//! Hardening of a fresh machine: CIS benchmark, open ports, executables and confinement as listed in
+//! `docs/security.md`, encryption at rest and audit log.
 
 mod benchmark;
+mod confinement;
 
 use std::collections::BTreeSet;
 use std::net::{IpAddr, SocketAddr};
@@ -23,10 +24,12 @@ const HIDDEN: &str = "hidden-c0ffee";
 const PLAIN: &str = "plain-c0ffee";
 
 pub fn run(context: &Context) -> Result<()> {
+    confinement::executables(context)?;
     with_inspector(context, || {
         let text = on_node(context, &[&["node", "exposure"][..], FOLDERS].concat())?;
         let exposure = Exposure::parse(&text)?;
         benchmark::check(context, &exposure)?;
+        confinement::services(context)?;
         ports(context, &exposure)
     })?;
     encryption_and_audit(context)
@@ -131,10 +134,14 @@ const DHCP: [&str; 2] = ["68/udp", "546/udp"];
 
 /// Port, program and address of each row of the table below `## Open ports`.
 fn listed(document: &str) -> BTreeSet<(String, String, String)> {
-    let section = document.split("\n## ").find(|section| section.starts_with("Open ports")).unwrap_or_default();
-    let cells = |line: &str| line.split('|').map(|cell| cell.trim().to_owned()).collect::<Vec<_>>();
-    let rows = section.lines().filter(|line| line.starts_with("| ")).skip(1).map(cells);
-    rows.filter_map(|row| Some((row.get(1)?.clone(), row.get(2)?.clone(), row.get(3)?.clone()))).collect()
+    rows(document, "Open ports").map(|row| (row[0].to_owned(), row[1].to_owned(), row[2].to_owned())).collect()
+}
+
+/// The cells of each row of the table below a heading.
+fn rows<'a>(document: &'a str, heading: &str) -> impl Iterator<Item = Vec<&'a str>> + use<'a> {
+    let section = document.split("\n## ").find(|section| section.starts_with(heading)).unwrap_or_default();
+    let rows = section.lines().filter(|line| line.starts_with("| ")).skip(1);
+    rows.map(|line| line.trim_matches('|').split('|').map(str::trim).collect())
 }
 
 /// A store snapshot reveals a ConfigMap's data but not a Secret's. The audit log records who created and read the
