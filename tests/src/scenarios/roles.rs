@@ -5,7 +5,7 @@ use std::fs;
 use std::io::{BufRead as _, BufReader};
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, bail, ensure};
 use base64::Engine as _;
@@ -15,12 +15,11 @@ use http_body_util::{BodyExt as _, Full};
 use hyper_util::rt::{TokioExecutor, TokioIo};
 use qemu::kubectl::output;
 use qemu::wait::Deadline;
-use qemu::{Node, down, up};
+use qemu::{Node, Size, up};
 use tonic::{Code, Status};
 
 use crate::context::Context;
 
-const CLUSTER: &str = "e2eroles";
 const TIMEOUT: Duration = Duration::from_secs(60);
 const PROTO: &str = include_str!("../../../services/lib/machine-api/proto/machine.proto");
 
@@ -30,25 +29,22 @@ const MACHINE: &str = "Revocations";
 const EVERY_ROLE: &str = "Machines CredentialsRenew StoreMembers StoreStatus";
 const BACKUP: &str = "StoreSnapshot";
 const READER: &str = "Summary ServiceList Logs Dmesg Events BootReport Time Disks Links Mounts Memory Netstat \
-                      Processes ImageList Revocations Health";
+                      Processes ImageList Revocations Health UpgradeStatus";
 const OPERATOR: &str = "ServiceStart ServiceStop ServiceRestart Reboot Shutdown ImagePull StoreDefragment \
                         StoreAlarms StoreMoveLeader";
-const MAINTENANCE_ONLY: &str = "Install";
+/// Calls that a running machine refuses to everyone.
+const NOBODY: &str = "Install Unlock";
 
 /// The files of a certificate and its key.
 type Identity = (PathBuf, PathBuf);
 
 /// Runs on a separate cluster, since a revocation cannot be undone.
 pub fn run(context: &Context) -> Result<()> {
-    down::down(CLUSTER)?;
-    let cluster = up::start(CLUSTER, context.cluster.driver, 2, &context.artifacts)?;
-    let own = Context { cluster, artifacts: context.artifacts.clone() };
-    let outcome = steps(&own);
-    down::down(CLUSTER)?;
-    outcome
+    context.on_cluster("e2eroles", Size { control_planes: 1, workers: 1 }, steps)
 }
 
 fn steps(context: &Context) -> Result<()> {
+    up::boot(&context.cluster, &context.artifacts, Instant::now())?;
     let worker = context.cluster.nodes.last().context("a second machine")?;
     let person = |role| Person::create(context, &format!("our-{role}"), &["--roles", role]);
     let (admin, operator, reader, backup) =
@@ -157,7 +153,7 @@ fn expect_calls(context: &Context, identity: Option<&Identity>, allowed: &[&str]
     let mut wrong = Vec::new();
     for (rpc, status) in call(context, identity)? {
         let is_right = match status.code() {
-            _ if names(MAINTENANCE_ONLY, rpc) => status.message().contains("only a machine in maintenance mode"),
+            code if names(NOBODY, rpc) => code == Code::FailedPrecondition,
             Code::Unauthenticated | Code::PermissionDenied => !allowed.iter().any(|list| names(list, rpc)),
             Code::Unimplemented => false,
             _ => allowed.iter().any(|list| names(list, rpc)),
