@@ -1,4 +1,4 @@
-//! Scenario benchmarks: bulk puts with compaction, and leader failover.
+//! A scenario benchmark: bulk puts with compaction.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -14,9 +14,8 @@ use crate::connection::Connection;
 use crate::load::Measurement;
 use crate::target::Target;
 
-/// Names of the rows in the output.
+/// Name of the row in the output.
 pub const PUTS: &str = "puts-and-compaction";
-pub const FAIL_OVER: &str = "leader-kill";
 
 const KEYS: u64 = 10_000;
 const VALUE_BYTES: usize = 256;
@@ -62,16 +61,4 @@ async fn put_share(channel: Connection, next: Arc<AtomicU64>, count: u64) -> Res
             kv.compact(pb::CompactionRequest { revision, physical: false }).await?;
         }
     }
-}
-
-/// Kills the leader `count` times, measuring the time from each kill to the first successful write.
-///
-/// # Errors
-/// Fails if the cluster is external or no new leader is elected.
-pub async fn fail_over(target: &mut Target, count: usize) -> Result<Measurement, Failure> {
-    let (mut times, start) = (Vec::new(), Instant::now());
-    for _ in 0..count {
-        times.push(target.fail_over().await?);
-    }
-    Ok(Measurement::new(format!("{FAIL_OVER}, {count} times"), times, start.elapsed()))
 }

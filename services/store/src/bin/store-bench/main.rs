@@ -3,11 +3,12 @@
 //!     store-bench --pid 123 http://127.0.0.1:2379 --peer-pid 456 http://127.0.0.1:22379
 //!     store-bench --members 3 start:target/release/store start:etcd
 //!
-//! The second form starts its own clusters, which the leader-kill benchmark requires.
+//! The second form starts its own clusters, which leader-kill, leader-freeze and replication-cost require.
 //!
 //! Every row runs against the first endpoint, then against the second, and prints the ratio of the two; absolute
 //! figures change from machine to machine. Keys have 8 bytes and values 256, as in etcd's own published figures.
 
+mod availability;
 mod connection;
 mod fanout;
 mod load;
@@ -49,7 +50,7 @@ struct Arguments {
     /// Number of puts in the puts-and-compaction benchmark.
     #[arg(long, default_value_t = 1_000_000)]
     puts: u64,
-    /// Number of leaders to kill in the leader-kill benchmark.
+    /// Number of leaders to lose in the benchmarks leader-kill and leader-freeze.
     #[arg(long, default_value_t = 20)]
     kills: usize,
     /// Numbers of concurrent clients, each with one request in flight.
@@ -106,15 +107,15 @@ async fn main() -> Result<(), Failure> {
         }
         ratio(&rows);
     }
-    // Runs only if requested by name or if members can be killed.
+    // These run only if requested by name or if members can be killed.
     let can_kill = arguments.members >= 3 && arguments.endpoints.iter().all(|e| e.starts_with("start:"));
-    if is_selected(longer::FAIL_OVER) && (can_kill || !arguments.only.is_empty()) {
-        let mut rows = Vec::new();
-        for target in &mut targets {
-            rows.push(longer::fail_over(target, arguments.kills).await?);
-            print(rows.last(), target);
-        }
-        ratio(&rows);
+    let is_selected = |name: &str| is_selected(name) && (can_kill || !arguments.only.is_empty());
+    for clients in arguments.clients.iter().filter(|_| is_selected(availability::COST)) {
+        let time = Duration::from_secs(arguments.seconds);
+        availability::cost(&mut targets, &dir.of(arguments.endpoints.len()), *clients, time).await?;
+    }
+    for (name, signal) in availability::LOSSES.into_iter().filter(|(name, _)| is_selected(name)) {
+        availability::fail_over(&mut targets, name, signal, arguments.kills).await?;
     }
     targets.iter().try_for_each(memory)
 }
@@ -127,7 +128,9 @@ fn memory(target: &Target) -> Result<(), Failure> {
 }
 
 fn names() -> impl Iterator<Item = &'static str> {
-    WORKLOADS.iter().map(|workload| workload.name).chain([fanout::NAME, longer::PUTS, longer::FAIL_OVER])
+    let others =
+        [fanout::NAME, longer::PUTS, availability::COST].into_iter().chain(availability::LOSSES.map(|(name, _)| name));
+    WORKLOADS.iter().map(|workload| workload.name).chain(others)
 }
 
 async fn compare(

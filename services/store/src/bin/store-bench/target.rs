@@ -4,11 +4,15 @@ use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
 
+use nix::sys::signal::{Signal, kill};
+use nix::unistd::Pid;
 use store_api::etcdserverpb as pb;
 use store_api::etcdserverpb::kv_client::KvClient;
 use store_api::etcdserverpb::maintenance_client::MaintenanceClient;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
+use tokio::task::JoinSet;
+use tokio::time::MissedTickBehavior;
 use tonic::transport::Channel;
 
 use crate::Failure;
@@ -20,6 +24,8 @@ const START: &str = "start:";
 /// Timeout for a started member to become ready.
 const LIMIT: Duration = Duration::from_secs(60);
 const PAUSE: Duration = Duration::from_millis(5);
+/// Interval between the writes around the loss of a leader, which do not wait for each other.
+const WRITE_INTERVAL: Duration = Duration::from_millis(10);
 
 /// A cluster under test.
 pub struct Target {
@@ -166,32 +172,49 @@ impl Target {
         Some(sum)
     }
 
-    /// Kills the leader, and returns how long it took until a write succeeded; then starts it again.
+    /// Starts one member of the same program.
+    ///
+    /// # Errors
+    /// Fails if the cluster is external, or the program does not become ready.
+    pub async fn single_member(&self, dir: &Path) -> Result<Target, Failure> {
+        let Members::Own(_) = &self.members else { return Err(format!("needs {START}PROGRAM").into()) };
+        Target::new(&format!("{START}{}", self.name), None, 1, dir).await
+    }
+
+    /// Reorders the members so that the first connection goes to the leader.
+    ///
+    /// # Errors
+    /// Fails if there is no leader.
+    pub async fn put_leader_first(&mut self) -> Result<(), Failure> {
+        let leader = self.leader().await?;
+        self.urls.swap(0, leader);
+        if let Members::Own(own) = &mut self.members {
+            own.swap(0, leader);
+        }
+        Ok(())
+    }
+
+    /// Signals the leader while the others take writes, and returns how long it took until a later write succeeded;
+    /// then restarts it.
     ///
     /// # Errors
     /// Fails if the cluster is external, has a single member, or elects no new leader.
-    pub async fn fail_over(&mut self) -> Result<Duration, Failure> {
-        let leader = self.leader().await?;
+    pub async fn fail_over(&mut self, signal: Signal) -> Result<Duration, Failure> {
+        self.put_leader_first().await?;
+        let followers = self.streams(self.urls.len()).await?.split_off(1);
         let Members::Own(own) = &mut self.members else { return Err(format!("needs {START}PROGRAM").into()) };
-        if own.len() < 3 {
-            return Err("needs --members=3 or more".into());
-        }
-        let other = self.urls[(leader + 1) % own.len()].clone();
-        let mut kv = KvClient::new(Channel::from_shared(other)?.connect().await?);
+        let [leader, _, _, ..] = own.as_mut_slice() else { return Err("needs --members=3 or more".into()) };
+        // The random length moves the loss to any phase of the members' timers.
+        let load = Instant::now() + Duration::from_millis(rand::random_range(100..300));
+        write_until_one_succeeds(&followers, load).await?;
+        kill(Pid::from_raw(i32::try_from(leader.child.id())?), signal)?;
         let start = Instant::now();
-        own[leader].child.kill()?;
-        own[leader].child.wait()?;
-        let put = || pb::PutRequest { key: "/failover".into(), value: "v".into(), ..Default::default() };
-        // A request may hang, so time out and retry.
-        while !tokio::time::timeout(Duration::from_millis(200), kv.put(put())).await.is_ok_and(|put| put.is_ok()) {
-            if start.elapsed() > LIMIT {
-                return Err("no new leader was elected".into());
-            }
-            tokio::time::sleep(PAUSE).await;
-        }
+        write_until_one_succeeds(&followers, start + WRITE_INTERVAL / 2).await?;
         let took = start.elapsed();
-        own[leader].child = spawn(&own[leader].command)?;
-        answers(&self.urls[leader]).await?;
+        leader.child.kill()?;
+        leader.child.wait()?;
+        leader.child = spawn(&leader.command)?;
+        answers(&self.urls[0]).await?;
         Ok(took)
     }
 
@@ -210,6 +233,29 @@ impl Target {
         }
         Err("no leader".into())
     }
+}
+
+/// Writes through these members at a fixed rate until a write that began after `after` succeeds.
+async fn write_until_one_succeeds(members: &[Channel], after: Instant) -> Result<(), Failure> {
+    let (mut writes, mut ticks) = (JoinSet::new(), tokio::time::interval(WRITE_INTERVAL));
+    ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+    let mut members = members.iter().cycle();
+    while after.elapsed() < LIMIT {
+        tokio::select! {
+            _ = ticks.tick() => {
+                let mut kv = KvClient::new(members.next().ok_or("no members")?.clone());
+                let put = pb::PutRequest { key: "/failover".into(), value: "v".into(), ..Default::default() };
+                let counts = Instant::now() >= after;
+                writes.spawn(async move { kv.put(put).await.is_ok() && counts });
+            }
+            Some(succeeded) = writes.join_next() => if succeeded? {
+                // Cancelled calls could be taken for a flood of resets.
+                writes.detach_all();
+                return Ok(());
+            },
+        }
+    }
+    Err("no write succeeds: no new leader was elected".into())
 }
 
 /// Waits until a member serves linearizable reads.
