@@ -68,12 +68,18 @@ async fn run_member(args: Vec<String>, shutdown: daemon::Shutdown, faults: Fault
     let config = Config::try_parse_from(args)?;
     config.validate()?;
     let fatal = Fatal::new();
+    space::release_ballast(&config.data_dir);
     let (member, closing) = Member::open(config, fatal.clone(), faults).await?;
+    space::hold_ballast(&member.config.data_dir);
+    let consensus = member.consensus.clone();
     let (stop, stopped) = daemon::Shutdown::pair();
     let mut serving = std::pin::pin!(serve(member, closing.core(), stopped));
     let failed = tokio::select! {
         reason = fatal.wait() => Some(reason),
-        () = shutdown.wait() => None,
+        () = async move {
+            shutdown.wait().await;
+            consensus.hand_over().await;
+        } => None,
         outcome = serving.as_mut() => {
             close(closing).await;
             return outcome;

@@ -93,8 +93,7 @@ impl Member {
             let raft = openraft::Raft::new(identity.member, timing, network, log, machine).await?;
             tokio::spawn(housekeeping.clone().compact());
             tokio::spawn(raft::purge_by_size(raft.clone(), housekeeping));
-            let consensus = Consensus::new(raft, transport, identity.member, REQUEST_TIMEOUT + 2 * limit);
-            Ok::<_, openraft::errors::Fatal<raft::Types>>(consensus)
+            Ok::<_, openraft::errors::Fatal<raft::Types>>(Consensus::new(raft, transport, identity.member, limit))
         });
         let consensus = running.await.map_err(no_thread)?.map_err(|e| Error::Consensus(e.to_string()))?;
         let space = Space::new(&config.data_dir, config.quota());
@@ -359,8 +358,6 @@ impl Member {
     }
 }
 
-/// Time limit of a request in addition to two elections, as in etcd.
-const REQUEST_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(5);
 /// Interval at which a learner without a leader checks whether it was removed.
 const REMOVAL_CHECK_INTERVAL: std::time::Duration = std::time::Duration::from_secs(5);
 /// Delay before a retry that will succeed soon.

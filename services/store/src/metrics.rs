@@ -1,7 +1,7 @@
 //! Counters and histograms that are updated where things happen. The server renders them with etcd's names.
 
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use daemon::metrics::{Histogram, Page};
 use parking_lot::Mutex;
@@ -26,26 +26,37 @@ impl Counter {
     }
 }
 
-/// A histogram of durations in seconds.
+/// A histogram of durations in seconds, and their moving average.
 #[derive(Debug)]
-pub struct Durations(Mutex<Histogram>);
+pub struct Durations(Mutex<(Histogram, Duration)>);
 
 impl Default for Durations {
     /// Creates buckets from 1 ms to 8 s, as in etcd.
     fn default() -> Self {
-        Durations(Mutex::new(Histogram::exponential(0.001, 2.0, 14)))
+        Durations(Mutex::new((Histogram::exponential(0.001, 2.0, 14), Duration::ZERO)))
     }
 }
 
 impl Durations {
     /// Observes the time since `start`.
     pub fn since(&self, start: Instant) {
-        self.0.lock().observe(start.elapsed().as_secs_f64());
+        self.observe(start.elapsed());
+    }
+
+    fn observe(&self, took: Duration) {
+        let (histogram, recent) = &mut *self.0.lock();
+        histogram.observe(took.as_secs_f64());
+        *recent = (*recent * 15 + took) / 16;
+    }
+
+    /// Returns an average in which about the last 16 observations count.
+    pub fn recent(&self) -> Duration {
+        self.0.lock().1
     }
 
     /// Adds the histogram to the page.
     pub fn render(&self, page: &mut Page, name: &str) {
-        page.histogram(name, &[], &self.0.lock());
+        page.histogram(name, &[], &self.0.lock().0);
     }
 }
 
@@ -100,6 +111,15 @@ fn operations(response: &pb::TxnResponse, counts: &mut [u64; 3]) {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn recent_duration_follows_a_trend_but_not_an_outlier() {
+        let durations = Durations::default();
+        for (millis, count, expected) in [(800, 1, 40..60), (200, 100, 190..201), (1, 100, 0..2)] {
+            (0..count).for_each(|_| durations.observe(Duration::from_millis(millis)));
+            assert!(expected.contains(&durations.recent().as_millis()), "{:?}", durations.recent());
+        }
+    }
 
     #[test]
     fn txn_metrics_count_executed_operations() {

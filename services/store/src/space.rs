@@ -1,14 +1,22 @@
 //! Space checks before writes: the quota of the database and the free space of the file system.
 //!
 //! Puts may not use the last 64 MiB of the disk, so that reads, deletes and compactions still work when it is full.
+//! Other processes can fill the disk to the last byte, and opening the database takes space. So the store holds a
+//! ballast file, which it deletes when it has to start on a full disk.
 
+use std::fs::File;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
+use nix::fcntl::{FallocateFlags, fallocate};
 use parking_lot::Mutex;
 
 /// Space that puts may not use. Deletes, compactions and lease expiry need some when the disk is full.
 const RESERVE: u64 = 64 << 20;
+/// Name of the ballast file in the data directory.
+const BALLAST: &str = "ballast";
+/// Enough for opening the database and for a new file of the log.
+const BALLAST_BYTES: u32 = 32 << 20;
 /// Time for which the result of a check is reused.
 const CACHE_TTL: Duration = Duration::from_millis(20);
 
@@ -53,23 +61,46 @@ impl Space {
         {
             return status;
         }
-        let status = classify(used(), self.quota, self.available());
+        let status = classify(used(), self.quota, available(&self.dir));
         if status == SpaceStatus::DiskFull && last.is_none_or(|(_, before)| before != SpaceStatus::DiskFull) {
             tracing::warn!(dir = %self.dir.display(), "the file system is nearly full: rejecting puts");
         }
         *last = Some((now, status));
         status
     }
+}
 
-    /// Returns the free space of the file system in bytes.
-    fn available(&self) -> u64 {
-        match nix::sys::statvfs::statvfs(&self.dir) {
-            Ok(found) => found.blocks_available() * found.fragment_size(),
-            Err(error) => {
-                tracing::warn!(%error, dir = %self.dir.display(), "cannot get the free space of the file system");
-                u64::MAX
-            }
+/// Returns the free space of a directory's file system in bytes.
+fn available(dir: &Path) -> u64 {
+    match nix::sys::statvfs::statvfs(dir) {
+        Ok(found) => found.blocks_available() * found.fragment_size(),
+        Err(error) => {
+            tracing::warn!(%error, dir = %dir.display(), "cannot get the free space of the file system");
+            u64::MAX
         }
+    }
+}
+
+/// Deletes the ballast file if the disk is full.
+pub fn release_ballast(dir: &Path) {
+    let path = dir.join(BALLAST);
+    if path.exists() && available(dir) < u64::from(BALLAST_BYTES) {
+        match std::fs::remove_file(&path) {
+            Ok(()) => tracing::warn!(path = %path.display(), "the file system is full: deleted the ballast file"),
+            Err(error) => tracing::warn!(%error, path = %path.display(), "cannot delete the ballast file"),
+        }
+    }
+}
+
+/// Allocates the ballast file, without writing to it, if there is room.
+pub fn hold_ballast(dir: &Path) {
+    if available(dir) < RESERVE + u64::from(BALLAST_BYTES) {
+        return;
+    }
+    let path = dir.join(BALLAST);
+    let allocate = |file: File| Ok(fallocate(&file, FallocateFlags::empty(), 0, BALLAST_BYTES.into())?);
+    if let Err(error) = File::options().create(true).append(true).open(&path).and_then(allocate) {
+        tracing::warn!(%error, path = %path.display(), "cannot allocate the ballast file");
     }
 }
 
@@ -90,6 +121,15 @@ mod tests {
         for (used, quota, available, expected) in cases {
             assert_eq!(classify(used, quota, available), expected, "{used} of {quota}, {available} free");
         }
+    }
+
+    #[test]
+    fn ballast_occupies_space_while_there_is_room() {
+        use std::os::unix::fs::MetadataExt;
+        let dir = tempfile::tempdir().unwrap();
+        hold_ballast(dir.path());
+        release_ballast(dir.path());
+        assert!(dir.path().join(BALLAST).metadata().unwrap().blocks() * 512 >= u64::from(BALLAST_BYTES));
     }
 
     #[test]

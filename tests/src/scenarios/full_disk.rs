@@ -1,8 +1,11 @@
-//! With a full data disk, writes fail with a clear message, reads continue, and no acknowledged write is lost.
+//! With a full data disk, writes fail with a clear message, reads continue, also after a restart of the
+//! store, and no acknowledged write is lost.
+
+use std::time::Duration;
 
 use anyhow::{Result, ensure};
 
-use super::workload;
+use super::{kills, workload};
 use crate::context::Context;
 use crate::inspector;
 
@@ -20,6 +23,7 @@ pub fn run(context: &Context) -> Result<()> {
         ensure!(refused.contains(REFUSAL), "a write on a full disk is answered by: {refused}");
         ensure!(refused.trim().lines().count() <= 2, "more than one line: {refused}");
         context.kubectl("get configmap before-full")?;
+        store_starts(context)?;
         workload::reachable(context)?;
         context.eventually("a write once there is room", || {
             context.kubectl("create configmap after-full --from-literal=key=value").map(drop)
@@ -31,4 +35,16 @@ pub fn run(context: &Context) -> Result<()> {
         context.kubectl(&format!("wait --for=condition=Ready node/{} --timeout=300s", context.node().name))?;
         workload::take_down(context)
     })
+}
+
+/// The limit ends before the disk has room again.
+fn store_starts(context: &Context) -> Result<()> {
+    let before = kills::line(context, "store")?;
+    context.cortenctl(&["services", "restart", "store"])?;
+    let started = context.within(Duration::from_secs(25), "a read from the restarted store", || {
+        let now = kills::line(context, "store")?;
+        ensure!(now.contains("Running") && now != before, "{now}");
+        context.kubectl("get configmap before-full --request-timeout=10s").map(drop)
+    });
+    started.map(drop)
 }

@@ -41,7 +41,7 @@ pub(super) fn kill(context: &Context, service: &str) -> Result<()> {
 }
 
 /// Returns a service's state and PID as machined reports them.
-fn line(context: &Context, service: &str) -> Result<String> {
+pub(super) fn line(context: &Context, service: &str) -> Result<String> {
     let services = context.cortenctl(&["services"])?;
     let found = services.lines().find(|line| line.split_whitespace().any(|word| word == service));
     Ok(found.unwrap_or_default().to_owned())

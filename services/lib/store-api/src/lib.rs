@@ -31,3 +31,10 @@ pub mod health {
 
 /// Default limit of a request's size in bytes: 1.5 MiB, as in etcd.
 pub const MAX_REQUEST_BYTES: usize = 3 << 19;
+
+/// Request metadata with which a call or a watch fails, instead of waiting, while the member has no leader. As in etcd,
+/// its value is `true`.
+pub const REQUIRE_LEADER: &str = "hasleader";
+
+/// Metadata of the response to Status, which etcd lacks: the recent duration of a sync of the log, in microseconds.
+pub const SYNC_MICROS: &str = "corten-wal-fsync-micros";

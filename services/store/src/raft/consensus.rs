@@ -9,7 +9,7 @@ use openraft::errors::{ClientWriteError, InitializeError, LinearizableReadError,
 use openraft::impls::ProgressResponder;
 use openraft::type_config::alias::WatchReceiverOf;
 use openraft::{RaftMetrics, ReadPolicy};
-use tokio::sync::{mpsc, oneshot};
+use tokio::sync::{mpsc, oneshot, watch};
 use tokio::time::Instant;
 
 use super::batch::{self, Applied, Committed, Proposer};
@@ -17,12 +17,18 @@ use super::membership::MemberNode;
 use super::state_machine::StateMachine;
 use super::transport::{Link, TrafficClass, Transport, never_sent};
 use super::wire::pb;
-use super::{LogId, Types, term};
+use super::{LogId, Types, election, term};
 use crate::command::{Command, Outcome, Proposal, Reply};
 use crate::error::{Error, Rejection};
 
 /// Delay before the next attempt while there is no leader.
 const RETRY_DELAY: Duration = Duration::from_millis(20);
+/// Time limit of a request in addition to two elections, as in etcd.
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
+/// Time that a former leader has to answer the proposals that were forwarded to it, once its successor is known.
+const ANSWER_GRACE: Duration = Duration::from_millis(100);
+/// Time for which a leader that is being stopped waits for a successor.
+const HAND_OVER_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Result of an operation that only the leader can do.
 pub enum LeaderResult<T> {
@@ -42,17 +48,25 @@ pub struct Consensus {
     limit: Duration,
     reads: mpsc::UnboundedSender<ReadWaiter>,
     proposer: Proposer,
+    leaderless: watch::Receiver<bool>,
     /// Kept because openraft creates a new receiver for every call, and every response needs the term.
     metrics: WatchReceiverOf<Types, RaftMetrics<Types>>,
 }
 
 impl Consensus {
-    /// Wraps a running Raft. `limit` is the time limit of a request. Background tasks run on the current runtime.
-    pub fn new(raft: openraft::Raft<Types, StateMachine>, transport: Transport, id: u64, limit: Duration) -> Self {
+    /// Wraps a running Raft. Background tasks run on the current runtime.
+    pub fn new(
+        raft: openraft::Raft<Types, StateMachine>,
+        transport: Transport,
+        id: u64,
+        election_timeout: Duration,
+    ) -> Self {
+        let limit = REQUEST_TIMEOUT + 2 * election_timeout;
+        let leaderless = election::start(&raft, id, election_timeout);
         let (reads, waiters) = mpsc::unbounded_channel();
         let (proposer, proposed) = batch::queue();
         let metrics = raft.metrics();
-        let consensus = Consensus { raft, transport, id, limit, reads, proposer, metrics };
+        let consensus = Consensus { raft, transport, id, limit, reads, proposer, leaderless, metrics };
         tokio::spawn(consensus.clone().coalesce_reads(waiters));
         let proposing = consensus.clone();
         let submit = move |command, committed| proposing.clone().submit(command, committed);
@@ -174,7 +188,17 @@ impl Consensus {
         };
         let request =
             pb::ProposeRequest { route: Some(self.transport.route(leader)), proposal: command.encode().into() };
-        match tokio::time::timeout_at(deadline, peer.propose(request)).await {
+        // A leader that has lost power never answers, and the entries that wait for it hold back all later ones.
+        let abandoned = async {
+            self.leader_becomes(|now| now.is_some_and(|now| now != leader)).await;
+            tokio::time::sleep(ANSWER_GRACE).await;
+        };
+        let answer = tokio::select! {
+            biased;
+            answer = tokio::time::timeout_at(deadline, peer.propose(request)) => answer,
+            () = abandoned => return Err(Rejection::LeaderFailed.into()),
+        };
+        match answer {
             Err(_) => Err(Rejection::Timeout.into()),
             Ok(Ok(response)) => {
                 let response = response.into_inner();
@@ -252,7 +276,7 @@ impl Consensus {
                 && let Ok(mut peer) = self.transport.peer(leader, TrafficClass::Requests)
             {
                 let request = pb::ReadIndexRequest { route: Some(self.transport.route(leader)) };
-                match tokio::time::timeout_at(deadline, peer.read_index(request)).await {
+                match tokio::time::timeout_at(deadline, self.while_led_by(leader, peer.read_index(request))).await {
                     Ok(Ok(response)) if !response.get_ref().not_leader => return Ok(response.get_ref().index),
                     Ok(Err(status)) => {
                         tracing::debug!(status = %self.transport.stop_if_removed(status), "ReadIndex request failed")
@@ -346,14 +370,29 @@ impl Consensus {
     where
         F: Future<Output = Result<T, tonic::Status>>,
     {
-        let mut metrics = self.raft.server_metrics();
-        let other = async {
-            while metrics.borrow_watched().current_leader == Some(leader) && metrics.changed().await.is_ok() {}
-        };
         tokio::select! {
             biased;
             response = call => response,
-            () = other => Err(Error::from(Rejection::LeaderFailed).into()),
+            () = self.leader_becomes(|now| now != Some(leader)) => Err(Error::from(Rejection::LeaderFailed).into()),
+        }
+    }
+
+    /// Waits until the known leader satisfies a condition, or consensus stops.
+    async fn leader_becomes(&self, wanted: impl Fn(Option<u64>) -> bool) {
+        let mut metrics = self.raft.server_metrics();
+        while !wanted(metrics.borrow_watched().current_leader) && metrics.changed().await.is_ok() {}
+    }
+
+    /// Tells whether this member has had no contact with a leader for longer than an election takes.
+    pub fn is_leaderless(&self) -> bool {
+        *self.leaderless.borrow()
+    }
+
+    /// Waits until [`Self::is_leaderless`] is true.
+    pub async fn leaderless(&self) {
+        let has_stopped = self.leaderless.clone().wait_for(|leaderless| *leaderless).await.is_err();
+        if has_stopped {
+            std::future::pending::<()>().await;
         }
     }
 
@@ -466,6 +505,30 @@ impl Consensus {
             .await
             .map(|_| ())
             .map_err(|_| Rejection::TransferTimeout.into())
+    }
+
+    /// Passes the leadership on before a planned stop, so that the others need not wait for a timeout.
+    pub async fn hand_over(&self) {
+        let Some(successor) = self.successor() else { return };
+        if !self.has_leader_lease().await {
+            return;
+        }
+        let to = format!("{successor:x}");
+        match tokio::time::timeout(HAND_OVER_TIMEOUT, self.transfer(successor)).await {
+            Ok(Ok(())) => tracing::info!(to, "handed over the leadership"),
+            Ok(Err(error)) => tracing::warn!(to, %error, "failed to hand over the leadership"),
+            Err(_) => tracing::warn!(to, "timed out handing over the leadership"),
+        }
+        // Proposals that arrived during the transfer are on their way to the successor.
+        tokio::time::sleep(ANSWER_GRACE).await;
+    }
+
+    /// Returns the other voter with the longest log and the latest answer, if this member leads.
+    fn successor(&self) -> Option<u64> {
+        let voters = self.voters();
+        let metrics = self.metrics.borrow_watched();
+        let (matched, answered) = (metrics.replication.as_ref()?, metrics.heartbeat.as_ref()?);
+        voters.into_iter().filter(|id| *id != self.id).max_by_key(|id| (matched.get(id), answered.get(id)))
     }
 
     /// Stops consensus and waits for its tasks.

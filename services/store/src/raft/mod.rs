@@ -13,6 +13,7 @@
 pub mod apply;
 pub mod batch;
 mod consensus;
+pub mod election;
 pub mod log;
 pub mod membership;
 pub mod network;
@@ -27,6 +28,7 @@ pub mod wire;
 pub mod writer;
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use openraft::vote::RaftLeaderId;
 use openraft::{Config, SnapshotPolicy};
@@ -71,18 +73,20 @@ pub fn term(id: &LogId) -> u64 {
 /// Creates the configuration of openraft; heartbeat and election timeout are in milliseconds.
 ///
 /// `election` is the time from the last heartbeat of a leader to the election of the next one. A follower trusts its
-/// leader for 40 % of it and waits another 20 to 40 % before it asks for votes, which leaves time for two rounds of
-/// messages and two syncs. etcd asks for votes only after one to two election timeouts.
+/// leader for 60 % of it and then asks for votes (see [`mod@election`]), which leaves time for two rounds of messages
+/// and two syncs. etcd asks for votes only after one to two election timeouts.
 pub fn config(cluster: u64, heartbeat: u64, election: u64, snapshot_count: u64) -> Result<Arc<Config>, Error> {
+    let lease = u64::try_from(election::lease(Duration::from_millis(election)).as_millis()).unwrap_or(election);
     let config = Config {
         cluster_name: format!("{cluster:x}"),
         heartbeat_interval: heartbeat,
-        election_timeout_min: (election / 5).max(heartbeat + 1),
-        election_timeout_max: election * 2 / 5,
+        // openraft also uses the minimum as the time limit of a vote, and the maximum as the leader's lease.
+        election_timeout_min: (lease / 2).max(heartbeat + 1),
+        election_timeout_max: lease,
         // Members that cannot win do not disturb a leader, and a leader without a quorum goes silent, so that others
         // can be elected.
         enable_pre_vote: Some(true),
-        quorum_loss_probe_interval: Some(election),
+        quorum_loss_probe_interval: Some(2 * lease),
         // Applied entries become durable with a later sync: after a restart only an election shows what was committed.
         enable_leader_restore: Some(false),
         max_payload_entries: 1024,

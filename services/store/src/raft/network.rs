@@ -146,7 +146,8 @@ impl RaftNetworkV2<Types> for Peer {
         rpc: VoteRequest<Types>,
         option: RPCOption,
     ) -> Result<VoteResponse<Types>, RPCError<Types>> {
-        self.call(option.soft_ttl(), self.send_vote(rpc, false)).await
+        // The answer waits for the other member's disk.
+        self.call(option.hard_ttl(), self.send_vote(rpc, false)).await
     }
 
     async fn pre_vote(

@@ -51,7 +51,7 @@ impl maintenance_server::Maintenance for Maintenance {
         let size = i64::try_from(self.blocking(|member| Ok(member.engine.size())).await?).unwrap_or(i64::MAX);
         let alarms = self.0.state.alarms.lock().alarms.clone();
         let describe = |a: &pb::AlarmMember| format!("memberID:{} alarm:{}", a.member_id, a.alarm().as_str_name());
-        Ok(Response::new(pb::StatusResponse {
+        let mut response = Response::new(pb::StatusResponse {
             header: self.0.complete_header(None),
             version: VERSION.to_owned(),
             db_size: size,
@@ -65,7 +65,10 @@ impl maintenance_server::Maintenance for Maintenance {
             storage_version: VERSION.to_owned(),
             db_size_quota: i64::try_from(self.0.config.quota()).unwrap_or(i64::MAX),
             downgrade_info: Some(pb::DowngradeInfo::default()),
-        }))
+        });
+        let micros = u64::try_from(self.0.state.metrics.syncs.recent().as_micros()).unwrap_or(u64::MAX);
+        response.metadata_mut().insert(store_api::SYNC_MICROS, micros.into());
+        Ok(response)
     }
 
     async fn defragment(

@@ -38,6 +38,7 @@ use tonic::service::Routes;
 use tower::ServiceExt;
 
 use crate::config::Url;
+use crate::error::{Error, Rejection};
 use crate::member::Member;
 use crate::raft::wire::pb::peer_server::PeerServer;
 
@@ -219,7 +220,23 @@ impl Server {
         response
     }
 
-    async fn answer(mut self, request: Request<Incoming>) -> Result<Response<Body>, std::convert::Infallible> {
+    async fn answer(self, request: Request<Incoming>) -> Result<Response<Body>, std::convert::Infallible> {
+        let requires_leader = request.headers().get(store_api::REQUIRE_LEADER).is_some_and(|value| value == "true");
+        let member =
+            (requires_leader && !self.member.consensus.transport().is_single_member()).then(|| self.member.clone());
+        let reject = |rejection| Ok(tonic::Status::from(Error::Rejected(rejection)).into_http());
+        if member.as_ref().is_some_and(|member| member.consensus.is_leaderless()) {
+            return reject(Rejection::NoLeader);
+        }
+        tokio::select! {
+            biased;
+            response = self.route(request) => response,
+            // A write may still be committed, so the error must not say that nothing was done.
+            Some(()) = async { member?.consensus.leaderless().await; Some(()) } => reject(Rejection::LeaderFailed),
+        }
+    }
+
+    async fn route(mut self, request: Request<Incoming>) -> Result<Response<Body>, std::convert::Infallible> {
         let path = request.uri().path();
         if path.starts_with(KV_PATH)
             && let Some(kv) = &mut self.kv

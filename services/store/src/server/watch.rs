@@ -10,6 +10,7 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status, Streaming};
 
 use super::auth::credentials;
+use crate::error::{Error, Rejection};
 use crate::member::Member;
 use crate::watch::Session;
 
@@ -30,7 +31,9 @@ impl watch_server::Watch for Watch {
         request: Request<Streaming<pb::WatchRequest>>,
     ) -> Result<Response<Self::WatchStream>, Status> {
         let (out, responses) = mpsc::channel(IN_FLIGHT);
-        let state = &self.member.state;
+        let failure = out.clone();
+        let requires_leader = request.metadata().get(store_api::REQUIRE_LEADER).is_some_and(|value| value == "true");
+        let (state, consensus) = (&self.member.state, self.member.consensus.clone());
         let (auth, credentials) = (state.auth.clone(), credentials(&request));
         let allowed = Box::new(move |key: &[u8], end: &[u8]| {
             let caller = auth.caller(&credentials)?;
@@ -43,7 +46,14 @@ impl watch_server::Watch for Watch {
         let metrics = state.metrics.clone();
         tokio::spawn(async move {
             metrics.streams[0].increment();
-            serving.await;
+            tokio::select! {
+                biased;
+                () = serving => {}
+                () = consensus.leaderless(), if requires_leader => {
+                    // A client that lags behind sees only the end of the stream.
+                    let _ = failure.try_send(Err(Error::from(Rejection::NoLeader).into()));
+                }
+            }
             metrics.streams[1].increment();
         });
         Ok(Response::new(ReceiverStream::new(responses)))

@@ -7,6 +7,7 @@ mod etcdctl;
 mod faults;
 mod harness;
 mod history;
+mod leadership;
 mod limits;
 mod members;
 mod membership;

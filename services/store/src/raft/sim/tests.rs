@@ -14,6 +14,7 @@ use super::clients::{client, once};
 use super::cluster::{Cluster, until};
 use super::disk::Defect;
 use super::faults::{ALL, Fault, check_rejection};
+use crate::raft::Consensus;
 
 const CLIENTS: usize = 3;
 const FAULTS: usize = 8;
@@ -232,4 +233,39 @@ fn membership_changes_survive_leader_changes() {
         });
         show(seed, &report);
     }
+}
+
+/// Cuts a member off for some time, and returns the members that led or had no leader at the end of it.
+async fn isolate_for(cluster: &Cluster, name: &str, millis: u64) -> (Vec<String>, Vec<String>) {
+    let both_ways = |other: String| [(name.to_owned(), other.clone()), (other, name.to_owned())];
+    cluster.world.network.lock().cuts = cluster.names().into_iter().flat_map(both_ways).collect();
+    tokio::time::sleep(Duration::from_millis(millis)).await;
+    cluster.world.network.lock().cuts.clear();
+    let names = |holds: fn(&Consensus) -> bool| {
+        cluster.serving().into_iter().filter(|one| holds(&one.member.consensus)).map(|one| one.name).collect()
+    };
+    (names(Consensus::is_leader), names(Consensus::is_leaderless))
+}
+
+#[test]
+fn a_leader_is_replaced_only_when_it_is_lost() {
+    let report = run(1, |world, dir| async move {
+        let cluster = found(&world, &dir, 3, None).await;
+        let settle = || tokio::time::sleep(Duration::from_secs(2));
+        settle().await;
+        let (leaders, followers): (Vec<_>, Vec<_>) =
+            cluster.serving().into_iter().partition(|one| one.member.consensus.is_leader());
+        let (leader, follower) = (&leaders[0], &followers[0].name);
+        let term = leader.member.consensus.leading_term();
+        assert_eq!(isolate_for(&cluster, follower, 5000).await, (vec![leader.name.clone()], vec![follower.clone()]));
+        settle().await;
+        assert_eq!(leader.member.consensus.leading_term(), term, "a returning follower deposed the leader");
+        isolate_for(&cluster, &leader.name, 250).await;
+        settle().await;
+        assert_eq!(leader.member.consensus.leading_term(), term, "a short silence caused an election");
+        let (leading, leaderless) = isolate_for(&cluster, &leader.name, 900).await;
+        assert!(leading.iter().any(|name| *name != leader.name), "no successor in time");
+        assert!(leaderless.is_empty(), "an ordinary election fails no request: {leaderless:?}");
+    });
+    show(1, &report);
 }
