@@ -125,6 +125,7 @@ pub async fn watch(call: Call, target: Target, request: Request) -> Result<Respo
     };
     let options = Options::parse(&call, &target)?;
     let cacher = call.state.storage.cache(&target.res);
+    cacher.check_watchable()?;
     let changed = cacher.subscribe();
     let prefix = if target.namespace.is_empty() { String::new() } else { format!("{}/", target.namespace) };
     let (initial, reached, start, failure) = match begin(&cacher, &prefix, options.from).await {
@@ -265,6 +266,9 @@ impl Watcher {
             }
             // Mark as seen before reading the history, so that no wakeup is lost.
             self.changed.borrow_and_update();
+            if self.cacher.is_cut_off() {
+                return None;
+            }
             let batch = match self.cacher.events(self.cursor, BATCH) {
                 Ok(batch) => batch,
                 Err(TooOld) => {

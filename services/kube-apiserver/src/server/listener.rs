@@ -21,6 +21,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::net::TcpListener;
+use tokio::sync::Notify;
 
 /// Informers hold one stream each; Go clients open a second connection beyond this.
 const MAX_STREAMS: u32 = 1000;
@@ -95,12 +96,18 @@ async fn connection(
     let activity = Activity::opened();
     let stream = TimeoutStream::new(stream, activity.clone());
     let requests = activity.clone();
+    let refused = Arc::new(Notify::new());
+    let retired = refused.clone();
     let service = service_fn(move |request: Request| {
         let (state, peer, activity, abort) = (state.clone(), peer.clone(), requests.clone(), abort.clone());
-        let long_running = long_running.clone();
+        let (long_running, refused) = (long_running.clone(), refused.clone());
         let running = activity.begin(request.version());
         async move {
-            let mut response = handler::handle(state, peer, request).await;
+            let mut response = handler::handle(state.clone(), peer, request).await;
+            // Only with a new connection can the client's retry reach another server.
+            if matches!(response.status().as_u16(), 429 | 503) && state.storage.is_cut_off() {
+                refused.notify_one();
+            }
             let upgraded = response.status() == http::StatusCode::SWITCHING_PROTOCOLS;
             if upgraded {
                 activity.upgrade();
@@ -115,6 +122,23 @@ async fn connection(
             Ok::<_, Infallible>(response.map(|body| TrackedBody::new(body, running, abort)))
         }
     });
+    let builder = protocols();
+    let connection = builder.serve_connection_with_upgrades(TokioIo::new(stream), service);
+    tokio::pin!(connection);
+    let result = tokio::select! {
+        result = connection.as_mut() => result,
+        () = async { tokio::select! { () = closing.wait() => {}, () = activity.idle() => {}, () = retired.notified() => {} } } => {
+            // HTTP/2 GOAWAY, or close after the current response.
+            connection.as_mut().graceful_shutdown();
+            connection.await
+        }
+    };
+    if let Err(error) = result {
+        tracing::debug!(peer = %address, %error, "connection ended");
+    }
+}
+
+fn protocols() -> auto::Builder<TokioExecutor> {
     let mut builder = auto::Builder::new(TokioExecutor::new());
     builder
         .http1()
@@ -130,17 +154,5 @@ async fn connection(
         .initial_connection_window_size(4 * 1024 * 1024)
         .keep_alive_interval(Duration::from_secs(30))
         .keep_alive_timeout(Duration::from_secs(15));
-    let connection = builder.serve_connection_with_upgrades(TokioIo::new(stream), service);
-    tokio::pin!(connection);
-    let result = tokio::select! {
-        result = connection.as_mut() => result,
-        () = async { tokio::select! { () = closing.wait() => {}, () = activity.idle() => {} } } => {
-            // HTTP/2 GOAWAY, or close after the current response.
-            connection.as_mut().graceful_shutdown();
-            connection.await
-        }
-    };
-    if let Err(error) = result {
-        tracing::debug!(peer = %address, %error, "connection ended");
-    }
+    builder
 }

@@ -24,6 +24,8 @@ const PAGE_SIZE: i64 = 2000;
 const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(3);
 /// Retry interval of progress requests, which are lost if the stream breaks.
 const PROGRESS_RETRY_INTERVAL: Duration = Duration::from_millis(100);
+/// Delays between attempts to watch an unavailable store. They are short, since the cache is stale meanwhile.
+const RECONNECT: Backoff = Backoff::new(Duration::from_millis(100), Duration::from_millis(400));
 
 pub struct Batch {
     pub events: Vec<Arc<Event>>,
@@ -49,6 +51,8 @@ pub struct Cacher {
     /// Set while a stored object is unreadable. Clients are not served, but the server's own lookups still use the old
     /// contents.
     broken: AtomicBool,
+    /// Set while the store refuses a watch, so that the cache may be missing changes for any length of time.
+    cut_off: AtomicBool,
     /// Sends progress requests on the watch stream; `None` if the store's responses are unreliable.
     progress: RwLock<Option<mpsc::Sender<pb::WatchRequest>>>,
 }
@@ -65,6 +69,7 @@ impl Cacher {
             pending: PendingWrites::default(),
             revision: watch::channel(-1).0,
             broken: AtomicBool::new(false),
+            cut_off: AtomicBool::new(false),
             progress: RwLock::default(),
         });
         let (weak, stopped) = (Arc::downgrade(&cacher), cacher.stopped.clone());
@@ -99,6 +104,26 @@ impl Cacher {
 
     fn is_broken(&self) -> bool {
         self.broken.load(Ordering::Acquire)
+    }
+
+    /// Tells whether the store is down or has no quorum. Watchers must then continue at another server.
+    pub fn is_cut_off(&self) -> bool {
+        self.cut_off.load(Ordering::Acquire)
+    }
+
+    fn set_cut_off(&self, cut_off: bool) {
+        if self.cut_off.swap(cut_off, Ordering::AcqRel) != cut_off {
+            self.revision.send_modify(|_| {});
+        }
+    }
+
+    /// Rejects a new watch while the cache is cut off, as upstream does while its cache is not ready.
+    pub fn check_watchable(&self) -> Result<(), ApiError> {
+        if self.is_cut_off() { Err(self.initializing()) } else { Ok(()) }
+    }
+
+    fn initializing(&self) -> ApiError {
+        ApiError::too_many_requests(format!("storage is (re)initializing: {}", self.res.group_resource()), 1)
     }
 
     /// A receiver that changes with every change of the cache.
@@ -233,10 +258,7 @@ impl Cacher {
     fn not_caught_up(&self, revision: i64) -> ApiError {
         let current = self.revision();
         if !self.is_ready() {
-            return ApiError::too_many_requests(
-                format!("storage is (re)initializing: {}", self.res.group_resource()),
-                1,
-            );
+            return self.initializing();
         }
         ApiError::timeout(format!("Too large resource version: {revision}, current: {current}"), 1).with_cause(
             "ResourceVersionTooLarge",
@@ -349,7 +371,7 @@ fn create_request(prefix: &str, start: i64) -> pb::WatchRequest {
 
 /// Lists, then watches. Resumes after a broken stream and relists after a compaction.
 async fn list_and_watch(cacher: Weak<Cacher>) {
-    let mut backoff = Backoff::default();
+    let (mut backoff, mut reconnect) = (Backoff::default(), RECONNECT);
     let mut position: Option<i64> = None;
     loop {
         let Some(strong) = cacher.upgrade() else { return };
@@ -367,8 +389,14 @@ async fn list_and_watch(cacher: Weak<Cacher>) {
                 drop(strong);
                 tokio::time::sleep(backoff.next_delay()).await;
             }
+            Err(error) if strong.is_cut_off() => {
+                tracing::debug!(resource = ?strong.res, %error, "the store refuses a watch; retrying");
+                drop(strong);
+                tokio::time::sleep(reconnect.next_delay()).await;
+            }
             Err(error) => {
                 tracing::warn!(resource = ?strong.res, %error, "etcd watch failed; retrying");
+                reconnect.reset();
                 // Resume after the last applied event.
                 position = position.map(|_| strong.revision());
                 drop(strong);
@@ -381,11 +409,16 @@ async fn list_and_watch(cacher: Weak<Cacher>) {
 async fn watch_from(cacher: &Cacher, revision: i64, backoff: &mut Backoff) -> Result<(), StoreError> {
     let prefix = cacher.store.prefix(&cacher.res);
     *cacher.progress.write() = None;
-    let ordered = cacher.store.supports_progress_requests().await?;
     let (progress, requests) = mpsc::channel(8);
     // The channel is empty and open: this cannot fail.
     let _ = progress.try_send(create_request(&prefix, revision + 1));
-    let mut stream = cacher.store.watch(tokio_stream::wrappers::ReceiverStream::new(requests)).await?;
+    let open = async {
+        let ordered = cacher.store.supports_progress_requests().await?;
+        Ok::<_, StoreError>((ordered, cacher.store.watch(tokio_stream::wrappers::ReceiverStream::new(requests)).await?))
+    };
+    let opened = open.await;
+    cacher.set_cut_off(opened.is_err());
+    let (ordered, mut stream) = opened?;
     // Cloned, because dropping the last sender would close the stream.
     *cacher.progress.write() = ordered.then(|| progress.clone());
     loop {

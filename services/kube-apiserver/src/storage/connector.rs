@@ -2,6 +2,7 @@
 
 use daemon::backoff::Backoff;
 use hyper_util::rt::TokioIo;
+use parking_lot::Mutex;
 use rustls_pki_types::ServerName;
 use std::future::Future;
 use std::io;
@@ -12,6 +13,7 @@ use std::task::{Context, Poll};
 use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::TcpStream;
+use tokio::time::Instant;
 use tokio_rustls::TlsConnector;
 
 /// Connection timeout per member.
@@ -52,6 +54,34 @@ struct Inner {
     members: Vec<Member>,
     tls: Option<TlsConnector>,
     last: AtomicUsize,
+    contact: Mutex<Contact>,
+}
+
+/// The outcome of the attempts to connect so far.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Contact {
+    /// The store is still starting, and calls keep waiting for it.
+    Never,
+    Made,
+    /// Calls connect one after the other, so they share this deadline. After it each tries only once.
+    Lost {
+        deadline: Instant,
+    },
+}
+
+impl Contact {
+    /// Records a failure, and returns the deadline of a call that began at `start`.
+    fn fail(&mut self, start: Instant) -> Instant {
+        let own = start + CONNECT_DEADLINE;
+        match *self {
+            Contact::Never => own,
+            Contact::Made => {
+                *self = Contact::Lost { deadline: own };
+                own
+            }
+            Contact::Lost { deadline } => deadline,
+        }
+    }
 }
 
 impl Connector {
@@ -60,11 +90,16 @@ impl Connector {
         if tls.is_none() && members.iter().any(|m| m.tls) {
             return Err("an https store needs --etcd-cafile".into());
         }
-        Ok(Self(Arc::new(Inner { members, tls: tls.map(TlsConnector::from), last: AtomicUsize::new(0) })))
+        Ok(Self(Arc::new(Inner {
+            members,
+            tls: tls.map(TlsConnector::from),
+            last: AtomicUsize::new(0),
+            contact: Mutex::new(Contact::Never),
+        })))
     }
 
     async fn any(&self) -> io::Result<TokioIo<Box<dyn Stream>>> {
-        let deadline = tokio::time::Instant::now() + CONNECT_DEADLINE;
+        let start = Instant::now();
         let mut backoff = Backoff::new(Duration::from_millis(50), Duration::from_millis(500));
         loop {
             let mut failure = io::Error::other("no store endpoints are configured");
@@ -73,6 +108,7 @@ impl Connector {
                 match tokio::time::timeout(DIAL_TIMEOUT, self.one(&self.0.members[index])).await {
                     Ok(Ok(stream)) => {
                         self.0.last.store(index, Ordering::Relaxed);
+                        *self.0.contact.lock() = Contact::Made;
                         return Ok(TokioIo::new(stream));
                     }
                     Ok(Err(error)) => failure = error,
@@ -80,7 +116,7 @@ impl Connector {
                 }
             }
             let delay = backoff.next_delay();
-            if tokio::time::Instant::now() + delay >= deadline {
+            if Instant::now() + delay >= self.0.contact.lock().fail(start) {
                 return Err(failure);
             }
             tokio::time::sleep(delay).await;
@@ -114,6 +150,15 @@ impl tower::Service<http::Uri> for Connector {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn calls_share_one_deadline_once_the_store_is_lost() {
+        let (first, second) = (Instant::now(), Instant::now() + Duration::from_secs(3));
+        for (mut contact, expected) in [(Contact::Never, second), (Contact::Made, first)] {
+            assert_eq!(contact.fail(first), first + CONNECT_DEADLINE);
+            assert_eq!(contact.fail(second), expected + CONNECT_DEADLINE);
+        }
+    }
 
     #[test]
     fn urls() {

@@ -222,7 +222,7 @@ impl Store {
 
     async fn range(&self, request: pb::RangeRequest) -> Result<pb::RangeResponse, StoreError> {
         let mut kv = self.kv.clone();
-        with_timeout(kv.range(request)).await
+        with_timeout(kv.range(require_leader(request))).await
     }
 
     /// Stores a key that must not exist; `None` if it does.
@@ -259,7 +259,7 @@ impl Store {
         failure: Vec<pb::RequestOp>,
     ) -> Result<pb::TxnResponse, StoreError> {
         let mut kv = self.kv.clone();
-        with_timeout(kv.txn(pb::TxnRequest { compare, success, failure })).await
+        with_timeout(kv.txn(require_leader(pb::TxnRequest { compare, success, failure }))).await
     }
 
     /// Discards the history before `revision`.
@@ -277,7 +277,7 @@ impl Store {
         }
         let request = pb::LeaseGrantRequest { ttl: ttl + LEASE_REUSE.as_secs().cast_signed(), id: 0 };
         let mut leases = self.leases.clone();
-        let id = with_timeout(leases.lease_grant(request)).await?.id;
+        let id = with_timeout(leases.lease_grant(require_leader(request))).await?.id;
         *self.lease.lock() = Some((id, Instant::now()));
         Ok(id)
     }
@@ -288,7 +288,7 @@ impl Store {
         requests: tokio_stream::wrappers::ReceiverStream<pb::WatchRequest>,
     ) -> Result<tonic::Streaming<pb::WatchResponse>, StoreError> {
         let mut watches = self.watches.clone();
-        Ok(watches.watch(requests).await?.into_inner())
+        Ok(watches.watch(require_leader(requests)).await?.into_inner())
     }
 }
 
@@ -313,6 +313,14 @@ fn progress_is_ordered(version: &str) -> bool {
         (3, 5, patch) => patch >= 13,
         (major, minor, _) => (major, minor) > (3, 5),
     }
+}
+
+/// Makes a request fail promptly on a member that is cut off from its cluster, so that the client can try another
+/// server.
+pub(super) fn require_leader<T>(message: T) -> tonic::Request<T> {
+    let mut request = tonic::Request::new(message);
+    request.metadata_mut().insert(store_api::REQUIRE_LEADER, tonic::metadata::MetadataValue::from_static("true"));
+    request
 }
 
 /// Awaits a call for at most [`CALL_TIMEOUT`].

@@ -303,6 +303,11 @@ impl Storage {
         self.running(res).map(|cache| cache.stats())
     }
 
+    /// Tells whether any watch cache is [cut off](Cacher::is_cut_off) from the store.
+    pub fn is_cut_off(&self) -> bool {
+        self.0.caches.lock().values().any(|cacher| cacher.is_cut_off())
+    }
+
     /// Returns the object count of every running watch cache.
     pub fn sizes(&self) -> Vec<(Arc<Resource>, usize)> {
         let caches = self.0.caches.lock();

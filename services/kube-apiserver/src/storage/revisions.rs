@@ -4,7 +4,7 @@
 //! coalesced into one transaction. A caller that arrives while one is in flight joins the next, so reads stay
 //! linearizable.
 
-use super::etcd::{StoreError, with_timeout};
+use super::etcd::{StoreError, require_leader, with_timeout};
 use parking_lot::Mutex;
 use std::sync::Arc;
 use store_api::etcdserverpb as pb;
@@ -88,8 +88,8 @@ async fn drain_queue(kv: KvClient<Channel>, queue: Arc<Mutex<Queue>>) {
 async fn read_batch(kv: &KvClient<Channel>, keys: Vec<Vec<u8>>) -> Result<Vec<Revisions>, StoreError> {
     let count = keys.len();
     let request = pb::TxnRequest { success: keys.into_iter().map(read).collect(), ..Default::default() };
-    let reply = match with_timeout(kv.clone().txn(request.clone())).await {
-        Err(StoreError::Unavailable(_)) => with_timeout(kv.clone().txn(request)).await?,
+    let reply = match with_timeout(kv.clone().txn(require_leader(request.clone()))).await {
+        Err(StoreError::Unavailable(_)) => with_timeout(kv.clone().txn(require_leader(request))).await?,
         other => other?,
     };
     let store = reply.header.as_ref().map_or(0, |header| header.revision);
