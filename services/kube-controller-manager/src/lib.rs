@@ -144,8 +144,12 @@ async fn run_process(args: Vec<String>, shutdown: Shutdown) -> daemon::Outcome {
         }
     };
     tokio::select! {
-        () = shutdown.wait() => Ok(()),
-        () = lost => Err("leader election lost".into()),
-        failure = controllers::run(enabled, context) => Err(failure.into()),
+        () = shutdown.wait() => {}
+        () = lost => return Err("leader election lost".into()),
+        failure = controllers::run(enabled, context) => return Err(failure.into()),
     }
+    if let Some(held) = leadership {
+        held.release().await;
+    }
+    Ok(())
 }

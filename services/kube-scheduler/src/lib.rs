@@ -105,6 +105,7 @@ async fn run_process(args: Vec<String>, shutdown: Shutdown) -> daemon::Outcome {
     let settings = config.settings(&client)?;
     let metrics = Arc::new(metrics::Metrics::default());
     let serving = serve(&flags, &client, &metrics, &shutdown);
+    let mut leadership = None;
     let scheduling = async {
         let election = &config.leader_election;
         if !election.leader_elect.unwrap_or(flags.leader_elect) {
@@ -115,17 +116,22 @@ async fn run_process(args: Vec<String>, shutdown: Shutdown) -> daemon::Outcome {
         let namespace = election.resource_namespace.as_ref().unwrap_or(&flags.leader_elect_resource_namespace);
         // A standby is ready as soon as it can take over.
         metrics.set_synced();
-        let held = client::leader::acquire(&client, namespace, name, &client::leader::identity(NAME)).await;
+        let held =
+            leadership.insert(client::leader::acquire(&client, namespace, name, &client::leader::identity(NAME)).await);
         tokio::select! {
             () = held.lost() => "leadership was lost",
             () = scheduler::run(client.clone(), settings, Arc::clone(&metrics)) => "the scheduling loop ended",
         }
     };
-    tokio::select! {
+    let outcome = tokio::select! {
         () = shutdown.wait() => Ok(()),
         served = serving => served,
         error = scheduling => Err(error.into()),
+    };
+    if let Some(held) = leadership {
+        held.release().await;
     }
+    outcome
 }
 
 /// Serves health checks and metrics. With port 0 it waits forever.

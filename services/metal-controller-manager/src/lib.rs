@@ -61,26 +61,30 @@ async fn run_process(args: Vec<String>, shutdown: Shutdown) -> Outcome {
         announcing.await;
         return Ok(());
     }
-    let leading = lead(&client, &config.load_balancer_pools, &services);
-    // Only control plane machines run without --announce-only.
-    let beside = async { tokio::join!(leading, nodes::role::run(&client, &config.node_name)).0 };
-    tokio::pin!(beside);
+    let leading = lead(&client, &config.load_balancer_pools, &services, &shutdown);
     tokio::select! {
-        // Completes on shutdown, after releasing this machine's addresses.
-        () = announcing => Ok(()),
-        never = &mut beside => match never {},
+        // Completes on shutdown, after releasing this machine's addresses and the Lease.
+        _ = async { tokio::join!(announcing, leading) } => {}
+        // Only control plane machines run without --announce-only.
+        () = async { nodes::role::run(&client, &config.node_name).await; std::future::pending().await } => {}
     }
+    Ok(())
 }
 
-/// Runs the address and node controllers whenever this process is the leader. Announcing continues regardless.
-async fn lead(client: &Client, pools: &[Pool], services: &Informer) -> std::convert::Infallible {
+/// Runs the address and node controllers whenever this process is the leader, until shutdown.
+async fn lead(client: &Client, pools: &[Pool], services: &Informer, shutdown: &Shutdown) {
     let identity = client::leader::identity(NAME);
     loop {
-        let held = client::leader::acquire(client, NAMESPACE, NAME, &identity).await;
+        let held = tokio::select! {
+            () = shutdown.wait() => return,
+            held = client::leader::acquire(client, NAMESPACE, NAME, &identity) => held,
+        };
         tokio::select! {
+            () = shutdown.wait() => {}
             () = held.lost() => tracing::warn!("leader election lost"),
             () = pools::run(client, pools, services) => {}
             () = nodes::run(client) => {}
         }
+        held.release().await;
     }
 }

@@ -4,9 +4,9 @@
 
 use std::time::{Duration, Instant};
 
-use daemon::backoff::jitter;
+use daemon::backoff::{Backoff, jitter};
 use serde_json::{Value, json};
-use tokio::sync::watch;
+use tokio::sync::{oneshot, watch};
 use tracing::{info, warn};
 
 use crate::error::Error;
@@ -33,16 +33,31 @@ impl Default for ElectionConfig {
 
 /// Jitter factor of the retry period, as in client-go.
 const JITTER: f64 = 1.2;
+/// Delays after a failed request. They are short because at boot the API server starts at the same time.
+const RETRY: Backoff = Backoff::new(Duration::from_millis(50), Duration::from_millis(400));
+/// Time for which a process that is stopping tries to release its Lease.
+const RELEASE_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// Proof of leadership while it lasts.
+/// Proof of leadership while it lasts. Dropping it releases the Lease in the background.
 #[derive(Debug)]
-pub struct Leadership(watch::Receiver<bool>);
+pub struct Leadership {
+    /// Closed when the Lease is lost or released.
+    held: watch::Receiver<()>,
+    resign: oneshot::Sender<()>,
+}
 
 impl Leadership {
     /// Resolves when leadership is lost; the process must then stop acting.
     pub async fn lost(&self) {
-        let mut held = self.0.clone();
-        let _ = held.wait_for(|held| !held).await;
+        let _ = self.held.clone().changed().await;
+    }
+
+    /// Gives up the Lease, so that another candidate need not wait for it to expire. The process must have stopped
+    /// acting.
+    pub async fn release(self) {
+        let Leadership { mut held, resign } = self;
+        drop(resign);
+        let _ = held.changed().await;
     }
 }
 
@@ -106,21 +121,24 @@ pub async fn acquire_with(
         held: None,
         config,
     };
-    loop {
-        match candidate.attempt().await {
-            Ok(true) => break,
-            Ok(false) => {}
-            Err(error) => warn!(lease = name, %error, "failed to acquire lease"),
-        }
+    while !candidate.attempt_until_answered().await {
         tokio::time::sleep(jitter(config.retry_period, JITTER)).await;
     }
     info!(lease = name, identity, "acquired lease");
-    let (sender, receiver) = watch::channel(true);
+    let (holding, held) = watch::channel(());
+    let (resign, resigned) = oneshot::channel();
     tokio::spawn(async move {
-        candidate.renew_until_lost().await;
-        sender.send_replace(false);
+        tokio::select! {
+            () = candidate.renew_until_lost() => {}
+            _ = resigned => match tokio::time::timeout(RELEASE_TIMEOUT, candidate.release()).await {
+                Ok(Ok(())) => info!(lease = %candidate.name, "released lease"),
+                Ok(Err(error)) => warn!(lease = %candidate.name, %error, "failed to release lease"),
+                Err(_) => warn!(lease = %candidate.name, "timed out releasing lease"),
+            },
+        }
+        drop(holding);
     });
-    Leadership(receiver)
+    Leadership { held, resign }
 }
 
 struct Candidate {
@@ -136,20 +154,41 @@ struct Candidate {
 }
 
 impl Candidate {
+    /// As in client-go, each renewal has the whole deadline, and none outlasts it.
     async fn renew_until_lost(&mut self) {
-        let mut renewed = Instant::now();
         loop {
             tokio::time::sleep(self.config.retry_period).await;
-            match tokio::time::timeout(self.config.renew_deadline, self.attempt()).await {
-                Ok(Ok(true)) => renewed = Instant::now(),
-                Ok(Ok(false)) => return,
-                Ok(Err(error)) => warn!(lease = %self.name, %error, "failed to renew lease"),
-                Err(_) => warn!(lease = %self.name, "timed out renewing lease"),
-            }
-            if renewed.elapsed() >= self.config.renew_deadline {
-                return;
+            match tokio::time::timeout(self.config.renew_deadline, self.attempt_until_answered()).await {
+                Ok(true) => {}
+                Ok(false) => return,
+                Err(_) => return warn!(lease = %self.name, "timed out renewing lease"),
             }
         }
+    }
+
+    /// Repeats an attempt after errors. That includes conflicts, after which only a fresh read tells who leads.
+    async fn attempt_until_answered(&mut self) -> bool {
+        let (mut backoff, mut reported) = (RETRY, String::new());
+        loop {
+            match self.attempt().await.map_err(|error| error.to_string()) {
+                Ok(holds) => return holds,
+                Err(error) if error == reported => {}
+                Err(error) => {
+                    warn!(lease = %self.name, %error, "failed to acquire or renew lease; retrying");
+                    reported = error;
+                }
+            }
+            tokio::time::sleep(backoff.next_delay()).await;
+        }
+    }
+
+    /// Writes the record that client-go leaves behind: no holder, and a duration of one second.
+    async fn release(&mut self) -> Result<(), Error> {
+        let ours = self.read().await?.filter(|lease| lease["spec"]["holderIdentity"] == self.identity.as_str());
+        let Some(mut lease) = ours else { return Ok(()) };
+        lease["spec"]["holderIdentity"] = "".into();
+        lease["spec"]["leaseDurationSeconds"] = 1.into();
+        self.client.update(LEASES, Some(&self.namespace), &self.name, &lease).await.map(drop)
     }
 
     /// Acquires or renews the Lease if allowed, and returns whether we hold it. Without contention the result of the
@@ -162,7 +201,6 @@ impl Candidate {
         if decide(lease.as_ref(), &self.identity, self.seen.1.elapsed()) == Decision::Wait {
             return Ok(false);
         }
-        let renewing = lease.as_ref().is_some_and(|l| l["spec"]["holderIdentity"] == self.identity.as_str());
         let now = jiff::Timestamp::now().strftime("%Y-%m-%dT%H:%M:%S.%6fZ").to_string();
         let written = match lease {
             None => {
@@ -186,15 +224,8 @@ impl Candidate {
                 self.client.update(LEASES, Some(&self.namespace), &self.name, &lease).await
             }
         };
-        match written {
-            Ok(lease) => {
-                self.held = Some(lease);
-                Ok(true)
-            }
-            // We lost a race, or something else modified the Lease. Only a fresh read tells who holds it.
-            Err(error) if error.is_conflict() || error.is_already_exists() => Ok(renewing && self.still_holds().await?),
-            Err(error) => Err(error),
-        }
+        self.held = Some(written?);
+        Ok(true)
     }
 
     async fn read(&mut self) -> Result<Option<Value>, Error> {
@@ -208,12 +239,6 @@ impl Candidate {
             self.seen = (record, Instant::now());
         }
         Ok(lease)
-    }
-
-    /// Rereads the Lease after a conflict and tells whether we are still the holder.
-    async fn still_holds(&mut self) -> Result<bool, Error> {
-        self.held = self.read().await?.filter(|lease| lease["spec"]["holderIdentity"] == self.identity.as_str());
-        Ok(self.held.is_some())
     }
 }
 
