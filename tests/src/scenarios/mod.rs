@@ -10,6 +10,7 @@ mod arm64;
 mod commands;
 mod compromised_node;
 mod configuration;
+mod control_plane_faults;
 mod controllers;
 mod dashboard;
 mod devices;
@@ -115,6 +116,10 @@ pub const SCENARIOS: &[Scenario] = &[
     namespace_only("upstream_control_plane", "an image has one control plane", upstream_control_plane::run),
     namespace_only("next_runtime", "an image has one runtime", next_runtime::run),
     namespace_only("node_faults", "on an emulated machine it takes half an hour", node_faults::run),
+    Scenario {
+        needs_cluster: false,
+        ..namespace_only("control_plane_faults", "it partitions network namespaces", control_plane_faults::run)
+    },
     namespace_only("load_balancer", "its client is a process on the bridge of the namespaces", load_balancer::run),
     namespace_only("pair", "it reads a worker's disk and calls from its network namespace", pair::run),
     namespace_only("roles", "it reads a worker's disk and calls from its network namespace", roles::run),

@@ -36,6 +36,11 @@ pub fn node_namespace(cluster: &Cluster, node: &Node) -> PathBuf {
     cluster.folder.join(format!("{}.ns", node.name))
 }
 
+/// Silently drops or again delivers what one node sends to another. A path is open after its sender's next boot.
+pub fn set_path(cluster: &Cluster, from: &Node, to: &Node, open: bool) -> Result<()> {
+    network::set_path(&node_namespace(cluster, from), to.address, open)
+}
+
 /// The name of a node's cgroups, unique on this host.
 fn cgroup(cluster: &Cluster, node: &Node) -> String {
     format!("corten-{}-{}", cluster.name, node.name)

@@ -28,7 +28,7 @@ pub fn create_segment(path: &Path, address: Ipv4Addr) -> Result<()> {
 pub fn attach_node(segment: &Path, node: &Path, address: Ipv4Addr) -> Result<()> {
     remove(node)?;
     linux::netns::create(node)?;
-    let [a, b, c, number] = address.octets();
+    let [.., number] = address.octets();
     let (port, plug) = (format!("port{number}"), format!("plug{number}"));
     let namespace = std::fs::File::open(node).with_context(|| node.display().to_string())?;
     let plug_name = plug.clone();
@@ -43,7 +43,7 @@ pub fn attach_node(segment: &Path, node: &Path, address: Ipv4Addr) -> Result<()>
         handle.set_master(port.index, Some(bridge.index)).await?;
         handle.set_up(port.index).await?;
         // Keep the MAC address stable across boots, or the neighbours' ARP entries would be stale.
-        handle.set_hardware_address(plug.index, [2, 0, a, b, c, number]).await?;
+        handle.set_hardware_address(plug.index, hardware_address(address)).await?;
         handle.move_to_namespace(plug.index, namespace.as_fd()).await?;
         Ok(())
     })?;
@@ -51,6 +51,20 @@ pub fn attach_node(segment: &Path, node: &Path, address: Ipv4Addr) -> Result<()>
         let plug = link(&handle, &plug).await?;
         handle.rename(plug.index, "eth0").await?;
         Ok(())
+    })
+}
+
+fn hardware_address(address: Ipv4Addr) -> [u8; 6] {
+    let [a, b, c, d] = address.octets();
+    [2, 0, a, b, c, d]
+}
+
+/// Pins a node's neighbour entry for `to`: to the right hardware address, or to one that nobody has.
+pub fn set_path(node: &Path, to: Ipv4Addr, open: bool) -> Result<()> {
+    let hardware = hardware_address(if open { to } else { Ipv4Addr::UNSPECIFIED });
+    inside(node, async move |handle| {
+        let plug = link(&handle, "eth0").await?;
+        Ok(handle.set_permanent_neighbour(plug.index, to.into(), &hardware).await?)
     })
 }
 
