@@ -33,7 +33,8 @@ pub struct State {
     pub watchers: Watchers,
     /// Fires on SIGTERM and makes /readyz fail.
     pub shutdown: daemon::Shutdown,
-    /// Fires `--shutdown-delay-duration` after `shutdown` and ends connections and long-running responses.
+    /// Fires `--shutdown-delay-duration` after `shutdown`, at least a second if there are other servers, and ends
+    /// connections and long-running responses.
     pub closing: daemon::Shutdown,
     /// Set once the required caches have synced and the bootstrap objects exist.
     pub ready: AtomicBool,

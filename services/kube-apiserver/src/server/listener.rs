@@ -125,9 +125,12 @@ async fn connection(
     let builder = protocols();
     let connection = builder.serve_connection_with_upgrades(TokioIo::new(stream), service);
     tokio::pin!(connection);
+    let over = async {
+        tokio::select! { () = closing.wait() => {}, () = activity.idle() => {}, () = retired.notified() => {} }
+    };
     let result = tokio::select! {
         result = connection.as_mut() => result,
-        () = async { tokio::select! { () = closing.wait() => {}, () = activity.idle() => {}, () = retired.notified() => {} } } => {
+        () = over => {
             // HTTP/2 GOAWAY, or close after the current response.
             connection.as_mut().graceful_shutdown();
             connection.await

@@ -39,6 +39,9 @@ const REQUIRED_CACHES: &[(&str, &str, &str)] = &[
     ("", "v1", "persistentvolumes"),
 ];
 
+/// Time for the nodes to learn that this server is no endpoint of the kubernetes Service any more.
+const WITHDRAWAL_DELAY: Duration = Duration::from_secs(1);
+
 /// Runs the API server until `shutdown`.
 pub fn run(args: Vec<String>, shutdown: daemon::Shutdown) -> daemon::Running {
     Box::pin(run_process(args, shutdown))
@@ -95,23 +98,26 @@ fn build(config: Config, shutdown: daemon::Shutdown) -> Result<Shared, daemon::F
         limiter: RequestLimiter::new(&config)?,
         watchers: Watchers::default(),
         metrics: Arc::new(Metrics::new(PLUGINS.iter().map(|plugin| plugin.name()))),
+        closing: delayed(&shutdown, &config, &storage),
         storage,
-        closing: delayed(&shutdown, config.shutdown_delay_duration),
         config,
         shutdown,
     }))
 }
 
-/// Load balancers have to see /readyz fail before connections end.
-fn delayed(shutdown: &daemon::Shutdown, delay: Duration) -> daemon::Shutdown {
-    if delay.is_zero() {
-        return shutdown.clone();
-    }
+/// Load balancers have to see /readyz fail before connections end, and the Service has to turn to the other servers.
+fn delayed(shutdown: &daemon::Shutdown, config: &Config, storage: &Storage) -> daemon::Shutdown {
     let (close, closing) = daemon::Shutdown::pair();
-    let shutdown = shutdown.clone();
+    let (shutdown, storage) = (shutdown.clone(), storage.clone());
+    let (delay, own) = (config.shutdown_delay_duration, config.address().map(|address| address.ip().to_string()));
     tokio::spawn(async move {
         shutdown.wait().await;
-        tokio::time::sleep(delay).await;
+        let endpoints =
+            storage.builtin("", "v1", "endpoints").and_then(|res| storage.peek(res, "default", "kubernetes"));
+        let endpoints = endpoints.map(|stored| stored.object()).unwrap_or_default();
+        let mut addresses = endpoints["subsets"][0]["addresses"].as_array().into_iter().flatten();
+        let has_peers = addresses.any(|address| address["ip"].as_str() != own.as_deref());
+        tokio::time::sleep(if has_peers { delay.max(WITHDRAWAL_DELAY) } else { delay }).await;
         close.trigger();
     });
     closing
