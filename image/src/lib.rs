@@ -16,14 +16,17 @@ mod packages;
 mod plan;
 mod program;
 mod sbom;
+mod secure_boot;
 mod size;
 mod squashfs;
 mod tree;
+mod verity;
 mod workspace;
 
 pub use host::{Tool, ensure_tools};
 pub use media::{Media, UKI_NAME, build as build_media};
 pub use program::{files_of_next, install_program, package_folder};
+pub use secure_boot::Keys;
 pub use workspace::{cargo, host_binaries, root as workspace_root, target_dir};
 
 use anyhow::{Context, Result};
@@ -36,9 +39,11 @@ pub struct Request {
     pub corten: Option<PathBuf>,
     /// Fetch the packages again even if they are cached.
     pub refresh: bool,
+    /// Sign the loader and the UKI with these keys.
+    pub secure_boot: Option<Keys>,
 }
 
-/// Outputs of [`build`], below `.corten/image/<board>`.
+/// Outputs of [`build`], below `.corten/image/<board>`, or `<board>-secureboot` if they are signed.
 #[derive(Debug, Clone)]
 pub struct Built {
     pub board: boards::Board,
@@ -54,9 +59,20 @@ pub struct Built {
     pub sbom: PathBuf,
     /// systemd-stub, from which [`build_media`] makes the UKI.
     stub: PathBuf,
+    verity: disk_layout::verity::Root,
+    /// The keys of a signed image.
+    pub secure_boot: Option<Keys>,
 }
 
 impl Built {
+    /// Returns the kernel's command line on the boot media. A direct boot has only the board's arguments.
+    pub fn command_line(&self) -> String {
+        // Debian's kernel locks itself down under Secure Boot; this keeps it so when Secure Boot is switched off.
+        let lockdown = if self.secure_boot.is_some() { " lockdown=integrity" } else { "" };
+        let arguments = self.board.kernel_arguments.join(" ");
+        format!("{}={} {arguments}{lockdown}", disk_layout::verity::ARGUMENT, self.verity)
+    }
+
     pub fn files(&self) -> Vec<PathBuf> {
         [&self.kernel, &self.initramfs, &self.root_image, &self.test_web, &self.sbom].map(PathBuf::clone).into()
     }
@@ -77,7 +93,8 @@ pub const COMPILERS: &[Tool] = &[Tool::new("g++", "g++"), Tool::new("clang", "cl
 
 /// Builds an image into `.corten/image/<board>`, reporting progress on standard error.
 pub fn build(request: &Request) -> Result<Built> {
-    build_in(request, &workspace_root()?.join(".corten/image").join(&request.board), &[])
+    let suffix = if request.secure_boot.is_some() { "-secureboot" } else { "" };
+    build_in(request, &workspace_root()?.join(format!(".corten/image/{}{suffix}", request.board)), &[])
 }
 
 /// Builds only the UKI of an image in whose root file system these programs are replaced, as `out/corten.efi`.
@@ -91,6 +108,7 @@ fn build_in(request: &Request, out: &Path, programs: &[(&str, Vec<u8>)]) -> Resu
     let arch = board.arch;
     ensure_tools(TOOLS)?;
     let root = workspace_root()?;
+    let secure_boot = request.secure_boot.clone();
     std::fs::create_dir_all(out).with_context(|| format!("make {}", out.display()))?;
     let cache = root.join(".corten/cache/packages");
     // One waits for the network, the other for the compiler.
@@ -117,13 +135,17 @@ fn build_in(request: &Request, out: &Path, programs: &[(&str, Vec<u8>)]) -> Resu
         pause: &pause,
     })?;
     programs.iter().for_each(|(path, bytes)| root_tree.bytes(path, 0o755, bytes.clone()));
+    if let Some(keys) = &secure_boot {
+        keys.equip(&mut root_tree, arch, &work)?;
+    }
     let root_folder = out.join("root");
     tree::remove(&root_folder)?;
     root_tree.write_to(&root_folder)?;
     let root_image = out.join("root.img");
     squashfs::build(&root_tree, &root_folder, &root_image)?;
 
-    let initramfs_tree = plan::initramfs(&ours.init, &modules.initramfs, &root_image);
+    let (protected, verity) = verity::protect(read(&root_image)?)?;
+    let initramfs_tree = plan::initramfs(&ours.init, &modules.initramfs, protected);
     let initramfs = out.join("initramfs.cpio");
     cpio::write(&initramfs_tree, &initramfs)?;
     let kernel_out = out.join("vmlinuz");
@@ -142,7 +164,18 @@ fn build_in(request: &Request, out: &Path, programs: &[(&str, Vec<u8>)]) -> Resu
     )?;
     tree::remove(&work)?;
     let stub = packages.file(arch.efi.stub)?;
-    Ok(Built { board, kernel: kernel_out, initramfs, root_image, root_folder, test_web, sbom, stub })
+    Ok(Built {
+        board,
+        kernel: kernel_out,
+        initramfs,
+        root_image,
+        root_folder,
+        test_web,
+        sbom,
+        stub,
+        verity,
+        secure_boot,
+    })
 }
 
 /// Lists the source packages of an image, without their dependencies.

@@ -18,6 +18,15 @@ struct Args {
     /// Fetch the Debian packages again.
     #[arg(long)]
     refresh: bool,
+    /// Sign the image with the keys in this directory, and write it to .corten/image/BOARD-secureboot.
+    #[arg(long, value_name = "DIRECTORY")]
+    secure_boot: Option<PathBuf>,
+    /// Instead of building an image, make this directory with new Secure Boot keys.
+    #[arg(long, value_name = "DIRECTORY", conflicts_with_all = ["board", "corten", "refresh", "secure_boot"])]
+    generate_keys: Option<PathBuf>,
+    /// Another certificate or .esl file that firmware is to trust, such as the signer of option ROMs; can be repeated.
+    #[arg(long, value_name = "FILE", requires = "generate_keys", conflicts_with = "secure_boot")]
+    trust: Vec<PathBuf>,
 }
 
 fn main() -> ExitCode {
@@ -32,7 +41,14 @@ fn main() -> ExitCode {
 }
 
 fn build(args: Args) -> Result<()> {
-    let built = image::build(&image::Request { board: args.board, corten: args.corten, refresh: args.refresh })?;
+    if let Some(folder) = &args.generate_keys {
+        image::Keys::generate(folder, &args.trust)?;
+        println!("{}", folder.display());
+        return Ok(());
+    }
+    let secure_boot = args.secure_boot.as_deref().map(image::Keys::open).transpose()?;
+    let request = image::Request { board: args.board, corten: args.corten, refresh: args.refresh, secure_boot };
+    let built = image::build(&request)?;
     let media = image::build_media(&built)?;
     for path in built.files().into_iter().chain(media.files()) {
         println!("{}", path.display());

@@ -130,8 +130,8 @@ pub fn root(parts: &Parts) -> Result<Tree> {
     Ok(tree)
 }
 
-/// The initramfs: init, what it loads, and the root file system as one file.
-pub fn initramfs(init: &Path, early: &Tree, root_image: &Path) -> Tree {
+/// The initramfs: init, what it loads, and the root file system with its hash tree as one file.
+pub fn initramfs(init: &Path, early: &Tree, root_image: Vec<u8>) -> Tree {
     let mut tree = Tree::default();
     for folder in ["dev", "proc", "sys", "run", "newroot"] {
         tree.dir(folder, 0o755);
@@ -140,7 +140,7 @@ pub fn initramfs(init: &Path, early: &Tree, root_image: &Path) -> Tree {
     tree.char("dev/console", 0o600, 5, 1);
     tree.file("init", 0o755, init);
     tree.extend(early);
-    tree.file("root.img", 0o644, root_image);
+    tree.bytes("root.img", 0o644, root_image);
     tree
 }
 

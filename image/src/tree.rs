@@ -72,6 +72,13 @@ impl Tree {
         self.0.iter().map(|(path, node)| (path.as_str(), node))
     }
 
+    pub fn read(&self, path: &str) -> Result<Vec<u8>> {
+        match self.0.get(path) {
+            Some(Node::File { source, .. }) => source.read(),
+            _ => anyhow::bail!("the image has no file {path}"),
+        }
+    }
+
     /// Adds an entry and its parent directories.
     fn insert(&mut self, path: &str, node: Node) {
         let path = path.trim_matches('/');

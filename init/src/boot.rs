@@ -29,7 +29,7 @@ const fn machine_only(name: &'static str, run: fn(&mut BootState) -> Outcome) ->
 /// Steps up to mounting the root file system.
 const INITRAMFS: &[Step] = &[
     machine_only("early modules", |_| modules::load("initramfs")),
-    machine_only("root file system", |_| root::mount_image()),
+    machine_only("root file system", |state| root::mount_image(state.cmdline.verity.as_deref())),
 ];
 
 /// Steps between entering the root file system and starting supervision.

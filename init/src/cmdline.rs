@@ -10,6 +10,8 @@ pub struct Cmdline {
     pub is_emulated: bool,
     /// `corten.log=`: the log filter handed to our own services (RUST_LOG).
     pub log: Option<String>,
+    /// `corten.verity=`: the root hash. The first counts, because addons and firmware can only append arguments.
+    pub verity: Option<String>,
 }
 
 impl Cmdline {
@@ -31,6 +33,9 @@ fn parse(text: &str) -> Cmdline {
         match word.split_once('=') {
             Some(("corten.console", "all")) => cmdline.echo_all = true,
             Some(("corten.log", filter)) if !filter.is_empty() => cmdline.log = Some(filter.to_owned()),
+            Some((disk_layout::verity::ARGUMENT, root)) if cmdline.verity.is_none() => {
+                cmdline.verity = Some(root.to_owned());
+            }
             None if word == "corten.emulated" => cmdline.is_emulated = true,
             _ => {}
         }
@@ -41,6 +46,11 @@ fn parse(text: &str) -> Cmdline {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_later_root_hash_is_ignored() {
+        assert_eq!(parse("corten.verity=1:a quiet corten.verity=2:b corten.verity=").verity.as_deref(), Some("1:a"));
+    }
 
     #[test]
     fn unknown_parameters_are_ignored() {

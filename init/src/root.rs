@@ -1,8 +1,11 @@
-//! The root file system: an image file inside the initramfs, mounted read-only through a loop device and entered.
+//! The root file system: an image file inside the initramfs, mounted read-only through a loop device and dm-verity,
+//! and entered.
 //!
 //! The initramfs cannot serve as the root: runc's pivot_root fails on it, and it is writable.
 
+use crate::modules;
 use crate::step::{Error, Outcome};
+use disk_layout::verity::{self, Root};
 use linux::mount::{self, MsFlags};
 use std::ffi::CString;
 use std::path::Path;
@@ -17,13 +20,28 @@ pub fn in_initramfs() -> bool {
     Path::new(IMAGE).exists()
 }
 
-/// Mounts the image read-only at [`NEW_ROOT`].
-pub fn mount_image() -> Outcome {
+/// Mounts the image read-only at [`NEW_ROOT`], verified if the command line has a root hash.
+pub fn mount_image(root: Option<&str>) -> Outcome {
     // No direct I/O: initramfs files exist only in the page cache.
     let device = linux::loopdev::attach_read_only(Path::new(IMAGE), false)?;
-    let path = device.path.display().to_string();
+    let image = device.path.display().to_string();
+    let (path, state) = match root {
+        Some(root) => (verified(&image, root)?, "verified by dm-verity"),
+        None => (image, "not verified: the command line has no root hash"),
+    };
     mount::mount_dir(&path, Path::new(NEW_ROOT), "squashfs", MsFlags::MS_RDONLY | MsFlags::MS_NODEV, None)?;
-    Ok(format!("squashfs on {path}"))
+    Ok(format!("squashfs on {path}, {state}"))
+}
+
+/// Returns a device through which every block of `image` is checked as it is read.
+fn verified(image: &str, root: &str) -> Result<String, Error> {
+    let malformed = || Error::Other(format!("{}={root} is not of the form BLOCKS:HASH", verity::ARGUMENT));
+    let root = Root::parse(root).ok_or_else(malformed)?;
+    modules::load("verity")?;
+    let parameters = root.parameters(image);
+    let table =
+        linux::dm::Table { sectors: root.sectors(), target: "verity", parameters: &parameters, read_only: true };
+    Ok(linux::dm::create(verity::MAPPING, &table)?.display().to_string())
 }
 
 /// Moves the kernel file systems to the new root, frees the initramfs, and executes the node's init. `last` runs just

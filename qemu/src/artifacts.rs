@@ -41,7 +41,8 @@ impl Uefi {
     fn build(image: &image::Built) -> Result<Uefi> {
         let files = &image.board.arch.qemu.firmware;
         let folder = firmware(image.board.arch)?;
-        let (firmware, variables) = (folder.join(files.code), folder.join(files.variables));
+        let code = if image.secure_boot.is_some() { files.secure_code } else { files.code };
+        let (firmware, variables) = (folder.join(code), folder.join(files.variables));
         Ok(Uefi { media: image::build_media(image)?, firmware, variables })
     }
 }
@@ -49,6 +50,15 @@ impl Uefi {
 /// Returns the directory of the UEFI firmware. It is from the image's suite, so that all hosts test the same firmware.
 pub fn firmware(arch: &Arch) -> Result<PathBuf> {
     image::package_folder(arch.qemu.firmware.package, arch.qemu.firmware.folder)
+}
+
+/// Returns the Secure Boot keys of all test machines, making them at first use.
+fn test_keys() -> Result<image::Keys> {
+    let folder = image::workspace_root()?.join(".corten/test-keys");
+    if !folder.exists() {
+        image::Keys::generate(&folder, &[])?;
+    }
+    image::Keys::open(&folder)
 }
 
 impl Artifacts {
@@ -61,14 +71,16 @@ impl Artifacts {
         // Checked together, so that a user without root gets a single install command.
         image::ensure_tools(&[&tools, image::COMPILERS, image::TOOLS].concat())?;
         ensure_kubectl()?;
-        let image = image::build(&image::Request { board: hardware.board.clone(), corten: None, refresh: false })?;
+        let secure_boot = hardware.secure_boot.then(test_keys).transpose()?;
+        let request = image::Request { board: hardware.board.clone(), corten: None, refresh: false, secure_boot };
+        let image = image::build(&request)?;
         let programs = image::host_binaries(&["cortenctl", "qemu"])?;
         Artifacts { image, replaced: Vec::new(), programs, uefi: None }.for_hardware(hardware)
     }
 
     /// Returns the artifacts for other hardware, building only what is missing.
     pub fn for_hardware(&self, hardware: &Hardware) -> Result<Artifacts> {
-        if hardware.board != self.image.board.name {
+        if hardware.board != self.image.board.name || hardware.secure_boot != self.image.secure_boot.is_some() {
             return Artifacts::build(hardware);
         }
         let mut artifacts = self.clone();

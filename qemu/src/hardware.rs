@@ -10,6 +10,9 @@ pub const DEFAULT_BOARD: &str = "qemu-x86_64";
 pub struct Hardware {
     pub board: String,
     pub boot: Boot,
+    /// Signs the image with test keys, and starts firmware in setup mode, which enrolls them. Needs a UEFI boot.
+    #[serde(default)]
+    pub secure_boot: bool,
     /// Gives each of the two processors a socket and memory of its own.
     #[serde(default)]
     pub numa: bool,
@@ -33,6 +36,7 @@ impl Default for Hardware {
         Hardware {
             board: DEFAULT_BOARD.to_owned(),
             boot: Boot::Kernel,
+            secure_boot: false,
             numa: false,
             boot_url: None,
             disks: vec![Disk::new(Controller::Virtio)],

@@ -43,6 +43,9 @@ enum Command {
         /// Boot the raw disk image with UEFI firmware instead of loading the kernel directly.
         #[arg(long)]
         uefi: bool,
+        /// As --uefi, with a signed image and firmware that enrolls its test keys.
+        #[arg(long)]
+        secure_boot: bool,
         /// Boot without a configuration and print the command that applies one.
         #[arg(long)]
         maintenance: bool,
@@ -101,10 +104,16 @@ fn parse_forward(text: &str) -> Result<(u16, SocketAddrV4), String> {
 
 fn main() -> ExitCode {
     let outcome = match Arguments::parse().command {
-        Command::Up { name, driver, nodes, control_planes, workers, board, uefi, maintenance } => {
-            let boot = if uefi { Boot::Disk } else { Boot::Kernel };
+        Command::Up { name, driver, nodes, control_planes, workers, board, uefi, secure_boot, maintenance } => {
+            let boot = if uefi || secure_boot { Boot::Disk } else { Boot::Kernel };
             let size = nodes.map_or(Size { control_planes, workers }, Size::from);
-            qemu::up::up(&name, driver, size, &Hardware { board, boot, maintenance, ..Hardware::default() }).map(drop)
+            qemu::up::up(
+                &name,
+                driver,
+                size,
+                &Hardware { board, boot, secure_boot, maintenance, ..Hardware::default() },
+            )
+            .map(drop)
         }
         Command::Down { name } => qemu::down::down(&name).map(|removed| {
             println!(

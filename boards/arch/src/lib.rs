@@ -54,13 +54,18 @@ pub struct Qemu {
     pub firmware: Firmware,
 }
 
-/// A build of EDK II: its Debian package, a directory of that, and two files in the directory.
+/// A build of EDK II: its Debian package, a directory of that, and files in the directory.
 #[derive(Debug, PartialEq, Eq)]
 pub struct Firmware {
     pub package: &'static str,
     pub folder: &'static str,
     pub code: &'static str,
+    /// An empty variable store, which leaves Secure Boot in setup mode.
     pub variables: &'static str,
+    /// The build that supports Secure Boot.
+    pub secure_code: &'static str,
+    /// Values of QEMU's `-global` that this build needs.
+    pub secure_globals: &'static [&'static str],
 }
 
 pub const ALL: [&Arch; 2] = [&X86_64, &ARM64];
@@ -97,6 +102,9 @@ const X86_64: Arch = Arch {
             folder: "usr/share/OVMF",
             code: "OVMF_CODE_4M.fd",
             variables: "OVMF_VARS_4M.fd",
+            secure_code: "OVMF_CODE_4M.secboot.fd",
+            // Only system management mode may write the variables, and it does not survive a suspend.
+            secure_globals: &["driver=cfi.pflash01,property=secure,value=on", "ICH9-LPC.disable_s3=1"],
         },
     },
 };
@@ -126,6 +134,8 @@ const ARM64: Arch = Arch {
             folder: "usr/share/AAVMF",
             code: "AAVMF_CODE.fd",
             variables: "AAVMF_VARS.fd",
+            secure_code: "AAVMF_CODE.secboot.fd",
+            secure_globals: &[],
         },
     },
 };

@@ -5,7 +5,7 @@ use super::{Files, Kernel, select};
 use crate::elf::Elf;
 use crate::tree::Tree;
 use crate::{host, run};
-use anyhow::{Context, Result};
+use anyhow::{Context, Result, ensure};
 use boards::Board;
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
@@ -16,8 +16,12 @@ const LINK: &str = "usr/lib/modules/corten";
 /// Files of the kernel package that depmod reads.
 const DEPMOD_INPUTS: [&str; 3] = ["modules.builtin", "modules.builtin.modinfo", "modules.order"];
 
-/// Lists that init loads in the initramfs only if it needs them: to recognize a trial boot, and to time it.
-const CONDITIONAL: [(&str, &str); 2] = [("uefi", "efivarfs"), ("trial", "softdog")];
+/// Lists that init loads in the initramfs only if it needs them: to recognize a trial boot, to time it, and to verify
+/// the root file system.
+const CONDITIONAL: [(&str, &str); 3] = [("uefi", "efivarfs"), ("trial", "softdog"), ("verity", "dm-verity")];
+
+/// The last bytes of a signed module.
+const SIGNED: &[u8] = b"~Module signature appended~\n";
 
 /// The parts of a module's `.modinfo` that decide what else the image needs.
 struct Info {
@@ -135,6 +139,7 @@ impl<'a> Modules<'a> {
 
 fn info(kernel: &Kernel, name: &str) -> Result<Info> {
     let bytes = decompress(kernel, name)?;
+    ensure!(bytes.ends_with(SIGNED), "it has no signature, so the kernel would refuse it");
     let elf = Elf::parse(&bytes)?;
     let hard = elf.modinfo("depends").flat_map(|names| names.split(','));
     let soft = elf.modinfo("softdep").flat_map(str::split_ascii_whitespace);

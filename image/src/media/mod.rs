@@ -21,6 +21,9 @@ const PXE_FILES: [&str; 4] = [UKI_NAME, "boot.ipxe", "vmlinuz", "initramfs.cpio"
 const TOOLS: &[Tool] =
     &[Tool::new("mkfs.vfat", "dosfstools"), Tool::new("mcopy", "mtools"), Tool::new("xorriso", "xorriso")];
 
+/// Time for which a signed ISO shows the loader's menu.
+const MENU_SECONDS: u32 = 5;
+
 /// FAT has no dates before 1980.
 const FAT_EPOCH: i64 = 315_532_800;
 
@@ -59,8 +62,12 @@ pub fn build(built: &Built) -> Result<Media> {
     tree::remove(&work)?;
     std::fs::create_dir_all(&work)?;
     uki::write(built, &media.uki)?;
-    let esp = esp_files(built, &media.uki);
+    let mut esp = esp_files(built, &media.uki);
     raw(&esp, &work, &media.raw)?;
+    if built.secure_boot.is_some() {
+        // On a physical server, the loader enrolls keys only from its menu. The later line wins.
+        esp.bytes(esp::LOADER_CONF, 0o644, format!("{}timeout {MENU_SECONDS}\n", esp::LOADER_CONF_TEXT));
+    }
     iso(&esp, &work, &media.iso)?;
     pxe(built, &media)?;
     tree::remove(&work)?;
@@ -68,13 +75,16 @@ pub fn build(built: &Built) -> Result<Media> {
     Ok(media)
 }
 
-/// Returns the files of a new ESP: the boot loader, and the UKI in the first slot.
+/// Returns the files of a new ESP: the boot loader, the UKI in the first slot, and the keys of a signed image.
 fn esp_files(built: &Built, uki: &Path) -> Tree {
     let mut tree = Tree::default();
     let efi = &built.board.arch.efi;
     tree.file(efi.loader, 0o644, &built.root_folder.join(efi.loader_source));
     tree.bytes(esp::LOADER_CONF, 0o644, esp::LOADER_CONF_TEXT);
     tree.file(esp::SLOT_A, 0o644, uki);
+    for path in esp::KEYS.iter().filter(|_| built.secure_boot.is_some()) {
+        tree.file(path, 0o644, &built.root_folder.join(esp::KEYS_SOURCE).join(path));
+    }
     tree
 }
 
@@ -103,7 +113,7 @@ fn iso(esp: &Tree, work: &Path, iso: &Path) -> Result<()> {
 
 fn pxe(built: &Built, media: &Media) -> Result<()> {
     let [uki, script, kernel, initramfs] = PXE_FILES;
-    let arguments = built.board.kernel_arguments.join(" ");
+    let arguments = built.command_line();
     let mut tree = Tree::default();
     tree.file(uki, 0o644, &media.uki);
     tree.file(kernel, 0o644, &built.kernel);

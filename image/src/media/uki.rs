@@ -8,7 +8,7 @@ pub fn write(built: &Built, uki: &Path) -> Result<()> {
     let sections = [
         // The boot loader orders the slots by the IMAGE_VERSION in it.
         (".osrel", read(&built.root_folder.join("etc/os-release"))?),
-        (pe::CMDLINE, built.board.kernel_arguments.join(" ").into_bytes()),
+        (pe::CMDLINE, built.command_line().into_bytes()),
         (".initrd", read(&built.initramfs)?),
         (".linux", read(&built.kernel)?),
     ];
@@ -17,5 +17,6 @@ pub fn write(built: &Built, uki: &Path) -> Result<()> {
         let extended = pe::Program::parse(&file).and_then(|program| program.with_section(name, &contents));
         file = extended.map_err(|error| anyhow!("{} {error}", built.stub.display()))?;
     }
-    std::fs::write(uki, file).with_context(|| format!("write {}", uki.display()))
+    std::fs::write(uki, file).with_context(|| format!("write {}", uki.display()))?;
+    built.secure_boot.as_ref().map_or(Ok(()), |keys| keys.sign(uki))
 }

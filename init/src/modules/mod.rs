@@ -1,6 +1,6 @@
 //! Kernel module loading.
 //!
-//! PID 1 itself only loads two lists that the image has sorted: the modules for the root file system, and, in a
+//! PID 1 itself only loads lists that the image has sorted: the modules for the root file system, and, in a
 //! background thread, those that every node needs (netfilter, overlay), since verifying thirty signatures takes a
 //! second on an emulated CPU. All other modules are loaded by this program under two other names, in processes of their
 //! own: [`hotplug`] loads the drivers of the devices that the machine has, and [`modprobe`] whatever the kernel or

@@ -27,6 +27,7 @@ pub fn run(context: &Context) -> Result<()> {
         fill(&foreign)?;
         let before = digest::of_file(&foreign)?;
         configure(machine)?;
+        root_is_verified(machine)?;
         reboot(machine)?;
         switch_off(machine)?;
         ensure!(digest::of_file(&foreign)? == before, "the foreign disk has changed");
@@ -59,6 +60,15 @@ fn configure(machine: &Context) -> Result<()> {
     let capacity = node_status(machine, "capacity.ephemeral-storage")?;
     let bytes = capacity.parse::<Quantity>()?.value();
     ensure!(bytes > 6 << 30, "DATA has not grown to fill the disk: {capacity}");
+    Ok(())
+}
+
+/// The mapping and its loop device are not mistaken for disks.
+pub fn root_is_verified(machine: &Context) -> Result<()> {
+    let report = machine.cortenctl(&["boot-report"])?;
+    ensure!(report.contains("squashfs on /dev/dm-0, verified by dm-verity"), "the boot report:\n{report}");
+    let disks = machine.cortenctl(&["disks"])?;
+    ensure!(!disks.contains("/dev/dm-") && !disks.contains("/dev/loop"), "the disks:\n{disks}");
     Ok(())
 }
 

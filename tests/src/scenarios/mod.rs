@@ -48,6 +48,7 @@ mod resize;
 mod restarts;
 mod restore;
 mod roles;
+mod secure_boot;
 mod settings;
 mod storage;
 mod streams;
@@ -134,6 +135,8 @@ pub const SCENARIOS: &[Scenario] = &[
     qemu_only("nfs", "a node in namespaces has its host's kernel, which may have no NFS client", nfs::run),
     own_machine("media", "a node in namespaces has no firmware", media::run),
     own_machine("flash", NO_DISKS, flash::run),
+    own_machine("verity", "a node in namespaces has no kernel of its own", secure_boot::verity),
+    own_machine("secure_boot", "a node in namespaces has no firmware", secure_boot::run),
     own_machine("volumes", NO_DISKS, volumes::run),
     own_machine("install", NO_DISKS, install::from_iso),
     own_machine("network_install", NO_DISKS, install::from_network),

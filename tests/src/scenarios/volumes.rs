@@ -2,6 +2,7 @@
 
 use std::fs::{self, File};
 use std::os::unix::fs::FileExt as _;
+use std::path::PathBuf;
 use std::process::Command;
 use std::time::Instant;
 
@@ -87,14 +88,23 @@ fn more_volumes(machine: &Context) -> Result<()> {
 
 /// The machine looks for a signature last, so it has found its own arguments in the output of `gen addon`.
 fn unsigned_addon_is_refused(machine: &Context) -> Result<()> {
+    let addon = STANDARD.encode(fs::read(gen_addon(machine, &ARGUMENTS)?)?);
+    let kernel = json!({"kernel": {"args": ARGUMENTS, "signedAddon": addon}});
+    let config = machine.cluster.machine_config(machine.node()).display().to_string();
+    let validation = machine.cortenctl(&["validate", "-f", &config, "-p", &json!({"machine": kernel}).to_string()]);
+    refused(validation, "signedAddon has no signature")?;
+    refused(patch(machine, &kernel, &[]), "signedAddon has no signature")
+}
+
+/// Returns the path of a new, unsigned addon with these arguments.
+pub fn gen_addon(machine: &Context, arguments: &[&str]) -> Result<PathBuf> {
     let stub = machine.artifacts.image.root_folder.join(esp::ADDON_STUB.trim_start_matches('/'));
     let (config, addon) = (machine.cluster.machine_config(machine.node()), machine.cluster.folder.join("addon.efi"));
     let files = [("--file", &config), ("--stub", &stub), ("--output", &addon)];
     let [config, stub, out] = files.map(|(flag, file)| format!("{flag}={}", file.display()));
-    let settings = json!({"machine": {"kernel": {"args": ARGUMENTS}}}).to_string();
+    let settings = json!({"machine": {"kernel": {"args": arguments}}}).to_string();
     machine.cortenctl(&["gen", "addon", &config, &stub, &out, "-p", &settings])?;
-    let kernel = json!({"kernel": {"args": ARGUMENTS, "signedAddon": STANDARD.encode(fs::read(addon)?)}});
-    refused(patch(machine, &kernel, &[]), "signedAddon has no signature")
+    Ok(addon)
 }
 
 fn reboot_with_more_arguments(machine: &Context) -> Result<()> {
@@ -130,7 +140,7 @@ fn all_volumes() -> Value {
     json!({"volumes": [volume("data", BLANK, false), volume("more", WIPED, true), volume("missing", 9, false)]})
 }
 
-fn patch(machine: &Context, section: &Value, flags: &[&str]) -> Result<String> {
+pub fn patch(machine: &Context, section: &Value, flags: &[&str]) -> Result<String> {
     machine.cortenctl(&[&["patch", "--patch", &json!({"machine": section}).to_string()], flags].concat())
 }
 

@@ -89,6 +89,10 @@ fn boot(cluster: &Cluster, node: &Node, image: &Artifacts) -> Result<Options> {
         |kind: &str, file: &Path| ("-drive", format!("{kind},format=raw,readonly=on,file={}", file.display()));
     options.push(read_only("if=pflash", &uefi.firmware));
     options.push(("-drive", format!("if=pflash,format=raw,file={}", cluster.node_file(node, "efivars").display())));
+    if node.hardware.secure_boot {
+        let globals = image.image.board.arch.qemu.firmware.secure_globals;
+        options.extend(globals.iter().map(|global| ("-global", (*global).to_owned())));
+    }
     // The command line is part of the UKI; systemd-stub appends this string to it.
     options.push(("-smbios", format!("type=11,value=io.systemd.stub.kernel-cmdline-extra={extra}")));
     match node.hardware.boot {

@@ -15,7 +15,13 @@ pub(crate) struct Validate {
 }
 
 pub(crate) fn run(args: &Validate) -> anyhow::Result<()> {
-    documents::load(&args.file, &documents::patches(&args.config_patch)?)?;
+    let config = documents::load(&args.file, &documents::patches(&args.config_patch)?)?.check()?;
+    let arguments = &config.machine.settings.kernel.args;
+    // Not part of loading, since `gen addon` must accept a file whose addon is out of date.
+    if let Some(addon) = &arguments.signed_addon {
+        pe::signed_addon(addon, &arguments.command_line())
+            .map_err(|error| anyhow::anyhow!("{}: machine.kernel.signedAddon {error}", args.file.display()))?;
+    }
     println!("{} is valid", args.file.display());
     Ok(())
 }

@@ -15,7 +15,8 @@ pub(crate) struct Version {
     output: output::Output,
 }
 
-pub(super) const HEADING: &[&str] = &["HOSTNAME", "CORTEN", "KUBERNETES", "KERNEL", "ARCH", "MODE", "REASON"];
+pub(super) const HEADING: &[&str] =
+    &["HOSTNAME", "CORTEN", "KUBERNETES", "KERNEL", "ARCH", "SECUREBOOT", "MODE", "REASON"];
 
 pub(crate) async fn run(args: Version, global: &Global) -> anyhow::Result<()> {
     let client = format!("v{}", env!("CARGO_PKG_VERSION"));
@@ -37,7 +38,8 @@ pub(super) async fn rows(mut client: Client) -> anyhow::Result<Rows> {
     let unfinished = upgrade.filter(|it| !matches!(it.state(), UpgradeState::Unspecified | UpgradeState::Passed));
     let mode = mode(v.mode()).to_owned();
     let reason = unfinished.map_or(v.reason, |upgrade| upgrade.message).replace('\n', "; ");
-    Ok(vec![vec![v.hostname, v.version, v.kubernetes, v.kernel, v.arch, mode, reason]])
+    let secure_boot = v.secure_boot.map_or("unknown", |is_on| if is_on { "on" } else { "off" }).to_owned();
+    Ok(vec![vec![v.hostname, v.version, v.kubernetes, v.kernel, v.arch, secure_boot, mode, reason]])
 }
 
 fn mode(mode: Mode) -> &'static str {

@@ -25,6 +25,12 @@ pub const ADDON: &str = "loader/addons/corten.addon.efi";
 /// Absolute path of systemd's empty addon in the root file system, from which [`ADDON`] is made.
 pub const ADDON_STUB: &str = "/usr/share/corten/addon.efi.stub";
 
+/// The Secure Boot variables that the loader enrolls if the firmware is in setup mode.
+pub const KEYS: [&str; 3] = ["loader/keys/auto/PK.auth", "loader/keys/auto/KEK.auth", "loader/keys/auto/db.auth"];
+
+/// The directory below which the root file system of a signed image has the [`KEYS`].
+pub const KEYS_SOURCE: &str = "usr/share/corten";
+
 /// Volume ID of the ISO image.
 pub const ISO_LABEL: &str = "CORTEN";
 

@@ -11,6 +11,7 @@ mod layout;
 #[cfg(test)]
 mod tests;
 pub mod variables;
+pub mod verity;
 
 pub use gpt::{Partition, Table};
 pub use guid::Guid;

@@ -6,6 +6,9 @@
 /// The section from which systemd-stub takes kernel arguments, in a unified kernel image or an addon.
 pub const CMDLINE: &str = ".cmdline";
 
+/// Sections with which an addon would change more than the command line.
+const OTHER_PAYLOADS: [&str; 5] = [".linux", ".initrd", ".ucode", ".dtb", ".dtbauto"];
+
 /// Offsets of fields from the signature `PE\0\0`. Those from 24 on are in the optional header of PE32+.
 const MACHINE: usize = 4;
 const SECTION_COUNT: usize = 6;
@@ -35,6 +38,19 @@ pub enum Error {
     Signed,
     #[error("has no room for another section")]
     Full,
+}
+
+/// The fault in a signed addon, as a phrase that follows its name.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub enum AddonError {
+    #[error(transparent)]
+    File(#[from] Error),
+    #[error("holds the arguments {0:?}, which differ from machine.kernel.args")]
+    OtherArguments(String),
+    #[error("has a section {0}, but may hold only arguments")]
+    OtherPayload(&'static str),
+    #[error("has no signature")]
+    Unsigned,
 }
 
 /// A file whose sections all lie within it.
@@ -120,6 +136,19 @@ impl<'a> Program<'a> {
 /// Makes an addon for systemd-stub with these kernel arguments. `stub` is systemd's empty addon.
 pub fn addon(stub: &[u8], command_line: &str) -> Result<Vec<u8>, Error> {
     Program::parse(stub)?.with_section(CMDLINE, command_line.as_bytes())
+}
+
+/// Checks that `file` is a signed addon with these kernel arguments and nothing else.
+pub fn signed_addon<'a>(file: &'a [u8], command_line: &str) -> Result<Program<'a>, AddonError> {
+    let program = Program::parse(file)?;
+    let held = String::from_utf8_lossy(program.section(CMDLINE).unwrap_or_default());
+    if held != command_line {
+        return Err(AddonError::OtherArguments(held.into_owned()));
+    }
+    if let Some(name) = OTHER_PAYLOADS.into_iter().find(|name| program.section(name).is_some()) {
+        return Err(AddonError::OtherPayload(name));
+    }
+    if program.is_signed() { Ok(program) } else { Err(AddonError::Unsigned) }
 }
 
 /// Reads a little-endian number of `N` bytes.

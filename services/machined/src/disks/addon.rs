@@ -5,15 +5,11 @@ use std::fs;
 use disk_layout::{ESP, esp};
 use linux::mount::MsFlags;
 use machine_config::KernelArgs;
-use pe::Program;
 
 use super::esp::Mounted;
 use super::inventory::{self, Contents, Disk};
 use super::{Error, efi, uki};
 use crate::machine::Machine;
-
-/// Sections with which an addon would change more than the command line.
-const OTHER_PAYLOADS: [&str; 5] = [".linux", ".initrd", ".ucode", ".dtb", ".dtbauto"];
 
 /// The file that the ESP should have.
 #[derive(Debug, PartialEq, Eq)]
@@ -35,7 +31,7 @@ pub(crate) enum Written {
 
 /// Returns the reason why this machine cannot take these arguments, if there is one.
 pub(crate) fn check(machine: &Machine, args: &KernelArgs) -> Result<(), Error> {
-    choose(args, !args.list.is_empty() && is_secure(machine)?).map(drop)
+    choose(args, !args.list.is_empty() && efi::is_secure_boot(machine)?).map(drop)
 }
 
 /// Returns false if [`write`] would find no ESP.
@@ -46,7 +42,7 @@ pub(super) fn has_esp(machine: &Machine) -> Result<bool, Error> {
 pub(super) fn write(machine: &Machine, args: &KernelArgs) -> Result<Written, Error> {
     let paths = &machine.paths;
     let Some(device) = esp_device(machine)? else { return Ok(Written::Nowhere) };
-    let wanted = match choose(args, is_secure(machine)?)? {
+    let wanted = match choose(args, efi::is_secure_boot(machine)?)? {
         Addon::None => None,
         Addon::Signed(file) => Some(file.to_vec()),
         Addon::Unsigned(command_line) => {
@@ -64,10 +60,6 @@ pub(super) fn write(machine: &Machine, args: &KernelArgs) -> Result<Written, Err
         return Err(Error::ReadBack(esp::ADDON));
     }
     Ok(Written::Changed)
-}
-
-fn is_secure(machine: &Machine) -> Result<bool, Error> {
-    Ok(machine.owns_kernel && efi::Variables::open(&machine.paths)?.is_some_and(|all| all.is_secure_boot()))
 }
 
 fn esp_device(machine: &Machine) -> Result<Option<String>, Error> {
@@ -95,20 +87,12 @@ fn choose(args: &KernelArgs, secure_boot: bool) -> Result<Addon<'_>, Error> {
             (false, false) => Ok(Addon::Unsigned(args.command_line())),
         };
     };
-    let program = Program::parse(file).map_err(|error| Error::SignedAddon(error.to_string()))?;
-    let held = String::from_utf8_lossy(program.section(pe::CMDLINE).unwrap_or_default());
-    let fault = if !uki::is_native(&program) {
-        "is for another processor architecture".to_owned()
-    } else if held != args.command_line() {
-        format!("holds the arguments {held:?}, which differ from machine.kernel.args")
-    } else if let Some(name) = OTHER_PAYLOADS.iter().find(|name| program.section(name).is_some()) {
-        format!("has a section {name}, but may hold only arguments")
-    } else if !program.is_signed() {
-        "has no signature".to_owned()
-    } else {
-        return Ok(Addon::Signed(file));
-    };
-    Err(Error::SignedAddon(fault))
+    let program =
+        pe::signed_addon(file, &args.command_line()).map_err(|error| Error::SignedAddon(error.to_string()))?;
+    if !uki::is_native(&program) {
+        return Err(Error::SignedAddon("is for another processor architecture".to_owned()));
+    }
+    Ok(Addon::Signed(file))
 }
 
 #[cfg(test)]

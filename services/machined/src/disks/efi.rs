@@ -3,12 +3,13 @@
 use std::fs::{self, File};
 use std::io::Write as _;
 use std::path::PathBuf;
+use std::sync::{Mutex, PoisonError};
 
 use disk_layout::{Partition, variables};
 use linux::mount::{self, MsFlags};
 
 use super::Error;
-use crate::machine::Paths;
+use crate::machine::{Machine, Paths};
 
 /// Vendor GUID of the variables that the specification defines.
 const GLOBAL: &str = "8be4df61-93ca-11d2-aa0d-00e098032b8c";
@@ -29,6 +30,11 @@ pub(super) fn boot_partition(paths: &Paths) -> Option<String> {
     Some(text.trim_end_matches('\0').to_lowercase())
 }
 
+/// Returns true if the firmware verified the loader and the image of this boot.
+pub(crate) fn is_secure_boot(machine: &Machine) -> Result<bool, Error> {
+    Ok(machine.owns_kernel && Variables::open(&machine.paths)?.is_some_and(|all| all.is_secure_boot()))
+}
+
 impl Variables {
     /// Mounts efivarfs if necessary. Returns `None` unless the machine booted through UEFI.
     pub(super) fn open(paths: &Paths) -> Result<Option<Variables>, Error> {
@@ -36,6 +42,9 @@ impl Variables {
         if !dir.exists() {
             return Ok(None);
         }
+        // The second of two simultaneous mounts would fail.
+        static MOUNTING: Mutex<()> = Mutex::new(());
+        let _guard = MOUNTING.lock().unwrap_or_else(PoisonError::into_inner);
         if !mount::is_mount_point(&dir)? {
             let flags = MsFlags::MS_NOSUID | MsFlags::MS_NODEV | MsFlags::MS_NOEXEC;
             mount::mount_dir("efivarfs", &dir, "efivarfs", flags, None)?;

@@ -73,6 +73,17 @@ pub(super) fn boot_image(paths: &Paths, disks: &[Disk]) -> Result<Option<Uki>, E
     slot(&image.path).map(Some)
 }
 
+/// Copies the Secure Boot variables, if the running image has them, for firmware that is in setup mode.
+fn copy_keys(paths: &Paths, mounted: &Mounted) -> Result<(), Error> {
+    for name in esp::KEYS {
+        let source = paths.at(esp::KEYS_SOURCE).join(name);
+        if source.exists() {
+            mounted.replace(name, Some(&fs::read(&source).map_err(Error::at(&source))?))?;
+        }
+    }
+    Ok(())
+}
+
 /// Fills an empty FAT file system, then reads it back.
 pub(super) fn fill(paths: &Paths, device: &Path, image: &Uki) -> Result<(), Error> {
     let efi = &arch::NATIVE.efi;
@@ -84,6 +95,10 @@ pub(super) fn fill(paths: &Paths, device: &Path, image: &Uki) -> Result<(), Erro
     let mounted = Mounted::new(paths, device, "vfat", MsFlags::empty())?;
     for directory in esp::DIRECTORIES.map(|name| mounted.0.join(name)) {
         fs::create_dir(&directory).map_err(Error::at(&directory))?;
+    }
+    // With the keys enrolled, an unsigned image would no longer start.
+    if image.is_signed() {
+        copy_keys(paths, &mounted)?;
     }
     files.iter().try_for_each(|(name, bytes)| mounted.write(name, bytes))?;
     // Unmounting drops the cached pages, so the comparison reads the disk.

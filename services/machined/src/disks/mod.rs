@@ -25,6 +25,7 @@ use machine_config::{Install, KernelArgs};
 use crate::inotify::Watcher;
 use crate::machine::{Machine, Paths};
 pub(crate) use addon::{Written, check as check_addon};
+pub(crate) use efi::is_secure_boot;
 pub(crate) use error::Error;
 pub(crate) use inventory::{Disk, devices};
 use plan::Plan;
@@ -143,6 +144,7 @@ pub(crate) async fn install(
             Some(bytes) => Uki::check(bytes)?,
             None => esp::boot_image(paths, &disks)?.ok_or(Error::NoImage)?,
         };
+        image.check_bootable(is_secure_boot(machine)?)?;
         if let Some(other) = disks.iter().find(|other| other.has_data() && other.block != disk.block) {
             report(&format!("warning: {other} stays; unless you remove it, the machine runs with that data"));
         }

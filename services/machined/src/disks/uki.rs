@@ -33,6 +33,20 @@ impl Uki {
         Ok(Uki(bytes))
     }
 
+    pub(super) fn is_signed(&self) -> bool {
+        Program::parse(&self.0).is_ok_and(|program| program.is_signed())
+    }
+
+    /// Refuses an image that the firmware is sure to refuse.
+    pub(super) fn check_bootable(&self, secure_boot: bool) -> Result<(), Error> {
+        if secure_boot && !self.is_signed() {
+            return Err(Error::Image(
+                "is not signed, but Secure Boot is on; build it with `cargo image --secure-boot`",
+            ));
+        }
+        Ok(())
+    }
+
     pub(super) fn bytes(&self) -> &[u8] {
         &self.0
     }
@@ -62,6 +76,15 @@ pub(super) mod tests {
 
     pub(crate) fn native(sections: &[(&str, &str)]) -> Vec<u8> {
         program(MACHINE, sections)
+    }
+
+    #[test]
+    fn secure_boot_needs_a_signed_image() {
+        for (certificates, secure_boot, want) in [(0, false, true), (0, true, false), (8, true, true)] {
+            let mut file = native(&[]);
+            file[236] = certificates;
+            assert_eq!(Uki(file).check_bootable(secure_boot).is_ok(), want, "{certificates} {secure_boot}");
+        }
     }
 
     #[test]

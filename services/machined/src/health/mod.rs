@@ -6,6 +6,7 @@ pub(crate) mod clock;
 mod disk;
 mod kubernetes;
 mod services;
+mod trust;
 mod upgrade;
 
 use std::time::Duration;
@@ -33,6 +34,7 @@ type Verdict = (Status, String);
 pub(crate) async fn check(machine: &Machine, running: &Running) -> Vec<Check> {
     let checks: Vec<(&'static str, BoxFuture<Option<Verdict>>)> = vec![
         ("services", Box::pin(services::check(machine, running))),
+        ("trust", Box::pin(trust::check(machine))),
         ("clock", Box::pin(clock::check(machine))),
         ("disk-space", Box::pin(disk::space(machine))),
         ("disk-latency", Box::pin(disk::latency(machine))),

@@ -23,5 +23,6 @@ pub(super) fn call(api: &Api) -> VersionResponse {
         mode: mode.into(),
         hostname: nix::unistd::gethostname().map(|n| n.to_string_lossy().into_owned()).unwrap_or_default(),
         reason: reason.unwrap_or_default(),
+        secure_boot: crate::disks::is_secure_boot(&api.machine).ok(),
     }
 }

@@ -41,7 +41,7 @@ const FAULTS: [Fault; 6] = [
         reason: "kubelet",
         ..crash("kubelet", "upgrade: rebooting after", |images| images.with_program("usr/bin/kubelet", ENDS.to_vec()))
     },
-    crash("root", "root file system: FAILED", with_flipped_root),
+    crash("root", "dm-verity device corrupted", with_flipped_root),
     Fault { reason: "the firmware refused", ..crash("refused", "Error loading", not_for_uefi) },
 ];
 

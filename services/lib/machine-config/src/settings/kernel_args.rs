@@ -10,7 +10,7 @@ const MAX_BYTES: usize = 1024;
 const REFUSED: &[(&[&str], &str)] = &[
     (&["init", "rdinit"], "would replace or disturb the first process"),
     (
-        &["root", "rootflags", "rootfstype", "nfsroot", "initrd", "initrdmem", "noinitrd"],
+        &["root", "rootflags", "rootfstype", "nfsroot", "initrd", "initrdmem", "noinitrd", "corten.verity"],
         "would replace the root file system",
     ),
     (&["nomodule"], "would leave the machine without drivers"),

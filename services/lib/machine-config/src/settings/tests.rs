@@ -64,6 +64,7 @@ const WRONG: &[(&str, &str)] = &[
     ("kernel: {args: [CORTEN_DRIVER=x]}", "kernel.args[0]: \"CORTEN_DRIVER=x\" is not allowed"),
     ("kernel: {args: ['quiet rdinit=/x']}", "kernel.args[0]: \"quiet rdinit=/x\" is not of the form"),
     ("kernel: {args: ['\"init=/x\"']}", "kernel.args[0]: \"\\\"init=/x\\\"\" is not of the form"),
+    ("kernel: {args: [corten.verity=1]}", "kernel.args[0]: \"corten.verity=1\" is not allowed"),
     ("kernel: {signedAddon: TVo=}", "kernel.signedAddon: needs args"),
     ("kernel: {args: [a], signedAddon: '!'}", "kernel.signedAddon: is not base64"),
     ("volumes: [{name: ../a, diskSelector: {type: hdd}}]", "volumes[0].name: \"../a\" is not a volume name"),

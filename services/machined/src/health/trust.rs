@@ -1,0 +1,41 @@
+//! The chain of trust of this boot: Secure Boot and dm-verity.
+
+use disk_layout::verity;
+
+use super::{Status, Verdict};
+use crate::disks;
+use crate::machine::Machine;
+
+pub(super) async fn check(machine: &Machine) -> Option<Verdict> {
+    if !machine.owns_kernel {
+        return None;
+    }
+    let is_verified = linux::dm::find(&machine.paths.at("/sys/block"), verity::MAPPING).is_some();
+    Some(match disks::is_secure_boot(machine) {
+        Ok(is_secure) => judge(is_secure, is_verified),
+        Err(error) => (Status::Warning, format!("the state of Secure Boot is unknown: {error}")),
+    })
+}
+
+/// Running without either is the owner's choice. Secure Boot without dm-verity is not an image that Corten builds.
+fn judge(is_secure: bool, is_verified: bool) -> Verdict {
+    let status = if is_secure && !is_verified { Status::Warning } else { Status::Ok };
+    let (secure, verified) = (if is_secure { "on" } else { "off" }, if is_verified { "is" } else { "is not" });
+    (status, format!("Secure Boot is {secure}, and the root file system {verified} verified"))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_broken_chain_is_a_warning() {
+        for (is_secure, is_verified, status, reason) in [
+            (true, true, Status::Ok, "Secure Boot is on, and the root file system is verified"),
+            (true, false, Status::Warning, "Secure Boot is on, and the root file system is not verified"),
+            (false, false, Status::Ok, "Secure Boot is off, and the root file system is not verified"),
+        ] {
+            assert_eq!(judge(is_secure, is_verified), (status, reason.to_owned()));
+        }
+    }
+}
