@@ -1,10 +1,10 @@
-//! The Service `default/kubernetes`, which has the first address of the service range and points to this server.
+//! The Service `default/kubernetes`, which has the first address of the service range and points to the servers.
 
 use std::net::IpAddr;
 
 use serde_json::{Value, json};
 
-use super::Writer;
+use super::{Writer, master_leases};
 use crate::config::Config;
 use api_resources::errors::ApiError;
 use api_resources::strategy::service::family_of;
@@ -25,12 +25,13 @@ pub async fn reconcile(writer: &Writer<'_>) -> Result<(), ApiError> {
         );
         return Ok(());
     };
+    let addresses = master_leases::addresses(writer.state, address).await?;
     writer
-        .reconcile("", "endpoints", endpoints(address, port), |object, desired| {
+        .reconcile("", "endpoints", endpoints(&addresses, port), |object, desired| {
             copy_fields(object, desired, &["subsets"])
         })
         .await?;
-    let slice = slice(address, port);
+    let slice = slice(address, &addresses, port);
     writer
         .reconcile("discovery.k8s.io", "endpointslices", slice, |object, desired| {
             copy_fields(object, desired, &["endpoints", "ports"])
@@ -62,22 +63,24 @@ fn service(ip: IpAddr, port: u16) -> Value {
     })
 }
 
-fn endpoints(address: IpAddr, port: u16) -> Value {
+pub(super) fn endpoints(addresses: &[IpAddr], port: u16) -> Value {
+    let addresses: Vec<Value> = addresses.iter().map(|ip| json!({"ip": ip.to_string()})).collect();
     json!({
         "apiVersion": "v1",
         "kind": "Endpoints",
         "metadata": {"name": NAME, "namespace": "default", "labels": {"endpointslice.kubernetes.io/skip-mirror": "true"}},
-        "subsets": [{"addresses": [{"ip": address.to_string()}], "ports": [{"name": PORT_NAME, "port": port, "protocol": "TCP"}]}],
+        "subsets": [{"addresses": addresses, "ports": [{"name": PORT_NAME, "port": port, "protocol": "TCP"}]}],
     })
 }
 
-fn slice(address: IpAddr, port: u16) -> Value {
+fn slice(own: IpAddr, addresses: &[IpAddr], port: u16) -> Value {
+    let endpoint = |ip: &IpAddr| json!({"addresses": [ip.to_string()], "conditions": {"ready": true}});
     json!({
         "apiVersion": "discovery.k8s.io/v1",
         "kind": "EndpointSlice",
         "metadata": {"name": NAME, "namespace": "default", "labels": {"kubernetes.io/service-name": NAME}},
-        "addressType": family_of(address),
-        "endpoints": [{"addresses": [address.to_string()], "conditions": {"ready": true}}],
+        "addressType": family_of(own),
+        "endpoints": addresses.iter().map(endpoint).collect::<Vec<_>>(),
         "ports": [{"name": PORT_NAME, "port": port, "protocol": "TCP"}],
     })
 }

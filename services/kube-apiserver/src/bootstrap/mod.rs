@@ -5,6 +5,7 @@ mod dns_service;
 pub mod flowcontrol;
 pub mod identity;
 mod kubernetes_service;
+pub mod master_leases;
 mod namespaced;
 mod objects;
 pub mod restore;

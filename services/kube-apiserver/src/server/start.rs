@@ -70,7 +70,8 @@ async fn run_process(args: Vec<String>, shutdown: daemon::Shutdown) -> daemon::O
     ));
     tokio::spawn(become_ready(state.clone()));
     tokio::spawn(long_running::run(state.clone(), long_running.clone()));
-    listener::serve(state, peers, long_running, listener, tls).await;
+    let withdrawn = bootstrap::master_leases::withdraw(state.clone());
+    tokio::join!(listener::serve(state, peers, long_running, listener, tls), withdrawn);
     tracing::info!("stopped");
     Ok(())
 }
@@ -137,6 +138,7 @@ async fn become_ready(state: Shared) {
     }
     tokio::spawn(bootstrap::flowcontrol::run(state.clone()));
     tokio::spawn(bootstrap::identity::run(state.clone()));
+    tokio::spawn(bootstrap::master_leases::run(state.clone()));
     tokio::spawn(bootstrap::restore::run(state.clone()));
     state.ready.store(true, Ordering::Release);
     tracing::info!("ready");

@@ -146,6 +146,11 @@ impl Store {
         format!("{}{}", self.prefix(res), keys::relative(res, namespace, name)).into_bytes()
     }
 
+    /// The prefix of the keys with which API servers announce their addresses, as upstream.
+    pub fn master_leases(&self) -> String {
+        format!("{}/masterleases/", self.root)
+    }
+
     /// The prefix of a resource's keys.
     pub fn prefix(&self, res: &Resource) -> String {
         keys::prefix(&self.root, res)
@@ -280,6 +285,21 @@ impl Store {
         let id = with_timeout(leases.lease_grant(require_leader(request))).await?.id;
         *self.lease.lock() = Some((id, Instant::now()));
         Ok(id)
+    }
+
+    /// Grants a lease of `ttl` seconds that is not shared.
+    pub async fn grant(&self, ttl: i64) -> Result<i64, StoreError> {
+        let mut leases = self.leases.clone();
+        Ok(with_timeout(leases.lease_grant(pb::LeaseGrantRequest { ttl, id: 0 })).await?.id)
+    }
+
+    /// Renews a lease, which writes nothing. Returns false if it has expired.
+    pub async fn keep_alive(&self, id: i64) -> Result<bool, StoreError> {
+        let mut leases = self.leases.clone();
+        let request = tokio_stream::once(pb::LeaseKeepAliveRequest { id });
+        let mut replies = with_timeout(leases.lease_keep_alive(request)).await?;
+        let reply = with_timeout(async { replies.message().await.map(tonic::Response::new) }).await?;
+        Ok(reply.is_some_and(|reply| reply.ttl > 0))
     }
 
     /// Opens a watch stream that sends what `requests` yields.
