@@ -45,6 +45,9 @@ pub struct Config {
     /// Flags about the rest of the cluster
     #[command(flatten)]
     pub cluster: ClusterFlags,
+    /// File with peer URLs of an existing cluster, one per line; if it exists, a new member joins that cluster
+    #[arg(long)]
+    pub join_file: Option<PathBuf>,
     /// File with the server certificate for client traffic
     #[arg(long)]
     pub cert_file: Option<PathBuf>,
@@ -149,6 +152,26 @@ impl Invalid {
 }
 
 impl Config {
+    /// Adds the members of `--join-file` to `--initial-cluster`. Unlike flags, a file in the data directory comes and
+    /// goes with the data, so a member that is interrupted while it joins never bootstraps a cluster instead.
+    ///
+    /// # Errors
+    /// The file exists and cannot be read.
+    pub fn with_join_file(mut self) -> Result<Self, Invalid> {
+        let Some(path) = &self.join_file else { return Ok(self) };
+        let text = match std::fs::read_to_string(path) {
+            Ok(text) => text,
+            Err(error) if error.kind() == std::io::ErrorKind::NotFound => return Ok(self),
+            Err(error) => return Err(Invalid(format!("--join-file: {}: {error}", path.display()))),
+        };
+        let own: Vec<String> = self.initial_advertise_peer_urls.iter().map(Url::to_string).collect();
+        let others = text.lines().filter(|url| own.iter().all(|own| own != url));
+        // Joining needs no names, and no host has this one.
+        self.cluster.initial_cluster.extend(others.map(|url| format!("_peer={url}")));
+        self.cluster.initial_cluster_state = ClusterState::Existing;
+        Ok(self)
+    }
+
     /// Validates combinations of flags.
     ///
     /// # Errors
@@ -246,6 +269,21 @@ mod tests {
         let config = Config::try_parse_from(args).map_err(|e| e.to_string())?;
         config.validate().map_err(|e| e.to_string())?;
         Ok(config)
+    }
+
+    #[test]
+    fn a_join_file_names_an_existing_cluster() {
+        let dir = tempfile::tempdir().unwrap();
+        let file = dir.path().join("join");
+        let flag = format!("--join-file={}", file.display());
+        let flags = ["store", "--data-dir=/d", "--initial-cluster=default=http://127.0.0.1:2380", &flag];
+        let read = || Config::try_parse_from(flags).unwrap().with_join_file().unwrap();
+        assert_eq!(read().cluster.initial_cluster_state, ClusterState::New);
+        std::fs::write(&file, "http://127.0.0.1:1\nhttp://127.0.0.1:2380\nhttp://127.0.0.1:2\n").unwrap();
+        let config = read();
+        config.validate().unwrap();
+        assert_eq!(config.cluster.initial_cluster_state, ClusterState::Existing);
+        assert_eq!(config.cluster.initial_cluster.len(), 3);
     }
 
     #[test]

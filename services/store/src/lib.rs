@@ -65,7 +65,7 @@ async fn run_member(args: Vec<String>, shutdown: daemon::Shutdown, faults: Fault
         let command = offline::Offline::try_parse_from(args)?;
         return Ok(tokio::task::spawn_blocking(move || offline::run(command)).await??);
     }
-    let config = Config::try_parse_from(args)?;
+    let config = Config::try_parse_from(args)?.with_join_file()?;
     config.validate()?;
     let fatal = Fatal::new();
     space::release_ballast(&config.data_dir);

@@ -82,6 +82,9 @@ struct Restore {
     /// Increase the latest revision by this number, so that clients never see it decrease
     #[arg(long, default_value_t = 0)]
     bump_revision: u64,
+    /// Apply --bump-revision to this revision if the snapshot's is lower, as after an earlier restore
+    #[arg(long, default_value_t = 0, requires = "mark_compacted")]
+    bump_from: i64,
     /// Mark the latest revision as compacted, so that watches of the old cluster are cancelled
     #[arg(long)]
     mark_compacted: bool,
@@ -221,7 +224,7 @@ fn restore_state(args: &Restore, dir: &Path, digest: [u8; 32]) -> Result<(), Off
     let applied = engine.get(schema::STATE, state::APPLIED)?.and_then(|payload| Applied::decode(&payload));
     let applied = applied.ok_or_else(|| bad(&"the applied index is missing"))?;
     let (term, index) = applied.log.unwrap_or((1, 1));
-    let revision = applied.revision.saturating_add_unsigned(args.bump_revision);
+    let revision = applied.revision.max(args.bump_from).saturating_add_unsigned(args.bump_revision);
     let voters = initial_members.keys().copied().collect();
     let members = openraft::Membership::new(vec![voters], initial_members).map_err(|e| bad(&e))?;
     let stored = StoredMembership::new(Some(log_id(term, index)), members);
