@@ -5,6 +5,7 @@
 //! buttons. Start reading at [`up`], then [`driver`].
 
 pub mod artifacts;
+pub mod bootstrap;
 pub mod cluster;
 pub mod down;
 pub mod driver;

@@ -11,7 +11,7 @@ use crate::drivers::driver;
 use crate::hardware::Hardware;
 use crate::kubectl::{cortenctl, kubectl, output};
 use crate::wait::Deadline;
-use crate::{ready, setup};
+use crate::{bootstrap, ready, setup};
 
 /// Emulated machines on a busy host need minutes, not seconds.
 const MACHINE_API_LIMIT: Duration = Duration::from_secs(240);
@@ -40,6 +40,7 @@ pub fn up(name: &str, driver_name: DriverName, size: impl Into<Size>, hardware: 
         for node in &cluster.nodes {
             println!("  cortenctl {}", apply_config_arguments(&cluster, node).join(" "));
         }
+        println!("  cortenctl -n {} bootstrap", cluster.control_plane().machine_endpoint());
         println!("  cortenctl kubeconfig {kubeconfig}");
         if cluster.nodes.len() > 1 {
             let port = cluster.control_plane().kubernetes_port;
@@ -119,13 +120,19 @@ fn all_on(cluster: &Cluster) -> Result<()> {
     }
 }
 
-/// Waits for the machine API, fetches the kubeconfig, waits for the nodes.
+/// Waits for the machine API, bootstraps a new cluster, fetches the kubeconfig, waits for the nodes.
 pub fn wait_until_ready(cluster: &Cluster, image: &Artifacts, start: Instant) -> Result<()> {
     progress(start, "waiting for the machine API");
-    let kubeconfig = Deadline::after(MACHINE_API_LIMIT).until("the machine API", || {
-        all_on(cluster)?;
-        Ok(output(cortenctl(cluster, &image.cortenctl()).args(["kubeconfig", "-"])).ok())
-    })?;
+    let mut last_error = String::new();
+    let kubeconfig = bootstrap::promptly(cluster, image, || {
+        Deadline::after(MACHINE_API_LIMIT).until("the machine API", || {
+            all_on(cluster)?;
+            let fetch = |()| output(cortenctl(cluster, &image.cortenctl()).args(["kubeconfig", "-"]));
+            let fetched = bootstrap::ensure(cluster, image).and_then(fetch);
+            Ok(fetched.map_err(|error| last_error = format!("{error:#}")).ok())
+        })
+    });
+    let kubeconfig = kubeconfig.with_context(|| format!("the last failure was: {last_error}"))?;
     cluster::write_secret(&cluster.kubeconfig(), on_loopback(&kubeconfig, cluster)?.as_bytes())?;
     progress(start, "waiting for Ready nodes");
     Deadline::after(READY_LIMIT).until("Ready nodes", || {

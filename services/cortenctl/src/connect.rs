@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::ops::Range;
 use std::sync::Once;
 
-use anyhow::{Context as _, anyhow, bail};
+use anyhow::{Context as _, bail};
 use rustls::{ClientConfig, RootCertStore};
 use rustls_pki_types::pem::PemObject as _;
 use rustls_pki_types::{CertificateDer, PrivateKeyDer};
@@ -58,16 +58,19 @@ pub(crate) fn insecure(global: &Global) -> anyhow::Result<Credentials> {
     Ok(Credentials { tls, server_names: BTreeMap::new() })
 }
 
-/// Connects to the first reachable endpoint.
+/// Connects to the first reachable endpoint. Each has a head start on the next, so a dead one costs only that.
 pub(crate) async fn first(endpoints: &[String], credentials: &Credentials) -> anyhow::Result<(String, Client)> {
-    let mut last = anyhow!("no machine specified: use -n, or set endpoints in the context");
-    for endpoint in endpoints {
-        match credentials.open(endpoint).await {
-            Ok(client) => return Ok((endpoint.clone(), client)),
-            Err(error) => last = error.into(),
-        }
-    }
-    Err(last)
+    const HEAD_START: std::time::Duration = std::time::Duration::from_millis(500);
+    anyhow::ensure!(!endpoints.is_empty(), "no machine specified: use -n, or set endpoints in the context");
+    let attempts = (0..).zip(endpoints).map(|(place, endpoint): (u32, _)| {
+        Box::pin(async move {
+            if place > 0 {
+                tokio::time::sleep(HEAD_START * place).await;
+            }
+            credentials.open(endpoint).await.map(|client| (endpoint.clone(), client))
+        })
+    });
+    Ok(futures_util::future::select_ok(attempts).await?.0)
 }
 
 pub(crate) fn credentials(context: &Context) -> anyhow::Result<Credentials> {

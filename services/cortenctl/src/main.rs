@@ -80,6 +80,8 @@ enum Command {
     Images(commands::images::Images),
     /// Apply a configuration to a machine
     ApplyConfig(commands::apply_config::ApplyConfig),
+    /// Found the cluster on one control-plane machine; needed once in the life of a cluster
+    Bootstrap,
     /// List disks and their contents
     Disks(commands::disks::Disks),
     /// Install Corten on a disk of a machine in maintenance mode
@@ -176,6 +178,7 @@ async fn dispatch(command: Command, global: &Global) -> anyhow::Result<()> {
         Command::Credentials(args) => commands::credentials::run(args, global).await,
         Command::Images(args) => commands::images::run(args, global).await,
         Command::ApplyConfig(args) => commands::apply_config::run(args, global).await,
+        Command::Bootstrap => commands::bootstrap::run(global).await,
         Command::Disks(args) => commands::disks::run(args, global).await,
         Command::Install(args) => commands::install::run(args, global).await,
         Command::Upgrade(args) => commands::upgrade::upgrade(&args, global).await,

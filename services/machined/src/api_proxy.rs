@@ -1,92 +1,142 @@
-//! The node-local API server load balancer: forwards TCP from 127.0.0.1:7445 to a healthy control-plane member, without
-//! terminating TLS.
+//! The node-local API server load balancer: forwards TCP from 127.0.0.1:7445 to an API server, without terminating TLS.
 //!
-//! Health checking is passive: a member whose last connection failed is tried last. A dead member therefore costs one
-//! refused connection, and an unresponsive one [`CONNECT_TIMEOUT`].
+//! All connections go to one server. If the machine knows several, it probes that one's readiness, and moves to another
+//! as soon as that is ready and this one is not. It then closes the old connections, since their watches would
+//! otherwise wait for a server that has lost its power or its store. While none is ready, nothing changes.
 
-use std::net::{IpAddr, Ipv4Addr};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::convert::Infallible;
+use std::net::{IpAddr, Ipv4Addr, SocketAddr};
+use std::sync::Arc;
 use std::time::Duration;
 
-use daemon::Shutdown;
+use client::Client;
+use futures_util::StreamExt as _;
+use futures_util::stream::FuturesUnordered;
 use machine_config::{Config, Role};
 use socket2::{SockRef, TcpKeepalive};
 use tokio::io::copy_bidirectional;
 use tokio::net::{TcpListener, TcpStream};
-use tokio_stream::{Stream, StreamExt as _};
+use tokio::sync::watch;
+use tokio::time::timeout;
+
+use crate::converge::Running;
+use crate::discovery;
+use crate::machine::{Machine, Paths, Standing};
 
 pub(crate) const ADDRESS: (IpAddr, u16) = (IpAddr::V4(Ipv4Addr::LOCALHOST), 7445);
+pub(crate) const API_PORT: u16 = 6443;
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
+const PROBE_INTERVAL: Duration = Duration::from_secs(2);
+const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Timeout for an unresponsive peer. Clients with open watches would never notice one themselves.
 const DEAD_PEER_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// The API servers and their failover order. Pure.
-#[derive(Debug)]
-pub(crate) struct Members {
-    list: Vec<Member>,
-    clock: u64,
+/// API servers as `host:port`, beginning with the one in use.
+type Servers = Vec<String>;
+
+/// Forwards connections, and follows the cluster's API servers.
+pub(crate) async fn run(listener: TcpListener, machine: Arc<Machine>, running: watch::Receiver<Arc<Running>>) {
+    let (order, servers) = watch::channel(Servers::new());
+    tokio::select! {
+        biased;
+        never = choose(&machine, running, order) => match never {},
+        never = accept(listener, servers) => match never {},
+        never = discovery::follow(&machine) => match never {},
+    }
 }
 
-#[derive(Debug)]
-struct Member {
-    host: String,
-    port: u16,
-    /// Logical time of the last failure; 0 if healthy.
-    failed: u64,
-}
-
-impl Members {
-    /// Uses the cluster endpoint, preceded by the local API server on control-plane machines.
-    pub(crate) fn of(config: &Config) -> Self {
-        let endpoint = (config.cluster.endpoint.host.clone(), config.cluster.endpoint.port);
-        let mut hosts = vec![endpoint];
-        if matches!(config.role, Role::ControlPlane(_)) {
-            hosts.insert(0, ("127.0.0.1".to_owned(), 6443));
+/// Lists the servers that a machine may use. A control-plane machine that is no member uses none but its own, or its
+/// kubelet could take over the Node of a member with the same name.
+fn candidates(config: &Config, own: IpAddr, remembered: &[IpAddr], is_member: bool) -> Servers {
+    let at = |ip: IpAddr| SocketAddr::new(ip, API_PORT).to_string();
+    let others: Servers = remembered.iter().filter(|ip| **ip != own).map(|ip| at(*ip)).collect();
+    let mut servers = Servers::new();
+    if config.role != Role::Worker {
+        servers.push(at(ADDRESS.0));
+        if !is_member || others.is_empty() {
+            return servers;
         }
-        // The endpoint may be this proxy itself, in a cluster that is only accessed from its own machines.
-        hosts.retain(|(host, port)| *port != ADDRESS.1 || (host != "localhost" && host != "127.0.0.1"));
-        Self::new(hosts)
     }
-
-    fn new(hosts: Vec<(String, u16)>) -> Self {
-        Self { list: hosts.into_iter().map(|(host, port)| Member { host, port, failed: 0 }).collect(), clock: 0 }
+    let endpoint = config.cluster.endpoint.to_string().replacen("https://", "", 1);
+    // The endpoint may be this proxy itself, in a cluster that is only accessed from its own machines.
+    let is_proxy = ["localhost", "127.0.0.1"].iter().any(|host| endpoint == format!("{host}:{}", ADDRESS.1));
+    if !is_proxy && !others.contains(&endpoint) {
+        servers.push(endpoint);
     }
+    servers.extend(others);
+    servers
+}
 
-    /// Returns the healthy members in order, then the failed ones, oldest failure first.
-    fn order(&self) -> Vec<(usize, String, u16)> {
-        let mut order: Vec<usize> = (0..self.list.len()).collect();
-        order.sort_by_key(|i| self.list[*i].failed);
-        order.into_iter().map(|i| (i, self.list[i].host.clone(), self.list[i].port)).collect()
-    }
+/// Moves a server to the front, if it is listed.
+fn preferring(mut servers: Servers, first: Option<&String>) -> Servers {
+    servers.sort_by_key(|server| Some(server) != first);
+    servers
+}
 
-    fn report(&mut self, member: usize, healthy: bool) {
-        self.clock += 1;
-        self.list[member].failed = if healthy { 0 } else { self.clock };
+async fn choose(
+    machine: &Machine,
+    mut running: watch::Receiver<Arc<Running>>,
+    order: watch::Sender<Servers>,
+) -> Infallible {
+    let (mut standing, mut seen) =
+        (machine.membership.standing.subscribe(), machine.membership.api_servers.subscribe());
+    let mut probe: Option<(String, Client)> = None;
+    loop {
+        let current = running.borrow_and_update().clone();
+        let is_member = *standing.borrow_and_update() == Standing::Member;
+        let all = candidates(&current.config, current.node.ip, &discovery::remembered(&machine.paths), is_member);
+        let servers = preferring(all, order.borrow().first());
+        order.send_replace(servers.clone());
+        let has_choice = servers.len() > 1;
+        let probing = async {
+            if !has_choice {
+                return std::future::pending().await;
+            }
+            let kept = probe.take().filter(|(server, _)| *server == servers[0]).map(|(_, client)| client);
+            probe = match ready(&machine.paths, &servers[0], kept).await {
+                None => first_ready(&machine.paths, &servers[1..]).await,
+                found => found,
+            };
+            if let Some((server, _)) = probe.as_ref().filter(|(server, _)| *server != servers[0]) {
+                tracing::info!("the API server at {} is not ready: using {server}", servers[0]);
+                order.send_replace(preferring(servers.clone(), Some(server)));
+            }
+            tokio::time::sleep(PROBE_INTERVAL).await;
+        };
+        tokio::select! {
+            () = probing => {}
+            Ok(()) = running.changed() => {}
+            Ok(()) = standing.changed() => {}
+            Ok(()) = seen.changed() => {}
+        }
     }
 }
 
-/// Forwards each connection to one of `members`, or of the latest of `updates`.
-pub(crate) async fn run(
-    listener: TcpListener,
-    members: Members,
-    mut updates: impl Stream<Item = Members> + Unpin,
-    shutdown: Shutdown,
-) {
-    let mut members = Arc::new(Mutex::new(members));
+/// Returns the server with its client if it is ready.
+async fn ready(paths: &Paths, server: &str, client: Option<Client>) -> Option<(String, Client)> {
+    let new = || Client::for_server(&paths.at(discovery::KUBECONFIG), &format!("https://{server}")).ok();
+    let client = client.or_else(new)?;
+    timeout(PROBE_TIMEOUT, client.get_text("/readyz")).await.ok()?.ok()?;
+    Some((server.to_owned(), client))
+}
+
+async fn first_ready(paths: &Paths, servers: &[String]) -> Option<(String, Client)> {
+    let mut probes: FuturesUnordered<_> = servers.iter().map(|server| ready(paths, server, None)).collect();
+    while let Some(outcome) = probes.next().await {
+        if outcome.is_some() {
+            return outcome;
+        }
+    }
+    None
+}
+
+async fn accept(listener: TcpListener, servers: watch::Receiver<Servers>) -> Infallible {
     loop {
-        let accepted = tokio::select! {
-            () = shutdown.wait() => return,
-            Some(update) = updates.next() => {
-                members = Arc::new(Mutex::new(update));
-                continue;
-            }
-            accepted = listener.accept() => accepted,
-        };
-        match accepted {
+        match listener.accept().await {
             Ok((client, _)) => {
-                tokio::spawn(forward(client, members.clone()));
+                tokio::spawn(forward(client, servers.clone()));
             }
             Err(error) => {
                 // Out of descriptors: wait for connections to end rather than spin.
@@ -97,20 +147,22 @@ pub(crate) async fn run(
     }
 }
 
-async fn forward(mut client: TcpStream, members: Arc<Mutex<Members>>) {
-    let order = lock(&members).order();
-    for (index, host, port) in order {
-        let connected = tokio::time::timeout(CONNECT_TIMEOUT, TcpStream::connect((host.as_str(), port))).await;
-        let Ok(Ok(mut server)) = connected else {
-            tracing::debug!("API server at {host}:{port} is unreachable");
-            lock(&members).report(index, false);
+async fn forward(mut client: TcpStream, mut servers: watch::Receiver<Servers>) {
+    let order = servers.borrow().clone();
+    for address in &order {
+        let Ok(Ok(mut server)) = timeout(CONNECT_TIMEOUT, TcpStream::connect(address.as_str())).await else {
+            tracing::debug!("API server at {address} is unreachable");
             continue;
         };
-        lock(&members).report(index, true);
         let _ = client.set_nodelay(true);
         let _ = server.set_nodelay(true);
         enable_keepalive(&server);
-        let _ = copy_bidirectional(&mut client, &mut server).await;
+        let is_abandoned =
+            |now: &Servers| !now.contains(address) || (now.first() != order.first() && now.first() != Some(address));
+        tokio::select! {
+            _ = copy_bidirectional(&mut client, &mut server) => {}
+            _ = async { servers.wait_for(is_abandoned).await.map(drop) } => {}
+        }
         return;
     }
 }
@@ -122,52 +174,45 @@ fn enable_keepalive(stream: &TcpStream) {
     let _ = socket.set_tcp_user_timeout(Some(DEAD_PEER_TIMEOUT));
 }
 
-fn lock(members: &Mutex<Members>) -> std::sync::MutexGuard<'_, Members> {
-    members.lock().unwrap_or_else(PoisonError::into_inner)
-}
-
 #[cfg(test)]
 mod tests {
     use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 
     use super::*;
 
-    fn names(members: &Members) -> String {
-        members.order().into_iter().map(|(_, host, _)| host).collect::<Vec<_>>().join(" ")
-    }
-
     #[test]
-    fn failed_members_are_tried_last() {
-        let mut members = Members::new(["a", "b", "c"].map(|h| (h.to_owned(), 1)).to_vec());
-        assert_eq!(names(&members), "a b c");
-        members.report(0, false);
-        assert_eq!(names(&members), "b c a");
-        members.report(1, false);
-        assert_eq!(names(&members), "c a b");
-        members.report(0, true);
-        assert_eq!(names(&members), "a c b");
+    fn only_workers_and_members_use_other_machines() {
+        let control_plane = crate::tests::configuration();
+        let worker = Config { role: Role::Worker, ..control_plane.clone() };
+        let ip = |last: &u8| IpAddr::from([10, 0, 2, *last]);
+        let cases: [(&Config, &[u8], bool, &str); 6] = [
+            (&worker, &[], false, "10.0.2.15:6443"),
+            (&worker, &[15, 17], false, "10.0.2.15:6443 10.0.2.17:6443"),
+            (&worker, &[17], false, "10.0.2.15:6443 10.0.2.17:6443"),
+            (&control_plane, &[16], true, "127.0.0.1:6443"),
+            (&control_plane, &[15, 16, 17], false, "127.0.0.1:6443"),
+            (&control_plane, &[15, 16, 17], true, "127.0.0.1:6443 10.0.2.15:6443 10.0.2.17:6443"),
+        ];
+        for (config, remembered, is_member, expected) in cases {
+            let remembered: Vec<IpAddr> = remembered.iter().map(ip).collect();
+            assert_eq!(candidates(config, ip(&16), &remembered, is_member).join(" "), expected);
+        }
     }
 
     #[tokio::test]
-    async fn connection_fails_over_to_live_member() {
-        let dead = TcpListener::bind("127.0.0.1:0").await.unwrap().local_addr().unwrap().port();
+    async fn connections_fail_over_and_end_when_their_server_is_abandoned() {
+        let dead = TcpListener::bind("127.0.0.1:0").await.unwrap().local_addr().unwrap().to_string();
         let server = TcpListener::bind("127.0.0.1:0").await.unwrap();
-        let alive = server.local_addr().unwrap().port();
+        let alive = server.local_addr().unwrap().to_string();
         let proxy = TcpListener::bind("127.0.0.1:0").await.unwrap();
-        let address = proxy.local_addr().unwrap();
-        let members = Members::new(vec![("127.0.0.1".into(), dead), ("127.0.0.1".into(), alive)]);
-        let (_trigger, shutdown) = Shutdown::pair();
-        tokio::spawn(run(proxy, members, tokio_stream::empty(), shutdown));
-        tokio::spawn(async move {
-            let (mut stream, _) = server.accept().await.unwrap();
-            let mut bytes = [0; 4];
-            stream.read_exact(&mut bytes).await.unwrap();
-            stream.write_all(&bytes).await.unwrap();
-        });
-        let mut client = TcpStream::connect(address).await.unwrap();
-        client.write_all(b"ping").await.unwrap();
-        let mut response = [0; 4];
-        client.read_exact(&mut response).await.unwrap();
-        assert_eq!(&response, b"ping");
+        let mut client = TcpStream::connect(proxy.local_addr().unwrap()).await.unwrap();
+        let (order, servers) = watch::channel(vec![dead.clone(), alive.clone()]);
+        tokio::spawn(accept(proxy, servers));
+        let (mut stream, _) = server.accept().await.unwrap();
+        order.send_replace(vec![alive.clone(), dead.clone()]);
+        stream.write_u8(7).await.unwrap();
+        assert_eq!(client.read_u8().await.unwrap(), 7);
+        order.send_replace(vec!["127.0.0.1:1".to_owned(), dead, alive]);
+        assert!(timeout(DEAD_PEER_TIMEOUT, client.read_u8()).await.unwrap().is_err());
     }
 }

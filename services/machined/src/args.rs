@@ -18,6 +18,9 @@ const KUBELET_DEFAULTS: &[(&str, &str)] = &[
     // Without a seccomp profile, a container can use every system call.
     ("seccompDefault", "true"),
 ];
+pub(crate) const STORE_DATA: &str = "/var/lib/store";
+/// Makes a store without data join the members that it lists.
+pub(crate) const STORE_JOIN_FILE: &str = "/var/lib/store/join";
 const PKI: &str = "/etc/kubernetes/pki";
 const AUDIT_POLICY: &str = "/etc/kubernetes/audit-policy.yaml";
 const ADMISSION: &str = "/etc/kubernetes/admission.yaml";
@@ -99,7 +102,8 @@ fn store(node: &Node) -> Vec<String> {
     let at = |port| format!("https://{}", std::net::SocketAddr::new(node.ip, port));
     vec![
         format!("--name={}", node.hostname),
-        "--data-dir=/var/lib/store".to_owned(),
+        format!("--data-dir={STORE_DATA}"),
+        format!("--join-file={STORE_JOIN_FILE}"),
         format!("--listen-client-urls=https://127.0.0.1:2379,{}", at(2379)),
         format!("--advertise-client-urls={}", at(2379)),
         format!("--listen-peer-urls={}", at(2380)),

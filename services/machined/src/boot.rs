@@ -12,10 +12,7 @@ use machine_config::{Config, Role};
 use tokio::net::TcpListener;
 use tokio::sync::watch;
 use tokio::task::{JoinHandle, JoinSet};
-use tokio_stream::StreamExt as _;
-use tokio_stream::wrappers::WatchStream;
 
-use crate::api_proxy::Members;
 use crate::apply::{Applier, Unjoined};
 use crate::config::{Checked, ConfigError};
 use crate::converge::Running;
@@ -25,7 +22,7 @@ use crate::machine::{Machine, Phase};
 use crate::network::{Desired, Network};
 use crate::server::{self, Api};
 use crate::{
-    api_proxy, args, config, converge, disks, event_sources, files, images, kernel, kernel_args, log_shipping,
+    api_proxy, config, converge, disks, event_sources, files, images, kernel, kernel_args, log_shipping, membership,
     revocations, runtime_gc, sources, time, tokens, watchdog,
 };
 
@@ -184,7 +181,7 @@ async fn configured(
     let (converged, running) = watch::channel(Arc::new(running));
     tasks.spawn(crate::trial::judge(machine.clone(), running.clone()));
     tasks.spawn(converge::run(machine.clone(), network, updates.clone(), converged));
-    serve(machine.clone(), Applier::new(machine, checked, desired, running), updates, shutdown).await
+    serve(machine.clone(), Applier::new(machine, checked, desired, running.clone()), running, shutdown).await
 }
 
 /// Obtains the certificates and writes the services' files; `None` at shutdown. From a worker's first failure to join
@@ -237,27 +234,31 @@ fn subsystems(machine: &Arc<Machine>, config: &watch::Receiver<Arc<Config>>) -> 
 async fn serve(
     machine: Arc<Machine>,
     applier: Arc<Applier>,
-    updates: watch::Receiver<Arc<Config>>,
+    converged: watch::Receiver<Arc<Running>>,
     shutdown: Shutdown,
 ) -> daemon::Outcome {
     let running = applier.running();
-    let (config, node) = (&running.config, &running.node);
-    let wanted = args::target(config);
+    let is_control_plane = running.config.role != Role::Worker;
     let proxy = TcpListener::bind(api_proxy::ADDRESS).await?;
-    let updates = WatchStream::from_changes(updates).map(|config| Members::of(&config));
-    let proxy = tokio::spawn(api_proxy::run(proxy, Members::of(config), updates, shutdown.clone()));
+    let mut tasks = JoinSet::new();
+    tasks.spawn(api_proxy::run(proxy, machine.clone(), converged.clone()));
     let tls = server::tls::configured(&machine.paths, applier.clone())?;
     let listener = listen(machine_api::PORT).await?;
-    let ready = format!("{} ({}) is a member of cluster {}", node.hostname, node.ip, config.cluster.name);
-    let first_token = config.machine.token.clone().filter(|_| wanted == Target::ControlPlane);
+    let first_token = running.config.machine.token.clone().filter(|_| is_control_plane);
     revocations::follow(machine.clone(), applier.clone(), shutdown.clone());
     let api = Api::running(machine.clone(), applier);
     machine.phase.send_replace(Phase::Running);
+    // A bootstrap must come after the first target.
+    let changes = machine.membership.changes.lock().await;
+    let wanted = membership::first_target(&machine, &running);
     let serving = tokio::spawn(server::serve(listener, tls, api, shutdown.clone()));
     machine.stages.done("machine-api", format!("port {}", machine_api::PORT));
     target(&machine, wanted).await;
     machine.stages.done("target", format!("{wanted:?}"));
-    machine.console_info(&ready);
+    drop(changes);
+    if is_control_plane {
+        tasks.spawn(membership::run(machine.clone(), converged));
+    }
     let import = tokio::spawn(images::import_shipped(machine.clone()));
     let gc = tokio::spawn(runtime_gc::run(machine.clone()));
     let bootstrap = first_token.map(|token| tokio::spawn(tokens::bootstrap(machine, token)));
@@ -267,7 +268,8 @@ async fn serve(
     }
     import.abort();
     gc.abort();
-    let _ = tokio::join!(serving, proxy);
+    drop(tasks);
+    let _ = serving.await;
     Ok(())
 }
 

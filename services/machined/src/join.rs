@@ -6,18 +6,23 @@
 //! valid. The machine key is kept until a reset, because the control plane ties the node name to it: with another key
 //! it is another machine.
 
-use std::collections::HashMap;
+use std::collections::{HashMap, HashSet};
+use std::future::ready;
+use std::net::IpAddr;
 use std::path::PathBuf;
 use std::time::Duration;
 
 use apimachinery::time::rfc3339;
 use daemon::backoff::Backoff;
+use futures_util::{StreamExt as _, stream};
 use jiff::Timestamp;
-use machine_api::v1::{JoinRequest, LeaveRequest};
+use machine_api::v1::{JoinRequest, JoinResponse, LeaveRequest};
 use machine_config::Config;
 use pki::{CertInfo, IssueRequest, Issued, KeyPair};
+use tonic::Code;
 
 use crate::credentials::{MACHINE, MACHINE_CA, Node, PerIdentity, node_requests};
+use crate::discovery;
 use crate::files::{self, Entry};
 use crate::machine::{Machine, Paths, Phase};
 
@@ -93,15 +98,13 @@ async fn request_certificates(paths: &Paths, config: &Config, node: &Node) -> Re
         csrs.insert(identity.name.to_owned(), pki::csr(&key, &wanted.common_name)?);
         keys.push((identity, key));
     }
-    let mut request = tonic::Request::new(JoinRequest {
+    let request = JoinRequest {
         token: config.machine.token.clone().unwrap_or_default(),
         hostname: node.hostname.clone(),
         addresses: node.addresses.iter().map(ToString::to_string).collect(),
         csrs,
-    });
-    request.set_timeout(RPC_TIMEOUT);
-    let response = connect(paths, config).await?.join(request).await;
-    let mut granted = response.map_err(|s| JoinError::Rejected(s.message().to_owned()))?.into_inner().certificates;
+    };
+    let mut granted = ask(paths, config, node, request).await?.certificates;
     let mut issued = PerIdentity::new();
     for (identity, key) in keys {
         let cert_pem = granted.remove(identity.name).ok_or(JoinError::Missing(identity.name))?;
@@ -130,19 +133,55 @@ fn time(seconds: i64) -> String {
     rfc3339(Timestamp::from_second(seconds).unwrap_or_default())
 }
 
+/// Sends the request to the control-plane machines in the order in which they accept a connection, until one decides.
+/// If none does, the error is the endpoint's.
+async fn ask(paths: &Paths, config: &Config, node: &Node, request: JoinRequest) -> Result<JoinResponse, JoinError> {
+    let endpoint = &config.cluster.endpoint.host;
+    let nearby = stream::once(discovery::broadcast(config, node, discovery::BROADCAST_WINDOW)).flat_map(stream::iter);
+    let mut seen = HashSet::from([endpoint.clone()]);
+    let others = stream::iter(discovery::remembered(paths)).chain(nearby).map(|ip: IpAddr| ip.to_string());
+    let hosts = stream::iter([endpoint.clone()]).chain(others.filter(move |host| ready(seen.insert(host.clone()))));
+    let connecting = hosts.map(|host: String| async move { (connect(paths, config, &host).await, host) });
+    let mut connections = connecting.buffer_unordered(usize::from(u8::MAX)).boxed();
+    let mut failure = JoinError::Rejected("no machine answers".to_owned());
+    while let Some((connected, host)) = connections.next().await {
+        let mut request = tonic::Request::new(request.clone());
+        request.set_timeout(RPC_TIMEOUT);
+        let error = match connected {
+            Err(error) => error,
+            Ok(mut client) => match client.join(request).await {
+                Ok(response) => {
+                    // The API proxy needs a start if the endpoint is dead.
+                    discovery::remember(paths, host.parse().ok().filter(|_| host != *endpoint).as_slice());
+                    return Ok(response.into_inner());
+                }
+                Err(status) if matches!(status.code(), Code::PermissionDenied | Code::InvalidArgument) => {
+                    return Err(JoinError::Rejected(status.message().to_owned()));
+                }
+                Err(status) => JoinError::Rejected(status.message().to_owned()),
+            },
+        };
+        if host == *endpoint {
+            failure = error;
+        }
+    }
+    Err(failure)
+}
+
 /// Connects with the machine certificate, falling back to none if it is missing or rejected.
-async fn connect(paths: &Paths, config: &Config) -> Result<machine_client::Client, JoinError> {
+async fn connect(paths: &Paths, config: &Config, host: &str) -> Result<machine_client::Client, JoinError> {
     files::write_all(paths, &[Entry::public(MACHINE_CA, &config.machine.ca_cert)])?;
     let authority = paths.at(MACHINE_CA);
-    let host = &config.cluster.endpoint.host;
+    // A worker has a certificate for its own address too, and must not be given the token.
+    let name = Some(discovery::CONTROL_PLANE_NAME);
     let (cert, key) = (file(paths, MACHINE, "crt"), file(paths, MACHINE, "key"));
     if let Ok(tls) = daemon::tls::client_config(&authority, Some((&cert, &key)))
-        && let Ok(client) = machine_client::open(host, (*tls).clone()).await
+        && let Ok(client) = machine_client::open_as(host, name, (*tls).clone()).await
     {
         return Ok(client);
     }
     let tls = daemon::tls::client_config(&authority, None)?;
-    Ok(machine_client::open(host, (*tls).clone()).await?)
+    Ok(machine_client::open_as(host, name, (*tls).clone()).await?)
 }
 
 /// Loads or creates the machine key. It is stored before the first request, so that a retry after a lost response has

@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 use std::sync::OnceLock;
 
 use machine_api::v1::{NetworkSummary, TimeResponse};
-use tokio::sync::watch;
+use tokio::sync::{Mutex, Notify, watch};
 
 use crate::events::{Events, Kind};
 use crate::init::Init;
@@ -24,6 +24,7 @@ pub(crate) struct Machine {
     pub(crate) revoked: watch::Sender<BTreeSet<String>>,
     pub(crate) following: watch::Sender<Following>,
     pub(crate) network: watch::Sender<NetworkSummary>,
+    pub(crate) membership: Membership,
     /// The state of the NTP client.
     pub(crate) time: watch::Sender<TimeResponse>,
     pub(crate) clock_jump: watch::Sender<Option<ClockJump>>,
@@ -81,6 +82,44 @@ impl Phase {
     }
 }
 
+/// The machine's part in the control plane.
+#[derive(Debug, Default)]
+pub(crate) struct Membership {
+    pub(crate) standing: watch::Sender<Standing>,
+    /// Held while the store's data or membership changes. Counts the changes by administrators, so that a decision
+    /// from before one of them can be discarded.
+    pub(crate) changes: Mutex<u64>,
+    /// Wakes the task that tends the membership.
+    pub(crate) wake: Notify,
+    /// Changes with the endpoints of the Service `kubernetes`.
+    pub(crate) api_servers: watch::Sender<()>,
+}
+
+/// The relation of a control-plane machine to the cluster's store.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub(crate) enum Standing {
+    /// It has data, but no quorum has confirmed its membership yet. Workers stay here.
+    #[default]
+    Unconfirmed,
+    Member,
+    /// It has no data and has found no cluster. The text says what it waits for.
+    Waiting(String),
+    /// It has no data and has found its cluster. The text says what keeps it from joining.
+    Joining(String),
+    Removed,
+}
+
+impl Standing {
+    /// Returns the reason why the machine runs no control plane; `None` if it does.
+    pub(crate) fn obstacle(&self) -> Option<&str> {
+        match self {
+            Self::Unconfirmed | Self::Member => None,
+            Self::Waiting(reason) | Self::Joining(reason) => Some(reason),
+            Self::Removed => Some("this machine was removed from the store's members: reset it to let it join again"),
+        }
+    }
+}
+
 impl Machine {
     pub(crate) fn new(root: PathBuf) -> Self {
         let owns_kernel = root == Path::new("/") && !in_namespace();
@@ -89,7 +128,7 @@ impl Machine {
         let (events, phase) = (Events::default(), watch::Sender::new(Phase::Booting));
         let (revoked, following) = Default::default();
         let stages = Stages::new(events.clone());
-        let (network, time, clock_jump) = Default::default();
+        let (network, membership, time, clock_jump) = Default::default();
         let is_trial = paths.at(init_api::trial::MARKER).exists();
         let trial = watch::Sender::new(if is_trial { Trial::Running } else { Trial::None });
         Self {
@@ -102,6 +141,7 @@ impl Machine {
             revoked,
             following,
             network,
+            membership,
             time,
             clock_jump,
             trial,

@@ -31,6 +31,7 @@ mod links;
 mod load_balancer;
 mod machine;
 mod media;
+mod members;
 mod modules;
 mod next_runtime;
 mod nfs;
@@ -66,7 +67,7 @@ pub struct Scenario {
     pub drivers: &'static [DriverName],
     /// Reason printed when another driver skips it.
     pub why_not: &'static str,
-    /// False if it boots a virtual machine of its own and never looks at the shared cluster.
+    /// False if it boots machines of its own and never looks at the shared cluster.
     pub needs_cluster: bool,
     pub run: Run,
 }
@@ -124,6 +125,7 @@ pub const SCENARIOS: &[Scenario] = &[
     namespace_only("load_balancer", "its client is a process on the bridge of the namespaces", load_balancer::run),
     namespace_only("pair", "it reads a worker's disk and calls from its network namespace", pair::run),
     namespace_only("roles", "it reads a worker's disk and calls from its network namespace", roles::run),
+    Scenario { needs_cluster: false, ..everywhere("members", members::run) },
     own_machine("switch", "nodes in namespaces share a bridge of the kernel", switch::run),
     namespace_only("storage", "its storage driver is a process of this host", storage::run),
     namespace_only("devices", "its device plugin is a process of this host", devices::run),

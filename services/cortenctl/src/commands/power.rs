@@ -20,9 +20,12 @@ pub(crate) struct Shutdown {}
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct Reset {
-    /// Confirm erasing the cluster's store; required for a control-plane machine
+    /// Confirm erasing the cluster's store; required for the last control-plane machine
     #[arg(long)]
     destroy_cluster: bool,
+    /// Reset a control-plane machine even if it cannot leave the store, which may cost the quorum
+    #[arg(long)]
+    force: bool,
 }
 
 pub(crate) async fn reboot(global: &Global) -> anyhow::Result<()> {
@@ -48,7 +51,7 @@ pub(crate) async fn reset(args: &Reset, global: &Global) -> anyhow::Result<()> {
         bail!("reset erases a machine: specify it with -n");
     }
     let work = async |node: &str, mut client: Client| {
-        let response = client.reset(ResetRequest { destroy_cluster: args.destroy_cluster }).await?;
+        let response = client.reset(ResetRequest { destroy_cluster: args.destroy_cluster, force: args.force }).await?;
         println!("{node}: rebooting with an empty disk");
         let Some(request) = response.into_inner().leave else { return Ok(()) };
         // A kubelet that is still running would register its Node again.

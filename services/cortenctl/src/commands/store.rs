@@ -3,7 +3,9 @@
 use std::path::{Path, PathBuf};
 
 use anyhow::Context as _;
-use machine_api::v1::{Data, StoreAlarmsRequest, StoreMember, StoreMoveLeaderRequest, StoreRequest};
+use machine_api::v1::{
+    Data, StoreAlarmsRequest, StoreMember, StoreMoveLeaderRequest, StoreRemoveMemberRequest, StoreRequest,
+};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
@@ -20,6 +22,11 @@ pub(crate) enum Store {
     Members {
         #[command(flatten)]
         output: Output,
+    },
+    /// Remove a member whose machine is gone, and delete its Node
+    RemoveMember {
+        /// Name or ID of the member, as shown by `members`
+        member: String,
     },
     /// Show the status of each member
     Status {
@@ -66,6 +73,12 @@ fn id(text: &str) -> Result<u64, String> {
 pub(crate) async fn run(args: Store, global: &Global) -> anyhow::Result<()> {
     match args {
         Store::Members { output } => members(output, global).await,
+        Store::RemoveMember { member } => {
+            let mut client = connect::control_plane(global).await?;
+            let removed = client.store_remove_member(StoreRemoveMemberRequest { member }).await?.into_inner();
+            println!("removed member {:x} at {}", removed.id, removed.peer_urls.join(","));
+            Ok(())
+        }
         Store::Status { output } => status(output, global).await,
         Store::Snapshot { file } => snapshot(&file, global).await,
         Store::Restore { file } => restore(&file, global).await,
@@ -95,13 +108,15 @@ pub(crate) async fn run(args: Store, global: &Global) -> anyhow::Result<()> {
 fn member_row(member: StoreMember) -> Vec<String> {
     let name = if member.name.is_empty() { "(not started)".to_owned() } else { member.name };
     let votes = if member.learner { "no" } else { "yes" };
-    vec![format!("{:x}", member.id), name, votes.into(), member.peer_urls.join(","), member.client_urls.join(",")]
+    let healthy = if member.healthy { "yes" } else { "no" };
+    let (peer_urls, client_urls) = (member.peer_urls.join(","), member.client_urls.join(","));
+    vec![format!("{:x}", member.id), name, votes.into(), healthy.into(), peer_urls, client_urls]
 }
 
 async fn members(output: Output, global: &Global) -> anyhow::Result<()> {
     let list = connect::control_plane(global).await?.store_members(StoreRequest {}).await?.into_inner().members;
     let rows: Vec<_> = list.into_iter().map(member_row).collect();
-    output::print(output, &["ID", "NAME", "VOTES", "PEER URLS", "CLIENT URLS"], &rows)
+    output::print(output, &["ID", "NAME", "VOTES", "HEALTHY", "PEER URLS", "CLIENT URLS"], &rows)
 }
 
 async fn status(output: Output, global: &Global) -> anyhow::Result<()> {

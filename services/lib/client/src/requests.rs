@@ -42,6 +42,15 @@ impl Client {
         Ok(Client(Arc::new(Connection::new(&kubeconfig::load(path)?)?)))
     }
 
+    /// Like [`Client::from_kubeconfig`], for the server with this URL instead of the one that the file names.
+    ///
+    /// # Errors
+    /// The file is unreadable or its credentials are invalid.
+    pub fn for_server(path: &Path, server: &str) -> Result<Client, Error> {
+        let access = kubeconfig::Access { server: server.to_owned(), ..kubeconfig::load(path)? };
+        Ok(Client(Arc::new(Connection::new(&access)?)))
+    }
+
     /// Derives a client for the same server that authenticates with only a token.
     ///
     /// # Errors

@@ -5,6 +5,7 @@
 pub(crate) mod clock;
 mod disk;
 mod kubernetes;
+mod membership;
 mod services;
 mod trust;
 mod upgrade;
@@ -38,6 +39,7 @@ pub(crate) async fn check(machine: &Machine, running: &Running) -> Vec<Check> {
         ("clock", Box::pin(clock::check(machine))),
         ("disk-space", Box::pin(disk::space(machine))),
         ("disk-latency", Box::pin(disk::latency(machine))),
+        ("membership", Box::pin(membership::check(machine, running))),
         ("kube-apiserver", Box::pin(kubernetes::api_server(machine, running))),
         ("upgrade", Box::pin(upgrade::check(machine))),
         ("node", Box::pin(kubernetes::node(machine, running))),

@@ -45,6 +45,7 @@ use crate::apply::{Applier, Unjoined};
 use crate::config::{Checked, ConfigError};
 use crate::converge::Running;
 use crate::machine::{Machine, Phase};
+use crate::membership;
 use crate::summary::{self, Log};
 pub(crate) use access::Guard;
 use connection::{Connection, Peer};
@@ -371,6 +372,21 @@ impl MachineService for Api {
 
     async fn store_members(&self, _: Request<StoreRequest>) -> Result<Response<StoreMembersResponse>, Status> {
         store::members(&self.machine, &*self.member()?).await.map(Response::new)
+    }
+
+    async fn bootstrap(&self, _: Request<BootstrapRequest>) -> Result<Response<BootstrapResponse>, Status> {
+        let running = self.member()?;
+        store::require_control_plane(&running)?;
+        membership::bootstrap(&self.machine, &running).await.map(|()| Response::new(BootstrapResponse {}))
+    }
+
+    async fn store_remove_member(
+        &self,
+        request: Request<StoreRemoveMemberRequest>,
+    ) -> Result<Response<StoreMember>, Status> {
+        let running = self.member()?;
+        store::require_control_plane(&running)?;
+        membership::remove(&self.machine, &running, &request.get_ref().member).await.map(Response::new)
     }
 
     async fn store_status(&self, _: Request<StoreRequest>) -> Result<Response<StoreStatusResponse>, Status> {

@@ -7,8 +7,8 @@ use tonic::Status;
 
 use super::{Api, State, init_status};
 use crate::events::Kind;
-use crate::join;
 use crate::machine::Machine;
+use crate::{join, membership};
 
 pub(super) async fn call(machine: &Machine, request: Request) -> Result<(), Status> {
     machine.events.record(Kind::Power, &format!("{request:?} requested").to_lowercase());
@@ -23,10 +23,8 @@ pub(super) async fn reset(api: &Api, request: &ResetRequest) -> Result<ResetResp
     } else {
         let running = api.configured()?.running();
         let is_worker = running.config.role == Role::Worker;
-        if !is_worker && !request.destroy_cluster {
-            return Err(Status::failed_precondition(
-                "this machine holds the cluster's store: a reset destroys the cluster and requires --destroy-cluster",
-            ));
+        if !is_worker {
+            membership::leave(machine, &running, request).await?;
         }
         is_worker.then(|| running.node.hostname.clone())
     };

@@ -2,15 +2,13 @@
 
 use std::time::Duration;
 
-use futures_util::future::join_all;
 use machine_api::v1::{Quorum, StoreMember};
-use store_api::etcdserverpb::StatusRequest;
-use store_api::etcdserverpb::maintenance_client::MaintenanceClient;
 use tokio::time::timeout;
 use tonic::Status;
 
 use super::{Running, store};
 use crate::machine::Machine;
+use crate::membership::{self, quorum::voters};
 
 const TIMEOUT: Duration = Duration::from_secs(5);
 
@@ -37,26 +35,21 @@ pub(super) async fn hand_over(machine: &Machine, running: &Running) {
 
 /// Also returns the IDs of the other voters that are up.
 async fn survey(machine: &Machine, running: &Running) -> Result<Option<(Quorum, Vec<u64>)>, Status> {
-    let local = async { tokio::try_join!(store::status(machine, running), store::members(machine, running)) };
-    let (own, list) = timeout(TIMEOUT, local).await.map_err(|_| Status::unavailable("the store has no quorum"))??;
+    let local = async { tokio::try_join!(store::status(machine, running), membership::cluster(machine, running)) };
+    let (own, cluster) =
+        timeout(TIMEOUT, local).await.map_err(|_| Status::unavailable("the store has no quorum"))??;
+    if !cluster.has_quorum {
+        return Err(Status::unavailable("the store has no quorum"));
+    }
     if own.learner {
         return Ok(None);
     }
-    let others: Vec<&StoreMember> = list.members.iter().filter(|it| !it.learner && it.id != own.id).collect();
-    let answers = join_all(others.iter().map(|member| timeout(TIMEOUT, follows_a_leader(machine, member)))).await;
-    let (mut up, mut down) = (Vec::new(), Vec::new());
-    for (member, answer) in others.iter().zip(answers) {
-        match answer {
-            Ok(Some(true)) => up.push(member.id),
-            _ => down.push(member.name.clone()),
-        }
-    }
-    Ok(Some((Quorum { voters: others.len() as u32 + 1, down, is_leader: own.leader == own.id }, up)))
-}
-
-async fn follows_a_leader(machine: &Machine, member: &StoreMember) -> Option<bool> {
-    let url: http::Uri = member.client_urls.first()?.parse().ok()?;
-    let address = (url.host()?.trim_matches(['[', ']']).parse().ok()?, url.port_u16()?);
-    let mut client = MaintenanceClient::new(store::connect_to(machine, address).await.ok()?);
-    Some(client.status(StatusRequest {}).await.ok()?.into_inner().leader != 0)
+    let (up, down): (Vec<&StoreMember>, Vec<_>) =
+        voters(&cluster.members).filter(|member| member.id != own.id).partition(|member| member.healthy);
+    let quorum = Quorum {
+        voters: voters(&cluster.members).count() as u32,
+        down: down.iter().map(|member| member.name.clone()).collect(),
+        is_leader: own.leader == own.id,
+    };
+    Ok(Some((quorum, up.iter().map(|member| member.id).collect())))
 }

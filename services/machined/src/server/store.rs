@@ -1,80 +1,56 @@
 //! The Store* RPCs, forwarded to the local store member with the API server's client certificate.
 
-use std::net::{IpAddr, Ipv4Addr};
 use std::path::Path;
 use std::process::Stdio;
 
-use hyper_util::rt::TokioIo;
 use init_api::Request as InitRequest;
 use machine_api::v1::*;
 use machine_config::Role;
 use nix::fcntl::{AT_FDCWD, RenameFlags, renameat2};
-use rustls_pki_types::ServerName;
 use store_api::etcdserverpb as pb;
 use store_api::etcdserverpb::alarm_request::AlarmAction;
-use store_api::etcdserverpb::cluster_client::ClusterClient;
 use store_api::etcdserverpb::maintenance_client::MaintenanceClient;
 use tokio::io::AsyncWriteExt as _;
-use tokio::net::TcpStream;
 use tokio::sync::mpsc;
-use tokio_rustls::TlsConnector;
 use tokio_stream::wrappers::ReceiverStream;
-use tonic::transport::{Channel, Endpoint};
+use tonic::transport::Channel;
 use tonic::{Status, Streaming};
 
 use super::{DataStream, Running, init_status, services};
+use crate::args::STORE_DATA;
 use crate::machine::Machine;
+use crate::membership::plan::REVISION_BUMP;
+use crate::membership::{self, peers};
 
-const PKI: &str = "/etc/kubernetes/pki";
-const ADDRESS: (IpAddr, u16) = (IpAddr::V4(Ipv4Addr::LOCALHOST), 2379);
-const DATA: &str = "/var/lib/store";
+const CLIENT_PORT: u16 = 2379;
 const SERVICE: &str = "store";
-/// Moves the restored revision past any that clients of the old store have seen.
-const BUMP: &str = "--bump-revision=1000000000";
 
 fn unavailable(error: impl std::fmt::Display) -> Status {
     Status::unavailable(format!("the store: {error}"))
 }
 
-/// Connects to the local store member.
-async fn connect(machine: &Machine, running: &Running) -> Result<Channel, Status> {
-    if !matches!(running.config.role, Role::ControlPlane(_)) {
-        return Err(Status::failed_precondition("a worker has no store: ask a control-plane machine"));
+pub(super) fn require_control_plane(running: &Running) -> Result<(), Status> {
+    match running.config.role {
+        Role::ControlPlane(_) => Ok(()),
+        Role::Worker => Err(Status::failed_precondition("a worker has no store: ask a control-plane machine")),
     }
-    connect_to(machine, ADDRESS).await
 }
 
-pub(super) async fn connect_to(machine: &Machine, address: (IpAddr, u16)) -> Result<Channel, Status> {
-    let file = |name: &str| machine.paths.at(format!("{PKI}/{name}"));
-    let (cert, key) = (file("apiserver-etcd-client.crt"), file("apiserver-etcd-client.key"));
-    let tls = daemon::tls::client_config(&file("etcd/ca.crt"), Some((&cert, &key))).map_err(unavailable)?;
-    let connector = TlsConnector::from(tls);
-    let service = tower::service_fn(move |_: tonic::codegen::http::Uri| {
-        let connector = connector.clone();
-        async move {
-            let tcp = TcpStream::connect(address).await?;
-            let name = ServerName::from(address.0);
-            Ok::<_, std::io::Error>(TokioIo::new(connector.connect(name, tcp).await?))
-        }
-    });
-    // The connector ignores this URL.
-    Endpoint::from_static("http://store")
-        .connect_with_connector(service)
-        .await
-        .map_err(|e| unavailable(daemon::chain(&e)))
+/// Connects to the local store member. One that has not had a quorum since it started answers only its peers.
+async fn connect(machine: &Machine, running: &Running) -> Result<Channel, Status> {
+    require_control_plane(running)?;
+    if let Some(obstacle) = machine.membership.standing.borrow().obstacle() {
+        return Err(Status::failed_precondition(obstacle));
+    }
+    match peers::connect(&machine.paths, "127.0.0.1", CLIENT_PORT).await {
+        Ok(channel) => Ok(channel),
+        Err(_) => peers::connect(&machine.paths, &running.node.ip.to_string(), peers::PORT).await,
+    }
 }
 
 pub(super) async fn members(machine: &Machine, running: &Running) -> Result<StoreMembersResponse, Status> {
-    let mut client = ClusterClient::new(connect(machine, running).await?);
-    let list = client.member_list(pb::MemberListRequest { linearizable: true }).await?.into_inner();
-    let member = |m: pb::Member| StoreMember {
-        id: m.id,
-        name: m.name,
-        peer_urls: m.peer_urls,
-        client_urls: m.client_urls,
-        learner: m.is_learner,
-    };
-    Ok(StoreMembersResponse { members: list.members.into_iter().map(member).collect() })
+    require_control_plane(running)?;
+    Ok(StoreMembersResponse { members: membership::cluster(machine, running).await?.members })
 }
 
 pub(super) async fn status(machine: &Machine, running: &Running) -> Result<StoreStatusResponse, Status> {
@@ -152,11 +128,11 @@ pub(super) async fn restore(
     running: &Running,
     mut chunks: Streaming<Data>,
 ) -> Result<StoreRestoreResponse, Status> {
-    if !matches!(running.config.role, Role::ControlPlane(_)) {
-        return Err(Status::failed_precondition("a worker has no store: ask a control-plane machine"));
-    }
+    require_control_plane(running)?;
+    let mut changes = machine.membership.changes.lock().await;
+    *changes += 1;
     // Next to the data directory, because rename cannot cross file systems.
-    let data = machine.paths.at(DATA);
+    let data = machine.paths.at(STORE_DATA);
     let (file, fresh) = (data.with_extension("snapshot"), data.with_extension("restored"));
     let failed = |path: &Path, e: std::io::Error| Status::internal(format!("{}: {e}", path.display()));
     let mut out = tokio::fs::File::create(&file).await.map_err(|e| failed(&file, e))?;
@@ -165,17 +141,19 @@ pub(super) async fn restore(
     }
     out.sync_all().await.map_err(|e| failed(&file, e))?;
     drop(out);
-    let restored = run_restore(machine, &file, &fresh).await;
+    let restored = run_restore(machine, running, &file, &fresh).await;
     let _ = tokio::fs::remove_file(&file).await;
     restored?;
 
+    membership::data::inherit(&machine.paths).map_err(|e| Status::internal(e.to_string()))?;
     // Stop the store first, or it would write into the restored directory.
     services::stop(machine, SERVICE).await?;
-    let old = data.with_extension(format!("before-{}", jiff::Timestamp::now().as_second()));
+    let old = membership::data::attic(&machine.paths);
     let exchanged = exchange(&fresh, &data).map_err(|e| failed(&data, e));
     // Always restart it, with the old data if the exchange failed.
     machine.init.call(InitRequest::ServiceStart(SERVICE.to_owned())).await.map_err(init_status)?;
     exchanged?;
+    membership::start(machine, running).await?;
     tokio::fs::rename(&fresh, &old).await.map_err(|e| failed(&old, e))?;
     Ok(StoreRestoreResponse { message: format!("restored; the previous data is kept in {}", old.display()) })
 }
@@ -188,9 +166,11 @@ fn exchange(one: &Path, other: &Path) -> std::io::Result<()> {
 }
 
 /// Runs `store snapshot restore` to verify the snapshot and build a data directory, while the store keeps running.
-async fn run_restore(machine: &Machine, file: &Path, fresh: &Path) -> Result<(), Status> {
+async fn run_restore(machine: &Machine, running: &Running, file: &Path, fresh: &Path) -> Result<(), Status> {
+    let reached = membership::check_restore(machine, running).await?;
     // May be left over from an interrupted restore.
     let _ = tokio::fs::remove_dir_all(fresh).await;
+    membership::data::create(fresh).map_err(|e| Status::internal(e.to_string()))?;
     let arguments = machine.paths.at("/run/corten/args/store");
     let text = tokio::fs::read_to_string(&arguments)
         .await
@@ -200,7 +180,10 @@ async fn run_restore(machine: &Machine, file: &Path, fresh: &Path) -> Result<(),
         .arg(file)
         .arg(format!("--data-dir={}", fresh.display()))
         .args(restore_arguments(&text))
-        .args([BUMP, "--mark-compacted"])
+        .args([format!("--bump-from={reached}"), format!("--bump-revision={REVISION_BUMP}")])
+        .arg("--mark-compacted")
+        // Members of an earlier restore of the same snapshot must see that this is another cluster.
+        .arg(format!("--initial-cluster-token={:016x}", rand::random::<u64>()))
         .stdin(Stdio::null())
         .output()
         .await

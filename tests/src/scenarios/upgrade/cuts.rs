@@ -17,7 +17,7 @@ use crate::context::{Context, TIMEOUT};
 use crate::random::Random;
 
 /// Stretches of work, by the console lines that begin and end them.
-const INSTALLATION: [&str; 2] = ["partitioning /dev/", "is a member of cluster"];
+const INSTALLATION: [&str; 2] = ["partitioning /dev/", qemu::bootstrap::WAITS];
 const UPGRADE: [[&str; 2]; 3] = [
     ["upgrade: writing version", "reboot: stopping services"],
     ["reboot: stopping services", "is a member of cluster"],

@@ -111,6 +111,8 @@ pub(super) const RULES: &[Rule] = &[
     quiet("StoreStatus", EVERY_ROLE, RUNNING),
     logged("StoreSnapshot", BACKUPS, RUNNING),
     logged("StoreRestore", ADMINS, RUNNING),
+    logged("StoreRemoveMember", ADMINS, RUNNING),
+    logged("Bootstrap", ADMINS, RUNNING),
     logged("StoreDefragment", OPERATORS, RUNNING),
     logged("StoreAlarms", OPERATORS, RUNNING),
     logged("StoreMoveLeader", OPERATORS, RUNNING),

@@ -51,6 +51,9 @@ pub(super) async fn call(
     };
     let peer = peer.ok_or_else(|| Status::internal("the request has no peer address"))?;
     plan::check_host_name(&request.hostname)?;
+    if let Some(obstacle) = machine.membership.standing.borrow().obstacle() {
+        return Err(Status::unavailable(format!("{} runs no control plane ({obstacle})", running.node.hostname)));
+    }
     if running.config.machine.token.is_some() {
         let made = machine.paths.at(tokens::INITIAL_TOKEN_MARKER);
         let made = tokio::time::timeout(API_SERVER_TIMEOUT, inotify::wait_until_exists(&made)).await;

@@ -1,0 +1,12 @@
+//! bootstrap: founds the cluster on its first control-plane machine.
+
+use machine_api::v1::BootstrapRequest;
+
+use crate::Global;
+use crate::machines::Machines;
+
+pub(crate) async fn run(global: &Global) -> anyhow::Result<()> {
+    Machines::of_control_plane(global)?.one().await?.bootstrap(BootstrapRequest {}).await?;
+    println!("the cluster is starting; other control-plane machines join it by themselves");
+    Ok(())
+}

@@ -1,0 +1,178 @@
+//! The changes of the membership that an administrator asks for.
+
+use std::collections::BTreeSet;
+use std::net::{IpAddr, SocketAddr};
+use std::time::Duration;
+
+use client::resource::NODES;
+use client::{Client, DeleteParams};
+use futures_util::future::join_all;
+use machine_api::v1::{ResetRequest, StoreMember};
+use tokio::time::timeout;
+use tonic::Status;
+
+use super::plan::{self, Cluster, Refusal};
+use super::{RETRY, data, explore, internal, observe, peers, publish, quorum, start, stop};
+use crate::api_proxy::API_PORT;
+use crate::converge::Running;
+use crate::discovery;
+use crate::machine::{Machine, Standing};
+
+/// Limits on the last look for an existing cluster, which delays every first boot. The attempts to join, which have run
+/// since the machine started, wait longer.
+const GLANCE_TIMEOUT: Duration = Duration::from_secs(1);
+const GLANCE_WINDOW: Duration = Duration::from_millis(30);
+/// Time to delete a Node. It includes an election, if the leader was removed.
+const DELETE_TIMEOUT: Duration = Duration::from_secs(15);
+
+/// Founds the cluster on this machine, unless there is any sign that it exists.
+pub(crate) async fn bootstrap(machine: &Machine, running: &Running) -> Result<(), Status> {
+    let mut changes = machine.membership.changes.lock().await;
+    let standing = machine.membership.standing.borrow().clone();
+    if let (Standing::Joining(_) | Standing::Removed, Some(obstacle)) = (&standing, standing.obstacle()) {
+        return Err(Status::failed_precondition(format!("the cluster already exists; {obstacle}")));
+    }
+    if data::exists(&machine.paths) {
+        return Err(Refusal::AlreadyMember.into());
+    }
+    if let Some(place) = glance(machine, running).await {
+        return Err(Refusal::Exists(place).into());
+    }
+    *changes += 1;
+    data::found(&machine.paths).map_err(internal)?;
+    machine.stages.done("bootstrap", "founded the cluster");
+    start(machine, running).await
+}
+
+/// Returns a place at which an API server or a store presents a certificate of this cluster.
+async fn glance(machine: &Machine, running: &Running) -> Option<String> {
+    let (paths, endpoint) = (&machine.paths, &running.config.cluster.endpoint);
+    let stores = async {
+        let nearby = discovery::broadcast(&running.config, &running.node, GLANCE_WINDOW).await;
+        let known = [nearby, discovery::remembered(paths)].concat();
+        let hosts: BTreeSet<String> = known.iter().map(ToString::to_string).chain([endpoint.host.clone()]).collect();
+        let calls = hosts.into_iter().map(|host| async move {
+            timeout(GLANCE_TIMEOUT, peers::connect(paths, &host, peers::PORT)).await.ok()?.ok().map(|_| host)
+        });
+        join_all(calls).await.into_iter().flatten().next()
+    };
+    let (api, store) = tokio::join!(discovery::through_endpoint(paths, &running.config, GLANCE_TIMEOUT), stores);
+    api.map(|_| endpoint.to_string()).or(store)
+}
+
+/// Describes the cluster of this machine's member. Fails if the machine is none, or if no member answers.
+pub(crate) async fn cluster(machine: &Machine, running: &Running) -> Result<Cluster, Status> {
+    if let Some(obstacle) = machine.membership.standing.borrow().obstacle() {
+        return Err(Status::failed_precondition(obstacle));
+    }
+    let (record, views) = observe(machine, running).await;
+    let cluster = record.and_then(|record| plan::cluster(&record, &views));
+    cluster.ok_or_else(|| Status::unavailable("no member of the store answers: see cortenctl logs store"))
+}
+
+/// Checks that a restore here would not split the cluster, and returns the revision that it must exceed.
+pub(crate) async fn check_restore(machine: &Machine, running: &Running) -> Result<i64, Status> {
+    let (record, mut views) = observe(machine, running).await;
+    explore(machine, running, record.as_ref(), &mut views).await;
+    Ok(plan::restore(record.as_ref(), &views)?)
+}
+
+/// Removes the member with this name or hexadecimal ID, and its Node.
+pub(crate) async fn remove(machine: &Machine, running: &Running, member: &str) -> Result<StoreMember, Status> {
+    let mut changes = machine.membership.changes.lock().await;
+    *changes += 1;
+    let cluster = cluster(machine, running).await?;
+    let member = plan::find(&cluster, member)?;
+    let via = expel(machine, &cluster, member).await?;
+    delete_node(machine, &via, &member.name).await.map(|()| member.clone())
+}
+
+/// Takes a machine that is about to be reset out of the cluster.
+pub(crate) async fn leave(machine: &Machine, running: &Running, request: &ResetRequest) -> Result<(), Status> {
+    let mut changes = machine.membership.changes.lock().await;
+    *changes += 1;
+    if request.destroy_cluster || !data::exists(&machine.paths) || data::is_removed(&machine.paths) {
+        return Ok(());
+    }
+    let cluster = cluster(machine, running).await;
+    let is_last = match &cluster {
+        Ok(cluster) => quorum::voters(&cluster.members).all(|member| member.id == cluster.own),
+        Err(_) => data::record(&machine.paths).is_none_or(|record| record.peers.is_empty()),
+    };
+    if is_last {
+        return Err(Refusal::LastMember.into());
+    }
+    let left = async {
+        let cluster = cluster?;
+        expel(machine, &cluster, plan::find(&cluster, &format!("{:x}", cluster.own))?).await
+    };
+    let trouble = match left.await {
+        Ok(via) => delete_node(machine, &via, &running.node.hostname).await.err(),
+        Err(status) if request.force => Some(status),
+        Err(status) => {
+            let text = format!("this machine cannot leave the store (--force resets it anyway): {}", status.message());
+            return Err(Status::new(status.code(), text));
+        }
+    };
+    if let Some(status) = trouble {
+        machine.console_warn(&format!("leaving the cluster: {}", status.message()));
+    }
+    Ok(())
+}
+
+/// Removes a member, and returns the host of one that stays.
+async fn expel(machine: &Machine, cluster: &Cluster, member: &StoreMember) -> Result<String, Status> {
+    let via = plan::removal(cluster, member)?;
+    peers::remove(&machine.paths, &via, member.id).await?;
+    if member.id == cluster.own {
+        retire(machine).await?;
+    }
+    Ok(via)
+}
+
+/// Stops the control plane for good. That also cuts the kubelet off, so that it cannot register its Node again.
+async fn retire(machine: &Machine) -> Result<(), Status> {
+    publish(machine, Standing::Removed);
+    stop(machine).await?;
+    data::mark_removed(&machine.paths).map_err(internal)
+}
+
+/// Retires a machine whose member was removed through another one.
+pub(super) async fn notice_removal(
+    machine: &Machine,
+    running: &Running,
+    cluster: Option<Cluster>,
+) -> Result<(), Status> {
+    let was_connected = *machine.membership.standing.borrow() == Standing::Member;
+    retire(machine).await?;
+    // Until now the kubelet could register the Node again. A successor of the same name keeps it.
+    let (name, members) = (&running.node.hostname, cluster.unwrap_or_default().members);
+    let via = members.iter().find(|member| member.healthy).and_then(peers::host);
+    match via.filter(|_| was_connected && members.iter().all(|member| member.name != *name)) {
+        Some(via) => delete_node(machine, &via, name).await,
+        None => Ok(()),
+    }
+}
+
+/// Deletes a Node through the API server on the machine `via`. A member that never started has no name and no Node.
+async fn delete_node(machine: &Machine, via: &str, name: &str) -> Result<(), Status> {
+    if name.is_empty() {
+        return Ok(());
+    }
+    let server = SocketAddr::new(via.parse::<IpAddr>().map_err(internal)?, API_PORT);
+    let kubeconfig = machine.paths.at("/etc/kubernetes/machined.conf");
+    let client = Client::for_server(&kubeconfig, &format!("https://{server}")).map_err(internal)?;
+    let (mut backoff, mut reason) = (RETRY, "no answer".to_owned());
+    let deleted = async {
+        loop {
+            match client.delete(NODES, None, name, &DeleteParams::default()).await {
+                Err(error) if !error.is_not_found() => reason = error.to_string(),
+                _ => return,
+            }
+            tokio::time::sleep(backoff.next_delay()).await;
+        }
+    };
+    let outcome = timeout(DELETE_TIMEOUT, deleted).await;
+    let remains = format!("the member was removed, but its Node remains ({reason}): kubectl delete node {name}");
+    outcome.map_err(|_| Status::unavailable(remains))
+}
