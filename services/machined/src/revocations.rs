@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use daemon::backoff::Backoff;
 use daemon::{Failure, Shutdown};
-use futures_util::future::join_all;
+use futures_util::future::{join_all, select_ok};
 use machine_api::v1::{RevocationsRequest, RevocationsResponse};
 use tokio::time::{sleep, timeout};
 use tonic::Streaming;
@@ -19,6 +19,7 @@ use tonic::Streaming;
 use crate::apply::Applier;
 use crate::converge::Running;
 use crate::credentials::{MACHINE_CA, MACHINE_CRT, MACHINE_KEY};
+use crate::discovery;
 use crate::files::{self, FileError};
 use crate::machine::{Following, Machine};
 
@@ -63,16 +64,20 @@ pub(crate) fn follow(machine: Arc<Machine>, applier: Arc<Applier>, shutdown: Shu
 }
 
 /// Lists the hosts that may be other control-plane machines.
-fn sources(running: &Running) -> BTreeSet<String> {
+fn sources(machine: &Machine, running: &Running) -> BTreeSet<String> {
     let is_own = |ip: IpAddr| ip.is_loopback() || running.node.addresses.contains(&ip);
-    let hosts = std::iter::once(running.config.cluster.endpoint.host.clone());
+    let remembered = discovery::remembered(&machine.paths).into_iter().map(|ip| ip.to_string());
+    let hosts = remembered.chain([running.config.cluster.endpoint.host.clone()]);
     hosts.filter(|host| !host.parse().is_ok_and(is_own)).collect()
 }
 
 async fn follow_all(machine: &Machine, applier: &Applier) {
-    let sources = || sources(&applier.running());
+    let sources = || sources(machine, &applier.running());
     let first = sources();
-    let _ = timeout(CATCH_UP_TIMEOUT, join_all(first.iter().map(|host| subscribe(machine, host)))).await;
+    if !first.is_empty() {
+        // One answer is enough, since the others may be gone for good.
+        let _ = timeout(CATCH_UP_TIMEOUT, select_ok(first.iter().map(|host| Box::pin(subscribe(machine, host))))).await;
+    }
     machine.following.send_replace(Following::Current);
     loop {
         let hosts = sources();
@@ -100,7 +105,7 @@ async fn follow_one(machine: &Machine, host: &str) {
 async fn subscribe(machine: &Machine, host: &str) -> Result<Streaming<RevocationsResponse>, Failure> {
     let [ca, cert, key] = [MACHINE_CA, MACHINE_CRT, MACHINE_KEY].map(|path| machine.paths.at(path));
     let tls = daemon::tls::client_config(&ca, Some((&cert, &key)))?;
-    let mut client = machine_client::open(host, (*tls).clone()).await?;
+    let mut client = machine_client::open_as(host, Some(discovery::CONTROL_PLANE_NAME), (*tls).clone()).await?;
     let mut stream = client.revocations(RevocationsRequest {}).await?.into_inner();
     learn(machine, stream.message().await?.unwrap_or_default());
     Ok(stream)
