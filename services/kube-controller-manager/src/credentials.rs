@@ -3,7 +3,7 @@
 //! Each controller is thus limited to its own RBAC role. Real clusters and tests both run this way, so a permission
 //! that a role lacks fails a test.
 
-use std::time::Duration;
+use std::time::{Duration, SystemTime};
 
 use apimachinery::tree;
 use client::resource::SERVICEACCOUNTS;
@@ -21,6 +21,8 @@ use crate::events::Events;
 const NAMESPACE: &str = "kube-system";
 /// Requested token lifetime, in seconds.
 const LIFETIME: i64 = 3600;
+/// The longest time for which a step of the clock goes unnoticed.
+const CLOCK_CHECK: Duration = Duration::from_secs(30);
 
 /// Makes the controllers start one after another, in the order in which they ask. All at once, their requests and
 /// initial lists would crowd out those of a node that is registering.
@@ -54,13 +56,24 @@ pub async fn for_controller(context: Context, account: &'static str) -> Context 
 async fn renew(manager: Client, own: Client, account: &'static str, first: Duration) {
     let mut wait = first;
     loop {
-        tokio::time::sleep(wait).await;
+        sleep_by_clock(wait).await;
         let token = fetch_with_retry(&manager, account).await;
         if let Err(error) = own.set_token(&token.text) {
             warn!(account, %error, "invalid service account token");
         }
         wait = token.renew_in;
     }
+}
+
+/// Like a sleep, but ends early if the clock is stepped out of its period, since tokens are valid by the clock.
+async fn sleep_by_clock(wait: Duration) {
+    let start = SystemTime::now();
+    let stepped = async {
+        while start.elapsed().is_ok_and(|elapsed| elapsed < wait) {
+            tokio::time::sleep(CLOCK_CHECK).await;
+        }
+    };
+    let _ = tokio::time::timeout(wait, stepped).await;
 }
 
 async fn fetch_with_retry(manager: &Client, account: &str) -> Token {

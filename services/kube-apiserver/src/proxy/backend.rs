@@ -36,7 +36,7 @@ pub struct Endpoint {
 }
 
 pub struct Backends {
-    kubelet: Option<TlsConnector>,
+    kubelet: Option<daemon::tls::ClientTls>,
     unverified: TlsConnector,
 }
 
@@ -51,11 +51,7 @@ impl Backends {
     pub fn new(config: &Config) -> Result<Self, daemon::tls::TlsError> {
         let identity = config.kubelet_client_certificate.as_deref().zip(config.kubelet_client_key.as_deref());
         let kubelet = match &config.kubelet_certificate_authority {
-            Some(ca) => {
-                let mut tls: Arc<rustls::ClientConfig> = daemon::tls::client_config(ca, identity)?;
-                Arc::make_mut(&mut tls).alpn_protocols = vec![b"http/1.1".to_vec()];
-                Some(TlsConnector::from(tls))
-            }
+            Some(ca) => Some(daemon::tls::client_tls(ca, identity, &[b"http/1.1"])?),
             None => None,
         };
         daemon::tls::install_provider();
@@ -72,9 +68,10 @@ impl Backends {
             tcp.set_nodelay(true).map_err(|e| format!("dial tcp {peer}: {e}"))?;
             let tls = match &endpoint.scheme {
                 Scheme::Http => return start_http(tcp, peer).await,
-                Scheme::Https => &self.unverified,
+                Scheme::Https => self.unverified.clone(),
                 Scheme::Kubelet(_) => {
-                    self.kubelet.as_ref().ok_or("kubelets cannot be reached without --kubelet-certificate-authority")?
+                    let missing = "kubelets cannot be reached without --kubelet-certificate-authority";
+                    TlsConnector::from(self.kubelet.as_ref().ok_or(missing)?.current())
                 }
             };
             let name = ServerName::IpAddress(endpoint.address.into());

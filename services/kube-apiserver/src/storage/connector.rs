@@ -1,6 +1,7 @@
 //! TCP and TLS connections to the store's members, tried in turn.
 
 use daemon::backoff::Backoff;
+use daemon::tls::ClientTls;
 use hyper_util::rt::TokioIo;
 use parking_lot::Mutex;
 use rustls_pki_types::ServerName;
@@ -52,7 +53,7 @@ pub struct Connector(Arc<Inner>);
 
 struct Inner {
     members: Vec<Member>,
-    tls: Option<TlsConnector>,
+    tls: Option<ClientTls>,
     last: AtomicUsize,
     contact: Mutex<Contact>,
 }
@@ -86,16 +87,16 @@ impl Contact {
 
 impl Connector {
     /// `tls` is required if any member has an https URL.
-    pub fn new(members: Vec<Member>, tls: Option<Arc<rustls::ClientConfig>>) -> Result<Self, String> {
+    pub fn new(members: Vec<Member>, tls: Option<ClientTls>) -> Result<Self, String> {
         if tls.is_none() && members.iter().any(|m| m.tls) {
             return Err("an https store needs --etcd-cafile".into());
         }
-        Ok(Self(Arc::new(Inner {
-            members,
-            tls: tls.map(TlsConnector::from),
-            last: AtomicUsize::new(0),
-            contact: Mutex::new(Contact::Never),
-        })))
+        Ok(Self(Arc::new(Inner { members, tls, last: AtomicUsize::new(0), contact: Mutex::new(Contact::Never) })))
+    }
+
+    /// Counts the renewals of the client certificate.
+    pub fn generation(&self) -> u64 {
+        self.0.tls.as_ref().map_or(0, ClientTls::generation)
     }
 
     async fn any(&self) -> io::Result<TokioIo<Box<dyn Stream>>> {
@@ -128,7 +129,7 @@ impl Connector {
         tcp.set_nodelay(true)?;
         let Some(tls) = self.0.tls.as_ref().filter(|_| member.tls) else { return Ok(Box::new(tcp)) };
         let name = ServerName::try_from(member.host.clone()).map_err(io::Error::other)?;
-        Ok(Box::new(tls.connect(name, tcp).await?))
+        Ok(Box::new(TlsConnector::from(tls.current()).connect(name, tcp).await?))
     }
 }
 

@@ -1,5 +1,6 @@
 //! The etcd v3 API as the server uses it: ranges, three transactions, watches, leases, compaction.
 
+use super::channel::Channel;
 use super::connector::{Connector, Member};
 use super::keys;
 use super::metrics::EtcdMetrics;
@@ -16,7 +17,7 @@ use store_api::etcdserverpb::lease_client::LeaseClient;
 use store_api::etcdserverpb::maintenance_client::MaintenanceClient;
 use store_api::etcdserverpb::watch_client::WatchClient;
 pub use store_api::mvccpb::KeyValue as Entry;
-use tonic::transport::{Channel, Endpoint};
+use tonic::transport::Endpoint;
 use tonic::{Code, Status};
 
 /// Timeout of all calls except watches.
@@ -102,12 +103,8 @@ impl Store {
         let members = config.etcd_servers.iter().map(|url| Member::parse(url)).collect::<Result<Vec<_>, _>>()?;
         let identity = config.etcd_certfile.as_deref().zip(config.etcd_keyfile.as_deref());
         let tls = match &config.etcd_cafile {
-            Some(ca) => {
-                let mut tls = daemon::tls::client_config(ca, identity).map_err(|e| e.to_string())?;
-                // gRPC servers may require ALPN to negotiate HTTP/2.
-                Arc::make_mut(&mut tls).alpn_protocols = vec![b"h2".to_vec()];
-                Some(tls)
-            }
+            // gRPC servers may require ALPN to negotiate HTTP/2.
+            Some(ca) => Some(daemon::tls::client_tls(ca, identity, &[b"h2"]).map_err(|e| e.to_string())?),
             None => None,
         };
         let connector = Connector::new(members, tls)?;
@@ -314,13 +311,13 @@ impl Store {
 
 fn channel(connector: Connector) -> Channel {
     // The connector decides where to go; the address only fills the :authority header.
-    Endpoint::from_static("http://store")
+    let endpoint = Endpoint::from_static("http://store")
         .http2_keep_alive_interval(Duration::from_secs(10))
         .keep_alive_timeout(Duration::from_secs(5))
         .keep_alive_while_idle(true)
         .initial_stream_window_size(Some(1 << 20))
-        .initial_connection_window_size(Some(8 << 20))
-        .connect_with_connector_lazy(connector)
+        .initial_connection_window_size(Some(8 << 20));
+    Channel::new(endpoint, connector)
 }
 
 /// etcd before 3.4.31, and 3.5 before 3.5.13, may answer a progress request ahead of events that are older (etcd issue

@@ -8,6 +8,7 @@
 
 pub mod cache;
 pub mod cacher;
+mod channel;
 pub mod codec;
 pub mod compactor;
 pub mod connector;

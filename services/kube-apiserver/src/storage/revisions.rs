@@ -4,13 +4,13 @@
 //! coalesced into one transaction. A caller that arrives while one is in flight joins the next, so reads stay
 //! linearizable.
 
+use super::channel::Channel;
 use super::etcd::{StoreError, require_leader, with_timeout};
 use parking_lot::Mutex;
 use std::sync::Arc;
 use store_api::etcdserverpb as pb;
 use store_api::etcdserverpb::kv_client::KvClient;
 use tokio::sync::oneshot;
-use tonic::transport::Channel;
 
 /// etcd's default for `--max-txn-ops`.
 const MAX_BATCH: usize = 128;

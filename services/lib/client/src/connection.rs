@@ -1,10 +1,13 @@
 //! The pooled HTTPS connection behind a client.
 
 use std::collections::BTreeMap;
+use std::path::Path;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use bytes::Bytes;
+use daemon::Reloading;
 use http::header::{ACCEPT, AUTHORIZATION, CONTENT_TYPE, HeaderValue, USER_AGENT};
 use http::{Method, Request, Response};
 use http_body_util::Full;
@@ -19,7 +22,7 @@ use rustls_pki_types::pem::PemObject;
 use rustls_pki_types::{CertificateDer, PrivateKeyDer};
 
 use crate::error::Error;
-use crate::kubeconfig::Access;
+use crate::kubeconfig::{self, Access};
 
 /// Interval and timeout of the HTTP/2 pings that detect a dead connection under open requests or watches.
 const KEEP_ALIVE: Duration = Duration::from_secs(15);
@@ -52,6 +55,8 @@ pub(crate) struct Connection {
     http: RwLock<Http>,
     /// The pool shared by all token clients derived from this one. They differ only in a request header.
     token_pool: OnceLock<Http>,
+    /// The kubeconfig, with the generation that `http` was last made from.
+    file: Option<(Reloading<Access>, AtomicU64)>,
 }
 
 type Http = HttpClient<HttpsConnector<HttpConnector>, Full<Bytes>>;
@@ -62,7 +67,31 @@ impl Connection {
         let authorization = RwLock::new(access.token.as_deref().map(bearer).transpose()?);
         let server = access.server.trim_end_matches('/').to_owned();
         let token_pool = OnceLock::new();
-        Ok(Connection { access: access.clone(), server, authorization, user_agent: user_agent(), http, token_pool })
+        let (access, user_agent) = (access.clone(), user_agent());
+        Ok(Connection { access, server, authorization, user_agent, http, token_pool, file: None })
+    }
+
+    /// Creates a connection that follows the certificate in a kubeconfig.
+    pub fn from_kubeconfig(path: &Path) -> Result<Self, Error> {
+        let owned = path.to_owned();
+        let file = Reloading::new(&[path], move || kubeconfig::load(&owned))?;
+        let first = Self::new(&file.current())?;
+        Ok(Connection { file: Some((file, AtomicU64::new(0))), ..first })
+    }
+
+    /// Returns the pool for a new request. A renewed certificate gets a new one, since the server ends the old
+    /// connections when their certificate expires.
+    fn pool(&self) -> Http {
+        if let Some((file, used)) = &self.file {
+            let generation = file.generation();
+            if used.fetch_max(generation, Ordering::Relaxed) < generation {
+                match http(&file.current()) {
+                    Ok(fresh) => *self.http.write() = fresh,
+                    Err(error) => tracing::warn!(%error, "keeping the previous client certificate"),
+                }
+            }
+        }
+        self.http.read().clone()
     }
 
     /// Switches new connections to the certificate and key in `pem`. Open connections are unaffected.
@@ -89,6 +118,7 @@ impl Connection {
             user_agent: self.user_agent.clone(),
             http: RwLock::new(shared),
             token_pool: OnceLock::new(),
+            file: None,
             access,
         })
     }
@@ -119,8 +149,7 @@ impl Connection {
         }
         let bytes = body.map(|(_, bytes)| bytes).unwrap_or_default();
         let request = builder.body(Full::new(bytes)).map_err(|e| Error::Request(e.to_string()))?;
-        let http = self.http.read().clone();
-        let response = http.request(request).await;
+        let response = self.pool().request(request).await;
         let labels = RequestLabels {
             code: response
                 .as_ref()

@@ -18,7 +18,7 @@ use crate::connection::Connection;
 use crate::error::{Error, Status};
 use crate::params::{DeleteParams, List, ListParams, Patch, WatchEvent, WatchParams, query_string};
 use crate::resource::Resource;
-use crate::{kubeconfig, nulls, watch};
+use crate::{nulls, watch};
 
 /// Timeout of all requests except watches. It exceeds the server's own timeout of 60 s.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(65);
@@ -34,12 +34,13 @@ impl fmt::Debug for Client {
 }
 
 impl Client {
-    /// Creates a client for the current context of a kubeconfig. Connects on first use.
+    /// Creates a client for the current context of a kubeconfig. Connects on first use, and again when the file is
+    /// replaced by one with a renewed certificate.
     ///
     /// # Errors
     /// The file is unreadable or its credentials are invalid.
     pub fn from_kubeconfig(path: &Path) -> Result<Client, Error> {
-        Ok(Client(Arc::new(Connection::new(&kubeconfig::load(path)?)?)))
+        Ok(Client(Arc::new(Connection::from_kubeconfig(path)?)))
     }
 
     /// Like [`Client::from_kubeconfig`], for the server with this URL instead of the one that the file names.

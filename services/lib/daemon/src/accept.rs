@@ -85,7 +85,7 @@ mod tests {
     use tokio_rustls::client;
 
     use super::*;
-    use crate::tls::{ClientAuth, client_config, server_config};
+    use crate::tls::{ClientAuth, client_config, client_tls, server_config};
 
     /// Writes a certificate with its key.
     fn write(dir: &Path, name: &str, issued: &Issued) -> [PathBuf; 2] {
@@ -109,6 +109,39 @@ mod tests {
         let connector = tokio_rustls::TlsConnector::from(Arc::clone(tls));
         let stream = TcpStream::connect(address).await.unwrap();
         connector.connect("127.0.0.1".try_into().unwrap(), stream).await.unwrap()
+    }
+
+    #[tokio::test]
+    async fn both_sides_follow_their_files_but_never_use_half_a_pair() {
+        let (dir, ca) = (tempfile::tempdir().unwrap(), Ca::generate("ca").unwrap());
+        let authority = dir.path().join("ca.crt");
+        std::fs::write(&authority, ca.cert_pem()).unwrap();
+        let [first, second] = ["a", "b"].map(|name| {
+            let (common_name, ips) = (name.to_owned(), vec!["127.0.0.1".parse().unwrap()]);
+            let usage = Usage::Both;
+            ca.issue(pki::IssueRequest { common_name, ips, usage, valid_for_days: 1, ..Default::default() }).unwrap()
+        });
+        let [cert, key] = write(dir.path(), "own", &first);
+        let config = server_config(&cert, &key, Some(&authority), ClientAuth::Required, &[]).unwrap();
+        let client = client_tls(&authority, Some((&cert, &key)), &[]).unwrap();
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let address = listener.local_addr().unwrap();
+        let (_running, shutdown) = Shutdown::pair();
+        let name = |der: &[u8]| pki::peer_identity(der).unwrap().common_name.as_bytes()[0];
+        tokio::spawn(tls(listener, config, shutdown, move |mut stream, _| async move {
+            let of_client = name(&peer_certificate(&stream).unwrap());
+            stream.write_u8(of_client).await.unwrap();
+            stream.shutdown().await.unwrap();
+        }));
+        for (file, text, expected) in [(&cert, &second.cert_pem, b'a'), (&key, &second.key_pem, b'b')] {
+            let temporary = file.with_extension("new");
+            std::fs::write(&temporary, text).unwrap();
+            std::fs::rename(temporary, file).unwrap();
+            let mut stream = connect(address, &client.current()).await;
+            let of_server = name(&stream.get_ref().1.peer_certificates().unwrap()[0]);
+            assert_eq!((of_server, stream.read_u8().await.unwrap()), (expected, expected));
+        }
+        assert_eq!(client.generation(), 1);
     }
 
     #[tokio::test]

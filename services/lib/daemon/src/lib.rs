@@ -10,6 +10,7 @@ pub mod accept;
 pub mod backoff;
 pub mod metrics;
 pub mod process;
+mod reloading;
 mod shutdown;
 pub mod socket;
 pub mod tls;
@@ -17,6 +18,7 @@ pub mod tls;
 use std::pin::Pin;
 use std::process::ExitCode;
 
+pub use reloading::Reloading;
 pub use shutdown::{Shutdown, ShutdownTrigger};
 
 /// A fatal error, printed as one line before the process exits with code 1.

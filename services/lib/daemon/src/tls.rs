@@ -1,14 +1,22 @@
 //! rustls configurations from PEM files, with errors that name the file.
+//!
+//! Servers pick up a replaced certificate and key at their next handshake, and so do clients with [`ClientTls`]. A
+//! server reads its client CAs only once.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use rustls::RootCertStore;
 use rustls::server::danger::ClientCertVerifier;
-use rustls::server::{ResolvesServerCert, WantsServerCert, WebPkiClientVerifier};
+use rustls::server::{ClientHello, ResolvesServerCert, WantsServerCert, WebPkiClientVerifier};
 use rustls::sign::CertifiedKey;
 use rustls_pki_types::pem::PemObject;
 use rustls_pki_types::{CertificateDer, PrivateKeyDer, UnixTime};
+
+use crate::Reloading;
+
+/// The configuration of a client that may outlive its certificate. Take the current one for each connection.
+pub type ClientTls = Reloading<Arc<rustls::ClientConfig>>;
 
 /// A server's policy for client certificates.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -60,14 +68,28 @@ pub fn server_config_of(
     auth: ClientAuth,
     alpn: &[&[u8]],
 ) -> Result<Arc<rustls::ServerConfig>, TlsError> {
-    let mut config = builder_of(client_cas, auth)?
-        .with_single_cert(certificates(cert)?, private_key(key)?)
-        .map_err(|e| TlsError::Config(format!("{}: {e}", cert.display())))?;
+    let mut config = builder_of(client_cas, auth)?.with_cert_resolver(Arc::new(key_pair(cert, key)?));
     config.alpn_protocols = alpn.iter().map(|p| p.to_vec()).collect();
     Ok(Arc::new(config))
 }
 
-/// Like [`server_config`], with a resolver that allows certificate rotation.
+fn key_pair(cert: &Path, key: &Path) -> Result<Reloading<Arc<CertifiedKey>>, TlsError> {
+    let files = (cert.to_owned(), key.to_owned());
+    Reloading::new(&[cert, key], move || {
+        let (cert, key) = &files;
+        let provider = rustls::crypto::aws_lc_rs::default_provider();
+        let pair = CertifiedKey::from_der(certificates(cert)?, private_key(key)?, &provider);
+        pair.map(Arc::new).map_err(|e| TlsError::Config(format!("{}: {e}", cert.display())))
+    })
+}
+
+impl ResolvesServerCert for Reloading<Arc<CertifiedKey>> {
+    fn resolve(&self, _: ClientHello<'_>) -> Option<Arc<CertifiedKey>> {
+        Some(self.current())
+    }
+}
+
+/// Like [`server_config`], for a certificate that is not in a file.
 pub fn server_config_with(
     resolver: Arc<dyn ResolvesServerCert>,
     client_ca: Option<&Path>,
@@ -121,6 +143,19 @@ pub fn client_config(ca: &Path, identity: Option<(&Path, &Path)>) -> Result<Arc<
     Ok(Arc::new(config))
 }
 
+/// Like [`client_config`], following the files. Each reload starts without sessions to resume, as those would carry on
+/// the previous certificate.
+pub fn client_tls(ca: &Path, identity: Option<(&Path, &Path)>, alpn: &[&[u8]]) -> Result<ClientTls, TlsError> {
+    let paths: Vec<&Path> = identity.into_iter().flat_map(<[&Path; 2]>::from).chain([ca]).collect();
+    let (ca, identity) = (ca.to_owned(), identity.map(|(cert, key)| (cert.to_owned(), key.to_owned())));
+    let alpn: Vec<Vec<u8>> = alpn.iter().map(|p| p.to_vec()).collect();
+    Reloading::new(&paths, move || {
+        let mut config = client_config(&ca, identity.as_ref().map(|(cert, key)| (cert.as_path(), key.as_path())))?;
+        Arc::make_mut(&mut config).alpn_protocols.clone_from(&alpn);
+        Ok(config)
+    })
+}
+
 fn file_error(path: &Path, reason: impl ToString) -> TlsError {
     TlsError::File { path: path.to_owned(), reason: reason.to_string() }
 }
@@ -140,6 +175,17 @@ pub fn client_verifier(ca: &Path) -> Result<Arc<dyn ClientCertVerifier>, TlsErro
     install_provider();
     let verifier = WebPkiClientVerifier::builder(Arc::new(roots(ca)?)).build();
     verifier.map_err(|e| TlsError::Config(e.to_string()))
+}
+
+/// Builds a verifier for a PEM bundle, which also admits clients without a certificate.
+pub fn optional_client_verifier(bundle: &str) -> Result<Arc<dyn ClientCertVerifier>, TlsError> {
+    install_provider();
+    let wrong = |e: &dyn std::fmt::Display| TlsError::Config(e.to_string());
+    let mut store = RootCertStore::empty();
+    for certificate in CertificateDer::pem_slice_iter(bundle.as_bytes()) {
+        store.add(certificate.map_err(|e| wrong(&e))?).map_err(|e| wrong(&e))?;
+    }
+    WebPkiClientVerifier::builder(Arc::new(store)).allow_unauthenticated().build().map_err(|e| wrong(&e))
 }
 
 /// Verifies a client's chain, leaf first, at the current time.

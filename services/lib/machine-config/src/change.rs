@@ -7,6 +7,7 @@ use serde_json::{Value, json};
 
 use crate::document::Document;
 use crate::read::{DOMAIN, PODS, SERVICES};
+use crate::rotation;
 
 /// The way in which a change of a field takes effect on a member of a cluster.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -26,7 +27,9 @@ pub enum Effect {
 /// Effects by path; the first match counts. An unlisted field needs a reboot, since every field is read at boot.
 const EFFECTS: &[(&str, Effect)] = &[
     ("machine.type", Effect::Never),
+    // Like the other signers, except in a rotation.
     ("machine.ca", Effect::Never),
+    ("machine.acceptedCAs", Effect::Live),
     ("machine.token", Effect::Live),
     ("machine.certSANs", Effect::Live),
     // It names the Node, and is part of every identity of the machine.
@@ -45,7 +48,10 @@ const EFFECTS: &[(&str, Effect)] = &[
     ("cluster.name", Effect::Live),
     ("cluster.endpoint", Effect::Live),
     ("cluster.ca", Effect::Never),
+    ("cluster.acceptedCAs", Effect::Live),
     ("cluster.etcd.ca", Effect::Never),
+    ("cluster.etcd.acceptedCAs", Effect::Live),
+    ("cluster.serviceAccount.acceptedKeys", Effect::Live),
     ("cluster.serviceAccount", Effect::Never),
     ("cluster.network", Effect::Never),
     ("cluster.loadBalancerPools", Effect::Live),
@@ -98,6 +104,9 @@ pub fn changes(old: &Document, new: &Document) -> Vec<Change> {
     compare("", &with_defaults(old), &with_defaults(new), &mut changes);
     let is_worker = new.tree()["machine"]["type"] == "worker";
     for change in &mut changes {
+        if rotation::is_handover(old, new, &change.path) {
+            change.effect = Effect::Live;
+        }
         if let Some(reason) = reason_to_ignore(&change.path, is_worker) {
             (change.effect, change.reason) = (Effect::None, Some(reason));
         }

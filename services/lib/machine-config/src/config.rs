@@ -38,8 +38,12 @@ pub struct ControlPlane {
     pub cluster_ca_key: String,
     /// Signs the store's server, peer and client certificates.
     pub etcd_ca: Authority,
+    /// Certificates of further CAs that the store trusts.
+    pub accepted_etcd_cas: Vec<String>,
     /// Signs service account tokens.
     pub service_account_key: String,
+    /// Further keys whose tokens are accepted.
+    pub accepted_service_account_keys: Vec<String>,
     pub api_server: ApiServer,
     /// Flags of the controller manager by name, without the leading dashes.
     pub controller_manager_args: BTreeMap<String, String>,
@@ -85,6 +89,8 @@ pub struct Machine {
     pub token: Option<String>,
     /// The machine API's CA certificate, PEM-encoded.
     pub ca_cert: String,
+    /// Certificates of further CAs that the machine API trusts.
+    pub accepted_cas: Vec<String>,
     /// Extra subject alternative names for the machine API and the API server.
     pub cert_sans: Vec<String>,
     pub network: network::Network,
@@ -113,6 +119,8 @@ pub struct Cluster {
     pub endpoint: Endpoint,
     /// The cluster CA certificate, PEM-encoded.
     pub ca_cert: String,
+    /// Certificates of further CAs that the Kubernetes API trusts.
+    pub accepted_cas: Vec<String>,
     /// The cluster CIDR, from which each node gets its pod CIDR.
     pub pod_subnet: IpNet,
     /// The range of Service cluster IPs.

@@ -88,7 +88,8 @@ impl Document {
     /// Validates like [`parse`], and also checks that the keys belong to their certificates.
     pub fn check(&self) -> Result<Config, Problems> {
         let config = self.validate(read::document)?;
-        let failures = key_checks(&config).into_iter().filter_map(|(path, result)| Some((path, result.err()?)));
+        let checks = key_checks(&config).into_iter().chain(accepted_checks(&config));
+        let failures = checks.filter_map(|(path, result)| Some((path, result.err()?)));
         let failures: Vec<_> = failures.map(|(path, error)| (path.to_owned(), error.to_string())).collect();
         if failures.is_empty() { Ok(config) } else { Err(self.locate(failures)) }
     }
@@ -138,6 +139,26 @@ fn key_checks(config: &Config) -> Vec<(&'static str, Result<(), pki::Error>)> {
         ("cluster.etcd.ca", Ca::from_pem(&keys.etcd_ca.cert, &keys.etcd_ca.key).map(drop)),
         ("cluster.serviceAccount.key", KeyPair::from_pem(&keys.service_account_key).map(drop)),
     ]
+}
+
+/// Checks the signers that are accepted too, since a service would not start with a damaged one.
+fn accepted_checks(config: &Config) -> Vec<(&'static str, Result<(), pki::Error>)> {
+    let authorities = |all: &[String]| {
+        all.iter().try_for_each(|pem| {
+            let info = pki::CertInfo::from_pem(pem)?;
+            if info.is_ca { Ok(()) } else { Err(pki::Error::NotAnAuthority(info.common_name)) }
+        })
+    };
+    let mut checks = vec![
+        ("machine.acceptedCAs", authorities(&config.machine.accepted_cas)),
+        ("cluster.acceptedCAs", authorities(&config.cluster.accepted_cas)),
+    ];
+    if let Role::ControlPlane(own) = &config.role {
+        let keys = own.accepted_service_account_keys.iter().try_for_each(|pem| KeyPair::from_pem(pem).map(drop));
+        checks.push(("cluster.etcd.acceptedCAs", authorities(&own.accepted_etcd_cas)));
+        checks.push(("cluster.serviceAccount.acceptedKeys", keys));
+    }
+    checks
 }
 
 /// Finds a field by a path such as `a.b[0].c`. Keys may contain dots, as the names of sysctls do.

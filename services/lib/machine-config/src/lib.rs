@@ -16,6 +16,7 @@ mod read;
 mod reader;
 mod redact;
 mod reference;
+mod rotation;
 mod secrets;
 mod settings;
 #[cfg(test)]
@@ -32,6 +33,7 @@ pub use install::{DiskSelector, Install, InvalidSize, SizeRange};
 pub use problem::{Problem, Problems};
 pub use redact::{REDACTED, Redacted};
 pub use reference::{json_schema, reference};
+pub use rotation::{RotationPhase, pem_bundle};
 pub use secrets::Secrets;
 pub use settings::{
     ClientIdentity, Credentials, HostPort, Kernel, KernelArgs, LogDestination, Mirror, MirrorEndpoint, Module,

@@ -18,8 +18,9 @@ use crate::volumes;
 struct Keys {
     machine_ca: Option<String>,
     cluster_ca: Option<String>,
-    etcd_ca: Option<Authority>,
-    service_account: Option<String>,
+    /// Like the next field, with the others that are accepted.
+    etcd_ca: Option<(Authority, Vec<String>)>,
+    service_account: Option<(String, Vec<String>)>,
     api_server: ApiServer,
     controller_manager_args: BTreeMap<String, String>,
     scheduler: Scheduler,
@@ -46,11 +47,15 @@ pub(crate) fn document(root: Map<'_>) -> Option<Config> {
 }
 
 fn control_plane_role(keys: Keys) -> Option<ControlPlane> {
+    let (etcd_ca, accepted_etcd_cas) = keys.etcd_ca?;
+    let (service_account_key, accepted_service_account_keys) = keys.service_account?;
     Some(ControlPlane {
         machine_ca_key: keys.machine_ca?,
         cluster_ca_key: keys.cluster_ca?,
-        etcd_ca: keys.etcd_ca?,
-        service_account_key: keys.service_account?,
+        etcd_ca,
+        accepted_etcd_cas,
+        service_account_key,
+        accepted_service_account_keys,
         api_server: keys.api_server,
         controller_manager_args: keys.controller_manager_args,
         scheduler: keys.scheduler,
@@ -68,6 +73,7 @@ fn machine_type(text: &str) -> Result<bool, Invalid> {
 fn machine(map: Map<'_>, needs_key: bool) -> Option<(Machine, Option<String>)> {
     let token = map.optional("token").and_then(|f| f.parse_secret(values::token));
     let ca = map.required("ca").and_then(|f| authority(f.map(), needs_key));
+    let accepted_cas = accepted_cas(&map);
     let cert_sans = map.items("certSANs").iter().filter_map(|f| f.parse(values::name_or_address)).collect();
     let network = map.optional("network").map(|f| network::read(f.map())).unwrap_or_default();
     let kubelet = map.optional("kubelet").map(|f| kubelet(f.map())).unwrap_or_default();
@@ -76,7 +82,7 @@ fn machine(map: Map<'_>, needs_key: bool) -> Option<(Machine, Option<String>)> {
     let settings = settings::read(&map);
     map.finish();
     let (ca_cert, ca_key) = ca?;
-    Some((Machine { token, ca_cert, cert_sans, network, kubelet, install, volumes, settings }, ca_key))
+    Some((Machine { token, ca_cert, accepted_cas, cert_sans, network, kubelet, install, volumes, settings }, ca_key))
 }
 
 const MANAGED: &str = "is managed by the system and cannot be set";
@@ -209,15 +215,18 @@ fn cluster(map: Map<'_>, needs_keys: bool) -> Option<(Cluster, Keys)> {
     let ca = map.required("ca").and_then(|f| authority(f.map(), needs_keys));
     let etcd_ca = section(&map, "etcd", needs_keys).and_then(|m| {
         let ca = m.required("ca").and_then(|f| authority(f.map(), true));
+        let accepted = accepted_cas(&m);
         m.finish();
         let (cert, key) = ca?;
-        Some(Authority { cert, key: key? })
+        Some((Authority { cert, key: key? }, accepted))
     });
     let service_account = section(&map, "serviceAccount", needs_keys).and_then(|m| {
         let key = m.required("key").and_then(|f| f.parse_secret(values::private_key));
+        let accepted = accepted(&m.items("acceptedKeys"), "key", values::private_key);
         m.finish();
-        key
+        Some((key?, accepted))
     });
+    let accepted_cas = accepted_cas(&map);
     let api_server = map.optional("apiServer").map(|field| api_server(field.map())).unwrap_or_default();
     let controller_manager_args =
         map.optional("controllerManager").map(|field| controller_manager(field.map())).unwrap_or_default();
@@ -235,6 +244,7 @@ fn cluster(map: Map<'_>, needs_keys: bool) -> Option<(Cluster, Keys)> {
         name: name?,
         endpoint: endpoint?,
         ca_cert,
+        accepted_cas,
         pod_subnet: pod_subnet?,
         service_subnet: service_subnet?,
         dns_domain,
@@ -274,6 +284,21 @@ pub(crate) fn authority(map: Map<'_>, needs_key: bool) -> Option<(String, Option
     let key = key.and_then(|f| f.parse_secret(values::private_key));
     map.finish();
     Some((cert?, key))
+}
+
+fn accepted_cas(map: &Map<'_>) -> Vec<String> {
+    accepted(&map.items("acceptedCAs"), "crt", values::certificate)
+}
+
+/// Reads a list whose items have a single field with PEM.
+fn accepted(items: &[Field<'_>], name: &'static str, read: fn(&str) -> Result<String, Invalid>) -> Vec<String> {
+    let item = |field: &Field<'_>| {
+        let map = field.map();
+        let pem = map.required(name).and_then(|f| f.parse_secret(read));
+        map.finish();
+        pem
+    };
+    items.iter().filter_map(item).collect()
 }
 
 pub(crate) const PODS: &str = "10.244.0.0/16";

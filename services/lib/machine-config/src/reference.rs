@@ -141,6 +141,7 @@ const SECTIONS: &[(&str, &str, &[Row])] = &[
 
 const PEM: &str = "LS0tLS1CRUdJTiBDRVJUSUZJQ0FURS0tLS0tCg==";
 const KEY: &str = "LS0tLS1CRUdJTiBQUklWQVRFIEtFWS0tLS0tCg==";
+const ACCEPTED_CAS: &str = "[{crt: LS0tLS1CRUdJTiBDRVJUSUZJQ0FURS0tLS0tCg==}]";
 
 const MACHINE: &[Row] = &[
     row("version", "`v1`", None, "Version of this format.", "v1"),
@@ -161,6 +162,14 @@ const MACHINE: &[Row] = &[
         "Its private key.",
         KEY,
     ),
+    row(
+        "machine.acceptedCAs",
+        "list",
+        Some("none"),
+        "Further authorities that the machine API trusts, during a [rotation](certificates.md#rotating-the-authorities).",
+        ACCEPTED_CAS,
+    ),
+    row("machine.acceptedCAs[].crt", "PEM in base64", None, "The authority's certificate.", PEM),
     row(
         "machine.certSANs",
         "list of DNS names and addresses",
@@ -214,6 +223,14 @@ const CLUSTER: &[Row] = &[
         KEY,
     ),
     row(
+        "cluster.acceptedCAs",
+        "list",
+        Some("none"),
+        "Further authorities that Kubernetes trusts, during a [rotation](certificates.md#rotating-the-authorities).",
+        ACCEPTED_CAS,
+    ),
+    row("cluster.acceptedCAs[].crt", "PEM in base64", None, "The authority's certificate.", PEM),
+    row(
         "cluster.network.podSubnets",
         "list of one IPv4 network, /8 to /24",
         Some("`[10.244.0.0/16]`"),
@@ -263,7 +280,23 @@ const CLUSTER: &[Row] = &[
 const CONTROL_PLANE: &[Row] = &[
     row("cluster.etcd.ca.crt", "PEM in base64", None, "Certificate authority of the store.", PEM),
     row("cluster.etcd.ca.key", "PEM in base64", None, "Its private key.", KEY),
+    row(
+        "cluster.etcd.acceptedCAs",
+        "list",
+        Some("none"),
+        "Further authorities that the store trusts, during a [rotation](certificates.md#rotating-the-authorities).",
+        ACCEPTED_CAS,
+    ),
+    row("cluster.etcd.acceptedCAs[].crt", "PEM in base64", None, "The authority's certificate.", PEM),
     row("cluster.serviceAccount.key", "PEM in base64", None, "Private key that signs service account tokens.", KEY),
+    row(
+        "cluster.serviceAccount.acceptedKeys",
+        "list",
+        Some("none"),
+        "Further keys whose tokens are accepted, during a [rotation](certificates.md#rotating-the-authorities).",
+        "[{key: LS0tLS1CRUdJTiBQUklWQVRFIEtFWS0tLS0tCg==}]",
+    ),
+    row("cluster.serviceAccount.acceptedKeys[].key", "PEM in base64", None, "The private key.", KEY),
     row(
         "cluster.apiServer.extraArgs",
         "flags without leading dashes",

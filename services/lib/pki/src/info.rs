@@ -86,6 +86,16 @@ pub fn certificates_from_pem(pem: &str) -> Result<Vec<Vec<u8>>, Error> {
     }
 }
 
+/// Returns true if a CA of the PEM `bundle` has signed the first certificate of `pem`. Names do not tell, because a
+/// rotated CA keeps its name.
+#[must_use]
+pub fn is_issued_by(pem: &str, bundle: &str) -> bool {
+    let Ok(der) = CertificateDer::from_pem_slice(pem.as_bytes()) else { return false };
+    let Ok(certificate) = parse(&der) else { return false };
+    let has_signed = |ca: X509Certificate<'_>| certificate.verify_signature(Some(ca.public_key())).is_ok();
+    CertificateDer::pem_slice_iter(bundle.as_bytes()).flatten().any(|ca| parse(&ca).is_ok_and(has_signed))
+}
+
 /// SHA-256 of the DER form, in hexadecimal.
 #[must_use]
 pub fn fingerprint(der: &[u8]) -> String {

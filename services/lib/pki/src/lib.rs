@@ -16,7 +16,7 @@ mod token;
 mod unverified;
 
 pub use authority::{Ca, IssueRequest, Issued, Usage, csr_key_fingerprint, self_signed};
-pub use info::{CertInfo, PeerIdentity, certificates_from_pem, fingerprint, peer_identity};
+pub use info::{CertInfo, PeerIdentity, certificates_from_pem, fingerprint, is_issued_by, peer_identity};
 pub use key::{KeyPair, csr, csr_for, service_account_key};
 pub use request::{Requested, Uses};
 pub use token::bootstrap_token;

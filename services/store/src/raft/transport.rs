@@ -12,6 +12,7 @@ use std::sync::{Arc, OnceLock};
 use std::task::{Context, Poll};
 use std::time::Duration;
 
+use daemon::tls::ClientTls;
 use hyper_util::rt::TokioIo;
 use parking_lot::{Mutex, RwLock};
 use rustls_pki_types::ServerName;
@@ -52,14 +53,14 @@ pub type Link = tonic::transport::Channel;
 #[cfg(test)]
 pub type Link = super::sim::Link;
 
-/// A connection with the URLs that it was created for.
-type CachedLink = (Vec<String>, Link);
+/// A connection with the URLs and the generation of the certificate that it was created for.
+type CachedLink = (Vec<String>, u64, Link);
 
 struct Inner {
     /// Name of this member in a simulated network.
     #[cfg(test)]
     name: String,
-    tls: Option<TlsConnector>,
+    tls: Option<ClientTls>,
     /// Time without an answer after which a connection is dropped.
     idle_timeout: Duration,
     identity: OnceLock<Identity>,
@@ -79,10 +80,7 @@ impl Transport {
         let identity = flags.peer_cert_file.as_deref().zip(flags.peer_key_file.as_deref());
         let tls = match &flags.peer_trusted_ca_file {
             None => None,
-            Some(ca) => {
-                let tls = daemon::tls::client_config(ca, identity).map_err(|e| Error::Layout(e.to_string()))?;
-                Some(TlsConnector::from(tls))
-            }
+            Some(ca) => Some(daemon::tls::client_tls(ca, identity, &[]).map_err(|e| Error::Layout(e.to_string()))?),
         };
         Ok(Transport(Arc::new(Inner {
             #[cfg(test)]
@@ -126,12 +124,14 @@ impl Transport {
     pub fn channel(&self, id: u64, class: TrafficClass) -> Result<Link, Error> {
         let members = self.0.members.read();
         let urls = members.get(&id).map(|node| &node.peer_urls).ok_or(Rejection::MemberNotFound)?;
+        // The other member ends a connection when its certificate expires, so a renewed one gets a new connection.
+        let generation = self.0.tls.as_ref().map_or(0, ClientTls::generation);
         let mut channels = self.0.channels.lock();
         match channels.get(&(id, class)) {
-            Some((known, channel)) if known == urls => Ok(channel.clone()),
+            Some((known, used, channel)) if known == urls && *used == generation => Ok(channel.clone()),
             _ => {
                 let channel = self.connect(urls);
-                channels.insert((id, class), (urls.clone(), channel.clone()));
+                channels.insert((id, class), (urls.clone(), generation, channel.clone()));
                 Ok(channel)
             }
         }
@@ -235,7 +235,7 @@ impl<T: AsyncRead + AsyncWrite + Send + Unpin> Stream for T {}
 #[derive(Clone)]
 struct Connector {
     urls: Vec<Url>,
-    tls: Option<TlsConnector>,
+    tls: Option<ClientTls>,
     idle_timeout: Duration,
 }
 
@@ -260,7 +260,7 @@ impl Connector {
         }
         let tls = self.tls.as_ref().ok_or_else(|| io::Error::other("https needs --peer-trusted-ca-file"))?;
         let name = ServerName::try_from(url.host.clone()).map_err(io::Error::other)?;
-        Ok(Box::new(tls.connect(name, tcp).await?))
+        Ok(Box::new(TlsConnector::from(tls.current()).connect(name, tcp).await?))
     }
 }
 

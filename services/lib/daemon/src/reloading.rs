@@ -1,0 +1,93 @@
+//! Values that follow the files they were read from, such as a certificate with its key.
+
+use std::fmt;
+use std::os::unix::fs::MetadataExt as _;
+use std::path::{Path, PathBuf};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::{Duration, Instant};
+
+use crate::Failure;
+
+/// The least time between two looks at the files by [`Reloading::generation`].
+const CHECK_INTERVAL: Duration = Duration::from_secs(1);
+
+/// A value that is loaded again when one of its files has been replaced. Clones share it.
+///
+/// Files that do not load, such as a new certificate beside the old key, leave the previous value in use.
+#[derive(Clone)]
+pub struct Reloading<T>(Arc<Mutex<State<T>>>);
+
+struct State<T> {
+    paths: Vec<PathBuf>,
+    load: Box<dyn Fn() -> Result<T, Failure> + Send>,
+    value: T,
+    generation: u64,
+    versions: Option<Vec<Version>>,
+    checked: Instant,
+}
+
+/// Inode, size, and modification time in seconds and nanoseconds.
+type Version = (u64, u64, i64, i64);
+
+impl<T: Clone> Reloading<T> {
+    /// Loads the first value; `load` must read no other files than `paths`.
+    pub fn new<E: Into<Failure>>(paths: &[&Path], load: impl Fn() -> Result<T, E> + Send + 'static) -> Result<Self, E> {
+        let paths: Vec<PathBuf> = paths.iter().map(PathBuf::from).collect();
+        // Before loading, so that a change in between is noticed.
+        let versions = versions(&paths);
+        let value = load()?;
+        let load = Box::new(move || load().map_err(Into::into));
+        Ok(Self(Arc::new(Mutex::new(State { paths, load, value, generation: 0, versions, checked: Instant::now() }))))
+    }
+
+    /// Returns the value of the files as they are now.
+    pub fn current(&self) -> T {
+        let mut state = self.lock();
+        state.refresh();
+        state.value.clone()
+    }
+
+    /// Counts the reloads, for a client that then replaces its connections. It is cheap enough for every request,
+    /// because it may lag by a second.
+    pub fn generation(&self) -> u64 {
+        let mut state = self.lock();
+        if state.checked.elapsed() >= CHECK_INTERVAL {
+            state.refresh();
+        }
+        state.generation
+    }
+
+    fn lock(&self) -> MutexGuard<'_, State<T>> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+impl<T> State<T> {
+    fn refresh(&mut self) {
+        self.checked = Instant::now();
+        let found = versions(&self.paths);
+        // A file that is gone has no successor yet.
+        if found.is_none() || found == self.versions {
+            return;
+        }
+        self.versions = found;
+        match (self.load)() {
+            Ok(value) => {
+                (self.value, self.generation) = (value, self.generation + 1);
+                tracing::info!(files = ?self.paths, "reloaded");
+            }
+            Err(error) => tracing::warn!(files = ?self.paths, %error, "keeping the previous content"),
+        }
+    }
+}
+
+fn versions(paths: &[PathBuf]) -> Option<Vec<Version>> {
+    let version = |file: std::fs::Metadata| (file.ino(), file.size(), file.mtime(), file.mtime_nsec());
+    paths.iter().map(|path| path.metadata().ok().map(version)).collect()
+}
+
+impl<T> fmt::Debug for Reloading<T> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("Reloading")
+    }
+}
