@@ -199,7 +199,7 @@ fn kube_controller_manager(config: &Config) -> Vec<String> {
         "--bind-address=127.0.0.1".to_owned(),
         format!("--root-ca-file={PKI}/ca.crt"),
         format!("--service-account-private-key-file={PKI}/sa.key"),
-        format!("--cluster-signing-cert-file={PKI}/ca.crt"),
+        format!("--cluster-signing-cert-file={PKI}/signing-ca.crt"),
         format!("--cluster-signing-key-file={PKI}/ca.key"),
         "--allocate-node-cidrs".to_owned(),
         format!("--cluster-cidr={}", config.cluster.pod_subnet),

@@ -180,6 +180,7 @@ async fn configured(
     config::end_trial(&machine.paths)?;
     let (converged, running) = watch::channel(Arc::new(running));
     tasks.spawn(crate::trial::judge(machine.clone(), running.clone()));
+    tasks.spawn(converge::condition::run(machine.clone(), running.clone()));
     tasks.spawn(converge::run(machine.clone(), network, updates.clone(), converged));
     serve(machine.clone(), Applier::new(machine, checked, desired, running.clone()), running, shutdown).await
 }
@@ -242,7 +243,7 @@ async fn serve(
     let proxy = TcpListener::bind(api_proxy::ADDRESS).await?;
     let mut tasks = JoinSet::new();
     tasks.spawn(api_proxy::run(proxy, machine.clone(), converged.clone()));
-    let tls = server::tls::configured(&machine.paths, applier.clone())?;
+    let tls = server::tls::configured(applier.clone());
     let listener = listen(machine_api::PORT).await?;
     let first_token = running.config.machine.token.clone().filter(|_| is_control_plane);
     revocations::follow(machine.clone(), applier.clone(), shutdown.clone());

@@ -1,7 +1,7 @@
 //! Certificates, keys and kubeconfigs: the identity of each service and the files that hold it.
 //!
-//! A control-plane machine reissues all of them at each boot from the CAs in its configuration, so they need no storage
-//! and do not expire if it reboots at least once a year.
+//! A control-plane machine reissues all of them at each boot from the CAs in its configuration, so they need no
+//! storage. `converge/` renews them while the machine runs.
 //!
 //! A worker's serving certificate from the cluster CA must never be valid for a loopback address, because every node
 //! reaches the API server there.
@@ -82,6 +82,14 @@ pub(crate) fn node_requests(hostname: &str, addresses: &[IpAddr], extra_names: &
 }
 
 impl Identity {
+    /// Returns the CA that should sign this identity's certificate, and the bundle of all that may.
+    pub(crate) fn authorities(self, config: &Config) -> (&str, String) {
+        match self.kind {
+            Kind::Machine => (&config.machine.ca_cert, config.machine.trusted_cas()),
+            _ => (&config.cluster.ca_cert, config.cluster.trusted_cas()),
+        }
+    }
+
     fn request(self, hostname: &str, addresses: &[IpAddr], extra_names: &[String]) -> IssueRequest {
         let client = |name: String, group: &str| IssueRequest {
             common_name: name,
@@ -131,8 +139,8 @@ impl Authorities {
 /// Renders the credential files that every node has.
 pub(crate) fn node_files(config: &Config, issued: &PerIdentity<Issued>) -> Vec<Entry> {
     let mut files = vec![
-        Entry::public(MACHINE_CA, &config.machine.ca_cert),
-        Entry::public(format!("{PKI}/ca.crt"), &config.cluster.ca_cert),
+        Entry::public(MACHINE_CA, config.machine.trusted_cas()),
+        Entry::public(format!("{PKI}/ca.crt"), config.cluster.trusted_cas()),
     ];
     for (identity, issued) in issued {
         match identity.kind {
@@ -172,11 +180,16 @@ fn control_plane_files(config: &Config, keys: &ControlPlane, node: &Node) -> Res
     let client =
         |name: &str| IssueRequest { common_name: name.to_owned(), valid_for_days: DAYS, ..IssueRequest::default() };
     let account = pki::KeyPair::from_pem(&keys.service_account_key)?;
+    let accepted = keys.accepted_service_account_keys.iter();
+    let accepted = accepted.map(|key| Ok(pki::KeyPair::from_pem(key)?.public_pem().to_owned()));
+    let accepted = accepted.collect::<Result<Vec<_>, Error>>()?;
     let mut files = vec![
+        // The certificate of ca.key alone, whereas ca.crt has all that are trusted.
+        Entry::public(format!("{PKI}/signing-ca.crt"), &cluster.ca_cert),
         Entry::secret(format!("{PKI}/ca.key"), &keys.cluster_ca_key),
         Entry::secret(format!("{PKI}/sa.key"), account.private_pem()),
-        Entry::public(format!("{PKI}/sa.pub"), account.public_pem()),
-        Entry::public(format!("{PKI}/etcd/ca.crt"), &keys.etcd_ca.cert),
+        Entry::public(format!("{PKI}/sa.pub"), machine_config::pem_bundle(account.public_pem(), &accepted)),
+        Entry::public(format!("{PKI}/etcd/ca.crt"), keys.trusted_etcd_cas()),
     ];
     files.extend(pair("apiserver", &ca.issue(api_server(config, node))?));
     files.extend(pair("apiserver-kubelet-client", &ca.issue(client("kube-apiserver-kubelet-client"))?));
@@ -250,6 +263,6 @@ fn pair(name: &str, issued: &Issued) -> [Entry; 2] {
 
 fn client_file(cluster: &Cluster, name: &str, identity: &Issued) -> Entry {
     let server = if matches!(name, "kube-controller-manager" | "kube-scheduler") { OWN_API } else { LOCAL_API };
-    let text = kubeconfig::render(&cluster.name, name, server, &cluster.ca_cert, identity);
+    let text = kubeconfig::render(&cluster.name, name, server, &cluster.trusted_cas(), identity);
     Entry::secret(format!("/etc/kubernetes/{name}.conf"), text)
 }

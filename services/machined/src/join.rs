@@ -12,16 +12,15 @@ use std::net::IpAddr;
 use std::path::PathBuf;
 use std::time::Duration;
 
-use apimachinery::time::rfc3339;
 use daemon::backoff::Backoff;
 use futures_util::{StreamExt as _, stream};
-use jiff::Timestamp;
 use machine_api::v1::{JoinRequest, JoinResponse, LeaveRequest};
 use machine_config::Config;
 use pki::{CertInfo, IssueRequest, Issued, KeyPair};
 use tonic::Code;
 
-use crate::credentials::{MACHINE, MACHINE_CA, Node, PerIdentity, node_requests};
+use crate::certificates::time;
+use crate::credentials::{Identity, MACHINE, MACHINE_CA, Node, PerIdentity, node_requests};
 use crate::discovery;
 use crate::files::{self, Entry};
 use crate::machine::{Machine, Paths, Phase};
@@ -46,6 +45,8 @@ pub(crate) enum JoinError {
     Rejected(String),
     #[error("the control plane returned no certificate for {0}")]
     Missing(&'static str),
+    #[error("the control plane signed the certificate for {0} with a CA that this configuration does not trust")]
+    Untrusted(&'static str),
     #[error("clock skew: the local time is {now}, but the new certificates are not valid until {from}")]
     Clock { now: String, from: String },
 }
@@ -56,7 +57,11 @@ pub(crate) async fn certificates(machine: &Machine, config: &Config, node: &Node
     let now = pki::now();
     let valid = stored.filter(|all| every(all, |info| info.not_after > now));
     if let Some(all) = valid {
-        if every(&all, |info| !info.needs_renewal(now)) {
+        let is_of_current_ca = |(identity, one): &(Identity, Issued)| {
+            let (current, trusted) = identity.authorities(config);
+            current == trusted || pki::is_issued_by(&one.cert_pem, current)
+        };
+        if every(&all, |info| !info.needs_renewal(now)) && all.iter().all(is_of_current_ca) {
             return all;
         }
         return match tokio::time::timeout(RENEWAL_TIMEOUT, request_with_retry(machine, config, node)).await {
@@ -74,7 +79,8 @@ async fn request_with_retry(machine: &Machine, config: &Config, node: &Node) -> 
         match request_certificates(&machine.paths, config, node).await {
             Ok(issued) => return issued,
             Err(error) => {
-                let text = format!("joining {}: {error}", config.cluster.endpoint);
+                let advice = expiry_advice(&machine.paths, node, &error).unwrap_or_default();
+                let text = format!("joining {}: {error}{advice}", config.cluster.endpoint);
                 // Don't repeat the same message on every retry.
                 if text != last {
                     machine.console_warn(&text);
@@ -88,6 +94,15 @@ async fn request_with_retry(machine: &Machine, config: &Config, node: &Node) -> 
         }
         tokio::time::sleep(backoff.next_delay()).await;
     }
+}
+
+/// Explains a rejection to a worker that was off or cut off until its machine certificate expired.
+fn expiry_advice(paths: &Paths, node: &Node, error: &JoinError) -> Option<String> {
+    let end = CertInfo::from_pem(&std::fs::read_to_string(file(paths, MACHINE, "crt")).ok()?).ok()?.not_after;
+    (matches!(error, JoinError::Rejected(_)) && end <= pki::now()).then(|| {
+        let command = format!("cortenctl patch --insecure -n {} -p 'machine: {{token: TOKEN}}'", node.ip);
+        format!("; the machine's certificates expired at {}, so it needs a token again: {command}", time(end))
+    })
 }
 
 async fn request_certificates(paths: &Paths, config: &Config, node: &Node) -> Result<PerIdentity<Issued>, JoinError> {
@@ -113,6 +128,9 @@ async fn request_certificates(paths: &Paths, config: &Config, node: &Node) -> Re
         if now < info.not_before {
             return Err(JoinError::Clock { now: time(now), from: time(info.not_before) });
         }
+        if !pki::is_issued_by(&one.cert_pem, &identity.authorities(config).1) {
+            return Err(JoinError::Untrusted(identity.name));
+        }
         issued.push((identity, one));
     }
     save(paths, config, &issued)?;
@@ -127,10 +145,6 @@ pub(crate) fn has_joined(paths: &Paths) -> bool {
 /// Builds the request with which an administrator deletes this machine's Node after a reset.
 pub(crate) fn leave_request(paths: &Paths, hostname: &str) -> Result<LeaveRequest, JoinError> {
     Ok(LeaveRequest { machine_csr: pki::csr(&machine_key(paths)?, "")?, hostname: hostname.to_owned() })
-}
-
-fn time(seconds: i64) -> String {
-    rfc3339(Timestamp::from_second(seconds).unwrap_or_default())
 }
 
 /// Sends the request to the control-plane machines in the order in which they accept a connection, until one decides.
@@ -170,7 +184,7 @@ async fn ask(paths: &Paths, config: &Config, node: &Node, request: JoinRequest) 
 
 /// Connects with the machine certificate, falling back to none if it is missing or rejected.
 async fn connect(paths: &Paths, config: &Config, host: &str) -> Result<machine_client::Client, JoinError> {
-    files::write_all(paths, &[Entry::public(MACHINE_CA, &config.machine.ca_cert)])?;
+    files::write_all(paths, &[Entry::public(MACHINE_CA, config.machine.trusted_cas())])?;
     let authority = paths.at(MACHINE_CA);
     // A worker has a certificate for its own address too, and must not be given the token.
     let name = Some(discovery::CONTROL_PLANE_NAME);
@@ -200,34 +214,26 @@ fn every(all: &PerIdentity<Issued>, test: impl Fn(&CertInfo) -> bool) -> bool {
     all.iter().all(|(_, one)| CertInfo::from_pem(&one.cert_pem).is_ok_and(|info| test(&info)))
 }
 
-/// Concatenates both CA certificates, which identify the cluster that stored certificates belong to.
-fn authorities(config: &Config) -> String {
-    format!("{}{}", config.machine.ca_cert, config.cluster.ca_cert)
-}
-
 fn save(paths: &Paths, config: &Config, issued: &PerIdentity<Issued>) -> Result<(), files::FileError> {
     for (identity, one) in issued {
         files::replace(&file(paths, identity.name, "key"), one.key_pem.as_bytes(), true, true)?;
         files::replace(&file(paths, identity.name, "crt"), one.cert_pem.as_bytes(), false, true)?;
     }
-    files::replace(&file(paths, "ca", "crt"), authorities(config).as_bytes(), false, true)
+    let authorities = format!("{}{}", config.machine.ca_cert, config.cluster.ca_cert);
+    files::replace(&file(paths, "ca", "crt"), authorities.as_bytes(), false, true)
 }
 
-/// Loads the stored certificates if they are complete and match the cluster, host name and addresses.
-fn load(paths: &Paths, config: &Config, node: &Node) -> Option<PerIdentity<Issued>> {
-    let stored = |name: &str, wanted: &IssueRequest| {
-        let read = |kind: &str| std::fs::read_to_string(file(paths, name, kind)).ok();
+/// Loads the stored certificates if they are complete, from trusted CAs, and match the host name and addresses.
+pub(crate) fn load(paths: &Paths, config: &Config, node: &Node) -> Option<PerIdentity<Issued>> {
+    let stored = |identity: Identity, wanted: &IssueRequest| {
+        let read = |kind: &str| std::fs::read_to_string(file(paths, identity.name, kind)).ok();
         let one = Issued { cert_pem: read("crt")?, key_pem: read("key")? };
         let info = one.checked().ok()?;
         let fits = info.common_name == wanted.common_name && wanted.ips.iter().all(|ip| info.ips.contains(ip));
-        fits.then_some(one)
+        (fits && pki::is_issued_by(&one.cert_pem, &identity.authorities(config).1)).then_some(one)
     };
-    let of_cluster = std::fs::read_to_string(file(paths, "ca", "crt")).ok()?;
-    if of_cluster != authorities(config) {
-        return None;
-    }
     let wanted = node_requests(&node.hostname, &node.addresses, &[]);
-    wanted.into_iter().map(|(identity, wanted)| Some((identity, stored(identity.name, &wanted)?))).collect()
+    wanted.into_iter().map(|(identity, wanted)| Some((identity, stored(identity, &wanted)?))).collect()
 }
 
 fn file(paths: &Paths, name: &str, kind: &str) -> PathBuf {
@@ -261,6 +267,17 @@ mod tests {
         save(paths, &config, &issued).unwrap();
         assert_eq!(load(paths, &config, &node).as_ref(), Some(&issued));
         assert!(load(paths, &crate::tests::configuration(), &node).is_none(), "another cluster");
+        let mut rotated = crate::tests::configuration();
+        rotated.machine.accepted_cas.push(config.machine.ca_cert.clone());
+        rotated.cluster.accepted_cas.push(config.cluster.ca_cert.clone());
+        assert!(load(paths, &rotated, &node).is_some(), "the previous CAs are still accepted");
+        let rejected = JoinError::Rejected(String::new());
+        assert_eq!(expiry_advice(paths, &node, &rejected), None);
+        let csr = pki::Requested::from_pem(&pki::csr(&key, "n1").unwrap()).unwrap();
+        let expired = pki::Ca::generate("ca").unwrap().grant(&csr, pki::Uses::default(), pki::now() - 1).unwrap();
+        std::fs::write(file(paths, MACHINE, "crt"), expired).unwrap();
+        assert!(expiry_advice(paths, &node, &rejected).unwrap().contains("patch --insecure -n 10.0.2.15"));
+        save(paths, &config, &issued).unwrap();
         assert!(load(paths, &config, &Node { hostname: "other".into(), ..node.clone() }).is_none());
         files::replace(&file(paths, "kubelet", "key"), key.private_pem().as_bytes(), true, false).unwrap();
         assert!(load(paths, &config, &node).is_none(), "a power cut between key and certificate");

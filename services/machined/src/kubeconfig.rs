@@ -16,3 +16,15 @@ pub(crate) fn render(cluster: &str, user: &str, server: &str, ca_pem: &str, iden
         STANDARD.encode(&identity.key_pem),
     )
 }
+
+/// Extracts the client certificate, as PEM, from the output of [`render`].
+pub(crate) fn certificate(text: &str) -> Option<String> {
+    let data = text.lines().find_map(|line| line.trim().strip_prefix("client-certificate-data: "))?;
+    String::from_utf8(STANDARD.decode(data).ok()?).ok()
+}
+
+/// Reduces the output of [`render`] to the server and its CAs.
+pub(crate) fn server(text: &str) -> String {
+    let is_wanted = |line: &&str| ["server: ", "certificate-authority-data: "].iter().any(|key| line.starts_with(key));
+    text.lines().map(str::trim).filter(is_wanted).collect()
+}

@@ -2,7 +2,7 @@
 //! the machine API on port 50000.
 //!
 //! Owns /var/lib/corten, /etc/kubernetes and /run/corten. Must never supervise processes (it asks PID 1), use the
-//! Kubernetes API except for an administrator or a joining machine, or lose a working configuration: an invalid new one
+//! Kubernetes API except for machines and administrators, or lose a working configuration: an invalid new one
 //! leads to maintenance mode and leaves the stored one intact.
 //!
 //! Start reading at `boot.rs`. `credentials.rs` and `args.rs` produce the files that other services read, `apply/`
@@ -12,6 +12,7 @@ mod api_proxy;
 mod apply;
 mod args;
 mod boot;
+mod certificates;
 mod config;
 mod containerd;
 mod converge;

@@ -311,7 +311,7 @@ async fn serve() -> Served {
     let running = converge::start(&machine, checked.config.clone(), node(), None).await.unwrap();
     let (desired, running) = (watch::Sender::new(checked.config.clone()), watch::channel(Arc::new(running)).1);
     let applier = Applier::new(machine.clone(), checked, desired, running);
-    let tls = server::tls::configured(&machine.paths, applier.clone()).unwrap();
+    let tls = server::tls::configured(applier.clone());
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = listener.local_addr().unwrap();
     let (stop, shutdown) = Shutdown::pair();

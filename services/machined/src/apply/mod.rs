@@ -106,6 +106,11 @@ impl Applier {
         self.running.borrow().clone()
     }
 
+    /// Returns the channel on which configurations appear once they have taken effect.
+    pub(crate) fn taken_effect(&self) -> watch::Receiver<Arc<Running>> {
+        self.running.clone()
+    }
+
     /// Returns the channel on which configurations are published.
     pub(crate) fn published(&self) -> watch::Receiver<Arc<Config>> {
         self.desired.subscribe()

@@ -17,7 +17,7 @@ pub(crate) enum Action {
 
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum Refusal {
-    #[error("{0} cannot change on a member of a cluster: reset the machine first")]
+    #[error("{0} cannot change on a member of a cluster: reset the machine first (for CAs, see cortenctl rotate-ca)")]
     Never(String),
     #[error("changing {0} needs a reboot: use --mode reboot or --mode staged")]
     NeedsReboot(String),

@@ -2,19 +2,24 @@
 //!
 //! Waiting for an address or for the control plane gives way to the next configuration. Otherwise a configuration that
 //! cuts the machine off could never be reverted.
+//!
+//! Certificates are renewed here too, so that their files have one writer. Services reload them without a restart.
 
+pub(crate) mod condition;
 mod plan;
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use daemon::Failure;
 use daemon::backoff::Backoff;
 use init_api::{Reply, Request, State};
 use machine_config::{Config, Role};
-use pki::CertInfo;
+use rustls::server::danger::ClientCertVerifier;
 use rustls::sign::CertifiedKey;
 use tokio::sync::watch;
 
+use crate::certificates::{self, Certificate};
 use crate::credentials::{self, MACHINE_CRT, MACHINE_KEY, Node};
 use crate::files::{self, Entry};
 use crate::machine::Machine;
@@ -23,6 +28,10 @@ use crate::{args, join};
 
 /// Exists only with the unified cgroup v2 hierarchy (cgroups(7)).
 const CGROUP_V2: &str = "/sys/fs/cgroup/cgroup.controllers";
+/// Time until the first look at the certificates, which keeps it out of the boot.
+const FIRST_CHECK: Duration = Duration::from_secs(10);
+/// Timers do not follow the clock, so the certificates are compared with it this often, and after each step.
+const CHECK_INTERVAL: Duration = Duration::from_secs(3600);
 
 /// A configuration that has taken effect.
 #[derive(Debug)]
@@ -31,6 +40,8 @@ pub(crate) struct Running {
     pub(crate) node: Node,
     /// The serving certificate of the machine API.
     pub(crate) certificate: Arc<CertifiedKey>,
+    /// Verifies the clients of the machine API.
+    pub(crate) verifier: Arc<dyn ClientCertVerifier>,
     credentials: Vec<Entry>,
 }
 
@@ -39,14 +50,21 @@ impl Running {
         let own = credentials.iter().filter(|entry| [MACHINE_CRT, MACHINE_KEY].contains(&entry.path.as_str()));
         let pem: Vec<&str> = own.map(|entry| entry.content.as_str()).collect();
         let certificate = Arc::new(daemon::tls::certified_key(&pem.join("\n"))?);
-        Ok(Self { config, node, certificate, credentials })
+        let verifier = daemon::tls::optional_client_verifier(&config.machine.trusted_cas())?;
+        Ok(Self { config, node, certificate, verifier, credentials })
     }
 
-    /// Returns true if a step of the clock has left the certificates invalid or close to their end.
-    fn is_outdated(&self, machine: &Machine) -> bool {
-        let own = self.credentials.iter().find(|entry| entry.path == MACHINE_CRT);
-        let info = own.and_then(|entry| CertInfo::from_pem(&entry.content).ok());
-        machine.time.borrow().steps > 0 && info.is_some_and(|info| info.needs_renewal(pki::now()))
+    pub(crate) fn leaves(&self) -> Vec<Certificate> {
+        certificates::leaves(&self.config, &self.credentials)
+    }
+
+    fn is_due(&self) -> bool {
+        self.leaves().iter().any(|leaf| leaf.is_due(pki::now()))
+    }
+
+    /// Lists the files as far as services read them only when they start.
+    fn read_at_start(&self, machine: &Machine) -> Vec<Entry> {
+        [plan::read_at_start(&self.credentials), settings(machine, &self.config, &self.node)].concat()
     }
 
     fn files(&self, machine: &Machine) -> Vec<Entry> {
@@ -55,14 +73,13 @@ impl Running {
 
     /// Lists the services that `config` would restart, provided that the machine keeps its addresses.
     pub(crate) fn restarts(&self, machine: &Machine, config: &Config) -> Result<Vec<&'static str>, pki::Error> {
-        let mut files = match &config.role {
-            Role::ControlPlane(keys) => {
-                plan::renew(&self.credentials, &credentials::own_files(config, keys, &self.node)?)
-            }
-            Role::Worker => self.credentials.clone(),
+        let credentials = match &config.role {
+            Role::ControlPlane(keys) => credentials::own_files(config, keys, &self.node)?,
+            Role::Worker => join::load(&machine.paths, &self.config, &self.node)
+                .map_or_else(|| self.credentials.clone(), |stored| credentials::node_files(config, &stored)),
         };
-        files.extend(settings(machine, config, &self.node));
-        Ok(plan::restarts(&self.files(machine), &files))
+        let files = [plan::read_at_start(&credentials), settings(machine, config, &self.node)].concat();
+        Ok(plan::restarts(&self.read_at_start(machine), &files))
     }
 }
 
@@ -85,15 +102,14 @@ pub(crate) async fn start(
                 Some(Entry { content: std::fs::read_to_string(machine.paths.at(&entry.path)).ok()?, ..entry })
             };
             let old: Vec<Entry> = settings(machine, trial, &running.node).into_iter().filter_map(on_disk).collect();
-            replace(machine, &old, &files).await?;
+            replace(machine, &old, &files, &plan::restarts(&old, &files)).await?;
         }
     }
     machine.stages.done("services", format!("{} files", files.len()));
     Ok(running)
 }
 
-/// Follows `config`, and publishes each value on `running` once it has taken effect. Also replaces certificates that a
-/// step of the clock has outdated.
+/// Follows `config`, and publishes each value on `running` once it has taken effect. Also renews the certificates.
 pub(crate) async fn run(
     machine: Arc<Machine>,
     network: Network,
@@ -102,16 +118,27 @@ pub(crate) async fn run(
 ) {
     let mut task = Task { machine, network, config, running, is_network_settled: true };
     let (mut time, mut steps) = (task.machine.time.subscribe(), 0);
+    let mut renewal = Backoff::new(FIRST_CHECK, CHECK_INTERVAL);
+    let mut pause = FIRST_CHECK;
     loop {
-        tokio::select! {
-            changed = task.config.changed() => if changed.is_err() { return },
+        let is_changed = tokio::select! {
+            changed = task.config.changed() => if changed.is_err() { return } else { true },
             Ok(now) = async { time.wait_for(|time| time.steps != steps).await.map(|time| time.steps) } => {
                 steps = now;
-                if !task.running.borrow().is_outdated(&task.machine) {
-                    continue;
-                }
+                false
             }
+            () = tokio::time::sleep(pause) => false,
+        };
+        let is_due = !is_changed && task.running.borrow().is_due();
+        if !is_due {
+            renewal.reset();
         }
+        if !is_changed && !is_due {
+            pause = CHECK_INTERVAL;
+            continue;
+        }
+        // A worker keeps its old certificates if the control plane does not answer, so look again soon.
+        pause = renewal.next_delay();
         let wanted = task.config.borrow_and_update().clone();
         let mut backoff = Backoff::default();
         while let Err(error) = task.converge(&wanted).await {
@@ -149,10 +176,15 @@ impl Task {
             let node = if is_moving { self.network.wait_for_address().await } else { old.node.clone() };
             // A name from DHCP may change with the network, but the Node keeps its name until the next boot.
             let node = Node { hostname: old.node.hostname.clone(), ..node };
-            let credentials = match wanted.role {
-                _ if old.is_outdated(&self.machine) => issue(&self.machine, wanted, &node).await?,
-                Role::Worker if node == old.node => old.credentials.clone(),
-                _ => plan::renew(&old.credentials, &issue(&self.machine, wanted, &node).await?),
+            let is_current = !old.is_due() && certificates::issuers(&old.config) == certificates::issuers(wanted);
+            let trusted = |config: &Config| (config.machine.trusted_cas(), config.cluster.trusted_cas());
+            let is_same = is_current && node == old.node && trusted(&old.config) == trusted(wanted);
+            let credentials = if is_same && wanted.role == Role::Worker {
+                old.credentials.clone()
+            } else {
+                let issued = issue(&self.machine, wanted, &node).await?;
+                let is_kept = is_current && plan::read_at_start(&old.credentials) == plan::read_at_start(&issued);
+                if is_kept { old.credentials.clone() } else { issued }
             };
             Running::new(wanted.clone(), node, credentials)
         };
@@ -160,7 +192,17 @@ impl Task {
             () = superseded(&self.config) => return Ok(()),
             new = prepare => new?,
         };
-        replace(&self.machine, &old.files(&self.machine), &new.files(&self.machine)).await?;
+        let (before, after) = (old.files(&self.machine), new.files(&self.machine));
+        let restarts = if old.leaves().iter().all(|leaf| leaf.is_valid(pki::now())) {
+            plan::restarts(&old.read_at_start(&self.machine), &new.read_at_start(&self.machine))
+        } else {
+            // The clock was far off, so the services' tokens, leases and timers are wrong too.
+            plan::restarts(&before, &after)
+        };
+        replace(&self.machine, &before, &after, &restarts).await?;
+        if new.certificate.cert != old.certificate.cert {
+            self.machine.console_info("certificates renewed");
+        }
         self.is_network_settled = true;
         self.running.send_replace(Arc::new(new));
         Ok(())
@@ -183,8 +225,8 @@ fn settings(machine: &Machine, config: &Config, node: &Node) -> Vec<Entry> {
     args::files(config, node, machine.paths.at(CGROUP_V2).exists())
 }
 
-/// Replaces one set of files by another and restarts their readers, except those that an administrator has stopped.
-async fn replace(machine: &Machine, old: &[Entry], new: &[Entry]) -> Result<(), Failure> {
+/// Replaces one set of files by another and restarts services, except those that an administrator has stopped.
+async fn replace(machine: &Machine, old: &[Entry], new: &[Entry], restarts: &[&str]) -> Result<(), Failure> {
     files::write_all(&machine.paths, new)?;
     for path in plan::obsolete(old, new) {
         let path = machine.paths.at(path);
@@ -193,7 +235,6 @@ async fn replace(machine: &Machine, old: &[Entry], new: &[Entry]) -> Result<(), 
         // files stays.
         let _ = path.parent().map(std::fs::remove_dir);
     }
-    let restarts = plan::restarts(old, new);
     let Reply::Services(services) = machine.init.call(Request::ServiceList).await? else {
         return Err("unexpected reply from init to ServiceList".into());
     };

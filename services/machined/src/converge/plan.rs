@@ -6,21 +6,21 @@ use node_services::SERVICES;
 use pki::CertInfo;
 
 use crate::files::Entry;
+use crate::kubeconfig;
 
-/// Replaces only the certificates, with their keys, that name something else than before. Every issued certificate is
-/// different, so taking them all would restart every service.
-pub(super) fn renew(old: &[Entry], issued: &[Entry]) -> Vec<Entry> {
-    let names = |files: &[Entry], path: &str| {
-        let info = CertInfo::from_pem(content(files, path)?).ok()?;
-        Some((BTreeSet::from_iter(info.dns_names), BTreeSet::from_iter(info.ips)))
+/// Reduces credential files to the parts for which a service restarts: CAs, signing keys, and the names that it serves.
+/// Certificates and their keys are reloaded.
+pub(super) fn read_at_start(credentials: &[Entry]) -> Vec<Entry> {
+    let part = |entry: &Entry| {
+        if entry.path.ends_with(".conf") {
+            return Some(kubeconfig::server(&entry.content));
+        }
+        let stem = entry.path.strip_suffix(".crt").or_else(|| entry.path.strip_suffix(".key"))?;
+        let leaf = CertInfo::from_pem(content(credentials, &format!("{stem}.crt"))?).ok().filter(|info| !info.is_ca)?;
+        Some(format!("{:?} {:?}", BTreeSet::from_iter(leaf.dns_names), BTreeSet::from_iter(leaf.ips)))
     };
-    let choose = |new: &Entry| {
-        let stem = new.path.strip_suffix(".crt").or_else(|| new.path.strip_suffix(".key"));
-        let is_renamed =
-            stem.map(|stem| format!("{stem}.crt")).is_some_and(|crt| names(old, &crt) != names(issued, &crt));
-        old.iter().find(|entry| entry.path == new.path && !is_renamed).unwrap_or(new).clone()
-    };
-    issued.iter().map(choose).collect()
+    let reduce = |entry: &Entry| part(entry).map_or_else(|| entry.clone(), |content| Entry { content, ..entry.clone() });
+    credentials.iter().map(reduce).collect()
 }
 
 /// Lists the paths that only `old` has.
@@ -57,15 +57,20 @@ mod tests {
     #[test]
     fn only_readers_of_changed_files_restart() {
         let base = Document::read("c", &document().0).unwrap();
-        let render = |patch: &str, node: &Node, old: &[Entry]| {
+        let render = |patch: &str, node: &Node| {
             let config = base.clone().patch("p", patch).unwrap().check().unwrap();
-            let mut files = renew(old, &credentials::own_files(&config, keys(&config), node).unwrap());
+            let mut files = read_at_start(&credentials::own_files(&config, keys(&config), node).unwrap());
             files.extend(crate::args::files(&config, node, true));
             files
         };
-        let old = render("{}", &node(), &[]);
+        let old = render("{}", &node());
+        let other = base.tree()["cluster"]["ca"]["crt"].to_string();
+        let accepting = |patch: &str| patch.replace("LIST", &format!("[{{crt: {other}}}]"));
         let table: &[(&str, &[&str])] = &[
+            ("{}", &[]),
             ("cluster: {name: other}", &[]),
+            (&accepting("machine: {acceptedCAs: LIST}"), &[]),
+            (&accepting("cluster: {etcd: {acceptedCAs: LIST}}"), &["store", "kube-apiserver"]),
             ("machine: {kubelet: {extraArgs: {v: '2'}}}", &["kubelet"]),
             ("machine: {kubelet: {extraConfig: {maxPods: 50}}}", &["kubelet"]),
             ("machine: {certSANs: [other.example]}", &["kube-apiserver"]),
@@ -73,12 +78,12 @@ mod tests {
             ("cluster: {loadBalancerPools: [{name: a, addresses: [192.0.2.1]}]}", &["metal-controller-manager"]),
         ];
         for (patch, expected) in table {
-            assert_eq!(restarts(&old, &render(patch, &node(), &old)), *expected, "{patch}");
+            assert_eq!(restarts(&old, &render(patch, &node())), *expected, "{patch}");
         }
         let ip = "192.0.2.7".parse().unwrap();
-        let moved = render("{}", &Node { ip, addresses: vec![ip], ..node() }, &old);
+        let moved = render("{}", &Node { ip, addresses: vec![ip], ..node() });
         assert_eq!(restarts(&old, &moved), ["store", "kube-apiserver", "kubelet"]);
-        let fewer = render("cluster: {apiServer: {admissionControl: null}}", &node(), &old);
+        let fewer = render("cluster: {apiServer: {admissionControl: null}}", &node());
         assert_eq!(obsolete(&old, &fewer), ["/etc/kubernetes/admission.yaml"]);
         assert_eq!(restarts(&old, &fewer), ["kube-apiserver"]);
     }

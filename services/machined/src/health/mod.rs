@@ -2,6 +2,7 @@
 //!
 //! A check only observes, and must work while the things that it looks at are down.
 
+mod certificates;
 pub(crate) mod clock;
 mod disk;
 mod kubernetes;
@@ -37,6 +38,8 @@ pub(crate) async fn check(machine: &Machine, running: &Running) -> Vec<Check> {
         ("services", Box::pin(services::check(machine, running))),
         ("trust", Box::pin(trust::check(machine))),
         ("clock", Box::pin(clock::check(machine))),
+        ("certificates", Box::pin(certificates::own(running))),
+        ("authorities", Box::pin(certificates::authorities(running))),
         ("disk-space", Box::pin(disk::space(machine))),
         ("disk-latency", Box::pin(disk::latency(machine))),
         ("membership", Box::pin(membership::check(machine, running))),

@@ -39,6 +39,7 @@ use tokio::net::TcpListener;
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::transport::Server;
+use tonic::transport::server::Connected as _;
 use tonic::{Request, Response, Status, Streaming};
 
 use crate::apply::{Applier, Unjoined};
@@ -119,10 +120,18 @@ fn require_maintenance(machine: &Machine) -> Result<(), Status> {
 pub(crate) async fn serve(listener: TcpListener, tls: Arc<rustls::ServerConfig>, api: Api, shutdown: Shutdown) {
     connection::keep_alive(&listener);
     let (sender, receiver) = mpsc::channel(16);
+    let applier = api.configured().ok().cloned();
     let accepting = daemon::accept::tls(listener, tls, shutdown.clone(), move |stream, peer| {
         let sender = sender.clone();
+        let distrusted = applier.as_ref().map(|applier| tls::end_when_distrusted(applier, &stream));
         async move {
-            let _ = sender.send(Ok::<_, std::io::Error>(Connection::new(stream, peer))).await;
+            let connection = Connection::new(stream, peer);
+            let closed = connection.connect_info().disconnected();
+            let _ = sender.send(Ok::<_, std::io::Error>(connection)).await;
+            drop(sender);
+            if let Some(distrusted) = distrusted {
+                tokio::select! { () = closed => {}, () = distrusted => {} }
+            }
         }
     });
     let serving = Server::builder()

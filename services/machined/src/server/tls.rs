@@ -3,13 +3,18 @@
 use std::path::Path;
 use std::sync::Arc;
 
-use daemon::tls::{ClientAuth, server_config, server_config_with};
+use daemon::tls::{ClientAuth, server_config};
 use machine_config::Config;
 use pki::{IssueRequest, Usage};
-use rustls::server::{ClientHello, ResolvesServerCert};
+use rustls::client::danger::HandshakeSignatureValid;
+use rustls::server::danger::{ClientCertVerified, ClientCertVerifier};
+use rustls::server::{ClientHello, NoServerSessionStorage, ResolvesServerCert};
 use rustls::sign::CertifiedKey;
+use rustls::{DigitallySignedStruct, DistinguishedName, SignatureScheme};
+use rustls_pki_types::{CertificateDer, UnixTime};
 
 use crate::apply::Applier;
+use crate::converge::Running;
 use crate::credentials::MACHINE_CA;
 use crate::files::{self, Entry};
 use crate::machine::Paths;
@@ -20,8 +25,68 @@ const MAINTENANCE_KEY: &str = "/run/corten/pki/maintenance.key";
 
 /// Client certificates are optional, since a joining machine has none yet, but an invalid one fails the handshake. Each
 /// RPC is authorized separately.
-pub(crate) fn configured(paths: &Paths, applier: Arc<Applier>) -> Result<Arc<rustls::ServerConfig>, daemon::Failure> {
-    Ok(server_config_with(applier, Some(&paths.at(MACHINE_CA)), ClientAuth::Optional, ALPN)?)
+pub(crate) fn configured(applier: Arc<Applier>) -> Arc<rustls::ServerConfig> {
+    let builder = rustls::ServerConfig::builder().with_client_cert_verifier(applier.clone());
+    let mut config = builder.with_cert_resolver(applier);
+    config.alpn_protocols = ALPN.iter().map(|protocol| protocol.to_vec()).collect();
+    // A resumed session is not verified again, and would outlast the trust in its CA.
+    config.session_storage = Arc::new(NoServerSessionStorage {});
+    config.send_tls13_tickets = 0;
+    Arc::new(config)
+}
+
+/// The trusted CAs follow the configuration.
+impl ClientCertVerifier for Applier {
+    fn client_auth_mandatory(&self) -> bool {
+        false
+    }
+
+    fn root_hint_subjects(&self) -> &[DistinguishedName] {
+        &[]
+    }
+
+    fn verify_client_cert(
+        &self,
+        own: &CertificateDer<'_>,
+        rest: &[CertificateDer<'_>],
+        now: UnixTime,
+    ) -> Result<ClientCertVerified, rustls::Error> {
+        self.running().verifier.verify_client_cert(own, rest, now)
+    }
+
+    fn verify_tls12_signature(
+        &self,
+        message: &[u8],
+        certificate: &CertificateDer<'_>,
+        signature: &DigitallySignedStruct,
+    ) -> Result<HandshakeSignatureValid, rustls::Error> {
+        self.running().verifier.verify_tls12_signature(message, certificate, signature)
+    }
+
+    fn verify_tls13_signature(
+        &self,
+        message: &[u8],
+        certificate: &CertificateDer<'_>,
+        signature: &DigitallySignedStruct,
+    ) -> Result<HandshakeSignatureValid, rustls::Error> {
+        self.running().verifier.verify_tls13_signature(message, certificate, signature)
+    }
+
+    fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
+        self.running().verifier.supported_verify_schemes()
+    }
+}
+
+/// Ends a connection once the CA of its client is no longer trusted.
+pub(super) fn end_when_distrusted(applier: &Applier, stream: &daemon::accept::Connection) -> impl Future<Output = ()> + use<> {
+    let (chain, abort) = (daemon::accept::peer_chain(stream), stream.get_ref().0.abort_handle());
+    let mut running = applier.taken_effect();
+    async move {
+        let is_distrusted = |running: &Arc<Running>| !daemon::tls::is_good(running.verifier.as_ref(), &chain);
+        if !chain.is_empty() && running.wait_for(is_distrusted).await.is_ok() {
+            abort.abort();
+        }
+    }
 }
 
 /// The certificate follows the machine's names and addresses.
@@ -38,7 +103,7 @@ pub(crate) fn maintenance(paths: &Paths) -> Result<Arc<rustls::ServerConfig>, da
 
 /// Accepts only clients with a certificate from the configuration's machine CA.
 pub(crate) fn joining(paths: &Paths, config: &Config) -> Result<Arc<rustls::ServerConfig>, daemon::Failure> {
-    files::write_all(paths, &[Entry::public(MACHINE_CA, &config.machine.ca_cert)])?;
+    files::write_all(paths, &[Entry::public(MACHINE_CA, config.machine.trusted_cas())])?;
     self_signed(paths, Some(&paths.at(MACHINE_CA)), ClientAuth::Required)
 }
 
