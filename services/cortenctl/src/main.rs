@@ -119,6 +119,8 @@ enum Command {
     BootReport(commands::boot_report::BootReport),
     /// Show the clock of each machine and its synchronization
     Time(commands::time::Time),
+    /// Replace the certificate authorities and the key that signs tokens, on all machines
+    RotateCa(commands::rotate_ca::RotateCa),
     /// Manage bootstrap tokens for joining machines
     #[command(subcommand)]
     Token(commands::token::Token),
@@ -197,6 +199,7 @@ async fn dispatch(command: Command, global: &Global) -> anyhow::Result<()> {
         Command::Support(args) => commands::support::run(args, global).await,
         Command::BootReport(args) => commands::boot_report::run(args, global).await,
         Command::Time(args) => commands::time::run(args, global).await,
+        Command::RotateCa(args) => commands::rotate_ca::run(args, global).await,
         Command::Token(args) => commands::token::run(args, global).await,
         Command::Store(args) => commands::store::run(args, global).await,
     }

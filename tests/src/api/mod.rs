@@ -19,7 +19,7 @@ pub mod permissions;
 mod python;
 mod requests;
 mod responses;
-mod session;
+pub mod session;
 mod shell;
 mod surface;
 mod terraform;

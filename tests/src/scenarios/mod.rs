@@ -49,6 +49,7 @@ mod resize;
 mod restarts;
 mod restore;
 mod roles;
+mod rotation;
 mod secure_boot;
 mod settings;
 mod storage;
@@ -126,11 +127,13 @@ pub const SCENARIOS: &[Scenario] = &[
     namespace_only("pair", "it reads a worker's disk and calls from its network namespace", pair::run),
     namespace_only("roles", "it reads a worker's disk and calls from its network namespace", roles::run),
     Scenario { needs_cluster: false, ..everywhere("members", members::run) },
+    namespace_only("rotation", "on emulated machines its restarts take minutes", rotation::run),
     own_machine("switch", "nodes in namespaces share a bridge of the kernel", switch::run),
     namespace_only("storage", "its storage driver is a process of this host", storage::run),
     namespace_only("devices", "its device plugin is a process of this host", devices::run),
     namespace_only("settings", "its servers listen on the bridge of the namespaces", settings::run),
     own_machine("clock", "a node in namespaces has its host's clock", settings::clock::run),
+    own_machine("renewal", "a node in namespaces has its host's clock", settings::renewal::run),
     qemu_only("orderly", "a node in namespaces has its host's kernel", orderly::run),
     own_machine("pressure", "a node in namespaces has its host's memory and processors", pressure::run),
     own_machine("links", "this host's kernel may have no bonds or VLANs", links::run),

@@ -113,7 +113,7 @@ fn identity(response: &CredentialsResponse, key: &KeyPair) -> anyhow::Result<Iss
 }
 
 /// Replaces a file atomically, since it may hold the only credentials for several clusters.
-fn replace(path: &Path, text: &str) -> std::io::Result<()> {
+pub(super) fn replace(path: &Path, text: &str) -> std::io::Result<()> {
     let path = path.canonicalize()?;
     let temporary = path.with_extension("renewed");
     let mut file = create_secret(&temporary)?;

@@ -156,7 +156,7 @@ fn secrets_file(args: &SecretsFile) -> anyhow::Result<()> {
     Ok(())
 }
 
-fn new_secrets() -> anyhow::Result<Secrets> {
+pub(super) fn new_secrets() -> anyhow::Result<Secrets> {
     let authority =
         |name| Ca::generate(name).map(|ca| Authority { cert: ca.cert_pem().to_owned(), key: ca.key_pem().to_owned() });
     Ok(Secrets {

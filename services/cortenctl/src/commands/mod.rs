@@ -25,6 +25,7 @@ pub(crate) mod netstat;
 pub(crate) mod pcap;
 pub(crate) mod power;
 pub(crate) mod processes;
+pub(crate) mod rotate_ca;
 pub(crate) mod services;
 pub(crate) mod store;
 pub(crate) mod support;

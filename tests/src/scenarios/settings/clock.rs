@@ -14,7 +14,7 @@ use crate::context::Context;
 
 const CLUSTER: &str = "e2eclock";
 /// The address under which QEMU's user-mode network offers this host's loopback interface.
-const HOST: &str = "10.0.2.2";
+pub(super) const HOST: &str = "10.0.2.2";
 const SECONDS_PER_YEAR: i64 = 31_556_952;
 
 /// Runs on a separate machine.

@@ -3,6 +3,7 @@
 pub mod clock;
 mod ntp;
 mod registry;
+pub mod renewal;
 
 use std::fs;
 use std::io::{BufRead as _, BufReader};

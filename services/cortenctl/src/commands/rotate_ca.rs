@@ -1,0 +1,257 @@
+//! rotate-ca: takes all machines through the phases of a rotation, one machine at a time.
+//!
+//! The only state is the file with the new secrets and the machines' configurations, so running the command again
+//! continues an interrupted rotation.
+
+use std::io::Write as _;
+use std::path::PathBuf;
+use std::time::{Duration, Instant};
+
+use anyhow::{Context as _, bail, ensure};
+use machine_api::v1::{
+    ApplyConfigRequest, ApplyMode, ConfigPatch, GetConfigRequest, HealthCheck, HealthRequest, HealthStatus,
+    MachinesRequest, VersionRequest,
+};
+use machine_config::{Authority, Document, RotationPhase, Secrets};
+use pki::{Ca, CertInfo, Issued, KeyPair, Requested, Uses};
+
+use super::{create_new_secret, gen_config};
+use crate::connect::{self, Credentials};
+use crate::machines::Machines;
+use crate::{Global, context, documents, output};
+
+const RETRY_AFTER: Duration = Duration::from_millis(500);
+/// The health checks that a rotation can break.
+const CHECKS: [&str; 5] = ["services", "certificates", "membership", "kube-apiserver", "node"];
+
+#[derive(Debug, clap::Args)]
+pub(crate) struct RotateCa {
+    /// Last phase to run; earlier ones are completed first
+    #[arg(long, value_enum, value_name = "PHASE")]
+    until: Phase,
+    /// File with the new secrets; it is generated unless it exists
+    #[arg(long, default_value = "new-secrets.yaml", value_name = "FILE")]
+    secrets: PathBuf,
+    /// Generate only these anew, separated by commas [default: all]
+    #[arg(long, value_enum, value_delimiter = ',', value_name = "NAME")]
+    only: Vec<Signer>,
+    /// Time for each machine to become healthy
+    #[arg(long, default_value = "5m", value_name = "DURATION", value_parser = apimachinery::duration::parse)]
+    timeout: Duration,
+    /// Show what would change, without changing anything
+    #[arg(long)]
+    dry_run: bool,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, clap::ValueEnum)]
+enum Phase {
+    /// Accept the new authorities too
+    Trust,
+    /// Issue all certificates and tokens from the new ones
+    Issue,
+    /// Refuse the old ones
+    Drop,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, clap::ValueEnum)]
+enum Signer {
+    Machine,
+    Kubernetes,
+    Store,
+    ServiceAccount,
+}
+
+/// Each phase with its name and what the user has to do after it.
+const PHASES: [(Phase, RotationPhase, &str, &str); 3] = [
+    (
+        Phase::Trust,
+        RotationPhase::Trust,
+        "trust",
+        "Next: have everyone renew their credentials and kubeconfigs, restart pods that read ca.crt only once, and \
+         run --until issue.",
+    ),
+    (
+        Phase::Issue,
+        RotationPhase::Issue,
+        "issue",
+        "Next: have everyone renew their credentials and kubeconfigs, replace long-lived tokens, give pods an hour \
+         to refresh theirs, and run --until drop.",
+    ),
+    (
+        Phase::Drop,
+        RotationPhase::Drop,
+        "drop",
+        "The rotation is complete. Generate the machines' configuration files again from the new secrets.",
+    ),
+];
+
+struct Member {
+    address: String,
+    name: String,
+    document: Document,
+    /// `None` on a worker.
+    secrets: Option<Secrets>,
+}
+
+pub(crate) async fn run(args: RotateCa, global: &Global) -> anyhow::Result<()> {
+    ensure!(!global.insecure, "a rotation sends keys, so it cannot be used with --insecure");
+    let mut members = members(global).await?;
+    let new = new_secrets(&args, &members)?;
+    let mut credentials = connect::credentials(&context::load(global)?)?;
+    for member in &members {
+        wait_until_healthy(member, &credentials, Phase::Trust, args.timeout).await?;
+    }
+    for (phase, step, name, advice) in PHASES.into_iter().filter(|(phase, ..)| *phase <= args.until) {
+        println!("phase {name}{}", if args.dry_run { " (dry run)" } else { "" });
+        for member in &mut members {
+            let patch = member.document.rotation_patch(&new, step).map(|patch| patch.to_string());
+            let next = member.document.clone().patch("rotate-ca", patch.as_deref().unwrap_or("{}"))?;
+            let changes = machine_config::changes(&member.document, &next);
+            let changes: Vec<String> = changes.iter().map(ToString::to_string).collect();
+            let summary = if changes.is_empty() { "nothing to change".to_owned() } else { changes.join(", ") };
+            println!("  {}: {summary}", output::printable(&member.name));
+            member.document = next;
+            if !args.dry_run {
+                apply(member, &credentials, patch).await.with_context(|| member.address.clone())?;
+                wait_until_healthy(member, &credentials, phase, args.timeout).await?;
+            }
+        }
+        if !args.dry_run {
+            update_context(global, &new.machine_ca, phase)?;
+            credentials = connect::credentials(&context::load(global)?)?;
+            if phase == args.until {
+                println!("{advice}");
+            }
+        }
+    }
+    Ok(())
+}
+
+/// Reads the configuration of every machine. Control planes come first, as workers get their certificates from them.
+async fn members(global: &Global) -> anyhow::Result<Vec<Member>> {
+    let (mut members, mut nodes) = (Vec::new(), None);
+    for (address, credentials) in Machines::find(global).await?.targets() {
+        let read = async {
+            let mut client = credentials.open(&address).await?;
+            let name = client.version(VersionRequest {}).await?.into_inner().hostname;
+            let text = client.get_config(GetConfigRequest {}).await?.into_inner().running;
+            let document = Document::read("config", &text)?;
+            let secrets = Secrets::of(document.check()?);
+            if secrets.is_some() && nodes.is_none() {
+                nodes = Some(client.machines(MachinesRequest {}).await?.into_inner().machines);
+            }
+            anyhow::Ok(Member { address: address.clone(), name, document, secrets })
+        };
+        members.push(read.await.with_context(|| format!("a rotation needs every machine: {address}"))?);
+    }
+    let nodes = nodes.context("a rotation needs every machine, but no control plane is among those given")?;
+    if let Some(node) = nodes.iter().find(|node| members.iter().all(|member| member.name != node.name)) {
+        bail!("a rotation would lock out {}: add {} to -n, or delete its Node if it is gone", node.name, node.address);
+    }
+    members.sort_by_key(|member| member.secrets.is_none());
+    Ok(members)
+}
+
+/// Reads the file of a rotation that has begun, or generates and saves it.
+fn new_secrets(args: &RotateCa, members: &[Member]) -> anyhow::Result<Secrets> {
+    let file = args.secrets.display().to_string();
+    if args.secrets.try_exists().with_context(|| file.clone())? {
+        println!("continuing with the secrets in {file}; for another rotation, name a new file with --secrets");
+        return Ok(Secrets::parse(&file, &documents::read(&args.secrets)?)?);
+    }
+    if let Some(member) = members.iter().find(|member| member.document.is_rotating()) {
+        bail!("{} is in a rotation, but {file} does not exist: name that rotation's file with --secrets", member.name);
+    }
+    let mut new = members.iter().find_map(|member| member.secrets.clone()).context("there is no control plane")?;
+    let fresh = gen_config::new_secrets()?;
+    let is_chosen = |signer| args.only.is_empty() || args.only.contains(&signer);
+    for (signer, old, fresh) in [
+        (Signer::Machine, &mut new.machine_ca, fresh.machine_ca),
+        (Signer::Kubernetes, &mut new.cluster_ca, fresh.cluster_ca),
+        (Signer::Store, &mut new.etcd_ca, fresh.etcd_ca),
+    ] {
+        if is_chosen(signer) {
+            *old = fresh;
+        }
+    }
+    if is_chosen(Signer::ServiceAccount) {
+        new.service_account_key = fresh.service_account_key;
+    }
+    if !args.dry_run {
+        let save = |mut out: std::fs::File| out.write_all(new.to_yaml().as_bytes()).and_then(|()| out.sync_all());
+        create_new_secret(&args.secrets).and_then(save).with_context(|| file.clone())?;
+        println!("saved the new secrets in {file}");
+    }
+    Ok(new)
+}
+
+/// Sends even an empty patch, because the answer shows that what an interrupted run has sent is in effect.
+async fn apply(member: &Member, credentials: &Credentials, patch: Option<String>) -> anyhow::Result<()> {
+    let patches = vec![ConfigPatch { name: "rotate-ca".to_owned(), text: patch.unwrap_or_else(|| "{}".to_owned()) }];
+    let request = ApplyConfigRequest { patches, mode: ApplyMode::NoReboot.into(), ..ApplyConfigRequest::default() };
+    credentials.open(&member.address).await?.apply_config(request).await?;
+    Ok(())
+}
+
+async fn wait_until_healthy(
+    member: &Member,
+    credentials: &Credentials,
+    phase: Phase,
+    timeout: Duration,
+) -> anyhow::Result<()> {
+    let look = async || {
+        let checks = credentials.open(&member.address).await?.health(HealthRequest {}).await?.into_inner().checks;
+        match checks.iter().find(|check| is_in_the_way(check, phase)) {
+            Some(check) => bail!("{}: {}", check.name, check.reason),
+            None => anyhow::Ok(()),
+        }
+    };
+    let end = Instant::now() + timeout;
+    while let Err(error) = look().await {
+        if Instant::now() >= end {
+            return Err(error.context(format!("{} is not healthy (repair it and run this again)", member.address)));
+        }
+        tokio::time::sleep(RETRY_AFTER).await;
+    }
+    Ok(())
+}
+
+fn is_in_the_way(check: &HealthCheck, phase: Phase) -> bool {
+    match check.status() {
+        HealthStatus::Ok => false,
+        // Certificates from the previous CA are a warning.
+        HealthStatus::Warning => check.name == "certificates" && phase >= Phase::Issue,
+        HealthStatus::Failed | HealthStatus::Unspecified => CHECKS.contains(&check.name.as_str()),
+    }
+}
+
+/// Gives the context what the phase after `completed` needs. All machines trust the new CA by now.
+fn update_context(global: &Global, new: &Authority, completed: Phase) -> anyhow::Result<()> {
+    let old = context::load(global)?;
+    let trusted = match completed {
+        Phase::Drop => new.cert.clone(),
+        _ if old.ca.contains(&new.cert) => old.ca.clone(),
+        _ => machine_config::pem_bundle(&new.cert, std::slice::from_ref(&old.ca)),
+    };
+    let identity = if pki::is_issued_by(&old.crt, &new.cert) {
+        Issued { cert_pem: old.crt.clone(), key_pem: old.key }
+    } else {
+        reissue(&old.crt, new)?
+    };
+    if trusted != old.ca || identity.cert_pem != old.crt {
+        let (path, text) = context::renewed(global, &trusted, &identity)?;
+        super::credentials::replace(&path, &text).with_context(|| path.display().to_string())?;
+        println!("  updated {}", path.display());
+    }
+    Ok(())
+}
+
+/// Repeats the name, the roles and the end of a certificate, for a new key and from another CA.
+fn reissue(certificate: &str, ca: &Authority) -> Result<Issued, pki::Error> {
+    let (CertInfo { common_name, organizations, not_after, .. }, key) =
+        (CertInfo::from_pem(certificate)?, KeyPair::generate()?);
+    let requested = Requested { common_name, organizations, ..Requested::from_pem(&pki::csr(&key, "")?)? };
+    let uses = Uses { digital_signature: true, client_auth: true, ..Uses::default() };
+    let cert_pem = Ca::from_pem(&ca.cert, &ca.key)?.grant(&requested, uses, not_after)?;
+    Ok(Issued { cert_pem, key_pem: key.private_pem().to_owned() })
+}
