@@ -30,7 +30,8 @@ fn on_it(context: &Context) -> Result<()> {
     let token = context.kubectl("create token default")?;
     let secrets = context.cluster.folder.join("new-secrets.yaml");
     let file = secrets.display().to_string();
-    let rotate = |words: &[&str]| context.cortenctl(&[&["rotate-ca", "--timeout=60s", "--secrets", &file], words].concat());
+    let rotate =
+        |words: &[&str]| context.cortenctl(&[&["rotate-ca", "--timeout=60s", "--secrets", &file], words].concat());
 
     contains(&rotate(&["--until=drop", "--dry-run"])?, "cluster.etcd.ca.crt: changed")?;
     refused(rotate(&["--until=trust", "-n", &context.node().machine_endpoint()]), "would lock out")?;
@@ -65,7 +66,9 @@ fn still_works(context: &Context) -> Result<()> {
     expect_in_pod(context, 1)?;
     workload::reachable(context)?;
     for pod in context.kubectl("get pods -l app=web -o name")?.lines() {
-        context.within(LIMIT, &format!("logs of {pod}"), || contains(&context.kubectl(&format!("logs {pod}"))?, "GET /"))?;
+        context.within(LIMIT, &format!("logs of {pod}"), || {
+            contains(&context.kubectl(&format!("logs {pod}"))?, "GET /")
+        })?;
     }
     let restarts = context.kubectl("get pods -o jsonpath={..restartCount}")?;
     ensure!(restarts.split(' ').all(|count| count == "0"), "containers were restarted: {restarts}");

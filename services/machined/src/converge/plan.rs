@@ -19,7 +19,8 @@ pub(super) fn read_at_start(credentials: &[Entry]) -> Vec<Entry> {
         let leaf = CertInfo::from_pem(content(credentials, &format!("{stem}.crt"))?).ok().filter(|info| !info.is_ca)?;
         Some(format!("{:?} {:?}", BTreeSet::from_iter(leaf.dns_names), BTreeSet::from_iter(leaf.ips)))
     };
-    let reduce = |entry: &Entry| part(entry).map_or_else(|| entry.clone(), |content| Entry { content, ..entry.clone() });
+    let reduce =
+        |entry: &Entry| part(entry).map_or_else(|| entry.clone(), |content| Entry { content, ..entry.clone() });
     credentials.iter().map(reduce).collect()
 }
 

@@ -78,7 +78,10 @@ impl ClientCertVerifier for Applier {
 }
 
 /// Ends a connection once the CA of its client is no longer trusted.
-pub(super) fn end_when_distrusted(applier: &Applier, stream: &daemon::accept::Connection) -> impl Future<Output = ()> + use<> {
+pub(super) fn end_when_distrusted(
+    applier: &Applier,
+    stream: &daemon::accept::Connection,
+) -> impl Future<Output = ()> + use<> {
     let (chain, abort) = (daemon::accept::peer_chain(stream), stream.get_ref().0.abort_handle());
     let mut running = applier.taken_effect();
     async move {
