@@ -118,6 +118,7 @@ fn found(op: pb::ResponseOp, store: i64) -> Option<Revisions> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::storage::connector::{Connector, Member};
     use futures_util::future::join_all;
     use std::time::Duration;
     use store_api::etcdserverpb::kv_server::{Kv, KvServer};
@@ -181,7 +182,9 @@ mod tests {
         let server = KvServer::new(Slow { calls, permits: permits.clone() });
         let serving = tonic::transport::Server::builder().add_service(server);
         tokio::spawn(serving.serve_with_incoming(TcpListenerStream::new(listener)));
-        let channel = tonic::transport::Endpoint::from_shared(format!("http://{address}")).unwrap().connect_lazy();
+        let url = format!("http://{address}");
+        let connector = Connector::new(vec![Member::parse(&url).unwrap()], None).unwrap();
+        let channel = Channel::new(url.parse().unwrap(), connector);
         let revisions = RevisionReader::new(KvClient::new(channel));
 
         let first = tokio::spawn({

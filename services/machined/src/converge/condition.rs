@@ -1,7 +1,6 @@
 //! The Node condition `CertificatesExpiring`, which monitoring sees without access to the machine API.
 
 use std::sync::Arc;
-use std::time::Duration;
 
 use client::resource::NODES;
 use client::{Client, Patch};
