@@ -166,7 +166,7 @@ const MACHINE: &[Row] = &[
         "machine.acceptedCAs",
         "list",
         Some("none"),
-        "Further authorities that the machine API trusts, during a [rotation](certificates.md#rotating-the-authorities).",
+        "Further authorities that the machine API trusts, in a [rotation](certificates.md#rotating-the-authorities).",
         ACCEPTED_CAS,
     ),
     row("machine.acceptedCAs[].crt", "PEM in base64", None, "The authority's certificate.", PEM),
