@@ -29,7 +29,8 @@ pub fn mount_image(root: Option<&str>) -> Outcome {
         Some(root) => (verified(&image, root)?, "verified by dm-verity"),
         None => (image, "not verified: the command line has no root hash"),
     };
-    mount::mount_dir(&path, Path::new(NEW_ROOT), "squashfs", MsFlags::MS_RDONLY | MsFlags::MS_NODEV, None)?;
+    let flags = MsFlags::MS_RDONLY | MsFlags::MS_NODEV | MsFlags::MS_NOSUID;
+    mount::mount_dir(&path, Path::new(NEW_ROOT), "squashfs", flags, None)?;
     Ok(format!("squashfs on {path}, {state}"))
 }
 
