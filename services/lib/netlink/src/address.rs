@@ -1,8 +1,10 @@
 //! Addresses of interfaces.
 
+use std::net::Ipv4Addr;
+
 use futures_util::TryStreamExt;
 use ipnet::IpNet;
-use netlink_packet_route::address::{AddressAttribute, AddressHeaderFlags, AddressMessage, AddressScope};
+use netlink_packet_route::address::{AddressAttribute, AddressHeaderFlags, AddressMessage, AddressScope, CacheInfo};
 
 use crate::{Error, Handle, failed, finish};
 
@@ -41,6 +43,17 @@ impl Handle {
     pub async fn add_address(&self, index: u32, address: IpNet) -> Result<(), Error> {
         let request = self.0.address().add(index, address.addr(), address.prefix_len()).replace();
         finish(|| format!("add address {address} to link {index}"), request.execute().await, &[nix::libc::EEXIST])
+    }
+
+    /// Adds an address that the kernel removes after `seconds`, unless this is called again. It has host scope: the
+    /// machine answers at it, but neither routing nor masquerading chooses it as the source of a connection.
+    pub async fn hold_address(&self, index: u32, address: Ipv4Addr, seconds: u32) -> Result<(), Error> {
+        let mut lifetime = CacheInfo::default();
+        (lifetime.ifa_preferred, lifetime.ifa_valid) = (seconds, seconds);
+        let mut request = self.0.address().add(index, address.into(), 32).replace();
+        request.message_mut().header.scope = AddressScope::Host;
+        request.message_mut().attributes.push(AddressAttribute::CacheInfo(lifetime));
+        finish(|| format!("add address {address} to link {index}"), request.execute().await, &[])
     }
 
     /// Removes an address. Succeeds if it does not exist.

@@ -1,5 +1,5 @@
 //! Links, addresses and routes over rtnetlink, connection tracking over ctnetlink, and nftables: the only crate that
-//! opens an AF_NETLINK socket or runs nft.
+//! opens an AF_NETLINK socket or runs nft. [`frames`] builds the frames that tell neighbours of an address.
 //!
 //! Every operation is idempotent: it succeeds if the state is already as requested, so callers declare a state instead
 //! of changes. The crate must never decide addresses or routes. Start reading at [`Handle`], which works in the network
@@ -7,6 +7,7 @@
 
 mod address;
 mod conntrack;
+pub mod frames;
 mod link;
 mod monitor;
 mod neighbour;

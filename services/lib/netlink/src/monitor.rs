@@ -4,6 +4,7 @@ use futures_util::StreamExt;
 use futures_util::stream::BoxStream;
 use netlink_packet_core::{NetlinkMessage, NetlinkPayload};
 use netlink_packet_route::RouteNetlinkMessage;
+use netlink_packet_route::address::AddressScope;
 use netlink_packet_route::route::RouteProtocol;
 use rtnetlink::MulticastGroup;
 
@@ -38,10 +39,12 @@ impl LinkMonitor {
     /// # Errors
     /// No socket could be opened.
     pub fn new() -> Result<LinkMonitor, Error> {
-        use RouteNetlinkMessage::{DelLink, NewLink};
+        use RouteNetlinkMessage::{DelLink, NewAddress, NewLink};
         let groups = [MulticastGroup::Link, MulticastGroup::Ipv4Ifaddr, MulticastGroup::Ipv6Ifaddr];
         let changes = subscribe(&groups, |message| match message.payload {
             NetlinkPayload::InnerMessage(NewLink(link) | DelLink(link)) => Some(Some(link.into())),
+            // The kernel reports each renewal by `hold_address`.
+            NetlinkPayload::InnerMessage(NewAddress(address)) if address.header.scope == AddressScope::Host => None,
             _ => Some(None),
         });
         changes.map(LinkMonitor)

@@ -6,8 +6,9 @@
 
 use std::net::{IpAddr, Ipv6Addr};
 
+use netlink::frames::{BROADCAST, Mac};
+
 use super::election::Claim;
-use super::frames::{BROADCAST, Mac};
 
 /// Local Experimental EtherType 1 (IEEE 802).
 pub const ETHER_TYPE: u16 = 0x88b5;

@@ -12,7 +12,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use std::time::{Duration, Instant};
 
-use super::frames::Mac;
+use netlink::frames::Mac;
 
 /// Interval between claims of the same address.
 pub const HEARTBEAT_INTERVAL: Duration = Duration::from_millis(250);

@@ -6,6 +6,7 @@ use std::sync::Arc;
 
 use ipnet::IpNet;
 use linux::packet::{self, Hears};
+use netlink::frames::{self, Mac};
 use parking_lot::RwLock;
 use tokio::net::UdpSocket;
 use tokio::sync::mpsc;
@@ -14,7 +15,6 @@ use tracing::{info, warn};
 
 use super::claims::{self, Message};
 use super::election::Claim;
-use super::frames::{self, Mac};
 
 /// An Ethernet interface that can carry announcements.
 #[derive(Clone, Debug, PartialEq, Eq)]

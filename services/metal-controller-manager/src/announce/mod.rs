@@ -1,6 +1,6 @@
 //! Announces load balancer addresses at layer 2. An address is never assigned to an interface: its announcer answers
 //! ARP and NDP for it, and kube-proxy translates the traffic. [`servable`] selects the addresses that this machine can
-//! serve, [`election`] picks one announcer for each, [`frames`] and [`claims`] are the wire formats, and [`links`] does
+//! serve, [`election`] picks one announcer for each, [`claims`] is the wire format between them, and [`links`] does
 //! the I/O.
 //!
 //! Every machine is a candidate, and announcers broadcast their claims four times a second. When one fails, the best
@@ -11,7 +11,6 @@
 mod api_probe;
 mod claims;
 mod election;
-mod frames;
 mod links;
 mod servable;
 

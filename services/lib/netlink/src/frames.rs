@@ -114,9 +114,12 @@ fn advertisement(to: Mac, mac: Mac, ip: Ipv6Addr, destination: Ipv6Addr, flags: 
 
 /// Computes the ICMPv6 checksum over the pseudo-header and the message (RFC 4443).
 fn checksum(from: Ipv6Addr, to: Ipv6Addr, message: &[u8]) -> u16 {
-    let words =
-        |bytes: &[u8]| bytes.chunks_exact(2).map(|pair| u32::from(u16::from_be_bytes([pair[0], pair[1]]))).sum::<u32>();
-    let mut sum = words(&from.octets()) + words(&to.octets()) + words(message) + 32 + 58;
+    internet_checksum(&[&from.octets()[..], &to.octets(), &[0, 32, 0, 58], message].concat())
+}
+
+/// Computes the checksum of RFC 1071 over an even number of bytes. It is zero for a message that contains its own.
+pub fn internet_checksum(bytes: &[u8]) -> u16 {
+    let mut sum: u32 = bytes.chunks_exact(2).map(|pair| u32::from(u16::from_be_bytes([pair[0], pair[1]]))).sum();
     while sum > 0xffff {
         sum = (sum & 0xffff) + (sum >> 16);
     }
