@@ -23,7 +23,7 @@ use crate::network::{Desired, Network};
 use crate::server::{self, Api};
 use crate::{
     api_proxy, config, converge, disks, event_sources, files, images, kernel, kernel_args, log_shipping, membership,
-    revocations, runtime_gc, sources, time, tokens, watchdog,
+    revocations, runtime_gc, snapshots, sources, time, tokens, virtual_ip, watchdog,
 };
 
 /// Time at shutdown for calls to be answered, such as the one that restarts machined.
@@ -52,6 +52,7 @@ pub(crate) async fn run(machine: Arc<Machine>, shutdown: Shutdown) -> daemon::Ou
     machine.stages.done("config", format!("{kind} of {}", config.cluster.name));
     let desired = watch::Sender::new(config.clone());
     let watchdog = tokio::spawn(watchdog::run(machine.clone(), desired.subscribe(), shutdown.clone()));
+    let virtual_ip = tokio::spawn(virtual_ip::run(machine.clone(), desired.subscribe(), shutdown.clone()));
     let drained = async {
         shutdown.wait().await;
         tokio::time::sleep(DRAIN_TIMEOUT).await;
@@ -60,6 +61,7 @@ pub(crate) async fn run(machine: Arc<Machine>, shutdown: Shutdown) -> daemon::Ou
         () = drained => {}
         outcome = configured(machine, checked, desired, &id, shutdown.clone()) => outcome?,
     }
+    virtual_ip.await?;
     Ok(watchdog.await?)
 }
 
@@ -181,6 +183,7 @@ async fn configured(
     let (converged, running) = watch::channel(Arc::new(running));
     tasks.spawn(crate::trial::judge(machine.clone(), running.clone()));
     tasks.spawn(converge::condition::run(machine.clone(), running.clone()));
+    tasks.spawn(snapshots::run(machine.clone(), running.clone()));
     tasks.spawn(converge::run(machine.clone(), network, updates.clone(), converged));
     serve(machine.clone(), Applier::new(machine, checked, desired, running.clone()), running, shutdown).await
 }

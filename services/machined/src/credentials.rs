@@ -165,6 +165,7 @@ fn issue_own(config: &Config, keys: &ControlPlane, node: &Node) -> Result<PerIde
     let authorities = Authorities::new(config, keys)?;
     let mut names = config.machine.cert_sans.clone();
     names.push(config.cluster.endpoint.host.clone());
+    names.extend(config.cluster.virtual_ip.map(|shared| shared.address.to_string()));
     names.extend([Ipv4Addr::LOCALHOST.to_string(), Ipv6Addr::LOCALHOST.to_string()]);
     node_requests(&node.hostname, &node.addresses, &names)
         .into_iter()
@@ -215,6 +216,7 @@ pub(crate) fn api_server(config: &Config, node: &Node) -> IssueRequest {
     let domain = &config.cluster.dns_domain;
     let mut wanted = config.machine.cert_sans.clone();
     wanted.push(config.cluster.endpoint.host.clone());
+    wanted.extend(config.cluster.virtual_ip.map(|shared| shared.address.to_string()));
     let (mut names, mut ips) = split(&wanted);
     names.extend([
         node.hostname.clone(),

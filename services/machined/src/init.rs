@@ -4,16 +4,19 @@ use std::path::PathBuf;
 
 use init_api::{Error, Reply, Request, State};
 use machine_api::v1::Service;
+use tokio::sync::watch;
 
-/// Opens a new connection for each call, so it holds no state.
+/// Opens a new connection for each call, so that no failure outlasts one.
 #[derive(Debug, Clone)]
 pub(crate) struct Init {
     socket: PathBuf,
+    /// True once PID 1 has accepted a request that ends this boot.
+    pub(crate) is_leaving: watch::Sender<bool>,
 }
 
 impl Init {
     pub(crate) fn new(socket: PathBuf) -> Self {
-        Self { socket }
+        Self { socket, is_leaving: watch::Sender::new(false) }
     }
 
     /// Lists the services in the form of the machine API.
@@ -30,10 +33,13 @@ impl Init {
 
     pub(crate) async fn call(&self, request: Request) -> Result<Reply, Error> {
         let socket = self.socket.clone();
-        match tokio::task::spawn_blocking(move || init_api::call_at(&socket, &request)).await {
-            Ok(result) => result,
-            Err(join) => Err(self.failure(std::io::Error::other(join))),
+        let ends_boot = matches!(request, Request::Reboot | Request::Shutdown | Request::Reset);
+        let called = tokio::task::spawn_blocking(move || init_api::call_at(&socket, &request)).await;
+        let reply = called.map_err(|join| self.failure(std::io::Error::other(join)))??;
+        if ends_boot {
+            self.is_leaving.send_replace(true);
         }
+        Ok(reply)
     }
 }
 

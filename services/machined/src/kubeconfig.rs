@@ -4,6 +4,9 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use pki::Issued;
 
+/// One of the kubeconfigs that name the machine's own API server instead of the balancer.
+pub(crate) const OWN_SERVER: &str = "/etc/kubernetes/kube-scheduler.conf";
+
 /// Renders a kubeconfig with one context and embedded credentials.
 pub(crate) fn render(cluster: &str, user: &str, server: &str, ca_pem: &str, identity: &Issued) -> String {
     let context = format!("{user}@{cluster}");

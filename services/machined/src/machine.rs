@@ -9,6 +9,7 @@ use tokio::sync::{Mutex, Notify, watch};
 
 use crate::events::{Events, Kind};
 use crate::init::Init;
+use crate::reports::Reports;
 use crate::stages::Stages;
 
 #[derive(Debug)]
@@ -17,6 +18,7 @@ pub(crate) struct Machine {
     pub(crate) init: Init,
     pub(crate) stages: Stages,
     pub(crate) events: Events,
+    pub(crate) reports: Reports,
     pub(crate) phase: watch::Sender<Phase>,
     /// The machine's role in words, once it has a configuration.
     pub(crate) role: OnceLock<&'static str>,
@@ -136,6 +138,7 @@ impl Machine {
             init,
             stages,
             events,
+            reports: Reports::default(),
             phase,
             role: OnceLock::new(),
             revoked,

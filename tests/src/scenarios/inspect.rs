@@ -278,6 +278,8 @@ fn secrets(config: &Value) -> Result<Vec<String>> {
         plain.extend(registry["auth"]["password"].as_str());
         keys.extend(registry["tls"]["clientIdentity"]["key"].as_str());
     }
+    plain
+        .extend(["accessKey", "secretKey"].iter().filter_map(|key| config["cluster"]["snapshots"]["s3"][key].as_str()));
     let escaped = |secret: &str| Value::from(secret).to_string().trim_matches('"').to_owned();
     let mut pieces: Vec<String> = plain.into_iter().flat_map(|secret| [secret.to_owned(), escaped(secret)]).collect();
     for key in keys {

@@ -52,12 +52,14 @@ mod roles;
 mod rotation;
 mod secure_boot;
 mod settings;
+mod snapshots;
 mod storage;
 mod streams;
 mod switch;
 mod unjoined;
 mod upgrade;
 mod upstream_control_plane;
+mod virtual_ip;
 mod volumes;
 mod workload;
 
@@ -132,6 +134,8 @@ pub const SCENARIOS: &[Scenario] = &[
     namespace_only("storage", "its storage driver is a process of this host", storage::run),
     namespace_only("devices", "its device plugin is a process of this host", devices::run),
     namespace_only("settings", "its servers listen on the bridge of the namespaces", settings::run),
+    namespace_only("snapshots", "its S3 server listens on the bridge of the namespaces", snapshots::run),
+    namespace_only("virtual_ip", "its client is a process on the bridge of the namespaces", virtual_ip::run),
     own_machine("clock", "a node in namespaces has its host's clock", settings::clock::run),
     own_machine("renewal", "a node in namespaces has its host's clock", settings::renewal::run),
     qemu_only("orderly", "a node in namespaces has its host's kernel", orderly::run),

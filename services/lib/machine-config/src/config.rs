@@ -8,7 +8,9 @@ use serde_json::Value;
 
 use crate::install::Install;
 use crate::settings::Settings;
+use crate::snapshots::Snapshots;
 use crate::values::Endpoint;
+use crate::virtual_ip::VirtualIp;
 use crate::volumes::Volume;
 
 pub mod network;
@@ -100,6 +102,15 @@ pub struct Machine {
     pub settings: Settings,
 }
 
+impl Machine {
+    /// Lists the static addresses and the node IP.
+    pub(crate) fn fixed_addresses(&self) -> Vec<IpAddr> {
+        let interfaces = self.network.interfaces.iter();
+        let links = interfaces.flat_map(|link| link.vlans.iter().map(|vlan| &vlan.settings).chain([&link.settings]));
+        links.flat_map(|link| &link.addresses).map(IpNet::addr).chain(self.kubelet.node_ip).collect()
+    }
+}
+
 /// Overrides of the kubelet's defaults.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Kubelet {
@@ -131,6 +142,8 @@ pub struct Cluster {
     pub schedule_on_control_planes: bool,
     /// Address pools on the machines' network for Services of type LoadBalancer.
     pub load_balancer_pools: Vec<Pool>,
+    pub virtual_ip: Option<VirtualIp>,
+    pub snapshots: Option<Snapshots>,
 }
 
 /// A named set of addresses.

@@ -19,9 +19,11 @@ mod reference;
 mod rotation;
 mod secrets;
 mod settings;
+mod snapshots;
 #[cfg(test)]
 mod tests;
 mod values;
+mod virtual_ip;
 mod volumes;
 
 pub use change::{Change, Effect, changes};
@@ -39,5 +41,7 @@ pub use settings::{
     ClientIdentity, Credentials, HostPort, Kernel, KernelArgs, LogDestination, Mirror, MirrorEndpoint, Module,
     Registries, Registry, RegistryTls, Settings, Time, Transport, Watchdog,
 };
+pub use snapshots::{Bucket, Snapshots};
 pub use values::{Endpoint, is_token};
+pub use virtual_ip::VirtualIp;
 pub use volumes::Volume;

@@ -11,7 +11,9 @@ use crate::config::{ApiServer, Authority, Cluster, Config, ControlPlane, Kubelet
 use crate::install;
 use crate::reader::{Field, Map};
 use crate::settings;
+use crate::snapshots;
 use crate::values::{self, Invalid};
+use crate::virtual_ip;
 use crate::volumes;
 
 /// The fields that only control-plane machines require.
@@ -36,7 +38,7 @@ pub(crate) fn document(root: Map<'_>) -> Option<Config> {
     let control_plane = machine_map.as_ref().and_then(|m| m.required("type")).and_then(|f| f.parse(machine_type));
     let needs_keys = control_plane == Some(true);
     let machine = machine_map.and_then(|m| machine(m, needs_keys));
-    let cluster = cluster_field.and_then(|f| cluster(f.map(), needs_keys));
+    let cluster = cluster_field.and_then(|f| cluster(f.map(), needs_keys, machine.as_ref().map(|(own, _)| own)));
     root.finish();
     version?;
     let (machine, machine_ca) = machine?;
@@ -209,7 +211,7 @@ fn scheduler(map: Map<'_>) -> Scheduler {
     Scheduler { extra_args, config }
 }
 
-fn cluster(map: Map<'_>, needs_keys: bool) -> Option<(Cluster, Keys)> {
+fn cluster(map: Map<'_>, needs_keys: bool, machine: Option<&Machine>) -> Option<(Cluster, Keys)> {
     let name = map.required("name").and_then(|f| f.parse(values::dns_name));
     let endpoint = map.required("endpoint").and_then(|f| f.parse(values::endpoint));
     let ca = map.required("ca").and_then(|f| authority(f.map(), needs_keys));
@@ -238,6 +240,10 @@ fn cluster(map: Map<'_>, needs_keys: bool) -> Option<(Cluster, Keys)> {
     let schedule_on_control_planes =
         map.optional("allowSchedulingOnControlPlanes").and_then(|f| f.boolean()).unwrap_or(false);
     let load_balancer_pools = pools(&map.items("loadBalancerPools"));
+    let own_addresses = machine.map(Machine::fixed_addresses).unwrap_or_default();
+    let volumes = machine.filter(|_| needs_keys).map(|own| own.volumes.as_slice());
+    let virtual_ip = map.optional("virtualIP").and_then(|f| virtual_ip::read(&f, &own_addresses));
+    let snapshots = map.optional("snapshots").and_then(|f| snapshots::read(&f, volumes));
     map.finish();
     let (ca_cert, cluster_ca) = ca?;
     let cluster = Cluster {
@@ -250,6 +256,8 @@ fn cluster(map: Map<'_>, needs_keys: bool) -> Option<(Cluster, Keys)> {
         dns_domain,
         schedule_on_control_planes,
         load_balancer_pools,
+        virtual_ip,
+        snapshots,
     };
     Some((
         cluster,

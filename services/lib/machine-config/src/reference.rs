@@ -6,6 +6,8 @@ mod install;
 mod network;
 mod schema;
 mod settings;
+mod snapshots;
+mod virtual_ip;
 mod volumes;
 #[cfg(test)]
 mod wrong;
@@ -137,6 +139,8 @@ const SECTIONS: &[(&str, &str, &[Row])] = &[
         "Only control-plane machines have these fields. See also [feature gates](configuring.md#feature-gates).",
         CONTROL_PLANE,
     ),
+    ("The virtual IP", virtual_ip::ABOUT, virtual_ip::ROWS),
+    ("Scheduled snapshots", snapshots::ABOUT, snapshots::ROWS),
 ];
 
 const PEM: &str = "LS0tLS1CRUdJTiBDRVJUSUZJQ0FURS0tLS0tCg==";

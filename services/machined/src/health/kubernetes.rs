@@ -6,10 +6,9 @@ use serde_json::Value;
 
 use super::{Status, Verdict, worst};
 use crate::converge::Running;
+use crate::kubeconfig::OWN_SERVER;
 use crate::machine::Machine;
 
-/// One of the kubeconfigs that name the machine's own API server instead of the balancer.
-const OWN_SERVER: &str = "/etc/kubernetes/kube-scheduler.conf";
 const KUBELET: &str = "/etc/kubernetes/kubelet.conf";
 const BOOT_ID: &str = "/proc/sys/kernel/random/boot_id";
 

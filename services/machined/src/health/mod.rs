@@ -8,8 +8,10 @@ mod disk;
 mod kubernetes;
 mod membership;
 mod services;
+mod snapshots;
 mod trust;
 mod upgrade;
+mod virtual_ip;
 
 use std::time::Duration;
 
@@ -46,6 +48,8 @@ pub(crate) async fn check(machine: &Machine, running: &Running) -> Vec<Check> {
         ("kube-apiserver", Box::pin(kubernetes::api_server(machine, running))),
         ("upgrade", Box::pin(upgrade::check(machine))),
         ("node", Box::pin(kubernetes::node(machine, running))),
+        ("virtual-ip", Box::pin(virtual_ip::check(machine))),
+        ("snapshots", Box::pin(snapshots::check(machine))),
     ];
     let in_time = checks.into_iter().map(|(name, check)| async move {
         let late = |_| Some((Status::Failed, format!("no answer within {} s", TIMEOUT.as_secs())));

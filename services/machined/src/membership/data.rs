@@ -29,11 +29,11 @@ pub(crate) struct Record {
 }
 
 /// Tells whether the machine has founded, joined or restored a cluster. In doubt it has.
-pub(super) fn exists(paths: &Paths) -> bool {
+pub(crate) fn exists(paths: &Paths) -> bool {
     [DATABASE, STORE_JOIN_FILE].iter().any(|path| paths.at(path).try_exists().unwrap_or(true))
 }
 
-pub(super) fn is_removed(paths: &Paths) -> bool {
+pub(crate) fn is_removed(paths: &Paths) -> bool {
     paths.at(REMOVED).exists()
 }
 

@@ -22,7 +22,7 @@ mod power;
 mod processes;
 mod quorum;
 mod services;
-mod store;
+pub(crate) mod store;
 mod time;
 pub(crate) mod tls;
 mod tokens;

@@ -37,7 +37,7 @@ pub(super) fn require_control_plane(running: &Running) -> Result<(), Status> {
 }
 
 /// Connects to the local store member. One that has not had a quorum since it started answers only its peers.
-async fn connect(machine: &Machine, running: &Running) -> Result<Channel, Status> {
+pub(crate) async fn connect(machine: &Machine, running: &Running) -> Result<Channel, Status> {
     require_control_plane(running)?;
     if let Some(obstacle) = machine.membership.standing.borrow().obstacle() {
         return Err(Status::failed_precondition(obstacle));

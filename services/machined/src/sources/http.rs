@@ -7,16 +7,13 @@ use daemon::Failure;
 use futures_util::stream::BoxStream;
 use futures_util::{StreamExt as _, TryStreamExt as _};
 use http::{StatusCode, Uri};
-use http_body_util::{BodyExt as _, Empty};
-use hyper_rustls::HttpsConnectorBuilder;
-use hyper_util::client::legacy::Client;
-use hyper_util::rt::TokioExecutor;
+use http_body_util::BodyExt as _;
 use sha2::{Digest as _, Sha256};
 
 use crate::config::Checked;
 use crate::machine::Paths;
+use crate::web;
 
-const CA_BUNDLE: &str = "/etc/ssl/certs/ca-certificates.crt";
 const MAX_BYTES: usize = 1 << 20;
 const TIMEOUT: Duration = Duration::from_secs(30);
 
@@ -26,13 +23,11 @@ pub(crate) type Chunks = BoxStream<'static, io::Result<Vec<u8>>>;
 pub(crate) async fn get(paths: &Paths, url: &Uri, verifies: bool) -> Result<Chunks, Failure> {
     daemon::tls::install_provider();
     let tls = if verifies && url.scheme_str() == Some("https") {
-        (*daemon::tls::client_config(&paths.at(CA_BUNDLE), None)?).clone()
+        web::trusting(paths, None)?
     } else {
         pki::unverified_client()
     };
-    let connector = HttpsConnectorBuilder::new().with_tls_config(tls).https_or_http().enable_http1().build();
-    let client: Client<_, Empty<&[u8]>> = Client::builder(TokioExecutor::new()).build(connector);
-    let response = client.get(url.clone()).await?;
+    let response = web::client(tls).get(url.clone()).await?;
     match response.status() {
         StatusCode::OK => {
             Ok(response.into_body().into_data_stream().map_ok(Vec::from).map_err(io::Error::other).boxed())

@@ -14,7 +14,7 @@ pub struct HostPort {
 
 impl HostPort {
     /// Parses `host:port` or `[IPv6]:port`. With a default port, a host alone is valid too.
-    pub(super) fn parse(text: &str, default_port: Option<u16>) -> Option<Self> {
+    pub(crate) fn parse(text: &str, default_port: Option<u16>) -> Option<Self> {
         let (host, port) = match text.rsplit_once(':').filter(|_| text.parse::<IpAddr>().is_err()) {
             Some((host, port)) => (host, port.parse().ok().filter(|port| *port != 0)?),
             None => return Some(Self { host: values::name_or_address(text).ok()?, port: default_port? }),

@@ -1,0 +1,160 @@
+//! The section `cluster.snapshots`: scheduled snapshots of the store.
+
+use std::net::IpAddr;
+
+use apimachinery::cron::{self, Schedule};
+
+use crate::reader::{Field, Map};
+use crate::settings::HostPort;
+use crate::values::{self, Invalid};
+use crate::volumes::Volume;
+
+const RETENTION: u32 = 10;
+const REGION: &str = "us-east-1";
+
+/// A schedule with at least one destination.
+#[derive(Debug, Clone, PartialEq)]
+pub struct Snapshots {
+    pub schedule: Schedule,
+    /// The number of snapshots to keep in each destination; at least one.
+    pub retention: u32,
+    pub directory: Option<String>,
+    pub s3: Option<Bucket>,
+}
+
+impl Eq for Snapshots {}
+
+/// A bucket of a server that speaks Amazon's S3 API.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Bucket {
+    pub uses_tls: bool,
+    /// The endpoint's `host` or `host:port`, as written.
+    pub authority: String,
+    pub region: String,
+    pub name: String,
+    /// Empty, or a path that ends in a slash. It needs no escaping in URLs or XML.
+    pub prefix: String,
+    pub access_key: String,
+    pub secret_key: String,
+    /// PEM-encoded certificates that are trusted instead of the public ones.
+    pub ca: Option<String>,
+    /// Names the bucket in the URL's path instead of its host.
+    pub path_style: bool,
+}
+
+/// Checks the directory against the machine's `volumes`, if they are given.
+pub(crate) fn read(field: &Field<'_>, volumes: Option<&[Volume]>) -> Option<Snapshots> {
+    let map = field.map();
+    let schedule = map.required("schedule").and_then(|f| f.parse(schedule));
+    let retention = map.optional("retention").and_then(|f| f.number(1, 10_000)).unwrap_or(RETENTION);
+    let (local, s3) = (map.optional("directory"), map.optional("s3"));
+    map.finish();
+    if local.is_none() && s3.is_none() {
+        field.reject("needs a directory, s3 or both");
+    }
+    let directory = local.and_then(|f| f.parse(|text| directory(text, volumes)));
+    let s3 = s3.and_then(|f| bucket(f.map()));
+    Some(Snapshots { schedule: schedule?, retention, directory, s3 })
+}
+
+fn schedule(text: &str) -> Result<Schedule, Invalid> {
+    let schedule = cron::parse(text).map_err(|error| format!("is not a cron schedule: {error}"))?;
+    // The five years that are searched from 1970 include a leap year.
+    if schedule.next(Default::default()).is_none() { Err("never occurs".into()) } else { Ok(schedule) }
+}
+
+/// The system owns the rest of /var, and without its volume a directory in /var/mnt would be on the store's own disk.
+fn directory(text: &str, volumes: Option<&[Volume]>) -> Result<String, Invalid> {
+    let path = folders(text)?;
+    match path.split('/').collect::<Vec<_>>()[..] {
+        _ if !text.starts_with('/') => Err("is not an absolute path".into()),
+        ["var", "mnt", name, ..] if volumes.is_some_and(|all| all.iter().all(|volume| volume.name != name)) => {
+            Err(format!("needs a volume named {name} in machine.volumes").into())
+        }
+        ["var", "mnt", _, ..] | ["var", "backups", ..] => Ok(format!("/{path}")),
+        _ => Err("is neither in /var/backups nor on a user volume in /var/mnt".into()),
+    }
+}
+
+/// Validates a path and returns it without slashes at its ends.
+fn folders(text: &str) -> Result<String, Invalid> {
+    let path = text.trim_matches('/');
+    let is_plain = |name: &str| {
+        !matches!(name, "" | "." | "..") && name.bytes().all(|b| b.is_ascii_alphanumeric() || b"._-".contains(&b))
+    };
+    if path.split('/').all(is_plain) {
+        return Ok(path.to_owned());
+    }
+    Err("is not a path of names with letters, digits, dots, dashes and underscores".into())
+}
+
+fn bucket(map: Map<'_>) -> Option<Bucket> {
+    let endpoint = map.required("endpoint").and_then(|f| f.parse_secret(endpoint));
+    let region = map.optional("region").and_then(|f| f.parse(word)).unwrap_or_else(|| REGION.to_owned());
+    let name = map.required("bucket").and_then(|f| f.parse(values::dns_name));
+    let prefix = map.optional("prefix").and_then(|f| f.parse(folders)).map(|path| path + "/").unwrap_or_default();
+    let access_key = map.required("accessKey").and_then(|f| f.parse_secret(word));
+    let secret_key = map.required("secretKey").and_then(|f| f.parse_secret(|text| Ok(text.to_owned())));
+    let ca = map.optional("ca").and_then(|f| f.parse_secret(values::certificate));
+    let path_style = map.optional("pathStyle").and_then(|f| f.boolean());
+    map.finish();
+    let (uses_tls, authority, host) = endpoint?;
+    let path_style = path_style.unwrap_or_else(|| host.parse::<IpAddr>().is_ok());
+    let (name, access_key, secret_key) = (name?, access_key?, secret_key?);
+    Some(Bucket { uses_tls, authority, region, name, prefix, access_key, secret_key, ca, path_style })
+}
+
+/// Returns true for HTTPS, the authority, and the host alone.
+fn endpoint(url: &str) -> Result<(bool, String, String), Invalid> {
+    let form = "is not of the form https://host[:port] or http://host[:port]";
+    let (scheme, rest) = url.split_once("://").filter(|(scheme, _)| ["https", "http"].contains(scheme)).ok_or(form)?;
+    let authority = rest.trim_end_matches('/');
+    let server = HostPort::parse(authority, Some(443)).ok_or(form)?;
+    Ok((scheme == "https", authority.to_owned(), server.host))
+}
+
+/// Validates a part of the credential scope in the `Authorization` header.
+fn word(text: &str) -> Result<String, Invalid> {
+    let is_valid = text.bytes().all(|b| b.is_ascii_graphic() && b != b',');
+    if is_valid { Ok(text.to_owned()) } else { Err("must be printable ASCII without spaces or commas".into()) }
+}
+
+#[cfg(test)]
+mod tests {
+    use crate::Document;
+    use crate::tests::documents;
+
+    fn with(section: &str) -> Document {
+        let patch = format!("cluster: {{snapshots: {{{section}}}}}");
+        Document::read("c", &documents().controlplane).unwrap().patch("p", &patch).unwrap()
+    }
+
+    #[test]
+    fn mistakes_are_named() {
+        for (section, reason) in [
+            ("schedule: '@daily'", "needs a directory, s3 or both"),
+            ("schedule: '0 0 30 2 *', directory: /var/backups", "never occurs"),
+            ("schedule: daily, directory: /var/backups", "expected exactly 5 fields"),
+            ("schedule: '@daily', directory: /var/backups, retention: 0", "from 1 to"),
+            ("schedule: '@daily', directory: /var/lib/store", "neither in /var/backups"),
+            ("schedule: '@daily', directory: /var/backups/../lib", "is not a path"),
+            ("schedule: '@daily', directory: /var/mnt/safe/store", "needs a volume named safe"),
+            ("schedule: '@daily', s3: {endpoint: 'https://s3.example/bucket'}", "is not of the form"),
+        ] {
+            let problems = with(section).check().unwrap_err().to_string();
+            assert!(problems.contains(reason), "{section}: {problems}");
+        }
+    }
+
+    #[test]
+    fn a_bucket_has_defaults_and_secret_credentials() {
+        for (endpoint, path_style) in [("https://s3.example/", false), ("http://192.0.2.9:9000", true)] {
+            let s3 = format!("endpoint: '{endpoint}', bucket: b, prefix: /a/b, accessKey: id-73, secretKey: key-73");
+            let document = with(&format!("schedule: '@every 1h', s3: {{{s3}}}"));
+            let bucket = document.check().unwrap().cluster.snapshots.unwrap().s3.unwrap();
+            assert_eq!((&*bucket.region, &*bucket.prefix, bucket.path_style), ("us-east-1", "a/b/", path_style));
+            let redacted = document.redacted().text;
+            assert!(!redacted.contains("id-73") && !redacted.contains("key-73"), "{redacted}");
+        }
+    }
+}

@@ -1,0 +1,45 @@
+//! The states of the virtual IP and of scheduled snapshots, which their tasks publish for health checks.
+
+use std::collections::BTreeMap;
+use std::fmt;
+use std::net::Ipv4Addr;
+
+use jiff::Timestamp;
+use tokio::sync::watch;
+
+#[derive(Debug, Default)]
+pub(crate) struct Reports {
+    /// `None` if the machine has no part in a virtual IP.
+    pub(crate) virtual_ip: watch::Sender<Option<(Ipv4Addr, Holder)>>,
+    /// Keyed by the description of the destination.
+    pub(crate) snapshots: watch::Sender<BTreeMap<String, Backup>>,
+}
+
+/// The holder of the virtual IP, as far as this machine knows.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) enum Holder {
+    Undecided,
+    ThisMachine,
+    Other(Ipv4Addr),
+    /// This machine cannot take part, for this reason.
+    Unknown(String),
+}
+
+impl fmt::Display for Holder {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Undecided => f.write_str("has no holder yet"),
+            Self::ThisMachine => f.write_str("is held by this machine"),
+            Self::Other(address) => write!(f, "is held by {address}"),
+            Self::Unknown(reason) => write!(f, "cannot be held by this machine: {reason}"),
+        }
+    }
+}
+
+/// The state of one destination of snapshots.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub(crate) struct Backup {
+    pub(crate) newest: Option<Timestamp>,
+    /// The reason why the snapshot that is due is missing, or old ones remain.
+    pub(crate) failure: Option<String>,
+}

@@ -1,0 +1,71 @@
+//! Snapshots in a directory. A file gets its name only once it is complete and on the disk.
+
+use std::io::{self, ErrorKind};
+use std::path::Path;
+
+use tokio::fs::{self, File, OpenOptions};
+use tokio::io::AsyncWriteExt as _;
+use tokio_stream::StreamExt as _;
+
+use super::Snapshot;
+
+/// Always the same name, so that the next snapshot replaces what a power cut has left.
+const PARTIAL: &str = ".snapshot.partial";
+
+pub(super) async fn list(directory: &Path) -> io::Result<Vec<String>> {
+    let mut entries = match fs::read_dir(directory).await {
+        Err(error) if error.kind() == ErrorKind::NotFound => return Ok(Vec::new()),
+        entries => entries?,
+    };
+    let mut names = Vec::new();
+    while let Some(entry) = entries.next_entry().await? {
+        names.extend(entry.file_name().into_string());
+    }
+    Ok(names)
+}
+
+pub(super) async fn put(directory: &Path, name: &str, snapshot: Snapshot) -> io::Result<()> {
+    fs::create_dir_all(directory).await?;
+    let partial = directory.join(PARTIAL);
+    // Pods can write to a user volume, so the file is created anew instead of following a link of that name.
+    let _ = fs::remove_file(&partial).await;
+    if let Err(error) = write(&partial, snapshot).await {
+        let _ = fs::remove_file(&partial).await;
+        return Err(error);
+    }
+    fs::rename(&partial, directory.join(name)).await?;
+    File::open(directory).await?.sync_all().await
+}
+
+async fn write(path: &Path, mut snapshot: Snapshot) -> io::Result<()> {
+    let mut file = OpenOptions::new().write(true).create_new(true).mode(0o600).open(path).await?;
+    while let Some(chunk) = snapshot.chunks.next().await {
+        file.write_all(&chunk.map_err(io::Error::other)?).await?;
+    }
+    // Only this reports the failure of the last write.
+    file.flush().await?;
+    if file.metadata().await?.len() != snapshot.bytes {
+        return Err(io::Error::other("the store's snapshot is incomplete"));
+    }
+    file.sync_all().await
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn only_a_complete_snapshot_leaves_a_file() {
+        let root = tempfile::tempdir().unwrap();
+        let directory = root.path().join("new");
+        let snapshot = |last| Snapshot { bytes: 4, chunks: Box::pin(tokio_stream::iter([Ok("ab".into()), last])) };
+        assert!(list(&directory).await.unwrap().is_empty());
+        assert!(put(&directory, "broken", snapshot(Err(tonic::Status::aborted("")))).await.is_err());
+        assert!(put(&directory, "short", snapshot(Ok("c".into()))).await.is_err());
+        assert!(list(&directory).await.unwrap().is_empty());
+        std::fs::write(directory.join(PARTIAL), "from a power cut").unwrap();
+        put(&directory, "whole", snapshot(Ok("cd".into()))).await.unwrap();
+        assert_eq!(list(&directory).await.unwrap(), ["whole"]);
+        assert_eq!(std::fs::read(directory.join("whole")).unwrap(), b"abcd");
+    }
+}

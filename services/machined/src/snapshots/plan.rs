@@ -1,0 +1,105 @@
+//! Names the snapshots of a cluster, and decides which to take and which to delete. Pure.
+
+use std::ops::Range;
+
+use apimachinery::cron::Schedule;
+use jiff::Timestamp;
+use jiff::civil::DateTime;
+use jiff::tz::Offset;
+
+/// The basic format of ISO 8601, which sorts by time and has no character that needs escaping.
+pub(super) const TIME_FORMAT: &str = "%Y%m%dT%H%M%SZ";
+
+pub(super) fn name(cluster: &str, time: Timestamp) -> String {
+    format!("{cluster}-{}.snapshot", time.strftime(TIME_FORMAT))
+}
+
+/// Returns the times of the cluster's own snapshots in ascending order. Files with any other name are never touched.
+pub(super) fn own(cluster: &str, names: &[String]) -> Vec<Timestamp> {
+    let time = |file: &String| {
+        let text = file.strip_suffix(".snapshot")?.rsplit_once('-')?.1;
+        let time = Offset::UTC.to_timestamp(text.strip_suffix('Z')?.parse::<DateTime>().ok()?).ok()?;
+        (name(cluster, time) == *file).then_some(time)
+    };
+    let mut times: Vec<Timestamp> = names.iter().filter_map(time).collect();
+    times.sort();
+    times
+}
+
+/// Returns the span from the last scheduled time to the next. Intervals count from 1970, so that all machines agree.
+pub(super) fn period(schedule: &Schedule, now: Timestamp) -> Range<Timestamp> {
+    let start = schedule.last(Timestamp::UNIX_EPOCH, now).unwrap_or(Timestamp::UNIX_EPOCH);
+    start..schedule.next(start).unwrap_or(Timestamp::MAX)
+}
+
+#[derive(Debug, PartialEq, Eq)]
+pub(super) struct Plan {
+    /// The newest snapshot that is not from the future.
+    pub(super) newest: Option<Timestamp>,
+    pub(super) is_due: bool,
+    /// The snapshots to delete, once the one that is due exists.
+    pub(super) expired: Vec<Timestamp>,
+}
+
+/// Plans for one snapshot in each period. Those from the future, after a wrong clock, are neither counted nor deleted.
+pub(super) fn plan(existing: &[Timestamp], period: &Range<Timestamp>, retention: u32) -> Plan {
+    let past = &existing[..existing.partition_point(|time| *time < period.end)];
+    let newest = past.last().copied();
+    let is_due = newest.is_none_or(|time| time < period.start);
+    let surplus = (past.len() + usize::from(is_due)).saturating_sub(retention as usize);
+    Plan { newest, is_due, expired: past.iter().copied().take(surplus).collect() }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn at(second: i64) -> Timestamp {
+        Timestamp::from_second(second).unwrap()
+    }
+
+    #[test]
+    fn only_the_clusters_own_names_are_recognized() {
+        let names = [
+            "a-b-19700101T000140Z.snapshot",
+            "a-b-19700101T000005Z.snapshot",
+            "a-19700101T000001Z.snapshot",
+            "a-b-c-19700101T000002Z.snapshot",
+            "a-b-19700101T000003Z.snapshot.kept",
+            "a-b-19700101T0004Z.snapshot",
+            "a-b-manual.snapshot",
+        ];
+        assert_eq!(own("a-b", &names.map(str::to_owned)), [at(5), at(100)]);
+    }
+
+    #[test]
+    fn periods_do_not_depend_on_the_time_of_asking() {
+        for (schedule, now, expected) in [
+            ("@every 10s", 100, 100..110),
+            ("@every 10s", 109, 100..110),
+            ("0 * * * *", 7199, 3600..7200),
+            ("0 * * * *", 7200, 7200..10800),
+        ] {
+            let schedule = apimachinery::cron::parse(schedule).unwrap();
+            assert_eq!(period(&schedule, at(now)), at(expected.start)..at(expected.end), "{now}");
+        }
+    }
+
+    #[test]
+    fn each_period_has_a_snapshot_and_the_oldest_expire() {
+        let table: &[(&[i64], u32, bool, &[i64])] = &[
+            (&[], 2, true, &[]),
+            (&[90], 2, true, &[]),
+            (&[90], 1, true, &[90]),
+            (&[70, 80, 99], 2, true, &[70, 80]),
+            (&[90, 100], 2, false, &[]),
+            (&[80, 90, 109], 1, false, &[80, 90]),
+            (&[90, 110, 500], 2, true, &[]),
+        ];
+        let times = |seconds: &[i64]| seconds.iter().copied().map(at).collect::<Vec<_>>();
+        for &(existing, retention, is_due, expired) in table {
+            let found = plan(&times(existing), &(at(100)..at(110)), retention);
+            assert_eq!((found.is_due, found.expired), (is_due, times(expired)), "{existing:?}");
+        }
+    }
+}

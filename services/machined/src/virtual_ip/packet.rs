@@ -1,0 +1,67 @@
+//! VRRP version 3 advertisements for one IPv4 address (RFC 9568, section 5). Pure.
+
+use std::net::Ipv4Addr;
+use std::time::Duration;
+
+use machine_config::VirtualIp;
+use netlink::frames::internet_checksum;
+
+use super::router::{Advertisement, INTERVAL};
+
+pub(super) const PROTOCOL: i32 = 112;
+pub(super) const GROUP: Ipv4Addr = Ipv4Addr::new(224, 0, 0, 18);
+/// A packet that arrives with this time to live has not passed a router.
+pub(super) const TTL: u8 = 255;
+/// Version 3 and type 1, an advertisement.
+const VERSION_AND_TYPE: u8 = 0x31;
+
+/// Builds the payload of an IP packet. Unlike some readings of RFC 5798, the checksum covers no pseudo-header.
+pub(super) fn encode(shared: VirtualIp, priority: u8) -> Vec<u8> {
+    let mut message = vec![VERSION_AND_TYPE, shared.router_id, priority, 1];
+    message.extend(((INTERVAL.as_millis() / 10) as u16).to_be_bytes());
+    message.extend([0, 0]);
+    message.extend(shared.address.octets());
+    let checksum = internet_checksum(&message);
+    message[6..8].copy_from_slice(&checksum.to_be_bytes());
+    message
+}
+
+/// Reads an IP packet that advertises `address`. The router ID does not count: two clusters may have the same one, and
+/// the machines of one cluster have different ones while it is being changed.
+pub(super) fn decode(packet: &[u8], address: Ipv4Addr) -> Option<Advertisement> {
+    let (header, message) = packet.split_at_checked(usize::from(packet.first()? & 0xf) * 4)?;
+    let &[VERSION_AND_TYPE, _, priority, 1, high, low, _, _, a, b, c, d] = message else { return None };
+    let from = <[u8; 4]>::try_from(header.get(12..16)?).ok()?.into();
+    let interval = Duration::from_millis(10 * u64::from(u16::from_be_bytes([high & 0xf, low])));
+    let is_valid = header[8] == TTL && internet_checksum(message) == 0 && !interval.is_zero();
+    (is_valid && [a, b, c, d] == address.octets()).then_some(Advertisement { from, priority, interval })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const SHARED: VirtualIp = VirtualIp { address: Ipv4Addr::new(10, 9, 0, 9), router_id: 9 };
+    const HEADER: [u8; 20] = [0x45, 0, 0, 32, 0, 0, 0x40, 0, 255, 112, 0, 0, 10, 9, 0, 1, 224, 0, 0, 18];
+
+    #[test]
+    fn an_advertisement_has_the_fields_of_the_rfc() {
+        assert_eq!(encode(SHARED, 50), [0x31, 9, 50, 1, 0, 25, 0x92, 0xca, 10, 9, 0, 9]);
+    }
+
+    #[test]
+    fn only_intact_advertisements_of_our_address_count() {
+        let packet = |shared| [&HEADER[..], &encode(shared, 50)].concat();
+        let expected = Some(Advertisement { from: Ipv4Addr::new(10, 9, 0, 1), priority: 50, interval: INTERVAL });
+        assert_eq!(decode(&packet(SHARED), SHARED.address), expected);
+        assert_eq!(decode(&packet(VirtualIp { router_id: 7, ..SHARED }), SHARED.address), expected);
+        let other_cluster = VirtualIp { address: Ipv4Addr::new(10, 9, 1, 9), ..SHARED };
+        assert_eq!(decode(&packet(other_cluster), SHARED.address), None);
+        for index in [0, 8].into_iter().chain(20..32) {
+            let mut damaged = packet(SHARED);
+            damaged[index] ^= 1;
+            assert_eq!(decode(&damaged, SHARED.address), None, "byte {index}");
+            assert_eq!(decode(&packet(SHARED)[..index], SHARED.address), None, "{index} bytes");
+        }
+    }
+}

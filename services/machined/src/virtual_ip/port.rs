@@ -1,0 +1,176 @@
+//! The link of the virtual IP: its choice, its sockets and the address on it.
+
+use std::fs::File;
+use std::io::{self, Write as _};
+use std::net::{IpAddr, Ipv4Addr};
+use std::time::{Duration, Instant};
+
+use ipnet::IpNet;
+use linux::packet::Hears;
+use machine_config::VirtualIp;
+use netlink::frames::{self, Mac};
+use netlink::{AddressEntry, Handle, Link};
+use socket2::{Domain, InterfaceIndexOrAddress, Socket, Type};
+use tokio::net::UdpSocket;
+
+use super::packet::{self, GROUP};
+use super::router::{Action, Advertisement, RESIGNING};
+
+/// The kernel removes the address after this long, should machined crash or hang.
+const LIFETIME_SECONDS: u32 = 3;
+const RENEW_AFTER: Duration = Duration::from_secs(1);
+
+#[derive(Debug, thiserror::Error)]
+pub(super) enum Error {
+    #[error("no link with a carrier has an address in its subnet")]
+    NoLink,
+    #[error("it is the machine's own address: choose an unused one for cluster.virtualIP.address")]
+    OwnAddress,
+    #[error("its link has changed")]
+    Changed,
+    #[error("VRRP socket: {0}")]
+    Socket(#[from] io::Error),
+    #[error(transparent)]
+    Netlink(#[from] netlink::Error),
+    #[error(transparent)]
+    Packet(#[from] linux::Error),
+}
+
+/// A link in the subnet of the virtual IP, with the machine's own address there.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(super) struct Place {
+    index: u32,
+    name: String,
+    mac: Mac,
+    pub(super) own: Ipv4Addr,
+}
+
+impl Place {
+    pub(super) async fn find(handle: &Handle, address: Ipv4Addr) -> Result<Self, Error> {
+        Self::choose(&handle.links().await?, &handle.address_entries().await?, address.into())
+    }
+
+    fn choose(links: &[Link], entries: &[AddressEntry], address: IpAddr) -> Result<Self, Error> {
+        // The virtual IP itself is not global.
+        let mut near = entries.iter().filter(|entry| entry.global && entry.address.contains(&address));
+        if near.clone().any(|entry| entry.address.addr() == address) {
+            return Err(Error::OwnAddress);
+        }
+        let place = |entry: &AddressEntry| {
+            let link = links.iter().find(|link| link.index == entry.interface && link.carrier)?;
+            let IpAddr::V4(own) = entry.address.addr() else { return None };
+            Some(Self { index: link.index, name: link.name.clone(), mac: link.address[..].try_into().ok()?, own })
+        };
+        near.find_map(place).ok_or(Error::NoLink)
+    }
+}
+
+#[derive(Debug)]
+pub(super) struct Port {
+    handle: Handle,
+    shared: VirtualIp,
+    place: Place,
+    /// A raw IP socket, for which `recv` and `send_to` work as for UDP.
+    vrrp: UdpSocket,
+    ethernet: File,
+    /// The time of the last renewal, while the address is held.
+    renewed: Option<Instant>,
+}
+
+impl Port {
+    /// Also removes the address if an earlier machined has left it behind.
+    pub(super) async fn open(handle: Handle, shared: VirtualIp, place: Place) -> Result<Self, Error> {
+        let socket = Socket::new(Domain::IPV4, Type::RAW, Some(packet::PROTOCOL.into()))?;
+        socket.bind_device(Some(place.name.as_bytes()))?;
+        socket.join_multicast_v4_n(&GROUP, &InterfaceIndexOrAddress::Index(place.index))?;
+        socket.set_multicast_if_v4(&place.own)?;
+        socket.set_multicast_ttl_v4(packet::TTL.into())?;
+        socket.set_multicast_loop_v4(false)?;
+        socket.set_nonblocking(true)?;
+        let vrrp = UdpSocket::from_std(socket.into())?;
+        // A socket for type 0 receives nothing.
+        let ethernet = linux::packet::open(place.index, Hears::Type(0))?.into();
+        let mut port = Self { handle, shared, place, vrrp, ethernet, renewed: None };
+        port.release().await?;
+        Ok(port)
+    }
+
+    /// Waits for another machine's advertisement of the address.
+    pub(super) async fn receive(&self) -> Result<Advertisement, Error> {
+        let mut buffer = [0; 128];
+        loop {
+            let length = self.vrrp.recv(&mut buffer).await?;
+            let heard = packet::decode(&buffer[..length], self.shared.address);
+            if let Some(heard) = heard.filter(|heard| heard.from != self.place.own) {
+                return Ok(heard);
+            }
+        }
+    }
+
+    /// Adds, renews or removes the address.
+    pub(super) async fn hold(&mut self, is_ours: bool) -> Result<(), Error> {
+        if is_ours && self.renewed.is_none_or(|time| time.elapsed() >= RENEW_AFTER) {
+            self.renewed = Some(Instant::now());
+            self.handle.hold_address(self.place.index, self.shared.address, LIFETIME_SECONDS).await?;
+        } else if !is_ours && self.renewed.is_some() {
+            self.release().await?;
+        }
+        Ok(())
+    }
+
+    async fn release(&mut self) -> Result<(), Error> {
+        self.handle.delete_address(self.place.index, IpNet::from(IpAddr::V4(self.shared.address))).await?;
+        self.renewed = None;
+        Ok(())
+    }
+
+    pub(super) async fn perform(&self, action: Action) -> Result<(), Error> {
+        match action {
+            Action::Advertise(priority) => {
+                self.vrrp.send_to(&packet::encode(self.shared, priority), (GROUP, 0)).await?;
+            }
+            Action::Announce => {
+                for frame in frames::announcement(self.shared.address.into(), self.place.mac) {
+                    // A full queue is no reason to give up the address, and announcements are repeated.
+                    if let Err(error) = (&self.ethernet).write_all(&frame) {
+                        tracing::warn!("gratuitous ARP on {}: {error}", self.place.name);
+                    }
+                }
+            }
+        }
+        Ok(())
+    }
+
+    /// Gives up the address, if it is held, and tells the backups. Should either fail, timers soon do the same.
+    pub(super) async fn resign(mut self) {
+        if self.renewed.is_some()
+            && let Err(error) = self.release().await.and(self.perform(Action::Advertise(RESIGNING)).await)
+        {
+            tracing::warn!("giving up the virtual IP: {error}");
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_link_is_one_with_a_carrier_in_the_subnet() {
+        let links = [1, 2, 3].map(|index| Link { index, address: vec![2; 6], carrier: index != 3, ..Link::default() });
+        let entries =
+            [(1, "10.0.0.5/24", true), (2, "10.1.0.9/32", false), (2, "10.1.0.5/24", true), (3, "10.2.0.5/24", true)]
+                .map(|(interface, net, global)| AddressEntry {
+                    interface,
+                    address: net.parse().unwrap(),
+                    global,
+                    tentative: false,
+                });
+        let choose = |address: &str| Place::choose(&links, &entries, address.parse().unwrap());
+        let place = choose("10.1.0.9").unwrap();
+        assert_eq!((place.index, place.own), (2, Ipv4Addr::new(10, 1, 0, 5)));
+        assert!(matches!(choose("10.0.0.5"), Err(Error::OwnAddress)));
+        assert!(matches!(choose("10.2.0.9"), Err(Error::NoLink)));
+        assert!(matches!(choose("192.0.2.9"), Err(Error::NoLink)));
+    }
+}

@@ -1,0 +1,177 @@
+//! The state machine of a VRRP router with preemption (RFC 9568, section 6.4). Pure.
+
+use std::net::Ipv4Addr;
+use std::time::{Duration, Instant};
+
+/// The interval of advertisements. A backup takes over after almost four of them are missing.
+pub(super) const INTERVAL: Duration = Duration::from_millis(250);
+/// The priority with which the active router tells the backups not to wait for it.
+pub(super) const RESIGNING: u8 = 0;
+/// Gratuitous ARP is repeated with this many advertisements, in case frames are lost.
+const REPEATS: u8 = 4;
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) struct Advertisement {
+    pub(super) from: Ipv4Addr,
+    pub(super) priority: u8,
+    pub(super) interval: Duration,
+}
+
+#[derive(Debug, Clone, Copy)]
+pub(super) enum Event {
+    /// The deadline has passed.
+    Timer,
+    Heard(Advertisement),
+    /// This machine has a new priority.
+    Priority(u8),
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Action {
+    /// Sends an advertisement with this priority.
+    Advertise(u8),
+    /// Sends gratuitous ARP for the address.
+    Announce,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum State {
+    /// Waits, with the router that was last heard to be active.
+    Backup(Option<Ipv4Addr>),
+    /// Holds the address, with the number of announcements that are still to be repeated.
+    Active(u8),
+}
+
+#[derive(Debug)]
+pub(super) struct Router {
+    own: Ipv4Addr,
+    priority: u8,
+    pub(super) state: State,
+    pub(super) deadline: Instant,
+}
+
+impl Router {
+    pub(super) fn new(own: Ipv4Addr, priority: u8, now: Instant) -> Self {
+        Self { own, priority, state: State::Backup(None), deadline: now + INTERVAL * 3 + skew(priority, INTERVAL) }
+    }
+
+    pub(super) fn step(&mut self, event: Event, now: Instant) -> Vec<Action> {
+        match (self.state, event) {
+            (State::Backup(_), Event::Timer) => return self.advertise(REPEATS + 1, now),
+            (State::Active(left), Event::Timer) => return self.advertise(left, now),
+            (State::Backup(_), Event::Heard(heard)) if heard.priority == RESIGNING => {
+                self.deadline = now + skew(self.priority, heard.interval);
+            }
+            (State::Backup(_), Event::Heard(heard)) if heard.priority >= self.priority => self.follow(heard, now),
+            // The timer runs on, so that this machine preempts the worse one.
+            (State::Backup(_), Event::Heard(heard)) => self.state = State::Backup(Some(heard.from)),
+            (State::Active(_), Event::Heard(heard)) if (heard.priority, heard.from) > (self.priority, self.own) => {
+                self.follow(heard, now);
+                // Beyond the RFC: without a virtual MAC address, the winner must hear us to announce its own.
+                return vec![Action::Advertise(self.priority)];
+            }
+            (State::Active(_), Event::Heard(_)) => return self.advertise(REPEATS + 1, now),
+            // Beyond the RFC: better backups take over as after a resignation, while the others accept the second
+            // advertisement. The address stays here meanwhile.
+            (State::Active(left), Event::Priority(priority)) if priority < self.priority => {
+                self.priority = priority;
+                return [vec![Action::Advertise(RESIGNING)], self.advertise(left, now)].concat();
+            }
+            (_, Event::Priority(priority)) => self.priority = priority,
+        }
+        Vec::new()
+    }
+
+    fn advertise(&mut self, announcements: u8, now: Instant) -> Vec<Action> {
+        (self.state, self.deadline) = (State::Active(announcements.saturating_sub(1)), now + INTERVAL);
+        [Action::Advertise(self.priority)].into_iter().chain((announcements > 0).then_some(Action::Announce)).collect()
+    }
+
+    fn follow(&mut self, active: Advertisement, now: Instant) {
+        self.state = State::Backup(Some(active.from));
+        self.deadline = now + active.interval * 3 + skew(self.priority, active.interval);
+    }
+}
+
+/// Lets the backup with the highest priority time out first.
+fn skew(priority: u8, interval: Duration) -> Duration {
+    interval * (256 - u32::from(priority)) / 256
+}
+
+#[cfg(test)]
+mod tests {
+    use super::Action::{Advertise, Announce};
+    use super::State::{Active, Backup};
+    use super::*;
+
+    fn host(number: u8) -> Ipv4Addr {
+        Ipv4Addr::new(10, 0, 0, number)
+    }
+
+    fn heard(from: u8, priority: u8) -> Event {
+        Event::Heard(Advertisement { from: host(from), priority, interval: INTERVAL })
+    }
+
+    #[test]
+    fn transitions_of_router_5_with_priority_40() {
+        // Deadlines are in milliseconds; this one means that the timer is left alone.
+        const SAME: u64 = 7;
+        let behind = |number| Backup(Some(host(number)));
+        let table: &[(State, Event, State, u64, &[Action])] = &[
+            (Backup(None), Event::Timer, Active(REPEATS), 250, &[Advertise(40), Announce]),
+            (Backup(None), heard(1, 50), behind(1), 960, &[]),
+            (Backup(None), heard(1, 40), behind(1), 960, &[]),
+            (Backup(None), heard(9, 30), behind(9), SAME, &[]),
+            (behind(1), heard(1, RESIGNING), behind(1), 210, &[]),
+            (behind(1), Event::Priority(10), behind(1), SAME, &[]),
+            (Active(1), Event::Timer, Active(0), 250, &[Advertise(40), Announce]),
+            (Active(0), Event::Timer, Active(0), 250, &[Advertise(40)]),
+            (Active(0), heard(1, 50), behind(1), 960, &[Advertise(40)]),
+            (Active(0), heard(9, 40), behind(9), 960, &[Advertise(40)]),
+            (Active(0), heard(1, 40), Active(REPEATS), 250, &[Advertise(40), Announce]),
+            (Active(0), heard(9, 30), Active(REPEATS), 250, &[Advertise(40), Announce]),
+            (Active(0), heard(9, RESIGNING), Active(REPEATS), 250, &[Advertise(40), Announce]),
+            (Active(0), Event::Priority(50), Active(0), SAME, &[]),
+            (Active(0), Event::Priority(30), Active(0), 250, &[Advertise(RESIGNING), Advertise(30)]),
+        ];
+        let now = Instant::now();
+        for &(state, event, after, millis, actions) in table {
+            let mut router = Router { own: host(5), priority: 40, state, deadline: now + Duration::from_millis(SAME) };
+            assert_eq!(router.step(event, now), actions, "{state:?} {event:?}");
+            let found = (router.state, (router.deadline - now).as_millis());
+            assert_eq!(found, (after, millis.into()), "{state:?} {event:?}");
+        }
+    }
+
+    /// Runs the routers for three seconds, with or without a network between them, and returns the active ones.
+    fn run(routers: &mut [Router], now: &mut Instant, is_connected: bool) -> Vec<usize> {
+        let mut wire: Vec<(usize, u8)> = Vec::new();
+        for _ in 0..3000 {
+            *now += Duration::from_millis(1);
+            let arrived = std::mem::take(&mut wire);
+            for (index, router) in routers.iter_mut().enumerate() {
+                let others = arrived.iter().filter(|(from, _)| is_connected && *from != index);
+                let events = others.map(|&(from, priority)| heard(from as u8, priority));
+                let mut actions: Vec<Action> = events.flat_map(|event| router.step(event, *now)).collect();
+                if router.deadline <= *now {
+                    actions.extend(router.step(Event::Timer, *now));
+                }
+                wire.extend(actions.iter().filter_map(|a| if let Advertise(p) = a { Some((index, *p)) } else { None }));
+            }
+        }
+        (0..routers.len()).filter(|index| matches!(routers[*index].state, Active(_))).collect()
+    }
+
+    #[test]
+    fn one_of_the_best_holds_the_address_and_equals_leave_it_there() {
+        let now = &mut Instant::now();
+        let mut routers = [0, 1, 2].map(|number| Router::new(host(number), 10, *now));
+        assert_eq!(run(&mut routers, now, true), [2]);
+        for (index, priority, holder) in [(0, 50, 0), (1, 50, 0), (2, 40, 0), (0, 40, 1), (1, 40, 1)] {
+            routers[index].step(Event::Priority(priority), *now);
+            assert_eq!(run(&mut routers, now, true), [holder], "after {index} got {priority}");
+        }
+        assert_eq!(run(&mut routers, now, false), [0, 1, 2]);
+        assert_eq!(run(&mut routers, now, true), [2]);
+    }
+}
