@@ -83,6 +83,9 @@ impl Artifacts {
         if hardware.board != self.image.board.name || hardware.secure_boot != self.image.secure_boot.is_some() {
             return Artifacts::build(hardware);
         }
+        if hardware.tpm {
+            image::ensure_tools(&[Tool::new("swtpm", "swtpm")])?;
+        }
         let mut artifacts = self.clone();
         if hardware.boot.is_uefi() && artifacts.uefi.is_none() {
             artifacts.uefi = Some(Uefi::build(&self.image)?);

@@ -29,6 +29,9 @@ pub struct Hardware {
     /// Adds a hardware watchdog, which resets the machine.
     #[serde(default)]
     pub watchdog: bool,
+    /// Adds a TPM 2.0, for which the host needs swtpm.
+    #[serde(default)]
+    pub tpm: bool,
 }
 
 impl Default for Hardware {
@@ -44,6 +47,7 @@ impl Default for Hardware {
             maintenance: false,
             rtc_year: None,
             watchdog: false,
+            tpm: false,
         }
     }
 }

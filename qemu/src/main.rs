@@ -49,6 +49,9 @@ enum Command {
         /// Boot without a configuration and print the command that applies one.
         #[arg(long)]
         maintenance: bool,
+        /// Give each machine a software TPM.
+        #[arg(long)]
+        tpm: bool,
     },
     /// Stop a cluster and delete its data.
     Down {
@@ -104,14 +107,14 @@ fn parse_forward(text: &str) -> Result<(u16, SocketAddrV4), String> {
 
 fn main() -> ExitCode {
     let outcome = match Arguments::parse().command {
-        Command::Up { name, driver, nodes, control_planes, workers, board, uefi, secure_boot, maintenance } => {
+        Command::Up { name, driver, nodes, control_planes, workers, board, uefi, secure_boot, maintenance, tpm } => {
             let boot = if uefi || secure_boot { Boot::Disk } else { Boot::Kernel };
             let size = nodes.map_or(Size { control_planes, workers }, Size::from);
             qemu::up::up(
                 &name,
                 driver,
                 size,
-                &Hardware { board, boot, secure_boot, maintenance, ..Hardware::default() },
+                &Hardware { board, boot, secure_boot, maintenance, tpm, ..Hardware::default() },
             )
             .map(drop)
         }

@@ -51,6 +51,8 @@ pub struct Qemu {
     pub cpu: &'static str,
     /// The machine's chipset includes a SATA controller.
     pub has_sata: bool,
+    /// The device model of a TPM.
+    pub tpm: &'static str,
     pub firmware: Firmware,
 }
 
@@ -97,6 +99,7 @@ const X86_64: Arch = Arch {
         // byte, and a fifth level of page tables lengthens every lookup.
         cpu: "max,erms=off,fsrm=off,fzrm=off,fsrs=off,fsrc=off,la57=off",
         has_sata: true,
+        tpm: "tpm-tis",
         firmware: Firmware {
             package: "ovmf",
             folder: "usr/share/OVMF",
@@ -129,6 +132,7 @@ const ARM64: Arch = Arch {
         // The core of Ampere Altra and Graviton 2. `max` adds pointer authentication, which is slow to emulate.
         cpu: "neoverse-n1",
         has_sata: false,
+        tpm: "tpm-tis-device",
         firmware: Firmware {
             package: "qemu-efi-aarch64",
             folder: "usr/share/AAVMF",

@@ -7,6 +7,7 @@ use anyhow::Result;
 use super::disk::Disk;
 use super::kernel;
 use super::network;
+use super::tpm::Tpm;
 use crate::artifacts::Artifacts;
 use crate::cluster::{Cluster, Node};
 use crate::hardware::{self, Boot, Controller};
@@ -59,6 +60,7 @@ fn machine(cluster: &Cluster, node: &Node, qemu: &arch::Qemu) -> Options {
         ("-qmp", format!("unix:{},server=on,wait=off", cluster.node_file(node, "qmp").display())),
         ("-pidfile", cluster.node_file(node, "pid").display().to_string()),
     ];
+    options.extend(Tpm::of(cluster, node).into_iter().flat_map(|tpm| tpm.options(qemu.tpm)));
     options.extend(node.hardware.rtc_year.map(|year| ("-rtc", format!("base={year}-01-01"))));
     options.extend(node.hardware.watchdog.then(|| ("-device", "i6300esb".to_owned())));
     for n in (0..PROCESSORS).filter(|_| node.hardware.numa) {

@@ -6,6 +6,7 @@ mod kernel;
 mod lease;
 mod network;
 mod qmp;
+mod tpm;
 
 use std::fs;
 use std::process::{Command, Stdio};
@@ -14,6 +15,7 @@ use anyhow::{Context, Result, bail};
 use arch::Arch;
 
 use self::disk::Disk;
+use self::tpm::Tpm;
 use super::PidFile;
 use crate::artifacts::Artifacts;
 use crate::cluster::{Cluster, Node};
@@ -33,6 +35,11 @@ impl Qemu {
     /// Presses the power button, which asks the operating system to shut down.
     pub fn press_power_button(cluster: &Cluster, node: &Node) -> Result<()> {
         qmp::execute(&cluster.node_file(node, "qmp"), "system_powerdown")
+    }
+
+    /// Replaces the TPM of a machine that is off, as a new mainboard would.
+    pub fn replace_tpm(cluster: &Cluster, node: &Node) -> Result<()> {
+        Tpm::of(cluster, node).context("the machine has no TPM")?.replace()
     }
 
     /// Returns the status of a card's cable to the switch, after replacing its faults if there are new ones.
@@ -88,6 +95,7 @@ impl Driver for Qemu {
         Self::assemble(cluster, node, image)?;
         let arguments = arguments::of(cluster, node, image)?;
         disks(cluster, node).try_for_each(|disk| disk.power_on())?;
+        Tpm::of(cluster, node).map(|tpm| tpm.power_on()).transpose()?;
         launch(image.image.board.arch, &arguments)?;
         network::update_carriers(cluster, node)
     }
@@ -95,6 +103,8 @@ impl Driver for Qemu {
     fn power_off(&self, cluster: &Cluster, node: &Node) -> Result<()> {
         // Kill the disks first, so that they never see their client disconnect.
         disks(cluster, node).try_for_each(|disk| disk.power_off())?;
+        // Before QEMU, at whose end swtpm exits by itself.
+        Tpm::of(cluster, node).map(|tpm| tpm.power_off()).transpose()?;
         process(cluster, node).kill()
     }
 
