@@ -1,10 +1,11 @@
-//! Finds STATE and DATA by partition type, checks them and mounts them. Formatting is left to machined.
+//! Finds STATE and DATA by partition type, checks them and mounts them. Formatting and unlocking are left to
+//! machined.
 //!
 //! Until they are mounted, /var is a tmpfs and only the Maintenance target is accepted: a store or containers in memory
 //! would be silently lost on reboot.
 
 use crate::step::{Error, Outcome};
-use disk_layout::{DATA, MIB, STATE, Table, ext4};
+use disk_layout::{DATA, DATA_MAPPING, LUKS_HEADER_BYTES, MIB, STATE, STATE_MAPPING, Table, ext4};
 use linux::block::{self, Disk};
 use linux::mount::{self, MsFlags};
 use linux::process::{Exit, run_tool};
@@ -24,6 +25,7 @@ pub enum Volumes {
         disk: Disk,
         state: String,
         data: String,
+        is_encrypted: bool,
     },
     /// Made by an earlier version, which kept STATE in a directory of DATA.
     Legacy {
@@ -47,7 +49,7 @@ impl Storage {
     pub fn mount(&mut self) -> Outcome {
         const NONE: &str = "none is set up";
         let (storage, outcome) = match choose(scan()).and_then(|found| found.map(mount_volumes).transpose()) {
-            Ok(Some((volumes, summary))) => (Storage::Mounted(volumes), Ok(summary)),
+            Ok(Some((storage, summary))) => (storage, Ok(summary)),
             Ok(None) => (Storage::Missing(NONE.to_owned()), Ok(NONE.to_owned())),
             Err(error) => (Storage::Missing(error.to_string()), Err(error)),
         };
@@ -81,18 +83,28 @@ impl Volumes {
         }
     }
 
+    /// Returns the devices that hold the file systems of STATE and DATA; `None` while they are locked.
+    fn file_systems(&self, sys_block: &Path) -> Option<(Option<String>, String)> {
+        if let Volumes::Partitioned { is_encrypted: true, .. } = self {
+            let mapping = |name| Some(linux::dm::find(sys_block, name)?.display().to_string());
+            return Some((Some(mapping(STATE_MAPPING)?), mapping(DATA_MAPPING)?));
+        }
+        Some((self.state().map(str::to_owned), self.data().to_owned()))
+    }
+
     /// Erases the unmounted volumes. The first write marks them as unformatted, so a power cut cannot leave half a
-    /// machine. STATE holds the keys and is overwritten; DATA is too large for that, and is discarded.
+    /// machine. STATE holds the keys and is overwritten; DATA is too large for that, and is discarded. If it is
+    /// encrypted, its key is destroyed with its header.
     pub fn erase(&self) -> io::Result<()> {
         match self {
-            Volumes::Partitioned { disk, state, data } => {
+            Volumes::Partitioned { disk, state, data, .. } => {
                 let mut file = open_synchronous(&disk.device)?;
                 let mut table = Table::read(&mut file, disk.sector_size, disk.size)?.ok_or(io::ErrorKind::NotFound)?;
                 table.set_formatted(&[STATE, DATA], false);
                 table.write(&mut file)?;
                 let size = table.find(STATE).map_or(0, |partition| partition.size);
                 overwrite(state, size)?;
-                overwrite(data, MIB)?;
+                overwrite(data, LUKS_HEADER_BYTES)?;
             }
             Volumes::Legacy { data } => {
                 let label = format!("{:\0<16}", ext4::LEGACY_RESET_LABEL);
@@ -140,6 +152,7 @@ fn volumes_on(disk: &Disk, table: Option<Table>, is_legacy: impl Fn(&str) -> boo
             disk: disk.clone(),
             state: state.into(),
             data: data.into(),
+            is_encrypted: table.is_encrypted(),
         });
         return Vec::from_iter(volumes);
     }
@@ -153,10 +166,14 @@ fn head(device: &str) -> Vec<u8> {
     File::open(device).and_then(|file| file.read_exact_at(&mut head, 0)).map(|()| head).unwrap_or_default()
 }
 
-/// Mounts both volumes or neither, and returns them with a summary.
-fn mount_volumes(volumes: Volumes) -> Result<(Volumes, String), Error> {
+/// Mounts both volumes or neither, and returns the outcome with a summary.
+fn mount_volumes(volumes: Volumes) -> Result<(Storage, String), Error> {
+    let Some((state, data)) = volumes.file_systems(Path::new("/sys/block")) else {
+        let summary = format!("{} is encrypted and locked", volumes.data());
+        return Ok((Storage::Missing(summary.clone()), summary));
+    };
     let mut checked = "";
-    for device in volumes.state().into_iter().chain([volumes.data()]) {
+    for device in state.iter().chain([&data]) {
         // Saves running e2fsck, which would look at the same fields and exit.
         if !ext4::is_clean(&head(device)) {
             check(device)?;
@@ -168,8 +185,8 @@ fn mount_volumes(volumes: Volumes) -> Result<(Volumes, String), Error> {
         // Log files are still open on the tmpfs.
         mount::unmount(target, true)?;
     }
-    mount::mount_dir(volumes.data(), target, "ext4", MsFlags::MS_NOATIME | MsFlags::MS_NODEV, None)?;
-    if let Some(state) = volumes.state() {
+    mount::mount_dir(&data, target, "ext4", MsFlags::MS_NOATIME | MsFlags::MS_NODEV, None)?;
+    if let Some(state) = &state {
         let flags = NO_DEVICES | MsFlags::MS_NOATIME | MsFlags::MS_NOEXEC;
         if let Err(error) = mount::mount_dir(state, Path::new(STATE_TARGET), "ext4", flags, None) {
             mount::unmount(target, true)?;
@@ -177,7 +194,7 @@ fn mount_volumes(volumes: Volumes) -> Result<(Volumes, String), Error> {
         }
     }
     let summary = format!("{}{checked}", volumes.data());
-    Ok((volumes, summary))
+    Ok((Storage::Mounted(volumes), summary))
 }
 
 fn check(device: &str) -> Result<(), Error> {
@@ -240,6 +257,22 @@ mod tests {
         assert_eq!(choose(found.clone()).unwrap().unwrap().state(), Some("vda2"));
         found.push(Volumes::Legacy { data: "vdb".into() });
         assert!(choose(found).unwrap_err().to_string().starts_with("vda3 and vdb each hold"));
+    }
+
+    #[test]
+    fn encrypted_volumes_are_locked_until_both_are_mapped() {
+        let (sys_block, mut table) = (tempfile::tempdir().unwrap(), Table::image());
+        table.set_encrypted();
+        let volumes = volumes_on(&disk("vda"), Some(table.clone()), |_| false).remove(0);
+        for (device, name) in [("dm-1", STATE_MAPPING), ("dm-2", DATA_MAPPING)] {
+            assert_eq!(volumes.file_systems(sys_block.path()), None);
+            std::fs::create_dir_all(sys_block.path().join(device).join("dm")).unwrap();
+            std::fs::write(sys_block.path().join(device).join("dm/name"), name).unwrap();
+        }
+        assert_eq!(volumes.file_systems(sys_block.path()), Some((Some("/dev/dm-1".into()), "/dev/dm-2".into())));
+        table.set_formatted(&[STATE, DATA], false);
+        table.set_formatted(&[STATE, DATA], true);
+        assert!(!table.is_encrypted(), "the mark has survived a reset");
     }
 
     #[test]

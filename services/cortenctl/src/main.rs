@@ -90,6 +90,8 @@ enum Command {
     Upgrade(commands::upgrade::Upgrade),
     /// Return a machine to the system that it ran before
     Rollback(commands::upgrade::Options),
+    /// Open the encrypted disk of a locked machine with its recovery passphrase
+    Unlock(commands::unlock::Unlock),
     /// Change some fields of a machine's configuration
     Patch(commands::apply_config::Patch),
     /// Print a machine's configuration
@@ -185,6 +187,7 @@ async fn dispatch(command: Command, global: &Global) -> anyhow::Result<()> {
         Command::Install(args) => commands::install::run(args, global).await,
         Command::Upgrade(args) => commands::upgrade::upgrade(&args, global).await,
         Command::Rollback(args) => commands::upgrade::rollback(&args, global).await,
+        Command::Unlock(args) => commands::unlock::run(args, global).await,
         Command::Patch(args) => commands::apply_config::patch(args, global).await,
         Command::Get(args) => commands::get::run(args, global).await,
         Command::Validate(args) => commands::validate::run(&args),

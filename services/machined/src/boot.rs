@@ -1,6 +1,8 @@
 //! The startup sequence: find the configuration (or wait for one), bring up the network, write certificates and
 //! arguments, start the machine API and the API proxy, set PID 1's target, and import images.
 
+mod locked;
+
 use std::net::{IpAddr, Ipv6Addr, SocketAddr};
 use std::sync::Arc;
 use std::time::Duration;
@@ -30,6 +32,10 @@ use crate::{
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(1);
 
 pub(crate) async fn run(machine: Arc<Machine>, shutdown: Shutdown) -> daemon::Outcome {
+    tokio::select! {
+        () = shutdown.wait() => return Ok(()),
+        unlocked = locked::unlock(&machine) => unlocked?,
+    }
     let id = machine_id(&machine)?;
     let found = tokio::select! {
         () = shutdown.wait() => return Ok(()),
@@ -47,6 +53,9 @@ pub(crate) async fn run(machine: Arc<Machine>, shutdown: Shutdown) -> daemon::Ou
             }
         }
     };
+    if let Err(error) = disks::encryption::lock_tpm(&machine).await {
+        machine.console_warn(&format!("failed to extend PCR 15: {error}"));
+    }
     let config = &checked.config;
     let kind = machine.role.get_or_init(|| if config.role == Role::Worker { "worker" } else { "control plane" });
     machine.stages.done("config", format!("{kind} of {}", config.cluster.name));
@@ -77,7 +86,7 @@ async fn find(machine: &Arc<Machine>, id: &str) -> Result<Checked, ConfigError> 
         // A URL may never answer, while the machine's own configuration is on a disk that appears late.
         never = disks::watch(machine) => match never {},
     };
-    config::adopt(machine, found).await
+    locked::adopt(machine, id, found).await
 }
 
 /// Serves the machine API with a self-signed certificate until a configuration is applied.

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use machine_config::{Config, Document, Problems};
 
-use crate::disks;
+use crate::disks::{self, encryption};
 use crate::files::{self, FileError};
 use crate::machine::{Machine, Paths};
 
@@ -45,6 +45,11 @@ impl Checked {
         Self::new(Document::read(file, text)?)
     }
 
+    fn encryption(&self) -> Option<encryption::Request> {
+        let keys = self.config.machine.encryption.clone()?;
+        Some(encryption::Request { keys, config: self.document.text().to_owned() })
+    }
+
     pub(crate) fn read(path: &Path) -> Result<Self, ConfigError> {
         let text = std::fs::read_to_string(path).map_err(|source| FileError::new(path, source))?;
         Ok(Self::parse(&path.display().to_string(), &text)?)
@@ -64,11 +69,14 @@ pub(crate) fn store(paths: &Paths, checked: &Checked) -> Result<(), FileError> {
 
 /// Stores the first configuration of a machine, on a data disk that it sets up if necessary.
 pub(crate) async fn store_first(machine: &Arc<Machine>, checked: &Checked) -> Result<(), ConfigError> {
-    disks::ensure(machine, checked.config.machine.install.clone()).await?;
+    if disks::ensure(machine, checked.config.machine.install.clone(), checked.encryption()).await? {
+        return Ok(keep(&machine.paths, checked)?);
+    }
     // The caller is not authenticated, and must not take over a machine whose disk has been mounted in the meantime.
     if let Ok(Some(_)) = load(&machine.paths) {
         return Err(disks::resume(&machine.paths).into());
     }
+    encryption::check_unchanged(machine, checked.config.machine.encryption.clone()).await?;
     store(&machine.paths, checked)?;
     Ok(keep(&machine.paths, checked)?)
 }
@@ -76,9 +84,10 @@ pub(crate) async fn store_first(machine: &Arc<Machine>, checked: &Checked) -> Re
 /// Like [`store_first`], but a stored configuration wins: its disk may have appeared since the boot.
 pub(crate) async fn adopt(machine: &Arc<Machine>, found: Checked) -> Result<Checked, ConfigError> {
     disks::check_addon(machine, &found.config.machine.settings.kernel.args)?;
-    disks::ensure(machine, found.config.machine.install.clone().map(disks::unattended)).await?;
+    disks::ensure(machine, found.config.machine.install.clone().map(disks::unattended), found.encryption()).await?;
     let stored = load(&machine.paths)?;
     if stored.is_none() {
+        encryption::check_unchanged(machine, found.config.machine.encryption.clone()).await?;
         store(&machine.paths, &found)?;
     }
     let checked = stored.unwrap_or(found);

@@ -67,6 +67,8 @@ pub(crate) enum Following {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum Phase {
     Booting,
+    /// Waiting for a key of the encrypted disk, for this reason.
+    Locked(String),
     /// Waiting for a configuration, for this reason.
     Maintenance(String),
     /// A worker that keeps trying to get its certificates, with the last error.
@@ -78,7 +80,7 @@ impl Phase {
     /// Returns the reason why the machine is stuck; empty if it is not.
     pub(crate) fn reason(&self) -> &str {
         match self {
-            Self::Maintenance(reason) | Self::Joining(reason) => reason,
+            Self::Locked(reason) | Self::Maintenance(reason) | Self::Joining(reason) => reason,
             Self::Booting | Self::Running => "",
         }
     }

@@ -50,6 +50,7 @@ pub(crate) async fn collect(machine: &Machine, log: Log) -> Result<SummaryRespon
         uptime_seconds: linux::clock::since_boot().as_secs(),
         phase: match phase {
             Phase::Booting => v1::Phase::Booting,
+            Phase::Locked(_) => v1::Phase::Locked,
             Phase::Maintenance(_) => v1::Phase::Maintenance,
             Phase::Joining(_) => v1::Phase::Joining,
             Phase::Running => v1::Phase::Running,

@@ -68,7 +68,7 @@ async fn note_phases(machine: &Machine) -> Infallible {
         match phase {
             Phase::Booting => note(machine, "machined is waiting for its configuration, the network or the time"),
             Phase::Maintenance(reason) => note(machine, &format!("maintenance mode: {reason}")),
-            Phase::Joining(reason) => note(machine, &reason),
+            Phase::Locked(reason) | Phase::Joining(reason) => note(machine, &reason),
             Phase::Running => {}
         }
         // The machine holds the sender.

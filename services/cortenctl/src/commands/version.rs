@@ -46,6 +46,7 @@ fn mode(mode: Mode) -> &'static str {
     match mode {
         Mode::Unspecified => "unknown",
         Mode::Maintenance => "maintenance",
+        Mode::Locked => "locked",
         Mode::Joining => "joining",
         Mode::Worker => "worker",
         Mode::ControlPlane => "controlplane",

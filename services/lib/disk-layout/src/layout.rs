@@ -17,6 +17,12 @@ pub const DATA: Guid = Guid(0x6f1d3c52_8a47_4be0_9d35_c07e5a1b7e02);
 /// Partition type of a user volume, which has a disk of its own.
 pub const VOLUME: Guid = Guid(0x6f1d3c52_8a47_4be0_9d35_c07e5a1b7e03);
 
+/// Names of the device-mapper mappings of an encrypted STATE and DATA.
+pub const STATE_MAPPING: &str = "corten-state";
+pub const DATA_MAPPING: &str = "corten-data";
+/// Size of the LUKS2 header, with all key slots, at the start of an encrypted partition.
+pub const LUKS_HEADER_BYTES: u64 = 4 * MIB;
+
 /// Precedes the name of a user volume in the name of its partition.
 const VOLUME_PREFIX: &str = "u-";
 
@@ -32,6 +38,8 @@ pub const MIN_DISK_BYTES: u64 = 3072 * MIB;
 const IMAGE_GUID: Guid = Guid(0x2b9e64d7_51c3_4f08_a6d2_c07e5a1b7e00);
 /// The first of the attribute bits whose meaning depends on the partition type.
 const UNFORMATTED: u64 = 1 << 48;
+/// Marks a partition whose file system is inside a LUKS2 volume.
+const ENCRYPTED: u64 = 1 << 49;
 
 impl Table {
     /// Lays out a disk of at least [`IMAGE_BYTES`], with STATE and DATA marked as unformatted.
@@ -95,7 +103,21 @@ impl Table {
     /// Marks the partitions of these types as formatted or unformatted.
     pub fn set_formatted(&mut self, kinds: &[Guid], formatted: bool) {
         for partition in self.partitions.iter_mut().filter(|partition| kinds.contains(&partition.kind)) {
-            partition.attributes = partition.attributes & !UNFORMATTED | if formatted { 0 } else { UNFORMATTED };
+            let old = partition.attributes;
+            partition.attributes = if formatted { old & !UNFORMATTED } else { old & !ENCRYPTED | UNFORMATTED };
+        }
+    }
+
+    /// Returns true if STATE and DATA are formatted and encrypted.
+    pub fn is_encrypted(&self) -> bool {
+        let is_encrypted = |partition: &Partition| partition.attributes & (ENCRYPTED | UNFORMATTED) == ENCRYPTED;
+        [STATE, DATA].into_iter().all(|kind| self.find(kind).is_some_and(is_encrypted))
+    }
+
+    /// Marks STATE and DATA as formatted and encrypted, until they are marked as unformatted.
+    pub fn set_encrypted(&mut self) {
+        for partition in self.partitions.iter_mut().filter(|partition| [STATE, DATA].contains(&partition.kind)) {
+            partition.attributes = partition.attributes & !UNFORMATTED | ENCRYPTED;
         }
     }
 

@@ -15,4 +15,7 @@ pub mod verity;
 
 pub use gpt::{Partition, Table};
 pub use guid::Guid;
-pub use layout::{DATA, ESP, IMAGE_BYTES, MIB, MIN_DISK_BYTES, STATE, VOLUME, format_size};
+pub use layout::{
+    DATA, DATA_MAPPING, ESP, IMAGE_BYTES, LUKS_HEADER_BYTES, MIB, MIN_DISK_BYTES, STATE, STATE_MAPPING, VOLUME,
+    format_size,
+};

@@ -30,6 +30,7 @@ const EFFECTS: &[(&str, Effect)] = &[
     // Like the other signers, except in a rotation.
     ("machine.ca", Effect::Never),
     ("machine.acceptedCAs", Effect::Live),
+    (crate::encryption::ENCRYPTION_PATH, Effect::Never),
     ("machine.token", Effect::Live),
     ("machine.certSANs", Effect::Live),
     // It names the Node, and is part of every identity of the machine.

@@ -6,6 +6,7 @@ use std::net::IpAddr;
 use ipnet::IpNet;
 use serde_json::Value;
 
+use crate::encryption::Encryption;
 use crate::install::Install;
 use crate::settings::Settings;
 use crate::snapshots::Snapshots;
@@ -98,6 +99,7 @@ pub struct Machine {
     pub network: network::Network,
     pub kubelet: Kubelet,
     pub install: Option<Install>,
+    pub encryption: Option<Encryption>,
     pub volumes: Vec<Volume>,
     pub settings: Settings,
 }

@@ -9,6 +9,7 @@
 mod change;
 mod config;
 mod document;
+mod encryption;
 mod generate;
 mod install;
 mod problem;
@@ -30,6 +31,7 @@ pub use change::{Change, Effect, changes};
 pub use config::network;
 pub use config::{ApiServer, Authority, Cluster, Config, ControlPlane, Kubelet, Machine, Pool, Role, Scheduler};
 pub use document::{Document, parse};
+pub use encryption::{ENCRYPTION_PATH, Encryption, KeyServer};
 pub use generate::{Cluster as NewCluster, Documents, generate};
 pub use install::{DiskSelector, Install, InvalidSize, SizeRange};
 pub use problem::{Problem, Problems};

@@ -8,6 +8,7 @@ use feature_gates::FeatureGates;
 use ipnet::IpNet;
 
 use crate::config::{ApiServer, Authority, Cluster, Config, ControlPlane, Kubelet, Machine, Pool, Role, Scheduler};
+use crate::encryption;
 use crate::install;
 use crate::reader::{Field, Map};
 use crate::settings;
@@ -80,11 +81,15 @@ fn machine(map: Map<'_>, needs_key: bool) -> Option<(Machine, Option<String>)> {
     let network = map.optional("network").map(|f| network::read(f.map())).unwrap_or_default();
     let kubelet = map.optional("kubelet").map(|f| kubelet(f.map())).unwrap_or_default();
     let install = map.optional("install").and_then(|f| install::read(&f));
+    let encryption = map.optional("systemDiskEncryption").map(|f| encryption::read(&f));
     let volumes = volumes::read(&map.items("volumes"));
     let settings = settings::read(&map);
     map.finish();
     let (ca_cert, ca_key) = ca?;
-    Some((Machine { token, ca_cert, accepted_cas, cert_sans, network, kubelet, install, volumes, settings }, ca_key))
+    Some((
+        Machine { token, ca_cert, accepted_cas, cert_sans, network, kubelet, install, encryption, volumes, settings },
+        ca_key,
+    ))
 }
 
 const MANAGED: &str = "is managed by the system and cannot be set";

@@ -2,6 +2,7 @@
 //!
 //! Tests check that the table covers the fields of `read.rs` and that the examples parse.
 
+mod encryption;
 mod install;
 mod network;
 mod schema;
@@ -115,6 +116,7 @@ configuration is rejected with the line and path of each error; unknown fields a
 const SECTIONS: &[(&str, &str, &[Row])] = &[
     ("The machine", "", MACHINE),
     ("The machine's disk", install::ABOUT, install::ROWS),
+    ("Disk encryption", encryption::ABOUT, encryption::ROWS),
     ("User volumes", volumes::ABOUT, volumes::ROWS),
     ("The machine's network", network::ABOUT, network::ROWS),
     (

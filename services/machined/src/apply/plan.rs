@@ -1,7 +1,7 @@
 //! Decides what to do with a new configuration on a running machine. Pure.
 
 use machine_api::v1::ApplyMode;
-use machine_config::{Change, Effect};
+use machine_config::{Change, ENCRYPTION_PATH, Effect};
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum Action {
@@ -19,6 +19,8 @@ pub(crate) enum Action {
 pub(crate) enum Refusal {
     #[error("{0} cannot change on a member of a cluster: reset the machine first (for CAs, see cortenctl rotate-ca)")]
     Never(String),
+    #[error("{ENCRYPTION_PATH} counts only when the disk is formatted: reset the machine to change it")]
+    Formatted,
     #[error("changing {0} needs a reboot: use --mode reboot or --mode staged")]
     NeedsReboot(String),
     #[error("until the machine has joined, a configuration takes effect at once: omit --mode")]
@@ -26,6 +28,7 @@ pub(crate) enum Refusal {
 }
 
 pub(super) fn decide(mode: ApplyMode, changes: &[Change]) -> Result<Action, Refusal> {
+    check_encryption(changes)?;
     if let Some(fields) = fields(changes, Effect::Never) {
         return Err(Refusal::Never(fields));
     }
@@ -40,11 +43,16 @@ pub(super) fn decide(mode: ApplyMode, changes: &[Change]) -> Result<Action, Refu
 
 /// Judges a change on a worker that cannot join. Only one that has been a member has data that ties it to a cluster.
 pub(super) fn check_correction(mode: ApplyMode, changes: &[Change], has_joined: bool) -> Result<(), Refusal> {
+    check_encryption(changes)?;
     match fields(changes, Effect::Never) {
         Some(fields) if has_joined => Err(Refusal::Never(fields)),
         _ if matches!(mode, ApplyMode::Auto | ApplyMode::NoReboot) => Ok(()),
         _ => Err(Refusal::NotJoined),
     }
+}
+
+fn check_encryption(changes: &[Change]) -> Result<(), Refusal> {
+    if changes.iter().any(|change| change.path.starts_with(ENCRYPTION_PATH)) { Err(Refusal::Formatted) } else { Ok(()) }
 }
 
 /// Joins the paths of the changes with this effect; `None` if there are none.
@@ -67,6 +75,7 @@ mod tests {
             (token, ApplyMode::Auto, true, Ok(())),
             (authority, ApplyMode::NoReboot, false, Ok(())),
             (authority, ApplyMode::Auto, true, Err(Refusal::Never("cluster.ca.crt".into()))),
+            ("machine: {systemDiskEncryption: {tpm: true}}", ApplyMode::Auto, false, Err(Refusal::Formatted)),
             (token, ApplyMode::Try, false, Err(Refusal::NotJoined)),
             (token, ApplyMode::Staged, true, Err(Refusal::NotJoined)),
         ] {

@@ -57,6 +57,8 @@ pub(crate) enum Error {
     #[error("{program} {device}: {output}")]
     Tool { program: &'static str, device: String, output: String },
     #[error(transparent)]
+    Encryption(#[from] super::encryption::Fault),
+    #[error(transparent)]
     File(#[from] FileError),
     #[error(transparent)]
     Linux(#[from] linux::Error),

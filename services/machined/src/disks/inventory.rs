@@ -60,6 +60,7 @@ impl Disk {
     pub(crate) fn describe_contents(&self) -> String {
         let contents = match &self.contents {
             Contents::Blank => "blank".to_owned(),
+            Contents::Corten(table) if table.is_encrypted() => "Corten with encrypted data".to_owned(),
             Contents::Corten(_) | Contents::Legacy { .. } if self.has_data() => "Corten with data".to_owned(),
             Contents::Corten(_) | Contents::Legacy { .. } => "Corten without data".to_owned(),
             Contents::Volume(table) => format!("volume {}", table.volume_name().unwrap_or_default()),

@@ -5,6 +5,7 @@
 
 mod addon;
 mod efi;
+pub(crate) mod encryption;
 mod error;
 mod esp;
 mod inventory;
@@ -61,33 +62,48 @@ pub(crate) async fn read_labelled(
     exclusively(machine, move |machine| volume::read(&machine.paths, label, file)).await
 }
 
-/// Makes sure that STATE and DATA are mounted, setting up a disk if the configuration allows it.
-pub(crate) async fn ensure(machine: &Arc<Machine>, install: Option<Install>) -> Result<(), Error> {
+/// Makes sure that STATE and DATA are mounted, setting up a disk if the configuration allows it. Returns true if it has
+/// encrypted one, which then holds the configuration already.
+pub(crate) async fn ensure(
+    machine: &Arc<Machine>,
+    install: Option<Install>,
+    encrypt: Option<encryption::Request>,
+) -> Result<bool, Error> {
     exclusively(machine, move |machine| {
         let paths = &machine.paths;
-        let Some(reason) = try_to_mount(paths)? else { return Ok(()) };
+        let Some(reason) = try_to_mount(paths)? else { return Ok(false) };
+        encryption::close(paths)?;
         let disks = inventory::scan(paths)?;
         let (disk, plan) = plan::for_configuration(&disks, install.as_ref(), reason)?;
         let writer = Writer { paths, disk: &disk.block, report: &|step| machine.console_info(step) };
+        let keys = encrypt
+            .filter(|_| !disk.has_data())
+            .map(|request| encryption::Prepared::new(paths, request))
+            .transpose()?;
+        let format = |table: &mut disk_layout::Table| match &keys {
+            Some(keys) => keys.format(&writer, table),
+            None => writer.format(table),
+        };
         match plan {
             Plan::Partition => {
                 let image = esp::boot_image(paths, &disks)?;
                 let mut table = writer.partition()?;
                 image.map(|image| writer.install(&mut table, &image)).transpose()?;
-                writer.format(&mut table)?;
+                format(&mut table)?;
             }
             Plan::Complete(mut table) => {
                 let lacks_system = !table.is_formatted(disk_layout::ESP) && !disk.is_boot_medium;
                 let image = if lacks_system { esp::boot_image(paths, &disks)? } else { None };
                 writer.adopt(&mut table, disk.is_boot_medium)?;
                 image.map(|image| writer.install(&mut table, &image)).transpose()?;
-                writer.format(&mut table)?;
+                format(&mut table)?;
             }
+            Plan::FormatLegacy(_) if keys.is_some() => return Err(encryption::Fault::Legacy.into()),
             Plan::FormatLegacy(device) => writer.format_legacy(&device)?,
         }
         mount(paths)?;
         machine.stages.done("disk", format!("{}, new", disk.block.device));
-        Ok(())
+        Ok(keys.is_some())
     })
     .await
 }
@@ -175,8 +191,9 @@ async fn wait_for_data(machine: &Arc<Machine>) -> Result<(), Error> {
                 let disks = inventory::scan(&machine.paths)?;
                 let data: Vec<&Disk> = disks.iter().filter(|disk| disk.has_data()).collect();
                 // A timeout means that PID 1 is still checking the file system.
-                Ok(matches!(data[..], [disk] if !disk.is_in_use)
-                    && !matches!(mount(&machine.paths), Err(init_api::Error::Rejected(_))))
+                let is_mounted = || !matches!(mount(&machine.paths), Err(init_api::Error::Rejected(_)));
+                let is_locked = encryption::is_locked(&machine.paths);
+                Ok(is_locked || (matches!(data[..], [disk] if !disk.is_in_use) && is_mounted()))
             };
             if exclusively(machine, mounted_now).await? {
                 return Ok(());

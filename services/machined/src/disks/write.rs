@@ -122,7 +122,7 @@ impl Writer<'_> {
     }
 
     /// Writes the table and returns the open disk.
-    fn store(&self, table: &Table) -> Result<File, Error> {
+    pub(super) fn store(&self, table: &Table) -> Result<File, Error> {
         let mut file = self.open()?;
         table.write(&mut file).map_err(Error::at(&self.paths.at(&self.disk.device)))?;
         Ok(file)
@@ -141,9 +141,17 @@ fn random_guid() -> Guid {
 }
 
 fn make_ext4(label: &str, device: &Path) -> Result<(), Error> {
+    make_ext4_from(label, device, None)
+}
+
+/// Makes a file system that starts with a copy of the files in `contents`.
+pub(super) fn make_ext4_from(label: &str, device: &Path, contents: Option<&Path>) -> Result<(), Error> {
     // Lazy initialization of the inode tables and the journal keeps the first boot fast.
     let lazy = "lazy_itable_init=1,lazy_journal_init=1";
-    run("/usr/sbin/mke2fs", &["-q", "-F", "-t", "ext4", "-b", "4096", "-m", "1", "-L", label, "-E", lazy], device)
+    let mut arguments = vec!["-q", "-F", "-t", "ext4", "-b", "4096", "-m", "1", "-L", label, "-E", lazy];
+    let contents = contents.map(Path::to_string_lossy);
+    arguments.extend(contents.iter().flat_map(|directory| ["-d", directory.as_ref()]));
+    run("/usr/sbin/mke2fs", &arguments, device)
 }
 
 /// Runs e2fsck on a file system that was not unmounted cleanly.
@@ -160,7 +168,7 @@ pub(super) fn repair_ext4(device: &Path) -> Result<(), Error> {
     }
 }
 
-fn run(program: &'static str, arguments: &[&str], device: &Path) -> Result<(), Error> {
+pub(super) fn run(program: &'static str, arguments: &[&str], device: &Path) -> Result<(), Error> {
     run_up_to(0, program, arguments, device)
 }
 

@@ -5,6 +5,7 @@
 mod certificates;
 pub(crate) mod clock;
 mod disk;
+mod encryption;
 mod kubernetes;
 mod membership;
 mod services;
@@ -45,6 +46,7 @@ pub(crate) async fn check(machine: &Machine, running: &Running) -> Vec<Check> {
         ("disk-space", Box::pin(disk::space(machine))),
         ("disk-latency", Box::pin(disk::latency(machine))),
         ("membership", Box::pin(membership::check(machine, running))),
+        ("encryption", Box::pin(encryption::check(machine, running))),
         ("kube-apiserver", Box::pin(kubernetes::api_server(machine, running))),
         ("upgrade", Box::pin(upgrade::check(machine))),
         ("node", Box::pin(kubernetes::node(machine, running))),

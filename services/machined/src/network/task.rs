@@ -32,7 +32,7 @@ pub(super) struct Reconfigure {
 
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(crate) struct Status {
-    pub(super) node: Option<Node>,
+    pub(crate) node: Option<Node>,
     /// The state of the links in words, for someone at the console.
     pub(crate) links: String,
     /// The NTP servers that DHCP offers.

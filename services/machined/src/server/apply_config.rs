@@ -42,6 +42,7 @@ pub(super) async fn call(
         timeout: Duration::from_secs(request.timeout_seconds.into()),
     };
     match &api.state {
+        State::Locked(_) => Err(api.wrong_state()),
         State::Maintenance { apply, .. } => first(&api.machine, apply, &request).await,
         State::Joining(unjoined) => correct(&api.machine, unjoined, &request).await,
         State::Running(applier) => change(&api.machine, applier, peer, &request).await,
@@ -65,6 +66,7 @@ async fn first(
     let checked = document.and_then(|document| apply::patched(document, request.patches)).map_err(status)?;
     let args = &checked.config.machine.settings.kernel.args;
     disks::check_addon(machine, args)?;
+    disks::encryption::check_tpm(&machine.paths, checked.config.machine.encryption.as_ref())?;
     let mut notes = user_volumes::preview(machine, None, &checked.config).await?.notes;
     if request.dry_run {
         notes.extend((!args.list.is_empty()).then(|| "machine.kernel.args needs a reboot afterwards".to_owned()));
@@ -239,7 +241,7 @@ pub(super) async fn end_trial(
 pub(super) fn get(api: &Api) -> Result<GetConfigResponse, Status> {
     let current = match &api.state {
         State::Joining(unjoined) => unjoined.current(),
-        State::Maintenance { .. } | State::Running(_) => api.configured()?.current(),
+        State::Locked(_) | State::Maintenance { .. } | State::Running(_) => api.configured()?.current(),
     };
     let stored = Checked::read(&api.machine.paths.stored_config()).map_err(status)?;
     let text = |checked: Checked| checked.document.text().to_owned();

@@ -26,6 +26,7 @@ pub(crate) mod store;
 mod time;
 pub(crate) mod tls;
 mod tokens;
+mod unlock;
 mod upgrade;
 mod version;
 
@@ -36,7 +37,7 @@ use machine_api::v1::machine_service_server::MachineService;
 use machine_api::v1::*;
 use machine_config::Role;
 use tokio::net::TcpListener;
-use tokio::sync::mpsc;
+use tokio::sync::{Notify, mpsc};
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::transport::Server;
 use tonic::transport::server::Connected as _;
@@ -57,6 +58,8 @@ pub(crate) struct Api {
 }
 
 enum State {
+    /// Waiting for a key of the encrypted disk. The passphrase is announced here.
+    Locked(Arc<Notify>),
     /// Waiting for a configuration, which needs no authentication.
     Maintenance {
         reason: ConfigError,
@@ -74,6 +77,10 @@ impl Api {
         (Self { machine, state: State::Maintenance { reason, apply } }, applied)
     }
 
+    pub(crate) fn locked(machine: Arc<Machine>, opened: Arc<Notify>) -> Self {
+        Self { machine, state: State::Locked(opened) }
+    }
+
     pub(crate) fn joining(machine: Arc<Machine>, unjoined: Unjoined) -> Self {
         Self { machine, state: State::Joining(Box::new(unjoined)) }
     }
@@ -86,7 +93,7 @@ impl Api {
     fn configured(&self) -> Result<&Arc<Applier>, Status> {
         match &self.state {
             State::Running(applier) => Ok(applier),
-            State::Joining(_) | State::Maintenance { .. } => Err(self.wrong_state()),
+            State::Locked(_) | State::Joining(_) | State::Maintenance { .. } => Err(self.wrong_state()),
         }
     }
 
@@ -99,6 +106,9 @@ impl Api {
     fn wrong_state(&self) -> Status {
         Status::failed_precondition(match &self.state {
             State::Running(_) => "only a machine in maintenance mode accepts this call".to_owned(),
+            State::Locked(_) => {
+                format!("the machine is locked ({}): see cortenctl unlock", self.machine.phase.borrow().reason())
+            }
             State::Joining(_) => {
                 format!("the machine has not joined its cluster ({})", self.machine.phase.borrow().reason())
             }
@@ -115,6 +125,18 @@ fn require_maintenance(machine: &Machine) -> Result<(), Status> {
         Phase::Maintenance(_) => Ok(()),
         _ => Err(Status::failed_precondition("the machine is not in maintenance mode")),
     }
+}
+
+/// Like [`require_maintenance`], for the calls that a locked machine serves without authentication.
+fn require_locked(machine: &Machine) -> Result<(), Status> {
+    match *machine.phase.borrow() {
+        Phase::Locked(_) => Ok(()),
+        _ => Err(not_locked()),
+    }
+}
+
+fn not_locked() -> Status {
+    Status::failed_precondition("the machine is not locked")
 }
 
 pub(crate) async fn serve(listener: TcpListener, tls: Arc<rustls::ServerConfig>, api: Api, shutdown: Shutdown) {
@@ -160,7 +182,11 @@ impl MachineService for Api {
     }
 
     async fn summary(&self, _: Request<SummaryRequest>) -> Result<Response<SummaryResponse>, Status> {
-        let log = if matches!(self.state, State::Maintenance { .. }) { Log::Nothing } else { Log::Everything };
+        let log = if matches!(self.state, State::Locked(_) | State::Maintenance { .. }) {
+            Log::Nothing
+        } else {
+            Log::Everything
+        };
         summary::collect(&self.machine, log).await.map(Response::new).map_err(init_status)
     }
 
@@ -361,6 +387,10 @@ impl MachineService for Api {
 
     async fn uncordon(&self, request: Request<UncordonRequest>) -> Result<Response<UncordonResponse>, Status> {
         upgrade::uncordon(&self.machine, &*self.member()?, &request.get_ref().node).await.map(Response::new)
+    }
+
+    async fn unlock(&self, request: Request<UnlockRequest>) -> Result<Response<UnlockResponse>, Status> {
+        unlock::call(self, request.into_inner()).await.map(Response::new)
     }
 
     async fn processes(&self, _: Request<ProcessesRequest>) -> Result<Response<ProcessesResponse>, Status> {

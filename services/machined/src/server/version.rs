@@ -11,6 +11,7 @@ const KUBERNETES: &str = "v1.35.0";
 pub(super) fn call(api: &Api) -> VersionResponse {
     let (mode, reason) = match &api.state {
         State::Maintenance { reason, .. } => (Mode::Maintenance, Some(reason.to_string())),
+        State::Locked(_) => (Mode::Locked, Some(api.machine.phase.borrow().reason().to_owned())),
         State::Joining(_) => (Mode::Joining, Some(api.machine.phase.borrow().reason().to_owned())),
         State::Running(applier) if applier.running().config.role == Role::Worker => (Mode::Worker, None),
         State::Running(_) => (Mode::ControlPlane, None),

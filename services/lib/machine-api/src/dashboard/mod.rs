@@ -144,6 +144,7 @@ fn phase(summary: &SummaryResponse) -> &'static str {
     match summary.phase() {
         Phase::Unspecified => "unknown",
         Phase::Booting => "booting",
+        Phase::Locked => "locked",
         Phase::Maintenance => "maintenance",
         Phase::Joining => "joining",
         Phase::Running => "running",

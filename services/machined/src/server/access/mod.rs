@@ -17,7 +17,7 @@ use tonic::server::NamedService;
 use tower::Service;
 
 use super::connection::Peer;
-use super::{Api, State, require_maintenance};
+use super::{Api, State, not_locked, require_locked, require_maintenance};
 use crate::machine::Following;
 use table::{RULES, Rule, Stage, Who};
 
@@ -103,15 +103,18 @@ impl Call {
 
     fn authorize(&self) -> Result<(), Status> {
         let stage = match self.api.state {
+            State::Locked(_) => Stage::Locked,
             State::Maintenance { .. } => Stage::Maintenance,
             State::Joining(_) => Stage::Joining,
             State::Running(_) => Stage::Running,
         };
         if !self.rule.when.contains(&stage) {
-            return Err(self.api.wrong_state());
+            let needs_lock = self.rule.when == [Stage::Locked];
+            return Err(if needs_lock { not_locked() } else { self.api.wrong_state() });
         }
         match self.rule.who {
             Who::Anyone => Ok(()),
+            Who::Groups(_) if stage == Stage::Locked => require_locked(&self.api.machine),
             Who::Groups(_) if stage == Stage::Maintenance => require_maintenance(&self.api.machine),
             Who::Groups(groups) => self.require_unrevoked().and_then(|()| require_group(self.identity(), groups)),
         }

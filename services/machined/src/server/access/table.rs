@@ -23,6 +23,7 @@ const ADMINS: Who = Who::Groups(&[ADMIN]);
 /// The state of the machine when a call arrives.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Stage {
+    Locked,
     Maintenance,
     Joining,
     Running,
@@ -30,6 +31,9 @@ pub(super) enum Stage {
 
 /// Opens a call to everyone while the machine is in maintenance mode.
 const ALWAYS: &[Stage] = &[Stage::Maintenance, Stage::Joining, Stage::Running];
+/// Like [`ALWAYS`], and open to everyone while the machine's disk is locked too.
+const EVEN_LOCKED: &[Stage] = &[Stage::Locked, Stage::Maintenance, Stage::Joining, Stage::Running];
+const LOCKED: &[Stage] = &[Stage::Locked];
 const MAINTENANCE: &[Stage] = &[Stage::Maintenance];
 const CONFIGURED: &[Stage] = &[Stage::Joining, Stage::Running];
 const RUNNING: &[Stage] = &[Stage::Running];
@@ -53,11 +57,11 @@ const fn logged(rpc: &'static str, who: Who, when: &'static [Stage]) -> Rule {
 
 pub(super) const RULES: &[Rule] = &[
     // State of the machine.
-    quiet("Version", ANYONE, ALWAYS),
-    quiet("Summary", READERS, ALWAYS),
+    quiet("Version", ANYONE, EVEN_LOCKED),
+    quiet("Summary", READERS, EVEN_LOCKED),
     quiet("Health", READERS, CONFIGURED),
-    quiet("Disks", READERS, ALWAYS),
-    quiet("Links", READERS, ALWAYS),
+    quiet("Disks", READERS, EVEN_LOCKED),
+    quiet("Links", READERS, EVEN_LOCKED),
     // These two withhold the audit log and the URLs in kernel messages from all but administrators.
     quiet("Logs", READERS, CONFIGURED),
     quiet("Dmesg", READERS, CONFIGURED),
@@ -79,6 +83,7 @@ pub(super) const RULES: &[Rule] = &[
     logged("Reset", ADMINS, CONFIGURED),
     // Installation and configuration.
     logged("Install", ADMINS, MAINTENANCE),
+    logged("Unlock", ADMINS, LOCKED),
     logged("ApplyConfig", ADMINS, ALWAYS),
     logged("EndTrial", ADMINS, RUNNING),
     logged("GetConfig", ADMINS, CONFIGURED),

@@ -1,0 +1,29 @@
+//! unlock: gives a locked machine the recovery passphrase of its disk.
+
+use std::path::PathBuf;
+
+use anyhow::{Context as _, ensure};
+use machine_api::v1::UnlockRequest;
+
+use crate::machines::Machines;
+use crate::{Global, output};
+
+#[derive(Debug, clap::Args)]
+pub(crate) struct Unlock {
+    /// File whose first line is the recovery passphrase
+    #[arg(long, value_name = "FILE")]
+    passphrase_file: PathBuf,
+    /// Seal the disk's key again, to the machine's present TPM and state of Secure Boot
+    #[arg(long)]
+    reseal: bool,
+}
+
+pub(crate) async fn run(args: Unlock, global: &Global) -> anyhow::Result<()> {
+    ensure!(global.insecure, "a locked machine has no certificate, so unlocking it requires --insecure");
+    let file = &args.passphrase_file;
+    let text = std::fs::read_to_string(file).with_context(|| file.display().to_string())?;
+    let passphrase = text.lines().next().unwrap_or_default().to_owned();
+    Machines::find(global).await?.one().await?.unlock(UnlockRequest { passphrase, reseal: args.reseal }).await?;
+    output::text(if args.reseal { "unlocked, and the key is sealed again\n" } else { "unlocked\n" })?;
+    Ok(())
+}

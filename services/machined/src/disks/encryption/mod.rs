@@ -1,0 +1,355 @@
+//! Encrypts STATE and DATA when they are formatted, and unlocks them for PID 1 to mount.
+//!
+//! Each partition is a LUKS2 volume with a key of its own, and both have the same slots: for the TPM, for a key server
+//! and for a passphrase. One secret must open both, so that nobody can pair the owner's DATA with a STATE of his own.
+
+mod luks;
+mod tang;
+mod tpm;
+
+use std::fs::{self, File};
+use std::io::ErrorKind;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
+use disk_layout::{DATA, DATA_MAPPING, Guid, STATE, STATE_MAPPING, Table};
+use linux::{block, dm};
+use machine_config::{Encryption, KeyServer};
+use serde_json::{Value, json};
+use sha2::{Digest as _, Sha256};
+use tokio::runtime::Handle;
+
+use super::write::{Writer, make_ext4_from, run};
+use super::{Error, exclusively, inventory};
+use crate::files;
+use crate::machine::{Machine, Paths};
+use luks::{Header, Slot, VolumeKey};
+use tpm::Tpm;
+
+const TPM_DEVICE: &str = "/dev/tpmrm0";
+const TPM_TOKEN: &str = "corten-tpm2";
+/// The reason why the TPM did not give its key at this boot.
+const TPM_FAULT: &str = "/run/corten/tpm-fault";
+/// The first contents of STATE, while it is being formatted.
+const SEED: &str = "/run/corten/new-state";
+
+/// Partition type, label and mapping of each volume.
+const VOLUMES: [(Guid, &str, &str); 2] = [(STATE, "STATE", STATE_MAPPING), (DATA, "DATA", DATA_MAPPING)];
+
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum Fault {
+    #[error("machine.systemDiskEncryption.tpm is set, but the machine has no TPM 2.0")]
+    NoTpm,
+    #[error(transparent)]
+    Tpm(#[from] tpm::Error),
+    #[error("the key server {0}: {1}")]
+    KeyServer(String, tang::Error),
+    #[error("{0} does not open STATE and DATA")]
+    WrongKey(&'static str),
+    #[error("{}", if .0.is_empty() { "the disk has no key but its passphrase".to_owned() } else { .0.join("; ") })]
+    NoKey(Vec<String>),
+    #[error("the disk has no key for a TPM that could be sealed again")]
+    NotSealed,
+    #[error("no disk is encrypted")]
+    NoDisk,
+    #[error(
+        "the disk was formatted with another machine.systemDiskEncryption; to change it, apply a configuration with \
+         the earlier one and reset the machine"
+    )]
+    Changed,
+    #[error("the disk has the layout of an earlier version and cannot be encrypted; run `cortenctl install --wipe`")]
+    Legacy,
+}
+
+/// The wish to encrypt a disk, with the text of the configuration that has it.
+pub(crate) struct Request {
+    pub(crate) keys: Encryption,
+    pub(crate) config: String,
+}
+
+/// The keys for a disk that has not been touched yet.
+pub(super) struct Prepared {
+    keys: [VolumeKey; 2],
+    slots: Vec<Slot>,
+    config: String,
+}
+
+impl Prepared {
+    /// Makes the keys, and proves that the TPM and the key server give them back.
+    pub(super) fn new(paths: &Paths, request: Request) -> Result<Prepared, Error> {
+        let keys: [VolumeKey; 2] = rand::random();
+        let Encryption { tpm, key_server, recovery_passphrase } = request.keys;
+        let slots = [
+            tpm.then(|| seal(paths, &keys[0])).transpose()?,
+            key_server.as_ref().map(bind).transpose()?,
+            recovery_passphrase.map(|passphrase| Slot { secret: passphrase.into_bytes(), token: None }),
+        ];
+        Ok(Prepared { keys, slots: slots.into_iter().flatten().collect(), config: request.config })
+    }
+
+    /// Formats both volumes and leaves them open. STATE is created with the configuration in it, so that no power cut
+    /// leaves an encrypted machine without one.
+    pub(super) fn format(&self, writer: &Writer<'_>, table: &mut Table) -> Result<(), Error> {
+        let (paths, seed) = (writer.paths, writer.paths.at(SEED));
+        let config = seed.join(paths.stored_config().file_name().unwrap_or_default());
+        files::replace(&config, self.config.as_bytes(), true, false)?;
+        let partitions = partitions(writer.disk, table)?;
+        for (((kind, label, name), partition), key) in VOLUMES.into_iter().zip(&partitions).zip(&self.keys) {
+            (writer.report)(&format!("formatting {} as {label}, encrypted", partition.device));
+            let path = paths.at(&partition.device);
+            luks::format(open_device(&path)?, label, key, &self.slots).map_err(Error::at(&path))?;
+            let made = make_ext4_from(label, &map(name, partition, key)?, (kind == STATE).then_some(&*seed));
+            // The table can be written only while nothing claims a partition.
+            dm::remove(name)?;
+            made?;
+        }
+        files::remove(&config)?;
+        table.set_encrypted();
+        writer.store(table).map(drop)?;
+        map_both(paths, &partitions, &self.keys)
+    }
+}
+
+/// The means by which [`unlock`] gets the keys.
+pub(crate) enum Means {
+    /// The TPM, and then the key server if the machine has an address.
+    Tokens { is_online: bool },
+    /// With `reseal`, the TPM's key is sealed again, to the present TPM and state of Secure Boot.
+    Passphrase { passphrase: String, reseal: bool },
+}
+
+/// Opens STATE and DATA and has PID 1 mount them. A passphrase is checked even if they are open already.
+pub(crate) async fn unlock(machine: &Arc<Machine>, means: Means) -> Result<(), Error> {
+    exclusively(machine, move |machine| {
+        let paths = &machine.paths;
+        if matches!(means, Means::Tokens { .. }) && is_open(paths) {
+            return mount(paths);
+        }
+        let volumes = Volumes::find(machine)?;
+        let (keys, opener) = match means {
+            Means::Tokens { is_online } => volumes.open_with_tokens(paths, is_online)?,
+            Means::Passphrase { passphrase, reseal } => {
+                let keys = volumes.open(None, &[passphrase.into_bytes()], "the passphrase")?;
+                if reseal {
+                    volumes.reseal(paths, &keys.0[0])?;
+                }
+                keys
+            }
+        };
+        map_both(paths, &volumes.partitions, &keys)?;
+        machine.stages.done("unlock", format!("with {opener}"));
+        mount(paths)
+    })
+    .await
+}
+
+/// The volumes of an encrypted disk, in the order of [`VOLUMES`].
+struct Volumes {
+    partitions: [block::Partition; 2],
+    headers: [Header; 2],
+}
+
+/// The keys of both volumes, and a name for what has opened them.
+type Opened = ([VolumeKey; 2], &'static str);
+
+impl Volumes {
+    fn find(machine: &Machine) -> Result<Volumes, Error> {
+        let paths = &machine.paths;
+        let (disk, mut table) = encrypted_disk(paths).ok_or(Fault::NoDisk)?;
+        // The kernel does not fall back to the backup table, so a torn primary one has to be rewritten.
+        if disk.partitions.is_empty() {
+            Writer { paths, disk: &disk, report: &|step| machine.console_info(step) }.adopt(&mut table, false)?;
+        }
+        let partitions = partitions(&disk, &table)?;
+        let headers = [read_header(paths, &partitions[0])?, read_header(paths, &partitions[1])?];
+        Ok(Volumes { partitions, headers })
+    }
+
+    fn open(&self, kind: Option<&str>, candidates: &[Vec<u8>], opener: &'static str) -> Result<Opened, Fault> {
+        let both = |secret: &Vec<u8>| Some([self.headers[0].open(kind, secret)?, self.headers[1].open(kind, secret)?]);
+        Ok((candidates.iter().find_map(both).ok_or(Fault::WrongKey(opener))?, opener))
+    }
+
+    fn open_with_tokens(&self, paths: &Paths, is_online: bool) -> Result<Opened, Error> {
+        let mut faults = Vec::new();
+        if let Some(token) = self.headers[0].token(TPM_TOKEN) {
+            match unseal(paths, token).and_then(|secret| self.open(Some(TPM_TOKEN), &[secret], "the TPM's key")) {
+                Ok(opened) => return Ok(files::remove(&paths.at(TPM_FAULT)).map(|()| opened)?),
+                Err(fault) => faults.push(fault.to_string()),
+            }
+            files::replace(&paths.at(TPM_FAULT), faults.concat().as_bytes(), false, false)?;
+        }
+        if let Some(token) = self.headers[0].token(tang::TOKEN) {
+            let secrets = recover(token, is_online);
+            match secrets.and_then(|secrets| self.open(Some(tang::TOKEN), &secrets, "the key server's key")) {
+                Ok(opened) => return Ok(opened),
+                Err(fault) => faults.push(fault.to_string()),
+            }
+        }
+        Err(Fault::NoKey(faults).into())
+    }
+
+    fn reseal(&self, paths: &Paths, state_key: &VolumeKey) -> Result<(), Error> {
+        self.headers[0].token(TPM_TOKEN).ok_or(Fault::NotSealed)?;
+        let token = seal(paths, state_key)?.token.unwrap_or_default();
+        for partition in &self.partitions {
+            let path = paths.at(&partition.device);
+            read_header(paths, partition)?.replace_token(token.clone()).map_err(Error::at(&path))?;
+        }
+        Ok(files::remove(&paths.at(TPM_FAULT))?)
+    }
+
+    /// Returns true if the slots are those that `wanted` asks for.
+    fn has(&self, wanted: &Encryption) -> bool {
+        let header = &self.headers[0];
+        let text = |token: &Value, field: &str| token[field].as_str().unwrap_or_default().to_owned();
+        let server = |token: &Value| KeyServer { url: text(token, "url"), thumbprint: text(token, "thumbprint") };
+        header.token(TPM_TOKEN).is_some() == wanted.tpm
+            && header.token(tang::TOKEN).map(server) == wanted.key_server
+            && wanted.recovery_passphrase.iter().all(|passphrase| header.open(None, passphrase.as_bytes()).is_some())
+    }
+}
+
+/// Refuses a configuration that asks for a TPM which the machine lacks.
+pub(crate) fn check_tpm(paths: &Paths, wanted: Option<&Encryption>) -> Result<(), Error> {
+    if wanted.is_some_and(|wanted| wanted.tpm) {
+        connect(paths)?;
+    }
+    Ok(())
+}
+
+/// Refuses a first configuration whose encryption is not that of the disk which is mounted already.
+pub(crate) async fn check_unchanged(machine: &Arc<Machine>, wanted: Option<Encryption>) -> Result<(), Error> {
+    exclusively(machine, move |machine| match (wanted, is_open(&machine.paths)) {
+        (None, false) => Ok(()),
+        (Some(wanted), true) if Volumes::find(machine)?.has(&wanted) => Ok(()),
+        _ => Err(Fault::Changed.into()),
+    })
+    .await
+}
+
+/// Keeps whatever runs from now on from unsealing a disk's key, whether or not this machine's own disk has one.
+pub(crate) async fn lock_tpm(machine: &Arc<Machine>) -> Result<(), Error> {
+    if !machine.owns_kernel || !machine.paths.at(TPM_DEVICE).exists() {
+        return Ok(());
+    }
+    exclusively(machine, |machine| Ok(connect(&machine.paths)?.lock().map_err(Fault::Tpm)?)).await
+}
+
+/// Returns the reason why the TPM did not unlock the disk at this boot, if it was asked to.
+pub(crate) fn tpm_fault(paths: &Paths) -> Option<String> {
+    fs::read_to_string(paths.at(TPM_FAULT)).ok()
+}
+
+/// Returns true if the machine's disk is encrypted, be it locked or open.
+pub(crate) fn is_used(paths: &Paths) -> bool {
+    is_open(paths) || is_locked(paths)
+}
+
+pub(super) fn is_locked(paths: &Paths) -> bool {
+    !paths.stored_config().exists() && !is_open(paths) && encrypted_disk(paths).is_some()
+}
+
+fn is_open(paths: &Paths) -> bool {
+    VOLUMES.iter().all(|(_, _, name)| is_mapped(paths, name))
+}
+
+fn is_mapped(paths: &Paths, name: &str) -> bool {
+    !crate::machine::in_namespace() && dm::find(&paths.at("/sys/block"), name).is_some()
+}
+
+/// Removes the mappings of a format during which machined was killed.
+pub(super) fn close(paths: &Paths) -> Result<(), Error> {
+    let mut mapped = VOLUMES.iter().filter(|(_, _, name)| is_mapped(paths, name));
+    Ok(mapped.try_for_each(|(_, _, name)| dm::remove(name))?)
+}
+
+fn encrypted_disk(paths: &Paths) -> Option<(block::Disk, Table)> {
+    let mut usable = inventory::devices(paths).into_iter().filter(|disk| !disk.read_only && !disk.is_optical());
+    usable.find_map(|disk| {
+        let table = Table::read(&mut File::open(paths.at(&disk.device)).ok()?, disk.sector_size, disk.size).ok()??;
+        table.is_encrypted().then_some((disk, table))
+    })
+}
+
+/// Looks up STATE and DATA as the kernel knows them now.
+fn partitions(disk: &block::Disk, table: &Table) -> Result<[block::Partition; 2], Error> {
+    let known = block::Disk::read(&disk.sysfs).map(|disk| disk.partitions).unwrap_or_default();
+    let find = |kind| known.iter().find(|known| table.find(kind).is_some_and(|p| p.number == known.number)).cloned();
+    let missing = || Error::Unsuitable { disk: disk.device.clone(), fault: "lacks a partition of its table" };
+    find(STATE).zip(find(DATA)).map(Into::into).ok_or_else(missing)
+}
+
+fn open_device(path: &Path) -> Result<File, Error> {
+    File::options().read(true).write(true).open(path).map_err(Error::at(path))
+}
+
+fn read_header(paths: &Paths, partition: &block::Partition) -> Result<Header, Error> {
+    let path = paths.at(&partition.device);
+    Header::read(open_device(&path)?).map_err(Error::at(&path))
+}
+
+fn map(name: &str, partition: &block::Partition, key: &VolumeKey) -> Result<PathBuf, Error> {
+    // Without udev, nothing can be asked of device-mapper before it is loaded.
+    run("/usr/sbin/modprobe", &[], Path::new("dm-crypt"))?;
+    let (sectors, parameters) = luks::mapping(&partition.device, partition.size, key);
+    Ok(dm::create(name, &dm::Table { sectors, target: "crypt", parameters: &parameters, read_only: false })?)
+}
+
+fn map_both(paths: &Paths, partitions: &[block::Partition; 2], keys: &[VolumeKey; 2]) -> Result<(), Error> {
+    for (((_, _, name), partition), key) in VOLUMES.into_iter().zip(partitions).zip(keys) {
+        if !is_mapped(paths, name) {
+            map(name, partition, key)?;
+        }
+    }
+    Ok(())
+}
+
+fn mount(paths: &Paths) -> Result<(), Error> {
+    loop {
+        match super::mount(paths) {
+            // A timeout means that PID 1 is still checking the file system.
+            Err(init_api::Error::Io { source, .. }) if source.kind() == ErrorKind::WouldBlock => {}
+            Err(init_api::Error::Rejected(reason)) => return Err(Error::Unmountable(reason)),
+            other => return Ok(other?),
+        }
+    }
+}
+
+fn connect(paths: &Paths) -> Result<Tpm<File>, Fault> {
+    match File::options().read(true).write(true).open(paths.at(TPM_DEVICE)) {
+        Err(error) if error.kind() == ErrorKind::NotFound => Err(Fault::NoTpm),
+        opened => Ok(Tpm(opened.map_err(tpm::Error::Io)?)),
+    }
+}
+
+/// The secret follows from the key of STATE, so that sealing it again changes no slot.
+fn seal(paths: &Paths, state_key: &VolumeKey) -> Result<Slot, Fault> {
+    let secret = Sha256::new().chain_update(TPM_TOKEN).chain_update(state_key).finalize().to_vec();
+    let token = json!({"type": TPM_TOKEN, "blob": STANDARD.encode(connect(paths)?.seal(&secret)?)});
+    if unseal(paths, &token)? != secret {
+        return Err(Fault::WrongKey("the TPM's key"));
+    }
+    Ok(Slot { secret, token: Some(token) })
+}
+
+fn unseal(paths: &Paths, token: &Value) -> Result<Vec<u8>, Fault> {
+    let blob = token["blob"].as_str().and_then(|text| STANDARD.decode(text).ok());
+    Ok(connect(paths)?.unseal(&blob.ok_or(Fault::WrongKey("the TPM's key"))?)?)
+}
+
+fn bind(server: &KeyServer) -> Result<Slot, Fault> {
+    let bound = Handle::current().block_on(tang::bind(server));
+    let (secret, token) = bound.map_err(|error| Fault::KeyServer(server.url.clone(), error))?;
+    if !recover(&token, true)?.contains(&secret) {
+        return Err(Fault::WrongKey("the key server's key"));
+    }
+    Ok(Slot { secret, token: Some(token) })
+}
+
+fn recover(token: &Value, is_online: bool) -> Result<[Vec<u8>; 2], Fault> {
+    let secrets = if is_online { Handle::current().block_on(tang::recover(token)) } else { Err(tang::Error::Offline) };
+    secrets.map_err(|error| Fault::KeyServer(token["url"].as_str().unwrap_or_default().to_owned(), error))
+}

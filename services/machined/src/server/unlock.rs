@@ -1,0 +1,15 @@
+//! Unlock: opens an encrypted disk with its passphrase, which is all the authentication that the call has.
+
+use machine_api::v1::{UnlockRequest, UnlockResponse};
+use tonic::Status;
+
+use super::{Api, State};
+use crate::disks::encryption::{self, Means};
+
+pub(super) async fn call(api: &Api, request: UnlockRequest) -> Result<UnlockResponse, Status> {
+    let State::Locked(opened) = &api.state else { return Err(api.wrong_state()) };
+    let UnlockRequest { passphrase, reseal } = request;
+    encryption::unlock(&api.machine, Means::Passphrase { passphrase, reseal }).await?;
+    opened.notify_one();
+    Ok(UnlockResponse {})
+}
