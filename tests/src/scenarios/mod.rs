@@ -15,6 +15,7 @@ mod controllers;
 mod dashboard;
 mod devices;
 mod documents;
+mod encryption;
 mod flash;
 mod full_disk;
 mod hardening;
@@ -147,6 +148,8 @@ pub const SCENARIOS: &[Scenario] = &[
     own_machine("verity", "a node in namespaces has no kernel of its own", secure_boot::verity),
     own_machine("secure_boot", "a node in namespaces has no firmware", secure_boot::run),
     own_machine("volumes", NO_DISKS, volumes::run),
+    own_machine("encryption", NO_DISKS, encryption::with_tpm),
+    own_machine("key_server", NO_DISKS, encryption::with_key_server),
     own_machine("install", NO_DISKS, install::from_iso),
     own_machine("network_install", NO_DISKS, install::from_network),
     own_machine("usb_install", NO_DISKS, install::from_stick),
