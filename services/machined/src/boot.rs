@@ -43,6 +43,7 @@ pub(crate) async fn run(machine: Arc<Machine>, shutdown: Shutdown) -> daemon::Ou
     };
     let checked = match found {
         Ok(checked) => checked,
+        Err(error) if config::is_stored(&machine.paths) => return repair(&machine, &id, &error, &shutdown).await,
         Err(error) => {
             machine.stages.failed("config", error.to_string());
             machine.console_warn(&format!("maintenance mode: {error}"));
@@ -122,6 +123,31 @@ async fn maintenance(
         network.take_down().await;
     }
     Ok(config)
+}
+
+/// Waits for an administrator to correct a stored configuration that this version rejects. Maintenance mode would hand
+/// the machine's data to whoever calls first.
+async fn repair(machine: &Arc<Machine>, id: &str, error: &ConfigError, shutdown: &Shutdown) -> daemon::Outcome {
+    machine.stages.failed("config", error.to_string());
+    let reason = format!("the stored configuration is invalid: {error}");
+    machine.console_warn(&reason);
+    machine.phase.send_replace(Phase::Joining(reason));
+    let Some(ca) = config::stored_ca(&machine.paths) else {
+        machine.console_warn("without machine.ca nobody can be authenticated: install the machine again");
+        shutdown.wait().await;
+        return Ok(());
+    };
+    let mut network = bring_up(machine, Desired::default(), id).await;
+    let hostname = std::fs::read_to_string(machine.paths.stored_hostname()).unwrap_or_default();
+    let api = Api::joining(machine.clone(), Unjoined::new(None, hostname));
+    let server = Interim::start(server::tls::joining(&machine.paths, &ca)?, api).await?;
+    tokio::select! {
+        () = shutdown.wait() => {}
+        never = print_apply_hint(machine, Some(&mut network)) => match never {},
+    }
+    server.stop().await;
+    network.take_down().await;
+    Ok(())
 }
 
 /// A server of the machine API for the time until the machine has its certificates.
@@ -206,7 +232,7 @@ async fn start(
     trial: Option<&Config>,
     shutdown: &Shutdown,
 ) -> Result<Option<Running>, daemon::Failure> {
-    let unjoined = Unjoined::new(checked.clone(), node.hostname.clone());
+    let unjoined = Unjoined::new(Some(checked.clone()), node.hostname.clone());
     let mut starting = std::pin::pin!(async {
         tokio::select! {
             biased;
@@ -219,7 +245,7 @@ async fn start(
         running = &mut starting => return running,
         _ = async { phase.wait_for(|phase| matches!(phase, Phase::Joining(_))).await.map(drop) } => {}
     }
-    let tls = server::tls::joining(&machine.paths, &checked.config)?;
+    let tls = server::tls::joining(&machine.paths, &checked.config.machine.trusted_cas())?;
     let server = Interim::start(tls, Api::joining(machine.clone(), unjoined)).await?;
     let running = starting.await;
     server.stop().await;

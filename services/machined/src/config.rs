@@ -51,9 +51,24 @@ impl Checked {
     }
 
     pub(crate) fn read(path: &Path) -> Result<Self, ConfigError> {
-        let text = std::fs::read_to_string(path).map_err(|source| FileError::new(path, source))?;
-        Ok(Self::parse(&path.display().to_string(), &text)?)
+        Ok(Self::new(read_document(path)?)?)
     }
+}
+
+/// Reads a file without validating its fields.
+pub(crate) fn read_document(path: &Path) -> Result<Document, ConfigError> {
+    let text = std::fs::read_to_string(path).map_err(|source| FileError::new(path, source))?;
+    Ok(Document::read(&path.display().to_string(), &text)?)
+}
+
+/// Returns true if the machine has an owner, whether or not this version accepts the owner's configuration.
+pub(crate) fn is_stored(paths: &Paths) -> bool {
+    paths.stored_config().try_exists().unwrap_or(true)
+}
+
+/// Returns the certificate of the machine CA in the stored configuration, whatever else is wrong with it.
+pub(crate) fn stored_ca(paths: &Paths) -> Option<String> {
+    read_document(&paths.stored_config()).ok()?.machine_ca()
 }
 
 /// Loads the configuration that this boot has used so far, else the stored one.
@@ -73,7 +88,7 @@ pub(crate) async fn store_first(machine: &Arc<Machine>, checked: &Checked) -> Re
         return Ok(keep(&machine.paths, checked)?);
     }
     // The caller is not authenticated, and must not take over a machine whose disk has been mounted in the meantime.
-    if let Ok(Some(_)) = load(&machine.paths) {
+    if is_stored(&machine.paths) {
         return Err(disks::resume(&machine.paths).into());
     }
     encryption::check_unchanged(machine, checked.config.machine.encryption.clone()).await?;

@@ -3,7 +3,7 @@
 //!
 //! Owns /var/lib/corten, /etc/kubernetes and /run/corten. Must never supervise processes (it asks PID 1), use the
 //! Kubernetes API except for machines and administrators, or lose a working configuration: an invalid new one
-//! leads to maintenance mode and leaves the stored one intact.
+//! is refused and leaves the stored one intact.
 //!
 //! Start reading at `boot.rs`. `credentials.rs` and `args.rs` produce the files that other services read, `apply/`
 //! accepts changes, `converge/` carries them out, and `server/` has one file per RPC.

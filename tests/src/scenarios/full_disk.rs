@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use anyhow::{Result, ensure};
 
-use super::{kills, workload};
+use super::{health, kills, workload};
 use crate::context::Context;
 use crate::inspector;
 
@@ -23,6 +23,7 @@ pub fn run(context: &Context) -> Result<()> {
         ensure!(refused.contains(REFUSAL), "a write on a full disk is answered by: {refused}");
         ensure!(refused.trim().lines().count() <= 2, "more than one line: {refused}");
         context.kubectl("get configmap before-full")?;
+        health::expect(context, "disk-space", "Failed", "the data disk is full")?;
         store_starts(context)?;
         workload::reachable(context)?;
         context.eventually("a write once there is room", || {

@@ -249,6 +249,7 @@ pub fn support(context: &Context) -> Result<()> {
         ("config.yaml", "key: REDACTED"),
         ("version.txt", context.node().name.as_str()),
         ("services.txt", "kubelet"),
+        ("health.txt", "disk-space"),
         ("machined.log", "machine-api"),
         ("events.txt", "machine-api done"),
         ("mounts.txt", "/etc/kubernetes"),

@@ -20,6 +20,7 @@ mod flash;
 mod full_disk;
 mod hardening;
 mod hardware;
+mod health;
 mod inspect;
 mod install;
 mod install_guide;
@@ -55,6 +56,7 @@ mod secure_boot;
 mod settings;
 mod snapshots;
 mod storage;
+mod stored_config;
 mod streams;
 mod switch;
 mod unjoined;
@@ -115,6 +117,8 @@ pub const SCENARIOS: &[Scenario] = &[
     namespace_only("apply", "it serves a file on the node's network", apply::run),
     own_machine("no_cloud", NO_DISKS, no_cloud::run),
     everywhere("restarts", restarts::run),
+    everywhere("health", health::run),
+    namespace_only("stored_config", "it edits the node's disk from this host", stored_config::run),
     everywhere("restore", restore::run),
     everywhere("kills", kills::run),
     everywhere("leftovers", leftovers::run),

@@ -49,7 +49,7 @@ pub fn run(pair: &Context, worker: &Node) -> Result<()> {
 }
 
 /// Tries without credentials, and as the administrator of another cluster.
-fn strangers_are_refused(pair: &Context, address: &str, config: &str) -> Result<()> {
+pub fn strangers_are_refused(pair: &Context, address: &str, config: &str) -> Result<()> {
     let folder = pair.cluster.folder.join("other");
     pair.cortenctl(&["gen", "config", "other", "https://192.0.2.1:6443", "-o", &folder.display().to_string()])?;
     for credentials in ["none.yaml", "cortenctl.yaml"] {

@@ -85,6 +85,12 @@ impl Document {
         &self.later.last().unwrap_or(&self.first).result
     }
 
+    /// Returns the PEM certificate of the machine CA without validating any other field.
+    #[must_use]
+    pub fn machine_ca(&self) -> Option<String> {
+        crate::values::certificate(self.tree()["machine"]["ca"]["crt"].as_str()?).ok()
+    }
+
     /// Validates like [`parse`], and also checks that the keys belong to their certificates.
     pub fn check(&self) -> Result<Config, Problems> {
         let config = self.validate(read::document)?;

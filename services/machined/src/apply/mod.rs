@@ -55,7 +55,7 @@ impl Request<'_> {
     fn document(&self, paths: &Paths) -> Result<Document, Error> {
         Ok(match self.text {
             Some(text) => Document::read("config", text)?,
-            None => Checked::read(&paths.stored_config())?.document,
+            None => config::read_document(&paths.stored_config())?,
         })
     }
 }

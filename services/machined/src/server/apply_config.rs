@@ -98,7 +98,8 @@ async fn correct(
 ) -> Result<ApplyConfigResponse, Status> {
     let new = Unjoined::requested(&machine.paths, request).map_err(status)?.config;
     disks::check_addon(machine, &new.machine.settings.kernel.args)?;
-    let notes = user_volumes::preview(machine, Some(&unjoined.current().config), &new).await?.notes;
+    let old = unjoined.current().map(|old| old.config);
+    let notes = user_volumes::preview(machine, old.as_deref(), &new).await?.notes;
     let changes = unjoined.accept(&machine.paths, request).map_err(status)?;
     let message = if request.dry_run {
         "dry run: the configuration would be stored and applied without a reboot"
@@ -241,11 +242,11 @@ pub(super) async fn end_trial(
 pub(super) fn get(api: &Api) -> Result<GetConfigResponse, Status> {
     let current = match &api.state {
         State::Joining(unjoined) => unjoined.current(),
-        State::Locked(_) | State::Maintenance { .. } | State::Running(_) => api.configured()?.current(),
+        State::Locked(_) | State::Maintenance { .. } | State::Running(_) => Some(api.configured()?.current()),
     };
-    let stored = Checked::read(&api.machine.paths.stored_config()).map_err(status)?;
-    let text = |checked: Checked| checked.document.text().to_owned();
-    Ok(GetConfigResponse { running: text(current), stored: text(stored) })
+    let stored = config::read_document(&api.machine.paths.stored_config()).map_err(status)?.text().to_owned();
+    let running = current.map_or_else(|| stored.clone(), |current| current.document.text().to_owned());
+    Ok(GetConfigResponse { running, stored })
 }
 
 async fn settled(applier: &Applier) -> Result<(), Status> {

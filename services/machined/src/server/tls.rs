@@ -4,7 +4,6 @@ use std::path::Path;
 use std::sync::Arc;
 
 use daemon::tls::{ClientAuth, server_config};
-use machine_config::Config;
 use pki::{IssueRequest, Usage};
 use rustls::client::danger::HandshakeSignatureValid;
 use rustls::server::danger::{ClientCertVerified, ClientCertVerifier};
@@ -104,9 +103,9 @@ pub(crate) fn maintenance(paths: &Paths) -> Result<Arc<rustls::ServerConfig>, da
     self_signed(paths, None, ClientAuth::None)
 }
 
-/// Accepts only clients with a certificate from the configuration's machine CA.
-pub(crate) fn joining(paths: &Paths, config: &Config) -> Result<Arc<rustls::ServerConfig>, daemon::Failure> {
-    files::write_all(paths, &[Entry::public(MACHINE_CA, config.machine.trusted_cas())])?;
+/// Accepts only clients with a certificate from the machine CA, which is given as PEM.
+pub(crate) fn joining(paths: &Paths, ca: &str) -> Result<Arc<rustls::ServerConfig>, daemon::Failure> {
+    files::write_all(paths, &[Entry::public(MACHINE_CA, ca)])?;
     self_signed(paths, Some(&paths.at(MACHINE_CA)), ClientAuth::Required)
 }
 

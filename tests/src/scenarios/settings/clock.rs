@@ -11,6 +11,7 @@ use tokio::runtime::Runtime;
 
 use super::{configure, ntp};
 use crate::context::Context;
+use crate::scenarios::health;
 
 const CLUSTER: &str = "e2eclock";
 /// The address under which QEMU's user-mode network offers this host's loopback interface.
@@ -50,7 +51,8 @@ fn on_it(context: &Context) -> Result<()> {
     power_on(context, u16::try_from(1973 + pki::now() / SECONDS_PER_YEAR)?)?;
     expect_console(context, "is a member of cluster")?;
     runtime.spawn(ntp::serve(server));
-    expect_ready_in_time(context)
+    expect_ready_in_time(context)?;
+    health::expect(context, "clock", "Warning", "the clock jumped back by ")
 }
 
 /// Starts the machine with its RTC in this year.

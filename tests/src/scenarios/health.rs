@@ -1,0 +1,36 @@
+//! `cortenctl health` names what is wrong, and fails until it is mended.
+
+use anyhow::{Context as _, Result, ensure};
+use qemu::kubectl::cortenctl;
+use serde_json::Value;
+
+use crate::context::Context;
+
+pub fn run(context: &Context) -> Result<()> {
+    context.cortenctl(&["health", "--wait", "2m"])?;
+    for (service, check, reason) in [
+        ("kube-proxy", "services", "kube-proxy was stopped by an administrator"),
+        ("kube-apiserver", "kube-apiserver", "not ready: "),
+    ] {
+        context.cortenctl(&["services", "stop", service])?;
+        expect(context, check, "Failed", reason)?;
+        let error = context.cortenctl(&["health"]).err().context("health succeeds despite a failed check")?;
+        ensure!(error.to_string().contains(&format!("{check} on ")), "{error}");
+        context.cortenctl(&["services", "start", service])?;
+        context.cortenctl(&["health", "--wait", "2m"])?;
+    }
+    expect(context, "node", "OK", "Ready")
+}
+
+/// Waits until a check of some machine has this status, and a reason that contains this text.
+pub fn expect(context: &Context, check: &str, status: &str, reason: &str) -> Result<()> {
+    let look = || {
+        // The table is printed whatever the exit code.
+        let said = cortenctl(&context.cluster, &context.artifacts.cortenctl()).args(["health", "-o", "json"]).output()?;
+        let rows: Vec<Value> = serde_json::from_slice(&said.stdout)?;
+        let has_reason = |row: &Value| row["reason"].as_str().is_some_and(|text| text.contains(reason));
+        ensure!(rows.iter().any(|row| row["check"] == check && row["status"] == status && has_reason(row)), "{rows:?}");
+        Ok(())
+    };
+    context.eventually(&format!("{check} {status} for {reason:?}"), look).map(drop)
+}
