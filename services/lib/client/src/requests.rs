@@ -18,7 +18,7 @@ use crate::connection::Connection;
 use crate::error::{Error, Status};
 use crate::params::{DeleteParams, List, ListParams, Patch, WatchEvent, WatchParams, query_string};
 use crate::resource::Resource;
-use crate::{nulls, watch};
+use crate::{kubeconfig, nulls, watch};
 
 /// Timeout of all requests except watches. It exceeds the server's own timeout of 60 s.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(65);
@@ -43,7 +43,8 @@ impl Client {
         Ok(Client(Arc::new(Connection::from_kubeconfig(path)?)))
     }
 
-    /// Like [`Client::from_kubeconfig`], for the server with this URL instead of the one that the file names.
+    /// Creates a client for the server with this URL instead of the one that the kubeconfig names. It keeps the
+    /// certificate that the file holds now.
     ///
     /// # Errors
     /// The file is unreadable or its credentials are invalid.
