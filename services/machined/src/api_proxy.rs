@@ -3,6 +3,9 @@
 //! All connections go to one server. If the machine knows several, it probes that one's readiness, and moves to another
 //! as soon as that is ready and this one is not. It then closes the old connections, since their watches would
 //! otherwise wait for a server that has lost its power or its store. While none is ready, nothing changes.
+//!
+//! A machine that waits to be bootstrapped has no server. It holds connections instead of closing them, or the kubelet
+//! and the other clients would be backing off when the API server starts.
 
 use std::convert::Infallible;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
@@ -10,6 +13,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use client::Client;
+use daemon::backoff::Backoff;
 use futures_util::StreamExt as _;
 use futures_util::stream::FuturesUnordered;
 use machine_config::{Config, Role};
@@ -29,6 +33,10 @@ pub(crate) const API_PORT: u16 = 6443;
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 const PROBE_INTERVAL: Duration = Duration::from_secs(2);
 const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
+/// The longest time for which a connection waits for the first server.
+const HOLD_TIMEOUT: Duration = Duration::from_secs(5);
+/// Delays while that server starts. It sends no event when it listens.
+const STARTING: Backoff = Backoff::new(Duration::from_millis(10), Duration::from_millis(50));
 
 /// Timeout for an unresponsive peer. Clients with open watches would never notice one themselves.
 const DEAD_PEER_TIMEOUT: Duration = Duration::from_secs(30);
@@ -85,8 +93,11 @@ async fn choose(
     let mut probe: Option<(String, Client)> = None;
     loop {
         let current = running.borrow_and_update().clone();
-        let is_member = *standing.borrow_and_update() == Standing::Member;
-        let all = candidates(&current.config, current.node.ip, &discovery::remembered(&machine.paths), is_member);
+        let (now, remembered) = (standing.borrow_and_update().clone(), discovery::remembered(&machine.paths));
+        let all = match now {
+            Standing::Waiting(_) => Servers::new(),
+            _ => candidates(&current.config, current.node.ip, &remembered, now == Standing::Member),
+        };
         let servers = preferring(all, order.borrow().first());
         order.send_replace(servers.clone());
         let has_choice = servers.len() > 1;
@@ -147,23 +158,45 @@ async fn accept(listener: TcpListener, servers: watch::Receiver<Servers>) -> Inf
     }
 }
 
+/// Connects to the first server that accepts, and returns its address too.
+async fn connect(order: &[String]) -> Option<(String, TcpStream)> {
+    for address in order {
+        match timeout(CONNECT_TIMEOUT, TcpStream::connect(address.as_str())).await {
+            Ok(Ok(server)) => return Some((address.clone(), server)),
+            _ => tracing::debug!("API server at {address} is unreachable"),
+        }
+    }
+    None
+}
+
+/// Waits until there is a server and it listens.
+async fn connect_to_first(mut servers: watch::Receiver<Servers>) -> Option<(String, TcpStream)> {
+    let mut backoff = STARTING;
+    loop {
+        let order = servers.wait_for(|now| !now.is_empty()).await.ok()?.to_vec();
+        if let Some(connected) = connect(&order).await {
+            return Some(connected);
+        }
+        tokio::time::sleep(backoff.next_delay()).await;
+    }
+}
+
 async fn forward(mut client: TcpStream, mut servers: watch::Receiver<Servers>) {
     let order = servers.borrow().clone();
-    for address in &order {
-        let Ok(Ok(mut server)) = timeout(CONNECT_TIMEOUT, TcpStream::connect(address.as_str())).await else {
-            tracing::debug!("API server at {address} is unreachable");
-            continue;
-        };
-        let _ = client.set_nodelay(true);
-        let _ = server.set_nodelay(true);
-        enable_keepalive(&server);
-        let is_abandoned =
-            |now: &Servers| !now.contains(address) || (now.first() != order.first() && now.first() != Some(address));
-        tokio::select! {
-            _ = copy_bidirectional(&mut client, &mut server) => {}
-            _ = async { servers.wait_for(is_abandoned).await.map(drop) } => {}
-        }
-        return;
+    let connected = if order.is_empty() {
+        timeout(HOLD_TIMEOUT, connect_to_first(servers.clone())).await.ok().flatten()
+    } else {
+        connect(&order).await
+    };
+    let Some((address, mut server)) = connected else { return };
+    let _ = client.set_nodelay(true);
+    let _ = server.set_nodelay(true);
+    enable_keepalive(&server);
+    let is_abandoned =
+        |now: &Servers| !now.contains(&address) || (now.first() != order.first() && now.first() != Some(&address));
+    tokio::select! {
+        _ = copy_bidirectional(&mut client, &mut server) => {}
+        _ = async { servers.wait_for(is_abandoned).await.map(drop) } => {}
     }
 }
 
@@ -196,6 +229,23 @@ mod tests {
         for (config, remembered, is_member, expected) in cases {
             let remembered: Vec<IpAddr> = remembered.iter().map(ip).collect();
             assert_eq!(candidates(config, ip(&16), &remembered, is_member).join(" "), expected);
+        }
+    }
+
+    #[tokio::test]
+    async fn connections_wait_for_the_first_server() {
+        let server = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let address = server.local_addr().unwrap();
+        let mut client = TcpStream::connect(address).await.unwrap();
+        let (order, servers) = watch::channel(Servers::new());
+        let mut forwarding = std::pin::pin!(forward(server.accept().await.unwrap().0, servers));
+        assert!(futures_util::FutureExt::now_or_never(forwarding.as_mut()).is_none());
+        order.send_replace(vec![address.to_string()]);
+        client.write_u8(7).await.unwrap();
+        let received = async { server.accept().await.unwrap().0.read_u8().await.unwrap() };
+        tokio::select! {
+            () = forwarding => panic!("the connection was closed"),
+            byte = received => assert_eq!(byte, 7),
         }
     }
 
