@@ -30,6 +30,9 @@ fn failed_checks(text: &str) -> String {
 }
 
 pub(super) async fn node(machine: &Machine, running: &Running) -> Option<Verdict> {
+    if machine.membership.standing.borrow().obstacle().is_some() {
+        return Some((Status::Failed, "the kubelet has no API server while the machine is no member".to_owned()));
+    }
     let name = &running.node.hostname;
     let node = async { Client::from_kubeconfig(&machine.paths.at(KUBELET))?.get(resource::NODES, None, name).await };
     let boot_id = std::fs::read_to_string(machine.paths.at(BOOT_ID)).unwrap_or_default();

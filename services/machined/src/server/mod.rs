@@ -459,12 +459,15 @@ impl MachineService for Api {
     }
 }
 
-/// Creates a Kubernetes client with machined's identity. Fails on workers.
+/// Creates a Kubernetes client with machined's identity. Fails on workers, and on machines that are no members.
 fn api_client(machine: &Machine, running: &Running) -> Result<client::Client, Status> {
     if matches!(running.config.role, Role::Worker) {
         return Err(Status::failed_precondition(
             "a worker cannot serve cluster-wide requests: ask a control-plane machine",
         ));
+    }
+    if let Some(obstacle) = machine.membership.standing.borrow().obstacle() {
+        return Err(Status::unavailable(obstacle));
     }
     client::Client::from_kubeconfig(&machine.paths.at("/etc/kubernetes/machined.conf")).map_err(api_status)
 }
