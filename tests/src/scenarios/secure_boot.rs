@@ -69,6 +69,7 @@ pub fn run(context: &Context) -> Result<()> {
         machine.boot_again()?;
         root_is_verified(machine)?;
         kernel_is_locked_down(machine)?;
+        super::upgrade::refuses_unsigned_image(machine)?;
         switch_off(machine)?;
         other_images_are_refused(machine)
     })

@@ -22,6 +22,7 @@ use sha2::{Digest as _, Sha256};
 use super::efi::Variables;
 use super::esp::Mounted;
 use super::inventory::{self, Contents};
+use super::uki::Uki;
 use super::{Error, exclusively};
 use crate::files;
 use crate::machine::{Machine, Paths};
@@ -116,9 +117,19 @@ pub(crate) async fn write_spare(
         let mut file = File::create(&path).map_err(Error::at(&path))?;
         let written = source(&mut file).and_then(|()| file.sync_all()).map_err(Error::Transfer);
         drop(file);
-        if !written.and_then(|()| is_intact())? {
+        let accepted = written.and_then(|()| {
+            if !is_intact()? {
+                return Err(Error::Image("does not have the size and SHA-256 that its manifest names"));
+            }
+            // Only Secure Boot is a reason to hold the whole image in memory.
+            if esp.variables.is_secure_boot() {
+                Uki::check(fs::read(&path).map_err(Error::at(&path))?)?.check_bootable(true)?;
+            }
+            Ok(())
+        });
+        if let Err(error) = accepted {
             files::remove(&path)?;
-            return Err(Error::Image("does not have the size and SHA-256 that its manifest names"));
+            return Err(error);
         }
         remove_old(&folder)?;
         // Unmounting drops the cached pages, so the second comparison reads the disk.

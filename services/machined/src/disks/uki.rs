@@ -1,4 +1,4 @@
-//! Checks a unified kernel image (UKI) before a disk is erased for it.
+//! Checks a unified kernel image (UKI) before a disk is erased or a slot is replaced for it.
 
 use pe::Program;
 

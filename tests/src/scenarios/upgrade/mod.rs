@@ -80,6 +80,19 @@ fn refusals(machine: &Context, images: &Images, good: &str) -> Result<()> {
     has_slots(machine, "corten-a.efi")
 }
 
+/// Under Secure Boot, a manifest does not make up for the signature that the firmware needs.
+pub(super) fn refuses_unsigned_image(machine: &Context) -> Result<()> {
+    println!("  upgrading to an unsigned image");
+    let images = Images::new(machine)?;
+    images.trust()?;
+    let file = machine.cluster.folder.join("unsigned.efi");
+    std::fs::write(&file, std::fs::read(&machine.artifacts.uefi()?.media.uki)?)?;
+    output(Command::new("sbattach").arg("--remove").arg(&file))?;
+    let image = images.sign("unsigned", &std::fs::read(&file)?)?;
+    fails(machine, &["upgrade", "--image", &image], "is not signed, but Secure Boot is on")?;
+    has_slots(machine, "corten-a.efi")
+}
+
 /// Runs an upgrade or a rollback, which must end with this slot marked good and the watchdogs stopped.
 fn passes(machine: &Context, arguments: &[&str], slot: &str) -> Result<()> {
     let said = machine.cortenctl(arguments)?;
