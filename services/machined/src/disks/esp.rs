@@ -62,7 +62,11 @@ impl Drop for Mounted {
 
 /// Reads the image from the boot medium. Returns `None` if there is no medium, as after a network boot.
 pub(super) fn boot_image(paths: &Paths, disks: &[Disk]) -> Result<Option<Uki>, Error> {
-    let slot = |device: &Path| Uki::check(Mounted::new(paths, device, "vfat", MsFlags::MS_RDONLY)?.read(esp::SLOT_A)?);
+    let slot = |device: &Path| {
+        let mounted = Mounted::new(paths, device, "vfat", MsFlags::MS_RDONLY)?;
+        // Only the good slot has its plain name, and after an upgrade that may be the second.
+        Uki::check(mounted.read_optional(esp::SLOT_A)?.map_or_else(|| mounted.read(esp::SLOT_B), Ok)?)
+    };
     let Some(medium) = disks.iter().find(|disk| disk.is_boot_medium) else { return Ok(None) };
     if let Contents::Corten(table) = &medium.contents {
         let device = table.find(ESP).and_then(|partition| medium.block.partition(partition.number));
