@@ -135,7 +135,7 @@ pub fn verity(context: &Context) -> Result<()> {
 }
 
 /// Flips a bit in the creation time of the root file system, which squashfs itself would never notice.
-fn altered(mut uki: Vec<u8>) -> Result<Vec<u8>> {
+pub(super) fn altered(mut uki: Vec<u8>) -> Result<Vec<u8>> {
     // The name in the cpio archive, its padding, and the magic number of squashfs.
     let start = b"root.img\0\0hsqs";
     let at = uki.windows(start.len()).position(|bytes| bytes == start).context("the UKI has no root image")?;

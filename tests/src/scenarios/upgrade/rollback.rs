@@ -10,6 +10,7 @@ use qemu::up;
 use super::images::{Images, find, section};
 use super::{CLUSTER, fails, hardware, server};
 use crate::context::Context;
+use crate::scenarios::secure_boot::altered;
 
 /// A script that ends at once.
 const ENDS: &[u8] = b"#!/usr/sbin/mkfs.fat --help\n";
@@ -41,7 +42,7 @@ const FAULTS: [Fault; 6] = [
         reason: "kubelet",
         ..crash("kubelet", "upgrade: rebooting after", |images| images.with_program("usr/bin/kubelet", ENDS.to_vec()))
     },
-    crash("root", "dm-verity device corrupted", with_flipped_root),
+    crash("root", "dm-verity device corrupted", |images| altered(images.of_version(9)?)),
     Fault { reason: "the firmware refused", ..crash("refused", "Error loading", not_for_uefi) },
 ];
 
@@ -79,14 +80,6 @@ fn without_initramfs(images: &Images) -> Result<Vec<u8>> {
     let mut image = images.of_version(9)?;
     let at = section(&image, ".initrd")?;
     image[at] = b'x';
-    Ok(image)
-}
-
-/// Changes the time in the superblock, which nothing but dm-verity can notice.
-fn with_flipped_root(images: &Images) -> Result<Vec<u8>> {
-    let mut image = images.of_version(9)?;
-    let at = find(&image, b"\0hsqs", section(&image, ".initrd")?)?;
-    image[at + 1 + 8] ^= 1;
     Ok(image)
 }
 
