@@ -137,6 +137,7 @@ async fn repair(machine: &Arc<Machine>, id: &str, error: &ConfigError, shutdown:
         shutdown.wait().await;
         return Ok(());
     };
+    revocations::load(machine);
     let mut network = bring_up(machine, Desired::default(), id).await;
     let hostname = std::fs::read_to_string(machine.paths.stored_hostname()).unwrap_or_default();
     let api = Api::joining(machine.clone(), Unjoined::new(None, hostname));
