@@ -66,7 +66,7 @@ pub(crate) fn is_stored(paths: &Paths) -> bool {
     paths.stored_config().try_exists().unwrap_or(true)
 }
 
-/// Returns the certificate of the machine CA in the stored configuration, whatever else is wrong with it.
+/// Returns the CAs of the machine API in the stored configuration, whatever else is wrong with it.
 pub(crate) fn stored_ca(paths: &Paths) -> Option<String> {
     read_document(&paths.stored_config()).ok()?.machine_ca()
 }

@@ -85,10 +85,13 @@ impl Document {
         &self.later.last().unwrap_or(&self.first).result
     }
 
-    /// Returns the PEM certificate of the machine CA without validating any other field.
+    /// Returns the bundle of all CAs that the machine API trusts, without validating any other field.
     #[must_use]
     pub fn machine_ca(&self) -> Option<String> {
-        crate::values::certificate(self.tree()["machine"]["ca"]["crt"].as_str()?).ok()
+        let machine = &self.tree()["machine"];
+        let read = |ca: &Value| crate::values::certificate(ca["crt"].as_str()?).ok();
+        let accepted: Vec<String> = machine["acceptedCAs"].as_array().into_iter().flatten().filter_map(read).collect();
+        Some(crate::pem_bundle(&read(&machine["ca"])?, &accepted))
     }
 
     /// Validates like [`parse`], and also checks that the keys belong to their certificates.

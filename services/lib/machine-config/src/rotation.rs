@@ -205,6 +205,7 @@ mod tests {
                 assert!(done.all(|earlier| next.rotation_patch(&new, earlier).is_none()), "{phase:?}");
                 assert_eq!(next.is_rotating(), phase != Drop);
                 bundles.push(parse("c", next.text()).unwrap().cluster.trusted_cas());
+                assert_eq!(next.machine_ca(), Some(parse("c", next.text()).unwrap().machine.trusted_cas()));
                 document = next;
             }
             assert_eq!((&bundles[0], &bundles[2]), (&bundles[1], &new.cluster_ca.cert));
