@@ -55,6 +55,8 @@ struct Machine {
     address: String,
     /// The Node name; empty if unknown.
     name: String,
+    /// The Node's address, if it was discovered.
+    node_address: Option<String>,
     credentials: Credentials,
     /// The connection left open by discovery.
     client: Option<Client>,
@@ -109,6 +111,7 @@ impl Machines {
         let machine = |address: &String| Machine {
             address: address.clone(),
             name: String::new(),
+            node_address: None,
             credentials: credentials.clone(),
             client: None,
         };
@@ -123,7 +126,8 @@ impl Machines {
             Ok(response) => {
                 found.list.extend(response.into_inner().machines.into_iter().map(|machine| Machine {
                     // Keep the address that is known to work.
-                    address: if machine.answering { endpoint.clone() } else { machine.address },
+                    address: if machine.answering { endpoint.clone() } else { machine.address.clone() },
+                    node_address: Some(machine.address),
                     client: machine.answering.then(|| client.clone()),
                     name: machine.name,
                     credentials: credentials.clone(),
@@ -137,8 +141,8 @@ impl Machines {
         }
         // The endpoint's own Node may not be registered yet.
         if found.list.iter().all(|machine| machine.client.is_none()) {
-            let (address, credentials) = (endpoint, credentials.clone());
-            found.list.insert(0, Machine { address, name: String::new(), credentials, client: Some(client) });
+            let (address, credentials, client) = (endpoint, credentials.clone(), Some(client));
+            found.list.insert(0, Machine { address, name: String::new(), node_address: None, credentials, client });
         }
         Ok(found)
     }
@@ -173,8 +177,14 @@ impl Machines {
     }
 
     /// Returns the address and credentials of each machine, for a command that connects again after failures.
+    ///
+    /// Among several machines, an endpoint such as the virtual IP may lead to another one next time, so it is not used.
     pub(crate) fn targets(self) -> Vec<(String, Credentials)> {
-        self.list.into_iter().map(|machine| (machine.address, machine.credentials)).collect()
+        let are_several = self.list.len() > 1;
+        let target = |machine: Machine| {
+            (machine.node_address.filter(|_| are_several).unwrap_or(machine.address), machine.credentials)
+        };
+        self.list.into_iter().map(target).collect()
     }
 
     fn ambiguous(&self) -> anyhow::Error {
@@ -335,6 +345,7 @@ mod tests {
                 .map(|name| Machine {
                     address: format!("{name}.example"),
                     name: (*name).to_owned(),
+                    node_address: Some(format!("{name}.node")),
                     credentials: Credentials { tls: pki::unverified_client(), server_names: BTreeMap::new() },
                     client: None,
                 })
@@ -342,6 +353,8 @@ mod tests {
             is_explicit,
             incomplete: None,
         };
+        assert_eq!(machines(&["a"], false).targets()[0].0, "a.example");
+        assert_eq!(machines(&["a", "b"], false).targets()[0].0, "a.node");
         let expected = "this command takes one machine, but found 2: select one with -n: a.example (a), b.example (b)";
         assert_eq!(machines(&["a", "b"], false).require_explicit().unwrap_err().to_string(), expected);
         assert_eq!(machines(&["a", "b"], true).one().await.unwrap_err().to_string(), expected);
