@@ -118,7 +118,8 @@ async fn choose(
         };
         tokio::select! {
             () = probing => {}
-            Ok(()) = running.changed() => {}
+            // Its client does not follow renewed certificates.
+            Ok(()) = running.changed() => probe = None,
             Ok(()) = standing.changed() => {}
             Ok(()) = seen.changed() => {}
         }
