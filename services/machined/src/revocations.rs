@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use daemon::backoff::Backoff;
 use daemon::{Failure, Shutdown};
-use futures_util::future::{join_all, select_ok};
+use futures_util::future::{join, join_all, select_ok};
 use machine_api::v1::{RevocationsRequest, RevocationsResponse};
 use tokio::time::{sleep, timeout};
 use tonic::Streaming;
@@ -79,10 +79,15 @@ async fn follow_all(machine: &Machine, applier: &Applier) {
         let _ = timeout(CATCH_UP_TIMEOUT, select_ok(first.iter().map(|host| Box::pin(subscribe(machine, host))))).await;
     }
     machine.following.send_replace(Following::Current);
+    let mut api_servers = machine.membership.api_servers.subscribe();
     loop {
         let hosts = sources();
         let streams = join_all(hosts.iter().map(|host| timeout(STREAM_LIFETIME, follow_one(machine, host))));
-        tokio::join!(streams, sleep(STREAM_LIFETIME));
+        let discovered = async { while api_servers.changed().await.is_ok() && sources() == hosts {} };
+        tokio::select! {
+            _ = join(streams, sleep(STREAM_LIFETIME)) => {}
+            () = discovered => {}
+        }
     }
 }
 
