@@ -70,7 +70,13 @@ fn with_credentials(mut text: String, name: Option<&str>, ca: &str, new: &pki::I
     let (name, old) = select(&text, name)?;
     for (field, old, new) in [("ca", old.ca, ca), ("crt", old.crt, &new.cert_pem), ("key", old.key, &new.key_pem)] {
         anyhow::ensure!(text.contains(old.trim()), "contexts.{name}.{field} must be written on one line");
-        text = text.replace(old.trim(), &STANDARD.encode(new));
+        // Whole values only: another context's bundle of CAs may begin with this one's.
+        let is_delimiter = |c: char| !c.is_ascii_alphanumeric() && !"+/=".contains(c);
+        let replace = |piece: &str| match piece.strip_prefix(old.trim()) {
+            Some(rest) if rest.chars().all(is_delimiter) => format!("{}{rest}", STANDARD.encode(new)),
+            _ => piece.to_owned(),
+        };
+        text = text.split_inclusive(is_delimiter).map(replace).collect();
     }
     Ok(text)
 }
@@ -145,7 +151,9 @@ mod tests {
     #[test]
     fn renewal_changes_only_the_credentials() {
         let identity = |age: &str| pki::Issued { cert_pem: format!("{age} cert"), key_pem: format!("{age} key") };
-        let file = |age: &str| format!("# mine\n{}", render("demo", "h", &format!("{age} CA"), &identity(age)));
+        // Its bundle begins with "old CA".
+        let other = "  other: {ca: b2xkIENBbW9yZQ==, crt: Qw==, key: Sw==}\n";
+        let file = |age: &str| format!("# mine\n{}{other}", render("demo", "h", &format!("{age} CA"), &identity(age)));
         assert_eq!(with_credentials(file("old"), None, "new CA", &identity("new")).unwrap(), file("new"));
     }
 
