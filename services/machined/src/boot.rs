@@ -54,9 +54,7 @@ pub(crate) async fn run(machine: Arc<Machine>, shutdown: Shutdown) -> daemon::Ou
             }
         }
     };
-    if let Err(error) = disks::encryption::lock_tpm(&machine).await {
-        machine.console_warn(&format!("failed to extend PCR 15: {error}"));
-    }
+    locked::withhold_keys(&machine).await?;
     let config = &checked.config;
     let kind = machine.role.get_or_init(|| if config.role == Role::Worker { "worker" } else { "control plane" });
     machine.stages.done("config", format!("{kind} of {}", config.cluster.name));
@@ -128,6 +126,7 @@ async fn maintenance(
 /// Waits for an administrator to correct a stored configuration that this version rejects. Maintenance mode would hand
 /// the machine's data to whoever calls first.
 async fn repair(machine: &Arc<Machine>, id: &str, error: &ConfigError, shutdown: &Shutdown) -> daemon::Outcome {
+    locked::withhold_keys(machine).await?;
     machine.stages.failed("config", error.to_string());
     let reason = format!("the stored configuration is invalid: {error}");
     machine.console_warn(&reason);

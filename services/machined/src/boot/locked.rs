@@ -74,6 +74,15 @@ async fn retry(machine: &Arc<Machine>, network: &Network) {
     }
 }
 
+/// Puts the keys of other disks out of reach before a configuration, which may be a thief's, gives anyone access.
+pub(super) async fn withhold_keys(machine: &Arc<Machine>) -> daemon::Outcome {
+    if let Err(error) = encryption::lock_tpm(machine).await {
+        machine.console_warn(&format!("failed to extend PCR 15: {error}"));
+    }
+    // The error ends this process, whose memory may hold the keys too.
+    Ok(encryption::close_unless_mounted(&machine.paths)?)
+}
+
 /// Adopts the configuration from a source. A key server is awaited with DHCP, as at every later boot.
 pub(super) async fn adopt(machine: &Arc<Machine>, id: &str, found: Checked) -> Result<Checked, ConfigError> {
     if found.config.machine.encryption.as_ref().is_none_or(|keys| keys.key_server.is_none()) {

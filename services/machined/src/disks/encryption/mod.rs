@@ -54,6 +54,8 @@ pub(crate) enum Fault {
     NotSealed,
     #[error("no disk is encrypted")]
     NoDisk,
+    #[error("the encrypted disk has been exchanged for another since the boot")]
+    Exchanged,
     #[error(
         "the disk was formatted with another machine.systemDiskEncryption; to change it, apply a configuration with \
          the earlier one and reset the machine"
@@ -264,6 +266,19 @@ fn is_mapped(paths: &Paths, name: &str) -> bool {
 pub(super) fn close(paths: &Paths) -> Result<(), Error> {
     let mut mapped = VOLUMES.iter().filter(|(_, _, name)| is_mapped(paths, name));
     Ok(mapped.try_for_each(|(_, _, name)| dm::remove(name))?)
+}
+
+/// Closes the volumes and fails if they are open while PID 1 has mounted another disk. That disk's owner could read
+/// their keys from the kernel.
+pub(crate) fn close_unless_mounted(paths: &Paths) -> Result<(), Error> {
+    for (_, _, name) in VOLUMES.into_iter().filter(|(_, _, name)| is_mapped(paths, name)) {
+        let device = dm::find(&paths.at("/sys/block"), name);
+        if !linux::mount::mounted()?.iter().any(|mount| device.as_deref() == Some(Path::new(&mount.source))) {
+            close(paths)?;
+            return Err(Fault::Exchanged.into());
+        }
+    }
+    Ok(())
 }
 
 fn encrypted_disk(paths: &Paths) -> Option<(block::Disk, Table)> {
