@@ -158,6 +158,11 @@ impl Header {
         Ok(())
     }
 
+    /// Returns the digest of the volume's key, which a header with another key cannot have.
+    pub(super) fn identity(&self) -> String {
+        self.json["digests"]["0"].to_string()
+    }
+
     pub(super) fn token(&self, kind: &str) -> Option<&Value> {
         self.json["tokens"].as_object()?.values().find(|token| token["type"] == kind)
     }

@@ -32,6 +32,8 @@ const TPM_DEVICE: &str = "/dev/tpmrm0";
 const TPM_TOKEN: &str = "corten-tpm2";
 /// The reason why the TPM did not give its key at this boot.
 const TPM_FAULT: &str = "/run/corten/tpm-fault";
+/// The identities of the first volumes that this boot has seen.
+const FIRST_SEEN: &str = "/run/corten/encrypted-volumes";
 /// The first contents of STATE, while it is being formatted.
 const SEED: &str = "/run/corten/new-state";
 
@@ -166,6 +168,7 @@ impl Volumes {
         }
         let partitions = partitions(&disk, &table)?;
         let headers = [read_header(paths, &partitions[0])?, read_header(paths, &partitions[1])?];
+        require_same(paths, &[headers[0].identity(), headers[1].identity()].concat())?;
         Ok(Volumes { partitions, headers })
     }
 
@@ -211,6 +214,15 @@ impl Volumes {
         header.token(TPM_TOKEN).is_some() == wanted.tpm
             && header.token(tang::TOKEN).map(server) == wanted.key_server
             && wanted.recovery_passphrase.iter().all(|passphrase| header.open(None, passphrase.as_bytes()).is_some())
+    }
+}
+
+/// Refuses a second disk within a boot, since its passphrase would give access to what the first one's key has opened.
+fn require_same(paths: &Paths, identity: &str) -> Result<(), Error> {
+    match fs::read_to_string(paths.at(FIRST_SEEN)) {
+        Ok(first) if first == identity => Ok(()),
+        Ok(_) => Err(Fault::Exchanged.into()),
+        Err(_) => Ok(files::replace(&paths.at(FIRST_SEEN), identity.as_bytes(), false, false)?),
     }
 }
 
@@ -367,4 +379,18 @@ fn bind(server: &KeyServer) -> Result<Slot, Fault> {
 fn recover(token: &Value, is_online: bool) -> Result<[Vec<u8>; 2], Fault> {
     let secrets = if is_online { Handle::current().block_on(tang::recover(token)) } else { Err(tang::Error::Offline) };
     secrets.map_err(|error| Fault::KeyServer(token["url"].as_str().unwrap_or_default().to_owned(), error))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_boot_accepts_only_the_first_disk() {
+        let root = tempfile::tempdir().unwrap();
+        let paths = &Machine::new(root.path().to_owned()).paths;
+        for (identity, is_accepted) in [("first", true), ("second", false), ("first", true)] {
+            assert_eq!(require_same(paths, identity).is_ok(), is_accepted, "{identity}");
+        }
+    }
 }
