@@ -180,11 +180,20 @@ impl Volumes {
     fn open_with_tokens(&self, paths: &Paths, is_online: bool) -> Result<Opened, Error> {
         let mut faults = Vec::new();
         if let Some(token) = self.headers[0].token(TPM_TOKEN) {
-            match unseal(paths, token).and_then(|secret| self.open(Some(TPM_TOKEN), &[secret], "the TPM's key")) {
+            let wrong = Fault::WrongKey("the TPM's key");
+            let is_known_wrong = tpm_fault(paths) == Some(wrong.to_string());
+            let secret = if is_known_wrong { Err(wrong) } else { unseal(paths, token) };
+            let is_unsealed = secret.is_ok();
+            match secret.and_then(|secret| self.open(Some(TPM_TOKEN), &[secret], "the TPM's key")) {
                 Ok(opened) => return Ok(files::remove(&paths.at(TPM_FAULT)).map(|()| opened)?),
                 Err(fault) => faults.push(fault.to_string()),
             }
             files::replace(&paths.at(TPM_FAULT), faults.concat().as_bytes(), false, false)?;
+            if is_unsealed {
+                // A thief may have copied the token to his own disk, so that his pods find the secret in this process.
+                super::restart(paths)?;
+                return Err(Fault::NoKey(faults).into());
+            }
         }
         if let Some(token) = self.headers[0].token(tang::TOKEN) {
             let secrets = recover(token, is_online);
