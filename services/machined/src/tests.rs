@@ -515,7 +515,7 @@ async fn machine_certificate_authorizes_no_other_rpc() {
 async fn a_worker_that_cannot_join_serves_only_administrators() {
     use tonic::Request as Call;
     let dir = tempfile::tempdir().unwrap();
-    let unjoined = Unjoined::new(Checked::parse("c", &document().0).unwrap(), "w1".into());
+    let unjoined = Unjoined::new(Some(Checked::parse("c", &document().0).unwrap()), "w1".into());
     let api = Api::joining(Arc::new(Machine::new(dir.path().to_owned())), unjoined);
     let mut api = MachineServiceClient::new(Guard::new(api));
     for refused in [

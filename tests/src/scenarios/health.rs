@@ -26,7 +26,8 @@ pub fn run(context: &Context) -> Result<()> {
 pub fn expect(context: &Context, check: &str, status: &str, reason: &str) -> Result<()> {
     let look = || {
         // The table is printed whatever the exit code.
-        let said = cortenctl(&context.cluster, &context.artifacts.cortenctl()).args(["health", "-o", "json"]).output()?;
+        let said =
+            cortenctl(&context.cluster, &context.artifacts.cortenctl()).args(["health", "-o", "json"]).output()?;
         let rows: Vec<Value> = serde_json::from_slice(&said.stdout)?;
         let has_reason = |row: &Value| row["reason"].as_str().is_some_and(|text| text.contains(reason));
         ensure!(rows.iter().any(|row| row["check"] == check && row["status"] == status && has_reason(row)), "{rows:?}");

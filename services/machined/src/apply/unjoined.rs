@@ -35,7 +35,8 @@ impl Unjoined {
     pub(crate) fn accept(&self, paths: &Paths, request: &Request<'_>) -> Result<Vec<Change>, Error> {
         let mut current = self.lock();
         let new = Self::requested(paths, request)?;
-        let changes = current.as_ref().map_or_else(Vec::new, |old| machine_config::changes(&old.document, &new.document));
+        let changes =
+            current.as_ref().map_or_else(Vec::new, |old| machine_config::changes(&old.document, &new.document));
         plan::check_correction(request.mode, &changes, join::has_joined(paths))?;
         if !request.dry_run {
             config::store(paths, &new)?;
