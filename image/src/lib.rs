@@ -107,18 +107,9 @@ fn build_in(request: &Request, out: &Path, programs: &[(&str, Vec<u8>)]) -> Resu
     let board = boards::board(&request.board)?;
     let arch = board.arch;
     ensure_tools(TOOLS)?;
-    let root = workspace_root()?;
     let secure_boot = request.secure_boot.clone();
     std::fs::create_dir_all(out).with_context(|| format!("make {}", out.display()))?;
-    let cache = root.join(".corten/cache/packages");
-    // One waits for the network, the other for the compiler.
-    let (packages, ours) = std::thread::scope(|scope| {
-        let fetch =
-            scope.spawn(|| packages::fetch(&cache, packages::SUITE, arch, &packages_of(&board), request.refresh));
-        let ours = binaries::build(arch, request.corten.as_deref());
-        (fetch.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic)), ours)
-    });
-    let (packages, ours) = (packages?, ours?);
+    let (packages, ours) = fetch_and_compile(request, &board)?;
     let work = out.join("work");
     tree::remove(&work)?;
     std::fs::create_dir_all(&work)?;
@@ -175,6 +166,16 @@ fn build_in(request: &Request, out: &Path, programs: &[(&str, Vec<u8>)]) -> Resu
         stub,
         verity,
         secure_boot,
+    })
+}
+
+/// Does both at once, since one waits for the network and the other for the compiler.
+fn fetch_and_compile(request: &Request, board: &boards::Board) -> Result<(packages::Packages, binaries::Binaries)> {
+    let (cache, names) = (workspace_root()?.join(".corten/cache/packages"), packages_of(board));
+    std::thread::scope(|scope| {
+        let fetch = scope.spawn(|| packages::fetch(&cache, packages::SUITE, board.arch, &names, request.refresh));
+        let ours = binaries::build(board.arch, request.corten.as_deref());
+        Ok((fetch.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic))?, ours?))
     })
 }
 

@@ -39,7 +39,7 @@ pub(crate) struct Machine {
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct ClockJump {
     pub(crate) by: jiff::SignedDuration,
-    /// Time since boot.
+    /// The time since boot at which it happened.
     pub(crate) at: std::time::Duration,
 }
 

@@ -22,6 +22,8 @@ use crate::upgrade::{self, Error};
 const INTERVAL: Duration = Duration::from_secs(2);
 /// Healthy rounds in a row that pass a trial. A service that keeps crashing can look well in one.
 const ROUNDS: u32 = 3;
+/// The check whose reasons each begin with the name of a service.
+const SERVICES: &str = "services";
 
 /// Keeps the trial's deadline and its watchdogs, from the moment that machined starts.
 pub(crate) async fn guard(machine: Arc<Machine>) {
@@ -126,11 +128,27 @@ pub(crate) async fn judge(machine: Arc<Machine>, running: watch::Receiver<Arc<Ru
 
 /// Lists what speaks against the new system. Warnings do not, except that a service has just crashed.
 fn obstacles(checks: &[Check], excused: &[String]) -> Vec<String> {
-    let counts = |check: &&Check| {
-        let is_bad = check.status == Status::Failed || (check.status == Status::Warning && check.name == "services");
-        is_bad && !excused.iter().any(|name| name == check.name)
-    };
-    checks.iter().filter(counts).map(|check| format!("{}: {}", check.name, check.reason)).collect()
+    let is_bad =
+        |check: &&Check| check.status == Status::Failed || (check.status == Status::Warning && check.name == SERVICES);
+    let problems = checks.iter().filter(is_bad).flat_map(problems);
+    problems.filter(|(subject, _)| !excused.contains(subject)).map(|(_, text)| text).collect()
+}
+
+/// Lists the subjects that fail before an upgrade, which the new system need not mend.
+pub(crate) fn excuses(checks: &[Check]) -> Vec<String> {
+    let problems = checks.iter().filter(|check| check.status == Status::Failed).flat_map(problems);
+    problems.map(|(subject, _)| subject).collect()
+}
+
+/// Splits a check into subjects, each with its text. Every service is a subject of its own.
+fn problems(check: &Check) -> Vec<(String, String)> {
+    let problem = |subject: &str, reason: &str| (subject.to_owned(), format!("{}: {reason}", check.name));
+    if check.name != SERVICES {
+        return vec![problem(check.name, &check.reason)];
+    }
+    let of_service =
+        |reason: &str| problem(&format!("{SERVICES}/{}", reason.split(' ').next().unwrap_or(reason)), reason);
+    check.reason.split("; ").map(of_service).collect()
 }
 
 fn note(machine: &Machine, reason: &str) {
@@ -168,5 +186,13 @@ mod tests {
         ];
         let checks = checks.map(|(name, status)| Check { name, status, reason: "why".to_owned() });
         assert_eq!(obstacles(&checks, &["disk-space".to_owned()]), ["services: why", "node: why"]);
+    }
+
+    #[test]
+    fn a_failing_service_excuses_no_other() {
+        let services = |reason: &str| [Check { name: SERVICES, status: Status::Failed, reason: reason.to_owned() }];
+        let excused = excuses(&services("kube-proxy keeps ending"));
+        let after = services("kube-proxy has not started yet; cluster-dns keeps ending");
+        assert_eq!(obstacles(&after, &excused), ["services: cluster-dns keeps ending"]);
     }
 }

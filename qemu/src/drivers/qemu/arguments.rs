@@ -80,7 +80,12 @@ fn boot(cluster: &Cluster, node: &Node, image: &Artifacts) -> Result<Options> {
         options.push(("-fw_cfg", format!("name=opt/corten/config,file={}", cluster.machine_config(node).display())));
     }
     if !node.hardware.boot.is_uefi() {
-        let kernel = kernel::for_direct_boot(&image.image.kernel, cluster.node_file(node, "vmlinux"))?;
+        // With a TPM, a kernel that QEMU starts unpacked finds none of the ACPI devices.
+        let kernel = if node.hardware.tpm {
+            image.image.kernel.clone()
+        } else {
+            kernel::for_direct_boot(&image.image.kernel, cluster.node_file(node, "vmlinux"))?
+        };
         options.push(("-kernel", kernel.display().to_string()));
         options.push(("-initrd", image.image.initramfs.display().to_string()));
         options.push(("-append", format!("{} {extra}", image.image.board.kernel_arguments.join(" "))));

@@ -151,7 +151,7 @@ mod tests {
         for (endpoint, path_style) in [("https://s3.example/", false), ("http://192.0.2.9:9000", true)] {
             let s3 = format!("endpoint: '{endpoint}', bucket: b, prefix: /a/b, accessKey: id-73, secretKey: key-73");
             let document = with(&format!("schedule: '@every 1h', s3: {{{s3}}}"));
-            let bucket = document.check().unwrap().cluster.snapshots.unwrap().s3.unwrap();
+            let bucket = crate::parse("c", document.text()).unwrap().cluster.snapshots.unwrap().s3.unwrap();
             assert_eq!((&*bucket.region, &*bucket.prefix, bucket.path_style), ("us-east-1", "a/b/", path_style));
             let redacted = document.redacted().text;
             assert!(!redacted.contains("id-73") && !redacted.contains("key-73"), "{redacted}");

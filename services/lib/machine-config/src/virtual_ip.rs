@@ -54,7 +54,7 @@ mod tests {
             ("{address: 10.0.0.5}", Err("of this machine")),
         ] {
             let patch = format!("machine: {own}\ncluster: {{virtualIP: {section}}}");
-            match (base.clone().patch("p", &patch).unwrap().check(), expected) {
+            match (crate::parse("c", base.clone().patch("p", &patch).unwrap().text()), expected) {
                 (Ok(config), Ok(id)) => assert_eq!(config.cluster.virtual_ip.unwrap().router_id, id),
                 (Err(problems), Err(part)) => assert!(problems.to_string().contains(part), "{problems}"),
                 (found, _) => panic!("{section}: {:?}", found.err()),

@@ -167,7 +167,8 @@ fn exchange(one: &Path, other: &Path) -> std::io::Result<()> {
 
 /// Runs `store snapshot restore` to verify the snapshot and build a data directory, while the store keeps running.
 async fn run_restore(machine: &Machine, running: &Running, file: &Path, fresh: &Path) -> Result<(), Status> {
-    let reached = membership::check_restore(machine, running).await?;
+    // The members of an earlier restore may all be off. The clock tells them later that this one is newer.
+    let reached = membership::check_restore(machine, running).await?.max(jiff::Timestamp::now().as_microsecond());
     // May be left over from an interrupted restore.
     let _ = tokio::fs::remove_dir_all(fresh).await;
     membership::data::create(fresh).map_err(|e| Status::internal(e.to_string()))?;

@@ -12,10 +12,10 @@ use tonic::{Status, Streaming};
 
 use super::{Running, api_client, images, power, quorum};
 use crate::disks::slots::{self, Slot};
-use crate::health;
 use crate::machine::Machine;
 use crate::upgrade::source::{self, Download};
 use crate::upgrade::{self, Error, Upgrade, drain};
+use crate::{health, trial};
 
 pub(super) async fn status(
     machine: &Machine,
@@ -76,8 +76,7 @@ pub(super) async fn start(
     let upgrade = Upgrade::begin(machine).await?;
     let image = upgrade.staged(request.sha256.as_deref())?;
     if !request.dry_run {
-        let failing = health::check(machine, running).await.into_iter().filter(|c| c.status == HealthStatus::Failed);
-        let excused = failing.map(|check| check.name.to_owned()).collect();
+        let excused = trial::excuses(&health::check(machine, running).await);
         upgrade.arm(&image, Duration::from_secs(request.trial_seconds), excused).await?;
         if running.config.role != Role::Worker {
             quorum::hand_over(machine, running).await;
