@@ -72,11 +72,7 @@ pub fn from_initramfs() -> ! {
         hotplug: None,
     };
     state.record("kernel interfaces", interfaces);
-    if state.cmdline.is_emulated {
-        // Not a stage, since a failure only costs time.
-        let outcome = emulation::lengthen_time_slices().unwrap_or_else(|error| error.to_string());
-        state.console.line(&format!("emulated processor: {outcome}"));
-    }
+    state.tune_for_emulation(emulation::lengthen_time_slices);
     match trial::detect() {
         Ok(Some(length)) => state.record("trial", trial::begin(length)),
         Ok(None) => {}
@@ -110,6 +106,7 @@ pub fn node() -> BootState {
             state.run_step(step);
         }
     }
+    state.tune_for_emulation(emulation::warm_up);
     state
 }
 
@@ -141,6 +138,14 @@ impl BootState {
         let outcome = mounts::data_dirs().and_then(|_| hostfiles::write()).and(mounted);
         if self.storage.missing() != before.as_deref() {
             self.record("data disk", outcome);
+        }
+    }
+
+    /// Runs `tune` on an emulated processor. It is not a stage, since a failure only costs time.
+    fn tune_for_emulation(&mut self, tune: fn() -> Outcome) {
+        if self.cmdline.is_emulated {
+            let outcome = tune().unwrap_or_else(|error| error.to_string());
+            self.console.line(&format!("emulated processor: {outcome}"));
         }
     }
 

@@ -1,10 +1,11 @@
-//! Scheduler settings for an emulated processor, requested with the kernel argument `corten.emulated`.
+//! Tuning for an emulated processor, requested with the kernel argument `corten.emulated`.
 //!
 //! QEMU without KVM runs about twenty times slower than its host, and discards its cached address translations at every
 //! switch between processes. With the default time slice, refilling them takes much of the processor's time.
 
 use crate::step::{Error, Outcome};
 use linux::mount::{self, MsFlags};
+use linux::process::Spawn;
 use std::path::Path;
 
 const DEBUGFS: &str = "/sys/kernel/debug";
@@ -19,4 +20,12 @@ pub fn lengthen_time_slices() -> Outcome {
     });
     mount::unmount(debugfs, false)?;
     written.map(|()| "long time slices".to_owned())
+}
+
+/// Runs containerd's initializers in the background, so that QEMU translates them while the disk and the network leave
+/// a processor idle. The process is reaped like an orphan.
+pub fn warm_up() -> Outcome {
+    let argv = ["/usr/bin/containerd", "--version"].map(Into::into).into();
+    Spawn { argv, ..Spawn::default() }.start()?;
+    Ok("warming up containerd".to_owned())
 }

@@ -11,6 +11,9 @@ use std::os::fd::OwnedFd;
 /// Soft and hard RLIMIT_NOFILE. Services open thousands of descriptors, and none of them uses select(2).
 const OPEN_FILES: (u64, u64) = (65_536, 1_048_576);
 
+/// The default `cpu.weight` of a whole cgroup.
+const WEIGHT_PER_THREAD: usize = 100;
+
 #[derive(Debug, thiserror::Error)]
 #[error("{0}")]
 pub struct Failure(#[from] linux::Error);
@@ -63,6 +66,9 @@ fn environment(cmdline: &Cmdline) -> Vec<(OsString, OsString)> {
 fn cgroup(spec: &Spec) -> linux::Result<Option<std::path::PathBuf>> {
     let group = Cgroup::new(&format!("system/{}", spec.name));
     let procs = group.create().ok().map(|()| group.procs_file()).filter(|path| path.exists());
+    // On a busy machine the store must keep its heartbeat, and everything else waits for the API server. Without the
+    // CPU controller the file is missing, and all services get equal shares.
+    let _ = std::fs::write(group.path().join("cpu.weight"), (WEIGHT_PER_THREAD * spec.threads).to_string());
     let machine = nix::sys::sysinfo::sysinfo().map_err(|errno| linux::Error::new("sysinfo", "memory", errno))?;
     if let Some(bytes) = spec.memory_limit(machine.ram_total()) {
         group.limit_memory(bytes)?;
