@@ -19,6 +19,7 @@ pub fn run(context: &Context) -> Result<()> {
         context.cortenctl(&["services", "start", service])?;
         context.cortenctl(&["health", "--wait", "2m"])?;
     }
+    expect(context, "store", "OK", "its log is synced in")?;
     expect(context, "node", "OK", "Ready")
 }
 

@@ -18,8 +18,8 @@ const PROBE: &str = "/var/lib/.latency-probe";
 const LOW_PERCENT: u64 = 15;
 /// Too little for an image layer or a compaction of the store.
 const FULL_BYTES: u64 = 128 * MIB;
-/// The store's heartbeat interval. A leader whose writes take longer than that slows every request.
-const SLOW: Duration = Duration::from_millis(100);
+/// Ten times what etcd's guide allows a store's disk at the 99th percentile.
+pub(super) const SLOW: Duration = Duration::from_millis(100);
 
 #[derive(Debug, Clone, Copy)]
 struct Free {

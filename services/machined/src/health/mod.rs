@@ -10,6 +10,7 @@ mod kubernetes;
 mod membership;
 mod services;
 mod snapshots;
+mod store;
 mod trust;
 mod upgrade;
 mod virtual_ip;
@@ -46,6 +47,7 @@ pub(crate) async fn check(machine: &Machine, running: &Running) -> Vec<Check> {
         ("disk-space", Box::pin(disk::space(machine))),
         ("disk-latency", Box::pin(disk::latency(machine))),
         ("membership", Box::pin(membership::check(machine, running))),
+        ("store", Box::pin(store::check(machine, running))),
         ("encryption", Box::pin(encryption::check(machine, running))),
         ("kube-apiserver", Box::pin(kubernetes::api_server(machine, running))),
         ("upgrade", Box::pin(upgrade::check(machine))),
