@@ -80,7 +80,7 @@ fn boot(cluster: &Cluster, node: &Node, image: &Artifacts) -> Result<Options> {
         options.push(("-fw_cfg", format!("name=opt/corten/config,file={}", cluster.machine_config(node).display())));
     }
     if !node.hardware.boot.is_uefi() {
-        // With a TPM, a kernel that QEMU starts unpacked finds none of the ACPI devices.
+        // See findings/qemu-initrd-over-acpi-tables.sh.
         let kernel = if node.hardware.tpm {
             image.image.kernel.clone()
         } else {
