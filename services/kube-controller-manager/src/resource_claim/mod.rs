@@ -5,7 +5,7 @@ mod plan;
 #[cfg(test)]
 mod tests;
 
-use std::sync::Arc;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use apimachinery::{meta, tree};
 use client::resource::PODS;
@@ -29,6 +29,8 @@ struct Controller {
     pods: Informer,
     claims: Informer,
     templates: Informer,
+    /// The claims that this controller has created and its informer has not seen yet. A pod can be synced again sooner.
+    unseen: Mutex<Vec<Arc<Value>>>,
 }
 
 pub async fn run(context: Context) {
@@ -38,6 +40,7 @@ pub async fn run(context: Context) {
         templates: context.informers.get(RESOURCECLAIMTEMPLATES),
         client: context.client,
         events: context.events,
+        unseen: Mutex::default(),
     });
     for informer in [&controller.pods, &controller.claims, &controller.templates] {
         informer.synced().await;
@@ -54,9 +57,10 @@ pub async fn run(context: Context) {
             to.add(format!("{CLAIM}{}/{claim}", meta::namespace(pod)));
         }
     });
-    let to = queue.clone();
+    let (this, to) = (Arc::clone(&controller), queue.clone());
     worker::on_change(&controller.claims, move |change| {
         let claim = change.object();
+        this.unseen().retain(|unseen| meta::uid(unseen) != meta::uid(claim));
         to.add(format!("{CLAIM}{}", meta::key(claim)));
         if let Some(owner) = meta::controller_of(claim).filter(|owner| owner["kind"] == "Pod") {
             to.add(format!("{POD}{}/{}", meta::namespace(claim), tree::str_at(owner, &["name"])));
@@ -91,14 +95,16 @@ impl Controller {
         if plan::is_done(&pod) || meta::deletion_timestamp(&pod).is_some() {
             return Ok(());
         }
-        let owned = self.claims.by_owner_uid(meta::uid(&pod));
+        // In this order: a claim leaves the first only after it has entered the second.
+        let mut owned = self.unseen().clone();
+        owned.extend(self.claims.by_owner_uid(meta::uid(&pod)));
         let desired = plan::claims(&pod, &owned, |template| self.templates.get(namespace, template));
         let mut statuses = Vec::new();
         for (entry, claim) in desired {
             let name = match claim {
                 Ok(Claim::Exists(name)) => name,
                 Ok(Claim::Create(claim)) => match self.client.create(RESOURCECLAIMS, Some(namespace), &claim).await {
-                    Ok(created) => meta::name(&created).to_owned(),
+                    Ok(created) => self.remember(created),
                     Err(error) => return Err(self.failed(&pod, &entry, &error.to_string())),
                 },
                 Err(missing) => {
@@ -117,6 +123,19 @@ impl Controller {
             ignore_not_found(response)?;
         }
         Ok(())
+    }
+
+    /// Keeps a new claim until the informer has it, and returns its name.
+    fn remember(&self, claim: Value) -> String {
+        let (name, mut unseen) = (meta::name(&claim).to_owned(), self.unseen());
+        if self.claims.get(meta::namespace(&claim), &name).is_none() {
+            unseen.push(Arc::new(claim));
+        }
+        name
+    }
+
+    fn unseen(&self) -> MutexGuard<'_, Vec<Arc<Value>>> {
+        self.unseen.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     fn failed(&self, pod: &Value, entry: &str, reason: &str) -> Error {
