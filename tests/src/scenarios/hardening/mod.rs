@@ -18,10 +18,10 @@ const FOLDERS: &[&str] =
 const SECURITY: &str = include_str!("../../../../docs/security.md");
 /// Start of the ephemeral port range (ip_local_port_range).
 const CHOSEN: u16 = 32768;
-/// Marker stored in a Secret.
-const HIDDEN: &str = "hidden-c0ffee";
+/// Marker stored in a Secret. The store compresses what repeats, so neither marker has a word or a part of the other.
+const HIDDEN: &str = "Qz7Xk2Vw9Jp4Hm";
 /// Marker stored in a ConfigMap.
-const PLAIN: &str = "plain-c0ffee";
+const PLAIN: &str = "Yb3Rf8Tn5Gc6Ld";
 
 pub fn run(context: &Context) -> Result<()> {
     confinement::executables(context)?;
