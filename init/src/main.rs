@@ -25,7 +25,7 @@ mod trial;
 
 use console::Console;
 use control::Control;
-use init_api::{Reply, Request, Target};
+use init_api::{Reply, Request, SERVICE_EVENTS, Target};
 use linux::process::Child;
 use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
 use nix::sys::signal::Signal;
@@ -34,9 +34,6 @@ use shutdown::PowerAction;
 use std::collections::BTreeMap;
 use std::os::fd::AsFd;
 use supervisor::{Action, Event, Supervisor};
-
-/// One line per start and exit of a service: the milliseconds since boot, then the text. machined follows it.
-const SERVICE_EVENTS: &str = "/run/service-events.log";
 
 /// Milliseconds since the kernel started.
 fn now_ms() -> u64 {

@@ -13,6 +13,9 @@ pub use codec::{MAX_FRAME, Malformed, decode_reply, decode_request, encode_reply
 /// Path of PID 1's control socket.
 pub const SOCKET: &str = "/run/init.sock";
 
+/// Log with one line per start and exit of a service: the milliseconds since boot, then the text.
+pub const SERVICE_EVENTS: &str = "/run/service-events.log";
+
 /// Marker file that exists once the machine is shutting down. Lets a service tell a shutdown from its own restart.
 pub const ENDING: &str = "/run/corten/ending";
 

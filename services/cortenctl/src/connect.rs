@@ -48,10 +48,10 @@ pub(crate) async fn control_plane(global: &Global) -> anyhow::Result<Client> {
     }
 }
 
-/// Skips the verification of machines. It still presents the context's certificate, if there is one, which a worker
-/// that cannot join requires. A false server gains nothing by that, since the signature holds for one handshake only.
+/// Verifies a machine by its fingerprint at most. It still presents the context's certificate, which a worker that
+/// cannot join requires. A false server gains nothing by that, since the signature holds for one handshake only.
 pub(crate) fn insecure(global: &Global) -> anyhow::Result<Credentials> {
-    let mut tls = pki::unverified_client();
+    let mut tls = global.fingerprint.as_deref().map_or_else(pki::unverified_client, pki::pinned_client);
     if context::exists(global) {
         tls.client_auth_cert_resolver = credentials(&context::load(global)?)?.tls.client_auth_cert_resolver;
     }

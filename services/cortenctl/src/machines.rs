@@ -292,8 +292,14 @@ mod tests {
             (("", ""), ("d f", "e"), ("context", "d f")),
             (("", ""), ("", "e g"), ("cluster", "e g")),
         ] {
-            let global =
-                Global { config: None, context: None, nodes: list(flags.0), endpoints: list(flags.1), insecure: false };
+            let global = Global {
+                config: None,
+                context: None,
+                nodes: list(flags.0),
+                endpoints: list(flags.1),
+                insecure: false,
+                fingerprint: None,
+            };
             let context = Context {
                 nodes: list(context.0),
                 endpoints: list(context.1),

@@ -44,6 +44,9 @@ struct Global {
     /// Do not verify the certificate of the machine given with -n: one in maintenance mode, or one that cannot join
     #[arg(short, long, global = true)]
     insecure: bool,
+    /// Like --insecure, but accept only the certificate whose fingerprint the machine's console shows
+    #[arg(long, global = true, value_name = "HEX")]
+    fingerprint: Option<String>,
 }
 
 #[derive(Debug, Subcommand)]
@@ -160,7 +163,8 @@ fn main() -> ExitCode {
     }
 }
 
-fn run(cli: Cli) -> anyhow::Result<()> {
+fn run(mut cli: Cli) -> anyhow::Result<()> {
+    cli.global.insecure |= cli.global.fingerprint.is_some();
     connect::install_provider();
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     runtime.block_on(dispatch(cli.command, &cli.global))

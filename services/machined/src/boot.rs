@@ -103,7 +103,7 @@ async fn maintenance(
         }
     };
     target(machine, Target::Maintenance).await;
-    let tls = server::tls::maintenance(&machine.paths)?;
+    let tls = server::tls::maintenance(machine)?;
     let has_no_source = matches!(reason, ConfigError::None);
     let (api, mut applied) = Api::maintenance(machine.clone(), reason);
     let server = Interim::start(tls, api).await?;
@@ -140,7 +140,7 @@ async fn repair(machine: &Arc<Machine>, id: &str, error: &ConfigError, shutdown:
     let mut network = bring_up(machine, Desired::default(), id).await;
     let hostname = std::fs::read_to_string(machine.paths.stored_hostname()).unwrap_or_default();
     let api = Api::joining(machine.clone(), Unjoined::new(None, hostname));
-    let server = Interim::start(server::tls::joining(&machine.paths, &ca)?, api).await?;
+    let server = Interim::start(server::tls::joining(machine, &ca)?, api).await?;
     tokio::select! {
         () = shutdown.wait() => {}
         never = print_apply_hint(machine, Some(&mut network)) => match never {},
@@ -245,7 +245,7 @@ async fn start(
         running = &mut starting => return running,
         _ = async { phase.wait_for(|phase| matches!(phase, Phase::Joining(_))).await.map(drop) } => {}
     }
-    let tls = server::tls::joining(&machine.paths, &checked.config.machine.trusted_cas())?;
+    let tls = server::tls::joining(machine, &checked.config.machine.trusted_cas())?;
     let server = Interim::start(tls, Api::joining(machine.clone(), unjoined)).await?;
     let running = starting.await;
     server.stop().await;

@@ -16,7 +16,7 @@ use tokio::net::UdpSocket;
 use tokio::time::{Instant, timeout, timeout_at};
 use tokio_stream::StreamExt as _;
 
-use crate::credentials::Node;
+use crate::credentials::{MACHINE_CA, MACHINE_CRT, MACHINE_KEY, Node};
 use crate::files;
 use crate::machine::{Machine, Paths};
 
@@ -97,6 +97,13 @@ pub(crate) async fn through_endpoint(paths: &Paths, config: &Config, limit: Dura
     }
 }
 
+/// Connects to the machine API of `host`, which must prove to be a control plane of this cluster.
+pub(crate) async fn connect(paths: &Paths, host: &str) -> Result<machine_client::Client, daemon::Failure> {
+    let [ca, cert, key] = [MACHINE_CA, MACHINE_CRT, MACHINE_KEY].map(|path| paths.at(path));
+    let tls = daemon::tls::client_config(&ca, Some((&cert, &key)))?;
+    Ok(machine_client::open_as(host, Some(CONTROL_PLANE_NAME), (*tls).clone()).await?)
+}
+
 /// Returns the datagram that asks for the members of a cluster. No answer is longer.
 fn question(config: &Config) -> Vec<u8> {
     let cluster = format!("{} {}", config.cluster.name, config.cluster.endpoint);
@@ -124,15 +131,23 @@ pub(crate) async fn broadcast(config: &Config, node: &Node, window: Duration) ->
     found
 }
 
-/// Answers broadcasts with the address that `own` returns, if any. Ends only with an error.
+/// Answers the broadcasts for the cluster of `config` with the address that `own` returns, if any, and notes their
+/// senders. Ends only with an error.
 pub(crate) async fn answer(
-    own: impl Fn() -> Option<(std::sync::Arc<Config>, IpAddr)>,
+    machine: &Machine,
+    config: impl Fn() -> std::sync::Arc<Config>,
+    own: impl Fn() -> Option<IpAddr>,
 ) -> std::io::Result<std::convert::Infallible> {
     let socket = UdpSocket::bind((Ipv4Addr::UNSPECIFIED, PORT)).await?;
     let mut asked = [0; 128];
     loop {
         let (length, peer) = socket.recv_from(&mut asked).await?;
-        if let Some((_, address)) = own().filter(|(config, _)| question(config) == asked[..length]) {
+        if question(&config()) != asked[..length] {
+            continue;
+        }
+        let seekers = &machine.membership.seekers;
+        seekers.send_if_modified(|old| merged(old, &[peer.ip()]).map(|all| *old = all).is_some());
+        if let Some(address) = own() {
             // A peer that gets no answer asks again.
             let _ = socket.send_to(address.to_string().as_bytes(), peer).await;
         }

@@ -3,15 +3,13 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use init_api::SERVICE_EVENTS;
 use tokio::sync::{mpsc, watch};
 
 use crate::events::Kind;
 use crate::log_shipping::complete_lines;
 use crate::machine::Machine;
 use crate::{logs, network};
-
-/// PID 1 appends a line for each start and exit of a service: the milliseconds since boot, then the text.
-const SERVICE_EVENTS: &str = "/run/service-events.log";
 
 /// Records the starts and exits of services since boot, including those of an earlier machined.
 pub(crate) async fn services(machine: Arc<Machine>) {

@@ -137,6 +137,11 @@ async fn request_certificates(paths: &Paths, config: &Config, node: &Node) -> Re
     Ok(issued)
 }
 
+/// Names the Lease in `kube-system` with which the control plane reserves a worker's name.
+pub(crate) fn lease_name(machine: &str) -> String {
+    format!("machine-{machine}")
+}
+
 /// Returns true if a cluster has ever issued certificates to this machine, even if they are of no use now.
 pub(crate) fn has_joined(paths: &Paths) -> bool {
     file(paths, "ca", "crt").try_exists().unwrap_or(true)

@@ -1,11 +1,12 @@
 //! State shared by all of machined: file paths, the init client, the boot stages and the events.
 
 use std::collections::BTreeSet;
+use std::net::IpAddr;
 use std::path::{Path, PathBuf};
 use std::sync::OnceLock;
 
 use machine_api::v1::{NetworkSummary, TimeResponse};
-use tokio::sync::{Mutex, Notify, watch};
+use tokio::sync::{Mutex, Notify, RwLock, watch};
 
 use crate::events::{Events, Kind};
 use crate::init::Init;
@@ -59,8 +60,17 @@ pub(crate) enum Following {
     #[default]
     NotStarted,
     CatchingUp,
+    /// The machines that could know of more revocations do not answer.
+    Stale,
     Current,
     Stopped,
+}
+
+impl Following {
+    /// Tells whether revocations may be missing. A machine that has not joined has nobody to ask.
+    pub(crate) fn is_stale(self) -> bool {
+        !matches!(self, Self::NotStarted | Self::Current)
+    }
 }
 
 /// The machine's progress towards being a member of a cluster.
@@ -93,6 +103,10 @@ pub(crate) struct Membership {
     /// Held while the store's data or membership changes. Counts the changes by administrators, so that a decision
     /// from before one of them can be discarded.
     pub(crate) changes: Mutex<u64>,
+    /// Held for writing during a bootstrap, so that one on another machine can see it.
+    pub(crate) founding: RwLock<()>,
+    /// The last machines that have asked the segment for this cluster.
+    pub(crate) seekers: watch::Sender<Vec<IpAddr>>,
     /// Wakes the task that tends the membership.
     pub(crate) wake: Notify,
     /// Changes with the endpoints of the Service `kubernetes`.

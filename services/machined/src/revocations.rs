@@ -2,6 +2,7 @@
 //!
 //! The set of names only grows, so copies merge without clocks or a quorum. Each machine keeps one on STATE and adds
 //! what the control-plane machines stream to it. It never listens to a worker, which could lock everyone out.
+//! After a start, it admits only administrators until it has caught up.
 
 use std::collections::BTreeSet;
 use std::io::ErrorKind;
@@ -11,17 +12,17 @@ use std::time::Duration;
 
 use daemon::backoff::Backoff;
 use daemon::{Failure, Shutdown};
-use futures_util::future::{join, join_all, select_ok};
+use futures_util::future::{join, join_all};
+use futures_util::stream::{FuturesUnordered, StreamExt as _};
 use machine_api::v1::{RevocationsRequest, RevocationsResponse};
 use tokio::time::{sleep, timeout};
 use tonic::Streaming;
 
 use crate::apply::Applier;
 use crate::converge::Running;
-use crate::credentials::{MACHINE_CA, MACHINE_CRT, MACHINE_KEY};
 use crate::discovery;
 use crate::files::{self, FileError};
-use crate::machine::{Following, Machine};
+use crate::machine::{Following, Machine, Standing};
 
 /// One name per line.
 const FILE: &str = "/var/lib/corten/revoked";
@@ -73,10 +74,12 @@ fn sources(machine: &Machine, running: &Running) -> BTreeSet<String> {
 
 async fn follow_all(machine: &Machine, applier: &Applier) {
     let sources = || sources(machine, &applier.running());
-    let first = sources();
-    if !first.is_empty() {
-        // One answer is enough, since the others may be gone for good.
-        let _ = timeout(CATCH_UP_TIMEOUT, select_ok(first.iter().map(|host| Box::pin(subscribe(machine, host))))).await;
+    let mut backoff = RETRY;
+    while !catch_up(machine, &sources()).await {
+        if machine.following.send_replace(Following::Stale) != Following::Stale {
+            tracing::info!("only administrators are admitted until the control plane has sent its revocations");
+        }
+        sleep(backoff.next_delay()).await;
     }
     machine.following.send_replace(Following::Current);
     let mut api_servers = machine.membership.api_servers.subscribe();
@@ -91,11 +94,29 @@ async fn follow_all(machine: &Machine, applier: &Applier) {
     }
 }
 
+/// Asks all hosts for their revocations, and returns true if this machine cannot have missed any now.
+///
+/// That takes the answer of one that has missed none itself, or else of all. A quorum of the store stands in for
+/// those that are gone for good.
+async fn catch_up(machine: &Machine, hosts: &BTreeSet<String>) -> bool {
+    let has_quorum = *machine.membership.standing.borrow() == Standing::Member;
+    let ask = |host| timeout(CATCH_UP_TIMEOUT, subscribe(machine, host));
+    let (mut answers, mut has_all) = (hosts.iter().map(String::as_str).map(ask).collect::<FuturesUnordered<_>>(), true);
+    while let Some(answer) = answers.next().await {
+        match answer {
+            Ok(Ok(Subscription { is_stale: false, .. })) => return true,
+            Ok(Ok(_)) => {}
+            _ => has_all = false,
+        }
+    }
+    has_all || has_quorum
+}
+
 async fn follow_one(machine: &Machine, host: &str) {
     let mut backoff = RETRY;
     loop {
         match subscribe(machine, host).await {
-            Ok(mut stream) => {
+            Ok(Subscription { mut stream, .. }) => {
                 while let Ok(Some(update)) = stream.message().await {
                     learn(machine, update);
                 }
@@ -106,14 +127,20 @@ async fn follow_one(machine: &Machine, host: &str) {
     }
 }
 
+struct Subscription {
+    stream: Streaming<RevocationsResponse>,
+    /// True if the other machine may have missed revocations itself.
+    is_stale: bool,
+}
+
 /// Opens a machine's stream and applies its first message.
-async fn subscribe(machine: &Machine, host: &str) -> Result<Streaming<RevocationsResponse>, Failure> {
-    let [ca, cert, key] = [MACHINE_CA, MACHINE_CRT, MACHINE_KEY].map(|path| machine.paths.at(path));
-    let tls = daemon::tls::client_config(&ca, Some((&cert, &key)))?;
-    let mut client = machine_client::open_as(host, Some(discovery::CONTROL_PLANE_NAME), (*tls).clone()).await?;
+async fn subscribe(machine: &Machine, host: &str) -> Result<Subscription, Failure> {
+    let mut client = discovery::connect(&machine.paths, host).await?;
     let mut stream = client.revocations(RevocationsRequest {}).await?.into_inner();
-    learn(machine, stream.message().await?.unwrap_or_default());
-    Ok(stream)
+    let first = stream.message().await?.ok_or("its stream has ended")?;
+    let is_stale = first.is_stale;
+    learn(machine, first);
+    Ok(Subscription { stream, is_stale })
 }
 
 fn learn(machine: &Machine, update: RevocationsResponse) {
@@ -138,7 +165,7 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let machine = Machine::new(dir.path().to_owned());
         add(&machine, ["jane".to_owned()]).unwrap();
-        let update = || RevocationsResponse { users: vec!["Joe Doe".to_owned()] };
+        let update = || RevocationsResponse { users: vec!["Joe Doe".to_owned()], is_stale: false };
         learn(&machine, update());
         let changes = machine.revoked.subscribe();
         learn(&machine, update());
@@ -146,5 +173,15 @@ mod tests {
         let restarted = Machine::new(dir.path().to_owned());
         load(&restarted);
         assert_eq!(*restarted.revoked.borrow(), BTreeSet::from(["Joe Doe", "jane"].map(str::to_owned)));
+    }
+
+    #[tokio::test]
+    async fn only_a_quorum_makes_up_for_a_silent_control_plane() {
+        let dir = tempfile::tempdir().unwrap();
+        let (machine, silent) = (Machine::new(dir.path().to_owned()), BTreeSet::from(["127.0.0.1:1".to_owned()]));
+        assert!(catch_up(&machine, &BTreeSet::new()).await);
+        assert!(!catch_up(&machine, &silent).await);
+        machine.membership.standing.send_replace(Standing::Member);
+        assert!(catch_up(&machine, &silent).await);
     }
 }

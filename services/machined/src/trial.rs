@@ -14,16 +14,14 @@ use tokio::sync::watch;
 use crate::converge::Running;
 use crate::disks::slots;
 use crate::files;
-use crate::health::{self, Check, Status};
+use crate::health::{self, Check, SERVICES, Status};
 use crate::machine::{Machine, Phase, Trial};
-use crate::upgrade::record::{Outcome, Record};
+use crate::upgrade::record::{Attempt, Outcome, Record};
 use crate::upgrade::{self, Error};
 
 const INTERVAL: Duration = Duration::from_secs(2);
 /// Healthy rounds in a row that pass a trial. A service that keeps crashing can look well in one.
 const ROUNDS: u32 = 3;
-/// The check whose reasons each begin with the name of a service.
-const SERVICES: &str = "services";
 
 /// Keeps the trial's deadline and its watchdogs, from the moment that machined starts.
 pub(crate) async fn guard(machine: Arc<Machine>) {
@@ -91,15 +89,18 @@ async fn give_up_after(machine: &Machine, length: Duration) -> Infallible {
 pub(crate) async fn judge(machine: Arc<Machine>, running: watch::Receiver<Arc<Running>>) {
     let attempt = Record::load(&machine).attempt;
     if *machine.trial.borrow() == Trial::None {
-        if attempt.is_some_and(|it| it.outcome == Outcome::Open && it.boot_id != upgrade::boot_id(&machine)) {
-            // A power cut may have left two good slots.
-            let kept = slots::keep_running(&machine).await.map_err(Error::from);
-            if let Err(error) = kept.and(close(&machine)) {
-                machine.console_warn(&format!("upgrade: {error}"));
+        let settled = match attempt.and_then(|attempt| leftover(&attempt, &upgrade::boot_id(&machine))) {
+            None => Ok(()),
+            Some(Leftover::Armed) => upgrade::disarm(&machine).await,
+            Some(Leftover::Ended) => {
+                // A power cut may have left two good slots.
+                let kept = slots::keep_running(&machine).await.map_err(Error::from);
+                let closed = close(&machine);
+                report(&machine);
+                kept.and(closed)
             }
-            report(&machine);
-        }
-        return;
+        };
+        return settled.unwrap_or_else(|error| machine.console_warn(&format!("upgrade: {error}")));
     }
     let (excused, mut healthy) = (attempt.map(|attempt| attempt.excused).unwrap_or_default(), 0);
     loop {
@@ -126,29 +127,30 @@ pub(crate) async fn judge(machine: Arc<Machine>, running: watch::Receiver<Arc<Ru
     machine.trial.send_replace(Trial::Passed);
 }
 
+/// An open attempt that machined finds in a boot that is no trial.
+#[derive(Debug, PartialEq, Eq)]
+enum Leftover {
+    /// machined ended between arming the trial and asking for the reboot.
+    Armed,
+    Ended,
+}
+
+fn leftover(attempt: &Attempt, boot_id: &str) -> Option<Leftover> {
+    (attempt.outcome == Outcome::Open)
+        .then(|| if attempt.boot_id == boot_id { Leftover::Armed } else { Leftover::Ended })
+}
+
 /// Lists what speaks against the new system. Warnings do not, except that a service has just crashed.
 fn obstacles(checks: &[Check], excused: &[String]) -> Vec<String> {
     let is_bad =
         |check: &&Check| check.status == Status::Failed || (check.status == Status::Warning && check.name == SERVICES);
-    let problems = checks.iter().filter(is_bad).flat_map(problems);
-    problems.filter(|(subject, _)| !excused.contains(subject)).map(|(_, text)| text).collect()
+    let new = checks.iter().filter(is_bad).filter(|check| !excused.contains(&check.key()));
+    new.map(|check| format!("{}: {}", check.name, check.reason)).collect()
 }
 
-/// Lists the subjects that fail before an upgrade, which the new system need not mend.
+/// Lists the checks that fail before an upgrade, which the new system need not mend.
 pub(crate) fn excuses(checks: &[Check]) -> Vec<String> {
-    let problems = checks.iter().filter(|check| check.status == Status::Failed).flat_map(problems);
-    problems.map(|(subject, _)| subject).collect()
-}
-
-/// Splits a check into subjects, each with its text. Every service is a subject of its own.
-fn problems(check: &Check) -> Vec<(String, String)> {
-    let problem = |subject: &str, reason: &str| (subject.to_owned(), format!("{}: {reason}", check.name));
-    if check.name != SERVICES {
-        return vec![problem(check.name, &check.reason)];
-    }
-    let of_service =
-        |reason: &str| problem(&format!("{SERVICES}/{}", reason.split(' ').next().unwrap_or(reason)), reason);
-    check.reason.split("; ").map(of_service).collect()
+    checks.iter().filter(|check| check.status == Status::Failed).map(Check::key).collect()
 }
 
 fn note(machine: &Machine, reason: &str) {
@@ -184,15 +186,32 @@ mod tests {
             ("store", Status::Ok),
             ("node", Status::Failed),
         ];
-        let checks = checks.map(|(name, status)| Check { name, status, reason: "why".to_owned() });
+        let checks = checks.map(|(name, status)| Check { name, subject: None, status, reason: "why".to_owned() });
         assert_eq!(obstacles(&checks, &["disk-space".to_owned()]), ["services: why", "node: why"]);
     }
 
     #[test]
     fn a_failing_service_excuses_no_other() {
-        let services = |reason: &str| [Check { name: SERVICES, status: Status::Failed, reason: reason.to_owned() }];
-        let excused = excuses(&services("kube-proxy keeps ending"));
-        let after = services("kube-proxy has not started yet; cluster-dns keeps ending");
+        let failing = |service: &str| {
+            let (subject, reason) = (Some(service.to_owned()), format!("{service} keeps ending"));
+            Check { name: SERVICES, subject, status: Status::Failed, reason }
+        };
+        let excused = excuses(&[failing("kube-proxy")]);
+        assert_eq!(excused, ["services/kube-proxy"], "other versions read this");
+        let after = ["kube-proxy", "cluster-dns"].map(failing);
         assert_eq!(obstacles(&after, &excused), ["services: cluster-dns keeps ending"]);
+    }
+
+    #[test]
+    fn a_trial_that_outlives_machined_in_its_own_boot_is_cancelled() {
+        for (outcome, boot_id, expected) in [
+            (Outcome::Open, "armed", Some(Leftover::Armed)),
+            (Outcome::Open, "later", Some(Leftover::Ended)),
+            (Outcome::Passed, "later", None),
+        ] {
+            let (version, excused, reason) = Default::default();
+            let attempt = Attempt { slot: slots::Slot::B, version, boot_id: "armed".into(), excused, reason, outcome };
+            assert_eq!(leftover(&attempt, boot_id), expected);
+        }
     }
 }

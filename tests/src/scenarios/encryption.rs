@@ -146,7 +146,13 @@ fn apply_config(machine: &Context) -> Result<String> {
 fn unlock(machine: &Context, passphrase: &str) -> Result<String> {
     let file = machine.cluster.folder.join("given");
     fs::write(&file, format!("{passphrase}\n"))?;
-    insecurely(machine, &["unlock", "--reseal", "--passphrase-file", &file.display().to_string()])
+    let (console, file) = (machine.console(), file.display().to_string());
+    let (_, rest) = console.rsplit_once("--fingerprint ").context("the console shows no fingerprint")?;
+    let unlock = |pin| {
+        machine.cortenctl_on(machine.node(), &["unlock", "--fingerprint", pin, "--reseal", "--passphrase-file", &file])
+    };
+    refused(unlock("00"), "another fingerprint")?;
+    unlock(rest.split_whitespace().next().unwrap_or_default())
 }
 
 /// The store encrypts the value of a Secret anyway, but not its name.

@@ -1,5 +1,5 @@
 //! Three control planes and a worker: founding and joining, a power cut under load, removed and replaced members, and
-//! recovery from a lost quorum. The first machine is the one that the cluster's endpoint names.
+//! recovery from a lost quorum; then a rotation. The first machine is the one that the cluster's endpoint names.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -28,7 +28,7 @@ pub fn run(context: &Context) -> Result<()> {
         let [a, b, c, worker] = &context.cluster.nodes[..] else { return Err(anyhow!("not four nodes")) };
         let (trial, start) = (Trial { context, members: [a, b, c], worker }, Instant::now());
         let step = |text| up::progress(start, text);
-        step("no machine founds a cluster by itself; after one bootstrap the others join");
+        step("no machine founds a cluster by itself; of two bootstraps at most one succeeds, and the others join");
         trial.found()?;
         step("a Deployment runs");
         context.prepare()?;
@@ -47,7 +47,9 @@ pub fn run(context: &Context) -> Result<()> {
         step("a removed member stays out, and a reset one leaves");
         trial.remove_and_reset()?;
         step("the quorum is lost and recovered");
-        trial.recover(&written)
+        trial.recover(&written)?;
+        step("the authorities are rotated, but not while a member is down");
+        trial.rotate()
     })
 }
 
@@ -60,7 +62,15 @@ impl Trial<'_> {
         refused(self.context.cortenctl_on(b, &["store", "members"]), bootstrap::WAITS)?;
         contains(&self.health(b)?, bootstrap::WAITS)?;
         refused(self.context.cortenctl(&["bootstrap"]), "takes one machine")?;
-        bootstrap::ensure(cluster, artifacts)?;
+        let bootstrap = |node| self.context.cortenctl_on(node, &["bootstrap"]).is_ok();
+        let (first, second) = std::thread::scope(|scope| {
+            let second = scope.spawn(|| bootstrap(b));
+            (bootstrap(a), second.join().is_ok_and(|is_founded| is_founded))
+        });
+        ensure!(!(first && second), "two machines have founded the cluster");
+        if !second {
+            bootstrap::ensure(cluster, artifacts)?;
+        }
         self.all_healthy()?;
         up::wait_until_ready(cluster, artifacts, Instant::now())?;
         refused(self.context.cortenctl_on(b, &["bootstrap"]), "already a member")?;
@@ -137,13 +147,40 @@ impl Trial<'_> {
         refused(self.context.cortenctl_on(c, &["bootstrap"]), "was removed")?;
         ensure!(self.healthy(b)?.len() == 2, "the members are {:?}", self.healthy(b));
         contains(&self.context.kubectl_fails(&format!("get node {}", c.name))?, "NotFound")?;
-        self.reset(c)?;
+        self.reset_into_a_workers_name(c)?;
         let before = self.all_healthy()?;
         self.has_new_node(c, "")?;
         let old = self.uid(c)?;
         self.reset(c)?;
         ensure!(self.all_healthy()?[&c.name] != before[&c.name], "{} is still the same member", c.name);
         self.has_new_node(c, &old)
+    }
+
+    fn reset_into_a_workers_name(&self, node: &Node) -> Result<()> {
+        let metadata = json!({"name": format!("machine-{}", node.name), "namespace": "kube-system"});
+        let lease = json!({"apiVersion": "coordination.k8s.io/v1", "kind": "Lease", "metadata": metadata});
+        self.context.apply(&lease.to_string())?;
+        self.reset(node)?;
+        self.console_says(node, "a worker has this machine's host name")?;
+        self.context.kubectl(&format!("delete lease -n kube-system machine-{}", node.name)).map(drop)
+    }
+
+    fn rotate(&self) -> Result<()> {
+        let [a, _, c] = self.members;
+        let file = self.context.cluster.folder.join("new-secrets.yaml").display().to_string();
+        let rotate = |timeout| self.context.cortenctl(&["rotate-ca", "--until=drop", "--secrets", &file, timeout]);
+        self.context.cortenctl_on(c, &["services", "stop", "store"])?;
+        self.wait("a member that is down", || contains(&self.health(a)?, &format!("{} is down", c.name)))?;
+        refused(rotate("--timeout=1s"), &format!("{} is down, and a rotation restarts", c.name))?;
+        self.context.cortenctl_on(c, &["services", "start", "store"])?;
+        if self.context.cluster.driver == DriverName::Qemu {
+            // Its restarts take minutes there.
+            return Ok(());
+        }
+        rotate("--timeout=60s")?;
+        up::wait_until_ready(&self.context.cluster, &self.context.artifacts, Instant::now())?;
+        self.all_healthy()?;
+        self.worker_runs("after-rotation")
     }
 
     /// The two other members return together with their old data, and could form a quorum of their own.

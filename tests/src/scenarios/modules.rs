@@ -1,23 +1,9 @@
 //! Kernel modules that are not loaded at boot: pods get them by using them, and by name through `modprobe`.
 
 use anyhow::{Result, ensure};
+use serde_json::{Value, json};
 
 use crate::context::Context;
-
-const POD: &str = r#"
-apiVersion: v1
-kind: Pod
-metadata: {name: modules}
-spec:
-  terminationGracePeriodSeconds: 0
-  containers:
-  - name: modules
-    image: corten.local/test-web:v1
-    args: [sleep]
-    securityContext: {privileged: true, runAsUser: 0}
-    volumeMounts: [{name: modules, mountPath: /usr/lib/modules}, {name: programs, mountPath: /host}]
-  volumes: [{name: modules, hostPath: {path: /lib/modules}}, {name: programs, hostPath: {path: /usr/sbin}}]
-"#;
 
 /// Names that the kernel requests for a mount, an interface, a socket or a rule, each with the module behind it.
 const ALIASES: [(&str, &str); 12] = [
@@ -35,8 +21,23 @@ const ALIASES: [(&str, &str); 12] = [
     ("iscsi_tcp", "iscsi_tcp"),
 ];
 
+/// Returns the pod `modules`, which has the node's modprobe in /host and finds the volume `modules` at `path`.
+pub(super) fn pod(mut modules: Value, path: &str) -> String {
+    modules["name"] = "modules".into();
+    let host = |name: &str, path: &str| json!({"name": name, "hostPath": {"path": path}});
+    let mounts = [("modules", path), ("programs", "/host"), ("security", "/security")];
+    let container = json!({
+        "name": "modules", "image": "corten.local/test-web:v1", "args": ["sleep"],
+        "securityContext": {"privileged": true, "runAsUser": 0},
+        "volumeMounts": mounts.map(|(name, path)| json!({"name": name, "mountPath": path})),
+    });
+    let volumes = [modules, host("programs", "/usr/sbin"), host("security", "/sys/kernel/security")];
+    let spec = json!({"terminationGracePeriodSeconds": 0, "containers": [container], "volumes": volumes});
+    json!({"apiVersion": "v1", "kind": "Pod", "metadata": {"name": "modules"}, "spec": spec}).to_string()
+}
+
 pub fn run(context: &Context) -> Result<()> {
-    context.apply(POD)?;
+    context.apply(&pod(json!({"hostPath": {"path": "/lib/modules"}}), "/usr/lib/modules"))?;
     context.kubectl("wait --for=condition=Ready pod/modules --timeout=300s")?;
     let exec = |words: &str| context.kubectl(&format!("exec modules -- {words}"));
     let loaded = || -> Result<Vec<String>> {

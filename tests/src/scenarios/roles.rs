@@ -72,7 +72,7 @@ fn steps(context: &Context) -> Result<()> {
     println!("  revocation on an open connection");
     revocation(context, worker, &reader)?;
     println!("  revocation without API server and store, while a machine is off");
-    revocation_in_an_outage(context, worker, &operator)
+    revocation_in_an_outage(context, worker, &operator, &backup)
 }
 
 struct Person<'a> {
@@ -277,7 +277,7 @@ fn revocation(context: &Context, worker: &Node, reader: &Person) -> Result<()> {
     Ok(())
 }
 
-fn revocation_in_an_outage(context: &Context, worker: &Node, operator: &Person) -> Result<()> {
+fn revocation_in_an_outage(context: &Context, worker: &Node, operator: &Person, backup: &Person) -> Result<()> {
     let (driver, cluster) = (context.driver(), &context.cluster);
     for service in ["kube-apiserver", "store"] {
         context.cortenctl(&["-n", &context.node().machine_endpoint(), "services", "stop", service])?;
@@ -291,5 +291,7 @@ fn revocation_in_an_outage(context: &Context, worker: &Node, operator: &Person) 
     driver.power_off(cluster, context.node())?;
     driver.power_off(cluster, worker)?;
     driver.power_on(cluster, worker, &context.artifacts)?;
-    operator.never_admitted(worker)
+    operator.never_admitted(worker)?;
+    backup.refused(&format!("-n {} store status", worker.machine_endpoint()), "admits only administrators")?;
+    context.cortenctl_on(worker, &["memory"]).map(drop)
 }

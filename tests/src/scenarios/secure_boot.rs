@@ -27,28 +27,6 @@ const REFUSAL_LIMIT: Duration = Duration::from_secs(120);
 /// Any module that the image stores decompressed.
 const MODULE: &str = "usr/lib/modules/corten/kernel/net/netfilter/nft_hash.ko";
 
-/// A pod in which the node's modprobe finds the modules of a ConfigMap.
-const POD: &str = r#"
-apiVersion: v1
-kind: Pod
-metadata: {name: modules}
-spec:
-  terminationGracePeriodSeconds: 0
-  containers:
-  - name: modules
-    image: corten.local/test-web:v1
-    args: [sleep]
-    securityContext: {privileged: true, runAsUser: 0}
-    volumeMounts:
-    - {name: modules, mountPath: /usr/lib/modules/corten}
-    - {name: programs, mountPath: /host}
-    - {name: security, mountPath: /security}
-  volumes:
-  - {name: modules, configMap: {name: modules}}
-  - {name: programs, hostPath: {path: /usr/sbin}}
-  - {name: security, hostPath: {path: /sys/kernel/security}}
-"#;
-
 /// The machine enrolls its keys from the ISO and installs itself, so the second boot is that of the copied loader.
 pub fn run(context: &Context) -> Result<()> {
     let hardware = Hardware { boot: Boot::Cd, secure_boot: true, ..Hardware::default() };
@@ -97,7 +75,8 @@ fn kernel_is_locked_down(machine: &Context) -> Result<()> {
         "data": index, "binaryData": {"signed.ko": modules[0], "unsigned.ko": modules[1]},
     });
     machine.create_raw("/api/v1/namespaces/default/configmaps", &files.to_string())?;
-    machine.eventually("the default service account", || machine.apply(POD).map(drop))?;
+    let pod = super::modules::pod(json!({"configMap": {"name": "modules"}}), "/usr/lib/modules/corten");
+    machine.eventually("the default service account", || machine.apply(&pod).map(drop))?;
     machine.kubectl("wait --for=condition=Ready pod/modules --timeout=180s")?;
     let exec = |words: &str| machine.kubectl(&format!("exec modules -- {words}"));
     contains(&exec("/test-web cat /proc/cmdline")?, ARGUMENT)?;

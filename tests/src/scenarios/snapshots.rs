@@ -24,8 +24,12 @@ const LIMIT: Duration = Duration::from_secs(60);
 const PORT: u16 = 9000;
 const ACCESS_KEY: &str = "access-key-of-the-test";
 const SECRET_KEY: &str = "secret-key-of-the-test";
-/// Old files that are not this cluster's snapshots.
-const FOREIGN: [&str; 2] = ["e2esnapshots-2-20200101T000000Z.snapshot", "e2esnapshots-20200101T000000Z.snapshot.kept"];
+/// Old files that are not this cluster's snapshots. The first is from a lost cluster of the same name.
+const FOREIGN: [&str; 3] = [
+    "e2esnapshots-20200101T000000Z.snapshot",
+    "e2esnapshots-2-20200101T000000Z.snapshot",
+    "e2esnapshots-20200101T000000Z.snapshot.kept",
+];
 
 struct Server(Child);
 

@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 use anyhow::{Context as _, bail, ensure};
 use machine_api::v1::{
     ApplyConfigRequest, ApplyMode, ConfigPatch, GetConfigRequest, HealthCheck, HealthRequest, HealthStatus,
-    MachinesRequest, VersionRequest,
+    MachinesRequest, StoreMember, StoreRequest, VersionRequest,
 };
 use machine_config::{Authority, Document, RotationPhase, Secrets};
 use pki::{Ca, CertInfo, Issued, KeyPair, Requested, Uses};
@@ -96,11 +96,11 @@ struct Member {
 pub(crate) async fn run(args: RotateCa, global: &Global) -> anyhow::Result<()> {
     ensure!(!global.insecure, "a rotation sends keys, so it cannot be used with --insecure");
     let mut members = members(global).await?;
-    let new = new_secrets(&args, &members)?;
     let mut credentials = connect::credentials(&context::load(global)?)?;
     for member in &members {
         wait_until_healthy(member, &credentials, Phase::Trust, args.timeout).await?;
     }
+    let new = new_secrets(&args, &members)?;
     for (phase, step, name, advice) in PHASES.into_iter().filter(|(phase, ..)| *phase <= args.until) {
         println!("phase {name}{}", if args.dry_run { " (dry run)" } else { "" });
         for member in &mut members {
@@ -112,6 +112,8 @@ pub(crate) async fn run(args: RotateCa, global: &Global) -> anyhow::Result<()> {
             println!("  {}: {summary}", output::printable(&member.name));
             member.document = next;
             if !args.dry_run {
+                // Another member of the store may have failed meanwhile.
+                wait_until_healthy(member, &credentials, Phase::Trust, args.timeout).await?;
                 apply(member, &credentials, patch).await.with_context(|| member.address.clone())?;
                 wait_until_healthy(member, &credentials, phase, args.timeout).await?;
             }
@@ -200,7 +202,11 @@ async fn wait_until_healthy(
     timeout: Duration,
 ) -> anyhow::Result<()> {
     let look = async || {
-        let checks = credentials.open(&member.address).await?.health(HealthRequest {}).await?.into_inner().checks;
+        let mut client = credentials.open(&member.address).await?;
+        if member.secrets.is_some() {
+            require_all_up(&client.store_members(StoreRequest {}).await?.into_inner().members)?;
+        }
+        let checks = client.health(HealthRequest {}).await?.into_inner().checks;
         match checks.iter().find(|check| is_in_the_way(check, phase)) {
             Some(check) => bail!("{}: {}", check.name, check.reason),
             None => anyhow::Ok(()),
@@ -209,11 +215,20 @@ async fn wait_until_healthy(
     let end = Instant::now() + timeout;
     while let Err(error) = look().await {
         if Instant::now() >= end {
-            return Err(error.context(format!("{} is not healthy (repair it and run this again)", member.address)));
+            return Err(error.context(format!("{} is not ready (repair the cause and run this again)", member.address)));
         }
         tokio::time::sleep(RETRY_AFTER).await;
     }
     Ok(())
+}
+
+fn require_all_up(store: &[StoreMember]) -> anyhow::Result<()> {
+    match store.iter().find(|member| !member.healthy) {
+        Some(StoreMember { id, name, .. }) => {
+            bail!("the store's member {id:x} on {name} is down, and a rotation restarts the others: start or remove it")
+        }
+        None => Ok(()),
+    }
 }
 
 fn is_in_the_way(check: &HealthCheck, phase: Phase) -> bool {

@@ -19,7 +19,7 @@ pub(crate) struct Unlock {
 }
 
 pub(crate) async fn run(args: Unlock, global: &Global) -> anyhow::Result<()> {
-    ensure!(global.insecure, "a locked machine has no certificate, so unlocking it requires --insecure");
+    ensure!(global.insecure, "unlocking requires the --fingerprint from the machine's console, or --insecure");
     let file = &args.passphrase_file;
     let text = std::fs::read_to_string(file).with_context(|| file.display().to_string())?;
     let passphrase = text.lines().next().unwrap_or_default().to_owned();

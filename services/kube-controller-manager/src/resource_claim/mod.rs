@@ -5,7 +5,8 @@ mod plan;
 #[cfg(test)]
 mod tests;
 
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
+use std::time::Instant;
 
 use apimachinery::{meta, tree};
 use client::resource::PODS;
@@ -16,6 +17,7 @@ use self::plan::{Claim, Step};
 use crate::context::Context;
 use crate::error::{Error, ignore_not_found};
 use crate::events::Events;
+use crate::expectations::Expectations;
 use crate::resource::{RESOURCECLAIMS, RESOURCECLAIMTEMPLATES};
 use crate::worker::{self, Next};
 
@@ -29,8 +31,8 @@ struct Controller {
     pods: Informer,
     claims: Informer,
     templates: Informer,
-    /// The claims that this controller has created and its informer has not seen yet. A pod can be synced again sooner.
-    unseen: Mutex<Vec<Arc<Value>>>,
+    /// Created claims that are not cached yet, by the UID of their pod, which can be synced again sooner.
+    expectations: Expectations,
 }
 
 pub async fn run(context: Context) {
@@ -40,7 +42,7 @@ pub async fn run(context: Context) {
         templates: context.informers.get(RESOURCECLAIMTEMPLATES),
         client: context.client,
         events: context.events,
-        unseen: Mutex::default(),
+        expectations: Expectations::default(),
     });
     for informer in [&controller.pods, &controller.claims, &controller.templates] {
         informer.synced().await;
@@ -60,7 +62,7 @@ pub async fn run(context: Context) {
     let (this, to) = (Arc::clone(&controller), queue.clone());
     worker::on_change(&controller.claims, move |change| {
         let claim = change.object();
-        this.unseen().retain(|unseen| meta::uid(unseen) != meta::uid(claim));
+        this.expectations.remove(meta::uid(claim));
         to.add(format!("{CLAIM}{}", meta::key(claim)));
         if let Some(owner) = meta::controller_of(claim).filter(|owner| owner["kind"] == "Pod") {
             to.add(format!("{POD}{}/{}", meta::namespace(claim), tree::str_at(owner, &["name"])));
@@ -81,30 +83,32 @@ pub async fn run(context: Context) {
 
 async fn sync(controller: &Controller, key: String) -> Result<Next, Error> {
     if let Some(key) = key.strip_prefix(POD) {
-        controller.pod(key).await?;
-    } else if let Some(key) = key.strip_prefix(CLAIM) {
+        return controller.pod(key).await;
+    }
+    if let Some(key) = key.strip_prefix(CLAIM) {
         controller.claim(key).await?;
     }
     Ok(Next::Done)
 }
 
 impl Controller {
-    async fn pod(&self, key: &str) -> Result<(), Error> {
+    async fn pod(&self, key: &str) -> Result<Next, Error> {
         let (namespace, name) = meta::split_key(key);
-        let Some(pod) = self.pods.get(namespace, name) else { return Ok(()) };
+        let Some(pod) = self.pods.get(namespace, name) else { return Ok(Next::Done) };
         if plan::is_done(&pod) || meta::deletion_timestamp(&pod).is_some() {
-            return Ok(());
+            return Ok(Next::Done);
         }
-        // In this order: a claim leaves the first only after it has entered the second.
-        let mut owned = self.unseen().clone();
-        owned.extend(self.claims.by_owner_uid(meta::uid(&pod)));
+        if let Some(left) = self.expectations.pending(meta::uid(&pod), Instant::now()) {
+            return Ok(Next::After(left));
+        }
+        let owned = self.claims.by_owner_uid(meta::uid(&pod));
         let desired = plan::claims(&pod, &owned, |template| self.templates.get(namespace, template));
         let mut statuses = Vec::new();
         for (entry, claim) in desired {
             let name = match claim {
                 Ok(Claim::Exists(name)) => name,
                 Ok(Claim::Create(claim)) => match self.client.create(RESOURCECLAIMS, Some(namespace), &claim).await {
-                    Ok(created) => self.remember(created),
+                    Ok(created) => self.await_claim(&pod, &created),
                     Err(error) => return Err(self.failed(&pod, &entry, &error.to_string())),
                 },
                 Err(missing) => {
@@ -122,20 +126,16 @@ impl Controller {
                 self.client.patch(PODS, Some(namespace), name, Some("status"), &Patch::Strategic(patch)).await;
             ignore_not_found(response)?;
         }
-        Ok(())
+        Ok(Next::Done)
     }
 
-    /// Keeps a new claim until the informer has it, and returns its name.
-    fn remember(&self, claim: Value) -> String {
-        let (name, mut unseen) = (meta::name(&claim).to_owned(), self.unseen());
-        if self.claims.get(meta::namespace(&claim), &name).is_none() {
-            unseen.push(Arc::new(claim));
+    /// Makes the pod wait until the informer has its new claim, and returns the claim's name.
+    fn await_claim(&self, pod: &Value, claim: &Value) -> String {
+        self.expectations.expect_creation(meta::uid(pod), meta::uid(claim), Instant::now());
+        if let Some(seen) = self.claims.get(meta::namespace(claim), meta::name(claim)) {
+            self.expectations.observe(&seen);
         }
-        name
-    }
-
-    fn unseen(&self) -> MutexGuard<'_, Vec<Arc<Value>>> {
-        self.unseen.lock().unwrap_or_else(PoisonError::into_inner)
+        meta::name(claim).to_owned()
     }
 
     fn failed(&self, pod: &Value, entry: &str, reason: &str) -> Error {

@@ -8,6 +8,7 @@
 mod authority;
 mod info;
 mod key;
+mod pinned;
 mod request;
 mod subject;
 #[cfg(test)]
@@ -18,6 +19,7 @@ mod unverified;
 pub use authority::{Ca, IssueRequest, Issued, Usage, csr_key_fingerprint, self_signed};
 pub use info::{CertInfo, PeerIdentity, certificates_from_pem, fingerprint, is_issued_by, peer_identity};
 pub use key::{KeyPair, csr, csr_for, service_account_key};
+pub use pinned::{pin, pinned_client};
 pub use request::{Requested, Uses};
 pub use token::bootstrap_token;
 pub use unverified::unverified_client;

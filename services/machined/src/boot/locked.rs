@@ -35,7 +35,7 @@ pub(super) async fn unlock(machine: &Arc<Machine>) -> daemon::Outcome {
     }
     let network = bring_up(machine, Desired::default(), &machine_id(machine)?).await;
     let opened = Arc::new(Notify::new());
-    let tls = server::tls::maintenance(&machine.paths)?;
+    let tls = server::tls::maintenance(machine)?;
     machine.phase.send_replace(Phase::Locked("trying the disk's keys".to_owned()));
     let server = Interim::start(tls, Api::locked(machine.clone(), opened.clone())).await?;
     tokio::select! {
@@ -77,7 +77,8 @@ async fn retry(machine: &Arc<Machine>, network: &Network) {
 /// Puts the keys of other disks out of reach before a configuration, which may be a thief's, gives anyone access.
 pub(super) async fn withhold_keys(machine: &Arc<Machine>) -> daemon::Outcome {
     if let Err(error) = encryption::lock_tpm(machine).await {
-        machine.console_warn(&format!("failed to extend PCR 15: {error}"));
+        machine.console_warn(&format!("not starting until PCR 15 is extended or the TPM is disabled: {error}"));
+        return Err(error.into());
     }
     // The error ends this process, whose memory may hold the keys too.
     Ok(encryption::close_unless_mounted(&machine.paths)?)

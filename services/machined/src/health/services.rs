@@ -5,7 +5,7 @@ use std::time::Duration;
 use init_api::{Reply, Request, Service, State};
 use node_services::SERVICES;
 
-use super::{Status, Verdict, worst};
+use super::{Findings, Status, Verdict};
 use crate::args;
 use crate::converge::Running;
 use crate::machine::Machine;
@@ -13,16 +13,17 @@ use crate::machine::Machine;
 /// A service that has run for less than this since it crashed may be about to crash again.
 const STABLE_AFTER: Duration = Duration::from_secs(60);
 
-pub(super) async fn check(machine: &Machine, running: &Running) -> Option<Verdict> {
+pub(super) async fn check(machine: &Machine, running: &Running) -> Findings {
     let mut services = match machine.init.call(Request::ServiceList).await {
         Ok(Reply::Services(services)) => services,
-        Ok(other) => return Some((Status::Failed, format!("unexpected reply from init: {other:?}"))),
-        Err(error) => return Some((Status::Failed, error.to_string())),
+        Ok(other) => return vec![(None, (Status::Failed, format!("unexpected reply from init: {other:?}")))],
+        Err(error) => return vec![(None, (Status::Failed, error.to_string()))],
     };
     let target = args::target(&running.config);
     services.retain(|service| SERVICES.iter().any(|spec| spec.name == service.name && spec.target <= target));
-    let problems = services.iter().filter_map(|service| problem(service, linux::clock::since_boot()));
-    Some(worst(problems, format!("{} running", services.len())))
+    let finding = |service: &Service| Some((Some(service.name.clone()), problem(service, linux::clock::since_boot())?));
+    let problems: Findings = services.iter().filter_map(finding).collect();
+    if problems.is_empty() { vec![(None, (Status::Ok, format!("{} running", services.len())))] } else { problems }
 }
 
 fn problem(service: &Service, now: Duration) -> Option<Verdict> {
@@ -47,6 +48,7 @@ fn problem(service: &Service, now: Duration) -> Option<Verdict> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::health::worst;
 
     #[test]
     fn every_state_has_a_reason() {

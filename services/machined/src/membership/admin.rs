@@ -7,7 +7,7 @@ use std::time::Duration;
 use client::resource::NODES;
 use client::{Client, DeleteParams};
 use futures_util::future::join_all;
-use machine_api::v1::{ResetRequest, StoreMember};
+use machine_api::v1::{ResetRequest, StoreMember, VersionRequest};
 use tokio::time::timeout;
 use tonic::Status;
 
@@ -16,7 +16,7 @@ use super::{RETRY, data, explore, internal, observe, peers, publish, quorum, sta
 use crate::api_proxy::API_PORT;
 use crate::converge::Running;
 use crate::discovery;
-use crate::machine::{Machine, Standing};
+use crate::machine::{Machine, Paths, Standing};
 
 /// Limits on the last look for an existing cluster, which delays every first boot. The attempts to join, which have run
 /// since the machine started, wait longer.
@@ -35,29 +35,43 @@ pub(crate) async fn bootstrap(machine: &Machine, running: &Running) -> Result<()
     if data::exists(&machine.paths) {
         return Err(Refusal::AlreadyMember.into());
     }
-    if let Some(place) = glance(machine, running).await {
-        return Err(Refusal::Exists(place).into());
-    }
+    // Announced before the look, so that of two machines at least one sees the other.
+    let _founding = machine.membership.founding.write().await;
+    glance(machine, running).await?;
     *changes += 1;
     data::found(&machine.paths).map_err(internal)?;
     machine.stages.done("bootstrap", "founded the cluster");
     start(machine, running).await
 }
 
-/// Returns a place at which an API server or a store presents a certificate of this cluster.
-async fn glance(machine: &Machine, running: &Running) -> Option<String> {
-    let (paths, endpoint) = (&machine.paths, &running.config.cluster.endpoint);
-    let stores = async {
-        let nearby = discovery::broadcast(&running.config, &running.node, GLANCE_WINDOW).await;
-        let known = [nearby, discovery::remembered(paths)].concat();
-        let hosts: BTreeSet<String> = known.iter().map(ToString::to_string).chain([endpoint.host.clone()]).collect();
-        let calls = hosts.into_iter().map(|host| async move {
-            timeout(GLANCE_TIMEOUT, peers::connect(paths, &host, peers::PORT)).await.ok()?.ok().map(|_| host)
-        });
-        join_all(calls).await.into_iter().flatten().next()
+/// Fails if an API server or a store presents a certificate of this cluster, or another machine is founding it.
+async fn glance(machine: &Machine, running: &Running) -> Result<(), Refusal> {
+    let (paths, endpoint, node) = (&machine.paths, &running.config.cluster.endpoint, &running.node);
+    let machines = async {
+        let nearby = discovery::broadcast(&running.config, node, GLANCE_WINDOW).await;
+        // A busy machine may miss the window, but one that waits for the cluster has been asking for it.
+        let known = [nearby, discovery::remembered(paths), machine.membership.seekers.borrow().clone()].concat();
+        let mut hosts: BTreeSet<String> = known.iter().map(ToString::to_string).collect();
+        hosts.insert(endpoint.host.clone());
+        hosts.remove(&node.ip.to_string());
+        join_all(hosts.iter().map(|host| glance_at(paths, host, node.ip))).await
     };
-    let (api, store) = tokio::join!(discovery::through_endpoint(paths, &running.config, GLANCE_TIMEOUT), stores);
-    api.map(|_| endpoint.to_string()).or(store)
+    let (api, machines) = tokio::join!(discovery::through_endpoint(paths, &running.config, GLANCE_TIMEOUT), machines);
+    if api.is_some() { Err(Refusal::Exists(endpoint.to_string())) } else { machines.into_iter().collect() }
+}
+
+/// `own` is this machine's address, to which the endpoint may lead.
+pub(crate) async fn glance_at(paths: &Paths, host: &str, own: IpAddr) -> Result<(), Refusal> {
+    let ask = async {
+        let version = discovery::connect(paths, host).await.ok()?.version(VersionRequest {}).await.ok()?;
+        version.get_ref().store_address.parse::<IpAddr>().ok()
+    };
+    let store = timeout(GLANCE_TIMEOUT, peers::connect(paths, host, peers::PORT));
+    match tokio::join!(store, timeout(GLANCE_TIMEOUT, ask)) {
+        (Ok(Ok(_)), _) => Err(Refusal::Exists(host.to_owned())),
+        (_, Ok(Some(address))) if address != own => Err(Refusal::Rival(address.to_string())),
+        _ => Ok(()),
+    }
 }
 
 /// Describes the cluster of this machine's member. Fails if the machine is none, or if no member answers.
@@ -154,14 +168,18 @@ pub(super) async fn notice_removal(
     }
 }
 
+/// Creates a client of the API server on another member's machine.
+pub(super) fn api_client(paths: &Paths, host: &str) -> Result<Client, Status> {
+    let server = SocketAddr::new(host.parse::<IpAddr>().map_err(internal)?, API_PORT);
+    Client::for_server(&paths.at("/etc/kubernetes/machined.conf"), &format!("https://{server}")).map_err(internal)
+}
+
 /// Deletes a Node through the API server on the machine `via`. A member that never started has no name and no Node.
 async fn delete_node(machine: &Machine, via: &str, name: &str) -> Result<(), Status> {
     if name.is_empty() {
         return Ok(());
     }
-    let server = SocketAddr::new(via.parse::<IpAddr>().map_err(internal)?, API_PORT);
-    let kubeconfig = machine.paths.at("/etc/kubernetes/machined.conf");
-    let client = Client::for_server(&kubeconfig, &format!("https://{server}")).map_err(internal)?;
+    let client = api_client(&machine.paths, via)?;
     let (mut backoff, mut reason) = (RETRY, "no answer".to_owned());
     let deleted = async {
         loop {

@@ -5,7 +5,7 @@
 //! members (`peers`), decides (`plan`) and takes one step at a time. It keeps nothing but what is in the data directory
 //! (`data`), so it can be interrupted anywhere.
 
-mod admin;
+pub(crate) mod admin;
 pub(crate) mod data;
 pub(crate) mod peers;
 pub(crate) mod plan;
@@ -16,6 +16,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 pub(crate) use admin::{bootstrap, check_restore, cluster, leave, remove};
+use client::resource::LEASES;
 use daemon::backoff::Backoff;
 use data::Record;
 use init_api::{Request, Target};
@@ -27,11 +28,13 @@ use tonic::Status;
 
 use crate::converge::Running;
 use crate::discovery;
-use crate::machine::{Machine, Standing};
+use crate::machine::{Machine, Paths, Standing};
 
 const RETRY: Backoff = Backoff::new(Duration::from_millis(100), Duration::from_secs(2));
 /// Time between two looks at the other members. A removal or a restore elsewhere causes no event here.
 const INTERVAL: Duration = Duration::from_secs(5);
+/// Time for an API server to say whether a worker has this machine's name.
+const NAME_TIMEOUT: Duration = Duration::from_secs(5);
 /// Time for the store and the API server to exit. init kills them sooner.
 const STOP_TIMEOUT: Duration = Duration::from_secs(60);
 
@@ -78,15 +81,18 @@ fn publish(machine: &Machine, standing: Standing) {
     }
 }
 
+/// Tells whether the machine has a member of the store, or is about to found one.
+pub(crate) fn has_store(machine: &Machine) -> bool {
+    // In this order: a bootstrap creates the data before it releases the lock.
+    machine.membership.founding.try_read().is_err()
+        || (data::exists(&machine.paths) && !data::is_removed(&machine.paths))
+}
+
 /// Tends the membership of a control-plane machine, and answers those who look for it.
 pub(crate) async fn run(machine: Arc<Machine>, running: watch::Receiver<Arc<Running>>) {
-    let own = || {
-        let is_running = machine.membership.standing.borrow().obstacle().is_none();
-        let running = running.borrow();
-        is_running.then(|| (running.config.clone(), running.node.ip))
-    };
+    let own = || has_store(&machine).then(|| running.borrow().node.ip);
     let answering = async {
-        let Err(error) = discovery::answer(own).await;
+        let Err(error) = discovery::answer(&machine, || running.borrow().config.clone(), own).await;
         machine.console_warn(&format!("other machines cannot discover this one: {error}"));
     };
     tokio::join!(answering, keep_tending(&machine, running.clone()));
@@ -207,6 +213,7 @@ async fn join(machine: &Machine, running: &Running, views: &[View], endpoint_ans
 async fn add(machine: &Machine, running: &Running, views: &[View]) -> Result<(), Status> {
     let (paths, url) = (&machine.paths, peers::url(running.node.ip));
     let plan::Entry { via, leftover } = plan::join(&running.node.hostname, &url, views)?;
+    check_name(paths, &running.node.hostname, views).await?;
     if let Some(id) = leftover {
         peers::remove(paths, &via.host, id).await?;
     }
@@ -215,6 +222,22 @@ async fn add(machine: &Machine, running: &Running, views: &[View]) -> Result<(),
     let peers = others.clone().filter_map(peers::host).collect();
     let urls: Vec<String> = others.flat_map(|other| other.peer_urls.clone()).collect();
     data::join(paths, &Record { cluster: via.cluster, member, peers, revision: via.revision }, &urls).map_err(internal)
+}
+
+/// Refuses the name of a worker, whose Node this machine's kubelet would take over.
+async fn check_name(paths: &Paths, name: &str, views: &[View]) -> Result<(), Status> {
+    let lease = crate::join::lease_name(name);
+    // The endpoint's account may be under a name instead of an address.
+    let hosts: BTreeSet<String> = views.iter().flat_map(|view| &view.members).filter_map(peers::host).collect();
+    for host in hosts {
+        let client = admin::api_client(paths, &host)?;
+        match tokio::time::timeout(NAME_TIMEOUT, client.get(LEASES, Some("kube-system"), &lease)).await {
+            Ok(Ok(_)) => return Err(plan::Refusal::Worker(name.to_owned()).into()),
+            Ok(Err(error)) if error.is_not_found() => return Ok(()),
+            _ => {}
+        }
+    }
+    Err(Status::unavailable("no API server is ready to check this machine's host name"))
 }
 
 async fn tend(machine: &Machine, running: &Running, record: &Record, views: &[View]) -> Result<Next, Status> {

@@ -16,6 +16,13 @@ pub(crate) enum Refusal {
     AlreadyMember,
     #[error("the cluster already exists at {0}: this machine joins it by itself")]
     Exists(String),
+    #[error("the machine at {0} has the cluster's store, or is being bootstrapped too: bootstrap only one machine")]
+    Rival(String),
+    #[error(
+        "a worker has this machine's host name: give this machine another one or, if that worker is gone, delete the \
+         Node {0} and the Lease kube-system/{lease}", lease = crate::join::lease_name(.0)
+    )]
+    Worker(String),
     #[error("the store has no quorum: start its other members, or restore it from a snapshot")]
     NoQuorum,
     #[error(

@@ -12,7 +12,7 @@ use tokio::time::timeout;
 use tonic::Status;
 
 use super::connection::Peer;
-use super::{Api, State, power};
+use super::{Api, State, extra_args, power};
 use crate::apply::plan::{self, Action};
 use crate::apply::{self, Applier, Error, Outcome, Unjoined};
 use crate::config::{self, Checked};
@@ -67,6 +67,7 @@ async fn first(
     let args = &checked.config.machine.settings.kernel.args;
     disks::check_addon(machine, args)?;
     disks::encryption::check_tpm(&machine.paths, checked.config.machine.encryption.as_ref())?;
+    extra_args::check(&machine.paths, None, &checked.config).await?;
     let mut notes = user_volumes::preview(machine, None, &checked.config).await?.notes;
     if request.dry_run {
         notes.extend((!args.list.is_empty()).then(|| "machine.kernel.args needs a reboot afterwards".to_owned()));
@@ -99,6 +100,7 @@ async fn correct(
     let new = Unjoined::requested(&machine.paths, request).map_err(status)?.config;
     disks::check_addon(machine, &new.machine.settings.kernel.args)?;
     let old = unjoined.current().map(|old| old.config);
+    extra_args::check(&machine.paths, old.as_deref(), &new).await?;
     let notes = user_volumes::preview(machine, old.as_deref(), &new).await?.notes;
     let changes = unjoined.accept(&machine.paths, request).map_err(status)?;
     let message = if request.dry_run {
@@ -159,10 +161,11 @@ async fn change(
     })
 }
 
-/// Checks a valid configuration against the firmware and the disks, and returns what it would do to them.
+/// Checks a valid configuration against the firmware, the services and the disks, and returns its effects on the disks.
 async fn review(machine: &Arc<Machine>, old: &Config, outcome: &Outcome) -> Result<Vec<String>, Status> {
     let args = &outcome.config.machine.settings.kernel.args;
     disks::check_addon(machine, args)?;
+    extra_args::check(&machine.paths, Some(old), &outcome.config).await?;
     let Preview { mut notes, formats, removes } = user_volumes::preview(machine, Some(old), &outcome.config).await?;
     if formats && outcome.action == Action::Try {
         return Err(Status::failed_precondition(with_notes("a trial cannot revert the formatting of a disk:", &notes)));

@@ -1,6 +1,6 @@
 //! Health: runs the machine's checks.
 
-use machine_api::v1::{HealthCheck, HealthResponse};
+use machine_api::v1::HealthResponse;
 
 use super::{Api, State};
 use crate::health::{self, Check, Status};
@@ -10,10 +10,8 @@ pub(super) async fn call(api: &Api) -> HealthResponse {
         State::Running(applier) => health::check(&api.machine, &applier.running()).await,
         _ => {
             let reason = format!("not a member of a cluster: {}", api.machine.phase.borrow().reason());
-            vec![Check { name: "machine", status: Status::Failed, reason }]
+            vec![Check { name: "machine", subject: None, status: Status::Failed, reason }]
         }
     };
-    let message =
-        |check: Check| HealthCheck { name: check.name.to_owned(), status: check.status.into(), reason: check.reason };
-    HealthResponse { checks: checks.into_iter().map(message).collect() }
+    HealthResponse { checks: health::report(&checks) }
 }

@@ -6,6 +6,7 @@ mod boot_report;
 mod connection;
 mod disks;
 mod events;
+mod extra_args;
 mod health;
 mod image_import;
 mod images;

@@ -135,8 +135,11 @@ pub(super) fn revoked(machine: &Arc<Machine>) -> Stream {
     let mut following = machine.following.subscribe();
     // An open stream would delay the end of machined.
     let stopped = async move { following.wait_for(|state| *state == Following::Stopped).await.map(drop) };
+    // Read before the first set, so that it never vouches for an older one.
+    let is_stale = machine.following.borrow().is_stale();
     let sets = WatchStream::new(machine.revoked.subscribe());
-    sets.map(|names| Ok(RevocationsResponse { users: names.into_iter().collect() })).take_until(stopped).boxed()
+    let response = move |names| Ok(RevocationsResponse { users: Vec::from_iter(names), is_stale });
+    sets.map(response).take_until(stopped).boxed()
 }
 
 #[cfg(test)]

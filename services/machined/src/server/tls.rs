@@ -10,13 +10,14 @@ use rustls::server::danger::{ClientCertVerified, ClientCertVerifier};
 use rustls::server::{ClientHello, NoServerSessionStorage, ResolvesServerCert};
 use rustls::sign::CertifiedKey;
 use rustls::{DigitallySignedStruct, DistinguishedName, SignatureScheme};
+use rustls_pki_types::pem::PemObject as _;
 use rustls_pki_types::{CertificateDer, UnixTime};
 
 use crate::apply::Applier;
 use crate::converge::Running;
 use crate::credentials::MACHINE_CA;
 use crate::files::{self, Entry};
-use crate::machine::Paths;
+use crate::machine::Machine;
 
 const ALPN: &[&[u8]] = &[b"h2"];
 const MAINTENANCE_CRT: &str = "/run/corten/pki/maintenance.crt";
@@ -99,19 +100,19 @@ impl ResolvesServerCert for Applier {
 }
 
 /// Accepts any client, with or without a certificate.
-pub(crate) fn maintenance(paths: &Paths) -> Result<Arc<rustls::ServerConfig>, daemon::Failure> {
-    self_signed(paths, None, ClientAuth::None)
+pub(crate) fn maintenance(machine: &Machine) -> Result<Arc<rustls::ServerConfig>, daemon::Failure> {
+    self_signed(machine, None, ClientAuth::None)
 }
 
 /// Accepts only clients with a certificate from the machine CA, which is given as PEM.
-pub(crate) fn joining(paths: &Paths, ca: &str) -> Result<Arc<rustls::ServerConfig>, daemon::Failure> {
-    files::write_all(paths, &[Entry::public(MACHINE_CA, ca)])?;
-    self_signed(paths, Some(&paths.at(MACHINE_CA)), ClientAuth::Required)
+pub(crate) fn joining(machine: &Machine, ca: &str) -> Result<Arc<rustls::ServerConfig>, daemon::Failure> {
+    files::write_all(&machine.paths, &[Entry::public(MACHINE_CA, ca)])?;
+    self_signed(machine, Some(&machine.paths.at(MACHINE_CA)), ClientAuth::Required)
 }
 
-/// Uses a self-signed certificate, which clients cannot verify.
+/// Uses a self-signed certificate, which clients can verify only by the fingerprint on the console.
 fn self_signed(
-    paths: &Paths,
+    machine: &Machine,
     client_ca: Option<&Path>,
     auth: ClientAuth,
 ) -> Result<Arc<rustls::ServerConfig>, daemon::Failure> {
@@ -122,7 +123,9 @@ fn self_signed(
         valid_for_days: 365,
         ..IssueRequest::default()
     };
-    let issued = pki::self_signed(&request)?;
+    let (issued, paths) = (pki::self_signed(&request)?, &machine.paths);
+    let pin = pki::pin(&CertificateDer::from_pem_slice(issued.cert_pem.as_bytes())?);
+    machine.console_info(&format!("to verify this machine, give cortenctl --fingerprint {pin}"));
     files::write_all(
         paths,
         &[Entry::public(MAINTENANCE_CRT, issued.cert_pem), Entry::secret(MAINTENANCE_KEY, issued.key_pem)],

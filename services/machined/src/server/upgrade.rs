@@ -77,11 +77,14 @@ pub(super) async fn start(
     let image = upgrade.staged(request.sha256.as_deref())?;
     if !request.dry_run {
         let excused = trial::excuses(&health::check(machine, running).await);
-        upgrade.arm(&image, Duration::from_secs(request.trial_seconds), excused).await?;
         if running.config.role != Role::Worker {
             quorum::hand_over(machine, running).await;
         }
-        power::call(machine, init_api::Request::Reboot).await?;
+        upgrade.arm(&image, Duration::from_secs(request.trial_seconds), excused).await?;
+        if let Err(status) = power::call(machine, init_api::Request::Reboot).await {
+            upgrade::disarm(machine).await?;
+            return Err(status);
+        }
     }
     Ok(UpgradeStartResponse { version: image.release.version })
 }

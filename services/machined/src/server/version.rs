@@ -4,6 +4,7 @@ use machine_api::v1::{Mode, VersionResponse};
 use machine_config::Role;
 
 use super::{Api, State};
+use crate::membership;
 
 /// The Kubernetes version that this system implements.
 const KUBERNETES: &str = "v1.35.0";
@@ -16,6 +17,7 @@ pub(super) fn call(api: &Api) -> VersionResponse {
         State::Running(applier) if applier.running().config.role == Role::Worker => (Mode::Worker, None),
         State::Running(_) => (Mode::ControlPlane, None),
     };
+    let running = api.member().ok().filter(|_| membership::has_store(&api.machine));
     VersionResponse {
         version: format!("v{}", env!("CARGO_PKG_VERSION")),
         kubernetes: KUBERNETES.to_owned(),
@@ -25,5 +27,6 @@ pub(super) fn call(api: &Api) -> VersionResponse {
         hostname: nix::unistd::gethostname().map(|n| n.to_string_lossy().into_owned()).unwrap_or_default(),
         reason: reason.unwrap_or_default(),
         secure_boot: crate::disks::is_secure_boot(&api.machine).ok(),
+        store_address: running.map(|running| running.node.ip.to_string()).unwrap_or_default(),
     }
 }

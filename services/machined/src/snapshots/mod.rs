@@ -14,6 +14,8 @@ use std::ops::Range;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use client::resource::SERVICES;
+use client::{Client, ListParams};
 use daemon::Failure;
 use daemon::backoff::Backoff;
 use futures_util::future::join_all;
@@ -30,6 +32,7 @@ use tonic::Status;
 use tonic::transport::Channel;
 
 use crate::converge::Running;
+use crate::discovery;
 use crate::events::Kind;
 use crate::machine::{Machine, Paths};
 use crate::reports::Backup;
@@ -48,6 +51,8 @@ enum Error {
     Store(#[from] Status),
     #[error("a snapshot is overdue: see the health of the store's leader, who uploads it")]
     NotUploaded,
+    #[error("a snapshot may be overdue, because no API server says when the cluster was founded")]
+    Api,
     #[error("{}", daemon::chain(&**.0))]
     Destination(Failure),
 }
@@ -103,7 +108,7 @@ impl Job<'_> {
                 let period = plan::period(&self.settings.schedule, Timestamp::now());
                 match self.serve(&period, &mut backup.newest).await {
                     Ok(()) => break period,
-                    Err(Error::Store(_) | Error::NotUploaded) if since.elapsed() < PATIENCE => {}
+                    Err(Error::Store(_) | Error::NotUploaded | Error::Api) if since.elapsed() < PATIENCE => {}
                     Err(error) => {
                         let failure = error.to_string();
                         if backup.failure.replace(failure.clone()).as_ref() != Some(&failure) {
@@ -133,7 +138,9 @@ impl Job<'_> {
     async fn serve(&self, period: &Range<Timestamp>, newest: &mut Option<Timestamp>) -> Result<(), Error> {
         let (paths, destination) = (&self.machine.paths, self.destination);
         let names = destination.list(paths, self.cluster).await.map_err(Error::Destination)?;
-        let plan = plan::plan(&plan::own(self.cluster, &names), period, self.settings.retention);
+        let founded = tokio::time::timeout(STORE_TIMEOUT, founded(paths)).await.ok().flatten().ok_or(Error::Api)?;
+        let own = plan::since(plan::own(self.cluster, &names), founded, period);
+        let plan = plan::plan(&own, period, self.settings.retention);
         *newest = plan.newest;
         if !plan.is_due && plan.expired.is_empty() {
             return Ok(());
@@ -166,6 +173,14 @@ impl Job<'_> {
         let status = MaintenanceClient::new(channel.clone()).status(pb::StatusRequest {}).await?.into_inner();
         Ok((channel, status.header.is_some_and(|header| header.member_id == status.leader)))
     }
+}
+
+/// Returns the time at which the first API server created its Service. A restore keeps it, and a bootstrap does not.
+async fn founded(paths: &Paths) -> Option<Timestamp> {
+    let client = Client::from_kubeconfig(&paths.at(discovery::KUBECONFIG)).ok()?;
+    let params = ListParams { field_selector: "metadata.name=kubernetes".to_owned(), ..ListParams::default() };
+    let services = client.list(SERVICES, Some("default"), &params).await.ok()?.items;
+    services.first()?["metadata"]["creationTimestamp"].as_str()?.parse().ok()
 }
 
 async fn take(channel: Channel) -> Result<Snapshot, Status> {

@@ -26,6 +26,12 @@ pub(super) fn own(cluster: &str, names: &[String]) -> Vec<Timestamp> {
     times
 }
 
+/// Leaves out the snapshots of an earlier cluster of the same name, unless a wrong clock has dated this one's founding.
+pub(super) fn since(mut times: Vec<Timestamp>, founded: Timestamp, period: &Range<Timestamp>) -> Vec<Timestamp> {
+    times.retain(|time| *time >= founded || founded >= period.end);
+    times
+}
+
 /// Returns the span from the last scheduled time to the next. Intervals count from 1970, so that all machines agree.
 pub(super) fn period(schedule: &Schedule, now: Timestamp) -> Range<Timestamp> {
     let start = schedule.last(Timestamp::UNIX_EPOCH, now).unwrap_or(Timestamp::UNIX_EPOCH);
@@ -100,6 +106,14 @@ mod tests {
         for &(existing, retention, is_due, expired) in table {
             let found = plan(&times(existing), &(at(100)..at(110)), retention);
             assert_eq!((found.is_due, found.expired), (is_due, times(expired)), "{existing:?}");
+        }
+    }
+
+    #[test]
+    fn the_snapshots_of_a_lost_cluster_are_not_its_successors() {
+        for (founded, expected) in [(0, 3), (90, 2), (105, 0), (5000, 3)] {
+            let left = since([80, 90, 100].map(at).into(), at(founded), &(at(100)..at(110)));
+            assert_eq!(left.len(), expected, "{founded}");
         }
     }
 }

@@ -25,7 +25,7 @@ pub(crate) async fn drain(api: &Client, name: &str, timeout: Duration) -> Result
     let deadline = Instant::now() + timeout;
     let nodes = api.list(NODES, None, &ListParams::default()).await?.items;
     let (own, others): (Vec<&Value>, Vec<&Value>) = nodes.iter().partition(|node| node["metadata"]["name"] == name);
-    if !others.into_iter().any(takes_pods) {
+    if !others.into_iter().any(|other| takes_pods(other, own.iter().copied().any(is_reserved))) {
         return Ok("not drained, because no other node can take its pods".to_owned());
     }
     if !own.into_iter().any(is_cordoned) {
@@ -96,9 +96,17 @@ fn is_cordoned(node: &Value) -> bool {
     node["spec"]["unschedulable"] == true
 }
 
-fn takes_pods(node: &Value) -> bool {
+/// Tells whether the node has the taint that keeps ordinary pods off a control plane.
+fn is_reserved(node: &Value) -> bool {
+    let mut taints = node["spec"]["taints"].as_array().into_iter().flatten();
+    taints.any(|taint| taint["key"] == "node-role.kubernetes.io/control-plane" && taint["effect"] == "NoSchedule")
+}
+
+/// `are_tolerant` says that the pods come from a node that [`is_reserved`].
+fn takes_pods(node: &Value, are_tolerant: bool) -> bool {
     let mut conditions = node["status"]["conditions"].as_array().into_iter().flatten();
-    !is_cordoned(node) && conditions.any(|condition| condition["type"] == "Ready" && condition["status"] == "True")
+    let is_ready = conditions.any(|condition| condition["type"] == "Ready" && condition["status"] == "True");
+    is_ready && !is_cordoned(node) && (are_tolerant || !is_reserved(node))
 }
 
 /// Selects the pods that something will recreate elsewhere. The others start again after the reboot.
@@ -125,6 +133,21 @@ mod tests {
             let owners = json!([{"kind": kind, "controller": is_controller}]);
             let pod = json!({"metadata": {"ownerReferences": owners}, "status": {"phase": phase}});
             assert_eq!(must_leave(&pod), want, "{kind}");
+        }
+    }
+
+    #[test]
+    fn a_reserved_control_plane_is_no_place_for_the_pods_of_a_worker() {
+        let reserved = json!({"taints": [{"key": "node-role.kubernetes.io/control-plane", "effect": "NoSchedule"}]});
+        for (spec, ready, are_tolerant, want) in [
+            (&json!({}), "True", false, true),
+            (&json!({}), "Unknown", false, false),
+            (&json!({"unschedulable": true}), "True", false, false),
+            (&reserved, "True", false, false),
+            (&reserved, "True", true, true),
+        ] {
+            let node = json!({"spec": spec, "status": {"conditions": [{"type": "Ready", "status": ready}]}});
+            assert_eq!(takes_pods(&node, are_tolerant), want, "{node} {are_tolerant}");
         }
     }
 }

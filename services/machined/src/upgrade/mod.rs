@@ -66,6 +66,16 @@ pub(crate) fn boot_id(machine: &Machine) -> String {
     std::fs::read_to_string(machine.paths.at("/proc/sys/kernel/random/boot_id")).unwrap_or_default().trim().to_owned()
 }
 
+/// Cancels a trial whose reboot has not come. A later one would start it without a drain, and with nobody watching.
+pub(crate) async fn disarm(machine: &Arc<Machine>) -> Result<(), Error> {
+    if machine.paths.at(init_api::ENDING).exists() {
+        return Ok(());
+    }
+    slots::keep_running(machine).await?;
+    machine.console_warn("upgrade: cancelled, because the machine did not reboot");
+    Ok(Record::update(machine, |record| record.attempt = None)?)
+}
+
 /// The exclusive right to change the spare slot.
 pub(crate) struct Upgrade<'a> {
     machine: &'a Arc<Machine>,

@@ -108,7 +108,21 @@ fn feature_gates(context: &Context) -> Result<()> {
     contains(&kubelet, r#""featureGates":{"NodeSwap":true,"ReduceDefaultCrashLoopBackOffDecay":true}"#)?;
     let patch = "cluster:\n  scheduler:\n    extraArgs: {feature-gates: GangScheduling=true}";
     let reason = "patch 1:3: cluster.scheduler.extraArgs.feature-gates: cannot set feature gate GangScheduling to true";
-    refused(context.cortenctl(&["patch", "--patch", patch]), reason)
+    refused(context.cortenctl(&["patch", "--patch", patch]), reason)?;
+    unknown_flags(context)
+}
+
+fn unknown_flags(context: &Context) -> Result<()> {
+    for (part, section, name, value) in [
+        ("machine", "kubelet", "max-pod", "5"),
+        ("cluster", "apiServer", "secure-port", "many"),
+        ("cluster", "controllerManager", "leader-elekt", "true"),
+        ("cluster", "scheduler", "leader-elekt", "true"),
+    ] {
+        let patch = json!({part: {section: {"extraArgs": {name: value}}}}).to_string();
+        refused(context.cortenctl(&["patch", "--patch", &patch]), "would not start")?;
+    }
+    Ok(())
 }
 
 fn kernel_arguments_need_an_esp(context: &Context, boot_report: &str) -> Result<()> {

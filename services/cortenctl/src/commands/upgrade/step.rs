@@ -59,7 +59,8 @@ impl Step<'_> {
     /// Lets the machine check the request without changing anything.
     pub(super) async fn check(&self) -> anyhow::Result<Plan> {
         // A trial that an earlier run has left behind. A rollback must not wait, or it might undo an automatic one.
-        if self.status(false).await?.state() == UpgradeState::Trial && self.image.is_some() {
+        let state = self.status(false).await?.state();
+        if matches!(state, UpgradeState::Rebooting | UpgradeState::Trial) && self.image.is_some() {
             self.outcome().await?;
         }
         let (status, mut client) = (self.status(true).await?, self.connect().await?);
@@ -99,13 +100,19 @@ impl Step<'_> {
         if !self.options.no_drain {
             let timeout_seconds = self.options.drain_timeout.as_secs().try_into().unwrap_or(u32::MAX);
             let request = DrainRequest { node: plan.status.hostname.clone(), timeout_seconds };
+            // The store may have changed since the check, and a refusal after the drain has moved pods for nothing.
+            self.quorum().await?;
             plan.say("draining");
             let drained = async { anyhow::Ok(self.control_plane().await?.drain(request).await?) }.await;
             plan.say(&drained.context("not drained (--no-drain skips this)")?.into_inner().message);
         }
-        retry(async || plan::check_quorum(&self.status(true).await?, self.outage)).await?;
+        self.quorum().await?;
         self.connect().await?.upgrade_start(self.start(sha256, false)).await?;
         Ok(())
+    }
+
+    async fn quorum(&self) -> anyhow::Result<()> {
+        retry(async || plan::check_quorum(&self.status(true).await?, self.outage)).await
     }
 
     /// Uncordons the Node, whatever the outcome was.

@@ -28,6 +28,8 @@ const LOCK_PCR: Handle = [0, 0, 0, 15];
 
 const SHA256: &[u8] = &[0, 0x0B];
 const NO_ALGORITHM: &[u8] = &[0, 0x10];
+/// TPM_RC_HASH, without the bits that name the parameter.
+const UNKNOWN_HASH: u32 = 0x83;
 /// A sized buffer without contents.
 const EMPTY: &[u8] = &[0, 0];
 /// A list with one selection: the SHA-256 bank, and three bytes with the bits of PCRs 7 and 15.
@@ -113,7 +115,11 @@ impl<T: Read + Write> Tpm<T> {
     /// Makes the TPM refuse to unseal until the next boot.
     pub(super) fn lock(mut self) -> Result<(), Error> {
         let one_digest = [&1u32.to_be_bytes(), SHA256, &[0xFF; 32]];
-        self.call(PCR_EXTEND, &[LOCK_PCR], Some(PASSWORD), &one_digest).map(drop)
+        match self.call(PCR_EXTEND, &[LOCK_PCR], Some(PASSWORD), &one_digest) {
+            // A TPM without SHA-256 has sealed nothing.
+            Err(Error::Refused(_, code)) if code & 0xBF == UNKNOWN_HASH => Ok(()),
+            outcome => outcome.map(drop),
+        }
     }
 
     fn storage_key(&mut self) -> Result<Handle, Error> {
@@ -211,6 +217,17 @@ mod tests {
         ] {
             let error = Tpm(Answering(response)).seal(b"secret").unwrap_err().to_string();
             assert!(error.contains(reason), "{error}");
+        }
+    }
+
+    #[test]
+    fn only_a_tpm_without_sha256_may_stay_unlocked() {
+        for (code, is_safe) in [(0_u32, true), (0x1C3, true), (0x101, false), (0x907, false)] {
+            assert_eq!(
+                Tpm(Answering([&[0; 6][..], &code.to_be_bytes()].concat())).lock().is_ok(),
+                is_safe,
+                "{code:#x}"
+            );
         }
     }
 }

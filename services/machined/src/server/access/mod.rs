@@ -101,6 +101,17 @@ impl Call {
         }
     }
 
+    /// Refuses people who may be revoked, except the administrators, who have to repair the control plane.
+    fn require_caught_up(&self) -> Result<(), Status> {
+        let is_admin = self.identity().is_some_and(|identity| is_in(identity, &[machine_api::ADMIN]));
+        if self.person().is_some() && !is_admin && self.api.machine.following.borrow().is_stale() {
+            return Err(Status::unavailable(
+                "this machine admits only administrators until it has learned the revocations from the control plane",
+            ));
+        }
+        Ok(())
+    }
+
     fn authorize(&self) -> Result<(), Status> {
         let stage = match self.api.state {
             State::Locked(_) => Stage::Locked,
@@ -116,7 +127,11 @@ impl Call {
             Who::Anyone => Ok(()),
             Who::Groups(_) if stage == Stage::Locked => require_locked(&self.api.machine),
             Who::Groups(_) if stage == Stage::Maintenance => require_maintenance(&self.api.machine),
-            Who::Groups(groups) => self.require_unrevoked().and_then(|()| require_group(self.identity(), groups)),
+            Who::Groups(groups) => {
+                self.require_unrevoked()?;
+                require_group(self.identity(), groups)?;
+                self.require_caught_up()
+            }
         }
     }
 

@@ -23,6 +23,7 @@ use tonic::Status;
 use super::connection::Peer;
 use super::{Running, api_client, api_status};
 use crate::credentials::{self, Authorities, node_requests};
+use crate::join::lease_name;
 use crate::machine::Machine;
 use crate::{inotify, tokens};
 use plan::{Applicant, Grant, Holder, InUse, Node, REGISTRATION_TIMEOUT, Token};
@@ -33,10 +34,6 @@ const SELF_REVIEWS: Resource =
     Resource::new("authentication.k8s.io", "v1", "selfsubjectreviews", "SelfSubjectReview", false);
 /// Time to wait for a new cluster's API server. Shorter than the joining machine's RPC timeout.
 const API_SERVER_TIMEOUT: Duration = Duration::from_secs(8);
-
-fn lease_name(machine: &str) -> String {
-    format!("machine-{machine}")
-}
 
 pub(super) async fn call(
     machine: &Machine,

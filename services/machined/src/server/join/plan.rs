@@ -92,7 +92,7 @@ pub(super) enum Rejection {
     NodeExists(String),
     #[error(
         "the name {0} was recently assigned to another machine; if that machine is gone: \
-         kubectl delete lease -n kube-system {lease}", lease = super::lease_name(.0)
+         kubectl delete lease -n kube-system {lease}", lease = crate::join::lease_name(.0)
     )]
     NameReserved(String),
 }
