@@ -53,7 +53,7 @@ async fn glance(machine: &Machine, running: &Running) -> Result<(), Refusal> {
         let known = [nearby, discovery::remembered(paths), machine.membership.seekers.borrow().clone()].concat();
         let mut hosts: BTreeSet<String> = known.iter().map(ToString::to_string).collect();
         hosts.insert(endpoint.host.clone());
-        hosts.remove(&node.ip.to_string());
+        hosts.retain(|host| !host.parse().is_ok_and(|ip: IpAddr| ip.is_loopback() || ip == node.ip));
         join_all(hosts.iter().map(|host| glance_at(paths, host, node.ip))).await
     };
     let (api, machines) = tokio::join!(discovery::through_endpoint(paths, &running.config, GLANCE_TIMEOUT), machines);
