@@ -40,21 +40,35 @@ pub async fn run(state: Shared) -> Result<(), ApiError> {
     let writer = Writer::new(&state);
     let namespace = |name: &str| json!({"apiVersion": "v1", "kind": "Namespace", "metadata": {"name": name}});
     write_all(NAMESPACES.map(namespace), |object| writer.ensure("", "namespaces", object).map_ok(drop)).await?;
-    let roles = roles::cluster_roles();
-    write_all(roles, |role| writer.reconcile(RBAC, "clusterroles", role, roles::merge_role)).await?;
-    let bindings = roles::cluster_role_bindings();
-    write_all(bindings, |binding| writer.reconcile(RBAC, "clusterrolebindings", binding, roles::merge_binding)).await?;
-    let own = roles::service_roles();
-    write_all(own, |role| writer.reconcile(RBAC, "clusterroles", role, roles::replace_rules)).await?;
-    let own = roles::service_role_bindings();
-    write_all(own, |binding| writer.reconcile(RBAC, "clusterrolebindings", binding, roles::replace_subjects)).await?;
-    // Requests can be authorized from here on and do not wait for the rest.
-    state.authorizer.bootstrapped().await?;
-    namespaced::reconcile(&writer).await?;
-    objects::run(&writer).await?;
+    // Requests wait for the roles alone. The rest goes along with them, because it would crawl under the rush of
+    // clients that follows.
+    let authorize = async {
+        tokio::try_join!(cluster_roles(&writer), namespaced::reconcile(&writer))?;
+        state.authorizer.bootstrapped().await
+    };
+    let (authorized, others) = tokio::join!(authorize, async { objects::run(&writer).await?; services(&writer).await });
+    authorized.and(others)
+}
+
+async fn cluster_roles(writer: &Writer<'_>) -> Result<(), ApiError> {
+    type Merge = fn(&mut Value, &Value);
+    let sets: [(&str, Vec<Value>, Merge); 4] = [
+        ("clusterroles", roles::cluster_roles(), roles::merge_role),
+        ("clusterrolebindings", roles::cluster_role_bindings(), roles::merge_binding),
+        ("clusterroles", roles::service_roles(), roles::replace_rules),
+        ("clusterrolebindings", roles::service_role_bindings(), roles::replace_subjects),
+    ];
+    let mut writes = Vec::new();
+    for (plural, objects, merge) in sets {
+        writes.extend(objects.into_iter().map(|object| writer.reconcile(RBAC, plural, object, merge)));
+    }
+    stream::iter(writes).buffer_unordered(CONCURRENCY).try_collect().await
+}
+
+async fn services(writer: &Writer<'_>) -> Result<(), ApiError> {
     allocator::repair(&writer.context().for_allocator()).await?;
-    kubernetes_service::reconcile(&writer).await?;
-    match dns_service::reconcile(&writer).await {
+    kubernetes_service::reconcile(writer).await?;
+    match dns_service::reconcile(writer).await {
         // An older cluster may have given the address to another Service. `restore` keeps retrying.
         Err(error) if error.code() == 422 => Ok(()),
         outcome => outcome,
