@@ -36,6 +36,10 @@ pub fn write_configs(cluster: &Cluster, cortenctl: &Path) -> Result<()> {
         let config: Result<Value, String> = config_file::parse_lenient(&text);
         let mut config = config.map_err(Error::msg).with_context(|| source.display().to_string())?;
         complete(&mut config, cluster.driver, node);
+        if cluster.driver == DriverName::Qemu && node.role == Role::ControlPlane && cluster.control_planes().count() > 1
+        {
+            allow_for_emulation(&mut config["cluster"]);
+        }
         // JSON is YAML.
         let target = cluster.machine_config(node);
         write_secret(&target, &serde_json::to_vec_pretty(&config)?)?;
@@ -69,6 +73,17 @@ fn complete(config: &mut Value, driver: DriverName, node: &Node) {
     if config["machine"]["certSANs"].is_array() {
         config["machine"]["certSANs"] = json!(["127.0.0.1"]);
     }
+}
+
+/// Lengthens the timeouts of elections. Emulated machines that share a few processors stand still for seconds, and
+/// every needless election adds to the load.
+fn allow_for_emulation(cluster: &mut Value) {
+    cluster["etcd"]["extraArgs"] = json!({"heartbeat-interval": "500", "election-timeout": "3000"});
+    cluster["controllerManager"]["extraArgs"] = json!({
+        "leader-elect-lease-duration": "40s",
+        "leader-elect-renew-deadline": "30s",
+        "leader-elect-retry-period": "5s",
+    });
 }
 
 /// The administrator reaches machines through loopback ports.

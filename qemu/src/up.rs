@@ -139,7 +139,7 @@ pub fn wait_until_ready(cluster: &Cluster, image: &Artifacts, start: Instant) ->
         all_on(cluster)?;
         // After a reboot, the stored Nodes are Ready before the API server is.
         let is_serving = || output(kubectl(cluster).args(["get", "--raw", "/readyz", "--request-timeout=5s"])).is_ok();
-        Ok((ready::watch_nodes(cluster)? && is_serving()).then_some(()))
+        Ok((is_serving() && ready::watch_nodes(cluster)?).then_some(()))
     })?;
     progress(start, "all nodes are Ready");
     Ok(())

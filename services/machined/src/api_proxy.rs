@@ -32,7 +32,8 @@ pub(crate) const API_PORT: u16 = 6443;
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 const PROBE_INTERVAL: Duration = Duration::from_secs(2);
-const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
+/// Generous, because all clients of a server that is merely busy would move to another and list everything again.
+const PROBE_TIMEOUT: Duration = Duration::from_secs(5);
 /// The longest time for which a connection waits for the first server.
 const HOLD_TIMEOUT: Duration = Duration::from_secs(5);
 /// Delays while that server starts. It sends no event when it listens.

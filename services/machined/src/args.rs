@@ -76,7 +76,7 @@ fn render(arg: Arg, service: &str, config: &Config, node: &Node) -> String {
 fn computed(service: &str, config: &Config, node: &Node) -> Option<Vec<String>> {
     Some(match (service, &config.role) {
         ("containerd", _) => vec![format!("--config={}", containerd::CONFIG)],
-        ("store", _) => store(node),
+        ("store", Role::ControlPlane(own)) => with_extra(store(node), &own.store_args),
         ("kube-apiserver", Role::ControlPlane(own)) => kube_apiserver(config, own, node),
         ("kube-controller-manager", Role::ControlPlane(own)) => {
             with_extra(kube_controller_manager(config), &own.controller_manager_args)

@@ -12,13 +12,19 @@ use crate::kubectl::output;
 
 const ZSTD_MAGIC: [u8; 4] = [0x28, 0xb5, 0x2f, 0xfd];
 
-/// Returns the file for QEMU's `-kernel`: `unpacked`, written now, or else `kernel`, if it has another format.
-pub fn for_direct_boot(kernel: &Path, unpacked: PathBuf) -> Result<PathBuf> {
+/// Returns the file for QEMU's `-kernel`: an ELF file that is kept beside `kernel`, or else `kernel` itself, if it has
+/// another format. `scratch` is a path that no other machine uses.
+pub fn for_direct_boot(kernel: &Path, scratch: PathBuf) -> Result<PathBuf> {
     let image = fs::read(kernel).with_context(|| kernel.display().to_string())?;
     let Some(payload) = zstd_payload(&image) else { return Ok(kernel.to_owned()) };
-    let packed = unpacked.with_added_extension("zst");
-    fs::write(&packed, payload).with_context(|| packed.display().to_string())?;
-    output(Command::new("zstd").args(["--decompress", "--force", "--rm"]).arg(packed))?;
+    let unpacked = kernel.with_file_name("vmlinux");
+    let source = unpacked.with_added_extension("zst");
+    if !fs::read(&source).is_ok_and(|kept| kept == payload) {
+        let packed = scratch.with_added_extension("zst");
+        fs::write(&packed, payload).with_context(|| packed.display().to_string())?;
+        output(Command::new("zstd").args(["--decompress", "--force"]).arg(&packed))?;
+        fs::rename(scratch, &unpacked).and_then(|()| fs::rename(packed, source)).context("keep the unpacked kernel")?;
+    }
     Ok(unpacked)
 }
 

@@ -46,7 +46,10 @@ pub async fn run(state: Shared) -> Result<(), ApiError> {
         tokio::try_join!(cluster_roles(&writer), namespaced::reconcile(&writer))?;
         state.authorizer.bootstrapped().await
     };
-    let (authorized, others) = tokio::join!(authorize, async { objects::run(&writer).await?; services(&writer).await });
+    let (authorized, others) = tokio::join!(authorize, async {
+        objects::run(&writer).await?;
+        services(&writer).await
+    });
     authorized.and(others)
 }
 

@@ -52,6 +52,7 @@ const EFFECTS: &[(&str, Effect)] = &[
     ("cluster.acceptedCAs", Effect::Live),
     ("cluster.etcd.ca", Effect::Never),
     ("cluster.etcd.acceptedCAs", Effect::Live),
+    ("cluster.etcd.extraArgs", Effect::Live),
     ("cluster.serviceAccount.acceptedKeys", Effect::Live),
     ("cluster.serviceAccount", Effect::Never),
     ("cluster.network", Effect::Never),

@@ -43,6 +43,8 @@ pub struct ControlPlane {
     pub etcd_ca: Authority,
     /// Certificates of further CAs that the store trusts.
     pub accepted_etcd_cas: Vec<String>,
+    /// Extra flags of the store, without leading dashes.
+    pub store_args: BTreeMap<String, String>,
     /// Signs service account tokens.
     pub service_account_key: String,
     /// Further keys whose tokens are accepted.

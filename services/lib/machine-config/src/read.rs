@@ -22,9 +22,10 @@ struct Keys {
     machine_ca: Option<String>,
     cluster_ca: Option<String>,
     /// Like the next field, with the others that are accepted.
-    etcd_ca: Option<(Authority, Vec<String>)>,
+    etcd_ca: Option<Trust>,
     service_account: Option<(String, Vec<String>)>,
     api_server: ApiServer,
+    store_args: BTreeMap<String, String>,
     controller_manager_args: BTreeMap<String, String>,
     scheduler: Scheduler,
 }
@@ -60,6 +61,7 @@ fn control_plane_role(keys: Keys) -> Option<ControlPlane> {
         service_account_key,
         accepted_service_account_keys,
         api_server: keys.api_server,
+        store_args: keys.store_args,
         controller_manager_args: keys.controller_manager_args,
         scheduler: keys.scheduler,
     })
@@ -204,6 +206,38 @@ fn controller_manager(map: Map<'_>) -> BTreeMap<String, String> {
     flags
 }
 
+/// Flags of the store that carry its identity, addresses and credentials.
+const MANAGED_STORE_FLAGS: &[&str] = &[
+    "advertise-client-urls",
+    "cert-file",
+    "client-cert-auth",
+    "data-dir",
+    "initial-advertise-peer-urls",
+    "initial-cluster",
+    "initial-cluster-state",
+    "join-file",
+    "key-file",
+    "listen-client-urls",
+    "listen-peer-urls",
+    "name",
+    "peer-cert-file",
+    "peer-client-cert-auth",
+    "peer-key-file",
+    "peer-trusted-ca-file",
+    "trusted-ca-file",
+];
+
+/// An authority with the certificates of the others that are accepted beside it.
+type Trust = (Authority, Vec<String>);
+
+fn etcd(map: Map<'_>) -> (Option<Trust>, BTreeMap<String, String>) {
+    let ca = map.required("ca").and_then(|f| authority(f.map(), true));
+    let accepted = accepted_cas(&map);
+    let flags = extra_args(&map, MANAGED_STORE_FLAGS);
+    map.finish();
+    (ca.and_then(|(cert, key)| Some((Authority { cert, key: key? }, accepted))), flags)
+}
+
 fn scheduler(map: Map<'_>) -> Scheduler {
     let extra_args = extra_args(&map, &["config", "kubeconfig"]);
     let config = map.optional("config").and_then(|field| {
@@ -220,13 +254,7 @@ fn cluster(map: Map<'_>, needs_keys: bool, machine: Option<&Machine>) -> Option<
     let name = map.required("name").and_then(|f| f.parse(values::dns_name));
     let endpoint = map.required("endpoint").and_then(|f| f.parse(values::endpoint));
     let ca = map.required("ca").and_then(|f| authority(f.map(), needs_keys));
-    let etcd_ca = section(&map, "etcd", needs_keys).and_then(|m| {
-        let ca = m.required("ca").and_then(|f| authority(f.map(), true));
-        let accepted = accepted_cas(&m);
-        m.finish();
-        let (cert, key) = ca?;
-        Some((Authority { cert, key: key? }, accepted))
-    });
+    let (etcd_ca, store_args) = section(&map, "etcd", needs_keys).map(etcd).unwrap_or_default();
     let service_account = section(&map, "serviceAccount", needs_keys).and_then(|m| {
         let key = m.required("key").and_then(|f| f.parse_secret(values::private_key));
         let accepted = accepted(&m.items("acceptedKeys"), "key", values::private_key);
@@ -266,7 +294,16 @@ fn cluster(map: Map<'_>, needs_keys: bool, machine: Option<&Machine>) -> Option<
     };
     Some((
         cluster,
-        Keys { machine_ca: None, cluster_ca, etcd_ca, service_account, api_server, controller_manager_args, scheduler },
+        Keys {
+            machine_ca: None,
+            cluster_ca,
+            etcd_ca,
+            service_account,
+            api_server,
+            store_args,
+            controller_manager_args,
+            scheduler,
+        },
     ))
 }
 

@@ -294,6 +294,14 @@ const CONTROL_PLANE: &[Row] = &[
         ACCEPTED_CAS,
     ),
     row("cluster.etcd.acceptedCAs[].crt", "PEM in base64", None, "The authority's certificate.", PEM),
+    row(
+        "cluster.etcd.extraArgs",
+        "flags without leading dashes",
+        Some("none"),
+        "Extra flags of the store, by etcd's names, except those for its identity, addresses and credentials. Slow \
+         disks and networks need longer timeouts, the same on every member. A change restarts the store.",
+        "{heartbeat-interval: '500', election-timeout: '5000'}",
+    ),
     row("cluster.serviceAccount.key", "PEM in base64", None, "Private key that signs service account tokens.", KEY),
     row(
         "cluster.serviceAccount.acceptedKeys",

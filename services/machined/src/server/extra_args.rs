@@ -13,6 +13,7 @@ fn all(config: &Config) -> Vec<(&'static str, &'static str, &BTreeMap<String, St
     let mut all = vec![("kubelet", "machine.kubelet", &config.machine.kubelet.extra_args)];
     if let Role::ControlPlane(own) = &config.role {
         all.extend([
+            ("store", "cluster.etcd", &own.store_args),
             ("kube-apiserver", "cluster.apiServer", &own.api_server.extra_args),
             ("kube-controller-manager", "cluster.controllerManager", &own.controller_manager_args),
             ("kube-scheduler", "cluster.scheduler", &own.scheduler.extra_args),
