@@ -192,13 +192,17 @@ fn arguments_of_the_service_table_are_rendered() {
 
 #[test]
 fn control_plane_services_take_flags_and_files() {
-    let text = document().0.replace("  apiServer:\n", "  apiServer:\n    authenticationConfig: {jwt: []}\n")
+    let text = document()
+        .0
+        .replace("  apiServer:\n", "  apiServer:\n    authenticationConfig: {jwt: []}\n")
+        .replace("  etcd:\n", "  etcd:\n    extraArgs: {election-timeout: '5000'}\n")
         + "  controllerManager: {extraArgs: {leader-elect: 'false'}}\n  scheduler: {config: {parallelism: 4}}\n";
     let files = all_files(&config::check("c", &text).unwrap());
     for (file, part) in [
         ("/run/corten/args/kube-apiserver", "--authentication-config=/etc/kubernetes/authentication.yaml\n"),
         ("/etc/kubernetes/authentication.yaml", "AuthenticationConfiguration"),
         ("/run/corten/args/kube-controller-manager", "-credentials\n--leader-elect=false\n"),
+        ("/run/corten/args/store", "--peer-client-cert-auth\n--election-timeout=5000\n"),
         ("/run/corten/args/kube-scheduler", "--config=/etc/kubernetes/kube-scheduler.yaml\n"),
         ("/etc/kubernetes/kube-scheduler.yaml", "\"parallelism\": 4"),
     ] {
