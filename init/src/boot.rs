@@ -101,13 +101,12 @@ pub fn node() -> BootState {
         loader: None,
         hotplug: None,
     };
-    state.tune_for_emulation(|| emulation::warm_up(["/usr/bin/store", "--help"]));
     for step in NODE {
         if step.in_namespace || !state.cmdline.in_namespace {
             state.run_step(step);
         }
     }
-    state.tune_for_emulation(|| emulation::warm_up(["/usr/bin/containerd", "--version"]));
+    state.tune_for_emulation(emulation::warm_up);
     state
 }
 

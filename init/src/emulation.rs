@@ -22,9 +22,10 @@ pub fn lengthen_time_slices() -> Outcome {
     written.map(|()| "long time slices".to_owned())
 }
 
-/// Starts a program that ends at once, so that QEMU translates its initializers while the drivers, the disk and the
-/// network leave a processor idle. The process is reaped like an orphan.
-pub fn warm_up(argv: [&str; 2]) -> Outcome {
-    Spawn { argv: argv.map(Into::into).into(), ..Spawn::default() }.start()?;
-    Ok(format!("warming up {}", argv[0]))
+/// Runs containerd's initializers in the background, so that QEMU translates them while the disk and the network leave
+/// a processor idle. The process is reaped like an orphan.
+pub fn warm_up() -> Outcome {
+    let argv = ["/usr/bin/containerd", "--version"].map(Into::into).into();
+    Spawn { argv, ..Spawn::default() }.start()?;
+    Ok("warming up containerd".to_owned())
 }

@@ -15,8 +15,8 @@ use crate::hardware::{self, Boot, Controller};
 const PROCESSORS: u32 = 2;
 const MEMORY_MIB: u32 = 4096;
 /// Kernel arguments for an emulated processor. Linux would distrust its time stamp counter and read the HPET instead,
-/// at the price of a system call and QEMU's global lock. The emulator does not speculate, so retpolines only slow it.
-const EMULATED: &str = "corten.emulated tsc=reliable nospectre_v2";
+/// at the price of a system call and QEMU's global lock.
+const EMULATED: &str = "corten.emulated tsc=reliable";
 /// Path of the fw_cfg file in the guest's sysfs.
 const CONFIG_IN_GUEST: &str = "/sys/firmware/qemu_fw_cfg/by_name/opt/corten/config/raw";
 /// Boot index of a CD, a stick or the network: after all disks.
