@@ -104,6 +104,7 @@ struct Inner {
     builtin: Registry,
     /// Replaced only while `caches` is locked, so that no cache outlives its resource.
     registry: ArcSwap<Registry>,
+    registry_changes: tokio::sync::watch::Sender<()>,
     caches: Mutex<HashMap<GroupVersionResource, Arc<Cacher>>>,
     event_ttl: i64,
 }
@@ -120,6 +121,7 @@ impl Storage {
             encryption,
             builtin: Registry::builtin(),
             registry: ArcSwap::from_pointee(Registry::builtin()),
+            registry_changes: tokio::sync::watch::Sender::new(()),
             caches: Mutex::new(HashMap::new()),
             event_ttl,
         }))

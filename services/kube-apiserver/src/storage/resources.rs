@@ -2,10 +2,11 @@
 
 use super::Storage;
 use api_resources::errors::ApiError;
-use api_resources::registry::{Registry, RegistryError};
-use api_resources::resource::{GroupVersionResource, Resource};
+use api_resources::registry::Registry;
+use api_resources::resource::Resource;
 use arc_swap::Guard;
 use std::sync::Arc;
+use tokio::sync::watch;
 
 impl Storage {
     /// Returns a snapshot of the served resources without locking. Clone the `Arc` to keep it across an await.
@@ -25,23 +26,28 @@ impl Storage {
     }
 }
 
-#[cfg_attr(not(test), expect(dead_code, reason = "CustomResourceDefinitions are not served yet"))]
+#[allow(dead_code, reason = "CustomResourceDefinitions are not served yet")]
 impl Storage {
-    /// Starts serving a resource. Its watch cache starts on first use.
-    pub fn register(&self, resource: Resource) -> Result<(), RegistryError> {
-        let _caches = self.0.caches.lock();
-        self.0.registry.store(Arc::new(self.registry().with(resource)?));
-        Ok(())
+    /// Returns a receiver that changes after each replacement of the [registry](Self::registry).
+    pub fn registry_changes(&self) -> watch::Receiver<()> {
+        self.0.registry_changes.subscribe()
     }
 
-    /// Stops serving a resource and ends its watches. Its objects stay in the store.
-    pub fn unregister(&self, gvr: &GroupVersionResource) -> Result<(), RegistryError> {
+    /// Replaces all custom resources at once. Watches end unless their resource is still the very same `Arc`.
+    pub fn serve_custom(&self, custom: Vec<Arc<Resource>>) {
+        let registry = Arc::new(self.0.builtin.with_custom(custom));
         let mut caches = self.0.caches.lock();
-        self.0.registry.store(Arc::new(self.registry().without(gvr)?));
-        if let Some(cacher) = caches.remove(gvr) {
-            cacher.stop();
-        }
-        Ok(())
+        self.0.registry.store(registry.clone());
+        caches.retain(|_, cacher| {
+            let res = cacher.resource();
+            let current = registry.lookup(res.group(), res.version(), res.plural());
+            let kept = res.custom.is_none() || current.is_some_and(|current| Arc::ptr_eq(current, res));
+            if !kept {
+                cacher.stop();
+            }
+            kept
+        });
+        self.0.registry_changes.send_replace(());
     }
 }
 
@@ -51,7 +57,7 @@ mod tests {
     use crate::config::Config;
     use crate::storage::Store;
     use crate::storage::encryption::Encryption;
-    use api_resources::strategy::Strategy;
+    use api_resources::custom::{self, Definition};
     use clap::Parser;
 
     fn unreachable_storage() -> Storage {
@@ -65,7 +71,9 @@ mod tests {
     async fn removing_a_kind_ends_its_watches_and_frees_it() {
         let storage = unreachable_storage();
         let lookup = || storage.registry().lookup("example.com", "v1", "widgets").cloned();
-        storage.register(Resource::new("example.com", "v1", "widgets", "Widget", &Strategy::BASE)).expect("new");
+        let crd = serde_json::json!({"spec": {"group": "example.com", "versions": [{"name": "v1", "served": true}]},
+            "status": {"acceptedNames": {"plural": "widgets", "kind": "Widget"}}});
+        storage.serve_custom(custom::resources(&Arc::new(Definition::new(&crd, crd.to_string().into(), None))));
         let widgets = lookup().expect("served");
         let cacher = storage.cache(&widgets);
         assert!(Arc::ptr_eq(&cacher, &storage.cache(&widgets)));
@@ -73,7 +81,7 @@ mod tests {
         tokio::task::yield_now().await;
         assert!(cacher.events(position, 1).is_ok());
 
-        storage.unregister(&widgets.gvr).expect("registered");
+        storage.serve_custom(Vec::new());
         assert!(lookup().is_none());
         watch.changed().await.expect("watchers are woken");
         assert!(cacher.events(position, 1).is_err(), "the watch has expired");

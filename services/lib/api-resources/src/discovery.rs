@@ -1,5 +1,6 @@
 //! Legacy and aggregated discovery documents, generated from the served resources.
 
+use std::cmp::Ordering;
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
 
@@ -34,6 +35,20 @@ const ORDER: [&str; 17] = [
     "coordination.k8s.io",
     "node.k8s.io",
 ];
+
+/// Orders versions from most to least preferred: v10, v2, v1, v3beta2, v1beta1, v2alpha1, then other names.
+pub fn compare_versions(a: &str, b: &str) -> Ordering {
+    version_rank(b).cmp(&version_rank(a)).then_with(|| a.cmp(b))
+}
+
+/// Returns stability, major and minor number of a version that follows the convention.
+fn version_rank(version: &str) -> Option<(u8, u64, u64)> {
+    let number = |text: &str| text.parse().ok().filter(|_| !text.starts_with('+'));
+    let rest = version.strip_prefix('v')?;
+    let split = |stability, word| rest.split_once(word).map(|(major, minor)| (stability, major, minor));
+    let (stability, major, minor) = split(0, "alpha").or_else(|| split(1, "beta")).unwrap_or((2, rest, "0"));
+    Some((stability, number(major)?, number(minor)?))
+}
 
 /// Builds the APIVersions at `/api`, advertising `address` to all clients.
 pub fn core_versions(address: Option<SocketAddr>) -> Value {
@@ -179,7 +194,8 @@ fn legacy_sub(r: &Resource, s: &crate::resource::Subresource) -> Value {
 
 /// Hashes group, version and kind to eight bytes, which change with the storage version.
 fn storage_version_hash(r: &Resource) -> String {
-    let digest = Sha256::digest(format!("{}/{}/{}", r.group(), r.version(), r.kind()));
+    let version = r.custom.as_ref().map_or(r.version(), |custom| &custom.definition.storage_version);
+    let digest = Sha256::digest(format!("{}/{version}/{}", r.group(), r.kind()));
     STANDARD.encode(&digest[..8])
 }
 

@@ -1,10 +1,11 @@
 //! The Kubernetes resource model: the built-in resources with their defaulting, validation and encodings.
 //!
-//! This crate is synchronous and does no I/O: HTTP, admission and storage belong to `kube-apiserver`.
+//! This crate does no I/O: HTTP, admission and storage belong to `kube-apiserver`.
 //!
 //! Start reading at [`resource`] (the description of a resource), then `table` (the built-in ones), [`strategy`]
 //! (create, update and delete rules per kind) and [`registry`] (the set that a server currently serves).
 
+pub mod custom;
 #[cfg(test)]
 mod defaulting_tests;
 pub mod discovery;

@@ -4,62 +4,79 @@ use std::sync::{Arc, OnceLock};
 
 use crate::discovery::{self, Aggregated};
 use crate::openapi::Documents;
-use crate::resource::{GroupVersionResource, Resource};
+use crate::resource::Resource;
 use crate::table;
 
-#[derive(Debug, PartialEq, Eq, thiserror::Error)]
-pub enum RegistryError {
-    #[error("the resource is already registered")]
-    AlreadyRegistered,
-    #[error("the resource is not registered")]
-    NotRegistered,
-    #[error("built-in resources cannot be removed")]
-    Builtin,
-}
-
-/// An immutable set of resources. Adding or removing one yields a new registry, so cached documents never go stale.
+/// An immutable set of resources. A change yields a new registry, so cached documents never go stale.
 pub struct Registry {
     resources: Arc<[Arc<Resource>]>,
     /// Number of built-in resources, which come first.
     builtin: usize,
+    /// The same resources, sorted by [`key`].
+    index: Vec<Arc<Resource>>,
+    /// Versions of custom resources that clients cannot request.
+    unserved: Vec<Arc<Resource>>,
     core_discovery: OnceLock<Aggregated>,
     group_discovery: OnceLock<Aggregated>,
     openapi: Documents,
 }
 
+/// Starts with the length of the name, which decides most comparisons.
+fn key<'a>(group: &'a str, version: &'a str, plural: &'a str) -> (usize, &'a str, &'a str, &'a str) {
+    (plural.len(), plural, group, version)
+}
+
+fn key_of(resource: &Resource) -> (usize, &str, &str, &str) {
+    key(resource.group(), resource.version(), resource.plural())
+}
+
 impl Registry {
     pub fn builtin() -> Self {
         let resources = table::builtin();
-        Self::new(resources.len(), resources.into())
+        Self::new(resources.len(), resources.into(), Vec::new())
     }
 
-    fn new(builtin: usize, resources: Arc<[Arc<Resource>]>) -> Self {
+    fn new(builtin: usize, resources: Arc<[Arc<Resource>]>, unserved: Vec<Arc<Resource>>) -> Self {
         let openapi = Documents::new(resources.clone());
-        Self { resources, builtin, core_discovery: OnceLock::new(), group_discovery: OnceLock::new(), openapi }
+        let mut index = resources.to_vec();
+        index.sort_unstable_by(|a, b| key_of(a).cmp(&key_of(b)));
+        let (core_discovery, group_discovery) = Default::default();
+        Self { resources, builtin, index, unserved, core_discovery, group_discovery, openapi }
     }
 
-    /// Returns a registry that also serves `resource`. The caller must choose a storage prefix that no other kind uses.
-    pub fn with(&self, resource: Resource) -> Result<Self, RegistryError> {
-        if self.resources.iter().any(|r| r.gvr == resource.gvr) {
-            return Err(RegistryError::AlreadyRegistered);
-        }
-        Ok(Self::new(self.builtin, self.resources.iter().cloned().chain([Arc::new(resource)]).collect()))
-    }
-
-    /// Returns a registry that no longer serves a resource added by [`Self::with`].
-    pub fn without(&self, gvr: &GroupVersionResource) -> Result<Self, RegistryError> {
-        match self.resources.iter().position(|r| r.gvr == *gvr) {
-            None => Err(RegistryError::NotRegistered),
-            Some(index) if index < self.builtin => Err(RegistryError::Builtin),
-            Some(_) => Ok(Self::new(self.builtin, self.resources.iter().filter(|r| r.gvr != *gvr).cloned().collect())),
-        }
+    /// Returns a registry with these custom resources in place of the current ones. A built-in resource hides those of
+    /// its group version, as upstream, and those that would share its keys in the store.
+    pub fn with_custom(&self, mut custom: Vec<Arc<Resource>>) -> Self {
+        let builtin = &self.resources[..self.builtin];
+        let hides = |b: &Resource, r: &Resource| {
+            b.group() == r.group() && (b.version() == r.version() || b.plural() == r.plural())
+        };
+        custom.retain(|resource| !builtin.iter().any(|builtin| hides(builtin, resource)));
+        custom.sort_unstable_by(|a, b| {
+            let by_version = || discovery::compare_versions(a.version(), b.version());
+            a.group().cmp(b.group()).then_with(by_version).then_with(|| a.plural().cmp(b.plural()))
+        });
+        let is_served = |resource: &Arc<Resource>| resource.custom.as_ref().is_none_or(|c| c.version().served);
+        let (served, unserved): (Vec<_>, Vec<_>) = custom.into_iter().partition(is_served);
+        Self::new(self.builtin, builtin.iter().cloned().chain(served).collect(), unserved)
     }
 
     pub fn lookup(&self, group: &str, version: &str, plural: &str) -> Option<&Arc<Resource>> {
-        self.resources.iter().find(|r| r.plural() == plural && r.version() == version && r.group() == group)
+        let wanted = key(group, version, plural);
+        self.index.binary_search_by(|resource| key_of(resource).cmp(&wanted)).ok().map(|at| &self.index[at])
     }
 
-    /// Returns all resources in registration order.
+    /// Returns the served custom resources, sorted by group, preference of version and name.
+    pub fn custom(&self) -> &[Arc<Resource>] {
+        &self.resources[self.builtin..]
+    }
+
+    /// Iterates over all versions of a resource's objects: its own, and also those that are not served.
+    pub fn equivalents<'a>(&'a self, resource: &Resource) -> impl Iterator<Item = &'a Arc<Resource>> {
+        self.resources.iter().chain(&self.unserved).filter(move |other| other.is_equivalent(resource))
+    }
+
+    /// Returns all served resources, the built-in ones first.
     pub fn resources(&self) -> &[Arc<Resource>] {
         &self.resources
     }
@@ -92,14 +109,10 @@ mod tests {
                 registry.openapi().v3("apis/example.com/v1").is_some(),
             ]
         };
-        let before = Registry::new(1, table::builtin()[..1].into());
+        let before = Registry::new(1, table::builtin()[..1].into(), Vec::new());
         assert_eq!(served(&before), [false; 4]);
-        let added = before.with(widgets.clone()).expect("a new resource");
+        let added = before.with_custom(vec![Arc::new(widgets)]);
         assert_eq!(served(&added), [true; 4]);
-        assert_eq!(added.with(widgets.clone()).err(), Some(RegistryError::AlreadyRegistered));
-        let removed = added.without(&widgets.gvr).expect("registered");
-        assert_eq!(served(&removed), [false; 4]);
-        assert_eq!(removed.without(&widgets.gvr).err(), Some(RegistryError::NotRegistered));
-        assert_eq!(removed.without(&removed.resources()[0].gvr).err(), Some(RegistryError::Builtin));
+        assert_eq!(served(&added.with_custom(Vec::new())), [false; 4]);
     }
 }

@@ -6,7 +6,8 @@ use apimachinery::defaults;
 use apimachinery::schema::{TypeRef, builtin};
 use serde_json::Value;
 
-use crate::errors::group_resource;
+use crate::custom::Custom;
+use crate::errors::{ApiError, group_resource};
 use crate::strategy::Strategy;
 
 /// A name that is either compiled in, and then free to clone, or made at run time.
@@ -145,6 +146,8 @@ pub struct Resource {
     pub return_deleted_object: bool,
     /// Objects hold cluster IPs and node ports, which the server allocates and releases.
     pub allocates_addresses: bool,
+    /// Absent for built-in resources.
+    pub custom: Option<Custom>,
 }
 
 impl Resource {
@@ -174,6 +177,7 @@ impl Resource {
             allow_unconditional_update: true,
             return_deleted_object: false,
             allocates_addresses: false,
+            custom: None,
             gvr,
             kind,
         }
@@ -219,8 +223,29 @@ impl Resource {
         self.backend != Backend::Storage
     }
 
-    fn schema(&self) -> Option<TypeRef<'static>> {
+    /// Returns the type of the objects, for field management and patches.
+    pub fn schema(&self) -> Option<TypeRef<'_>> {
         builtin().kind(self.group(), self.version(), self.kind())
+    }
+
+    /// Tells whether both are versions of the same stored objects.
+    pub fn is_equivalent(&self, other: &Resource) -> bool {
+        self.storage == other.storage && self.kind == other.kind
+    }
+
+    /// Converts an object of this resource to an [equivalent](Self::is_equivalent) one, which may call a webhook.
+    pub async fn convert(&self, mut object: Value, to: &Resource) -> Result<Value, ApiError> {
+        if self.gvr == to.gvr {
+            return Ok(object);
+        }
+        if let Some(custom) = &to.custom {
+            return custom.definition.convert(object, to.version()).await;
+        }
+        if let Some(stored) = (self.strategy.convert_to_storage)(&object) {
+            object = stored;
+        }
+        (to.strategy.convert_from_storage)(&mut object);
+        Ok(object)
     }
 
     /// Applies the defaults of the schema and of the strategy.

@@ -43,9 +43,9 @@ const RESOURCE: Gv = Gv("resource.k8s.io", "v1");
 const SCHED: Gv = Gv("scheduling.k8s.io", "v1");
 const STORAGE: Gv = Gv("storage.k8s.io", "v1");
 
-const STATUS: Subresource = Subresource::part("status");
+pub(crate) const STATUS: Subresource = Subresource::part("status");
 /// Accepts no legacy versions: upstream rejects a Scale of `apps/v1beta1`, `apps/v1beta2` or `extensions/v1beta1`.
-const SCALE: Subresource = AUTOSCALING_V1.handler("scale", "Scale", &[Get, Patch, Update]);
+pub(crate) const SCALE: Subresource = AUTOSCALING_V1.handler("scale", "Scale", &[Get, Patch, Update]);
 const NAMESPACE_SUBS: &[Subresource] = &[Subresource::handler("finalize", &[Update]), STATUS];
 const NODE_SUBS: &[Subresource] = &[CORE.handler("proxy", "NodeProxyOptions", PROXY), STATUS];
 const SERVICE_ACCOUNT_SUBS: &[Subresource] = &[AUTHN.handler("token", "TokenRequest", CREATE)];
