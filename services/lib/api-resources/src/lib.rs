@@ -20,5 +20,6 @@ pub mod protobuf;
 pub mod registry;
 pub mod resource;
 pub mod strategy;
+pub mod structural;
 mod table;
 pub mod warnings;

@@ -4,7 +4,7 @@ use super::ListError;
 use super::set::path_text;
 use crate::Map;
 use crate::defaults;
-use crate::schema::{Field, ListType, Shape, TypeRef};
+use crate::schema::{Element, Field, ListType, Shape, TypeRef};
 use serde_json::Value;
 
 /// A location in an object: the shape of its value, and the field that it belongs to, if any.
@@ -46,6 +46,10 @@ impl<'a> Slot<'a> {
         Self { shape, field: None }
     }
 
+    fn element(element: Element<'a>) -> Self {
+        Self { shape: element.shape(), field: element.field() }
+    }
+
     /// Returns the granularity for a `value` at this location.
     pub fn structure(self, value: &Value) -> Structure<'a> {
         if self.field.is_some_and(|f| f.atomic_map()) {
@@ -53,7 +57,7 @@ impl<'a> Slot<'a> {
         }
         match (self.shape, value) {
             (Shape::Struct(ty), Value::Object(_) | Value::Null) if !ty.atomic() => Structure::Struct(ty),
-            (Shape::Map(element), Value::Object(_) | Value::Null) => Structure::Map(Self::bare(element.shape())),
+            (Shape::Map(element), Value::Object(_) | Value::Null) => Structure::Map(Self::element(element)),
             // In free JSON, objects merge and lists are replaced.
             (Shape::Any(_) | Shape::Object(_), Value::Object(_)) => Structure::Map(Self::bare(Shape::Any(None))),
             (Shape::List(element), Value::Array(_) | Value::Null) => {
@@ -65,7 +69,7 @@ impl<'a> Slot<'a> {
                     None if strategy.merge => field.merge_key().is_some(),
                     Some(ListType::Atomic) | None => return Structure::Leaf,
                 };
-                Structure::List(List { element: Self::bare(element.shape()), field, keyed })
+                Structure::List(List { element: Self::element(element), field, keyed })
             }
             _ => Structure::Leaf,
         }

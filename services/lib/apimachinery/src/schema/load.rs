@@ -107,7 +107,7 @@ fn build(table: Table) -> Result<Schemas, LoadError> {
             schemas.kinds.insert(key, index);
         }
         let (count, atomic) = (schemas.fields.len() as u32 - first, definition.a != 0);
-        schemas.types.push(TypeData { name: name.into(), gvk, opaque, atomic, first, count });
+        schemas.types.push(TypeData { name: name.into(), gvk, opaque, additional: None, atomic, first, count });
     }
     Ok(schemas)
 }

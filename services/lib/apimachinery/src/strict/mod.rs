@@ -2,7 +2,7 @@
 //! and a list of unknown and duplicate fields with upstream's messages in the order of the text.
 //!
 //! [`decode`] reads JSON text, [`decode_value`] a value from another source (YAML, a patch). Nulls are dropped like
-//! absent fields.
+//! absent fields, except in custom resources.
 
 mod path;
 mod syntax;
@@ -13,7 +13,7 @@ mod visit;
 use crate::schema::TypeRef;
 use serde::Deserialize;
 use serde::de::DeserializeSeed;
-use serde_json::Value;
+use serde_json::{Number, Value};
 use std::cell::RefCell;
 
 /// Maximum number of reported fields, as in upstream.
@@ -81,9 +81,15 @@ struct Findings {
     strict_errors: Vec<String>,
     /// The first value of a wrong type.
     mismatch: Option<String>,
+    /// The object is a custom resource.
+    unstructured: bool,
 }
 
 impl Findings {
+    fn of(ty: TypeRef<'_>) -> RefCell<Self> {
+        RefCell::new(Self { unstructured: ty.is_unstructured(), ..Self::default() })
+    }
+
     fn add_strict_error(&mut self, error: String) {
         if self.strict_errors.len() < MAX_STRICT_ERRORS && !self.strict_errors.contains(&error) {
             self.strict_errors.push(error);
@@ -94,7 +100,7 @@ impl Findings {
 /// Decodes JSON text as an object of a type.
 pub fn decode(text: &[u8], ty: TypeRef<'_>) -> Result<Decoded, DecodeError> {
     let mut deserializer = serde_json::Deserializer::from_slice(text);
-    let findings = RefCell::new(Findings::default());
+    let findings = Findings::of(ty);
     let result = visit::Seed::root(ty.shape(), &findings)
         .deserialize(&mut deserializer)
         .and_then(|object| deserializer.end().map(|()| object));
@@ -103,7 +109,7 @@ pub fn decode(text: &[u8], ty: TypeRef<'_>) -> Result<Decoded, DecodeError> {
 
 /// Does the same as [`decode`] for a value that was not JSON text.
 pub fn decode_value(value: Value, ty: TypeRef<'_>) -> Result<Decoded, DecodeError> {
-    let findings = RefCell::new(Findings::default());
+    let findings = Findings::of(ty);
     let result = visit::Seed::root(ty.shape(), &findings).deserialize(value);
     finish(result, findings.into_inner())
 }
@@ -130,6 +136,16 @@ pub fn json_kind(value: &Value) -> &'static str {
     }
 }
 
+/// Returns a number as it comes back from Go, which reads it as int64 or float64 and writes no empty fraction.
+pub fn canonical_number(number: Number) -> Number {
+    const EXACT_MAX: f64 = (1u64 << 53) as f64;
+    match number.as_f64() {
+        Some(float) if !number.is_i64() && float.fract() == 0.0 && float.abs() <= EXACT_MAX => (float as i64).into(),
+        Some(float) if !number.is_i64() => Number::from_f64(float).unwrap_or(number),
+        _ => number,
+    }
+}
+
 fn in_words_of_go(error: DecodeError, text: &[u8]) -> DecodeError {
     match error {
         DecodeError::Syntax(own) => DecodeError::Syntax(syntax::error(text).unwrap_or(own)),
@@ -137,7 +153,14 @@ fn in_words_of_go(error: DecodeError, text: &[u8]) -> DecodeError {
     }
 }
 
-fn finish(result: Result<Value, serde_json::Error>, findings: Findings) -> Result<Decoded, DecodeError> {
+fn finish(result: Result<Value, serde_json::Error>, mut findings: Findings) -> Result<Decoded, DecodeError> {
+    if findings.unstructured {
+        // Upstream parses a custom resource first, then decodes its metadata, and prunes the rest last.
+        findings.strict_errors.sort_by_cached_key(|error| {
+            let path = error.strip_prefix("unknown field \"");
+            path.map(|path| (!path.starts_with("metadata."), path.to_owned()))
+        });
+    }
     match (result, findings.mismatch) {
         (_, Some(mismatch)) => Err(DecodeError::Value(mismatch)),
         (Ok(object), None) => Ok(Decoded { object, strict_errors: findings.strict_errors }),

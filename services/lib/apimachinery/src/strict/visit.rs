@@ -1,15 +1,16 @@
 //! The serde visitor that follows the schema.
 
-use super::Findings;
 use super::path::Path;
+use super::{Findings, canonical_number};
 use crate::quantity::Quantity;
-use crate::schema::{Shape, TypeRef};
+use crate::schema::{Field, Shape, TypeRef};
 use crate::{Map, time};
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use jiff::Timestamp;
 use serde::de::value::MapAccessDeserializer;
 use serde::de::{DeserializeSeed, Deserializer, Error, IgnoredAny, MapAccess, SeqAccess, Visitor};
+use serde_json::map::Entry;
 use serde_json::{Number, Value};
 use std::cell::RefCell;
 use std::fmt;
@@ -22,17 +23,20 @@ const ZERO_TIME: i64 = -62_135_596_800;
 pub(super) struct Seed<'p, 'a> {
     /// `None` accepts anything, but still detects duplicate fields.
     shape: Option<Shape<'a>>,
+    /// The value is free JSON in a custom resource: its shape only decides which fields are pruned.
+    unstructured: bool,
     path: &'p Path<'p>,
     findings: &'p RefCell<Findings>,
 }
 
 impl<'p, 'a> Seed<'p, 'a> {
     pub(super) fn root(shape: Shape<'a>, findings: &'p RefCell<Findings>) -> Self {
-        Self { shape: Some(shape), path: &Path::Root, findings }
+        let unstructured = findings.borrow().unstructured;
+        Self { shape: Some(shape), unstructured, path: &Path::Root, findings }
     }
 
     pub(super) fn untyped(findings: &'p RefCell<Findings>) -> Self {
-        Self { shape: None, path: &Path::Root, findings }
+        Self { shape: None, unstructured: false, path: &Path::Root, findings }
     }
 
     /// Records the first mismatch and makes serde stop.
@@ -58,6 +62,7 @@ impl<'p, 'a> Seed<'p, 'a> {
 
     fn integer<E: Error>(self, number: Number) -> Result<Value, E> {
         match self.shape {
+            _ if self.unstructured => Ok(Value::Number(canonical_number(number))),
             None | Some(Shape::Any(_) | Shape::Object(_) | Shape::Double) => Ok(Value::Number(number)),
             Some(Shape::Int64) if number.is_i64() => Ok(Value::Number(number)),
             Some(Shape::Int32 | Shape::IntOrString) if number.as_i64().is_some_and(|n| i32::try_from(n).is_ok()) => {
@@ -110,8 +115,7 @@ impl<'p, 'a> Seed<'p, 'a> {
             }
             let path =
                 Path::Field { parent: self.path, name: field.name(), owner: ty.base_name(), go_type: field.go_type() };
-            let value =
-                access.next_value_seed(Seed { shape: Some(field.shape()), path: &path, findings: self.findings })?;
+            let value = access.next_value_seed(Seed { shape: Some(field.shape()), path: &path, ..self })?;
             if value.is_null() {
                 nulls.push(key);
             } else {
@@ -128,8 +132,39 @@ impl<'p, 'a> Seed<'p, 'a> {
                 self.findings.borrow_mut().add_strict_error(format!("duplicate field {:?}", self.path.with(&key)));
             }
             let path = Path::Key { parent: self.path, name: &key };
-            let value = access.next_value_seed(Seed { shape: element, path: &path, findings: self.findings })?;
+            let value = access.next_value_seed(Seed { shape: element, path: &path, ..self })?;
             map.insert(key, zero_for_null(element, value));
+        }
+        Ok(Value::Object(map))
+    }
+
+    /// Reads an object in a custom resource, whatever type is expected there.
+    fn unstructured_object<'de, A: MapAccess<'de>>(self, mut access: A) -> Result<Value, A::Error> {
+        let mut map = Map::new();
+        while let Some(key) = access.next_key::<String>()? {
+            let shape = match self.shape {
+                Some(Shape::Struct(ty)) => ty.field(&key).map(Field::shape).or_else(|| ty.additional()),
+                Some(Shape::Map(element)) => Some(element.shape()),
+                Some(Shape::Any(_)) => self.shape,
+                _ => None,
+            };
+            if shape.is_none() {
+                self.findings.borrow_mut().add_strict_error(format!("unknown field {:?}", self.path.with(&key)));
+                access.next_value::<IgnoredAny>()?;
+                continue;
+            }
+            let unstructured = !matches!(shape, Some(Shape::Struct(ty)) if !ty.is_unstructured());
+            let path = Path::Key { parent: self.path, name: &key };
+            let value = access.next_value_seed(Seed { shape, unstructured, path: &path, ..self })?;
+            match map.entry(key) {
+                Entry::Vacant(_) if value.is_null() && !unstructured => {}
+                Entry::Vacant(entry) => drop(entry.insert(value)),
+                Entry::Occupied(mut entry) => {
+                    let error = format!("duplicate field {:?}", self.path.with(entry.key()));
+                    self.findings.borrow_mut().add_strict_error(error);
+                    entry.insert(value);
+                }
+            }
         }
         Ok(Value::Object(map))
     }
@@ -194,6 +229,7 @@ impl<'de> Visitor<'de> for Seed<'_, '_> {
     fn visit_bool<E: Error>(self, value: bool) -> Result<Value, E> {
         match self.shape {
             None | Some(Shape::Bool | Shape::Any(_) | Shape::Object(_)) => Ok(Value::Bool(value)),
+            Some(_) if self.unstructured => Ok(Value::Bool(value)),
             Some(_) => Err(self.mismatch("bool")),
         }
     }
@@ -227,6 +263,7 @@ impl<'de> Visitor<'de> for Seed<'_, '_> {
             }
             Some(Shape::Bytes) => self.bytes(value),
             Some(Shape::Quantity | Shape::Time | Shape::MicroTime) => self.visit_str(&value),
+            Some(_) if self.unstructured => Ok(Value::String(value)),
             Some(_) => Err(self.mismatch("string")),
         }
     }
@@ -235,12 +272,15 @@ impl<'de> Visitor<'de> for Seed<'_, '_> {
         let element = match self.shape {
             None | Some(Shape::Any(_) | Shape::Object(_)) => self.shape,
             Some(Shape::List(element)) => Some(element.shape()),
+            Some(Shape::Struct(ty)) if self.unstructured => ty.additional().or(Some(Shape::String)),
+            Some(_) if self.unstructured => Some(Shape::String),
             Some(_) => return Err(self.mismatch("array")),
         };
         let mut list = Vec::new();
         loop {
             let path = Path::Index { parent: self.path, index: list.len() };
-            match access.next_element_seed(Seed { shape: element, path: &path, findings: self.findings })? {
+            match access.next_element_seed(Seed { shape: element, path: &path, ..self })? {
+                Some(value) if self.unstructured => list.push(value),
                 Some(value) => list.push(zero_for_null(element, value)),
                 None => return Ok(Value::Array(list)),
             }
@@ -249,6 +289,7 @@ impl<'de> Visitor<'de> for Seed<'_, '_> {
 
     fn visit_map<A: MapAccess<'de>>(self, access: A) -> Result<Value, A::Error> {
         match self.shape {
+            _ if self.unstructured => self.unstructured_object(access),
             None => self.map(None, access),
             Some(Shape::Struct(ty)) => self.structure(ty, access),
             Some(Shape::Map(element)) => self.map(Some(element.shape()), access),

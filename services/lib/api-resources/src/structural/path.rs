@@ -1,0 +1,22 @@
+//! The location of a value. Steps are on the stack, so a valid object causes no allocation.
+
+use std::fmt;
+
+/// A step with a reference to its parent.
+#[derive(Clone, Copy)]
+pub enum Path<'p> {
+    /// The path of the value at which the walk began, which may be empty.
+    Root(&'p str),
+    Field(&'p Path<'p>, &'p str),
+    Index(&'p Path<'p>, usize),
+}
+
+impl fmt::Display for Path<'_> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Path::Root(text) | Path::Field(Path::Root(""), text) => f.write_str(text),
+            Path::Field(parent, name) => write!(f, "{parent}.{name}"),
+            Path::Index(parent, index) => write!(f, "{parent}[{index}]"),
+        }
+    }
+}
