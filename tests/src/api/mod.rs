@@ -5,6 +5,7 @@ mod audit;
 mod conformance;
 mod connections;
 mod encryption;
+mod extension;
 mod flood;
 mod golden;
 mod helm;
@@ -98,6 +99,7 @@ const CHECKS: &[Check] = &[
         files: &[],
         run: |stack| Box::pin(conformance::run(stack)),
     },
+    plain("extension", Store::Corten, |stack| Box::pin(extension::run(stack))),
     plain("hostile", Store::Corten, |stack| Box::pin(hostile::run(stack))),
     Check {
         name: "identity",
