@@ -1,7 +1,7 @@
 //! Command-line flags, named as upstream's. Unsupported flags and values are rejected.
 
 use clap::Parser;
-use feature_gates::FeatureGates;
+use feature_gates::{FeatureGates, RuntimeConfig};
 use std::net::{IpAddr, SocketAddr};
 use std::path::PathBuf;
 
@@ -139,6 +139,9 @@ pub struct Config {
     /// Comma-separated Name=true|false pairs. A state that is not implemented is rejected.
     #[arg(long)]
     pub feature_gates: Vec<FeatureGates>,
+    /// Comma-separated GROUP/VERSION=true|false pairs that enable beta APIs. Each also needs its feature gate.
+    #[arg(long, default_value = "")]
+    pub runtime_config: RuntimeConfig,
 }
 
 #[derive(clap::ValueEnum, Clone, Copy, Debug, PartialEq, Eq)]

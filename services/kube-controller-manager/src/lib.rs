@@ -66,6 +66,7 @@ mod services;
 mod signers;
 mod statefulset;
 mod storage_version_gc;
+mod storage_version_migrator;
 mod taint_eviction;
 mod token_cleaner;
 mod trim;
@@ -98,8 +99,7 @@ pub fn run(args: Vec<String>, shutdown: Shutdown) -> daemon::Running {
 
 async fn run_process(args: Vec<String>, shutdown: Shutdown) -> daemon::Outcome {
     let config = Config::try_parse_from(args)?;
-    tracing::debug!(gates = ?config.feature_gates, "no feature gate switches a controller");
-    let enabled = controllers::enabled(&config.controllers)?;
+    let enabled = controllers::enabled(&config.controllers, &config.feature_gates)?;
     let root_ca = config.read_root_ca()?;
     let legacy_token_period = clock::seconds(config.legacy_service_account_token_clean_up_period);
     let cluster_cidrs = config.parse_cluster_cidrs()?;

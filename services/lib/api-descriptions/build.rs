@@ -43,6 +43,8 @@ fn add_kinds(generator: &mut SchemaGenerator) -> Vec<Cow<'static, str>> {
     names
         .extend(add!(generator, api::admissionregistration::v1: MutatingWebhookConfiguration ValidatingAdmissionPolicy
         ValidatingAdmissionPolicyBinding ValidatingWebhookConfiguration));
+    names.extend(add!(generator, api::admissionregistration::v1beta1: MutatingAdmissionPolicy
+        MutatingAdmissionPolicyBinding));
     names.extend(add!(generator, api::apps::v1: ControllerRevision DaemonSet Deployment ReplicaSet StatefulSet));
     names.extend(add!(generator, api::autoscaling::v1: HorizontalPodAutoscaler));
     names.extend(add!(generator, api::autoscaling::v2: HorizontalPodAutoscaler));
@@ -62,6 +64,7 @@ fn add_kinds(generator: &mut SchemaGenerator) -> Vec<Cow<'static, str>> {
     names.extend(add!(generator, api::scheduling::v1: PriorityClass));
     names.extend(add!(generator, api::storage::v1: CSIDriver CSINode CSIStorageCapacity StorageClass VolumeAttachment
         VolumeAttributesClass));
+    names.extend(add!(generator, api::storagemigration::v1beta1: StorageVersionMigration));
     names.extend(add!(generator, apiextensions_apiserver::pkg::apis::apiextensions::v1: CustomResourceDefinition));
     names.extend(add!(generator, kube_aggregator::pkg::apis::apiregistration::v1: APIService));
     names

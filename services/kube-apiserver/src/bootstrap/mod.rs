@@ -40,9 +40,9 @@ pub async fn run(state: Shared) -> Result<(), ApiError> {
     let writer = Writer::new(&state);
     let namespace = |name: &str| json!({"apiVersion": "v1", "kind": "Namespace", "metadata": {"name": name}});
     write_all(NAMESPACES.map(namespace), |object| writer.ensure("", "namespaces", object).map_ok(drop)).await?;
-    let roles = roles::cluster_roles();
+    let roles = roles::cluster_roles(&state.config.feature_gates);
     write_all(roles, |role| writer.reconcile(RBAC, "clusterroles", role, roles::merge_role)).await?;
-    let bindings = roles::cluster_role_bindings();
+    let bindings = roles::cluster_role_bindings(&state.config.feature_gates);
     write_all(bindings, |binding| writer.reconcile(RBAC, "clusterrolebindings", binding, roles::merge_binding)).await?;
     let own = roles::service_roles();
     write_all(own, |role| writer.reconcile(RBAC, "clusterroles", role, roles::replace_rules)).await?;

@@ -15,7 +15,7 @@ use api_resources::strategy::misc::SYSTEM_PRIORITIES;
 /// The aggregator's own group, which needs no APIService.
 const AGGREGATOR: &str = "apiregistration.k8s.io";
 /// `groupPriorityMinimum` by group, highest first. Unlisted groups come last.
-const GROUP_PRIORITIES: [(&str, i64); 20] = [
+const GROUP_PRIORITIES: [(&str, i64); 21] = [
     ("", 18_000),
     ("apps", 17_800),
     ("events.k8s.io", 17_750),
@@ -36,14 +36,17 @@ const GROUP_PRIORITIES: [(&str, i64); 20] = [
     ("discovery.k8s.io", 16_200),
     ("flowcontrol.apiserver.k8s.io", 16_100),
     ("resource.k8s.io", 15_900),
+    ("storagemigration.k8s.io", 15_800),
 ];
 const LOWEST_PRIORITY: i64 = 15_000;
+const BETA_PRIORITY: i64 = 12;
 
 /// Creates the objects that are missing.
 pub async fn run(writer: &Writer<'_>) -> Result<(), ApiError> {
     let classes = SYSTEM_PRIORITIES.map(|(name, value, description)| priority_class(name, value, description));
     write_all(classes, |class| writer.ensure("scheduling.k8s.io", "priorityclasses", class).map_ok(drop)).await?;
-    write_all(api_services(), |service| writer.ensure(AGGREGATOR, "apiservices", service).map_ok(drop)).await?;
+    let services = api_services(writer.state.storage.builtin_registry());
+    write_all(services, |service| writer.ensure(AGGREGATOR, "apiservices", service).map_ok(drop)).await?;
     writer.ensure("", "configmaps", legacy_tokens(writer.now())).await?;
     service_cidr(writer).await
 }
@@ -61,14 +64,13 @@ fn priority_class(name: &str, value: i64, description: &str) -> Value {
 }
 
 /// Builds an APIService for each locally served group version.
-fn api_services() -> Vec<Value> {
-    let registry = Registry::builtin();
+fn api_services(registry: &Registry) -> Vec<Value> {
     let served: BTreeSet<(&str, &str)> =
         registry.resources().iter().filter(|r| r.group() != AGGREGATOR).map(|r| (r.group(), r.version())).collect();
     let service = |(group, version): (&str, &str)| {
         let place = GROUP_PRIORITIES.iter().find(|(g, _)| *g == group).map_or(LOWEST_PRIORITY, |(_, n)| *n);
-        let number: i64 = version.trim_start_matches('v').parse().unwrap_or(1);
-        let mut spec = json!({"version": version, "groupPriorityMinimum": place, "versionPriority": 15 * number});
+        let priority = version.trim_start_matches('v').parse().map_or(BETA_PRIORITY, |number: i64| 15 * number);
+        let mut spec = json!({"version": version, "groupPriorityMinimum": place, "versionPriority": priority});
         if group.is_empty() {
             spec["versionPriority"] = json!(1);
         } else {
@@ -106,7 +108,7 @@ mod tests {
 
     #[test]
     fn the_objects_are_valid() {
-        let services = api_services();
+        let services = api_services(&Registry::builtin());
         assert!(services.iter().any(|s| s["metadata"]["name"] == "v1."));
         assert!(
             services.iter().any(|s| s["metadata"]["name"] == "v2.autoscaling" && s["spec"]["versionPriority"] == 30)

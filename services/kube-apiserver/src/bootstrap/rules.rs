@@ -1,5 +1,6 @@
 //! The rules of the default roles, as data.
 
+use feature_gates::{STORAGE_VERSION_MIGRATOR, Switch};
 use node_services::PolicyRule;
 
 /// A ClusterRole and the subjects bound to it.
@@ -733,3 +734,13 @@ pub const CONTROLLERS: &[(&str, &[PolicyRule])] = &[
         &[r(&["escalate", "get", "list", "patch", "update", "watch"], RBAC, &["clusterroles"])],
     ),
 ];
+
+/// Controllers whose roles are created only while their feature gate is on.
+pub const GATED_CONTROLLERS: &[(Switch, &str, &[PolicyRule])] = &[(
+    STORAGE_VERSION_MIGRATOR,
+    "storage-version-migrator-controller",
+    &[
+        r(&["list", "patch"], ANY, ANY),
+        r(&["update"], &["storagemigration.k8s.io"], &["storageversionmigrations/status"]),
+    ],
+)];

@@ -18,6 +18,7 @@ use crate::state::{Shared, State};
 use crate::storage::encryption::Encryption;
 use crate::storage::{Storage, Store, compactor};
 use crate::tokens::Tokens;
+use api_resources::registry::Registry;
 use clap::{CommandFactory, FromArgMatches};
 use daemon::backoff::Backoff;
 use daemon::tls::ClientAuth;
@@ -86,7 +87,10 @@ fn build(config: Config, shutdown: daemon::Shutdown) -> Result<Shared, daemon::F
     }
     let authenticators = ExternalAuthenticators::new(&config)?;
     tokio::spawn(authenticators.clone().watch(shutdown.clone()));
-    let storage = Storage::new(store, encryption, event_ttl);
+    let builtin = Registry::with_beta(|res| {
+        config.runtime_config.serves(&config.feature_gates, &res.api_version(), res.plural())
+    });
+    let storage = Storage::new(store, encryption, event_ttl, builtin);
     Ok(Arc::new(State {
         authorizer: Authorizer::new(storage.clone(), &config.authorization_mode),
         tokens: Tokens::new(&config)?,

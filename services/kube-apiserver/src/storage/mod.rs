@@ -101,7 +101,7 @@ pub struct Stats {
 struct Inner {
     store: Store,
     encryption: Arc<Encryption>,
-    builtin: Registry,
+    builtin: Arc<Registry>,
     /// Replaced only while `caches` is locked, so that no cache outlives its resource.
     registry: ArcSwap<Registry>,
     registry_changes: tokio::sync::watch::Sender<()>,
@@ -115,12 +115,13 @@ pub struct Storage(Arc<Inner>);
 
 impl Storage {
     /// `event_ttl` is the lifetime of Events in seconds.
-    pub fn new(store: Store, encryption: Arc<Encryption>, event_ttl: i64) -> Self {
+    pub fn new(store: Store, encryption: Arc<Encryption>, event_ttl: i64, builtin: Registry) -> Self {
+        let builtin = Arc::new(builtin);
         Self(Arc::new(Inner {
             store,
             encryption,
-            builtin: Registry::builtin(),
-            registry: ArcSwap::from_pointee(Registry::builtin()),
+            builtin: builtin.clone(),
+            registry: ArcSwap::new(builtin),
             registry_changes: tokio::sync::watch::Sender::new(()),
             caches: Mutex::new(HashMap::new()),
             event_ttl,

@@ -19,6 +19,11 @@ impl Storage {
         self.0.builtin.lookup(group, version, plural).map(Arc::as_ref)
     }
 
+    /// Returns the resources that are served from the start.
+    pub fn builtin_registry(&self) -> &Registry {
+        &self.0.builtin
+    }
+
     /// Looks up version v1 of a built-in resource, whose absence is an internal error.
     pub fn require(&self, group: &str, plural: &str) -> Result<&Resource, ApiError> {
         self.builtin(group, "v1", plural)
@@ -64,7 +69,12 @@ mod tests {
         let args = "kube-apiserver --etcd-servers=http://127.0.0.1:1 --tls-cert-file=c --tls-private-key-file=k \
                     --client-ca-file=a --service-account-key-file=p --service-account-signing-key-file=s";
         let config = Config::try_parse_from(args.split(' ')).expect("valid flags");
-        Storage::new(Store::connect(&config).expect("connects lazily"), Encryption::new(&config).expect("no file"), 60)
+        Storage::new(
+            Store::connect(&config).expect("connects lazily"),
+            Encryption::new(&config).expect("no file"),
+            60,
+            Registry::builtin(),
+        )
     }
 
     #[tokio::test]

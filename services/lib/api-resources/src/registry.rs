@@ -32,7 +32,13 @@ fn key_of(resource: &Resource) -> (usize, &str, &str, &str) {
 
 impl Registry {
     pub fn builtin() -> Self {
-        let resources = table::builtin();
+        Self::with_beta(|_| false)
+    }
+
+    /// Returns the built-in resources, including the beta ones that `is_enabled` selects.
+    pub fn with_beta(is_enabled: impl Fn(&Resource) -> bool) -> Self {
+        let mut resources = table::builtin();
+        resources.extend(table::beta().into_iter().filter(is_enabled).map(Arc::new));
         Self::new(resources.len(), resources.into(), Vec::new())
     }
 

@@ -9,8 +9,8 @@ use std::sync::Arc;
 use crate::resource::Verb::{Create, Delete, Get, List, Patch, Update, Watch};
 use crate::resource::{Backend, Resource, Subresource, Verb};
 use crate::strategy::{
-    Strategy, autoscaling, batch, certificate, config, csi, device, endpoints, event, extension, flow, misc, namespace,
-    network, node, pod, quota, rbac, service, serviceaccount, volume, workload,
+    Strategy, autoscaling, batch, certificate, config, csi, device, endpoints, event, extension, flow, migration, misc,
+    namespace, network, node, pod, policy, quota, rbac, service, serviceaccount, volume, workload,
 };
 
 const NO_COLLECTION_DELETE: &[Verb] = &[Create, Delete, Get, List, Patch, Update, Watch];
@@ -22,6 +22,7 @@ const PROXY: &[Verb] = &[Create, Delete, Get, Patch, Update];
 
 const CORE: Gv = Gv("", "v1");
 const ADMISSION: Gv = Gv("admissionregistration.k8s.io", "v1");
+const ADMISSION_BETA: Gv = Gv("admissionregistration.k8s.io", "v1beta1");
 const AGGREGATION: Gv = Gv("apiregistration.k8s.io", "v1");
 const APPS: Gv = Gv("apps", "v1");
 const AUTHN: Gv = Gv("authentication.k8s.io", "v1");
@@ -35,6 +36,7 @@ const DISCOVERY: Gv = Gv("discovery.k8s.io", "v1");
 const EVENTS: Gv = Gv("events.k8s.io", "v1");
 const EXTENSIONS: Gv = Gv("apiextensions.k8s.io", "v1");
 const FLOW: Gv = Gv("flowcontrol.apiserver.k8s.io", "v1");
+const MIGRATION: Gv = Gv("storagemigration.k8s.io", "v1beta1");
 const NET: Gv = Gv("networking.k8s.io", "v1");
 const NODE: Gv = Gv("node.k8s.io", "v1");
 const POLICY: Gv = Gv("policy", "v1");
@@ -78,6 +80,27 @@ pub(crate) fn builtin() -> Vec<Arc<Resource>> {
         storage(),
     ];
     sections.into_iter().flatten().map(Arc::new).collect()
+}
+
+/// Returns the resources that are served only if flags ask for them.
+pub(crate) fn beta() -> Vec<Resource> {
+    vec![
+        ADMISSION_BETA
+            .resource("mutatingadmissionpolicies", "MutatingAdmissionPolicy", &policy::MUTATING_POLICY)
+            .cluster_scoped()
+            .category("api-extensions")
+            .require_resource_version(),
+        ADMISSION_BETA
+            .resource("mutatingadmissionpolicybindings", "MutatingAdmissionPolicyBinding", &policy::MUTATING_BINDING)
+            .cluster_scoped()
+            .category("api-extensions")
+            .require_resource_version(),
+        MIGRATION
+            .resource("storageversionmigrations", "StorageVersionMigration", &migration::STORAGE_VERSION_MIGRATION)
+            .cluster_scoped()
+            .subresources(&[STATUS])
+            .require_resource_version(),
+    ]
 }
 
 fn core() -> Vec<Resource> {
@@ -155,7 +178,7 @@ fn extensions() -> Vec<Resource> {
             .category("api-extensions")
             .require_resource_version(),
         ADMISSION
-            .resource("validatingadmissionpolicies", "ValidatingAdmissionPolicy", &extension::ADMISSION_POLICY)
+            .resource("validatingadmissionpolicies", "ValidatingAdmissionPolicy", &policy::VALIDATING_POLICY)
             .cluster_scoped()
             .category("api-extensions")
             .subresources(&[STATUS])
@@ -164,7 +187,7 @@ fn extensions() -> Vec<Resource> {
             .resource(
                 "validatingadmissionpolicybindings",
                 "ValidatingAdmissionPolicyBinding",
-                &extension::ADMISSION_POLICY_BINDING,
+                &policy::VALIDATING_BINDING,
             )
             .cluster_scoped()
             .category("api-extensions")

@@ -1,9 +1,10 @@
 //! The feature gates of Kubernetes, and the state that each has in Corten.
 //!
-//! Owns the table of gates and the syntax of `--feature-gates`. Must never accept a value that the components would
-//! then ignore. Start reading at `table.rs`. To make a gate switchable, give it a [`Switch`] there and ask that in the
-//! component.
+//! Owns the table of gates and the syntax of `--feature-gates` and `--runtime-config`. Must never accept a value that
+//! the components would then ignore. Start reading at `table.rs`. To make a gate switchable, give it a [`Switch`] there
+//! and ask that in the component.
 
+mod runtime_config;
 mod table;
 
 use std::collections::BTreeMap;
@@ -11,7 +12,11 @@ use std::str::FromStr;
 
 use serde::{Deserialize, Serialize};
 
-pub use table::{API_RESPONSE_COMPRESSION, REDUCE_DEFAULT_CRASH_LOOP_BACK_OFF_DECAY, WATCH_LIST};
+pub use runtime_config::RuntimeConfig;
+pub use table::{
+    API_RESPONSE_COMPRESSION, MUTATING_ADMISSION_POLICY, REDUCE_DEFAULT_CRASH_LOOP_BACK_OFF_DECAY,
+    STORAGE_VERSION_MIGRATOR, WATCH_LIST,
+};
 
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum Error {
@@ -27,6 +32,12 @@ pub enum Error {
     AlwaysOn(String),
     #[error("cannot set feature gate {0}: Corten has no switch for a whole stage; name the gates one by one")]
     Stage(String),
+    #[error("invalid key {0}: expected GROUP/VERSION, GROUP/VERSION/RESOURCE, api/all, api/ga, api/beta or api/alpha")]
+    InvalidApi(String),
+    #[error("cannot enable {0}: Corten does not implement this API")]
+    ApiAlwaysOff(String),
+    #[error("cannot disable {0}: in Corten, stable APIs are always served")]
+    ApiAlwaysOn(String),
 }
 
 /// A gate whose two states are both implemented.
@@ -71,16 +82,20 @@ impl FromStr for FeatureGates {
     fn from_str(text: &str) -> Result<Self, Error> {
         let pair = |pair: &str| {
             let (name, value) = pair.split_once('=').ok_or_else(|| Error::MissingValue(pair.to_owned()))?;
-            let name = name.strip_prefix("kube:").unwrap_or(name).trim().to_owned();
-            // The spellings of Go's strconv.ParseBool.
-            match value.trim() {
-                "1" | "t" | "T" | "true" | "True" | "TRUE" => Ok((name, true)),
-                "0" | "f" | "F" | "false" | "False" | "FALSE" => Ok((name, false)),
-                other => Err(Error::InvalidValue(name, other.to_owned())),
-            }
+            setting(name.strip_prefix("kube:").unwrap_or(name), value)
         };
         let pairs = text.split(',').map(str::trim).filter(|pair| !pair.is_empty());
         pairs.map(pair).collect::<Result<BTreeMap<_, _>, _>>()?.try_into()
+    }
+}
+
+/// Parses the two sides of `name=value`, with the spellings of Go's strconv.ParseBool.
+fn setting(name: &str, value: &str) -> Result<(String, bool), Error> {
+    let name = name.trim().to_owned();
+    match value.trim() {
+        "1" | "t" | "T" | "true" | "True" | "TRUE" => Ok((name, true)),
+        "0" | "f" | "F" | "false" | "False" | "FALSE" => Ok((name, false)),
+        other => Err(Error::InvalidValue(name, other.to_owned())),
     }
 }
 

@@ -20,9 +20,13 @@ pub(crate) enum State {
 
 /// Lets the API server compress large responses.
 pub const API_RESPONSE_COMPRESSION: Switch = Switch { name: "APIResponseCompression", default: true };
+/// Lets the API server serve and apply MutatingAdmissionPolicies.
+pub const MUTATING_ADMISSION_POLICY: Switch = Switch { name: "MutatingAdmissionPolicy", default: false };
 /// Makes the kubelet restart containers after 1 to 60 seconds instead of 10 to 300.
 pub const REDUCE_DEFAULT_CRASH_LOOP_BACK_OFF_DECAY: Switch =
     Switch { name: "ReduceDefaultCrashLoopBackOffDecay", default: false };
+/// Lets the API server serve StorageVersionMigrations, and the controller manager carry them out.
+pub const STORAGE_VERSION_MIGRATOR: Switch = Switch { name: "StorageVersionMigrator", default: false };
 /// Lets a watch ask the API server for initial events.
 pub const WATCH_LIST: Switch = Switch { name: "WatchList", default: true };
 
@@ -154,7 +158,7 @@ pub(crate) const GATES: &[(&str, State)] = &[
     ("MutablePVNodeAffinity", Off),
     ("MutablePodResourcesForSuspendedJobs", Off),
     ("MutableSchedulingDirectivesForSuspendedJobs", Off),
-    ("MutatingAdmissionPolicy", Off),
+    (MUTATING_ADMISSION_POLICY.name, Switchable),
     ("NFTablesProxyMode", On),
     ("NodeDeclaredFeatures", Off),
     ("NodeInclusionPolicyInPodTopologySpread", On),
@@ -220,7 +224,7 @@ pub(crate) const GATES: &[(&str, State)] = &[
     ("StorageNamespaceIndex", Internal),
     ("StorageVersionAPI", Off),
     ("StorageVersionHash", On),
-    ("StorageVersionMigrator", Off),
+    (STORAGE_VERSION_MIGRATOR.name, Switchable),
     ("StreamingCollectionEncodingToJSON", Internal),
     ("StreamingCollectionEncodingToProtobuf", Internal),
     ("StrictCostEnforcementForVAP", Off),      // on upstream

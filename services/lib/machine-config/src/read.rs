@@ -4,7 +4,7 @@ mod network;
 
 use std::collections::BTreeMap;
 
-use feature_gates::FeatureGates;
+use feature_gates::{FeatureGates, RuntimeConfig};
 use ipnet::IpNet;
 
 use crate::config::{ApiServer, Authority, Cluster, Config, ControlPlane, Kubelet, Machine, Pool, Role, Scheduler};
@@ -156,6 +156,10 @@ fn extra_args(map: &Map<'_>, managed: &[&str]) -> BTreeMap<String, String> {
                 value.reject("must be a single line");
             } else if name == "feature-gates"
                 && let Err(error) = text.parse::<FeatureGates>()
+            {
+                value.reject(error.to_string());
+            } else if name == "runtime-config"
+                && let Err(error) = text.parse::<RuntimeConfig>()
             {
                 value.reject(error.to_string());
             }

@@ -5,11 +5,13 @@ use serde_json::{Value, json};
 
 use super::cells::{NONE, age, int, name, or_none};
 use super::{AGE, NAME, Printer, number, text};
+use crate::errors::group_resource;
 use crate::strategy::tree::{at, int_at, items, str_at};
 
 const ADMISSION: &str = "admissionregistration.k8s.io";
 const FLOW: &str = "flowcontrol.apiserver.k8s.io";
 const WEBHOOKS: &[super::Column] = &[NAME, number("Webhooks"), AGE];
+const BINDINGS: &[super::Column] = &[NAME, text("PolicyName"), text("ParamRef"), AGE];
 
 pub static PRINTERS: &[Printer] = &[
     Printer { group: ADMISSION, plural: "mutatingwebhookconfigurations", columns: WEBHOOKS, cells: webhooks },
@@ -18,26 +20,23 @@ pub static PRINTERS: &[Printer] = &[
         group: ADMISSION,
         plural: "validatingadmissionpolicies",
         columns: &[NAME, number("Validations"), text("ParamKind"), AGE],
-        cells: |p, now| {
-            let kind = at(p, &["spec", "paramKind"]);
-            let shown = kind
-                .map_or("<unset>".to_owned(), |k| format!("{}/{}", str_at(k, &["apiVersion"]), str_at(k, &["kind"])));
-            vec![name(p), json!(items(p, &["spec", "validations"]).len()), json!(shown), age(p, now)]
-        },
+        cells: |p, now| policy(p, "validations", now),
     },
     Printer {
         group: ADMISSION,
-        plural: "validatingadmissionpolicybindings",
-        columns: &[NAME, text("PolicyName"), text("ParamRef"), AGE],
-        cells: |b, now| {
-            let shown = at(b, &["spec", "paramRef"]).map_or("<unset>".to_owned(), |r| match str_at(r, &["name"]) {
-                "" => "*".to_owned(),
-                name => match str_at(r, &["namespace"]) {
-                    "" => name.to_owned(),
-                    namespace => format!("{namespace}/{name}"),
-                },
-            });
-            vec![name(b), json!(str_at(b, &["spec", "policyName"])), json!(shown), age(b, now)]
+        plural: "mutatingadmissionpolicies",
+        columns: &[NAME, number("Mutations"), text("ParamKind"), AGE],
+        cells: |p, now| policy(p, "mutations", now),
+    },
+    Printer { group: ADMISSION, plural: "validatingadmissionpolicybindings", columns: BINDINGS, cells: binding },
+    Printer { group: ADMISSION, plural: "mutatingadmissionpolicybindings", columns: BINDINGS, cells: binding },
+    Printer {
+        group: "storagemigration.k8s.io",
+        plural: "storageversionmigrations",
+        columns: &[NAME, text("Resource")],
+        cells: |m, _| {
+            let [group, plural] = ["group", "resource"].map(|field| str_at(m, &["spec", "resource", field]));
+            vec![name(m), json!(group_resource(group, plural))]
         },
     },
     Printer {
@@ -115,4 +114,22 @@ pub static PRINTERS: &[Printer] = &[
 
 fn webhooks(c: &Value, now: jiff::Timestamp) -> Vec<Value> {
     vec![name(c), json!(items(c, &["webhooks"]).len()), age(c, now)]
+}
+
+fn policy(p: &Value, rules: &str, now: jiff::Timestamp) -> Vec<Value> {
+    let kind = at(p, &["spec", "paramKind"]);
+    let shown =
+        kind.map_or("<unset>".to_owned(), |k| format!("{}/{}", str_at(k, &["apiVersion"]), str_at(k, &["kind"])));
+    vec![name(p), json!(items(p, &["spec", rules]).len()), json!(shown), age(p, now)]
+}
+
+fn binding(b: &Value, now: jiff::Timestamp) -> Vec<Value> {
+    let shown = at(b, &["spec", "paramRef"]).map_or("<unset>".to_owned(), |r| match str_at(r, &["name"]) {
+        "" => "*".to_owned(),
+        name => match str_at(r, &["namespace"]) {
+            "" => name.to_owned(),
+            namespace => format!("{namespace}/{name}"),
+        },
+    });
+    vec![name(b), json!(str_at(b, &["spec", "policyName"])), json!(shown), age(b, now)]
 }

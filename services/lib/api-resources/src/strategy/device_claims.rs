@@ -294,7 +294,7 @@ const MESSAGE_MAX: usize = 32768;
 const REASON: &str = "a condition reason must start with alphabetic character, optionally followed by a string of alphanumeric characters or '_,:', and must end with an alphanumeric character or '_' (e.g. 'my_name',  or 'MY_NAME',  or 'MyName',  or 'ReasonA,ReasonB',  or 'ReasonA:ReasonB', regex used for validation is '[A-Za-z]([A-Za-z0-9_,:]*[A-Za-z0-9_])?')";
 
 /// Validates a list of `metav1.Condition`.
-fn validate_conditions(errors: &mut Vec<FieldError>, path: &str, list: &[Value]) {
+pub(super) fn validate_conditions(errors: &mut Vec<FieldError>, path: &str, list: &[Value]) {
     if list.len() > CONDITIONS_MAX {
         errors.push(FieldError::too_many(path, list.len(), CONDITIONS_MAX));
     }

@@ -90,6 +90,7 @@ const WRONG_IN_CLUSTER: &[(&str, &str)] = &[
     ("controllerManager: {extraArgs: {cluster-cidr: x}}", "controllerManager.extraArgs.cluster-cidr: is managed by"),
     ("scheduler: {extraArgs: {config: /x}}", "scheduler.extraArgs.config: is managed by the system"),
     ("apiServer: {extraArgs: {feature-gates: HPAScaleToZero=true}}", "apiServer.extraArgs.feature-gates: cannot set"),
+    ("apiServer: {extraArgs: {runtime-config: apps/v1=false}}", "apiServer.extraArgs.runtime-config: cannot disable"),
     ("controllerManager: {extraArgs: {feature-gates: A=true}}", "controllerManager.extraArgs.feature-gates: unrecog"),
     ("scheduler: {extraArgs: {feature-gates: WatchList}}", "scheduler.extraArgs.feature-gates: missing bool value"),
     ("scheduler: {config: []}", "scheduler.config: expected a mapping, found a list"),
