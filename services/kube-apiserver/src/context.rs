@@ -28,12 +28,22 @@ pub struct Context<'a> {
     pub warnings: &'a Mutex<Vec<String>>,
     /// Quota usage charged to this request so far.
     pub charges: &'a Mutex<Charges>,
+    /// `None` for the server's own writes.
+    pub call: Option<&'a Call>,
 }
 
 impl Context<'_> {
     /// Adds a warning for the client, unless it is a duplicate.
     pub fn warn(&self, text: String) {
         self.for_strategy().warn(text);
+    }
+
+    /// Adds an annotation to the audit event, unless it has one with that key.
+    #[allow(dead_code)]
+    pub fn annotate(&self, key: &str, value: &str) {
+        if let Some(record) = self.call.and_then(|call| call.audit.as_ref()) {
+            record.annotate(key, value);
+        }
     }
 
     pub fn for_allocator(&self) -> allocator::Context<'_> {
@@ -105,7 +115,7 @@ impl Call {
 
     pub fn context(&self, dry_run: bool) -> Context<'_> {
         let (user, state, warnings, charges) = (&self.user, &self.state, &self.warnings, &*self.charges);
-        Context { user, now: self.now.clone(), dry_run, state, warnings, charges }
+        Context { user, now: self.now.clone(), dry_run, state, warnings, charges, call: Some(self) }
     }
 
     pub fn attributes(&self) -> &Attributes {

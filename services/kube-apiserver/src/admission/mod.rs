@@ -11,6 +11,8 @@ mod device_admin;
 mod escalation;
 mod external_ips;
 mod limit_ranger;
+#[allow(dead_code)]
+mod matching;
 mod mountable_secrets;
 mod namespace_lifecycle;
 mod node_restriction;
@@ -19,6 +21,10 @@ mod pod_topology;
 mod priority;
 pub mod quota;
 mod quota_usage;
+#[allow(dead_code)]
+mod reinvocation;
+#[allow(dead_code)]
+mod request;
 mod runtime_class;
 mod service_account;
 mod service_addresses;
@@ -31,6 +37,7 @@ mod volume_resize;
 mod tests;
 
 pub use crate::request_info::Operation;
+pub use request::AdmissionRequest;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -41,34 +48,6 @@ use crate::context::Context;
 use crate::metrics::Phase;
 use crate::storage::Stored;
 use api_resources::errors::ApiError;
-use api_resources::resource::Resource;
-
-/// Attributes of a request under admission. Plugins may mutate only `object`.
-pub struct AdmissionRequest<'a> {
-    pub operation: Operation,
-    pub resource: &'a Resource,
-    pub subresource: Option<&'a str>,
-    /// Empty for cluster-scoped resources.
-    pub namespace: &'a str,
-    /// Empty if the name is yet to be generated.
-    pub name: &'a str,
-    /// The object as it will be stored, or the body of a POST to a subresource; null for deletes.
-    pub object: &'a mut Value,
-    /// The stored object, for updates and deletes.
-    pub old: Option<&'a Value>,
-}
-
-impl AdmissionRequest<'_> {
-    /// Returns true if the request targets this resource and no subresource.
-    pub fn is(&self, group: &str, plural: &str) -> bool {
-        self.subresource.is_none() && self.resource.group() == group && self.resource.plural() == plural
-    }
-
-    /// Builds the 403 error that rejects this request.
-    pub fn forbidden(&self, reason: &str) -> ApiError {
-        ApiError::forbidden(self.resource.group(), self.resource.plural(), self.name, reason)
-    }
-}
 
 /// Result of a plugin, which may have to read from the store.
 pub type AdmissionFuture<'a> = BoxFuture<'a, Result<(), ApiError>>;
@@ -121,14 +100,30 @@ pub static PLUGINS: &[&dyn Plugin] = &[
     &quota::ResourceQuota,
 ];
 
-/// Runs the mutating phase.
+/// Number of plugins at the end of [`PLUGINS`] that reserve something, and so wait for the last mutation.
+const RESERVING: usize = 2;
+
+/// Runs the mutating phase, twice if a policy or webhook changed the object.
 pub async fn admit(cx: &Context<'_>, mut request: AdmissionRequest<'_>) -> Result<(), ApiError> {
+    let reserving = PLUGINS.len() - RESERVING;
+    admit_with(cx, &mut request, 0..reserving).await?;
+    if request.reinvocation.begin_second_pass(request.object) {
+        admit_with(cx, &mut request, 0..reserving).await?;
+    }
+    admit_with(cx, &mut request, reserving..PLUGINS.len()).await
+}
+
+async fn admit_with(
+    cx: &Context<'_>,
+    request: &mut AdmissionRequest<'_>,
+    plugins: std::ops::Range<usize>,
+) -> Result<(), ApiError> {
     let mut begun = Instant::now();
-    for (index, plugin) in PLUGINS.iter().enumerate() {
-        let verdict = plugin.admit(cx, &mut request).await;
+    for index in plugins {
+        let verdict = PLUGINS[index].admit(cx, request).await;
         let took = lap(&mut begun);
         cx.state.metrics.record_admission(index, Phase::Admit, request.operation, verdict.is_err(), took);
-        verdict.inspect_err(|error| log_rejection(*plugin, &request, error))?;
+        verdict.inspect_err(|error| log_rejection(PLUGINS[index], request, error))?;
     }
     Ok(())
 }

@@ -269,13 +269,8 @@ mod tests {
         let (old, mut new) = (service(2), service(4));
         let resource = crate::testing::lookup("", "v1", "services").expect("in the table");
         let mut request = AdmissionRequest {
-            operation: Operation::Update,
-            resource,
-            subresource: None,
-            namespace: "n",
-            name: "s",
-            object: &mut new,
             old: Some(&old),
+            ..AdmissionRequest::new(Operation::Update, resource, "n", "s", &mut new)
         };
         let render = |delta: ResourceList| delta.iter().map(|(n, q)| format!("{n}={q}")).collect::<Vec<_>>();
         let first = uncharged_delta(&request, &q, &ResourceList::new()).expect("known");
@@ -339,13 +334,9 @@ mod tests {
             let mut object = new.clone();
             let (operation, old) = (Operation::Update, Some(old));
             let request = AdmissionRequest {
-                operation,
-                resource,
                 subresource,
-                namespace: "n",
-                name: "o",
-                object: &mut object,
                 old,
+                ..AdmissionRequest::new(operation, resource, "n", "o", &mut object)
             };
             assert!(affects_quota(&request));
             let delta = uncharged_delta(&request, &quota, &ResourceList::new()).expect("known");
@@ -368,13 +359,9 @@ mod tests {
         ] {
             let mut object = json!({"spec": {"containers": [{"name": "a"}]}});
             let request = AdmissionRequest {
-                operation,
-                resource,
                 subresource,
-                namespace: "n",
-                name: "o",
-                object: &mut object,
                 old,
+                ..AdmissionRequest::new(operation, resource, "n", "o", &mut object)
             };
             assert_eq!(uncharged_delta(&request, &quota, &ResourceList::new()).is_err(), refused, "{subresource:?}");
         }

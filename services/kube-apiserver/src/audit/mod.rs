@@ -148,6 +148,13 @@ impl Record {
         self.event.lock().insert("annotations".into(), notes);
     }
 
+    /// Adds an annotation. The first value of a key stays.
+    pub fn annotate(&self, key: &str, value: &str) {
+        if let Value::Object(notes) = self.event.lock().entry("annotations").or_insert_with(|| json!({})) {
+            notes.entry(key).or_insert_with(|| value.into());
+        }
+    }
+
     /// Records the request body at level Request and above.
     pub fn set_request_object(&self, object: &Value) {
         if self.settings.level >= Level::Request {

@@ -96,7 +96,7 @@ impl<'a> Writer<'a> {
 
     fn context(&self) -> Context<'_> {
         let (user, state, warnings, charges) = (&self.user, self.state, &self.warnings, &self.charges);
-        Context { user, now: self.now.clone(), dry_run: false, state, warnings, charges }
+        Context { user, now: self.now.clone(), dry_run: false, state, warnings, charges, call: None }
     }
 
     /// Returns the stored object, creating it if it is missing.

@@ -78,15 +78,7 @@ async fn try_create(
     res.set_defaults(&mut object);
     field_manager.update_managed_fields(call, res, None, &json!({}), &mut object);
     let name = meta::name(&object).to_string();
-    let admission = AdmissionRequest {
-        operation: Operation::Create,
-        resource: res,
-        subresource: None,
-        namespace,
-        name: &name,
-        object: &mut object,
-        old: None,
-    };
+    let admission = AdmissionRequest::new(Operation::Create, res, namespace, &name, &mut object);
     admission::admit(&cx, admission).await?;
     let result = validate_and_persist(call, res, &mut object, dry_run).await;
     if result.is_err() && !dry_run && res.allocates_addresses {
@@ -106,15 +98,7 @@ async fn validate_and_persist(
     res.canonicalize(object);
     check(res, object)?;
     let (namespace, name) = (meta::namespace(object).to_string(), meta::name(object).to_string());
-    let admission = AdmissionRequest {
-        operation: Operation::Create,
-        resource: res,
-        subresource: None,
-        namespace: &namespace,
-        name: &name,
-        object,
-        old: None,
-    };
+    let admission = AdmissionRequest::new(Operation::Create, res, &namespace, &name, object);
     admission::validate(&call.context(dry_run), admission).await?;
     warnings::on_write(res, None, object, None).into_iter().for_each(|text| call.context(dry_run).warn(text));
     if dry_run {

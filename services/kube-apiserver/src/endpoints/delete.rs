@@ -147,15 +147,10 @@ pub async fn remove(
     loop {
         let Some(stored) = current else { return Err(ApiError::not_found(res.group(), res.plural(), name)) };
         options.preconditions.check(res, &stored)?;
-        let old = stored.object();
+        let (old, mut none) = (stored.object(), Value::Null);
         let admission = AdmissionRequest {
-            operation: Operation::Delete,
-            resource: res,
-            subresource: None,
-            namespace,
-            name,
-            object: &mut Value::Null,
             old: Some(&old),
+            ..AdmissionRequest::new(Operation::Delete, res, namespace, name, &mut none)
         };
         admission::admit(&cx, admission).await?;
         let swap = match plan(res.strategy, &old, options, &call.now) {

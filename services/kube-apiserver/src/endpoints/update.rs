@@ -268,13 +268,9 @@ impl<'a> Change<'a> {
 
     fn admission<'r>(&'r self, new: &'r mut Value, old: &'r Value) -> AdmissionRequest<'r> {
         AdmissionRequest {
-            operation: Operation::Update,
-            resource: self.res,
             subresource: self.sub,
-            namespace: self.namespace,
-            name: self.name,
-            object: new,
             old: Some(old),
+            ..AdmissionRequest::new(Operation::Update, self.res, self.namespace, self.name, new)
         }
     }
 

@@ -104,14 +104,14 @@ fn check_kubelet(certificate: &[u8], node: &str) -> Result<(), String> {
 }
 
 /// Formats an OS error as Go does, such as `connection refused`, since users search for that text.
-fn errno(error: &std::io::Error) -> String {
+pub fn errno(error: &std::io::Error) -> String {
     let text = error.to_string();
     let text = text.split(" (os error").next().unwrap_or_default();
     let mut letters = text.chars();
     letters.next().map_or_else(String::new, |first| first.to_lowercase().chain(letters).collect())
 }
 
-async fn start_http<S>(stream: S, peer: SocketAddr) -> Result<Connection, String>
+pub async fn start_http<S>(stream: S, peer: SocketAddr) -> Result<Connection, String>
 where
     S: AsyncRead + AsyncWrite + Unpin + Send + 'static,
 {

@@ -11,6 +11,8 @@ pub mod cacher;
 mod channel;
 pub mod codec;
 pub mod compactor;
+#[allow(dead_code)]
+pub mod configurations;
 pub mod connector;
 pub mod encryption;
 pub mod etcd;
@@ -106,6 +108,7 @@ struct Inner {
     registry: ArcSwap<Registry>,
     registry_changes: tokio::sync::watch::Sender<()>,
     caches: Mutex<HashMap<GroupVersionResource, Arc<Cacher>>>,
+    configurations: configurations::Configurations,
     event_ttl: i64,
 }
 
@@ -124,6 +127,7 @@ impl Storage {
             registry: ArcSwap::new(builtin),
             registry_changes: tokio::sync::watch::Sender::new(()),
             caches: Mutex::new(HashMap::new()),
+            configurations: configurations::Configurations::default(),
             event_ttl,
         }))
     }
@@ -187,6 +191,7 @@ impl Storage {
         let write = self.begin_write(res, object).await?;
         let created = self.0.store.create(&write.key, write.value.clone(), lease);
         if let Some(revision) = self.0.store.timed("create", res, created).await? {
+            self.0.configurations.record_write(res, revision);
             return Ok(write.commit(revision));
         }
         let (namespace, name) = (meta::namespace(object), meta::name(object));
@@ -205,7 +210,10 @@ impl Storage {
         let write = self.begin_write(res, &mut object).await?;
         let swapped = self.0.store.swap(&write.key, write.value.clone(), revision, lease);
         match self.0.store.timed("update", res, swapped).await? {
-            Ok(written) => Ok(Swap::Done(write.commit(written))),
+            Ok(written) => {
+                self.0.configurations.record_write(res, written);
+                Ok(Swap::Done(write.commit(written)))
+            }
             Err(found) => self.read(res, found).await.map(Swap::Conflict),
         }
     }
@@ -230,7 +238,10 @@ impl Storage {
     pub async fn remove(&self, res: &Resource, object: &Stored) -> Result<Swap, ApiError> {
         let key = self.0.store.key(res, &object.namespace, &object.name);
         match self.0.store.timed("delete", res, self.0.store.remove(&key, object.revision)).await? {
-            Ok(removed) => Ok(Swap::Done(Arc::new(object.clone().with_revision(removed)))),
+            Ok(removed) => {
+                self.0.configurations.record_write(res, removed);
+                Ok(Swap::Done(Arc::new(object.clone().with_revision(removed))))
+            }
             Err(found) => self.read(res, found).await.map(Swap::Conflict),
         }
     }

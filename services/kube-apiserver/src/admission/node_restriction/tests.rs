@@ -173,13 +173,15 @@ fn nodes_modify_only_their_own_objects() {
         let mut parts = case.split('/');
         let (group, plural) = (parts.next().unwrap_or_default(), parts.next().unwrap_or_default());
         let request = AdmissionRequest {
-            operation,
-            resource: lookup(group, "v1", plural).expect("in the table"),
             subresource: parts.next(),
-            namespace: if plural == "leases" { "kube-node-lease" } else { "d" },
-            name,
-            object: &mut object,
             old: Some(&old),
+            ..AdmissionRequest::new(
+                operation,
+                lookup(group, "v1", plural).expect("in the table"),
+                if plural == "leases" { "kube-node-lease" } else { "d" },
+                name,
+                &mut object,
+            )
         };
         assert_eq!(check_request("n1", &request).unwrap_or_default(), want, "{case} {name}");
     }
@@ -198,14 +200,11 @@ fn a_node_does_not_claim_the_api_servers_addresses() {
         ("cp", "192.0.2.1", Value::Null, ""),
     ];
     for (node, ip, old, want) in table {
+        let (nodes, mut object) = (lookup("", "v1", "nodes").expect("in the table"), at(ip));
         let request = AdmissionRequest {
-            operation: Operation::Update,
-            resource: lookup("", "v1", "nodes").expect("in the table"),
             subresource: Some("status"),
-            namespace: "",
-            name: node,
-            object: &mut at(ip),
             old: Some(&old),
+            ..AdmissionRequest::new(Operation::Update, nodes, "", node, &mut object)
         };
         assert_eq!(check_addresses(node, &request, machine).unwrap_or_default(), want, "{node} at {ip}");
     }

@@ -21,13 +21,8 @@ pub async fn create(call: &Call, target: &Target, request: Request) -> Result<Re
     let node = node_of(&binding)?;
     let dry_run = call.dry_run()?;
     let admission = AdmissionRequest {
-        operation: Operation::Create,
-        resource: &target.res,
         subresource: Some("binding"),
-        namespace: &target.namespace,
-        name: &target.name,
-        object: &mut binding,
-        old: None,
+        ..AdmissionRequest::new(Operation::Create, &target.res, &target.namespace, &target.name, &mut binding)
     };
     admission::admit(&call.context(dry_run), admission).await?;
     let bind = |pod: Value| bound(&target.res, pod, &binding, &node, &call.now);

@@ -72,13 +72,8 @@ pub async fn stream(call: &Call, target: &Target, sub: &str, request: Request) -
 /// Runs admission for a CONNECT, with `options` as the object, as upstream does.
 pub async fn admit_connection(call: &Call, target: &Target, sub: &str, mut options: Value) -> Result<(), ApiError> {
     let request = AdmissionRequest {
-        operation: Operation::Connect,
-        resource: &target.res,
         subresource: Some(sub),
-        namespace: &target.namespace,
-        name: &target.name,
-        object: &mut options,
-        old: None,
+        ..AdmissionRequest::new(Operation::Connect, &target.res, &target.namespace, &target.name, &mut options)
     };
     admission::admit(&call.context(false), request).await
 }

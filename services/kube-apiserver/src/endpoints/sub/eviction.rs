@@ -30,13 +30,8 @@ pub async fn create(call: &Call, target: &Target, sub: &Subresource, request: Re
     let mut options = DeleteOptions::parse(&eviction["deleteOptions"])?;
     options.dry_run |= call.dry_run()?;
     let admission = AdmissionRequest {
-        operation: Operation::Create,
-        resource: &target.res,
         subresource: Some("eviction"),
-        namespace: &target.namespace,
-        name: &target.name,
-        object: &mut eviction,
-        old: None,
+        ..AdmissionRequest::new(Operation::Create, &target.res, &target.namespace, &target.name, &mut eviction)
     };
     admission::admit(&call.context(options.dry_run), admission).await?;
     for _ in 0..MAX_ATTEMPTS {

@@ -71,13 +71,8 @@ pub async fn token_request(
 async fn admit(cx: &Context<'_>, namespace: &str, name: &str, request: &mut Value) -> Result<(), ApiError> {
     let resource = row(cx, "serviceaccounts")?;
     let request = AdmissionRequest {
-        operation: Operation::Create,
-        resource,
         subresource: Some("token"),
-        namespace,
-        name,
-        object: request,
-        old: None,
+        ..AdmissionRequest::new(Operation::Create, resource, namespace, name, request)
     };
     admission::admit(cx, request).await
 }

@@ -1,0 +1,134 @@
+//! TLS connections to one address, for hyper's connection pool.
+
+use super::verify::Verifier;
+use super::{ClientConfig, Error};
+use crate::proxy::backend::errno;
+use futures_util::future::BoxFuture;
+use hyper::rt::{Read, ReadBufCursor, Write};
+use hyper_util::client::legacy::connect::{Connected, Connection};
+use hyper_util::rt::TokioIo;
+use rustls_pki_types::pem::PemObject;
+use rustls_pki_types::{CertificateDer, PrivateKeyDer, ServerName};
+use std::io;
+use std::path::PathBuf;
+use std::pin::Pin;
+use std::sync::Arc;
+use std::task::{Context, Poll};
+use std::time::Duration;
+use tokio::net::TcpStream;
+use tokio::time::timeout;
+use tokio_rustls::TlsConnector;
+use tokio_rustls::client::TlsStream;
+
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(30);
+const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
+
+pub const HTTP1: &[u8] = b"http/1.1";
+pub const HTTP2: &[u8] = b"h2";
+
+/// A host name or an IP address without brackets, and a port.
+pub type Address = (String, u16);
+
+pub struct Dialer {
+    server_name: ServerName<'static>,
+    /// `None` accepts any certificate.
+    verifier: Option<Arc<Verifier>>,
+    identity: Option<(PathBuf, PathBuf)>,
+}
+
+impl Dialer {
+    pub fn new(config: &ClientConfig, host: &str) -> Result<Self, Error> {
+        Ok(Self {
+            server_name: ServerName::try_from(host.to_owned()).map_err(|e| Error::Url(e.to_string()))?,
+            verifier: (!config.insecure_skip_tls_verify).then(|| Verifier::new(&config.ca_bundle)).transpose()?,
+            identity: config.identity.clone(),
+        })
+    }
+
+    pub async fn dial(&self, address: &Address, protocols: &[&[u8]]) -> Result<TlsStream<TcpStream>, Error> {
+        let mut tls = self.tls()?;
+        tls.alpn_protocols = protocols.iter().map(|protocol| protocol.to_vec()).collect();
+        let handshake = TlsConnector::from(Arc::new(tls)).connect(self.server_name.clone(), connect(address).await?);
+        timeout(HANDSHAKE_TIMEOUT, handshake).await.map_err(|_| Error::HandshakeTimeout)?.map_err(|e| Error::of_io(&e))
+    }
+
+    fn tls(&self) -> Result<rustls::ClientConfig, Error> {
+        daemon::tls::install_provider();
+        let mut tls = pki::unverified_client();
+        if let Some(verifier) = &self.verifier {
+            tls.dangerous().set_certificate_verifier(verifier.clone());
+        }
+        if let Some((certificate, key)) = &self.identity {
+            let unusable = |error: &dyn std::error::Error| Error::Identity(error.to_string());
+            let chain = CertificateDer::pem_file_iter(certificate).and_then(Iterator::collect);
+            let (chain, key) = (chain.map_err(|e| unusable(&e))?, PrivateKeyDer::from_pem_file(key));
+            let pair =
+                rustls::sign::CertifiedKey::from_der(chain, key.map_err(|e| unusable(&e))?, tls.crypto_provider());
+            tls.client_auth_cert_resolver =
+                Arc::new(rustls::sign::SingleCertAndKey::from(pair.map_err(|e| unusable(&e))?));
+        }
+        Ok(tls)
+    }
+}
+
+/// Tries each address of the host in turn.
+async fn connect((host, port): &Address) -> Result<TcpStream, Error> {
+    let mut error = Error::Lookup(host.clone());
+    for peer in tokio::net::lookup_host((host.as_str(), *port)).await.map_err(|_| error.clone())? {
+        error = match timeout(CONNECT_TIMEOUT, TcpStream::connect(peer)).await {
+            Ok(Ok(stream)) => return stream.set_nodelay(true).map(|()| stream).map_err(|e| Error::of_io(&e)),
+            Ok(Err(cause)) => Error::Connect(peer, errno(&cause)),
+            Err(_) => Error::ConnectTimeout(peer),
+        };
+    }
+    Err(error)
+}
+
+/// Dials one address, whatever host the request names.
+#[derive(Clone)]
+pub struct Connector(pub Arc<Dialer>, pub Arc<Address>);
+
+impl tower::Service<http::Uri> for Connector {
+    type Response = Stream;
+    type Error = Error;
+    type Future = BoxFuture<'static, Result<Stream, Error>>;
+
+    fn poll_ready(&mut self, _: &mut Context<'_>) -> Poll<Result<(), Error>> {
+        Poll::Ready(Ok(()))
+    }
+
+    fn call(&mut self, _: http::Uri) -> Self::Future {
+        let Self(dialer, address) = self.clone();
+        Box::pin(async move { Ok(Stream(TokioIo::new(dialer.dial(&address, &[HTTP2, HTTP1]).await?))) })
+    }
+}
+
+/// A connection that tells the pool which version of HTTP was negotiated.
+pub struct Stream(TokioIo<TlsStream<TcpStream>>);
+
+impl Connection for Stream {
+    fn connected(&self) -> Connected {
+        let is_http2 = self.0.inner().get_ref().1.alpn_protocol() == Some(HTTP2);
+        if is_http2 { Connected::new().negotiated_h2() } else { Connected::new() }
+    }
+}
+
+impl Read for Stream {
+    fn poll_read(mut self: Pin<&mut Self>, cx: &mut Context<'_>, buffer: ReadBufCursor<'_>) -> Poll<io::Result<()>> {
+        Pin::new(&mut self.0).poll_read(cx, buffer)
+    }
+}
+
+impl Write for Stream {
+    fn poll_write(mut self: Pin<&mut Self>, cx: &mut Context<'_>, buffer: &[u8]) -> Poll<io::Result<usize>> {
+        Pin::new(&mut self.0).poll_write(cx, buffer)
+    }
+
+    fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Pin::new(&mut self.0).poll_flush(cx)
+    }
+
+    fn poll_shutdown(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Pin::new(&mut self.0).poll_shutdown(cx)
+    }
+}

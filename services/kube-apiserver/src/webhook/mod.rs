@@ -1,0 +1,15 @@
+//! The HTTPS client for admission webhooks, conversion webhooks and aggregated API servers.
+//!
+//! A [`ClientConfig`] names the server and whom to trust, and a [`Client`] keeps connections to it. [`service`] finds
+//! the endpoints of a Service, [`dial`] connects, [`verify`] checks certificates and [`error`] has Go's texts.
+
+mod client;
+mod config;
+mod dial;
+mod error;
+mod service;
+mod verify;
+
+pub use client::Client;
+pub use config::{ClientConfig, Server, ServiceReference};
+pub use error::Error;
