@@ -39,7 +39,6 @@ impl Context<'_> {
     }
 
     /// Adds an annotation to the audit event, unless it has one with that key.
-    #[allow(dead_code)]
     pub fn annotate(&self, key: &str, value: &str) {
         if let Some(record) = self.call.and_then(|call| call.audit.as_ref()) {
             record.annotate(key, value);
@@ -72,8 +71,8 @@ pub struct Call {
     pub now: String,
     /// `None` if the request is not audited.
     pub audit: Option<Arc<Record>>,
-    /// Sent to the client as Warning headers.
-    pub warnings: Mutex<Vec<String>>,
+    /// Sent to the client as Warning headers, even if the request fails.
+    pub warnings: Arc<Mutex<Vec<String>>>,
     /// Quota usage charged so far. Outlives the call, so that it can be refunded if the request is rejected.
     pub charges: Arc<Mutex<Charges>>,
 }
@@ -114,7 +113,7 @@ impl Call {
     }
 
     pub fn context(&self, dry_run: bool) -> Context<'_> {
-        let (user, state, warnings, charges) = (&self.user, &self.state, &self.warnings, &*self.charges);
+        let (user, state, warnings, charges) = (&self.user, &self.state, &*self.warnings, &*self.charges);
         Context { user, now: self.now.clone(), dry_run, state, warnings, charges, call: Some(self) }
     }
 

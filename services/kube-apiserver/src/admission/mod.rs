@@ -27,11 +27,12 @@ mod reinvocation;
 mod request;
 mod runtime_class;
 mod service_account;
-mod service_addresses;
+pub mod service_addresses;
 mod storage_in_use;
 mod taint_nodes;
 mod tolerations;
 mod volume_resize;
+mod webhooks;
 
 #[cfg(test)]
 mod tests;
@@ -73,15 +74,14 @@ pub trait Plugin: Sync {
     }
 }
 
-/// All plugins in upstream's order. IP allocation and quota come last, so that nothing is reserved for a request that
-/// another plugin rejects.
+/// All plugins in upstream's order. The escalation check follows the last mutation, and quota comes last, so that
+/// nothing is reserved for a request that another plugin rejects.
 pub static PLUGINS: &[&dyn Plugin] = &[
     &namespace_lifecycle::NamespaceLifecycle,
     &limit_ranger::LimitRanger,
     &service_account::ServiceAccount,
     &node_restriction::NodeRestriction,
     &taint_nodes::TaintNodesByCondition,
-    &escalation::EscalationCheck,
     &pod_security::PodSecurity,
     &priority::Priority,
     &tolerations::DefaultTolerationSeconds,
@@ -96,36 +96,33 @@ pub static PLUGINS: &[&dyn Plugin] = &[
     &pod_topology::PodTopologyLabels,
     &external_ips::DenyServiceExternalIPs,
     &device_admin::DeviceAdminAccess,
-    &service_addresses::ServiceAddresses,
+    &webhooks::MutatingAdmissionWebhook,
+    &escalation::EscalationCheck,
+    &webhooks::ValidatingAdmissionWebhook,
     &quota::ResourceQuota,
 ];
 
-/// Number of plugins at the end of [`PLUGINS`] that reserve something, and so wait for the last mutation.
-const RESERVING: usize = 2;
-
-/// Runs the mutating phase, twice if a policy or webhook changed the object.
-pub async fn admit(cx: &Context<'_>, mut request: AdmissionRequest<'_>) -> Result<(), ApiError> {
-    let reserving = PLUGINS.len() - RESERVING;
-    admit_with(cx, &mut request, 0..reserving).await?;
-    if request.reinvocation.begin_second_pass(request.object) {
-        admit_with(cx, &mut request, 0..reserving).await?;
-    }
-    admit_with(cx, &mut request, reserving..PLUGINS.len()).await
+/// Runs both phases for a request that has no step between them: a delete, a connection, or a POST that stores nothing
+/// under its path.
+pub async fn admit_and_validate(cx: &Context<'_>, mut request: AdmissionRequest<'_>) -> Result<(), ApiError> {
+    admit(cx, &mut request).await?;
+    validate(cx, request).await
 }
 
-async fn admit_with(
-    cx: &Context<'_>,
-    request: &mut AdmissionRequest<'_>,
-    plugins: std::ops::Range<usize>,
-) -> Result<(), ApiError> {
-    let mut begun = Instant::now();
-    for index in plugins {
-        let verdict = PLUGINS[index].admit(cx, request).await;
-        let took = lap(&mut begun);
-        cx.state.metrics.record_admission(index, Phase::Admit, request.operation, verdict.is_err(), took);
-        verdict.inspect_err(|error| log_rejection(PLUGINS[index], request, error))?;
+/// Runs the mutating phase, twice if a policy or webhook changed the object. Returns whether one did.
+pub async fn admit(cx: &Context<'_>, request: &mut AdmissionRequest<'_>) -> Result<bool, ApiError> {
+    loop {
+        let mut begun = Instant::now();
+        for (index, plugin) in PLUGINS.iter().enumerate() {
+            let verdict = plugin.admit(cx, request).await;
+            let took = lap(&mut begun);
+            cx.state.metrics.record_admission(index, Phase::Admit, request.operation, verdict.is_err(), took);
+            verdict.inspect_err(|error| log_rejection(*plugin, request, error))?;
+        }
+        if !request.reinvocation.begin_second_pass(request.object) {
+            return Ok(request.reinvocation.is_second_pass());
+        }
     }
-    Ok(())
 }
 
 /// Runs the validating phase.

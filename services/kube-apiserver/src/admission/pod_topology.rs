@@ -28,15 +28,15 @@ impl Plugin for PodTopologyLabels {
 
 /// Returns the node named by a new pod or a Binding.
 fn node_of<'a>(request: &'a AdmissionRequest<'_>) -> Option<&'a str> {
-    if request.operation != Operation::Create || request.resource.plural() != "pods" {
+    if request.operation != Operation::Create || !request.resource.group().is_empty() {
         return None;
     }
-    let name = match request.subresource {
-        None => str_at(request.object, &["spec", "nodeName"]),
-        Some("binding") if str_at(request.object, &["target", "kind"]) == "Node" => {
+    let name = match (request.resource.plural(), request.subresource) {
+        ("pods", None) => str_at(request.object, &["spec", "nodeName"]),
+        ("pods", Some("binding")) | ("bindings", None) if str_at(request.object, &["target", "kind"]) == "Node" => {
             str_at(request.object, &["target", "name"])
         }
-        Some(_) => "",
+        _ => "",
     };
     Some(name).filter(|name| !name.is_empty())
 }

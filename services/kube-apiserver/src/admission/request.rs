@@ -6,6 +6,7 @@ use crate::context::Context;
 use crate::user::UserInfo;
 use api_resources::errors::ApiError;
 use api_resources::resource::{Gvk, Resource};
+use apimachinery::meta;
 use serde_json::{Map, Value, json};
 use std::borrow::Cow;
 
@@ -55,7 +56,8 @@ impl<'a> AdmissionRequest<'a> {
 
     /// Builds the 403 error that rejects this request.
     pub fn forbidden(&self, reason: &str) -> ApiError {
-        ApiError::forbidden(self.resource.group(), self.resource.plural(), self.name, reason)
+        let name = if self.name.is_empty() { meta::generate_name(self.object) } else { self.name };
+        ApiError::forbidden(self.resource.group(), self.resource.plural(), name, reason)
     }
 
     /// Returns true for a Namespace or one of its subresources.
@@ -70,11 +72,11 @@ impl<'a> AdmissionRequest<'a> {
     }
 
     /// Converts both objects for `resource`, the request's own or an equivalent one.
-    pub async fn versioned(&self, cx: &Context<'_>, resource: &Resource) -> Result<VersionedObjects<'_>, ApiError> {
+    pub async fn versioned(&self, _: &Context<'_>, resource: &Resource) -> Result<VersionedObjects<'_>, ApiError> {
         let (mut object, mut old) = (Cow::Borrowed(&*self.object), Cow::Borrowed(self.old.unwrap_or(&Value::Null)));
         if self.kind(resource) != self.kind(self.resource) {
             for value in [&mut object, &mut old].into_iter().filter(|value| !value.is_null()) {
-                convert(cx, value.to_mut(), self.resource, resource).await?;
+                *value = Cow::Owned(self.resource.convert(value.as_ref().clone(), resource).await?);
             }
         }
         Ok(VersionedObjects { object, old })
@@ -83,7 +85,7 @@ impl<'a> AdmissionRequest<'a> {
     /// Replaces the object with a mutation of what [`Self::versioned`] returned for `resource`, and defaults it.
     pub async fn set_versioned(
         &mut self,
-        cx: &Context<'_>,
+        _: &Context<'_>,
         resource: &Resource,
         mut object: Value,
     ) -> Result<(), ApiError> {
@@ -91,7 +93,7 @@ impl<'a> AdmissionRequest<'a> {
             resource.set_defaults(&mut object);
         }
         if self.kind(resource) != self.kind(self.resource) {
-            convert(cx, &mut object, resource, self.resource).await?;
+            object = resource.convert(object, self.resource).await?;
         }
         *self.object = object;
         Ok(())
@@ -163,14 +165,4 @@ fn is_empty(value: &Value) -> bool {
         Value::Object(fields) => fields.is_empty(),
         other => other.is_null(),
     }
-}
-
-/// Converts between two resources that share their storage.
-async fn convert(_: &Context<'_>, object: &mut Value, from: &Resource, to: &Resource) -> Result<(), ApiError> {
-    if let Some(stored) = from.strategy.stored_form(object) {
-        *object = stored;
-    }
-    (to.strategy.convert_from_storage)(object);
-    object["apiVersion"] = to.api_version().into();
-    Ok(())
 }

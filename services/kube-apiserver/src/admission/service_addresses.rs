@@ -1,42 +1,62 @@
-//! Allocates cluster IPs and node ports for Services. It runs at the end of admission because allocation writes to the
-//! store, which must be the last step before the Service is written.
+//! Allocates cluster IPs and node ports for Services, between the two phases of admission as upstream's registry does:
+//! nothing is held while mutating webhooks run, and validating ones see the addresses.
 
-use super::{AdmissionFuture, AdmissionRequest, Operation, Plugin};
 use crate::allocator;
 use crate::context::Context;
+use api_resources::errors::ApiError;
+use api_resources::resource::Resource;
 use api_resources::strategy::service::SERVICE;
+use serde_json::Value;
 
-/// Not a plugin upstream, where the Service registry allocates.
-pub struct ServiceAddresses;
+/// Releases what a request allocated if it is rejected or abandoned before its write.
+#[must_use]
+pub struct Allocation<'a> {
+    cx: allocator::Context<'a>,
+    /// The Service before and after the allocation.
+    change: Option<(&'a Value, Value)>,
+}
 
-impl Plugin for ServiceAddresses {
-    fn name(&self) -> &'static str {
-        "ServiceAddresses"
+/// Allocates what a valid Service lacks. For any other object it does nothing.
+pub async fn allocate<'a>(
+    cx: &'a Context<'_>,
+    resource: &Resource,
+    object: &mut Value,
+    old: Option<&'a Value>,
+) -> Result<Allocation<'a>, ApiError> {
+    let mut allocation = Allocation { cx: cx.for_allocator(), change: None };
+    if !resource.allocates_addresses {
+        return Ok(allocation);
     }
+    // The handler prepares the object again later; preparation is idempotent.
+    let errors = match old {
+        None => {
+            SERVICE.prepare_for_create(&cx.for_strategy(), object)?;
+            SERVICE.validate_create(object)
+        }
+        Some(old) => {
+            SERVICE.prepare_for_update(&cx.for_strategy(), None, object, old)?;
+            SERVICE.validate_update(None, object, old)
+        }
+    };
+    // The handler reports the errors.
+    if errors.is_empty() {
+        Box::pin(allocator::assign(&allocation.cx, object, old)).await?;
+        allocation.change = Some((old.unwrap_or(&Value::Null), object.clone())).filter(|_| !cx.dry_run);
+    }
+    Ok(allocation)
+}
 
-    fn admit<'a>(&'a self, cx: &'a Context<'_>, request: &'a mut AdmissionRequest<'_>) -> AdmissionFuture<'a> {
-        Box::pin(async move {
-            if !request.is("", "services") {
-                return Ok(());
-            }
-            // The handler prepares the object again later; preparation is idempotent.
-            let errors = match (request.operation, request.old) {
-                (Operation::Create, _) => {
-                    SERVICE.prepare_for_create(&cx.for_strategy(), request.object)?;
-                    SERVICE.validate_create(request.object)
-                }
-                (Operation::Update, Some(old)) => {
-                    SERVICE.prepare_for_update(&cx.for_strategy(), None, request.object, old)?;
-                    SERVICE.validate_update(None, request.object, old)
-                }
-                _ => return Ok(()),
-            };
-            // Allocate nothing for an invalid Service. The handler reports the errors.
-            if errors.is_empty() {
-                allocator::assign(&cx.for_allocator(), request.object, request.old).await
-            } else {
-                Ok(())
-            }
-        })
+impl Allocation<'_> {
+    /// Must precede the write: one that is abandoned may still succeed.
+    pub fn keep(mut self) {
+        self.change = None;
+    }
+}
+
+impl Drop for Allocation<'_> {
+    fn drop(&mut self) {
+        if let Some((old, new)) = &self.change {
+            allocator::release_dropped(&self.cx, old, new);
+        }
     }
 }

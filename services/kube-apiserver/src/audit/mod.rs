@@ -157,7 +157,7 @@ impl Record {
 
     /// Records the request body at level Request and above.
     pub fn set_request_object(&self, object: &Value) {
-        if self.settings.level >= Level::Request {
+        if self.logs_request_body() {
             let object = self.redact(object.clone());
             let mut event = self.event.lock();
             if let Some(reference) = event.get_mut("objectRef").filter(|r| r.get("name").is_none())
@@ -167,6 +167,10 @@ impl Record {
             }
             event.insert("requestObject".into(), object);
         }
+    }
+
+    pub fn logs_request_body(&self) -> bool {
+        self.settings.level >= Level::Request
     }
 
     pub fn logs_response_body(&self) -> bool {

@@ -2,10 +2,10 @@
 
 use super::field_manager::FieldManager;
 use super::{Target, decode, encode};
-use crate::admission::{self, AdmissionRequest, Operation};
+use crate::admission::{self, AdmissionRequest, Operation, service_addresses};
 use crate::allocator;
 use crate::authz::reviews;
-use crate::context::Call;
+use crate::context::{Call, Context};
 use crate::storage::{Stored, codec};
 use crate::transport::body::{Request, Response};
 use api_resources::errors::ApiError;
@@ -26,8 +26,11 @@ pub async fn post(call: &Call, target: &Target, request: Request) -> Result<Resp
     if target.res.backend == Backend::Binding {
         return super::sub::binding::create(call, target, request).await;
     }
-    let decoded = decode::object(call, request, target.res.group(), target.res.version(), target.res.kind()).await?;
+    let mut decoded =
+        decode::object(call, request, target.res.group(), target.res.version(), target.res.kind()).await?;
     if target.res.backend == Backend::Review {
+        let request = AdmissionRequest::new(Operation::Create, &target.res, &target.namespace, "", &mut decoded.object);
+        admission::admit_and_validate(&call.context(dry_run), request).await?;
         let (authenticator, authorizer) = (call.state.authenticator(), &call.state.authorizer);
         let reviewer = reviews::Reviewer { authenticator, authorizer, user: &call.user };
         let review = reviews::evaluate(&reviewer, &target.res, &target.namespace, decoded.object).await?;
@@ -71,43 +74,44 @@ async fn try_create(
     if !dry_run && meta::resource_version(&object).parse::<u64>().is_ok_and(|version| version != 0) {
         return Err(ApiError::bad_request("resourceVersion should not be set on objects to be created"));
     }
-    let uid = uuid::Uuid::new_v4().to_string();
-    generic::prepare_for_create(&mut object, namespace, &uid, &call.now)?;
+    generic::prepare_for_admission(&mut object, namespace)?;
     generic::dedup_owners(&cx.for_strategy(), &mut object);
     res.strategy.reset_status(&mut object);
     res.set_defaults(&mut object);
     field_manager.update_managed_fields(call, res, None, &json!({}), &mut object);
     let name = meta::name(&object).to_string();
-    let admission = AdmissionRequest::new(Operation::Create, res, namespace, &name, &mut object);
-    admission::admit(&cx, admission).await?;
-    let result = validate_and_persist(call, res, &mut object, dry_run).await;
-    if result.is_err() && !dry_run && res.allocates_addresses {
-        // Roll back the allocations made during admission.
+    let mut admission = AdmissionRequest::new(Operation::Create, res, namespace, &name, &mut object);
+    if admission::admit(&cx, &mut admission).await? {
+        generic::dedup_owners(&cx.for_strategy(), &mut object);
+        res.strategy.reset_status(&mut object);
+        res.set_defaults(&mut object);
+    }
+    generic::prepare_for_create(&mut object, namespace, &uuid::Uuid::new_v4().to_string(), &call.now)?;
+    let allocation = service_addresses::allocate(&cx, res, &mut object, None).await?;
+    validate(&cx, res, namespace, &mut object).await?;
+    allocation.keep();
+    if dry_run {
+        let name = meta::name(&object);
+        if let Some(existing) = call.state.storage.get(res, namespace, name).await? {
+            return Err(ApiError::already_exists(res.group(), res.plural(), name, existing.terminating));
+        }
+        return Ok(Arc::new(codec::encode(res, object, 0)));
+    }
+    let created = call.state.storage.create(res, &mut object).await;
+    if created.is_err() && res.allocates_addresses {
         allocator::release(&cx.for_allocator(), &object);
     }
-    result
+    created
 }
 
-async fn validate_and_persist(
-    call: &Call,
-    res: &Resource,
-    object: &mut Value,
-    dry_run: bool,
-) -> Result<Arc<Stored>, ApiError> {
-    res.strategy.prepare_for_create(&call.context(dry_run).for_strategy(), object)?;
+async fn validate(cx: &Context<'_>, res: &Resource, namespace: &str, object: &mut Value) -> Result<(), ApiError> {
+    res.strategy.prepare_for_create(&cx.for_strategy(), object)?;
     res.canonicalize(object);
     check(res, object)?;
-    let (namespace, name) = (meta::namespace(object).to_string(), meta::name(object).to_string());
-    let admission = AdmissionRequest::new(Operation::Create, res, &namespace, &name, object);
-    admission::validate(&call.context(dry_run), admission).await?;
-    warnings::on_write(res, None, object, None).into_iter().for_each(|text| call.context(dry_run).warn(text));
-    if dry_run {
-        if let Some(existing) = call.state.storage.get(res, &namespace, &name).await? {
-            return Err(ApiError::already_exists(res.group(), res.plural(), &name, existing.terminating));
-        }
-        return Ok(Arc::new(codec::encode(res, object.take(), 0)));
-    }
-    call.state.storage.create(res, object).await
+    let name = meta::name(object).to_string();
+    admission::validate(cx, AdmissionRequest::new(Operation::Create, res, namespace, &name, object)).await?;
+    warnings::on_write(res, None, object, None).into_iter().for_each(|text| cx.warn(text));
+    Ok(())
 }
 
 fn check(res: &Resource, object: &Value) -> Result<(), ApiError> {

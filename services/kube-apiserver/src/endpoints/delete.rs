@@ -31,6 +31,8 @@ pub struct DeleteOptions {
     /// Orphan, Background, Foreground, or empty for the kind's default.
     pub propagation: String,
     pub dry_run: bool,
+    /// The options as a client sent them. Without them the delete is part of another request, and skips admission.
+    pub sent: Option<Value>,
 }
 
 impl DeleteOptions {
@@ -69,6 +71,7 @@ impl DeleteOptions {
             },
             propagation,
             dry_run: !stages.is_empty(),
+            sent: None,
         })
     }
 
@@ -99,7 +102,8 @@ impl DeleteOptions {
         if !matches!(kind, "" | "DeleteOptions") {
             return Err(ApiError::bad_request(format!("expected DeleteOptions, got {kind}")));
         }
-        Self::parse(&options)
+        let parsed = Self::parse(&options)?;
+        Ok(Self { sent: Some(options), ..parsed })
     }
 }
 
@@ -148,11 +152,10 @@ pub async fn remove(
         let Some(stored) = current else { return Err(ApiError::not_found(res.group(), res.plural(), name)) };
         options.preconditions.check(res, &stored)?;
         let (old, mut none) = (stored.object(), Value::Null);
-        let admission = AdmissionRequest {
-            old: Some(&old),
-            ..AdmissionRequest::new(Operation::Delete, res, namespace, name, &mut none)
-        };
-        admission::admit(&cx, admission).await?;
+        if let delete_options @ Some(_) = options.sent.as_ref() {
+            let request = AdmissionRequest::new(Operation::Delete, res, namespace, name, &mut none);
+            admission::admit_and_validate(&cx, AdmissionRequest { old: Some(&old), delete_options, ..request }).await?;
+        }
         let swap = match plan(res.strategy, &old, options, &call.now) {
             Plan::Nothing => return Ok(Deletion::Marked(stored)),
             Plan::Mark(new) if options.dry_run => {

@@ -43,7 +43,7 @@ impl ListMeta {
     }
 }
 
-/// Responds with one stored object and the request's warnings.
+/// Responds with one stored object and the warnings from decoding the request.
 pub fn one(
     call: &Call,
     res: &Resource,
@@ -72,7 +72,6 @@ pub fn one(
         (encoding, _) => write(call, status, encoding, &as_tree())?,
     };
     respond::add_warnings(response.headers_mut(), warnings);
-    respond::add_warnings(response.headers_mut(), &call.warnings.lock());
     Ok(response)
 }
 

@@ -1,10 +1,11 @@
 //! PUT and PATCH, sharing one optimistic read-modify-write loop.
 
 use super::field_manager::FieldManager;
+use super::sub::scale;
 use super::{Target, apply, create, decode, delete, encode};
-use crate::admission::{self, AdmissionRequest, Operation};
+use crate::admission::{self, AdmissionRequest, Operation, service_addresses};
 use crate::allocator;
-use crate::context::Call;
+use crate::context::{Call, Context};
 use crate::storage::{self, Preconditions, Stored, Swap, codec};
 use crate::transport::body;
 use crate::transport::body::{Request, Response};
@@ -153,25 +154,33 @@ impl<'a> Change<'a> {
     /// Runs the read-modify-write loop until the compare-and-swap succeeds. A resourceVersion in the computed object
     /// must be current.
     ///
-    /// The first attempt may start from the watch cache. If that was stale the write fails, and errors and no-op
-    /// updates are always re-evaluated against the store.
+    /// The first attempt may start from the watch cache. If that was stale the write fails. An error or a no-op update
+    /// stands only if the store has the same revision, and then webhooks are not asked again.
     pub async fn guaranteed_update(
         &self,
         mut compute: impl FnMut(&Value) -> Result<Value, ApiError>,
     ) -> Result<Arc<Stored>, ApiError> {
         let storage = &self.call.state.storage;
-        let cached = storage.peek(self.res, self.namespace, self.name).filter(|_| !self.dry_run);
-        if let Some(stored) = cached
-            && let Ok(Planned { old, new, .. }) = self.plan(&stored, &mut compute).await
-            && (stored.stale || !managed::equal_ignoring_timestamps(&old, &new))
-            && let Swap::Done(written) = self.write(&stored, &old, new).await?
-        {
-            return Ok(written);
+        // An attempt that fails would keep its ports from the next one.
+        let may_guess = !self.dry_run && !self.res.allocates_addresses;
+        let mut unwritten = None;
+        if let Some(stored) = storage.peek(self.res, self.namespace, self.name).filter(|_| may_guess) {
+            match self.plan(&stored, &mut compute).await {
+                Ok(Planned { old, new, .. }) if stored.stale || !managed::equal_ignoring_timestamps(&old, &new) => {
+                    if let Swap::Done(written) = self.write(&stored, &old, new).await? {
+                        return Ok(written);
+                    }
+                }
+                outcome => unwritten = Some((stored.revision, outcome)),
+            }
         }
         let mut current = storage.get(self.res, self.namespace, self.name).await?;
         loop {
             let Some(stored) = current else { return Err(self.not_found()) };
-            let Planned { old, new, pinned } = self.plan(&stored, &mut compute).await?;
+            let Planned { old, new, pinned } = match unwritten.take() {
+                Some((revision, outcome)) if revision == stored.revision => outcome?,
+                _ => self.plan(&stored, &mut compute).await?,
+            };
             if !stored.stale && managed::equal_ignoring_timestamps(&old, &new) {
                 return Ok(stored);
             }
@@ -254,16 +263,41 @@ impl<'a> Change<'a> {
         generic::dedup_owners(&cx.for_strategy(), &mut new);
         self.res.set_defaults(&mut new);
         self.field_manager.update_managed_fields(self.call, self.res, self.sub, old, &mut new);
-        admission::admit(&cx, self.admission(&mut new, old)).await?;
+        self.admit(&cx, &mut new, old).await?;
+        let allocation = match self.sub {
+            None => Some(service_addresses::allocate(&cx, self.res, &mut new, Some(old)).await?),
+            Some(_) => None,
+        };
         self.res.strategy.prepare_for_update(&cx.for_strategy(), self.sub, &mut new, old)?;
         self.res.canonicalize(&mut new);
         let errors = self.res.strategy.validate_update(self.sub, &new, old);
         if !errors.is_empty() {
             return Err(ApiError::invalid(self.res.group(), self.res.kind(), self.name, &errors));
         }
-        admission::validate(&cx, self.admission(&mut new, old)).await?;
+        match self.scales(&new, old) {
+            Some((mut new, old)) => admission::validate(&cx, self.admission(&mut new, &old)).await?,
+            None => admission::validate(&cx, self.admission(&mut new, old)).await?,
+        }
+        allocation.into_iter().for_each(service_addresses::Allocation::keep);
         warnings::on_write(self.res, self.sub, &new, Some(old)).into_iter().for_each(|text| cx.warn(text));
         Ok(new)
+    }
+
+    async fn admit(&self, cx: &Context<'_>, new: &mut Value, old: &Value) -> Result<(), ApiError> {
+        if let Some((mut scale, old)) = self.scales(new, old) {
+            if admission::admit(cx, &mut self.admission(&mut scale, &old)).await? {
+                scale::set_replicas(new, &scale, self.name)?;
+            }
+        } else if admission::admit(cx, &mut self.admission(new, old)).await? {
+            generic::keep_metadata(new, old);
+            generic::dedup_owners(&cx.for_strategy(), new);
+        }
+        Ok(())
+    }
+
+    /// Returns the new and the old Scale, which admission sees in place of the objects if a Scale is written.
+    fn scales(&self, new: &Value, old: &Value) -> Option<(Value, Value)> {
+        (self.sub == Some("scale")).then(|| (scale::scale_of(new), scale::scale_of(old)))
     }
 
     fn admission<'r>(&'r self, new: &'r mut Value, old: &'r Value) -> AdmissionRequest<'r> {

@@ -3,9 +3,11 @@
 
 mod histogram;
 mod text;
+mod webhooks;
 
 pub use histogram::Histogram;
 pub use text::{slis, text};
+pub use webhooks::WebhookOutcome;
 
 use crate::request_info::{Attributes, Operation};
 use crate::transport::body::Body;
@@ -41,6 +43,7 @@ pub struct Metrics {
     pub reading: AtomicU64,
     /// Mutating requests in flight.
     pub writing: AtomicU64,
+    pub webhooks: webhooks::WebhookMetrics,
     requests: Mutex<BTreeMap<Labels, Series>>,
     terminated: Mutex<BTreeMap<Labels, u64>>,
     running: Mutex<BTreeMap<Labels, u64>>,

@@ -44,6 +44,7 @@ struct RequestState {
     record: Option<Arc<Record>>,
     class: Option<Arc<Classification>>,
     deprecated: Option<&'static Deprecation>,
+    warnings: Arc<Mutex<Vec<String>>>,
     /// The token of a long-running request, which must not outlast it.
     bearer: Option<Bearer>,
     /// The request was throttled, timed out or panicked.
@@ -102,6 +103,7 @@ pub async fn handle(state: Shared, peer: Peer, request: Request) -> Response {
     if let Some(class) = request_state.class {
         class.add_headers(response.headers_mut());
     }
+    respond::add_warnings(response.headers_mut(), &respond::limit_warnings(&request_state.warnings.lock()));
     if let Some(deprecation) = request_state.deprecated {
         respond::add_warnings(response.headers_mut(), &[deprecation.text]);
     }
@@ -168,7 +170,7 @@ async fn chain(
         headers: request.headers().clone(),
         now: apimachinery::time::now_rfc3339(),
         audit: request_state.record.clone(),
-        warnings: Mutex::default(),
+        warnings: request_state.warnings.clone(),
         charges: Arc::default(),
         state,
     };

@@ -68,6 +68,30 @@ pub fn error(accept: Option<&HeaderValue>, pretty: bool, error: &ApiError) -> Re
     response
 }
 
+/// Applies upstream's limits: if the warnings exceed 4096 characters, each is cut to 256, and those that come after both
+/// the excess and the new total of 4096 are dropped.
+pub fn limit_warnings(warnings: &[String]) -> Vec<&str> {
+    const TOTAL: usize = 4096;
+    const EACH: usize = 256;
+    let mut total = 0;
+    let Some(excess) = warnings.iter().position(|text| {
+        total += text.chars().count();
+        total > TOTAL
+    }) else {
+        return warnings.iter().map(String::as_str).collect();
+    };
+    let (mut kept, mut total) = (Vec::new(), 0);
+    for text in warnings {
+        if kept.len() > excess && total >= TOTAL {
+            break;
+        }
+        let text = text.char_indices().nth(EACH).map_or(text.as_str(), |(end, _)| &text[..end]);
+        total += text.chars().count();
+        kept.push(text);
+    }
+    kept
+}
+
 /// Adds Warning headers; kubectl prints them.
 pub fn add_warnings(headers: &mut HeaderMap, warnings: &[impl AsRef<str>]) {
     for warning in warnings {

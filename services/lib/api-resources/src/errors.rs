@@ -174,6 +174,8 @@ pub struct Status {
     pub code: u16,
     /// The reason client-go switches on.
     pub reason: &'static str,
+    /// The reason that a webhook gave. Clients get it in place of `reason`, but the server never acts on it.
+    pub relayed_reason: String,
     pub message: String,
     pub details: Option<Details>,
     /// Token for an inconsistent continuation of a list, sent with 410.
@@ -197,7 +199,8 @@ impl std::error::Error for ApiError {}
 
 impl ApiError {
     pub fn new(code: u16, reason: &'static str, message: impl Into<String>) -> Self {
-        Self(Box::new(Status { code, reason, message: message.into(), details: None, continue_token: None }))
+        let (relayed_reason, details, continue_token) = Default::default();
+        Self(Box::new(Status { code, reason, relayed_reason, message: message.into(), details, continue_token }))
     }
 
     fn about(mut self, group: &str, kind: &str, name: &str) -> Self {
@@ -403,8 +406,8 @@ impl ApiError {
             "kind": "Status", "apiVersion": "v1", "metadata": metadata, "status": "Failure",
             "message": s.message, "code": s.code,
         });
-        if !s.reason.is_empty() {
-            value["reason"] = json!(s.reason);
+        if let Some(reason) = [s.reason, &s.relayed_reason].iter().find(|reason| !reason.is_empty()) {
+            value["reason"] = json!(reason);
         }
         if let Some(details) = &s.details {
             value["details"] = details.to_value();

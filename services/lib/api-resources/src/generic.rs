@@ -22,30 +22,39 @@ pub fn generate_name(prefix: &str) -> String {
     name
 }
 
-/// Sets the server-owned metadata of a new object. `namespace` comes from the request path and is empty for
-/// cluster-scoped resources, whose metadata.namespace is dropped.
-pub fn prepare_for_create(object: &mut Value, namespace: &str, uid: &str, now: &str) -> Result<(), ApiError> {
-    let generated = (meta::name(object).is_empty() && !meta::generate_name(object).is_empty())
-        .then(|| generate_name(meta::generate_name(object)));
-    let own = meta::namespace(object).to_string();
+/// Sets the namespace of a new object and removes the other server-owned metadata, which mutating admission does not
+/// see. `namespace` comes from the request path and is empty for cluster-scoped resources.
+pub fn prepare_for_admission(object: &mut Value, namespace: &str) -> Result<(), ApiError> {
+    let own = meta::namespace(object);
     if !namespace.is_empty() && !own.is_empty() && own != namespace {
         return Err(ApiError::namespace_mismatch());
     }
     let metadata = meta::metadata_mut(object);
-    if let Some(name) = generated {
-        metadata.insert("name".into(), name.into());
-    }
     if namespace.is_empty() {
         metadata.remove("namespace");
     } else {
         metadata.insert("namespace".into(), namespace.into());
     }
-    for field in ["selfLink", "deletionTimestamp", "deletionGracePeriodSeconds", "resourceVersion"] {
+    for field in
+        ["uid", "creationTimestamp", "selfLink", "deletionTimestamp", "deletionGracePeriodSeconds", "resourceVersion"]
+    {
         metadata.remove(field);
+    }
+    drop_empty(metadata);
+    Ok(())
+}
+
+/// Sets the server-owned metadata of a new object, and its name if it has to be generated.
+pub fn prepare_for_create(object: &mut Value, namespace: &str, uid: &str, now: &str) -> Result<(), ApiError> {
+    prepare_for_admission(object, namespace)?;
+    let generated = (meta::name(object).is_empty() && !meta::generate_name(object).is_empty())
+        .then(|| generate_name(meta::generate_name(object)));
+    let metadata = meta::metadata_mut(object);
+    if let Some(name) = generated {
+        metadata.insert("name".into(), name.into());
     }
     metadata.insert("uid".into(), uid.into());
     metadata.insert("creationTimestamp".into(), now.into());
-    drop_empty(metadata);
     Ok(())
 }
 

@@ -16,15 +16,13 @@ use serde_json::{Value, json};
 /// Binds a pod to a node.
 pub async fn create(call: &Call, target: &Target, request: Request) -> Result<Response, ApiError> {
     let mut binding = decode::object(call, request, "", "v1", "Binding").await?.object;
-    let target = &pod_of(call, target, &binding)?;
-    check_namespace(&binding, target)?;
-    let node = node_of(&binding)?;
+    let pod = pod_of(call, target, &binding)?;
+    check_namespace(&binding, &pod)?;
     let dry_run = call.dry_run()?;
-    let admission = AdmissionRequest {
-        subresource: Some("binding"),
-        ..AdmissionRequest::new(Operation::Create, &target.res, &target.namespace, &target.name, &mut binding)
-    };
-    admission::admit(&call.context(dry_run), admission).await?;
+    let admission = AdmissionRequest::new(Operation::Create, &target.res, &pod.namespace, &pod.name, &mut binding);
+    let admission = AdmissionRequest { subresource: target.sub.map(|sub| sub.name), ..admission };
+    admission::admit_and_validate(&call.context(dry_run), admission).await?;
+    let (target, node) = (&pod, node_of(&binding)?);
     let bind = |pod: Value| bound(&target.res, pod, &binding, &node, &call.now);
     if dry_run {
         bind(super::super::read::find(call, target).await?.object())?;

@@ -47,8 +47,8 @@ pub async fn log(call: &Call, target: &Target, mut request: Request) -> Result<R
 /// Serves exec, attach and portforward. The connection is passed through, or translated if kubelets do not support the
 /// client's protocol.
 pub async fn stream(call: &Call, target: &Target, sub: &str, request: Request) -> Result<Response, ApiError> {
-    let pod = read::find(call, target).await?.object();
     admit_connection(call, target, sub, target::options(sub, &call.query)).await?;
+    let pod = read::find(call, target).await?.object();
     let path = match sub {
         "portforward" => target::port_forward_path(&target.namespace, &target.name, &call.query),
         _ => {
@@ -75,7 +75,7 @@ pub async fn admit_connection(call: &Call, target: &Target, sub: &str, mut optio
         subresource: Some(sub),
         ..AdmissionRequest::new(Operation::Connect, &target.res, &target.namespace, &target.name, &mut options)
     };
-    admission::admit(&call.context(false), request).await
+    admission::admit_and_validate(&call.context(false), request).await
 }
 
 /// Translates `v5.channel.k8s.io`, which kubelets do not support, to SPDY.

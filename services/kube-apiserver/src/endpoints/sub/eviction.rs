@@ -27,13 +27,13 @@ pub async fn create(call: &Call, target: &Target, sub: &Subresource, request: Re
     if meta::name(&eviction) != target.name {
         return Err(ApiError::bad_request("name in URL does not match name in Eviction object"));
     }
-    let mut options = DeleteOptions::parse(&eviction["deleteOptions"])?;
-    options.dry_run |= call.dry_run()?;
+    let dry_run = DeleteOptions::parse(&eviction["deleteOptions"])?.dry_run | call.dry_run()?;
     let admission = AdmissionRequest {
         subresource: Some("eviction"),
         ..AdmissionRequest::new(Operation::Create, &target.res, &target.namespace, &target.name, &mut eviction)
     };
-    admission::admit(&call.context(options.dry_run), admission).await?;
+    admission::admit_and_validate(&call.context(dry_run), admission).await?;
+    let options = DeleteOptions { dry_run, ..DeleteOptions::parse(&eviction["deleteOptions"])? };
     for _ in 0..MAX_ATTEMPTS {
         let pod = read::find(call, target).await?;
         options.preconditions.check(&target.res, &pod)?;

@@ -79,7 +79,7 @@ async fn write(
     encode::value(call, 200, &scale_of(&stored.object()))
 }
 
-fn scale_of(object: &Value) -> Value {
+pub fn scale_of(object: &Value) -> Value {
     let mut metadata = json!({});
     for field in ["name", "namespace", "uid", "resourceVersion", "creationTimestamp"] {
         if let Some(value) = object["metadata"].get(field) {
@@ -105,15 +105,21 @@ fn scale_of(object: &Value) -> Value {
     json!({"kind": KIND, "apiVersion": "autoscaling/v1", "metadata": metadata, "spec": {"replicas": replicas}, "status": status})
 }
 
-/// Copies the Scale's replicas, resourceVersion and UID into the parent object.
-fn with_scale(object: &Value, scale: &Value, target: &Target) -> Result<Value, ApiError> {
+/// Validates the replicas of a Scale and copies them into the parent object.
+pub fn set_replicas(object: &mut Value, scale: &Value, name: &str) -> Result<(), ApiError> {
     let replicas = scale["spec"]["replicas"].as_i64().unwrap_or(0);
     if replicas < 0 {
         let error = FieldError::invalid("spec.replicas", replicas, "must be greater than or equal to 0");
-        return Err(ApiError::invalid(GROUP, KIND, &target.name, &[error]));
+        return Err(ApiError::invalid(GROUP, KIND, name, &[error]));
     }
+    meta::child_mut(object, "spec").insert("replicas".into(), json!(replicas));
+    Ok(())
+}
+
+/// Copies the Scale's replicas, resourceVersion and UID into the parent object.
+fn with_scale(object: &Value, scale: &Value, target: &Target) -> Result<Value, ApiError> {
     let mut new = object.clone();
-    meta::child_mut(&mut new, "spec").insert("replicas".into(), json!(replicas));
+    set_replicas(&mut new, scale, &target.name)?;
     for field in ["resourceVersion", "uid"] {
         match scale["metadata"].get(field).filter(|v| v.as_str().is_some_and(|t| !t.is_empty())) {
             Some(value) => meta::metadata_mut(&mut new).insert(field.into(), value.clone()),

@@ -74,7 +74,7 @@ async fn admit(cx: &Context<'_>, namespace: &str, name: &str, request: &mut Valu
         subresource: Some("token"),
         ..AdmissionRequest::new(Operation::Create, resource, namespace, name, request)
     };
-    admission::admit(cx, request).await
+    admission::admit_and_validate(cx, request).await
 }
 
 fn row<'a>(cx: &Context<'a>, plural: &str) -> Result<&'a Resource, ApiError> {

@@ -4,10 +4,8 @@ use super::Resource;
 
 /// Group, plural and the missing behaviour. Remove a row once its kind is implemented.
 pub(super) const TABLE: &[(&str, &str, &str)] = &[
-    ("admissionregistration.k8s.io", "mutatingwebhookconfigurations", "its webhooks are never called"),
     ("admissionregistration.k8s.io", "validatingadmissionpolicies", "its expressions are never evaluated"),
     ("admissionregistration.k8s.io", "validatingadmissionpolicybindings", "its policy is never evaluated"),
-    ("admissionregistration.k8s.io", "validatingwebhookconfigurations", "its webhooks are never called"),
     ("apiextensions.k8s.io", "customresourcedefinitions", "its custom resources are not served"),
     ("apiregistration.k8s.io", "apiservices", "no request is forwarded to its service"),
     ("networking.k8s.io", "ingresses", "no traffic is routed unless you install an ingress controller"),
