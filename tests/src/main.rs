@@ -51,7 +51,7 @@ enum Command {
     },
     /// Run a performance benchmark.
     #[command(subcommand, name = "benchmark", alias = "bench")]
-    Bench(bench::command::Bench),
+    Bench(Benchmark),
     /// Run integration checks against a local API server and store.
     Api {
         /// Directory with upstream's kube-apiserver. Runs the checks against it and etcd, to validate the checks
@@ -73,10 +73,19 @@ enum Command {
     Verify,
 }
 
+#[derive(Subcommand)]
+enum Benchmark {
+    #[command(flatten)]
+    General(bench::command::Bench),
+    /// Measure custom resources, policies and webhooks beside upstream's.
+    Extension(api::extension::benchmark::Options),
+}
+
 fn main() -> ExitCode {
     let outcome = match Arguments::parse().command {
         Command::E2e { driver, keep, scenario } => e2e::run(driver, keep, &scenario),
-        Command::Bench(bench) => bench::command::run(bench),
+        Command::Bench(Benchmark::General(bench)) => bench::command::run(bench),
+        Command::Bench(Benchmark::Extension(options)) => api::extension::benchmark::run(&options),
         Command::Api { peer, check } => api::run(&check, peer.as_deref()),
         Command::Control { every, check } => control::run(&check, &every),
         Command::Verify => verify::run(),

@@ -5,7 +5,7 @@ mod audit;
 mod conformance;
 mod connections;
 mod encryption;
-mod extension;
+pub mod extension;
 mod flood;
 mod golden;
 mod helm;
@@ -100,6 +100,7 @@ const CHECKS: &[Check] = &[
         run: |stack| Box::pin(conformance::run(stack)),
     },
     plain("extension", Store::Corten, |stack| Box::pin(extension::run(stack))),
+    plain("corpus", Store::Corten, |stack| Box::pin(extension::corpus::run(stack))),
     plain("hostile", Store::Corten, |stack| Box::pin(hostile::run(stack))),
     Check {
         name: "identity",

@@ -1,5 +1,6 @@
 //! Upstream's conformance tests that start no container, run against a real control plane with hollow nodes. Each has
-//! upstream's name and asserts at least what upstream does.
+//! upstream's name and asserts at least what upstream does. Those of custom resources and policies are in
+//! `extension/cases/conformance.txt`.
 
 mod accounts;
 mod commands;
@@ -11,7 +12,6 @@ mod namespaces;
 mod pods;
 mod quotas;
 mod services;
-mod skipped;
 mod watches;
 
 use std::collections::BTreeMap;
@@ -25,7 +25,6 @@ use futures_util::{StreamExt as _, stream};
 use serde_json::{Value, json};
 
 use self::fixture::Fixture;
-use self::skipped::SKIPPED;
 use super::session::Server;
 use crate::bench::hollow;
 use crate::bench::stack::Stack;
@@ -131,7 +130,7 @@ async fn run_case(stack: &Stack, kubeconfig: &Path, number: usize, case: &Case) 
     tokio::time::timeout(TIMEOUT, playing).await.context("timed out")?
 }
 
-/// Prints a line per SIG, the failed and skipped tests, and the total.
+/// Prints a line per SIG, the failed tests, and the total.
 fn report(cases: &[Case], ended: &[(usize, Result<()>)]) -> Result<()> {
     let mut failures: BTreeMap<&str, Vec<String>> = BTreeMap::new();
     for (number, result) in ended {
@@ -147,16 +146,11 @@ fn report(cases: &[Case], ended: &[(usize, Result<()>)]) -> Result<()> {
     for (family, [passed, failed]) in &families {
         println!("  {family}: {passed} passed, {failed} failed");
     }
-    for (reason, names) in SKIPPED {
-        println!("  skipped, since {reason}:");
-        names.iter().for_each(|name| println!("    {name}"));
-    }
     for (name, failures) in &failures {
         failures.iter().for_each(|failure| println!("  FAILED {name}: {failure}"));
     }
     let [passed, failed] = families.values().fold([0, 0], |[p, f], [passed, failed]| [p + passed, f + failed]);
-    let skipped: usize = SKIPPED.iter().map(|(_, names)| names.len()).sum();
-    println!("  {passed} passed, {failed} failed, {skipped} skipped");
+    println!("  {passed} passed, {failed} failed");
     ensure!(failed == 0, "{failed} of upstream's conformance tests fail");
     Ok(())
 }
@@ -174,12 +168,13 @@ mod tests {
 
     /// Upstream's suite for v1.35 has 426 tests; 127 start no container.
     #[test]
-    fn every_test_is_run_or_skipped() {
+    fn every_test_is_run() {
         let cases = cases().unwrap();
         let covered: BTreeSet<&str> = cases.iter().flat_map(Case::names).collect();
-        let skipped: BTreeSet<&str> = SKIPPED.iter().flat_map(|(_, names)| names.iter().copied()).collect();
-        assert!(covered.is_disjoint(&skipped));
-        assert_eq!(covered.len() + skipped.len(), 127);
+        let lines = include_str!("../extension/cases/conformance.txt").lines();
+        let scripted: BTreeSet<&str> = lines.filter_map(|line| line.strip_prefix("== ")).collect();
+        assert!(covered.is_disjoint(&scripted));
+        assert_eq!(covered.len() + scripted.len(), 127);
         assert_eq!(family("[sig-apps] CronJob should"), "sig-apps");
     }
 }

@@ -43,7 +43,8 @@
 //!
 //! `$name` and `${name}` are replaced everywhere: `$group` (`example.com`), `$widgets` (the collection in version v1
 //! and namespace `default`), `$widgets2` (in v2), `$crd` (the path of their definition), `$crds`, `$hook` (the webhook
-//! server's URL), `$port` and `$ca` (its port and CA bundle), `$stranger` (another bundle), `$folder`, and saved values.
+//! server's URL), `$port` and `$ca` (its port and CA bundle), `$stranger` (another bundle), `$folder`, and the saved
+//! values.
 //!
 //! # Expectations
 //!
@@ -59,6 +60,8 @@
 //!
 //! Texts are sought in the body, in its strings without JSON's escapes, and in the headers, which read `name: value`.
 
+pub mod benchmark;
+pub mod corpus;
 mod expect;
 mod parse;
 mod steps;

@@ -1,4 +1,4 @@
-//! Helm compatibility: `session.txt` installs, upgrades and uninstalls the adjacent chart on a control plane with
+//! Helm compatibility: `session.txt` installs, upgrades and uninstalls the adjacent charts on a control plane with
 //! hollow nodes.
 
 use std::os::unix::fs::symlink;
@@ -19,7 +19,9 @@ const POD_START_DELAY: Duration = Duration::from_millis(20);
 pub async fn run(mut stack: Stack) -> Result<()> {
     let Some(helm) = packages::programs(&[HELM])? else { return Ok(()) };
     let hollow_nodes = hollow::start_with_controllers(&mut stack, NODES, POD_START_DELAY).await?;
-    symlink(qemu::cluster::workspace().join("tests/src/api/helm/chart"), stack.path("chart"))?;
+    for chart in ["chart", "widget"] {
+        symlink(qemu::cluster::workspace().join("tests/src/api/helm").join(chart), stack.path(chart))?;
+    }
     let output = shell::run(&stack, include_str!("session.txt"), Some(&helm));
     hollow_nodes.abort();
     output

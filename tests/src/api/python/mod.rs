@@ -1,6 +1,6 @@
-//! The official Python client: `clients.py` drives it over the golden corpus.
+//! The official Python client: `clients.py` drives it over the golden corpus, and `widgets.py` is an operator.
 
-use std::path::PathBuf;
+use std::path::Path;
 use std::process::Command;
 
 use anyhow::{Context as _, Result, ensure};
@@ -13,20 +13,22 @@ const CLIENT: &str = "kubernetes==35.0.0";
 
 pub async fn run(stack: Stack) -> Result<()> {
     let Some(modules) = packages::python(CLIENT)? else { return Ok(()) };
-    tokio::task::block_in_place(|| drive(&stack, modules))
+    tokio::task::block_in_place(|| {
+        ["clients.py", "widgets.py"].iter().try_for_each(|script| drive(&stack, &modules, script))
+    })
 }
 
-fn drive(stack: &Stack, modules: PathBuf) -> Result<()> {
+fn drive(stack: &Stack, modules: &Path, script: &str) -> Result<()> {
     let own = qemu::cluster::workspace().join("tests/src/api");
     let status = Command::new("python3")
         .env("PYTHONPATH", modules)
         .arg("-B")
-        .arg(own.join("python/clients.py"))
+        .arg(own.join("python").join(script))
         .arg(format!("https://{}", stack.api_address()))
         .args(["ca.crt", "admin.crt", "admin.key"].map(|name| stack.path(name)))
         .arg(own.join("golden"))
         .status()
         .context("python3")?;
-    ensure!(status.success(), "clients.py: {status}");
+    ensure!(status.success(), "{script}: {status}");
     Ok(())
 }

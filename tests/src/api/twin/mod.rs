@@ -204,7 +204,8 @@ fn comparable(value: Value) -> Value {
     }
 }
 
-fn difference(ours: &Value, theirs: &Value, path: String) -> Option<(String, Value, Value)> {
+/// Finds the first path at which two values differ, and returns it with what each has there.
+pub fn difference(ours: &Value, theirs: &Value, path: String) -> Option<(String, Value, Value)> {
     match (ours, theirs) {
         (Value::Object(a), Value::Object(b)) => {
             let keys: BTreeSet<&String> = a.keys().chain(b.keys()).collect();

@@ -7,6 +7,7 @@
 
 mod kinds;
 mod lifecycle;
+mod operator;
 mod pods;
 
 use std::collections::BTreeMap;
@@ -35,6 +36,7 @@ async fn main() -> Result<()> {
     let special = [
         ("pods", pods::run(&client).await),
         ("watcher", pods::check_watch(&client).await),
+        ("operator", operator::run(&client).await),
         ("discovery", check_discovery(&client).await),
     ];
     failures.extend(special.into_iter().filter_map(|(name, result)| Some(format!("{name}: {:#}", result.err()?))));
