@@ -62,21 +62,15 @@ fn status(policy: &Value, now: &str) -> Option<Value> {
     Some(json!({"observedGeneration": generation, "conditions": conditions}))
 }
 
-/// Builds the ExpressionsCompiled condition. Calls to unimplemented CEL libraries make it Unknown rather than False.
+/// Builds the ExpressionsCompiled condition.
 fn compiled(policy: &Value) -> Value {
     let env = Env::new(VARIABLES.map(|name| (name, Type::Dyn)));
-    let (mut wrong, mut unknown) = (Vec::new(), Vec::new());
+    let mut wrong = Vec::new();
     for (path, text) in expressions(policy) {
-        match env.compile(text) {
-            Err(error) if error.is_ignorance() => unknown.push(format!("{path}: {error}")),
-            Err(error) => wrong.push(format!("{path}: compilation failed: {error}")),
-            Ok(_) => {}
-        }
+        wrong.extend(env.compile(text).err().map(|error| format!("{path}: compilation failed: {error}")));
     }
     let (status, reason, message) = if !wrong.is_empty() {
         ("False", "CompilationFailed", wrong.join("\n"))
-    } else if !unknown.is_empty() {
-        ("Unknown", "UnknownFunctions", unknown.join("\n"))
     } else {
         ("True", "Compiled", String::new())
     };
@@ -141,11 +135,7 @@ mod tests {
                 "False",
                 "spec.matchConditions[0].expression",
             ),
-            (
-                validation("authorizer.group('').resource('pods').check('get').allowed()"),
-                "Unknown",
-                "undeclared reference to 'group'",
-            ),
+            (validation("authorizer.group('').resource('pods').check('get').allowed()"), "True", ""),
         ];
         for (policy, expected, part) in cases {
             let condition = compiled(&policy);

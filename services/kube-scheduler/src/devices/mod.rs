@@ -69,7 +69,7 @@ struct IndexedSlice {
     /// Number that no other version of any slice has.
     serial: u64,
     slice: SliceObject,
-    cel_values: Vec<Result<cel::Value, String>>,
+    cel_values: Vec<Result<cel::Value<'static>, cel::RunError>>,
 }
 
 /// All devices, device classes and resource claims.

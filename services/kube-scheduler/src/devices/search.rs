@@ -33,7 +33,7 @@ pub struct AccessibleDevice<'a> {
     pub device: &'a Device,
     pub version: DeviceVersion,
     /// The device as the variable of selectors; an error if its attributes are invalid.
-    pub cel_value: &'a Result<cel::Value, String>,
+    pub cel_value: &'a Result<cel::Value<'static>, cel::RunError>,
     /// Selector of the nodes that can use the device; `None` if all can, or only this one.
     node_selector: Option<&'a Value>,
     /// Set if only this node can use the device.

@@ -84,7 +84,7 @@ impl NamedSelector {
             results.clear();
         }
         let result = results.entry(device.version).or_insert_with(|| {
-            let value = device.cel_value.as_ref().map_err(Clone::clone)?;
+            let value = device.cel_value.as_ref().map_err(ToString::to_string)?;
             selector.matches(value).map_err(|error| error.to_string())
         });
         result.clone().map_err(|error| SelectorError(format!("{}: CEL runtime error: {error}", self.name)))

@@ -1,28 +1,35 @@
 //! CEL selectors of devices (resource.k8s.io, KEP-4381): expressions with the variable `device` and a boolean result.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, LazyLock};
+use std::sync::LazyLock;
 
 use apimachinery::quantity::Quantity;
 use serde_json::Value as Json;
 
-use crate::{Env, Key, Map, ObjectType, Program, RunError, Semver, Type, Value};
+use crate::env::{Env, Extension};
+use crate::error::RunError;
+use crate::eval::{Activation, PER_CALL_LIMIT};
+use crate::program::Program;
+use crate::semver::Semver;
+use crate::types::{Decl, Type};
+use crate::value::{Map, Opaque, Value};
 
-/// The cost limit of an expression for one device.
-pub const COST_MAX: u64 = 1_000_000;
-/// The maximum length of a string attribute in bytes. A device has fewer attributes than this.
-const SIZE_MAX: u64 = 64;
+/// The most attributes and capacities of a device.
+const ENTRIES_MAX: u64 = 32;
 
-static ENV: LazyLock<Env> = LazyLock::new(|| {
-    let by_domain = |of: Type| Type::map(Type::String, Type::map(Type::String, of));
-    let fields = BTreeMap::from([
-        ("driver", Type::String),
-        ("attributes", by_domain(Type::Dyn)),
-        ("capacity", by_domain(Type::Quantity)),
-        ("allowMultipleAllocations", Type::Bool),
-    ]);
-    Env::new([("device", Type::Object(Arc::new(ObjectType { name: "kubernetes.DRADevice", fields })))])
+static DEVICE: LazyLock<Decl> = LazyLock::new(|| {
+    let by_domain = |of: Decl| Decl::map(Decl::map(of, ENTRIES_MAX), ENTRIES_MAX);
+    let fields = [
+        ("driver", Decl::sized(Type::String, 63)),
+        ("attributes", by_domain(Decl::sized(Type::Dyn, 64))),
+        ("capacity", by_domain(Type::Quantity.into())),
+        ("allowMultipleAllocations", Type::Bool.into()),
+    ];
+    Decl::object("kubernetes.DRADevice", fields)
 });
+
+static ENV: LazyLock<Env> =
+    LazyLock::new(|| Env::new([("device", DEVICE.to_type())]).with_extension(Extension::Bindings));
 
 /// A compiled selector of devices.
 #[derive(Debug)]
@@ -34,7 +41,7 @@ pub enum Refusal {
     /// The expression is invalid, or its result is not boolean.
     #[error("{0}")]
     Invalid(String),
-    /// The estimated cost exceeds [`COST_MAX`].
+    /// The estimated cost exceeds the limit of one expression.
     #[error("too complex, exceeds cost limit")]
     TooComplex,
 }
@@ -47,7 +54,7 @@ impl Selector {
     pub fn compile(text: &str) -> Result<Selector, Refusal> {
         let program = ENV.compile(text).map_err(|error| Refusal::Invalid(format!("compilation failed: {error}")))?;
         match program.result() {
-            Type::Bool | Type::Dyn if program.cost(SIZE_MAX) > COST_MAX => Err(Refusal::TooComplex),
+            Type::Bool | Type::Dyn if program.estimate(&DEVICE).max > PER_CALL_LIMIT => Err(Refusal::TooComplex),
             Type::Bool | Type::Dyn => Ok(Selector(program)),
             other => Err(Refusal::Invalid(format!("must evaluate to bool or the unknown type, not {other}"))),
         }
@@ -57,8 +64,8 @@ impl Selector {
     ///
     /// # Errors
     /// The evaluation failed, for example because the device lacks an attribute.
-    pub fn matches(&self, device: &Value) -> Result<bool, RunError> {
-        match self.0.run(&[("device", device.clone())], COST_MAX)? {
+    pub fn matches(&self, device: &Value<'_>) -> Result<bool, RunError> {
+        match Activation::new(&[("device", device.clone())], u64::MAX).run(&self.0)? {
             Value::Bool(result) => Ok(result),
             other => Err(RunError::Failed(format!("expression returned {}, expected bool", other.type_name()))),
         }
@@ -70,37 +77,41 @@ impl Selector {
 ///
 /// # Errors
 /// An attribute or capacity has an unsupported value.
-pub fn device(driver: &str, attributes: &Json, capacity: &Json, multiple: bool) -> Result<Value, String> {
+pub fn device(driver: &str, attributes: &Json, capacity: &Json, multiple: bool) -> Outcome {
     Ok(Value::map([
-        ("driver", driver.into()),
+        ("driver", driver.to_owned().into()),
         ("attributes", by_domain(driver, attributes, attribute)?),
         ("capacity", by_domain(driver, capacity, amount)?),
-        ("allowMultipleAllocations", Value::Bool(multiple)),
+        ("allowMultipleAllocations", multiple.into()),
     ]))
 }
 
-fn by_domain(driver: &str, values: &Json, read: fn(&Json) -> Result<Value, String>) -> Result<Value, String> {
-    let mut domains: BTreeMap<&str, BTreeMap<Key, Value>> = BTreeMap::new();
+type Outcome = Result<Value<'static>, RunError>;
+
+fn by_domain(driver: &str, values: &Json, read: fn(&Json) -> Outcome) -> Outcome {
+    let mut domains: BTreeMap<&str, Vec<_>> = BTreeMap::new();
     for (name, value) in values.as_object().into_iter().flatten() {
         let (domain, id) = name.split_once('/').unwrap_or((driver, name));
-        let value = read(value).map_err(|error| format!("{name}: {error}"))?;
-        domains.entry(domain).or_default().insert(Key::String(id.into()), value);
+        let value = read(value).map_err(|error| RunError::failed(format!("{name}: {error}")))?;
+        domains.entry(domain).or_default().push((id.to_owned().into(), value));
     }
-    let map = |entries| Value::Map(Arc::new(Map { entries, absent: None }));
-    let entries = domains.into_iter().map(|(domain, values)| (Key::String(domain.into()), map(values))).collect();
-    Ok(Value::Map(Arc::new(Map { entries, absent: Some(map(BTreeMap::new())) })))
+    let map = |entries, default| Value::Map(Map::new(entries, default, None));
+    let entries = domains.into_iter().map(|(domain, values)| (domain.to_owned().into(), map(values, None))).collect();
+    Ok(map(entries, Some(map(Vec::new(), None))))
 }
 
-fn attribute(value: &Json) -> Result<Value, String> {
+fn attribute(value: &Json) -> Outcome {
     let kind = value.as_object().and_then(|kinds| kinds.iter().next());
-    match kind.map(|(kind, value)| (kind.as_str(), value)) {
-        Some(("version", Json::String(text))) => Ok(Value::Semver(Arc::new(Semver::parse(text)?))),
-        Some(("string" | "int" | "bool", plain)) => Ok(Value::from(plain)),
-        _ => Err("unsupported attribute value".to_owned()),
+    match kind.map(|(kind, value)| (kind.as_str(), Value::from(value))) {
+        Some(("version", Value::String(text))) => Ok(Opaque::Semver(Semver::parse(&text)?).into()),
+        Some(("string", Value::String(text))) => Ok(text.to_string().into()),
+        Some(("int", Value::Int(n))) => Ok(Value::Int(n)),
+        Some(("bool", Value::Bool(b))) => Ok(b.into()),
+        _ => Err(RunError::failed("unsupported attribute value")),
     }
 }
 
-fn amount(value: &Json) -> Result<Value, String> {
+fn amount(value: &Json) -> Outcome {
     let text = value["value"].as_str().unwrap_or_default();
-    Quantity::parse(text).map(Value::Quantity).map_err(|error| error.to_string())
+    Ok(Opaque::Quantity(Quantity::parse(text).map_err(RunError::failed)?).into())
 }

@@ -1,15 +1,14 @@
 //! The lexer.
 
-use crate::Issue;
+use crate::error::Issue;
 use crate::value::Value;
 
 /// A token of the language.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Token {
-    /// An identifier. The flag tells whether it is quoted with backticks, which only fields can be.
-    Name(String, bool),
+    Name(String),
     /// A number, string or bytes.
-    Literal(Value),
+    Literal(Value<'static>),
     /// An operator, bracket or separator.
     Symbol(&'static str),
     /// The end of the source text.
@@ -17,9 +16,9 @@ pub enum Token {
 }
 
 /// Operators and brackets. The first match counts, so longer ones come first.
-const SYMBOLS: [&str; 26] = [
+const SYMBOLS: [&str; 24] = [
     "==", "!=", "<=", ">=", "&&", "||", "<", ">", "+", "-", "*", "/", "%", "!", "?", ":", ".", ",", "(", ")", "[", "]",
-    "{", "}", "=", "&",
+    "{", "}",
 ];
 
 /// Splits source text into tokens with their byte offsets.
@@ -81,22 +80,18 @@ impl<'a> Lexer<'a> {
             let end = self.rest().find(|c: char| !c.is_ascii_alphanumeric() && c != '_').unwrap_or(self.rest().len());
             let name = self.rest()[..end].to_owned();
             self.at += end;
-            return Ok(Token::Name(name, false));
-        }
-        if first == '`' {
-            let Some(end) = self.rest()[1..].find('`') else {
-                return Err(self.wrong(self.at, "Syntax error: token recognition error at: '`'"));
-            };
-            let name = self.rest()[1..=end].to_owned();
-            self.at += end + 2;
-            return Ok(Token::Name(name, true));
+            return Ok(Token::Name(name));
         }
         match SYMBOLS.iter().find(|symbol| self.rest().starts_with(**symbol)) {
-            Some(symbol) if !matches!(*symbol, "=" | "&") => {
+            Some(symbol) => {
                 self.at += symbol.len();
                 Ok(Token::Symbol(symbol))
             }
-            _ => Err(self.wrong(self.at, format!("Syntax error: token recognition error at: '{first}'"))),
+            _ => {
+                // These start operators of two characters, so upstream's lexer has read the next one.
+                let read: String = self.rest().chars().take(if "=&|".contains(first) { 2 } else { 1 }).collect();
+                Err(self.wrong(self.at, format!("Syntax error: token recognition error at: '{read}'")))
+            }
         }
     }
 
@@ -148,7 +143,7 @@ impl<'a> Lexer<'a> {
     }
 
     /// Parses a string or bytes if the text continues with one.
-    fn quoted(&mut self) -> Result<Option<Value>, Issue> {
+    fn quoted(&mut self) -> Result<Option<Value<'static>>, Issue> {
         let (at, rest) = (self.at, self.rest());
         let prefix = rest.bytes().take(2).take_while(|b| matches!(b, b'r' | b'R' | b'b' | b'B')).count();
         let is = |letters: [u8; 2]| rest.bytes().take(prefix).any(|b| letters.contains(&b));

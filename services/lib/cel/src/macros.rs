@@ -1,23 +1,24 @@
 //! Macros. They look like calls but bind variables, so the parser expands them.
 
-use crate::Issue;
 use crate::ast::{Comprehension, Expr, MacroKind, Node};
+use crate::error::Issue;
 
 /// Creates the node for a call or macro without a receiver.
 pub fn global(at: usize, name: String, mut args: Vec<Expr>) -> Result<Expr, Issue> {
     if name != "has" || args.len() != 1 {
-        return Ok(Expr::new(at, Node::Call { name, member: false, args, overloads: Vec::new() }));
+        return Ok(Expr::new(at, Node::call(name, false, args)));
     }
-    match args.pop().map(|arg| arg.node) {
-        Some(Node::Select { of, field, optional: false }) => Ok(Expr::new(at, Node::Has { of, field })),
-        _ => Err(Issue::new(at, "invalid argument to has() macro")),
+    match args.pop().ok_or_else(|| wrong_number(at))? {
+        Expr { node: Node::Select { of, field, optional: false }, .. } => Ok(Expr::new(at, Node::Has { of, field })),
+        other => Err(Issue::new(other.at, "invalid argument to has() macro")),
     }
 }
 
 /// Creates the node for a call or macro with a receiver.
-pub fn member(at: usize, of: Expr, name: String, args: Vec<Expr>) -> Result<Expr, Issue> {
+pub fn member(at: usize, of: Expr, name: String, args: Vec<Expr>, bindings: bool) -> Result<Expr, Issue> {
     if let (Node::Name(space), "bind", 3) = (&of.node, &*name, args.len())
         && space == "cel"
+        && bindings
     {
         let [name, value, body] = exactly_three(args, at)?;
         let name = variable(name, "cel.bind() variable names must be simple identifiers")?;
@@ -34,7 +35,7 @@ pub fn member(at: usize, of: Expr, name: String, args: Vec<Expr>) -> Result<Expr
         Some((kind, two, filtered)) => each(at, of, args, kind, two, filtered),
         None => {
             let args = std::iter::once(of).chain(args).collect();
-            Ok(Expr::new(at, Node::Call { name, member: true, args, overloads: Vec::new() }))
+            Ok(Expr::new(at, Node::call(name, true, args)))
         }
     }
 }
@@ -56,6 +57,9 @@ fn shape(name: &str, args: usize) -> Option<(MacroKind, bool, bool)> {
         ("transformList", 4) => (MacroKind::List, true, true),
         ("transformMap", 3) => (MacroKind::Map, true, false),
         ("transformMap", 4) => (MacroKind::Map, true, true),
+        ("transformMapEntry", 3) => (MacroKind::MapEntry, true, false),
+        ("transformMapEntry", 4) => (MacroKind::MapEntry, true, true),
+        ("sortBy", 2) => (MacroKind::SortBy, false, false),
         _ => return None,
     })
 }
@@ -65,6 +69,9 @@ fn each(at: usize, range: Expr, args: Vec<Expr>, kind: MacroKind, two: bool, fil
     let mut name = || variable(args.next().ok_or_else(|| wrong_number(at))?, "argument must be a simple name");
     let first = name()?;
     let second = if two { Some(name()?) } else { None };
+    if second.as_ref() == Some(&first) {
+        return Err(Issue::new(at, format!("duplicate variable name: {first}")));
+    }
     let keep = if filtered { args.next() } else { None };
     let body = args.next().ok_or_else(|| wrong_number(at))?;
     Ok(Expr::new(at, Node::Comprehension(Box::new(Comprehension { range, first, second, kind, keep, body }))))

@@ -1,33 +1,21 @@
 //! The parser for cel-spec's grammar, with operator precedence.
 
-use crate::Issue;
-use crate::ast::{Expr, Node};
+use crate::ast::{Entry, Expr, Node};
+use crate::error::Issue;
 use crate::lexer::{Token, tokens};
 use crate::macros;
+use crate::types::is_keyword;
 use crate::value::Value;
 
 /// The maximum nesting, because all functions that walk expressions are recursive. cel-go's limit is similar.
 const DEPTH_MAX: usize = 200;
 
-const RESERVED: [&str; 17] = [
-    "as",
-    "break",
-    "const",
-    "continue",
-    "else",
-    "for",
-    "function",
-    "if",
-    "import",
-    "let",
-    "loop",
-    "package",
-    "namespace",
-    "return",
-    "var",
-    "void",
-    "while",
-];
+/// The maximum length of source text in characters.
+const LENGTH_MAX: usize = 100_000;
+
+/// The tokens that can start an expression, as upstream's parser lists them.
+const EXPRESSION: &str =
+    "{'[', '{', '(', '.', '-', '!', 'true', 'false', 'null', NUM_FLOAT, NUM_INT, NUM_UINT, STRING, BYTES, IDENTIFIER}";
 
 /// Operators by precedence, lowest first, with the names of their functions.
 const LEVELS: [&[(&str, &str)]; 3] = [
@@ -36,39 +24,67 @@ const LEVELS: [&[(&str, &str)]; 3] = [
     &[("*", "_*_"), ("/", "_/_"), ("%", "_%_")],
 ];
 
-pub fn parse(text: &str) -> Result<Expr, Issue> {
-    let mut parser = Parser { tokens: tokens(text)?, next: 0, level: 0 };
+/// Parses source text. `bindings` enables the macro `cel.bind`.
+pub fn parse(text: &str, bindings: bool) -> Result<Expr, Issue> {
+    let size = text.chars().count();
+    if size > LENGTH_MAX {
+        return Err(Issue::new(
+            0,
+            format!("expression code point size exceeds limit: size: {size}, limit {LENGTH_MAX}"),
+        ));
+    }
+    let mut parser = Parser { text, tokens: tokens(text)?, next: 0, level: 0, bindings };
     let root = parser.expression()?;
-    match parser.peek() {
-        Token::End => Ok(root),
+    match (parser.peek(), parser.peek_at(1)) {
+        (Token::End, _) => Ok(root),
+        (_, Token::End) => Err(parser.syntax_error(format!("extraneous input '{}' expecting <EOF>", parser.found()))),
         _ => Err(parser.unexpected("<EOF>")),
     }
 }
 
 /// A position in the list of tokens.
-pub struct Parser {
+struct Parser<'a> {
+    text: &'a str,
     tokens: Vec<(usize, Token)>,
     next: usize,
     level: usize,
+    bindings: bool,
 }
 
-impl Parser {
+impl Parser<'_> {
     fn peek(&self) -> &Token {
-        self.tokens.get(self.next).map_or(&Token::End, |(_, token)| token)
+        self.peek_at(0)
+    }
+
+    fn peek_at(&self, ahead: usize) -> &Token {
+        self.tokens.get(self.next + ahead).map_or(&Token::End, |(_, token)| token)
     }
 
     fn at(&self) -> usize {
         self.tokens.get(self.next).or(self.tokens.last()).map_or(0, |(at, _)| *at)
     }
 
+    /// Returns the text of the next token.
+    fn found(&self) -> &str {
+        self.tokens.get(self.next + 1).map_or("<EOF>", |(end, _)| self.text[self.at()..*end].trim_end())
+    }
+
+    fn syntax_error(&self, message: String) -> Issue {
+        Issue::new(self.at(), format!("Syntax error: {message}"))
+    }
+
     fn unexpected(&self, expected: &str) -> Issue {
-        let found = match self.peek() {
-            Token::Name(name, _) => name.clone(),
-            Token::Literal(value) => value.to_string(),
-            Token::Symbol(symbol) => (*symbol).to_owned(),
-            Token::End => "<EOF>".to_owned(),
-        };
-        Issue::new(self.at(), format!("Syntax error: mismatched input '{found}' expecting {expected}"))
+        self.syntax_error(format!("mismatched input '{}' expecting {expected}", self.found()))
+    }
+
+    /// Reports a token that cannot start an expression.
+    fn no_expression(&self) -> Issue {
+        match self.peek_at(1) {
+            Token::Name(_) | Token::Literal(_) | Token::Symbol("[" | "{" | "(" | "." | "-" | "!") => {
+                self.syntax_error(format!("extraneous input '{}' expecting {EXPRESSION}", self.found()))
+            }
+            _ => self.unexpected(EXPRESSION),
+        }
     }
 
     /// Consumes the next token if it is this operator or bracket. Tells whether it was.
@@ -79,7 +95,13 @@ impl Parser {
     }
 
     fn expect(&mut self, symbol: &'static str) -> Result<(), Issue> {
-        if self.accept(symbol) { Ok(()) } else { Err(self.unexpected(&format!("'{symbol}'"))) }
+        match self.accept(symbol) {
+            true => Ok(()),
+            false if *self.peek() == Token::End && symbol != ":" => {
+                Err(self.syntax_error(format!("missing '{symbol}' at '<EOF>'")))
+            }
+            false => Err(self.unexpected(&format!("'{symbol}'"))),
+        }
     }
 
     fn new_expr(&self, at: usize, node: Node) -> Result<Expr, Issue> {
@@ -118,7 +140,7 @@ impl Parser {
     fn chain(
         &mut self,
         symbol: &str,
-        part: fn(&mut Parser) -> Result<Expr, Issue>,
+        part: fn(&mut Self) -> Result<Expr, Issue>,
         node: fn(Vec<Expr>) -> Node,
     ) -> Result<Expr, Issue> {
         let first = part(self)?;
@@ -133,7 +155,7 @@ impl Parser {
                 parts.push(last);
                 self.new_expr(at, node(parts))
             }
-            None => Err(self.unexpected("an expression")),
+            None => Err(self.no_expression()),
         }
     }
 
@@ -143,7 +165,7 @@ impl Parser {
         loop {
             let next = match self.peek() {
                 Token::Symbol(symbol) => *symbol,
-                Token::Name(name, false) if name == "in" => "in",
+                Token::Name(name) if name == "in" => "in",
                 _ => return Ok(left),
             };
             let Some((_, name)) = operators.iter().find(|(symbol, _)| *symbol == next) else { return Ok(left) };
@@ -187,9 +209,9 @@ impl Parser {
                 let open = self.at();
                 of = if !optional && self.accept("(") {
                     let args = self.list(")", Parser::expression)?;
-                    limited(macros::member(open, of, field, args)?)?
+                    limited(macros::member(open, of, field, args, self.bindings)?)?
                 } else {
-                    self.new_expr(at, Node::Select { of: Box::new(of), field: field.into(), optional })?
+                    self.new_expr(at, Node::Select { of: Box::new(of), field, optional })?
                 };
             } else if self.accept("[") {
                 let name = if self.accept("?") { "_[?_]" } else { "_[_]" };
@@ -204,17 +226,20 @@ impl Parser {
 
     fn field(&mut self) -> Result<String, Issue> {
         match self.peek() {
-            Token::Name(name, quoted) if *quoted || !matches!(&**name, "in" | "true" | "false" | "null") => {
+            Token::Name(name) if !matches!(&**name, "in" | "true" | "false" | "null") => {
                 let name = name.clone();
                 self.next += 1;
                 Ok(name)
             }
-            _ => Err(self.unexpected("IDENTIFIER")),
+            _ => {
+                Err(self
+                    .syntax_error(format!("no viable alternative at input '.{}'", self.found().replace("<EOF>", ""))))
+            }
         }
     }
 
     /// Parses elements up to a closing bracket. A trailing comma is allowed.
-    fn list<T>(&mut self, close: &'static str, part: fn(&mut Parser) -> Result<T, Issue>) -> Result<Vec<T>, Issue> {
+    fn list<T>(&mut self, close: &'static str, part: fn(&mut Self) -> Result<T, Issue>) -> Result<Vec<T>, Issue> {
         let mut parts = Vec::new();
         while !self.accept(close) {
             parts.push(part(self)?);
@@ -250,36 +275,36 @@ impl Parser {
                     let optional = parser.accept("?");
                     let key = parser.expression()?;
                     parser.expect(":")?;
-                    Ok((optional, key, parser.expression()?))
+                    Ok(Entry { optional, key, value: parser.expression()? })
                 })?;
-                self.new_expr(at, Node::Map(parts))
+                self.new_expr(at, Node::Map { message: None, entries: parts })
             }
-            Token::Name(_, false) => self.named(),
+            Token::Name(_) => self.named(),
             // A leading dot refers to the root container. There is no other one.
-            Token::Symbol(".") if matches!(self.tokens.get(self.next + 1), Some((_, Token::Name(_, false)))) => {
+            Token::Symbol(".") if matches!(self.tokens.get(self.next + 1), Some((_, Token::Name(_)))) => {
                 self.next += 1;
                 self.named()
             }
-            _ => Err(self.unexpected("an expression")),
+            _ => Err(self.no_expression()),
         }
     }
 
     /// Parses a variable, a literal keyword, or a call.
     fn named(&mut self) -> Result<Expr, Issue> {
         let at = self.at();
-        let Token::Name(name, _) = self.peek().clone() else { return Err(self.unexpected("IDENTIFIER")) };
+        let Token::Name(name) = self.peek().clone() else { return Err(self.unexpected("IDENTIFIER")) };
         let word = match &*name {
             "true" => Some(Value::Bool(true)),
             "false" => Some(Value::Bool(false)),
             "null" => Some(Value::Null),
-            "in" => return Err(self.unexpected("an expression")),
+            "in" => return Err(self.no_expression()),
             _ => None,
         };
         self.next += 1;
         if let Some(value) = word {
             return self.new_expr(at, Node::Literal(value));
         }
-        if RESERVED.contains(&&*name) {
+        if is_keyword(&name) {
             return Err(Issue::new(at, format!("reserved identifier: {name}")));
         }
         let open = self.at();
@@ -287,7 +312,31 @@ impl Parser {
             let args = self.list(")", Parser::expression)?;
             return limited(macros::global(open, name, args)?);
         }
-        self.new_expr(at, Node::Name(name))
+        let is_qualifier =
+            |i: &usize| matches!((self.peek_at(2 * i), self.peek_at(2 * i + 1)), (Token::Symbol("."), Token::Name(_)));
+        let qualifiers = (0..DEPTH_MAX).take_while(is_qualifier).count();
+        if *self.peek_at(2 * qualifiers) == Token::Symbol("{") {
+            self.message(name)
+        } else {
+            self.new_expr(at, Node::Name(name))
+        }
+    }
+
+    /// Parses the rest of `Name.of.type{field: value, ?other: value}`.
+    fn message(&mut self, mut name: String) -> Result<Expr, Issue> {
+        while self.accept(".") {
+            name.push('.');
+            name.push_str(&self.field()?);
+        }
+        let at = self.at();
+        self.expect("{")?;
+        let fields = self.list("}", |parser| {
+            let (optional, field) = (parser.accept("?"), parser.field()?);
+            let key = Expr::new(parser.at(), Node::Literal(field.into()));
+            parser.expect(":")?;
+            Ok(Entry { optional, key, value: parser.expression()? })
+        })?;
+        self.new_expr(at, Node::Map { message: Some(name), entries: fields })
     }
 }
 

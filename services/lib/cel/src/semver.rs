@@ -3,6 +3,8 @@
 use std::cmp::Ordering;
 use std::fmt;
 
+use crate::error::RunError;
+
 /// A version. Build metadata is ignored when versions are compared.
 #[derive(Clone, Debug)]
 pub struct Semver {
@@ -10,6 +12,7 @@ pub struct Semver {
     pub numbers: [u64; 3],
     before: Vec<Part>,
     build: String,
+    bytes: usize,
 }
 
 /// An identifier of a pre-release. Numbers are lower than names.
@@ -24,33 +27,45 @@ impl Semver {
     ///
     /// # Errors
     /// The text is not a version.
-    pub fn parse(text: &str) -> Result<Semver, String> {
-        let (text, build) = text.split_once('+').unwrap_or((text, ""));
+    pub fn parse(text: &str) -> Result<Semver, RunError> {
+        if text.is_empty() {
+            return Err(RunError::failed("Version string empty"));
+        }
+        let bytes = text.len();
+        let (text, build) = text.split_once('+').map_or((text, None), |(text, build)| (text, Some(build)));
         let (core, before) = text.split_once('-').map_or((text, None), |(core, before)| (core, Some(before)));
         let mut numbers = [0; 3];
-        let parts: Vec<&str> = core.split('.').collect();
+        let parts: Vec<&str> = core.splitn(3, '.').collect();
         if parts.len() != numbers.len() {
-            return Err("No Major.Minor.Patch elements found".to_owned());
+            return Err(RunError::failed("No Major.Minor.Patch elements found"));
         }
-        for (number, part) in numbers.iter_mut().zip(parts) {
-            *number = natural(part)?;
+        for ((number, part), name) in
+            numbers.iter_mut().zip(parts).zip(["Major number", "Minor number", "Patch number"])
+        {
+            *number = natural(part, name)?;
         }
         let parts = before.map_or(Ok(Vec::new()), |before| before.split('.').map(Part::parse).collect())?;
-        Ok(Semver { numbers, before: parts, build: build.to_owned() })
+        build.iter().flat_map(|build| build.split('.')).try_for_each(|part| identifier(part, "Build meta data"))?;
+        Ok(Semver { numbers, before: parts, build: build.unwrap_or_default().to_owned(), bytes })
+    }
+
+    /// Returns the length of the text that was parsed.
+    pub fn bytes(&self) -> usize {
+        self.bytes
     }
 
     /// Parses a version leniently: adds missing numbers, and removes a `v` and leading zeros.
     ///
     /// # Errors
     /// The text is not a version.
-    pub fn tolerant(text: &str) -> Result<Semver, String> {
-        let text = text.trim().trim_start_matches('v');
+    pub fn tolerant(text: &str) -> Result<Semver, RunError> {
+        let text = text.strip_prefix('v').unwrap_or(text);
         let end = text.find(['-', '+']).unwrap_or(text.len());
         let (core, rest) = text.split_at(end);
         let mut parts: Vec<&str> = core.splitn(3, '.').collect();
         while parts.len() < 3 {
             if !rest.is_empty() {
-                return Err("Short version cannot contain PreRelease/Build meta data".to_owned());
+                return Err(RunError::failed("short version cannot contain PreRelease/Build meta data"));
             }
             parts.push("0");
         }
@@ -63,23 +78,33 @@ impl Semver {
     }
 }
 
-fn natural(text: &str) -> Result<u64, String> {
-    if text.is_empty() || !text.bytes().all(|b| b.is_ascii_digit()) {
-        return Err(format!("Invalid character(s) found in number {text:?}"));
+fn natural(text: &str, part: &str) -> Result<u64, RunError> {
+    if !text.bytes().all(|b| b.is_ascii_digit()) {
+        return Err(RunError::failed(format!("Invalid character(s) found in {} {text:?}", part.to_lowercase())));
     }
     if text.len() > 1 && text.starts_with('0') {
-        return Err(format!("Number must not contain leading zeroes {text:?}"));
+        return Err(RunError::failed(format!("{part} must not contain leading zeroes {text:?}")));
     }
-    text.parse().map_err(|_| format!("number {text:?} is too large"))
+    let problem = if text.is_empty() { "invalid syntax" } else { "value out of range" };
+    text.parse().map_err(|_| RunError::failed(format!("strconv.ParseUint: parsing {text:?}: {problem}")))
+}
+
+/// Checks an identifier of a pre-release or a build.
+fn identifier(text: &str, part: &str) -> Result<(), RunError> {
+    if text.is_empty() {
+        return Err(RunError::failed(format!("{part} is empty")));
+    }
+    if !text.bytes().all(|b| b.is_ascii_alphanumeric() || b == b'-') {
+        return Err(RunError::failed(format!("Invalid character(s) found in {} {text:?}", part.to_lowercase())));
+    }
+    Ok(())
 }
 
 impl Part {
-    fn parse(text: &str) -> Result<Part, String> {
-        if text.is_empty() || !text.bytes().all(|b| b.is_ascii_alphanumeric() || b == b'-') {
-            return Err(format!("Invalid character(s) found in prerelease {text:?}"));
-        }
+    fn parse(text: &str) -> Result<Part, RunError> {
+        identifier(text, "Prerelease")?;
         if text.bytes().all(|b| b.is_ascii_digit()) {
-            return natural(text).map(Part::Number);
+            return natural(text, "Numeric PreRelease version").map(Part::Number);
         }
         Ok(Part::Name(text.to_owned()))
     }

@@ -1,104 +1,81 @@
 //! Type conversions.
 
-use base64::Engine;
-use base64::engine::general_purpose::STANDARD;
-
-use super::{Row, no_such_overload};
-use crate::value::Value;
+use super::Tariff::{Decode, Dyn, Encode, Unit};
+use super::{Outcome, Row, fail, no_such_overload, operators, owned};
+use crate::value::{Text, Value};
 
 pub const ROWS: &[Row] = &[
-    ("dyn(A): dyn", same),
-    ("type(A): type", |v| Ok(Value::Type(v[0].type_name()))),
-    ("bool(bool): bool", same),
-    ("bool(string): bool", |v| match &v[0] {
-        Value::String(s) if matches!(&**s, "1" | "t" | "T" | "true" | "TRUE" | "True") => Ok(Value::Bool(true)),
-        Value::String(s) if matches!(&**s, "0" | "f" | "F" | "false" | "FALSE" | "False") => Ok(Value::Bool(false)),
-        _ => Err("type conversion error from 'string' to 'bool'".to_owned()),
-    }),
-    ("int(int): int", same),
-    ("int(uint): int", int),
-    ("int(double): int", int),
-    ("int(string): int", int),
-    ("int(timestamp): int", int),
-    ("uint(uint): uint", same),
-    ("uint(int): uint", uint),
-    ("uint(double): uint", uint),
-    ("uint(string): uint", uint),
-    ("double(double): double", same),
-    ("double(int): double", double),
-    ("double(uint): double", double),
-    ("double(string): double", double),
-    ("string(string): string", same),
-    ("string(bool): string", stringify),
-    ("string(int): string", stringify),
-    ("string(uint): string", stringify),
-    ("string(double): string", stringify),
-    ("string(duration): string", stringify),
-    ("string(timestamp): string", stringify),
-    ("string(bytes): string", |v| match &v[0] {
-        Value::Bytes(b) => std::str::from_utf8(b)
-            .map(Value::from)
-            .map_err(|_| "invalid UTF-8 in bytes, cannot convert to string".to_owned()),
+    ("dyn(A): dyn", Dyn, same),
+    ("type(A): type", Unit, |v| Ok(Value::Type(Text::Borrowed(v[0].type_name())))),
+    ("bool(bool): bool", Unit, same),
+    ("bool(string): bool", Unit, |v| parsed(apimachinery::strconv::parse_bool(v[0].text()?).map(Value::Bool), "bool")),
+    ("int(int): int", Unit, same),
+    ("int(uint): int", Unit, int),
+    ("int(double): int", Unit, int),
+    ("int(string): int", Unit, |v| parsed(v[0].text()?.parse().ok().map(Value::Int), "int")),
+    ("int(duration): int", Unit, int),
+    ("int(timestamp): int", Unit, int),
+    ("uint(uint): uint", Unit, same),
+    ("uint(int): uint", Unit, uint),
+    ("uint(double): uint", Unit, uint),
+    ("uint(string): uint", Unit, |v| parsed(v[0].text()?.parse().ok().map(Value::Uint), "uint")),
+    ("double(double): double", Unit, same),
+    ("double(int): double", Unit, double),
+    ("double(uint): double", Unit, double),
+    ("double(string): double", Unit, |v| parsed(v[0].text()?.parse().ok().map(Value::Double), "double")),
+    ("string(string): string", Unit, same),
+    ("string(int): string", Unit, string),
+    ("string(bool): string", Unit, string),
+    ("string(uint): string", Unit, string),
+    ("string(double): string", Unit, string),
+    ("string(duration): string", Unit, string),
+    ("string(timestamp): string", Unit, string),
+    ("string(IP): string", Unit, string),
+    ("string(CIDR): string", Unit, string),
+    ("string(bytes): string", Decode, |v| match &v[0] {
+        Value::Bytes(bytes) => {
+            std::str::from_utf8(bytes).map(owned).or_else(|_| fail("invalid UTF-8 in bytes, cannot convert to string"))
+        }
         _ => no_such_overload(),
     }),
-    ("bytes(bytes): bytes", same),
-    ("bytes(string): bytes", |v| match &v[0] {
-        Value::String(s) => Ok(Value::Bytes(s.as_bytes().into())),
-        _ => no_such_overload(),
-    }),
-    ("base64.encode(bytes): string", |v| match &v[0] {
-        Value::Bytes(b) => Ok(STANDARD.encode(b).into()),
-        _ => no_such_overload(),
-    }),
-    ("base64.decode(string): bytes", |v| match &v[0] {
-        Value::String(s) => STANDARD.decode(&**s).map(|b| Value::Bytes(b.into())).map_err(|error| error.to_string()),
-        _ => no_such_overload(),
-    }),
+    ("bytes(bytes): bytes", Unit, same),
+    ("bytes(string): bytes", Encode, |v| Ok(Value::Bytes(v[0].text()?.as_bytes().into()))),
 ];
 
-fn same(v: &[Value]) -> Result<Value, String> {
+pub fn same<'a>(v: &[Value<'a>]) -> Outcome<'a> {
     Ok(v[0].clone())
 }
 
-fn stringify(v: &[Value]) -> Result<Value, String> {
+/// Returns the value that was read from a string, or the error for its type.
+pub fn parsed<'a>(value: Option<Value<'a>>, of: &str) -> Outcome<'a> {
+    value.map_or_else(|| fail(format!("type conversion error from 'string' to '{of}'")), Ok)
+}
+
+fn string<'a>(v: &[Value<'a>]) -> Outcome<'a> {
     Ok(v[0].to_string().into())
 }
 
 /// The first double that does not fit into a signed integer.
 const INT_END: f64 = 9_223_372_036_854_775_808.0;
 
-fn int(v: &[Value]) -> Result<Value, String> {
-    let found = match &v[0] {
+fn int<'a>(v: &[Value<'a>]) -> Outcome<'a> {
+    operators::int(match &v[0] {
         Value::Uint(n) => i64::try_from(*n).ok(),
         Value::Double(n) => (n.abs() < INT_END).then_some(*n as i64),
-        Value::String(s) => {
-            return s.parse().map(Value::Int).map_err(|_| "type conversion error from 'string' to 'int'".to_owned());
-        }
-        Value::Timestamp(t) => Some(t.as_second()),
+        Value::Duration(duration) => i64::try_from(duration.as_nanos()).ok(),
+        Value::Timestamp(time) => Some(time.as_second()),
         _ => return no_such_overload(),
-    };
-    found.map(Value::Int).ok_or_else(|| "integer overflow".to_owned())
+    })
 }
 
-fn uint(v: &[Value]) -> Result<Value, String> {
-    let found = match &v[0] {
+fn uint<'a>(v: &[Value<'a>]) -> Outcome<'a> {
+    operators::uint(match &v[0] {
         Value::Int(n) => u64::try_from(*n).ok(),
-        Value::Double(n) => (*n >= 0.0 && *n < 2.0 * INT_END).then_some(*n as u64),
-        Value::String(s) => {
-            return s.parse().map(Value::Uint).map_err(|_| "type conversion error from 'string' to 'uint'".to_owned());
-        }
+        Value::Double(n) => (0.0..2.0 * INT_END).contains(n).then_some(*n as u64),
         _ => return no_such_overload(),
-    };
-    found.map(Value::Uint).ok_or_else(|| "unsigned integer overflow".to_owned())
+    })
 }
 
-fn double(v: &[Value]) -> Result<Value, String> {
-    match &v[0] {
-        Value::Int(n) => Ok(Value::Double(*n as f64)),
-        Value::Uint(n) => Ok(Value::Double(*n as f64)),
-        Value::String(s) => {
-            s.parse().map(Value::Double).map_err(|_| "type conversion error from 'string' to 'double'".to_owned())
-        }
-        _ => no_such_overload(),
-    }
+fn double<'a>(v: &[Value<'a>]) -> Outcome<'a> {
+    v[0].number().map_or_else(no_such_overload, |n| Ok(Value::Double(n)))
 }

@@ -1,80 +1,106 @@
-//! Lists and sets: Kubernetes' list library and cel-go's sets.
+//! Lists and sets: Kubernetes' list library, and cel-go's extensions for both.
 
 use std::cmp::Ordering;
 
-use super::{Row, no_such_overload};
-use crate::value::Value;
+use jiff::SignedDuration;
+
+use super::Tariff::{Distinct, Flatten, Range, Reverse, Sets, Slice, Sort, Traverse};
+use super::operators::{add, order};
+use super::{Outcome, Row, fail, position};
+use crate::value::{List, Value, sort};
 
 pub const ROWS: &[Row] = &[
-    ("list<A>.isSorted(): bool", |v| {
-        let list = list(&v[0])?;
-        let sorted = list.windows(2).all(|pair| pair[0].compare(&pair[1]).is_some_and(Ordering::is_le));
-        Ok(Value::Bool(sorted))
+    ("list<#>.isSorted(): bool", Traverse, |v| {
+        let list = v[0].list()?;
+        Ok(list.iter().zip(list.iter().skip(1)).all(|(a, b)| a.compare(&b) != Some(Ordering::Greater)).into())
     }),
-    ("list<int>.sum(): int", |v| sum(v, Value::Int(0))),
-    ("list<uint>.sum(): uint", |v| sum(v, Value::Uint(0))),
-    ("list<double>.sum(): double", |v| sum(v, Value::Double(0.0))),
-    ("list<duration>.sum(): duration", |v| sum(v, Value::Duration(jiff::SignedDuration::ZERO))),
-    ("list<A>.min(): A", |v| extreme(v, "min", Ordering::is_lt)),
-    ("list<A>.max(): A", |v| extreme(v, "max", Ordering::is_gt)),
-    ("list<A>.indexOf(A): int", |v| Ok(place(list(&v[0])?.iter().position(|part| *part == v[1])))),
-    ("list<A>.lastIndexOf(A): int", |v| Ok(place(list(&v[0])?.iter().rposition(|part| *part == v[1])))),
-    ("sets.contains(list<A>, list<A>): bool", |v| {
-        let (all, some) = (list(&v[0])?, list(&v[1])?);
-        Ok(Value::Bool(some.iter().all(|part| all.contains(part))))
+    ("list<int>.sum(): int", Traverse, |v| sum(v, Value::Int(0))),
+    ("list<uint>.sum(): uint", Traverse, |v| sum(v, Value::Uint(0))),
+    ("list<double>.sum(): double", Traverse, |v| sum(v, Value::Double(0.0))),
+    ("list<duration>.sum(): duration", Traverse, |v| sum(v, Value::Duration(SignedDuration::ZERO))),
+    ("list<#>.min(): #", Traverse, |v| extreme(v, "min", Ordering::Less)),
+    ("list<#>.max(): #", Traverse, |v| extreme(v, "max", Ordering::Greater)),
+    ("list<A>.indexOf(A): int", Traverse, |v| Ok(position(v[0].list()?.iter().position(|item| item == v[1])))),
+    ("list<A>.lastIndexOf(A): int", Traverse, |v| Ok(position(v[0].list()?.iter().rposition(|item| item == v[1])))),
+    ("sets.contains(list<A>, list<A>): bool", Sets(1), |v| Ok(includes(v[0].list()?, v[1].list()?).into())),
+    ("sets.equivalent(list<A>, list<A>): bool", Sets(2), |v| {
+        let (a, b) = (v[0].list()?, v[1].list()?);
+        Ok((includes(a, b) && includes(b, a)).into())
     }),
-    ("sets.equivalent(list<A>, list<A>): bool", |v| {
-        let (a, b) = (list(&v[0])?, list(&v[1])?);
-        Ok(Value::Bool(a.iter().all(|part| b.contains(part)) && b.iter().all(|part| a.contains(part))))
+    ("sets.intersects(list<A>, list<A>): bool", Sets(1), |v| {
+        let (a, b) = (v[0].list()?, v[1].list()?);
+        Ok(a.iter().any(|item| b.contains(&item)).into())
     }),
-    ("sets.intersects(list<A>, list<A>): bool", |v| {
-        let (a, b) = (list(&v[0])?, list(&v[1])?);
-        Ok(Value::Bool(a.iter().any(|part| b.contains(part))))
-    }),
-    ("lists.range(int): list<int>", |v| match v[0] {
-        Value::Int(end) if end <= RANGE_MAX => Ok((0..end).map(Value::Int).collect::<Vec<_>>().into()),
-        Value::Int(end) => Err(format!("lists.range({end}): too long")),
-        _ => no_such_overload(),
+    ("lists.range(int): list<int>", Range, |v| Ok((0..v[0].int()?).map(Value::Int).collect())),
+    ("list<A>.reverse(): list<A>", Reverse, |v| Ok(v[0].list()?.iter().rev().collect())),
+    ("list<A>.slice(int, int): list<A>", Slice, slice),
+    ("list<list<A>>.flatten(): list<A>", Flatten, |v| flatten(v[0].list()?, 1)),
+    ("list<dyn>.flatten(int): list<dyn>", Flatten, |v| flatten(v[0].list()?, v[1].int()?)),
+    ("list<#>.sort(): list<#>", Sort, |v| sort_by_keys(v[0].list()?, v[0].list()?)),
+    ("list<A>.distinct(): list<A>", Distinct, |v| {
+        let mut seen = Vec::new();
+        for item in v[0].list()?.iter() {
+            if !seen.contains(&item) {
+                seen.push(item);
+            }
+        }
+        Ok(seen.into())
     }),
 ];
 
-/// The maximum length of a range, which is allocated at once.
-const RANGE_MAX: i64 = 10_000;
-
-fn list(value: &Value) -> Result<&[Value], String> {
-    match value {
-        Value::List(list) => Ok(list),
-        _ => Err("no such overload".to_owned()),
-    }
+fn includes(all: &List<'_>, some: &List<'_>) -> bool {
+    some.iter().all(|item| all.contains(&item))
 }
 
-fn place(at: Option<usize>) -> Value {
-    Value::Int(at.and_then(|at| i64::try_from(at).ok()).unwrap_or(-1))
+fn sum<'a>(v: &[Value<'a>], zero: Value<'a>) -> Outcome<'a> {
+    v[0].list()?.iter().try_fold(zero, |sum, item| add(&sum, &item))
 }
 
-/// Adds all elements. The sum of an empty list is an integer.
-fn sum(v: &[Value], zero: Value) -> Result<Value, String> {
-    let list = list(&v[0])?;
-    let zero = list.first().map_or(zero, |first| match first {
-        Value::Uint(_) => Value::Uint(0),
-        Value::Double(_) => Value::Double(0.0),
-        Value::Duration(_) => Value::Duration(jiff::SignedDuration::ZERO),
-        _ => Value::Int(0),
-    });
-    list.iter().try_fold(zero, |sum, part| {
-        let args = [sum, part.clone()];
-        let overloads = super::overloads("_+_", false);
-        let matches = |overload: &&super::Overload| overload.params.iter().zip(&args).all(|(param, arg)| arg.is(param));
-        overloads.iter().find(matches).map_or_else(no_such_overload, |overload| (overload.call)(&args))
-    })
+fn extreme<'a>(v: &[Value<'a>], name: &str, better: Ordering) -> Outcome<'a> {
+    let mut items = v[0].list()?.iter();
+    let Some(first) = items.next() else { return fail(format!("{name} called on empty list")) };
+    items.try_fold(first, |best, item| Ok(if order(&item, &best)? == better { item } else { best }))
 }
 
-fn extreme(v: &[Value], name: &str, better: fn(Ordering) -> bool) -> Result<Value, String> {
-    let Some((first, rest)) = list(&v[0])?.split_first() else {
-        return Err(format!("{name} called on empty list"));
+fn slice<'a>(v: &[Value<'a>]) -> Outcome<'a> {
+    let (list, start, end) = (v[0].list()?, v[1].int()?, v[2].int()?);
+    let problem = match (usize::try_from(start), usize::try_from(end)) {
+        (Ok(start), Ok(end)) if start > end => "start index must be less than or equal to end index".to_owned(),
+        (Ok(_), Ok(end)) if end > list.len() => format!("list is length {}", list.len()),
+        (Ok(start), Ok(end)) => return Ok((start..end).filter_map(|index| list.get(index)).collect()),
+        _ => "negative indexes not supported".to_owned(),
     };
-    let best = rest
-        .iter()
-        .try_fold(first, |best, part| part.compare(best).map(|order| if better(order) { part } else { best }));
-    best.cloned().map_or_else(no_such_overload, Ok)
+    fail(format!("cannot slice({start}, {end}), {problem}"))
+}
+
+fn flatten<'a>(list: &List<'a>, depth: i64) -> Outcome<'a> {
+    fn append<'a>(list: &List<'a>, depth: i64, to: &mut Vec<Value<'a>>) {
+        for item in list.iter() {
+            match item {
+                Value::List(inner) if depth > 0 => append(&inner, depth - 1, to),
+                other => to.push(other),
+            }
+        }
+    }
+    if depth < 0 {
+        return fail("level must be non-negative");
+    }
+    let mut items = Vec::new();
+    append(list, depth, &mut items);
+    Ok(items.into())
+}
+
+/// Sorts a list by the elements of another one of the same length.
+pub fn sort_by_keys<'a>(list: &List<'a>, keys: &List<'a>) -> Outcome<'a> {
+    let mut pairs: Vec<_> = keys.iter().zip(list.iter()).collect();
+    for (key, _) in &pairs {
+        if key.type_name() != pairs[0].0.type_name() {
+            return fail("list elements must have the same type");
+        }
+        if key.compare(key).is_none() {
+            return fail("list elements must be comparable");
+        }
+    }
+    sort(&mut pairs);
+    Ok(pairs.into_iter().map(|(_, item)| item).collect())
 }

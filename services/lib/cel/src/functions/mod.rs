@@ -1,65 +1,119 @@
 //! The functions that expressions can call: one table per library, one row per overload. A row is a declaration in
-//! cel-spec's notation with its implementation.
+//! cel-spec's notation, a tariff and an implementation.
+//!
+//! In a declaration, `#` stands for each type that has an order, and `~` for each pair of different numeric types.
 
+mod authorizer;
 mod conversions;
+mod formats;
 mod lists;
+mod network;
 mod operators;
+mod optionals;
+mod printf;
 mod strings;
+mod tariff;
 mod time;
+mod urls;
 mod versions;
 
 use std::collections::HashMap;
 use std::sync::LazyLock;
 
-use crate::types::{Type, split};
-use crate::value::Value;
+pub use lists::sort_by_keys;
+pub use operators::lookup;
+pub use printf::check_format;
+pub use tariff::Tariff;
 
-/// An implementation. It returns the message of an error.
-pub type Call = fn(&[Value]) -> Result<Value, String>;
-/// A declaration `type.name(types): type` or `name(types): type`, and its implementation.
-type Row = (&'static str, Call);
+use crate::error::RunError;
+use crate::types::Type;
+use crate::value::{Text, Value};
+
+type Outcome<'a> = Result<Value<'a>, RunError>;
+/// An implementation. It gets as many arguments as the declaration has.
+type Function = for<'a> fn(&[Value<'a>]) -> Outcome<'a>;
+/// A declaration `type.name(types): type` or `name(types): type`, its cost, and its implementation.
+type Row = (&'static str, Tariff, Function);
 
 /// An overload of a function.
 #[derive(Debug)]
 pub struct Overload {
-    /// Types of the parameters. The receiver of a member function is the first one.
+    /// The first parameter is a receiver.
+    pub member: bool,
     pub params: Vec<Type>,
     pub result: Type,
-    pub call: Call,
+    pub tariff: Tariff,
+    pub call: Function,
 }
 
-const TABLES: [&[Row]; 6] =
-    [operators::ROWS, conversions::ROWS, strings::ROWS, lists::ROWS, time::ROWS, versions::ROWS];
+const TABLES: [&[Row]; 11] = [
+    operators::ROWS,
+    optionals::ROWS,
+    conversions::ROWS,
+    strings::ROWS,
+    lists::ROWS,
+    time::ROWS,
+    versions::ROWS,
+    urls::ROWS,
+    network::ROWS,
+    formats::ROWS,
+    authorizer::ROWS,
+];
 
-/// Overloads by name and by whether the function has a receiver.
-static FUNCTIONS: LazyLock<HashMap<(String, bool), Vec<Overload>>> = LazyLock::new(|| {
-    let mut functions: HashMap<(String, bool), Vec<Overload>> = HashMap::new();
-    for (declaration, call) in TABLES.into_iter().flatten() {
-        if let Some((name, member, overload)) = parse_declaration(declaration, *call) {
-            functions.entry((name, member)).or_default().push(overload);
-        }
+const ORDERED: [&str; 8] = ["int", "string", "double", "uint", "bool", "duration", "timestamp", "bytes"];
+const MIXED: [&str; 6] = ["int, double", "double, int", "int, uint", "uint, int", "uint, double", "double, uint"];
+
+static FUNCTIONS: LazyLock<HashMap<String, Vec<Overload>>> = LazyLock::new(|| {
+    let mut functions: HashMap<String, Vec<Overload>> = HashMap::new();
+    for (name, overload) in TABLES.into_iter().flatten().flat_map(expand).flatten() {
+        functions.entry(name).or_default().push(overload);
     }
     functions
 });
 
-/// Returns the overloads of a function. `member` tells whether the call has a receiver.
-pub fn overloads(name: &str, member: bool) -> &'static [Overload] {
-    FUNCTIONS.get(&(name.to_owned(), member)).map_or(&[], Vec::as_slice)
+pub fn overloads(name: &str) -> &'static [Overload] {
+    FUNCTIONS.get(name).map_or(&[], Vec::as_slice)
 }
 
-fn parse_declaration(text: &str, call: Call) -> Option<(String, bool, Overload)> {
+/// Parses each of the declarations that a row stands for.
+fn expand(row: &Row) -> impl Iterator<Item = Option<(String, Overload)>> {
+    let variants: &[&str] = match row.0 {
+        text if text.contains('#') => &ORDERED,
+        text if text.contains('~') => &MIXED,
+        _ => &[""],
+    };
+    variants.iter().map(|variant| parse(&row.0.replace(['#', '~'], variant), row.1, row.2))
+}
+
+fn parse(text: &str, tariff: Tariff, call: Function) -> Option<(String, Overload)> {
     let (head, result) = text.rsplit_once("): ")?;
     let (name, params) = head.split_once('(')?;
-    let receiver = name.rsplit_once('.').and_then(|(of, name)| Some((Type::parse(of)?, name)));
-    let (member, name) = (receiver.is_some(), receiver.as_ref().map_or(name, |(_, name)| name).to_owned());
-    let params = split(params).into_iter().map(Type::parse).collect::<Option<Vec<_>>>()?;
-    let params = receiver.map(|(of, _)| of).into_iter().chain(params).collect();
-    Some((name, member, Overload { params, result: Type::parse(result)?, call }))
+    let (receiver, name) = match name.rsplit_once('.').map(|(of, name)| (Type::parse(of), name)) {
+        Some((Some(of), name)) => (Some(of), name),
+        _ => (None, name),
+    };
+    let member = receiver.is_some();
+    let params = receiver.into_iter().chain(Type::parse_list(params)?).collect();
+    Some((name.to_owned(), Overload { member, params, result: Type::parse(result)?, tariff, call }))
 }
 
-/// The error for arguments that the declaration excludes.
-fn no_such_overload() -> Result<Value, String> {
-    Err("no such overload".to_owned())
+fn fail<T>(message: impl std::fmt::Display) -> Result<T, RunError> {
+    Err(RunError::failed(message))
+}
+
+/// Returns the error for arguments that the declaration excludes.
+fn no_such_overload<T>() -> Result<T, RunError> {
+    Err(RunError::no_such_overload())
+}
+
+/// Creates a string that does not borrow its text.
+fn owned<'a>(text: &str) -> Value<'a> {
+    Value::String(Text::Shared(text.into()))
+}
+
+/// Converts a position to an integer, which is -1 if there is none.
+fn position<'a>(at: Option<usize>) -> Value<'a> {
+    Value::Int(at.map_or(-1, |at| at as i64))
 }
 
 #[cfg(test)]
@@ -68,8 +122,8 @@ mod tests {
 
     #[test]
     fn every_declaration_parses() {
-        for (declaration, call) in TABLES.into_iter().flatten() {
-            assert!(parse_declaration(declaration, *call).is_some(), "{declaration}");
+        for row in TABLES.into_iter().flatten() {
+            assert!(expand(row).all(|parsed| parsed.is_some()), "{}", row.0);
         }
     }
 }

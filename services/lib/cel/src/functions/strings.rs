@@ -1,143 +1,128 @@
-//! String functions: cel-go's strings extension and Kubernetes' regular expressions. Positions are in characters, not
-//! bytes.
+//! String functions: the standard ones, version 2 of cel-go's extension, and Kubernetes' regular expressions.
+//! Positions are in characters, not bytes.
 
-use regex::{Regex, RegexBuilder};
-
-use super::{Row, no_such_overload};
-use crate::value::Value;
-
-/// Size limit of a compiled pattern in bytes.
-const PATTERN_MAX: usize = 1 << 20;
+use super::Tariff::{Affix, Contains, Find, Format, Join, Matches, Quote, Replace, Split, Transform, Traverse, Unit};
+use super::{Outcome, Row, fail, no_such_overload, owned, position, printf};
+use crate::error::RunError;
+use crate::re2::Regex;
+use crate::value::{Opaque, Value};
 
 pub const ROWS: &[Row] = &[
-    ("string.contains(string): bool", |v| two(v, |s, of| Ok(Value::Bool(s.contains(of))))),
-    ("string.startsWith(string): bool", |v| two(v, |s, of| Ok(Value::Bool(s.starts_with(of))))),
-    ("string.endsWith(string): bool", |v| two(v, |s, of| Ok(Value::Bool(s.ends_with(of))))),
-    ("matches(string, string): bool", matches),
-    ("string.matches(string): bool", matches),
-    ("string.find(string): string", |v| {
-        two(v, |s, pattern| Ok(regex(pattern)?.find(s).map_or("", |found| found.as_str()).into()))
+    ("string.contains(string): bool", Contains, |v| Ok(v[0].text()?.contains(v[1].text()?).into())),
+    ("string.startsWith(string): bool", Affix, |v| Ok(v[0].text()?.starts_with(v[1].text()?).into())),
+    ("string.endsWith(string): bool", Affix, |v| Ok(v[0].text()?.ends_with(v[1].text()?).into())),
+    ("matches(string, string): bool", Matches, |v| Ok(regex(v)?.is_match(v[0].text()?).into())),
+    ("string.matches(string): bool", Matches, |v| Ok(regex(v)?.is_match(v[0].text()?).into())),
+    ("string.find(string): string", Find, |v| Ok(owned(regex(v)?.find_all(v[0].text()?).next().unwrap_or_default()))),
+    ("string.findAll(string): list<string>", Find, find_all),
+    ("string.findAll(string, int): list<string>", Find, find_all),
+    ("string.charAt(int): string", Unit, |v| {
+        let rest = &v[0].text()?[offset(v[0].text()?, v[1].int()?)?..];
+        Ok(rest.chars().take(1).collect::<String>().into())
     }),
-    ("string.findAll(string): list<string>", |v| find_all(v, i64::MAX)),
-    ("string.findAll(string, int): list<string>", |v| match v[2] {
-        Value::Int(most) => find_all(v, if most < 0 { i64::MAX } else { most }),
-        _ => no_such_overload(),
-    }),
-    ("string.charAt(int): string", |v| match (&v[0], &v[1]) {
-        (Value::String(s), Value::Int(at)) => {
-            let letters: Vec<char> = s.chars().collect();
-            match usize::try_from(*at) {
-                Ok(at) if at == letters.len() => Ok("".into()),
-                Ok(at) if at < letters.len() => Ok(letters[at].to_string().into()),
-                _ => Err(format!("index out of range: {at}")),
-            }
-        }
-        _ => no_such_overload(),
-    }),
-    ("string.indexOf(string): int", |v| two(v, |s, of| Ok(place(s, s.find(of))))),
-    ("string.lastIndexOf(string): int", |v| two(v, |s, of| Ok(place(s, s.rfind(of))))),
-    ("string.lowerAscii(): string", |v| one(v, |s| s.to_ascii_lowercase().into())),
-    ("string.upperAscii(): string", |v| one(v, |s| s.to_ascii_uppercase().into())),
-    ("string.trim(): string", |v| one(v, |s| s.trim().into())),
-    ("string.reverse(): string", |v| one(v, |s| s.chars().rev().collect::<String>().into())),
-    ("string.substring(int): string", |v| match (&v[0], &v[1]) {
-        (Value::String(s), Value::Int(from)) => substring(s, *from, None),
-        _ => no_such_overload(),
-    }),
-    ("string.substring(int, int): string", |v| match (&v[0], &v[1], &v[2]) {
-        (Value::String(s), Value::Int(from), Value::Int(to)) => substring(s, *from, Some(*to)),
-        _ => no_such_overload(),
-    }),
-    ("string.replace(string, string): string", |v| replace(v, -1)),
-    ("string.replace(string, string, int): string", |v| match v[3] {
-        Value::Int(most) => replace(v, most),
-        _ => no_such_overload(),
-    }),
-    ("string.split(string): list<string>", |v| split(v, -1)),
-    ("string.split(string, int): list<string>", |v| match v[2] {
-        Value::Int(most) => split(v, most),
-        _ => no_such_overload(),
-    }),
-    ("list<string>.join(): string", |v| join(&v[0], "")),
-    ("list<string>.join(string): string", |v| match &v[1] {
-        Value::String(between) => join(&v[0], between),
-        _ => no_such_overload(),
+    ("string.indexOf(string): int", Traverse, index_of),
+    ("string.indexOf(string, int): int", Traverse, index_of),
+    ("string.lastIndexOf(string): int", Traverse, last_index_of),
+    ("string.lastIndexOf(string, int): int", Traverse, last_index_of),
+    ("string.lowerAscii(): string", Transform, |v| Ok(v[0].text()?.to_ascii_lowercase().into())),
+    ("string.upperAscii(): string", Transform, |v| Ok(v[0].text()?.to_ascii_uppercase().into())),
+    ("string.trim(): string", Transform, |v| Ok(owned(v[0].text()?.trim()))),
+    ("string.substring(int): string", Transform, substring),
+    ("string.substring(int, int): string", Transform, substring),
+    ("string.replace(string, string): string", Replace, replace),
+    ("string.replace(string, string, int): string", Replace, replace),
+    ("string.split(string): list<string>", Split, split),
+    ("string.split(string, int): list<string>", Split, split),
+    ("list<string>.join(): string", Join, join),
+    ("list<string>.join(string): string", Join, join),
+    ("string.format(list<dyn>): string", Format, |v| Ok(printf::format(v[0].text()?, v[1].list()?)?.into())),
+    ("strings.quote(string): string", Quote, quote),
+    ("jsonpatch.escapeKey(string): string", Transform, |v| {
+        Ok(v[0].text()?.replace('~', "~0").replace('/', "~1").into())
     }),
 ];
 
-fn one(v: &[Value], of: fn(&str) -> Value) -> Result<Value, String> {
-    match &v[0] {
-        Value::String(s) => Ok(of(s)),
-        _ => no_such_overload(),
+fn regex<'v>(v: &'v [Value<'_>]) -> Result<&'v Regex, RunError> {
+    if let Some(Opaque::Regex(regex)) = v[1].opaque() { Ok(regex) } else { no_such_overload() }
+}
+
+/// Reads an optional limit on the number of results. A negative one is none.
+fn limit(arg: Option<&Value<'_>>) -> usize {
+    arg.and_then(|arg| usize::try_from(arg.int().ok()?).ok()).unwrap_or(usize::MAX)
+}
+
+/// Converts a position in characters, which may be the end, to one in bytes.
+fn offset(text: &str, at: i64) -> Result<usize, RunError> {
+    let mut offsets = text.char_indices().map(|(offset, _)| offset).chain([text.len()]);
+    usize::try_from(at)
+        .ok()
+        .and_then(|at| offsets.nth(at))
+        .map_or_else(|| fail(format!("index out of range: {at}")), Ok)
+}
+
+fn find_all<'a>(v: &[Value<'a>]) -> Outcome<'a> {
+    Ok(regex(v)?.find_all(v[0].text()?).take(limit(v.get(2))).map(owned).collect())
+}
+
+/// Reads the optional position at which a search starts. Returns none if it is beyond the end.
+fn start(v: &[Value<'_>], default: usize) -> Result<Option<usize>, RunError> {
+    match v.get(2).map(Value::int).transpose()? {
+        None => Ok(Some(default)),
+        Some(at) if at < 0 => fail(format!("index out of range: {at}")),
+        Some(at) => Ok(offset(v[0].text()?, at).ok()),
     }
 }
 
-fn two(v: &[Value], of: fn(&str, &str) -> Result<Value, String>) -> Result<Value, String> {
-    match (&v[0], &v[1]) {
-        (Value::String(a), Value::String(b)) => of(a, b),
-        _ => no_such_overload(),
+fn index_of<'a>(v: &[Value<'a>]) -> Outcome<'a> {
+    let (text, part) = (v[0].text()?, v[1].text()?);
+    let found = start(v, 0)?.and_then(|start| Some(start + text[start..].find(part)?));
+    Ok(position(found.map(|found| text[..found].chars().count())))
+}
+
+fn last_index_of<'a>(v: &[Value<'a>]) -> Outcome<'a> {
+    let (text, part) = (v[0].text()?, v[1].text()?);
+    let found =
+        start(v, text.len())?.and_then(|start| text[..text.floor_char_boundary(start + part.len())].rfind(part));
+    Ok(position(found.map(|found| text[..found].chars().count())))
+}
+
+fn substring<'a>(v: &[Value<'a>]) -> Outcome<'a> {
+    let (text, start) = (v[0].text()?, v[1].int()?);
+    match v.get(2).map(Value::int).transpose()? {
+        Some(end) if start > end => fail(format!("invalid substring range. start: {start}, end: {end}")),
+        Some(end) => Ok(owned(&text[offset(text, start)?..offset(text, end)?])),
+        None => Ok(owned(&text[offset(text, start)?..])),
     }
 }
 
-fn regex(pattern: &str) -> Result<Regex, String> {
-    RegexBuilder::new(pattern).size_limit(PATTERN_MAX).build().map_err(|error| error.to_string())
+fn replace<'a>(v: &[Value<'a>]) -> Outcome<'a> {
+    Ok(v[0].text()?.replacen(v[1].text()?, v[2].text()?, limit(v.get(3))).into())
 }
 
-fn matches(v: &[Value]) -> Result<Value, String> {
-    two(v, |s, pattern| Ok(Value::Bool(regex(pattern)?.is_match(s))))
-}
-
-fn find_all(v: &[Value], most: i64) -> Result<Value, String> {
-    let (Value::String(s), Value::String(pattern)) = (&v[0], &v[1]) else { return no_such_overload() };
-    let most = usize::try_from(most).unwrap_or(usize::MAX);
-    Ok(regex(pattern)?.find_iter(s).take(most).map(|found| found.as_str().into()).collect::<Vec<Value>>().into())
-}
-
-/// Converts a position in bytes to one in characters; -1 if there is none.
-fn place(s: &str, at: Option<usize>) -> Value {
-    Value::Int(at.and_then(|at| i64::try_from(s[..at].chars().count()).ok()).unwrap_or(-1))
-}
-
-fn substring(s: &str, from: i64, to: Option<i64>) -> Result<Value, String> {
-    let letters: Vec<char> = s.chars().collect();
-    let whole = i64::try_from(letters.len()).map_err(|_| "integer overflow".to_owned())?;
-    let to = to.unwrap_or(whole);
-    if !(0..=whole).contains(&from) {
-        return Err(format!("index out of range: {from}"));
+fn split<'a>(v: &[Value<'a>]) -> Outcome<'a> {
+    let (text, separator, limit) = (v[0].text()?, v[1].text()?, limit(v.get(2)));
+    if !separator.is_empty() {
+        return Ok(text.splitn(limit, separator).map(owned).collect());
     }
-    if !(0..=whole).contains(&to) {
-        return Err(format!("index out of range: {to}"));
+    let end = |i: usize, start: usize, c: char| if i + 1 == limit { text.len() } else { start + c.len_utf8() };
+    Ok(text.char_indices().take(limit).enumerate().map(|(i, (at, c))| owned(&text[at..end(i, at, c)])).collect())
+}
+
+fn join<'a>(v: &[Value<'a>]) -> Outcome<'a> {
+    let (mut out, separator) = (String::new(), v.get(1).map_or(Ok(""), Value::text)?);
+    for (i, item) in v[0].list()?.iter().enumerate() {
+        out.extend([if i == 0 { "" } else { separator }, item.text()?]);
     }
-    match (usize::try_from(from), usize::try_from(to)) {
-        (Ok(from), Ok(to)) if from <= to => Ok(letters[from..to].iter().collect::<String>().into()),
-        _ => Err(format!("invalid substring range. start: {from}, end: {to}")),
+    Ok(out.into())
+}
+
+fn quote<'a>(v: &[Value<'a>]) -> Outcome<'a> {
+    let mut out = String::from('"');
+    for c in v[0].text()?.chars() {
+        match "\x07\x08\x0c\n\r\t\x0b\\\"".find(c) {
+            Some(place) => out.extend(["\\", &"abfnrtv\\\""[place..=place]]),
+            None => out.push(c),
+        }
     }
-}
-
-fn replace(v: &[Value], most: i64) -> Result<Value, String> {
-    let (Value::String(s), Value::String(old), Value::String(new)) = (&v[0], &v[1], &v[2]) else {
-        return no_such_overload();
-    };
-    let most = usize::try_from(most).unwrap_or(usize::MAX);
-    Ok(s.replacen(&**old, new, most).into())
-}
-
-fn split(v: &[Value], most: i64) -> Result<Value, String> {
-    let (Value::String(s), Value::String(by)) = (&v[0], &v[1]) else { return no_such_overload() };
-    let most = usize::try_from(most).unwrap_or(usize::MAX);
-    let parts: Vec<Value> = if by.is_empty() {
-        s.chars().map(|c| c.to_string().into()).take(most).collect()
-    } else {
-        s.splitn(most, &**by).map(Value::from).collect()
-    };
-    Ok(parts.into())
-}
-
-fn join(list: &Value, between: &str) -> Result<Value, String> {
-    let Value::List(list) = list else { return no_such_overload() };
-    let parts = list.iter().map(|part| match part {
-        Value::String(s) => Ok(&**s),
-        _ => Err("no such overload".to_owned()),
-    });
-    Ok(parts.collect::<Result<Vec<&str>, String>>()?.join(between).into())
+    Ok((out + "\"").into())
 }

@@ -1,81 +1,86 @@
-//! Durations and timestamps. Calendar functions use UTC.
+//! Durations and timestamps. Calendar functions use UTC unless they are given a time zone.
 
-use jiff::tz::TimeZone;
-use jiff::{SignedDuration, Timestamp, Zoned};
+use apimachinery::duration::parse_signed;
+use apimachinery::time::{load_location, parse_rfc3339};
+use jiff::civil::DateTime;
+use jiff::tz::{Offset, TimeZone};
+use jiff::{SignedDuration, Timestamp};
 
-use super::{Row, no_such_overload};
+use super::Tariff::Unit;
+use super::conversions::{parsed, same};
+use super::{Outcome, Row, fail, no_such_overload, operators};
+use crate::error::RunError;
 use crate::value::Value;
 
+/// The start of the year 1, in seconds since the epoch.
+const EARLIEST: i64 = -62_135_596_800;
+
 pub const ROWS: &[Row] = &[
-    ("duration(duration): duration", |v| Ok(v[0].clone())),
-    ("duration(string): duration", |v| match &v[0] {
-        Value::String(s) => {
-            apimachinery::duration::parse_signed(s).map(Value::Duration).map_err(|error| error.to_string())
-        }
-        _ => no_such_overload(),
+    ("duration(duration): duration", Unit, same),
+    ("duration(string): duration", Unit, |v| {
+        parsed(parse_signed(v[0].text()?).ok().map(Value::Duration), "google.protobuf.Duration")
     }),
-    ("timestamp(timestamp): timestamp", |v| Ok(v[0].clone())),
-    ("timestamp(string): timestamp", |v| match &v[0] {
-        Value::String(s) => {
-            apimachinery::time::parse_rfc3339(s).map(Value::Timestamp).map_err(|error| error.to_string())
-        }
-        _ => no_such_overload(),
+    ("timestamp(timestamp): timestamp", Unit, same),
+    ("timestamp(string): timestamp", Unit, |v| match parse_rfc3339(v[0].text()?) {
+        Ok(time) => timestamp(Some(time)),
+        Err(_) => parsed(None, "google.protobuf.Timestamp"),
     }),
-    ("timestamp(int): timestamp", |v| match v[0] {
-        Value::Int(n) => Timestamp::from_second(n).map(Value::Timestamp).map_err(|_| "timestamp overflow".to_owned()),
-        _ => no_such_overload(),
-    }),
-    ("duration.getHours(): int", |v| length(v, |d| d.as_secs() / 3600)),
-    ("duration.getMinutes(): int", |v| length(v, |d| d.as_secs() / 60)),
-    ("duration.getSeconds(): int", |v| length(v, |d| d.as_secs())),
-    ("duration.getMilliseconds(): int", |v| length(v, |d| i64::from(d.subsec_millis()))),
-    ("timestamp.getFullYear(): int", |v| calendar(v, |t| t.year().into())),
-    ("timestamp.getMonth(): int", |v| calendar(v, |t| i64::from(t.month()) - 1)),
-    ("timestamp.getDate(): int", |v| calendar(v, |t| t.day().into())),
-    ("timestamp.getDayOfMonth(): int", |v| calendar(v, |t| i64::from(t.day()) - 1)),
-    ("timestamp.getDayOfWeek(): int", |v| calendar(v, |t| t.weekday().to_sunday_zero_offset().into())),
-    ("timestamp.getDayOfYear(): int", |v| calendar(v, |t| i64::from(t.day_of_year()) - 1)),
-    ("timestamp.getHours(): int", |v| calendar(v, |t| t.hour().into())),
-    ("timestamp.getMinutes(): int", |v| calendar(v, |t| t.minute().into())),
-    ("timestamp.getSeconds(): int", |v| calendar(v, |t| t.second().into())),
-    ("timestamp.getMilliseconds(): int", |v| calendar(v, |t| t.millisecond().into())),
+    ("timestamp(int): timestamp", Unit, |v| timestamp(Timestamp::from_second(v[0].int()?).ok())),
+    ("duration.getHours(): int", Unit, |v| length(v, 3_600_000)),
+    ("duration.getMinutes(): int", Unit, |v| length(v, 60_000)),
+    ("duration.getSeconds(): int", Unit, |v| length(v, 1000)),
+    ("duration.getMilliseconds(): int", Unit, |v| length(v, 1)),
+    ("timestamp.getFullYear(): int", Unit, |v| calendar(v, DateTime::year)),
+    ("timestamp.getFullYear(string): int", Unit, |v| calendar(v, DateTime::year)),
+    ("timestamp.getMonth(): int", Unit, |v| calendar(v, |t| (t.month() - 1).into())),
+    ("timestamp.getMonth(string): int", Unit, |v| calendar(v, |t| (t.month() - 1).into())),
+    ("timestamp.getDate(): int", Unit, |v| calendar(v, |t| t.day().into())),
+    ("timestamp.getDate(string): int", Unit, |v| calendar(v, |t| t.day().into())),
+    ("timestamp.getDayOfMonth(): int", Unit, |v| calendar(v, |t| (t.day() - 1).into())),
+    ("timestamp.getDayOfMonth(string): int", Unit, |v| calendar(v, |t| (t.day() - 1).into())),
+    ("timestamp.getDayOfWeek(): int", Unit, |v| calendar(v, |t| t.weekday().to_sunday_zero_offset().into())),
+    ("timestamp.getDayOfWeek(string): int", Unit, |v| calendar(v, |t| t.weekday().to_sunday_zero_offset().into())),
+    ("timestamp.getDayOfYear(): int", Unit, |v| calendar(v, |t| t.day_of_year() - 1)),
+    ("timestamp.getDayOfYear(string): int", Unit, |v| calendar(v, |t| t.day_of_year() - 1)),
+    ("timestamp.getHours(): int", Unit, |v| calendar(v, |t| t.hour().into())),
+    ("timestamp.getHours(string): int", Unit, |v| calendar(v, |t| t.hour().into())),
+    ("timestamp.getMinutes(): int", Unit, |v| calendar(v, |t| t.minute().into())),
+    ("timestamp.getMinutes(string): int", Unit, |v| calendar(v, |t| t.minute().into())),
+    ("timestamp.getSeconds(): int", Unit, |v| calendar(v, |t| t.second().into())),
+    ("timestamp.getSeconds(string): int", Unit, |v| calendar(v, |t| t.second().into())),
+    ("timestamp.getMilliseconds(): int", Unit, |v| calendar(v, DateTime::millisecond)),
+    ("timestamp.getMilliseconds(string): int", Unit, |v| calendar(v, DateTime::millisecond)),
 ];
 
-pub fn add(v: &[Value]) -> Result<Value, String> {
-    match (&v[0], &v[1]) {
-        (Value::Duration(a), Value::Duration(b)) => {
-            a.checked_add(*b).map(Value::Duration).ok_or_else(|| "duration overflow".to_owned())
-        }
-        (Value::Timestamp(t), Value::Duration(d)) | (Value::Duration(d), Value::Timestamp(t)) => {
-            t.checked_add(*d).map(Value::Timestamp).map_err(|_| "timestamp overflow".to_owned())
-        }
-        _ => no_such_overload(),
-    }
+/// Returns a computed duration, if its nanoseconds fit into an integer.
+pub fn duration<'a>(duration: Option<SignedDuration>) -> Outcome<'a> {
+    let valid = duration.filter(|duration| i64::try_from(duration.as_nanos()).is_ok());
+    valid.map_or_else(|| fail("integer overflow"), |duration| Ok(Value::Duration(duration)))
 }
 
-pub fn subtract(v: &[Value]) -> Result<Value, String> {
-    match (&v[0], &v[1]) {
-        (Value::Duration(a), Value::Duration(b)) => {
-            a.checked_sub(*b).map(Value::Duration).ok_or_else(|| "duration overflow".to_owned())
-        }
-        (Value::Timestamp(t), Value::Duration(d)) => {
-            t.checked_sub(*d).map(Value::Timestamp).map_err(|_| "timestamp overflow".to_owned())
-        }
-        (Value::Timestamp(a), Value::Timestamp(b)) => Ok(Value::Duration(a.duration_since(*b))),
-        _ => no_such_overload(),
-    }
+/// Returns a computed timestamp, if it is in the years 1 to 9999.
+pub fn timestamp<'a>(time: Option<Timestamp>) -> Outcome<'a> {
+    let valid = time.filter(|time| time.as_second() >= EARLIEST);
+    valid.map_or_else(|| fail("timestamp overflow"), |time| Ok(Value::Timestamp(time)))
 }
 
-fn length(v: &[Value], of: fn(&SignedDuration) -> i64) -> Result<Value, String> {
-    match &v[0] {
-        Value::Duration(d) => Ok(Value::Int(of(d))),
-        _ => no_such_overload(),
-    }
+fn length<'a>(v: &[Value<'a>], unit_millis: i128) -> Outcome<'a> {
+    let Value::Duration(duration) = &v[0] else { return no_such_overload() };
+    operators::int((duration.as_millis() / unit_millis).try_into().ok())
 }
 
-fn calendar(v: &[Value], of: fn(&Zoned) -> i64) -> Result<Value, String> {
-    match &v[0] {
-        Value::Timestamp(t) => Ok(Value::Int(of(&t.to_zoned(TimeZone::UTC)))),
-        _ => no_such_overload(),
-    }
+fn calendar<'a>(v: &[Value<'a>], part: fn(DateTime) -> i16) -> Outcome<'a> {
+    let Value::Timestamp(time) = &v[0] else { return no_such_overload() };
+    let zone = v.get(1).map_or(Ok(TimeZone::UTC), |name| zone(name.text()?))?;
+    Ok(Value::Int(part(zone.to_datetime(*time)).into()))
+}
+
+/// Finds a time zone by its name, or by an offset such as `-08:00`.
+fn zone(name: &str) -> Result<TimeZone, RunError> {
+    let Some((hours, minutes)) = name.split_once(':') else { return load_location(name).map_err(RunError::failed) };
+    let number =
+        |text: &str| text.parse::<i16>().or_else(|_| fail(format!("strconv.Atoi: parsing {text:?}: invalid syntax")));
+    let (hours, minutes) = (i32::from(number(hours)?), i32::from(number(minutes)?));
+    let minutes = hours * 60 + if name.starts_with('-') { -minutes } else { minutes };
+    Offset::from_seconds(minutes * 60).map(TimeZone::fixed).or_else(|_| fail(format!("unknown time zone {name}")))
 }

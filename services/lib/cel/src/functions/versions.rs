@@ -1,91 +1,78 @@
 //! Functions of quantities and semantic versions.
 
 use std::cmp::Ordering;
-use std::sync::Arc;
 
 use apimachinery::quantity::Quantity;
 
-use super::{Row, no_such_overload};
+use super::Tariff::{Parse, Unit};
+use super::{Outcome, Row, fail, no_such_overload, operators};
+use crate::error::RunError;
 use crate::semver::Semver;
-use crate::value::Value;
+use crate::value::{Opaque, Value};
 
 pub const ROWS: &[Row] = &[
-    ("quantity(string): quantity", |v| quantity(&v[0]).map(Value::Quantity)),
-    ("isQuantity(string): bool", |v| Ok(Value::Bool(quantity(&v[0]).is_ok()))),
-    ("quantity.sign(): int", |v| of(v, |q| Value::Int(q.sign().into()))),
-    ("quantity.isInteger(): bool", |v| of(v, |q| Value::Bool(whole(q).is_some()))),
-    ("quantity.asInteger(): int", |v| match &v[0] {
-        Value::Quantity(q) => whole(q).map(Value::Int).ok_or_else(|| "cannot convert value to integer".to_owned()),
-        _ => no_such_overload(),
+    ("quantity(string): Quantity", Parse, |v| {
+        Ok(Opaque::Quantity(Quantity::parse(v[0].text()?).map_err(RunError::failed)?).into())
     }),
-    ("quantity.asApproximateFloat(): double", |v| of(v, |q| Value::Double(approximate(q)))),
-    ("quantity.add(quantity): quantity", |v| both(v, Quantity::add)),
-    ("quantity.add(int): quantity", |v| both(v, Quantity::add)),
-    ("quantity.sub(quantity): quantity", |v| both(v, Quantity::sub)),
-    ("quantity.sub(int): quantity", |v| both(v, Quantity::sub)),
-    ("quantity.isLessThan(quantity): bool", |v| compared(v, |order| Value::Bool(order.is_lt()))),
-    ("quantity.isGreaterThan(quantity): bool", |v| compared(v, |order| Value::Bool(order.is_gt()))),
-    ("quantity.compareTo(quantity): int", |v| compared(v, |order| Value::Int(order as i64))),
-    ("semver(string): semver", |v| semver(v).map(|found| Value::Semver(Arc::new(found)))),
-    ("semver(string, bool): semver", |v| semver(v).map(|found| Value::Semver(Arc::new(found)))),
-    ("isSemver(string): bool", |v| Ok(Value::Bool(semver(v).is_ok()))),
-    ("isSemver(string, bool): bool", |v| Ok(Value::Bool(semver(v).is_ok()))),
-    ("semver.major(): int", |v| number(v, 0)),
-    ("semver.minor(): int", |v| number(v, 1)),
-    ("semver.patch(): int", |v| number(v, 2)),
-    ("semver.isLessThan(semver): bool", |v| compared(v, |order| Value::Bool(order.is_lt()))),
-    ("semver.isGreaterThan(semver): bool", |v| compared(v, |order| Value::Bool(order.is_gt()))),
-    ("semver.compareTo(semver): int", |v| compared(v, |order| Value::Int(order as i64))),
+    ("isQuantity(string): bool", Parse, |v| Ok(Quantity::parse(v[0].text()?).is_ok().into())),
+    ("sign(Quantity): int", Unit, |v| Ok(Value::Int(quantity(&v[0])?.sign().into()))),
+    ("Quantity.sign(): int", Unit, |v| Ok(Value::Int(quantity(&v[0])?.sign().into()))),
+    ("Quantity.isInteger(): bool", Unit, |v| Ok(whole(quantity(&v[0])?).is_some().into())),
+    ("Quantity.asInteger(): int", Unit, |v| {
+        whole(quantity(&v[0])?).map_or_else(|| fail("cannot convert value to integer"), |n| Ok(Value::Int(n)))
+    }),
+    ("Quantity.asApproximateFloat(): double", Unit, |v| Ok(Value::Double(quantity(&v[0])?.milli() as f64 / 1000.0))),
+    ("Quantity.add(Quantity): Quantity", Unit, |v| combine(v, Quantity::add)),
+    ("Quantity.add(int): Quantity", Unit, |v| combine(v, Quantity::add)),
+    ("Quantity.sub(Quantity): Quantity", Unit, |v| combine(v, Quantity::sub)),
+    ("Quantity.sub(int): Quantity", Unit, |v| combine(v, Quantity::sub)),
+    ("Quantity.isLessThan(Quantity): bool", Unit, |v| Ok(order(v)?.is_lt().into())),
+    ("Quantity.isGreaterThan(Quantity): bool", Unit, |v| Ok(order(v)?.is_gt().into())),
+    ("Quantity.compareTo(Quantity): int", Unit, |v| Ok(Value::Int(order(v)? as i64))),
+    ("semver(string): Semver", Parse, |v| Ok(Opaque::Semver(semver(v)?).into())),
+    ("semver(string, bool): Semver", Parse, |v| Ok(Opaque::Semver(semver(v)?).into())),
+    ("isSemver(string): bool", Parse, |v| Ok(semver(v).is_ok().into())),
+    ("isSemver(string, bool): bool", Parse, |v| Ok(semver(v).is_ok().into())),
+    ("Semver.major(): int", Unit, |v| number(v, 0)),
+    ("Semver.minor(): int", Unit, |v| number(v, 1)),
+    ("Semver.patch(): int", Unit, |v| number(v, 2)),
+    ("Semver.isLessThan(Semver): bool", Unit, |v| Ok(order(v)?.is_lt().into())),
+    ("Semver.isGreaterThan(Semver): bool", Unit, |v| Ok(order(v)?.is_gt().into())),
+    ("Semver.compareTo(Semver): int", Unit, |v| Ok(Value::Int(order(v)? as i64))),
 ];
 
-fn quantity(value: &Value) -> Result<Quantity, String> {
-    match value {
-        Value::String(s) => Quantity::parse(s).map_err(|error| error.to_string()),
-        _ => Err("no such overload".to_owned()),
+fn quantity(value: &Value<'_>) -> Result<Quantity, RunError> {
+    match value.opaque() {
+        Some(Opaque::Quantity(quantity)) => Ok(*quantity),
+        _ => value.int().map(Quantity::from_value),
     }
 }
 
-fn of(v: &[Value], operation: fn(&Quantity) -> Value) -> Result<Value, String> {
-    match &v[0] {
-        Value::Quantity(q) => Ok(operation(q)),
+fn whole(quantity: Quantity) -> Option<i64> {
+    Some(quantity.value()).filter(|value| Quantity::from_value(*value) == quantity)
+}
+
+fn combine<'a>(v: &[Value<'a>], operation: fn(Quantity, Quantity) -> Quantity) -> Outcome<'a> {
+    Ok(Opaque::Quantity(operation(quantity(&v[0])?, quantity(&v[1])?)).into())
+}
+
+fn order(v: &[Value<'_>]) -> Result<Ordering, RunError> {
+    match (v[0].opaque(), v[1].opaque()) {
+        (Some(Opaque::Quantity(a)), Some(Opaque::Quantity(b))) => Ok(a.cmp(b)),
+        (Some(Opaque::Semver(a)), Some(Opaque::Semver(b))) => Ok(a.cmp(b)),
         _ => no_such_overload(),
     }
 }
 
-fn whole(q: &Quantity) -> Option<i64> {
-    let value = q.value();
-    (Quantity::from_value(value) == *q).then_some(value)
-}
-
-fn approximate(q: &Quantity) -> f64 {
-    q.milli() as f64 / 1000.0
-}
-
-fn both(v: &[Value], operation: fn(Quantity, Quantity) -> Quantity) -> Result<Value, String> {
-    match (&v[0], &v[1]) {
-        (Value::Quantity(a), Value::Quantity(b)) => Ok(Value::Quantity(operation(*a, *b))),
-        (Value::Quantity(a), Value::Int(b)) => Ok(Value::Quantity(operation(*a, Quantity::from_value(*b)))),
-        _ => no_such_overload(),
+fn semver(v: &[Value<'_>]) -> Result<Semver, RunError> {
+    if matches!(v.get(1), Some(Value::Bool(true))) {
+        Semver::tolerant(v[0].text()?)
+    } else {
+        Semver::parse(v[0].text()?)
     }
 }
 
-fn compared(v: &[Value], operation: fn(Ordering) -> Value) -> Result<Value, String> {
-    v[0].compare(&v[1]).map_or_else(no_such_overload, |order| Ok(operation(order)))
-}
-
-fn semver(v: &[Value]) -> Result<Semver, String> {
-    match (&v[0], v.get(1)) {
-        (Value::String(s), Some(Value::Bool(true))) => Semver::tolerant(s),
-        (Value::String(s), _) => Semver::parse(s),
-        _ => Err("no such overload".to_owned()),
-    }
-}
-
-fn number(v: &[Value], which: usize) -> Result<Value, String> {
-    match &v[0] {
-        Value::Semver(version) => {
-            i64::try_from(version.numbers[which]).map(Value::Int).map_err(|_| "integer overflow".to_owned())
-        }
-        _ => no_such_overload(),
-    }
+fn number<'a>(v: &[Value<'a>], which: usize) -> Outcome<'a> {
+    let Some(Opaque::Semver(version)) = v[0].opaque() else { return no_such_overload() };
+    operators::int(version.numbers[which].try_into().ok())
 }

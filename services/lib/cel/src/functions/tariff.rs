@@ -1,0 +1,64 @@
+//! The classes of functions that cost the same. The module `cost` has their formulas.
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Tariff {
+    /// Costs 1, whatever the arguments are.
+    Unit,
+    /// Returns its argument.
+    Dyn,
+    Index,
+    /// Evaluates its argument only if the receiver has no value.
+    Alternative,
+    Equal,
+    /// Orders two strings.
+    Compare,
+    InList,
+    InMap,
+    /// Joins two lists.
+    Append,
+    /// Joins two strings.
+    Concat,
+    /// Tests the start or the end of a string.
+    Affix,
+    Contains,
+    /// Tests a string with a regular expression, which the interpreter compiles.
+    Matches,
+    /// Searches with a regular expression, which the interpreter compiles.
+    Find,
+    /// Reads a string and returns something that is no larger.
+    Transform,
+    /// Reads a string and returns a value of a fixed size.
+    Parse,
+    /// Parses a string and formats the result.
+    Canonical,
+    /// Converts a string to bytes.
+    Encode,
+    /// Converts bytes to a string.
+    Decode,
+    Quote,
+    Format,
+    Replace,
+    Split,
+    Join,
+    /// Reads all of a list or a string.
+    Traverse,
+    /// Compares all pairs of elements of two lists, so many times.
+    Sets(u8),
+    Slice,
+    Range,
+    Reverse,
+    Flatten,
+    Distinct,
+    Sort,
+    /// Tests whether a network contains an address or another network, which it may have to parse.
+    Within {
+        cidr: bool,
+        parses: bool,
+    },
+    /// Validates a string by a named format.
+    Validate,
+    /// Parses a field or label selector.
+    Selector,
+    /// Asks the authorizer.
+    Check,
+}
