@@ -13,6 +13,7 @@
 
 mod admission;
 mod allocator;
+mod apiextensions;
 mod audit;
 mod authn;
 mod authz;

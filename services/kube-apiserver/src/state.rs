@@ -1,6 +1,7 @@
 //! State shared by all requests and background tasks.
 
 use crate::allocator::Allocators;
+use crate::apiextensions::Definitions;
 use crate::audit::Auditor;
 use crate::authn::{Authenticator, ExternalAuthenticators};
 use crate::authz::Authorizer;
@@ -18,6 +19,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 pub struct State {
     pub config: Config,
     pub storage: Storage,
+    pub definitions: Arc<Definitions>,
     pub tokens: Tokens,
     pub authenticators: Arc<ExternalAuthenticators>,
     /// RBAC and Node rules.

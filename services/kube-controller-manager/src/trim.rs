@@ -1,7 +1,7 @@
 //! Reduces the informer caches, which dominate memory in a cluster with tens of thousands of pods.
 //!
-//! Cached Pods, Nodes, ConfigMaps and Secrets keep only the fields that controllers read. They must never be written
-//! back in an update: patch them, or read them from the server first.
+//! Cached Pods, Nodes, ConfigMaps, Secrets, custom resources and their definitions keep only the fields that
+//! controllers read. They must never be written back in an update: patch them, or read them from the server first.
 //!
 //! The resources in [`COMPACT`] are cached as JSON text, and every read decodes a tree. Search them with
 //! `Informer::iter` or `iter_namespace`, so that only the matches are in memory as trees at once.
@@ -20,6 +20,12 @@ pub const LEGACY_TOKEN_TRACKING: &str = "kube-apiserver-legacy-service-account-t
 
 /// Returns the trim function of a resource, if it has one.
 pub fn of(resource: Resource<'_>) -> Option<fn(&mut Value)> {
+    if resource.group.contains('.') && !resource.group.ends_with(".k8s.io") {
+        return Some(custom_resource);
+    }
+    if (resource.group, resource.plural) == ("apiextensions.k8s.io", "customresourcedefinitions") {
+        return Some(definition);
+    }
     [(PODS, pod as fn(&mut Value)), (NODES, node), (CONFIGMAPS, config_map), (SECRETS, secret)]
         .into_iter()
         .find_map(|(kind, trim)| (kind == resource).then_some(trim))
@@ -111,6 +117,23 @@ fn secret(secret: &mut Value) {
     let read = ["bootstrap.kubernetes.io/token", "kubernetes.io/service-account-token"].contains(&kind);
     if let Some(fields) = secret.as_object_mut().filter(|_| !read) {
         fields.remove("data");
+    }
+}
+
+/// Keeps the metadata, which is all that garbage collection and quotas need.
+fn custom_resource(object: &mut Value) {
+    if let Some(fields) = object.as_object_mut() {
+        keep(fields, &["apiVersion", "kind", "metadata"]);
+    }
+}
+
+/// Drops the schemas, which can be a megabyte, and the annotation in which kubectl repeats them.
+fn definition(crd: &mut Value) {
+    if let Some(spec) = crd["spec"].as_object_mut() {
+        each(spec, "versions", |version| keep(version, &["name", "served", "storage", "subresources"]));
+    }
+    if let Some(metadata) = crd["metadata"].as_object_mut() {
+        metadata.remove("annotations");
     }
 }
 

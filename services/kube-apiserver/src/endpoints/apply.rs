@@ -1,5 +1,6 @@
 //! PATCH with application/apply-patch+yaml: server-side apply, which also creates.
 
+use super::decode::Expected;
 use super::field_manager::{self, FieldManager};
 use super::update::{Change, check_name};
 use super::{Target, create, decode, encode};
@@ -9,7 +10,7 @@ use crate::context::Call;
 use crate::request_info::Attributes;
 use crate::transport::body::Response;
 use api_resources::errors::ApiError;
-use apimachinery::schema::{TypeRef, builtin};
+use apimachinery::schema::TypeRef;
 use apimachinery::strict::{self, FieldValidation};
 use apimachinery::{meta, yaml};
 use serde_json::{Value, json};
@@ -24,7 +25,7 @@ pub struct Configuration {
 pub async fn apply(call: &Call, target: &Target, text: &[u8]) -> Result<Response, ApiError> {
     let res = &target.res;
     let manager = field_manager::apply_manager(call)?;
-    let Configuration { mut object, warnings } = configuration(call, res.group(), res.version(), res.kind(), text)?;
+    let Configuration { mut object, warnings } = configuration(call, Expected::of(res), text)?;
     if meta::name(&object).is_empty() {
         meta::metadata_mut(&mut object).insert("name".into(), target.name.as_str().into());
     }
@@ -36,12 +37,10 @@ pub async fn apply(call: &Call, target: &Target, text: &[u8]) -> Result<Response
         metadata.remove("namespace");
     }
     let sub = target.sub.map(|s| s.name);
-    let mut change = Change::new(call, target, call.dry_run()?);
-    change.field_manager = FieldManager::Skip;
+    let change =
+        Change { field_manager: FieldManager::Apply(manager.clone()), ..Change::new(call, target, call.dry_run()?) };
     loop {
-        let applied =
-            change.guaranteed_update(|live| field_manager::apply(call, res, sub, &manager, live, &object)).await;
-        match applied {
+        match change.guaranteed_update(|_| Ok(object.clone())).await {
             Err(error) if sub.is_none() && error.reason() == "NotFound" => {}
             Err(error) => return Err(error),
             Ok(stored) => return encode::one(call, res, 200, &stored, &warnings),
@@ -54,7 +53,7 @@ pub async fn apply(call: &Call, target: &Target, text: &[u8]) -> Result<Response
             return Err(ApiError::conflict(res.group(), res.plural(), &target.name, &reason));
         }
         meta::metadata_mut(&mut object).remove("resourceVersion");
-        let new = field_manager::apply(call, res, sub, &manager, &json!({}), &object)?;
+        let new = field_manager::apply(call, res, sub, &manager, &json!({}), &object).await?;
         match create::create_object(call, res, &target.namespace, new, change.dry_run, &FieldManager::Skip).await {
             // Lost a race with another create: apply to that object.
             Err(error) if error.reason() == "AlreadyExists" => {}
@@ -74,13 +73,8 @@ pub fn authorize_create(call: &Call) -> Result<(), ApiError> {
 }
 
 /// Decodes an apply configuration of the given kind.
-pub fn configuration(
-    call: &Call,
-    group: &str,
-    version: &str,
-    kind: &str,
-    text: &[u8],
-) -> Result<Configuration, ApiError> {
+pub fn configuration(call: &Call, of: Expected<'_>, text: &[u8]) -> Result<Configuration, ApiError> {
+    let Expected { group, version, kind, custom } = of;
     let (tree, strict_errors) =
         parse(text).map_err(|reason| ApiError::bad_request(format!("error decoding YAML: {reason}")))?;
     let warnings = match decode::validation(call)? {
@@ -99,7 +93,10 @@ pub fn configuration(
     if tree["metadata"].get("managedFields").is_some_and(|m| !m.is_null()) {
         return Err(ApiError::bad_request("metadata.managedFields must be nil"));
     }
-    let object = match builtin().kind(group, version, kind) {
+    if let Some(reason) = custom.and_then(|custom| custom.schema().type_error(&tree)) {
+        return Err(field_manager::schema_error(&tree, &reason));
+    }
+    let object = match of.ty() {
         Some(ty) => typed(ty, tree.clone()).map_err(|reason| field_manager::schema_error(&tree, &reason))?,
         None => tree,
     };

@@ -26,8 +26,7 @@ pub async fn post(call: &Call, target: &Target, request: Request) -> Result<Resp
     if target.res.backend == Backend::Binding {
         return super::sub::binding::create(call, target, request).await;
     }
-    let mut decoded =
-        decode::object(call, request, target.res.group(), target.res.version(), target.res.kind()).await?;
+    let mut decoded = decode::resource_object(call, request, &target.res).await?;
     if target.res.backend == Backend::Review {
         let request = AdmissionRequest::new(Operation::Create, &target.res, &target.namespace, "", &mut decoded.object);
         admission::admit_and_validate(&call.context(dry_run), request).await?;
@@ -78,8 +77,9 @@ async fn try_create(
     generic::dedup_owners(&cx.for_strategy(), &mut object);
     res.strategy.reset_status(&mut object);
     res.set_defaults(&mut object);
-    field_manager.update_managed_fields(call, res, None, &json!({}), &mut object);
+    field_manager.update_managed_fields(call, res, None, &json!({}), &mut object).await;
     let name = meta::name(&object).to_string();
+    res.check_creatable(&name)?;
     let mut admission = AdmissionRequest::new(Operation::Create, res, namespace, &name, &mut object);
     if admission::admit(&cx, &mut admission).await? {
         generic::dedup_owners(&cx.for_strategy(), &mut object);
@@ -89,7 +89,10 @@ async fn try_create(
     generic::prepare_for_create(&mut object, namespace, &uuid::Uuid::new_v4().to_string(), &call.now)?;
     let allocation = service_addresses::allocate(&cx, res, &mut object, None).await?;
     validate(&cx, res, namespace, &mut object).await?;
+    // Admission may have taken long enough for the definition to be deleted.
+    res.check_creatable(&name)?;
     allocation.keep();
+    res.coerce(&mut object);
     if dry_run {
         let name = meta::name(&object);
         if let Some(existing) = call.state.storage.get(res, namespace, name).await? {
@@ -107,18 +110,9 @@ async fn try_create(
 async fn validate(cx: &Context<'_>, res: &Resource, namespace: &str, object: &mut Value) -> Result<(), ApiError> {
     res.strategy.prepare_for_create(&cx.for_strategy(), object)?;
     res.canonicalize(object);
-    check(res, object)?;
+    res.validate(&cx.for_strategy(), None, object, None)?;
     let name = meta::name(object).to_string();
     admission::validate(cx, AdmissionRequest::new(Operation::Create, res, namespace, &name, object)).await?;
     warnings::on_write(res, None, object, None).into_iter().for_each(|text| cx.warn(text));
     Ok(())
-}
-
-fn check(res: &Resource, object: &Value) -> Result<(), ApiError> {
-    let errors = res.strategy.validate_create(object);
-    if errors.is_empty() {
-        Ok(())
-    } else {
-        Err(ApiError::invalid(res.group(), res.kind(), meta::name(object), &errors))
-    }
 }

@@ -4,6 +4,7 @@ use crate::context::Call;
 use crate::transport::body::Request;
 use crate::transport::negotiate::Content;
 use crate::transport::{body, negotiate};
+use api_resources::custom::Custom;
 use api_resources::errors::{ApiError, FieldError};
 use api_resources::patch::Patch;
 use api_resources::protobuf;
@@ -21,7 +22,46 @@ pub struct Decoded {
     pub warnings: Vec<String>,
 }
 
-/// Decodes the request body as the given kind.
+/// The kind that a body must have.
+#[derive(Clone, Copy)]
+pub struct Expected<'a> {
+    pub group: &'a str,
+    pub version: &'a str,
+    pub kind: &'a str,
+    pub custom: Option<&'a Custom>,
+}
+
+impl<'a> Expected<'a> {
+    pub const fn builtin(group: &'a str, version: &'a str, kind: &'a str) -> Self {
+        Self { group, version, kind, custom: None }
+    }
+
+    pub fn of(res: &'a Resource) -> Self {
+        Self { group: res.group(), version: res.version(), kind: res.kind(), custom: res.custom.as_ref() }
+    }
+
+    pub fn ty(self) -> Option<TypeRef<'a>> {
+        match self.custom {
+            Some(custom) => Some(custom.schema().ty()),
+            None => builtin().kind(self.group, self.version, self.kind),
+        }
+    }
+
+    /// Drops the nulls that a custom resource's schema does not allow, and sets its defaults.
+    fn coerce(self, mut decoded: Decoded) -> Decoded {
+        if let Some(custom) = self.custom {
+            custom.schema().coerce(&mut decoded.object);
+        }
+        decoded
+    }
+}
+
+/// Decodes the request body as an object of a resource.
+pub async fn resource_object(call: &Call, request: Request, res: &Resource) -> Result<Decoded, ApiError> {
+    read(call, request, Expected::of(res), &[]).await
+}
+
+/// Decodes the request body as the given built-in kind.
 pub async fn object(
     call: &Call,
     request: Request,
@@ -29,7 +69,7 @@ pub async fn object(
     version: &str,
     kind: &str,
 ) -> Result<Decoded, ApiError> {
-    read(call, request, group, version, kind, &[]).await
+    read(call, request, Expected::builtin(group, version, kind), &[]).await
 }
 
 /// Decodes the request body as a subresource's kind, in any version that it accepts.
@@ -40,22 +80,23 @@ pub async fn subresource_object(
     sub: &Subresource,
 ) -> Result<Decoded, ApiError> {
     let (group, version, kind) = sub.gvk(parent);
-    read(call, request, group, version, kind, sub.legacy_versions).await
+    read(call, request, Expected::builtin(group, version, kind), sub.legacy_versions).await
 }
 
 async fn read(
     call: &Call,
     request: Request,
-    group: &str,
-    version: &str,
-    kind: &str,
+    expected: Expected<'_>,
     legacy_versions: &[&str],
 ) -> Result<Decoded, ApiError> {
+    let Expected { group, version, kind, custom } = expected;
     let content = negotiate::content(call.header(http::header::CONTENT_TYPE))?;
+    if content == Content::Protobuf && custom.is_some() {
+        return Err(ApiError::unsupported_media_type(&negotiate::RESPONSE_MEDIA_TYPES[..2]));
+    }
     let validation = validation(call)?;
     let text = body::read(request.into_body()).await?;
-    let ty = builtin().kind(group, version, kind);
-    let mut decoded = match decode(&text, content, ty) {
+    let mut decoded = match decode(&text, content, expected.ty()) {
         Ok(decoded) if content != Content::Json || !is_blank(&text) => decoded,
         Ok(_) => return Err(unrecognized(kind, &text, "unexpected end of JSON input")),
         Err(DecodeError::Syntax(reason)) if content == Content::Json => return Err(unrecognized(kind, &text, &reason)),
@@ -70,6 +111,7 @@ async fn read(
         object.remove("apiVersion");
     }
     finish(decoded, validation, group, version, kind, |strict| cannot_be_handled(version, kind, strict))
+        .map(|decoded| expected.coerce(decoded))
 }
 
 /// Patches an object and checks the result the way a body is checked.
@@ -77,17 +119,19 @@ pub fn patched(
     call: &Call,
     patch: &Patch,
     object: &Value,
-    group: &str,
-    version: &str,
-    kind: &str,
+    expected: Expected<'_>,
 ) -> Result<(Value, Vec<String>), ApiError> {
+    let Expected { group, version, kind, .. } = expected;
     let validation = validation(call)?;
     let tree = patch.apply(object)?;
-    let Some(ty) = builtin().kind(group, version, kind) else { return Ok((tree, patch.strict_errors.clone())) };
+    let Some(ty) = expected.ty() else { return Ok((tree, patch.strict_errors.clone())) };
     let decoded = strict::decode_value(tree, ty).map_err(|e| patch.refused(object, &e.to_string()))?;
     let strict_errors = patch.strict_errors.iter().chain(&decoded.strict_errors).cloned().collect();
     let decoded = strict::Decoded { strict_errors, ..decoded };
-    finish(decoded, validation, group, version, kind, |strict| patch.invalid(strict)).map(|d| (d.object, d.warnings))
+    let reject =
+        |strict: &str| if expected.custom.is_some() { patch.refused(object, strict) } else { patch.invalid(strict) };
+    let Decoded { object, warnings } = expected.coerce(finish(decoded, validation, group, version, kind, reject)?);
+    Ok((object, warnings))
 }
 
 /// Decodes DeleteOptions in any supported media type.

@@ -12,8 +12,8 @@ use crate::transport::{body, negotiate, respond};
 use api_resources::errors::{ApiError, FieldError};
 use api_resources::resource::Resource;
 use api_resources::strategy::{GarbageCollectionPolicy, Strategy};
-use api_resources::warnings;
-use apimachinery::{meta, time};
+use api_resources::{generic, warnings};
+use apimachinery::meta;
 use futures_util::{StreamExt, TryStreamExt};
 use serde_json::{Value, json};
 use std::sync::Arc;
@@ -196,34 +196,23 @@ enum Plan {
 fn plan(strategy: &Strategy, old: &Value, options: &DeleteOptions, now: &str) -> Plan {
     let mut new = old.clone();
     set_finalizers(&mut new, &options.propagation, strategy.garbage_collection_policy);
+    let pending = meta::deletion_timestamp(old).is_some();
+    if let Some(own) = strategy.deletion_finalizer.filter(|own| !pending && !meta::finalizers(old).contains(own)) {
+        new["metadata"]["finalizers"] = json!([meta::finalizers(&new), vec![own]].concat());
+    }
     let waits = !meta::finalizers(&new).is_empty();
     let grace = (strategy.check_graceful_delete)(old, options.grace);
     if grace.is_none() && !waits {
         return Plan::Remove;
     }
     let seconds = grace.unwrap_or(0).max(0);
-    let pending = meta::deletion_timestamp(old).is_some();
     let shorter = meta::deletion_grace_period_seconds(old).is_none_or(|before| seconds < before);
     // A repeated delete can shorten the grace period but never extend it.
     if !pending || (shorter && options.grace.is_some()) || (shorter && grace.is_none()) {
-        mark(strategy, &mut new, seconds, now, pending);
+        generic::mark_deleted(&mut new, seconds, now);
+        (strategy.mark_deleted)(&mut new);
     }
     if new == *old { Plan::Nothing } else { Plan::Mark(new) }
-}
-
-fn mark(strategy: &Strategy, object: &mut Value, seconds: i64, now: &str, pending: bool) {
-    let generation = meta::generation(object);
-    let metadata = meta::metadata_mut(object);
-    let base = time::parse_rfc3339(now).ok();
-    let until = base
-        .and_then(|t| t.checked_add(std::time::Duration::from_secs(seconds.unsigned_abs())).ok())
-        .map_or(now.to_string(), time::rfc3339);
-    metadata.insert("deletionTimestamp".into(), until.into());
-    metadata.insert("deletionGracePeriodSeconds".into(), seconds.into());
-    if generation > 0 && !pending {
-        metadata.insert("generation".into(), (generation + 1).into());
-    }
-    (strategy.mark_deleted)(object);
 }
 
 /// Sets the finalizer for the propagation policy. Without an explicit policy, an existing one is kept.

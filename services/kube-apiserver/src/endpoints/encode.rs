@@ -12,7 +12,7 @@ use api_resources::{printers, protobuf};
 use bytes::Bytes;
 use flate2::Compression;
 use flate2::write::GzEncoder;
-use http::header::{ACCEPT_ENCODING, CONTENT_ENCODING, HeaderValue, VARY};
+use http::header::{ACCEPT, ACCEPT_ENCODING, CONTENT_ENCODING, HeaderValue, VARY};
 use serde_json::{Value, json};
 use std::io::Write;
 use std::sync::Arc;
@@ -89,6 +89,13 @@ pub fn value(call: &Call, status: u16, value: &Value) -> Result<Response, ApiErr
         // It cannot be converted to a Table or to metadata.
         _ => Err(ApiError::not_acceptable(RESPONSE_MEDIA_TYPES)),
     }
+}
+
+/// Fails with 406 if the client accepts whole objects as protobuf only, before the request has any effect.
+pub fn refuse_protobuf(call: &Call) -> Result<(), ApiError> {
+    let only_protobuf = call.header(ACCEPT).is_some_and(|accept| accept.contains(protobuf::MEDIA_TYPE))
+        && call.accepted()? == Accepted { form: Form::Object, encoding: Encoding::Protobuf, or_json: false };
+    if only_protobuf { Err(ApiError::not_acceptable(RESPONSE_MEDIA_TYPES)) } else { Ok(()) }
 }
 
 /// Falls back to JSON for kinds without a protobuf encoding; 406 if the client does not accept JSON.
@@ -211,6 +218,7 @@ fn list_tree(call: &Call, res: &Resource, form: Form, items: Vec<Arc<Stored>>, m
 
 fn list_message(res: &Resource, form: Form, items: &[Arc<Stored>], meta: &ListMeta) -> Option<Vec<u8>> {
     let (api_version, kind) = match form {
+        Form::Object if res.custom.is_some() => return None,
         Form::Object => (res.api_version(), format!("{}List", res.kind())),
         Form::Metadata(version) | Form::Table(version) => {
             (version.api_version().to_string(), "PartialObjectMetadataList".to_string())

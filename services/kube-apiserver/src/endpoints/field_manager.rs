@@ -1,12 +1,13 @@
 //! Maintains managedFields: determines a request's field manager and reset fields, and reports apply conflicts.
 
+use super::versions::Equivalents;
 use crate::context::Call;
 use api_resources::errors::group_resource;
 use api_resources::errors::{ApiError, FieldError};
 use api_resources::resource::Resource;
-use apimachinery::managed::{self, ApplyError, Conflict, ResetFields, Versions, Writer};
+use api_resources::strategy::tree::restore;
+use apimachinery::managed::{self, ApplyError, Conflict, ResetFields, Writer};
 use apimachinery::meta;
-use apimachinery::schema::{TypeRef, builtin};
 use serde_json::Value;
 use std::sync::Arc;
 
@@ -18,6 +19,8 @@ const MANAGER_MAX: usize = 128;
 pub enum FieldManager {
     /// This manager takes ownership of the fields that changed.
     Named(String),
+    /// The new object is an apply configuration of this manager, yet to be merged.
+    Apply(String),
     /// The new object's managedFields are already up to date.
     Skip,
 }
@@ -30,10 +33,26 @@ impl FieldManager {
         Ok(FieldManager::Named(if named.is_empty() { user_agent_prefix(call) } else { named.to_string() }))
     }
 
-    /// Updates the managedFields of `new`.
-    pub fn update_managed_fields(&self, call: &Call, res: &Resource, sub: Option<&str>, old: &Value, new: &mut Value) {
+    /// Updates the managedFields of `new`. If a conversion fails they stay as they were, and the write goes on.
+    pub async fn update_managed_fields(
+        &self,
+        call: &Call,
+        res: &Resource,
+        sub: Option<&str>,
+        old: &Value,
+        new: &mut Value,
+    ) {
         let FieldManager::Named(manager) = self else { return };
-        with_writer(call, res, sub, manager, |writer| managed::update(writer, old, new));
+        let sent = res.has_conversion_webhook().then(|| new["metadata"].clone());
+        let update = |writer: &Writer<'_>| {
+            if let Some(sent) = &sent {
+                restore(&mut new["metadata"], sent, "managedFields");
+            }
+            managed::update(writer, old, new);
+        };
+        if with_writer(call, res, sub, manager, update).await.is_err() {
+            restore(&mut new["metadata"], &old["metadata"], "managedFields");
+        }
     }
 }
 
@@ -77,55 +96,36 @@ fn reset_fields(res: &Resource, sub: Option<&str>) -> ResetFields<'static> {
     }
 }
 
-/// All served versions of the same stored objects.
-#[derive(Debug)]
-struct ServedVersions<'a>(&'a Resource, &'a [Arc<Resource>]);
-
-impl ServedVersions<'_> {
-    fn resource(&self, api_version: &str) -> Option<&Resource> {
-        let alike = |resource: &&Resource| resource.storage == self.0.storage && resource.kind() == self.0.kind();
-        self.1.iter().map(Arc::as_ref).filter(alike).find(|resource| resource.api_version() == api_version)
-    }
-}
-
-impl Versions for ServedVersions<'_> {
-    fn ty(&self, api_version: &str) -> Option<TypeRef<'_>> {
-        let resource = self.resource(api_version)?;
-        builtin().kind(resource.group(), resource.version(), resource.kind())
-    }
-
-    fn convert(&self, object: &Value, from: &str, to: &str) -> Option<Value> {
-        let (from, to) = (self.resource(from)?, self.resource(to)?);
-        let mut converted = (from.strategy.convert_to_storage)(object).unwrap_or_else(|| object.clone());
-        (to.strategy.convert_from_storage)(&mut converted);
-        Some(converted)
-    }
-}
-
-fn with_writer<T>(
+/// Runs `act`, repeatedly if it needs answers from a conversion webhook. Returns `None` if the kind has no schema.
+async fn with_writer<T>(
     call: &Call,
     res: &Resource,
     sub: Option<&str>,
     manager: &str,
-    act: impl FnOnce(&Writer<'_>) -> T,
-) -> Option<T> {
-    let ty = builtin().kind(res.group(), res.version(), res.kind())?;
+    mut act: impl FnMut(&Writer<'_>) -> T,
+) -> Result<Option<T>, ApiError> {
+    let Some(ty) = res.schema() else { return Ok(None) };
     let api_version = res.api_version();
-    let registry = call.state.storage.registry();
-    let writer = Writer {
-        ty,
-        versions: &ServedVersions(res, registry.resources()),
-        manager,
-        api_version: &api_version,
-        subresource: sub.unwrap_or_default(),
-        now: &call.now,
-        reset_fields: reset_fields(res, sub),
-    };
-    Some(act(&writer))
+    let mut versions = Equivalents::new(res, Arc::clone(&call.state.storage.registry()));
+    loop {
+        let result = act(&Writer {
+            ty,
+            versions: &versions,
+            manager,
+            api_version: &api_version,
+            subresource: sub.unwrap_or_default(),
+            now: &call.now,
+            reset_fields: reset_fields(res, sub),
+        });
+        if !versions.is_incomplete() {
+            return Ok(Some(result));
+        }
+        Box::pin(versions.complete()).await?;
+    }
 }
 
 /// Merges an apply configuration into the live object; 409 on ownership conflicts.
-pub fn apply(
+pub async fn apply(
     call: &Call,
     res: &Resource,
     sub: Option<&str>,
@@ -133,8 +133,13 @@ pub fn apply(
     live: &Value,
     config: &Value,
 ) -> Result<Value, ApiError> {
+    if let Some(reason) = res.custom.as_ref().and_then(|custom| custom.schema().type_error(live)) {
+        let object = format!("{}/{}; {}", meta::namespace(live), meta::name(live), type_of(live));
+        let cause = format!("failed to convert new object ({object}) to smd typed: {reason}");
+        return Err(ApiError::new(500, "", format!("failed to create manager for existing fields: {cause}")));
+    }
     let force = call.query.flag("force");
-    match with_writer(call, res, sub, manager, |writer| managed::apply(writer, live, config, force)) {
+    match with_writer(call, res, sub, manager, |writer| managed::apply(writer, live, config, force)).await? {
         Some(Ok(new)) => Ok(new),
         Some(Err(ApplyError::Conflicts(conflicts))) => Err(conflict(conflicts, sub)),
         Some(Err(ApplyError::List(error))) => Err(schema_error(config, &error.to_string())),
@@ -178,11 +183,12 @@ fn conflict(mut conflicts: Vec<Conflict>, sub: Option<&str>) -> ApiError {
 mod tests {
     use super::*;
     use crate::testing::lookup;
+    use apimachinery::managed::Versions;
     use serde_json::json;
 
     fn apply_as(manager: &str, version: &str, live: &Value, spec: Value, force: bool) -> Result<Value, ApplyError> {
         let res = lookup("autoscaling", version, "horizontalpodautoscalers").expect("in the table");
-        let versions = ServedVersions(res, crate::testing::REGISTRY.resources());
+        let versions = Equivalents::new(res, Arc::new(crate::testing::REGISTRY.with_custom(Vec::new())));
         let api_version = res.api_version();
         let writer = Writer {
             ty: versions.ty(&api_version).expect("a type"),

@@ -126,7 +126,13 @@ pub async fn read(
             from_store(call, target, options, "", 0).await
         }
         (None, VersionMatch::Exact(revision)) => from_store(call, target, options, "", revision).await,
-        (None, at) => from_cache(call, target, options, at).await,
+        (None, at) => match from_cache(call, target, options, at).await {
+            // The store's answer has the webhook's error, or the objects as soon as the webhook works again.
+            Err(error) if error.code() == 429 && target.res.has_conversion_webhook() => {
+                from_store(call, target, options, "", 0).await
+            }
+            result => result,
+        },
     }
 }
 

@@ -23,19 +23,25 @@ pub struct ListEncoder {
     done: bool,
     /// JSON that precedes the first item.
     opening: String,
-    /// The `kind` and `apiVersion` prefix to strip from each item.
-    head: Vec<u8>,
+    /// The `kind` and `apiVersion` prefix to strip from each item. The items of a custom resource keep theirs.
+    head: Option<Vec<u8>>,
 }
 
 impl ListEncoder {
     pub fn new(res: &Resource, items: Vec<Arc<Stored>>, meta: &ListMeta) -> Self {
-        let opening = format!(
-            "{{\"kind\":\"{}List\",\"apiVersion\":\"{}\",\"metadata\":{},\"items\":[",
-            res.kind(),
-            res.api_version(),
-            meta.to_value()
-        );
-        Self { items, next: 0, done: false, opening, head: codec::head(res) }
+        let mut metadata = meta.to_value();
+        let (kind, head) = match &res.custom {
+            Some(custom) => {
+                // Upstream's custom lists have the field even on the last page.
+                metadata["continue"] = meta.continue_token.as_str().into();
+                (custom.definition.list_kind.clone(), None)
+            }
+            None => (format!("{}List", res.kind()), Some(codec::head(res))),
+        };
+        let api_version = res.api_version();
+        let opening =
+            format!("{{\"kind\":\"{kind}\",\"apiVersion\":\"{api_version}\",\"metadata\":{metadata},\"items\":[");
+        Self { items, next: 0, done: false, opening, head }
     }
 
     /// Returns an upper bound of the total size in bytes.
@@ -63,7 +69,10 @@ impl ListEncoder {
             if self.next > 0 {
                 out.push(b',');
             }
-            item.write_item(&self.head, out);
+            match &self.head {
+                Some(head) => item.write_item(head, out),
+                None => out.extend_from_slice(&item.json),
+            }
             self.next += 1;
         }
         if self.next == self.items.len() {

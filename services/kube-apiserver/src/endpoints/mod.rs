@@ -19,6 +19,7 @@ pub mod pagination;
 pub mod read;
 pub mod sub;
 pub mod update;
+mod versions;
 pub mod watch;
 pub mod watch_socket;
 
@@ -64,6 +65,9 @@ pub async fn dispatch(call: Call, request: Request) -> Result<Response, ApiError
     {
         return Box::pin(sub::dispatch(call, target, subresource, verb, request)).await;
     }
+    if target.res.custom.is_some() {
+        encode::refuse_protobuf(&call)?;
+    }
     match verb {
         Verb::Create => Box::pin(create::post(&call, &target, request)).await,
         Verb::Get if target.res.backend == Backend::ComponentStatus => Box::pin(components::get(&call, &target)).await,
@@ -83,30 +87,26 @@ pub async fn dispatch(call: Call, request: Request) -> Result<Response, ApiError
 fn resolve(call: &Call) -> Result<Target, ApiError> {
     let a = call.attributes();
     let registry = call.state.storage.registry();
-    let served = || registry.resources().iter().any(|r| r.group() == a.group && r.version() == a.version);
+    let served =
+        || registry.resources().iter().any(|r| r.custom.is_none() && r.group() == a.group && r.version() == a.version);
     let unknown = || if served() { ApiError::no_such_path() } else { ApiError::no_such_page() };
     let res = registry.lookup(&a.group, &a.version, &a.resource).ok_or_else(unknown)?;
-    let sub = match a.subresource.as_str() {
-        "" => None,
-        name => Some(res.subresource(name).ok_or_else(ApiError::no_such_path)?),
+    let sub = match (a.subresource.as_str(), &res.custom) {
+        ("", _) => None,
+        (name, None) => Some(res.subresource(name).ok_or_else(ApiError::no_such_path)?),
+        (name, Some(_)) => {
+            Some(res.subresource(name).ok_or_else(|| ApiError::not_found(&a.group, &a.resource, &a.name))?)
+        }
     };
     // Authorization treats a Namespace as being inside itself; storage does not.
     let namespace = if res.namespaced { a.namespace.clone() } else { String::new() };
     let is_namespace = res.plural() == "namespaces" && res.group().is_empty();
     let stray = !res.namespaced && !a.namespace.is_empty() && !is_namespace;
-    if stray
-        || (res.namespaced
-            && namespace.is_empty()
-            && !a.name.is_empty()
-            && !matches!(a.verb.as_str(), "list" | "watch"))
-    {
-        return Err(ApiError::no_such_path());
+    let unplaced = res.namespaced && namespace.is_empty() && !matches!(a.verb.as_str(), "list" | "watch");
+    if stray || (unplaced && (!a.name.is_empty() || res.custom.is_some())) {
+        return Err(unknown());
     }
-    if res.namespaced
-        && namespace.is_empty()
-        && matches!(a.verb.as_str(), "create" | "deletecollection")
-        && !res.is_virtual()
-    {
+    if unplaced && matches!(a.verb.as_str(), "create" | "deletecollection") && !res.is_virtual() {
         return Err(ApiError::method_not_allowed(res.group(), res.plural()));
     }
     Ok(Target { res: res.clone(), sub, namespace, name: a.name.clone() })

@@ -1,6 +1,7 @@
 //! PUT and PATCH, sharing one optimistic read-modify-write loop.
 
-use super::field_manager::FieldManager;
+use super::decode::Expected;
+use super::field_manager::{self, FieldManager};
 use super::sub::scale;
 use super::{Target, apply, create, decode, delete, encode};
 use crate::admission::{self, AdmissionRequest, Operation, service_addresses};
@@ -35,7 +36,7 @@ pub async fn put(call: &Call, target: &Target, request: Request) -> Result<Respo
     call.accepted()?;
     let dry_run = call.dry_run()?;
     let res = &target.res;
-    let decoded = decode::object(call, request, res.group(), res.version(), res.kind()).await?;
+    let decoded = decode::resource_object(call, request, res).await?;
     let object = decoded.object;
     check_name(&object, target)?;
     let change =
@@ -95,7 +96,7 @@ pub async fn patch(call: &Call, target: &Target, request: Request) -> Result<Res
     call.accepted()?;
     let dry_run = call.dry_run()?;
     let res = &target.res;
-    let kind = patch::Kind::of(call.header(http::header::CONTENT_TYPE))?;
+    let kind = patch::Kind::of(call.header(http::header::CONTENT_TYPE), res.custom.is_none())?;
     let text = body::read(request.into_body()).await?;
     if let Some(record) = &call.audit {
         record.set_request_object(&serde_json::from_slice(&text).unwrap_or_default());
@@ -109,8 +110,7 @@ pub async fn patch(call: &Call, target: &Target, request: Request) -> Result<Res
     let change = Change { field_manager, ..Change::new(call, target, dry_run) };
     let stored = change
         .guaranteed_update(|current| {
-            let (object, patch_warnings) =
-                decode::patched(call, &patch, current, res.group(), res.version(), res.kind())?;
+            let (object, patch_warnings) = decode::patched(call, &patch, current, Expected::of(res))?;
             warnings = patch_warnings;
             check_name(&object, target)?;
             Ok(object)
@@ -206,7 +206,10 @@ impl<'a> Change<'a> {
         self.preconditions.check(self.res, stored)?;
         let mut old = stored.object();
         self.res.canonicalize(&mut old);
-        let desired = compute(&old)?;
+        let mut desired = compute(&old)?;
+        if let FieldManager::Apply(manager) = &self.field_manager {
+            desired = field_manager::apply(self.call, self.res, self.sub, manager, &old, &desired).await?;
+        }
         let pinned = self.check_version(&desired, &old)?;
         let new = self.prepare(desired, &old).await?;
         Ok(Planned { old, new, pinned })
@@ -249,9 +252,9 @@ impl<'a> Change<'a> {
         if !unversioned && version != meta::resource_version(old) {
             return Err(ApiError::stale(self.res.group(), self.res.plural(), self.name));
         }
-        if unversioned && put && !self.res.allow_unconditional_update {
+        if unversioned && put && !self.res.allow_unconditional_update && self.sub != Some("scale") {
             let error = FieldError::invalid("metadata.resourceVersion", 0, "must be specified for an update");
-            return Err(ApiError::invalid(self.res.group(), self.res.kind(), self.name, &[error]));
+            return Err(ApiError::invalid(self.res.group(), self.res.plural(), self.name, &[error]));
         }
         // A patched object inherits the current version, which is not a precondition.
         Ok(!unversioned && put)
@@ -262,7 +265,7 @@ impl<'a> Change<'a> {
         generic::keep_metadata(&mut new, old);
         generic::dedup_owners(&cx.for_strategy(), &mut new);
         self.res.set_defaults(&mut new);
-        self.field_manager.update_managed_fields(self.call, self.res, self.sub, old, &mut new);
+        self.field_manager.update_managed_fields(self.call, self.res, self.sub, old, &mut new).await;
         self.admit(&cx, &mut new, old).await?;
         let allocation = match self.sub {
             None => Some(service_addresses::allocate(&cx, self.res, &mut new, Some(old)).await?),
@@ -270,23 +273,21 @@ impl<'a> Change<'a> {
         };
         self.res.strategy.prepare_for_update(&cx.for_strategy(), self.sub, &mut new, old)?;
         self.res.canonicalize(&mut new);
-        let errors = self.res.strategy.validate_update(self.sub, &new, old);
-        if !errors.is_empty() {
-            return Err(ApiError::invalid(self.res.group(), self.res.kind(), self.name, &errors));
-        }
-        match self.scales(&new, old) {
+        self.res.validate(&cx.for_strategy(), self.sub, &new, Some(old))?;
+        match self.scales(&new, old)? {
             Some((mut new, old)) => admission::validate(&cx, self.admission(&mut new, &old)).await?,
             None => admission::validate(&cx, self.admission(&mut new, old)).await?,
         }
         allocation.into_iter().for_each(service_addresses::Allocation::keep);
         warnings::on_write(self.res, self.sub, &new, Some(old)).into_iter().for_each(|text| cx.warn(text));
+        self.res.coerce(&mut new);
         Ok(new)
     }
 
     async fn admit(&self, cx: &Context<'_>, new: &mut Value, old: &Value) -> Result<(), ApiError> {
-        if let Some((mut scale, old)) = self.scales(new, old) {
+        if let Some((mut scale, old)) = self.scales(new, old)? {
             if admission::admit(cx, &mut self.admission(&mut scale, &old)).await? {
-                scale::set_replicas(new, &scale, self.name)?;
+                scale::set_replicas(self.res, new, &scale, self.name)?;
             }
         } else if admission::admit(cx, &mut self.admission(new, old)).await? {
             generic::keep_metadata(new, old);
@@ -296,8 +297,11 @@ impl<'a> Change<'a> {
     }
 
     /// Returns the new and the old Scale, which admission sees in place of the objects if a Scale is written.
-    fn scales(&self, new: &Value, old: &Value) -> Option<(Value, Value)> {
-        (self.sub == Some("scale")).then(|| (scale::scale_of(new), scale::scale_of(old)))
+    fn scales(&self, new: &Value, old: &Value) -> Result<Option<(Value, Value)>, ApiError> {
+        if self.sub != Some("scale") {
+            return Ok(None);
+        }
+        Ok(Some((scale::scale_of(self.res, new)?, scale::scale_of(self.res, old)?)))
     }
 
     fn admission<'r>(&'r self, new: &'r mut Value, old: &'r Value) -> AdmissionRequest<'r> {

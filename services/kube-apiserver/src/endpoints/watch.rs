@@ -16,7 +16,6 @@ use crate::transport::negotiate::{Encoding, Form, RESPONSE_MEDIA_TYPES};
 use crate::transport::{body, respond};
 use api_resources::errors::{ApiError, FieldError};
 use api_resources::{ordered, protobuf};
-use apimachinery::schema::builtin;
 use bytes::{Bytes, BytesMut};
 use futures_util::StreamExt;
 use rand::Rng;
@@ -269,6 +268,7 @@ impl Watcher {
             if self.cacher.is_cut_off() {
                 return None;
             }
+            let exhausted = self.cacher.has_ended();
             let batch = match self.cacher.events(self.cursor, BATCH) {
                 Ok(batch) => batch,
                 Err(TooOld) => {
@@ -285,6 +285,9 @@ impl Watcher {
             // Drop the batch before waiting, or it would pin events evicted from the history.
             let more = batch.more;
             drop(batch);
+            if exhausted && !more {
+                return None;
+            }
             if !more && let Some(chunks) = self.wait().await? {
                 return Some(chunks);
             }
@@ -429,6 +432,5 @@ fn coalesce(parts: impl IntoIterator<Item = Bytes>) -> Vec<Bytes> {
 }
 
 fn supports_protobuf(target: &Target) -> bool {
-    let res = &target.res;
-    builtin().kind(res.group(), res.version(), res.kind()).is_some_and(|ty| protobuf::message(&json!({}), ty).is_ok())
+    target.res.protobuf_type().is_some_and(|ty| protobuf::message(&json!({}), ty).is_ok())
 }

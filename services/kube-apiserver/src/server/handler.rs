@@ -184,6 +184,9 @@ async fn chain(
     }
     let a = call.attributes();
     request_state.deprecated = warnings::deprecation(&a.group, &a.version, &a.resource);
+    if let Some(text) = load_definitions(&call).await? {
+        call.warnings.lock().push(text);
+    }
     let Some(limit) = limit else { return Box::pin(endpoints::dispatch(call, request)).await };
     if call.attributes().path.is_some() {
         return Box::pin(routes::serve(&call)).await;
@@ -202,6 +205,17 @@ async fn chain(
             request_state.terminated = true;
             Err(ApiError::timeout("request did not complete within the allotted timeout", 0))
         }
+    }
+}
+
+/// Brings the registry up to date if the request may concern custom resources. Returns their deprecation warning.
+async fn load_definitions(call: &Call) -> Result<Option<String>, ApiError> {
+    let (a, definitions) = (call.attributes(), &call.state.definitions);
+    match &a.path {
+        Some(path) => Box::pin(definitions.prepare_path(path)).await.map(|()| None),
+        // The group of a definition has a dot.
+        None if !a.group.contains('.') || call.state.resource(&a.group, &a.version, &a.resource).is_some() => Ok(None),
+        None => Box::pin(definitions.prepare(a)).await,
     }
 }
 

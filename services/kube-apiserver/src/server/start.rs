@@ -4,6 +4,7 @@ use super::listener::{self, PeerVerifier};
 use super::long_running::{self, LongRunning};
 use crate::admission::PLUGINS;
 use crate::allocator::Allocators;
+use crate::apiextensions::{self, Definitions};
 use crate::audit::Auditor;
 use crate::authn::ExternalAuthenticators;
 use crate::authz::Authorizer;
@@ -69,6 +70,7 @@ async fn run_process(args: Vec<String>, shutdown: daemon::Shutdown) -> daemon::O
         state.config.etcd_compaction_interval,
         state.shutdown.clone(),
     ));
+    tokio::spawn(apiextensions::run(state.definitions.clone(), state.shutdown.clone()));
     tokio::spawn(become_ready(state.clone()));
     tokio::spawn(long_running::run(state.clone(), long_running.clone()));
     let withdrawn = bootstrap::master_leases::withdraw(state.clone());
@@ -93,6 +95,10 @@ fn build(config: Config, shutdown: daemon::Shutdown) -> Result<Shared, daemon::F
     let storage = Storage::new(store, encryption, event_ttl, builtin);
     Ok(Arc::new(State {
         authorizer: Authorizer::new(storage.clone(), &config.authorization_mode),
+        definitions: Arc::new(Definitions::new(
+            storage.clone(),
+            feature_gates::CRD_OBSERVED_GENERATION_TRACKING.is_on(&config.feature_gates),
+        )),
         tokens: Tokens::new(&config)?,
         authenticators,
         backends: Backends::new(&config)?,
@@ -136,6 +142,10 @@ async fn become_ready(state: Shared) {
         }
     }
     let mut backoff = Backoff::default();
+    while let Err(error) = state.definitions.refresh().await {
+        tracing::warn!(%error, "failed to load CustomResourceDefinitions; retrying");
+        tokio::time::sleep(backoff.next_delay()).await;
+    }
     while let Err(error) = bootstrap::run(state.clone()).await {
         tracing::warn!(%error, "failed to create bootstrap objects; retrying");
         tokio::time::sleep(backoff.next_delay()).await;

@@ -9,6 +9,7 @@ use super::{Stats, keys};
 use api_resources::errors::ApiError;
 use api_resources::resource::Resource;
 use daemon::backoff::Backoff;
+use futures_util::future::try_join_all;
 use parking_lot::RwLock;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Weak};
@@ -16,10 +17,12 @@ use std::time::{Duration, Instant};
 use store_api::etcdserverpb as pb;
 use store_api::mvccpb::event::EventType;
 use tokio::sync::{mpsc, watch};
-use tokio_util::sync::CancellationToken;
+use tokio_util::sync::{CancellationToken, DropGuard};
 
 /// Page size of the initial list.
 const PAGE_SIZE: i64 = 2000;
+/// Concurrent calls of a conversion webhook during the initial list.
+const CONVERSIONS: usize = 16;
 /// Time that a request waits for the cache to catch up.
 const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(3);
 /// Retry interval of progress requests, which are lost if the stream breaks.
@@ -53,6 +56,8 @@ pub struct Cacher {
     broken: AtomicBool,
     /// Set while the store refuses a watch, so that the cache may be missing changes for any length of time.
     cut_off: AtomicBool,
+    /// Set after the last event.
+    ended: AtomicBool,
     /// Sends progress requests on the watch stream; `None` if the store's responses are unreliable.
     progress: RwLock<Option<mpsc::Sender<pb::WatchRequest>>>,
 }
@@ -70,6 +75,7 @@ impl Cacher {
             revision: watch::channel(-1).0,
             broken: AtomicBool::new(false),
             cut_off: AtomicBool::new(false),
+            ended: AtomicBool::new(false),
             progress: RwLock::default(),
         });
         let (weak, stopped) = (Arc::downgrade(&cacher), cacher.stopped.clone());
@@ -77,15 +83,28 @@ impl Cacher {
             stopped.run_until_cancelled(list_and_watch(weak.clone())).await;
             // Done here rather than in `stop`, where it would race with a list that marks the cache ready.
             if let Some(cacher) = weak.upgrade() {
-                cacher.stop_serving();
+                cacher.broken.store(true, Ordering::Release);
+                cacher.ended.store(true, Ordering::Release);
+                cacher.revision.send_modify(|_| {});
             }
         });
         cacher
     }
 
-    /// Stops watching the store for good. Client watches end with 410 Gone.
-    pub(super) fn stop(&self) {
-        self.stopped.cancel();
+    /// Stops watching the store for good once the returned guard is dropped.
+    pub(super) fn stop_on_drop(&self) -> DropGuard {
+        self.stopped.clone().drop_guard()
+    }
+
+    /// Stops after the writes so far, so that watchers still see the deletion of a removed kind's objects.
+    pub(super) async fn retire(self: Arc<Self>) {
+        let _stop = self.stop_on_drop();
+        let _ = tokio::time::timeout(CATCH_UP_TIMEOUT, self.wait_until_fresh()).await;
+    }
+
+    /// Tells whether the history will get no more events. Watches end at its end, without an error.
+    pub fn has_ended(&self) -> bool {
+        self.ended.load(Ordering::Acquire)
     }
 
     /// Waits for the initial list.
@@ -282,8 +301,12 @@ impl Cacher {
             if revision == 0 {
                 revision = page.revision;
             }
-            for entry in &page.entries {
-                items.push((relative(&prefix, &entry.key), self.decode(entry).await?));
+            for batch in page.entries.chunks(if self.res.has_conversion_webhook() { CONVERSIONS } else { 1 }) {
+                let objects = match batch {
+                    [entry] => vec![self.decode(entry).await?],
+                    _ => try_join_all(batch.iter().map(|entry| self.decode(entry)).collect::<Vec<_>>()).await?,
+                };
+                items.extend(batch.iter().map(|entry| relative(&prefix, &entry.key)).zip(objects));
             }
             match page.entries.last() {
                 Some(last) if page.more => start = format!("{}\0", relative(&prefix, &last.key)),

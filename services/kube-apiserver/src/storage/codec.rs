@@ -1,10 +1,10 @@
 //! Serialization of stored objects. One JSON text serves both clients and the store. It is stored without a
 //! resourceVersion; the key's revision is spliced in for clients.
 
+use api_resources::custom::Custom;
 use api_resources::errors::ApiError;
 use api_resources::protobuf;
 use api_resources::resource::Resource;
-use apimachinery::schema::builtin;
 use apimachinery::{go_json, meta};
 use bytes::Bytes;
 use serde::Deserialize;
@@ -26,13 +26,13 @@ pub struct Stored {
     /// The object has a deletionTimestamp.
     pub terminating: bool,
     pub labels: Option<Map<String, Value>>,
-    /// The kind's selectable fields besides name and namespace.
+    /// The kind's selectable fields besides name and namespace. Those of a custom kind are nameless, in its order.
     pub fields: Vec<(&'static str, String)>,
     /// The JSON text, resourceVersion included.
     pub json: Bytes,
     /// Offset in `json` of the first metadata member, where resourceVersion goes; 0 without metadata.
     pub(super) metadata_offset: usize,
-    /// The stored value should be rewritten because the encryption key has changed.
+    /// The stored value should be rewritten because the encryption key, the schema or the storage version has changed.
     pub stale: bool,
     /// Lazily encoded protobuf message; holds `None` if the kind has no protobuf encoding.
     pub message: OnceLock<Option<Bytes>>,
@@ -52,14 +52,14 @@ impl Stored {
         } else {
             let mut object = self.object();
             object.as_object_mut().map(|o| TYPE_META.map(|field| o.remove(field)));
-            out.extend_from_slice(&object.as_object().map(text).unwrap_or_default().0);
+            out.extend_from_slice(&object.as_object().map(|fields| text(fields, &[])).unwrap_or_default().0);
         }
     }
 
     /// The object as a protobuf message without its envelope, if its kind has one.
     pub fn message(&self, res: &Resource) -> Option<Bytes> {
         let make = || {
-            let ty = builtin().kind(res.group(), res.version(), res.kind())?;
+            let ty = res.protobuf_type()?;
             // Drop the spare capacity, since the message is cached.
             protobuf::message(&self.object(), ty).ok().map(|message| message.into_boxed_slice().into())
         };
@@ -117,12 +117,12 @@ pub fn head(res: &Resource) -> Vec<u8> {
 
 const TYPE_META: [&str; 2] = ["kind", "apiVersion"];
 
-/// Serializes an object with `kind` and `apiVersion` first, as upstream does. Also returns the metadata offset.
-fn text(object: &Map<String, Value>) -> (Vec<u8>, usize) {
+/// Serializes an object with the `leading` fields first and the others sorted. Also returns the metadata offset.
+fn text(object: &Map<String, Value>, leading: &[&str]) -> (Vec<u8>, usize) {
     let (mut out, mut metadata_offset) = (vec![b'{'], 0);
-    let first = TYPE_META.iter().filter_map(|field| Some((*field, object.get(*field)?)));
+    let first = leading.iter().filter_map(|field| Some((*field, object.get(*field)?)));
     let others =
-        object.iter().map(|(field, value)| (field.as_str(), value)).filter(|(field, _)| !TYPE_META.contains(field));
+        object.iter().map(|(field, value)| (field.as_str(), value)).filter(|(field, _)| !leading.contains(field));
     for (field, value) in first.chain(others) {
         if out.len() > 1 {
             out.push(b',');
@@ -138,12 +138,22 @@ fn text(object: &Map<String, Value>) -> (Vec<u8>, usize) {
     (out, metadata_offset)
 }
 
-/// Decodes a stored value and converts it to the served version.
+pub fn parse(res: &Resource, value: &[u8]) -> Result<Value, ApiError> {
+    serde_json::from_slice(value)
+        .map_err(|e| ApiError::internal(format!("the store holds a {} that is not JSON: {e}", res.kind())))
+}
+
+/// Decodes a stored value of a built-in kind and converts it to the served version.
 pub fn decode(res: &Resource, value: &[u8], revision: i64) -> Result<Stored, ApiError> {
-    let mut object: Value = serde_json::from_slice(value)
-        .map_err(|e| ApiError::internal(format!("the store holds a {} that is not JSON: {e}", res.kind())))?;
+    let mut object = parse(res, value)?;
     (res.strategy.convert_from_storage)(&mut object);
     Ok(encode(res, object, revision))
+}
+
+/// Prunes, defaults and converts a stored custom resource.
+pub async fn decode_custom(res: &Resource, custom: &Custom, stored: Value, revision: i64) -> Result<Stored, ApiError> {
+    let (object, stale) = custom.read(stored).await?;
+    Ok(Stored { stale, ..encode(res, object, revision) })
 }
 
 /// Serializes an object at `revision`, which is 0 if it was never stored.
@@ -156,7 +166,9 @@ pub fn draft(res: &Resource, object: &mut Value) -> Stored {
     if let Some(metadata) = object.get_mut("metadata").and_then(Value::as_object_mut) {
         metadata.remove("resourceVersion");
     }
-    let (text, metadata_offset) = object.as_object().map(text).unwrap_or_default();
+    // Upstream writes a built-in kind in the order of its struct.
+    let leading = if res.custom.is_some() { &[][..] } else { &TYPE_META };
+    let (text, metadata_offset) = object.as_object().map(|fields| text(fields, leading)).unwrap_or_default();
     Stored {
         revision: 0,
         namespace: meta::namespace(object).to_string(),
@@ -164,7 +176,10 @@ pub fn draft(res: &Resource, object: &mut Value) -> Stored {
         uid: uuid(meta::uid(object)),
         terminating: meta::deletion_timestamp(object).is_some(),
         labels: meta::labels(object).filter(|l| !l.is_empty()).cloned(),
-        fields: (res.strategy.selectable_fields)(object),
+        fields: match &res.custom {
+            Some(custom) => custom.field_values(object).map(|value| ("", value)).collect(),
+            None => (res.strategy.selectable_fields)(object),
+        },
         json: text.into(),
         metadata_offset,
         stale: false,

@@ -23,6 +23,7 @@ mod resources;
 mod revisions;
 pub mod selection;
 
+use api_resources::custom::Custom;
 use api_resources::errors::ApiError;
 use api_resources::registry::Registry;
 use api_resources::resource::{GroupVersionResource, Resource};
@@ -37,6 +38,7 @@ use pending_writes::PendingWrite;
 use serde_json::Value;
 use std::collections::HashMap;
 use std::sync::Arc;
+use tokio_util::sync::DropGuard;
 
 /// Conditions that an object must meet to be updated or deleted.
 #[derive(Clone, Debug, Default)]
@@ -173,16 +175,20 @@ impl Storage {
     }
 
     /// Returns the cached, possibly stale object as a starting point for a compare-and-swap. Returns `None` after the
-    /// encryption configuration has changed, since cached `stale` flags are then unreliable.
+    /// encryption configuration has changed, since cached `stale` flags are then unreliable, and for objects that
+    /// a webhook converts, since its answer may have changed.
     pub fn peek(&self, res: &Resource, namespace: &str, name: &str) -> Option<Arc<Stored>> {
-        if self.0.encryption.has_changed(res) {
+        let converted = res.custom.as_ref().is_some_and(|custom| custom.has_webhook() && !custom.is_storage_version());
+        if converted || self.0.encryption.has_changed(res) {
             return None;
         }
         self.running(res)?.get(&keys::relative(res, namespace, name))
     }
 
     fn running(&self, res: &Resource) -> Option<Arc<Cacher>> {
-        self.0.caches.lock().get(&res.gvr).cloned()
+        // A request in flight can outlive the definition that it began with.
+        let current = |cacher: &&Arc<Cacher>| res.custom.is_none() || std::ptr::eq(res, &**cacher.resource());
+        self.0.caches.lock().get(&res.gvr).filter(current).cloned()
     }
 
     /// Stores a new object, named by its metadata. A resourceVersion in it is dropped.
@@ -223,6 +229,15 @@ impl Storage {
     }
 
     async fn begin_write(&self, res: &Resource, object: &mut Value) -> Result<PendingWrite, ApiError> {
+        if let Some(custom) = &res.custom {
+            // Clients watch from the version of their write, which a cache that starts later would find too old.
+            if self.running(res).is_none() {
+                self.cache(res);
+            }
+            if !custom.is_storage_version() {
+                return Box::pin(self.begin_converted_write(res, custom, object)).await;
+            }
+        }
         let draft = codec::draft(res, object);
         let key = self.0.store.key(res, &draft.namespace, &draft.name);
         // The cache can reuse the draft only if the served version is also the storage version.
@@ -232,6 +247,22 @@ impl Storage {
         };
         let value = self.0.encryption.seal(res, &key, text).await?;
         Ok(PendingWrite::new(key, value, draft, cacher))
+    }
+
+    /// Converts there and back before writing, so that the client sees what a read will return.
+    async fn begin_converted_write(
+        &self,
+        res: &Resource,
+        custom: &Custom,
+        object: &mut Value,
+    ) -> Result<PendingWrite, ApiError> {
+        meta::metadata_mut(object).remove("resourceVersion");
+        let stored = custom.to_storage(object.clone()).await?;
+        let text = serde_json::to_vec(&stored).map_err(ApiError::internal)?;
+        let draft = codec::decode_custom(res, custom, stored, 0).await?;
+        let key = self.0.store.key(res, &draft.namespace, &draft.name);
+        let value = self.0.encryption.seal(res, &key, text.into()).await?;
+        Ok(PendingWrite::new(key, value, draft, self.running(res)))
     }
 
     /// Removes an object if it is still at `revision`; on success the last state carries the version of its deletion.
@@ -306,11 +337,18 @@ impl Storage {
         let current = registered.unwrap_or_else(|| Arc::new(res.clone()));
         let cacher = Cacher::start(self.0.store.clone(), self.0.encryption.clone(), current);
         if removed {
-            cacher.stop();
+            drop(cacher.stop_on_drop());
         } else {
             caches.insert(res.gvr.clone(), cacher.clone());
         }
         cacher
+    }
+
+    /// Starts a watch cache that is the caller's alone and runs until the guard is dropped.
+    pub fn private_cache(&self, res: Arc<Resource>) -> (Arc<Cacher>, DropGuard) {
+        let cacher = Cacher::start(self.0.store.clone(), self.0.encryption.clone(), res);
+        let running = cacher.stop_on_drop();
+        (cacher, running)
     }
 
     /// Returns `None` if the resource's watch cache is not running.
@@ -355,8 +393,12 @@ impl Storage {
 /// Decrypts and decodes an entry.
 async fn decode(encryption: &Encryption, res: &Resource, entry: &etcd::Entry) -> Result<Arc<Stored>, ApiError> {
     let decrypted = encryption.open(res, &entry.key, &entry.value).await?;
-    let stored = codec::decode(res, &decrypted.text, entry.mod_revision)?;
-    Ok(Arc::new(Stored { stale: decrypted.stale, ..stored }))
+    let (text, revision) = (&decrypted.text, entry.mod_revision);
+    let stored = match &res.custom {
+        Some(custom) => Box::pin(codec::decode_custom(res, custom, codec::parse(res, text)?, revision)).await?,
+        None => codec::decode(res, text, revision)?,
+    };
+    Ok(Arc::new(Stored { stale: stored.stale || decrypted.stale, ..stored }))
 }
 
 /// Formats a decoding error with the entry's key, to identify the object in a list.

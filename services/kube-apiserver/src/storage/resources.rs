@@ -29,10 +29,8 @@ impl Storage {
         self.builtin(group, "v1", plural)
             .ok_or_else(|| ApiError::internal(format!("the resource table has no {plural}")))
     }
-}
 
-#[allow(dead_code, reason = "CustomResourceDefinitions are not served yet")]
-impl Storage {
+    #[allow(dead_code)]
     /// Returns a receiver that changes after each replacement of the [registry](Self::registry).
     pub fn registry_changes(&self) -> watch::Receiver<()> {
         self.0.registry_changes.subscribe()
@@ -48,7 +46,7 @@ impl Storage {
             let current = registry.lookup(res.group(), res.version(), res.plural());
             let kept = res.custom.is_none() || current.is_some_and(|current| Arc::ptr_eq(current, res));
             if !kept {
-                cacher.stop();
+                tokio::spawn(cacher.clone().retire());
             }
             kept
         });
@@ -93,8 +91,8 @@ mod tests {
 
         storage.serve_custom(Vec::new());
         assert!(lookup().is_none());
-        watch.changed().await.expect("watchers are woken");
-        assert!(cacher.events(position, 1).is_err(), "the watch has expired");
+        watch.wait_for(|_| cacher.has_ended()).await.expect("watchers are woken");
+        assert!(cacher.events(position, 1).is_ok(), "watchers get what they have not read");
 
         storage.cache(&widgets);
         assert!(storage.0.caches.lock().is_empty(), "a late request must not restart the cache");

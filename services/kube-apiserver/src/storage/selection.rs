@@ -11,6 +11,8 @@ use serde_json::json;
 pub struct Selection {
     labels: Option<LabelSelector>,
     fields: FieldSelector,
+    /// Names of the fields of a custom resource's objects.
+    custom_fields: Vec<String>,
     name: Option<String>,
 }
 
@@ -24,15 +26,27 @@ impl Selection {
         };
         let fields = FieldSelector::parse(fields).map_err(|e| ApiError::bad_request(e.to_string()))?;
         let known = (res.strategy.selectable_fields)(&json!({"metadata": {}}));
+        let custom = res.custom.as_ref().filter(|_| !fields.is_empty());
+        let custom_fields = custom.map(|custom| custom.version().selectable_fields.clone()).unwrap_or_default();
+        let plain = known.is_empty() && custom.is_none();
         for requirement in fields.requirements() {
             let name = requirement.field.as_str();
-            let general =
-                name == "metadata.name" || (name == "metadata.namespace" && (res.namespaced || known.is_empty()));
-            if !general && !known.iter().any(|(k, _)| *k == name) {
-                return Err(ApiError::bad_request(unknown_field(res, name, known.is_empty())));
+            let general = name == "metadata.name" || (name == "metadata.namespace" && (res.namespaced || plain));
+            if !general && !known.iter().any(|(k, _)| *k == name) && !custom_fields.iter().any(|k| k == name) {
+                return Err(ApiError::bad_request(unknown_field(res, name, plain)));
             }
         }
-        Ok(Self { labels, fields, name: None })
+        Ok(Self { labels, fields, custom_fields, name: None })
+    }
+
+    fn field<'a>(&self, object: &'a Stored, name: &str) -> Option<&'a str> {
+        let found = match name {
+            "metadata.name" => return Some(&object.name),
+            "metadata.namespace" => return Some(&object.namespace),
+            _ if self.custom_fields.is_empty() => object.fields.iter().find(|(k, _)| *k == name),
+            _ => object.fields.get(self.custom_fields.iter().position(|k| k == name)?),
+        };
+        found.map(|(_, value)| value.as_str())
     }
 
     pub fn is_everything(&self) -> bool {
@@ -41,7 +55,7 @@ impl Selection {
 
     pub fn matches(&self, object: &Stored) -> bool {
         self.name.as_ref().is_none_or(|n| *n == object.name)
-            && self.fields.matches(|name| field(object, name))
+            && self.fields.matches(|name| self.field(object, name))
             && self.labels.as_ref().is_none_or(|l| l.matches(object.labels.as_ref()))
     }
 
@@ -67,16 +81,10 @@ fn unknown_field(res: &Resource, name: &str, plain: bool) -> String {
         _ if plain => {
             format!(r#"{name:?} is not a known field selector: only "metadata.name", "metadata.namespace""#)
         }
-        "Job" => format!("field label {name:?} not supported for Job"),
-        "ResourceSlice" => format!("field label not supported for {}, Kind=ResourceSlice: {name}", res.api_version()),
+        "Job" if res.custom.is_none() => format!("field label {name:?} not supported for Job"),
+        "ResourceSlice" if res.custom.is_none() => {
+            format!("field label not supported for {}, Kind=ResourceSlice: {name}", res.api_version())
+        }
         _ => format!("field label not supported: {name}"),
-    }
-}
-
-fn field<'a>(object: &'a Stored, name: &str) -> Option<&'a str> {
-    match name {
-        "metadata.name" => Some(&object.name),
-        "metadata.namespace" => Some(&object.namespace),
-        _ => object.fields.iter().find(|(k, _)| *k == name).map(|(_, v)| v.as_str()),
     }
 }

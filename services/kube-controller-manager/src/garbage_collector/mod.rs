@@ -28,6 +28,8 @@ use graph::{FOREGROUND, Graph, Identity, Node, ORPHAN, Owner, Work};
 use plan::{Decision, OwnerState};
 
 const WORKERS: usize = 8;
+/// As upstream, collection starts without a resource that cannot be listed, such as one with a dead conversion webhook.
+const INITIAL_SYNC_TIMEOUT: Duration = Duration::from_secs(30);
 /// Recheck interval for an existing owner whose kind cannot be watched.
 const UNWATCHED_OWNER_RECHECK: Duration = Duration::from_secs(60);
 
@@ -82,11 +84,14 @@ pub async fn run(context: Context) {
             feeder.enqueue(work);
         }
     });
+    let deadline = tokio::time::Instant::now() + INITIAL_SYNC_TIMEOUT;
     for informer in collector.resources.watched() {
-        informer.synced().await;
+        if tokio::time::timeout_at(deadline, informer.synced()).await.is_err() {
+            tracing::warn!("a resource has not synced; collecting garbage without it");
+        }
         informer.iter().for_each(|object| collector.observe(&object));
     }
-    info!("all resources are synced");
+    info!("the initial sync has ended");
     worker::run("garbage-collector", collector.queue.clone(), WORKERS, |work| collector.process(work)).await;
 }
 

@@ -2,7 +2,7 @@
 
 use crate::errors::ApiError;
 use crate::strategy::Context;
-use apimachinery::{meta, names};
+use apimachinery::{meta, names, time};
 use serde_json::{Map, Value};
 
 /// Length of the random suffix of a generated name.
@@ -98,6 +98,21 @@ pub fn keep_metadata(new: &mut Value, old: &Value) {
     }
     metadata.remove("selfLink");
     drop_empty(metadata);
+}
+
+/// Sets the deletionTimestamp to `seconds` after `now`. The first time, this counts as a new generation.
+pub fn mark_deleted(object: &mut Value, seconds: i64, now: &str) {
+    let (generation, pending) = (meta::generation(object), meta::deletion_timestamp(object).is_some());
+    let metadata = meta::metadata_mut(object);
+    let base = time::parse_rfc3339(now).ok();
+    let until = base
+        .and_then(|t| t.checked_add(std::time::Duration::from_secs(seconds.unsigned_abs())).ok())
+        .map_or(now.to_string(), time::rfc3339);
+    metadata.insert("deletionTimestamp".into(), until.into());
+    metadata.insert("deletionGracePeriodSeconds".into(), seconds.into());
+    if generation > 0 && !pending {
+        metadata.insert("generation".into(), (generation + 1).into());
+    }
 }
 
 /// Removes nulls and empty maps and lists, which are equivalent to absent fields.

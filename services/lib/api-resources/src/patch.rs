@@ -26,14 +26,15 @@ pub enum Kind {
 }
 
 impl Kind {
-    /// Parses a Content-Type; 415 if it is unsupported.
-    pub fn of(content_type: Option<&str>) -> Result<Self, ApiError> {
+    /// Parses a Content-Type; 415 if it is unsupported. Custom resources have no `strategic` merge patches.
+    pub fn of(content_type: Option<&str>, strategic: bool) -> Result<Self, ApiError> {
         match content_type.unwrap_or_default().split(';').next().unwrap_or_default().trim() {
             "application/json-patch+json" => Ok(Kind::Json),
             "application/merge-patch+json" => Ok(Kind::Merge),
-            "application/strategic-merge-patch+json" => Ok(Kind::Strategic),
+            "application/strategic-merge-patch+json" if strategic => Ok(Kind::Strategic),
             APPLY => Ok(Kind::Apply),
-            _ => Err(ApiError::unsupported_media_type(ACCEPTED)),
+            _ if strategic => Err(ApiError::unsupported_media_type(ACCEPTED)),
+            _ => Err(ApiError::unsupported_media_type(&[ACCEPTED[0], ACCEPTED[1], APPLY])),
         }
     }
 }
@@ -59,9 +60,6 @@ impl Patch {
             return Err(malformed(reason));
         }
         let ty = builtin().kind(group, version, object_kind);
-        if kind == Kind::Strategic && ty.is_none() {
-            return Err(ApiError::unsupported_media_type(&[ACCEPTED[0], ACCEPTED[1], ACCEPTED[3]]));
-        }
         Ok(Self { kind, body, ty, strict_errors })
     }
 
@@ -129,10 +127,10 @@ mod tests {
 
     #[test]
     fn content_types() {
-        assert_eq!(Kind::of(Some("application/merge-patch+json; charset=utf-8")), Ok(Kind::Merge));
-        assert_eq!(Kind::of(Some("application/apply-patch+yaml")), Ok(Kind::Apply));
-        for refused in [Some("application/json"), None] {
-            assert_eq!(Kind::of(refused).map_err(|e| e.code()), Err(415), "{refused:?}");
+        assert_eq!(Kind::of(Some("application/merge-patch+json; charset=utf-8"), true), Ok(Kind::Merge));
+        assert_eq!(Kind::of(Some("application/apply-patch+yaml"), true), Ok(Kind::Apply));
+        for refused in [Some("application/json"), Some(ACCEPTED[2]), None] {
+            assert_eq!(Kind::of(refused, false).map_err(|e| e.code()), Err(415), "{refused:?}");
         }
     }
 

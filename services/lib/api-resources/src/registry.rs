@@ -72,6 +72,11 @@ impl Registry {
         self.index.binary_search_by(|resource| key_of(resource).cmp(&wanted)).ok().map(|at| &self.index[at])
     }
 
+    /// Tells whether a built-in resource has this name, in any version.
+    pub fn is_builtin(&self, group: &str, plural: &str) -> bool {
+        self.resources[..self.builtin].iter().any(|resource| resource.group() == group && resource.plural() == plural)
+    }
+
     /// Returns the served custom resources, sorted by group, preference of version and name.
     pub fn custom(&self) -> &[Arc<Resource>] {
         &self.resources[self.builtin..]

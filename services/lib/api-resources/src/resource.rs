@@ -2,13 +2,13 @@
 
 use std::borrow::Cow;
 
-use apimachinery::defaults;
 use apimachinery::schema::{TypeRef, builtin};
+use apimachinery::{defaults, meta};
 use serde_json::Value;
 
 use crate::custom::Custom;
 use crate::errors::{ApiError, group_resource};
-use crate::strategy::Strategy;
+use crate::strategy::{Context, Strategy};
 
 /// A name that is either compiled in, and then free to clone, or made at run time.
 pub type Name = Cow<'static, str>;
@@ -225,7 +225,24 @@ impl Resource {
 
     /// Returns the type of the objects, for field management and patches.
     pub fn schema(&self) -> Option<TypeRef<'_>> {
-        builtin().kind(self.group(), self.version(), self.kind())
+        match &self.custom {
+            Some(custom) => Some(custom.schema().ty()),
+            None => builtin().kind(self.group(), self.version(), self.kind()),
+        }
+    }
+
+    /// Returns the type for protobuf messages, which custom resources do not have.
+    pub fn protobuf_type(&self) -> Option<TypeRef<'_>> {
+        if self.custom.is_some() { None } else { self.schema() }
+    }
+
+    pub fn has_conversion_webhook(&self) -> bool {
+        self.custom.as_ref().is_some_and(Custom::has_webhook)
+    }
+
+    /// Fails with 403 while the definition of a custom resource is being deleted.
+    pub fn check_creatable(&self, name: &str) -> Result<(), ApiError> {
+        self.custom.as_ref().map_or(Ok(()), |custom| custom.definition.check_creatable(name))
     }
 
     /// Tells whether both are versions of the same stored objects.
@@ -239,7 +256,7 @@ impl Resource {
             return Ok(object);
         }
         if let Some(custom) = &to.custom {
-            return custom.definition.convert(object, to.version()).await;
+            return custom.convert(object).await;
         }
         if let Some(stored) = (self.strategy.convert_to_storage)(&object) {
             object = stored;
@@ -253,6 +270,10 @@ impl Resource {
     /// A create does this once, before field management and admission. An admission plugin that adds fields must
     /// therefore default them itself.
     pub fn set_defaults(&self, object: &mut Value) {
+        if let Some(custom) = &self.custom {
+            custom.schema().set_defaults(object);
+            return;
+        }
         let ty = self.schema();
         if let Some(ty) = ty {
             defaults::apply(ty, object);
@@ -266,11 +287,43 @@ impl Resource {
     /// Normalizes empty and unset fields according to the schema, so that equal objects have equal JSON.
     ///
     /// Every write needs this last, even after defaulting: strategies and admission plugins write empty fields and
-    /// partial structs. Objects stored by earlier releases may differ in the same way.
+    /// partial structs. Objects stored by earlier releases may differ in the same way. In custom
+    /// resources, empty and unset are different.
     pub fn canonicalize(&self, object: &mut Value) {
-        if let Some(ty) = self.schema() {
+        if self.custom.is_none()
+            && let Some(ty) = self.schema()
+        {
             defaults::omit_empty(ty, object);
             defaults::complete(ty, object);
+        }
+    }
+
+    /// Validates a new object, or an update of `old`, including the metadata. Fails with 422.
+    pub fn validate(
+        &self,
+        cx: &Context<'_>,
+        sub: Option<&str>,
+        new: &Value,
+        old: Option<&Value>,
+    ) -> Result<(), ApiError> {
+        let mut errors = match old {
+            Some(old) => self.strategy.validate_update(sub, new, old),
+            None => self.strategy.validate_create(new),
+        };
+        if let Some(custom) = &self.custom {
+            errors.extend(custom.validate(cx, sub, new, old));
+        }
+        if errors.is_empty() {
+            Ok(())
+        } else {
+            Err(ApiError::invalid(self.group(), self.kind(), meta::name(new), &errors))
+        }
+    }
+
+    /// Prunes and defaults a custom resource as reading it from the store would. The last step before it is written.
+    pub fn coerce(&self, object: &mut Value) {
+        if let Some(custom) = &self.custom {
+            custom.schema().coerce(object);
         }
     }
 }

@@ -27,6 +27,8 @@ pub const REDUCE_DEFAULT_CRASH_LOOP_BACK_OFF_DECAY: Switch =
     Switch { name: "ReduceDefaultCrashLoopBackOffDecay", default: false };
 /// Lets the API server serve StorageVersionMigrations, and the controller manager carry them out.
 pub const STORAGE_VERSION_MIGRATOR: Switch = Switch { name: "StorageVersionMigrator", default: false };
+/// Has the status of a CustomResourceDefinition name the generation that it describes.
+pub const CRD_OBSERVED_GENERATION_TRACKING: Switch = Switch { name: "CRDObservedGenerationTracking", default: false };
 /// Lets a watch ask the API server for initial events.
 pub const WATCH_LIST: Switch = Switch { name: "WatchList", default: true };
 
@@ -54,7 +56,7 @@ pub(crate) const GATES: &[(&str, State)] = &[
     ("CPUManagerPolicyAlphaOptions", On), // off upstream
     ("CPUManagerPolicyBetaOptions", On),
     ("CPUManagerPolicyOptions", On),
-    ("CRDObservedGenerationTracking", Off),
+    (CRD_OBSERVED_GENERATION_TRACKING.name, Switchable),
     ("CRDValidationRatcheting", Off), // on upstream
     ("CSIMigrationPortworx", Off),    // on upstream
     ("CSIServiceAccountTokenSecrets", On),
@@ -80,7 +82,7 @@ pub(crate) const GATES: &[(&str, State)] = &[
     ("CronJobsScheduledAnnotation", On),
     ("CrossNamespaceVolumeDataSource", Off),
     ("CustomCPUCFSQuotaPeriod", Off),
-    ("CustomResourceFieldSelectors", Off), // on upstream
+    ("CustomResourceFieldSelectors", On),
     ("DRAAdminAccess", On),
     ("DRAConsumableCapacity", Off),
     ("DRADeviceBindingConditions", Off),

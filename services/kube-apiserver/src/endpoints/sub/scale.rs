@@ -1,5 +1,6 @@
-//! autoscaling/v1 Scale of anything with spec.replicas.
+//! autoscaling/v1 Scale of anything with spec.replicas, and of custom resources that say where their replicas are.
 
+use super::super::decode::Expected;
 use super::super::field_manager::{self, FieldManager};
 use super::super::update::{Change, check_name, patch_field_manager};
 use super::super::{Target, decode, encode, read};
@@ -7,8 +8,10 @@ use crate::context::Call;
 use crate::storage::Preconditions;
 use crate::transport::body;
 use crate::transport::body::{Request, Response};
+use api_resources::custom::ScalePaths;
 use api_resources::errors::{ApiError, FieldError};
 use api_resources::patch;
+use api_resources::resource::Resource;
 use apimachinery::meta;
 use apimachinery::selector::LabelSelector;
 use serde_json::{Value, json};
@@ -16,10 +19,15 @@ use serde_json::{Value, json};
 const GROUP: &str = "autoscaling";
 const VERSION: &str = "v1";
 const KIND: &str = "Scale";
+const SCALE: Expected<'_> = Expected::builtin(GROUP, VERSION, KIND);
 
 pub async fn get(call: &Call, target: &Target) -> Result<Response, ApiError> {
     let object = read::find(call, target).await?;
-    encode::value(call, 200, &scale_of(&object.object()))
+    let scale = scale_of(&target.res, &object.object())?;
+    if let Some(paths) = paths(&target.res).filter(|_| scale["spec"]["replicas"].is_null()) {
+        return Err(ApiError::internal(format!("the spec replicas field {:?} does not exist", paths.spec_replicas)));
+    }
+    encode::value(call, 200, &scale)
 }
 
 pub async fn put(call: &Call, target: &Target, request: Request) -> Result<Response, ApiError> {
@@ -28,7 +36,7 @@ pub async fn put(call: &Call, target: &Target, request: Request) -> Result<Respo
 }
 
 pub async fn patch(call: &Call, target: &Target, request: Request) -> Result<Response, ApiError> {
-    let kind = patch::Kind::of(call.header(http::header::CONTENT_TYPE))?;
+    let kind = patch::Kind::of(call.header(http::header::CONTENT_TYPE), target.res.custom.is_none())?;
     let text = body::read(request.into_body()).await?;
     if kind == patch::Kind::Apply {
         return apply(call, target, &text).await;
@@ -36,25 +44,31 @@ pub async fn patch(call: &Call, target: &Target, request: Request) -> Result<Res
     let field_manager = patch_field_manager(call)?;
     let patch = patch::Patch::parse(kind, &text, GROUP, VERSION, KIND)?;
     write(call, target, field_manager, |current| {
-        decode::patched(call, &patch, current, GROUP, VERSION, KIND).map(|(scale, _)| scale)
+        let (scale, _) = decode::patched(call, &patch, current, SCALE)?;
+        let unset = [current, &scale].iter().all(|scale| scale["spec"]["replicas"].is_null());
+        match paths(&target.res).filter(|_| unset) {
+            Some(paths) => {
+                Err(ApiError::bad_request(format!("the spec replicas field {:?} cannot be empty", paths.spec_replicas)))
+            }
+            None => Ok(scale),
+        }
     })
     .await
 }
 
-/// Applies a Scale as a server-side apply of the parent's `spec.replicas`.
+/// Applies a Scale as a server-side apply of the parent's replicas.
 async fn apply(call: &Call, target: &Target, text: &[u8]) -> Result<Response, ApiError> {
     let res = &target.res;
     let manager = field_manager::apply_manager(call)?;
-    let scale = super::super::apply::configuration(call, GROUP, VERSION, KIND, text)?.object;
+    let scale = super::super::apply::configuration(call, SCALE, text)?.object;
     let mut config = json!({"apiVersion": res.api_version(), "kind": res.kind(), "metadata": {"name": target.name}});
     if let Some(replicas) = scale["spec"].get("replicas") {
-        config["spec"] = json!({"replicas": replicas});
+        write_replicas(res, &mut config, replicas.clone());
     }
-    let change = Change { sub: Some("scale"), ..Change::new(call, target, call.dry_run()?) };
-    let stored = change
-        .guaranteed_update(|live| field_manager::apply(call, res, Some("scale"), &manager, live, &config))
-        .await?;
-    encode::value(call, 200, &scale_of(&stored.object()))
+    let field_manager = FieldManager::Apply(manager);
+    let change = Change { sub: Some("scale"), field_manager, ..Change::new(call, target, call.dry_run()?) };
+    let stored = change.guaranteed_update(|_| Ok(config.clone())).await?;
+    encode::value(call, 200, &scale_of(&target.res, &stored.object())?)
 }
 
 async fn write(
@@ -71,21 +85,42 @@ async fn write(
     };
     let stored = change
         .guaranteed_update(|object| {
-            let desired = compute(&scale_of(object))?;
+            let desired = compute(&scale_of(&target.res, object)?)?;
             check_name(&desired, target)?;
             with_scale(object, &desired, target)
         })
         .await?;
-    encode::value(call, 200, &scale_of(&stored.object()))
+    encode::value(call, 200, &scale_of(&target.res, &stored.object())?)
 }
 
-pub fn scale_of(object: &Value) -> Value {
+fn paths(res: &Resource) -> Option<&ScalePaths> {
+    res.custom.as_ref()?.version().scale.as_ref()
+}
+
+fn write_replicas(res: &Resource, object: &mut Value, replicas: Value) {
+    match paths(res) {
+        Some(paths) => paths.set_replicas(object, replicas),
+        None => drop(meta::child_mut(object, "spec").insert("replicas".into(), replicas)),
+    }
+}
+
+/// Builds the Scale. It lacks `spec.replicas` if a custom resource does.
+pub fn scale_of(res: &Resource, object: &Value) -> Result<Value, ApiError> {
+    let (replicas, status) = match paths(res) {
+        Some(paths) => paths.read(object)?,
+        None => (Some(object["spec"]["replicas"].as_i64().unwrap_or(0)), workload_status(object)),
+    };
     let mut metadata = json!({});
     for field in ["name", "namespace", "uid", "resourceVersion", "creationTimestamp"] {
         if let Some(value) = object["metadata"].get(field) {
             metadata[field] = value.clone();
         }
     }
+    let spec = replicas.map_or(json!({}), |replicas| json!({"replicas": replicas}));
+    Ok(json!({"kind": KIND, "apiVersion": "autoscaling/v1", "metadata": metadata, "spec": spec, "status": status}))
+}
+
+fn workload_status(object: &Value) -> Value {
     let mut status = json!({"replicas": object["status"]["replicas"].as_i64().unwrap_or(0)});
     let selector = &object["spec"]["selector"];
     let simple = match selector.as_object() {
@@ -101,25 +136,24 @@ pub fn scale_of(object: &Value) -> Value {
     if let Some(selector) = selector.map(|s| s.to_string()).filter(|s| !s.is_empty()) {
         status["selector"] = json!(selector);
     }
-    let replicas = object["spec"]["replicas"].as_i64().unwrap_or(0);
-    json!({"kind": KIND, "apiVersion": "autoscaling/v1", "metadata": metadata, "spec": {"replicas": replicas}, "status": status})
+    status
 }
 
 /// Validates the replicas of a Scale and copies them into the parent object.
-pub fn set_replicas(object: &mut Value, scale: &Value, name: &str) -> Result<(), ApiError> {
+pub fn set_replicas(res: &Resource, object: &mut Value, scale: &Value, name: &str) -> Result<(), ApiError> {
     let replicas = scale["spec"]["replicas"].as_i64().unwrap_or(0);
     if replicas < 0 {
         let error = FieldError::invalid("spec.replicas", replicas, "must be greater than or equal to 0");
         return Err(ApiError::invalid(GROUP, KIND, name, &[error]));
     }
-    meta::child_mut(object, "spec").insert("replicas".into(), json!(replicas));
+    write_replicas(res, object, replicas.into());
     Ok(())
 }
 
 /// Copies the Scale's replicas, resourceVersion and UID into the parent object.
 fn with_scale(object: &Value, scale: &Value, target: &Target) -> Result<Value, ApiError> {
     let mut new = object.clone();
-    set_replicas(&mut new, scale, &target.name)?;
+    set_replicas(&target.res, &mut new, scale, &target.name)?;
     for field in ["resourceVersion", "uid"] {
         match scale["metadata"].get(field).filter(|v| v.as_str().is_some_and(|t| !t.is_empty())) {
             Some(value) => meta::metadata_mut(&mut new).insert(field.into(), value.clone()),
@@ -137,13 +171,14 @@ mod tests {
     fn a_scale_shows_replicas_and_selector() {
         let object = json!({"metadata": {"name": "d", "resourceVersion": "5", "labels": {}},
             "spec": {"replicas": 3, "selector": {"matchLabels": {"app": "x"}}}, "status": {"replicas": 2}});
-        let scale = scale_of(&object);
+        let res = crate::testing::lookup("apps", "v1", "deployments").expect("in the table");
+        let scale = scale_of(res, &object).expect("a scale");
         assert_eq!(scale["metadata"], json!({"name": "d", "resourceVersion": "5"}));
         assert_eq!(
             (&scale["spec"]["replicas"], &scale["status"]),
             (&json!(3), &json!({"replicas": 2, "selector": "app=x"}))
         );
         let rc = json!({"metadata": {}, "spec": {"selector": {"app": "y"}}});
-        assert_eq!(scale_of(&rc)["status"]["selector"], "app=y");
+        assert_eq!(workload_status(&rc)["selector"], "app=y");
     }
 }

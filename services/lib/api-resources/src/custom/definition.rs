@@ -1,16 +1,19 @@
 //! The facts of a CustomResourceDefinition that serving needs. Schemas stay text until their version is first used.
 
-use std::sync::Arc;
+use std::collections::BTreeMap;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, OnceLock};
 
 use apimachinery::meta;
 use apimachinery::tree::{at, bool_at, int_at, items, str_at};
 use bytes::Bytes;
-use serde::Deserialize;
 use serde_json::Value;
 use serde_json::value::RawValue;
 
-use super::ConversionWebhook;
+use super::{ConversionWebhook, ScalePaths};
 use crate::discovery::compare_versions;
+use crate::errors::ApiError;
+use crate::structural::Structural;
 
 /// An established CustomResourceDefinition, with its accepted names.
 pub struct Definition {
@@ -32,6 +35,7 @@ pub struct Definition {
     pub storage_version: String,
     /// Absent for the conversion strategy None.
     pub(super) webhook: Option<Arc<dyn ConversionWebhook>>,
+    terminating: AtomicBool,
 }
 
 pub struct Version {
@@ -44,13 +48,7 @@ pub struct Version {
     pub columns: Vec<Column>,
     /// Field selector labels, such as `spec.color`.
     pub selectable_fields: Vec<String>,
-}
-
-/// The fields that a Scale shows, as paths like `.spec.replicas`.
-pub struct ScalePaths {
-    pub spec_replicas: String,
-    pub status_replicas: String,
-    pub label_selector: Option<String>,
+    schema: OnceLock<Structural>,
 }
 
 /// An entry of `additionalPrinterColumns`.
@@ -64,7 +62,7 @@ pub struct Column {
 }
 
 impl Definition {
-    /// Reads a valid definition. `json` is the text of `crd`, and `webhook` the client for its `spec.conversion`.
+    /// Reads a valid definition. `json` is its whole text, `crd` its [`Outline`], and `webhook` the client for its `spec.conversion`.
     pub fn new(crd: &Value, json: Bytes, webhook: Option<Arc<dyn ConversionWebhook>>) -> Self {
         let names = &crd["status"]["acceptedNames"];
         let name = |field: &str| names[field].as_str().unwrap_or_default().to_owned();
@@ -86,27 +84,67 @@ impl Definition {
             versions: versions.iter().map(|version| Version::new(crd, version)).collect(),
             storage_version: stored.map_or("", |version| str_at(version, &["name"])).into(),
             webhook,
+            terminating: AtomicBool::new(false),
         }
     }
 
+    /// Forbids new objects from now on.
+    pub fn terminate(&self) {
+        self.terminating.store(true, Ordering::Release);
+    }
+
+    /// Fails with 403 if the definition is being deleted.
+    pub(crate) fn check_creatable(&self, name: &str) -> Result<(), ApiError> {
+        if self.terminating.load(Ordering::Acquire) {
+            let reason = "create not allowed while custom resource definition is terminating";
+            return Err(ApiError::forbidden(&self.group, &self.plural, name, reason));
+        }
+        Ok(())
+    }
+
+    pub(super) fn schema(&self, index: usize) -> &Structural {
+        self.versions[index].schema.get_or_init(|| Structural::new(&self.open_api_schema(index)))
+    }
+
     pub(super) fn open_api_schema(&self, index: usize) -> Value {
-        #[derive(Deserialize)]
-        struct Object<'a> {
-            #[serde(borrow)]
-            spec: Spec<'a>,
-        }
-        #[derive(Deserialize)]
-        struct Spec<'a> {
-            #[serde(borrow)]
-            versions: Vec<&'a RawValue>,
-        }
         let parse = || {
-            let object: Object<'_> = serde_json::from_slice(&self.json).ok()?;
-            let mut version: Value = serde_json::from_str(object.spec.versions.get(index)?.get()).ok()?;
+            let spec = members(members(&self.json).get("spec")?.get().as_bytes());
+            let versions: Vec<&RawValue> = serde_json::from_str(spec.get("versions")?.get()).ok()?;
+            let mut version: Value = serde_json::from_str(versions.get(index)?.get()).ok()?;
             version.pointer_mut("/schema/openAPIV3Schema").map(Value::take)
         };
         parse().unwrap_or_default()
     }
+}
+
+/// A CustomResourceDefinition that is parsed except for its schemas, which are nearly all of it.
+pub struct Outline {
+    pub object: Value,
+    /// The text of the spec, with the schemas.
+    pub spec: Bytes,
+}
+
+impl Outline {
+    pub fn parse(json: &Bytes) -> Self {
+        let top = members(json);
+        let text = top.get("spec").map_or(&[][..], |spec| spec.get().as_bytes());
+        let spec = members(text);
+        let versions: Option<Vec<&RawValue>> = spec.get("versions").and_then(|v| serde_json::from_str(v.get()).ok());
+        let version = |version: &RawValue| parse_except("schema", &members(version.get().as_bytes()));
+        let mut object = parse_except("spec", &top);
+        object["spec"] = parse_except("versions", &spec);
+        object["spec"]["versions"] = versions.into_iter().flatten().map(version).collect();
+        Self { object, spec: json.slice_ref(text) }
+    }
+}
+
+fn members(json: &[u8]) -> BTreeMap<String, &RawValue> {
+    serde_json::from_slice(json).unwrap_or_default()
+}
+
+fn parse_except(skipped: &str, members: &BTreeMap<String, &RawValue>) -> Value {
+    let kept = members.iter().filter(|(name, _)| *name != skipped);
+    Value::Object(kept.map(|(name, raw)| (name.clone(), serde_json::from_str(raw.get()).unwrap_or_default())).collect())
 }
 
 impl Version {
@@ -117,13 +155,10 @@ impl Version {
             served: bool_at(version, &["served"]),
             deprecation: bool_at(version, &["deprecated"]).then(|| deprecation_warning(crd, version)),
             has_status: at(version, &["subresources", "status"]).is_some(),
-            scale: at(version, &["subresources", "scale"]).map(|scale| ScalePaths {
-                spec_replicas: str_at(scale, &["specReplicasPath"]).into(),
-                status_replicas: str_at(scale, &["statusReplicasPath"]).into(),
-                label_selector: scale["labelSelectorPath"].as_str().filter(|path| !path.is_empty()).map(Into::into),
-            }),
+            scale: at(version, &["subresources", "scale"]).map(ScalePaths::new),
             columns: items(version, &["additionalPrinterColumns"]).iter().map(Column::new).collect(),
             selectable_fields: items(version, &["selectableFields"]).iter().map(label).collect(),
+            schema: OnceLock::new(),
         }
     }
 }

@@ -7,8 +7,10 @@ mod access;
 mod autoscaling;
 mod cells;
 mod cluster;
+mod custom;
 mod devices;
 mod extension;
+mod jsonpath;
 mod network;
 mod pods;
 mod storage;
@@ -75,21 +77,26 @@ fn printer(group: &str, plural: &str) -> &'static Printer {
 
 /// Builds a Table with ages relative to `now`. Rows carry the whole object; the caller applies `includeObject`.
 pub fn table(resource: &Resource, items: &[Value], now: &str) -> Value {
-    let printer = printer(resource.group(), resource.plural());
     let now = time::parse_rfc3339(now).unwrap_or_else(|_| Timestamp::now());
-    let is_pod = resource.group().is_empty() && resource.plural() == "pods";
-    let rows: Vec<Value> = items
-        .iter()
-        .map(|object| {
-            let mut row = json!({"cells": (printer.cells)(object, now), "object": object});
-            if is_pod && let Some(condition) = pods::completed(object) {
-                row["conditions"] = json!([condition]);
-            }
-            row
-        })
-        .collect();
-    let columns: Vec<Value> = printer.columns.iter().map(definition).collect();
+    let (columns, rows) = match &resource.custom {
+        Some(custom) => custom::print(&custom.version().columns, items, now),
+        None => print(resource, items, now),
+    };
     json!({"kind": "Table", "apiVersion": "meta.k8s.io/v1", "metadata": {}, "columnDefinitions": columns, "rows": rows})
+}
+
+/// Returns the column definitions and the rows of a built-in kind.
+fn print(resource: &Resource, items: &[Value], now: Timestamp) -> (Vec<Value>, Vec<Value>) {
+    let printer = printer(resource.group(), resource.plural());
+    let is_pod = resource.group().is_empty() && resource.plural() == "pods";
+    let row = |object: &Value| {
+        let mut row = json!({"cells": (printer.cells)(object, now), "object": object});
+        if is_pod && let Some(condition) = pods::completed(object) {
+            row["conditions"] = json!([condition]);
+        }
+        row
+    };
+    (printer.columns.iter().map(definition).collect(), items.iter().map(row).collect())
 }
 
 fn definition(column: &Column) -> Value {

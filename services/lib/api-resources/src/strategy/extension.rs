@@ -246,6 +246,9 @@ fn validate_rule_resources(errors: &mut Vec<FieldError>, path: &str, list: &[Val
 }
 
 pub static CUSTOM_RESOURCE_DEFINITION: Strategy = Strategy {
+    finalizers_need_domain: false,
+    deletion_finalizer: Some(crate::custom::status::FINALIZER),
+    mark_deleted: crate::custom::status::mark_deleted,
     defaults: |c| {
         let spec = object(c, "spec");
         let names = object(spec, "names");

@@ -78,6 +78,10 @@ pub struct Strategy {
     /// Maps the requested grace period to the effective one, in seconds. `None` deletes the object as soon as it has no
     /// finalizers.
     pub check_graceful_delete: fn(&Value, Option<i64>) -> Option<i64>,
+    /// Finalizers other than the standard ones must have the form `domain/name`.
+    pub finalizers_need_domain: bool,
+    /// A finalizer that the first delete adds.
+    pub deletion_finalizer: Option<&'static str>,
     /// Runs when a delete sets deletionTimestamp instead of removing the object.
     pub mark_deleted: fn(&mut Value),
     pub garbage_collection_policy: GarbageCollectionPolicy,
@@ -105,6 +109,8 @@ impl Strategy {
         validate_update: |_, _, _, _| {},
         selectable_fields: |_| Vec::new(),
         check_graceful_delete: |_, _| None,
+        finalizers_need_domain: true,
+        deletion_finalizer: None,
         mark_deleted: |_| {},
         garbage_collection_policy: GarbageCollectionPolicy::DeleteDependents,
         convert_to_storage: |_| None,
@@ -163,6 +169,9 @@ impl Strategy {
     /// Validates a new object, including its metadata.
     pub fn validate_create(&self, obj: &Value) -> Vec<FieldError> {
         let mut errors = validation::validate_metadata(obj, self.validate_name);
+        if self.finalizers_need_domain {
+            validation::validate_finalizer_domains(&mut errors, obj);
+        }
         (self.validate)(&mut errors, obj);
         (self.validate_create)(&mut errors, obj);
         errors
@@ -171,6 +180,9 @@ impl Strategy {
     /// Validates an update, including the changes to metadata.
     pub fn validate_update(&self, sub: Option<&str>, new: &Value, old: &Value) -> Vec<FieldError> {
         let mut errors = validation::validate_metadata_update(new, old);
+        if self.finalizers_need_domain {
+            validation::validate_finalizer_domains(&mut errors, new);
+        }
         if sub.is_none() {
             (self.validate)(&mut errors, new);
         }

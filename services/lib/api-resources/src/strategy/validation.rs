@@ -107,16 +107,21 @@ pub const STANDARD_FINALIZERS: [&str; 3] = ["foregroundDeletion", "kubernetes", 
 
 fn validate_finalizers(errors: &mut Vec<FieldError>, obj: &Value) {
     let list: Vec<&str> = items(obj, &["metadata", "finalizers"]).iter().filter_map(Value::as_str).collect();
-    for (i, finalizer) in list.iter().enumerate() {
+    for finalizer in &list {
         validate_format(errors, "metadata.finalizers", finalizer, qualified_name);
-        if !finalizer.contains('/') && !STANDARD_FINALIZERS.contains(finalizer) {
-            let detail = "name is neither a standard finalizer name nor is it fully qualified";
-            errors.push(FieldError::invalid(format!("metadata.finalizers[{i}]"), *finalizer, detail));
-        }
     }
     if list.contains(&"orphan") && list.contains(&"foregroundDeletion") {
         let detail = "finalizer orphan and foregroundDeletion cannot be both set";
         errors.push(FieldError::invalid("metadata.finalizers", list, detail));
+    }
+}
+
+pub fn validate_finalizer_domains(errors: &mut Vec<FieldError>, obj: &Value) {
+    for (i, finalizer) in items(obj, &["metadata", "finalizers"]).iter().filter_map(Value::as_str).enumerate() {
+        if !finalizer.contains('/') && !STANDARD_FINALIZERS.contains(&finalizer) {
+            let detail = "name is neither a standard finalizer name nor is it fully qualified";
+            errors.push(FieldError::invalid(format!("metadata.finalizers[{i}]"), finalizer, detail));
+        }
     }
 }
 

@@ -20,6 +20,7 @@ use serde_json::Value;
 use crate::errors::FieldError;
 use node::{Compiler, Node};
 use path::Path;
+pub(crate) use typed::{go_type, go_value};
 
 /// The schema of one version of a custom resource. It holds neither descriptions nor the name of the version. The type,
 /// patterns and rules are compiled when they are first used.
@@ -64,6 +65,11 @@ impl Structural {
     /// object changed.
     pub fn coerce(&self, object: &mut Value) -> bool {
         coerce::prune_resource(&self.root, object) | self.set_defaults(object)
+    }
+
+    /// Prunes without setting defaults, as a conversion does. Returns whether the object changed.
+    pub fn prune(&self, object: &mut Value) -> bool {
+        coerce::prune_resource(&self.root, object)
     }
 
     /// Sets defaults without pruning, as server-side apply does: a null that is not allowed is left for validation to

@@ -70,7 +70,7 @@ fn go_syntax(value: &Value) -> String {
 }
 
 /// Formats like Go's `%T`.
-fn go_type(value: &Value) -> &'static str {
+pub fn go_type(value: &Value) -> &'static str {
     match value {
         Value::Null => "<nil>",
         Value::Bool(_) => "bool",
