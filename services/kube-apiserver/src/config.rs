@@ -114,6 +114,12 @@ pub struct Config {
     /// Authenticate bootstrap tokens: Secrets of type bootstrap.kubernetes.io/token in kube-system.
     #[arg(long, default_value_t = false, action = clap::ArgAction::Set, num_args = 0..=1, default_missing_value = "true")]
     pub enable_bootstrap_token_auth: bool,
+    /// Client certificate file for connections to aggregated API servers.
+    #[arg(long, requires = "proxy_client_key_file")]
+    pub proxy_client_cert_file: Option<PathBuf>,
+    /// Private key file for --proxy-client-cert-file.
+    #[arg(long, requires = "proxy_client_cert_file")]
+    pub proxy_client_key_file: Option<PathBuf>,
     #[command(flatten)]
     pub front_proxy: FrontProxy,
     #[command(flatten)]
@@ -164,12 +170,9 @@ pub struct KubeadmFlags {
     /// Node address types for kubelet connections, in order of preference. Must start with InternalIP,ExternalIP.
     #[arg(long, value_parser = address_types)]
     pub kubelet_preferred_address_types: Option<String>,
-    /// Client certificate file for aggregated API servers. Currently unused.
-    #[arg(long)]
-    pub proxy_client_cert_file: Option<PathBuf>,
-    /// Private key file for --proxy-client-cert-file. Currently unused.
-    #[arg(long)]
-    pub proxy_client_key_file: Option<PathBuf>,
+    /// Reach aggregated API servers and webhooks at their endpoints instead of their cluster IP. Must be true.
+    #[arg(long, value_parser = ["true"], num_args = 0..=1, default_missing_value = "true")]
+    pub enable_aggregator_routing: Option<String>,
 }
 
 fn address_types(text: &str) -> Result<String, String> {

@@ -1,5 +1,6 @@
 //! State shared by all requests and background tasks.
 
+use crate::aggregator::Aggregator;
 use crate::allocator::Allocators;
 use crate::apiextensions::Definitions;
 use crate::audit::Auditor;
@@ -26,6 +27,8 @@ pub struct State {
     pub authorizer: Authorizer,
     /// Connections to kubelets, pods and services.
     pub backends: Backends,
+    /// The APIServices and their servers.
+    pub aggregator: Arc<Aggregator>,
     /// Service addresses and node ports.
     pub allocators: Allocators,
     pub pod_security: crate::pod_security::config::Configuration,

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, HashSet};
 use std::sync::LazyLock;
 
-use apimachinery::tree;
+use apimachinery::{meta, tree};
 use client::{Client, Resource};
 use parking_lot::Mutex;
 use serde_json::Value;
@@ -31,23 +31,32 @@ pub struct Discovery {
     pub failures: BTreeMap<String, String>,
 }
 
-/// Runs discovery. A failing group version is recorded and skipped, so that a broken aggregated API does not block the
-/// rest.
+/// Runs discovery. A stale group version is recorded and skipped. Only the API server itself is asked, so a broken
+/// aggregated API delays nothing.
 pub async fn discover(client: &Client) -> Result<Discovery, client::Error> {
     let mut discovery = Discovery::default();
-    discovery.add(parse("", "v1", &client.get_raw("/api/v1").await?));
-    let groups = client.get_raw("/apis").await?;
-    for (group, version) in tree::items(&groups, &["groups"]).iter().flat_map(versions) {
-        let path = format!("{group}/{version}");
-        match client.get_raw(&format!("/apis/{path}")).await {
-            Ok(document) => discovery.add(parse(group, version, &document)),
-            Err(error) => drop(discovery.failures.insert(path, error.to_string())),
-        }
+    for root in ["/api", "/apis"] {
+        discovery.read(&client.discover(root).await?);
     }
     Ok(discovery)
 }
 
 impl Discovery {
+    /// Adds an APIGroupDiscoveryList. Versions come in order of preference, and some kinds are only in a later one.
+    fn read(&mut self, list: &Value) {
+        for group in tree::items(list, &["items"]) {
+            for version in tree::items(group, &["versions"]) {
+                let (group, name) = (meta::name(group), tree::str_at(version, &["version"]));
+                if version["freshness"] == "Stale" {
+                    let path = format!("{group}/{name}");
+                    self.failures.insert(path.clone(), format!("stale GroupVersion discovery: {path}"));
+                } else {
+                    self.add(parse(group, name, version));
+                }
+            }
+        }
+    }
+
     /// Adds the resources that no earlier version has provided.
     fn add(&mut self, found: Vec<Discovered>) {
         let new: Vec<_> = found.into_iter().filter(|new| !self.resources.iter().any(|old| same(old, new))).collect();
@@ -71,23 +80,19 @@ fn same(one: &Discovered, other: &Discovered) -> bool {
     (one.resource.group, one.resource.plural) == (other.resource.group, other.resource.plural)
 }
 
-/// Lists all versions of a group, the preferred one first. Some kinds are served only in another version.
-fn versions(group: &Value) -> Vec<(&str, &str)> {
-    let preferred = tree::str_at(group, &["preferredVersion", "version"]);
-    let mut all: Vec<&str> = tree::items(group, &["versions"]).iter().map(|v| tree::str_at(v, &["version"])).collect();
-    all.sort_by_key(|version| *version != preferred);
-    all.into_iter().map(|version| (tree::str_at(group, &["name"]), version)).collect()
-}
-
 fn parse(group: &str, version: &str, document: &Value) -> Vec<Discovered> {
-    let top_level = tree::items(document, &["resources"]).iter().filter(|r| !tree::str_at(r, &["name"]).contains('/'));
+    fn kind(resource: &Value) -> &str {
+        tree::str_at(resource, &["responseKind", "kind"])
+    }
+    // An entry without a kind only holds subresources.
+    let top_level = tree::items(document, &["resources"]).iter().filter(|r| !kind(r).is_empty());
     let read = |r: &Value| Discovered {
         resource: Resource::new(
             intern(group),
             intern(version),
-            intern(tree::str_at(r, &["name"])),
-            intern(tree::str_at(r, &["kind"])),
-            r["namespaced"] == true,
+            intern(tree::str_at(r, &["resource"])),
+            intern(kind(r)),
+            r["scope"] == "Namespaced",
         ),
         verbs: tree::items(r, &["verbs"]).iter().filter_map(Value::as_str).map(str::to_owned).collect(),
     };
@@ -112,7 +117,7 @@ mod tests {
     use serde_json::json;
 
     fn resource(name: &str, kind: &str) -> Value {
-        json!({"name": name, "kind": kind, "namespaced": true, "verbs": ["get", "list"]})
+        json!({"resource": name, "responseKind": {"kind": kind}, "scope": "Namespaced", "verbs": ["get", "list"]})
     }
 
     fn summarize(found: &[Discovered]) -> Vec<String> {
@@ -121,23 +126,22 @@ mod tests {
 
     #[test]
     fn reads_documents() {
-        let status = resource("deployments/status", "Deployment");
-        let found = parse("apps", "v1", &json!({"resources": [resource("deployments", "Deployment"), status]}));
+        let holder = resource("pods", "");
+        let found = parse("apps", "v1", &json!({"resources": [resource("deployments", "Deployment"), holder]}));
         assert_eq!(found.len(), 1);
         assert_eq!(found[0].resource, client::resource::DEPLOYMENTS);
         assert!(found[0].can(&["list"]) && !found[0].can(&["delete"]));
     }
 
     #[test]
-    fn kinds_are_deduplicated_by_preferred_version() {
-        let group = json!({"name": "x.io", "preferredVersion": {"version": "v1"},
-            "versions": [{"version": "v2beta1"}, {"version": "v1"}, {"version": "v1alpha1"}]});
-        assert_eq!(versions(&group), [("x.io", "v1"), ("x.io", "v2beta1"), ("x.io", "v1alpha1")]);
-        let document = |names: &[&str]| json!({"resources": names.iter().map(|n| resource(n, n)).collect::<Vec<_>>()});
+    fn kinds_are_deduplicated_by_preferred_version_and_stale_versions_fail() {
+        let version = |version: &str, names: &[&str]| json!({"version": version, "resources": names.iter().map(|n| resource(n, n)).collect::<Vec<_>>()});
+        let stale = json!({"version": "v3", "freshness": "Stale"});
+        let versions =
+            [stale, version("v1", &["a"]), version("v2beta1", &["a", "b"]), version("v1alpha1", &["b", "c"])];
         let mut discovery = Discovery::default();
-        for (version, names) in [("v1", &["a"][..]), ("v2beta1", &["a", "b"]), ("v1alpha1", &["b", "c"])] {
-            discovery.add(parse("x.io", version, &document(names)));
-        }
+        discovery.read(&json!({"items": [{"metadata": {"name": "x.io"}, "versions": versions}]}));
+        assert_eq!(discovery.failures["x.io/v3"], "stale GroupVersion discovery: x.io/v3");
         assert_eq!(summarize(&discovery.resources), ["x.io/v1 a", "x.io/v2beta1 b", "x.io/v1alpha1 c"]);
     }
 

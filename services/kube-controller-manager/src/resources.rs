@@ -25,6 +25,8 @@ const DEFINITIONS: [Resource<'static>; 2] = [
 ];
 /// Delay before rediscovery. CRDs are often installed in batches, and the server needs a moment to serve them.
 const COALESCE_DELAY: Duration = Duration::from_millis(500);
+/// Interval of discovery while an aggregated server exists, since no event announces a change of its resources.
+const RESYNC: Duration = Duration::from_secs(30);
 /// Channel capacity per subscriber. Further changes stay in the informers' queues, where they take less memory.
 const CHANNEL_CAPACITY: usize = 256;
 
@@ -111,8 +113,14 @@ impl Resources {
                 }
             });
         }
+        let [_, api_services] = DEFINITIONS.map(|resource| self.informers.get(resource));
+        api_services.synced().await;
         loop {
-            changed.notified().await;
+            let has_remote = api_services.iter().any(|service| service["spec"]["service"].is_object());
+            tokio::select! {
+                () = changed.notified() => {}
+                () = tokio::time::sleep(RESYNC), if has_remote => {}
+            }
             tokio::time::sleep(COALESCE_DELAY).await;
             let mut backoff = daemon::backoff::Backoff::default();
             while let Err(error) = self.refresh().await {

@@ -8,7 +8,7 @@ use node_services::{Arg, Args, SERVICES, Spec};
 use serde_json::{Value, json};
 
 use crate::containerd;
-use crate::credentials::Node;
+use crate::credentials::{FRONT_PROXY_CLIENT, Node};
 use crate::files::Entry;
 
 /// KubeletConfiguration defaults, which `extraConfig` can override.
@@ -139,6 +139,10 @@ fn kube_apiserver(config: &Config, own: &ControlPlane, node: &Node) -> Vec<Strin
         format!("--kubelet-client-certificate={PKI}/apiserver-kubelet-client.crt"),
         format!("--kubelet-client-key={PKI}/apiserver-kubelet-client.key"),
         format!("--kubelet-certificate-authority={PKI}/ca.crt"),
+        format!("--proxy-client-cert-file={PKI}/{FRONT_PROXY_CLIENT}.crt"),
+        format!("--proxy-client-key-file={PKI}/{FRONT_PROXY_CLIENT}.key"),
+        format!("--requestheader-client-ca-file={PKI}/front-proxy-ca.crt"),
+        format!("--requestheader-allowed-names={FRONT_PROXY_CLIENT}"),
         "--authorization-mode=Node,RBAC".to_owned(),
         // machined relies on this to validate the tokens of joining machines.
         "--enable-bootstrap-token-auth".to_owned(),

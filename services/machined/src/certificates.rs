@@ -6,6 +6,7 @@ use machine_api::v1::HealthStatus as Status;
 use machine_config::{Config, Role};
 use pki::CertInfo;
 
+use crate::credentials::front_proxy_ca;
 use crate::files::Entry;
 use crate::kubeconfig;
 
@@ -52,11 +53,16 @@ pub(crate) fn authorities(config: &Config) -> Vec<Certificate> {
 
 /// Lists the certificates in credential files, without those of CAs.
 pub(crate) fn leaves(config: &Config, credentials: &[Entry]) -> Vec<Certificate> {
-    let issuers = issuers(config);
+    let front_proxy = match &config.role {
+        Role::ControlPlane(keys) => front_proxy_ca(&keys.service_account_key).ok(),
+        _ => None,
+    };
+    let mut issuers: Vec<&str> = issuers(config).into_iter().map(|(_, ca)| ca).collect();
+    issuers.extend(front_proxy.as_ref().map(pki::Ca::cert_pem));
     let read = |entry: &Entry| {
         let pem = kubeconfig::certificate(&entry.content).unwrap_or_else(|| entry.content.clone());
         let info = CertInfo::from_pem(&pem).ok().filter(|info| !info.is_ca)?;
-        let is_of_current_ca = issuers.iter().any(|(_, ca)| pki::is_issued_by(&pem, ca));
+        let is_of_current_ca = issuers.iter().any(|ca| pki::is_issued_by(&pem, ca));
         Some(Certificate { name: entry.path.clone(), info, is_of_current_ca })
     };
     credentials.iter().filter_map(read).collect()

@@ -26,6 +26,9 @@ pub(crate) const MACHINE_KEY: &str = "/run/corten/pki/machine.key";
 /// Name of the identity that authenticates the machine itself.
 pub(crate) const MACHINE: &str = "machine";
 
+/// Common name of the API server as a client of aggregated API servers.
+pub(crate) const FRONT_PROXY_CLIENT: &str = "front-proxy-client";
+
 /// The API server URL for clients on the node, which is machined's proxy.
 pub(crate) const LOCAL_API: &str = "https://127.0.0.1:7445";
 /// The machine's own API server. As with kubeadm, the controller manager and the scheduler use no other, since they
@@ -192,6 +195,7 @@ fn control_plane_files(config: &Config, keys: &ControlPlane, node: &Node) -> Res
         Entry::public(format!("{PKI}/sa.pub"), machine_config::pem_bundle(account.public_pem(), &accepted)),
         Entry::public(format!("{PKI}/etcd/ca.crt"), keys.trusted_etcd_cas()),
     ];
+    files.extend(front_proxy_files(keys, client(FRONT_PROXY_CLIENT))?);
     files.extend(pair("apiserver", &ca.issue(api_server(config, node))?));
     files.extend(pair("apiserver-kubelet-client", &ca.issue(client("kube-apiserver-kubelet-client"))?));
     files.extend(pair("apiserver-etcd-client", &etcd.issue(client("kube-apiserver-etcd-client"))?));
@@ -208,6 +212,22 @@ fn control_plane_files(config: &Config, keys: &ControlPlane, node: &Node) -> Res
     for name in SERVICES.iter().filter(|spec| spec.control_plane_client).map(|spec| spec.name) {
         files.push(client_file(cluster, name, &ca.issue(client(&format!("system:{name}")))?));
     }
+    Ok(files)
+}
+
+/// Derives the CA by which aggregated API servers know the API server. It must not be the cluster CA, which signs
+/// certificates on request. It comes from a key that signs tokens, because machines hold the private keys of the
+/// accepted ones too: so it needs no secret of its own, and is rotated with that key.
+pub(crate) fn front_proxy_ca(service_account_key: &str) -> Result<Ca, Error> {
+    Ca::derive("front-proxy-ca", service_account_key)
+}
+
+fn front_proxy_files(keys: &ControlPlane, client: IssueRequest) -> Result<Vec<Entry>, Error> {
+    let ca = front_proxy_ca(&keys.service_account_key)?;
+    let accepted = keys.accepted_service_account_keys.iter().map(|key| Ok(front_proxy_ca(key)?.cert_pem().to_owned()));
+    let bundle = machine_config::pem_bundle(ca.cert_pem(), &accepted.collect::<Result<Vec<_>, Error>>()?);
+    let mut files = vec![Entry::public(format!("{PKI}/front-proxy-ca.crt"), bundle)];
+    files.extend(pair(FRONT_PROXY_CLIENT, &ca.issue(client)?));
     Ok(files)
 }
 

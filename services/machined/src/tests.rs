@@ -85,6 +85,7 @@ fn required_files_exist_with_correct_identity() {
         ("pki/apiserver.crt", "kube-apiserver", ""),
         ("pki/apiserver-kubelet-client.crt", "kube-apiserver-kubelet-client", ""),
         ("pki/apiserver-etcd-client.crt", "kube-apiserver-etcd-client", ""),
+        ("pki/front-proxy-client.crt", "front-proxy-client", ""),
         ("pki/kubelet.crt", "system:node:n1", ""),
         ("pki/etcd/server.crt", "n1", ""),
         ("pki/etcd/peer.crt", "n1", ""),

@@ -1,6 +1,7 @@
 //! API server integration tests against a real server and store, run as local processes and reached over TLS. They are
 //! separate from the scenarios because floods and malformed input would disturb a shared cluster.
 
+mod aggregator;
 mod audit;
 mod conformance;
 mod connections;
@@ -101,6 +102,7 @@ const CHECKS: &[Check] = &[
     },
     plain("extension", Store::Corten, |stack| Box::pin(extension::run(stack))),
     plain("corpus", Store::Corten, |stack| Box::pin(extension::corpus::run(stack))),
+    plain("aggregator", Store::Corten, |stack| Box::pin(aggregator::run(stack))),
     plain("hostile", Store::Corten, |stack| Box::pin(hostile::run(stack))),
     Check {
         name: "identity",

@@ -1,6 +1,7 @@
 //! Bootstrap objects: system namespaces, default roles and bindings, objects that describe the server, and the API and
 //! DNS Services. They are reconciled at every start, preserving additions by users.
 
+pub mod api_services;
 mod dns_service;
 pub mod flowcontrol;
 pub mod identity;
@@ -52,6 +53,7 @@ pub async fn run(state: Shared) -> Result<(), ApiError> {
     state.authorizer.bootstrapped().await?;
     namespaced::reconcile(&writer).await?;
     objects::run(&writer).await?;
+    api_services::create_builtin(&writer).await?;
     allocator::repair(&writer.context().for_allocator()).await?;
     kubernetes_service::reconcile(&writer).await?;
     match dns_service::reconcile(&writer).await {

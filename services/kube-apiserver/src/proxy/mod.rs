@@ -5,6 +5,7 @@
 //! connections, and [`translate`] and [`tunnel`] terminate the WebSocket protocols that kubelets do not support.
 
 pub mod backend;
+pub mod headers;
 pub mod location;
 pub mod machine;
 pub mod rewrite;

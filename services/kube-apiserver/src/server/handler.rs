@@ -4,6 +4,7 @@
 use super::long_running::Bearer;
 use super::routes;
 use crate::admission::quota;
+use crate::aggregator::{Forward, Server};
 use crate::audit::{Record, RequestMetadata};
 use crate::authn::{Caller, Peer, front_proxy, impersonate};
 use crate::authz::Decision;
@@ -175,7 +176,7 @@ async fn chain(
         state,
     };
     let needs_authorization = impersonate(&mut call).await?;
-    let Ok(_seat) = acquire_seat(&call, &mut request_state.class).await else {
+    let Ok(seat) = acquire_seat(&call, &mut request_state.class).await else {
         request_state.terminated = true;
         return Ok(too_many_requests(request_state.class.as_ref()));
     };
@@ -183,6 +184,11 @@ async fn chain(
         authorize(&call, &request)?;
     }
     let a = call.attributes();
+    if let Some(server) = call.state.aggregator.route(a) {
+        // A watch has no time limit, so a server that hangs could keep all seats.
+        let _seat = seat.filter(|_| limit.is_some());
+        return Box::pin(forward(&call, &server, request, id, limit)).await;
+    }
     request_state.deprecated = warnings::deprecation(&a.group, &a.version, &a.resource);
     if let Some(text) = load_definitions(&call).await? {
         call.warnings.lock().push(text);
@@ -203,7 +209,7 @@ async fn chain(
         }
         Err(_) => {
             request_state.terminated = true;
-            Err(ApiError::timeout("request did not complete within the allotted timeout", 0))
+            Err(timed_out())
         }
     }
 }
@@ -217,6 +223,24 @@ async fn load_definitions(call: &Call) -> Result<Option<String>, ApiError> {
         None if !a.group.contains('.') || call.state.resource(&a.group, &a.version, &a.resource).is_some() => Ok(None),
         None => Box::pin(definitions.prepare(a)).await,
     }
+}
+
+fn timed_out() -> ApiError {
+    ApiError::timeout("request did not complete within the allotted timeout", 0)
+}
+
+/// Hands a request to an aggregated server, which has until `limit` to begin its response.
+async fn forward(
+    call: &Call,
+    server: &Server,
+    request: Request,
+    audit_id: &str,
+    limit: Option<Duration>,
+) -> Result<Response, ApiError> {
+    let closing = limit.is_none().then(|| call.state.closing.clone());
+    let forward = Forward { storage: &call.state.storage, user: &call.user, client: call.peer.ip(), audit_id, closing };
+    let response = tokio::time::timeout(limit.unwrap_or(Duration::MAX), forward.to(server, request)).await;
+    response.unwrap_or_else(|_| Err(timed_out()))
 }
 
 /// Waits for flow control to admit the request. Long-running requests are exempt, except for watch initialization.

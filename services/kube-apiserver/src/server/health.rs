@@ -1,7 +1,9 @@
 //! /healthz, /livez and /readyz. Each runs a list of checks, which also have their own paths. Output matches
 //! upstream's.
 
+use self::Milestone::{Aggregating, Listed, Started};
 use crate::context::Call;
+use crate::state::State;
 use crate::transport::body::Response;
 use crate::transport::respond;
 use api_resources::errors::ApiError;
@@ -10,28 +12,71 @@ use std::time::Duration;
 
 /// Timeout of the etcd check.
 const ETCD_TIMEOUT: Duration = Duration::from_secs(2);
-/// Post-start hooks, with upstream's names and order.
-const POST_START_HOOKS: &[&str] = &[
-    "poststarthook/start-apiserver-admission-initializer",
-    "poststarthook/generic-apiserver-start-informers",
-    "poststarthook/priority-and-fairness-config-consumer",
-    "poststarthook/priority-and-fairness-filter",
-    "poststarthook/storage-object-count-tracker-hook",
-    "poststarthook/start-system-namespaces-controller",
-    "poststarthook/start-cluster-authentication-info-controller",
-    "poststarthook/rbac/bootstrap-roles",
-    "poststarthook/scheduling/bootstrap-system-priority-classes",
-    "poststarthook/priority-and-fairness-config-producer",
-    "poststarthook/bootstrap-controller",
-    "poststarthook/start-kubernetes-service-cidr-controller",
+
+/// The state that a check of the start waits for. None is ever left again, since these checks decide liveness too.
+#[derive(Clone, Copy)]
+enum Milestone {
+    /// The bootstrap objects exist and the background tasks run.
+    Started,
+    /// The watch caches of these resources of one group have been filled.
+    Listed(&'static str, &'static [&'static str]),
+    /// The aggregator routes by the stored APIServices.
+    Aggregating,
+}
+
+const ADMISSION: Milestone =
+    Listed("admissionregistration.k8s.io", &["mutatingwebhookconfigurations", "validatingwebhookconfigurations"]);
+const DEFINITIONS: Milestone = Listed("apiextensions.k8s.io", &["customresourcedefinitions"]);
+
+/// Checks of the start, with upstream's names and order.
+const START_CHECKS: &[(&str, Milestone)] = &[
+    ("poststarthook/start-apiserver-admission-initializer", ADMISSION),
+    ("poststarthook/generic-apiserver-start-informers", Started),
+    ("poststarthook/priority-and-fairness-config-consumer", Started),
+    ("poststarthook/priority-and-fairness-filter", Started),
+    ("poststarthook/storage-object-count-tracker-hook", Started),
+    ("poststarthook/start-apiextensions-informers", DEFINITIONS),
+    ("poststarthook/start-apiextensions-controllers", Started),
+    ("poststarthook/crd-informer-synced", DEFINITIONS),
+    ("poststarthook/start-system-namespaces-controller", Started),
+    ("poststarthook/start-cluster-authentication-info-controller", Started),
+    ("poststarthook/start-kube-apiserver-identity-lease-controller", Started),
+    ("poststarthook/start-kube-apiserver-identity-lease-garbage-collector", Started),
+    ("poststarthook/start-legacy-token-tracking-controller", Started),
+    ("poststarthook/start-service-ip-repair-controllers", Started),
+    ("poststarthook/rbac/bootstrap-roles", Started),
+    ("poststarthook/scheduling/bootstrap-system-priority-classes", Started),
+    ("poststarthook/priority-and-fairness-config-producer", Started),
+    ("poststarthook/bootstrap-controller", Started),
+    ("poststarthook/start-kubernetes-service-cidr-controller", Started),
+    ("poststarthook/start-kube-aggregator-informers", Aggregating),
+    ("poststarthook/apiservice-status-local-available-controller", Aggregating),
+    ("poststarthook/apiservice-status-remote-available-controller", Aggregating),
+    ("poststarthook/apiservice-registration-controller", Aggregating),
+    ("poststarthook/apiservice-discovery-controller", Aggregating),
+    ("poststarthook/kube-apiserver-autoregistration", Started),
+    ("autoregister-completion", Started),
+    ("poststarthook/apiservice-openapi-controller", Aggregating),
+    ("poststarthook/apiservice-openapiv3-controller", Aggregating),
 ];
+
+impl Milestone {
+    fn is_reached(self, state: &State) -> bool {
+        let is_listed = |res| state.storage.cache(res).is_synced();
+        match self {
+            Started => state.is_started(),
+            Listed(group, plurals) => plurals.iter().filter_map(|one| state.resource(group, "v1", one)).all(is_listed),
+            Aggregating => state.aggregator.is_synced(),
+        }
+    }
+}
 
 /// Lists the paths of all checks except those that depend on configuration.
 pub fn paths() -> Vec<String> {
     let mut paths = Vec::new();
     for which in ["healthz", "livez", "readyz"] {
         let own: &[&str] = if which == "readyz" { &["etcd-readiness", "informer-sync", "shutdown"] } else { &[] };
-        let checks = ["ping", "log", "etcd"].iter().chain(own).chain(POST_START_HOOKS);
+        let checks = ["ping", "log", "etcd"].iter().chain(own).chain(START_CHECKS.iter().map(|(name, _)| name));
         paths.push(format!("/{which}"));
         paths.extend(checks.map(|check| format!("/{which}/{check}")));
     }
@@ -64,9 +109,7 @@ async fn checks(call: &Call, which: &str) -> Vec<Check> {
         Ok(reply) => reply.map(drop).map_err(|e| e.to_string()),
         Err(_) => Err("the store does not answer in time".into()),
     };
-    let started = |hook_name: &str| {
-        if state.is_started() { Ok(()) } else { Err(format!("{hook_name} is not finished")) }
-    };
+    let reached = |milestone: Milestone| if milestone.is_reached(state) { Ok(()) } else { Err("not finished".into()) };
     let mut checks: Vec<Check> = vec![("ping", Ok(())), ("log", Ok(())), ("etcd", store.clone())];
     if which == "readyz" {
         checks.push(("etcd-readiness", store));
@@ -75,9 +118,9 @@ async fn checks(call: &Call, which: &str) -> Vec<Check> {
         checks.push(("kms-providers", health.map_err(|e| e.to_string())));
     }
     if which == "readyz" {
-        checks.push(("informer-sync", started("the first read of the store")));
+        checks.push(("informer-sync", reached(Started)));
     }
-    checks.extend(POST_START_HOOKS.iter().map(|hook| (*hook, started("the start"))));
+    checks.extend(START_CHECKS.iter().map(|(name, milestone)| (*name, reached(*milestone))));
     if which == "readyz" {
         let shutting_down = state.shutdown.triggered();
         checks.push(("shutdown", if shutting_down { Err("process is shutting down".into()) } else { Ok(()) }));

@@ -10,6 +10,11 @@ pub fn text(state: &State) -> String {
     let mut out = metrics::text(&state.metrics);
     family(&mut out, "apiserver_audit_event_total", "counter");
     line(&mut out, "apiserver_audit_event_total", "", state.audit.as_ref().map_or(0, |audit| audit.events()));
+    family(&mut out, "aggregator_unavailable_apiservice", "gauge");
+    for server in &state.aggregator.view().servers {
+        let labels = format!("name={:?}", server.name);
+        line(&mut out, "aggregator_unavailable_apiservice", &labels, u8::from(!server.is_available()));
+    }
     objects(&mut out, state);
     state.storage.store().metrics().text(&mut out);
     family(&mut out, "kubernetes_build_info", "gauge");

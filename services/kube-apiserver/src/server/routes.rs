@@ -1,12 +1,13 @@
 //! Non-resource paths: health, version, metrics, discovery, OpenAPI and OIDC issuer discovery.
 
 use super::{GIT_VERSION, health};
+use crate::aggregator::View;
 use crate::context::Call;
 use crate::endpoints::encode;
 use crate::transport::body::Response;
 use crate::transport::respond;
 use crate::{flowcontrol, metrics};
-use api_resources::discovery::Aggregated;
+use api_resources::discovery::{Aggregated, Catalog};
 use api_resources::errors::ApiError;
 use api_resources::openapi::Document;
 use api_resources::registry::Registry;
@@ -33,7 +34,7 @@ pub async fn serve(call: &Call) -> Result<Response, ApiError> {
     let path = call.path.trim_end_matches('/');
     let parts: Vec<&str> = path.trim_start_matches('/').split('/').collect();
     let registry = Arc::clone(&call.state.storage.registry());
-    let served = registry.resources();
+    let (served, view) = (registry.resources(), call.state.aggregator.view());
     match parts.as_slice() {
         ["livez", single @ ..] => health::serve(call, "livez", &single.join("/")).await,
         ["healthz", single @ ..] => health::serve(call, "healthz", &single.join("/")).await,
@@ -41,19 +42,21 @@ pub async fn serve(call: &Call) -> Result<Response, ApiError> {
         ["version"] => Ok(respond::bytes(200, ordered::pretty(&version()))),
         ["metrics", "slis"] => Ok(respond::text(200, metrics::slis(&call.state.metrics))),
         ["metrics"] => Ok(respond::text(200, super::metrics::text(&call.state))),
-        [""] => Ok(respond::bytes(200, ordered::pretty(&json!({"paths": paths(&registry)})))),
-        ["api"] => discovery_root(call, true, || discovery::core_versions(call.state.config.address())),
-        ["apis"] => discovery_root(call, false, || discovery::groups(served)),
+        [""] => Ok(respond::bytes(200, ordered::pretty(&json!({"paths": paths(&view.catalog(&registry))})))),
+        ["api"] if wants_aggregated(call) => Ok(aggregated(call, registry.core_discovery())),
+        ["apis"] if wants_aggregated(call) => Ok(aggregated(call, &view.aggregated_discovery(&registry))),
+        ["api"] => legacy_root(call, &discovery::core_versions(call.state.config.address())),
+        ["apis"] => legacy_root(call, &view.catalog(&registry).groups()),
         ["api", version] => document_or_404(call, discovery::resources(served, "", version)),
-        ["apis", group] => document_or_404(call, discovery::group(served, group)),
+        ["apis", group] => document_or_404(call, view.catalog(&registry).group(group)),
         ["apis", group, version] => document_or_404(call, discovery::resources(served, group, version)),
         ["debug", "api_priority_and_fairness", table] => {
             let text = call.state.limiter.flow_control().and_then(|control| flowcontrol::dump::text(control, table));
             Ok(respond::text(200, text.ok_or_else(ApiError::no_such_page)?))
         }
-        ["openapi", "v2"] => openapi_v2(call, registry.openapi()),
-        ["openapi", "v3"] => cached(call, registry.openapi().v3_index()),
-        ["openapi", "v3", gv @ ..] => openapi_v3(call, registry.openapi(), &gv.join("/")),
+        ["openapi", "v2"] => openapi_v2(call, registry, view).await,
+        ["openapi", "v3"] => cached(call, &generate(move || registry.openapi().v3_index(&view.openapi)).await?),
+        ["openapi", "v3", name @ ..] => openapi_v3(call, registry, name.join("/")).await,
         ["openid", "v1", "jwks"] => {
             let mut response = cacheable(&call.state.tokens.jwks());
             response.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static("application/jwk-set+json"));
@@ -65,7 +68,7 @@ pub async fn serve(call: &Call) -> Result<Response, ApiError> {
 }
 
 /// Returns the paths listed at `/`.
-fn paths(registry: &Registry) -> Vec<String> {
+fn paths(catalog: &Catalog<'_>) -> Vec<String> {
     const FIXED: &[&str] = &[
         "/.well-known/openid-configuration",
         "/metrics",
@@ -76,7 +79,7 @@ fn paths(registry: &Registry) -> Vec<String> {
         "/openid/v1/jwks",
         "/version",
     ];
-    let mut paths = discovery::paths(registry.resources());
+    let mut paths = catalog.paths();
     paths.extend(FIXED.iter().map(ToString::to_string));
     paths.extend(health::paths());
     paths.sort_unstable();
@@ -94,11 +97,8 @@ fn document_or_404(call: &Call, document: Option<Value>) -> Result<Response, Api
     encode::value(call, 200, &document.ok_or_else(ApiError::no_such_page)?)
 }
 
-fn discovery_root(call: &Call, core: bool, plain: impl Fn() -> Value) -> Result<Response, ApiError> {
-    if call.header(ACCEPT).is_some_and(wants_aggregated) {
-        return Ok(aggregated(call, call.state.storage.registry().aggregated_discovery(core)));
-    }
-    let mut response = encode::value(call, 200, &plain())?;
+fn legacy_root(call: &Call, document: &Value) -> Result<Response, ApiError> {
+    let mut response = encode::value(call, 200, document)?;
     response.headers_mut().insert(VARY, HeaderValue::from_static("Accept"));
     Ok(response)
 }
@@ -115,31 +115,38 @@ fn aggregated(call: &Call, document: &Aggregated) -> Response {
     response
 }
 
-fn wants_aggregated(accept: &str) -> bool {
+fn wants_aggregated(call: &Call) -> bool {
+    call.header(ACCEPT).is_some_and(accepts_aggregated)
+}
+
+fn accepts_aggregated(accept: &str) -> bool {
     accept.split(',').any(|clause| {
         let has = |p: &str| clause.split(';').any(|part| part.trim() == p);
         has("application/json") && has("g=apidiscovery.k8s.io") && has("v=v2") && has("as=APIGroupDiscoveryList")
     })
 }
 
-fn openapi_v2(call: &Call, documents: &openapi::Documents) -> Result<Response, ApiError> {
+/// Generates a document off the threads that serve requests, since that can take a second.
+async fn generate<T: Send + 'static>(document: impl FnOnce() -> T + Send + 'static) -> Result<T, ApiError> {
+    tokio::task::spawn_blocking(document).await.map_err(ApiError::internal)
+}
+
+async fn openapi_v2(call: &Call, registry: Arc<Registry>, view: Arc<View>) -> Result<Response, ApiError> {
     use openapi::binary::{MEDIA_TYPE, OLD_MEDIA_TYPE};
-    if !prefers_protobuf(call, MEDIA_TYPE, OLD_MEDIA_TYPE)? {
-        return cached(call, documents.v2());
+    let protobuf = prefers_protobuf(call, MEDIA_TYPE, OLD_MEDIA_TYPE)?;
+    let mut response = cached(call, &generate(move || registry.openapi().v2(&view.openapi, protobuf)).await?)?;
+    if protobuf {
+        response.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static(MEDIA_TYPE));
     }
-    let mut response = cached(call, documents.v2_binary())?;
-    response.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static(MEDIA_TYPE));
     Ok(response)
 }
 
-fn openapi_v3(call: &Call, documents: &openapi::Documents, group_version: &str) -> Result<Response, ApiError> {
+async fn openapi_v3(call: &Call, registry: Arc<Registry>, name: String) -> Result<Response, ApiError> {
     use openapi::binary3::{MEDIA_TYPE, OLD_MEDIA_TYPE};
-    let text = documents.v3(group_version).ok_or_else(ApiError::no_such_path)?;
-    if !prefers_protobuf(call, MEDIA_TYPE, OLD_MEDIA_TYPE)? {
-        return versioned(call, text);
-    }
-    let mut response = versioned(call, documents.v3_binary(group_version).ok_or_else(ApiError::no_such_path)?)?;
-    if response.status() == StatusCode::OK {
+    let protobuf = prefers_protobuf(call, MEDIA_TYPE, OLD_MEDIA_TYPE)?;
+    let document = generate(move || registry.openapi().v3(&name, protobuf)).await?;
+    let mut response = versioned(call, &document.ok_or_else(ApiError::no_such_path)?)?;
+    if protobuf && response.status() == StatusCode::OK {
         response.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static(MEDIA_TYPE));
     }
     Ok(response)
@@ -247,9 +254,9 @@ mod tests {
 
     #[test]
     fn aggregated_discovery_is_negotiated() {
-        assert!(wants_aggregated(
+        assert!(accepts_aggregated(
             "application/json;g=apidiscovery.k8s.io;v=v2;as=APIGroupDiscoveryList,application/json"
         ));
-        assert!(!wants_aggregated("application/json"));
+        assert!(!accepts_aggregated("application/json"));
     }
 }

@@ -3,6 +3,7 @@
 use super::listener::{self, PeerVerifier};
 use super::long_running::{self, LongRunning};
 use crate::admission::PLUGINS;
+use crate::aggregator;
 use crate::allocator::Allocators;
 use crate::apiextensions::{self, Definitions};
 use crate::audit::Auditor;
@@ -71,6 +72,7 @@ async fn run_process(args: Vec<String>, shutdown: daemon::Shutdown) -> daemon::O
         state.shutdown.clone(),
     ));
     tokio::spawn(apiextensions::run(state.definitions.clone(), state.shutdown.clone()));
+    tokio::spawn(aggregator::controller::run(state.aggregator.clone(), state.storage.clone(), state.config.clone()));
     tokio::spawn(become_ready(state.clone()));
     tokio::spawn(long_running::run(state.clone(), long_running.clone()));
     let withdrawn = bootstrap::master_leases::withdraw(state.clone());
@@ -102,6 +104,7 @@ fn build(config: Config, shutdown: daemon::Shutdown) -> Result<Shared, daemon::F
         tokens: Tokens::new(&config)?,
         authenticators,
         backends: Backends::new(&config)?,
+        aggregator: Arc::default(),
         allocators: Allocators::new(&config)?,
         pod_security: Configuration::read(config.admission_control_config_file.as_deref())?,
         ready: AtomicBool::new(false),
@@ -141,6 +144,8 @@ async fn become_ready(state: Shared) {
             state.storage.cache(res).synced().await;
         }
     }
+    // Requests wait for the bootstrap, so none gets a 404 for an aggregated group that is not known yet.
+    state.aggregator.synced().await;
     let mut backoff = Backoff::default();
     while let Err(error) = state.definitions.refresh().await {
         tracing::warn!(%error, "failed to load CustomResourceDefinitions; retrying");
@@ -150,6 +155,7 @@ async fn become_ready(state: Shared) {
         tracing::warn!(%error, "failed to create bootstrap objects; retrying");
         tokio::time::sleep(backoff.next_delay()).await;
     }
+    tokio::spawn(bootstrap::api_services::run(state.clone()));
     tokio::spawn(bootstrap::flowcontrol::run(state.clone()));
     tokio::spawn(bootstrap::identity::run(state.clone()));
     tokio::spawn(bootstrap::master_leases::run(state.clone()));

@@ -38,7 +38,7 @@ impl Storage {
 
     /// Replaces all custom resources at once. Watches end unless their resource is still the very same `Arc`.
     pub fn serve_custom(&self, custom: Vec<Arc<Resource>>) {
-        let registry = Arc::new(self.0.builtin.with_custom(custom));
+        let registry = Arc::new(self.registry().with_custom(custom));
         let mut caches = self.0.caches.lock();
         self.0.registry.store(registry.clone());
         caches.retain(|_, cacher| {

@@ -7,7 +7,7 @@ mod client;
 mod config;
 mod dial;
 mod error;
-mod service;
+pub mod service;
 mod verify;
 
 pub use client::Client;

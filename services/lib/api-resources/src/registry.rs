@@ -2,7 +2,7 @@
 
 use std::sync::{Arc, OnceLock};
 
-use crate::discovery::{self, Aggregated};
+use crate::discovery::{self, Aggregated, Catalog};
 use crate::openapi::Documents;
 use crate::resource::Resource;
 use crate::table;
@@ -17,7 +17,6 @@ pub struct Registry {
     /// Versions of custom resources that clients cannot request.
     unserved: Vec<Arc<Resource>>,
     core_discovery: OnceLock<Aggregated>,
-    group_discovery: OnceLock<Aggregated>,
     openapi: Documents,
 }
 
@@ -39,15 +38,14 @@ impl Registry {
     pub fn with_beta(is_enabled: impl Fn(&Resource) -> bool) -> Self {
         let mut resources = table::builtin();
         resources.extend(table::beta().into_iter().filter(is_enabled).map(Arc::new));
-        Self::new(resources.len(), resources.into(), Vec::new())
+        Self::new(resources.len(), resources.into(), Vec::new(), &Documents::default())
     }
 
-    fn new(builtin: usize, resources: Arc<[Arc<Resource>]>, unserved: Vec<Arc<Resource>>) -> Self {
-        let openapi = Documents::new(resources.clone());
+    fn new(builtin: usize, resources: Arc<[Arc<Resource>]>, unserved: Vec<Arc<Resource>>, known: &Documents) -> Self {
+        let openapi = known.updated(&resources);
         let mut index = resources.to_vec();
         index.sort_unstable_by(|a, b| key_of(a).cmp(&key_of(b)));
-        let (core_discovery, group_discovery) = Default::default();
-        Self { resources, builtin, index, unserved, core_discovery, group_discovery, openapi }
+        Self { resources, builtin, index, unserved, core_discovery: OnceLock::new(), openapi }
     }
 
     /// Returns a registry with these custom resources in place of the current ones. A built-in resource hides those of
@@ -64,7 +62,7 @@ impl Registry {
         });
         let is_served = |resource: &Arc<Resource>| resource.custom.as_ref().is_none_or(|c| c.version().served);
         let (served, unserved): (Vec<_>, Vec<_>) = custom.into_iter().partition(is_served);
-        Self::new(self.builtin, builtin.iter().cloned().chain(served).collect(), unserved)
+        Self::new(self.builtin, builtin.iter().cloned().chain(served).collect(), unserved, &self.openapi)
     }
 
     pub fn lookup(&self, group: &str, version: &str, plural: &str) -> Option<&Arc<Resource>> {
@@ -92,10 +90,9 @@ impl Registry {
         &self.resources
     }
 
-    /// Returns the aggregated discovery document for /api if `core` is set, otherwise for /apis.
-    pub fn aggregated_discovery(&self, core: bool) -> &Aggregated {
-        let cached = if core { &self.core_discovery } else { &self.group_discovery };
-        cached.get_or_init(|| discovery::aggregated_document(&self.resources, core))
+    /// Returns the aggregated discovery document for `/api`.
+    pub fn core_discovery(&self) -> &Aggregated {
+        self.core_discovery.get_or_init(|| Catalog::new(&self.resources, &[]).aggregated(true))
     }
 
     pub fn openapi(&self) -> &Documents {
@@ -116,11 +113,11 @@ mod tests {
             [
                 registry.lookup("example.com", "v1", "widgets").is_some(),
                 discovery::resources(registry.resources(), "example.com", "v1").is_some(),
-                String::from_utf8_lossy(&registry.aggregated_discovery(false).bytes).contains("widgets"),
-                registry.openapi().v3("apis/example.com/v1").is_some(),
+                Catalog::new(registry.resources(), &[]).group("example.com").is_some(),
+                registry.openapi().v3("apis/example.com/v1", false).is_some(),
             ]
         };
-        let before = Registry::new(1, table::builtin()[..1].into(), Vec::new());
+        let before = Registry::new(1, table::builtin()[..1].into(), Vec::new(), &Documents::default());
         assert_eq!(served(&before), [false; 4]);
         let added = before.with_custom(vec![Arc::new(widgets)]);
         assert_eq!(served(&added), [true; 4]);

@@ -134,12 +134,13 @@ impl Connection {
         &self,
         method: Method,
         path: &str,
+        accept: &str,
         body: Option<(&str, Bytes)>,
     ) -> Result<Response<Incoming>, Error> {
         let mut builder = Request::builder()
             .method(&method)
             .uri(format!("{}{path}", self.server))
-            .header(ACCEPT, "application/json")
+            .header(ACCEPT, accept)
             .header(USER_AGENT, self.user_agent.clone());
         if let Some(value) = self.authorization.read().clone() {
             builder = builder.header(AUTHORIZATION, value);

@@ -22,6 +22,7 @@ use crate::{kubeconfig, nulls, watch};
 
 /// Timeout of all requests except watches. It exceeds the server's own timeout of 60 s.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(65);
+const JSON: &str = "application/json";
 
 /// A handle to one API server that is cheap to clone. Requests that the server rejects fail with [`Error::Api`].
 #[derive(Clone)]
@@ -114,7 +115,7 @@ impl Client {
         params: &ListParams,
     ) -> Result<List<T>, Error> {
         let path = list_path(resource, namespace, params);
-        let bytes = self.bytes(Method::GET, &path, None).await?;
+        let bytes = self.bytes(Method::GET, &path, JSON, None).await?;
         let page: Page<T> =
             nulls::from_slice(&bytes).map_err(|e| Error::Response { request: path, reason: e.to_string() })?;
         let Page { metadata: PageMeta { resource_version, continue_token }, items } = page;
@@ -229,7 +230,7 @@ impl Client {
             ("resourceVersion", &params.resource_version),
         ]);
         let path = resource.path(namespace, None, None) + &query;
-        let response = self.send(Method::GET, &path, None).await?;
+        let response = self.send(Method::GET, &path, JSON, None).await?;
         Ok(watch::events(path, response.into_body()))
     }
 
@@ -238,22 +239,36 @@ impl Client {
         self.json(Method::GET, path, None).await
     }
 
+    /// Reads `/api` or `/apis` as an APIGroupDiscoveryList, which has the resources of all group versions.
+    pub async fn discover(&self, root: &str) -> Result<Value, Error> {
+        const AGGREGATED: &str = "application/json;g=apidiscovery.k8s.io;v=v2;as=APIGroupDiscoveryList";
+        let bytes = self.bytes(Method::GET, root, AGGREGATED, None).await?;
+        serde_json::from_slice(&bytes)
+            .map_err(|e| Error::Response { request: format!("GET {root}"), reason: e.to_string() })
+    }
+
     /// Reads any path as text, such as logs or health checks.
     pub async fn get_text(&self, path: &str) -> Result<String, Error> {
-        let bytes = self.bytes(Method::GET, path, None).await?;
+        let bytes = self.bytes(Method::GET, path, JSON, None).await?;
         Ok(String::from_utf8_lossy(&bytes).into_owned())
     }
 
     async fn json(&self, method: Method, path: &str, body: Option<(&str, Bytes)>) -> Result<Value, Error> {
         let request = format!("{method} {path}");
-        let bytes = self.bytes(method, path, body).await?;
+        let bytes = self.bytes(method, path, JSON, body).await?;
         serde_json::from_slice(&bytes).map_err(|e| Error::Response { request, reason: e.to_string() })
     }
 
-    async fn bytes(&self, method: Method, path: &str, body: Option<(&str, Bytes)>) -> Result<Bytes, Error> {
+    async fn bytes(
+        &self,
+        method: Method,
+        path: &str,
+        accept: &str,
+        body: Option<(&str, Bytes)>,
+    ) -> Result<Bytes, Error> {
         let request = format!("{method} {path}");
         let whole = async {
-            let response = self.send(method, path, body).await?;
+            let response = self.send(method, path, accept, body).await?;
             collect(response, &request).await
         };
         match tokio::time::timeout(REQUEST_TIMEOUT, whole).await {
@@ -265,9 +280,15 @@ impl Client {
     }
 
     /// Sends a request and converts an error response into [`Error::Api`].
-    async fn send(&self, method: Method, path: &str, body: Option<(&str, Bytes)>) -> Result<Response<Incoming>, Error> {
+    async fn send(
+        &self,
+        method: Method,
+        path: &str,
+        accept: &str,
+        body: Option<(&str, Bytes)>,
+    ) -> Result<Response<Incoming>, Error> {
         let request = format!("{method} {path}");
-        let response = self.0.send(method, path, body).await?;
+        let response = self.0.send(method, path, accept, body).await?;
         let code = response.status();
         if code.is_success() {
             return Ok(response);
@@ -319,7 +340,7 @@ async fn collect(response: Response<Incoming>, request: &str) -> Result<Bytes, E
 }
 
 fn json_body(object: &Value) -> Option<(&'static str, Bytes)> {
-    Some(("application/json", Bytes::from(object.to_string())))
+    Some((JSON, Bytes::from(object.to_string())))
 }
 
 #[cfg(test)]

@@ -7,6 +7,7 @@ use rcgen::{
     BasicConstraints, CertificateParams, CertificateSigningRequestParams, DistinguishedName, DnType,
     ExtendedKeyUsagePurpose, IsCa, Issuer, KeyUsagePurpose, PublicKeyData, SanType, SerialNumber,
 };
+use sha2::{Digest as _, Sha256};
 use x509_parser::time::ASN1Time;
 
 use crate::info::CertInfo;
@@ -14,6 +15,10 @@ use crate::{Error, key};
 
 const DAY: i64 = 24 * 3600;
 const CA_DAYS: i64 = 3650;
+/// The end of the year 9999, which stands for no expiry (RFC 5280, 4.1.2.5).
+const NEVER: i64 = 253_402_300_799;
+/// The PKCS#8 encoding of an Ed25519 key up to its seed (RFC 8410, 7).
+const ED25519_PREFIX: &[u8] = b"\x30\x2e\x02\x01\x00\x30\x05\x06\x03\x2b\x65\x70\x04\x22\x04\x20";
 
 /// The extended key usage of a certificate.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
@@ -72,16 +77,34 @@ pub struct Ca {
 impl Ca {
     /// Generates a self-signed CA that is valid for ten years.
     pub fn generate(common_name: &str) -> Result<Self, Error> {
-        let key = rcgen::KeyPair::generate()?;
+        // Backdated by a day to tolerate clock skew.
+        let validity = (crate::now() - DAY, crate::now() + CA_DAYS * DAY);
+        Self::root(common_name, &rcgen::KeyPair::generate()?, serial(), validity)
+    }
+
+    /// Derives a CA that never expires from another private key, which it does not reveal. The same arguments always
+    /// give the same certificate, because Ed25519 signs deterministically.
+    pub fn derive(common_name: &str, parent_key_pem: &str) -> Result<Self, Error> {
+        let parent = key::parse(parent_key_pem)?;
+        let seed = Sha256::new().chain_update(common_name).chain_update(parent.serialized_der()).finalize();
+        let key = rcgen::KeyPair::try_from([ED25519_PREFIX, &seed[..]].concat())?;
+        Self::root(common_name, &key, SerialNumber::from(1), (0, NEVER))
+    }
+
+    fn root(
+        common_name: &str,
+        key: &rcgen::KeyPair,
+        serial: SerialNumber,
+        (from, until): (i64, i64),
+    ) -> Result<Self, Error> {
         let mut params = CertificateParams::default();
         params.distinguished_name = subject(common_name, &[])?;
         params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
         params.key_usages =
             vec![KeyUsagePurpose::DigitalSignature, KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
-        params.serial_number = Some(serial());
-        // Backdated by a day to tolerate clock skew.
-        set_validity(&mut params, crate::now() - DAY, crate::now() + CA_DAYS * DAY)?;
-        let cert = params.self_signed(&key)?;
+        params.serial_number = Some(serial);
+        set_validity(&mut params, from, until)?;
+        let cert = params.self_signed(key)?;
         Self::from_pem(&cert.pem(), &key.serialize_pem())
     }
 

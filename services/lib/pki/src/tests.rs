@@ -70,3 +70,13 @@ fn service_account_public_key_is_derived() {
     assert!(key.public_pem().contains("BEGIN PUBLIC KEY"));
     assert_eq!(KeyPair::from_pem(key.private_pem()).unwrap().public_pem(), key.public_pem());
 }
+
+#[test]
+fn a_derived_authority_depends_on_its_parent_key_alone() {
+    let [one, other] = [(); 2].map(|()| KeyPair::generate().unwrap());
+    let derive = |key: &KeyPair| Ca::derive("derived", key.private_pem()).unwrap();
+    assert_eq!(derive(&one).cert_pem(), derive(&one).cert_pem());
+    let leaf = derive(&one).issue(IssueRequest { valid_for_days: 1, ..IssueRequest::default() }).unwrap();
+    assert!(crate::is_issued_by(&leaf.cert_pem, derive(&one).cert_pem()));
+    assert!(!crate::is_issued_by(&leaf.cert_pem, derive(&other).cert_pem()));
+}

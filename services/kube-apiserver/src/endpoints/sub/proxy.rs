@@ -4,6 +4,7 @@ use super::connect::{admit_connection, object};
 use crate::context::Call;
 use crate::endpoints::Target;
 use crate::proxy::backend::Endpoint;
+use crate::proxy::headers::{FORWARDED_FOR, is_upgrade, strip_hop_by_hop, strip_request};
 use crate::proxy::location::{Candidate, SchemeNamePort};
 use crate::proxy::machine::Machine;
 use crate::proxy::rewrite::{Mount, Rewriter};
@@ -14,8 +15,7 @@ use api_resources::errors::ApiError;
 use bytes::Bytes;
 use futures_util::StreamExt;
 use http::header::{
-    ACCEPT_ENCODING, AUTHORIZATION, CONNECTION, CONTENT_ENCODING, CONTENT_LENGTH, CONTENT_TYPE, HOST, HeaderName,
-    HeaderValue, LOCATION, PROXY_AUTHENTICATE, PROXY_AUTHORIZATION, TE, TRAILER, TRANSFER_ENCODING, UPGRADE,
+    ACCEPT_ENCODING, CONTENT_ENCODING, CONTENT_LENGTH, CONTENT_TYPE, HOST, HeaderName, HeaderValue, LOCATION,
 };
 use http::{HeaderMap, Method};
 use http_body_util::BodyExt;
@@ -24,12 +24,7 @@ use rand::seq::SliceRandom;
 use serde_json::json;
 use std::net::SocketAddr;
 
-const KEEP_ALIVE: HeaderName = HeaderName::from_static("keep-alive");
-const FORWARDED_FOR: HeaderName = HeaderName::from_static("x-forwarded-for");
 const FORWARDED_URI: HeaderName = HeaderName::from_static("x-forwarded-uri");
-/// Headers that a proxy must not forward (RFC 9110, 7.6.1).
-const HOP_BY_HOP: [HeaderName; 8] =
-    [CONNECTION, KEEP_ALIVE, PROXY_AUTHENTICATE, PROXY_AUTHORIZATION, TE, TRAILER, TRANSFER_ENCODING, UPGRADE];
 
 /// Serves `…/<name>/proxy[/<path>]` for any method.
 pub async fn serve(call: &Call, target: &Target, mut request: Request) -> Result<Response, ApiError> {
@@ -118,11 +113,6 @@ async fn pick_endpoint(
     Err(location::no_endpoints(id))
 }
 
-fn is_upgrade(headers: &HeaderMap) -> bool {
-    let wants = |v: &HeaderValue| v.to_str().is_ok_and(|v| v.to_ascii_lowercase().contains("upgrade"));
-    headers.contains_key(UPGRADE) && headers.get_all(CONNECTION).iter().any(wants)
-}
-
 /// Returns the Host header, or the URI's authority for HTTP/2.
 fn host(request: &Request) -> Option<String> {
     let header = request.headers().get(HOST).and_then(|h| h.to_str().ok());
@@ -135,7 +125,9 @@ fn backend_request(call: &Call, path: &str, request: Request, upgrades: bool) ->
     let host = host(&request);
     let (parts, body) = request.into_parts();
     let mut headers = parts.headers;
-    strip(&mut headers, upgrades);
+    strip_request(&mut headers, upgrades);
+    // Links can be rewritten only in a response that is not compressed.
+    headers.remove(ACCEPT_ENCODING);
     if let Some(host) = host.and_then(|h| HeaderValue::from_str(&h).ok()) {
         headers.insert(HOST, host);
     }
@@ -149,26 +141,9 @@ fn backend_request(call: &Call, path: &str, request: Request, upgrades: bool) ->
     Ok(outbound)
 }
 
-/// Removes hop-by-hop headers and the client's credentials.
-fn strip(headers: &mut HeaderMap, upgrades: bool) {
-    let own = |name: &HeaderName| {
-        let text = name.as_str();
-        let connection = HOP_BY_HOP.contains(name) && !(upgrades && [CONNECTION, UPGRADE].contains(name));
-        // Without Accept-Encoding the response is uncompressed, so links can be rewritten.
-        connection || name == ACCEPT_ENCODING || name == AUTHORIZATION || text.starts_with("impersonate-")
-    };
-    let gone: Vec<HeaderName> = headers.keys().filter(|name| own(name)).cloned().collect();
-    for name in gone {
-        headers.remove(name);
-    }
-    upgrade::strip_bearer_protocol(headers);
-}
-
 fn rewrite_response(response: http::Response<Incoming>, mount: Mount) -> Response {
     let (mut parts, body) = response.into_parts();
-    for name in HOP_BY_HOP {
-        parts.headers.remove(name);
-    }
+    strip_hop_by_hop(&mut parts.headers);
     if let Some(location) = parts.headers.get(LOCATION).and_then(|l| l.to_str().ok()) {
         if let Ok(value) = HeaderValue::from_str(&mount.link(location)) {
             parts.headers.insert(LOCATION, value);
@@ -211,31 +186,5 @@ mod tests {
         assert_eq!(split("/api/v1/nodes/n/proxy/pods", false), ("/api/v1/nodes/n/proxy", "/pods"));
         let response = redirect_with_slash(pod, Some("a=b")).expect("moved");
         assert_eq!(response.headers()[LOCATION], "/api/v1/namespaces/n/pods/p:80/proxy/?a=b");
-    }
-
-    #[test]
-    fn credentials_are_not_forwarded() {
-        let all = [
-            ("authorization", "Bearer x"),
-            ("impersonate-user", "x"),
-            ("impersonate-extra-a", "x"),
-            ("connection", "Upgrade"),
-            ("upgrade", "websocket"),
-            ("sec-websocket-protocol", "base64url.bearer.authorization.k8s.io.eA, chat"),
-            ("x-mine", "1"),
-        ];
-        let headers: HeaderMap =
-            all.iter().map(|(n, v)| (HeaderName::from_static(n), HeaderValue::from_static(v))).collect();
-        for (upgrades, want) in [
-            (false, vec!["sec-websocket-protocol", "x-mine"]),
-            (true, vec!["connection", "sec-websocket-protocol", "upgrade", "x-mine"]),
-        ] {
-            let mut left = headers.clone();
-            strip(&mut left, upgrades);
-            let mut names: Vec<&str> = left.keys().map(HeaderName::as_str).collect();
-            names.sort_unstable();
-            assert_eq!(names, want);
-            assert_eq!(left["sec-websocket-protocol"], "chat");
-        }
     }
 }

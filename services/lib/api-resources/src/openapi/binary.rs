@@ -108,10 +108,12 @@ fn plain_parameter(out: &mut Writer, parameter: &Value, shift: u32) {
 fn schema(out: &mut Writer, schema_: &Value) {
     text(out, 1, &schema_["$ref"]);
     text(out, 2, &schema_["format"]);
+    text(out, 3, &schema_["title"]);
     text(out, 4, &schema_["description"]);
     if let Some(default) = schema_.get("default") {
         nested(out, 5, |out| any(out, default));
     }
+    limits(out, 6, schema_);
     texts(out, 19, &schema_["required"]);
     items(&schema_["enum"]).for_each(|value| nested(out, 20, |out| any(out, value)));
     match schema_.get("additionalProperties") {
@@ -130,6 +132,36 @@ fn schema(out: &mut Writer, schema_: &Value) {
         nested(out, 25, |out| each(properties, |name, one| named(out, 1, name, |out| schema(out, one))));
     }
     extensions(out, 31, schema_);
+}
+
+/// Writes the value validations of a schema, which both versions number in this order from `first` on.
+pub(super) fn limits(out: &mut Writer, first: u32, schema: &Value) {
+    const DOUBLES: [&str; 3] = ["multipleOf", "maximum", "minimum"];
+    const ORDER: [&str; 13] = [
+        "multipleOf",
+        "maximum",
+        "exclusiveMaximum",
+        "minimum",
+        "exclusiveMinimum",
+        "maxLength",
+        "minLength",
+        "pattern",
+        "maxItems",
+        "minItems",
+        "uniqueItems",
+        "maxProperties",
+        "minProperties",
+    ];
+    for (number, keyword) in (first..).zip(ORDER) {
+        match (keyword, &schema[keyword]) {
+            ("pattern", value) => text(out, number, value),
+            ("exclusiveMaximum" | "exclusiveMinimum" | "uniqueItems", value) => flag(out, number, value),
+            (_, Value::Number(n)) if DOUBLES.contains(&keyword) => {
+                out.fixed64(number, n.as_f64().unwrap_or_default().to_bits());
+            }
+            (_, value) => value.as_u64().into_iter().for_each(|count| out.varint(number, count)),
+        }
+    }
 }
 
 /// Writes the `x-` vendor extensions. Their values must be YAML, of which JSON is a subset.

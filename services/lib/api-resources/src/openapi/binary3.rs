@@ -1,6 +1,6 @@
 //! Encodes the OpenAPI 3.0 documents as gnostic protobuf messages. Field numbers come from OpenAPIv3.proto.
 
-use super::binary::{any, each, extensions, flag, items, named, nested, text, texts};
+use super::binary::{any, each, extensions, flag, items, limits, named, nested, text, texts};
 use crate::protobuf::wire::Writer;
 use serde_json::Value;
 
@@ -103,12 +103,17 @@ fn schema(out: &mut Writer, value: &Value) {
 }
 
 fn whole_schema(out: &mut Writer, value: &Value) {
-    flag(out, 20, &value["uniqueItems"]);
+    flag(out, 1, &value["nullable"]);
+    text(out, 9, &value["title"]);
+    limits(out, 10, value);
     texts(out, 23, &value["required"]);
     items(&value["enum"]).for_each(|one| nested(out, 24, |out| any(out, one)));
     text(out, 25, &value["type"]);
     for (number, field) in [(26, "allOf"), (27, "oneOf"), (28, "anyOf")] {
         items(&value[field]).for_each(|one| nested(out, number, |out| schema(out, one)));
+    }
+    if let Some(negated) = value.get("not") {
+        nested(out, 29, |out| whole_schema(out, negated));
     }
     if let Some(element) = value.get("items") {
         nested(out, 30, |out| nested(out, 1, |out| schema(out, element)));

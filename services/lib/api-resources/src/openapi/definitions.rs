@@ -1,6 +1,8 @@
 //! OpenAPI schemas of types. A document contains only the types that it references, directly or indirectly.
 
+use super::custom;
 use super::dialect::Dialect;
+use crate::custom::Custom;
 use api_descriptions::Descriptions;
 use apimachinery::schema::{Field, ListType, Schemas, Shape, TypeRef};
 use serde_json::{Map, Value, json};
@@ -35,11 +37,13 @@ pub(super) struct Definitions<'a> {
     texts: &'a Descriptions,
     dialect: Dialect,
     pending: BTreeMap<&'a str, TypeRef<'a>>,
+    /// The finished definitions of custom kinds.
+    custom: Map<String, Value>,
 }
 
 impl<'a> Definitions<'a> {
     pub(super) fn new(schemas: &'a Schemas, texts: &'a Descriptions, dialect: Dialect) -> Self {
-        Self { schemas, texts, dialect, pending: BTreeMap::new() }
+        Self { schemas, texts, dialect, pending: BTreeMap::new(), custom: Map::new() }
     }
 
     pub(super) fn dialect(&self) -> Dialect {
@@ -48,8 +52,32 @@ impl<'a> Definitions<'a> {
 
     /// Returns a `$ref` to a kind and queues its definition. `None` if it has no schema.
     pub(super) fn kind(&mut self, group: &str, version: &str, kind: &str) -> Option<Value> {
+        let name = custom::name(group, version, kind);
+        if self.custom.contains_key(&name) {
+            return Some(self.dialect.reference(&name));
+        }
         let ty = self.schemas.kind(group, version, kind)?;
         Some(self.refer(ty))
+    }
+
+    /// Defines a custom kind and its list.
+    pub(super) fn add_custom(&mut self, custom: &Custom) {
+        let (object, list) = (self.header("ConfigMap", "ObjectMeta"), self.header("PodList", "ListMeta"));
+        self.custom.extend(custom::definitions(custom, self.dialect, &object, list));
+    }
+
+    /// Builds the properties that all objects or all lists have, described as those of the core kind `model`.
+    fn header(&mut self, model: &str, metadata: &str) -> Value {
+        let (model, texts) = (format!("io.k8s.api.core.v1.{model}"), self.texts);
+        let metadata = self.schemas.named(&format!("{META}.{metadata}")).map_or(Shape::Object(None), Shape::Struct);
+        let property = |(name, shape): (&'static str, Shape<'a>)| {
+            let description = texts.of_field(&model, name).map(|text| ("description".to_owned(), text.into()));
+            (name, self.with_rules(shape, description.into_iter().collect()))
+        };
+        [("apiVersion", Shape::String), ("kind", Shape::String), ("metadata", metadata)]
+            .into_iter()
+            .map(property)
+            .collect()
     }
 
     /// Returns a `$ref` to a meta/v1 type and queues its definition.
@@ -68,7 +96,8 @@ impl<'a> Definitions<'a> {
                 written.insert(name, definition);
             }
         }
-        Value::Object(written.into_iter().map(|(name, definition)| (name.to_string(), definition)).collect())
+        self.custom.extend(written.into_iter().map(|(name, definition)| (name.to_string(), definition)));
+        Value::Object(self.custom)
     }
 
     fn refer(&mut self, ty: TypeRef<'a>) -> Value {

@@ -1,14 +1,18 @@
 //! A serialized document with its hash. It is kept gzipped, which almost all clients accept.
 
 use bytes::Bytes;
-use flate2::Compression;
 use flate2::bufread::GzDecoder;
-use flate2::write::GzEncoder;
+use flate2::{Compress, Compression, Crc, FlushCompress};
 use sha2::{Digest, Sha256};
-use std::fmt::Write as _;
-use std::io::{self, Read as _, Write as _};
+use std::io::{self, Read as _};
+
+/// A gzip header without name or time (RFC 1952, 2.3).
+const GZIP_HEADER: [u8; 10] = [0x1f, 0x8b, 8, 0, 0, 0, 0, 0, 0, 0xff];
+/// An empty DEFLATE block that is marked as the last (RFC 1951, 3.2.3).
+const LAST_BLOCK: [u8; 2] = [3, 0];
 
 /// An immutable, serialized OpenAPI document.
+#[derive(Clone)]
 pub struct Document {
     /// The content, compressed with gzip.
     pub packed: Bytes,
@@ -16,22 +20,48 @@ pub struct Document {
     pub hash: String,
 }
 
-impl Document {
+/// A compressed piece of a document. It ends on a byte boundary, so pieces join without being compressed again.
+pub(super) struct Segment {
+    blocks: Vec<u8>,
+    checksum: Crc,
+    digest: [u8; 32],
+}
+
+impl Segment {
     pub(super) fn new(bytes: &[u8]) -> Self {
-        let hash = Sha256::digest(bytes).iter().fold(String::with_capacity(64), |mut text, byte| {
-            // Writing to a String cannot fail.
-            let _ = write!(text, "{byte:02X}");
-            text
-        });
-        Self::with_hash(bytes, hash)
+        // With room for the worst case, one call compresses everything and cannot fail.
+        let mut blocks = Vec::with_capacity(bytes.len() * 2 + 1024);
+        let _ = Compress::new(Compression::fast(), false).compress_vec(bytes, &mut blocks, FlushCompress::Sync);
+        blocks.shrink_to_fit();
+        let mut checksum = Crc::new();
+        checksum.update(bytes);
+        Self { blocks, checksum, digest: Sha256::digest(bytes).into() }
     }
 
-    /// Creates an alternative encoding that shares the hash of the JSON document.
-    pub(super) fn with_hash(bytes: &[u8], hash: String) -> Self {
-        let mut packer = GzEncoder::new(Vec::with_capacity(bytes.len() / 8), Compression::fast());
-        // Writing to a vector cannot fail.
-        let packed = packer.write_all(bytes).and_then(|()| packer.finish()).unwrap_or_default();
-        Self { packed: packed.into(), hash }
+    pub(super) fn is_empty(&self) -> bool {
+        self.checksum.amount() == 0
+    }
+}
+
+impl Document {
+    pub(super) fn new(bytes: &[u8]) -> Self {
+        Self::join(&[&Segment::new(bytes)])
+    }
+
+    pub(super) fn join(segments: &[&Segment]) -> Self {
+        let size: usize = segments.iter().map(|segment| segment.blocks.len()).sum();
+        let mut packed = Vec::with_capacity(GZIP_HEADER.len() + size + LAST_BLOCK.len() + 8);
+        let (mut checksum, mut digest) = (Crc::new(), Sha256::new());
+        packed.extend(GZIP_HEADER);
+        for segment in segments {
+            packed.extend(&segment.blocks);
+            checksum.combine(&segment.checksum);
+            digest.update(segment.digest);
+        }
+        packed.extend(LAST_BLOCK);
+        packed.extend(checksum.sum().to_le_bytes());
+        packed.extend(checksum.amount().to_le_bytes());
+        Self { packed: packed.into(), hash: format!("{:X}", digest.finalize()) }
     }
 
     /// Decompresses the content for clients that do not accept gzip.
@@ -39,5 +69,21 @@ impl Document {
         let mut bytes = Vec::with_capacity(self.packed.len() * 8);
         GzDecoder::new(&self.packed[..]).read_to_end(&mut bytes)?;
         Ok(bytes.into())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn segments_join_to_one_gzip_stream() {
+        let noise: Vec<u8> = (0..10_000_u32).flat_map(|n| Sha256::digest(n.to_le_bytes())).collect();
+        let pieces = [b"{}".repeat(1000), Vec::new(), noise, b",".to_vec()];
+        let segments = pieces.each_ref().map(|piece| Segment::new(piece));
+        assert!(segments[0].blocks.len() < 100 && segments[1].is_empty());
+        let whole = Document::join(&segments.each_ref());
+        assert!(whole.unpacked().unwrap() == pieces.concat());
+        assert_ne!(whole.hash, Document::join(&[&segments[0]]).hash);
     }
 }

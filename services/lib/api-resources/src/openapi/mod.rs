@@ -2,27 +2,32 @@
 //! and resources on first use, then cached compressed.
 //!
 //! [`paths`] turns rows into operations, [`definitions`] types into schemas; the two versions of OpenAPI differ only in
-//! their [`Dialect`].
+//! their [`Dialect`]. [`custom`] converts the schemas of custom resources, [`aggregated`] takes in the documents of other
+//! servers, and [`Documents`] is the cache.
 
+pub mod aggregated;
 pub mod binary;
 pub mod binary3;
+mod custom;
 mod definitions;
 mod dialect;
 mod document;
+mod documents;
 mod operation;
 mod parameters;
+mod part;
 mod paths;
 #[cfg(test)]
 mod tests;
 
+use crate::custom::Custom;
 use crate::resource::{Resource, Subresource, Verb};
 use api_descriptions::Descriptions;
-use apimachinery::schema::{Schemas, builtin};
 use dialect::Dialect;
 pub use document::Document;
+pub use documents::Documents;
 use serde_json::{Map, Value, json};
-use std::collections::BTreeMap;
-use std::sync::{Arc, OnceLock};
+use std::sync::Arc;
 
 const VERSION: &str = "v1.35.0";
 
@@ -38,90 +43,25 @@ pub struct Row<'a> {
     pub verbs: &'a [Verb],
     pub subresources: &'a [Subresource],
     pub return_deleted_object: bool,
+    pub custom: Option<&'a Custom>,
 }
 
 impl<'a> From<&'a Resource> for Row<'a> {
     fn from(resource: &'a Resource) -> Self {
         let Resource { namespaced, verbs, subresources, return_deleted_object, .. } = *resource;
         let (group, version, plural, kind) = (resource.group(), resource.version(), resource.plural(), resource.kind());
-        Self { group, version, plural, kind, namespaced, verbs, subresources, return_deleted_object }
+        let custom = resource.custom.as_ref();
+        Self { group, version, plural, kind, namespaced, verbs, subresources, return_deleted_object, custom }
     }
 }
 
-impl Row<'_> {
-    /// `api/v1` or `apis/apps/v1`: the path of the group and version, and the name of its document.
-    fn group_version(&self) -> String {
-        if self.group.is_empty() {
-            format!("api/{}", self.version)
-        } else {
-            format!("apis/{}/{}", self.group, self.version)
-        }
-    }
+/// Returns the path of a group version, which also names its document: `api/v1` or `apis/apps/v1`.
+pub fn group_version(group: &str, version: &str) -> String {
+    if group.is_empty() { format!("api/{version}") } else { format!("apis/{group}/{version}") }
 }
 
 fn rows(resources: &[Arc<Resource>]) -> Vec<Row<'_>> {
     resources.iter().map(|resource| Row::from(&**resource)).collect()
-}
-
-/// The OpenAPI documents for one set of resources, each generated on first use.
-#[derive(Default)]
-pub struct Documents {
-    resources: Arc<[Arc<Resource>]>,
-    v2: OnceLock<Document>,
-    v2_binary: OnceLock<Document>,
-    v3_index: OnceLock<Document>,
-    v3: OnceLock<BTreeMap<String, Document>>,
-    v3_binary: OnceLock<BTreeMap<String, Document>>,
-}
-
-impl Documents {
-    pub(crate) fn new(resources: Arc<[Arc<Resource>]>) -> Self {
-        Self { resources, ..Self::default() }
-    }
-
-    /// Returns the OpenAPI 2.0 document as JSON.
-    pub fn v2(&self) -> &Document {
-        self.v2.get_or_init(|| serialize(&swagger(builtin(), &rows(&self.resources))))
-    }
-
-    /// Returns the OpenAPI 2.0 document as protobuf.
-    pub fn v2_binary(&self) -> &Document {
-        self.v2_binary.get_or_init(|| Document::new(&binary::document(&swagger(builtin(), &rows(&self.resources)))))
-    }
-
-    /// Returns the list of OpenAPI 3.0 documents. Each URL contains a hash, so that clients can cache the document.
-    pub fn v3_index(&self) -> &Document {
-        self.v3_index.get_or_init(|| serialize(&index(self.v3_documents())))
-    }
-
-    /// Returns the OpenAPI 3.0 document with a name from the index, such as `api/v1` or `apis/apps/v1`.
-    pub fn v3(&self, group_version: &str) -> Option<&Document> {
-        self.v3_documents().get(group_version)
-    }
-
-    fn v3_documents(&self) -> &BTreeMap<String, Document> {
-        self.v3.get_or_init(|| {
-            let (texts, rows) = (Descriptions::unpack(), rows(&self.resources));
-            openapi(builtin(), &texts, &rows).map(|(name, document)| (name, serialize(&document))).collect()
-        })
-    }
-
-    /// Returns [`Self::v3`] as protobuf, with the hash of the JSON form.
-    pub fn v3_binary(&self, group_version: &str) -> Option<&Document> {
-        let documents = self.v3_binary.get_or_init(|| {
-            let (texts, rows) = (Descriptions::unpack(), rows(&self.resources));
-            let binary = |(name, document): (String, Value)| {
-                let hash = self.v3(&name).map(|text| text.hash.clone()).unwrap_or_default();
-                (name, Document::with_hash(&binary3::document(&document), hash))
-            };
-            openapi(builtin(), &texts, &rows).map(binary).collect()
-        });
-        documents.get(group_version)
-    }
-}
-
-fn serialize(document: &Value) -> Document {
-    Document::new(document.to_string().as_bytes())
 }
 
 fn info() -> Value {
@@ -132,51 +72,31 @@ fn bearer() -> Value {
     json!({"BearerToken": {"description": "Bearer Token authentication", "in": "header", "name": "authorization", "type": "apiKey"}})
 }
 
-fn swagger(schemas: &Schemas, rows: &[Row<'_>]) -> Value {
-    let texts = Descriptions::unpack();
-    let mut types = definitions::Definitions::new(schemas, &texts, Dialect::V2);
+/// Returns the paths of the rows and the definitions that these refer to.
+fn describe(texts: &Descriptions, rows: &[Row<'_>], dialect: Dialect) -> (Value, Value) {
+    let mut types = definitions::Definitions::new(apimachinery::schema::builtin(), texts, dialect);
     let mut paths = Map::new();
     for row in rows {
+        row.custom.into_iter().for_each(|custom| types.add_custom(custom));
         paths::add(row, &mut types, &mut paths);
     }
-    json!({
-        "swagger": "2.0",
-        "info": info(),
-        "paths": paths,
-        "definitions": types.finish(),
-        "security": [{"BearerToken": []}],
-        "securityDefinitions": bearer(),
-    })
+    (paths.into(), types.finish())
 }
 
-/// Builds the OpenAPI 3.0 documents lazily, one at a time, to limit peak memory.
-fn openapi<'a>(
-    schemas: &'a Schemas,
-    texts: &'a Descriptions,
-    rows: &[Row<'_>],
-) -> impl Iterator<Item = (String, Value)> + use<'a> {
-    let mut parts: BTreeMap<String, (definitions::Definitions<'a>, Map<String, Value>)> = BTreeMap::new();
-    for row in rows {
-        let (types, paths) = parts
-            .entry(row.group_version())
-            .or_insert_with(|| (definitions::Definitions::new(schemas, texts, Dialect::V3), Map::new()));
-        paths::add(row, types, paths);
-    }
-    let document = |(types, paths): (definitions::Definitions<'a>, Map<String, Value>)| {
-        json!({
-            "openapi": "3.0.0",
-            "info": info(),
-            "paths": paths,
-            "components": {"schemas": types.finish(), "securitySchemes": bearer()},
-        })
-    };
-    parts.into_iter().map(move |(name, part)| (name, document(part)))
+fn swagger_header() -> Value {
+    json!({"swagger": "2.0", "info": info(), "security": [{"BearerToken": []}], "securityDefinitions": bearer()})
 }
 
-fn index(documents: &BTreeMap<String, Document>) -> Value {
-    let entry = |(name, document): (&String, &Document)| {
-        let address = format!("/openapi/v3/{name}?hash={}", document.hash);
-        (name.clone(), json!({"serverRelativeURL": address}))
-    };
-    json!({"paths": documents.iter().map(entry).collect::<Map<_, _>>()})
+/// Builds an OpenAPI 2.0 document.
+fn swagger(texts: &Descriptions, rows: &[Row<'_>]) -> Value {
+    let mut document = swagger_header();
+    (document["paths"], document["definitions"]) = describe(texts, rows, Dialect::V2);
+    document
+}
+
+/// Builds the OpenAPI 3.0 document of one group version.
+fn openapi(texts: &Descriptions, rows: &[Row<'_>]) -> Value {
+    let mut document = json!({"openapi": "3.0.0", "info": info(), "components": {"securitySchemes": bearer()}});
+    (document["paths"], document["components"]["schemas"]) = describe(texts, rows, Dialect::V3);
+    document
 }

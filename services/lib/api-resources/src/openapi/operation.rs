@@ -20,6 +20,10 @@ const PATCH_MEDIA: &[&str] = &[
     "application/strategic-merge-patch+json",
     "application/apply-patch+yaml",
 ];
+/// Custom resources have no protobuf form. kubectl chooses the type of its patches from this list.
+const CUSTOM_READ_MEDIA: &[&str] = &["application/json", "application/yaml"];
+const CUSTOM_PATCH_MEDIA: &[&str] =
+    &["application/json-patch+json", "application/merge-patch+json", "application/apply-patch+yaml"];
 
 /// The resource or subresource that a path addresses.
 #[derive(Clone, Copy)]
@@ -72,7 +76,7 @@ pub(super) fn operation(
     });
     let mut parameters: Vec<Value> =
         query(target, verb).map(|(name, kind)| dialect.parameter(name, "query", kind, false, true)).collect();
-    if !connects && let Some((body, required, media)) = body(verb, object.clone(), types) {
+    if !connects && let Some((body, required, media)) = body(target.row, verb, object.clone(), types) {
         dialect.add_body(&mut out, &mut parameters, body, required, media);
     }
     if !parameters.is_empty() {
@@ -82,11 +86,12 @@ pub(super) fn operation(
     let (schema, media) = match verb {
         _ if connects => (Some(text), &["*/*"][..]),
         _ if text_only => (Some(text), &["text/plain"][..]),
-        Verb::List => (types.kind(group, version, &format!("{kind}List")), LIST_MEDIA),
+        Verb::List => (types.kind(group, version, &list_kind(target.row)), LIST_MEDIA),
         Verb::DeleteCollection => (types.meta("Status"), READ_MEDIA),
         Verb::Delete if !target.row.return_deleted_object => (types.meta("Status"), READ_MEDIA),
         _ => (object, READ_MEDIA),
     };
+    let media = if target.row.custom.is_some() { CUSTOM_READ_MEDIA } else { media };
     if dialect == super::Dialect::V2 {
         out["schemes"] = json!(["https"]);
         out["produces"] = json!(media);
@@ -100,6 +105,10 @@ pub(super) fn operation(
     }
     out["responses"] = responses;
     out
+}
+
+fn list_kind(row: &Row<'_>) -> String {
+    row.custom.map_or_else(|| format!("{}List", row.kind), |custom| custom.definition.list_kind.clone())
 }
 
 fn codes(verb: Verb, connects: bool) -> &'static [(&'static str, &'static str)] {
@@ -127,9 +136,10 @@ fn query(target: Target<'_>, verb: Verb) -> impl Iterator<Item = Parameter> {
 
 type Body = (Value, bool, &'static [&'static str]);
 
-fn body(verb: Verb, object: Option<Value>, types: &mut Definitions<'_>) -> Option<Body> {
+fn body(row: &Row<'_>, verb: Verb, object: Option<Value>, types: &mut Definitions<'_>) -> Option<Body> {
     Some(match verb {
         Verb::Create | Verb::Update => (object?, true, &["*/*"]),
+        Verb::Patch if row.custom.is_some() => (types.meta("Patch")?, true, CUSTOM_PATCH_MEDIA),
         Verb::Patch => (types.meta("Patch")?, true, PATCH_MEDIA),
         Verb::Delete | Verb::DeleteCollection => (types.meta("DeleteOptions")?, false, &["*/*"]),
         _ => return None,

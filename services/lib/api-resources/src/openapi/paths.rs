@@ -13,7 +13,7 @@ fn on_collection(verb: Verb) -> bool {
 
 /// Adds all paths of a resource and its subresources.
 pub(super) fn add(row: &Row<'_>, types: &mut Definitions<'_>, paths: &mut Map<String, Value>) {
-    let root = format!("/{}", row.group_version());
+    let root = format!("/{}", super::group_version(row.group, row.version));
     let base = if row.namespaced {
         format!("{root}/namespaces/{{namespace}}/{}", row.plural)
     } else {

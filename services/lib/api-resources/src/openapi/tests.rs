@@ -1,4 +1,5 @@
 use super::*;
+use std::collections::BTreeMap;
 
 const STATUS: &[Subresource] = &[Subresource::part("status")];
 const POD: &[Subresource] = &[
@@ -17,6 +18,7 @@ fn sample() -> Vec<Row<'static>> {
         verbs: Verb::ALL,
         subresources: POD,
         return_deleted_object: false,
+        custom: None,
     };
     vec![
         Row { return_deleted_object: true, ..core },
@@ -35,24 +37,14 @@ fn sample() -> Vec<Row<'static>> {
 }
 
 fn documents() -> BTreeMap<String, Value> {
-    openapi(builtin(), &Descriptions::unpack(), &sample()).collect()
+    let (texts, rows) = (Descriptions::unpack(), sample());
+    let chunks = rows.chunk_by(|a, b| a.group == b.group);
+    chunks.map(|rows| (group_version(rows[0].group, rows[0].version), openapi(&texts, rows))).collect()
 }
 
-/// Every `$ref` of a document.
-fn references(value: &Value, found: &mut Vec<String>) {
-    match value {
-        Value::Object(map) => map.iter().for_each(|(key, value)| match value {
-            Value::String(target) if key == "$ref" => found.push(target.clone()),
-            other => references(other, found),
-        }),
-        Value::Array(list) => list.iter().for_each(|value| references(value, found)),
-        _ => {}
-    }
-}
-
-fn assert_closed(document: &Value) {
+pub(super) fn assert_closed(document: &Value) {
     let mut found = Vec::new();
-    references(document, &mut found);
+    aggregated::references(document, &mut found);
     assert!(!found.is_empty());
     for target in found {
         assert!(document.pointer(target.trim_start_matches('#')).is_some(), "{target}");
@@ -101,7 +93,7 @@ fn v3_has_what_kubectl_requires() {
 
 #[test]
 fn v2_resolves_all_refs_and_lists_operations() {
-    let document = swagger(builtin(), &sample());
+    let document = swagger(&Descriptions::unpack(), &sample());
     assert_closed(&document);
     assert_eq!(document["swagger"], "2.0");
     let create = &document["paths"]["/apis/apps/v1/namespaces/{namespace}/deployments"]["post"];
@@ -117,7 +109,7 @@ fn v2_resolves_all_refs_and_lists_operations() {
 
 #[test]
 fn every_type_and_field_is_described() {
-    let document = swagger(builtin(), &rows(&crate::table::builtin()));
+    let document = swagger(&Descriptions::unpack(), &rows(&crate::table::builtin()));
     let mut bare = Vec::new();
     for (name, definition) in document["definitions"].as_object().unwrap() {
         let fields = definition["properties"].as_object().into_iter().flatten();
@@ -143,7 +135,7 @@ fn refs_have_no_sibling_description() {
     let spec =
         &documents["apis/apps/v1"]["components"]["schemas"]["io.k8s.api.apps.v1.Deployment"]["properties"]["spec"];
     assert!(spec["description"].is_string() && spec["allOf"].is_array() && spec.get("$ref").is_none());
-    let v2 = swagger(builtin(), &sample());
+    let v2 = swagger(&Descriptions::unpack(), &sample());
     let spec = &v2["definitions"]["io.k8s.api.core.v1.Pod"]["properties"]["spec"];
     assert!(spec["description"].is_string() && spec["$ref"].is_string());
 }
@@ -154,22 +146,4 @@ fn a_union_names_its_discriminator() {
     let profile = &documents["api/v1"]["components"]["schemas"]["io.k8s.api.core.v1.SeccompProfile"];
     let want = json!([{"discriminator": "type", "fields-to-discriminateBy": {"localhostProfile": "LocalhostProfile"}}]);
     assert_eq!(profile["x-kubernetes-unions"], want);
-}
-
-#[test]
-fn documents_are_cached_compressed() {
-    let text = "{}".repeat(1000);
-    let document = Document::new(text.as_bytes());
-    assert!(document.packed.len() < 100);
-    assert_eq!(document.unpacked().unwrap(), text);
-}
-
-#[test]
-fn the_index_names_every_document_by_its_hash() {
-    let documents = BTreeMap::from([("apis/apps/v1".to_string(), Document::new(b"{}"))]);
-    let hash = "44136FA355B3678A1146AD16F7E8649E94FB4FC21FE77E8310C060F61CAAFF8A";
-    assert_eq!(
-        index(&documents),
-        json!({"paths": {"apis/apps/v1": {"serverRelativeURL": format!("/openapi/v3/apis/apps/v1?hash={hash}")}}})
-    );
 }

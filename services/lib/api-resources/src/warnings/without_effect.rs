@@ -6,7 +6,6 @@ use super::Resource;
 pub(super) const TABLE: &[(&str, &str, &str)] = &[
     ("admissionregistration.k8s.io", "validatingadmissionpolicies", "its expressions are never evaluated"),
     ("admissionregistration.k8s.io", "validatingadmissionpolicybindings", "its policy is never evaluated"),
-    ("apiregistration.k8s.io", "apiservices", "no request is forwarded to its service"),
     ("networking.k8s.io", "ingresses", "no traffic is routed unless you install an ingress controller"),
     ("networking.k8s.io", "networkpolicies", "all traffic is allowed"),
 ];

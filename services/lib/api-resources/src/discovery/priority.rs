@@ -1,0 +1,71 @@
+//! The order of groups and versions, by which clients resolve ambiguous names and choose a version.
+
+use crate::resource::Resource;
+use std::cmp::Ordering;
+
+/// `groupPriorityMinimum` of the built-in groups.
+const GROUPS: &[(&str, i64)] = &[
+    ("", 18_000),
+    // Above the limit for an APIService, so it always comes first.
+    ("apiregistration.k8s.io", 20_001),
+    ("apps", 17_800),
+    ("events.k8s.io", 17_750),
+    ("authentication.k8s.io", 17_700),
+    ("authorization.k8s.io", 17_600),
+    ("autoscaling", 17_500),
+    ("batch", 17_400),
+    ("certificates.k8s.io", 17_300),
+    ("networking.k8s.io", 17_200),
+    ("policy", 17_100),
+    ("rbac.authorization.k8s.io", 17_000),
+    ("storage.k8s.io", 16_800),
+    ("apiextensions.k8s.io", 16_700),
+    ("admissionregistration.k8s.io", 16_700),
+    ("scheduling.k8s.io", 16_600),
+    ("coordination.k8s.io", 16_500),
+    ("node.k8s.io", 16_300),
+    ("discovery.k8s.io", 16_200),
+    ("flowcontrol.apiserver.k8s.io", 16_100),
+    ("resource.k8s.io", 15_900),
+    ("storagemigration.k8s.io", 15_800),
+];
+const OTHER_GROUP: i64 = 15_000;
+const BETA_VERSION: i64 = 12;
+const CUSTOM: Priority = Priority { group: 1000, version: 100 };
+
+/// `groupPriorityMinimum` and `versionPriority` of an APIService. Higher ones come first.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Priority {
+    pub group: i64,
+    pub version: i64,
+}
+
+impl Priority {
+    /// Returns the priority that the server gives to a resource's group version.
+    pub fn of(resource: &Resource) -> Self {
+        if resource.custom.is_some() {
+            return CUSTOM;
+        }
+        let group = GROUPS.iter().find(|(name, _)| *name == resource.group()).map_or(OTHER_GROUP, |(_, n)| *n);
+        let version = match resource.version().trim_start_matches('v').parse::<i64>() {
+            _ if resource.group().is_empty() => 1,
+            Ok(number) => 15 * number,
+            Err(_) => BETA_VERSION,
+        };
+        Self { group, version }
+    }
+}
+
+/// Orders versions from most to least preferred: v10, v2, v1, v3beta2, v1beta1, v2alpha1, then other names.
+pub fn compare_versions(a: &str, b: &str) -> Ordering {
+    version_rank(b).cmp(&version_rank(a)).then_with(|| a.cmp(b))
+}
+
+/// Returns stability, major and minor number of a version that follows the convention.
+fn version_rank(version: &str) -> Option<(u8, u64, u64)> {
+    let number = |text: &str| text.parse().ok().filter(|_| !text.starts_with('+'));
+    let rest = version.strip_prefix('v')?;
+    let split = |stability, word| rest.split_once(word).map(|(major, minor)| (stability, major, minor));
+    let (stability, major, minor) = split(0, "alpha").or_else(|| split(1, "beta")).unwrap_or((2, rest, "0"));
+    Some((stability, number(major)?, number(minor)?))
+}
