@@ -79,12 +79,17 @@ impl FieldError {
 
     /// `field: Too long: may not be more than max bytes`
     pub fn too_long(field: impl Into<String>, max: usize) -> Self {
-        Self::new(FieldReason::TooLong, field, None, format!("may not be more than {max} bytes"))
+        Self::new(FieldReason::TooLong, field, None, format!("may not be more than {}", counted(max, "byte")))
     }
 
     /// `field: Too many: actual: must have at most max items`
     pub fn too_many(field: impl Into<String>, actual: usize, max: usize) -> Self {
-        Self::new(FieldReason::TooMany, field, Some(json!(actual)), format!("must have at most {max} items"))
+        Self::new(
+            FieldReason::TooMany,
+            field,
+            Some(json!(actual)),
+            format!("must have at most {}", counted(max, "item")),
+        )
     }
 
     /// `field: Not found: "value"`
@@ -138,6 +143,10 @@ impl FieldError {
         }
         body
     }
+}
+
+fn counted(count: usize, noun: &str) -> String {
+    format!("{count} {noun}{}", if count == 1 { "" } else { "s" })
 }
 
 impl fmt::Display for FieldError {

@@ -5,6 +5,7 @@
 //! Start reading at [`resource`] (the description of a resource), then `table` (the built-in ones), [`strategy`]
 //! (create, update and delete rules per kind) and [`registry`] (the set that a server currently serves).
 
+mod apiextensions;
 pub mod custom;
 #[cfg(test)]
 mod defaulting_tests;

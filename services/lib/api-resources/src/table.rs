@@ -6,6 +6,7 @@
 
 use std::sync::Arc;
 
+use crate::apiextensions::CUSTOM_RESOURCE_DEFINITION;
 use crate::resource::Verb::{Create, Delete, Get, List, Patch, Update, Watch};
 use crate::resource::{Backend, Resource, Subresource, Verb};
 use crate::strategy::{
@@ -202,7 +203,7 @@ fn extensions() -> Vec<Resource> {
             .category("api-extensions")
             .require_resource_version(),
         EXTENSIONS
-            .resource("customresourcedefinitions", "CustomResourceDefinition", &extension::CUSTOM_RESOURCE_DEFINITION)
+            .resource("customresourcedefinitions", "CustomResourceDefinition", &CUSTOM_RESOURCE_DEFINITION)
             .cluster_scoped()
             .category("api-extensions")
             .short_names(&["crd", "crds"])

@@ -40,6 +40,12 @@ pub fn diff(type_name: &str, name: &str, old: &Value, new: &Value) -> String {
 }
 
 fn shape_at<'a>(schemas: &'a Schemas, group: &str, kind: &str, path: &str) -> Option<Shape<'a>> {
+    // The path of a rule leads through a schema, and may begin with a field that only the internal type has.
+    if group == "apiextensions.k8s.io" && (path.ends_with("].rule") || path.ends_with("].messageExpression")) {
+        return schemas
+            .named("io.k8s.apiextensions-apiserver.pkg.apis.apiextensions.v1.ValidationRule")
+            .map(TypeRef::shape);
+    }
     let is_meant = |ty: &TypeRef<'a>| ty.gvk().is_some_and(|gvk| &*gvk.kind == kind && &*gvk.group == group);
     let mut shape = schemas.types().find(is_meant)?.shape();
     for step in path.split('.') {
@@ -62,7 +68,7 @@ impl Serialize for Internal<'_> {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
         match (self.shape, self.value) {
             (Shape::Struct(ty), value @ Value::Object(_)) => {
-                Struct { type_name: ty.name().strip_prefix("io.k8s.api.").unwrap_or_default(), ty, value }
+                Struct { type_name: ty.name().strip_prefix("io.k8s.api.").unwrap_or(ty.name()), ty, value }
                     .serialize(serializer)
             }
             (Shape::List(element), Value::Array(list)) => {
@@ -143,7 +149,10 @@ mod tests {
             if name == "core.v1.PersistentVolumeSource" {
                 continue;
             }
-            let ty = builtin().named(&format!("io.k8s.api.{name}")).unwrap_or_else(|| panic!("no type {name}"));
+            let ty = builtin()
+                .named(&format!("io.k8s.api.{name}"))
+                .or(builtin().named(name))
+                .unwrap_or_else(|| panic!("no type {name}"));
             for (_, member, _) in fields.split_ascii_whitespace().map(field) {
                 let of_host = name == "core.v1.PodSecurityContext"
                     && HOST_NAMESPACE_FIELDS.iter().any(|known| known.eq_ignore_ascii_case(member));

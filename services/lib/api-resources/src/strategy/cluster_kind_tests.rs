@@ -380,13 +380,13 @@ fn webhooks() {
 fn definitions_and_api_services() {
     let definition = json!({"metadata": {"name": "dogs.example.com"}, "spec": {"group": "example.com", "scope": "Namespaced", "names": {"plural": "dogs", "kind": "Dog"},
         "versions": [{"name": "v1", "served": true, "storage": true, "schema": {"openAPIV3Schema": {"type": "object"}}}]}});
-    let d = defaulted(&extension::CUSTOM_RESOURCE_DEFINITION, definition.clone());
+    let d = defaulted(&crate::apiextensions::CUSTOM_RESOURCE_DEFINITION, definition.clone());
     assert_eq!(
         (&d["spec"]["names"]["singular"], &d["spec"]["names"]["listKind"], &d["status"]["storedVersions"]),
         (&json!("dog"), &json!("DogList"), &json!(["v1"]))
     );
     check(
-        &extension::CUSTOM_RESOURCE_DEFINITION,
+        &crate::apiextensions::CUSTOM_RESOURCE_DEFINITION,
         definition,
         vec![
             (
@@ -394,11 +394,7 @@ fn definitions_and_api_services() {
                 json!("cats.example.com"),
                 "metadata.name: Invalid value: \"cats.example.com\": must be spec.names.plural+\".\"+spec.group",
             ),
-            (
-                "/spec/versions/0/schema",
-                Value::Null,
-                "spec.versions[0].schema.openAPIV3Schema: Required value: schemas are required",
-            ),
+            ("/spec/versions/0/schema", Value::Null, "spec.versions[0].schema.openAPIV3Schema: Required value"),
         ],
     );
     let service = json!({"metadata": {"name": "v1.x.io"}, "spec": {"group": "x.io", "version": "v1", "groupPriorityMinimum": 10, "versionPriority": 10}});

@@ -1,14 +1,14 @@
-//! API extension resources: webhook configurations, CustomResourceDefinitions and APIServices.
+//! API extension resources: webhook configurations and APIServices.
 
 use std::collections::BTreeSet;
 
 use serde_json::{Value, json};
 
 use super::hooks::Strategy;
-use super::tree::{at, bool_at, default, each, has, int_at, items, object, set, str_at, within};
+use super::tree::{at, bool_at, default, each, int_at, items, object, set, str_at, within};
 use super::validation::{
-    dns_1035_label, dns_label, dns_subdomain, one_of, optional_one_of, path_segment, qualified_name, required,
-    validate_format, validate_label_selector, validate_port,
+    dns_1035_label, dns_subdomain, one_of, optional_one_of, path_segment, qualified_name, required, validate_format,
+    validate_label_selector, validate_port,
 };
 use crate::errors::FieldError;
 
@@ -99,7 +99,7 @@ fn validate_webhook(errors: &mut Vec<FieldError>, path: &str, w: &Value) {
 }
 
 /// Requires at least one AdmissionReview version that this server supports.
-fn validate_review_versions(errors: &mut Vec<FieldError>, path: &str, list: &[Value]) {
+pub(crate) fn validate_review_versions(errors: &mut Vec<FieldError>, path: &str, list: &[Value]) {
     if list.is_empty() {
         errors.push(FieldError::required(path, "must specify one of v1, v1beta1"));
         return;
@@ -141,7 +141,7 @@ pub(super) fn validate_match_conditions(errors: &mut Vec<FieldError>, path: &str
     }
 }
 
-fn validate_client_config(errors: &mut Vec<FieldError>, path: &str, c: &Value) {
+pub(crate) fn validate_client_config(errors: &mut Vec<FieldError>, path: &str, c: &Value) {
     let url = str_at(c, &["url"]);
     match (url.is_empty(), at(c, &["service"])) {
         (true, None) | (false, Some(_)) => {
@@ -242,142 +242,6 @@ fn validate_rule_resources(errors: &mut Vec<FieldError>, path: &str, list: &[Val
     if names.contains(&"*") && names.iter().any(|n| *n != "*" && !n.contains('/')) {
         let detail = "if '*' is present, must not specify other resources without subresources";
         errors.push(FieldError::invalid(path, list.to_vec(), detail));
-    }
-}
-
-pub static CUSTOM_RESOURCE_DEFINITION: Strategy = Strategy {
-    finalizers_need_domain: false,
-    deletion_finalizer: Some(crate::custom::status::FINALIZER),
-    mark_deleted: crate::custom::status::mark_deleted,
-    defaults: |c| {
-        let spec = object(c, "spec");
-        let names = object(spec, "names");
-        let kind = str_at(names, &["kind"]).to_owned();
-        default(names, "singular", kind.to_lowercase());
-        default(names, "listKind", format!("{kind}List"));
-        default(spec, "conversion", json!({"strategy": "None"}));
-        within(object(spec, "conversion"), "webhook", |w| {
-            within(w, "clientConfig", |c| within(c, "service", |s| default(s, "port", 443)));
-        });
-        let stored = stored_version(spec).map(str::to_owned);
-        let status = object(c, "status");
-        for field in ["conditions", "acceptedNames", "storedVersions"] {
-            if !has(status, field) {
-                let empty = if field == "acceptedNames" { json!({"plural": "", "kind": ""}) } else { json!([]) };
-                set(status, field, empty);
-            }
-        }
-        if let Some(version) = stored
-            && !items(status, &["storedVersions"]).iter().any(|v| v == version.as_str())
-            && let Some(list) = status["storedVersions"].as_array_mut()
-        {
-            list.push(version.into());
-        }
-    },
-    validate: validate_crd,
-    validate_update: |errors, sub, new, old| {
-        if sub.is_some() {
-            return;
-        }
-        let established = items(old, &["status", "conditions"])
-            .iter()
-            .any(|c| str_at(c, &["type"]) == "Established" && str_at(c, &["status"]) == "True");
-        if established {
-            for path in
-                [&["spec", "scope"][..], &["spec", "names", "kind"], &["spec", "names", "plural"], &["spec", "group"]]
-            {
-                super::validation::immutable(errors, &path.join("."), at(new, path), at(old, path));
-            }
-        }
-    },
-    ..Strategy::SPEC_STATUS
-};
-
-fn stored_version(spec: &Value) -> Option<&str> {
-    items(spec, &["versions"]).iter().find(|v| bool_at(v, &["storage"])).map(|v| str_at(v, &["name"]))
-}
-
-fn validate_crd(errors: &mut Vec<FieldError>, c: &Value) {
-    let spec = at(c, &["spec"]).unwrap_or(&Value::Null);
-    let (group, plural) = (str_at(spec, &["group"]), str_at(spec, &["names", "plural"]));
-    let name = str_at(c, &["metadata", "name"]);
-    if name != format!("{plural}.{group}") {
-        errors.push(FieldError::invalid("metadata.name", name, "must be spec.names.plural+\".\"+spec.group"));
-    }
-    if group.is_empty() {
-        errors.push(FieldError::required("spec.group", ""));
-    } else {
-        validate_format(errors, "spec.group", group, dns_subdomain);
-        if group.split('.').count() < 2 {
-            errors.push(FieldError::invalid("spec.group", group, "should be a domain with at least one dot"));
-        }
-    }
-    super::validation::required_one_of(errors, "spec.scope", str_at(spec, &["scope"]), &["Cluster", "Namespaced"]);
-    for field in ["plural", "singular", "kind", "listKind"] {
-        let path = format!("spec.names.{field}");
-        let value = str_at(spec, &["names", field]);
-        if value.is_empty() {
-            errors.push(FieldError::required(path, ""));
-        } else {
-            let problems = dns_1035_label(&value.to_lowercase());
-            let detail = |d: &String| format!("may have mixed case, but should otherwise match: {d}");
-            let mixed = matches!(field, "kind" | "listKind");
-            errors.extend(
-                problems
-                    .iter()
-                    .map(|d| FieldError::invalid(path.clone(), value, if mixed { detail(d) } else { d.clone() })),
-            );
-        }
-    }
-    if str_at(spec, &["names", "kind"]) == str_at(spec, &["names", "listKind"]) && !plural.is_empty() {
-        let value = str_at(spec, &["names", "listKind"]);
-        errors.push(FieldError::invalid("spec.names.listKind", value, "kind and listKind may not be the same"));
-    }
-    for field in ["shortNames", "categories"] {
-        for (i, name) in items(spec, &["names", field]).iter().enumerate() {
-            validate_format(
-                errors,
-                &format!("spec.names.{field}[{i}]"),
-                name.as_str().unwrap_or_default(),
-                dns_1035_label,
-            );
-        }
-    }
-    validate_versions(errors, spec);
-}
-
-fn validate_versions(errors: &mut Vec<FieldError>, spec: &Value) {
-    let list = items(spec, &["versions"]);
-    if list.iter().filter(|v| bool_at(v, &["storage"])).count() != 1 {
-        let value = at(spec, &["versions"]).cloned().unwrap_or(Value::Null);
-        errors.push(FieldError::invalid(
-            "spec.versions",
-            value,
-            "must have exactly one version marked as storage version",
-        ));
-    }
-    let mut names = BTreeSet::new();
-    for (i, v) in list.iter().enumerate() {
-        let path = format!("spec.versions[{i}]");
-        let name = str_at(v, &["name"]);
-        validate_format(errors, &format!("{path}.name"), name, dns_label);
-        if !names.insert(name) {
-            let value = at(spec, &["versions"]).cloned().unwrap_or(Value::Null);
-            errors.push(FieldError::invalid("spec.versions", value, "must contain unique version names"));
-        }
-        if at(v, &["schema", "openAPIV3Schema"]).is_none() {
-            errors.push(FieldError::required(format!("{path}.schema.openAPIV3Schema"), "schemas are required"));
-        }
-        super::definition_validation::validate_version(errors, &path, list.len() == 1, v);
-    }
-    match str_at(spec, &["conversion", "strategy"]) {
-        "Webhook" if at(spec, &["conversion", "webhook", "clientConfig"]).is_none() => {
-            let detail = "required when strategy is set to \"Webhook\"";
-            errors.push(FieldError::required("spec.conversion.webhook.clientConfig", detail));
-        }
-        "Webhook" | "None" => {}
-        "" => errors.push(FieldError::required("spec.conversion.strategy", "")),
-        other => one_of(errors, "spec.conversion.strategy", other, &["None", "Webhook"]),
     }
 }
 

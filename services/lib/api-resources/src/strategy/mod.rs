@@ -10,7 +10,6 @@ pub mod certificate;
 pub(crate) mod config;
 mod container_validation;
 pub(crate) mod csi;
-mod definition_validation;
 pub(crate) mod device;
 mod device_claims;
 mod device_parts;

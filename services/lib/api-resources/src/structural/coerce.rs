@@ -7,22 +7,24 @@ use std::sync::LazyLock;
 
 use super::node::{Node, RESOURCE_FIELDS};
 
+/// The schema of the items of a list that is not expected.
+static UNSPECIFIED: LazyLock<Node> = LazyLock::new(Node::default);
+
 /// Prunes a whole custom resource, whose own metadata has been decoded before.
 pub fn prune_resource(root: &Node, object: &mut Value) -> bool {
     let Value::Object(map) = object else { return false };
     let metadata = map.get_mut("metadata").is_some_and(omit_empty);
-    prune_fields(root, map, root.preserve_unknown_fields, true) | metadata
+    prune_fields(root, map, root.preserve_unknown_fields) | metadata
 }
 
 /// Removes unknown fields, and nulls that are neither allowed nor replaced by a default. The items of a list that
 /// preserves unknown fields inherit that, which `preserve` tells.
-pub fn prune(node: &Node, value: &mut Value, preserve: bool) -> bool {
-    static UNSPECIFIED: LazyLock<Node> = LazyLock::new(Node::default);
+fn prune(node: &Node, value: &mut Value, preserve: bool) -> bool {
     let preserve = preserve || node.preserve_unknown_fields;
     match value {
         Value::Object(map) => {
             let metadata = node.embedded_resource && map.get_mut("metadata").is_some_and(coerce_metadata);
-            prune_fields(node, map, preserve, node.embedded_resource) | metadata
+            prune_fields(node, map, preserve) | metadata
         }
         Value::Array(list) => {
             let items = node.items.as_deref().unwrap_or(&UNSPECIFIED);
@@ -32,10 +34,10 @@ pub fn prune(node: &Node, value: &mut Value, preserve: bool) -> bool {
     }
 }
 
-fn prune_fields(node: &Node, map: &mut Map, preserve: bool, resource: bool) -> bool {
+fn prune_fields(node: &Node, map: &mut Map, preserve: bool) -> bool {
     let (before, mut changed) = (map.len(), false);
     map.retain(|name, value| match node.field(name) {
-        _ if resource && RESOURCE_FIELDS.contains(&name.as_str()) => true,
+        _ if node.resource && RESOURCE_FIELDS.contains(&name.as_str()) => true,
         Some(field) if value.is_null() => field.nullable || field.default.is_some(),
         Some(field) => {
             changed |= prune(field, value, false);
@@ -44,6 +46,22 @@ fn prune_fields(node: &Node, map: &mut Map, preserve: bool, resource: bool) -> b
         None => preserve,
     });
     changed || map.len() != before
+}
+
+/// Tells whether pruning would find an unknown field.
+pub fn has_unknown_fields(node: &Node, value: &Value, preserve: bool) -> bool {
+    let preserve = preserve || node.preserve_unknown_fields;
+    match value {
+        Value::Object(map) => map.iter().any(|(name, value)| match node.field(name) {
+            _ if node.resource && RESOURCE_FIELDS.contains(&name.as_str()) => false,
+            Some(field) => has_unknown_fields(field, value, false),
+            None => !preserve,
+        }),
+        Value::Array(list) => {
+            list.iter().any(|item| has_unknown_fields(node.items.as_deref().unwrap_or(&UNSPECIFIED), item, preserve))
+        }
+        _ => false,
+    }
 }
 
 pub fn object_meta() -> Option<TypeRef<'static>> {

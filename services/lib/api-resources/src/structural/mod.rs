@@ -3,11 +3,24 @@
 //! An object that is written is decoded as [`Structural::ty`], then passes [`Structural::coerce`] and
 //! [`Structural::validate`]. One that is read passes `coerce`, because the schema may have changed since it was stored.
 //!
-//! Start reading at `node`, the compiled form that everything else walks.
+//! Start reading at `node`, the compiled form that everything else walks. `check` decides whether a definition may have
+//! a schema at all.
 
+pub(crate) mod check;
 mod coerce;
+mod constraints;
+mod correlation;
+mod declaration;
+mod embedded;
+mod field_path;
+mod formats;
+mod lists;
 mod node;
 mod path;
+mod rule;
+mod rules;
+#[cfg(test)]
+mod tests;
 mod typed;
 mod types;
 mod values;
@@ -17,10 +30,13 @@ use std::sync::{Arc, OnceLock};
 use apimachinery::schema::{Root, TypeRef};
 use serde_json::Value;
 
-use crate::errors::FieldError;
+use crate::errors::{FieldError, FieldReason};
 use node::{Compiler, Node};
 use path::Path;
 pub(crate) use typed::{go_type, go_value};
+
+/// The most errors of one kind that are collected for an object.
+const ERRORS_MAX: usize = 1000;
 
 /// The schema of one version of a custom resource. It holds neither descriptions nor the name of the version. The type,
 /// patterns and rules are compiled when they are first used.
@@ -40,19 +56,7 @@ pub struct Validation {
 impl Structural {
     /// Compiles an `openAPIV3Schema`. Keywords that are not valid are ignored.
     pub fn new(schema: &Value) -> Self {
-        Self { root: Compiler::default().node(schema), ty: OnceLock::new() }
-    }
-
-    /// Compiles the schema of each entry of `spec.versions`. The versions share the parts in which they are equal.
-    pub fn of_versions(versions: &[Value]) -> Vec<Arc<Self>> {
-        let mut compiler = Compiler::default();
-        let mut all: Vec<Arc<Self>> = Vec::new();
-        for version in versions {
-            let root = compiler.node(&version["schema"]["openAPIV3Schema"]);
-            let equal = all.iter().find(|other| Arc::ptr_eq(&other.root, &root)).cloned();
-            all.push(equal.unwrap_or_else(|| Arc::new(Self { root, ty: OnceLock::new() })));
-        }
-        all
+        Self { root: Compiler::default().root(schema), ty: OnceLock::new() }
     }
 
     /// Returns the type for decoding, field management and server-side apply. Decoding prunes and reports unknown
@@ -87,13 +91,39 @@ impl Structural {
     /// Validates a new object, or an update of `old`, in which unchanged values may stay invalid (ratcheting). The
     /// metadata and the paths of the scale subresource are left to the caller.
     pub fn validate(&self, new: &Value, old: Option<&Value>) -> Validation {
-        let mut errors = Vec::new();
-        values::validate(&mut errors, &self.root, &Path::Root(""), new, old);
-        Validation { errors, warnings: Vec::new() }
+        let mut errors = values::validate(&self.root, "", new, old);
+        errors.extend(embedded::validate(&self.root, "", new));
+        self.complete(errors, new, old)
     }
 
-    /// Validates an update through the status subresource.
+    /// Validates an update through the status subresource: the values of the status, and the rules of the whole object.
     pub fn validate_status(&self, new: &Value, old: &Value) -> Validation {
-        self.validate(new, Some(old))
+        let status = self.root.property("status").zip(new.get("status"));
+        let errors = status.map(|(node, status)| values::validate(node, "status", status, old.get("status")));
+        self.complete(errors.unwrap_or_default(), new, Some(old))
     }
+
+    /// Adds the checks of lists and the rules to the `errors` of values.
+    fn complete(&self, mut errors: Vec<FieldError>, new: &Value, old: Option<&Value>) -> Validation {
+        let duplicates = lists::duplicates(&self.root, new);
+        if !duplicates.is_empty() && old.is_none_or(|old| lists::duplicates(&self.root, old).is_empty()) {
+            errors.extend(duplicates);
+        }
+        if self.root.contains.rules && errors.iter().any(blocks_rules) {
+            let detail = "some validation rules were not checked because the object was invalid; correct the existing \
+                          errors to complete validation";
+            errors.push(FieldError::invalid(Path::Root("").text(), Value::Null, detail));
+            return Validation { errors, warnings: Vec::new() };
+        }
+        let mut run = rules::Run::new(true);
+        run.validate(&self.root, "", new, old);
+        errors.append(&mut run.errors);
+        Validation { errors, warnings: run.warnings }
+    }
+}
+
+/// Tells whether an error voids the types and sizes for which the rules were checked.
+fn blocks_rules(error: &FieldError) -> bool {
+    use FieldReason::{NotSupported, Required, TooLong, TooMany, TypeInvalid};
+    matches!(error.reason, NotSupported | Required | TooLong | TooMany | TypeInvalid)
 }

@@ -8,7 +8,20 @@ pub enum Path<'p> {
     /// The path of the value at which the walk began, which may be empty.
     Root(&'p str),
     Field(&'p Path<'p>, &'p str),
+    Key(&'p Path<'p>, &'p str),
     Index(&'p Path<'p>, usize),
+}
+
+impl Path<'_> {
+    /// Returns the path for a field error, in which the empty path has a name.
+    pub fn text(&self) -> String {
+        if matches!(self, Path::Root("")) { "<nil>".into() } else { self.to_string() }
+    }
+
+    /// Returns the path of a field below for a field error.
+    pub fn child(&self, name: &str) -> String {
+        Path::Field(self, name).to_string()
+    }
 }
 
 impl fmt::Display for Path<'_> {
@@ -16,6 +29,7 @@ impl fmt::Display for Path<'_> {
         match self {
             Path::Root(text) | Path::Field(Path::Root(""), text) => f.write_str(text),
             Path::Field(parent, name) => write!(f, "{parent}.{name}"),
+            Path::Key(parent, key) => write!(f, "{parent}[{key}]"),
             Path::Index(parent, index) => write!(f, "{parent}[{index}]"),
         }
     }

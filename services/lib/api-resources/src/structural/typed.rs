@@ -19,10 +19,11 @@ fn check(errors: &mut Vec<String>, node: &Node, path: &Path<'_>, value: &Value) 
         return;
     }
     let problem = match (node.ty, value) {
-        (_, Value::Null) | (Type::Unspecified, _) => return,
+        (_, Value::Null) | (Type::Unspecified | Type::IntOrString, _) => return,
         (Type::Object, Value::Object(map)) => {
-            let resource = node.embedded_resource || matches!(path, Path::Root(_));
-            for (name, value) in map.iter().filter(|(name, _)| !resource || !RESOURCE_FIELDS.contains(&name.as_str())) {
+            for (name, value) in
+                map.iter().filter(|(name, _)| !node.resource || !RESOURCE_FIELDS.contains(&name.as_str()))
+            {
                 node.field(name).into_iter().for_each(|field| check(errors, field, &Path::Field(path, name), value));
             }
             return;

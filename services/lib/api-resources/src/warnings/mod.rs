@@ -10,6 +10,7 @@ mod without_effect;
 
 use crate::resource::Resource;
 use crate::strategy::tree::{at, int_at, items, map_at, str_at};
+use crate::structural::check::unrecognized_formats;
 use apimachinery::names;
 use apimachinery::quantity::Quantity;
 use serde_json::Value;
@@ -80,6 +81,11 @@ const TABLE: &[Row] = &[
     row("", "podtemplates", |out, (object, _)| pod::warn(out, "template.", &object["template"])),
     row("", "replicationcontrollers", |out, written| template(out, written, &["spec", "template"])),
     row("", "services", |out, (service, _)| services(out, service)),
+    row("apiextensions.k8s.io", "customresourcedefinitions", |out, (definition, old)| {
+        let before = old.map(unrecognized_formats).unwrap_or_default();
+        let added = unrecognized_formats(definition).into_iter().filter(|format| !before.contains(format));
+        out.extend(added.map(|format| format!("unrecognized format {format:?}")));
+    }),
     row("apps", "daemonsets", |out, written| template(out, written, &["spec", "template"])),
     row("apps", "deployments", |out, written| template(out, written, &["spec", "template"])),
     row("apps", "replicasets", |out, written| template(out, written, &["spec", "template"])),
