@@ -170,7 +170,8 @@ impl<'a> Lexer<'a> {
                 continue;
             }
             let escaped = escape(&rest[body + i + 1..], bytes).ok_or_else(|| {
-                self.wrong(self.at + body + i, format!("Syntax error: token recognition error at: '{quote}'"))
+                let read = &rest[..rest.ceil_char_boundary(body + i + 2)];
+                self.wrong(at, format!("Syntax error: token recognition error at: '{read}'"))
             })?;
             out.extend_from_slice(&escaped.0);
             for _ in 0..escaped.1 {

@@ -48,7 +48,7 @@ fn shape(name: &str, args: usize) -> Option<(MacroKind, bool, bool)> {
         ("all", 3) => (MacroKind::All, true, false),
         ("exists", 2) => (MacroKind::Exists, false, false),
         ("exists", 3) => (MacroKind::Exists, true, false),
-        ("exists_one" | "existsOne", 2) => (MacroKind::ExistsOne, false, false),
+        ("exists_one", 2) => (MacroKind::ExistsOne, false, false),
         ("exists_one" | "existsOne", 3) => (MacroKind::ExistsOne, true, false),
         ("map", 2) => (MacroKind::List, false, false),
         ("map", 3) => (MacroKind::List, false, true),
@@ -66,7 +66,9 @@ fn shape(name: &str, args: usize) -> Option<(MacroKind, bool, bool)> {
 
 fn each(at: usize, range: Expr, args: Vec<Expr>, kind: MacroKind, two: bool, filtered: bool) -> Result<Expr, Issue> {
     let mut args = args.into_iter();
-    let mut name = || variable(args.next().ok_or_else(|| wrong_number(at))?, "argument must be a simple name");
+    let is_mapping = !two && matches!(kind, MacroKind::List | MacroKind::Filter | MacroKind::SortBy);
+    let otherwise = if is_mapping { "argument is not an identifier" } else { "argument must be a simple name" };
+    let mut name = || variable(args.next().ok_or_else(|| wrong_number(at))?, otherwise);
     let first = name()?;
     let second = if two { Some(name()?) } else { None };
     if second.as_ref() == Some(&first) {

@@ -244,7 +244,9 @@ impl Parser<'_> {
         while !self.accept(close) {
             parts.push(part(self)?);
             if !self.accept(",") {
-                self.expect(close)?;
+                if !self.accept(close) {
+                    return Err(self.unexpected(&format!("{{'{close}', ','}}")));
+                }
                 break;
             }
         }

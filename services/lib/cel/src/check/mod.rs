@@ -12,8 +12,7 @@ use crate::value::{Text, Value};
 
 /// Names of types, which are values too.
 const TYPE_NAMES: &str = "bool int uint double string bytes list map null_type type optional_type net.IP net.CIDR \
-                          google.protobuf.Duration google.protobuf.Timestamp kubernetes.URL kubernetes.Quantity \
-                          kubernetes.Semver";
+                          google.protobuf.Duration google.protobuf.Timestamp";
 /// The most parts of a type. Macros can double them at each step.
 const COMPLEXITY_MAX: usize = 256;
 
@@ -199,12 +198,12 @@ impl Checker<'_> {
         let kept = each.keep.as_mut().map_or(Type::Bool, |keep| self.expr(keep));
         let body = self.expr(&mut each.body);
         self.locals.truncate(outer);
-        let free = Type::list(Type::Free);
+
         match each.kind {
             MacroKind::All | MacroKind::Exists => self.expect_bool(&each.body),
             MacroKind::ExistsOne => drop(self.conditional(at, body, Type::Int, Type::Int)),
-            MacroKind::List => return self.conditional(at, kept, Type::list(body), free),
-            MacroKind::Filter => return self.conditional(at, body, Type::list(value), free),
+            MacroKind::List => return self.conditional(at, kept, Type::list(body.clone()), Type::list(body)),
+            MacroKind::Filter => return self.conditional(at, body, Type::list(value.clone()), Type::list(value)),
             MacroKind::Map => return self.conditional(at, kept, Type::map(key, body), Type::Free),
             MacroKind::MapEntry => {
                 let free = Type::map(Type::Free, Type::Free);

@@ -1,6 +1,7 @@
 //! Estimates for single calls.
 
 use super::{Bounds, CHECK_COST, REGEX, TRAVERSAL, list_cost, search_cost, selector_cost};
+use crate::ast::Call;
 use crate::functions::Tariff;
 use crate::types::Type;
 
@@ -21,20 +22,25 @@ pub struct Argument {
 /// The cost of a call without that of its arguments, and the size of its result if that is known.
 type CallEstimate = (Bounds, Option<Bounds>);
 
-pub fn estimate_call(tariff: Tariff, member: bool, args: &[Argument]) -> CallEstimate {
+pub fn estimate_call(tariff: Tariff, call: &Call, args: &[Argument]) -> CallEstimate {
     let size = |i: usize| args.get(i).and_then(|arg| arg.size).unwrap_or(Bounds::UNKNOWN);
     let literal = |i: usize, default: u64| args[i].literal.map_or(default, |n| u64::try_from(n).unwrap_or(0));
     let read = |i: usize| size(i).scale(TRAVERSAL);
     let created = |steps: Bounds, factor: f64| (list_cost(steps, factor), Some(steps));
     let cost = match tariff {
         Tariff::Unit | Tariff::Dyn | Tariff::Index | Tariff::InMap | Tariff::Alternative => Bounds::exactly(1),
-        // Upstream charges by length only if there is a receiver.
-        Tariff::Parse | Tariff::Canonical => Bounds::exactly(1),
-        Tariff::Matches if !member => Bounds::exactly(1),
+        Tariff::Canonical => size(0).scale(2.0 * TRAVERSAL),
+        // Upstream has no formula for the form without a receiver.
+        Tariff::Matches if !call.member => Bounds::exactly(1),
         Tariff::Matches => search_cost(size(0), size(1)),
         Tariff::Check => Bounds::exactly(CHECK_COST),
         Tariff::Selector => selector_cost(size(1)),
-        Tariff::Equal if args[0].of == args[1].of && is_opaque(&args[0].of) => Bounds::exactly(1),
+        Tariff::Equal
+            if call.name == "_==_"
+                && let Some(cost) = opaque_equality(&args[0], &args[1]) =>
+        {
+            cost
+        }
         Tariff::Equal | Tariff::Compare => {
             let shorter = size(0).max.min(size(1).max);
             Bounds { min: shorter.min(1), max: shorter }.scale(TRAVERSAL)
@@ -42,7 +48,7 @@ pub fn estimate_call(tariff: Tariff, member: bool, args: &[Argument]) -> CallEst
         Tariff::InList => size(1).scale(1.0),
         Tariff::Affix => read(1),
         Tariff::Contains => read(0) * read(1),
-        Tariff::Format => read(0),
+        Tariff::Format | Tariff::Parse => read(0),
         Tariff::Validate => read(1).scale(FORMAT_REGEX_SIZE * REGEX),
         Tariff::Sets(factor) => (size(0) * size(1)).scale(factor.into()) + 1,
         Tariff::Within { cidr, parses } => {
@@ -90,8 +96,16 @@ pub fn sort_estimate(count: Bounds, keys: &Type) -> CallEstimate {
     (list_cost(count * count, factor), Some(count * count))
 }
 
-fn is_opaque(of: &Type) -> bool {
-    matches!(of, Type::Quantity | Type::Semver | Type::Url | Type::Ip | Type::Cidr | Type::Format)
+/// Returns the cost of `==` for the types of Kubernetes' libraries.
+fn opaque_equality(a: &Argument, b: &Argument) -> Option<Bounds> {
+    let max = match a.of {
+        _ if a.of != b.of => return None,
+        Type::Quantity | Type::Semver | Type::Ip | Type::Cidr => 1,
+        Type::Url => b.size.map_or(1, |size| size.max),
+        Type::Format => 64,
+        _ => return None,
+    };
+    Some(Bounds { min: 1, max }.scale(TRAVERSAL))
 }
 
 /// Returns the size of a text in which all occurrences of `old` are replaced with `new`.

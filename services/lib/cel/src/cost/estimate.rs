@@ -189,7 +189,7 @@ impl<'a> Estimator<'a> {
         let args: Vec<Argument> = call.args.iter().zip(&parts).map(argument).collect();
         let (mut found, mut cost) = (Estimate::default(), None);
         for overload in &call.overloads {
-            let (own, size) = estimate_call(overload.tariff, call.member, &args);
+            let (own, size) = estimate_call(overload.tariff, call, &args);
             cost = cost.into_iter().chain([own]).reduce(Bounds::union);
             found.size = found.size.into_iter().chain(size).reduce(Bounds::union);
             match overload.tariff {

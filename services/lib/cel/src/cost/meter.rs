@@ -55,7 +55,8 @@ impl Meter {
     /// Counts the work of reading all of a value several times.
     pub fn read(&mut self, value: &Value<'_>, times: u64) -> Charged {
         let left = ((self.limit + 1) * WORK_PER_COST).saturating_sub(self.work);
-        self.work(value.weight(left).map_or(u64::MAX, |weight| weight.saturating_mul(times.max(1))))
+        let times = times.max(1);
+        self.work(value.weight(left / times).map_or(u64::MAX, |weight| weight * times))
     }
 
     /// Counts the work of inserting a key into a map, and refuses a value that cannot be one.
@@ -116,9 +117,12 @@ impl Meter {
                 self.read(&args[0], WORK_PER_ELEMENT).and_then(|()| self.read(&args[1], WORK_PER_ELEMENT))
             }
             Tariff::Format => self.read(&args[1], 4 * WORK_PER_ELEMENT).and_then(|()| self.work(4 * bytes)),
-            Tariff::Join => self.read(&args[0], 1),
+            Tariff::Join => self.read(&args[0], 8),
             Tariff::Split => self.work(bytes).and_then(|()| self.allocation(occurrences(args))),
-            Tariff::Replace => self.work((bytes + occurrences(args) * args[2].bytes() as u64) / BYTES_PER_WORK),
+            Tariff::Replace => {
+                self.work(bytes)?;
+                self.work(occurrences(args) * (8 + args[2].bytes() as u64) / BYTES_PER_WORK)
+            }
             Tariff::Unit if call.name.contains("unwrap") => self.allocation(args[0].size()),
             Tariff::Unit if call.name == "getQuery" => self.allocation(bytes),
             Tariff::Unit if call.name == "size" => self.work(bytes / 64),

@@ -22,7 +22,11 @@ impl<'a> Interpreter<'_, 'a> {
         let pairs: Box<dyn Iterator<Item = (Value<'a>, Value<'a>)>> = match &range {
             Value::List(list) => Box::new((0..).map(Value::Int).zip(list.iter())),
             Value::Map(map) => map.iter(),
-            other => return Err(RunError::failed(format!("got '{}', expected iterable type", other.type_name()))),
+            other => {
+                let (initial, rest) = other.plain_type().name().split_at(1);
+                let go_type = format!("types.{}{rest}", initial.to_uppercase());
+                return Err(RunError::failed(format!("got '{go_type}', expected iterable type")));
+            }
         };
         let junction = Junction::new(each.kind == MacroKind::Exists);
         let mut accumulator = Accumulator { junction, items: Vec::new(), entries: Vec::new() };

@@ -93,7 +93,9 @@ fn parse(text: &str, tariff: Tariff, call: Function) -> Option<(String, Overload
         _ => (None, name),
     };
     let member = receiver.is_some();
-    let params = receiver.into_iter().chain(Type::parse_list(params)?).collect();
+    let params: Vec<Type> = receiver.into_iter().chain(Type::parse_list(params)?).collect();
+    let is_scalar = !matches!(params.first(), Some(Type::String | Type::Bytes));
+    let tariff = if tariff == Tariff::Compare && is_scalar { Tariff::Unit } else { tariff };
     Some((name.to_owned(), Overload { member, params, result: Type::parse(result)?, tariff, call }))
 }
 

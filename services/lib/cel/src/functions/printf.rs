@@ -148,11 +148,12 @@ fn localized(n: f64, verb: char, precision: usize) -> String {
         return n.to_string().replace("inf", "∞");
     }
     if verb == 'e' {
-        let text = format!("{n:.precision$e}");
+        // Upstream ignores the precision here.
+        let text = format!("{n:.6e}");
         let (digits, exponent) = text.split_once('e').unwrap_or((&text, "0"));
         let raise = |c: char| c.to_digit(10).and_then(|digit| "⁰¹²³⁴⁵⁶⁷⁸⁹".chars().nth(digit as usize)).unwrap_or('⁻');
         let padded = format!("{:+03}", exponent.parse().unwrap_or(0)).replace('+', "");
-        return format!("{digits}\u{202f}×\u{202f}10{}", padded.chars().map(raise).collect::<String>());
+        return format!("{digits}×10{}", padded.chars().map(raise).collect::<String>());
     }
     let mut text = format!("{n:.precision$}");
     let (first, mut place) = (usize::from(text.starts_with('-')), text.find('.').unwrap_or(text.len()));

@@ -10,7 +10,7 @@ pub enum Tariff {
     /// Evaluates its argument only if the receiver has no value.
     Alternative,
     Equal,
-    /// Orders two strings.
+    /// Orders two strings. For the other types in a row, it stands for `Unit`.
     Compare,
     InList,
     InMap,

@@ -23,6 +23,8 @@ pub const ROWS: &[Row] = &[
     ("timestamp(timestamp): timestamp", Unit, same),
     ("timestamp(string): timestamp", Unit, |v| match parse_rfc3339(v[0].text()?) {
         Ok(time) => timestamp(Some(time)),
+        // The range of `Timestamp` ends a day before that of CEL, whose end is a common way to say "never".
+        Err(_) if v[0].text()?.starts_with("9999-12-31T") => timestamp(Some(Timestamp::MAX)),
         Err(_) => parsed(None, "google.protobuf.Timestamp"),
     }),
     ("timestamp(int): timestamp", Unit, |v| timestamp(Timestamp::from_second(v[0].int()?).ok())),

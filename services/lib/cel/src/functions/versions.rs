@@ -16,12 +16,11 @@ pub const ROWS: &[Row] = &[
     }),
     ("isQuantity(string): bool", Parse, |v| Ok(Quantity::parse(v[0].text()?).is_ok().into())),
     ("sign(Quantity): int", Unit, |v| Ok(Value::Int(quantity(&v[0])?.sign().into()))),
-    ("Quantity.sign(): int", Unit, |v| Ok(Value::Int(quantity(&v[0])?.sign().into()))),
     ("Quantity.isInteger(): bool", Unit, |v| Ok(whole(quantity(&v[0])?).is_some().into())),
     ("Quantity.asInteger(): int", Unit, |v| {
         whole(quantity(&v[0])?).map_or_else(|| fail("cannot convert value to integer"), |n| Ok(Value::Int(n)))
     }),
-    ("Quantity.asApproximateFloat(): double", Unit, |v| Ok(Value::Double(quantity(&v[0])?.milli() as f64 / 1000.0))),
+    ("Quantity.asApproximateFloat(): double", Unit, |v| Ok(Value::Double(approximate(quantity(&v[0])?)))),
     ("Quantity.add(Quantity): Quantity", Unit, |v| combine(v, Quantity::add)),
     ("Quantity.add(int): Quantity", Unit, |v| combine(v, Quantity::add)),
     ("Quantity.sub(Quantity): Quantity", Unit, |v| combine(v, Quantity::sub)),
@@ -50,6 +49,12 @@ fn quantity(value: &Value<'_>) -> Result<Quantity, RunError> {
 
 fn whole(quantity: Quantity) -> Option<i64> {
     Some(quantity.value()).filter(|value| Quantity::from_value(*value) == quantity)
+}
+
+fn approximate(quantity: Quantity) -> f64 {
+    // Thousandths are exact unless the suffix is a smaller one.
+    let scientific = quantity.to_string().replace('n', "e-9").replace('u', "e-6");
+    scientific.parse().unwrap_or(quantity.milli() as f64 / 1000.0)
 }
 
 fn combine<'a>(v: &[Value<'a>], operation: fn(Quantity, Quantity) -> Quantity) -> Outcome<'a> {

@@ -83,16 +83,9 @@ impl<'a> Map<'a> {
         Map(Source::Host(object))
     }
 
-    /// Returns the name of the type of a message or a declared object.
+    /// Returns the name of the type if this is a message.
     pub fn type_name(&self) -> Option<&'a str> {
-        match &self.0 {
-            Source::Entries(entries) => entries.message,
-            Source::Json(_, decl) => match (*decl)?.of() {
-                Type::Object(object) => Some(&object.name),
-                _ => None,
-            },
-            Source::Host(_) => None,
-        }
+        if let Source::Entries(entries) = &self.0 { entries.message } else { None }
     }
 
     pub(crate) fn len(&self) -> usize {

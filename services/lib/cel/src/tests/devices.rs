@@ -1,8 +1,8 @@
-//! Expressions and what comes of them.
+//! Selectors of devices.
 
 use serde_json::json;
 
-use super::*;
+use crate::{Value, device};
 
 fn gpu() -> Value<'static> {
     let attributes = json!({
