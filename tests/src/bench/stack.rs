@@ -104,7 +104,11 @@ impl Stack {
 
     /// Starts a component that the stack owns.
     pub fn start_component(&mut self, component: Component) -> Result<()> {
-        let child = self.spawn_component(component, self.api_port, &["--leader-elect=false"])?;
+        self.start_component_with(component, &[])
+    }
+
+    pub fn start_component_with(&mut self, component: Component, more: &[&str]) -> Result<()> {
+        let child = self.spawn_component(component, self.api_port, &[&["--leader-elect=false"], more].concat())?;
         self.children.push((component.name(), child));
         Ok(())
     }

@@ -35,6 +35,7 @@ pub struct Matcher {
 }
 
 /// The resource that a rule named, in whose version the webhook or policy expects the objects.
+#[derive(Clone)]
 pub enum Matched<'a> {
     Exact(&'a Resource),
     Equivalent(Arc<Resource>),

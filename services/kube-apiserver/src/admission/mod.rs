@@ -9,21 +9,20 @@ mod certificates;
 mod default_class;
 mod device_admin;
 mod escalation;
+mod expression;
 mod external_ips;
 mod limit_ranger;
-#[allow(dead_code)]
 mod matching;
 mod mountable_secrets;
 mod namespace_lifecycle;
 mod node_restriction;
 mod pod_security;
 mod pod_topology;
+mod policy;
 mod priority;
 pub mod quota;
 mod quota_usage;
-#[allow(dead_code)]
 mod reinvocation;
-#[allow(dead_code)]
 mod request;
 mod runtime_class;
 mod service_account;
@@ -96,8 +95,10 @@ pub static PLUGINS: &[&dyn Plugin] = &[
     &pod_topology::PodTopologyLabels,
     &external_ips::DenyServiceExternalIPs,
     &device_admin::DeviceAdminAccess,
+    &policy::mutating::MutatingAdmissionPolicy,
     &webhooks::MutatingAdmissionWebhook,
     &escalation::EscalationCheck,
+    &policy::validating::ValidatingAdmissionPolicy,
     &webhooks::ValidatingAdmissionWebhook,
     &quota::ResourceQuota,
 ];

@@ -2,6 +2,7 @@
 //! computed only on scrape.
 
 mod histogram;
+mod policies;
 mod text;
 mod webhooks;
 
@@ -43,6 +44,7 @@ pub struct Metrics {
     pub reading: AtomicU64,
     /// Mutating requests in flight.
     pub writing: AtomicU64,
+    pub policies: policies::PolicyMetrics,
     pub webhooks: webhooks::WebhookMetrics,
     requests: Mutex<BTreeMap<Labels, Series>>,
     terminated: Mutex<BTreeMap<Labels, u64>>,

@@ -33,6 +33,7 @@ pub fn text(m: &Metrics) -> String {
     let mut out = String::new();
     let load = |gauge: &AtomicU64| gauge.load(Ordering::Relaxed);
     admission(&mut out, m);
+    m.policies.text(&mut out);
     m.webhooks.text(&mut out);
     family(&mut out, "apiserver_current_inflight_requests", "gauge");
     for (kind, gauge) in [("mutating", &m.writing), ("readOnly", &m.reading)] {

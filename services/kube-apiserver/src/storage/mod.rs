@@ -11,7 +11,6 @@ pub mod cacher;
 mod channel;
 pub mod codec;
 pub mod compactor;
-#[allow(dead_code)]
 pub mod configurations;
 pub mod connector;
 pub mod encryption;

@@ -1,15 +1,16 @@
-//! validatingadmissionpolicy-status-controller: reports a policy's observed generation and whether its CEL expressions
-//! compile. Unlike upstream, it does not type-check them against the schemas of the matched resources. It therefore
-//! omits `status.typeChecking` and explains that in a condition.
+//! validatingadmissionpolicy-status-controller: checks the types in a policy's validations against the schemas of the
+//! kinds that it matches, once for each generation. The warnings in its status do not affect admission.
 
-use apimachinery::{meta, time, tree};
-use cel::{Env, Type};
-use client::{Change, Resource, WorkQueue};
+mod plan;
+mod types;
+
+use apimachinery::{meta, tree};
+use cel::Type;
+use client::{Client, Patch, Resource, WorkQueue};
 use serde_json::{Value, json};
 
 use crate::context::Context;
 use crate::error::{Error, ignore_not_found};
-use crate::object;
 use crate::worker::{self, Next};
 
 const POLICIES: Resource<'static> = Resource::new(
@@ -25,122 +26,59 @@ pub async fn run(context: Context) {
     policies.synced().await;
     let queue = WorkQueue::new();
     let to = queue.clone();
-    worker::on_change(&policies, move |change| {
-        if matches!(change, Change::Applied { .. }) {
-            to.add(meta::name(change.object()).to_owned());
-        }
-    });
+    worker::on_change(&policies, move |change| to.add(meta::name(change.object()).to_owned()));
     let sync = async |name: String| -> Result<Next, Error> {
         let Some(policy) = policies.get("", &name) else { return Ok(Next::Done) };
-        if let Some(status) = status(&policy, &time::now_rfc3339()) {
-            let mut new = Value::clone(&policy);
-            new["status"] = status;
-            ignore_not_found(context.client.update_sub(POLICIES, None, &name, "status", &new).await)?;
+        let generation = &policy["metadata"]["generation"];
+        if policy["status"]["observedGeneration"] != *generation {
+            let checking = json!({"expressionWarnings": check(&context.client, &policy).await?});
+            let patch = Patch::Merge(json!({"status": {"observedGeneration": generation, "typeChecking": checking}}));
+            ignore_not_found(context.client.patch(POLICIES, None, &name, Some("status"), &patch).await)?;
         }
         Ok(Next::Done)
     };
     worker::run("validatingadmissionpolicy-status", queue, 5, sync).await;
 }
 
-/// The CEL variables of a policy. All are dynamically typed here.
-const VARIABLES: [&str; 7] = ["object", "oldObject", "request", "params", "namespaceObject", "authorizer", "variables"];
-
-/// Returns the new status, or `None` if it is up to date.
-fn status(policy: &Value, now: &str) -> Option<Value> {
-    let generation = &policy["metadata"]["generation"];
-    if policy["status"]["observedGeneration"] == *generation || meta::deletion_timestamp(policy).is_some() {
-        return None;
+/// Returns the warnings for a policy. Kinds that are not served are left out.
+async fn check(client: &Client, policy: &Value) -> Result<Vec<Value>, Error> {
+    let mut kinds = Vec::new();
+    let resources = Vec::from_iter(plan::resources(policy));
+    for same_version in resources.chunk_by(|a, b| a[..2] == b[..2]) {
+        let [group, version, _] = same_version[0];
+        let discovery = fetch(client, "", group, version).await?;
+        let is_matched = |resource: &&Value| same_version.iter().any(|[.., plural]| resource["name"] == *plural);
+        let matched = tree::items(&discovery, &["resources"]).iter().filter(is_matched);
+        let mut names: Vec<&str> = matched.map(|resource| tree::str_at(resource, &["kind"])).collect();
+        names.sort_unstable();
+        names.truncate(plan::KINDS_MAX - kinds.len());
+        kinds.extend(types_of(client, group, version, &names).await?);
     }
-    let mut conditions = tree::items(policy, &["status", "conditions"]).to_vec();
-    let unchecked = json!({
-        "type": "TypeChecked", "status": "Unknown", "reason": "NotSupported",
-        "message": "this controller does not check the types of CEL expressions",
-    });
-    for condition in [unchecked, compiled(policy)] {
-        object::set_condition(&mut conditions, condition, now);
-    }
-    Some(json!({"observedGeneration": generation, "conditions": conditions}))
-}
-
-/// Builds the ExpressionsCompiled condition.
-fn compiled(policy: &Value) -> Value {
-    let env = Env::new(VARIABLES.map(|name| (name, Type::Dyn)));
-    let mut wrong = Vec::new();
-    for (path, text) in expressions(policy) {
-        wrong.extend(env.compile(text).err().map(|error| format!("{path}: compilation failed: {error}")));
-    }
-    let (status, reason, message) = if !wrong.is_empty() {
-        ("False", "CompilationFailed", wrong.join("\n"))
-    } else {
-        ("True", "Compiled", String::new())
-    };
-    json!({"type": "ExpressionsCompiled", "status": status, "reason": reason, "message": message})
-}
-
-/// The lists in the spec that contain expressions, with the field in each element.
-const EXPRESSIONS: [(&str, &str); 5] = [
-    ("matchConditions", "expression"),
-    ("variables", "expression"),
-    ("validations", "expression"),
-    ("validations", "messageExpression"),
-    ("auditAnnotations", "valueExpression"),
-];
-
-/// Returns a policy's expressions with their field paths.
-fn expressions(policy: &Value) -> Vec<(String, &str)> {
-    let of = |(list, field): (&str, &str)| {
-        let members = tree::items(policy, &["spec", list]).iter().enumerate();
-        let found =
-            members.filter_map(|(i, member)| Some((format!("spec.{list}[{i}].{field}"), member[field].as_str()?)));
-        found.collect::<Vec<_>>()
-    };
-    EXPRESSIONS.into_iter().flat_map(of).collect()
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn only_observed_generation_is_recorded_once() {
-        let mut policy = json!({"metadata": {"name": "p", "generation": 2}});
-        let first = status(&policy, "2026-01-01T00:00:00Z").unwrap();
-        assert_eq!(first["observedGeneration"], 2);
-        assert_eq!(first["conditions"][0]["status"], "Unknown");
-        assert!(first["typeChecking"].is_null());
-        policy["status"] = first;
-        assert!(status(&policy, "2026-01-01T00:00:01Z").is_none());
-        policy["metadata"]["generation"] = 3.into();
-        assert_eq!(status(&policy, "2026-01-01T00:00:02Z").unwrap()["observedGeneration"], 3);
-    }
-
-    #[test]
-    fn compile_errors_are_reported() {
-        let validation = |text: &str| json!({"spec": {"validations": [{"expression": text}]}});
-        let cases = [
-            (
-                json!({"spec": {"variables": [{"name": "a", "expression": "object.spec.a"}],
-                "validations": [{"expression": "variables.a > 1", "messageExpression": "'a is ' + string(variables.a)"}]}}),
-                "True",
-                "",
-            ),
-            (
-                validation("object.spec.a >"),
-                "False",
-                "spec.validations[0].expression: compilation failed: ERROR: <input>:1:16: Syntax error",
-            ),
-            (validation("subject.a > 1"), "False", "undeclared reference to 'subject'"),
-            (
-                json!({"spec": {"matchConditions": [{"name": "m", "expression": "1 == 'a'"}]}}),
-                "False",
-                "spec.matchConditions[0].expression",
-            ),
-            (validation("authorizer.group('').resource('pods').check('get').allowed()"), "True", ""),
-        ];
-        for (policy, expected, part) in cases {
-            let condition = compiled(&policy);
-            assert_eq!(condition["status"], expected, "{condition}");
-            assert!(condition["message"].as_str().unwrap().contains(part), "{condition}");
+    let params = match tree::at(policy, &["spec", "paramKind"]) {
+        None => None,
+        Some(kind) => {
+            let api_version = tree::str_at(kind, &["apiVersion"]);
+            let (group, version) = api_version.split_once('/').unwrap_or(("", api_version));
+            types_of(client, group, version, &[tree::str_at(kind, &["kind"])]).await?.pop().map(|(_, of)| of)
         }
+    };
+    Ok(plan::warnings(policy, &kinds, params.as_ref()))
+}
+
+async fn types_of(client: &Client, group: &str, version: &str, kinds: &[&str]) -> Result<Vec<(String, Type)>, Error> {
+    if kinds.is_empty() {
+        return Ok(Vec::new());
     }
+    let document = fetch(client, "/openapi/v3", group, version).await?;
+    let named = |kind: &&str| {
+        Some((format!("{group}/{version}, Kind={kind}"), types::of_kind(&document, group, version, kind)?))
+    };
+    Ok(kinds.iter().filter_map(named).collect())
+}
+
+/// Gets the discovery or OpenAPI document of a group and version, or null if they are not served.
+async fn fetch(client: &Client, root: &str, group: &str, version: &str) -> Result<Value, Error> {
+    let path =
+        if group.is_empty() { format!("{root}/api/{version}") } else { format!("{root}/apis/{group}/{version}") };
+    Ok(ignore_not_found(client.get_raw(&path).await)?.unwrap_or_default())
 }

@@ -8,8 +8,9 @@
 //! of a program ([`Program::estimate`]), and the actual cost of a run. No IO, no clock.
 //!
 //! Start reading at `parser`; `check` finds types and overloads, `eval` evaluates, and `functions` has one table per
-//! library. [`device`] has the environment of DRA's selectors.
+//! library. [`device`] has the environment of DRA's selectors, [`admission`] that of policies.
 
+pub mod admission;
 mod ast;
 mod authorizer;
 mod check;

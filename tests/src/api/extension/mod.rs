@@ -13,7 +13,7 @@
 //! |---|---|
 //! | `flags FLAG…` | passes flags to the API server; `{folder}` is its directory |
 //! | `file NAME TEXT` | writes a file into that directory |
-//! | `controllers` | starts the controller manager |
+//! | `controllers` | starts the controller manager, with the API server's feature gates |
 //! | `parallel` | runs the cases at once, each with its own `$group`; upstream delays the first create of a kind |
 //!
 //! Without `parallel`, the objects that a case creates by POST are deleted when it ends, except for namespaces.
@@ -29,6 +29,7 @@
 //! | `create NAME BODY` | posts to `$widgets` |
 //! | `crd BODY` | defines or redefines a kind and waits until it is established; see [`templates::definition`] |
 //! | `validating NAME BODY`, `mutating NAME BODY` | creates a webhook configuration; see [`templates::configuration`] |
+//! | `policy NAME BODY` | creates an admission policy and its binding; see [`templates::policy`] |
 //! | `hook PATH BODY` | sets the answers of the webhook server; see [`webhook::Script`] |
 //! | `calls [PATH]` | yields the list of new calls to that server: `{path, query, method, headers, body, connection}` |
 //! | `watch NAME PATH [@HEADER=VALUE]…` | opens a watch |
@@ -134,7 +135,8 @@ async fn run_cases(file: &File, stack: Option<Stack>, programs: &Path) -> Result
         None => Stack::start_api_on(Store::of(programs), programs, &file.flags, &files).await?,
     };
     if file.controllers {
-        stack.start_component(Component::ControllerManager)?;
+        let gates = file.flags.iter().map(String::as_str).filter(|flag| flag.starts_with("--feature-gates="));
+        stack.start_component_with(Component::ControllerManager, &Vec::from_iter(gates))?;
     }
     let stack = Mutex::new(stack);
     let mut runs = Vec::new();

@@ -107,6 +107,7 @@ impl<'a> Runner<'a> {
             }
             "crd" => return self.define(object(rest)?).await,
             "validating" | "mutating" => return self.configure(verb, first, object(more)?).await,
+            "policy" => return self.bind(first, object(more)?).await,
             "calls" => return Ok(self.calls(first).await),
             "event" => return self.event(first).await,
             "$" => return self.shell(rest).await,
@@ -205,6 +206,20 @@ impl<'a> Runner<'a> {
         let path = format!("/apis/admissionregistration.k8s.io/v1/{phase}webhookconfigurations");
         let outcome = self.send("POST", &path, vec![], configuration.to_string()).await?;
         self.let_upstream_notice().await;
+        Ok(outcome)
+    }
+
+    /// Yields the answer to the first write that fails, or else to that of the binding.
+    async fn bind(&mut self, name: &str, short: Value) -> Result<Outcome> {
+        let [(policies, policy), (bindings, binding)] = templates::policy(name, short);
+        let mut outcome = self.send("POST", policies, vec![], policy.to_string()).await?;
+        if outcome.succeeded() {
+            outcome = self.send("POST", bindings, vec![], binding.to_string()).await?;
+            // Upstream compiles policies once a second.
+            for _ in 0..3 {
+                self.let_upstream_notice().await;
+            }
+        }
         Ok(outcome)
     }
 

@@ -109,6 +109,34 @@ pub fn configuration(name: &str, short: Value, group: &str, url: &str, ca: &str)
     json!({"metadata": {"name": name}, "webhooks": one_or_many(short).into_iter().map(webhook).collect::<Vec<_>>()})
 }
 
+/// Builds a policy and its binding, each with the path of its collection, from the policy's spec and these keys:
+///
+/// - `rule`: merged into the only resource rule, which by default matches creates and updates of ConfigMaps.
+/// - `binding`: merged into the spec of the binding, which by default denies.
+///
+/// The policy is a mutating one if it has `mutations`.
+pub fn policy(name: &str, mut short: Value) -> [(&'static str, Value); 2] {
+    let [rule, binding] = ["rule", "binding"].map(|key| take(&mut short, key).unwrap_or_else(|| json!({})));
+    let maps = json!({"operations": ["CREATE", "UPDATE"], "apiGroups": [""], "apiVersions": ["v1"], "resources": ["configmaps"]});
+    let mut spec = json!({"matchConstraints": {"resourceRules": [overlay(maps, &rule)]}});
+    let mut bound = json!({"policyName": name});
+    let (policies, bindings) = if tree::has(&short, "mutations") {
+        spec["reinvocationPolicy"] = "Never".into();
+        (
+            "/apis/admissionregistration.k8s.io/v1beta1/mutatingadmissionpolicies",
+            "/apis/admissionregistration.k8s.io/v1beta1/mutatingadmissionpolicybindings",
+        )
+    } else {
+        bound["validationActions"] = json!(["Deny"]);
+        (
+            "/apis/admissionregistration.k8s.io/v1/validatingadmissionpolicies",
+            "/apis/admissionregistration.k8s.io/v1/validatingadmissionpolicybindings",
+        )
+    };
+    let object = |spec: Value| json!({"metadata": {"name": name}, "spec": spec});
+    [(policies, object(overlay(spec, &short))), (bindings, object(overlay(bound, &binding)))]
+}
+
 /// Adds the type and the name that the path implies, if it is that of a widget or of their collection.
 pub fn widget(path: &str, body: Value) -> Value {
     let segments: Vec<&str> = path.split('?').next().unwrap_or_default().split('/').collect();

@@ -9,6 +9,7 @@ pub use mutating::MutatingAdmissionWebhook;
 pub use validating::ValidatingAdmissionWebhook;
 
 use super::AdmissionRequest;
+use super::expression::{Inputs, MatchConditions};
 use super::matching::{Matched, Matcher};
 use super::request::VersionedObjects;
 use crate::context::Context;
@@ -34,6 +35,7 @@ struct Webhook {
     configuration: String,
     phase: Phase,
     matcher: Matcher,
+    conditions: MatchConditions,
     client: Result<Client, webhook::Error>,
     version: Version,
     timeout: Duration,
@@ -79,6 +81,7 @@ impl Webhook {
             configuration: meta::name(configuration).to_owned(),
             phase,
             matcher: Matcher::of_webhook(webhook),
+            conditions: MatchConditions::compile(webhook),
             client: Client::new(&ClientConfig::parse(&webhook["clientConfig"])),
             version: Version::preferred(items(webhook, &["admissionReviewVersions"])),
             timeout: Duration::from_secs(
@@ -98,7 +101,11 @@ impl Webhook {
     ) -> Result<Option<Invocation<'a, 'r>>, ApiError> {
         let Some(resource) = self.matcher.matches(cx, request).await? else { return Ok(None) };
         let objects = request.versioned(cx, &resource).await?;
-        Ok(Some(Invocation { resource, objects }))
+        match self.conditions.matches(&Inputs::new(cx, request, &resource, &objects), &Value::Null) {
+            Ok(matches) => Ok(matches.then_some(Invocation { resource, objects })),
+            Err(_) if self.fails_open => Ok(None),
+            Err(error) => Err(request.forbidden(&error.to_string())),
+        }
     }
 
     /// Passes on the warnings and audit annotations of the answer, and returns its patch, which may be empty.

@@ -7,7 +7,7 @@ use serde_json::{Value, json};
 use super::hooks::Strategy;
 use super::tree::{at, bool_at, default, each, int_at, items, object, set, str_at, within};
 use super::validation::{
-    dns_1035_label, dns_subdomain, one_of, optional_one_of, path_segment, qualified_name, required, validate_format,
+    dns_1035_label, dns_subdomain, one_of, optional_one_of, path_segment, required, validate_format,
     validate_label_selector, validate_port,
 };
 use crate::errors::FieldError;
@@ -94,7 +94,7 @@ fn validate_webhook(errors: &mut Vec<FieldError>, path: &str, w: &Value) {
         }
     }
     optional_one_of(errors, path, w, "reinvocationPolicy", &["IfNeeded", "Never"]);
-    validate_match_conditions(errors, &format!("{path}.matchConditions"), items(w, &["matchConditions"]));
+    super::policy::validate_match_conditions(errors, path, w);
     validate_client_config(errors, &format!("{path}.clientConfig"), at(w, &["clientConfig"]).unwrap_or(&Value::Null));
 }
 
@@ -114,30 +114,6 @@ pub(crate) fn validate_review_versions(errors: &mut Vec<FieldError>, path: &str,
     }
     if !list.iter().any(|v| v == "v1" || v == "v1beta1") {
         errors.push(FieldError::invalid(path, list.to_vec(), "must include at least one of v1, v1beta1"));
-    }
-}
-
-const CONDITIONS_MAX: usize = 64;
-
-pub(super) fn validate_match_conditions(errors: &mut Vec<FieldError>, path: &str, list: &[Value]) {
-    if list.len() > CONDITIONS_MAX {
-        errors.push(FieldError::too_many(path, list.len(), CONDITIONS_MAX));
-    }
-    let mut names = BTreeSet::new();
-    for (i, c) in list.iter().enumerate() {
-        let path = format!("{path}[{i}]");
-        let name = str_at(c, &["name"]);
-        if str_at(c, &["expression"]).trim().is_empty() {
-            errors.push(FieldError::required(format!("{path}.expression"), ""));
-        }
-        if name.is_empty() {
-            errors.push(FieldError::required(format!("{path}.name"), ""));
-            continue;
-        }
-        validate_format(errors, &format!("{path}.name"), name, qualified_name);
-        if !names.insert(name) {
-            errors.push(FieldError::duplicate(format!("{path}.name"), name));
-        }
     }
 }
 

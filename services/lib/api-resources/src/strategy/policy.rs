@@ -1,8 +1,12 @@
 //! Validating and mutating admission policies, and their bindings.
 
+use std::collections::BTreeSet;
+
+use cel::Program;
+use cel::admission::{self, Compiler, Role};
 use serde_json::Value;
 
-use super::extension::{validate_match_conditions, validate_operations_rule};
+use super::extension::validate_operations_rule;
 use super::hooks::Strategy;
 use super::tree::{at, default, each, has, items, object, str_at, within};
 use super::validation::{
@@ -64,6 +68,47 @@ fn set_defaults_match_resources(m: &mut Value) {
     }
 }
 
+const CONDITIONS_MAX: usize = 64;
+
+/// Validates the `matchConditions` of a webhook or of a policy's spec, which cannot read `variables`.
+pub(super) fn validate_match_conditions(errors: &mut Vec<FieldError>, path: &str, owner: &Value) {
+    let (path, list) = (format!("{path}.matchConditions"), items(owner, &["matchConditions"]));
+    let compiler = Compiler::new(has(owner, "paramKind"));
+    if list.len() > CONDITIONS_MAX {
+        errors.push(FieldError::too_many(&path, list.len(), CONDITIONS_MAX));
+    }
+    let mut names = BTreeSet::new();
+    for (i, c) in list.iter().enumerate() {
+        let path = format!("{path}[{i}]");
+        let name = str_at(c, &["name"]);
+        let (at, text) = (format!("{path}.expression"), str_at(c, &["expression"]).trim());
+        validate_expression(errors, at, text, "", compiler.compile(Role::Condition, text));
+        if name.is_empty() {
+            errors.push(FieldError::required(format!("{path}.name"), ""));
+            continue;
+        }
+        validate_format(errors, &format!("{path}.name"), name, qualified_name);
+        if !names.insert(name) {
+            errors.push(FieldError::duplicate(format!("{path}.name"), name));
+        }
+    }
+}
+
+/// Requires an expression that compiled. `missing` is the detail of the error for a blank one.
+fn validate_expression(
+    errors: &mut Vec<FieldError>,
+    path: String,
+    text: &str,
+    missing: &str,
+    compiled: Result<Program, admission::Error>,
+) {
+    if text.trim().is_empty() {
+        errors.push(FieldError::required(path, missing));
+    } else if let Err(error) = compiled {
+        errors.push(FieldError::invalid(path, text, error.to_string()));
+    }
+}
+
 fn validate_match_resources(errors: &mut Vec<FieldError>, path: &str, m: &Value) {
     for selector in ["namespaceSelector", "objectSelector"] {
         if let Some(s) = at(m, &[selector]) {
@@ -87,8 +132,8 @@ fn validate_match_resources(errors: &mut Vec<FieldError>, path: &str, m: &Value)
     one_of(errors, &format!("{path}.matchPolicy"), str_at(m, &["matchPolicy"]), &["Equivalent", "Exact"]);
 }
 
-/// Validates the fields that both kinds of policy have.
-fn validate_policy(errors: &mut Vec<FieldError>, spec: &Value) {
+/// Validates the fields that both kinds of policy have, and returns the compiler for their other expressions.
+fn validate_policy(errors: &mut Vec<FieldError>, spec: &Value) -> Compiler {
     optional_one_of(errors, "spec", spec, "failurePolicy", &["Fail", "Ignore"]);
     if let Some(kind) = at(spec, &["paramKind"]) {
         validate_param_kind(errors, kind);
@@ -102,22 +147,24 @@ fn validate_policy(errors: &mut Vec<FieldError>, spec: &Value) {
             }
         }
     }
-    validate_match_conditions(errors, "spec.matchConditions", items(spec, &["matchConditions"]));
+    validate_match_conditions(errors, "spec", spec);
+    let mut compiler = Compiler::new(has(spec, "paramKind"));
     for (i, v) in items(spec, &["variables"]).iter().enumerate() {
-        validate_variable(errors, &format!("spec.variables[{i}]"), v);
+        validate_variable(errors, &mut compiler, &format!("spec.variables[{i}]"), v);
     }
+    compiler
 }
 
 fn validate_mutating_policy(errors: &mut Vec<FieldError>, policy: &Value) {
     let spec = &policy["spec"];
-    validate_policy(errors, spec);
+    let compiler = validate_policy(errors, spec);
     validate_mutating_operations(errors, spec, "matchConstraints");
     let mutations = items(spec, &["mutations"]);
     if mutations.is_empty() {
         errors.push(FieldError::required("spec.mutations", "mutations must contain at least one item"));
     }
     for (i, mutation) in mutations.iter().enumerate() {
-        validate_mutation(errors, &format!("spec.mutations[{i}]"), mutation);
+        validate_mutation(errors, &compiler, &format!("spec.mutations[{i}]"), mutation);
     }
     required_one_of(errors, "spec.reinvocationPolicy", str_at(spec, &["reinvocationPolicy"]), &["IfNeeded", "Never"]);
 }
@@ -130,11 +177,11 @@ fn validate_mutating_operations(errors: &mut Vec<FieldError>, spec: &Value, fiel
     }
 }
 
-fn validate_mutation(errors: &mut Vec<FieldError>, path: &str, mutation: &Value) {
+fn validate_mutation(errors: &mut Vec<FieldError>, compiler: &Compiler, path: &str, mutation: &Value) {
     let patch_type = str_at(mutation, &["patchType"]);
-    let (field, other) = match patch_type {
-        "ApplyConfiguration" => ("applyConfiguration", "jsonPatch"),
-        "JSONPatch" => ("jsonPatch", "applyConfiguration"),
+    let (role, field, other) = match patch_type {
+        "ApplyConfiguration" => (Role::ApplyConfiguration, "applyConfiguration", "jsonPatch"),
+        "JSONPatch" => (Role::JsonPatch, "jsonPatch", "applyConfiguration"),
         _ => {
             let known = ["ApplyConfiguration", "JSONPatch"];
             return required_one_of(errors, &format!("{path}.patchType"), patch_type, &known);
@@ -143,8 +190,9 @@ fn validate_mutation(errors: &mut Vec<FieldError>, path: &str, mutation: &Value)
     if !has(mutation, field) {
         let detail = format!("must be specified when patchType is {patch_type}");
         errors.push(FieldError::required(format!("{path}.{field}"), detail));
-    } else if str_at(mutation, &[field, "expression"]).trim().is_empty() {
-        errors.push(FieldError::required(format!("{path}.{field}.expression"), ""));
+    } else {
+        let text = str_at(mutation, &[field, "expression"]).trim();
+        validate_expression(errors, format!("{path}.{field}.expression"), text, "", compiler.compile(role, text));
     }
     if has(mutation, other) {
         let detail = format!("must not be specified when patchType is {patch_type}");
@@ -154,7 +202,7 @@ fn validate_mutation(errors: &mut Vec<FieldError>, path: &str, mutation: &Value)
 
 fn validate_validating_policy(errors: &mut Vec<FieldError>, p: &Value) {
     let spec = &p["spec"];
-    validate_policy(errors, spec);
+    let compiler = validate_policy(errors, spec);
     let (validations, annotations) = (items(spec, &["validations"]), items(spec, &["auditAnnotations"]));
     if validations.is_empty() && annotations.is_empty() {
         for field in ["validations", "auditAnnotations"] {
@@ -164,7 +212,7 @@ fn validate_validating_policy(errors: &mut Vec<FieldError>, p: &Value) {
         return;
     }
     for (i, v) in validations.iter().enumerate() {
-        validate_policy_rule(errors, &format!("spec.validations[{i}]"), v);
+        validate_policy_rule(errors, &compiler, &format!("spec.validations[{i}]"), v);
     }
     if annotations.len() > AUDIT_ANNOTATIONS_MAX {
         let detail = format!("must not have more than {AUDIT_ANNOTATIONS_MAX} auditAnnotations");
@@ -175,13 +223,12 @@ fn validate_validating_policy(errors: &mut Vec<FieldError>, p: &Value) {
         let (path, key) = (format!("spec.auditAnnotations[{i}]"), str_at(a, &["key"]));
         let full = if owner.is_empty() { key.to_owned() } else { format!("{owner}/{key}") };
         validate_format(errors, &format!("{path}.key"), &full, qualified_name);
-        let value = str_at(a, &["valueExpression"]);
-        if value.trim().is_empty() {
-            let detail = "valueExpression is not specified";
-            errors.push(FieldError::required(format!("{path}.valueExpression"), detail));
-        } else if value.trim().len() > VALUE_EXPRESSION_MAX {
-            let detail = format!("must not exceed {VALUE_EXPRESSION_MAX} bytes in length");
-            errors.push(FieldError::required(format!("{path}.valueExpression"), detail));
+        let (at, text) = (format!("{path}.valueExpression"), str_at(a, &["valueExpression"]).trim());
+        if text.len() > VALUE_EXPRESSION_MAX {
+            errors.push(FieldError::required(at, format!("must not exceed {VALUE_EXPRESSION_MAX} bytes in length")));
+        } else {
+            let compiled = compiler.compile(Role::AuditValue, text);
+            validate_expression(errors, at, text, "valueExpression is not specified", compiled);
         }
         if annotations[..i].iter().any(|o| str_at(o, &["key"]) == key) {
             errors.push(FieldError::duplicate(format!("{path}.key"), key));
@@ -219,6 +266,8 @@ fn validate_param_kind(errors: &mut Vec<FieldError>, kind: &Value) {
     }
 }
 
+const NO_EXPRESSION: &str = "expression is not specified";
+
 /// Reserved words of CEL, which cannot be variable names.
 const RESERVED: [&str; 21] = [
     "as",
@@ -244,7 +293,7 @@ const RESERVED: [&str; 21] = [
     "while",
 ];
 
-fn validate_variable(errors: &mut Vec<FieldError>, path: &str, v: &Value) {
+fn validate_variable(errors: &mut Vec<FieldError>, compiler: &mut Compiler, path: &str, v: &Value) {
     let name = str_at(v, &["name"]);
     let letters = |b: u8| b.is_ascii_alphanumeric() || b == b'_';
     let identifier =
@@ -254,19 +303,31 @@ fn validate_variable(errors: &mut Vec<FieldError>, path: &str, v: &Value) {
     } else if !identifier {
         errors.push(FieldError::invalid(format!("{path}.name"), name, "name is not a valid CEL identifier"));
     }
-    if str_at(v, &["expression"]).trim().is_empty() {
-        errors.push(FieldError::required(format!("{path}.expression"), "expression is not specified"));
-    }
+    let text = str_at(v, &["expression"]);
+    validate_expression(errors, format!("{path}.expression"), text, NO_EXPRESSION, compiler.define(name, text));
 }
 
-fn validate_policy_rule(errors: &mut Vec<FieldError>, path: &str, v: &Value) {
-    if str_at(v, &["expression"]).trim().is_empty() {
-        errors.push(FieldError::required(format!("{path}.expression"), "expression is not specified"));
-    }
+fn validate_policy_rule(errors: &mut Vec<FieldError>, compiler: &Compiler, path: &str, v: &Value) {
+    let text = str_at(v, &["expression"]);
+    validate_expression(
+        errors,
+        format!("{path}.expression"),
+        text,
+        NO_EXPRESSION,
+        compiler.compile(Role::Condition, text),
+    );
     let (text, message) = (str_at(v, &["messageExpression"]), str_at(v, &["message"]));
     if !text.is_empty() && text.trim().is_empty() {
         let detail = "must be non-empty if specified";
         errors.push(FieldError::invalid(format!("{path}.messageExpression"), text, detail));
+    } else if !text.is_empty() {
+        validate_expression(
+            errors,
+            format!("{path}.messageExpression"),
+            text,
+            "",
+            compiler.compile(Role::Message, text),
+        );
     }
     let detail = match message.trim() {
         "" if !message.is_empty() => "message must be non-empty if specified",

@@ -4,8 +4,6 @@ use super::Resource;
 
 /// Group, plural and the missing behaviour. Remove a row once its kind is implemented.
 pub(super) const TABLE: &[(&str, &str, &str)] = &[
-    ("admissionregistration.k8s.io", "validatingadmissionpolicies", "its expressions are never evaluated"),
-    ("admissionregistration.k8s.io", "validatingadmissionpolicybindings", "its policy is never evaluated"),
     ("networking.k8s.io", "ingresses", "no traffic is routed unless you install an ingress controller"),
     ("networking.k8s.io", "networkpolicies", "all traffic is allowed"),
 ];

@@ -11,6 +11,30 @@ pub fn merge(ty: TypeRef<'_>, live: &Value, config: &Value) -> Value {
     over(Slot::root(ty), live, config)
 }
 
+/// Returns the paths of the lists, maps and structs in a configuration that a merge would replace as a whole.
+pub fn atomics(ty: TypeRef<'_>, config: &Value) -> Vec<String> {
+    let mut found = Vec::new();
+    find_atomics(Slot::root(ty), config, String::new(), &mut found);
+    found
+}
+
+fn find_atomics(slot: Slot<'_>, value: &Value, path: String, found: &mut Vec<String>) {
+    match (slot.structure(value), value) {
+        (Structure::Struct(ty), Value::Object(fields)) => {
+            for (name, value) in fields.iter().filter(|(name, _)| ty.field(name).is_some()) {
+                find_atomics(field_slot(ty, name).0, value, format!("{path}.{name}"), found);
+            }
+        }
+        (Structure::List(list), Value::Array(items)) => {
+            for (index, item) in items.iter().enumerate() {
+                find_atomics(list.element, item, format!("{path}[{index}]"), found);
+            }
+        }
+        (Structure::Leaf, Value::Object(_) | Value::Array(_)) => found.push(path),
+        _ => {}
+    }
+}
+
 fn over(slot: Slot<'_>, live: &Value, config: &Value) -> Value {
     match (slot.structure(config), live, config) {
         (Structure::Struct(ty), Value::Object(live), Value::Object(config)) => {
