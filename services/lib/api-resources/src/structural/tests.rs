@@ -178,4 +178,8 @@ fn rules_stop_at_their_budgets() {
 fn errors_are_bounded() {
     let structural = Structural::new(&json!({"properties": {"spec": {"type": "array", "items": {"type": "string"}}}}));
     assert_eq!(structural.validate(&widget(&json!(vec![1; 5000])), None).errors.len(), super::ERRORS_MAX);
+    let wordy = json!({"type": "array", "items": {"enum": ["a".repeat(1 << 20)]}});
+    let outcome =
+        Structural::new(&json!({"properties": {"spec": wordy}})).validate(&widget(&json!(vec![1; 5000])), None);
+    assert_eq!(lines(outcome), ["<nil>: Forbidden: too expensive to validate"]);
 }

@@ -16,7 +16,7 @@ use super::node::{Node, Type};
 use super::path::Path;
 use crate::errors::FieldError;
 
-/// The most comparisons of a value with a schema. Only junctors compare one value with several.
+/// The most work for one object, in units of a comparison of a value with a schema. Junctors can multiply those.
 const STEPS_MAX: usize = 50_000_000;
 
 /// Validates the value at `prefix`. The details of errors name paths relative to it. Parts that are the same in `old`
@@ -80,6 +80,14 @@ impl Walk<'_> {
         }
     }
 
+    /// Counts an error by its length, since it can quote a large part of the schema.
+    fn report(&mut self, error: FieldError) {
+        self.steps += 20 + error.field.len() + error.detail.len();
+        if self.errors.len() < ERRORS_MAX {
+            self.errors.push(error);
+        }
+    }
+
     fn is_full(&self) -> bool {
         self.errors.len() >= ERRORS_MAX || self.steps > STEPS_MAX
     }
@@ -90,12 +98,12 @@ impl Walk<'_> {
     }
 
     fn invalid(&mut self, path: &Path<'_>, value: impl Into<Value>, problem: &dyn Display) {
-        self.errors.push(FieldError::invalid(self.field(path), value, format!("{path} in body {problem}")));
+        self.report(FieldError::invalid(self.field(path), value, format!("{path} in body {problem}")));
     }
 
     fn wrong_type(&mut self, path: &Path<'_>, expected: &str, found: &str) {
         let detail = format!("{path} in body must be of type {expected}: {}", quote(found));
-        self.errors.push(FieldError::type_invalid(self.field(path), found, detail));
+        self.report(FieldError::type_invalid(self.field(path), found, detail));
     }
 
     fn ty(&mut self, node: &Node, path: &Path<'_>, value: &Value) {
@@ -180,14 +188,13 @@ impl Walk<'_> {
     fn attempt(&mut self, node: &Node, path: &Path<'_>, value: &Value) -> Attempt {
         let mut walk = Walk { prefix: self.prefix, errors: Vec::new(), steps: self.steps, matches: 0 };
         walk.value(node, path, value, None);
-        // Errors are far more work than comparisons.
-        self.steps = walk.steps + 20 * walk.errors.len();
+        self.steps = walk.steps;
         Attempt { errors: walk.errors, matches: walk.matches }
     }
 
     fn junctor_failed(&mut self, path: &Path<'_>, problem: &str, causes: Vec<FieldError>) {
         let detail = format!("{} {problem}", quote(&path.to_string()));
-        self.errors.push(FieldError::invalid(Path::Root(self.prefix).text(), "", detail));
+        self.report(FieldError::invalid(Path::Root(self.prefix).text(), "", detail));
         self.errors.extend(causes);
     }
 
@@ -195,7 +202,7 @@ impl Walk<'_> {
         self.steps += text.len() / 16;
         let (Size { min, max }, length) = (constraints.length, text.chars().count());
         if let Some(max) = max.filter(|max| length > *max) {
-            self.errors.push(FieldError::too_long(self.field(path), max));
+            self.report(FieldError::too_long(self.field(path), max));
         } else if length < min {
             self.invalid(path, text, &format_args!("should be at least {min} chars long"));
         } else if let Some(pattern) = &constraints.pattern {
@@ -217,7 +224,7 @@ impl Walk<'_> {
         match &constraints.multiple_of {
             Some(factor) if compare(factor, &0.into()).is_le() => {
                 let detail = format!("factor MultipleOf declared for {path} must be positive: {factor}");
-                self.errors.push(FieldError::invalid(self.field(path), factor.clone(), detail));
+                self.report(FieldError::invalid(self.field(path), factor.clone(), detail));
             }
             Some(factor) if !is_multiple(number, factor) => {
                 self.invalid(path, number.clone(), &format_args!("should be a multiple of {factor}"));
@@ -245,7 +252,7 @@ impl Walk<'_> {
         let text = |value: &Value| value.as_str().map_or_else(|| value.to_string(), str::to_owned);
         let texts: Vec<String> = allowed.iter().map(text).collect();
         let texts: Vec<&str> = texts.iter().map(String::as_str).collect();
-        self.errors.push(FieldError::not_supported(self.field(path), value.clone(), &texts));
+        self.report(FieldError::not_supported(self.field(path), value.clone(), &texts));
     }
 
     fn size(&mut self, path: &Path<'_>, size: usize, Size { min, max }: Size, noun: &str) {
@@ -253,7 +260,7 @@ impl Walk<'_> {
             self.invalid(path, size, &format_args!("should have at least {min} {noun}"));
         }
         if let Some(max) = max.filter(|max| size > *max) {
-            self.errors.push(FieldError::too_many(self.field(path), size, max));
+            self.report(FieldError::too_many(self.field(path), size, max));
         }
     }
 
@@ -280,11 +287,11 @@ impl Walk<'_> {
                 self.value(field, &below, value, old.and_then(|old| old.get(name)));
             } else if node.allows_additional == Some(false) && !self.is_full() {
                 let detail = format!("{below} in body is a forbidden property");
-                self.errors.push(FieldError::invalid(self.field(path), name.as_str(), detail));
+                self.report(FieldError::invalid(self.field(path), name.as_str(), detail));
             }
         }
         for name in node.required.iter().filter(|name| !map.contains_key(&***name)) {
-            self.errors.push(FieldError::required(self.field(&Path::Field(path, name)), ""));
+            self.report(FieldError::required(self.field(&Path::Field(path, name)), ""));
         }
     }
 }

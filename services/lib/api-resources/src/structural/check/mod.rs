@@ -16,7 +16,7 @@ use serde_json::Value;
 
 use super::node::{Compiler, Type};
 use super::path::Path;
-use super::{field_path, formats};
+use super::{ERRORS_MAX, field_path, formats};
 use crate::errors::FieldError;
 pub use tree::canonicalize;
 
@@ -48,6 +48,7 @@ pub fn validate(errors: &mut Vec<FieldError>, path: &str, schema: &Value) {
     if let Some(costs) = costs {
         costs.validate_total(errors, path);
     }
+    errors.truncate(ERRORS_MAX.max(before));
 }
 
 /// Validates the root of a schema for a version with the status subresource.
