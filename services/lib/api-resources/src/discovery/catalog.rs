@@ -101,9 +101,13 @@ impl<'a> Catalog<'a> {
         paths
     }
 
-    /// Builds the APIGroupList at `/apis`.
+    /// Builds the APIGroupList at `/apis`. Here upstream breaks ties by the name of the APIService, not of the group.
     pub fn groups(&self) -> Value {
-        let groups: Value = self.select(false).map(|(name, versions)| group_entry(name, versions)).collect();
+        let mut groups: Vec<_> = self.select(false).collect();
+        groups.sort_by_cached_key(|(group, versions)| {
+            versions.iter().map(|version| (Reverse(version.priority.group), format!("{}.{group}", version.name))).min()
+        });
+        let groups: Value = groups.into_iter().map(|(name, versions)| group_entry(name, versions)).collect();
         json!({"kind": "APIGroupList", "apiVersion": "v1", "groups": groups})
     }
 
@@ -209,7 +213,7 @@ mod tests {
         let stale = || Some(Remote::Stale);
         let registrations = [
             registration("v1.b", (100, 5), stale()),
-            registration("v1.a", (100, 5), stale()),
+            registration("v2.a", (100, 5), stale()),
             registration("v1alpha1.z", (20_000, 9), stale()),
             registration("v1.z", (1, 5), stale()),
             registration("v2.z", (1, 5), stale()),
@@ -220,6 +224,7 @@ mod tests {
         let names: Vec<&str> = catalog.select(false).map(|(name, _)| *name).collect();
         assert_eq!(names[..3], ["apiregistration.k8s.io", "z", "apps"]);
         assert_eq!(names[names.len() - 2..], ["a", "b"]);
+        assert_eq!(catalog.groups()["groups"][names.len() - 1]["name"], "a");
         let stale = |version: &str| json!({"version": version, "freshness": "Stale"});
         assert_eq!(aggregated(&catalog, false)["items"][1]["versions"], json!(["v1alpha1", "v2", "v1"].map(stale)));
         assert_eq!(catalog.group("autoscaling").unwrap()["preferredVersion"]["version"], "v2");

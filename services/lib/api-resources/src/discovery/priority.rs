@@ -25,8 +25,8 @@ const GROUPS: &[(&str, i64)] = &[
     ("coordination.k8s.io", 16_500),
     ("node.k8s.io", 16_300),
     ("discovery.k8s.io", 16_200),
+    ("resource.k8s.io", 16_200),
     ("flowcontrol.apiserver.k8s.io", 16_100),
-    ("resource.k8s.io", 15_900),
     ("storagemigration.k8s.io", 15_800),
 ];
 const OTHER_GROUP: i64 = 15_000;
@@ -49,6 +49,8 @@ impl Priority {
         let group = GROUPS.iter().find(|(name, _)| *name == resource.group()).map_or(OTHER_GROUP, |(_, n)| *n);
         let version = match resource.version().trim_start_matches('v').parse::<i64>() {
             _ if resource.group().is_empty() => 1,
+            // Upstream ranks these above their many beta versions.
+            Ok(1) if matches!(resource.group(), "flowcontrol.apiserver.k8s.io" | "resource.k8s.io") => 21,
             Ok(number) => 15 * number,
             Err(_) => BETA_VERSION,
         };

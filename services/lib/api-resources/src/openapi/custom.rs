@@ -28,6 +28,7 @@ pub(super) fn definitions(custom: &Custom, dialect: Dialect, object: &Value, lis
         "type": "object", "description": format!("{list_kind} is a list of {kind}"), "required": ["items"],
         "properties": list,
     });
+    list["properties"]["metadata"]["description"] = format!("Standard list metadata. {CONVENTIONS}#types-kinds").into();
     list["properties"]["items"] = json!({
         "type": "array", "items": dialect.reference(&name(group, &version.name, kind)),
         "description": format!("List of {}. {CONVENTIONS}", definition.plural),
