@@ -8,7 +8,9 @@ use crate::random::Random;
 
 /// Below this depth, objects get their required fields and at most one other.
 const BROAD_LEVELS: usize = 4;
-const WORDS: [&str; 6] = ["alpha", "beta", "gamma", "delta", "10s", "x"];
+const KEYS: [&str; 3] = ["first", "second", "third"];
+/// Texts for fields without a pattern. Rules often ask for one of the last three.
+const WORDS: [&str; 6] = ["alpha", "beta", "gamma", "10s", "/path", "https://example.com"];
 const FORMATS: [(&str, &str); 10] = [
     ("byte", "c2FtcGxl"),
     ("cidr", "192.0.2.0/24"),
@@ -76,7 +78,8 @@ impl Generator<'_> {
             }
         }
         if schema["additionalProperties"].is_object() {
-            fields.insert(self.text(&Value::Null), self.value(&schema["additionalProperties"], depth + 1));
+            let key = self.pick(&KEYS).copied().unwrap_or_default();
+            fields.insert(key.to_owned(), self.value(&schema["additionalProperties"], depth + 1));
         } else if schema["x-kubernetes-embedded-resource"] == true {
             fields.extend([("apiVersion".to_owned(), json!("v1")), ("kind".to_owned(), json!("Thing"))]);
         } else if schema["x-kubernetes-preserve-unknown-fields"] == true {

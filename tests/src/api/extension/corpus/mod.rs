@@ -29,7 +29,7 @@ const AT_ONCE: usize = 4;
 const INSTANCES: usize = 2;
 const VARIANTS: usize = 10;
 /// Fresh starts in the search for a valid instance, and repairs of each.
-const ATTEMPTS: usize = 60;
+const ATTEMPTS: usize = 300;
 const REPAIRS: usize = 8;
 const DIFFERENCES_SHOWN: usize = 3;
 const JSON: &str = "application/json";
