@@ -117,6 +117,11 @@ impl Call {
         Context { user, now: self.now.clone(), dry_run, state, warnings, charges, call: Some(self) }
     }
 
+    /// Reports the body's unknown and duplicate fields, ahead of other warnings and even if the request fails.
+    pub fn warn_of_fields(&self, warnings: Vec<String>) {
+        self.warnings.lock().splice(..0, warnings);
+    }
+
     pub fn attributes(&self) -> &Attributes {
         &self.info.attributes
     }

@@ -26,6 +26,7 @@ pub async fn apply(call: &Call, target: &Target, text: &[u8]) -> Result<Response
     let res = &target.res;
     let manager = field_manager::apply_manager(call)?;
     let Configuration { mut object, warnings } = configuration(call, Expected::of(res), text)?;
+    call.warn_of_fields(warnings);
     if meta::name(&object).is_empty() {
         meta::metadata_mut(&mut object).insert("name".into(), target.name.as_str().into());
     }
@@ -43,7 +44,7 @@ pub async fn apply(call: &Call, target: &Target, text: &[u8]) -> Result<Response
         match change.guaranteed_update(|_| Ok(object.clone())).await {
             Err(error) if sub.is_none() && error.reason() == "NotFound" => {}
             Err(error) => return Err(error),
-            Ok(stored) => return encode::one(call, res, 200, &stored, &warnings),
+            Ok(stored) => return encode::one(call, res, 200, &stored),
         }
         authorize_create(call)?;
         let uid = meta::uid(&object);
@@ -58,7 +59,7 @@ pub async fn apply(call: &Call, target: &Target, text: &[u8]) -> Result<Response
             // Lost a race with another create: apply to that object.
             Err(error) if error.reason() == "AlreadyExists" => {}
             Err(error) => return Err(error),
-            Ok(stored) => return encode::one(call, res, 201, &stored, &warnings),
+            Ok(stored) => return encode::one(call, res, 201, &stored),
         }
     }
 }

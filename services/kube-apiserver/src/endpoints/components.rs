@@ -120,7 +120,7 @@ pub async fn get(call: &Call, target: &Target) -> Result<Response, ApiError> {
     let res = &target.res;
     let found = Component::all(&call.state.config).into_iter().find(|c| c.name() == target.name);
     let component = found.ok_or_else(|| ApiError::not_found(res.group(), res.plural(), &target.name))?;
-    encode::one(call, res, 200, &status(res, &target.name, component.health(call).await), &[])
+    encode::one(call, res, 200, &status(res, &target.name, component.health(call).await))
 }
 
 /// Probes all components concurrently.

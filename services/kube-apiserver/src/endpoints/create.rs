@@ -35,8 +35,9 @@ pub async fn post(call: &Call, target: &Target, request: Request) -> Result<Resp
         let review = reviews::evaluate(&reviewer, &target.res, &target.namespace, decoded.object).await?;
         return encode::value(call, 201, &review);
     }
+    call.warn_of_fields(decoded.warnings);
     let stored = create_object(call, &target.res, &target.namespace, decoded.object, dry_run, &field_manager).await?;
-    encode::one(call, &target.res, 201, &stored, &decoded.warnings)
+    encode::one(call, &target.res, 201, &stored)
 }
 
 /// Defaults, admits, validates and stores a decoded object. Retries if a generated name collides.
@@ -98,7 +99,7 @@ async fn try_create(
         if let Some(existing) = call.state.storage.get(res, namespace, name).await? {
             return Err(ApiError::already_exists(res.group(), res.plural(), name, existing.terminating));
         }
-        return Ok(Arc::new(codec::encode(res, object, 0)));
+        return codec::rehearse(res, object, 0).await.map(Arc::new);
     }
     let created = call.state.storage.create(res, &mut object).await;
     if created.is_err() && res.allocates_addresses {

@@ -123,8 +123,8 @@ pub async fn delete(call: &Call, target: &Target, request: Request) -> Result<Re
         call.context(false).warn(text);
     }
     match remove(call, res, &target.namespace, &target.name, &options).await? {
-        Deletion::Marked(stored) => encode::one(call, res, 200, &stored, &[]),
-        Deletion::Removed(stored) if res.return_deleted_object => encode::one(call, res, 200, &stored, &[]),
+        Deletion::Marked(stored) => encode::one(call, res, 200, &stored),
+        Deletion::Removed(stored) if res.return_deleted_object => encode::one(call, res, 200, &stored),
         Deletion::Removed(stored) => {
             let details = json!({"name": stored.name, "group": res.group(), "kind": res.plural(), "uid": stored.uid()});
             let mut status =

@@ -43,20 +43,14 @@ impl ListMeta {
     }
 }
 
-/// Responds with one stored object and the warnings from decoding the request.
-pub fn one(
-    call: &Call,
-    res: &Resource,
-    status: u16,
-    object: &Stored,
-    warnings: &[String],
-) -> Result<Response, ApiError> {
+/// Responds with one stored object.
+pub fn one(call: &Call, res: &Resource, status: u16, object: &Stored) -> Result<Response, ApiError> {
     let accepted = call.accepted()?;
     let as_tree = || {
         let meta = ListMeta { revision: object.revision, ..ListMeta::default() };
         transformed(call, res, accepted.form, &object.object(), &meta)
     };
-    let mut response = match (accepted.encoding, accepted.form) {
+    Ok(match (accepted.encoding, accepted.form) {
         (Encoding::Json, Form::Object) if !is_pretty(call) => send(call, status, JSON, object.json.clone()),
         (Encoding::Protobuf, form) => {
             let body = match form {
@@ -70,9 +64,7 @@ pub fn one(
             }
         }
         (encoding, _) => write(call, status, encoding, &as_tree())?,
-    };
-    respond::add_warnings(response.headers_mut(), warnings);
-    Ok(response)
+    })
 }
 
 const JSON: &str = "application/json";

@@ -10,7 +10,7 @@ use std::sync::Arc;
 pub async fn get(call: &Call, target: &Target) -> Result<Response, ApiError> {
     call.accepted()?;
     let object = find(call, target).await?;
-    encode::one(call, &target.res, 200, &object, &[])
+    encode::one(call, &target.res, 200, &object)
 }
 
 /// Reads the latest state, or from the watch cache if the request has a resourceVersion.

@@ -37,6 +37,7 @@ pub async fn put(call: &Call, target: &Target, request: Request) -> Result<Respo
     let dry_run = call.dry_run()?;
     let res = &target.res;
     let decoded = decode::resource_object(call, request, res).await?;
+    call.warn_of_fields(decoded.warnings);
     let object = decoded.object;
     check_name(&object, target)?;
     let change =
@@ -45,14 +46,14 @@ pub async fn put(call: &Call, target: &Target, request: Request) -> Result<Respo
         match change.guaranteed_update(|_| Ok(object.clone())).await {
             Err(error) if error.reason() == "NotFound" && creates(target, &object) => {}
             Err(error) => return Err(error),
-            Ok(stored) => return encode::one(call, res, 200, &stored, &decoded.warnings),
+            Ok(stored) => return encode::one(call, res, 200, &stored),
         }
         apply::authorize_create(call)?;
         match create::create_object(call, res, &target.namespace, object.clone(), dry_run, &change.field_manager).await
         {
             Err(error) if error.reason() == "AlreadyExists" => {}
             Err(error) => return Err(error),
-            Ok(stored) => return encode::one(call, res, 201, &stored, &decoded.warnings),
+            Ok(stored) => return encode::one(call, res, 201, &stored),
         }
     }
 }
@@ -115,8 +116,9 @@ pub async fn patch(call: &Call, target: &Target, request: Request) -> Result<Res
             check_name(&object, target)?;
             Ok(object)
         })
-        .await?;
-    encode::one(call, res, 200, &stored, &warnings)
+        .await;
+    call.warn_of_fields(warnings);
+    encode::one(call, res, 200, &*stored?)
 }
 
 /// An admitted and validated update, ready to be written.
@@ -185,7 +187,7 @@ impl<'a> Change<'a> {
                 return Ok(stored);
             }
             if self.dry_run {
-                return Ok(Arc::new(codec::encode(self.res, new, stored.revision)));
+                return codec::rehearse(self.res, new, stored.revision).await.map(Arc::new);
             }
             match self.write(&stored, &old, new).await? {
                 Swap::Done(stored) => return Ok(stored),

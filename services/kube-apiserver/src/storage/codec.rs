@@ -156,6 +156,14 @@ pub async fn decode_custom(res: &Resource, custom: &Custom, stored: Value, revis
     Ok(Stored { stale, ..encode(res, object, revision) })
 }
 
+/// Returns what a read would yield after writing `object`, for a dry run.
+pub async fn rehearse(res: &Resource, object: Value, revision: i64) -> Result<Stored, ApiError> {
+    let Some(custom) = res.custom.as_ref().filter(|custom| !custom.is_storage_version()) else {
+        return Ok(encode(res, object, revision));
+    };
+    Box::pin(async { decode_custom(res, custom, custom.to_storage(object).await?, revision).await }).await
+}
+
 /// Serializes an object at `revision`, which is 0 if it was never stored.
 pub fn encode(res: &Resource, mut object: Value, revision: i64) -> Stored {
     draft(res, &mut object).with_revision(revision)

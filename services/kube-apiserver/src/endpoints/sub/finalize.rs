@@ -13,12 +13,13 @@ use serde_json::{Value, json};
 pub async fn put(call: &Call, target: &Target, request: Request) -> Result<Response, ApiError> {
     let res = &target.res;
     let decoded = decode::object(call, request, res.group(), res.version(), res.kind()).await?;
+    call.warn_of_fields(decoded.warnings);
     let desired = decoded.object;
     check_name(&desired, target)?;
     let field_manager = FieldManager::of(call, "UpdateOptions")?;
     let change = Change { field_manager, ..Change::new(call, target, call.dry_run()?) };
     let stored = change.guaranteed_update(|current| Ok(with_finalizers(current, &desired))).await?;
-    encode::one(call, res, 200, &stored, &decoded.warnings)
+    encode::one(call, res, 200, &stored)
 }
 
 fn with_finalizers(current: &Value, desired: &Value) -> Value {

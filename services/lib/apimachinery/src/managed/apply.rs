@@ -65,7 +65,10 @@ pub fn apply(writer: &Writer<'_>, live: &Value, config: &Value, force: bool) -> 
 
 /// Creates an owner for the fields of an object without managedFields.
 fn before(writer: &Writer<'_>, live: &Value) -> Managers {
-    let writer = Writer { manager: BEFORE, subresource: "", reset_fields: ResetFields::Only(&[]), ..writer.clone() };
+    let mut writer = Writer { manager: BEFORE, ..writer.clone() };
+    if !writer.subresource.is_empty() {
+        (writer.subresource, writer.reset_fields) = ("", ResetFields::Only(&[]));
+    }
     let mut copy = live.clone();
     update(&writer, &json!({}), &mut copy);
     Managers::of(&copy).unwrap_or_default()
