@@ -9,8 +9,8 @@ use crate::random::Random;
 /// Below this depth, objects get their required fields and at most one other.
 const BROAD_LEVELS: usize = 4;
 const KEYS: [&str; 3] = ["first", "second", "third"];
-/// Texts for fields without a pattern. Rules often ask for one of the last three.
-const WORDS: [&str; 6] = ["alpha", "beta", "gamma", "10s", "/path", "https://example.com"];
+/// Texts for fields without a pattern. Rules often ask for one of the last four.
+const WORDS: [&str; 6] = ["alpha", "beta", "v1.2.3", "10s", "/path", "https://example.com"];
 const FORMATS: [(&str, &str); 10] = [
     ("byte", "c2FtcGxl"),
     ("cidr", "192.0.2.0/24"),
@@ -67,7 +67,8 @@ impl Generator<'_> {
         let mut fields = Map::new();
         let properties = schema["properties"].as_object().into_iter().flatten();
         let count = schema["properties"].as_object().map_or(0, Map::len);
-        let breadth = if depth < BROAD_LEVELS { self.breadth } else { self.breadth.min(1) };
+        // Rules may want most fields of one object and few of the next.
+        let breadth = if depth < BROAD_LEVELS { self.random.below(2 * self.breadth + 1) } else { self.breadth.min(1) };
         let alternatives = items(schema, &["oneOf"]);
         let chosen = self.pick(alternatives).unwrap_or(&Value::Null);
         for (name, property) in properties {
