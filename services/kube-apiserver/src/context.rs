@@ -28,12 +28,21 @@ pub struct Context<'a> {
     pub warnings: &'a Mutex<Vec<String>>,
     /// Quota usage charged to this request so far.
     pub charges: &'a Mutex<Charges>,
+    /// `None` for the server's own writes.
+    pub call: Option<&'a Call>,
 }
 
 impl Context<'_> {
     /// Adds a warning for the client, unless it is a duplicate.
     pub fn warn(&self, text: String) {
         self.for_strategy().warn(text);
+    }
+
+    /// Adds an annotation to the audit event, unless it has one with that key.
+    pub fn annotate(&self, key: &str, value: &str) {
+        if let Some(record) = self.call.and_then(|call| call.audit.as_ref()) {
+            record.annotate(key, value);
+        }
     }
 
     pub fn for_allocator(&self) -> allocator::Context<'_> {
@@ -62,8 +71,8 @@ pub struct Call {
     pub now: String,
     /// `None` if the request is not audited.
     pub audit: Option<Arc<Record>>,
-    /// Sent to the client as Warning headers.
-    pub warnings: Mutex<Vec<String>>,
+    /// Sent to the client as Warning headers, even if the request fails.
+    pub warnings: Arc<Mutex<Vec<String>>>,
     /// Quota usage charged so far. Outlives the call, so that it can be refunded if the request is rejected.
     pub charges: Arc<Mutex<Charges>>,
 }
@@ -104,8 +113,13 @@ impl Call {
     }
 
     pub fn context(&self, dry_run: bool) -> Context<'_> {
-        let (user, state, warnings, charges) = (&self.user, &self.state, &self.warnings, &*self.charges);
-        Context { user, now: self.now.clone(), dry_run, state, warnings, charges }
+        let (user, state, warnings, charges) = (&self.user, &self.state, &*self.warnings, &*self.charges);
+        Context { user, now: self.now.clone(), dry_run, state, warnings, charges, call: Some(self) }
+    }
+
+    /// Reports the body's unknown and duplicate fields, ahead of other warnings and even if the request fails.
+    pub fn warn_of_fields(&self, warnings: Vec<String>) {
+        self.warnings.lock().splice(..0, warnings);
     }
 
     pub fn attributes(&self) -> &Attributes {

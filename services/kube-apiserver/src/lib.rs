@@ -12,7 +12,9 @@
 //! subsystems that the state holds.
 
 mod admission;
+mod aggregator;
 mod allocator;
+mod apiextensions;
 mod audit;
 mod authn;
 mod authz;
@@ -35,5 +37,7 @@ mod tokens;
 mod transport;
 mod user;
 mod watched_file;
+#[allow(dead_code, unused_imports)]
+mod webhook;
 
 pub use server::run;

@@ -1,6 +1,8 @@
 //! State shared by all requests and background tasks.
 
+use crate::aggregator::Aggregator;
 use crate::allocator::Allocators;
+use crate::apiextensions::Definitions;
 use crate::audit::Auditor;
 use crate::authn::{Authenticator, ExternalAuthenticators};
 use crate::authz::Authorizer;
@@ -18,12 +20,15 @@ use std::sync::atomic::{AtomicBool, Ordering};
 pub struct State {
     pub config: Config,
     pub storage: Storage,
+    pub definitions: Arc<Definitions>,
     pub tokens: Tokens,
     pub authenticators: Arc<ExternalAuthenticators>,
     /// RBAC and Node rules.
     pub authorizer: Authorizer,
     /// Connections to kubelets, pods and services.
     pub backends: Backends,
+    /// The APIServices and their servers.
+    pub aggregator: Arc<Aggregator>,
     /// Service addresses and node ports.
     pub allocators: Allocators,
     pub pod_security: crate::pod_security::config::Configuration,

@@ -1,10 +1,12 @@
 //! API server integration tests against a real server and store, run as local processes and reached over TLS. They are
 //! separate from the scenarios because floods and malformed input would disturb a shared cluster.
 
+mod aggregator;
 mod audit;
 mod conformance;
 mod connections;
 mod encryption;
+pub mod extension;
 mod flood;
 mod golden;
 mod helm;
@@ -98,6 +100,9 @@ const CHECKS: &[Check] = &[
         files: &[],
         run: |stack| Box::pin(conformance::run(stack)),
     },
+    plain("extension", Store::Corten, |stack| Box::pin(extension::run(stack))),
+    plain("corpus", Store::Corten, |stack| Box::pin(extension::corpus::run(stack))),
+    plain("aggregator", Store::Corten, |stack| Box::pin(aggregator::run(stack))),
     plain("hostile", Store::Corten, |stack| Box::pin(hostile::run(stack))),
     Check {
         name: "identity",

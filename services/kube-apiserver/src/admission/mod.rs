@@ -9,28 +9,35 @@ mod certificates;
 mod default_class;
 mod device_admin;
 mod escalation;
+mod expression;
 mod external_ips;
 mod limit_ranger;
+mod matching;
 mod mountable_secrets;
 mod namespace_lifecycle;
 mod node_restriction;
 mod pod_security;
 mod pod_topology;
+mod policy;
 mod priority;
 pub mod quota;
 mod quota_usage;
+mod reinvocation;
+mod request;
 mod runtime_class;
 mod service_account;
-mod service_addresses;
+pub mod service_addresses;
 mod storage_in_use;
 mod taint_nodes;
 mod tolerations;
 mod volume_resize;
+mod webhooks;
 
 #[cfg(test)]
 mod tests;
 
 pub use crate::request_info::Operation;
+pub use request::AdmissionRequest;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -41,34 +48,6 @@ use crate::context::Context;
 use crate::metrics::Phase;
 use crate::storage::Stored;
 use api_resources::errors::ApiError;
-use api_resources::resource::Resource;
-
-/// Attributes of a request under admission. Plugins may mutate only `object`.
-pub struct AdmissionRequest<'a> {
-    pub operation: Operation,
-    pub resource: &'a Resource,
-    pub subresource: Option<&'a str>,
-    /// Empty for cluster-scoped resources.
-    pub namespace: &'a str,
-    /// Empty if the name is yet to be generated.
-    pub name: &'a str,
-    /// The object as it will be stored, or the body of a POST to a subresource; null for deletes.
-    pub object: &'a mut Value,
-    /// The stored object, for updates and deletes.
-    pub old: Option<&'a Value>,
-}
-
-impl AdmissionRequest<'_> {
-    /// Returns true if the request targets this resource and no subresource.
-    pub fn is(&self, group: &str, plural: &str) -> bool {
-        self.subresource.is_none() && self.resource.group() == group && self.resource.plural() == plural
-    }
-
-    /// Builds the 403 error that rejects this request.
-    pub fn forbidden(&self, reason: &str) -> ApiError {
-        ApiError::forbidden(self.resource.group(), self.resource.plural(), self.name, reason)
-    }
-}
 
 /// Result of a plugin, which may have to read from the store.
 pub type AdmissionFuture<'a> = BoxFuture<'a, Result<(), ApiError>>;
@@ -94,15 +73,14 @@ pub trait Plugin: Sync {
     }
 }
 
-/// All plugins in upstream's order. IP allocation and quota come last, so that nothing is reserved for a request that
-/// another plugin rejects.
+/// All plugins in upstream's order. The escalation check follows the last mutation, and quota comes last, so that
+/// nothing is reserved for a request that another plugin rejects.
 pub static PLUGINS: &[&dyn Plugin] = &[
     &namespace_lifecycle::NamespaceLifecycle,
     &limit_ranger::LimitRanger,
     &service_account::ServiceAccount,
     &node_restriction::NodeRestriction,
     &taint_nodes::TaintNodesByCondition,
-    &escalation::EscalationCheck,
     &pod_security::PodSecurity,
     &priority::Priority,
     &tolerations::DefaultTolerationSeconds,
@@ -117,20 +95,35 @@ pub static PLUGINS: &[&dyn Plugin] = &[
     &pod_topology::PodTopologyLabels,
     &external_ips::DenyServiceExternalIPs,
     &device_admin::DeviceAdminAccess,
-    &service_addresses::ServiceAddresses,
+    &policy::mutating::MutatingAdmissionPolicy,
+    &webhooks::MutatingAdmissionWebhook,
+    &escalation::EscalationCheck,
+    &policy::validating::ValidatingAdmissionPolicy,
+    &webhooks::ValidatingAdmissionWebhook,
     &quota::ResourceQuota,
 ];
 
-/// Runs the mutating phase.
-pub async fn admit(cx: &Context<'_>, mut request: AdmissionRequest<'_>) -> Result<(), ApiError> {
-    let mut begun = Instant::now();
-    for (index, plugin) in PLUGINS.iter().enumerate() {
-        let verdict = plugin.admit(cx, &mut request).await;
-        let took = lap(&mut begun);
-        cx.state.metrics.record_admission(index, Phase::Admit, request.operation, verdict.is_err(), took);
-        verdict.inspect_err(|error| log_rejection(*plugin, &request, error))?;
+/// Runs both phases for a request that has no step between them: a delete, a connection, or a POST that stores nothing
+/// under its path.
+pub async fn admit_and_validate(cx: &Context<'_>, mut request: AdmissionRequest<'_>) -> Result<(), ApiError> {
+    admit(cx, &mut request).await?;
+    validate(cx, request).await
+}
+
+/// Runs the mutating phase, twice if a policy or webhook changed the object. Returns whether one did.
+pub async fn admit(cx: &Context<'_>, request: &mut AdmissionRequest<'_>) -> Result<bool, ApiError> {
+    loop {
+        let mut begun = Instant::now();
+        for (index, plugin) in PLUGINS.iter().enumerate() {
+            let verdict = plugin.admit(cx, request).await;
+            let took = lap(&mut begun);
+            cx.state.metrics.record_admission(index, Phase::Admit, request.operation, verdict.is_err(), took);
+            verdict.inspect_err(|error| log_rejection(*plugin, request, error))?;
+        }
+        if !request.reinvocation.begin_second_pass(request.object) {
+            return Ok(request.reinvocation.is_second_pass());
+        }
     }
-    Ok(())
 }
 
 /// Runs the validating phase.

@@ -148,9 +148,16 @@ impl Record {
         self.event.lock().insert("annotations".into(), notes);
     }
 
+    /// Adds an annotation. The first value of a key stays.
+    pub fn annotate(&self, key: &str, value: &str) {
+        if let Value::Object(notes) = self.event.lock().entry("annotations").or_insert_with(|| json!({})) {
+            notes.entry(key).or_insert_with(|| value.into());
+        }
+    }
+
     /// Records the request body at level Request and above.
     pub fn set_request_object(&self, object: &Value) {
-        if self.settings.level >= Level::Request {
+        if self.logs_request_body() {
             let object = self.redact(object.clone());
             let mut event = self.event.lock();
             if let Some(reference) = event.get_mut("objectRef").filter(|r| r.get("name").is_none())
@@ -160,6 +167,10 @@ impl Record {
             }
             event.insert("requestObject".into(), object);
         }
+    }
+
+    pub fn logs_request_body(&self) -> bool {
+        self.settings.level >= Level::Request
     }
 
     pub fn logs_response_body(&self) -> bool {

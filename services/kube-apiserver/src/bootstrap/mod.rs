@@ -1,6 +1,7 @@
 //! Bootstrap objects: system namespaces, default roles and bindings, objects that describe the server, and the API and
 //! DNS Services. They are reconciled at every start, preserving additions by users.
 
+pub mod api_services;
 mod dns_service;
 pub mod flowcontrol;
 pub mod identity;
@@ -47,7 +48,7 @@ pub async fn run(state: Shared) -> Result<(), ApiError> {
         state.authorizer.bootstrapped().await
     };
     let (authorized, others) = tokio::join!(authorize, async {
-        objects::run(&writer).await?;
+        tokio::try_join!(objects::run(&writer), api_services::create_builtin(&writer))?;
         services(&writer).await
     });
     authorized.and(others)
@@ -55,9 +56,10 @@ pub async fn run(state: Shared) -> Result<(), ApiError> {
 
 async fn cluster_roles(writer: &Writer<'_>) -> Result<(), ApiError> {
     type Merge = fn(&mut Value, &Value);
+    let gates = &writer.state.config.feature_gates;
     let sets: [(&str, Vec<Value>, Merge); 4] = [
-        ("clusterroles", roles::cluster_roles(), roles::merge_role),
-        ("clusterrolebindings", roles::cluster_role_bindings(), roles::merge_binding),
+        ("clusterroles", roles::cluster_roles(gates), roles::merge_role),
+        ("clusterrolebindings", roles::cluster_role_bindings(gates), roles::merge_binding),
         ("clusterroles", roles::service_roles(), roles::replace_rules),
         ("clusterrolebindings", roles::service_role_bindings(), roles::replace_subjects),
     ];
@@ -113,7 +115,7 @@ impl<'a> Writer<'a> {
 
     fn context(&self) -> Context<'_> {
         let (user, state, warnings, charges) = (&self.user, self.state, &self.warnings, &self.charges);
-        Context { user, now: self.now.clone(), dry_run: false, state, warnings, charges }
+        Context { user, now: self.now.clone(), dry_run: false, state, warnings, charges, call: None }
     }
 
     /// Returns the stored object, creating it if it is missing.

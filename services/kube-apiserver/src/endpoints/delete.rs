@@ -12,8 +12,8 @@ use crate::transport::{body, negotiate, respond};
 use api_resources::errors::{ApiError, FieldError};
 use api_resources::resource::Resource;
 use api_resources::strategy::{GarbageCollectionPolicy, Strategy};
-use api_resources::warnings;
-use apimachinery::{meta, time};
+use api_resources::{generic, warnings};
+use apimachinery::meta;
 use futures_util::{StreamExt, TryStreamExt};
 use serde_json::{Value, json};
 use std::sync::Arc;
@@ -31,6 +31,8 @@ pub struct DeleteOptions {
     /// Orphan, Background, Foreground, or empty for the kind's default.
     pub propagation: String,
     pub dry_run: bool,
+    /// The options as a client sent them. Without them the delete is part of another request, and skips admission.
+    pub sent: Option<Value>,
 }
 
 impl DeleteOptions {
@@ -69,6 +71,7 @@ impl DeleteOptions {
             },
             propagation,
             dry_run: !stages.is_empty(),
+            sent: None,
         })
     }
 
@@ -99,7 +102,8 @@ impl DeleteOptions {
         if !matches!(kind, "" | "DeleteOptions") {
             return Err(ApiError::bad_request(format!("expected DeleteOptions, got {kind}")));
         }
-        Self::parse(&options)
+        let parsed = Self::parse(&options)?;
+        Ok(Self { sent: Some(options), ..parsed })
     }
 }
 
@@ -119,8 +123,8 @@ pub async fn delete(call: &Call, target: &Target, request: Request) -> Result<Re
         call.context(false).warn(text);
     }
     match remove(call, res, &target.namespace, &target.name, &options).await? {
-        Deletion::Marked(stored) => encode::one(call, res, 200, &stored, &[]),
-        Deletion::Removed(stored) if res.return_deleted_object => encode::one(call, res, 200, &stored, &[]),
+        Deletion::Marked(stored) => encode::one(call, res, 200, &stored),
+        Deletion::Removed(stored) if res.return_deleted_object => encode::one(call, res, 200, &stored),
         Deletion::Removed(stored) => {
             let details = json!({"name": stored.name, "group": res.group(), "kind": res.plural(), "uid": stored.uid()});
             let mut status =
@@ -147,17 +151,11 @@ pub async fn remove(
     loop {
         let Some(stored) = current else { return Err(ApiError::not_found(res.group(), res.plural(), name)) };
         options.preconditions.check(res, &stored)?;
-        let old = stored.object();
-        let admission = AdmissionRequest {
-            operation: Operation::Delete,
-            resource: res,
-            subresource: None,
-            namespace,
-            name,
-            object: &mut Value::Null,
-            old: Some(&old),
-        };
-        admission::admit(&cx, admission).await?;
+        let (old, mut none) = (stored.object(), Value::Null);
+        if let delete_options @ Some(_) = options.sent.as_ref() {
+            let request = AdmissionRequest::new(Operation::Delete, res, namespace, name, &mut none);
+            admission::admit_and_validate(&cx, AdmissionRequest { old: Some(&old), delete_options, ..request }).await?;
+        }
         let swap = match plan(res.strategy, &old, options, &call.now) {
             Plan::Nothing => return Ok(Deletion::Marked(stored)),
             Plan::Mark(new) if options.dry_run => {
@@ -198,34 +196,23 @@ enum Plan {
 fn plan(strategy: &Strategy, old: &Value, options: &DeleteOptions, now: &str) -> Plan {
     let mut new = old.clone();
     set_finalizers(&mut new, &options.propagation, strategy.garbage_collection_policy);
+    let pending = meta::deletion_timestamp(old).is_some();
+    if let Some(own) = strategy.deletion_finalizer.filter(|own| !pending && !meta::finalizers(old).contains(own)) {
+        new["metadata"]["finalizers"] = json!([meta::finalizers(&new), vec![own]].concat());
+    }
     let waits = !meta::finalizers(&new).is_empty();
     let grace = (strategy.check_graceful_delete)(old, options.grace);
     if grace.is_none() && !waits {
         return Plan::Remove;
     }
     let seconds = grace.unwrap_or(0).max(0);
-    let pending = meta::deletion_timestamp(old).is_some();
     let shorter = meta::deletion_grace_period_seconds(old).is_none_or(|before| seconds < before);
     // A repeated delete can shorten the grace period but never extend it.
     if !pending || (shorter && options.grace.is_some()) || (shorter && grace.is_none()) {
-        mark(strategy, &mut new, seconds, now, pending);
+        generic::mark_deleted(&mut new, seconds, now);
+        (strategy.mark_deleted)(&mut new);
     }
     if new == *old { Plan::Nothing } else { Plan::Mark(new) }
-}
-
-fn mark(strategy: &Strategy, object: &mut Value, seconds: i64, now: &str, pending: bool) {
-    let generation = meta::generation(object);
-    let metadata = meta::metadata_mut(object);
-    let base = time::parse_rfc3339(now).ok();
-    let until = base
-        .and_then(|t| t.checked_add(std::time::Duration::from_secs(seconds.unsigned_abs())).ok())
-        .map_or(now.to_string(), time::rfc3339);
-    metadata.insert("deletionTimestamp".into(), until.into());
-    metadata.insert("deletionGracePeriodSeconds".into(), seconds.into());
-    if generation > 0 && !pending {
-        metadata.insert("generation".into(), (generation + 1).into());
-    }
-    (strategy.mark_deleted)(object);
 }
 
 /// Sets the finalizer for the propagation policy. Without an explicit policy, an existing one is kept.

@@ -1,10 +1,12 @@
 //! PUT and PATCH, sharing one optimistic read-modify-write loop.
 
-use super::field_manager::FieldManager;
+use super::decode::Expected;
+use super::field_manager::{self, FieldManager};
+use super::sub::scale;
 use super::{Target, apply, create, decode, delete, encode};
-use crate::admission::{self, AdmissionRequest, Operation};
+use crate::admission::{self, AdmissionRequest, Operation, service_addresses};
 use crate::allocator;
-use crate::context::Call;
+use crate::context::{Call, Context};
 use crate::storage::{self, Preconditions, Stored, Swap, codec};
 use crate::transport::body;
 use crate::transport::body::{Request, Response};
@@ -34,7 +36,8 @@ pub async fn put(call: &Call, target: &Target, request: Request) -> Result<Respo
     call.accepted()?;
     let dry_run = call.dry_run()?;
     let res = &target.res;
-    let decoded = decode::object(call, request, res.group(), res.version(), res.kind()).await?;
+    let decoded = decode::resource_object(call, request, res).await?;
+    call.warn_of_fields(decoded.warnings);
     let object = decoded.object;
     check_name(&object, target)?;
     let change =
@@ -43,14 +46,14 @@ pub async fn put(call: &Call, target: &Target, request: Request) -> Result<Respo
         match change.guaranteed_update(|_| Ok(object.clone())).await {
             Err(error) if error.reason() == "NotFound" && creates(target, &object) => {}
             Err(error) => return Err(error),
-            Ok(stored) => return encode::one(call, res, 200, &stored, &decoded.warnings),
+            Ok(stored) => return encode::one(call, res, 200, &stored),
         }
         apply::authorize_create(call)?;
         match create::create_object(call, res, &target.namespace, object.clone(), dry_run, &change.field_manager).await
         {
             Err(error) if error.reason() == "AlreadyExists" => {}
             Err(error) => return Err(error),
-            Ok(stored) => return encode::one(call, res, 201, &stored, &decoded.warnings),
+            Ok(stored) => return encode::one(call, res, 201, &stored),
         }
     }
 }
@@ -94,7 +97,7 @@ pub async fn patch(call: &Call, target: &Target, request: Request) -> Result<Res
     call.accepted()?;
     let dry_run = call.dry_run()?;
     let res = &target.res;
-    let kind = patch::Kind::of(call.header(http::header::CONTENT_TYPE))?;
+    let kind = patch::Kind::of(call.header(http::header::CONTENT_TYPE), res.custom.is_none())?;
     let text = body::read(request.into_body()).await?;
     if let Some(record) = &call.audit {
         record.set_request_object(&serde_json::from_slice(&text).unwrap_or_default());
@@ -108,14 +111,14 @@ pub async fn patch(call: &Call, target: &Target, request: Request) -> Result<Res
     let change = Change { field_manager, ..Change::new(call, target, dry_run) };
     let stored = change
         .guaranteed_update(|current| {
-            let (object, patch_warnings) =
-                decode::patched(call, &patch, current, res.group(), res.version(), res.kind())?;
+            let (object, patch_warnings) = decode::patched(call, &patch, current, Expected::of(res))?;
             warnings = patch_warnings;
             check_name(&object, target)?;
             Ok(object)
         })
-        .await?;
-    encode::one(call, res, 200, &stored, &warnings)
+        .await;
+    call.warn_of_fields(warnings);
+    encode::one(call, res, 200, &*stored?)
 }
 
 /// An admitted and validated update, ready to be written.
@@ -153,30 +156,38 @@ impl<'a> Change<'a> {
     /// Runs the read-modify-write loop until the compare-and-swap succeeds. A resourceVersion in the computed object
     /// must be current.
     ///
-    /// The first attempt may start from the watch cache. If that was stale the write fails, and errors and no-op
-    /// updates are always re-evaluated against the store.
+    /// The first attempt may start from the watch cache. If that was stale the write fails. An error or a no-op update
+    /// stands only if the store has the same revision, and then webhooks are not asked again.
     pub async fn guaranteed_update(
         &self,
         mut compute: impl FnMut(&Value) -> Result<Value, ApiError>,
     ) -> Result<Arc<Stored>, ApiError> {
         let storage = &self.call.state.storage;
-        let cached = storage.peek(self.res, self.namespace, self.name).filter(|_| !self.dry_run);
-        if let Some(stored) = cached
-            && let Ok(Planned { old, new, .. }) = self.plan(&stored, &mut compute).await
-            && (stored.stale || !managed::equal_ignoring_timestamps(&old, &new))
-            && let Swap::Done(written) = self.write(&stored, &old, new).await?
-        {
-            return Ok(written);
+        // An attempt that fails would keep its ports from the next one.
+        let may_guess = !self.dry_run && !self.res.allocates_addresses;
+        let mut unwritten = None;
+        if let Some(stored) = storage.peek(self.res, self.namespace, self.name).filter(|_| may_guess) {
+            match self.plan(&stored, &mut compute).await {
+                Ok(Planned { old, new, .. }) if stored.stale || !managed::equal_ignoring_timestamps(&old, &new) => {
+                    if let Swap::Done(written) = self.write(&stored, &old, new).await? {
+                        return Ok(written);
+                    }
+                }
+                outcome => unwritten = Some((stored.revision, outcome)),
+            }
         }
         let mut current = storage.get(self.res, self.namespace, self.name).await?;
         loop {
             let Some(stored) = current else { return Err(self.not_found()) };
-            let Planned { old, new, pinned } = self.plan(&stored, &mut compute).await?;
+            let Planned { old, new, pinned } = match unwritten.take() {
+                Some((revision, outcome)) if revision == stored.revision => outcome?,
+                _ => self.plan(&stored, &mut compute).await?,
+            };
             if !stored.stale && managed::equal_ignoring_timestamps(&old, &new) {
                 return Ok(stored);
             }
             if self.dry_run {
-                return Ok(Arc::new(codec::encode(self.res, new, stored.revision)));
+                return codec::rehearse(self.res, new, stored.revision).await.map(Arc::new);
             }
             match self.write(&stored, &old, new).await? {
                 Swap::Done(stored) => return Ok(stored),
@@ -197,7 +208,10 @@ impl<'a> Change<'a> {
         self.preconditions.check(self.res, stored)?;
         let mut old = stored.object();
         self.res.canonicalize(&mut old);
-        let desired = compute(&old)?;
+        let mut desired = compute(&old)?;
+        if let FieldManager::Apply(manager) = &self.field_manager {
+            desired = field_manager::apply(self.call, self.res, self.sub, manager, &old, &desired).await?;
+        }
         let pinned = self.check_version(&desired, &old)?;
         let new = self.prepare(desired, &old).await?;
         Ok(Planned { old, new, pinned })
@@ -240,9 +254,9 @@ impl<'a> Change<'a> {
         if !unversioned && version != meta::resource_version(old) {
             return Err(ApiError::stale(self.res.group(), self.res.plural(), self.name));
         }
-        if unversioned && put && !self.res.allow_unconditional_update {
+        if unversioned && put && !self.res.allow_unconditional_update && self.sub != Some("scale") {
             let error = FieldError::invalid("metadata.resourceVersion", 0, "must be specified for an update");
-            return Err(ApiError::invalid(self.res.group(), self.res.kind(), self.name, &[error]));
+            return Err(ApiError::invalid(self.res.group(), self.res.plural(), self.name, &[error]));
         }
         // A patched object inherits the current version, which is not a precondition.
         Ok(!unversioned && put)
@@ -253,28 +267,50 @@ impl<'a> Change<'a> {
         generic::keep_metadata(&mut new, old);
         generic::dedup_owners(&cx.for_strategy(), &mut new);
         self.res.set_defaults(&mut new);
-        self.field_manager.update_managed_fields(self.call, self.res, self.sub, old, &mut new);
-        admission::admit(&cx, self.admission(&mut new, old)).await?;
+        self.field_manager.update_managed_fields(self.call, self.res, self.sub, old, &mut new).await;
+        self.admit(&cx, &mut new, old).await?;
+        let allocation = match self.sub {
+            None => Some(service_addresses::allocate(&cx, self.res, &mut new, Some(old)).await?),
+            Some(_) => None,
+        };
         self.res.strategy.prepare_for_update(&cx.for_strategy(), self.sub, &mut new, old)?;
         self.res.canonicalize(&mut new);
-        let errors = self.res.strategy.validate_update(self.sub, &new, old);
-        if !errors.is_empty() {
-            return Err(ApiError::invalid(self.res.group(), self.res.kind(), self.name, &errors));
+        self.res.validate(&cx.for_strategy(), self.sub, &new, Some(old))?;
+        match self.scales(&new, old)? {
+            Some((mut new, old)) => admission::validate(&cx, self.admission(&mut new, &old)).await?,
+            None => admission::validate(&cx, self.admission(&mut new, old)).await?,
         }
-        admission::validate(&cx, self.admission(&mut new, old)).await?;
+        allocation.into_iter().for_each(service_addresses::Allocation::keep);
         warnings::on_write(self.res, self.sub, &new, Some(old)).into_iter().for_each(|text| cx.warn(text));
+        self.res.coerce(&mut new);
         Ok(new)
+    }
+
+    async fn admit(&self, cx: &Context<'_>, new: &mut Value, old: &Value) -> Result<(), ApiError> {
+        if let Some((mut scale, old)) = self.scales(new, old)? {
+            if admission::admit(cx, &mut self.admission(&mut scale, &old)).await? {
+                scale::set_replicas(self.res, new, &scale, self.name)?;
+            }
+        } else if admission::admit(cx, &mut self.admission(new, old)).await? {
+            generic::keep_metadata(new, old);
+            generic::dedup_owners(&cx.for_strategy(), new);
+        }
+        Ok(())
+    }
+
+    /// Returns the new and the old Scale, which admission sees in place of the objects if a Scale is written.
+    fn scales(&self, new: &Value, old: &Value) -> Result<Option<(Value, Value)>, ApiError> {
+        if self.sub != Some("scale") {
+            return Ok(None);
+        }
+        Ok(Some((scale::scale_of(self.res, new)?, scale::scale_of(self.res, old)?)))
     }
 
     fn admission<'r>(&'r self, new: &'r mut Value, old: &'r Value) -> AdmissionRequest<'r> {
         AdmissionRequest {
-            operation: Operation::Update,
-            resource: self.res,
             subresource: self.sub,
-            namespace: self.namespace,
-            name: self.name,
-            object: new,
             old: Some(old),
+            ..AdmissionRequest::new(Operation::Update, self.res, self.namespace, self.name, new)
         }
     }
 

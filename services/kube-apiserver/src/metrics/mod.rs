@@ -2,10 +2,13 @@
 //! computed only on scrape.
 
 mod histogram;
+mod policies;
 mod text;
+mod webhooks;
 
 pub use histogram::Histogram;
 pub use text::{slis, text};
+pub use webhooks::WebhookOutcome;
 
 use crate::request_info::{Attributes, Operation};
 use crate::transport::body::Body;
@@ -41,6 +44,8 @@ pub struct Metrics {
     pub reading: AtomicU64,
     /// Mutating requests in flight.
     pub writing: AtomicU64,
+    pub policies: policies::PolicyMetrics,
+    pub webhooks: webhooks::WebhookMetrics,
     requests: Mutex<BTreeMap<Labels, Series>>,
     terminated: Mutex<BTreeMap<Labels, u64>>,
     running: Mutex<BTreeMap<Labels, u64>>,

@@ -4,6 +4,7 @@
 use super::long_running::Bearer;
 use super::routes;
 use crate::admission::quota;
+use crate::aggregator::{Forward, Server};
 use crate::audit::{Record, RequestMetadata};
 use crate::authn::{Caller, Peer, front_proxy, impersonate};
 use crate::authz::Decision;
@@ -44,6 +45,7 @@ struct RequestState {
     record: Option<Arc<Record>>,
     class: Option<Arc<Classification>>,
     deprecated: Option<&'static Deprecation>,
+    warnings: Arc<Mutex<Vec<String>>>,
     /// The token of a long-running request, which must not outlast it.
     bearer: Option<Bearer>,
     /// The request was throttled, timed out or panicked.
@@ -102,6 +104,7 @@ pub async fn handle(state: Shared, peer: Peer, request: Request) -> Response {
     if let Some(class) = request_state.class {
         class.add_headers(response.headers_mut());
     }
+    respond::add_warnings(response.headers_mut(), &respond::limit_warnings(&request_state.warnings.lock()));
     if let Some(deprecation) = request_state.deprecated {
         respond::add_warnings(response.headers_mut(), &[deprecation.text]);
     }
@@ -168,12 +171,12 @@ async fn chain(
         headers: request.headers().clone(),
         now: apimachinery::time::now_rfc3339(),
         audit: request_state.record.clone(),
-        warnings: Mutex::default(),
+        warnings: request_state.warnings.clone(),
         charges: Arc::default(),
         state,
     };
     let needs_authorization = impersonate(&mut call).await?;
-    let Ok(_seat) = acquire_seat(&call, &mut request_state.class).await else {
+    let Ok(seat) = acquire_seat(&call, &mut request_state.class).await else {
         request_state.terminated = true;
         return Ok(too_many_requests(request_state.class.as_ref()));
     };
@@ -181,7 +184,15 @@ async fn chain(
         authorize(&call, &request)?;
     }
     let a = call.attributes();
+    if let Some(server) = call.state.aggregator.route(a) {
+        // A watch has no time limit, so a server that hangs could keep all seats.
+        let _seat = seat.filter(|_| limit.is_some());
+        return Box::pin(forward(&call, &server, request, id, limit)).await;
+    }
     request_state.deprecated = warnings::deprecation(&a.group, &a.version, &a.resource);
+    if let Some(text) = load_definitions(&call).await? {
+        call.warnings.lock().push(text);
+    }
     let Some(limit) = limit else { return Box::pin(endpoints::dispatch(call, request)).await };
     if call.attributes().path.is_some() {
         return Box::pin(routes::serve(&call)).await;
@@ -198,9 +209,38 @@ async fn chain(
         }
         Err(_) => {
             request_state.terminated = true;
-            Err(ApiError::timeout("request did not complete within the allotted timeout", 0))
+            Err(timed_out())
         }
     }
+}
+
+/// Brings the registry up to date if the request may concern custom resources. Returns their deprecation warning.
+async fn load_definitions(call: &Call) -> Result<Option<String>, ApiError> {
+    let (a, definitions) = (call.attributes(), &call.state.definitions);
+    match &a.path {
+        Some(path) => Box::pin(definitions.prepare_path(path)).await.map(|()| None),
+        // The group of a definition has a dot.
+        None if !a.group.contains('.') || call.state.resource(&a.group, &a.version, &a.resource).is_some() => Ok(None),
+        None => Box::pin(definitions.prepare(a)).await,
+    }
+}
+
+fn timed_out() -> ApiError {
+    ApiError::timeout("request did not complete within the allotted timeout", 0)
+}
+
+/// Hands a request to an aggregated server, which has until `limit` to begin its response.
+async fn forward(
+    call: &Call,
+    server: &Server,
+    request: Request,
+    audit_id: &str,
+    limit: Option<Duration>,
+) -> Result<Response, ApiError> {
+    let closing = limit.is_none().then(|| call.state.closing.clone());
+    let forward = Forward { storage: &call.state.storage, user: &call.user, client: call.peer.ip(), audit_id, closing };
+    let response = tokio::time::timeout(limit.unwrap_or(Duration::MAX), forward.to(server, request)).await;
+    response.unwrap_or_else(|_| Err(timed_out()))
 }
 
 /// Waits for flow control to admit the request. Long-running requests are exempt, except for watch initialization.

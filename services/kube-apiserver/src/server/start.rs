@@ -3,7 +3,9 @@
 use super::listener::{self, PeerVerifier};
 use super::long_running::{self, LongRunning};
 use crate::admission::PLUGINS;
+use crate::aggregator;
 use crate::allocator::Allocators;
+use crate::apiextensions::{self, Definitions};
 use crate::audit::Auditor;
 use crate::authn::ExternalAuthenticators;
 use crate::authz::Authorizer;
@@ -18,6 +20,7 @@ use crate::state::{Shared, State};
 use crate::storage::encryption::Encryption;
 use crate::storage::{Storage, Store, compactor};
 use crate::tokens::Tokens;
+use api_resources::registry::Registry;
 use clap::{CommandFactory, FromArgMatches};
 use daemon::backoff::Backoff;
 use daemon::tls::ClientAuth;
@@ -68,6 +71,8 @@ async fn run_process(args: Vec<String>, shutdown: daemon::Shutdown) -> daemon::O
         state.config.etcd_compaction_interval,
         state.shutdown.clone(),
     ));
+    tokio::spawn(apiextensions::run(state.definitions.clone(), state.shutdown.clone()));
+    tokio::spawn(aggregator::controller::run(state.aggregator.clone(), state.storage.clone(), state.config.clone()));
     tokio::spawn(become_ready(state.clone()));
     tokio::spawn(long_running::run(state.clone(), long_running.clone()));
     let withdrawn = bootstrap::master_leases::withdraw(state.clone());
@@ -86,12 +91,20 @@ fn build(config: Config, shutdown: daemon::Shutdown) -> Result<Shared, daemon::F
     }
     let authenticators = ExternalAuthenticators::new(&config)?;
     tokio::spawn(authenticators.clone().watch(shutdown.clone()));
-    let storage = Storage::new(store, encryption, event_ttl);
+    let builtin = Registry::with_beta(|res| {
+        config.runtime_config.serves(&config.feature_gates, &res.api_version(), res.plural())
+    });
+    let storage = Storage::new(store, encryption, event_ttl, builtin);
     Ok(Arc::new(State {
         authorizer: Authorizer::new(storage.clone(), &config.authorization_mode),
+        definitions: Arc::new(Definitions::new(
+            storage.clone(),
+            feature_gates::CRD_OBSERVED_GENERATION_TRACKING.is_on(&config.feature_gates),
+        )),
         tokens: Tokens::new(&config)?,
         authenticators,
         backends: Backends::new(&config)?,
+        aggregator: Arc::default(),
         allocators: Allocators::new(&config)?,
         pod_security: Configuration::read(config.admission_control_config_file.as_deref())?,
         ready: AtomicBool::new(false),
@@ -131,11 +144,18 @@ async fn become_ready(state: Shared) {
             state.storage.cache(res).synced().await;
         }
     }
+    // Requests wait for the bootstrap, so none gets a 404 for an aggregated group that is not known yet.
+    state.aggregator.synced().await;
     let mut backoff = Backoff::default();
+    while let Err(error) = state.definitions.refresh().await {
+        tracing::warn!(%error, "failed to load CustomResourceDefinitions; retrying");
+        tokio::time::sleep(backoff.next_delay()).await;
+    }
     while let Err(error) = bootstrap::run(state.clone()).await {
         tracing::warn!(%error, "failed to create bootstrap objects; retrying");
         tokio::time::sleep(backoff.next_delay()).await;
     }
+    tokio::spawn(bootstrap::api_services::run(state.clone()));
     tokio::spawn(bootstrap::flowcontrol::run(state.clone()));
     tokio::spawn(bootstrap::identity::run(state.clone()));
     tokio::spawn(bootstrap::master_leases::run(state.clone()));

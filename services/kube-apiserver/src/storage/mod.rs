@@ -11,6 +11,7 @@ pub mod cacher;
 mod channel;
 pub mod codec;
 pub mod compactor;
+pub mod configurations;
 pub mod connector;
 pub mod encryption;
 pub mod etcd;
@@ -21,6 +22,7 @@ mod resources;
 mod revisions;
 pub mod selection;
 
+use api_resources::custom::Custom;
 use api_resources::errors::ApiError;
 use api_resources::registry::Registry;
 use api_resources::resource::{GroupVersionResource, Resource};
@@ -35,6 +37,7 @@ use pending_writes::PendingWrite;
 use serde_json::Value;
 use std::collections::HashMap;
 use std::sync::Arc;
+use tokio_util::sync::DropGuard;
 
 /// Conditions that an object must meet to be updated or deleted.
 #[derive(Clone, Debug, Default)]
@@ -101,10 +104,12 @@ pub struct Stats {
 struct Inner {
     store: Store,
     encryption: Arc<Encryption>,
-    builtin: Registry,
+    builtin: Arc<Registry>,
     /// Replaced only while `caches` is locked, so that no cache outlives its resource.
     registry: ArcSwap<Registry>,
+    registry_changes: tokio::sync::watch::Sender<()>,
     caches: Mutex<HashMap<GroupVersionResource, Arc<Cacher>>>,
+    configurations: configurations::Configurations,
     event_ttl: i64,
 }
 
@@ -114,13 +119,16 @@ pub struct Storage(Arc<Inner>);
 
 impl Storage {
     /// `event_ttl` is the lifetime of Events in seconds.
-    pub fn new(store: Store, encryption: Arc<Encryption>, event_ttl: i64) -> Self {
+    pub fn new(store: Store, encryption: Arc<Encryption>, event_ttl: i64, builtin: Registry) -> Self {
+        let builtin = Arc::new(builtin);
         Self(Arc::new(Inner {
             store,
             encryption,
-            builtin: Registry::builtin(),
-            registry: ArcSwap::from_pointee(Registry::builtin()),
+            builtin: builtin.clone(),
+            registry: ArcSwap::new(builtin),
+            registry_changes: tokio::sync::watch::Sender::new(()),
             caches: Mutex::new(HashMap::new()),
+            configurations: configurations::Configurations::default(),
             event_ttl,
         }))
     }
@@ -166,16 +174,20 @@ impl Storage {
     }
 
     /// Returns the cached, possibly stale object as a starting point for a compare-and-swap. Returns `None` after the
-    /// encryption configuration has changed, since cached `stale` flags are then unreliable.
+    /// encryption configuration has changed, since cached `stale` flags are then unreliable, and for objects that
+    /// a webhook converts, since its answer may have changed.
     pub fn peek(&self, res: &Resource, namespace: &str, name: &str) -> Option<Arc<Stored>> {
-        if self.0.encryption.has_changed(res) {
+        let converted = res.custom.as_ref().is_some_and(|custom| custom.has_webhook() && !custom.is_storage_version());
+        if converted || self.0.encryption.has_changed(res) {
             return None;
         }
         self.running(res)?.get(&keys::relative(res, namespace, name))
     }
 
     fn running(&self, res: &Resource) -> Option<Arc<Cacher>> {
-        self.0.caches.lock().get(&res.gvr).cloned()
+        // A request in flight can outlive the definition that it began with.
+        let current = |cacher: &&Arc<Cacher>| res.custom.is_none() || std::ptr::eq(res, &**cacher.resource());
+        self.0.caches.lock().get(&res.gvr).filter(current).cloned()
     }
 
     /// Stores a new object, named by its metadata. A resourceVersion in it is dropped.
@@ -184,6 +196,7 @@ impl Storage {
         let write = self.begin_write(res, object).await?;
         let created = self.0.store.create(&write.key, write.value.clone(), lease);
         if let Some(revision) = self.0.store.timed("create", res, created).await? {
+            self.0.configurations.record_write(res, revision);
             return Ok(write.commit(revision));
         }
         let (namespace, name) = (meta::namespace(object), meta::name(object));
@@ -202,7 +215,10 @@ impl Storage {
         let write = self.begin_write(res, &mut object).await?;
         let swapped = self.0.store.swap(&write.key, write.value.clone(), revision, lease);
         match self.0.store.timed("update", res, swapped).await? {
-            Ok(written) => Ok(Swap::Done(write.commit(written))),
+            Ok(written) => {
+                self.0.configurations.record_write(res, written);
+                Ok(Swap::Done(write.commit(written)))
+            }
             Err(found) => self.read(res, found).await.map(Swap::Conflict),
         }
     }
@@ -212,6 +228,15 @@ impl Storage {
     }
 
     async fn begin_write(&self, res: &Resource, object: &mut Value) -> Result<PendingWrite, ApiError> {
+        if let Some(custom) = &res.custom {
+            // Clients watch from the version of their write, which a cache that starts later would find too old.
+            if self.running(res).is_none() {
+                self.cache(res);
+            }
+            if !custom.is_storage_version() {
+                return Box::pin(self.begin_converted_write(res, custom, object)).await;
+            }
+        }
         let draft = codec::draft(res, object);
         let key = self.0.store.key(res, &draft.namespace, &draft.name);
         // The cache can reuse the draft only if the served version is also the storage version.
@@ -223,11 +248,30 @@ impl Storage {
         Ok(PendingWrite::new(key, value, draft, cacher))
     }
 
+    /// Converts there and back before writing, so that the client sees what a read will return.
+    async fn begin_converted_write(
+        &self,
+        res: &Resource,
+        custom: &Custom,
+        object: &mut Value,
+    ) -> Result<PendingWrite, ApiError> {
+        meta::metadata_mut(object).remove("resourceVersion");
+        let stored = custom.to_storage(object.clone()).await?;
+        let text = serde_json::to_vec(&stored).map_err(ApiError::internal)?;
+        let draft = codec::decode_custom(res, custom, stored, 0).await?;
+        let key = self.0.store.key(res, &draft.namespace, &draft.name);
+        let value = self.0.encryption.seal(res, &key, text.into()).await?;
+        Ok(PendingWrite::new(key, value, draft, self.running(res)))
+    }
+
     /// Removes an object if it is still at `revision`; on success the last state carries the version of its deletion.
     pub async fn remove(&self, res: &Resource, object: &Stored) -> Result<Swap, ApiError> {
         let key = self.0.store.key(res, &object.namespace, &object.name);
         match self.0.store.timed("delete", res, self.0.store.remove(&key, object.revision)).await? {
-            Ok(removed) => Ok(Swap::Done(Arc::new(object.clone().with_revision(removed)))),
+            Ok(removed) => {
+                self.0.configurations.record_write(res, removed);
+                Ok(Swap::Done(Arc::new(object.clone().with_revision(removed))))
+            }
             Err(found) => self.read(res, found).await.map(Swap::Conflict),
         }
     }
@@ -292,11 +336,18 @@ impl Storage {
         let current = registered.unwrap_or_else(|| Arc::new(res.clone()));
         let cacher = Cacher::start(self.0.store.clone(), self.0.encryption.clone(), current);
         if removed {
-            cacher.stop();
+            drop(cacher.stop_on_drop());
         } else {
             caches.insert(res.gvr.clone(), cacher.clone());
         }
         cacher
+    }
+
+    /// Starts a watch cache that is the caller's alone and runs until the guard is dropped.
+    pub fn private_cache(&self, res: Arc<Resource>) -> (Arc<Cacher>, DropGuard) {
+        let cacher = Cacher::start(self.0.store.clone(), self.0.encryption.clone(), res);
+        let running = cacher.stop_on_drop();
+        (cacher, running)
     }
 
     /// Returns `None` if the resource's watch cache is not running.
@@ -341,8 +392,12 @@ impl Storage {
 /// Decrypts and decodes an entry.
 async fn decode(encryption: &Encryption, res: &Resource, entry: &etcd::Entry) -> Result<Arc<Stored>, ApiError> {
     let decrypted = encryption.open(res, &entry.key, &entry.value).await?;
-    let stored = codec::decode(res, &decrypted.text, entry.mod_revision)?;
-    Ok(Arc::new(Stored { stale: decrypted.stale, ..stored }))
+    let (text, revision) = (&decrypted.text, entry.mod_revision);
+    let stored = match &res.custom {
+        Some(custom) => Box::pin(codec::decode_custom(res, custom, codec::parse(res, text)?, revision)).await?,
+        None => codec::decode(res, text, revision)?,
+    };
+    Ok(Arc::new(Stored { stale: stored.stale || decrypted.stale, ..stored }))
 }
 
 /// Formats a decoding error with the entry's key, to identify the object in a list.

@@ -79,12 +79,17 @@ impl FieldError {
 
     /// `field: Too long: may not be more than max bytes`
     pub fn too_long(field: impl Into<String>, max: usize) -> Self {
-        Self::new(FieldReason::TooLong, field, None, format!("may not be more than {max} bytes"))
+        Self::new(FieldReason::TooLong, field, None, format!("may not be more than {}", counted(max, "byte")))
     }
 
     /// `field: Too many: actual: must have at most max items`
     pub fn too_many(field: impl Into<String>, actual: usize, max: usize) -> Self {
-        Self::new(FieldReason::TooMany, field, Some(json!(actual)), format!("must have at most {max} items"))
+        Self::new(
+            FieldReason::TooMany,
+            field,
+            Some(json!(actual)),
+            format!("must have at most {}", counted(max, "item")),
+        )
     }
 
     /// `field: Not found: "value"`
@@ -140,6 +145,10 @@ impl FieldError {
     }
 }
 
+fn counted(count: usize, noun: &str) -> String {
+    format!("{count} {noun}{}", if count == 1 { "" } else { "s" })
+}
+
 impl fmt::Display for FieldError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{}: {}", self.field, self.body())
@@ -174,6 +183,8 @@ pub struct Status {
     pub code: u16,
     /// The reason client-go switches on.
     pub reason: &'static str,
+    /// The reason that a webhook gave. Clients get it in place of `reason`, but the server never acts on it.
+    pub relayed_reason: String,
     pub message: String,
     pub details: Option<Details>,
     /// Token for an inconsistent continuation of a list, sent with 410.
@@ -197,7 +208,8 @@ impl std::error::Error for ApiError {}
 
 impl ApiError {
     pub fn new(code: u16, reason: &'static str, message: impl Into<String>) -> Self {
-        Self(Box::new(Status { code, reason, message: message.into(), details: None, continue_token: None }))
+        let (relayed_reason, details, continue_token) = Default::default();
+        Self(Box::new(Status { code, reason, relayed_reason, message: message.into(), details, continue_token }))
     }
 
     fn about(mut self, group: &str, kind: &str, name: &str) -> Self {
@@ -403,8 +415,8 @@ impl ApiError {
             "kind": "Status", "apiVersion": "v1", "metadata": metadata, "status": "Failure",
             "message": s.message, "code": s.code,
         });
-        if !s.reason.is_empty() {
-            value["reason"] = json!(s.reason);
+        if let Some(reason) = [s.reason, &s.relayed_reason].iter().find(|reason| !reason.is_empty()) {
+            value["reason"] = json!(reason);
         }
         if let Some(details) = &s.details {
             value["details"] = details.to_value();

@@ -20,9 +20,15 @@ pub(crate) enum State {
 
 /// Lets the API server compress large responses.
 pub const API_RESPONSE_COMPRESSION: Switch = Switch { name: "APIResponseCompression", default: true };
+/// Lets the API server serve and apply MutatingAdmissionPolicies.
+pub const MUTATING_ADMISSION_POLICY: Switch = Switch { name: "MutatingAdmissionPolicy", default: false };
 /// Makes the kubelet restart containers after 1 to 60 seconds instead of 10 to 300.
 pub const REDUCE_DEFAULT_CRASH_LOOP_BACK_OFF_DECAY: Switch =
     Switch { name: "ReduceDefaultCrashLoopBackOffDecay", default: false };
+/// Lets the API server serve StorageVersionMigrations, and the controller manager carry them out.
+pub const STORAGE_VERSION_MIGRATOR: Switch = Switch { name: "StorageVersionMigrator", default: false };
+/// Has the status of a CustomResourceDefinition name the generation that it describes.
+pub const CRD_OBSERVED_GENERATION_TRACKING: Switch = Switch { name: "CRDObservedGenerationTracking", default: false };
 /// Lets a watch ask the API server for initial events.
 pub const WATCH_LIST: Switch = Switch { name: "WatchList", default: true };
 
@@ -50,7 +56,7 @@ pub(crate) const GATES: &[(&str, State)] = &[
     ("CPUManagerPolicyAlphaOptions", On), // off upstream
     ("CPUManagerPolicyBetaOptions", On),
     ("CPUManagerPolicyOptions", On),
-    ("CRDObservedGenerationTracking", Off),
+    (CRD_OBSERVED_GENERATION_TRACKING.name, Switchable),
     ("CRDValidationRatcheting", Off), // on upstream
     ("CSIMigrationPortworx", Off),    // on upstream
     ("CSIServiceAccountTokenSecrets", On),
@@ -76,7 +82,7 @@ pub(crate) const GATES: &[(&str, State)] = &[
     ("CronJobsScheduledAnnotation", On),
     ("CrossNamespaceVolumeDataSource", Off),
     ("CustomCPUCFSQuotaPeriod", Off),
-    ("CustomResourceFieldSelectors", Off), // on upstream
+    ("CustomResourceFieldSelectors", On),
     ("DRAAdminAccess", On),
     ("DRAConsumableCapacity", Off),
     ("DRADeviceBindingConditions", Off),
@@ -154,7 +160,7 @@ pub(crate) const GATES: &[(&str, State)] = &[
     ("MutablePVNodeAffinity", Off),
     ("MutablePodResourcesForSuspendedJobs", Off),
     ("MutableSchedulingDirectivesForSuspendedJobs", Off),
-    ("MutatingAdmissionPolicy", Off),
+    (MUTATING_ADMISSION_POLICY.name, Switchable),
     ("NFTablesProxyMode", On),
     ("NodeDeclaredFeatures", Off),
     ("NodeInclusionPolicyInPodTopologySpread", On),
@@ -220,7 +226,7 @@ pub(crate) const GATES: &[(&str, State)] = &[
     ("StorageNamespaceIndex", Internal),
     ("StorageVersionAPI", Off),
     ("StorageVersionHash", On),
-    ("StorageVersionMigrator", Off),
+    (STORAGE_VERSION_MIGRATOR.name, Switchable),
     ("StreamingCollectionEncodingToJSON", Internal),
     ("StreamingCollectionEncodingToProtobuf", Internal),
     ("StrictCostEnforcementForVAP", Off),      // on upstream

@@ -47,8 +47,8 @@ pub async fn log(call: &Call, target: &Target, mut request: Request) -> Result<R
 /// Serves exec, attach and portforward. The connection is passed through, or translated if kubelets do not support the
 /// client's protocol.
 pub async fn stream(call: &Call, target: &Target, sub: &str, request: Request) -> Result<Response, ApiError> {
-    let pod = read::find(call, target).await?.object();
     admit_connection(call, target, sub, target::options(sub, &call.query)).await?;
+    let pod = read::find(call, target).await?.object();
     let path = match sub {
         "portforward" => target::port_forward_path(&target.namespace, &target.name, &call.query),
         _ => {
@@ -72,15 +72,10 @@ pub async fn stream(call: &Call, target: &Target, sub: &str, request: Request) -
 /// Runs admission for a CONNECT, with `options` as the object, as upstream does.
 pub async fn admit_connection(call: &Call, target: &Target, sub: &str, mut options: Value) -> Result<(), ApiError> {
     let request = AdmissionRequest {
-        operation: Operation::Connect,
-        resource: &target.res,
         subresource: Some(sub),
-        namespace: &target.namespace,
-        name: &target.name,
-        object: &mut options,
-        old: None,
+        ..AdmissionRequest::new(Operation::Connect, &target.res, &target.namespace, &target.name, &mut options)
     };
-    admission::admit(&call.context(false), request).await
+    admission::admit_and_validate(&call.context(false), request).await
 }
 
 /// Translates `v5.channel.k8s.io`, which kubelets do not support, to SPDY.
