@@ -9,6 +9,7 @@ use crate::value::{List, Value};
 
 /// The most digits behind the point.
 const PRECISION_MAX: usize = 100;
+const SUPERSCRIPTS: &str = "⁰¹²³⁴⁵⁶⁷⁸⁹⁻";
 
 /// A clause such as `%.2f`.
 #[derive(Clone, Copy)]
@@ -151,9 +152,9 @@ fn localized(n: f64, verb: char, precision: usize) -> String {
         // Upstream ignores the precision here.
         let text = format!("{n:.6e}");
         let (digits, exponent) = text.split_once('e').unwrap_or((&text, "0"));
-        let raise = |c: char| c.to_digit(10).and_then(|digit| "⁰¹²³⁴⁵⁶⁷⁸⁹".chars().nth(digit as usize)).unwrap_or('⁻');
+        let raise = |c: char| SUPERSCRIPTS.chars().nth(c.to_digit(10).unwrap_or(10) as usize);
         let padded = format!("{:+03}", exponent.parse().unwrap_or(0)).replace('+', "");
-        return format!("{digits}×10{}", padded.chars().map(raise).collect::<String>());
+        return format!("{digits}×10{}", padded.chars().filter_map(raise).collect::<String>());
     }
     let mut text = format!("{n:.precision$}");
     let (first, mut place) = (usize::from(text.starts_with('-')), text.find('.').unwrap_or(text.len()));

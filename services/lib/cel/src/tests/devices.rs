@@ -46,7 +46,8 @@ fn invalid_selectors_are_rejected() {
         ),
         (
             "device.driver == 1".to_owned(),
-            "compilation failed: ERROR: <input>:1:15: found no matching overload for '_==_' applied to '(string, int)'\n | device.driver == 1\n | ..............^",
+            "compilation failed: ERROR: <input>:1:15: found no matching overload for '_==_' applied to \
+             '(string, int)'\n | device.driver == 1\n | ..............^",
         ),
         (format!("{list}.all(a, {list}.all(b, {list}.all(c, a + b + c > -1)))"), "too complex, exceeds cost limit"),
     ];

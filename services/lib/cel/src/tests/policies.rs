@@ -63,8 +63,8 @@ fn variables_run_once_and_only_if_read() {
 
 #[test]
 fn messages_become_json() {
-    let table = r#"Object{spec: Object.spec{a: 1, ?b: optional.none(), c: [{'d': 'e'}]}} !! {"spec":{"a":1,"c":[{"d":"e"}]}}
-        [JSONPatch{op: 'add', path: '/' + jsonpatch.escapeKey('a/~'), value: 1.5}] !! [{"op":"add","path":"/a~1~0","value":1.5}]
+    let table = r#"Object{spec: Object.spec{?a: optional.none(), b: [{'c': 1}]}} !! {"spec":{"b":[{"c":1}]}}
+        [JSONPatch{path: jsonpatch.escapeKey('a/~'), value: 1.5}] !! [{"path":"a~1~0","value":1.5}]
         Object{a: 1}.a == 1 && type(Object.spec{}) == Object.spec
         Object{a: {1: 2}} !! map key 1 is of type int, not string
         JSONPatch{op: 1} !! ERROR: <input>:1:13: expected type of field 'op' is 'string' but provided type is 'int'…

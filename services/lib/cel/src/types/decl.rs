@@ -7,8 +7,8 @@ use std::sync::Arc;
 use super::Type;
 
 /// Words that a field's name cannot be.
-const KEYWORDS: &str = "true false null in as break const continue else for function if import let loop package namespace return var \
-     void while";
+const KEYWORDS: &str = "true false null in as break const continue else for function if import let loop package \
+                        namespace return var void while";
 
 /// The counterpart of upstream's `DeclType`. Clones are cheap.
 ///
