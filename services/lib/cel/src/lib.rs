@@ -36,7 +36,7 @@ pub use error::{CompileError, RunError};
 pub use eval::{Activation, PER_CALL_LIMIT};
 pub use program::Program;
 pub use re2::{Regex, RegexError};
-pub use types::{Decl, ListType, ObjectType, Type, escape};
+pub use types::{Decl, ListType, ObjectType, Type};
 pub use value::{List, Map, Object, Text, Value};
 
 #[cfg(test)]

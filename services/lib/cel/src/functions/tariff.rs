@@ -4,7 +4,7 @@
 pub enum Tariff {
     /// Costs 1, whatever the arguments are.
     Unit,
-    /// Returns its argument.
+    /// Returns its argument, with all that is known of its size.
     Dyn,
     Index,
     /// Evaluates its argument only if the receiver has no value.
@@ -14,9 +14,9 @@ pub enum Tariff {
     Compare,
     InList,
     InMap,
-    /// Joins two lists.
+    /// Concatenates two lists, at a fixed cost.
     Append,
-    /// Joins two strings.
+    /// Concatenates two strings or sequences of bytes.
     Concat,
     /// Tests the start or the end of a string.
     Affix,
@@ -59,6 +59,6 @@ pub enum Tariff {
     Validate,
     /// Parses a field or label selector.
     Selector,
-    /// Asks the authorizer.
+    /// Asks the authorizer for a decision.
     Check,
 }

@@ -30,7 +30,7 @@ pub enum ListType {
     #[default]
     Atomic,
     Set,
-    /// Holds the `x-kubernetes-list-map-keys`.
+    /// Holds the names of the fields that identify an element.
     Map(Arc<[String]>),
 }
 
@@ -58,7 +58,7 @@ impl Decl {
         Decl { items: Some(Arc::new(values)), ..Decl::sized(of, max_properties) }
     }
 
-    /// Declares an object. The fields have their names in JSON; expressions use the [`escape`]d ones.
+    /// Declares an object. The fields have their names in JSON; expressions use escaped ones, as `a__dash__b`.
     pub fn object<'a>(name: &str, fields: impl IntoIterator<Item = (&'a str, Decl)>) -> Decl {
         let mut known = BTreeMap::new();
         for (name, field) in fields {
@@ -114,19 +114,7 @@ pub fn is_keyword(name: &str) -> bool {
     KEYWORDS.split(' ').any(|keyword| keyword == name)
 }
 
-/// Returns the name by which expressions select a property, if they can.
-pub fn escape(name: &str) -> Option<String> {
-    let is_legal = |c: char| c.is_ascii_alphanumeric() || "_.-/".contains(c);
-    if name.chars().next()?.is_ascii_digit() || !name.chars().all(is_legal) {
-        return None;
-    }
-    if is_keyword(name) {
-        return Some(format!("__{name}__"));
-    }
-    Some(ESCAPES.iter().fold(name.to_owned(), |name, (plain, escaped)| name.replace(plain, escaped)))
-}
-
-/// Reverses [`escape`].
+/// Returns the name in JSON of a field that an expression selects.
 pub fn unescape(name: &str) -> Cow<'_, str> {
     if !name.as_bytes().windows(2).any(|pair| pair == b"__") {
         return name.into();

@@ -5,7 +5,7 @@ mod decl;
 use std::fmt;
 use std::sync::Arc;
 
-pub use decl::{Decl, ListType, ObjectType, escape, is_keyword, unescape};
+pub use decl::{Decl, ListType, ObjectType, is_keyword, unescape};
 
 /// A type of the language.
 #[derive(Clone, Debug, PartialEq)]
@@ -97,7 +97,7 @@ impl Type {
     }
 
     /// Finds a type that [`Extension::Mutation`](crate::Extension) constructs: `JSONPatch`, `Object` or `Object.…`.
-    pub fn message(name: &str) -> Option<Type> {
+    pub(crate) fn message(name: &str) -> Option<Type> {
         if name == "JSONPatch" {
             let fields = [("op", Type::String), ("path", Type::String), ("from", Type::String), ("value", Type::Dyn)];
             return Some(Type::object(name, fields));

@@ -206,7 +206,7 @@ impl<'a> Value<'a> {
         }
     }
 
-    /// Implements `==`.
+    /// Implements `==`, by which values of unrelated types are unequal.
     pub(crate) fn equals(&self, other: &Value<'_>) -> bool {
         match (self, other) {
             (Value::Null, Value::Null) | (Value::Optional(None), Value::Optional(None)) => true,
