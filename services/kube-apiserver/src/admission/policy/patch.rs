@@ -23,7 +23,10 @@ pub enum MutationError {
     TypeName { found: String, expected: String },
     #[error("error applying patch: failed to convert patch object to typed object: {0}")]
     Untyped(String),
-    #[error("error applying patch: invalid ApplyConfiguration: may not mutate atomic arrays, maps or structs: {}", .0.join(", "))]
+    #[error(
+        "error applying patch: invalid ApplyConfiguration: may not mutate atomic arrays, maps or structs: {}",
+        .0.join(", ")
+    )]
     Atomic(Vec<String>),
     #[error("JSON Patch: {0}")]
     Json(PatchError),
@@ -91,7 +94,13 @@ impl Patch {
         let ty = if is_own_kind { res.schema() } else { builtin().kind(kind.0, kind.1, kind.2) };
         let ty = ty.ok_or_else(|| MutationError::Result(format!("objects of kind {} cannot be patched", kind.2)))?;
         let patched = match self {
-            Patch::Apply(configuration) => merge(ty, object, configuration)?,
+            Patch::Apply(configuration) => {
+                let custom = res.custom.as_ref().filter(|_| is_own_kind);
+                match custom.and_then(|custom| custom.schema().type_error(&configuration)) {
+                    Some(reason) => return Err(MutationError::Untyped(reason)),
+                    None => merge(ty, object, configuration)?,
+                }
+            }
             Patch::Json(operations) => match patch::json(object.clone(), &operations) {
                 Err(error) if error.to_string().ends_with("test failed") => return Ok(object.clone()),
                 patched => patched.map_err(MutationError::Json)?,
