@@ -361,11 +361,12 @@ impl Lifecycle<'_> {
             text(&found)
         );
         if found.json()["metadata"]["finalizers"].is_array() {
-            expect_status(
-                &self.patch(object_path, MERGE, &json!({"metadata": {"finalizers": null}})).await?,
-                200,
-                "removing finalizers",
-            )?;
+            let patched = self.patch(object_path, MERGE, &json!({"metadata": {"finalizers": null}})).await?;
+            // The server finalizes a CustomResourceDefinition itself.
+            if patched.status == 404 && self.row.async_field.is_some() {
+                return Ok(true);
+            }
+            expect_status(&patched, 200, "removing finalizers")?;
         }
         if self.known.subresources.contains("finalize") {
             let mut object = found.json();
