@@ -107,6 +107,20 @@ mod tests {
     use super::*;
 
     #[test]
+    fn warnings_are_cut_only_if_they_are_too_long_together() {
+        let table = [
+            (vec![4000, 96], vec![4000, 96]),
+            (vec![4000, 97, 300], vec![256, 97, 256]),
+            (vec![300; 20], vec![256; 16]),
+            (vec![100; 50], vec![100; 41]),
+        ];
+        for (lengths, want) in table {
+            let warnings: Vec<String> = lengths.into_iter().map(|length| "é".repeat(length)).collect();
+            assert_eq!(limit_warnings(&warnings).iter().map(|text| text.chars().count()).collect::<Vec<_>>(), want);
+        }
+    }
+
+    #[test]
     fn errors_are_protobuf_if_accepted() {
         let failure = ApiError::not_found("apps", "deployments", "x");
         for (accept, want) in [

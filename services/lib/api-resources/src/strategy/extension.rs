@@ -123,22 +123,31 @@ pub(crate) fn validate_client_config(errors: &mut Vec<FieldError>, path: &str, c
         (true, None) | (false, Some(_)) => {
             errors.push(FieldError::required(path, "exactly one of url or service is required"));
         }
-        (false, None) => {
-            let form = "; desired format: https://host[/path]";
-            let path = format!("{path}.url");
-            match url.split_once("://") {
-                Some(("https", rest)) if rest.is_empty() || rest.starts_with('/') => {
-                    errors.push(FieldError::invalid(path, url, format!("host must be specified{form}")));
-                }
-                Some(("https", _)) => {}
-                other => {
-                    let scheme = other.map_or("", |(s, _)| s);
-                    let detail = format!("'https' is the only allowed URL scheme{form}");
-                    errors.push(FieldError::invalid(path, scheme, detail));
-                }
-            }
-        }
+        (false, None) => validate_url(errors, &format!("{path}.url"), url),
         (true, Some(s)) => validate_service(errors, &format!("{path}.service"), s),
+    }
+}
+
+fn validate_url(errors: &mut Vec<FieldError>, path: &str, url: &str) {
+    const FORM: &str = "; desired format: https://host[/path]";
+    let (url, fragment) = url.split_once('#').unwrap_or((url, ""));
+    let (url, query) = url.split_once('?').unwrap_or((url, ""));
+    let (scheme, rest) = url.split_once("://").unwrap_or_default();
+    let authority = rest.split('/').next().unwrap_or_default();
+    let (user, host) = authority.rsplit_once('@').map_or((None, authority), |(user, host)| (Some(user), host));
+    if !scheme.eq_ignore_ascii_case("https") {
+        errors.push(FieldError::invalid(path, scheme, format!("'https' is the only allowed URL scheme{FORM}")));
+    }
+    if host.is_empty() {
+        errors.push(FieldError::invalid(path, host, format!("host must be specified{FORM}")));
+    }
+    if let Some(user) = user {
+        errors.push(FieldError::invalid(path, user, "user information is not permitted in the URL"));
+    }
+    for (part, noun) in [(fragment, "fragments"), (query, "query parameters")] {
+        if !part.is_empty() {
+            errors.push(FieldError::invalid(path, part, format!("{noun} are not permitted in the URL")));
+        }
     }
 }
 
@@ -150,9 +159,20 @@ fn validate_service(errors: &mut Vec<FieldError>, path: &str, s: &Value) {
         let detail = "port is not valid: must be between 1 and 65535, inclusive";
         errors.push(FieldError::invalid(format!("{path}.port"), number, detail));
     }
-    let way = str_at(s, &["path"]);
-    if !way.is_empty() && !way.starts_with('/') {
-        errors.push(FieldError::invalid(format!("{path}.path"), way, "must start with a '/'"));
+    let (path, text) = (format!("{path}.path"), str_at(s, &["path"]));
+    if matches!(text, "" | "/") {
+        return;
+    }
+    if !text.starts_with('/') {
+        errors.push(FieldError::invalid(&path, text, "must start with a '/'"));
+    }
+    let segments = text.get(1..).unwrap_or_default();
+    for (i, segment) in segments.strip_suffix('/').unwrap_or(segments).split('/').enumerate() {
+        let details = match segment {
+            "" => vec![format!("segment[{i}] may not be empty")],
+            _ => dns_subdomain(segment).iter().map(|problem| format!("segment[{i}]: {problem}")).collect(),
+        };
+        errors.extend(details.into_iter().map(|detail| FieldError::invalid(&path, text, detail)));
     }
 }
 
