@@ -33,6 +33,8 @@ use std::time::Instant;
 use anyhow::{Context as _, Result, bail};
 use futures_util::future::BoxFuture;
 
+pub use extension::webhook::Webhook;
+
 use crate::bench::stack::{Stack, Store};
 
 /// One check, with the arguments its server needs.

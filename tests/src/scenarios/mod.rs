@@ -5,6 +5,7 @@ use qemu::DriverName;
 use crate::context::Run;
 
 mod access;
+mod admission;
 mod apply;
 mod arm64;
 mod commands;
@@ -112,6 +113,7 @@ pub const SCENARIOS: &[Scenario] = &[
     everywhere("pod_failures", pod_failures::run),
     everywhere("controllers", controllers::run),
     everywhere("streams", streams::run),
+    namespace_only("admission", "its webhook listens on the bridge of the namespaces", admission::run),
     everywhere("refusals", refusals::run),
     everywhere("configuration", configuration::run),
     namespace_only("apply", "it serves a file on the node's network", apply::run),

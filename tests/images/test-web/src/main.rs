@@ -10,12 +10,14 @@ mod exposure;
 mod grpc;
 mod http;
 mod node;
+mod relay;
 mod url;
 
 use std::process::ExitCode;
 
 const USAGE: &str = "usage: test-web serve [--port N] [--text TEXT]   answer GET / with the host name (or TEXT)
        test-web grpc PORT                        serve gRPC health checks; all services are healthy except \"ill\"
+       test-web relay PORT ADDRESS:PORT          forward TCP connections
        test-web get URL                          print the body; exit code 1 unless the status is 2xx
        test-web forge TO PORT SOURCE...          send datagrams with these spoofed sources, then a genuine one
        test-web hear PORT                        print the payloads received between two genuine datagrams
@@ -44,7 +46,7 @@ privileged, in the node's process and network namespaces:
 fn main() -> ExitCode {
     let args: Vec<String> = std::env::args().skip(1).collect();
     let words: Vec<&str> = args.iter().map(String::as_str).collect();
-    let patient = matches!(words.as_slice(), [] | ["serve" | "grpc" | "sleep", ..]);
+    let patient = matches!(words.as_slice(), [] | ["serve" | "grpc" | "relay" | "sleep", ..]);
     let ready = if patient { exit_on_sigterm() } else { Ok(()) };
     match ready.and_then(|()| run(&words)) {
         Ok(code) => code,
@@ -77,6 +79,7 @@ fn run(words: &[&str]) -> Result<ExitCode, String> {
             http::serve(port, option(options, "--text")?).map(|()| ExitCode::SUCCESS)
         }
         ["grpc", port] => grpc::serve(port.parse().map_err(|e| format!("{port}: {e}"))?).map(|()| ExitCode::SUCCESS),
+        ["relay", port, server] => relay::serve(port, server).map(|()| ExitCode::SUCCESS).map_err(|e| e.to_string()),
         ["get", url] => {
             let (status, body) = http::get(url)?;
             print_bytes(&body)?;

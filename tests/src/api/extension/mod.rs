@@ -67,7 +67,7 @@ mod expect;
 mod parse;
 mod steps;
 mod templates;
-mod webhook;
+pub mod webhook;
 
 use std::fs;
 use std::path::Path;

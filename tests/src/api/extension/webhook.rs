@@ -64,6 +64,10 @@ pub struct Webhook {
 
 impl Webhook {
     pub async fn start() -> Result<Self> {
+        Self::on(TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).await?)
+    }
+
+    pub fn on(listener: TcpListener) -> Result<Self> {
         let ca = Ca::generate("webhook")?;
         let issued = ca.issue(IssueRequest {
             common_name: "webhook".to_owned(),
@@ -78,7 +82,6 @@ impl Webhook {
         let protocols: [&[u8]; 2] = [b"h2", b"http/1.1"];
         let tls =
             daemon::tls::server_config(file.path(), file.path(), None, daemon::tls::ClientAuth::None, &protocols)?;
-        let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).await?;
         let (port, state) = (listener.local_addr()?.port(), Arc::default());
         let mut task = JoinSet::new();
         let serving = serve(listener, TlsAcceptor::from(tls), Arc::clone(&state));
