@@ -37,7 +37,6 @@ mod tokens;
 mod transport;
 mod user;
 mod watched_file;
-#[allow(dead_code, unused_imports)]
 mod webhook;
 
 pub use server::run;

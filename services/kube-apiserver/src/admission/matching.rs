@@ -127,8 +127,7 @@ pub async fn namespace(cx: &Context<'_>, name: &str) -> Result<Arc<Stored>, ApiE
 }
 
 fn is_equivalent(request: &AdmissionRequest<'_>, other: &Resource) -> bool {
-    other.is_equivalent(request.resource)
-        && request.subresource.is_none_or(|name| other.subresource(name).is_some())
+    other.is_equivalent(request.resource) && request.subresource.is_none_or(|name| other.subresource(name).is_some())
 }
 
 struct Rule {

@@ -134,3 +134,45 @@ fn wrong_name(certificate: &X509Certificate<'_>, name: &ServerName<'_>) -> Strin
         () => format!("certificate is not valid for any names, but wanted to match {name}"),
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use std::time::Duration;
+
+    /// Made by `openssl req -x509` for `hook.default.svc`, and so marked as a CA. Valid for two days from [`ISSUED`].
+    const SELF_SIGNED: &str = "\
+-----BEGIN CERTIFICATE-----
+MIIBkTCCATagAwIBAgIUBnA5S3QOfDdueVnYgDKXaSRF8tIwCgYIKoZIzj0EAwIw
+DzENMAsGA1UEAwwEaG9vazAeFw0yNjEyMjYwNjAwMTdaFw0yNjEyMjgwNjAwMTda
+MA8xDTALBgNVBAMMBGhvb2swWTATBgcqhkjOPQIBBggqhkjOPQMBBwNCAAQreoYE
+/me645DLdwCgjWG1T5rV5Eb8GBbI+BnZYMmWvyaToRKhJT9Vljd+q4IENbM0V0lx
+SRsmnLDN9LLC6T0io3AwbjAdBgNVHQ4EFgQUZnpn0j44JXv5YhSiuCbu67KspvMw
+HwYDVR0jBBgwFoAUZnpn0j44JXv5YhSiuCbu67KspvMwDwYDVR0TAQH/BAUwAwEB
+/zAbBgNVHREEFDASghBob29rLmRlZmF1bHQuc3ZjMAoGCCqGSM49BAMCA0kAMEYC
+IQDpIkQeeYc79ODrxqbHoyCi8CKHlyU9Mv2laU1Np6mxdwIhAKQXF+bCph6zkHhv
+LCBRGiSdtDLx+lXMAbUdncc26zQf
+-----END CERTIFICATE-----
+";
+    const ISSUED: u64 = 1_798_264_817;
+
+    #[test]
+    fn a_certificate_in_the_bundle_needs_only_its_name_and_dates() {
+        let leaf = CertificateDer::from_pem_slice(SELF_SIGNED.as_bytes()).expect("PEM");
+        let stranger = pki::Ca::generate("stranger").expect("a CA").cert_pem().to_owned();
+        let table = [
+            (SELF_SIGNED, "hook.default.svc", ISSUED, ""),
+            (&stranger, "hook.default.svc", ISSUED, UNKNOWN_AUTHORITY),
+            (SELF_SIGNED, "other", ISSUED, "certificate is valid for hook.default.svc, not other"),
+            (SELF_SIGNED, "192.0.2.1", ISSUED, "for 192.0.2.1 because it doesn't contain any IP SANs"),
+            (SELF_SIGNED, "hook.default.svc", ISSUED - 1, "is before 2026-12-26T06:00:17Z"),
+            (SELF_SIGNED, "hook.default.svc", 2 * ISSUED, "is after 2026-12-28T06:00:17Z"),
+        ];
+        for (bundle, name, now, want) in table {
+            let verifier = Verifier::new(bundle.as_bytes()).expect("a bundle");
+            let (name, now) = (name.try_into().expect("a name"), UnixTime::since_unix_epoch(Duration::from_secs(now)));
+            let got = verifier.verify_server_cert(&leaf, &[], &name, &[], now).err().map(|error| error.to_string());
+            assert!(got.as_ref().map_or(want.is_empty(), |got| !want.is_empty() && got.ends_with(want)), "{got:?}");
+        }
+    }
+}
