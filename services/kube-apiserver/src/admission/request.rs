@@ -72,7 +72,7 @@ impl<'a> AdmissionRequest<'a> {
     }
 
     /// Converts both objects for `resource`, the request's own or an equivalent one.
-    pub async fn versioned(&self, _: &Context<'_>, resource: &Resource) -> Result<VersionedObjects<'_>, ApiError> {
+    pub async fn versioned(&self, resource: &Resource) -> Result<VersionedObjects<'_>, ApiError> {
         let (mut object, mut old) = (Cow::Borrowed(&*self.object), Cow::Borrowed(self.old.unwrap_or(&Value::Null)));
         if self.kind(resource) != self.kind(self.resource) {
             for value in [&mut object, &mut old].into_iter().filter(|value| !value.is_null()) {
@@ -83,12 +83,7 @@ impl<'a> AdmissionRequest<'a> {
     }
 
     /// Replaces the object with a mutation of what [`Self::versioned`] returned for `resource`, and defaults it.
-    pub async fn set_versioned(
-        &mut self,
-        _: &Context<'_>,
-        resource: &Resource,
-        mut object: Value,
-    ) -> Result<(), ApiError> {
+    pub async fn set_versioned(&mut self, resource: &Resource, mut object: Value) -> Result<(), ApiError> {
         if self.kind(resource) == (resource.group(), resource.version(), resource.kind()) {
             resource.set_defaults(&mut object);
         }

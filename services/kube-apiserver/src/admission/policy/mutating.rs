@@ -115,7 +115,7 @@ impl Invocation<'_> {
         if !request.reinvocation.should_invoke(&id, request.object) {
             return Ok(false);
         }
-        let mut objects = request.versioned(cx, resource).await?;
+        let mut objects = request.versioned(resource).await?;
         match policy.conditions.matches(&Inputs::new(cx, request, resource, &objects), params) {
             Ok(true) => {}
             Ok(false) => return Ok(false),
@@ -137,7 +137,7 @@ impl Invocation<'_> {
         }
         if changed {
             let object = objects.object.into_owned();
-            request.set_versioned(cx, resource, object).await?;
+            request.set_versioned(resource, object).await?;
         }
         request.reinvocation.record(&id, *if_needed, changed);
         Ok(true)

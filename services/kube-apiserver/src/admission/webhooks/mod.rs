@@ -100,7 +100,7 @@ impl Webhook {
         request: &'a AdmissionRequest<'r>,
     ) -> Result<Option<Invocation<'a, 'r>>, ApiError> {
         let Some(resource) = self.matcher.matches(cx, request).await? else { return Ok(None) };
-        let objects = request.versioned(cx, &resource).await?;
+        let objects = request.versioned(&resource).await?;
         match self.conditions.matches(&Inputs::new(cx, request, &resource, &objects), &Value::Null) {
             Ok(matches) => Ok(matches.then_some(Invocation { resource, objects })),
             Err(_) if self.fails_open => Ok(None),

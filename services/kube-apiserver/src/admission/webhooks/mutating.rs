@@ -77,7 +77,7 @@ async fn invoke(
     audit(cx, webhook, (request.reinvocation.is_second_pass(), index), &outcome, changed);
     if let Some(Mutation { object, .. }) = outcome?.flatten().filter(|_| changed) {
         let resource = invocation.resource;
-        request.set_versioned(cx, &resource, object).await?;
+        request.set_versioned(&resource, object).await?;
     }
     Ok(Some(changed))
 }

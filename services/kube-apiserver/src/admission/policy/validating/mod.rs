@@ -82,7 +82,7 @@ async fn dispatch(
                 let resource = matched.as_deref().map_err(|error| ConfigError::Policy(error.clone()))?;
                 let params = bound.binding.params(cx, request, policy).await?;
                 if !params.is_empty() && versioned.is_none() {
-                    versioned = Some(request.versioned(cx, resource).await.map_err(ConfigError::Conversion)?);
+                    versioned = Some(request.versioned(resource).await.map_err(ConfigError::Conversion)?);
                 }
                 Ok((resource, params))
             };
