@@ -68,7 +68,7 @@ pub fn error(accept: Option<&HeaderValue>, pretty: bool, error: &ApiError) -> Re
     response
 }
 
-/// Applies upstream's limits: if the warnings exceed 4096 characters, each is cut to 256, and those that come after both
+/// Applies upstream's limits: if the warnings exceed 4096 characters, each is cut to 256. Those that come after both
 /// the excess and the new total of 4096 are dropped.
 pub fn limit_warnings(warnings: &[String]) -> Vec<&str> {
     const TOTAL: usize = 4096;
