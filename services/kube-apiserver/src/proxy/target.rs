@@ -3,6 +3,7 @@
 use crate::transport::query::Query;
 use api_resources::errors::{ApiError, FieldError};
 use apimachinery::meta;
+use apimachinery::tree::{bool_at, items};
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use serde_json::{Value, json};
 use std::num::{IntErrorKind, ParseIntError};
@@ -81,15 +82,16 @@ pub fn log_path(namespace: &str, pod: &str, container: &str, query: &Query) -> S
 }
 
 /// Builds `/<sub>/<namespace>/<pod>/<container>?…` for exec or attach, with the kubelet's names for the streams.
-pub fn stream_path(sub: &str, namespace: &str, pod: &str, container: &str, query: &Query) -> String {
+pub fn stream_path(sub: &str, namespace: &str, pod: &str, container: &str, options: &Value) -> String {
     let streams = [("stdin", "input"), ("stdout", "output"), ("stderr", "error"), ("tty", "tty")];
-    let requested = streams.iter().filter(|(option, _)| query.flag(option)).map(|(_, theirs)| (*theirs, "1"));
-    let options: Vec<(&str, &str)> = requested.chain(query.all("command").map(|c| ("command", c))).collect();
-    with_query(format!("/{sub}/{namespace}/{pod}/{container}"), options.into_iter())
+    let requested = streams.iter().filter(|(option, _)| bool_at(options, &[option])).map(|(_, theirs)| (*theirs, "1"));
+    let command = items(options, &["command"]).iter().filter_map(Value::as_str).map(|word| ("command", word));
+    with_query(format!("/{sub}/{namespace}/{pod}/{container}"), requested.chain(command))
 }
 
-pub fn port_forward_path(namespace: &str, pod: &str, query: &Query) -> String {
-    with_query(format!("/portForward/{namespace}/{pod}"), query.all("ports").map(|p| ("port", p)))
+pub fn port_forward_path(namespace: &str, pod: &str, options: &Value) -> String {
+    let ports: Vec<String> = items(options, &["ports"]).iter().map(Value::to_string).collect();
+    with_query(format!("/portForward/{namespace}/{pod}"), ports.iter().map(|port| ("port", port.as_str())))
 }
 
 fn with_query<'a>(path: String, options: impl Iterator<Item = (&'a str, &'a str)>) -> String {
@@ -135,9 +137,10 @@ mod tests {
         assert_eq!(log_path("n", "p", "c", &query), "/containerLogs/n/p/c?follow=true&tailLines=5");
         let query = Query::parse(Some("command=sh&command=-c&command=echo%20a&stdin=true&stdout=true&tty=false"));
         assert_eq!(
-            stream_path("exec", "n", "p", "c", &query),
+            stream_path("exec", "n", "p", "c", &options("exec", &query)),
             "/exec/n/p/c?input=1&output=1&command=sh&command=-c&command=echo%20a"
         );
+        assert_eq!(port_forward_path("n", "p", &json!({"ports": [80, 443]})), "/portForward/n/p?port=80&port=443");
     }
 
     #[test]

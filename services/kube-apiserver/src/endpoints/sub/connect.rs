@@ -12,6 +12,7 @@ use crate::transport::body::{Request, Response, StreamError};
 use crate::transport::{body, respond, websocket};
 use api_resources::errors::ApiError;
 use apimachinery::meta;
+use apimachinery::tree::{bool_at, str_at};
 use futures_util::TryStreamExt;
 use http_body_util::BodyExt;
 use serde_json::Value;
@@ -47,13 +48,13 @@ pub async fn log(call: &Call, target: &Target, mut request: Request) -> Result<R
 /// Serves exec, attach and portforward. The connection is passed through, or translated if kubelets do not support the
 /// client's protocol.
 pub async fn stream(call: &Call, target: &Target, sub: &str, request: Request) -> Result<Response, ApiError> {
-    admit_connection(call, target, sub, target::options(sub, &call.query)).await?;
+    let options = admit_connection(call, target, sub, target::options(sub, &call.query)).await?;
     let pod = read::find(call, target).await?.object();
     let path = match sub {
-        "portforward" => target::port_forward_path(&target.namespace, &target.name, &call.query),
+        "portforward" => target::port_forward_path(&target.namespace, &target.name, &options),
         _ => {
-            let container = target::container(&pod, call.query.get("container"))?;
-            target::stream_path(sub, &target.namespace, &target.name, container, &call.query)
+            let container = target::container(&pod, str_at(&options, &["container"]))?;
+            target::stream_path(sub, &target.namespace, &target.name, container, &options)
         }
     };
     let kubelet = kubelet_of(&call.state, &pod).await?;
@@ -61,7 +62,7 @@ pub async fn stream(call: &Call, target: &Target, sub: &str, request: Request) -
     let offers = |protocol| is_websocket && websocket::offered(request.headers()).any(|p| p == protocol);
     match sub {
         "portforward" if offers(tunnel::PROTOCOL) => tunnelled(call, kubelet, &path, request).await,
-        "exec" | "attach" if offers(translate::PROTOCOL) => translated(call, kubelet, path, request),
+        "exec" | "attach" if offers(translate::PROTOCOL) => translated(call, kubelet, path, &options, request),
         _ => {
             let kubelet = call.state.backends.kubelet(&kubelet).await?;
             upgrade::pass(kubelet, &path, request).await
@@ -69,18 +70,26 @@ pub async fn stream(call: &Call, target: &Target, sub: &str, request: Request) -
     }
 }
 
-/// Runs admission for a CONNECT, with `options` as the object, as upstream does.
-pub async fn admit_connection(call: &Call, target: &Target, sub: &str, mut options: Value) -> Result<(), ApiError> {
+/// Runs admission for a CONNECT, with `options` as the object, as upstream does. Returns them as mutated, which is
+/// what validating admission has approved.
+pub async fn admit_connection(call: &Call, target: &Target, sub: &str, mut options: Value) -> Result<Value, ApiError> {
     let request = AdmissionRequest {
         subresource: Some(sub),
         ..AdmissionRequest::new(Operation::Connect, &target.res, &target.namespace, &target.name, &mut options)
     };
-    admission::admit_and_validate(&call.context(false), request).await
+    admission::admit_and_validate(&call.context(false), request).await?;
+    Ok(options)
 }
 
 /// Translates `v5.channel.k8s.io`, which kubelets do not support, to SPDY.
-fn translated(call: &Call, kubelet: Endpoint, path: String, mut request: Request) -> Result<Response, ApiError> {
-    let flag = |name| call.query.flag(name);
+fn translated(
+    call: &Call,
+    kubelet: Endpoint,
+    path: String,
+    options: &Value,
+    mut request: Request,
+) -> Result<Response, ApiError> {
+    let flag = |name| bool_at(options, &[name]);
     let streams =
         StreamOptions { stdin: flag("stdin"), stdout: flag("stdout"), stderr: flag("stderr"), tty: flag("tty") };
     let (response, socket) = websocket::accept(&mut request, Some(translate::PROTOCOL))?;

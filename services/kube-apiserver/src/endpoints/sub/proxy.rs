@@ -10,8 +10,9 @@ use crate::proxy::machine::Machine;
 use crate::proxy::rewrite::{Mount, Rewriter};
 use crate::proxy::{location, upgrade};
 use crate::transport::body::{Body, Request, Response, StreamError, full, stream};
-use crate::transport::respond;
+use crate::transport::{query, respond};
 use api_resources::errors::ApiError;
+use apimachinery::tree::str_at;
 use bytes::Bytes;
 use futures_util::StreamExt;
 use http::header::{
@@ -20,11 +21,14 @@ use http::header::{
 use http::{HeaderMap, Method};
 use http_body_util::BodyExt;
 use hyper::body::Incoming;
+use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use rand::seq::SliceRandom;
 use serde_json::json;
+use std::borrow::Cow;
 use std::net::SocketAddr;
 
 const FORWARDED_URI: HeaderName = HeaderName::from_static("x-forwarded-uri");
+const ESCAPED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'/').remove(b'-').remove(b'_').remove(b'.').remove(b'~');
 
 /// Serves `…/<name>/proxy[/<path>]` for any method.
 pub async fn serve(call: &Call, target: &Target, mut request: Request) -> Result<Response, ApiError> {
@@ -34,7 +38,9 @@ pub async fn serve(call: &Call, target: &Target, mut request: Request) -> Result
         "services" => "ServiceProxyOptions",
         _ => "NodeProxyOptions",
     };
-    admit_connection(call, target, "proxy", json!({"apiVersion": "v1", "kind": kind, "path": path})).await?;
+    let options = json!({"apiVersion": "v1", "kind": kind, "path": query::decode(path)});
+    let options = admit_connection(call, target, "proxy", options).await?;
+    let path = admitted_path(path, str_at(&options, &["path"]));
     let endpoint = locate(call, target).await?;
     if path.is_empty() && matches!(call.method, Method::GET | Method::HEAD) {
         return redirect_with_slash(&call.path, request.uri().query());
@@ -46,7 +52,7 @@ pub async fn serve(call: &Call, target: &Target, mut request: Request) -> Result
     let mount = Mount { prefix: prefix.to_owned(), hosts };
     let upgrades = is_upgrade(request.headers());
     let client = upgrades.then(|| hyper::upgrade::on(&mut request));
-    let outbound = backend_request(call, path, request, upgrades)?;
+    let outbound = backend_request(call, &path, request, upgrades)?;
     match client {
         Some(client) => upgrade::exchange(backend, outbound, client).await.map_err(failed),
         None => Ok(rewrite_response(backend.send(outbound).await.map_err(failed)?, mount)),
@@ -59,6 +65,14 @@ fn split(path: &str, namespaced: bool) -> (&str, &str) {
     let elements = if namespaced { 7 } else { 5 };
     let end = path.match_indices('/').nth(elements).map_or(path.len(), |(at, _)| at);
     path.split_at(end)
+}
+
+/// Keeps the client's escaping unless admission, which sees the path decoded, has changed it.
+fn admitted_path<'a>(requested: &'a str, admitted: &str) -> Cow<'a, str> {
+    if query::decode(requested) == admitted {
+        return requested.into();
+    }
+    format!("/{}", utf8_percent_encode(admitted.trim_start_matches('/'), ESCAPED)).into()
 }
 
 /// Redirects to the path with a trailing slash, so that relative links resolve.
@@ -184,6 +198,9 @@ mod tests {
             assert_eq!(split(&format!("{pod}{rest}"), true), (pod, rest));
         }
         assert_eq!(split("/api/v1/nodes/n/proxy/pods", false), ("/api/v1/nodes/n/proxy", "/pods"));
+        for (requested, admitted, want) in [("", "", ""), ("/a%2Fb", "/a/b", "/a%2Fb"), ("/a", "b/c?", "/b/c%3F")] {
+            assert_eq!(admitted_path(requested, admitted), want);
+        }
         let response = redirect_with_slash(pod, Some("a=b")).expect("moved");
         assert_eq!(response.headers()[LOCATION], "/api/v1/namespaces/n/pods/p:80/proxy/?a=b");
     }
