@@ -177,6 +177,13 @@ pub fn release_dropped(cx: &Context<'_>, new: &Value, old: &Value) {
     ports::release(cx, node_ports(old).into_iter().filter(|p| !ports.contains(p)).collect());
 }
 
+/// Lets the retry of an update that lost a race claim the same ports. Releasing them in the background could undo
+/// that claim.
+pub fn abandon_ports(allocators: &Allocators, unwritten: &Value, old: &Value) {
+    let (ports, held) = (node_ports(unwritten), node_ports(old));
+    allocators.pending.lock().retain(|(port, _)| !ports.contains(port) || held.contains(port));
+}
+
 fn addresses_of(svc: &Value) -> Vec<String> {
     items(svc, &["spec", "clusterIPs"])
         .iter()

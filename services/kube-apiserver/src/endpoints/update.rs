@@ -226,11 +226,14 @@ impl<'a> Change<'a> {
     }
 
     async fn swap(&self, stored: &Stored, new: Value, old: &Value) -> Result<Swap, ApiError> {
+        let service = self.res.allocates_addresses.then(|| new.clone());
         let swapped = self.call.state.storage.swap(self.res, new, stored.revision).await?;
-        if let Swap::Done(written) = &swapped
-            && self.res.allocates_addresses
-        {
-            allocator::release_dropped(&self.call.context(false).for_allocator(), &written.object(), old);
+        match (&swapped, service) {
+            (Swap::Done(_), Some(new)) => {
+                allocator::release_dropped(&self.call.context(false).for_allocator(), &new, old)
+            }
+            (Swap::Conflict(_), Some(new)) => allocator::abandon_ports(&self.call.state.allocators, &new, old),
+            (_, None) => {}
         }
         Ok(swapped)
     }
