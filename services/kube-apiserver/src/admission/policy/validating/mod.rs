@@ -15,8 +15,11 @@ use apimachinery::tree::items;
 use rules::Rules;
 use serde_json::Value;
 use std::sync::Arc;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 use verdict::Verdict;
+
+/// Time of evaluation after which the task yields, so that other requests run and its own deadline can end it.
+const TIME_SLICE: Duration = Duration::from_millis(1);
 
 pub struct ValidatingAdmissionPolicy;
 
@@ -72,7 +75,7 @@ async fn dispatch(
     bindings: &[Arc<ValidatingBinding>],
 ) -> Result<(), ApiError> {
     let policies = cx.state.storage.configurations::<ValidatingPolicy>().await?;
-    let mut verdict = Verdict::new(cx);
+    let (mut verdict, mut running_since) = (Verdict::new(cx), Instant::now());
     for ValidatingPolicy { policy, rules } in policies.iter().map(Arc::as_ref) {
         let Some(matched) = policy.matcher.matches(cx, request).await.transpose() else { continue };
         // The objects are converted once for all bindings, and only if one applies.
@@ -97,6 +100,10 @@ async fn dispatch(
             let (namespace, inputs) =
                 (policy.namespace(cx, request).await?, Inputs::new(cx, request, resource, objects));
             for params in &all_params {
+                if running_since.elapsed() > TIME_SLICE {
+                    tokio::task::yield_now().await;
+                    running_since = Instant::now();
+                }
                 let begun = Instant::now();
                 let outcome = match policy.conditions.matches(&inputs, params) {
                     Ok(true) => rules.evaluate(policy.activation(&inputs.bindings(params, &namespace))),
