@@ -193,5 +193,6 @@ fn forward(informers: &Informers, resource: Resource<'static>, to: mpsc::Sender<
 
 /// Excludes Events, which are numerous, own nothing and expire by themselves.
 fn is_collectable(discovered: &Discovered) -> bool {
-    discovered.can(&["list", "watch", "delete"]) && discovered.resource.plural != "events"
+    discovered.can(&["list", "watch", "delete"])
+        && !matches!((discovered.resource.group, discovered.resource.plural), ("" | "events.k8s.io", "events"))
 }

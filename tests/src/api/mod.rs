@@ -103,6 +103,7 @@ const CHECKS: &[Check] = &[
         run: |stack| Box::pin(conformance::run(stack)),
     },
     plain("extension", Store::Corten, |stack| Box::pin(extension::run(stack))),
+    plain("replicas", Store::Corten, |stack| Box::pin(extension::replicas::run(stack))),
     plain("corpus", Store::Corten, |stack| Box::pin(extension::corpus::run(stack))),
     plain("aggregator", Store::Corten, |stack| Box::pin(aggregator::run(stack))),
     plain("hostile", Store::Corten, |stack| Box::pin(hostile::run(stack))),

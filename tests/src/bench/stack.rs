@@ -211,6 +211,15 @@ impl Stack {
         self.ready(&self.client()?).await
     }
 
+    /// Starts a further API server on the same store, without waiting for it.
+    pub fn add_api(&mut self) -> Result<SocketAddr> {
+        let ((corten, mut arguments), port) = (self.api.clone(), ports::free()?);
+        arguments.retain(|argument| !argument.starts_with("--secure-port="));
+        arguments.push(format!("--secure-port={port}"));
+        self.run(applet(&corten, "kube-apiserver").args(arguments), "further-apiserver")?;
+        Ok((LOOPBACK, port).into())
+    }
+
     /// Returns the flags for the API server's next start.
     pub fn api_arguments(&mut self) -> &mut Vec<String> {
         &mut self.api.1

@@ -90,6 +90,7 @@ fn user_agent_prefix(call: &Call) -> String {
 /// Returns the fields that a write to this subresource can own; the server resets the others.
 fn reset_fields(res: &Resource, sub: Option<&str>) -> ResetFields<'static> {
     match sub {
+        Some("status") if res.custom.is_some() => ResetFields::AllExcept(&["status"]),
         Some("status") => ResetFields::AllExcept(&["metadata", "status"]),
         None if res.subresource("status").is_some() => ResetFields::Only(&["status"]),
         _ => ResetFields::Only(&[]),

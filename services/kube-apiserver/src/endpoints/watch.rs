@@ -130,7 +130,11 @@ pub async fn watch(call: Call, target: Target, request: Request) -> Result<Respo
     let (initial, reached, start, failure) = match begin(&cacher, &prefix, options.from).await {
         Ok((initial, reached, start)) => (initial, reached, start, None),
         // Clients expect these errors as an ERROR event, not as an HTTP status.
-        Err(error) if matches!(error.code(), 410 | 504) => (Vec::new(), 0, 0, Some(error)),
+        Err(error)
+            if matches!(error.code(), 410 | 504) || (error.code() == 429 && target.res.has_conversion_webhook()) =>
+        {
+            (Vec::new(), 0, 0, Some(error))
+        }
         Err(error) => return Err(error),
     };
     let now = Instant::now();

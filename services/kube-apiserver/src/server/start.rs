@@ -147,15 +147,15 @@ async fn become_ready(state: Shared) {
     // Requests wait for the bootstrap, so none gets a 404 for an aggregated group that is not known yet.
     state.aggregator.synced().await;
     let mut backoff = Backoff::default();
-    while let Err(error) = state.definitions.refresh().await {
-        tracing::warn!(%error, "failed to load CustomResourceDefinitions; retrying");
-        tokio::time::sleep(backoff.next_delay()).await;
-    }
     while let Err(error) = bootstrap::run(state.clone()).await {
         tracing::warn!(%error, "failed to create bootstrap objects; retrying");
         tokio::time::sleep(backoff.next_delay()).await;
     }
     tokio::spawn(bootstrap::api_services::run(state.clone()));
+    while let Err(error) = state.definitions.refresh().await {
+        tracing::warn!(%error, "failed to load CustomResourceDefinitions; retrying");
+        tokio::time::sleep(backoff.next_delay()).await;
+    }
     tokio::spawn(bootstrap::flowcontrol::run(state.clone()));
     tokio::spawn(bootstrap::identity::run(state.clone()));
     tokio::spawn(bootstrap::master_leases::run(state.clone()));

@@ -30,7 +30,6 @@ impl Storage {
             .ok_or_else(|| ApiError::internal(format!("the resource table has no {plural}")))
     }
 
-    #[allow(dead_code)]
     /// Returns a receiver that changes after each replacement of the [registry](Self::registry).
     pub fn registry_changes(&self) -> watch::Receiver<()> {
         self.0.registry_changes.subscribe()

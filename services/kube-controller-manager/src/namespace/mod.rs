@@ -97,8 +97,9 @@ impl Controller {
         if !found.is_clean() {
             return Ok(found);
         }
-        let deletable =
-            |d: &&Discovered| d.resource.namespaced && d.can(&["list", "delete"]) && d.resource.plural != "pods";
+        let deletable = |d: &&Discovered| {
+            d.resource.namespaced && d.can(&["list", "delete"]) && (d.resource.group, d.resource.plural) != ("", "pods")
+        };
         for kind in discovery.resources.iter().filter(deletable) {
             self.delete_resource(kind.resource, kind.can(&["deletecollection"]), namespace, &mut found).await;
         }

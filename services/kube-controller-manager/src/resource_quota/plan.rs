@@ -80,7 +80,8 @@ where
     for ((group, plural), all) in objects {
         for object in all {
             let uses = uses(quota, &group, &plural, &object, now);
-            let counted_until = usage::counted_until(&object).filter(|_| plural == "pods" && !uses.is_empty());
+            let counted_until =
+                usage::counted_until(&object).filter(|_| group.is_empty() && plural == "pods" && !uses.is_empty());
             if let (Some(then), Some(charged)) = (counted_until, &mut charged)
                 && (charged.counted..now).contains(&then)
             {

@@ -399,8 +399,8 @@ impl ApiError {
     }
 
     /// 504, with `retry_after` in seconds or 0 for none.
-    pub fn timeout(message: impl Into<String>, retry_after: u32) -> Self {
-        let error = Self::new(504, "Timeout", message);
+    pub fn timeout(message: impl fmt::Display, retry_after: u32) -> Self {
+        let error = Self::new(504, "Timeout", format!("Timeout: {message}"));
         if retry_after > 0 { error.retry_after(retry_after) } else { error }
     }
 

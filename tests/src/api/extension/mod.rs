@@ -65,6 +65,7 @@ pub mod benchmark;
 pub mod corpus;
 mod expect;
 mod parse;
+pub mod replicas;
 mod steps;
 mod templates;
 pub mod webhook;

@@ -49,6 +49,10 @@ fn legacy(r: &Resource) -> Value {
     let mut out = json!({
         "name": r.plural(), "singularName": r.singular, "namespaced": r.namespaced, "kind": r.kind(), "verbs": verbs(r.verbs),
     });
+    if r.custom.is_some() {
+        // Upstream does not sort these.
+        out["verbs"] = json!(["delete", "deletecollection", "get", "list", "patch", "create", "update", "watch"]);
+    }
     if !r.short_names.is_empty() {
         out["shortNames"] = json!(r.short_names);
     }
