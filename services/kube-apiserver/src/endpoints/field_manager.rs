@@ -136,8 +136,11 @@ pub async fn apply(
 ) -> Result<Value, ApiError> {
     if let Some(reason) = res.custom.as_ref().and_then(|custom| custom.schema().type_error(live)) {
         let object = format!("{}/{}; {}", meta::namespace(live), meta::name(live), type_of(live));
-        let cause = format!("failed to convert new object ({object}) to smd typed: {reason}");
-        return Err(ApiError::new(500, "", format!("failed to create manager for existing fields: {cause}")));
+        let step = match live["metadata"].get("managedFields") {
+            Some(_) => format!("typed live object ({object})"),
+            None => format!("manager for existing fields: failed to convert new object ({object}) to smd typed"),
+        };
+        return Err(ApiError::new(500, "", format!("failed to create {step}: {reason}")));
     }
     let force = call.query.flag("force");
     match with_writer(call, res, sub, manager, |writer| managed::apply(writer, live, config, force)).await? {

@@ -36,8 +36,8 @@ impl<'a> Equivalents<'a> {
     /// Calls the webhook for the conversion that the last run lacked.
     pub async fn complete(&mut self) -> Result<(), ApiError> {
         let Some(question) = self.open.take() else { return Ok(()) };
-        let to = self.resource(&question.1).cloned().ok_or_else(ApiError::no_such_path)?;
-        let answer = self.res.convert(question.0.clone(), &to).await?;
+        let to = self.resource(&question.1).and_then(|to| to.custom.clone()).ok_or_else(ApiError::no_such_path)?;
+        let answer = to.convert(question.0.clone()).await?;
         self.answers.push((question, answer));
         Ok(())
     }
