@@ -68,7 +68,7 @@ pub fn error(accept: Option<&HeaderValue>, pretty: bool, error: &ApiError) -> Re
     response
 }
 
-/// Applies upstream's limits: if the warnings exceed 4096 characters, each is cut to 256, and those that come after both
+/// Applies upstream's limits: if the warnings exceed 4096 characters, each is cut to 256. Those that come after both
 /// the excess and the new total of 4096 are dropped.
 pub fn limit_warnings(warnings: &[String]) -> Vec<&str> {
     const TOTAL: usize = 4096;
@@ -105,6 +105,20 @@ pub fn add_warnings(headers: &mut HeaderMap, warnings: &[impl AsRef<str>]) {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn warnings_are_cut_only_if_they_are_too_long_together() {
+        let table = [
+            (vec![4000, 96], vec![4000, 96]),
+            (vec![4000, 97, 300], vec![256, 97, 256]),
+            (vec![300; 20], vec![256; 16]),
+            (vec![100; 50], vec![100; 41]),
+        ];
+        for (lengths, want) in table {
+            let warnings: Vec<String> = lengths.into_iter().map(|length| "é".repeat(length)).collect();
+            assert_eq!(limit_warnings(&warnings).iter().map(|text| text.chars().count()).collect::<Vec<_>>(), want);
+        }
+    }
 
     #[test]
     fn errors_are_protobuf_if_accepted() {

@@ -65,9 +65,10 @@ pub mod benchmark;
 pub mod corpus;
 mod expect;
 mod parse;
+pub mod replicas;
 mod steps;
 mod templates;
-mod webhook;
+pub mod webhook;
 
 use std::fs;
 use std::path::Path;
