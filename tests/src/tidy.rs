@@ -20,7 +20,6 @@ const UNSAFE_ALLOWED: [&str; 2] = ["services/lib/linux/", "services/pause/"];
 const UNTYPED_ERRORS: &[(&str, usize)] = &[
     ("api-resources", 2),
     ("apimachinery", 30),
-    ("cel", 51),
     ("cortenctl", 2),
     ("kube-apiserver", 60),
     ("kube-controller-manager", 19),

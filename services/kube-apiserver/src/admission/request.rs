@@ -30,7 +30,7 @@ pub struct AdmissionRequest<'a> {
 
 /// The objects of a request in the version that a webhook or policy asked for.
 pub struct VersionedObjects<'a> {
-    /// Null for deletes.
+    /// Null if the request is a delete.
     pub object: Cow<'a, Value>,
     /// Null for creates and connections.
     pub old: Cow<'a, Value>,

@@ -5,9 +5,10 @@
 
 use super::Definitions;
 use crate::storage::{Storage, Stored};
-use api_resources::custom::{self, Outline, status};
+use api_resources::custom::{Outline, status};
 use api_resources::errors::ApiError;
 use api_resources::generic;
+use api_resources::registry::unconverted;
 use api_resources::resource::Resource;
 use apimachinery::meta::{self, Condition};
 use apimachinery::time;
@@ -37,7 +38,7 @@ impl Finalizer {
     async fn finalize(&self) -> Result<(), ApiError> {
         let storage = &self.definitions.storage;
         let Some(crd) = self.current().await? else { return Ok(()) };
-        let res = Arc::new(custom::unconverted(&Outline::parse(&crd.json).object));
+        let res = Arc::new(unconverted(&Outline::parse(&crd.json).object));
         if storage.registry().is_builtin(res.group(), res.plural()) {
             return self.report(status::OVERLAPS_BUILTIN).await;
         }

@@ -14,8 +14,9 @@ pub use controller::run;
 use crate::request_info::Attributes;
 use crate::storage::{Cacher, Storage, Stored};
 use api_resources::custom::status::{self, Claim};
-use api_resources::custom::{self, Definition, Outline};
+use api_resources::custom::{Definition, Outline};
 use api_resources::errors::ApiError;
+use api_resources::registry::custom_resources;
 use api_resources::resource::Resource;
 use apimachinery::meta;
 use apimachinery::tree::str_at;
@@ -146,7 +147,7 @@ impl Definitions {
             _ => {
                 let webhook = conversion::webhook(&self.storage, &crd["spec"]["conversion"]);
                 let definition = Arc::new(Definition::new(&crd, stored.json.clone(), webhook));
-                Arc::new(Served { spec, accepted_names, resources: custom::resources(&definition), definition })
+                Arc::new(Served { spec, accepted_names, resources: custom_resources(&definition), definition })
             }
         });
         if let Some(served) = served.as_ref().filter(|_| stored.terminating) {

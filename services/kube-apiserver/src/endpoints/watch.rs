@@ -110,13 +110,10 @@ impl Options {
 
 pub async fn watch(call: Call, target: Target, request: Request) -> Result<Response, ApiError> {
     let accepted = call.accepted()?;
+    let protobuf = (Encoding::Protobuf, "application/vnd.kubernetes.protobuf;stream=watch");
     let (encoding, media_type) = match accepted.encoding {
-        Encoding::Protobuf if accepted.form == Form::Object && supports_protobuf(&target) => {
-            (Encoding::Protobuf, "application/vnd.kubernetes.protobuf;stream=watch")
-        }
-        Encoding::Protobuf if matches!(accepted.form, Form::Metadata(_)) => {
-            (Encoding::Protobuf, "application/vnd.kubernetes.protobuf;stream=watch")
-        }
+        Encoding::Protobuf if accepted.form == Form::Object && supports_protobuf(&target) => protobuf,
+        Encoding::Protobuf if matches!(accepted.form, Form::Metadata(_)) => protobuf,
         Encoding::Json => (Encoding::Json, "application/json"),
         Encoding::Protobuf if accepted.or_json => (Encoding::Json, "application/json"),
         // YAML has no stream framing.

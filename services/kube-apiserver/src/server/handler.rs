@@ -198,20 +198,16 @@ async fn chain(
         return Box::pin(routes::serve(&call)).await;
     }
     let (state, charges) = (call.state.clone(), call.charges.clone());
-    match tokio::time::timeout(limit, endpoints::dispatch(call, request)).await {
-        Ok(result) => {
-            let refused = result.as_ref().is_err_and(|error| error.code() < 500);
-            let charges = std::mem::take(&mut *charges.lock());
-            if refused && !charges.is_empty() {
-                Box::pin(quota::refund(&state, charges)).await;
-            }
-            result
-        }
-        Err(_) => {
-            request_state.terminated = true;
-            Err(timed_out())
-        }
+    let Ok(result) = tokio::time::timeout(limit, endpoints::dispatch(call, request)).await else {
+        request_state.terminated = true;
+        return Err(timed_out());
+    };
+    let refused = result.as_ref().is_err_and(|error| error.code() < 500);
+    let charges = std::mem::take(&mut *charges.lock());
+    if refused && !charges.is_empty() {
+        Box::pin(quota::refund(&state, charges)).await;
     }
+    result
 }
 
 /// Brings the registry up to date if the request may concern custom resources. Returns their deprecation warning.

@@ -59,7 +59,8 @@ mod tests {
     use crate::config::Config;
     use crate::storage::Store;
     use crate::storage::encryption::Encryption;
-    use api_resources::custom::{self, Definition};
+    use api_resources::custom::Definition;
+    use api_resources::registry::custom_resources;
     use clap::Parser;
 
     fn unreachable_storage() -> Storage {
@@ -80,7 +81,7 @@ mod tests {
         let lookup = || storage.registry().lookup("example.com", "v1", "widgets").cloned();
         let crd = serde_json::json!({"spec": {"group": "example.com", "versions": [{"name": "v1", "served": true}]},
             "status": {"acceptedNames": {"plural": "widgets", "kind": "Widget"}}});
-        storage.serve_custom(custom::resources(&Arc::new(Definition::new(&crd, crd.to_string().into(), None))));
+        storage.serve_custom(custom_resources(&Arc::new(Definition::new(&crd, crd.to_string().into(), None))));
         let widgets = lookup().expect("served");
         let cacher = storage.cache(&widgets);
         assert!(Arc::ptr_eq(&cacher, &storage.cache(&widgets)));

@@ -23,4 +23,5 @@ pub mod resource;
 pub mod strategy;
 pub mod structural;
 mod table;
+mod version;
 pub mod warnings;

@@ -2,10 +2,14 @@
 
 use std::sync::{Arc, OnceLock};
 
-use crate::discovery::{self, Aggregated, Catalog};
+use serde_json::Value;
+
+use crate::custom::{Custom, Definition, Version, WITH_STATUS, WITHOUT_STATUS};
+use crate::discovery::{Aggregated, Catalog};
 use crate::openapi::Documents;
-use crate::resource::Resource;
-use crate::table;
+use crate::resource::{Resource, Subresource};
+use crate::table::{self, SCALE, STATUS};
+use crate::version::compare_versions;
 
 /// An immutable set of resources. A change yields a new registry, so cached documents never go stale.
 pub struct Registry {
@@ -57,7 +61,7 @@ impl Registry {
         };
         custom.retain(|resource| !builtin.iter().any(|builtin| hides(builtin, resource)));
         custom.sort_unstable_by(|a, b| {
-            let by_version = || discovery::compare_versions(a.version(), b.version());
+            let by_version = || compare_versions(a.version(), b.version());
             a.group().cmp(b.group()).then_with(by_version).then_with(|| a.plural().cmp(b.plural()))
         });
         let is_served = |resource: &Arc<Resource>| resource.custom.as_ref().is_none_or(|c| c.version().served);
@@ -100,9 +104,49 @@ impl Registry {
     }
 }
 
+/// Describes every version of a definition, served or not.
+pub fn custom_resources(definition: &Arc<Definition>) -> Vec<Arc<Resource>> {
+    let Definition { group, plural, kind, .. } = &**definition;
+    let resource = |(index, version): (usize, &Version)| {
+        let subresources: &[Subresource] = match (version.has_status, version.scale.is_some()) {
+            (true, true) => &[STATUS, SCALE],
+            (true, false) => &[STATUS],
+            (false, true) => &[SCALE],
+            (false, false) => &[],
+        };
+        let strategy = if version.has_status { &WITH_STATUS } else { &WITHOUT_STATUS };
+        Arc::new(Resource {
+            singular: definition.singular.clone(),
+            namespaced: definition.namespaced,
+            short_names: definition.short_names.clone(),
+            categories: definition.categories.clone(),
+            subresources,
+            storage: format!("{group}/{plural}").into(),
+            allow_unconditional_update: false,
+            custom: Some(Custom { definition: definition.clone(), index }),
+            ..Resource::new(group.clone(), version.name.clone(), plural.clone(), kind.clone(), strategy)
+        })
+    };
+    definition.versions.iter().enumerate().map(resource).collect()
+}
+
+/// Describes the objects of a definition as they are in the store, whatever their version. It is not for serving.
+pub fn unconverted(crd: &Value) -> Resource {
+    let text = |value: &Value| value.as_str().unwrap_or_default().to_owned();
+    let (group, names) = (text(&crd["spec"]["group"]), &crd["spec"]["names"]);
+    let plural = text(&names["plural"]);
+    Resource {
+        namespaced: crd["spec"]["scope"] == "Namespaced",
+        verbs: &[],
+        storage: format!("{group}/{plural}").into(),
+        ..Resource::new(group, "", plural, text(&names["kind"]), &WITHOUT_STATUS)
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::discovery;
     use crate::strategy::Strategy;
 
     #[test]

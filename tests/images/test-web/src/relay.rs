@@ -3,7 +3,7 @@
 use std::io;
 use std::net::{Ipv4Addr, Shutdown, TcpListener, TcpStream};
 
-/// Serves until killed.
+/// Serves until the process is killed.
 pub fn serve(port: &str, server: &str) -> io::Result<()> {
     for client in TcpListener::bind(format!("{}:{port}", Ipv4Addr::UNSPECIFIED))?.incoming() {
         let (client, server) = (client?, TcpStream::connect(server)?);

@@ -30,7 +30,7 @@ type Body = UnsyncBoxBody<Bytes, std::convert::Infallible>;
 pub enum Health {
     #[default]
     Up,
-    /// Closes all connections.
+    /// Closes open connections and new ones.
     Down,
     /// Accepts requests and answers none.
     Hanging,

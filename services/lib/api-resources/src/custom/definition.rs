@@ -11,9 +11,9 @@ use serde_json::Value;
 use serde_json::value::RawValue;
 
 use super::{ConversionWebhook, ScalePaths};
-use crate::discovery::compare_versions;
 use crate::errors::ApiError;
 use crate::structural::Structural;
+use crate::version::compare_versions;
 
 /// An established CustomResourceDefinition, with its accepted names.
 pub struct Definition {
@@ -62,7 +62,8 @@ pub struct Column {
 }
 
 impl Definition {
-    /// Reads a valid definition. `json` is its whole text, `crd` its [`Outline`], and `webhook` the client for its `spec.conversion`.
+    /// Reads a valid definition. `json` is its whole text, `crd` its [`Outline`], and `webhook` the client for
+    /// its `spec.conversion`.
     pub fn new(crd: &Value, json: Bytes, webhook: Option<Arc<dyn ConversionWebhook>>) -> Self {
         let names = &crd["status"]["acceptedNames"];
         let name = |field: &str| names[field].as_str().unwrap_or_default().to_owned();

@@ -1,4 +1,4 @@
-//! Custom resources: a CustomResourceDefinition as the [`Resource`]s that the server's generic path serves.
+//! Custom resources: what a CustomResourceDefinition adds to a resource on the server's generic path.
 //!
 //! Start at [`Definition`], which all versions of a kind share. A [`Custom`] is one version's view of it. `strategy`
 //! has the rules for writes, `conversion` the way to and from the store, and [`status`] the life of the definition.
@@ -16,16 +16,15 @@ pub use conversion::{ConversionWebhook, Converting};
 pub use definition::{Column, Definition, Outline, Version};
 pub use scale::ScalePaths;
 use serde_json::Value;
+pub(crate) use strategy::{WITH_STATUS, WITHOUT_STATUS};
 
-use crate::resource::{Resource, Subresource};
 use crate::structural::Structural;
-use crate::table::{SCALE, STATUS};
 
 /// The definition and the version of a custom resource.
 #[derive(Clone)]
 pub struct Custom {
     pub definition: Arc<Definition>,
-    index: usize,
+    pub(crate) index: usize,
 }
 
 impl Custom {
@@ -52,44 +51,5 @@ impl Custom {
                 other => other.to_string(),
             }
         })
-    }
-}
-
-/// Describes every version of a definition, served or not.
-pub fn resources(definition: &Arc<Definition>) -> Vec<Arc<Resource>> {
-    let Definition { group, plural, kind, .. } = &**definition;
-    let resource = |(index, version): (usize, &Version)| {
-        let subresources: &[Subresource] = match (version.has_status, version.scale.is_some()) {
-            (true, true) => &[STATUS, SCALE],
-            (true, false) => &[STATUS],
-            (false, true) => &[SCALE],
-            (false, false) => &[],
-        };
-        let strategy = if version.has_status { &strategy::WITH_STATUS } else { &strategy::WITHOUT_STATUS };
-        Arc::new(Resource {
-            singular: definition.singular.clone(),
-            namespaced: definition.namespaced,
-            short_names: definition.short_names.clone(),
-            categories: definition.categories.clone(),
-            subresources,
-            storage: format!("{group}/{plural}").into(),
-            allow_unconditional_update: false,
-            custom: Some(Custom { definition: definition.clone(), index }),
-            ..Resource::new(group.clone(), version.name.clone(), plural.clone(), kind.clone(), strategy)
-        })
-    };
-    definition.versions.iter().enumerate().map(resource).collect()
-}
-
-/// Describes the objects of a definition as they are in the store, whatever their version. It is not for serving.
-pub fn unconverted(crd: &Value) -> Resource {
-    let text = |value: &Value| value.as_str().unwrap_or_default().to_owned();
-    let (group, names) = (text(&crd["spec"]["group"]), &crd["spec"]["names"]);
-    let plural = text(&names["plural"]);
-    Resource {
-        namespaced: crd["spec"]["scope"] == "Namespaced",
-        verbs: &[],
-        storage: format!("{group}/{plural}").into(),
-        ..Resource::new(group, "", plural, text(&names["kind"]), &strategy::WITHOUT_STATUS)
     }
 }

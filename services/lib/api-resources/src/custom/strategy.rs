@@ -9,7 +9,7 @@ use crate::strategy::tree::{remove, restore};
 use crate::strategy::validation::STANDARD_FINALIZERS;
 use crate::strategy::{Context, Strategy};
 
-pub(super) static WITHOUT_STATUS: Strategy = Strategy {
+pub(crate) static WITHOUT_STATUS: Strategy = Strategy {
     tracks_generation: true,
     spec_changed: |new, old| differ_outside(&["metadata"], new, old),
     finalizers_need_domain: false,
@@ -17,7 +17,7 @@ pub(super) static WITHOUT_STATUS: Strategy = Strategy {
 };
 
 /// Unlike that of a built-in kind, the status is absent rather than empty at first, and admission sees the one sent.
-pub(super) static WITH_STATUS: Strategy = Strategy {
+pub(crate) static WITH_STATUS: Strategy = Strategy {
     status_reset_metadata: Strategy::CLIENT_METADATA,
     spec_changed: |new, old| differ_outside(&["metadata", "status"], new, old),
     prepare_for_create: |_, object| {

@@ -1,7 +1,8 @@
 //! The list of group versions, local and aggregated, and the documents that cover more than one of them.
 
-use super::{Priority, compare_versions, resources};
+use super::{Priority, resources};
 use crate::resource::Resource;
+use crate::version::compare_versions;
 use apimachinery::tree::{items, str_at};
 use bytes::Bytes;
 use serde_json::{Value, json};
@@ -151,7 +152,7 @@ fn group_entry(name: &str, versions: &[Version<'_>]) -> Value {
 /// Converts an APIResourceList to the aggregated form, in which a resource contains its subresources. One that has only
 /// subresources, as in custom.metrics.k8s.io, gets an empty kind.
 ///
-/// Only fields of the right type are taken over, since one wrong one would keep clients from reading the whole document.
+/// Only fields of the right type are copied, since a wrong one would keep clients from reading the whole document.
 fn nest(list: &Value, group: &str, version: &str) -> Value {
     let mut resources: BTreeMap<&str, (Value, Vec<Value>)> = BTreeMap::new();
     for entry in items(list, &["resources"]) {

@@ -5,7 +5,7 @@ mod catalog;
 mod priority;
 
 pub use catalog::{Aggregated, Catalog, Registration, Remote};
-pub use priority::{Priority, compare_versions};
+pub use priority::Priority;
 
 use std::net::SocketAddr;
 use std::sync::Arc;

@@ -125,14 +125,15 @@ impl GroupVersion {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::custom::{self, Definition};
+    use crate::custom::Definition;
+    use crate::registry::custom_resources;
     use serde_json::Value;
 
     fn kind(group: &str, description: &str) -> Vec<Arc<Resource>> {
         let schema = json!({"openAPIV3Schema": {"type": "object", "description": description}});
         let crd = json!({"spec": {"group": group, "versions": [{"name": "v1", "served": true, "schema": schema}]},
             "status": {"acceptedNames": {"plural": "widgets", "kind": "Widget", "listKind": "Widgets"}}});
-        custom::resources(&Arc::new(Definition::new(&crd, crd.to_string().into(), None)))
+        custom_resources(&Arc::new(Definition::new(&crd, crd.to_string().into(), None)))
     }
 
     fn parse(document: &Document) -> Value {

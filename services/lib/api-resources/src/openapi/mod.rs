@@ -2,8 +2,8 @@
 //! and resources on first use, then cached compressed.
 //!
 //! [`paths`] turns rows into operations, [`definitions`] types into schemas; the two versions of OpenAPI differ only in
-//! their [`Dialect`]. [`custom`] converts the schemas of custom resources, [`aggregated`] takes in the documents of other
-//! servers, and [`Documents`] is the cache.
+//! their [`Dialect`]. [`custom`] converts the schemas of custom resources, [`aggregated`] takes in the documents of
+//! other servers, and [`Documents`] is the cache.
 
 pub mod aggregated;
 pub mod binary;

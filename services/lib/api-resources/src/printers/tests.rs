@@ -8,7 +8,8 @@ use std::sync::Arc;
 const NOW: &str = "2026-01-02T03:04:05Z";
 
 fn row(group: &str, plural: &str) -> Option<Arc<Resource>> {
-    crate::table::builtin().into_iter().find(|r| r.group() == group && r.plural() == plural)
+    let beta = crate::table::beta().into_iter().map(Arc::new);
+    crate::table::builtin().into_iter().chain(beta).find(|r| r.group() == group && r.plural() == plural)
 }
 
 fn cells(group: &str, plural: &str, object: Value) -> Vec<Value> {

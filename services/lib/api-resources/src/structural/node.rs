@@ -25,7 +25,7 @@ pub enum Type {
     Array,
     Boolean,
     Integer,
-    /// Stands for `x-kubernetes-int-or-string`.
+    /// The type of a schema with `x-kubernetes-int-or-string`.
     IntOrString,
     Number,
     Object,

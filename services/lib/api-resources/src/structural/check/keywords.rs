@@ -44,7 +44,7 @@ struct Walk<'a> {
 /// The context of a schema.
 #[derive(Clone, Copy)]
 struct Place<'a> {
-    /// Absent inside junctors.
+    /// Absent below `allOf`, `anyOf`, `oneOf` and `not`.
     node: Option<&'a Node>,
     position: Position<'a>,
     /// The schema is inside the type or metadata of a resource.
