@@ -120,7 +120,7 @@ mod tests {
 
     #[test]
     fn the_builtin_objects_are_valid() {
-        let objects = desired(Registry::builtin().resources().iter());
+        let objects = desired(Registry::builtin().resources().iter().filter(|res| res.group() != GROUP));
         assert_eq!(
             objects["v1."]["spec"],
             json!({"version": "v1", "groupPriorityMinimum": 18_000, "versionPriority": 1})

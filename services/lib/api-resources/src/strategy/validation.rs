@@ -337,7 +337,10 @@ mod tests {
             errors.iter().map(ToString::to_string).collect::<Vec<_>>()
         };
         fn metadata_of(metadata: Value) -> Vec<FieldError> {
-            super::validate_metadata(&json!({"metadata": metadata}), dns_label)
+            let object = json!({"metadata": metadata});
+            let mut errors = super::validate_metadata(&object, dns_label);
+            validate_finalizer_domains(&mut errors, &object);
+            errors
         }
         assert!(errors_of(json!({"name": "x-1", "generateName": "x-", "finalizers": ["orphan", "a.b/c"]})).is_empty());
         let bad = errors_of(json!({"name": "x-1", "generateName": "X-", "finalizers": ["mine", "a b/c"]}));
@@ -346,10 +349,10 @@ mod tests {
             "{bad:?}"
         );
         assert_eq!(
-            bad[1],
+            bad[2],
             "metadata.finalizers[0]: Invalid value: \"mine\": name is neither a standard finalizer name nor is it fully qualified"
         );
-        assert!(bad[2].starts_with("metadata.finalizers: Invalid value: \"a b/c\""), "{bad:?}");
+        assert!(bad[1].starts_with("metadata.finalizers: Invalid value: \"a b/c\""), "{bad:?}");
         let both = errors_of(json!({"name": "x", "finalizers": ["orphan", "foregroundDeletion"]}));
         assert_eq!(
             both,
