@@ -192,6 +192,10 @@ impl Storage {
 
     /// Stores a new object, named by its metadata. A resourceVersion in it is dropped.
     pub async fn create(&self, res: &Resource, object: &mut Value) -> Result<Arc<Stored>, ApiError> {
+        if res.custom.is_some() {
+            // A watch from the new object's version would expire at once if the cache of a new kind began later.
+            let _ = self.cache(res).wait_for_revision(0).await;
+        }
         let lease = self.lease(res).await?;
         let write = self.begin_write(res, object).await?;
         let created = self.0.store.create(&write.key, write.value.clone(), lease);
