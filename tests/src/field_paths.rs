@@ -31,8 +31,10 @@ const EXCEPTIONS: &[(&str, &str)] = &[
     (
         "OpenAPI documents",
         "components consumes content in info openapi operationId produces requestBody responses schemas schemes \
-         security securityDefinitions securitySchemes swagger tags",
+         security securityDefinitions securitySchemes serverRelativeURL swagger tags",
     ),
+    ("aggregated discovery documents", "freshness responseKind singularResource"),
+    ("ConversionReviews are not in the table", "convertedObjects response result"),
     ("arguments of unrelated functions that are also called `has` or `object`", "nodes services upgrade websocket"),
 ];
 
