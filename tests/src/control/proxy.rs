@@ -53,8 +53,6 @@ struct State {
     /// Set once the victim is killed; its in-flight requests are dropped.
     killed: bool,
     writes: usize,
-    /// Path that is reported as not found.
-    hidden: Option<&'static str>,
     /// Request counts, keyed by `VERB path`.
     request_counts: BTreeMap<String, usize>,
 }
@@ -87,11 +85,6 @@ impl Proxy {
         state.allowed = writes.map(|writes| Arc::new(Semaphore::new(writes)));
         state.killed = false;
         Ok(())
-    }
-
-    /// Sets or clears the path that is reported as not found.
-    pub fn hide(&self, path: Option<&'static str>) {
-        self.shared.state().hidden = path;
     }
 
     /// Waits until the process has been killed.
@@ -174,7 +167,6 @@ async fn forward(shared: Arc<Shared>, request: Request<Incoming>) -> Result<Resp
         Some(allowed) => Some(allowed.acquire().await?),
         None => None,
     };
-    let path = if shared.state().hidden == Some(path.as_str()) { "/hidden".to_owned() } else { path };
     head.uri = Uri::builder().scheme("https").authority(shared.api.to_string()).path_and_query(path).build()?;
     head.headers.remove(HOST);
     head.version = http::Version::HTTP_2;

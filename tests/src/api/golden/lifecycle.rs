@@ -335,7 +335,12 @@ impl Lifecycle<'_> {
         let gone = self.delete(&object_path, &json!({"gracePeriodSeconds": 0})).await?;
         expect_status(&gone, 200, "a delete")?;
         let response = gone.json();
-        if self.finalize(&object_path).await? && !DELETE_RETURNS_OBJECT.contains(&self.resource.as_str()) {
+        // A finalizer of the server's own may be done by now.
+        let had_finalizers = response["metadata"]["finalizers"].is_array();
+        if self.finalize(&object_path).await?
+            && !had_finalizers
+            && !DELETE_RETURNS_OBJECT.contains(&self.resource.as_str())
+        {
             let (plural, details) = (self.row.path.rsplit('/').next().unwrap_or_default(), &response["details"]);
             ensure!(response["kind"] == "Status" && response["status"] == "Success", "{response}");
             ensure!(

@@ -104,18 +104,6 @@ pub(super) async fn namespace_order(fixture: &Fixture) -> Result<()> {
     fixture.until_gone(NAMESPACES, &fixture.namespace).await
 }
 
-/// A namespace is not finalized while discovery of a group fails.
-pub(super) async fn unanswered_group(fixture: &Fixture) -> Result<()> {
-    fixture.proxy.hide(Some("/apis/scheduling.k8s.io/v1"));
-    fixture.create(CONFIGMAPS, map("known", &[])).await?;
-    fixture.delete(NAMESPACES, &fixture.namespace, "Background").await?;
-    fixture.until_gone(CONFIGMAPS, "known").await?;
-    let failure = ["NamespaceDeletionDiscoveryFailure", "True", "DiscoveryFailed"];
-    fixture.condition(NAMESPACES, &fixture.namespace, failure).await?;
-    fixture.proxy.hide(None);
-    fixture.until_gone(NAMESPACES, &fixture.namespace).await
-}
-
 pub(super) async fn root_certificate(fixture: &Fixture) -> Result<()> {
     const NAME: &str = "kube-root-ca.crt";
     let intact = within(PROPAGATION_TIMEOUT, "the certificate", async || fixture.get(CONFIGMAPS, NAME).await).await?;

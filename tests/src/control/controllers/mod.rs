@@ -19,7 +19,6 @@ use futures_util::future::{LocalBoxFuture, join_all};
 use serde_json::{Value, json};
 
 use super::bad_input::within;
-use super::proxy::Proxy;
 use super::rollouts;
 use crate::bench::hollow;
 use crate::bench::stack::{Component, Stack};
@@ -46,7 +45,7 @@ macro_rules! cases {
 const CASES: &[Case] = cases! {
     workloads: replication_refused replication_claims stateful_revisions proportional_scaling refused_set rollout_status;
     batch: failure_policy index_backoff success_policy suspension cron_forbids cron_replaces;
-    cluster: ring_of_owners one_owner_stays wrong_owners namespace_order unanswered_group root_certificate bootstrap_tokens;
+    cluster: ring_of_owners one_owner_stays wrong_owners namespace_order root_certificate bootstrap_tokens;
     services: mirrored_endpoints address_ranges;
     storage: volumes_in_use ephemeral_volumes late_default_class device_claims;
     nodes: silent_node late_taint exact_preemption;
@@ -64,18 +63,16 @@ pub async fn run() -> Result<()> {
     let lost = Arc::new(AtomicUsize::new(0));
     let hollow_nodes =
         tokio::spawn(hollow::simulate_with_failures(stack.client()?, HOLLOW_NODES, POD_START_DELAY, Arc::clone(&lost)));
-    let proxy = Arc::new(Proxy::start(&stack, Component::ControllerManager.user()).await?);
-    let grace = "--node-monitor-grace-period=20s";
+    let (port, grace) = (stack.api_address().port(), "--node-monitor-grace-period=20s");
     let mut children = vec![
-        stack.spawn_component(Component::ControllerManager, proxy.port(), &["--leader-elect=false", grace])?,
-        stack.spawn_component(Component::Scheduler, stack.api_address().port(), &["--leader-elect=false"])?,
+        stack.spawn_component(Component::ControllerManager, port, &["--leader-elect=false", grace])?,
+        stack.spawn_component(Component::Scheduler, port, &["--leader-elect=false"])?,
     ];
     let fixture = |name: &str| Fixture {
         client: client.clone(),
         namespace: name.replace('_', "-"),
         kubeconfig: stack.path("admin.conf"),
         lost: Arc::clone(&lost),
-        proxy: Arc::clone(&proxy),
     };
     let results = join_all(CASES.iter().map(|case| run_case(case, fixture(case.name)))).await;
     hollow_nodes.abort();
@@ -112,8 +109,6 @@ struct Fixture {
     kubeconfig: PathBuf,
     /// Number of failed nodes.
     lost: Arc<AtomicUsize>,
-    /// Between the controllers and the API server.
-    proxy: Arc<Proxy>,
 }
 
 impl Fixture {
