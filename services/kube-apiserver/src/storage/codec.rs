@@ -40,7 +40,7 @@ pub struct Stored {
 
 impl Stored {
     pub fn object(&self) -> Value {
-        // The text was written by serde_json from a tree; it cannot fail to parse.
+        // The text was parsed before or has passed `check_depth`; it cannot fail to parse.
         serde_json::from_slice(&self.json).unwrap_or(Value::Null)
     }
 
@@ -136,6 +136,25 @@ fn text(object: &Map<String, Value>, leading: &[&str]) -> (Vec<u8>, usize) {
     }
     out.push(b'}');
     (out, metadata_offset)
+}
+
+/// The most levels of an object in the store. serde_json reads 127, and lists, tables and reviews add their own.
+const DEPTH_MAX: usize = 120;
+
+/// Refuses an object that could not be read again, which would make its whole resource unlistable.
+pub fn check_depth(object: &Value) -> Result<(), ApiError> {
+    if fits(object, DEPTH_MAX) {
+        return Ok(());
+    }
+    Err(ApiError::bad_request(format!("the object with its managedFields has more than {DEPTH_MAX} levels")))
+}
+
+fn fits(value: &Value, levels: usize) -> bool {
+    match value {
+        Value::Object(fields) => levels > 0 && fields.values().all(|field| fits(field, levels - 1)),
+        Value::Array(items) => levels > 0 && items.iter().all(|item| fits(item, levels - 1)),
+        _ => true,
+    }
 }
 
 pub fn parse(res: &Resource, value: &[u8]) -> Result<Value, ApiError> {

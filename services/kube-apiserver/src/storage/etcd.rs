@@ -54,7 +54,9 @@ impl From<Status> for StoreError {
             Code::OutOfRange if message.contains("future revision") => StoreError::FutureRevision,
             Code::Unavailable | Code::Cancelled | Code::Unknown => StoreError::Unavailable(daemon::chain(&status)),
             Code::DeadlineExceeded => StoreError::Timeout,
-            Code::InvalidArgument | Code::ResourceExhausted if message.contains("too large") => StoreError::TooLarge,
+            Code::InvalidArgument | Code::ResourceExhausted | Code::OutOfRange if message.contains("too large") => {
+                StoreError::TooLarge
+            }
             _ => StoreError::Other(message.to_string()),
         }
     }

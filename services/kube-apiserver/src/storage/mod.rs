@@ -192,10 +192,6 @@ impl Storage {
 
     /// Stores a new object, named by its metadata. A resourceVersion in it is dropped.
     pub async fn create(&self, res: &Resource, object: &mut Value) -> Result<Arc<Stored>, ApiError> {
-        if res.custom.is_some() {
-            // A watch from the new object's version would expire at once if the cache of a new kind began later.
-            let _ = self.cache(res).wait_for_revision(0).await;
-        }
         let lease = self.lease(res).await?;
         let write = self.begin_write(res, object).await?;
         let created = self.0.store.create(&write.key, write.value.clone(), lease);
@@ -232,11 +228,10 @@ impl Storage {
     }
 
     async fn begin_write(&self, res: &Resource, object: &mut Value) -> Result<PendingWrite, ApiError> {
+        codec::check_depth(object)?;
         if let Some(custom) = &res.custom {
             // Clients watch from the version of their write, which a cache that starts later would find too old.
-            if self.running(res).is_none() {
-                self.cache(res);
-            }
+            let _ = self.cache(res).wait_for_revision(0).await;
             if !custom.is_storage_version() {
                 return Box::pin(self.begin_converted_write(res, custom, object)).await;
             }
@@ -261,6 +256,7 @@ impl Storage {
     ) -> Result<PendingWrite, ApiError> {
         meta::metadata_mut(object).remove("resourceVersion");
         let stored = custom.to_storage(object.clone()).await?;
+        codec::check_depth(&stored)?;
         let text = serde_json::to_vec(&stored).map_err(ApiError::internal)?;
         let draft = codec::decode_custom(res, custom, stored, 0).await?;
         let key = self.0.store.key(res, &draft.namespace, &draft.name);

@@ -47,7 +47,8 @@ where
     let runtime = match tokio::runtime::Builder::new_multi_thread()
         .worker_threads(threads)
         .max_blocking_threads(16)
-        .thread_stack_size(1 << 20)
+        // Parsing CEL at its nesting limit takes up to 2.6 MiB. Pages that are never touched cost nothing.
+        .thread_stack_size(4 << 20)
         .enable_all()
         .build()
     {

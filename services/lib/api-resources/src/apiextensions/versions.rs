@@ -16,6 +16,8 @@ const PARTS: [&str; 4] = ["schema", "subresources", "additionalPrinterColumns", 
 const COLUMN_TYPES: &str = "boolean,date,integer,number,string";
 const COLUMN_FORMATS: &str = "byte,date,date-time,double,float,int32,int64,password";
 const DEPRECATION_WARNING_MAX: usize = 256;
+/// Scaling creates an object for each field of the path, and functions that walk objects are recursive.
+const SCALE_FIELDS_MAX: usize = 100;
 
 pub struct Versions<'a> {
     list: &'a [Value],
@@ -140,6 +142,9 @@ fn validate_scale(errors: &mut Vec<FieldError>, path: &str, scale: &Value) {
             continue;
         }
         validate_json_path(errors, &path, text);
+        if text.matches('.').count() > SCALE_FIELDS_MAX {
+            errors.push(FieldError::invalid_omitted(&path, format!("must have at most {SCALE_FIELDS_MAX} fields")));
+        }
         if text.starts_with('.') && !prefixes.iter().any(|prefix| text.starts_with(prefix)) {
             errors.push(FieldError::invalid(path, text, format!("should be a json path under {place}")));
         }

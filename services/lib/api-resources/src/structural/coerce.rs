@@ -7,6 +7,10 @@ use std::sync::LazyLock;
 
 use super::node::{Node, RESOURCE_FIELDS};
 
+/// The bytes of defaults after which an object gets no more, since each item of a list multiplies them. The store
+/// refuses an object long before that.
+const DEFAULTS_MAX: usize = 8 << 20;
+
 /// The schema of the items of a list that is not expected.
 static UNSPECIFIED: LazyLock<Node> = LazyLock::new(Node::default);
 
@@ -91,27 +95,44 @@ fn omit_empty(metadata: &mut Value) -> bool {
 
 /// Fills in absent fields and replaces nulls that are not allowed, also inside the defaults themselves.
 pub fn set_defaults(node: &Node, value: &mut Value) -> bool {
-    if !node.contains.defaults {
+    fill(node, value, &mut 0)
+}
+
+/// `added` counts the bytes of the defaults that have been set.
+fn fill(node: &Node, value: &mut Value, added: &mut usize) -> bool {
+    if !node.contains.defaults || *added > DEFAULTS_MAX {
         return false;
     }
     let mut changed = false;
     if let Some(default) = node.default.as_deref().filter(|_| value.is_null() && !node.nullable) {
         (*value, changed) = (default.clone(), true);
+        *added += size(default);
     }
     match (value, &node.items) {
         (Value::Object(map), _) => {
             for (name, property) in &node.properties {
                 if let Some(default) = property.default.as_deref().filter(|_| !map.contains_key(&**name)) {
                     map.insert(name.to_string(), default.clone());
+                    *added += name.len() + size(default);
                     changed = true;
                 }
             }
             for (name, value) in map {
-                changed |= node.field(name).is_some_and(|field| set_defaults(field, value));
+                changed |= node.field(name).is_some_and(|field| fill(field, value, added));
             }
         }
-        (Value::Array(list), Some(items)) => list.iter_mut().for_each(|item| changed |= set_defaults(items, item)),
+        (Value::Array(list), Some(items)) => list.iter_mut().for_each(|item| changed |= fill(items, item, added)),
         _ => {}
     }
     changed
+}
+
+/// Estimates the length of a value as JSON, with the comma after it.
+fn size(value: &Value) -> usize {
+    2 + match value {
+        Value::String(text) => text.len(),
+        Value::Array(list) => list.iter().map(size).sum::<usize>(),
+        Value::Object(map) => map.iter().map(|(name, field)| 3 + name.len() + size(field)).sum::<usize>(),
+        _ => 0,
+    }
 }

@@ -183,3 +183,12 @@ fn errors_are_bounded() {
         Structural::new(&json!({"properties": {"spec": wordy}})).validate(&widget(&json!(vec![1; 5000])), None);
     assert_eq!(lines(outcome), ["<nil>: Forbidden: too expensive to validate"]);
 }
+
+#[test]
+fn defaults_stop_when_the_object_is_too_large_to_store() {
+    let item = json!({"type": "object", "properties": {"a": {"type": "string", "default": "x".repeat(100_000)}}});
+    let schema = json!({"type": "object", "properties": {"spec": {"type": "array", "items": item}}});
+    let mut object = widget(&vec![json!({}); 100].into());
+    Structural::new(&schema).set_defaults(&mut object);
+    assert!(object["spec"][80]["a"].is_string() && object["spec"][99]["a"].is_null());
+}
