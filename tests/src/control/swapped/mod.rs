@@ -34,6 +34,8 @@ const KNOWN: &[(&str, &str)] = &[
     ("Deployment", "terminatingReplicas"),
     // Upstream's scheduler mentions devices even if the pod requests none.
     ("Pod", ".status.conditions"),
+    // Either scheduler marks this pod unschedulable only if it sees it before its claim is bound.
+    ("Pod kinds/user", ".metadata.managers.kube-scheduler"),
     // We write an empty list when there are no endpoints.
     ("EndpointSlice", "Update.f:endpoints"),
     ("EndpointSlice", "Update.f:ports"),
