@@ -4,6 +4,7 @@
 //! Owns: nothing. Must never: need a file at run time, or become part of the OS image. It links statically and needs no
 //! file in its image; that is also why it resolves names itself ([`dns`]): glibc's resolver loads libraries.
 
+mod connectivity;
 mod datagram;
 mod dns;
 mod exposure;
@@ -18,6 +19,9 @@ use std::process::ExitCode;
 const USAGE: &str = "usage: test-web serve [--port N] [--text TEXT]   answer GET / with the host name (or TEXT)
        test-web grpc PORT                        serve gRPC health checks; all services are healthy except \"ill\"
        test-web relay PORT ADDRESS:PORT          forward TCP connections
+       test-web listen PROTOCOL:PORT...          answer probes (tcp, udp, sctp) with host name and client address
+       test-web probe [--size N] [--timeout MS] PROTOCOL:ADDRESS:PORT...
+                                                 try all at once; print ok and the answer, refused, timeout or error
        test-web get URL                          print the body; exit code 1 unless the status is 2xx
        test-web forge TO PORT SOURCE...          send datagrams with these spoofed sources, then a genuine one
        test-web hear PORT                        print the payloads received between two genuine datagrams
@@ -46,7 +50,7 @@ privileged, in the node's process and network namespaces:
 fn main() -> ExitCode {
     let args: Vec<String> = std::env::args().skip(1).collect();
     let words: Vec<&str> = args.iter().map(String::as_str).collect();
-    let patient = matches!(words.as_slice(), [] | ["serve" | "grpc" | "relay" | "sleep", ..]);
+    let patient = matches!(words.as_slice(), [] | ["serve" | "grpc" | "relay" | "listen" | "sleep", ..]);
     let ready = if patient { exit_on_sigterm() } else { Ok(()) };
     match ready.and_then(|()| run(&words)) {
         Ok(code) => code,
@@ -80,12 +84,13 @@ fn run(words: &[&str]) -> Result<ExitCode, String> {
         }
         ["grpc", port] => grpc::serve(port.parse().map_err(|e| format!("{port}: {e}"))?).map(|()| ExitCode::SUCCESS),
         ["relay", port, server] => relay::serve(port, server).map(|()| ExitCode::SUCCESS).map_err(|e| e.to_string()),
+        ["listen", ports @ ..] => connectivity::listen(ports).map_err(|e| e.to_string()).and_then(|()| run(&["sleep"])),
         ["get", url] => {
             let (status, body) = http::get(url)?;
             print_bytes(&body)?;
             if (200..300).contains(&status) { Ok(ExitCode::SUCCESS) } else { Err(format!("{url}: status {status}")) }
         }
-        ["datagram" | "forge" | "hear", ..] => datagrams(words).map(|()| ExitCode::SUCCESS),
+        ["datagram" | "forge" | "hear" | "probe", ..] => datagrams(words).map(|()| ExitCode::SUCCESS),
         ["resolve", name] => {
             if let Ok(address) = name.parse() {
                 dns::names(address)?.iter().for_each(|name| println!("{name}"));
@@ -169,13 +174,17 @@ fn inspect(words: &[&str]) -> Result<(), String> {
     }
 }
 
-/// Runs the commands that send or receive datagrams.
+/// Runs the commands that send or receive datagrams and probes.
 fn datagrams(words: &[&str]) -> Result<(), String> {
     let number = |port: &str| port.parse::<u16>().map_err(|e| format!("{port}: {e}"));
     match words {
         ["datagram", port, to] => print_bytes(datagram::ask(number(port)?, to)?.as_bytes()),
         ["forge", to, port, sources @ ..] => {
             datagram::forge(to.parse().map_err(|e| format!("{to}: {e}"))?, number(port)?, sources)
+        }
+        ["probe", words @ ..] => {
+            connectivity::probe(words).map_err(|e| e.to_string())?.iter().for_each(|line| println!("{line}"));
+            Ok(())
         }
         ["hear", port] => {
             datagram::hear(number(port)?)?.iter().for_each(|text| println!("{text}"));
