@@ -109,7 +109,7 @@ fn find(zone: &Zone, labels: &[&str], kind: RecordType) -> Node {
         [] => apex(zone, kind),
         ["dns-version"] => Node::of((kind == RecordType::TXT).then(|| RData::TXT(TXT::new(vec!["1.1.0".to_owned()])))),
         ["dns" | "svc" | "pod"] => Node::of(None),
-        ["dns", "ns"] => Node::of(address_record(zone.server(), kind)),
+        ["dns", "ns"] => Node::of(zone.servers().iter().filter_map(|address| address_record(*address, kind))),
         ["svc" | "pod", namespace, ..] if !zone.has_namespace(namespace) => Node::Missing,
         ["svc" | "pod", _] => Node::of(None),
         ["pod", _, dashed] => pod(dashed, kind),
@@ -134,7 +134,7 @@ fn apex(zone: &Zone, kind: RecordType) -> Node {
     match kind {
         RecordType::SOA => Node::of(Some(soa(zone))),
         RecordType::NS => Node::Records {
-            additionals: vec![host(server.clone(), zone.server())],
+            additionals: zone.servers().iter().map(|address| host(server.clone(), *address)).collect(),
             answers: vec![RData::NS(NS(server))],
         },
         _ => Node::of(None),

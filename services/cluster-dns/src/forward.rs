@@ -22,8 +22,8 @@ const TRUNCATED_FLAG: u8 = 0x02;
 #[derive(Debug)]
 pub struct Forwarder {
     resolv_conf: PathBuf,
-    /// This server's own address, which is skipped to avoid a forwarding loop.
-    own_address: IpAddr,
+    /// This server's own addresses, which are skipped to avoid a forwarding loop.
+    own_addresses: Vec<IpAddr>,
     port: u16,
     in_flight: Semaphore,
 }
@@ -44,8 +44,8 @@ fn servers(text: &str) -> Vec<IpAddr> {
 }
 
 impl Forwarder {
-    pub fn new(resolv_conf: PathBuf, own_address: IpAddr, port: u16) -> Self {
-        Forwarder { resolv_conf, own_address, port, in_flight: Semaphore::new(IN_FLIGHT_MAX) }
+    pub fn new(resolv_conf: PathBuf, own_addresses: Vec<IpAddr>, port: u16) -> Self {
+        Forwarder { resolv_conf, own_addresses, port, in_flight: Semaphore::new(IN_FLIGHT_MAX) }
     }
 
     /// Tries the servers in order, moving on if one refuses or fails, as the C library does. `transport` is the
@@ -54,7 +54,7 @@ impl Forwarder {
         let Ok(_permit) = self.in_flight.try_acquire() else { return Forwarded::Busy };
         // Read each time: it is one small file, and DHCP may change it.
         let Ok(text) = tokio::fs::read_to_string(&self.resolv_conf).await else { return Forwarded::Failed };
-        for server in servers(&text).into_iter().filter(|server| *server != self.own_address) {
+        for server in servers(&text).into_iter().filter(|server| !self.own_addresses.contains(server)) {
             let address = SocketAddr::new(server, self.port);
             let Ok(Ok(mut answer)) = tokio::time::timeout(UPSTREAM_TIMEOUT, over_udp(address, question)).await else {
                 continue;

@@ -21,7 +21,6 @@ use std::sync::Arc;
 use clap::Parser;
 use client::{Change, Changes, Client, Informer, InformerParams, resource};
 use daemon::{Outcome, Running, Shutdown};
-use ipnet::IpNet;
 use parking_lot::RwLock;
 use tracing::info;
 use zone::Zone;
@@ -38,9 +37,9 @@ struct Config {
     /// DNS domain of the cluster.
     #[arg(long, default_value = "cluster.local")]
     cluster_domain: String,
-    /// IP address to serve on. It is added to the node's loopback interface.
-    #[arg(long)]
-    cluster_ip: IpAddr,
+    /// IP addresses to serve on, one for each family. They are added to the node's loopback interface.
+    #[arg(long, required = true, value_delimiter = ',')]
+    cluster_ip: Vec<IpAddr>,
     /// Path to the resolver configuration that lists the upstream nameservers.
     #[arg(long, default_value = "/etc/resolv.conf")]
     resolv_conf: PathBuf,
@@ -59,22 +58,25 @@ async fn run_process(args: Vec<String>, shutdown: Shutdown) -> Outcome {
     let client = Client::from_kubeconfig(&config.kubeconfig)?;
     let watched = [resource::NAMESPACES, resource::SERVICES, resource::ENDPOINTSLICES];
     let informers = watched.map(|resource| Informer::start(client.clone(), resource, InformerParams::default()));
-    let zone = Arc::new(RwLock::new(Zone::new(&config.cluster_domain, config.cluster_ip)));
+    let zone = Arc::new(RwLock::new(Zone::new(&config.cluster_domain, &config.cluster_ip)));
     tokio::spawn(sync_zone(informers.each_ref().map(Informer::subscribe), Arc::clone(&zone)));
-    add_to_loopback(config.cluster_ip).await?;
     let synced = move || informers.iter().all(Informer::is_synced);
-    let forwarder = forward::Forwarder::new(config.resolv_conf, config.cluster_ip, DNS_PORT);
+    let forwarder = forward::Forwarder::new(config.resolv_conf, config.cluster_ip.clone(), DNS_PORT);
     let resolver = Arc::new(server::Resolver::new(zone, forwarder, synced));
-    let address = SocketAddr::new(config.cluster_ip, DNS_PORT);
-    info!(%address, zone = config.cluster_domain, "serving");
-    server::serve(address, resolver, shutdown).await
+    let mut servers = tokio::task::JoinSet::new();
+    for address in config.cluster_ip {
+        add_to_loopback(address).await?;
+        info!(%address, zone = config.cluster_domain, "serving");
+        servers.spawn(server::serve(SocketAddr::new(address, DNS_PORT), Arc::clone(&resolver), shutdown.clone()));
+    }
+    servers.join_next().await.ok_or("no address to serve on")??
 }
 
 /// Makes the address local. Pods reach it through their default route.
 async fn add_to_loopback(address: IpAddr) -> Outcome {
     let handle = netlink::Handle::new()?;
     let loopback = handle.link_by_name("lo").await?.ok_or("this network namespace has no loopback interface")?;
-    handle.add_address(loopback.index, IpNet::from(address)).await?;
+    handle.add_anycast_address(loopback.index, address).await?;
     Ok(())
 }
 

@@ -11,8 +11,8 @@ use serde_json::Value;
 pub struct Zone {
     /// Lower-case labels of the zone, without the root.
     domain: String,
-    /// The address of the zone's name server.
-    server: IpAddr,
+    /// The addresses of the zone's name server.
+    servers: Vec<IpAddr>,
     namespaces: HashSet<String>,
     services: HashMap<Key, Service>,
     /// Keyed by Service, then by slice name.
@@ -64,10 +64,10 @@ struct SliceId {
 }
 
 impl Zone {
-    pub fn new(domain: &str, server: IpAddr) -> Self {
+    pub fn new(domain: &str, servers: &[IpAddr]) -> Self {
         Zone {
             domain: domain.trim_matches('.').to_lowercase(),
-            server,
+            servers: servers.to_vec(),
             namespaces: HashSet::new(),
             services: HashMap::new(),
             slices: HashMap::new(),
@@ -81,8 +81,8 @@ impl Zone {
         &self.domain
     }
 
-    pub fn server(&self) -> IpAddr {
-        self.server
+    pub fn servers(&self) -> &[IpAddr] {
+        &self.servers
     }
 
     pub fn apply_namespace(&mut self, object: &Value) {
@@ -245,7 +245,7 @@ mod tests {
 
     #[test]
     fn records_track_endpoint_slices() {
-        let mut zone = Zone::new("cluster.local", IpAddr::from([10, 96, 0, 10]));
+        let mut zone = Zone::new("cluster.local", &[IpAddr::from([10, 96, 0, 10])]);
         let at = |zone: &Zone, last: u8| {
             let found = zone.endpoints_at(IpAddr::from([10, 244, 0, last]));
             found.iter().map(|((_, service), label)| format!("{label}.{service}")).collect::<Vec<_>>()
@@ -260,7 +260,7 @@ mod tests {
 
     #[test]
     fn reused_ip_resolves_to_current_service() {
-        let mut zone = Zone::new("cluster.local", IpAddr::from([10, 96, 0, 10]));
+        let mut zone = Zone::new("cluster.local", &[IpAddr::from([10, 96, 0, 10])]);
         let address = IpAddr::from([10, 96, 0, 9]);
         let service = |name: &str| json!({"metadata": {"namespace": "n", "name": name}, "spec": {"clusterIP": address.to_string()}});
         zone.apply_service(&service("old"));

@@ -4,7 +4,7 @@ use super::*;
 use RecordType::{A, AAAA, CNAME, NS, PTR, SRV, TXT};
 
 fn zone() -> Zone {
-    let mut zone = Zone::new("cluster.local", IpAddr::from([10, 96, 0, 10]));
+    let mut zone = Zone::new("cluster.local", &[IpAddr::from([10, 96, 0, 10])]);
     for namespace in ["n", "bare"] {
         zone.apply_namespace(&json!({"metadata": {"name": namespace}}));
     }

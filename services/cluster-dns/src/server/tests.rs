@@ -13,7 +13,7 @@ const SECOND: Ipv4Addr = Ipv4Addr::new(127, 0, 0, 2);
 /// Builds a resolver with an ExternalName Service and a headless Service.
 fn resolver(resolv_conf: &Path, port: u16, endpoints: u8, synced: bool) -> Resolver {
     let server = IpAddr::from([10, 96, 0, 10]);
-    let mut zone = Zone::new("cluster.local", server);
+    let mut zone = Zone::new("cluster.local", &[server]);
     zone.apply_namespace(&json!({"metadata": {"name": "n"}}));
     let service = |name: &str, spec| json!({"metadata": {"namespace": "n", "name": name}, "spec": spec});
     zone.apply_service(&service("out", json!({"type": "ExternalName", "externalName": "example.org"})));
@@ -23,7 +23,8 @@ fn resolver(resolv_conf: &Path, port: u16, endpoints: u8, synced: bool) -> Resol
         "metadata": {"namespace": "n", "name": "many-1", "labels": {"kubernetes.io/service-name": "many"}},
         "endpoints": endpoints,
     }));
-    Resolver::new(Arc::new(RwLock::new(zone)), Forwarder::new(resolv_conf.to_owned(), server, port), move || synced)
+    let forwarder = Forwarder::new(resolv_conf.to_owned(), vec![server], port);
+    Resolver::new(Arc::new(RwLock::new(zone)), forwarder, move || synced)
 }
 
 fn question(name: &str, payload: Option<u16>) -> Vec<u8> {

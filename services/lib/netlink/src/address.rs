@@ -56,6 +56,23 @@ impl Handle {
         finish(|| format!("add address {address} to link {index}"), request.execute().await, &[])
     }
 
+    /// Adds an address that several machines have at once. It can be bound immediately, and the kernel does not choose
+    /// it as the source of a connection, whose replies would stay on the peer's machine.
+    pub async fn add_anycast_address(&self, index: u32, address: std::net::IpAddr) -> Result<(), Error> {
+        let mut request = self.0.address().add(index, address, IpNet::from(address).prefix_len()).replace();
+        let message = request.message_mut();
+        if address.is_ipv4() {
+            message.header.scope = AddressScope::Host;
+        } else {
+            // The scope of an IPv6 address cannot be chosen, but a deprecated address is a source of last resort.
+            let mut lifetime = CacheInfo::default();
+            (lifetime.ifa_preferred, lifetime.ifa_valid) = (0, u32::MAX);
+            message.attributes.push(AddressAttribute::CacheInfo(lifetime));
+            message.header.flags |= AddressHeaderFlags::Nodad;
+        }
+        finish(|| format!("add address {address} to link {index}"), request.execute().await, &[])
+    }
+
     /// Removes an address. Succeeds if it does not exist.
     pub async fn delete_address(&self, index: u32, address: IpNet) -> Result<(), Error> {
         for message in self.address_messages(index).await? {
