@@ -1,13 +1,13 @@
 //! Forwards loopback ports of this host into a cluster's network namespace.
 
-use std::net::{Ipv4Addr, Shutdown, SocketAddrV4, TcpListener, TcpStream};
+use std::net::{Ipv4Addr, Shutdown, SocketAddr, TcpListener, TcpStream};
 use std::path::Path;
 use std::sync::Arc;
 
 use anyhow::{Context, Result};
 
 /// Forwards connections on each port until the process is killed.
-pub fn run(namespace: &Path, map: &[(u16, SocketAddrV4)]) -> Result<()> {
+pub fn run(namespace: &Path, map: &[(u16, SocketAddr)]) -> Result<()> {
     let namespace: Arc<Path> = Arc::from(namespace);
     let mut listeners = Vec::new();
     for (port, target) in map {

@@ -10,6 +10,7 @@ pub mod cluster;
 pub mod down;
 pub mod driver;
 pub mod drivers;
+pub mod families;
 pub mod forward;
 pub mod hardware;
 pub mod kubectl;
@@ -23,4 +24,5 @@ pub mod wait;
 
 pub use artifacts::Artifacts;
 pub use cluster::{Cluster, DriverName, Node, Role, Size};
+pub use families::Families;
 pub use hardware::Hardware;

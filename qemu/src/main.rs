@@ -1,6 +1,6 @@
 //! `cargo up`, `down`, `link` and `power`, and the helper processes of the drivers.
 
-use std::net::{Ipv4Addr, SocketAddrV4};
+use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::process::ExitCode;
 
@@ -92,14 +92,14 @@ enum Command {
         namespace: PathBuf,
         /// Mapping of the form `port=address:port`; may be repeated.
         #[arg(long, value_parser = parse_forward)]
-        map: Vec<(u16, SocketAddrV4)>,
+        map: Vec<(u16, SocketAddr)>,
     },
 }
 
-fn parse_forward(text: &str) -> Result<(u16, SocketAddrV4), String> {
+fn parse_forward(text: &str) -> Result<(u16, SocketAddr), String> {
     let (port, target) = text.split_once('=').ok_or("must be port=address:port")?;
-    let target: SocketAddrV4 = target.parse().map_err(|_| "must be port=address:port")?;
-    if *target.ip() == Ipv4Addr::UNSPECIFIED {
+    let target: SocketAddr = target.parse().map_err(|_| "must be port=address:port")?;
+    if target.ip().is_unspecified() {
         return Err("the target needs an address".to_owned());
     }
     Ok((port.parse().map_err(|_| "must be port=address:port")?, target))

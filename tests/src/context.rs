@@ -9,7 +9,7 @@ use qemu::driver::Driver;
 use qemu::drivers::driver;
 use qemu::kubectl::output;
 use qemu::wait::Deadline;
-use qemu::{Artifacts, Cluster, DriverName, Hardware, Node, Size, down, up};
+use qemu::{Artifacts, Cluster, DriverName, Families, Hardware, Node, Size, down, up};
 use serde_json::Value;
 
 /// Default timeout, generous enough for an emulated machine.
@@ -73,6 +73,12 @@ impl Context {
         }
         down::down(&self.cluster.name)?;
         outcome
+    }
+
+    /// Gives machines, pods, Services and the load balancer pool these families, in a cluster that is configured but
+    /// off. [`Families::addresses`] tells a node's addresses.
+    pub fn use_families(&self, families: Families) -> Result<()> {
+        families.configure(&self.cluster)
     }
 
     /// Sends all further calls of kubectl to this control plane instead of the first.

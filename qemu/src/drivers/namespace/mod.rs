@@ -9,7 +9,7 @@ mod network;
 pub mod node;
 
 use std::fs::{self, OpenOptions};
-use std::net::Ipv4Addr;
+use std::net::{Ipv4Addr, SocketAddr};
 use std::os::unix::process::CommandExt;
 use std::path::PathBuf;
 use std::process::{Command, Stdio};
@@ -20,6 +20,7 @@ use anyhow::{Context, Result, bail};
 use super::PidFile;
 use crate::cluster::{Cluster, Node};
 use crate::driver::Driver;
+use crate::families::{Families, twin};
 
 /// Address of the bridge. It is every node's default gateway but routes nowhere.
 pub const BRIDGE_ADDRESS: Ipv4Addr = Ipv4Addr::new(10, 5, 0, 1);
@@ -62,6 +63,9 @@ impl Driver for Namespace {
         }
         if !segment(cluster).exists() {
             network::create_segment(&segment(cluster), BRIDGE_ADDRESS)?;
+            if Families::of(cluster) != Families::Ipv4 {
+                network::add_ipv6(&segment(cluster), twin(BRIDGE_ADDRESS))?;
+            }
         }
         if forward_process(cluster).pid().is_none() {
             start_forwarder(cluster, image)?;
@@ -136,8 +140,9 @@ fn start_forwarder(cluster: &Cluster, image: &Artifacts) -> Result<()> {
     let mut command = Command::new(image.helper());
     command.arg("forward").arg("--namespace").arg(segment(cluster));
     for node in &cluster.nodes {
+        let address = Families::of(cluster).addresses(node.address)[0];
         for (port, target) in node.forwarded_ports() {
-            command.arg("--map").arg(format!("{port}={}:{target}", node.address));
+            command.arg("--map").arg(format!("{port}={}", SocketAddr::new(address, target)));
         }
     }
     forward_process(cluster).spawn(command, &cluster.folder.join("forward.log"))

@@ -1,6 +1,6 @@
 //! The network of a namespace cluster: a bridge with a veth pair for each node.
 
-use std::net::Ipv4Addr;
+use std::net::{Ipv4Addr, Ipv6Addr};
 use std::os::fd::AsFd;
 use std::path::{Path, PathBuf};
 
@@ -21,6 +21,14 @@ pub fn create_segment(path: &Path, address: Ipv4Addr) -> Result<()> {
         handle.set_up(bridge.index).await?;
         handle.add_address(bridge.index, IpNet::V4(Ipv4Net::new(address, 24)?)).await?;
         Ok(())
+    })
+}
+
+/// Gives the bridge an IPv6 address that is usable at once.
+pub fn add_ipv6(segment: &Path, address: Ipv6Addr) -> Result<()> {
+    inside(segment, async move |handle| {
+        linux::sysctl::set(&format!("net.ipv6.conf.{BRIDGE}.accept_dad"), "0")?;
+        Ok(handle.add_address(link(&handle, BRIDGE).await?.index, IpNet::new(address.into(), 64)?).await?)
     })
 }
 
