@@ -302,6 +302,7 @@ impl Init {
 
     /// Feeds an event to the supervisor and performs the resulting actions, including those of follow-up events.
     fn handle(&mut self, event: Event) {
+        self.supervisor.enable(spawn::is_enabled);
         let mut events = vec![event];
         while let Some(event) = events.pop() {
             for action in self.supervisor.step(event, now_ms()) {

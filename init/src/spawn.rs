@@ -25,6 +25,11 @@ impl Failure {
     }
 }
 
+/// Returns false for a service that has a switch, unless machined has written its arguments.
+pub fn is_enabled(spec: &Spec) -> bool {
+    spec.switch.is_none() || std::path::Path::new(&spec.args_file()).exists()
+}
+
 pub fn start(spec: &Spec, cmdline: &Cmdline, output: OwnedFd) -> Result<Child, Failure> {
     let args = std::fs::read_to_string(spec.args_file()).unwrap_or_default();
     let spawn = Spawn {

@@ -74,6 +74,8 @@ struct Entry {
     state: State,
     /// Stopped by an administrator.
     held: bool,
+    /// False while the machine configuration switches the service off.
+    is_enabled: bool,
     restarts: u32,
     last_exit: String,
     delay: u64,
@@ -96,12 +98,18 @@ impl Supervisor {
         let entry = |spec: &Spec| Entry {
             state: State::Waiting,
             held: false,
+            is_enabled: true,
             restarts: 0,
             last_exit: String::new(),
             delay: INITIAL_BACKOFF_MS,
             grace: spec.grace_ms,
         };
         Supervisor { specs, entries: specs.iter().map(entry).collect(), target: Target::Maintenance, stop_all: false }
+    }
+
+    /// Records which services the machine configuration enables. The next event acts on it.
+    pub fn enable(&mut self, is_enabled: impl Fn(&Spec) -> bool) {
+        self.specs.iter().zip(&mut self.entries).for_each(|(spec, entry)| entry.is_enabled = is_enabled(spec));
     }
 
     /// Applies an event at `now`, in milliseconds since boot, and returns the resulting actions.
@@ -144,7 +152,7 @@ impl Supervisor {
         !self.entries.iter().any(|entry| entry.state.is_live())
     }
 
-    /// Returns the status of all services for the control API.
+    /// Returns the status of all services for the control API, without those that are switched off.
     pub fn list(&self) -> Vec<Service> {
         let public = |(spec, entry): (&Spec, &Entry)| Service {
             name: spec.name.to_owned(),
@@ -160,7 +168,8 @@ impl Supervisor {
             restarts: entry.restarts,
             last_exit: entry.last_exit.clone(),
         };
-        self.specs.iter().zip(&self.entries).map(public).collect()
+        let rows = self.specs.iter().zip(&self.entries);
+        rows.filter(|(_, entry)| entry.is_enabled || entry.state.is_live()).map(public).collect()
     }
 
     /// Moves each service one step toward its desired state.
@@ -190,7 +199,8 @@ impl Supervisor {
     }
 
     fn wanted(&self, row: usize) -> bool {
-        !self.stop_all && !self.entries[row].held && self.specs[row].target <= self.target
+        let entry = &self.entries[row];
+        !self.stop_all && entry.is_enabled && !entry.held && self.specs[row].target <= self.target
     }
 
     fn ready(&self, row: usize) -> bool {

@@ -64,6 +64,17 @@ impl Context {
         Context { cluster, artifacts: self.artifacts.clone() }.run_and_remove(trial)
     }
 
+    /// Applies a JSON merge patch to the configurations of all nodes of a cluster that has not booted yet.
+    pub fn patch_configs(&self, patch: &Value) -> Result<()> {
+        for node in &self.cluster.nodes {
+            let file = self.cluster.machine_config(node);
+            let config = serde_json::from_slice(&std::fs::read(&file).with_context(|| file.display().to_string())?)?;
+            let patched = apimachinery::patch::merge(config, patch)?;
+            qemu::cluster::write_secret(&file, &serde_json::to_vec_pretty(&patched)?)?;
+        }
+        Ok(())
+    }
+
     fn run_and_remove(self, trial: impl FnOnce(&Context) -> Result<()>) -> Result<()> {
         let outcome = trial(&self);
         if outcome.is_err() {

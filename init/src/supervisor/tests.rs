@@ -49,6 +49,17 @@ fn a_target_starts_in_order_and_a_smaller_one_stops_in_reverse() {
 }
 
 #[test]
+fn a_service_that_is_switched_off_is_neither_started_nor_listed() {
+    let mut supervisor = history(&[(0, Event::Tick, &[Spawn(A)]), (1, Event::Started(A, 10), &[])]);
+    supervisor.enable(|spec| spec.name != "b");
+    assert_eq!(supervisor.step(Event::Target(Target::Worker), 2), []);
+    assert_eq!(supervisor.step(Event::Start(B), 3), []);
+    assert_eq!(words(&supervisor), ["Running", "Waiting"]);
+    supervisor.enable(|_| true);
+    assert_eq!(supervisor.step(Event::Tick, 4), [Spawn(B)]);
+}
+
+#[test]
 fn back_off_grows_and_resets_after_a_healthy_run() {
     let supervisor = history(&[
         (0, Event::Tick, &[Spawn(A)]),

@@ -3,8 +3,8 @@
 use std::collections::BTreeMap;
 
 use init_api::Target;
-use machine_config::{ApiServer, Config, ControlPlane, Role, Scheduler};
-use node_services::{Arg, Args, SERVICES, Spec};
+use machine_config::{ApiServer, Cni, Config, ControlPlane, Role, Scheduler};
+use node_services::{Arg, Args, SERVICES, Spec, Switch};
 use serde_json::{Value, json};
 
 use crate::containerd;
@@ -27,15 +27,17 @@ const ADMISSION: &str = "/etc/kubernetes/admission.yaml";
 const ENCRYPTION: &str = "/etc/kubernetes/encryption.yaml";
 const AUTHENTICATION: &str = "/etc/kubernetes/authentication.yaml";
 const SCHEDULER: &str = "/etc/kubernetes/kube-scheduler.yaml";
+const PROXY: &str = "/etc/kubernetes/kube-proxy.yaml";
 
 /// Renders each service's argument file, one argument per line, and the configuration files that they refer to.
 ///
 /// `cgroup_v2` is true on real machines. Nodes of the namespace driver may have cgroup v1.
 pub(crate) fn files(config: &Config, node: &Node, cgroup_v2: bool) -> Vec<Entry> {
-    let services = SERVICES.iter().filter(|spec| spec.target <= target(config));
+    let services = SERVICES.iter().filter(|spec| spec.target <= target(config) && is_enabled(spec, config));
     let mut files: Vec<Entry> = services.filter_map(|spec| args_file(spec, config, node)).collect();
     files.push(Entry::secret("/etc/kubernetes/kubelet.yaml", kubelet_configuration(config, cgroup_v2)));
     files.extend(containerd::files(&config.machine.settings.registries));
+    files.extend(proxy_configuration(config, node));
     if let Role::ControlPlane(own) = &config.role {
         files.extend(api_server_files(&own.api_server));
         if let Some(fields) = &own.scheduler.config {
@@ -51,11 +53,32 @@ pub(crate) fn target(config: &Config) -> Target {
     if matches!(config.role, Role::Worker) { Target::Worker } else { Target::ControlPlane }
 }
 
+/// Returns false if the configuration switches the service off.
+pub(crate) fn is_enabled(spec: &Spec, config: &Config) -> bool {
+    let cluster = &config.cluster;
+    spec.switch.is_none_or(|switch| match switch {
+        Switch::PodNetwork => cluster.cni.is_some(),
+        Switch::Proxy => cluster.proxy.is_some(),
+        Switch::Dns => cluster.dns_enabled,
+        Switch::LoadBalancer => cluster.load_balancer_pools.is_some() || config.role != Role::Worker,
+        Switch::Gateway => cluster.gateway_enabled,
+    })
+}
+
 fn args_file(spec: &Spec, config: &Config, node: &Node) -> Option<Entry> {
     let args = match spec.args {
         Args::None => return None,
         Args::List(args) => args.iter().map(|arg| render(*arg, spec.name, config, node)).collect(),
         Args::Computed => computed(spec.name, config, node)?,
+    };
+    let args = match (spec.switch, &config.cluster.cni, &config.cluster.proxy) {
+        (Some(Switch::PodNetwork), Some(cni), _) => [args, cni_flags(cni)].concat(),
+        (Some(Switch::Proxy), _, Some(proxy)) => {
+            // Upstream ignores most flags beside a configuration file, so the file repeats ours.
+            let args = if proxy.config.is_some() { vec![format!("--config={PROXY}")] } else { args };
+            with_extra(args, &proxy.extra_args)
+        }
+        _ => args,
     };
     Some(Entry::secret(spec.args_file(), args.join("\n") + "\n"))
 }
@@ -65,11 +88,35 @@ fn render(arg: Arg, service: &str, config: &Config, node: &Node) -> String {
         Arg::Literal(text) => text.to_owned(),
         Arg::Kubeconfig => format!("--kubeconfig=/etc/kubernetes/{service}.conf"),
         Arg::NodeName(flag) => format!("{flag}={}", node.hostname),
-        Arg::PodSubnet(flag) => format!("{flag}={}", config.cluster.pod_subnet),
-        Arg::ServiceSubnet(flag) => format!("{flag}={}", config.cluster.service_subnet),
+        Arg::PodSubnet(flag) => format!("{flag}={}", commas(&config.cluster.pod_subnets)),
+        Arg::ServiceSubnet(flag) => format!("{flag}={}", commas(&config.cluster.service_subnets)),
         Arg::DnsDomain(flag) => format!("{flag}={}", config.cluster.dns_domain),
-        Arg::DnsServiceIp(flag) => format!("{flag}={}", config.cluster.dns_service_ip()),
+        Arg::DnsServiceIp(flag) => format!("{flag}={}", commas(&config.cluster.dns_service_ips())),
     }
+}
+
+fn commas(values: &[impl ToString]) -> String {
+    values.iter().map(ToString::to_string).collect::<Vec<_>>().join(",")
+}
+
+/// Lists the flags of pod-network that differ from its defaults.
+fn cni_flags(cni: &Cni) -> Vec<String> {
+    let cidrs = &cni.non_masquerade_cidrs;
+    let flags = [
+        cni.encapsulation.as_ref().map(|name| format!("--encapsulation={name}")),
+        cni.mtu.map(|mtu| format!("--mtu={mtu}")),
+        (!cidrs.is_empty()).then(|| format!("--non-masquerade-cidrs={}", commas(cidrs))),
+        (!cni.network_policy).then(|| "--network-policy=false".to_owned()),
+    ];
+    flags.into_iter().flatten().collect()
+}
+
+fn proxy_configuration(config: &Config, node: &Node) -> Option<Entry> {
+    let mut fields = config.cluster.proxy.as_ref()?.config.clone()?;
+    fields["clientConnection"]["kubeconfig"] = "/etc/kubernetes/kube-proxy.conf".into();
+    fields["clusterCIDR"] = commas(&config.cluster.pod_subnets).into();
+    fields["hostnameOverride"] = node.hostname.as_str().into();
+    Some(Entry::secret(PROXY, typed("kubeproxy.config.k8s.io/v1alpha1", "KubeProxyConfiguration", &fields)))
 }
 
 /// Builds the arguments of a service with [`Args::Computed`]. A test checks that none is missing here.
@@ -135,7 +182,7 @@ fn kube_apiserver(config: &Config, own: &ControlPlane, node: &Node) -> Vec<Strin
         format!("--service-account-key-file={PKI}/sa.pub"),
         format!("--service-account-signing-key-file={PKI}/sa.key"),
         format!("--service-account-issuer=https://kubernetes.default.svc.{}", config.cluster.dns_domain),
-        format!("--service-cluster-ip-range={}", config.cluster.service_subnet),
+        format!("--service-cluster-ip-range={}", commas(&config.cluster.service_subnets)),
         format!("--kubelet-client-certificate={PKI}/apiserver-kubelet-client.crt"),
         format!("--kubelet-client-key={PKI}/apiserver-kubelet-client.key"),
         format!("--kubelet-certificate-authority={PKI}/ca.crt"),
@@ -206,8 +253,8 @@ fn kube_controller_manager(config: &Config) -> Vec<String> {
         format!("--cluster-signing-cert-file={PKI}/signing-ca.crt"),
         format!("--cluster-signing-key-file={PKI}/ca.key"),
         "--allocate-node-cidrs".to_owned(),
-        format!("--cluster-cidr={}", config.cluster.pod_subnet),
-        format!("--service-cluster-ip-range={}", config.cluster.service_subnet),
+        format!("--cluster-cidr={}", commas(&config.cluster.pod_subnets)),
+        format!("--service-cluster-ip-range={}", commas(&config.cluster.service_subnets)),
         "--use-service-account-credentials".to_owned(),
         "--leader-elect".to_owned(),
     ]
@@ -232,7 +279,10 @@ fn metal_controller_manager(config: &Config, node: &Node) -> Vec<String> {
         return vec![kubeconfig, node_name, "--announce-only".to_owned()];
     }
     let mut args = vec!["--kubeconfig=/etc/kubernetes/metal-controller-manager.conf".to_owned(), node_name];
-    for pool in &config.cluster.load_balancer_pools {
+    if config.cluster.load_balancer_pools.is_none() {
+        args.push("--no-load-balancer".to_owned());
+    }
+    for pool in config.cluster.load_balancer_pools.iter().flatten() {
         args.push(format!("--load-balancer-pool={}={}", pool.name, pool.addresses.join(",")));
     }
     args
@@ -264,12 +314,13 @@ fn kubelet_configuration(config: &Config, cgroup_v2: bool) -> String {
          authentication:\n  anonymous:\n    enabled: false\n  webhook:\n    enabled: true\n    cacheTTL: 4s\n  x509:\n    clientCAFile: {PKI}/ca.crt\n\
          authorization:\n  mode: Webhook\n  webhook:\n    cacheAuthorizedTTL: 4s\n    cacheUnauthorizedTTL: 4s\n\
          cgroupDriver: cgroupfs\n{cgroups}\
-         clusterDNS: [{dns}]\nclusterDomain: {domain}\n\
+         clusterDNS: {dns}\nclusterDomain: {domain}\n\
          containerRuntimeEndpoint: unix:///run/containerd/containerd.sock\n\
          failSwapOn: false\n\
          resolvConf: /run/resolv.conf\n\
          tlsCertFile: {PKI}/kubelet.crt\ntlsPrivateKeyFile: {PKI}/kubelet.key\n{extra}",
-        dns = config.cluster.dns_service_ip(),
+        // Every pod has the primary family, and musl would send each query to both addresses.
+        dns = json!([config.cluster.dns_service_ips()[0]]),
         domain = config.cluster.dns_domain,
     )
 }

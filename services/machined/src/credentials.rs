@@ -246,7 +246,7 @@ pub(crate) fn api_server(config: &Config, node: &Node) -> IssueRequest {
         "kubernetes.default.svc".to_owned(),
         format!("kubernetes.default.svc.{domain}"),
     ]);
-    ips.push(config.cluster.api_service_ip());
+    ips.extend(config.cluster.api_service_ips());
     ips.extend_from_slice(&node.addresses);
     server("kube-apiserver", names, with_loopback(ips))
 }

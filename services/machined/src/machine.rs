@@ -181,6 +181,11 @@ impl Machine {
         tracing::info!("console: {text}");
         self.events.record(Kind::Notice, text);
     }
+
+    /// Returns true if PID 1 does not run the service, because it has a switch and no arguments.
+    pub(crate) fn is_switched_off(&self, spec: &node_services::Spec) -> bool {
+        spec.switch.is_some() && !self.paths.at(&spec.args_file()).exists()
+    }
 }
 
 /// Returns true under the namespace driver, where the kernel, its command line and the disks are those of the host.

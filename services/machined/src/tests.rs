@@ -170,7 +170,8 @@ fn every_service_of_the_role_gets_its_arguments() {
     for (config, target) in [(control_plane, Target::ControlPlane), (worker, Target::Worker)] {
         let files = args::files(&config, &node(), true);
         for spec in node_services::SERVICES {
-            let expected = spec.target <= target && !matches!(spec.args, node_services::Args::None);
+            let is_on = spec.target <= target && spec.switch != Some(node_services::Switch::Gateway);
+            let expected = is_on && !matches!(spec.args, node_services::Args::None);
             let found = files.iter().any(|file| file.path == spec.args_file());
             assert_eq!(found, expected, "{} on {target:?}", spec.name);
         }
@@ -189,6 +190,37 @@ fn arguments_of_the_service_table_are_rendered() {
         let expected = format!("--kubeconfig=/etc/kubernetes/{service}.conf\n{rest}\n");
         assert_eq!(files[&format!("/run/corten/args/{service}")], expected);
     }
+}
+
+#[test]
+fn network_settings_reach_their_services() {
+    let patch = "cluster:
+      network:
+        podSubnets: ['fd00:1::/56', 10.1.0.0/16]
+        serviceSubnets: ['fd00:2::/112', 10.2.0.0/16]
+        cni: {encapsulation: vxlan, mtu: 1400, nonMasqueradeCIDRs: [10.0.0.0/8, 'fd00::/8'], networkPolicy: false}
+      proxy: {config: {clientConnection: {burst: 9}}, extraArgs: {v: '2'}}
+      loadBalancer: {disabled: true}";
+    let document = machine_config::Document::read("c", &document().0).unwrap().patch("p", patch).unwrap();
+    let config = document.check().unwrap();
+    let files = all_files(&config);
+    let cni = "=vxlan\n--mtu=1400\n--non-masquerade-cidrs=10.0.0.0/8,fd00::/8\n--network-policy=false\n";
+    for (file, part) in [
+        ("/run/corten/args/kube-apiserver", "--service-cluster-ip-range=fd00:2::/112,10.2.0.0/16\n"),
+        ("/run/corten/args/kube-controller-manager", "--cluster-cidr=fd00:1::/56,10.1.0.0/16\n"),
+        ("/run/corten/args/metal-controller-manager", "--no-load-balancer\n"),
+        ("/run/corten/args/cluster-dns", "--cluster-ip=fd00:2::a,10.2.0.10\n"),
+        ("/run/corten/args/pod-network", cni),
+        ("/run/corten/args/kube-proxy", "--config=/etc/kubernetes/kube-proxy.yaml\n--v=2\n"),
+        ("/etc/kubernetes/kube-proxy.yaml", "\"clusterCIDR\": \"fd00:1::/56,10.1.0.0/16\""),
+        ("/etc/kubernetes/kube-proxy.yaml", "\"kubeconfig\": \"/etc/kubernetes/kube-proxy.conf\""),
+        ("/etc/kubernetes/kube-proxy.yaml", "\"burst\": 9"),
+        ("/etc/kubernetes/kubelet.yaml", "clusterDNS: [\"fd00:2::a\"]\n"),
+    ] {
+        assert!(files[file].contains(part), "{file}: {}", files[file]);
+    }
+    let worker = args::files(&Config { role: Role::Worker, ..config }, &node(), true);
+    assert!(worker.iter().all(|file| !file.path.ends_with("metal-controller-manager")));
 }
 
 #[test]

@@ -35,6 +35,9 @@ struct Config {
     /// Only announce load balancer addresses and do not allocate them. Used on worker nodes
     #[arg(long, conflicts_with = "load_balancer_pools")]
     announce_only: bool,
+    /// Leave LoadBalancer Services to another controller, and release the addresses that they have from this one
+    #[arg(long, conflicts_with_all = ["load_balancer_pools", "announce_only"])]
+    no_load_balancer: bool,
 }
 
 /// Runs until `shutdown`.
@@ -56,12 +59,17 @@ async fn run_process(args: Vec<String>, shutdown: Shutdown) -> Outcome {
         () = shutdown.wait() => return Ok(()),
         () = services.synced() => {}
     }
-    let announcing = announce::run(&client, &config.node_name, &services, &shutdown);
+    let pools = (!config.no_load_balancer).then_some(config.load_balancer_pools.as_slice());
+    let announcing = async {
+        if pools.is_some() {
+            announce::run(&client, &config.node_name, &services, &shutdown).await;
+        }
+    };
     if config.announce_only {
         announcing.await;
         return Ok(());
     }
-    let leading = lead(&client, &config.load_balancer_pools, &services, &shutdown);
+    let leading = lead(&client, pools, &services, &shutdown);
     tokio::select! {
         // Completes on shutdown, after releasing this machine's addresses and the Lease.
         _ = async { tokio::join!(announcing, leading) } => {}
@@ -72,7 +80,7 @@ async fn run_process(args: Vec<String>, shutdown: Shutdown) -> Outcome {
 }
 
 /// Runs the address and node controllers whenever this process is the leader, until shutdown.
-async fn lead(client: &Client, pools: &[Pool], services: &Informer, shutdown: &Shutdown) {
+async fn lead(client: &Client, pools: Option<&[Pool]>, services: &Informer, shutdown: &Shutdown) {
     let identity = client::leader::identity(NAME);
     loop {
         let held = tokio::select! {

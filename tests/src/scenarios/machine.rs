@@ -5,9 +5,10 @@ use anyhow::{Result, ensure};
 use crate::context::Context;
 use crate::docker_save;
 
-/// Lists the services of a control-plane node, except machined.
+/// Lists the services that a control-plane node runs by default, except machined.
 pub fn service_names() -> impl Iterator<Item = &'static str> {
-    node_services::SERVICES.iter().map(|service| service.name).filter(|name| *name != "machined")
+    let services = node_services::SERVICES.iter().filter(|spec| spec.switch != Some(node_services::Switch::Gateway));
+    services.map(|service| service.name).filter(|name| *name != "machined")
 }
 
 pub fn run(context: &Context) -> Result<()> {

@@ -55,7 +55,14 @@ const EFFECTS: &[(&str, Effect)] = &[
     ("cluster.etcd.extraArgs", Effect::Live),
     ("cluster.serviceAccount.acceptedKeys", Effect::Live),
     ("cluster.serviceAccount", Effect::Never),
+    // Running pods have the interfaces of the old plugin, and nobody could remove what a foreign one has set up.
+    ("cluster.network.cni.name", Effect::Reboot),
+    ("cluster.network.cni", Effect::Live),
     ("cluster.network", Effect::Never),
+    ("cluster.proxy", Effect::Live),
+    ("cluster.dns", Effect::Live),
+    ("cluster.loadBalancer", Effect::Live),
+    ("cluster.gateway", Effect::Live),
     ("cluster.loadBalancerPools", Effect::Live),
     ("cluster.virtualIP", Effect::Live),
     ("cluster.snapshots", Effect::Live),
@@ -131,12 +138,17 @@ fn reason_to_ignore(path: &str, is_worker: bool) -> Option<&'static str> {
     SPENT.iter().find(|(field, _)| covers(field, path)).map(|(_, reason)| *reason)
 }
 
-/// Fills in the defaults of fields that can never change, so that spelling one out is not refused.
+/// Fills in the defaults of fields that cannot change at once, so that spelling one out is no change.
 fn with_defaults(document: &Document) -> Value {
     let mut tree = document.tree().clone();
-    let defaults = [("podSubnets", json!([PODS])), ("serviceSubnets", json!([SERVICES])), ("dnsDomain", json!(DOMAIN))];
-    for (name, default) in defaults {
-        let field = &mut tree["cluster"]["network"][name];
+    let defaults = [
+        ("podSubnets", json!([PODS])),
+        ("serviceSubnets", json!([SERVICES])),
+        ("dnsDomain", json!(DOMAIN)),
+        ("cni.name", json!("corten")),
+    ];
+    for (path, default) in defaults {
+        let field = path.split('.').fold(&mut tree["cluster"]["network"], |parent, name| &mut parent[name]);
         if field.is_null() {
             *field = default;
         }
@@ -217,6 +229,10 @@ mod tests {
             ),
             ("machine: {kernel: {args: [nosmt]}}", &[("machine.kernel.args: added", Reboot)]),
             ("machine: {volumes: [{name: a}]}", &[("machine.volumes: added", Live)]),
+            ("cluster: {network: {cni: {name: corten}}}", &[]),
+            ("cluster: {network: {cni: {name: none}}}", &[("cluster.network.cni.name: changed", Reboot)]),
+            ("cluster: {network: {cni: {mtu: 1400}}}", &[("cluster.network.cni.mtu: added", Live)]),
+            ("cluster: {proxy: {disabled: true}}", &[("cluster.proxy.disabled: added", Live)]),
             ("machine: {cargo: 1}", &[("machine.cargo: added", Reboot)]),
         ];
         for (patch, expected) in table {

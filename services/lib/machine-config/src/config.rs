@@ -14,7 +14,10 @@ use crate::values::Endpoint;
 use crate::virtual_ip::VirtualIp;
 use crate::volumes::Volume;
 
+mod cluster_network;
 pub mod network;
+
+pub use cluster_network::{Cni, Proxy};
 
 /// A validated machine configuration.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -107,11 +110,11 @@ pub struct Machine {
 }
 
 impl Machine {
-    /// Lists the static addresses and the node IP.
+    /// Lists the static addresses and the node IPs.
     pub(crate) fn fixed_addresses(&self) -> Vec<IpAddr> {
         let interfaces = self.network.interfaces.iter();
         let links = interfaces.flat_map(|link| link.vlans.iter().map(|vlan| &vlan.settings).chain([&link.settings]));
-        links.flat_map(|link| &link.addresses).map(IpNet::addr).chain(self.kubelet.node_ip).collect()
+        links.flat_map(|link| &link.addresses).map(IpNet::addr).chain(self.kubelet.node_ips.iter().copied()).collect()
     }
 }
 
@@ -122,8 +125,8 @@ pub struct Kubelet {
     pub extra_args: BTreeMap<String, String>,
     /// Additional KubeletConfiguration fields (`kubelet.config.k8s.io/v1beta1`).
     pub extra_config: BTreeMap<String, Value>,
-    /// Overrides the detected node IP.
-    pub node_ip: Option<IpAddr>,
+    /// Overrides the detected node IPs, with at most one of each family.
+    pub node_ips: Vec<IpAddr>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -136,16 +139,23 @@ pub struct Cluster {
     pub ca_cert: String,
     /// Certificates of further CAs that the Kubernetes API trusts.
     pub accepted_cas: Vec<String>,
-    /// The cluster CIDR, from which each node gets its pod CIDR.
-    pub pod_subnet: IpNet,
-    /// The range of Service cluster IPs.
-    pub service_subnet: IpNet,
+    /// The cluster CIDRs, from which each node gets its pod CIDRs: one, or one of each family with the primary first.
+    pub pod_subnets: Vec<IpNet>,
+    /// The ranges of Service cluster IPs, with the same families in the same order.
+    pub service_subnets: Vec<IpNet>,
     /// DNS suffix of services.
     pub dns_domain: String,
+    /// The built-in pod network; `None` if it is switched off.
+    pub cni: Option<Cni>,
+    /// The built-in service proxy; `None` if it is switched off.
+    pub proxy: Option<Proxy>,
+    pub dns_enabled: bool,
+    pub gateway_enabled: bool,
     /// Allows ordinary pods on control-plane machines.
     pub schedule_on_control_planes: bool,
-    /// Address pools on the machines' network for Services of type LoadBalancer.
-    pub load_balancer_pools: Vec<Pool>,
+    /// Address pools on the machines' network for Services of type LoadBalancer; `None` if the built-in load
+    /// balancer is switched off.
+    pub load_balancer_pools: Option<Vec<Pool>>,
     pub virtual_ip: Option<VirtualIp>,
     pub snapshots: Option<Snapshots>,
 }
@@ -160,16 +170,16 @@ pub struct Pool {
 }
 
 impl Cluster {
-    /// The address of the `kubernetes` service: the first of the service subnet.
+    /// The addresses that the `kubernetes` service can have: the first of each service subnet.
     #[must_use]
-    pub fn api_service_ip(&self) -> IpAddr {
-        nth(self.service_subnet, 1)
+    pub fn api_service_ips(&self) -> Vec<IpAddr> {
+        self.service_subnets.iter().map(|net| nth(*net, 1)).collect()
     }
 
-    /// The address of cluster DNS: the tenth of the service subnet.
+    /// The addresses of cluster DNS: the tenth of each service subnet.
     #[must_use]
-    pub fn dns_service_ip(&self) -> IpAddr {
-        nth(self.service_subnet, 10)
+    pub fn dns_service_ips(&self) -> Vec<IpAddr> {
+        self.service_subnets.iter().map(|net| nth(*net, 10)).collect()
     }
 }
 

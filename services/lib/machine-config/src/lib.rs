@@ -29,7 +29,9 @@ mod volumes;
 
 pub use change::{Change, Effect, changes};
 pub use config::network;
-pub use config::{ApiServer, Authority, Cluster, Config, ControlPlane, Kubelet, Machine, Pool, Role, Scheduler};
+pub use config::{
+    ApiServer, Authority, Cluster, Cni, Config, ControlPlane, Kubelet, Machine, Pool, Proxy, Role, Scheduler,
+};
 pub use document::{Document, parse};
 pub use encryption::{ENCRYPTION_PATH, Encryption, KeyServer};
 pub use generate::{Cluster as NewCluster, Documents, generate};

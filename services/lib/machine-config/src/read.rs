@@ -1,11 +1,11 @@
 //! Validates a document into a [`Config`].
 
+mod cluster_network;
 mod network;
 
 use std::collections::BTreeMap;
 
 use feature_gates::{FeatureGates, RuntimeConfig};
-use ipnet::IpNet;
 
 use crate::config::{ApiServer, Authority, Cluster, Config, ControlPlane, Kubelet, Machine, Pool, Role, Scheduler};
 use crate::encryption;
@@ -45,6 +45,7 @@ pub(crate) fn document(root: Map<'_>) -> Option<Config> {
     version?;
     let (machine, machine_ca) = machine?;
     let (cluster, mut keys) = cluster?;
+    cluster_network::check_node_ips(&machine_field?, &machine.kubelet.node_ips, &cluster.pod_subnets);
     keys.machine_ca = machine_ca;
     let role = if control_plane? { Role::ControlPlane(Box::new(control_plane_role(keys)?)) } else { Role::Worker };
     Some(Config { machine, cluster, role })
@@ -116,7 +117,7 @@ const MANAGED_KUBELET_FIELDS: &[&str] = &[
 ];
 
 fn kubelet(map: Map<'_>) -> Kubelet {
-    let node_ip = map.optional("nodeIP").and_then(|f| f.parse(values::address));
+    let node_ips = map.optional("nodeIP").and_then(|f| f.parse(cluster_network::node_ips)).unwrap_or_default();
     let extra_args = extra_args(&map, &[]);
     let mut extra_config = BTreeMap::new();
     if let Some(field) = map.optional("extraConfig") {
@@ -132,7 +133,7 @@ fn kubelet(map: Map<'_>) -> Kubelet {
         }
     }
     map.finish();
-    Kubelet { extra_args, extra_config, node_ip }
+    Kubelet { extra_args, extra_config, node_ips }
 }
 
 /// Checks the gates of a KubeletConfiguration, with which the kubelet would otherwise refuse to start.
@@ -270,27 +271,33 @@ fn cluster(map: Map<'_>, needs_keys: bool, machine: Option<&Machine>) -> Option<
     let controller_manager_args =
         map.optional("controllerManager").map(|field| controller_manager(field.map())).unwrap_or_default();
     let scheduler = map.optional("scheduler").map(|field| scheduler(field.map())).unwrap_or_default();
-    let (pod_subnet, service_subnet, dns_domain) = match map.optional("network") {
-        Some(field) => subnets(&field),
-        None => (default_net(PODS), default_net(SERVICES), DOMAIN.to_owned()),
-    };
+    let network = cluster_network::network(&map);
+    let proxy = cluster_network::proxy(&map);
+    let dns_enabled = !cluster_network::switch(&map, "dns", "disabled");
+    let has_load_balancer = !cluster_network::switch(&map, "loadBalancer", "disabled");
+    let gateway_enabled = cluster_network::switch(&map, "gateway", "enabled");
     let schedule_on_control_planes =
         map.optional("allowSchedulingOnControlPlanes").and_then(|f| f.boolean()).unwrap_or(false);
-    let load_balancer_pools = pools(&map.items("loadBalancerPools"));
+    let load_balancer_pools = Some(pools(&map.items("loadBalancerPools"))).filter(|_| has_load_balancer);
     let own_addresses = machine.map(Machine::fixed_addresses).unwrap_or_default();
     let volumes = machine.filter(|_| needs_keys).map(|own| own.volumes.as_slice());
     let virtual_ip = map.optional("virtualIP").and_then(|f| virtual_ip::read(&f, &own_addresses));
     let snapshots = map.optional("snapshots").and_then(|f| snapshots::read(&f, volumes));
     map.finish();
     let (ca_cert, cluster_ca) = ca?;
+    let cluster_network::Network { pod_subnets, service_subnets, dns_domain, cni } = network?;
     let cluster = Cluster {
         name: name?,
         endpoint: endpoint?,
         ca_cert,
         accepted_cas,
-        pod_subnet: pod_subnet?,
-        service_subnet: service_subnet?,
+        pod_subnets,
+        service_subnets,
         dns_domain,
+        cni,
+        proxy,
+        dns_enabled,
+        gateway_enabled,
         schedule_on_control_planes,
         load_balancer_pools,
         virtual_ip,
@@ -358,46 +365,3 @@ fn accepted(items: &[Field<'_>], name: &'static str, read: fn(&str) -> Result<St
 pub(crate) const PODS: &str = "10.244.0.0/16";
 pub(crate) const SERVICES: &str = "10.96.0.0/12";
 pub(crate) const DOMAIN: &str = "cluster.local";
-
-fn default_net(text: &str) -> Option<IpNet> {
-    text.parse().ok()
-}
-
-fn subnets(field: &Field<'_>) -> (Option<IpNet>, Option<IpNet>, String) {
-    let map = field.map();
-    // Each node gets a /24 of the pod subnet. The cluster IP allocator supports at most 20 host bits.
-    let pods = one_subnet(&map, "podSubnets", PODS, 8..=24);
-    let services = one_subnet(&map, "serviceSubnets", SERVICES, 12..=24);
-    let domain = map.optional("dnsDomain").and_then(|f| f.parse(values::dns_name)).unwrap_or_else(|| DOMAIN.to_owned());
-    map.finish();
-    if let (Some(p), Some(s)) = (pods, services)
-        && (p.contains(&s) || s.contains(&p))
-    {
-        field.reject(format!("the pod subnet {p} and the service subnet {s} overlap"));
-    }
-    (pods, services, domain)
-}
-
-fn one_subnet(
-    map: &Map<'_>,
-    name: &'static str,
-    default: &str,
-    prefixes: std::ops::RangeInclusive<u8>,
-) -> Option<IpNet> {
-    let Some(field) = map.optional(name) else { return default_net(default) };
-    let items = field.list();
-    let [item] = items.as_slice() else {
-        field.reject("must hold exactly one network (dual stack is not supported yet)");
-        return None;
-    };
-    item.parse(|text| {
-        let net = values::network(text)?;
-        if !net.addr().is_ipv4() {
-            return Err("is not an IPv4 network (IPv6 pods and services are not supported yet)".into());
-        }
-        if !prefixes.contains(&net.prefix_len()) {
-            return Err(format!("must have a prefix from /{} to /{}", prefixes.start(), prefixes.end()).into());
-        }
-        Ok(net)
-    })
-}

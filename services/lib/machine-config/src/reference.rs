@@ -2,6 +2,7 @@
 //!
 //! Tests check that the table covers the fields of `read.rs` and that the examples parse.
 
+mod cluster_network;
 mod encryption;
 mod install;
 mod network;
@@ -136,6 +137,7 @@ const SECTIONS: &[(&str, &str, &[Row])] = &[
     ("Upgrades", "See [upgrading](upgrading.md).", settings::UPGRADE),
     ("Log destinations", "See [operations](operations.md#sending-logs-to-a-server).", settings::LOGGING),
     ("The cluster", "These fields are the same on all machines of a cluster.", CLUSTER),
+    ("The cluster's network", cluster_network::ABOUT, cluster_network::ROWS),
     (
         "The control plane",
         "Only control-plane machines have these fields. See also [feature gates](configuring.md#feature-gates).",
@@ -189,9 +191,9 @@ const MACHINE: &[Row] = &[
 const KUBELET: &[Row] = &[
     row(
         "machine.kubelet.nodeIP",
-        "address",
-        Some("the first IPv4 address, preferring static ones"),
-        "The Node's IP address, for a machine that has several.",
+        "address, or one of each family with a comma between",
+        Some("the first address of each of the cluster's families, preferring static ones"),
+        "The Node's IP addresses, for a machine that has several.",
         "192.0.2.10",
     ),
     row(
@@ -236,27 +238,6 @@ const CLUSTER: &[Row] = &[
         ACCEPTED_CAS,
     ),
     row("cluster.acceptedCAs[].crt", "PEM in base64", None, "The authority's certificate.", PEM),
-    row(
-        "cluster.network.podSubnets",
-        "list of one IPv4 network, /8 to /24",
-        Some("`[10.244.0.0/16]`"),
-        "Pod IP range. Each node gets a /24 of it, so a /16 is enough for 256 nodes. It can't change later.",
-        "[10.64.0.0/12]",
-    ),
-    row(
-        "cluster.network.serviceSubnets",
-        "list of one IPv4 network, /12 to /24",
-        Some("`[10.96.0.0/12]`"),
-        "Service IP range. The API server uses the first address, cluster DNS the tenth.",
-        "[10.32.0.0/16]",
-    ),
-    row(
-        "cluster.network.dnsDomain",
-        "DNS name",
-        Some("`cluster.local`"),
-        "DNS domain for Services and pods.",
-        "k8s.example.com",
-    ),
     row(
         "cluster.allowSchedulingOnControlPlanes",
         "boolean",

@@ -36,8 +36,8 @@ fn generated_documents_are_valid_and_the_worker_has_no_keys() {
     assert_eq!(rule["providers"][0]["secretbox"]["keys"][0]["secret"], STANDARD.encode([7; 32]));
     assert_eq!(own.api_server.admission_control[0]["name"], "PodSecurity");
     assert_eq!(control_plane.cluster.endpoint.to_string(), "https://10.0.2.15:6443");
-    assert_eq!(control_plane.cluster.api_service_ip().to_string(), "10.96.0.1");
-    assert_eq!(control_plane.cluster.dns_service_ip().to_string(), "10.96.0.10");
+    assert_eq!(control_plane.cluster.api_service_ips()[0].to_string(), "10.96.0.1");
+    assert_eq!(control_plane.cluster.dns_service_ips()[0].to_string(), "10.96.0.10");
     let worker = parse("w", &docs.worker).unwrap();
     assert_eq!(worker.role, Role::Worker);
     assert_eq!(worker.machine.install.unwrap().disk.device.as_deref(), Some("/dev/sda"));
@@ -113,7 +113,7 @@ const PROBLEMS: &[(&str, &str, &str)] = &[
     (
         "",
         "  frobnicate: 1\n",
-        "config.yaml:13: cluster.frobnicate: unknown field (known fields: name, endpoint, ca, etcd, serviceAccount, acceptedCAs, apiServer, controllerManager, scheduler, network, allowSchedulingOnControlPlanes, loadBalancerPools, virtualIP, snapshots)",
+        "config.yaml:13: cluster.frobnicate: unknown field (known fields: name, endpoint, ca, etcd, serviceAccount, acceptedCAs, apiServer, controllerManager, scheduler, network, proxy, dns, loadBalancer, gateway, allowSchedulingOnControlPlanes, loadBalancerPools, virtualIP, snapshots)",
     ),
 ];
 

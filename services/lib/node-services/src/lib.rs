@@ -26,6 +26,8 @@ pub struct Spec {
     pub threads: usize,
     /// The lowest target that runs it.
     pub target: Target,
+    /// The setting that decides whether it runs at all. machined switches it on by writing its argument file.
+    pub switch: Option<Switch>,
     /// Services that start before it and stop after it. Every service must still tolerate unavailable peers.
     pub after: &'static [&'static str],
     /// Services that stop before it, without any effect on the start order.
@@ -53,6 +55,7 @@ impl Spec {
             is_applet: true,
             threads: 1,
             target: Target::Worker,
+            switch: None,
             after: &["machined"],
             outlives: &[],
             grace_ms: 5_000,
@@ -79,6 +82,17 @@ impl Spec {
     pub fn args_file(&self) -> String {
         format!("/run/corten/args/{}", self.name)
     }
+}
+
+/// A part of the cluster that the machine configuration can switch on and off.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Switch {
+    PodNetwork,
+    Proxy,
+    Dns,
+    LoadBalancer,
+    /// The only one that is off by default.
+    Gateway,
 }
 
 /// The capabilities of root that a service keeps.
@@ -163,7 +177,8 @@ pub enum Args {
     Computed,
 }
 
-/// One argument. Variants named after a setting hold a flag, which machined renders as `FLAG=VALUE`.
+/// One argument. Variants named after a setting hold a flag, which machined renders as `FLAG=VALUE`, with
+/// commas between the values of two address families.
 #[derive(Debug, Clone, Copy)]
 pub enum Arg {
     Literal(&'static str),

@@ -5,7 +5,7 @@
 
 use init_api::Target;
 
-use crate::{Arg, Args, Capability, NodeClient, PolicyRule, Privileges, Spec};
+use crate::{Arg, Args, Capability, NodeClient, PolicyRule, Privileges, Spec, Switch};
 
 /// Makes the OOM killer pick the control plane before the services that keep pods running.
 const CONTROL_PLANE_OOM_SCORE: i32 = -997;
@@ -128,6 +128,8 @@ pub const SERVICES: &[Spec] = &[
         }),
         control_plane_client: true,
         args: Args::Computed,
+        // On control planes it keeps running, for the Nodes.
+        switch: Some(Switch::LoadBalancer),
         ..Spec::new("metal-controller-manager")
     },
     Spec {
@@ -155,6 +157,7 @@ pub const SERVICES: &[Spec] = &[
             Arg::PodSubnet("--cluster-cidr"),
             Arg::ServiceSubnet("--service-cluster-ip-range"),
         ]),
+        switch: Some(Switch::PodNetwork),
         ..Spec::new("pod-network")
     },
     Spec {
@@ -172,6 +175,7 @@ pub const SERVICES: &[Spec] = &[
             reads_node: true,
         }),
         args: Args::List(&[Arg::Kubeconfig, Arg::PodSubnet("--cluster-cidr"), Arg::NodeName("--hostname-override")]),
+        switch: Some(Switch::Proxy),
         ..Spec::new("kube-proxy")
     },
     Spec {
@@ -187,6 +191,7 @@ pub const SERVICES: &[Spec] = &[
             Arg::DnsServiceIp("--cluster-ip"),
             Arg::Literal("--resolv-conf=/run/resolv.conf"),
         ]),
+        switch: Some(Switch::Dns),
         ..Spec::new("cluster-dns")
     },
 ];

@@ -8,7 +8,8 @@ fn dependencies_are_earlier_rows_of_the_same_or_a_lower_target() {
         for after in spec.after {
             let other = position(SERVICES, after).unwrap();
             assert!(other < index, "{} is listed before {after}", spec.name);
-            assert!(SERVICES[other].target <= spec.target, "{} would wait forever for {after}", spec.name);
+            let always_runs = SERVICES[other].target <= spec.target && SERVICES[other].switch.is_none();
+            assert!(always_runs, "{} would wait forever for {after}", spec.name);
         }
     }
 }
@@ -23,6 +24,11 @@ fn each_kubeconfig_is_issued_once_and_wherever_its_service_runs() {
         let is_used = matches!(spec.args, Args::List(args) if args.iter().any(|arg| matches!(arg, Arg::Kubeconfig)));
         assert!(is_issued || !is_used, "{} has no identity for its kubeconfig", spec.name);
     }
+}
+
+#[test]
+fn a_service_with_a_switch_has_an_argument_file() {
+    assert!(SERVICES.iter().all(|spec| spec.switch.is_none() || !matches!(spec.args, Args::None)));
 }
 
 #[test]

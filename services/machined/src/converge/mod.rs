@@ -7,6 +7,7 @@
 
 pub(crate) mod condition;
 mod plan;
+mod switches;
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -15,6 +16,7 @@ use daemon::Failure;
 use daemon::backoff::Backoff;
 use init_api::{Reply, Request, State};
 use machine_config::{Config, Role};
+use node_services::SERVICES;
 use rustls::server::danger::ClientCertVerifier;
 use rustls::sign::CertifiedKey;
 use tokio::sync::watch;
@@ -95,6 +97,7 @@ pub(crate) async fn start(
     machine.stages.done("pki", format!("{} files", credentials.len()));
     let running = Running::new(config, node, credentials)?;
     let files = running.files(machine);
+    switches::turn_off(machine, &running.config).await?;
     match trial {
         None => files::write_all(&machine.paths, &files)?,
         Some(trial) => {
@@ -199,6 +202,7 @@ impl Task {
             // The clock was far off, so the services' tokens, leases and timers are wrong too.
             plan::restarts(&before, &after)
         };
+        switches::turn_off(&self.machine, wanted).await?;
         replace(&self.machine, &before, &after, &restarts).await?;
         if new.certificate.cert != old.certificate.cert {
             self.machine.console_info("certificates renewed");
@@ -227,6 +231,7 @@ fn settings(machine: &Machine, config: &Config, node: &Node) -> Vec<Entry> {
 
 /// Replaces one set of files by another and restarts services, except those that an administrator has stopped.
 async fn replace(machine: &Machine, old: &[Entry], new: &[Entry], restarts: &[&str]) -> Result<(), Failure> {
+    let were_off: Vec<_> = SERVICES.iter().filter(|spec| machine.is_switched_off(spec)).collect();
     files::write_all(&machine.paths, new)?;
     for path in plan::obsolete(old, new) {
         let path = machine.paths.at(path);
@@ -243,6 +248,10 @@ async fn replace(machine: &Machine, old: &[Entry], new: &[Entry], restarts: &[&s
             tracing::info!("restarting {} for a new configuration", service.name);
             machine.init.call(Request::ServiceRestart(service.name)).await?;
         }
+    }
+    for spec in were_off.into_iter().filter(|spec| !machine.is_switched_off(spec)) {
+        tracing::info!("switching on {}", spec.name);
+        machine.init.call(Request::ServiceStart(spec.name.to_owned())).await?;
     }
     Ok(())
 }

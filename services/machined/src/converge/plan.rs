@@ -79,6 +79,10 @@ mod tests {
             ("cluster: {snapshots: {schedule: '@daily', directory: /var/backups}}", &[]),
             ("cluster: {apiServer: {auditPolicy: {rules: []}}}", &["kube-apiserver"]),
             ("cluster: {loadBalancerPools: [{name: a, addresses: [192.0.2.1]}]}", &["metal-controller-manager"]),
+            ("cluster: {loadBalancer: {disabled: true}}", &["metal-controller-manager"]),
+            ("cluster: {network: {cni: {networkPolicy: false}}}", &["pod-network"]),
+            ("cluster: {proxy: {config: {}}}", &["kube-proxy"]),
+            ("cluster: {proxy: {disabled: true}, dns: {disabled: true}}", &[]),
         ];
         for (patch, expected) in table {
             assert_eq!(restarts(&old, &render(patch, &node())), *expected, "{patch}");

@@ -43,7 +43,7 @@ pub(crate) struct Desired {
 
 impl Desired {
     pub(crate) fn from_config(machine: &machine_config::Machine) -> Self {
-        Self { network: machine.network.clone(), node_ip: machine.kubelet.node_ip }
+        Self { network: machine.network.clone(), node_ip: machine.kubelet.node_ips.first().copied() }
     }
 }
 

@@ -11,6 +11,7 @@ use crate::machine::Paths;
 /// Lists each service with its section of the configuration and its flags.
 fn all(config: &Config) -> Vec<(&'static str, &'static str, &BTreeMap<String, String>)> {
     let mut all = vec![("kubelet", "machine.kubelet", &config.machine.kubelet.extra_args)];
+    all.extend(config.cluster.proxy.iter().map(|proxy| ("kube-proxy", "cluster.proxy", &proxy.extra_args)));
     if let Role::ControlPlane(own) = &config.role {
         all.extend([
             ("store", "cluster.etcd", &own.store_args),

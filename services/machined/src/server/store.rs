@@ -16,7 +16,7 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::transport::Channel;
 use tonic::{Status, Streaming};
 
-use super::{DataStream, Running, init_status, services};
+use super::{DataStream, Running, init_status};
 use crate::args::STORE_DATA;
 use crate::machine::Machine;
 use crate::membership::plan::REVISION_BUMP;
@@ -147,7 +147,7 @@ pub(super) async fn restore(
 
     membership::data::inherit(&machine.paths).map_err(|e| Status::internal(e.to_string()))?;
     // Stop the store first, or it would write into the restored directory.
-    services::stop(machine, SERVICE).await?;
+    machine.init.stop(SERVICE).await.map_err(init_status)?;
     let old = membership::data::attic(&machine.paths);
     let exchanged = exchange(&fresh, &data).map_err(|e| failed(&data, e));
     // Always restart it, with the old data if the exchange failed.

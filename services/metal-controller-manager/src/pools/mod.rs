@@ -25,8 +25,8 @@ use self::plan::Action;
 /// Backoff after a failed write. A change of any Service retries earlier.
 const RETRY: Backoff = Backoff::new(Duration::from_secs(1), Duration::from_secs(60));
 
-/// Reconciles the addresses of all Services until the informer stops.
-pub async fn run(client: &Client, pools: &[Pool], services: &Informer) {
+/// Reconciles the addresses of all Services until the informer stops. Without `pools` it only releases them.
+pub async fn run(client: &Client, pools: Option<&[Pool]>, services: &Informer) {
     let events = EventRecorder::new(client.clone(), crate::NAME, None);
     let mut changes = services.subscribe();
     // The last reported error by Service UID, to avoid duplicate events.
@@ -34,7 +34,8 @@ pub async fn run(client: &Client, pools: &[Pool], services: &Informer) {
     let mut retry = RETRY;
     loop {
         let mut failed = false;
-        for (service, action) in plan::plan(&services.list(), pools) {
+        let all = services.list();
+        for (service, action) in pools.map_or_else(|| plan::release_all(&all), |pools| plan::plan(&all, pools)) {
             let uid = meta::uid(&service).to_owned();
             match action {
                 Action::Assign(ips) => {

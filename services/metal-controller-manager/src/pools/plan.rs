@@ -24,7 +24,7 @@ pub const ASSIGNED_CONDITION: &str = "corten.dev/Assigned";
 #[derive(Debug, PartialEq, Eq)]
 pub enum Action {
     Assign(Vec<IpAddr>),
-    /// The Service is no longer a load balancer.
+    /// The Service is no longer a load balancer of ours.
     Release,
     /// The request cannot be satisfied, for the given reason.
     Reject(String),
@@ -97,6 +97,12 @@ pub fn plan(services: &[Arc<Value>], pools: &[Pool]) -> Vec<(Arc<Value>, Action)
         actions.push((Arc::clone(service), action));
     }
     actions
+}
+
+/// Plans the withdrawal of this controller. Addresses from another one stay.
+pub fn release_all(services: &[Arc<Value>]) -> Vec<(Arc<Value>, Action)> {
+    let ours = services.iter().filter(|service| is_assigned(service));
+    ours.map(|service| (Arc::clone(service), Action::Release)).collect()
 }
 
 fn request<'p>(service: &Value, pools: &'p [Pool]) -> Result<Request<'p>, String> {

@@ -115,7 +115,7 @@ fn reserved(running: &Running) -> InUse {
     let cluster = &running.config.cluster;
     InUse {
         control_plane: (api_server.dns_names, api_server.ips),
-        networks: vec![cluster.service_subnet, cluster.pod_subnet],
+        networks: [cluster.service_subnets.as_slice(), &cluster.pod_subnets].concat(),
         ..InUse::default()
     }
 }
