@@ -73,6 +73,13 @@ impl Handle {
         finish(|| format!("add address {address} to link {index}"), request.execute().await, &[])
     }
 
+    /// Adds an address that no neighbour can have. In IPv6 it is usable at once, without duplicate address detection.
+    pub async fn add_unique_address(&self, index: u32, address: IpNet) -> Result<(), Error> {
+        let mut request = self.0.address().add(index, address.addr(), address.prefix_len());
+        request.message_mut().header.flags.set(AddressHeaderFlags::Nodad, address.addr().is_ipv6());
+        finish(|| format!("add address {address} to link {index}"), request.execute().await, &[nix::libc::EEXIST])
+    }
+
     /// Removes an address. Succeeds if it does not exist.
     pub async fn delete_address(&self, index: u32, address: IpNet) -> Result<(), Error> {
         for message in self.address_messages(index).await? {

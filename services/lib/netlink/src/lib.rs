@@ -14,7 +14,10 @@ mod neighbour;
 mod nft;
 mod protocol;
 mod route;
+mod traffic;
 mod virtual_link;
+mod vxlan;
+pub mod wireguard;
 
 use std::io;
 
@@ -23,11 +26,13 @@ use netlink_packet_core::ErrorMessage;
 pub use address::AddressEntry;
 pub use conntrack::{Flow, delete_flows};
 pub use link::Link;
-pub use monitor::{LinkMonitor, Monitor};
+pub use monitor::LinkMonitor;
 pub use nft::{check_nft, nft};
 pub use protocol::Protocol;
 pub use route::{Route, RouteEntry};
+pub use traffic::TokenBucket;
 pub use virtual_link::VirtualLink;
+pub use vxlan::Vxlan;
 
 /// An operation that failed, with its object.
 #[derive(Debug, thiserror::Error)]

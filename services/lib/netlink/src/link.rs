@@ -1,9 +1,10 @@
 //! Network interfaces.
 
+use std::net::IpAddr;
 use std::os::fd::{AsRawFd, BorrowedFd};
 
 use futures_util::TryStreamExt;
-use netlink_packet_route::link::{InfoBond, InfoData, LinkAttribute, LinkFlags, LinkInfo, LinkMessage};
+use netlink_packet_route::link::{InfoBond, InfoData, InfoVxlan, LinkAttribute, LinkFlags, LinkInfo, LinkMessage};
 use rtnetlink::{LinkUnspec, LinkVeth};
 
 use crate::{Error, Handle, failed, finish, os_code};
@@ -23,6 +24,8 @@ pub struct Link {
     pub master: Option<u32>,
     /// The index of a bond's preferred member.
     pub primary: Option<u32>,
+    /// The source address of the packets that a VXLAN interface sends.
+    pub local: Option<IpAddr>,
     /// The maximum transmission unit in bytes.
     pub mtu: u32,
     /// The administrative state (IFF_UP).
@@ -64,6 +67,13 @@ impl Link {
             LinkInfo::Data(InfoData::Bond(options)) => {
                 self.primary = options.iter().find_map(|option| match option {
                     InfoBond::Primary(index) => Some(*index),
+                    _ => None,
+                });
+            }
+            LinkInfo::Data(InfoData::Vxlan(options)) => {
+                self.local = options.iter().find_map(|option| match option {
+                    InfoVxlan::Local(address) => Some((*address).into()),
+                    InfoVxlan::Local6(address) => Some((*address).into()),
                     _ => None,
                 });
             }

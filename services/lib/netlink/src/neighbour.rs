@@ -2,15 +2,17 @@
 
 use std::net::IpAddr;
 
-use netlink_packet_route::neighbour::NeighbourState;
+use futures_util::TryStreamExt;
+use netlink_packet_route::neighbour::{NeighbourAddress, NeighbourAttribute, NeighbourMessage, NeighbourState};
+use nix::libc::{ENODEV, ENOENT};
 
-use crate::{Error, Handle, finish};
+use crate::{Error, Handle, failed, finish};
 
 impl Handle {
     /// Adds or replaces a permanent entry, so that the kernel sends no ARP or NDP requests for the address.
     ///
     /// # Errors
-    /// The kernel rejected the request.
+    /// The kernel rejected the request; the same applies to all operations below.
     pub async fn set_permanent_neighbour(&self, index: u32, address: IpAddr, hardware: &[u8]) -> Result<(), Error> {
         let request = self
             .0
@@ -21,4 +23,34 @@ impl Handle {
             .replace();
         finish(|| format!("neighbour {address} on link {index}"), request.execute().await, &[])
     }
+
+    /// Lists the permanent entries of an interface, each with its hardware address.
+    pub async fn permanent_neighbours(&self, index: u32) -> Result<Vec<(IpAddr, Vec<u8>)>, Error> {
+        let all = self.0.neighbours().get().execute();
+        let found = all.try_filter_map(|message| std::future::ready(Ok(permanent(message, index))));
+        found.try_collect().await.map_err(|e| failed(format!("neighbours of link {index}"), e))
+    }
+
+    /// Deletes an entry. Succeeds if it does not exist.
+    pub async fn delete_neighbour(&self, index: u32, address: IpAddr) -> Result<(), Error> {
+        let entry = self.0.neighbours().add(index, address).message_mut().clone();
+        let result = self.0.neighbours().del(entry).execute().await;
+        finish(|| format!("delete neighbour {address} on link {index}"), result, &[ENOENT, ENODEV])
+    }
+}
+
+fn permanent(message: NeighbourMessage, index: u32) -> Option<(IpAddr, Vec<u8>)> {
+    if message.header.ifindex != index || message.header.state != NeighbourState::Permanent {
+        return None;
+    }
+    let (mut address, mut hardware) = (None, None);
+    for attribute in message.attributes {
+        match attribute {
+            NeighbourAttribute::Destination(NeighbourAddress::Inet(ip)) => address = Some(ip.into()),
+            NeighbourAttribute::Destination(NeighbourAddress::Inet6(ip)) => address = Some(ip.into()),
+            NeighbourAttribute::LinkLayerAddress(bytes) => hardware = Some(bytes),
+            _ => {}
+        }
+    }
+    address.zip(hardware)
 }

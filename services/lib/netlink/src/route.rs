@@ -5,7 +5,9 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
 use futures_util::TryStreamExt;
 use ipnet::IpNet;
-use netlink_packet_route::route::{RouteAddress, RouteAttribute, RouteHeader, RouteMessage, RouteProtocol, RouteScope};
+use netlink_packet_route::route::{
+    RouteAddress, RouteAttribute, RouteFlags, RouteHeader, RouteMessage, RouteProtocol, RouteScope,
+};
 use rtnetlink::RouteMessageBuilder;
 use serde::{Deserialize, Serialize};
 
@@ -58,6 +60,14 @@ impl Handle {
     pub async fn replace_route(&self, route: &Route) -> Result<(), Error> {
         let what = || format!("add route to {}", route.destination);
         let message = message(route, &what)?;
+        finish(what, self.0.route().add(message).replace().execute().await, &[])
+    }
+
+    /// As [`Handle::replace_route`], for a gateway that is on the route's interface although no route says so.
+    pub async fn replace_onlink_route(&self, route: &Route) -> Result<(), Error> {
+        let what = || format!("add route to {}", route.destination);
+        let mut message = message(route, &what)?;
+        message.header.flags.insert(RouteFlags::Onlink);
         finish(what, self.0.route().add(message).replace().execute().await, &[])
     }
 

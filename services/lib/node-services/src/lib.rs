@@ -9,7 +9,8 @@ mod table;
 mod tests;
 
 use init_api::Target;
-pub use table::SERVICES;
+use table::NODE_ANNOTATIONS;
+pub use table::{POD_NETWORK_ANNOTATION, SERVICES};
 
 /// Keeps the limits from hurting on a small machine.
 const MIN_MEMORY_LIMIT: u64 = 512 << 20;
@@ -153,6 +154,11 @@ impl NodeClient {
     /// Returns the group without its `system:` prefix.
     pub fn name(&self) -> &'static str {
         self.group.strip_prefix("system:").unwrap_or(self.group)
+    }
+
+    /// Returns the one annotation that the service may write, on the Node that it runs on.
+    pub fn annotation(&self) -> Option<&'static str> {
+        NODE_ANNOTATIONS.iter().find(|(group, _)| *group == self.group).map(|(_, annotation)| *annotation)
     }
 }
 

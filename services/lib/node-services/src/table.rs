@@ -74,6 +74,11 @@ const WATCH_ENDPOINT_SLICES: PolicyRule = watch(&["discovery.k8s.io"], &["endpoi
 const WRITE_EVENTS: PolicyRule =
     PolicyRule { verbs: &["create", "patch"], groups: CORE, resources: &["events"], names: &[] };
 
+/// Tells the other nodes how to reach a node's pods.
+pub const POD_NETWORK_ANNOTATION: &str = "corten.dev/pod-network";
+/// The groups that may change their own Node, each with the annotation to which NodeRestriction confines it.
+pub(crate) const NODE_ANNOTATIONS: &[(&str, &str)] = &[("system:pod-network", POD_NETWORK_ANNOTATION)];
+
 /// All services, in start order.
 pub const SERVICES: &[Spec] = &[
     Spec {

@@ -1,35 +1,38 @@
-//! Implements `hostPort`. Each pod's mappings are stored in a file, and one nftables table is built from all files.
-//! After a change, stale UDP and SCTP conntrack entries are deleted.
+//! Implements `hostPort`. Each pod's mappings are stored in a file, and the nftables table of a family is built from
+//! all its files. After a change, stale UDP and SCTP conntrack entries are deleted.
 
 use std::collections::BTreeMap;
 use std::fs::{self, File};
 use std::io;
-use std::net::{IpAddr, Ipv4Addr, SocketAddrV4};
+use std::net::{IpAddr, SocketAddr};
 use std::path::Path;
 use std::time::SystemTime;
 
-use ipnet::Ipv4Net;
+use ipnet::IpNet;
 use netlink::{Flow, Protocol};
 
 use super::config::{Network, PortMapping};
+use crate::family::Family;
 
 /// Holds one file of port mappings per pod, named after the pod IP.
 const MAPPINGS_DIR: &str = "/run/cni/corten-host-ports";
 
 /// Replaces the host port mappings of a pod. `interface` is the host side of its veth pair.
-pub async fn set(pod: Ipv4Addr, interface: &str, network: &Network) -> io::Result<()> {
+pub async fn set(pod: IpAddr, interface: &str, network: &Network) -> io::Result<()> {
     let mappings = &network.runtime_config.port_mappings;
     if mappings.is_empty() {
         // A previous pod with this address may never have received a DEL.
         return unset(pod, network).await;
     }
-    // Lets processes on the node reach the port through 127.0.0.1.
-    let local = format!("net.ipv4.conf.{interface}.route_localnet");
-    linux::sysctl::set(&local, "1").map_err(io::Error::other)?;
+    if pod.is_ipv4() {
+        // Lets processes on the node reach the port through 127.0.0.1.
+        let local = format!("net.ipv4.conf.{interface}.route_localnet");
+        linux::sysctl::set(&local, "1").map_err(io::Error::other)?;
+    }
     let dir = Path::new(MAPPINGS_DIR);
     fs::create_dir_all(dir)?;
     fs::write(dir.join(pod.to_string()), serde_json::to_vec(mappings)?)?;
-    apply(dir, network.service_range).await?;
+    apply(dir, Family::of(pod), &network.service_ranges).await?;
     if mappings.iter().any(|mapping| mapping.protocol != Protocol::Tcp) {
         // Best effort: new flows reach the pod regardless.
         let _ = redirect_flows(pod, mappings).await;
@@ -37,42 +40,51 @@ pub async fn set(pod: Ipv4Addr, interface: &str, network: &Network) -> io::Resul
     Ok(())
 }
 
+/// Tells whether a pod has the host ports that the runtime asks for.
+pub fn are_set(pod: IpAddr, network: &Network) -> bool {
+    let stored = fs::read(Path::new(MAPPINGS_DIR).join(pod.to_string())).ok();
+    let stored: Option<Vec<PortMapping>> = stored.and_then(|text| serde_json::from_slice(&text).ok());
+    stored.unwrap_or_default() == network.runtime_config.port_mappings
+}
+
 /// Removes all host port mappings of a pod.
-pub async fn unset(pod: Ipv4Addr, network: &Network) -> io::Result<()> {
+pub async fn unset(pod: IpAddr, network: &Network) -> io::Result<()> {
     let dir = Path::new(MAPPINGS_DIR);
     match fs::remove_file(dir.join(pod.to_string())) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
         removed => removed?,
     }
-    apply(dir, network.service_range).await?;
+    apply(dir, Family::of(pod), &network.service_ranges).await?;
     // Existing flows would keep going to the old address, or to the next pod that gets it. Best effort: a failure must
     // not block pod deletion.
-    let is_translated = |flow: &Flow| *flow.reply_source.ip() == pod && *flow.destination.ip() != pod;
+    let is_translated =
+        |flow: &Flow| SocketAddr::from(flow.reply_source).ip() == pod && SocketAddr::from(flow.destination).ip() != pod;
     let _ = netlink::delete_flows(is_translated).await;
     Ok(())
 }
 
 /// Deletes conntrack entries for these host ports that point to a previous pod or to none.
-async fn redirect_flows(pod: Ipv4Addr, mappings: &[PortMapping]) -> Result<usize, netlink::Error> {
+async fn redirect_flows(pod: IpAddr, mappings: &[PortMapping]) -> Result<usize, netlink::Error> {
     let addresses = netlink::Handle::new()?.all_addresses().await?;
     let own: Vec<IpAddr> = addresses.iter().map(|address| address.addr()).collect();
     netlink::delete_flows(|flow| mappings.iter().any(|mapping| is_stale(flow, pod, mapping, &own))).await
 }
 
 /// Returns true if a flow targets the host port on one of the node's `own` addresses but is not translated to the pod.
-fn is_stale(flow: &Flow, pod: Ipv4Addr, mapping: &PortMapping, own: &[IpAddr]) -> bool {
-    let address = IpAddr::V4(*flow.destination.ip());
+fn is_stale(flow: &Flow, pod: IpAddr, mapping: &PortMapping, own: &[IpAddr]) -> bool {
+    let address = SocketAddr::from(flow.destination).ip();
     let is_here = match mapping.host_ip.parse::<IpAddr>() {
         Ok(host) if !host.is_unspecified() => host == address,
         _ => own.contains(&address),
     };
     is_here
+        && Family::of(address) == Family::of(pod)
         && (flow.protocol, flow.destination.port()) == (mapping.protocol.number(), mapping.host_port)
-        && flow.reply_source != SocketAddrV4::new(pod, mapping.container_port)
+        && SocketAddr::from(flow.reply_source) != SocketAddr::new(pod, mapping.container_port)
 }
 
 /// Rebuilds the table. The lock serializes concurrent plugin runs, so the last one sees all files.
-async fn apply(dir: &Path, service_range: Option<Ipv4Net>) -> io::Result<()> {
+async fn apply(dir: &Path, family: Family, service_ranges: &[IpNet]) -> io::Result<()> {
     let lock = File::open(dir)?;
     lock.lock()?;
     let mut pods = Vec::new();
@@ -85,12 +97,12 @@ async fn apply(dir: &Path, service_range: Option<Ipv4Net>) -> io::Result<()> {
         pods.push(Pod { since: file.modified()?, address: pod, mappings });
     }
     pods.sort_by_key(|pod| pod.since);
-    netlink::nft(&rules(&pods, service_range)).await.map(drop)
+    netlink::nft(&rules(family, &pods, family.network(service_ranges))).await.map(drop)
 }
 
 struct Pod {
     since: SystemTime,
-    address: Ipv4Addr,
+    address: IpAddr,
     mappings: Vec<PortMapping>,
 }
 
@@ -99,25 +111,27 @@ struct Pod {
 /// A host port without a host IP applies to all local addresses except cluster IPs, since cluster DNS has one on every
 /// node. Services also take precedence when a load balancer IP or external IP is local, so these chains have a later
 /// priority than kube-proxy's.
-fn rules(pods: &[Pod], service_range: Option<Ipv4Net>) -> String {
+fn rules(family: Family, pods: &[Pod], service_range: Option<IpNet>) -> String {
     let mut targets = BTreeMap::new();
-    for (pod, mapping) in pods.iter().flat_map(|pod| pod.mappings.iter().map(move |mapping| (pod, mapping))) {
-        let host = match mapping.host_ip.parse::<Ipv4Addr>() {
-            Ok(host) => Some(host).filter(|host| !host.is_unspecified()),
+    let pods = pods.iter().filter(|pod| Family::of(pod.address) == family);
+    for (pod, mapping) in pods.flat_map(|pod| pod.mappings.iter().map(move |mapping| (pod, mapping))) {
+        let host = match mapping.host_ip.parse::<IpAddr>() {
+            Ok(host) if Family::of(host) == family => Some(host).filter(|host| !host.is_unspecified()),
             Err(_) if mapping.host_ip.is_empty() => None,
-            // Pods have no IPv6 addresses.
-            Err(_) => continue,
+            _ => continue,
         };
-        targets.insert((host, mapping.protocol, mapping.host_port), (pod.address, mapping.container_port));
+        let target = SocketAddr::new(pod.address, mapping.container_port);
+        targets.insert((host, mapping.protocol, mapping.host_port), target);
     }
+    let (ip, address_type) = (family.keyword(), family.address_type());
     let (mut chains, mut own, mut any) = (String::new(), Vec::new(), Vec::new());
-    for (number, ((host, protocol, port), (pod, target))) in targets.into_iter().enumerate() {
-        let protocol = protocol.name();
+    for (number, ((host, protocol, port), target)) in targets.into_iter().enumerate() {
+        let (protocol, pod) = (protocol.name(), target.ip());
         // Hairpin traffic needs masquerading, or the pod would see its own address as the source.
         chains.push_str(&format!(
             "\tchain port-{number} {{\n\
-             \t\tip saddr {pod} meta mark set meta mark | {HAIRPIN}\n\
-             \t\tmeta l4proto {protocol} dnat to {pod}:{target}\n\
+             \t\t{ip} saddr {pod} meta mark set meta mark | {HAIRPIN}\n\
+             \t\tmeta l4proto {protocol} dnat to {target}\n\
              \t}}\n"
         ));
         match host {
@@ -129,34 +143,45 @@ fn rules(pods: &[Pod], service_range: Option<Ipv4Net>) -> String {
         [] => String::new(),
         some => format!("elements = {{ {} }}", some.join(", ")),
     };
-    let not_services = service_range.map(|range| format!("ip daddr != {range} ")).unwrap_or_default();
+    let not_services = service_range.map(|range| format!("{ip} daddr != {range} ")).unwrap_or_default();
+    let loopback = if family == Family::Ipv4 { LOOPBACK_IPV4 } else { LOOPBACK_IPV6 };
     format!(
-        "table ip corten-host-ports\n\
-         delete table ip corten-host-ports\n\
-         table ip corten-host-ports {{\n\
+        "table {ip} corten-host-ports\n\
+         delete table {ip} corten-host-ports\n\
+         table {ip} corten-host-ports {{\n\
          {chains}\
-         \tmap one-address {{ type ipv4_addr . inet_proto . inet_service : verdict; {own} }}\n\
+         \tmap one-address {{ type {address_type} . inet_proto . inet_service : verdict; {own} }}\n\
          \tmap any-address {{ type inet_proto . inet_service : verdict; {any} }}\n\
          \tchain ports {{\n\
-         \t\t{not_services}ip daddr . meta l4proto . th dport vmap @one-address\n\
+         \t\t{not_services}{ip} daddr . meta l4proto . th dport vmap @one-address\n\
          \t\t{not_services}fib daddr type local meta l4proto . th dport vmap @any-address\n\
          \t}}\n\
          \tchain prerouting {{ type nat hook prerouting priority -99; jump ports; }}\n\
-         \tchain output {{ type nat hook output priority -99; jump ports; }}\n\
          \tchain postrouting {{\n\
          \t\ttype nat hook postrouting priority srcnat;\n\
          \t\tmeta mark & {HAIRPIN} == {HAIRPIN} masquerade\n\
-         \t\tip saddr 127.0.0.0/8 ip daddr != 127.0.0.0/8 masquerade\n\
          \t}}\n\
-         \tchain input {{\n\
-         \t\ttype filter hook input priority filter;\n\
-         \t\tiifname != \"lo\" ip daddr 127.0.0.0/8 ct state new drop\n\
-         \t}}\n\
+         {loopback}\
          }}\n",
         own = elements(&own),
         any = elements(&any),
     )
 }
+
+/// Serves the node's own processes, also at 127.0.0.1, and keeps pods from using `route_localnet` in return.
+const LOOPBACK_IPV4: &str = "\
+\tchain output { type nat hook output priority -99; jump ports; }
+\tchain from-loopback {
+\t\ttype nat hook postrouting priority srcnat;
+\t\tip saddr 127.0.0.0/8 ip daddr != 127.0.0.0/8 masquerade
+\t}
+\tchain input {
+\t\ttype filter hook input priority filter;
+\t\tiifname != \"lo\" ip daddr 127.0.0.0/8 ct state new drop
+\t}
+";
+/// IPv6 has no `route_localnet`. Untranslated, a client of ::1 is refused at once and can try 127.0.0.1.
+const LOOPBACK_IPV6: &str = "\tchain output { type nat hook output priority -99; ip6 daddr != ::1 jump ports; }\n";
 
 /// The same mark bit as the CNI `portmap` plugin uses.
 const HAIRPIN: &str = "0x2000";
@@ -173,13 +198,23 @@ mod tests {
             protocol: Protocol::Tcp,
             host_ip: host_ip.to_owned(),
         };
-        let pod =
-            |last, mappings| Pod { since: SystemTime::UNIX_EPOCH, address: Ipv4Addr::new(10, 244, 0, last), mappings };
+        let pod = |address: &str, mappings| Pod {
+            since: SystemTime::UNIX_EPOCH,
+            address: address.parse().unwrap(),
+            mappings,
+        };
         let pods = [
-            pod(2, vec![mapping("", 8080), mapping("127.0.0.1", 9090)]),
-            pod(3, vec![mapping("0.0.0.0", 8080), mapping("fd00::1", 7070)]),
+            pod("10.244.0.2", vec![mapping("", 8080), mapping("127.0.0.1", 9090)]),
+            pod("10.244.0.3", vec![mapping("0.0.0.0", 8080), mapping("fd00::1", 7070)]),
+            pod("fd00:1::3", vec![mapping("0.0.0.0", 8080), mapping("fd00::1", 7070)]),
         ];
-        let text = rules(&pods, "10.96.0.0/12".parse().ok());
+        let text = rules(Family::Ipv6, &pods, None);
+        assert!(
+            text.contains("{ fd00::1 . tcp . 7070 : goto port-0 }") && text.contains("to [fd00:1::3]:80"),
+            "{text}"
+        );
+        assert!(!text.contains("8080"), "{text}");
+        let text = rules(Family::Ipv4, &pods, "10.96.0.0/12".parse().ok());
         assert!(
             text.contains(
                 "any-address { type inet_proto . inet_service : verdict; elements = { tcp . 8080 : goto port-0 } }"

@@ -5,23 +5,25 @@
 
 use std::fs::{self, OpenOptions};
 use std::io::{self, Write};
-use std::net::Ipv4Addr;
+use std::net::IpAddr;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use ipnet::Ipv4Net;
+use ipnet::IpNet;
+
+use crate::family::{self, Family};
 
 /// Age after which an allocation without an interface is considered leaked.
 const RECLAIM_AFTER: Duration = Duration::from_mins(2);
 
-/// Iterates over allocatable addresses. Skips the network and broadcast addresses, and the first host, which other
-/// implementations assign to a bridge.
-fn candidates(subnet: Ipv4Net, after: Option<Ipv4Addr>) -> impl Iterator<Item = Ipv4Addr> {
-    let first = u32::from(subnet.network()) + 2;
-    let end = u32::from(subnet.broadcast());
-    let start = after.map(u32::from).filter(|last| (first..end).contains(last)).map_or(first, |last| last + 1);
+/// Iterates over allocatable addresses. Skips the first and the last of the subnet, and the first host, which the
+/// node's tunnels have.
+fn candidates(subnet: IpNet, after: Option<IpAddr>) -> impl Iterator<Item = IpAddr> {
+    let end = family::number(subnet.broadcast());
+    let first = family::number(subnet.network()).saturating_add(2).min(end);
+    let start = after.map(family::number).filter(|last| (first..end).contains(last)).map_or(first, |last| last + 1);
     // Round robin delays the reuse of an address, to which peers may still have connections.
-    (start..end).chain(first..start).map(Ipv4Addr::from)
+    (start..end).chain(first..start).map(move |number| Family::of(subnet.addr()).address(number))
 }
 
 /// The allocated addresses, stored in a directory.
@@ -36,19 +38,20 @@ impl Allocator {
         Ok(Allocator { dir: dir.to_owned() })
     }
 
-    /// Allocates an address, or returns the one that `owner` already has. `None` if the subnet is full.
-    pub fn allocate(&self, subnet: Ipv4Net, owner: &str) -> io::Result<Option<Ipv4Addr>> {
-        if let Some(address) = self.of(owner)?.first() {
-            return Ok(Some(*address));
+    /// Allocates an address, or returns the one that `owner` already has in the subnet. `None` if the subnet is full.
+    pub fn allocate(&self, subnet: IpNet, owner: &str) -> io::Result<Option<IpAddr>> {
+        if let Some(address) = self.of(owner)?.into_iter().find(|address| subnet.contains(address)) {
+            return Ok(Some(address));
         }
-        let last = fs::read_to_string(self.dir.join("last")).ok().and_then(|text| text.parse().ok());
+        let cursor = self.dir.join(if subnet.addr().is_ipv4() { "last" } else { "last-ipv6" });
+        let last = fs::read_to_string(&cursor).ok().and_then(|text| text.parse().ok());
         for address in candidates(subnet, last) {
             let path = self.dir.join(address.to_string());
             // create_new is atomic, so concurrent plugins cannot allocate the same address.
             match OpenOptions::new().write(true).create_new(true).open(&path) {
                 Ok(mut file) => {
                     file.write_all(owner.as_bytes())?;
-                    fs::write(self.dir.join("last"), address.to_string())?;
+                    fs::write(cursor, address.to_string())?;
                     return Ok(Some(address));
                 }
                 Err(error) if error.kind() == io::ErrorKind::AlreadyExists => {}
@@ -58,37 +61,32 @@ impl Allocator {
         Ok(None)
     }
 
-    /// Frees the addresses of `owner` and returns them.
-    pub fn release(&self, owner: &str) -> io::Result<Vec<Ipv4Addr>> {
-        let addresses = self.of(owner)?;
-        for address in &addresses {
-            remove(&self.dir.join(address.to_string()))?;
-        }
-        Ok(addresses)
+    pub fn is_full(&self, subnet: IpNet) -> bool {
+        candidates(subnet, None).all(|address| self.dir.join(address.to_string()).exists())
     }
 
-    /// Frees old allocations whose owner is gone, such as those of a plugin killed before it created the interface.
-    pub fn reclaim(&self, is_alive: impl Fn(&str) -> bool) -> io::Result<()> {
-        for entry in fs::read_dir(&self.dir)? {
-            let entry = entry?;
-            let is_address = entry.file_name().to_str().is_some_and(|name| name.parse::<Ipv4Addr>().is_ok());
+    /// Frees the addresses of `owner`.
+    pub fn release(&self, owner: &str) -> io::Result<()> {
+        self.of(owner)?.iter().try_for_each(|address| remove(&self.dir.join(address.to_string())))
+    }
+
+    /// Lists the owners whose ADD must have ended long ago, even if it was killed before it created the interface.
+    pub fn old_owners(&self) -> io::Result<Vec<String>> {
+        let is_old = |address: &IpAddr| {
             // Another plugin may have released it meanwhile.
-            let (Ok(file), Ok(owner)) = (entry.metadata(), fs::read_to_string(entry.path())) else { continue };
-            let is_old = file.modified()?.elapsed().is_ok_and(|age| age > RECLAIM_AFTER);
-            if is_address && is_old && !is_alive(&owner) {
-                remove(&entry.path())?;
-            }
-        }
-        Ok(())
+            let since = fs::metadata(self.dir.join(address.to_string())).and_then(|file| file.modified());
+            since.is_ok_and(|since| since.elapsed().is_ok_and(|age| age > RECLAIM_AFTER))
+        };
+        Ok(self.all()?.into_iter().filter(|(address, _)| is_old(address)).map(|(_, owner)| owner).collect())
     }
 
     /// Lists the addresses allocated to `owner`.
-    pub fn of(&self, owner: &str) -> io::Result<Vec<Ipv4Addr>> {
+    pub fn of(&self, owner: &str) -> io::Result<Vec<IpAddr>> {
         Ok(self.all()?.into_iter().filter(|(_, found)| found == owner).map(|(address, _)| address).collect())
     }
 
     /// Lists all addresses in use with their owners.
-    pub fn all(&self) -> io::Result<Vec<(Ipv4Addr, String)>> {
+    pub fn all(&self) -> io::Result<Vec<(IpAddr, String)>> {
         let mut found = Vec::new();
         for entry in fs::read_dir(&self.dir)? {
             let entry = entry?;
@@ -114,32 +112,46 @@ fn remove(path: &Path) -> io::Result<()> {
 mod tests {
     use super::*;
 
+    fn allocator(test: &str) -> Allocator {
+        Allocator::open(&std::env::temp_dir().join(format!("ipam-{test}-{}", std::process::id()))).unwrap()
+    }
+
     #[test]
     fn address_rotation_ownership_and_exhaustion() {
-        let dir = std::env::temp_dir().join(format!("ipam-{}", std::process::id()));
-        let addresses = Allocator::open(&dir).unwrap();
-        let subnet: Ipv4Net = "10.0.0.0/29".parse().unwrap();
-        let allocate = |owner: &str| addresses.allocate(subnet, owner).unwrap().map(|a| a.octets()[3]);
-        assert_eq!((allocate("a"), allocate("b"), allocate("a")), (Some(2), Some(3), Some(2)));
-        assert_eq!(addresses.release("a").unwrap(), ["10.0.0.2".parse::<Ipv4Addr>().unwrap()]);
-        // The freed address comes last.
-        assert_eq!(
-            (allocate("c"), allocate("d"), allocate("e"), allocate("f"), allocate("g")),
-            (Some(4), Some(5), Some(6), Some(2), None)
-        );
-        assert!(addresses.release("unknown").unwrap().is_empty());
-        // Only old allocations of dead owners are reclaimed.
-        let old = std::time::SystemTime::now() - 2 * RECLAIM_AFTER;
-        for last in [4, 5] {
-            fs::File::options()
-                .write(true)
-                .open(dir.join(format!("10.0.0.{last}")))
-                .unwrap()
-                .set_modified(old)
-                .unwrap();
+        for subnet in ["10.0.0.0/29", "fd00::/125"] {
+            let (addresses, subnet) = (allocator("rotation"), subnet.parse().unwrap());
+            let allocate = |owner: &str| addresses.allocate(subnet, owner).unwrap().map(|a| family::number(a) & 7);
+            assert_eq!(["a", "b", "a"].map(allocate), [2, 3, 2].map(Some));
+            addresses.release("a").unwrap();
+            assert!(!addresses.is_full(subnet));
+            // The freed address comes last.
+            assert_eq!(["c", "d", "e", "f", "g"].map(allocate), [Some(4), Some(5), Some(6), Some(2), None]);
+            addresses.release("unknown").unwrap();
+            assert!(addresses.is_full(subnet));
+            let (address, owner) = addresses.all().unwrap().remove(0);
+            let file = fs::File::options().write(true).open(addresses.dir.join(address.to_string())).unwrap();
+            file.set_modified(std::time::SystemTime::now() - 2 * RECLAIM_AFTER).unwrap();
+            assert_eq!(addresses.old_owners().unwrap(), [owner]);
+            fs::remove_dir_all(addresses.dir).unwrap();
         }
-        addresses.reclaim(|owner| owner == "d").unwrap();
-        assert_eq!((allocate("g"), allocate("h")), (Some(4), None));
-        fs::remove_dir_all(dir).unwrap();
+    }
+
+    #[test]
+    fn a_second_family_joins_the_files_of_the_first() {
+        let addresses = allocator("families");
+        fs::write(addresses.dir.join("10.0.0.7"), "old eth0").unwrap();
+        fs::write(addresses.dir.join("last"), "10.0.0.7").unwrap();
+        for (subnet, owner, expected) in [
+            ("fd00::/64", "old eth0", "fd00::2"),
+            ("10.0.0.0/24", "old eth0", "10.0.0.7"),
+            ("10.0.0.0/24", "new eth0", "10.0.0.8"),
+            ("fd00::/64", "new eth0", "fd00::3"),
+        ] {
+            assert_eq!(addresses.allocate(subnet.parse().unwrap(), owner).unwrap(), expected.parse().ok());
+        }
+        assert!(addresses.is_full("10.0.1.0/31".parse().unwrap()));
+        addresses.release("old eth0").unwrap();
+        assert_eq!(addresses.all().unwrap().len(), 2);
+        fs::remove_dir_all(addresses.dir).unwrap();
     }
 }

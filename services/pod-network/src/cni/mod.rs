@@ -1,19 +1,23 @@
-//! The CNI plugin (specification 1.0.0): `corten-cni` attaches pods, `loopback` brings up `lo` as containerd asks it
+//! The CNI plugin (specification 1.1.0): `corten-cni` attaches pods, `loopback` brings up `lo` as containerd asks it
 //! to.
 //!
-//! [`config`] parses the request, [`ipam`] allocates the address, [`attach`] sets up the interfaces, and [`host_ports`]
-//! maps host ports.
+//! [`config`] parses the request, [`ipam`] allocates the addresses, [`attach`] sets up the interfaces, [`host_ports`]
+//! maps host ports, [`bandwidth`] limits rates, and [`result`] describes it all. [`upkeep`] has CHECK, STATUS and GC.
 
 mod attach;
+mod bandwidth;
 mod config;
 mod host_ports;
 mod ipam;
+mod result;
+mod upkeep;
 
 use std::io::{Read, Write};
 use std::process::ExitCode;
 
-pub use attach::restore_routes;
+pub(crate) use attach::{is_pod_link, pod_routes};
 use config::Command;
+pub(crate) use config::NETWORK_NAME;
 use serde_json::{Value, json};
 
 /// A CNI error result, written to standard output.
@@ -26,11 +30,13 @@ struct Error {
 
 /// Error codes of the CNI specification. Plugin-specific codes start at 100.
 mod code {
+    pub const INCOMPATIBLE_VERSION: u32 = 1;
     pub const INVALID_ENVIRONMENT: u32 = 4;
     pub const IO: u32 = 5;
     pub const DECODE: u32 = 6;
     pub const INVALID_CONFIG: u32 = 7;
     pub const TRY_AGAIN: u32 = 11;
+    pub const NOT_AVAILABLE: u32 = 50;
     pub const NETWORK: u32 = 100;
 }
 
@@ -40,21 +46,34 @@ impl Error {
     }
 }
 
+impl From<std::io::Error> for Error {
+    fn from(error: std::io::Error) -> Self {
+        Error::new(code::IO, error)
+    }
+}
+
+impl From<netlink::Error> for Error {
+    fn from(error: netlink::Error) -> Self {
+        Error::new(code::NETWORK, error)
+    }
+}
+
 /// Handles one invocation of `corten-cni` or `loopback`.
 pub fn main(plugin: &str) -> ExitCode {
-    let mut stdin = Vec::new();
+    let (mut stdin, mut version) = (Vec::new(), config::LATEST.to_owned());
     let outcome = std::io::stdin()
         .read_to_end(&mut stdin)
-        .map_err(|e| Error::new(code::IO, e))
+        .map_err(Error::from)
         .and_then(|_| config::parse(|name| std::env::var(name).ok(), &stdin))
+        .inspect(|request| version.clone_from(&request.network.cni_version))
         .and_then(|request| execute(plugin, &request));
-    let (output, exit) = match outcome {
+    let (mut output, exit) = match outcome {
         Ok(None) => return ExitCode::SUCCESS,
         Ok(Some(result)) => (result, ExitCode::SUCCESS),
-        Err(error) => {
-            (json!({"cniVersion": config::VERSION, "code": error.code, "msg": error.message}), ExitCode::FAILURE)
-        }
+        Err(error) => (json!({"code": error.code, "msg": error.message}), ExitCode::FAILURE),
     };
+    // A runtime need not understand any version but the one in which it asked.
+    output["cniVersion"] = version.into();
     match std::io::stdout().write_all(output.to_string().as_bytes()) {
         Ok(()) => exit,
         Err(_) => ExitCode::FAILURE,
@@ -62,19 +81,17 @@ pub fn main(plugin: &str) -> ExitCode {
 }
 
 fn execute(plugin: &str, request: &config::Request) -> Result<Option<Value>, Error> {
-    if request.command == Command::Version {
-        return Ok(Some(json!({"cniVersion": config::VERSION, "supportedVersions": config::SUPPORTED})));
-    }
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
-    let runtime = runtime.map_err(|e| Error::new(code::IO, e))?;
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     runtime.block_on(async {
         match (plugin, &request.command) {
+            (_, Command::Version) => Ok(Some(json!({"supportedVersions": config::SUPPORTED}))),
             ("loopback", Command::Add) => attach::loopback(request).await.map(Some),
             ("loopback", _) => Ok(None),
             (_, Command::Add) => attach::add(request).await.map(Some),
             (_, Command::Del) => attach::delete(request).await.map(|()| None),
-            (_, Command::Check) => attach::check(request).await.map(|()| None),
-            (_, Command::Status | Command::Gc | Command::Version) => Ok(None),
+            (_, Command::Check) => upkeep::check(request).await.map(|()| None),
+            (_, Command::Status) => upkeep::status(&request.network).await.map(|()| None),
+            (_, Command::Gc) => upkeep::collect_garbage(&request.network).await.map(|()| None),
         }
     })
 }

@@ -1,54 +1,50 @@
-//! The pod-network daemon: maintains the CNI configuration, routes to all pods, and rules for pod traffic.
+//! The pod-network daemon: maintains the CNI configuration, routes and tunnels to all pods, and rules for pod traffic.
 //!
-//! [`plan`] computes the desired state from Nodes and [`routes`] tracks retries; both are pure. This file reconciles
-//! whenever a Node changes. The kernel silently deletes routes along with the address or link that they need, so they
-//! are also reinstalled when either comes back.
+//! Each node tells the others about itself in an [`announcement`]. From the [`members`] and the [`underlay`], [`plan`]
+//! computes the desired state, which [`network`] applies as [`rules`], [`tunnels`] and [`routes`]. This file starts a
+//! round whenever a Node, a link or an address changes.
 
+mod announcement;
+mod config;
+mod file;
+mod keys;
+mod members;
+mod network;
 mod plan;
 mod routes;
+mod rules;
+mod tunnels;
+mod underlay;
 
-use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
+use announcement::Announcement;
 use clap::Parser;
-use client::{Client, EventQueue, EventRecorder, Informer, InformerParams, resource};
+use client::follow::{Delta, follow};
+use client::{Client, EventQueue, EventRecorder, resource};
+use config::Config;
 use daemon::backoff::Backoff;
 use daemon::{Outcome, Shutdown};
-use ipnet::Ipv4Net;
-use netlink::{Handle, Monitor};
-use plan::Plan;
-use routes::Routes;
-use tracing::{info, warn};
+use keys::Keys;
+use members::{Members, Node};
+use netlink::{Handle, LinkMonitor};
+use network::{Failures, Network};
+use tokio::sync::{mpsc, watch};
+use tracing::warn;
+use underlay::Underlay;
 
 use crate::cni;
 
-/// Path in containerd's CNI configuration directory.
-const CONFIGURATION: &str = "/run/cni/net.d/10-corten.conflist";
-/// Back-off after a failed reconciliation, since no further event may arrive.
-const RETRY: Backoff = Backoff::new(Duration::from_secs(1), Duration::from_secs(30));
-
-/// Maintains this node's CNI configuration and its routes to pods.
-#[derive(Debug, Parser)]
-#[command(name = "pod-network")]
-struct Config {
-    /// Path to the kubeconfig file for connecting to the API server.
-    #[arg(long)]
-    kubeconfig: PathBuf,
-    /// Name of this machine's Node.
-    #[arg(long)]
-    node_name: String,
-    /// CIDR range of the cluster's pods. Pod traffic to other destinations is masqueraded.
-    #[arg(long)]
-    cluster_cidr: Ipv4Net,
-    /// CIDR range of Service cluster IPs. Host ports do not apply to these addresses.
-    #[arg(long)]
-    service_cluster_ip_range: Ipv4Net,
-}
+const KEY_FILE: &str = "/run/corten/pod-network.key";
+/// Back-off after a failed round, since no further event may arrive.
+const RETRY: Backoff = Backoff::new(Duration::from_secs(1), Duration::from_secs(20));
+/// Changes that come together share a round.
+const COALESCE: Duration = Duration::from_millis(10);
 
 /// Runs until `shutdown`.
 ///
 /// # Errors
-/// Invalid flags, an unusable kubeconfig, or failure to open a netlink socket.
+/// Invalid flags, an unusable kubeconfig, or failure to open a netlink socket or to store a key.
 pub fn run(args: Vec<String>, shutdown: Shutdown) -> daemon::Running {
     Box::pin(run_process(args, shutdown))
 }
@@ -56,113 +52,121 @@ pub fn run(args: Vec<String>, shutdown: Shutdown) -> daemon::Running {
 async fn run_process(args: Vec<String>, shutdown: Shutdown) -> Outcome {
     let config = Config::try_parse_from(args)?;
     let client = Client::from_kubeconfig(&config.kubeconfig)?;
-    let nodes = Informer::start(client.clone(), resource::NODES, InformerParams::default());
-    let mut changes = nodes.subscribe();
-    let mut network = Network {
-        handle: Handle::new()?,
+    let (sender, deltas) = mpsc::channel(64);
+    let (unpublished, missing) = watch::channel(None);
+    let nodes = follow(client.clone(), resource::NODES, "", sender, std::convert::identity::<Delta<Node>>);
+    let publisher = announcement::publish(client.clone(), config.node_name.clone(), missing);
+    let process = Process {
+        deltas,
+        monitor: LinkMonitor::new()?,
+        members: Members::default(),
+        underlay: Underlay::default(),
+        keys: Keys::open(KEY_FILE.into())?,
+        network: Network::new(Handle::new()?),
+        unpublished,
         events: EventQueue::start(),
         recorder: EventRecorder::new(client, "pod-network", Some(&config.node_name)),
-        routes: Routes::default(),
-        configured: None,
         config,
     };
     tokio::select! {
-        () = nodes.synced() => {}
-        () = shutdown.wait() => return Ok(()),
+        () = shutdown.wait() => {}
+        () = nodes => {}
+        () = publisher => {}
+        () = process.run() => {}
     }
-    let (mut retry, mut monitor) = (RETRY, Monitor::new()?);
-    loop {
-        let plan = plan::plan(&nodes.list(), &network.config.node_name, network.config.cluster_cidr);
-        let is_done = network.reconcile(plan, &nodes).await;
-        let due = network.routes.next_due();
-        tokio::select! {
-            () = shutdown.wait() => return Ok(()),
-            changed = changes.recv() => if changed.is_none() { return Ok(()) },
-            () = tokio::time::sleep_until(due.unwrap_or_else(Instant::now).into()), if due.is_some() => {}
-            () = monitor.changed() => network.reinstall(),
-            () = retry.wait_after(is_done) => {}
-        }
-        while changes.try_recv().is_ok() {}
-    }
+    Ok(())
 }
 
-struct Network {
+struct Process {
     config: Config,
-    handle: Handle,
+    deltas: mpsc::Receiver<Delta<Node>>,
+    monitor: LinkMonitor,
+    members: Members,
+    underlay: Underlay,
+    keys: Keys,
+    network: Network,
+    /// Holds the announcement while the Node lacks it.
+    unpublished: watch::Sender<Option<Announcement>>,
     events: EventQueue,
     recorder: EventRecorder,
-    routes: Routes,
-    /// The last plan for which `configure` succeeded.
-    configured: Option<Plan>,
 }
 
-impl Network {
-    /// Schedules everything for reinstallation: when a link or an address has come back, the routes that needed it are
-    /// gone.
-    fn reinstall(&mut self) {
-        self.routes.reinstall(Instant::now());
-        self.configured = None;
-    }
-
-    /// Applies the plan. Returns true on success, not counting routes that are in back-off.
-    async fn reconcile(&mut self, plan: Plan, nodes: &Informer) -> bool {
-        self.routes.set_desired(&plan.routes, Instant::now());
-        self.install_routes(nodes).await;
-        if self.configured.as_ref() == Some(&plan) {
-            return true;
+impl Process {
+    async fn run(mut self) {
+        // Before the list is complete, the routes to the rest of it would look stale.
+        while !self.members.is_synced {
+            self.changed().await;
         }
-        match self.configure(&plan).await {
-            Ok(()) => {
-                info!(subnet = ?plan.subnet, routes = plan.routes.len(), "pod network configured");
-                self.configured = Some(plan);
-                true
+        let (mut backoff, mut retry) = (RETRY, None);
+        loop {
+            let is_retry = retry.take_if(|at| *at <= Instant::now()).is_some();
+            let mut failures = Failures::default();
+            let outcome = self.reconcile(&mut failures).await;
+            failures.note("read the kernel's tables", outcome);
+            if failures.any {
+                retry.get_or_insert_with(|| Instant::now() + backoff.next_delay());
+            } else {
+                (backoff, retry) = (RETRY, None);
             }
-            Err(error) => {
-                warn!(error = %daemon::chain(error.as_ref()), "failed to configure the pod network");
-                false
+            // A node that has just joined is out of reach for the moment until it announces itself.
+            if is_retry {
+                self.report(&failures);
+            }
+            let has_node = self.members.by_name.contains_key(&*self.config.node_name);
+            match retry.into_iter().chain(self.keys.due().filter(|_| has_node)).min() {
+                Some(due) => drop(tokio::time::timeout_at(due.into(), self.changed()).await),
+                None => self.changed().await,
+            }
+            let end = Instant::now() + COALESCE;
+            while Instant::now() < end && tokio::time::timeout_at(end.into(), self.changed()).await.is_ok() {}
+        }
+    }
+
+    /// Waits for a change that matters. Cancel-safe.
+    async fn changed(&mut self) {
+        loop {
+            let matters = tokio::select! {
+                Some(delta) = self.deltas.recv() => {
+                    self.members.apply(delta, &self.config.node_name, &self.config.cluster_cidr)
+                }
+                link = self.monitor.changed() => link.is_none_or(|link| !cni::is_pod_link(&link.name)),
+            };
+            if matters {
+                return;
             }
         }
     }
 
-    /// Installs the routes that are due. A failure only affects the pods of that route's node.
-    async fn install_routes(&mut self, nodes: &Informer) {
-        for route in self.routes.due(Instant::now()) {
-            let outcome = self.handle.replace_route(&route.route).await;
-            self.routes.record_attempt(&route, outcome.is_ok(), Instant::now());
-            let Err(error) = outcome else { continue };
-            let (subnet, gateway) = (route.route.destination, route.route.gateway);
-            let reason = daemon::chain(&error);
-            warn!(node = route.node, %subnet, ?gateway, error = %reason, "failed to add the route to a node's pods");
-            if let Some(node) = nodes.get("", &route.node) {
-                let message =
-                    format!("{} has no route to the pods of this node ({subnet}): {reason}", self.config.node_name);
-                // The reason that upstream's route controller gives.
-                self.events.note(&self.recorder, &node, "Warning", "FailedToCreateRoute", message);
-            }
+    /// Does one round. Without its Node or a pod CIDR, this node leaves everything as it is.
+    async fn reconcile(&mut self, failures: &mut Failures) -> Outcome {
+        let Config { node_name: name, cluster_cidr: cluster, encapsulation, mtu, .. } = &self.config;
+        let Some(own) = self.members.by_name.get(name.as_str()) else {
+            self.unpublished.send_replace(None);
+            return Ok(());
+        };
+        let published = own.announcement.as_ref();
+        let request = self.members.rotation.as_deref().unwrap_or_default();
+        let advanced = self.keys.advance(published.map(|published| published.public_key), request, Instant::now());
+        failures.note("rotate the WireGuard key", advanced.map_err(Into::into));
+        let kernel = self.network.observe().await?;
+        self.underlay.update(&own.addresses, &kernel);
+        let (segments, public_key) = (self.underlay.segments.clone(), self.keys.announced());
+        let announcement = &Announcement { encapsulation: *encapsulation, segments, public_key };
+        self.unpublished.send_replace((published != Some(announcement)).then(|| announcement.clone()));
+        let local = plan::Local { name, cluster, announcement, link_mtu: self.underlay.mtu, mtu: *mtu };
+        if let Some(plan) = plan::plan(&self.members, local) {
+            plan.refused.iter().for_each(|(node, reason)| failures.of_node(node, reason));
+            self.network.apply(&plan, &self.config, kernel, self.keys.private(), failures).await;
         }
+        Ok(())
     }
 
-    async fn configure(&self, plan: &Plan) -> Outcome {
-        let (cluster, mut refused) = (self.config.cluster_cidr, None);
-        for stale in plan::stale_routes(&self.handle.routes().await?, plan, cluster) {
-            refused = self.handle.delete_route(&stale).await.err().or(refused);
+    fn report(&self, failures: &Failures) {
+        for (node, reason) in &failures.nodes {
+            warn!(node = &**node, error = reason.as_str(), "no route to a node's pods");
+            let message = format!("{} has no route to the pods of this node: {reason}", self.config.node_name);
+            // The reason that upstream's route controller gives.
+            self.events.note(&self.recorder, &self.members.reference(node), "Warning", "FailedToCreateRoute", message);
         }
-        cni::restore_routes(&self.handle, plan.node_address).await?;
-        netlink::nft(&plan::rules(cluster)).await?;
-        // Written last, because containerd reports the network as ready once the file exists.
-        match plan.cni_configuration(self.config.service_cluster_ip_range) {
-            Some(text) => write_atomically(Path::new(CONFIGURATION), &text)?,
-            None => info!("waiting for this node's pod CIDR"),
-        }
-        refused.map_or(Ok(()), |error| Err(error.into()))
     }
-}
-
-fn write_atomically(path: &Path, text: &str) -> std::io::Result<()> {
-    let temporary = path.with_extension("tmp");
-    if let Some(dir) = path.parent() {
-        std::fs::create_dir_all(dir)?;
-    }
-    std::fs::write(&temporary, text)?;
-    std::fs::rename(&temporary, path)
 }

@@ -1,160 +1,274 @@
-//! Computes this node's desired network state from the Node objects. Pure.
+//! Computes this node's desired network from the members of the cluster. Pure.
 
-use std::collections::HashSet;
-use std::net::{IpAddr, Ipv4Addr};
-use std::sync::Arc;
+use std::collections::{BTreeMap, HashMap};
+use std::net::IpAddr;
 
-use ipnet::{IpNet, Ipv4Net};
-use netlink::{Route, RouteEntry};
-use serde_json::{Value, json};
+use ipnet::IpNet;
+use netlink::wireguard::Key;
+use serde_json::json;
 
-use super::routes::NodeRoute;
-use crate::INTERFACE_PREFIX;
+use super::announcement::{self, Announcement, End, Path};
+use super::members::{Member, Members};
+use crate::cni::NETWORK_NAME;
+use crate::family::Family;
+
+/// Below this MTU the kernel turns IPv6 off.
+const IPV6_MIN_MTU: u32 = 1280;
+
+/// The facts about this node that are not read from its Node.
+#[derive(Clone, Copy, Debug)]
+pub struct Local<'a> {
+    pub name: &'a str,
+    /// The ranges of pods, with the primary family first.
+    pub cluster: &'a [IpNet],
+    pub announcement: &'a Announcement,
+    pub link_mtu: u32,
+    /// The MTU that the configuration gives to pods.
+    pub mtu: Option<u32>,
+}
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Plan {
-    /// This node's pod CIDR, once allocated.
-    pub subnet: Option<Ipv4Net>,
-    /// The node's InternalIP address.
-    pub node_address: Option<Ipv4Addr>,
-    /// Routes to the pod CIDRs of other nodes, via those nodes.
-    pub routes: Vec<NodeRoute>,
+    /// This node's pod CIDRs; never empty.
+    pub subnets: Vec<IpNet>,
+    /// The node's InternalIP addresses.
+    pub addresses: Vec<IpAddr>,
+    /// The one of them from which tunnels start.
+    pub endpoint: Option<IpAddr>,
+    pub pod_mtu: u32,
+    pub vxlan_mtu: u32,
+    pub wireguard_mtu: u32,
+    pub peers: Vec<Peer>,
+    /// The pod addresses that must never travel in the clear, whether or not their tunnel works.
+    pub encrypted: Vec<IpNet>,
+    /// Nodes whose pods are out of reach, each with the reason.
+    pub refused: Vec<(Box<str>, &'static str)>,
 }
 
-/// Computes the plan of `node_name` from all Nodes. Only subnets inside the cluster's range are routed, each to one
-/// node.
-pub fn plan(nodes: &[Arc<Value>], node_name: &str, cluster: Ipv4Net) -> Plan {
-    let mut plan = Plan::default();
-    for node in nodes {
-        let (subnet, address) = (subnet(node), internal_address(node));
-        let name = node["metadata"]["name"].as_str().unwrap_or_default();
-        if name == node_name {
-            plan.subnet = subnet;
-            plan.node_address = address;
-        } else if let (Some(subnet), Some(address)) = (subnet, address)
-            && cluster.contains(&subnet)
-        {
-            let route = Route::new(IpNet::V4(subnet), Some(IpAddr::V4(address)), None);
-            plan.routes.push(NodeRoute { node: name.to_owned(), route });
+/// Another node that has pods.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Peer {
+    pub name: Box<str>,
+    /// Never empty, and overlapping with those of no other node.
+    pub subnets: Vec<IpNet>,
+    pub addresses: Vec<IpAddr>,
+    pub way: Way,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Way {
+    Direct,
+    Vxlan { endpoint: IpAddr },
+    Wireguard { endpoint: IpAddr, public_key: Key },
+}
+
+impl Way {
+    pub fn path(self) -> Path {
+        match self {
+            Way::Direct => Path::Direct,
+            Way::Vxlan { .. } => Path::Vxlan,
+            Way::Wireguard { .. } => Path::Wireguard,
         }
     }
-    plan.routes.sort_by(|a, b| (a.route.destination, &a.node).cmp(&(b.route.destination, &b.node)));
-    plan.routes.dedup_by_key(|route| route.route.destination);
-    plan
+}
+
+/// Computes the plan; `None` until this node has a pod CIDR. Nothing that one node claims affects the way to another.
+pub fn plan(members: &Members, local: Local<'_>) -> Option<Plan> {
+    let own = members.by_name.get(local.name).filter(|own| !own.subnets.is_empty())?;
+    let primary = Family::of(local.cluster.first()?.addr());
+    let endpoint = primary.pick(&own.addresses);
+    let mut plan = Plan { subnets: own.subnets.clone(), addresses: own.addresses.clone(), endpoint, ..Plan::default() };
+    let mut taken: BTreeMap<IpAddr, IpNet> = own.subnets.iter().map(|net| (net.network(), *net)).collect();
+    let (holders, is_published) = (key_holders(members, local), own.announcement.is_some());
+    let here = End { addresses: &own.addresses, announcement: Some(local.announcement), is_published };
+    for (name, member) in members.by_name.iter().filter(|(name, _)| ***name != *local.name) {
+        if member.subnets.is_empty() || member.addresses.is_empty() {
+            continue;
+        }
+        if let Err(reason) = take(member, local.cluster, &mut taken) {
+            plan.refused.push((name.clone(), reason));
+            continue;
+        }
+        let announcement = member.announcement.as_ref();
+        let there = End { addresses: &member.addresses, announcement, is_published: announcement.is_some() };
+        let path = announcement::path([here, there], local.cluster.len());
+        if path == Path::Wireguard {
+            plan.encrypted.extend(&member.subnets);
+        }
+        let key = announcement.map(|announcement| announcement.public_key);
+        let way = match (path, endpoint.and(primary.pick(&member.addresses)), key) {
+            _ if member.addresses.iter().any(|ip| own.addresses.contains(ip)) => Err("both have the same address"),
+            (Path::Direct, ..) => Ok(Way::Direct),
+            (_, None, _) => Err("a tunnel needs an InternalIP of the primary family at both ends"),
+            (Path::Vxlan, Some(endpoint), _) => Ok(Way::Vxlan { endpoint }),
+            (Path::Wireguard, _, None) => Err("it has published no valid WireGuard key"),
+            (Path::Wireguard, _, Some(key)) if holders.get(&key) != Some(&&**name) => Err("its key is another node's"),
+            (Path::Wireguard, Some(endpoint), Some(public_key)) => Ok(Way::Wireguard { endpoint, public_key }),
+        };
+        let (name, subnets, addresses) = (name.clone(), member.subnets.clone(), member.addresses.clone());
+        match way {
+            Ok(way) => plan.peers.push(Peer { name, subnets, addresses, way }),
+            Err(reason) => plan.refused.push((name, reason)),
+        }
+    }
+    let least = local.announcement.encapsulation.wish(true);
+    if least == Path::Wireguard {
+        // This covers nodes that are still unknown.
+        plan.encrypted = local.cluster.to_vec();
+    }
+    let paths = plan.peers.iter().map(|peer| peer.way.path()).chain([least]);
+    plan.pod_mtu = local.mtu.or(paths.map(|path| mtu(path, primary, local)).min()).unwrap_or(local.link_mtu);
+    (plan.vxlan_mtu, plan.wireguard_mtu) = (mtu(Path::Vxlan, primary, local), mtu(Path::Wireguard, primary, local));
+    Some(plan)
+}
+
+/// Reserves a member's pod CIDRs, or says why they cannot be routed.
+fn take(member: &Member, cluster: &[IpNet], taken: &mut BTreeMap<IpAddr, IpNet>) -> Result<(), &'static str> {
+    for subnet in &member.subnets {
+        if !cluster.iter().any(|range| range.contains(subnet)) {
+            return Err("its pod CIDR is outside the cluster's range");
+        }
+        if taken.range(..=subnet.broadcast()).next_back().is_some_and(|(_, net)| net.broadcast() >= subnet.network()) {
+            return Err("its pod CIDR overlaps another node's");
+        }
+    }
+    taken.extend(member.subnets.iter().map(|subnet| (subnet.network(), *subnet)));
+    Ok(())
+}
+
+/// Gives each public key to the node that had it first. The kernel would merge a node that copies a key with its
+/// holder.
+fn key_holders<'a>(members: &'a Members, local: Local<'a>) -> HashMap<Key, &'a str> {
+    let claim = |(name, member): (&'a Box<str>, &Member)| {
+        Some((member.key_seen, member.announcement.as_ref()?.public_key, &**name))
+    };
+    let mut claims: Vec<(u64, Key, &str)> = members.by_name.iter().filter_map(claim).collect();
+    claims.push((0, local.announcement.public_key, local.name));
+    claims.sort_unstable();
+    claims.into_iter().rev().map(|(_, key, name)| (key, name)).collect()
+}
+
+/// Computes the largest packet that a path carries in one piece.
+fn mtu(path: Path, outer: Family, local: Local<'_>) -> u32 {
+    let ip_and_udp = if outer == Family::Ipv4 { 28 } else { 48 };
+    let overhead = match path {
+        Path::Direct => 0,
+        // Its own header, and the Ethernet header of the inner frame.
+        Path::Vxlan => ip_and_udp + 8 + 14,
+        // Its own header, and the authentication tag.
+        Path::Wireguard => ip_and_udp + 16 + 16,
+    };
+    let least = if Family::Ipv6.network(local.cluster).is_some() { IPV6_MIN_MTU } else { 0 };
+    local.link_mtu.saturating_sub(overhead).min(local.mtu.unwrap_or(u32::MAX)).max(least)
 }
 
 impl Plan {
-    /// Renders the CNI conflist; `None` until the node has a pod CIDR.
-    pub fn cni_configuration(&self, service_range: Ipv4Net) -> Option<String> {
-        let subnet = self.subnet?;
-        let list = json!({
-            "cniVersion": "1.0.0",
-            "name": "corten",
-            "plugins": [{"type": "corten-cni", "subnet": subnet, "nodeAddress": self.node_address,
-                         "serviceRange": service_range, "capabilities": {"portMappings": true}}],
-        });
-        Some(list.to_string())
+    pub fn uses(&self, path: Path) -> bool {
+        self.peers.iter().any(|peer| peer.way.path() == path)
     }
-}
 
-/// Selects gateway routes inside the cluster CIDR that the plan does not contain. This includes the old route to a node
-/// that changed its address, if the kernel rejects the new one.
-pub fn stale_routes(present: &[RouteEntry], plan: &Plan, cluster: Ipv4Net) -> Vec<Route> {
-    let desired: HashSet<_> = plan.routes.iter().map(|route| (route.route.destination, route.route.gateway)).collect();
-    let ours = |entry: &&RouteEntry| match entry.destination {
-        IpNet::V4(destination) => entry.gateway.is_some() && cluster.contains(&destination),
-        IpNet::V6(_) => false,
-    };
-    let stale = present.iter().filter(ours).filter(|entry| !desired.contains(&(entry.destination, entry.gateway)));
-    stale.map(|entry| Route::new(entry.destination, entry.gateway, entry.interface)).collect()
-}
-
-/// Builds the nftables rules for what pods send. Traffic to outside the cluster is masqueraded, since nobody outside
-/// can route to pods.
-///
-/// Packets with a spoofed source are dropped by strict reverse path filtering (RFC 3704), before connection tracking
-/// could take a forged reset or reply for a part of somebody's connection. The kernel's own `rp_filter` runs later, and
-/// is skipped for connected UDP sockets of the node.
-pub fn rules(cluster: Ipv4Net) -> String {
-    format!(
-        "table ip corten-pod-network\n\
-         delete table ip corten-pod-network\n\
-         table ip corten-pod-network {{\n\
-         \tchain reverse-path {{\n\
-         \t\ttype filter hook prerouting priority raw; policy accept;\n\
-         \t\tiifname \"{INTERFACE_PREFIX}*\" fib saddr . iif oif 0 counter drop\n\
-         \t}}\n\
-         \tchain postrouting {{\n\
-         \t\ttype nat hook postrouting priority srcnat; policy accept;\n\
-         \t\tip saddr {cluster} ip daddr != {cluster} ip daddr != 224.0.0.0/4 masquerade\n\
-         \t}}\n\
-         }}\n"
-    )
-}
-
-fn subnet(node: &Value) -> Option<Ipv4Net> {
-    let spec = &node["spec"];
-    let listed = spec["podCIDRs"].as_array().into_iter().flatten().filter_map(Value::as_str);
-    listed.chain(spec["podCIDR"].as_str()).find_map(|text| text.parse().ok())
-}
-
-fn internal_address(node: &Value) -> Option<Ipv4Addr> {
-    let addresses = node["status"]["addresses"].as_array().into_iter().flatten();
-    addresses
-        .filter(|address| address["type"] == "InternalIP")
-        .find_map(|address| address["address"].as_str()?.parse().ok())
+    /// Renders the CNI conflist. A runtime that knows `cniVersions` takes the latest; containerd 1.7 does not know it,
+    /// and could not read a result of 1.1.0.
+    pub fn cni_configuration(&self, service_ranges: &[IpNet]) -> String {
+        let plugin = json!({
+            "type": "corten-cni", "subnets": self.subnets, "nodeAddresses": self.addresses, "mtu": self.pod_mtu,
+            "serviceRanges": service_ranges, "capabilities": {"portMappings": true, "bandwidth": true},
+        });
+        json!({"cniVersion": "1.0.0", "cniVersions": ["1.0.0", "1.1.0"], "name": NETWORK_NAME, "plugins": [plugin]})
+            .to_string()
+    }
 }
 
 #[cfg(test)]
-mod tests {
+pub mod tests {
+    use super::super::announcement::Encapsulation::{self, Auto, Vxlan, Wireguard, WireguardCrossSubnet};
+    use super::super::members::tests::{applied, node};
     use super::*;
 
-    fn node(name: &str, subnet: &str, address: &str) -> Arc<Value> {
-        Arc::new(json!({
-            "metadata": {"name": name}, "spec": {"podCIDR": subnet},
-            "status": {"addresses": [{"type": "Hostname", "address": name}, {"type": "InternalIP", "address": address}]},
-        }))
+    /// A node's name, pod CIDRs, addresses with prefixes, encapsulation and the byte of its key; 0 if it is silent.
+    pub type Row = (&'static str, &'static str, &'static str, Encapsulation, u8);
+
+    pub const IPV4: &str = "10.244.0.0/16";
+    pub const DUAL: &str = "10.244.0.0/16 fd00:244::/56";
+    /// The first node is on a segment with the second; the third is elsewhere, and the fourth wants WireGuard.
+    pub const MIXED: [Row; 4] = [
+        ("a", "10.244.0.0/24 fd00:244::/64", "192.0.2.1/24 fd00:1::1/64", Auto, 1),
+        ("b", "10.244.1.0/24 fd00:244:0:1::/64", "192.0.2.2/24 fd00:1::2/64", Auto, 2),
+        ("c", "10.244.2.0/24 fd00:244:0:2::/64", "198.51.100.3/24 fd00:2::3/64", Auto, 3),
+        ("d", "10.244.3.0/24 fd00:244:0:3::/64", "192.0.2.4/24 fd00:1::4/64", Wireguard, 4),
+    ];
+
+    pub fn networks(text: &str) -> Vec<IpNet> {
+        text.split_whitespace().map(|network| network.parse().unwrap()).collect()
     }
 
-    #[test]
-    fn other_nodes_are_routed_and_foreign_ranges_are_not() {
-        let nodes = [
-            node("a", "10.244.0.0/24", "192.0.2.1"),
-            node("b", "10.244.1.0/24", "192.0.2.2"),
-            node("c", "203.0.113.0/24", "192.0.2.3"),
-            node("d", "", "192.0.2.4"),
-            node("e", "10.244.1.0/24", "192.0.2.5"),
-        ];
-        let plan = plan(&nodes, "a", "10.244.0.0/16".parse().unwrap());
-        assert_eq!(plan.subnet, "10.244.0.0/24".parse().ok());
-        let via = "192.0.2.2".parse().ok();
-        let route = Route::new("10.244.1.0/24".parse().unwrap(), via, None);
-        assert_eq!(plan.routes, [NodeRoute { node: "b".to_owned(), route }], "of b and e the first has the subnet");
-        let configuration = plan.cni_configuration("10.96.0.0/12".parse().unwrap()).unwrap();
-        assert!(configuration.contains("\"nodeAddress\":\"192.0.2.1\""), "{configuration}");
-    }
-
-    #[test]
-    fn only_our_own_leftovers_are_stale() {
-        let cluster = "10.244.0.0/16".parse().unwrap();
-        let entry = |destination: &str, gateway: Option<&str>| RouteEntry {
-            destination: destination.parse().unwrap(),
-            gateway: gateway.map(|g| g.parse().unwrap()),
-            interface: Some(2),
-            source: None,
-            metric: 0,
-            protocol: 4,
+    /// Plans for the first row, which sees the rows in their order.
+    pub fn planned(cluster: &str, rows: &[Row], link_mtu: u32, mtu: Option<u32>) -> Plan {
+        let (cluster, mut members) = (networks(cluster), Members::default());
+        let announce = |&(_, _, addresses, encapsulation, key): &Row| {
+            let segments = networks(addresses).iter().map(IpNet::trunc).collect();
+            Announcement { encapsulation, segments, public_key: [key; 32] }
         };
-        let present = [
-            entry("0.0.0.0/0", Some("192.0.2.254")),
-            entry("10.244.0.5/32", None),
-            entry("10.244.7.0/24", Some("192.0.2.7")),
-            entry("10.244.8.0/24", Some("192.0.2.8")),
-            entry("10.244.9.0/24", Some("192.0.2.9")),
+        for row @ (name, subnets, addresses, _, key) in rows {
+            let addresses: Vec<String> = networks(addresses).iter().map(|net| net.addr().to_string()).collect();
+            let object = node(name, subnets, &addresses.join(" "), Some(&announce(row)).filter(|_| *key > 0));
+            members.apply(applied(&object), rows[0].0, &cluster);
+        }
+        let local = Local { name: rows[0].0, cluster: &cluster, announcement: &announce(&rows[0]), link_mtu, mtu };
+        plan(&members, local).unwrap()
+    }
+
+    #[test]
+    fn a_bad_node_costs_no_other_its_way() {
+        let rows = [
+            ("own", "10.244.0.0/24", "192.0.2.1/24", Wireguard, 1),
+            ("good", "10.244.1.0/24", "192.0.2.2/24", Auto, 2),
+            ("copies-key", "10.244.2.0/24", "192.0.2.3/24", Auto, 2),
+            ("copies-ours", "10.244.3.0/24", "192.0.2.4/24", Auto, 1),
+            ("foreign", "203.0.113.0/24", "192.0.2.5/24", Auto, 5),
+            ("overlaps", "10.244.1.128/25", "192.0.2.6/24", Auto, 6),
+            ("silent", "10.244.7.0/24", "192.0.2.7/24", Auto, 0),
+            ("twin", "10.244.8.0/24", "192.0.2.1/24", Auto, 8),
+            ("inside", "10.244.9.0/24", "10.244.1.9/24", Auto, 9),
+            ("new", "", "192.0.2.10/24", Auto, 10),
         ];
-        let nodes = [node("h", "10.244.8.0/24", "192.0.2.8"), node("i", "10.244.9.0/24", "198.51.100.9")];
-        let stale = stale_routes(&present, &plan(&nodes, "a", cluster), cluster);
-        let stale: Vec<String> = stale.iter().map(|route| route.destination.to_string()).collect();
-        assert_eq!(stale, ["10.244.7.0/24", "10.244.9.0/24"], "a node that is gone, and one that has moved");
+        let plan = planned(IPV4, &rows, 1500, None);
+        let way = Way::Wireguard { endpoint: [192, 0, 2, 2].into(), public_key: [2; 32] };
+        assert_eq!(plan.peers.iter().map(|peer| (&*peer.name, peer.way)).collect::<Vec<_>>(), [("good", way)]);
+        let refused: Vec<&str> = plan.refused.iter().map(|(name, _)| &**name).collect();
+        assert_eq!(refused, ["copies-key", "copies-ours", "foreign", "overlaps", "silent", "twin"]);
+        assert_eq!(plan.encrypted, networks(IPV4));
+    }
+
+    #[test]
+    fn paths_are_mixed_and_tunnels_use_the_primary_family() {
+        for (cluster, endpoint) in [(DUAL, "198.51.100.3"), ("fd00:244::/56 10.244.0.0/16", "fd00:2::3")] {
+            let plan = planned(cluster, &MIXED, 1500, None);
+            let paths: Vec<Path> = plan.peers.iter().map(|peer| peer.way.path()).collect();
+            assert_eq!(paths, [Path::Direct, Path::Vxlan, Path::Wireguard]);
+            assert_eq!(plan.peers[1].way, Way::Vxlan { endpoint: endpoint.parse().unwrap() });
+            assert_eq!(plan.encrypted, plan.peers[2].subnets);
+            assert!(networks(cluster)[0].contains(&plan.subnets[0]), "the first address of a pod is its primary one");
+        }
+    }
+
+    #[test]
+    fn pods_get_the_mtu_of_the_narrowest_path() {
+        for (cluster, own, nodes, link, configured, expected) in [
+            (IPV4, Auto, 2, 1500, None, (1500, 1450, 1440)),
+            (IPV4, Auto, 3, 1500, None, (1450, 1450, 1440)),
+            (IPV4, Auto, 4, 9000, None, (8940, 8950, 8940)),
+            (IPV4, Vxlan, 1, 1500, None, (1450, 1450, 1440)),
+            (IPV4, WireguardCrossSubnet, 2, 1500, None, (1500, 1450, 1440)),
+            (IPV4, Auto, 3, 1500, Some(1400), (1400, 1400, 1400)),
+            (IPV4, Auto, 3, 1500, Some(1500), (1500, 1450, 1440)),
+            ("fd00:244::/56", Auto, 3, 1500, None, (1430, 1430, 1420)),
+            (DUAL, Auto, 3, 1300, None, (1280, 1280, 1280)),
+        ] {
+            let mut rows = MIXED;
+            rows[0].3 = own;
+            let plan = planned(cluster, &rows[..nodes], link, configured);
+            assert_eq!((plan.pod_mtu, plan.vxlan_mtu, plan.wireguard_mtu), expected, "{cluster} {own:?} {nodes}");
+        }
     }
 }

@@ -1,105 +1,144 @@
-//! Tracks which routes to other nodes need installing, with a separate back-off for each. Pure.
+//! Computes the routes to other nodes' pods, and their difference from the kernel's. Pure.
 
-use std::collections::BTreeMap;
-use std::time::{Duration, Instant};
+use std::collections::HashMap;
 
-use daemon::backoff::Backoff;
 use ipnet::IpNet;
-use netlink::Route;
+use netlink::{Route, RouteEntry};
 
-/// Bounds of the back-off for a route that the kernel rejects.
-const FIRST_DELAY: Duration = Duration::from_secs(1);
-const MAX_DELAY: Duration = Duration::from_secs(60);
+use super::plan::{Peer, Plan, Way};
+use super::tunnels::{self, VXLAN, WIREGUARD};
+use super::underlay::Kernel;
+use crate::family::Family;
 
-/// The route to another node's pod CIDR.
+/// RTPROT_STATIC, the origin of all routes that are added here.
+const STATIC: u8 = 4;
+
+/// The route to one of another node's pod CIDRs.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct NodeRoute {
-    /// The other node's name.
-    pub node: String,
+pub struct NodeRoute<'a> {
+    pub peer: &'a Peer,
     pub route: Route,
 }
 
-/// The installation state of each desired route, by destination.
-#[derive(Debug, Default)]
-pub struct Routes(BTreeMap<IpNet, Attempts>);
-
-#[derive(Debug)]
-struct Attempts {
-    desired: NodeRoute,
-    backoff: Backoff,
-    /// Time of the next attempt; `None` once installed.
-    due: Option<Instant>,
+impl NodeRoute<'_> {
+    /// Tells whether no route leads to the gateway. IPv6 needs none for a link-local one.
+    pub fn is_onlink(&self) -> bool {
+        matches!(self.peer.way, Way::Vxlan { .. }) && self.route.destination.addr().is_ipv4()
+    }
 }
 
-impl Routes {
-    /// Replaces the desired routes. Unchanged routes keep their state.
-    pub fn set_desired(&mut self, routes: &[NodeRoute], now: Instant) {
-        self.0.retain(|_, attempts| routes.contains(&attempts.desired));
-        for desired in routes {
-            self.0.entry(desired.route.destination).or_insert_with(|| Attempts {
-                desired: desired.clone(),
-                backoff: Backoff::new(FIRST_DELAY, MAX_DELAY),
-                due: Some(now),
-            });
-        }
+/// Lists the routes of the plan, except those through a tunnel that does not exist.
+///
+/// Through a tunnel, the node's own connections start from its address in its pod CIDR, so that the replies take the
+/// tunnel too.
+pub fn desired<'a>(plan: &'a Plan, kernel: &Kernel) -> Vec<NodeRoute<'a>> {
+    let [vxlan, wireguard] = [VXLAN, WIREGUARD].map(|name| kernel.named(name).map(|link| link.index));
+    let route = |peer: &'a Peer, subnet: IpNet| {
+        let family = Family::of(subnet.addr());
+        let inside = family.network(&plan.subnets).map(tunnels::address);
+        let (gateway, interface, source) = match peer.way {
+            Way::Direct => (Some(family.pick(&peer.addresses)?), None, family.pick(&plan.addresses)),
+            Way::Vxlan { .. } => (Some(tunnels::gateway(subnet, &peer.subnets)), Some(vxlan?), inside),
+            Way::Wireguard { .. } => (None, Some(wireguard?), inside),
+        };
+        Some(NodeRoute { peer, route: Route { source, ..Route::new(subnet, gateway, interface) } })
+    };
+    plan.peers.iter().flat_map(|peer| peer.subnets.iter().filter_map(move |subnet| route(peer, *subnet))).collect()
+}
+
+/// The kernel's routes by destination.
+pub struct Present<'a>(HashMap<IpNet, Vec<&'a RouteEntry>>);
+
+impl<'a> Present<'a> {
+    pub fn new(kernel: &'a Kernel) -> Self {
+        let mut present = Present(HashMap::new());
+        kernel.routes.iter().for_each(|entry| present.0.entry(entry.destination).or_default().push(entry));
+        present
     }
 
-    /// Schedules all routes for installation, because the kernel may have deleted them.
-    pub fn reinstall(&mut self, now: Instant) {
-        for attempts in self.0.values_mut() {
-            attempts.due.get_or_insert(now);
-        }
+    pub fn has(&self, route: &Route) -> bool {
+        let same = self.0.get(&route.destination).into_iter().flatten();
+        { same }.any(|entry| takes_way_of(entry, route) && entry.source == route.source)
     }
+}
 
-    /// Returns the routes to install now.
-    pub fn due(&self, now: Instant) -> Vec<NodeRoute> {
-        let due = self.0.values().filter(|attempts| attempts.due.is_some_and(|due| due <= now));
-        due.map(|attempts| attempts.desired.clone()).collect()
-    }
+fn takes_way_of(entry: &RouteEntry, route: &Route) -> bool {
+    entry.gateway == route.gateway && (route.interface.is_none() || entry.interface == route.interface)
+}
 
-    /// Records the result of an installation attempt.
-    pub fn record_attempt(&mut self, route: &NodeRoute, installed: bool, now: Instant) {
-        if let Some(attempts) = self.0.get_mut(&route.route.destination) {
-            attempts.due = if installed { None } else { Some(now + attempts.backoff.next_delay()) };
-        }
-    }
-
-    /// Returns the time of the earliest pending attempt.
-    pub fn next_due(&self) -> Option<Instant> {
-        self.0.values().filter_map(|attempts| attempts.due).min()
-    }
+/// Selects the routes to other nodes' pods that are not desired. This includes the old route to a node that has moved,
+/// if the kernel rejects the new one.
+pub fn stale(kernel: &Kernel, desired: &[NodeRoute<'_>], cluster: &[IpNet]) -> Vec<Route> {
+    let desired: HashMap<IpNet, &Route> = desired.iter().map(|each| (each.route.destination, &each.route)).collect();
+    let wireguard = kernel.named(WIREGUARD).map(|link| link.index);
+    let is_ours = |entry: &&RouteEntry| {
+        let leaves_node = entry.gateway.is_some() || (wireguard.is_some() && entry.interface == wireguard);
+        entry.protocol == STATIC && leaves_node && cluster.iter().any(|range| range.contains(&entry.destination))
+    };
+    let is_stale = |entry: &&RouteEntry| !desired.get(&entry.destination).is_some_and(|r| takes_way_of(entry, r));
+    kernel.routes.iter().filter(is_ours).filter(is_stale).cloned().map(Route::from).collect()
 }
 
 #[cfg(test)]
 mod tests {
+    use netlink::Link;
+
+    use super::super::plan::tests::{DUAL, MIXED, networks, planned};
     use super::*;
 
-    fn route(subnet: u8, gateway: u8) -> NodeRoute {
-        let gateway = Some([192, 0, 2, gateway].into());
-        let destination = format!("10.244.{subnet}.0/24").parse().unwrap();
-        NodeRoute { node: format!("node-{subnet}"), route: Route::new(destination, gateway, None) }
+    fn kernel(tunnels: &[&str]) -> Kernel {
+        let link = |(name, index): (&&str, u32)| Link { index, name: (*name).to_owned(), ..Link::default() };
+        Kernel { links: tunnels.iter().zip(7..).map(link).collect(), ..Kernel::default() }
     }
 
     #[test]
-    fn failed_route_is_retried_without_blocking_others() {
-        let (good, bad, start) = (route(1, 1), route(2, 2), Instant::now());
-        let after = |seconds| start + Duration::from_secs(seconds);
-        let mut routes = Routes::default();
-        routes.set_desired(&[good.clone(), bad.clone()], start);
-        assert_eq!(routes.due(start), [good.clone(), bad.clone()]);
-        routes.record_attempt(&good, true, start);
-        routes.record_attempt(&bad, false, start);
-        assert!(routes.due(start).is_empty());
-        assert!(routes.next_due().is_some_and(|due| due > start && due <= after(2)));
-        assert_eq!(routes.due(after(2)), std::slice::from_ref(&bad));
-        // An unchanged route stays in back-off; a changed one is tried immediately.
-        routes.set_desired(&[good.clone(), bad], start);
-        assert!(routes.due(start).is_empty());
-        routes.set_desired(&[good.clone(), route(2, 3)], start);
-        assert_eq!(routes.due(start), [route(2, 3)]);
-        routes.set_desired(std::slice::from_ref(&good), start);
-        assert_eq!(routes.next_due(), None);
-        routes.reinstall(start);
-        assert_eq!(routes.due(start), [good], "the node had no address for a while");
+    fn each_path_has_its_routes() {
+        let plan = planned(DUAL, &MIXED, 1500, None);
+        let describe = |each: &NodeRoute<'_>| {
+            let Route { destination, gateway, interface, source, .. } = each.route;
+            let (gateway, source) = (gateway.map(|ip| ip.to_string()).unwrap_or_default(), source.unwrap());
+            format!("{destination} via {gateway} dev {interface:?} src {source} {}", each.is_onlink())
+        };
+        let expected = [
+            "10.244.1.0/24 via 192.0.2.2 dev None src 192.0.2.1 false",
+            "fd00:244:0:1::/64 via fd00:1::2 dev None src fd00:1::1 false",
+            "10.244.2.0/24 via 10.244.2.1 dev Some(7) src 10.244.0.1 true",
+            "fd00:244:0:2::/64 via fe80::e18:a:f402 dev Some(7) src fd00:244::1 false",
+            "10.244.3.0/24 via  dev Some(8) src 10.244.0.1 false",
+            "fd00:244:0:3::/64 via  dev Some(8) src fd00:244::1 false",
+        ];
+        assert_eq!(desired(&plan, &kernel(&[VXLAN, WIREGUARD])).iter().map(describe).collect::<Vec<_>>(), expected);
+        assert_eq!(desired(&plan, &kernel(&[VXLAN])).len(), 4, "a missing tunnel stops no other route");
+    }
+
+    #[test]
+    fn only_our_own_leftovers_are_stale() {
+        let mut kernel = kernel(&[VXLAN, WIREGUARD]);
+        let table = [
+            ("0.0.0.0/0", "192.0.2.254", 2, STATIC, false, "the default route"),
+            ("10.244.0.5/32", "", 3, STATIC, false, "a local pod"),
+            ("10.244.1.0/24", "192.0.2.2", 2, STATIC, false, "a right route with another source"),
+            ("10.244.2.0/24", "198.51.100.3", 2, STATIC, true, "a node that has moved"),
+            ("10.244.3.0/24", "", 8, STATIC, false, "a peer of WireGuard"),
+            ("10.244.8.0/24", "192.0.2.8", 2, 12, false, "a routing daemon's"),
+            ("fd00:244:0:9::/64", "", 8, STATIC, true, "a node that is gone"),
+        ];
+        kernel.routes.extend(table.map(|(destination, gateway, interface, protocol, ..)| RouteEntry {
+            destination: destination.parse().unwrap(),
+            gateway: gateway.parse().ok(),
+            interface: Some(interface),
+            source: None,
+            metric: 0,
+            protocol,
+        }));
+        let plan = planned(DUAL, &MIXED, 1500, None);
+        let desired = desired(&plan, &kernel);
+        let stale = stale(&kernel, &desired, &networks(DUAL));
+        for (destination, .., expected, name) in table {
+            assert_eq!(stale.iter().any(|route| route.destination.to_string() == destination), expected, "{name}");
+        }
+        assert!(!Present::new(&kernel).has(&desired[0].route));
+        kernel.routes[2].source = desired[0].route.source;
+        assert!(Present::new(&kernel).has(&desired[0].route));
     }
 }

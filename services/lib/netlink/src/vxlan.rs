@@ -1,0 +1,53 @@
+//! VXLAN interfaces (RFC 7348) that send only to the peers that they are told.
+
+use std::net::IpAddr;
+
+use netlink_packet_route::neighbour::NeighbourFlags;
+use nix::libc::{EEXIST, ENODEV, ENOENT};
+use rtnetlink::LinkVxlan;
+
+use crate::frames::Mac;
+use crate::{Error, Handle, finish};
+
+/// The fixed settings of a VXLAN interface.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Vxlan {
+    /// The VXLAN network identifier.
+    pub id: u32,
+    /// The UDP port, here and at the peers.
+    pub port: u16,
+    /// The source of the outer packets. Its family is that of all peers.
+    pub local: IpAddr,
+    pub hardware: Mac,
+}
+
+impl Handle {
+    /// Creates an interface, which starts out down. Succeeds if the name exists already. It is tied to no other link,
+    /// so its packets follow the routes and its MTU is the caller's to set.
+    ///
+    /// # Errors
+    /// The kernel rejected the request; the same applies to all operations below.
+    pub async fn add_vxlan(&self, name: &str, vxlan: Vxlan) -> Result<(), Error> {
+        // With a checksum in the outer packet, receivers can merge segments on any card.
+        let link = LinkVxlan::new(name, vxlan.id).port(vxlan.port).learning(false).udp_csum(true);
+        let link = match vxlan.local {
+            IpAddr::V4(local) => link.local(local),
+            IpAddr::V6(local) => link.local6(local),
+        };
+        let request = self.0.link().add(link.address(vxlan.hardware.to_vec()).arp(false).build());
+        finish(|| format!("add VXLAN interface {name}"), request.execute().await, &[EEXIST])
+    }
+
+    /// Sends the frames for a hardware address to `peer`.
+    pub async fn set_vxlan_peer(&self, index: u32, hardware: &[u8], peer: IpAddr) -> Result<(), Error> {
+        let request = self.0.neighbours().add_bridge(index, hardware).flags(NeighbourFlags::Own).destination(peer);
+        finish(|| format!("add VXLAN peer {peer}"), request.replace().execute().await, &[])
+    }
+
+    /// Forgets the peer of a hardware address. Succeeds if there is none.
+    pub async fn delete_vxlan_peer(&self, index: u32, hardware: &[u8]) -> Result<(), Error> {
+        let entry = self.0.neighbours().add_bridge(index, hardware).flags(NeighbourFlags::Own).message_mut().clone();
+        let result = self.0.neighbours().del(entry).execute().await;
+        finish(|| format!("delete a VXLAN peer of link {index}"), result, &[ENOENT, ENODEV])
+    }
+}

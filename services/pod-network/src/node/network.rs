@@ -1,0 +1,129 @@
+//! Brings the kernel and the CNI configuration in line with a plan.
+
+use std::path::Path;
+
+use daemon::Outcome;
+use netlink::Handle;
+use netlink::wireguard::Key;
+use tracing::{info, warn};
+
+use super::announcement;
+use super::config::Config;
+use super::file::write_atomically;
+use super::plan::Plan;
+use super::routes::{self, Present};
+use super::rules::rules;
+use super::tunnels::Tunnels;
+use super::underlay::Kernel;
+use crate::cni;
+
+/// Path in containerd's CNI configuration directory.
+const CONFIGURATION: &str = "/run/cni/net.d/10-corten.conflist";
+
+/// The failures of one round.
+#[derive(Debug, Default)]
+pub struct Failures {
+    pub any: bool,
+    /// Nodes whose pods are out of reach, each with the reason.
+    pub nodes: Vec<(Box<str>, String)>,
+}
+
+impl Failures {
+    /// Logs the failure of a step and returns its reason.
+    pub fn note(&mut self, step: &str, outcome: Outcome) -> Option<String> {
+        let reason = daemon::chain(outcome.err()?.as_ref());
+        warn!(error = %reason, "failed to {step}");
+        self.any = true;
+        Some(reason)
+    }
+
+    pub fn of_node(&mut self, name: &str, reason: &str) {
+        self.any = true;
+        self.nodes.push((name.into(), reason.to_owned()));
+    }
+}
+
+pub struct Network {
+    handle: Handle,
+    tunnels: Tunnels,
+    /// The rules that are loaded.
+    rules: String,
+    /// The CNI configuration that is written.
+    configuration: String,
+}
+
+impl Network {
+    pub fn new(handle: Handle) -> Self {
+        Network { handle, tunnels: Tunnels::default(), rules: String::new(), configuration: String::new() }
+    }
+
+    pub async fn observe(&self) -> Result<Kernel, netlink::Error> {
+        let links = self.handle.links().await?;
+        Ok(Kernel { links, addresses: self.handle.address_entries().await?, routes: self.handle.routes().await? })
+    }
+
+    /// Does all that can be done: a failure stops only the steps that depend on it.
+    pub async fn apply(&mut self, plan: &Plan, config: &Config, kernel: Kernel, key: &Key, failures: &mut Failures) {
+        // Neither a tunnel nor a pod may exist without the rules that guard it.
+        failures.note("remove a tunnel", Tunnels::remove_unfit(&self.handle, plan, &kernel).await);
+        drop(kernel);
+        let is_guarded = failures.note("load the rules", self.load_rules(plan, config).await).is_none();
+        if is_guarded {
+            let vxlan = self.tunnels.sync_vxlan(&self.handle, plan).await;
+            let wireguard = self.tunnels.sync_wireguard(&self.handle, plan, key).await;
+            for (path, outcome) in [(announcement::Path::Vxlan, vxlan), (announcement::Path::Wireguard, wireguard)] {
+                let Some(reason) = failures.note("set up a tunnel", outcome) else { continue };
+                let affected = plan.peers.iter().filter(|peer| peer.way.path() == path);
+                affected.for_each(|peer| failures.of_node(&peer.name, &reason));
+            }
+        }
+        let routed = self.sync_routes(plan, config, failures).await;
+        failures.note("update the routes", routed);
+        if is_guarded {
+            // Written last, because containerd reports the network as ready once the file exists.
+            failures.note("write the CNI configuration", self.configure(plan, config));
+        }
+    }
+
+    async fn load_rules(&mut self, plan: &Plan, config: &Config) -> Outcome {
+        let text = rules(plan, &config.cluster_cidr, &config.non_masquerade_cidrs);
+        if text != self.rules {
+            netlink::nft(&text).await?;
+            self.rules = text;
+        }
+        Ok(())
+    }
+
+    /// Compares with the kernel's table, from which routes vanish silently along with an address or a link.
+    async fn sync_routes(&self, plan: &Plan, config: &Config, failures: &mut Failures) -> Outcome {
+        let kernel = self.observe().await?;
+        let (present, desired, mut outcome) = (Present::new(&kernel), routes::desired(plan, &kernel), Ok(()));
+        for missing in desired.iter().filter(|each| !present.has(&each.route)) {
+            let added = if missing.is_onlink() {
+                self.handle.replace_onlink_route(&missing.route).await
+            } else {
+                self.handle.replace_route(&missing.route).await
+            };
+            if let Err(error) = added {
+                failures.of_node(&missing.peer.name, &daemon::chain(&error));
+            }
+        }
+        for stale in routes::stale(&kernel, &desired, &config.cluster_cidr) {
+            outcome = outcome.and(self.handle.delete_route(&stale).await);
+        }
+        for route in cni::pod_routes(&kernel.links, &plan.addresses)?.iter().filter(|route| !present.has(route)) {
+            outcome = outcome.and(self.handle.replace_route(route).await);
+        }
+        Ok(outcome?)
+    }
+
+    fn configure(&mut self, plan: &Plan, config: &Config) -> Outcome {
+        let text = plan.cni_configuration(&config.service_cluster_ip_range);
+        if text != self.configuration {
+            write_atomically(Path::new(CONFIGURATION), text.as_bytes(), 0o644)?;
+            info!(subnets = ?plan.subnets, mtu = plan.pod_mtu, peers = plan.peers.len(), "pod network configured");
+            self.configuration = text;
+        }
+        Ok(())
+    }
+}
